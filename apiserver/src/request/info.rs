@@ -285,13 +285,16 @@ fn remote_info(
     rest: &[&str],
     query: &Query,
 ) -> Result<RemoteInfo, Status> {
+    // The path is forwarded as it is, and the aggregated API server decodes it before it splits it.
+    let rest: Vec<&str> = rest.iter().flat_map(|part| part.split('/')).filter(|part| !part.is_empty()).collect();
+    let (prefix, rest) = split_prefix(&rest);
     let (namespace, rest) = match rest {
         ["namespaces", namespace, rest @ ..] if !rest.is_empty() => (*namespace, rest),
         rest => ("", rest),
     };
     let part = |index: usize| rest.get(index).copied().unwrap_or_default().to_owned();
     let (resource, name, subresource) = (part(0), part(1), part(2));
-    let verb = verb(method, Prefix::Plain, &name, &subresource, query)?;
+    let verb = verb(method, prefix, &name, &subresource, query)?;
     Ok(RemoteInfo { remote: remote.clone(), verb, namespace: namespace.to_owned(), resource, subresource, name })
 }
 
@@ -348,6 +351,13 @@ enum Prefix {
     Watch,
 }
 
+fn split_prefix<'s, 'a>(segments: &'s [&'a str]) -> (Prefix, &'s [&'a str]) {
+    match segments {
+        ["watch", rest @ ..] if !rest.is_empty() => (Prefix::Watch, rest),
+        _ => (Prefix::Plain, segments),
+    }
+}
+
 fn resource(
     catalog: &Catalog,
     method: &Method,
@@ -356,10 +366,7 @@ fn resource(
     rest: &[&str],
     query: &Query,
 ) -> Result<Route, Status> {
-    let (prefix, rest) = match rest {
-        ["watch", rest @ ..] if !rest.is_empty() => (Prefix::Watch, rest),
-        rest => (Prefix::Plain, rest),
-    };
+    let (prefix, rest) = split_prefix(rest);
     let kind_of = |plural: &str| catalog.by_plural(group, version, plural).ok_or_else(Status::no_such_resource);
     let (kind, namespace, name, subresource) = match *rest {
         // A namespace's own subresources come before the resources inside of it.
@@ -384,6 +391,10 @@ fn resource(
         }
         [] => return Err(Status::no_such_resource()),
     };
+    // No subresource can be watched. The verb `watch` must not authorize an exec, or reveal the object behind `scale`.
+    if prefix == Prefix::Watch && !subresource.is_empty() {
+        return Err(Status::no_such_resource());
+    }
     let verb = verb(method, prefix, name, subresource, query)?;
     if kind.namespaced() && namespace.is_empty() && matches!(verb, Verb::Create | Verb::DeleteCollection) {
         return Err(method_not_allowed());
@@ -424,13 +435,33 @@ fn verb(method: &Method, prefix: Prefix, name: &str, subresource: &str, query: &
 }
 
 #[cfg(test)]
+mod fuzz;
+
+#[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
     use super::*;
+
+    /// The built-in kinds, and the aggregated API `remote.test/v1`.
+    pub static CATALOG: LazyLock<Catalog> = LazyLock::new(|| {
+        let remote = AggregatedApi {
+            group: "remote.test".to_owned(),
+            version: "v1".to_owned(),
+            spec: serde_json::json!({}),
+            resources: Vec::new(),
+            available: true,
+        };
+        kinds::catalog::built_in().with_aggregated_apis(vec![Arc::new(remote)])
+    });
 
     fn describe_route(method: &str, uri: &str) -> String {
         let uri: http::Uri = uri.parse().unwrap();
-        match parse(kinds::catalog::built_in(), &method.parse().unwrap(), uri.path(), &Query::parse(uri.query())) {
+        match parse(&CATALOG, &method.parse().unwrap(), uri.path(), &Query::parse(uri.query())) {
             Ok(Route::Resource(target)) => format!("{target:?}"),
+            Ok(Route::Remote(RemoteInfo { verb, resource, namespace, name, subresource, .. })) => {
+                format!("{} {resource} {namespace:?} {name:?} {subresource:?}", verb.as_str())
+            }
             Ok(other) => format!("{other:?}"),
             Err(status) => status.code.to_string(),
         }
@@ -489,6 +520,10 @@ mod tests {
             ("GET", "/api/v1/pods?watch=true", "watch pods \"\" \"\" \"\""),
             ("GET", "/api/v1/watch/pods", "watch pods \"\" \"\" \"\""),
             ("GET", "/api/v1/watch/namespaces/a/pods/b", "watch pods \"a\" \"b\" \"\""),
+            ("GET", "/api/v1/watch/namespaces/a/pods/b/exec", "404"),
+            ("GET", "/apis/apps/v1/watch/namespaces/a/deployments/d/scale", "404"),
+            ("GET", "/apis/remote.test/v1/namespaces/a/things/b%2Fc", "get things \"a\" \"b\" \"c\""),
+            ("GET", "/apis/remote.test/v1/watch/namespaces/a/things", "watch things \"a\" \"\" \"\""),
             ("GET", "/api/v1/namespaces/a/pods/b", "get pods \"a\" \"b\" \"\""),
             ("GET", "/api/v1/namespaces/a/pods/b/log?follow=1", "get pods \"a\" \"b\" \"log\""),
             ("POST", "/api/v1/namespaces/a/pods/b/binding", "create pods \"a\" \"b\" \"binding\""),

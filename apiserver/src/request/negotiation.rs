@@ -159,6 +159,9 @@ pub fn header_text(headers: &HeaderMap, name: header::HeaderName) -> &str {
 }
 
 #[cfg(test)]
+mod fuzz;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
