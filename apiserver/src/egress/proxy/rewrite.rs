@@ -29,6 +29,9 @@ const URL_ATTRIBUTES: &[&[u8]] = &[
 ];
 /// Larger pages are passed through unchanged.
 const MAX_PAGE_BYTES: usize = 4 << 20;
+/// What the prefixes may add to a page, which is otherwise passed through unchanged. A link takes as few as 9 bytes,
+/// and a prefix hundreds.
+const MAX_ADDED_BYTES: usize = 4 << 20;
 /// Bounds on concurrent rewrites and their read time; beyond them pages pass unchanged.
 static REWRITE_PERMITS: Semaphore = Semaphore::const_new(32);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -93,11 +96,13 @@ fn rewrite(page: &[u8], prefix: &str) -> Bytes {
                 continue;
             }
             let attribute = &page[value.span.start..value.span.end.min(page.len())];
-            let link_start = attribute.iter().position(|byte| *byte == b'=').and_then(|equals| {
-                attribute[equals..].iter().position(|byte| *byte == b'/').map(|slash| equals + slash)
-            });
+            // The link starts with a slash, or with a character reference for one.
+            let link_start = attribute.iter().position(|byte| matches!(byte, b'/' | b'&'));
             offsets.extend(link_start.map(|link_start| value.span.start + link_start));
         }
+    }
+    if offsets.len() * prefix.len() > MAX_ADDED_BYTES {
+        return Bytes::copy_from_slice(page);
     }
     offsets.sort_unstable();
     let mut out = BytesMut::with_capacity(page.len() + offsets.len() * prefix.len());
@@ -112,6 +117,9 @@ fn rewrite(page: &[u8], prefix: &str) -> Bytes {
 }
 
 #[cfg(test)]
+mod fuzz;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
@@ -124,6 +132,7 @@ mod tests {
                 "<img src=/x/proxy/a.png alt=\"/b\"><form action=\"/x/proxy/\">",
             ),
             ("<a href=\"/x/proxy/a\"><a href=\"//h/a\"><a href=a><a href=\"https://h/a\">", ""),
+            ("<a href='&#47;a/b'>", "<a href='/x/proxy&#47;a/b'>"),
             ("<script>let a = '<a href=\"/a\">';</script><!-- <a href=\"/a\"> -->", ""),
             ("<a href=\"/a\" <p \u{e9} href><a href='/b'", "<a href=\"/x/proxy/a\" <p \u{e9} href><a href='/b'"),
         ] {
@@ -131,6 +140,13 @@ mod tests {
             let want = if want.is_empty() { page } else { want };
             assert_eq!(str::from_utf8(&rewrite(page.as_bytes(), "/x/proxy")).unwrap(), want);
         }
+    }
+
+    #[test]
+    fn leaves_a_page_that_would_grow_too_much() {
+        let prefix = "/x".repeat(2048);
+        let page = "<a src=/>".repeat(MAX_ADDED_BYTES / prefix.len() + 1);
+        assert_eq!(rewrite(page.as_bytes(), &prefix).len(), page.len());
     }
 
     #[tokio::test]
