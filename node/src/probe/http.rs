@@ -95,4 +95,6 @@ async fn send(request: &Request) -> io::Result<Response> {
 }
 
 #[cfg(test)]
+mod fuzz;
+#[cfg(test)]
 pub(crate) mod tests;

@@ -21,6 +21,8 @@ use super::{Error, failed};
 /// Limits on connections and their lifetime. Clients make few calls.
 const MAX_CONNECTIONS: usize = 64;
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
+/// Per connection: the streams with an incomplete request, an unsent response or a window of their own.
+const MAX_STREAMS: usize = 1024;
 /// The delay after a failed accept, typically from running out of descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -100,6 +102,11 @@ where
     let (mut calls, mut responses) = (Calls::new(methods), ResponseQueue::default());
     loop {
         stream.write_all(&responses.flush()).await?;
+        let tables =
+            [calls.method_by_stream.len(), calls.bodies.len(), responses.waiting.len(), responses.stream_delta.len()];
+        if tables.iter().any(|streams| *streams > MAX_STREAMS) {
+            return Err(io::Error::other("too many open streams"));
+        }
         // The frame header: a 24-bit length, the type, the flags and a 31-bit stream ID.
         let mut head = [0; 9];
         stream.read_exact(&mut head).await?;
@@ -362,6 +369,9 @@ fn percent_encode(text: &str) -> String {
 }
 
 #[cfg(test)]
+mod fuzz;
+
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::plugins::grpc::GrpcClient;
@@ -396,6 +406,17 @@ mod tests {
         tokio::select! {
             result = serve_connection(server_end, METHODS, handler) => panic!("{result:?}"),
             () = calls => {}
+        }
+    }
+
+    #[tokio::test]
+    async fn closes_connection_with_too_many_open_streams() {
+        for (kind, flags) in [(HEADERS, END_HEADERS), (DATA, 0), (WINDOW_UPDATE, 0)] {
+            let frames = (1..=MAX_STREAMS as u32 + 1).flat_map(|id| frame(kind, flags, id, &[]));
+            let input: Vec<u8> = PREFACE.iter().copied().chain(frames).collect();
+            let stream = tokio::io::join(&input[..], tokio::io::sink());
+            let result = serve_connection(stream, METHODS, |_, _| async { Ok(Vec::new()) }).await;
+            assert_eq!(result.expect_err("an error").to_string(), "too many open streams", "frame type {kind}");
         }
     }
 

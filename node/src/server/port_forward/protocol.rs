@@ -266,6 +266,9 @@ impl Writer {
 }
 
 #[cfg(test)]
+mod fuzz;
+
+#[cfg(test)]
 mod tests {
     use axum::{Router, extract::ws::WebSocketUpgrade, routing::get};
     use hyper_util::{rt::TokioIo, service::TowerToHyperService};
