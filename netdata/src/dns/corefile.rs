@@ -269,4 +269,6 @@ fn parse_upstream(text: &str) -> Option<SocketAddr> {
 }
 
 #[cfg(test)]
+mod fuzz;
+#[cfg(test)]
 mod tests;

@@ -155,6 +155,9 @@ fn neighbor_advertisement(flags: u8, mac: Mac, ip: Ipv6Addr, to: Ipv6Addr) -> Ve
 }
 
 #[cfg(test)]
+mod fuzz;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
