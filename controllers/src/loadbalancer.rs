@@ -158,11 +158,6 @@ pub fn ports_in_use(servers: Option<&EndpointSlice>, nodes: &[Arc<Node>], servic
     in_use.into_iter().filter(|port| port.protocol == Protocol::Tcp).map(|port| port.number.into()).collect()
 }
 
-/// Returns the ports of the API servers and kubelets.
-pub fn reserved_ports(servers: Option<&EndpointSlice>, nodes: &[Arc<Node>]) -> BTreeSet<i32> {
-    ports_in_use(servers, nodes, &[])
-}
-
 fn ports(service: &Service) -> impl Iterator<Item = Port> {
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     ports.filter_map(|port| Port::new(port.protocol.as_deref(), port.port))
