@@ -337,11 +337,6 @@ pub fn owned_or_matching<K: Object>(cache: &Cache<K>, namespace: &str, uid: &str
     found
 }
 
-/// Returns the objects whose controller has this UID.
-pub fn owned<K: Object>(cache: &Cache<K>, uid: &str) -> Vec<Arc<K>> {
-    cache.by_index(BY_OWNER, uid)
-}
-
 /// Returns the objects that a namespaced owner controls.
 pub fn owned_by<K: Object>(cache: &Cache<K>, owner: &impl Object) -> Vec<Arc<K>> {
     owned_in(cache, object::namespace(owner), object::uid(owner))
