@@ -34,6 +34,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use kinds::policy::helm_chart::FINALIZER;
 use serde_json::{Value, json};
 
 use self::{
@@ -47,7 +48,6 @@ use crate::framework::{
     pod_util,
 };
 
-const FINALIZER: &str = "minik8s.io/helm-uninstall";
 /// k3s' annotation that names the controller of a HelmChart. Every other controller leaves it alone.
 const MANAGED_BY: &str = "helmcharts.cattle.io/managed-by";
 const MANAGER: &str = "minik8s";

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use serde::de::IgnoredAny;
+use serde_json::Value;
 
 use crate::{
     table::{Load, Table},
@@ -54,7 +54,7 @@ macro_rules! cluster {
             pub dry_run_errors: Vec<String>,
             pub(crate) unreadable: Vec<Unreadable>,
             /// Objects of the kinds that have no table, such as custom resources.
-            pub(crate) others: Table<Object<IgnoredAny, CustomStatus>>,
+            pub(crate) others: Table<Object<Value, CustomStatus>>,
             $(pub(crate) $table: Table<$view>,)*
         }
 

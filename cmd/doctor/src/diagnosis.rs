@@ -16,6 +16,9 @@ const MAX_EVIDENCE_CHARS: usize = 600;
 /// The reason to skip an object that is too new to judge.
 pub const STARTING: &str = "still starting; check again shortly";
 
+/// The rules, separated by commas, whose findings on an object are listed as skipped.
+pub const MUTE_ANNOTATION: &str = "minik8s.io/doctor-mute";
+
 /// What to report on. Causes outside the scope count if they affect something in it.
 #[derive(Clone, Debug)]
 pub enum Scope {
@@ -151,6 +154,8 @@ pub struct Diagnosis<'a> {
     graph: Graph<'a>,
     rule: &'static str,
     problems: Vec<(&'static str, Problem<'a>)>,
+    /// The values of [`MUTE_ANNOTATION`].
+    muted: HashMap<Id<'a>, &'a str>,
     /// Everything that an error so far affects.
     explained: HashSet<Id<'a>>,
     notes: HashMap<Id<'a>, String>,
@@ -161,8 +166,13 @@ pub struct Diagnosis<'a> {
 impl<'a> Diagnosis<'a> {
     pub fn new(index: &Index<'a>) -> Diagnosis<'a> {
         let graph = Graph::new(index);
+        let muted_rules = |object: &'a dyn View| {
+            let rules = object.meta().annotations.get(MUTE_ANNOTATION)?;
+            Some((object.id(), rules.as_str()))
+        };
         Diagnosis {
             graph,
+            muted: index.cluster.objects().into_iter().filter_map(muted_rules).collect(),
             rule: "",
             problems: Vec::new(),
             explained: HashSet::new(),
@@ -176,6 +186,9 @@ impl<'a> Diagnosis<'a> {
     }
 
     pub fn report(&mut self, problem: Problem<'a>) {
+        if self.muted.get(&problem.object).is_some_and(|rules| rules.split(',').any(|rule| rule.trim() == self.rule)) {
+            return self.skip(self.rule, problem.object, "muted by an annotation");
+        }
         if problem.severity == Severity::Error {
             self.graph.spread(problem.objects(), &mut self.explained);
         }
@@ -229,7 +242,10 @@ impl<'a> Diagnosis<'a> {
         let skipped = self.undecided.into_iter().filter_map(|((check, reason), mut objects)| {
             objects.retain(is_relevant);
             objects.dedup();
-            let names = text::list(objects.iter().map(|id| format!("{}/{}", id.namespace, id.name)));
+            let names = text::list(objects.iter().map(|id| match id.namespace {
+                "" => id.name.to_owned(),
+                namespace => format!("{namespace}/{}", id.name),
+            }));
             (!objects.is_empty()).then(|| Skipped { check: format!("{check} {names}"), reason: reason.to_owned() })
         });
         Report { findings, skipped: skipped.collect() }

@@ -15,8 +15,12 @@ mod container_start;
 mod crash_loop;
 mod drain_blocked;
 mod evicted;
+mod external_ip_refused;
 mod finalizer_stuck;
 mod gateway_not_accepted;
+mod helm_cluster_admin;
+mod host_conflict;
+mod host_shared;
 mod image_pull;
 mod ingress_annotation;
 mod ingress_class_missing;
@@ -94,16 +98,21 @@ pub const RULES: &[(&str, Check)] = &[
     ("service-selector", service_selector::check),
     ("target-port", target_port::check),
     ("load-balancer-pending", load_balancer_pending::check),
+    ("external-ip-refused", external_ip_refused::check),
     ("network-policy", network_policy::check),
     ("webhook-unavailable", webhook_unavailable::check),
     ("api-service-unavailable", api_service_unavailable::check),
     ("ingress-class-missing", ingress_class_missing::check),
+    ("host-conflict", host_conflict::check),
     ("backend-missing", backend_missing::check),
     ("tls-secret-missing", tls_secret_missing::check),
     ("certificate", certificate::check),
     ("ingress-annotation", ingress_annotation::check),
     ("ingress-port-taken", ingress_port_taken::check),
     ("gateway-not-accepted", gateway_not_accepted::check),
+    // What lets one namespace harm another.
+    ("helm-cluster-admin", helm_cluster_admin::check),
+    ("host-shared", host_shared::check),
     ("unreadable-restriction", unreadable_restriction::check),
     // What waits for any of the above.
     ("rollout-stuck", rollout_stuck::check),

@@ -18,8 +18,7 @@ impl<'a> Index<'a> {
 
     /// False if the IngressClass that says so is unreadable.
     pub fn is_acme_disabled(&self) -> bool {
-        let class = self.cluster.ingress_classes.get("", &shared::ingress::acme::class_name());
-        class.is_some_and(|class| !class.metadata.annotations.contains_key(ENABLED_ANNOTATION))
+        self.built_in_ingress_class().is_some_and(|class| !class.metadata.annotations.contains_key(ENABLED_ANNOTATION))
     }
 
     /// Whether an annotated object names a Secret that does not exist yet.

@@ -11,7 +11,7 @@ use crate::{
     graph::Id,
     views::{
         Port, Reference, View,
-        network::{Ingress, Service, ServicePort},
+        network::{Class, Ingress, Service, ServicePort},
     },
 };
 
@@ -104,6 +104,11 @@ impl<'a> Index<'a> {
                 .get("", name)
                 .is_some_and(|class| class.spec.controller == ingress_class::CONTROLLER)
         })
+    }
+
+    /// The IngressClass whose annotations have the built-in controller's settings and records.
+    pub fn built_in_ingress_class(&self) -> Option<&'a Class> {
+        self.cluster.ingress_classes.get("", &shared::ingress::acme::class_name())
     }
 
     pub fn is_ingress_disabled(&self) -> bool {

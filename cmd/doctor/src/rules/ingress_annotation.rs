@@ -1,6 +1,5 @@
 //! The built-in ingress cannot apply an annotation.
 
-use k8s_openapi::api::networking::v1::Ingress;
 use shared::ingress::Annotations;
 
 use crate::{
@@ -11,10 +10,7 @@ use crate::{
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     for ingress in index.cluster.ingresses.live().filter(|ingress| index.serves(ingress)) {
-        let mut annotated = Ingress::default();
-        annotated.metadata.namespace = Some(ingress.namespace().to_owned());
-        annotated.metadata.annotations = Some(ingress.metadata.annotations.clone());
-        let annotations = Annotations::of(&annotated);
+        let annotations = Annotations::of(&ingress.with_hosts_only());
         let invalid = annotations.invalid.iter().map(|invalid| (invalid.fails_closed(), invalid.to_string()));
         for (fails_closed, message) in
             invalid.chain(annotations.guards.unenforced.iter().map(|it| (true, it.to_string())))

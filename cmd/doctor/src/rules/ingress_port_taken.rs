@@ -8,7 +8,7 @@ use crate::{
     diagnosis::{Diagnosis, Problem},
     graph::Id,
     index::Index,
-    views::{View, network::Service},
+    views::View,
 };
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
@@ -17,7 +17,7 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         let ports: &[u16] = if ingress.spec.tls.is_empty() { &[80] } else { &[80, 443] };
         ports.iter().for_each(|port| users.entry(*port).or_default().push(ingress.id()));
     }
-    for service in index.cluster.services.live().filter(|service| uses_node_addresses(service)) {
+    for service in index.cluster.services.live().filter(|service| service.uses_node_addresses()) {
         for port in service.spec.ports.iter().filter(|port| port.protocol == "TCP") {
             let Some(ingresses) = users.get(&port.port) else { continue };
             let cause =
@@ -49,12 +49,4 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         let is_served_elsewhere = nodes.len() < index.cluster.nodes.iter().len();
         diagnosis.report(problem.warning_if(is_served_elsewhere).affects(nodes.iter().chain(users).copied()));
     }
-}
-
-fn uses_node_addresses(service: &Service) -> bool {
-    service.spec.r#type == "LoadBalancer"
-        && service.spec.load_balancer_class.is_none()
-        && !service.status.load_balancer.ingress.is_empty()
-        && service.status.conditions.if_true(shared::load_balancer::FROM_POOL_CONDITION).is_none()
-        && service.controller().is_none_or(|owner| owner.kind != "Gateway")
 }

@@ -1,9 +1,10 @@
 //! Services, Ingresses, the Gateway API and NetworkPolicies.
 
 use api::net::ingress_class::LEGACY_CLASS_ANNOTATION;
+use k8s_openapi::api::networking::v1 as networking;
 use serde::{Deserialize, de::IgnoredAny};
 
-use super::{Conditions, LabelSelector, Labels, Meta, Object, Port, Reference, Status};
+use super::{Conditions, LabelSelector, Labels, Meta, Object, Port, Reference, Status, View};
 
 pub type Service = Object<ServiceSpec, AddressStatus>;
 pub type Ingress = Object<IngressSpec, AddressStatus>;
@@ -22,11 +23,34 @@ impl Ingress {
             .or(self.metadata.annotations.get(LEGACY_CLASS_ANNOTATION))
             .map(String::as_str)
     }
+
+    /// Returns the API type with the fields that decide which hosts the Ingress routes.
+    pub fn with_hosts_only(&self) -> networking::Ingress {
+        let rule = |rule: &IngressRule| networking::IngressRule { host: rule.host.clone(), http: None };
+        let spec = networking::IngressSpec {
+            rules: Some(self.spec.rules.iter().map(rule).collect()),
+            default_backend: self.spec.default_backend.service.as_ref().map(|_| networking::IngressBackend::default()),
+            ..Default::default()
+        };
+        let mut ingress = networking::Ingress { spec: Some(spec), ..Default::default() };
+        ingress.metadata.namespace = Some(self.metadata.namespace.clone());
+        ingress.metadata.annotations = Some(self.metadata.annotations.clone());
+        ingress
+    }
 }
 
 impl Service {
     pub fn selects_pods(&self) -> bool {
         !self.spec.selector.is_empty() && self.spec.r#type != "ExternalName"
+    }
+
+    /// Whether the built-in load balancer serves the Service at the nodes' addresses.
+    pub fn uses_node_addresses(&self) -> bool {
+        self.spec.r#type == "LoadBalancer"
+            && self.spec.load_balancer_class.is_none()
+            && !self.status.load_balancer.ingress.is_empty()
+            && self.status.conditions.if_true(shared::load_balancer::FROM_POOL_CONDITION).is_none()
+            && self.controller().is_none_or(|owner| owner.kind != "Gateway")
     }
 
     pub fn port(&self, wanted: &Port) -> Option<&ServicePort> {
@@ -43,6 +67,8 @@ pub struct ServiceSpec {
     pub r#type: String,
     #[serde(rename = "clusterIP")]
     pub cluster_ip: String,
+    #[serde(rename = "externalIPs")]
+    pub external_ips: Vec<String>,
     pub selector: Labels,
     pub ports: Vec<ServicePort>,
     pub load_balancer_class: Option<String>,
@@ -109,6 +135,7 @@ impl IngressSpec {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct IngressRule {
+    host: Option<String>,
     http: IngressPaths,
 }
 

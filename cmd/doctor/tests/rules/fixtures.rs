@@ -29,8 +29,9 @@ pub fn cluster(objects: &[Value], forbidden: &[String]) -> Cluster {
             table.load(resource, &list(resource), Coverage::Everything).expect(resource.kind);
         }
     }
-    let custom = Resource::new("example.com/v1", "Widget");
-    cluster.other_objects().load(custom, &list(custom), Coverage::Nothing).expect("custom resources");
+    for custom in [Resource::new("example.com/v1", "Widget"), Resource::new("helm.cattle.io/v1", "HelmChart")] {
+        cluster.other_objects().load(custom, &list(custom), Coverage::Nothing).expect("custom resources");
+    }
     cluster
 }
 

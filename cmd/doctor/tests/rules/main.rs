@@ -45,6 +45,19 @@ fn node_and_storage_rules() {
 }
 
 #[test]
+fn tenancy_rules() {
+    run(include_str!("cases/tenancy.yaml"));
+}
+
+#[test]
+fn a_muted_finding_is_listed_as_skipped() {
+    let service = json!({"Service": {"metadata": {"annotations": {"minik8s.io/doctor-mute": "a, service-selector"}}}});
+    let report = doctor::diagnose(&fixtures::cluster(&[service], &[]), &Scope::Cluster);
+    assert!(report.findings.is_empty());
+    assert_eq!(Vec::from_iter(report.skipped.iter().map(|it| it.check.as_str())), ["service-selector shop/web"]);
+}
+
+#[test]
 fn one_cause_for_many_pods_is_one_finding() {
     let state = json!({"state": {"waiting": {"reason": "ErrImagePull"}}});
     let pod = |number| json!({"Pod": {"metadata": {"name": format!("p{number}")}}, "state": state});

@@ -9,6 +9,9 @@ pub const GROUP: &str = "helm.cattle.io";
 pub const CHARTS: &str = "helmcharts";
 pub const CONFIGS: &str = "helmchartconfigs";
 
+/// On each HelmChart that the built-in controller installs.
+pub const FINALIZER: &str = "minik8s.io/helm-uninstall";
+
 /// Precedes a HelmChart's name in the names of the ServiceAccount and the input Secret that are created for its Job.
 pub const JOB_OBJECT_PREFIX: &str = "helm-job-";
 

@@ -33,3 +33,5 @@ HorizontalPodAutoscaler:
   spec: {scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: web}}
 ValidatingWebhookConfiguration:
   webhooks: [{name: check, failurePolicy: Fail, clientConfig: {service: {namespace: shop, name: web, port: 80}}}]
+HelmChart:
+  metadata: {finalizers: [minik8s.io/helm-uninstall]}

@@ -1,0 +1,29 @@
+//! Namespaces may use each other's hosts. An upgrade or an import allows this where it was in use.
+
+use shared::ingress::hosts::{CATCH_ALL_ANNOTATION, CERTIFICATES_ANNOTATION, SHARED_HOSTS_ANNOTATION, Sharing};
+
+use crate::{
+    diagnosis::{Diagnosis, MUTE_ANNOTATION, Problem},
+    index::Index,
+    text,
+    views::View,
+};
+
+pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
+    let Some(class) = index.built_in_ingress_class().filter(|_| !index.is_ingress_disabled()) else { return };
+    let sharing = Sharing::from_annotations(|name| class.metadata.annotations.get(name).map(String::as_str));
+    let settings = [
+        (SHARED_HOSTS_ANNOTATION, sharing.hosts, "Any namespace can take requests for the shared hosts"),
+        (CATCH_ALL_ANNOTATION, sharing.catch_all_namespaces, "Requests for any namespace's hosts may fall through to"),
+        (CERTIFICATES_ANNOTATION, sharing.certificate_namespaces, "Any namespace's hosts may get certificates from"),
+    ];
+    for (annotation, entries, effect) in settings {
+        if entries.is_empty() {
+            continue;
+        }
+        let problem = Problem::new(class.id(), format!("{effect} {}", text::list(entries.iter())))
+            .evidence(&format!("Remove from the annotation {annotation} what you do not need"))
+            .evidence(&format!("If all of it is intended, add the annotation {MUTE_ANNOTATION}=host-shared"));
+        diagnosis.report(problem.warning().next_edit());
+    }
+}
