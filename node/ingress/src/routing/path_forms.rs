@@ -38,7 +38,7 @@ pub fn normal_forms(path: &str) -> Option<Vec<String>> {
 
 /// Decodes needless escapes, drops `;` parameters, empty segments and `.`, and treats `\` as `/`. Returns `None` if the
 /// path contains `..`.
-pub fn normalized(path: &str) -> Option<String> {
+fn normalized(path: &str) -> Option<String> {
     joined(unescaped(path, ";/\\").split(['/', '\\']))
 }
 

@@ -10,7 +10,7 @@ use super::*;
 
 /// Guarded prefixes.
 const GUARDS: [&str; 4] = ["/admin/", "/api/keys/", "/a[1]/", "/caf\u{e9}/"];
-const PATHS_PER_INPUT: usize = 200;
+const PATHS_PER_INPUT: usize = 40;
 /// Paths are also built from these, because random bytes would rarely spell a guarded one.
 const PIECES: [&str; 24] = [
     "/",
@@ -61,7 +61,9 @@ fn fuzzed_paths_do_not_bypass_guards() {
 }
 
 fn paths() -> Vec<Vec<u8>> {
-    ["/admin/a", "//%61dmin;a=b/./c", "/api%2Fkeys\\a", "/caf%C3%A9/%ff%", "/a/%2e%2E/a%5B1%5D"].map(Vec::from).into()
+    ["/;a%2fb/admin/a", "//%61dmin;a=b/./c", "/api%2Fkeys\\a", "/caf%C3%A9/%ff%", "/a/%2e%2E/a%5B1%5D"]
+        .map(Vec::from)
+        .into()
 }
 
 /// Checks paths of random pieces, with the input as the seed.

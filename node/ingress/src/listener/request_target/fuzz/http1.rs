@@ -27,15 +27,26 @@ pub async fn check(input: &[u8]) {
     if scanned(input).await.len() >= READ_AHEAD_BYTES {
         return;
     }
-    let is_at_request = Arc::new(AtomicBool::new(true));
-    let reference = Reference { rest: input.iter().copied().collect(), is_at_request: Arc::clone(&is_at_request) };
-    let expected = serve(Box::new(reference), Arc::default(), &is_at_request).await;
+    let expected = expected_requests(input).await;
     for split in splits(input) {
         let size = split.read_sizes.front().copied();
         let queries = Arc::new(RawQueries::default());
         let stream = Box::new(EscapingStream::new(split, Arc::clone(&queries)));
         assert_eq!(serve(stream, queries, &AtomicBool::default()).await, expected, "after a read of {size:?}");
     }
+}
+
+#[tokio::test]
+async fn reference_escapes_targets_but_not_bodies() {
+    let requests = expected_requests(&corpus()[1]).await;
+    let found: Vec<_> = requests.iter().map(|request| (request.target.as_str(), request.body.as_deref())).collect();
+    assert_eq!(found, [("/%3C", Some(&b"GET /< HTTP/1.1\r\n\r\n"[..])), ("/?%3C", Some(&b""[..]))]);
+}
+
+async fn expected_requests(input: &[u8]) -> Vec<Received> {
+    let is_at_request = Arc::new(AtomicBool::new(true));
+    let reference = Reference { rest: input.iter().copied().collect(), is_at_request: Arc::clone(&is_at_request) };
+    serve(Box::new(reference), Arc::default(), &is_at_request).await
 }
 
 /// Gives hyper one byte at a time, so that it reads nothing beyond a request. Escapes the line that it reads next.
