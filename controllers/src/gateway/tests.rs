@@ -44,7 +44,7 @@ fn reconcile(manifests: &Value, services: &[GatewayService], valid_refs: &[Certi
     reconcile_with_ips(&["10.0.0.1".to_owned()], manifests, services, valid_refs)
 }
 
-/// Like `reconcile`, with these node addresses.
+/// Like `reconcile`, with a node for each of these addresses.
 fn reconcile_with_ips(
     ips: &[String],
     manifests: &Value,
@@ -52,10 +52,12 @@ fn reconcile_with_ips(
     valid_refs: &[CertificateRef],
 ) -> Plan {
     let (objects, valid_refs) = (objects(manifests), valid_refs.iter().cloned().collect());
-    let ips: Vec<Value> = ips.iter().map(|ip| json!({"type": "InternalIP", "address": ip})).collect();
-    let node = json!({"metadata": {"name": "a", "uid": "a"},
-        "status": {"conditions": [{"type": "Ready", "status": "True"}], "addresses": ips}});
-    let nodes: [Arc<Node>; 1] = [Arc::new(from_value(node).expect("a node"))];
+    let node = |ip: &String| {
+        let node = json!({"metadata": {"name": ip, "uid": ip}, "status": {
+            "conditions": [{"type": "Ready", "status": "True"}], "addresses": [{"type": "InternalIP", "address": ip}]}});
+        Arc::new(from_value(node).expect("a node"))
+    };
+    let nodes: Vec<Arc<Node>> = ips.iter().map(node).collect();
     let namespaces: [Arc<Namespace>; 0] = [];
     let (reserved_ports, services) = (BTreeSet::from([6443]), services.iter().cloned().collect());
     let web = Arc::new(from_value(json!({"metadata": {}, "spec": {"ports": [{"port": 80}]}})).expect("a service"));
