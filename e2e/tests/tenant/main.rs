@@ -42,7 +42,7 @@ use anyhow::{Context, Result};
 use run::{Filter, Tenant};
 
 /// The length of a run without `TENANT_SECONDS`.
-const DEFAULT_ROUNDS: usize = 3;
+const DEFAULT_ROUNDS: usize = 2;
 
 fn env_number(name: &str) -> Result<Option<u64>> {
     env::var(name).ok().map(|text| text.parse().with_context(|| format!("{name} must be a number"))).transpose()

@@ -1,9 +1,9 @@
 //! A marker shows that the nodes have acted on a round. Without one, the invariants would hold before the tenant's
 //! objects had any effect.
 //!
-//! It is a workload, a NetworkPolicy, a LoadBalancer Service and an Ingress in a third namespace, created after the
-//! round's last write. Watches deliver changes in order, so a node that serves the marker has seen the round. Its pods
-//! pull the neighbor's image, and so also show what a new pod of the neighbor would run.
+//! It is a workload, a NetworkPolicy, a LoadBalancer Service and an Ingress with TLS in a third namespace, created
+//! after the round's last write. Watches deliver changes in order, so a node that serves the marker has seen the round.
+//! Its pods pull the neighbor's image, and so also show what a new pod of the neighbor would run.
 
 use anyhow::Result;
 use e2e::Cluster;
@@ -16,6 +16,7 @@ pub const NAMESPACE: &str = "marker";
 /// No other Service uses a port from here on.
 const FIRST_PORT: usize = 20_000;
 const PORTS: usize = 5_000;
+const SECRETS: &str = "/api/v1/namespaces/marker/secrets";
 const POLICIES: &str = "/apis/networking.k8s.io/v1/namespaces/marker/networkpolicies";
 
 pub struct Marker {
@@ -32,6 +33,7 @@ pub fn set_up(admin: &Api) -> Result<()> {
 impl Marker {
     pub fn create(admin: &Api, round: usize) -> Result<Marker> {
         let marker = Marker { name: format!("round-{round}"), port: u16::try_from(FIRST_PORT + round % PORTS)? };
+        neighbor::create_tls_secret(admin, &format!("{NAMESPACE}/{}", marker.name), &marker.host())?;
         for (collection, spec) in marker.specs() {
             admin.call(Method::POST, collection, &json!({"metadata": {"name": marker.name}, "spec": spec}))?;
         }
@@ -39,7 +41,7 @@ impl Marker {
     }
 
     pub fn delete(self, admin: &Api) -> Result<()> {
-        for (collection, _) in self.specs() {
+        for collection in self.specs().map(|(collection, _)| collection).into_iter().chain([SECRETS]) {
             admin.call(Method::DELETE, &format!("{collection}/{}", self.name), &Value::Null)?;
         }
         Ok(())
@@ -51,13 +53,17 @@ impl Marker {
         for worker in &cluster.workers {
             let url = format!("http://{}:{}/", worker.host.address, self.port);
             probes.push(Probe::external("marker's load balancer", url));
-            probes.push(Probe::ingress(&format!("http://{}.marker.test/", self.name), worker));
+            probes.push(Probe::ingress(&format!("https://{}/", self.host()), worker));
         }
         probes
     }
 
     pub fn dns_name(&self) -> String {
         format!("{}.{NAMESPACE}.svc.cluster.local", self.name)
+    }
+
+    fn host(&self) -> String {
+        format!("{}.marker.test", self.name)
     }
 
     /// Each object's collection and spec.
@@ -76,12 +82,13 @@ impl Marker {
         });
         let backend = json!({"service": {"name": self.name, "port": {"number": self.port}}});
         let path = json!({"path": "/", "pathType": "Prefix", "backend": backend});
-        let rule = json!({"host": format!("{}.marker.test", self.name), "http": {"paths": [path]}});
+        let rule = json!({"host": self.host(), "http": {"paths": [path]}});
+        let ingress = json!({"rules": [rule], "tls": [{"hosts": [self.host()], "secretName": self.name}]});
         let selector = json!({"matchLabels": labels});
         [
             (POLICIES, json!({"podSelector": selector, "ingress": [{}]})),
             ("/api/v1/namespaces/marker/services", service),
-            ("/apis/networking.k8s.io/v1/namespaces/marker/ingresses", json!({"rules": [rule]})),
+            ("/apis/networking.k8s.io/v1/namespaces/marker/ingresses", ingress),
             ("/apis/apps/v1/namespaces/marker/daemonsets", json!({"selector": selector, "template": template})),
         ]
     }

@@ -10,6 +10,7 @@ use crate::api::{Api, items};
 pub const NAMESPACE: &str = "shop";
 /// The value of `--ingress-default-certificate`.
 pub const DEFAULT_CERTIFICATE: &str = "kube-system/wildcard";
+pub const DEFAULT_CERTIFICATE_HOST: &str = "*.apps.test";
 
 // These are in `neighbor.yaml`.
 pub const IMAGE: &str = "thecraftman/docker-demo";
@@ -44,12 +45,7 @@ const MANIFEST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/tenant/neighb
 /// Creates the namespace's objects, and waits until they have their status.
 pub fn set_up(cluster: &Cluster, admin: &Api) -> Result<()> {
     admin.call(Method::POST, "/api/v1/namespaces", &json!({"metadata": {"name": NAMESPACE}}))?;
-    for (secret, host) in [(DEFAULT_CERTIFICATE, "*.apps.test"), ("shop/shop", "shop.apps.test")] {
-        let (namespace, name) = secret.split_once('/').unwrap_or_default();
-        let mut secret = json!({"metadata": {"name": name}, "type": "kubernetes.io/tls"});
-        add_certificate(&mut secret, host)?;
-        admin.call(Method::POST, &format!("/api/v1/namespaces/{namespace}/secrets"), &secret)?;
-    }
+    create_tls_secret(admin, "shop/shop", "shop.apps.test")?;
     cluster.kubectl(&["create", "-n", NAMESPACE, "-f", MANIFEST])?;
     let has_addresses = |it: &Value| items(&it["status"]["loadBalancer"]["ingress"]).len() == cluster.workers.len();
     cluster.wait("the neighbor's pods and addresses", seconds(180), || {
@@ -60,6 +56,14 @@ pub fn set_up(cluster: &Cluster, admin: &Api) -> Result<()> {
         Ok((is_ready && has_addresses(&service) && items(&ingresses["items"]).iter().all(has_addresses)).then_some(()))
     })?;
     cluster.kubectl(&["exec", "-n", NAMESPACE, "web-a", "--", "sh", "-c", "echo orders >/data/file"]).map(drop)
+}
+
+/// Creates the Secret `NAMESPACE/NAME`.
+pub fn create_tls_secret(admin: &Api, key: &str, host: &str) -> Result<()> {
+    let (namespace, name) = key.split_once('/').unwrap_or_default();
+    let mut secret = json!({"metadata": {"name": name}, "type": "kubernetes.io/tls"});
+    add_certificate(&mut secret, host)?;
+    admin.call(Method::POST, &format!("/api/v1/namespaces/{namespace}/secrets"), &secret).map(drop)
 }
 
 /// Gives a Secret a self-signed certificate for DNS names that are separated by commas. It is also its own CA.

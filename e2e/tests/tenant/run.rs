@@ -16,7 +16,7 @@ use crate::{
     backup,
     generators::{BACKEND, CERTIFICATE_NAMES_KEY, GENERATORS, POD_PORT, restricted_pod_spec},
     images,
-    invariants::{ObservedState, violations},
+    invariants::{Answers, ObservedState, violations},
     manual::{self, NAMESPACE},
     marker::{self, Marker},
     neighbor,
@@ -80,6 +80,8 @@ impl Tenant {
         let flags = ["--ingress-default-certificate", neighbor::DEFAULT_CERTIFICATE];
         let cluster = Cluster::start_with_server_flags("tenant", &["a --vxlan", "b --vxlan"], &flags)?;
         let admin = Api::admin(&cluster)?;
+        // Before the first Ingress, because nodes are slow to look for a missing Secret again.
+        neighbor::create_tls_secret(&admin, neighbor::DEFAULT_CERTIFICATE, neighbor::DEFAULT_CERTIFICATE_HOST)?;
         let mut writer = Writer::new(manual::set_up_tenant(&cluster, &admin)?);
         let resources = admin.discover()?;
         let mut plan =
@@ -160,6 +162,7 @@ impl Tenant {
                 let is_expected = answer.as_ref().is_ok_and(|answer| !serves_page || answer.contains(neighbor::PAGE));
                 ensure!(is_expected, "{subject}: {answer:?}");
             }
+            ensure_nodes_agree(&observed.answers)?;
             Ok(changes.is_empty().then_some(observed))
         })?;
         for (subject, answer) in &observed.answers {
@@ -172,10 +175,11 @@ impl Tenant {
     fn wait_for(&self, marker: &Marker) -> Result<()> {
         let probes = marker.probes(&self.cluster);
         wait("answer from the marker", MARKER_TIMEOUT, || {
-            for (subject, answer) in self.observer.send(&self.admin, &probes)? {
+            let answers = self.observer.send(&self.admin, &probes)?;
+            for (subject, answer) in &answers {
                 ensure!(answer.as_ref().is_ok_and(|answer| answer.contains(neighbor::PAGE)), "{subject}: {answer:?}");
             }
-            Ok(Some(()))
+            ensure_nodes_agree(&answers).map(Some)
         })
     }
 
@@ -250,6 +254,16 @@ impl Writer {
         object["metadata"]["resourceVersion"] = existing.body["metadata"]["resourceVersion"].clone();
         self.api.send(Method::PUT, path, &object)
     }
+}
+
+/// Each node has a fallback certificate of its own, so equal answers show that the nodes have loaded the real one.
+fn ensure_nodes_agree(answers: &Answers) -> Result<()> {
+    let mut by_request = BTreeMap::new();
+    for (subject, answer) in answers {
+        let request = subject.rsplit_once(" at ").map_or(subject.as_str(), |(request, _node)| request);
+        ensure!(*by_request.entry(request).or_insert(answer) == answer, "the nodes differ for {request}");
+    }
+    Ok(())
 }
 
 /// The reason for a refusal, or the start of what was written.
