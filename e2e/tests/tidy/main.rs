@@ -1,6 +1,8 @@
-//! Enforces the rules in ARCHITECTURE.md: allowed crate dependencies, pure modules, and document format.
+//! Enforces the rules in ARCHITECTURE.md: allowed crate dependencies, pure modules, and document format. Also checks
+//! that the statements on multi-tenancy have tests.
 
 mod purity;
+mod statements;
 
 use std::{
     fs,
