@@ -82,8 +82,8 @@ struct Input {
     name_conflict: Option<ObjectRef>,
     /// The ServiceAccount that the HelmChart names does not exist.
     is_account_missing: bool,
-    /// The nodes with the control plane's label, if the Job is cluster-admin.
-    server_nodes: Vec<Arc<Node>>,
+    /// The nodes that may run the Job, if it is cluster-admin.
+    trusted_nodes: Vec<Arc<Node>>,
     is_namespace_terminating: bool,
     is_crd_terminating: bool,
     default_image: String,
@@ -200,7 +200,7 @@ fn run(plan: Plan, input: &Input, command: &Command) -> Plan {
 }
 
 fn start_job(mut plan: Plan, input: &Input, command: &Command, retries: u32) -> Plan {
-    if let Some(failure) = access::obstacle(input) {
+    if let Some(failure) = access::failed_precondition(input) {
         // The objects in question are not watched.
         return plan.then(status::update(input, failure)).requeue_after(Some(INITIAL_BACKOFF));
     }

@@ -227,6 +227,7 @@ async fn node_modifies_only_its_own_objects() {
         // Fields that affect scheduling.
         ("PATCH", "/api/v1/nodes/a", label("node-role.kubernetes.io/control-plane"), 403),
         ("PATCH", "/api/v1/nodes/a", label("node-restriction.kubernetes.io/x"), 403),
+        ("PATCH", "/api/v1/nodes/a", label(kinds::policy::helm_chart::TRUSTED_NODE_LABEL), 403),
         ("PATCH", "/api/v1/nodes/a/status", label("node-restriction.kubernetes.io/x"), 403),
         ("PATCH", "/api/v1/nodes/a", json!({"spec": {"taints": taint}}), 403),
         ("PATCH", "/api/v1/nodes/a", json!({"spec": {"podCIDR": "10.244.9.0/24"}}), 403),

@@ -5,10 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use api::{
-    meta,
-    well_known::{CONTROL_PLANE_LABEL, HELM_CHART_LABEL},
-};
+use api::{meta, well_known::HELM_CHART_LABEL};
 use client::{Change, Client, DeleteOptions, DynamicEvent, Key, ListParams, Metadata, NotSynced, Object, object};
 use http::Method;
 use jiff::Timestamp;
@@ -23,7 +20,9 @@ use k8s_openapi::{
 use kinds::{
     catalog::{Catalog, core},
     kind::Kind,
-    policy::helm_chart::{self, CHARTS, CONFIGS, GROUP, JOB_OBJECT_PREFIX, Source, WRITER_NAMESPACE_ANNOTATION},
+    policy::helm_chart::{
+        self, CHARTS, CONFIGS, GROUP, JOB_OBJECT_PREFIX, Source, TRUSTED_NODE_LABELS, WRITER_NAMESPACE_ANNOTATION,
+    },
 };
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -149,8 +148,10 @@ impl Controller for HelmController {
         match input.chart.service_account() {
             Some(name) => input.is_account_missing = self.get::<ServiceAccount>(&key.namespace, name).await?.is_none(),
             None => {
-                input.server_nodes = self.caches.nodes.read()?.list();
-                input.server_nodes.retain(|node| object::label(&**node, CONTROL_PLANE_LABEL).is_some());
+                input.trusted_nodes = self.caches.nodes.read()?.list();
+                input
+                    .trusted_nodes
+                    .retain(|node| TRUSTED_NODE_LABELS.iter().any(|key| object::label(&**node, key).is_some()));
             }
         }
         // After the Job, so that the release includes everything that a finished Job wrote.

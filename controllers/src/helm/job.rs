@@ -170,7 +170,7 @@ fn pod_spec(input: &Input, command: &Command, account: &ObjectRef, secret: &Obje
         pod["dnsPolicy"] = "Default".into();
         pod["tolerations"] = json!(BOOTSTRAP_TAINTS.map(|key| json!({"key": key, "operator": "Exists"})));
     }
-    access::keep_off_workers(&mut pod, &input.server_nodes);
+    access::keep_on_trusted_nodes(&mut pod, &input.trusted_nodes);
     pod
 }
 
@@ -216,11 +216,13 @@ pub fn phase(pod: &WholePod) -> &str {
 /// Describes what an unfinished Job waits for, such as a node or an image.
 pub(super) fn progress(input: &Input) -> &str {
     let waiting = container_states(input).find_map(|state| state.waiting.as_ref()?.message.as_deref());
+    waiting.or(scheduling_failure(input)).unwrap_or("Waiting for the Job to finish")
+}
+
+/// Returns the scheduler's message about a pod that it cannot place.
+pub(super) fn scheduling_failure(input: &Input) -> Option<&str> {
     let mut conditions = pods(input).filter_map(|pod| pod.status.as_ref()?.conditions.as_ref()).flatten();
-    let unscheduled = conditions.find(|condition| condition.type_ == "PodScheduled" && condition.status == "False");
-    waiting
-        .or(unscheduled.and_then(|condition| condition.message.as_deref()))
-        .unwrap_or("Waiting for the Job to finish")
+    conditions.find(|condition| condition.type_ == "PodScheduled" && condition.status == "False")?.message.as_deref()
 }
 
 /// Returns Helm's error, or why the Job ended without one.

@@ -5,7 +5,7 @@ use client::object;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Value, json};
 
-use super::{HelmChart, Input, job};
+use super::{HelmChart, Input, access, job};
 use crate::framework::plan::{EventNote, Step, Write, reference};
 
 pub enum State {
@@ -38,7 +38,13 @@ pub(super) fn update(input: &Input, state: State) -> Step {
             let is_retry = input.job.as_ref().is_some_and(|job| job::retries(job) > 0);
             let failed = old("Failed").filter(|_| is_retry).cloned();
             let failed = failed.unwrap_or_else(|| condition("Failed", false, "JobRunning", ""));
-            (condition("Ready", false, "JobRunning", job::progress(input)), failed, None)
+            match access::no_ready_node(input) {
+                Some(message) => {
+                    let ready = condition("Ready", false, "NoReadyNode", &message);
+                    (ready, failed, Some(EventNote::warning("NoReadyNode", message)))
+                }
+                None => (condition("Ready", false, "JobRunning", job::progress(input)), failed, None),
+            }
         }
         State::Deployed => {
             let message = format!("Deployed the release in namespace {}", chart.target_namespace());

@@ -1,5 +1,5 @@
 use k8s_openapi::ByteString;
-use kinds::policy::helm_chart::{CHARTS, Source, WRITER_NAMESPACE_ANNOTATION};
+use kinds::policy::helm_chart::{CHARTS, Source, TRUSTED_NODE_LABEL, WRITER_NAMESPACE_ANNOTATION};
 use serde::de::DeserializeOwned;
 
 use super::*;
@@ -209,11 +209,27 @@ fn cluster_admin_job_runs_only_on_servers() {
     assert_eq!(created_job(&input)["spec"]["template"]["spec"].get("affinity"), None);
     let taint = |key: &str| json!({"key": key, "effect": "NoSchedule"});
     let taints = [taint("dedicated"), taint("node.kubernetes.io/disk-pressure")];
-    input.server_nodes = vec![Arc::new(typed(json!({"metadata": {}, "spec": {"taints": taints}})))];
+    input.trusted_nodes = vec![Arc::new(typed(json!({"metadata": {}, "spec": {"taints": taints}})))];
     let pod = created_job(&input)["spec"]["template"]["spec"].take();
     let required = &pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
     assert_eq!(required["nodeSelectorTerms"][0]["matchExpressions"][0]["key"], "node-role.kubernetes.io/control-plane");
+    assert_eq!(required["nodeSelectorTerms"][1]["matchExpressions"][0]["key"], TRUSTED_NODE_LABEL);
     assert_eq!(pod["tolerations"], json!([{"key": "dedicated", "operator": "Exists"}]));
+}
+
+#[test]
+fn unschedulable_job_reports_that_no_trusted_node_is_ready() {
+    for (ready, expected) in [("Unknown", "NoReadyNode"), ("True", "JobRunning")] {
+        let mut input = input(&json!({}));
+        let node = json!({"metadata": {}, "status": {"conditions": [{"type": "Ready", "status": ready}]}});
+        input.trusted_nodes = vec![Arc::new(typed(node))];
+        let pod_spec = created_job(&input)["spec"]["template"]["spec"].take();
+        run_job(&mut input, "Pending");
+        let unschedulable = json!({"type": "PodScheduled", "status": "False", "message": "0/2 nodes are available"});
+        input.pods[0].spec = Some(typed(pod_spec));
+        input.pods[0].status = Some(typed(json!({"conditions": [unschedulable]})));
+        assert_eq!(summary(&plan(&input)), expected);
+    }
 }
 
 #[test]

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use api::json::{items, non_empty_str};
+use api::{
+    json::{items, non_empty_str},
+    well_known::CONTROL_PLANE_LABEL,
+};
 use serde_json::Value;
 
 pub const GROUP: &str = "helm.cattle.io";
@@ -18,6 +21,12 @@ pub const JOB_OBJECT_PREFIX: &str = "helm-job-";
 /// On a release Secret or HelmChartConfig whose writer was trusted with no more than the namespace in the value.
 /// Admission sets it, and the controller gives such an object only to a Job that runs as a ServiceAccount there.
 pub const WRITER_NAMESPACE_ANNOTATION: &str = "minik8s.io/helm-writer-namespace";
+
+/// Lets a worker run cluster-admin Jobs. NodeRestriction keeps a node from setting it.
+pub const TRUSTED_NODE_LABEL: &str = "node-restriction.kubernetes.io/helm-cluster-admin";
+
+/// A node with one of these labels may run cluster-admin Jobs.
+pub const TRUSTED_NODE_LABELS: [&str; 2] = [CONTROL_PLANE_LABEL, TRUSTED_NODE_LABEL];
 
 /// A referenced object in the HelmChart's namespace.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -64,5 +64,7 @@
 - name: a cluster-admin chart without a server's node
   objects: [Node: {}, &system {HelmChart: {metadata: {namespace: kube-system}}}]
   findings: [Warning helm-cluster-admin .. worker]
+- name: a cluster-admin chart with a trusted worker
+  objects: [Node: {metadata: {labels: {node-restriction.kubernetes.io/helm-cluster-admin: "true"}}}, *system]
 - name: a cluster-admin chart with a server's node
   objects: [Node: {metadata: {labels: {node-role.kubernetes.io/control-plane: "true"}}}, *system]
