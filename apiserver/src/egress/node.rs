@@ -128,7 +128,7 @@ pub async fn tunnel(mut context: RequestContext) -> Result<Response<Body>, Statu
     let location = location(&context.app.egress, node_of(&pod)?)?;
     let upgrade = header_text(&context.parts.headers, header::UPGRADE);
     if !UPGRADES.iter().any(|known| upgrade.eq_ignore_ascii_case(known)) {
-        return Err(Status::bad_request(format!("this request requires an upgrade to one of {}", UPGRADES.join(", "))));
+        return Err(Status::upgrade_required(UPGRADES));
     }
     let Some(client) = context.parts.extensions.remove::<OnUpgrade>() else {
         return Err(Status::bad_request("this connection cannot be upgraded: use HTTP/1.1"));

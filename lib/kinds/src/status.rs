@@ -2,11 +2,17 @@
 
 use std::collections::HashSet;
 
-use api::meta::cause::{Cause, CauseReason};
+use api::{
+    json::items,
+    meta::cause::{Cause, CauseReason},
+};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::kind::Kind;
+
+/// The field in the cause of [`Status::upgrade_required`]: the HTTP header.
+const UPGRADE_FIELD: &str = "Upgrade";
 
 /// The machine-readable reason of a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -185,6 +191,18 @@ impl Status {
         Self::new(Reason::BadRequest, detail)
     }
 
+    /// An exec, attach or port-forward asked for none of the `protocols`.
+    pub fn upgrade_required(protocols: &[&str]) -> Self {
+        let mut status =
+            Self::bad_request(format!("this request requires an upgrade to one of {}", protocols.join(", ")));
+        status.details.causes.push(Cause {
+            reason: CauseReason::FieldValueRequired,
+            message: "Required value".to_owned(),
+            field: UPGRADE_FIELD.to_owned(),
+        });
+        status
+    }
+
     /// `action` is the verb that the resource does not support, such as `create`.
     pub fn method_not_allowed(kind: &Kind, action: &str) -> Self {
         let message = format!("{action} is not supported on resources of kind \"{}\"", kind.resource());
@@ -267,6 +285,12 @@ impl Serialize for Status {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.to_json().serialize(serializer)
     }
+}
+
+/// Whether a `v1.Status` object is that of [`Status::upgrade_required`].
+pub fn is_upgrade_required(status: &Value) -> bool {
+    let reason = json!(CauseReason::FieldValueRequired);
+    items(&status["details"], "causes").iter().any(|cause| cause["reason"] == reason && cause["field"] == UPGRADE_FIELD)
 }
 
 /// Returns the response to a delete that removed the object at once.

@@ -25,7 +25,7 @@ use serde_json::Value;
 use super::{
     entries,
     grouping::was_created,
-    holes::{EXTRA_ZERO_BYTES, MAX_TRANSFERRED_ZERO_BYTES, ZeroLimited},
+    holes::{self, ZeroLimited},
     hook_admission,
     manifest::{SavedVolume, VOLUMES_DIR, is_reclaimed},
     node_client::NodeClient,
@@ -49,14 +49,28 @@ const MAX_WAIT: Duration = Duration::from_secs(6 * 3600);
 /// Pods choose the paths in a reason.
 const MAX_REASON_CHARS: usize = 400;
 
-/// Returns all volumes, each with its data or the reason why that is missing. Prints nothing if `is_quiet`.
+pub struct Captured {
+    /// All volumes, each with its data or the reason why that is missing.
+    pub volumes: Vec<SavedVolume>,
+    /// The pods that were frozen because admission denied their hooks, each with the reason.
+    pub skipped_hooks: Vec<String>,
+}
+
+/// Prints nothing if `is_quiet`.
 pub async fn capture_all(
     server: &AdminClient,
     writer: &SharedWriter,
     groups: Vec<Vec<SavedVolume>>,
     is_quiet: bool,
-) -> Result<Vec<SavedVolume>> {
-    let mut capturer = Capturer { server, writer, is_quiet, failed_nodes: BTreeMap::new(), costs: BTreeMap::new() };
+) -> Result<Captured> {
+    let mut capturer = Capturer {
+        server,
+        writer,
+        is_quiet,
+        failed_nodes: BTreeMap::new(),
+        costs: BTreeMap::new(),
+        skipped_hooks: Vec::new(),
+    };
     let mut volumes = Vec::new();
     for (index, group) in groups.into_iter().enumerate() {
         // Numbered, because the repository takes paths in ascending order.
@@ -71,7 +85,7 @@ pub async fn capture_all(
             }
         }
     }
-    Ok(volumes)
+    Ok(Captured { volumes, skipped_hooks: capturer.skipped_hooks })
 }
 
 struct Capturer<'a> {
@@ -82,6 +96,7 @@ struct Capturer<'a> {
     failed_nodes: BTreeMap<String, String>,
     /// By namespace.
     costs: BTreeMap<String, Cost>,
+    skipped_hooks: Vec<String>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -101,10 +116,15 @@ impl Capturer<'_> {
         for volume in group {
             version = self.check_available(volume).await?;
         }
+        let hook_admission::Decision { admitted, denied } = hook_admission::admit(self.server, group).await?;
+        if let Some(denial) = denied.values().next().filter(|_| version == 0) {
+            bail!("{denial:#}; upgrade node {}, so that it can skip the hook", first.node());
+        }
         let limits = Limits {
             capacity_bytes: group.iter().map(SavedVolume::capacity_bytes).max().unwrap_or_default(),
             hook_seconds: hooks::MAX_TOTAL_TIME.saturating_sub(cost.hook_time).as_secs(),
-            admitted_hooks: hook_admission::admit(self.server, group).await?,
+            admitted_hooks: admitted,
+            denied_pod_uids: denied.keys().cloned().collect(),
         };
         let has_hooks = !limits.admitted_hooks.is_empty();
 
@@ -135,6 +155,7 @@ impl Capturer<'_> {
                 bail!(missing_directory(volume));
             }
         }
+        self.skipped_hooks.extend(denied.values().map(reason));
         if !self.is_quiet {
             let frozen = summary.frozen_millis.map(|millis| format!(", frozen for {millis} ms")).unwrap_or_default();
             println!("{subject}: {}{frozen}", size(volumes.iter().map(|volume| volume.bytes).sum()));
@@ -174,7 +195,7 @@ impl Capturer<'_> {
     ) -> Result<(Vec<SavedVolume>, Summary)> {
         let progress = (!self.is_quiet).then(|| Progress::start(&format!("backing up {subject}"), 0));
         let done = progress.as_ref().map(|progress| Arc::clone(&progress.done)).unwrap_or_default();
-        let allowance = limits.capacity_bytes.min(MAX_TRANSFERRED_ZERO_BYTES) + EXTRA_ZERO_BYTES;
+        let allowance = holes::allowance(limits.capacity_bytes);
         let ids = group.iter().map(SavedVolume::id).collect();
         let skips_holes = version > 0;
         let request =

@@ -39,6 +39,8 @@ pub struct Created {
     pub left_out: Vec<String>,
     /// The volumes whose data is saved, but which the snapshot may lack.
     pub late: Vec<String>,
+    /// The pods that were frozen because admission denied their hooks, each with the reason.
+    pub skipped_hooks: Vec<String>,
 }
 
 pub async fn run(CreateBackup { repository, server }: CreateBackup) -> Result<()> {
@@ -85,14 +87,18 @@ pub async fn create(server: &AdminClient, repository: Arc<Repository>, scheduled
         writer.add_file(OBJECTS_FILE, lines).await?;
         writer.add_file(SNAPSHOT_FILE, snapshot).await?;
         drop(progress);
-        manifest.volumes.extend(capture_all(server, &writer, plan.groups, scheduled).await?);
+        let captured = capture_all(server, &writer, plan.groups, scheduled).await?;
+        manifest.volumes.extend(captured.volumes);
         let _progress = (!scheduled).then(|| Progress::start("completing the backup", 0));
         writer.add_file(MANIFEST_FILE, serde_json::to_vec(&manifest)?).await?;
-        writer.commit(manifest.summary()).await
+        anyhow::Ok((writer.commit(manifest.summary()).await?, captured.skipped_hooks))
     }
     .await;
     writer.close().await;
-    let backup = backup?;
+    let (backup, skipped_hooks) = backup?;
+    for denial in &skipped_hooks {
+        warn(scheduled, &format!("skipped the hooks and froze {denial}"));
+    }
     for volume in &plan.unsupported {
         warn(scheduled, &format!("the data of {volume} is not backed up: it is not of the local provisioner"));
     }
@@ -103,7 +109,7 @@ pub async fn create(server: &AdminClient, repository: Arc<Repository>, scheduled
             late.push(volume.to_string());
         }
     }
-    Ok(Created { backup, left_out, late })
+    Ok(Created { backup, left_out, late, skipped_hooks })
 }
 
 /// Returns the UID of the namespace `kube-system`, which neither a restore nor a new CA changes.

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use node::volumes::backup::protocol::{self, Entry, Kind, Summary, Visitor};
 
 use super::{
-    holes::{self, EXTRA_ZERO_BYTES, Filled},
+    holes::{self, Filled},
     manifest::{SavedVolume, local_handle},
 };
 
@@ -29,7 +29,7 @@ pub fn store(
     volumes: &mut [SavedVolume],
     progress: &AtomicU64,
 ) -> io::Result<Summary> {
-    let mut zero_allowance = EXTRA_ZERO_BYTES;
+    let mut zero_allowances = Vec::from_iter(volumes.iter().map(|volume| holes::allowance(volume.capacity_bytes())));
     let mut open_dirs = OpenDirectories::default();
     protocol::read_entries(input, &mut |entry, content| {
         open_dirs.add(&entry)?;
@@ -37,15 +37,16 @@ pub fn store(
             Path::new(&entry.path).starts_with(handle)
                 && !matches!(&entry.kind, Kind::HardLink(target) if !Path::new(target).starts_with(handle))
         };
-        let volume = volumes.iter_mut().find(|volume| local_handle(&volume.persistent_volume).is_some_and(is_in));
-        let volume = volume.ok_or_else(|| io::Error::other("the node sent a file of another volume"))?;
+        let index = volumes.iter().position(|volume| local_handle(&volume.persistent_volume).is_some_and(is_in));
+        let index = index.ok_or_else(|| io::Error::other("the node sent a file of another volume"))?;
+        let volume = &mut volumes[index];
         if volume.path.is_none() {
             volume.path = Some(dir.join(volume.id().handle));
         }
         volume.bytes = volume.bytes.saturating_add(entry.size());
         let content = &mut Counted { content, progress };
         let added = match &entry.kind {
-            Kind::SparseFile { size, extents } if holes::fit(*size, entry.size(), &mut zero_allowance) => {
+            Kind::SparseFile { size, extents } if holes::fit(*size, entry.size(), &mut zero_allowances[index]) => {
                 let plain = Entry { kind: Kind::File(*size), ..entry.clone() };
                 writer.try_add(&to_stored(plain, dir), &mut Filled::new(content, *size, extents))
             }

@@ -5,13 +5,19 @@ use std::{
     ops::Range,
 };
 
-/// A volume's sparse files are stored as plain files, which restic and earlier releases restore as they are, while
-/// their holes exceed their data by at most this much.
-pub const EXTRA_ZERO_BYTES: u64 = 256 << 20;
-/// What an agent of an earlier release, which knows no holes, may send or receive as zeros for one volume.
+/// What a volume may have in zeros beyond its capacity.
+const EXTRA_ZERO_BYTES: u64 = 256 << 20;
+/// Caps the capacity that counts for [`allowance`], which a claim's author chooses. An agent of an earlier release,
+/// which knows no holes, also receives at most this much as zeros for one volume.
 pub const MAX_TRANSFERRED_ZERO_BYTES: u64 = 64 << 30;
 /// The smallest hole on common file systems.
 const BLOCK_BYTES: usize = 4096;
+
+/// Returns by how much a volume's zeros may exceed its data. Within that, its sparse files are stored as plain files,
+/// which restic and earlier releases restore as they are.
+pub fn allowance(capacity_bytes: u64) -> u64 {
+    capacity_bytes.min(MAX_TRANSFERRED_ZERO_BYTES) + EXTRA_ZERO_BYTES
+}
 
 /// Takes a sparse file's holes from `allowance`. Returns false if they do not fit. As many as it has data are free.
 pub fn fit(size: u64, data_bytes: u64, allowance: &mut u64) -> bool {
@@ -90,6 +96,16 @@ mod tests {
             let mut content = Vec::new();
             Filled::new(&mut &b"abc"[..], 5, &extents).read_to_end(&mut content).expect("read");
             assert_eq!(content, expected);
+        }
+    }
+
+    #[test]
+    fn holes_fit_within_the_capped_capacity() {
+        const GIB: u64 = 1 << 30;
+        for (size, data, capacity, expected) in
+            [(10 * GIB, GIB, 20 * GIB, true), (4000 * GIB, 0, 10 << 20, false), (4000 * GIB, 0, 8000 * GIB, false)]
+        {
+            assert_eq!(fit(size, data, &mut allowance(capacity)), expected, "{size} in {capacity}");
         }
     }
 

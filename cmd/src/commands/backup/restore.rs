@@ -10,12 +10,14 @@ mod namespace;
 mod placement;
 mod server;
 mod source;
+#[cfg(test)]
+mod tests;
 mod volumes;
 
 use anyhow::{Result, ensure};
 use tokio::task::spawn_blocking;
 
-use self::source::Source;
+use self::source::{MissingVolumeError, Source};
 use super::{create::cluster_id, manifest::SavedVolume};
 use crate::{
     cli::{flags::backup::RestoreBackup, output},
@@ -53,6 +55,13 @@ fn print_restored(volume: &SavedVolume) {
 /// Prints the errors of steps that did not stop the others, and fails if there are any.
 fn report(errors: &[anyhow::Error], subject: &str) -> Result<()> {
     report_with_advice(errors, subject, "run this again to continue")
+}
+
+fn report_volumes(errors: &[anyhow::Error]) -> Result<()> {
+    if errors.iter().all(|error| error.is::<MissingVolumeError>()) {
+        return report_with_advice(errors, "volumes", "the lines above say how to continue");
+    }
+    report(errors, "volumes")
 }
 
 fn report_with_advice(errors: &[anyhow::Error], subject: &str, advice: &str) -> Result<()> {

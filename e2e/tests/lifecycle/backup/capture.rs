@@ -158,8 +158,20 @@ fn failing_hook_costs_only_its_volume_and_holes_cost_nothing() -> Result<()> {
 
     exec(cluster, "app-0", "echo later >/data/file")?;
     exec(cluster, "other-0", "echo later >>/data/file")?;
+    annotate(cluster, r#"pre-hook=["false"]"#)?;
+    backups.fails(cluster, "create", "exited with 1")?;
+    assert_eq!(complete_backups(cluster, &backups)?.len(), 1);
+    assert_eq!([restored("app")?.trim(), restored("other")?.trim()], ["first", "later"]);
+    ensure!(fs::metadata(volume_dir(cluster, "other")?.join("file"))?.len() > 4000 << 30);
+    backups.fails(cluster, "restore -n default --claim data-app-0 --overwrite", "not overwritten from an earlier")?;
+
+    cluster.kubectl(&["create", "namespace", "late"])?;
+    backups.fails(cluster, "create", "is incomplete")?;
+    backups.run(cluster, "restore -n late")?;
+
+    // A denied hook does not run, so it cannot fail.
     let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CONNECT"], "resources": ["pods/exec"]});
-    let validation = json!({"expression": "object.command[0] != 'true'"});
+    let validation = json!({"expression": "!(object.command[0] in ['true', 'false'])"});
     let object = |kind: &str, spec: Value| json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": "exec"}, "spec": spec});
     cluster.create(&[
         object(
@@ -169,14 +181,8 @@ fn failing_hook_costs_only_its_volume_and_holes_cost_nothing() -> Result<()> {
         object("ValidatingAdmissionPolicyBinding", json!({"policyName": "exec", "validationActions": ["Deny"]})),
     ])?;
     cluster.wait("denial", seconds(60), || Ok(cluster.kubectl(&["exec", "app-0", "--", "true"]).err()))?;
-    backups.fails(cluster, "create", "its hook may not run")?;
-    assert_eq!(complete_backups(cluster, &backups)?.len(), 1);
-    assert_eq!([restored("app")?.trim(), restored("other")?.trim()], ["first", "later"]);
-    ensure!(fs::metadata(volume_dir(cluster, "other")?.join("file"))?.len() > 4000 << 30);
-
-    cluster.kubectl(&["create", "namespace", "late"])?;
-    backups.fails(cluster, "create", "is incomplete")?;
-    backups.run(cluster, "restore -n late")?;
+    backups.run(cluster, "create")?;
+    assert_eq!(complete_backups(cluster, &backups)?.len(), 2);
     backups.run(cluster, "verify")?;
     let restic = e2e::tools::find("restic")?;
     let dir = cluster.dir.path().display();

@@ -49,7 +49,12 @@ fn streams() -> Vec<Vec<u8>> {
 /// Without their lengths, frames are JSON, which is mutated structurally.
 fn frame_bodies() -> Vec<Vec<u8>> {
     let hook = HookCommand { pod_uid: "u".to_owned(), container: "c".to_owned(), command: vec!["sync".to_owned()] };
-    let limits = Limits { capacity_bytes: 1, hook_seconds: 2, admitted_hooks: vec![hook] };
+    let limits = Limits {
+        capacity_bytes: 1,
+        hook_seconds: 2,
+        admitted_hooks: vec![hook],
+        denied_pod_uids: vec!["u".to_owned()],
+    };
     let requests =
         [Request::CaptureWithLimits { volumes: vec![Volume::default()], limits }, Request::Restore(Restore::default())];
     let frames = entries().map(Frame::Entry).into_iter().chain(requests.map(Frame::Request));

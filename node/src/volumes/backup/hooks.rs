@@ -81,9 +81,12 @@ impl<'a> HookRunner<'a> {
         HookRunner { limits, elapsed: Duration::ZERO }
     }
 
-    /// Parses a pod's hooks, and fails unless they may run.
+    /// Parses a pod's hooks, and fails unless they may run. Omits those of a pod that admission has denied.
     pub fn hooks_of(&self, pod: &Pod) -> Result<Hooks, Error> {
         let hooks = Hooks::of(pod)?;
+        if self.limits.is_some_and(|limits| limits.denied_pod_uids.iter().any(|uid| uid == object::uid(pod))) {
+            return Ok(Hooks { pre: None, post: None, ..hooks });
+        }
         let commands = hooks.commands(pod);
         if self.limits.is_some_and(|limits| commands.iter().any(|it| !limits.admitted_hooks.contains(it))) {
             return Err(Error::pod(pod, "it started or changed its hooks during the backup: try again"));
@@ -169,6 +172,14 @@ mod tests {
             let hooks = HookRunner::new(Some(&limits)).hooks_of(&pod(uid, annotations.clone()));
             assert_eq!(hooks.is_ok(), expected, "{uid} {annotations}");
         }
+    }
+
+    #[test]
+    fn denied_pod_has_no_hooks() {
+        let limits = Limits { denied_pod_uids: vec!["u".to_owned()], ..Limits::default() };
+        let denied = pod("u", json!({PRE_HOOK: r#"["a"]"#, POST_HOOK: r#"["b"]"#}));
+        let hooks = HookRunner::new(Some(&limits)).hooks_of(&denied).expect("skipped");
+        assert_eq!((hooks.pre, hooks.post), (None, None));
     }
 
     #[test]

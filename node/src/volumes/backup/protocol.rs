@@ -62,6 +62,9 @@ pub struct Limits {
     pub hook_seconds: u64,
     /// The hooks that have passed admission. No other runs.
     pub admitted_hooks: Vec<HookCommand>,
+    /// The pods with a hook that admission has denied. They are frozen, like pods without hooks.
+    #[serde(default)]
+    pub denied_pod_uids: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -31,13 +31,18 @@ async fn respond(uri: Uri, body: Bytes) -> Response {
     match uri.path().split('/').skip(3).collect::<Vec<_>>()[..] {
         ["nodes", "down", ..] => status(StatusCode::SERVICE_UNAVAILABLE, "no route to host"),
         ["nodes", node, ..] => respond_as_node(node, &body).into_response(),
-        ["namespaces", "denied", "pods", _, "exec"] => status(StatusCode::BAD_REQUEST, "a webhook denied it"),
-        ["namespaces", _, "pods", _, "exec"] => status(StatusCode::BAD_REQUEST, hook_admission::UPGRADE_REQUIRED),
+        ["namespaces", "denied" | "old-denied", "pods", _, "exec"] => {
+            status(StatusCode::BAD_REQUEST, "a webhook denied it")
+        }
+        ["namespaces", _, "pods", _, "exec"] => {
+            (StatusCode::BAD_REQUEST, kinds::status::Status::upgrade_required(&[]).to_json().to_string())
+                .into_response()
+        }
         ["namespaces", namespace, "pods"] => {
             let annotations = json!({"backup.minik8s.io/pre-hook": r#"["sync"]"#});
             let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
             let pod = json!({
-                "metadata": {"name": "p", "namespace": namespace, "annotations": annotations},
+                "metadata": {"name": "p", "uid": "u", "namespace": namespace, "annotations": annotations},
                 "spec": {"containers": [{"name": "c"}], "volumes": volumes},
                 "status": {"startTime": "2000-01-01T00:00:00Z"},
             });
@@ -55,6 +60,9 @@ fn respond_as_node(node: &str, mut body: &[u8]) -> Body {
             return Frame::End(Summary { exists: node != "lost", version, ..Summary::default() }).encode().into();
         }
         Frame::Request(Request::Capture(_)) if is_old => {}
+        Frame::Request(Request::CaptureWithLimits { limits, .. }) if node == "denied" => {
+            assert!(limits.admitted_hooks.is_empty() && limits.denied_pod_uids == ["u"], "{limits:?}");
+        }
         Frame::Request(Request::CaptureWithLimits { limits, .. }) if !is_old && limits.admitted_hooks.len() == 1 => {}
         frame => panic!("{node}: {frame:?}"),
     }
@@ -92,7 +100,7 @@ fn volume(name: &str) -> SavedVolume {
 async fn failure_of_a_pod_a_file_or_a_node_costs_only_its_volume() {
     let failures = [
         ("hook", "exited with 1"),
-        ("denied", "a webhook denied it"),
+        ("old-denied", "a webhook denied it; upgrade node"),
         ("down", "no route to host"),
         ("lost", "its directory is missing"),
         ("cut", "the connection was lost"),
@@ -103,6 +111,7 @@ async fn failure_of_a_pod_a_file_or_a_node_costs_only_its_volume() {
     let successes = [
         ("good", Kind::File(4)),
         ("old", Kind::File(4)),
+        ("denied", Kind::File(4)),
         ("small-holes", Kind::File(1 << 20)),
         ("large-holes", Kind::SparseFile { size: HUGE_BYTES, extents: vec![0..1, HUGE_BYTES - 3..HUGE_BYTES] }),
     ];
@@ -118,7 +127,8 @@ async fn failure_of_a_pod_a_file_or_a_node_costs_only_its_volume() {
 
     let names = failures.iter().map(|(name, _)| name).chain(successes.iter().map(|(name, _)| name));
     let groups = names.map(|name| vec![volume(name)]).collect();
-    let volumes = capture_all(&server, &writer, groups, true).await.expect("captured");
+    let Captured { volumes, skipped_hooks } = capture_all(&server, &writer, groups, true).await.expect("captured");
+    assert_eq!(skipped_hooks, ["pod denied/p: its hook may not run: a webhook denied it"]);
     let manifest = Manifest { volumes, ..Manifest::default() };
     let backup = writer.commit(manifest.summary()).await.expect("committed");
 

@@ -7,7 +7,7 @@ use api::{json::str_field, meta};
 use backup::Reader;
 use serde_json::{Value, json};
 
-use super::{report, report_with_advice, source::NoData, volumes::Restorer};
+use super::{report, report_volumes, source::MissingVolumeError, volumes::Restorer};
 use crate::{
     cli::output,
     commands::backup::manifest::{CLAIM, OBJECTS_FILE, SavedVolume, is_ephemeral, reference},
@@ -48,11 +48,11 @@ pub async fn restore(restorer: &Restorer, scope: &Scope) -> Result<()> {
     if get_unless_deleting(&restorer.cluster, namespace).await?.is_none() {
         restorer.cluster.create(&cleaned(namespace)).await?;
     }
-    let mut without_data = Vec::new();
+    let mut missing = Vec::new();
     for (claim, saved) in claims {
         match restore_claim(restorer, scope, claim, saved).await.with_context(|| format!("cannot restore {saved}")) {
-            // The claim names a volume without a directory, so its pods wait, and the others can start.
-            Err(error) if error.is::<NoData>() => without_data.push(error),
+            // The claim's volume keeps its data, or has no directory, so that its pods wait. The others can start.
+            Err(error) if scope.claim.is_none() && error.is::<MissingVolumeError>() => missing.push(error),
             restored => restored?,
         }
     }
@@ -63,7 +63,7 @@ pub async fn restore(restorer: &Restorer, scope: &Scope) -> Result<()> {
         eprintln!("warning: objects of {kind} are not restored, since the backup could not list them");
     }
     let created = create_missing(&restorer.cluster, objects).await;
-    created.and(report_with_advice(&without_data, "volumes", "see `minik8s backup ls` for a later backup"))
+    created.and(report_volumes(&missing))
 }
 
 fn read_objects(reader: &Reader, namespace: &str) -> Result<Vec<Value>> {

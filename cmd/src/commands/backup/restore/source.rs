@@ -18,10 +18,21 @@ pub struct Source {
     earlier: BTreeMap<String, Arc<Reader>>,
 }
 
-/// With the ID of the backup.
+/// Why a volume that the backup lacks is not restored. Repeating the restore does not help.
 #[derive(Debug, thiserror::Error)]
-#[error("neither backup {0} nor an earlier one has its data: the events of its pods say how to continue without")]
-pub struct NoData(String);
+pub enum MissingVolumeError {
+    #[error(
+        "neither backup {backup} nor an earlier one has its data: restore it from a later one in `minik8s backup ls`, \
+         or continue with an empty volume by running `mkdir -m 777` on node {node}, with the path in the FailedMount \
+         event of its pods"
+    )]
+    NoData { backup: String, node: String },
+    #[error(
+        "backup {backup} lacks it, and its data is not overwritten from an earlier backup: to do that, run \
+         `minik8s backup restore {earlier}` with --namespace, --claim and --overwrite"
+    )]
+    OnlyEarlierData { backup: String, earlier: String },
+}
 
 impl Source {
     /// Without an ID, opens the latest backup of `cluster`, or else of the repository's only cluster.
@@ -42,7 +53,7 @@ impl Source {
     /// Returns the reader that has a volume's files. Fails if they are missing, so that no empty volume replaces them.
     pub fn reader_of(&self, volume: &SavedVolume) -> Result<&Arc<Reader>> {
         if volume.missing.is_some() {
-            bail!(NoData(self.id.clone()));
+            bail!(MissingVolumeError::NoData { backup: self.id.clone(), node: volume.node().to_owned() });
         }
         Ok(volume.earlier_backup.as_ref().and_then(|id| self.earlier.get(id)).unwrap_or(&self.reader))
     }
@@ -86,14 +97,14 @@ fn describe(backup: &Backup) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use backup::{Entry, NewBackup, Storage};
 
     use super::*;
     use crate::commands::backup::manifest::{VOLUME, reference};
 
     /// Saves the volumes `a`, `b` and `c`, except the missing ones. Each is a file that holds `time`.
-    fn back_up(repository: &Repository, cluster: &str, time: u8, missing: &str) -> Backup {
+    pub fn back_up(repository: &Repository, cluster: &str, time: u8, missing: &str) -> Backup {
         let timestamp = jiff::Timestamp::from_second(time.into()).expect("a time");
         let new = NewBackup { cluster: cluster.to_owned(), time: timestamp, scheduled: false };
         let mut writer = repository.writer(new).expect("started");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use api::{
     json::{items, str_field},
     meta,
@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 use super::{
     Source,
     placement::{Placement, volume_on},
-    print_restored, report,
+    print_restored, report_volumes,
+    source::MissingVolumeError,
 };
 use crate::{
     commands::backup::{
@@ -62,7 +63,7 @@ impl Restorer {
         for old in self.placement.mapping.keys() {
             errors.extend(self.delete_node(old).await.err());
         }
-        report(&errors, "volumes")
+        report_volumes(&errors)
     }
 
     /// Returns the PersistentVolume that a claim names. Creates it if it is missing.
@@ -95,6 +96,9 @@ impl Restorer {
         if status.exists && !(overwrite && target.path.is_some()) {
             return Ok(false);
         }
+        if let Some(earlier) = target.earlier_backup.clone().filter(|_| status.exists) {
+            bail!(MissingVolumeError::OnlyEarlierData { backup: self.source.id.clone(), earlier });
+        }
         client.restore(self.source.reader_of(target)?, target, status).await?;
         print_restored(target);
         Ok(true)
@@ -126,13 +130,20 @@ impl Restorer {
         let moved = self.placement.mapped(node_of(&current));
         let moved = moved.map(|node| volume_on(node, &current, meta::name(&current), None));
         let target = SavedVolume { persistent_volume: moved.clone().unwrap_or(current), ..saved.clone() };
-        if !self.fill(&target, false).await? {
-            println!("{target}: kept the data on node {}", target.node());
+        let result = match self.fill(&target, false).await {
+            Ok(true) => Ok(()),
+            Ok(false) => {
+                println!("{target}: kept the data on node {}", target.node());
+                Ok(())
+            }
+            // The volume moves even without data, since its old node is deleted.
+            Err(error) if error.is::<MissingVolumeError>() => Err(error),
+            Err(error) => return Err(error),
+        };
+        if let Some(volume) = moved {
+            self.replace_volume(&old_uid, &volume).await?;
         }
-        match moved {
-            Some(volume) => self.replace_volume(&old_uid, &volume).await,
-            None => Ok(()),
-        }
+        result
     }
 
     /// A volume's node affinity is immutable. Its claim is Lost for a moment, and then binds again.
@@ -200,7 +211,7 @@ impl Restorer {
         match self.cluster.admin.fetch(Method::GET, &path, &format!("check that node {node} is down")).await {
             Err(error) if status_of(&error) == Some(StatusCode::SERVICE_UNAVAILABLE) => Ok(()),
             Err(error) => ignore_not_found(Err(error)),
-            Ok(_) => anyhow::bail!("--map-node: node {node} is running, and cannot be replaced: shut it down first"),
+            Ok(_) => bail!("--map-node: node {node} is running, and cannot be replaced: shut it down first"),
         }
     }
 

@@ -61,7 +61,7 @@ impl Job {
 
 async fn back_up(args: RepositoryArgs, server: &LocalServer, keep: usize, has_succeeded: bool) -> Result<Saved> {
     let repository = Arc::new(on_thread(move || open_repository(&args, has_succeeded)).await?);
-    let create::Created { backup, left_out, late } =
+    let create::Created { backup, left_out, late, skipped_hooks } =
         create::create(&admin_client::open(&server.kubeconfig)?, repository.clone(), true).await?;
     let (total, added) = (size(backup.bytes), size(backup.added_bytes));
     let kind = if backup.incomplete { "incomplete backup" } else { "backup" };
@@ -71,6 +71,7 @@ async fn back_up(args: RepositoryArgs, server: &LocalServer, keep: usize, has_su
         volume_note("Missing", &missing),
         volume_note("Left out", &left_out),
         volume_note("Newer than the snapshot", &late),
+        volume_note("Hooks skipped", &skipped_hooks),
     ];
     let retention = on_thread(move || Ok(repository.retain(&backup, keep)?)).await;
     Ok(Saved { message: message.concat(), missing_volumes: missing.len(), retention })
