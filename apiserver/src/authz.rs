@@ -28,7 +28,10 @@ use crate::{
         user::{Identity, MASTERS},
     },
     standalone::AuthorizationModes,
-    storage::{Storage, index::WatchedIndex},
+    storage::{
+        Storage,
+        index::{Freshness, WatchedIndex},
+    },
     util::reloadable_file::Reloadable,
 };
 
@@ -37,6 +40,8 @@ pub struct Authorization {
     pub storage: Arc<Storage>,
     authorizers: Reloadable<Authorizers>,
     pub modes: AuthorizationModes,
+    /// False on a standalone server, which stands in for a kube-apiserver and has no nodes to run Helm on.
+    pub protects_helm_jobs: bool,
     pub rbac: WatchedIndex<RbacIndex>,
     node_graph: WatchedIndex<NodeGraph>,
     ingress_secrets: WatchedIndex<IngressSecrets>,
@@ -50,6 +55,7 @@ impl Authorization {
             storage,
             authorizers,
             modes: AuthorizationModes::default(),
+            protects_helm_jobs: true,
             rbac: WatchedIndex::default(),
             node_graph: WatchedIndex::default(),
             ingress_secrets: WatchedIndex::default(),
@@ -75,7 +81,7 @@ pub async fn denial_reason(
     // and no webhook may lock out a node or fail a health probe.
     match route.is_cluster_internal() || is_health_probe {
         true => node::relations::denial_reason(authz, identity, route, query).await,
-        false => run_authorizers(authz, identity, Some((route, query)), attributes).await,
+        false => run_authorizers(authz, identity, Some((route, query)), attributes, Freshness::Latest).await,
     }
 }
 
@@ -86,7 +92,7 @@ pub async fn is_allowed(
     identity: &Identity,
     attributes: &Attributes<'_>,
 ) -> Result<bool, Status> {
-    Ok(run_authorizers(authz, identity, None, attributes).await?.is_none())
+    Ok(run_authorizers(authz, identity, None, attributes, Freshness::Latest).await?.is_none())
 }
 
 /// Requires `create` for a request that turns out to create something: an update or apply of a missing object, or a
@@ -108,6 +114,7 @@ async fn run_authorizers(
     identity: &Identity,
     request: Option<(&Route, &Query)>,
     attributes: &Attributes<'_>,
+    rbac_freshness: Freshness,
 ) -> Result<Option<String>, Status> {
     if identity.in_group(MASTERS) {
         return Ok(None);
@@ -125,7 +132,11 @@ async fn run_authorizers(
                 }
             }
             (Authorizer::Rbac, _) => {
-                if authz.rbac.check(&authz.storage.store, |rbac| rbac.allows(identity, attributes)).await? {
+                if authz
+                    .rbac
+                    .check_with(rbac_freshness, &authz.storage.store, |rbac| rbac.allows(identity, attributes))
+                    .await?
+                {
                     return Ok(None);
                 }
             }

@@ -183,6 +183,7 @@ impl Server {
         if let Some(standalone) = &app.standalone {
             app.authn.tokens = standalone.tokens.clone();
             app.authz.modes = standalone.authorization;
+            app.authz.protects_helm_jobs = false;
             app.admission.plugins = standalone.admission_plugins.clone();
         }
         let app = Arc::new(app);

@@ -56,6 +56,15 @@ impl<I> Default for WatchedIndex<I> {
     }
 }
 
+/// The state on which a predicate must be false.
+#[derive(Clone, Copy)]
+pub enum Freshness {
+    /// The cluster's latest, which takes a read barrier.
+    Latest,
+    /// This replica's. For a request that has already taken a barrier.
+    Local,
+}
+
 /// The index must be rebuilt.
 struct Stale;
 
@@ -83,6 +92,19 @@ impl<I: Index> WatchedIndex<I> {
         match self.query(store, &lookup).await? {
             (found, as_of) if found || as_of >= newest => Ok(found),
             _ => Err(Status::service_unavailable("this server lags behind").retry_after(1)),
+        }
+    }
+
+    /// Like [`Self::check`], with a choice of whether a false result is confirmed.
+    pub async fn check_with(
+        &self,
+        freshness: Freshness,
+        store: &Arc<EncryptedStore>,
+        lookup: impl Fn(&I) -> bool,
+    ) -> Result<bool, Status> {
+        match freshness {
+            Freshness::Latest => self.check(store, lookup).await,
+            Freshness::Local => Ok(self.query(store, lookup).await?.0),
         }
     }
 

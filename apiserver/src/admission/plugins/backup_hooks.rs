@@ -14,15 +14,9 @@ use crate::{
     request::user::MASTERS,
 };
 
-/// The annotations with a command, and with the container that runs it: ours, then Velero's.
-const HOOKS: [(&str, &str); 6] = [
-    ("backup.minik8s.io/pre-hook", "backup.minik8s.io/hook-container"),
-    ("backup.minik8s.io/post-hook", "backup.minik8s.io/hook-container"),
-    ("pre.hook.backup.velero.io/command", "pre.hook.backup.velero.io/container"),
-    ("post.hook.backup.velero.io/command", "post.hook.backup.velero.io/container"),
-    ("hook.backup.velero.io/command", "hook.backup.velero.io/container"),
-    ("post.hook.restore.velero.io/command", "post.hook.restore.velero.io/container"),
-];
+/// The annotations that the agent reads in `node::volumes::backup::hooks`: those with a command, and their container.
+const HOOKS: [&str; 2] = ["backup.minik8s.io/pre-hook", "backup.minik8s.io/post-hook"];
+const CONTAINER: &str = "backup.minik8s.io/hook-container";
 
 pub fn applies(change: &Change<'_>) -> bool {
     change.kind.is(PODS)
@@ -54,7 +48,7 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
 
 /// Returns an annotation that gives a hook a new command or container. Removing a hook runs nothing.
 fn changed_annotation(change: &Change<'_>) -> Option<&'static str> {
-    let hooks = HOOKS.into_iter().filter(|(command, _)| meta::annotation(&change.new, command).is_some());
-    let mut keys = hooks.flat_map(|(command, container)| [command, container]);
+    let hooks = HOOKS.into_iter().filter(|command| meta::annotation(&change.new, command).is_some());
+    let mut keys = hooks.flat_map(|command| [command, CONTAINER]);
     keys.find(|key| meta::annotation(&change.new, key) != meta::annotation(&change.old, key))
 }

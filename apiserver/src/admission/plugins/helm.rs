@@ -36,14 +36,16 @@ pub fn applies(change: &Change<'_>) -> bool {
 
 pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
+        if !app.authz.protects_helm_jobs {
+            return Ok(());
+        }
         if charts::applies(change) {
             charts::check(&app.authz, change).await?;
         }
         if job::applies(change) {
             job::check_write(&app.authz, change).await?;
         }
-        // A standalone server has no nodes to run Helm on.
-        if releases::applies(change) && app.standalone.is_none() {
+        if releases::applies(change) {
             releases::check(&app.authz, change).await?;
         }
         Ok(())

@@ -17,7 +17,7 @@ use crate::{
         rbac::Attributes,
     },
     request::{info::RequestInfo, query::Query, user::Identity},
-    storage::codec,
+    storage::{codec, index::Freshness},
 };
 
 /// What the proxy uses an object for.
@@ -51,6 +51,9 @@ pub struct KeyFilter(BTreeSet<Usage>);
 
 impl KeyFilter {
     /// Returns the filter for an authorized get, list or watch, or `None` if the client may read whole objects.
+    ///
+    /// Takes no read barrier. The indexes are at least as new as when they authorized the request, and the Node
+    /// authorizer allows a read for the proxy only after it has confirmed that no pod of the node needs the object.
     pub async fn for_request(
         authz: &Authorization,
         identity: &Identity,
@@ -66,12 +69,12 @@ impl KeyFilter {
         let name = name_of(target, query);
         let object = ReferencedObject { kind, namespace: target.namespace.clone(), name: name.to_string() };
         let attributes = Attributes::of(target, &name);
-        if relations::needs_whole(authz, node, &object).await?
-            || authz::is_allowed(authz, identity, &attributes).await?
+        if relations::needs_whole(authz, node, &object, Freshness::Local).await?
+            || authz::run_authorizers(authz, identity, None, &attributes, Freshness::Local).await?.is_none()
         {
             return Ok(None);
         }
-        let usages = relations::proxy_usages(authz, &object).await?;
+        let usages = relations::proxy_usages(authz, &object, Freshness::Local).await?;
         // The pod that authorized the request may be gone by now. An object without keys would empty its volume.
         if usages.is_empty() {
             return Err(forbidden(identity, &attributes, &relations::no_relationship(node)));

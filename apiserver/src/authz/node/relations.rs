@@ -24,7 +24,7 @@ use crate::{
         query::Query,
         user::Identity,
     },
-    storage::{Storage, keys},
+    storage::{Storage, index::Freshness, keys},
 };
 
 /// The ConfigMaps that every node reads: cluster DNS, and the records of `minik8s image import`.
@@ -74,7 +74,8 @@ pub async fn denial_reason(
         }
         (Verdict::IfReferenced { node, kind: reference_kind, name }, Route::Resource(target)) => {
             let object = ReferencedObject { kind: reference_kind, namespace: target.namespace.clone(), name };
-            let related = needs_whole(authz, &node, &object).await? || !proxy_usages(authz, &object).await?.is_empty();
+            let related = needs_whole(authz, &node, &object, Freshness::Latest).await?
+                || !proxy_usages(authz, &object, Freshness::Latest).await?.is_empty();
             (node, related)
         }
         (
@@ -94,20 +95,29 @@ pub fn no_relationship(node: &str) -> String {
 }
 
 /// Whether a node needs all of an object: for one of its pods, or as its own configuration.
-pub async fn needs_whole(authz: &Authorization, node: &str, object: &ReferencedObject) -> Result<bool, Status> {
+pub async fn needs_whole(
+    authz: &Authorization,
+    node: &str,
+    object: &ReferencedObject,
+    freshness: Freshness,
+) -> Result<bool, Status> {
     if object.kind == ReferenceKind::ConfigMap && NODE_CONFIG_MAPS.contains(&(&*object.namespace, &*object.name)) {
         return Ok(true);
     }
-    Ok(authz.node_graph.check(&authz.storage.store, |graph| graph.has(node, object)).await?
-        || object.kind == ReferenceKind::Secret && is_volume_secret(authz, node, object).await?)
+    Ok(authz.node_graph.check_with(freshness, &authz.storage.store, |graph| graph.has(node, object)).await?
+        || object.kind == ReferenceKind::Secret && is_volume_secret(authz, node, object, freshness).await?)
 }
 
 /// Returns what the built-in proxy of every node uses an object for.
-pub async fn proxy_usages(authz: &Authorization, object: &ReferencedObject) -> Result<BTreeSet<Usage>, Status> {
+pub async fn proxy_usages(
+    authz: &Authorization,
+    object: &ReferencedObject,
+    freshness: Freshness,
+) -> Result<BTreeSet<Usage>, Status> {
     let (index, store) = (&authz.ingress_secrets, &authz.storage.store);
     let is_secret = object.kind == ReferenceKind::Secret;
     let mut usages = BTreeSet::new();
-    if is_secret && index.check(store, |secrets| !secrets.usages(object).is_empty()).await? {
+    if is_secret && index.check_with(freshness, store, |secrets| !secrets.usages(object).is_empty()).await? {
         usages = index.query(store, |secrets| secrets.usages(object)).await?.0;
     }
     let gateway_usage = if is_secret { Usage::Certificate } else { Usage::BackendCa };
@@ -129,11 +139,16 @@ fn is_reclaimable(storage: &Storage, volume: &Value) -> Result<bool, Status> {
 }
 
 /// Whether a CSI volume used by one of the node's pods references the Secret.
-async fn is_volume_secret(authz: &Authorization, node: &str, secret: &ReferencedObject) -> Result<bool, Status> {
+async fn is_volume_secret(
+    authz: &Authorization,
+    node: &str,
+    secret: &ReferencedObject,
+    freshness: Freshness,
+) -> Result<bool, Status> {
     let (index, store) = (&authz.volume_secrets, &authz.storage.store);
-    if !index.check(store, |volumes| !volumes.claims(secret).is_empty()).await? {
+    if !index.check_with(freshness, store, |volumes| !volumes.claims(secret).is_empty()).await? {
         return Ok(false);
     }
     let (claims, _) = index.query(store, |volumes| Vec::from_iter(volumes.claims(secret).into_iter().cloned())).await?;
-    authz.node_graph.check(store, |graph| claims.iter().any(|claim| graph.has(node, claim))).await
+    authz.node_graph.check_with(freshness, store, |graph| claims.iter().any(|claim| graph.has(node, claim))).await
 }

@@ -17,7 +17,7 @@ async fn backup_hook_on_an_existing_pod_needs_exec() {
         cluster.as_user("eve", "PATCH", &format!("{PODS}/p{subresource}"), patch).await
     };
     let command = Some(r#"["id"]"#);
-    for key in [PRE_HOOK, "backup.minik8s.io/post-hook", "pre.hook.backup.velero.io/command"] {
+    for key in [PRE_HOOK, "backup.minik8s.io/post-hook"] {
         assert_forbidden(annotate("", key, command).await, "pods/exec");
     }
     assert_forbidden(annotate("/status", PRE_HOOK, command).await, "pods/exec");

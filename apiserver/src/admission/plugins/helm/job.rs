@@ -77,7 +77,7 @@ pub(super) async fn check_write(authz: &Authorization, change: &Change<'_>) -> R
 
 /// Checks a request that stores nothing: a TokenRequest, or an exec or attach.
 pub async fn check_request(authz: &Authorization, user: &Identity, target: &RequestInfo) -> Result<(), Status> {
-    if is_exempt(user) || target.namespace == ADMIN_NAMESPACE {
+    if !authz.protects_helm_jobs || is_exempt(user) || target.namespace == ADMIN_NAMESPACE {
         return Ok(());
     }
     let account = match target.action() {
@@ -100,6 +100,9 @@ pub async fn check_request(authz: &Authorization, user: &Identity, target: &Requ
 
 /// Checks that `user` may impersonate the user named `target`, if that is the ServiceAccount of a Job.
 pub async fn check_impersonation(authz: &Authorization, user: &Identity, target: &str) -> Result<(), Status> {
+    if !authz.protects_helm_jobs {
+        return Ok(());
+    }
     let account = target.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split_once(':'));
     let Some((namespace, name)) = account else { return Ok(()) };
     let Some(chart) = name.strip_prefix(JOB_OBJECT_PREFIX) else { return Ok(()) };

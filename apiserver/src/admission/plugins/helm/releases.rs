@@ -40,29 +40,35 @@ pub(super) async fn check(authz: &Authorization, change: &mut Change<'_>) -> Res
         charts.extend(stored.list(CHARTS, "", &format!("/{release}"))?);
     }
     charts.retain(|chart| str_field(&chart["status"], "releaseNamespace") == request.namespace);
-    let mut writer_namespace = request.namespace.as_str();
     for chart in &charts {
         let namespace = meta::namespace(chart);
         let account = helm_chart::service_account(&chart["spec"]);
         let is_job = account.is_some_and(|account| user.user == format!("system:serviceaccount:{namespace}:{account}"));
-        writer_namespace = if account.is_some() { namespace } else { ADMIN_NAMESPACE };
-        if !is_job && !is_allowed_in(authz, user, &request, writer_namespace).await? {
+        let required = required_namespace(chart);
+        if !is_job && !is_allowed_in(authz, user, &request, required).await? {
             let message = format!(
                 "it records the release of HelmChart {namespace}/{}, so this needs the same permission in namespace \
-                 {writer_namespace}",
+                 {required}",
                 meta::name(chart)
             );
             return Err(Status::forbidden(change.kind, meta::name(subject(change)), &message));
         }
     }
     // A record that is moved between releases is as untrusted as a new one.
-    if release_names(change).len() > 1 {
-        writer_namespace = &request.namespace;
-    }
+    let is_moved = release_names(change).len() > 1;
+    let writer_namespace = match charts.last() {
+        Some(chart) if !is_moved => required_namespace(chart),
+        _ => &request.namespace,
+    };
     if !is_delete(change) {
         meta::set_annotation(&mut change.new, WRITER_NAMESPACE_ANNOTATION, writer_namespace);
     }
     Ok(())
+}
+
+/// Returns the namespace whose editors hold the rights of a HelmChart's Job.
+fn required_namespace(chart: &Value) -> &str {
+    if helm_chart::service_account(&chart["spec"]).is_some() { meta::namespace(chart) } else { ADMIN_NAMESPACE }
 }
 
 /// Returns the releases of which Helm takes the Secret for a record, before or after the write.
