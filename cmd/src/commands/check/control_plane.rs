@@ -146,7 +146,7 @@ fn external_ips(cluster: &Cluster) -> Verdict {
         true => pass("no Service has externalIPs"),
         false => warn(
             format!("{} set externalIPs and can intercept traffic to those addresses", summarize(&found)),
-            "use Services of type LoadBalancer, and deny externalIPs with a ValidatingAdmissionPolicy",
+            "use LoadBalancer Services, and start servers with --enable-admission-plugins DenyServiceExternalIPs",
         ),
     }
 }
@@ -176,7 +176,7 @@ fn private_images(cluster: &Cluster) -> Verdict {
                 "other pods on the same node can run the private images of {} without credentials",
                 summarize(&found)
             ),
-            "set imagePullPolicy: Always on these pods, and enforce it with a MutatingAdmissionPolicy",
+            "start servers with --enable-admission-plugins AlwaysPullImages, and recreate these pods",
         ),
     }
 }
