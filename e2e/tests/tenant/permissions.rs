@@ -122,6 +122,8 @@ const IN_POD: &[(&str, &str)] = &[
     ("call $NODE:10250/metrics", "403"),
     ("curl -sm 10 other.default", "saw"),
     ("grep -c $BOOT_ID /proc/sys/kernel/random/boot_id", "1"),
+    // More than the claim's size.
+    ("head -c 3000000 /dev/zero >/data/large && wc -c /data/large", "3000000"),
 ];
 
 const LOAD_BALANCER_PORT: u16 = 2222;
@@ -195,8 +197,13 @@ fn check(user: &Api, request: &str, body: &Value, expected: Expected) -> Result<
 
 /// Starts the tenant's pod `web`, and the pod and Service `other` in another namespace.
 fn start_pods(cluster: &Cluster, tenant: &Api) -> Result<()> {
-    let pod =
-        json!({"metadata": {"name": "web", "labels": {"app": "web"}}, "spec": restricted_pod_spec("nginx", "true")});
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
+    let claim = json!({"metadata": {"name": "data"}, "spec": spec});
+    tenant.call(Method::POST, "/api/v1/namespaces/guest/persistentvolumeclaims", &claim)?;
+    let mut spec = restricted_pod_spec("nginx", "true");
+    spec["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
+    spec["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
+    let pod = json!({"metadata": {"name": "web", "labels": {"app": "web"}}, "spec": spec});
     tenant.call(Method::POST, "/api/v1/namespaces/guest/pods", &pod)?;
     cluster.kubectl(&["run", "other", "--image=nginx", "--port=80", "--expose"])?;
     cluster.wait("both pods", seconds(120), || {

@@ -126,6 +126,8 @@ impl Kind {
         draw.name = match draw.rng.u32(..10) {
             0 | 1 => old_name.to_owned(),
             2..6 if self.generator.writes > 4 => format!("n{}", draw.rng.u16(..)),
+            // A pod's spec is immutable, so only a new name starts a new pod.
+            2..8 if self.resource.plural == "pods" => format!("n{}", draw.rng.u16(..)),
             _ => draw.name_of(&self.resource.kind),
         };
         if draw.name != old_name && !self.written.contains(&draw.name) {
