@@ -148,6 +148,8 @@ fn networking() -> Vec<Case> {
     let idle = |more: &[Value]| [&[with(web(), "spec: {replicas: 0}"), service("")], more].concat();
     let guarded = |spec: &str, more: &[Value]| [&[web(), service(""), policy("web", spec)], more].concat();
     let loopback = deployment("command: [httpd, -f, -p, '127.0.0.1:3000']", "");
+    let mut taken_host = ingress("");
+    taken_host["spec"]["rules"][0]["host"] = "ok-shop.test".into();
     let tls = || ingress("tls: [{secretName: web}]");
     let annotation = "metadata: {annotations: {nginx.ingress.kubernetes.io/whitelist-source-range: office}}";
     let client = pod("client", "env: [{name: URL, value: 'http://web/'}]", "");
@@ -163,6 +165,7 @@ fn networking() -> Vec<Case> {
             exposed("type: LoadBalancer, ports: [{port: 3000}]"),
         ),
         ("traefik", "ingress-class-missing", "'traefik'", idle(&[ingress("ingressClassName: traefik")])),
+        ("host", "host-conflict", "belongs to the namespace ok-shop", idle(&[taken_host])),
         ("backend", "backend-missing", "'web' does not exist", vec![ingress("")]),
         (
             "backend-port",

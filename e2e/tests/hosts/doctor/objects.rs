@@ -5,6 +5,8 @@ use e2e::Cluster;
 use serde_json::{Value, json};
 
 pub const REGISTRY: &str = "10.77.0.9:5000";
+/// A host belongs to one namespace, so [`create`] replaces this with `NAMESPACE.test`.
+const OWN_HOST: &str = "own.test";
 
 /// Parses the inside of a flow mapping.
 pub fn fields(yaml: &str) -> Value {
@@ -82,7 +84,7 @@ pub fn ingress(spec: &str) -> Value {
     let paths = "[{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]";
     object(
         "networking.k8s.io/v1/Ingress",
-        &format!("spec: {{rules: [{{host: web.test, http: {{paths: {paths}}}}}], {spec}}}"),
+        &format!("spec: {{rules: [{{host: {OWN_HOST}, http: {{paths: {paths}}}}}], {spec}}}"),
     )
 }
 
@@ -118,7 +120,7 @@ pub fn route(parent: &str) -> Value {
 
 pub fn tls_secret(expiry_year: i32) -> Value {
     let key = rcgen::KeyPair::generate().expect("a key");
-    let mut params = rcgen::CertificateParams::new(["web.test".to_owned()]).expect("a name");
+    let mut params = rcgen::CertificateParams::new(["*.test".to_owned()]).expect("a name");
     params.not_after = rcgen::date_time_ymd(expiry_year, 1, 1);
     let data =
         json!({"tls.crt": params.self_signed(&key).expect("a certificate").pem(), "tls.key": key.serialize_pem()});
@@ -144,7 +146,13 @@ pub fn create<'a>(cluster: &Cluster, setups: impl IntoIterator<Item = (&'a str, 
             custom.pop().unwrap_or_else(|| object("v1/Namespace", "")),
             &format!("metadata: {{name: {name}}}"),
         ));
-        contents.extend(objects.into_iter().map(|it| with(it, &format!("metadata: {{namespace: {name}}}"))));
+        for mut object in objects {
+            object["metadata"]["namespace"] = name.into();
+            if let Some(host) = object.pointer_mut("/spec/rules/0/host").filter(|host| **host == OWN_HOST) {
+                *host = format!("{name}.test").into();
+            }
+            contents.push(object);
+        }
     }
     let manifest: String = namespaces.iter().chain(&contents).map(Value::to_string).collect();
     cluster.kubectl_with_input(&["create", "--validate=false"], &manifest).map(drop)
