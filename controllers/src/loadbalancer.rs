@@ -6,6 +6,7 @@ pub(crate) mod controller;
 pub mod grants;
 pub mod listeners;
 pub mod pool;
+mod warnings;
 
 use std::{
     collections::BTreeSet,
@@ -29,7 +30,7 @@ use crate::{
     endpoints,
     framework::plan::{EventNote, Plan, Step, Write, reference},
 };
-use grants::Review;
+use grants::{Place, Review};
 use pool::{Allocations, Pool};
 use shared::{
     agent_ports::{DEFAULT_KUBELET_PORT, HEALTHZ_PORT, reported_ports},
@@ -141,19 +142,14 @@ fn node_ips_of_type(node: &Node, address_type: &str) -> impl Iterator<Item = IpA
 }
 
 /// Returns the TCP ports at the node addresses that the cluster or a Service has, and that a Gateway must avoid.
-/// `servers` is the EndpointSlice of the `kubernetes` Service.
-pub fn ports_in_use(servers: Option<&EndpointSlice>, nodes: &[Arc<Node>], services: &[Arc<Service>]) -> BTreeSet<i32> {
-    let servers = Servers::of(servers);
-    let hosts = host_addresses(&servers, nodes);
-    let mut in_use = servers.ports;
+/// `servers` is the EndpointSlice of the `kubernetes` Service. External IPs do not count, because any node can report
+/// one as its address.
+pub fn ports_in_use(servers: Option<&EndpointSlice>, services: &[Arc<Service>]) -> BTreeSet<i32> {
+    let mut in_use = Servers::of(servers).ports;
     in_use.extend([DEFAULT_KUBELET_PORT, HEALTHZ_PORT].map(Port::tcp));
     for service in services {
         in_use.extend(node_ports(service));
-        match Grant::of(service) {
-            Some(grant) if grant.at_nodes || !grant.external_ips.is_disjoint(&hosts) => in_use.extend(grant.ports),
-            None if is_on_node_addresses(service) => in_use.extend(ports(service)),
-            _ => {}
-        }
+        in_use.extend(ports_at_nodes(service));
     }
     in_use.into_iter().filter(|port| port.protocol == Protocol::Tcp).map(|port| port.number.into()).collect()
 }
@@ -161,6 +157,15 @@ pub fn ports_in_use(servers: Option<&EndpointSlice>, nodes: &[Arc<Node>], servic
 fn ports(service: &Service) -> impl Iterator<Item = Port> {
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     ports.filter_map(|port| Port::new(port.protocol.as_deref(), port.port))
+}
+
+/// Returns the ports that a load balancer has at the addresses of all nodes.
+fn ports_at_nodes(service: &Service) -> BTreeSet<Port> {
+    match Grant::of(service) {
+        Some(grant) if grant.at_nodes => grant.ports,
+        None if is_on_node_addresses(service) => ports(service).collect(),
+        _ => BTreeSet::new(),
+    }
 }
 
 /// Returns a Service's node ports, including that of its health check.
@@ -184,14 +189,15 @@ fn creation_order(service: &Service) -> (Option<Timestamp>, &str, &str) {
 /// Returns a Service that occupies one of these TCP ports on the node addresses, and that port.
 pub fn port_owner(services: &[Arc<Service>], requested: &[i32]) -> Option<(i32, Key)> {
     services.iter().filter(|service| is_on_node_addresses(service)).find_map(|service| {
-        let mut numbers = ports(service).filter(|port| port.protocol == Protocol::Tcp).map(|port| port.number.into());
+        let tcp_ports = ports_at_nodes(service).into_iter().filter(|port| port.protocol == Protocol::Tcp);
+        let mut numbers = tcp_ports.map(|port| port.number.into());
         Some((numbers.find(|number| requested.contains(number))?, Key::of(&**service)))
     })
 }
 
 pub fn plan(input: &Input<'_>) -> Plan {
     let warnings = rule_warnings(input.service).into_iter().chain(external_ip_warning(&input.review));
-    let warnings = warnings.chain(address_warnings(input));
+    let warnings = warnings.chain(added_port_warning(&input.review)).chain(address_warnings(input));
     let plan = Plan::nothing().then(Step::parallel(status_write(input).into_iter().collect()));
     warnings.fold(plan, |plan, note| plan.with_event(reference(input.service), note))
 }
@@ -220,6 +226,17 @@ fn external_ip_warning(review: &Review) -> Option<EventNote> {
     let ((ip, reason), others) = review.refused_ips.split_first()?;
     let more = if others.is_empty() { String::new() } else { format!(". {} more are refused", others.len()) };
     Some(EventNote::warning("ExternalIPRefused", format!("Nodes do not serve the external IP {ip}: {reason}{more}")))
+}
+
+fn added_port_warning(review: &Review) -> Option<EventNote> {
+    let (port, (place, cause)) = review.refused_ports.first_key_value()?;
+    let (reason, addresses) = match place {
+        Place::Nodes => ("SyncLoadBalancerFailed", "the node addresses".to_owned()),
+        Place::ExternalIp(ip) => ("ExternalIPRefused", format!("the external IP {ip}")),
+    };
+    let others = review.refused_ports.len() - 1;
+    let more = if others == 0 { String::new() } else { format!(". {others} more are refused") };
+    Some(EventNote::warning(reason, format!("Nodes do not serve the added port {port} at {addresses}: {cause}{more}")))
 }
 
 /// Returns warnings about load balancer addresses that the Service does not get.
@@ -265,7 +282,8 @@ fn status_write(input: &Input<'_>) -> Option<Write> {
         let entry = |ip| LoadBalancerIngress { ip: Some(ip), ip_mode: Some("VIP".to_owned()), ..Default::default() };
         ingress = pool_addresses.into_iter().chain(served_node_addresses(input)).map(entry).collect();
     }
-    let is_refused = review.port_conflict.is_some() || !review.refused_ips.is_empty();
+    let is_refused =
+        review.port_conflict.is_some() || !review.refused_ips.is_empty() || !review.refused_ports.is_empty();
     let (status, reason) = if is_refused { ("False", "Refused") } else { ("True", "Granted") };
     let granted =
         review.grant.as_ref().map(|grant| condition(port_grant::CONDITION, status, reason, grant.to_string()));
@@ -450,12 +468,28 @@ mod tests {
             grant: Some(Grant { ports: [Port::udp(8472)].into(), ..Grant::default() }),
             port_conflict: Some("port UDP/8472 is reserved".to_owned()),
             refused_ips: vec![([192, 0, 2, 1].into(), "port UDP/8472 is reserved".to_owned())],
+            ..Review::default()
         };
         let nodes = [ready_node("10.0.0.1", 10250)];
         let plan = super::plan(&Input { review, ..input(&service, &nodes) });
         assert_eq!(patched(&plan, "/loadBalancer/ingress"), Some(Value::Null));
         assert_eq!(patched(&plan, "/conditions/0/message"), Some(json!("UDP/8472 at no shared address")));
         assert_eq!(format!("{:?}", plan.events).matches("port UDP/8472 is reserved").count(), 2);
+    }
+
+    #[test]
+    fn refused_addition_keeps_addresses_and_names_port() {
+        let service = service("LoadBalancer", &["10.0.0.1"]);
+        let review = Review {
+            grant: Some(Grant { ports: [Port::tcp(80)].into(), at_nodes: true, ..Grant::default() }),
+            refused_ports: [(Port::tcp(9100), (Place::Nodes, "it is in use".to_owned()))].into(),
+            ..Review::default()
+        };
+        let nodes = [ready_node("10.0.0.1", 10250)];
+        let plan = super::plan(&Input { review, ..input(&service, &nodes) });
+        assert_eq!(patched(&plan, "/loadBalancer/ingress"), None);
+        assert_eq!(patched(&plan, "/conditions/0/reason"), Some(json!("Refused")));
+        assert!(format!("{:?}", plan.events).contains("the added port TCP/9100"));
     }
 
     #[test]

@@ -101,12 +101,15 @@ impl NodeNetwork<'_> {
             ruleset.winning_claim(&frontend).map(|(owner, action)| ServiceMatch::Matched(frontend, owner, action))
         };
         let is_outside = !self.in_cluster_cidr(packet.from) && !self.is_host_address(packet.from);
-        let outside = || lookup(FrontendKind::VipOutside).or_else(|| lookup(FrontendKind::NodePortOutside));
+        let lookup_both = |kind: FrontendKind, outside: FrontendKind| {
+            is_outside.then_some(outside).and_then(lookup).or_else(|| lookup(kind))
+        };
         // In the service CIDR, and on a Service IP outside it (`is_closed`), ports that no Service has are rejected.
         let no_service =
             || (self.base.service_cidr.contains(ip) || ruleset.is_closed(ip)).then_some(ServiceMatch::NoService);
-        let matched = is_outside.then(outside).flatten().or_else(|| lookup(FrontendKind::Vip));
-        matched.or_else(no_service).or_else(|| lookup(FrontendKind::NodePort)).unwrap_or(ServiceMatch::Unmatched)
+        let node_port = || lookup_both(FrontendKind::NodePort, FrontendKind::NodePortOutside);
+        let matched = lookup_both(FrontendKind::Vip, FrontendKind::VipOutside);
+        matched.or_else(no_service).or_else(node_port).unwrap_or(ServiceMatch::Unmatched)
     }
 
     pub fn route_target(&self, to: IpAddr) -> RouteTarget {

@@ -220,7 +220,7 @@ impl Controller for GatewayController {
         let (service_cache, slice_cache) = (caches.services.read()?, caches.slices.read()?);
         let (nodes, services) = (caches.nodes.read()?.list(), service_cache.list());
         let api_server_slice = slice_cache.get("default", "kubernetes");
-        let reserved_ports = loadbalancer::ports_in_use(api_server_slice.as_deref(), &nodes, &services);
+        let reserved_ports = loadbalancer::ports_in_use(api_server_slice.as_deref(), &services);
         let gateways = graph.list_objects("gateways").into_iter();
         let namespace_of: BTreeMap<&str, &str> = gateways.map(|it| (meta::uid(it), meta::namespace(it))).collect();
         let by_gateway = services.iter().filter_map(|service| {

@@ -10,7 +10,11 @@ use std::{
 use api::net::{cidr::Cidr, ip_family::Dual};
 use client::{Change, Key, NotSynced, object};
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Namespace, Node, Service};
+use k8s_openapi::api::{
+    core::v1::{Namespace, Node, Service},
+    discovery::v1::EndpointSlice,
+    networking::v1::Ingress,
+};
 use serde_json::json;
 use shared::{
     agent_ports::reported_ports,
@@ -26,7 +30,7 @@ use crate::{
         builder::ControllerBuilder,
         caches::{Caches, slice_service},
         mappers::all_keys,
-        plan::{ObjectRef, Plan, Step, Subresource, Write},
+        plan::{EventNote, ObjectRef, Plan, Step, Subresource, Write, reference},
         runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
@@ -35,6 +39,7 @@ use crate::{
         grants::{self, ALLOW_SHARED_PORTS_ANNOTATION, Request, Review},
         listeners::{self, Listeners},
         pool::{self, Allocations, Pool, PoolState},
+        warnings::{has_session_affinity, taken_node_port, unused_endpoints},
     },
     selection::ControllerId,
 };
@@ -44,57 +49,43 @@ const UPGRADE_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 const UPGRADE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
-    let caches = builder.caches().clone();
     let controller = Arc::new(LoadBalancerController {
-        caches: caches.clone(),
+        caches: builder.caches().clone(),
         pool: config.load_balancer_pool.clone(),
         cluster_cidr: config.cluster_cidr,
         assigns_addresses: config.controllers.contains(ControllerId::LoadBalancer),
         started: OnceLock::new(),
     });
-    let [for_services, for_slices, for_nodes, for_namespaces, for_pods, for_ingresses, for_classes] =
-        std::array::from_fn(|_| Arc::clone(&controller));
-    let triggers = Triggers::new()
-        .try_on(&caches.services, "the service changed", move |change| {
-            Ok([vec![change.key.clone()], for_services.pool_rivals(change)?, for_services.port_rivals(change)?]
-                .concat())
-        })
-        .try_on(&caches.slices, "a slice changed", move |change| {
-            if change.key == Key::new("default", "kubernetes") {
-                return for_slices.all_affected();
-            }
-            if change.old.as_deref().is_some_and(listeners::is_of_gateway) {
-                return for_slices.waiting();
-            }
-            let cache = for_slices.caches.services.read()?;
-            let services = change.old.iter().chain(&change.new).filter_map(|s| slice_service(s));
-            let is_local = |key: &Key| cache.by_key(key).is_some_and(|s| is_local(&s));
-            Ok(services.filter(is_local).collect::<BTreeSet<Key>>().into_iter().collect())
-        })
-        .try_on(&caches.nodes, "a node changed", move |change| {
-            let ips = |node: &Option<Arc<Node>>| loadbalancer::host_addresses(&Servers::default(), node.as_slice());
-            let changed = node_addresses_changed(change) || ips(&change.old) != ips(&change.new);
-            if changed { for_nodes.all_affected() } else { Ok(Vec::new()) }
-        })
-        .try_on(&caches.namespaces, "a namespace changed", move |change| {
-            let [old, new] = [&change.old, &change.new].map(|it| it.as_deref().is_some_and(may_share_ports));
-            let mut keys = if old == new { Vec::new() } else { for_namespaces.all_affected()? };
-            keys.extend(Some(upgrade_key()).filter(|key| *key == change.key));
-            Ok(keys)
-        })
-        .try_on(&caches.pods, "a host port was released", move |change| {
-            let has_ports = |pod: &Option<Arc<Pod>>| pod.iter().any(|pod| listeners::host_ports(pod).next().is_some());
-            if has_ports(&change.old) && !has_ports(&change.new) { for_pods.waiting() } else { Ok(Vec::new()) }
-        })
-        .try_on(&caches.ingresses, "an ingress changed", move |change| {
-            if change.old.is_some() { for_ingresses.waiting() } else { Ok(Vec::new()) }
-        })
-        .try_on(&caches.ingress_classes, "an ingress class changed", move |_| for_classes.waiting());
+    let triggers = triggers(&controller);
     if controller.assigns_addresses {
         builder.run(controller, triggers);
     } else {
         builder.run(Arc::new(ExternalIpController(controller)), triggers);
     }
+}
+
+fn triggers(controller: &Arc<LoadBalancerController>) -> Triggers {
+    let caches = &controller.caches;
+    Triggers::new()
+        .try_on(&caches.services, "the service changed", bind(controller, LoadBalancerController::on_service))
+        .try_on(&caches.slices, "a slice changed", bind(controller, LoadBalancerController::on_slice))
+        .try_on(&caches.nodes, "a node changed", bind(controller, LoadBalancerController::on_node))
+        .try_on(&caches.namespaces, "a namespace changed", bind(controller, LoadBalancerController::on_namespace))
+        .try_on(&caches.pods, "a host port was released", bind(controller, LoadBalancerController::on_pod))
+        .try_on(&caches.ingresses, "an ingress changed", bind(controller, LoadBalancerController::on_ingress))
+        .try_on(&caches.ingress_classes, "an ingress class changed", bind(controller, |this, _| this.waiting()))
+}
+
+/// The keys that a change enqueues.
+type Enqueued = Result<Vec<Key>, NotSynced>;
+
+/// Turns a method into a trigger's mapper, which owns a reference to the controller.
+fn bind<K>(
+    controller: &Arc<LoadBalancerController>,
+    method: fn(&LoadBalancerController, &Change<K>) -> Enqueued,
+) -> impl Fn(&Change<K>) -> Enqueued + use<K> {
+    let controller = Arc::clone(controller);
+    move |change| method(&controller, change)
 }
 
 /// Returns whether a node's load balancer addresses changed, or the ports that it cannot serve on them.
@@ -147,9 +138,16 @@ impl Controller for LoadBalancerController {
             return Ok(self.finish_upgrade(now)?);
         }
         let Some(service) = self.caches.services.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
+        let plan = self.plan_addresses(&service, now)?;
+        Ok(self.warnings(&service)?.into_iter().fold(plan, |plan, note| plan.with_event(reference(&*service), note)))
+    }
+}
+
+impl LoadBalancerController {
+    fn plan_addresses(&self, service: &Service, now: Timestamp) -> Result<Plan, NotSynced> {
         let has_class = service.spec.as_ref().is_some_and(|spec| spec.load_balancer_class.is_some());
         let mut input = Input {
-            service: &service,
+            service,
             owns_addresses: self.assigns_addresses && !has_class,
             nodes: &[],
             foreign_ips: BTreeSet::new(),
@@ -158,33 +156,43 @@ impl Controller for LoadBalancerController {
             now,
         };
         // The common case: the Service needs nothing from this controller, so skip the scans below.
-        if !self.is_affected(&service) {
+        if !self.is_affected(service) {
             return Ok(loadbalancer::plan(&input));
         }
         let (mut nodes, services) = (self.caches.nodes.read()?.list(), self.caches.services.read()?.list());
         let servers = Servers::of(self.caches.slices.read()?.get("default", "kubernetes").as_deref());
-        input.review = self.review(&service, &services, &nodes, &servers)?;
+        input.review = self.review(service, &services, &nodes, &servers)?;
         let pool_state = PoolState {
             pool: &self.pool,
             services: &services,
             host_addresses: &loadbalancer::host_addresses(&servers, &nodes),
             server_addresses: &servers.addresses,
         };
-        input.allocations = pool::allocate(&service, &pool_state);
-        let ports: BTreeSet<Port> = loadbalancer::ports(&service).collect();
-        input.foreign_ips = grants::foreign_external_ips(&service, &services, |port| ports.contains(port));
+        input.allocations = pool::allocate(service, &pool_state);
+        let is_granted = |port: &Port| input.review.grant.as_ref().is_some_and(|grant| grant.ports.contains(port));
+        input.foreign_ips = grants::foreign_external_ips(service, &services, is_granted);
         // With `externalTrafficPolicy: Local`, publish only the nodes that have a ready endpoint.
-        if is_local(&service) {
-            let slices = self.caches.slices_of(&item.key)?;
+        if is_local(service) {
+            let slices = self.caches.slices_of(&Key::of(service))?;
             let hosts: BTreeSet<&str> =
                 slices.iter().flat_map(|slice| loadbalancer::ready_endpoint_nodes(slice)).collect();
             nodes.retain(|node| hosts.contains(object::name(&**node)));
         }
         Ok(loadbalancer::plan(&Input { nodes: &nodes, ..input }))
     }
-}
 
-impl LoadBalancerController {
+    fn warnings(&self, service: &Service) -> Result<Vec<EventNote>, NotSynced> {
+        let mut warnings = Vec::new();
+        if loadbalancer::node_ports(service).next().is_some() {
+            let services = self.caches.services.read()?.list();
+            warnings.extend(taken_node_port(service, &services, &self.caches.nodes.read()?.list()));
+        }
+        if has_session_affinity(service) {
+            warnings.extend(unused_endpoints(service, &self.caches.slices_of(&Key::of(service))?));
+        }
+        Ok(warnings)
+    }
+
     fn request<'a>(&self, service: &'a Service) -> Request<'a> {
         let at_nodes = self.assigns_addresses
             && !object::is_deleting(service)
@@ -246,6 +254,45 @@ impl LoadBalancerController {
         let patch = json!({"metadata": {"annotations": {REVIEWED_ANNOTATION: "true"}}});
         let write = Write::merge(ObjectRef::of(&*namespace), Subresource::Main, patch);
         Ok(Plan::nothing().then(Step::parallel(vec![write])))
+    }
+
+    fn on_service(&self, change: &Change<Service>) -> Enqueued {
+        Ok([vec![change.key.clone()], self.pool_rivals(change)?, self.port_rivals(change)?].concat())
+    }
+
+    fn on_slice(&self, change: &Change<EndpointSlice>) -> Enqueued {
+        if change.key == Key::new("default", "kubernetes") {
+            return self.all_affected();
+        }
+        if change.old.as_deref().is_some_and(listeners::is_of_gateway) {
+            return self.waiting();
+        }
+        let cache = self.caches.services.read()?;
+        let services = change.old.iter().chain(&change.new).filter_map(|s| slice_service(s));
+        let needs_endpoints = |key: &Key| cache.by_key(key).is_some_and(|s| is_local(&s) || has_session_affinity(&s));
+        Ok(services.filter(needs_endpoints).collect::<BTreeSet<Key>>().into_iter().collect())
+    }
+
+    fn on_node(&self, change: &Change<Node>) -> Enqueued {
+        let ips = |node: &Option<Arc<Node>>| loadbalancer::host_addresses(&Servers::default(), node.as_slice());
+        let changed = node_addresses_changed(change) || ips(&change.old) != ips(&change.new);
+        if changed { self.all_affected() } else { Ok(Vec::new()) }
+    }
+
+    fn on_namespace(&self, change: &Change<Namespace>) -> Enqueued {
+        let [old, new] = [&change.old, &change.new].map(|it| it.as_deref().is_some_and(may_share_ports));
+        let mut keys = if old == new { Vec::new() } else { self.all_affected()? };
+        keys.extend(Some(upgrade_key()).filter(|key| *key == change.key));
+        Ok(keys)
+    }
+
+    fn on_pod(&self, change: &Change<Pod>) -> Enqueued {
+        let has_ports = |pod: &Option<Arc<Pod>>| pod.iter().any(|pod| listeners::host_ports(pod).next().is_some());
+        if has_ports(&change.old) && !has_ports(&change.new) { self.waiting() } else { Ok(Vec::new()) }
+    }
+
+    fn on_ingress(&self, change: &Change<Ingress>) -> Enqueued {
+        if change.old.is_some() { self.waiting() } else { Ok(Vec::new()) }
     }
 
     /// Returns the other Services whose pool addresses a change affects.

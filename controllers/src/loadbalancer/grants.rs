@@ -13,7 +13,7 @@ use client::{Key, object};
 use k8s_openapi::api::core::v1::{Node, Service};
 use shared::{
     agent_ports::{DEFAULT_KUBELET_PORT, HEALTHZ_PORT, VXLAN_PORT, reported_ports},
-    load_balancer::{SourceRanges, exceeds_rule_limit, ingress_ips, pool_ips},
+    load_balancer::{SourceRanges, exceeds_rule_limit, ingress_ips, is_local, is_managed, pool_ips},
     port_grant::{Grant, Port},
 };
 
@@ -22,9 +22,6 @@ use super::{Servers, creation_order, host_addresses, is_on_node_addresses, node_
 /// On a Namespace: "true" lets its Services take the ports of Ingresses, Gateways and host ports. Roles that are bound
 /// in a namespace, other than `cluster-admin`, cannot change its Namespace object.
 pub const ALLOW_SHARED_PORTS_ANNOTATION: &str = "minik8s.io/allow-shared-ports";
-
-/// A holder keeps a lower port against a later node port, which only an unusual `--service-node-port-range` permits.
-const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 
 /// The cluster state that the review of one Service depends on.
 pub struct Cluster<'a> {
@@ -56,6 +53,8 @@ pub struct Review {
     pub port_conflict: Option<String>,
     /// The refused `externalIPs`, each with the reason.
     pub refused_ips: Vec<(IpAddr, String)>,
+    /// The ports that the Service added to a grant and does not get, each with a place that refuses it and the reason.
+    pub refused_ports: BTreeMap<Port, (Place, String)>,
 }
 
 impl Request<'_> {
@@ -80,6 +79,8 @@ pub fn review(request: &Request<'_>, cluster: &Cluster<'_>) -> Review {
         grant.external_ips.clear();
     }
     let reviewer = Reviewer::new(service, cluster);
+    let refused_ports = reviewer.refused_additions(&grant);
+    grant.ports.retain(|port| !refused_ports.contains_key(port));
     let port_conflict = if grant.at_nodes { reviewer.conflict(Place::Nodes, &grant.ports) } else { None };
     let refusal = |ip: &IpAddr| Some((*ip, reviewer.conflict(Place::ExternalIp(*ip), &grant.ports)?));
     let refused_ips: Vec<(IpAddr, String)> = grant.external_ips.iter().filter_map(refusal).collect();
@@ -87,7 +88,7 @@ pub fn review(request: &Request<'_>, cluster: &Cluster<'_>) -> Review {
     for (ip, _) in &refused_ips {
         grant.external_ips.remove(ip);
     }
-    Review { grant: Some(grant), port_conflict, refused_ips }
+    Review { grant: Some(grant), port_conflict, refused_ips, refused_ports }
 }
 
 /// Returns the `externalIPs` that Services of other namespaces hold, for a port that `is_relevant` accepts.
@@ -108,12 +109,17 @@ pub fn external_ips(service: &Service) -> BTreeSet<IpAddr> {
 
 /// Where a Service asks for its ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+pub enum Place {
     Nodes,
     ExternalIp(IpAddr),
 }
 
 impl Place {
+    fn all_in(grant: &Grant) -> impl Iterator<Item = Place> {
+        let external_ips = grant.external_ips.iter().map(|ip| Place::ExternalIp(*ip));
+        grant.at_nodes.then_some(Place::Nodes).into_iter().chain(external_ips)
+    }
+
     fn is_in(self, grant: &Grant) -> bool {
         match self {
             Place::Nodes => grant.at_nodes,
@@ -139,6 +145,32 @@ struct Rival<'a> {
     grant: Grant,
     /// Its load balancer addresses, other than those of nodes.
     own_ips: BTreeSet<IpAddr>,
+}
+
+/// How a rival has a place that the Service asks for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Overlap {
+    /// The external IP is the load balancer address of another namespace.
+    OwnAddress,
+    /// An older Service has the same place.
+    OlderAtPlace,
+    NewerAtPlace,
+    /// The external IP is a node's address, and the rival has those of all nodes.
+    AtAllNodes,
+    /// The Service asks for all nodes, and another namespace has the address of one as an external IP.
+    AtOneNode,
+}
+
+impl Overlap {
+    /// Returns the strongest standing that yields on the ports that both Services have.
+    fn defeats(self) -> Standing {
+        match self {
+            // Two holders result only from a late write by a former leader. The older one stays.
+            Overlap::OwnAddress | Overlap::OlderAtPlace => Standing::Holder,
+            Overlap::NewerAtPlace | Overlap::AtAllNodes => Standing::Trusted,
+            Overlap::AtOneNode => Standing::New,
+        }
+    }
 }
 
 struct Reviewer<'a> {
@@ -167,7 +199,8 @@ impl<'a> Reviewer<'a> {
                 // Nodes of earlier releases gave an external IP and port to the first Service by name.
                 let is_first = cluster.is_upgrading && Key::of(other) < key;
                 let external_ips = if is_first { external_ips(other) } else { BTreeSet::new() };
-                let at_nodes = ingress_ips(other).any(|ip| is_node_address(&ip));
+                let at_nodes = ingress_ips(other).any(|ip| is_node_address(&ip))
+                    || cluster.is_upgrading && is_unpublished_holder(other, service);
                 Grant { ports: ports(other).collect(), at_nodes, external_ips }
             });
             let own_ips: BTreeSet<IpAddr> = ingress_ips(other).filter(|ip| !is_node_address(ip)).collect();
@@ -188,6 +221,31 @@ impl<'a> Reviewer<'a> {
             host_addresses: hosts,
             agent_ports,
         }
+    }
+
+    /// Returns the added ports that would cost the Service a place at which it keeps other ports. A grant has the same
+    /// ports at all its places, so these are refused at each.
+    fn refused_additions(&self, requested: &Grant) -> BTreeMap<Port, (Place, String)> {
+        let mut refused = BTreeMap::new();
+        let Some(held) = &self.held else { return refused };
+        let kept = &requested.ports & &held.ports;
+        let added = &requested.ports - &held.ports;
+        if kept.is_empty() || added.is_empty() {
+            return refused;
+        }
+        for place in Place::all_in(requested).filter(|place| place.is_in(held)) {
+            if self.conflict(place, &kept).is_some() || self.conflict(place, &added).is_none() {
+                continue;
+            }
+            for port in &added {
+                if !refused.contains_key(port)
+                    && let Some(reason) = self.conflict(place, &BTreeSet::from([*port]))
+                {
+                    refused.insert(*port, (place, reason));
+                }
+            }
+        }
+        refused
     }
 
     /// Returns why the Service may not have all of `ports` at a place.
@@ -227,10 +285,8 @@ impl<'a> Reviewer<'a> {
         if !self.is_host(place) {
             return None;
         }
-        // The API server allocates node ports without regard to grants. If the holder stayed, it could wait for them.
-        let yields =
-            standing < Standing::Holder || port.number >= FIRST_UNPRIVILEGED_PORT && !self.cluster.may_share_ports;
-        if yields && self.node_ports.contains(&port) {
+        // Nodes serve a holder ahead of a later node port, which the API server allocates without regard to grants.
+        if standing < Standing::Holder && self.node_ports.contains(&port) {
             return Some(format!("port {port} is a node port of another namespace"));
         }
         let user = self.cluster.listeners.get(&port).filter(|_| standing == Standing::New)?;
@@ -260,35 +316,44 @@ impl<'a> Reviewer<'a> {
         }
     }
 
+    fn overlap(&self, rival: &Rival<'_>, place: Place) -> Option<Overlap> {
+        let is_older = || creation_order(rival.service) < creation_order(self.service);
+        let has_node_address = || !rival.grant.external_ips.is_disjoint(&self.host_addresses);
+        match place {
+            // The Services of one namespace may share an external IP.
+            Place::ExternalIp(_) if !rival.is_foreign => None,
+            Place::ExternalIp(ip) if rival.own_ips.contains(&ip) => Some(Overlap::OwnAddress),
+            _ if place.is_in(&rival.grant) && is_older() => Some(Overlap::OlderAtPlace),
+            _ if place.is_in(&rival.grant) => Some(Overlap::NewerAtPlace),
+            Place::ExternalIp(_) if self.is_host(place) && rival.grant.at_nodes => Some(Overlap::AtAllNodes),
+            Place::Nodes if rival.is_foreign && has_node_address() => Some(Overlap::AtOneNode),
+            Place::Nodes | Place::ExternalIp(_) => None,
+        }
+    }
+
     fn rival_conflict(&self, rival: &Rival<'_>, place: Place, ports: &BTreeSet<Port>) -> Option<String> {
+        let overlap = self.overlap(rival, place)?;
         let standing = |port: &Port| self.standing(place, *port);
-        // The strongest standing that yields to the rival on the ports that both have.
-        let yielding = match place {
-            Place::ExternalIp(_) if !rival.is_foreign => return None,
-            Place::ExternalIp(ip) if rival.own_ips.contains(&ip) => {
-                if ports.iter().any(|port| standing(port) == Standing::New) {
-                    return Some("it is the load balancer address of another namespace".to_owned());
-                }
-                Standing::Holder
-            }
-            // Two holders result only from a late write by a former leader. The older one stays.
-            _ if place.is_in(&rival.grant) && creation_order(rival.service) < creation_order(self.service) => {
-                Standing::Holder
-            }
-            _ if place.is_in(&rival.grant) => Standing::Trusted,
-            Place::ExternalIp(_) if self.is_host(place) && rival.grant.at_nodes => Standing::Trusted,
-            Place::Nodes if rival.is_foreign && !rival.grant.external_ips.is_disjoint(&self.host_addresses) => {
-                Standing::New
-            }
-            Place::Nodes | Place::ExternalIp(_) => return None,
-        };
-        let port = ports.intersection(&rival.grant.ports).find(|port| standing(port) <= yielding)?;
+        if overlap == Overlap::OwnAddress && ports.iter().any(|port| standing(port) == Standing::New) {
+            return Some("it is the load balancer address of another namespace".to_owned());
+        }
+        let port = ports.intersection(&rival.grant.ports).find(|port| standing(port) <= overlap.defeats())?;
         Some(if rival.is_foreign {
             format!("port {port} is in use by a Service of another namespace")
         } else {
             format!("port {port} is in use by Service {}", Key::of(rival.service))
         })
     }
+}
+
+/// Returns whether `other`, a load balancer of an earlier release, has its ports ahead of `service` although its status
+/// is empty. With `externalTrafficPolicy: Local`, it is empty while no endpoint is ready.
+fn is_unpublished_holder(other: &Service, service: &Service) -> bool {
+    let is_unpublished = is_managed(other) && is_local(other) && ingress_ips(other).next().is_none();
+    is_unpublished
+        && !object::is_deleting(other)
+        && creation_order(other) < creation_order(service)
+        && !is_on_node_addresses(service)
 }
 
 #[cfg(test)]

@@ -16,10 +16,12 @@ const EXCLUDE_FROM_LOAD_BALANCERS_LABEL: &str = "node.kubernetes.io/exclude-from
 const MAX_EXTERNAL_FRONTENDS: usize = 1 << 16;
 /// Each rule for a load balancer address has its own copy of the source ranges.
 const MAX_SOURCE_RANGE_COPIES: usize = 1 << 21;
-/// The bound on ports × source ranges, both of which the Service's editor chooses.
-const MAX_RANGES_TIMES_PORTS: usize = 1 << 16;
+/// The bound on ports × source ranges, both of which the Service's editor chooses. This allows 2,600 ranges, such as a
+/// country's, on 100 ports.
+const MAX_RANGES_TIMES_PORTS: usize = 1 << 18;
 /// `externalIPs` × ports may reach this number, or [`MAX_FRONTENDS_PER_ENTRY`] for each of these entries of the spec.
-const SMALL_FRONTEND_COUNT: usize = 1024;
+/// It allows 80 addresses on 100 ports.
+const SMALL_FRONTEND_COUNT: usize = 8192;
 const MAX_FRONTENDS_PER_ENTRY: usize = 16;
 
 /// The clients that may connect to a load balancer. All may if both lists are empty.
@@ -94,4 +96,27 @@ pub fn pool_ips(service: &Service) -> BTreeSet<IpAddr> {
     let pool_conditions = conditions.filter(|it| it.type_ == FROM_POOL_CONDITION && is_managed(service));
     let listed = pool_conditions.flat_map(|condition| condition.message.split(',')).filter_map(|ip| ip.parse().ok());
     listed.filter(|listed| ingress_ips(service).any(|ip| ip == *listed)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn rule_limit_admits_plausible_services() {
+        let address = |n: u16| format!("198.18.{}.{}", n / 256, n % 256);
+        for (ips, ports, ranges, expected) in
+            [(20, 100, 0, false), (0, 100, 700, false), (100, 100, 0, true), (0, 500, 700, true)]
+        {
+            let spec = json!({
+                "externalIPs": (0..ips).map(address).collect::<Value>(),
+                "ports": (1..=ports).map(|port: u16| json!({"port": port})).collect::<Value>(),
+                "loadBalancerSourceRanges": (0..ranges).map(|n| address(n) + "/32").collect::<Value>(),
+            });
+            let service: Service = from_value(json!({"spec": spec})).expect("a Service");
+            assert_eq!(exceeds_rule_limit(&service, &SourceRanges::of(&service)), expected, "{ips} {ports} {ranges}");
+        }
+    }
 }

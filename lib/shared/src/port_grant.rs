@@ -53,6 +53,7 @@ impl Grant {
     }
 }
 
+/// The text is a stored format: [`Grant::of`] parses it from conditions and saved node state, also in other releases.
 impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ports: Vec<String> = self.ports.iter().map(Port::to_string).collect();
@@ -78,6 +79,7 @@ impl Port {
     }
 }
 
+/// Part of the stored format of a [`Grant`].
 impl fmt::Display for Port {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.protocol.name().to_uppercase(), self.number)

@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 pub use shared::views::service::Protocol;
 
-/// The verdict map that holds a frontend: Service IPs or NodePorts. The `Outside` maps are checked first, and only for
-/// clients outside the cluster.
+/// The verdict map that holds a frontend: Service IPs or NodePorts. Service IPs are checked first. Each `Outside` map
+/// is checked before its counterpart, and only for clients outside the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum FrontendKind {
     Vip,

@@ -111,6 +111,7 @@ fn declare(base: &BaseChains) -> String {
     }
     let count = |counted: &str| format!("update @{counted} {{ {vip} counter }}");
     let node_port = lookup(table.family, FrontendKind::NodePort);
+    let from_outside = format!("{ip} saddr != {cluster_cidr} fib saddr type != local");
     // The `services` chain skips traffic to cluster DNS, which this host serves itself, and traffic from `::1`, for
     // which the kernel would accept no replies.
     let dns = Some(cluster_dns.to_string()).filter(|_| Family::of(*cluster_dns) == table.family);
@@ -127,7 +128,8 @@ fn declare(base: &BaseChains) -> String {
         NetworkMode::Plugins => format!("{ip} daddr . {ip} daddr @{HAIRPIN_SET} return"),
     };
     // `services` runs in both prerouting and output. Clients inside the cluster (pods and this host) are never subject
-    // to `externalTrafficPolicy`.
+    // to `externalTrafficPolicy`. Addresses come before node ports under either policy, so that a node port takes
+    // nothing from a load balancer at the node addresses.
     //
     // Unknown destinations in the service CIDR are rejected through a verdict map, not a set. While the table is being
     // replaced, a packet that is still traversing the old table sees its maps as empty, but not its sets. It then
@@ -186,15 +188,12 @@ fn declare(base: &BaseChains) -> String {
     {barred}
     drop
   }}
-  chain outside {{
-    {vip} vmap @{vip_outside}
-    fib daddr type local {node_port} vmap @{node_outside}
-  }}
   chain services {{
-{exemption_rules}    {ip} saddr != {cluster_cidr} fib saddr type != local jump outside
+{exemption_rules}    {from_outside} {vip} vmap @{vip_outside}
     {vip} vmap @{vip_map}
     {ip} daddr {service_cidr} meta l4proto vmap {{ tcp : goto nobody, udp : goto nobody, sctp : goto nobody }}
     {ip} daddr @{CLOSED_IPS_SET} meta l4proto vmap {{ tcp : goto nobody, udp : goto nobody, sctp : goto nobody }}
+    {from_outside} fib daddr type local {node_port} vmap @{node_outside}
     fib daddr type local {node_port} vmap @{node_map}
   }}
   chain raw {{

@@ -16,7 +16,7 @@ use api::net::{
     ip_family::{Family, HasIpFamily},
 };
 use shared::{
-    port_grant,
+    port_grant::{self, Grant},
     views::{
         endpoint_slice::{Endpoint, EndpointSlice, EndpointState},
         service::{Port, Service, ServiceKind, TrafficPolicy},
@@ -30,13 +30,6 @@ use crate::{
         ruleset::{Dedicated, FrontendAction, Rules},
     },
 };
-
-/// The rules hold a copy of the endpoints for each combination of a Service's addresses and ports. If all copies
-/// together would exceed this number, each is truncated. It allows 5,000 endpoints on 100 ports, with one ClusterIP and
-/// the node port.
-const MAX_ENDPOINT_COPIES: usize = 1_000_000;
-/// With session affinity, each copy takes a chain and a set. This bounds those that the Service's spec multiplies.
-const MAX_AFFINITY_COPIES: usize = 10_000;
 
 /// This node's proxy configuration for one IP family.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,7 +65,7 @@ pub fn service(config: &ProxyConfig, zone: Option<&str>, service: &Service, slic
         return rules;
     }
     let mut ready_local = BTreeSet::new();
-    let max_endpoints = max_endpoints(service);
+    let max_endpoints = service.max_endpoints();
     for port in &service.ports {
         let mut selected = select_endpoints(config, zone, port, slices);
         selected.cluster.truncate(max_endpoints);
@@ -97,19 +90,13 @@ pub fn service(config: &ProxyConfig, zone: Option<&str>, service: &Service, slic
     rules
 }
 
-/// Returns how many endpoints of each port the rules may hold.
-fn max_endpoints(service: &Service) -> usize {
-    let share = |copies: usize, addresses: usize| (copies / (addresses * service.ports.len()).max(1)).max(1);
-    // The node port counts as one address.
-    let in_spec = service.cluster_ips.len() + service.external_ips.len() + 1;
-    let limit = share(MAX_ENDPOINT_COPIES, in_spec + service.load_balancer_ips.len());
-    if service.affinity_seconds.is_some() { limit.min(share(MAX_AFFINITY_COPIES, in_spec)) } else { limit }
-}
-
 /// Returns whether a Service may have a port at an external or load balancer address.
 fn may_serve(config: &ProxyConfig, service: &Service, port: &Port, ip: IpAddr) -> bool {
     let port = port_grant::Port { protocol: port.protocol, number: port.number };
-    let is_granted = service.grant.as_ref().is_none_or(|grant| grant.ports.contains(&port));
+    // An address from the pool, or from another load balancer, is the Service's own.
+    let is_shared =
+        |grant: &Grant| grant.external_ips.contains(&ip) || grant.at_nodes && !service.pool_ips.contains(&ip);
+    let is_granted = service.grant.as_deref().is_none_or(|grant| grant.ports.contains(&port) || !is_shared(grant));
     is_granted && !config.cluster_cidr.contains(ip) && !config.service_cidr.contains(ip)
 }
 

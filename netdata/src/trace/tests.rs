@@ -54,10 +54,12 @@ impl Fixture {
         fixture
     }
 
-    /// Adds a Service with port 80. Endpoints are `IP NODE`, with a trailing dash if not ready.
+    /// Adds a Service, by default with port 80. Endpoints are `IP NODE`, with a trailing dash if not ready.
     fn add(&mut self, name: &str, mut spec: Value, node_port: u16, endpoints: &[&str]) {
         let (key, labels) = (Key::new("n", name), json!({"kubernetes.io/service-name": name}));
-        spec["ports"] = json!([{"port": 80, "nodePort": node_port}]);
+        if spec["ports"].is_null() {
+            spec["ports"] = json!([{"port": 80, "nodePort": node_port}]);
+        }
         // The load balancer IP ends in the length of the name: 192.0.2.5 for `local`, 192.0.2.7 for `guarded`.
         let ingress = json!({"loadBalancer": {"ingress": [{"ip": format!("192.0.2.{}", name.len())}]}});
         let service = json!({"metadata": {"name": name, "namespace": "n"}, "spec": spec, "status": ingress});
@@ -114,6 +116,16 @@ impl Fixture {
         let to = to.parse().map_or_else(|_| Target::Service(Key::new("n", to)), Target::Address);
         tracer.trace(&TraceRequest { from: from.map(|from| ip(from).into()), to, port, protocol: Protocol::Tcp })
     }
+}
+
+#[test]
+fn port_at_node_address_wins_over_local_node_port() {
+    let mut fixture = Fixture::new();
+    let spec = json!({"clusterIP": "10.96.1.5", "externalIPs": ["192.168.1.1"], "ports": [{"port": 30082}]});
+    fixture.add("holder", spec, 0, &["10.244.1.2 a"]);
+    let packet = Packet { from: ip("192.0.2.99"), to: "192.168.1.1:30082".parse().unwrap(), protocol: Protocol::Tcp };
+    let matched = fixture.network().match_service(&fixture.ruleset, &packet);
+    assert!(matches!(matched, ServiceMatch::Matched(_, Owner::Service(key), _) if key.name == "holder"));
 }
 
 #[test]

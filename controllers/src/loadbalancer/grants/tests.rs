@@ -7,7 +7,7 @@ use shared::{
 
 use super::*;
 use crate::{
-    loadbalancer::{API_VIP_ANNOTATION, listeners::Listeners, ports_in_use},
+    loadbalancer::{API_VIP_ANNOTATION, listeners::Listeners, ports_in_use, warnings::taken_node_port},
     testing::{merge, time},
 };
 
@@ -64,7 +64,7 @@ fn nodes() -> [Arc<Node>; 1] {
     [parse(json!({"metadata": {"annotations": {WIREGUARD_ANNOTATION: "key:51820"}}, "status": status}))]
 }
 
-/// The Services of the namespace `other`. All are younger than the Service under review.
+/// The Services of the namespace `other`. All but the last are younger than the Service under review.
 fn others() -> Vec<Arc<Service>> {
     let node_port = json!({"spec": {"type": "NodePort", "ports": [{"port": 80, "nodePort": 30080}]}});
     let own_address = with(claim("TCP/5432", "nodes"), &json!({"spec": {"loadBalancerClass": "other"}}));
@@ -77,11 +77,13 @@ fn others() -> Vec<Arc<Service>> {
         with(claim("TCP/7000", "nodes"), &granted("TCP/7000 at no shared address")),
     ];
     let metadata = json!({"metadata": {"namespace": "other", "name": "secret", "creationTimestamp": time(9)}});
-    services.into_iter().map(|service| parse(with(service, &metadata))).collect()
+    let older = json!({"metadata": {"namespace": "other", "name": "secret", "creationTimestamp": time(0)},
+        "spec": {"externalTrafficPolicy": "Local"}});
+    let without_endpoints = with(claim("TCP/3306", "nodes"), &older);
+    services.into_iter().map(|service| with(service, &metadata)).chain([without_endpoints]).map(parse).collect()
 }
 
-/// Returns the reason for which a Service is refused, or an empty string.
-fn refusal(service: Value, namespace: &str, is_upgrading: bool) -> String {
+fn reviewed(service: Value, namespace: &str, is_upgrading: bool) -> (Arc<Service>, Review) {
     let metadata = json!({"metadata": {"namespace": namespace, "name": "s", "creationTimestamp": time(1)}});
     let service: Arc<Service> = parse(with(service, &metadata));
     let pod = json!({"metadata": {"namespace": "other"},
@@ -103,8 +105,14 @@ fn refusal(service: Value, namespace: &str, is_upgrading: bool) -> String {
         may_share_ports: namespace == "kube-system",
         is_upgrading,
     };
+    let review = review(&Request { service: &service, at_nodes: is_managed(&service) }, &cluster);
+    (service, review)
+}
+
+/// Returns the reason for which a Service is refused, or an empty string.
+fn refusal(service: Value, namespace: &str, is_upgrading: bool) -> String {
+    let (service, Review { grant, port_conflict, mut refused_ips, .. }) = reviewed(service, namespace, is_upgrading);
     let request = Request { service: &service, at_nodes: is_managed(&service) };
-    let Review { grant, port_conflict, mut refused_ips } = review(&request, &cluster);
     let reason = port_conflict.or(refused_ips.pop().map(|(_, reason)| reason)).unwrap_or_default();
     assert_eq!(grant == request.full_grant(), reason.is_empty(), "{grant:?} {reason}");
     assert!(!reason.contains("secret"), "{reason}");
@@ -130,6 +138,7 @@ fn service_takes_no_port_of_cluster_or_other_namespace() {
         ("UDP/8443", ""),
         // A refused Service holds nothing.
         ("TCP/7000", ""),
+        ("TCP/3306", ""),
     ] {
         for place in ["nodes", NODE, SERVER, API_VIP] {
             let case = format!("{port} at {place}");
@@ -168,10 +177,35 @@ fn holder_keeps_its_port_against_later_users() {
         ("TCP/10300", NODE, ""),
         ("TCP/10300", "nodes", ""),
         ("TCP/8443", NODE, ""),
-        ("TCP/30080", "nodes", "a node port"),
+        ("TCP/30080", "nodes", ""),
+        ("TCP/30080", NODE, ""),
         ("TCP/6443", SERVER, "the API server"),
     ] {
         assert_refusal(&refusal(holder(port, place), "tenant", false), expected, &format!("{port} at {place}"));
+    }
+}
+
+#[test]
+fn refused_port_costs_holder_no_other_port() {
+    let ports = json!({"spec": {"ports": [{"port": 80}, {"port": 81}, {"port": 443}, {"port": 9100}]}});
+    for place in ["nodes", NODE] {
+        let holder = with(with(claim("TCP/80", place), &ports), &granted(&format!("TCP/80,TCP/443 at {place}")));
+        let (_, review) = reviewed(holder, "tenant", false);
+        assert_eq!(review.grant.expect("a grant").to_string(), format!("TCP/80,TCP/81,TCP/443 at {place}"));
+        assert_eq!(Vec::from_iter(review.refused_ports.into_keys()), [Port::tcp(9100)]);
+    }
+    let new = with(claim("TCP/81", "nodes"), &json!({"spec": {"ports": [{"port": 81}, {"port": 9100}]}}));
+    assert!(!reviewed(new, "tenant", false).1.grant.expect("a grant").at_nodes);
+}
+
+#[test]
+fn later_node_port_gets_a_warning() {
+    for (namespace, port, expected) in
+        [("tenant", 8443, true), ("tenant", 2525, true), ("tenant", 25, false), ("other", 8443, false)]
+    {
+        let service = json!({"metadata": {"namespace": namespace}, "spec": {"ports": [{"port": 1, "nodePort": port}]}});
+        let service: Arc<Service> = parse(service);
+        assert_eq!(taken_node_port(&service, &others(), &nodes()).is_some(), expected, "{namespace} {port}");
     }
 }
 
@@ -198,6 +232,7 @@ fn upgrade_keeps_only_legitimate_ports() {
         ("TCP/10300", NODE, "kubelet"),
         ("TCP/8443", NODE, "another namespace"),
         ("TCP/5432", POOL_IP, "another namespace"),
+        ("TCP/3306", "nodes", "another namespace"),
     ] {
         assert_refusal(&refusal(claim(port, place), "tenant", true), expected, &format!("{port} at {place}"));
     }
@@ -205,6 +240,6 @@ fn upgrade_keeps_only_legitimate_ports() {
 
 #[test]
 fn gateways_avoid_only_ports_that_are_held() {
-    let ports = ports_in_use(Some(&servers()), &nodes(), &others());
-    assert_eq!(Vec::from_iter(ports), [2525, 6443, 8443, 10250, 10256, 30080]);
+    let ports = ports_in_use(Some(&servers()), &others());
+    assert_eq!(Vec::from_iter(ports), [6443, 8443, 10250, 10256, 30080]);
 }

@@ -23,6 +23,13 @@ pub const OTHER_PROXY_LABEL: &str = "service.kubernetes.io/service-proxy-name";
 pub const SCHEME_ANNOTATION: &str = "traefik.ingress.kubernetes.io/service.serversscheme";
 /// Kubernetes' default of `sessionAffinityConfig.clientIP.timeoutSeconds`: three hours.
 const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
+/// The rules hold a copy of the endpoints for each combination of a Service's addresses and ports. If all copies
+/// together would exceed this number, each is truncated. It allows 5,000 endpoints on 100 ports, with one ClusterIP and
+/// the node port.
+pub const MAX_ENDPOINT_COPIES: usize = 1_000_000;
+/// With session affinity, each copy takes a chain and a set. This bounds those that the Service's spec multiplies. It
+/// allows 16 endpoints on 1,000 ports.
+pub const MAX_AFFINITY_COPIES: usize = 1 << 15;
 
 /// Address lists contain both IP families, without duplicates. Invalid addresses and ports are dropped.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
@@ -35,7 +42,7 @@ pub struct Service {
     pub ports: Box<[Port]>,
     /// The `externalIPs`, except those that [`Service::grant`] lacks.
     pub external_ips: Box<[IpAddr]>,
-    /// If set, only its ports are served at the external and load balancer addresses.
+    /// If set, only its ports are served at the external IPs and node addresses.
     pub grant: Option<Box<Grant>>,
     /// The load balancer's ingress addresses, except those with `ipMode: Proxy`. Empty if the source ranges admit no
     /// client.
@@ -136,6 +143,17 @@ impl Protocol {
 impl fmt::Display for Protocol {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
+    }
+}
+
+impl Service {
+    /// Returns how many endpoints of each port a node's rules may hold.
+    pub fn max_endpoints(&self) -> usize {
+        let share = |copies: usize, addresses: usize| (copies / (addresses * self.ports.len()).max(1)).max(1);
+        // The node port counts as one address.
+        let in_spec = self.cluster_ips.len() + self.external_ips.len() + 1;
+        let limit = share(MAX_ENDPOINT_COPIES, in_spec + self.load_balancer_ips.len());
+        if self.affinity_seconds.is_some() { limit.min(share(MAX_AFFINITY_COPIES, in_spec)) } else { limit }
     }
 }
 

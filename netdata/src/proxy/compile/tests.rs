@@ -1,6 +1,9 @@
 use client::Key;
 use serde_json::{Value, json};
-use shared::views::endpoint_slice::HEADLESS;
+use shared::views::{
+    endpoint_slice::HEADLESS,
+    service::{MAX_AFFINITY_COPIES, MAX_ENDPOINT_COPIES},
+};
 
 use super::*;
 
@@ -347,6 +350,16 @@ fn serves_only_granted_ports_and_external_ips() {
 }
 
 #[test]
+fn own_load_balancer_address_needs_no_grant() {
+    let grant = json!({"type": port_grant::CONDITION, "status": "False", "reason": "Refused",
+        "message": "TCP/80 at 192.0.2.1", "lastTransitionTime": "2020-01-01T00:00:00Z"});
+    let status = json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.9"}]}, "conditions": [grant]});
+    let spec = json!({"externalIPs": ["192.0.2.1"], "ports": [{"port": 80}, {"port": 81}], "status": status});
+    let frontends = rules(spec, two_endpoints()).frontends;
+    assert!(frontends.contains_key(&vip("192.0.2.9", 81)) && !frontends.contains_key(&vip("192.0.2.1", 81)));
+}
+
+#[test]
 fn external_address_is_never_pod_or_cluster_ip() {
     let status = json!({"loadBalancer": {"ingress": [{"ip": "10.244.2.3"}]}});
     let actual = rules(json!({"externalIPs": ["10.244.2.2", "10.96.5.5"], "status": status}), two_endpoints());
@@ -358,7 +371,7 @@ fn rules_are_in_proportion_to_service() {
     let ips: Vec<String> = (1..=250).map(|n| format!("198.18.0.{n}")).collect();
     let ports: Vec<Value> = (1..=250).map(|port| json!({"port": port})).collect();
     assert_eq!(rules(json!({"externalIPs": ips, "ports": ports}), two_endpoints()).frontends.len(), 250);
-    let endpoints: Value = (1..=100).map(|n| endpoint(&format!("10.244.2.{n}"), "b", json!({}))).collect();
+    let endpoints: Value = (1..=200).map(|n| endpoint(&format!("10.244.2.{n}"), "b", json!({}))).collect();
     let sticky = rules(json!({"externalIPs": ips, "sessionAffinity": "ClientIP"}), endpoints);
     assert!(sticky.frontends.values().map(|action| action.endpoints().len()).sum::<usize>() <= MAX_AFFINITY_COPIES);
 }
