@@ -44,6 +44,7 @@ pub fn plan(ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>], graph: Ga
         None => {
             let mut sharing = Sharing::of(classes);
             sharing.adopt(&claims, ingresses, classes);
+            sharing.adopt_gateway_certificates(graph, ingresses, classes);
             let mut annotations = sharing.to_annotations();
             annotations.insert(OWNERS_ANNOTATION, HostOwners::default().to_record());
             annotations

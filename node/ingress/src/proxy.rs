@@ -29,7 +29,7 @@ use tokio::{
 };
 
 use self::{
-    authorize::Decision,
+    authorize::{Decision, is_login_prompt},
     client_address::{FORWARDED_FOR, FORWARDED_PROTO, TrustedProxies},
 };
 use crate::{
@@ -280,8 +280,9 @@ async fn route_request(
         return Ok(response.map(|()| ResponseBody::buffered(Bytes::new())));
     }
     let needs_https = state.needs_https_login(rule, &context);
-    // A CA sends no password, so its requests are redirected only if they would be denied.
-    if needs_https && !parts.uri.path().starts_with(ACME_PATH) {
+    // Other requests may be admitted without a password, so they are redirected only in place of a login prompt.
+    let needs_password = rule.basic_auth.is_some() && !rule.is_any_sufficient;
+    if needs_https && needs_password && !parts.uri.path().starts_with(ACME_PATH) {
         return https_redirect(&context);
     }
     slots.namespace =
@@ -297,7 +298,7 @@ async fn route_request(
     if rule.has_authentication() {
         match Box::pin(forwarding.authorize(downstream, original_client.ip, &context)).await? {
             Decision::Allowed(grant) => cookies = grant.apply(rule, &mut parts.headers),
-            Decision::Denied(_) if needs_https => return https_redirect(&context),
+            Decision::Denied(response) if needs_https && is_login_prompt(&response) => return https_redirect(&context),
             Decision::Denied(mut response) => {
                 rule.filters.apply_to_response(origin.as_ref(), response.headers_mut());
                 return Ok(response.map(|()| ResponseBody::buffered(Bytes::new())));

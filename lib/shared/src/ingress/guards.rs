@@ -138,7 +138,8 @@ pub struct Ports {
 /// A guard that nodes cannot enforce.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unenforced {
-    pub annotation: String,
+    /// `None` if the Ingress as a whole is at fault.
+    pub annotation: Option<String>,
     pub reason: &'static str,
 }
 
@@ -183,9 +184,13 @@ impl Guards {
         guards
     }
 
-    pub(super) fn fail_closed(&mut self, annotation: &str, reason: &'static str) {
+    fn fail_closed(&mut self, annotation: &str, reason: &'static str) {
+        self.refuse(Some(annotation), reason);
+    }
+
+    pub(super) fn refuse(&mut self, annotation: Option<&str>, reason: &'static str) {
         if self.unenforced.len() < MAX_REPORTED {
-            self.unenforced.push(Unenforced { annotation: annotation.to_owned(), reason });
+            self.unenforced.push(Unenforced { annotation: annotation.map(str::to_owned), reason });
         }
     }
 
@@ -260,6 +265,7 @@ impl Default for Ports {
 impl fmt::Display for Unenforced {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Unenforced { annotation, reason } = self;
+        let Some(annotation) = annotation else { return write!(f, "Requests are refused: the Ingress {reason}") };
         write!(
             f,
             "Requests are refused: the annotation {annotation} {reason}. To serve them without it, \

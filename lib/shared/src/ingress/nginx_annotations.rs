@@ -130,7 +130,8 @@ pub struct Annotations {
     pub use_regex: bool,
     pub rewrite_target: Option<String>,
     pub upstream_vhost: Option<String>,
-    pub ssl_redirect: bool,
+    /// An explicit `false` also permits passwords over plain HTTP.
+    pub ssl_redirect: Option<bool>,
     pub force_ssl_redirect: bool,
     pub redirect: Option<Redirect>,
     pub app_root: Option<String>,
@@ -270,15 +271,16 @@ impl Annotations {
         // If the annotations are too large, fail closed and name the largest one.
         match sizes.max().filter(|_| copied_bytes > MAX_ANNOTATION_BYTES_TIMES_PATHS) {
             None => Annotations { copied_bytes, ..parsed },
-            Some((_, largest)) => parsed.into_refused(largest, "is too large for an Ingress with so many paths"),
+            Some((_, largest)) => parsed.into_refused(Some(largest), "is too large for an Ingress with so many paths"),
         }
     }
 
     /// Makes the Ingress refuse all requests, and drops the values that nodes would copy for each path.
-    pub fn into_refused(self, annotation: &str, reason: &'static str) -> Annotations {
+    /// `annotation` is the one at fault, if any.
+    pub fn into_refused(self, annotation: Option<&str>, reason: &'static str) -> Annotations {
         let use_regex = self.has_patterns();
         let mut guards = self.guards;
-        guards.fail_closed(annotation, reason);
+        guards.refuse(annotation, reason);
         Annotations {
             use_regex,
             guards,
@@ -301,7 +303,7 @@ impl Annotations {
             use_regex: reader.flag("use-regex"),
             rewrite_target: reader.read("rewrite-target", rewrite_target),
             upstream_vhost: reader.read("upstream-vhost", host),
-            ssl_redirect: reader.restriction("ssl-redirect", boolean, true) == Some(true),
+            ssl_redirect: reader.restriction("ssl-redirect", boolean, true),
             force_ssl_redirect: reader.restriction("force-ssl-redirect", boolean, true) == Some(true),
             redirect: permanent.or_else(|| reader.read("temporal-redirect", |text| redirect(text, temporal_code))),
             app_root: reader.read("app-root", path).filter(|root| root != "/"),

@@ -264,14 +264,16 @@ async fn password_is_not_asked_for_over_http_if_the_host_has_tls() {
     let default = rcgen::generate_simple_self_signed(["*.default.test".to_owned()]).expect("a certificate");
     let basic = "auth-type=basic auth-secret=users";
     let mut ingresses = [
-        ingress("listed/", &format!("{basic} ssl-redirect=false")),
+        ingress("listed/", basic),
+        ingress("proxied/", &format!("{basic} ssl-redirect=false")),
+        ingress("any/", &format!("{basic} satisfy=any allowlist-source-range=10.0.0.0/8")),
         ingress("external/", "auth-url=http://web.n.svc:8080"),
         ingress("sibling/", ""),
         ingress("sibling/admin", basic),
         ingress("a.default.test/", basic),
         ingress("plain/", basic),
     ];
-    for with_tls in &mut ingresses[..3] {
+    for with_tls in &mut ingresses[..5] {
         let host = with_tls["spec"]["rules"][0]["host"].clone();
         with_tls["spec"]["tls"] = json!([{"hosts": [host], "secretName": "missing"}]);
     }
@@ -279,8 +281,9 @@ async fn password_is_not_asked_for_over_http_if_the_host_has_tls() {
     for (url, expected) in [
         ("listed/a?b", "308 P|location: https://listed/a?b|!www-authenticate"),
         ("listed/.well-known/acme-challenge/x", "308 P"),
-        ("external/", "308 P"),
-        ("external/.well-known/acme-challenge/x", "200 OK"),
+        ("proxied/", "401 U"),
+        ("any/", "308 P"),
+        ("external/", "200 OK"),
         ("sibling/", "200 OK"),
         ("sibling/admin", "308 P"),
         ("a.default.test/", "308 P"),

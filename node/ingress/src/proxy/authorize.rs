@@ -21,6 +21,8 @@ use crate::{
 };
 
 const AUTH_TIMEOUT: Duration = Duration::from_secs(30);
+/// The authentication schemes for which a browser asks for a password.
+const PASSWORD_SCHEMES: [&str; 4] = ["Basic", "Digest", "NTLM", "Negotiate"];
 
 pub enum Decision {
     Allowed(Grant),
@@ -161,9 +163,36 @@ impl Forwarding<'_> {
     }
 }
 
+/// Returns whether a denial asks for a password, or leads to a sign-in page.
+pub fn is_login_prompt(denial: &Response<()>) -> bool {
+    let challenges = denial.headers().get_all(header::WWW_AUTHENTICATE).into_iter();
+    let mut words = challenges.flat_map(|value| value.as_bytes().split(|byte| b", \t".contains(byte)));
+    denial.status().is_redirection()
+        || words.any(|word| PASSWORD_SCHEMES.iter().any(|scheme| word.eq_ignore_ascii_case(scheme.as_bytes())))
+}
+
 fn denial(status: StatusCode, name: HeaderName, value: &HeaderValue) -> Decision {
     let mut response = Response::new(());
     *response.status_mut() = status;
     response.headers_mut().insert(name, value.clone());
     Decision::Denied(response)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_password_challenges_and_redirects_are_login_prompts() {
+        for (status, challenge, expected) in [
+            (302, "", true),
+            (401, "basic realm=\"a\"", true),
+            (401, "Bearer realm=\"a\",Digest realm=\"a\"", true),
+            (401, "Bearer realm=\"a\"", false),
+            (403, "", false),
+        ] {
+            let response = Response::builder().status(status).header(header::WWW_AUTHENTICATE, challenge).body(());
+            assert_eq!(is_login_prompt(&response.expect("a response")), expected, "{status} {challenge}");
+        }
+    }
 }

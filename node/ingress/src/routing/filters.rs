@@ -8,7 +8,7 @@ use regex::Regex;
 use serde_json::Value;
 
 use crate::routing::{
-    path_forms::decoded,
+    path_forms::{decoded, with_required_escapes, without_required_escapes},
     table::{Path, Target, normalize_host},
 };
 
@@ -299,7 +299,9 @@ impl NewPath {
 
 fn expand_captures(pattern: &Regex, path: &str, new: &str) -> String {
     let plain = decoded(path);
-    let Some(groups) = pattern.captures(path).or_else(|| pattern.captures(plain.as_ref()?)) else {
+    let unescaped = without_required_escapes(plain.as_deref().unwrap_or(path));
+    let mut forms = [Some(path), plain.as_deref(), unescaped.as_deref()].into_iter().flatten();
+    let Some(groups) = forms.find_map(|form| pattern.captures(form)) else {
         return path.to_owned();
     };
     let mut parts = new.split('$');
@@ -314,7 +316,7 @@ fn expand_captures(pattern: &Regex, path: &str, new: &str) -> String {
             None => out.extend(["$", part]),
         }
     }
-    out
+    if unescaped.is_some() { with_required_escapes(&out) } else { out }
 }
 
 impl Redirect {

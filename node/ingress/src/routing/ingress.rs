@@ -27,7 +27,7 @@ use crate::{
     routing::{
         annotations,
         filters::Filters,
-        path_forms::decoded,
+        path_forms::{decoded, with_required_escapes},
         patterns::Patterns,
         table::{
             AuthBackend, Availability, Backend, ExternalAuth, Listener, Login, Path, Port, Route, RouteMatch,
@@ -57,7 +57,7 @@ pub fn add(table: &mut RouteTable, ingresses: &[Arc<Ingress>], classes: &[Arc<In
         if let Err(limit) = &admitted {
             let message = format!("All requests to the Ingress are refused: a namespace may have at most {limit}");
             table.over_limit.push((object::reference(ingress), message));
-            settings = settings.into_refused("", "exceeds a limit of the namespace");
+            settings = settings.into_refused(None, "exceeds a limit of the namespace");
         }
         let mut one = Served::new(ingress, settings, seniority, &owners, patterns);
         one.is_over_limit = admitted.is_err();
@@ -77,7 +77,7 @@ pub fn add(table: &mut RouteTable, ingresses: &[Arc<Ingress>], classes: &[Arc<In
         }
         for (name, rule) in served.rules() {
             let has_tls = host_keys(&host_key(name)).any(|key| tls_hosts.contains(key));
-            let redirects_to_https = settings.force_ssl_redirect || settings.ssl_redirect && has_tls;
+            let redirects_to_https = settings.force_ssl_redirect || settings.ssl_redirect == Some(true) && has_tls;
             IngressHost { served, host: &hosts[name], name, has_tls, redirects_to_https }.add(table, rule, patterns);
             let other = www_counterpart(name).filter(|_| settings.redirects_www);
             if let Some(other) = other.filter(|other| !hosts.contains_key(other.as_str()) && served.may_use(other)) {
@@ -228,7 +228,7 @@ impl IngressHost<'_> {
         patterns: &mut Patterns,
     ) -> Option<(RouteMatch, Arc<Rule>)> {
         let text = spec.path.as_deref().unwrap_or_default();
-        let literal = || text.replace(' ', "%20");
+        let literal = || with_required_escapes(text);
         let Served { namespace, settings, .. } = self.served;
         let compile = |pattern: String| patterns.compile(namespace, &pattern, settings.pattern_budget());
         let path = match settings.pattern(spec).map(compile) {
@@ -237,7 +237,7 @@ impl IngressHost<'_> {
             // controller may match this path type by string prefix, wildcard or regex, so refuse every path that starts
             // with the literal prefix.
             None if spec.path_type == "ImplementationSpecific" && self.served.settings.is_refused() => {
-                Path::StringPrefix(literal_prefix(text).to_owned())
+                Path::StringPrefix(with_required_escapes(literal_prefix(text)))
             }
             None if spec.path_type == "ImplementationSpecific" && !text.is_empty() && !text.ends_with('/') => {
                 Path::StringPrefix(literal())
@@ -320,8 +320,10 @@ impl IngressHost<'_> {
         let needs_certificate = client_policy.as_ref().is_some_and(|policy| policy.settings.verify == VerifyClient::On);
         let (sources, limits) = (self.served.settings.sources.clone(), self.served.settings.limits);
         let settings = &self.served.settings;
-        // An Ingress that is restricted to port 80 has nowhere to redirect to.
-        let can_move_login = (access.basic_auth.is_some() || external_auth.is_some()) && settings.guards.ports.https;
+        // An Ingress that is restricted to port 80 has nowhere to redirect to. One that turns the redirect off may be
+        // behind a proxy that terminates TLS, where it would loop.
+        let may_redirect = settings.guards.ports.https && settings.ssl_redirect != Some(false);
+        let can_move_login = (access.basic_auth.is_some() || external_auth.is_some()) && may_redirect;
         Rule {
             login: match (can_move_login, self.has_tls) {
                 (false, _) => Login::AnyScheme,

@@ -2,8 +2,23 @@
 
 use std::iter;
 
-/// Decodes the escapes of characters that a URI can have, and that cannot change a path's structure. Returns `None` if
-/// the path has none.
+/// The printable characters that a request's path has only as escapes.
+const REQUIRED_ESCAPES: [(&str, &str); 4] = [(" ", "%20"), ("<", "%3C"), (">", "%3E"), ("`", "%60")];
+
+/// Spells a literal path as requests do.
+pub fn with_required_escapes(path: &str) -> String {
+    REQUIRED_ESCAPES.iter().fold(path.to_owned(), |path, (character, escape)| path.replace(character, escape))
+}
+
+/// Undoes [`with_required_escapes`], for matching a pattern. Returns `None` if the path has no such escape.
+pub fn without_required_escapes(path: &str) -> Option<String> {
+    let has_any = path.contains('%') && REQUIRED_ESCAPES.iter().any(|(_, escape)| path.contains(escape));
+    let decode = |path: String, (character, escape): &(&str, &str)| path.replace(escape, character);
+    has_any.then(|| REQUIRED_ESCAPES.iter().fold(path.to_owned(), decode))
+}
+
+/// Decodes the escapes of characters that a URI can have, and that cannot change a path's structure. Puts the required
+/// escapes in upper case. Returns `None` if that changes nothing.
 pub fn decoded(path: &str) -> Option<String> {
     let (start, rest) = path.split_once('%')?;
     let mut plain = start.as_bytes().to_vec();
@@ -12,6 +27,7 @@ pub fn decoded(path: &str) -> Option<String> {
             |byte: &u8| byte.is_ascii_alphanumeric() || !byte.is_ascii() || b"-._~!$&'()*+,=:@\"[]^{|}".contains(byte);
         match escaped_byte(chunk) {
             Some(byte) if is_plain(&byte) => plain.extend(iter::once(byte).chain(chunk[2..].bytes())),
+            Some(byte @ (b'<' | b'>')) => plain.extend(format!("%{byte:02X}{}", &chunk[2..]).bytes()),
             Some(_) => plain.extend("%".bytes().chain(chunk.bytes())),
             // A stray `%` must not form an escape with the decoded bytes after it.
             None => plain.extend("%25".bytes().chain(chunk.bytes())),
@@ -90,6 +106,7 @@ mod tests {
             ("/a%2Fb%3F%20", None),
             ("/%61%C3%a4", Some("/a\u{e4}")),
             ("/a%5Bb%5d%7C", Some("/a[b]|")),
+            ("/%3ca%3E", Some("/%3Ca%3E")),
             ("/%2%46%+f", Some("/%252F%25+f")),
         ] {
             assert_eq!(decoded(path).as_deref(), expected, "{path}");

@@ -24,7 +24,7 @@ use crate::{
         acme::Acme,
         canary::CanarySelector,
         filters::CompactFilters,
-        path_forms::{decoded, normal_forms},
+        path_forms::{decoded, normal_forms, without_required_escapes},
         patterns::Patterns,
     },
     telemetry::metrics::Meter,
@@ -702,7 +702,9 @@ impl Path {
     fn matches(&self, path: &str) -> bool {
         match self {
             Path::Exact(expected) => path == expected,
-            Path::Pattern(pattern) => pattern.is_match(path),
+            Path::Pattern(pattern) => {
+                pattern.is_match(path) || without_required_escapes(path).is_some_and(|plain| pattern.is_match(&plain))
+            }
             Path::Prefix(_) => self.rest(path).is_some(),
             Path::StringPrefix(prefix) => path.starts_with(prefix.as_str()),
             Path::Method(expected) => {

@@ -91,7 +91,7 @@ fn normalize(host: &str) -> String {
     }
 }
 
-fn is_on_ingress_port(listener: &Listener<'_>) -> bool {
+pub(super) fn is_on_ingress_port(listener: &Listener<'_>) -> bool {
     let fits = listener.protocol.is_some_and(|it| !conflicts_with_ingresses(listener.port, it, listener.host));
     listener.rejection.is_none() && is_ingress_port(listener.port) && fits
 }

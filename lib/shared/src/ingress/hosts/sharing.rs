@@ -5,10 +5,14 @@ use std::{
     sync::Arc,
 };
 
+use api::{
+    meta,
+    net::gateway::{GatewayGraph, Protocol, listeners},
+};
 use client::object;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 
-use super::{ANY_HOST, Claim, HostKey, covered, is_wildcard, key};
+use super::{ANY_HOST, Claim, HostKey, claims::is_on_ingress_port, covered, is_wildcard, key};
 use crate::ingress::{class_annotation, is_served};
 
 /// The hosts that any namespace may use. A wildcard stands for all hosts below its domain.
@@ -64,10 +68,38 @@ impl Sharing {
                 self.catch_all_namespaces.insert((*namespace).to_owned());
             }
         }
-        // Any certificate may name a host that lists none.
-        let served = || ingresses.iter().map(Arc::as_ref).filter(|ingress| is_served(ingress, classes));
-        let borrowers: BTreeSet<&str> = served().filter(|it| lacks_certificate(it)).map(object::namespace).collect();
-        for namespace in served().filter(|it| certificate_hosts(it).next().is_some()).map(object::namespace) {
+        let served = ingresses.iter().map(Arc::as_ref).filter(|ingress| is_served(ingress, classes));
+        let lenders = served.filter(|ingress| certificate_hosts(ingress).next().is_some()).map(object::namespace);
+        self.adopt_lenders(lenders, ingresses, classes);
+    }
+
+    /// Adds the namespaces of the Gateways whose certificates serve Ingresses where hosts have no owners: those of the
+    /// HTTPS listeners without a hostname.
+    pub fn adopt_gateway_certificates(
+        &mut self,
+        graph: GatewayGraph<'_>,
+        ingresses: &[Arc<Ingress>],
+        classes: &[Arc<IngressClass>],
+    ) {
+        let with_certificate = graph.gateways().into_iter().flat_map(listeners).filter(|listener| {
+            is_on_ingress_port(listener)
+                && listener.host.is_empty()
+                && listener.protocol == Some(Protocol::Https)
+                && graph.certificates(listener).is_ok_and(|secrets| !secrets.is_empty())
+        });
+        self.adopt_lenders(with_certificate.map(|listener| meta::namespace(listener.gateway)), ingresses, classes);
+    }
+
+    /// Lets namespaces lend their certificates if another has a host that lists none, which any certificate may name.
+    fn adopt_lenders<'a>(
+        &mut self,
+        lenders: impl Iterator<Item = &'a str>,
+        ingresses: &[Arc<Ingress>],
+        classes: &[Arc<IngressClass>],
+    ) {
+        let served = ingresses.iter().map(Arc::as_ref).filter(|ingress| is_served(ingress, classes));
+        let borrowers: BTreeSet<&str> = served.filter(|it| lacks_certificate(it)).map(object::namespace).collect();
+        for namespace in lenders {
             if borrowers.iter().any(|borrower| *borrower != namespace) {
                 self.certificate_namespaces.insert(namespace.to_owned());
             }

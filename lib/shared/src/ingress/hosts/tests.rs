@@ -95,6 +95,32 @@ fn adoption_keeps_certificates_that_other_namespaces_may_use() {
 }
 
 #[test]
+fn adoption_keeps_certificate_of_gateway_without_hostname() {
+    for (hostname, port, borrower, expected) in [
+        (None, 443, "a", true),
+        (None, 443, "infra", false),
+        (None, 8443, "a", false),
+        (Some("g.org"), 443, "a", false),
+    ] {
+        let listener = json!({"name": "https", "port": port, "protocol": "HTTPS", "hostname": hostname,
+            "tls": {"mode": "Terminate", "certificateRefs": [{"name": "wildcard"}]}});
+        let mut objects = Objects::new();
+        for (plural, namespace, spec) in [
+            ("gatewayclasses", "", json!({"controllerName": CONTROLLER})),
+            ("gateways", "infra", json!({"gatewayClassName": "x", "listeners": [listener]})),
+        ] {
+            let object = json!({"metadata": {"namespace": namespace, "name": "x"}, "spec": spec});
+            objects.insert(plural.to_owned(), [((namespace.to_owned(), "x".to_owned()), Arc::new(object))].into());
+        }
+        let ingress = json!({"metadata": {"namespace": borrower}, "spec": {"rules": [{"host": "a.org"}]}});
+        let graph = GatewayGraph { objects: &objects, namespaces: &[] };
+        let mut sharing = Sharing::default();
+        sharing.adopt_gateway_certificates(graph, &[from_value(ingress).expect("an Ingress")], &[]);
+        assert_eq!(sharing.lends_certificates("infra"), expected, "{hostname:?} {port} {borrower}");
+    }
+}
+
+#[test]
 fn one_namespace_cannot_fill_the_record() {
     let mut claims: Vec<Claim<'_>> =
         (0..1000).map(|index| Claim { namespace: "a", host: format!("{index:0>200}.com") }).collect();

@@ -188,3 +188,19 @@ fn path_adds_no_cookie_attributes() {
     let cookie = route.rule.backends[0].to.as_ref().and_then(|to| to.cookie.as_ref()).expect("a cookie");
     assert_eq!(cookie.path, None);
 }
+
+#[test]
+fn guard_applies_to_characters_that_requests_must_escape() {
+    let allowlist = "nginx.ingress.kubernetes.io/allowlist-source-range";
+    for (annotations, expected) in [
+        (json!({allowlist: "10.0.0.0/8"}), "admin"),
+        (json!({allowlist: "10.0.0.0/8", "nginx.ingress.kubernetes.io/use-regex": "true"}), "admin"),
+        (json!({MIDDLEWARES: "login"}), "500"),
+    ] {
+        let guarded = (annotations, vec![path("/a <b>`", "ImplementationSpecific", "admin")]);
+        let table = table(&[(json!({}), vec![path("/", "Prefix", "open")]), guarded]);
+        for request in ["/a%20%3Cb%3E%60", "/%61%20%3cb%3e%60/c"] {
+            assert_eq!(outcomes(&table, request), [expected; 2], "{request}");
+        }
+    }
+}
