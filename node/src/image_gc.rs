@@ -62,7 +62,8 @@ fn pod_image_ids<'a>(images: &ImageStore, pods: impl IntoIterator<Item = &'a Pod
         let all = pod.spec.iter().flat_map(containers);
         all.filter_map(|c| c.image.clone()).collect::<BTreeSet<String>>()
     });
-    names.filter_map(|name| images.get(&name)).map(|image| image.id).collect()
+    // The bare ID of an image without proof does not resolve, but the image may have no other copy.
+    names.map(|name| images.get(&name).map_or(name, |image| image.id)).collect()
 }
 
 /// Returns the images needed by checkpointed pods and preloaded archives, for callers without a pod cache, such as the
@@ -100,8 +101,10 @@ pub async fn run(
             if is_startup {
                 let images = runtime.images();
                 // `gc` spares images that have a lease, the record of a container using them. Also spare those in use
-                // whose lease could not be written, and those preloaded from archives.
-                let protected = runtime.unleased_images().into_iter().chain(images.preloaded_ids()).collect();
+                // whose lease could not be written, those that pods name, and those preloaded from archives.
+                let mut protected = pod_image_ids(images, pods.list().iter().map(AsRef::as_ref));
+                protected.append(&mut runtime.unleased_images());
+                protected.append(&mut images.preloaded_ids());
                 images.gc(&protected, GcScope::Unreferenced)?;
             }
             if let Some(cache) = runtime.images().cache().filter(|_| is_disk_low && policy.high_threshold_percent < 100)
@@ -204,6 +207,20 @@ mod tests {
             assert_eq!(next_victim(&images, &in_use, Policy::default().min_age), expected, "{in_use:?}");
         }
         assert_eq!(next_victim(&images, &BTreeSet::new(), Duration::from_secs(901)), None);
+    }
+
+    #[test]
+    fn protects_unproven_image_that_a_pod_names_by_id() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let images = ImageStore::open(dir.path(), crate::image::Registries::default()).expect("a store");
+        let id = format!("sha256:{}", "1".repeat(64));
+        let index = serde_json::json!({"images": [Image { id: id.clone(), ..Image::default() }]});
+        std::fs::write(images.root().join("index.json"), index.to_string()).expect("an index");
+        let pod = serde_json::json!({"spec": {"containers": [{"name": "c", "image": id}]}});
+        let pod: Pod = serde_json::from_value(pod).expect("a pod");
+        assert_eq!(images.get(&id), None);
+        images.gc(&pod_image_ids(&images, [&pod]), GcScope::Unreferenced).expect("collected");
+        assert_eq!(images.list().expect("a list").len(), 1);
     }
 
     #[test]
