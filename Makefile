@@ -101,7 +101,7 @@ build: build-setup
 quick: build-setup
 	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
 	@test -e target/$(HOST)/quick/minik8s || \
-		echo "The first build takes about $$((13 / $$(nproc) + 2)) minutes on this machine's $$(nproc) CPUs."
+		echo "The first build takes up to $$((30 / $$(nproc) + 2)) minutes on this machine's $$(nproc) CPUs."
 	cargo build --locked --profile quick --package minik8s
 
 suite-build: build-setup
