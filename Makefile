@@ -47,9 +47,10 @@ check: lint-rust nextest-setup
 test: export USER_SEED ?= 7
 test: export TENANT_SEED ?= 7
 # The Rust tests compile while the browser tests wait for their cluster. The second cargo command shows any errors.
+# ARGS selects Rust tests, and leaves out the browser tests.
 test: tools build
 	nice -n 10 cargo test --locked --workspace --no-run >/dev/null 2>&1 & \
-		($(CONSOLE_TEST)); console=$$?; wait; \
+		($(if $(ARGS),true,$(CONSOLE_TEST))); console=$$?; wait; \
 		$(NEXTEST) $(ARGS) && \
 		{ test $$console = 0 || { echo 'the console tests failed: see above, or run `make console-test`' >&2; false; }; }
 
