@@ -18,7 +18,9 @@ cp -r "$here/kubectl" "$dir/files"
 # Without what no two clusters have in common: times, identities, chosen names, addresses and ports, and the widths of columns.
 # Whose fields are is shown by old versions alone.
 mask() {
-  perl -0777 -pe 's/^( *)managedFields:\n(\1(- |  ).*\n)+//mg; s/^( *)"managedFields": \[\n.*?^\1\],?\n//msg; s/\e\[[\d;]*m//g' | perl -pe '
+  perl -0777 -pe 's/^( *)managedFields:\n(\1(- |  ).*\n)+//mg; s/^( *)"managedFields": \[\n.*?^\1\],?\n//msg; s/\e\[[\d;]*m//g;
+    # A known difference: the condition in which the built-in load balancer records its grant.
+    s/^ *conditions:\n *- lastTransitionTime: .*\n *message: .*\n *reason: Granted\n *status: "True"\n *type: minik8s\.io\/PortsGranted\n//mg' | perl -pe '
     s/\d{4}-\d\d-\d\dT[\d:.]+Z/TIME/g; s/([A-Z][a-z]{2}, \d\d [A-Z][a-z]{2} \d{4}|\d{4}-\d\d-\d\d) [\d:]+ \+0000( UTC)?/TIME/g;
     s/[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}/UID/g;
     # Generated names come before ages, because a suffix such as 2456s looks like one.
