@@ -22,6 +22,9 @@ pub const MANIFEST_FILE: &str = "volumes.json";
 pub const CLAIM: &str = "PersistentVolumeClaim";
 pub const VOLUME: &str = "PersistentVolume";
 
+/// On a PersistentVolume that a restore has created under a new name: the name that it has in earlier backups.
+pub const RESTORED_FROM_ANNOTATION: &str = "backup.minik8s.io/restored-from";
+
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Manifest {
@@ -76,8 +79,11 @@ impl SavedVolume {
     pub fn take_data_from(&mut self, earlier: &Manifest, id: &str) -> bool {
         let is_own =
             |copy: &SavedVolume| copy.namespace == self.namespace || self.claim.is_empty() || copy.claim.is_empty();
-        let copy =
-            earlier.volumes.iter().find(|copy| copy.name() == self.name() && copy.path.is_some() && is_own(copy));
+        let restored_from = self.persistent_volume["metadata"]["annotations"][RESTORED_FROM_ANNOTATION].as_str();
+        let is_same = |copy: &SavedVolume| {
+            copy.name() == self.name() || restored_from == Some(copy.name()) && copy.claim == self.claim
+        };
+        let copy = earlier.volumes.iter().find(|copy| is_same(copy) && copy.path.is_some() && is_own(copy));
         let Some(copy) = copy else { return false };
         self.path.clone_from(&copy.path);
         self.bytes = copy.bytes;
@@ -166,6 +172,22 @@ mod tests {
             let mut missing = volume("v", "a", None);
             let is_taken = missing.take_data_from(&Manifest { volumes: vec![copy], ..Manifest::default() }, "id");
             assert_eq!([is_taken, missing.path.is_some(), missing.missing.is_none()], [expected; 3]);
+        }
+    }
+
+    #[test]
+    fn restored_claim_gets_missing_data_from_its_former_volume() {
+        let volume = |name: &str, claim: &str| SavedVolume {
+            claim: claim.to_owned(),
+            persistent_volume: reference(VOLUME, "", name),
+            ..SavedVolume::default()
+        };
+        let copy = SavedVolume { path: Some("dir".into()), ..volume("old", "data") };
+        let earlier = Manifest { volumes: vec![copy], ..Manifest::default() };
+        for (claim, expected) in [("data", true), ("copy", false)] {
+            let mut restored = volume("new", claim);
+            restored.persistent_volume["metadata"]["annotations"] = json!({RESTORED_FROM_ANNOTATION: "old"});
+            assert_eq!(restored.take_data_from(&earlier, "id"), expected, "{claim}");
         }
     }
 }

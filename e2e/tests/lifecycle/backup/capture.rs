@@ -133,7 +133,9 @@ fn volumes_of_a_pod_are_of_one_instant_unless_it_has_hooks() -> Result<()> {
     ensure!(!backups.run(cluster, "create")?.contains("frozen for"));
     annotate(cluster, r#"pre-hook=["false"]"#)?;
     backups.fails(cluster, "create", "pre-hook exited with 1")?;
-    assert_eq!(saved("one", "log")?, "pre");
+    // The data comes from the earlier backup, so it needs a new claim.
+    backups.run(cluster, "restore -n default --claim one-app-0 --to-claim earlier")?;
+    assert_eq!(fs::read_to_string(volume_dir(cluster, "earlier")?.join("log"))?.trim(), "pre");
     assert_eq!(exec(cluster, "app-0", "cat /one/log")?, "pre\npost\npost");
     Ok(())
 }

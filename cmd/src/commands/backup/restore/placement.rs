@@ -9,7 +9,7 @@ use api::{
 };
 use serde_json::{Value, json};
 
-use crate::commands::backup::manifest::{CLAIM, VOLUME};
+use crate::commands::backup::manifest::{CLAIM, RESTORED_FROM_ANNOTATION, VOLUME};
 
 pub struct Placement {
     nodes: Vec<Value>,
@@ -57,6 +57,7 @@ pub fn volume_on(node: &Value, template: &Value, name: &str, claim: Option<&Valu
     volume["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [term]}});
     if name != meta::name(template) {
         volume["spec"]["csi"]["volumeHandle"] = name.into();
+        volume["metadata"]["annotations"][RESTORED_FROM_ANNOTATION] = meta::name(template).into();
     }
     if let Some(claim) = claim {
         // Without the UID, a controller that has not seen a new claim yet cannot take the volume for released.

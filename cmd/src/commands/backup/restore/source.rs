@@ -63,9 +63,8 @@ impl Source {
         let complete = complete.map_or_else(|| "none".to_owned(), describe);
         eprintln!("warning: backup {} is incomplete. The last complete one before it is {complete}", self.id);
         for earlier in listing.before(backup) {
-            let is_wanted = |volume: &SavedVolume| volume.missing.is_some() && earlier.may_have(volume.name());
-            if !self.manifest.volumes.iter().any(is_wanted) {
-                continue;
+            if self.manifest.volumes.iter().all(|volume| volume.missing.is_none()) {
+                break;
             }
             let reader = self.reader.of(earlier);
             let read = read_manifest(&reader, earlier);
