@@ -514,7 +514,8 @@ mod tests {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let proxy = Arc::new(ProxyState::new(&Client::new(UnresponsiveServer)));
         let mut state = PortListeners::new(proxy, PathBuf::new()).port_state(80);
-        state.header_timeout = Duration::from_millis(20);
+        // The first request must arrive within this time too, even on a busy machine.
+        state.header_timeout = Duration::from_secs(2);
         let (client, stream) = duplex(4096);
         let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client));
         let (mut sender, connection) = handshake.await.expect("a handshake");
@@ -522,8 +523,9 @@ mod tests {
         let request = http::Request::get("http://a/").body(Full::new(Bytes::new())).expect("a request");
         let response = sender.send_request(request);
         let served = state.serve_http(stream, Downstream::new(Ipv4Addr::LOCALHOST.into(), 80));
-        let both = async { tokio::join!(response.map_ok(drop), served) };
-        assert!(timeout(HEADER_TIMEOUT, both).await.is_ok(), "the connection stays open");
+        let both = async { tokio::join!(response.map_ok(|response| response.status()), served) };
+        let (status, _) = timeout(HEADER_TIMEOUT, both).await.expect("the connection stays open");
+        assert_eq!(status.expect("a response"), http::StatusCode::NOT_FOUND);
     }
 
     #[tokio::test]

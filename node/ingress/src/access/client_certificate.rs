@@ -40,7 +40,7 @@ const ESCAPED_IN_PEM: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
 #[derive(Debug)]
 pub struct ClientPolicy {
     pub settings: ClientAuth,
-    subject_pattern: Option<Regex>,
+    subject_pattern: Option<Arc<Regex>>,
 }
 
 /// `ca.crt` and `ca.crl` of a Secret.
@@ -74,7 +74,7 @@ struct Verification {
 
 impl ClientPolicy {
     /// If `compile` fails, no subject matches.
-    pub fn new(settings: &ClientAuth, compile: impl FnOnce(&str) -> Option<Regex>) -> ClientPolicy {
+    pub fn new(settings: &ClientAuth, compile: impl FnOnce(&str) -> Option<Arc<Regex>>) -> ClientPolicy {
         let subject_pattern = settings.subject_pattern.as_deref().and_then(compile);
         ClientPolicy { settings: settings.clone(), subject_pattern }
     }

@@ -1,5 +1,7 @@
 //! Decides which requests go to the backend of an ingress-nginx canary. Pure.
 
+use std::sync::Arc;
+
 use http::HeaderMap;
 use regex::Regex;
 use shared::ingress::Canary;
@@ -9,11 +11,11 @@ use super::{sticky_cookie::cookie_value, table::spread};
 #[derive(Debug)]
 pub struct CanarySelector {
     settings: Canary,
-    header_pattern: Option<Regex>,
+    header_pattern: Option<Arc<Regex>>,
 }
 
 impl CanarySelector {
-    pub fn new(settings: &Canary, compile: impl FnOnce(&str) -> Option<Regex>) -> CanarySelector {
+    pub fn new(settings: &Canary, compile: impl FnOnce(&str) -> Option<Arc<Regex>>) -> CanarySelector {
         let header_pattern = settings.header_pattern.as_deref().and_then(compile);
         CanarySelector { settings: settings.clone(), header_pattern }
     }

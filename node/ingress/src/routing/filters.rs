@@ -482,7 +482,7 @@ mod tests {
             ("/a", "/new", "/a/b", "/new"),
         ] {
             let mut parts = request(path, &[]);
-            let pattern = Path::Pattern(Regex::new(&format!("^{pattern}")).expect("a pattern"));
+            let pattern = Path::Pattern(Regex::new(&format!("^{pattern}")).expect("a pattern").into());
             Filters::default().with_rewrite(new).apply_to_request(&mut parts, &pattern);
             assert_eq!(parts.uri.to_string(), expected, "{path}");
         }
@@ -536,7 +536,7 @@ mod tests {
         let repeated = "$1".repeat(10_000);
         assert!(expand_captures(&pattern, &path, &repeated).len() <= MAX_PATH_BYTES + path.len());
         for target in [&*repeated, "/public files$1"] {
-            let matched = Path::Pattern(pattern.clone());
+            let matched = Path::Pattern(pattern.clone().into());
             assert!(!Filters::default().with_rewrite(target).apply_to_request(&mut request(&path, &[]), &matched));
         }
     }

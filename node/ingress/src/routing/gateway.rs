@@ -48,7 +48,7 @@ const MAX_NAMESPACE_ENTRIES: usize = 200_000;
 pub type GatewayServices = BTreeMap<(String, String), Arc<Service>>;
 
 /// Compiles a pattern of one route.
-type Compile<'c> = dyn FnMut(&str) -> Option<Regex> + 'c;
+type Compile<'c> = dyn FnMut(&str) -> Option<Arc<Regex>> + 'c;
 
 pub fn add(table: &mut RouteTable, graph: GatewayGraph<'_>, services: &GatewayServices, patterns: &mut Patterns) {
     let owners = Arc::clone(&table.owners);

@@ -3,6 +3,7 @@
 use std::{
     collections::{HashMap, HashSet},
     mem,
+    sync::Arc,
 };
 
 use api::validation::regex::Budget;
@@ -16,8 +17,9 @@ const LARGE_PATTERN_WEIGHT: usize = 4;
 
 type Source = (String, Budget);
 
-/// The result of compiling a pattern, and its size in bytes.
-type Compiled = (Option<Regex>, usize);
+/// The result of compiling a pattern, and its size in bytes. Routes share it, because a clone of a `Regex` has match
+/// caches of its own.
+type Compiled = (Option<Arc<Regex>>, usize);
 
 /// Outlives the route tables. Its results do not depend on what is cached, so all nodes get the same.
 #[derive(Default)]
@@ -38,16 +40,19 @@ struct Usage {
 
 impl Patterns {
     /// Returns `None` if the pattern is invalid, exceeds the budget, or its namespace has reached its limit.
-    pub fn compile(&mut self, namespace: &str, text: &str, budget: Budget) -> Option<Regex> {
+    pub fn compile(&mut self, namespace: &str, text: &str, budget: Budget) -> Option<Arc<Regex>> {
         let source = (text.to_owned(), budget);
         let usage = self.by_namespace.entry(namespace.to_owned()).or_default();
         if usage.bytes >= MAX_NAMESPACE_BYTES && !usage.counted.contains(&source) {
             self.refusals += 1;
             return None;
         }
-        let compile =
-            |source: &Source| self.previous.remove(source).unwrap_or_else(|| budget.compile_and_measure(text));
-        let (pattern, bytes) = self.current.entry(source.clone()).or_insert_with_key(compile);
+        let compile = || {
+            let (pattern, bytes) = budget.compile_and_measure(text);
+            (pattern.map(Arc::new), bytes)
+        };
+        let reuse = |source: &Source| self.previous.remove(source).unwrap_or_else(compile);
+        let (pattern, bytes) = self.current.entry(source.clone()).or_insert_with_key(reuse);
         if usage.counted.insert(source) {
             usage.bytes += *bytes * if *bytes > USUAL_PATTERN_BYTES { LARGE_PATTERN_WEIGHT } else { 1 };
         }
@@ -75,7 +80,7 @@ mod tests {
         let mut address = |text: &str| {
             let pattern = patterns.compile("n", text, Budget::shared_by(1)).expect("a pattern");
             patterns.finish_table();
-            (pattern.as_str().as_ptr(), pattern)
+            (Arc::as_ptr(&pattern), pattern)
         };
         let [first, again, _, after_gap] = ["/a.*", "/a.*", "/b.*", "/a.*"].map(&mut address);
         assert_eq!(first.0, again.0);
@@ -87,7 +92,7 @@ mod tests {
         let budget = Budget::shared_by(1);
         let large = |index: usize| format!("/{index}/.{{700}}");
         // Saves compiling them.
-        let compiled = (0..16).map(|index| ((large(index), budget), (Regex::new("").ok(), 1 << 20)));
+        let compiled = (0..16).map(|index| ((large(index), budget), (Regex::new("").ok().map(Arc::new), 1 << 20)));
         let mut patterns = Patterns { previous: compiled.collect(), ..Patterns::default() };
         let served = (0..16).filter(|index| patterns.compile("tenant", &large(*index), budget).is_some()).count();
         assert_eq!((served, patterns.take_refusal()), (8, true));

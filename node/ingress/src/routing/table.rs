@@ -131,7 +131,7 @@ pub struct RouteMatch {
 #[derive(Clone, Debug)]
 pub enum Path {
     Exact(String),
-    Pattern(Regex),
+    Pattern(Arc<Regex>),
     /// Matches whole segments.
     Prefix(String),
     /// Any path that starts with this text, even within a segment.
@@ -143,7 +143,7 @@ pub enum Path {
 #[derive(Clone, Debug)]
 pub enum ValueMatch {
     Exact(String),
-    Pattern(Regex),
+    Pattern(Arc<Regex>),
 }
 
 /// How matching requests are handled.
@@ -771,7 +771,7 @@ mod tests {
         let exact = |path: &str| RouteMatch::path(Path::Exact(path.to_owned()));
         let prefix = |path: &str| RouteMatch::path(Path::Prefix(path.to_owned()));
         let header = |name, value: &str| vec![(HeaderName::from_static(name), ValueMatch::Exact(value.to_owned()))];
-        let pattern = Path::Pattern(Regex::new("^(?:/[0-9]+)$").expect("a pattern"));
+        let pattern = Path::Pattern(Regex::new("^(?:/[0-9]+)$").expect("a pattern").into());
         let query = vec![("animal".to_owned(), ValueMatch::Exact("whale".to_owned()))];
         // (route name, host, match)
         let all = [
@@ -828,7 +828,7 @@ mod tests {
     #[test]
     fn index_agrees_with_linear_scan() {
         let paths = ["", "/", "/a", "/a/", "/a/b", "/a/b/", "/ab", "/a//", "/1", "/a/b/c/d"];
-        let pattern = RouteMatch::path(Path::Pattern(Regex::new("^/(a/b.*|[0-9])$").expect("a pattern")));
+        let pattern = RouteMatch::path(Path::Pattern(Regex::new("^/(a/b.*|[0-9])$").expect("a pattern").into()));
         let matchers =
             paths.iter().flat_map(|path| [Path::Exact((*path).to_owned()), Path::Prefix((*path).to_owned())]);
         let matchers: Vec<RouteMatch> =
