@@ -242,6 +242,8 @@ impl Cluster {
         let log = fs::OpenOptions::new().create(true).append(true).open(self.path(&format!("{name}.log")))?;
         let mut command = host.command(self.binary.to_str().context("a path in UTF-8")?);
         command.args(args).env("MINIK8S_LOG", "info").stdout(log.try_clone()?).stderr(log);
+        // On a disk that is 85% full, nodes would remove unused images and shared layers. A flag overrides this.
+        command.env("MINIK8S_IMAGE_GC_HIGH_THRESHOLD", "100");
         command.spawn().with_context(|| format!("start {name}"))
     }
 
