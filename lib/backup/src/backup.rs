@@ -121,6 +121,8 @@ impl Listing {
     /// - the newest `keep`, and for each volume that one of them lacks, the newest earlier backup that has it
     /// - the newest `keep` complete ones
     ///
+    /// A restored volume keeps a backup for each of its names: the former one may still belong to another claim.
+    ///
     /// `latest` counts as the newest even if the clock was set back.
     pub(crate) fn expired(&self, latest: &Backup, keep: usize) -> Vec<&Backup> {
         let counts = |backup: &&Backup| backup.scheduled && backup.cluster == latest.cluster && backup.id != latest.id;
@@ -130,8 +132,8 @@ impl Listing {
         let mut kept: BTreeSet<&str> = complete.take(keep).map(|backup| backup.id.as_str()).collect();
         for (position, backup) in newest_first.iter().enumerate().take(keep) {
             kept.insert(&backup.id);
-            for missing in backup.missing_volumes() {
-                let last_copy = newest_first[position..].iter().find(|earlier| earlier.may_have(&missing.volume));
+            for name in backup.missing_volumes().iter().flat_map(MissingVolume::names) {
+                let last_copy = newest_first[position + 1..].iter().find(|earlier| earlier.may_have(name));
                 kept.extend(last_copy.map(|earlier| earlier.id.as_str()));
             }
         }
@@ -168,12 +170,17 @@ mod tests {
         assert!(listing.latest(Some("a")).is_err() && listing.by_id("a3").is_ok());
     }
 
-    /// Each letter of a run is a volume: in lower case if it was saved, and in upper case if it is missing.
+    /// Each letter of a run is a volume: in lower case if it was saved, and in upper case if it is missing. The
+    /// volume `r` was restored from `o`.
     fn retained_after(runs: &str, keep: usize) -> String {
         let mut listing = Listing::default();
         for (index, run) in runs.split(' ').enumerate() {
             let saved = run.matches(char::is_lowercase).map(str::to_owned).collect();
-            let missing = |name: &str| MissingVolume { volume: name.to_lowercase(), ..MissingVolume::default() };
+            let missing = |name: &str| MissingVolume {
+                volume: name.to_lowercase(),
+                restored_from: (name == "R").then(|| "o".to_owned()),
+                ..MissingVolume::default()
+            };
             let missing = Vec::from_iter(run.matches(char::is_uppercase).map(missing));
             let latest = Backup {
                 id: index.to_string(),
@@ -199,6 +206,18 @@ mod tests {
             ("ab aBc aBc aBC aBC aBC aBC", "0 2 5 6"),
             ("ab aBc aBC aBC aBC aBc", "0 1 4 5"),
             ("ab aBc aBC aBC aBC aB aB", "0 5 6"),
+        ] {
+            assert_eq!(retained_after(runs, 2), expected, "{runs}");
+        }
+    }
+
+    #[test]
+    fn restored_volume_keeps_the_last_copy_under_its_former_name() {
+        for (runs, expected) in [
+            ("oB oB RB RB RB RB", "1 4 5"),
+            ("oB RB RB rB rB", "3 4"),
+            // `o` still exists, and its backups do not replace the last copy of `r`.
+            ("orB oRB oRB oRB oRB oRB", "0 3 4 5"),
         ] {
             assert_eq!(retained_after(runs, 2), expected, "{runs}");
         }

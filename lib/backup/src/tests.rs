@@ -152,7 +152,13 @@ fn backup_continues_after_a_bad_entry_and_is_hidden_from_earlier_releases() {
         assert!(matches!(added, Err(Error::Entry { .. })), "{path}");
     }
     writer.add(&Entry::file("z", 1), &mut &b"z"[..]).unwrap();
-    let missing = MissingVolume { volume: "b".into(), namespace: "n".into(), claim: "c".into(), reason: "r".into() };
+    let missing = MissingVolume {
+        volume: "b".into(),
+        restored_from: Some("old".into()),
+        namespace: "n".into(),
+        claim: "c".into(),
+        reason: "r".into(),
+    };
     let backup = writer.commit(&Volumes { saved: vec!["a".into()], missing: vec![missing.clone()] }).unwrap();
 
     assert_eq!(repository.find(None, None).as_ref(), Ok(&backup));

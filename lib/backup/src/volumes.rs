@@ -14,6 +14,8 @@ pub struct Volumes {
 pub struct MissingVolume {
     /// The name of the PersistentVolume.
     pub volume: String,
+    /// The name that the volume had before a restore. Earlier backups have its data under that name.
+    pub restored_from: Option<String>,
     pub namespace: String,
     /// Empty if the volume was not bound.
     pub claim: String,
@@ -31,6 +33,7 @@ impl Volumes {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let missing = description["missingVolumes"].as_array()?.iter().map(|it| MissingVolume {
             volume: text(&it["volume"]),
+            restored_from: it["restoredFrom"].as_str().map(str::to_owned),
             namespace: text(&it["namespace"]),
             claim: text(&it["claim"]),
             reason: text(&it["reason"]),
@@ -42,7 +45,17 @@ impl Volumes {
 
 impl MissingVolume {
     pub fn to_json(&self) -> Value {
-        json!({"volume": self.volume, "namespace": self.namespace, "claim": self.claim, "reason": self.reason})
+        let mut json =
+            json!({"volume": self.volume, "namespace": self.namespace, "claim": self.claim, "reason": self.reason});
+        if let Some(name) = &self.restored_from {
+            json["restoredFrom"] = name.as_str().into();
+        }
+        json
+    }
+
+    /// Returns the names under which earlier backups may have the volume's data.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(self.volume.as_str()).chain(self.restored_from.as_deref())
     }
 }
 
@@ -51,6 +64,24 @@ impl std::fmt::Display for MissingVolume {
         match self.claim.as_str() {
             "" => write!(f, "volume {}: {}", self.volume, self.reason),
             claim => write!(f, "claim {}/{claim}: {}", self.namespace, self.reason),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn former_name_is_an_optional_field() {
+        let plain = json!({"volume": "new", "namespace": "n", "claim": "c", "reason": "r"});
+        let mut restored = plain.clone();
+        restored["restoredFrom"] = "old".into();
+        for (missing, expected) in [(plain, None), (restored, Some("old"))] {
+            let description = json!({"savedVolumes": ["a"], "missingVolumes": [missing]}).to_string();
+            let volumes = Volumes::from_description(&description).unwrap();
+            assert_eq!(volumes.missing[0].restored_from.as_deref(), expected);
+            assert_eq!(volumes.missing[0].to_json(), missing);
         }
     }
 }

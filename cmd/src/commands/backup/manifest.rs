@@ -61,6 +61,7 @@ impl Manifest {
             Some(MissingVolume {
                 reason: volume.missing.clone()?,
                 volume: volume.name().to_owned(),
+                restored_from: volume.restored_from().map(str::to_owned),
                 namespace: volume.namespace.clone(),
                 claim: volume.claim.clone(),
             })
@@ -75,13 +76,16 @@ impl SavedVolume {
         meta::name(&self.persistent_volume)
     }
 
+    fn restored_from(&self) -> Option<&str> {
+        meta::annotation(&self.persistent_volume, RESTORED_FROM_ANNOTATION)
+    }
+
     /// Takes missing data from an earlier backup. Returns false if that has none, or had it for another namespace.
     pub fn take_data_from(&mut self, earlier: &Manifest, id: &str) -> bool {
         let is_own =
             |copy: &SavedVolume| copy.namespace == self.namespace || self.claim.is_empty() || copy.claim.is_empty();
-        let restored_from = self.persistent_volume["metadata"]["annotations"][RESTORED_FROM_ANNOTATION].as_str();
         let is_same = |copy: &SavedVolume| {
-            copy.name() == self.name() || restored_from == Some(copy.name()) && copy.claim == self.claim
+            copy.name() == self.name() || self.restored_from() == Some(copy.name()) && copy.claim == self.claim
         };
         let copy = earlier.volumes.iter().find(|copy| is_same(copy) && copy.path.is_some() && is_own(copy));
         let Some(copy) = copy else { return false };
@@ -173,6 +177,14 @@ mod tests {
             let is_taken = missing.take_data_from(&Manifest { volumes: vec![copy], ..Manifest::default() }, "id");
             assert_eq!([is_taken, missing.path.is_some(), missing.missing.is_none()], [expected; 3]);
         }
+    }
+
+    #[test]
+    fn summary_has_the_former_name_of_a_missing_volume() {
+        let persistent_volume = json!({"metadata": {"name": "new", "annotations": {RESTORED_FROM_ANNOTATION: "old"}}});
+        let volume = SavedVolume { persistent_volume, missing: Some("failed".to_owned()), ..SavedVolume::default() };
+        let summary = Manifest { volumes: vec![volume], ..Manifest::default() }.summary();
+        assert_eq!(summary.missing[0].restored_from.as_deref(), Some("old"));
     }
 
     #[test]
