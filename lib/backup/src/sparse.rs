@@ -8,9 +8,12 @@ use std::{
     ops::Range,
 };
 
+use tar::{EntryType, Header};
+
 /// The extended attribute that marks such a file. Its value is the file's size and the position of the map. No file
 /// system accepts the name, so an earlier release fails instead of restoring the archive, and restic skips it.
 pub const MARK: &str = "minik8s.sparse-file-needs-a-later-release";
+const MEMBER_NAME: &str = "sparse-file";
 const TAR_BLOCK_BYTES: usize = 512;
 /// The data begins at a chunk boundary, so that a longer map does not change its chunks.
 const ALIGNMENT_BYTES: usize = 16 << 10;
@@ -41,7 +44,7 @@ impl Archive {
         let mut records = [
             pax_record("GNU.sparse.major=1"),
             pax_record("GNU.sparse.minor=0"),
-            pax_record("GNU.sparse.name=sparse-file"),
+            pax_record(&format!("GNU.sparse.name={MEMBER_NAME}")),
             pax_record(&format!("GNU.sparse.realsize={size}")),
             pax_record(&format!("size={member_bytes}")),
         ]
@@ -49,8 +52,12 @@ impl Archive {
         let padding = records_bytes - records.len();
         records += &format!("{:width$}\n", format!("{padding} comment="), width = padding - 1);
 
-        let header =
-            [tar_header(b'x', records_bytes as u64), records.into_bytes(), tar_header(b'0', member_bytes), map];
+        let header = [
+            tar_header(EntryType::XHeader, records_bytes as u64),
+            records.into_bytes(),
+            tar_header(EntryType::Regular, member_bytes),
+            map,
+        ];
         let last_block = (data_bytes % TAR_BLOCK_BYTES as u64) as usize;
         let trailer = vec![0; (TAR_BLOCK_BYTES - last_block) % TAR_BLOCK_BYTES + 2 * TAR_BLOCK_BYTES];
         Archive { header: header.concat(), trailer, mark: format!("{size} {map_offset}").into_bytes() }
@@ -97,20 +104,16 @@ fn pax_record(text: &str) -> String {
     format!("{} {text}\n", text.len() + "00 \n".len())
 }
 
-/// Returns a ustar header. The `size` record overrides a size that is too large for it.
-fn tar_header(type_flag: u8, size: u64) -> Vec<u8> {
-    const MAX_SIZE: u64 = 0o77_777_777_777;
-    let field = |text: &str, width: usize| format!("{text:\0<width$}").into_bytes();
-    let name = field("sparse-file", 100);
-    let mode_and_owner = b"0000600\x000000000\x000000000\x00".to_vec();
-    let size = field(&format!("{:011o}", if size > MAX_SIZE { 0 } else { size }), 12);
-    let mtime = field("00000000000", 12);
-    let before_checksum = [name, mode_and_owner, size, mtime].concat();
-    let link_name = field("", 100);
-    let after_checksum = [vec![type_flag], link_name, field("ustar\x0000", 255)].concat();
-    // The checksum counts its own field as spaces.
-    let sum: u32 = before_checksum.iter().chain(&[b' '; 8]).chain(&after_checksum).map(|byte| u32::from(*byte)).sum();
-    [before_checksum, format!("{sum:06o}\0 ").into_bytes(), after_checksum].concat()
+fn tar_header(entry_type: EntryType, size: u64) -> Vec<u8> {
+    let mut header = Header::new_ustar();
+    header.as_old_mut().name[..MEMBER_NAME.len()].copy_from_slice(MEMBER_NAME.as_bytes());
+    header.set_entry_type(entry_type);
+    header.set_mode(0o600);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_size(size);
+    header.set_cksum();
+    header.as_bytes().to_vec()
 }
 
 #[cfg(test)]
