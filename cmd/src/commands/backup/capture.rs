@@ -2,11 +2,11 @@
 //!
 //! Invariant: only a failure of the repository ends a backup. Any other costs one group, and a bounded time.
 
+mod budget;
 #[cfg(test)]
 mod tests;
 
 use std::{
-    collections::BTreeMap,
     io::{self, Read},
     path::{Path, PathBuf},
     sync::Arc,
@@ -15,13 +15,11 @@ use std::{
 
 use anyhow::{Result, bail, ensure};
 use api::meta;
-use node::volumes::backup::{
-    hooks,
-    protocol::{Frame, Limits, Request, Summary},
-};
+use node::volumes::backup::protocol::{Frame, Limits, Request, Summary};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 
+use self::budget::{MAX_WAIT, Outcome, TimeBudget};
 use super::{
     entries,
     grouping::was_created,
@@ -39,13 +37,6 @@ use crate::{
     },
 };
 
-/// A node that takes longer to fail a status request is not asked again.
-const SLOW_STATUS: Duration = Duration::from_secs(5);
-/// After this many captures that each took [`SLOW_FAILURE`] to fail, the rest of a namespace is left out.
-const MAX_SLOW_FAILURES: usize = 3;
-const SLOW_FAILURE: Duration = Duration::from_secs(60);
-/// How long a node may keep a capture waiting: enough for its hooks, and to stage a terabyte. Each MiB adds a second.
-const MAX_WAIT: Duration = Duration::from_secs(6 * 3600);
 /// Pods choose the paths in a reason.
 const MAX_REASON_CHARS: usize = 400;
 
@@ -63,14 +54,7 @@ pub async fn capture_all(
     groups: Vec<Vec<SavedVolume>>,
     is_quiet: bool,
 ) -> Result<Captured> {
-    let mut capturer = Capturer {
-        server,
-        writer,
-        is_quiet,
-        failed_nodes: BTreeMap::new(),
-        costs: BTreeMap::new(),
-        skipped_hooks: Vec::new(),
-    };
+    let mut capturer = Capturer { server, writer, is_quiet, budget: TimeBudget::default(), skipped_hooks: Vec::new() };
     let mut volumes = Vec::new();
     for (index, group) in groups.into_iter().enumerate() {
         // Numbered, because the repository takes paths in ascending order.
@@ -92,25 +76,15 @@ struct Capturer<'a> {
     server: &'a AdminClient,
     writer: &'a SharedWriter,
     is_quiet: bool,
-    /// With the reason.
-    failed_nodes: BTreeMap<String, String>,
-    /// By namespace.
-    costs: BTreeMap<String, Cost>,
+    budget: TimeBudget,
     skipped_hooks: Vec<String>,
-}
-
-#[derive(Clone, Copy, Default)]
-struct Cost {
-    hook_time: Duration,
-    slow_failures: usize,
 }
 
 impl Capturer<'_> {
     /// The volumes of a group are of one instant, so none is saved without the others.
     async fn capture(&mut self, group: &[SavedVolume], dir: &Path) -> Result<Vec<SavedVolume>> {
         let Some(first) = group.first() else { return Ok(Vec::new()) };
-        let cost = self.costs.get(&first.namespace).copied().unwrap_or_default();
-        ensure!(cost.slow_failures < MAX_SLOW_FAILURES, "other volumes of its namespace took too long to fail");
+        ensure!(self.budget.may_capture(&first.namespace), "other volumes of its namespace took too long to fail");
         let mut version = 0;
         // Freezes no pod for a capture that is going to fail.
         for volume in group {
@@ -122,7 +96,7 @@ impl Capturer<'_> {
         }
         let limits = Limits {
             capacity_bytes: group.iter().map(SavedVolume::capacity_bytes).max().unwrap_or_default(),
-            hook_seconds: hooks::MAX_TOTAL_TIME.saturating_sub(cost.hook_time).as_secs(),
+            hook_seconds: self.budget.hook_time_left(&first.namespace).as_secs(),
             admitted_hooks: admitted,
             denied_pod_uids: denied.keys().cloned().collect(),
         };
@@ -132,18 +106,11 @@ impl Capturer<'_> {
         let subject = format!("{} on node {}", names.join(", "), first.node());
         let started = Instant::now();
         let transferred = self.transfer(group, dir.to_owned(), limits, version, &subject).await;
-        let elapsed = started.elapsed();
-        let cost = self.costs.entry(first.namespace.clone()).or_default();
-        match &transferred {
-            Ok((_, summary)) => cost.hook_time += Duration::from_millis(summary.hook_millis).min(elapsed),
-            Err(error) if elapsed >= MAX_WAIT => {
-                self.failed_nodes.insert(first.node().to_owned(), reason(error));
-            }
-            Err(_) => {
-                cost.hook_time += if has_hooks { elapsed } else { Duration::ZERO };
-                cost.slow_failures += usize::from(elapsed >= SLOW_FAILURE);
-            }
-        }
+        let outcome = match &transferred {
+            Ok((_, summary)) => Outcome::Saved { hook_time: Duration::from_millis(summary.hook_millis) },
+            Err(error) => Outcome::Failed { has_hooks, reason: reason(error) },
+        };
+        self.budget.charge_capture(&first.namespace, first.node(), started.elapsed(), outcome);
         let (mut volumes, summary) = transferred?;
 
         for volume in &mut volumes {
@@ -166,16 +133,14 @@ impl Capturer<'_> {
     /// Returns the protocol version of the volume's node.
     async fn check_available(&mut self, volume: &SavedVolume) -> Result<u32> {
         let node = volume.node();
-        if let Some(reason) = self.failed_nodes.get(node) {
+        if let Some(reason) = self.budget.node_failure(node) {
             bail!("node {node}: {reason}");
         }
         let started = Instant::now();
         let status = match (NodeClient { server: self.server, node }).status(volume).await {
             Ok(status) => status,
             Err(error) => {
-                if started.elapsed() >= SLOW_STATUS {
-                    self.failed_nodes.insert(node.to_owned(), reason(&error));
-                }
+                self.budget.charge_failed_status(node, started.elapsed(), reason(&error));
                 return Err(error.context(format!("node {node}")));
             }
         };
