@@ -426,10 +426,12 @@ fn only_one_large_zstd_window_is_filled_at_a_time() {
         let blocks = [0x02, 0x20, 0, 0].repeat(2 * MAX_SMALL_WINDOW_BLOCKS);
         [&[0x28, 0xb5, 0x2f, 0xfd, 0, window_descriptor][..], &blocks, &[0x03, 0x20, 0, 0]].concat()
     };
-    // The windows have 1 KiB and 128 MiB.
-    for (window_descriptor, is_large) in [(0, false), (17 << 3, true)] {
+    // The windows have 1 KiB, and 8, 32, 36 and 128 MiB. Small blocks do not make a small window wait for the lock.
+    for (window_descriptor, is_large) in
+        [(0, false), (13 << 3, false), (15 << 3, false), ((15 << 3) + 1, true), (17 << 3, true)]
+    {
         let frame = frame(window_descriptor);
-        let mut reader = Zstd { source: frame.as_slice(), decoder: None, has_output: false, large_window: None };
+        let mut reader = Zstd::new(frame.as_slice());
         for _ in 0..MAX_SMALL_WINDOW_BLOCKS + 10 {
             reader.read_exact(&mut [0; 1024]).unwrap();
         }
