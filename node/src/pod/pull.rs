@@ -215,7 +215,7 @@ fn format_duration(time: Duration) -> String {
     api::meta::time::format_duration(i64::try_from(time.as_millis() * 1_000_000).unwrap_or(i64::MAX))
 }
 
-/// Returns the progress event of a slow pull.
+/// Returns the progress event of a slow pull. A pull has no progress until it gets one of its namespace's slots.
 fn progress_message(image: &str, time: Duration, progress: Option<Progress>) -> String {
     let elapsed = format_duration(Duration::from_secs(time.as_secs()));
     match progress {
@@ -224,7 +224,10 @@ fn progress_message(image: &str, time: Duration, progress: Option<Progress>) -> 
             let percent = u128::from(done) * 100 / u128::from(total);
             format!("Pulling image {image:?}: {done} of {total} bytes ({percent}%) after {elapsed}")
         }
-        _ => format!("Pulling image {image:?}: waiting for the registry's response for {elapsed}"),
+        Some(_) => format!("Pulling image {image:?}: waiting for the registry's response for {elapsed}"),
+        None => {
+            format!("Pulling image {image:?}: queued on the node for {elapsed}, behind other pulls of this namespace")
+        }
     }
 }
 
@@ -282,7 +285,7 @@ mod tests {
         for (progress, expected) in [
             (progress(30, 40), "Pulling image \"x\": 30 of 40 bytes (75%) after 1m10s"),
             (progress(0, 0), "Pulling image \"x\": waiting for the registry's response for 1m10s"),
-            (None, "Pulling image \"x\": waiting for the registry's response for 1m10s"),
+            (None, "Pulling image \"x\": queued on the node for 1m10s, behind other pulls of this namespace"),
         ] {
             assert_eq!(progress_message("x", Duration::from_millis(70_400), progress), expected);
         }
