@@ -92,12 +92,26 @@ impl Limiter {
         } else if table.count >= table.limits.total {
             table.evict(|_, count| count >= own_count)?;
         }
+        Some(self.insert(&mut table, client))
+    }
+
+    /// Like [`Limiter::admit`], but refuses at a limit, without a search for a connection to evict.
+    pub fn try_admit(&self, client: Client) -> Option<Slot> {
+        let mut table = self.0.lock();
+        let own_count = table.clients.get(&client).map_or(0, BTreeMap::len);
+        if own_count >= table.limits.per_client || table.count >= table.limits.total {
+            return None;
+        }
+        Some(self.insert(&mut table, client))
+    }
+
+    fn insert(&self, table: &mut Table, client: Client) -> Slot {
         let id = table.next_id;
         let evicted = Arc::new(Notify::new());
         table.next_id += 1;
         table.count += 1;
         table.clients.entry(client).or_default().insert(id, Some(Arc::clone(&evicted)));
-        Some(Slot { limiter: self.clone(), client, id, evicted })
+        Slot { limiter: self.clone(), client, id, evicted }
     }
 }
 
@@ -173,6 +187,16 @@ mod tests {
         assert_eq!(limiter.0.lock().count, 5);
         drop((bystander, flood, second_flood, newcomer));
         assert!(limiter.0.lock().clients.is_empty());
+    }
+
+    #[tokio::test]
+    async fn try_admit_refuses_at_a_limit_and_evicts_nothing() {
+        let limiter = Limiter::new(Limits { total: 2, per_client: 1 });
+        let slots = [1, 1, 2, 3].map(|uid| limiter.try_admit(Client::User(uid)));
+        assert_eq!(slots.each_ref().map(Option::is_some), [true, false, true, false]);
+        for slot in slots.iter().flatten() {
+            assert!(is_open(slot).await);
+        }
     }
 
     #[tokio::test]

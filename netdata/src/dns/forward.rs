@@ -175,7 +175,7 @@ impl Forwarder {
 
     fn admit_waiter(&self, client: IpAddr) -> Option<Slot> {
         // Eviction would not end the upstream query.
-        self.waiters.admit(client.into()).inspect(Slot::keep)
+        self.waiters.try_admit(client.into())
     }
 
     /// Starts an upstream query or joins an identical one in flight.
