@@ -10,6 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
+use shared::lock_file::{self, LockedFile};
 
 /// What a server writes directly into its data directory.
 const SERVER_FILES: [&str; 3] = ["token", "server-token", "kubeconfig.yaml"];
@@ -17,6 +18,8 @@ const SERVER_FILES: [&str; 3] = ["token", "server-token", "kubeconfig.yaml"];
 const NODE_DIRS: [&str; 2] = ["containers", "images"];
 /// The lock of an agent's run directory.
 const RUN_DIR_LOCK: &str = "agent.lock";
+/// The extension of the lock file next to a directory. It cannot be inside, because a restore needs an empty store.
+const LOCK_EXTENSION: &str = "first-start";
 
 /// Rolls back when dropped, unless it was committed.
 #[derive(Default)]
@@ -24,12 +27,12 @@ const RUN_DIR_LOCK: &str = "agent.lock";
 pub struct Rollback {
     /// Undone in reverse order.
     tracked: Vec<Tracked>,
-    /// Directory locks that exclude a concurrent first start, whose files would be mistaken for this one's.
-    locks: Vec<File>,
 }
 
 enum Tracked {
     File(PathBuf),
+    /// Excludes a concurrent first start, whose files would be mistaken for this one's. Always removed.
+    Lock(PathBuf, LockedFile),
     /// Removed if it is empty.
     Parent(PathBuf),
     /// Removed if it holds nothing but directories.
@@ -84,7 +87,7 @@ impl Rollback {
 
     /// Keeps everything that was created, except the directories that `lock_if` created, if they stayed empty.
     pub fn commit(&mut self) {
-        self.tracked.retain(|tracked| matches!(tracked, Tracked::Parent(_)));
+        self.tracked.retain(|tracked| matches!(tracked, Tracked::Parent(_) | Tracked::Lock(..)));
         self.undo();
     }
 
@@ -94,14 +97,16 @@ impl Rollback {
             return Ok(false);
         }
         let tracked_count = self.tracked.len();
+        let is_new = is_absent(dir);
         self.track_parents(dir);
         apiserver::create_private_dir(dir)?;
-        let lock = File::open(dir).with_context(|| format!("open {}", dir.display()))?;
-        if let Err(TryLockError::WouldBlock) = lock.try_lock() {
+        let path = dir.with_extension(LOCK_EXTENSION);
+        let Some(lock) = lock_file::try_lock(&path).with_context(|| format!("lock {}", path.display()))? else {
             self.tracked.truncate(tracked_count);
             bail!("{} is in use by another process: stop it, or choose another --data-dir", dir.display());
-        }
-        self.locks.push(lock);
+        };
+        // The lock file is removed after `dir`, and before the directory that holds both.
+        self.tracked.insert(self.tracked.len() - usize::from(is_new), Tracked::Lock(path, lock));
         Ok(is_first())
     }
 
@@ -129,6 +134,7 @@ impl Rollback {
         while let Some(tracked) = self.tracked.pop() {
             match tracked {
                 Tracked::File(path) => remove_unlocked(&path),
+                Tracked::Lock(path, _held) => drop(fs::remove_file(path)),
                 Tracked::Parent(dir) => drop(fs::remove_dir(dir)),
                 Tracked::Tree(dir) => prune(&dir),
                 Tracked::Entries { dir, before, is_recursive } => {
@@ -142,7 +148,6 @@ impl Rollback {
                 }
             }
         }
-        self.locks.clear();
     }
 }
 
@@ -238,6 +243,20 @@ mod tests {
         drop(rollback);
         assert!(before.iter().chain(&created_by_others).all(|file| root.path().join(file).exists()));
         assert!(!CREATED.iter().any(|file| root.path().join(file).exists()));
+    }
+
+    #[test]
+    fn reader_of_the_directories_cannot_block_a_first_start() {
+        let root = tempfile::tempdir().unwrap();
+        let dirs = ["agent", "store"].map(|name| root.path().join(name));
+        let _readers = dirs.each_ref().map(|dir| {
+            fs::create_dir(dir).unwrap();
+            let reader = File::open(dir).unwrap();
+            reader.lock().unwrap();
+            reader
+        });
+        track(root.path()).unwrap().commit();
+        assert_eq!(entries(root.path()).unwrap(), BTreeSet::from(dirs), "no lock file is left");
     }
 
     #[test]
