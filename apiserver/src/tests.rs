@@ -41,6 +41,7 @@ mod members;
 mod network;
 mod nodes;
 mod plugins;
+mod port_grants;
 mod protobuf;
 mod quota;
 mod rbac;

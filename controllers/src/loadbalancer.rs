@@ -24,6 +24,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::{Condition, Time},
 };
+use kinds::built_in::core::service::API_VIP_ANNOTATION;
 use serde_json::json;
 
 use crate::{
@@ -41,9 +42,6 @@ use shared::{
     port_grant::{self, Grant, Port},
     views::{endpoint_slice::EndpointState, service::Protocol},
 };
-
-/// On the EndpointSlice of the `kubernetes` Service: the addresses of `--api-vip`, separated by commas.
-const API_VIP_ANNOTATION: &str = "minik8s.io/api-vip";
 
 /// Per address type. Each address of a node costs rules on all nodes, and too many would exceed a Service's rule limit.
 const MAX_ADDRESSES_PER_NODE: usize = 8;

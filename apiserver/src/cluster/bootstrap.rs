@@ -16,6 +16,7 @@ use bytes::Bytes;
 use futures_util::future::{try_join_all, try_join3};
 use kinds::{
     built_in::{
+        core::service::API_VIP_ANNOTATION,
         flowcontrol::{flow_schema, priority_level_configuration},
         scheduling::priority_class,
         storage::storage_class,
@@ -174,10 +175,6 @@ async fn ensure_optional(app: &App, advertised: AdvertisedAddress) -> Result<(),
     replace(app, "", "endpoints", "default", endpoints(&addresses, advertised.port)).await?;
     replace(app, "discovery.k8s.io", "endpointslices", "default", slice).await
 }
-
-/// On the EndpointSlice of the `kubernetes` Service: the addresses of `--api-vip`, which the load balancer controller
-/// protects like those of the servers.
-const API_VIP_ANNOTATION: &str = "minik8s.io/api-vip";
 
 const SERVICE_CIDRS: (&str, &str) = ("networking.k8s.io", "servicecidrs");
 

@@ -2,6 +2,7 @@
 //! object, so two servers cannot allocate the same one.
 
 pub mod node_settings;
+mod port_grants;
 
 use api::{json::items, meta, net::cidr::Cidr};
 use kinds::{
@@ -13,7 +14,10 @@ use kinds::{
 use serde_json::Value;
 use store::{Compare, Op};
 
-use self::node_settings::{Settings, Tombstone};
+use self::{
+    node_settings::{Settings, Tombstone},
+    port_grants::PortGrants,
+};
 use super::{
     change::{Change, WriteOp, WriteOutcome},
     service_allocator,
@@ -58,9 +62,15 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
                     return Err(Status::invalid(change.kind, meta::name(&change.new), causes));
                 }
             }
-            let taken = |key: &[u8]| state.contains(key);
+            let grants = PortGrants::new(state, pool.node_ports, &change.write.target.namespace);
+            let is_granted = |key: &[u8]| keys::node_port_number(key).is_some_and(|port| grants.is_taken(port));
+            let taken = |key: &[u8]| state.contains(key) || is_granted(key);
             let new = (!is_deleted).then_some(&mut change.new);
-            service_allocator::allocate(change.kind, &pool, old, new, &taken, util::random::number())?
+            let mut claims = service_allocator::allocate(change.kind, &pool, old, new, &taken, util::random::number())?;
+            if !is_deleted {
+                grants.guard(&change.old, &change.new, &mut claims)?;
+            }
+            claims
         }
         Claim::NodeName if is_deleted => release_node_name(change.state, &change.old)?,
         Claim::NodeName => Claims::default(),

@@ -271,11 +271,11 @@ fn health_check_port(
     Ok(())
 }
 
-fn invalid_port(requested: i64, reason: &str, field: String) -> Cause {
+pub fn invalid_port(requested: i64, reason: &str, field: String) -> Cause {
     Cause { reason: CauseReason::FieldValueInvalid, message: format!("Invalid value: {requested}: {reason}"), field }
 }
 
-const ALREADY_ALLOCATED: &str = "provided port is already allocated";
+pub const ALREADY_ALLOCATED: &str = "provided port is already allocated";
 
 /// Returns the requested port, or a free one for 0.
 fn node_port(

@@ -37,6 +37,12 @@ pub const CERTIFICATES: &str = "/minik8s/certificates/";
 /// Written by each new leader, so that the writes of the previous leader's controllers fail: see `leader_fence`.
 pub const TERM: &str = "/minik8s/term";
 
+/// The prefix of the node port allocations.
+const NODE_PORTS: &str = "/allocations/nodeport/";
+
+/// Written with each grant of a port in the node port range, so that a concurrent allocation is retried.
+pub const PORT_GRANTS: &str = "/allocations/port-grants";
+
 /// A half-open range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Range {
@@ -112,7 +118,12 @@ pub fn token(id: &str) -> Bytes {
 }
 
 pub fn node_port(port: u16) -> Bytes {
-    format!("/allocations/nodeport/{port}").into()
+    format!("{NODE_PORTS}{port}").into()
+}
+
+/// The inverse of [`node_port`].
+pub fn node_port_number(key: &[u8]) -> Option<u16> {
+    std::str::from_utf8(key).ok()?.strip_prefix(NODE_PORTS)?.parse().ok()
 }
 
 #[cfg(test)]

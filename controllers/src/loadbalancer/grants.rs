@@ -285,7 +285,8 @@ impl<'a> Reviewer<'a> {
         if !self.is_host(place) {
             return None;
         }
-        // Nodes serve a holder ahead of a later node port, which the API server allocates without regard to grants.
+        // The API server allocates no granted port. A holder meets one only if a node gains its external IP, or a
+        // server of an earlier release allocated it.
         if standing < Standing::Holder && self.node_ports.contains(&port) {
             return Some(format!("port {port} is a node port of another namespace"));
         }

@@ -199,6 +199,19 @@ fn refused_port_costs_holder_no_other_port() {
 }
 
 #[test]
+fn api_server_reads_the_same_grant() {
+    let ports = BTreeSet::from([Port::tcp(80), Port::udp(53)]);
+    for (at_nodes, ips) in [(true, vec![]), (false, vec![]), (false, vec![NODE, "2001:db8::1"])] {
+        let external_ips = ips.iter().map(|ip| ip.parse().expect("an address")).collect();
+        let grant = Grant { ports: ports.clone(), at_nodes, external_ips };
+        let status = &granted(&grant.to_string())["status"];
+        let read = kinds::built_in::core::service::port_grant::Grant::from_status(status);
+        let read_ports = read.ports.iter().filter_map(|it| Port::new(Some(&it.protocol), it.number.into())).collect();
+        assert_eq!(Grant { ports: read_ports, at_nodes: read.at_nodes, external_ips: read.external_ips }, grant);
+    }
+}
+
+#[test]
 fn later_node_port_gets_a_warning() {
     for (namespace, port, expected) in
         [("tenant", 8443, true), ("tenant", 2525, true), ("tenant", 25, false), ("other", 8443, false)]

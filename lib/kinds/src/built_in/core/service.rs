@@ -10,9 +10,13 @@ use crate::kind::{Claim, Context, GenerateNameCheck, Kind, Strategy, Subresource
 
 mod defaults;
 pub mod families;
+pub mod port_grant;
 mod printer;
 mod status;
 mod validate;
+
+/// On the EndpointSlice of the `kubernetes` Service: the addresses of `--api-vip`, separated by commas.
+pub const API_VIP_ANNOTATION: &str = "minik8s.io/api-vip";
 
 pub fn kind() -> Kind {
     Kind {
