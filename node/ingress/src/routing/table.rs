@@ -1,30 +1,32 @@
-//! The route table that Ingresses and Gateways compile to, and request matching. Pure.
+//! The route table that Ingresses and Gateways compile to, and the lookup of a request's route. Pure.
+
+mod matching;
+mod rule;
 
 use std::{
     borrow::Cow,
-    cmp::Reverse,
     collections::{BTreeMap, BTreeSet, HashMap},
     hash::{BuildHasher, RandomState},
     iter, ptr,
     sync::Arc,
-    time::Duration,
 };
 
 use api::net::gateway::Protocol;
 use client::Key;
-use http::{HeaderMap, HeaderName, Method, Uri, request::Parts};
+use http::{Uri, request::Parts};
 use k8s_openapi::api::core::v1::ObjectReference;
-use regex::Regex;
-use shared::ingress::{Auth, BackendProtocol, BasicAuth, Cookie, Limits, Sources, hosts::HostOwners, is_ingress_port};
+use shared::ingress::{hosts::HostOwners, is_ingress_port};
 
+pub use self::{
+    matching::{Path, RouteMatch, ValueMatch},
+    rule::*,
+};
 use crate::{
-    access::{client_certificate::ClientPolicy, rate_limit::IngressLimits, secrets::SecretRef},
+    access::{client_certificate::ClientPolicy, secrets::SecretRef},
     error::ProxyError,
     routing::{
         acme::Acme,
-        canary::CanarySelector,
-        filters::CompactFilters,
-        path_forms::{decoded, normal_forms, without_required_escapes},
+        path_forms::{decoded, normal_forms},
         patterns::Patterns,
     },
     telemetry::metrics::Meter,
@@ -113,162 +115,6 @@ struct Index {
 pub struct Route {
     pub matcher: RouteMatch,
     pub rule: Arc<Rule>,
-}
-
-/// A route's match conditions.
-#[derive(Clone, Debug)]
-pub struct RouteMatch {
-    pub path: Path,
-    pub method: Option<Method>,
-    pub headers: Vec<(HeaderName, ValueMatch)>,
-    pub query: Vec<(String, ValueMatch)>,
-    /// The required number of dots in the host: an Ingress wildcard matches one label, a Gateway wildcard any number.
-    pub host_dots: Option<usize>,
-    /// The length of the Ingress path. As in nginx, Ingress patterns rank among prefixes, longest first.
-    pub ingress_path_len: Option<usize>,
-}
-
-#[derive(Clone, Debug)]
-pub enum Path {
-    Exact(String),
-    Pattern(Arc<Regex>),
-    /// Matches whole segments.
-    Prefix(String),
-    /// Any path that starts with this text, even within a segment.
-    StringPrefix(String),
-    /// A gRPC method of any service.
-    Method(String),
-}
-
-#[derive(Clone, Debug)]
-pub enum ValueMatch {
-    Exact(String),
-    Pattern(Arc<Regex>),
-}
-
-/// How matching requests are handled.
-#[derive(Debug, Default)]
-pub struct Rule {
-    pub availability: Availability,
-    pub filters: CompactFilters,
-    /// Whether plain HTTP requests are redirected to HTTPS.
-    pub redirects_to_https: bool,
-    pub login: Login,
-    /// The client address ranges that are allowed and denied.
-    pub sources: Sources,
-    pub external_auth: Option<Box<ExternalAuth>>,
-    pub basic_auth: Option<Box<BasicAuth>>,
-    /// `satisfy: any`. Set only together with `external_auth` or `basic_auth`.
-    pub is_any_sufficient: bool,
-    pub client_policy: Option<Arc<ClientPolicy>>,
-    pub rate_limits: Option<Box<IngressLimits>>,
-    /// Selects the requests for the last backend, which has no weight.
-    pub canary: Option<Arc<CanarySelector>>,
-    pub limits: Limits,
-    /// Counts the requests that have no backend.
-    pub meter: Meter,
-    pub backends: Vec<Backend>,
-    /// Until the response head, across all attempts.
-    pub request_timeout: Option<Duration>,
-    /// Until the response head, per attempt.
-    pub attempt_timeout: Option<Duration>,
-    pub retry: RetryPolicy,
-}
-
-/// Over which scheme clients may be asked for a password.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Login {
-    #[default]
-    AnyScheme,
-    /// Only over HTTPS, if the request's host has a certificate.
-    HttpsIfCertified,
-    Https,
-}
-
-/// Whether the Ingress of a rule is served. It decides among equally specific routes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Availability {
-    /// It has an access restriction that cannot be enforced. It sorts first among those of its namespace, so that no
-    /// other serves the same path in its place. It displaces no older route of another namespace.
-    Refused,
-    #[default]
-    Served,
-    /// It is served only on the other of ports 80 and 443. Matching requests get a 404 instead of falling through to a
-    /// less specific route.
-    OtherPortOnly,
-}
-
-/// A rule's external authentication.
-#[derive(Debug)]
-pub struct ExternalAuth {
-    pub auth: Auth,
-    pub backend: AuthBackend,
-}
-
-#[derive(Debug)]
-pub enum AuthBackend {
-    Service(Target),
-    /// A route of the host that `auth-url` names, which is not the protected one.
-    Host(String),
-    /// A route of the protected host itself.
-    SameHost(String),
-}
-
-#[derive(Debug, Default)]
-pub struct RetryPolicy {
-    /// The number of retries after the first attempt.
-    pub max_retries: u64,
-    /// Retried status codes. Failures without a response are retried too.
-    pub codes: Vec<u16>,
-    pub backoff: Duration,
-}
-
-#[derive(Debug, Default)]
-pub struct Backend {
-    pub weight: u64,
-    pub filters: CompactFilters,
-    /// `None` if the backendRef is invalid or not permitted.
-    pub to: Option<Target>,
-    pub meter: Meter,
-}
-
-/// A reference to a Service port.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Target {
-    pub service: Key,
-    pub port: Port,
-    pub protocol: BackendProtocol,
-    pub connect_timeout: Option<Duration>,
-    pub cookie: Option<Cookie>,
-    /// Whether it is the backend of an Ingress. Requests to it then fail if the Service has an annotation that
-    /// restricts access.
-    pub is_ingress_backend: bool,
-    /// Whether the Service's port and annotations imply the protocol, as with Traefik.
-    pub infers_protocol: bool,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Port {
-    Number(i32),
-    Name(String),
-}
-
-/// A BackendTLSPolicy.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct BackendTls {
-    pub policy: NamespacedName,
-    /// The SNI name. The certificate must match one of `identities`.
-    pub server_name: String,
-    pub identities: Vec<Identity>,
-    /// The CA ConfigMaps, or `None` for the system roots.
-    pub ca_config_maps: Option<Vec<NamespacedName>>,
-}
-
-/// A subject alternative name in a backend's certificate.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Identity {
-    Host(String),
-    Uri(String),
 }
 
 impl RouteTable {
@@ -579,44 +425,6 @@ impl Index {
     }
 }
 
-impl Rule {
-    pub fn backend_for(&self, request: &HeaderMap, counter: u64) -> Option<&Backend> {
-        match &self.canary {
-            Some(canary) if canary.selects(request, counter) => self.backends.last(),
-            _ => pick_backend(&self.backends, counter),
-        }
-    }
-
-    pub fn has_authentication(&self) -> bool {
-        self.external_auth.is_some() || self.basic_auth.is_some() || self.client_policy.is_some()
-    }
-
-    /// Returns whether the rule may deny requests: by authentication, rate limits, source ranges, an unsupported
-    /// filter, or because it is not served here. Such a restriction is called a guard.
-    pub fn has_access_restriction(&self) -> bool {
-        let is_served = self.availability == Availability::Served;
-        self.has_authentication()
-            || self.rate_limits.is_some()
-            || self.sources != Sources::default()
-            || self.filters.is_unsupported
-            || !is_served
-    }
-}
-
-impl Target {
-    pub fn new(service: Key, port: Port, protocol: BackendProtocol) -> Target {
-        Target {
-            service,
-            port,
-            protocol,
-            connect_timeout: None,
-            cookie: None,
-            is_ingress_backend: false,
-            infers_protocol: false,
-        }
-    }
-}
-
 /// Returns the key of a host pattern: `a.example.com`, `.example.com` for a wildcard, or empty for any host.
 pub fn host_key(host: &str) -> String {
     host.strip_prefix('*').unwrap_or(host).to_lowercase()
@@ -650,111 +458,10 @@ pub fn normalize_host(host: &str) -> Cow<'_, str> {
     }
 }
 
-impl RouteMatch {
-    pub fn path(path: Path) -> RouteMatch {
-        RouteMatch {
-            path,
-            method: None,
-            headers: Vec::new(),
-            query: Vec::new(),
-            host_dots: None,
-            ingress_path_len: None,
-        }
-    }
-
-    /// Returns the sort key; more specific matches come first.
-    fn rank(&self) -> impl Ord + use<> {
-        // `kind` is 0 for exact paths, 1 for Gateway API patterns, and 2 for prefixes and Ingress patterns.
-        let (kind, length) = match &self.path {
-            Path::Exact(path) => (0, path.len()),
-            Path::Pattern(pattern) => self.ingress_path_len.map_or((1, pattern.as_str().len()), |length| (2, length)),
-            Path::Prefix(path) => (2, self.ingress_path_len.unwrap_or(path.len())),
-            // An empty prefix ranks like `/`.
-            Path::StringPrefix(path) => (2, path.len().max(1)),
-            // After matches on a gRPC service, and before catch-alls.
-            Path::Method(_) => (2, 1),
-        };
-        let has_method = self.method.is_some() || matches!(self.path, Path::Method(_));
-        (kind, Reverse((length, has_method, self.headers.len(), self.query.len())))
-    }
-
-    fn matches(&self, request: &Parts, dots: usize) -> bool {
-        let has_header = |(name, expected): &(HeaderName, ValueMatch)| {
-            request
-                .headers
-                .get_all(name)
-                .iter()
-                .any(|actual| actual.to_str().is_ok_and(|actual| expected.matches(actual)))
-        };
-        let has_query = |(name, expected): &(String, ValueMatch)| {
-            let mut query = form_urlencoded::parse(request.uri.query().unwrap_or_default().as_bytes());
-            query.find(|(actual, _)| actual == name).is_some_and(|(_, actual)| expected.matches(&actual))
-        };
-        self.host_dots.is_none_or(|expected| expected == dots)
-            && self.path.matches(request.uri.path())
-            && self.method.as_ref().is_none_or(|method| *method == request.method)
-            && self.headers.iter().all(has_header)
-            && self.query.iter().all(has_query)
-    }
-}
-
-impl Path {
-    fn matches(&self, path: &str) -> bool {
-        match self {
-            Path::Exact(expected) => path == expected,
-            Path::Pattern(pattern) => {
-                pattern.is_match(path) || without_required_escapes(path).is_some_and(|plain| pattern.is_match(&plain))
-            }
-            Path::Prefix(_) => self.rest(path).is_some(),
-            Path::StringPrefix(prefix) => path.starts_with(prefix.as_str()),
-            Path::Method(expected) => {
-                let parts = path.strip_prefix('/').and_then(|path| path.split_once('/'));
-                parts.is_some_and(|(_, method)| method == expected)
-            }
-        }
-    }
-
-    /// Returns the part of `path` after a matching prefix.
-    pub fn rest<'p>(&self, path: &'p str) -> Option<&'p str> {
-        let Path::Prefix(prefix) = self else { return None };
-        let rest = path.strip_prefix(prefix.trim_end_matches('/'))?;
-        (rest.is_empty() || rest.starts_with('/')).then_some(rest)
-    }
-}
-
-impl ValueMatch {
-    fn matches(&self, text: &str) -> bool {
-        match self {
-            ValueMatch::Exact(expected) => text == expected,
-            ValueMatch::Pattern(pattern) => pattern.is_match(text),
-        }
-    }
-}
-
-/// Maps a counter uniformly to `0..range`. Consecutive values are independent, so the backend choice does not correlate
-/// with the endpoint choice.
-pub fn spread(counter: u64, range: u64) -> u64 {
-    // splitmix64: <https://prng.di.unimi.it/splitmix64.c>
-    let mut mixed = counter.wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    let position = u128::from(mixed ^ (mixed >> 31)) * u128::from(range);
-    (position >> 64) as u64
-}
-
-/// Picks a backend by weight.
-pub fn pick_backend(backends: &[Backend], counter: u64) -> Option<&Backend> {
-    let mut position = spread(counter, backends.iter().map(|backend| backend.weight).sum());
-    backends.iter().find(|backend| {
-        let is_selected = position < backend.weight;
-        position = position.saturating_sub(backend.weight);
-        is_selected
-    })
-}
-
 #[cfg(test)]
 mod tests {
-    use http::Request;
+    use http::{HeaderName, Method, Request};
+    use regex::Regex;
 
     use super::*;
 
@@ -916,23 +623,5 @@ mod tests {
             let found = table.ports[&443].find(sni, host, &request);
             assert_eq!(found.map(|_| ()).map_err(|error| error.status().as_u16()), expected, "{sni:?} {host} {path}");
         }
-    }
-
-    #[test]
-    fn backends_are_picked_by_weight() {
-        let backend = |weight| Backend { weight, ..Backend::default() };
-        let all = [backend(70), backend(30), backend(0)];
-        // Each request takes three consecutive counter values: one for the backend, one for one of two endpoints, and
-        // one that stands for other requests.
-        let mut counts = [[0; 2]; 3];
-        for counter in (0..3000).step_by(3) {
-            let picked = pick_backend(&all, counter).expect("a backend");
-            let position = all.iter().position(|backend| std::ptr::eq(backend, picked)).expect("the backend's index");
-            counts[position][spread(counter + 1, 2) as usize] += 1;
-        }
-        let is_near = |count: i32, expected: i32| (count - expected).abs() < 40;
-        assert!(counts[0].iter().all(|count| is_near(*count, 350)), "{counts:?}");
-        assert!(counts[1].iter().all(|count| is_near(*count, 150)) && counts[2] == [0; 2], "{counts:?}");
-        assert!(pick_backend(&all[2..], 1).is_none() && pick_backend(&[], 1).is_none());
     }
 }
