@@ -5,6 +5,7 @@
 
 mod hosts;
 mod limits;
+mod refused;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -21,6 +22,7 @@ use shared::ingress::{
 use self::{
     hosts::{Host, Served},
     limits::NamespaceLimits,
+    refused::RefusedHosts,
 };
 use crate::{
     access::{rate_limit::IngressLimits, secrets::SecretRef},
@@ -50,13 +52,20 @@ pub fn add(table: &mut RouteTable, ingresses: &[Arc<Ingress>], classes: &[Arc<In
     by_age.sort_by_cached_key(|ingress| (ingress.metadata.creation_timestamp.clone(), Key::of(&***ingress)));
     let owners = Arc::clone(&table.owners);
     let mut limits = NamespaceLimits::default();
+    let mut refused_hosts = RefusedHosts::default();
+    let has_ingresses = !by_age.is_empty();
     let mut served = Vec::new();
     for (seniority, ingress) in by_age.into_iter().map(Arc::as_ref).enumerate() {
         let mut settings = Annotations::of(ingress);
         let admitted = limits.admit(ingress, &settings);
         if let Err(limit) = &admitted {
-            let message = format!("All requests to the Ingress are refused: a namespace may have at most {limit}");
+            let keeps_paths = limits.admit_refused(ingress);
+            let scope = if keeps_paths { "the Ingress" } else { refused_hosts.insert(ingress, &settings, &owners) };
+            let message = format!("All requests to {scope} are refused: a namespace may have at most {limit}");
             table.over_limit.push((object::reference(ingress), message));
+            if !keeps_paths {
+                continue;
+            }
             settings = settings.into_refused(None, "exceeds a limit of the namespace");
         }
         let mut one = Served::new(ingress, settings, seniority, &owners, patterns);
@@ -106,7 +115,7 @@ pub fn add(table: &mut RouteTable, ingresses: &[Arc<Ingress>], classes: &[Arc<In
             https_listener(table).set_client_policy(name, host.handshake_policy(name).cloned());
         }
     }
-    if !served.is_empty() {
+    if has_ingresses {
         table.default_certificate =
             default_certificate(classes).map(|(namespace, name)| (namespace.to_owned(), name.to_owned()));
     }
@@ -114,6 +123,12 @@ pub fn add(table: &mut RouteTable, ingresses: &[Arc<Ingress>], classes: &[Arc<In
     for (served, rule) in default_backends {
         add_route(table, served, "", RouteMatch::path(Path::Prefix(String::new())), &rule);
     }
+    refused_hosts.add_to(table);
+}
+
+/// Returns the number of dots in the names that a wildcard matches. It stands for exactly one label.
+fn wildcard_dots(host: &str) -> Option<usize> {
+    host.starts_with('*').then(|| host.matches('.').count())
 }
 
 /// Returns the keys of the hosts in `spec.tls`. An entry without hosts covers all.
@@ -150,9 +165,8 @@ fn https_listener(table: &mut RouteTable) -> &mut Listener {
 }
 
 fn add_route(table: &mut RouteTable, served: &Served<'_>, host: &str, matcher: RouteMatch, rule: &Arc<Rule>) {
-    // An Ingress wildcard matches exactly one label.
-    let dots = host.starts_with('*').then(|| host.matches('.').count());
-    let route = Arc::new(Route { matcher: RouteMatch { host_dots: dots, ..matcher }, rule: Arc::clone(rule) });
+    let matcher = RouteMatch { host_dots: wildcard_dots(host), ..matcher };
+    let route = Arc::new(Route { matcher, rule: Arc::clone(rule) });
     let ports = served.settings.guards.ports;
     for (port, protocol) in INGRESS_PORTS {
         let is_served = if protocol.is_secure() { ports.https } else { ports.http };

@@ -75,10 +75,15 @@ pub struct Listener {
     certificates: HashMap<String, Vec<(Arc<str>, NamespacedName)>>,
     /// The hosts that ask for a client certificate, by host key. `None` exempts a host from a wildcard's policy.
     client_policies: HashMap<String, Option<Arc<ClientPolicy>>>,
+    /// The route that stands in for all routes of a namespace.
+    refusals: Refusals,
     pub has_ingresses: bool,
     /// Set on the listener that all namespaces share. Any other belongs to one Gateway.
     owners: Option<Arc<HostOwners>>,
 }
+
+/// By namespace. See [`Listener::refuse_host`].
+type Refusals = BTreeMap<Arc<str>, Arc<Route>>;
 
 /// The routes of one host.
 #[derive(Debug, Default)]
@@ -89,6 +94,8 @@ struct Routes {
     index: Option<Index>,
     /// The namespaces with a guard: an access restriction, as defined by [`Rule::has_access_restriction`].
     guarded: BTreeSet<Arc<str>>,
+    /// The route that stands in for a namespace's routes of this host.
+    refusals: Refusals,
 }
 
 #[derive(Clone, Debug)]
@@ -129,6 +136,7 @@ impl RouteTable {
             passthrough: HashMap::new(),
             certificates: HashMap::new(),
             client_policies: HashMap::new(),
+            refusals: Refusals::new(),
             has_ingresses: false,
             owners: (is_ingress_port(listen_port) && host.is_empty()).then(|| Arc::clone(&self.owners)),
         };
@@ -234,6 +242,25 @@ impl Listener {
         self.hosts.entry(host_key(host)).or_default().ordered.push(entry);
     }
 
+    /// Adds a catch-all route that also gets the requests of the namespace's other routes of the host. This protects
+    /// guarded paths that are not in the table.
+    pub fn refuse_host(&mut self, host: &str, namespace: &Arc<str>, route: &Arc<Route>) {
+        let key = host_key(host);
+        if self.passthrough.get(&key).is_some_and(|rule| rule.meter.namespace() == &**namespace) {
+            self.passthrough.remove(&key);
+        }
+        // A host of an Ingress takes precedence over an alias.
+        self.aliases.remove(&key);
+        self.hosts.entry(key).or_default().refusals.insert(Arc::clone(namespace), Arc::clone(route));
+        self.add(host, namespace, Arc::clone(route));
+    }
+
+    /// Gives a route the requests of all routes of a namespace.
+    pub fn refuse_namespace(&mut self, namespace: &Arc<str>, route: &Arc<Route>) {
+        self.passthrough.retain(|_, rule| rule.meter.namespace() != &**namespace);
+        self.refusals.insert(Arc::clone(namespace), Arc::clone(route));
+    }
+
     pub fn add_alias(&mut self, alias: &str, host: &str) {
         self.aliases.insert(host_key(alias), host_key(host));
     }
@@ -301,7 +328,10 @@ impl Listener {
         let is_match = |entry: &Entry| {
             entry.route.matcher.matches(request, dots) && owners.is_none_or(|it| it.may_catch(&entry.namespace, host))
         };
-        self.hosts.get(key)?.find(request.uri.path(), is_match)
+        let routes = self.hosts.get(key)?;
+        let Entry { namespace, route } = routes.find(request.uri.path(), is_match)?;
+        let refusal = routes.refusals.get(namespace).or_else(|| self.refusals.get(namespace));
+        Some(refusal.unwrap_or(route).as_ref())
     }
 
     fn has_guard(&self, host: &str) -> bool {
@@ -391,9 +421,9 @@ impl Routes {
         self.index = (self.ordered.len() > MAX_LINEAR_ROUTES).then(|| Index::of(&self.ordered));
     }
 
-    fn find(&self, path: &str, is_match: impl Fn(&Entry) -> bool) -> Option<&Route> {
+    fn find(&self, path: &str, is_match: impl Fn(&Entry) -> bool) -> Option<&Entry> {
         let Some(index) = &self.index else {
-            return self.ordered.iter().find(|entry| is_match(entry)).map(|entry| &*entry.route);
+            return self.ordered.iter().find(|entry| is_match(entry));
         };
         let is_match = |position: &&usize| is_match(&self.ordered[**position]);
         let ends = (0..path.len()).filter(|offset| path.as_bytes()[*offset] == b'/').chain([path.len()]);
@@ -402,7 +432,7 @@ impl Routes {
         let first = candidates.filter_map(|positions| positions.iter().find(is_match)).min();
         let other =
             index.others.iter().take_while(|position| first.is_none_or(|first| *position < first)).find(is_match);
-        other.or(first).map(|position| &*self.ordered[*position].route)
+        other.or(first).map(|position| &self.ordered[*position])
     }
 }
 
@@ -549,7 +579,7 @@ mod tests {
                 let (request, ()) = Request::get(*path).body(()).expect("a request").into_parts();
                 let is_match = |entry: &Entry| entry.route.matcher.matches(&request, 0);
                 let [from_index, from_scan] =
-                    [&indexed, &scanned].map(|it| it.find(path, is_match).map(|it| Arc::as_ptr(&it.rule)));
+                    [&indexed, &scanned].map(|it| it.find(path, is_match).map(|it| Arc::as_ptr(&it.route.rule)));
                 assert!(indexed.index.is_some() && from_index == from_scan, "{path} without {left_out}");
             }
         }

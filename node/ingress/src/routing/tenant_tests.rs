@@ -171,3 +171,31 @@ fn ingress_beyond_a_limit_of_its_namespace_fails_closed() {
     assert!(table.certificates().is_empty());
     assert!(matches!(&table.over_limit[..], [(_, message)] if message.contains("5000 TLS Secrets")));
 }
+
+#[test]
+fn refused_ingresses_add_a_bounded_number_of_routes_and_fail_closed() {
+    let urls = ["own.org/admin/0", "a.own.org/admin/0", "b.own.org/", "shared.org/admin/0", "shared.org/shop"];
+    for (extra_hosts, copies, max_meters, expected) in [
+        (0, 1, 30, ["500", "500", "tenant", "500", "shop"]),
+        (0, 2, 30, ["500", "500", "tenant", "500", "shop"]),
+        (6_000, 1, 10_030, ["500", "500", "500", "500", "shop"]),
+    ] {
+        let mut large = ingress("tenant", "own.org/admin/0", "denylist-source-range=0.0.0.0/0");
+        large["spec"]["tls"] = (0..=5000).map(|index| json!({"secretName": index.to_string()})).collect();
+        let path = |index| json!({"path": format!("/admin/{index}"), "pathType": "Prefix", "backend": backend()});
+        let paths: Vec<Value> = (0..400).map(path).collect();
+        let rules = ["own.org", "a.own.org", "shared.org"].map(|host| json!({"host": host, "http": {"paths": paths}}));
+        let extra = (0..extra_hosts).map(|index| json!({"host": format!("{index}.extra.org")}));
+        large["spec"]["rules"] = rules.into_iter().chain(extra).collect();
+        let open = ["own.org/admin", "*.own.org/", "shared.org/"].map(|url| ingress("tenant", url, ""));
+        let mut ingresses = Vec::from(open);
+        ingresses.push(ingress("shop", "shared.org/shop", ""));
+        ingresses.push(ingress("tenant", "aliased.org/", "server-alias=a.own.org"));
+        ingresses.extend(vec![large; copies]);
+        let table = table(&ingresses, json!({SHARED_HOSTS_ANNOTATION: "shared.org"}), &Objects::new());
+        assert_eq!(urls.map(|url| outcome(&table, url)), expected, "{extra_hosts} {copies}");
+        // A route has a meter on each port, and so has its backend.
+        assert!(table.meters().count() <= max_meters, "{extra_hosts} {copies}");
+        assert_eq!(table.over_limit.len(), copies);
+    }
+}

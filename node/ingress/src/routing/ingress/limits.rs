@@ -12,6 +12,8 @@ const MAX_PATHS: usize = 20_000;
 const MAX_TLS_SECRETS: usize = 5_000;
 /// Four times the limit of one Ingress.
 const MAX_COPIED_BYTES: usize = 32 << 20;
+/// The paths of Ingresses beyond a limit. They let a namespace exceed it a little without losing whole hosts.
+const MAX_REFUSED_PATHS: usize = 1_000;
 
 #[derive(Default)]
 pub struct NamespaceLimits<'i>(BTreeMap<&'i str, Usage<'i>>);
@@ -19,6 +21,7 @@ pub struct NamespaceLimits<'i>(BTreeMap<&'i str, Usage<'i>>);
 #[derive(Default)]
 struct Usage<'i> {
     paths: usize,
+    refused_paths: usize,
     copied_bytes: usize,
     secrets: BTreeSet<&'i str>,
 }
@@ -30,7 +33,8 @@ impl<'i> NamespaceLimits<'i> {
         let entries = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
         let secrets = entries.filter_map(|entry| entry.secret_name.as_deref());
         let new_secrets: BTreeSet<&str> = secrets.filter(|name| !usage.secrets.contains(name)).collect();
-        if usage.paths + annotations.path_count > MAX_PATHS {
+        let paths = path_count(ingress);
+        if usage.paths + paths > MAX_PATHS {
             return Err(format!("{MAX_PATHS} paths"));
         }
         if usage.secrets.len() + new_secrets.len() > MAX_TLS_SECRETS {
@@ -39,9 +43,27 @@ impl<'i> NamespaceLimits<'i> {
         if usage.copied_bytes + annotations.copied_bytes > MAX_COPIED_BYTES {
             return Err(format!("{} MiB of annotations, counted once for each path", MAX_COPIED_BYTES >> 20));
         }
-        usage.paths += annotations.path_count;
+        usage.paths += paths;
         usage.copied_bytes += annotations.copied_bytes;
         usage.secrets.extend(new_secrets);
         Ok(())
     }
+
+    /// Counts an Ingress that exceeds a limit. Returns whether there is room for a refusing route for each path.
+    pub fn admit_refused(&mut self, ingress: &'i Ingress) -> bool {
+        let usage = self.0.entry(object::namespace(ingress)).or_default();
+        let total = usage.refused_paths + path_count(ingress);
+        let has_room = total <= MAX_REFUSED_PATHS;
+        if has_room {
+            usage.refused_paths = total;
+        }
+        has_room
+    }
+}
+
+/// A default backend counts as a path. So does a rule without paths, which may have redirects.
+fn path_count(ingress: &Ingress) -> usize {
+    let Some(spec) = &ingress.spec else { return 0 };
+    let of_rules = spec.rules.iter().flatten().map(|rule| rule.http.as_ref().map_or(0, |http| http.paths.len()).max(1));
+    of_rules.sum::<usize>() + usize::from(spec.default_backend.is_some())
 }
