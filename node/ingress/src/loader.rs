@@ -4,6 +4,7 @@ mod schedule;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    mem,
     sync::Arc,
     time::Instant,
 };
@@ -52,11 +53,20 @@ pub struct Loader<'a> {
     table: Arc<RouteTable>,
     schedule: Schedule<Reference>,
     errors: BTreeMap<Reference, String>,
+    /// Whether `errors` may differ from those in the [`Progress`].
+    has_new_errors: bool,
 }
 
 impl<'a> Loader<'a> {
     pub fn new(client: &'a Client, proxy: &'a ProxyState) -> Loader<'a> {
-        Loader { client, proxy, table: Arc::default(), schedule: Schedule::default(), errors: BTreeMap::new() }
+        Loader {
+            client,
+            proxy,
+            table: Arc::default(),
+            schedule: Schedule::default(),
+            errors: BTreeMap::new(),
+            has_new_errors: false,
+        }
     }
 
     /// Follows the tables until their sender is dropped.
@@ -68,9 +78,11 @@ impl<'a> Loader<'a> {
             }
             let has_loaded = self.load_batch().await;
             let is_complete = !self.schedule.has_untried(Instant::now());
-            let errors = self.errors();
+            let errors = mem::take(&mut self.has_new_errors).then(|| self.errors());
             progress.send_modify(|progress| {
-                progress.errors = errors;
+                if let Some(errors) = errors {
+                    progress.errors = errors;
+                }
                 if is_complete {
                     progress.table = Arc::clone(&self.table);
                 }
@@ -94,6 +106,7 @@ impl<'a> Loader<'a> {
         let policies = table.backend_tls.values().flat_map(BTreeMap::values).cloned().map(Reference::BackendTls);
         let references: BTreeSet<Reference> = certificates.chain(auth).chain(policies).collect();
         self.errors.retain(|reference, _| references.contains(reference));
+        self.has_new_errors = true;
         self.schedule.set(references.into_iter().map(|reference| (reference.namespace().to_owned(), reference)));
         // The ACME controller withdraws its challenges after it has written a Secret.
         if table.acme.challenges != self.table.acme.challenges {
@@ -116,12 +129,13 @@ impl<'a> Loader<'a> {
         for (reference, result) in results {
             let is_loaded = result.as_ref().err().is_none_or(|failure| failure.is_partial);
             self.schedule.record(reference.namespace(), &reference, is_loaded, Instant::now());
-            match result.err().and_then(|failure| failure.message) {
+            let message = result.err().and_then(|failure| failure.message);
+            self.has_new_errors |= self.errors.get(&reference) != message.as_ref();
+            match message {
                 Some(message) => self.errors.insert(reference, message),
                 None => self.errors.remove(&reference),
             };
         }
-        self.proxy.certificates.index_names();
         true
     }
 

@@ -1,5 +1,7 @@
 //! Selects the TLS certificate for a connection by SNI.
 
+mod name_index;
+
 use std::{
     collections::BTreeMap,
     fmt::{Debug, Formatter},
@@ -20,6 +22,7 @@ use shared::ingress::acme::DISABLED_MESSAGE;
 use utils::with_causes;
 use x509_parser::extensions::GeneralName;
 
+use self::name_index::NameIndex;
 use crate::{
     loader::LoadFailure,
     routing::{
@@ -41,11 +44,8 @@ struct LoadedCertificates {
     /// Maps hosts to Secrets.
     table: Arc<RouteTable>,
     keys: BTreeMap<NamespacedName, LoadedKeyPair>,
-    /// The Secrets of Ingresses by the DNS names in their certificates, in order of preference, and one for each
-    /// namespace.
-    by_name: BTreeMap<String, Vec<NamespacedName>>,
-    /// Whether `keys` has changed since `by_name` was built.
-    is_stale: bool,
+    /// Has the names of `keys`.
+    by_name: NameIndex,
 }
 
 /// `tls.crt` and `tls.key` of a Secret.
@@ -92,7 +92,7 @@ impl Certificates {
         *self.loaded.write() = LoadedCertificates::new(table, keys);
     }
 
-    /// Reads one Secret. Call [`Certificates::index_names`] after a batch of them.
+    /// Reads one Secret.
     pub async fn load(&self, client: &Client, secret: &NamespacedName, acme: &Acme) -> Result<(), LoadFailure> {
         let (namespace, name) = secret;
         let fetched = client.get::<Secret>(namespace, name).await;
@@ -108,24 +108,11 @@ impl Certificates {
         };
         let identity = |loaded: &LoadedKeyPair| Arc::as_ptr(&loaded.pem);
         if result.as_ref().ok().map(identity) != cached.as_ref().map(identity) {
-            let mut loaded = self.loaded.write();
-            loaded.is_stale = true;
-            match &result {
-                Ok(key) => loaded.keys.insert(secret.clone(), key.clone()),
-                Err(_) => loaded.keys.remove(secret),
-            };
+            self.loaded.write().set(secret, result.as_ref().ok());
         }
         let describe =
             |error| format!("Cannot load TLS Secret {namespace}/{name}: {error}. Clients get a fallback certificate");
         result.map(drop).map_err(|error| LoadFailure { message: error.map(describe), is_partial: false })
-    }
-
-    /// Makes newly loaded certificates available to the hosts that they name.
-    pub fn index_names(&self) {
-        let table = Some(self.loaded.read()).filter(|loaded| loaded.is_stale).map(|loaded| Arc::clone(&loaded.table));
-        if let Some(table) = table {
-            self.set_table(&table);
-        }
     }
 
     /// Returns whether a Secret is listed for a host on port 443, or the certificate that it gets names it.
@@ -151,17 +138,21 @@ impl Certificates {
 
 impl LoadedCertificates {
     fn new(table: &Arc<RouteTable>, keys: BTreeMap<NamespacedName, LoadedKeyPair>) -> LoadedCertificates {
-        let mut by_name: BTreeMap<String, Vec<NamespacedName>> = BTreeMap::new();
-        let mut unseen: BTreeMap<_, _> = keys.iter().collect();
-        for secret in table.default_certificate.iter().chain(&table.ingress_certificates) {
-            for name in unseen.remove(secret).iter().flat_map(|loaded| loaded.names.iter()) {
-                let secrets = by_name.entry(name.clone()).or_default();
-                if secrets.iter().all(|other| other.0 != secret.0) {
-                    secrets.push(secret.clone());
-                }
-            }
+        let mut by_name = NameIndex::new(table.default_certificate.iter().chain(&table.ingress_certificates));
+        for (secret, loaded) in &keys {
+            by_name.update(secret, &[], &loaded.names);
         }
-        LoadedCertificates { table: Arc::clone(table), keys, by_name, is_stale: false }
+        LoadedCertificates { table: Arc::clone(table), keys, by_name }
+    }
+
+    fn set(&mut self, secret: &NamespacedName, new: Option<&LoadedKeyPair>) {
+        if let Some(old) = self.keys.remove(secret) {
+            self.by_name.update(secret, &old.names, &[]);
+        }
+        if let Some(new) = new {
+            self.by_name.update(secret, &[], &new.names);
+            self.keys.insert(secret.clone(), new.clone());
+        }
     }
 
     /// Prefers the Secret that is listed for the host, then a certificate that names it, then a default. Anyone can
@@ -175,7 +166,7 @@ impl LoadedCertificates {
         if !listener.has_ingresses || listed.is_some_and(|(_, loaded)| loaded.has_any(&names)) {
             return listed.map(|(_, loaded)| loaded);
         }
-        let named = || names.iter().filter_map(|name| self.by_name.get(name)).flatten();
+        let named = || names.iter().flat_map(|name| self.by_name.find(name));
         let secret = match listed.map(|(secret, _)| secret) {
             // Another namespace cannot replace the certificate that an Ingress lists for its host.
             Some(listed) if listener.lists_certificate_for(host) => {

@@ -1,7 +1,7 @@
 //! Decides which references to read next, so that no namespace delays another's or overloads the API server. Pure.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     mem,
     time::{Duration, Instant},
 };
@@ -23,6 +23,8 @@ pub struct Schedule<R> {
 
 struct Namespace<R> {
     references: BTreeMap<R, State>,
+    /// The inverse of `references`, without empty sets. With it, a batch does not visit every reference.
+    by_state: BTreeMap<State, BTreeSet<R>>,
     /// The end of the current interval, and its failed reads.
     failures: Option<(Instant, usize)>,
 }
@@ -49,15 +51,15 @@ impl<R: Clone + Ord> Schedule<R> {
             let before = previous.get(&name);
             let state = before.and_then(|before| before.references.get(&reference).copied());
             let failures = before.and_then(|before| before.failures);
-            let namespace = self.namespaces.entry(name).or_insert(Namespace { references: BTreeMap::new(), failures });
-            namespace.references.insert(reference, state.unwrap_or(State::Untried));
+            let empty = Namespace { references: BTreeMap::new(), by_state: BTreeMap::new(), failures };
+            self.namespaces.entry(name).or_insert(empty).set_state(&reference, state.unwrap_or(State::Untried));
         }
     }
 
     pub fn retry_failed(&mut self, namespace: &str, reference: &R) {
-        let state = self.namespaces.get_mut(namespace).and_then(|namespace| namespace.references.get_mut(reference));
-        if let Some(state @ State::Failed(_)) = state {
-            *state = State::Untried;
+        let Some(namespace) = self.namespaces.get_mut(namespace) else { return };
+        if matches!(namespace.references.get(reference), Some(State::Failed(_))) {
+            namespace.set_state(reference, State::Untried);
         }
     }
 
@@ -65,15 +67,9 @@ impl<R: Clone + Ord> Schedule<R> {
     pub fn next_batch(&self, now: Instant) -> Vec<R> {
         let mut batch = Vec::new();
         for namespace in self.namespaces.values() {
-            let is_due = |state: State| namespace.due_at(state, now) <= now;
-            let mut due: Vec<(State, &R)> = namespace
-                .references
-                .iter()
-                .filter(|(_, state)| is_due(**state))
-                .map(|(key, state)| (*state, key))
-                .collect();
-            due.sort_by_key(|(state, _)| *state);
-            batch.extend(due.into_iter().take(BATCH_SIZE).enumerate());
+            let due = namespace.by_state.iter().filter(|(state, _)| namespace.due_at(**state, now) <= now);
+            let due = due.flat_map(|(state, references)| references.iter().map(move |reference| (*state, reference)));
+            batch.extend(due.take(BATCH_SIZE).enumerate());
         }
         batch.sort_by_key(|(turn, (state, _))| (*turn, *state));
         batch.into_iter().take(BATCH_SIZE).map(|(_, (_, reference))| reference.clone()).collect()
@@ -83,12 +79,13 @@ impl<R: Clone + Ord> Schedule<R> {
         let next_refresh = self.next_refresh.filter(|time| now < *time).unwrap_or(now + REFRESH_INTERVAL);
         self.next_refresh = Some(next_refresh);
         let Some(namespace) = self.namespaces.get_mut(namespace) else { return };
-        let Some(state) = namespace.references.get_mut(reference) else { return };
-        *state = match (is_loaded, *state) {
+        let Some(state) = namespace.references.get(reference) else { return };
+        let state = match (is_loaded, *state) {
             (true, _) => State::Loaded(next_refresh),
             (false, State::Untried) => State::Failed(now + FIRST_RETRY_DELAY),
             (false, _) => State::Failed(next_refresh),
         };
+        namespace.set_state(reference, state);
         if !is_loaded {
             let (end, count) = namespace.failures.filter(|(end, _)| now < *end).unwrap_or((now + REFRESH_INTERVAL, 0));
             namespace.failures = Some((end, count + 1));
@@ -98,19 +95,29 @@ impl<R: Clone + Ord> Schedule<R> {
     /// Whether a new reference is due.
     pub fn has_untried(&self, now: Instant) -> bool {
         self.namespaces.values().any(|namespace| {
-            namespace.due_at(State::Untried, now) <= now
-                && namespace.references.values().any(|it| *it == State::Untried)
+            namespace.due_at(State::Untried, now) <= now && namespace.by_state.contains_key(&State::Untried)
         })
     }
 
     pub fn next_due(&self, now: Instant) -> Instant {
-        let times =
-            self.namespaces.values().flat_map(|it| it.references.values().map(move |state| it.due_at(*state, now)));
+        let times = self.namespaces.values().flat_map(|it| it.by_state.keys().map(move |state| it.due_at(*state, now)));
         times.min().unwrap_or(now + REFRESH_INTERVAL)
     }
 }
 
-impl<R> Namespace<R> {
+impl<R: Clone + Ord> Namespace<R> {
+    fn set_state(&mut self, reference: &R, state: State) {
+        if let Some(old) = self.references.insert(reference.clone(), state)
+            && let Some(references) = self.by_state.get_mut(&old)
+        {
+            references.remove(reference);
+            if references.is_empty() {
+                self.by_state.remove(&old);
+            }
+        }
+        self.by_state.entry(state).or_default().insert(reference.clone());
+    }
+
     fn due_at(&self, state: State, now: Instant) -> Instant {
         let blocked_until = self.failures.filter(|(_, count)| *count >= MAX_FAILURES).map_or(now, |(end, _)| end);
         match state {
