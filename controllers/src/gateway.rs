@@ -1,10 +1,11 @@
 //! The Gateway API: the status of its objects, and the [addresses](addresses) of Gateways. Pure, except for
-//! `controller`.
+//! `controller` and `watch`.
 //!
 //! An object's status depends on many others, so one reconcile plans for all of them. Reasons follow the specification.
 
 pub mod addresses;
 pub(crate) mod controller;
+pub(crate) mod watch;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

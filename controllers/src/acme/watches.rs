@@ -15,7 +15,7 @@ use tokio::{
     task::JoinSet,
 };
 
-use crate::{framework::executor::Executor, gateway::controller::served_plurals};
+use crate::{framework::executor::Executor, gateway::watch::served_plurals};
 
 /// Capacity of the channel of Secret and ConfigMap changes.
 const EVENT_BUFFER: usize = 256;

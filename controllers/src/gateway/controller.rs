@@ -5,18 +5,11 @@ use std::{
     sync::Arc,
 };
 
-use api::{
-    meta,
-    net::gateway::{GatewayGraph, kinds},
-    resource::ApiResource,
-};
+use api::{meta, net::gateway::GatewayGraph};
 use client::{Change, Client, DynamicEvent, Key, Metadata, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
-use kinds::{
-    catalog::{Catalog, core},
-    kind::Kind,
-};
+use kinds::{catalog::core, kind::Kind};
 use parking_lot::Mutex;
 use shared::{
     gateway::{GatewayCache, owner_uid},
@@ -35,7 +28,7 @@ use crate::{
         runner::{self, Controller, Enqueue, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
-    gateway::{self, CertificateRef, Input, addresses},
+    gateway::{self, CertificateRef, Input, addresses, watch::restart_on_crd_change},
     loadbalancer::{self, controller::node_addresses_changed},
 };
 
@@ -43,34 +36,7 @@ use crate::{
 const EVENT_BUFFER: usize = 256;
 
 pub fn start(builder: &mut ControllerBuilder<'_>, _: &Config) {
-    let executor = builder.executor.clone();
-    builder.tasks.spawn(async move {
-        let mut catalog = executor.caches.catalog();
-        loop {
-            let served_kinds = served_plurals(&catalog.borrow_and_update());
-            let kinds_changed = async {
-                if catalog.wait_for(|catalog| served_plurals(catalog) != served_kinds).await.is_err() {
-                    // The catalog no longer changes.
-                    std::future::pending::<()>().await;
-                }
-            };
-            // Both kinds are required. They come first in `kinds()`.
-            if !served_kinds.starts_with(&["gatewayclasses", "gateways"]) {
-                kinds_changed.await;
-                continue;
-            }
-            tokio::select! {
-                () = run(&executor, &served_kinds) => {}
-                () = kinds_changed => {}
-            }
-        }
-    });
-}
-
-/// Returns the plurals of the served Gateway API kinds.
-pub fn served_plurals(catalog: &Catalog) -> Vec<&'static str> {
-    let is_served = |kind: &&Arc<ApiResource>| catalog.by_plural(&kind.group, &kind.version, &kind.plural).is_some();
-    kinds().iter().filter(is_served).map(|kind| &*kind.plural).collect()
+    restart_on_crd_change(builder, run);
 }
 
 /// All Gateway API objects are interdependent, so there is a single key.
@@ -84,8 +50,12 @@ pub fn key_if_changed<K, T: PartialEq>(change: &Change<K>, part: impl Fn(&K) -> 
     if part_of(&change.old) == part_of(&change.new) { Vec::new() } else { single_key() }
 }
 
-async fn run(executor: &Executor, served: &[&str]) {
-    let gateways = GatewayCache::start(&executor.client, served);
+async fn run(executor: Executor, served: Vec<&'static str>) {
+    // Both kinds are required. They come first in `kinds()`.
+    if !served.starts_with(&["gatewayclasses", "gateways"]) {
+        return std::future::pending().await;
+    }
+    let gateways = GatewayCache::start(&executor.client, &served);
     let (mut objects, caches) = (gateways.subscribe(), executor.caches.clone());
     let triggers =
         Triggers::new()

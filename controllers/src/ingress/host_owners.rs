@@ -24,7 +24,10 @@ use crate::{
         runner::{self, Controller, Enqueue, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
-    gateway::controller::{key_if_changed, served_plurals, single_key},
+    gateway::{
+        controller::{key_if_changed, single_key},
+        watch::restart_on_crd_change,
+    },
 };
 
 /// Updates the record. A cluster without one is new, or comes from a release in which hosts had no owners: what its
@@ -56,27 +59,11 @@ pub fn plan(ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>], graph: Ga
 
 /// Runs the controller, and restarts it when Gateway API CRDs are installed or removed.
 pub fn start(builder: &mut ControllerBuilder<'_>) {
-    let executor = builder.executor.clone();
-    builder.tasks.spawn(async move {
-        let mut catalog = executor.caches.catalog();
-        loop {
-            let plurals = served_plurals(&catalog.borrow_and_update());
-            let plurals_changed = async {
-                if catalog.wait_for(|catalog| served_plurals(catalog) != plurals).await.is_err() {
-                    // The catalog no longer changes.
-                    std::future::pending::<()>().await;
-                }
-            };
-            tokio::select! {
-                () = run(&executor, &plurals) => {}
-                () = plurals_changed => {}
-            }
-        }
-    });
+    restart_on_crd_change(builder, run);
 }
 
-async fn run(executor: &Executor, plurals: &[&str]) {
-    let controller = Arc::new(HostOwnersController::new(&executor.client, executor.caches.clone(), plurals));
+async fn run(executor: Executor, plurals: Vec<&'static str>) {
+    let controller = Arc::new(HostOwnersController::new(&executor.client, executor.caches.clone(), &plurals));
     let caches = &executor.caches;
     let triggers = Triggers::new()
         .on(&caches.ingresses, "an ingress changed", |_| single_key())
