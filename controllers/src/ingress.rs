@@ -7,6 +7,7 @@ mod references;
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use api::validation::regex::is_valid_pattern;
 use client::{Key, object};
 use jiff::Timestamp;
 use k8s_openapi::api::{
@@ -18,7 +19,7 @@ use k8s_openapi::api::{
 };
 use shared::{
     ingress::{
-        Annotations, AuthServer,
+        Annotations, AuthServer, MAX_NAMESPACE_PATTERN_BYTES,
         hosts::{ANY_HOST, CONFLICT_REASON, HostOwners, conflict_message, ingress_hosts},
         is_served, service_guards, taken_ports,
     },
@@ -65,7 +66,7 @@ pub fn plan(
     let annotations = Annotations::of(ingress);
     let ports = needed_ports(ingress, &annotations);
     let hosts = ingress_hosts(ingress);
-    let lost = lost_hosts(ingress, &hosts, &HostOwners::recorded(classes));
+    let lost = HostOwners::recorded(classes).lost_hosts(ingress, &hosts);
     // An address would make external-dns publish the hosts.
     let has_lost_all = !lost.is_empty() && hosts.iter().all(|host| host == ANY_HOST || lost.contains(&host.as_str()));
     let addresses = if has_lost_all { Vec::new() } else { loadbalancer::listening_addresses(nodes, &ports) };
@@ -106,17 +107,11 @@ pub fn plan(
             "The canary gets no requests: no Ingress in its namespace has its host, path and access restrictions";
         plan = plan.with_event(reference(ingress), EventNote::warning("UnusedCanary", message.to_owned()));
     }
-    let mut invalid_paths = 0;
-    for path in rules(ingress).flat_map(|rule| &rule.http).flat_map(|http| &http.paths) {
-        let is_invalid = |pattern: String| annotations.pattern_budget().compile(&pattern).is_none();
-        if invalid_paths < MAX_PATH_EVENTS && annotations.pattern(path).is_some_and(is_invalid) {
-            invalid_paths += 1;
-            let path = path.path.as_deref().unwrap_or_default();
-            let message = format!(
-                "The path {path:.200} is not served: it is too large, or not an RE2 regular expression (no lookahead)"
-            );
-            plan = plan.with_event(reference(ingress), EventNote::warning("InvalidPath", message));
-        }
+    for path in invalid_paths(ingress, &annotations, ingresses) {
+        let message = format!(
+            "The path {path:.200} is not served: it is too large, or not an RE2 regular expression (no lookahead)"
+        );
+        plan = plan.with_event(reference(ingress), EventNote::warning("InvalidPath", message));
     }
     if let Some(AuthServer::Host(host)) = annotations.auth.map(|auth| auth.url.server) {
         let served = ingresses.iter().filter(|other| is_served(other, classes));
@@ -131,12 +126,25 @@ pub fn plan(
     plan
 }
 
-/// Returns those of an Ingress's hosts that belong to other namespaces.
-fn lost_hosts<'h>(ingress: &Ingress, hosts: &'h BTreeSet<String>, owners: &HostOwners) -> Vec<&'h str> {
-    // A default backend still serves the hosts of its Ingress.
-    let needs_any_host = hosts.len() == 1 || rules(ingress).any(|rule| rule.host.as_ref().is_none_or(String::is_empty));
-    let needed = hosts.iter().map(String::as_str).filter(|host| *host != ANY_HOST || needs_any_host);
-    needed.filter(|host| owners.conflict(object::namespace(ingress), host).is_some()).collect()
+/// Returns the paths whose patterns nodes do not serve. Compiling is slow, so the Ingresses of a namespace share its
+/// limit equally. Once an Ingress has used its share, only the syntax is checked.
+fn invalid_paths<'i>(ingress: &'i Ingress, annotations: &Annotations, ingresses: &[Arc<Ingress>]) -> Vec<&'i str> {
+    if !annotations.has_patterns() {
+        return Vec::new();
+    }
+    let in_namespace = ingresses.iter().filter(|other| object::namespace(&***other) == object::namespace(ingress));
+    let mut bytes_left = MAX_NAMESPACE_PATTERN_BYTES / in_namespace.count().max(1);
+    let mut is_valid = |pattern: &str| {
+        if bytes_left == 0 {
+            return is_valid_pattern(pattern);
+        }
+        let (compiled, bytes) = annotations.pattern_budget().compile_and_measure(pattern);
+        bytes_left = bytes_left.saturating_sub(bytes);
+        compiled.is_some()
+    };
+    let paths = rules(ingress).flat_map(|rule| &rule.http).flat_map(|http| &http.paths);
+    let invalid = paths.filter(|path| annotations.pattern(path).is_some_and(|pattern| !is_valid(&pattern)));
+    invalid.take(MAX_PATH_EVENTS).map(|path| path.path.as_deref().unwrap_or_default()).collect()
 }
 
 /// Returns the ports that clients of the Ingress use. Nodes also serve an Ingress without TLS on port 443, but it works
@@ -308,6 +316,20 @@ mod tests {
             let reasons: Vec<_> =
                 recorded.into_iter().filter_map(|recorded| Some(recorded.on_success?.reason)).collect();
             assert_eq!(reasons, expected.as_slice(), "{name}: {value}");
+        }
+    }
+
+    #[test]
+    fn ingresses_of_a_namespace_share_its_limit_on_compiling() {
+        // The second path is too large, and the third is not RE2.
+        let too_large = "/a".repeat(2100);
+        let paths = ["/a", &too_large, "/(?!x)"].map(|path| json!({"path": path, "pathType": "Prefix", "backend": {}}));
+        let metadata = json!({"annotations": {"nginx.ingress.kubernetes.io/use-regex": "true"}});
+        let ingress = json!({"metadata": metadata, "spec": {"rules": [{"http": {"paths": paths}}]}});
+        let ingress: Arc<Ingress> = serde_json::from_value(ingress).expect("an Ingress");
+        for (count, expected) in [(1, 2), (5000, 1)] {
+            let invalid = invalid_paths(&ingress, &Annotations::of(&ingress), &vec![Arc::clone(&ingress); count]);
+            assert_eq!(invalid.len(), expected, "{count}");
         }
     }
 

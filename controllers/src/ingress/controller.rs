@@ -5,12 +5,9 @@ use std::sync::Arc;
 use client::{Change, Key, NotSynced};
 use jiff::Timestamp;
 use k8s_openapi::api::{core::v1::Service, networking::v1::IngressClass};
-use shared::{
-    ingress::{
-        hosts::{HostOwners, ingress_hosts, is_record_update},
-        service_guards,
-    },
-    load_balancer::is_managed,
+use shared::ingress::{
+    hosts::{HostOwners, ingress_hosts, is_record_update},
+    service_guards,
 };
 
 use crate::{
@@ -32,9 +29,9 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
     let triggers = Triggers::new()
         .on(&caches.ingresses, "the ingress changed", |change| vec![change.key.clone()])
         .try_on(&caches.services, "a service changed", move |change| {
-            // A Service's "guards" are its annotations that restrict access, as read by other ingress controllers.
-            let mut services = change.old.iter().chain(&change.new);
-            Ok(if services.any(|service| is_managed(service) || !service_guards(service).is_empty()) {
+            let [old, new] = [&change.old, &change.new]
+                .map(|service| loadbalancer::port_owner(service.as_slice(), &ingress::INGRESS_PORTS));
+            Ok(if old != new {
                 all_keys(&for_services.ingresses)?
             } else {
                 ingresses_with_backend(&for_services, change)?
@@ -59,14 +56,15 @@ fn ingresses_affected_by(caches: &Caches, change: &Change<IngressClass>) -> Resu
     let mut ingresses = caches.ingresses.read()?.list();
     ingresses.retain(|item| {
         let hosts = ingress_hosts(item);
-        ingress::lost_hosts(item, &hosts, &old) != ingress::lost_hosts(item, &hosts, &new)
+        old.lost_hosts(item, &hosts) != new.lost_hosts(item, &hosts)
     });
     Ok(ingresses.iter().map(|item| Key::of(&**item)).collect())
 }
 
-/// Returns the Ingresses that route to a Service whose spec has changed.
+/// Returns the Ingresses that route to a Service whose spec has changed, or whose annotations restrict access.
 fn ingresses_with_backend(caches: &Caches, change: &Change<Service>) -> Result<Vec<Key>, NotSynced> {
-    if change.old.as_ref().map(|old| &old.spec) == change.new.as_ref().map(|new| &new.spec) {
+    let has_guards = change.old.iter().chain(&change.new).any(|service| !service_guards(service).is_empty());
+    if !has_guards && change.old.as_ref().map(|old| &old.spec) == change.new.as_ref().map(|new| &new.spec) {
         return Ok(Vec::new());
     }
     let mut ingresses = caches.ingresses.read()?.list_in(&change.key.namespace);

@@ -36,6 +36,9 @@ pub const PORTS_TAKEN_ANNOTATION: &str = "minik8s.io/ingress-ports-taken";
 /// The event reason for an Ingress or route that nodes do not serve in full, because its namespace has too many.
 pub const LIMIT_REASON: &str = "NamespaceLimitExceeded";
 
+/// How much the compiled regular expressions of one namespace may take. Enough for 4,000 usual ones.
+pub const MAX_NAMESPACE_PATTERN_BYTES: usize = 32 << 20;
+
 pub fn is_ingress_port(port: u16) -> bool {
     matches!(port, 80 | 443)
 }

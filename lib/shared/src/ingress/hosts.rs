@@ -15,7 +15,7 @@ use std::{
 };
 
 use client::object;
-use k8s_openapi::api::networking::v1::IngressClass;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use serde_json::json;
 
 pub use self::{
@@ -125,6 +125,15 @@ impl HostOwners {
             return None;
         }
         covered(&self.owners, host).map(String::as_str).find(|owner| *owner != namespace)
+    }
+
+    /// Returns those of an Ingress's [`ingress_hosts`] that belong to other namespaces.
+    pub fn lost_hosts<'h>(&self, ingress: &Ingress, hosts: &'h BTreeSet<String>) -> Vec<&'h str> {
+        let mut rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
+        // A default backend still serves the hosts of its Ingress.
+        let needs_any_host = hosts.len() == 1 || rules.any(|rule| rule.host.as_ref().is_none_or(String::is_empty));
+        let needed = hosts.iter().map(String::as_str).filter(|host| *host != ANY_HOST || needs_any_host);
+        needed.filter(|host| self.conflict(object::namespace(ingress), host).is_some()).collect()
     }
 
     /// Whether the namespace has exactly this host to itself.

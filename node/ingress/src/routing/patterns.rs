@@ -8,9 +8,8 @@ use std::{
 
 use api::validation::regex::Budget;
 use regex::Regex;
+use shared::ingress::MAX_NAMESPACE_PATTERN_BYTES;
 
-/// Enough for 4,000 usual patterns.
-const MAX_NAMESPACE_BYTES: usize = 32 << 20;
 /// Ten bytes of text can compile to a megabyte, so a larger pattern counts several times.
 const USUAL_PATTERN_BYTES: usize = 32 << 10;
 const LARGE_PATTERN_WEIGHT: usize = 4;
@@ -43,7 +42,7 @@ impl Patterns {
     pub fn compile(&mut self, namespace: &str, text: &str, budget: Budget) -> Option<Arc<Regex>> {
         let source = (text.to_owned(), budget);
         let usage = self.by_namespace.entry(namespace.to_owned()).or_default();
-        if usage.bytes >= MAX_NAMESPACE_BYTES && !usage.counted.contains(&source) {
+        if usage.bytes >= MAX_NAMESPACE_PATTERN_BYTES && !usage.counted.contains(&source) {
             self.refusals += 1;
             return None;
         }
