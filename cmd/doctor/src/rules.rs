@@ -31,6 +31,7 @@ mod load_balancer_pending;
 mod namespace_stuck;
 mod network_policy;
 mod node_down;
+mod node_port_conflict;
 mod node_pressure;
 mod oom_killed;
 mod pod_network;
@@ -99,6 +100,7 @@ pub const RULES: &[(&str, Check)] = &[
     ("target-port", target_port::check),
     ("load-balancer-pending", load_balancer_pending::check),
     ("external-ip-refused", external_ip_refused::check),
+    ("node-port-conflict", node_port_conflict::check),
     ("network-policy", network_policy::check),
     ("webhook-unavailable", webhook_unavailable::check),
     ("api-service-unavailable", api_service_unavailable::check),

@@ -30,12 +30,12 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
 }
 
 fn from_record<'a>(ingress: &'a Ingress, owners: &HostOwners) -> Option<Problem<'a>> {
-    let hosts = hosts::ingress_hosts(&ingress.with_hosts_only());
-    // Beside named hosts, a default backend still serves those.
-    let mut needed = hosts.iter().filter(|host| *host != ANY_HOST || hosts.len() == 1);
-    let (host, owner) = needed.find_map(|host| Some((host, owners.conflict(ingress.namespace(), host)?)))?;
+    let typed = ingress.with_hosts_only();
+    let hosts = hosts::ingress_hosts(&typed);
+    let host = *owners.lost_hosts(&typed, &hosts).first()?;
+    let owner = owners.conflict(ingress.namespace(), host)?;
     let cause = if host == ANY_HOST {
-        format!("The Ingress names no host, and such requests go to the namespace {owner}")
+        format!("A rule or default backend names no host, and such requests go to the namespace {owner}")
     } else {
         format!("The host {host} belongs to the namespace {owner}")
     };

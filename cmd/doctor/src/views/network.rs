@@ -80,6 +80,7 @@ pub struct ServicePort {
     pub name: String,
     pub port: u16,
     pub protocol: String,
+    pub node_port: u16,
     target_port: Option<Port>,
 }
 

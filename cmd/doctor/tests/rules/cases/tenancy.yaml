@@ -11,6 +11,10 @@
   forbidden: [Service]
   objects: [*owned, Ingress: {}]
   findings: [Error host-conflict .. names no host]
+- name: a rule without a host beside a free host
+  forbidden: [Service]
+  objects: [*owned, Ingress: {spec: {rules: [host: shop.test, {}]}}]
+  findings: [Error host-conflict .. names no host]
 - name: a default backend beside a free host
   forbidden: [Service]
   objects: [*owned, Ingress: {spec: {rules: [host: shop.test], defaultBackend: {service: {name: web}}}}]
@@ -44,6 +48,14 @@
       status: {conditions: [{type: minik8s.io/PortsGranted, status: "False"}]}
   - Event: {involvedObject: {kind: Service}, reason: ExternalIPRefused, message: port TCP/80 is in use}
   findings: [Error external-ip-refused .. TCP/80 is in use]
+- name: a node port that another namespace has
+  objects:
+  - Pod: {}
+  - Service: {spec: {ports: [{port: 80, protocol: TCP, nodePort: 30080}]}}
+  - &taken {Event: {involvedObject: {kind: Service}, reason: NodePortConflict, message: port TCP/30080 is in use}}
+  findings: [Warning node-port-conflict .. node port 30080]
+- name: a node port that was changed after a conflict
+  objects: [Pod: {}, Service: {spec: {ports: [{port: 80, protocol: TCP, nodePort: 30081}]}}, *taken]
 - name: a port that another namespace's LoadBalancer has
   forbidden: [Deployment]
   objects:
