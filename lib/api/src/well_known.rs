@@ -36,6 +36,10 @@ pub const MIRROR_POD_ANNOTATION: &str = "kubernetes.io/config.mirror";
 /// Names the container that kubectl takes if none is given.
 pub const DEFAULT_CONTAINER_ANNOTATION: &str = "kubectl.kubernetes.io/default-container";
 pub const DELETION_COST_ANNOTATION: &str = "controller.kubernetes.io/pod-deletion-cost";
+/// The commands that a backup runs before and after it reads a pod's volumes, and their container.
+pub const PRE_HOOK_ANNOTATION: &str = "backup.minik8s.io/pre-hook";
+pub const POST_HOOK_ANNOTATION: &str = "backup.minik8s.io/post-hook";
+pub const HOOK_CONTAINER_ANNOTATION: &str = "backup.minik8s.io/hook-container";
 
 // Services and DNS
 

@@ -3,7 +3,10 @@
 //! The creator of a pod or of a pod template chooses its commands anyway. No built-in controller copies annotations to
 //! an existing pod. The `status` and `binding` subresources can change them, and are checked too.
 
-use api::meta::{self, group_resource::PODS};
+use api::{
+    meta::{self, group_resource::PODS},
+    well_known::{HOOK_CONTAINER_ANNOTATION, POST_HOOK_ANNOTATION, PRE_HOOK_ANNOTATION},
+};
 use futures_util::future::BoxFuture;
 use kinds::status::Status;
 
@@ -13,10 +16,6 @@ use crate::{
     registry::change::Change,
     request::user::MASTERS,
 };
-
-/// The annotations that the agent reads in `node::volumes::backup::hooks`: those with a command, and their container.
-const HOOKS: [&str; 2] = ["backup.minik8s.io/pre-hook", "backup.minik8s.io/post-hook"];
-const CONTAINER: &str = "backup.minik8s.io/hook-container";
 
 pub fn applies(change: &Change<'_>) -> bool {
     change.kind.is(PODS)
@@ -48,7 +47,8 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
 
 /// Returns an annotation that gives a hook a new command or container. Removing a hook runs nothing.
 fn changed_annotation(change: &Change<'_>) -> Option<&'static str> {
-    let hooks = HOOKS.into_iter().filter(|command| meta::annotation(&change.new, command).is_some());
-    let mut keys = hooks.flat_map(|command| [command, CONTAINER]);
+    let commands = [PRE_HOOK_ANNOTATION, POST_HOOK_ANNOTATION];
+    let hooks = commands.into_iter().filter(|command| meta::annotation(&change.new, command).is_some());
+    let mut keys = hooks.flat_map(|command| [command, HOOK_CONTAINER_ANNOTATION]);
     keys.find(|key| meta::annotation(&change.new, key) != meta::annotation(&change.old, key))
 }

@@ -31,8 +31,10 @@ pub struct Budget {
 }
 
 impl Budget {
+    /// The longest text of one pattern.
+    pub const MAX_PATTERN_BYTES: usize = 4 << 10;
     /// Far more than a path pattern needs: `/api(/|$)(.*)` compiles to a few KiB.
-    const PER_PATTERN: Budget = Budget { text_bytes: 4 << 10, compiled_bytes: 1 << 20 };
+    const PER_PATTERN: Budget = Budget { text_bytes: Budget::MAX_PATTERN_BYTES, compiled_bytes: 1 << 20 };
     /// Enough for a thousand usual patterns.
     const PER_OBJECT: Budget = Budget { text_bytes: 128 << 10, compiled_bytes: 16 << 20 };
 

@@ -109,8 +109,6 @@ const OTHERS: &[&str] = &[
 
 /// Far more names than a site has.
 const MAX_ALIASES: usize = 64;
-/// The limit of [`Budget`] for one pattern.
-const MAX_PATTERN_BYTES: usize = 4 << 10;
 /// Keeps a quoted entry within the size of an Event's message.
 const MAX_ENTRY_CHARS: usize = 100;
 
@@ -548,7 +546,7 @@ fn number(text: &str) -> Parsed<u32> {
 
 /// Checks only the syntax, because annotations are parsed far more often than nodes compile a pattern.
 fn regular_expression(text: &str) -> Parsed<String> {
-    let is_valid = text.len() <= MAX_PATTERN_BYTES && is_valid_pattern(text);
+    let is_valid = text.len() <= Budget::MAX_PATTERN_BYTES && is_valid_pattern(text);
     require(is_valid, "must be an RE2 regular expression").map(|()| text.to_owned())
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use api::well_known::{HOOK_CONTAINER_ANNOTATION, POST_HOOK_ANNOTATION, PRE_HOOK_ANNOTATION};
 use client::object;
 use k8s_openapi::api::core::v1::Pod;
 use utils::with_causes;
@@ -12,9 +13,6 @@ use super::{
 };
 use crate::{backend::ContainerRuntime, runtime::RunState, util::pod_object::containers};
 
-const PRE_HOOK: &str = "backup.minik8s.io/pre-hook";
-const POST_HOOK: &str = "backup.minik8s.io/post-hook";
-const CONTAINER: &str = "backup.minik8s.io/hook-container";
 pub const TIMEOUT: &str = "backup.minik8s.io/timeout-seconds";
 /// Shorter than the timeout of calls to a shim, which waits while it starts a process in a frozen pod.
 const DEFAULT_TIMEOUT_SECONDS: u64 = 20;
@@ -54,15 +52,21 @@ impl Hooks {
                 _ => Err(invalid(annotation, r#"a JSON array, such as ["sh", "-c", "sync"]"#)),
             }
         };
-        let container = match object::annotation(pod, CONTAINER) {
+        let container = match object::annotation(pod, HOOK_CONTAINER_ANNOTATION) {
             Some(name) => pod.spec.iter().flat_map(containers).find(|container| container.name == name),
             None => pod.spec.as_ref().and_then(|spec| spec.containers.first()),
         };
-        let container = container.ok_or_else(|| invalid(CONTAINER, "the name of a container"))?.name.clone();
+        let container =
+            container.ok_or_else(|| invalid(HOOK_CONTAINER_ANNOTATION, "the name of a container"))?.name.clone();
         let seconds = object::annotation(pod, TIMEOUT).map_or(Ok(DEFAULT_TIMEOUT_SECONDS), str::parse).ok();
         let seconds = seconds.filter(|seconds| (1..=MAX_TIMEOUT_SECONDS).contains(seconds));
         let seconds = seconds.ok_or_else(|| invalid(TIMEOUT, &format!("a number from 1 to {MAX_TIMEOUT_SECONDS}")))?;
-        Ok(Hooks { pre: hook(PRE_HOOK)?, post: hook(POST_HOOK)?, container, timeout: Duration::from_secs(seconds) })
+        Ok(Hooks {
+            pre: hook(PRE_HOOK_ANNOTATION)?,
+            post: hook(POST_HOOK_ANNOTATION)?,
+            container,
+            timeout: Duration::from_secs(seconds),
+        })
     }
 
     /// Returns what the hooks would run in their pod.
@@ -160,14 +164,14 @@ mod tests {
 
     #[test]
     fn only_admitted_hooks_run() {
-        let limits = admitting(&pod("u", json!({PRE_HOOK: r#"["a"]"#})), 1);
+        let limits = admitting(&pod("u", json!({PRE_HOOK_ANNOTATION: r#"["a"]"#})), 1);
         for (uid, annotations, expected) in [
-            ("u", json!({PRE_HOOK: r#"["a"]"#}), true),
+            ("u", json!({PRE_HOOK_ANNOTATION: r#"["a"]"#}), true),
             ("other", json!({}), true),
-            ("other", json!({PRE_HOOK: r#"["a"]"#}), false),
-            ("u", json!({PRE_HOOK: r#"["b"]"#}), false),
-            ("u", json!({PRE_HOOK: r#"["a"]"#, POST_HOOK: r#"["b"]"#}), false),
-            ("u", json!({PRE_HOOK: r#"["a"]"#, CONTAINER: "d"}), false),
+            ("other", json!({PRE_HOOK_ANNOTATION: r#"["a"]"#}), false),
+            ("u", json!({PRE_HOOK_ANNOTATION: r#"["b"]"#}), false),
+            ("u", json!({PRE_HOOK_ANNOTATION: r#"["a"]"#, POST_HOOK_ANNOTATION: r#"["b"]"#}), false),
+            ("u", json!({PRE_HOOK_ANNOTATION: r#"["a"]"#, HOOK_CONTAINER_ANNOTATION: "d"}), false),
         ] {
             let hooks = HookRunner::new(Some(&limits)).hooks_of(&pod(uid, annotations.clone()));
             assert_eq!(hooks.is_ok(), expected, "{uid} {annotations}");
@@ -177,14 +181,14 @@ mod tests {
     #[test]
     fn denied_pod_has_no_hooks() {
         let limits = Limits { denied_pod_uids: vec!["u".to_owned()], ..Limits::default() };
-        let denied = pod("u", json!({PRE_HOOK: r#"["a"]"#, POST_HOOK: r#"["b"]"#}));
+        let denied = pod("u", json!({PRE_HOOK_ANNOTATION: r#"["a"]"#, POST_HOOK_ANNOTATION: r#"["b"]"#}));
         let hooks = HookRunner::new(Some(&limits)).hooks_of(&denied).expect("skipped");
         assert_eq!((hooks.pre, hooks.post), (None, None));
     }
 
     #[test]
     fn hooks_share_one_time_limit() {
-        let slow = pod("u", json!({PRE_HOOK: r#"["a"]"#, TIMEOUT: "3600"}));
+        let slow = pod("u", json!({PRE_HOOK_ANNOTATION: r#"["a"]"#, TIMEOUT: "3600"}));
         let limits = admitting(&slow, 1000);
         let hooks = Hooks::of(&slow).expect("valid");
         for (elapsed, may_start, timeout) in [(0, true, 1000), (900, true, 100), (1000, false, 20)] {
@@ -197,9 +201,12 @@ mod tests {
 
     #[test]
     fn invalid_annotations_are_named() {
-        for (key, valid, invalid) in
-            [(PRE_HOOK, r#"["a"]"#, "a b"), (POST_HOOK, r#"["a"]"#, "[]"), (CONTAINER, "c", "d"), (TIMEOUT, "1", "0")]
-        {
+        for (key, valid, invalid) in [
+            (PRE_HOOK_ANNOTATION, r#"["a"]"#, "a b"),
+            (POST_HOOK_ANNOTATION, r#"["a"]"#, "[]"),
+            (HOOK_CONTAINER_ANNOTATION, "c", "d"),
+            (TIMEOUT, "1", "0"),
+        ] {
             let parse = |value: &str| {
                 let pod = json!({"metadata": {"annotations": {key: value}}, "spec": {"containers": [{"name": "c"}]}});
                 Hooks::of(&serde_json::from_value(pod).expect("a pod"))
