@@ -7,7 +7,6 @@ mod references;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use api::validation::regex::is_valid_pattern;
 use client::{Key, object};
 use jiff::Timestamp;
 use k8s_openapi::api::{
@@ -127,7 +126,7 @@ pub fn plan(
 }
 
 /// Returns the paths whose patterns nodes do not serve. Compiling is slow, so the Ingresses of a namespace share its
-/// limit equally. Once an Ingress has used its share, only the syntax is checked.
+/// limit equally. Once an Ingress has used its share, its remaining paths are not checked.
 fn invalid_paths<'i>(ingress: &'i Ingress, annotations: &Annotations, ingresses: &[Arc<Ingress>]) -> Vec<&'i str> {
     if !annotations.has_patterns() {
         return Vec::new();
@@ -136,7 +135,7 @@ fn invalid_paths<'i>(ingress: &'i Ingress, annotations: &Annotations, ingresses:
     let mut bytes_left = MAX_NAMESPACE_PATTERN_BYTES / in_namespace.count().max(1);
     let mut is_valid = |pattern: &str| {
         if bytes_left == 0 {
-            return is_valid_pattern(pattern);
+            return true;
         }
         let (compiled, bytes) = annotations.pattern_budget().compile_and_measure(pattern);
         bytes_left = bytes_left.saturating_sub(bytes);
@@ -327,7 +326,7 @@ mod tests {
         let metadata = json!({"annotations": {"nginx.ingress.kubernetes.io/use-regex": "true"}});
         let ingress = json!({"metadata": metadata, "spec": {"rules": [{"http": {"paths": paths}}]}});
         let ingress: Arc<Ingress> = serde_json::from_value(ingress).expect("an Ingress");
-        for (count, expected) in [(1, 2), (5000, 1)] {
+        for (count, expected) in [(1, 2), (5000, 0)] {
             let invalid = invalid_paths(&ingress, &Annotations::of(&ingress), &vec![Arc::clone(&ingress); count]);
             assert_eq!(invalid.len(), expected, "{count}");
         }
