@@ -65,7 +65,8 @@ impl State {
 /// Whether `data_dir` has no other files than those that prepare a first start.
 pub fn is_unused(data_dir: &Path) -> bool {
     let mut entries = fs::read_dir(data_dir).into_iter().flatten().flatten();
-    entries.all(|entry| ["agent", "images", "manifests", "lost+found"].iter().any(|name| entry.file_name() == *name))
+    let names = ["agent", "agent.first-start", "images", "manifests", "lost+found"];
+    entries.all(|entry| names.iter().any(|name| entry.file_name() == *name))
 }
 
 /// Records that a `server` or an `agent` uses `data_dir`, so that `dev rm` refuses it from now on.
