@@ -30,7 +30,7 @@ use k8s_openapi::{
 };
 use serde_json::{Value, json};
 use shared::ingress::{
-    hosts::{CONFLICT_REASON, conflict_message, gateway_host},
+    hosts::{CONFLICT_REASON, CONFLICT_REPEAT_INTERVAL, conflict_message, gateway_host},
     is_ingress_port,
 };
 
@@ -143,6 +143,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
     let mut plan = Plan::nothing().then(Step::parallel(writes));
     for (route, host) in route_index.lost_hosts {
         plan = plan.with_event(route, EventNote::warning(CONFLICT_REASON, conflict_message(&host)));
+        plan = plan.requeue_after(Some(CONFLICT_REPEAT_INTERVAL));
     }
     plan
 }

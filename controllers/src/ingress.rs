@@ -19,7 +19,7 @@ use k8s_openapi::api::{
 use shared::{
     ingress::{
         Annotations, AuthServer, MAX_NAMESPACE_PATTERN_BYTES,
-        hosts::{ANY_HOST, CONFLICT_REASON, HostOwners, conflict_message, ingress_hosts},
+        hosts::{ANY_HOST, CONFLICT_REASON, CONFLICT_REPEAT_INTERVAL, HostOwners, conflict_message, ingress_hosts},
         is_served, service_guards, taken_ports,
     },
     load_balancer::is_eligible_node,
@@ -69,7 +69,7 @@ pub fn plan(
     // An address would make external-dns publish the hosts.
     let has_lost_all = !lost.is_empty() && hosts.iter().all(|host| host == ANY_HOST || lost.contains(&host.as_str()));
     let addresses = if has_lost_all { Vec::new() } else { loadbalancer::listening_addresses(nodes, &ports) };
-    let mut plan = update_status(ingress, &addresses);
+    let mut plan = update_status(ingress, &addresses).requeue_after(lost.first().map(|_| CONFLICT_REPEAT_INTERVAL));
     for host in lost.iter().take(MAX_HOST_EVENTS) {
         plan = plan.with_event(reference(ingress), EventNote::warning(CONFLICT_REASON, conflict_message(host)));
     }
@@ -294,6 +294,7 @@ mod tests {
             let ingress = Ingress { metadata: meta("web"), spec: serde_json::from_value(spec).ok(), status: None };
             let plan = plan(&ingress, &IngressContext { classes, nodes, ..IngressContext::default() });
             assert_eq!((plan.events.len(), plan.writes().count()), expected, "{:?}", ingress.spec);
+            assert_eq!(plan.after, (expected.0 > 0).then_some(CONFLICT_REPEAT_INTERVAL), "{:?}", ingress.spec);
         }
     }
 

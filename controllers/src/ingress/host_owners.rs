@@ -156,6 +156,7 @@ mod tests {
         let mut annotations = json!({});
         settle(&mut annotations, &[("a", "both.org"), ("b", "both.org"), ("a", "a.org")]);
         settle(&mut annotations, &[("a", "both.org"), ("c", "both.org"), ("b", "a.org"), ("a", "a.org")]);
-        assert_eq!(annotations, json!({OWNERS_ANNOTATION: r#"{"a":["a.org"]}"#, SHARED_HOSTS_ANNOTATION: "both.org"}));
+        let record = r#"{"a":["a.org","both.org"]}"#;
+        assert_eq!(annotations, json!({OWNERS_ANNOTATION: record, SHARED_HOSTS_ANNOTATION: "both.org"}));
     }
 }

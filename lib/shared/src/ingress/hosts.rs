@@ -10,8 +10,10 @@ mod claims;
 mod sharing;
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use client::object;
@@ -33,6 +35,9 @@ pub const ANY_HOST: &str = "_";
 /// The event reason for an object that names another namespace's host.
 pub const CONFLICT_REASON: &str = "HostConflict";
 
+/// Events expire, so a lasting conflict is reported again after this time, in which an object may get three events.
+pub const CONFLICT_REPEAT_INTERVAL: Duration = Duration::from_secs(15 * 60);
+
 /// Half of the limit for all annotations of an object. About 5,000 hosts.
 const MAX_RECORD_BYTES: usize = 128 << 10;
 
@@ -44,10 +49,22 @@ type HostKey = Vec<u8>;
 pub struct HostOwners {
     is_enforced: bool,
     sharing: Sharing,
-    /// Invariant: hosts of different namespaces overlap only through the wildcard of a catch-all namespace.
+    /// The hosts that are not shared. Invariant: those of different namespaces overlap only through the wildcard of a
+    /// catch-all namespace.
     owners: BTreeMap<HostKey, String>,
+    /// The namespace to which each shared host returns when it is no longer shared. Until then it has no privilege.
+    shared_owners: BTreeMap<HostKey, String>,
     /// The namespaces that name each shared host.
     users: BTreeMap<HostKey, BTreeSet<String>>,
+}
+
+/// Another namespace's host that equals, covers or is covered by a claimed one.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Overlap<'a> {
+    pub namespace: &'a str,
+    pub host: String,
+    /// The narrowest entry of [`SHARED_HOSTS_ANNOTATION`] that ends this overlap.
+    pub entry: String,
 }
 
 impl HostOwners {
@@ -55,27 +72,37 @@ impl HostOwners {
     pub fn recorded(classes: &[Arc<IngressClass>]) -> HostOwners {
         let Some(record) = class_annotation(classes, OWNERS_ANNOTATION) else { return HostOwners::default() };
         let record: BTreeMap<String, Vec<String>> = serde_json::from_str(record).unwrap_or_default();
-        let mut owners = BTreeMap::new();
+        let mut recorded = HostOwners { is_enforced: true, sharing: Sharing::of(classes), ..HostOwners::default() };
         for (namespace, hosts) in record {
-            owners.extend(hosts.iter().map(|host| (key(host), namespace.clone())));
+            for host in hosts {
+                let owners = if recorded.is_shared(&host) { &mut recorded.shared_owners } else { &mut recorded.owners };
+                owners.insert(key(&host), namespace.clone());
+            }
         }
-        HostOwners { is_enforced: true, sharing: Sharing::of(classes), owners, users: BTreeMap::new() }
+        recorded
     }
 
-    /// Keeps each recorded owner that still names its host, and gives the other hosts to the oldest claims.
+    /// Keeps each recorded owner that still names its host, and gives the other hosts to the oldest claims. A shared
+    /// host has an owner too, so that nothing a namespace does while it is shared takes it from another.
     pub fn decide(classes: &[Arc<IngressClass>], claims: &[Claim<'_>]) -> HostOwners {
         let recorded = HostOwners::recorded(classes);
         if !recorded.is_enforced {
             return recorded;
         }
         let (mut kept, new): (Vec<&Claim<'_>>, Vec<&Claim<'_>>) =
-            claims.iter().partition(|claim| recorded.owns(claim.namespace, &claim.host));
-        // The wildcard yields if its namespace is no longer a catch-all.
-        kept.sort_by_key(|claim| is_wildcard(&claim.host));
-        let mut decided = HostOwners { is_enforced: true, sharing: recorded.sharing, ..HostOwners::default() };
-        for Claim { namespace, host } in kept.into_iter().chain(new) {
+            claims.iter().partition(|claim| recorded.is_recorded(claim));
+        // A wildcard covers another namespace's recorded host only while that is shared, or while its own namespace is
+        // a catch-all. Afterwards the wildcard yields.
+        kept.sort_by_key(|claim| breadth(&claim.host));
+        let mut decided = HostOwners { is_enforced: true, sharing: recorded.sharing.clone(), ..HostOwners::default() };
+        for claim in kept.into_iter().chain(new) {
+            let Claim { namespace, host } = claim;
             if decided.sharing.has_host(host) {
                 decided.users.entry(key(host)).or_default().insert((*namespace).to_owned());
+                let is_free = |owners| decided.find_overlap(owners, namespace, host).is_none();
+                if recorded.is_recorded(claim) || is_free(&decided.owners) && is_free(&decided.shared_owners) {
+                    decided.shared_owners.insert(key(host), (*namespace).to_owned());
+                }
             } else if decided.conflict(namespace, host).is_none() {
                 decided.owners.insert(key(host), (*namespace).to_owned());
             }
@@ -89,8 +116,8 @@ impl HostOwners {
         let size = |text: &str| text.len() + 3;
         let mut bytes_by_namespace: BTreeMap<&str, usize> = BTreeMap::new();
         let mut entries = Vec::new();
-        for (key, namespace) in &self.owners {
-            let host = String::from_utf8_lossy(&key.iter().rev().copied().collect::<Vec<u8>>()).into_owned();
+        for (key, namespace) in self.owners.iter().chain(&self.shared_owners) {
+            let host = host_of(key);
             let used = bytes_by_namespace.entry(namespace).or_default();
             let bytes = size(&host) + if *used == 0 { size(namespace) + "[]".len() } else { 0 };
             *used += bytes;
@@ -114,17 +141,16 @@ impl HostOwners {
         if self.is_shared(host) {
             return None;
         }
-        if let Some(owner) = self.owners.get(&key(host)) {
-            return (owner != namespace).then_some(owner.as_str());
-        }
-        let reserves = |owner: &&String| *owner != namespace && !self.sharing.is_catch_all(owner);
-        if let Some(owner) = find_covering(host, |key| self.owners.get(key).filter(reserves)) {
-            return Some(owner);
-        }
-        if !is_wildcard(host) || self.sharing.is_catch_all(namespace) {
-            return None;
-        }
-        covered(&self.owners, host).map(String::as_str).find(|owner| *owner != namespace)
+        self.find_overlap(&self.owners, namespace, host).map(|(_, owner)| owner.as_str())
+    }
+
+    /// Describes a [`HostOwners::conflict`], for a user who may read the record.
+    pub fn overlap(&self, namespace: &str, host: &str) -> Option<Overlap<'_>> {
+        let (key, owner) = self.find_overlap(&self.owners, namespace, host).filter(|_| !self.is_shared(host))?;
+        let owned = host_of(key);
+        let narrower = if breadth(&owned) < breadth(host) { owned.as_str() } else { host };
+        let entry = sharing::entry_for(narrower).to_owned();
+        Some(Overlap { namespace: owner, host: owned, entry })
     }
 
     /// Returns those of an Ingress's [`ingress_hosts`] that belong to other namespaces.
@@ -169,6 +195,30 @@ impl HostOwners {
         &self.sharing
     }
 
+    /// Returns an entry of `owners` that keeps `namespace` from owning a host.
+    fn find_overlap<'m>(
+        &self,
+        owners: &'m BTreeMap<HostKey, String>,
+        namespace: &str,
+        host: &str,
+    ) -> Option<(&'m HostKey, &'m String)> {
+        if let Some((key, owner)) = owners.get_key_value(&key(host)) {
+            return (owner != namespace).then_some((key, owner));
+        }
+        let reserves = |owner: &str| owner != namespace && !self.sharing.is_catch_all(owner);
+        if let Some(entry) = find_covering(host, |key| owners.get_key_value(key).filter(|(_, owner)| reserves(owner))) {
+            return Some(entry);
+        }
+        if !is_wildcard(host) || self.sharing.is_catch_all(namespace) {
+            return None;
+        }
+        covered(owners, host).find(|(_, owner)| *owner != namespace)
+    }
+
+    fn is_recorded(&self, Claim { namespace, host }: &Claim<'_>) -> bool {
+        self.owns(namespace, host) || self.shared_owners.get(&key(host)).is_some_and(|owner| owner == namespace)
+    }
+
     fn owner_of(&self, name: &str) -> Option<&str> {
         // A client may send the placeholder as its host.
         if name.is_empty() || name == ANY_HOST || self.is_shared(name) {
@@ -182,17 +232,25 @@ impl HostOwners {
     }
 }
 
-/// Returns the message of a [`CONFLICT_REASON`] event. It does not reveal the other namespace.
+/// Returns the message of a [`CONFLICT_REASON`] event. It reveals neither the other namespace nor its other hosts.
 pub fn conflict_message(host: &str) -> String {
-    let problem = match host {
-        ANY_HOST => "Another namespace has routes without a host, so these serve only the hosts of their own namespace",
-        _ if is_wildcard(host) => "The wildcard is not served, because another namespace uses hosts that it covers",
-        _ => "The host is not served, because it belongs to another namespace",
-    };
+    if host == ANY_HOST {
+        let problem =
+            "Another namespace has routes without a host, so these serve only the hosts of their own namespace";
+        format!("{problem}. {}", sharing_advice(host))
+    } else if is_wildcard(host) {
+        let wildcard = sharing::entry_for(host);
+        let advice = sharing_advice("the overlapping host");
+        format!("The wildcard {wildcard} is not served, because it overlaps with a host of another namespace. {advice}")
+    } else {
+        format!("The host {host} is not served, because it belongs to another namespace. {}", sharing_advice(host))
+    }
+}
+
+pub fn sharing_advice(entry: &str) -> String {
     format!(
-        "{problem}. To share it, an administrator can add {} to the annotation {SHARED_HOSTS_ANNOTATION} of the \
+        "To share it, an administrator can add {entry} to the annotation {SHARED_HOSTS_ANNOTATION} of the \
          IngressClass {}",
-        sharing::entry_for(host),
         super::acme::class_name()
     )
 }
@@ -214,6 +272,15 @@ fn is_wildcard(host: &str) -> bool {
 fn key(host: &str) -> HostKey {
     let host = if host.is_empty() { ANY_HOST } else { host };
     host.bytes().rev().collect()
+}
+
+fn host_of(key: &[u8]) -> String {
+    String::from_utf8_lossy(&key.iter().rev().copied().collect::<Vec<u8>>()).into_owned()
+}
+
+/// A sort key that puts a host before the wildcards that cover it.
+fn breadth(host: &str) -> (bool, Reverse<usize>, bool) {
+    (is_wildcard(host), Reverse(host.matches('.').count()), host.starts_with("**"))
 }
 
 /// Calls `find` with the host's key, and then with those of the wildcards that cover it, most specific first.
@@ -239,13 +306,16 @@ fn find_covering<T>(host: &str, mut find: impl FnMut(&[u8]) -> Option<T>) -> Opt
     None
 }
 
-/// Iterates over the values of the hosts that a wildcard covers.
-fn covered<'m, T>(by_host: &'m BTreeMap<HostKey, T>, wildcard: &str) -> impl Iterator<Item = &'m T> + use<'m, T> {
+/// Iterates over the entries of the hosts that a wildcard covers.
+fn covered<'m, T>(
+    by_host: &'m BTreeMap<HostKey, T>,
+    wildcard: &str,
+) -> impl Iterator<Item = (&'m HostKey, &'m T)> + use<'m, T> {
     let domain = key(wildcard.trim_start_matches('*'));
     let length = domain.len();
     let is_deep = wildcard.starts_with("**");
     let below = by_host.range(domain.clone()..).take_while(move |(key, _)| key.starts_with(&domain));
-    below.filter(move |(key, _)| is_deep || !key[length..].contains(&b'.')).map(|(_, value)| value)
+    below.filter(move |(key, _)| is_deep || !key[length..].contains(&b'.'))
 }
 
 #[cfg(test)]

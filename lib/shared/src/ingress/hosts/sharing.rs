@@ -8,6 +8,7 @@ use std::{
 use api::{
     meta,
     net::gateway::{GatewayGraph, Protocol, listeners},
+    validation::names::dns1123_subdomain,
 };
 use client::object;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
@@ -64,7 +65,8 @@ impl Sharing {
             if has_other(&users[&key(host)]) {
                 self.hosts.insert(entry_for(host).to_owned());
             }
-            if host == ANY_HOST && has_other(&with_names) || is_wildcard(host) && covered(&users, host).any(has_other) {
+            let covers_other = is_wildcard(host) && covered(&users, host).any(|(_, namespaces)| has_other(namespaces));
+            if host == ANY_HOST && has_other(&with_names) || covers_other {
                 self.catch_all_namespaces.insert((*namespace).to_owned());
             }
         }
@@ -119,6 +121,13 @@ impl Sharing {
             annotations.insert(name, if list.len() > MAX_LIST_BYTES { ALL.to_owned() } else { list });
         }
         annotations
+    }
+
+    /// Whether an entry of [`SHARED_HOSTS_ANNOTATION`] can match a host. A URL, for example, cannot.
+    pub fn is_host_entry(entry: &str) -> bool {
+        // Besides `_` itself, an alias may have underscores.
+        let name = entry.strip_prefix("*.").unwrap_or(entry).replace('_', "a");
+        entry == ALL || dns1123_subdomain(&name).is_empty()
     }
 
     pub fn lends_certificates(&self, namespace: &str) -> bool {

@@ -60,6 +60,58 @@ fn administrator_shares_hosts() {
 }
 
 #[test]
+fn unsharing_returns_a_host_to_its_owner() {
+    // Each step has the shared hosts, the claims by the age of their objects, and the namespaces that are served.
+    let alone = |claim| ("", claim, "a");
+    for steps in [
+        vec![alone("a=x.org"), ("x.org", "a=x.org b=*.org", "ab"), ("", "a=x.org b=*.org", "a")],
+        vec![alone("a=x.org"), ("x.org", "b=*.org a=x.org", "ba"), ("", "b=*.org a=x.org", "a")],
+        vec![alone("a=x.org"), ("x.org", "b=x.org a=x.org", "ba"), ("", "b=x.org a=x.org", "a")],
+        vec![alone("a=*.org"), ("x.org", "b=x.org a=*.org", "ba"), ("", "b=x.org a=*.org", "a")],
+        vec![alone("a=*.org"), ("*.org", "b=x.org c=**.org a=*.org", "bca"), ("", "b=x.org c=**.org a=*.org", "a")],
+        vec![alone("a=**.org"), ("*", "b=*.x.org a=**.org", "ba"), ("", "b=*.x.org a=**.org", "a")],
+        vec![alone("a=*.x.org"), ("*.x.org", "b=**.org a=*.x.org", "ba"), ("", "b=**.org a=*.x.org", "a")],
+        vec![alone("a=_"), ("_", "b=_ a=_", "ba"), ("", "b=_ a=_", "a")],
+        // The host is first named while it is shared.
+        vec![("x.org", "a=x.org", "a"), ("x.org", "b=x.org a=x.org", "ba"), ("", "b=x.org a=x.org", "a")],
+        // The owner gives the host up while it is shared.
+        vec![alone("a=x.org"), ("x.org", "b=x.org", "b"), ("", "a=x.org b=x.org", "b")],
+        // A wildcard that depends on a shared host is itself shared for a while.
+        vec![
+            ("x.org", "a=x.org b=*.org", "ab"),
+            ("*.org", "c=*.org a=x.org b=*.org", "cab"),
+            ("x.org", "c=*.org a=x.org b=*.org", "ab"),
+        ],
+    ] {
+        let mut record = "{}".to_owned();
+        for (shared, claims, expected) in &steps {
+            // Nodes decide both before and after the controller has updated the record.
+            for _ in 0..2 {
+                let annotations = json!({OWNERS_ANNOTATION: record, SHARED_HOSTS_ANNOTATION: shared});
+                assert_eq!(granted(annotations.clone(), claims), *expected, "{steps:?}: {annotations}");
+                record = HostOwners::decide(&classes(annotations), &parse(claims)).to_record();
+            }
+        }
+    }
+}
+
+#[test]
+fn overlap_proposes_the_narrower_host() {
+    for (owned, claimed, entry) in [
+        ("x.org", "x.org", "x.org"),
+        ("x.org", "*.org", "x.org"),
+        ("*.org", "x.org", "x.org"),
+        ("**.x.org", "**.org", "*.x.org"),
+        ("**.org", "*.x.org", "*.x.org"),
+        ("_", "_", "_"),
+    ] {
+        let owners = HostOwners::recorded(&classes(json!({OWNERS_ANNOTATION: json!({"a": [owned]}).to_string()})));
+        let expected = Overlap { namespace: "a", host: owned.to_owned(), entry: entry.to_owned() };
+        assert_eq!(owners.overlap("b", claimed), Some(expected));
+    }
+}
+
+#[test]
 fn adoption_keeps_every_existing_claim() {
     for (text, hosts, catch_alls) in [
         ("a=x.org b=y.org a=*.x.org", "", ""),
