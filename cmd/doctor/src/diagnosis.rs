@@ -16,6 +16,9 @@ const MAX_EVIDENCE_CHARS: usize = 600;
 /// The reason to skip an object that is too new to judge.
 pub const STARTING: &str = "still starting; check again shortly";
 
+/// The reason to skip a finding because of [`MUTE_ANNOTATION`].
+const MUTED: &str = "muted by an annotation";
+
 /// The rules, separated by commas, whose findings on an object are listed as skipped.
 pub const MUTE_ANNOTATION: &str = "minik8s.io/doctor-mute";
 
@@ -187,7 +190,7 @@ impl<'a> Diagnosis<'a> {
 
     pub fn report(&mut self, problem: Problem<'a>) {
         if self.muted.get(&problem.object).is_some_and(|rules| rules.split(',').any(|rule| rule.trim() == self.rule)) {
-            return self.skip(self.rule, problem.object, "muted by an annotation");
+            return self.skip(self.rule, problem.object, MUTED);
         }
         if problem.severity == Severity::Error {
             self.graph.spread(problem.objects(), &mut self.explained);
@@ -243,6 +246,8 @@ impl<'a> Diagnosis<'a> {
             objects.retain(is_relevant);
             objects.dedup();
             let names = text::list(objects.iter().map(|id| match id.namespace {
+                // Other checks imply the kind of their objects.
+                _ if reason == MUTED => id.to_ref().to_string(),
                 "" => id.name.to_owned(),
                 namespace => format!("{namespace}/{}", id.name),
             }));

@@ -38,6 +38,7 @@ mod pod_network;
 mod pod_not_ready;
 mod pod_rejected;
 mod pod_setup;
+mod port_refused;
 mod quorum_lost;
 mod quota_exceeded;
 mod readiness_probe;
@@ -100,6 +101,7 @@ pub const RULES: &[(&str, Check)] = &[
     ("target-port", target_port::check),
     ("load-balancer-pending", load_balancer_pending::check),
     ("external-ip-refused", external_ip_refused::check),
+    ("port-refused", port_refused::check),
     ("node-port-conflict", node_port_conflict::check),
     ("network-policy", network_policy::check),
     ("webhook-unavailable", webhook_unavailable::check),

@@ -1,5 +1,7 @@
 //! An object has been deleted, but does not go away.
 
+use std::collections::HashMap;
+
 use api::well_known::{JOB_TRACKING_FINALIZER, PV_PROTECTION_FINALIZER, PVC_PROTECTION_FINALIZER};
 use serde_json::json;
 
@@ -24,6 +26,9 @@ const BUILT_IN_FINALIZERS: &[&str] = &[
 ];
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
+    let deleted_custom = index.cluster.others.iter().filter(|object| object.is_deleting());
+    let failures: HashMap<_, _> =
+        deleted_custom.filter_map(|object| Some((object.id(), object.status.conditions.if_true("Failed")?))).collect();
     let mut waiting = Vec::new();
     for object in index.cluster.objects() {
         let (id, meta) = (object.id(), object.meta());
@@ -49,7 +54,13 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             .evidence(
                 "Its controller should remove it. Do it yourself only if the controller is gone: it skips the cleanup",
             );
-            diagnosis.report(problem.shared().next(format!("{} --type=json -p {patch}", text::kubectl("patch", id))));
+            let problem = match failures.get(&id) {
+                Some(failure) => {
+                    problem.evidence(&format!("First fix what its controller reports: {}", failure.message))
+                }
+                None => problem.shared(),
+            };
+            diagnosis.report(problem.next(format!("{} --type=json -p {patch}", text::kubectl("patch", id))));
         } else if let Some(pod) = user {
             let cause = format!(
                 "The finalizer kubernetes.io/pvc-protection blocks the deletion: pod {} uses the claim",

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use shared::ingress::PORTS_TAKEN_ANNOTATION;
+use shared::{ingress::PORTS_TAKEN_ANNOTATION, port_grant::Port};
 
 use crate::{
     diagnosis::{Diagnosis, Problem},
@@ -20,6 +20,9 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     for service in index.cluster.services.live().filter(|service| service.uses_node_addresses()) {
         for port in service.spec.ports.iter().filter(|port| port.protocol == "TCP") {
             let Some(ingresses) = users.get(&port.port) else { continue };
+            if service.partial_grant().is_some_and(|grant| !grant.ports.contains(&Port::tcp(port.port))) {
+                continue;
+            }
             let cause =
                 format!("The LoadBalancer takes port {} on the nodes, so Ingresses are not reachable on it", port.port);
             let problem = Problem::new(service.id(), cause)

@@ -3,16 +3,18 @@
 use crate::{
     diagnosis::{Diagnosis, Problem},
     index::Index,
-    views::{View, network::ServicePort},
+    views::View,
 };
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     for service in index.cluster.services.live() {
         let Some(event) = index.last_warning(service, &["NodePortConflict"]) else { continue };
+        let node_ports = service.spec.ports.iter().map(|port| (port.protocol.as_str(), port.node_port));
+        let mut node_ports = node_ports.chain(service.spec.health_check_node_port.map(|port| ("TCP", port)));
         // The event no longer applies once the Service has another node port.
-        let is_named = |port: &&ServicePort| event.message.contains(&format!(" {}/{} ", port.protocol, port.node_port));
-        let Some(port) = service.spec.ports.iter().find(is_named) else { continue };
-        let cause = format!("A Service of another namespace took the traffic of the node port {}", port.node_port);
+        let named = node_ports.find(|(protocol, port)| event.message.contains(&format!(" {protocol}/{port} ")));
+        let Some((_, port)) = named else { continue };
+        let cause = format!("A Service of another namespace took the traffic of the node port {port}");
         diagnosis.report(Problem::new(service.id(), cause).warning().evidence(&event.message).next_edit());
     }
 }

@@ -1,8 +1,13 @@
 //! Services, Ingresses, the Gateway API and NetworkPolicies.
 
 use api::net::ingress_class::LEGACY_CLASS_ANNOTATION;
-use k8s_openapi::api::networking::v1 as networking;
+use k8s_openapi::{
+    api::{core::v1 as core_v1, networking::v1 as networking},
+    apimachinery::pkg::apis::meta::v1 as meta_v1,
+    jiff::Timestamp,
+};
 use serde::{Deserialize, de::IgnoredAny};
+use shared::port_grant::{self, Grant};
 
 use super::{Conditions, LabelSelector, Labels, Meta, Object, Port, Reference, Status, View};
 
@@ -53,6 +58,21 @@ impl Service {
             && self.controller().is_none_or(|owner| owner.kind != "Gateway")
     }
 
+    /// Returns what the Service was granted, if a port or address was refused.
+    pub fn partial_grant(&self) -> Option<Grant> {
+        let view = self.status.conditions.if_false(port_grant::CONDITION)?;
+        let condition = meta_v1::Condition {
+            type_: view.r#type.clone(),
+            status: view.status.clone(),
+            reason: view.reason.clone(),
+            message: view.message.clone(),
+            last_transition_time: meta_v1::Time(Timestamp::UNIX_EPOCH),
+            observed_generation: None,
+        };
+        let status = core_v1::ServiceStatus { conditions: Some(vec![condition]), ..Default::default() };
+        Grant::of(&core_v1::Service { status: Some(status), ..Default::default() })
+    }
+
     pub fn port(&self, wanted: &Port) -> Option<&ServicePort> {
         self.spec.ports.iter().find(|port| match wanted {
             Port::Number(number) => port.port == *number,
@@ -72,6 +92,7 @@ pub struct ServiceSpec {
     pub selector: Labels,
     pub ports: Vec<ServicePort>,
     pub load_balancer_class: Option<String>,
+    pub health_check_node_port: Option<u16>,
 }
 
 #[derive(Default, Deserialize)]

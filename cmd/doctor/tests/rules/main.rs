@@ -54,7 +54,8 @@ fn a_muted_finding_is_listed_as_skipped() {
     let service = json!({"Service": {"metadata": {"annotations": {"minik8s.io/doctor-mute": "a, service-selector"}}}});
     let report = doctor::diagnose(&fixtures::cluster(&[service], &[]), &Scope::Cluster);
     assert!(report.findings.is_empty());
-    assert_eq!(Vec::from_iter(report.skipped.iter().map(|it| it.check.as_str())), ["service-selector shop/web"]);
+    let skipped = Vec::from_iter(report.skipped.iter().map(|it| it.check.as_str()));
+    assert_eq!(skipped, ["service-selector Service shop/web"]);
 }
 
 #[test]
