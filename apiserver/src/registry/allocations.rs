@@ -2,6 +2,7 @@
 //! object, so two servers cannot allocate the same one.
 
 pub mod node_settings;
+pub mod port_fence;
 mod port_grants;
 
 use api::{json::items, meta, net::cidr::Cidr};
@@ -27,7 +28,7 @@ use crate::{
     authn::node_identity::{NOT_RESERVED, Record},
     cidrs::ServiceRanges,
     cluster::ClusterState,
-    registry::service_allocator::{Claims, Pool},
+    registry::service_allocator::{Claims, Pool, Taken},
     storage::{encryption::PlainSnapshot, keys},
     util,
 };
@@ -63,10 +64,12 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
                 }
             }
             let grants = PortGrants::new(state, pool.node_ports, &change.write.target.namespace);
-            let is_granted = |key: &[u8]| keys::node_port_number(key).is_some_and(|port| grants.is_taken(port));
-            let taken = |key: &[u8]| state.contains(key) || is_granted(key);
+            let taken = Taken {
+                is_allocated: &|key| state.contains(key),
+                is_granted: &|protocol, number| grants.is_taken(protocol, number),
+            };
             let new = (!is_deleted).then_some(&mut change.new);
-            let mut claims = service_allocator::allocate(change.kind, &pool, old, new, &taken, util::random::number())?;
+            let mut claims = service_allocator::allocate(change.kind, &pool, old, new, taken, util::random::number())?;
             if !is_deleted {
                 grants.guard(&change.old, &change.new, &mut claims)?;
             }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use api::{
-    json::{int, items, str_field},
+    json::{int, items, non_empty_str, str_field},
     meta::{
         self,
         cause::{Cause, CauseReason},
@@ -44,6 +44,21 @@ impl Pool {
     }
 }
 
+/// What a Service cannot be allocated.
+#[derive(Clone, Copy)]
+pub struct Taken<'a> {
+    /// Whether the key of an allocation exists.
+    pub is_allocated: &'a dyn Fn(&[u8]) -> bool,
+    /// Whether another namespace is granted a protocol and port number at the node addresses.
+    pub is_granted: &'a dyn Fn(&str, u16) -> bool,
+}
+
+impl Taken<'_> {
+    fn has_port(self, number: u16, protocols: &BTreeSet<String>) -> bool {
+        (self.is_allocated)(&keys::node_port(number)) || protocols.iter().any(|it| (self.is_granted)(it, number))
+    }
+}
+
 /// Extra conditions and operations for a write's transaction.
 #[derive(Debug, Default, PartialEq)]
 pub struct Claims {
@@ -65,14 +80,14 @@ pub fn allocate(
     pool: &Pool,
     old: Option<&Value>,
     new: Option<&mut Value>,
-    taken: &dyn Fn(&[u8]) -> bool,
+    taken: Taken<'_>,
     random: u64,
 ) -> Result<Claims, Status> {
     let previous = old.map(allocated).unwrap_or_default();
     let Some(new) = new else { return Ok(claims(&previous, &Allocated::default(), "")) };
     // The addresses that the Service already has are not checked below, since validation rejects changes to them.
     let existing_count = old.map_or(0, |old| items(&old["spec"], "clusterIPs").len());
-    let allocation = cluster_ips(pool, existing_count, new, taken, random)
+    let allocation = cluster_ips(pool, existing_count, new, taken.is_allocated, random)
         .and_then(|()| node_ports(pool.node_ports, &previous, new, taken, random))
         .and_then(|()| health_check_port(pool.node_ports, &previous, new, taken, random));
     allocation.map_err(|cause| Status::invalid(kind, meta::name(new), vec![cause]))?;
@@ -218,7 +233,7 @@ fn node_ports(
     range: NodePortRange,
     previous: &Allocated,
     new: &mut Value,
-    taken: &dyn Fn(&[u8]) -> bool,
+    taken: Taken<'_>,
     random: u64,
 ) -> Result<(), Cause> {
     let gets_ports = gets_node_ports(new);
@@ -232,6 +247,11 @@ fn node_ports(
     let is_new = *previous == Allocated::default();
     let request = |port: &Value| Some((int(port, "port"), int(port, "nodePort").filter(|number| *number != 0)?));
     let mut by_port: BTreeMap<Option<i64>, i64> = ports.iter().rev().filter_map(request).collect();
+    let protocol = |port: &Value| non_empty_str(port, "protocol").unwrap_or("TCP").to_owned();
+    let mut sharing_protocols: BTreeMap<Option<i64>, BTreeSet<String>> = BTreeMap::new();
+    for port in ports.iter().filter(|_| is_new) {
+        sharing_protocols.entry(int(port, "port")).or_default().insert(protocol(port));
+    }
     for (i, port) in ports.iter_mut().enumerate() {
         let requested = int(port, "nodePort").unwrap_or_default();
         if requested == 0 && !gets_ports {
@@ -240,7 +260,10 @@ fn node_ports(
         let is_duplicate = requested != 0 && !seen_ports.insert((requested, str_field(port, "protocol").to_owned()));
         let shared = by_port.get(&int(port, "port")).filter(|_| is_new && requested == 0);
         let requested = shared.copied().unwrap_or(requested);
-        let allocated_port = node_port(range, requested, previous, &own_ports, taken, random.wrapping_add(i as u64));
+        let own_protocol = BTreeSet::from([protocol(port)]);
+        let protocols = sharing_protocols.get(&int(port, "port")).filter(|_| requested == 0).unwrap_or(&own_protocol);
+        let is_free = |number: u16| !taken.has_port(number, protocols);
+        let allocated_port = node_port(range, requested, previous, &own_ports, &is_free, random.wrapping_add(i as u64));
         let allocated_port = if is_duplicate { Err(ALREADY_ALLOCATED.to_owned()) } else { allocated_port };
         let allocated_port =
             allocated_port.map_err(|reason| invalid_port(requested, &reason, format!("spec.ports[{i}].nodePort")))?;
@@ -255,16 +278,18 @@ fn health_check_port(
     range: NodePortRange,
     previous: &Allocated,
     new: &mut Value,
-    taken: &dyn Fn(&[u8]) -> bool,
+    taken: Taken<'_>,
     random: u64,
 ) -> Result<(), Cause> {
     if !needs_health_check(new) {
         return Ok(());
     }
     let (requested, own_ports) = (int(&new["spec"], HEALTH_CHECK_PORT_FIELD).unwrap_or_default(), allocated(new).ports);
+    let protocols = BTreeSet::from(["TCP".to_owned()]);
+    let is_free = |number: u16| !taken.has_port(number, &protocols);
     // Offset the search past the Service's own node ports.
     let allocated_port =
-        node_port(range, requested, previous, &own_ports, taken, random.wrapping_add(own_ports.len() as u64));
+        node_port(range, requested, previous, &own_ports, &is_free, random.wrapping_add(own_ports.len() as u64));
     new["spec"][HEALTH_CHECK_PORT_FIELD] = allocated_port
         .map_err(|reason| invalid_port(requested, &reason, format!("spec.{HEALTH_CHECK_PORT_FIELD}")))?
         .into();
@@ -283,20 +308,19 @@ fn node_port(
     requested: i64,
     previous: &Allocated,
     own_ports: &BTreeSet<u16>,
-    taken: &dyn Fn(&[u8]) -> bool,
+    is_free: &dyn Fn(u16) -> bool,
     random: u64,
 ) -> Result<u16, String> {
-    let is_free = |port: &u16| !taken(&keys::node_port(*port));
     match u16::try_from(requested) {
         Ok(0) => {
             let mut candidates = range.candidates(random);
             candidates
-                .find(|port| !own_ports.contains(port) && is_free(port))
+                .find(|port| !own_ports.contains(port) && is_free(*port))
                 .ok_or("every node port is taken".to_owned())
         }
         Ok(requested) if previous.ports.contains(&requested) => Ok(requested),
         Ok(requested) if range.contains(requested) => {
-            Some(requested).filter(is_free).ok_or(ALREADY_ALLOCATED.to_owned())
+            Some(requested).filter(|port| is_free(*port)).ok_or(ALREADY_ALLOCATED.to_owned())
         }
         _ => Err(format!("provided port is not in the valid range. The range of valid ports is {range}")),
     }
@@ -313,6 +337,10 @@ mod tests {
         Pool { networks: networks.into(), dns: "10.96.0.10".parse().unwrap(), node_ports: NodePortRange::default() }
     }
 
+    fn without_grants(is_allocated: &dyn Fn(&[u8]) -> bool) -> Taken<'_> {
+        Taken { is_allocated, is_granted: &|_, _| false }
+    }
+
     /// Allocates with 5 as the random number, so searches start at node port 30091 and at address 21 of a range: 5 past
     /// their static bands of 86 and 16.
     fn run(old: Option<&Value>, mut new: Option<&mut Value>, taken: &[&str]) -> Result<Claims, Status> {
@@ -321,7 +349,7 @@ mod tests {
             let context = Context { now: 0, user: "", uid: "", groups: &[], extra: &[] };
             kind.strategy.prepare_update(new, old, UpdateScope::Main, &context);
         }
-        allocate(kind, &pool(), old, new, &|key| taken.iter().any(|t| t.as_bytes() == key), 5)
+        allocate(kind, &pool(), old, new, without_grants(&|key| taken.iter().any(|t| t.as_bytes() == key)), 5)
     }
 
     fn service(service_type: &str, ip: &str, ports: Value) -> Value {
@@ -465,11 +493,27 @@ mod tests {
     }
 
     #[test]
+    fn skips_ports_that_are_granted_for_the_same_protocol() {
+        let taken = Taken { is_allocated: &|_| false, is_granted: &|protocol, port| protocol == "UDP" && port < 31000 };
+        for (ports, expected) in [
+            (json!([{"port": 53}]), Some(30091)),
+            (json!([{"port": 53, "protocol": "UDP"}]), Some(31000)),
+            (json!([{"port": 53}, {"port": 53, "protocol": "UDP"}]), Some(31000)),
+            (json!([{"port": 80, "nodePort": 30080}, {"port": 53, "protocol": "UDP"}]), Some(30080)),
+            (json!([{"port": 53, "protocol": "UDP", "nodePort": 30080}]), None),
+        ] {
+            let mut new = service("NodePort", "", ports);
+            let claims = allocate(kinds::catalog::core("services"), &pool(), None, Some(&mut new), taken, 5);
+            assert_eq!(claims.ok().and(int(&new["spec"]["ports"][0], "nodePort")), expected, "{new}");
+        }
+    }
+
+    #[test]
     fn full_range_falls_back_to_next() {
         let first: Cidr = "10.96.0.0/24".parse().unwrap();
         let taken = |key: &[u8]| (0..256).any(|n| keys::cluster_ip(first.nth(n).unwrap()) == key);
         let mut s = service("ClusterIP", "", json!([]));
-        allocate(kinds::catalog::core("services"), &pool(), None, Some(&mut s), &taken, 0).unwrap();
+        allocate(kinds::catalog::core("services"), &pool(), None, Some(&mut s), without_grants(&taken), 0).unwrap();
         assert!(s["spec"]["clusterIP"].as_str().unwrap().starts_with("10.97.0."), "{s}");
     }
 
@@ -480,7 +524,15 @@ mod tests {
             pool.networks.insert(0, small.parse().unwrap());
             let mut dual_stack = service("ClusterIP", "", json!([]));
             dual_stack["spec"]["ipFamilies"] = json!(["IPv4", "IPv6"]);
-            allocate(kinds::catalog::core("services"), &pool, None, Some(&mut dual_stack), &|_| false, random).unwrap();
+            allocate(
+                kinds::catalog::core("services"),
+                &pool,
+                None,
+                Some(&mut dual_stack),
+                without_grants(&|_| false),
+                random,
+            )
+            .unwrap();
             let requested = dual_stack["spec"]["clusterIPs"].to_string();
             assert!(requested.contains("10.96.0.") && requested.contains("fd00:96::"), "{small} {requested}");
         }
@@ -491,8 +543,8 @@ mod tests {
         let all_but_dns = |key: &[u8]| key != b"/allocations/clusterip/10.96.0.10";
         let kind = kinds::catalog::core("services");
         let mut s = service("ClusterIP", "", json!([]));
-        assert_eq!(allocate(kind, &pool(), None, Some(&mut s), &all_but_dns, 0).unwrap_err().code, 422);
+        assert_eq!(allocate(kind, &pool(), None, Some(&mut s), without_grants(&all_but_dns), 0).unwrap_err().code, 422);
         let mut dns = service("ClusterIP", "10.96.0.10", json!([]));
-        assert!(allocate(kind, &pool(), None, Some(&mut dns), &all_but_dns, 0).is_ok());
+        assert!(allocate(kind, &pool(), None, Some(&mut dns), without_grants(&all_but_dns), 0).is_ok());
     }
 }

@@ -40,9 +40,6 @@ pub const TERM: &str = "/minik8s/term";
 /// The prefix of the node port allocations.
 const NODE_PORTS: &str = "/allocations/nodeport/";
 
-/// Written with each grant of a port in the node port range, so that a concurrent allocation is retried.
-pub const PORT_GRANTS: &str = "/allocations/port-grants";
-
 /// A half-open range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Range {
@@ -119,6 +116,17 @@ pub fn token(id: &str) -> Bytes {
 
 pub fn node_port(port: u16) -> Bytes {
     format!("{NODE_PORTS}{port}").into()
+}
+
+/// Written when a port number is claimed without being allocated: see `port_fence`. It has no value and is never
+/// deleted.
+pub fn node_port_fence(port: u16) -> Bytes {
+    format!("{NODE_PORTS}{port}/fence").into()
+}
+
+/// The range of [`node_port`] and [`node_port_fence`]. It has no other port's keys, since `/` sorts before `0`.
+pub fn node_port_claims(port: u16) -> Range {
+    Range { start: node_port(port), end: format!("{NODE_PORTS}{port}0").into() }
 }
 
 /// The inverse of [`node_port`].

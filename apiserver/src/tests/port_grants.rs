@@ -1,8 +1,12 @@
 //! Node ports, and the ports that other namespaces are granted at the node addresses.
 
+use std::{collections::BTreeSet, net::IpAddr};
+
+use controllers::loadbalancer::{Servers, host_addresses};
 use kinds::built_in::core::service::port_grant::CONDITION;
 
 use super::*;
+use crate::registry::allocations::port_fence;
 
 /// The Services of a namespace other than that of [`SERVICES`].
 const OTHER_SERVICES: &str = "/api/v1/namespaces/kube-public/services";
@@ -41,7 +45,8 @@ async fn granted_port_is_no_node_port_of_another_namespace() {
         ("TCP/30000 at 192.0.2.1", SERVICES, 422),
         ("TCP/30000 at 198.51.100.1", SERVICES, 201),
         ("TCP/30000 at no shared address", SERVICES, 201),
-        ("UDP/30000 at nodes", SERVICES, 422),
+        ("UDP/30000 at nodes", SERVICES, 201),
+        ("TCP/30000,UDP/30000,UDP/30001 at nodes", SERVICES, 422),
     ] {
         assert_eq!(grant(&cluster, message).await, 200, "{message}");
         let reply = cluster.call("POST", &format!("{services}?dryRun=All"), node_port("explicit", 30000)).await;
@@ -68,4 +73,53 @@ async fn node_port_is_not_granted_to_another_namespace() {
     let to_udp = json!({"spec": {"ports": [{"port": 80, "nodePort": 30000, "protocol": "UDP"}]}});
     let rejected = cluster.patch(&format!("{SERVICES}/first"), "merge-patch", to_udp).await.body;
     assert_eq!(rejected["details"]["causes"][0]["field"], "spec.ports[0].nodePort", "{rejected}");
+}
+
+/// Returns whether a write that read the store at `revision` could still claim the port numbers.
+async fn can_claim(cluster: &Cluster, numbers: impl IntoIterator<Item = u16>, revision: u64) -> bool {
+    let compare = port_fence::unclaimed_since(&BTreeSet::from_iter(numbers), revision);
+    let store = &cluster.server.app.storage.store;
+    store.txn(store::Txn { compare, ..store::Txn::default() }).await.unwrap().succeeded
+}
+
+#[tokio::test]
+async fn claim_fails_only_concurrent_claims_to_its_ports() {
+    let cluster = Cluster::start().await;
+    let holder = json!({"metadata": {"name": "holder"}, "spec": {"ports": [{"port": 30000}]}});
+    assert_eq!(cluster.call("POST", OTHER_SERVICES, holder).await.code, 201);
+    let revision = || cluster.server.app.storage.store.snapshot().revision();
+
+    let before_grant = revision();
+    let ports: Vec<String> = (31000..32000).map(|number| format!("TCP/{number}")).collect();
+    assert_eq!(grant(&cluster, &format!("{} at nodes", ports.join(","))).await, 200);
+    for (number, expected) in [(3100, true), (30999, true), (31000, false), (31999, false), (32000, true)] {
+        assert_eq!(can_claim(&cluster, [number], before_grant).await, expected, "{number}");
+    }
+
+    let before_allocation = revision();
+    assert_eq!(cluster.call("POST", SERVICES, node_port("first", 30500)).await.code, 201);
+    assert!(!can_claim(&cluster, 30000..31000, before_allocation).await);
+    assert!(can_claim(&cluster, 30501..32768, before_allocation).await);
+
+    let before_protocol = revision();
+    let to_udp = json!({"spec": {"ports": [{"port": 80, "nodePort": 30500, "protocol": "UDP"}]}});
+    assert_eq!(cluster.patch(&format!("{SERVICES}/first"), "merge-patch", to_udp).await.code, 200);
+    assert!(!can_claim(&cluster, [30500], before_protocol).await);
+}
+
+#[tokio::test]
+async fn server_and_controller_count_the_same_node_addresses() {
+    let cluster = start().await;
+    assert_eq!(cluster.call("POST", SERVICES, node_port("first", 30000)).await.code, 201);
+    let ips: Vec<IpAddr> = (1..=20).map(|n| IpAddr::from([203, 0, 113, n])).collect();
+    let address = |(ip, address_type)| json!({"type": address_type, "address": ip});
+    let addresses: Vec<Value> = ips.iter().zip(["InternalIP", "ExternalIP"].into_iter().cycle()).map(address).collect();
+    let node = json!({"metadata": {"name": "b"}, "status": {"addresses": addresses}});
+    assert_eq!(cluster.call("POST", "/api/v1/nodes", node.clone()).await.code, 201);
+    let counted = host_addresses(&Servers::default(), &[Arc::new(serde_json::from_value(node).unwrap())]);
+    assert!(counted.len() < ips.len(), "the node must have more addresses than count");
+    for ip in ips {
+        let expected = if counted.contains(&ip) { 409 } else { 200 };
+        assert_eq!(grant(&cluster, &format!("TCP/30000 at {ip}")).await, expected, "{ip}");
+    }
 }

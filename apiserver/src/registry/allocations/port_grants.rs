@@ -1,13 +1,13 @@
 //! Keeps node ports apart from the ports that other namespaces are granted at the node addresses.
 //!
-//! Invariant: of two such claims to a port, only the first commits. A new grant is conditional on the allocations of
-//! its ports and writes [`keys::PORT_GRANTS`], on which a new node port is conditional.
+//! Invariant: of two such claims to a port, only the first commits: see [`port_fence`].
 
 use std::{cell::OnceCell, collections::BTreeSet, net::IpAddr};
 
 use api::{
     json::{int, items, non_empty_str, str_field},
     meta,
+    validation::names,
 };
 use bytes::Bytes;
 use kinds::{
@@ -20,13 +20,17 @@ use kinds::{
 };
 use serde::Deserialize;
 use serde_json::Value;
-use store::{Compare, Op};
+use store::Compare;
 
+use super::port_fence;
 use crate::{
     NodePortRange,
     registry::service_allocator::{self, ALREADY_ALLOCATED, Claims},
     storage::{self, encryption::PlainSnapshot, keys},
 };
+
+/// Per address type. The load balancer controller ignores the rest, and would retry a grant that is rejected for one.
+const MAX_ADDRESSES_PER_NODE: usize = 8;
 
 /// The grants as one write to a Service sees them. Other objects are read only if the write needs them.
 pub struct PortGrants<'a> {
@@ -43,55 +47,62 @@ impl<'a> PortGrants<'a> {
         PortGrants { state, range, namespace, foreign_ports: OnceCell::new(), node_addresses: OnceCell::new() }
     }
 
-    /// Returns whether another namespace is granted a port number. As for node ports, any protocol counts.
-    pub fn is_taken(&self, number: u16) -> bool {
-        let is_granted = |protocol: &str| self.foreign_ports().contains(&Port { protocol: protocol.into(), number });
-        ["TCP", "UDP", "SCTP"].into_iter().any(is_granted)
+    /// Returns whether another namespace is granted a port.
+    pub fn is_taken(&self, protocol: &str, number: u16) -> bool {
+        self.foreign_ports().contains(&Port { protocol: protocol.to_owned(), number })
     }
 
-    /// Checks the node ports and the granted ports that a write adds, and extends its transaction.
+    /// Checks the node ports and the granted ports that a write adds, and extends the allocator's `claims`.
     pub fn guard(&self, old: &Value, new: &Value, claims: &mut Claims) -> Result<(), Status> {
-        self.guard_node_ports(old, new, claims)?;
-        self.guard_granted_ports(old, new, claims)
-    }
-
-    fn guard_node_ports(&self, old: &Value, new: &Value, claims: &mut Claims) -> Result<(), Status> {
-        let previous: BTreeSet<Port> = node_ports(old).map(|(port, _)| port).collect();
-        let added: Vec<(Port, String)> = node_ports(new).filter(|(port, _)| !previous.contains(port)).collect();
-        if added.is_empty() {
-            return Ok(());
+        let revision = self.state.revision();
+        let mut fenced = self.check_node_ports(old, new)?;
+        // Widening the allocator's conditions keeps their number, which etcd limits.
+        for compare in &mut claims.compare {
+            if let Compare::ModRevision { key, .. } = compare
+                && let Some(number) = keys::node_port_number(key)
+            {
+                *compare = port_fence::number_unclaimed_since(number, revision);
+                fenced.remove(&number);
+            }
         }
-        // The allocator does not check a node port that only gains a protocol.
-        if let Some((port, field)) = added.into_iter().find(|(port, _)| self.foreign_ports().contains(port)) {
-            let cause = service_allocator::invalid_port(port.number.into(), ALREADY_ALLOCATED, field);
-            return Err(Status::invalid(core("services"), meta::name(new), vec![cause]));
-        }
-        claims.compare.push(self.unchanged(Bytes::from_static(keys::PORT_GRANTS.as_bytes())));
+        fenced.extend(self.check_granted_ports(old, new)?);
+        claims.compare.extend(port_fence::unclaimed_since(&fenced, revision));
+        claims.ops.extend(port_fence::claim(&fenced));
         Ok(())
     }
 
-    /// The controller decides from its cache, which may lack the latest node ports.
-    fn guard_granted_ports(&self, old: &Value, new: &Value, claims: &mut Claims) -> Result<(), Status> {
+    /// Returns the numbers of the added node ports. The allocator does not check one that only gains a protocol.
+    fn check_node_ports(&self, old: &Value, new: &Value) -> Result<BTreeSet<u16>, Status> {
+        let previous: BTreeSet<Port> = node_ports(old).map(|(port, _)| port).collect();
+        let mut added = BTreeSet::new();
+        for (port, field) in node_ports(new).filter(|(port, _)| !previous.contains(port)) {
+            if self.foreign_ports().contains(&port) {
+                let cause = service_allocator::invalid_port(port.number.into(), ALREADY_ALLOCATED, field);
+                return Err(Status::invalid(core("services"), meta::name(new), vec![cause]));
+            }
+            added.insert(port.number);
+        }
+        Ok(added)
+    }
+
+    /// Returns the numbers of the added granted ports. The controller's cache may lack the latest node ports.
+    fn check_granted_ports(&self, old: &Value, new: &Value) -> Result<BTreeSet<u16>, Status> {
         if old["status"] == new["status"] {
-            return Ok(());
+            return Ok(BTreeSet::new());
         }
         let added = &self.ports_at_nodes(&new["status"]) - &self.ports_at_nodes(&old["status"]);
-        if added.is_empty() {
-            return Ok(());
+        let numbers: BTreeSet<u16> = added.iter().map(|port| port.number).collect();
+        let mut owner_keys = BTreeSet::new();
+        for number in &numbers {
+            owner_keys.extend(self.foreign_owner(*number)?);
         }
-        for port in added {
-            claims.compare.push(self.unchanged(keys::node_port(port.number)));
-            let Some(owner_key) = self.foreign_owner(port.number)? else { continue };
-            if node_ports(&self.object(&owner_key)).any(|(node_port, _)| node_port == port) {
+        for owner in owner_keys.iter().map(|key| self.object(key)) {
+            if let Some((port, _)) = node_ports(&owner).find(|(port, _)| added.contains(port)) {
                 let detail = format!("port {}/{} is a node port of another namespace", port.protocol, port.number);
                 return Err(Status::conflict_because(core("services"), meta::name(new), &detail));
             }
-            claims.compare.push(self.unchanged(owner_key));
         }
-        let key = Bytes::from_static(keys::PORT_GRANTS.as_bytes());
-        let value = format!("{}/{}", self.namespace, meta::name(new)).into();
-        claims.ops.push(Op::Put { key, value, lease: None });
-        Ok(())
+        Ok(numbers)
     }
 
     /// Returns the key of the Service of another namespace that has a node port.
@@ -140,9 +151,7 @@ impl<'a> PortGrants<'a> {
             let range = keys::collection(core("nodes"), "");
             for kv in self.state.range(&range.start, &range.end).flatten() {
                 let status = stored_status(&kv.value);
-                let reported = items(&status, "addresses").iter();
-                let ips = reported.filter(|it| matches!(str_field(it, "type"), "InternalIP" | "ExternalIP"));
-                addresses.extend(ips.filter_map(|it| str_field(it, "address").parse::<IpAddr>().ok()));
+                addresses.extend(node_ips(&status, "InternalIP").chain(node_ips(&status, "ExternalIP")));
             }
             addresses
         })
@@ -153,12 +162,14 @@ impl<'a> PortGrants<'a> {
         let Ok(Some(kv)) = self.state.get(key) else { return Value::Null };
         storage::codec::decode_without_managed_fields(&kv.value, kv.mod_revision).unwrap_or_default()
     }
+}
 
-    fn unchanged(&self, key: Bytes) -> Compare {
-        // Revision 0 means that the key does not exist.
-        let equals = self.state.sealed(&key).map_or(0, |kv| kv.mod_revision);
-        Compare::ModRevision { key, equals }
-    }
+/// Lists the addresses in a Node's status that the load balancer controller counts.
+fn node_ips(status: &Value, address_type: &str) -> impl Iterator<Item = IpAddr> {
+    let listed = items(status, "addresses").iter().filter(move |it| str_field(it, "type") == address_type);
+    let valid = listed.map(|it| str_field(it, "address")).filter(|address| names::ip(address).is_empty());
+    let ips = valid.filter_map(|address| address.parse::<IpAddr>().ok());
+    ips.filter(|ip| !ip.is_unspecified() && !ip.is_multicast()).take(MAX_ADDRESSES_PER_NODE)
 }
 
 /// Lists a Service's node ports, including that of its health check, each with its field.
