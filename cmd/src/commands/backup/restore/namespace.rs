@@ -7,10 +7,10 @@ use api::{json::str_field, meta};
 use backup::Reader;
 use serde_json::{Value, json};
 
-use super::{report, report_volumes, source::MissingVolumeError, volumes::Restorer};
+use super::{node_ports::PortUsers, report, report_volumes, source::MissingVolumeError, volumes::Restorer};
 use crate::{
     cli::output,
-    commands::backup::manifest::{CLAIM, OBJECTS_FILE, SavedVolume, is_ephemeral, reference},
+    commands::backup::manifest::{CLAIM, OBJECTS_FILE, SavedVolume, is_ephemeral},
     migration::{
         ObjectId, clean,
         cluster::Cluster,
@@ -122,13 +122,13 @@ async fn create_missing(cluster: &Cluster, objects: Vec<Value>) -> Result<()> {
             println!("{}: skipped ({reason})", output::escape(&id.to_string()));
         }
     }
-    let services = cluster.list(cluster.resource(&reference("Service", "", ""))?, "").await?;
+    let port_users = PortUsers::read(cluster).await?;
     let (mut created, mut errors) = (0, Vec::new());
     for object in &selection.kept {
-        let mut result = create_if_missing(cluster, object, &services).await;
+        let mut result = create_if_missing(cluster, object, &port_users).await;
         if result.is_err() && errors.is_empty() {
             tokio::time::sleep(RETRY_DELAY).await;
-            result = create_if_missing(cluster, object, &services).await;
+            result = create_if_missing(cluster, object, &port_users).await;
         }
         match result {
             Ok(is_created) => created += usize::from(is_created),
@@ -144,7 +144,7 @@ async fn create_missing(cluster: &Cluster, objects: Vec<Value>) -> Result<()> {
     report(&errors, "objects")
 }
 
-async fn create_if_missing(cluster: &Cluster, saved: &Value, services: &[Value]) -> Result<bool> {
+async fn create_if_missing(cluster: &Cluster, saved: &Value, port_users: &PortUsers) -> Result<bool> {
     let (mut object, id) = (cleaned(saved), ObjectId::of(saved));
     if let Some(current) = get_unless_deleting(cluster, saved).await? {
         // A controller creates the default ServiceAccount before the saved one, which may have pull secrets.
@@ -153,7 +153,7 @@ async fn create_if_missing(cluster: &Cluster, saved: &Value, services: &[Value])
         }
         return cluster.merge_patch(&object, &object).await.map(|()| true);
     }
-    let is_taken = |port: u64| services.iter().flat_map(clean::node_ports).any(|taken| taken == port);
+    let is_taken = |port: u64| port_users.is_taken(saved, port);
     for port in clean::release_node_ports(&mut object, &is_taken) {
         eprintln!("warning: {id} gets another node port, since {port} is in use");
     }
