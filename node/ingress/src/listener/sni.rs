@@ -163,8 +163,9 @@ impl LoadedCertificates {
         let listener = ports.get(&port)?.listener(host)?;
         let listed = listener.certificate(host).and_then(|secret| self.keys.get_key_value(secret));
         let names = names_for(host);
+        let last_resort = || self.keys.get(listener.certificate_if_unrouted(host)?);
         if !listener.has_ingresses || listed.is_some_and(|(_, loaded)| loaded.has_any(&names)) {
-            return listed.map(|(_, loaded)| loaded);
+            return listed.map(|(_, loaded)| loaded).or_else(last_resort);
         }
         let named = || names.iter().flat_map(|name| self.by_name.find(name));
         let secret = match listed.map(|(secret, _)| secret) {
@@ -179,7 +180,7 @@ impl LoadedCertificates {
                 own.chain(lent).chain(default_certificate).find(|secret| self.keys.contains_key(*secret)).or(listed)
             }
         };
-        self.keys.get(secret?)
+        secret.and_then(|secret| self.keys.get(secret)).or_else(last_resort)
     }
 }
 

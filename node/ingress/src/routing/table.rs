@@ -385,6 +385,17 @@ impl Listener {
         self.listed_certificate(host).map(|(_, secret)| secret)
     }
 
+    /// For a host that no namespace routes or lists, returns the oldest Secret that is listed without a host. The
+    /// Gateway API requires that certificate of a listener without a hostname.
+    pub fn certificate_if_unrouted(&self, host: &str) -> Option<&NamespacedName> {
+        let is_used = |key: &str| {
+            let is_listed = !key.is_empty() && self.certificates.contains_key(key);
+            is_listed || self.hosts.contains_key(key) || self.aliases.contains_key(key)
+        };
+        let (_, secret) = self.certificates.get("")?.first()?;
+        (!host_keys(host).any(is_used)).then_some(secret)
+    }
+
     /// Returns the most specific Secret of a namespace that routes the host, or else of one that lends its own.
     fn listed_certificate<'h>(&self, host: &'h str) -> Option<(&'h str, &NamespacedName)> {
         let find = |is_allowed: &dyn Fn(&str) -> bool| {

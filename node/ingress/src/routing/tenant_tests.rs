@@ -122,6 +122,17 @@ fn gateway_cannot_take_a_host_of_another_namespace() {
 }
 
 #[test]
+fn certificate_without_a_host_serves_only_hosts_that_nobody_routes() {
+    let mut tenant = ingress("tenant", "own.org/", "");
+    tenant["spec"]["tls"] = json!([{"secretName": "any"}]);
+    let table = table(&[ingress("shop", "www.shop.org/", ""), tenant], json!({}), &Objects::new());
+    for (host, expected) in [("unknown.org", true), ("www.shop.org", false)] {
+        let listener = table.ports[&443].listener(host).expect("a listener");
+        assert_eq!(listener.certificate_if_unrouted(host).is_some(), expected, "{host}");
+    }
+}
+
+#[test]
 fn newer_ingress_does_not_disable_an_older_route_of_a_shared_host() {
     for (url, annotations, other) in [
         ("www.shop.org/app", "server-snippet=x", "404"),
