@@ -1,12 +1,13 @@
 //! Copies objects from one cluster to another.
 //!
-//! [`cluster`] and [`source`] do the I/O. The rest is pure: [`plan`] combines [`select`], [`clean`], [`classes`] and
-//! [`order`], and [`report`] formats the result. Every object has its `apiVersion` and `kind`.
+//! [`cluster`] and [`source`] do the I/O. The rest is pure: [`plan`] combines [`select`], [`clean`], [`classes`],
+//! [`node_ports`] and [`order`], and [`report`] formats the result. Every object has its `apiVersion` and `kind`.
 
 pub mod classes;
 pub mod clean;
 pub mod cluster;
 mod distribution;
+pub mod node_ports;
 mod object;
 pub mod order;
 pub mod plan;

@@ -17,7 +17,7 @@ use crate::{
         output::escape,
     },
     migration::{
-        ObjectId, classes,
+        ObjectId, classes, clean,
         cluster::Cluster,
         plan::{Action, Plan, Step, Target},
         report::{self, count},
@@ -95,6 +95,9 @@ async fn observe(cluster: &Cluster, plan: &Plan) -> Result<Target> {
             target.objects.extend(objects.into_iter().map(|object| (ObjectId::of(&object), object)));
         }
         target.served.insert(version_kind);
+    }
+    if plan.steps.iter().any(|step| clean::node_ports(&step.object).next().is_some()) {
+        target.port_users = cluster.port_users().await?;
     }
     Ok(target)
 }

@@ -1,17 +1,19 @@
 //! Reads and writes objects of any kind, in any Kubernetes cluster.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context, Error, Result};
 use api::{json::str_field, meta, resource::ApiResource};
 use client::{ApiReader, Discovery, api_reader, discovery::Unavailable, dynamic::resource_path};
+use controllers::loadbalancer::{Servers, host_addresses};
+use k8s_openapi::api::{core::v1::Node, discovery::v1::EndpointSlice};
 use reqwest::{
     Method, RequestBuilder, StatusCode,
     header::{ACCEPT, CONTENT_TYPE},
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::object::ObjectId;
+use super::{node_ports::PortUsers, object::ObjectId};
 use crate::util::admin_client::{AdminClient, status_of};
 
 /// What a resource must support to be copied.
@@ -51,6 +53,19 @@ impl Cluster {
     /// Lists one namespace, or all if `namespace` is empty.
     pub async fn list(&self, resource: &ApiResource, namespace: &str) -> Result<Vec<Value>> {
         api_reader::list_all(self, resource, namespace).await
+    }
+
+    /// Reads what decides whether a node port is free.
+    pub async fn port_users(&self) -> Result<PortUsers> {
+        let services = self.list(self.resource(&json!({"apiVersion": "v1", "kind": "Service"}))?, "").await?;
+        let mut nodes: Vec<Arc<Node>> = Vec::new();
+        for node in self.list(self.resource(&json!({"apiVersion": "v1", "kind": "Node"}))?, "").await? {
+            nodes.push(Arc::new(serde_json::from_value(node)?));
+        }
+        let metadata = json!({"namespace": "default", "name": "kubernetes"});
+        let slice = json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "metadata": metadata});
+        let slice: Option<EndpointSlice> = self.get(&slice).await?.map(serde_json::from_value).transpose()?;
+        Ok(PortUsers { services, host_addresses: host_addresses(&Servers::of(slice.as_ref()), &nodes) })
     }
 
     /// Gets the object that has the type, namespace and name of `object`.

@@ -13,6 +13,7 @@ use super::{
     classes::{self, Renames},
     clean,
     distribution::Distribution,
+    node_ports::PortUsers,
     object::{CRD, ObjectId, defined_kind, group_kind, remove},
     order, scope,
     select::{self, Reason, Selection},
@@ -78,6 +79,7 @@ pub struct Target {
     pub served: BTreeSet<(String, String)>,
     /// Its classes, and its objects of the kinds in the plan.
     pub objects: BTreeMap<ObjectId, Value>,
+    pub port_users: PortUsers,
 }
 
 impl Plan {
@@ -150,16 +152,13 @@ impl Plan {
     }
 
     /// Chooses each step's action, and gives up the node ports that other Services have in the target.
-    pub fn compare(&mut self, Target { mut served, objects }: Target) {
+    pub fn compare(&mut self, Target { mut served, objects, port_users }: Target) {
         self.missing_classes.retain(|class| !objects.contains_key(class));
-        let mut port_owners = BTreeMap::<u64, &ObjectId>::new();
-        for (id, service) in objects.iter().filter(|(_, object)| group_kind(object) == ("", "Service")) {
-            port_owners.extend(clean::node_ports(service).map(|port| (port, id)));
-        }
         let mut reallocated = BTreeSet::new();
         for step in &mut self.steps {
-            let is_taken = |port: u64| port_owners.get(&port).is_some_and(|owner| **owner != step.id);
-            for port in clean::release_node_ports(&mut step.object, &is_taken) {
+            let taken: Vec<u64> =
+                clean::node_ports(&step.object).filter(|port| port_users.is_taken(&step.object, *port)).collect();
+            for port in clean::release_node_ports(&mut step.object, &|port| taken.contains(&port)) {
                 step.warnings.push(format!("node port {port} is in use; the Service gets another"));
                 reallocated.insert(step.id.clone());
             }

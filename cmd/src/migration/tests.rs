@@ -2,6 +2,7 @@ use serde_json::{Value, json};
 
 use super::{
     ObjectId, classes, clean,
+    node_ports::PortUsers,
     plan::{Action, Options, Plan, Step, Target},
     report, select,
 };
@@ -134,7 +135,7 @@ fn never_overwrites_the_target() {
         ("v1 Secret a/different data: {a: hunter2}", Action::Conflict),
         ("v1 Secret a/interrupted", Action::Resume),
         ("v1 Secret a/same data: {a: b}", Action::Unchanged),
-        ("v1 Service a/web spec: {ports: [{nodePort: 30001}, {nodePort: 30002}]}", Action::Create),
+        ("v1 Service a/web spec: {ports: [{nodePort: 30001}, {nodePort: 30002}, {nodePort: 30003}]}", Action::Create),
         ("a.io/v1 Till a/till", Action::Create),
         ("traefik.io/v1 Middleware a/\u{1b}auth", Action::Unserved),
     ];
@@ -143,13 +144,18 @@ fn never_overwrites_the_target() {
         "v1 Secret a/different data: {a: b}",
         "v1 Secret a/interrupted metadata: {managedFields: [{manager: minik8s-import}]}",
         "v1 Secret a/same data: {a: b}, type: Opaque",
-        "v1 Service a/other spec: {ports: [{nodePort: 30001}]}",
     ]);
+    let services = objects(&[
+        "v1 Service a/other spec: {ports: [{nodePort: 30001}]}",
+        "v1 Service b/granted status: {conditions: [{type: minik8s.io/PortsGranted, message: TCP/30003 at nodes}]}",
+    ]);
+    let port_users = PortUsers { services, ..PortUsers::default() };
     let mut plan = Plan::import(objects(&cases.map(|(text, _)| text)), &Options::default());
     let served = plan.steps[..6].iter().map(Step::version_kind).collect();
-    plan.compare(Target { served, objects: existing.into_iter().map(|it| (ObjectId::of(&it), it)).collect() });
+    let objects = existing.into_iter().map(|it| (ObjectId::of(&it), it)).collect();
+    plan.compare(Target { served, objects, port_users });
     assert_eq!(plan.steps.iter().map(|step| step.action).collect::<Vec<_>>(), cases.map(|(_, action)| action));
-    assert_eq!(plan.steps[5].object["spec"]["ports"], json!([{}, {"nodePort": 30002}]));
+    assert_eq!(plan.steps[5].object["spec"]["ports"], json!([{}, {"nodePort": 30002}, {}]));
     let text = report::render(&plan, "Create", &[], true);
     assert!(text.contains("node port 30001") && text.contains(r"a/\u{1b}auth") && !text.contains("hunter2"), "{text}");
 }

@@ -3,12 +3,10 @@
 //! - `source`: the backup, and where its volumes come from
 //! - `server`: the store and the server's own volumes, into an empty data directory
 //! - `volumes`, `namespace`: into a running cluster; `placement`: a volume's node and its PersistentVolume
-//! - `node_ports`: the node ports that a restored Service cannot keep
 //!
 //! Invariant: nothing that exists is replaced without `--overwrite`, so an interrupted restore can be repeated.
 
 mod namespace;
-mod node_ports;
 mod placement;
 mod server;
 mod source;

@@ -7,7 +7,7 @@ use api::{json::str_field, meta};
 use backup::Reader;
 use serde_json::{Value, json};
 
-use super::{node_ports::PortUsers, report, report_volumes, source::MissingVolumeError, volumes::Restorer};
+use super::{report, report_volumes, source::MissingVolumeError, volumes::Restorer};
 use crate::{
     cli::output,
     commands::backup::manifest::{CLAIM, OBJECTS_FILE, SavedVolume, is_ephemeral},
@@ -15,6 +15,7 @@ use crate::{
         ObjectId, clean,
         cluster::Cluster,
         group_kind,
+        node_ports::PortUsers,
         select::{self, Reason},
     },
 };
@@ -122,7 +123,7 @@ async fn create_missing(cluster: &Cluster, objects: Vec<Value>) -> Result<()> {
             println!("{}: skipped ({reason})", output::escape(&id.to_string()));
         }
     }
-    let port_users = PortUsers::read(cluster).await?;
+    let port_users = cluster.port_users().await?;
     let (mut created, mut errors) = (0, Vec::new());
     for object in &selection.kept {
         let mut result = create_if_missing(cluster, object, &port_users).await;

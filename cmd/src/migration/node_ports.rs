@@ -1,42 +1,25 @@
-//! Finds the node ports that a restored Service cannot keep.
+//! Finds the node ports that an imported or restored Service cannot keep. Pure.
 
-use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
+use std::{collections::BTreeSet, net::IpAddr};
 
-use anyhow::Result;
 use api::{
     json::{items, non_empty_str},
     meta,
 };
-use controllers::loadbalancer::{Servers, host_addresses};
-use k8s_openapi::api::{core::v1::Node, discovery::v1::EndpointSlice};
 use kinds::built_in::core::service::port_grant::{Grant, Port};
 use serde_json::Value;
 
-use crate::{
-    commands::backup::manifest::reference,
-    migration::{clean, cluster::Cluster},
-};
+use super::{ObjectId, clean};
 
 /// The cluster's Services, and what decides whether their grants are at a node's address.
+#[derive(Default)]
 pub struct PortUsers {
-    services: Vec<Value>,
-    host_addresses: BTreeSet<IpAddr>,
+    pub services: Vec<Value>,
+    pub host_addresses: BTreeSet<IpAddr>,
 }
 
 impl PortUsers {
-    pub async fn read(cluster: &Cluster) -> Result<PortUsers> {
-        let services = cluster.list(cluster.resource(&reference("Service", "", ""))?, "").await?;
-        let mut nodes: Vec<Arc<Node>> = Vec::new();
-        for node in cluster.list(cluster.resource(&reference("Node", "", ""))?, "").await? {
-            nodes.push(Arc::new(serde_json::from_value(node)?));
-        }
-        let mut slice = reference("EndpointSlice", "default", "kubernetes");
-        slice["apiVersion"] = "discovery.k8s.io/v1".into();
-        let slice: Option<EndpointSlice> = cluster.get(&slice).await?.map(serde_json::from_value).transpose()?;
-        Ok(PortUsers { services, host_addresses: host_addresses(&Servers::of(slice.as_ref()), &nodes) })
-    }
-
-    /// Returns whether a node port of `service` is allocated, or granted to another namespace for its protocol.
+    /// Returns whether a node port of `service` is another Service's, or is granted to another namespace.
     pub fn is_taken(&self, service: &Value, number: u64) -> bool {
         let spec = &service["spec"];
         let listed = items(spec, "ports").iter().filter(|port| port["nodePort"] == number);
@@ -52,6 +35,7 @@ impl PortUsers {
         };
         self.services.iter().any(|other| {
             clean::node_ports(other).any(|allocated| allocated == number)
+                && ObjectId::of(other) != ObjectId::of(service)
                 || meta::namespace(other) != meta::namespace(service) && is_granted(other)
         })
     }
@@ -82,6 +66,8 @@ mod tests {
             assert_eq!(users.is_taken(&saved, number), expected, "{namespace}: {message}");
         }
         let users = PortUsers { services: vec![saved.clone()], host_addresses: BTreeSet::new() };
-        assert!(users.is_taken(&saved, 30080), "it is allocated");
+        assert!(!users.is_taken(&saved, 30080), "it is the Service's own");
+        let second = json!({"metadata": {"namespace": "own", "name": "second"}, "spec": spec});
+        assert!(users.is_taken(&second, 30080), "it is allocated");
     }
 }
