@@ -60,7 +60,8 @@ pub fn add(table: &mut RouteTable, graph: GatewayGraph<'_>, services: &GatewaySe
             let table_listener = table.listener(listen_port, listener.host, listener.port, protocol);
             let certificate = graph.certificates(listener).ok().and_then(|secrets| secrets.first().copied());
             if let Some(secret) = certificate.filter(|_| matches!(protocol, Protocol::Https | Protocol::TlsTerminate)) {
-                table_listener.add_certificate("", &namespace, (secret.namespace.to_owned(), secret.name.to_owned()));
+                table_listener
+                    .add_gateway_certificate(&namespace, (secret.namespace.to_owned(), secret.name.to_owned()));
             }
         }
     }

@@ -73,6 +73,8 @@ pub struct Listener {
     passthrough: HashMap<String, Arc<Rule>>,
     /// By host key, the first TLS Secret that each namespace lists, oldest first.
     certificates: HashMap<String, Vec<(Arc<str>, NamespacedName)>>,
+    /// The TLS Secret of the oldest Gateway on this listener.
+    gateway_certificate: Option<NamespacedName>,
     /// The hosts that ask for a client certificate, by host key. `None` exempts a host from a wildcard's policy.
     client_policies: HashMap<String, Option<Arc<ClientPolicy>>>,
     /// The route that stands in for all routes of a namespace.
@@ -135,6 +137,7 @@ impl RouteTable {
             aliases: HashMap::new(),
             passthrough: HashMap::new(),
             certificates: HashMap::new(),
+            gateway_certificate: None,
             client_policies: HashMap::new(),
             refusals: Refusals::new(),
             has_ingresses: false,
@@ -280,6 +283,13 @@ impl Listener {
         }
     }
 
+    pub fn add_gateway_certificate(&mut self, namespace: &Arc<str>, secret: NamespacedName) {
+        if self.gateway_certificate.is_none() {
+            self.gateway_certificate = Some(secret.clone());
+        }
+        self.add_certificate("", namespace, secret);
+    }
+
     pub fn set_client_policy(&mut self, host: &str, policy: Option<Arc<ClientPolicy>>) {
         self.client_policies.insert(host_key(host), policy);
     }
@@ -385,15 +395,18 @@ impl Listener {
         self.listed_certificate(host).map(|(_, secret)| secret)
     }
 
-    /// For a host that no namespace routes or lists, returns the oldest Secret that is listed without a host. The
-    /// Gateway API requires that certificate of a listener without a hostname.
+    /// For a host that no namespace routes, returns the Gateway's Secret, as the Gateway API requires. Without a
+    /// Gateway, a host that no Ingress lists gets the oldest Secret that is listed without a host.
     pub fn certificate_if_unrouted(&self, host: &str) -> Option<&NamespacedName> {
-        let is_used = |key: &str| {
-            let is_listed = !key.is_empty() && self.certificates.contains_key(key);
-            is_listed || self.hosts.contains_key(key) || self.aliases.contains_key(key)
-        };
+        if host_keys(host).any(|key| self.hosts.contains_key(key) || self.aliases.contains_key(key)) {
+            return None;
+        }
+        if let Some(secret) = &self.gateway_certificate {
+            return Some(secret);
+        }
+        let is_listed = host_keys(host).any(|key| !key.is_empty() && self.certificates.contains_key(key));
         let (_, secret) = self.certificates.get("")?.first()?;
-        (!host_keys(host).any(is_used)).then_some(secret)
+        (!is_listed).then_some(secret)
     }
 
     /// Returns the most specific Secret of a namespace that routes the host, or else of one that lends its own.

@@ -40,6 +40,20 @@ fn table(ingresses: &[Value], mut annotations: Value, objects: &Objects) -> Rout
     build(&sources, &mut Patterns::default())
 }
 
+/// Builds a Gateway and an HTTPRoute in the namespace `tenant`.
+fn gateway_objects(listeners: &Value, route: Value) -> Objects {
+    let mut objects = Objects::new();
+    for (plural, namespace, spec) in [
+        ("gatewayclasses", "", json!({"controllerName": CONTROLLER})),
+        ("gateways", "tenant", json!({"gatewayClassName": "x", "listeners": listeners})),
+        ("httproutes", "tenant", route),
+    ] {
+        let object = json!({"metadata": {"namespace": namespace, "name": "x", "uid": "x"}, "spec": spec});
+        objects.insert(plural.to_owned(), [((namespace.to_owned(), "x".to_owned()), Arc::new(object))].into());
+    }
+    objects
+}
+
 fn find<'t>(table: &'t RouteTable, port: u16, url: &str) -> Result<&'t Route, String> {
     let (host, path) = url.split_at(url.find('/').expect("a path"));
     let (request, ()) = Request::get(path).body(()).expect("a request").into_parts();
@@ -105,15 +119,7 @@ fn gateway_cannot_take_a_host_of_another_namespace() {
     ] {
         let listeners = json!([{"port": 80, "protocol": protocol, "hostname": listener_host}]);
         let route = json!({"parentRefs": [{"name": "x"}], "hostnames": route_hosts, "rules": [{}]});
-        let mut objects = Objects::new();
-        for (plural, namespace, spec) in [
-            ("gatewayclasses", "", json!({"controllerName": CONTROLLER})),
-            ("gateways", "tenant", json!({"gatewayClassName": "x", "listeners": listeners})),
-            ("httproutes", "tenant", route),
-        ] {
-            let object = json!({"metadata": {"namespace": namespace, "name": "x", "uid": "x"}, "spec": spec});
-            objects.insert(plural.to_owned(), [((namespace.to_owned(), "x".to_owned()), Arc::new(object))].into());
-        }
+        let objects = gateway_objects(&listeners, route);
         let table = table(&[ingress("shop", "www.shop.org/app", "")], json!({}), &objects);
         assert_shop_is_unaffected(&table, &listeners);
         let found = find(&table, 80, "own.org/").map(|route| route.rule.meter.namespace().to_owned());
@@ -129,6 +135,21 @@ fn certificate_without_a_host_serves_only_hosts_that_nobody_routes() {
     for (host, expected) in [("unknown.org", true), ("www.shop.org", false)] {
         let listener = table.ports[&443].listener(host).expect("a listener");
         assert_eq!(listener.certificate_if_unrouted(host).is_some(), expected, "{host}");
+    }
+}
+
+#[test]
+fn ingress_does_not_replace_the_certificate_of_a_gateway_for_unrouted_hosts() {
+    let listeners = json!([{"port": 443, "protocol": "HTTPS", "tls": {"certificateRefs": [{"name": "gateway"}]}}]);
+    let route = json!({"parentRefs": [{"name": "x"}], "hostnames": ["own.org"], "rules": [{}]});
+    let objects = gateway_objects(&listeners, route);
+    for entry in [json!({"secretName": "any"}), json!({"hosts": ["*.org"], "secretName": "any"})] {
+        let mut shop = ingress("shop", "www.shop.org/", "");
+        shop["spec"]["tls"] = json!([entry]);
+        let table = table(&[shop], json!({}), &objects);
+        let listener = table.ports[&443].listener("unknown.org").expect("a listener");
+        let expected = ("tenant".to_owned(), "gateway".to_owned());
+        assert_eq!(listener.certificate_if_unrouted("unknown.org"), Some(&expected), "{entry}");
     }
 }
 
