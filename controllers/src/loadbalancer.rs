@@ -195,7 +195,7 @@ pub fn port_owner(services: &[Arc<Service>], requested: &[i32]) -> Option<(i32, 
 
 pub fn plan(input: &Input<'_>) -> Plan {
     let warnings = rule_warnings(input.service).into_iter().chain(external_ip_warning(&input.review));
-    let warnings = warnings.chain(added_port_warning(&input.review)).chain(address_warnings(input));
+    let warnings = warnings.chain(refused_port_warning(&input.review)).chain(address_warnings(input));
     let plan = Plan::nothing().then(Step::parallel(status_write(input).into_iter().collect()));
     warnings.fold(plan, |plan, note| plan.with_event(reference(input.service), note))
 }
@@ -226,7 +226,7 @@ fn external_ip_warning(review: &Review) -> Option<EventNote> {
     Some(EventNote::warning("ExternalIPRefused", format!("Nodes do not serve the external IP {ip}: {reason}{more}")))
 }
 
-fn added_port_warning(review: &Review) -> Option<EventNote> {
+fn refused_port_warning(review: &Review) -> Option<EventNote> {
     let (port, (place, cause)) = review.refused_ports.first_key_value()?;
     let (reason, addresses) = match place {
         Place::Nodes => ("SyncLoadBalancerFailed", "the node addresses".to_owned()),
@@ -234,7 +234,7 @@ fn added_port_warning(review: &Review) -> Option<EventNote> {
     };
     let others = review.refused_ports.len() - 1;
     let more = if others == 0 { String::new() } else { format!(". {others} more are refused") };
-    Some(EventNote::warning(reason, format!("Nodes do not serve the added port {port} at {addresses}: {cause}{more}")))
+    Some(EventNote::warning(reason, format!("Nodes do not serve the port {port} at {addresses}: {cause}{more}")))
 }
 
 /// Returns warnings about load balancer addresses that the Service does not get.
@@ -487,7 +487,7 @@ mod tests {
         let plan = super::plan(&Input { review, ..input(&service, &nodes) });
         assert_eq!(patched(&plan, "/loadBalancer/ingress"), None);
         assert_eq!(patched(&plan, "/conditions/0/reason"), Some(json!("Refused")));
-        assert!(format!("{:?}", plan.events).contains("the added port TCP/9100"));
+        assert!(format!("{:?}", plan.events).contains("the port TCP/9100"));
     }
 
     #[test]

@@ -53,7 +53,7 @@ pub struct Review {
     pub port_conflict: Option<String>,
     /// The refused `externalIPs`, each with the reason.
     pub refused_ips: Vec<(IpAddr, String)>,
-    /// The ports that the Service added to a grant and does not get, each with a place that refuses it and the reason.
+    /// The ports that the Service does not get while it keeps others, each with a place that refuses it and the reason.
     pub refused_ports: BTreeMap<Port, (Place, String)>,
 }
 
@@ -79,7 +79,10 @@ pub fn review(request: &Request<'_>, cluster: &Cluster<'_>) -> Review {
         grant.external_ips.clear();
     }
     let reviewer = Reviewer::new(service, cluster);
-    let refused_ports = reviewer.refused_additions(&grant);
+    let refused_ports = match &reviewer.held {
+        Some(held) => reviewer.refused_additions(&grant, held),
+        None => reviewer.refused_at_upgrade(&grant),
+    };
     grant.ports.retain(|port| !refused_ports.contains_key(port));
     let port_conflict = if grant.at_nodes { reviewer.conflict(Place::Nodes, &grant.ports) } else { None };
     let refusal = |ip: &IpAddr| Some((*ip, reviewer.conflict(Place::ExternalIp(*ip), &grant.ports)?));
@@ -225,9 +228,8 @@ impl<'a> Reviewer<'a> {
 
     /// Returns the added ports that would cost the Service a place at which it keeps other ports. A grant has the same
     /// ports at all its places, so these are refused at each.
-    fn refused_additions(&self, requested: &Grant) -> BTreeMap<Port, (Place, String)> {
+    fn refused_additions(&self, requested: &Grant, held: &Grant) -> BTreeMap<Port, (Place, String)> {
         let mut refused = BTreeMap::new();
-        let Some(held) = &self.held else { return refused };
         let kept = &requested.ports & &held.ports;
         let added = &requested.ports - &held.ports;
         if kept.is_empty() || added.is_empty() {
@@ -246,6 +248,19 @@ impl<'a> Reviewer<'a> {
             }
         }
         refused
+    }
+
+    /// Returns the ports that a load balancer of an earlier release gives up, so that it keeps its others at the nodes.
+    fn refused_at_upgrade(&self, requested: &Grant) -> BTreeMap<Port, (Place, String)> {
+        if !requested.at_nodes || !is_on_node_addresses(self.service) {
+            return BTreeMap::new();
+        }
+        let refusal = |port: &Port| {
+            let reason = self.conflict(Place::Nodes, &BTreeSet::from([*port]))?;
+            Some((*port, (Place::Nodes, reason)))
+        };
+        let refused: BTreeMap<_, _> = requested.ports.iter().filter_map(refusal).collect();
+        if refused.len() < requested.ports.len() { refused } else { BTreeMap::new() }
     }
 
     /// Returns why the Service may not have all of `ports` at a place.

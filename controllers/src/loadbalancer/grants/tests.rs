@@ -252,6 +252,19 @@ fn upgrade_keeps_only_legitimate_ports() {
 }
 
 #[test]
+fn upgrade_takes_only_the_contested_port_of_a_load_balancer() {
+    let service = json!({"spec": {"type": "LoadBalancer", "ports": [{"port": 443}, {"port": 30080}]}});
+    let before = with(service, &published(NODE));
+    let after = with(before.clone(), &granted("TCP/443 at nodes"));
+    for (service, is_upgrading) in [(before, true), (after, false)] {
+        let (_, review) = reviewed(service, "tenant", is_upgrading);
+        let expected = Grant { ports: [Port::tcp(443)].into(), at_nodes: true, external_ips: BTreeSet::new() };
+        assert_eq!(review.grant, Some(expected));
+        assert_eq!(Vec::from_iter(review.refused_ports.into_keys()), [Port::tcp(30080)]);
+    }
+}
+
+#[test]
 fn gateways_avoid_only_ports_that_are_held() {
     let ports = ports_in_use(Some(&servers()), &others());
     assert_eq!(Vec::from_iter(ports), [6443, 8443, 10250, 10256, 30080]);
