@@ -55,10 +55,15 @@ fn from_event<'a>(index: &Index<'a>, ingress: &'a Ingress) -> Option<Problem<'a>
         let problem = Problem::new(ingress.id(), "The hosts of the Ingress belong to another namespace");
         return Some(problem.evidence(&last.message));
     }
-    // The conflict has ended if the Ingress no longer names the host, or if the controller has not repeated the event.
+    // The conflict has ended if the Ingress has an address for its only host, if it no longer names the host, or if the
+    // controller has not repeated the event.
+    let named = hosts::ingress_hosts(&ingress.with_hosts_only());
+    if named.len() == 1 {
+        return None;
+    }
     let max_age = CONFLICT_REPEAT_INTERVAL.as_secs().cast_signed() + REPEAT_MARGIN_SECONDS;
     let recent: Vec<_> = index.warnings(ingress).filter(|event| index.age(event.last_seen()) <= max_age).collect();
-    hosts::ingress_hosts(&ingress.with_hosts_only()).iter().find_map(|host| {
+    named.iter().find_map(|host| {
         let message = hosts::conflict_message(host);
         let event = recent.iter().find(|event| event.message == message)?;
         let subject = if host == ANY_HOST { "A rule without a host".to_owned() } else { format!("The host {host}") };

@@ -35,7 +35,8 @@ pub const ANY_HOST: &str = "_";
 /// The event reason for an object that names another namespace's host.
 pub const CONFLICT_REASON: &str = "HostConflict";
 
-/// Events expire, so a lasting conflict is reported again after this time, in which an object may get three events.
+/// Events expire, so a lasting conflict is reported again after this time. The event recorder's rate limit allows an
+/// object three events in it.
 pub const CONFLICT_REPEAT_INTERVAL: Duration = Duration::from_secs(15 * 60);
 
 /// Half of the limit for all annotations of an object. About 5,000 hosts.

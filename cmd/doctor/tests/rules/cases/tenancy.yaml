@@ -40,7 +40,12 @@
   findings: [Warning host-conflict .. bank.test was refused]
 - name: a refused host that the Ingress no longer names
   forbidden: [Service, IngressClass]
-  objects: [Ingress: {spec: {rules: [host: a.test]}, status: {loadBalancer: {ingress: [ip: 192.0.2.1]}}}, *refused]
+  objects:
+  - Ingress: {spec: {rules: [host: a.test, host: b.test]}, status: {loadBalancer: {ingress: [ip: 192.0.2.1]}}}
+  - *refused
+- name: an only host that was refused, and now has an address
+  forbidden: [Service, IngressClass]
+  objects: [Ingress: {spec: {rules: [host: bank.test]}, status: {loadBalancer: {ingress: [ip: 192.0.2.1]}}}, *refused]
 - name: a host conflict that is no longer reported
   forbidden: [Service, IngressClass]
   objects:
