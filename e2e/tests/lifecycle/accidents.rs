@@ -1,0 +1,7 @@
+//! An operator's accidents, none of which may lose data.
+
+mod backups;
+mod identity;
+mod peers;
+mod restore;
+mod volumes;
