@@ -39,7 +39,6 @@ mod pull;
 mod pull_slots;
 mod registry;
 mod repair;
-mod resolver;
 mod sharing;
 mod size_limits;
 mod sparse;

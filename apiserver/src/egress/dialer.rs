@@ -14,7 +14,7 @@ use kinds::{
     status::Status,
 };
 use serde_json::Value;
-use tokio::{net::TcpStream, time::timeout};
+use tokio::time::timeout;
 
 use crate::{
     egress::{Egress, node},
@@ -131,7 +131,7 @@ pub async fn connect(egress: &Egress, target: &DialTarget) -> Result<Box<dyn Str
         DialTarget::Host(host, port) => (host, *port),
     };
     let fail = |error: &io::Error| Status::service_unavailable(dial_error_message(host.as_str(), port, error));
-    let stream = match timeout(DIAL_TIMEOUT, TcpStream::connect((host.as_str(), port))).await {
+    let stream = match timeout(DIAL_TIMEOUT, http_client::connect(host.as_str(), port)).await {
         Ok(connected) => connected.map_err(|error| fail(&error))?,
         Err(_) => return Err(fail(&io::ErrorKind::TimedOut.into())),
     };

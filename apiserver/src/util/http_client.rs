@@ -15,7 +15,7 @@ pub fn with_ca(ca_pem: &[u8]) -> Result<Client, String> {
 }
 
 pub fn with_tls(tls: rustls::ClientConfig) -> Result<Client, String> {
-    let client = Client::builder().tls_backend_preconfigured(tls).user_agent("minik8s");
+    let client = http_client::builder().tls_backend_preconfigured(tls).user_agent("minik8s");
     client.build().map_err(|error| reason(&error))
 }
 

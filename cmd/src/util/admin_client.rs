@@ -210,7 +210,7 @@ pub fn open(kubeconfig: &Path) -> Result<AdminClient> {
 }
 
 fn build_client(context: &KubeContext, transport: Transport) -> Result<reqwest::Client> {
-    let builder = reqwest::Client::builder()
+    let builder = http_client::builder()
         .no_proxy()
         .redirect(reqwest::redirect::Policy::none())
         .connect_timeout(CONNECT_TIMEOUT);

@@ -8,11 +8,12 @@ use backup::{BucketLookup, BucketPath, Credentials, S3Config, Storage};
 const DEFAULT_REGION: &str = "us-east-1";
 const DEFAULT_PROFILE: &str = "default";
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct S3Settings {
     pub endpoint: Option<String>,
     pub region: Option<String>,
     pub ca_file: Option<PathBuf>,
+    pub skip_tls_verify: bool,
     pub credentials: Option<Credentials>,
     pub credentials_file: Option<PathBuf>,
     pub lookup: BucketLookup,
@@ -33,13 +34,14 @@ impl S3Settings {
             region: region.unwrap_or_else(|| DEFAULT_REGION.to_owned()),
             credentials: self.credentials()?,
             ca_pem: self.ca_file.as_ref().or(bundle.as_ref()).map(read_ca).transpose()?.map(String::into_bytes),
+            skip_tls_verify: self.skip_tls_verify,
             lookup: self.lookup,
         };
         Ok(Storage::s3(path, config)?)
     }
 
     fn credentials(&self) -> Result<Credentials> {
-        let from_variables = || Credentials::from_env().filter(|_| self.credentials_file.is_none());
+        let from_variables = || find_credentials(|name| variable(&[name])).filter(|_| self.credentials_file.is_none());
         if let Some(credentials) = self.credentials.clone().or_else(from_variables) {
             return Ok(credentials);
         }
@@ -66,7 +68,8 @@ fn variable(names: &[&str]) -> Option<String> {
 
 /// Lines before the first section belong to every profile, so a file of `AWS_*=` lines works too.
 fn parse_credentials(text: &str, profile: &str) -> Option<Credentials> {
-    let (mut is_selected, mut settings) = (true, Vec::new());
+    let mut is_selected = true;
+    let mut settings = Vec::new();
     for line in text.lines().map(str::trim) {
         if let Some(section) = line.strip_prefix('[') {
             is_selected = section.split(']').next().map(str::trim) == Some(profile);
@@ -74,13 +77,17 @@ fn parse_credentials(text: &str, profile: &str) -> Option<Credentials> {
             settings.extend(line.split_once('=').map(|(key, value)| (key.trim(), value.trim().trim_matches('"'))));
         }
     }
-    let get = |name: &str| {
-        settings.iter().rfind(|(key, value)| key.eq_ignore_ascii_case(name) && !value.is_empty()).map(|found| found.1)
-    };
-    let (key, secret) = (get("aws_access_key_id")?, get("aws_secret_access_key")?);
-    Some(match get("aws_session_token") {
-        Some(token) => Credentials::new_with_token(key, secret, token),
-        None => Credentials::new(key, secret),
+    find_credentials(|name| {
+        let (_, value) = settings.iter().rfind(|(key, value)| key.eq_ignore_ascii_case(name) && !value.is_empty())?;
+        Some((*value).to_owned())
+    })
+}
+
+fn find_credentials(get: impl Fn(&str) -> Option<String>) -> Option<Credentials> {
+    Some(Credentials {
+        access_key: get("AWS_ACCESS_KEY_ID")?,
+        secret_key: get("AWS_SECRET_ACCESS_KEY")?,
+        session_token: get("AWS_SESSION_TOKEN"),
     })
 }
 
@@ -97,7 +104,8 @@ mod tests {
             [("default", Some(("a", "b=", None))), ("other", Some(("d", "e", Some("f")))), ("partial", None)]
         {
             let parsed = parse_credentials(text, profile);
-            assert_eq!(parsed.as_ref().map(|it| (it.key(), it.secret(), it.token())), expected);
+            let keys = parsed.as_ref().map(|it| (&*it.access_key, &*it.secret_key, it.session_token.as_deref()));
+            assert_eq!(keys, expected);
         }
     }
 }

@@ -45,7 +45,7 @@ impl Config {
     /// Each order builds its own clients, and so sees the host's current DNS servers and CA certificates.
     pub(super) fn http_client(&self) -> reqwest::ClientBuilder {
         let tls = self.tls.as_deref().cloned().unwrap_or_else(|| trusting(CaBundle::system()));
-        reqwest::Client::builder().redirect(reqwest::redirect::Policy::none()).tls_backend_preconfigured(tls)
+        http_client::builder().redirect(reqwest::redirect::Policy::none()).tls_backend_preconfigured(tls)
     }
 }
 

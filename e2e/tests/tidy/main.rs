@@ -9,8 +9,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Each crate's directory, its name, and the workspace crates that it may depend on besides `utils`. There are no
-/// cycles.
+/// Each crate's directory, its name, and the workspace crates that it may depend on besides [`COMMON_CRATES`].
+/// There are no cycles.
 const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
     (
         "cmd",
@@ -36,13 +36,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
     ("lib/api", "api", &[]),
     ("lib/client", "client", &["api", "codec"]),
     ("lib/codec", "codec", &["api"]),
+    ("lib/http-client", "http-client", &[]),
     ("lib/input", "input", &[]),
     ("lib/kinds", "kinds", &["api"]),
     ("lib/shared", "shared", &["api", "client"]),
     ("lib/tls-verify", "tls-verify", &[]),
     ("lib/utils", "utils", &[]),
     ("store", "store", &[]),
-    ("lib/backup", "backup", &[]),
+    ("lib/backup", "backup", &["tls-verify"]),
     ("scheduler", "scheduler", &["api", "client", "shared"]),
     ("controllers", "controllers", &["api", "client", "kinds", "shared", "tls-verify"]),
     ("node", "node", &["api", "client", "ingress", "input", "netdata", "shared", "tls-verify"]),
@@ -51,6 +52,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
     ("lib/workspace-hack", "workspace-hack", &[]),
     ("e2e", "e2e", &[]),
 ];
+const COMMON_CRATES: [&str; 2] = ["http-client", "utils"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace").to_owned()
@@ -110,10 +112,22 @@ fn crates_have_only_allowed_dependencies() {
         for line in table(folder, "dependencies") {
             let used = key(&line);
             assert!(
-                !workspace_crates.contains(&used) || used == "utils" || allowed.contains(&used),
+                !workspace_crates.contains(&used) || COMMON_CRATES.contains(&used) || allowed.contains(&used),
                 "{name} must not use {used}"
             );
         }
+    }
+}
+
+#[test]
+fn http_clients_share_one_resolver() {
+    let crates = ALLOWED_DEPENDENCIES.iter().filter(|(_, name, _)| !["e2e", "http-client"].contains(name));
+    let sources = crates.flat_map(|(folder, ..)| files(&root().join(folder).join("src"), "rs"));
+    for file in sources.filter(|file| !file.ends_with("tests.rs")) {
+        let source = fs::read_to_string(&file).expect("a source file");
+        let constructors = ["Client::builder()", "Client::new()", "ClientBuilder::new()"];
+        let builds_client = source.contains("reqwest") && constructors.iter().any(|call| source.contains(call));
+        assert!(!builds_client, "{}: use http_client::builder()", file.display());
     }
 }
 

@@ -35,6 +35,7 @@ const IMPURE: &[&str] = &[
     "thread::",
     "rand::",
     "getrandom",
+    "http_client",
     "reqwest",
     "ring::rand",
 ];

@@ -98,7 +98,7 @@ fn build_pools(ca: &[u8], identity: &[u8]) -> Result<Pools> {
     let identity =
         reqwest::Identity::from_pem(identity).map_err(|e| invalid("read the client certificate", e.into()))?;
     let builder = || {
-        reqwest::Client::builder()
+        http_client::builder()
             .tls_certs_only(ca.clone())
             .identity(identity.clone())
             .no_proxy()

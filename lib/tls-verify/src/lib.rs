@@ -1,5 +1,5 @@
-//! Verifies the TLS certificates of servers that users configure: webhooks, APIServices, ingress backends and
-//! image registries.
+//! Verifies the TLS certificates of servers that users configure: webhooks, APIServices, ingress backends, image
+//! registries and S3 endpoints.
 //!
 //! rustls' default verifier is not enough. Users expect what Go accepts, such as a self-signed CA certificate as the
 //! server's own or a P-521 key, and a BackendTLSPolicy names other identities than the server name.

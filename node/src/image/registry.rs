@@ -19,7 +19,7 @@ use reqwest::{
 use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
-use super::{Auth, Endpoint, resolver::RegistryResolver};
+use super::{Auth, Endpoint};
 
 /// Legitimate manifests and configs are kilobytes.
 pub(super) const MAX_DOCUMENT_BYTES: u64 = 4 << 20;
@@ -123,10 +123,9 @@ impl Registry {
     }
 
     fn with_timeouts(endpoint: &Endpoint, auth: Option<&Auth>, timeouts: Timeouts) -> Result<Registry, String> {
-        let http = reqwest::Client::builder()
+        let http = http_client::builder()
             .user_agent(concat!("minik8s/", env!("CARGO_PKG_VERSION")))
             .connect_timeout(timeouts.connect)
-            .dns_resolver(RegistryResolver)
             .redirect(redirects())
             .tls_backend_preconfigured(tls::client_config(&endpoint.tls)?);
         let base = endpoint.url();

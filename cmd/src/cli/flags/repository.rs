@@ -3,8 +3,11 @@
 use std::path::PathBuf;
 
 use anyhow::Result;
-use backup::{Location, Repository, Storage};
-use clap::Args;
+use backup::{BucketLookup, Location, Repository, Storage};
+use clap::{
+    Args,
+    builder::{PossibleValuesParser, TypedValueParser},
+};
 
 use super::Output;
 use crate::{commands::snapshot::passphrase::Passphrase, util::s3::S3Settings};
@@ -32,6 +35,13 @@ pub struct S3Args {
     /// CA certificates of the S3 endpoint, as PEM. Defaults to AWS_CA_BUNDLE, then to those of the system.
     #[arg(long, env = "MINIK8S_S3_CA_FILE", value_name = "FILE")]
     s3_ca_file: Option<PathBuf>,
+    /// Accept any certificate from the S3 endpoint. This is insecure: prefer --s3-ca-file.
+    #[arg(long, env = "MINIK8S_S3_SKIP_SSL_VERIFY")]
+    s3_skip_ssl_verify: bool,
+    /// Whether URLs have the S3 bucket in the host name (dns) or in the path.
+    #[arg(long, env = "MINIK8S_S3_BUCKET_LOOKUP_TYPE", default_value = "auto", value_name = "TYPE")]
+    #[arg(value_parser = bucket_lookup())]
+    s3_bucket_lookup_type: BucketLookup,
     /// S3 keys, in the format of ~/.aws/credentials. Defaults to AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
     #[arg(long, env = "MINIK8S_S3_CREDENTIALS_FILE", value_name = "FILE")]
     s3_credentials_file: Option<PathBuf>,
@@ -44,14 +54,6 @@ pub struct ListBackups {
     /// Output format.
     #[arg(short, long, value_enum, default_value = "text", value_name = "FORMAT")]
     pub output: Output,
-}
-
-#[derive(Args, Debug)]
-pub struct VerifyBackups {
-    #[command(flatten)]
-    pub repository: RepositoryArgs,
-    /// Backup to verify, as shown by `backup ls`. Defaults to the whole repository.
-    pub id: Option<String>,
 }
 
 impl RepositoryArgs {
@@ -86,7 +88,17 @@ impl S3Args {
             region: self.s3_region.clone(),
             ca_file: self.s3_ca_file.clone(),
             credentials_file: self.s3_credentials_file.clone(),
-            ..S3Settings::default()
+            credentials: None,
+            skip_tls_verify: self.s3_skip_ssl_verify,
+            lookup: self.s3_bucket_lookup_type,
         }
     }
+}
+
+pub fn bucket_lookup() -> impl TypedValueParser<Value = BucketLookup> {
+    PossibleValuesParser::new(["auto", "dns", "path"]).map(|name| match name.as_str() {
+        "dns" => BucketLookup::Dns,
+        "path" => BucketLookup::Path,
+        _ => BucketLookup::Auto,
+    })
 }

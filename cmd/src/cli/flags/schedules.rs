@@ -8,7 +8,7 @@ use clap::{Args, value_parser};
 
 use super::{
     Server,
-    repository::{RepositoryArgs, S3Args},
+    repository::{RepositoryArgs, S3Args, bucket_lookup},
     values::duration,
 };
 use crate::{
@@ -58,13 +58,16 @@ pub struct Schedules {
     /// Replaces --s3-ca-file for snapshots.
     #[arg(long, env = "MINIK8S_ETCD_S3_ENDPOINT_CA", value_name = "FILE")]
     etcd_s3_endpoint_ca: Option<PathBuf>,
+    /// Accept any certificate from --etcd-s3-endpoint. This is insecure: prefer --etcd-s3-endpoint-ca.
+    #[arg(long, env = "MINIK8S_ETCD_S3_SKIP_SSL_VERIFY")]
+    etcd_s3_skip_ssl_verify: bool,
     /// Replaces --s3-region for snapshots.
     #[arg(long, env = "MINIK8S_ETCD_S3_REGION", value_name = "NAME")]
     etcd_s3_region: Option<String>,
-    /// Whether URLs have --etcd-s3-bucket in the host name or in the path.
+    /// Replaces --s3-bucket-lookup-type for snapshots, unless it is auto.
     #[arg(long, env = "MINIK8S_ETCD_S3_BUCKET_LOOKUP_TYPE", default_value = "auto", value_name = "TYPE")]
-    #[arg(value_parser = ["auto", "dns", "path"])]
-    etcd_s3_bucket_lookup_type: String,
+    #[arg(value_parser = bucket_lookup())]
+    etcd_s3_bucket_lookup_type: BucketLookup,
     /// Access key for snapshots. Replaces --s3-credentials-file.
     #[arg(long, env = "MINIK8S_ETCD_S3_ACCESS_KEY", hide_env_values = true, value_name = "KEY")]
     etcd_s3_access_key: Option<String>,
@@ -128,21 +131,23 @@ impl Schedules {
             endpoint => endpoint,
         };
         let credentials = match (&self.etcd_s3_access_key, &self.etcd_s3_secret_key, &self.etcd_s3_session_token) {
-            (Some(key), Some(secret), Some(token)) => Some(Credentials::new_with_token(key, secret, token)),
-            (Some(key), Some(secret), None) => Some(Credentials::new(key, secret)),
+            (Some(key), Some(secret), token) => {
+                Some(Credentials { access_key: key.clone(), secret_key: secret.clone(), session_token: token.clone() })
+            }
             (None, None, None) => None,
             _ => bail!("set both --etcd-s3-access-key and --etcd-s3-secret-key"),
         };
+        let has_own_tls = self.etcd_s3_endpoint.is_some() || self.etcd_s3_endpoint_ca.is_some();
         Ok(S3Settings {
             endpoint,
             region: self.etcd_s3_region.clone().or(shared.region),
             ca_file: self.etcd_s3_endpoint_ca.clone().or(shared.ca_file),
+            skip_tls_verify: self.etcd_s3_skip_ssl_verify || (shared.skip_tls_verify && !has_own_tls),
             credentials,
             credentials_file: shared.credentials_file,
-            lookup: match self.etcd_s3_bucket_lookup_type.as_str() {
-                "dns" => BucketLookup::Dns,
-                "path" => BucketLookup::Path,
-                _ => BucketLookup::Auto,
+            lookup: match self.etcd_s3_bucket_lookup_type {
+                BucketLookup::Auto => shared.lookup,
+                lookup => lookup,
             },
         })
     }

@@ -137,7 +137,6 @@ pub(super) const SERVER: &[Flag] = &[
     value("etcd-snapshot-name", Refuse("snapshots are named by time; `minik8s snapshot save FILE` takes a name")),
     switch("etcd-snapshot-compress", Refuse("pipe `minik8s snapshot save -` into gzip")),
     value("etcd-snapshot-reconcile-interval", Refuse("`minik8s snapshot ls` reads the directory itself; remove it")),
-    switch("etcd-s3-skip-ssl-verify", Refuse("set --etcd-s3-endpoint-ca to the endpoint's CA certificate")),
     value("etcd-s3-proxy", Refuse("set HTTPS_PROXY in the server's environment")),
     value("etcd-s3-config-secret", Refuse("use the other --etcd-s3 flags, and --s3-credentials-file")),
     value("etcd-s3-timeout", Refuse("the timeout grows with the snapshot's size; remove it")),

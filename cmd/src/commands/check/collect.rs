@@ -134,7 +134,7 @@ pub async fn cluster(admin: &AdminClient) -> Result<Cluster> {
 async fn probe_endpoint(url: &str, probe_paths: &[&str]) -> Result<EndpointProbe> {
     // No credentials are sent, so the server's certificate need not be verified.
     let client =
-        reqwest::Client::builder().no_proxy().timeout(PROBE_TIMEOUT).tls_danger_accept_invalid_certs(true).build()?;
+        http_client::builder().no_proxy().timeout(PROBE_TIMEOUT).tls_danger_accept_invalid_certs(true).build()?;
     let mut anonymous_statuses = Vec::new();
     for path in probe_paths {
         let response = client.get(format!("{url}{path}")).send().await?;

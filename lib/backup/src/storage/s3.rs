@@ -1,187 +1,234 @@
 //! Stores objects in an S3 bucket.
+//!
+//! `object_store` builds and signs the requests, and parses the responses. This module adds what it lacks: retries
+//! that follow `Retry-After`, checks for damage in transit, and errors that users can act on.
 
+mod config;
+mod failure;
+mod listing;
+mod retry;
+#[cfg(test)]
+mod tests;
 mod transport;
 
-use std::{fmt, ops::Range, time::Duration};
+use std::{fmt, ops::Range, sync::mpsc};
 
+use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use reqwest::{Method, StatusCode, Url};
-use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle, actions::ListObjectsV2};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use jiff::Timestamp;
+use md5::{Digest, Md5};
+use object_store::{
+    ClientOptions, ObjectMeta, ObjectStoreExt, RetryConfig,
+    aws::{AmazonS3, AmazonS3Builder},
+    list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore},
+    path::Path,
+};
+use utils::RuntimeThread;
 
-use self::transport::{Request, Response, Transport};
+pub use self::config::{BucketLookup, Credentials, S3Config};
+use self::{failure::Failure, retry::Retrier, transport::Transport};
 use super::{Backend, Object};
-use crate::{BucketPath, Error, Result};
+use crate::{BucketPath, Error, Result, session::hash};
 
-/// Outlasts a request's retries.
-const SIGNATURE_LIFETIME: Duration = Duration::from_secs(3600);
 /// Ten million objects. Ends a listing whose pages repeat.
 const MAX_PAGES: usize = 10_000;
-
-pub struct S3Config {
-    /// A URL, or a host for HTTPS. `None` is Amazon S3.
-    pub endpoint: Option<String>,
-    pub region: String,
-    pub credentials: Credentials,
-    /// Replaces the system's certificate authorities.
-    pub ca_pem: Option<Vec<u8>>,
-    pub lookup: BucketLookup,
-}
-
-/// Whether a URL has the bucket in its host name or in its path.
-#[derive(Debug, Clone, Copy, Default)]
-pub enum BucketLookup {
-    #[default]
-    Auto,
-    Dns,
-    Path,
-}
+/// Enough for two equal responses in a row while other processes write, or while every third response is damaged.
+const MAX_READS: usize = 30;
+/// S3's limit.
+const MAX_KEY_BYTES: usize = 1024;
 
 pub struct S3 {
     path: BucketPath,
-    bucket: Bucket,
-    credentials: Credentials,
-    transport: Transport,
+    endpoint: String,
+    builder: AmazonS3Builder,
+    retrier: Retrier,
+    /// Keeps bulk transfers off the API server's threads.
+    runtime: RuntimeThread,
 }
 
 impl S3 {
     pub fn new(path: BucketPath, config: S3Config) -> Result<S3> {
-        let bucket = bucket(&path.bucket, &config).map_err(|message| Error::Invalid(message.to_owned()))?;
-        let transport = Transport::new(bucket.base_url(), config.ca_pem.as_deref())?;
-        Ok(S3 { path, bucket, credentials: config.credentials, transport })
-    }
-
-    fn full_key(&self, key: &str) -> String {
-        format!("{}{key}", self.path.prefix)
-    }
-
-    fn error(&self, operation: &'static str, key: &str, reason: String) -> Error {
-        Error::Storage { operation, location: format!("{self}/{key}"), reason }
-    }
-
-    /// Returns the body of a successful response. S3's own message is left out, because it may quote the request.
-    fn body(&self, operation: &'static str, key: &str, response: Response) -> Result<Bytes> {
-        if response.status.is_success() {
-            return Ok(response.body);
+        let url = config.bucket_url(&path.bucket)?;
+        config.credentials.validate()?;
+        let mut builder = AmazonS3Builder::new()
+            .with_http_connector(Transport::new(config.verifier(&url)?)?)
+            .with_bucket_name(&path.bucket)
+            .with_region(config.region)
+            // In either addressing style, the URL already has the bucket.
+            .with_endpoint(url.as_str().trim_end_matches('/'))
+            .with_virtual_hosted_style_request(true)
+            // Google Cloud Storage has no DeleteObjects.
+            .with_disable_bulk_delete(true)
+            .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
+            // Only without keys would the library ask an instance metadata service.
+            .with_access_key_id(config.credentials.access_key)
+            .with_secret_access_key(config.credentials.secret_key);
+        if let Some(token) = config.credentials.session_token {
+            builder = builder.with_token(token);
         }
-        let (status, code) = (response.status, response.error_code());
-        let advice = match (status.as_u16(), code) {
-            (507, _) | (_, "QuotaExceeded" | "XMinioAdminBucketQuotaExceeded") => {
-                return Err(Error::Full(self.to_string()));
+        let runtime = RuntimeThread::start("s3").map_err(config::invalid)?;
+        Ok(S3 { path, endpoint: url.origin().ascii_serialization(), builder, retrier: Retrier::default(), runtime })
+    }
+
+    /// `Path::from` would escape some characters, and so name another object.
+    fn object_path(&self, key: &str) -> Result<Path> {
+        let path = Path::parse(format!("{}{key}", self.path.prefix)).ok();
+        path.filter(|path| path.as_ref().len() <= MAX_KEY_BYTES).ok_or_else(|| {
+            Error::Invalid(format!("a path in a bucket cannot have control characters or exceed {MAX_KEY_BYTES} bytes"))
+        })
+    }
+
+    /// Sends a request, with retries. Each attempt is signed anew, and the signature covers `headers`.
+    fn send<T, F>(&self, path: &Path, headers: HeaderMap, request: impl Fn(AmazonS3, Path) -> F) -> Result<T, Failure>
+    where
+        T: Send + 'static,
+        F: Future<Output = object_store::Result<T>> + Send + 'static,
+    {
+        // All of these clients share the transport's connections.
+        let client = self.builder.clone().with_client_options(ClientOptions::new().with_default_headers(headers));
+        let client = client.build()?;
+        self.retrier.run(&self.endpoint, || {
+            let response = request(client.clone(), path.clone());
+            let (sender, receiver) = mpsc::sync_channel(1);
+            // Unlike `block_on`, this also works when an async task drops a lock.
+            self.runtime.handle.spawn(async move { drop(sender.send(response.await)) });
+            Ok(receiver.recv().map_err(|_| Failure::Malformed)??)
+        })
+    }
+
+    /// Reads a page until two responses in a row agree. A listing has no checksum, and a prune that overlooks a backup
+    /// deletes its data. Tokens may differ for the same page, so those of both responses are followed in turn.
+    fn list_page(&self, folder: &Path, tokens: &mut [Option<String>; 2]) -> Result<Vec<ObjectMeta>, Failure> {
+        let mut previous: Option<PaginatedListResult> = None;
+        for attempt in 0..MAX_READS {
+            let page = self.send(folder, HeaderMap::new(), |client, folder| {
+                let prefix = (!folder.as_ref().is_empty()).then(|| format!("{folder}/"));
+                let options = PaginatedListOptions { page_token: tokens[attempt % 2].clone(), ..Default::default() };
+                async move {
+                    let mut page = client.list_paginated(prefix.as_deref(), options).await?;
+                    page.page_token = page.page_token.filter(|token| !token.is_empty());
+                    Ok(page)
+                }
+            })?;
+            if let Some(previous) = previous
+                && previous.result.objects == page.result.objects
+                && previous.page_token.is_some() == page.page_token.is_some()
+            {
+                *tokens = [previous.page_token, page.page_token];
+                return Ok(page.result.objects);
             }
-            (_, "NoSuchBucket") => "the bucket does not exist; create it first",
-            (_, "InvalidAccessKeyId" | "SignatureDoesNotMatch") => "check the access key and the secret key",
-            (_, "ExpiredToken" | "InvalidToken") => "renew the session token",
-            (401 | 403, _) => "check the credentials, their permissions and this machine's clock",
-            (429 | 500.., _) => "try again later",
-            _ => "check the endpoint and the region",
+            previous = Some(page);
+        }
+        Err(Failure::Inconsistent)
+    }
+
+    fn listed_object(&self, listed: &ObjectMeta) -> Option<Object> {
+        Some(Object {
+            key: listed.location.as_ref().strip_prefix(&self.path.prefix)?.to_owned(),
+            size: listed.size,
+            modified: Timestamp::from_microsecond(listed.last_modified.timestamp_micros()).ok()?,
+        })
+    }
+
+    /// Reads an object until it matches its name, its ETag or the previous response. An ETag need not be an MD5 digest,
+    /// and an object that is damaged in the bucket is for the caller to report.
+    fn get_whole(&self, path: &Path) -> Result<Bytes, Failure> {
+        let mut previous = None;
+        for _ in 0..MAX_READS {
+            let (etag, content) = self.send(path, HeaderMap::new(), |client, path| async move {
+                let response = client.get(&path).await?;
+                Ok((response.meta.e_tag.clone().unwrap_or_default(), response.bytes().await?))
+            })?;
+            let digest = hash(&content);
+            if path.filename() == Some(digest.to_hex().as_str())
+                || previous == Some(digest)
+                || etag.trim_matches('"').eq_ignore_ascii_case(&format!("{:x}", Md5::digest(&content)))
+            {
+                return Ok(content);
+            }
+            previous = Some(digest);
+        }
+        Err(Failure::Inconsistent)
+    }
+
+    /// S3 has no checksum for a range, so the caller verifies it.
+    fn get_range(&self, path: &Path, Range { start, end }: Range<u64>) -> Result<Bytes, Failure> {
+        let request = |client: AmazonS3, path: Path| async move { client.get_range(&path, start..end).await };
+        match self.send(path, HeaderMap::new(), request) {
+            Err(Failure::Status(response)) if response.status == StatusCode::RANGE_NOT_SATISFIABLE => Ok(Bytes::new()),
+            Err(Failure::RangeIgnored(content)) => {
+                let clamp = |offset: u64| content.len().min(offset as usize);
+                Ok(Bytes::copy_from_slice(&content[clamp(start)..clamp(end)]))
+            }
+            result => result,
+        }
+    }
+
+    fn error(&self, operation: &'static str, key: &str, failure: Failure) -> Error {
+        let reason = match failure {
+            Failure::Unreachable(reason) | Failure::Interrupted(reason) => {
+                return Error::Unreachable { endpoint: self.endpoint.clone(), reason };
+            }
+            Failure::Status(response) if response.is_full() => return Error::Full(self.to_string()),
+            Failure::Status(ref response) => format!("{failure}: {}", response.advice()),
+            _ => format!("{failure}: check the endpoint, and any proxy in front of it"),
         };
-        let answer = if code.is_empty() { status.to_string() } else { format!("{} {code}", status.as_u16()) };
-        Err(self.error(operation, key, format!("S3 responded with {answer}: {advice}")))
+        Error::Storage { operation, location: format!("{self}/{key}"), reason }
     }
 }
 
 impl Backend for S3 {
     fn list(&self, folder: &str) -> Result<Vec<Object>> {
-        let invalid = || self.error("list", folder, "the response is not an S3 listing: check the endpoint".to_owned());
-        let mut action = self.bucket.list_objects_v2(Some(&self.credentials));
-        action.with_prefix(self.full_key(folder) + if folder.is_empty() { "" } else { "/" });
+        let error = |failure| self.error("list", folder, failure);
+        let path = self.object_path(folder)?;
+        let mut tokens = [None, None];
         let mut objects = Vec::new();
         for _ in 0..MAX_PAGES {
-            let response = self.transport.send(Request::new(Method::GET, action.sign(SIGNATURE_LIFETIME)))?;
-            let body = self.body("list", folder, response)?;
-            let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&body)).map_err(|_| invalid())?;
-            for item in page.contents {
-                objects.push(Object {
-                    key: item.key.strip_prefix(&self.path.prefix).ok_or_else(invalid)?.to_owned(),
-                    size: item.size.unwrap_or(0),
-                    modified: item.last_modified.and_then(|time| time.parse().ok()).ok_or_else(invalid)?,
-                });
+            for listed in self.list_page(&path, &mut tokens).map_err(error)? {
+                objects.push(self.listed_object(&listed).ok_or_else(|| error(Failure::Malformed))?);
             }
-            let Some(token) = page.next_continuation_token else { return Ok(objects) };
-            action.with_continuation_token(token);
+            if tokens[0].is_none() {
+                return Ok(objects);
+            }
         }
-        Err(invalid())
+        Err(error(Failure::Malformed))
     }
 
     fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>> {
-        let url = self.bucket.get_object(Some(&self.credentials), &self.full_key(key)).sign(SIGNATURE_LIFETIME);
-        let response = self.transport.send(Request { range: range.clone(), ..Request::new(Method::GET, url) })?;
-        match (response.status, range) {
-            _ if response.is_missing_key() => Ok(None),
-            (StatusCode::RANGE_NOT_SATISFIABLE, _) => Ok(Some(Bytes::new())),
-            // HTTP lets a server ignore the range.
-            (StatusCode::OK, Some(range)) => {
-                let clamp = |offset: u64| response.body.len().min(offset as usize);
-                Ok(Some(Bytes::copy_from_slice(&response.body[clamp(range.start)..clamp(range.end)])))
-            }
-            _ => self.body("read", key, response).map(Some),
+        let path = self.object_path(key)?;
+        let content = match range {
+            Some(range) => self.get_range(&path, range),
+            None => self.get_whole(&path),
+        };
+        match content {
+            Err(Failure::Status(response)) if response.is_missing_key() => Ok(None),
+            content => content.map(Some).map_err(|failure| self.error("read", key, failure)),
         }
     }
 
     fn put(&self, key: &str, content: Bytes) -> Result<()> {
-        let url = self.bucket.put_object(Some(&self.credentials), &self.full_key(key)).sign(SIGNATURE_LIFETIME);
-        let response = self.transport.send(Request { body: Some(content), ..Request::new(Method::PUT, url) })?;
-        self.body("write", key, response).map(drop)
+        // Not every service checks the SHA-256 digest in the signature, or accepts the newer checksum headers.
+        let digest = HeaderValue::try_from(BASE64_STANDARD.encode(Md5::digest(&content))).expect("base64 is ASCII");
+        let headers = HeaderMap::from_iter([(HeaderName::from_static("content-md5"), digest)]);
+        let written = self.send(&self.object_path(key)?, headers, |client, path| {
+            let content = content.clone();
+            async move { client.put(&path, content.into()).await }
+        });
+        written.map(drop).map_err(|failure| self.error("write", key, failure))
     }
 
     fn delete(&self, key: &str) -> Result<()> {
-        let url = self.bucket.delete_object(Some(&self.credentials), &self.full_key(key)).sign(SIGNATURE_LIFETIME);
-        let response = self.transport.send(Request::new(Method::DELETE, url))?;
-        if response.is_missing_key() { Ok(()) } else { self.body("delete", key, response).map(drop) }
+        let request = |client: AmazonS3, path: Path| async move { client.delete(&path).await };
+        match self.send(&self.object_path(key)?, HeaderMap::new(), request) {
+            Err(Failure::Status(response)) if response.is_missing_key() => Ok(()),
+            result => result.map_err(|failure| self.error("delete", key, failure)),
+        }
     }
 }
 
 impl fmt::Display for S3 {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.path)
-    }
-}
-
-fn bucket(name: &str, S3Config { endpoint, region, lookup, .. }: &S3Config) -> Result<Bucket, &'static str> {
-    const INVALID: &str = "the S3 endpoint must be HOST[:PORT], or an https:// or http:// URL without credentials";
-    if region.is_empty() || !region.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)) {
-        return Err("the S3 region must be a name such as us-east-1");
-    }
-    let url = match endpoint.as_deref() {
-        // Amazon's global endpoint only redirects to that of the region.
-        None | Some("s3.amazonaws.com") => format!("https://s3.{region}.amazonaws.com"),
-        Some(url) if url.contains("://") => url.to_owned(),
-        Some(host) => format!("https://{host}"),
-    };
-    let url = Url::parse(&url).ok().filter(|url| url.username().is_empty() && url.password().is_none());
-    let url = url.ok_or(INVALID)?;
-    let is_amazon = url.domain().is_some_and(|domain| domain.ends_with(".amazonaws.com"));
-    let style = match lookup {
-        BucketLookup::Dns => UrlStyle::VirtualHost,
-        // Amazon's wildcard certificate does not cover a name with dots.
-        BucketLookup::Auto if is_amazon && !name.contains('.') => UrlStyle::VirtualHost,
-        BucketLookup::Auto | BucketLookup::Path => UrlStyle::Path,
-    };
-    Bucket::new(url, style, name.to_owned(), region.clone()).map_err(|_| INVALID)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn derives_bucket_url() {
-        for (name, endpoint, expected) in [
-            ("b", None, Some("https://b.s3.eu-west-1.amazonaws.com/")),
-            ("b.c", None, Some("https://s3.eu-west-1.amazonaws.com/b.c/")),
-            ("b", Some("nas.test:9000"), Some("https://nas.test:9000/b/")),
-            ("b", Some("http://nas.test"), Some("http://nas.test/b/")),
-            ("b", Some("ftp://nas.test"), None),
-            ("b", Some("https://key:secret@nas.test"), None),
-        ] {
-            let config = S3Config {
-                endpoint: endpoint.map(str::to_owned),
-                region: "eu-west-1".to_owned(),
-                credentials: Credentials::new("key", "secret"),
-                ca_pem: None,
-                lookup: BucketLookup::Auto,
-            };
-            assert_eq!(bucket(name, &config).ok().map(|bucket| bucket.base_url().to_string()).as_deref(), expected);
-        }
     }
 }

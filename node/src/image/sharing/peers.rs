@@ -130,7 +130,7 @@ impl Peers {
         let chain = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>().ok()?;
         let key = PrivateKeyDer::from_pem_slice(&pem).ok()?;
         let tls = tls_verify::Verifier::insecure().into_config().with_client_auth_cert(chain, key).ok()?;
-        let builder = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
+        let builder = http_client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
         // An idle connection would occupy one of the peer's connection slots.
         builder.pool_max_idle_per_host(0).tls_backend_preconfigured(tls).build().ok()
     }

@@ -1,10 +1,10 @@
-//! Resolves registry hosts through `/etc/hosts` and the host's DNS servers.
+//! Resolves names through `/etc/hosts` and the host's DNS servers.
 
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::BoxFuture};
 use hickory_resolver::config::ResolverConfig;
 use hickory_resolver::lookup_ip::LookupIp;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
@@ -18,26 +18,33 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(7);
 const DUAL_STACK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Rereads the resolver configuration on each lookup, because it changes with the network.
-pub(super) struct RegistryResolver;
+pub(crate) struct HostResolver;
 
-impl Resolve for RegistryResolver {
+impl Resolve for HostResolver {
     fn resolve(&self, name: Name) -> Resolving {
-        Box::pin(async move {
-            // First try `/etc/hosts` and `localhost` alone (the default config has no name servers): the host's DNS
-            // servers may be absent or unresponsive.
-            let found = match lookup(resolver_builder(ResolverConfig::default()), name.as_str(), LOOKUP_TIMEOUT).await {
-                Ok(found) => found,
-                Err(_) => lookup(TokioResolver::builder_tokio()?, name.as_str(), LOOKUP_TIMEOUT).await?,
-            };
-            Ok(Box::new(found.into_iter()) as Addrs)
-        })
+        let found = resolve(name.as_str().to_owned());
+        Box::pin(async move { Ok(Box::new(found.await?.into_iter()) as Addrs) })
     }
+}
+
+/// Returns addresses with the port 0. The future is boxed, so that other crates do not compile hickory's again.
+pub(crate) fn resolve(name: String) -> BoxFuture<'static, Result<Vec<SocketAddr>, String>> {
+    Box::pin(async move {
+        // First try `/etc/hosts` and `localhost` alone (the default config has no name servers): the host's DNS
+        // servers may be absent or unresponsive.
+        if let Ok(found) = lookup(resolver_builder(ResolverConfig::default()), &name, LOOKUP_TIMEOUT).await {
+            return Ok(found);
+        }
+        let system = TokioResolver::builder_tokio().map_err(|error| format!("cannot use /etc/resolv.conf: {error}"))?;
+        lookup(system, &name, LOOKUP_TIMEOUT).await
+    })
 }
 
 fn resolver_builder(config: ResolverConfig) -> ResolverBuilder<TokioRuntimeProvider> {
     TokioResolver::builder_with_config(config, TokioRuntimeProvider::default())
 }
 
+#[allow(clippy::disallowed_methods, reason = "a lookup ends in real time")]
 async fn lookup(
     mut builder: ResolverBuilder<TokioRuntimeProvider>,
     name: &str,
