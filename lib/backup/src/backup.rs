@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use rustic_core::{TreeId, repofile::SnapshotFile};
+use serde_json::Value;
 
-use crate::{Error, MissingVolume, Result, Volumes};
+use crate::{Error, MissingVolume, Result, Volumes, order::Position};
 
 /// Marks our snapshots. Those of other programs in the same repository are left alone.
 pub(crate) const TAG: &str = "minik8s";
@@ -14,10 +15,15 @@ pub(crate) const INCOMPLETE_TAG: &str = "minik8s-incomplete";
 pub(crate) const SCHEDULED_TAG: &str = "scheduled";
 /// As restic prints IDs.
 const SHORT_ID_LENGTH: usize = 8;
+/// Clocks that differ by less are not considered wrong.
+pub(crate) const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_hours(1);
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct NewBackup {
     pub cluster: String,
+    /// That of the store. A restore increases it, so it tells a copy of a cluster from the original.
+    pub generation: u64,
+    pub revision: u64,
     pub time: Timestamp,
     /// Only scheduled backups expire.
     pub scheduled: bool,
@@ -36,12 +42,18 @@ pub struct Backup {
     pub incomplete: bool,
     /// `None` for a backup of an earlier release.
     pub(crate) volumes: Option<Volumes>,
+    pub(crate) position: Option<Position>,
     pub(crate) tree: TreeId,
 }
 
 impl Backup {
     pub fn short_id(&self) -> &str {
         self.id.get(..SHORT_ID_LENGTH).unwrap_or(&self.id)
+    }
+
+    /// See [`NewBackup::generation`]. `None` for a backup of an earlier release.
+    pub fn generation(&self) -> Option<u64> {
+        self.position.as_ref().map(|position| position.generation)
     }
 
     pub fn missing_volumes(&self) -> &[MissingVolume] {
@@ -55,6 +67,7 @@ impl Backup {
 
     pub(crate) fn of(snapshot: SnapshotFile) -> Backup {
         let summary = snapshot.summary.as_ref();
+        let description: Option<Value> = snapshot.description.as_deref().and_then(|it| serde_json::from_str(it).ok());
         Backup {
             id: snapshot.id.to_hex().as_str().to_owned(),
             time: snapshot.time.timestamp(),
@@ -63,7 +76,8 @@ impl Backup {
             bytes: summary.map_or(0, |summary| summary.total_bytes_processed),
             added_bytes: summary.map_or(0, |summary| summary.data_added_packed),
             incomplete: snapshot.tags.contains(INCOMPLETE_TAG),
-            volumes: snapshot.description.as_deref().and_then(Volumes::from_description),
+            volumes: description.as_ref().and_then(Volumes::from_description),
+            position: description.as_ref().and_then(Position::from_description),
             tree: snapshot.tree,
             cluster: snapshot.hostname,
         }
@@ -72,7 +86,7 @@ impl Backup {
 
 #[derive(Debug, Default)]
 pub struct Listing {
-    /// Oldest first.
+    /// In the order in which they were made, whatever their times.
     pub backups: Vec<Backup>,
     /// The IDs of the backups whose description cannot be read.
     pub damaged: Vec<String>,
@@ -107,27 +121,46 @@ impl Listing {
             return Err(needs_id("the repository has backups of several clusters"));
         }
         let latest = self.backups.iter().rfind(|backup| cluster.is_none_or(|cluster| backup.cluster == cluster));
-        latest.ok_or_else(|| needs_id("the repository has only backups of other clusters"))
+        let latest = latest.ok_or_else(|| needs_id("the repository has only backups of other clusters"))?;
+        let of_cluster = self.backups.iter().rev().filter(|backup| backup.cluster == latest.cluster);
+        let mut generations = of_cluster.filter_map(Backup::generation).skip(1);
+        if generations.next() != latest.generation() && generations.any(|it| Some(it) == latest.generation()) {
+            return Err(needs_id("both the cluster and a restored copy of it have made backups lately"));
+        }
+        Ok(latest)
     }
 
-    /// Returns the backups of a backup's cluster that precede it, the newest first.
+    /// Fails if `latest` may be the last only because an earlier release made it under a fast clock.
+    pub fn check_date(&self, latest: &Backup, now: Timestamp) -> Result<()> {
+        let is_future = |backup: &Backup| backup.time.duration_since(now) > MAX_CLOCK_SKEW;
+        let mut ordered_by_time = self.before(latest).take_while(|backup| backup.position.is_none());
+        if latest.position.is_none() && is_future(latest) && ordered_by_time.any(|backup| !is_future(backup)) {
+            let id = latest.short_id();
+            return Err(needs_id(&format!("backup {id} is dated in the future, and may not be the latest")));
+        }
+        Ok(())
+    }
+
+    /// Returns the backups of a backup's cluster that precede it, the newest first. Those of its copies are left out.
     pub fn before<'a>(&'a self, backup: &'a Backup) -> impl Iterator<Item = &'a Backup> {
         let from_backup = self.backups.iter().rev().skip_while(move |it| it.id != backup.id);
-        from_backup.skip(1).filter(move |it| it.cluster == backup.cluster)
+        let max_generation = Some(backup.generation().unwrap_or(u64::MAX));
+        from_backup.skip(1).filter(move |it| it.cluster == backup.cluster && it.generation() <= max_generation)
     }
 
-    /// Returns the scheduled backups of `latest`'s cluster, except for these:
+    /// Returns the scheduled backups of `latest`'s cluster and generation that precede it, except for these:
     ///
     /// - the newest `keep`, and for each volume that one of them lacks, the newest earlier backup that has it
     /// - the newest `keep` complete ones
     ///
     /// A restored volume keeps a backup for each of its names: the former one may still belong to another claim.
     ///
-    /// `latest` counts as the newest even if the clock was set back.
-    pub(crate) fn expired(&self, latest: &Backup, keep: usize) -> Vec<&Backup> {
-        let counts = |backup: &&Backup| backup.scheduled && backup.cluster == latest.cluster && backup.id != latest.id;
-        let others = self.backups.iter().rev().filter(counts);
-        let newest_first: Vec<&Backup> = [latest].into_iter().chain(others.clone()).collect();
+    /// A restored cluster cannot know whether its original still runs. So backups that name no generation expire only
+    /// in a cluster that was never restored.
+    pub(crate) fn expired<'a>(&'a self, latest: &'a Backup, keep: usize) -> Vec<&'a Backup> {
+        let generation = |backup: &Backup| backup.generation().unwrap_or(0);
+        let others = self.before(latest).filter(|backup| backup.scheduled && generation(backup) == generation(latest));
+        let newest_first: Vec<&Backup> = [latest].into_iter().chain(others).collect();
         let complete = newest_first.iter().filter(|backup| !backup.incomplete);
         let mut kept: BTreeSet<&str> = complete.take(keep).map(|backup| backup.id.as_str()).collect();
         for (position, backup) in newest_first.iter().enumerate().take(keep) {
@@ -137,7 +170,7 @@ impl Listing {
                 kept.extend(last_copy.map(|earlier| earlier.id.as_str()));
             }
         }
-        others.filter(|backup| !kept.contains(backup.id.as_str())).collect()
+        newest_first.into_iter().skip(1).filter(|backup| !kept.contains(backup.id.as_str())).collect()
     }
 }
 
@@ -168,6 +201,43 @@ mod tests {
         assert!(["", "a", "c"].iter().all(|id| listing.by_id(id).is_err()));
         listing.damaged.push("a4".to_owned());
         assert!(listing.latest(Some("a")).is_err() && listing.by_id("a3").is_ok());
+    }
+
+    /// Each digit is the generation of a scheduled backup, and `-` is one of an earlier release. They are a day apart.
+    fn history(generations: &str) -> Listing {
+        let backups = generations.chars().zip(0..).map(|(generation, day): (char, i64)| Backup {
+            id: day.to_string(),
+            time: Timestamp::constant(day * 86_400, 0),
+            scheduled: true,
+            position: generation.to_digit(10).map(|it| Position { generation: it.into(), ..Position::default() }),
+            ..Backup::default()
+        });
+        Listing { backups: backups.collect(), damaged: Vec::new() }
+    }
+
+    #[test]
+    fn copy_and_original_expire_only_their_own_backups() {
+        for (generations, expected) in [("-0011", "3"), ("-0110", "1 0"), ("--1", ""), ("112", "")] {
+            let listing = history(generations);
+            let expired = listing.expired(listing.backups.last().unwrap(), 1);
+            assert_eq!(Vec::from_iter(expired.into_iter().map(Backup::short_id)).join(" "), expected, "{generations}");
+        }
+    }
+
+    #[test]
+    fn latest_is_ambiguous_while_a_copy_and_its_original_alternate() {
+        for (generations, is_clear) in [("001", true), ("010", false), ("0101", false), ("0100", true), ("1-1", true)] {
+            assert_eq!(history(generations).latest(None).is_ok(), is_clear, "{generations}");
+        }
+    }
+
+    #[test]
+    fn future_date_matters_only_where_it_decides_the_order() {
+        for (generations, today, is_clear) in [("--", 0, false), ("--", 1, true), ("--", -9, true), ("-0", 0, true)] {
+            let listing = history(generations);
+            let checked = listing.check_date(&listing.backups[1], Timestamp::constant(today * 86_400, 0));
+            assert_eq!(checked.is_ok(), is_clear, "{generations} {today}");
+        }
     }
 
     /// Each letter of a run is a volume: in lower case if it was saved, and in upper case if it is missing. The
@@ -226,7 +296,7 @@ mod tests {
     #[test]
     fn only_scheduled_backups_of_the_cluster_expire() {
         let listing = listing();
-        for (latest, keep, expected) in [("a3", 3, ""), ("a3", 2, "a1"), ("a3", 1, "a2 a1"), ("a1", 2, "a2")] {
+        for (latest, keep, expected) in [("a3", 3, ""), ("a3", 2, "a1"), ("a3", 1, "a2 a1"), ("a2", 1, "a1")] {
             let expired = listing.expired(listing.by_id(latest).unwrap(), keep);
             assert_eq!(Vec::from_iter(expired.iter().map(|backup| backup.short_id())).join(" "), expected);
         }

@@ -105,10 +105,7 @@ impl Entry {
             Kind::Directory => (NodeType::Dir, GO_DIRECTORY),
             Kind::File { .. } | Kind::SparseFile { .. } => (NodeType::File, 0),
             Kind::Symlink { target } => (NodeType::from_link(target), GO_SYMLINK),
-            Kind::HardLink { target } => {
-                let root: PathBuf = self.path.components().skip(1).map(|_| Component::ParentDir).collect();
-                (NodeType::from_link(&root.join(target)), GO_SYMLINK)
-            }
+            Kind::HardLink { target } => (NodeType::from_link(&relative_link(&self.path, target)), GO_SYMLINK),
             Kind::Fifo => (NodeType::Fifo, GO_FIFO),
             Kind::CharDevice { device } => (NodeType::Chardev { device: *device }, GO_DEVICE | GO_CHAR_DEVICE),
             Kind::BlockDevice { device } => (NodeType::Dev { device: *device }, GO_DEVICE),
@@ -137,8 +134,7 @@ impl Entry {
             NodeType::Dir => Kind::Directory,
             NodeType::File => Kind::File { size: meta.size },
             NodeType::Symlink { .. } if meta.links == HARD_LINK_MARK => {
-                let target: PathBuf = node_type.to_link().iter().skip_while(|part| *part == "..").collect();
-                is_plain(&target).then_some(Kind::HardLink { target })?
+                Kind::HardLink { target: resolve_link(&path, node_type.to_link())? }
             }
             NodeType::Symlink { .. } => Kind::Symlink { target: node_type.to_link().to_owned() },
             NodeType::Fifo => Kind::Fifo,
@@ -161,6 +157,41 @@ impl Entry {
     }
 }
 
+/// Returns the shortest link from `path` to `target`. It stays within their volume, which can then be moved.
+fn relative_link(path: &Path, target: &Path) -> PathBuf {
+    let dir = path.parent().unwrap_or(path);
+    let shared = dir.iter().zip(target).take_while(|(a, b)| a == b).count();
+    let up = dir.components().skip(shared).map(|_| Component::ParentDir);
+    up.chain(target.components().skip(shared)).collect()
+}
+
+/// Reverses [`relative_link`]. The links of earlier releases lead through the root of the backup.
+fn resolve_link(path: &Path, link: &Path) -> Option<PathBuf> {
+    let levels = link.components().take_while(|part| *part == Component::ParentDir).count();
+    let rest: PathBuf = link.components().skip(levels).collect();
+    let dir = path.ancestors().nth(levels + 1)?;
+    is_plain(&rest).then(|| dir.join(rest))
+}
+
 fn is_plain(path: &Path) -> bool {
     path.file_name().is_some() && path.components().all(|part| matches!(part, Component::Normal(_)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hard_links_stay_within_their_volume() {
+        let path = Path::new("volumes/v/d/link");
+        for (target, link) in [("volumes/v/d/a", "a"), ("volumes/v/a", "../a"), ("volumes/v/c/a", "../c/a")] {
+            assert_eq!(relative_link(path, target.as_ref()), Path::new(link));
+            for link in [link.to_owned(), format!("../../../{target}")] {
+                assert_eq!(resolve_link(path, link.as_ref()), Some(target.into()));
+            }
+        }
+        for link in ["../../../../a", "/a", "a/../b", ".."] {
+            assert_eq!(resolve_link(path, link.as_ref()), None, "{link}");
+        }
+    }
 }

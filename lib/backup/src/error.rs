@@ -9,7 +9,7 @@ pub enum Error {
     /// A setting, or the choice of a backup, is not valid.
     #[error("{0}")]
     Invalid(String),
-    #[error("there is no backup repository in {0}: check the location, or create one with `minik8s backup create`")]
+    #[error("there is no backup repository in {0}: check the location, and that its file system is mounted")]
     NoRepository(String),
     #[error("wrong passphrase for the repository {0}: use the one that it was created with")]
     WrongPassphrase(String),
@@ -23,7 +23,7 @@ pub enum Error {
     Damaged { object: String, problem: &'static str },
     #[error("another process has locked the repository {0}: try again later")]
     Locked(String),
-    #[error("the lock on the repository {0} was not renewed in time: try again")]
+    #[error("the lock on the repository {0} was lost, as after an outage or a jump of the clock: try again")]
     LockExpired(String),
     #[error("the backup does not contain {0:?}")]
     PathNotFound(PathBuf),

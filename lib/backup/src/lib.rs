@@ -2,10 +2,13 @@
 //!
 //! `rustic_core` implements the format. This crate adds the storage, streams, locks and errors that users can act on.
 
+mod archiver;
 mod backup;
+mod collision;
 mod entry;
 mod error;
 mod lock;
+mod order;
 mod read_ahead;
 mod reader;
 mod repository;
@@ -24,11 +27,10 @@ pub use entry::{Entry, Kind};
 pub use error::{Error, Result};
 pub use reader::{Reader, Visitor};
 pub use repository::Repository;
-pub use rusty_s3::Credentials;
 pub use storage::{
     Object, Storage,
     location::{BucketPath, Location},
-    s3::{BucketLookup, S3Config},
+    s3::{BucketLookup, Credentials, S3Config},
 };
 pub use verify::Verification;
 pub use volumes::{MissingVolume, Volumes};

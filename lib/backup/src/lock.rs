@@ -1,19 +1,22 @@
 //! Locks that keep a prune apart from backups. They expire, so a killed process needs no cleanup.
 //!
 //! A process writes its lock and then lists the others. Of two that do so at once, at least one sees the other.
+//!
+//! A clock that jumps can make a live lock look stale. So a stale lock is deleted, and a holder confirms that its own
+//! still exists before each change that others would see.
 
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicI64, Ordering},
         mpsc::{self, RecvTimeoutError},
     },
     thread::{self, JoinHandle},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use rustic_core::Id;
 
 use crate::{Error, Object, Result, Storage, storage::PENDING};
@@ -25,7 +28,7 @@ const STALE_SECONDS: i64 = 600;
 /// The age at which restic ignores its own locks.
 const RESTIC_STALE_SECONDS: i64 = 1800;
 /// Longer than it takes the lock of a killed process to become stale.
-const MAX_WAIT_SECONDS: i64 = 1800;
+const MAX_WAIT: Duration = Duration::from_secs(1800);
 /// The delay is random, so that two processes do not keep colliding.
 const MAX_RETRY_DELAY_MILLIS: u32 = 4000;
 
@@ -43,18 +46,45 @@ impl Mode {
 
 /// Dropping it releases the lock.
 pub struct Lock {
-    expiry: Expiry,
+    lease: Arc<Lease>,
     stop: mpsc::SyncSender<()>,
     renewer: Option<JoinHandle<()>>,
 }
 
-/// When a lock ends, by the wall clock, which also advances while the machine is suspended.
-#[derive(Clone)]
-pub struct Expiry(Arc<AtomicI64>);
+/// Tells whether a lock is still held.
+pub struct Lease {
+    storage: Storage,
+    key: String,
+    /// `None` once the lock is lost, which is final: a prune may have run in the meantime.
+    renewed_at: Mutex<Option<Time>>,
+}
 
-impl Expiry {
-    pub fn has_passed(&self) -> bool {
-        now() > self.0.load(Ordering::Relaxed)
+impl Lease {
+    pub fn has_expired(&self) -> bool {
+        let mut renewed_at = self.renewed_at.lock();
+        *renewed_at = renewed_at.filter(|time| time.elapsed_seconds() <= VALID_SECONDS);
+        renewed_at.is_none()
+    }
+
+    /// Returns whether the lock has neither expired nor been deleted by another process.
+    pub fn confirm(&self) -> Result<bool> {
+        if self.storage.get(&self.key)?.is_none() {
+            *self.renewed_at.lock() = None;
+        }
+        Ok(!self.has_expired())
+    }
+
+    fn renew(&self) {
+        if self.confirm() != Ok(true) {
+            return;
+        }
+        let started = Time::now();
+        if self.storage.put(&self.key, Bytes::new()).is_ok()
+            && !self.has_expired()
+            && let Some(renewed_at) = self.renewed_at.lock().as_mut()
+        {
+            *renewed_at = started;
+        }
     }
 }
 
@@ -69,7 +99,8 @@ impl Lock {
             let reason = "an object that was just written is not listed: use storage with consistent listings";
             return Err(Error::Storage { operation: "lock", location: storage.to_string(), reason: reason.to_owned() });
         };
-        let age = |object: &Object| own.modified.as_second() - object.modified.as_second();
+        // A lock from the future was left before the storage's clock was set back.
+        let age = |object: &Object| (own.modified.as_second() - object.modified.as_second()).abs();
         for other in objects.iter().filter(|object| object.key != key) {
             let holds = |mode: Mode| other.key.starts_with(&mode.prefix());
             if age(other) > STALE_SECONDS {
@@ -83,8 +114,8 @@ impl Lock {
         Ok(restic_locks.iter().all(|other| age(other) > RESTIC_STALE_SECONDS).then_some(lock))
     }
 
-    pub fn expiry(&self) -> Expiry {
-        self.expiry.clone()
+    pub fn lease(&self) -> Arc<Lease> {
+        Arc::clone(&self.lease)
     }
 
     /// Releases the lock without waiting for a storage that does not respond.
@@ -93,27 +124,25 @@ impl Lock {
     }
 
     fn write(storage: Storage, key: String) -> Result<Lock> {
-        let expiry = Expiry(Arc::new(AtomicI64::new(now() + VALID_SECONDS)));
+        let renewed_at = Mutex::new(Some(Time::now()));
         storage.put(&key, Bytes::new())?;
-        let (renewed, (stop, stopped)) = (expiry.clone(), mpsc::sync_channel(1));
+        let lease = Arc::new(Lease { storage, key, renewed_at });
+        let held = Arc::clone(&lease);
+        let (stop, stopped) = mpsc::sync_channel(1);
         let renewer = thread::spawn(move || {
             while stopped.recv_timeout(RENEW_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                let started = now();
-                // An expired lock stays expired: a prune may have run in the meantime.
-                if storage.put(&key, Bytes::new()).is_ok() && !renewed.has_passed() {
-                    renewed.0.store(started + VALID_SECONDS, Ordering::Relaxed);
-                }
+                held.renew();
             }
             // If this fails, the lock becomes stale.
-            let _ = storage.delete(&key);
+            let _ = held.storage.delete(&held.key);
         });
-        Ok(Lock { expiry, stop, renewer: Some(renewer) })
+        Ok(Lock { lease, stop, renewer: Some(renewer) })
     }
 }
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        self.expiry.0.store(i64::MIN, Ordering::Relaxed);
+        *self.lease.renewed_at.lock() = None;
         let _ = self.stop.send(());
         let _ = self.renewer.take().map(JoinHandle::join);
     }
@@ -121,8 +150,9 @@ impl Drop for Lock {
 
 /// Repeats an attempt for as long as it returns `None`, which means that the repository is locked.
 pub fn retry<T>(storage: &Storage, mut attempt: impl FnMut() -> Result<Option<T>>) -> Result<T> {
-    let (deadline, mut has_warned) = (now() + MAX_WAIT_SECONDS, false);
-    while now() < deadline {
+    let started = Time::now().monotonic;
+    let mut has_warned = false;
+    while Time::now().monotonic - started < MAX_WAIT {
         if let Some(value) = attempt()? {
             return Ok(value);
         }
@@ -134,7 +164,23 @@ pub fn retry<T>(storage: &Storage, mut attempt: impl FnMut() -> Result<Option<T>
     Err(Error::Locked(storage.to_string()))
 }
 
-#[allow(clippy::disallowed_methods, reason = "a lock expires in real time")]
-fn now() -> i64 {
-    Timestamp::now().as_second()
+#[derive(Clone, Copy)]
+struct Time {
+    /// Also advances while the machine is suspended.
+    wall: Timestamp,
+    /// Cannot be set back.
+    monotonic: Instant,
+}
+
+impl Time {
+    #[allow(clippy::disallowed_methods, reason = "a lock expires in real time")]
+    fn now() -> Time {
+        Time { wall: Timestamp::now(), monotonic: Instant::now() }
+    }
+
+    fn elapsed_seconds(self) -> i64 {
+        let now = Time::now();
+        let wall_seconds = now.wall.as_second() - self.wall.as_second();
+        wall_seconds.max((now.monotonic - self.monotonic).as_secs() as i64)
+    }
 }

@@ -20,6 +20,9 @@ use crate::{
     sparse,
 };
 
+/// Unlike a whole object, a part of a pack has no checksum that would reveal damage on its way here.
+const MAX_READ_ATTEMPTS: usize = 5;
+
 /// Receives an entry and its content.
 pub type Visitor<'a> = dyn FnMut(&Entry, &mut dyn Read) -> io::Result<()> + 'a;
 
@@ -105,6 +108,16 @@ pub(crate) struct Blobs {
 impl Blobs {
     pub fn read(&self, id: &Id) -> Result<Bytes> {
         let (blob_type, pack) = self.locate(id)?;
+        for _ in 1..MAX_READ_ATTEMPTS {
+            match self.read_from(blob_type, pack, id) {
+                Err(Error::Damaged { .. }) => self.session.discard_read_ahead(),
+                read => return read,
+            }
+        }
+        self.read_from(blob_type, pack, id)
+    }
+
+    fn read_from(&self, blob_type: BlobType, pack: Id, id: &Id) -> Result<Bytes> {
         let content = self.library.cat_blob(blob_type, id.to_hex().as_str());
         let content = content.map_err(|error| self.session.explain(&error, &key(FileType::Pack, &pack)))?;
         if hash(&content) == *id { Ok(content) } else { Err(Error::corrupt(key(FileType::Pack, &pack))) }
@@ -115,7 +128,7 @@ impl Blobs {
         Ok(tree.map_err(|_| Error::Damaged { object: format!("tree {id}"), problem: "is not valid" })?.nodes)
     }
 
-    /// Returns a blob's type and pack. If a chunk equals a tree, the library may store only one of the two.
+    /// Returns a blob's type and pack. If a chunk equals a tree, earlier releases stored only one of the two.
     pub fn locate(&self, id: &Id) -> Result<(BlobType, Id)> {
         let as_chunk = self.library.get_index_entry(&DataId::from(*id)).map(|entry| (BlobType::Data, *entry.pack));
         as_chunk

@@ -12,6 +12,7 @@ use crate::{
     backup::{INCOMPLETE_TAG, TAG},
     error::catch_damage,
     lock::{self, Lock, Mode},
+    order,
     session::{CONFIG, Session, key},
 };
 
@@ -65,7 +66,7 @@ impl Repository {
                 Err(_) => listing.damaged.push(id.to_hex().as_str().to_owned()),
             }
         }
-        listing.backups.sort_unstable_by_key(|backup| backup.time);
+        order::sort(&mut listing.backups);
         Ok(listing)
     }
 

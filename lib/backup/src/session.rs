@@ -15,7 +15,7 @@ use rustic_core::{
 
 use crate::{
     Error, Result, Storage,
-    lock::{Expiry, Lock},
+    lock::{Lease, Lock},
     read_ahead::ReadAhead,
 };
 
@@ -23,7 +23,7 @@ pub const CONFIG: &str = "config";
 
 pub struct Session {
     storage: Storage,
-    lock: Option<Expiry>,
+    lock: Option<Arc<Lease>>,
     /// The keys of damaged index files, which are left out of listings.
     hidden: Vec<String>,
     state: Mutex<State>,
@@ -40,7 +40,7 @@ struct State {
 
 impl Session {
     pub fn new(storage: &Storage, lock: Option<&Lock>, hidden: Vec<String>) -> Arc<Session> {
-        Arc::new(Session { storage: storage.clone(), lock: lock.map(Lock::expiry), hidden, state: Mutex::default() })
+        Arc::new(Session { storage: storage.clone(), lock: lock.map(Lock::lease), hidden, state: Mutex::default() })
     }
 
     pub fn library(self: &Arc<Self>) -> RusticResult<rustic_core::Repository<()>> {
@@ -67,7 +67,7 @@ impl Session {
 
     /// Writes the snapshot file that was held back, and returns its ID.
     pub fn publish(&self) -> Result<Id> {
-        self.check_writable()?;
+        self.check_writable(FileType::Snapshot)?;
         let (id, content) = self.state().snapshot.take().ok_or(Error::Aborted)?;
         self.storage.put(&key(FileType::Snapshot, &id), content).map(|()| id)
     }
@@ -101,6 +101,10 @@ impl Session {
         if file_type == FileType::Config || hash(&content) == *id { Ok(content) } else { Err(Error::corrupt(key)) }
     }
 
+    pub fn discard_read_ahead(&self) {
+        self.state().read_ahead = ReadAhead::default();
+    }
+
     fn read_range(&self, file_type: FileType, id: &Id, offset: u64, length: usize) -> Result<Bytes> {
         let range = offset..offset + length as u64;
         if let Some(content) = self.state().read_ahead.get(id, &range) {
@@ -127,7 +131,7 @@ impl Session {
                 state.unindexed.clear();
             }
         }
-        self.check_writable()?;
+        self.check_writable(file_type)?;
         self.storage.put(&key(file_type, id), content)?;
         if file_type == FileType::Pack {
             self.state().unindexed.push(*id);
@@ -135,12 +139,15 @@ impl Session {
         Ok(())
     }
 
-    fn check_writable(&self) -> Result<()> {
+    fn check_writable(&self, file_type: FileType) -> Result<()> {
         self.check()?;
-        if self.lock.as_ref().is_none_or(Expiry::has_passed) {
-            return Err(Error::LockExpired(self.storage.to_string()));
-        }
-        Ok(())
+        let is_held = match &self.lock {
+            // Saves a request: no index refers to a pack while it is written or deleted.
+            Some(lease) if file_type == FileType::Pack => !lease.has_expired(),
+            Some(lease) => lease.confirm()?,
+            None => false,
+        };
+        if is_held { Ok(()) } else { Err(Error::LockExpired(self.storage.to_string())) }
     }
 
     fn record<T>(&self, result: Result<T>) -> RusticResult<T> {
@@ -181,7 +188,7 @@ impl WriteBackend for Session {
     }
 
     fn remove(&self, file_type: FileType, id: &Id, _: bool) -> RusticResult<()> {
-        self.record(self.check_writable().and_then(|()| self.storage.delete(&key(file_type, id))))
+        self.record(self.check_writable(file_type).and_then(|()| self.storage.delete(&key(file_type, id))))
     }
 }
 

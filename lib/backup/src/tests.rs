@@ -1,5 +1,7 @@
 //! Repositories in a directory whose writes can fail.
 
+#![allow(clippy::disallowed_methods, reason = "the library and the file system use the real clock")]
+
 use std::{
     ffi::OsStr,
     fmt, fs, io,
@@ -10,24 +12,29 @@ use std::{
         Arc,
         atomic::{AtomicI64, Ordering},
     },
-    time::SystemTime,
+    time::{Duration, SystemTime},
 };
 
 use bytes::Bytes;
 use jiff::{Span, Timestamp};
-use rustic_core::repofile::MasterKey;
+use rustic_core::{DataId, TreeId, repofile::MasterKey};
 use tempfile::TempDir;
 
 use crate::{
+    collision::EMPTY_TREE,
     lock::{Lock, Mode},
     storage::{Backend, PENDING},
     *,
 };
 
+const CLOCK_ERROR: Duration = Duration::from_secs(90 * 86_400);
+
 /// Fails every change but those to locks, once `changes_left` is used up.
 struct Faulty {
     inner: Storage,
     changes_left: AtomicI64,
+    /// How many reads of a range return wrong data.
+    bad_reads_left: AtomicI64,
 }
 
 impl Faulty {
@@ -43,7 +50,9 @@ impl Backend for Faulty {
     }
 
     fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>> {
-        self.inner.0.get(key, range)
+        let is_bad = range.is_some() && self.bad_reads_left.fetch_sub(1, Ordering::Relaxed) > 0;
+        let content = self.inner.0.get(key, range)?;
+        Ok(content.map(|content| if is_bad { content.iter().map(|byte| !byte).collect() } else { content }))
     }
 
     fn put(&self, key: &str, content: Bytes) -> Result<()> {
@@ -63,7 +72,11 @@ impl fmt::Display for Faulty {
 
 fn create() -> (Repository, Arc<Faulty>, TempDir) {
     let dir = tempfile::tempdir().unwrap();
-    let faulty = Arc::new(Faulty { inner: Storage::directory(dir.path().into()), changes_left: i64::MAX.into() });
+    let faulty = Arc::new(Faulty {
+        inner: Storage::directory(dir.path().into()),
+        changes_left: i64::MAX.into(),
+        bad_reads_left: 0.into(),
+    });
     let key = rustic_core::Credentials::Masterkey(MasterKey::new());
     (Repository::init(&Storage(faulty.clone()), &key).unwrap().unwrap(), faulty, dir)
 }
@@ -75,14 +88,17 @@ fn random(seed: u64, length: usize) -> Vec<u8> {
 }
 
 fn start(repository: &Repository, mut content: &[u8]) -> Result<Writer> {
-    let mut writer =
-        repository.writer(NewBackup { cluster: "a".into(), time: Timestamp::default(), scheduled: true })?;
+    let mut writer = repository.writer(NewBackup { scheduled: true, ..NewBackup::default() })?;
     writer.add(&Entry::file("file", content.len() as u64), &mut content)?;
     Ok(writer)
 }
 
 fn back_up(repository: &Repository, content: &[u8]) -> Result<Backup> {
     start(repository, content)?.commit(&Volumes::default())
+}
+
+fn prune(repository: &Repository) -> Result<bool> {
+    repository.prune(Span::new(), Timestamp::now())
 }
 
 fn restore(repository: &Repository, backup: &Backup) -> Result<Vec<u8>> {
@@ -180,8 +196,7 @@ fn failure_at_any_write_keeps_finished_backups() {
         let first = back_up(&repository, &random(1, 100_000)).unwrap();
         faulty.changes_left.store(changes, Ordering::Relaxed);
         let second = back_up(&repository, &random(1, 20_000));
-        let pruned =
-            second.clone().and_then(|it| repository.retain(&it, 1)).and_then(|()| repository.prune(Span::new()));
+        let pruned = second.clone().and_then(|it| repository.retain(&it, 1)).and_then(|()| prune(&repository));
         assert!(repository.verify(None).unwrap().is_intact(), "{changes}");
         let backups = repository.list().unwrap().backups;
         assert!(second.map_or(backups == [first], |second| backups.contains(&second)), "{changes}");
@@ -212,7 +227,7 @@ fn damaged_object_affects_only_its_backup() {
             assert!(matches!(restored, Err(Error::Damaged { .. })), "{key}");
             assert_eq!(restore(&repository, &first).unwrap(), b"first");
         }
-        assert!(repository.prune(Span::new()).is_err(), "{key}");
+        assert!(prune(&repository).is_err(), "{key}");
         assert_eq!(start(&repository, b"second").is_err(), key.starts_with("data/"));
         storage.put(&key, original).unwrap();
     }
@@ -226,18 +241,90 @@ fn prune_keeps_data_that_a_running_backup_reuses() {
     back_up(&repository, b"reused").unwrap();
     let running = start(&repository, b"reused").unwrap();
     repository.retain(&back_up(&repository, b"other").unwrap(), 1).unwrap();
-    assert_eq!(repository.prune(Span::new()), Ok(false));
+    assert_eq!(prune(&repository), Ok(false));
     assert_eq!(restore(&repository, &running.commit(&Volumes::default()).unwrap()).unwrap(), b"reused");
-    assert_eq!(repository.prune(Span::new()), Ok(true));
+    assert_eq!(prune(&repository), Ok(true));
 }
 
 #[test]
 fn foreign_lock_holds_until_it_is_stale() {
     let (repository, _, dir) = create();
     for (key, mode) in [(format!("{PENDING}/exclusive-1"), Mode::Shared), ("locks/1".to_owned(), Mode::Exclusive)] {
-        repository.storage.put(&key, Bytes::new()).unwrap();
-        assert!(Lock::try_acquire(&repository.storage, mode).unwrap().is_none());
-        fs::File::open(dir.path().join(key)).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
-        assert!(Lock::try_acquire(&repository.storage, mode).unwrap().is_some());
+        for time in [SystemTime::now() - CLOCK_ERROR, SystemTime::now() + CLOCK_ERROR] {
+            repository.storage.put(&key, Bytes::new()).unwrap();
+            assert!(Lock::try_acquire(&repository.storage, mode).unwrap().is_none());
+            fs::File::open(dir.path().join(&key)).unwrap().set_modified(time).unwrap();
+            assert!(Lock::try_acquire(&repository.storage, mode).unwrap().is_some());
+        }
     }
+}
+
+#[test]
+fn backup_fails_if_a_clock_jump_has_let_a_prune_break_its_lock() {
+    let (repository, _, dir) = create();
+    back_up(&repository, b"reused").unwrap();
+    let running = start(&repository, b"reused").unwrap();
+    let lock = dir.path().join(&repository.storage.list(PENDING).unwrap()[0].key);
+    fs::File::open(lock).unwrap().set_modified(SystemTime::now() - CLOCK_ERROR).unwrap();
+    repository.retain(&back_up(&repository, b"other").unwrap(), 1).unwrap();
+    assert_eq!(running.commit(&Volumes::default()), Err(Error::LockExpired("faulty".into())));
+    assert!(repository.verify(None).unwrap().is_intact());
+}
+
+#[test]
+fn backups_sort_and_expire_in_the_order_of_writing() {
+    let (repository, _, _dir) = create();
+    let now = Timestamp::now();
+    let mut written = Vec::new();
+    for time in [now + CLOCK_ERROR, now, now - CLOCK_ERROR, now] {
+        let writer = repository.writer(NewBackup { time, scheduled: true, ..NewBackup::default() }).unwrap();
+        let backup = writer.commit(&Volumes::default()).unwrap();
+        repository.retain(&backup, 2).unwrap();
+        assert_eq!(repository.find(None, None).as_ref(), Ok(&backup));
+        written.push(backup);
+        assert_eq!(repository.list().unwrap().backups, written[written.len().saturating_sub(2)..]);
+    }
+}
+
+#[test]
+fn packs_marked_under_a_fast_clock_do_not_stay() {
+    let (repository, _, _dir) = create();
+    back_up(&repository, &random(1, 100_000)).unwrap();
+    repository.retain(&back_up(&repository, b"other").unwrap(), 1).unwrap();
+    for (now, stays) in [(Timestamp::now(), true), (Timestamp::now() - CLOCK_ERROR, false)] {
+        assert_eq!(repository.prune(Span::new().hours(12), now), Ok(true));
+        assert_eq!(repository.storage.list("data").unwrap().iter().any(|pack| pack.size > 100_000), stays);
+    }
+}
+
+#[test]
+fn file_that_equals_the_empty_tree_is_stored_as_both_types_also_after_a_prune() {
+    let (repository, _, _dir) = create();
+    let mut writer = start(&repository, EMPTY_TREE).unwrap();
+    writer.add(&Entry { kind: Kind::Directory, ..Entry::file("vacant", 0) }, &mut io::empty()).unwrap();
+    writer.commit(&Volumes::default()).unwrap();
+    let id = session::hash(EMPTY_TREE);
+    for _ in 0..4 {
+        let library = repository.blobs().unwrap().library;
+        assert!(library.get_index_entry(&DataId::from(id)).is_ok());
+        assert!(library.get_index_entry(&TreeId::from(id)).is_ok());
+        assert_eq!(prune(&repository), Ok(true));
+    }
+    assert_eq!(repository.storage.list("snapshots").unwrap().len(), 1);
+}
+
+#[test]
+fn trees_repeat_only_within_a_repository() {
+    let [(one, _, _one_dir), (other, _, _other_dir)] = [create(), create()];
+    let tree = |repository| back_up(repository, b"content").unwrap().tree;
+    assert_eq!(tree(&one), tree(&one));
+    assert_ne!(tree(&one), tree(&other));
+}
+
+#[test]
+fn data_damaged_in_transit_is_read_again() {
+    let (repository, faulty, _dir) = create();
+    let backup = back_up(&repository, b"content").unwrap();
+    faulty.bad_reads_left.store(3, Ordering::Relaxed);
+    assert_eq!(restore(&repository, &backup).unwrap(), b"content");
 }

@@ -23,13 +23,12 @@ pub struct MissingVolume {
 }
 
 impl Volumes {
-    pub(crate) fn to_description(&self) -> String {
+    pub(crate) fn to_description(&self) -> Value {
         let missing = Vec::from_iter(self.missing.iter().map(MissingVolume::to_json));
-        json!({"savedVolumes": self.saved, "missingVolumes": missing}).to_string()
+        json!({"savedVolumes": self.saved, "missingVolumes": missing})
     }
 
-    pub(crate) fn from_description(description: &str) -> Option<Volumes> {
-        let description: Value = serde_json::from_str(description).ok()?;
+    pub(crate) fn from_description(description: &Value) -> Option<Volumes> {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let missing = description["missingVolumes"].as_array()?.iter().map(|it| MissingVolume {
             volume: text(&it["volume"]),
@@ -78,7 +77,7 @@ mod tests {
         let mut restored = plain.clone();
         restored["restoredFrom"] = "old".into();
         for (missing, expected) in [(plain, None), (restored, Some("old"))] {
-            let description = json!({"savedVolumes": ["a"], "missingVolumes": [missing]}).to_string();
+            let description = json!({"savedVolumes": ["a"], "missingVolumes": [missing]});
             let volumes = Volumes::from_description(&description).unwrap();
             assert_eq!(volumes.missing[0].restored_from.as_deref(), expected);
             assert_eq!(volumes.missing[0].to_json(), missing);

@@ -2,25 +2,27 @@
 
 use std::{
     collections::HashMap,
-    io::{self, Cursor, Read},
+    io::{self, Read},
     sync::{
         Arc,
-        mpsc::{self, Receiver, SyncSender},
+        mpsc::{self, SyncSender},
     },
     thread::{self, JoinHandle},
 };
 
 use jiff::tz::TimeZone;
-use parking_lot::Mutex;
 use rustic_core::{
-    BackupOptions, FileType, IndexedIdsStatus, ParentOptions, ReadSource, ReadSourceEntry, RusticResult,
+    FileType, IndexedIdsStatus, ReadSourceEntry, RusticResult,
     repofile::{IndexFile, SnapshotFile},
 };
 
 use crate::{
     Backup, Entry, Error, Kind, NewBackup, Repository, Result, Volumes,
+    archiver::{Content, Item, archive},
     backup::{INCOMPLETE_TAG, SCHEDULED_TAG, TAG},
+    collision::{self, EMPTY_TREE},
     lock::{self, Lock, Mode},
+    order::Position,
     repository::Library,
     session::{Session, key},
     sparse,
@@ -29,13 +31,15 @@ use crate::{
 /// A file's content reaches the archiver in blocks of this size, one at a time.
 const BLOCK_BYTES: u64 = 1 << 20;
 
-type Item = RusticResult<ReadSourceEntry<Content>>;
-
 /// A backup in progress. It exists only after [`Writer::commit`], which fails if the repository has.
 pub struct Writer {
     session: Arc<Session>,
     archiver: Option<Archiver>,
     lock: Option<Lock>,
+    position: Position,
+    salt: u64,
+    /// Whether the last chunk of a file may be [`EMPTY_TREE`].
+    may_collide: bool,
     previous: Option<Entry>,
     files: u64,
     bytes: u64,
@@ -51,6 +55,8 @@ impl Repository {
     pub fn writer(&self, backup: NewBackup) -> Result<Writer> {
         let lock = lock::retry(&self.storage, || Lock::try_acquire(&self.storage, Mode::Shared))?;
         let (session, library) = self.load_index(Some(&lock), load_checked_index)?;
+        let position = Position::after(&self.list()?.backups, &backup);
+        let salt = collision::salt(&library);
         let mut snapshot = SnapshotFile {
             time: backup.time.to_zoned(TimeZone::UTC),
             hostname: backup.cluster,
@@ -61,13 +67,20 @@ impl Repository {
         }
         let (items, receiver) = mpsc::sync_channel(0);
         let thread = thread::spawn(move || {
-            // Without `force`, a file with its former size and time would count as unchanged.
-            let options = BackupOptions::default().parent_opts(ParentOptions::default().force(true));
-            let archived = library.archive(&options, &Source(Mutex::new(Some(receiver))), snapshot, &["/".into()]);
-            archived.map(|snapshot| (snapshot, library))
+            archive(&library, receiver.into_iter(), snapshot).map(|snapshot| (snapshot, library))
         });
         let archiver = Some(Archiver { items, thread });
-        Ok(Writer { session, archiver, lock: Some(lock), previous: None, files: 0, bytes: 0 })
+        Ok(Writer {
+            session,
+            archiver,
+            lock: Some(lock),
+            position,
+            salt,
+            may_collide: false,
+            previous: None,
+            files: 0,
+            bytes: 0,
+        })
     }
 }
 
@@ -96,8 +109,13 @@ impl Writer {
         let finished = self.finish();
         let aborted = || self.session.fail(Error::Aborted);
         let (mut snapshot, library) = finished.ok_or_else(aborted)?;
+        if self.may_collide {
+            collision::store_empty_tree_as_both_types(&library).map_err(|_| aborted())?;
+        }
         snapshot.tags.add(if volumes.missing.is_empty() { TAG } else { INCOMPLETE_TAG }.to_owned());
-        snapshot.description = Some(volumes.to_description());
+        let mut description = volumes.to_description();
+        self.position.add_to_description(&mut description);
+        snapshot.description = Some(description.to_string());
         let backup = Backup::of(snapshot.clone());
         // The archiver skips a file that it fails to store.
         if (backup.files, backup.bytes) != (self.files, self.bytes) {
@@ -111,7 +129,8 @@ impl Writer {
 
     fn send(&mut self, entry: &Entry, content: &mut dyn Read) -> Result<()> {
         let aborted = || self.session.fail(Error::Aborted);
-        let node = entry.to_node().map_err(|error| entry_error(entry, error))?;
+        let mut node = entry.to_node().map_err(|error| entry_error(entry, error))?;
+        node.meta.device_id = self.salt;
         let archiver = self.archiver.as_ref().ok_or_else(aborted)?;
         let send_item = |open| {
             let item = ReadSourceEntry { path: entry.path.clone(), node: node.clone(), open };
@@ -124,10 +143,11 @@ impl Writer {
                 io::ErrorKind::UnexpectedEof => entry_error(entry, "its data ended early"),
                 _ => entry_error(entry, error),
             })?;
+            self.may_collide |= block.ends_with(EMPTY_TREE);
             Ok(block)
         };
         let (blocks, rest) = mpsc::sync_channel(1);
-        send_item(Some(Content { block: Cursor::new(read_block(0)?), rest, unread_bytes: entry.size() }))?;
+        send_item(Some(Content::new(read_block(0)?, rest, entry.size())))?;
         if entry.size() > BLOCK_BYTES {
             // The archiver looks one item ahead before it reads a file, but the next entry comes only after this
             // content. A file without content satisfies it, and is then skipped.
@@ -179,37 +199,4 @@ fn load_checked_index(session: &Session, library: Library) -> Result<Library<Ind
         }
     }
     library.to_indexed_ids().map_err(|error| session.explain(&error, "the index"))
-}
-
-struct Source(Mutex<Option<Receiver<Item>>>);
-
-impl ReadSource for Source {
-    type Open = Content;
-    type Iter = Box<dyn Iterator<Item = Item> + Send>;
-
-    fn size(&self) -> RusticResult<Option<u64>> {
-        Ok(None)
-    }
-
-    fn entries(&self) -> Self::Iter {
-        Box::new(self.0.lock().take().into_iter().flatten())
-    }
-}
-
-struct Content {
-    block: Cursor<Vec<u8>>,
-    rest: Receiver<Vec<u8>>,
-    unread_bytes: u64,
-}
-
-impl Read for Content {
-    /// Fails if the content ends early, so that the archiver leaves the file out.
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.unread_bytes > 0 && self.block.position() == self.block.get_ref().len() as u64 {
-            self.block = Cursor::new(self.rest.recv().map_err(io::Error::other)?);
-        }
-        let count = self.block.read(buffer)?;
-        self.unread_bytes -= count as u64;
-        Ok(count)
-    }
 }
