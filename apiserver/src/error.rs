@@ -2,18 +2,21 @@
 
 use std::{net::SocketAddr, path::PathBuf};
 
-use kinds::status::Status;
+use kinds::status::{Reason, Status};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot {action} {}: check that the directory exists, is on a disk with free space, and belongs to this user, or choose another with --data-dir", path.display())]
     File { action: &'static str, path: PathBuf, source: std::io::Error },
 
-    #[error("{} is damaged ({problem}): restore it from a backup, or remove it to generate a new one", path.display())]
+    #[error("{} is damaged ({problem}): copy it from another server, or move it away and run `minik8s snapshot restore --keys-only FILE`", path.display())]
     Damaged { path: PathBuf, problem: String },
 
-    #[error("{} {problem}: the cluster's encrypted data is unreadable without it, so restore it from another server or from a snapshot", path.display())]
+    #[error("{} {problem}: the cluster's encrypted data is unreadable without it, so copy it from another server, or move it away and run `minik8s snapshot restore --keys-only FILE`", path.display())]
     EncryptionKey { path: PathBuf, problem: &'static str },
+
+    #[error(transparent)]
+    Keys(#[from] crate::pki::KeyError),
 
     #[error("cannot read the encryption keys in the store: {problem}")]
     Encryption { problem: String },
@@ -63,6 +66,7 @@ pub fn store_failure(error: store::Error) -> Status {
         Compacted { .. } => Status::expired(format!("the requested revision is too old: {error}")),
         Future { requested, current } => Status::revision_too_large(requested, current, 1),
         TooLarge { limit, .. } => Status::request_entity_too_large(limit),
+        store::Error::TooLargeForEtcd { .. } => Status::new(Reason::RequestEntityTooLarge, error.to_string()),
         Unavailable | Closed | Fatal { .. } => Status::service_unavailable(error.to_string()).retry_after(1),
         Timeout { .. } | LeaderChanged { .. } => Status::timeout(error.to_string(), 1),
         other => Status::internal(other),

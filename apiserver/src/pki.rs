@@ -26,7 +26,7 @@ use ring::signature::{
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, pem::PemObject};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use tls_verify::clients::ClientPolicy;
+use tls_verify::clients::{ClientPolicy, is_issued_by};
 
 use self::shared_serial::SharedSerial;
 use crate::{
@@ -39,6 +39,7 @@ use crate::{
 };
 
 mod authority;
+mod cluster_keys;
 mod csr;
 mod derived;
 mod describe;
@@ -48,12 +49,30 @@ mod shared_serial;
 pub mod trust_file;
 mod trust_state;
 
+pub use cluster_keys::{KeyError, check_against_store, check_keys, generate_missing_keys, missing_keys};
 pub use csr::{ParsedCsr, Signer, SigningOptions};
 pub use describe::fingerprint;
 pub use front_proxy::FRONT_PROXY_CLIENT;
 pub use trust_state::TrustState;
 
 use authority::LoadedCa;
+
+/// What a server writes into `<data-dir>/tls`.
+pub const TLS_FILES: [&str; 13] = [
+    "ca.crt",
+    "ca.key",
+    "service-account.key",
+    "encryption.key",
+    "trust.json",
+    "server.crt",
+    "server.key",
+    "admin.crt",
+    "admin.key",
+    "apiserver-node-client.crt",
+    "apiserver-node-client.key",
+    "etcd-client.crt",
+    "etcd-client.key",
+];
 
 /// The ALPN protocol of Raft connections, which routes them straight to the Raft thread.
 pub const RAFT_ALPN: &[u8] = b"minik8s-wire";
@@ -90,7 +109,7 @@ pub struct Pki {
     other_ca: Option<LoadedCa>,
     /// The client certificates in this server's data directory.
     pub own_clients: [String; 3],
-    server: Leaf,
+    pub server: Leaf,
     /// The client certificate for kubelets and peers.
     pub kubelet_client: Leaf,
     /// The first service account signing key. Later ones are in the store.
@@ -205,9 +224,8 @@ impl Pki {
         let ca_pem: String = [&ca].into_iter().chain(&other_ca).map(|ca| ca.stored.root.certificate.as_str()).collect();
 
         let policy = state.leaf_policy();
-        let leaf = |name: &str, profile: Profile| {
-            load_or_issue_leaf(&tls_dir, name, &ca.issuer, &policy, inputs.now, &profile)
-        };
+        let leaf =
+            |name: &str, profile: Profile| load_or_issue_leaf(&tls_dir, name, &ca, &policy, inputs.now, &profile);
         let server = leaf("server", Profile::server(inputs.sans.clone()))?;
         let admin = leaf("admin", Profile::client("minik8s-admin"))?;
         let kubelet_client = leaf("apiserver-node-client", Profile::client(SERVER_CLIENT_USER))?;
@@ -435,7 +453,7 @@ fn set_validity(params: &mut CertificateParams, now: i64, validity: Duration) {
 fn load_or_issue_leaf(
     tls_dir: &Path,
     name: &str,
-    ca: &Issuer<'_, KeyPair>,
+    ca: &LoadedCa,
     policy: &ClientPolicy,
     now: i64,
     profile: &Profile,
@@ -443,7 +461,8 @@ fn load_or_issue_leaf(
     let (certificate_path, key_path) = (tls_dir.join(format!("{name}.crt")), tls_dir.join(format!("{name}.key")));
     let mut previous_start = None;
     if let (Some(certificate), Some(key)) = (read(&certificate_path)?, read(&key_path)?) {
-        let is_accepted = parse_certificate(&certificate).is_ok_and(|der| policy.accepts(&der));
+        let is_accepted =
+            parse_certificate(&certificate).is_ok_and(|der| policy.accepts(&der) && is_issued_by(&der, &ca.der));
         if is_accepted && is_current(&certificate, &key, now, profile) {
             return Ok(Leaf { certificate, key });
         }
@@ -458,7 +477,7 @@ fn load_or_issue_leaf(
             let later = profile.params(not_before)?;
             params.not_after = later.not_after;
         }
-        params.signed_by(&pair, ca)
+        params.signed_by(&pair, &ca.issuer)
     });
     let certificate = signed.map_err(issue_error)?.pem();
     let leaf = Leaf { certificate, key: pair.serialize_pem() };
@@ -627,9 +646,9 @@ mod tests {
 
     use super::*;
 
-    const NOW: i64 = 1_800_000_000;
+    pub const NOW: i64 = 1_800_000_000;
 
-    fn inputs<'a>(dir: &'a Path, sans: &[&str], token: Option<&'a str>, now: i64) -> PkiInputs<'a> {
+    pub fn inputs<'a>(dir: &'a Path, sans: &[&str], token: Option<&'a str>, now: i64) -> PkiInputs<'a> {
         let sans = sans.iter().map(|s| (*s).to_owned()).collect();
         PkiInputs { cluster_name: "minik8s", data_dir: dir, sans, url: "https://127.0.0.1:6443".into(), token, now }
     }

@@ -8,7 +8,7 @@ use rcgen::{
 use rustls::pki_types::CertificateDer;
 
 use super::{
-    CA_VALIDITY, Leaf, Pki, TrustState,
+    CA_VALIDITY, KeyError, Leaf, Pki, TrustState,
     derived::{Derived, DerivedCa},
     parse_certificate, set_validity,
     trust_state::Ca,
@@ -48,6 +48,13 @@ pub fn load(tls_dir: &Path, state: &TrustState, now: i64) -> Result<(LoadedCa, O
     Ok((parse(tls_dir, authorities.signer.clone())?, other))
 }
 
+/// Fails unless `ca.crt` and `ca.key` make a CA.
+pub fn check_files(tls_dir: &Path) -> Result<(), Error> {
+    let certificate = read(&tls_dir.join("ca.crt"))?.unwrap_or_default();
+    let key = read(&tls_dir.join("ca.key"))?.unwrap_or_default();
+    parse(tls_dir, Ca { root: Leaf { certificate, key }, cross_certificates: Vec::new() }).map(drop)
+}
+
 impl Pki {
     /// Generates the next CA, and returns the state in which the rotation to it has begun.
     pub fn begin_rotation(&self, now: i64) -> Result<TrustState, rcgen::Error> {
@@ -81,6 +88,11 @@ fn parse(tls_dir: &Path, stored: Ca) -> Result<LoadedCa, Error> {
     let pair = KeyPair::from_pem(key).map_err(|error| damaged("ca.key", error.to_string()))?;
     let issuer = Issuer::from_ca_cert_pem(certificate, pair).map_err(|error| damaged("ca.crt", error.to_string()))?;
     let der = parse_certificate(certificate).map_err(|problem| damaged("ca.crt", problem))?;
+    let is_pair = x509_parser::parse_x509_certificate(&der)
+        .is_ok_and(|(_, ca)| ca.public_key().subject_public_key.data.as_ref() == issuer.key().public_key_raw());
+    if !is_pair {
+        return Err(KeyError::Mismatch { tls_dir: tls_dir.to_owned() }.into());
+    }
     let derived = Derived::of(key).map_err(|problem| damaged("ca.key", problem))?;
     let kubelet = derived.kubelet_serving_ca().map_err(|error| issue_error("the kubelet serving CA", error))?;
     let front_proxy = derived.front_proxy_ca().map_err(|error| issue_error("the front-proxy CA", error))?;

@@ -8,7 +8,7 @@ use crate::{
     util::data_dir::{create_dir, read, write},
 };
 
-const FILE: &str = "tls/trust.json";
+pub const FILE: &str = "tls/trust.json";
 
 pub fn load(data_dir: &Path) -> Result<TrustState, Error> {
     let path = data_dir.join(FILE);
@@ -23,8 +23,17 @@ pub fn update(data_dir: &Path, state: &TrustState) -> Result<(), Error> {
     if current == *state || current.version > state.version {
         return Ok(());
     }
+    save(data_dir, state)
+}
+
+pub fn save(data_dir: &Path, state: &TrustState) -> Result<(), Error> {
     create_dir(&data_dir.join("tls"))?;
     write(&data_dir.join(FILE), &serde_json::to_vec(state).expect("the state is plain data"))
+}
+
+/// Like [`former_ca_hashes`], and with the CAs of a rotation in progress.
+pub fn known_ca_hashes(data_dir: &Path) -> Result<Vec<String>, Error> {
+    Ok(load(data_dir)?.ca_hashes())
 }
 
 /// Returns the hashes of the CAs that a server's cluster had before its current one.

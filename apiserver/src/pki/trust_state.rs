@@ -53,10 +53,18 @@ impl TrustState {
         self.authorities.as_ref().map(|authorities| authorities.former.as_slice()).unwrap_or_default()
     }
 
+    /// The fingerprints of the trusted and the former CAs. Empty until the first rotation.
+    pub fn ca_hashes(&self) -> Vec<String> {
+        self.trusted().filter_map(|ca| fingerprint(&ca.root.certificate)).chain(self.former().iter().cloned()).collect()
+    }
+
+    fn trusted(&self) -> impl Iterator<Item = &Ca> {
+        self.authorities.iter().flat_map(|it| iter::once(&it.signer).chain(&it.other))
+    }
+
     /// Which client certificates the listeners accept.
     pub fn client_policy(&self) -> ClientPolicy {
-        let trusted = self.authorities.iter().flat_map(|it| iter::once(&it.signer).chain(&it.other));
-        let bundle: String = trusted.map(|ca| ca.root.certificate.as_str()).collect();
+        let bundle: String = self.trusted().map(|ca| ca.root.certificate.as_str()).collect();
         ClientPolicy::new(&bundle, self.revoked.keys().cloned().collect())
     }
 

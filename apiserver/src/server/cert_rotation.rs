@@ -41,7 +41,8 @@ pub struct TlsConfigs {
 
 /// Loads the certificates, issuing those that are missing, near expiry, revoked or of a replaced CA.
 pub fn load(config: &Config, network: &Network, store: &EncryptedStore) -> Result<(Pki, TlsConfigs), Error> {
-    // An unreadable record means a missing or wrong encryption key, which bootstrap reports.
+    pki::check_against_store(&config.data_dir, store)?;
+    // A later release may have written a record that this one cannot read.
     if let Ok((state, _)) = trust::stored(store) {
         trust_file::update(&config.data_dir, &state)?;
     }

@@ -35,9 +35,8 @@ async fn store() -> Store {
 pub(super) fn peer_data_dir(cluster: &Cluster) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("tls")).unwrap();
-    for file in ["ca.crt", "ca.key", "service-account.key", "encryption.key"] {
-        let file = format!("tls/{file}");
-        std::fs::copy(cluster.dir.path().join(&file), dir.path().join(&file)).unwrap();
+    for file in data_dir::SHARED_FILES {
+        std::fs::copy(cluster.dir.path().join(file), dir.path().join(file)).unwrap();
     }
     dir
 }
@@ -480,6 +479,18 @@ async fn rotation_resumes_after_restart() {
     let status = cluster.wait_until_settled().await;
     assert_eq!((ids(&status), &status["keys"][0]["values"]), (vec![2], &json!(20)), "{status}");
     assert_eq!(cluster.get(SECRETS, "").await.body["items"].as_array().unwrap().len(), 20);
+}
+
+#[tokio::test]
+async fn start_on_a_used_store_generates_no_key() {
+    let cluster = Cluster::start().await;
+    for file in data_dir::SHARED_FILES {
+        let dir = peer_data_dir(&cluster);
+        std::fs::remove_file(dir.path().join(file)).unwrap();
+        let error = Server::start(config(&dir), cluster.raw().clone()).await.err().expect(file).to_string();
+        assert!(error.contains(file), "{error}");
+        assert!(!dir.path().join(file).exists() && !dir.path().join("tls/server.key").exists(), "{file}");
+    }
 }
 
 #[tokio::test]
