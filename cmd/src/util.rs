@@ -1,6 +1,7 @@
 //! Helpers that several subcommands share.
 
 pub mod admin_client;
+pub mod data_dir;
 pub mod loopback_http;
 pub mod progress;
 pub mod rollback;

@@ -170,24 +170,33 @@ pub async fn remove_node_state(
     failures
 }
 
-/// Removes the files of a stopped node's data directory, whose path must be canonical. A disk mounted at one of
-/// `MOUNTABLE_DIRS` is emptied and unmounted. A disk mounted at `data_dir` itself is emptied and stays mounted.
-/// Local volumes are removed wherever they are.
+/// Like [`remove_entries`], for everything in the directory.
 pub fn remove_files(data_dir: &Path) -> io::Result<()> {
+    let entries = fs::read_dir(data_dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    remove_entries(data_dir, &entries)
+}
+
+/// Removes paths below a stopped node's data directory, whose path must be canonical, and then the directory if it is
+/// empty. A disk mounted at one of `MOUNTABLE_DIRS` is emptied and unmounted. A disk mounted at `data_dir` itself stays
+/// mounted. Local volumes are removed wherever they are.
+pub fn remove_entries(data_dir: &Path, entries: &[PathBuf]) -> io::Result<()> {
     // First, because only the records in the data directory lead to them.
     volumes::local::remove_external(&Paths::new(data_dir).storage()).map_err(io::Error::other)?;
-    let parts = MOUNTABLE_DIRS.map(|part| data_dir.join(part));
-    let disks: Vec<PathBuf> =
-        parts.into_iter().chain([data_dir.to_owned()]).filter(|dir| mounts::is_mounted(dir)).collect();
-    // Other mounts are not ours, so unmount them without deleting their files.
-    mounts::unmount_except(data_dir, &disks)?;
-    for disk in &disks {
-        fs_tree::clear(disk)?;
-        if disk != data_dir {
+    for entry in entries {
+        let parts = MOUNTABLE_DIRS.iter().map(|part| data_dir.join(part));
+        let disks: Vec<PathBuf> = parts.filter(|dir| dir.starts_with(entry) && mounts::is_mounted(dir)).collect();
+        // Other mounts are not ours, so unmount them without deleting their files.
+        mounts::unmount_except(entry, &disks)?;
+        for disk in &disks {
+            fs_tree::clear(disk)?;
             mounts::unmount_below(disk)?;
         }
+        fs_tree::remove(entry)?;
     }
-    if disks.iter().any(|disk| disk == data_dir) { Ok(()) } else { fs_tree::remove(data_dir) }
+    if mounts::is_mounted(data_dir) || fs::read_dir(data_dir)?.next().is_some() {
+        return Ok(());
+    }
+    fs::remove_dir(data_dir)
 }
 
 #[cfg(test)]

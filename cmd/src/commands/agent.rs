@@ -127,7 +127,8 @@ pub fn report_ip_change(new_ip: IpAddr) {
 /// Completes the config of a node that runs in the same process as `server`.
 pub fn embedded_config(server: &apiserver::Server, config: node::Config) -> node::Config {
     let url = format!("https://{}", local_address(server.address(), Family::of(server.advertised_address())));
-    node::Config { local_server: Some(url), token: Some(server.local_node_token()), ..config }
+    let advertised_server = Some(SocketAddr::new(server.advertised_address(), server.address().port()));
+    node::Config { local_server: Some(url), advertised_server, token: Some(server.local_node_token()), ..config }
 }
 
 /// Starts the embedded node, retrying forever. The server must keep running without it, because it counts towards
@@ -245,6 +246,7 @@ pub fn config(data_dir: PathBuf, flags: flags::Node) -> Result<node::Config> {
         version: Some(super::info::VERSION),
         server_urls: Vec::new(),
         local_server: None,
+        advertised_server: None,
         token: None,
         data_dir,
         run_dir: flags.run.run_dir,

@@ -23,6 +23,7 @@ use crate::{
     commands::{
         check,
         kubeconfig::{self, Select, destination::Destination},
+        server::next_start::NextStart,
     },
 };
 
@@ -97,7 +98,10 @@ async fn check_machine(data_dir: &Path) -> Result<()> {
 
 async fn apply(plan: &Plan, timeout: Duration) -> Result<Outcome> {
     let service = plan.record.service;
-    // First, so that `uninstall` can undo an interrupted installation.
+    if plan.allows_first_start {
+        NextStart::CreateOrJoin.save(&plan.record.data_dir)?;
+    }
+    // Before the other files, so that `uninstall` can undo an interrupted installation.
     plan.record.save()?;
     if plan.copies_binary {
         files::copy_own_binary(record::LOCAL_BINARY)?;
@@ -123,6 +127,13 @@ fn roll_back(plan: &Plan) -> Result<&'static str> {
         service.remove()?;
     }
     plan.files.iter().try_for_each(files::Replacement::restore)?;
+    if plan.allows_first_start {
+        NextStart::clear(&plan.record.data_dir)?;
+    }
+    if plan.creates_data_dir {
+        // Fails unless it is empty.
+        let _ = std::fs::remove_dir(&plan.record.data_dir);
+    }
     let Some(previous) = &plan.previous else {
         record::delete()?;
         return Ok("The service was not installed");

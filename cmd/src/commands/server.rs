@@ -2,10 +2,14 @@
 
 mod config;
 pub mod control_plane;
+mod generate_keys;
+mod identity;
 mod ingress_class;
 pub mod join;
 mod kubeconfig_copy;
+pub mod next_start;
 mod recover;
+mod reset;
 mod secrets;
 pub mod upgrade;
 pub mod vip;
@@ -39,6 +43,15 @@ use crate::{
 };
 
 pub async fn run(flags: flags::Server) -> Result<()> {
+    match &flags.action {
+        Some(ServerAction::Recover { data, force }) => recover::run(&data.data_dir, *force).await,
+        Some(ServerAction::Reset(flags)) => reset::run(flags).await,
+        Some(ServerAction::GenerateKeys { cluster, force }) => generate_keys::run(&cluster.data_dir(), *force),
+        None => serve(flags).await,
+    }
+}
+
+async fn serve(flags: flags::Server) -> Result<()> {
     if let Some(secret) = &flags.agent_token.agent_token {
         hide_secrets::hide(secret);
     }
@@ -78,9 +91,6 @@ pub async fn run(flags: flags::Server) -> Result<()> {
             passphrase: upgrade.passphrase.clone(),
         }),
     };
-    if let Some(ServerAction::Recover { data, force }) = flags.action {
-        return recover::run(&data.data_dir, force).await;
-    }
     agent::reject_k3s_data_dir(&config.data_dir)?;
     upgrade::check_format(&config.data_dir)?;
     let after_start = AfterStart {
@@ -119,7 +129,7 @@ pub async fn run(flags: flags::Server) -> Result<()> {
             }
             StopReason::Superseded(url) => url,
         };
-        tracing::warn!(url, "the cluster was restored or recovered without this server; rejoining it");
+        tracing::warn!(url, "rejoining the cluster as a new member");
         // Persist the intent first: after a crash from here on, the next start must not bootstrap a new cluster.
         join::record_rejoin(&config.data_dir, &url)?;
         let backup_dir = store::set_aside(&store_dir(&config.data_dir)).context("move the old store aside")?;

@@ -9,7 +9,10 @@ use anyhow::{Context, Result, bail, ensure};
 use node::uninstall::InstalledNode;
 
 use crate::{
-    cli::flags::{self, Uninstall},
+    cli::{
+        flags::{self, Uninstall},
+        output,
+    },
     commands::{
         agent,
         dev::workers,
@@ -17,10 +20,8 @@ use crate::{
         kubeconfig::{self, Uninstalled, destination::Destination},
         volume,
     },
+    util::data_dir::{Contents, has_data, has_node, is_dev_cluster},
 };
-
-/// A data directory contains at least one of these.
-const DATA_DIR_MARKERS: [&str; 4] = ["store", "tls", "agent", "kubeconfig.yaml"];
 
 pub async fn run(options: Uninstall) -> Result<()> {
     match Installation::using(&options.cluster.data_dir())? {
@@ -37,7 +38,10 @@ async fn remove_installation(installation: &Installation, options: Uninstall) ->
     if !options.yes {
         print_volumes(data_dir)?;
         let path = data_dir.display();
-        confirm(&format!("This permanently deletes the service, its config file, its pods and {path}."), false)?;
+        confirm(
+            &format!("This permanently deletes the service, its config file, its pods and its data in {path}."),
+            false,
+        )?;
     }
     installation.service.stop()?;
     if let Err(error) = check_membership(data_dir, options.force) {
@@ -47,6 +51,8 @@ async fn remove_installation(installation: &Installation, options: Uninstall) ->
     if has_data(data_dir)? {
         let kubeconfigs = [installation.kubeconfigs.clone(), Destination::of_user()].concat();
         remove_data(Uninstall { yes: true, ..options }, kubeconfigs).await?;
+    } else {
+        println!("found no data in {}; a disk that is not mounted keeps its data", data_dir.display());
     }
     installation.remove()
 }
@@ -62,11 +68,9 @@ async fn remove_data(options: Uninstall, kubeconfigs: Vec<Destination>) -> Resul
     agent::reject_k3s_data_dir(&data_dir)?;
     let server = check_membership(&data_dir, options.force)?;
     let run_dir = match options.run_dir {
+        _ if !has_node(&data_dir)? => None,
         Some(run_dir) => Some(run_dir),
-        None => match node::uninstall::run_dir(&data_dir)? {
-            None if data_dir.join("agent").exists() => Some(flags::RUN_DIR.into()),
-            run_dir => run_dir,
-        },
+        None => Some(node::uninstall::run_dir(&data_dir)?.unwrap_or_else(|| flags::RUN_DIR.into())),
     };
     // Holds the node's lock from before the prompt until the end, so that no agent starts in between.
     let node =
@@ -83,10 +87,13 @@ async fn remove_data(options: Uninstall, kubeconfigs: Vec<Destination>) -> Resul
         node.as_ref().map(|_| "the node and its pods"),
         has_volumes.then_some("the volumes listed above"),
         server.as_ref().map(|_| "the server and its store"),
+        Contents::list(&data_dir)?.own.contains(&data_dir.join("snapshots")).then_some("the snapshots"),
     ];
-    let parts: Vec<&str> = parts.into_iter().flatten().chain(["all other files"]).collect();
+    let parts: Vec<&str> = parts.into_iter().flatten().chain(["all other files of minik8s"]).collect();
     confirm(&format!("This permanently deletes {} in {display_path}.", parts.join(", ")), options.yes)?;
-    workers::uninstall(&data_dir).await?;
+    if is_dev_cluster(&data_dir) {
+        workers::uninstall(&data_dir).await?;
+    }
     let node_name = match node {
         Some(node) => node.remove().await?,
         None => None,
@@ -94,14 +101,22 @@ async fn remove_data(options: Uninstall, kubeconfigs: Vec<Destination>) -> Resul
     let uninstalled =
         if matches!(server, Some(Membership::Alone)) { Uninstalled::Cluster } else { Uninstalled::Server };
     let access = server.as_ref().and_then(|_| kubeconfig::read_admin(&data_dir).ok());
+    let Contents { own, foreign } = Contents::list(&data_dir)?;
     let dir = data_dir.clone();
-    let removed = tokio::task::spawn_blocking(move || node::uninstall::remove_files(&dir)).await?;
+    let removed = tokio::task::spawn_blocking(move || node::uninstall::remove_entries(&dir, &own)).await?;
     removed.with_context(|| format!("remove {display_path}"))?;
     if !data_dir.exists() {
         // If --data-dir was a symbolic link, it now dangles and would keep the next server from creating the directory.
         let _ = std::fs::remove_file(&requested_dir);
     }
-    println!("removed {display_path}");
+    if foreign.is_empty() {
+        println!("removed {display_path}");
+    } else {
+        println!("removed the files of minik8s from {display_path}, and kept these:");
+        for path in &foreign {
+            println!("  {}", output::escape(&path.to_string_lossy()));
+        }
+    }
     for destination in &kubeconfigs {
         let file = destination.file.display();
         match access.as_ref().map(|access| kubeconfig::remove_entries(destination, access, uninstalled)) {
@@ -116,18 +131,12 @@ async fn remove_data(options: Uninstall, kubeconfigs: Vec<Destination>) -> Resul
     Ok(())
 }
 
-pub fn has_data(data_dir: &Path) -> Result<bool> {
-    DATA_DIR_MARKERS.iter().try_fold(false, |found, marker| {
-        // Report a permission error instead of "not found".
-        let exists = data_dir.join(marker).try_exists();
-        Ok(exists.with_context(|| format!("cannot read {}; run this as root", data_dir.display()))? || found)
-    })
-}
-
 /// Returns whether there are any.
 fn print_volumes(data_dir: &Path) -> Result<bool> {
     let mut volumes = volume::list(data_dir)?;
-    volumes.extend(workers::volumes(data_dir)?);
+    if is_dev_cluster(data_dir) {
+        volumes.extend(workers::volumes(data_dir)?);
+    }
     if !volumes.is_empty() {
         println!("Uninstalling deletes these volumes and their data:\n{}", volume::table(&volumes));
     }

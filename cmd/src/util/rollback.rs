@@ -12,8 +12,8 @@ use std::{
 use anyhow::{Context, Result, bail};
 use shared::lock_file::{self, LockedFile};
 
-/// What a server writes directly into its data directory.
-const SERVER_FILES: [&str; 3] = ["token", "server-token", "kubeconfig.yaml"];
+use super::data_dir::CREDENTIAL_FILES;
+
 /// Directories that a node creates in its data directory, besides `agent`.
 const NODE_DIRS: [&str; 2] = ["containers", "images"];
 /// The lock of an agent's run directory.
@@ -56,10 +56,17 @@ impl Rollback {
         self.track_entries(&store, true)?;
         self.track_entries(&data_dir.join("tls"), false)?;
         self.track_tree(&data_dir.join("manifests"));
-        for name in SERVER_FILES {
+        for name in CREDENTIAL_FILES {
             self.track_file(&data_dir.join(name));
         }
         Ok(())
+    }
+
+    /// Keeps a server without a store from starting, until the result is dropped.
+    pub fn exclude_first_start(data_dir: &Path) -> Result<Rollback> {
+        let mut rollback = Rollback::default();
+        rollback.lock_if(&data_dir.join("store"), || true)?;
+        Ok(rollback)
     }
 
     /// Tracks a node's files, unless it has already joined a cluster.

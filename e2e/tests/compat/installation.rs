@@ -57,6 +57,9 @@ fn installed_machine(release: &str) -> Result<Machine> {
     let archive = directory(release).join(INSTALLATION_ARCHIVE);
     fs::copy(&archive, machine.path("installed.tar.gz")).with_context(|| format!("copy {}", archive.display()))?;
     machine.sh("tar -C / -xzf installed.tar.gz")?;
+    let refusal = machine.sh("! timeout 60 dist/minik8s server 2>&1 && test ! -e /var/lib/shop")?;
+    ensure!(refusal.contains("If its disk is not mounted"), "{release}: {refusal}");
+    machine.sh("dist/minik8s server reset --new-cluster")?;
     Ok(machine)
 }
 

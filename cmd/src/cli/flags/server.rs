@@ -11,7 +11,7 @@ use clap::{Args, Subcommand};
 use scheduler::profile::Profiles;
 
 use super::{
-    Controllers, DataDir, EtcdListen, Networks, Node,
+    Controllers, DataDir, EtcdListen, LocalCluster, Networks, Node,
     values::{duration, etcd_listen, file_mode, mebibytes, quota_size, tls_san_value, unicast_ip},
 };
 
@@ -305,6 +305,32 @@ pub enum ServerAction {
         #[arg(long)]
         force: bool,
     },
+    /// Set a stopped server's store, keys and tokens aside, so that it can join again. Keeps its node and volumes.
+    Reset(Reset),
+    /// Replace lost keys and tokens that no other server, snapshot or backup has. Stop the server first.
+    GenerateKeys {
+        #[command(flatten)]
+        cluster: LocalCluster,
+        /// Proceed even though the credentials that depend on the lost keys stop working.
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+#[derive(Args, Debug)]
+pub struct Reset {
+    #[command(flatten)]
+    pub cluster: LocalCluster,
+    /// Another server of the cluster, to check that the cluster runs without this one. Needed only if the store lists
+    /// none that is ready, or with an external etcd.
+    #[arg(long, value_name = "URL", value_delimiter = ',')]
+    pub join: Vec<String>,
+    /// Let the next start create a new, empty cluster. Otherwise it needs --join.
+    #[arg(long)]
+    pub new_cluster: bool,
+    /// Proceed even if this may be the cluster's only store.
+    #[arg(long)]
+    pub force: bool,
 }
 
 #[derive(Args, Debug)]

@@ -53,7 +53,7 @@ fn ensure_disposable(dir: &Path) -> Result<()> {
     );
     ensure!(
         State::load(dir)?.is_some_and(|state| state.is_disposable),
-        "{path} is not marked as a development cluster, and may hold a server or other files: to delete it anyway, \
+        "{path} is not marked as a development cluster, and may hold a server: to delete that with its volumes, \
          run `minik8s uninstall --data-dir {path}`"
     );
     Ok(())

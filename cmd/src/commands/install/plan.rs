@@ -1,6 +1,7 @@
 //! Decides what `install` writes, from its arguments, its environment and the previous installation.
 
 use std::{
+    collections::BTreeSet,
     ffi::OsString,
     path::{Path, PathBuf},
 };
@@ -20,17 +21,23 @@ use crate::{
         hide_secrets,
         parse::{self, DEFAULT_CONFIG},
     },
-    commands::{agent, dev::state::State, server::join, uninstall::has_data},
+    commands::{agent, dev::state::State, server::join},
+    util::data_dir::{has_data, has_server},
 };
 
 /// The variables that the service takes over from the first `install`.
 const PROXY_VARIABLES: [&str; 6] = ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "http_proxy", "https_proxy", "no_proxy"];
+/// The parts of the data directory that may be on disks of their own, and that the service cannot run without.
+const DATA_SUBDIRS: [&str; 5] = ["store", "tls", "agent/storage", "containers", "images"];
 
 pub struct Plan {
     pub record: Installation,
     pub previous: Option<Installation>,
     pub files: Vec<Replacement>,
     pub copies_binary: bool,
+    /// Whether this sets up a new server. The service refuses any other data directory without a store.
+    pub allows_first_start: bool,
+    pub creates_data_dir: bool,
     pub runs_node: bool,
     /// The `--join` URLs of an agent.
     pub servers: Vec<String>,
@@ -46,12 +53,12 @@ impl Plan {
         let previous = Installation::load()?;
         let (role, args) = select_role(&flags.args, previous.as_ref())?;
         let (config, command) = configure(role, args, previous.is_none())?;
-        let Daemon { data_dir, runs_node, servers } = validate(command)?;
+        let Daemon { data_dir, storage_dir, runs_node, servers } = validate(command)?;
         if let Some(Installation { data_dir: old_dir, .. }) = &previous {
             ensure!(
                 has_data(&data_dir)? || !has_data(old_dir)?,
-                "--data-dir {} has no cluster, and the service keeps its data in {}: move the data first, or run \
-                 `minik8s uninstall`",
+                "--data-dir {} has no cluster, and the service keeps its data in {}: stop the service and move \
+                 the data first",
                 data_dir.display(),
                 old_dir.display()
             );
@@ -60,6 +67,11 @@ impl Plan {
             format!("neither systemd nor OpenRC is running: have your supervisor run `minik8s {}`", role.command())
         })?;
         let own_binary = std::env::current_exe().context("cannot find the minik8s binary")?;
+        let is_new_dir = previous.as_ref().is_none_or(|previous| previous.data_dir != data_dir);
+        // A dry run may lack the permission to look.
+        let allows_first_start = role == Role::Server && is_new_dir && !flags.dry_run && !has_server(&data_dir)?;
+        let creates_data_dir = allows_first_start && !data_dir.exists();
+        let dirs = required_dirs(&data_dir, storage_dir);
         let record = Installation {
             role,
             service,
@@ -67,9 +79,10 @@ impl Plan {
             is_packaged: own_binary == Path::new(PACKAGED_BINARY),
             kubeconfigs: previous.as_ref().map(|previous| previous.kubeconfigs.clone()).unwrap_or_default(),
         };
-        let files = [Some(config), environment_file()?, Some(service_file(&record)?)].into_iter().flatten().collect();
+        let files =
+            [Some(config), environment_file()?, Some(service_file(&record, &dirs)?)].into_iter().flatten().collect();
         let copies_binary = !record.is_packaged && own_binary != Path::new(LOCAL_BINARY);
-        Ok(Plan { record, previous, files, copies_binary, runs_node, servers })
+        Ok(Plan { record, previous, files, copies_binary, allows_first_start, creates_data_dir, runs_node, servers })
     }
 }
 
@@ -85,7 +98,11 @@ fn select_role<'a>(args: &'a [OsString], previous: Option<&Installation>) -> Res
         (_, None) => (if has_url { Role::Agent } else { Role::Server }, args),
     };
     if let Some(previous) = previous.filter(|previous| previous.role != role) {
-        bail!("this machine already runs `minik8s {}`: run `minik8s uninstall` first", previous.role.command());
+        bail!(
+            "this machine already runs `minik8s {}`. Another role needs `minik8s uninstall`, which deletes the \
+             machine's volumes and store: save them first with `minik8s backup create`",
+            previous.role.command()
+        );
     }
     Ok((role, args))
 }
@@ -136,6 +153,7 @@ fn is_path(role: Role, key: &str) -> bool {
 /// What `install` needs to know of the service's flags.
 struct Daemon {
     data_dir: PathBuf,
+    storage_dir: Option<PathBuf>,
     runs_node: bool,
     servers: Vec<String>,
 }
@@ -171,7 +189,8 @@ fn validate(command: Command) -> Result<Daemon> {
     if let Some(node) = node.clone() {
         agent::config(data_dir.clone(), node)?.validate()?;
     }
-    Ok(Daemon { data_dir, runs_node: node.is_some(), servers })
+    let storage_dir = node.as_ref().and_then(|node| node.storage.default_local_storage_path.clone());
+    Ok(Daemon { data_dir, storage_dir, runs_node: node.is_some(), servers })
 }
 
 /// Saves the proxy variables, unless the file exists. Their URLs may contain passwords.
@@ -190,8 +209,17 @@ fn environment_file() -> Result<Option<Replacement>> {
     Ok(Some(Replacement { redacted_text, ..Replacement::new(ENVIRONMENT_FILE, 0o600, text)? }))
 }
 
-fn service_file(record: &Installation) -> Result<Replacement> {
-    let file = record.service.definition(record.binary(), record.role)?;
+/// The directories whose disks the service waits for. systemd does not follow symbolic links.
+fn required_dirs(data_dir: &Path, storage_dir: Option<PathBuf>) -> BTreeSet<PathBuf> {
+    let dirs = DATA_SUBDIRS.map(|name| data_dir.join(name)).into_iter().chain(storage_dir);
+    let resolve = |dir: &Path| {
+        dir.ancestors().find_map(|ancestor| Some(ancestor.canonicalize().ok()?.join(dir.strip_prefix(ancestor).ok()?)))
+    };
+    dirs.flat_map(|dir| [resolve(&dir), Some(dir)]).flatten().map(|dir| dir.components().collect()).collect()
+}
+
+fn service_file(record: &Installation, dirs: &BTreeSet<PathBuf>) -> Result<Replacement> {
+    let file = record.service.definition(record.binary(), record.role, dirs)?;
     ensure!(
         file.old_text.as_ref().is_none_or(|text| text.contains(service::MARKER)),
         "{} was not written by `minik8s install`: delete it, and run this again with the flags that it has. The \

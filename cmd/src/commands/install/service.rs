@@ -1,10 +1,11 @@
 //! The service `minik8s` under systemd or OpenRC.
 
 use std::{
+    collections::BTreeSet,
     fs,
     io::{Read, Seek, SeekFrom},
     os::unix::process::CommandExt,
-    path::Path,
+    path::{Path, PathBuf},
     process::Command,
 };
 
@@ -20,6 +21,8 @@ use super::{
 /// Tells our service definitions from those that users wrote.
 pub const MARKER: &str = "Written by `minik8s install`";
 const NAME: &str = "minik8s";
+/// The line of the unit that gives way to the configured directories.
+const DEFAULT_MOUNTS: &str = "RequiresMountsFor=/var/lib/minik8s\n";
 pub const OPENRC_LOG: &str = "/var/log/minik8s.log";
 /// How often supervise-daemon has restarted the service.
 const OPENRC_RESTART_COUNT: &str = "/run/openrc/options/minik8s/start_count";
@@ -60,13 +63,15 @@ impl Service {
         }
     }
 
-    pub fn definition(self, binary: &str, role: Role) -> Result<Replacement> {
+    pub fn definition(self, binary: &str, role: Role, dirs: &BTreeSet<PathBuf>) -> Result<Replacement> {
         let (mode, template) = match self {
             // The CIS benchmark asks for this mode.
             Service::Systemd => (0o600, include_str!("minik8s.service")),
             Service::OpenRc => (0o755, include_str!("minik8s.openrc")),
         };
-        Replacement::new(self.path(), mode, template.replace("@BINARY@", binary).replace("@ROLE@", role.command()))
+        let mounts: String = dirs.iter().map(|dir| format!("RequiresMountsFor={}\n", quote(dir))).collect();
+        let text = template.replace("@BINARY@", binary).replace("@ROLE@", role.command());
+        Replacement::new(self.path(), mode, text.replace(DEFAULT_MOUNTS, &mounts))
     }
 
     /// Loads the definition, and makes the service start at boot.
@@ -172,6 +177,11 @@ impl Service {
             Service::OpenRc => "/etc/init.d/minik8s",
         }
     }
+}
+
+/// Quotes a path for a systemd unit.
+fn quote(path: &Path) -> String {
+    format!("\"{}\"", path.to_string_lossy().replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%"))
 }
 
 fn openrc_log_size() -> u64 {

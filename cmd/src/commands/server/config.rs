@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context, Result};
 use scheduler::profile::Profiles;
 
-use super::{join, store_dir};
+use super::{identity, join, store_dir};
 use crate::{
     cli::flags::{self, EtcdListen},
     commands::{backup, snapshot::Schedule, token::credential::Credential},
@@ -48,10 +48,11 @@ pub struct Config {
 }
 
 impl Config {
-    /// Validates the flags and the files that they name, and at a first start the port. Writes nothing.
+    /// Validates the flags, the files that they name, the data directory, and at a first start the port.
     pub async fn validate(&self) -> Result<()> {
         self.controllers.validate().map_err(anyhow::Error::msg).context("--controllers")?;
         self.controllers.acme.config()?;
+        identity::check(&self.data_dir, !self.join.is_empty())?;
         let mut settings = self.api_server()?;
         self.take_server_token(&mut settings)?;
         settings.validate()?;

@@ -6,14 +6,14 @@ use std::{
     sync::Arc,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use apiserver::{Service, Standalone};
 use client::{Client, Watchdog};
 use scheduler::profile::Profiles;
 use store::{Membership, Store};
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 
-use super::{Config, join, store_dir};
+use super::{Config, identity, join, next_start::NextStart, store_dir};
 use crate::{
     cli::flags::EtcdListen,
     commands::{backup, snapshot},
@@ -78,27 +78,27 @@ impl ControlPlane {
             rollback.commit();
         }
         join::clear_rejoin(&config.data_dir)?;
-        let ca_key = config.data_dir.join("tls/ca.key");
-        ensure!(
-            store::store_exists(&store_dir) || !ca_key.exists(),
-            "found the cluster CA key {} but no store in {}: rejoin the cluster with --join, restore a snapshot with `minik8s snapshot restore --in-place`, or move both directories aside to create a new cluster",
-            ca_key.display(),
-            store_dir.display()
-        );
         let store_config = store::Config { quota_bytes: config.quota_bytes, ..store::Config::new(store_dir.clone()) };
         let opened = match config.datastore.clone() {
             // Once etcd has the cluster, only this data directory can start it.
-            Some(datastore) => Store::open_external(store_config, datastore).await.inspect(|_| rollback.commit()),
-            None => Store::open_in_cluster(store_config, settings.peers.clone()).await,
+            Some(datastore) => {
+                Store::open_external(store_config.clone(), datastore).await.inspect(|_| rollback.commit())
+            }
+            None => Store::open_in_cluster(store_config.clone(), settings.peers.clone()).await,
         };
         let store = opened.with_context(|| format!("open the store in --data-dir {}", config.data_dir.display()))?;
         if standalone.is_none() {
             super::upgrade::record_build(&config.data_dir);
         }
-        let starting = apiserver::Server::start_with(settings, store.clone(), standalone);
+        let starting = async {
+            identity::check_member_id(&store, &store_config, &apiserver::server_join_request(&settings))?;
+            apiserver::Server::start_with(settings, store.clone(), standalone).await.context("start the API server")
+        };
         let server = tokio::select! {
-            server = starting => server.context("start the API server"),
+            // The reason why the store stopped says more than the failure that it causes.
+            biased;
             reason = store.stopped() => Err(anyhow::Error::new(reason).context("the store stopped")),
+            server = starting => server,
         };
         let server = match server {
             Ok(server) => server,
@@ -108,10 +108,12 @@ impl ControlPlane {
                 return Err(error);
             }
         };
+        NextStart::clear(&config.data_dir)?;
         let mut tasks = JoinSet::new();
         let controllers = config.controllers.config(&config.networks, &server.ca_pem())?;
         let service = |user: &str| server.service(apiserver::Identity::master(user));
         server.register_version(crate::commands::info::VERSION);
+        crate::commands::status::snapshots::register(&server, &config.data_dir, config.snapshots.as_ref());
         let watchdog = Watchdog::default();
         let (for_health, for_metrics) = (watchdog.clone(), watchdog.clone());
         let schedules = config.schedules;

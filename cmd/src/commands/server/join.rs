@@ -76,9 +76,15 @@ pub fn check(servers: &[String], token: &str, data_dir: &Path) -> Result<Credent
     let credential = Credential::parse(token).context("--token")?;
     if let (Credential::Token(token), Some(pem)) = (&credential, stored_ca(data_dir)?) {
         let token = Token::parse(token)?;
+        let mut known_cas = apiserver::known_ca_hashes(data_dir)?;
+        // Keys from a snapshot may predate a CA rotation. The server then takes the current CA from its store.
+        let server_token = fs::read_to_string(data_dir.join("server-token")).unwrap_or_default();
+        known_cas.extend(server_token.split('.').nth(1).map(str::to_owned));
         ensure!(
-            token.matches_ca(&pem) || token.pins_any(&apiserver::former_ca_hashes(data_dir)?),
-            "{} belongs to another cluster than --token: remove that cluster with `minik8s uninstall`, or join with an empty --data-dir",
+            token.matches_ca(&pem) || token.pins_any(&known_cas),
+            "--token is for another CA than {}: it is of another cluster, or this server has missed a CA rotation or \
+             lost tls/trust.json. Check the token. To join with it, run `minik8s server reset`, which keeps this \
+             machine's node and volumes, and start again",
             data_dir.join(CA_FILE).display()
         );
     }
