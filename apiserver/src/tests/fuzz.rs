@@ -20,6 +20,10 @@ use kinds::{
     managed_fields::{self, Force, Manager, Operation},
     rules,
 };
+use nix::sys::{
+    resource::{UsageWho, getrusage},
+    time::TimeValLike,
+};
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use tokio::runtime::Handle;
 
@@ -75,12 +79,36 @@ async fn untrusted_input_is_handled_within_bounds() {
     tokio::task::spawn_blocking(|| e2e::fuzz::run(TARGETS)).await.unwrap();
 }
 
-/// Guards against quadratic validation.
+/// Guards against quadratic validation: one large object may cost little more than the same items in small objects.
+/// The server runs on the test's thread, whose CPU time does not include waiting for a busy machine.
 #[tokio::test]
-async fn large_objects_validate_quickly() {
+async fn validation_cost_is_linear() {
+    const ITEMS: usize = 10_000;
+    /// Also the ratio of the two costs if validation is quadratic.
+    const PARTS: usize = 20;
+    const MAX_RATIO: i64 = 4;
     let cluster = Cluster::start().await;
-    let many = |item: fn(usize) -> Value| (0..10_000).map(item).collect::<Value>();
-    let invalid_keys: serde_json::Map<String, Value> = (0..40_000).map(|nth| (format!("*{nth}"), "".into())).collect();
+    let cost = async |collection: &str, objects: Vec<Value>| {
+        let before = thread_cpu_micros();
+        for object in objects {
+            let response = cluster.call("POST", &format!("{collection}?dryRun=All"), object).await;
+            assert!(matches!(response.code, 201 | 422), "{}", response.code);
+        }
+        thread_cpu_micros() - before
+    };
+    for ((collection, large), (_, small)) in objects_with(ITEMS).into_iter().zip(objects_with(ITEMS / PARTS)) {
+        let name = large["metadata"]["name"].clone();
+        let in_parts = cost(collection, vec![small; PARTS]).await;
+        let at_once = cost(collection, vec![large]).await;
+        assert!(at_once < MAX_RATIO * in_parts, "{name}: {at_once} µs at once, {in_parts} µs in parts");
+    }
+}
+
+/// Objects with long lists, each with its collection.
+fn objects_with(items: usize) -> [(&'static str, Value); 3] {
+    let many = |item: fn(usize) -> Value| (0..items).map(item).collect::<Value>();
+    let invalid_keys: serde_json::Map<String, Value> =
+        (0..4 * items).map(|nth| (format!("*{nth}"), "".into())).collect();
     let mut spread = pod("spread");
     spread["spec"]["topologySpreadConstraints"] =
         many(|nth| json!({"topologyKey": format!("a{nth}"), "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule"}));
@@ -89,14 +117,12 @@ async fn large_objects_validate_quickly() {
         many(|nth| json!({"name": format!("v{nth}"), "mountPath": format!("/v{nth}")}));
     mounts["spec"]["containers"][0]["volumeDevices"] =
         many(|nth| json!({"name": format!("d{nth}"), "devicePath": format!("/d{nth}")}));
-    for (collection, object) in
-        [(CONFIG_MAPS, json!({"metadata": {"name": "a"}, "data": invalid_keys})), (PODS, spread), (PODS, mounts)]
-    {
-        #[expect(clippy::disallowed_methods, reason = "the test is about time")]
-        let started = std::time::Instant::now();
-        let response = cluster.call("POST", &format!("{collection}?dryRun=All"), object).await;
-        assert!(response.code < 500 && started.elapsed() < TIMEOUT, "{} {:?}", response.code, started.elapsed());
-    }
+    [(CONFIG_MAPS, json!({"metadata": {"name": "a"}, "data": invalid_keys})), (PODS, spread), (PODS, mounts)]
+}
+
+fn thread_cpu_micros() -> i64 {
+    let usage = getrusage(UsageWho::RUSAGE_THREAD).expect("the thread's resource usage");
+    (usage.user_time() + usage.system_time()).num_microseconds()
 }
 
 #[tokio::test]
