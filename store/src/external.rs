@@ -3,7 +3,7 @@
 //!
 //! Modules, in reading order: `config`, `attach` and `import` (the first start), `backend` (threads), `mirror` (the
 //! watch and failover), `requests`, `session` and `election` (the leader among servers), `keyspace` (translation),
-//! `keys` (bookkeeping), `connection`.
+//! `keys` (bookkeeping), `maintenance` (compaction and alarms), `connection`, `channel`.
 //!
 //! Invariants:
 //! - Only the watch changes the mirror, so every server has the same state at the same revision.
@@ -12,12 +12,14 @@
 
 mod attach;
 mod backend;
+mod channel;
 mod config;
 mod connection;
 mod election;
 mod import;
 pub(crate) mod keys;
 mod keyspace;
+mod maintenance;
 mod mirror;
 mod requests;
 mod session;

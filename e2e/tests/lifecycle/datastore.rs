@@ -4,5 +4,6 @@ mod contract;
 mod etcd;
 mod failures;
 mod fixture;
+mod limits;
 mod mirror;
 mod servers;

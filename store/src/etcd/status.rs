@@ -70,7 +70,7 @@ impl From<Error> for Status {
             Error::KeyNotFound => Status::KEY_NOT_FOUND,
             // After the request's own checks, a duplicate key is the only way for a transaction to be invalid.
             Error::InvalidTxn { .. } => Status::DUPLICATE_KEY,
-            Error::TooLarge { .. } => Status::TOO_LARGE,
+            Error::TooLarge { .. } | Error::TooLargeForEtcd { .. } => Status::TOO_LARGE,
             Error::NoSpace { .. } | Error::DiskFull => Status::NO_SPACE,
             // There is no leader, or it is overloaded. Clients retry both the same way.
             Error::Unavailable => Status::NO_LEADER,

@@ -148,7 +148,10 @@ impl FirstStart<'_> {
             _ => {
                 let advice = match restored {
                     Some(_) => "a snapshot is restored only under an unused --datastore-prefix",
-                    None => "add this server to it with --join and --token, or choose another --datastore-prefix",
+                    None => {
+                        "if this server has run before, mount its disk; otherwise add it with --join and --token, or \
+                         choose another --datastore-prefix"
+                    }
                 };
                 Err(error(format!("etcd already has a cluster under {}: {advice}", self.datastore.prefix)).into())
             }

@@ -1,9 +1,8 @@
 //! The backend's state and threads. It has a runtime of its own, so that a busy API server cannot starve its session.
 
-use std::{fs::File, sync::Arc, time::Duration};
+use std::{fs::File, path::PathBuf, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use serde::Serialize;
 use tokio::{
     runtime::{Builder, Runtime},
     sync::{mpsc, watch},
@@ -11,7 +10,8 @@ use tokio::{
 };
 
 use super::{
-    Datastore, attach::Attached, connection::Connection, keys::ClusterRecord, keyspace::Keyspace, session::Session,
+    Datastore, attach::Attached, connection::Connection, keys::ClusterRecord, keyspace::Keyspace, maintenance::Health,
+    session::Session,
 };
 use crate::{
     Config, Error, Revision,
@@ -24,15 +24,16 @@ use crate::{
 /// How often an idle backend checks that its tasks still run.
 const IDLE_WAIT: Duration = Duration::from_millis(500);
 
-#[derive(Debug, Clone, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Debug, Clone)]
 pub struct DatastoreStatus {
     pub endpoints: Vec<String>,
     /// The member in use, if any responds.
     pub connected_to: Option<String>,
     pub prefix: String,
-    #[serde(rename = "clusterID")]
     pub cluster_id: String,
+    pub health: Health,
+    pub ca_file: Option<PathBuf>,
+    pub cert_file: Option<PathBuf>,
 }
 
 #[derive(Debug)]
@@ -51,6 +52,7 @@ pub struct Backend {
     /// The highest revision that a request has waited for.
     pub(super) awaited: watch::Sender<Revision>,
     pub(super) session: Mutex<Session>,
+    pub(super) health: Mutex<Health>,
 }
 
 /// Why the backend stops, and the caller that waits for it.
@@ -74,6 +76,7 @@ impl Backend {
             mirrored: watch::Sender::new(0),
             awaited: watch::Sender::new(0),
             session: Mutex::default(),
+            health: Mutex::default(),
         });
         let failed = |cause: std::io::Error| Error::Fatal { reason: format!("cannot start a thread: {cause}") };
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("store-etcd").enable_all().build();
@@ -89,6 +92,9 @@ impl Backend {
             connected_to: self.connection.borrow().as_ref().map(|connection| connection.endpoint.clone()),
             prefix: self.datastore.prefix.clone(),
             cluster_id: self.record.id.clone(),
+            health: self.health.lock().clone(),
+            ca_file: self.datastore.ca_file.clone(),
+            cert_file: self.datastore.client_certificate.as_ref().map(|files| files.cert_file.clone()),
         }
     }
 
@@ -120,6 +126,7 @@ impl Backend {
                 never = backend.maintain_session() => match never {},
                 never = backend.expire_periodically() => match never {},
                 never = backend.compact_periodically() => match never {},
+                never = backend.poll_alarms() => match never {},
             }
         });
         loop {

@@ -3,14 +3,16 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
-use etcd_client::{Certificate, Identity, TlsOptions};
 use http::Uri;
 use rustls::{
+    ClientConfig, RootCertStore,
+    crypto::ring::{default_provider, sign::any_supported_type},
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-    sign::CertifiedKey,
+    sign::{CertifiedKey, SingleCertAndKey},
 };
 
 use super::{error, keyspace::SEPARATOR};
@@ -64,19 +66,38 @@ impl Datastore {
     }
 
     /// Every connection reads the files again, so renewed certificates need no restart.
-    pub(super) fn read_tls(&self) -> Result<Option<TlsOptions>, Error> {
+    pub(super) fn read_tls(&self) -> Result<Option<Arc<ClientConfig>>, Error> {
         let Some(ca_file) = &self.ca_file else { return Ok(None) };
-        let (ca_pem, _) = read_certificates("--datastore-cafile", ca_file)?;
-        let tls = TlsOptions::new().ca_certificate(Certificate::from_pem(ca_pem));
-        let Some(ClientCertificate { cert_file, key_file }) = &self.client_certificate else { return Ok(Some(tls)) };
-        let (cert_pem, chain) = read_certificates("--datastore-certfile", cert_file)?;
-        let key_pem = read("--datastore-keyfile", key_file)?;
-        let invalid_key = |problem: &str| error(format!("--datastore-keyfile {}: {problem}", key_file.display()));
-        let key = PrivateKeyDer::from_pem_slice(&key_pem)
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(read_certificates("--datastore-cafile", ca_file)?);
+        let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+            .with_safe_default_protocol_versions()
+            .expect("ring supports the default versions")
+            .with_root_certificates(roots);
+        let mut tls = match &self.client_certificate {
+            Some(files) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(files.read()?))),
+            None => builder.with_no_client_auth(),
+        };
+        tls.alpn_protocols = vec![b"h2".to_vec()];
+        Ok(Some(Arc::new(tls)))
+    }
+}
+
+impl ClientCertificate {
+    fn read(&self) -> Result<CertifiedKey, Error> {
+        let chain = read_certificates("--datastore-certfile", &self.cert_file)?;
+        let invalid_key = |problem: &str| error(format!("--datastore-keyfile {}: {problem}", self.key_file.display()));
+        let key = PrivateKeyDer::from_pem_slice(&read("--datastore-keyfile", &self.key_file)?)
             .map_err(|_| invalid_key("expected an unencrypted private key in PEM format"))?;
-        CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider())
-            .map_err(|cause| invalid_key(&format!("cannot be used with --datastore-certfile: {cause}")))?;
-        Ok(Some(tls.identity(Identity::from_pem(cert_pem, key_pem))))
+        let key = any_supported_type(&key)
+            .map_err(|_| invalid_key("expected an RSA (2048 to 4096 bits), P-256, P-384 or Ed25519 key"))?;
+        // rustls' own check parses only X.509 v3. A certificate of any version contains its public key verbatim.
+        if let Some(public_key) = key.public_key()
+            && !chain[0].windows(public_key.len()).any(|bytes| bytes == &public_key[..])
+        {
+            return Err(invalid_key("it is not the key of the first certificate in --datastore-certfile"));
+        }
+        Ok(CertifiedKey::new(chain, key))
     }
 }
 
@@ -91,12 +112,11 @@ fn read(flag: &str, path: &Path) -> Result<Vec<u8>, Error> {
     Ok(content.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&content).to_vec())
 }
 
-/// Returns the file's content, and the certificates in it.
-fn read_certificates(flag: &str, path: &Path) -> Result<(Vec<u8>, Vec<CertificateDer<'static>>), Error> {
+fn read_certificates(flag: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let pem = read(flag, path)?;
     let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     match parsed {
-        Ok(certificates) if !certificates.is_empty() => Ok((pem, certificates)),
+        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
         _ => Err(error(format!("{flag} {}: expected certificates in PEM format", path.display()))),
     }
 }

@@ -3,12 +3,12 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use etcd_client::{
-    Client, ConnectOptions, GetOptions, GetResponse, KvClient, LeaseClient, LeaseGrantOptions, PutOptions,
-    ResponseHeader, TxnResponse, WatchClient,
+    Channel, Client, ConnectOptions, GetOptions, GetResponse, KvClient, LeaseClient, LeaseGrantOptions,
+    MaintenanceClient, PutOptions, ResponseHeader, TxnResponse, WatchClient,
 };
 use tokio::sync::watch;
 
-use super::Datastore;
+use super::{Datastore, channel};
 use crate::{Error, LeaseId};
 
 /// A member that takes longer for a small read or a keep-alive is replaced by the next one.
@@ -24,6 +24,7 @@ pub struct Connection {
     pub endpoint: String,
     pub kv: KvClient,
     pub leases: LeaseClient,
+    pub maintenance: MaintenanceClient,
     pub watches: WatchClient,
     /// Why the connection was given up, once it has been.
     failure: Arc<watch::Sender<Option<Failure>>>,
@@ -39,15 +40,16 @@ impl Connection {
     /// The first request dials.
     pub async fn new(datastore: &Datastore, endpoint: &str) -> Result<Connection, Failure> {
         // Without `require_leader`, a watch on a partitioned member would stay open and silent.
-        let mut options = ConnectOptions::new().with_connect_timeout(PROBE_TIMEOUT).with_require_leader(true);
-        if let Some(tls) = datastore.read_tls().map_err(|error| Failure::Refused(error.to_string()))? {
-            options = options.with_tls(tls);
-        }
-        let client = Client::connect([endpoint.to_owned()], Some(options)).await?;
+        let options = ConnectOptions::new().with_require_leader(true);
+        let tls = datastore.read_tls().map_err(|error| Failure::Refused(error.to_string()))?;
+        let channel =
+            channel::open(endpoint, tls, PROBE_TIMEOUT).map_err(|error| Failure::Refused(error.to_string()))?;
+        let client = Client::from_channel(Channel::Tonic(channel), Some(options)).await?;
         Ok(Connection {
             endpoint: endpoint.to_owned(),
             kv: client.kv_client().max_decoding_message_size(MAX_RESPONSE_BYTES),
             leases: client.lease_client(),
+            maintenance: client.maintenance_client(),
             watches: client.watch_client().max_decoding_message_size(MAX_RESPONSE_BYTES),
             failure: Arc::new(watch::Sender::new(None)),
         })
@@ -81,7 +83,13 @@ impl Connection {
     }
 
     pub async fn keep_alive(&self, id: LeaseId) -> Result<(), Failure> {
-        self.call(PROBE_TIMEOUT, self.leases.clone().keep_alive(id.0 as i64)).await.map(drop)
+        let renewal = async {
+            let (requests, mut responses) = self.leases.clone().keep_alive(id.0 as i64).await?;
+            // etcd counts a cancelled stream as a failed request, so close our side and wait for it to close its own.
+            drop(requests);
+            responses.message().await
+        };
+        self.call(PROBE_TIMEOUT, renewal).await.map(drop)
     }
 
     /// Returns etcd's revision.
@@ -144,6 +152,10 @@ pub enum Failure {
     KeyNotFound,
     #[error("the request is too large: raise etcd's --max-request-bytes")]
     TooLarge,
+    #[error("database space exceeded: compact and defragment etcd, then disarm its alarm")]
+    NoSpace,
+    #[error("permission denied: the user of --datastore-certfile must read and write --datastore-prefix")]
+    PermissionDenied,
     /// etcd's operator must act.
     #[error("{0}")]
     Refused(String),
@@ -169,12 +181,8 @@ impl Failure {
             "request is too large" => Failure::TooLarge,
             message if message.starts_with("grpc: received message larger than max") => Failure::TooLarge,
             "too many operations in txn request" => refused("too many operations: raise etcd's --max-txn-ops"),
-            "mvcc: database space exceeded" => {
-                refused("database space exceeded: compact and defragment etcd, then disarm its alarm")
-            }
-            "permission denied" | "user name is empty" => {
-                refused("permission denied: the user of --datastore-certfile must read and write --datastore-prefix")
-            }
+            "mvcc: database space exceeded" => Failure::NoSpace,
+            "permission denied" | "user name is empty" => Failure::PermissionDenied,
             _ => return None,
         })
     }

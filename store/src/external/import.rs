@@ -10,6 +10,7 @@ use super::{
     error,
     keys::{self, CLUSTER, ClusterRecord},
     keyspace::Keyspace,
+    requests::explain,
 };
 use crate::{Compare, Op, Txn, mvcc::StateImage};
 
@@ -62,7 +63,8 @@ impl Importer<'_> {
         let guard = Compare::Value { key: Bytes::from_static(CLUSTER), equals: self.claim.encode().into() };
         let txn = Txn { compare: vec![guard], then: mem::take(&mut self.ops), otherwise: Vec::new() };
         self.bytes = 0;
-        if self.connection.txn(self.keyspace.txn(&txn)).await?.succeeded() {
+        let response = self.connection.txn(self.keyspace.txn(&txn)).await;
+        if response.map_err(|failure| explain(failure, &txn))?.succeeded() {
             return Ok(());
         }
         Err(error("another process changed the keys under --datastore-prefix during the restore").into())

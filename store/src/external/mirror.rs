@@ -118,7 +118,11 @@ impl Backend {
         let revision = self.keyspace.store_revision(etcd_revision);
         let state = State::mirrored(image, revision);
         if state.snapshot().members().get(&self.member_id).is_some_and(|member| member.removed) {
-            return Err(error("this server was removed from the cluster: join again with an empty --data-dir").into());
+            return Err(error(
+                "this server was removed from the cluster: to join again, run `minik8s server reset --join URL`, which \
+                 keeps its node and volumes, and start it with --join and --token",
+            )
+            .into());
         }
         self.shared.gauges.set_usage(&state);
         *self.shared.state_mut() = state;

@@ -1,6 +1,6 @@
-//! Executes writes and linearizable reads on etcd, and compacts it.
+//! Executes writes and linearizable reads on etcd.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::{
@@ -21,8 +21,6 @@ use crate::{
 
 /// Long enough for an election in etcd and a change of member.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The default of etcd's `--max-request-bytes`. etcd does not report its actual limit.
-const DEFAULT_MAX_REQUEST_BYTES: usize = 1536 << 10;
 
 type Reader = oneshot::Sender<Result<(), Error>>;
 
@@ -62,9 +60,6 @@ impl Backend {
             (Failure::KeyNotFound, _) => Error::KeyNotFound,
             (Failure::LeaseNotFound, Some(id)) => Error::LeaseNotFound { id },
             (Failure::LeaseExists, Some(id)) => Error::LeaseExists { id },
-            (Failure::TooLarge, _) => {
-                Error::TooLarge { bytes: command::size_hint(command), limit: DEFAULT_MAX_REQUEST_BYTES }
-            }
             (failure, _) => error(format!("the {operation} failed in etcd: {failure}")),
         })
     }
@@ -72,7 +67,7 @@ impl Backend {
     async fn execute(&self, connection: &Connection, command: &Command) -> Result<CommandOutput, Failure> {
         match command {
             Command::Txn(txn) => {
-                let response = connection.txn(self.keyspace.txn(txn)).await?;
+                let response = connection.txn(self.keyspace.txn(txn)).await.map_err(|failure| explain(failure, txn))?;
                 // Also after a failed comparison, so that the caller's next attempt sees the conflicting write.
                 let revision = self.catch_up(revision_of(response.header())?).await;
                 let results = self.keyspace.results(txn, &response, revision);
@@ -144,24 +139,19 @@ impl Backend {
             sleep(RETRY_INTERVAL).await;
         }
     }
+}
 
-    /// On the leader, compacts etcd to the revision of one interval ago, as kube-apiserver does.
-    pub(super) async fn compact_periodically(&self) -> Infallible {
-        let Some(interval) = self.datastore.compaction_interval else { return std::future::pending().await };
-        loop {
-            let revision = self.mirrored_etcd_revision();
-            sleep(interval).await;
-            if revision == 0 || !self.shared.membership.borrow().is_leader() {
-                continue;
-            }
-            let connection = self.connected().await;
-            let result = connection.call(REQUEST_TIMEOUT, connection.kv.clone().compact(revision, None)).await;
-            match result {
-                Ok(_) | Err(Failure::Compacted) => {}
-                Err(failure) => tracing::warn!(%failure, "failed to compact etcd"),
-            }
-        }
+/// Names the largest value of a transaction that etcd has refused for its size.
+pub fn explain(failure: Failure, txn: &Txn) -> Failure {
+    if !matches!(failure, Failure::TooLarge) {
+        return failure;
     }
+    let puts = txn.then.iter().chain(&txn.otherwise).filter_map(|op| match op {
+        Op::Put { key, value, .. } => Some((value.len(), key)),
+        _ => None,
+    });
+    let Some((bytes, key)) = puts.max() else { return Failure::TooLarge };
+    Error::TooLargeForEtcd { key: String::from_utf8_lossy(key).into_owned(), bytes }.into()
 }
 
 /// Returns the first lease that a command names, because etcd's errors name none.

@@ -40,6 +40,7 @@ impl Etcd {
         let (ca, key) = (CertifiedIssuer::self_signed(ca, KeyPair::generate()?)?, KeyPair::generate()?);
         let addresses: Vec<String> = self.hosts.iter().map(|host| host.address.clone()).collect();
         fs::write(self.path("ca.crt"), ca.pem())?;
+        fs::write(self.path("ca.key"), ca.key().serialize_pem())?;
         fs::write(self.path("tls.crt"), CertificateParams::new(addresses)?.signed_by(&key, &ca)?.pem())?;
         Ok(fs::write(self.path("tls.key"), key.serialize_pem())?)
     }
@@ -100,10 +101,49 @@ impl Etcd {
         self.call(0, "kv/deleterange", &json!({"key": unbounded, "range_end": unbounded})).map(drop)
     }
 
+    /// `action` is `ACTIVATE` or `DEACTIVATE`.
+    pub fn set_space_alarm(&self, action: &str) -> Result<()> {
+        self.call(0, "maintenance/alarm", &json!({"action": action, "memberID": "1", "alarm": "NOSPACE"})).map(drop)
+    }
+
+    /// Issues a certificate without extensions, which OpenSSL before 3.2 writes as X.509 v1.
+    pub fn user_certificate(&self, user: &str) -> Result<ClientCertificate> {
+        self.hosts[0].sh(&format!(
+            "cd {} && openssl req -new -newkey rsa:2048 -nodes -keyout user.key -subj /CN={user} | \
+             openssl x509 -req -CA ca.crt -CAkey ca.key -set_serial 2 -out user.crt",
+            self.dir.path().display()
+        ))?;
+        Ok(ClientCertificate { cert_file: self.path("user.crt"), key_file: self.path("user.key") })
+    }
+
+    /// Enables authentication, with a user who may only read and write keys. etcd then refuses [`Self::call`].
+    pub fn restrict(&self, user: &str) -> Result<()> {
+        for name in ["root", user] {
+            self.call(0, "auth/role/add", &json!({"name": name}))?;
+            self.call(0, "auth/user/add", &json!({"name": name, "password": "unused"}))?;
+            self.call(0, "auth/user/grant", &json!({"user": name, "role": name}))?;
+        }
+        let [start, end] = ["/", "0"].map(|key| BASE64_STANDARD.encode(key));
+        let permission = json!({"permType": "READWRITE", "key": start, "range_end": end});
+        self.call(0, "auth/role/grant", &json!({"name": user, "perm": permission}))?;
+        self.call(0, "auth/enable", &json!({})).map(drop)
+    }
+
+    pub fn get(&self, path: &str) -> Result<String> {
+        self.curl(0, path)
+    }
+
     fn call(&self, member: usize, method: &str, body: &Value) -> Result<Value> {
+        Ok(serde_json::from_str(&self.curl(member, &format!("/v3/{method} -d '{body}'"))?)?)
+    }
+
+    fn curl(&self, member: usize, path_and_flags: &str) -> Result<String> {
         let curl = "curl -sS --fail-with-body -m 20 --noproxy '*' --cacert ca.crt --cert tls.crt --key tls.key";
-        let line = format!("cd {} && {curl} {}/v3/{method} -d '{body}'", self.dir.path().display(), self.url(member));
-        Ok(serde_json::from_str(&self.hosts[member].sh(&line)?)?)
+        self.hosts[member].sh(&format!(
+            "cd {} && {curl} {}{path_and_flags}",
+            self.dir.path().display(),
+            self.url(member)
+        ))
     }
 
     pub fn url(&self, member: usize) -> String {

@@ -1,13 +1,10 @@
-//! What only the external backend has to handle: etcd's other users, limits, compactions and restores.
+//! What only the external backend has to handle: etcd's other users, compactions and restores.
 
 use anyhow::Result;
-use e2e::{
-    host::sh,
-    wait::{seconds, wait},
-};
-use store::{Error, MemberInfo, Membership, Op, Store, WatchError, external::Datastore, member_key};
+use e2e::host::sh;
+use store::{Error, MemberInfo, Membership, Op, Store, WatchError, member_key};
 
-use super::fixture::{Fixture, bytes, put, put_op, txn, value, watch};
+use super::fixture::{Fixture, bytes, put, txn, value, watch};
 
 #[test]
 fn servers_read_each_others_writes_in_a_shared_etcd() -> Result<()> {
@@ -29,22 +26,6 @@ fn servers_read_each_others_writes_in_a_shared_etcd() -> Result<()> {
         second.shutdown().await?;
         first.membership().wait_for(Membership::is_leader).await?;
         Ok(())
-    })
-}
-
-#[test]
-fn reports_etcds_limits_and_compacts_it() -> Result<()> {
-    Fixture::run("etcd-limits", async |fixture| {
-        let old_revision = fixture.etcd.write_foreign_key()?;
-        let datastore = Datastore { compaction_interval: Some(seconds(1)), ..fixture.datastore("a") };
-        let store = Store::open_external(fixture.config("a"), datastore).await?;
-        for size in [1600 << 10, 3 << 20] {
-            let result = put(&store, "k", &"x".repeat(size)).await;
-            assert!(matches!(result, Err(Error::TooLarge { .. })), "{size}: {result:?}");
-        }
-        let result = store.txn(txn((0..129).map(|n| put_op(&format!("k{n}"), "")).collect())).await;
-        assert!(result.is_err_and(|error| error.to_string().contains("--max-txn-ops")));
-        wait("compaction", seconds(60), || Ok((!fixture.etcd.has_revision(&old_revision)?).then_some(())))
     })
 }
 

@@ -31,6 +31,7 @@ fn cluster_moves_to_etcd_and_back_with_its_pods() -> Result<()> {
     cluster.start_server()?;
     check(&cluster, 2)?;
     check_new_servers(&mut cluster, &etcd)?;
+    check_status(&cluster, &etcd)?;
 
     minik8s(&cluster, "snapshot save --data-dir m external.snapshot")?;
     cluster.stop_server()?;
@@ -65,6 +66,28 @@ fn check_new_servers(cluster: &mut Cluster, etcd: &Etcd) -> Result<()> {
     ensure!(status.contains(&etcd.url(0)) && status.contains(&second.url()) && !status.contains("voting"), "{status}");
     minik8s(cluster, "remove --data-dir m 10.77.0.101")?;
     cluster.wait("exit of the removed server", seconds(60), || Ok(second.get_raw(cluster, "/livez").err().map(drop)))
+}
+
+/// A backup, the client certificate and an alarm show in the status, the doctor's report and the metrics.
+fn check_status(cluster: &Cluster, etcd: &Etcd) -> Result<()> {
+    std::fs::write(cluster.path("passphrase"), "correct horse battery staple")?;
+    minik8s(cluster, "backup create --data-dir m --repository backups --passphrase-file passphrase")?;
+    let wait_for_alarm = |value: u8| {
+        let sample = format!("minik8s_datastore_alarm{{alarm=\"NOSPACE\"}} {value}");
+        cluster.wait(&sample, seconds(60), || {
+            Ok(cluster.kubectl(&["get", "--raw", "/metrics"])?.contains(&sample).then_some(()))
+        })
+    };
+    etcd.set_space_alarm("ACTIVATE")?;
+    wait_for_alarm(1)?;
+    let status = minik8s(cluster, "status --data-dir m")?;
+    println!("{status}");
+    for expected in ["alarm NOSPACE", "/backups)", "datastore-client in ", "node in ", "Last scheduled snapshot on"] {
+        ensure!(status.contains(expected), "the status lacks {expected:?}");
+    }
+    refuses(cluster, "doctor --kubeconfig m/kubeconfig.yaml", "[datastore]")?;
+    etcd.set_space_alarm("DEACTIVATE")?;
+    wait_for_alarm(0)
 }
 
 /// Runs a command on the first server's host, in the cluster's directory.
