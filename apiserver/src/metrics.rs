@@ -4,6 +4,7 @@ pub mod healthz;
 pub mod requests;
 pub mod resource_api;
 pub mod resource_usage;
+mod status;
 
 use std::{sync::OnceLock, time::Duration};
 

@@ -1,9 +1,13 @@
-//! The cluster status: this server's store, and the members with their reachability, versions and virtual IPs.
+//! The cluster status: this server's store, the members and their reports, the backups and the certificates.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use api::{
-    cluster_api::{ClusterStatus, Datastore, Member, StalledComponent, paths},
+    cluster_api::{
+        ClusterStatus, Member, StalledComponent,
+        backup_status::{BACKUPS, S3_SNAPSHOTS},
+        paths,
+    },
     metrics::ComponentHealth,
 };
 use axum::body::Body;
@@ -16,17 +20,20 @@ use crate::{
     cluster::{ClusterState, members::forward_to_leader, peers::is_from_peer},
     metrics::healthz,
     response,
+    util::clock,
 };
 
+pub mod backups;
+mod certificates;
 pub mod report;
 
 /// How long a follower waits for the leader's status. Shorter than the timeout of the client that asked the follower.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reports this server's status and the members. Peer liveness comes from the leader.
-pub async fn respond(app: &App, headers: &HeaderMap) -> Result<Response<Body>, Status> {
+pub async fn respond(app: &Arc<App>, headers: &HeaderMap) -> Result<Response<Body>, Status> {
     let active = active_members(&app.cluster, headers).await;
-    let reports = report::collect(&app.cluster, headers, active.as_ref()).await;
+    let reports = report::collect(app, headers, active.as_ref()).await;
     let store = app.storage.store.raw();
     let status = store.status();
     let membership = store.membership().borrow().clone();
@@ -41,15 +48,16 @@ pub async fn respond(app: &App, headers: &HeaderMap) -> Result<Response<Body>, S
             voter: membership.voters.contains(&id),
             version: report.version,
             api_vips: report.api_vips,
+            snapshots: report.snapshots,
             reachable: active.as_ref().map(|active| active.contains(&format!("{id:016x}"))),
         }
     };
-    let datastore = store.datastore().map(|datastore| Datastore {
-        endpoints: datastore.endpoints,
-        connected_to: datastore.connected_to,
-        prefix: datastore.prefix,
-        cluster_id: datastore.cluster_id,
-    });
+    let mut datastore = reports.get(&status.member_id).and_then(|report| report.datastore.clone());
+    if let Some(datastore) = &mut datastore {
+        datastore.compaction_error = reports.values().find_map(|it| it.datastore.as_ref()?.compaction_error.clone());
+    }
+    let now = clock::seconds();
+    let schedule = |name: &str| backups::schedule(&app.storage, name).map(|status| status.summary(now));
     let body = ClusterStatus {
         id: format!("{:016x}", status.member_id),
         leader: format!("{:016x}", status.leader_id),
@@ -67,6 +75,11 @@ pub async fn respond(app: &App, headers: &HeaderMap) -> Result<Response<Body>, S
         ready: app.lifecycle.is_ready(),
         stalled: healthz::stalled_components(&app.metrics).iter().map(describe_stalled).collect(),
         members: membership.ids().map(member).collect(),
+        time: Some(now),
+        last_backup: backups::last(&app.storage),
+        backup_schedule: schedule(BACKUPS),
+        s3_snapshot_schedule: schedule(S3_SNAPSHOTS),
+        certificates: reports.into_values().flat_map(|report| report.certificates).collect(),
     };
     response::message(StatusCode::OK, &body)
 }

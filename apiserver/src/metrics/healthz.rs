@@ -1,5 +1,7 @@
 //! The `/livez`, `/readyz` and `/healthz` endpoints in kube-apiserver's format, and `/metrics`.
 
+use std::sync::Arc;
+
 use api::metrics::{Check, ComponentHealth, MetricType, MetricsPage, verbose};
 use axum::body::Body;
 use http::{Response, StatusCode};
@@ -7,6 +9,10 @@ use kinds::status::Status;
 
 use crate::{
     app::App,
+    cluster::status::{
+        backups,
+        report::{self, Report, Scope},
+    },
     flowcontrol::Plan,
     metrics::Metrics,
     request::{info::HealthCheck, query::Query},
@@ -65,14 +71,15 @@ pub fn health(app: &App, probe: &HealthCheck, query: &Query) -> Result<Response<
 }
 
 /// Serves this process's Prometheus metrics.
-pub async fn metrics(app: &App, accept: &str) -> Response<Body> {
+pub async fn metrics(app: &Arc<App>, accept: &str) -> Response<Body> {
     let plan = app.flow_control.plan().await;
+    let report = report::local(app, Scope::Cluster).await;
     if prefers_protobuf(accept) {
-        let body = MetricsPage::encode_protobuf(|page| write_metrics(page, app, &plan));
+        let body = MetricsPage::encode_protobuf(|page| write_metrics(page, app, &plan, &report));
         return response::bytes(StatusCode::OK, PROTOBUF_CONTENT_TYPE, body);
     }
     let mut page = MetricsPage::default();
-    write_metrics(&mut page, app, &plan);
+    write_metrics(&mut page, app, &plan, &report);
     response::bytes(StatusCode::OK, CONTENT_TYPE, page.into_text())
 }
 
@@ -90,7 +97,7 @@ fn prefers_protobuf(accept: &str) -> bool {
     is_protobuf_best
 }
 
-fn write_metrics(page: &mut MetricsPage, app: &App, plan: &Plan) {
+fn write_metrics(page: &mut MetricsPage, app: &App, plan: &Plan, report: &Report) {
     app.metrics.requests.write(page);
     app.metrics.webhooks.write(page);
     app.flow_control.write_metrics(page, plan);
@@ -107,6 +114,7 @@ fn write_metrics(page: &mut MetricsPage, app: &App, plan: &Plan) {
         page.family(name, MetricType::Gauge, help);
         page.sample(name, &[], value);
     }
+    super::status::write(page, report, backups::last(&app.storage).as_ref());
     write_process_metrics(page);
     if let Some(components) = app.metrics.components.get() {
         (components.write_metrics)(page);

@@ -63,6 +63,12 @@ impl Filter {
         Filter { kind: kind.clone(), labels, fields: None, range: keys::collection(kind, namespace), text }
     }
 
+    /// Selects in all namespaces.
+    pub fn by_fields(kind: &Arc<Kind>, selector: &str) -> Result<Filter, Status> {
+        let fields = Some(FieldSelector::parse(selector).map_err(Status::internal)?);
+        Ok(Filter { fields, text: selector_key("", selector), ..Filter::by_labels(kind, "", Selector::everything()) })
+    }
+
     /// Returns the filter without its selectors, for reading objects that need webhook conversion. The selectors apply
     /// to the converted objects.
     pub fn without_selectors(&self) -> Filter {

@@ -2,7 +2,13 @@
 
 use std::sync::atomic::Ordering;
 
+use api::cluster_api::{Certificate, LastBackup};
+use base64::{Engine, prelude::BASE64_STANDARD};
+
 use super::*;
+use crate::trust::inventory;
+
+const YEAR_2100: i64 = 4_102_444_800;
 
 #[tokio::test]
 async fn readyz_names_stalled_component() {
@@ -74,4 +80,60 @@ async fn metrics_format_is_negotiated() {
         assert_eq!(response.headers["content-type"].as_bytes().starts_with(b"text/plain"), is_text, "{accept}");
         assert_eq!(response.bytes.starts_with(b"# HELP"), is_text, "{accept}");
     }
+}
+
+#[tokio::test]
+async fn last_backup_is_the_recorded_one_or_else_the_schedules() {
+    let cluster = Cluster::start().await;
+    let annotations = json!({
+        "schedule.minik8s.io/interval-seconds": "3600",
+        "schedule.minik8s.io/last-success-time": "2100-01-01T00:00:00Z",
+    });
+    let schedule = json!({"metadata": {"name": "minik8s-backup", "annotations": annotations}});
+    let manual = LastBackup { time: 1000, id: "ab12".into(), repository: "/mnt/backups".into() }.to_config_map();
+    assert_sample(&cluster, "minik8s_backup_last_complete_timestamp_seconds 0").await;
+    for (object, time) in [(schedule, YEAR_2100), (manual, 1000)] {
+        assert_eq!(cluster.call("POST", "/api/v1/namespaces/kube-system/configmaps", object).await.code, 201);
+        let status = cluster.get("/minik8s/v1/status", "").await.body;
+        assert_eq!(status["lastBackup"]["time"], time);
+        assert_eq!(status["backupSchedule"]["overdue"], true, "its last success is in the future");
+        assert_sample(&cluster, &format!("minik8s_backup_last_complete_timestamp_seconds {time}")).await;
+    }
+}
+
+#[tokio::test]
+async fn reports_the_certificates_in_use() {
+    let cluster = Cluster::start().await;
+    let mut params = rcgen::CertificateParams::default();
+    params.not_after = rcgen::date_time_ymd(2100, 1, 1);
+    let pem = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem();
+    for (name, labels) in [("issued", json!({"minik8s.io/acme-issuer": "a"})), ("own", json!({}))] {
+        let data = json!({"tls.crt": BASE64_STANDARD.encode(&pem), "tls.key": ""});
+        let secret = json!({"metadata": {"name": name, "labels": labels}, "type": "kubernetes.io/tls", "data": data});
+        assert_eq!(cluster.call("POST", "/api/v1/namespaces/default/secrets", secret).await.code, 201);
+    }
+    assert_eq!(cluster.call("POST", "/api/v1/nodes", json!({"metadata": {"name": "a"}})).await.code, 201);
+    let app = &cluster.server.app;
+    for (node, year) in [("a", 2200), ("a", 2100), ("deleted", 2150)] {
+        let certificate = Certificate {
+            serial: year.to_string(),
+            issuer: app.pki().authorities().remove(0).fingerprint,
+            user: format!("system:node:{node}"),
+            expires: format!("{year}-01-01T00:00:00Z"),
+            ..Certificate::default()
+        };
+        inventory::record(app, &[certificate]).await.unwrap();
+    }
+    let status = cluster.get("/minik8s/v1/status", "").await.body;
+    let roles = Vec::from_iter(status["certificates"].as_array().unwrap().iter().map(|it| it["role"].clone()));
+    assert_eq!(roles, ["serving", "server-client", "admin", "etcd-client", "ca", "node", "acme"]);
+    for labels in [r#"{role="node",name="a"}"#, r#"{role="acme",name="default/issued"}"#] {
+        assert_sample(&cluster, &format!("minik8s_certificate_expiration_timestamp_seconds{labels} {YEAR_2100}")).await;
+    }
+}
+
+async fn assert_sample(cluster: &Cluster, sample: &str) {
+    let response = cluster.get("/metrics", "").await;
+    let text = String::from_utf8_lossy(&response.bytes);
+    assert!(text.lines().any(|line| line == sample), "{sample}: {text}");
 }

@@ -253,7 +253,7 @@ impl<'a> Diagnosis<'a> {
             }));
             (!objects.is_empty()).then(|| Skipped { check: format!("{check} {names}"), reason: reason.to_owned() })
         });
-        Report { findings, skipped: skipped.collect() }
+        Report { findings, skipped: skipped.collect(), summary: Vec::new() }
     }
 }
 

@@ -5,7 +5,7 @@
 //! - `views`, `table`, `cluster`: the fields that rules read, and the tables of objects
 //! - `index`, `graph`: lookups by label and by object; which object affects which
 //! - `rules`: one rule per file, and the table that orders them
-//! - `diagnosis`, `report`: merges problems into findings
+//! - `diagnosis`, `report`: merges problems into findings; `summary`: what is reported without a problem
 //! - [`redact`]: removes secrets from the objects of a support bundle
 
 mod cluster;
@@ -17,9 +17,12 @@ mod policies;
 pub mod redact;
 mod report;
 mod rules;
+mod summary;
 mod table;
 mod text;
 mod views;
+
+use api::cluster_api::ClusterStatus;
 
 pub use self::{
     cluster::{Cluster, Listener, ListenerQuery, Resource},
@@ -39,7 +42,20 @@ pub fn diagnose(cluster: &Cluster, scope: &Scope) -> Report {
         diagnosis.start_rule(name);
         check(&index, &mut diagnosis);
     }
-    diagnosis.into_report(scope)
+    let mut report = diagnosis.into_report(scope);
+    if matches!(scope, Scope::Cluster) {
+        report.summary = summary::lines(&cluster.servers.status);
+    }
+    report
+}
+
+/// Reports what the status alone says about an external etcd, backups, snapshots and certificates.
+pub fn diagnose_status(status: &ClusterStatus) -> Report {
+    let servers = Servers { status: status.clone(), ..Servers::default() };
+    let mut report =
+        diagnose(&Cluster { now: status.time.unwrap_or(0), servers, ..Cluster::default() }, &Scope::Cluster);
+    report.findings.retain(|it| ["datastore", "snapshot-old", "backup-old", "certificate"].contains(&it.rule));
+    report
 }
 
 /// Returns the Service target ports that [`Cluster::listeners`] should have an answer for, the most suspect first.

@@ -7,6 +7,9 @@ pub struct Report {
     /// Errors before warnings.
     pub findings: Vec<Finding>,
     pub skipped: Vec<Skipped>,
+    /// The ages of backups and snapshots, and the expiry of certificates. Only for the whole cluster.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub summary: Vec<String>,
 }
 
 /// One root cause.

@@ -3,6 +3,7 @@
 mod api_service_unavailable;
 mod autoscaler;
 mod backend_missing;
+mod backup_old;
 mod backup_schedule;
 mod certificate;
 mod claim_missing;
@@ -13,6 +14,7 @@ mod config_key_missing;
 mod config_missing;
 mod container_start;
 mod crash_loop;
+mod datastore;
 mod drain_blocked;
 mod evicted;
 mod external_ip_refused;
@@ -67,9 +69,11 @@ pub const RULES: &[(&str, Check)] = &[
     ("server-unreachable", server_unreachable::check),
     ("quorum-lost", quorum_lost::check),
     ("store-space", store_space::check),
+    ("datastore", datastore::check),
     ("component-stalled", component_stalled::check),
     ("snapshot-old", snapshot_old::check),
     ("backup-schedule", backup_schedule::check),
+    ("backup-old", backup_old::check),
     ("node-down", node_down::check),
     ("node-pressure", node_pressure::check),
     ("pod-network", pod_network::check),

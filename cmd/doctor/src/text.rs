@@ -2,6 +2,8 @@
 
 use std::fmt::Display;
 
+use api::{cluster_api::is_in_future, meta::time::human_duration};
+
 use crate::{graph::Id, views::Labels};
 
 /// Longer lists end in "and N more".
@@ -37,6 +39,15 @@ pub fn list(mut items: impl Iterator<Item = impl Display>) -> String {
         _ if listed.is_empty() => "none".to_owned(),
         0 => listed.join(", "),
         more => format!("{} and {more} more", listed.join(", ")),
+    }
+}
+
+/// When a past event happened, such as `3h ago`.
+pub fn ago(time: i64, now: i64) -> String {
+    if is_in_future(time, now) {
+        format!("{} in the future, so a clock is or was wrong", human_duration(time - now))
+    } else {
+        format!("{} ago", human_duration((now - time).max(0)))
     }
 }
 

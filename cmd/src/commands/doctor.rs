@@ -29,9 +29,7 @@ pub async fn run(flags: Doctor) -> Result<ExitCode> {
     let admin = AdminClient::for_user(&flags.server)?;
     let bundle = flags.bundle.as_deref().map(Bundle::create).transpose()?;
     let reader = Reader::new(&admin);
-    let mut cluster = Cluster::default();
-    cluster.servers.snapshot_times = servers::snapshot_times(&admin, &flags.server);
-    let outcome = examine(&reader, cluster, flags.namespace.as_deref(), flags.target.as_deref()).await?;
+    let outcome = examine(&reader, flags.namespace.as_deref(), flags.target.as_deref()).await?;
     let text = match flags.output {
         Output::Json => serde_json::to_string_pretty(&outcome.report)? + "\n",
         Output::Text => print::text(&outcome.report, &outcome.scope),
@@ -49,7 +47,7 @@ pub async fn run(flags: Doctor) -> Result<ExitCode> {
 
 /// Diagnoses through the API alone: it reads no local file, so the result shows only what the client's user may see.
 pub async fn diagnose(admin: &AdminClient, namespace: Option<&str>, target: Option<&str>) -> Result<Report> {
-    Ok(examine(&Reader::new(admin), Cluster::default(), namespace, target).await?.report)
+    Ok(examine(&Reader::new(admin), namespace, target).await?.report)
 }
 
 struct Outcome {
@@ -59,12 +57,8 @@ struct Outcome {
     discovery: Discovery,
 }
 
-async fn examine(
-    reader: &Reader,
-    mut cluster: Cluster,
-    namespace: Option<&str>,
-    target: Option<&str>,
-) -> Result<Outcome> {
+async fn examine(reader: &Reader, namespace: Option<&str>, target: Option<&str>) -> Result<Outcome> {
+    let mut cluster = Cluster::default();
     let mut skipped = Vec::new();
     if servers::collect(reader, &mut cluster, &mut skipped).await? {
         match examine_objects(reader, &mut cluster, namespace, target).await {

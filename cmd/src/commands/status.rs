@@ -1,5 +1,6 @@
 //! `minik8s status` and `minik8s remove`: lists the cluster's machines, and removes servers.
 
+pub mod snapshots;
 mod versions;
 mod vips;
 
@@ -28,6 +29,8 @@ const CACHED_NODES: &str = "/api/v1/nodes?resourceVersion=0";
 /// How long `--json` waits for the nodes before it prints the status without them.
 const NODES_TIMEOUT: Duration = Duration::from_secs(5);
 const NODES: &str = "/api/v1/nodes";
+/// Hundreds of certificates can expire together.
+const MAX_FINDINGS: usize = 10;
 
 /// `T` is [`ClusterStatus`], or [`Value`] to pass on exactly the keys that the server's release sends.
 pub async fn fetch_status<T: DeserializeOwned>(server: &AdminClient) -> Result<T> {
@@ -116,6 +119,7 @@ fn text(value: Option<&str>) -> String {
 fn warnings(status: &ClusterStatus, token_file: &str) -> String {
     let mut lines = vips::describe(status);
     lines.extend(status.datastore.as_ref().map(describe_datastore));
+    lines.extend(doctor::diagnose_status(status).summary.iter().map(|line| output::escape(line)));
     lines.extend(problems(status));
     let leader = status.members.iter().find(|member| member.id == status.leader);
     if let Some(leader) = leader
@@ -174,6 +178,13 @@ pub fn problems(status: &ClusterStatus) -> Vec<String> {
         lines.push(format!(
             "{name} on this server has been stalled for {seconds} s and was restarted {restarts} times: see the server's log"
         ));
+    }
+    let findings = doctor::diagnose_status(status).findings;
+    for finding in findings.iter().take(MAX_FINDINGS) {
+        lines.push(output::escape(&format!("{}: {}", finding.cause, finding.evidence.join(". "))));
+    }
+    if !findings.is_empty() {
+        lines.push("for all findings and what to do next, run:  minik8s doctor".to_owned());
     }
     let voters = status.members.iter().filter(|member| member.voter).count();
     if voters > 0 && voters % 2 == 0 && !is_external(status) {

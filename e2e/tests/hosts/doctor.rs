@@ -29,7 +29,9 @@ fn names_root_causes_and_nothing_else() -> Result<()> {
         cluster.join(&format!("{name}{flags}"), host)?;
     }
     cluster.wait_nodes_ready()?;
-    assert_eq!(doctor(&cluster, &[])?.stdout, b"No problems found.\n", "a fresh cluster");
+    let fresh = String::from_utf8(doctor(&cluster, &[])?.stdout)?;
+    assert!(fresh.starts_with("Last complete backup: none") && fresh.ends_with("\nNo problems found.\n"), "{fresh}");
+    assert!(fresh.contains(", node in ") && !fresh.contains("Not checked"), "{fresh}");
 
     healthy::reports_nothing(&cluster)?;
 

@@ -6,8 +6,10 @@
 //!
 //! A message that carries a secret does not implement `Debug`.
 
+pub mod backup_status;
 mod certificates;
 mod encryption;
+mod expiry;
 mod nodes;
 pub mod paths;
 mod renamed;
@@ -21,6 +23,7 @@ pub use certificates::{
     Authority, CaStatus, Certificate, Pending, RevokeRequest, RevokeResponse, RotateRequest, RotateResponse, Step,
 };
 pub use encryption::{EncryptionKey, EncryptionPhase, EncryptionStatus};
+pub use expiry::{CertificateExpiry, CertificateRole, LastBackup, ScheduleStatus, is_in_future};
 pub use nodes::{NodeJoinRequest, NodeJoinResponse, NodeNetwork, Trust, TrustUpdate};
 pub use servers::{MemberResponse, NetworkFlags, ServerJoinRequest, ServerJoinResponse};
 pub use settings::{AuditSettings, Settings};

@@ -21,6 +21,8 @@ pub const BETA_INSTANCE_TYPE_LABEL: &str = "beta.kubernetes.io/instance-type";
 pub const BETA_ZONE_LABEL: &str = "failure-domain.beta.kubernetes.io/zone";
 pub const BETA_REGION_LABEL: &str = "failure-domain.beta.kubernetes.io/region";
 pub const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
+/// On the Secrets that the ACME controller created. Its value identifies the ACME directory.
+pub const ACME_ISSUER_LABEL: &str = "minik8s.io/acme-issuer";
 pub const DISK_PRESSURE_TAINT: &str = "node.kubernetes.io/disk-pressure";
 pub const MEMORY_PRESSURE_TAINT: &str = "node.kubernetes.io/memory-pressure";
 pub const PID_PRESSURE_TAINT: &str = "node.kubernetes.io/pid-pressure";

@@ -5,11 +5,9 @@
 //! - [`load_balancer`], [`network_policy`]: LoadBalancer Services and NetworkPolicy peers
 //! - [`port_grant`], [`agent_ports`]: the ports that Services and agents have at the node addresses
 //! - [`storage`], [`resource_claim`], [`resources`]: volumes and claims, DRA, and pod requests and node capacity
-//! - [`backup_status`]: the state of backup schedules
 //! - [`connection_limits`], [`lock_file`]: listeners and locks that no client or local user can monopolize
 
 pub mod agent_ports;
-pub mod backup_status;
 pub mod connection_limits;
 pub mod gateway;
 pub mod ingress;

@@ -1,4 +1,4 @@
-//! What each server reports about itself in the cluster status: its version, and the virtual IPs that it holds.
+//! What each server reports about itself in the cluster status: its version, virtual IPs, snapshots and certificates.
 //!
 //! Peers are asked on every request. A stored report would go stale when a server is rolled back to a release that does
 //! not update it.
@@ -6,21 +6,24 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
-    sync::OnceLock,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
-use api::cluster_api::{ClusterStatus, Member, Vip, paths};
+use api::cluster_api::{CertificateExpiry, ClusterStatus, Datastore, Member, ScheduleStatus, Vip, paths};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::{HeaderMap, Method};
 use tokio::{
     sync::{Notify, watch},
+    task::spawn_blocking,
     time::timeout,
 };
 
+use super::certificates;
 use crate::{
     Server,
+    app::App,
     cluster::{ClusterState, peers::is_from_peer, raft_transport::call_peer},
 };
 
@@ -29,11 +32,14 @@ const PEER_TIMEOUT: Duration = Duration::from_millis(750);
 /// The version of every release that does not report one.
 const UNREPORTED_VERSION: &str = "0.1.0";
 
-/// The fields of a [`Member`] that only that server knows.
+/// What only one server knows.
 #[derive(Clone, Default)]
 pub struct Report {
     pub version: Option<String>,
     pub api_vips: Option<Vec<Vip>>,
+    pub snapshots: Option<ScheduleStatus>,
+    pub certificates: Vec<CertificateExpiry>,
+    pub datastore: Option<Datastore>,
 }
 
 /// What only the process around the API server knows.
@@ -41,6 +47,7 @@ pub struct Report {
 pub struct LocalReport {
     version: OnceLock<&'static str>,
     vips: OnceLock<Vec<VipState>>,
+    snapshots: OnceLock<Box<dyn Fn() -> ScheduleStatus + Send + Sync>>,
     pub vips_registered: Notify,
 }
 
@@ -60,6 +67,11 @@ impl Server {
     pub fn register_vips(&self, vips: Vec<VipState>) {
         let _ = self.app.cluster.report.vips.set(vips);
         self.app.cluster.report.vips_registered.notify_one();
+    }
+
+    /// Sets the source of the snapshot schedule's status, which may block. Only the first call has an effect.
+    pub fn register_snapshots(&self, read: impl Fn() -> ScheduleStatus + Send + Sync + 'static) {
+        let _ = self.app.cluster.report.snapshots.set(Box::new(read));
     }
 
     /// The URL for join commands.
@@ -87,19 +99,48 @@ impl LocalReport {
     fn vips(&self) -> &[VipState] {
         self.vips.get().map(Vec::as_slice).unwrap_or_default()
     }
+}
 
-    fn current(&self) -> Report {
-        let vips = self.vips().iter().map(|vip| Vip { ip: vip.ip, held: *vip.is_held.borrow() });
-        Report { version: self.version.get().map(|version| (*version).to_owned()), api_vips: Some(vips.collect()) }
+/// Whose certificates a report lists.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    Server,
+    /// Also those that every server knows.
+    Cluster,
+}
+
+/// Returns this server's report.
+pub async fn local(app: &Arc<App>, scope: Scope) -> Report {
+    let app = app.clone();
+    spawn_blocking(move || read_local(&app, scope)).await.unwrap_or_default()
+}
+
+fn read_local(app: &App, scope: Scope) -> Report {
+    let local = &app.cluster.report;
+    let mut certificates = certificates::of_server(app);
+    if scope == Scope::Cluster {
+        certificates.extend(certificates::of_cluster(app));
+    }
+    let datastore = app.storage.store.raw().datastore().map(|datastore| Datastore {
+        endpoints: datastore.endpoints,
+        connected_to: datastore.connected_to,
+        prefix: datastore.prefix,
+        cluster_id: datastore.cluster_id,
+        alarms: datastore.health.alarms.into_iter().map(str::to_owned).collect(),
+        compaction_error: datastore.health.compaction_error,
+    });
+    Report {
+        version: local.version.get().map(|version| (*version).to_owned()),
+        api_vips: Some(local.vips().iter().map(|vip| Vip { ip: vip.ip, held: *vip.is_held.borrow() }).collect()),
+        snapshots: local.snapshots.get().map(|read| read()),
+        certificates,
+        datastore,
     }
 }
 
 /// Returns the reports of this server and of the `active` peers that respond, by member ID.
-pub async fn collect(
-    cluster: &ClusterState,
-    headers: &HeaderMap,
-    active: Option<&BTreeSet<String>>,
-) -> BTreeMap<u64, Report> {
+pub async fn collect(app: &Arc<App>, headers: &HeaderMap, active: Option<&BTreeSet<String>>) -> BTreeMap<u64, Report> {
+    let cluster = &app.cluster;
     let local_id = cluster.store.raw().status().member_id;
     // A request from a peer is not fanned out again.
     let active = active.filter(|_| !is_from_peer(headers));
@@ -109,17 +150,20 @@ pub async fn collect(
             requests.push(ask(cluster, id, url));
         }
     }
+    let scope = if is_from_peer(headers) { Scope::Server } else { Scope::Cluster };
+    let own = local(app, scope).await;
     let responses = join_all(requests).await;
-    responses.into_iter().flatten().chain([(local_id, cluster.report.current())]).collect()
+    responses.into_iter().flatten().chain([(local_id, own)]).collect()
 }
 
 async fn ask(cluster: &ClusterState, id: u64, url: String) -> Option<(u64, Report)> {
     let response = timeout(PEER_TIMEOUT, call_peer(cluster, &url, Method::GET, paths::STATUS, Bytes::new())).await;
     let status: ClusterStatus = serde_json::from_slice(&response.ok()?.ok()?).ok()?;
-    let Member { mut version, api_vips, .. } = status.members.into_iter().find(|member| member.id == status.id)?;
+    let Member { mut version, api_vips, snapshots, .. } =
+        status.members.into_iter().find(|member| member.id == status.id)?;
     // A release that reports versions always lists its own virtual IPs, even before its version is registered.
     if version.is_none() && api_vips.is_none() {
         version = Some(UNREPORTED_VERSION.to_owned());
     }
-    Some((id, Report { version, api_vips }))
+    Some((id, Report { version, api_vips, snapshots, certificates: status.certificates, datastore: status.datastore }))
 }

@@ -1,6 +1,9 @@
 //! Scheduled backups, or snapshots to S3, fail, are incomplete or are overdue.
 
-use shared::backup_status::{BACKUPS, BackupStatus, NAMESPACE, S3_SNAPSHOTS};
+use api::cluster_api::{
+    backup_status::{BACKUPS, BackupStatus, NAMESPACE, S3_SNAPSHOTS},
+    is_in_future,
+};
 
 use crate::{
     diagnosis::{Diagnosis, Problem},
@@ -15,7 +18,12 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         let status = BackupStatus::parse(&object.metadata.annotations);
         let is_overdue = status.is_overdue(index.cluster.now);
         let elapsed = index.elapsed(Time(status.unprotected_since()));
-        let cause = if status.is_incomplete() {
+        let cause = if is_in_future(status.unprotected_since(), index.cluster.now) {
+            format!(
+                "The status of scheduled {noun}s is from {}",
+                text::ago(status.unprotected_since(), index.cluster.now)
+            )
+        } else if status.is_incomplete() {
             let count = status.missing_volumes;
             format!("The last scheduled {noun} lacks {count} of the volumes: none has been complete for {elapsed}")
         } else if is_overdue {

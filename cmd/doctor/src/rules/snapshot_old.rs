@@ -1,22 +1,24 @@
-//! Scheduled snapshots have stopped.
+//! A server's scheduled snapshots have stopped.
 
 use crate::{
     diagnosis::{Diagnosis, Problem},
+    graph::Id,
     index::Index,
-    views::Time,
+    text,
 };
 
-/// The default of `--snapshot-interval`. A longer interval shows in the gaps between snapshots.
-const DEFAULT_INTERVAL_SECONDS: i64 = 12 * 3600;
-
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
-    let servers = &index.cluster.servers;
-    let Some(newest) = servers.snapshot_times.last().copied().map(Time) else { return };
-    let shortest_gap = servers.snapshot_times.windows(2).map(|pair| pair[1] - pair[0]).min().unwrap_or(0);
-    if index.age(newest) > 2 * shortest_gap.max(DEFAULT_INTERVAL_SECONDS) {
-        let problem =
-            Problem::new(servers.id(), format!("The newest scheduled snapshot is {} old", index.elapsed(newest)));
-        let hint = "Check --snapshot-interval, and the server's log for \"failed to take a snapshot\"";
-        diagnosis.report(problem.warning().evidence(hint).next("minik8s snapshot save backup.snapshot"));
+    for member in &index.cluster.servers.status.members {
+        let Some(snapshots) = member.snapshots.filter(|it| it.overdue) else { continue };
+        let name = member.name.as_ref().unwrap_or(&member.id);
+        let cause = match snapshots.last_success {
+            Some(time) => {
+                format!("The newest scheduled snapshot on {name} is from {}", text::ago(time, index.cluster.now))
+            }
+            None => format!("No scheduled snapshot has succeeded on {name}"),
+        };
+        let hint = "Check the server's clock, and its log for \"failed to take a snapshot\"";
+        let problem = Problem::new(Id::server(name), cause).warning().evidence(hint);
+        diagnosis.report(problem.next("minik8s snapshot save backup.snapshot"));
     }
 }

@@ -13,8 +13,6 @@ pub struct Servers {
     pub is_leaderless: bool,
     /// Empty if the user may not read it.
     pub status: ClusterStatus,
-    /// When its scheduled snapshots were written, in Unix seconds, oldest first.
-    pub snapshot_times: Vec<i64>,
     /// The certificates of the connection, as PEM or DER, by role: `cluster CA`, `client` or `serving`.
     pub certificates: Vec<(&'static str, Vec<u8>)>,
 }

@@ -17,9 +17,12 @@ const DAY: i64 = 24 * 3600;
 fn server_rules() {
     let status =
         |status: Value| Servers { status: serde_json::from_value(status).expect("a status"), ..Servers::default() };
-    let snapshots = |ages: &[i64]| Servers {
-        snapshot_times: ages.iter().map(|days| NOW - days * DAY).collect(),
-        ..Servers::default()
+    let snapshots = |snapshots: Value| status(json!({"members": [{"snapshots": snapshots}]}));
+    let backup = |days_old: i64| status(json!({"lastBackup": {"time": NOW - days_old * DAY}}));
+    let reported = |role: &str, days_old: i64, days_left: i64| {
+        let start = NOW - days_old * DAY;
+        let certificate = json!({"role": role, "name": "a/b", "notBefore": start, "notAfter": NOW + days_left * DAY});
+        status(json!({"certificates": [certificate]}))
     };
     let holding = |role, bytes: &[u8]| Servers { certificates: vec![(role, bytes.to_vec())], ..Servers::default() };
     for (servers, expected) in [
@@ -31,8 +34,21 @@ fn server_rules() {
         (status(json!({"members": [{"heard": false}, {"heard": null}]})), "Warning server-unreachable"),
         (Servers { is_leaderless: true, ..Servers::default() }, "Error quorum-lost"),
         (Servers { connection_error: Some("timed out".into()), ..Servers::default() }, "Error server-unreachable"),
-        (snapshots(&[4, 3]), "Warning snapshot-old"),
-        (snapshots(&[10, 3]), ""),
+        (status(json!({"datastore": {}})), ""),
+        (status(json!({"datastore": {"alarms": ["NOSPACE"]}})), "Error datastore"),
+        (status(json!({"datastore": {"compactionError": "permission denied"}})), "Warning datastore"),
+        (snapshots(json!({"overdue": true})), "Warning snapshot-old"),
+        (snapshots(json!({"lastSuccess": 1})), ""),
+        (backup(13), ""),
+        (backup(15), "Warning backup-old"),
+        (backup(-90), "Warning backup-old ConfigMap: The last complete backup is from 90d in the future"),
+        (reported("node", 300, 65), ""),
+        (reported("node", 360, 5), "Warning certificate Node"),
+        (reported("acme", 1, 5), ""),
+        (reported("acme", 85, 5), "Warning certificate Secret"),
+        (reported("datastore-client", 360, -1), "Error certificate Server"),
+        (reported("admin", -90, 455), "Error certificate Server: The admin certificate of a/b is not valid yet"),
+        (Servers { status: reported("ca", 9, 5).status, ..holding("cluster CA", certificate(9, 5).der()) }, "Warning"),
         (holding("serving", certificate(360, 5).der()), "Warning certificate"),
         (holding("cluster CA", certificate(360, -1).pem().as_bytes()), "Error certificate"),
         (holding("client", certificate(0, 1).pem().as_bytes()), ""),
@@ -41,6 +57,27 @@ fn server_rules() {
         cluster.servers = servers;
         assert_finding(&cluster, expected);
     }
+}
+
+#[test]
+fn summary_has_ages_and_the_first_expiry_of_each_role() {
+    let summary = |status: Value| doctor::diagnose_status(&serde_json::from_value(status).expect("a status")).summary;
+    assert!(summary(json!({})).is_empty(), "an earlier release");
+    let expiring = |role: &str, days: i64| json!({"role": role, "name": "a", "notAfter": NOW + days * DAY});
+    let status = json!({
+        "time": NOW,
+        "lastBackup": {"time": NOW - 2 * DAY, "id": "ab12", "repository": "s3://b"},
+        "backupSchedule": {"intervalSeconds": DAY, "lastSuccess": NOW - 3 * DAY, "failures": 2, "overdue": true},
+        "members": [{"name": "a", "snapshots": {}}, {"name": "unreachable"}],
+        "certificates": [expiring("node", 300), expiring("acme", -1), expiring("node", 200)],
+    });
+    let expected = [
+        "Last complete backup: 2d ago (ab12 in s3://b)",
+        "Last scheduled backup: 3d ago (every 24h; 2 failed or incomplete since; OVERDUE)",
+        "Last scheduled snapshot on a: none (disabled)",
+        "Certificates expire: node in 200d, acme EXPIRED",
+    ];
+    assert_eq!(summary(status), expected);
 }
 
 #[test]

@@ -9,6 +9,7 @@ const MAX_NAMES: usize = 3;
 
 pub fn text(report: &Report, scope: &Scope) -> String {
     let mut lines: Vec<String> = report.findings.iter().flat_map(finding).collect();
+    lines.extend(report.summary.iter().cloned());
     lines.extend(report.skipped.iter().map(|skipped| format!("Not checked: {} ({})", skipped.check, skipped.reason)));
     let errors = report.findings.iter().filter(|finding| finding.severity == Severity::Error).count();
     let total = match (errors, report.findings.len() - errors) {

@@ -1,6 +1,6 @@
 //! Collects the state of the servers, through requests that need no quorum.
 
-use std::{os::unix::fs::MetadataExt, path::Path, time::Duration};
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use api::cluster_api::{ClusterStatus, paths};
@@ -10,7 +10,7 @@ use reqwest::{Method, StatusCode, header::DATE, tls::TlsInfo};
 use tokio::time::Instant;
 
 use super::reader::{JSON, Reader, reason};
-use crate::{cli::flags::UserCluster, commands::snapshot, util::admin_client::AdminClient};
+use crate::util::admin_client::AdminClient;
 
 /// Every user may read this. Its `etcd` check fails without a leader.
 const READYZ: &str = "/readyz?verbose";
@@ -66,13 +66,4 @@ async fn probe(admin: &AdminClient, cluster: &mut Cluster) -> Result<()> {
     let checks = response.bytes().await.unwrap_or_default();
     servers.is_leaderless = String::from_utf8_lossy(&checks).contains("[-]etcd ");
     Ok(())
-}
-
-/// When the scheduled snapshots were written, if this machine is a server of the cluster.
-pub fn snapshot_times(admin: &AdminClient, flags: &UserCluster) -> Vec<i64> {
-    let data_dir = flags.cluster.data_dir();
-    let candidates = [flags.kubeconfig.as_deref().and_then(Path::parent), Some(data_dir.as_path())];
-    let dir = candidates.into_iter().flatten().find(|dir| admin.is_cluster_of(dir));
-    let files = dir.and_then(|dir| snapshot::scheduled_files(dir).ok()).unwrap_or_default();
-    files.iter().filter_map(|file| Some(file.metadata().ok()?.mtime())).collect()
 }

@@ -19,7 +19,7 @@ pub fn reports_nothing(cluster: &Cluster) -> Result<()> {
     cluster.kubectl(&["wait", "--for=condition=Complete", "job/web", "-n", "ok-batch", "--timeout=240s"])?;
     let empty = json!({"findings": [], "skipped": []});
     wait_for_report(cluster, &[], |report| {
-        ensure!(*report == empty, "{report:#}");
+        ensure!(report["findings"] == json!([]) && report["skipped"] == json!([]), "{report:#}");
         Ok(())
     })?;
     assert_eq!(report(cluster, &["ing/web", "-n", "ok-shop"])?, empty);

@@ -12,7 +12,7 @@ use super::{TIMEOUT, report, rules, wait_for_report};
 fn explains_old_snapshots_lost_quorum_and_a_stopped_server() -> Result<()> {
     let mut cluster = Cluster::start("doctorha", &[])?;
     fs::create_dir_all(cluster.path("m/snapshots"))?;
-    let snapshot = cluster.path("m/snapshots/1.snapshot");
+    let snapshot = cluster.path("m/snapshots/00000000000000000001-20260101T000000Z.snapshot");
     fs::File::create(&snapshot)?.set_modified(SystemTime::now() - seconds(3 * 24 * 3600))?;
     assert_eq!(rules(&report(&cluster, &[])?), ["snapshot-old"]);
     fs::remove_file(snapshot)?;

@@ -19,7 +19,7 @@ pub struct ServerJoinRequest {
 }
 
 /// The cluster-wide flags, which must match on every server. A release that lacks one omits it, and uses the default.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NetworkFlags {
     #[serde(rename = "clusterCIDR")]

@@ -4,10 +4,10 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{NetworkFlags, renamed};
+use super::{CertificateExpiry, LastBackup, NetworkFlags, ScheduleStatus, renamed};
 
 /// Member IDs are 16 hexadecimal digits.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ClusterStatus {
     /// The member ID of the server that responds.
@@ -35,6 +35,13 @@ pub struct ClusterStatus {
     #[serde(flatten, with = "renamed::stalled")]
     pub stalled: Vec<StalledComponent>,
     pub members: Vec<Member>,
+    /// The server's clock, in Unix seconds. Servers of earlier releases omit it, and the fields below.
+    pub time: Option<i64>,
+    pub last_backup: Option<LastBackup>,
+    pub backup_schedule: Option<ScheduleStatus>,
+    pub s3_snapshot_schedule: Option<ScheduleStatus>,
+    /// Those of the cluster, and of each server that responded.
+    pub certificates: Vec<CertificateExpiry>,
 }
 
 impl ClusterStatus {
@@ -43,7 +50,7 @@ impl ClusterStatus {
     }
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Member {
     pub id: String,
@@ -59,6 +66,8 @@ pub struct Member {
     /// Whether the leader has heard from the member recently. `None` if the leader could not be asked.
     #[serde(flatten, with = "renamed::reachable")]
     pub reachable: Option<bool>,
+    /// The scheduled snapshots on its disk. `None` if it did not report them.
+    pub snapshots: Option<ScheduleStatus>,
 }
 
 /// An address of a server's `--api-vip`.
@@ -69,7 +78,7 @@ pub struct Vip {
 }
 
 /// A cache, controller or connection that has missed its heartbeat deadline.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StalledComponent {
     #[serde(flatten, with = "renamed::component")]
@@ -80,7 +89,7 @@ pub struct StalledComponent {
 }
 
 /// An external etcd.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Datastore {
     pub endpoints: Vec<String>,
@@ -89,4 +98,15 @@ pub struct Datastore {
     pub prefix: String,
     #[serde(rename = "clusterID")]
     pub cluster_id: String,
+    /// The active ones of [`Datastore::ALARMS`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub alarms: Vec<String>,
+    /// Why the leader's last compaction failed, if it did.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compaction_error: Option<String>,
+}
+
+impl Datastore {
+    pub const NO_SPACE: &str = "NOSPACE";
+    pub const ALARMS: [&str; 2] = [Self::NO_SPACE, "CORRUPT"];
 }

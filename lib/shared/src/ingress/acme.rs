@@ -19,8 +19,7 @@ pub const ENABLED_ANNOTATION: &str = "minik8s.io/acme-enabled";
 /// On the built-in IngressClass, which all nodes watch and tenants cannot write: [`Challenges`] as JSON.
 pub const CHALLENGES_ANNOTATION: &str = "minik8s.io/acme-challenges";
 
-/// On the Secrets that the controller created. Its value identifies the ACME directory.
-pub const ISSUER_LABEL: &str = "minik8s.io/acme-issuer";
+pub const ISSUER_LABEL: &str = api::well_known::ACME_ISSUER_LABEL;
 
 /// The event reason for a request that is not sent to the CA.
 pub const REFUSED_REASON: &str = "CertificateRefused";

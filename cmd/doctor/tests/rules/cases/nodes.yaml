@@ -136,3 +136,13 @@
           schedule.minik8s.io/interval-seconds: "3600"
           schedule.minik8s.io/enable-time: 8000s ago
   findings: [Error backup-schedule .. overdue .. --etcd-s3]
+- name: a backup under a fast clock
+  objects:
+  - ConfigMap:
+      metadata:
+        namespace: kube-system
+        name: minik8s-backup
+        annotations:
+          schedule.minik8s.io/interval-seconds: "3600"
+          schedule.minik8s.io/last-success-time: "2100-01-01T00:00:00Z"
+  findings: [Error backup-schedule .. in the future]

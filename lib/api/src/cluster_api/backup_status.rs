@@ -2,13 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use api::meta::time;
+use super::{ScheduleStatus, is_in_future};
+use crate::meta::time;
 
 pub const NAMESPACE: &str = "kube-system";
 /// The ConfigMap of scheduled backups.
 pub const BACKUPS: &str = "minik8s-backup";
 /// The ConfigMap of scheduled snapshots in S3.
 pub const S3_SNAPSHOTS: &str = "minik8s-s3-snapshot";
+/// The ConfigMap of the last complete backup, scheduled or not. It outlives a schedule.
+pub const LAST_BACKUP: &str = "minik8s-last-backup";
 const PREFIX: &str = "schedule.minik8s.io/";
 /// With a very short interval, a run may take longer than the interval without being overdue.
 const MIN_SLACK_SECONDS: i64 = 60;
@@ -86,9 +89,19 @@ impl BackupStatus {
         if self.last_success == 0 { self.enabled_at } else { self.last_success }
     }
 
-    /// Whether no run has succeeded for two intervals.
+    /// Whether no run has succeeded for two intervals, or a wrong clock makes that impossible to tell.
     pub fn is_overdue(&self, now: i64) -> bool {
         let interval = self.interval_seconds;
-        interval > 0 && now - self.unprotected_since() > interval + interval.max(MIN_SLACK_SECONDS)
+        let since = self.unprotected_since();
+        interval > 0 && (now - since > interval + interval.max(MIN_SLACK_SECONDS) || is_in_future(since, now))
+    }
+
+    pub fn summary(&self, now: i64) -> ScheduleStatus {
+        ScheduleStatus {
+            interval_seconds: self.interval_seconds,
+            last_success: (self.last_success != 0).then_some(self.last_success),
+            failures: Some(self.failures),
+            overdue: self.is_overdue(now),
+        }
     }
 }
