@@ -4,16 +4,18 @@
 //! server is the leader, also if only one server has the flags or the directory.
 
 mod job;
+pub mod last_backup;
+mod local_times;
 mod plan;
 mod runner;
 
 use std::{sync::Arc, time::Duration};
 
+use api::cluster_api::backup_status::BackupStatus;
 use api::metrics::{MetricType, MetricsPage};
 use client::{Client, events::Recorder};
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use shared::backup_status::BackupStatus;
 use tokio::task::JoinSet;
 
 pub use self::job::Job;

@@ -3,16 +3,19 @@
 use std::{path::PathBuf, sync::Arc};
 
 use anyhow::{Context, Result};
+use api::cluster_api::backup_status::{BACKUPS, S3_SNAPSHOTS};
 use apiserver::Snapshots;
-use backup::{Location, Repository};
 use client::Client;
 use k8s_openapi::api::core::v1::Namespace;
-use shared::backup_status::{BACKUPS, S3_SNAPSHOTS};
 use tokio::sync::oneshot;
 
+use super::last_backup;
 use crate::{
     cli::flags::repository::RepositoryArgs,
-    commands::{backup::create, snapshot::s3::Destination},
+    commands::{
+        backup::{create, destination},
+        snapshot::s3::Destination,
+    },
     util::{admin_client, progress::size},
 };
 
@@ -51,18 +54,22 @@ impl Job {
         }
     }
 
-    pub(super) async fn run(self, server: &LocalServer, keep: usize, has_succeeded: bool) -> Result<Saved> {
+    pub(super) async fn run(self, server: &LocalServer, keep: usize) -> Result<Saved> {
         match self {
-            Job::Backup(args) => back_up(args, server, keep, has_succeeded).await,
+            Job::Backup(args) => back_up(args, server, keep).await,
             Job::S3Snapshot(destination) => upload_snapshot(*destination, server, keep).await,
         }
     }
 }
 
-async fn back_up(args: RepositoryArgs, server: &LocalServer, keep: usize, has_succeeded: bool) -> Result<Saved> {
-    let repository = Arc::new(on_thread(move || open_repository(&args, has_succeeded)).await?);
+async fn back_up(args: RepositoryArgs, server: &LocalServer, keep: usize) -> Result<Saved> {
+    let admin = admin_client::open(&server.kubeconfig)?;
+    let location = args.repository.clone();
+    let previous = destination::previous(&admin).await?;
+    let repository = Arc::new(on_thread(move || destination::open(&args, previous.as_deref())).await?);
     let create::Created { backup, left_out, late, skipped_hooks } =
-        create::create(&admin_client::open(&server.kubeconfig)?, repository.clone(), true).await?;
+        create::create(&admin, repository.clone(), true).await?;
+    last_backup::record(&admin, &backup, &location).await;
     let (total, added) = (size(backup.bytes), size(backup.added_bytes));
     let kind = if backup.incomplete { "incomplete backup" } else { "backup" };
     let missing = Vec::from_iter(backup.missing_volumes().iter().map(ToString::to_string));
@@ -77,17 +84,6 @@ async fn back_up(args: RepositoryArgs, server: &LocalServer, keep: usize, has_su
     Ok(Saved { message: message.concat(), missing_volumes: missing.len(), retention })
 }
 
-/// A directory that has lost its repository is probably an empty mount point, on the disk that is to be backed up.
-fn open_repository(args: &RepositoryArgs, has_succeeded: bool) -> Result<Repository> {
-    if !has_succeeded || matches!(args.repository, Location::S3(_)) {
-        return args.open_or_init();
-    }
-    args.open().map_err(|error| match error.downcast_ref::<backup::Error>() {
-        Some(backup::Error::NoRepository(_)) => error.context("the repository's file system may not be mounted"),
-        _ => error,
-    })
-}
-
 /// Returns a sentence to append to an event's message, or nothing if there are no volumes.
 fn volume_note(heading: &str, volumes: &[String]) -> String {
     match volumes.split_at(volumes.len().min(MAX_NAMED_VOLUMES)) {
@@ -100,6 +96,11 @@ fn volume_note(heading: &str, volumes: &[String]) -> String {
 async fn upload_snapshot(destination: Destination, server: &LocalServer, keep: usize) -> Result<Saved> {
     let namespace = server.client.get::<Namespace>("", "kube-system").await?;
     let cluster = namespace.metadata.uid.context("the namespace kube-system has no UID")?;
+    // A restored copy must not expire its original's snapshots.
+    let cluster = match server.snapshots.copy_generation() {
+        Some(generation) => format!("{cluster}-copy-{generation}"),
+        None => cluster,
+    };
     let snapshot = server.snapshots.take().await.map_err(anyhow::Error::msg)?;
     on_thread(move || {
         let file = destination.upload(&cluster, snapshot)?;

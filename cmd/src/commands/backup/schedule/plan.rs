@@ -1,6 +1,6 @@
 //! Decides when a schedule runs, and how a run changes its status. Pure.
 
-use shared::backup_status::BackupStatus;
+use api::cluster_api::{backup_status::BackupStatus, is_in_future};
 
 /// A run whose server has not renewed it for this long was interrupted.
 const HOLD_SECONDS: i64 = 60;
@@ -18,8 +18,9 @@ pub enum Step {
 }
 
 pub fn next_step(status: &BackupStatus, interval: i64, now: i64) -> Step {
-    // A time far in the future, from a wrong clock, must not stop the schedule.
-    let has_passed = |since: i64, seconds: i64| since == 0 || (now - since).abs() >= seconds;
+    // A time in the future, from a wrong clock, must not stop the schedule.
+    let has_passed =
+        |since: i64, seconds: i64| since == 0 || (now - since).abs() >= seconds || is_in_future(since, now);
     if !status.holder.is_empty() {
         return if has_passed(status.renewed_at, HOLD_SECONDS) { Step::RecordInterruption } else { Step::Wait };
     }

@@ -5,15 +5,17 @@ use std::{
     time::Duration,
 };
 
+use api::cluster_api::backup_status::{BackupStatus, NAMESPACE};
 use api::meta::time::human_duration;
 use client::events::{EventNote, Recorder};
 use k8s_openapi::api::core::v1::ConfigMap;
-use shared::backup_status::{BackupStatus, NAMESPACE};
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::{
     Schedule,
     job::{LocalServer, Saved},
+    local_times::LocalTimes,
     now,
     plan::{self, Step},
 };
@@ -36,11 +38,12 @@ pub struct Runner {
     server: LocalServer,
     events: Recorder,
     overdue_reported_at: AtomicI64,
+    local_times: Mutex<LocalTimes>,
 }
 
 impl Runner {
     pub fn new(schedule: Schedule, server: LocalServer, events: Recorder) -> Runner {
-        Runner { schedule, server, events, overdue_reported_at: AtomicI64::new(0) }
+        Runner { schedule, server, events, overdue_reported_at: AtomicI64::new(0), local_times: Mutex::default() }
     }
 
     pub async fn run(&self) {
@@ -61,7 +64,8 @@ impl Runner {
         let is_interval_new = status.interval_seconds != interval_seconds;
         let enabled_at = if status.enabled_at == 0 { started } else { status.enabled_at };
         let status = BackupStatus { interval_seconds, enabled_at, ..status };
-        match plan::next_step(&status, interval_seconds, started) {
+        let step = plan::next_step(self.local_times.lock().status(), interval_seconds, started);
+        match step {
             Step::Wait if is_interval_new => self.write(object, status).await.map(drop),
             Step::Wait => Ok(()),
             Step::RecordInterruption => {
@@ -71,21 +75,22 @@ impl Runner {
             }
             Step::Start => {
                 let holder = format!("{:016x}", fastrand::u64(..));
-                let has_succeeded = status.last_success != 0 || status.last_incomplete != 0;
                 let claimed = BackupStatus { holder: holder.clone(), renewed_at: started, ..status };
                 let object = self.write(object, claimed).await?;
-                self.run_job(&object, &holder, started, has_succeeded).await
+                self.run_job(&object, &holder, started).await
             }
         }
     }
 
-    async fn run_job(&self, object: &ConfigMap, holder: &str, started: i64, has_succeeded: bool) -> client::Result<()> {
+    async fn run_job(&self, object: &ConfigMap, holder: &str, started: i64) -> client::Result<()> {
         let result = tokio::select! {
-            result = self.schedule.job.clone().run(&self.server, self.schedule.keep, has_succeeded) => result,
+            result = self.schedule.job.clone().run(&self.server, self.schedule.keep) => result,
             () = self.renew_until_lost(holder) => return Ok(()),
         };
         let missing_volumes = result.as_ref().ok().map(|saved| saved.missing_volumes as i64);
         let error = self.report(object, result);
+        // The clock may have been set back during the run.
+        let started = started.min(now());
         let finish = |status| match missing_volumes {
             Some(0) => plan::succeeded(status, started, error.clone()),
             Some(count) => plan::incomplete(status, started, now(), count, error.clone()),
@@ -169,10 +174,16 @@ impl Runner {
 
     fn observe(&self, object: &ConfigMap, status: BackupStatus) {
         let now = now();
-        if status.is_overdue(now) && now - self.overdue_reported_at.load(Ordering::Relaxed) >= OVERDUE_EVENT_SECONDS {
+        self.local_times.lock().observe(&status, now);
+        if status.is_overdue(now)
+            && (now - self.overdue_reported_at.load(Ordering::Relaxed)).abs() >= OVERDUE_EVENT_SECONDS
+        {
             self.overdue_reported_at.store(now, Ordering::Relaxed);
-            let elapsed = human_duration(now - status.unprotected_since());
-            self.warn(object, "BackupOverdue", &format!("no run has succeeded for {elapsed}"));
+            let message = match now - status.unprotected_since() {
+                ..0 => "the last run is dated in the future: check the servers' clocks".to_owned(),
+                elapsed => format!("no run has succeeded for {}", human_duration(elapsed)),
+            };
+            self.warn(object, "BackupOverdue", &message);
         }
         *self.schedule.observed.lock() = Some(status);
     }

@@ -1,0 +1,45 @@
+//! Records the last complete backup in the cluster, for its status and metrics. The last writer wins, whatever its
+//! clock says.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use api::cluster_api::{
+    LastBackup,
+    backup_status::{LAST_BACKUP, NAMESPACE},
+};
+use backup::{Backup, Location};
+use reqwest::{Method, StatusCode, header::CONTENT_TYPE};
+
+use crate::util::admin_client::{AdminClient, status_of};
+
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+pub async fn read(server: &AdminClient) -> Result<Option<LastBackup>> {
+    match server.request_json(Method::GET, &path(), "look up the last backup").await {
+        Err(error) if status_of(&error) == Some(StatusCode::NOT_FOUND) => Ok(None),
+        object => Ok(LastBackup::from_config_map(&object?)),
+    }
+}
+
+/// Only warns if it fails: the backup is safe, and a cluster that refuses writes needs backups most.
+pub async fn record(server: &AdminClient, backup: &Backup, location: &Location) {
+    if backup.incomplete {
+        return;
+    }
+    let repository = match location {
+        Location::Directory(dir) => std::path::absolute(dir).as_ref().unwrap_or(dir).display().to_string(),
+        Location::S3(path) => path.to_string(),
+    };
+    let last = LastBackup { time: backup.time.as_second(), id: backup.short_id().to_owned(), repository };
+    let path = path() + "?fieldManager=minik8s&force=true";
+    let request = server.request(Method::PATCH, &path).header(CONTENT_TYPE, "application/apply-patch+yaml");
+    let request = request.body(last.to_config_map().to_string()).timeout(TIMEOUT);
+    if let Err(error) = server.send(request, "record it in the cluster").await {
+        tracing::warn!("the backup is complete, but `minik8s status` will not show it: {error:#}");
+    }
+}
+
+fn path() -> String {
+    format!("/api/v1/namespaces/{NAMESPACE}/configmaps/{LAST_BACKUP}")
+}
