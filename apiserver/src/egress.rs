@@ -3,6 +3,7 @@
 pub mod conversion_webhook;
 pub mod dialer;
 pub mod node;
+pub mod node_presence;
 pub mod proxy;
 pub mod reverse_tunnel;
 pub mod webhook;
@@ -12,7 +13,10 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use crate::{
-    cidrs::Network, egress::reverse_tunnel::ReverseTunnels, server::cert_rotation::TlsConfigs, storage::Storage,
+    cidrs::Network,
+    egress::{node_presence::NodePresence, reverse_tunnel::ReverseTunnels},
+    server::cert_rotation::TlsConfigs,
+    storage::Storage,
     util::connection_pool::ConnectionPool,
 };
 
@@ -21,6 +25,7 @@ pub struct Egress {
     storage: Arc<Storage>,
     network: Network,
     tls: watch::Receiver<TlsConfigs>,
+    pub nodes: NodePresence,
     pub tunnels: ReverseTunnels,
     /// Idle connections to admission and conversion webhooks.
     webhook_connections: ConnectionPool,
@@ -32,6 +37,7 @@ impl Egress {
             storage,
             network,
             tls,
+            nodes: NodePresence::default(),
             tunnels: ReverseTunnels::default(),
             webhook_connections: ConnectionPool::default(),
         }

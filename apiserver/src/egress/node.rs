@@ -1,7 +1,8 @@
 //! The kubelet client: streams logs, tunnels exec, attach and port-forward as opaque bytes, and connects to pods
 //! through their node.
 //!
-//! Invariant: requests go only to a peer with that node's certificate, at a valid node address.
+//! Invariant: requests go only to a peer with that node's certificate, at a valid node address, and only while the
+//! node is connected to this cluster.
 
 use std::{
     io,
@@ -50,7 +51,7 @@ use crate::{
     request_context::RequestContext,
     response,
     storage::{encryption::EncryptedStore, keys},
-    util::{io::Stream, write_coalescing},
+    util::{clock, io::Stream, write_coalescing},
 };
 
 /// The default kubelet port.
@@ -427,7 +428,13 @@ async fn send(
         Status::new(Reason::ServiceUnavailable, printable(&message))
     };
     // Boxed, because two handshakes would add kilobytes to every request's future.
-    let stream = Box::pin(connect(egress, location)).await.map_err(|detail| fail("cannot connect to", &detail))?;
+    let open = || Box::pin(connect(egress, location));
+    if !egress.nodes.is_connected(&egress.storage, &location.node, clock::instant()) {
+        // A node that is down is not waited for.
+        drop(open().await.map_err(|detail| fail("cannot connect to", &detail))?);
+        wait_until_connected(egress, location).await?;
+    }
+    let stream = open().await.map_err(|detail| fail("cannot connect to", &detail))?;
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|e| fail("cannot talk to", &e))?;
     tokio::spawn(async move {
@@ -442,6 +449,20 @@ async fn send(
         Ok(Err(error)) => Err(fail("lost the connection to", &error)),
         Err(_) => Err(fail("got no response from", &"timed out")),
     }
+}
+
+async fn wait_until_connected(egress: &Egress, location: &KubeletAddress) -> Result<(), Status> {
+    if !egress.nodes.wait_until_connected(&egress.storage, &location.node).await {
+        return Err(Status::service_unavailable(format!(
+            "node {} at {} is running, but is not connected to this cluster: a copy of a cluster cannot use the \
+             original's nodes; if the original is gone, restart the agent with --join https://{}",
+            location.node,
+            authority(location),
+            egress.network.advertised.authority()
+        )));
+    }
+    // The node that has connected may be another machine, which took the name meanwhile.
+    check_node_address(&egress.storage.store, &egress.network, &location.node, location.address)
 }
 
 /// Converts a kubelet's error response to a `Status`.

@@ -94,6 +94,9 @@ async fn run_chain(
         let users = users?;
         let route = authentication::check_anonymous(&app.authn, &users.authenticated, &target, head.uri.path())?;
         permit.identify_connection(&users.authenticated);
+        if let (Some(node), Route::Resource(_)) = (users.authenticated.node(), route) {
+            app.egress.nodes.record_request(node, clock::instant());
+        }
         let deadline = deadline::Deadline::parse(route, &target.query)?;
         let user =
             authorization::authorize(&app.authz, users, route, &target.query, &attributes, audit_record.as_ref())

@@ -191,3 +191,19 @@ async fn control_streams_are_bounded_and_released() {
     };
     timeout(TIMEOUT, released).await.expect("all control streams are released");
 }
+
+#[tokio::test]
+async fn node_is_connected_by_its_requests_and_not_by_a_control_stream() {
+    let (cluster, agent) = Cluster::with_node_at(CLOSED_PORT).await;
+    let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+    assert_eq!(cluster.call("POST", leases, json!({"metadata": {"name": "n"}})).await.code, 201);
+    let app = &cluster.server.app;
+    let is_connected_after =
+        |seconds| app.egress.nodes.is_connected(&app.storage, "n", clock::instant() + Duration::from_secs(seconds));
+    let _stream = agent.control_stream(&cluster).await;
+    assert!(!is_connected_after(0));
+
+    let request = Request::get("/api/v1/nodes/n").header("host", "h").body(Body::empty()).unwrap();
+    https(&cluster, Some(&agent.client)).await.send_request(request).await.unwrap();
+    assert!(is_connected_after(0) && !is_connected_after(60));
+}
