@@ -113,6 +113,9 @@ impl Agent {
             tracing::warn!(error = with_causes(&error), "failed to record the agent's address for `minik8s check`");
         }
         let joined = JoinedNode::join(&config, &servers, &config.node_name, node_ip, paths.agent_dir()).await?;
+        if let Err(error) = bootstrap::record_name(&paths.agent_dir(), &config.node_name) {
+            tracing::warn!(error = with_causes(&error), "failed to record the node's name");
+        }
         let identity = &joined.renewal.identity;
         preflight::check_families(network::families(&identity.cluster)?).await?;
         let id_inputs =

@@ -1,6 +1,9 @@
 //! Agent configuration.
 
-use std::{net::IpAddr, path::PathBuf};
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+};
 
 use netdata::{Cidr, Dual, podnet::cni};
 
@@ -20,6 +23,8 @@ pub struct Config {
     pub server_urls: Vec<String>,
     /// The server in this process, if any. Tried first.
     pub local_server: Option<String>,
+    /// The address at which other machines know that server.
+    pub advertised_server: Option<SocketAddr>,
     /// The join token. Needed on first start and after the certificate has expired; otherwise the certificate is
     /// rotated.
     pub token: Option<String>,

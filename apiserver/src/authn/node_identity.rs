@@ -149,8 +149,9 @@ fn digest(secret: &str) -> String {
 /// The error message for a name that is taken.
 pub fn name_taken_message(name: &str) -> String {
     format!(
-        "node {name:?} already exists, and this machine's node secret does not match it: choose another name with \
-         --node-name, or, if this machine was reinstalled, first delete the node with `kubectl delete node {name}`"
+        "node {name:?} already exists, and this machine's node secret does not match it: if this is another \
+         machine, choose another name with --node-name; if it was reinstalled or has lost agent/secret, first run \
+         `kubectl delete node {name}`, which keeps the node's volumes"
     )
 }
 

@@ -291,7 +291,10 @@ async fn probe(client: &reqwest::Client, server: &str) -> Result<(), String> {
         client.get(format!("{server}{PROBE_PATH}")).timeout(PROBE_TIMEOUT).send().await.map_err(|error| {
             let cause = failure_reason(&error);
             if is_other_cluster(&error) {
-                return format!("{cause}: to join it, run `minik8s uninstall` and use a new token");
+                return format!(
+                    "{cause}: check that server's data directory, or join its cluster by restarting with a new \
+                     --token, which replaces this node's pods and keeps its volume directories"
+                );
             }
             cause
         })?;

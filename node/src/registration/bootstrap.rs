@@ -171,7 +171,15 @@ pub fn stored_identity(dir: &Path) -> Result<Option<(Identity, String)>, Error> 
 
 /// Returns the name that this data directory joined under, if any. The hostname may have changed since.
 pub fn stored_node_name(data_dir: &Path) -> Result<Option<String>, Error> {
-    Ok(joined_identity(data_dir)?.map(|(_, node)| agent_name_of(&node).to_owned()))
+    match joined_identity(data_dir)? {
+        Some((_, node)) => Ok(Some(agent_name_of(&node).to_owned())),
+        None => state_files::read(&Paths::new(data_dir).agent_dir(), NAME_FILE),
+    }
+}
+
+/// Records the name of a joined node apart from its identity. Under another name, it would not find its volumes.
+pub fn record_name(dir: &Path, node_name: &str) -> Result<(), Error> {
+    state_files::write(dir, NAME_FILE, node_name)
 }
 
 /// Returns the hash of the CA of the cluster that this data directory has joined, if any.
@@ -222,6 +230,7 @@ pub async fn load_or_join(join_params: &JoinParams<'_>) -> Result<Identity, Erro
     {
         return Ok(stored.clone());
     }
+    let has_joined = join_params.dir.join(NAME_FILE).exists();
     // A node whose IP changed needs no token; it authenticates with its certificate.
     let Some(token) = token.or_else(|| Token::for_identity(current_identity.as_ref()?, Timestamp::now())) else {
         return Err(Error::Refused(match stored_identity(&join_params.dir)? {
@@ -232,14 +241,29 @@ pub async fn load_or_join(join_params: &JoinParams<'_>) -> Result<Identity, Erro
                      {before}, or give --token to join as a new node"
                 )
             }
+            None if has_joined => format!(
+                "{} is missing or damaged: put it back, or give --token, as `minik8s token` prints it on the server; \
+                 both keep the node's volumes",
+                join_params.dir.join(IDENTITY_FILE).display()
+            ),
             Some(_) | None => {
                 "this node has no valid certificate yet: give --token, as `minik8s token` prints it on the server"
                     .to_owned()
             }
         }));
     };
+    let secret_path = join_params.dir.join(SECRET_FILE);
+    let has_lost_secret = has_joined && !secret_path.exists();
     let secret = secret(&join_params.dir)?;
-    let (identity, servers) = join(join_params, &token, current_identity.as_ref(), &secret).await?;
+    let (identity, servers) = match join(join_params, &token, current_identity.as_ref(), &secret).await {
+        Err(Error::Refused(reason)) if has_lost_secret => {
+            // No server knows the new secret, and it would hide that the old one is missing.
+            fs::remove_file(&secret_path).map_err(Error::io("remove", &secret_path))?;
+            let path = secret_path.display();
+            return Err(Error::Refused(format!("{path} is missing: put it back, if you have it; {reason}")));
+        }
+        joined => joined?,
+    };
     let identity = keep_cluster_settings(current_identity, identity);
     save(&join_params.dir, &identity)?;
     server_list::save(&join_params.dir, &servers)?;
@@ -500,7 +524,7 @@ fn default_port_hint(server: &str) -> &'static str {
 }
 
 fn builder() -> reqwest::ClientBuilder {
-    let builder = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
+    let builder = http_client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
     builder.connect_timeout(CONNECT_TIMEOUT).timeout(REQUEST_TIMEOUT)
 }
 
@@ -527,6 +551,7 @@ const LEGACY_FILES: [&str; 4] = ["node.crt", "node.key", "ca.crt", "cluster.json
 const LEGACY_SERVING_FILE: &str = "serving.crt";
 /// Generated once per machine; servers use it to recognize the node.
 const SECRET_FILE: &str = "secret";
+const NAME_FILE: &str = "node-name";
 
 /// Returns this machine's node secret, generating it if needed.
 fn secret(dir: &Path) -> Result<String, Error> {

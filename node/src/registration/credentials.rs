@@ -1,6 +1,11 @@
 //! The credentials and server list of a joined node, real or hollow.
 
-use std::{net::IpAddr, path::PathBuf, slice, sync::Arc};
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+    slice,
+    sync::Arc,
+};
 
 use client::{ApiServers, Cache, Client, HttpsClient, HttpsConfig};
 use futures_util::FutureExt;
@@ -21,6 +26,7 @@ pub struct JoinedNode {
     configured: Vec<String>,
     /// Servers stored on disk.
     stored: Vec<String>,
+    own_server: Option<SocketAddr>,
 }
 
 impl JoinedNode {
@@ -43,7 +49,11 @@ impl JoinedNode {
         };
         let identity = bootstrap::load_or_join(&join_params).await?;
         // Includes the servers learned while joining.
-        let (stored, configured) = (server_list::load(&dir)?, config.servers());
+        let mut stored = server_list::load(&dir)?;
+        if !server_list::is_of_own_cluster(&stored, config.advertised_server) {
+            stored.clear();
+        }
+        let configured = config.servers();
         let servers = server_list::merged(&stored, &configured);
         let preferred = config.local_server.clone().or_else(|| server_list::preferred(&servers, &config.node_name));
         let https = HttpsConfig { preferred, servers, ca: identity.ca.clone().into_bytes(), identity: identity.pem() };
@@ -52,13 +62,14 @@ impl JoinedNode {
         serving_config.borrow().sessions.enforce(identity.client_policy());
         let node_name = node_name.to_owned();
         let renewal = Renewal { client, credentials, serving_config, identity, node_name, node_ip, dir };
-        Ok(JoinedNode { renewal, servers, configured, stored })
+        Ok(JoinedNode { renewal, servers, configured, stored, own_server: config.advertised_server })
     }
 
     /// Spawns certificate rotation, and server discovery from `slices`.
     pub fn spawn_loops(self, slices: Arc<Cache<EndpointSlice>>, tasks: &mut JoinSet<()>) {
-        let JoinedNode { renewal, servers, configured, stored } = self;
-        let discovery = server_list::ServerDiscovery { slices, servers, configured, stored, dir: renewal.dir.clone() };
+        let JoinedNode { renewal, servers, configured, stored, own_server } = self;
+        let discovery =
+            server_list::ServerDiscovery { slices, servers, configured, stored, own_server, dir: renewal.dir.clone() };
         tasks.spawn(renewal.run().boxed());
         tasks.spawn(server_list::run(discovery).boxed());
     }

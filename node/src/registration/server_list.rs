@@ -2,6 +2,7 @@
 //! cluster after its original servers are gone.
 
 use std::{
+    net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -41,6 +42,12 @@ pub fn merged(stored: &[String], configured: &[String]) -> Vec<String> {
     servers
 }
 
+/// Whether a node may use a list. For a server's own node, one without that server may be from the cluster that the
+/// server was restored or cloned from, which would accept the node's certificate.
+pub fn is_of_own_cluster(servers: &[String], own_server: Option<SocketAddr>) -> bool {
+    own_server.is_none_or(|address| servers.contains(&format!("https://{address}")))
+}
+
 /// Picks the server that a node tries first, spreading nodes across servers.
 pub fn preferred(servers: &[String], node: &str) -> Option<String> {
     // Stable across starts and hosts, unlike the standard library's hash.
@@ -66,18 +73,21 @@ pub struct ServerDiscovery {
     pub configured: Vec<String>,
     /// Servers stored on disk.
     pub stored: Vec<String>,
+    /// The advertised address of the server in this process.
+    pub own_server: Option<SocketAddr>,
     pub dir: PathBuf,
 }
 
 /// Tracks the cluster's servers until dropped.
 pub async fn run(discovery: ServerDiscovery) {
-    let ServerDiscovery { slices, servers, configured, mut stored, dir } = discovery;
+    let ServerDiscovery { slices, servers, configured, mut stored, own_server, dir } = discovery;
     let key = Key::new("default", "kubernetes");
     let mut changes = slices.subscribe();
     slices.synced().await;
     loop {
         if let Some(latest) = slices.get("default", "kubernetes").as_deref().and_then(servers_in_slice)
             && latest != stored
+            && is_of_own_cluster(&latest, own_server)
         {
             servers.set_servers(&merged(&latest, &configured));
             match save(&dir, &latest) {

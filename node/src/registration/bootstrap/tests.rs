@@ -240,3 +240,22 @@ fn node_secret_is_stable() {
     assert_eq!(mode & 0o777, 0o600);
     assert_ne!(secret(&tmp.path().join("other")).expect("a secret"), first);
 }
+
+#[tokio::test]
+async fn node_without_its_identity_keeps_its_name_and_changes_nothing() {
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let ca = issuer();
+    let servers = [serve_requiring_client_cert(&ca).await];
+    let token = format!("m8s1.{}.secret", ca_hash(&ca.pem()).expect("a CA"));
+    let data_dir = tempfile::tempdir().expect("a directory");
+    let dir = Paths::new(data_dir.path()).agent_dir();
+    record_name(&dir, "n1").expect("written");
+    assert_eq!(stored_node_name(data_dir.path()).expect("readable").as_deref(), Some("n1"));
+    for (token, expected) in [(None, "identity.json is missing"), (Some(token.as_str()), "secret is missing")] {
+        let node_ip = IpAddr::from([192, 0, 2, 9]);
+        let join_params = JoinParams { servers: &servers, token, node_name: "n1", node_ip, dir: dir.clone() };
+        let error = load_or_join(&join_params).await.expect_err("refused");
+        assert!(error.to_string().contains(expected), "{error}");
+        assert_eq!(fs::read_dir(&dir).expect("listed").count(), 1);
+    }
+}

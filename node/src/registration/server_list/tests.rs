@@ -294,8 +294,15 @@ async fn detects_recreated_cluster() {
     .expect("a client");
     let error = client.list::<Node>("", &ListParams::default()).await.expect_err("no server is trusted");
     let message = with_causes(&error);
-    assert!(
-        message.contains("another cluster is at this address now") && message.contains("`minik8s uninstall`"),
-        "{message}"
-    );
+    assert!(message.contains("another cluster is at this address now") && message.contains("--token"), "{message}");
+}
+
+#[test]
+fn node_of_a_server_ignores_a_list_without_that_server() {
+    let list = ["https://192.0.2.1:6443", "https://[fd00::1]:6443"].map(str::to_owned);
+    for (own_server, expected) in
+        [("", true), ("[fd00::1]:6443", true), ("192.0.2.2:6443", false), ("192.0.2.1:7443", false)]
+    {
+        assert_eq!(is_of_own_cluster(&list, own_server.parse().ok()), expected, "{own_server}");
+    }
 }
