@@ -2,7 +2,7 @@
 //!
 //! The route takes only POST, which an API server forwards only for administrators. Earlier releases never do.
 
-use std::{io, pin::pin, sync::Arc, time::Duration};
+use std::{io, path::PathBuf, pin::pin, sync::Arc, time::Duration};
 
 use api::pod::is_terminal;
 use axum::{Router, body::Body, extract::State, routing::post};
@@ -71,8 +71,8 @@ async fn serve(
         Request::Capture(volumes) => capture(&node, &volumes, None, response).await?,
         Request::CaptureWithLimits { volumes, limits } => capture(&node, &volumes, Some(&limits), response).await?,
         Request::Restore(request) => {
-            with_heartbeats(response, spawn_blocking(move || restore(&node, &request, input))).await??;
-            Some(Summary::default())
+            let replaced = with_heartbeats(response, spawn_blocking(move || restore(&node, &request, input))).await??;
+            Some(Summary { replaced: replaced.map(|dir| dir.display().to_string()), ..Summary::default() })
         }
     };
     Ok(summary.map(Frame::End))
@@ -97,7 +97,7 @@ async fn capture(
     sent
 }
 
-fn restore(node: &NodeVolumes, request: &Restore, mut input: pipe::Reader) -> Result<(), Error> {
+fn restore(node: &NodeVolumes, request: &Restore, mut input: pipe::Reader) -> Result<Option<PathBuf>, Error> {
     let check_unused = || {
         let users = if request.overwrite { node.users(std::slice::from_ref(&request.volume)) } else { Vec::new() };
         for pod in users {
@@ -111,9 +111,9 @@ fn restore(node: &NodeVolumes, request: &Restore, mut input: pipe::Reader) -> Re
     let mut unpacker = Unpacker::new(&node.storage, request, &node.eviction)?;
     protocol::read_entries(&mut input, &mut |entry, content| unpacker.add(entry, content).map_err(io::Error::other))
         .map_err(Error::Transfer)?;
-    unpacker.commit(&check_unused)?;
-    tracing::info!(volume = request.volume.handle, "restored a volume from a backup");
-    Ok(())
+    let replaced = unpacker.commit(&check_unused)?;
+    tracing::info!(volume = request.volume.handle, ?replaced, "restored a volume from a backup");
+    Ok(replaced)
 }
 
 async fn with_heartbeats<T>(response: &pipe::Sender, work: impl Future<Output = T>) -> T {

@@ -4,12 +4,13 @@
 //! - `capture`: the passes over the volumes, and the freeze; [`hooks`]: the commands that replace a freeze
 //! - `mirror`: the staged copy of one volume; `file_copy`: of one file; `staging`: its directory and disk space
 //! - `extents`: the data of a sparse file
-//! - [`unpack`]: writes a restored volume
-//! - `tree`: opens files without following symlinks
+//! - [`unpack`]: writes a restored volume; `replaced`: keeps the data that it overwrites
+//! - `tree`: opens files without following symlinks; [`xattr_name`]: names of attributes that are not UTF-8
 //!
 //! Invariant: no symlink in a volume is followed. A restored volume appears whole or not at all.
 
 pub(crate) mod capture;
+pub mod compare;
 mod extents;
 mod file_copy;
 #[cfg(test)]
@@ -18,11 +19,13 @@ pub mod hooks;
 mod mirror;
 pub mod pipe;
 pub mod protocol;
+pub(super) mod replaced;
 pub(crate) mod staging;
 #[cfg(test)]
 mod tests;
 mod tree;
 pub mod unpack;
+pub mod xattr_name;
 
 use std::{io, path::PathBuf};
 
@@ -33,6 +36,8 @@ pub enum Error {
     Io { operation: &'static str, path: PathBuf, cause: io::Error },
     #[error(transparent)]
     Volume(#[from] super::local::Error),
+    #[error("{0:?} was replaced or unmounted while it was copied: try again")]
+    Replaced(PathBuf),
     #[error("pod {pod}: {problem}")]
     Pod { pod: String, problem: String },
     #[error("cannot keep the pods frozen: {0}")]

@@ -70,6 +70,23 @@ struct RecordFile {
     /// The volume's directory, if it is not next to this file.
     #[serde(skip_serializing_if = "Option::is_none")]
     directory: Option<PathBuf>,
+    #[serde(default)]
+    newest: Binding,
+}
+
+/// A PersistentVolume's claim at one revision. A restored object keeps its revision, and so is older than this.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Binding {
+    revision: u64,
+    claim_uid: Option<String>,
+}
+
+impl Binding {
+    fn of(volume: &PersistentVolume) -> Binding {
+        let claim_uid = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.clone());
+        Binding { revision: object::revision(volume), claim_uid }
+    }
 }
 
 /// A volume's directory as it is found on disk.
@@ -124,10 +141,20 @@ pub(super) fn parent_dirs(storage: &StorageDirs) -> BTreeSet<PathBuf> {
     parents.chain([storage.default_dir.clone()]).chain(storage.configured_dir.clone()).collect()
 }
 
+/// Whether the directory of a released volume was last used by a newer version of it, or by another claim. After a
+/// restore of the store, the volume may be released although an administrator has since kept its data.
+pub fn has_newer_use(storage: &StorageDirs, volume: &PersistentVolume) -> bool {
+    let handle = handle(volume).and_then(|handle| component(handle).ok());
+    let Some(RecordFile { newest, .. }) = handle.and_then(|handle| read_record(storage, handle)) else { return false };
+    let released = Binding::of(volume);
+    newest.revision > released.revision || newest.claim_uid.is_some() && newest.claim_uid != released.claim_uid
+}
+
 /// Deletes a volume's data, and then its record.
 pub fn remove(storage: &StorageDirs, handle: &str) -> Result<(), Error> {
     let (dir, record) = (locate(storage, component(handle)?), storage.default_dir.join(record_name(handle)));
     project_quota::release(&dir).and_then(|()| fs_tree::remove(&dir)).map_err(io_error("remove", &dir))?;
+    super::backup::replaced::remove(&dir).map_err(io_error("remove the replaced data of", &dir))?;
     // Check first: for a long handle the record's file name is too long, and removing it would fail.
     if record.exists() { fs::remove_file(&record).map_err(io_error("remove", &record)) } else { Ok(()) }
 }
@@ -245,11 +272,11 @@ fn ensure(storage: &StorageDirs, volume: &PersistentVolume, pod: Option<&Pod>) -
     let handle = component(handle(volume).unwrap_or_default())?;
     let _writer = WRITE_LOCK.lock();
     let dir = locate(storage, handle);
-    let old = read_record(storage, handle).map(|file| file.record);
+    let old = read_record(storage, handle);
     let mut state = State::Present;
     if !dir.try_exists().map_err(io_error("read", &dir))? {
         let evidence = Evidence {
-            has_record: old.as_ref().is_some_and(|old| old.volume_uid == volume.metadata.uid),
+            has_record: old.as_ref().is_some_and(|old| old.record.volume_uid == volume.metadata.uid),
             pod_has_run: pod.is_some_and(has_run),
             installed_at: fs::metadata(storage.default_dir.with_file_name(node_id::FILE)).ok().map(|meta| meta.mtime()),
         };
@@ -263,13 +290,16 @@ fn ensure(storage: &StorageDirs, volume: &PersistentVolume, pod: Option<&Pod>) -
             return Ok((State::NotCreated, dir));
         }
     }
-    let mut record = old.unwrap_or_default();
+    let RecordFile { mut record, mut newest, .. } = old.unwrap_or_default();
+    if object::revision(volume) >= newest.revision {
+        newest = Binding::of(volume);
+    }
     (record.volume, record.volume_uid) = (volume.metadata.name.clone(), volume.metadata.uid.clone());
     if let Some(claim) = claim_ref(volume) {
         (record.namespace, record.claim) = (Some(claim.namespace), Some(claim.name));
     }
     let directory = (dir != storage.default_dir.join(handle)).then(|| dir.clone());
-    let text = serde_json::to_string(&RecordFile { record, directory }).unwrap_or_default() + "\n";
+    let text = serde_json::to_string(&RecordFile { record, directory, newest }).unwrap_or_default() + "\n";
     if let Err(error) = state_files::write(&storage.default_dir, &record_name(handle), &text) {
         // A full disk must not keep pods from mounting their data.
         tracing::warn!(volume = object::name(volume), %error, "failed to record the claim of a volume");
@@ -398,5 +428,30 @@ mod tests {
         assert_eq!(list(&storage).expect("listed").len(), 1);
         crate::uninstall::remove_files(&data_dir).expect("removed");
         assert!(!disk.join("h").exists() && disk.join("of-another-node").exists());
+    }
+
+    #[test]
+    fn rolled_back_volume_does_not_release_newer_data() {
+        let version = |revision: u64, claim: &str| {
+            let mut volume = volume(Some("pending"), json!({"namespace": "n", "name": "c", "uid": claim}));
+            volume.metadata.resource_version = Some(revision.to_string());
+            volume
+        };
+        for (seen, released, expected) in [
+            (vec![], version(2, "a"), false),
+            (vec![version(1, "a")], version(2, "a"), false),
+            (vec![version(1, "a"), version(3, "b")], version(4, "b"), false),
+            // Released in the snapshot, and retained since.
+            (vec![version(3, "a")], version(2, "a"), true),
+            // Its claim was terminating in the snapshot, and another has used it since.
+            (vec![version(3, "b"), version(1, "a")], version(1000, "a"), true),
+        ] {
+            let temp_dir = tempfile::tempdir().expect("a directory");
+            let storage = dirs(temp_dir.path(), None);
+            for volume in &seen {
+                sync(&storage, volume).expect("synced");
+            }
+            assert_eq!(has_newer_use(&storage, &released), expected, "{:?}", released.metadata.resource_version);
+        }
     }
 }

@@ -117,8 +117,17 @@ async fn sync(client: &Client, volume: &Arc<PersistentVolume>, paths: &Paths) ->
 /// Without a `handle`, the directory is kept.
 async fn delete(client: &Client, volume: &PersistentVolume, handle: Option<&str>, paths: &Paths) -> Result<(), Error> {
     let name = object::name(volume);
+    let storage = paths.storage();
+    let released = volume.clone();
+    let has_newer_use = spawn_blocking(move || local::has_newer_use(&storage, &released)).await?;
     client.delete::<PersistentVolume>("", name, &DeleteOptions::unchanged(&volume.metadata)).await?;
-    if let Some(handle) = handle {
+    if has_newer_use {
+        tracing::warn!(
+            volume = name,
+            "kept the directory of a released volume, since it was last used by another claim or after the state that \
+             the cluster was restored to; see `minik8s volume ls`"
+        );
+    } else if let Some(handle) = handle {
         let (storage, handle) = (paths.storage(), handle.to_owned());
         spawn_blocking(move || local::remove(&storage, &handle)).await??;
     }

@@ -55,7 +55,7 @@ impl NodeClient<'_> {
     }
 
     /// Replaces the volume's directory if `status` says that it exists.
-    pub async fn restore(&self, reader: &Arc<Reader>, volume: &SavedVolume, status: Summary) -> Result<()> {
+    pub async fn restore(&self, reader: &Arc<Reader>, volume: &SavedVolume, status: Summary) -> Result<Summary> {
         let progress = Progress::start(&format!("restoring {volume}"), volume.bytes);
         let (reader, volume, done) = (Arc::clone(reader), volume.clone(), Arc::clone(&progress.done));
         let (sender, chunks) = pipe::outgoing();
@@ -74,7 +74,7 @@ impl NodeClient<'_> {
         });
         let repository_error = async move { upload.await.ok()?.err().filter(|_| !body.is_closed()) };
         tokio::select! {
-            result = self.call(Body::wrap_stream(chunks), read_summary) => result.map(drop),
+            result = self.call(Body::wrap_stream(chunks), read_summary) => result,
             Some(error) = repository_error => Err(error.into()),
         }
     }

@@ -72,8 +72,15 @@ pub fn write_back(file: &File) -> io::Result<()> {
 }
 
 /// Makes `copy` equal to the first `size` bytes of `source`. Without reflinks, it writes only the blocks that differ,
-/// so that frozen pods do not wait for the disk. `check` runs before each block, and can abort the copy.
-pub fn update(source: &File, copy: &File, size: u64, check: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
+/// so that frozen pods do not wait for the disk. `check` runs before each block and `check_space` before each write,
+/// and both can abort the copy.
+pub fn update(
+    source: &File,
+    copy: &File,
+    size: u64,
+    check: &dyn Fn() -> io::Result<()>,
+    check_space: &dyn Fn() -> io::Result<()>,
+) -> io::Result<()> {
     check()?;
     copy.set_len(size)?;
     if ioctl_ficlone(copy, source).is_ok() {
@@ -101,6 +108,7 @@ pub fn update(source: &File, copy: &File, size: u64, check: &dyn Fn() -> io::Res
         }
         copy.read_exact_at(old, offset)?;
         if new != old {
+            check_space()?;
             copy.write_all_at(new, offset)?;
         }
         offset += length;

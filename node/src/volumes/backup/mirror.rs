@@ -51,7 +51,10 @@ pub enum Pass {
 
 pub struct Mirror {
     handle: PathBuf,
+    dir: PathBuf,
     root: Inode,
+    /// As of the end of the latest pass.
+    is_deleted: bool,
     staging: Staging,
     tracks_mapped_writes: bool,
     /// The staged files that equal their source for as long as it has this version.
@@ -99,7 +102,9 @@ impl Mirror {
         let capacity_bytes = limits.map_or(0, |limits| limits.capacity_bytes);
         Ok(Mirror {
             handle: handle.into(),
+            dir: dir.to_owned(),
             root: Inode::root(dir).map_err(Error::io("open", dir))?,
+            is_deleted: false,
             staging,
             tracks_mapped_writes: file_copy::tracks_mapped_writes(dir),
             versions: HashMap::new(),
@@ -137,11 +142,16 @@ impl Mirror {
                 list_bytes += frame.len();
             }
         }
+        self.is_deleted = !self.check_source()?;
         entries.flush().map_err(Error::io("write", &list))
     }
 
-    /// Writes the entries of the final pass: depth first, with names in ascending order.
+    /// Writes the entries of the final pass: depth first, with names in ascending order. A volume that was deleted has
+    /// none, so the client takes it for missing.
     pub fn send(&self, out: &mut dyn Write) -> io::Result<()> {
+        if self.is_deleted {
+            return Ok(());
+        }
         let mut entries = BufReader::new(File::open(self.staging.dir.join(ENTRIES_FILE))?);
         let mut files = self.files.iter();
         while !entries.fill_buf()?.is_empty() {
@@ -173,12 +183,23 @@ impl Mirror {
         entry.write(&mut content, out)
     }
 
+    /// Whether the volume still exists. Fails if its path now leads to another directory than the copied one.
+    fn check_source(&self) -> Result<bool, Error> {
+        let current = match fs::metadata(&self.dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+            current => current.map_err(Error::io("read", &self.dir))?,
+        };
+        // No other directory gets its inode number while it is open.
+        let copied = self.root.metadata().map_err(Error::io("read", &self.dir))?;
+        if file_id(&current) == file_id(&copied) { Ok(true) } else { Err(Error::Replaced(self.dir.clone())) }
+    }
+
     fn check_list(&self, list_bytes: usize, added_bytes: usize) -> io::Result<()> {
         if list_bytes + added_bytes > MAX_LIST_BYTES {
             return Err(io::Error::other("the paths, links and extended attributes of the volume are too large"));
         }
         let is_due = list_bytes % SPACE_CHECK_BYTES + added_bytes >= SPACE_CHECK_BYTES;
-        if is_due { self.staging.check_space() } else { Ok(()) }
+        if is_due { self.staging.check_metadata_space() } else { Ok(()) }
     }
 
     /// Returns `None` for a socket, a mount point, or a file that is gone.
@@ -189,13 +210,15 @@ impl Mirror {
             inode => inode?,
         };
         let (meta, full_path) = (inode.metadata()?, self.handle.iter().chain(path).collect::<PathBuf>());
-        let kind = match meta.file_type() {
-            kind if kind.is_dir() => self.list(&inode, path, walk).map(|()| Kind::Directory)?,
-            kind if kind.is_file() => self.stage(&inode, &meta, &full_path, walk)?,
-            kind if kind.is_symlink() => Kind::Symlink(inode.link_target()?),
-            kind if kind.is_fifo() => Kind::Fifo,
-            kind if kind.is_char_device() => Kind::CharDevice(meta.rdev()),
-            kind if kind.is_block_device() => Kind::BlockDevice(meta.rdev()),
+        let kind = match (meta.file_type(), walk.first_link(&meta, &full_path)) {
+            (kind, _) if kind.is_socket() => return Ok(None),
+            (_, Some(first)) => Kind::HardLink(first.into()),
+            (kind, _) if kind.is_dir() => self.list(&inode, path, walk).map(|()| Kind::Directory)?,
+            (kind, _) if kind.is_file() => self.stage(&inode, &meta, walk)?,
+            (kind, _) if kind.is_symlink() => Kind::Symlink(inode.link_target()?),
+            (kind, _) if kind.is_fifo() => Kind::Fifo,
+            (kind, _) if kind.is_char_device() => Kind::CharDevice(meta.rdev()),
+            (kind, _) if kind.is_block_device() => Kind::BlockDevice(meta.rdev()),
             _ => return Ok(None),
         };
         let xattrs = if matches!(kind, Kind::HardLink(_)) { Vec::new() } else { inode.xattrs()? };
@@ -225,15 +248,9 @@ impl Mirror {
         Ok(())
     }
 
-    fn stage(&mut self, inode: &Inode, meta: &Metadata, path: &Path, walk: &mut Walk<'_>) -> io::Result<Kind> {
-        let (id, version) = ((meta.dev(), meta.ino()), Version::of(meta));
-        if meta.nlink() > 1 {
-            if let Some(first) = walk.links.get(&id) {
-                return Ok(Kind::HardLink(first.into()));
-            }
-            walk.memory_bytes += memory_of(path);
-            walk.links.insert(id, path.to_owned());
-        }
+    fn stage(&mut self, inode: &Inode, meta: &Metadata, walk: &mut Walk<'_>) -> io::Result<Kind> {
+        let id = file_id(meta);
+        let version = Version::of(meta);
         let allocated_bytes = meta.blocks().saturating_mul(STAT_BLOCK_BYTES);
         let is_sparse = self.skips_holes && allocated_bytes < version.size;
         self.count_data(if is_sparse { allocated_bytes } else { version.size }, walk)?;
@@ -246,10 +263,10 @@ impl Mirror {
                 file_copy::write_back(&source)?;
                 self.versions.insert(id, version);
             }
+            self.staging.check_metadata_space()?;
             let copy =
                 File::options().read(true).write(true).create(true).truncate(false).open(self.staged_path(id))?;
-            let check = || (walk.check)().and_then(|()| self.staging.check_space());
-            file_copy::update(&source, &copy, version.size, &check)?;
+            file_copy::update(&source, &copy, version.size, walk.check, &|| self.staging.check_space())?;
         }
         Ok(Kind::File(version.size))
     }
@@ -266,6 +283,25 @@ impl Mirror {
     fn staged_path(&self, (device, inode): FileId) -> PathBuf {
         self.staging.dir.join(format!("{device}-{inode}"))
     }
+}
+
+impl Walk<'_> {
+    /// Returns the path under which this pass has already seen a file.
+    fn first_link(&mut self, meta: &Metadata, path: &Path) -> Option<PathBuf> {
+        if meta.is_dir() || meta.nlink() <= 1 {
+            return None;
+        }
+        let first = self.links.get(&file_id(meta)).cloned();
+        if first.is_none() {
+            self.memory_bytes += memory_of(path);
+            self.links.insert(file_id(meta), path.to_owned());
+        }
+        first
+    }
+}
+
+fn file_id(meta: &Metadata) -> FileId {
+    (meta.dev(), meta.ino())
 }
 
 fn memory_of(path: &Path) -> usize {

@@ -81,7 +81,7 @@ pub struct Restore {
     pub overwrite: bool,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Summary {
     /// For [`Request::Status`].
@@ -92,6 +92,8 @@ pub struct Summary {
     pub frozen_millis: Option<u64>,
     /// For [`Request::Capture`]: how long hooks ran.
     pub hook_millis: u64,
+    /// For [`Request::Restore`]: the directory that has the overwritten data.
+    pub replaced: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

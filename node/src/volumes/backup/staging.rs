@@ -25,7 +25,25 @@ pub struct Staging {
     pub dir: PathBuf,
     /// Tells [`remove_abandoned`] that the directory is in use. Several nodes may share a storage path.
     lock: File,
-    eviction: eviction::Config,
+    bytes: Reserve,
+    inodes: Reserve,
+}
+
+/// How many bytes or inodes must stay free.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Reserve {
+    for_data: u64,
+    /// Reflinks and the list of files take little, and a nearly full disk needs its backup too.
+    for_metadata: u64,
+}
+
+impl Reserve {
+    /// Metadata may always take half of the way to the threshold, or half of the rest if the disk is past it.
+    fn new(threshold: u64, free: u64) -> Reserve {
+        let for_data = threshold.saturating_add(threshold / HEADROOM_DIVISOR);
+        let limit = if free > threshold { threshold } else { 0 };
+        Reserve { for_data, for_metadata: for_data.min(free.midpoint(limit)) }
+    }
 }
 
 impl Staging {
@@ -36,7 +54,16 @@ impl Staging {
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         let lock = File::open(&dir)?;
         lock.lock()?;
-        Ok(Staging { dir, lock, eviction: eviction.clone() })
+        let disk = rustix::fs::fstatvfs(&lock)?;
+        let bytes =
+            threshold(eviction, [Signal::NodeFsAvailable, Signal::ImageFsAvailable], disk.f_blocks * disk.f_frsize);
+        let inodes = threshold(eviction, [Signal::NodeFsInodesFree, Signal::ImageFsInodesFree], disk.f_files);
+        Ok(Staging {
+            dir,
+            lock,
+            bytes: Reserve::new(bytes, disk.f_bavail * disk.f_frsize),
+            inodes: Reserve::new(inodes, disk.f_favail),
+        })
     }
 
     /// Returns the size of the file system.
@@ -47,9 +74,16 @@ impl Staging {
 
     /// Fails if the disk is nearly full. A backup must not get pods evicted, or make their writes fail.
     pub fn check_space(&self) -> io::Result<()> {
+        self.check_free(self.bytes.for_data, self.inodes.for_data)
+    }
+
+    /// Like [`Staging::check_space`], before anything but the content of files is written.
+    pub fn check_metadata_space(&self) -> io::Result<()> {
+        self.check_free(self.bytes.for_metadata, self.inodes.for_metadata)
+    }
+
+    fn check_free(&self, bytes: u64, inodes: u64) -> io::Result<()> {
         let disk = rustix::fs::fstatvfs(&self.lock)?;
-        let bytes = self.reserve([Signal::NodeFsAvailable, Signal::ImageFsAvailable], disk.f_blocks * disk.f_frsize);
-        let inodes = self.reserve([Signal::NodeFsInodesFree, Signal::ImageFsInodesFree], disk.f_files);
         if disk.f_bavail * disk.f_frsize >= bytes && disk.f_favail >= inodes {
             return Ok(());
         }
@@ -59,14 +93,6 @@ impl Staging {
             bytes >> 20
         );
         Err(io::Error::new(io::ErrorKind::StorageFull, message))
-    }
-
-    fn reserve(&self, signals: [Signal; 2], capacity: u64) -> u64 {
-        let hard = signals.iter().filter_map(|signal| self.eviction.hard.get(signal));
-        let soft = signals.iter().filter_map(|signal| Some(&self.eviction.soft.get(signal)?.amount));
-        // Without a threshold, one percent still keeps the pods' writes from failing.
-        let threshold = hard.chain(soft).map(|amount| amount.of(capacity)).max().unwrap_or(capacity / 100);
-        threshold.saturating_add(threshold / HEADROOM_DIVISOR)
     }
 }
 
@@ -89,5 +115,24 @@ pub fn remove_abandoned(storage: &StorageDirs) {
 fn remove(dir: &Path) {
     if let Err(error) = fs_tree::remove(dir) {
         tracing::warn!(dir = %dir.display(), %error, "failed to remove a staging directory");
+    }
+}
+
+fn threshold(eviction: &eviction::Config, signals: [Signal; 2], capacity: u64) -> u64 {
+    let hard = signals.iter().filter_map(|signal| eviction.hard.get(signal));
+    let soft = signals.iter().filter_map(|signal| Some(&eviction.soft.get(signal)?.amount));
+    // Without a threshold, one percent still keeps the pods' writes from failing.
+    hard.chain(soft).map(|amount| amount.of(capacity)).max().unwrap_or(capacity / 100)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metadata_fits_on_a_nearly_full_disk_without_crossing_the_threshold() {
+        for (free, for_metadata) in [(1000, 120), (110, 105), (80, 40)] {
+            assert_eq!(Reserve::new(100, free), Reserve { for_data: 120, for_metadata }, "{free}");
+        }
     }
 }

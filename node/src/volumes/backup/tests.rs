@@ -4,6 +4,8 @@ use std::{
     process::Command,
 };
 
+use rustix::fs::{XattrFlags, getxattr, lsetxattr};
+
 use super::{
     file_copy::Version,
     mirror::{Mirror, Pass},
@@ -51,11 +53,12 @@ fn restore(storage: &Path, mut stream: &[u8], overwrite: bool) -> io::Result<()>
     let request = Restore { volume, quota_bytes: 0, overwrite };
     let mut unpacker = Unpacker::new(&dirs, &request, &keeping_free(0)).expect("staged");
     read_entries(&mut stream, &mut |entry, content| unpacker.add(entry, content).map_err(io::Error::other))?;
-    unpacker.commit(&|| Ok(())).map_err(io::Error::other)
+    unpacker.commit(&|| Ok(())).map(drop).map_err(io::Error::other)
 }
 
 #[test]
 fn restored_volume_equals_the_source_at_the_final_pass() {
+    const XATTR: &[u8] = b"user.\xff";
     const LIST: &str = r"find . -printf '%p %y %m %U:%G %n %T@ %l\n' | sort; find . -type f -exec cksum {} + | sort";
     let (storage, volume) = storage();
     sh(&volume, "mkdir a b; echo 1 >a/f; echo 2 >gone; yes | head -c 600000 >big; echo 3 >a.same; ln -s .. out");
@@ -63,7 +66,10 @@ fn restored_volume_equals_the_source_at_the_final_pass() {
     mirror.update(Pass::Live, &|| Ok(())).expect("copied");
     sh(&volume, "rm gone; mv a c; ln c/f b/link; chown 7:8 c/f b; chmod 4750 c/f; echo 4 >a.same; mkfifo fifo");
     sh(&volume, r"truncate -s 10 big; truncate -s 700000 big; touch $(printf '\377')");
+    sh(&volume, "ln fifo fifo2; ln -P out out2");
+    lsetxattr(volume.join("big"), XATTR, b"1", XattrFlags::empty()).expect("set");
     restore(storage.path(), &finish(mirror), false).expect("restored");
+    assert_eq!(getxattr(storage.path().join("restored/v/big"), XATTR, &mut [0_u8; 8][..]), Ok(1));
     assert_eq!(sh(&storage.path().join("restored/v"), LIST), sh(&volume, LIST));
     assert_eq!(sh(storage.path(), "ls -A"), "restored\nv\n");
 }
@@ -145,9 +151,13 @@ fn recent_change_times_are_not_trusted() {
 
 #[test]
 fn copy_stops_before_the_eviction_threshold() {
-    let (_storage, volume) = storage();
-    sh(&volume, "echo 1 >f");
+    // tmpfs has no reflinks.
+    let storage = tempfile::tempdir_in("/dev/shm").expect("a directory");
+    let volume = storage.path().join("v");
+    sh(storage.path(), "mkdir v; truncate -s 1M v/f");
     let mut mirror = Mirror::new("v", &volume, &keeping_free(u64::MAX), None).expect("staged");
+    mirror.update(Pass::Live, &|| Ok(())).expect("a copy that writes no data needs no reserve");
+    sh(&volume, "echo 1 >f");
     let error = mirror.update(Pass::Live, &|| Ok(())).expect_err("full");
     assert!(error.to_string().contains("not enough disk space"), "{error}");
 }
@@ -183,4 +193,43 @@ fn entries_never_lead_out_of_the_volume() {
         assert!(restore(storage.path(), &stream, false).is_err(), "{path}");
         assert_eq!(sh(storage.path(), "find ."), ".\n./v\n./v/f\n");
     }
+}
+
+#[test]
+fn volume_that_is_overwritten_during_its_capture_fails() {
+    let (storage, volume) = storage();
+    sh(storage.path(), "mkdir restored; touch restored/f");
+    let mut mirror = stage(&storage.path().join("restored"));
+    mirror.update(Pass::Live, &|| Ok(())).expect("copied");
+    restore(storage.path(), &finish(stage(&volume)), true).expect("restored");
+    assert!(matches!(mirror.update(Pass::Final, &|| Ok(())), Err(super::Error::Replaced(_))));
+}
+
+#[test]
+fn volume_that_is_deleted_during_its_capture_is_missing_and_not_empty() {
+    let (_storage, volume) = storage();
+    let mirror = stage(&volume);
+    fs::remove_dir(&volume).expect("removed");
+    assert_eq!(finish(mirror), Frame::End(Summary::default()).encode());
+}
+
+#[test]
+fn latest_overwritten_data_is_kept_until_the_volume_is_deleted() {
+    let (storage, volume) = storage();
+    for round in 1..=4 {
+        sh(storage.path(), &format!("mkdir -p restored; echo {round} >restored/f"));
+        restore(storage.path(), &finish(stage(&volume)), true).expect("restored");
+    }
+    assert_eq!(sh(storage.path(), "cat .restored.replaced/*/f"), "2\n3\n4\n");
+    let dirs = StorageDirs { default_dir: storage.path().to_owned(), configured_dir: None };
+    crate::volumes::local::remove(&dirs, "restored").expect("removed");
+    assert_eq!(sh(storage.path(), "ls -A"), "v\n");
+}
+
+#[test]
+fn scattered_blocks_do_not_grow() {
+    let (storage, volume) = storage();
+    sh(&volume, "for size in $(seq 68 68 2720); do truncate -s ${size}K f; echo data >>f; done");
+    restore(storage.path(), &finish(stage(&volume)), false).expect("restored");
+    sh(storage.path(), "cmp v/f restored/v/f; test $(stat -c %b restored/v/f) -lt $((2 * $(stat -c %b v/f)))");
 }

@@ -13,6 +13,8 @@ use rustix::{
     io::Errno,
 };
 
+use super::xattr_name;
+
 /// The kernel's limit for a list of names, and for a value.
 const MAX_XATTR_BYTES: usize = 64 << 10;
 /// The others belong to the machine or to its type of file system, such as `security.selinux` and `btrfs.compression`.
@@ -53,9 +55,9 @@ impl Inode {
         }
         let mut buffer = vec![0_u8; MAX_XATTR_BYTES];
         let length = listxattr(&path, &mut buffer[..])?;
-        let names = String::from_utf8_lossy(&buffer[..length]).into_owned();
+        let names = xattr_name::encode(&buffer[..length]);
         for name in names.split('\0').filter(|name| PORTABLE_XATTRS.iter().any(|prefix| name.starts_with(prefix))) {
-            match getxattr(&path, name, &mut buffer[..]) {
+            match getxattr(&path, xattr_name::decode(name), &mut buffer[..]) {
                 Err(Errno::NODATA) => {}
                 length => xattrs.push((name.to_owned(), buffer[..length?].to_vec())),
             }

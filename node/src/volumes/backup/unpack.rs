@@ -9,18 +9,21 @@ use std::{
 };
 
 use nix::sys::stat::{Mode, SFlag, mknod};
-use rustix::fs::{AtFlags, CWD, RenameFlags, Timespec, Timestamps, XattrFlags, lsetxattr, renameat_with, utimensat};
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags, lsetxattr, utimensat};
 
 use super::{
     Error,
     protocol::{Entry, Kind, Restore},
+    replaced,
     staging::{self, Staging},
     tree::Inode,
+    xattr_name,
 };
 use crate::{eviction, host::project_quota, paths::StorageDirs, volumes::local};
 
-/// Blocks of zeros of this size become holes.
-const BLOCK_BYTES: u64 = 64 << 10;
+const BUFFER_BYTES: u64 = 64 << 10;
+/// Blocks of zeros of this size become holes. It is the smallest hole on common file systems.
+const BLOCK_BYTES: usize = 4096;
 
 /// Dropping it discards what was added.
 pub struct Unpacker {
@@ -65,20 +68,20 @@ impl Unpacker {
         Ok(())
     }
 
-    /// Syncs the volume to disk, and moves it into place if `check` then succeeds.
-    pub fn commit(mut self, check: &dyn Fn() -> Result<(), Error>) -> Result<(), Error> {
+    /// Syncs the volume to disk, and moves it into place if `check` then succeeds. Returns the directory that has the
+    /// overwritten data.
+    pub fn commit(mut self, check: &dyn Fn() -> Result<(), Error>) -> Result<Option<PathBuf>, Error> {
         let synced = self.close_dirs(None).and_then(|()| Ok(rustix::fs::syncfs(File::open(&self.dir)?)?));
         synced.map_err(Error::io("write", &self.dir))?;
         check()?;
         let moved = match self.target.exists() {
-            false => fs::rename(&self.dir, &self.target),
-            true if self.overwrite => {
-                renameat_with(CWD, &self.dir, CWD, &self.target, RenameFlags::EXCHANGE).map_err(io::Error::from)
-            }
+            false => fs::rename(&self.dir, &self.target).map(|()| None),
+            true if self.overwrite => replaced::exchange(&self.dir, &self.target).map(Some),
             true => Err(io::ErrorKind::AlreadyExists.into()),
         };
         let parent = self.target.parent().unwrap_or(&self.target);
-        moved.and_then(|()| File::open(parent)?.sync_all()).map_err(Error::io("restore", &self.target))
+        let synced = moved.and_then(|replaced| File::open(parent)?.sync_all().map(|()| replaced));
+        synced.map_err(Error::io("restore", &self.target))
     }
 
     /// Every call here fails if the name exists, so none writes through a symlink.
@@ -123,14 +126,14 @@ impl Unpacker {
 
     fn write_file(&self, path: &Path, size: u64, extents: &[Range<u64>], content: &mut dyn Read) -> io::Result<()> {
         let file = File::create_new(path)?;
-        let [mut buffer, zeros] = [(); 2].map(|()| vec![0_u8; size.min(BLOCK_BYTES) as usize]);
+        let mut buffer = vec![0_u8; size.min(BUFFER_BYTES) as usize];
         for extent in extents {
-            for offset in extent.clone().step_by(BLOCK_BYTES as usize) {
-                let block = &mut buffer[..(extent.end - offset).min(BLOCK_BYTES) as usize];
-                content.read_exact(block)?;
-                if !zeros.starts_with(block) {
+            for offset in extent.clone().step_by(BUFFER_BYTES as usize) {
+                let data = &mut buffer[..(extent.end - offset).min(BUFFER_BYTES) as usize];
+                content.read_exact(data)?;
+                for run in nonzero_runs(data) {
                     self.staging.check_space()?;
-                    file.write_all_at(block, offset)?;
+                    file.write_all_at(&data[run.clone()], offset + run.start as u64)?;
                 }
             }
         }
@@ -140,16 +143,32 @@ impl Unpacker {
 
 impl Drop for Unpacker {
     fn drop(&mut self) {
-        // The directory, if it is left, holds either the incomplete or the replaced volume.
+        // The directory, if it is left, holds an incomplete volume.
         let _ = project_quota::release(&self.dir);
     }
+}
+
+/// Returns the ranges between the blocks of zeros.
+fn nonzero_runs(data: &[u8]) -> Vec<Range<usize>> {
+    let mut runs: Vec<Range<usize>> = Vec::new();
+    for (index, block) in data.chunks(BLOCK_BYTES).enumerate() {
+        if [0; BLOCK_BYTES].starts_with(block) {
+            continue;
+        }
+        let start = index * BLOCK_BYTES;
+        match runs.last_mut() {
+            Some(last) if last.end == start => last.end += block.len(),
+            _ => runs.push(start..start + block.len()),
+        }
+    }
+    runs
 }
 
 /// The owner comes first, because changing it clears setuid bits and capabilities.
 fn set_attributes(path: &Path, entry: &Entry) -> io::Result<()> {
     lchown(path, Some(entry.uid), Some(entry.gid))?;
     for (name, value) in &entry.xattrs {
-        lsetxattr(path, name.as_str(), value, XattrFlags::empty())
+        lsetxattr(path, xattr_name::decode(name), value, XattrFlags::empty())
             .map_err(|error| io::Error::other(format!("extended attribute {name:?}: {error}")))?;
     }
     if !matches!(entry.kind, Kind::Symlink(_)) {

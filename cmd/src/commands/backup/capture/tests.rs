@@ -122,7 +122,7 @@ async fn failure_of_a_pod_a_file_or_a_node_costs_only_its_volume() {
     let server = AdminClient::new(KubeContext { server: url, ..KubeContext::default() }).expect("a client");
     let dir = tempfile::tempdir().expect("a directory");
     let repository = Repository::open_or_init(&Storage::directory(dir.path().into()), "passphrase").expect("created");
-    let new = NewBackup { cluster: "a".to_owned(), time: jiff::Timestamp::default(), scheduled: false };
+    let new = NewBackup { cluster: "a".to_owned(), ..NewBackup::default() };
     let writer = SharedWriter::new(repository.writer(new).expect("started"));
 
     let names = failures.iter().map(|(name, _)| name).chain(successes.iter().map(|(name, _)| name));

@@ -18,7 +18,9 @@ use super::{
     source::MissingVolumeError,
 };
 use crate::{
+    cli::output::escape,
     commands::backup::{
+        grouping::{self, was_created},
         manifest::{CLAIM, SavedVolume, VOLUME, is_reclaimed, local_handle, node_of, reference},
         node_client::NodeClient,
     },
@@ -53,8 +55,16 @@ impl Restorer {
     /// Restores the data that existing volumes lack, and deletes the nodes that `--map-node` replaces.
     pub async fn restore_missing(&self) -> Result<()> {
         self.resume_replacements().await?;
+        let unsaved = self.unsaved_volumes().await?;
+        for volume in unsaved.iter().filter(|volume| self.placement.mapped(volume.node()).is_some()) {
+            let id = &self.source.id;
+            eprintln!("warning: {volume}: backup {id} does not have it: keep the disk of node {}", volume.node());
+        }
         self.check_mapped_nodes_down().await?;
         let mut errors = Vec::new();
+        for volume in &unsaved {
+            errors.extend(self.handle_unsaved(volume).await.with_context(|| format!("cannot restore {volume}")).err());
+        }
         for saved in &self.source.manifest.volumes {
             errors
                 .extend(self.restore_if_missing(saved).await.with_context(|| format!("cannot restore {saved}")).err());
@@ -99,8 +109,15 @@ impl Restorer {
         if let Some(earlier) = target.earlier_backup.clone().filter(|_| status.exists) {
             bail!(MissingVolumeError::OnlyEarlierData { backup: self.source.id.clone(), earlier });
         }
-        client.restore(self.source.reader_of(target)?, target, status).await?;
+        let reader = self.source.reader_of(target)?;
+        if status.exists {
+            println!("{target}: discarding its current data on node {node} for that of backup {}", self.source.id);
+        }
+        let summary = client.restore(reader, target, status).await?;
         print_restored(target);
+        if let Some(dir) = summary.replaced {
+            println!("{target}: the previous data is in {} on node {node}: delete it to free its space", escape(&dir));
+        }
         Ok(true)
     }
 
@@ -144,6 +161,38 @@ impl Restorer {
             self.replace_volume(&old_uid, &volume).await?;
         }
         result
+    }
+
+    /// Returns the cluster's local volumes that the backup does not know.
+    async fn unsaved_volumes(&self) -> Result<Vec<SavedVolume>> {
+        let mut objects = Vec::new();
+        for kind in [VOLUME, CLAIM, "Node"] {
+            objects.extend(self.cluster.list(self.cluster.resource(&reference(kind, "", ""))?, "").await?);
+        }
+        let plan = grouping::plan(&objects);
+        let moved = plan.excluded.into_iter().filter(|volume| self.placement.mapped(volume.node()).is_some());
+        let mut volumes = Vec::from_iter(plan.groups.into_iter().flatten().chain(moved));
+        volumes.retain(|volume| !self.source.manifest.volumes.iter().any(|saved| is_source_of(saved, volume)));
+        Ok(volumes)
+    }
+
+    /// Moves a volume off a replaced node, and fails if it has no directory. Its pods then wait, and get no empty one.
+    async fn handle_unsaved(&self, volume: &SavedVolume) -> Result<()> {
+        let current = &volume.persistent_volume;
+        let mut target = volume.clone();
+        let is_missing = match self.placement.mapped(volume.node()) {
+            Some(node) => {
+                target.persistent_volume = volume_on(node, current, volume.name(), None);
+                self.replace_volume(meta::uid(current), &target.persistent_volume).await?;
+                !self.client(&target).status(&target).await?.exists
+            }
+            // A node that is down may still have it.
+            None => was_created(current) && self.client(volume).status(volume).await.is_ok_and(|it| !it.exists),
+        };
+        if is_missing {
+            bail!(MissingVolumeError::NoData { backup: self.source.id.clone(), node: target.node().to_owned() });
+        }
+        Ok(())
     }
 
     /// A volume's node affinity is immutable. Its claim is Lost for a moment, and then binds again.
@@ -237,6 +286,14 @@ impl Restorer {
     }
 }
 
+/// Whether `--volumes` takes the data for `current` from `saved`.
+fn is_source_of(saved: &SavedVolume, current: &SavedVolume) -> bool {
+    if saved.claim.is_empty() || current.claim.is_empty() {
+        return saved.name() == current.name();
+    }
+    saved.namespace == current.namespace && (saved.claim == current.claim || saved.name() == current.name())
+}
+
 /// The author of a claim chooses the name of its volume, which is then created with an administrator's permissions.
 fn check_new_name(name: &str, saved: &SavedVolume, all: &[SavedVolume]) -> Result<()> {
     if name == saved.name() {
@@ -287,5 +344,23 @@ mod tests {
         assert_eq!(recorded_volume(&replacement_record("u", &volume)).expect("valid"), volume);
         volume["kind"] = "Pod".into();
         assert!(recorded_volume(&replacement_record("u", &volume)).is_err());
+    }
+
+    #[test]
+    fn volume_is_saved_under_its_claim_or_its_name() {
+        let volume = |name: &str, namespace: &str, claim: &str| SavedVolume {
+            namespace: namespace.to_owned(),
+            claim: claim.to_owned(),
+            persistent_volume: reference(VOLUME, "", name),
+            ..SavedVolume::default()
+        };
+        for (current, expected) in [
+            (volume("w", "a", "data"), true),
+            (volume("v", "", ""), true),
+            (volume("w", "a", "newer"), false),
+            (volume("v", "b", "data"), false),
+        ] {
+            assert_eq!(is_source_of(&volume("v", "a", "data"), &current), expected, "{current}");
+        }
     }
 }

@@ -1,0 +1,53 @@
+//! Keeps the data that a restore overwrites, in `.HANDLE.replaced/NUMBER` beside the volume. Everything blocks.
+
+use std::{
+    fs::{self, DirBuilder},
+    io,
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+};
+
+use parking_lot::Mutex;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+
+use crate::{host::project_quota, util::fs_tree};
+
+/// More than one, so that repeating a restore does not discard what the first one replaced.
+const MAX_COPIES: u64 = 3;
+
+/// Keeps two restores from choosing one number.
+static EXCHANGE_LOCK: Mutex<()> = Mutex::new(());
+
+/// Puts `new` in the place of `volume`, and returns where the volume's data is now. That is never in a staging
+/// directory, which would be removed after a crash.
+pub fn exchange(new: &Path, volume: &Path) -> io::Result<PathBuf> {
+    let _exclusive = EXCHANGE_LOCK.lock();
+    let copies = copies_of(volume);
+    DirBuilder::new().recursive(true).mode(0o700).create(&copies)?;
+    let numbers = fs::read_dir(&copies)?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+    let number = u64::from(numbers.max().unwrap_or(0)) + 1;
+    let kept = copies.join(number.to_string());
+    // A quota's project is found by the directory's name.
+    project_quota::release(volume)?;
+    fs::rename(new, &kept)?;
+    if let Err(error) = renameat_with(CWD, &kept, CWD, volume, RenameFlags::EXCHANGE) {
+        fs::rename(&kept, new)?;
+        return Err(error.into());
+    }
+    let oldest = copies.join(number.saturating_sub(MAX_COPIES).to_string());
+    if let Err(error) = fs_tree::remove(&oldest) {
+        tracing::warn!(dir = %oldest.display(), %error, "failed to remove the oldest replaced data of a volume");
+    }
+    Ok(kept)
+}
+
+/// Removes all replaced data of a volume.
+pub fn remove(volume: &Path) -> io::Result<()> {
+    let copies = copies_of(volume);
+    // For a long handle the name is too long, and removing it would fail.
+    if copies.exists() { fs_tree::remove(&copies) } else { Ok(()) }
+}
+
+fn copies_of(volume: &Path) -> PathBuf {
+    volume.with_file_name(format!(".{}.replaced", volume.file_name().unwrap_or_default().display()))
+}
