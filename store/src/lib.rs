@@ -51,7 +51,10 @@ mod txn_validation;
 mod types;
 mod watch;
 
-pub use backup::{Recovered, SnapshotSummary, export_offline, known_peers, recover, replace, restore, set_aside};
+pub use backup::{
+    ClosedStore, Export, Lineage, Recovered, SnapshotSummary, StagedStore, export_offline, finish_replacement,
+    has_files, known_peers, restore, set_aside,
+};
 pub use config::{Config, DEFAULT_QUOTA_BYTES};
 pub use disk_full::Priority;
 pub use error::{Error, WatchError};

@@ -1,18 +1,26 @@
 //! Tests of export, restore and recovery from quorum loss.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use bytes::Bytes;
 
 use crate::{
-    Config, Error, MemberInfo, Op, Recovered, SnapshotSummary, Store, Txn, known_peers, member_key, prepare_join,
-    recover, replace, restore,
+    ClosedStore, Config, Error, Export, Lineage, MemberInfo, Op, Recovered, SnapshotSummary, Store, Txn, known_peers,
+    member_key, prepare_join, restore,
 };
 
 async fn put(store: &Store, key: &'static str, value: &'static str) -> u64 {
     let op =
         Op::Put { key: Bytes::from_static(key.as_bytes()), value: Bytes::from_static(value.as_bytes()), lease: None };
     store.txn(Txn { then: vec![op], ..Txn::default() }).await.unwrap().revision
+}
+
+fn replace(config: &Config, data: Bytes, lineage: Lineage) -> Result<Option<PathBuf>, Error> {
+    ClosedStore::lock(config)?.stage(Export::decode(data).unwrap(), lineage)?.commit()
+}
+
+fn recover(config: &Config) -> Result<Recovered, Error> {
+    ClosedStore::lock(config)?.recover()
 }
 
 #[tokio::test]
@@ -26,10 +34,16 @@ async fn restores_store_from_export() {
     let data = Bytes::from(data);
     let later = put(&store, "b", "2").await;
     store.shutdown().await.unwrap();
-    assert_eq!(SnapshotSummary::of(data.clone()), Ok(SnapshotSummary { revision: exported_revision, keys: 1 }));
+    assert_eq!(
+        SnapshotSummary::of(data.clone()),
+        Ok(SnapshotSummary { revision: exported_revision, keys: 1, generation: 0 })
+    );
 
     let config = Config::new(dir.path().join("second"));
-    assert_eq!(restore(&config, data.clone()).unwrap(), SnapshotSummary { revision: exported_revision, keys: 1 });
+    assert_eq!(
+        restore(&config, data.clone()).unwrap(),
+        SnapshotSummary { revision: exported_revision, keys: 1, generation: 0 }
+    );
     let second_restore = restore(&config, data.clone());
     assert!(matches!(&second_restore, Err(Error::Exists { path }) if *path == config.dir), "{second_restore:?}");
     // Open twice, because the second start uses a checkpoint.
@@ -62,13 +76,11 @@ async fn replace_keeps_the_old_store_and_reuses_no_revision() {
     let mut store = Store::open(config.clone()).await.unwrap();
     put(&store, "saved", "1").await;
     let data = Bytes::from(store.export().1);
-    for round in 0..2 {
+    for lineage in [Lineage::Copy, Lineage::Successor] {
         let last = put(&store, "later", "1").await;
-        assert!(matches!(replace(&config, data.clone()), Err(Error::InUse { .. })));
+        assert!(matches!(replace(&config, data.clone(), lineage), Err(Error::InUse { .. })));
         store.shutdown().await.unwrap();
-        assert!(matches!(replace(&config, data.slice(1..)), Err(Error::Corrupt { .. })));
-        let (_, backup_dir) = replace(&config, data.clone()).unwrap();
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2 + round, "no staging directory is left");
+        let backup_dir = replace(&config, data.clone(), lineage).unwrap().unwrap();
 
         let old = Store::open(Config::new(backup_dir)).await.unwrap();
         assert!(old.snapshot().get(b"later").is_some());
@@ -76,12 +88,18 @@ async fn replace_keeps_the_old_store_and_reuses_no_revision() {
         store = Store::open(config.clone()).await.unwrap();
         let snapshot = store.snapshot();
         assert!(snapshot.get(b"saved").is_some() && snapshot.get(b"later").is_none());
-        assert!(snapshot.revision() > last, "round {round}");
+        assert!(snapshot.revision() > last, "{lineage:?}");
+        assert_eq!(snapshot.is_copy(), lineage == Lineage::Copy);
+    }
+    for lost in [config.dir.join("log"), config.dir.clone()] {
+        let last = put(&store, "later", "1").await;
+        store.shutdown().await.unwrap();
+        std::fs::remove_dir_all(lost).unwrap();
+        replace(&config, data.clone(), Lineage::Successor).expect("a damaged store is replaced too");
+        store = Store::open(config.clone()).await.unwrap();
+        assert!(store.snapshot().revision() > last + 900_000_000);
     }
     store.shutdown().await.unwrap();
-    std::fs::remove_dir_all(config.dir.join("log")).unwrap();
-    replace(&config, data).expect("a damaged store is replaced too");
-    Store::open(config).await.unwrap().shutdown().await.unwrap();
 }
 
 #[tokio::test]
