@@ -11,12 +11,14 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use kinds::status::{Reason, Status};
+use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
 use store::{Revision, Store};
 
 use crate::{
     cluster::ClusterState,
+    request::user::MASTERS,
     response,
-    storage::Storage,
+    storage::{Storage, encryption},
     util::data_dir::{ENCRYPTION_KEY, SERVER_TOKEN, SHARED_FILES},
 };
 
@@ -72,6 +74,29 @@ impl Snapshot {
         }
         Ok(Snapshot { image: image.ok_or_else(|| missing(IMAGE_ENTRY))?, files })
     }
+
+    pub fn file(&self, path: &str) -> Option<&[u8]> {
+        self.files.iter().find(|(name, _)| *name == path).map(|(_, content)| content.as_slice())
+    }
+
+    /// Whether a store is of this snapshot's cluster, judged by the key encryption key, which is never rotated. Returns
+    /// `None` if either has no key.
+    pub fn has_key_of(&self, store: &store::Snapshot) -> Option<bool> {
+        encryption::is_key_of(self.file(ENCRYPTION_KEY)?, store)
+    }
+
+    /// Issues an administrator's certificate and key. They are valid under any clock, so they must stay in memory.
+    pub fn admin_identity_pem(&self) -> Option<Vec<u8>> {
+        let text = |path| std::str::from_utf8(self.file(path)?).ok();
+        let ca_key = KeyPair::from_pem(text("tls/ca.key")?).ok()?;
+        let issuer = Issuer::from_ca_cert_pem(text("tls/ca.crt")?, ca_key).ok()?;
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, "minik8s-restore");
+        params.distinguished_name.push(DnType::OrganizationName, MASTERS);
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        let key = KeyPair::generate().ok()?;
+        Some([params.signed_by(&key, &issuer).ok()?.pem(), key.serialize_pem()].concat().into_bytes())
+    }
 }
 
 fn check_format(entry: &str) -> Result<(), String> {
@@ -99,6 +124,17 @@ impl ClusterState {
 }
 
 impl Snapshots {
+    /// The store's current revision.
+    pub fn revision(&self) -> Revision {
+        self.store.snapshot().revision()
+    }
+
+    /// Returns the cluster's generation, if it was restored as a copy beside its original.
+    pub fn copy_generation(&self) -> Option<u64> {
+        let state = self.store.snapshot();
+        state.is_copy().then(|| state.generation())
+    }
+
     pub async fn take(&self) -> Result<SnapshotArchive, String> {
         self.store.read_barrier().await.map_err(|error| error.to_string())?;
         let Snapshots { data_dir, store } = self.clone();

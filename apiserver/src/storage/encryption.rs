@@ -103,24 +103,29 @@ impl EncryptedStore {
     pub async fn initialize(&self, data_dir: &Path) -> Result<(), Error> {
         let record_key = keys::ENCRYPTION.as_bytes();
         let snapshot = self.store.snapshot();
-        let has_record = snapshot.get(record_key).is_some();
-        let kek = match self.kek.get() {
-            Some(kek) => kek,
-            None if has_record => {
-                return Err(Error::EncryptionKey { path: self.key_file.clone(), problem: "is missing" });
-            }
-            None => {
-                let key = key_file::generate(data_dir)?;
-                self.kek.get_or_init(|| Key::new(&key))
-            }
-        };
-        if !has_record {
+        if snapshot.get(record_key).is_none() {
+            let kek = match self.kek.get() {
+                Some(kek) => kek,
+                None => {
+                    let key = key_file::generate(data_dir)?;
+                    self.kek.get_or_init(|| Key::new(&key))
+                }
+            };
             create_first_key(&self.store, &snapshot, kek).await?;
         }
         let snapshot = self.store.snapshot();
-        let kv = snapshot
-            .get(record_key)
-            .ok_or_else(|| retryable("the record has not been replicated to this server yet".into()))?;
+        if snapshot.get(record_key).is_none() {
+            return Err(retryable("the record has not been replicated to this server yet".into()));
+        }
+        self.check_key()
+    }
+
+    /// Fails if this replica has keys that the key file does not decrypt.
+    pub fn check_key(&self) -> Result<(), Error> {
+        let snapshot = self.store.snapshot();
+        let Some(kv) = snapshot.get(keys::ENCRYPTION.as_bytes()) else { return Ok(()) };
+        let missing = || Error::EncryptionKey { path: self.key_file.clone(), problem: "is missing" };
+        let kek = self.kek.get().ok_or_else(missing)?;
         let record = parse_record(kv).map_err(|detail| Error::Encryption { problem: detail })?;
         if record.unwrap(kek).is_none() {
             let detail = "is not the key that encrypted the keys in the store";
@@ -259,6 +264,12 @@ impl Keyring {
     fn is_exhausted(&self, revision: Revision) -> bool {
         self.record.primary().is_some_and(|key| revision.saturating_sub(key.since) > MAX_WRITES_PER_KEY)
     }
+}
+
+/// Whether the content of a key file decrypts a store's keys. Returns `None` if either has no key.
+pub fn is_key_of(content: &[u8], store: &Snapshot) -> Option<bool> {
+    let record = parse_record(store.get(keys::ENCRYPTION.as_bytes())?).ok()?;
+    Some(record.unwrap(&Key::new(&key_file::parse(content)?)).is_some())
 }
 
 fn parse_record(kv: &KeyValue) -> Result<Record, String> {

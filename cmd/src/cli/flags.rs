@@ -43,7 +43,7 @@ pub use kubelet::*;
 pub use networks::Networks;
 pub use pods::{Logs, Ps};
 pub use server::*;
-pub use snapshot::SnapshotAction;
+pub use snapshot::{RestoreMode, SnapshotAction};
 pub use token::{Token, TokenAction};
 #[cfg(test)]
 pub use values::node_name;

@@ -1,48 +1,37 @@
 //! `minik8s snapshot`: saves, lists and restores cluster snapshots. Also runs the server's snapshot schedule.
 
+pub mod directory;
 pub mod passphrase;
 pub mod restore;
+mod retention;
 pub mod s3;
+mod schedule;
 
 use std::{
     borrow::Cow,
     fs,
     io::{IsTerminal, Write},
-    path::{Path, PathBuf},
-    time::{Duration, SystemTime},
+    path::Path,
 };
 
 use anyhow::{Context, Result, ensure};
 use api::cluster_api::paths;
-use apiserver::{SnapshotArchive, Snapshots, create_private_dir};
 use store::SnapshotSummary;
 use utils::AtomicFile;
 
-use self::{
-    passphrase::Passphrase,
-    restore::{Restored, Target},
-    s3::RemoteFile,
-};
+pub use self::schedule::{Schedule, newest_scheduled, run_schedule, scheduled_files};
+use self::{passphrase::Passphrase, restore::Restore, s3::RemoteFile};
 use crate::{
     cli::{
-        flags::{PassphraseFile, SnapshotAction},
+        flags::{PassphraseFile, RestoreMode, SnapshotAction},
         output,
     },
     util::{admin_client::AdminClient, progress::Progress},
 };
 
 const EXTENSION: &str = "snapshot";
-/// Delay after a scheduled snapshot fails.
-const RETRY_INTERVAL: Duration = Duration::from_secs(300);
-
-/// The settings for scheduled snapshots.
-#[derive(Debug, Clone)]
-pub struct Schedule {
-    pub interval: Duration,
-    pub keep: usize,
-    /// `None` leaves snapshots unencrypted.
-    pub passphrase: Option<Passphrase>,
-}
+/// The time in the names of scheduled snapshots.
+const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
 pub async fn run(action: SnapshotAction) -> Result<()> {
     match action {
@@ -69,8 +58,9 @@ pub async fn run(action: SnapshotAction) -> Result<()> {
         }
         SnapshotAction::Ls { s3, folder: Some(folder), .. } => s3::list(folder, &s3)?,
         SnapshotAction::Ls { cluster, secret, folder: None, .. } => {
-            let (passphrase, dir) = (passphrase_to_decrypt(&secret)?, dir(&cluster.data_dir()));
-            let found = [list_dir(&dir, EXTENSION)?, super::server::upgrade::snapshots(&cluster.data_dir())?].concat();
+            let passphrase = passphrase_to_decrypt(&secret)?;
+            let dir = schedule::dir(&cluster.data_dir());
+            let found = [directory::list(&dir)?, super::server::upgrade::snapshots(&cluster.data_dir())?].concat();
             if found.is_empty() {
                 println!("there are no snapshots in {}", dir.display());
             }
@@ -84,32 +74,31 @@ pub async fn run(action: SnapshotAction) -> Result<()> {
                 }
             }
         }
-        SnapshotAction::Restore { in_place, cluster, secret, s3, file } => {
+        SnapshotAction::Restore { mode, cluster, secret, s3, file } => {
             let data_dir = cluster.data_dir();
             let passphrase = passphrase_to_decrypt(&secret)?;
             let remote = RemoteFile::parse(&file, &s3)?;
             let snapshot = Progress::during("reading the snapshot", || match remote {
                 Some(remote) => remote.read(passphrase.as_ref()),
+                None if file.is_dir() => restore::read_kept_store(&file, &data_dir),
                 None => read(&file, passphrase.as_ref()).map(|(snapshot, _)| snapshot),
             })?;
             // `image` is the serialized store, not a container image. Summarizing it also verifies it.
             let verified = Progress::during("verifying the snapshot", || SnapshotSummary::of(snapshot.image.clone()));
             verified.map_err(anyhow::Error::msg).with_context(|| format!("the store in {}", file.display()))?;
-            let target = if in_place { Target::InPlace } else { Target::EmptyDirectory };
-            let Restored { contents, replaced } =
-                Progress::during("restoring the store", || restore::restore(&data_dir, snapshot, target))?;
-            println!("restored {} keys as of revision {}", contents.keys, contents.revision);
-            if let Some(replaced) = replaced {
-                println!("the replaced store is kept in {}: delete it when you no longer need it", replaced.display());
-            }
-            if in_place {
-                println!("the node, its images and the data of its volumes are unchanged");
-            }
-            println!("after this server starts, the cluster's other servers set their stores aside and rejoin it");
-            let server = format!("minik8s server --node --data-dir {}", data_dir.display());
-            println!("start the server with its previous flags, for example:  {server}");
+            tokio::task::spawn_blocking(move || restore_into(&data_dir, &snapshot, mode)).await??;
         }
     }
+    Ok(())
+}
+
+fn restore_into(data_dir: &Path, snapshot: &apiserver::Snapshot, mode: RestoreMode) -> Result<()> {
+    if mode.keys_only {
+        return restore::keys::restore(data_dir, snapshot, mode.force);
+    }
+    Restore::prepare(data_dir, snapshot, mode)?.commit()?;
+    let server = format!("minik8s server --node --data-dir {}", data_dir.display());
+    println!("start the server with its previous flags, for example:  {server}");
     Ok(())
 }
 
@@ -122,7 +111,7 @@ fn passphrase_to_decrypt(passphrase_flag: &PassphraseFile) -> Result<Option<Pass
 #[error("the snapshot is encrypted: set --passphrase-file")]
 struct NeedsPassphrase;
 
-fn describe(SnapshotSummary { revision, keys }: SnapshotSummary, bytes: u64) -> String {
+fn describe(SnapshotSummary { revision, keys, .. }: SnapshotSummary, bytes: u64) -> String {
     format!("revision {revision}, {keys} keys, {bytes} bytes")
 }
 
@@ -139,7 +128,7 @@ fn write_verified(out: &mut impl Write, archive: Vec<u8>, passphrase: Option<&Pa
 }
 
 /// Writes an archive and verifies it by reading it back.
-pub fn save(file: &Path, archive: &[u8], passphrase: Option<&Passphrase>) -> Result<(SnapshotSummary, u64)> {
+fn save(file: &Path, archive: &[u8], passphrase: Option<&Passphrase>) -> Result<(SnapshotSummary, u64)> {
     let sealed = passphrase.map(|passphrase| passphrase::seal(passphrase, archive)).transpose()?;
     AtomicFile::new(file)
         .write(sealed.as_deref().unwrap_or(archive))
@@ -178,87 +167,6 @@ fn inspect(file: &Path, passphrase: Option<&Passphrase>) -> Result<(SnapshotSumm
     Ok((contents(snapshot).with_context(|| format!("the store in {}", file.display()))?, bytes))
 }
 
-/// Lists the files of a server's scheduled snapshots, oldest first.
-pub fn scheduled_files(data_dir: &Path) -> Result<Vec<PathBuf>> {
-    list_dir(&dir(data_dir), EXTENSION)
-}
-
-/// The directory of scheduled snapshots.
-fn dir(data_dir: &Path) -> PathBuf {
-    data_dir.join("snapshots")
-}
-
-/// Lists snapshots, oldest first. Names start with the revision, because the clock may have been set back.
-pub fn list_dir(dir: &Path, extension: &str) -> Result<Vec<PathBuf>> {
-    let entries = match fs::read_dir(dir) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(error).with_context(|| format!("list {}", dir.display())),
-    };
-    let mut found = Vec::new();
-    for entry in entries {
-        let path = entry.with_context(|| format!("list {}", dir.display()))?.path();
-        if path.extension().is_some_and(|found_extension| found_extension == extension) {
-            found.push(path);
-        }
-    }
-    found.sort();
-    Ok(found)
-}
-
-/// Takes scheduled snapshots for as long as the server runs. A restart does not reset the interval.
-pub async fn run_schedule(snapshots: Snapshots, data_dir: PathBuf, schedule: Schedule) {
-    let dir = dir(&data_dir);
-    let started = now();
-    loop {
-        let newest = list_dir(&dir, EXTENSION).ok().and_then(|found| fs::metadata(found.last()?).ok()?.modified().ok());
-        tokio::time::sleep(time_until_due(newest, started, now(), schedule.interval)).await;
-        let result = match snapshots.take().await {
-            Ok(snapshot_archive) => {
-                let (dir, schedule) = (dir.clone(), schedule.clone());
-                let saved =
-                    tokio::task::spawn_blocking(move || save_and_prune(&dir, &snapshot_archive, &schedule)).await;
-                saved.map_err(anyhow::Error::from).flatten()
-            }
-            Err(message) => Err(anyhow::Error::msg(message)),
-        };
-        if let Err(error) = result {
-            tracing::error!("failed to take a snapshot; retrying in {} s: {error:#}", RETRY_INTERVAL.as_secs());
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
-    }
-}
-
-fn now() -> SystemTime {
-    SystemTime::now()
-}
-
-/// Returns the time until the next snapshot, counted from the newest one or else from the server's start. It never
-/// exceeds `interval`, even if the clock was set back.
-fn time_until_due(newest: Option<SystemTime>, started: SystemTime, now: SystemTime, interval: Duration) -> Duration {
-    let elapsed = now.duration_since(newest.unwrap_or(started)).unwrap_or_default();
-    interval.saturating_sub(elapsed)
-}
-
-/// Writes a scheduled snapshot, and removes the oldest ones beyond `keep`.
-fn save_and_prune(dir: &Path, snapshot_archive: &SnapshotArchive, schedule: &Schedule) -> Result<()> {
-    create_private_dir(dir)?;
-    // `AtomicFile` names its temporary files `*.next`, and earlier releases `*.draft`.
-    for temp_file in [list_dir(dir, "next")?, list_dir(dir, "draft")?].concat() {
-        // Left behind by a crash.
-        fs::remove_file(&temp_file).with_context(|| format!("remove {}", temp_file.display()))?;
-    }
-    let seconds = now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs() as i64;
-    let time = jiff::Timestamp::from_second(seconds)?.strftime("%Y%m%dT%H%M%SZ");
-    let file = dir.join(format!("{:020}-{time}.{EXTENSION}", snapshot_archive.revision));
-    save(&file, &snapshot_archive.archive, schedule.passphrase.as_ref())?;
-    let found = list_dir(dir, EXTENSION)?;
-    for old in &found[..found.len().saturating_sub(schedule.keep)] {
-        fs::remove_file(old).with_context(|| format!("remove {}", old.display()))?;
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -267,50 +175,5 @@ mod tests {
     fn corrupt_archive_is_not_written_to_stdout() {
         let mut out = Vec::new();
         assert!(write_verified(&mut out, b"nothing".to_vec(), None).is_err() && out.is_empty());
-    }
-
-    #[test]
-    fn computes_time_until_next_snapshot() {
-        let timestamp = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
-        let hour = Duration::from_secs(3600);
-        for (newest, started, now, wait) in [
-            (None, 1000, 1000, 3600),
-            (None, 1000, 1600, 3000),
-            (Some(400), 1000, 1000, 3000),
-            (Some(400), 1000, 9000, 0),
-            (Some(9000), 1000, 1000, 3600),
-        ] {
-            let due = time_until_due(newest.map(timestamp), timestamp(started), timestamp(now), hour);
-            assert_eq!(due.as_secs(), wait, "{newest:?} {started} {now}");
-        }
-    }
-
-    /// Also checks that snapshots are ordered by revision, not by time, and that temporary files are removed.
-    #[test]
-    fn failed_snapshot_keeps_existing_ones() {
-        let data = tempfile::tempdir().expect("a directory");
-        let dir = data.path().join("snapshots");
-        create_private_dir(&dir).expect("made");
-        let path_of = |name: &str| dir.join(name);
-        let names = [format!("{:020}-20300101T000000Z.snapshot", 7), format!("{:020}-19700101T000000Z.snapshot", 8)];
-        for name in &names {
-            fs::write(path_of(name), "").expect("written");
-        }
-        fs::write(path_of("x.snapshot.draft"), "").expect("written");
-        fs::write(path_of("x.snapshot.next"), "").expect("written");
-        // An unreadable snapshot is discarded and does not evict a valid one.
-        let schedule = Schedule { interval: Duration::from_secs(1), keep: 2, passphrase: None };
-        let snapshot_archive = SnapshotArchive { revision: 9, archive: b"nothing".to_vec() };
-        let error = save_and_prune(&dir, &snapshot_archive, &schedule).expect_err("unreadable");
-        assert!(format!("{error:#}").contains("could not be read back"), "{error:#}");
-        let remaining_files = || -> Vec<String> {
-            let mut names: Vec<_> =
-                fs::read_dir(&dir).expect("listed").map(|e| e.expect("an entry").file_name()).collect();
-            names.sort();
-            names.into_iter().map(|name| name.to_string_lossy().into_owned()).collect()
-        };
-        assert_eq!(remaining_files(), names);
-        let newest: Vec<_> = list_dir(&dir, EXTENSION).expect("listed").pop().into_iter().collect();
-        assert_eq!(newest, [path_of(&names[1])]);
     }
 }

@@ -65,7 +65,7 @@ fn restored_snapshot_is_the_same_cluster() -> Result<()> {
         !fs::read(&encrypted)?.windows(14).any(|part| part == b"tls/ca.key\0\0\0\0"),
         "an encrypted archive shows its files"
     );
-    assert_refused(snapshot(&cluster, &["restore", "--data-dir", &data, &name])?, &["m/store", "empty --data-dir"])?;
+    assert_refused(snapshot(&cluster, &["restore", "--data-dir", &data, &name])?, &["m/store", "--in-place"])?;
     // Pipe a snapshot straight into a restore, as between two machines.
     let (run, copy) = (format!("{} snapshot", binary()?.display()), cluster.path("copy").display().to_string());
     let stdout =

@@ -17,10 +17,14 @@ use crate::{
 pub fn read(data_dir: &Path) -> Result<Option<[u8; KEY_LEN]>, Error> {
     let path = data_dir.join(ENCRYPTION_KEY);
     let Some(text) = data_dir::read(&path)? else { return Ok(None) };
-    match BASE64_STANDARD.decode(text.trim()).ok().and_then(|bytes| bytes.try_into().ok()) {
+    match parse(text.as_bytes()) {
         Some(key) => Ok(Some(key)),
         None => Err(Error::EncryptionKey { path, problem: "holds no key" }),
     }
+}
+
+pub fn parse(content: &[u8]) -> Option<[u8; KEY_LEN]> {
+    BASE64_STANDARD.decode(content.trim_ascii()).ok()?.try_into().ok()
 }
 
 /// Generates [`ENCRYPTION_KEY`]. The caller ensures that nothing is encrypted yet.

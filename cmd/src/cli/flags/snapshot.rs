@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use backup::BucketPath;
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 
 use super::{LocalCluster, PassphraseFile, RunningServer, repository::S3Args};
 
@@ -33,17 +33,29 @@ pub enum SnapshotAction {
     },
     /// Restore a snapshot into an empty data directory, or with --in-place over a stopped server's store.
     Restore {
-        /// Replace the store of a stopped server, keeping its node, images and volumes. The old store is kept as a
-        /// backup.
-        #[arg(long)]
-        in_place: bool,
+        #[command(flatten)]
+        mode: RestoreMode,
         #[command(flatten)]
         cluster: LocalCluster,
         #[command(flatten)]
         secret: PassphraseFile,
         #[command(flatten)]
         s3: S3Args,
-        /// Snapshot file or s3://BUCKET/PATH/FILE to restore, or - for standard input.
+        /// Snapshot file, s3://BUCKET/PATH/FILE or store.before-TIME directory to restore, or - for standard input.
         file: PathBuf,
     },
+}
+
+// What `snapshot restore` and `backup restore` may change in a data directory.
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub struct RestoreMode {
+    /// Replace the store of a stopped server, keeping its node, images and volumes. The old store is kept as a backup.
+    #[arg(long)]
+    pub in_place: bool,
+    /// Restore only the keys and tokens that the server has lost, and leave its store as it is.
+    #[arg(long, conflicts_with = "in_place")]
+    pub keys_only: bool,
+    /// Restore even if the cluster's other servers have a leader, or if --keys-only cannot identify the cluster.
+    #[arg(long)]
+    pub force: bool,
 }

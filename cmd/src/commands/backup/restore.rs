@@ -1,13 +1,15 @@
 //! `minik8s backup restore`.
 //!
 //! - `source`: the backup, and where its volumes come from
-//! - `server`: the store and the server's own volumes, into an empty data directory
+//! - `server`: the store and the server's own volumes, into a data directory
 //! - `volumes`, `namespace`: into a running cluster; `placement`: a volume's node and its PersistentVolume
+//! - `rehearsal`: into a scratch directory, for `backup verify --restore`
 //!
-//! Invariant: nothing that exists is replaced without `--overwrite`, so an interrupted restore can be repeated.
+//! Invariant: nothing that exists is replaced without `--overwrite` or `--in-place`, so a restore can be repeated.
 
 mod namespace;
 mod placement;
+pub mod rehearsal;
 mod server;
 mod source;
 #[cfg(test)]
@@ -28,7 +30,7 @@ pub async fn run(flags: RestoreBackup) -> Result<()> {
     let RestoreBackup { id, repository, server, namespace, claim, to_claim, overwrite, .. } = flags;
     if !flags.volumes && namespace.is_none() {
         ensure!(server.kubeconfig.is_none(), "--kubeconfig names a running cluster: add --volumes or --namespace");
-        let target = server::Target::new(&server.cluster.data_dir(), flags.default_local_storage_path)?;
+        let target = server::Target::new(&server.cluster.data_dir(), flags.default_local_storage_path, flags.mode)?;
         return spawn_blocking(move || target.restore(&Source::open(&repository.open()?, id.as_deref(), None)?))
             .await?;
     }

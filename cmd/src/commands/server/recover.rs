@@ -1,25 +1,23 @@
 //! `minik8s server recover`: recovers from quorum loss by turning one server into a single-member cluster.
 
-use std::{path::Path, time::Duration};
+use std::path::Path;
 
-use anyhow::Result;
-use reqwest::Method;
-use tokio::time::timeout;
+use anyhow::{Context, Result, bail, ensure};
 
 use super::{SERVER_WITH_NODE, store_dir, upgrade};
-use crate::util::admin_client;
-
-/// Timeout for probing a peer, which is most likely down.
-const PEER_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+use crate::commands::snapshot::restore::{
+    announce_loss, lock_store,
+    probe::{Probe, RunningServer},
+};
 
 /// Without `force`, only explains what a recovery would do.
 pub async fn run(data_dir: &Path, force: bool) -> Result<()> {
     let store_dir = store_dir(data_dir);
     if store::external::is_external(&store_dir)? {
-        anyhow::bail!("this server uses an external etcd: recover etcd's quorum, or restore a snapshot");
+        bail!("this server uses an external etcd: recover etcd's quorum, or restore a snapshot");
     }
     if !store::store_exists(&store_dir) {
-        anyhow::bail!("there is no server in {}: set --data-dir to a server's data directory", data_dir.display());
+        bail!("there is no server in {}: set --data-dir to a server's data directory", data_dir.display());
     }
     if force { recover(data_dir).await } else { Err(warning(data_dir)) }
 }
@@ -27,7 +25,8 @@ pub async fn run(data_dir: &Path, force: bool) -> Result<()> {
 /// The data-loss warning that is shown without `--force`.
 fn warning(data_dir: &Path) -> anyhow::Error {
     anyhow::anyhow!(
-        "this turns the store in {} into a single-server cluster, and writes that were not replicated to it are lost. If you can restore quorum by restarting the other servers, do that instead. To proceed, add --force",
+        "this turns the store in {} into a single-server cluster, and writes that were not replicated to it are \
+         lost. If you can restore quorum by restarting the other servers, do that instead. To proceed, add --force",
         store_dir(data_dir).display()
     )
 }
@@ -35,18 +34,23 @@ fn warning(data_dir: &Path) -> anyhow::Error {
 /// Turns this server's store into a single-member cluster, unless a peer still has a leader.
 async fn recover(data_dir: &Path) -> Result<()> {
     upgrade::check_format(data_dir)?;
-    let config = store::Config::new(store_dir(data_dir));
-    if let Some(url) = peer_with_leader(data_dir, &config).await {
-        anyhow::bail!(
-            "refusing to recover: the server at {url} has a leader, so the cluster still has quorum and would lose writes that this server lacks. Restart this server, or remove it from the cluster and rejoin it. To roll back to this server's state, stop the other servers first"
+    let store = lock_store(data_dir)?;
+    let state = store.state().context("read the store")?;
+    ensure!(
+        state.generation() > 0 || !state.members().is_empty(),
+        "the server in {} never received the cluster's data: recover another server, or restore a snapshot",
+        data_dir.display()
+    );
+    let urls = store.peers().into_iter().flat_map(|peer| peer.peer_urls).collect();
+    if let Some(RunningServer { url, has_leader: true }) = Probe::new(data_dir).find(&urls).await {
+        bail!(
+            "refusing to recover: the server at {url} has a leader, so the cluster still has quorum and would lose \
+             writes that this server lacks. Restart this server, or run `minik8s server reset` and start it with \
+             --join {url} and --token. To roll back to this server's state, stop the other servers first"
         );
     }
-    let recovered = store::recover(&config).map_err(|error| match error {
-        store::Error::InUse { .. } => {
-            anyhow::anyhow!("the server in {} is running: stop it before recovering", data_dir.display())
-        }
-        error => anyhow::Error::new(error).context("recover the store"),
-    })?;
+    announce_loss(state.revision());
+    let recovered = store.recover().context("recover the store")?;
     upgrade::record_build(data_dir);
     println!("recovered {} keys as of revision {}", recovered.keys, recovered.revision);
     if recovered.unconfirmed_entries > 0 {
@@ -64,21 +68,4 @@ async fn recover(data_dir: &Path) -> Result<()> {
     let server = if node::uninstall::run_dir(data_dir)?.is_some() { SERVER_WITH_NODE } else { "minik8s server" };
     println!("start it with:  {server} --data-dir {}", data_dir.display());
     Ok(())
-}
-
-/// Returns the URL of a peer that still has a leader.
-async fn peer_with_leader(data_dir: &Path, config: &store::Config) -> Option<String> {
-    let (peers, client) =
-        (store::known_peers(config).ok()??, admin_client::open(&data_dir.join("kubeconfig.yaml")).ok()?);
-    for url in peers.into_iter().flat_map(|peer| peer.peer_urls) {
-        let response = timeout(
-            PEER_PROBE_TIMEOUT,
-            client.with_server(&url).fetch(Method::GET, "/readyz/etcd", "check for a leader"),
-        )
-        .await;
-        if matches!(response, Ok(Ok(_))) {
-            return Some(url);
-        }
-    }
-    None
 }

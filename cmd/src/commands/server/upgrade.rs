@@ -5,10 +5,7 @@
 
 mod record;
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use apiserver::{DATA_FORMAT, SnapshotArchive};
@@ -20,7 +17,7 @@ use crate::{
     cli::output,
     commands::{
         info::VERSION,
-        snapshot::{self, passphrase::Passphrase},
+        snapshot::{directory, passphrase::Passphrase},
     },
 };
 
@@ -71,14 +68,22 @@ pub async fn prepare(data_dir: &Path, datastore: Option<&Datastore>, options: &O
     Record::of_this_build().write(&store_dir)
 }
 
-/// Fails if a release with a newer data format has used the store. Otherwise returns the store's record.
+/// Fails if a release with a newer data format has used the store. Otherwise returns the store's record. First
+/// completes an interrupted replacement of the store, which moves the record too.
 pub fn check_format(data_dir: &Path) -> Result<Option<Record>> {
-    match Record::read(&store_dir(data_dir))? {
+    let store_dir = store_dir(data_dir);
+    store::finish_replacement(&store_dir).context("complete the interrupted replacement of the store")?;
+    check_store_format(&store_dir, data_dir)
+}
+
+/// Like [`check_format`], for any store of a data directory.
+pub fn check_store_format(store_dir: &Path, data_dir: &Path) -> Result<Option<Record>> {
+    match Record::read(store_dir)? {
         Some(Record { format, version, .. }) if format > DATA_FORMAT => bail!(
             "{} has data format {format} of the newer minik8s {}, and minik8s {VERSION} reads only up to format \
              {DATA_FORMAT}; nothing was changed. Run the newer release, or roll back with `minik8s snapshot restore \
-             --in-place` and a snapshot from {}",
-            data_dir.display(),
+             --in-place` and a snapshot from {}, which discards all changes since the upgrade",
+            store_dir.display(),
             output::escape(&version),
             data_dir.join(SNAPSHOT_DIR).display()
         ),
@@ -99,7 +104,7 @@ pub fn record_build(data_dir: &Path) {
 
 /// Lists the pre-upgrade snapshots, oldest first.
 pub fn snapshots(data_dir: &Path) -> Result<Vec<PathBuf>> {
-    snapshot::list_dir(&data_dir.join(SNAPSHOT_DIR), "snapshot")
+    directory::list(&data_dir.join(SNAPSHOT_DIR))
 }
 
 async fn export(config: store::Config, datastore: Option<&Datastore>) -> Result<Option<(Revision, Vec<u8>)>> {
@@ -115,46 +120,25 @@ async fn export(config: store::Config, datastore: Option<&Datastore>) -> Result<
 }
 
 fn save(data_dir: &Path, archive: &SnapshotArchive, version: &str, passphrase: Option<&Passphrase>) -> Result<PathBuf> {
-    let dir = data_dir.join(SNAPSHOT_DIR);
-    apiserver::create_private_dir(&dir)?;
-    let file = dir.join(file_name(archive.revision, version));
-    snapshot::save(&file, &archive.archive, passphrase)?;
-    for path in surplus(snapshots(data_dir)?, &file).into_iter().chain(snapshot::list_dir(&dir, "draft")?) {
-        fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))?;
-    }
-    Ok(file)
+    directory::add(&data_dir.join(SNAPSHOT_DIR), archive, &label(version), passphrase, MAX_SNAPSHOTS)
 }
 
 /// Has no time in it, so that an interrupted attempt and its repetition write the same file.
-fn file_name(revision: Revision, version: &str) -> String {
+fn label(version: &str) -> String {
     let safe = |c: char| if c.is_ascii_alphanumeric() || matches!(c, '.' | '+') { c } else { '-' };
-    let version: String = version.chars().take(MAX_VERSION_CHARS).map(safe).collect();
-    format!("{revision:020}-{version}.snapshot")
-}
-
-/// Returns the snapshots to delete. `newest` stays even if a restore has given it the lowest revision.
-fn surplus(mut files: Vec<PathBuf>, newest: &Path) -> Vec<PathBuf> {
-    files.retain(|file| file != newest);
-    files.truncate(files.len().saturating_sub(MAX_SNAPSHOTS - 1));
-    files
+    version.chars().take(MAX_VERSION_CHARS).map(safe).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
     fn version_cannot_leave_the_snapshot_directory() {
-        assert_eq!(file_name(7, "0.1.0+ab12"), "00000000000000000007-0.1.0+ab12.snapshot");
-        assert_eq!(file_name(7, "/../x\n"), "00000000000000000007--..-x-.snapshot");
-    }
-
-    #[test]
-    fn retention_keeps_the_snapshot_just_taken() {
-        let paths = |names: &str| -> Vec<PathBuf> { names.split_whitespace().map(PathBuf::from).collect() };
-        for (files, newest, deleted) in [("1 2 3", "3", ""), ("1 2 3 4 5", "5", "1 2"), ("1 2 3 4", "1", "2")] {
-            assert_eq!(surplus(paths(files), Path::new(newest)), paths(deleted));
-        }
+        assert_eq!(label("0.1.0+ab12"), "0.1.0+ab12");
+        assert_eq!(label("/../x\n"), "-..-x-");
     }
 
     #[tokio::test]

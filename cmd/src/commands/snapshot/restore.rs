@@ -1,155 +1,182 @@
-//! `minik8s snapshot restore`: into an empty data directory, or in place of a stopped server's store.
+//! Restores a snapshot into an empty data directory, or in place of a stopped server's store. Everything blocks.
+//!
+//! - `guard`, `probe`: whether the cluster still runs
+//! - `keys`: the keys and tokens
+//!
+//! Invariant: the store is committed last, so that an interrupted restore can be repeated.
 
-use std::{
-    fs,
-    io::ErrorKind,
-    path::{Path, PathBuf},
+mod guard;
+pub mod keys;
+pub mod probe;
+
+use std::path::Path;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use apiserver::{Snapshot, SnapshotArchive};
+use store::{ClosedStore, Export, Lineage, Revision, SnapshotSummary, StagedStore};
+use tokio::runtime::Handle;
+
+use self::{
+    keys::{CA, Comparison},
+    probe::Probe,
+};
+use crate::{
+    cli::flags::RestoreMode,
+    commands::server::upgrade,
+    util::{progress::Progress, rollback::Rollback},
 };
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
-use apiserver::{Snapshot, create_private_dir};
-use node::registration::bootstrap::ca_hash;
-use store::SnapshotSummary;
-use utils::AtomicFile;
-
-use crate::util::rollback::Rollback;
-
-/// The file that identifies a cluster.
-const CA: &str = "tls/ca.crt";
-/// What a CA rotation replaces. A restore keeps the newer files, because the nodes trust only the newer CA.
-const ROTATED_FILES: [&str; 3] = [CA, "tls/ca.key", "server-token"];
-/// This file may always differ from the snapshot's copy, because the token may have been rotated since. If the
-/// restored store records a rotation, the server overwrites this file at startup.
-const JOIN_TOKEN: &str = "token";
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Target {
-    EmptyDirectory,
-    InPlace,
-}
-
-#[derive(Debug)]
-pub struct Restored {
+/// A restore that has passed all checks, and has taken the disk space for its store. Dropping it changes nothing.
+pub struct Restore<'a> {
     pub contents: SnapshotSummary,
-    /// Where the replaced store is kept, if there was one.
-    pub replaced: Option<PathBuf>,
+    data_dir: &'a Path,
+    mode: RestoreMode,
+    lineage: Lineage,
+    keys: Comparison<'a>,
+    /// Dropped before `rollback`, which does not remove a lock that is held.
+    store: StagedStore,
+    rollback: Rollback,
 }
 
-/// Restores a verified snapshot. The store comes last, so that an interrupted restore can be repeated.
-pub fn restore(data_dir: &Path, snapshot: Snapshot, target: Target) -> Result<Restored> {
-    let store_dir = data_dir.join("store");
-    let has_store = fs::read_dir(&store_dir).is_ok_and(|mut entries| entries.next().is_some());
-    match target {
-        Target::EmptyDirectory => ensure!(
-            !has_store,
-            "{} already exists: to replace it and keep this node's images and volumes, stop the server and add \
-             --in-place; or restore into an empty --data-dir",
-            store_dir.display()
-        ),
-        Target::InPlace => ensure!(
-            has_store || data_dir.join(CA).try_exists().with_context(|| format!("read {}", data_dir.display()))?,
-            "there is no server in {}: correct --data-dir, or omit --in-place to restore into an empty directory",
+impl<'a> Restore<'a> {
+    /// Call it on one of the runtime's blocking threads.
+    pub fn prepare(data_dir: &'a Path, snapshot: &'a Snapshot, mode: RestoreMode) -> Result<Restore<'a>> {
+        check_target(data_dir, mode)?;
+        let export = Export::decode(snapshot.image.clone()).map_err(anyhow::Error::msg)?;
+        let contents = export.summary();
+        let config = store::Config::new(data_dir.join("store"));
+        let mut rollback = Rollback::default();
+        if !store::has_files(&config.dir) {
+            rollback.track_server(data_dir)?;
+        }
+        let store = lock_store(data_dir)?;
+        // Another restore may have finished in the meantime.
+        check_target(data_dir, mode)?;
+        let replaced = store.state().ok();
+        let keys = Comparison::of(data_dir, snapshot)?;
+        keys.check(data_dir, replaced.as_ref().and_then(|state| snapshot.has_key_of(state)))?;
+
+        let states = replaced.into_iter().chain([export.state()]);
+        let members = Vec::from_iter(states.flat_map(|state| state.members().into_values()).filter(|it| !it.removed));
+        let probe = Probe::new(data_dir).with_snapshot(snapshot).with_unverified();
+        let lineage = Handle::current().block_on(guard::check_cluster_is_down(&probe, &members, mode))?;
+        if lineage == Lineage::Successor {
+            announce_loss(contents.revision);
+        }
+        let store = Progress::during("restoring the store", || store.stage(export, lineage));
+        Ok(Restore { contents, data_dir, mode, lineage, keys, store: store.context("restore the store")?, rollback })
+    }
+
+    pub fn commit(mut self) -> Result<()> {
+        self.keys.write_missing(self.data_dir)?;
+        self.rollback.commit();
+        let replaced = self.store.commit().context("restore the store")?;
+        upgrade::record_build(self.data_dir);
+        println!("restored {} keys as of revision {}", self.contents.keys, self.contents.revision);
+        if let Some(replaced) = replaced {
+            println!(
+                "the replaced store is kept in {}: to go back to it, pass it to `minik8s snapshot restore --in-place`",
+                replaced.display()
+            );
+        }
+        if self.mode.in_place {
+            println!("the node, its images and the data of its volumes are unchanged");
+        }
+        match self.lineage {
+            Lineage::Successor => {
+                println!("after this server starts, the cluster's other servers set their stores aside and rejoin it");
+            }
+            Lineage::Copy => {
+                println!("while the original runs, start this copy without its address, --api-vip and backup schedule");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Restores into a scratch directory, from which no server will start.
+pub fn unpack(dir: &Path, snapshot: &Snapshot) -> Result<SnapshotSummary> {
+    Comparison::of(dir, snapshot)?.write_missing(dir)?;
+    store::restore(&store::Config::new(dir.join("store")), snapshot.image.clone()).context("restore the store")
+}
+
+/// Makes a snapshot of a store that was set aside, with the keys of the data directory.
+pub fn read_kept_store(kept: &Path, data_dir: &Path) -> Result<Snapshot> {
+    let name = kept.display();
+    ensure!(store::store_exists(kept), "{name} is neither a snapshot file nor a store.before-TIME directory");
+    ensure!(!store::external::is_external(kept)?, "{name} has no data: its cluster is in an external etcd");
+    upgrade::check_store_format(kept, data_dir)?;
+    let exported = store::export_offline(&store::Config::new(kept)).with_context(|| format!("read {name}"))?;
+    let (revision, image) = exported.with_context(|| format!("{name} has no data"))?;
+    let archive = SnapshotArchive::of_existing_files(data_dir, revision, &image).map_err(anyhow::Error::msg)?;
+    let state = Export::decode(image.into()).map_err(anyhow::Error::msg)?.state();
+    let snapshot = Snapshot::read(&archive.archive).ok().filter(|it| it.has_key_of(&state) != Some(false));
+    snapshot.with_context(|| {
+        format!(
+            "{} does not have the keys of {name}: correct --data-dir, or put that cluster's tls directory and tokens \
+             back",
+            data_dir.display()
+        )
+    })
+}
+
+/// Keeps servers and other commands out of a data directory's store.
+pub fn lock_store(data_dir: &Path) -> Result<ClosedStore> {
+    ClosedStore::lock(&store::Config::new(data_dir.join("store"))).map_err(|error| match error {
+        store::Error::InUse { .. } => anyhow!(
+            "the server in {} is running: stop it, then try again. If it is stopped, another command uses its store",
             data_dir.display()
         ),
-    }
-    let missing = missing_files(data_dir, &snapshot.files)?;
+        error => anyhow::Error::new(error).context("open the store"),
+    })
+}
 
-    let mut rollback = Rollback::default();
-    rollback.track_server(data_dir)?;
-    create_private_dir(&data_dir.join("tls"))?;
-    for (path, content) in missing {
-        rollback.track_file(&path);
-        AtomicFile::new(&path).write(content).with_context(|| format!("write {}", path.display()))?;
-    }
-    // If the store directory is a symbolic link, restore into its target, so that the store stays on the same disk.
-    let is_link = store_dir.is_symlink();
-    let dir = if is_link { store_dir.canonicalize() } else { Ok(store_dir.clone()) };
-    let config = store::Config::new(dir.with_context(|| format!("resolve {}", store_dir.display()))?);
-    let restored = if has_store {
-        store::replace(&config, snapshot.image)
-            .map(|(contents, backup_dir)| Restored { contents, replaced: Some(backup_dir) })
+pub fn announce_loss(revision: Revision) {
+    eprintln!("warning: this discards all changes to the cluster after revision {revision}");
+}
+
+fn check_target(data_dir: &Path, mode: RestoreMode) -> Result<()> {
+    let store_dir = data_dir.join("store");
+    let has_store = store::has_files(&store_dir);
+    if mode.in_place {
+        let exists = |name| data_dir.join(name).try_exists().with_context(|| format!("read {}", data_dir.display()));
+        ensure!(
+            has_store || exists(CA)? || exists("kubeconfig.yaml")?,
+            "there is no server in {}: correct --data-dir, or omit --in-place to restore into an empty directory",
+            data_dir.display()
+        );
     } else {
-        store::restore(&config, snapshot.image).map(|contents| Restored { contents, replaced: None })
-    };
-    let restored = restored.map_err(|error| explain_store_error(error, data_dir))?;
-    rollback.commit();
-    crate::commands::server::upgrade::record_build(data_dir);
-    Ok(restored)
-}
-
-/// The snapshot's files that the data directory lacks. Fails if it has the keys of another cluster.
-fn missing_files<'a>(data_dir: &Path, files: &'a [(&'static str, Vec<u8>)]) -> Result<Vec<(PathBuf, &'a [u8])>> {
-    let ca = files.iter().find(|(name, _)| *name == CA).and_then(|(_, pem)| ca_hash(&String::from_utf8_lossy(pem)));
-    let predates_rotation = apiserver::former_ca_hashes(data_dir)?.into_iter().any(|former| Some(former) == ca);
-    let mut missing = Vec::new();
-    for (name, content) in files {
-        let path = data_dir.join(name);
-        match fs::read(&path) {
-            Ok(current) if current == *content || *name == JOIN_TOKEN => {}
-            Ok(_) if predates_rotation && ROTATED_FILES.contains(name) => {}
-            Ok(_) if *name == CA => bail!(
-                "the snapshot is of another cluster than {}: their certificate authorities differ. Use a snapshot of \
-                 this cluster, or restore into an empty --data-dir",
-                data_dir.display()
-            ),
-            Ok(_) => bail!(
-                "{} differs from the snapshot's copy: if the snapshot's is the right one, move this file away and \
-                 restore again",
-                path.display()
-            ),
-            Err(error) if error.kind() == ErrorKind::NotFound => missing.push((path, content.as_slice())),
-            Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
-        }
+        ensure!(
+            !has_store,
+            "{} already exists: to replace it and keep this node's images and volumes, stop the server and add \
+             --in-place; to get back only lost keys, add --keys-only",
+            store_dir.display()
+        );
     }
-    Ok(missing)
-}
-
-fn explain_store_error(error: store::Error, data_dir: &Path) -> anyhow::Error {
-    let data_dir = data_dir.display();
-    match error {
-        store::Error::InUse { .. } => anyhow!("the server in {data_dir} is running: stop it, then restore again"),
-        store::Error::Disk { kind: ErrorKind::ResourceBusy, .. } => anyhow!(
-            "{data_dir}/store is a mount point and cannot be replaced: restore into an empty --data-dir, then replace \
-             the contents of {data_dir}/store with those of its store directory"
-        ),
-        error => anyhow::Error::new(error).context("restore the store"),
-    }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn snapshot(files: &[(&'static str, &str)]) -> Snapshot {
-        let files = files.iter().map(|(name, content)| (*name, content.as_bytes().to_vec())).collect();
-        Snapshot { image: b"not an image".to_vec().into(), files }
-    }
-
-    #[test]
-    fn failed_restore_leaves_nothing_behind() {
+    #[tokio::test]
+    async fn unfinished_restore_excludes_another_and_leaves_nothing_behind() {
+        let _ = rustls::crypto::ring::default_provider().install_default();
         let root = tempfile::tempdir().unwrap();
         let data_dir = root.path().join("data");
-        for (target, message) in [(Target::EmptyDirectory, "restore the store"), (Target::InPlace, "omit --in-place")] {
-            let error = restore(&data_dir, snapshot(&[(CA, "ca"), (JOIN_TOKEN, "token")]), target).unwrap_err();
-            assert!(error.to_string().contains(message), "{error}");
+        let (_, image) = store::Store::in_memory(store::Config::new(&data_dir)).await.unwrap().export();
+        let snapshot = Snapshot { image: image.into(), files: Vec::new() };
+        let test = move || {
+            let prepare =
+                |in_place| Restore::prepare(&data_dir, &snapshot, RestoreMode { in_place, ..RestoreMode::default() });
+            let refusal = |in_place| prepare(in_place).err().unwrap().to_string();
+            assert!(refusal(true).contains("omit --in-place"));
+            let unfinished = prepare(false).unwrap();
+            assert!(refusal(false).contains("in use by another process"));
+            drop(unfinished);
             assert!(!data_dir.exists());
-        }
-    }
-
-    #[test]
-    fn only_the_join_token_may_differ() {
-        let root = tempfile::tempdir().unwrap();
-        fs::create_dir(root.path().join("tls")).unwrap();
-        for (name, expected_error) in
-            [(CA, Some("another cluster")), ("tls/ca.key", Some("differs")), (JOIN_TOKEN, None)]
-        {
-            fs::write(root.path().join(name), "current").unwrap();
-            let files = snapshot(&[(name, "saved")]).files;
-            match (missing_files(root.path(), &files), expected_error) {
-                (Ok(missing), None) => assert!(missing.is_empty()),
-                (Err(error), Some(expected_error)) => assert!(error.to_string().contains(expected_error), "{error}"),
-                (outcome, _) => panic!("{name}: {outcome:?}"),
-            }
-        }
+        };
+        tokio::task::spawn_blocking(test).await.unwrap();
     }
 }

@@ -6,19 +6,17 @@ use anyhow::{Context, Result, ensure};
 use apiserver::SnapshotArchive;
 use backup::{BucketPath, Storage};
 use jiff::Timestamp;
-use store::SnapshotSummary;
+use store::{Revision, SnapshotSummary};
 
 use super::{
-    EXTENSION, contents, decode,
+    EXTENSION, TIME_FORMAT, contents, decode,
     passphrase::{self, Passphrase},
+    retention,
 };
 use crate::{
     cli::{flags::repository::S3Args, output},
     util::{progress, s3::S3Settings},
 };
-
-/// Names start with the time, because a restore can set the revision back.
-const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
 /// Where scheduled snapshots go.
 #[derive(Clone)]
@@ -81,21 +79,25 @@ impl RemoteFile {
         Ok((summary.with_context(|| format!("{} could not be read back", self.url()))?, bytes))
     }
 
-    /// Keeps `keep` scheduled snapshots of a cluster. This one is among them even if the clock was set back.
+    /// Keeps `keep` scheduled snapshots of a cluster, including this one.
     pub fn retain(&self, cluster: &str, keep: usize) -> Result<()> {
-        let keys = self.storage.list(cluster)?.into_iter().rev().map(|object| object.key);
-        for key in keys.filter(|key| *key != self.key && is_scheduled(key)).skip(keep.saturating_sub(1)) {
+        let saved = revision(&self.key).with_context(|| format!("{} is not a scheduled snapshot", self.url()))?;
+        let keys = self.storage.list(cluster)?.into_iter().map(|object| object.key);
+        let keys = keys.filter(|key| *key != self.key && Path::new(key).parent() == Some(Path::new(cluster)));
+        let earlier = keys.filter_map(|key| Some((revision(&key)?, key))).collect();
+        for key in retention::expired(earlier, saved, keep) {
             self.storage.delete(&key)?;
         }
         Ok(())
     }
 }
 
-/// Prints the snapshots of all clusters below a folder.
+/// Prints the snapshots of all clusters below a folder, each cluster's by revision.
 pub fn list(folder: BucketPath, flags: &S3Args) -> Result<()> {
     let storage = flags.settings().storage(folder)?;
     let mut objects = storage.list("")?;
     objects.retain(|object| object.key.rsplit('.').next() == Some(EXTENSION));
+    objects.sort_by_cached_key(|object| (Path::new(&object.key).parent().map(Path::to_owned), revision(&object.key)));
     if objects.is_empty() {
         println!("there are no *.{EXTENSION} files in {storage}");
     }
@@ -105,10 +107,11 @@ pub fn list(folder: BucketPath, flags: &S3Args) -> Result<()> {
     Ok(())
 }
 
-/// Tells the schedule's files from those that a user has put beside them.
-fn is_scheduled(key: &str) -> bool {
-    let stem = key.split_once('/').and_then(|(_, name)| name.strip_suffix(EXTENSION));
-    stem.is_some_and(|stem| stem.chars().filter(|c| !c.is_ascii_digit()).eq("TZ-.".chars()))
+/// Returns the revision in the name of a scheduled snapshot, or `None` for a file that a user has put beside them.
+fn revision(key: &str) -> Option<Revision> {
+    let name = key.rsplit('/').next()?;
+    let (time, revision) = name.strip_suffix(EXTENSION)?.strip_suffix('.')?.split_once('-')?;
+    revision.parse().ok().filter(|_| time.chars().filter(|c| !c.is_ascii_digit()).eq("TZ".chars()))
 }
 
 #[cfg(test)]
@@ -116,15 +119,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retention_spares_other_clusters_and_other_files() {
+    fn retention_ignores_the_time_and_spares_other_clusters_and_other_files() {
         let dir = tempfile::tempdir().unwrap();
         let storage = Storage::directory(dir.path().into());
-        let key = |cluster: &str, year: u32| format!("{cluster}/{year}0101T000000Z-7.snapshot");
-        let kept = [key("a", 1970), key("a", 2031), "a/mine.snapshot".to_owned(), key("b", 2020)];
-        for key in kept.iter().chain([&key("a", 2030)]) {
+        let key = |cluster: &str, year: u32, revision: u64| format!("{cluster}/{year}0101T000000Z-{revision}.snapshot");
+        let kept = [key("a", 1970, 11), key("a", 2020, 10), "a/mine.snapshot".to_owned(), key("b", 2020, 1)];
+        for key in kept.iter().chain([&key("a", 2030, 9)]) {
             storage.put(key, Vec::new().into()).unwrap();
         }
-        RemoteFile { storage: storage.clone(), key: key("a", 1970) }.retain("a", 2).unwrap();
+        RemoteFile { storage: storage.clone(), key: key("a", 1970, 11) }.retain("a", 2).unwrap();
         assert_eq!(Vec::from_iter(storage.list("").unwrap().into_iter().map(|object| object.key)), kept);
     }
 }

@@ -1,0 +1,103 @@
+//! A directory of automatic snapshots, which are named `REVISION-LABEL.snapshot`.
+
+use std::{
+    fs,
+    io::ErrorKind,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, Result};
+use apiserver::{SnapshotArchive, create_private_dir};
+use store::Revision;
+
+use super::{EXTENSION, passphrase::Passphrase, retention};
+
+/// Enough for any revision, so that names sort by it.
+const REVISION_DIGITS: usize = 20;
+/// Of the files that a crash leaves behind: `AtomicFile`'s, and those of earlier releases.
+const TEMPORARY_EXTENSIONS: [&str; 2] = ["next", "draft"];
+
+/// Lists all snapshots, by name.
+pub fn list(dir: &Path) -> Result<Vec<PathBuf>> {
+    list_with_extension(dir, &[EXTENSION])
+}
+
+/// Lists the snapshots by revision, without those that a user has put beside them.
+pub fn list_automatic(dir: &Path) -> Result<Vec<(Revision, PathBuf)>> {
+    Ok(list(dir)?.into_iter().filter_map(|file| Some((revision(&file)?, file))).collect())
+}
+
+/// Writes and verifies a snapshot, and then removes the oldest ones beyond `keep`.
+pub fn add(
+    dir: &Path,
+    snapshot: &SnapshotArchive,
+    label: &str,
+    passphrase: Option<&Passphrase>,
+    keep: usize,
+) -> Result<PathBuf> {
+    create_private_dir(dir)?;
+    remove(&list_with_extension(dir, &TEMPORARY_EXTENSIONS)?)?;
+    let file = dir.join(format!("{:0REVISION_DIGITS$}-{label}.{EXTENSION}", snapshot.revision));
+    super::save(&file, &snapshot.archive, passphrase)?;
+    let mut earlier = list_automatic(dir)?;
+    earlier.retain(|(_, path)| *path != file);
+    remove(&retention::expired(earlier, snapshot.revision, keep))?;
+    Ok(file)
+}
+
+fn revision(file: &Path) -> Option<Revision> {
+    let (digits, _) = file.file_name()?.to_str()?.split_once('-')?;
+    digits.parse().ok().filter(|_| digits.len() == REVISION_DIGITS)
+}
+
+fn remove(files: &[PathBuf]) -> Result<()> {
+    files.iter().try_for_each(|file| fs::remove_file(file).with_context(|| format!("remove {}", file.display())))
+}
+
+fn list_with_extension(dir: &Path, extensions: &[&str]) -> Result<Vec<PathBuf>> {
+    let context = || format!("list {}", dir.display());
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.with_context(context)?,
+    };
+    let mut found = Vec::new();
+    for entry in entries {
+        let path = entry.with_context(context)?.path();
+        if path.extension().is_some_and(|extension| extensions.iter().any(|wanted| extension == *wanted)) {
+            found.push(path);
+        }
+    }
+    found.sort();
+    Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_readable_snapshot_displaces_others_and_it_always_stays() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path();
+        let stale = dir.join(format!("{:020}-stale.snapshot", 9000));
+        let manual = dir.join("2026-manual.snapshot");
+        let temporary = dir.join("x.snapshot.next");
+        for file in [&stale, &manual, &temporary] {
+            fs::write(file, "").unwrap();
+        }
+        let unreadable = SnapshotArchive { revision: 9, archive: b"nothing".to_vec() };
+        let error = add(dir, &unreadable, "new", None, 1).unwrap_err();
+        assert!(error.to_string().contains("could not be read back"), "{error:#}");
+        assert_eq!(list(dir).unwrap(), [stale, manual.clone()]);
+        assert!(!temporary.exists());
+
+        fs::create_dir(dir.join("tls")).unwrap();
+        for name in ["tls/ca.crt", "tls/ca.key", "tls/service-account.key", "token"] {
+            fs::write(dir.join(name), "").unwrap();
+        }
+        let (revision, image) = store::Store::in_memory(store::Config::new(dir)).await.unwrap().export();
+        let snapshot = SnapshotArchive::of_existing_files(dir, revision, &image).unwrap();
+        let saved = add(dir, &snapshot, "new", None, 1).unwrap();
+        assert_eq!(list(dir).unwrap(), [saved, manual]);
+    }
+}

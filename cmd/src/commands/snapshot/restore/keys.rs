@@ -1,0 +1,140 @@
+//! Compares a snapshot's keys and tokens with a data directory's, and writes the missing ones.
+//!
+//! Invariant: no existing file is overwritten.
+
+use std::{
+    fs,
+    io::ErrorKind,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use apiserver::{Snapshot, create_private_dir};
+use node::registration::bootstrap::ca_hash;
+use utils::AtomicFile;
+
+/// The file that identifies a cluster.
+pub const CA: &str = "tls/ca.crt";
+const SERVER_TOKEN: &str = "server-token";
+/// What a CA rotation replaces. A restore keeps the newer files, because the nodes trust only the newer CA.
+const ROTATED_FILES: [&str; 3] = [CA, "tls/ca.key", SERVER_TOKEN];
+/// This file may always differ from the snapshot's copy, because the token may have been rotated since. If the
+/// restored store records a rotation, the server overwrites this file at startup.
+const JOIN_TOKEN: &str = "token";
+
+#[derive(Debug, Default)]
+pub struct Comparison<'a> {
+    pub missing: Vec<(PathBuf, &'a [u8])>,
+    /// The files that differ without a known reason.
+    differing: Vec<&'static str>,
+    /// Whether a file shows that both are of one cluster.
+    has_equal_file: bool,
+}
+
+/// `--keys-only`: leaves the store as it is. The server may be running.
+pub fn restore(data_dir: &Path, snapshot: &Snapshot, force: bool) -> Result<()> {
+    let config = store::Config::new(data_dir.join("store"));
+    ensure!(
+        store::store_exists(&config.dir),
+        "there is no store in {}: correct --data-dir, and check that its disk is mounted",
+        data_dir.display()
+    );
+    let state = store::ClosedStore::lock(&config).and_then(|store| store.state()).ok();
+    let opens_store = state.and_then(|state| snapshot.has_key_of(&state));
+    ensure!(opens_store != Some(false), another_cluster(data_dir));
+    let mut comparison = Comparison::of(data_dir, snapshot)?;
+    if opens_store == Some(true) {
+        // After a CA rotation, the server takes the newer CA from its store.
+        comparison.differing.retain(|name| *name != SERVER_TOKEN);
+    }
+    comparison.check(data_dir, opens_store)?;
+    ensure!(
+        opens_store.is_some() || comparison.has_equal_file || force,
+        "cannot tell whether the snapshot is of the cluster in {}, which has no key left, and whose store cannot be \
+         read: stop the server if it runs, or add --force",
+        data_dir.display()
+    );
+    comparison.write_missing(data_dir)?;
+    for (path, _) in &comparison.missing {
+        println!("restored {}", path.display());
+    }
+    if comparison.missing.is_empty() {
+        println!("no key or token is missing");
+    }
+    println!("the store is unchanged");
+    Ok(())
+}
+
+impl<'a> Comparison<'a> {
+    pub fn of(data_dir: &Path, snapshot: &'a Snapshot) -> Result<Comparison<'a>> {
+        let ca = snapshot.file(CA).and_then(|pem| ca_hash(&String::from_utf8_lossy(pem)));
+        let predates_rotation = apiserver::former_ca_hashes(data_dir)?.into_iter().any(|former| Some(former) == ca);
+        let mut comparison = Comparison::default();
+        for (name, content) in &snapshot.files {
+            let path = data_dir.join(name);
+            match fs::read(&path) {
+                Ok(current) if current == *content => comparison.has_equal_file = true,
+                Ok(_) if *name == JOIN_TOKEN || (predates_rotation && ROTATED_FILES.contains(name)) => {}
+                Ok(_) => comparison.differing.push(name),
+                Err(error) if error.kind() == ErrorKind::NotFound => comparison.missing.push((path, content)),
+                Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
+            }
+        }
+        Ok(comparison)
+    }
+
+    /// Fails if the data directory has other keys. `opens_store` is from [`Snapshot::has_key_of`].
+    pub fn check(&self, data_dir: &Path, opens_store: Option<bool>) -> Result<()> {
+        let is_same_cluster = self.has_equal_file || opens_store.unwrap_or(!self.differing.contains(&CA));
+        ensure!(is_same_cluster, another_cluster(data_dir));
+        if !self.differing.is_empty() {
+            bail!(
+                "{} differs from the snapshot in {}: if the snapshot's files are the right ones, move these away and \
+                 restore again",
+                data_dir.display(),
+                self.differing.join(", ")
+            );
+        }
+        Ok(())
+    }
+
+    pub fn write_missing(&self, data_dir: &Path) -> Result<()> {
+        create_private_dir(&data_dir.join("tls"))?;
+        for (path, content) in &self.missing {
+            AtomicFile::new(path).write(content).with_context(|| format!("write {}", path.display()))?;
+        }
+        Ok(())
+    }
+}
+
+fn another_cluster(data_dir: &Path) -> String {
+    format!(
+        "the snapshot is of another cluster than {}: their keys differ. Use a snapshot of this cluster, or correct \
+         --data-dir",
+        data_dir.display()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_join_token_may_differ() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir(root.path().join("tls")).unwrap();
+        for (name, opens_store, expected) in [
+            (CA, None, "another cluster"),
+            (CA, Some(true), "differs"),
+            ("tls/ca.key", None, "differs"),
+            (JOIN_TOKEN, None, "accepted"),
+            (JOIN_TOKEN, Some(false), "another cluster"),
+        ] {
+            fs::write(root.path().join(name), "current").unwrap();
+            let snapshot = Snapshot { image: Vec::new().into(), files: vec![(name, b"saved".to_vec())] };
+            let checked = Comparison::of(root.path(), &snapshot).unwrap().check(root.path(), opens_store);
+            let outcome = checked.map_or_else(|error| error.to_string(), |()| "accepted".to_owned());
+            assert!(outcome.contains(expected), "{name}: {outcome}");
+        }
+    }
+}
