@@ -117,7 +117,7 @@ LIFECYCLE_PACKAGES := attr pebble postgresql-15 restic xfsprogs
 lifecycle: $(SUITE_PREREQUISITE) build-setup $(REFERENCE_CONTROL_PLANE) | suite-setup
 	@.ci/packages $(TEST_PACKAGES) $(LIFECYCLE_PACKAGES)
 	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
-	@.ci/tools minio
+	@.ci/tools garage minio
 	MINIK8S_BIN=$(SUITE_BINARY) cargo test --locked --package e2e --test lifecycle -- --test-threads=1 --nocapture $(ARGS)
 
 # The host matrix. ARGS selects scenarios by name. Without ARGS, `hosts` runs all, and then `hosts-conformance`.

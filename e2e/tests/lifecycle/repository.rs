@@ -1,8 +1,9 @@
-//! Backup repositories: incremental uploads, restic, faults and schedules.
+//! Backup repositories: incremental uploads, restic, faults, schedules and S3 services.
 
 mod faults;
-mod fixture;
+pub mod fixture;
 mod schedules;
+mod services;
 
 use std::{
     fs::{self, File},
@@ -58,7 +59,7 @@ fn restic_checks_and_restores_backups() -> Result<()> {
     ))?;
     fixture.sh(&format!("{} init", fixture.restic("by-restic")?))?;
     for repository in ["by-minik8s", "by-restic"] {
-        fixture.backup("create", repository)?;
+        fixture.backup("create --init", repository)?;
         fixture.backup("verify", repository)?;
         let restic = fixture.restic(repository)?;
         fixture.sh(&format!(

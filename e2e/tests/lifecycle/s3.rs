@@ -1,5 +1,8 @@
 //! MinIO on a test host, with the bucket `backups`.
 
+pub mod garage;
+pub mod proxy;
+
 use std::{fs, path::PathBuf, process::Stdio};
 
 use anyhow::Result;
@@ -8,10 +11,20 @@ use e2e::{
     tools,
     wait::{seconds, wait},
 };
+use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use tempfile::TempDir;
 
-pub const ACCESS_KEY: &str = "test-access-key";
-pub const SECRET_KEY: &str = "test-secret-key";
+/// The keys have the format that Garage requires.
+pub const ACCESS_KEY: &str = "GK0123456789abcdef01234567";
+pub const SECRET_KEY: &str = "7e577e577e577e577e577e577e577e577e577e577e577e577e577e577e577e57";
+/// For a bucket in the host name. Every name below `localhost` resolves without a name server.
+pub const DOMAIN: &str = "s3.localhost";
+pub const PORT: u16 = 9000;
+
+/// The content of a credentials file.
+pub fn credentials() -> String {
+    format!("[default]\naws_access_key_id = {ACCESS_KEY}\naws_secret_access_key = {SECRET_KEY}\n")
+}
 
 pub struct S3 {
     pub endpoint: String,
@@ -25,11 +38,14 @@ impl S3 {
         S3::launch(host, "http", tempfile::tempdir()?)
     }
 
-    /// Clients need [`S3::certificate`].
+    /// Clients need [`S3::certificate`]. It is its own CA, like one from `openssl req -x509`.
     pub fn start_with_tls(host: &Host) -> Result<S3> {
-        let (dir, identity) = (tempfile::tempdir()?, rcgen::generate_simple_self_signed([host.address.clone()])?);
-        fs::write(dir.path().join("public.crt"), identity.cert.pem())?;
-        fs::write(dir.path().join("private.key"), identity.signing_key.serialize_pem())?;
+        let dir = tempfile::tempdir()?;
+        let key = KeyPair::generate()?;
+        let mut params = CertificateParams::new([host.address.clone()])?;
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        fs::write(dir.path().join("public.crt"), params.self_signed(&key)?.pem())?;
+        fs::write(dir.path().join("private.key"), key.serialize_pem())?;
         S3::launch(host, "https", dir)
     }
 
@@ -48,7 +64,7 @@ impl S3 {
     pub fn resume(&mut self) -> Result<()> {
         let mut command = self.host.command(&tools::find("minio")?);
         command.args(["server", "--quiet", "--certs-dir"]).arg(self.dir.path()).arg(self.dir.path().join("data"));
-        command.envs([("MINIO_ROOT_USER", ACCESS_KEY), ("MINIO_ROOT_PASSWORD", SECRET_KEY)]);
+        command.envs([("MINIO_ROOT_USER", ACCESS_KEY), ("MINIO_ROOT_PASSWORD", SECRET_KEY), ("MINIO_DOMAIN", DOMAIN)]);
         command.envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off")]).env("HOME", self.dir.path());
         self.process = Some(Running(command.stdout(Stdio::null()).spawn()?));
         wait("ready MinIO", seconds(120), || self.request("GET", "").map(Some)).map(drop)
@@ -65,10 +81,9 @@ impl S3 {
     }
 
     fn launch(host: &Host, scheme: &str, dir: TempDir) -> Result<S3> {
-        let keys = format!("[default]\naws_access_key_id = {ACCESS_KEY}\naws_secret_access_key = {SECRET_KEY}\n");
-        fs::write(dir.path().join("credentials"), keys)?;
+        fs::write(dir.path().join("credentials"), credentials())?;
         let mut s3 =
-            S3 { endpoint: format!("{scheme}://{}:9000", host.address), host: host.clone(), process: None, dir };
+            S3 { endpoint: format!("{scheme}://{}:{PORT}", host.address), host: host.clone(), process: None, dir };
         s3.resume()?;
         s3.request("PUT", "backups")?;
         Ok(s3)

@@ -45,7 +45,7 @@ fn directory_survives_wrong_passphrase_full_disk_and_damage() -> Result<()> {
 }
 
 #[test]
-fn bucket_survives_wrong_settings_and_an_outage() -> Result<()> {
+fn bucket_survives_wrong_settings_and_a_lasting_outage() -> Result<()> {
     let fixture = Fixture::start("repo-s3", &["a"])?;
     let (mut s3, file) = (S3::start_with_tls(&fixture.s3_host)?, fixture.volume()?.join("file"));
     let (location, ca) = ("'s3://backups/a b+c'", s3.certificate().display().to_string());
@@ -54,6 +54,7 @@ fn bucket_survives_wrong_settings_and_an_outage() -> Result<()> {
     fails_with(fixture.backup("create", &format!("{location} {}", s3.flags())), "unknown authority")?;
     fails_with(fixture.backup("create", &format!("s3://absent {flags}")), "the bucket does not exist")?;
     fixture.backup("create", &repository)?;
+    fixture.backup("ls", &format!("{location} {} --s3-skip-ssl-verify", s3.flags()))?;
 
     let variables = format!("AWS_ENDPOINT_URL={} AWS_CA_BUNDLE={ca} AWS_ACCESS_KEY_ID={ACCESS_KEY}", s3.endpoint);
     let list = format!("backup ls --passphrase-file passphrase --repository {location}");

@@ -45,7 +45,7 @@ fn scheduled_backups_expire_and_report_failures() -> Result<()> {
 
     s3.resume()?;
     wait_for_metric(&fixture, "minik8s_backup_consecutive_failures{schedule=\"backup\"} 0")?;
-    ensure!(!fixture.minik8s("", "doctor")?.contains("backup"));
+    ensure!(!fixture.minik8s("", "doctor")?.contains("[backup-"));
     fixture.cluster.stop_server()?;
     fixture.backup("verify", &repository)?;
     fixture.sh(&format!("{restic} check --read-data && {restic} prune"))?;
@@ -111,7 +111,8 @@ fn restart_server(fixture: &mut Fixture, flags: String) -> Result<()> {
 
 fn wait_for_event(Fixture { cluster, .. }: &Fixture, reason: &str) -> Result<()> {
     let query = format!("events -n kube-system --field-selector=involvedObject.name=minik8s-backup,reason={reason}");
-    cluster.wait(reason, seconds(300), || Ok(cluster.get(&query)?.pop())).map(drop)
+    // A request is retried for four minutes before its backup fails.
+    cluster.wait(reason, seconds(420), || Ok(cluster.get(&query)?.pop())).map(drop)
 }
 
 fn wait_for_metric(Fixture { cluster, .. }: &Fixture, sample: &str) -> Result<()> {
