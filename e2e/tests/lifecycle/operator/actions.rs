@@ -1,0 +1,89 @@
+//! The table of actions. Each starts on a healthy cluster, and may leave machines stopped or broken.
+
+mod clocks;
+mod disks;
+mod overlaps;
+mod restores;
+
+use std::iter;
+
+use anyhow::{Context, Result};
+use fastrand::Rng;
+
+use super::{
+    clock,
+    jobs::Job,
+    run::{Operator, next_server},
+};
+
+pub struct Action {
+    pub name: &'static str,
+    pub perform: fn(&mut Operator) -> Result<()>,
+}
+
+static ACTIONS: &[Action] = &[
+    Action { name: "backup", perform: |operator| operator.complete(Job::Backup) },
+    Action { name: "snapshot", perform: |operator| operator.complete(Job::Snapshot) },
+    Action { name: "rotate-ca", perform: |operator| operator.complete(Job::RotateCa) },
+    Action { name: "rotate-keys", perform: rotate_keys },
+    Action { name: "remove-server", perform: remove_server },
+    Action { name: "restore-server", perform: restores::one_server },
+    Action { name: "restore-cluster", perform: restores::cluster_in_place },
+    Action { name: "restore-new-disks", perform: restores::cluster_onto_new_disks },
+    Action { name: "restore-volume", perform: restores::volume },
+    Action { name: "restore-spare", perform: restores::onto_spare },
+    Action { name: "revert-disk", perform: disks::revert },
+    Action { name: "clone-disk", perform: disks::boot_clone },
+    Action { name: "hide-files", perform: disks::hide_files },
+    Action { name: "hide-agent-file", perform: disks::hide_agent_file },
+    Action { name: "hide-volume", perform: disks::hide_volume },
+    Action { name: "clock-backup", perform: clocks::back_up },
+    Action { name: "clock-machine", perform: clocks::restart_machine },
+    Action { name: "interrupt", perform: overlaps::interrupt },
+    Action { name: "two-at-once", perform: overlaps::two_at_once },
+    Action { name: "slow-backup", perform: overlaps::during_slow_backup },
+];
+
+/// Returns the actions in a comma-separated list, or all.
+pub fn select(names: Option<&str>) -> Result<Vec<&'static Action>> {
+    let all: Vec<_> = ACTIONS.iter().filter(|it| clock::IS_SUPPORTED || !it.name.starts_with("clock-")).collect();
+    let Some(names) = names else { return Ok(all) };
+    let known = all.iter().map(|action| action.name).collect::<Vec<_>>().join(", ");
+    let find = |name: &str| {
+        let action = all.iter().copied().find(|action| action.name == name);
+        action.with_context(|| format!("OPERATOR_ACTIONS: unknown action {name:?}: choose from {known}"))
+    };
+    names.split(',').map(find).collect()
+}
+
+/// Repeats the actions without end, each time in a new order, so that every action comes soon.
+pub fn shuffled_passes(mut actions: Vec<&'static Action>, mut rng: Rng) -> impl Iterator<Item = &'static Action> {
+    iter::repeat_with(move || {
+        rng.shuffle(&mut actions);
+        actions.clone()
+    })
+    .flatten()
+}
+
+fn rotate_keys(operator: &mut Operator) -> Result<()> {
+    let jobs = [Job::RotateToken, Job::RotateEncryptionKey, Job::RotateSigningKey];
+    jobs.into_iter().try_for_each(|job| operator.complete(job))
+}
+
+/// Removes a server that runs or is off, and may rotate the CA without it. It then starts with its old data and flags.
+fn remove_server(operator: &mut Operator) -> Result<()> {
+    let index = operator.any_server();
+    let other = next_server(index);
+    if operator.rng.bool() {
+        operator.machines[index].stop()?;
+    }
+    operator.bring_back(other)?;
+    // After a lost response, a second attempt would not find the server.
+    let removal = operator.machines[other].attempt(&format!("remove {}", operator.machines[index].host.address))?;
+    if removal.is_success && operator.rng.bool() {
+        let flags = if operator.machines[index].name == "b" { "--skip-node b" } else { "" };
+        operator.machines[other].run(&format!("certificate rotate-ca {flags}"))?;
+        operator.adopt_new_ca(other)?;
+    }
+    Ok(())
+}

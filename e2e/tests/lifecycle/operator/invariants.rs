@@ -1,0 +1,105 @@
+//! What must hold after every step.
+//!
+//! - The store and the volumes accept writes, and have every write in the ledger. The ledger goes back only when the
+//!   operator restores a cluster that has no quorum, or replaces the idle volume.
+//! - Every server accepts the original credentials. Only a CA rotation ends the admin's certificate.
+//! - A backup that reported success restores, with all that was acknowledged before it started.
+
+use std::{fs, mem, path::PathBuf};
+
+use anyhow::Result;
+use e2e::wait;
+
+use super::{
+    DEADLINE,
+    api::Api,
+    ledger::{RestorePoint, Source, Writes, check_files, check_writes},
+    machine::Machine,
+    run::{Operator, SERVERS},
+    volumes::{COPY, Claim, IDLE, JOURNALS, read_files, read_journal},
+    writer,
+};
+
+/// Of each kind. Bounds the disk use.
+const MAX_RESTORE_POINTS: usize = 4;
+
+impl Operator {
+    pub fn check_cluster(&self) -> Result<()> {
+        self.wait_for_writes()?;
+        let ledger = self.ledger()?;
+        for server in &self.machines[SERVERS] {
+            check_store(&self.api(), server, &ledger.store)?;
+            wait("acceptance of the original ServiceAccount token", DEADLINE, || {
+                self.api().get_with_token(&server.url(), "/api", &self.token).map(Some)
+            })?;
+        }
+        for claim in JOURNALS {
+            check_writes(claim.name, &ledger.journals[claim.name], &read_journal(&self.volume_dir(claim)?)?)?;
+        }
+        let versions = &ledger.idle_versions[usize::from(self.is_idle_overwritten)..];
+        check_files("the idle volume", versions, &read_files(&self.volume_dir(IDLE)?)?)
+    }
+
+    pub fn check_new_restore_points(&mut self) -> Result<()> {
+        for mut point in mem::take(&mut self.unchecked) {
+            if let Source::Backup { id } = &point.source {
+                self.spare.run(&format!("backup verify {id} --restore"))?;
+                self.check_volumes_of(&mut point)?;
+            }
+            self.keep(point)?;
+        }
+        Ok(())
+    }
+
+    /// Runs a restore of a claim beside its original, and returns the new directory.
+    pub fn restore_copy(&self, command: &str, claim: Claim) -> Result<PathBuf> {
+        self.machines[0].run(&format!("{command} -n default --claim {} --to-claim {COPY}", claim.name))?;
+        self.volume_dir(Claim { name: COPY, ..claim })
+    }
+
+    /// Also records which version of the idle volume the backup has.
+    fn check_volumes_of(&self, backup: &mut RestorePoint) -> Result<()> {
+        let command = backup.restore_command();
+        let files = read_files(&self.restore_copy(&command, IDLE)?)?;
+        check_files("the restored idle volume", &backup.ledger.idle_versions, &files)?;
+        backup.ledger.idle_versions = vec![files];
+        self.delete_copy()?;
+        for claim in JOURNALS {
+            let found = read_journal(&self.restore_copy(&command, claim)?)?;
+            check_writes(&format!("the restored {}", claim.name), &backup.ledger.journals[claim.name], &found)?;
+            self.delete_copy()?;
+        }
+        Ok(())
+    }
+
+    fn keep(&mut self, point: RestorePoint) -> Result<()> {
+        let is_same_kind = |other: &RestorePoint| other.is_backup() == point.is_backup();
+        if self.restore_points.iter().filter(|other| is_same_kind(other)).count() == MAX_RESTORE_POINTS
+            && let Some(oldest) = self.restore_points.iter().position(is_same_kind)
+            && let Source::Snapshot { file } = self.restore_points.remove(oldest).source
+        {
+            fs::remove_file(self.cluster.path(&file))?;
+        }
+        self.restore_points.push(point);
+        Ok(())
+    }
+
+    fn wait_for_writes(&self) -> Result<()> {
+        let before = self.ledger()?;
+        wait("new write to the store", DEADLINE, || {
+            Ok((self.writer.state().acknowledged.len() > before.store.len()).then_some(()))
+        })?;
+        for (claim, writes) in &before.journals {
+            wait(&format!("new write to {claim}"), DEADLINE, || {
+                Ok((read_journal(&self.cluster.path(claim))?.len() > writes.len()).then_some(()))
+            })?;
+        }
+        Ok(())
+    }
+}
+
+/// Waits for a response, but accepts no wrong one: reads are linearizable.
+pub fn check_store(api: &Api, server: &Machine, acknowledged: &Writes) -> Result<()> {
+    let found = wait("list of Secrets", DEADLINE, || writer::read(api, &server.url()).map(Some))?;
+    check_writes(&format!("the store of server {}", server.name), acknowledged, &found)
+}
