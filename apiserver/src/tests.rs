@@ -45,6 +45,7 @@ mod port_grants;
 mod protobuf;
 mod quota;
 mod rbac;
+mod rehearsal;
 mod restrictions;
 mod reverse_tunnel;
 mod secret_values;

@@ -58,6 +58,7 @@ const ORDER: &[(&str, &str)] = &[
     (
         "backup",
         "  minik8s backup create --repository /mnt/backups --passphrase-file FILE\n  \
+         minik8s backup verify ... --restore           # rehearse in a scratch directory\n  \
          minik8s backup restore ...                    # the whole cluster, on a new machine\n  \
          minik8s backup restore ... --volumes          # the volumes that nodes lack\n  \
          minik8s backup restore ... --namespace shop   # into a running cluster",

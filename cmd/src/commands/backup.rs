@@ -4,10 +4,11 @@
 //! - `manifest`: what a backup contains; `grouping`: which volumes are captured together
 //! - `capture`: saves each group, or records why not; `hook_admission`: submits its hooks to admission
 //! - `node_client`: transfers to and from nodes; `entries`: their files in the repository; `holes`: sparse files
-//! - `shared_writer`: the backup in progress
+//! - `shared_writer`: the backup in progress; `destination`: whether it may create its repository
 
 mod capture;
 pub mod create;
+mod destination;
 mod entries;
 mod grouping;
 mod holes;
@@ -25,6 +26,7 @@ pub async fn run(action: BackupAction) -> anyhow::Result<()> {
     match action {
         BackupAction::Create(flags) => create::run(flags).await,
         BackupAction::Ls(flags) => inspect::list(flags).await,
+        BackupAction::Verify(flags) if flags.restore => restore::rehearsal::run(flags).await,
         BackupAction::Verify(flags) => inspect::verify(flags).await,
         BackupAction::Restore(flags) => restore::run(*flags).await,
     }

@@ -6,18 +6,18 @@ use api::validation::names;
 use clap::{ArgGroup, Args, Subcommand};
 
 use super::{
-    RunningServer,
-    repository::{ListBackups, RepositoryArgs, VerifyBackups},
+    RestoreMode, RunningServer,
+    repository::{ListBackups, RepositoryArgs},
     values::node_name,
 };
 
 #[derive(Subcommand, Debug)]
 pub enum BackupAction {
-    /// Back up the store and the local volumes of all nodes. Creates the repository if there is none.
+    /// Back up the store and the local volumes of all nodes. A cluster's first backup creates the repository.
     Create(CreateBackup),
     /// List the backups in a repository.
     Ls(ListBackups),
-    /// Read backups back, and report damaged data.
+    /// Read backups back, and report damaged data. With --restore, rehearse a restore.
     Verify(VerifyBackups),
     /// Restore a cluster onto a new machine, or volumes or a namespace into a running cluster.
     Restore(Box<RestoreBackup>),
@@ -29,10 +29,27 @@ pub struct CreateBackup {
     pub repository: RepositoryArgs,
     #[command(flatten)]
     pub server: RunningServer,
+    /// Create the repository if there is none, even though the cluster has backed up before.
+    #[arg(long)]
+    pub init: bool,
 }
 
 #[derive(Args, Debug)]
-#[command(group(ArgGroup::new("running").args(["volumes", "namespace"])))]
+pub struct VerifyBackups {
+    #[command(flatten)]
+    pub repository: RepositoryArgs,
+    /// Backup to verify, as shown by `backup ls`. Defaults to the whole repository, or with --restore to the latest.
+    pub id: Option<String>,
+    /// Restore the store and the volumes into a scratch directory, and check them. Contacts no server or node.
+    #[arg(long)]
+    pub restore: bool,
+    /// Where --restore creates its scratch directory. Defaults to TMPDIR, then to /var/tmp.
+    #[arg(long, value_name = "DIR", requires = "restore")]
+    pub scratch_dir: Option<PathBuf>,
+}
+
+#[derive(Args, Debug)]
+#[command(group(ArgGroup::new("running").args(["volumes", "namespace"]).conflicts_with("RestoreMode")))]
 pub struct RestoreBackup {
     /// ID of the backup, as shown by `backup ls`. Defaults to the latest.
     pub id: Option<String>,
@@ -40,6 +57,8 @@ pub struct RestoreBackup {
     pub repository: RepositoryArgs,
     #[command(flatten)]
     pub server: RunningServer,
+    #[command(flatten)]
+    pub mode: RestoreMode,
     /// Restore the volumes that the nodes of the running cluster lack.
     #[arg(long)]
     pub volumes: bool,

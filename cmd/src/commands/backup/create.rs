@@ -7,6 +7,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use anyhow::{Result, ensure};
 use api::{cluster_api::paths, meta, well_known::CONTROL_PLANE_LABEL};
 use backup::{Backup, NewBackup, Repository};
+use client::discovery::Unavailable;
 use jiff::Timestamp;
 use reqwest::Method;
 use serde_json::Value;
@@ -15,8 +16,10 @@ use tokio::task::spawn_blocking;
 
 use super::{
     capture::capture_all,
+    destination,
     grouping::{self, EXCLUDE_ANNOTATION, Plan},
     manifest::{MANIFEST_FILE, Manifest, OBJECTS_FILE, SNAPSHOT_FILE, VOLUME, reference},
+    schedule::last_backup,
     shared_writer::SharedWriter,
 };
 use crate::{
@@ -43,12 +46,15 @@ pub struct Created {
     pub skipped_hooks: Vec<String>,
 }
 
-pub async fn run(CreateBackup { repository, server }: CreateBackup) -> Result<()> {
+pub async fn run(CreateBackup { repository: args, server, init }: CreateBackup) -> Result<()> {
     let server = AdminClient::find(server)?;
     // Creates no repository for a cluster that cannot be reached.
     cluster_id(&server).await?;
-    let repository = spawn_blocking(move || repository.open_or_init()).await??;
+    let previous = if init { None } else { destination::previous(&server).await? };
+    let location = args.repository.clone();
+    let repository = spawn_blocking(move || destination::open(&args, previous.as_deref())).await??;
     let backup = create(&server, Arc::new(repository), false).await?.backup;
+    last_backup::record(&server, &backup, &location).await;
     let missing = backup.missing_volumes();
     for volume in missing {
         eprintln!("cannot back up {volume}");
@@ -68,7 +74,8 @@ pub async fn run(CreateBackup { repository, server }: CreateBackup) -> Result<()
 /// Prints nothing if `scheduled`. The backup may be incomplete. Dropping the future aborts the backup.
 pub async fn create(server: &AdminClient, repository: Arc<Repository>, scheduled: bool) -> Result<Created> {
     let progress = (!scheduled).then(|| Progress::start("backing up the store", 0));
-    let new = NewBackup { cluster: cluster_id(server).await?, time: Timestamp::now(), scheduled };
+    let new =
+        NewBackup { cluster: cluster_id(server).await?, time: Timestamp::now(), scheduled, ..NewBackup::default() };
     let cluster = Cluster::connect(server.clone()).await?;
     let State { snapshot, objects, plan, late_uids } = read_state(&cluster).await?;
     let Objects { lines, for_plan, unlisted } = objects;
@@ -79,8 +86,9 @@ pub async fn create(server: &AdminClient, repository: Arc<Repository>, scheduled
     let mut manifest = Manifest { volumes: plan.excluded, server_nodes, unlisted };
     let (writer, snapshot) = spawn_blocking(move || {
         let image = apiserver::Snapshot::read(&snapshot).map_err(anyhow::Error::msg)?.image;
-        SnapshotSummary::of(image).map_err(anyhow::Error::msg)?;
-        anyhow::Ok((SharedWriter::new(repository.writer(new)?), snapshot))
+        let SnapshotSummary { generation, revision, .. } = SnapshotSummary::of(image).map_err(anyhow::Error::msg)?;
+        let writer = repository.writer(NewBackup { generation, revision, ..new })?;
+        anyhow::Ok((SharedWriter::new(writer), snapshot))
     })
     .await??;
     let backup = async {
@@ -154,8 +162,19 @@ struct Objects {
     unlisted: Vec<String>,
 }
 
+impl Objects {
+    fn skip(&mut self, api: String, error: &anyhow::Error) {
+        tracing::warn!("`backup restore --namespace` will lack {api}: {error:#}");
+        self.unlisted.push(api);
+    }
+}
+
 async fn list_objects(cluster: &Cluster) -> Result<Objects> {
-    let (mut objects, mut seen) = (Objects::default(), BTreeSet::new());
+    let mut objects = Objects::default();
+    for Unavailable { api_version, error } in &cluster.unavailable {
+        objects.skip(api_version.clone(), error);
+    }
+    let mut seen = BTreeSet::new();
     for resource in &cluster.resources {
         let (group, kind) = served_kind(resource);
         let is_saved = resource.namespaced && !is_cluster_state((group, kind)) || (group, kind) == ("", "Namespace");
@@ -168,8 +187,7 @@ async fn list_objects(cluster: &Cluster) -> Result<Objects> {
         let mut list = match cluster.list(resource, "").await {
             // A broken webhook or extension must not stop backups.
             Err(error) if group.contains('.') => {
-                tracing::warn!("`backup restore --namespace` will lack {kind}.{group}: {error:#}");
-                objects.unlisted.push(format!("{kind}.{group}"));
+                objects.skip(format!("{kind}.{group}"), &error);
                 continue;
             }
             list => list?,
@@ -192,5 +210,20 @@ fn warn(scheduled: bool, warning: &str) {
         tracing::warn!("{warning}");
     } else {
         eprintln!("warning: {warning}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::util::admin_client::KubeContext;
+
+    #[tokio::test]
+    async fn api_whose_discovery_failed_is_recorded() {
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let admin = AdminClient::new(KubeContext::default()).expect("a client");
+        let failed = Unavailable { api_version: "example.org/v1".to_owned(), error: anyhow::anyhow!("no endpoints") };
+        let cluster = Cluster { admin, resources: Vec::new(), unavailable: vec![failed] };
+        assert_eq!(list_objects(&cluster).await.expect("listed").unlisted, ["example.org/v1"]);
     }
 }

@@ -7,10 +7,7 @@ use tokio::task::spawn_blocking;
 
 use crate::{
     cli::{
-        flags::{
-            Output,
-            repository::{ListBackups, VerifyBackups},
-        },
+        flags::{Output, backup::VerifyBackups, repository::ListBackups},
         output::{escape, table},
     },
     util::progress::{Progress, size},
@@ -24,7 +21,7 @@ pub async fn list(ListBackups { repository, output }: ListBackups) -> Result<()>
         }
         Output::Text if backups.is_empty() => println!("the repository has no backups"),
         Output::Text => {
-            let header = ["ID", "TIME", "TYPE", "FILES", "SIZE", "ADDED", "CLUSTER", "STATUS"];
+            let header = ["ID", "TIME", "TYPE", "FILES", "SIZE", "ADDED", "CLUSTER", "GENERATION", "STATUS"];
             print!("{}", table(header, backups.iter().map(row)));
             for volume in backups.last().iter().flat_map(|latest| latest.missing_volumes()) {
                 eprintln!("warning: the latest backup lacks {}", escape(&volume.to_string()));
@@ -65,7 +62,7 @@ fn read_all(flags: &VerifyBackups) -> Result<Verification> {
     Ok(repository.verify(backup.as_ref())?)
 }
 
-fn row(backup: &Backup) -> [String; 8] {
+fn row(backup: &Backup) -> [String; 9] {
     [
         backup.short_id().to_owned(),
         time(backup),
@@ -74,6 +71,7 @@ fn row(backup: &Backup) -> [String; 8] {
         size(backup.bytes),
         size(backup.added_bytes),
         escape(&backup.cluster),
+        backup.generation().map_or_else(|| "-".to_owned(), |generation| generation.to_string()),
         if backup.incomplete { "incomplete" } else { "complete" }.to_owned(),
     ]
 }
@@ -83,6 +81,7 @@ fn to_json(backup: &Backup) -> Value {
         "id": backup.id,
         "time": time(backup),
         "cluster": backup.cluster,
+        "generation": backup.generation(),
         "scheduled": backup.scheduled,
         "files": backup.files,
         "bytes": backup.bytes,

@@ -40,6 +40,10 @@ impl Source {
         let listing = repository.list()?;
         let cluster = cluster.filter(|cluster| id.is_none() && listing.backups.iter().any(|it| it.cluster == *cluster));
         let backup = listing.find(id, cluster)?;
+        if id.is_none() {
+            listing.check_date(backup, jiff::Timestamp::now())?;
+            warn_of_earlier_generation(&listing, backup);
+        }
         let reader = Arc::new(repository.reader(backup)?);
         let manifest = read_manifest(&reader, backup)?;
         println!("restoring from {}", describe(backup));
@@ -86,6 +90,17 @@ impl Source {
     }
 }
 
+/// A repository does not show whether a restored cluster has replaced its original.
+fn warn_of_earlier_generation(listing: &Listing, latest: &Backup) {
+    let generation = |backup: &Backup| backup.generation().unwrap_or(0);
+    if let Some(original) = listing.before(latest).find(|earlier| generation(earlier) < generation(latest)) {
+        eprintln!(
+            "warning: a restored cluster made the latest backup. If that was only a copy, the original's latest is {}",
+            describe(original)
+        );
+    }
+}
+
 fn read_manifest(reader: &Reader, backup: &Backup) -> Result<Manifest> {
     let failed = || format!("cannot read {MANIFEST_FILE} of backup {}", backup.short_id());
     serde_json::from_slice(&reader.read(Path::new(MANIFEST_FILE)).with_context(failed)?).with_context(failed)
@@ -105,7 +120,7 @@ pub(super) mod tests {
     /// Saves the volumes `a`, `b` and `c`, except the missing ones. Each is a file that holds `time`.
     pub fn back_up(repository: &Repository, cluster: &str, time: u8, missing: &str) -> Backup {
         let timestamp = jiff::Timestamp::from_second(time.into()).expect("a time");
-        let new = NewBackup { cluster: cluster.to_owned(), time: timestamp, scheduled: false };
+        let new = NewBackup { cluster: cluster.to_owned(), time: timestamp, ..NewBackup::default() };
         let mut writer = repository.writer(new).expect("started");
         let mut manifest = Manifest::default();
         for name in ["a", "b", "c"] {
