@@ -8,6 +8,7 @@ pub mod members;
 pub mod node_join;
 pub mod peers;
 pub mod raft_transport;
+pub mod rehearsal;
 pub mod restored_nodes;
 pub mod shared_secrets;
 pub mod snapshot;
@@ -27,6 +28,7 @@ use crate::{
     pki::Pki,
     server::cert_rotation::TlsConfigs,
     storage::encryption::EncryptedStore,
+    util::random,
 };
 
 /// This server as a member of the cluster.
@@ -34,6 +36,8 @@ pub struct ClusterState {
     store: Arc<EncryptedStore>,
     data_dir: PathBuf,
     member_name: String,
+    /// See [`raft_transport::PeerIdentity::instance`].
+    instance: u64,
     pub network: Network,
     /// The DNS suffix of Services.
     pub domain: String,
@@ -51,8 +55,8 @@ pub struct ClusterState {
     report: status::report::LocalReport,
     /// Serializes membership changes.
     membership_lock: Mutex<()>,
-    /// The URL of a peer that reported a newer cluster generation: the cluster was restored or recovered without this
-    /// server.
+    /// The URL of a peer through which this server must rejoin as a new member: the cluster was restored or recovered
+    /// without it, or it was reverted to an earlier state.
     pub superseded_by: watch::Sender<Option<String>>,
     /// True once this server has seen no leader for a while. Watches end then, because it may be partitioned and stale.
     pub partitioned: watch::Sender<bool>,
@@ -71,6 +75,7 @@ impl ClusterState {
             store,
             data_dir: config.data_dir.clone(),
             member_name: config::name(config),
+            instance: random::number(),
             network,
             domain: config.cluster_domain.clone(),
             node_ports: config.node_ports,

@@ -23,6 +23,8 @@ pub enum Error {
     InvalidChange { reason: String },
     #[error("transaction of {bytes} bytes is larger than the {limit} allowed")]
     TooLarge { bytes: usize, limit: usize },
+    #[error("{key} takes {bytes} bytes, which is too large for etcd: raise etcd's --max-request-bytes")]
+    TooLargeForEtcd { key: String, bytes: usize },
     #[error("the store is full: {bytes} bytes of {quota}; delete something, or raise the quota")]
     NoSpace { bytes: usize, quota: usize },
     #[error(
@@ -47,7 +49,12 @@ pub enum Error {
     #[error("{operation} {}: {reason}", path.display())]
     Disk { operation: &'static str, path: PathBuf, reason: String, kind: ErrorKind },
     /// Acknowledged data cannot be read back. It is never repaired silently.
-    #[error("{} is corrupt at byte {offset}: {reason}; restore the directory from another member or a snapshot", path.display())]
+    #[error(
+        "{} is corrupt at byte {offset}: {reason}. If the cluster has other servers, run `minik8s server reset` and \
+         start this one with --join and --token. Otherwise run `minik8s snapshot restore --in-place`, which loses the \
+         writes since that snapshot",
+        path.display()
+    )]
     Corrupt { path: PathBuf, offset: u64, reason: String },
     #[error("{} already exists and will not be overwritten", path.display())]
     Exists { path: PathBuf },

@@ -68,6 +68,9 @@ pub struct MemberInfo {
     /// delayed change from adding its ID again.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,
+    /// A counter that the member increases from time to time, first on its disk and then here. A disk with a lower one
+    /// is an earlier state of the member, and may lack entries that it has acknowledged.
+    pub epoch: u64,
 }
 
 impl MemberInfo {
@@ -109,6 +112,24 @@ pub fn prepare_join(dir: &Path, id: u64) -> Result<(), Error> {
     RealDisk.write_atomically(&member_id_path(dir), &mut |file| file.write_at(0, format!("{id:016x}\n").as_bytes()))
 }
 
+fn epoch_path(dir: &Path) -> PathBuf {
+    dir.join("epoch")
+}
+
+/// Reads a store's [epoch](MemberInfo::epoch). A missing or damaged one counts as the earliest.
+pub fn read_epoch(dir: &Path) -> Result<u64, Error> {
+    let path = epoch_path(dir);
+    match fs::read(&path) {
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).trim().parse().unwrap_or(0)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
+        Err(error) => Err(disk_error("read", &path)(error)),
+    }
+}
+
+pub fn write_epoch(dir: &Path, epoch: u64) -> Result<(), Error> {
+    RealDisk.write_atomically(&epoch_path(dir), &mut |file| file.write_at(0, format!("{epoch}\n").as_bytes()))
+}
+
 fn removal_marker(dir: &Path) -> PathBuf {
     dir.join("removed")
 }
@@ -128,6 +149,7 @@ pub fn store_exists(dir: &Path) -> bool {
     let snapshots = RealDisk.list(&dir.join("snapshot")).unwrap_or_default();
     crate::external::is_external(dir).unwrap_or_default()
         || member_id_path(dir).exists()
+        || crate::backup::is_being_replaced(dir)
         || snapshots.iter().any(|name| name.ends_with(".snapshot"))
 }
 

@@ -16,6 +16,10 @@ pub struct Shared {
     pub gauges: Gauges,
     /// The membership, published by the driver on each change.
     pub membership: watch::Sender<Membership>,
+    /// See [`crate::Store::fence`].
+    pub fenced: watch::Sender<bool>,
+    /// The [epoch](crate::MemberInfo::epoch) on this member's disk.
+    pub epoch: AtomicU64,
     /// Why the store stopped, once it has.
     stop_reason: watch::Sender<Option<Error>>,
 }
@@ -27,7 +31,8 @@ impl Shared {
         let stop_reason = watch::Sender::new(None);
         let gauges = Gauges::default();
         gauges.set_usage(&state);
-        Shared { state: RwLock::new(state), hub, gauges, membership, stop_reason }
+        let fenced = watch::Sender::new(false);
+        Shared { state: RwLock::new(state), hub, gauges, membership, fenced, epoch: AtomicU64::new(0), stop_reason }
     }
 
     pub fn state(&self) -> RwLockReadGuard<'_, State> {

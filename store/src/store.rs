@@ -1,6 +1,12 @@
 //! The store's public API.
 
-use std::{collections::BTreeMap, convert::Infallible, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    path::Path,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use ::raft::eraftpb::Message;
 use bytes::Bytes;
@@ -102,6 +108,7 @@ impl Store {
     /// creates the cluster there, with the contents of a store that [`crate::restore`] has left in the directory, if
     /// any. Later starts wait for etcd without a time limit.
     pub async fn open_external(config: Config, datastore: Datastore) -> Result<Store, Error> {
+        crate::finish_replacement(&config.dir)?;
         datastore.validate()?;
         let attached = external::attach(&config, &datastore).await?;
         let backend = external::Backend::start(&config, datastore, attached)?;
@@ -132,6 +139,7 @@ impl Store {
     }
 
     async fn open_with_transport(config: Config, transport: Box<dyn Transport>) -> Result<Store, Error> {
+        crate::finish_replacement(&config.dir)?;
         external::require_embedded(&config.dir)?;
         RealDisk.create_dir_all(&config.dir).map_err(disk_error("create", &config.dir))?;
         // A member that joined does not bootstrap a cluster.
@@ -150,6 +158,7 @@ impl Store {
             quota_bytes: config.quota_bytes,
         })
         .await?;
+        store.shared.epoch.store(members::read_epoch(&config.dir)?, Ordering::Release);
         Ok(Store { dir: Some(config.dir.into()), ..store })
     }
 
@@ -569,6 +578,34 @@ impl Store {
         if message.to == self.member_id {
             self.enqueue(Input::Message(Box::new(message)));
         }
+    }
+
+    /// Returns the [epoch](crate::MemberInfo::epoch) on this member's disk.
+    pub fn epoch(&self) -> u64 {
+        self.shared.epoch.load(Ordering::Acquire)
+    }
+
+    /// Writes this member's epoch durably.
+    pub async fn set_epoch(&self, epoch: u64) -> Result<(), Error> {
+        self.shared.check_open()?;
+        if let Some(dir) = self.dir.clone().filter(|_| epoch != self.epoch()) {
+            let written = tokio::task::spawn_blocking(move || members::write_epoch(&dir, epoch)).await;
+            written.map_err(|_| Error::Closed)??;
+        }
+        self.shared.epoch.store(epoch, Ordering::Release);
+        Ok(())
+    }
+
+    /// Withdraws this member from Raft, because it may have lost entries or votes. It no longer leads, votes or
+    /// acknowledges. The store does this itself when a peer's message proves such a loss.
+    pub fn fence(&self) {
+        self.shared.fenced.send_replace(true);
+        self.inbox.0.interrupt();
+    }
+
+    /// Subscribes to whether this member is [fenced](Store::fence).
+    pub fn fenced(&self) -> watch::Receiver<bool> {
+        self.shared.fenced.subscribe()
     }
 
     /// Stops the store because this member was removed from the cluster.

@@ -32,7 +32,7 @@ use crate::{
     aggregator,
     app::App,
     cidrs::{AdvertisedAddress, Network},
-    cluster::{ClusterState, members},
+    cluster::{ClusterState, members, peers::REJOIN_ADVICE},
     config::DEFAULT_CLUSTER_DOMAIN,
     error::Error,
     flowcontrol,
@@ -64,6 +64,19 @@ pub async fn initialize(app: &App, advertised: AdvertisedAddress) -> Result<(), 
             Err(fatal @ (store::Error::Fatal { .. } | store::Error::Closed)) => return Err(bootstrap_error(fatal)),
             Err(error) => Err(bootstrap_error(error)),
         };
+        let store = app.storage.store.raw();
+        // A fenced server never serves: it rejoins or stops.
+        if *store.fenced().borrow() {
+            return Err(bootstrap_error(store.stopped().await));
+        }
+        if result.is_err() && members::quorum::is_excluded_by_ca(&app.cluster) {
+            store.fail(format!(
+                "the other servers have a different CA, so this server has probably missed a CA rotation, and has been \
+                 removed or reverted. If `minik8s status` on another server shows that the cluster has a leader, \
+                 {REJOIN_ADVICE}"
+            ));
+            return Err(bootstrap_error(store.stopped().await));
+        }
         match result {
             // With several servers, the failure may only mean that there is no quorum yet, so retry. A single server
             // fails at once.
@@ -96,6 +109,7 @@ pub async fn initialize(app: &App, advertised: AdvertisedAddress) -> Result<(), 
 async fn try_bootstrap(app: &App, advertised: AdvertisedAddress) -> Result<(), Error> {
     let announced = members::announce(&app.cluster).await;
     announced.map_err(|status| Error::Bootstrap { object: "this server".into(), problem: status.message })?;
+    members::fencing::advance_epoch(&app.cluster).await;
     // Creates the keys for encryption at rest if there are none.
     app.storage.store.initialize(&app.cluster.data_dir).await?;
     // Ignore a failure, such as a full store: the key rotation loop retries.

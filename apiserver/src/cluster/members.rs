@@ -34,7 +34,7 @@ use crate::{
     authn::{bearer, node_identity},
     cluster::{
         ClusterState, join_tokens,
-        peers::REMOVED_MESSAGE,
+        peers::{REJOIN_ADVICE, removed_message},
         raft_transport,
         shared_secrets::{self, Role},
     },
@@ -52,6 +52,8 @@ use crate::{
 };
 
 pub mod etcd;
+pub mod fencing;
+pub mod quorum;
 pub mod reconcile;
 
 /// Long enough to span an election.
@@ -149,8 +151,15 @@ pub async fn update_address(
     let _guard = cluster.membership_lock.lock().await;
     catch_up(&cluster.store).await?;
     check_peer_url(cluster, &url)?;
+    let record = cluster.store.raw().snapshot().members().remove(&id).unwrap_or_default();
+    for recorded in &record.peer_urls {
+        if *recorded != url && raft_transport::probe(cluster, id, recorded).await.is_some_and(|other| other.url != url)
+        {
+            return Err(Status::bad_request(fencing::duplicate_message(recorded)));
+        }
+    }
     let with_new_address = |mut members: BTreeMap<u64, MemberInfo>| {
-        let info = members.remove(&id).filter(|info| !info.removed).ok_or_else(|| Status::gone(REMOVED_MESSAGE))?;
+        let info = members.remove(&id).filter(|info| !info.removed).ok_or_else(|| Status::gone(removed_message()))?;
         if let Some(other) = members.values().find(|other| has_peer_url(other, &url)) {
             return Err(Status::bad_request(format!("{url} is the address of another server, {:?}", other.name)));
         }
@@ -291,11 +300,13 @@ async fn try_remove(cluster: &ClusterState, member_ref: &str) -> Result<Response
     let _guard = cluster.membership_lock.lock().await;
     if cluster.store.raw().membership().borrow().voters[..] == [id] {
         let name = members.get(&id).map_or(member_ref, |info| &info.name);
-        let explanation =
-            format!("{name} is the cluster's last voting server: to delete the cluster, run `minik8s uninstall` on it");
+        let explanation = format!(
+            "{name} is the cluster's last voting server, and has its only data: add another server first. To delete \
+             the cluster and this machine's volumes, run `minik8s uninstall` on it"
+        );
         return Err(Status::bad_request(explanation));
     }
-    remove_member(&cluster.store, id).await?;
+    remove_member(cluster, id).await?;
     response::message(StatusCode::OK, &MemberResponse { member: format!("{id:016x}") })
 }
 
@@ -375,7 +386,7 @@ async fn add_member(cluster: &ClusterState, join_request: ServerJoinRequest) -> 
             Reason::BadRequest => Status::service_unavailable(rejection.message).retry_after(1),
             _ => rejection,
         };
-        remove_member(&cluster.store, old_id).await.map_err(make_retryable)?;
+        remove_member(cluster, old_id).await.map_err(make_retryable)?;
     }
     let id = util::random::number().max(1);
     let info = MemberInfo { name, peer_urls: vec![url.clone()], ..MemberInfo::default() };
@@ -386,7 +397,9 @@ async fn add_member(cluster: &ClusterState, join_request: ServerJoinRequest) -> 
 }
 
 /// Removes a member from Raft. Its record stays, marked as removed, so that it cannot return.
-async fn remove_member(store: &EncryptedStore, id: u64) -> Result<(), Status> {
+async fn remove_member(cluster: &ClusterState, id: u64) -> Result<(), Status> {
+    quorum::check_removal(cluster, id).await?;
+    let store = &cluster.store;
     change(store, MemberChange::Remove(id), |membership| !membership.contains(id)).await?;
     let info = store.raw().snapshot().members().remove(&id).unwrap_or_default();
     write_record(store, id, &MemberInfo { removed: true, ..info }).await?;
@@ -496,6 +509,7 @@ fn classify_failure(error: store::Error) -> Result<AttemptEffect, Status> {
         | Error::KeyNotFound
         | Error::InvalidTxn { .. }
         | Error::TooLarge { .. }
+        | Error::TooLargeForEtcd { .. }
         | Error::NoSpace { .. }
         | Error::DiskFull
         | Error::Closed
@@ -510,17 +524,18 @@ fn classify_failure(error: store::Error) -> Result<AttemptEffect, Status> {
 
 /// Updates this server's member record if it is outdated.
 pub async fn announce(cluster: &ClusterState) -> Result<(), Status> {
+    fencing::check_identity(cluster).await?;
     let id = cluster.store.raw().status().member_id;
-    let info = MemberInfo {
-        name: cluster.member_name.clone(),
-        peer_urls: vec![cluster.url()],
-        client_urls: cluster.etcd_urls.clone(),
-        removed: false,
-    };
-    let is_current = |stored: &MemberInfo| stored.removed || *stored == info;
     // `Err` skips the write, because the record is already current or marks this server as removed.
-    let decide = |members: BTreeMap<u64, MemberInfo>| {
-        if members.get(&id).is_some_and(is_current) { Err(()) } else { Ok(info.clone()) }
+    let decide = |mut members: BTreeMap<u64, MemberInfo>| {
+        let stored = members.remove(&id).unwrap_or_default();
+        let info = MemberInfo {
+            name: cluster.member_name.clone(),
+            peer_urls: vec![cluster.url()],
+            client_urls: cluster.etcd_urls.clone(),
+            ..stored
+        };
+        if stored.removed || stored == info { Err(()) } else { Ok(info) }
     };
     update_record(&cluster.store, id, decide).await.map(|_| ())
 }
@@ -549,7 +564,9 @@ pub fn save_join_response(data_dir: &Path, joined: &ServerJoinResponse) -> Resul
 fn write_once(path: &Path, content: &str) -> Result<(), String> {
     match fs::read_to_string(path) {
         Ok(present) if present == content => Ok(()),
-        Ok(_) => Err(format!("{} belongs to another cluster: join with an empty --data-dir", path.display())),
+        Ok(_) => {
+            Err(format!("{} belongs to another cluster, or is out of date: to join, {REJOIN_ADVICE}", path.display()))
+        }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => AtomicFile::new(path)
             .write(content.as_bytes())
             .map_err(|error| format!("write {}: {error}", path.display())),

@@ -19,17 +19,19 @@ use tokio::{
     task::JoinSet,
 };
 
-/// The sender's member ID and URL.
+use crate::cluster::raft_transport::PeerIdentity;
+
+/// The sender's member ID.
 pub const MEMBER_HEADER: HeaderName = HeaderName::from_static("minik8s-member");
-pub const URL_HEADER: HeaderName = HeaderName::from_static("minik8s-url");
-/// The intended recipient, since another member may have taken its address.
-pub const RECIPIENT_HEADER: HeaderName = HeaderName::from_static("minik8s-to");
-/// The sender's cluster generation, which a restore or recovery increases. A server without any state sends none.
-pub const GENERATION_HEADER: HeaderName = HeaderName::from_static("minik8s-generation");
+
+/// How a server becomes a new member without losing data.
+pub const REJOIN_ADVICE: &str = "run `minik8s server reset` here, which keeps the node and its volumes, and start this \
+    server with --join and --token";
 
 /// The error for a removed server.
-pub const REMOVED_MESSAGE: &str =
-    "this server has been removed from its cluster: to join again it needs an empty --data-dir, --join and --token";
+pub fn removed_message() -> String {
+    format!("this server has been removed from its cluster: to join again, {REJOIN_ADVICE}")
+}
 
 /// Whether a request comes from a peer.
 pub fn is_from_peer(headers: &HeaderMap) -> bool {
@@ -45,8 +47,10 @@ const MAX_QUEUED_BYTES: usize = 32 << 20;
 pub struct Peers {
     /// By member ID.
     links: Mutex<HashMap<u64, Link>>,
-    /// The addresses that peers reported when connecting.
-    pub(crate) reported_urls: watch::Sender<BTreeMap<u64, String>>,
+    /// For each member, the server that last connected as that member. Only its messages are accepted.
+    pub(crate) admitted: watch::Sender<BTreeMap<u64, PeerIdentity>>,
+    /// The members to which the last connection failed because their CA is not this server's.
+    pub(crate) untrusted: Mutex<BTreeSet<u64>>,
     /// Removed members, whose messages are rejected.
     pub(crate) removed: watch::Sender<BTreeSet<u64>>,
     /// Only one snapshot is received at a time, because it is held in memory.
@@ -94,14 +98,15 @@ impl Peers {
         self.links().clear();
     }
 
-    pub(crate) fn record_address(&self, id: u64, url: &str) {
-        self.reported_urls.send_if_modified(|reported| {
-            let changed = reported.get(&id).is_none_or(|current| current != url);
-            if changed {
-                reported.insert(id, url.to_owned());
-            }
-            changed
+    pub(crate) fn admit(&self, peer: &PeerIdentity) {
+        self.admitted.send_if_modified(|admitted| {
+            admitted.insert(peer.member, peer.clone()).is_none_or(|previous| !previous.is_same_instance(peer))
         });
+    }
+
+    /// Falls back to a member's stored address, if `url` is the one that it reported.
+    pub(crate) fn forget_address(&self, id: u64, url: &str) {
+        self.admitted.send_modify(|admitted| admitted.retain(|_, peer| peer.member != id || peer.url != url));
     }
 
     /// Returns peer addresses, preferring reported ones over stored ones.
@@ -109,8 +114,8 @@ impl Peers {
         let current = stored.iter().filter(|(_, info)| !info.removed);
         let mut urls: BTreeMap<u64, String> =
             current.filter_map(|(&id, info)| Some((id, info.peer_urls.first()?.clone()))).collect();
-        let reported = self.reported_urls.borrow().clone();
-        urls.extend(reported.into_iter().filter(|(id, _)| stored.get(id).is_none_or(|info| !info.removed)));
+        let reported = self.admitted.borrow().clone().into_iter().map(|(id, peer)| (id, peer.url));
+        urls.extend(reported.filter(|(id, _)| stored.get(id).is_none_or(|info| !info.removed)));
         urls
     }
 }

@@ -4,11 +4,13 @@
 //! Every request carries the sender's ID and URL, so a server that changed its address is found again even without
 //! quorum to store it.
 //!
-//! A server of an earlier cluster generation (before a restore or recovery) is rejected and told so.
+//! `admission` rejects a server that is removed, reverted, a copy, or of an earlier cluster generation, and says why.
 //!
 //! Invariant: a message is sent at most once, over one connection.
 
+mod admission;
 mod dial;
+mod identity;
 mod incoming;
 
 use std::{
@@ -23,7 +25,8 @@ use tokio::{
     task::JoinSet,
 };
 
-pub use dial::call_peer;
+pub use dial::{call_peer, probe};
+pub use identity::{PeerIdentity, Refusal};
 pub use incoming::{receive, receive_snapshot};
 
 use crate::{app::App, cluster::peers::Link};
@@ -33,8 +36,8 @@ const MAX_QUEUED_MESSAGES: usize = 1024;
 
 /// Maintains a link to every peer until shutdown.
 pub async fn run(app: Arc<App>) {
-    let (mut membership, mut reported) =
-        (app.storage.store.raw().membership(), app.cluster.peers.reported_urls.subscribe());
+    let mut membership = app.storage.store.raw().membership();
+    let mut reported = app.cluster.peers.admitted.subscribe();
     loop {
         membership.mark_unchanged();
         reported.mark_unchanged();

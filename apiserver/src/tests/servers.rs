@@ -6,7 +6,7 @@ use api::cluster_api::paths;
 use store::{MemberInfo, Op, Txn, member_key};
 
 use super::*;
-use crate::cluster::peers;
+use crate::cluster::{peers, raft_transport::PeerIdentity};
 
 /// A body that never yields or ends.
 fn endless() -> Body {
@@ -34,7 +34,7 @@ async fn removed_server_is_disconnected() {
     app.storage.store.raw().txn(Txn { then: vec![put], ..Txn::default() }).await.unwrap();
     let response = tokio::time::timeout(TIMEOUT, response).await.expect("a response in time").unwrap().unwrap();
     let response = read(response).await;
-    assert_eq!((response.code, response.body["message"].as_str()), (410, Some(peers::REMOVED_MESSAGE)));
+    assert_eq!((response.code, response.body["message"].as_str()), (410, Some(peers::removed_message().as_str())));
 }
 
 /// A peer learns that it is superseded (412: its cluster generation is older) or removed (410), even if it addresses
@@ -67,5 +67,30 @@ async fn superseded_and_removed_take_precedence_over_wrong_recipient() {
         let response =
             cluster.server.service(Identity::master(pki::SERVER_CLIENT_USER)).oneshot(request).await.unwrap();
         assert_eq!(response.status(), expected, "member {member} of generation {generation} addresses {to}");
+    }
+}
+
+async fn connect_as(cluster: &Cluster, member: u64, epoch: Option<u64>) -> TestResponse {
+    let url = "https://127.0.0.1:0".to_owned();
+    let mut request = Request::post(paths::RAFT).body(Body::empty()).unwrap();
+    *request.headers_mut() = PeerIdentity { member, url, generation: Some(0), instance: epoch, epoch }.to_headers();
+    read(cluster.send(Identity::master(pki::SERVER_CLIENT_USER), request).await).await
+}
+
+#[tokio::test]
+async fn peer_with_earlier_epoch_is_refused() {
+    let cluster = Cluster::start().await;
+    let store = cluster.server.app.storage.store.raw();
+    store.change_members(store::MemberChange::AddLearner(7)).await.unwrap();
+    store.membership().wait_for(|membership| membership.contains(7)).await.unwrap();
+    let put =
+        Op::Put { key: member_key(7), value: MemberInfo { epoch: 5, ..MemberInfo::default() }.encode(), lease: None };
+    store.txn(Txn { then: vec![put], ..Txn::default() }).await.unwrap();
+    let refused = connect_as(&cluster, 7, Some(4)).await;
+    assert_eq!((refused.code, &refused.body["refusal"]), (409, &json!("outdated")));
+    assert!(cluster.server.app.cluster.peers.addresses(&BTreeMap::new()).is_empty());
+    // An earlier release sends no epoch.
+    for epoch in [Some(5), Some(6), None] {
+        assert_eq!(connect_as(&cluster, 7, epoch).await.code, 200, "{epoch:?}");
     }
 }

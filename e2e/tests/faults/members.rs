@@ -208,7 +208,7 @@ fn removed_server_and_wrong_token_are_rejected() -> Result<()> {
         let status = wait(description, seconds(20), || servers.all[1].exit_status())?;
         let last_line = servers.all[1].last_log_line();
         ensure!(
-            status.code() == Some(1) && last_line.contains("removed") && last_line.contains("--data-dir"),
+            status.code() == Some(1) && last_line.contains("removed") && last_line.contains("server reset"),
             "{status}: {last_line}"
         );
         servers.wait_members(1)?;

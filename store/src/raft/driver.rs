@@ -5,6 +5,7 @@
 
 mod apply;
 mod members;
+mod revert;
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -211,6 +212,7 @@ impl Driver {
     pub fn step(&mut self, now: Now, inputs: Vec<Input>) -> Result<StepOutcome, Error> {
         self.now = now;
         self.take_inputs(inputs)?;
+        self.enforce_fence();
         if self.now() >= self.next_tick {
             self.tick();
         }
@@ -286,9 +288,8 @@ impl Driver {
                     tracing::debug!("ignoring leadership transfer while a snapshot is being persisted");
                 }
                 Input::Message(message) => {
-                    // A stale or invalid message is harmless here.
-                    if let Err(error) = self.node.step(*message) {
-                        tracing::debug!(%error, "Raft rejected a message");
+                    if failed.is_ok() {
+                        failed = self.receive(*message);
                     }
                 }
                 Input::SnapshotSent { to, delivered } => {
@@ -394,7 +395,7 @@ impl Driver {
         let is_sole_leader = self.shared.gauges.is_sole_leader();
         // Skip missed ticks: time in which this thread did not run is no evidence of a dead leader.
         self.next_tick = now + if is_sole_leader { SINGLE_MEMBER_TICK } else { TICK };
-        if !is_sole_leader && !self.is_installing() {
+        if !is_sole_leader && !self.is_installing() && !self.is_fenced() {
             // Override raft-rs's random timeout with one derived from the seed. It changes with each term and election,
             // so that a tie between two members does not persist.
             let random = mix(self.seed ^ self.node.raft.term.rotate_left(32) ^ self.elections);

@@ -399,6 +399,7 @@ impl Simulation {
         };
         let inputs = live.inbox.take(Duration::ZERO);
         match live.driver.step(time, inputs) {
+            Ok(_) if live.driver.is_fenced() => return Err(format!("member {id} lost acknowledged entries")),
             Ok(StepOutcome::Wait(wait)) => {
                 let wait = wait.as_micros() as Time + 1;
                 live.next_step = now + wait;

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use ::raft::eraftpb::Message;
+use ::raft::eraftpb::{Message, MessageType};
 use futures_util::future::select_all;
 use parking_lot::Mutex;
 
@@ -110,7 +110,10 @@ impl TestCluster {
     pub async fn restart(&mut self, id: u64) {
         self.stores[&id].shutdown().await.unwrap();
         // Also cut the power, which must lose nothing.
-        let disk = self.disks[&id].after_power_cut(id);
+        self.start_from(id, self.disks[&id].after_power_cut(id)).await;
+    }
+
+    async fn start_from(&mut self, id: u64, disk: MemoryDisk) {
         self.stores.insert(id, self.network.start(id, &disk).await);
         self.disks.insert(id, disk);
     }
@@ -237,4 +240,44 @@ async fn rolling_restart_keeps_all_data() {
     cluster.wait_until_consistent().await;
     assert_eq!(cluster.stores[&2].snapshot().len(), 101);
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn heartbeat_beyond_the_log_fences_the_member() {
+    let store = Network::default().start(1, &MemoryDisk::default()).await;
+    let heartbeat = Message { msg_type: MessageType::MsgHeartbeat, from: 2, to: 1, term: 2, ..Message::default() };
+    let mut membership = store.membership();
+    store.inbox().push(Input::Message(Box::new(Message { commit: 1, ..heartbeat.clone() })));
+    with_deadline("a leader", membership.wait_for(|membership| membership.leader_id == 2)).await.unwrap();
+    assert!(!*store.fenced().borrow());
+
+    store.inbox().push(Input::Message(Box::new(Message { commit: 2, ..heartbeat })));
+    with_deadline("the fence", store.fenced().wait_for(|fenced| *fenced)).await.unwrap();
+    with_deadline("no leader", membership.wait_for(|membership| membership.leader_id == 0)).await.unwrap();
+    assert!(matches!(put_into(&store, "a", "1").await, Err(Error::Unavailable)));
+    store.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_keeps_writes_that_a_reverted_majority_lost() {
+    let mut cluster = TestCluster::start().await;
+    cluster.put(&[1], "acknowledged", "1").await;
+    let term = cluster.stores[&1].status().term;
+    cluster.network.cut(1);
+    for id in [2, 3] {
+        cluster.stores[&id].shutdown().await.unwrap();
+    }
+    for id in [2, 3] {
+        cluster.start_from(id, MemoryDisk::default()).await;
+    }
+    // Moves the majority to a later term, as if it had been reverted to the middle of this one.
+    for to in [2, 3] {
+        let heartbeat = Message { msg_type: MessageType::MsgHeartbeat, from: 1, to, term, ..Message::default() };
+        cluster.stores[&to].inbox().push(Input::Message(Box::new(heartbeat)));
+    }
+    cluster.put(&[2, 3], "other", "1").await;
+    cluster.network.heal();
+    let error = with_deadline("the member to stop", cluster.stores[&1].stopped()).await;
+    assert!(error.to_string().contains("minik8s server recover"), "{error}");
+    assert!(cluster.stores[&1].snapshot().get(b"acknowledged").is_some());
 }

@@ -74,7 +74,7 @@ async fn remove(cluster: &ClusterState, id: u64) -> Result<u64, ClusterError> {
     let path = paths::server(&format!("{id:016x}"));
     if forward_to_leader(cluster, Method::DELETE, &path, Bytes::new()).await.map_err(to_cluster_error)?.is_none() {
         let _guard = cluster.membership_lock.lock().await;
-        remove_member(&cluster.store, id).await.map_err(to_cluster_error)?;
+        remove_member(cluster, id).await.map_err(to_cluster_error)?;
     }
     Ok(id)
 }

@@ -7,17 +7,22 @@ use kinds::status::Status;
 use store::{MemberChange, MemberInfo, Membership};
 use tokio::sync::watch;
 
-use super::{RETRY_INTERVAL, catch_up, change, write_record};
+use super::{RETRY_INTERVAL, catch_up, change, fencing, write_record};
 use crate::{
     app::App,
-    cluster::{ClusterState, peers::REMOVED_MESSAGE},
+    cluster::{ClusterState, peers::removed_message},
 };
 
 /// Longer than an election, even a repeated one.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// While leading, promotes learners that have caught up and repairs member records.
+/// Maintains the membership once this server has started.
 pub async fn run(app: Arc<App>) {
+    tokio::join!(reconcile_members(&app), fencing::maintain_epoch(&app.cluster));
+}
+
+/// While leading, promotes learners that have caught up and repairs member records.
+async fn reconcile_members(app: &App) {
     let mut membership = app.storage.store.raw().membership();
     loop {
         let current = membership.borrow_and_update().clone();
@@ -70,8 +75,12 @@ async fn repair_records(cluster: &ClusterState) -> Result<(), Status> {
     Ok(())
 }
 
-/// Shuts the server down once it is removed from the cluster.
+/// Shuts the server down once it is removed from the cluster, and has it rejoin once it is fenced.
 pub async fn watch_for_removal(app: Arc<App>) {
+    tokio::join!(leave_when_removed(&app), fencing::rejoin_when_fenced(&app.cluster));
+}
+
+async fn leave_when_removed(app: &App) {
     let mut membership = app.storage.store.raw().membership();
     let local_id = app.storage.store.raw().status().member_id;
     // A joining server is not a member at first, which must not look like a removal.
@@ -79,7 +88,7 @@ pub async fn watch_for_removal(app: Arc<App>) {
     if membership.wait_for(|membership| membership.leader_id != 0 && !membership.contains(local_id)).await.is_ok() {
         // Peers may still need this server's acknowledgement of the removal.
         tokio::time::sleep(RETRY_INTERVAL * 20).await;
-        app.storage.store.raw().leave(REMOVED_MESSAGE.to_owned());
+        app.storage.store.raw().leave(removed_message());
     }
 }
 

@@ -14,39 +14,40 @@ use std::{
 
 use api::cluster_api::paths;
 use bytes::{BufMut, Bytes, BytesMut};
-use http::{Method, Request, Response, StatusCode, Uri, header};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{body::Incoming, client::conn::http1::SendRequest};
 use hyper_util::rt::TokioIo;
 use kinds::status::{Reason, Status};
 use nix::sys::socket::{setsockopt, sockopt};
-use rustls::{ClientConfig, pki_types::ServerName};
+use rustls::{AlertDescription, CertificateError, ClientConfig, pki_types::ServerName};
 use serde_json::Value;
 use store::OutgoingSnapshot;
 use tokio::{
-    net::TcpStream,
     sync::{Mutex, mpsc, watch},
     time::timeout,
 };
 use tokio_rustls::TlsConnector;
 
+use super::identity::{PROBE_HEADER, PeerIdentity, RECIPIENT_HEADER, Refusal};
 use crate::{
     app::App,
-    cluster::{
-        ClusterState,
-        peers::{GENERATION_HEADER, MEMBER_HEADER, RECIPIENT_HEADER, URL_HEADER},
-    },
+    cluster::{ClusterState, members::fencing, peers::removed_message},
     pki,
     server::cert_rotation::TlsConfigs,
     util::clock::{self, LogThrottle},
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// A connection and one round trip.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Reconnect after this long without an ACK: after a partition, kernel retransmits can be 30 s apart.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A tenth of the election timeout.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// A refusal lasts, and each attempt costs the peer a probe.
+const REFUSED_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Longer than a peer takes to restart. After this, an unreachable peer is logged periodically.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(10);
 const LOG_INTERVAL: Duration = Duration::from_secs(300);
@@ -90,7 +91,7 @@ where
     let host = host.trim_matches(['[', ']']).to_owned();
     // Boxed, because the handshake would add kilobytes to every caller's future.
     let connect = Box::pin(async {
-        let stream = TcpStream::connect((host.as_str(), port)).await?;
+        let stream = http_client::connect(&host, port).await?;
         stream.set_nodelay(true)?;
         setsockopt(&stream, sockopt::TcpUserTimeout, &(TCP_USER_TIMEOUT.as_millis() as u32))?;
         let name = ServerName::try_from(host.clone()).map_err(|_| invalid_url())?;
@@ -134,23 +135,33 @@ where
         path: &str,
         body: B,
     ) -> io::Result<Response<Incoming>> {
-        let mut request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(header::HOST, self.authority.as_str())
-            .header(MEMBER_HEADER, format!("{:016x}", cluster.store.raw().status().member_id))
-            .header(URL_HEADER, cluster.url());
+        let request = self.request(cluster, method, path, body)?;
+        self.sender.send_request(request).await.map_err(io::Error::other)
+    }
+
+    fn request(&self, cluster: &ClusterState, method: Method, path: &str, body: B) -> io::Result<Request<B>> {
+        let mut request = Request::builder().method(method).uri(path).header(header::HOST, self.authority.as_str());
         if let Some(to) = self.to {
             request = request.header(RECIPIENT_HEADER, format!("{to:016x}"));
         }
-        let snapshot = cluster.store.raw().snapshot();
-        // A server without any state has no generation.
-        if !snapshot.members().is_empty() {
-            request = request.header(GENERATION_HEADER, snapshot.generation());
-        }
-        let request = request.body(body).map_err(io::Error::other)?;
-        self.sender.send_request(request).await.map_err(io::Error::other)
+        let mut request = request.body(body).map_err(io::Error::other)?;
+        request.headers_mut().extend(PeerIdentity::local(cluster).to_headers());
+        Ok(request)
     }
+}
+
+/// Returns the identity of the server at `url`, if it responds as member `id`. Earlier releases take the request for an
+/// empty message stream, and return none.
+pub async fn probe(cluster: &ClusterState, id: u64, url: &str) -> Option<PeerIdentity> {
+    let exchange = async {
+        let mut connection = connect(cluster, url).await?.to(id);
+        let mut request = connection.request(cluster, Method::POST, paths::RAFT, Full::new(Bytes::new()))?;
+        request.headers_mut().insert(PROBE_HEADER, HeaderValue::from_static("true"));
+        connection.sender.send_request(request).await.map_err(io::Error::other)
+    };
+    // Boxed, because it would otherwise enlarge the future of every API request.
+    let response = timeout(PROBE_TIMEOUT, Box::pin(exchange)).await.ok()?.ok()?;
+    PeerIdentity::parse(response.headers()).ok().filter(|identity| identity.member == id)
 }
 
 /// Sends a unary request to a peer and returns the response body.
@@ -268,9 +279,34 @@ pub async fn run_message_sender(app: Arc<App>, id: u64, mut urls: watch::Receive
         if started + 2 * CONNECT_TIMEOUT < clock::instant() {
             last_connected = clock::instant();
         }
+        app.cluster.peers.untrusted.lock().remove(&id);
         match result {
-            Err(StreamEnd::Removed(reason)) => return app.storage.store.raw().leave(reason),
-            Err(StreamEnd::Superseded) => return drop(app.cluster.superseded_by.send_replace(Some(url))),
+            Err(StreamEnd::Removed) => return app.storage.store.raw().leave(removed_message()),
+            Err(StreamEnd::Superseded) if is_recorded_elsewhere(&app.cluster, id, &url) => {
+                tracing::warn!(url, "ignoring a restored or recovered copy of this cluster");
+                app.cluster.peers.forget_address(id, &url);
+            }
+            Err(StreamEnd::Superseded) => {
+                tracing::warn!(url, "the cluster was restored or recovered without this server");
+                return drop(app.cluster.superseded_by.send_replace(Some(url)));
+            }
+            Err(StreamEnd::Refused(refusal)) => {
+                if log_throttle.is_due(LOG_INTERVAL) {
+                    tracing::warn!(url, "another server takes this one for a copy or an earlier state of its member");
+                }
+                fencing::handle_refusal(&app, &url, refusal).await;
+                tokio::time::sleep(REFUSED_RETRY_DELAY).await;
+            }
+            Err(StreamEnd::Untrusted) => {
+                app.cluster.peers.untrusted.lock().insert(id);
+                if log_throttle.is_due(LOG_INTERVAL) {
+                    tracing::warn!(
+                        url,
+                        "another server has a different CA: it is of another cluster, or one of the two has missed a \
+                         CA rotation"
+                    );
+                }
+            }
             Err(StreamEnd::Broken(reason))
                 if last_connected + UNREACHABLE_AFTER < clock::instant() && log_throttle.is_due(LOG_INTERVAL) =>
             {
@@ -293,12 +329,42 @@ pub async fn run_message_sender(app: Arc<App>, id: u64, mut urls: watch::Receive
     }
 }
 
+/// Whether the member's record has another address than `url`. A copy of the member may have reported that one.
+fn is_recorded_elsewhere(cluster: &ClusterState, id: u64, url: &str) -> bool {
+    let members = cluster.store.raw().snapshot().members();
+    members.get(&id).is_some_and(|info| info.peer_urls.iter().all(|recorded| recorded != url))
+}
+
 enum StreamEnd {
     /// This server has been removed.
-    Removed(String),
+    Removed,
     /// The cluster has started a new generation without this server.
     Superseded,
+    Refused(Refusal),
+    /// One side does not trust the other's CA.
+    Untrusted,
     Broken(String),
+}
+
+impl From<io::Error> for StreamEnd {
+    fn from(error: io::Error) -> StreamEnd {
+        // Two CAs may have the same name. It is then the signature that does not match.
+        match tls_cause(&error) {
+            Some(
+                rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)
+                | rustls::Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError),
+            ) => StreamEnd::Untrusted,
+            _ => StreamEnd::Broken(error.to_string()),
+        }
+    }
+}
+
+fn tls_cause<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a rustls::Error> {
+    // The source of an `io::Error` skips the error that it wraps.
+    match error.downcast_ref::<io::Error>() {
+        Some(wrapper) => tls_cause(wrapper.get_ref()?),
+        None => error.downcast_ref().or_else(|| tls_cause(error.source()?)),
+    }
 }
 
 async fn stream_messages(
@@ -307,14 +373,14 @@ async fn stream_messages(
     url: &str,
     outbox: &Arc<Mutex<Outbox>>,
 ) -> Result<(), StreamEnd> {
-    let broken = |error: io::Error| StreamEnd::Broken(error.to_string());
     let mut tls = cluster.tls.clone();
     let response = loop {
         let mut config = ClientConfig::clone(&tls.borrow_and_update().peer_client);
         config.alpn_protocols.insert(0, pki::RAFT_ALPN.to_vec());
-        let connection = connect_with(Arc::new(config), url).await.map_err(broken)?;
+        let connection = connect_with(Arc::new(config), url).await?;
+        cluster.peers.untrusted.lock().remove(&id);
         let body = MessageStreamBody { tls: tls.clone(), outbox: outbox.clone() };
-        let response = connection.to(id).send(cluster, Method::POST, paths::RAFT, body).await.map_err(broken)?;
+        let response = connection.to(id).send(cluster, Method::POST, paths::RAFT, body).await?;
         if !(response.status().is_success() && tls.has_changed().unwrap_or(false)) {
             break response;
         }
@@ -324,11 +390,12 @@ async fn stream_messages(
         return Ok(());
     }
     let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
-    let status = error_status(code, &body.map(|body| body.to_bytes()).unwrap_or_default());
+    let body = body.map(|body| body.to_bytes()).unwrap_or_default();
+    let status = error_status(code, &body);
     Err(match code {
-        StatusCode::GONE => StreamEnd::Removed(status.message),
+        StatusCode::GONE => StreamEnd::Removed,
         StatusCode::PRECONDITION_FAILED => StreamEnd::Superseded,
-        _ => StreamEnd::Broken(status.message),
+        _ => serde_json::from_slice(&body).map_or(StreamEnd::Broken(status.message), StreamEnd::Refused),
     })
 }
 

@@ -1,19 +1,20 @@
 //! Receives Raft messages and snapshots from peers.
 
-use std::{cmp::Ordering, str::FromStr, time::Duration};
+use std::time::Duration;
 
 use axum::body::Body;
 use bytes::{Buf, Bytes, BytesMut};
-use http::{HeaderMap, HeaderName, Request, Response, StatusCode};
+use http::{Request, Response};
 use http_body_util::BodyExt;
 use kinds::status::{Reason, Status};
 use tokio::time::timeout;
 
+use super::{
+    admission::admit,
+    identity::{PROBE_HEADER, PeerIdentity},
+};
 use crate::{
-    cluster::{
-        ClusterState,
-        peers::{GENERATION_HEADER, MEMBER_HEADER, RECIPIENT_HEADER, REMOVED_MESSAGE, URL_HEADER},
-    },
+    cluster::{ClusterState, peers::removed_message},
     response,
     server::lifecycle::Lifecycle,
 };
@@ -27,65 +28,24 @@ const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A stopping server keeps receiving this long, to finish writes in flight.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 
-enum Sender {
-    Member(u64),
-    /// From an earlier cluster generation, before a restore or recovery.
-    Superseded,
-}
-
-fn identify_sender(cluster: &ClusterState, headers: &HeaderMap) -> Result<Sender, Status> {
-    let header_value = |name: &HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-    let (Some(member), Some(url)) = (header_value(&MEMBER_HEADER), header_value(&URL_HEADER)) else {
-        return Err(Status::bad_request("this route is for peers, and requires their identity headers"));
-    };
-    let id = u64::from_str_radix(member, 16)
-        .map_err(|_| Status::bad_request(format!("{member:?} is not a valid member ID")))?;
-    if http::Uri::from_str(url).ok().and_then(|url| url.port_u16()).is_none() {
-        return Err(Status::bad_request(format!("{url:?} is not a valid peer URL")));
-    }
-    let snapshot = cluster.store.raw().snapshot();
-    let generation = header_value(&GENERATION_HEADER).and_then(|text| text.parse::<u64>().ok());
-    // Check the generation before the ID, which another generation may reuse. A server without members has no
-    // generation.
-    let members = snapshot.members();
-    match generation.map(|peer_generation| peer_generation.cmp(&snapshot.generation())) {
-        Some(Ordering::Less) => return Ok(Sender::Superseded),
-        Some(Ordering::Greater) if !members.is_empty() => {
-            return Err(Status::new(
-                Reason::Conflict,
-                "this server belongs to an earlier cluster generation and is rejoining",
-            ));
-        }
-        Some(Ordering::Equal | Ordering::Greater) | None => {}
-    }
-    if members.get(&id).is_some_and(|info| info.removed) {
-        return Err(Status::gone(REMOVED_MESSAGE));
-    }
-    // Checked last, so that a superseded or removed sender learns that from any server.
-    let local_id = format!("{:016x}", cluster.store.raw().status().member_id);
-    if header_value(&RECIPIENT_HEADER).is_some_and(|to| to != local_id) {
-        return Err(Status::new(Reason::Conflict, "another server of the cluster is at its address"));
-    }
-    cluster.peers.record_address(id, url);
-    Ok(Sender::Member(id))
-}
-
-/// Tells the sender to rejoin as a new member.
-fn superseded() -> Response<Body> {
-    let mut response = response::text("the cluster has been restored or recovered without this server");
-    *response.status_mut() = StatusCode::PRECONDITION_FAILED;
-    response
-}
-
-/// Receives messages until the stream ends, the sender is removed, or this server stops.
+/// Receives messages until the stream ends, the sender is removed or replaced, or this server stops.
 pub async fn receive(
     cluster: &ClusterState,
     lifecycle: &Lifecycle,
     request: Request<Body>,
 ) -> Result<Response<Body>, Status> {
-    let Sender::Member(id) = identify_sender(cluster, request.headers())? else { return Ok(superseded()) };
+    let (head, mut body) = request.into_parts();
+    if head.headers.contains_key(PROBE_HEADER) {
+        let mut response = response::text("");
+        response.headers_mut().extend(PeerIdentity::local(cluster).to_headers());
+        return Ok(response);
+    }
+    let sender = match admit(cluster, &head.headers).await {
+        Ok(sender) => sender,
+        Err(rejection) => return rejection.into_response(),
+    };
+    let id = sender.member;
     tracing::debug!(member = format!("{id:016x}"), "another server is connected");
-    let mut body = request.into_body();
     let mut stop = lifecycle.stop.clone();
     let mut received = BytesMut::new();
     let stopped = async {
@@ -94,12 +54,17 @@ pub async fn receive(
     };
     let mut removed = cluster.peers.removed.subscribe();
     let removed = async { drop(removed.wait_for(|removed| removed.contains(&id)).await) };
-    tokio::pin!(stopped, removed);
+    let mut admitted = cluster.peers.admitted.subscribe();
+    let replaced = async {
+        drop(admitted.wait_for(|admitted| admitted.get(&id).is_none_or(|peer| !peer.is_same_instance(&sender))).await);
+    };
+    tokio::pin!(stopped, removed, replaced);
     loop {
         let frame = tokio::select! {
             frame = body.frame() => frame,
             () = &mut stopped => break,
-            () = &mut removed => return Err(Status::gone(REMOVED_MESSAGE)),
+            () = &mut replaced => return Err(Status::new(Reason::Conflict, "another server connected as this member")),
+            () = &mut removed => return Err(Status::gone(removed_message())),
         };
         let Some(frame) = frame else { break };
         let frame =
@@ -129,11 +94,14 @@ fn next_message(received: &mut BytesMut) -> Result<Option<Bytes>, Status> {
 }
 
 pub async fn receive_snapshot(cluster: &ClusterState, request: Request<Body>) -> Result<Response<Body>, Status> {
-    let Sender::Member(id) = identify_sender(cluster, request.headers())? else { return Ok(superseded()) };
+    let (head, mut body) = request.into_parts();
+    let id = match admit(cluster, &head.headers).await {
+        Ok(sender) => sender.member,
+        Err(rejection) => return rejection.into_response(),
+    };
     let Ok(_guard) = cluster.peers.snapshot_receive_lock.try_lock() else {
         return Err(Status::new(Reason::Conflict, "another snapshot is being received"));
     };
-    let mut body = request.into_body();
     let mut received = BytesMut::new();
     // A vanished sender must not block the next snapshot.
     let timed_out = |_| Status::timeout("timed out receiving the snapshot", 1);

@@ -1,0 +1,132 @@
+//! How a server identifies itself to its peers, and why they may refuse it.
+
+use std::str::FromStr;
+
+use http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use kinds::status::Status;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::{ClusterState, peers::MEMBER_HEADER};
+
+const URL_HEADER: HeaderName = HeaderName::from_static("minik8s-url");
+const GENERATION_HEADER: HeaderName = HeaderName::from_static("minik8s-generation");
+const INSTANCE_HEADER: HeaderName = HeaderName::from_static("minik8s-instance");
+const EPOCH_HEADER: HeaderName = HeaderName::from_static("minik8s-epoch");
+/// The intended recipient, since another member may have taken its address.
+pub const RECIPIENT_HEADER: HeaderName = HeaderName::from_static("minik8s-to");
+/// Marks a request that only asks for the recipient's identity.
+pub const PROBE_HEADER: HeaderName = HeaderName::from_static("minik8s-probe");
+
+/// What a server says about itself, in headers. Earlier releases send no instance and no epoch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PeerIdentity {
+    pub member: u64,
+    pub url: String,
+    /// The cluster generation, which a restore or recovery increases. A server without any state has none.
+    pub generation: Option<u64>,
+    /// Random at each start, so it tells a server from its copy even if both advertise one URL.
+    pub instance: Option<u64>,
+    /// See [`store::MemberInfo::epoch`].
+    pub epoch: Option<u64>,
+}
+
+impl PeerIdentity {
+    pub fn local(cluster: &ClusterState) -> PeerIdentity {
+        let store = cluster.store.raw();
+        let snapshot = store.snapshot();
+        PeerIdentity {
+            member: store.status().member_id,
+            url: cluster.url(),
+            generation: (!snapshot.members().is_empty()).then(|| snapshot.generation()),
+            instance: Some(cluster.instance),
+            epoch: Some(store.epoch()),
+        }
+    }
+
+    pub fn parse(headers: &HeaderMap) -> Result<PeerIdentity, Status> {
+        let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
+        let number = |name: HeaderName| text(name).and_then(|text| text.parse::<u64>().ok());
+        let (Some(member), Some(url)) = (text(MEMBER_HEADER), text(URL_HEADER)) else {
+            return Err(Status::bad_request("this route is for peers, and requires their identity headers"));
+        };
+        let member = u64::from_str_radix(member, 16)
+            .map_err(|_| Status::bad_request(format!("{member:?} is not a valid member ID")))?;
+        if Uri::from_str(url).ok().and_then(|url| url.port_u16()).is_none() {
+            return Err(Status::bad_request(format!("{url:?} is not a valid peer URL")));
+        }
+        Ok(PeerIdentity {
+            member,
+            url: url.to_owned(),
+            generation: number(GENERATION_HEADER),
+            instance: number(INSTANCE_HEADER),
+            epoch: number(EPOCH_HEADER),
+        })
+    }
+
+    pub fn to_headers(&self) -> HeaderMap {
+        let values = [
+            (MEMBER_HEADER, HeaderValue::from_str(&format!("{:016x}", self.member)).ok()),
+            (URL_HEADER, HeaderValue::from_str(&self.url).ok()),
+            (GENERATION_HEADER, self.generation.map(HeaderValue::from)),
+            (INSTANCE_HEADER, self.instance.map(HeaderValue::from)),
+            (EPOCH_HEADER, self.epoch.map(HeaderValue::from)),
+        ];
+        values.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+    }
+
+    pub fn is_same_instance(&self, other: &PeerIdentity) -> bool {
+        self.instance == other.instance && self.url == other.url
+    }
+
+    /// Whether this server must yield to `running`, which responds at the member's known address.
+    pub fn is_copy_of(&self, running: &PeerIdentity) -> bool {
+        self.member == running.member
+            && (self.generation.is_none() || self.generation == running.generation)
+            && !self.is_same_instance(running)
+            && self.epoch <= running.epoch
+    }
+}
+
+/// Why a server is not the member that it claims to be. It is the body of a 409, which earlier releases retry.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "refusal", rename_all = "camelCase")]
+pub enum Refusal {
+    /// The member is running at this URL.
+    Duplicate { url: String },
+    /// The member's record has a later epoch than the server, and this URL.
+    Outdated { epoch: u64, url: String },
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn original() -> PeerIdentity {
+        let url = "https://10.0.0.1:6443".to_owned();
+        PeerIdentity { member: 26, url, generation: Some(3), instance: Some(1), epoch: Some(5) }
+    }
+
+    #[test]
+    fn round_trips_through_headers() {
+        for identity in [original(), PeerIdentity { generation: None, instance: None, epoch: None, ..original() }] {
+            assert_eq!(PeerIdentity::parse(&identity.to_headers()).ok(), Some(identity));
+        }
+    }
+
+    #[test]
+    fn copy_yields_unless_it_has_replaced_the_original() {
+        let copy = || PeerIdentity { instance: Some(2), ..original() };
+        for (server, yields) in [
+            (original(), false),
+            (copy(), true),
+            (PeerIdentity { instance: None, epoch: None, ..copy() }, true),
+            (PeerIdentity { generation: None, ..copy() }, true),
+            (PeerIdentity { epoch: Some(4), ..copy() }, true),
+            (PeerIdentity { epoch: Some(6), ..copy() }, false),
+            (PeerIdentity { generation: Some(4), ..copy() }, false),
+            (PeerIdentity { member: 27, ..copy() }, false),
+        ] {
+            assert_eq!(server.is_copy_of(&original()), yields, "{server:?}");
+        }
+    }
+}
