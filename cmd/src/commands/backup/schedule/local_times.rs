@@ -7,7 +7,7 @@ use api::cluster_api::backup_status::BackupStatus;
 
 #[derive(Default)]
 pub struct LocalTimes {
-    /// The previous observation. The first one is taken at face value.
+    /// The previous observation. Runs that ended before the first one keep their times.
     stored: Option<BackupStatus>,
     translated: BackupStatus,
     /// When no run was last seen in progress. What is recorded later happened after this.
@@ -28,6 +28,10 @@ impl LocalTimes {
             renewed_at: translate(|it| it.renewed_at, now),
             ..status.clone()
         };
+        if self.stored.is_none() {
+            // A run in progress gets the time to show that it is alive.
+            self.translated.renewed_at = now;
+        }
         self.stored = Some(status.clone());
         if status.holder.is_empty() {
             self.idle_at = now;
@@ -80,6 +84,16 @@ mod tests {
     fn servers_with_different_clocks_keep_the_interval() {
         for skew in [0, 120, 90 * DAY, -90 * DAY] {
             assert_eq!(simulate(|server, _| if server == 0 { skew } else { 0 }), [0, 24, 48], "{skew}");
+        }
+    }
+
+    #[test]
+    fn starting_server_waits_for_the_renewal_of_a_run() {
+        let running = BackupStatus { holder: "a".into(), renewed_at: START - DAY, ..BackupStatus::default() };
+        let mut times = LocalTimes::default();
+        for (now, step) in [(START, Step::Wait), (START + 60, Step::RecordInterruption)] {
+            times.observe(&running, now);
+            assert_eq!(plan::next_step(times.status(), DAY, now), step);
         }
     }
 
