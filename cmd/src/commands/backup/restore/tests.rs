@@ -26,14 +26,14 @@ type StoredVolume = Arc<Mutex<Option<Value>>>;
 fn respond(stored: &StoredVolume, method: &Method, uri: &Uri, body: &[u8]) -> Response {
     let mut stored = stored.lock().expect("not poisoned");
     let resource = |name: &str, kind: &str| {
-        let namespaced = name == "configmaps";
+        let namespaced = matches!(name, "configmaps" | "persistentvolumeclaims");
         json!({"name": name, "kind": kind, "namespaced": namespaced, "verbs": ["list", "create"]})
     };
     let found = match (method.as_str(), uri.path()) {
         (_, "/apis") => Some(json!({"groups": []})),
         (_, "/api/v1") => Some(json!({"groupVersion": "v1", "resources": [
             resource("nodes", "Node"), resource("persistentvolumes", "PersistentVolume"),
-            resource("configmaps", "ConfigMap"),
+            resource("configmaps", "ConfigMap"), resource("persistentvolumeclaims", "PersistentVolumeClaim"),
         ]})),
         (_, "/api/v1/nodes") => Some(json!({"metadata": {}, "items": [reference("Node", "", "new")]})),
         (_, "/api/v1/nodes/old/proxy/healthz") => None,
