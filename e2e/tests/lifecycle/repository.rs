@@ -59,7 +59,7 @@ fn restic_checks_and_restores_backups() -> Result<()> {
     ))?;
     fixture.sh(&format!("{} init", fixture.restic("by-restic")?))?;
     for repository in ["by-minik8s", "by-restic"] {
-        fixture.backup("create --init", repository)?;
+        fixture.backup("create", repository)?;
         fixture.backup("verify", repository)?;
         let restic = fixture.restic(repository)?;
         fixture.sh(&format!(

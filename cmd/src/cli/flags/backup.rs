@@ -13,7 +13,7 @@ use super::{
 
 #[derive(Subcommand, Debug)]
 pub enum BackupAction {
-    /// Back up the store and the local volumes of all nodes. A cluster's first backup creates the repository.
+    /// Back up the store and the local volumes of all nodes. Creates the repository if there is none.
     Create(CreateBackup),
     /// List the backups in a repository.
     Ls(ListBackups),
@@ -29,9 +29,6 @@ pub struct CreateBackup {
     pub repository: RepositoryArgs,
     #[command(flatten)]
     pub server: RunningServer,
-    /// Create the repository if there is none, even though the cluster has backed up before.
-    #[arg(long)]
-    pub init: bool,
 }
 
 #[derive(Args, Debug)]

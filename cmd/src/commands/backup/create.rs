@@ -46,13 +46,13 @@ pub struct Created {
     pub skipped_hooks: Vec<String>,
 }
 
-pub async fn run(CreateBackup { repository: args, server, init }: CreateBackup) -> Result<()> {
+pub async fn run(CreateBackup { repository: args, server }: CreateBackup) -> Result<()> {
     let server = AdminClient::find(server)?;
     // Creates no repository for a cluster that cannot be reached.
     cluster_id(&server).await?;
-    let previous = if init { None } else { destination::previous(&server).await? };
+    let previous = destination::previous(&server).await?;
     let location = args.repository.clone();
-    let repository = spawn_blocking(move || destination::open(&args, previous.as_deref())).await??;
+    let repository = spawn_blocking(move || destination::open_or_create(&args, previous.as_deref())).await??;
     let backup = create(&server, Arc::new(repository), false).await?.backup;
     last_backup::record(&server, &backup, &location).await;
     let missing = backup.missing_volumes();

@@ -1,7 +1,7 @@
 //! Opens the repository for a new backup.
 //!
-//! Only a cluster's first backup creates one unasked. After that, a location without a repository is probably mistyped,
-//! or is an empty mount point on the very disk that is to be backed up.
+//! Once a cluster has backed up, a location without a repository may be mistyped, or be an empty mount point on the
+//! very disk that is to be backed up. The command warns of that. The schedule fails, since no user sees its output.
 
 use anyhow::{Result, anyhow};
 use api::cluster_api::backup_status::{BACKUPS, BackupStatus, NAMESPACE};
@@ -31,15 +31,32 @@ pub async fn previous(server: &AdminClient) -> Result<Option<String>> {
     Ok(has_saved.then(|| "its --backup-repository".to_owned()))
 }
 
-/// Creates a missing repository unless there is a [`previous`] one. Blocks.
+/// For the schedule: creates a missing repository unless there is a [`previous`] one. Blocks.
 pub fn open(args: &RepositoryArgs, previous: Option<&str>) -> Result<Repository> {
     let Some(previous) = previous else { return args.open_or_init() };
-    args.open().map_err(|error| match error.downcast_ref() {
-        Some(backup::Error::NoRepository(location)) => anyhow!(
-            "there is no backup repository in {location}, and this cluster has backed up to {previous} before: check \
-             the location, and that its file system is mounted. To start a new repository there, run \
-             `minik8s backup create --init`"
-        ),
-        _ => error,
+    args.open().map_err(|error| match describe_missing(&error, previous) {
+        Some(missing) => anyhow!("{missing}. To start a new repository there, run `minik8s backup create` once"),
+        None => error,
     })
+}
+
+/// For the command: creates a missing repository, with a warning if there is a [`previous`] one. Blocks.
+pub fn open_or_create(args: &RepositoryArgs, previous: Option<&str>) -> Result<Repository> {
+    let Some(previous) = previous else { return args.open_or_init() };
+    let error = match args.open() {
+        Ok(repository) => return Ok(repository),
+        Err(error) => error,
+    };
+    let missing = describe_missing(&error, previous).ok_or(error)?;
+    eprintln!("warning: {missing}. Creating a new repository, which has none of the earlier backups");
+    args.open_or_init()
+}
+
+/// Returns `None` for errors other than a missing repository.
+fn describe_missing(error: &anyhow::Error, previous: &str) -> Option<String> {
+    let backup::Error::NoRepository(location) = error.downcast_ref::<backup::Error>()? else { return None };
+    Some(format!(
+        "there is no backup repository in {location}, and this cluster has backed up to {previous} before: check the \
+         location, and that its file system is mounted"
+    ))
 }

@@ -8,14 +8,15 @@ use e2e::wait::seconds;
 use crate::repository::fixture::{Fixture, fails_with, random};
 
 #[test]
-fn only_the_first_backup_creates_a_repository_unasked() -> Result<()> {
+fn mistyped_or_unmounted_repository_is_noticed() -> Result<()> {
     let mut fixture = Fixture::start("acc-typo", &[])?;
     fixture.backup("create", "disk")?;
-    for action in ["create", "ls", "verify", "verify --restore", "restore --volumes", "restore --data-dir new"] {
+    for action in ["ls", "verify", "verify --restore", "restore --volumes", "restore --data-dir new"] {
         fails_with(fixture.backup(action, "dsik"), "there is no backup repository in dsik")?;
         fixture.sh("test ! -e dsik && test ! -e new")?;
     }
-    fixture.backup("create --init", "second")?;
+    let output = fixture.backup("create", "dsik 2>&1")?;
+    ensure!(output.contains("warning: there is no backup repository in dsik") && output.contains("/disk"), "{output}");
 
     fixture.sh("mv disk unmounted && mkdir disk")?;
     let dir = fixture.cluster.dir.path().display();
