@@ -72,8 +72,8 @@ pub async fn initialize(app: &App, advertised: AdvertisedAddress) -> Result<(), 
         if result.is_err() && members::quorum::is_excluded_by_ca(&app.cluster) {
             store.fail(format!(
                 "the other servers have a different CA, so this server has probably missed a CA rotation, and has been \
-                 removed or reverted. If `minik8s status` on another server shows that the cluster has a leader, \
-                 {REJOIN_ADVICE}"
+                 removed or reverted. If the others have a leader and your objects, {REJOIN_ADVICE}. If they were \
+                 reinstalled instead, this server has the only data: run `minik8s server recover` here"
             ));
             return Err(bootstrap_error(store.stopped().await));
         }
