@@ -79,13 +79,14 @@ struct RecordFile {
 #[serde(rename_all = "camelCase", default)]
 struct Binding {
     revision: u64,
+    volume_uid: Option<String>,
     claim_uid: Option<String>,
 }
 
 impl Binding {
     fn of(volume: &PersistentVolume) -> Binding {
         let claim_uid = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.clone());
-        Binding { revision: object::revision(volume), claim_uid }
+        Binding { revision: object::revision(volume), volume_uid: volume.metadata.uid.clone(), claim_uid }
     }
 }
 
@@ -291,7 +292,9 @@ fn ensure(storage: &StorageDirs, volume: &PersistentVolume, pod: Option<&Pod>) -
         }
     }
     let RecordFile { mut record, mut newest, .. } = old.unwrap_or_default();
-    if object::revision(volume) >= newest.revision {
+    // The PersistentVolume of another cluster may have any revision. One that was rolled back keeps its UID.
+    let is_taken_over = pod.is_some() && newest.volume_uid != volume.metadata.uid;
+    if is_taken_over || object::revision(volume) >= newest.revision {
         newest = Binding::of(volume);
     }
     (record.volume, record.volume_uid) = (volume.metadata.name.clone(), volume.metadata.uid.clone());
@@ -452,6 +455,24 @@ mod tests {
                 sync(&storage, volume).expect("synced");
             }
             assert_eq!(has_newer_use(&storage, &released), expected, "{:?}", released.metadata.resource_version);
+        }
+    }
+
+    #[test]
+    fn volume_of_a_new_cluster_owns_the_directory_once_it_is_mounted() {
+        for (uid, is_kept) in [("new", false), ("u", true)] {
+            let temp_dir = tempfile::tempdir().expect("a directory");
+            let storage = dirs(temp_dir.path(), None);
+            let mut former = volume(Some("pending"), json!({"uid": "a"}));
+            former.metadata.resource_version = Some("1000".to_owned());
+            sync(&storage, &former).expect("synced");
+            let mut current = volume(Some("created"), json!({"uid": "b"}));
+            current.metadata.resource_version = Some("1".to_owned());
+            current.metadata.uid = Some(uid.to_owned());
+            sync(&storage, &current).expect("synced");
+            assert!(has_newer_use(&storage, &current));
+            provide(&storage, &current, &Pod::default()).expect("provided");
+            assert_eq!(has_newer_use(&storage, &current), is_kept, "{uid}");
         }
     }
 }

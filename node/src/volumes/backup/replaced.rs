@@ -12,8 +12,8 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::{host::project_quota, util::fs_tree};
 
-/// More than one, so that repeating a restore does not discard what the first one replaced.
-const MAX_COPIES: u64 = 3;
+/// Includes the first, which always stays: after several restores in a row, only its data is in no backup.
+const MAX_COPIES: usize = 3;
 
 /// Keeps two restores from choosing one number.
 static EXCHANGE_LOCK: Mutex<()> = Mutex::new(());
@@ -25,7 +25,9 @@ pub fn exchange(new: &Path, volume: &Path) -> io::Result<PathBuf> {
     let copies = copies_of(volume);
     DirBuilder::new().recursive(true).mode(0o700).create(&copies)?;
     let numbers = fs::read_dir(&copies)?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    let number = u64::from(numbers.max().unwrap_or(0)) + 1;
+    let mut numbers = Vec::from_iter(numbers);
+    numbers.sort_unstable();
+    let number = u64::from(numbers.last().copied().unwrap_or(0)) + 1;
     let kept = copies.join(number.to_string());
     // A quota's project is found by the directory's name.
     project_quota::release(volume)?;
@@ -34,9 +36,11 @@ pub fn exchange(new: &Path, volume: &Path) -> io::Result<PathBuf> {
         fs::rename(&kept, new)?;
         return Err(error.into());
     }
-    let oldest = copies.join(number.saturating_sub(MAX_COPIES).to_string());
-    if let Err(error) = fs_tree::remove(&oldest) {
-        tracing::warn!(dir = %oldest.display(), %error, "failed to remove the oldest replaced data of a volume");
+    if numbers.len() >= MAX_COPIES {
+        let second = copies.join(numbers[1].to_string());
+        if let Err(error) = fs_tree::remove(&second) {
+            tracing::warn!(dir = %second.display(), %error, "failed to remove replaced data of a volume");
+        }
     }
     Ok(kept)
 }

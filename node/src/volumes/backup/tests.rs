@@ -214,13 +214,13 @@ fn volume_that_is_deleted_during_its_capture_is_missing_and_not_empty() {
 }
 
 #[test]
-fn latest_overwritten_data_is_kept_until_the_volume_is_deleted() {
+fn first_and_latest_overwritten_data_is_kept_until_the_volume_is_deleted() {
     let (storage, volume) = storage();
-    for round in 1..=4 {
+    for round in 1..=5 {
         sh(storage.path(), &format!("mkdir -p restored; echo {round} >restored/f"));
         restore(storage.path(), &finish(stage(&volume)), true).expect("restored");
     }
-    assert_eq!(sh(storage.path(), "cat .restored.replaced/*/f"), "2\n3\n4\n");
+    assert_eq!(sh(storage.path(), "cat .restored.replaced/*/f"), "1\n4\n5\n");
     let dirs = StorageDirs { default_dir: storage.path().to_owned(), configured_dir: None };
     crate::volumes::local::remove(&dirs, "restored").expect("removed");
     assert_eq!(sh(storage.path(), "ls -A"), "v\n");
