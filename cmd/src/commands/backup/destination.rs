@@ -2,10 +2,11 @@
 //!
 //! Once a cluster has backed up, a location without a repository may be mistyped, or be an empty mount point on the
 //! very disk that is to be backed up. The command warns of that. The schedule fails, since no user sees its output.
+//! A schedule that has never saved anything disregards a manual backup in another location.
 
 use anyhow::{Result, anyhow};
 use api::cluster_api::backup_status::{BACKUPS, BackupStatus, NAMESPACE};
-use backup::Repository;
+use backup::{Location, Repository};
 use k8s_openapi::api::core::v1::ConfigMap;
 use reqwest::{Method, StatusCode};
 
@@ -21,17 +22,29 @@ pub async fn previous(server: &AdminClient) -> Result<Option<String>> {
         return Ok(Some(escape(&last.repository)));
     }
     // That record covers neither incomplete backups nor those of earlier releases.
+    Ok(has_schedule_saved(server).await?.then(|| "its --backup-repository".to_owned()))
+}
+
+/// Like [`previous`], but `None` if the schedule may create its repository in `location`.
+pub async fn previous_for_schedule(server: &AdminClient, location: &Location) -> Result<Option<String>> {
+    if has_schedule_saved(server).await? {
+        return previous(server).await;
+    }
+    let last = last_backup::read(server).await?.filter(|last| last_backup::is_in(last, location));
+    Ok(last.map(|last| escape(&last.repository)))
+}
+
+async fn has_schedule_saved(server: &AdminClient) -> Result<bool> {
     let path = format!("/api/v1/namespaces/{NAMESPACE}/configmaps/{BACKUPS}");
     let schedule: ConfigMap = match server.request_json(Method::GET, &path, "read the backup schedule").await {
-        Err(error) if status_of(&error) == Some(StatusCode::NOT_FOUND) => return Ok(None),
+        Err(error) if status_of(&error) == Some(StatusCode::NOT_FOUND) => return Ok(false),
         found => found?,
     };
     let status = BackupStatus::parse(&schedule.metadata.annotations.unwrap_or_default());
-    let has_saved = status.last_success != 0 || status.last_incomplete != 0;
-    Ok(has_saved.then(|| "its --backup-repository".to_owned()))
+    Ok(status.last_success != 0 || status.last_incomplete != 0)
 }
 
-/// For the schedule: creates a missing repository unless there is a [`previous`] one. Blocks.
+/// For the schedule: creates a missing repository unless [`previous_for_schedule`] has found one. Blocks.
 pub fn open(args: &RepositoryArgs, previous: Option<&str>) -> Result<Repository> {
     let Some(previous) = previous else { return args.open_or_init() };
     args.open().map_err(|error| match describe_missing(&error, previous) {

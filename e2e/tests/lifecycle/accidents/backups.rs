@@ -18,6 +18,7 @@ fn mistyped_or_unmounted_repository_is_noticed() -> Result<()> {
     let output = fixture.backup("create", "dsik 2>&1")?;
     ensure!(output.contains("warning: there is no backup repository in dsik") && output.contains("/disk"), "{output}");
 
+    fixture.backup("create", "disk")?;
     fixture.sh("mv disk unmounted && mkdir disk")?;
     let dir = fixture.cluster.dir.path().display();
     let flags =

@@ -65,7 +65,7 @@ impl Job {
 async fn back_up(args: RepositoryArgs, server: &LocalServer, keep: usize) -> Result<Saved> {
     let admin = admin_client::open(&server.kubeconfig)?;
     let location = args.repository.clone();
-    let previous = destination::previous(&admin).await?;
+    let previous = destination::previous_for_schedule(&admin, &location).await?;
     let repository = Arc::new(on_thread(move || destination::open(&args, previous.as_deref())).await?);
     let create::Created { backup, left_out, late, skipped_hooks } =
         create::create(&admin, repository.clone(), true).await?;

@@ -1,7 +1,7 @@
 //! Records the last complete backup in the cluster, for its status and metrics. The last writer wins, whatever its
 //! clock says.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use anyhow::Result;
 use api::cluster_api::{
@@ -27,10 +27,7 @@ pub async fn record(server: &AdminClient, backup: &Backup, location: &Location) 
     if backup.incomplete {
         return;
     }
-    let repository = match location {
-        Location::Directory(dir) => std::path::absolute(dir).as_ref().unwrap_or(dir).display().to_string(),
-        Location::S3(path) => path.to_string(),
-    };
+    let repository = describe(location);
     let last = LastBackup { time: backup.time.as_second(), id: backup.short_id().to_owned(), repository };
     let path = path() + "?fieldManager=minik8s&force=true";
     let request = server.request(Method::PATCH, &path).header(CONTENT_TYPE, "application/apply-patch+yaml");
@@ -40,6 +37,31 @@ pub async fn record(server: &AdminClient, backup: &Backup, location: &Location) 
     }
 }
 
+/// Compares paths, so that a trailing slash makes no difference.
+pub fn is_in(last: &LastBackup, location: &Location) -> bool {
+    Path::new(&last.repository) == Path::new(&describe(location))
+}
+
+fn describe(location: &Location) -> String {
+    match location {
+        Location::Directory(dir) => std::path::absolute(dir).as_ref().unwrap_or(dir).display().to_string(),
+        Location::S3(path) => path.to_string(),
+    }
+}
+
 fn path() -> String {
     format!("/api/v1/namespaces/{NAMESPACE}/configmaps/{LAST_BACKUP}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn location_matches_however_it_is_spelled() {
+        let last = LastBackup { time: 1, id: "a".to_owned(), repository: "/mnt/usb".to_owned() };
+        for (dir, expected) in [("/mnt/usb", true), ("/mnt/./usb/", true), ("/mnt/usb2", false)] {
+            assert_eq!(is_in(&last, &Location::Directory(dir.into())), expected, "{dir}");
+        }
+    }
 }
