@@ -37,6 +37,8 @@ pub struct SnapshotSummary {
     pub revision: Revision,
     pub keys: usize,
     pub generation: u64,
+    /// See [`Snapshot::is_copy`].
+    pub is_copy: bool,
 }
 
 impl SnapshotSummary {
@@ -57,7 +59,7 @@ impl Export {
 
     pub fn summary(&self) -> SnapshotSummary {
         let Counters { revision, generation } = Counters::of(&self.0);
-        SnapshotSummary { revision, keys: self.0.map.len(), generation }
+        SnapshotSummary { revision, keys: self.0.map.len(), generation, is_copy: self.state().is_copy() }
     }
 
     pub fn state(&self) -> Snapshot {

@@ -23,6 +23,8 @@ pub struct NewBackup {
     pub cluster: String,
     /// That of the store. A restore increases it, so it tells a copy of a cluster from the original.
     pub generation: u64,
+    /// Whether the cluster was restored beside its running original.
+    pub is_copy: bool,
     pub revision: u64,
     pub time: Timestamp,
     /// Only scheduled backups expire.
@@ -63,6 +65,16 @@ impl Backup {
     /// Whether the backup has the data of a PersistentVolume, or does not say.
     pub fn may_have(&self, volume: &str) -> bool {
         self.volumes.as_ref().is_none_or(|volumes| volumes.saved.iter().any(|saved| saved == volume))
+    }
+
+    fn is_of_copy(&self) -> bool {
+        self.position.as_ref().is_some_and(|position| position.is_copy)
+    }
+
+    /// Returns the names of the volumes whose data a restore takes from earlier backups.
+    fn unsaved_names(&self) -> impl Iterator<Item = &str> {
+        let deleted = self.volumes.iter().flat_map(|volumes| &volumes.deleted).map(String::as_str);
+        self.missing_volumes().iter().flat_map(MissingVolume::names).chain(deleted)
     }
 
     pub(crate) fn of(snapshot: SnapshotFile) -> Backup {
@@ -123,6 +135,14 @@ impl Listing {
         let latest = self.backups.iter().rfind(|backup| cluster.is_none_or(|cluster| backup.cluster == cluster));
         let latest = latest.ok_or_else(|| needs_id("the repository has only backups of other clusters"))?;
         let of_cluster = self.backups.iter().rev().filter(|backup| backup.cluster == latest.cluster);
+        if latest.is_of_copy()
+            && let Some(original) = of_cluster.clone().find(|backup| !backup.is_of_copy())
+        {
+            let id = original.short_id();
+            return Err(needs_id(&format!(
+                "a restored copy made the latest backup, and the original's latest is {id}"
+            )));
+        }
         let mut generations = of_cluster.filter_map(Backup::generation).skip(1);
         if generations.next() != latest.generation() && generations.any(|it| Some(it) == latest.generation()) {
             return Err(needs_id("both the cluster and a restored copy of it have made backups lately"));
@@ -145,7 +165,10 @@ impl Listing {
     pub fn before<'a>(&'a self, backup: &'a Backup) -> impl Iterator<Item = &'a Backup> {
         let from_backup = self.backups.iter().rev().skip_while(move |it| it.id != backup.id);
         let max_generation = Some(backup.generation().unwrap_or(u64::MAX));
-        from_backup.skip(1).filter(move |it| it.cluster == backup.cluster && it.generation() <= max_generation)
+        from_backup
+            .skip(1)
+            .filter(move |it| it.cluster == backup.cluster && it.generation() <= max_generation)
+            .filter(move |it| !it.is_of_copy() || it.generation() == backup.generation())
     }
 
     /// Returns the scheduled backups of `latest`'s cluster and generation that precede it, except for these:
@@ -165,7 +188,7 @@ impl Listing {
         let mut kept: BTreeSet<&str> = complete.take(keep).map(|backup| backup.id.as_str()).collect();
         for (position, backup) in newest_first.iter().enumerate().take(keep) {
             kept.insert(&backup.id);
-            for name in backup.missing_volumes().iter().flat_map(MissingVolume::names) {
+            for name in backup.unsaved_names() {
                 let last_copy = newest_first[position + 1..].iter().find(|earlier| earlier.may_have(name));
                 kept.extend(last_copy.map(|earlier| earlier.id.as_str()));
             }
@@ -241,7 +264,7 @@ mod tests {
     }
 
     /// Each letter of a run is a volume: in lower case if it was saved, and in upper case if it is missing. The
-    /// volume `r` was restored from `o`.
+    /// volume `r` was restored from `o`, and `-` means that `d` was deleted during the run.
     fn retained_after(runs: &str, keep: usize) -> String {
         let mut listing = Listing::default();
         for (index, run) in runs.split(' ').enumerate() {
@@ -256,7 +279,7 @@ mod tests {
                 id: index.to_string(),
                 scheduled: true,
                 incomplete: !missing.is_empty(),
-                volumes: Some(Volumes { saved, missing }),
+                volumes: Some(Volumes { saved, missing, deleted: run.matches('-').map(|_| "d".to_owned()).collect() }),
                 ..Backup::default()
             };
             listing.backups.push(latest.clone());
@@ -299,6 +322,27 @@ mod tests {
         for (latest, keep, expected) in [("a3", 3, ""), ("a3", 2, "a1"), ("a3", 1, "a2 a1"), ("a2", 1, "a1")] {
             let expired = listing.expired(listing.by_id(latest).unwrap(), keep);
             assert_eq!(Vec::from_iter(expired.iter().map(|backup| backup.short_id())).join(" "), expected);
+        }
+    }
+
+    #[test]
+    fn volume_deleted_during_a_backup_keeps_its_last_copy_as_long_as_that_backup() {
+        assert_eq!(retained_after("ad ad a-", 1), "1 2");
+        assert_eq!(retained_after("ad ad a- a", 1), "3");
+    }
+
+    #[test]
+    fn backups_of_a_copy_do_not_pass_for_the_originals() {
+        for (generations, is_clear, before) in
+            [("001", false, "1 0"), ("-1", false, "0"), ("11", true, "0"), ("012", true, "0")]
+        {
+            let mut listing = history(generations);
+            for position in listing.backups.iter_mut().filter_map(|backup| backup.position.as_mut()) {
+                position.is_copy = position.generation == 1;
+            }
+            assert_eq!(listing.latest(None).is_ok(), is_clear, "{generations}");
+            let earlier = listing.before(listing.backups.last().unwrap());
+            assert_eq!(Vec::from_iter(earlier.map(Backup::short_id)).join(" "), before, "{generations}");
         }
     }
 }

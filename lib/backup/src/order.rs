@@ -12,6 +12,7 @@ pub(crate) struct Position {
     /// Higher than that of every backup that existed when this one began.
     pub sequence: u64,
     pub generation: u64,
+    pub is_copy: bool,
     /// Orders backups that ran at the same time.
     pub revision: u64,
     /// The short IDs of the backups without a position that existed when this one began. An earlier release may add
@@ -26,6 +27,7 @@ impl Position {
         Position {
             sequence: last.unwrap_or(0).saturating_add(1),
             generation: new.generation,
+            is_copy: new.is_copy,
             revision: new.revision,
             follows: unnumbered.map(|backup| backup.short_id().to_owned()).collect(),
         }
@@ -34,6 +36,7 @@ impl Position {
     pub fn add_to_description(&self, description: &mut Value) {
         description["sequence"] = self.sequence.into();
         description["generation"] = self.generation.into();
+        description["copy"] = self.is_copy.into();
         description["revision"] = self.revision.into();
         description["follows"] = self.follows.clone().into();
     }
@@ -42,6 +45,7 @@ impl Position {
         Some(Position {
             sequence: description["sequence"].as_u64()?,
             generation: description["generation"].as_u64()?,
+            is_copy: description["copy"] == true,
             revision: description["revision"].as_u64()?,
             follows: serde_json::from_value(description["follows"].clone()).ok()?,
         })

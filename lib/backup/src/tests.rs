@@ -175,7 +175,9 @@ fn backup_continues_after_a_bad_entry_and_is_hidden_from_earlier_releases() {
         claim: "c".into(),
         reason: "r".into(),
     };
-    let backup = writer.commit(&Volumes { saved: vec!["a".into()], missing: vec![missing.clone()] }).unwrap();
+    let volumes = Volumes { saved: vec!["a".into()], missing: vec![missing.clone()], deleted: vec!["d".into()] };
+    let backup = writer.commit(&volumes).unwrap();
+    assert_eq!(backup.volumes, Some(volumes));
 
     assert_eq!(repository.find(None, None).as_ref(), Ok(&backup));
     assert!(backup.incomplete && backup.may_have("a") && !backup.may_have("b"));

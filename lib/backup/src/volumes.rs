@@ -8,6 +8,8 @@ pub struct Volumes {
     pub saved: Vec<String>,
     /// These make a backup incomplete.
     pub missing: Vec<MissingVolume>,
+    /// The current and former names of those that were deleted during the backup, which is still complete.
+    pub deleted: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -25,7 +27,7 @@ pub struct MissingVolume {
 impl Volumes {
     pub(crate) fn to_description(&self) -> Value {
         let missing = Vec::from_iter(self.missing.iter().map(MissingVolume::to_json));
-        json!({"savedVolumes": self.saved, "missingVolumes": missing})
+        json!({"savedVolumes": self.saved, "missingVolumes": missing, "deletedVolumes": self.deleted})
     }
 
     pub(crate) fn from_description(description: &Value) -> Option<Volumes> {
@@ -38,7 +40,8 @@ impl Volumes {
             reason: text(&it["reason"]),
         });
         let saved = description["savedVolumes"].as_array()?.iter().map(text);
-        Some(Volumes { saved: saved.collect(), missing: missing.collect() })
+        let deleted = description["deletedVolumes"].as_array().into_iter().flatten().map(text);
+        Some(Volumes { saved: saved.collect(), missing: missing.collect(), deleted: deleted.collect() })
     }
 }
 

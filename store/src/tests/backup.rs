@@ -36,13 +36,13 @@ async fn restores_store_from_export() {
     store.shutdown().await.unwrap();
     assert_eq!(
         SnapshotSummary::of(data.clone()),
-        Ok(SnapshotSummary { revision: exported_revision, keys: 1, generation: 0 })
+        Ok(SnapshotSummary { revision: exported_revision, keys: 1, generation: 0, is_copy: false })
     );
 
     let config = Config::new(dir.path().join("second"));
     assert_eq!(
         restore(&config, data.clone()).unwrap(),
-        SnapshotSummary { revision: exported_revision, keys: 1, generation: 0 }
+        SnapshotSummary { revision: exported_revision, keys: 1, generation: 0, is_copy: false }
     );
     let second_restore = restore(&config, data.clone());
     assert!(matches!(&second_restore, Err(Error::Exists { path }) if *path == config.dir), "{second_restore:?}");

@@ -118,6 +118,7 @@ impl Capturer<'_> {
                 // Its node may have been removing the files while they were copied.
                 volume.path = None;
                 volume.bytes = 0;
+                volume.deleted = true;
             } else if volume.path.is_none() && was_created(&volume.persistent_volume) {
                 bail!(missing_directory(volume));
             }

@@ -86,8 +86,9 @@ pub async fn create(server: &AdminClient, repository: Arc<Repository>, scheduled
     let mut manifest = Manifest { volumes: plan.excluded, server_nodes, unlisted };
     let (writer, snapshot) = spawn_blocking(move || {
         let image = apiserver::Snapshot::read(&snapshot).map_err(anyhow::Error::msg)?.image;
-        let SnapshotSummary { generation, revision, .. } = SnapshotSummary::of(image).map_err(anyhow::Error::msg)?;
-        let writer = repository.writer(NewBackup { generation, revision, ..new })?;
+        let SnapshotSummary { generation, is_copy, revision, .. } =
+            SnapshotSummary::of(image).map_err(anyhow::Error::msg)?;
+        let writer = repository.writer(NewBackup { generation, is_copy, revision, ..new })?;
         anyhow::Ok((SharedWriter::new(writer), snapshot))
     })
     .await??;

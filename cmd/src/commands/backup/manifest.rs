@@ -48,6 +48,9 @@ pub struct SavedVolume {
     /// Why its data could not be saved.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing: Option<String>,
+    /// It was deleted during the backup. Any tenant can cause that, so it fails neither a backup nor a restore.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub deleted: bool,
     /// In a restore, the ID of the earlier backup that `path` refers to.
     #[serde(skip)]
     pub earlier_backup: Option<String>,
@@ -66,7 +69,9 @@ impl Manifest {
                 claim: volume.claim.clone(),
             })
         });
-        Volumes { saved: saved.collect(), missing: missing.collect() }
+        let deleted = self.volumes.iter().filter(|volume| volume.deleted);
+        let deleted = deleted.flat_map(|volume| std::iter::once(volume.name()).chain(volume.restored_from()));
+        Volumes { saved: saved.collect(), missing: missing.collect(), deleted: deleted.map(str::to_owned).collect() }
     }
 }
 
@@ -78,6 +83,10 @@ impl SavedVolume {
 
     fn restored_from(&self) -> Option<&str> {
         meta::annotation(&self.persistent_volume, RESTORED_FROM_ANNOTATION)
+    }
+
+    pub fn needs_earlier_data(&self) -> bool {
+        self.missing.is_some() || self.deleted
     }
 
     /// Takes missing data from an earlier backup. Returns false if that has none, or had it for another namespace.
@@ -92,6 +101,7 @@ impl SavedVolume {
         self.path.clone_from(&copy.path);
         self.bytes = copy.bytes;
         self.missing = None;
+        self.deleted = false;
         self.earlier_backup = Some(id.to_owned());
         true
     }

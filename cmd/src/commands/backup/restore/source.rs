@@ -48,9 +48,7 @@ impl Source {
         let manifest = read_manifest(&reader, backup)?;
         println!("restoring from {}", describe(backup));
         let mut source = Source { id: backup.short_id().to_owned(), reader, manifest, earlier: BTreeMap::new() };
-        if backup.incomplete {
-            source.add_earlier_data(&listing, backup);
-        }
+        source.add_earlier_data(&listing, backup);
         Ok(source)
     }
 
@@ -63,11 +61,16 @@ impl Source {
     }
 
     fn add_earlier_data(&mut self, listing: &Listing, backup: &Backup) {
-        let complete = listing.before(backup).find(|earlier| !earlier.incomplete);
-        let complete = complete.map_or_else(|| "none".to_owned(), describe);
-        eprintln!("warning: backup {} is incomplete. The last complete one before it is {complete}", self.id);
+        if backup.incomplete {
+            let complete = listing.before(backup).find(|earlier| !earlier.incomplete);
+            let complete = complete.map_or_else(|| "none".to_owned(), describe);
+            eprintln!("warning: backup {} is incomplete. The last complete one before it is {complete}", self.id);
+        }
+        for volume in self.manifest.volumes.iter().filter(|volume| volume.deleted) {
+            eprintln!("warning: backup {} was running when {volume} was deleted", self.id);
+        }
         for earlier in listing.before(backup) {
-            if self.manifest.volumes.iter().all(|volume| volume.missing.is_none()) {
+            if !self.manifest.volumes.iter().any(SavedVolume::needs_earlier_data) {
                 break;
             }
             let reader = self.reader.of(earlier);
@@ -75,7 +78,7 @@ impl Source {
             let Ok(manifest) = read.inspect_err(|error| eprintln!("warning: {}", output::one_line(error))) else {
                 continue;
             };
-            for volume in self.manifest.volumes.iter_mut().filter(|volume| volume.missing.is_some()) {
+            for volume in self.manifest.volumes.iter_mut().filter(|volume| volume.needs_earlier_data()) {
                 if volume.take_data_from(&manifest, earlier.short_id()) {
                     eprintln!("warning: it lacks {volume}, whose latest data is in {}", describe(earlier));
                 }
@@ -90,7 +93,7 @@ impl Source {
     }
 }
 
-/// A repository does not show whether a restored cluster has replaced its original.
+/// A repository does not show that a cluster is a copy if its restore could not reach the original.
 fn warn_of_earlier_generation(listing: &Listing, latest: &Backup) {
     let generation = |backup: &Backup| backup.generation().unwrap_or(0);
     if let Some(original) = listing.before(latest).find(|earlier| generation(earlier) < generation(latest)) {
@@ -117,7 +120,8 @@ pub(super) mod tests {
     use super::*;
     use crate::commands::backup::manifest::{VOLUME, reference};
 
-    /// Saves the volumes `a`, `b` and `c`, except the missing ones. Each is a file that holds `time`.
+    /// Saves the volumes `a`, `b` and `c`, except the missing ones. Each is a file that holds `time`. A name in upper
+    /// case is deleted during the backup.
     pub fn back_up(repository: &Repository, cluster: &str, time: u8, missing: &str) -> Backup {
         let timestamp = jiff::Timestamp::from_second(time.into()).expect("a time");
         let new = NewBackup { cluster: cluster.to_owned(), time: timestamp, ..NewBackup::default() };
@@ -127,6 +131,8 @@ pub(super) mod tests {
             let mut volume = SavedVolume { persistent_volume: reference(VOLUME, "", name), ..SavedVolume::default() };
             if missing.contains(name) {
                 volume.missing = Some("a hook failed".to_owned());
+            } else if missing.contains(&name.to_uppercase()) {
+                volume.deleted = true;
             } else {
                 volume.path = Some(name.into());
                 writer.add(&Entry::file(name, 1), &mut &[time][..]).expect("added");
@@ -157,5 +163,20 @@ pub(super) mod tests {
             };
             assert_eq!(Vec::from_iter(source.manifest.volumes.iter().map(time)), expected);
         }
+    }
+
+    #[test]
+    fn deleted_volume_comes_from_an_earlier_backup_and_fails_nothing() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let storage = Storage::directory(dir.path().into());
+        let repository = Repository::open_or_init(&storage, "passphrase").expect("created");
+        back_up(&repository, "own", 1, "c");
+        assert!(!back_up(&repository, "own", 2, "BC").incomplete);
+        let source = Source::open(&repository, None, None).expect("opened");
+        let time = |volume: &SavedVolume| {
+            let reader = source.reader_of(volume).expect("a reader");
+            Some(reader.read(volume.path.as_ref()?).expect("read")[0])
+        };
+        assert_eq!(Vec::from_iter(source.manifest.volumes.iter().map(time)), [Some(2), Some(1), None]);
     }
 }

@@ -7,6 +7,7 @@ use api::{
     json::{items, str_field},
     meta,
     validation::names,
+    well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING},
 };
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
@@ -40,6 +41,21 @@ pub struct Restorer {
     pub placement: Placement,
 }
 
+/// A local volume of the cluster that the backup does not know.
+struct UnsavedVolume {
+    volume: SavedVolume,
+    /// No later backup has its data either.
+    starts_empty: bool,
+}
+
+impl UnsavedVolume {
+    fn new(volume: SavedVolume, is_excluded: bool) -> UnsavedVolume {
+        // A volume of an earlier release has no annotation, and may have data.
+        let is_pending = meta::annotation(&volume.persistent_volume, DIRECTORY_ANNOTATION) == Some(DIRECTORY_PENDING);
+        UnsavedVolume { volume, starts_empty: is_excluded || is_pending }
+    }
+}
+
 impl Restorer {
     pub(super) async fn new(server: AdminClient, source: Source, mapping: Vec<(String, String)>) -> Result<Restorer> {
         let cluster = Cluster::connect(server).await?;
@@ -56,14 +72,17 @@ impl Restorer {
     pub async fn restore_missing(&self) -> Result<()> {
         self.resume_replacements().await?;
         let unsaved = self.unsaved_volumes().await?;
-        for volume in unsaved.iter().filter(|volume| self.placement.mapped(volume.node()).is_some()) {
+        for volume in
+            unsaved.iter().map(|it| &it.volume).filter(|volume| self.placement.mapped(volume.node()).is_some())
+        {
             let id = &self.source.id;
             eprintln!("warning: {volume}: backup {id} does not have it: keep the disk of node {}", volume.node());
         }
         self.check_mapped_nodes_down().await?;
         let mut errors = Vec::new();
-        for volume in &unsaved {
-            errors.extend(self.handle_unsaved(volume).await.with_context(|| format!("cannot restore {volume}")).err());
+        for unsaved in &unsaved {
+            let volume = &unsaved.volume;
+            errors.extend(self.handle_unsaved(unsaved).await.with_context(|| format!("cannot restore {volume}")).err());
         }
         for saved in &self.source.manifest.volumes {
             errors
@@ -163,27 +182,30 @@ impl Restorer {
         result
     }
 
-    /// Returns the cluster's local volumes that the backup does not know.
-    async fn unsaved_volumes(&self) -> Result<Vec<SavedVolume>> {
+    async fn unsaved_volumes(&self) -> Result<Vec<UnsavedVolume>> {
         let mut objects = Vec::new();
         for kind in [VOLUME, CLAIM, "Node"] {
             objects.extend(self.cluster.list(self.cluster.resource(&reference(kind, "", ""))?, "").await?);
         }
         let plan = grouping::plan(&objects);
         let moved = plan.excluded.into_iter().filter(|volume| self.placement.mapped(volume.node()).is_some());
-        let mut volumes = Vec::from_iter(plan.groups.into_iter().flatten().chain(moved));
-        volumes.retain(|volume| !self.source.manifest.volumes.iter().any(|saved| is_source_of(saved, volume)));
+        let included = plan.groups.into_iter().flatten().map(|volume| UnsavedVolume::new(volume, false));
+        let mut volumes = Vec::from_iter(included.chain(moved.map(|volume| UnsavedVolume::new(volume, true))));
+        volumes.retain(|it| !self.source.manifest.volumes.iter().any(|saved| is_source_of(saved, &it.volume)));
         Ok(volumes)
     }
 
-    /// Moves a volume off a replaced node, and fails if it has no directory. Its pods then wait, and get no empty one.
-    async fn handle_unsaved(&self, volume: &SavedVolume) -> Result<()> {
+    /// Moves a volume off a replaced node, and fails if its data is missing. Its pods then wait for a directory.
+    async fn handle_unsaved(&self, UnsavedVolume { volume, starts_empty }: &UnsavedVolume) -> Result<()> {
         let current = &volume.persistent_volume;
         let mut target = volume.clone();
         let is_missing = match self.placement.mapped(volume.node()) {
             Some(node) => {
                 target.persistent_volume = volume_on(node, current, volume.name(), None);
                 self.replace_volume(meta::uid(current), &target.persistent_volume).await?;
+                if *starts_empty {
+                    return self.fill(&target, false).await.map(drop);
+                }
                 !self.client(&target).status(&target).await?.exists
             }
             // A node that is down may still have it.
@@ -361,6 +383,20 @@ mod tests {
             (volume("v", "b", "data"), false),
         ] {
             assert_eq!(is_source_of(&volume("v", "a", "data"), &current), expected, "{current}");
+        }
+    }
+
+    #[test]
+    fn only_excluded_and_pending_volumes_start_empty() {
+        for (state, is_excluded, expected) in [
+            (Some("created"), true, true),
+            (Some("pending"), false, true),
+            (Some("created"), false, false),
+            (None, false, false),
+        ] {
+            let persistent_volume = json!({"metadata": {"annotations": {DIRECTORY_ANNOTATION: state}}});
+            let volume = SavedVolume { persistent_volume, ..SavedVolume::default() };
+            assert_eq!(UnsavedVolume::new(volume, is_excluded).starts_empty, expected, "{state:?}");
         }
     }
 }
