@@ -38,6 +38,7 @@ static ACTIONS: &[Action] = &[
     Action { name: "hide-agent-file", perform: disks::hide_agent_file },
     Action { name: "hide-volume", perform: disks::hide_volume },
     Action { name: "clock-backup", perform: clocks::back_up },
+    Action { name: "clock-schedule", perform: clocks::back_up_on_schedule },
     Action { name: "clock-machine", perform: clocks::restart_machine },
     Action { name: "interrupt", perform: overlaps::interrupt },
     Action { name: "two-at-once", perform: overlaps::two_at_once },

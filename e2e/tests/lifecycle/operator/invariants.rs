@@ -3,18 +3,17 @@
 //! - The store and the volumes accept writes, and have every write in the ledger. The ledger goes back only when the
 //!   operator restores a cluster that has no quorum, or replaces the idle volume.
 //! - Every server accepts the original credentials. Only a CA rotation ends the admin's certificate.
-//! - A backup that reported success restores, with all that was acknowledged before it started.
+//! - A backup or snapshot that reported success restores, with all that was acknowledged before it started.
 
 use std::{fs, mem, path::PathBuf};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use e2e::wait;
 
 use super::{
     DEADLINE,
-    api::Api,
-    ledger::{RestorePoint, Source, Writes, check_files, check_writes},
-    machine::Machine,
+    ledger::{RestorePoint, Source, check_files, check_writes},
+    machine::remove,
     run::{Operator, SERVERS},
     volumes::{COPY, Claim, IDLE, JOURNALS, read_files, read_journal},
     writer,
@@ -28,7 +27,9 @@ impl Operator {
         self.wait_for_writes()?;
         let ledger = self.ledger()?;
         for server in &self.machines[SERVERS] {
-            check_store(&self.api(), server, &ledger.store)?;
+            // Reads are linearizable, so the first response counts.
+            let found = wait("list of Secrets", DEADLINE, || writer::read(&self.api(), &server.url()).map(Some))?;
+            check_writes(&format!("the store of server {}", server.name), &ledger.store, &found)?;
             wait("acceptance of the original ServiceAccount token", DEADLINE, || {
                 self.api().get_with_token(&server.url(), "/api", &self.token).map(Some)
             })?;
@@ -43,12 +44,45 @@ impl Operator {
     pub fn check_new_restore_points(&mut self) -> Result<()> {
         for mut point in mem::take(&mut self.unchecked) {
             if let Source::Backup { id } = &point.source {
+                self.backup_ids.push(id.clone());
                 self.spare.run(&format!("backup verify {id} --restore"))?;
                 self.check_volumes_of(&mut point)?;
+            } else {
+                self.restore_on_spare(&point, false)?;
+                self.wipe_spare()?;
             }
             self.keep(point)?;
         }
         Ok(())
+    }
+
+    /// Checks that no later step has deleted or damaged a backup.
+    pub fn check_repository(&self) -> Result<()> {
+        let listing = self.spare.run("backup ls")?;
+        for id in &self.backup_ids {
+            ensure!(listing.contains(id), "backup {id} is gone:\n{listing}");
+        }
+        self.spare.run("backup verify").map(drop)
+    }
+
+    /// Restores and starts a copy of the cluster on the spare host, and checks its store.
+    pub fn restore_on_spare(&mut self, point: &RestorePoint, is_offline: bool) -> Result<()> {
+        if is_offline || !self.spare.attempt(&point.restore_command())?.is_success {
+            self.spare.note("unplug the network for the restore");
+            self.cluster.network.set_link(self.spare.name, "down")?;
+            self.spare.run(&point.restore_command())?;
+            self.cluster.network.set_link(self.spare.name, "up")?;
+        }
+        self.spare.start()?;
+        let found = wait("Secrets of the copy", DEADLINE, || {
+            writer::read(&self.api_of(&self.spare)?, &self.spare.url()).map(Some)
+        })?;
+        check_writes("the restored store", &point.ledger.store, &found)
+    }
+
+    pub fn wipe_spare(&mut self) -> Result<()> {
+        self.spare.stop()?;
+        remove(&self.spare.data_dir)
     }
 
     /// Runs a restore of a claim beside its original, and returns the new directory.
@@ -96,10 +130,4 @@ impl Operator {
         }
         Ok(())
     }
-}
-
-/// Waits for a response, but accepts no wrong one: reads are linearizable.
-pub fn check_store(api: &Api, server: &Machine, acknowledged: &Writes) -> Result<()> {
-    let found = wait("list of Secrets", DEADLINE, || writer::read(api, &server.url()).map(Some))?;
-    check_writes(&format!("the store of server {}", server.name), acknowledged, &found)
 }

@@ -5,7 +5,7 @@ use std::thread;
 use anyhow::{Context, Result, bail, ensure};
 
 use super::{
-    ledger::{Ledger, RestorePoint, Source},
+    ledger::{Files, Ledger, RestorePoint, Source},
     machine::{MAX_ATTEMPTS, RETRY_DELAY},
     process::Process,
     run::Operator,
@@ -41,6 +41,8 @@ pub struct Started {
     pub process: Process,
     server: usize,
     snapshot_file: String,
+    /// What an overwrite puts in the idle volume.
+    replacement: Option<Files>,
     ledger: Ledger,
     ca_epoch: usize,
 }
@@ -78,12 +80,14 @@ impl Operator {
     pub fn begin_on(&mut self, server: usize, job: Job) -> Result<Started> {
         let ledger = self.ledger()?;
         let snapshot_file = format!("{}.snapshot", self.next_number());
+        let mut replacement = None;
         let args = match job {
             Job::Backup => "backup create".to_owned(),
             Job::Snapshot => format!("snapshot save {snapshot_file}"),
             Job::Overwrite => {
                 let backup = self.any_restore_point(RestorePoint::is_backup)?;
-                self.idle_versions.extend_from_slice(&backup.ledger.idle_versions);
+                replacement = backup.ledger.idle_versions.first().cloned();
+                self.idle_versions.extend(replacement.clone());
                 format!("{} -n default --claim {} --overwrite", backup.restore_command(), IDLE.name)
             }
             Job::RotateCa => {
@@ -95,13 +99,19 @@ impl Operator {
             Job::RotateSigningKey => "signing rotate".to_owned(),
         };
         let process = self.machines[server].spawn(&args)?;
-        Ok(Started { job, process, server, snapshot_file, ledger, ca_epoch: self.ca_epoch })
+        Ok(Started { job, process, server, snapshot_file, replacement, ledger, ca_epoch: self.ca_epoch })
     }
 
     /// Waits for a job, and returns whether it reported success.
     pub fn end(&mut self, started: Started) -> Result<bool> {
-        let Started { job, process, server, snapshot_file, mut ledger, ca_epoch } = started;
+        let Started { job, process, server, snapshot_file, replacement, mut ledger, ca_epoch } = started;
         let outcome = process.finish()?;
+        // Even a command that fails may replace data, but only if it has said so.
+        if !outcome.output.contains(OVERWRITE_WARNING)
+            && let Some(index) = self.idle_versions.iter().rposition(|files| Some(files) == replacement.as_ref())
+        {
+            self.idle_versions.remove(index);
+        }
         if !outcome.is_success {
             return Ok(false);
         }

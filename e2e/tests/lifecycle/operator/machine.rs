@@ -66,7 +66,11 @@ impl Machine {
 
     /// Starts the server or agent.
     pub fn start(&mut self) -> Result<()> {
-        let mut command = self.command(&format!("{} {}", self.service, self.join_flags))?;
+        self.start_with("")
+    }
+
+    pub fn start_with(&mut self, flags: &str) -> Result<()> {
+        let mut command = self.command(&format!("{} {} {flags}", self.service, self.join_flags))?;
         // On a disk that is 85% full, nodes would remove unused images.
         command.env("MINIK8S_LOG", "info").env("MINIK8S_IMAGE_GC_HIGH_THRESHOLD", "100");
         self.process = Some(Process::spawn(format!("{}: start", self.name), &mut command, self.clock_shift)?);

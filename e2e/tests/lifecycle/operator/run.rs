@@ -35,6 +35,8 @@ pub struct Operator {
     pub is_idle_overwritten: bool,
     /// Oldest first.
     pub restore_points: Vec<RestorePoint>,
+    /// Of all manual backups that reported success.
+    pub backup_ids: Vec<String>,
     /// The restore points that are new in this step.
     pub unchecked: Vec<RestorePoint>,
     /// Increases at the start and at the end of each command that rotates the CA.
@@ -83,6 +85,7 @@ impl Operator {
             idle_versions: vec![Files::new()],
             is_idle_overwritten: false,
             restore_points: Vec::new(),
+            backup_ids: Vec::new(),
             unchecked: Vec::new(),
             ca_epoch: 0,
             last_number: 0,
@@ -116,13 +119,12 @@ impl Operator {
     pub fn settle(&mut self) -> Result<()> {
         self.recover().context("the cluster does not come back with its credentials")?;
         self.check_cluster()?;
-        self.check_new_restore_points().context("a backup that reported success does not restore")?;
+        self.check_new_restore_points().context("a backup or snapshot that reported success does not restore")?;
         self.change_idle_volume()
     }
 
-    /// Checks that no later step has damaged a backup.
     pub fn finish(self) -> Result<()> {
-        self.spare.run("backup verify")?;
+        self.check_repository()?;
         eprintln!("the store has all {} writes of the ledger", self.writer.state().acknowledged.len());
         Ok(())
     }

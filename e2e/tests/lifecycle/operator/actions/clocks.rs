@@ -1,8 +1,11 @@
 //! Clocks that are wrong for a while.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
+use e2e::wait;
 
 use crate::operator::{
+    DEADLINE,
+    api::text,
     jobs::Job,
     ledger::check_files,
     run::Operator,
@@ -23,9 +26,35 @@ pub fn back_up(operator: &mut Operator) -> Result<()> {
     operator.settle()?;
 
     operator.complete(Job::Backup)?;
-    let found = read_files(&operator.restore_copy("backup restore", IDLE)?)?;
-    check_files("the idle volume of the latest backup", &operator.idle_versions, &found)?;
-    operator.delete_copy()
+    check_latest_backup(operator)
+}
+
+/// The same with a schedule that keeps only one backup.
+pub fn back_up_on_schedule(operator: &mut Operator) -> Result<()> {
+    let index = operator.any_server();
+    let url = operator.machines[index].url();
+    let dir = operator.cluster.dir.path().display();
+    let flags = format!("--backup-repository {dir}/repository --backup-passphrase-file {dir}/passphrase");
+    for shift in [30 * MINUTE, 0] {
+        operator.settle()?;
+        // The manual's way to start a run early.
+        let delete = ["delete", "-n", "kube-system", "configmap", "minik8s-backup", "--ignore-not-found"];
+        wait("deletion of the schedule's status", DEADLINE, || operator.cluster.kubectl(&delete).map(Some))?;
+        operator.machines[index].stop()?;
+        set_clock(operator, index, shift);
+        operator.machines[index].start_with(&format!("{flags} --backup-keep 1"))?;
+        wait("scheduled backup", DEADLINE, || {
+            let status = operator.api().get(&url, "/api/v1/namespaces/kube-system/configmaps/minik8s-backup")?;
+            let annotations = &status["metadata"]["annotations"];
+            ensure!(!text(&annotations["schedule.minik8s.io/last-success-time"]).is_empty(), "{annotations}");
+            Ok(Some(()))
+        })?;
+        operator.machines[index].stop()?;
+        operator.machines[index].clock_shift = 0;
+    }
+    operator.recover()?;
+    operator.check_repository()?;
+    check_latest_backup(operator)
 }
 
 /// Boots a machine with a wrong clock, possibly outside the life of its certificates, and then corrects it.
@@ -37,6 +66,12 @@ pub fn restart_machine(operator: &mut Operator) -> Result<()> {
     operator.machines[index].run_briefly()?;
     set_clock(operator, index, 0);
     Ok(())
+}
+
+fn check_latest_backup(operator: &Operator) -> Result<()> {
+    let found = read_files(&operator.restore_copy("backup restore", IDLE)?)?;
+    check_files("the idle volume of the latest backup", &operator.idle_versions, &found)?;
+    operator.delete_copy()
 }
 
 fn set_clock(operator: &mut Operator, index: usize, shift: i32) {

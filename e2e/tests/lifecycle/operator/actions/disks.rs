@@ -6,7 +6,6 @@ use anyhow::{Context, Result, ensure};
 
 use crate::operator::{
     jobs::Job,
-    ledger::RestorePoint,
     machine::{copy_disk, remove},
     run::{AGENT, Operator},
     volumes::IDLE,
@@ -69,20 +68,13 @@ pub fn hide_agent_file(operator: &mut Operator) -> Result<()> {
     Ok(fs::rename(&hidden, &path)?)
 }
 
-/// Backs up while the idle volume's directory is missing. Then puts it back, or gives it up and restores it.
+/// Backs up before and after the idle volume's directory vanishes. A restore must find the volume in the first backup.
 pub fn hide_volume(operator: &mut Operator) -> Result<()> {
-    let dir = operator.volume_dir(IDLE)?;
-    let hidden = operator.cluster.path("hidden");
-    fs::rename(&dir, &hidden)?;
+    operator.complete(Job::Backup)?;
+    remove(&operator.volume_dir(IDLE)?)?;
     let backup = operator.begin(Job::Backup)?;
     operator.end(backup)?;
-    if operator.rng.bool() {
-        return Ok(fs::rename(&hidden, &dir)?);
-    }
-    let backup = operator.any_restore_point(RestorePoint::is_backup)?;
-    operator.machines[0].run(&format!("{} --volumes", backup.restore_command()))?;
-    operator.idle_versions = backup.ledger.idle_versions;
-    remove(&hidden)
+    operator.machines[0].run("backup restore --volumes").map(drop)
 }
 
 fn start_without(operator: &mut Operator, index: usize, name: &str) -> Result<()> {

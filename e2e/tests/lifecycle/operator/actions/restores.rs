@@ -2,13 +2,10 @@
 
 use std::{fs, os::unix::fs::FileExt, path::Path};
 
-use anyhow::{Context, Result, ensure};
-use e2e::wait;
+use anyhow::{Result, ensure};
 
 use super::overlaps::interrupt_soon;
 use crate::operator::{
-    DEADLINE,
-    invariants::check_store,
     jobs::Job,
     ledger::RestorePoint,
     machine::{erase_disk, remove},
@@ -104,20 +101,11 @@ pub fn onto_spare(operator: &mut Operator) -> Result<()> {
     let point = point_with_current_ca(operator)?;
     let restore = operator.any_restore_point(RestorePoint::is_backup)?.restore_command();
     let is_offline = operator.rng.bool();
-    if is_offline || !operator.spare.attempt(&point.restore_command())?.is_success {
-        operator.spare.note("unplug the network for the restore");
-        operator.cluster.network.set_link(operator.spare.name, "down")?;
-        operator.spare.run(&point.restore_command())?;
-        operator.cluster.network.set_link(operator.spare.name, "up")?;
-    }
-    operator.spare.start()?;
-    let api = wait("kubeconfig of the copy", DEADLINE, || operator.api_of(&operator.spare).map(Some))?;
-    check_store(&api, &operator.spare, &point.ledger.store).context("the copy is incomplete")?;
+    operator.restore_on_spare(&point, is_offline)?;
     operator.spare.attempt(&format!("{restore} --volumes"))?;
     operator.spare.attempt(&format!("{restore} -n default --claim {} --overwrite", IDLE.name))?;
     operator.settle()?;
-    operator.spare.stop()?;
-    remove(&operator.spare.data_dir)
+    operator.wipe_spare()
 }
 
 /// Restores and starts a server while all are stopped. Nothing else takes writes out of the store's ledger.
