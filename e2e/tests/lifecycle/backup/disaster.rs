@@ -121,7 +121,13 @@ fn single_machine_is_restored_by_one_command() -> Result<()> {
         backups.run(&cluster, "create")?;
         backups.fails(&cluster, "restore", "already has a server")?;
         replace_server_host(&mut cluster)?;
+        // The volume fits, although its disk is beyond the default eviction threshold.
+        let disk = cluster.path("m/agent/storage").display().to_string();
+        cluster.server_host.sh(&format!(
+            "mkdir -p {disk} && mount -t tmpfs -o size=100M tmpfs {disk} && fallocate -l 96M {disk}/filler"
+        ))?;
         backups.run(&cluster, "restore")?;
+        cluster.server_host.sh(&format!("rm {disk}/filler"))?;
         cluster.start_server()?;
         exec(&cluster, "files-0", "cat /data/file")
     };
