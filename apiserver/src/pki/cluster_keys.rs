@@ -26,7 +26,8 @@ pub enum KeyError {
     #[error(
         "{} lacks {}, which only a cluster's first start creates. Mount the disk that has the keys, copy them from \
          another server, or run `minik8s snapshot restore --keys-only FILE` or `minik8s backup restore --keys-only`. \
-         If no copy is left, see `minik8s server generate-keys`",
+         After a reset, they are in tls/before-TIME and before-TIME. If no copy is left, see \
+         `minik8s server generate-keys`",
         data_dir.display(),
         files.join(", ")
     )]

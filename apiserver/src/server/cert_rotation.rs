@@ -14,12 +14,13 @@ use tokio::sync::watch;
 use crate::{
     app::App,
     cidrs::Network,
+    cluster::join_tokens,
     config::{Config, hostname},
     error::Error,
     pki::{self, Pki, trust_file},
     storage::{encryption::EncryptedStore, keys},
     trust,
-    util::clock,
+    util::{clock, data_dir},
 };
 
 /// How often certificates are checked for renewal, by the wall clock. They are renewed months before they expire.
@@ -117,7 +118,7 @@ pub async fn renew(app: Arc<App>, config: Config, tls: watch::Sender<TlsConfigs>
         }
         let now = Observation { time: clock::seconds(), addresses: local_addresses(&network) };
         if changed.is_some() || is_due(&last_check, &now) {
-            match load(&config, &network, store) {
+            match rewrite_lost_tokens(&config, &applied, store).and_then(|()| load(&config, &network, store)) {
                 Ok((pki, renewed)) => {
                     tls.send_replace(renewed);
                     app.trust.replace(pki);
@@ -130,6 +131,18 @@ pub async fn renew(app: Arc<App>, config: Config, tls: watch::Sender<TlsConfigs>
             return;
         }
     }
+}
+
+/// A running server knows its tokens, so the loss of their files need not stop its renewals.
+fn rewrite_lost_tokens(config: &Config, pki: &Pki, store: &EncryptedStore) -> Result<(), Error> {
+    let join_token = join_tokens::permanent_token(store, pki).unwrap_or_else(|_| pki.join_token.clone());
+    for (name, token) in [(data_dir::JOIN_TOKEN, &join_token), (data_dir::SERVER_TOKEN, &pki.server_token)] {
+        let path = config.data_dir.join(name);
+        if data_dir::read(&path)?.is_none() {
+            data_dir::write(&path, format!("{token}\n").as_bytes())?;
+        }
+    }
+    Ok(())
 }
 
 /// The wall-clock time and this machine's addresses.

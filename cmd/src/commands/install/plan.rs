@@ -28,7 +28,7 @@ use crate::{
 /// The variables that the service takes over from the first `install`.
 const PROXY_VARIABLES: [&str; 6] = ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "http_proxy", "https_proxy", "no_proxy"];
 /// The parts of the data directory that may be on disks of their own, and that the service cannot run without.
-const DATA_SUBDIRS: [&str; 5] = ["store", "tls", "agent/storage", "containers", "images"];
+const DATA_SUBDIRS: [&str; 3] = ["store", "tls", "agent/storage"];
 
 pub struct Plan {
     pub record: Installation,

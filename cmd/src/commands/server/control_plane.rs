@@ -104,7 +104,7 @@ impl ControlPlane {
             Ok(server) => server,
             Err(error) => {
                 // Close the store so that a restart can open it.
-                store.shutdown().await.context("close the store")?;
+                store.shutdown().await?;
                 return Err(error);
             }
         };

@@ -9,6 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use futures_util::future::join_all;
 
 use super::{identity, join, next_start::NextStart, store_dir, upgrade};
 use crate::{
@@ -22,6 +23,7 @@ use crate::{
 
 /// Longer than the other servers take to notice that they have lost their quorum with this one.
 const SETTLE_DELAY: Duration = Duration::from_secs(2);
+const UNCHECKED: &str = ": if this is the only server, move its keys and tokens back before you restore it --in-place";
 
 pub async fn run(flags: &Reset) -> Result<()> {
     join::validate_urls(&flags.join)?;
@@ -54,6 +56,7 @@ pub async fn run(flags: &Reset) -> Result<()> {
 async fn check_cluster_survives(data_dir: &Path, join_urls: &[String]) -> Result<()> {
     let config = store::Config::new(store_dir(data_dir));
     if !store::store_exists(&config.dir) {
+        println!("the store is missing{UNCHECKED}");
         return Ok(());
     }
     let mut urls = join_urls.to_vec();
@@ -76,9 +79,7 @@ async fn check_cluster_survives(data_dir: &Path, join_urls: &[String]) -> Result
              that cluster with --join, or add --force"
         ),
         Err(store::Error::Corrupt { .. }) if urls.is_empty() => {
-            println!(
-                "the store is damaged: if the cluster has no other server, restore a snapshot in place of joining"
-            );
+            println!("the store is damaged{UNCHECKED}");
             return Ok(());
         }
         Err(error) => ensure!(
@@ -87,16 +88,31 @@ async fn check_cluster_survives(data_dir: &Path, join_urls: &[String]) -> Result
         ),
     }
     tokio::time::sleep(SETTLE_DELAY).await;
-    // This server may have lost its certificates, or missed a CA rotation.
-    let probe = Probe::new(data_dir).with_unverified();
-    let found = probe.find(&urls.iter().map(|url| url.trim_end_matches('/').to_owned()).collect()).await;
     ensure!(
-        found.is_some_and(|server| server.has_leader),
-        "refusing to reset: no other server is ready ({}), so the cluster may need this one's store. Start them, or \
-         name a ready one with --join. If they are lost, see `minik8s server recover`. To reset anyway, add --force",
+        has_leader(data_dir, &urls, join_urls).await,
+        "refusing to reset: no other server is ready with this cluster's CA ({}), so the cluster may need this one's \
+         store. Start them, or name one that has your objects with --join. If they are lost or were reinstalled, see \
+         `minik8s server recover`. To reset anyway, add --force",
         urls.join(", ")
     );
     Ok(())
+}
+
+/// This server may have lost its CA, so unverified servers count too. A single one must be named by the user: it may be
+/// a peer that has lost its disk, and has created a new cluster.
+async fn has_leader(data_dir: &Path, urls: &[String], join_urls: &[String]) -> bool {
+    let verified = Probe::new(data_dir);
+    let unverified = Probe::new(data_dir).with_unverified();
+    if finds_leader(&verified, urls).await || finds_leader(&unverified, join_urls).await {
+        return true;
+    }
+    let results = join_all(urls.chunks(1).map(|url| finds_leader(&unverified, url))).await;
+    results.into_iter().filter(|has_leader| *has_leader).count() > 1
+}
+
+async fn finds_leader(probe: &Probe, urls: &[String]) -> bool {
+    let urls = urls.iter().map(|url| url.trim_end_matches('/').to_owned()).collect();
+    probe.find(&urls).await.is_some_and(|server| server.has_leader)
 }
 
 /// The store comes first, because its lock excludes a running server.

@@ -46,7 +46,7 @@ fn server_that_missed_a_ca_rotation_joins_after_a_reset() -> Result<()> {
     run(&cluster, "mv member s2/store")?;
 
     cluster.wait("removal", seconds(60), || run(&cluster, "$MINIK8S remove 10.77.0.102").map(Some))?;
-    run(&cluster, "$MINIK8S certificate rotate-ca")?;
+    run(&cluster, "rm m/token s1/server-token; $MINIK8S certificate rotate-ca; cmp m/server-token s1/server-token")?;
     let join = "server --data-dir s2 --join https://10.77.0.1:6443 --token-file m/server-token";
     refuses(&cluster, join, "`minik8s server reset`")?;
     second.kill();
@@ -55,7 +55,14 @@ fn server_that_missed_a_ca_rotation_joins_after_a_reset() -> Result<()> {
     second.start(&cluster)?;
     run(&cluster, "$MINIK8S server reset --data-dir s2")?;
     third.start(&cluster)?;
-    run(&cluster, &format!("test -e {VOLUME}/file")).map(drop)
+    run(&cluster, &format!("test -e {VOLUME}/file"))?;
+
+    // A new cluster at the first server's address is no reason to give up a store.
+    drop((second, third));
+    cluster.kill_server()?;
+    run(&cluster, "rm -r m")?;
+    cluster.start_server()?;
+    refuses(&cluster, "server reset --data-dir s1", "no other server is ready")
 }
 
 #[test]
