@@ -1,6 +1,6 @@
 //! Brings the cluster back, with only the manual and the advice in messages.
 
-use std::fs;
+use std::{fs, path::Path};
 
 use anyhow::{Context, Result, bail, ensure};
 use e2e::{cluster::condition, wait};
@@ -14,8 +14,9 @@ use super::{
 };
 
 const RESET_ADVICE: &str = "minik8s server reset";
+const DELETE_ADVICE: &str = " is damaged: delete it";
 /// One piece of advice may lead to another, but not in a circle.
-const MAX_ADVICE: usize = 3;
+const MAX_ADVICE: usize = 5;
 
 impl Operator {
     /// Starts what is stopped, and waits until all servers are voters that reach all nodes.
@@ -78,6 +79,12 @@ impl Operator {
     fn follow_advice(&mut self, index: usize) -> Result<()> {
         let server = &mut self.machines[index];
         let error = tail(&server.stop()?, 1);
+        if let Some((subject, _)) = error.split_once(DELETE_ADVICE) {
+            let file = Path::new(subject.rsplit(' ').next().unwrap_or_default());
+            ensure!(file.starts_with(&server.data_dir), "the advice names no file of the server: {error}");
+            fs::remove_file(file)?;
+            return server.start();
+        }
         if error.contains(RESET_ADVICE) {
             server.run("server reset")?;
         } else {
