@@ -156,8 +156,8 @@ pub fn store_exists(dir: &Path) -> bool {
 /// Returns the ID that [`prepare_join`] wrote, or `None` for the founding member.
 pub fn joined_member_id(dir: &Path) -> Result<Option<u64>, Error> {
     let path = member_id_path(dir);
-    let text = match fs::read_to_string(&path) {
-        Ok(text) => text,
+    let text = match fs::read(&path) {
+        Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(disk_error("read", &path)(error)),
     };
@@ -178,7 +178,7 @@ mod tests {
         prepare_join(&store, u64::MAX).expect("written again");
         assert_eq!(joined_member_id(&store).expect("read"), Some(u64::MAX));
         assert!(store_exists(&store) && !store_exists(dir.path()));
-        fs::write(store.join("member"), "x").expect("damaged");
+        fs::write(store.join("member"), b"\xa5").expect("damaged");
         assert!(matches!(joined_member_id(&store), Err(Error::Corrupt { .. })));
     }
 }
