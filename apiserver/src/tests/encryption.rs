@@ -433,7 +433,9 @@ async fn unencrypted_cluster_is_read_and_migrated() {
     cluster.call("POST", CONFIG_MAPS, config_map("m", "1")).await;
     assert!(!cluster.is_encrypted("secrets", "a"));
     // Simulate a cluster from before encryption.
-    let (store, dir) = (cluster.raw().clone(), tempfile::tempdir().unwrap());
+    let store = cluster.raw().clone();
+    let dir = peer_data_dir(&cluster);
+    std::fs::remove_file(dir.path().join("tls/encryption.key")).unwrap();
     let delete = Op::Delete { start: Bytes::from_static(keys::ENCRYPTION.as_bytes()), end: None };
     drop(cluster);
     store.txn(Txn { then: vec![delete], ..Txn::default() }).await.unwrap();
