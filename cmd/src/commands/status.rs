@@ -81,8 +81,10 @@ pub async fn remove(server: RunningServer, target: String) -> Result<()> {
     println!("removed server {target} from the cluster");
     for node in nodes_of(&status, &target, &nodes) {
         println!(
-            "node {node} has the same address. If it was the server's embedded node, it has stopped too; delete it with:  kubectl delete node {node}"
+            "node {node} has the same address. If it was the server's embedded node, it has stopped too; \
+             delete it with:  kubectl delete node {node}"
         );
+        println!("if it had local volumes, run this instead:  minik8s backup restore --volumes --map-node {node}=NODE");
     }
     Ok(())
 }

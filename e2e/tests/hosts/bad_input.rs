@@ -63,7 +63,7 @@ fn invalid_input_fails_with_a_clear_error() -> Result<()> {
     ensure!(!cluster.path("second/store").exists(), "a failed start left a store, which would block a join");
     let (running, missing_dir) = (cluster.path("m").display().to_string(), cluster.path("none").display().to_string());
     let recover = ["server", "recover", "--data-dir"];
-    assert_fails(&cluster, &[&recover[..], &[&running]].concat(), 1, &["--force"])?;
+    assert_fails(&cluster, &[&recover[..], &[&running]].concat(), 1, &["is running: stop it"])?;
     assert_fails(&cluster, &[&recover[..], &[&running, "--force"]].concat(), 1, &["is running: stop it"])?;
     assert_fails(&cluster, &[&recover[..], &[&missing_dir, "--force"]].concat(), 1, &["no server in", &missing_dir])?;
     assert_fails(&cluster, &[&recover[..], &[&missing_dir]].concat(), 1, &["no server in", &missing_dir])?;

@@ -205,7 +205,9 @@ impl Read for WaitLimited<'_> {
 }
 
 fn missing_directory(volume: &SavedVolume) -> String {
-    format!("{volume}: its directory is missing on node {}: run `minik8s backup restore --volumes`", volume.node())
+    // Names the volume, since this is also the reason for the other claims of its group.
+    let name = volume.name();
+    format!("volume {name}: its directory is missing on node {}: run `minik8s backup restore --volumes`", volume.node())
 }
 
 /// Returns one short line. The cause is at the end of a message, so its middle is cut out.

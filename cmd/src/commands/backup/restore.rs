@@ -60,7 +60,7 @@ fn report(errors: &[anyhow::Error], subject: &str) -> Result<()> {
 }
 
 fn report_volumes(errors: &[anyhow::Error]) -> Result<()> {
-    if errors.iter().all(|error| error.is::<MissingVolumeError>()) {
+    if errors.iter().any(|error| error.is::<MissingVolumeError>()) {
         return report_with_advice(errors, "volumes", "the lines above say how to continue");
     }
     report(errors, "volumes")

@@ -97,7 +97,7 @@ impl ControlPlane {
         let server = tokio::select! {
             // The reason why the store stopped says more than the failure that it causes.
             biased;
-            reason = store.stopped() => Err(anyhow::Error::new(reason).context("the store stopped")),
+            reason = store.stopped() => Err(anyhow::Error::new(reason)),
             server = starting => server,
         };
         let server = match server {
@@ -161,7 +161,7 @@ impl ControlPlane {
     /// Waits until a component stops unexpectedly. The server must then exit, or it would only appear healthy.
     pub async fn failed(&mut self) -> anyhow::Error {
         let result = tokio::select! {
-            reason = self.store.stopped() => return anyhow::Error::new(reason).context("the store stopped"),
+            reason = self.store.stopped() => return anyhow::Error::new(reason),
             Some(result) = self.tasks.join_next() => result,
             Some(result) = self.etcd.join_next() => result,
         };

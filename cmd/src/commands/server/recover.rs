@@ -10,7 +10,7 @@ use crate::commands::snapshot::restore::{
     probe::{Probe, RunningServer},
 };
 
-/// Without `force`, only explains what a recovery would do.
+/// Without `force`, only makes the checks, and explains what a recovery would do.
 pub async fn run(data_dir: &Path, force: bool) -> Result<()> {
     let store_dir = store_dir(data_dir);
     if store::external::is_external(&store_dir)? {
@@ -19,7 +19,7 @@ pub async fn run(data_dir: &Path, force: bool) -> Result<()> {
     if !store::store_exists(&store_dir) {
         bail!("there is no server in {}: set --data-dir to a server's data directory", data_dir.display());
     }
-    if force { recover(data_dir).await } else { Err(warning(data_dir)) }
+    recover(data_dir, force).await
 }
 
 /// The data-loss warning that is shown without `--force`.
@@ -32,7 +32,7 @@ fn warning(data_dir: &Path) -> anyhow::Error {
 }
 
 /// Turns this server's store into a single-member cluster, unless a peer still has a leader.
-async fn recover(data_dir: &Path) -> Result<()> {
+async fn recover(data_dir: &Path, force: bool) -> Result<()> {
     upgrade::check_format(data_dir)?;
     let store = lock_store(data_dir)?;
     let state = store.state().context("read the store")?;
@@ -48,6 +48,13 @@ async fn recover(data_dir: &Path) -> Result<()> {
              writes that this server lacks. Restart this server, or run `minik8s server reset` and start it with \
              --join {url} and --token. To roll back to this server's state, stop the other servers first"
         );
+    }
+    if !force {
+        println!("this server's store is at revision {}", state.revision());
+        for member in store.peers() {
+            println!("would remove member: {} at {}", member.name, member.peer_urls.join(", "));
+        }
+        return Err(warning(data_dir));
     }
     announce_loss(state.revision());
     let recovered = store.recover().context("recover the store")?;

@@ -35,7 +35,7 @@ pub async fn run(flags: &Reset) -> Result<()> {
         "there is no server in {dir}: set --data-dir to a server's data directory"
     );
     let _lock = Rollback::exclude_first_start(&data_dir)?;
-    upgrade::check_format(&data_dir)?;
+    upgrade::check_format_if_readable(&data_dir)?;
     if !flags.force {
         check_cluster_survives(&data_dir, &flags.join).await?;
     }

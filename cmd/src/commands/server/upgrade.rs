@@ -76,6 +76,16 @@ pub fn check_format(data_dir: &Path) -> Result<Option<Record>> {
     check_store_format(&store_dir, data_dir)
 }
 
+/// Like [`check_format`], but accepts a damaged record, for a store that is only set aside.
+pub fn check_format_if_readable(data_dir: &Path) -> Result<()> {
+    let store_dir = store_dir(data_dir);
+    store::finish_replacement(&store_dir).context("complete the interrupted replacement of the store")?;
+    if Record::read(&store_dir).is_ok() {
+        check_store_format(&store_dir, data_dir)?;
+    }
+    Ok(())
+}
+
 /// Like [`check_format`], for any store of a data directory.
 pub fn check_store_format(store_dir: &Path, data_dir: &Path) -> Result<Option<Record>> {
     match Record::read(store_dir)? {

@@ -89,6 +89,7 @@ impl Target {
         println!("for 24 hours, new machines can join under the old agents' names:  minik8s token create");
         if !other_nodes.is_empty() {
             println!("then join the nodes that had volumes: {}", Vec::from_iter(other_nodes).join(", "));
+            println!("(if one of them ran in this server, start the server with --node --node-name NAME)");
             println!("and run, with the same flags as now:  minik8s backup restore {} --volumes", source.id);
         }
         let advice = format!("start the server, then run `minik8s backup restore {} --volumes`", source.id);

@@ -22,9 +22,10 @@ pub struct Source {
 #[derive(Debug, thiserror::Error)]
 pub enum MissingVolumeError {
     #[error(
-        "neither backup {backup} nor an earlier one has its data: restore it from a later one in `minik8s backup ls`, \
-         or continue with an empty volume by running `mkdir -m 777` on node {node}, with the path in the FailedMount \
-         event of its pods"
+        "neither backup {backup} nor an earlier one has its data: if `minik8s backup ls` has a later one, restore \
+         from that. Otherwise copy its directory from the old disk to node {node}, or create it there with \
+         `mkdir -m 777` to continue with an empty volume. Its pods report the path in \
+         `kubectl get events -A --field-selector reason=FailedMount`"
     )]
     NoData { backup: String, node: String },
     #[error(
@@ -98,7 +99,8 @@ fn warn_of_earlier_generation(listing: &Listing, latest: &Backup) {
     let generation = |backup: &Backup| backup.generation().unwrap_or(0);
     if let Some(original) = listing.before(latest).find(|earlier| generation(earlier) < generation(latest)) {
         eprintln!(
-            "warning: a restored cluster made the latest backup. If that was only a copy, the original's latest is {}",
+            "warning: a restored or recovered cluster made the latest backup. If that was only a copy, the \
+             original's latest is {}",
             describe(original)
         );
     }
