@@ -210,10 +210,8 @@ pub fn open(kubeconfig: &Path) -> Result<AdminClient> {
 }
 
 fn build_client(context: &KubeContext, transport: Transport) -> Result<reqwest::Client> {
-    let builder = http_client::builder()
-        .no_proxy()
-        .redirect(reqwest::redirect::Policy::none())
-        .connect_timeout(CONNECT_TIMEOUT);
+    let builder =
+        http_client::builder().no_proxy().redirect(reqwest::redirect::Policy::none()).connect_timeout(CONNECT_TIMEOUT);
     let mut builder = match transport {
         Transport::Requests => builder.timeout(REQUEST_TIMEOUT).tls_info(true),
         Transport::Streams => builder.http2_keep_alive_interval(PING_INTERVAL),
