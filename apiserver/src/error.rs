@@ -15,6 +15,9 @@ pub enum Error {
     #[error("{} {problem}: the cluster's encrypted data is unreadable without it, so copy it from another server, or move it away and run `minik8s snapshot restore --keys-only FILE`", path.display())]
     EncryptionKey { path: PathBuf, problem: &'static str },
 
+    #[error("{} is missing, and cannot be generated: the cluster's encrypted data is unreadable without it, so copy it from another server, or run `minik8s snapshot restore --keys-only FILE` or `minik8s backup restore --keys-only`", path.display())]
+    MissingEncryptionKey { path: PathBuf },
+
     #[error(transparent)]
     Keys(#[from] crate::pki::KeyError),
 

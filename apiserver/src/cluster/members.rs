@@ -374,7 +374,8 @@ async fn add_member(cluster: &ClusterState, join_request: ServerJoinRequest) -> 
         // with an empty disk still counts as active for a moment.
         if cluster.store.raw().membership().borrow().active.contains(&old_id) {
             return Err(Status::service_unavailable(format!(
-                "{url} is the address of the server {:?}, which is running: give the new one its own by --advertise-address or --bind",
+                "waiting for the server {:?} at {url} to count as stopped, which takes a few seconds after a reset. If \
+                 it is another server, which is running, the new one needs its own --advertise-address or --bind",
                 info.name
             ))
             .retry_after(1));

@@ -85,8 +85,7 @@ pub fn missing_keys(data_dir: &Path) -> Result<Vec<&'static str>, Error> {
 pub fn generate_missing_keys(data_dir: &Path) -> Result<(), Error> {
     let missing = missing_keys(data_dir)?;
     if missing.contains(&ENCRYPTION_KEY) {
-        let problem = "is missing, and cannot be generated";
-        return Err(Error::EncryptionKey { path: data_dir.join(ENCRYPTION_KEY), problem });
+        return Err(Error::MissingEncryptionKey { path: data_dir.join(ENCRYPTION_KEY) });
     }
     let now = clock::seconds();
     let has_ca = CA_FILES.iter().all(|name| !missing.contains(name));
@@ -171,7 +170,7 @@ mod tests {
             fs::remove_file(dir.path().join(name)).unwrap();
         }
         check_keys(dir.path()).unwrap();
-        assert!(matches!(generate_missing_keys(dir.path()), Err(Error::EncryptionKey { .. })));
+        assert!(matches!(generate_missing_keys(dir.path()), Err(Error::MissingEncryptionKey { .. })));
     }
 
     #[test]

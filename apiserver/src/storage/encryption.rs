@@ -124,8 +124,7 @@ impl EncryptedStore {
     pub fn check_key(&self) -> Result<(), Error> {
         let snapshot = self.store.snapshot();
         let Some(kv) = snapshot.get(keys::ENCRYPTION.as_bytes()) else { return Ok(()) };
-        let missing = || Error::EncryptionKey { path: self.key_file.clone(), problem: "is missing" };
-        let kek = self.kek.get().ok_or_else(missing)?;
+        let kek = self.kek.get().ok_or_else(|| Error::MissingEncryptionKey { path: self.key_file.clone() })?;
         let record = parse_record(kv).map_err(|detail| Error::Encryption { problem: detail })?;
         if record.unwrap(kek).is_none() {
             let detail = "is not the key that encrypted the keys in the store";
