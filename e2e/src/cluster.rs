@@ -387,6 +387,10 @@ impl Drop for Cluster {
             let cgroup = fs::read_to_string(self.path(&format!("{}/agent/id", worker.name))).unwrap_or_default();
             remove_node(cgroup.trim(), self.dir.path());
         }
+        if self.workers.is_empty() {
+            // The test itself may have mounted something.
+            remove_node("", self.dir.path());
+        }
     }
 }
 
