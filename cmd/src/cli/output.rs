@@ -27,6 +27,11 @@ pub fn escape(text: &str) -> String {
     escaped
 }
 
+/// `1 file`, `2 files`
+pub fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
 /// Returns a hint to append to a permission error for a non-root user, unless the error already has one.
 pub fn sudo_hint(line: &str, is_root: bool) -> &'static str {
     let needs_root = !is_root && line.contains("Permission denied") && !line.contains("as root");

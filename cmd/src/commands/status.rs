@@ -6,10 +6,10 @@ mod vips;
 
 use std::{net::SocketAddr, time::Duration};
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use api::cluster_api::{ClusterStatus, Datastore, Member, StalledComponent, paths};
 use netdata::Dual;
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -19,7 +19,7 @@ use crate::{
         output,
     },
     commands::server::{join, vip},
-    util::admin_client::AdminClient,
+    util::admin_client::{AdminClient, status_of},
 };
 
 /// A consistent read that shows whether the cluster has any node.
@@ -63,13 +63,27 @@ pub async fn status(server: RunningServer) -> Result<()> {
     let machines: Vec<Value> = nodes.iter().filter_map(versions::summarize).collect();
     print!("{}", versions::describe(&status, &machines));
     // Fails without quorum. Scripts that wait for a server rely on that exit code.
-    let page: Value = admin.request_json(Method::GET, ONE_NODE, "list nodes").await?;
+    let page: Value = match admin.request_json(Method::GET, ONE_NODE, "list nodes").await {
+        // The server's own message refers to this command.
+        Err(error) if status_of(&error) == Some(StatusCode::SERVICE_UNAVAILABLE) && has_lost_quorum(&admin).await => {
+            bail!(
+                "the cluster has no leader: start the servers that are down. If most are lost for good, see \
+                 `minik8s server recover --help` and docs/operate/recovery.md"
+            );
+        }
+        page => page?,
+    };
     if page["items"].as_array().is_some_and(Vec::is_empty) {
         println!(
             "the cluster has no nodes to run pods: start a server with `minik8s server --node`, or join one with `minik8s agent`"
         );
     }
     Ok(())
+}
+
+/// Fetches the status again, because a server notices the loss of its leader only after an election timeout.
+async fn has_lost_quorum(server: &AdminClient) -> bool {
+    fetch_status::<ClusterStatus>(server).await.is_ok_and(|status| !status.has_leader() && !is_external(&status))
 }
 
 pub async fn remove(server: RunningServer, target: String) -> Result<()> {

@@ -6,7 +6,7 @@ use super::{
     plan::{Action, Plan, Step},
     select::Reason,
 };
-use crate::cli::output::escape;
+use crate::cli::output::{self, escape};
 
 /// `title` heads the objects to create. `unread` says what could not be read from the source.
 pub fn render(plan: &Plan, title: &str, unread: &[String], is_verbose: bool) -> String {
@@ -38,7 +38,7 @@ pub fn render(plan: &Plan, title: &str, unread: &[String], is_verbose: bool) -> 
 }
 
 pub fn count(objects: usize) -> String {
-    format!("{objects} object{}", if objects == 1 { "" } else { "s" })
+    output::count(objects, "object")
 }
 
 /// Names the workloads and the Jobs that a user may miss, and counts the rest.

@@ -11,8 +11,10 @@ mod runner;
 
 use std::{sync::Arc, time::Duration};
 
-use api::cluster_api::backup_status::BackupStatus;
-use api::metrics::{MetricType, MetricsPage};
+use api::{
+    cluster_api::backup_status::BackupStatus,
+    metrics::{MetricType, MetricsPage},
+};
 use client::{Client, events::Recorder};
 use jiff::Timestamp;
 use parking_lot::Mutex;

@@ -2,7 +2,7 @@
 
 use doctor::{Finding, Report, Scope, Severity};
 
-use crate::cli::output::escape;
+use crate::cli::output::{count, escape};
 
 /// Names per kind in the list of affected objects. `-o json` has all.
 const MAX_NAMES: usize = 3;
@@ -59,8 +59,4 @@ fn affected(Finding { object, affected, .. }: &Finding) -> String {
         }
     });
     parts.collect::<Vec<_>>().join("; ")
-}
-
-fn count(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

@@ -5,9 +5,12 @@ use std::path::Path;
 use anyhow::{Context, Result, bail, ensure};
 
 use super::{SERVER_WITH_NODE, store_dir, upgrade};
-use crate::commands::snapshot::restore::{
-    announce_loss, lock_store,
-    probe::{Probe, RunningServer},
+use crate::{
+    cli::output::count,
+    commands::snapshot::restore::{
+        announce_loss, lock_store,
+        probe::{Probe, RunningServer},
+    },
 };
 
 /// Without `force`, only makes the checks, and explains what a recovery would do.
@@ -59,9 +62,9 @@ async fn recover(data_dir: &Path, force: bool) -> Result<()> {
     announce_loss(state.revision());
     let recovered = store.recover().context("recover the store")?;
     upgrade::record_build(data_dir);
-    println!("recovered {} keys as of revision {}", recovered.keys, recovered.revision);
+    println!("recovered the store as of revision {} ({})", recovered.revision, count(recovered.keys, "record"));
     if recovered.unconfirmed_entries > 0 {
-        println!("kept {} changes that were not known to be committed", recovered.unconfirmed_entries);
+        println!("kept {} that may not have been committed", count(recovered.unconfirmed_entries as usize, "change"));
     }
     for member in &recovered.removed_members {
         println!("removed member: {} at {}", member.name, member.peer_urls.join(", "));

@@ -21,7 +21,7 @@ use self::{
     probe::Probe,
 };
 use crate::{
-    cli::flags::RestoreMode,
+    cli::{flags::RestoreMode, output::count},
     commands::server::upgrade,
     util::{progress::Progress, rollback::Rollback},
 };
@@ -72,7 +72,11 @@ impl<'a> Restore<'a> {
         self.rollback.commit();
         let replaced = self.store.commit().context("restore the store")?;
         upgrade::record_build(self.data_dir);
-        println!("restored {} keys as of revision {}", self.contents.keys, self.contents.revision);
+        println!(
+            "restored the store as of revision {} ({})",
+            self.contents.revision,
+            count(self.contents.keys, "record")
+        );
         if let Some(replaced) = replaced {
             println!(
                 "the replaced store is kept in {}: to go back to it, pass it to `minik8s snapshot restore --in-place`",

@@ -171,7 +171,7 @@ impl Rehearsal {
         let compared = self.visit("comparing", volume, &mut |entry, content| comparison.check(&entry, content));
         local::remove(&storage, &request.volume.handle)?;
         compared?;
-        Ok(format!("{volume}: ok, {} files of {}", comparison.finish()?, size(volume.bytes)))
+        Ok(format!("{volume}: ok, {} of {}", output::count(comparison.finish()?, "file"), size(volume.bytes)))
     }
 
     fn visit(&self, step: &str, volume: &SavedVolume, visit: &mut Visitor<'_>) -> Result<()> {

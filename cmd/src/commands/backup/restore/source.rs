@@ -24,10 +24,10 @@ pub enum MissingVolumeError {
     #[error(
         "neither backup {backup} nor an earlier one has its data: if `minik8s backup ls` has a later one, restore \
          from that. Otherwise copy its directory from the old disk to node {node}, or create it there with \
-         `mkdir -m 777` to continue with an empty volume. Its pods report the path in \
-         `kubectl get events -A --field-selector reason=FailedMount`"
+         `mkdir -m 777` to continue with an empty volume. The path is agent/storage/{handle} in the node's \
+         --data-dir, or {handle} in its --default-local-storage-path"
     )]
-    NoData { backup: String, node: String },
+    NoData { backup: String, node: String, handle: String },
     #[error(
         "backup {backup} lacks it, and its data is not overwritten from an earlier backup: to do that, run \
          `minik8s backup restore {earlier}` with --namespace, --claim and --overwrite"
@@ -56,9 +56,14 @@ impl Source {
     /// Returns the reader that has a volume's files. Fails if they are missing, so that no empty volume replaces them.
     pub fn reader_of(&self, volume: &SavedVolume) -> Result<&Arc<Reader>> {
         if volume.missing.is_some() {
-            bail!(MissingVolumeError::NoData { backup: self.id.clone(), node: volume.node().to_owned() });
+            bail!(self.no_data_error(volume));
         }
         Ok(volume.earlier_backup.as_ref().and_then(|id| self.earlier.get(id)).unwrap_or(&self.reader))
+    }
+
+    pub fn no_data_error(&self, volume: &SavedVolume) -> MissingVolumeError {
+        let handle = volume.id().handle;
+        MissingVolumeError::NoData { backup: self.id.clone(), node: volume.node().to_owned(), handle }
     }
 
     fn add_earlier_data(&mut self, listing: &Listing, backup: &Backup) {

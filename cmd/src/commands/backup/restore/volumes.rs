@@ -212,7 +212,7 @@ impl Restorer {
             None => was_created(current) && self.client(volume).status(volume).await.is_ok_and(|it| !it.exists),
         };
         if is_missing {
-            bail!(MissingVolumeError::NoData { backup: self.source.id.clone(), node: target.node().to_owned() });
+            bail!(self.source.no_data_error(&target));
         }
         Ok(())
     }

@@ -5,8 +5,10 @@ use std::{
     time::Duration,
 };
 
-use api::cluster_api::backup_status::{BackupStatus, NAMESPACE};
-use api::meta::time::human_duration;
+use api::{
+    cluster_api::backup_status::{BackupStatus, NAMESPACE},
+    meta::time::human_duration,
+};
 use client::events::{EventNote, Recorder};
 use k8s_openapi::api::core::v1::ConfigMap;
 use parking_lot::Mutex;
