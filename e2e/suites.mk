@@ -109,12 +109,12 @@ clients: $(SUITE_PREREQUISITE) build-setup | suite-setup
 	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
 	MINIK8S_BIN=$(SUITE_BINARY) cargo test --locked --package e2e --test clients -- $(ARGS)
 
-# Backups, certificates, datastores, upgrades and migration. ARGS selects tests by name.
+# Backups, accidents, certificates, datastores and upgrades. ARGS selects tests by name.
 
 LIFECYCLE_PACKAGES := attr pebble postgresql-15 restic xfsprogs
 
 .PHONY: lifecycle
-lifecycle: $(SUITE_PREREQUISITE) build-setup $(REFERENCE_CONTROL_PLANE) | suite-setup
+lifecycle: $(SUITE_PREREQUISITE) build-setup $(REFERENCE)/etcd | suite-setup
 	@.ci/packages $(TEST_PACKAGES) $(LIFECYCLE_PACKAGES)
 	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
 	@.ci/tools garage minio
