@@ -14,6 +14,7 @@ mod util;
 
 use std::{io::IsTerminal, process::ExitCode};
 
+use nix::sys::signal::{SigHandler, Signal, signal};
 use tracing_subscriber::{
     filter::{LevelFilter, ParseError, Targets},
     layer::SubscriberExt,
@@ -41,6 +42,7 @@ fn main() -> ExitCode {
     if args.next().is_some_and(|arg| arg == "shim") {
         return node::shim::main(args);
     }
+    reset_sigchld();
     if let Some(program) = envtest::Program::from_command_line() {
         let program = program.unwrap_or_else(|error| error.exit());
         start_logging(program.log_level());
@@ -58,6 +60,13 @@ fn main() -> ExitCode {
         hide_secrets::hide(secret);
     }
     exit_code(run(command))
+}
+
+/// An ignored SIGCHLD is inherited across execve. The kernel then reaps children itself, and waiting for one fails.
+fn reset_sigchld() {
+    // SAFETY: the default disposition runs no handler code, and no handler has been installed yet.
+    // The call fails only for an invalid signal.
+    let _ = unsafe { signal(Signal::SIGCHLD, SigHandler::SigDfl) };
 }
 
 /// Prints the error, if any.
