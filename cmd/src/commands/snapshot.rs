@@ -32,6 +32,12 @@ use crate::{
 const EXTENSION: &str = "snapshot";
 /// The time in the names of scheduled snapshots.
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+/// Follows the advice to start a restored server.
+pub const SERVICE_HINT: &str =
+    "to run it as a service:  systemctl start minik8s, or on a new machine `minik8s install server` with those flags";
+/// The old servers look for a restored one only at the addresses of their members.
+pub const NEW_ADDRESS_HINT: &str = "if this server replaces the cluster at a new address, run `minik8s server reset \
+    --join URL` on each old server before it starts: otherwise they can form a second, writable cluster";
 
 pub async fn run(action: SnapshotAction) -> Result<()> {
     match action {
@@ -99,6 +105,8 @@ fn restore_into(data_dir: &Path, snapshot: &apiserver::Snapshot, mode: RestoreMo
     Restore::prepare(data_dir, snapshot, mode)?.commit()?;
     let server = format!("minik8s server --node --data-dir {}", data_dir.display());
     println!("start the server with its previous flags, for example:  {server}");
+    println!("{SERVICE_HINT}");
+    println!("{NEW_ADDRESS_HINT}");
     Ok(())
 }
 

@@ -98,7 +98,11 @@ pub async fn remove(server: RunningServer, target: String) -> Result<()> {
             "node {node} has the same address. If it was the server's embedded node, it has stopped too; \
              delete it with:  kubectl delete node {node}"
         );
-        println!("if it had local volumes, run this instead:  minik8s backup restore --volumes --map-node {node}=NODE");
+        println!(
+            "if its machine is gone and had local volumes, run this instead:  \
+             minik8s backup restore --volumes --map-node {node}=NODE"
+        );
+        println!("if its machine is to rejoin, run neither: `minik8s server reset` there keeps its node and volumes");
     }
     Ok(())
 }

@@ -76,6 +76,7 @@ async fn recover(data_dir: &Path, force: bool) -> Result<()> {
     }
     println!("backup of the old store: {}", recovered.previous_dir.display());
     let server = if node::uninstall::run_dir(data_dir)?.is_some() { SERVER_WITH_NODE } else { "minik8s server" };
-    println!("start it with:  {server} --data-dir {}", data_dir.display());
+    println!("start its service, for example:  systemctl start minik8s");
+    println!("without a service, start it with:  {server} --data-dir {}", data_dir.display());
     Ok(())
 }

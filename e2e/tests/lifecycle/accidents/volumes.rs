@@ -47,7 +47,7 @@ fn only_the_cluster_that_a_node_is_connected_to_overwrites_its_volumes() -> Resu
     let health = ["get", "--raw", "/api/v1/nodes/a/proxy/healthz"];
     cluster.wait("connected node", seconds(60), || cluster.kubectl(&health).map(Some))?;
     let output = backup(&cluster, &cluster.server_host, "m", OVERWRITE)?;
-    ensure!(output.contains("discarding its current data"), "{output}");
+    ensure!(output.contains("trying to replace its data"), "{output}");
     assert_eq!(fs::read_to_string(&file)?, "monday");
     let kept = output.split(' ').find(|word| word.contains(".replaced/")).context("the previous data is not named")?;
     assert_eq!(fs::read_to_string(format!("{kept}/file"))?, "friday");

@@ -12,7 +12,7 @@ use super::{
     volumes::IDLE,
 };
 
-const OVERWRITE_WARNING: &str = "discarding its current data";
+const OVERWRITE_WARNING: &str = "trying to replace its data";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Job {
@@ -128,7 +128,7 @@ impl Operator {
                 self.unchecked.push(RestorePoint { source, ledger, ca_epoch });
             }
             Job::Overwrite => {
-                ensure!(outcome.output.contains(OVERWRITE_WARNING), "the restore did not say what it discards");
+                ensure!(outcome.output.contains(OVERWRITE_WARNING), "the restore did not say what it replaces");
                 self.is_idle_overwritten = true;
             }
             Job::RotateCa => self.adopt_new_ca(server)?,

@@ -21,7 +21,10 @@ use crate::{
             entries,
             manifest::{SNAPSHOT_FILE, SavedVolume},
         },
-        snapshot::restore::{Restore, keys},
+        snapshot::{
+            NEW_ADDRESS_HINT, SERVICE_HINT,
+            restore::{Restore, keys},
+        },
     },
     util::progress::Progress,
 };
@@ -61,6 +64,8 @@ impl Target {
         }
         restore.commit()?;
         println!("start the server with its previous flags");
+        println!("{SERVICE_HINT}");
+        println!("{NEW_ADDRESS_HINT}");
         println!("if volumes were lost or deleted too, then run:  minik8s backup restore {} --volumes", source.id);
         Ok(())
     }
@@ -86,11 +91,13 @@ impl Target {
 
         let node_flags = own_node.map(|node| format!(" --node --node-name {node}")).unwrap_or_default();
         println!("start the server with its previous flags:  minik8s server{node_flags} --data-dir {data_dir}");
+        println!("{SERVICE_HINT}");
+        println!("{NEW_ADDRESS_HINT}");
         println!("for 24 hours, new machines can join under the old agents' names:  minik8s token create");
         if !other_nodes.is_empty() {
             println!("then join the nodes that had volumes: {}", Vec::from_iter(other_nodes).join(", "));
             println!("(if one of them ran in this server, start the server with --node --node-name NAME)");
-            println!("and run, with the same flags as now:  minik8s backup restore {} --volumes", source.id);
+            println!("once they are Ready, run with the same flags:  minik8s backup restore {} --volumes", source.id);
         }
         let advice = format!("start the server, then run `minik8s backup restore {} --volumes`", source.id);
         report_with_advice(&errors, "volumes", &advice)

@@ -130,7 +130,7 @@ impl Restorer {
         }
         let reader = self.source.reader_of(target)?;
         if status.exists {
-            println!("{target}: discarding its current data on node {node} for that of backup {}", self.source.id);
+            println!("{target}: trying to replace its data on node {node} with that of backup {}", self.source.id);
         }
         let summary = client.restore(reader, target, status).await?;
         print_restored(target);
