@@ -71,8 +71,13 @@ fn three_servers_upgrade_and_roll_back_while_pods_run() -> Result<()> {
     cluster.binary = previous;
     run(&cluster, "$M snapshot restore --in-place --data-dir m m/snapshots/pre-upgrade/*.snapshot")?;
     cluster.start_server()?;
+    let set_store_aside = if run(&cluster, "$M server reset --help").is_ok() {
+        format!("$M server reset --data-dir $PWD --join https://{}:6443", cluster.server_host.address)
+    } else {
+        "mv store store.upgraded".to_owned()
+    };
     for server in &mut others {
-        run(&cluster, &format!("cd {}; mv store store.upgraded", server.name))?;
+        run(&cluster, &format!("cd {}; {set_store_aside}", server.name))?;
         server.start(&cluster)?;
         let secrets = server.get_raw(&cluster, "/api/v1/namespaces/default/secrets")?;
         ensure!(secrets.contains("\"dmFsdWU=\"") && !secrets.contains("\"after\""), "{secrets}");
