@@ -6,13 +6,14 @@ use std::{
     fs, io,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
-    sync::Once,
+    sync::{Arc, Once},
 };
 
 use k8s_openapi::api::core::v1::Pod;
 use nix::mount::{MsFlags, mount};
+use parking_lot::Mutex;
 
-use crate::{Config, host::mounts};
+use crate::{Config, host::mounts, volumes::kubelet_layout::Layout};
 
 /// Longest name that the API allows, and that a file system takes.
 const MAX_COMPONENT_LEN: usize = 253;
@@ -44,7 +45,9 @@ pub fn create_private_dir(path: &Path) -> io::Result<()> {
 
 /// The well-known kubelet root directory.
 const KUBELET_DIR: &str = "/var/lib/kubelet";
-/// Its expected subdirectories.
+/// Where drivers and backup tools find the volumes of pods.
+pub const PODS_DIR: &str = "/var/lib/kubelet/pods";
+/// The expected subdirectories of the kubelet directory.
 const KUBELET_SUBDIRS: [&str; 6] =
     ["device-plugins", "plugins", "plugins_registry", "pod-resources", "pods", "seccomp"];
 /// The well-known pod log directory.
@@ -62,6 +65,8 @@ pub struct KubeletDirs {
     agent_dir: PathBuf,
     /// Where the host gets a symlink to the node's kubelet directory. Only a running agent makes one.
     host_link: Option<PathBuf>,
+    /// What [`PODS_DIR`] shows. Shared by all values that derive from one [`Paths`].
+    pub(crate) layout: Arc<Mutex<Layout>>,
 }
 
 impl KubeletDirs {
@@ -88,6 +93,8 @@ impl KubeletDirs {
         }
         let node_dir = self.resolve(Path::new(KUBELET_DIR));
         KUBELET_SUBDIRS.iter().try_for_each(|part| fs::create_dir_all(node_dir.join(part)))?;
+        // A second, concurrent bind mount would hide the volumes that are mounted on the first.
+        let _layout = self.layout.lock();
         // On a shared mount, a bind mount would be a peer of it, and every driver's mount would appear twice.
         if !mounts::is_mounted(&node_dir) && mounts::unshared_mount_of(&node_dir)?.is_some() {
             let none = None::<&str>;
@@ -130,11 +137,17 @@ pub struct Paths {
     agent_dir: PathBuf,
     local_storage_path: Option<PathBuf>,
     kubelet_link: Option<PathBuf>,
+    layout: Arc<Mutex<Layout>>,
 }
 
 impl Paths {
     pub fn new(data_dir: &Path) -> Paths {
-        Paths { agent_dir: data_dir.join("agent"), local_storage_path: None, kubelet_link: None }
+        Paths {
+            agent_dir: data_dir.join("agent"),
+            local_storage_path: None,
+            kubelet_link: None,
+            layout: Arc::default(),
+        }
     }
 
     /// The paths of a running agent, which also creates files outside its data directory.
@@ -166,7 +179,11 @@ impl Paths {
     }
 
     pub fn kubelet(&self) -> KubeletDirs {
-        KubeletDirs { agent_dir: self.agent_dir.clone(), host_link: self.kubelet_link.clone() }
+        KubeletDirs {
+            agent_dir: self.agent_dir.clone(),
+            host_link: self.kubelet_link.clone(),
+            layout: Arc::clone(&self.layout),
+        }
     }
 
     /// The default static pod manifest directory.
@@ -254,7 +271,7 @@ mod tests {
         let (root, none) = (tmp.path().canonicalize().expect("canonical path"), None::<&str>);
         mount(Some("tmpfs"), &root, Some("tmpfs"), MsFlags::empty(), none).expect("mounted");
         mount(none, &root, none, MsFlags::MS_SHARED, none).expect("shared");
-        let kubelet = KubeletDirs { agent_dir: root.join("agent"), host_link: None };
+        let kubelet = Paths::new(&root).kubelet();
         let created = kubelet.ensure_node_dir(Path::new(KUBELET_DIR));
         let is_mounted = mounts::is_mounted(&kubelet.resolve(Path::new(KUBELET_DIR)));
         mounts::unmount_below(&root).expect("unmounted");
@@ -267,7 +284,7 @@ mod tests {
         let tmp = tempfile::tempdir().expect("a directory");
         let root = tmp.path().canonicalize().expect("canonical path");
         let (on_host, in_driver, none) = (root.join("kubelet"), root.join("driver"), None::<&str>);
-        let kubelet = KubeletDirs { agent_dir: root.join("data/agent"), host_link: Some(on_host.clone()) };
+        let kubelet = KubeletDirs { host_link: Some(on_host.clone()), ..Paths::new(&root.join("data")).kubelet() };
         kubelet.ensure_node_dir(Path::new(KUBELET_DIR)).expect("shared");
         fs::create_dir(&in_driver).expect("created");
         let node_dir = kubelet.resolve(Path::new(KUBELET_DIR));

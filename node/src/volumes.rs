@@ -7,6 +7,7 @@
 //! - `persistent`, `block_device`: bound claims, and filesystems on local devices
 //! - [`local`], `local_provisioner`, `storage_path`: local PersistentVolumes
 //! - `nfs`, `mount_options`: NFS mounts and `mountOptions`
+//! - `kubelet_layout`: shows the volumes in `/var/lib/kubelet/pods`
 //! - `stats`: volume usage
 //! - [`backup`]: captures and restores local volumes
 //!
@@ -16,6 +17,7 @@ pub mod atomic_writer;
 pub mod backup;
 mod block_device;
 mod empty_dir;
+pub(crate) mod kubelet_layout;
 pub mod local;
 pub(crate) mod local_provisioner;
 mod mount_options;
@@ -118,6 +120,7 @@ pub fn prepare(pod_dir: &Path, pod: &Pod, sources: &Sources) -> Result<PreparedV
             Err(error) => first_error = first_error.or(Some(error)),
         }
     }
+    kubelet_layout::update(pod_dir, pod, sources, &out);
     first_error.map_or(Ok(out), Err)
 }
 
@@ -303,9 +306,14 @@ pub fn mounts(
             (_, Some(path)) if !path.is_empty() => Some((path.clone(), path)),
             _ => None,
         };
+        let access = access(volume, mount_spec);
         let propagation = match mount_spec.mount_propagation.as_deref() {
             Some("HostToContainer") => Propagation::HostToContainer,
             Some("Bidirectional") => Propagation::Bidirectional,
+            // The kubelet's emptyDirs are plain directories, so tools expect to see new ones without propagation.
+            _ if kubelet_layout::shows_pods(&volume.path) && access != Access::RecursiveRead => {
+                Propagation::HostToContainer
+            }
             Some(_) | None => Propagation::None,
         };
         let host_path = match resolved_sub_path {
@@ -336,12 +344,7 @@ pub fn mounts(
                 pin
             }
         };
-        out.push(Mount {
-            host_path,
-            container_path: PathBuf::from(&mount_spec.mount_path),
-            access: access(volume, mount_spec),
-            propagation,
-        });
+        out.push(Mount { host_path, container_path: PathBuf::from(&mount_spec.mount_path), access, propagation });
     }
     Ok(out)
 }

@@ -12,13 +12,24 @@ use rustix::{
     mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree},
 };
 
-/// A recursive bind mount that has no mount point yet. Dropping it unmounts it.
+/// A bind mount that has no mount point yet. Dropping it unmounts it.
 pub struct DetachedMount(OwnedFd);
 
 impl DetachedMount {
+    /// Includes the mounts below `source`.
     pub fn of(source: &Path) -> io::Result<DetachedMount> {
         let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
         Ok(DetachedMount(open_tree(CWD, source, flags)?))
+    }
+
+    pub fn without_submounts(source: &Path) -> io::Result<DetachedMount> {
+        Ok(DetachedMount(open_tree(CWD, source, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC)?))
+    }
+
+    /// Ends the propagation of mounts and unmounts to and from the source.
+    pub fn make_private(&self) -> io::Result<()> {
+        let attr = libc::mount_attr { attr_set: 0, attr_clr: 0, propagation: libc::MS_PRIVATE, userns_fd: 0 };
+        Ok(self.mount_setattr(attr, 0)?)
     }
 
     /// Gives files the same owners inside `user_namespace` as they have on disk. Submounts are not affected.
@@ -45,7 +56,10 @@ impl DetachedMount {
 
     fn set_attribute(&self, attr_set: u64, flags: libc::c_int, user_namespace: Option<BorrowedFd>) -> nix::Result<()> {
         let userns_fd = user_namespace.map_or(0, |fd| fd.as_raw_fd() as u64);
-        let attr = libc::mount_attr { attr_set, attr_clr: 0, propagation: 0, userns_fd };
+        self.mount_setattr(libc::mount_attr { attr_set, attr_clr: 0, propagation: 0, userns_fd }, flags)
+    }
+
+    fn mount_setattr(&self, attr: libc::mount_attr, flags: libc::c_int) -> nix::Result<()> {
         let (fd, flags) = (self.0.as_raw_fd(), flags | libc::AT_EMPTY_PATH);
         // SAFETY: the kernel only reads the terminated path and `attr`, whose size is passed.
         let result =

@@ -29,7 +29,7 @@ use utils::{AtomicFile, Backoff, with_causes};
 
 use crate::{
     host::mounts,
-    paths::{KubeletDirs, component},
+    paths::{KubeletDirs, PODS_DIR, component},
     plugins::{
         grpc::GrpcClient,
         messages::csi::{
@@ -45,6 +45,7 @@ use crate::{
         token_request::token,
     },
     util::fs_tree,
+    volumes::kubelet_layout,
 };
 
 pub use drivers::{Driver, Drivers};
@@ -89,7 +90,6 @@ struct VolumeRecord {
 }
 
 const RECORD_FILE: &str = "vol_data.json";
-const PODS_DIR: &str = "/var/lib/kubelet/pods";
 
 /// Returns a pod's CSI volume directory, as drivers see it.
 fn volumes_dir(pod_uid: &str) -> String {
@@ -101,6 +101,11 @@ pub fn mount_point(kubelet: &KubeletDirs, pod: &Pod, name: &str) -> Result<PathB
     let (uid, name) = (component(object::uid(pod)), component(name));
     let (uid, name) = (uid.map_err(|error| error.to_string())?, name.map_err(|error| error.to_string())?);
     Ok(kubelet.resolve(Path::new(&format!("{}/{name}/mount", volumes_dir(uid)))))
+}
+
+/// Whether a driver has mounted, or may be mounting, a volume at `mount_point`.
+pub fn is_driver_target(mount_point: &Path) -> bool {
+    mount_point.with_file_name(RECORD_FILE).is_file()
 }
 
 impl CsiVolume {
@@ -471,11 +476,18 @@ async fn update_claim_capacity(client: &Client, volume: &CsiVolume) -> Result<()
     patched.map(drop).map_err(|error| with_causes(&error))
 }
 
-/// Unpublishes a pod's volumes, and unstages those that no other pod uses. Idempotent.
+/// Unpublishes a pod's volumes, unstages those that no other pod uses, and removes the pod from the kubelet directory.
+/// Idempotent.
 pub async fn release(drivers: &Drivers, pod_uid: &str) -> Result<(), String> {
     // The same directory, as the driver sees it and where it is on this node.
     let driver_dir = volumes_dir(component(pod_uid).map_err(|error| error.to_string())?);
     let local_dir = drivers.kubelet.resolve(Path::new(&driver_dir));
+    let kubelet = drivers.kubelet.clone();
+    let uid = pod_uid.to_owned();
+    let removed = tokio::task::spawn_blocking(move || kubelet_layout::remove(&kubelet, &uid)).await;
+    removed
+        .unwrap_or_else(|panic| Err(panic.into()))
+        .map_err(|error| format!("unmount the pod's volumes in {PODS_DIR}: {error}"))?;
     for dir in children(&local_dir) {
         let Some(record) = read_record(&dir) else { continue };
         let _guard = drivers.volume_locks.acquire(&record.volume_handle).await;
@@ -521,7 +533,8 @@ async fn release_one(drivers: &Drivers, driver_dir: &str, dir: &Path, record: &V
     removed.map_err(|error| format!("remove {}: {error}", dir.display()))
 }
 
-fn children(dir: &Path) -> Vec<PathBuf> {
+/// Lists a directory. A missing or unreadable one has no entries.
+pub(crate) fn children(dir: &Path) -> Vec<PathBuf> {
     fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
 }
 

@@ -1,0 +1,224 @@
+//! Shows each pod's volumes where the kubelet has them, at `/var/lib/kubelet/pods/UID/volumes/PLUGIN/NAME`.
+//!
+//! They are bind mounts, because a tool that mounts only that directory cannot follow a symlink out of it. None is made
+//! until a pod mounts the directory, so the pods of other nodes do not pay for them.
+//!
+//! Invariant: no container's own volume depends on these mounts, and they are removed only by `umount` and `rmdir`.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    thread,
+};
+
+use api::well_known::LOCAL_PROVISIONER;
+use client::object;
+use k8s_openapi::api::core::v1::{Pod, Volume};
+use nix::{
+    errno::Errno,
+    mount::{MntFlags, umount2},
+};
+use shared::storage::{claim_of, is_block};
+
+use super::PreparedVolumes;
+use crate::{
+    host::{detached_mount::DetachedMount, mounts},
+    paths::{KubeletDirs, PODS_DIR, component},
+    plugins::csi::{self, children},
+    podenv::env::Sources,
+    runtime::Access,
+};
+
+const CSI: &str = "kubernetes.io~csi";
+const EMPTY_DIR: &str = "kubernetes.io~empty-dir";
+const NFS: &str = "kubernetes.io~nfs";
+/// The kubelet's mode. Pods may write setuid binaries to their volumes, so host users get no access.
+const POD_DIR_MODE: u32 = 0o750;
+
+/// The prepared volumes of a node. A restarted agent fills it again when it refreshes the volumes of its pods.
+#[derive(Debug, Default)]
+pub struct Layout {
+    /// Whether a pod has mounted the directory since the agent started.
+    is_active: bool,
+    /// By pod UID. Directories and mounts are made only under the lock, and only for a pod that is listed here.
+    pods: BTreeMap<String, Vec<Entry>>,
+}
+
+#[derive(Clone, Debug)]
+struct Entry {
+    plugin: &'static str,
+    name: String,
+    source: PathBuf,
+    is_read_only: bool,
+}
+
+/// Whether a resolved `hostPath` is a node's kubelet directory, or the `pods` in it.
+pub fn shows_pods(host_path: &Path) -> bool {
+    host_path.ends_with("agent/kubelet") || host_path.ends_with("agent/kubelet/pods")
+}
+
+/// Records a pod's volumes, and shows them if any pod can see them. Failures are logged: the pod runs regardless.
+pub fn update(pod_dir: &Path, pod: &Pod, sources: &Sources, prepared: &PreparedVolumes) {
+    let kubelet = &sources.node.kubelet;
+    let Ok(uid) = component(object::uid(pod)) else { return };
+    let entries = entries(pod, sources, prepared);
+    let is_reader = prepared.values().any(|volume| shows_pods(&volume.path));
+    if is_reader && let Err(error) = kubelet.ensure_node_dir(Path::new(PODS_DIR)) {
+        tracing::warn!(%error, "failed to create {PODS_DIR}");
+    }
+    let mut layout = kubelet.layout.lock();
+    layout.pods.insert(uid.to_owned(), entries.clone());
+    if layout.is_active {
+        drop(layout);
+        show(kubelet, uid, &entries);
+    } else if is_reader {
+        layout.is_active = true;
+        let pods = layout.pods.clone();
+        drop(layout);
+        remove_orphans(kubelet, pod_dir);
+        show_all(kubelet, pods);
+    }
+}
+
+/// Unmounts what [`update`] has mounted for a pod, also under an earlier agent. Leaves the volumes of CSI drivers.
+pub fn remove(kubelet: &KubeletDirs, uid: &str) -> io::Result<()> {
+    kubelet.layout.lock().pods.remove(uid);
+    let dir = kubelet.resolve(Path::new(PODS_DIR)).join(component(uid).map_err(io::Error::other)?);
+    for plugin_dir in children(&dir.join("volumes")) {
+        for volume_dir in children(&plugin_dir) {
+            let Some(target) = mount_point(&volume_dir) else { continue };
+            loop {
+                match umount2(&target, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
+                    Ok(()) => {}
+                    Err(Errno::EINVAL | Errno::ENOENT | Errno::ENOTDIR) => break,
+                    Err(errno) => return Err(errno.into()),
+                }
+            }
+            // A directory that is not empty holds the files of another program, and stays.
+            let _ = fs::remove_dir(target);
+            let _ = fs::remove_dir(volume_dir);
+        }
+        let _ = fs::remove_dir(plugin_dir);
+    }
+    let _ = fs::remove_dir(dir.join("volumes"));
+    let _ = fs::remove_dir(dir);
+    Ok(())
+}
+
+/// Removes the pods that have no directory beside `pod_dir`, such as those that an earlier release has deleted.
+fn remove_orphans(kubelet: &KubeletDirs, pod_dir: &Path) {
+    for dir in children(&kubelet.resolve(Path::new(PODS_DIR))) {
+        let uid = dir.file_name().unwrap_or_default().to_string_lossy();
+        if !pod_dir.with_file_name(&*uid).exists()
+            && let Err(error) = remove(kubelet, &uid)
+        {
+            tracing::warn!(pod = %uid, %error, "failed to remove a deleted pod from {PODS_DIR}");
+        }
+    }
+}
+
+fn show_all(kubelet: &KubeletDirs, pods: BTreeMap<String, Vec<Entry>>) {
+    for (uid, entries) in pods {
+        let (remote, local): (Vec<Entry>, Vec<Entry>) = entries.into_iter().partition(|entry| entry.plugin == NFS);
+        show(kubelet, &uid, &local);
+        if remote.is_empty() {
+            continue;
+        }
+        // One pod's dead NFS server must not block the start of another pod.
+        let kubelet = kubelet.clone();
+        if let Err(error) = thread::Builder::new().spawn(move || show(&kubelet, &uid, &remote)) {
+            tracing::warn!(%error, "failed to show NFS volumes in {PODS_DIR}");
+        }
+    }
+}
+
+fn show(kubelet: &KubeletDirs, uid: &str, entries: &[Entry]) {
+    if let Err(error) = mount_entries(kubelet, uid, entries) {
+        tracing::warn!(pod = uid, %error, "failed to show the pod's volumes in {PODS_DIR}");
+    }
+}
+
+fn mount_entries(kubelet: &KubeletDirs, uid: &str, entries: &[Entry]) -> io::Result<()> {
+    let dir = kubelet.resolve(Path::new(PODS_DIR)).canonicalize()?.join(uid);
+    unless_removed(kubelet, uid, || {
+        fs::create_dir_all(dir.join("volumes"))?;
+        fs::set_permissions(&dir, fs::Permissions::from_mode(POD_DIR_MODE))
+    })?;
+    for entry in entries {
+        let target = mount_point(&dir.join("volumes").join(entry.plugin).join(&entry.name));
+        let Some(target) = target.filter(|target| !mounts::is_mounted(target)) else { continue };
+        // Not under the lock, because the source may hang.
+        let mount = DetachedMount::without_submounts(&entry.source)?;
+        // KubeVirt passes disks to a pod by mounting them in its emptyDir. Any other volume may hold mounts of the
+        // host, which our unmount must not reach.
+        if entry.plugin != EMPTY_DIR {
+            mount.make_private()?;
+        }
+        if entry.is_read_only {
+            mount.make_read_only()?;
+        }
+        unless_removed(kubelet, uid, || {
+            if mounts::is_mounted(&target) {
+                return Ok(());
+            }
+            fs::create_dir_all(&target)?;
+            // A backup tool would take an empty directory for an empty volume.
+            mount.attach(&target).inspect_err(|_| drop(fs::remove_dir(&target)))
+        })?;
+    }
+    Ok(())
+}
+
+fn unless_removed(kubelet: &KubeletDirs, uid: &str, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    let layout = kubelet.layout.lock();
+    if layout.pods.contains_key(uid) { change() } else { Ok(()) }
+}
+
+/// Returns the mount point for `PLUGIN/NAME`, unless it belongs to a CSI driver.
+fn mount_point(volume_dir: &Path) -> Option<PathBuf> {
+    if !volume_dir.parent()?.ends_with(CSI) {
+        return Some(volume_dir.to_owned());
+    }
+    Some(volume_dir.join("mount")).filter(|target| !csi::is_driver_target(target))
+}
+
+fn entries(pod: &Pod, sources: &Sources, prepared: &PreparedVolumes) -> Vec<Entry> {
+    let entry = |volume: &Volume| {
+        let prepared = prepared.get(&volume.name)?;
+        let (plugin, name) = plugin_and_name(pod, volume, sources)?;
+        let name = component(name).ok()?.to_owned();
+        Some(Entry { plugin, name, source: prepared.path.clone(), is_read_only: prepared.access == Access::Projected })
+    };
+    pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter_map(entry).collect()
+}
+
+/// Returns `None` for the volumes of CSI drivers, which are in place already, and for those that the kubelet does not
+/// have in `volumes` either: host paths, images and raw block devices.
+fn plugin_and_name<'a>(pod: &Pod, volume: &'a Volume, sources: &'a Sources) -> Option<(&'static str, &'a str)> {
+    if let Some(claim) = claim_of(pod, volume) {
+        let bound = &*sources.bound_claims.get(&claim)?.as_ref().ok()?.volume;
+        let plugin = match bound.spec.as_ref()? {
+            _ if is_block(bound) => return None,
+            spec if spec.csi.as_ref().is_some_and(|csi| csi.driver == LOCAL_PROVISIONER) => CSI,
+            spec if spec.local.is_some() => "kubernetes.io~local-volume",
+            spec if spec.nfs.is_some() => NFS,
+            _ => return None,
+        };
+        return Some((plugin, object::name(bound)));
+    }
+    let plugin = match volume {
+        Volume { empty_dir: Some(_), .. } => EMPTY_DIR,
+        Volume { config_map: Some(_), .. } => "kubernetes.io~configmap",
+        Volume { secret: Some(_), .. } => "kubernetes.io~secret",
+        Volume { downward_api: Some(_), .. } => "kubernetes.io~downward-api",
+        Volume { projected: Some(_), .. } => "kubernetes.io~projected",
+        Volume { nfs: Some(_), .. } => NFS,
+        _ => return None,
+    };
+    Some((plugin, &volume.name))
+}

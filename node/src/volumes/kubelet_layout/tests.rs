@@ -1,0 +1,120 @@
+use std::sync::Arc;
+
+use nix::mount::{MsFlags, mount};
+use serde_json::{Value, from_value, json};
+use tempfile::TempDir;
+
+use super::*;
+use crate::{
+    paths::Paths,
+    podenv::env::BoundClaim,
+    uninstall,
+    volumes::{self, mount_filesystem},
+};
+
+const CLAIM_FILE: &str = "owner/volumes/kubernetes.io~local-volume/pv/file";
+
+/// A node on a shared mount, as under systemd. Its pod `owner` has a claim in `disk`, outside the data directory.
+struct Node {
+    root: PathBuf,
+    sources: Sources,
+    _dir: TempDir,
+}
+
+impl Node {
+    fn new() -> Node {
+        let dir = tempfile::tempdir().expect("a directory");
+        let root = dir.path().canonicalize().expect("canonical path");
+        mount_filesystem("tmpfs", &root, "").expect("mounted");
+        mount(None::<&str>, &root, None::<&str>, MsFlags::MS_SHARED, None::<&str>).expect("shared");
+        fs::create_dir_all(root.join("disk/nested")).expect("created");
+        fs::write(root.join("disk/file"), "data").expect("written");
+        let volume = json!({"metadata": {"name": "pv"}, "spec": {"local": {"path": root.join("disk")}}});
+        let bound = BoundClaim { claim: Arc::default(), volume: Arc::new(from_value(volume).expect("a volume")) };
+        let sources = Sources { bound_claims: [("claim".to_owned(), Ok(bound))].into(), ..Sources::default() };
+        let mut node = Node { root, sources, _dir: dir };
+        node.restart();
+        let volumes = json!([
+            {"name": "data", "persistentVolumeClaim": {"claimName": "claim"}},
+            {"name": "scratch", "emptyDir": {}},
+            {"name": "about", "downwardAPI": {}},
+        ]);
+        node.prepare("owner", &volumes);
+        node
+    }
+
+    fn restart(&mut self) {
+        self.sources.node.kubelet = Paths::new(&self.root.join("data")).kubelet();
+    }
+
+    fn prepare(&self, uid: &str, volumes: &Value) {
+        let pod = from_value(json!({"metadata": {"uid": uid}, "spec": {"volumes": volumes}})).expect("a pod");
+        let dir = self.root.join("data/agent/pods").join(uid);
+        fs::create_dir_all(&dir).expect("created");
+        volumes::prepare(&dir, &pod, &self.sources).expect("prepared");
+    }
+
+    fn prepare_reader(&self) {
+        self.prepare("reader", &json!([{"name": "pods", "hostPath": {"path": PODS_DIR}}]));
+    }
+
+    fn shown(&self, path: &str) -> PathBuf {
+        self.root.join("data/agent/kubelet/pods").join(path)
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        let _ = mounts::unmount_below(&self.root);
+    }
+}
+
+#[test]
+fn shows_all_pods_once_one_mounts_the_directory() {
+    let node = Node::new();
+    assert!(!node.shown("").exists());
+    node.prepare_reader();
+    node.prepare("later", &json!([]));
+    assert!(node.shown("later/volumes").is_dir());
+    assert_eq!(fs::read_to_string(node.shown(CLAIM_FILE)).expect("read"), "data");
+    let written = fs::write(node.shown("owner/volumes/kubernetes.io~downward-api/about/file"), "");
+    assert_eq!(written.map_err(|error| error.kind()), Err(io::ErrorKind::ReadOnlyFilesystem));
+    let disk = node.shown("owner/volumes/kubernetes.io~empty-dir/scratch/disk");
+    fs::create_dir(&disk).expect("created");
+    mount_filesystem("tmpfs", &disk, "").expect("mounted");
+    assert!(mounts::is_mounted(&node.root.join("data/agent/pods/owner/volumes/scratch/disk")));
+}
+
+#[test]
+fn no_cleanup_reaches_the_claim() {
+    let cleanups: [fn(&Node); 3] = [
+        |node| remove(&node.sources.node.kubelet, "owner").expect("removed"),
+        |node| uninstall::remove_files(&node.root.join("data")).expect("uninstalled"),
+        |node| {
+            // All that an earlier release does for a deleted pod.
+            volumes::remove(&node.root.join("data/agent/pods/owner")).expect("removed");
+            node.prepare_reader();
+        },
+    ];
+    for (index, cleanup) in cleanups.into_iter().enumerate() {
+        let mut node = Node::new();
+        node.prepare_reader();
+        assert!(node.shown(CLAIM_FILE).exists());
+        mount_filesystem("tmpfs", &node.root.join("disk/nested"), "").expect("mounted");
+        node.restart();
+        cleanup(&node);
+        assert!(!node.shown("owner").exists(), "{index}");
+        assert!(node.root.join("disk/file").exists() && mounts::is_mounted(&node.root.join("disk/nested")), "{index}");
+    }
+}
+
+#[test]
+fn leaves_the_mount_of_a_csi_driver() {
+    let node = Node::new();
+    let target = node.shown("owner/volumes/kubernetes.io~csi/other/mount");
+    fs::create_dir_all(&target).expect("created");
+    fs::write(target.with_file_name("vol_data.json"), "").expect("written");
+    mount_filesystem("tmpfs", &target, "").expect("mounted");
+    remove(&node.sources.node.kubelet, "owner").expect("removed");
+    assert!(mounts::is_mounted(&target));
+}
