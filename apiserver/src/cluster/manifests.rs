@@ -2,22 +2,25 @@
 //!
 //! Nothing is pruned, so moving a file by mistake loses nothing.
 
+mod scan;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
+    fs,
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 use api::{
     json::{non_empty_str, str_field},
     meta,
 };
-use input::{MANIFEST_EXTENSIONS, Node, SkippedFiles};
+use input::{Node, SkippedFiles};
 use kinds::managed_fields::{Force, Operation};
 use serde_json::Value;
 
+use self::scan::{FileStamp, Scan};
 use crate::{
     app::App,
     crd_watch,
@@ -30,8 +33,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A hundred times the object size limit.
 const MAX_FILE_BYTES: u64 = 150 << 20;
-/// `<file>.skip` disables `<file>`.
-const SKIP_EXTENSION: &str = "skip";
 /// The field manager.
 const MANAGER: &str = "minik8s-manifests";
 
@@ -39,37 +40,31 @@ pub fn dir(data_dir: &Path) -> PathBuf {
     data_dir.join("manifests")
 }
 
-/// Modification time and size, to detect changes.
-type FileStamp = (Option<SystemTime>, u64);
-
 /// Applies manifests until shutdown.
 pub async fn run(app: Arc<App>) {
     let dir = dir(&app.cluster.data_dir);
+    // Not fatal: it may be a link to a disk that is mounted later.
     if let Err(error) = fs::create_dir_all(&dir) {
         tracing::warn!(dir = %dir.display(), %error, "failed to create the manifests directory");
-        return;
     }
     let mut progress: BTreeMap<PathBuf, Progress> = BTreeMap::new();
     let (mut previous_errors, mut logged) = (BTreeSet::new(), BTreeSet::new());
     let mut skipped = SkippedFiles::default();
     loop {
         let mut errors: BTreeSet<String> = BTreeSet::new();
-        let mut other_files = BTreeSet::new();
-        match find(&dir, &mut other_files) {
-            Ok(found) => {
-                for file in skipped.update(other_files) {
-                    tracing::warn!(file = %file.display(), "skipping manifest: its extension is not .yaml, .yml or .json");
-                }
-                progress.retain(|path, progress| found.get(path) == Some(&progress.stamp));
-                for (path, stamp) in found {
-                    let progress = progress
-                        .entry(path.clone())
-                        .or_insert_with(|| Progress { stamp, applied_indexes: Some(BTreeSet::new()) });
-                    let failures = apply(&app, &path, progress).await;
-                    errors.extend(failures.into_iter().map(|message| format!("{}: {message}", path.display())));
-                }
-            }
-            Err(error) => drop(errors.insert(format!("{}: {error}", dir.display()))),
+        let root = dir.clone();
+        // A link may lead to a large tree or a slow file system.
+        let Ok(scan) = tokio::task::spawn_blocking(move || Scan::of(&root)).await else { return };
+        for file in skipped.update(scan.skipped.keys().cloned().collect()) {
+            tracing::warn!(file = %file.display(), "skipping manifest: {}", scan.skipped[&file]);
+        }
+        progress.retain(|path, progress| scan.found.get(path) == Some(&progress.stamp));
+        for (path, stamp) in scan.found {
+            let progress = progress
+                .entry(path.clone())
+                .or_insert_with(|| Progress { stamp, applied_indexes: Some(BTreeSet::new()) });
+            let failures = apply(&app, &path, progress).await;
+            errors.extend(failures.into_iter().map(|message| format!("{}: {message}", path.display())));
         }
         // Log an error once, and only if it survives a retry: a new CRD takes a moment to be served.
         logged.retain(|message| errors.contains(message));
@@ -82,38 +77,6 @@ pub async fn run(app: Arc<App>) {
         previous_errors = errors;
         tokio::time::sleep(if is_new { RETRY_INTERVAL } else { POLL_INTERVAL }).await;
     }
-}
-
-/// Finds manifests recursively. Files with another extension are added to `other_files`.
-fn find(dir: &Path, other_files: &mut BTreeSet<PathBuf>) -> io::Result<BTreeMap<PathBuf, FileStamp>> {
-    let mut found = BTreeMap::new();
-    for entry in fs::read_dir(dir)? {
-        let path = entry?.path();
-        // The file may have just been removed.
-        let Ok(metadata) = fs::metadata(&path) else { continue };
-        let is_hidden = path.file_name().is_none_or(|name| name.as_encoded_bytes().starts_with(b"."));
-        if is_hidden {
-            continue;
-        }
-        if metadata.is_dir() {
-            // A symlink could form a cycle.
-            if !path.is_symlink() {
-                found.extend(find(&path, other_files)?);
-            }
-            continue;
-        }
-        let mut skip_file = path.clone().into_os_string();
-        skip_file.push(format!(".{SKIP_EXTENSION}"));
-        if input::has_extension(&path, &[SKIP_EXTENSION]) || Path::new(&skip_file).exists() {
-            continue;
-        }
-        if input::has_extension(&path, MANIFEST_EXTENSIONS) {
-            found.insert(path, (metadata.modified().ok(), metadata.len()));
-        } else {
-            other_files.insert(path);
-        }
-    }
-    Ok(found)
 }
 
 /// A file's apply progress.
@@ -130,6 +93,11 @@ async fn apply(app: &App, path: &Path, progress: &mut Progress) -> Vec<String> {
         Ok(objects) => objects,
         Err(message) => return vec![message],
     };
+    if objects.is_empty() {
+        tracing::warn!(file = %path.display(), "skipping manifest: it has no objects");
+        progress.applied_indexes = None;
+        return Vec::new();
+    }
     let mut failures = Vec::new();
     for (index, (line, object)) in objects.into_iter().enumerate() {
         if applied.contains(&index) {
@@ -201,20 +169,6 @@ async fn apply_one(app: &App, mut object: Value) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn finds_manifests_except_skipped_ones() {
-        let dir = tempfile::tempdir().unwrap();
-        fs::create_dir(dir.path().join("sub")).unwrap();
-        for name in ["a.yaml", "b.YML", "c.json", "d.txt", ".e.yaml", "f.yaml", "f.yaml.skip", "sub/g.yaml"] {
-            fs::write(dir.path().join(name), "").unwrap();
-        }
-        let mut other_files = BTreeSet::new();
-        let found = find(dir.path(), &mut other_files).unwrap();
-        assert_eq!(other_files, BTreeSet::from([dir.path().join("d.txt")]));
-        let names: Vec<_> = found.keys().map(|path| path.strip_prefix(dir.path()).unwrap().to_str().unwrap()).collect();
-        assert_eq!(names, ["a.yaml", "b.YML", "c.json", "sub/g.yaml"]);
-    }
 
     #[test]
     fn reads_documents_and_lists() {
