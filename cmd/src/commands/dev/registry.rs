@@ -7,12 +7,12 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
-use std::{io, path::Path, sync::Arc, time::Duration};
+use std::{io, ops::Range, path::Path, sync::Arc, time::Duration};
 
 use axum::{
     body::Body,
     extract::Request,
-    http::{HeaderMap, Method, StatusCode, header},
+    http::{HeaderMap, Method, StatusCode, Uri, header},
     response::{IntoResponse, Response},
 };
 use error::Error;
@@ -20,7 +20,11 @@ use route::{Digest, Reference, Repository, Route, UploadId};
 use serde_json::{Value, json};
 use shared::connection_limits::Limiter;
 use storage::Storage;
-use tokio::{io::AsyncReadExt, net::TcpListener, time::timeout};
+use tokio::{
+    io::{AsyncReadExt, AsyncSeekExt},
+    net::TcpListener,
+    time::timeout,
+};
 
 use crate::util::loopback_http;
 
@@ -67,21 +71,26 @@ impl Registry {
         match (Route::parse(request.uri.path())?, request.method) {
             (Route::Base, Method::GET | Method::HEAD) => Ok(json_response(&json!({}))),
             (Route::Catalog, Method::GET) => {
-                Ok(json_response(&json!({ "repositories": self.storage.repositories().await? })))
+                list_response(&request.uri, json!({}), "repositories", self.storage.repositories().await?)
             }
             (Route::Tags(repository), Method::GET) => {
                 let tags = self.storage.tags(&repository).await?;
-                Ok(json_response(&json!({ "name": repository.as_str(), "tags": tags })))
+                list_response(&request.uri, json!({ "name": repository.as_str() }), "tags", tags)
+            }
+            (Route::Manifest(repository, reference), Method::DELETE) => {
+                self.storage.delete_manifest(&repository, &reference).await?;
+                Ok(StatusCode::ACCEPTED.into_response())
             }
             (Route::Manifest(repository, reference), Method::GET | Method::HEAD) => {
                 let (digest, media_type) = self.storage.resolve(&repository, &reference).await?;
-                self.get_blob(&digest, &media_type).await
+                self.get_blob(&digest, &media_type, None).await
             }
             (Route::Manifest(repository, reference), Method::PUT) => {
                 self.put_manifest(&repository, &reference, &request.headers, body).await
             }
             (Route::Blob(digest), Method::GET | Method::HEAD) => {
-                self.get_blob(&digest, "application/octet-stream").await
+                self.get_blob(&digest, "application/octet-stream", route::header_text(&request.headers, header::RANGE))
+                    .await
             }
             (Route::Uploads(repository), Method::POST) => {
                 if let Some(digest) = digest_in("mount")?.filter(|digest| self.storage.has_blob(digest)) {
@@ -109,18 +118,29 @@ impl Registry {
         }
     }
 
-    async fn get_blob(&self, digest: &Digest, media_type: &str) -> Result<Response, Error> {
-        let file = self.storage.open_blob(digest).await?;
+    async fn get_blob(&self, digest: &Digest, media_type: &str, range: Option<&str>) -> Result<Response, Error> {
+        let mut file = self.storage.open_blob(digest).await?;
+        let size = file.metadata().await?.len();
+        let range = range.and_then(|range| route::byte_range(range, size));
+        if range.as_ref().is_some_and(Range::is_empty) {
+            let headers = [("content-range", format!("bytes */{size}"))];
+            return Ok((StatusCode::RANGE_NOT_SATISFIABLE, headers).into_response());
+        }
+        let status = if range.is_some() { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
+        let Range { start, end } = range.clone().unwrap_or(0..size);
+        let content_range = range.map(|_| [("content-range", format!("bytes {start}-{}/{size}", end - 1))]);
         let headers = [
+            ("accept-ranges", "bytes".to_owned()),
             ("content-type", media_type.to_owned()),
-            ("content-length", file.metadata().await?.len().to_string()),
+            ("content-length", (end - start).to_string()),
             (DIGEST_HEADER, digest.to_string()),
         ];
-        let chunks = futures_util::stream::try_unfold(file, |mut file| async move {
+        file.seek(io::SeekFrom::Start(start)).await?;
+        let chunks = futures_util::stream::try_unfold(file.take(end - start), |mut file| async move {
             let mut chunk = Vec::with_capacity(READ_BUFFER_BYTES);
             io::Result::Ok((file.read_buf(&mut chunk).await? > 0).then_some((chunk, file)))
         });
-        Ok((headers, Body::from_stream(chunks)).into_response())
+        Ok((status, headers, content_range, Body::from_stream(chunks)).into_response())
     }
 
     /// Appends a chunk to an upload. With `digest`, it is the last one.
@@ -189,6 +209,21 @@ fn upload_status(status: StatusCode, repository: &Repository, id: &UploadId, siz
         ("docker-upload-uuid", id.to_string()),
     ];
     (status, headers).into_response()
+}
+
+/// Responds with the page of `names` that the parameters `n` and `last` select, as `field` of `body`.
+fn list_response(uri: &Uri, mut body: Value, field: &str, mut names: Vec<String>) -> Result<Response, Error> {
+    let limit = route::parameter(uri, "n").map_or(Ok(usize::MAX), |text| text.parse());
+    let limit = limit.map_err(|_| Error::InvalidPageSize)?;
+    let last = route::parameter(uri, "last").unwrap_or_default();
+    names.retain(|name| *name > last);
+    names.sort();
+    let has_more = names.len() > limit;
+    names.truncate(limit);
+    let next = names.last().filter(|_| has_more);
+    let link = next.map(|last| [("link", format!("<{}?n={limit}&last={last}>; rel=\"next\"", uri.path()))]);
+    body[field] = names.into();
+    Ok((link, json_response(&body)).into_response())
 }
 
 fn json_response(body: &Value) -> Response {

@@ -36,6 +36,8 @@ pub enum Error {
     UploadUnknown,
     #[error("Content-Range does not start at the end of the upload")]
     InvalidRange,
+    #[error("invalid parameter n: expected a number of entries")]
+    InvalidPageSize,
     #[error("the blob is too large")]
     BlobTooLarge,
     #[error("too many uploads are in progress")]
@@ -59,6 +61,7 @@ impl IntoResponse for Error {
             Error::BlobUnknown => (StatusCode::NOT_FOUND, "BLOB_UNKNOWN"),
             Error::UploadUnknown => (StatusCode::NOT_FOUND, "BLOB_UPLOAD_UNKNOWN"),
             Error::InvalidRange => (StatusCode::RANGE_NOT_SATISFIABLE, "BLOB_UPLOAD_INVALID"),
+            Error::InvalidPageSize => (StatusCode::BAD_REQUEST, "PAGINATION_NUMBER_INVALID"),
             Error::BlobTooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "SIZE_INVALID"),
             Error::TooManyUploads => (StatusCode::TOO_MANY_REQUESTS, "TOOMANYREQUESTS"),
             Error::Io(_) => (StatusCode::INTERNAL_SERVER_ERROR, "UNKNOWN"),

@@ -1,6 +1,6 @@
 //! Parses registry requests. The parsed names are safe to use as file names and in headers.
 
-use std::{fmt, net::IpAddr};
+use std::{fmt, net::IpAddr, ops::Range};
 
 use axum::http::{HeaderMap, HeaderName, Uri, header, uri::Authority};
 
@@ -114,8 +114,22 @@ pub fn check_client(headers: &HeaderMap) -> Result<(), Error> {
 }
 
 pub fn digest_parameter(uri: &Uri, name: &str) -> Result<Option<Digest>, Error> {
+    parameter(uri, name).map(|value| Digest::parse(&value)).transpose()
+}
+
+pub fn parameter(uri: &Uri, name: &str) -> Option<String> {
     let mut parameters = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
-    parameters.find(|(key, _)| key == name).map(|(_, value)| Digest::parse(&value)).transpose()
+    parameters.find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
+}
+
+/// Returns the bytes of a blob that a `Range` header selects, which are none if it cannot be satisfied. A malformed
+/// header, or one with several ranges, is ignored, as RFC 9110 allows.
+pub fn byte_range(header: &str, size: u64) -> Option<Range<u64>> {
+    Some(match header.strip_prefix("bytes=")?.split_once('-')? {
+        ("", length) => size.saturating_sub(length.parse().ok()?)..size,
+        (first, "") => first.parse().ok()?..size,
+        (first, last) => first.parse().ok()?..size.min(last.parse::<u64>().ok()?.saturating_add(1)),
+    })
 }
 
 /// Returns the start of a chunk's `Content-Range`.

@@ -5,6 +5,7 @@
 //! | `blobs/HEX` | a layer, configuration or manifest |
 //! | `manifests/HEX` | the media type of a manifest |
 //! | `tags/REPOSITORY/TAG` | the digest of a manifest; `+` stands for `/` in the repository's name |
+//! | `deleted/REPOSITORY/HEX` | empty: the manifest was deleted from this repository, but others may use it |
 //! | `uploads/` | unfinished files |
 
 use std::{
@@ -123,6 +124,10 @@ impl Storage {
         media_type: &str,
     ) -> io::Result<()> {
         self.write(&self.manifest_path(digest), media_type).await?;
+        match fs::remove_file(self.deleted_dir(repository).join(digest.hex())).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            result => result?,
+        }
         let Reference::Tag(tag) = reference else { return Ok(()) };
         fs::create_dir_all(self.tags_dir(repository)).await?;
         self.write(&self.tags_dir(repository).join(tag), &digest.to_string()).await
@@ -135,8 +140,29 @@ impl Storage {
             Reference::Tag(tag) => Digest::parse(&read(self.tags_dir(repository).join(tag)).await?)?,
             Reference::Digest(digest) => digest.clone(),
         };
+        if self.deleted_dir(repository).join(digest.hex()).exists() {
+            return Err(Error::ManifestUnknown);
+        }
         let media_type = read(self.manifest_path(&digest)).await?;
         Ok((digest, media_type))
+    }
+
+    /// Deletes a tag, or a manifest with its tags, from one repository.
+    pub async fn delete_manifest(&self, repository: &Repository, reference: &Reference) -> Result<(), Error> {
+        let (digest, _) = self.resolve(repository, reference).await?;
+        let tags_dir = self.tags_dir(repository);
+        if let Reference::Tag(tag) = reference {
+            return fs::remove_file(tags_dir.join(tag)).await.map_err(if_missing(Error::ManifestUnknown));
+        }
+        let tags = if tags_dir.exists() { list(&tags_dir).await? } else { Vec::new() };
+        for tag in tags {
+            let path = tags_dir.join(tag);
+            if fs::read_to_string(&path).await? == digest.to_string() {
+                fs::remove_file(path).await?;
+            }
+        }
+        fs::create_dir_all(self.deleted_dir(repository)).await?;
+        Ok(self.write(&self.deleted_dir(repository).join(digest.hex()), "").await?)
     }
 
     pub async fn tags(&self, repository: &Repository) -> Result<Vec<String>, Error> {
@@ -172,6 +198,10 @@ impl Storage {
 
     fn manifest_path(&self, digest: &Digest) -> PathBuf {
         self.dir.join("manifests").join(digest.hex())
+    }
+
+    fn deleted_dir(&self, repository: &Repository) -> PathBuf {
+        self.dir.join("deleted").join(repository.as_str().replace('/', "+"))
     }
 
     fn tags_dir(&self, repository: &Repository) -> PathBuf {

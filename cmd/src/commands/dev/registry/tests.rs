@@ -75,3 +75,70 @@ async fn rejects_invalid_requests_and_stores_nothing() {
         assert_eq!(std::fs::read_dir(dir.path().join(name)).expect("a directory").count(), 0, "{name}");
     }
 }
+
+/// A registry with one image, as `app:a`, `app:b`, `app:c` and `other:a`.
+async fn with_image(dir: &Path) -> Registry {
+    let registry = Registry::open(dir).expect("a registry");
+    send(&registry, &format!("POST /v2/app/blobs/uploads/?digest={}", digest("layer")), &[], "layer").await;
+    for path in ["app/manifests/a", "app/manifests/b", "app/manifests/c", "other/manifests/a"] {
+        send(&registry, &format!("PUT /v2/{path}"), &[MANIFEST_TYPE], &manifest("layer")).await;
+    }
+    registry
+}
+
+#[tokio::test]
+async fn serves_byte_ranges() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let registry = with_image(dir.path()).await;
+    for (range, status, content_range, body) in [
+        ("bytes=1-2", 206, Some("bytes 1-2/5"), "ay"),
+        ("bytes=3-", 206, Some("bytes 3-4/5"), "er"),
+        ("bytes=3-99", 206, Some("bytes 3-4/5"), "er"),
+        ("bytes=-1", 206, Some("bytes 4-4/5"), "r"),
+        ("bytes=5-", 416, Some("bytes */5"), ""),
+        ("bytes=0-1,3-4", 200, None, "layer"),
+    ] {
+        let response =
+            send(&registry, &format!("GET /v2/app/blobs/{}", digest("layer")), &[("range", range)], "").await;
+        assert_eq!(response.status(), status, "{range}");
+        assert_eq!(route::header_text(response.headers(), header::CONTENT_RANGE), content_range);
+        assert_eq!(text(response).await, body);
+    }
+}
+
+#[tokio::test]
+async fn lists_tags_in_pages() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let registry = with_image(dir.path()).await;
+    for (query, link, expected) in [
+        ("n=2", Some(r#"</v2/app/tags/list?n=2&last=b>; rel="next""#), r#"["a","b"]"#),
+        ("n=2&last=b", None, r#"["c"]"#),
+        ("n=0", None, "[]"),
+        ("n=-1", None, "PAGINATION_NUMBER_INVALID"),
+    ] {
+        let response = send(&registry, &format!("GET /v2/app/tags/list?{query}"), &[], "").await;
+        assert_eq!(route::header_text(response.headers(), header::LINK), link);
+        assert!(text(response).await.contains(expected), "{query}");
+    }
+}
+
+#[tokio::test]
+async fn deletes_tags_and_manifests_from_one_repository() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let registry = with_image(dir.path()).await;
+    let manifest = manifest("layer");
+    for (line, status) in [
+        ("DELETE /v2/app/manifests/a", 202),
+        ("DELETE /v2/app/manifests/a", 404),
+        ("GET /v2/app/manifests/b", 200),
+        ("DELETE /v2/app/manifests/DIGEST", 202),
+        ("GET /v2/app/manifests/DIGEST", 404),
+        ("GET /v2/other/manifests/a", 200),
+        ("PUT /v2/app/manifests/a", 201),
+        ("GET /v2/app/manifests/DIGEST", 200),
+        ("GET /v2/app/manifests/b", 404),
+    ] {
+        let line = line.replace("DIGEST", &digest(&manifest).to_string());
+        assert_eq!(send(&registry, &line, &[MANIFEST_TYPE], &manifest).await.status(), status, "{line}");
+    }
+}
