@@ -3,6 +3,7 @@
 #
 # usage: package.sh ARCH BINARY IMAGE-ROOT DIR
 #   IMAGE-ROOT  the image's packages, from extract-packages.sh
+# DEBFULLNAME and DEBEMAIL name the package's maintainer. The default address is a placeholder that reaches nobody.
 set -euo pipefail
 arch=${1:?usage: package.sh ARCH BINARY IMAGE-ROOT DIR} binary=$2 image_root=$3 out=$4
 here=$(dirname "$(realpath "$0")")
@@ -18,7 +19,7 @@ build_deb() {
 Package: minik8s
 Version: $version+git$(date -u -d "@$SOURCE_DATE_EPOCH" +%Y%m%d%H%M%S).$commit
 Architecture: $arch
-Maintainer: The minik8s project
+Maintainer: ${DEBFULLNAME:-The minik8s project} <${DEBEMAIL:-maintainers@minik8s.invalid}>
 Section: admin
 Priority: optional
 Installed-Size: $(du -sk "$root/usr" | cut -f1)

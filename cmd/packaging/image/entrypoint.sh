@@ -9,6 +9,8 @@ server | agent | dev)
     mkdir -p $dir
     mount -t tmpfs -o mode=700 tmpfs $dir 2>/dev/null || true
   done
+  # Log collectors mount this file. It is not in the image, because each node needs its own ID.
+  [ -s /etc/machine-id ] || tr -d - </proc/sys/kernel/random/uuid 2>/dev/null >/etc/machine-id || true
   # For volumes with mountPropagation.
   mount --make-rshared / 2>/dev/null || true
   ;;

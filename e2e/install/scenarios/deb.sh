@@ -11,6 +11,9 @@ if is_first_boot; then
   run 'the service installs' as_user sudo minik8s install server --registries registries.yaml
   deploy_readme_app as_user kubectl
   check_upgrade_keeps_pods dpkg --install minik8s-linux-amd64.deb
+  run 'the package is removed under the service' dpkg --remove minik8s
+  run 'the package installs again' dpkg --install minik8s-linux-amd64.deb
+  run 'the service starts again' timeout 120 sh -c 'until systemctl is-active --quiet minik8s; do sleep 1; done'
   reboot_machine
 fi
 check_readme_app as_user kubectl

@@ -24,6 +24,7 @@ run 'the image loads' podman load --input minik8s-image-amd64.tar
 start_container minik8s --publish 127.0.0.1:6443:6443 localhost/minik8s
 use_cluster minik8s
 deploy_readme_app kubectl
+must 'it has a machine ID' podman exec minik8s grep -Ex '[0-9a-f]{32}' /etc/machine-id
 run 'the container stops' podman stop minik8s
 run 'it starts again' podman start minik8s
 use_cluster minik8s
