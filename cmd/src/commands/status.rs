@@ -44,7 +44,7 @@ async fn fetch_nodes(server: &AdminClient) -> Result<Vec<Value>> {
 
 /// Prints the full status as JSON.
 pub async fn status_as_json(server: RunningServer) -> Result<()> {
-    let admin = AdminClient::find(server)?;
+    let admin = AdminClient::find_or_user(server)?;
     let mut status: Value = fetch_status(&admin).await?;
     let nodes = tokio::time::timeout(NODES_TIMEOUT, fetch_nodes(&admin)).await;
     if let (Ok(Ok(nodes)), Some(status)) = (nodes, status.as_object_mut()) {
@@ -56,7 +56,7 @@ pub async fn status_as_json(server: RunningServer) -> Result<()> {
 
 pub async fn status(server: RunningServer) -> Result<()> {
     let data_dir = server.cluster.data_dir();
-    let admin = AdminClient::find(server)?;
+    let admin = AdminClient::find_or_user(server)?;
     let status: ClusterStatus = fetch_status(&admin).await?;
     print!("{}{}", table(&status), warnings(&status, &join::token_file(&data_dir)));
     let nodes = fetch_nodes(&admin).await?;

@@ -68,6 +68,16 @@ impl AdminClient {
         open(&lookup::for_admin(&local_cluster, kubeconfig)?)
     }
 
+    /// Like [`AdminClient::find`], but tries `~/.kube/config` last, unless a flag selects a cluster.
+    pub fn find_or_user(RunningServer { cluster, kubeconfig }: RunningServer) -> Result<AdminClient> {
+        match (lookup::for_admin(&cluster, kubeconfig), lookup::in_home()) {
+            (Err(_), Some(file)) if !cluster.is_non_default() => {
+                AdminClient::for_user(&UserCluster { cluster, kubeconfig: Some(file), context: None })
+            }
+            (file, _) => open(&file?),
+        }
+    }
+
     /// Creates a client for the cluster and the user that kubectl would use, or fails.
     pub fn for_user(flags: &UserCluster) -> Result<AdminClient> {
         let files = lookup::for_user(flags)?;

@@ -71,6 +71,12 @@ pub fn for_admin(local_cluster: &LocalCluster, explicit_path: Option<PathBuf>) -
     }
 }
 
+/// Returns `~/.kube/config`, if kubectl would use it.
+pub fn in_home() -> Option<PathBuf> {
+    let file = Path::new(&env::var_os("HOME")?).join(".kube/config");
+    (env::var_os("KUBECONFIG").unwrap_or_default().is_empty() && file.is_file()).then_some(file)
+}
+
 fn kubectl_files(variable: &OsStr, home: Option<&Path>) -> Result<Vec<PathBuf>> {
     if variable.is_empty() {
         return Ok(home.map(|home| home.join(".kube/config")).into_iter().filter(|file| may_exist(file)).collect());
