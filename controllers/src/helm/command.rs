@@ -150,16 +150,33 @@ impl Builder {
 
     fn add_credentials(&mut self, spec: &Value, sources: &Sources) -> Result<(), String> {
         if let Some(reference) = get(spec, "authSecret") {
-            for key in CREDENTIALS {
-                let data = secret_key(sources, "spec.authSecret", reference, key)?;
-                self.track(data);
-                self.add_file(key, data)?;
-            }
+            self.add_auth_secret(reference, sources)?;
         }
         if let Some(reference) = get(spec, "dockerRegistrySecret") {
             let data = secret_key(sources, "spec.dockerRegistrySecret", reference, ".dockerconfigjson")?;
             self.track(data);
             self.add_file_option("registry-config", data)?;
+        }
+        Ok(())
+    }
+
+    /// Adds a password, a client certificate, or both.
+    fn add_auth_secret(&mut self, reference: &Value, sources: &Sources) -> Result<(), String> {
+        let read = |key: &str| secret_key(sources, "spec.authSecret", reference, key);
+        let has_password = CREDENTIALS.into_iter().any(|key| read(key).is_ok());
+        // Next to a password, a `tls.crt` without a key is a CA for another reader of the Secret.
+        let has_certificate = read("tls.key").is_ok() || !has_password && read("tls.crt").is_ok();
+        if has_password || !has_certificate {
+            for key in CREDENTIALS {
+                let data = read(key)?;
+                self.track(data);
+                self.add_file(key, data)?;
+            }
+        }
+        if has_certificate {
+            // Not tracked, because a renewal is no reason to upgrade the release.
+            self.add_file_option("cert-file", read("tls.crt")?)?;
+            self.add_file_option("key-file", read("tls.key")?)?;
         }
         Ok(())
     }

@@ -19,7 +19,7 @@ pub const VERSION: &str = "v1";
 /// Marks the CRDs that this controller installed. The value is their [`SCHEMA_REVISION`].
 const SCHEMA_LABEL: &str = "minik8s.io/helm-schema";
 /// Increase it with every change to the CRDs. A server never replaces a later revision.
-const SCHEMA_REVISION: u32 = 2;
+const SCHEMA_REVISION: u32 = 3;
 /// Helm's limit.
 const MAX_RELEASE_NAME_BYTES: usize = 53;
 /// Limits the Secrets that one reconcile reads, and the keys of each.
@@ -142,7 +142,7 @@ const CHART_FIELDS: &[Field] = &[
     ("createNamespace", Type::Boolean, "Create the target namespace."),
     ("serviceAccountName", Type::Name, "A ServiceAccount in this namespace to run Helm as. Defaults to cluster-admin."),
     ("set", Type::Scalars, "Single values by path. They override all other values."),
-    ("authSecret", Type::Reference, "A Secret with the repository's username and password."),
+    ("authSecret", Type::Reference, "A Secret with the repository's username and password, or tls.crt and tls.key."),
     ("authPassCredentials", Type::Boolean, "Send the credentials to every host that the repository refers to."),
     ("dockerRegistrySecret", Type::Reference, "A Secret with a .dockerconfigjson for an OCI registry."),
     ("repoCA", Type::String, "The repository's CA certificates, in PEM."),

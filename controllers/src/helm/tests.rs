@@ -252,6 +252,24 @@ fn fields_become_arguments_and_text_stays_text() {
 }
 
 #[test]
+fn auth_secret_has_a_password_or_a_client_certificate() {
+    for (keys, expected) in [
+        ("tls.crt tls.key", " --cert-file=/input/cert-file-0 --key-file=/input/key-file-1 --labels"),
+        ("tls.crt tls.key username password", " --key-file=/input/key-file-3 --username="),
+        ("tls.crt username password", " --timeout=5m --username="),
+        ("tls.crt", r#"spec.authSecret: Secret "s" has no key "tls.key""#),
+        ("token", r#"spec.authSecret: Secret "s" has no key "username""#),
+    ] {
+        let mut input = input(&json!({"authSecret": {"name": "s"}}));
+        let files = keys.split(' ').map(|key| (key.to_owned(), ByteString(b"x".to_vec())));
+        input.sources.insert(Source::Secret("s".into()), files.collect());
+        let error = command::install(&input.chart, &input.config, &input.sources).err();
+        let actual = error.unwrap_or_else(|| arguments(&input));
+        assert!(actual.contains(expected), "{keys}: {actual}");
+    }
+}
+
+#[test]
 fn errors_name_the_field() {
     for (spec, field) in [
         (json!({"chart": ""}), "spec.chart:"),
