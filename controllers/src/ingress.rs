@@ -20,7 +20,7 @@ use shared::{
     ingress::{
         Annotations, AuthServer, MAX_NAMESPACE_PATTERN_BYTES,
         hosts::{ANY_HOST, CONFLICT_REASON, CONFLICT_REPEAT_INTERVAL, HostOwners, conflict_message, ingress_hosts},
-        is_served, service_guards, taken_ports,
+        ignored_message, is_served, service_guards, taken_ports,
     },
     load_balancer::is_eligible_node,
 };
@@ -98,7 +98,7 @@ pub fn plan(
         }
     }
     for annotation in &annotations.guards.ignored {
-        let message = format!("The annotation {annotation} has no effect: minik8s does not implement it");
+        let message = ignored_message(annotation);
         plan = plan.with_event(reference(ingress), EventNote::warning("IgnoredAnnotation", message));
     }
     if annotations.canary.is_some() && !has_main_ingress(ingress, &annotations, ingresses) {
@@ -374,6 +374,8 @@ mod tests {
             ),
             ("traefik.ingress.kubernetes.io/router.entrypoints", "vpn", "UnsupportedAnnotation", "websecure"),
             ("nginx.ingress.kubernetes.io/limit-rate", "5", "IgnoredAnnotation", "no effect"),
+            ("traefik.ingress.kubernetes.io/router.tls.certresolver", "le", "IgnoredAnnotation", "minik8s.io/acme"),
+            ("ingress.kubernetes.io/ssl-redirect", "true", "IgnoredAnnotation", "Use nginx.ingress.kubernetes.io/ssl-"),
             ("konghq.com/strip-path", "true", "IgnoredAnnotation", "no effect"),
         ] {
             let mut metadata = meta("web");

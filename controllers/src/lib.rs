@@ -8,7 +8,7 @@
 //!   [`disruption`], `helm`
 //! - storage and devices: [`persistentvolume`], `attachdetach`, `vacprotection`, `resourceclaim`, `devicetaint`
 //! - networking: [`endpoints`], `servicecidr`, [`loadbalancer`], [`networkpolicy`], [`ingress`], [`gateway`], [`acme`]
-//! - cluster: [`node`], [`namespace`], [`serviceaccount`], [`resourcequota`], [`garbagecollector`]
+//! - cluster: [`node`], [`namespace`], [`serviceaccount`], [`resourcequota`], [`garbagecollector`], `foreign`
 //! - API machinery: [`crd`], `storagemigration`, [`clusterroleaggregation`], `flowschema`, `admissionpolicy`
 //! - `manager` starts the controllers that `selection` enables; `sim` and `testing` are test support
 //!
@@ -37,6 +37,7 @@ mod devicetaint;
 pub mod disruption;
 pub mod endpoints;
 mod flowschema;
+mod foreign;
 pub mod garbagecollector;
 pub mod gateway;
 mod helm;

@@ -12,7 +12,7 @@ use tokio::{
 
 use crate::{
     Config, acme, admissionpolicy, attachdetach, clusterroleaggregation, crd, cronjob, daemonset, deployment,
-    devicetaint, disruption, endpoints, flowschema,
+    devicetaint, disruption, endpoints, flowschema, foreign,
     framework::{builder::ControllerBuilder, caches::Caches, executor::Executor, runner::Enqueue},
     garbagecollector::{self, graph::Graph},
     gateway, helm, hpa, ingress, job, loadbalancer, namespace, networkpolicy, node, persistentvolume, replicaset,
@@ -58,8 +58,14 @@ const MODULES: &[(&[Id], Start)] = &[
 ];
 
 /// The controllers that depend on the watch of every kind's metadata.
-const METADATA_CONSUMERS: &[Id] =
-    &[Id::GarbageCollector, Id::EventLimit, Id::Namespace, Id::ResourceQuota, Id::ServiceAccountToken];
+const METADATA_CONSUMERS: &[Id] = &[
+    Id::GarbageCollector,
+    Id::EventLimit,
+    Id::Namespace,
+    Id::ResourceQuota,
+    Id::ServiceAccountToken,
+    Id::ForeignSettings,
+];
 
 /// Starts the enabled controllers. Dropping the set stops them.
 pub async fn start(client: Client, catalog: watch::Receiver<Arc<Catalog>>, config: Config) -> JoinSet<()> {
@@ -86,6 +92,7 @@ pub async fn start(client: Client, catalog: watch::Receiver<Arc<Catalog>>, confi
             namespaces: subscriber(Id::Namespace, namespace::controller::start),
             quotas: subscriber(Id::ResourceQuota, resourcequota::controller::start),
             accounts: subscriber(Id::ServiceAccountToken, token_controller::start),
+            foreign_settings: subscriber(Id::ForeignSettings, foreign::controller::start),
             crds,
         };
         garbagecollector::controller::start(&mut builder, graph, subscribers);

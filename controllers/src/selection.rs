@@ -28,6 +28,7 @@ controllers! {
     EphemeralVolume: "ephemeral-volume", "ephemeral-volume-controller";
     EventLimit: "event-limit", "event-limit-controller";
     FlowSchema: "flow-schema", "flow-schema-controller";
+    ForeignSettings: "foreign-settings", "foreign-settings-controller";
     GarbageCollector: "garbagecollector", "garbage-collector-controller";
     Gateway: "gateway", "gateway-controller";
     Helm: "helm", "helm-controller";

@@ -1,5 +1,5 @@
 //! Watches the metadata of all kinds. Runs the garbage collector and the event limit, and triggers the namespace, CRD,
-//! quota and token controllers.
+//! quota, token and foreign settings controllers.
 
 use std::{
     collections::{HashMap, HashSet, hash_map::Entry},
@@ -17,6 +17,7 @@ use tokio::{
 };
 
 use crate::{
+    foreign,
     framework::{
         builder::ControllerBuilder,
         caches::Caches,
@@ -42,6 +43,7 @@ pub struct Subscribers {
     pub accounts: mpsc::Sender<Enqueue>,
     pub namespaces: mpsc::Sender<Enqueue>,
     pub crds: mpsc::Sender<Enqueue>,
+    pub foreign_settings: mpsc::Sender<Enqueue>,
     /// The quota controller recomputes usage after deletions.
     pub quotas: mpsc::Sender<Enqueue>,
 }
@@ -177,6 +179,7 @@ impl MetadataWatcher {
             self.notify_namespace(kind, &event).await;
             self.notify_quotas(kind, &event).await;
             self.notify_account(kind, &event).await;
+            self.enqueue(&self.subscribers.foreign_settings, foreign::controller::requests(kind, &event)).await;
             if kind.is_event() {
                 self.track_event(&event).await;
             }

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use api::net::ingress_class::LEGACY_CLASS_ANNOTATION;
+use api::net::ingress_class::{CONTROLLER, LEGACY_CLASS_ANNOTATION};
 use client::object;
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -47,7 +47,7 @@ pub fn missing_class(ingress: &Ingress, classes: &[Arc<IngressClass>]) -> Option
         return None;
     }
     let message =
-        format!("IngressClass {name:?} not found: create it, or name no class to use the built-in controller");
+        format!("IngressClass {name:?} not found: create it with the controller {CONTROLLER}, or name no class");
     Some(EventNote::warning("IngressClassNotFound", message))
 }
 

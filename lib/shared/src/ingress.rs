@@ -2,6 +2,7 @@
 //! submodules.
 
 pub mod acme;
+mod equivalents;
 mod guards;
 pub mod hosts;
 mod nginx_annotations;
@@ -18,7 +19,8 @@ use k8s_openapi::api::{
     networking::v1::{Ingress, IngressClass},
 };
 
-pub use self::guards::{Guards, Ports, Unenforced, service_guards};
+pub(crate) use self::equivalents::{MIDDLEWARE_EQUIVALENT, TLS_OPTIONS_EQUIVALENT};
+pub use self::guards::{Guards, Ports, Unenforced, ignored_message, service_guards};
 pub use self::nginx_annotations::{
     Annotations, Auth, AuthServer, AuthUrl, BackendProtocol, Cookie, Cors, InvalidAnnotation, Limits, Redirect,
     SIGNIN_VARIABLES, Sources,

@@ -10,7 +10,7 @@ use std::{
 
 use k8s_openapi::{api::core::v1::Service, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 
-use super::nginx_annotations::is_implemented;
+use super::{acme::REQUEST_ANNOTATION, equivalents::equivalent, nginx_annotations::is_implemented};
 
 /// The annotation that lists, comma-separated, other annotations that nodes treat as absent. It takes names instead of
 /// a blanket `true`, so that a guard added later still fails closed.
@@ -167,6 +167,13 @@ pub fn service_guards(service: &Service) -> Vec<Unenforced> {
     guards.unenforced
 }
 
+/// Describes an entry of [`Guards::ignored`], with its equivalent.
+pub fn ignored_message(annotation: &str) -> String {
+    let effect = if requests_certificate(annotation) { "orders no certificate" } else { "has no effect" };
+    let advice = equivalent(annotation).unwrap_or_else(|| "minik8s has no equivalent".to_owned());
+    format!("The annotation {annotation} {effect}. {advice}")
+}
+
 impl Guards {
     pub(super) fn from_annotations(annotations: &EffectiveAnnotations<'_>) -> Guards {
         let mut guards = Guards::default();
@@ -175,6 +182,9 @@ impl Guards {
                 Some(Ok(ports)) => guards.limit_ports(annotation, ports),
                 Some(Err(reason)) => guards.fail_closed(annotation, reason),
                 None => guards.classify(annotation, value),
+            }
+            if requests_certificate(annotation) && annotations.get(REQUEST_ANNOTATION) != Some(&"true") {
+                guards.ignore(annotation);
             }
         }
         let allowlist = |name: &str| annotations.get(format!("{NGINX_PREFIX}{name}-source-range").as_str());
@@ -223,10 +233,22 @@ impl Guards {
         let is_internal = name == "scheme" && value == "internal";
         if !is_harmless && (contains_any(LIST_KEYWORDS) || is_enabled && contains_any(KEYWORDS) || is_internal) {
             self.fail_closed(annotation, "may restrict access, and minik8s cannot enforce it");
-        } else if self.ignored.len() < MAX_REPORTED {
+        } else {
+            self.ignore(annotation);
+        }
+    }
+
+    fn ignore(&mut self, annotation: &str) {
+        if self.ignored.len() < MAX_REPORTED {
             self.ignored.push(annotation.to_owned());
         }
     }
+}
+
+/// Whether Traefik would order a certificate. It also serves such an Ingress only with TLS.
+fn requests_certificate(annotation: &str) -> bool {
+    let name = annotation.strip_prefix(TRAEFIK_PREFIX).unwrap_or_default();
+    name == "router.tls.certresolver" || name.starts_with("router.tls.domains")
 }
 
 /// The ports that an annotation allows, or `None` if it is not about ports.
@@ -245,9 +267,7 @@ fn allowed_ports(annotation: &str, value: &str) -> Option<Result<Ports, &'static
             "names neither web (port 80) nor websecure (port 443)",
         ),
         (_, Some("router.tls")) => flag().map(|has_tls| Ports { http: !has_tls, https: true }),
-        (_, Some(name)) if name == "router.tls.certresolver" || name.starts_with("router.tls.domains") => {
-            Ok(Ports { http: false, https: true })
-        }
+        _ if requests_certificate(annotation) => Ok(Ports { http: false, https: true }),
         ("konghq.com/protocols", _) => {
             ports_from_names(["http", "grpc"], ["https", "grpcs"], "names neither http nor https")
         }
@@ -266,9 +286,10 @@ impl fmt::Display for Unenforced {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Unenforced { annotation, reason } = self;
         let Some(annotation) = annotation else { return write!(f, "Requests are refused: the Ingress {reason}") };
+        let advice = equivalent(annotation).map(|advice| format!(" {advice}.")).unwrap_or_default();
         write!(
             f,
-            "Requests are refused: the annotation {annotation} {reason}. To serve them without it, \
+            "Requests are refused: the annotation {annotation} {reason}.{advice} To serve them without it, \
              list its name in the annotation {IGNORE_ANNOTATIONS}"
         )
     }
