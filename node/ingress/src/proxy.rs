@@ -44,7 +44,7 @@ use crate::{
     routing::{
         filters::{Mirror, RequestContext},
         ingress::ACME_PATH,
-        sticky_cookie::{self, endpoint_hash},
+        sticky_cookie::{self, Session, endpoint_hash},
         table::{Backend, Listener, Login, Route, RouteTable, Rule, Target, normalize_host, split_port, spread},
     },
     telemetry::{
@@ -322,7 +322,11 @@ async fn route_request(
     } else if response.headers().keys().any(is_hop_by_hop) {
         remove_hop_by_hop(response.headers_mut());
     }
-    let sticky_cookie = sticky.and_then(|(cookie, current)| new_cookie(cookie, current, response.body(), scheme));
+    let sticky_cookie = sticky.and_then(|(cookie, current)| {
+        let is_canary = rule.canary.is_some() && backend.weight == 0;
+        let session = Session { endpoint_hash: endpoint_hash(response.body().endpoint?), is_canary };
+        new_cookie(cookie, current, session, scheme)
+    });
     for cookie in cookies.into_iter().chain(sticky_cookie) {
         response.headers_mut().append(header::SET_COOKIE, cookie);
     }
@@ -359,10 +363,9 @@ fn local_response(
     }
 }
 
-/// Returns a sticky cookie, unless the client already has the one for this endpoint.
-fn new_cookie(cookie: &Cookie, current: Option<u64>, body: &ResponseBody, scheme: &str) -> Option<HeaderValue> {
-    let endpoint = body.endpoint.filter(|endpoint| Some(endpoint_hash(*endpoint)) != current)?;
-    sticky_cookie::set_cookie(cookie, endpoint, scheme)
+/// Returns a sticky cookie, unless the client already has the one for this session.
+fn new_cookie(cookie: &Cookie, current: Option<Session>, session: Session, scheme: &str) -> Option<HeaderValue> {
+    if current == Some(session) { None } else { sticky_cookie::set_cookie(cookie, session, scheme) }
 }
 
 /// Relays an upgraded connection until either side closes it. The last two arguments hold its slots meanwhile.
@@ -470,8 +473,9 @@ impl Forwarding<'_> {
         upstream_request: &mut UpstreamRequest,
     ) -> Result<Response<ResponseBody>, ProxyError> {
         let resolver = &self.state.backends;
-        let sticky_hash =
+        let session =
             to.cookie.as_ref().and_then(|cookie| sticky_cookie::parse_cookie(cookie, &upstream_request.parts.headers));
+        let sticky_hash = session.map(|session| session.endpoint_hash);
         let mut failure = ProxyError::BackendUnavailable;
         for _ in 0..CONNECT_ATTEMPTS {
             let endpoint = resolver.resolve(self.table, to, sticky_hash).await?;

@@ -57,6 +57,7 @@ const ALLOWLISTS: [&str; 2] = ["whitelist-source-range", "allowlist-source-range
 /// The remaining annotations that are implemented.
 const OTHERS: &[&str] = &[
     "affinity",
+    "affinity-canary-behavior",
     "app-root",
     "auth-realm",
     "auth-signin",
@@ -740,6 +741,7 @@ mod tests {
             ("app-root=app", false),
             ("upstream-vhost=$service_name", false),
             ("affinity=ip", false),
+            ("affinity-canary-behavior=stiky canary=true", false),
             ("canary-weight=10", false),
             ("canary-by-header=try canary=false", false),
             ("session-cookie-name=a;b affinity=cookie", false),

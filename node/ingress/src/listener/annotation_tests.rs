@@ -227,6 +227,27 @@ async fn canary_is_selected_by_header_then_cookie_then_weight() {
 }
 
 #[tokio::test]
+async fn session_stays_on_its_side_of_a_canary() {
+    let ingresses = [
+        ("half/", "canary=true canary-weight=50 canary-by-header=try"),
+        ("half/", "affinity=cookie session-cookie-name=s"),
+        ("undone/", "canary=true canary-weight=0"),
+        ("undone/", "affinity=cookie session-cookie-name=s"),
+        ("legacy/", "canary=true canary-weight=999999 canary-weight-total=1000000 affinity-canary-behavior=legacy"),
+        ("legacy/", "affinity=cookie session-cookie-name=s"),
+    ];
+    // These cookies name endpoints that are gone.
+    let cases = [
+        ("half/", "cookie: s=1", "from web|set-cookie: s=|!set-cookie: s=00"),
+        ("half/", "cookie: s=001", "from new|set-cookie: s=00"),
+        ("half/", "cookie: s=001\r\ntry: never", "from web"),
+        ("undone/", "cookie: s=001", "from web"),
+        ("legacy/", "cookie: s=1", "from new"),
+    ];
+    check_http(&ingresses, json!({}), &cases.repeat(10)).await;
+}
+
+#[tokio::test]
 async fn certificate_is_selected_by_its_names() {
     let [shared, default] = [["one.test", "*.two.test"], ["x", "y"]]
         .map(|names| rcgen::generate_simple_self_signed(names.map(str::to_owned)).expect("a certificate"));

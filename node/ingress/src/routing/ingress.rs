@@ -286,7 +286,8 @@ impl IngressHost<'_> {
         {
             let meter = IngressHost { served: canary, ..self }.meter(&spec.service.as_ref()?.name);
             rule.backends.push(Backend { weight: 0, meter, ..backend });
-            rule.canary.clone_from(&canary.canary);
+            let cookie = self.served.settings.cookie.as_ref();
+            rule.canary = canary.canary.as_ref().map(|selector| Arc::new(selector.with_affinity(cookie)));
         }
         if path.starts_with(ACME_PATH) {
             (rule.redirects_to_https, rule.client_policy) = (false, self.served.client_policy.clone());

@@ -19,6 +19,8 @@ pub struct Canary {
     pub cookie: Option<String>,
     pub weight: u32,
     pub total_weight: u32,
+    /// Whether the main Ingress's session affinity keeps a client on one side.
+    pub is_sticky: bool,
 }
 
 /// Limits per client address, Ingress and node. Zero means no limit.
@@ -40,7 +42,14 @@ impl AnnotationReader<'_> {
         for name in OTHERS.iter().copied().filter(|name| name.starts_with("canary-")) {
             self.read(name, |_| require(is_canary, "needs canary: \"true\""));
         }
+        let is_sticky = self.read("affinity-canary-behavior", |text| match text {
+            "sticky" => Ok(true),
+            "legacy" if is_canary => Ok(false),
+            "legacy" => Err("belongs on the canary Ingress"),
+            _ => Err("must be sticky or legacy"),
+        });
         is_canary.then(|| Canary {
+            is_sticky: is_sticky.unwrap_or(true),
             header: self.read("canary-by-header", header_name),
             header_value: self.read("canary-by-header-value", |text| Ok(text.to_owned())),
             header_pattern: self.read("canary-by-header-pattern", regular_expression),
