@@ -15,6 +15,7 @@ mod tcp;
 
 use std::net::IpAddr;
 
+pub use custom::ignored_directives;
 pub(crate) use forward::parse_resolv_conf;
 pub use redirect::RedirectMode;
 pub use server::{Server, SharedIndex};

@@ -15,7 +15,7 @@ use crate::{
         pod::Pod,
         restriction::Unreadable,
         servers::Servers,
-        storage::Claim,
+        storage::{Claim, StorageClass},
         workload::{Autoscaler, DisruptionBudget, Workload},
     },
 };
@@ -52,6 +52,8 @@ macro_rules! cluster {
             pub servers: Servers,
             pub listeners: HashMap<ListenerQuery, Listener>,
             pub dry_run_errors: Vec<String>,
+            /// What cluster DNS ignores in the ConfigMap `coredns-custom`.
+            pub ignored_dns_directives: Vec<String>,
             pub(crate) unreadable: Vec<Unreadable>,
             /// Objects of the kinds that have no table, such as custom resources.
             pub(crate) others: Table<Object<Value, CustomStatus>>,
@@ -101,7 +103,7 @@ cluster! {
     disruption_budgets: DisruptionBudget = Resource::new("policy/v1", "PodDisruptionBudget"),
     claims: Claim = Resource::new("v1", "PersistentVolumeClaim"),
     volumes: Object = Resource::new("v1", "PersistentVolume"),
-    storage_classes: Object = Resource::new("storage.k8s.io/v1", "StorageClass"),
+    storage_classes: StorageClass = Resource::new("storage.k8s.io/v1", "StorageClass"),
     services: Service = Resource::new("v1", "Service"),
     endpoint_slices: EndpointSlice = Resource::new("discovery.k8s.io/v1", "EndpointSlice"),
     ingresses: Ingress = Resource::new(NETWORKING, "Ingress"),
@@ -121,6 +123,12 @@ impl Cluster {
     /// The table for all kinds that [`Cluster::tables`] lacks.
     pub fn other_objects(&mut self) -> &mut dyn Load {
         &mut self.others
+    }
+
+    /// Whether [`Cluster::ignored_dns_directives`] needs to be filled.
+    pub fn has_custom_dns(&self) -> bool {
+        let (namespace, name) = api::well_known::CUSTOM_DNS;
+        self.config_maps.get(namespace, name).is_some()
     }
 
     pub(crate) fn workload_tables(&self) -> [&Table<Workload>; 7] {

@@ -3,11 +3,13 @@
 use crate::{
     index::{Index, PodGroup},
     views::{
-        Labels, View,
+        Labels, Port, View,
         network::{NetworkPolicy, PolicyPeer, PolicyPort, PolicyRule},
         pod::Pod,
     },
 };
+
+const DNS_PORT: u16 = 53;
 
 /// The port of a pod that a connection goes to.
 #[derive(Clone, Copy)]
@@ -61,6 +63,21 @@ impl<'g, 'a> Policies<'g, 'a> {
     pub fn blocking_egress(&self, from: &PodGroup<'a>, to: Destination<'_, 'a>) -> Option<&'a NetworkPolicy> {
         blocking(&self.egress[from.position], |policy| &policy.spec.egress, &|policy, rule| {
             allows_port(rule, to) && self.allows_peer(policy, rule, to.pod.namespace(), to.group.labels)
+        })
+    }
+
+    /// The policy to edit if a client could not query the CoreDNS pods of a usual cluster.
+    pub fn blocking_dns(&self, from: &PodGroup<'a>) -> Option<&'a NetworkPolicy> {
+        let is_dns = |allowed: &PolicyPort| match &allowed.port {
+            _ if allowed.protocol != "UDP" => false,
+            Some(Port::Number(first)) => (*first..=allowed.end_port.unwrap_or(*first)).contains(&DNS_PORT),
+            Some(Port::Name(name)) => name == "dns",
+            None => true,
+        };
+        blocking(&self.egress[from.position], |policy| &policy.spec.egress, &|policy, rule| {
+            let labels = Labels::from([("k8s-app".to_owned(), "kube-dns".to_owned())]);
+            (rule.ports.is_empty() || rule.ports.iter().any(is_dns))
+                && self.allows_peer(policy, rule, "kube-system", &labels)
         })
     }
 

@@ -16,6 +16,7 @@ mod container_start;
 mod crash_loop;
 mod datastore;
 mod drain_blocked;
+mod egress_dns;
 mod evicted;
 mod external_ip_refused;
 mod finalizer_stuck;
@@ -23,6 +24,7 @@ mod gateway_not_accepted;
 mod helm_cluster_admin;
 mod host_conflict;
 mod host_shared;
+mod ignored_setting;
 mod image_pull;
 mod ingress_annotation;
 mod ingress_class_missing;
@@ -108,6 +110,7 @@ pub const RULES: &[(&str, Check)] = &[
     ("port-refused", port_refused::check),
     ("node-port-conflict", node_port_conflict::check),
     ("network-policy", network_policy::check),
+    ("egress-dns", egress_dns::check),
     ("webhook-unavailable", webhook_unavailable::check),
     ("api-service-unavailable", api_service_unavailable::check),
     ("ingress-class-missing", ingress_class_missing::check),
@@ -118,6 +121,7 @@ pub const RULES: &[(&str, Check)] = &[
     ("ingress-annotation", ingress_annotation::check),
     ("ingress-port-taken", ingress_port_taken::check),
     ("gateway-not-accepted", gateway_not_accepted::check),
+    ("ignored-setting", ignored_setting::check),
     // What lets one namespace harm another.
     ("helm-cluster-admin", helm_cluster_admin::check),
     ("host-shared", host_shared::check),

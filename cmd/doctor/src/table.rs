@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
 use serde::{Deserialize, de::DeserializeOwned};
 
 use crate::{Resource, text, views::View};
@@ -24,13 +25,15 @@ pub struct Table<T> {
     /// Positions in `items`, by namespace and name.
     positions: Positions,
     coverage: Coverage,
+    /// The API versions and kinds whose lists were read to their end.
+    listed: Vec<[String; 2]>,
 }
 
 type Positions = BTreeMap<String, BTreeMap<String, usize>>;
 
 impl<T> Default for Table<T> {
     fn default() -> Table<T> {
-        Table { items: Vec::new(), positions: Positions::new(), coverage: Coverage::Nothing }
+        Table { items: Vec::new(), positions: Positions::new(), coverage: Coverage::Nothing, listed: Vec::new() }
     }
 }
 
@@ -38,9 +41,14 @@ impl<T: View + DeserializeOwned + Send> Load for Table<T> {
     fn load(&mut self, resource: Resource<'_>, list: &[u8], coverage: Coverage) -> serde_json::Result<()> {
         #[derive(Deserialize)]
         struct List<T> {
+            metadata: Option<ListMeta>,
             items: Option<Vec<T>>,
         }
-        for mut item in serde_json::from_slice::<List<T>>(list)?.items.unwrap_or_default() {
+        let list: List<T> = serde_json::from_slice(list)?;
+        if list.metadata.and_then(|metadata| metadata.continue_).is_none_or(|token| token.is_empty()) {
+            self.listed.push([resource.api_version, resource.kind].map(str::to_owned));
+        }
+        for mut item in list.items.unwrap_or_default() {
             let meta = item.meta_mut();
             (meta.api_version, meta.kind) = (resource.api_version.to_owned(), resource.kind.to_owned());
             self.positions.entry(meta.namespace.clone()).or_default().insert(meta.name.clone(), self.items.len());
@@ -82,6 +90,11 @@ impl<T: View> Table<T> {
             Coverage::Namespace(covered) => covered == namespace,
             Coverage::Everything => true,
         }
+    }
+
+    /// For a table of several kinds: whether the list of one was read to its end.
+    pub fn has_listed(&self, api_version: &str, kind: &str) -> bool {
+        self.listed.iter().any(|listed| *listed == [api_version, kind])
     }
 
     /// Whether the object is known not to exist.

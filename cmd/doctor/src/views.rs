@@ -65,6 +65,7 @@ impl_view!(event::Event);
 impl_view!(extension::WebhookConfiguration);
 impl_view!(network::EndpointSlice);
 impl_view!(network::TlsSecret);
+impl_view!(storage::StorageClass);
 
 /// An object of the usual shape.
 #[derive(Deserialize)]

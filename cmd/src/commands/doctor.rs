@@ -2,6 +2,7 @@
 
 mod attachments;
 mod bundle;
+mod dns;
 mod listeners;
 mod objects;
 mod print;
@@ -91,6 +92,7 @@ async fn examine_objects(
     let scope = target::resolve(reader, &discovery, namespace, target).await?;
     let mut skipped = objects::collect(reader, &discovery, &scope, cluster).await?;
     skipped.extend(restrictions::collect(reader, &discovery, &scope, cluster).await);
+    skipped.extend(dns::collect(reader, cluster).await);
     skipped.extend(listeners::collect(reader, &scope, cluster).await);
     skipped.extend(webhooks::collect(reader, &scope, cluster).await);
     let mut report = doctor::diagnose(cluster, &scope);

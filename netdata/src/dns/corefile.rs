@@ -45,6 +45,8 @@ pub struct Corefile {
     rule_words: usize,
     /// What was ignored, and why.
     pub warnings: Vec<String>,
+    /// How many of the first warnings are not about [`MINOR_PLUGINS`].
+    pub major_warning_count: usize,
     /// The warnings about [`MINOR_PLUGINS`], until parsing ends.
     minor_warnings: Vec<String>,
     /// Includes the warnings beyond [`MAX_WARNINGS`].
@@ -106,6 +108,7 @@ impl Corefile {
             }
         }
         config.servers.retain(|_, servers| !servers.is_empty());
+        config.major_warning_count = config.warnings.len();
         config.warnings.append(&mut config.minor_warnings);
         config.warnings.truncate(MAX_WARNINGS);
         if config.warning_count > MAX_WARNINGS {

@@ -49,6 +49,12 @@ pub async fn poll(forwarder: Arc<Forwarder>, client: Client, recorder: Recorder,
     }
 }
 
+/// Describes the directives that cluster DNS ignores, and that would change its answers.
+pub fn ignored_directives(files: &Files) -> Vec<String> {
+    let corefile = parse(files);
+    corefile.warnings.into_iter().take(corefile.major_warning_count).collect()
+}
+
 fn parse(files: &Files) -> Corefile {
     Corefile::parse(files.iter().map(|(file, text)| (&**file, &**text)))
 }

@@ -1,6 +1,7 @@
 //! The built-in ingress cannot apply an annotation.
 
-use shared::ingress::Annotations;
+use k8s_openapi::api::core::v1::Service;
+use shared::ingress::{Annotations, ignored_message, service_guards};
 
 use crate::{
     diagnosis::{Diagnosis, Problem},
@@ -22,6 +23,28 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             };
             diagnosis
                 .report(Problem::new(ingress.id(), cause).warning_if(!fails_closed).evidence(&message).next_edit());
+        }
+        if !annotations.guards.ignored.is_empty() {
+            let mut problem = Problem::new(ingress.id(), "The built-in ingress ignores an annotation");
+            for annotation in &annotations.guards.ignored {
+                problem = problem.evidence(&ignored_message(annotation));
+            }
+            diagnosis.report(problem.warning().next_edit());
+        }
+    }
+    check_backends(index, diagnosis);
+}
+
+fn check_backends<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
+    for service in index.cluster.services.live() {
+        if !index.routes_to(service).iter().any(|it| it.route.kind == "Ingress" && it.is_built_in(index)) {
+            continue;
+        }
+        let mut annotated = Service::default();
+        annotated.metadata.annotations = Some(service.metadata.annotations.clone());
+        for guard in service_guards(&annotated) {
+            let cause = "Ingresses reject requests for the Service because one of its annotations is unsupported";
+            diagnosis.report(Problem::new(service.id(), cause).evidence(&guard.to_string()).next_edit());
         }
     }
 }

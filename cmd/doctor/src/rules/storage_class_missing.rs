@@ -1,5 +1,7 @@
 //! A pending claim names a StorageClass that does not exist.
 
+use api::well_known::LOCAL_PROVISIONER;
+
 use crate::{
     diagnosis::{Diagnosis, Problem},
     index::Index,
@@ -16,7 +18,8 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             let problem =
                 Problem::new(claim.id(), format!("StorageClass {class:?} does not exist, so the claim stays Pending"))
                     .evidence(&format!("StorageClasses: {}", classes.names("")))
-                    .evidence("A claim's class cannot be changed: create the claim again, or create the class");
+                    .evidence("A claim's class cannot be changed: create the claim again, or create the class")
+                    .evidence(&format!("For local volumes, give it the provisioner {LOCAL_PROVISIONER}"));
             diagnosis
                 .report(problem.shared().affects(index.active_pods_of(claim.id())).next("kubectl get storageclasses"));
         }

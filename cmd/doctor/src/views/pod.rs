@@ -51,6 +51,7 @@ pub struct PodSpec {
     pub restart_policy: String,
     pub runtime_class_name: Option<String>,
     pub host_network: bool,
+    pub dns_policy: String,
     pub init_containers: Vec<Container>,
     pub containers: Vec<Container>,
     pub volumes: Vec<Volume>,

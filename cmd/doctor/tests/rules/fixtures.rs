@@ -29,7 +29,14 @@ pub fn cluster(objects: &[Value], forbidden: &[String]) -> Cluster {
             table.load(resource, &list(resource), Coverage::Everything).expect(resource.kind);
         }
     }
-    for custom in [Resource::new("example.com/v1", "Widget"), Resource::new("helm.cattle.io/v1", "HelmChart")] {
+    let custom_resources = [
+        Resource::new("example.com/v1", "Widget"),
+        Resource::new("helm.cattle.io/v1", "HelmChart"),
+        Resource::new("helm.cattle.io/v1", "HelmChartConfig"),
+        Resource::new("metallb.io/v1beta1", "IPAddressPool"),
+        Resource::new("traefik.io/v1alpha1", "IngressRoute"),
+    ];
+    for custom in custom_resources.into_iter().filter(|custom| !forbidden.iter().any(|kind| kind == custom.kind)) {
         cluster.other_objects().load(custom, &list(custom), Coverage::Nothing).expect("custom resources");
     }
     cluster

@@ -45,6 +45,11 @@ fn node_and_storage_rules() {
 }
 
 #[test]
+fn foreign_setting_rules() {
+    run(include_str!("cases/foreign.yaml"));
+}
+
+#[test]
 fn tenancy_rules() {
     run(include_str!("cases/tenancy.yaml"));
 }

@@ -54,6 +54,7 @@ fn setups() -> Vec<(&'static str, Vec<Value>)> {
         pod("client", "env: [{name: URL, value: 'http://web'}]", ""),
         policy("deny", "policyTypes: [Ingress, Egress]"),
         policy("in", "ingress: [{from: [{podSelector: {matchLabels: {app: client}}}], ports: [{port: 3000}]}]"),
+        policy("dns", "policyTypes: [Egress], egress: [{ports: [{port: 53, protocol: UDP}]}]"),
         policy("out", "egress: [{to: [{podSelector: {matchLabels: {app: web}}}]}]"),
     ];
     let done = job("command: ['true']", "");

@@ -146,3 +146,22 @@
   objects:
   - Pod: {spec: {initContainers: [{restartPolicy: Always, ports: [{name: http, containerPort: 80}]}]}}
   - Service: *by-name
+- name: egress rules that forget DNS
+  objects: [Pod: {}, &no-dns {NetworkPolicy: {spec: {policyTypes: [Egress], egress: [to: [podSelector: {}]]}}}]
+  findings: [Warning egress-dns NetworkPolicy .. affects Pod;]
+- name: DNS is allowed only over TCP
+  objects: [Pod: {}, NetworkPolicy: {spec: {policyTypes: [Egress], egress: [ports: [{port: 53, protocol: TCP}]]}}]
+  findings: [egress-dns]
+- name: another policy allows DNS
+  objects:
+  - Pod: {}
+  - *no-dns
+  - NetworkPolicy:
+      metadata: {name: dns}
+      spec:
+        policyTypes: [Egress]
+        egress:
+        - to: [{namespaceSelector: {}, podSelector: {matchLabels: {k8s-app: kube-dns}}}]
+          ports: [{port: 53, protocol: UDP}]
+- name: a pod with its own name servers
+  objects: [Pod: {spec: {dnsPolicy: None}}, *no-dns]
