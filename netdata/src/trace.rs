@@ -476,7 +476,8 @@ impl Tracer<'_> {
 
     fn is_to_ingress_port(&self, packet: &Packet) -> bool {
         let slices = self.index.services().flat_map(|key| self.index.slices(key));
-        packet.protocol == Protocol::Tcp && ingress_peer::listening_ports(slices).contains(&packet.to.port())
+        (packet.protocol == Protocol::Tcp || packet.to.ip() == self.network.node_ip)
+            && ingress_peer::listening_ports(slices, packet.protocol).contains(&packet.to.port())
     }
 
     /// Traces a packet after DNAT: host firewalls, policies, routing and masquerading.

@@ -302,9 +302,10 @@ impl<'s> Rules<'s> {
         let (ips, ports) = match direction {
             Direction::Ingress => (&ingress.sources, ports),
             Direction::Egress => {
-                let is_open = |number: &u16| ports.iter().any(|port| port.matches(Protocol::Tcp, *number));
-                let open = ingress.ports.iter().copied().filter(is_open);
-                (&ingress.destinations, open.map(|number| Port::Range(Protocol::Tcp, number, number)).collect())
+                let tcp = ingress.ports.iter().map(|number| (Protocol::Tcp, *number));
+                let all = tcp.chain(ingress.udp_ports.iter().map(|number| (Protocol::Udp, *number)));
+                let open = all.filter(|(protocol, number)| ports.iter().any(|port| port.matches(*protocol, *number)));
+                (&ingress.destinations, open.map(|(protocol, number)| Port::Range(protocol, number, number)).collect())
             }
         };
         if let Some(set) = self.set_index(ips.clone()) {
@@ -381,12 +382,20 @@ impl<'s> Rules<'s> {
             let _ = writeln!(lookups, "    {link_match}{ip} {key} vmap @{map}");
             if direction == Direction::Egress && !self.ingress.ports.is_empty() {
                 let ports = join(&self.ingress.ports);
+                // Cluster DNS may have the same UDP port on another address.
+                let udp = if self.ingress.udp_ports.is_empty() || self.ingress.destinations.is_empty() {
+                    String::new()
+                } else {
+                    let nodes = join(&self.ingress.destinations);
+                    let ports = join(&self.ingress.udp_ports);
+                    format!("\n    {link_match}{ip} daddr {{ {nodes} }} udp dport {{ {ports} }} {ip} saddr vmap @{map}")
+                };
                 let _ = writeln!(
                     out,
                     "  chain input {{
     type filter hook input priority filter; policy accept;
     ct state established,related accept
-    {link_match}tcp dport {{ {ports} }} {ip} saddr vmap @{map}
+    {link_match}tcp dport {{ {ports} }} {ip} saddr vmap @{map}{udp}
   }}"
                 );
             }

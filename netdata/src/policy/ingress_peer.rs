@@ -7,7 +7,7 @@ use api::{
     net::ip_family::Family,
 };
 use k8s_openapi::api::{core::v1::Node, networking::v1::NetworkPolicyPeer};
-use shared::views::endpoint_slice::EndpointSlice;
+use shared::views::{endpoint_slice::EndpointSlice, service::Protocol};
 
 use crate::podnet::{cni::NetworkMode, ipam, routes};
 
@@ -26,6 +26,7 @@ pub struct IngressPeer {
     /// The addresses and TCP ports on which it listens.
     pub destinations: BTreeSet<IpAddr>,
     pub ports: BTreeSet<u16>,
+    pub udp_ports: BTreeSet<u16>,
 }
 
 impl IngressPeer {
@@ -43,7 +44,8 @@ impl IngressPeer {
             namespace_labels,
             sources: with_bridge.map(|peer| ipam::gateways(peer.pod_cidr.into()).first()).collect(),
             destinations: peers.iter().map(|peer| peer.ip).collect(),
-            ports: listening_ports(slices.iter().map(Arc::as_ref)),
+            ports: listening_ports(slices.iter().map(Arc::as_ref), Protocol::Tcp),
+            udp_ports: listening_ports(slices.iter().map(Arc::as_ref), Protocol::Udp),
         }
     }
 
@@ -58,11 +60,12 @@ impl IngressPeer {
     }
 }
 
-/// Returns the node's TCP ports for Ingresses and Gateways. They come from the Gateway controller's slices, because the
+/// Returns the node's ports for Ingresses and Gateways. They come from the Gateway controller's slices, because the
 /// editor of any Service can give it a Gateway as its owner.
-pub fn listening_ports<'s>(slices: impl Iterator<Item = &'s EndpointSlice>) -> BTreeSet<u16> {
+pub fn listening_ports<'s>(slices: impl Iterator<Item = &'s EndpointSlice>, protocol: Protocol) -> BTreeSet<u16> {
     let gateway_ports = slices.filter(|slice| slice.is_of_gateway).flat_map(|slice| &slice.ports);
-    gateway_ports.filter_map(|port| port.number).chain(INGRESS_PORTS).collect()
+    let ingress_ports = INGRESS_PORTS.into_iter().filter(|_| protocol == Protocol::Tcp);
+    gateway_ports.filter(|port| port.protocol == protocol).filter_map(|port| port.number).chain(ingress_ports).collect()
 }
 
 #[cfg(test)]
@@ -75,10 +78,11 @@ mod tests {
     #[test]
     fn only_gateway_controller_adds_ingress_ports() {
         let slices = [(GATEWAY_MANAGER, 8080), ("endpointslice-controller.k8s.io", 6443)].map(|(manager, port)| {
-            let slice =
-                json!({"metadata": {"labels": {MANAGED_BY: manager}}, "addressType": "IPv4", "ports": [{"port": port}]});
+            let ports = json!([{"port": port}, {"port": 22, "protocol": "UDP"}]);
+            let slice = json!({"metadata": {"labels": {MANAGED_BY: manager}}, "addressType": "IPv4", "ports": ports});
             serde_json::from_value::<EndpointSlice>(slice).unwrap()
         });
-        assert_eq!(listening_ports(slices.iter()), BTreeSet::from([80, 443, 8080]));
+        assert_eq!(listening_ports(slices.iter(), Protocol::Udp), BTreeSet::from([22]));
+        assert_eq!(listening_ports(slices.iter(), Protocol::Tcp), BTreeSet::from([80, 443, 8080]));
     }
 }
