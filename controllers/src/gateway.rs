@@ -5,6 +5,8 @@
 
 pub mod addresses;
 pub(crate) mod controller;
+mod listener_sets;
+mod status;
 pub(crate) mod watch;
 
 use std::{
@@ -17,10 +19,7 @@ use api::{
     conditions,
     json::{items, non_empty_str, str_field},
     meta,
-    net::gateway::{
-        CLASS, CONTROLLER, GROUP, GatewayGraph, Listener, Protocol, Reference, Route, ca_config_maps, kind, listeners,
-        targets,
-    },
+    net::gateway::{CLASS, CONTROLLER, GROUP, GatewayGraph, Listener, Listeners, Route, ca_config_maps, kind, targets},
     resource::ApiResource,
 };
 use jiff::Timestamp;
@@ -34,6 +33,7 @@ use shared::ingress::{
     is_ingress_port,
 };
 
+use self::status::{StatusInput, accepted_reason};
 use crate::framework::plan::{EventNote, ObjectRef, Plan, Resource, Step, Subresource, Write, merge_diff};
 
 /// The supported features, by their conformance test names, sorted.
@@ -45,6 +45,9 @@ const FEATURES: &[&str] = &[
     "GRPCRouteRequestHeaderModifier",
     "Gateway",
     "GatewayAddressEmpty",
+    "GatewayBackendClientCertificate",
+    "GatewayFrontendClientCertificateValidation",
+    "GatewayFrontendClientCertificateValidationInsecureFallback",
     "GatewayHTTPListenerIsolation",
     "GatewayHTTPSListenerDetectMisdirectedRequests",
     "GatewayInfrastructure",
@@ -77,10 +80,13 @@ const FEATURES: &[&str] = &[
     "HTTPRouteRetryCodes",
     "HTTPRouteRetryConnectionError",
     "HTTPRouteSchemeRedirect",
+    "ListenerSet",
     "ReferenceGrant",
+    "TCPRoute",
     "TLSRoute",
     "TLSRouteModeMixed",
     "TLSRouteModeTerminate",
+    "UDPRoute",
 ];
 
 /// The maximum number of ancestors in a policy's status, and of addresses in a Gateway's.
@@ -110,11 +116,8 @@ type StatusEntry = (Value, Vec<ConditionResult>);
 /// Returns all referenced Secrets and ConfigMaps that should hold certificates.
 pub fn certificate_refs(graph: GatewayGraph<'_>) -> BTreeSet<CertificateRef> {
     let mut certificate_refs = BTreeSet::new();
-    for gateway in graph.gateways() {
-        let gateway_listeners = listeners(gateway);
-        let references = gateway_listeners.iter().flat_map(Listener::certificate_refs);
-        certificate_refs
-            .extend(references.map(|target| ("Secret", target.namespace.to_owned(), target.name.to_owned())));
+    for listener in graph.listeners().all() {
+        certificate_refs.extend(graph.tls_references(listener).iter().map(status::certificate_ref));
     }
     for policy in graph.list_objects("backendtlspolicies") {
         let references = ca_config_maps(policy).unwrap_or_default().into_iter();
@@ -125,22 +128,24 @@ pub fn certificate_refs(graph: GatewayGraph<'_>) -> BTreeSet<CertificateRef> {
 }
 
 pub fn plan(input: &Input<'_>) -> Plan {
-    let (graph, mut route_index) = (input.graph, RouteIndex::default());
+    let graph = input.graph;
+    let mut listeners = graph.listeners();
+    listener_sets::reject_unavailable(&mut listeners, &input.cluster);
+    let mut route_index = RouteIndex::default();
     let mut writes: Vec<Write> = plan_classes(input);
     for route in graph.routes() {
-        writes.extend(route_index.route(input, route));
+        writes.extend(route_index.route(input, &listeners, route));
     }
     writes.extend(plan_policies(input, &route_index));
-    let gateways = graph.gateways();
-    let served: Vec<&Value> = gateways.iter().copied().filter(|gateway| accepted_reason(gateway).is_ok()).collect();
-    let (addresses, address_writes) = addresses::plan(&served, &input.cluster);
-    writes.extend(address_writes);
-    for gateway in gateways {
-        let assigned_addresses = addresses.get(meta::uid(gateway)).map(Vec::as_slice).unwrap_or_default();
-        let new = status_of_gateway(input, &route_index, gateway, assigned_addresses);
-        writes.extend(update_status(kind("gateways"), gateway, &new));
-    }
+    let served: Vec<&Value> = graph.gateways().into_iter().filter(|gateway| accepted_reason(gateway).is_ok()).collect();
+    let assigned = addresses::plan(&served, &listener_sets::to_expose(&listeners, &input.cluster), &input.cluster);
+    writes.extend(assigned.writes);
+    let statuses = StatusInput { input, listeners: &listeners, routes: &route_index, addresses: &assigned.addresses };
+    writes.extend(statuses.plan());
     let mut plan = Plan::nothing().then(Step::parallel(writes));
+    for (gateway, note) in assigned.events {
+        plan = plan.with_event(gateway, note);
+    }
     for (route, host) in route_index.lost_hosts {
         plan = plan.with_event(route, EventNote::warning(CONFLICT_REASON, conflict_message(&host)));
         plan = plan.requeue_after(Some(CONFLICT_REPEAT_INTERVAL));
@@ -164,11 +169,31 @@ fn plan_classes(input: &Input<'_>) -> Vec<Write> {
     create_default.into_iter().chain(status_writes).collect()
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ListenerKey<'a> {
+    is_of_set: bool,
+    namespace: &'a str,
+    owner: &'a str,
+    name: &'a str,
+}
+
+impl<'a> ListenerKey<'a> {
+    fn of(listener: &Listener<'a>) -> ListenerKey<'a> {
+        let Listener { owner, name, .. } = *listener;
+        ListenerKey {
+            is_of_set: listener.is_of_set(),
+            namespace: meta::namespace(owner),
+            owner: meta::name(owner),
+            name,
+        }
+    }
+}
+
 /// Facts collected while processing routes.
 #[derive(Default)]
 struct RouteIndex<'a> {
-    /// Route counts by Gateway namespace, Gateway name and listener name.
-    attached: BTreeMap<(&'a str, &'a str, &'a str), usize>,
+    /// Route counts.
+    attached: BTreeMap<ListenerKey<'a>, usize>,
     /// The Gateways that route to each Service. Both are identified by namespace and name.
     gateways_by_service: BTreeMap<(&'a str, &'a str), BTreeSet<(&'a str, &'a str)>>,
     /// The first host of each route that belongs to another namespace than its Gateway's.
@@ -177,24 +202,32 @@ struct RouteIndex<'a> {
 
 impl<'a> RouteIndex<'a> {
     /// Records a route's attachments. Returns the write of its status, if that changed.
-    fn route(&mut self, input: &Input<'a>, route: Route<'a>) -> Option<Write> {
-        let (graph, mut entries, mut attached_listeners) = (input.graph, Vec::new(), BTreeSet::new());
+    fn route(&mut self, input: &Input<'a>, listeners: &Listeners<'a>, route: Route<'a>) -> Option<Write> {
+        let graph = input.graph;
+        let mut entries = Vec::new();
+        let mut attached_listeners = BTreeSet::new();
+        let mut gateways = BTreeSet::new();
         let resolved = resolved_refs_reason(input, route);
         let is_invalid = input.invalid_routes.contains(meta::uid(route.object));
         let mut lost_host = None;
-        for (parent, gateway) in graph.parents(route) {
-            let attached = if is_invalid { Err("UnsupportedValue") } else { graph.attach(route, (parent, gateway)) };
+        for (parent, owner) in graph.parents(route) {
+            let attached =
+                if is_invalid { Err("UnsupportedValue") } else { graph.attach(listeners, route, (parent, owner)) };
             lost_host = lost_host.or_else(|| attached.iter().flatten().find_map(|it| foreign_host(input, route, it)));
-            let gateway = (meta::namespace(gateway), meta::name(gateway));
-            attached_listeners.extend(attached.iter().flatten().map(|listener| (gateway.0, gateway.1, listener.name)));
+            for listener in attached.iter().flatten() {
+                attached_listeners.insert(ListenerKey::of(listener));
+                gateways.insert((meta::namespace(listener.gateway), meta::name(listener.gateway)));
+            }
             entries
                 .push((parent.clone(), vec![("Accepted", attached.map(|_| "Accepted")), ("ResolvedRefs", resolved)]));
         }
         self.lost_hosts.extend(lost_host.map(|host| (shared::gateway::reference(route), host)));
         for target in route.rules().iter().flat_map(|rule| items(rule, "backendRefs")) {
             let Ok((target, _)) = graph.service(route, target) else { continue };
-            let gateways = attached_listeners.iter().map(|(namespace, name, _)| (*namespace, *name));
-            self.gateways_by_service.entry((target.namespace, target.name)).or_default().extend(gateways);
+            self.gateways_by_service
+                .entry((target.namespace, target.name))
+                .or_default()
+                .extend(gateways.iter().copied());
         }
         attached_listeners.into_iter().for_each(|listener| *self.attached.entry(listener).or_default() += 1);
         update_controller_entries(input, route.kind, route.object, "parents", "parentRef", entries)
@@ -204,7 +237,8 @@ impl<'a> RouteIndex<'a> {
 /// Returns a host of a route that nodes do not serve on a listener, because it belongs to another namespace.
 fn foreign_host(input: &Input<'_>, route: Route<'_>, listener: &Listener<'_>) -> Option<String> {
     let cluster = &input.cluster;
-    if !is_ingress_port(listener.port) || !listener.host.is_empty() || !cluster.is_on_node_addresses(listener.gateway) {
+    let is_shared = is_ingress_port(listener.port) && !listener.is_udp() && listener.host.is_empty();
+    if !is_shared || !cluster.is_on_node_addresses(listener.gateway) {
         return None;
     }
     let mut hosts = route.hosts().into_iter().map(gateway_host);
@@ -213,6 +247,7 @@ fn foreign_host(input: &Input<'_>, route: Route<'_>, listener: &Listener<'_>) ->
 
 /// Returns a route's `ResolvedRefs` reason.
 fn resolved_refs_reason(input: &Input<'_>, route: Route<'_>) -> Result<&'static str, &'static str> {
+    let transport = if route.kind.kind == "UDPRoute" { "UDP" } else { "TCP" };
     for rule in route.rules() {
         let backends = items(rule, "backendRefs");
         let filters = items(rule, "filters").iter().chain(backends.iter().flat_map(|target| items(target, "filters")));
@@ -227,7 +262,7 @@ fn resolved_refs_reason(input: &Input<'_>, route: Route<'_>) -> Result<&'static 
             let (target, port) = input.graph.service(route, target)?;
             let service = (input.service)(target.namespace, target.name).ok_or("BackendNotFound")?;
             let mut ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-            if !ports.any(|service_port| service_port.port == port) {
+            if !ports.any(|it| it.port == port && it.protocol.as_deref().unwrap_or("TCP") == transport) {
                 return Err("BackendNotFound");
             }
         }
@@ -278,77 +313,6 @@ fn plan_policies(input: &Input<'_>, route_index: &RouteIndex<'_>) -> Vec<Write> 
     writes
 }
 
-/// Returns a Gateway's `Accepted` reason.
-fn accepted_reason(gateway: &Value) -> Result<&'static str, &'static str> {
-    let (spec, listeners) = (&gateway["spec"], listeners(gateway));
-    let is_ip = |address: &Value| non_empty_str(address, "type").is_none_or(|kind| kind == "IPAddress");
-    if spec["infrastructure"]["parametersRef"].is_object() {
-        Err("InvalidParameters")
-    } else if !items(spec, "addresses").iter().all(is_ip) {
-        Err("UnsupportedAddress")
-    } else if listeners.iter().all(|listener| listener.rejection.is_some()) {
-        Err("ListenersNotValid")
-    } else if listeners.iter().any(|listener| listener.rejection.is_some()) {
-        Ok("ListenersNotValid")
-    } else {
-        Ok("Accepted")
-    }
-}
-
-fn status_of_gateway(input: &Input<'_>, route_index: &RouteIndex<'_>, gateway: &Value, addresses: &[String]) -> Value {
-    let requested = items(&gateway["spec"], "addresses").iter().filter_map(|address| non_empty_str(address, "value"));
-    let requested: Vec<&str> = requested.collect();
-    let is_assigned = |requested: &&str| addresses.iter().any(|address| address == requested);
-    let (programmed, published) = match accepted_reason(gateway) {
-        Err(_) => (Err("Invalid"), Vec::new()),
-        Ok(_) if addresses.is_empty() => (Err("AddressNotAssigned"), Vec::new()),
-        Ok(_) if !requested.iter().all(is_assigned) => (Err("AddressNotUsable"), Vec::new()),
-        Ok(_) if requested.is_empty() => {
-            (Ok("Programmed"), addresses.iter().take(MAX_STATUS_ENTRIES).map(|address| &**address).collect())
-        }
-        Ok(_) => (Ok("Programmed"), requested),
-    };
-    let published: Vec<Value> =
-        published.into_iter().map(|address| json!({"type": "IPAddress", "value": address})).collect();
-    let results = [("Accepted", accepted_reason(gateway)), ("Programmed", programmed)];
-    let gateway_listeners = listeners(gateway);
-    let mut new = gateway["status"].clone();
-    new["addresses"] = published.into();
-    new["conditions"] = conditions(gateway, &gateway["status"]["conditions"], &results, input.now);
-    new["listeners"] =
-        gateway_listeners.iter().map(|listener| status_of_listener(input, route_index, listener)).collect();
-    new
-}
-
-fn status_of_listener(input: &Input<'_>, route_index: &RouteIndex<'_>, listener: &Listener<'_>) -> Value {
-    let gateway = listener.gateway;
-    let is_valid = |reference: &Reference<'_>| {
-        input.valid_certificates.contains(&("Secret", reference.namespace.to_owned(), reference.name.to_owned()))
-    };
-    let certificates = input.graph.certificates(listener).and_then(|secret_refs| {
-        let terminates_tls = matches!(listener.protocol, Some(Protocol::Https | Protocol::TlsTerminate));
-        let is_resolved = !terminates_tls || !secret_refs.is_empty() && secret_refs.iter().all(is_valid);
-        if is_resolved { Ok("ResolvedRefs") } else { Err("InvalidCertificateRef") }
-    });
-    let resolved = if listener.has_invalid_route_kinds() { Err("InvalidRouteKinds") } else { certificates };
-    let conflict = listener.rejection.filter(|cause| cause.ends_with("Conflict"));
-    let is_served = listener.rejection.is_none() && certificates.is_ok();
-    let results = [
-        ("Accepted", listener.rejection.map_or(Ok("Accepted"), Err)),
-        // `Conflicted` is true when there is a problem, so here `Ok` carries the conflict and `Err` means none.
-        ("Conflicted", conflict.ok_or("NoConflicts")),
-        ("Programmed", if is_served { Ok("Programmed") } else { Err("Invalid") }),
-        ("ResolvedRefs", resolved),
-    ];
-    let mut existing =
-        items(&gateway["status"], "listeners").iter().filter(|existing| str_field(existing, "name") == listener.name);
-    let existing = existing.next().map_or(&Value::Null, |existing| &existing["conditions"]);
-    let kinds: Vec<Value> = listener.kinds().iter().map(|kind| json!({"group": GROUP, "kind": kind})).collect();
-    let attached = route_index.attached.get(&(meta::namespace(gateway), meta::name(gateway), listener.name));
-    json!({"name": listener.name, "supportedKinds": kinds, "attachedRoutes": attached.copied().unwrap_or_default(),
-        "conditions": conditions(gateway, existing, &results, input.now)})
-}
-
 /// Updates conditions. Keeps those of other types, and keeps the transition time while the status is unchanged.
 fn conditions(object: &Value, existing: &Value, results: &[ConditionResult], now: Timestamp) -> Value {
     let existing = existing.as_array().map(Vec::as_slice).unwrap_or_default();
@@ -369,19 +333,40 @@ fn conditions(object: &Value, existing: &Value, results: &[ConditionResult], now
 /// Returns the message for a reason.
 fn message_for(reason: &str) -> &'static str {
     match reason {
-        "NoMatchingParent" => "the Gateway has no listener with this name and port",
-        "NotAllowedByListeners" => "no listener of the Gateway allows this route kind from this namespace",
-        "NoMatchingListenerHostname" => "no listener of the Gateway matches these hostnames",
+        "NoMatchingParent" => {
+            "the parent has no listener with this name and port, or is a ListenerSet that is not allowed"
+        }
+        "NotAllowedByListeners" => "no listener of the parent allows this route kind from this namespace",
+        "NoMatchingListenerHostname" => "no listener of the parent matches these hostnames",
         "RefNotPermitted" => "a ReferenceGrant is required in the target namespace",
-        "BackendNotFound" => "a referenced Service or its port does not exist",
-        "InvalidCertificateRef" => "a referenced Secret does not exist or lacks a certificate and key",
+        "BackendNotFound" => "a referenced Service does not exist, or lacks this port with the route's protocol",
+        "InvalidCertificateRef" | "InvalidClientCertificateRef" => {
+            "a referenced Secret does not exist or lacks a certificate and key"
+        }
         "InvalidCACertificateRef" => "a referenced ConfigMap does not exist or has no certificate in ca.crt",
         "InvalidKind" => "a reference has an unsupported kind",
         "UnsupportedValue" => {
-            "client certificate validation is not supported, or a route has an invalid regular expression"
+            "a route has an invalid regular expression or too many matches, or a listener has tls.frontendValidation \
+             in place of the Gateway's spec.tls.frontend"
         }
-        "AddressNotUsable" => "a requested address cannot be assigned to the Gateway",
+        "AddressNotUsable" => "a requested address must be in --load-balancer-pool, or be one that the Gateway has",
+        "AddressNotAssigned" => "no address is available yet; see the events of the Gateway and of its Service",
         "Conflicted" => "an older policy has the same target",
+        "InvalidCACertificateKind" => "CA certificates must be in a ConfigMap",
+        "NoValidCACertificate" => "none of the caCertificateRefs is usable, so all connections fail",
+        "ConfigurationChanged" => "with the mode AllowInsecureFallback, clients need no valid certificate",
+        "UnsupportedProtocol" => "the protocol must be HTTP, HTTPS, TLS, TCP or UDP, and only TLS allows Passthrough",
+        "InvalidRouteKinds" => "allowedRoutes.kinds has a kind that does not fit the protocol",
+        "ProtocolConflict" => "another listener of the Gateway uses this port, and their protocols cannot share it",
+        "HostnameConflict" => "another listener of the Gateway has this port and hostname",
+        "PortUnavailable" => "on the nodes, a process, Service, Ingress or other Gateway has this port or hostname",
+        "TooManyListeners" => "the ListenerSets of this namespace add too many ports to the Gateway",
+        "ListenersNotValid" | "ListenersNotResolved" => "see the conditions in status.listeners",
+        "NotAllowed" => "the Gateway's spec.allowedListeners does not select this namespace",
+        "ParentNotAccepted" => "the Gateway does not exist or is not accepted",
+        "ParentNotProgrammed" => "the Gateway has no address",
+        "InvalidParameters" => "spec.infrastructure.parametersRef is not supported",
+        "UnsupportedAddress" => "spec.addresses supports only the type IPAddress",
         _ => "",
     }
 }

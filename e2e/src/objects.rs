@@ -29,6 +29,9 @@ pub fn gateway_crds() -> String {
         ("GatewayClass", "gatewayclasses", "Cluster"),
         ("Gateway", "gateways", "Namespaced"),
         ("HTTPRoute", "httproutes", "Namespaced"),
+        ("TCPRoute", "tcproutes", "Namespaced"),
+        ("UDPRoute", "udproutes", "Namespaced"),
+        ("ListenerSet", "listenersets", "Namespaced"),
     ];
     let crd = |(kind, plural, scope): (&str, &str, &str)| {
         format!(

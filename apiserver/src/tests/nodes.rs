@@ -163,7 +163,7 @@ async fn node_reads_only_what_its_pods_reference() {
 async fn node_reads_gateway_references() {
     let cluster = Cluster::with_two_nodes().await;
     let group = api::net::gateway::GROUP;
-    for plural in ["gatewayclasses", "gateways", "referencegrants", "backendtlspolicies"] {
+    for plural in ["gatewayclasses", "gateways", "listenersets", "referencegrants", "backendtlspolicies"] {
         let kind = api::net::gateway::kind(plural);
         let open_schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
         let definition = json!({
@@ -196,6 +196,30 @@ async fn node_reads_gateway_references() {
         assert_eq!((get(&core(secret)).await, get(&core(ca_config_map)).await), codes, "{path}");
     }
     assert_eq!((get(&core("secrets/env-of-b")).await, get(&core("configmaps/env-of-b")).await), (403, 403));
+    let gateway = |name: &str, allowed_namespace: &str, tls: Value| {
+        let selector = json!({"matchLabels": {"kubernetes.io/metadata.name": allowed_namespace}});
+        json!({"metadata": {"name": name}, "spec": {"gatewayClassName": "own", "tls": tls,
+            "allowedListeners": {"namespaces": {"from": "Selector", "selector": selector}},
+            "listeners": [{"port": 443, "protocol": "HTTPS"}]}})
+    };
+    let set = |parent: &str| {
+        json!({"metadata": {"name": parent}, "spec": {"parentRef": {"name": parent},
+            "listeners": [{"tls": {"certificateRefs": [{"name": "set"}]}}]}})
+    };
+    let tls = json!({"backend": {"clientCertificateRef": {"name": "client"}},
+        "frontend": {"default": {"validation": {"caCertificateRefs": [{"kind": "ConfigMap", "name": "ca"}]}}}});
+    // None of the referenced objects exists, so an authorized read gets 404.
+    for (plural, object, codes) in [
+        ("gateways", gateway("closed", "other", json!({})), [403, 403, 403, 403]),
+        ("listenersets", set("closed"), [403, 403, 403, 403]),
+        ("gateways", gateway("open", "default", tls), [404, 404, 403, 403]),
+        ("listenersets", set("open"), [404, 404, 404, 403]),
+    ] {
+        let created = cluster.call("POST", &format!("/apis/{group}/v1/namespaces/default/{plural}"), object).await;
+        for (path, code) in ["secrets/client", "configmaps/ca", "secrets/set", "secrets/ca"].into_iter().zip(codes) {
+            assert_eq!(get(&core(path)).await, code, "{path} after {}", created.body);
+        }
+    }
     // Every node may read the custom DNS configuration.
     let dns_config = "/api/v1/namespaces/kube-system/configmaps/coredns-custom";
     assert_eq!((get(dns_config).await, get(&core("configmaps/coredns-custom")).await), (404, 403));

@@ -4,10 +4,13 @@ use k8s_openapi::api::{
     discovery::v1::EndpointSlice,
 };
 use serde_json::from_value;
-use shared::ingress::hosts::{HostOwners, OWNERS_ANNOTATION};
+use shared::{
+    ingress::hosts::{HostOwners, OWNERS_ANNOTATION},
+    port_grant::Port,
+};
 
 use super::*;
-use crate::{framework::plan::Action, testing::at};
+use crate::{framework::plan::Action, loadbalancer::pool::Pool, testing::at};
 
 fn objects(manifests: &Value) -> Objects {
     let key_of = |object: &Value| (meta::namespace(object).to_owned(), meta::name(object).to_owned());
@@ -53,20 +56,27 @@ fn reconcile_with_ips(
 ) -> Plan {
     let (objects, valid_refs) = (objects(manifests), valid_refs.iter().cloned().collect());
     let node = |ip: &String| {
-        let node = json!({"metadata": {"name": ip, "uid": ip}, "status": {
+        let annotations = json!({shared::ingress::PORTS_TAKEN_ANNOTATION: "22"});
+        let node = json!({"metadata": {"name": ip, "uid": ip, "annotations": annotations}, "status": {
             "conditions": [{"type": "Ready", "status": "True"}], "addresses": [{"type": "InternalIP", "address": ip}]}});
         Arc::new(from_value(node).expect("a node"))
     };
     let nodes: Vec<Arc<Node>> = ips.iter().map(node).collect();
     let namespaces: [Arc<Namespace>; 0] = [];
-    let (reserved_ports, services) = (BTreeSet::from([6443]), services.iter().cloned().collect());
+    let (reserved_ports, services) = (BTreeSet::from([Port::tcp(6443)]), services.iter().cloned().collect());
     let web = Arc::new(from_value(json!({"metadata": {}, "spec": {"ports": [{"port": 80}]}})).expect("a service"));
     let class = json!({"metadata": {"name": "minik8s", "annotations": {OWNERS_ANNOTATION: r#"{"x": ["x.test"]}"#}}});
     let owners = HostOwners::recorded(&[from_value(class).expect("a class")]);
     let input = Input {
         invalid_routes: &BTreeSet::new(),
         graph: GatewayGraph { objects: &objects, namespaces: &namespaces },
-        cluster: AddressInput { nodes: &nodes, reserved_ports: &reserved_ports, services: &services, owners: &owners },
+        cluster: AddressInput {
+            nodes: &nodes,
+            pool: &Pool::default(),
+            reserved_ports: &reserved_ports,
+            services: &services,
+            owners: &owners,
+        },
         valid_certificates: &valid_refs,
         service: &|_, name| Some(Arc::clone(&web)).filter(|_| name == "web"),
         now: at(0),
@@ -156,7 +166,7 @@ fn status_is_idempotent_and_keeps_foreign_entries() {
             "status": {"parents": [foreign]}}]});
     let services = [service("g-1", "ClusterIP", "10.96.0.7", json!([{"name": "port-80", "port": 80}]))];
     let plan = reconcile(&manifests, &services, &[]);
-    assert_eq!(summarize(&status_of(&plan, "g")["conditions"]), "Accepted Programmed");
+    assert_eq!(summarize(&status_of(&plan, "g")["conditions"]), "Accepted Programmed ResolvedRefs");
     assert_eq!(status_of(&plan, "g")["addresses"], json!([{"type": "IPAddress", "value": "10.0.0.1"}]));
     for (plural, name) in [("gatewayclasses", CLASS), ("gateways", "g"), ("httproutes", "r")] {
         crate::testing::merge(&mut manifests[plural][0]["status"], &status_of(&plan, name));
@@ -258,7 +268,7 @@ fn host_of_another_namespace_is_not_served_on_the_node_addresses() {
     let services = [service("g-1", "ClusterIP", "10.96.0.9", json!([{"port": 80}]))];
     let route = json!({"metadata": {"name": "r", "namespace": "n"},
         "spec": {"parentRefs": [{"name": "g"}], "hostnames": ["x.test"]}});
-    for (host, address, events) in [("", "10.0.0.1", 1_usize), ("own.test", "10.0.0.1", 0), ("*.test", "10.96.0.9", 0)]
+    for (host, address, events) in [("", "10.0.0.1", 1_usize), ("own.test", "10.0.0.1", 0), ("*.test", "10.96.0.9", 1)]
     {
         let listeners = json!([{"name": "http", "port": 80, "protocol": "HTTP", "hostname": host}]);
         let manifests =
@@ -266,5 +276,121 @@ fn host_of_another_namespace_is_not_served_on_the_node_addresses() {
         let plan = reconcile(&manifests, &services, &[]);
         assert_eq!(status_of(&plan, "g")["addresses"][0]["value"], address, "{host}");
         assert_eq!(plan.events.len(), events, "{host}");
+    }
+}
+
+#[test]
+fn tcp_and_udp_routes_need_a_listener_and_a_port_of_their_protocol() {
+    let listeners = ["TCP", "UDP"].map(|protocol| json!({"name": protocol, "port": 53, "protocol": protocol}));
+    for (plural, section, expected) in [
+        ("tcproutes", "TCP", "Accepted ResolvedRefs"),
+        ("tcproutes", "UDP", "!Accepted:NotAllowedByListeners ResolvedRefs"),
+        ("udproutes", "UDP", "Accepted !ResolvedRefs:BackendNotFound"),
+    ] {
+        let manifests = json!({"gatewayclasses": [class()], "gateways": [gateway("g", 30, json!(listeners))],
+            plural: [{"metadata": {"name": "r", "namespace": "n"}, "spec": {
+                "parentRefs": [{"name": "g", "sectionName": section}],
+                "rules": [{"backendRefs": [{"name": "web", "port": 80}]}]}}]});
+        let status = status_of(&reconcile(&manifests, &[], &[]), "r");
+        assert_eq!(summarize(&status["parents"][0]["conditions"]), expected, "{plural} {section}");
+    }
+}
+
+#[test]
+fn listener_set_displaces_no_listener_and_moves_no_gateway() {
+    let listener = |name: &str, port: u16, protocol: &str, host: &str| {
+        json!({"name": name, "port": port,
+            "protocol": protocol, "hostname": host})
+    };
+    let mut parent = gateway("g", 30, json!([listener("l", 80, "HTTP", "g.test")]));
+    parent["spec"]["allowedListeners"] = json!({"namespaces": {"from": "All"}});
+    let other = gateway("other", 31, json!([listener("l", 2200, "TCP", "")]));
+    let services = [
+        service("g-1", "ClusterIP", "10.96.0.1", json!([{"port": 80}])),
+        service("other-1", "ClusterIP", "10.96.0.2", json!([{"port": 2200}])),
+    ];
+    let route = json!({"metadata": {"name": "r", "namespace": "team"},
+        "spec": {"parentRefs": [{"kind": "ListenerSet", "name": "s", "sectionName": "l"}]}});
+    for (port, protocol, host, expected) in [
+        (80, "HTTP", "new.test", "Accepted"),
+        (2200, "UDP", "", "Accepted"),
+        (22, "HTTP", "", "Accepted"),
+        (80, "HTTP", "g.test", "HostnameConflict"),
+        (80, "TCP", "", "ProtocolConflict"),
+        (80, "HTTP", "x.test", "PortUnavailable"),
+        (443, "TCP", "", "PortUnavailable"),
+        (2200, "TCP", "", "PortUnavailable"),
+        (6443, "TCP", "", "PortUnavailable"),
+    ] {
+        let set = |name: &str, parent: &str| {
+            json!({"metadata": {"name": name, "namespace": "team"}, "spec": {
+                "parentRef": {"name": parent, "namespace": "n"},
+                "listeners": [listener("l", 80, "HTTP", "team.test"), listener("second", port, protocol, host)]}})
+        };
+        let manifests = json!({"gatewayclasses": [class()], "gateways": [parent, other], "httproutes": [route],
+            "listenersets": [set("s", "g"), set("twin", "g"), set("unwanted", "other")]});
+        let plan = reconcile(&manifests, &services, &[]);
+        for (name, conditions) in [
+            ("s", "Accepted Programmed"),
+            ("twin", "!Accepted:ListenersNotValid !Programmed:ListenersNotValid"),
+            ("unwanted", "!Accepted:NotAllowed !Programmed:NotAllowed"),
+        ] {
+            assert_eq!(summarize(&status_of(&plan, name)["conditions"]), conditions, "{port} {protocol} {host}");
+        }
+        let listeners = &status_of(&plan, "s")["listeners"];
+        assert_eq!(listeners[0]["attachedRoutes"], 1);
+        assert_eq!(listeners[1]["conditions"][0]["reason"], expected, "{port} {protocol} {host}");
+        for (name, sets) in [("g", 1), ("other", 0)] {
+            let status = status_of(&plan, name);
+            assert_eq!(status["addresses"][0]["value"], "10.0.0.1", "{name}: {port} {protocol} {host}");
+            assert_eq!(status["attachedListenerSets"], sets);
+            assert_eq!(status["listeners"][0]["attachedRoutes"], 0);
+        }
+    }
+}
+
+#[test]
+fn reports_references_of_client_certificates() {
+    let valid_refs = ["Secret", "ConfigMap"].map(|kind| (kind, "n".to_owned(), "valid".to_owned()));
+    let https =
+        json!({"name": "l", "port": 8443, "protocol": "HTTPS", "tls": {"certificateRefs": [{"name": "valid"}]}});
+    for (reference, of_listener, of_gateway) in [
+        (json!({"name": "valid"}), "ResolvedRefs", "ResolvedRefs"),
+        (json!({"name": "missing"}), "InvalidCACertificateRef", "InvalidClientCertificateRef"),
+        (json!({"name": "valid", "kind": "Service"}), "InvalidCACertificateKind", "InvalidClientCertificateRef"),
+        (json!({"name": "valid", "namespace": "m"}), "RefNotPermitted", "RefNotPermitted"),
+    ] {
+        let mut gateway = gateway("g", 30, json!([https]));
+        let validation = json!({"mode": "AllowInsecureFallback", "caCertificateRefs": [reference]});
+        gateway["spec"]["tls"] = json!({"backend": {"clientCertificateRef": reference},
+            "frontend": {"default": {}, "perPort": [{"port": 8443, "tls": {"validation": validation}}]}});
+        let manifests = json!({"gatewayclasses": [class()], "gateways": [gateway]});
+        let status = status_of(&reconcile(&manifests, &[], &valid_refs), "g");
+        let listener = &status["listeners"][0]["conditions"];
+        assert_eq!(listener[0]["reason"] == "NoValidCACertificate", of_listener != "ResolvedRefs", "{reference}");
+        assert_eq!(listener[3]["reason"], of_listener);
+        assert_eq!(status["conditions"][2]["reason"], of_gateway);
+        assert_eq!(status["conditions"][3]["type"], "InsecureFrontendValidationMode");
+    }
+}
+
+#[test]
+fn tcp_listener_on_the_port_of_sshd_leaves_the_gateway_its_address() {
+    let listeners = json!([{"name": "ssh", "port": 22, "protocol": "TCP"}, {"port": 80, "protocol": "HTTP"}]);
+    let manifests = json!({"gatewayclasses": [class()], "gateways": [gateway("g", 30, listeners)]});
+    let services = [service("g-1", "ClusterIP", "10.96.0.1", json!([{"port": 22}, {"port": 80}]))];
+    let status = status_of(&reconcile(&manifests, &services, &[]), "g");
+    assert_eq!(status["addresses"][0]["value"], "10.0.0.1");
+    assert!(summarize(&status["listeners"][0]["conditions"]).contains("!Programmed:PortUnavailable"), "{status}");
+}
+
+#[test]
+fn client_validation_needs_a_hostname_to_share_port_443() {
+    let services = [service("g-1", "ClusterIP", "10.96.0.1", json!([{"port": 443}]))];
+    for (host, address) in [("", "10.96.0.1"), ("own.test", "10.0.0.1")] {
+        let mut gateway = gateway("g", 30, json!([{"port": 443, "protocol": "HTTPS", "hostname": host}]));
+        gateway["spec"]["tls"] = json!({"frontend": {"default": {"validation": {}}}});
+        let plan = reconcile(&json!({"gatewayclasses": [class()], "gateways": [gateway]}), &services, &[]);
+        assert_eq!(status_of(&plan, "g")["addresses"][0]["value"], address, "{host}");
     }
 }

@@ -11,6 +11,7 @@ use std::{
 
 use client::Client;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
+use k8s_openapi::api::core::v1::ConfigMap;
 use tokio::{sync::watch, time::sleep_until};
 
 use self::schedule::Schedule;
@@ -175,6 +176,19 @@ impl LoadFailure {
     pub fn new(message: String) -> LoadFailure {
         LoadFailure { message: Some(message), is_partial: false }
     }
+}
+
+/// Joins the `ca.crt` of those ConfigMaps that exist.
+pub async fn read_ca_bundle(client: &Client, config_maps: &[NamespacedName]) -> client::Result<String> {
+    let mut bundle = String::new();
+    for (namespace, name) in config_maps {
+        match client.get::<ConfigMap>(namespace, name).await {
+            Ok(map) => bundle.extend(map.data.and_then(|mut data| data.remove("ca.crt")).map(|pem| pem + "\n")),
+            Err(error) if error.is_not_found() => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(bundle)
 }
 
 /// Publishes a table and loads all that it references.

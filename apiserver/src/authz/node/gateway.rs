@@ -1,13 +1,14 @@
 //! The Secrets and ConfigMaps that every node may read, because its built-in proxy needs them for Gateways.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use api::{
     meta,
-    net::gateway::{self, GatewayGraph, Listener, Objects, Reference},
+    net::gateway::{self, GatewayGraph, Objects, Reference},
     resource::AsApiResource,
 };
-use kinds::status::Status;
+use kinds::{catalog::core, status::Status};
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::{
@@ -15,36 +16,45 @@ use crate::{
     storage::{Storage, keys},
 };
 
-/// Whether a built-in Gateway uses the Secret (across namespaces only with a ReferenceGrant), or a BackendTLSPolicy the
-/// ConfigMap.
+/// Whether a built-in Gateway, one of its ListenerSets or a BackendTLSPolicy uses the object. Across namespaces, that
+/// takes a ReferenceGrant.
 pub fn is_gateway_reference(storage: &Storage, object: &ReferencedObject) -> Result<bool, Status> {
     match object.kind {
-        ReferenceKind::Secret => {
-            let mut objects = Objects::new();
-            for plural in ["gatewayclasses", "gateways", "referencegrants"] {
-                let entries = list_stored(storage, gateway::kind(plural), "")?.into_iter();
-                let keyed =
-                    |item: Arc<Value>| ((meta::namespace(&item).to_owned(), meta::name(&item).to_owned()), item);
-                objects.insert(plural.to_owned(), entries.map(keyed).collect());
-            }
-            let graph = GatewayGraph { objects: &objects, namespaces: &[] };
-            let is_secret = |reference: &Reference<'_>| {
-                (reference.namespace, reference.name) == (&*object.namespace, &*object.name)
-            };
-            let uses_secret = |listener: &Listener<'_>| {
-                graph.certificates(listener).is_ok_and(|entries| entries.iter().any(is_secret))
-            };
-            Ok(graph.gateways().into_iter().any(|gateway| gateway::listeners(gateway).iter().any(uses_secret)))
-        }
+        ReferenceKind::Secret => is_listener_reference(storage, "Secret", object),
         ReferenceKind::ConfigMap => {
             let policies = list_stored(storage, gateway::kind("backendtlspolicies"), &object.namespace)?;
             let trusts = |policy: &Arc<Value>| {
                 gateway::ca_config_maps(policy).is_ok_and(|entries| entries.contains(&&*object.name))
             };
-            Ok(policies.iter().any(trusts))
+            Ok(policies.iter().any(trusts) || is_listener_reference(storage, "ConfigMap", object)?)
         }
         ReferenceKind::ServiceAccount | ReferenceKind::Claim | ReferenceKind::DeviceClaim => Ok(false),
     }
+}
+
+fn is_listener_reference(storage: &Storage, kind: &str, object: &ReferencedObject) -> Result<bool, Status> {
+    let mut objects = Objects::new();
+    for plural in ["gatewayclasses", "gateways", "listenersets", "referencegrants"] {
+        let entries = list_stored(storage, gateway::kind(plural), "")?.into_iter();
+        let keyed = |item: Arc<Value>| ((meta::namespace(&item).to_owned(), meta::name(&item).to_owned()), item);
+        objects.insert(plural.to_owned(), entries.map(keyed).collect());
+    }
+    let namespaces = namespaces_of_sets(storage, &objects)?.into_iter();
+    let namespaces: Vec<_> = namespaces.filter_map(|it| Deserialize::deserialize(&*it).ok()).map(Arc::new).collect();
+    let graph = GatewayGraph { objects: &objects, namespaces: &namespaces };
+    let is_object = |to: &Reference<'_>| (to.kind, to.namespace, to.name) == (kind, &*object.namespace, &*object.name);
+    Ok(graph.listeners().all().iter().any(|listener| graph.tls_references(listener).iter().any(is_object)))
+}
+
+/// Returns the namespaces that have ListenerSets, for the selectors in `allowedListeners`.
+fn namespaces_of_sets(storage: &Storage, objects: &Objects) -> Result<Vec<Arc<Value>>, Status> {
+    let names: BTreeSet<&str> = objects["listenersets"].values().map(|set| meta::namespace(set)).collect();
+    let has_selector = |gateway: &Arc<Value>| gateway["spec"]["allowedListeners"]["namespaces"]["from"] == "Selector";
+    if names.is_empty() || !objects["gateways"].values().any(has_selector) {
+        return Ok(Vec::new());
+    }
+    let stored = list_stored(storage, core("namespaces"), "")?;
+    Ok(stored.into_iter().filter(|namespace| names.contains(meta::name(namespace))).collect())
 }
 
 /// Lists a kind in one namespace, or in all if it is empty.

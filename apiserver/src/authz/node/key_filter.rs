@@ -23,7 +23,7 @@ use crate::{
 /// What the proxy uses an object for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Usage {
-    /// A serving certificate.
+    /// A serving certificate, or a Gateway's client certificate.
     Certificate,
     /// `auth-tls-secret`.
     ClientCa,
@@ -31,8 +31,8 @@ pub enum Usage {
     UserFile,
     /// `auth-secret`, with a key for each user.
     UserMap,
-    /// The ConfigMap of a BackendTLSPolicy.
-    BackendCa,
+    /// The ConfigMap of a BackendTLSPolicy, or with the CAs of a Gateway's clients.
+    CaBundle,
 }
 
 impl Usage {
@@ -42,7 +42,7 @@ impl Usage {
             Usage::ClientCa => matches!(key, "ca.crt" | "ca.crl"),
             Usage::UserFile => key == "auth",
             Usage::UserMap => true,
-            Usage::BackendCa => key == "ca.crt",
+            Usage::CaBundle => key == "ca.crt",
         }
     }
 }

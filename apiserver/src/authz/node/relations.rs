@@ -120,7 +120,7 @@ pub async fn proxy_usages(
     if is_secret && index.check_with(freshness, store, |secrets| !secrets.usages(object).is_empty()).await? {
         usages = index.query(store, |secrets| secrets.usages(object)).await?.0;
     }
-    let gateway_usage = if is_secret { Usage::Certificate } else { Usage::BackendCa };
+    let gateway_usage = if is_secret { Usage::Certificate } else { Usage::CaBundle };
     if !usages.contains(&gateway_usage) && is_gateway_reference(&authz.storage, object)? {
         usages.insert(gateway_usage);
     }

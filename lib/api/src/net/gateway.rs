@@ -5,6 +5,10 @@
 //! the Secrets they need. The kinds are CRDs that users install, so objects are read as untyped JSON. Reasons are those
 //! of the specification.
 
+mod listener;
+mod listener_set;
+mod tls;
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, LazyLock},
@@ -13,6 +17,11 @@ use std::{
 use k8s_openapi::api::core::v1::Namespace;
 use serde_json::Value;
 
+pub use self::{
+    listener::{Listener, PortUsers, Protocol, listeners},
+    listener_set::Listeners,
+    tls::{ClientValidation, UnresolvedRef},
+};
 use crate::{
     json::{int, items, non_empty_str, str_field},
     meta::{self, selector::Selector},
@@ -31,12 +40,15 @@ pub const CONTROLLER: &str = "minik8s.io/gateway";
 const MAX_ROUTE_ENTRIES: usize = 50_000;
 
 /// Each kind with its plural and the version that is read.
-const KINDS: [(&str, &str, &str); 7] = [
+const KINDS: [(&str, &str, &str); 10] = [
     ("GatewayClass", "gatewayclasses", "v1"),
     ("Gateway", "gateways", "v1"),
     ("HTTPRoute", "httproutes", "v1"),
     ("GRPCRoute", "grpcroutes", "v1"),
     ("TLSRoute", "tlsroutes", "v1"),
+    ("TCPRoute", "tcproutes", "v1"),
+    ("UDPRoute", "udproutes", "v1"),
+    ("ListenerSet", "listenersets", "v1"),
     ("ReferenceGrant", "referencegrants", "v1beta1"),
     ("BackendTLSPolicy", "backendtlspolicies", "v1"),
 ];
@@ -91,31 +103,6 @@ pub struct Reference<'a> {
     pub name: &'a str,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protocol {
-    Http,
-    Https,
-    /// TLS is terminated at the gateway and forwarded as a TCP stream.
-    TlsTerminate,
-    /// TLS is forwarded unchanged.
-    TlsPassthrough,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub struct Listener<'a> {
-    pub name: &'a str,
-    pub port: u16,
-    /// `a.example.com`, `*.example.com`, or empty for any.
-    pub host: &'a str,
-    /// `None` for an unsupported protocol or TLS mode.
-    pub protocol: Option<Protocol>,
-    /// The reason why the listener is not accepted.
-    pub rejection: Option<&'static str>,
-    /// The listener's entry in the Gateway's spec.
-    pub raw: &'a Value,
-    pub gateway: &'a Value,
-}
-
 /// Returns the conflict resolution key: creation time, then namespace and name.
 fn precedence(object: &Value) -> (&str, &str, &str) {
     (meta::creation_timestamp(object), meta::namespace(object), meta::name(object))
@@ -150,13 +137,24 @@ impl<'a> GatewayGraph<'a> {
         entries
     }
 
-    /// Returns a route's `parentRefs` to built-in gateways, each with its Gateway.
+    pub fn get(self, plural: &str, to: &Reference<'_>) -> Option<&'a Value> {
+        self.objects.get(plural)?.get(&(to.namespace.to_owned(), to.name.to_owned())).map(Arc::as_ref)
+    }
+
+    fn built_in_gateway(self, to: &Reference<'_>) -> Option<&'a Value> {
+        self.get("gateways", to)
+            .filter(|gateway| (to.group, to.kind) == (GROUP, "Gateway") && self.is_built_in(gateway))
+    }
+
+    /// Returns a route's `parentRefs` to built-in Gateways and their ListenerSets, each with that object.
     pub fn parents(self, route: Route<'a>) -> Vec<(&'a Value, &'a Value)> {
-        let gateways = self.objects.get("gateways");
         let parent = |parent: &'a Value| {
             let to = Reference::parse(parent, (GROUP, "Gateway"), route.namespace());
-            let gateway = gateways?.get(&(to.namespace.to_owned(), to.name.to_owned()))?;
-            ((to.group, to.kind) == (GROUP, "Gateway") && self.is_built_in(gateway)).then_some((parent, &**gateway))
+            let owner = match (to.group, to.kind) {
+                (GROUP, "ListenerSet") => self.get("listenersets", &to).filter(|set| self.parent_of_set(set).is_some()),
+                _ => self.built_in_gateway(&to),
+            };
+            Some((parent, owner?))
         };
         items(&route.object["spec"], "parentRefs").iter().filter_map(parent).collect()
     }
@@ -165,11 +163,12 @@ impl<'a> GatewayGraph<'a> {
     /// [`Route::has_valid_patterns`], which is too costly to repeat for each parent.
     pub fn attach(
         self,
+        listeners: &Listeners<'a>,
         route: Route<'a>,
-        (parent, gateway): (&Value, &'a Value),
+        (parent, owner): (&Value, &'a Value),
     ) -> Result<Vec<Listener<'a>>, &'static str> {
         let (section, port, hosts) = (non_empty_str(parent, "sectionName"), int(parent, "port"), route.hosts());
-        let mut candidates = listeners(gateway);
+        let mut candidates = listeners.of(owner).to_vec();
         candidates.retain(|listener| {
             section.is_none_or(|name| name == listener.name) && port.is_none_or(|port| port == i64::from(listener.port))
         });
@@ -177,7 +176,8 @@ impl<'a> GatewayGraph<'a> {
             return Err("NoMatchingParent");
         }
         candidates.retain(|listener| {
-            listener.kinds().iter().any(|kind| *kind == route.kind.kind) && self.allows(listener, route.namespace())
+            listener.kinds().iter().any(|kind| *kind == route.kind.kind)
+                && self.selects(&listener.raw["allowedRoutes"]["namespaces"], listener.owner, route.namespace())
         });
         if candidates.is_empty() {
             return Err("NotAllowedByListeners");
@@ -194,9 +194,8 @@ impl<'a> GatewayGraph<'a> {
         if candidates.is_empty() { Err("NoMatchingListenerHostname") } else { Ok(candidates) }
     }
 
-    /// Whether routes of a namespace may be attached to a listener.
-    fn allows(self, listener: &Listener<'_>, namespace: &str) -> bool {
-        let from = &listener.raw["allowedRoutes"]["namespaces"];
+    /// Whether the `namespaces` of `owner`'s `allowedRoutes` or `allowedListeners` select a namespace.
+    fn selects(self, from: &Value, owner: &Value, namespace: &str) -> bool {
         match str_field(from, "from") {
             "All" => true,
             "Selector" => {
@@ -205,7 +204,8 @@ impl<'a> GatewayGraph<'a> {
                     self.namespaces.iter().find(|candidate| candidate.metadata.name.as_deref() == Some(namespace));
                 found.is_some_and(|found| selector.matches(found.metadata.labels.as_ref()))
             }
-            _ => meta::namespace(listener.gateway) == namespace,
+            "None" => false,
+            _ => meta::namespace(owner) == namespace,
         }
     }
 
@@ -243,17 +243,6 @@ impl<'a> GatewayGraph<'a> {
         }
         let port = int(raw, "port").and_then(|port| i32::try_from(port).ok());
         port.map(|port| (to, port)).ok_or("BackendNotFound")
-    }
-
-    /// Resolves a listener's certificate Secrets, or returns the reason for failing.
-    pub fn certificates(self, listener: &Listener<'a>) -> Result<Vec<Reference<'a>>, &'static str> {
-        let default_namespace = meta::namespace(listener.gateway);
-        let check = |to: Reference<'a>| match (to.group, to.kind) {
-            ("", "Secret") if self.permits("Gateway", default_namespace, &to) => Ok(to),
-            ("", "Secret") => Err("RefNotPermitted"),
-            _ => Err("InvalidCertificateRef"),
-        };
-        listener.certificate_refs().map(check).collect()
     }
 }
 
@@ -322,94 +311,9 @@ impl<'a> Reference<'a> {
     }
 }
 
-impl Protocol {
-    fn from_listener(listener: &Value) -> Option<Protocol> {
-        match (str_field(listener, "protocol"), str_field(&listener["tls"], "mode")) {
-            ("HTTP", _) => Some(Protocol::Http),
-            ("HTTPS", "" | "Terminate") => Some(Protocol::Https),
-            ("TLS", "" | "Terminate") => Some(Protocol::TlsTerminate),
-            ("TLS", "Passthrough") => Some(Protocol::TlsPassthrough),
-            _ => None,
-        }
-    }
-
-    pub fn is_secure(self) -> bool {
-        self != Protocol::Http
-    }
-
-    fn kinds(self) -> &'static [&'static str] {
-        match self {
-            Protocol::Http | Protocol::Https => &["HTTPRoute", "GRPCRoute"],
-            Protocol::TlsTerminate | Protocol::TlsPassthrough => &["TLSRoute"],
-        }
-    }
-}
-
-impl<'a> Listener<'a> {
-    /// Returns why a listener is not accepted, given all listeners of its Gateway.
-    fn rejection_reason(&self, all_listeners: &[Listener<'_>]) -> Option<&'static str> {
-        let Some(protocol) = self.protocol else { return Some("UnsupportedProtocol") };
-        // Client certificate validation is not implemented; reject the listener instead of admitting every client.
-        if protocol == Protocol::Https && self.gateway["spec"]["tls"]["frontend"].is_object() {
-            return Some("UnsupportedValue");
-        }
-        // Client certificate validation as the experimental channel configured it before Gateway API v1.4.
-        if self.raw["tls"]["frontendValidation"].is_object() {
-            return Some("UnsupportedValue");
-        }
-        let mut same_port = all_listeners.iter().filter(|other| other.port == self.port && other.name != self.name);
-        same_port.find_map(|other| match other.protocol {
-            Some(other_protocol) if other_protocol.is_secure() != protocol.is_secure() => Some("ProtocolConflict"),
-            Some(_) if other.host == self.host => Some("HostnameConflict"),
-            _ => None,
-        })
-    }
-
-    /// The kinds of routes that can be attached to it.
-    pub fn kinds(&self) -> Vec<&'static str> {
-        let supported = self.protocol.filter(|_| self.rejection.is_none()).map(Protocol::kinds).unwrap_or_default();
-        let requested = items(&self.raw["allowedRoutes"], "kinds");
-        let is_requested =
-            |kind: &&'static str| requested.is_empty() || requested.iter().any(|requested| is_kind(requested, kind));
-        supported.iter().copied().filter(is_requested).collect()
-    }
-
-    /// Returns whether `allowedRoutes` lists an unsupported route kind.
-    pub fn has_invalid_route_kinds(&self) -> bool {
-        let supported = self.protocol.map(Protocol::kinds).unwrap_or_default();
-        let is_known = |requested: &Value| supported.iter().any(|kind| is_kind(requested, kind));
-        !supported.is_empty() && !items(&self.raw["allowedRoutes"], "kinds").iter().all(is_known)
-    }
-
-    /// Iterates over the `certificateRefs`, permitted or not.
-    pub fn certificate_refs(&self) -> impl Iterator<Item = Reference<'a>> {
-        let (raw, default_namespace) = (self.raw, meta::namespace(self.gateway));
-        items(&raw["tls"], "certificateRefs")
-            .iter()
-            .map(move |reference| Reference::parse(reference, ("", "Secret"), default_namespace))
-    }
-}
-
 /// Returns whether a reference names this Gateway API kind. The group is optional.
 fn is_kind(raw: &Value, kind: &str) -> bool {
     str_field(raw, "kind") == kind && raw.get("group").and_then(Value::as_str).is_none_or(|group| group == GROUP)
-}
-
-pub fn listeners(gateway: &Value) -> Vec<Listener<'_>> {
-    let listener = |raw| Listener {
-        name: str_field(raw, "name"),
-        port: int(raw, "port").and_then(|port| u16::try_from(port).ok()).unwrap_or_default(),
-        host: str_field(raw, "hostname"),
-        protocol: Protocol::from_listener(raw),
-        rejection: None,
-        raw,
-        gateway,
-    };
-    let parsed_listeners: Vec<Listener<'_>> = items(&gateway["spec"], "listeners").iter().map(listener).collect();
-    parsed_listeners
-        .iter()
-        .map(|listener| Listener { rejection: listener.rejection_reason(&parsed_listeners), ..*listener })
-        .collect()
 }
 
 /// Returns whether two hostnames intersect. `*.a` matches by suffix, and an empty one matches any.
@@ -499,7 +403,7 @@ mod tests {
             let objects = objects(json!({"gateways": [gateway], "httproutes": [route]}));
             let graph = GatewayGraph { objects: &objects, namespaces: &namespaces };
             let route = graph.routes()[0];
-            let attached = graph.attach(route, graph.parents(route)[0]);
+            let attached = graph.attach(&graph.listeners(), route, graph.parents(route)[0]);
             let names =
                 attached.map(|entries| entries.iter().map(|listener| listener.name).collect::<Vec<_>>().join(" "));
             assert_eq!(names.as_deref().map_err(|reason| *reason), expected, "{from} {parent} {hosts}");
@@ -521,7 +425,7 @@ mod tests {
     fn rejected_listeners_have_reasons() {
         let gateway = json!({"spec": {"listeners": [
             {"name": "a", "port": 80, "protocol": "HTTP"},
-            {"name": "b", "port": 1, "protocol": "UDP"},
+            {"name": "b", "port": 1, "protocol": "SCTP"},
             {"name": "c", "port": 443, "protocol": "TLS", "tls": {"mode": "Passthrough"}, "hostname": "a.org"},
             {"name": "d", "port": 443, "protocol": "HTTPS", "hostname": "b.org"},
             {"name": "e", "port": 90, "protocol": "HTTP"},
@@ -531,13 +435,11 @@ mod tests {
         let rejection: Vec<_> = listeners(&gateway).iter().map(|listener| listener.rejection).collect();
         assert_eq!(rejection, [None, Some("UnsupportedProtocol"), None, None, conflict, conflict]);
         assert_eq!(listeners(&gateway)[2].kinds(), ["TLSRoute"]);
-        let with_client_auth = json!({"spec": {"tls": {"frontend": {"default": {}}},
-            "listeners": [{"name": "a", "port": 443, "protocol": "HTTPS"}]}});
-        assert_eq!(
-            listeners(&with_client_auth)[0].rejection,
-            Some("UnsupportedValue"),
-            "client certificates would not be validated"
-        );
+        for (protocols, expected) in [(["TCP", "UDP"], None), (["HTTP", "UDP"], None), (["TCP", "HTTP"], conflict)] {
+            let on_one_port = protocols.map(|protocol| json!({"name": protocol, "port": 53, "protocol": protocol}));
+            let gateway = json!({"spec": {"listeners": on_one_port}});
+            assert!(listeners(&gateway).iter().all(|listener| listener.rejection == expected), "{protocols:?}");
+        }
         let before_v1_4 =
             json!({"spec": {"listeners": [{"port": 443, "protocol": "HTTPS", "tls": {"frontendValidation": {}}}]}});
         assert_eq!(listeners(&before_v1_4)[0].rejection, Some("UnsupportedValue"));

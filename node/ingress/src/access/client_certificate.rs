@@ -1,7 +1,7 @@
-//! Client certificates (`auth-tls-*`).
+//! Client certificates: `auth-tls-*` on an Ingress, and `spec.tls.frontend` of a Gateway.
 //!
-//! The handshake only proves that the client has its certificate's key. Each request then checks the certificate
-//! against the CA of its own route, so the choice of a TLS server name gains a client nothing.
+//! Each request checks the certificate against the CA of its own route or listener, so the choice of a TLS server name
+//! gains a client nothing. For an Ingress, the handshake only proves that the client has its certificate's key.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ use x509_parser::{
     x509::{AttributeTypeAndValue, X509Name, X509Version},
 };
 
-use super::secrets::SecretData;
+use super::secrets::{AuthSecrets, SecretData, SecretRef};
 use crate::error::ProxyError;
 
 /// How long a connection reuses a verification, and so how long it may outlast its certificate.
@@ -52,9 +52,21 @@ pub struct ClientCa {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-/// Asks for a certificate of this CA in the handshake, and accepts any certificate or none.
+/// What a Gateway's listener requires of its clients.
 #[derive(Debug)]
-pub struct CertificateRequest(pub Arc<ClientCa>);
+pub struct FrontendValidation {
+    pub cas: SecretRef,
+    /// False with the mode `AllowInsecureFallback`.
+    pub is_required: bool,
+}
+
+/// Asks for a certificate of a CA in the handshake.
+#[derive(Debug)]
+pub struct CertificateRequest {
+    pub ca: Arc<ClientCa>,
+    /// Whether the handshake fails without a valid certificate.
+    pub is_required: bool,
+}
 
 /// The certificate whose key a client has proven to hold.
 pub struct PeerCertificate {
@@ -109,6 +121,15 @@ impl ClientPolicy {
             }
         }
         Ok(headers)
+    }
+}
+
+impl FrontendValidation {
+    /// Checks the client of a request. Its handshake may have been for another listener, or with earlier settings.
+    pub fn check(&self, secrets: &AuthSecrets, peer: Option<&PeerCertificate>) -> Result<(), ProxyError> {
+        let ca = secrets.ca(&self.cas).ok_or(ProxyError::NoAuthSecret)?;
+        let is_admitted = !self.is_required || peer.is_some_and(|peer| peer.is_trusted(&ca, u32::MAX, UnixTime::now()));
+        if is_admitted { Ok(()) } else { Err(ProxyError::InvalidClientCertificate) }
     }
 }
 
@@ -185,20 +206,23 @@ impl PeerCertificate {
 
 impl ClientCertVerifier for CertificateRequest {
     fn client_auth_mandatory(&self) -> bool {
-        false
+        self.is_required
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.verifier.root_hint_subjects()
+        self.ca.verifier.root_hint_subjects()
     }
 
     fn verify_client_cert(
         &self,
-        _leaf: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _now: UnixTime,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        Ok(ClientCertVerified::assertion())
+        if !self.is_required || self.ca.has_issued_v1(leaf, now) {
+            return Ok(ClientCertVerified::assertion());
+        }
+        self.ca.verifier.verify_client_cert(leaf, intermediates, now)
     }
 
     fn verify_tls12_signature(
@@ -208,7 +232,7 @@ impl ClientCertVerifier for CertificateRequest {
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         // For a v1 certificate, only the schemes of TLS 1.3 are accepted.
-        self.0
+        self.ca
             .verifier
             .verify_tls12_signature(message, leaf, signature)
             .or_else(|_| self.verify_tls13_signature(message, leaf, signature))
@@ -224,12 +248,12 @@ impl ClientCertVerifier for CertificateRequest {
             message,
             &parse(leaf)?.public_key().raw.into(),
             signature,
-            &self.0.algorithms,
+            &self.ca.algorithms,
         )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.algorithms.supported_schemes()
+        self.ca.algorithms.supported_schemes()
     }
 }
 

@@ -1,7 +1,8 @@
-//! Loads the Secrets with users and client CAs that Ingress annotations name.
+//! Loads the Secrets with users and client CAs that Ingress annotations name, and the client CAs of Gateways.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     sync::Arc,
 };
 
@@ -13,8 +14,14 @@ use shared::ingress::{BasicAuth, ClientAuth};
 use tokio::sync::Semaphore;
 use utils::with_causes;
 
-use super::{basic_auth::Users, client_certificate::ClientCa};
-use crate::loader::LoadFailure;
+use super::{
+    basic_auth::Users,
+    client_certificate::{CertificateRequest, ClientCa},
+};
+use crate::{
+    loader::{LoadFailure, read_ca_bundle},
+    routing::table::{Listener, NamespacedName},
+};
 
 pub type SecretData = BTreeMap<String, ByteString>;
 
@@ -26,11 +33,13 @@ pub struct SecretRef {
     format: Format,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 enum Format {
     AuthFile,
     AuthMap,
     ClientCa,
+    /// The reference names a Gateway, whose CAs are in these ConfigMaps.
+    GatewayCas(Vec<NamespacedName>),
 }
 
 #[derive(Default)]
@@ -63,6 +72,10 @@ impl SecretRef {
         Some(SecretRef { namespace, name, format: Format::ClientCa })
     }
 
+    pub fn gateway_cas(gateway: Key, config_maps: Vec<NamespacedName>) -> SecretRef {
+        SecretRef { namespace: gateway.namespace, name: gateway.name, format: Format::GatewayCas(config_maps) }
+    }
+
     pub fn namespace(&self) -> &str {
         &self.namespace
     }
@@ -71,14 +84,22 @@ impl SecretRef {
         let content = match self.format {
             Format::AuthFile => Content::Users(Arc::new(Users::from_file(&data)?)),
             Format::AuthMap => Content::Users(Arc::new(Users::from_map(&data))),
-            Format::ClientCa => Content::ClientCa(Arc::new(ClientCa::new(&data)?)),
+            Format::ClientCa | Format::GatewayCas(_) => Content::ClientCa(Arc::new(ClientCa::new(&data)?)),
         };
         Ok(Loaded { data, content })
     }
 
+    async fn read(&self, client: &Client) -> client::Result<SecretData> {
+        let Format::GatewayCas(config_maps) = &self.format else {
+            return Ok(client.get::<Secret>(&self.namespace, &self.name).await?.data.unwrap_or_default());
+        };
+        let bundle = Some(read_ca_bundle(client, config_maps).await?).filter(|bundle| !bundle.is_empty());
+        Ok(bundle.into_iter().map(|pem| ("ca.crt".to_owned(), ByteString(pem.into_bytes()))).collect())
+    }
+
     async fn fetch(&self, client: &Client, cached: Option<Loaded>) -> Result<Loaded, String> {
-        let mut data = match client.get::<Secret>(&self.namespace, &self.name).await {
-            Ok(secret) => secret.data.unwrap_or_default(),
+        let mut data = match self.read(client).await {
+            Ok(data) => data,
             // Keep the previous content while the API server is unreachable.
             Err(error) => return cached.filter(|_| !error.is_not_found()).ok_or_else(|| with_causes(&error)),
         };
@@ -97,7 +118,21 @@ impl AuthSecrets {
     }
 
     pub fn client_ca(&self, auth: &ClientAuth) -> Option<Arc<ClientCa>> {
-        match &self.loaded.lock().get(&SecretRef::client_ca(auth)?)?.content {
+        self.ca(&SecretRef::client_ca(auth)?)
+    }
+
+    /// Returns what the handshake for a host asks of the client. Fails if the CAs of a Gateway are not loaded.
+    pub fn certificate_request(&self, listener: &Listener, host: &str) -> io::Result<Option<CertificateRequest>> {
+        let Some(validation) = &listener.frontend_validation else {
+            let ca = listener.client_policy(host).and_then(|policy| self.client_ca(&policy.settings));
+            return Ok(ca.map(|ca| CertificateRequest { ca, is_required: false }));
+        };
+        let ca = self.ca(&validation.cas).ok_or_else(|| io::Error::other("the Gateway has no valid CA for clients"))?;
+        Ok(Some(CertificateRequest { ca, is_required: validation.is_required }))
+    }
+
+    pub fn ca(&self, secret: &SecretRef) -> Option<Arc<ClientCa>> {
+        match &self.loaded.lock().get(secret)?.content {
             Content::ClientCa(ca) => Some(Arc::clone(ca)),
             Content::Users(_) => None,
         }
@@ -117,8 +152,9 @@ impl AuthSecrets {
     }
 
     pub async fn load(&self, client: &Client, secret: &SecretRef) -> Result<(), LoadFailure> {
-        let SecretRef { namespace, name, .. } = secret;
-        let describe = |error: &str| format!("Authentication with Secret {namespace}/{name} fails: {error}");
+        let SecretRef { namespace, name, format } = secret;
+        let source = if matches!(format, Format::GatewayCas(_)) { "the CA ConfigMaps of Gateway" } else { "Secret" };
+        let describe = |error: &str| format!("Authentication with {source} {namespace}/{name} fails: {error}");
         let cached = self.loaded.lock().get(secret).cloned();
         let loaded = secret.fetch(client, cached).await.map_err(|error| {
             self.loaded.lock().remove(secret);

@@ -110,8 +110,10 @@ impl Certificates {
         if result.as_ref().ok().map(identity) != cached.as_ref().map(identity) {
             self.loaded.write().set(secret, result.as_ref().ok());
         }
-        let describe =
-            |error| format!("Cannot load TLS Secret {namespace}/{name}: {error}. Clients get a fallback certificate");
+        let is_for_backends = self.loaded.read().table.client_certificates.contains(secret);
+        let effect =
+            if is_for_backends { "Backends get no client certificate" } else { "Clients get a fallback certificate" };
+        let describe = |error| format!("Cannot load TLS Secret {namespace}/{name}: {error}. {effect}");
         result.map(drop).map_err(|error| LoadFailure { message: error.map(describe), is_partial: false })
     }
 
@@ -121,6 +123,11 @@ impl Certificates {
         let listener = loaded.table.ports.get(&HTTPS_PORT).and_then(|routes| routes.listener(host));
         listener.is_some_and(|listener| listener.lists_certificate_for(host))
             || loaded.select(HTTPS_PORT, host).is_some_and(|selected| selected.has_any(&names_for(host)))
+    }
+
+    /// Returns the same allocation until the Secret changes.
+    pub fn key(&self, secret: &NamespacedName) -> Option<Arc<CertifiedKey>> {
+        self.loaded.read().keys.get(secret).map(|loaded| Arc::clone(&loaded.key))
     }
 
     /// The key pairs in use, by Secret.

@@ -43,10 +43,11 @@ pub fn add(
         let namespace = object::namespace(&**ingress);
         requested.extend(entries.filter_map(|entry| Some((namespace.to_owned(), entry.secret_name.clone()?))));
     }
-    let gateways = objects.into_iter().flat_map(|objects| GatewayGraph { objects, namespaces: &[] }.gateways());
+    let graph = objects.map(|objects| GatewayGraph { objects, namespaces: &[] });
+    let gateways = graph.into_iter().flat_map(|graph| [graph.gateways(), graph.list_objects("listenersets")].concat());
     let annotated = gateways.filter(|gateway| meta::annotation(gateway, REQUEST_ANNOTATION) == Some("true"));
     for listener in annotated.flat_map(listeners) {
-        let secret = listener.certificate_refs().next().filter(|to| to.namespace == meta::namespace(listener.gateway));
+        let secret = listener.certificate_refs().next().filter(|to| to.namespace == meta::namespace(listener.owner));
         requested.extend(secret.map(|secret| (secret.namespace.to_owned(), secret.name.to_owned())));
     }
     table.acme = Acme { is_enabled: acme::is_enabled(classes), requested, challenges: acme::challenges(classes) };

@@ -10,7 +10,8 @@ use api::{
     json::{int, items, non_empty_str, str_field},
     meta::{self, time::duration},
     net::gateway::{
-        GatewayGraph, Listener, Protocol, anchored_pattern, ca_config_maps, hostnames_intersect, listeners, targets,
+        GatewayGraph, Listener, Listeners, PortUsers, Protocol, Reference, anchored_pattern, ca_config_maps,
+        hostnames_intersect, targets,
     },
 };
 use client::Key;
@@ -23,16 +24,17 @@ use shared::{
         hosts::{HostOwners, gateway_host},
         is_ingress_port,
     },
-    views::service::{Service, ServiceKind},
+    views::service::{self, Service, ServiceKind},
 };
 
 use crate::{
+    access::{client_certificate::FrontendValidation, secrets::SecretRef},
     routing::{
         filters::Filters,
         patterns::Patterns,
         table::{
-            Backend, BackendTls, Identity, Path, Port, RetryPolicy, Route, RouteMatch, RouteTable, Rule, Target,
-            ValueMatch,
+            Backend, BackendTls, Identity, NamespacedName, Path, Port, RetryPolicy, Route, RouteMatch, RouteTable,
+            Rule, Target, ValueMatch,
         },
     },
     telemetry::metrics::Meter,
@@ -52,22 +54,11 @@ type Compile<'c> = dyn FnMut(&str) -> Option<Arc<Regex>> + 'c;
 
 pub fn add(table: &mut RouteTable, graph: GatewayGraph<'_>, services: &GatewayServices, patterns: &mut Patterns) {
     let owners = Arc::clone(&table.owners);
-    for gateway in graph.gateways() {
-        let namespace: Arc<str> = meta::namespace(gateway).into();
-        for listener in listeners(gateway).iter().filter(|listener| listener.rejection.is_none()) {
-            let Some((listen_port, protocol)) = listen_port_and_protocol(services, &owners, listener) else { continue };
-            // A listener claims its hostname even without routes.
-            let table_listener = table.listener(listen_port, listener.host, listener.port, protocol);
-            let certificate = graph.certificates(listener).ok().and_then(|secrets| secrets.first().copied());
-            if let Some(secret) = certificate.filter(|_| matches!(protocol, Protocol::Https | Protocol::TlsTerminate)) {
-                table_listener
-                    .add_gateway_certificate(&namespace, (secret.namespace.to_owned(), secret.name.to_owned()));
-            }
-        }
-    }
+    let mut listeners = graph.listeners();
+    add_listeners(table, graph, services, &mut listeners);
     let mut entries_by_namespace: BTreeMap<&str, usize> = BTreeMap::new();
     for route in graph.routes() {
-        let attachments = attachments(graph, services, &owners, route);
+        let attachments = attachments(graph, &listeners, services, &owners, route);
         let compiles = |text: &str, budget| patterns.compile(route.namespace(), text, budget).is_some();
         if attachments.is_empty() || !route.has_valid_patterns(compiles) {
             table.note_refused_patterns(patterns, || reference(route));
@@ -75,10 +66,18 @@ pub fn add(table: &mut RouteTable, graph: GatewayGraph<'_>, services: &GatewaySe
         }
         let budget = route.pattern_budget();
         let mut compile = |text: &str| patterns.compile(route.namespace(), text, budget);
-        let compiled: Vec<Arc<Route>> =
-            route.rules().iter().flat_map(|rule| routes(graph, route, rule, &mut compile)).map(Arc::new).collect();
+        // By the client certificate that the Gateway presents to the backends.
+        let mut compiled: BTreeMap<Option<Reference<'_>>, Vec<Arc<Route>>> = BTreeMap::new();
+        let mut entries = 0;
+        for Attachment { client_certificate, .. } in &attachments {
+            let for_gateway = compiled.entry(*client_certificate).or_insert_with(|| {
+                let secret = client_certificate.map(namespaced_name).map(Arc::new);
+                let rules = route.rules().iter();
+                rules.flat_map(|rule| routes(graph, route, rule, secret.as_ref(), &mut compile)).map(Arc::new).collect()
+            });
+            entries += for_gateway.len();
+        }
         let used = entries_by_namespace.entry(route.namespace()).or_default();
-        let entries = compiled.len() * attachments.len();
         if *used + entries > MAX_NAMESPACE_ENTRIES {
             let message = format!(
                 "The route is not served: a namespace may have at most {MAX_NAMESPACE_ENTRIES} combinations of \
@@ -88,7 +87,14 @@ pub fn add(table: &mut RouteTable, graph: GatewayGraph<'_>, services: &GatewaySe
             continue;
         }
         *used += entries;
-        for Attachment { listen_port, protocol, listener, host } in attachments {
+        for Attachment { listen_port, protocol, listener, host, client_certificate } in attachments {
+            let compiled = &compiled[&client_certificate];
+            if listener.is_udp() {
+                if let Some(unrouted @ None) = table.udp_ports.get_mut(&listen_port) {
+                    *unrouted = compiled.first().map(|route| Arc::clone(&route.rule));
+                }
+                continue;
+            }
             let namespace: Arc<str> = meta::namespace(listener.gateway).into();
             let table_listener = table.listener(listen_port, listener.host, listener.port, protocol);
             compiled.iter().for_each(|route| table_listener.add(host, &namespace, Arc::clone(route)));
@@ -103,31 +109,89 @@ pub fn add(table: &mut RouteTable, graph: GatewayGraph<'_>, services: &GatewaySe
     }
 }
 
+/// Adds the listeners, which claim their ports and hostnames even without routes. Rejects those whose port is taken.
+fn add_listeners<'a>(
+    table: &mut RouteTable,
+    graph: GatewayGraph<'a>,
+    services: &GatewayServices,
+    listeners: &mut Listeners<'a>,
+) {
+    let mut users = PortUsers::default();
+    for listener in listeners.all_mut().iter_mut().filter(|listener| listener.rejection.is_none()) {
+        let Some((listen_port, protocol)) = listen_port_and_protocol(services, &table.owners, listener) else {
+            continue;
+        };
+        if users.others(listen_port, listener).any(|other| must_yield(listener, other)) {
+            listener.rejection = Some("PortUnavailable");
+            continue;
+        }
+        users.add(listen_port, *listener);
+        if listener.is_udp() {
+            table.udp_ports.insert(listen_port, None);
+            continue;
+        }
+        let validation = listener.client_validation().map(|validation| {
+            let config_maps = graph.client_cas(listener).into_iter().flatten().map(namespaced_name).collect();
+            let gateway = Key::new(meta::namespace(listener.gateway), meta::name(listener.gateway));
+            FrontendValidation {
+                cas: SecretRef::gateway_cas(gateway, config_maps),
+                is_required: !validation.allows_insecure,
+            }
+        });
+        table.auth_secrets.extend(validation.iter().map(|validation| validation.cas.clone()));
+        table
+            .client_certificates
+            .extend(graph.backend_certificate(listener.gateway).unwrap_or_default().map(namespaced_name));
+        let table_listener = table.listener(listen_port, listener.host, listener.port, protocol);
+        table_listener.frontend_validation = validation;
+        let certificate = graph.certificates(listener).ok().and_then(|secrets| secrets.first().copied());
+        if let Some(secret) = certificate.filter(|_| listener.terminates_tls()) {
+            table_listener.add_gateway_certificate(&meta::namespace(listener.gateway).into(), namespaced_name(secret));
+        }
+    }
+}
+
+/// Whether a listener cannot be served next to an earlier one of another Gateway. The controller separates overlapping
+/// Gateways, but only after an edit, and never for a ListenerSet.
+fn must_yield(listener: &Listener<'_>, earlier: &Listener<'_>) -> bool {
+    let validates_clients = || listener.client_validation().or(earlier.client_validation()).is_some();
+    !listener.is_compatible(earlier)
+        || listener.is_of_set() && hostnames_intersect(listener.host, earlier.host)
+        || listener.host == earlier.host && validates_clients()
+}
+
+fn namespaced_name(to: Reference<'_>) -> NamespacedName {
+    (to.namespace.to_owned(), to.name.to_owned())
+}
+
 /// One hostname of a route on one listener.
 struct Attachment<'a> {
     listen_port: u16,
     protocol: Protocol,
     listener: Listener<'a>,
     host: &'a str,
+    client_certificate: Option<Reference<'a>>,
 }
 
 /// Returns where a route is served. It leaves out hosts that belong to another namespace than the Gateway's.
 fn attachments<'a>(
     graph: GatewayGraph<'a>,
+    listeners: &Listeners<'a>,
     services: &GatewayServices,
     owners: &HostOwners,
     route: api::net::gateway::Route<'a>,
 ) -> Vec<Attachment<'a>> {
     let mut attachments = Vec::new();
     let mut seen = BTreeSet::new();
-    let attached = graph.parents(route).into_iter().filter_map(|parent| graph.attach(route, parent).ok());
+    let attached = graph.parents(route).into_iter().filter_map(|parent| graph.attach(listeners, route, parent).ok());
     for listener in attached.flatten() {
         let Some((listen_port, protocol)) = listen_port_and_protocol(services, owners, &listener) else { continue };
+        let client_certificate = graph.backend_certificate(listener.gateway).unwrap_or_default();
         let is_shared = is_ingress_port(listen_port) && listener.host.is_empty();
         for host in route.hosts().into_iter().filter(|host| hostnames_intersect(host, listener.host)) {
             let is_granted = || owners.grants(meta::namespace(listener.gateway), &gateway_host(host));
             if (!is_shared || host.is_empty() || is_granted()) && seen.insert((listen_port, listener.host, host)) {
-                attachments.push(Attachment { listen_port, protocol, listener, host });
+                attachments.push(Attachment { listen_port, protocol, listener, host, client_certificate });
             }
         }
     }
@@ -142,13 +206,15 @@ fn listen_port_and_protocol(
 ) -> Option<(u16, Protocol)> {
     let namespace = meta::namespace(listener.gateway);
     let service = services.get(&(namespace.to_owned(), meta::uid(listener.gateway).to_owned()))?;
-    let port = service.ports.iter().find(|port| port.number == listener.port)?;
-    let listen_port = port.node_port.filter(|_| service.kind == ServiceKind::NodePort).unwrap_or(port.number);
+    let transport = service::Protocol::parse(Some(listener.transport()))?;
+    let port = service.ports.iter().find(|port| port.number == listener.port && port.protocol == transport)?;
+    let has_node_ports = matches!(service.kind, ServiceKind::NodePort | ServiceKind::LoadBalancer);
+    let listen_port = port.node_port.filter(|_| has_node_ports).unwrap_or(port.number);
     let protocol = listener.protocol?;
     // The controller moves such a Gateway to node ports, but only after the edit, and its namespace can edit the Service.
     let has_foreign_host = || !listener.host.is_empty() && !owners.grants(namespace, &gateway_host(listener.host));
-    let must_move = conflicts_with_ingresses(listen_port, protocol, listener.host)
-        || is_ingress_port(listen_port) && has_foreign_host();
+    let must_move =
+        conflicts_with_ingresses(listen_port, listener) || is_ingress_port(listen_port) && has_foreign_host();
     (!must_move).then_some((listen_port, protocol))
 }
 
@@ -157,16 +223,18 @@ fn routes(
     graph: GatewayGraph<'_>,
     route: api::net::gateway::Route<'_>,
     spec: &Value,
+    client_certificate: Option<&Arc<NamespacedName>>,
     compile: &mut Compile<'_>,
 ) -> Vec<Route> {
     let is_grpc = route.kind.kind == "GRPCRoute";
     let target = |spec: &Value| {
         let (to, port) = graph.service(route, spec).ok()?;
-        Some(Target::new(
-            Key::new(to.namespace, to.name),
-            Port::Number(port),
-            BackendProtocol { is_grpc, is_tls: false },
-        ))
+        let protocol = BackendProtocol { is_grpc, is_tls: false };
+        Some(Target {
+            is_udp: route.kind.kind == "UDPRoute",
+            client_certificate: client_certificate.cloned(),
+            ..Target::new(Key::new(to.namespace, to.name), Port::Number(port), protocol)
+        })
     };
     let key = Key::new(meta::namespace(route.object), meta::name(route.object));
     let meter = |service: &str| Meter::new(&route.kind.kind, key.clone(), service);

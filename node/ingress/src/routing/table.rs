@@ -22,7 +22,10 @@ pub use self::{
     rule::*,
 };
 use crate::{
-    access::{client_certificate::ClientPolicy, secrets::SecretRef},
+    access::{
+        client_certificate::{ClientPolicy, FrontendValidation},
+        secrets::SecretRef,
+    },
     error::ProxyError,
     routing::{
         acme::Acme,
@@ -42,8 +45,12 @@ const MAX_LINEAR_ROUTES: usize = 8;
 
 #[derive(Debug, Default)]
 pub struct RouteTable {
-    /// By the port that the node listens on.
+    /// By the TCP port that the node listens on.
     pub ports: BTreeMap<u16, PortRoutes>,
+    /// The rule of the oldest UDPRoute, by the UDP port that the node listens on.
+    pub udp_ports: BTreeMap<u16, Option<Arc<Rule>>>,
+    /// The TLS Secrets that Gateways present to backends.
+    pub client_certificates: BTreeSet<NamespacedName>,
     /// Backend TLS settings by Service and port name. An empty name applies to all ports.
     pub backend_tls: HashMap<Key, BTreeMap<String, Arc<BackendTls>>>,
     /// The TLS Secrets of all Ingresses, oldest first.
@@ -80,6 +87,8 @@ pub struct Listener {
     /// The route that stands in for all routes of a namespace.
     refusals: Refusals,
     pub has_ingresses: bool,
+    /// Never set on a listener with Ingresses.
+    pub frontend_validation: Option<FrontendValidation>,
     /// Set on the listener that all namespaces share. Any other belongs to one Gateway.
     owners: Option<Arc<HostOwners>>,
 }
@@ -141,6 +150,7 @@ impl RouteTable {
             client_policies: HashMap::new(),
             refusals: Refusals::new(),
             has_ingresses: false,
+            frontend_validation: None,
             owners: (is_ingress_port(listen_port) && host.is_empty()).then(|| Arc::clone(&self.owners)),
         };
         self.ports.entry(listen_port).or_default().0.entry(host_key(host)).or_insert_with(listener)
@@ -167,6 +177,7 @@ impl RouteTable {
             .flat_map(|listener| listener.certificates.values().flatten().map(|(_, secret)| secret))
             .chain(&self.ingress_certificates)
             .chain(&self.default_certificate)
+            .chain(&self.client_certificates)
             .collect()
     }
 
@@ -186,7 +197,12 @@ impl RouteTable {
     /// the auth server's route is deleted.
     pub fn auth_route(&self, port: u16, auth: &AuthBackend, request: &Parts) -> Option<&Route> {
         let (AuthBackend::Host(host) | AuthBackend::SameHost(host)) = auth else { return None };
-        let route = self.ports.get(&port)?.listener(host)?.find_by_key(&host_key(host), host, request)?;
+        let listener = self.ports.get(&port)?.listener(host)?;
+        // An auth request has no client certificate, and is HTTP.
+        if listener.frontend_validation.is_some() || listener.protocol == Protocol::Tcp {
+            return None;
+        }
+        let route = listener.find_by_key(&host_key(host), host, request)?;
         let is_catch_all = matches!(auth, AuthBackend::SameHost(_)) && route.matcher.path.matches("/");
         (route.rule.external_auth.is_none()
             && route.rule.basic_auth.is_none()
@@ -231,6 +247,11 @@ impl PortRoutes {
             return Err(ProxyError::NonCanonicalPath);
         }
         Ok((listener, route))
+    }
+
+    /// Returns the port's listener for TCPRoutes, which is then its only one.
+    pub fn tcp_listener(&self) -> Option<&Listener> {
+        self.0.get("").filter(|listener| listener.protocol == Protocol::Tcp)
     }
 
     /// Returns whether the port uses TLS. All its listeners agree on that.

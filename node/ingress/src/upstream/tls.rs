@@ -2,7 +2,12 @@
 
 use std::{io, sync::Arc};
 
-use rustls::{AlertDescription, Error, pki_types::ServerName};
+use rustls::{
+    AlertDescription, ClientConfig, Error,
+    client::Resumption,
+    pki_types::ServerName,
+    sign::{CertifiedKey, SingleCertAndKey},
+};
 use tls_verify::{CaBundle, SubjectAltName, Verifier};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
@@ -12,6 +17,7 @@ use crate::{
     upstream::tcp::ProxyStream,
 };
 
+#[derive(Clone)]
 pub struct Tls {
     connector: TlsConnector,
     /// `None` sends no SNI.
@@ -36,6 +42,14 @@ impl Tls {
     /// Accepts any certificate, as ingress-nginx does; most TLS backends are self-signed.
     pub fn unverified() -> Tls {
         Tls::from_verifier(Verifier::insecure(), None)
+    }
+
+    pub fn with_client_certificate(&self, key: Arc<CertifiedKey>) -> Tls {
+        let mut config = ClientConfig::clone(self.connector.config());
+        config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(key));
+        // A session carries the client's identity, so its cache is not shared.
+        config.resumption = Resumption::default();
+        Tls { connector: TlsConnector::from(Arc::new(config)), name: self.name.clone() }
     }
 
     fn from_verifier(verifier: Verifier, name: Option<ServerName<'static>>) -> Tls {

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use api::{
     meta::{self, time::rfc3339},
-    net::gateway::{GatewayGraph, Listener, listeners},
+    net::gateway::{GatewayGraph, Listener},
 };
 use client::object;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
@@ -18,8 +18,8 @@ pub struct Claim<'a> {
     pub host: String,
 }
 
-/// Returns each claim once, those of the oldest objects first. A route claims its hosts for the namespace of its
-/// Gateway, whose `allowedRoutes` decides who shares them.
+/// Returns each claim once, those of the oldest objects first. A route or ListenerSet claims its hosts for the
+/// namespace of its Gateway, whose `allowedRoutes` and `allowedListeners` decide who shares them.
 pub fn claims<'a>(
     ingresses: &'a [Arc<Ingress>],
     classes: &[Arc<IngressClass>],
@@ -34,14 +34,16 @@ pub fn claims<'a>(
             by_age.extend(ingress_hosts(ingress).into_iter().map(|host| (created.clone(), Claim { namespace, host })));
         }
     }
-    for listener in graph.gateways().into_iter().flat_map(listeners) {
-        if is_on_ingress_port(&listener) && !listener.host.is_empty() {
+    let listeners = graph.listeners();
+    for listener in listeners.all() {
+        if is_on_ingress_port(listener) && !listener.host.is_empty() {
             let claim = Claim { namespace: meta::namespace(listener.gateway), host: gateway_host(listener.host) };
-            by_age.insert((meta::creation_timestamp(listener.gateway).to_owned(), claim));
+            by_age.insert((meta::creation_timestamp(listener.owner).to_owned(), claim));
         }
     }
     for route in graph.routes() {
-        let attached = graph.parents(route).into_iter().filter_map(|parent| graph.attach(route, parent).ok());
+        let attached =
+            graph.parents(route).into_iter().filter_map(|parent| graph.attach(&listeners, route, parent).ok());
         for listener in attached.flatten().filter(|listener| is_on_ingress_port(listener) && listener.host.is_empty()) {
             for host in route.hosts() {
                 let claim = Claim { namespace: meta::namespace(listener.gateway), host: gateway_host(host) };
@@ -92,6 +94,6 @@ fn normalize(host: &str) -> String {
 }
 
 pub(super) fn is_on_ingress_port(listener: &Listener<'_>) -> bool {
-    let fits = listener.protocol.is_some_and(|it| !conflicts_with_ingresses(listener.port, it, listener.host));
+    let fits = !listener.is_udp() && !conflicts_with_ingresses(listener.port, listener);
     listener.rejection.is_none() && is_ingress_port(listener.port) && fits
 }

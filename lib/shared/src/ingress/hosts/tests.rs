@@ -198,10 +198,13 @@ fn every_way_to_name_a_host_is_a_claim() {
         {"name": "named", "port": 443, "protocol": "HTTPS", "hostname": "*.listener.org"},
         {"name": "elsewhere", "port": 8080, "protocol": "HTTP", "hostname": "elsewhere.org"},
     ]);
+    let from_all = json!({"namespaces": {"from": "All"}});
+    let of_set = json!({"port": 80, "protocol": "HTTP", "hostname": "set.org"});
     let mut objects = Objects::new();
     for (plural, namespace, spec) in [
         ("gatewayclasses", "", json!({"controllerName": CONTROLLER})),
-        ("gateways", "g", json!({"gatewayClassName": "x", "listeners": listeners})),
+        ("gateways", "g", json!({"gatewayClassName": "x", "listeners": listeners, "allowedListeners": from_all})),
+        ("listenersets", "s", json!({"parentRef": {"namespace": "g", "name": "x"}, "listeners": [of_set]})),
         ("httproutes", "r", json!({"parentRefs": [{"namespace": "g", "name": "x"}], "hostnames": ["route.org"]})),
     ] {
         let object = json!({"metadata": {"namespace": namespace, "name": "x"}, "spec": spec});
@@ -209,6 +212,6 @@ fn every_way_to_name_a_host_is_a_claim() {
     }
     assert_eq!(
         claims(&ingresses, &[], GatewayGraph { objects: &objects, namespaces: &[] }),
-        parse("g=**.listener.org g=route.org i=_ i=alias.org i=rule.org i=tls.org i=www.rule.org")
+        parse("g=**.listener.org g=route.org g=set.org i=_ i=alias.org i=rule.org i=tls.org i=www.rule.org")
     );
 }

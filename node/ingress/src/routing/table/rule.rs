@@ -112,6 +112,9 @@ pub struct Target {
     pub is_ingress_backend: bool,
     /// Whether the Service's port and annotations imply the protocol, as with Traefik.
     pub infers_protocol: bool,
+    pub is_udp: bool,
+    /// The Secret with the certificate that a Gateway presents if the backend has a BackendTLSPolicy.
+    pub client_certificate: Option<Arc<NamespacedName>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -172,6 +175,8 @@ impl Target {
             cookie: None,
             is_ingress_backend: false,
             infers_protocol: false,
+            is_udp: false,
+            client_certificate: None,
         }
     }
 }
