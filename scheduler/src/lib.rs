@@ -44,6 +44,7 @@ pub mod nominated;
 pub mod preemption;
 pub mod prefilter;
 pub mod queue;
+mod reserved_ports;
 
 mod events;
 pub mod run;

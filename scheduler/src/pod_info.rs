@@ -112,6 +112,10 @@ impl PodInfo {
         self.profile.as_deref().unwrap_or(Profile::built_in())
     }
 
+    pub fn uses_host_network(&self) -> bool {
+        self.object.0.as_ref().and_then(|pod| pod.spec.as_ref()?.host_network) == Some(true)
+    }
+
     pub fn as_claimant(&self) -> Claimant<'_> {
         Claimant { key: &self.key, uid: &self.uid, claims: &self.device_claims }
     }

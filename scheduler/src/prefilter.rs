@@ -1,4 +1,4 @@
-//! Why a pod's volume or device claims cannot be resolved, which ends its cycle before any node is filtered. Pure.
+//! Why a pod cannot have its volumes, devices or host ports, which ends its cycle before any node is filtered. Pure.
 
 use client::NotSynced;
 

@@ -168,6 +168,11 @@ impl SchedulingQueue {
         });
     }
 
+    /// Activates the pods with host ports, after the reserved ports may have changed.
+    pub fn wake_with_host_ports(&mut self) {
+        self.wake_where(|pod, _| !pod.host_ports.is_empty());
+    }
+
     fn wake_where(&mut self, should_wake: impl Fn(&PodInfo, RequeueOn) -> bool) {
         if self.parked == 0 {
             return;

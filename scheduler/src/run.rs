@@ -18,6 +18,7 @@ use k8s_openapi::api::{
     policy::v1::PodDisruptionBudget,
 };
 use shared::{
+    port_grant::{SYSTEM_NAMESPACE, allows_shared_ports, reservations},
     storage::{self, claim_ref},
     views::pod::Pod,
 };
@@ -34,6 +35,7 @@ use crate::{
     prefilter::PreFilterError,
     profile::{self, Profiles},
     queue::{PendingCounts, SchedulingQueue},
+    reserved_ports,
     selected_node::{self, RETRY_DELAY},
     snapshot::{SchedulingImpact, Snapshot},
     volume_binding::{ClaimBinding, VolumeCaches},
@@ -279,7 +281,7 @@ impl Scheduler {
             }
             let Some(mut pod) = self.queue.pop() else { return };
             let _span = tracing::debug_span!("cycle", pod = %pod.key).entered();
-            match self.resolve_claims(&mut pod) {
+            match self.check_reserved_ports(&pod).and_then(|()| self.resolve_claims(&mut pod)) {
                 Ok(()) => {}
                 Err(PreFilterError::Unschedulable(message)) => {
                     self.reject_everywhere(pod, &message);
@@ -311,6 +313,15 @@ impl Scheduler {
                 }
             }
         }
+    }
+
+    fn check_reserved_ports(&self, pod: &PodInfo) -> Result<(), PreFilterError> {
+        let namespace = |name: &str| self.caches.namespaces.get("", name);
+        if pod.host_ports.is_empty() || namespace(&pod.key.namespace).is_some_and(|it| allows_shared_ports(&it)) {
+            return Ok(());
+        }
+        let reserved = namespace(SYSTEM_NAMESPACE).map(|it| reservations::recorded(&it)).unwrap_or_default();
+        reserved_ports::check(pod, &reserved)
     }
 
     /// Looks up the volumes and devices that a pod claims, for the filters.
@@ -497,6 +508,8 @@ impl Scheduler {
         let labels = change.new.as_ref().map(|namespace| namespace.metadata.labels.clone().unwrap_or_default());
         if self.snapshot.set_namespace(&change.key.name, labels) == SchedulingImpact::Relevant {
             self.queue.wake();
+        } else if change.key.name == SYSTEM_NAMESPACE || change.new.as_deref().is_some_and(allows_shared_ports) {
+            self.queue.wake_with_host_ports();
         }
     }
 

@@ -10,6 +10,9 @@ use k8s_openapi::api::core::v1::{Node, Service};
 /// balancer's address pool. Nodes announce only these; the others belong to nodes or to another load balancer.
 pub const FROM_POOL_CONDITION: &str = "minik8s.io/FromPool";
 
+/// The MetalLB annotations with which a Service requests an address per family.
+pub const REQUEST_ANNOTATIONS: [&str; 2] = ["metallb.io/loadBalancerIPs", "metallb.universe.tf/loadBalancerIPs"];
+
 const EXCLUDE_FROM_LOAD_BALANCERS_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// Each node has a rule for each external address and port of a Service. This allows 60 ports on 1,000 addresses.

@@ -1,8 +1,10 @@
-//! The record of the ports that a Service may have at addresses that are not its own: those of the nodes, and its
-//! `externalIPs`. Pure.
+//! The record of the ports that a Service may have at addresses that are not its own: those of the nodes, its
+//! `externalIPs`, and shared pool addresses. Pure.
 //!
 //! The load balancer controller writes it into the status, which the Service's editors cannot change. Nodes serve only
 //! what it lists, so a changed spec takes nothing before the controller has reviewed it.
+
+pub mod reservations;
 
 use std::{collections::BTreeSet, fmt, net::IpAddr};
 
@@ -18,6 +20,10 @@ pub const CONDITION: &str = "minik8s.io/PortsGranted";
 pub const REVIEWED_ANNOTATION: &str = "minik8s.io/ports-reviewed";
 pub const SYSTEM_NAMESPACE: &str = "kube-system";
 
+/// On a Namespace: "true" lets its Services and pods take ports that are in use at the node addresses. Roles that are
+/// bound in a namespace, other than `cluster-admin`, cannot change its Namespace object.
+pub const ALLOW_SHARED_PORTS_ANNOTATION: &str = "minik8s.io/allow-shared-ports";
+
 /// Stands for the addresses of all nodes.
 const NODES: &str = "nodes";
 
@@ -26,6 +32,7 @@ const NODES: &str = "nodes";
 pub struct Grant {
     pub ports: BTreeSet<Port>,
     pub at_nodes: bool,
+    /// Includes the pool addresses that the Service may share.
     pub external_ips: BTreeSet<IpAddr>,
 }
 
@@ -89,4 +96,8 @@ impl fmt::Display for Port {
 /// Returns whether `externalIPs` need a grant, going by [`SYSTEM_NAMESPACE`].
 pub fn is_required(system_namespace: &Namespace) -> bool {
     object::annotation(system_namespace, REVIEWED_ANNOTATION).is_some()
+}
+
+pub fn allows_shared_ports(namespace: &Namespace) -> bool {
+    object::annotation(namespace, ALLOW_SHARED_PORTS_ANNOTATION) == Some("true")
 }
