@@ -51,14 +51,26 @@ pub fn plan(Input { host, node, services, slices }: &Input<'_>) -> BTreeMap<Link
         slices.iter().filter(|slice| slice.ready().any(|it| eligible_name.is_some() && it.node() == eligible_name));
     let local_endpoints: BTreeSet<(Key, Family)> =
         local_endpoints.filter_map(|slice| Some((slice.service()?, slice.family?))).collect();
-    let mut links = BTreeMap::<Link, BTreeMap<IpAddr, Role>>::new();
+    let ready_slices = slices.iter().filter(|slice| slice.ready().next().is_some());
+    let any_endpoints: BTreeSet<(Key, Family)> =
+        ready_slices.filter_map(|slice| Some((slice.service()?, slice.family?))).collect();
+    let mut services_by_ip = BTreeMap::<IpAddr, Vec<&Service>>::new();
     for service in services.iter() {
-        for (ip, link) in service.pool_ips.iter().filter_map(|&ip| Some((ip, host.link(ip)?))) {
-            let can_serve = service.external_traffic == TrafficPolicy::Cluster
-                || local_endpoints.contains(&(service.identity.key.clone(), link.family));
-            let role = if eligible_name.is_some() && can_serve { Role::Candidate } else { Role::Observer };
-            links.entry(link).or_default().insert(ip, role);
+        for ip in &service.pool_ips {
+            services_by_ip.entry(*ip).or_default().push(service);
         }
+    }
+    let mut links = BTreeMap::<Link, BTreeMap<IpAddr, Role>>::new();
+    for (ip, sharers) in services_by_ip {
+        let Some(link) = host.link(ip) else { continue };
+        let key = |service: &Service| (service.identity.key.clone(), link.family);
+        let can_serve =
+            |it: &Service| it.external_traffic == TrafficPolicy::Cluster || local_endpoints.contains(&key(it));
+        // A Service that no node can serve must not take a shared address from the others.
+        let is_candidate = eligible_name.is_some()
+            && sharers.iter().any(|service| can_serve(service))
+            && sharers.iter().all(|service| can_serve(service) || !any_endpoints.contains(&key(service)));
+        links.entry(link).or_default().insert(ip, if is_candidate { Role::Candidate } else { Role::Observer });
     }
     links
 }
@@ -122,6 +134,33 @@ mod tests {
         let is_off_subnet = |name| !off_subnet(&host, &services, name, &nodes).is_empty();
         assert_eq!((is_off_subnet("a"), is_off_subnet("b")), (ip.starts_with("10.5."), false), "{ip}");
         links.into_iter().next().map(|(link, roles)| (link.index, roles[&ip.parse().unwrap()]))
+    }
+
+    #[test]
+    fn announcer_of_shared_address_can_serve_all_its_services() {
+        let ip = IpAddr::from([10, 0, 0, 9]);
+        let address = Address { index: 2, ip: [10, 0, 0, 1].into(), prefix: 24 };
+        let host = Host { addresses: vec![address], macs: [(2, [2; 6])].into() };
+        let node = json!({"metadata": {"name": "a"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+        let node: Node = from_value(node).unwrap();
+        let service = |policy: &str| {
+            let service = json!({"metadata": {"name": policy}, "spec": {"externalTrafficPolicy": policy}});
+            Arc::new(Service { pool_ips: [ip].into(), ..from_value(service).unwrap() })
+        };
+        let slice = |node: &str| -> Arc<EndpointSlice> {
+            let slice = json!({"metadata": {"labels": {SERVICE_NAME_LABEL: "Local"}}, "addressType": "IPv4",
+                "endpoints": [{"addresses": ["10.244.0.2"], "nodeName": node}]});
+            Arc::new(from_value(slice).unwrap())
+        };
+        for (pod_node, expected) in [(Some("a"), Role::Candidate), (Some("b"), Role::Observer), (None, Role::Candidate)]
+        {
+            for policies in [["Local", "Cluster"], ["Cluster", "Local"]] {
+                let services = policies.map(service);
+                let slices = Vec::from_iter(pod_node.map(slice));
+                let links = plan(&Input { host: &host, node: Some(&node), services: &services, slices: &slices });
+                assert_eq!(links[&host.link(ip).unwrap()][&ip], expected, "{pod_node:?} {policies:?}");
+            }
+        }
     }
 
     #[test]
