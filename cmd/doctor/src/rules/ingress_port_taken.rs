@@ -1,4 +1,4 @@
-//! A process on a node, or a LoadBalancer Service, has a port of the built-in ingress.
+//! A process on a node, a `hostPort` or a LoadBalancer Service, has a port of the built-in ingress.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::{
     diagnosis::{Diagnosis, Problem},
     graph::Id,
     index::Index,
-    views::View,
+    views::{View, pod::ContainerPort},
 };
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
@@ -28,6 +28,16 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             let problem = Problem::new(service.id(), cause)
                 .evidence("Give it another port or type, or an address of --load-balancer-pool");
             diagnosis.report(problem.affects(ingresses.iter().copied()).next_edit());
+        }
+    }
+    // A pod on the host network is a process, which its node reports.
+    for pod in index.pods.iter().filter(|pod| pod.status.phase == "Running" && !pod.spec.host_network) {
+        for port in pod.spec.ports().filter_map(ContainerPort::tcp_host_port) {
+            let Some(ingresses) = users.get(&port) else { continue };
+            let cause = format!("Pods have the hostPort {port}, so their nodes serve no Ingress on it");
+            let problem = Problem::of_pod(index, pod, cause)
+                .evidence("If they are an ingress controller, give the Ingresses its class");
+            diagnosis.report(problem.warning().affects(ingresses.iter().copied()).next_edit());
         }
     }
     for gateway in index.cluster.gateways.live() {

@@ -1,4 +1,8 @@
-//! A LoadBalancer Service has no address.
+//! A LoadBalancer Service or a Gateway has no external address, or not the requested one.
+
+use std::net::IpAddr;
+
+use shared::load_balancer::REQUEST_ANNOTATIONS;
 
 use crate::{
     diagnosis::{Diagnosis, Problem},
@@ -12,6 +16,15 @@ use crate::{
 const ASSIGNMENT_SECONDS: i64 = 5;
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
+    check_pending(index, diagnosis);
+    for service in index.cluster.services.live().filter(|service| service.spec.load_balancer_class.is_none()) {
+        if let Some(problem) = gateway_problem(service).or_else(|| request_problem(service)) {
+            diagnosis.report(problem.warning().next_edit());
+        }
+    }
+}
+
+fn check_pending<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     let is_pending = |it: &&Service| it.spec.r#type == "LoadBalancer" && it.status.load_balancer.ingress.is_empty();
     for service in index.cluster.services.live().filter(is_pending) {
         let created = service.metadata.creation_timestamp;
@@ -30,6 +43,32 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             problem.evidence(message).evidence(&format!("It was created {} ago", index.elapsed(created))).next_edit(),
         );
     }
+}
+
+/// Checks a built-in Gateway by its Service, which has no selector.
+fn gateway_problem(service: &Service) -> Option<Problem<'_>> {
+    let gateway = service.controller().filter(|owner| owner.kind == "Gateway" && !service.selects_pods())?;
+    let cause = match (service.spec.r#type.as_str(), unmet_request(service)) {
+        ("NodePort", _) => "The Gateway has only a cluster IP, because its port or hostname is in use".to_owned(),
+        ("ClusterIP", Some(address)) => format!("The Gateway does not have its requested address {address}"),
+        _ => return None,
+    };
+    let advice = "With --load-balancer-pool, set minik8s.io/pool-address: \"true\" in spec.infrastructure.annotations";
+    Some(Problem::new(gateway, cause).evidence(advice))
+}
+
+fn request_problem(service: &Service) -> Option<Problem<'_>> {
+    let address = unmet_request(service).filter(|_| !service.status.load_balancer.ingress.is_empty())?;
+    let problem = Problem::new(service.id(), format!("The LoadBalancer does not have its requested address {address}"));
+    Some(problem.evidence("The address must be in the servers' --load-balancer-pool, and of the Service's IP family"))
+}
+
+/// Returns a requested address that the status lacks.
+fn unmet_request(service: &Service) -> Option<&str> {
+    let annotated = REQUEST_ANNOTATIONS.into_iter().find_map(|name| service.metadata.annotations.get(name));
+    let mut requested = annotated.unwrap_or(&service.spec.load_balancer_ip).split(',').map(str::trim);
+    let is_assigned = |ip: IpAddr| service.status.load_balancer.ingress.iter().any(|it| it.ip.parse() == Ok(ip));
+    requested.find(|address| !address.is_empty() && !address.parse().is_ok_and(is_assigned))
 }
 
 /// Returns the Service that has a port which this one was refused. Events name no Service of another namespace.

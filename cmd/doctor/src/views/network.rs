@@ -16,7 +16,7 @@ pub type Ingress = Object<IngressSpec, AddressStatus>;
 /// An IngressClass or GatewayClass.
 pub type Class = Object<ClassSpec>;
 pub type Gateway = Object<GatewaySpec, GatewayStatus>;
-/// An HTTPRoute or GRPCRoute.
+/// A Gateway API route of any kind.
 pub type Route = Object<RouteSpec, GatewayStatus>;
 pub type NetworkPolicy = Object<PolicySpec>;
 
@@ -91,6 +91,8 @@ pub struct ServiceSpec {
     pub external_ips: Vec<String>,
     pub selector: Labels,
     pub ports: Vec<ServicePort>,
+    #[serde(rename = "loadBalancerIP")]
+    pub load_balancer_ip: String,
     pub load_balancer_class: Option<String>,
     pub health_check_node_port: Option<u16>,
 }
@@ -128,7 +130,13 @@ pub struct AddressStatus {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct LoadBalancer {
-    pub ingress: Vec<IgnoredAny>,
+    pub ingress: Vec<LoadBalancerIngress>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct LoadBalancerIngress {
+    pub ip: String,
 }
 
 #[derive(Default, Deserialize)]

@@ -146,7 +146,18 @@ pub struct Projected {
 pub struct ContainerPort {
     pub name: String,
     pub container_port: u16,
+    host_port: u16,
+    #[serde(rename = "hostIP")]
+    host_ip: String,
     protocol: Option<String>,
+}
+
+impl ContainerPort {
+    /// Returns its TCP port at all addresses of the node.
+    pub fn tcp_host_port(&self) -> Option<u16> {
+        let is_tcp = self.protocol.as_deref().is_none_or(|protocol| protocol == "TCP");
+        (is_tcp && self.host_port != 0 && matches!(&*self.host_ip, "" | "0.0.0.0")).then_some(self.host_port)
+    }
 }
 
 impl std::fmt::Display for ContainerPort {

@@ -67,6 +67,24 @@
 - name: a LoadBalancer on the port of the ingress
   objects: [Pod: {}, Service: {spec: {type: LoadBalancer}, status: *address}, Ingress: {}]
   findings: [ingress-port-taken Service]
+- name: a host port on the port of the ingress
+  objects:
+  - Pod: {spec: {containers: [{name: app, ports: [{containerPort: 80, hostPort: 80}]}]}}
+  - Ingress: {spec: {rules: []}}
+  findings: [Warning ingress-port-taken .. hostPort 80]
+- name: a requested address without a pool
+  objects: [Pod: {}, Service: {spec: {type: LoadBalancer, loadBalancerIP: 10.0.0.9}, status: *address}]
+  findings: [Warning load-balancer-pending .. 10.0.0.9 .. --load-balancer-pool]
+- name: a requested address that was assigned
+  objects: [Pod: {}, Service: {spec: {type: LoadBalancer, loadBalancerIP: 10.0.0.1}, status: *address}]
+- name: a Gateway with only a cluster IP
+  forbidden: [EndpointSlice]
+  objects:
+  - Service:
+      metadata:
+        ownerReferences: [{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, name: web, controller: true}]
+      spec: {type: NodePort, selector: null}
+  findings: [Warning load-balancer-pending Gateway .. only a cluster IP]
 - name: a taken port that no Ingress needs
   objects: [Node: {metadata: {annotations: {minik8s.io/ingress-ports-taken: "443"}}}, Ingress: {spec: {rules: []}}]
 - name: a LoadBalancer of an unknown class
@@ -75,6 +93,12 @@
 - name: a route without its Gateway and backend
   objects: [HTTPRoute: {spec: {parentRefs: [name: main], rules: [backendRefs: [{name: web, port: 80}]]}}]
   findings: [backend-missing HTTPRoute .. httproute.gateway.networking.k8s.io/web, gateway-not-accepted .. "main"]
+- name: a UDPRoute to a TCP port
+  objects: [Pod: {}, Service: {}, UDPRoute: {spec: {rules: [backendRefs: [{name: web, port: 80}]]}}]
+  findings: [backend-missing UDPRoute]
+- name: a ListenerSet that its Gateway does not allow
+  objects: [ListenerSet: {status: {conditions: [{type: Accepted, status: "False", reason: NotAllowed}]}}]
+  findings: [gateway-not-accepted ListenerSet .. NotAllowed]
 - name: a default deny without Services
   objects: [Pod: {}, NetworkPolicy: {}]
 - name: a default deny with an allow rule
