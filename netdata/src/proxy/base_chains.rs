@@ -46,6 +46,10 @@ impl BaseChains {
 /// Destinations tracked per counter set; further ones are not counted.
 const MAX_COUNTED_DESTINATIONS: u32 = 65_535;
 
+/// In WSL2's mirrored mode, TCP and UDP to 127.0.0.1 leave and return through this interface, even between two Linux
+/// programs. Only Windows is at its other end.
+const WSL_LOOPBACK: &str = "loopback0";
+
 /// Whether the table of an earlier release, named in [`LEGACY_NAMES`], may still exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LegacyTable {
@@ -198,7 +202,7 @@ fn declare(base: &BaseChains) -> String {
   }}
   chain raw {{
     type filter hook prerouting priority raw; policy accept;
-    iifname != \"lo\" {ip} daddr {loopback} drop
+    iifname != \"lo\" {ip} daddr {loopback} iifname != \"{WSL_LOOPBACK}\" drop
   }}
   chain prerouting {{
     type nat hook prerouting priority dstnat; policy accept;
@@ -211,7 +215,7 @@ fn declare(base: &BaseChains) -> String {
   chain postrouting {{
     type nat hook postrouting priority srcnat; policy accept;
     oifname \"lo\" return
-    {ip} saddr {loopback} masquerade fully-random
+    {ip} saddr {loopback} oifname != \"{WSL_LOOPBACK}\" masquerade fully-random
     ct status dnat {ip} saddr . {ip} daddr @{HAIRPIN_SET} masquerade
     {pod_egress_rules}
     ct status dnat {ip} saddr != {cluster_cidr} {ip} daddr {cluster_cidr} masquerade fully-random

@@ -239,3 +239,42 @@ fn preflight_reports_ports_of_other_programs() {
     ];
     assert_eq!(Netns::new("taken").spawn_inside(with_conflicts).join().unwrap(), expected);
 }
+
+/// Routes TCP to 127.0.0.1 out of `loopback0`, as WSL2's mirrored mode does. A tc redirect stands in for Windows.
+fn mirror_loopback(host: &Netns) {
+    host.ip("link add loopback0 address 02:00:00:00:00:01 up type veth peer name windows");
+    host.ip("link set windows up");
+    for (program, args) in [
+        ("sysctl", "-w net.ipv4.conf.loopback0.route_localnet=1 net.ipv4.conf.loopback0.accept_local=1"),
+        ("sysctl", "-w net.ipv4.conf.loopback0.rp_filter=0 net.ipv4.conf.all.rp_filter=0"),
+        ("tc", "qdisc add dev windows ingress"),
+        (
+            "tc",
+            "filter add dev windows ingress protocol ip u32 match u32 0 0 action mirred egress redirect dev windows",
+        ),
+        ("ip", "neigh add 169.254.73.152 lladdr 02:00:00:00:00:01 dev loopback0"),
+        ("ip", "route add 127.0.0.1/32 via 169.254.73.152 dev loopback0 onlink src 127.0.0.1 table 127"),
+        ("ip", "rule add prio 2 lookup local"),
+        ("ip", "rule del prio 0"),
+        ("ip", "rule add prio 0 iif loopback0 ipproto tcp lookup local"),
+        ("ip", "rule add prio 1 ipproto tcp lookup 127"),
+    ] {
+        let Output { success, text } = host.exec(program, args);
+        assert!(success, "{program} {args}: {text}");
+    }
+}
+
+#[test]
+fn mirrored_loopback_of_wsl_keeps_working() {
+    let lan = Lan::new();
+    let host = &lan.a.host.netns;
+    let web = lan.a.pod("web");
+    lan.api.put(SERVICES, service("web", json!({"clusterIP": "10.96.1.1"})));
+    lan.api.put(SLICES, slice("web", &[(&web.ip.to_string(), "node-a")]));
+    host.connect_until_all_reply(socket_addr("10.96.1.1:80"), &["web"]);
+    host.serve("host", 8099);
+    mirror_loopback(host);
+    let reply =
+        eventually("localhost responds", || host.call(socket_addr("127.0.0.1:8099")).map_err(|e| e.to_string()));
+    assert_eq!(reply, ("host".to_owned(), "127.0.0.1".to_owned()));
+}
