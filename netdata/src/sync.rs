@@ -359,8 +359,7 @@ impl ServiceProxy {
             update = changes.namespaces.next() => match update {
                 None => return false,
                 Some(CacheUpdate::Resync) => self.relist(state),
-                // It says whether `externalIPs` need a grant.
-                Some(CacheUpdate::Change(change)) if change.key.name == SYSTEM_NAMESPACE => self.relist(state),
+                Some(CacheUpdate::Change(change)) if changes_grant_requirement(&change) => self.relist(state),
                 Some(CacheUpdate::Change(change)) => {
                     let exists = if change.new.is_some() { Exists::Yes } else { Exists::No };
                     self.with_index(|index| index.set_namespace(&change.key.name, exists));
@@ -369,7 +368,9 @@ impl ServiceProxy {
             update = changes.nodes.next() => match update {
                 None => return false,
                 // Only this node's zone affects the rules.
-                Some(_) if self.zone().is_none_or(|zone| zone == state.zone) => {}
+                Some(CacheUpdate::Change(change)) if self.zone().is_none_or(|zone| zone == state.zone) => {
+                    self.with_index(|index| index.set_node(&change.key.name, change.new.as_deref()));
+                }
                 Some(_) => self.relist(state),
             },
             update = changes.pods.next() => match update {
@@ -450,6 +451,9 @@ impl ServiceProxy {
         }
         for namespace in self.namespaces.list() {
             fresh.set_namespace(&Key::of(&*namespace).name, Exists::Yes);
+        }
+        for node in self.nodes.list() {
+            fresh.set_node(object::name(&*node), Some(&node));
         }
         fresh.requires_grants =
             self.namespaces.get("", SYSTEM_NAMESPACE).is_some_and(|it| port_grant::is_required(&it));
@@ -638,6 +642,12 @@ fn missing_tables(
     let missing = |family: &str| !tables.contains(&format!("{family} {}", names.table));
     let rules = families.any(|family| missing(keyword(family)));
     MissingTables { rules, anti_spoofing: anti_spoofing == Some(AntiSpoofing::Required) && missing("bridge") }
+}
+
+/// Returns whether a namespace's change decides that `externalIPs` need a grant, or need it no longer.
+fn changes_grant_requirement(change: &client::Change<Namespace>) -> bool {
+    let [old, new] = [&change.old, &change.new].map(|it| it.as_deref().is_some_and(port_grant::is_required));
+    change.key.name == SYSTEM_NAMESPACE && old != new
 }
 
 #[cfg(test)]

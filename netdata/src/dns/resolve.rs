@@ -127,6 +127,25 @@ impl Zone {
         }
     }
 
+    /// Returns the IPs of the node called `name`, unless a pod's search list makes that name one of this zone, as it
+    /// does `SERVICE.NAMESPACE`.
+    pub fn node_ips<'i>(&self, index: &'i Index, name: &Name) -> Option<&'i [IpAddr]> {
+        let lower = normalize(name);
+        let ips = index.node_ips(&lower)?;
+        let mut labels = lower.rsplit('.');
+        let is_in_zone = match (labels.next(), labels.next()) {
+            (Some("svc" | "pod"), Some(_)) => true,
+            (Some(namespace), Some(service)) => index.service(&Key::new(namespace, service)).is_some(),
+            _ => false,
+        };
+        (!is_in_zone).then_some(ips)
+    }
+
+    /// Whether `name` is a Service's full name to which a resolver has appended a search domain.
+    pub fn is_search_expansion(&self, name: &Name) -> bool {
+        normalize(name).contains(&format!(".svc.{}.", self.domain))
+    }
+
     /// Returns the SOA record that sets the TTL of negative responses.
     pub fn authority(&self) -> Option<Record> {
         let apex = Name::from_str(&format!("{}.", self.domain)).ok()?;
@@ -324,7 +343,7 @@ fn records_of_type(kind: RecordType, record_type: RecordType, records: impl FnOn
     if kind == record_type || kind == RecordType::ANY { Resolution::records(records()) } else { Resolution::no_data() }
 }
 
-fn addresses(name: &Name, ips: impl IntoIterator<Item = IpAddr>, kind: RecordType) -> Vec<Record> {
+pub(super) fn addresses(name: &Name, ips: impl IntoIterator<Item = IpAddr>, kind: RecordType) -> Vec<Record> {
     let matches_type = |ip: &IpAddr| match kind {
         RecordType::A => ip.is_ipv4(),
         RecordType::AAAA => ip.is_ipv6(),

@@ -37,7 +37,7 @@ use super::{
     corefile::{Response, RuleOutcome},
     custom,
     forward::{Forwarder, Origin, Transport, now, random_u64},
-    resolve::{Resolution, Zone},
+    resolve::{Resolution, Zone, addresses},
     tcp,
 };
 use crate::{
@@ -258,9 +258,9 @@ impl RequestHandler for Handler {
         metadata.authoritative = reply.authoritative;
         metadata.truncation = reply.truncated;
         metadata.recursion_available = true;
-        let edns = request.edns.as_ref().map(|_| {
+        let edns = request.edns.as_ref().map(|client| {
             let mut edns = Edns::new();
-            edns.set_max_payload(max_size);
+            edns.set_max_payload(max_size).set_dnssec_ok(client.flags().dnssec_ok);
             edns
         });
         // A malformed question is not echoed in the response.
@@ -348,16 +348,43 @@ impl Handler {
     /// Looks up a name in the cluster's zone, the static hosts, or upstream.
     async fn lookup_records(&self, name: &Name, kind: RecordType, message: Option<&[u8]>, origin: Origin) -> Reply {
         match self.resolve_local(name, kind) {
-            Resolution::OutOfZone => match message {
-                Some(message) => self.relay(message, origin).await,
-                None => self.resolve_upstream(name.clone(), kind, origin).await,
-            },
+            Resolution::OutOfZone => self.lookup_outside(name, kind, message, origin).await,
             Resolution::Records { answers, additionals } => self.authoritative_reply(answers, additionals),
-            Resolution::NxDomain => {
-                Reply { code: ResponseCode::NXDomain, ..self.authoritative_reply(Vec::new(), Vec::new()) }
-            }
+            Resolution::NxDomain => self.nx_domain(),
             Resolution::NotSynced => Reply::failure(ResponseCode::ServFail),
         }
+    }
+
+    /// Looks up a name among the nodes and upstream. For a name with dots the upstream's answer wins, so that a node
+    /// takes over no public name.
+    async fn lookup_outside(&self, name: &Name, kind: RecordType, message: Option<&[u8]>, origin: Origin) -> Reply {
+        let is_single_label = name.num_labels() == 1;
+        if is_single_label
+            && kind.is_ip_addr()
+            && let Some(reply) = self.node_reply(name, kind)
+        {
+            return reply;
+        }
+        let reply = match message {
+            Some(message) => self.relay(message, origin).await,
+            None => self.resolve_upstream(name.clone(), kind, origin).await,
+        };
+        match reply.code {
+            ResponseCode::NoError => reply,
+            // musl ends its search at a failure, so without an upstream it would never ask for the Service's own name.
+            ResponseCode::ServFail if self.zone.is_search_expansion(name) => self.nx_domain(),
+            _ => self.node_reply(name, kind).unwrap_or(reply),
+        }
+    }
+
+    fn node_reply(&self, name: &Name, kind: RecordType) -> Option<Reply> {
+        let index = self.index.read();
+        let ips = self.zone.node_ips(index.as_ref()?, name)?;
+        Some(self.authoritative_reply(addresses(name, ips.iter().copied(), kind), Vec::new()))
+    }
+
+    fn nx_domain(&self) -> Reply {
+        Reply { code: ResponseCode::NXDomain, ..self.authoritative_reply(Vec::new(), Vec::new()) }
     }
 
     fn resolve_local(&self, name: &Name, kind: RecordType) -> Resolution {
@@ -399,6 +426,9 @@ impl Handler {
         }
     }
 }
+
+#[cfg(test)]
+mod upstream_tests;
 
 #[cfg(test)]
 mod tests {

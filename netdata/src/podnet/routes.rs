@@ -117,7 +117,7 @@ pub fn pod_cidrs(node: &Node) -> Option<Dual<Cidr>> {
     cidrs.and_then(Dual::from_values).or_else(|| spec.pod_cidr.as_deref()?.parse().ok())
 }
 
-fn internal_ip(node: &Node, family: Family) -> Option<IpAddr> {
+pub(crate) fn internal_ip(node: &Node, family: Family) -> Option<IpAddr> {
     let addresses = node.status.as_ref()?.addresses.as_ref()?;
     let internal = addresses.iter().filter(|address| address.type_ == "InternalIP");
     internal.filter_map(|address| address.address.parse().ok()).find(|ip| Family::of(*ip) == family)

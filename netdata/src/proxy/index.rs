@@ -7,11 +7,15 @@ use std::{
     sync::Arc,
 };
 
+use api::net::ip_family::Family;
 use client::Key;
+use k8s_openapi::api::core::v1::Node;
 use shared::views::{
     endpoint_slice::{Endpoint, EndpointSlice},
     service::{Service, ServiceKind},
 };
+
+use crate::podnet::routes::internal_ip;
 
 #[derive(Clone, Debug, Default)]
 pub struct Index {
@@ -21,6 +25,8 @@ pub struct Index {
     /// Headless Services only; other endpoints have no PTR records.
     by_endpoint_ip: ByAddress,
     namespaces: BTreeSet<String>,
+    /// By node name. Invariant: no entry is empty.
+    node_ips: HashMap<String, Vec<IpAddr>>,
     /// Whether the controller grants `externalIPs`. One of an earlier release does not.
     pub requires_grants: bool,
 }
@@ -92,6 +98,21 @@ impl Index {
             Exists::Yes => self.namespaces.insert(name.to_owned()),
             Exists::No => self.namespaces.remove(name),
         };
+    }
+
+    pub fn node_ips(&self, name: &str) -> Option<&[IpAddr]> {
+        self.node_ips.get(name).map(Vec::as_slice)
+    }
+
+    /// Updates or removes a Node.
+    pub fn set_node(&mut self, name: &str, node: Option<&Node>) {
+        let ips: Vec<IpAddr> =
+            [Family::V4, Family::V6].into_iter().filter_map(|family| internal_ip(node?, family)).collect();
+        if ips.is_empty() {
+            self.node_ips.remove(name);
+        } else {
+            self.node_ips.insert(name.to_owned(), ips);
+        }
     }
 
     /// Updates or removes a Service.

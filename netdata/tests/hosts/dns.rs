@@ -51,6 +51,7 @@ fn resolves_and_forwards_names() {
         ("+short +nottlid headless.default.svc.cluster.local", "10.244.1.9\n10.244.2.7\n"),
         ("+short 10-244-2-7.headless.default.svc.cluster.local", "10.244.2.7\n"),
         ("+short 10-1-2-3.default.pod.cluster.local", "10.1.2.3\n"),
+        ("+short node-b", "192.168.77.2\n"),
         ("+short -x 10.96.1.1", "web.default.svc.cluster.local.\n"),
         ("+short -x 10.244.2.7", "10-244-2-7.headless.default.svc.cluster.local.\n"),
     ] {

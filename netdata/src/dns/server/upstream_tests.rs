@@ -1,0 +1,87 @@
+//! Names outside the cluster domain.
+
+use hickory_proto::rr::rdata::{A, NULL};
+use serde_json::{from_value, json};
+
+use super::*;
+use crate::dns::corefile::Corefile;
+
+/// Returns a handler whose only upstream serves `example.`, and answers every query there with `data`.
+async fn handler(index: Index, data: RData) -> Handler {
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let stub_domain = format!("example {{\nforward . {}\n}}", socket.local_addr().unwrap());
+    tokio::spawn(async move {
+        let mut buffer = [0; 512];
+        while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
+            let mut response = Message::from_vec(&buffer[..length]).unwrap();
+            response.add_answer(Record::from_rdata(response.queries[0].name.clone(), 60, data.clone()));
+            socket.send_to(&response.to_vec().unwrap(), from).await.unwrap();
+        }
+    });
+    let server = IpAddr::from([10, 96, 0, 10]);
+    let forwarder = Arc::new(Forwarder::new(server, PathBuf::new()));
+    forwarder.configure(Corefile::parse([("a.server", &*stub_domain)]));
+    let zone = Arc::new(Zone { domain: "cluster.local".to_owned(), networks: Vec::new(), server });
+    Handler { zone, index: Arc::new(RwLock::new(Some(index))), forwarder }
+}
+
+async fn lookup(handler: &Handler, name: &str, kind: RecordType) -> Reply {
+    let origin = Origin { transport: Transport::Udp, client: [10, 244, 0, 2].into() };
+    handler.lookup(&Name::from_ascii(name).unwrap(), kind, None, origin).await
+}
+
+#[tokio::test]
+async fn node_names_resolve_and_shadow_nothing() {
+    use ResponseCode::{NXDomain, NoError, ServFail};
+    let mut index = Index::default();
+    let service = from_value(json!({"spec": {"clusterIP": "10.96.1.1"}})).unwrap();
+    index.set_service(&client::Key::new("shop", "web"), Some(Arc::new(service)));
+    let node =
+        from_value(json!({"status": {"addresses": [{"type": "InternalIP", "address": "192.168.1.5"}]}})).unwrap();
+    for name in ["pi", "pi.lan", "gone", "www.example", "web.shop", "web.shop.svc", "web.shop.svc.cluster.local"] {
+        index.set_node(name, Some(&node));
+    }
+    index.set_node("gone", None);
+    let handler = handler(index, RData::A(A::new(192, 0, 2, 1))).await;
+    for (name, kind, expected) in [
+        ("Pi.", RecordType::A, (NoError, "192.168.1.5")),
+        ("pi.", RecordType::AAAA, (NoError, "")),
+        ("pi.lan.", RecordType::A, (NoError, "192.168.1.5")),
+        ("gone.", RecordType::A, (ServFail, "")),
+        ("www.example.", RecordType::A, (NoError, "192.0.2.1")),
+        ("web.shop.", RecordType::A, (ServFail, "")),
+        ("web.shop.svc.", RecordType::A, (ServFail, "")),
+        ("web.shop.svc.cluster.local.", RecordType::A, (NoError, "10.96.1.1")),
+        ("web.shop.svc.cluster.local.lan.", RecordType::A, (NXDomain, "")),
+    ] {
+        let reply = lookup(&handler, name, kind).await;
+        let answers: String = reply.answers.iter().map(|record| record.data.to_string()).collect();
+        assert_eq!((reply.code, &*answers), expected, "{name} {kind}");
+    }
+}
+
+/// hickory decodes these records and encodes them again. A changed byte, even the case or the compression of a name,
+/// would break their signatures. Algorithm 200 and digest type 200 are unassigned.
+#[tokio::test]
+async fn dnssec_records_pass_unchanged() {
+    let records: [(RecordType, &[u8]); 9] = [
+        (RecordType::DNSKEY, b"\x01\x01\x03\x0dkey"),
+        (RecordType::DNSKEY, b"\x41\x80\x03\xc8key"),
+        (RecordType::DS, b"\x12\x34\xc8\xc8digest"),
+        (RecordType::CDS, b"\0\0\0\0\0"),
+        (RecordType::CDNSKEY, b"\0\0\x03\0\0"),
+        (RecordType::RRSIG, b"\0\x01\x0d\x02\0\0\0\x3c\x70\0\0\0\x60\0\0\0\x12\x34\x01A\x07example\0signature"),
+        (RecordType::NSEC, b"\x01\0\x01B\x07example\0\0\x01\x40\xff\x01\x80"),
+        (RecordType::NSEC3, b"\x01\x01\0\x05\x04salt\x05hash5\0\x01\x40"),
+        (RecordType::NSEC3PARAM, b"\x01\0\0\0\0"),
+    ];
+    for (code, bytes) in records {
+        let handler = handler(Index::default(), RData::Unknown { code, rdata: NULL::with(bytes.to_vec()) }).await;
+        for source in ["upstream", "cache"] {
+            let mut response = Message::query();
+            response.answers = lookup(&handler, "a.example.", code).await.answers;
+            let expected = [&[0, bytes.len() as u8][..], bytes].concat();
+            assert!(response.to_vec().unwrap().ends_with(&expected), "{code} from the {source}: {response:?}");
+        }
+    }
+}
