@@ -14,7 +14,7 @@ pub mod shared_secrets;
 pub mod snapshot;
 pub mod status;
 
-use std::{path::PathBuf, sync::Arc};
+use std::{net::IpAddr, path::PathBuf, sync::Arc};
 
 use api::cluster_api::NetworkFlags;
 use store::StoreThread;
@@ -39,6 +39,8 @@ pub struct ClusterState {
     /// See [`raft_transport::PeerIdentity::instance`].
     instance: u64,
     pub network: Network,
+    /// This server's address in the `kubernetes` Service. `None` if pods cannot reach it.
+    pub endpoint_ip: Option<IpAddr>,
     /// The DNS suffix of Services.
     pub domain: String,
     pub node_ports: NodePortRange,
@@ -77,6 +79,7 @@ impl ClusterState {
             member_name: config::name(config),
             instance: random::number(),
             network,
+            endpoint_ip: config::endpoint_address(config, network.advertised),
             domain: config.cluster_domain.clone(),
             node_ports: config.node_ports,
             load_balancer_pool: config.load_balancer_pool.clone(),

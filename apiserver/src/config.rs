@@ -11,11 +11,12 @@ use api::net::{
     cidr::Cidr,
     ip_family::{Dual, Family, HasIpFamily},
 };
+use utils::host_address;
 
 use crate::{
     NodePortRange,
     audit::AuditOptions,
-    cidrs::ServiceRanges,
+    cidrs::{AdvertisedAddress, ServiceRanges},
     cluster::{peers::Peers, shared_secrets::proof::SharedSecrets},
     error::Error,
 };
@@ -141,7 +142,7 @@ pub fn listen_address(config: &Config) -> SocketAddr {
     if needs_dual_stack { (Ipv6Addr::UNSPECIFIED, config.bind.port()).into() } else { config.bind }
 }
 
-/// Returns the configured address, else the bind address, else the default route's source address.
+/// Returns the configured address, else the bind address, else the machine's address.
 pub fn advertise_address(config: &Config) -> IpAddr {
     let family = families(config).next().unwrap_or(Family::V4);
     match (config.advertise_address, config.bind.ip()) {
@@ -151,11 +152,26 @@ pub fn advertise_address(config: &Config) -> IpAddr {
     }
 }
 
-/// Returns the default route's source address, if any. Connecting a UDP socket only looks up the route.
+/// Returns the address at which pods reach a server that advertises `advertised`, if there is one.
+pub fn endpoint_address(config: &Config, advertised: AdvertisedAddress) -> Option<IpAddr> {
+    let family = Family::of(advertised.address);
+    let routable = advertised.is_routable().then_some(advertised.address);
+    let is_offline = config.bind.ip().is_unspecified()
+        && !routable.is_some_and(host_address::is_assigned)
+        && outgoing_address(family).is_none();
+    if is_offline { Some(family.offline_address()) } else { routable }
+}
+
+/// Returns the default route's source address, else the address of an interface.
 pub fn outgoing_address(family: Family) -> Option<IpAddr> {
+    default_route_source(family).or_else(|| host_address::candidates().into_iter().find(|ip| Family::of(*ip) == family))
+}
+
+/// Returns the default route's source address, if any. Connecting a UDP socket only looks up the route.
+pub fn default_route_source(family: Family) -> Option<IpAddr> {
     let socket = UdpSocket::bind((family.unspecified(), 0)).ok()?;
     socket.connect((family.documentation_address(), 9)).ok()?;
-    Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_unspecified())
+    Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_unspecified() && *ip != family.offline_address())
 }
 
 /// Returns this server's member name.

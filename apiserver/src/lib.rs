@@ -94,7 +94,9 @@ pub use cluster::restored_nodes::open_node_names;
 pub use cluster::shared_secrets::proof::{BoundSecret, PROOF_HEADER, PROOF_PARAMETER, SharedSecrets};
 pub use cluster::snapshot::{DATA_FORMAT, Snapshot, SnapshotArchive, Snapshots};
 pub use cluster::status::report::VipState;
-pub use config::{AccessControlFiles, Config, DEFAULT_CLUSTER_DOMAIN, advertise_address, outgoing_address};
+pub use config::{
+    AccessControlFiles, Config, DEFAULT_CLUSTER_DOMAIN, advertise_address, default_route_source, outgoing_address,
+};
 pub use error::Error;
 pub use metrics::ComponentProbes;
 pub use pki::trust_file::{former_ca_hashes, known_ca_hashes};
@@ -221,11 +223,9 @@ impl Server {
             result = bootstrap::initialize(&server.app, advertised) => result?,
             url = superseded(server.app.clone()) => return Err(Error::Superseded { url }),
         }
-        if !advertised.is_routable() && !is_standalone {
+        if server.app.cluster.endpoint_ip.is_none() && !is_standalone {
             let ip = advertised.address;
-            tracing::warn!(
-                "pods cannot reach the server at {ip}: this machine has no network, or was given that address"
-            );
+            tracing::warn!("pods cannot reach the server at {ip}: give another --advertise-address or --bind address");
         }
         let failed =
             |status: kinds::status::Status| Error::Bootstrap { object: "definitions".into(), problem: status.message };

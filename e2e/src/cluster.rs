@@ -324,6 +324,14 @@ impl Cluster {
         self.workers[index].agent.as_ref().map(Child::id).context("the agent is not running")
     }
 
+    /// Returns the ingress proxy processes of a worker, including those that drain.
+    pub fn ingress_pids(&self, index: usize) -> Result<Vec<u32>> {
+        let host = &self.workers[index].host;
+        let is_proxy = |pid: &u32| fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name == b"minik8s-ingress\n");
+        let pids = host.sh(&format!("ip netns pids {}", host.netns))?;
+        Ok(pids.lines().filter_map(|pid| pid.parse().ok()).filter(is_proxy).collect())
+    }
+
     /// Returns the name of a worker's cgroup, below the cgroup that all nodes share.
     pub fn cgroup(&self, index: usize) -> Result<String> {
         let file = self.path(&format!("{}/agent/id", self.workers[index].name));
@@ -396,7 +404,7 @@ impl Drop for Cluster {
 
 /// Kills the containers and shims in a node's cgroup, which outlive the agent by design, and every process whose
 /// command line names `dir`. Removes the cgroup and the node's record of host resources, and unmounts all below `dir`.
-fn remove_node(cgroup: &str, dir: &Path) {
+pub fn remove_node(cgroup: &str, dir: &Path) {
     // An empty name would make the patterns below match every node's cgroup.
     let cgroup = if cgroup.is_empty() { "no-group" } else { cgroup };
     let id = cgroup.rsplit('-').next().unwrap_or_default();

@@ -3,4 +3,5 @@
 pub mod listeners;
 pub mod local_client;
 pub mod monitor;
+pub mod offline_address;
 pub mod sysctl;

@@ -470,6 +470,7 @@ impl Netdata {
                 }
                 ClaimScope::Names => Ok(()),
             },
+            host::offline_address::remove_if_unused(&links, config.cluster_cidr.first().family()).await,
             claim.release().await,
             remove_dir(&config.run_dir.join("network")),
             remove_dir(&config.data_dir.join("network")),

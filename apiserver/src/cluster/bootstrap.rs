@@ -166,15 +166,13 @@ async fn ensure_optional(app: &App, advertised: AdvertisedAddress) -> Result<(),
     let flows = flows.into_iter().flat_map(|(plural, objects)| objects.into_iter().map(move |object| (plural, object)));
     try_join_all(flows.map(|(plural, object)| ensure(app, flowcontrol::flow_schema::GROUP, plural, "", object)))
         .await?;
-    if !advertised.is_routable() {
-        return Ok(());
-    }
+    let Some(address) = app.cluster.endpoint_ip else { return Ok(()) };
     // Only the leader writes the endpoints of the `kubernetes` Service, because only it knows which peers are active,
     // that is, have responded to it recently.
     if !app.storage.store.raw().membership().borrow().is_leader() {
         return Ok(());
     }
-    let addresses = active_server_ips(&app.cluster, advertised);
+    let addresses = active_server_ips(&app.cluster, AdvertisedAddress { address, ..advertised });
     let mut slice = endpoint_slice(&addresses, advertised.port);
     api::meta::set_annotation(&mut slice, SERVERS_ANNOTATION, &server_urls(&app.cluster).join(","));
     // The annotation stays while the server starts, or a waiting Service would be granted the address meanwhile.

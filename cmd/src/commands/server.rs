@@ -12,6 +12,7 @@ mod recover;
 mod reset;
 mod secrets;
 pub mod upgrade;
+mod uplink;
 pub mod vip;
 
 use std::{
@@ -29,6 +30,7 @@ use control_plane::TokenDisplay;
 use kubeconfig_copy::KubeconfigCopy;
 use secrets::TokenFlags;
 use tokio::task::JoinSet;
+use uplink::Uplink;
 
 use crate::{
     cli::{
@@ -195,9 +197,14 @@ async fn run_server(
 ) -> Result<StopReason> {
     let (data_dir, network_flags) = (config.data_dir.clone(), config.networks.non_default_flags());
     let is_token_new = !data_dir.join("token").exists();
+    let uplink = Uplink::observe(&config, node.as_ref());
     // Startup can block for a long time while the other servers are down.
     let started = tokio::select! {
         started = ControlPlane::start(config, rollback) => started,
+        error = uplink.start_stalled() => {
+            rollback.commit();
+            return Err(error);
+        }
         shutdown = &mut shutdown => {
             // Do not roll back: the store may still be open, and the next start resumes from the files written so far.
             rollback.commit();
@@ -232,10 +239,13 @@ async fn run_server(
     println!("add a server:  {}", join::command(&command, &join_url, &join::token_file(&data_dir)));
     sd_notify::ready();
     let result = match node {
-        Some(node) => run_with_node(&mut control_plane, node, shutdown).await,
+        Some(node) => run_with_node(&mut control_plane, node, uplink, shutdown).await,
         None => {
             println!("{NO_NODE_HINT}");
-            wait_for_stop(&mut control_plane, shutdown).await
+            tokio::select! {
+                result = wait_for_stop(&mut control_plane, shutdown) => result,
+                new_ip = uplink.improved() => Ok(StopReason::IpChanged(new_ip)),
+            }
         }
     };
     tasks.shutdown().await;
@@ -277,13 +287,22 @@ async fn ip_changed(detected_ip: Option<IpAddr>) -> IpAddr {
 async fn run_with_node(
     control_plane: &mut ControlPlane,
     node: node::Config,
+    uplink: Uplink,
     shutdown: Pin<&mut impl Future<Output = Result<()>>>,
 ) -> Result<StopReason> {
-    let node = agent::embedded_config(&control_plane.server, node);
+    let node = agent::embedded_config(&control_plane.server, uplink.adapt(node));
+    let advertised = control_plane.server.advertised_address();
+    let store = control_plane.store.clone();
     let name = node.node_name.clone();
     let role_label_task = control_plane.server.maintain_role_label(&name);
     // Also polled while the node starts, because the node retries forever if the server has failed.
-    let mut end = pin!(wait_for_stop(control_plane, shutdown));
+    let mut end = pin!(async {
+        tokio::select! {
+            result = wait_for_stop(control_plane, shutdown) => result,
+            new_ip = uplink.improved() => Ok(StopReason::IpChanged(new_ip)),
+            new_ip = uplink.lost(advertised, &store) => Ok(StopReason::IpChanged(new_ip)),
+        }
+    });
     let agent = tokio::select! {
         started = agent::start_embedded(&node) => started,
         result = &mut end => return result,

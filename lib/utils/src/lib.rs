@@ -3,6 +3,7 @@
 mod atomic_file;
 pub mod backoff;
 mod error_chain;
+pub mod host_address;
 mod runtime_thread;
 
 pub use atomic_file::AtomicFile;

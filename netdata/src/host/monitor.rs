@@ -1,9 +1,6 @@
 //! Watches netlink for link, route and address changes and for deleted nftables tables. Detects node IP changes.
 
-use std::{
-    net::{IpAddr, UdpSocket},
-    time::Duration,
-};
+use std::{net::IpAddr, time::Duration};
 
 use api::net::ip_family::Family;
 use futures_util::StreamExt;
@@ -85,7 +82,7 @@ pub async fn wait_for_address_change(from: IpAddr, find: impl AsyncFn() -> Optio
     // Subscribe before the first check so that no change is missed.
     let mut changes = subscribe([Family::of(from)].into_iter(), may_change_address);
     loop {
-        let is_assigned = UdpSocket::bind((from, 0)).is_ok();
+        let is_assigned = utils::host_address::is_assigned(from);
         if let Some(to) = find().await.filter(|to| has_moved(from, is_assigned, *to)) {
             return to;
         }
@@ -98,6 +95,18 @@ pub async fn wait_for_address_change(from: IpAddr, find: impl AsyncFn() -> Optio
     }
 }
 
+/// Calls `find` at once, and after each change of an address or default route, until it returns a value.
+pub async fn wait_for<T>(family: Family, find: impl Fn() -> Option<T>) -> T {
+    let mut changes = subscribe([family].into_iter(), may_change_address);
+    loop {
+        if let Some(found) = find() {
+            return found;
+        }
+        let has_notifications = changes.recv().await.is_some();
+        sleep(if has_notifications { SETTLE_DELAY } else { POLL_INTERVAL }).await;
+    }
+}
+
 /// Returns whether a message may affect the node IP.
 fn may_change_address(message: &RouteNetlinkMessage) -> bool {
     match message {
@@ -107,15 +116,16 @@ fn may_change_address(message: &RouteNetlinkMessage) -> bool {
     }
 }
 
-/// Returns whether `to` replaces `from`. An address that is still assigned is kept, except loopback, which is used only
+/// Returns whether `to` replaces `from`. An address that is still assigned is kept, except those that are used only
 /// while there is no network. Pure.
 fn has_moved(from: IpAddr, is_assigned: bool, to: IpAddr) -> bool {
     let is_not_link_local = match to {
         IpAddr::V4(v4) => !v4.is_link_local(),
         IpAddr::V6(v6) => !v6.is_unicast_link_local(),
     };
-    let reachable = is_not_link_local && !to.is_loopback() && !to.is_unspecified();
-    reachable && to != from && (!is_assigned || from.is_loopback())
+    let is_offline = |ip: IpAddr| ip.is_loopback() || ip == Family::of(ip).offline_address();
+    let reachable = is_not_link_local && !is_offline(to) && !to.is_unspecified();
+    reachable && to != from && (!is_assigned || is_offline(from))
 }
 
 #[cfg(test)]
@@ -134,7 +144,9 @@ mod tests {
             ("192.168.1.5", false, "127.0.0.1", false),
             ("192.168.1.5", false, "169.254.3.4", false),
             ("192.168.1.5", false, "0.0.0.0", false),
+            ("192.168.1.5", false, "192.0.0.8", false),
             // The node started without a network.
+            ("192.0.0.8", true, "192.168.1.5", true),
             ("127.0.0.1", true, "192.168.1.5", true),
             ("127.0.0.1", true, "127.0.0.1", false),
         ] {

@@ -7,9 +7,20 @@ use std::{
 };
 
 use netdata::Family;
-use nix::{libc, sys::socket::SockaddrStorage};
+use nix::libc;
+use utils::host_address::{self, ip_of};
 
-use crate::Error;
+use crate::{Config, Error};
+
+/// Assigns the offline address if a server's own node starts on a machine that has no other.
+pub async fn ensure_address(config: &Config) -> Result<(), Error> {
+    // As on the bridge of a development cluster, or on a VPN tunnel.
+    let is_configured = |ip: &IpAddr| config.node_ips.is_some() && !ip.is_loopback() && host_address::is_assigned(*ip);
+    let family = config.advertised_server.map(|server| server.ip()).filter(|ip| !is_configured(ip)).map(Family::of);
+    let Some(family) = family.filter(|family| outgoing_address(*family).is_none()) else { return Ok(()) };
+    tracing::warn!("this machine has no network; pods reach it at {} until it has one", family.offline_address());
+    netdata::host::offline_address::assign(family).await.map_err(Error::Network)
+}
 
 /// Returns the source address for the first routable server. Connecting a UDP socket selects a route without sending
 /// anything.
@@ -33,7 +44,11 @@ pub async fn for_servers(servers: &[String]) -> Result<IpAddr, Error> {
         };
         match source_for(address) {
             // With a server on this host, prefer the address that other hosts would use.
-            Ok(ip) if ip.is_loopback() => return Ok(default_route_source(Family::of(ip)).unwrap_or(ip)),
+            Ok(ip) if ip.is_loopback() => {
+                let family = Family::of(ip);
+                let offline = Some(family.offline_address()).filter(|ip| host_address::is_assigned(*ip));
+                return Ok(outgoing_address(family).or(offline).unwrap_or(ip));
+            }
             // The API's virtual IP is this host's only while its server holds it.
             Ok(ip) if ip == address.ip() => return Ok(netdata::vip::permanent_address(ip).await),
             Ok(ip) => return Ok(ip),
@@ -43,6 +58,12 @@ pub async fn for_servers(servers: &[String]) -> Result<IpAddr, Error> {
         }
     }
     Err(Error::Refused(reason))
+}
+
+/// Returns the default route's source address, else the address of an interface.
+fn outgoing_address(family: Family) -> Option<IpAddr> {
+    let source = default_route_source(family).ok().filter(|ip| !ip.is_unspecified() && *ip != family.offline_address());
+    source.or_else(|| host_address::candidates().into_iter().find(|ip| Family::of(*ip) == family))
 }
 
 /// Returns the source address of a family's default route.
@@ -55,22 +76,18 @@ fn default_route_source(family: Family) -> io::Result<IpAddr> {
 pub fn other_family_address(primary_ip: IpAddr) -> Option<IpAddr> {
     let family = Family::of(primary_ip).other();
     let is_routable = |ip: &IpAddr| match ip {
+        _ if ip.is_loopback() => false,
         IpAddr::V4(ip) => !ip.is_link_local(),
         IpAddr::V6(ip) => !ip.is_unicast_link_local(),
     };
     if let Ok(ip) = default_route_source(family)
         && is_routable(&ip)
-        && !ip.is_loopback()
     {
         return Some(ip);
     }
     let interfaces = nix::ifaddrs::getifaddrs().ok()?;
-    let ip = |address: SockaddrStorage| -> Option<IpAddr> {
-        let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
-        v4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
-    };
     let interfaces: Vec<(String, IpAddr)> =
-        interfaces.filter_map(|interface| Some((interface.interface_name, ip(interface.address?)?))).collect();
+        interfaces.filter_map(|interface| Some((interface.interface_name, ip_of(interface.address?)?))).collect();
     let link = &interfaces.iter().find(|(_, ip)| *ip == primary_ip)?.0;
     let mut others =
         interfaces.iter().filter(|(name, ip)| name == link && Family::of(*ip) == family && is_routable(ip));
@@ -114,7 +131,7 @@ mod tests {
     #[tokio::test]
     async fn source_address_uses_default_route_for_loopback_server() {
         let found = for_servers(&["https://127.0.0.1:6443".to_owned()]).await.expect("an address");
-        assert_eq!(found, default_route_source(Family::V4).unwrap_or(IpAddr::from([127, 0, 0, 1])));
+        assert_eq!(found, outgoing_address(Family::V4).unwrap_or(IpAddr::from([127, 0, 0, 1])));
         assert!(for_servers(&["nonsense".to_owned()]).await.is_err());
     }
 }

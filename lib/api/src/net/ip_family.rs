@@ -61,6 +61,15 @@ impl Family {
         }
     }
 
+    /// Returns the node IP of a machine that has no address. Unlike a loopback address, it is valid in endpoints, and
+    /// pods can reach it. No network uses these dummy addresses (RFC 7600 and 9780).
+    pub fn offline_address(self) -> IpAddr {
+        match self {
+            Family::V4 => Ipv4Addr::new(192, 0, 0, 8).into(),
+            Family::V6 => Ipv6Addr::new(0x100, 0, 0, 1, 0, 0, 0, 1).into(),
+        }
+    }
+
     /// Returns a documentation address (RFC 5737 and 3849). No real network uses it, so a route lookup for it finds the
     /// default route, if there is one.
     pub fn documentation_address(self) -> IpAddr {

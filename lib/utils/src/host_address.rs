@@ -1,0 +1,67 @@
+//! Finds the addresses of a machine that has no default route.
+
+use std::net::{IpAddr, UdpSocket};
+
+use nix::{ifaddrs::InterfaceAddress, net::if_::InterfaceFlags, sys::socket::SockaddrStorage};
+
+/// Name prefixes of interfaces that lead only to this machine's containers and virtual machines.
+const GUEST_LINK_PREFIXES: [&str; 12] =
+    ["mk8", "mkd-", "cni", "flannel", "kube-", "docker", "podman", "veth", "virbr", "lxcbr", "lxdbr", "incusbr"];
+
+/// Docker names a network's bridge `br-` and this many digits of the network's ID.
+const DOCKER_ID_DIGITS: usize = 12;
+
+/// Returns the addresses at which other machines may reach this one. Those of connected interfaces come first.
+pub fn candidates() -> Vec<IpAddr> {
+    let mut entries: Vec<InterfaceAddress> = nix::ifaddrs::getifaddrs().into_iter().flatten().collect();
+    entries.retain(|entry| !entry.flags.intersects(InterfaceFlags::IFF_LOOPBACK | InterfaceFlags::IFF_POINTOPOINT));
+    entries.sort_by_key(|entry| !entry.flags.contains(InterfaceFlags::IFF_RUNNING));
+    let candidate = |entry: &InterfaceAddress| {
+        let ip = ip_of(entry.address?)?;
+        (is_on_lan(&entry.interface_name, ip, ip_of(entry.netmask?)?) && is_assigned(ip)).then_some(ip)
+    };
+    entries.iter().filter_map(candidate).collect()
+}
+
+/// Whether a program can listen on this address.
+pub fn is_assigned(ip: IpAddr) -> bool {
+    UdpSocket::bind((ip, 0)).is_ok()
+}
+
+/// Returns the IP address in a socket address of either family.
+pub fn ip_of(address: SockaddrStorage) -> Option<IpAddr> {
+    let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
+    v4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
+}
+
+fn is_on_lan(interface: &str, ip: IpAddr, netmask: IpAddr) -> bool {
+    let is_of_guests = GUEST_LINK_PREFIXES.iter().any(|prefix| interface.starts_with(prefix))
+        || interface.strip_prefix("br-").is_some_and(|id| id.len() == DOCKER_ID_DIGITS);
+    // Overlay networks and virtual IPs have addresses without a subnet.
+    let has_subnet = match ip {
+        IpAddr::V4(ip) => !ip.is_link_local() && netmask != IpAddr::from([u8::MAX; 4]),
+        IpAddr::V6(ip) => !ip.is_unicast_link_local() && netmask != IpAddr::from([u8::MAX; 16]),
+    };
+    has_subnet && !is_of_guests
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn container_networks_and_link_local_addresses_are_no_candidates() {
+        for (interface, ip, netmask, expected) in [
+            ("eth0", "192.168.1.5", "255.255.255.0", true),
+            ("br-lan", "fd00::5", "ffff:ffff:ffff:ffff::", true),
+            ("eth0", "169.254.1.5", "255.255.0.0", false),
+            ("eth0", "fe80::5", "ffff:ffff:ffff:ffff::", false),
+            ("mk8sb-1a2b3c4d", "10.244.0.1", "255.255.255.0", false),
+            ("docker0", "172.17.0.1", "255.255.0.0", false),
+            ("br-0123456789ab", "172.18.0.1", "255.255.0.0", false),
+            ("cilium_host", "10.244.0.7", "255.255.255.255", false),
+        ] {
+            assert_eq!(is_on_lan(interface, ip.parse().unwrap(), netmask.parse().unwrap()), expected, "{ip}");
+        }
+    }
+}
