@@ -6,10 +6,12 @@ pub(crate) mod controller;
 pub mod grants;
 pub mod listeners;
 pub mod pool;
+mod reservations;
+pub mod sharing;
 mod warnings;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
     sync::Arc,
 };
@@ -30,11 +32,12 @@ use serde_json::json;
 use crate::{
     endpoints,
     framework::plan::{EventNote, Plan, Step, Write, reference},
+    gateway::addresses::is_gateway_service,
 };
 use grants::{Place, Review};
 use pool::{Allocations, Pool};
 use shared::{
-    agent_ports::{DEFAULT_KUBELET_PORT, HEALTHZ_PORT, reported_ports},
+    agent_ports::{DEFAULT_KUBELET_PORT, HEALTHZ_PORT, VXLAN_PORT, reported_ports},
     ingress::taken_ports,
     load_balancer::{
         FROM_POOL_CONDITION, SourceRanges, exceeds_rule_limit, ingress_ips, is_eligible_node, is_managed, pool_ips,
@@ -83,10 +86,10 @@ impl Servers {
     }
 }
 
-/// Returns whether a Service needs its ports on the node addresses.
+/// Returns whether a Service needs its ports on the node addresses. That of a Gateway has only pool addresses.
 pub fn uses_node_addresses(service: &Service, pool: &Pool) -> bool {
     let uses_pool = |family| pool.has_family(family) || pool_ips(service).iter().any(|ip| Family::of(*ip) == family);
-    is_managed(service) && !endpoints::families(service).into_iter().all(uses_pool)
+    is_managed(service) && !is_gateway_service(service) && !endpoints::families(service).into_iter().all(uses_pool)
 }
 
 /// Returns the addresses of all nodes and API servers, regardless of their state.
@@ -139,20 +142,25 @@ fn node_ips_of_type(node: &Node, address_type: &str) -> impl Iterator<Item = IpA
     ips.filter(|ip| !ip.is_unspecified() && !ip.is_multicast()).take(MAX_ADDRESSES_PER_NODE)
 }
 
-/// Returns the TCP ports at the node addresses that the cluster or a Service has, and that a Gateway must avoid.
+/// Returns the ports at the node addresses that the cluster or a Service has, and that a Gateway must avoid.
 /// `servers` is the EndpointSlice of the `kubernetes` Service. External IPs do not count, because any node can report
 /// one as its address.
-pub fn ports_in_use(servers: Option<&EndpointSlice>, services: &[Arc<Service>]) -> BTreeSet<i32> {
+pub fn ports_in_use(servers: Option<&EndpointSlice>, services: &[Arc<Service>]) -> BTreeSet<Port> {
     let mut in_use = Servers::of(servers).ports;
     in_use.extend([DEFAULT_KUBELET_PORT, HEALTHZ_PORT].map(Port::tcp));
+    in_use.insert(Port::udp(VXLAN_PORT));
     for service in services {
         in_use.extend(node_ports(service));
         in_use.extend(ports_at_nodes(service));
     }
-    in_use.into_iter().filter(|port| port.protocol == Protocol::Tcp).map(|port| port.number.into()).collect()
+    in_use
 }
 
-fn ports(service: &Service) -> impl Iterator<Item = Port> {
+pub(crate) fn selector(service: &Service) -> Option<&BTreeMap<String, String>> {
+    service.spec.as_ref()?.selector.as_ref().filter(|selector| !selector.is_empty())
+}
+
+pub(crate) fn ports(service: &Service) -> impl Iterator<Item = Port> {
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     ports.filter_map(|port| Port::new(port.protocol.as_deref(), port.port))
 }
@@ -239,23 +247,44 @@ fn refused_port_warning(review: &Review) -> Option<EventNote> {
 
 /// Returns warnings about load balancer addresses that the Service does not get.
 fn address_warnings(input: &Input<'_>) -> Vec<EventNote> {
-    let Input { service, allocations, review, nodes, .. } = input;
+    let Input { allocations, review, nodes, .. } = input;
     if !input.owns_addresses {
         return Vec::new();
     }
     let errors = allocations.values().filter_map(|allocation| allocation.as_ref().err()).chain(&review.port_conflict);
     let mut warnings: BTreeSet<String> = errors.map(|error| format!("Failed to assign an address: {error}")).collect();
-    if let Err(error) = pool::requested_addresses(service)
-        && allocations.values().any(Result::is_ok)
-    {
-        warnings.insert(format!("Keeping the current address: {error}"));
-    }
+    warnings.extend(unmet_request(input));
     if let Some(grant) = review.grant.as_ref().filter(|grant| grant.at_nodes)
         && let Some(port) = nodes.iter().flat_map(|node| reported_ports(node)).find(|port| grant.ports.contains(port))
     {
         warnings.insert(format!("Leaving out the nodes on which port {port} is in use by the kubelet or WireGuard"));
     }
     warnings.into_iter().map(|warning| EventNote::warning("SyncLoadBalancerFailed", warning)).collect()
+}
+
+/// Describes a requested address that the Service does not get, unless an allocation error says so.
+fn unmet_request(input: &Input<'_>) -> Option<String> {
+    let Input { service, allocations, .. } = input;
+    if !is_managed(service) || object::is_deleting(*service) {
+        return None;
+    }
+    let requested = match pool::requested_addresses(service) {
+        Ok(requested) => requested,
+        Err(error) if allocations.is_empty() => return Some(format!("Ignoring the requested address: {error}")),
+        Err(error) => {
+            return allocations.values().any(Result::is_ok).then(|| format!("Keeping the current address: {error}"));
+        }
+    };
+    let ip = requested.into_iter().find(|ip| match allocations.get(&Family::of(*ip)) {
+        Some(allocation) => allocation.as_ref().is_ok_and(|allocated| allocated != ip),
+        None => !service_addresses(input.nodes).contains(&ip.to_string()),
+    })?;
+    let advice = if endpoints::families(service).into_iter().any(|family| family == Family::of(ip)) {
+        "start the servers with a --load-balancer-pool that contains it"
+    } else {
+        "its IP family is not in spec.ipFamilies"
+    };
+    Some(format!("Ignoring the requested address {ip}: {advice}"))
 }
 
 fn status_write(input: &Input<'_>) -> Option<Write> {
@@ -277,6 +306,9 @@ fn status_write(input: &Input<'_>) -> Option<Write> {
         let pool_addresses: Vec<String> = input.allocations.values().flatten().map(IpAddr::to_string).collect();
         let from_pool = condition(FROM_POOL_CONDITION, "True", "Allocated", pool_addresses.join(","));
         set_condition(&mut conditions, FROM_POOL_CONDITION, Some(from_pool).filter(|_| !pool_addresses.is_empty()));
+        let terms = sharing::terms(service).filter(|_| !pool_addresses.is_empty());
+        let shared = terms.map(|terms| condition(sharing::CONDITION, "True", "Allowed", terms));
+        set_condition(&mut conditions, sharing::CONDITION, shared);
         let entry = |ip| LoadBalancerIngress { ip: Some(ip), ip_mode: Some("VIP".to_owned()), ..Default::default() };
         ingress = pool_addresses.into_iter().chain(served_node_addresses(input)).map(entry).collect();
     }
@@ -560,6 +592,21 @@ mod tests {
         ];
         assert_eq!(node_addresses(&nodes), ["198.51.100.1", "fd00::1"]);
         assert_eq!(service_addresses(&nodes), ["198.51.100.1", "10.0.0.1", "10.0.0.2", "fd00::1"]);
+    }
+
+    #[test]
+    fn requested_address_without_pool_gets_a_warning() {
+        for (requested, expected) in [
+            ("10.0.0.9", "10.0.0.9: start the servers with a --load-balancer-pool"),
+            ("fd00::9", "spec.ipFamilies"),
+            ("ten", "spec.loadBalancerIP is not a valid IP address"),
+            ("10.0.0.1", "[]"),
+        ] {
+            let mut service = service("LoadBalancer", &[]);
+            service.spec.get_or_insert_default().load_balancer_ip = Some(requested.to_owned());
+            let events = format!("{:?}", plan(&service, &["10.0.0.1".to_owned()]).events);
+            assert!(events.contains(expected), "{events}");
+        }
     }
 
     #[test]

@@ -1,248 +1,285 @@
-//! Assigns addresses to Gateways. Each has a Service that routes to the proxy on the receiving node.
+//! Assigns addresses to Gateways. The type of a Gateway's Service records the choice. Pure.
 //!
-//! Gateways share the node addresses with each other and with Ingresses, unless two need the same hostname on the same
-//! port. The later one then uses its Service's address inside the cluster, and its node ports from outside. So does a
-//! Gateway with a listener for another namespace's host.
+//! Gateways share the node addresses with each other and with Ingresses. One that asks for it, or whose port or
+//! hostname is taken there, gets an address from the pool. Without a pool, it has only a cluster IP and node ports.
+
+mod service;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    ptr,
     sync::Arc,
 };
 
 use api::{
-    json::entries,
+    json::{entries, int, items, str_field},
     meta,
-    net::gateway::{GROUP, Protocol, hostnames_intersect, listeners},
-    well_known::SERVICE_NAME_LABEL,
+    net::gateway::{GROUP, Listener, Protocol},
+    well_known::SOURCE_RANGES_ANNOTATION,
 };
 use client::{DeleteOptions, object};
 use k8s_openapi::api::{
-    core::v1::{Node, ObjectReference, Service, ServicePort},
-    discovery::v1::{Endpoint, EndpointConditions, EndpointSlice},
+    core::v1::{Node, ObjectReference, Service},
+    discovery::v1::EndpointSlice,
 };
 use kinds::catalog::core;
-use serde_json::{Value, json};
-use shared::ingress::{
-    conflicts_with_ingresses,
-    hosts::{HostOwners, gateway_host},
-    is_ingress_port,
+use serde_json::Value;
+use shared::{
+    agent_ports::reported_ports,
+    ingress::{
+        conflicts_with_ingresses,
+        hosts::{HostOwners, gateway_host},
+        is_ingress_port,
+    },
+    load_balancer::{REQUEST_ANNOTATIONS, ingress_ips},
+    port_grant::Port,
 };
 
 use crate::{
-    endpoints::{
-        self,
-        slices::{DesiredEndpoints, MANAGED_BY, SliceReconciler},
-    },
-    framework::plan::{ObjectRef, Subresource, Write},
-    loadbalancer,
+    framework::plan::{EventNote, ObjectRef, Write},
+    loadbalancer::{self, pool::Pool, sharing},
 };
+pub use service::is_gateway_service;
+use service::{DesiredService, sync_node_slices};
 
 /// The `managed-by` label value on the slices of Gateway Services.
 pub const MANAGER: &str = shared::views::endpoint_slice::GATEWAY_MANAGER;
-/// The label that names a Service's Gateway.
-const GATEWAY_NAME_LABEL: &str = "gateway.networking.k8s.io/gateway-name";
-/// The maximum length of a label value.
-const MAX_LABEL_LEN: usize = 63;
+
+/// In `spec.infrastructure.annotations`: "true" asks for a pool address, and "false" gives it up.
+const POOL_ADDRESS_ANNOTATION: &str = "minik8s.io/pool-address";
 
 /// The cluster state that affects Gateway addresses.
 pub struct AddressInput<'a> {
     pub nodes: &'a [Arc<Node>],
+    pub pool: &'a Pool,
     /// Ports on the node addresses that are in use by something other than a Gateway or Ingress.
-    pub reserved_ports: &'a BTreeSet<i32>,
+    pub reserved_ports: &'a BTreeSet<Port>,
     /// Each Gateway's Service and its slices, by Gateway UID.
     pub services: &'a BTreeMap<String, (Arc<Service>, Vec<Arc<EndpointSlice>>)>,
     pub owners: &'a HostOwners,
 }
 
-impl AddressInput<'_> {
-    /// Whether a Gateway's Service puts it on the node addresses.
-    pub fn is_on_node_addresses(&self, gateway: &Value) -> bool {
-        let spec = self.services.get(meta::uid(gateway)).and_then(|(service, _)| service.spec.as_ref());
-        spec.and_then(|spec| spec.type_.as_deref()) == Some(Exposure::Shared.service_type())
-    }
-}
-
-/// A listener's claim to a port on the node addresses.
-#[derive(Clone, Copy)]
-struct PortClaim<'a> {
-    port: u16,
-    protocol: Protocol,
-    host: &'a str,
-}
-
-impl PortClaim<'_> {
-    fn conflicts_with(&self, other: &PortClaim<'_>) -> bool {
-        let tls_differs = self.protocol.is_secure() != other.protocol.is_secure();
-        self.port == other.port && (tls_differs || hostnames_intersect(self.host, other.host))
-    }
-
-    /// Returns whether the host belongs to another namespace than `namespace`.
-    fn has_foreign_host(&self, namespace: &str, owners: &HostOwners) -> bool {
-        is_ingress_port(self.port)
-            && !self.host.is_empty()
-            && owners.conflict(namespace, &gateway_host(self.host)).is_some()
-    }
-}
-
-fn claims(gateway: &Value) -> Vec<PortClaim<'_>> {
-    let served = listeners(gateway).into_iter().filter(|listener| listener.rejection.is_none());
-    served
-        .filter_map(|listener| {
-            Some(PortClaim { port: listener.port, protocol: listener.protocol?, host: listener.host })
-        })
-        .collect()
-}
-
-/// Returns the addresses by Gateway UID, and the required writes. Gateways already on the node addresses take
-/// precedence, then older ones.
-pub fn plan(gateways: &[&Value], cluster: &AddressInput<'_>) -> (BTreeMap<String, Vec<String>>, Vec<Write>) {
-    let (mut shared_claims, mut addresses, mut writes) = (Vec::new(), BTreeMap::new(), Vec::new());
-    let (already_shared, others): (Vec<&Value>, Vec<&Value>) =
-        gateways.iter().partition(|gateway| cluster.is_on_node_addresses(gateway));
-    for gateway in already_shared.into_iter().chain(others) {
-        let claims = claims(gateway);
-        let is_taken = |claim: &PortClaim<'_>| {
-            cluster.reserved_ports.contains(&i32::from(claim.port))
-                || conflicts_with_ingresses(claim.port, claim.protocol, claim.host)
-                || claim.has_foreign_host(meta::namespace(gateway), cluster.owners)
-                || shared_claims.iter().any(|other: &PortClaim<'_>| other.conflicts_with(claim))
-        };
-        let exposure = if claims.iter().any(is_taken) { Exposure::Dedicated } else { Exposure::Shared };
-        let ports: BTreeSet<u16> = claims.iter().map(|claim| claim.port).collect();
-        if exposure == Exposure::Shared {
-            shared_claims.extend(claims);
-        }
-        let uid = meta::uid(gateway);
-        let Some((service, slices)) = cluster.services.get(uid) else {
-            writes.push(Write::create_dynamic(core("services"), new_service(gateway, &ports, exposure)));
-            continue;
-        };
-        writes.extend(update_service(service, gateway, &ports, exposure));
-        writes.extend(sync_node_slices(service, slices, cluster.nodes));
-        let cluster_ips = || service.spec.as_ref().and_then(|spec| spec.cluster_ips.clone()).unwrap_or_default();
-        let ips = if exposure == Exposure::Dedicated {
-            cluster_ips()
-        } else {
-            loadbalancer::listening_addresses(cluster.nodes, &ports)
-        };
-        addresses.insert(uid.to_owned(), ips);
-    }
-    let is_served = |uid: &str| gateways.iter().any(|gateway| meta::uid(gateway) == uid);
-    let unused = cluster.services.iter().filter(|(uid, _)| !is_served(uid)).map(|(_, (service, _))| service);
-    writes.extend(
-        unused.map(|service| Write::delete(ObjectRef::of(&**service), DeleteOptions::uid(object::uid(&**service)))),
-    );
-    (addresses, writes)
+#[derive(Default)]
+pub struct AddressPlan {
+    /// By Gateway UID.
+    pub addresses: BTreeMap<String, Vec<String>>,
+    pub writes: Vec<Write>,
+    pub events: Vec<(ObjectReference, EventNote)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Exposure {
+pub enum Exposure {
     /// On the node addresses.
     Shared,
     /// On its Service's cluster IP and node ports.
     Dedicated,
+    /// Also on an address from the pool, which leads to the node ports.
+    Pool,
+}
+
+/// Gateways that have their listeners on the node addresses take precedence, then edited ones, then the rest by age.
+pub fn plan(gateways: &[&Value], listeners: &[Listener<'_>], cluster: &AddressInput<'_>) -> AddressPlan {
+    let served = |gateway: &Value| {
+        Vec::from_iter(listeners.iter().filter(|it| ptr::eq(it.gateway, gateway) && it.rejection.is_none()))
+    };
+    let mut ordered = gateways.to_vec();
+    ordered.sort_by_cached_key(|gateway| {
+        let is_shared = cluster.is_on_node_addresses(gateway);
+        let has_ports = is_shared && served(gateway).iter().all(|it| it.is_of_set() || cluster.has_port(it));
+        (!is_shared, !has_ports, !(has_ports && is_observed(gateway)))
+    });
+    let mut plan = AddressPlan::default();
+    let mut shared: Vec<&Listener<'_>> = Vec::new();
+    for gateway in ordered {
+        let own = served(gateway);
+        let taken = own.iter().find(|it| cluster.is_taken(it) || shared.iter().any(|other| other.overlaps(it)));
+        let annotations = cluster.service_annotations(gateway);
+        let exposure = cluster.exposure(gateway, &annotations, taken.is_some());
+        let desired = DesiredService { gateway, ports: own.iter().map(|it| port(it)).collect(), annotations, exposure };
+        plan.events.extend(cluster.warning(&desired, taken.copied()).map(|note| (reference(gateway), note)));
+        if exposure == Exposure::Shared {
+            shared.extend(own.iter().copied());
+        }
+        let with_event = |write: Write| {
+            let failure = EventNote::warning("SyncServiceFailed", "Failed to write the Gateway's Service: {}");
+            write.with_events(reference(gateway), None, Some(failure))
+        };
+        let Some((service, slices)) = cluster.services.get(meta::uid(gateway)) else {
+            plan.writes.push(with_event(Write::create_dynamic(core("services"), desired.create())));
+            continue;
+        };
+        plan.writes.extend(desired.update(service).map(with_event));
+        plan.writes.extend(sync_node_slices(service, slices, cluster.nodes));
+        let ips = match exposure {
+            Exposure::Shared => cluster.node_addresses(&own),
+            Exposure::Dedicated => service.spec.as_ref().and_then(|spec| spec.cluster_ips.clone()).unwrap_or_default(),
+            Exposure::Pool => ingress_ips(service).map(|ip| ip.to_string()).collect(),
+        };
+        plan.addresses.insert(meta::uid(gateway).to_owned(), ips);
+    }
+    for (uid, (service, _)) in cluster.services {
+        if gateways.iter().all(|gateway| meta::uid(gateway) != uid) {
+            plan.writes.push(Write::delete(ObjectRef::of(&**service), DeleteOptions::uid(object::uid(&**service))));
+        }
+    }
+    plan
+}
+
+impl AddressInput<'_> {
+    /// Whether a Gateway's Service puts it on the node addresses.
+    pub fn is_on_node_addresses(&self, gateway: &Value) -> bool {
+        self.service(gateway).and_then(Exposure::of) == Some(Exposure::Shared)
+    }
+
+    /// Whether something other than a Gateway keeps a listener off the node addresses.
+    pub fn is_taken(&self, listener: &Listener<'_>) -> bool {
+        let has_foreign_host = is_ingress_port(listener.port)
+            && !listener.host.is_empty()
+            && self.owners.conflict(meta::namespace(listener.gateway), &gateway_host(listener.host)).is_some();
+        // What a node reports about itself evicts no holder.
+        let is_holder = self.is_on_node_addresses(listener.gateway) && self.has_port(listener);
+        let mut agent_ports = self.nodes.iter().flat_map(|node| reported_ports(node));
+        let is_wireguard_port = listener.is_udp() && !is_holder && agent_ports.any(|it| it == port(listener));
+        has_foreign_host
+            || is_wireguard_port
+            || self.reserved_ports.contains(&port(listener))
+            || conflicts_with_ingresses(listener.port, listener)
+    }
+
+    /// Whether another process, such as sshd, has a listener's port on every node.
+    pub fn is_blocked(&self, listener: &Listener<'_>) -> bool {
+        let has_port = |node: &Arc<Node>| shared::ingress::taken_ports(node).contains(&listener.port);
+        !listener.is_udp()
+            && self.is_on_node_addresses(listener.gateway)
+            && !self.nodes.is_empty()
+            && self.nodes.iter().all(has_port)
+    }
+
+    /// Returns the addresses of the nodes that have a Gateway's own TCP ports. A blocked listener for TCPRoutes does
+    /// not take the addresses from the others.
+    fn node_addresses(&self, listeners: &[&Listener<'_>]) -> Vec<String> {
+        let own = listeners.iter().copied().filter(|it| !it.is_udp() && !it.is_of_set());
+        let (blocked, others): (Vec<&Listener<'_>>, Vec<&Listener<'_>>) =
+            own.partition(|it| it.protocol == Some(Protocol::Tcp) && self.is_blocked(it));
+        let deciding = if others.is_empty() { blocked } else { others };
+        loadbalancer::listening_addresses(self.nodes, &deciding.iter().map(|it| it.port).collect())
+    }
+
+    fn service(&self, gateway: &Value) -> Option<&Service> {
+        self.services.get(meta::uid(gateway)).map(|(service, _)| &**service)
+    }
+
+    /// Whether the Service of a listener's Gateway already has its port.
+    pub fn has_port(&self, listener: &Listener<'_>) -> bool {
+        self.service(listener.gateway).into_iter().flat_map(loadbalancer::ports).any(|held| held == port(listener))
+    }
+
+    /// Returns the infrastructure annotations, with a request for the pool addresses in `spec.addresses`.
+    fn service_annotations<'g>(&self, gateway: &'g Value) -> BTreeMap<&'g str, String> {
+        let annotations = entries(&gateway["spec"]["infrastructure"], "annotations");
+        let mut annotations: BTreeMap<&str, String> = annotations.map(|(key, value)| (key, value.to_owned())).collect();
+        // The pool may span the addresses of nodes, and skips them.
+        let is_of_node = |ip| loadbalancer::host_addresses(&loadbalancer::Servers::default(), self.nodes).contains(&ip);
+        let values = items(&gateway["spec"], "addresses").iter().map(|address| str_field(address, "value"));
+        let is_from_pool = |ip: IpAddr| self.pool.contains(ip) && !is_of_node(ip);
+        let requested: Vec<&str> = values.filter(|value| value.parse().is_ok_and(is_from_pool)).collect();
+        if !requested.is_empty() {
+            annotations.insert(REQUEST_ANNOTATIONS[0], requested.join(","));
+        }
+        annotations
+    }
+
+    /// Only a new request or conflict moves a Gateway to the pool, so that an upgrade or a new pool moves none. It
+    /// stays there, because the node addresses may be reachable for more clients.
+    fn exposure(&self, gateway: &Value, annotations: &BTreeMap<&str, String>, is_taken: bool) -> Exposure {
+        let service = self.service(gateway);
+        let current = service.and_then(Exposure::of);
+        let is_new_request = |key: &str| {
+            let copied = service.and_then(|service| object::annotation(service, key));
+            annotations.get(key).is_some_and(|value| copied != Some(value.as_str()))
+        };
+        let uses_pool = match annotations.get(POOL_ADDRESS_ANNOTATION).map(String::as_str) {
+            Some("false") => false,
+            _ if current == Some(Exposure::Pool) => true,
+            _ if self.pool.ranges.is_empty() => false,
+            Some("true") => true,
+            _ => pool_annotations().any(is_new_request) || is_taken && current != Some(Exposure::Dedicated),
+        };
+        match (uses_pool, is_taken) {
+            (true, _) => Exposure::Pool,
+            (false, true) => Exposure::Dedicated,
+            (false, false) => Exposure::Shared,
+        }
+    }
+
+    fn warning(&self, desired: &DesiredService<'_>, taken: Option<&Listener<'_>>) -> Option<EventNote> {
+        let choice = desired.annotations.get(POOL_ADDRESS_ANNOTATION).map(String::as_str);
+        if !matches!(choice, None | Some("true" | "false")) {
+            let message = format!("The infrastructure annotation {POOL_ADDRESS_ANNOTATION} must be true or false");
+            return Some(EventNote::warning("InvalidAnnotation", message));
+        }
+        let problem = match taken {
+            _ if desired.exposure == Exposure::Pool => return None,
+            Some(listener) => format!(
+                "The Gateway has only a cluster IP and node ports: the port or hostname of the listener {} is in use \
+                 at the node addresses",
+                listener.name
+            ),
+            None if choice == Some("false") => return None,
+            None => {
+                let key = pool_annotations().find(|key| desired.annotations.contains_key(*key))?;
+                format!("The Gateway is at the node addresses, where {key} has no effect")
+            }
+        };
+        let flag = if self.pool.ranges.is_empty() { "start the servers with --load-balancer-pool, and " } else { "" };
+        let advice = format!("{flag}set {POOL_ADDRESS_ANNOTATION}: \"true\" in spec.infrastructure.annotations");
+        Some(EventNote::warning("NoPoolAddress", format!("{problem}. To give it its own address, {advice}")))
+    }
 }
 
 impl Exposure {
+    fn of(service: &Service) -> Option<Exposure> {
+        let service_type = service.spec.as_ref()?.type_.as_deref()?;
+        [Exposure::Shared, Exposure::Dedicated, Exposure::Pool].into_iter().find(|it| it.service_type() == service_type)
+    }
+
     fn service_type(self) -> &'static str {
         match self {
             Exposure::Shared => "ClusterIP",
             Exposure::Dedicated => "NodePort",
+            Exposure::Pool => "LoadBalancer",
         }
     }
 }
 
-/// Returns the desired Service fields, keeping already allocated node ports.
-fn desired_service(gateway: &Value, ports: &BTreeSet<u16>, exposure: Exposure, existing: &[ServicePort]) -> Value {
-    let port = |port: &u16| {
-        let previous_node_port =
-            existing.iter().find(|existing| existing.port == i32::from(*port)).and_then(|existing| existing.node_port);
-        let node_port = previous_node_port.filter(|_| exposure == Exposure::Dedicated);
-        json!({"name": format!("port-{port}"), "port": port, "protocol": "TCP", "nodePort": node_port})
-    };
-    let infrastructure = &gateway["spec"]["infrastructure"];
-    let mut labels: BTreeMap<&str, &str> = entries(infrastructure, "labels").collect();
-    labels.extend(Some((GATEWAY_NAME_LABEL, meta::name(gateway))).filter(|(_, name)| name.len() <= MAX_LABEL_LEN));
-    let annotations: BTreeMap<&str, &str> = entries(infrastructure, "annotations").collect();
-    let external_traffic_policy = (exposure == Exposure::Dedicated).then_some("Local");
-    let ports: Vec<Value> = ports.iter().map(port).collect();
-    json!({
-        "metadata": {"labels": labels, "annotations": annotations},
-        "spec": {"type": exposure.service_type(), "externalTrafficPolicy": external_traffic_policy, "ports": ports},
-    })
+/// Returns the annotations that take effect only with a pool address.
+fn pool_annotations() -> impl Iterator<Item = &'static str> {
+    [REQUEST_ANNOTATIONS, sharing::KEY_ANNOTATIONS, [POOL_ADDRESS_ANNOTATION, SOURCE_RANGES_ANNOTATION]]
+        .into_iter()
+        .flatten()
 }
 
-fn new_service(gateway: &Value, ports: &BTreeSet<u16>, exposure: Exposure) -> Value {
-    let mut service = desired_service(gateway, ports, exposure, &[]);
-    let uid = meta::uid(gateway);
-    meta::set_name(&mut service, &format!("gateway-{}", uid.split('-').next().unwrap_or_default()));
-    meta::set_namespace(&mut service, meta::namespace(gateway));
-    let owner = json!({"apiVersion": format!("{GROUP}/v1"), "kind": "Gateway", "name": meta::name(gateway), "uid": uid,
-        "controller": true, "blockOwnerDeletion": true});
-    meta::set(&mut service, "ownerReferences", vec![owner]);
-    // Each node routes to its own proxy, which preserves the client address.
-    service["spec"]["internalTrafficPolicy"] = "Local".into();
-    service["spec"]["ipFamilyPolicy"] = "PreferDualStack".into();
-    service
+/// Returns whether a Gateway's spec is unchanged since its last reconcile.
+fn is_observed(gateway: &Value) -> bool {
+    let mut conditions = items(&gateway["status"], "conditions").iter();
+    conditions.any(|condition| int(condition, "observedGeneration") == Some(meta::generation(gateway)))
 }
 
-fn update_service(service: &Service, gateway: &Value, ports: &BTreeSet<u16>, exposure: Exposure) -> Option<Write> {
-    let existing = service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default();
-    let mut desired = desired_service(gateway, ports, exposure, existing);
-    let service_type = service.spec.as_ref().and_then(|spec| spec.type_.as_deref());
-    let has_ports = existing.iter().map(|port| port.port).eq(ports.iter().map(|port| i32::from(*port)));
-    let contains_all = |metadata: &Value, field: &str, existing: Option<&BTreeMap<String, String>>| {
-        entries(metadata, field).all(|(key, value)| {
-            existing.and_then(|existing| existing.get(key)).is_some_and(|existing| existing == value)
-        })
-    };
-    let (metadata, current_meta) = (&desired["metadata"], &service.metadata);
-    let has_metadata = contains_all(metadata, "labels", current_meta.labels.as_ref())
-        && contains_all(metadata, "annotations", current_meta.annotations.as_ref());
-    if service_type == Some(exposure.service_type()) && has_ports && has_metadata {
-        return None;
+fn port(listener: &Listener<'_>) -> Port {
+    if listener.is_udp() { Port::udp(listener.port) } else { Port::tcp(listener.port) }
+}
+
+fn reference(gateway: &Value) -> ObjectReference {
+    ObjectReference {
+        api_version: Some(format!("{GROUP}/v1")),
+        kind: Some("Gateway".to_owned()),
+        namespace: Some(meta::namespace(gateway).to_owned()),
+        name: Some(meta::name(gateway).to_owned()),
+        uid: Some(meta::uid(gateway).to_owned()),
+        ..ObjectReference::default()
     }
-    meta::set(&mut desired, "resourceVersion", current_meta.resource_version.clone());
-    Some(Write::merge(ObjectRef::of(service), Subresource::Main, desired))
 }
 
-/// Reconciles the slices that point a Gateway's Service at the node proxies.
-fn sync_node_slices(service: &Service, slices: &[Arc<EndpointSlice>], nodes: &[Arc<Node>]) -> Vec<Write> {
-    let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-    // A dedicated Gateway's endpoints use its node port; a shared one's use the listener port.
-    let port = |served: &ServicePort| {
-        (served.name.clone().unwrap_or_default(), served.node_port.or(Some(served.port)), "TCP".to_owned(), None)
-    };
-    let mut ports: Vec<_> = ports.map(port).collect();
-    ports.sort();
-    let labels = [(SERVICE_NAME_LABEL, object::name(service)), (MANAGED_BY, MANAGER)];
-    let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
-    let owner = object::controller_reference(service);
-    let mut writes = Vec::new();
-    for family in endpoints::families(service) {
-        let endpoint = |node: &Arc<Node>| {
-            let ips = node.status.as_ref()?.addresses.iter().flatten().filter(|address| address.type_ == "InternalIP");
-            let ip = ips.map(|address| &address.address).find(|ip| endpoints::family_of(ip) == family)?;
-            let uid = node.metadata.uid.clone();
-            let target = ObjectReference {
-                kind: Some("Node".to_owned()),
-                name: node.metadata.name.clone(),
-                uid: uid.clone(),
-                ..ObjectReference::default()
-            };
-            let endpoint = Endpoint {
-                addresses: vec![ip.clone()],
-                conditions: Some(EndpointConditions { ready: Some(true), ..EndpointConditions::default() }),
-                node_name: node.metadata.name.clone(),
-                target_ref: Some(target),
-                ..Endpoint::default()
-            };
-            Some((uid.unwrap_or_default(), endpoint))
-        };
-        let desired = DesiredEndpoints::from([(ports.clone(), nodes.iter().filter_map(endpoint).collect())]);
-        let existing = slices.iter().filter(|slice| slice.address_type == family.name()).collect();
-        let reconciler = SliceReconciler { owner_meta: &service.metadata, owner: &owner, family, labels: &labels };
-        writes.extend(reconciler.plan(desired, existing));
-    }
-    writes
-}
+#[cfg(test)]
+mod tests;

@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 use shared::{
     gateway::{GatewayCache, owner_uid},
     ingress::hosts::HostOwners,
-    port_grant::Grant,
 };
 use tokio::sync::mpsc;
 
@@ -29,14 +28,19 @@ use crate::{
         workqueue::WorkItem,
     },
     gateway::{self, CertificateRef, Input, addresses, watch::restart_on_crd_change},
-    loadbalancer::{self, controller::node_addresses_changed},
+    loadbalancer::{
+        self,
+        controller::{active_pool, node_addresses_changed},
+        pool::Pool,
+    },
 };
 
 /// Capacity of the channel of Secret and ConfigMap changes.
 const EVENT_BUFFER: usize = 256;
 
-pub fn start(builder: &mut ControllerBuilder<'_>, _: &Config) {
-    restart_on_crd_change(builder, run);
+pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
+    let pool = active_pool(config);
+    restart_on_crd_change(builder, move |executor, served| run(executor, served, pool.clone()));
 }
 
 /// All Gateway API objects are interdependent, so there is a single key.
@@ -50,7 +54,7 @@ pub fn key_if_changed<K, T: PartialEq>(change: &Change<K>, part: impl Fn(&K) -> 
     if part_of(&change.old) == part_of(&change.new) { Vec::new() } else { single_key() }
 }
 
-async fn run(executor: Executor, served: Vec<&'static str>) {
+async fn run(executor: Executor, served: Vec<&'static str>, pool: Pool) {
     // Both kinds are required. They come first in `kinds()`.
     if !served.starts_with(&["gatewayclasses", "gateways"]) {
         return std::future::pending().await;
@@ -60,7 +64,9 @@ async fn run(executor: Executor, served: Vec<&'static str>) {
     let triggers =
         Triggers::new()
             .on(&caches.services, "a service changed", |change| {
-                key_if_changed(change, |service| (service.spec.clone(), Grant::of(service)))
+                key_if_changed(change, |service| {
+                    (service.spec.clone(), service.status.clone(), service.metadata.annotations.clone())
+                })
             })
             .on(&caches.namespaces, "a namespace changed", |change| {
                 key_if_changed(change, |namespace| namespace.metadata.labels.clone())
@@ -70,7 +76,8 @@ async fn run(executor: Executor, served: Vec<&'static str>) {
                 if node_addresses_changed(change) { single_key() } else { Vec::new() }
             });
     let (client, referenced) = (executor.client.clone(), Mutex::default());
-    let controller = Arc::new(GatewayController { client, caches, gateways, referenced, patterns: Mutex::default() });
+    let controller =
+        Arc::new(GatewayController { client, caches, gateways, pool, referenced, patterns: Mutex::default() });
     let (event_sender, mut certificate_events) = mpsc::channel::<(Arc<Kind>, DynamicEvent<Metadata>)>(EVENT_BUFFER);
     let (sender, forward_controller) = (triggers.sender(), Arc::clone(&controller));
     let forward = async move {
@@ -100,6 +107,7 @@ struct GatewayController {
     client: Client,
     caches: Caches,
     gateways: GatewayCache,
+    pool: Pool,
     /// The certificate references as of the last reconcile.
     referenced: Mutex<BTreeSet<CertificateRef>>,
     /// Whether the patterns of a route compile, by its UID and generation. Every reconcile covers all routes.
@@ -193,7 +201,7 @@ impl Controller for GatewayController {
         let reserved_ports = loadbalancer::ports_in_use(api_server_slice.as_deref(), &services);
         let gateways = graph.list_objects("gateways").into_iter();
         let namespace_of: BTreeMap<&str, &str> = gateways.map(|it| (meta::uid(it), meta::namespace(it))).collect();
-        let by_gateway = services.iter().filter_map(|service| {
+        let by_gateway = services.iter().filter(|it| addresses::is_gateway_service(it)).filter_map(|service| {
             let gateway = owner_uid(service)?.to_owned();
             // Any namespace's Service can name the UID.
             if namespace_of.get(&*gateway).is_some_and(|namespace| *namespace != object::namespace(&**service)) {
@@ -212,6 +220,7 @@ impl Controller for GatewayController {
             invalid_routes: &self.invalid_routes(graph),
             cluster: addresses::AddressInput {
                 nodes: &nodes,
+                pool: &self.pool,
                 reserved_ports: &reserved_ports,
                 services: &by_gateway,
                 owners: &owners,

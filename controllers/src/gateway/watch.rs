@@ -10,7 +10,7 @@ use crate::framework::{builder::ControllerBuilder, executor::Executor};
 /// Calls `run` with the plurals of the served kinds. Whenever they change, drops its future and calls it again.
 pub fn restart_on_crd_change<F: Future<Output = ()> + Send + 'static>(
     builder: &mut ControllerBuilder<'_>,
-    run: fn(Executor, Vec<&'static str>) -> F,
+    run: impl Fn(Executor, Vec<&'static str>) -> F + Send + 'static,
 ) {
     let executor = builder.executor.clone();
     builder.tasks.spawn(async move {

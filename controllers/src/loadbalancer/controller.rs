@@ -20,7 +20,7 @@ use shared::{
     agent_ports::reported_ports,
     ingress::taken_ports,
     load_balancer::{ingress_ips, is_local, is_managed},
-    port_grant::{self, Grant, Port, REVIEWED_ANNOTATION, SYSTEM_NAMESPACE},
+    port_grant::{self, Grant, Port, REVIEWED_ANNOTATION, SYSTEM_NAMESPACE, allows_shared_ports},
     views::pod::Pod,
 };
 
@@ -36,9 +36,10 @@ use crate::{
     },
     loadbalancer::{
         self, Input, Servers,
-        grants::{self, ALLOW_SHARED_PORTS_ANNOTATION, Request, Review},
+        grants::{self, Request, Review},
         listeners::{self, Listeners},
         pool::{self, Allocations, Pool, PoolState},
+        reservations, sharing,
         warnings::{has_session_affinity, taken_node_port, unused_endpoints},
     },
     selection::ControllerId,
@@ -64,6 +65,15 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
     }
 }
 
+/// Returns the pool, which is empty while the built-in load balancer is disabled.
+pub fn active_pool(config: &Config) -> Pool {
+    if config.controllers.contains(ControllerId::LoadBalancer) {
+        config.load_balancer_pool.clone()
+    } else {
+        Pool::default()
+    }
+}
+
 fn triggers(controller: &Arc<LoadBalancerController>) -> Triggers {
     let caches = &controller.caches;
     Triggers::new()
@@ -73,7 +83,7 @@ fn triggers(controller: &Arc<LoadBalancerController>) -> Triggers {
         .try_on(&caches.namespaces, "a namespace changed", bind(controller, LoadBalancerController::on_namespace))
         .try_on(&caches.pods, "a host port was released", bind(controller, LoadBalancerController::on_pod))
         .try_on(&caches.ingresses, "an ingress changed", bind(controller, LoadBalancerController::on_ingress))
-        .try_on(&caches.ingress_classes, "an ingress class changed", bind(controller, |this, _| this.waiting()))
+        .try_on(&caches.ingress_classes, "an ingress class changed", bind(controller, |this, _| this.on_listener()))
 }
 
 /// The keys that a change enqueues.
@@ -130,12 +140,15 @@ impl Controller for LoadBalancerController {
     const WORKERS: usize = 1;
 
     fn keys(&self) -> Result<Vec<Key>, NotSynced> {
-        Ok([all_keys(&self.caches.services)?, vec![upgrade_key()]].concat())
+        Ok([all_keys(&self.caches.services)?, vec![upgrade_key(), reservations_key()]].concat())
     }
 
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
         if item.key == upgrade_key() {
             return Ok(self.finish_upgrade(now)?);
+        }
+        if item.key == reservations_key() {
+            return Ok(self.plan_reservations()?);
         }
         let Some(service) = self.caches.services.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
         let plan = self.plan_addresses(&service, now)?;
@@ -167,8 +180,12 @@ impl LoadBalancerController {
             services: &services,
             host_addresses: &loadbalancer::host_addresses(&servers, &nodes),
             server_addresses: &servers.addresses,
+            may_share_ports: self.may_share_ports(service)?,
         };
         input.allocations = pool::allocate(service, &pool_state);
+        if input.owns_addresses {
+            sharing::grant_ports(&mut input.review, service, &input.allocations, &services);
+        }
         let is_granted = |port: &Port| input.review.grant.as_ref().is_some_and(|grant| grant.ports.contains(port));
         input.foreign_ips = grants::foreign_external_ips(service, &services, is_granted);
         // With `externalTrafficPolicy: Local`, publish only the nodes that have a ready endpoint.
@@ -211,17 +228,11 @@ impl LoadBalancerController {
         if request.full_grant().is_none() {
             return Ok(Review::default());
         }
-        let (caches, namespace) = (&self.caches, object::namespace(service));
+        let caches = &self.caches;
         let mut listeners = BTreeMap::new();
         // They evict no holder, so the scan of all pods is rarely needed.
         if request.is_waiting() {
-            let all = Listeners {
-                ingresses: &caches.ingresses.read()?.list(),
-                classes: &caches.ingress_classes.read()?.list(),
-                slices: &caches.slices.read()?.list(),
-                pods: &caches.pods.read()?.list(),
-            };
-            listeners = all.ports_closed_to(namespace);
+            listeners = self.with_listeners(|all| all.ports_closed_to(service))?;
         }
         let service_cidrs = caches.service_cidrs.read()?.list();
         let service_cidrs = service_cidrs.iter().flat_map(|it| &it.spec).flat_map(|spec| spec.cidrs.iter().flatten());
@@ -233,10 +244,32 @@ impl LoadBalancerController {
             servers,
             networks: &networks,
             listeners: &listeners,
-            may_share_ports: caches.namespaces.read()?.get("", namespace).is_some_and(|it| may_share_ports(&it)),
+            may_share_ports: self.may_share_ports(service)?,
             is_upgrading: self.unmarked_system_namespace()?.is_some(),
         };
         Ok(grants::review(&request, &cluster))
+    }
+
+    fn with_listeners<T>(&self, read: impl FnOnce(&Listeners<'_>) -> T) -> Result<T, NotSynced> {
+        Ok(read(&Listeners {
+            ingresses: &self.caches.ingresses.read()?.list(),
+            classes: &self.caches.ingress_classes.read()?.list(),
+            slices: &self.caches.slices.read()?.list(),
+            pods: &self.caches.pods.read()?.list(),
+        }))
+    }
+
+    fn may_share_ports(&self, service: &Service) -> Result<bool, NotSynced> {
+        let namespace = self.caches.namespaces.read()?.get("", object::namespace(service));
+        Ok(namespace.as_deref().is_some_and(allows_shared_ports))
+    }
+
+    fn plan_reservations(&self) -> Result<Plan, NotSynced> {
+        let Some(namespace) = self.caches.namespaces.read()?.get("", SYSTEM_NAMESPACE) else {
+            return Ok(Plan::nothing());
+        };
+        let services = self.caches.services.read()?.list();
+        self.with_listeners(|listeners| reservations::plan(&namespace, listeners, &services))
     }
 
     fn unmarked_system_namespace(&self) -> Result<Option<Arc<Namespace>>, NotSynced> {
@@ -257,15 +290,22 @@ impl LoadBalancerController {
     }
 
     fn on_service(&self, change: &Change<Service>) -> Enqueued {
-        Ok([vec![change.key.clone()], self.pool_rivals(change)?, self.port_rivals(change)?].concat())
+        let mut keys = [vec![change.key.clone()], self.pool_rivals(change)?, self.port_rivals(change)?].concat();
+        for key in change.old.iter().chain(&change.new).filter_map(|service| sharing::key(service)) {
+            keys.extend(self.keys_where(|other| sharing::key(other) == Some(key))?);
+        }
+        if change.old.as_deref().and_then(Grant::of) != change.new.as_deref().and_then(Grant::of) {
+            keys.push(reservations_key());
+        }
+        Ok(keys)
     }
 
     fn on_slice(&self, change: &Change<EndpointSlice>) -> Enqueued {
         if change.key == Key::new("default", "kubernetes") {
             return self.all_affected();
         }
-        if change.old.as_deref().is_some_and(listeners::is_of_gateway) {
-            return self.waiting();
+        if change.old.iter().chain(&change.new).any(|slice| listeners::is_of_gateway(slice)) {
+            return self.on_listener();
         }
         let cache = self.caches.services.read()?;
         let services = change.old.iter().chain(&change.new).filter_map(|s| slice_service(s));
@@ -280,9 +320,11 @@ impl LoadBalancerController {
     }
 
     fn on_namespace(&self, change: &Change<Namespace>) -> Enqueued {
-        let [old, new] = [&change.old, &change.new].map(|it| it.as_deref().is_some_and(may_share_ports));
+        let [old, new] = [&change.old, &change.new].map(|it| it.as_deref().is_some_and(allows_shared_ports));
         let mut keys = if old == new { Vec::new() } else { self.all_affected()? };
-        keys.extend(Some(upgrade_key()).filter(|key| *key == change.key));
+        if change.key.name == SYSTEM_NAMESPACE {
+            keys.extend([upgrade_key(), reservations_key()]);
+        }
         Ok(keys)
     }
 
@@ -292,7 +334,12 @@ impl LoadBalancerController {
     }
 
     fn on_ingress(&self, change: &Change<Ingress>) -> Enqueued {
-        if change.old.is_some() { self.waiting() } else { Ok(Vec::new()) }
+        if change.old.is_some() { self.on_listener() } else { Ok(vec![reservations_key()]) }
+    }
+
+    /// An Ingress or Gateway may have taken or released a port.
+    fn on_listener(&self) -> Enqueued {
+        Ok([self.waiting()?, vec![reservations_key()]].concat())
     }
 
     /// Returns the other Services whose pool addresses a change affects.
@@ -381,7 +428,7 @@ fn upgrade_key() -> Key {
     Key::new("", SYSTEM_NAMESPACE)
 }
 
-fn may_share_ports(namespace: &Namespace) -> bool {
-    object::name(namespace) == SYSTEM_NAMESPACE
-        || object::annotation(namespace, ALLOW_SHARED_PORTS_ANNOTATION) == Some("true")
+/// The work queue key of [`LoadBalancerController::plan_reservations`].
+fn reservations_key() -> Key {
+    Key::new("", "reserved-host-ports")
 }

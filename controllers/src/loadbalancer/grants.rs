@@ -14,14 +14,10 @@ use k8s_openapi::api::core::v1::{Node, Service};
 use shared::{
     agent_ports::{DEFAULT_KUBELET_PORT, HEALTHZ_PORT, VXLAN_PORT, reported_ports},
     load_balancer::{SourceRanges, exceeds_rule_limit, ingress_ips, is_local, is_managed, pool_ips},
-    port_grant::{Grant, Port},
+    port_grant::{ALLOW_SHARED_PORTS_ANNOTATION, Grant, Port, SYSTEM_NAMESPACE},
 };
 
 use super::{Servers, creation_order, host_addresses, is_on_node_addresses, node_ips, node_ports, ports};
-
-/// On a Namespace: "true" lets its Services take the ports of Ingresses, Gateways and host ports. Roles that are bound
-/// in a namespace, other than `cluster-admin`, cannot change its Namespace object.
-pub const ALLOW_SHARED_PORTS_ANNOTATION: &str = "minik8s.io/allow-shared-ports";
 
 /// The cluster state that the review of one Service depends on.
 pub struct Cluster<'a> {
@@ -32,7 +28,7 @@ pub struct Cluster<'a> {
     pub networks: &'a [Cidr],
     /// The ports of Ingresses, Gateways and pods that the Service must not take, each with a description of its user.
     pub listeners: &'a BTreeMap<Port, &'static str>,
-    /// Whether the Service's namespace has [`ALLOW_SHARED_PORTS_ANNOTATION`], or is `kube-system`.
+    /// Whether the Service's namespace has [`ALLOW_SHARED_PORTS_ANNOTATION`].
     pub may_share_ports: bool,
     /// Whether Services without a grant are those of an earlier release.
     pub is_upgrading: bool,
@@ -101,8 +97,11 @@ pub fn foreign_external_ips(
     is_relevant: impl Fn(&Port) -> bool,
 ) -> BTreeSet<IpAddr> {
     let others = services.iter().filter(|other| object::namespace(&***other) != object::namespace(service));
-    let grants = others.filter_map(|other| Grant::of(other)).filter(|grant| grant.ports.iter().any(&is_relevant));
-    grants.flat_map(|grant| grant.external_ips).collect()
+    let held_ips = |other: &Arc<Service>| {
+        let grant = Grant::of(other).filter(|grant| grant.ports.iter().any(&is_relevant))?;
+        Some(&grant.external_ips - &pool_ips(other))
+    };
+    others.filter_map(held_ips).flatten().collect()
 }
 
 pub fn external_ips(service: &Service) -> BTreeSet<IpAddr> {
@@ -135,6 +134,8 @@ impl Place {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Standing {
     New,
+    /// It is in `kube-system`, and may have any port that is not in use.
+    System,
     /// It had the port before the upgrade, or its namespace may share ports.
     Trusted,
     /// It has been granted the port.
@@ -160,8 +161,10 @@ enum Overlap {
     NewerAtPlace,
     /// The external IP is a node's address, and the rival has those of all nodes.
     AtAllNodes,
-    /// The Service asks for all nodes, and another namespace has the address of one as an external IP.
+    /// The Service asks for all nodes, and the rival has the address of one as an external IP.
     AtOneNode,
+    /// A Service of the same namespace has the external IP. Earlier releases granted its ports to both.
+    InNamespace,
 }
 
 impl Overlap {
@@ -171,7 +174,7 @@ impl Overlap {
             // Two holders result only from a late write by a former leader. The older one stays.
             Overlap::OwnAddress | Overlap::OlderAtPlace => Standing::Holder,
             Overlap::NewerAtPlace | Overlap::AtAllNodes => Standing::Trusted,
-            Overlap::AtOneNode => Standing::New,
+            Overlap::AtOneNode | Overlap::InNamespace => Standing::System,
         }
     }
 }
@@ -280,6 +283,7 @@ impl<'a> Reviewer<'a> {
             Some(held) if place.is_in(held) && held.ports.contains(&port) => Standing::Holder,
             None if is_legacy => Standing::Trusted,
             _ if self.cluster.may_share_ports => Standing::Trusted,
+            _ if object::namespace(self.service) == SYSTEM_NAMESPACE => Standing::System,
             _ => Standing::New,
         }
     }
@@ -305,7 +309,7 @@ impl<'a> Reviewer<'a> {
         if standing < Standing::Holder && self.node_ports.contains(&port) {
             return Some(format!("port {port} is a node port of another namespace"));
         }
-        let user = self.cluster.listeners.get(&port).filter(|_| standing == Standing::New)?;
+        let user = self.cluster.listeners.get(&port).filter(|_| standing < Standing::Trusted)?;
         Some(format!(
             "port {port} is in use by {user}; to take it, an administrator can annotate this Service's namespace with \
              {ALLOW_SHARED_PORTS_ANNOTATION}=true"
@@ -326,7 +330,9 @@ impl<'a> Reviewer<'a> {
         match standing {
             // Any address may lead to a server, or belong to a node later.
             Standing::New => fixed.or(agent.filter(|_| is_agent_port || port == Port::tcp(DEFAULT_KUBELET_PORT))),
-            Standing::Trusted => fixed.filter(|_| self.is_host(place)).or(agent.filter(|_| is_agent_port)),
+            Standing::System | Standing::Trusted => {
+                fixed.filter(|_| self.is_host(place)).or(agent.filter(|_| is_agent_port))
+            }
             // What a node reports about itself evicts no holder.
             Standing::Holder => fixed.filter(|_| self.cluster.servers.addresses.contains(&ip)),
         }
@@ -335,16 +341,15 @@ impl<'a> Reviewer<'a> {
     fn overlap(&self, rival: &Rival<'_>, place: Place) -> Option<Overlap> {
         let is_older = || creation_order(rival.service) < creation_order(self.service);
         let has_node_address = || !rival.grant.external_ips.is_disjoint(&self.host_addresses);
-        match place {
-            // The Services of one namespace may share an external IP.
-            Place::ExternalIp(_) if !rival.is_foreign => None,
-            Place::ExternalIp(ip) if rival.own_ips.contains(&ip) => Some(Overlap::OwnAddress),
-            _ if place.is_in(&rival.grant) && is_older() => Some(Overlap::OlderAtPlace),
-            _ if place.is_in(&rival.grant) => Some(Overlap::NewerAtPlace),
-            Place::ExternalIp(_) if self.is_host(place) && rival.grant.at_nodes => Some(Overlap::AtAllNodes),
-            Place::Nodes if rival.is_foreign && has_node_address() => Some(Overlap::AtOneNode),
-            Place::Nodes | Place::ExternalIp(_) => None,
-        }
+        let overlap = match place {
+            Place::ExternalIp(ip) if rival.own_ips.contains(&ip) => Overlap::OwnAddress,
+            _ if place.is_in(&rival.grant) && is_older() => Overlap::OlderAtPlace,
+            _ if place.is_in(&rival.grant) => Overlap::NewerAtPlace,
+            Place::ExternalIp(_) if self.is_host(place) && rival.grant.at_nodes => Overlap::AtAllNodes,
+            Place::Nodes if has_node_address() => Overlap::AtOneNode,
+            Place::Nodes | Place::ExternalIp(_) => return None,
+        };
+        Some(if rival.is_foreign || place == Place::Nodes { overlap } else { Overlap::InNamespace })
     }
 
     fn rival_conflict(&self, rival: &Rival<'_>, place: Place, ports: &BTreeSet<Port>) -> Option<String> {

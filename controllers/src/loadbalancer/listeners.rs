@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use client::object;
 use k8s_openapi::api::{
+    core::v1::Service,
     discovery::v1::EndpointSlice,
     networking::v1::{Ingress, IngressClass},
 };
@@ -24,22 +25,35 @@ pub struct Listeners<'a> {
 }
 
 impl Listeners<'_> {
-    /// Returns the ports that a Service of `namespace` must not take, each with a description of its user. A Gateway
-    /// counts in any namespace, because it may serve the routes of others.
-    pub fn ports_closed_to(&self, namespace: &str) -> BTreeMap<Port, &'static str> {
+    /// Returns the ports that a Service must not take, each with a description of its user. The pods that it selects
+    /// do not count, because they keep getting the traffic.
+    pub fn ports_closed_to(&self, service: &Service) -> BTreeMap<Port, &'static str> {
         let mut ports = BTreeMap::new();
-        let pods = self.pods.iter().filter(|pod| object::namespace(&***pod) != namespace);
-        ports.extend(pods.flat_map(|pod| host_ports(pod)).map(|port| (port, "a pod of another namespace")));
-        let gateway_slices = self.slices.iter().filter(|slice| is_of_gateway(slice));
-        let gateway_ports = gateway_slices.flat_map(|slice| slice.ports.iter().flatten());
-        ports.extend(gateway_ports.filter_map(|port| Port::new(None, port.port?)).map(|port| (port, "a Gateway")));
-        let mut ingresses = self.ingresses.iter().filter(|ingress| object::namespace(&***ingress) != namespace);
-        if ingresses.any(|ingress| is_served(ingress, self.classes)) {
-            let ingress_ports = INGRESS_PORTS.into_iter().filter_map(|port| Port::new(None, port));
-            ports.extend(ingress_ports.map(|port| (port, "the Ingresses of another namespace")));
+        for pod in self.pods.iter().filter(|pod| !selects(service, pod)) {
+            let is_foreign = object::namespace(&**pod) != object::namespace(service);
+            let user = if is_foreign { "a pod of another namespace" } else { "a pod's hostPort" };
+            ports.extend(host_ports(pod).map(|port| (port, user)));
         }
+        ports.extend(self.gateway_ports().map(|port| (port, "a Gateway")));
+        ports.extend(self.ingress_ports().map(|port| (port, "Ingresses")));
         ports
     }
+
+    pub fn ingress_ports(&self) -> impl Iterator<Item = Port> {
+        let is_in_use = self.ingresses.iter().any(|ingress| is_served(ingress, self.classes));
+        INGRESS_PORTS.into_iter().filter(move |_| is_in_use).filter_map(|port| Port::new(None, port))
+    }
+
+    pub fn gateway_ports(&self) -> impl Iterator<Item = Port> {
+        let ports = self.slices.iter().filter(|slice| is_of_gateway(slice)).flat_map(|it| it.ports.iter().flatten());
+        ports.filter_map(|port| Port::new(port.protocol.as_deref(), port.port?))
+    }
+}
+
+fn selects(service: &Service, pod: &Pod) -> bool {
+    let Some(selector) = super::selector(service) else { return false };
+    object::namespace(pod) == object::namespace(service)
+        && selector.iter().all(|(key, value)| object::label(pod, key) == Some(value.as_str()))
 }
 
 /// Returns whether a slice lists a Gateway's ports on the nodes. The owner reference of a Service would prove nothing,

@@ -16,13 +16,13 @@ use api::net::{
 };
 use client::{Key, object};
 use k8s_openapi::api::core::v1::Service;
-use shared::load_balancer::{ingress_ips, is_managed, pool_ips};
+use shared::{
+    load_balancer::{REQUEST_ANNOTATIONS, ingress_ips, is_managed, pool_ips},
+    port_grant::Grant,
+};
 
-use super::{creation_order, grants::foreign_external_ips};
+use super::{grants::foreign_external_ips, ports, sharing};
 use crate::endpoints;
-
-/// The MetalLB annotations with which a Service requests an address per family.
-const REQUEST_ANNOTATIONS: [&str; 2] = ["metallb.io/loadBalancerIPs", "metallb.universe.tf/loadBalancerIPs"];
 
 /// Ranges that cannot hold host addresses: unspecified, loopback, multicast, IPv4-mapped, link-local.
 const UNUSABLE_RANGES: [&str; 7] =
@@ -50,9 +50,11 @@ pub struct PoolState<'a> {
     /// The addresses of nodes and servers.
     pub host_addresses: &'a BTreeSet<IpAddr>,
     pub server_addresses: &'a BTreeSet<IpAddr>,
+    /// Whether the Service's namespace may share the addresses of others.
+    pub may_share_ports: bool,
 }
 
-/// Allocates an address per family: the requested one, else the current one, else the first free one.
+/// Allocates an address per family: the requested one, else the current one, a shared one, or the first free one.
 ///
 /// A Service keeps its current address if its request cannot be parsed. It also keeps it if this server has no pool for
 /// the family, because the status is the only record of the address, and a later leader with a pool could not restore
@@ -71,7 +73,10 @@ pub fn allocate(service: &Service, state: &PoolState<'_>) -> Allocations {
         Some(
             match requested_addresses(service).map(|requested| requested.into_iter().find(|ip| ip.family() == family)) {
                 Ok(Some(ip)) => state.check_available(service, ip),
-                Ok(None) => current().or_else(|| state.first_free(service, family)).ok_or_else(exhausted),
+                Ok(None) => current()
+                    .or_else(|| state.first_shared(service, family))
+                    .or_else(|| state.first_free(service, family))
+                    .ok_or_else(exhausted),
                 Err(error) => current().ok_or(error),
             },
         )
@@ -98,8 +103,7 @@ pub fn requested_addresses(service: &Service) -> Result<Vec<IpAddr>, String> {
 }
 
 impl PoolState<'_> {
-    /// Returns the address if this Service may have it. If a late write by a former leader gave it to two Services, the
-    /// older one keeps it.
+    /// Returns the address if this Service may have it.
     fn check_available(&self, service: &Service, ip: IpAddr) -> Result<IpAddr, String> {
         if !self.pool.contains(ip) {
             return Err(format!("{ip} is not in the pool {}", self.pool));
@@ -109,21 +113,33 @@ impl PoolState<'_> {
         if self.server_addresses.contains(&ip) || !is_allocated && self.host_addresses.contains(&ip) {
             return Err(format!("{ip} is the address of a node or server"));
         }
-        let holds_ip = |service: &Service| ingress_ips(service).any(|assigned| assigned == ip);
-        if !holds_ip(service) && foreign_external_ips(service, self.services, |_| true).contains(&ip) {
+        let is_new = ingress_ips(service).all(|assigned| assigned != ip);
+        if is_new && foreign_external_ips(service, self.services, |_| true).contains(&ip) {
             return Err(format!("{ip} is in use by a Service of another namespace"));
         }
-        match self
-            .services
-            .iter()
-            .find(|other| holds_ip(other) && (!holds_ip(service) || creation_order(other) < creation_order(service)))
-        {
-            Some(other) if object::namespace(&**other) != object::namespace(service) => {
-                Err(format!("{ip} is in use by a Service of another namespace"))
-            }
-            Some(other) => Err(format!("{ip} is in use by Service {}", Key::of(&**other))),
-            None => Ok(ip),
+        if is_new && self.contested_external_ips(service).contains(&ip) {
+            return Err(format!("{ip} is an external IP of another Service with the same port"));
         }
+        sharing::conflict(service, ip, self.services, self.may_share_ports).map_or(Ok(ip), Err)
+    }
+
+    /// Returns the `externalIPs` at which other Services hold one of this Service's ports.
+    fn contested_external_ips(&self, service: &Service) -> BTreeSet<IpAddr> {
+        let contested = |other: &Arc<Service>| {
+            let grant = Grant::of(other).filter(|grant| ports(service).any(|port| grant.ports.contains(&port)))?;
+            (Key::of(&**other) != Key::of(service)).then(|| &grant.external_ips - &pool_ips(other))
+        };
+        self.services.iter().filter_map(contested).flatten().collect()
+    }
+
+    /// Returns the first address of a Service with the same sharing key that this one fits on.
+    fn first_shared(&self, service: &Service, family: Family) -> Option<IpAddr> {
+        let key = sharing::key(service)?;
+        let sharers = self.services.iter().filter(|other| sharing::key(other) == Some(key));
+        // Another namespace could otherwise draw the Service to its own address.
+        let sharers = sharers.filter(|other| object::namespace(&***other) == object::namespace(service));
+        let ips: BTreeSet<IpAddr> = sharers.flat_map(|other| pool_ips(other)).collect();
+        ips.into_iter().filter(|ip| ip.family() == family).find_map(|ip| self.check_available(service, ip).ok())
     }
 
     /// Returns the first address that is neither assigned nor requested. The cost depends on the number of taken
@@ -136,6 +152,7 @@ impl PoolState<'_> {
             .filter(|candidate| is_managed(candidate))
             .flat_map(|candidate| requested_addresses(candidate).unwrap_or_default());
         let mut taken = foreign_external_ips(service, self.services, |_| true);
+        taken.extend(self.contested_external_ips(service));
         taken.extend(assigned.chain(requested).chain(self.host_addresses.iter().copied()));
         let ranges = self.pool.ranges.iter().filter(|range| range.first.family() == family);
         ranges.flat_map(|range| range.addresses()).find(|ip| !taken.contains(ip))
@@ -269,7 +286,13 @@ mod tests {
         let services = [others, std::slice::from_ref(candidate)].concat();
         let host_addresses = BTreeSet::from([IpAddr::from([10, 0, 0, 3])]);
         let server_addresses = &BTreeSet::new();
-        let state = PoolState { pool: &pool, services: &services, host_addresses: &host_addresses, server_addresses };
+        let state = PoolState {
+            pool: &pool,
+            services: &services,
+            host_addresses: &host_addresses,
+            server_addresses,
+            may_share_ports: false,
+        };
         let allocations = allocate(candidate, &state);
         let results =
             allocations.into_values().map(|allocation| allocation.map_or_else(|error| error, |ip| ip.to_string()));
@@ -342,6 +365,11 @@ mod tests {
             service("external", 9, &[], with_condition("other", shared::port_grant::CONDITION, "TCP/80 at 10.0.0.1")),
             service("balancer", 9, &["10.0.0.2"], json!({"metadata": {"namespace": "other"}})),
         ];
+        let own = [service("own", 9, &[], with_condition("n", shared::port_grant::CONDITION, "TCP/80 at 10.0.0.1"))];
+        for (port, expected) in [(80, "10.0.0.2"), (81, "10.0.0.1")] {
+            let new = service("new", 5, &[], json!({"spec": {"ports": [{"port": port}]}}));
+            assert_eq!(allocated(&new, pool, &own), expected);
+        }
         assert_eq!(allocated(&service("new", 5, &[], json!({})), pool, &others), "10.0.0.4");
         for ip in ["10.0.0.1", "10.0.0.2"] {
             let asking = service("old", 5, &[], json!({"spec": {"loadBalancerIP": ip}}));

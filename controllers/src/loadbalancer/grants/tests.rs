@@ -86,7 +86,7 @@ fn others() -> Vec<Arc<Service>> {
 fn reviewed(service: Value, namespace: &str, is_upgrading: bool) -> (Arc<Service>, Review) {
     let metadata = json!({"metadata": {"namespace": namespace, "name": "s", "creationTimestamp": time(1)}});
     let service: Arc<Service> = parse(with(service, &metadata));
-    let pod = json!({"metadata": {"namespace": "other"},
+    let pod = json!({"metadata": {"namespace": "other", "labels": {"app": "exporter"}},
         "spec": {"containers": [{"name": "c", "ports": [{"containerPort": 1, "hostPort": 9100}]}]}});
     let gateway = json!({"metadata": {"labels": {MANAGED_BY: GATEWAY_MANAGER}}, "addressType": "IPv4", "endpoints": [],
         "ports": [{"port": 8080}]});
@@ -101,8 +101,8 @@ fn reviewed(service: Value, namespace: &str, is_upgrading: bool) -> (Arc<Service
         nodes: &nodes(),
         servers: &Servers::of(Some(&servers())),
         networks: &["10.244.0.0/16", "10.96.0.0/16"].map(|cidr| cidr.parse().expect("a CIDR")),
-        listeners: &listeners.ports_closed_to(namespace),
-        may_share_ports: namespace == "kube-system",
+        listeners: &listeners.ports_closed_to(&service),
+        may_share_ports: namespace == "annotated",
         is_upgrading,
     };
     let review = review(&Request { service: &service, at_nodes: is_managed(&service) }, &cluster);
@@ -115,7 +115,7 @@ fn refusal(service: Value, namespace: &str, is_upgrading: bool) -> String {
     let request = Request { service: &service, at_nodes: is_managed(&service) };
     let reason = port_conflict.or(refused_ips.pop().map(|(_, reason)| reason)).unwrap_or_default();
     assert_eq!(grant == request.full_grant(), reason.is_empty(), "{grant:?} {reason}");
-    assert!(!reason.contains("secret"), "{reason}");
+    assert!(namespace == "other" || !reason.contains("secret"), "{reason}");
     reason
 }
 
@@ -131,7 +131,7 @@ fn service_takes_no_port_of_cluster_or_other_namespace() {
         ("TCP/10256", "health checks"),
         ("TCP/30080", "a node port of another namespace"),
         ("TCP/8443", "port TCP/8443 is in use by a Service of another namespace"),
-        ("TCP/80", "the Ingresses of another namespace"),
+        ("TCP/80", "in use by Ingresses"),
         ("TCP/443", ALLOW_SHARED_PORTS_ANNOTATION),
         ("TCP/8080", "a Gateway"),
         ("TCP/9100", "a pod of another namespace"),
@@ -223,11 +223,32 @@ fn later_node_port_gets_a_warning() {
 }
 
 #[test]
+fn later_claim_displaces_no_port_in_any_namespace() {
+    for namespace in ["other", "kube-system"] {
+        for port in ["TCP/80", "TCP/443", "TCP/8080", "TCP/9100", "TCP/8443", "TCP/2525"] {
+            for place in ["nodes", NODE] {
+                let case = format!("{port} at {place} in {namespace}");
+                assert_refusal(&refusal(claim(port, place), namespace, false), "is in use by", &case);
+                assert_refusal(&refusal(holder(port, place), namespace, false), "", &case);
+            }
+        }
+        for (port, expected) in [("TCP/25", "is in use by"), ("TCP/26", "")] {
+            assert_refusal(&refusal(claim(port, HELD_IP), namespace, false), expected, port);
+        }
+    }
+}
+
+#[test]
+fn service_gets_host_port_of_its_own_pods() {
+    let service = with(claim("TCP/9100", "nodes"), &json!({"spec": {"selector": {"app": "exporter"}}}));
+    assert_eq!(refusal(service.clone(), "other", false), "");
+    assert_refusal(&refusal(service, "tenant", false), "a pod of another namespace", "the same labels");
+}
+
+#[test]
 fn ingress_controller_gets_ports_80_and_443() {
     for port in ["TCP/80", "TCP/443"] {
-        for namespace in ["kube-system", "other"] {
-            assert_eq!(refusal(claim(port, "nodes"), namespace, false), "", "{port} in {namespace}");
-        }
+        assert_eq!(refusal(claim(port, "nodes"), "annotated", false), "", "{port}");
     }
     assert_refusal(&refusal(claim("UDP/8472", "nodes"), "kube-system", false), "the pod network", "VXLAN");
 }
@@ -267,5 +288,6 @@ fn upgrade_takes_only_the_contested_port_of_a_load_balancer() {
 #[test]
 fn gateways_avoid_only_ports_that_are_held() {
     let ports = ports_in_use(Some(&servers()), &others());
-    assert_eq!(Vec::from_iter(ports), [6443, 8443, 10250, 10256, 30080]);
+    let tcp = [6443, 8443, 10250, 10256, 30080].map(Port::tcp);
+    assert_eq!(Vec::from_iter(ports), [&tcp[..], &[Port::udp(VXLAN_PORT)]].concat());
 }

@@ -1,0 +1,135 @@
+use api::net::gateway::listeners;
+use serde_json::{from_value, json};
+
+use super::*;
+use crate::{framework::plan::Action, testing::merge};
+
+/// Gateways, oldest first, with their Services.
+#[derive(Default)]
+struct Cluster {
+    pool: Pool,
+    gateways: Vec<Value>,
+    services: BTreeMap<String, Value>,
+    events: String,
+}
+
+fn pool() -> Pool {
+    Pool { ranges: vec!["10.0.0.1-10.0.0.9".parse().expect("a range")] }
+}
+
+fn https(host: &str) -> Value {
+    json!({"listeners": [{"name": "https", "port": 443, "protocol": "HTTPS", "hostname": host}]})
+}
+
+fn annotated(key: &str, value: Option<&str>) -> Value {
+    json!({"infrastructure": {"annotations": {key: value}}})
+}
+
+impl Cluster {
+    /// Creates or patches a Gateway, and reconciles. Returns the types of all Services.
+    fn apply(&mut self, index: usize, spec: &Value) -> String {
+        if index == self.gateways.len() {
+            let name = index.to_string();
+            self.gateways.push(json!({"metadata": {"namespace": "n", "name": name, "uid": name}, "spec": https("")}));
+        }
+        let generation = meta::generation(&self.gateways[index]) + 1;
+        merge(&mut self.gateways[index], &json!({"metadata": {"generation": generation}, "spec": spec}));
+        self.reconcile();
+        self.gateways[index]["status"] = json!({"conditions": [{"observedGeneration": generation}]});
+        assert_eq!(self.reconcile(), 0, "the Services are stable");
+        Vec::from_iter(self.services.values().map(|service| str_field(&service["spec"], "type"))).join(" ")
+    }
+
+    /// Returns the number of writes to Services.
+    fn reconcile(&mut self) -> usize {
+        let mut services = BTreeMap::new();
+        for (name, service) in &self.services {
+            services
+                .insert(name.replace("gateway-", ""), (from_value(service.clone()).expect("a Service"), Vec::new()));
+        }
+        let input = AddressInput {
+            nodes: &[],
+            pool: &self.pool,
+            reserved_ports: &BTreeSet::new(),
+            services: &services,
+            owners: &HostOwners::default(),
+        };
+        let all_listeners = Vec::from_iter(self.gateways.iter().flat_map(listeners));
+        let plan = plan(&Vec::from_iter(&self.gateways), &all_listeners, &input);
+        self.events = plan.events.iter().map(|(_, note)| note.message.as_str()).collect();
+        let mut count = 0;
+        for write in &plan.writes {
+            let (name, patch) = match &write.action {
+                Action::Create { resource, object } if resource.kind == "Service" => (meta::name(object), object),
+                Action::Merge { target, patch, .. } => (&*target.name, patch),
+                _ => continue,
+            };
+            merge(self.services.entry(name.to_owned()).or_insert_with(|| json!({})), patch);
+            count += 1;
+        }
+        count
+    }
+}
+
+#[test]
+fn second_gateway_on_a_port_gets_and_keeps_a_pool_address() {
+    let mut cluster = Cluster { pool: pool(), ..Cluster::default() };
+    cluster.apply(0, &https("a.test"));
+    assert_eq!(cluster.apply(1, &https("a.test")), "ClusterIP LoadBalancer");
+    assert_eq!(cluster.events, "");
+    assert_eq!(cluster.apply(0, &https("b.test")), "ClusterIP LoadBalancer");
+    assert_eq!(cluster.apply(1, &annotated(POOL_ADDRESS_ANNOTATION, Some("false"))), "ClusterIP ClusterIP");
+}
+
+#[test]
+fn gateway_requests_a_pool_address() {
+    let mut cluster = Cluster { pool: pool(), ..Cluster::default() };
+    assert_eq!(cluster.apply(0, &json!({"addresses": [{"value": "10.0.0.5"}]})), "LoadBalancer");
+    assert_eq!(meta::annotation(&cluster.services["gateway-0"], REQUEST_ANNOTATIONS[0]), Some("10.0.0.5"));
+    assert_eq!(cluster.apply(0, &json!({"addresses": null})), "LoadBalancer");
+    assert_eq!(meta::annotation(&cluster.services["gateway-0"], REQUEST_ANNOTATIONS[0]), None);
+    assert_eq!(cluster.apply(1, &annotated(REQUEST_ANNOTATIONS[1], Some("10.0.0.6"))), "LoadBalancer LoadBalancer");
+    let mut dual_stack = cluster.services["gateway-1"].clone();
+    dual_stack["spec"]["ipFamilies"] = json!(["IPv4", "IPv6"]);
+    assert!(!loadbalancer::uses_node_addresses(&from_value(dual_stack).expect("a Service"), &pool()));
+}
+
+#[test]
+fn existing_gateways_keep_their_addresses_with_a_warning() {
+    let mut cluster = Cluster::default();
+    cluster.apply(0, &annotated(REQUEST_ANNOTATIONS[0], Some("10.0.0.5")));
+    assert_eq!(cluster.apply(1, &json!({})), "ClusterIP NodePort");
+    for expected in ["loadBalancerIPs has no effect", "only a cluster IP", "--load-balancer-pool"] {
+        assert!(cluster.events.contains(expected), "{}", cluster.events);
+    }
+    cluster.pool = pool();
+    assert_eq!(cluster.reconcile(), 0);
+    assert_eq!(cluster.apply(1, &annotated(POOL_ADDRESS_ANNOTATION, Some("true"))), "ClusterIP LoadBalancer");
+}
+
+#[test]
+fn edited_gateway_displaces_no_newer_one() {
+    let mut cluster = Cluster::default();
+    cluster.apply(0, &https("a.test"));
+    assert_eq!(cluster.apply(1, &https("b.test")), "ClusterIP ClusterIP");
+    assert_eq!(cluster.apply(0, &https("*.test")), "NodePort ClusterIP");
+}
+
+#[test]
+fn service_has_a_port_for_each_transport() {
+    let mut cluster = Cluster::default();
+    let listeners = ["UDP", "TCP"].map(|protocol| json!({"name": protocol, "port": 53, "protocol": protocol}));
+    cluster.apply(0, &json!({"listeners": listeners}));
+    let ports = items(&cluster.services["gateway-0"]["spec"], "ports").iter();
+    let ports = Vec::from_iter(ports.map(|port| (str_field(port, "name"), str_field(port, "protocol"))));
+    assert_eq!(ports, [("port-53", "TCP"), ("udp-53", "UDP")]);
+}
+
+#[test]
+fn service_of_another_implementation_is_left_alone() {
+    let mut cluster = Cluster::default();
+    cluster.apply(0, &json!({}));
+    let mut service = cluster.services["gateway-0"].clone();
+    merge(&mut service, &json!({"metadata": {"name": "gateway-istio"}, "spec": {"selector": {"app": "proxy"}}}));
+    assert!(!is_gateway_service(&from_value(service).expect("a Service")));
+}

@@ -1,0 +1,108 @@
+//! Reserves the ports of Ingresses, Gateways and Services against later host ports. Pure.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+};
+
+use client::object;
+use k8s_openapi::api::core::v1::{Namespace, Service};
+use serde_json::json;
+use shared::port_grant::{
+    Grant, Port,
+    reservations::{self, Reservations},
+};
+
+use super::listeners::{Listeners, host_ports};
+use crate::framework::plan::{ObjectRef, Plan, Step, Subresource, Write};
+
+/// Keeps the record within the 256 KiB of an object's annotations.
+const MAX_RESERVATIONS: usize = 1024;
+/// The share of one namespace's Services, and that of all Gateways, so that no tenant fills the record.
+const MAX_PER_NAMESPACE: usize = 128;
+
+/// A port in use.
+struct Claim<'a> {
+    port: Port,
+    /// `None` for the addresses of all nodes.
+    ip: Option<IpAddr>,
+    /// A Service's namespace, whose pods may be its backends.
+    namespace: Option<&'a str>,
+}
+
+pub fn plan(system_namespace: &Namespace, listeners: &Listeners<'_>, services: &[Arc<Service>]) -> Plan {
+    let old = reservations::recorded(system_namespace);
+    let new = reserve(&old, listeners, services);
+    if new == old {
+        return Plan::nothing();
+    }
+    let record = (!new.is_empty()).then(|| json!(new).to_string());
+    let patch = json!({"metadata": {"annotations": {reservations::ANNOTATION: record}}});
+    Plan::nothing().then(Step::parallel(vec![Write::merge(ObjectRef::of(system_namespace), Subresource::Main, patch)]))
+}
+
+/// A new reservation exempts the namespaces whose pods have the port. It stays as it is while the port is in use.
+fn reserve(old: &Reservations, listeners: &Listeners<'_>, services: &[Arc<Service>]) -> Reservations {
+    let mut pod_namespaces = BTreeMap::<Port, BTreeSet<&str>>::new();
+    for pod in listeners.pods {
+        for port in host_ports(pod) {
+            pod_namespaces.entry(port).or_default().insert(object::namespace(&**pod));
+        }
+    }
+    let at_nodes = |port| Claim { port, ip: None, namespace: None };
+    let mut claims: Vec<Claim<'_>> = listeners.gateway_ports().map(at_nodes).collect();
+    claims.extend(services.iter().flat_map(|service| service_claims(service)));
+    // At the limit, the later claims are left out.
+    claims.sort_by_cached_key(|it| (!old.contains_key(&reservations::key(it.port, it.ip)), it.port, it.ip));
+    let mut counts = BTreeMap::<Option<&str>, usize>::new();
+    claims.retain(|claim| {
+        let count = counts.entry(claim.namespace).or_default();
+        *count += 1;
+        *count <= MAX_PER_NAMESPACE
+    });
+    let mut new = Reservations::new();
+    for claim in listeners.ingress_ports().map(at_nodes).chain(claims).take(MAX_RESERVATIONS) {
+        let key = reservations::key(claim.port, claim.ip);
+        let earlier = pod_namespaces.get(&claim.port).into_iter().flatten().copied();
+        let exempt = old.get(&key).cloned().unwrap_or_else(|| earlier.map(str::to_owned).collect());
+        new.entry(key).or_insert(exempt).extend(claim.namespace.map(str::to_owned));
+    }
+    new
+}
+
+fn service_claims(service: &Service) -> Vec<Claim<'_>> {
+    let Some(grant) = Grant::of(service) else { return Vec::new() };
+    let namespace = Some(object::namespace(service));
+    let places = grant.at_nodes.then_some(None).into_iter().chain(grant.external_ips.iter().copied().map(Some));
+    let claims = places.flat_map(|ip| grant.ports.iter().map(move |port| Claim { port: *port, ip, namespace }));
+    claims.take(MAX_PER_NAMESPACE).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::from_value;
+    use shared::{port_grant, views::pod::Pod};
+
+    use super::*;
+    use crate::testing::time;
+
+    fn pod(namespace: &str) -> Arc<Pod> {
+        let spec = json!({"containers": [{"name": "c", "ports": [{"containerPort": 1, "hostPort": 80}]}]});
+        from_value(json!({"metadata": {"namespace": namespace}, "spec": spec})).expect("a pod")
+    }
+
+    #[test]
+    fn only_earlier_host_ports_are_exempt() {
+        let grant = json!({"type": port_grant::CONDITION, "status": "True", "reason": "Granted",
+            "message": "UDP/53 at nodes,192.0.2.1", "lastTransitionTime": time(0)});
+        let service = json!({"metadata": {"namespace": "dns"}, "status": {"conditions": [grant]}});
+        let services = [from_value(service).expect("a Service")];
+        let listeners = Listeners { ingresses: &[Arc::default()], classes: &[], slices: &[], pods: &[pod("first")] };
+        let record = reserve(&Reservations::new(), &listeners, &services);
+        let expected = json!({"TCP/80": ["first"], "TCP/443": [], "UDP/53": ["dns"], "UDP/53 at 192.0.2.1": ["dns"]});
+        assert_eq!(json!(record), expected);
+        assert_eq!(reserve(&record, &Listeners { pods: &[pod("later")], ..listeners }, &services), record);
+        assert!(reserve(&record, &Listeners { ingresses: &[], ..listeners }, &[]).is_empty());
+    }
+}
