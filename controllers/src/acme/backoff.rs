@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{requests::Request, short_hash};
 
-const HOUR: i64 = 3600;
+pub const HOUR: i64 = 3600;
 pub const WEEK: i64 = 7 * 24 * HOUR;
 /// The delay after each consecutive failure. That makes four attempts in the first hour, where five are allowed.
 const RETRY_DELAYS: [i64; 5] = [60, 4 * 60, 16 * 60, HOUR, 4 * HOUR];

@@ -3,12 +3,18 @@
 use std::collections::BTreeSet;
 
 use client::object;
+use instant_acme::CertificateIdentifier;
 use k8s_openapi::api::core::v1::Secret;
+use rustls::pki_types::CertificateDer;
 use shared::ingress::acme::ISSUER_LABEL;
 use x509_parser::{extensions::GeneralName, pem::parse_x509_pem};
 
 /// cert-manager sets this when it takes a Secret over, and keeps the labels.
 const CERT_MANAGER_ANNOTATION: &str = "cert-manager.io/certificate-name";
+/// Let's Encrypt recommends renewal at half the lifetime below ten days.
+const SHORT_LIFETIME: i64 = 10 * 24 * 3600;
+/// A real identifier has about 55 characters, but a tenant can put any certificate into its Secret.
+const MAX_ID_LEN: usize = 128;
 
 /// A certificate chain and its private key, in PEM format.
 pub struct KeyPair {
@@ -19,7 +25,9 @@ pub struct KeyPair {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
     pub hosts: BTreeSet<String>,
-    /// When a third of the lifetime is left.
+    /// Names the certificate to the CA. `None` without an authority key identifier.
+    pub id: Option<CertificateIdentifier<'static>>,
+    /// When a third of the lifetime is left, or half of a short one, unless the CA suggests a time.
     pub renew_at: i64,
     pub not_after: i64,
 }
@@ -44,6 +52,13 @@ impl SecretState {
         pair.and_then(|(chain, key)| KeyPair { chain, key }.certificate())
             .map_or(SecretState::Unissued, SecretState::Issued)
     }
+
+    pub fn certificate(&self) -> Option<&Certificate> {
+        match self {
+            SecretState::Issued(certificate) => Some(certificate),
+            SecretState::Unissued | SecretState::Foreign => None,
+        }
+    }
 }
 
 pub fn is_managed(secret: &Secret) -> bool {
@@ -63,7 +78,11 @@ impl KeyPair {
             GeneralName::DNSName(host) => Some(host.to_lowercase()),
             _ => None,
         });
-        let (not_before, not_after) = (leaf.validity().not_before.timestamp(), leaf.validity().not_after.timestamp());
-        Some(Certificate { hosts: hosts.collect(), renew_at: not_after - (not_after - not_before) / 3, not_after })
+        let not_after = leaf.validity().not_after.timestamp();
+        let lifetime = not_after - leaf.validity().not_before.timestamp();
+        let margin = if lifetime < SHORT_LIFETIME { lifetime / 2 } else { lifetime / 3 };
+        let id = CertificateIdentifier::try_from(&CertificateDer::from(pem.contents.as_slice())).ok();
+        let id = id.filter(|id| id.to_string().len() <= MAX_ID_LEN);
+        Some(Certificate { hosts: hosts.collect(), id, renew_at: not_after - margin, not_after })
     }
 }

@@ -17,11 +17,13 @@ use tokio::time::{sleep, timeout};
 use super::{
     Config,
     backoff::Backoff,
-    certificate::Certificate,
+    certificate::{Certificate, SecretState},
+    dns01,
     error::Error,
+    http01::{self, Solver},
     order, plan,
+    renewal_info::RenewalSchedule,
     requests::{self, Event, Request},
-    solver::{self, Solver},
     storage::Storage,
     transport::Transport,
     watches::Watches,
@@ -36,6 +38,7 @@ const NAME: &str = "acme-controller";
 /// Lets one `kubectl apply` finish, so that objects that share a Secret cause one order.
 const DEBOUNCE: Duration = Duration::from_secs(1);
 const API_RETRY_SECONDS: i64 = 10;
+/// Without the wait for DNS propagation.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
 /// Events expire after an hour, so lasting warnings are repeated. This is also the longest sleep, because timers stand
 /// still while a machine is suspended.
@@ -61,7 +64,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: Option<&Config>) {
 /// Removes what an earlier leader with `--acme-email` left on the IngressClass.
 async fn mark_disabled(Executor { client, caches, .. }: Executor) {
     let classes = caches.ingress_classes.synced().await;
-    while is_enabled(&classes.list()) && solver::reset(&client, false).await.is_err() {
+    while is_enabled(&classes.list()) && http01::reset(&client, false).await.is_err() {
         sleep(Duration::from_secs(API_RETRY_SECONDS.unsigned_abs())).await;
     }
 }
@@ -75,11 +78,21 @@ struct AcmeController {
 /// When each current warning was last recorded, by its object's UID and its message.
 type Reported = BTreeMap<(Option<String>, String), i64>;
 
+/// What the loop keeps between reconciles.
+#[derive(Default)]
+struct State {
+    reported: Reported,
+    renewals: RenewalSchedule,
+    /// When to remove the TXT records of earlier orders. `None` if there are none.
+    clean_up_at: Option<i64>,
+}
+
 impl AcmeController {
     async fn run(&self, heartbeat: &Heartbeat) {
-        let (mut watches, mut reported) = (Watches::start(&self.executor), Reported::new());
+        let mut watches = Watches::start(&self.executor);
+        let mut state = State { clean_up_at: Some(0), ..State::default() };
         loop {
-            let result = heartbeat.while_waiting(Box::pin(self.reconcile(&mut watches, &mut reported))).await;
+            let result = heartbeat.while_waiting(Box::pin(self.reconcile(&mut watches, &mut state))).await;
             let seconds = result.unwrap_or_else(|error| {
                 tracing::warn!(controller = NAME, %error, "failed to reconcile; retrying");
                 API_RETRY_SECONDS
@@ -92,7 +105,14 @@ impl AcmeController {
     }
 
     /// Returns the seconds until the next reconcile.
-    async fn reconcile(&self, watches: &mut Watches, reported: &mut Reported) -> client::Result<i64> {
+    async fn reconcile(&self, watches: &mut Watches, state: &mut State) -> client::Result<i64> {
+        let State { reported, renewals, clean_up_at } = state;
+        if clean_up_at.is_some_and(|time| time <= now()) {
+            *clean_up_at = self.remove_dns_records().await.unwrap_or_else(|error| {
+                tracing::warn!(%error, "failed to update the list of TXT records of ACME challenges; retrying");
+                Some(now() + API_RETRY_SECONDS)
+            });
+        }
         let Executor { client, caches, .. } = &self.executor;
         // Without the Gateways, their hosts would seem unused.
         let Some(objects) = watches.observe(client) else { return Ok(REPEAT_SECONDS) };
@@ -101,10 +121,12 @@ impl AcmeController {
         let has_class = classes.iter().any(|class| object::name(&**class) == built_in);
         // An interrupted order leaves its challenges behind.
         if has_class && (!is_enabled(&classes) || !challenges(&classes).is_empty()) {
-            solver::reset(client, true).await?;
+            http01::reset(client, true).await?;
         }
         let ingresses = caches.ingresses.synced().await.list();
-        let requests = requests::collect(&ingresses, &classes, GatewayGraph { objects: &objects, namespaces: &[] });
+        let namespaces = caches.namespaces.synced().await.list();
+        let graph = GatewayGraph { objects: &objects, namespaces: &namespaces };
+        let requests = requests::collect(&ingresses, &classes, graph, &self.config.dns);
         if !has_class {
             let message = format!(
                 "Cannot order or renew certificates: IngressClass {built_in:?}, which carries the challenges, is \
@@ -120,22 +142,61 @@ impl AcmeController {
         for request in requests.by_secret.values() {
             states.push((request, self.storage.secret_state(&request.secret).await?));
         }
+        self.apply_renewal_info(renewals, &mut states).await;
         let backoff = self.storage.backoff().await?;
         let plan = plan::plan(&states, &backoff, now());
         self.warn([requests.refusals, plan.warnings].concat(), reported);
-        match plan.order {
-            Some(request) => self.attempt(request, backoff).await.map(|()| 0),
-            None => Ok(plan.wake_at.map_or(REPEAT_SECONDS, |time| time - now())),
+        let Some(request) = plan.order else {
+            let wake_at = [plan.wake_at, renewals.next_check(), *clean_up_at].into_iter().flatten().min();
+            return Ok(wake_at.map_or(REPEAT_SECONDS, |time| time - now()));
+        };
+        if request.hosts.iter().any(|host| self.config.dns.covers(host)) {
+            *clean_up_at = Some(0);
+        }
+        let state = states.iter().find(|(other, _)| other.secret == request.secret);
+        let current = state.and_then(|(_, state)| state.certificate());
+        self.attempt(request, current, backoff).await.map(|()| 0)
+    }
+
+    /// Returns when to try again, if some are left.
+    async fn remove_dns_records(&self) -> client::Result<Option<i64>> {
+        let records = self.storage.dns_records().await?;
+        if records.is_empty() {
+            return Ok(None);
+        }
+        let remaining = dns01::remove(&self.config.dns, records, now()).await;
+        self.storage.save_dns_records(&remaining).await?;
+        Ok((!remaining.is_empty()).then(|| now() + REPEAT_SECONDS))
+    }
+
+    /// Moves each renewal to the time that the CA suggests.
+    async fn apply_renewal_info(&self, renewals: &mut RenewalSchedule, states: &mut [(&Request, SecretState)]) {
+        renewals.track(states.iter().filter_map(|(_, state)| state.certificate()), now());
+        if renewals.next_check().is_some_and(|time| time <= now()) {
+            match Transport::new(&self.config, Arc::default()) {
+                Ok(transport) => renewals.refresh(&transport, &self.config.directory, now()).await,
+                Err(error) => renewals.fail(&error, now()),
+            }
+        }
+        for (_, state) in states {
+            if let SecretState::Issued(certificate) = state {
+                certificate.renew_at = renewals.renew_at(certificate);
+            }
         }
     }
 
     /// Runs an order and stores its outcome. The next plan turns a failure into events.
-    async fn attempt(&self, request: &Request, mut backoff: Backoff) -> client::Result<()> {
+    async fn attempt(
+        &self,
+        request: &Request,
+        current: Option<&Certificate>,
+        mut backoff: Backoff,
+    ) -> client::Result<()> {
         backoff.begin(request, now());
         self.storage.save_backoff(&backoff).await?;
         let (name, retry_after) = (&request.secret.name, Arc::new(AtomicI64::new(0)));
         self.inform(request, "CertificateOrdered", format!("Ordering a certificate for Secret {name:?}"));
-        match self.issue(request, &mut backoff, Arc::clone(&retry_after)).await {
+        match self.issue(request, current, &mut backoff, Arc::clone(&retry_after)).await {
             Ok(certificate) => {
                 backoff.succeed(request);
                 let message = format!("Secret {name:?} has a certificate until {}", rfc3339(certificate.not_after));
@@ -148,12 +209,13 @@ impl AcmeController {
         }
         self.storage.save_backoff(&backoff).await?;
         // Last, because this change also makes the nodes load a new Secret.
-        solver::reset(&self.executor.client, true).await
+        http01::reset(&self.executor.client, true).await
     }
 
     async fn issue(
         &self,
         request: &Request,
+        current: Option<&Certificate>,
         backoff: &mut Backoff,
         retry_after: Arc<AtomicI64>,
     ) -> Result<Certificate, Error> {
@@ -161,9 +223,10 @@ impl AcmeController {
         let nodes = self.executor.caches.nodes.synced().await.list();
         let node_addresses = listening_addresses(&nodes, &BTreeSet::from([CHALLENGE_PORT]));
         let solver = Solver { client: &self.executor.client, config: &self.config, node_addresses };
-        let order = Box::pin(order::run(request, Transport::new(&self.config, retry_after)?, &self.storage, &solver));
-        let pair =
-            timeout(ORDER_TIMEOUT, order).await.map_err(|_| unexpected("did not complete the order in time"))??;
+        let transport = Transport::new(&self.config, retry_after)?;
+        let limit = ORDER_TIMEOUT + self.config.dns.propagation_timeout;
+        let order = Box::pin(order::run(request, current, transport, &self.storage, &solver));
+        let pair = timeout(limit, order).await.map_err(|_| unexpected("did not complete the order in time"))??;
         let certificate = pair.certificate().filter(|certificate| request.hosts.is_subset(&certificate.hosts));
         let certificate = certificate.ok_or_else(|| unexpected("sent a certificate that does not match the order"))?;
         backoff.count_issued(request, certificate.renew_at, now());

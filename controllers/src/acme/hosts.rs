@@ -1,6 +1,9 @@
 //! Which namespaces use a host. A certificate's key would let its holder impersonate all of them. Pure.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use api::{
     json::{items, non_empty_str},
@@ -16,12 +19,17 @@ use shared::ingress::{
     is_served,
 };
 
+/// The kinds that have listeners, with their plurals.
+pub const LISTENER_OWNERS: [(&str, &str); 2] = [("Gateway", "gateways"), ("ListenerSet", "listenersets")];
+
 #[derive(Default)]
 pub struct HostUsers<'a> {
     /// The objects of all classes, by the hosts and wildcards that they name.
     by_host: BTreeMap<String, Vec<Arc<HostUser<'a>>>>,
     /// By namespace and host, the creation time of the oldest served object with a rule or listener for it.
     claims: BTreeMap<&'a str, BTreeMap<&'a str, String>>,
+    /// By namespace and host, the namespaces of the Gateways that have accepted a ListenerSet's listener for it.
+    delegations: BTreeMap<(&'a str, &'a str), BTreeSet<&'a str>>,
     owners: HostOwners,
 }
 
@@ -61,12 +69,20 @@ impl<'a> HostUsers<'a> {
         for listener in graph.gateways().into_iter().flat_map(listeners) {
             users.claim(meta::namespace(listener.gateway), listener.host, meta::creation_timestamp(listener.gateway));
         }
+        let merged = graph.listeners();
+        for listener in merged.all().iter().filter(|listener| listener.is_of_set() && listener.rejection.is_none()) {
+            let namespace = meta::namespace(listener.owner);
+            users.claim(namespace, listener.host, meta::creation_timestamp(listener.owner));
+            users.delegations.entry((namespace, listener.host)).or_default().insert(meta::namespace(listener.gateway));
+        }
         let user_of = |kind, object| {
             let created = meta::creation_timestamp(object).to_owned();
             HostUser::new(kind, meta::namespace(object), created, meta::annotation(object, ALLOW_ANNOTATION))
         };
-        for gateway in graph.list_objects("gateways") {
-            users.add(user_of("Gateway", gateway), listeners(gateway).iter().map(|listener| listener.host).collect());
+        for (kind, plural) in LISTENER_OWNERS {
+            for owner in graph.list_objects(plural) {
+                users.add(user_of(kind, owner), listeners(owner).iter().map(|listener| listener.host).collect());
+            }
         }
         for route in graph.routes() {
             let mut user = user_of(&*route.kind.kind, route.object);
@@ -85,14 +101,19 @@ impl<'a> HostUsers<'a> {
             return None;
         }
         let claimed = self.claims.get(namespace).and_then(|hosts| hosts.get(host));
-        let claimed = claimed.filter(|_| self.owners.conflict(namespace, host).is_none());
-        let is_newer = |created: &str| claimed.is_some_and(|claimed| created > claimed.as_str());
+        let owner = self.owners.conflict(namespace, host);
+        // A ListenerSet's hosts are recorded for the namespace of its Gateway, whose objects always count.
+        let delegators = self.delegations.get(&(namespace, host));
+        let claimed = claimed.filter(|_| owner.is_none_or(|owner| delegators.is_some_and(|all| all.contains(owner))));
+        let is_newer = |user: &HostUser<'_>| {
+            Some(user.namespace) != owner && claimed.is_some_and(|claimed| user.created > *claimed)
+        };
         let wildcards = host.match_indices('.').map(|(offset, _)| format!("*{}", &host[offset..]));
         std::iter::once(host.to_owned()).chain(wildcards).enumerate().find_map(|(wildcard_labels, pattern)| {
             // An Ingress wildcard matches one label, a Gateway API wildcard any number.
             let mut users =
                 self.by_host.get(&pattern)?.iter().filter(|user| wildcard_labels <= 1 || user.kind != "Ingress");
-            users.find(|user| !is_newer(&user.created) && !user.allowed.contains(&namespace)).map(Arc::as_ref)
+            users.find(|user| !is_newer(user) && !user.allowed.contains(&namespace)).map(Arc::as_ref)
         })
     }
 

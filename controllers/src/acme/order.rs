@@ -1,6 +1,6 @@
 //! Takes one order from the account's registration to the certificate.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use instant_acme::{
     Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus, RetryPolicy,
@@ -9,15 +9,33 @@ use rcgen::{CertificateParams, DistinguishedName};
 use shared::ingress::acme::Challenges;
 
 use super::{
-    Config, certificate::KeyPair, error::Error, requests::Request, solver::Solver, storage::Storage,
+    DnsConfig, account,
+    certificate::{Certificate, KeyPair},
+    dns01,
+    error::{Error, problem_type},
+    http01::Solver,
+    requests::Request,
+    storage::Storage,
     transport::Transport,
 };
+use crate::framework::runner;
 
 const POLLING: RetryPolicy =
     RetryPolicy::new().initial_delay(Duration::from_millis(500)).backoff(1.5).timeout(Duration::from_secs(120));
+/// The CA validates from several places, and the other sites of an anycast name server may lag behind the nearest.
+const ANYCAST_DELAY: Duration = Duration::from_secs(5);
 
+#[derive(Default)]
+struct PendingChallenges {
+    http: Challenges,
+    /// The value of each host's TXT record.
+    dns: BTreeMap<String, String>,
+}
+
+/// The caller withdraws the challenges, also if it cancels the order.
 pub async fn run(
     request: &Request,
+    current: Option<&Certificate>,
     transport: Transport,
     storage: &Storage,
     solver: &Solver<'_>,
@@ -28,31 +46,45 @@ pub async fn run(
     let placeholder = KeyPair { chain: params.self_signed(&key)?.pem(), key: key.serialize_pem() };
     storage.check_writable(&request.secret, &placeholder).await?;
 
-    let account = register(solver.config, transport, storage).await?;
-    let identifiers: Vec<Identifier> = request.hosts.iter().cloned().map(Identifier::Dns).collect();
-    let mut order = account.new_order(&NewOrder::new(&identifiers)).await?;
-    let challenges = pending_challenges(&mut order, request).await?;
-    let silent_node = solver.present(&challenges).await?;
-    validate(&mut order).await.map_err(|cause| match silent_node {
-        Some(address) => Error::NodeSilent { cause: Box::new(cause), address },
-        None => cause,
+    let dns = &solver.config.dns;
+    let account = account::register(solver.config, &transport, storage).await?;
+    let mut order = create(&account, request, current).await?;
+    let challenges = pending_challenges(&mut order, request, dns).await?;
+    let failed_check = present_dns(&challenges.dns, dns, storage).await?;
+    let silent_node = solver.present(&challenges.http).await?;
+    validate(&mut order, dns).await.map_err(|cause| match (failed_check, silent_node) {
+        (Some(check), _) => Error::NotPropagated { cause: Box::new(cause), check },
+        (None, Some(address)) => Error::NodeSilent { cause: Box::new(cause), address },
+        (None, None) => cause,
     })?;
     let csr = params.serialize_request(&key)?;
     order.finalize_csr(csr.der()).await?;
     Ok(KeyPair { chain: order.poll_certificate(&POLLING).await?, key: placeholder.key })
 }
 
-/// Registering a known key returns its account, so this also recovers from a CA that has lost its accounts.
-async fn register(config: &Config, transport: Transport, storage: &Storage) -> Result<Account, Error> {
-    let (key, contact) = (storage.account_key().await?, format!("mailto:{}", config.email));
-    let builder = Account::builder_with_http(Box::new(transport));
-    let (account, _) = builder.create_from_key(key, config.directory.clone()).await?;
-    account.update_contacts(&[contact.as_str()]).await?;
-    Ok(account)
+/// Names the certificate that the order replaces, which can exempt it from the CA's rate limits.
+pub async fn create(account: &Account, request: &Request, current: Option<&Certificate>) -> Result<Order, Error> {
+    let identifiers: Vec<Identifier> = request.hosts.iter().cloned().map(Identifier::Dns).collect();
+    if let Some(Certificate { id: Some(id), hosts, .. }) = current
+        && !hosts.is_disjoint(&request.hosts)
+    {
+        match account.new_order(&NewOrder::new(&identifiers).replaces(id.clone())).await {
+            // The CA may lack ARI, or the certificate may be another account's or already replaced.
+            Err(error) if !is_unavailable(&error) => tracing::debug!(%error, "ordering without `replaces`"),
+            result => return Ok(result?),
+        }
+    }
+    Ok(account.new_order(&NewOrder::new(&identifiers)).await?)
 }
 
-async fn pending_challenges(order: &mut Order, request: &Request) -> Result<Challenges, Error> {
-    let (mut authorizations, mut challenges) = (order.authorizations(), Challenges::new());
+fn is_unavailable(error: &instant_acme::Error) -> bool {
+    let is_transport_error = matches!(error, instant_acme::Error::Other(cause) if cause.is::<Error>());
+    is_transport_error || problem_type(error) == Some("rateLimited")
+}
+
+async fn pending_challenges(order: &mut Order, request: &Request, dns: &DnsConfig) -> Result<PendingChallenges, Error> {
+    let mut authorizations = order.authorizations();
+    let mut challenges = PendingChallenges::default();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization?;
         if authorization.status != AuthorizationStatus::Pending {
@@ -61,21 +93,60 @@ async fn pending_challenges(order: &mut Order, request: &Request) -> Result<Chal
         let host = authorization.identifier().to_string();
         let is_base64url =
             |token: &str| token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+        let name = if dns.covers(&host) { "DNS-01" } else { "HTTP-01" };
         let challenge = authorization
-            .challenge(ChallengeType::Http01)
+            .challenge(challenge_type(&host, dns))
             .filter(|challenge| request.hosts.contains(&host) && is_base64url(&challenge.token))
-            .ok_or_else(|| Error::Unexpected(format!("offers no valid HTTP-01 challenge for {host}")))?;
-        challenges.insert(host, challenge.key_authorization().as_str().to_owned());
+            .ok_or_else(|| Error::Unexpected(format!("offers no valid {name} challenge for {host}")))?;
+        if challenge.r#type == ChallengeType::Dns01 {
+            challenges.dns.insert(host, challenge.key_authorization().dns_value());
+        } else {
+            challenges.http.insert(host, challenge.key_authorization().as_str().to_owned());
+        }
     }
     Ok(challenges)
 }
 
-async fn validate(order: &mut Order) -> Result<(), Error> {
+fn challenge_type(host: &str, dns: &DnsConfig) -> ChallengeType {
+    if dns.covers(host) { ChallengeType::Dns01 } else { ChallengeType::Http01 }
+}
+
+/// Returns a failed propagation check. The order continues, because the CA may reach what the server cannot.
+async fn present_dns(
+    values: &BTreeMap<String, String>,
+    dns: &DnsConfig,
+    storage: &Storage,
+) -> Result<Option<dns01::Error>, Error> {
+    if values.is_empty() {
+        return Ok(None);
+    }
+    let mut records = storage.dns_records().await?;
+    let mut challenges = Vec::new();
+    for (host, value) in values {
+        let challenge = dns01::Challenge::locate(dns, host, value, runner::now().as_second()).await?;
+        records.push(challenge.record.clone());
+        challenges.push(challenge);
+    }
+    // Stored first, so that the next leader can remove them.
+    storage.save_dns_records(&records).await?;
+    for challenge in &challenges {
+        challenge.publish().await?;
+    }
+    let failed_check = dns01::wait_for_propagation(&challenges, dns.propagation_timeout).await;
+    if let Some(error) = &failed_check {
+        tracing::warn!(%error, "failed to confirm a DNS-01 challenge; continuing the order");
+    }
+    tokio::time::sleep(ANYCAST_DELAY).await;
+    Ok(failed_check)
+}
+
+async fn validate(order: &mut Order, dns: &DnsConfig) -> Result<(), Error> {
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization?;
+        let host = authorization.identifier().to_string();
         if authorization.status == AuthorizationStatus::Pending
-            && let Some(mut challenge) = authorization.challenge(ChallengeType::Http01)
+            && let Some(mut challenge) = authorization.challenge(challenge_type(&host, dns))
             && challenge.status == ChallengeStatus::Pending
         {
             challenge.set_ready().await?;

@@ -1,4 +1,4 @@
-//! Collects the certificates that annotated Ingresses and Gateways request. Pure.
+//! Collects the certificates that annotated Ingresses, Gateways and ListenerSets request. Pure.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,7 +7,7 @@ use std::{
 
 use api::{
     meta,
-    net::gateway::{GROUP, GatewayGraph, Listener, Protocol, listeners},
+    net::gateway::{GROUP, GatewayGraph, Listener, listeners},
     validation::names::dns1123_subdomain,
 };
 use client::{Key, events::EventNote, object};
@@ -21,7 +21,10 @@ use shared::ingress::{
     is_served,
 };
 
-use super::hosts::{HostUser, HostUsers, rule_hosts};
+use super::{
+    DnsConfig,
+    hosts::{HostUser, HostUsers, LISTENER_OWNERS, rule_hosts},
+};
 
 /// The annotations on which cert-manager acts.
 const CERT_MANAGER_ANNOTATIONS: [&str; 3] =
@@ -47,6 +50,14 @@ impl Request {
     pub fn events(&self, note: &EventNote) -> Vec<Event> {
         self.requesters.iter().map(|requester| (requester.clone(), note.clone())).collect()
     }
+
+    /// Let's Encrypt rejects an order with both a wildcard and a host that it matches.
+    fn drop_redundant_hosts(&mut self) {
+        let all = self.hosts.clone();
+        self.hosts.retain(|host| {
+            host.split_once('.').is_none_or(|(label, domain)| label == "*" || !all.contains(&format!("*.{domain}")))
+        });
+    }
 }
 
 #[derive(Default)]
@@ -55,7 +66,7 @@ pub struct Requests {
     pub refusals: Vec<Event>,
 }
 
-/// What matters of an Ingress or Gateway.
+/// What matters of an Ingress, Gateway or ListenerSet.
 struct Source<'a> {
     reference: ObjectReference,
     namespace: &'a str,
@@ -67,18 +78,27 @@ struct Source<'a> {
     secrets: Vec<(Key, Vec<&'a str>)>,
 }
 
-pub fn collect(ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>], graph: GatewayGraph<'_>) -> Requests {
+pub fn collect(
+    ingresses: &[Arc<Ingress>],
+    classes: &[Arc<IngressClass>],
+    graph: GatewayGraph<'_>,
+    dns: &DnsConfig,
+) -> Requests {
     let live = ingresses.iter().filter(|ingress| !object::is_deleting(&***ingress));
     let mut sources: Vec<Source<'_>> = live.map(|ingress| Source::of_ingress(ingress, classes)).collect();
-    let served = graph.gateways();
-    sources.extend(graph.list_objects("gateways").into_iter().map(|gateway| Source::of_gateway(gateway, &served)));
+    let served = graph.listeners();
+    for (kind, plural) in LISTENER_OWNERS {
+        for owner in graph.list_objects(plural) {
+            sources.push(Source::of_listeners(kind, owner, !served.of(owner).is_empty()));
+        }
+    }
     let mut cert_manager_secrets = BTreeMap::new();
     for source in &sources {
         let Some(annotation) = source.cert_manager_annotation else { continue };
         let own = source.secrets.iter().filter(|(secret, _)| secret.namespace == source.namespace);
         cert_manager_secrets.extend(own.map(|(secret, _)| (secret, annotation)));
     }
-    let policy = Policy { users: HostUsers::new(ingresses, classes, graph), cert_manager_secrets };
+    let policy = Policy { users: HostUsers::new(ingresses, classes, graph), cert_manager_secrets, dns };
     let mut requests = Requests::default();
     for source in sources.iter().filter(|source| source.annotation.is_some_and(|value| value != "false")) {
         let messages = match source.refusal() {
@@ -89,6 +109,7 @@ pub fn collect(ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>], graph:
         requests.refusals.extend(messages.into_iter().take(MAX_EVENTS_PER_OBJECT).map(event));
     }
     requests.by_secret.retain(|_, request| !request.hosts.is_empty());
+    requests.by_secret.values_mut().for_each(Request::drop_redundant_hosts);
     requests
 }
 
@@ -119,8 +140,9 @@ impl Requests {
     }
 }
 
-/// What other objects forbid.
+/// What other objects and the operator forbid.
 struct Policy<'a> {
+    dns: &'a DnsConfig,
     users: HostUsers<'a>,
     /// With the annotation that hands each to cert-manager.
     cert_manager_secrets: BTreeMap<&'a Key, &'static str>,
@@ -141,14 +163,18 @@ impl Policy<'_> {
     }
 
     fn host_refusal(&self, host: &str, request: &Request) -> Option<String> {
-        Some(if host.starts_with('*') {
-            "HTTP-01 cannot validate a wildcard. List each host, or use cert-manager with DNS-01".to_owned()
-        } else if !dns1123_subdomain(host).is_empty() {
+        let own = &request.secret.namespace;
+        let wildcard_base = host.strip_prefix("*.");
+        Some(if !dns1123_subdomain(wildcard_base.unwrap_or(host)).is_empty() {
             "it is not a lowercase DNS name".to_owned()
         } else if request.hosts.len() >= MAX_HOSTS && !request.hosts.contains(host) {
             format!("a certificate has at most {MAX_HOSTS} hosts")
+        } else if let Some(cause) = self.dns.refusal(host, own) {
+            cause
+        } else if wildcard_base.is_some() {
+            // The operator has named this namespace, and no other may block its renewals.
+            return None;
         } else {
-            let own = &request.secret.namespace;
             let HostUser { kind, namespace, .. } = self.users.conflict(host, own)?;
             format!("namespace {namespace} uses that host too. Its {kind} can allow this with {ALLOW_ANNOTATION}={own}")
         })
@@ -176,34 +202,35 @@ impl<'a> Source<'a> {
         }
     }
 
-    fn of_gateway(gateway: &'a Value, served: &[&Value]) -> Source<'a> {
+    fn of_listeners(kind: &str, owner: &'a Value, is_served: bool) -> Source<'a> {
         let secret = |listener: Listener<'a>| {
             // Nodes serve only a listener's first certificate.
             let to = listener.certificate_refs().next().filter(|to| (to.group, to.kind) == ("", "Secret"))?;
             let hosts = if listener.host.is_empty() { Vec::new() } else { vec![listener.host] };
-            let terminates_tls = matches!(listener.protocol, Some(Protocol::Https | Protocol::TlsTerminate));
-            terminates_tls.then(|| (Key::new(to.namespace, to.name), hosts))
+            listener.terminates_tls().then(|| (Key::new(to.namespace, to.name), hosts))
         };
         Source {
             reference: ObjectReference {
                 api_version: Some(format!("{GROUP}/v1")),
-                kind: Some("Gateway".to_owned()),
-                namespace: Some(meta::namespace(gateway).to_owned()),
-                name: Some(meta::name(gateway).to_owned()),
-                uid: Some(meta::uid(gateway).to_owned()),
+                kind: Some(kind.to_owned()),
+                namespace: Some(meta::namespace(owner).to_owned()),
+                name: Some(meta::name(owner).to_owned()),
+                uid: Some(meta::uid(owner).to_owned()),
                 ..ObjectReference::default()
             },
-            namespace: meta::namespace(gateway),
-            annotation: meta::annotation(gateway, REQUEST_ANNOTATION),
-            cert_manager_annotation: cert_manager_annotation(|name| meta::annotation(gateway, name)),
-            is_served: served.iter().any(|other| std::ptr::eq(*other, gateway)),
-            secrets: listeners(gateway).into_iter().filter_map(secret).collect(),
+            namespace: meta::namespace(owner),
+            annotation: meta::annotation(owner, REQUEST_ANNOTATION),
+            cert_manager_annotation: cert_manager_annotation(|name| meta::annotation(owner, name)),
+            is_served,
+            secrets: listeners(owner).into_iter().filter_map(secret).collect(),
         }
     }
 
     fn refusal(&self) -> Option<String> {
         if self.annotation != Some("true") {
             Some(format!("the annotation {REQUEST_ANNOTATION} must be true or false"))
+        } else if !self.is_served && self.reference.kind.as_deref() == Some("ListenerSet") {
+            Some("no Gateway of the built-in controller allows this ListenerSet".to_owned())
         } else if !self.is_served {
             Some("the built-in controller does not serve this class".to_owned())
         } else if self.secrets.is_empty() {

@@ -1,4 +1,4 @@
-//! Keeps certificates, the account key and the backoff in the API, where the next leader finds them.
+//! Keeps certificates, the account key, the backoff and the TXT records in the API, where the next leader finds them.
 
 use std::time::Duration;
 
@@ -15,13 +15,17 @@ use shared::ingress::acme::ISSUER_LABEL;
 use super::{
     backoff::Backoff,
     certificate::{KeyPair, SecretState, is_managed},
+    dns01::TxtRecord,
     error::Error,
 };
 use crate::framework::plan::{ObjectRef, Resource, value};
 
 const ACCOUNT_KEY_FIELD: &str = "account.key";
 const BACKOFF_FIELD: &str = "backoff.json";
-/// An issued certificate counts against rate limits, so its write is retried for half a minute.
+const RECORDS_FIELD: &str = "records.json";
+/// Five orders of the largest size. Keeps the list within a ConfigMap.
+const MAX_DNS_RECORDS: usize = 500;
+/// A certificate or a bound account cannot simply be requested again, so its write is retried for half a minute.
 const WRITE_RETRIES: usize = 10;
 const WRITE_RETRY_DELAY: Duration = Duration::from_secs(3);
 
@@ -43,17 +47,23 @@ impl Storage {
     pub async fn account_key(&self) -> Result<AccountKey, Error> {
         let secret = match self.get::<Secret>(&self.state_key).await? {
             Some(secret) => secret,
-            None => {
-                let pem = ByteString(rcgen::KeyPair::generate()?.serialize_pem().into_bytes());
-                // Without the label, so that no Ingress can have it overwritten.
-                let (metadata, data) = (metadata(&self.state_key), Some([(ACCOUNT_KEY_FIELD.to_owned(), pem)].into()));
-                self.client.create(&Secret { metadata, data, ..Secret::default() }).await?
-            }
+            None => self.client.create(&self.account_secret(&rcgen::KeyPair::generate()?)).await?,
         };
         let pem = secret.data.as_ref().and_then(|data| data.get(ACCOUNT_KEY_FIELD));
         let der = pem.and_then(|pem| PrivatePkcs8KeyDer::from_pem_slice(&pem.0).ok());
         let key = der.and_then(|der| Some((instant_acme::Key::from_pkcs8_der(der.clone_key()).ok()?, der.into())));
         key.ok_or_else(|| Error::AccountKey(self.state_key.clone()))
+    }
+
+    pub async fn replace_account_key(&self, key: &rcgen::KeyPair) -> client::Result<()> {
+        let secret = self.account_secret(key);
+        for _ in 0..WRITE_RETRIES {
+            if self.client.update(&secret).await.is_ok() {
+                return Ok(());
+            }
+            tokio::time::sleep(WRITE_RETRY_DELAY).await;
+        }
+        self.client.update(&secret).await.map(drop)
     }
 
     /// A damaged ConfigMap counts as empty, so that it cannot stop renewals.
@@ -66,10 +76,20 @@ impl Storage {
         let data = Some([(BACKOFF_FIELD.to_owned(), value(backoff).to_string())].into());
         let mut map = ConfigMap { metadata: metadata(&self.state_key), data, ..ConfigMap::default() };
         self.label(&mut map.metadata);
-        match self.client.update(&map).await {
-            Err(error) if error.is_not_found() => self.client.create(&map).await.map(drop),
-            result => result.map(drop),
-        }
+        self.put(&map).await
+    }
+
+    /// Returns the TXT records that may exist at the DNS providers.
+    pub async fn dns_records(&self) -> client::Result<Vec<TxtRecord>> {
+        let json = self.get::<ConfigMap>(&self.records_key()).await?.and_then(|map| map.data?.remove(RECORDS_FIELD));
+        Ok(json.and_then(|json| serde_json::from_slice(json.as_bytes()).ok()).unwrap_or_default())
+    }
+
+    /// Without the label, by which users delete the backoff.
+    pub async fn save_dns_records(&self, records: &[TxtRecord]) -> client::Result<()> {
+        let newest = &records[records.len().saturating_sub(MAX_DNS_RECORDS)..];
+        let data = Some([(RECORDS_FIELD.to_owned(), serde_json::json!(newest).to_string())].into());
+        self.put(&ConfigMap { metadata: metadata(&self.records_key()), data, ..ConfigMap::default() }).await
     }
 
     pub async fn secret_state(&self, key: &Key) -> client::Result<SecretState> {
@@ -111,6 +131,24 @@ impl Storage {
         let path = ObjectRef::named(Resource::of::<Secret>(), &key.namespace, name).path() + query;
         let _: Secret = self.client.call(method, path, Some(RequestContent::json(&secret)?)).await?;
         Ok(())
+    }
+
+    /// Without the label, so that no Ingress can have it overwritten.
+    fn account_secret(&self, key: &rcgen::KeyPair) -> Secret {
+        let data = Some([(ACCOUNT_KEY_FIELD.to_owned(), ByteString(key.serialize_pem().into_bytes()))].into());
+        Secret { metadata: metadata(&self.state_key), data, ..Secret::default() }
+    }
+
+    /// The same for all directories, so that a change of CA leaves no record behind.
+    fn records_key(&self) -> Key {
+        Key::new(self.state_key.namespace.as_str(), "minik8s-acme-dns-records")
+    }
+
+    async fn put(&self, map: &ConfigMap) -> client::Result<()> {
+        match self.client.update(map).await {
+            Err(error) if error.is_not_found() => self.client.create(map).await.map(drop),
+            result => result.map(drop),
+        }
     }
 
     fn label(&self, metadata: &mut ObjectMeta) {

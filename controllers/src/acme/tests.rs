@@ -1,3 +1,5 @@
+mod renewal;
+
 use std::sync::{
     Arc,
     atomic::{AtomicI64, Ordering},
@@ -19,7 +21,7 @@ use serde_json::{Value, from_value, json};
 use shared::ingress::acme::{ALLOW_ANNOTATION, ISSUER_LABEL, REQUEST_ANNOTATION};
 
 use super::{
-    Config,
+    Config, DnsConfig,
     backoff::{Backoff, WEEK},
     certificate::{Certificate, SecretState},
     plan::plan,
@@ -65,7 +67,12 @@ fn collect_with_classes(all: &[Value], classes: &[Arc<IngressClass>]) -> Request
             None => ingresses.push(Arc::new(from_value(object.clone()).expect("an Ingress"))),
         }
     }
-    requests::collect(&ingresses, classes, GatewayGraph { objects: &objects, namespaces: &[] })
+    let domains = json!([{"name": "home.example", "namespaces": ["shop", "infra"]},
+        {"name": "apps.home.example", "namespaces": ["infra", "*"]},
+        {"name": "nas.lan.home.example", "namespaces": []}]);
+    let file = json!({"solvers": [{"domains": domains, "cloudflare": {"apiToken": "unused"}}]});
+    let dns = DnsConfig::new(from_value(file).expect("a file")).expect("a config");
+    requests::collect(&ingresses, classes, GatewayGraph { objects: &objects, namespaces: &[] }, &dns)
 }
 
 fn request(namespace: &str, host: &str) -> Request {
@@ -91,6 +98,65 @@ fn host_of_another_namespace_is_refused() {
     ] {
         let requests = collect(&[annotated("shop", "www.a.test"), other.clone()]);
         assert_eq!(requests.by_secret.contains_key(&Key::new("shop", "tls")), is_granted, "{other}");
+    }
+}
+
+#[test]
+fn allowed_listener_set_gets_a_certificate_unless_the_gateways_namespace_uses_the_host() {
+    let annotations = json!({"minik8s.io/host-owners": r#"{"infra": ["a.test"]}"#});
+    let classes = [from_value(json!({"metadata": {"name": "minik8s", "annotations": annotations}})).expect("a class")];
+    for (from, other_namespace, is_granted) in
+        [("All", "other", true), ("All", "infra", false), ("Same", "shop", false)]
+    {
+        let mut parent = gateway("infra", "b.test", "infra");
+        parent["spec"]["allowedListeners"] = json!({"namespaces": {"from": from}});
+        let mut set = gateway("shop", "a.test", "shop");
+        set["kind"] = json!("ListenerSet");
+        set["spec"]["parentRef"] = json!({"namespace": "infra"});
+        let mut newer = ingress(other_namespace, "a.test", json!({}));
+        newer["metadata"]["creationTimestamp"] = json!("2026-01-01T00:00:01Z");
+        let requests = collect_with_classes(&[parent, set, newer], &classes);
+        assert_eq!(requests.by_secret.contains_key(&Key::new("shop", "tls")), is_granted, "{from} {other_namespace}");
+    }
+}
+
+#[test]
+fn operator_decides_who_gets_names_by_dns01() {
+    for (namespace, host, is_granted) in [
+        ("shop", "home.example", true),
+        ("shop", "*.a.home.example", true),
+        ("shop", "*.*.home.example", false),
+        ("shop", "*.example", false),
+        ("shop", "*.myhome.example", false),
+        ("shop", "nas.lan.home.example", false),
+        ("shop", "*.lan.home.example", false),
+        ("infra", "*.home.example", true),
+        ("infra", "*.apps.home.example", true),
+        ("tenant", "router.home.example", false),
+        ("tenant", "free.apps.home.example", true),
+        ("tenant", "used.apps.home.example", false),
+        ("tenant", "*.apps.home.example", false),
+    ] {
+        for object in [annotated(namespace, host), gateway(namespace, host, namespace)] {
+            let requests = collect(&[object, ingress("other", "used.apps.home.example", json!({}))]);
+            let outcome = (!requests.by_secret.is_empty(), requests.refusals.is_empty());
+            assert_eq!(outcome, (is_granted, is_granted), "{namespace} {host}");
+        }
+    }
+}
+
+#[test]
+fn wildcard_replaces_the_hosts_that_it_matches() {
+    let hosts = ["*.home.example", "a.b.home.example", "home.example", "www.home.example"];
+    let requests = collect(&hosts.map(|host| annotated("infra", host)));
+    assert_eq!(Vec::from_iter(requests.by_secret.into_values().flat_map(|request| request.hosts)), hosts[..3]);
+}
+
+#[test]
+fn reads_hmac_key_in_both_base64_alphabets() {
+    for (key, is_valid) in [("-_8\n", true), ("+/8=", true), ("\n", false), ("key: -_8", false)] {
+        let config = Config::new("admin@a.test", "https://ca.invalid/dir").expect("a config");
+        assert_eq!(config.with_external_account("id", key).is_ok(), is_valid, "{key}");
     }
 }
 
@@ -155,6 +221,7 @@ fn orders_what_is_missing_due_or_incomplete() {
     let issued = |hosts: &str, renew_at| {
         SecretState::Issued(Certificate {
             hosts: hosts.split(' ').map(str::to_owned).collect(),
+            id: None,
             renew_at,
             not_after: 0,
         })
@@ -223,7 +290,8 @@ fn reads_only_its_own_intact_secrets() {
     let mut params = rcgen::CertificateParams::new(vec!["a.test".to_owned()]).expect("parameters");
     (params.not_before, params.not_after) = (rcgen::date_time_ymd(1970, 1, 1), rcgen::date_time_ymd(1970, 1, 4));
     let chain = ByteString(params.self_signed(&key).expect("a certificate").pem().into_bytes());
-    let certificate = Certificate { hosts: ["a.test".to_owned()].into(), renew_at: 2 * 86_400, not_after: 3 * 86_400 };
+    let certificate =
+        Certificate { hosts: ["a.test".to_owned()].into(), id: None, renew_at: 36 * 3600, not_after: 3 * 86_400 };
     let labels = json!({ISSUER_LABEL: "ours"});
     for (metadata, key, expected) in [
         (json!({"labels": labels}), &key, SecretState::Issued(certificate)),

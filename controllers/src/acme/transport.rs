@@ -18,7 +18,7 @@ use jiff::fmt::rfc2822::DateTimeParser;
 use super::{Config, backoff::WEEK, error::Error};
 use crate::framework::runner;
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A certificate chain has a few KiB.
 const MAX_RESPONSE_BYTES: usize = 256 << 10;
 

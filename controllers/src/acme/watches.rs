@@ -4,7 +4,10 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use api::net::gateway::Objects;
 use client::{Client, DynamicEvent, Key, Metadata, Subscription};
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::api::{
+    core::v1::Namespace,
+    networking::v1::{Ingress, IngressClass},
+};
 use kinds::{
     catalog::{Catalog, core},
     kind::Kind,
@@ -23,6 +26,8 @@ const EVENT_BUFFER: usize = 256;
 pub struct Watches {
     ingresses: Subscription<Ingress>,
     classes: Subscription<IngressClass>,
+    /// Their labels decide which ListenerSets a Gateway allows.
+    namespaces: Subscription<Namespace>,
     catalog: watch::Receiver<Arc<Catalog>>,
     /// The resources that `gateways` watches.
     gateway_plurals: Vec<&'static str>,
@@ -44,6 +49,7 @@ impl Watches {
         Watches {
             ingresses: caches.ingresses.subscribe(),
             classes: caches.ingress_classes.subscribe(),
+            namespaces: caches.namespaces.subscribe(),
             catalog: caches.catalog(),
             gateway_plurals: Vec::new(),
             gateways: GatewayCache::start(client, &[]),
@@ -57,6 +63,7 @@ impl Watches {
     pub fn observe(&mut self, client: &Client) -> Option<Arc<Objects>> {
         self.ingresses.skip();
         self.classes.skip();
+        self.namespaces.skip();
         let plurals = served_plurals(&self.catalog.borrow_and_update());
         if plurals != self.gateway_plurals {
             self.gateways = GatewayCache::start(client, &plurals);
@@ -74,6 +81,7 @@ impl Watches {
         tokio::select! {
             Some(_) = self.ingresses.next() => {}
             Some(_) = self.classes.next() => {}
+            Some(_) = self.namespaces.next() => {}
             Ok(()) = self.catalog.changed() => {}
             () = self.gateways.changed() => {}
             () = self.tracked_changed.notified() => {}
