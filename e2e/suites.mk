@@ -75,7 +75,8 @@ $(E2E)/images/conformance/index.json: $(addprefix $(E2E)/bin/,$(notdir $(IMAGE_G
 	rm -rf $(@D) $(@D).new
 	e2e/conformance/images.sh $(E2E)/bin $(@D).new
 	mv $(@D).new $(@D)
-$(E2E)/images/gateway/index.json: $(E2E)/bin/echo-basic e2e/conformance/gateway/images.sh e2e/conformance/mkimage.py | suite-setup
+$(E2E)/images/gateway/index.json: $(E2E)/bin/echo-basic $(E2E)/bin/coredns \
+		e2e/conformance/gateway/images.sh e2e/conformance/mkimage.py | suite-setup
 	rm -rf $(@D) $(@D).new
 	e2e/conformance/gateway/images.sh $(E2E)/bin $(@D).new
 	mv $(@D).new $(@D)
@@ -111,7 +112,7 @@ clients: $(SUITE_PREREQUISITE) build-setup | suite-setup
 
 # Backups, accidents, certificates, datastores and upgrades. ARGS selects tests by name.
 
-LIFECYCLE_PACKAGES := attr pebble postgresql-15 restic xfsprogs
+LIFECYCLE_PACKAGES := attr knot pebble postgresql-15 restic xfsprogs
 
 .PHONY: lifecycle
 lifecycle: $(SUITE_PREREQUISITE) build-setup $(REFERENCE)/etcd | suite-setup

@@ -1,5 +1,7 @@
 //! Certificates by ACME, from a Pebble that validates HTTP-01 challenges through the nodes.
 
+mod dns01;
+mod knot;
 mod pebble;
 
 use std::time::Instant;
@@ -16,8 +18,8 @@ use serde_json::{Value, json};
 
 use self::pebble::Pebble;
 
-/// A third of it is left at renewal, of which nodes may take 20 seconds to load the new certificate.
-const SHORT_LIFETIME: u64 = 150;
+/// Half of it is left at renewal, of which nodes may take 20 seconds to load the new certificate.
+const SHORT_LIFETIME: u64 = 120;
 const LONG_LIFETIME: u64 = 90 * 24 * 3600;
 
 #[test]
