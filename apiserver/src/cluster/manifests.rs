@@ -20,7 +20,7 @@ use input::{Node, SkippedFiles};
 use kinds::managed_fields::{Force, Operation};
 use serde_json::Value;
 
-use self::scan::{FileStamp, Scan};
+use self::scan::{FileStamp, Scan, Skip};
 use crate::{
     app::App,
     crd_watch,
@@ -58,7 +58,11 @@ pub async fn run(app: Arc<App>) {
         for file in skipped.update(scan.skipped.keys().cloned().collect()) {
             tracing::warn!(file = %file.display(), "skipping manifest: {}", scan.skipped[&file]);
         }
-        progress.retain(|path, progress| scan.found.get(path) == Some(&progress.stamp));
+        // Applying unchanged files again when their disk returns would undo the edits of other clients.
+        let is_unreadable = |path: &Path| matches!(scan.skipped.get(path), Some(Skip::Unreadable(_)));
+        progress.retain(|path, progress| {
+            scan.found.get(path) == Some(&progress.stamp) || path.ancestors().any(is_unreadable)
+        });
         for (path, stamp) in scan.found {
             let progress = progress
                 .entry(path.clone())
