@@ -72,6 +72,7 @@ impl AdminClient {
     pub fn find_or_user(RunningServer { cluster, kubeconfig }: RunningServer) -> Result<AdminClient> {
         match (lookup::for_admin(&cluster, kubeconfig), lookup::in_home()) {
             (Err(_), Some(file)) if !cluster.is_non_default() => {
+                eprintln!("note: using the current context of {}", file.display());
                 AdminClient::for_user(&UserCluster { cluster, kubeconfig: Some(file), context: None })
             }
             (file, _) => open(&file?),

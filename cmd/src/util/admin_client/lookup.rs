@@ -8,7 +8,7 @@
 //! | 4 | this machine's server | the first existing file of KUBECONFIG |
 //!
 //! So on a server whose kubectl points elsewhere, the two select different clusters. `docs/install/cluster-access.md`
-//! tells users so.
+//! tells users so. `status` changes nothing, so it tries [`in_home`] after the admin order.
 
 use std::{
     env,
