@@ -74,6 +74,18 @@ install_packages() {
   fi </dev/null >/dev/null || echo "install.sh: cannot install $*; continuing" >&2
 }
 
+# On RHEL and its rebuilds, sudo does not search /usr/local/bin. `minik8s install` makes the same link.
+link_for_sudo() {
+  case :$PATH: in *:/usr/local/bin:*) return ;; esac
+  if [ -z "${SUDO_USER:-}" ] || [ -e /usr/bin/minik8s ]; then
+    return
+  elif ln -s /usr/local/bin/minik8s /usr/bin/minik8s; then
+    echo 'linked /usr/bin/minik8s, because sudo does not search /usr/local/bin'
+  else
+    echo 'sudo does not search /usr/local/bin: run minik8s as  sudo /usr/local/bin/minik8s'
+  fi
+}
+
 main() {
   PATH=$PATH:/usr/sbin:/sbin
   from=${MINIK8S_INSTALL_FROM:-} binary_only=false dry_run=false
@@ -122,6 +134,7 @@ main() {
   if $binary_only; then
     mv "$dir/minik8s" /usr/local/bin/minik8s
     echo 'installed /usr/local/bin/minik8s'
+    link_for_sudo
   else
     "$dir/minik8s" install "$@"
   fi

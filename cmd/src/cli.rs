@@ -4,6 +4,7 @@ pub mod flags;
 pub mod help;
 pub mod hide_secrets;
 mod k3s;
+pub mod k3s_files;
 pub mod logging;
 pub mod output;
 pub mod parse;

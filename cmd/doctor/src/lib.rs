@@ -30,6 +30,7 @@ pub use self::{
     dry_run::{DryRun, dry_runs},
     report::{Attachment, Finding, Ref, Report, Severity, Skipped},
     table::{Coverage, Load},
+    views::local_machine::{DevCluster, IgnoredFile, LocalMachine},
     views::servers::Servers,
 };
 use self::{diagnosis::Diagnosis, index::Index};

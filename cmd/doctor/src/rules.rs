@@ -24,6 +24,7 @@ mod gateway_not_accepted;
 mod helm_cluster_admin;
 mod host_conflict;
 mod host_shared;
+mod ignored_file;
 mod ignored_setting;
 mod image_pull;
 mod ingress_annotation;
@@ -76,6 +77,7 @@ pub const RULES: &[(&str, Check)] = &[
     ("snapshot-old", snapshot_old::check),
     ("backup-schedule", backup_schedule::check),
     ("backup-old", backup_old::check),
+    ("ignored-file", ignored_file::check),
     ("node-down", node_down::check),
     ("node-pressure", node_pressure::check),
     ("pod-network", pod_network::check),

@@ -2,6 +2,7 @@
 
 pub mod event;
 pub mod extension;
+pub mod local_machine;
 pub mod network;
 pub mod node;
 pub mod pod;

@@ -28,7 +28,7 @@ use setting::{Report, Setting, Settings, Source};
 
 use crate::cli::{
     flags::{Cli, Command},
-    help, k3s,
+    help, k3s, k3s_files,
 };
 
 /// The config file that `server` and `agent` read if `--config` is not set.
@@ -38,6 +38,7 @@ pub const DEFAULT_CONFIG: &str = "/etc/minik8s/config.yaml";
 pub fn parse() -> Result<Command, clap::Error> {
     let (args, mut report): (Vec<_>, _) = (std::env::args_os().collect(), Report::default());
     let command = parse_from(&args, &std::env::vars_os().collect(), Path::new(DEFAULT_CONFIG), &mut report)?;
+    report.notes.extend(k3s_files::ignored_by(&command).iter().map(ToString::to_string));
     print_notes(&report);
     Ok(command)
 }

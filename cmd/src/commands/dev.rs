@@ -11,10 +11,11 @@ mod readiness;
 mod registry;
 mod registry_hosting;
 pub mod state;
+pub mod stopped;
 mod supervisor;
 pub mod workers;
 
-use std::{path::Path, pin::pin};
+use std::{collections::BTreeSet, path::Path, pin::pin};
 
 use anyhow::{Context, Result, ensure};
 use netdata::{
@@ -42,6 +43,8 @@ use crate::{
     },
 };
 
+/// Outlives all development clusters.
+pub const CACHE_DIR: &str = "/var/cache/minik8s";
 /// The image cache that all development clusters of a machine share.
 pub const IMAGE_CACHE_DIR: &str = "/var/cache/minik8s/images";
 
@@ -85,6 +88,7 @@ async fn prepare(mut flags: flags::Dev) -> Result<(Cluster, Rollback)> {
     let is_new = state::is_unused(&data_dir) && !rollback::has_joined(&data_dir);
     let previous = State::load(&data_dir)?.unwrap_or_else(|| State::new(&data_dir, is_new));
     let mut state = State { name: flags.name.clone(), nodes: flags.nodes.unwrap_or(previous.nodes), ..previous };
+    let previous_flags = std::mem::replace(&mut state.node_flags, node_flag_names(&flags));
     workers::check_surplus(&data_dir, state.nodes)?;
     let siblings = state::siblings(&data_dir);
     let bridge = if state.nodes > 1 { Some(plan_bridge(&flags, &state, &siblings).await?) } else { None };
@@ -95,7 +99,11 @@ async fn prepare(mut flags: flags::Dev) -> Result<(Cluster, Rollback)> {
         flags.node.images.image_cache_dir = Some(IMAGE_CACHE_DIR.into());
         flags.worker_args.0.push(format!("--image-cache-dir={IMAGE_CACHE_DIR}").into());
     }
-    let node = agent::config(data_dir.clone(), flags.node.clone())?;
+    let mut node = agent::config(data_dir.clone(), flags.node.clone())?;
+    if node.ingress_addresses.is_empty() {
+        // The relay serves localhost, and the machine's other addresses may be those of other clusters.
+        node.ingress_addresses.push(node::ingress_proxy::AddressSelector::Node);
+    }
     node.validate()?;
     // Check for conflicts first, so that a cluster that cannot run here is never created.
     agent::check_conflicts(&node, &flags.networks).await?;
@@ -119,6 +127,7 @@ async fn prepare(mut flags: flags::Dev) -> Result<(Cluster, Rollback)> {
         state: &state,
         lost_registry_port: previous_port
             .filter(|_| flags.registry_port.is_none() && previous_port != state.registry_port),
+        dropped_flags: previous_flags.difference(&state.node_flags).cloned().collect(),
         is_detached: flags.detach,
         is_sudo: std::env::var_os("SUDO_USER").is_some_and(|user| user != "root"),
         keeps_pods: flags.keep,
@@ -137,6 +146,13 @@ async fn prepare(mut flags: flags::Dev) -> Result<(Cluster, Rollback)> {
         ready_timeout: flags.ready_timeout,
     };
     Ok((cluster, rollback))
+}
+
+/// Returns the given node flags that last only for this start. A named cluster remembers its ports.
+fn node_flag_names(flags: &flags::Dev) -> BTreeSet<String> {
+    let args = flags.worker_args.0.iter();
+    let names = args.filter_map(|arg| arg.to_string_lossy().split('=').next().map(str::to_owned));
+    names.filter(|name| flags.name.is_none() || name != "--kubelet-port").collect()
 }
 
 /// Whether `dir` can be written or created. It cannot in a container with a read-only root.

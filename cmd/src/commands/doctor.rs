@@ -4,6 +4,7 @@ mod attachments;
 mod bundle;
 mod dns;
 mod listeners;
+mod local_machine;
 mod objects;
 mod print;
 mod reader;
@@ -15,7 +16,7 @@ mod webhooks;
 use std::{io::Write, process::ExitCode};
 
 use anyhow::{Context, Result};
-use doctor::{Cluster, Report, Scope, Skipped};
+use doctor::{Cluster, LocalMachine, Report, Scope, Skipped};
 
 use self::{
     bundle::Bundle,
@@ -30,7 +31,8 @@ pub async fn run(flags: Doctor) -> Result<ExitCode> {
     let admin = AdminClient::for_user(&flags.server)?;
     let bundle = flags.bundle.as_deref().map(Bundle::create).transpose()?;
     let reader = Reader::new(&admin);
-    let outcome = examine(&reader, flags.namespace.as_deref(), flags.target.as_deref()).await?;
+    let local = local_machine::collect(&admin, &flags.server.cluster.data_dir());
+    let outcome = examine(&reader, flags.namespace.as_deref(), flags.target.as_deref(), local).await?;
     let text = match flags.output {
         Output::Json => serde_json::to_string_pretty(&outcome.report)? + "\n",
         Output::Text => print::text(&outcome.report, &outcome.scope),
@@ -48,7 +50,7 @@ pub async fn run(flags: Doctor) -> Result<ExitCode> {
 
 /// Diagnoses through the API alone: it reads no local file, so the result shows only what the client's user may see.
 pub async fn diagnose(admin: &AdminClient, namespace: Option<&str>, target: Option<&str>) -> Result<Report> {
-    Ok(examine(&Reader::new(admin), namespace, target).await?.report)
+    Ok(examine(&Reader::new(admin), namespace, target, LocalMachine::default()).await?.report)
 }
 
 struct Outcome {
@@ -58,8 +60,14 @@ struct Outcome {
     discovery: Discovery,
 }
 
-async fn examine(reader: &Reader, namespace: Option<&str>, target: Option<&str>) -> Result<Outcome> {
+async fn examine(
+    reader: &Reader,
+    namespace: Option<&str>,
+    target: Option<&str>,
+    local: LocalMachine,
+) -> Result<Outcome> {
     let mut cluster = Cluster::default();
+    cluster.servers.local = local;
     let mut skipped = Vec::new();
     if servers::collect(reader, &mut cluster, &mut skipped).await? {
         match examine_objects(reader, &mut cluster, namespace, target).await {

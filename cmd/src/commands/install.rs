@@ -9,6 +9,7 @@ mod plan;
 mod readiness;
 pub mod record;
 mod service;
+pub mod sudo_link;
 
 use std::{path::Path, time::Duration};
 
@@ -27,18 +28,14 @@ use crate::{
     },
 };
 
-const K3S_CONFIG_DIR: &str = "/etc/rancher/k3s";
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub async fn run(flags: flags::Install) -> Result<()> {
     let flags = flags.parse_trailing_options().unwrap_or_else(|error| error.exit());
     ensure!(flags.dry_run || node::preflight::is_root(), "cannot install a service: run this as root, with sudo");
     let plan = Plan::new(&flags).map_err(|error| error.downcast().map_or_else(|error| error, exit_with_usage))?;
-    if plan.previous.is_none() && Path::new(K3S_CONFIG_DIR).exists() {
-        eprintln!(
-            "note: {K3S_CONFIG_DIR} is not read by default: copy its config.yaml to /etc/minik8s, and name its \
-             registries.yaml with --registries"
-        );
+    for file in &plan.ignored_files {
+        eprintln!("note: {file}");
     }
     if flags.dry_run {
         print_plan(&plan);
@@ -75,6 +72,9 @@ fn print_plan(plan: &Plan) {
     if plan.copies_binary {
         println!("would copy this binary to {}\n", record::LOCAL_BINARY);
     }
+    if sudo_link::is_needed() {
+        println!("would link {} to {}\n", sudo_link::LINK, record::LOCAL_BINARY);
+    }
     for file in &plan.files {
         println!("would write {} (mode {:04o}):\n{}", file.path, file.mode, file.redacted_text);
     }
@@ -106,6 +106,9 @@ async fn apply(plan: &Plan, timeout: Duration) -> Result<Outcome> {
     if plan.copies_binary {
         files::copy_own_binary(record::LOCAL_BINARY)?;
         println!("installed {}", record::LOCAL_BINARY);
+    }
+    if sudo_link::is_needed() {
+        sudo_link::create();
     }
     for file in plan.files.iter().filter(|file| file.is_changed()) {
         file.write()?;

@@ -15,8 +15,11 @@ use crate::{
     },
     commands::{
         agent,
-        dev::workers,
-        install::record::Installation,
+        dev::{CACHE_DIR, workers},
+        install::{
+            record::{Installation, LOCAL_BINARY},
+            sudo_link,
+        },
         kubeconfig::{self, Uninstalled, destination::Destination},
         volume,
     },
@@ -63,7 +66,8 @@ async fn remove_data(options: Uninstall, kubeconfigs: Vec<Destination>) -> Resul
     let display_path = requested_dir.display();
     ensure!(
         has_data(&data_dir)?,
-        "no minik8s data found in {display_path}: select a cluster with --data-dir or --name"
+        "no minik8s data found in {display_path}: select a cluster with --data-dir or --name{}",
+        leftovers_hint()
     );
     agent::reject_k3s_data_dir(&data_dir)?;
     let server = check_membership(&data_dir, options.force)?;
@@ -129,6 +133,18 @@ async fn remove_data(options: Uninstall, kubeconfigs: Vec<Destination>) -> Resul
         println!("if the node is still registered in its cluster, run:  kubectl delete node {name}");
     }
     Ok(())
+}
+
+/// Names the files that belong to no cluster, as a further sentence. They are kept, since other clusters may need them.
+fn leftovers_hint() -> String {
+    let mut paths: Vec<&str> = [LOCAL_BINARY, CACHE_DIR].into_iter().filter(|path| Path::new(path).exists()).collect();
+    if sudo_link::exists() {
+        paths.push(sudo_link::LINK);
+    }
+    if paths.is_empty() || !matches!(Installation::load(), Ok(None)) {
+        return String::new();
+    }
+    format!(". If no cluster is left (see `minik8s dev ls`), remove the rest with `sudo rm -r {}`", paths.join(" "))
 }
 
 /// Returns whether there are any.

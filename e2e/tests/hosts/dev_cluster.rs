@@ -139,7 +139,8 @@ fn three_nodes_run_on_one_machine() -> Result<()> {
     drop(resolver);
     machine.sh("$M dev stop")?;
     ensure!(machine.state()? == before, "stop has left:\n{}", machine.state()?);
-    machine.sh(&format!("{start} --nodes 2 --keep"))?;
+    machine.fails("$M doctor", "sudo minik8s dev --detach --data-dir")?;
+    machine.prints("$M dev --detach --resolv-conf resolv.conf --nodes 2 --keep", "running without --node-label,")?;
     machine.prints("kubectl get nodes -o name | wc -l", "2")?;
     machine.fails("kubectl get pod pushed-trio-3", "NotFound")?;
     machine.soon_prints("kubectl exec writer -- cat /data/starts", "start\nstart\n")?;
@@ -194,7 +195,7 @@ fn clusters_are_managed_by_name_without_a_default_route() -> Result<()> {
     machine.fails("$M dev --detach --nodes 2 --kubelet-port 6443", "6443")?;
     machine.sh("test ! -e data")?;
     machine.sh("$M dev --detach --node-name devls --no-registry")?;
-    machine.fails("$M dev --detach", "another cluster is running")?;
+    machine.fails("$M dev --detach", "this cluster is already running")?;
     let mut foreground = machine.spawn("$M dev --name b --nodes 2 --node-name devls")?;
     machine.soon_prints("kubectl --kubeconfig data-b/kubeconfig.yaml get nodes | grep -c ' Ready'", "2")?;
     sh(&format!("kill -INT {}", foreground.0.id()))?;

@@ -35,10 +35,14 @@ fn installs_reconfigures_and_uninstalls_a_server() -> Result<()> {
     let machine = Machine::start()?;
     let install =
         "sh dist/install.sh server --disable-agent --bind 127.0.0.1:6443 --data-dir data --token my-shared-secret";
+    machine.sh("mkdir -p /etc/rancher/k3s && echo 'tls-san: old.test' >/etc/rancher/k3s/config.yaml")?;
     let planned = machine.sh(&format!("{install} --dry-run && test ! -e /etc/minik8s"))?;
     ensure!(planned.contains("data-dir: \"/run/data\"") && !planned.contains("my-shared-secret"), "{planned}");
 
-    machine.sh(install)?;
+    for line in [format!("{install} 2>&1"), "! minik8s doctor".to_owned()] {
+        let output = machine.sh(&line)?;
+        ensure!(output.contains("/etc/rancher/k3s/config.yaml is not read"), "{line}: {output}");
+    }
     let owners = machine.sh("stat -c %u:%a /etc/minik8s/config.yaml home/.kube/config | xargs")?;
     ensure!(owners.trim() == "0:600 1234:600", "{owners}");
     machine.sh("minik8s status --kubeconfig home/.kube/config && minik8s token")?;
@@ -80,6 +84,22 @@ fn keeps_a_unit_that_the_user_wrote() -> Result<()> {
     machine.sh("mkdir -p /etc/systemd/system && echo '[Service]' >/etc/systemd/system/minik8s.service")?;
     let error = machine.sh("! sh dist/install.sh server --disable-agent 2>&1 && test ! -e /etc/minik8s")?;
     ensure!(error.contains("was not written by `minik8s install`"), "{error}");
+    Ok(())
+}
+
+#[test]
+fn sudo_finds_the_binary_without_usr_local_bin() -> Result<()> {
+    let machine = Machine::start()?;
+    machine.sh("mkdir up wk && mount -t overlay -o lowerdir=/usr/bin,upperdir=up,workdir=wk overlay /usr/bin")?;
+    let sudo = |line: &str| machine.sh(&format!("set -e; PATH=/run/bin:/usr/bin:/bin; {line}"));
+    sudo("sh dist/install.sh server --disable-agent --bind 127.0.0.1:6443 --data-dir data")?;
+    let status = "setpriv --reuid 1234 --regid 1234 --clear-groups env HOME=/run/home minik8s status";
+    sudo(&format!("{status}; minik8s uninstall --yes; test ! -L /usr/bin/minik8s"))?;
+
+    let error = sudo("rm -r /run/systemd; ! sh dist/install.sh server --disable-agent --data-dir data 2>&1")?;
+    ensure!(error.contains("--binary-only") && error.contains("minik8s dev"), "{error}");
+    let error = sudo("sh dist/install.sh --binary-only; ! minik8s uninstall --data-dir data 2>&1")?;
+    ensure!(error.contains("rm -r /usr/local/bin/minik8s") && error.contains(" /usr/bin/minik8s`"), "{error}");
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 
 use api::cluster_api::ClusterStatus;
 
-use crate::graph::Id;
+use crate::{LocalMachine, graph::Id};
 
 #[derive(Default)]
 pub struct Servers {
@@ -15,6 +15,7 @@ pub struct Servers {
     pub status: ClusterStatus,
     /// The certificates of the connection, as PEM or DER, by role: `cluster CA`, `client` or `serving`.
     pub certificates: Vec<(&'static str, Vec<u8>)>,
+    pub local: LocalMachine,
 }
 
 impl Servers {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use doctor::{Scope, Servers};
+use doctor::{DevCluster, Scope, Servers};
 use serde_json::{Value, json};
 
 use crate::{
@@ -12,6 +12,18 @@ use crate::{
 };
 
 const DAY: i64 = 24 * 3600;
+
+#[test]
+fn a_stopped_development_cluster_has_no_running_pods() {
+    let command = "sudo minik8s dev --detach";
+    for dev_cluster in [DevCluster::Stopped { start_command: command.into() }, DevCluster::Unreadable] {
+        let mut cluster = cluster(&[], &[]);
+        cluster.servers.connection_error = Some("timed out".into());
+        cluster.servers.local.dev_cluster = Some(dev_cluster);
+        let text = summaries(&doctor::diagnose(&cluster, &Scope::Cluster)).concat();
+        assert!(text.contains(command) && !text.contains("keep running"), "{text}");
+    }
+}
 
 #[test]
 fn server_rules() {

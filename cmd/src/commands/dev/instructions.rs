@@ -11,6 +11,8 @@ pub struct Instructions<'a> {
     pub state: &'a State,
     /// The registry's port at the last start, if another program has taken it.
     pub lost_registry_port: Option<u16>,
+    /// The node flags that the last start had, and this one lacks.
+    pub dropped_flags: Vec<String>,
     pub is_detached: bool,
     pub is_sudo: bool,
     pub keeps_pods: bool,
@@ -25,6 +27,10 @@ impl Instructions<'_> {
         lines.extend(self.lost_registry_port.map(|port| {
             format!("the registry has moved because port {port} is in use: --registry-port {port} moves it back")
         }));
+        if !self.dropped_flags.is_empty() {
+            let flags = self.dropped_flags.join(", ");
+            lines.push(format!("note: running without {flags}, unlike the last start: give node flags at each start"));
+        }
         let nodes = match self.state.nodes {
             1 => format!("node {} is", self.node_name),
             count => format!("{count} nodes are"),
@@ -71,7 +77,7 @@ impl Instructions<'_> {
     }
 }
 
-fn shell_word(path: &Path) -> String {
+pub fn shell_word(path: &Path) -> String {
     let text = path.display().to_string();
     let is_plain = text.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c));
     if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }

@@ -21,6 +21,7 @@ use nix::{
 };
 use tokio::time::{sleep, timeout};
 
+use super::instructions::shell_word;
 use crate::util::rollback::Rollback;
 
 const LOCK_FILE: &str = "dev.lock";
@@ -46,7 +47,11 @@ pub fn lock(data_dir: &Path, rollback: &mut Rollback) -> Result<()> {
 }
 
 pub fn already_running(data_dir: &Path) -> anyhow::Error {
-    anyhow!("another cluster is running in {}: start a second one with `minik8s dev --name b`", data_dir.display())
+    anyhow!(
+        "this cluster is already running. To change its flags, first run `minik8s dev stop --data-dir {}`; to start a \
+         second cluster, give it a new --name",
+        shell_word(data_dir)
+    )
 }
 
 /// Returns the PID of the running cluster, which is 0 if it is outside this PID namespace.

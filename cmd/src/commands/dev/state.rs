@@ -1,6 +1,6 @@
 //! What a development cluster remembers between starts, and whether its data directory belongs to `dev`.
 
-use std::{fs, io::ErrorKind, path::Path};
+use std::{collections::BTreeSet, fs, io::ErrorKind, path::Path};
 
 use anyhow::{Context, Result};
 use netdata::{Cidr, Dual};
@@ -25,13 +25,25 @@ pub struct State {
     /// Kept while the registry is off, since image references contain it.
     pub registry_port: Option<u16>,
     pub has_registry: bool,
+    /// The names of the node flags of the last start. Their values are not remembered.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub node_flags: BTreeSet<String>,
 }
 
 impl State {
     pub fn new(data_dir: &Path, is_disposable: bool) -> State {
         let path = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
         let id = format!("{:08x}", netdata::names::fnv(path.as_os_str().as_encoded_bytes()) & 0xffff_ffff);
-        State { id, is_disposable, name: None, nodes: 1, subnets: None, registry_port: None, has_registry: false }
+        State {
+            id,
+            is_disposable,
+            name: None,
+            nodes: 1,
+            subnets: None,
+            registry_port: None,
+            has_registry: false,
+            node_flags: BTreeSet::new(),
+        }
     }
 
     /// Returns `None` unless `dev` is known to have run in `data_dir`.

@@ -8,6 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::CommandFactory;
+use doctor::IgnoredFile;
 
 use super::{
     config_file::{self, Setting},
@@ -18,7 +19,7 @@ use super::{
 use crate::{
     cli::{
         flags::{self, Cli, Command},
-        hide_secrets,
+        hide_secrets, k3s_files,
         parse::{self, DEFAULT_CONFIG},
     },
     commands::{agent, dev::state::State, server::join},
@@ -41,6 +42,7 @@ pub struct Plan {
     pub runs_node: bool,
     /// The `--join` URLs of an agent.
     pub servers: Vec<String>,
+    pub ignored_files: Vec<IgnoredFile>,
 }
 
 impl Plan {
@@ -53,6 +55,7 @@ impl Plan {
         let previous = Installation::load()?;
         let (role, args) = select_role(&flags.args, previous.as_ref())?;
         let (config, command) = configure(role, args, previous.is_none())?;
+        let ignored_files = k3s_files::ignored_by(&command);
         let Daemon { data_dir, storage_dir, runs_node, servers } = validate(command)?;
         if let Some(Installation { data_dir: old_dir, .. }) = &previous {
             ensure!(
@@ -64,7 +67,11 @@ impl Plan {
             );
         }
         let service = Service::detect().or(flags.dry_run.then_some(Service::Systemd)).with_context(|| {
-            format!("neither systemd nor OpenRC is running: have your supervisor run `minik8s {}`", role.command())
+            format!(
+                "neither systemd nor OpenRC is running, so nothing was installed. `install.sh --binary-only` installs \
+                 the binary alone: then run `sudo minik8s dev`, or have your supervisor run `minik8s {}`",
+                role.command()
+            )
         })?;
         let own_binary = std::env::current_exe().context("cannot find the minik8s binary")?;
         let is_new_dir = previous.as_ref().is_none_or(|previous| previous.data_dir != data_dir);
@@ -82,7 +89,17 @@ impl Plan {
         let files =
             [Some(config), environment_file()?, Some(service_file(&record, &dirs)?)].into_iter().flatten().collect();
         let copies_binary = !record.is_packaged && own_binary != Path::new(LOCAL_BINARY);
-        Ok(Plan { record, previous, files, copies_binary, allows_first_start, creates_data_dir, runs_node, servers })
+        Ok(Plan {
+            record,
+            previous,
+            files,
+            copies_binary,
+            allows_first_start,
+            creates_data_dir,
+            runs_node,
+            servers,
+            ignored_files,
+        })
     }
 }
 

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     files,
     service::{OPENRC_LOG, Service},
+    sudo_link,
 };
 use crate::{
     cli::{
@@ -107,6 +108,9 @@ impl Installation {
         if self.is_packaged {
             println!("to remove the package too, run:  sudo apt remove minik8s");
         } else {
+            if sudo_link::exists() {
+                files::remove(sudo_link::LINK)?;
+            }
             files::remove(LOCAL_BINARY)?;
             println!("removed {LOCAL_BINARY}");
         }

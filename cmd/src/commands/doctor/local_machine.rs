@@ -1,0 +1,28 @@
+//! Collects what this machine's files say about the cluster. What the user cannot read is left out.
+
+use std::path::Path;
+
+use doctor::{IgnoredFile, LocalMachine};
+
+use crate::{
+    cli::{
+        k3s_files,
+        parse::{self, DEFAULT_CONFIG},
+    },
+    commands::{dev, install::record::Installation},
+    util::admin_client::AdminClient,
+};
+
+pub fn collect(admin: &AdminClient, data_dir: &Path) -> LocalMachine {
+    LocalMachine {
+        dev_cluster: dev::stopped::find(admin, data_dir),
+        ignored_files: ignored_files(admin).unwrap_or_default(),
+    }
+}
+
+fn ignored_files(admin: &AdminClient) -> Option<Vec<IgnoredFile>> {
+    let service = Installation::load().ok()?.filter(|service| admin.is_cluster_of(&service.data_dir))?;
+    let path = Path::new(DEFAULT_CONFIG);
+    let command = parse::parse_config(service.role.command(), path, &input::read(path).ok()?).ok()?;
+    Some(k3s_files::ignored_by(&command))
+}
