@@ -113,6 +113,10 @@ cluster! {
     gateways: Gateway = Resource::new(GATEWAY_API, "Gateway"),
     http_routes: Route = Resource::new(GATEWAY_API, "HTTPRoute"),
     grpc_routes: Route = Resource::new(GATEWAY_API, "GRPCRoute"),
+    tls_routes: Route = Resource::new(GATEWAY_API, "TLSRoute"),
+    tcp_routes: Route = Resource::new(GATEWAY_API, "TCPRoute"),
+    udp_routes: Route = Resource::new(GATEWAY_API, "UDPRoute"),
+    listener_sets: Gateway = Resource::new(GATEWAY_API, "ListenerSet"),
     mutating_webhooks: WebhookConfiguration = Resource::new(ADMISSION, "MutatingWebhookConfiguration"),
     validating_webhooks: WebhookConfiguration = Resource::new(ADMISSION, "ValidatingWebhookConfiguration"),
     api_services: ApiService = Resource::new("apiregistration.k8s.io/v1", "APIService"),
@@ -141,7 +145,8 @@ impl Cluster {
     }
 
     pub(crate) fn routes(&self) -> impl Iterator<Item = &Route> {
-        self.http_routes.iter().chain(self.grpc_routes.iter())
+        let Cluster { http_routes, grpc_routes, tls_routes, tcp_routes, udp_routes, .. } = self;
+        [http_routes, grpc_routes, tls_routes, tcp_routes, udp_routes].into_iter().flat_map(Table::iter)
     }
 
     pub(crate) fn webhook_configurations(&self) -> impl Iterator<Item = &WebhookConfiguration> {

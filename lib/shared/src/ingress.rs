@@ -10,7 +10,10 @@ mod nginx_annotations;
 use std::{collections::BTreeSet, sync::Arc};
 
 use api::{
-    net::{gateway::Protocol, ingress_class},
+    net::{
+        gateway::{Listener, Protocol},
+        ingress_class,
+    },
     well_known::DEFAULT_CERTIFICATE_ANNOTATION,
 };
 use client::object;
@@ -46,11 +49,13 @@ pub fn is_ingress_port(port: u16) -> bool {
 }
 
 /// Returns whether a Gateway listener on the node addresses would break the Ingresses on its port.
-pub fn conflicts_with_ingresses(port: u16, protocol: Protocol, host: &str) -> bool {
+pub fn conflicts_with_ingresses(port: u16, listener: &Listener<'_>) -> bool {
+    let Some(protocol) = listener.protocol.filter(|_| !listener.is_udp()) else { return false };
+    // Without a hostname, such a listener would decide on the handshakes of all Ingresses.
+    let needs_hostname = protocol != Protocol::Https || listener.client_validation().is_some();
     match port {
         80 => protocol != Protocol::Http,
-        // Port 443 must speak TLS, and a TLS listener without a hostname would take all Ingress traffic.
-        443 => protocol == Protocol::Http || protocol != Protocol::Https && host.is_empty(),
+        443 => !protocol.is_secure() || needs_hostname && listener.host.is_empty(),
         _ => false,
     }
 }

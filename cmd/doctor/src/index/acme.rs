@@ -10,6 +10,7 @@ impl<'a> Index<'a> {
     pub fn acme_requester(&self, id: Id<'_>) -> Option<&'a dyn View> {
         let object: &'a dyn View = match id.kind {
             "Ingress" => self.cluster.ingresses.get(id.namespace, id.name)?,
+            "ListenerSet" => self.cluster.listener_sets.get(id.namespace, id.name)?,
             "Gateway" => self.cluster.gateways.get(id.namespace, id.name)?,
             _ => return None,
         };

@@ -25,6 +25,13 @@ pub struct RouteBackend<'a> {
 impl RouteBackend<'_> {
     /// Returns the port that gets the requests. As in ingress-nginx, an Ingress may name a target port's number.
     pub fn service_port<'s>(&self, service: &'s Service) -> Option<&'s ServicePort> {
+        if self.route.kind == "UDPRoute" {
+            return service
+                .spec
+                .ports
+                .iter()
+                .find(|port| port.protocol == "UDP" && self.port == Port::Number(port.port));
+        }
         let may_be_target = self.route.kind == "Ingress" && matches!(self.port, Port::Number(_));
         let by_target = || service.spec.ports.iter().find(|port| may_be_target && port.target() == self.port);
         service.port(&self.port).or_else(by_target)
@@ -70,10 +77,10 @@ impl<'a> Index<'a> {
         self.route_backends.get(&(service.namespace(), service.name())).map_or(&[], Vec::as_slice)
     }
 
-    /// Pairs Ingresses and Gateways with their TLS Secrets.
+    /// Pairs Ingresses, Gateways and ListenerSets with their TLS Secrets.
     pub fn tls_references(&self) -> impl Iterator<Item = (Id<'a>, Id<'a>)> {
         let of_ingresses = self.cluster.ingresses.live().map(|ingress| (ingress.id(), &ingress.spec.tls));
-        let of_gateways = self.cluster.gateways.live().flat_map(|gateway| {
+        let of_gateways = self.cluster.gateways.live().chain(self.cluster.listener_sets.live()).flat_map(|gateway| {
             gateway.spec.listeners.iter().map(|listener| (gateway.id(), &listener.tls.certificate_refs))
         });
         of_ingresses.chain(of_gateways).flat_map(|(user, secrets)| {

@@ -22,9 +22,10 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
                 format!("Services in namespace {namespace}: {}", services.names(namespace)),
             ),
             Some(service) if service.spec.r#type != "ExternalName" && backend.service_port(service).is_none() => {
+                let protocol = if backend.route.kind == "UDPRoute" { "UDP " } else { "" };
                 let ports = service.spec.ports.iter().map(|it| text::port(it.port, &it.name));
                 (
-                    format!("The backend Service {name:?} has no port {port}"),
+                    format!("The backend Service {name:?} has no {protocol}port {port}"),
                     format!("Its ports: {}", text::list(ports)),
                 )
             }

@@ -25,12 +25,17 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         }
     }
     let routes = index.cluster.routes().map(|route| (route.id(), &route.status));
-    for (id, status) in gateways.live().map(|gateway| (gateway.id(), &gateway.status)).chain(routes) {
+    let with_listeners = gateways.live().chain(index.cluster.listener_sets.live());
+    for (id, status) in with_listeners.map(|gateway| (gateway.id(), &gateway.status)).chain(routes) {
         let all = status.entries.iter().map(|entry| &entry.conditions).chain([&status.conditions]);
         let mut failed =
             all.flat_map(|it| ["Accepted", "ResolvedRefs", "Programmed"].map(|kind| it.if_false(kind))).flatten();
         let awaits_certificate = index.awaits_certificate(id);
-        let condition = failed.find(|it| it.reason != "Pending" && (it.r#type == "Accepted" || !awaits_certificate));
+        // A ListenerSet is not accepted until one of its listeners has a certificate.
+        let condition = failed.find(|it| {
+            let is_rejection = it.r#type == "Accepted" && it.reason != "ListenersNotValid";
+            it.reason != "Pending" && (is_rejection || !awaits_certificate)
+        });
         if let Some(condition) = condition.filter(|_| !diagnosis.is_explained(id)) {
             let cause = format!("The {}'s condition {} is False: {}", id.kind, condition.r#type, condition.reason);
             diagnosis.report(Problem::new(id, cause).evidence(&condition.message));

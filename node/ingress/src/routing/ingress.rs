@@ -310,6 +310,8 @@ impl IngressHost<'_> {
             connect_timeout: settings.connect_timeout,
             cookie: settings.cookie.clone().map(|cookie| Cookie { path: cookie.path.or(cookie_path), ..cookie }),
             is_ingress_backend: true,
+            is_udp: false,
+            client_certificate: None,
             infers_protocol: !is_for_nginx(self.served.ingress),
         };
         Some(Backend { weight: 1, to: Some(to), meter: self.meter(&service.name), ..Backend::default() })
