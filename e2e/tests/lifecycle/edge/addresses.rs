@@ -9,7 +9,7 @@ const SHARED_IP: &str = "10.77.0.205";
 #[test]
 fn later_claims_get_their_own_ports_and_addresses() -> Result<()> {
     let cluster =
-        Cluster::start_with_server_flags("addr", &["a"], &["--load-balancer-pool", "10.77.0.200-10.77.0.209"])?;
+        Cluster::start_with_server_flags("addr", &["a"], &["--load-balancer-pool", "10.77.0.201-10.77.0.209"])?;
     cluster.apply(&objects::gateway_crds())?;
     cluster.create(&objects::web_server("a"))?;
     ingress_keeps_its_port(&cluster)?;
@@ -59,7 +59,7 @@ fn gateways_share_a_port(cluster: &Cluster) -> Result<()> {
     let node = cluster.workers[0].host.address.to_string();
     for (name, requested, address) in [
         ("outside", json!([]), node.as_str()),
-        ("private", json!([]), "10.77.0.200"),
+        ("private", json!([]), "10.77.0.201"),
         ("pinned", json!([{"value": "10.77.0.209"}]), "10.77.0.209"),
     ] {
         let host = format!("{name}.test");
