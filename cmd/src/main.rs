@@ -39,8 +39,16 @@ fn main() -> ExitCode {
     // `minik8s shim` runs the container shim, which must stay small and single-threaded. Dispatch it before the Tokio
     // runtime and the logger are created.
     let mut args = std::env::args_os().skip(1);
-    if args.next().is_some_and(|arg| arg == "shim") {
+    let subcommand = args.next().unwrap_or_default();
+    if subcommand == "shim" {
         return node::shim::main(args);
+    }
+    if subcommand == node::ingress_proxy::SUBCOMMAND {
+        // The watches of the proxy fail whenever its agent stops. The agent reports an unreachable server itself.
+        start_logging("warn,client::watch=error");
+        let config = args.next().unwrap_or_default();
+        let result = block_on(async { Ok(node::ingress_proxy::main(&config).await?) });
+        return exit_code(result.map(|()| ExitCode::SUCCESS));
     }
     reset_sigchld();
     if let Some(program) = envtest::Program::from_command_line() {
@@ -178,7 +186,7 @@ fn parse_log_filter(filter: &str) -> (Targets, Option<ParseError>) {
     const DNS_SERVER: &str = "hickory_server";
     /// These warn about routine input, such as a client's TLS alert, a netlink attribute of a newer kernel, or a
     /// host without a time zone.
-    const NOISY_LIBRARIES: [&str; 5] = ["rustls", "netlink_", "sled", "jiff", "rustic_core"];
+    const NOISY_LIBRARIES: [&str; 6] = ["rustls", "netlink_", "sled", "jiff", "rustic_core", "hickory_proto"];
     let (targets, error) = match filter.parse::<Targets>() {
         Ok(targets) if targets.default_level() == Some(LevelFilter::INFO) && !filter.contains(DNS_SERVER) => {
             (targets.with_target(DNS_SERVER, LevelFilter::WARN), None)

@@ -64,8 +64,8 @@ LUA
 
 ticks() { for p in "$@"; do cpu_ticks "$p"; done | awk '{s+=$1} END{print s}'; }
 measure() { # whose, scheme, layout
-  local pids=$agent before result
-  [ "$1" = ours ] || pids=$(pgrep -P "$nginx")
+  local pids before result
+  if [ "$1" = ours ]; then pids=$(pgrep -P "$agent" -x minik8s-ingress); else pids=$(pgrep -P "$nginx"); fi
   before=$(ticks $pids)
   result=$(in_ns wrk -t1 -c"$connections" -d"$duration" -s "$dir/wrk.lua" "$2://$at:${ports[$1-$2]}" -- "$3" "$routes" | grep ^result)
   awk -v what="$1 $2-$3 n=$routes c=$connections" -v ticks=$(($(ticks $pids) - before)) -v hz="$(getconf CLK_TCK)" \

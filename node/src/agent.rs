@@ -17,7 +17,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use k8s_openapi::api::core::v1::{Node, Taint};
 use netdata::podnet::reservations::HeldClaim;
 use parking_lot::Mutex;
-use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::timeout};
+use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 use utils::with_causes;
 
 use crate::{
@@ -26,7 +26,7 @@ use crate::{
     events::Events,
     eviction::{self, EvictionManager, HostStats, NodeResources},
     host::shutdown::{self, NodeShutdown},
-    image, image_gc,
+    image, image_gc, ingress_proxy,
     network::{self, Network, NetworkState},
     paths::{self, Paths},
     plugins::{
@@ -60,9 +60,6 @@ use crate::{
     },
 };
 
-/// How long shutdown waits for in-flight ingress requests. Most finish sooner; some never do.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// A running node.
 pub struct Agent {
     runtime: Runtime,
@@ -75,10 +72,6 @@ pub struct Agent {
     /// The node IP of the second family in a dual-stack cluster; loopback while the host has none.
     secondary_ip: Option<IpAddr>,
     tasks: Mutex<JoinSet<()>>,
-    /// The ingress listeners, which stop last.
-    listeners: Mutex<JoinSet<()>>,
-    /// True once the listeners stop accepting connections.
-    closing: watch::Sender<bool>,
     servers: ApiServers,
     registration: watch::Receiver<RegistrationState>,
     shutdown: NodeShutdown,
@@ -108,6 +101,7 @@ impl Agent {
             paths::create_private_dir(&dir).map_err(Error::io("protect", &dir))?;
         }
         storage_path::prepare(&config)?;
+        source_address::ensure_address(&config).await?;
         let (node_ip, listener) = listen(&config, &servers).await?;
         if let Err(error) = node_id::record_address(&paths.agent_dir(), SocketAddr::new(node_ip, config.port)) {
             tracing::warn!(error = with_causes(&error), "failed to record the agent's address for `minik8s check`");
@@ -224,22 +218,24 @@ impl Agent {
         to
     }
 
-    /// Stops the agent. Pods keep running for the next agent to adopt, unless the host is shutting down.
+    /// Stops the agent. Pods and the ingress proxy keep running for the next agent, unless the host is shutting down.
     pub async fn stop(&self) {
-        if shutdown::is_host_shutting_down().await {
+        let is_host_shutting_down = shutdown::is_host_shutting_down().await;
+        if is_host_shutting_down {
             self.shutdown.terminate_pods().await;
         }
         abort_tasks(&self.tasks).await;
         if let Some(network) = self.network.current() {
             network.stop().await;
         }
-        self.close().await;
+        if is_host_shutting_down {
+            ingress::stop(&self.config.run_dir).await;
+        }
     }
 
     /// Stops the agent and removes all its processes, mounts, namespaces, interfaces and rules.
     pub async fn remove_all(&self) {
         abort_tasks(&self.tasks).await;
-        self.close().await;
         let network = async {
             match self.network.current() {
                 Some(network) => network.remove_all().await,
@@ -251,14 +247,6 @@ impl Agent {
         {
             tracing::error!("{leftover}");
         }
-    }
-
-    /// Closes the ingress listeners and briefly drains in-flight requests.
-    async fn close(&self) {
-        self.closing.send_replace(true);
-        let mut listeners = std::mem::take(&mut *self.listeners.lock());
-        let _ = timeout(DRAIN_TIMEOUT, async { while listeners.join_next().await.is_some() {} }).await;
-        listeners.shutdown().await;
     }
 }
 
@@ -299,6 +287,7 @@ impl Prepared {
         let defaults =
             eviction::default_reservations(&config.data_dir, preflight::has_joined(&config.data_dir), has_server)
                 .map_err(Error::io("record the default reservations in", &config.data_dir))?;
+        ingress_proxy::record_default_addresses(&config.data_dir)?;
         let resources = NodeResources::new(&config.eviction, &capacity, defaults).map_err(Error::Refused)?;
         let open_cache = |cache: &image::CacheSettings| {
             image::ImageCache::open(cache)
@@ -341,7 +330,7 @@ impl Components {
         let (client, name) = (self.joined.renewal.client.clone(), self.config.node_name.clone());
         let (recorder, recorder_task) = Recorder::new(client.clone(), Some(name.clone()));
         let (network, network_signals) = Network::new(self.settings.network_mode());
-        let context = Arc::new(self.context(&network, Events::new(recorder.clone())));
+        let context = Arc::new(self.context(&network, Events::new(recorder)));
         context.events.node(&name, EventNote::normal("Starting", "Starting kubelet."));
         let registration = watch::Sender::new(RegistrationState::Unregistered);
         let local_volumes = Arc::new(crate::volumes::backup::capture::NodeVolumes {
@@ -362,28 +351,14 @@ impl Components {
             network: network.clone(),
             start_metrics: Arc::clone(&context.start_metrics),
             volumes: Arc::clone(&context.volume_stats),
-            ingress: Arc::default(),
+            run_dir: self.config.run_dir.clone(),
             readings: Arc::default(),
             usage_history: Arc::default(),
         };
-        let (closing, events) = (watch::Sender::new(false), context.events.clone());
-        let ingress = ingress::Settings {
-            client: client.clone(),
-            own_node: own_node_cache(&client, &name),
-            record_event: Box::new(move |note| events.node(&name, note)),
-            recorder,
-            cluster_dns: context.dns.server,
-            cluster_domain: context.dns.domain.clone(),
-            node_ips: self.properties.ips,
-            dir: self.paths.agent_dir(),
-            trusted_proxies: self.config.trusted_proxies.clone(),
-            has_access_log: self.config.access_log_enabled,
-            metrics: Arc::clone(&kubelet_state.ingress),
-            closing: closing.subscribe(),
-        };
-        let (mut tasks, mut listeners) = (JoinSet::new(), JoinSet::new());
+        let mut tasks = JoinSet::new();
         self.spawn_loops(&context, &kubelet_state, network_signals.ready.subscribe(), registration.clone(), &mut tasks);
-        listeners.spawn(supervise(&client, "loop/ingress", ingress::STALL_TIMEOUT, Arc::new(ingress), ingress::run));
+        let proxy = Arc::new(self.ingress_supervisor(&context));
+        tasks.spawn(supervise(&client, ingress::COMPONENT, ingress::STALL_TIMEOUT, proxy, ingress::Supervisor::run));
         tasks.spawn(recorder_task.boxed());
         let certificate = self.joined.renewal.serving_config.subscribe();
         tasks.spawn(server::run(listener, self.joined.servers.clone(), certificate, kubelet_state).boxed());
@@ -403,13 +378,30 @@ impl Components {
             node_ip,
             secondary_ip: secondary_family.map(|family| properties.ips.get(family).unwrap_or(family.loopback())),
             tasks: Mutex::new(tasks),
-            listeners: Mutex::new(listeners),
-            closing,
             servers,
             registration: registration.subscribe(),
             shutdown: context.shutdown.clone(),
             _locks: locks,
         }
+    }
+
+    fn ingress_supervisor(&self, context: &Context) -> ingress::Supervisor {
+        let config = ingress::Config {
+            node_name: self.config.node_name.clone(),
+            node_ips: self.properties.ips,
+            addresses: ingress_proxy::addresses(&self.config),
+            cluster_cidr: self.settings.cluster_cidr,
+            cluster_dns: context.dns.server,
+            cluster_domain: context.dns.domain.clone(),
+            data_dir: self.config.data_dir.clone(),
+            run_dir: self.config.run_dir.clone(),
+            state_dir: self.paths.agent_dir(),
+            // The `uninstall` of earlier releases empties this cgroup too.
+            cgroup: self.runtime.shim_cgroup(),
+            trusted_proxies: self.config.trusted_proxies.clone(),
+            has_access_log: self.config.access_log_enabled,
+        };
+        ingress::Supervisor { client: context.client.clone(), program: self.runtime.shim_program(), config }
     }
 
     /// Builds the context shared by all pod workers.

@@ -11,6 +11,7 @@
 //! - [`backend`], [`network`], [`context`]: the runtime and network traits, and state shared by workers
 //! - [`image`], [`image_gc`]: pulling, storing and collecting images
 //! - [`runtime`], [`shim`], `protocol`: containers, the per-pod process that outlives the agent, and their protocol
+//! - [`ingress_proxy`]: the entry point of the ingress process, which outlives the agent too
 //! - [`host`], [`paths`], [`util`]: kernel interfaces, the directory layout and helpers
 //! - [`inspect`]: pods and logs for `minik8s ps` and `minik8s logs`
 //! - [`hollow`]: simulated nodes for scale tests
@@ -49,6 +50,7 @@ pub mod image_gc;
 
 pub mod backend;
 pub mod context;
+pub mod ingress_proxy;
 pub mod network;
 
 pub mod image;

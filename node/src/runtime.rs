@@ -162,6 +162,15 @@ impl Runtime {
         &self.inner.config.handlers
     }
 
+    /// Returns a path to the binary of shims, which is valid while the runtime exists.
+    pub(crate) fn shim_program(&self) -> PathBuf {
+        self.inner.shim.path()
+    }
+
+    pub(crate) fn shim_cgroup(&self) -> String {
+        self.inner.cgroups.shims()
+    }
+
     /// Exits of containers and losses of shims, pushed as they happen.
     pub fn events(&self) -> broadcast::Receiver<RuntimeEvent> {
         self.inner.events.subscribe()

@@ -91,7 +91,8 @@ pub struct KubeletState {
     pub volumes: Arc<VolumeStats>,
     pub local_volumes: Arc<volumes::backup::capture::NodeVolumes>,
     pub start_metrics: Arc<StartMetrics>,
-    pub ingress: Arc<ingress::IngressMetrics>,
+    /// Has the socket of the ingress proxy.
+    pub run_dir: std::path::PathBuf,
     /// Earlier usage readings, from which `/stats/summary` computes rates.
     pub readings: Arc<Mutex<Readings>>,
     pub usage_history: Arc<Mutex<UsageHistory>>,
@@ -228,12 +229,12 @@ async fn metrics(State(kubelet): State<KubeletState>) -> Response {
     stats::node(&mut page, kubelet.tokens.node(), &pods);
     stats::volumes(&mut page, &kubelet.volumes.claims(&pods));
     kubelet.start_metrics.write(&mut page);
-    kubelet.ingress.write(&mut page);
+    let ingress_metrics = ingress::metrics(&kubelet.run_dir).await;
     let network_metrics = match kubelet.network.current() {
         Some(network) => network.metrics().await,
         None => String::new(),
     };
-    metrics_response(page.into_text() + &network_metrics)
+    metrics_response(page.into_text() + &ingress_metrics + &network_metrics)
 }
 
 fn metrics_response(text: String) -> Response {

@@ -120,7 +120,8 @@ impl InstalledNode {
     }
 }
 
-/// Removes the node's pods, volumes, network and cgroups, in that order. Continues after failures and returns them all.
+/// Removes the node's ingress proxy, pods, volumes, network and cgroups, in that order. Continues after failures and
+/// returns them all.
 pub async fn remove_node_state(
     runtime: &Runtime,
     data_dir: &Path,
@@ -128,7 +129,8 @@ pub async fn remove_node_state(
     network: impl Future<Output = netdata::Result<()>>,
 ) -> Vec<String> {
     let (paths, mut failures) = (Paths::new(data_dir), Vec::new());
-    // First, because CNI DEL needs the pods' namespaces.
+    ingress::stop(run_dir).await;
+    // Before the pods, because CNI DEL needs their namespaces.
     if let Err(error) = Attachments::new(data_dir).del_all().await {
         failures.push(format!("failed to delete CNI attachments: {}", with_causes(&error)));
     }

@@ -265,6 +265,7 @@ pub fn config(data_dir: PathBuf, flags: flags::Node) -> Result<node::Config> {
         pod_manifests: flags.pod_manifest_path,
         log_rotation: flags.storage.log_rotation(),
         local_storage_path: flags.storage.default_local_storage_path,
+        ingress_addresses: flags.ingress.ingress_addresses,
         trusted_proxies: flags.ingress.ingress_trusted_proxies,
         access_log_enabled: flags.ingress.ingress_access_log,
         network: flags.pod_network.into(),

@@ -32,8 +32,13 @@ fn agent_serves_last_known_state_until_the_server_returns() -> Result<()> {
     let mode = fs::metadata(cluster.path(INGRESS_STATE))?.permissions().mode() & 0o777;
     ensure!(mode == 0o600, "the file with TLS keys has mode {mode:o}");
 
-    // A reboot leaves no rules, no routes and no run directory. The node has no pods.
+    // A reboot leaves no proxy, no rules, no routes and no run directory. The node has no pods.
     cluster.kill_agent(0)?;
+    cluster.wait("the exit of the ingress proxy", seconds(30), || {
+        let pids = cluster.ingress_pids(0)?;
+        pids.iter().try_for_each(|pid| e2e::host::sh(&format!("kill {pid}")))?;
+        Ok(pids.is_empty().then_some(()))
+    })?;
     cluster.workers[0].host.sh("nft flush ruleset && ip route flush root 10.244.0.0/16")?;
     fs::remove_dir_all(cluster.path("a-run/network"))?;
     cluster.start_agent(0)?;

@@ -111,7 +111,8 @@ impl Observer {
         let mut observed = ObservedState { answers: self.send(admin, &self.probes)?, ..ObservedState::default() };
         for (index, worker) in cluster.workers.iter().enumerate() {
             observed.answers.extend(run_in_pod(cluster, &worker.node, &self.commands[index], marker_name));
-            observed.agent_memory.insert(worker.node.clone(), anonymous_memory(cluster.agent_pid(index)?)?);
+            let ingress: u64 = cluster.ingress_pids(index)?.into_iter().flat_map(anonymous_memory).sum();
+            observed.agent_memory.insert(worker.node.clone(), anonymous_memory(cluster.agent_pid(index)?)? + ingress);
         }
         observed.objects = self.objects(admin)?;
         Ok(observed)

@@ -54,6 +54,11 @@ impl Client {
         Client { transport: Arc::new(transport), informers: Arc::default(), watchdog: Watchdog::default() }
     }
 
+    /// Returns the transport, to forward the requests of another client.
+    pub fn transport(&self) -> &dyn Transport {
+        &*self.transport
+    }
+
     /// Makes the client's informers register their heartbeats with `watchdog`.
     pub fn with_watchdog(self, watchdog: &Watchdog) -> Client {
         Client { watchdog: watchdog.clone(), ..self }

@@ -1,5 +1,6 @@
 //! The built-in Ingress controller and Gateway API data plane: an HTTP and TLS reverse proxy on every node.
 //!
+//! - `process`: the proxy's process, which outlives the agent and hands its ports to its successor.
 //! - `listener`: the node's listening ports, TLS termination and SNI.
 //! - `routing`: compiles Ingresses, Gateways and annotations into a route table.
 //! - `loader`: reads the Secrets and CA bundles that the table references.
@@ -8,49 +9,58 @@
 //! - `upstream`: endpoint selection, connection pools and HTTP/1.1 to backends.
 //! - `telemetry`: the access log, events and metrics.
 //!
-//! No port is opened until an Ingress or Gateway needs it, and the Gateway API is watched only if there are Gateways.
+//! No process runs until an Ingress or Gateway needs it, and the Gateway API is watched only if there are Gateways.
 
 mod access;
 mod error;
 mod listener;
 mod loader;
+mod process;
 mod proxy;
 mod routing;
 mod telemetry;
 mod upstream;
 
 use std::{
+    collections::BTreeSet,
     future::pending,
-    io,
-    net::{IpAddr, SocketAddr},
-    path::PathBuf,
+    net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use api::net::gateway::{GatewayGraph, Objects};
 use client::{
-    Cache, Cached, Client, Heartbeat, Subscription,
+    Cache, Cached, Client, Heartbeat, ListParams, Subscription,
     events::{EventNote, Recorder},
     watchdog::{CONTROLLER_STALL_TIMEOUT, HEARTBEAT_INTERVAL},
 };
-use futures_util::future::BoxFuture;
 use k8s_openapi::api::{
     core::v1::{Namespace, Node, ObjectReference},
     networking::v1::{Ingress, IngressClass},
 };
-use netdata::{Cidr, Dual, last_known::SERVER_GRACE};
+use netdata::last_known::SERVER_GRACE;
 use tokio::{
     sync::watch,
     time::{interval, sleep, timeout},
 };
 
-pub use telemetry::metrics::IngressMetrics;
+pub use listener::addresses::AddressSelector;
+pub use process::{
+    COMPONENT, Config,
+    control::{metrics, stop},
+    run,
+    supervisor::{SUBCOMMAND, Supervisor},
+};
 
 use crate::routing::{gateway, last_known};
-use listener::{PortListeners, closed};
+use listener::{
+    addresses::{OtherAddresses, WEB_PORTS},
+    ports::{ListenAddress, PortListeners},
+};
 use loader::{Loader, Progress};
-use proxy::{ProxyState, client_address::TrustedProxies};
+use process::control::{self, Control};
+use proxy::ProxyState;
 use routing::{Sources, last_known::LastKnown, patterns::Patterns, table::RouteTable};
 use shared::{
     gateway::{GatewayCache, served_resources},
@@ -58,11 +68,9 @@ use shared::{
     views::service::Service,
 };
 use telemetry::{
-    access_log::AccessLog,
     events::{Reported, is_reporter},
     taken_ports,
 };
-use upstream::external_name::ExternalNames;
 
 pub const STALL_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;
 
@@ -73,69 +81,54 @@ const DEBOUNCE: Duration = Duration::from_millis(50);
 /// other nodes may do better.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a predecessor keeps the ports while this process waits for each of a server, the Gateways and the Secrets.
+/// The predecessor's state is at least as new as the saved one.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// How long a new table's ports stay closed while its Secrets load. Its routes are used at once.
 const LOAD_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Batches the events and saves that follow from loading many Secrets.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-pub struct Settings {
-    pub client: Client,
+struct Settings<'a> {
+    config: &'a Config,
+    client: &'a Client,
+    control: &'a Control,
     /// A cache of only this node.
-    pub own_node: Arc<Cache<Node>>,
-    /// Records a Node event.
-    pub record_event: Box<dyn Fn(EventNote) + Send + Sync>,
-    /// Records events on Ingresses.
-    pub recorder: Recorder,
-    /// Resolves the names of ExternalName backends.
-    pub cluster_dns: IpAddr,
-    pub cluster_domain: String,
-    /// The addresses to listen on.
-    pub node_ips: Dual<IpAddr>,
-    /// The directory in which the last known routes and the listening addresses are saved for the next start.
-    pub dir: PathBuf,
-    /// Proxies whose forwarded headers and PROXY protocol headers are trusted.
-    pub trusted_proxies: Vec<Cidr>,
-    /// Whether to log requests to stdout.
-    pub has_access_log: bool,
-    pub metrics: Arc<IngressMetrics>,
-    /// Set to true to start a graceful shutdown.
-    pub closing: watch::Receiver<bool>,
+    own_node: Arc<Cache<Node>>,
+    recorder: Recorder,
+    /// Whether another process had the ports when this one started.
+    has_predecessor: bool,
 }
 
-/// Serves until shutdown, then drains in-flight requests.
-///
-/// Not an `async fn`, whose code the calling crate would compile again after each of its changes.
-pub fn run(settings: Arc<Settings>, heartbeat: Arc<Heartbeat>) -> BoxFuture<'static, ()> {
-    Box::pin(serve_and_close(settings, heartbeat))
-}
-
-async fn serve_and_close(settings: Arc<Settings>, heartbeat: Arc<Heartbeat>) {
-    let (proxies, metrics) = (TrustedProxies(settings.trusted_proxies.clone()), Arc::clone(&settings.metrics));
-    let log = settings.has_access_log.then(|| AccessLog::new(io::stdout(), &metrics));
-    let log =
-        log.and_then(|log| log.inspect_err(|error| tracing::error!(%error, "failed to start the access log")).ok());
-    let mut proxy = ProxyState { trusted_proxies: proxies, metrics, log, ..ProxyState::new(&settings.client) };
-    proxy.backends.external_names = ExternalNames::new(
-        settings.cluster_dns,
-        settings.cluster_domain.clone(),
-        settings.node_ips.iter().collect(),
-        settings.client.cache(),
-    );
-    let proxy = Arc::new(proxy);
-    let mut listeners = PortListeners::new(Arc::clone(&proxy), settings.dir.clone());
-    let mut closing = settings.closing.clone();
-    let last_known = LastKnown::new(&settings.dir);
+/// Keeps the routes and ports current. Once this is dropped, they stay as they are.
+async fn follow_routes(
+    config: &Config,
+    client: &Client,
+    control: &Control,
+    heartbeat: &Heartbeat,
+    proxy: &ProxyState,
+    last_known: &LastKnown,
+    listeners: &mut PortListeners,
+) {
+    let (recorder, write_events) = Recorder::new(client.clone(), Some(config.node_name.clone()));
+    let own_node = own_node_cache(client, config);
+    let has_predecessor = control::is_served(&config.run_dir).await;
+    let settings = Settings { config, client, control, own_node, recorder, has_predecessor };
     let (tables, table_updates) = watch::channel(Arc::default());
     let (progress_updates, progress) = watch::channel(Progress::default());
     let loader = LoaderHandle { tables, progress };
     tokio::select! {
-        () = serve(&settings, &heartbeat, &proxy, loader, &last_known, &mut listeners) => {}
-        () = Loader::new(&settings.client, &proxy).run(table_updates, progress_updates) => {}
+        () = serve(&settings, heartbeat, proxy, loader, last_known, listeners) => {}
+        () = Loader::new(client, proxy).run(table_updates, progress_updates) => {}
         () = last_known.run() => {}
-        () = closed(&mut closing) => {}
+        () = write_events => {}
     }
-    tokio::join!(listeners.close(), last_known.flush());
+}
+
+fn own_node_cache(client: &Client, config: &Config) -> Arc<Cache<Node>> {
+    client.cache_with_selectors(ListParams::fields(format!("metadata.name={}", config.node_name)))
 }
 
 /// The channels to and from the [`Loader`].
@@ -146,24 +139,18 @@ struct LoaderHandle {
 
 /// Serves until dropped.
 async fn serve(
-    settings: &Settings,
+    settings: &Settings<'_>,
     heartbeat: &Heartbeat,
     proxy: &ProxyState,
     mut loader: LoaderHandle,
     last_known: &LastKnown,
     listeners: &mut PortListeners,
 ) {
-    let client = &settings.client;
+    let client = settings.client;
     let (ingresses, services): (Arc<Cache<Ingress>>, Arc<Cache<Service>>) = (client.cache(), client.cache());
     let (namespaces, classes): (Arc<Cache<Namespace>>, Arc<Cache<IngressClass>>) = (client.cache(), client.cache());
-    let mut changes = Changes {
-        ingresses: ingresses.subscribe(),
-        services: services.subscribe(),
-        namespaces: namespaces.subscribe(),
-        classes: classes.subscribe(),
-        own_node: settings.own_node.subscribe(),
-    };
-    listeners.rebind().await;
+    let mut changes = Changes::subscribe(client, &settings.own_node);
+    listeners.rebind();
     let mut gateway_watch = GatewayWatch::default();
     let synced = async { tokio::join!(ingresses.synced(), proxy.backends.synced(), namespaces.synced()) };
     let until_synced = async {
@@ -177,12 +164,18 @@ async fn serve(
     // Bound the wait, because servers of earlier minik8s releases do not let nodes list IngressClasses. Until they are
     // upgraded, Ingresses that need a custom IngressClass are not served.
     let _ = heartbeat.while_waiting(timeout(SYNC_TIMEOUT, classes.synced())).await;
+    let is_predecessor_serving = settings.has_predecessor && listeners.sockets().is_empty();
+    if is_predecessor_serving && !gateway_services(&services).is_empty() {
+        // Taking over without the Gateways would close their ports.
+        let _ = heartbeat.while_waiting(timeout(TAKEOVER_TIMEOUT, gateway_watch.sync(client))).await;
+    }
     let mut reported = Reported::default();
     let mut patterns = Patterns::default();
     let mut ticker = interval(HEARTBEAT_INTERVAL);
     let mut is_periodic = true;
-    // After a restart, clients wait in the backlog, which is better than a fallback certificate.
-    let mut load_timeout = SYNC_TIMEOUT;
+    // At first, clients reach the predecessor or wait in the backlog, which is better than a fallback certificate.
+    let mut load_timeout = if is_predecessor_serving { TAKEOVER_TIMEOUT } else { SYNC_TIMEOUT };
+    let mut addresses = OtherAddresses::watch(settings.config);
     loop {
         heartbeat.beat();
         changes.skip();
@@ -206,10 +199,11 @@ async fn serve(
         let loaded = loader.progress.wait_for(|progress| Arc::ptr_eq(&progress.table, &table));
         drop(timeout(load_timeout, loaded).await);
         load_timeout = LOAD_TIMEOUT;
-        listen(settings, listeners, &table).await;
+        heartbeat.beat();
+        listen(settings, proxy, listeners, &mut addresses);
         let node = settings.own_node.list().pop();
         if let Some(node) = &node {
-            let ports = listeners.taken_ports();
+            let ports = listeners.taken_ports(settings.config.node_ips);
             taken_ports::annotate(client, node, &ports).await;
         }
         if is_periodic {
@@ -239,6 +233,7 @@ async fn serve(
                 _ = ticker.tick() => break true,
                 () = changes.next() => break false,
                 () = gateway_watch.changed() => break false,
+                () = addresses.changed() => break false,
                 Ok(()) = loaded_more => {}
             }
         };
@@ -249,32 +244,43 @@ async fn serve(
 }
 
 /// Records events on their objects, or on the Node if they have none.
-fn record_events(settings: &Settings, events: Vec<(Option<ObjectReference>, EventNote)>) {
+fn record_events(settings: &Settings<'_>, events: Vec<(Option<ObjectReference>, EventNote)>) {
     for (involved, note) in events {
         if let Some(object) = involved {
             settings.recorder.record("ingress", object, note);
         } else {
             tracing::warn!(reason = note.reason, "{}", note.message);
-            (settings.record_event)(note);
+            record_node_event(settings, note);
         }
     }
 }
 
+fn record_node_event(settings: &Settings<'_>, note: EventNote) {
+    let name = Some(settings.config.node_name.clone());
+    // `kubectl describe node` expects the node's name as the UID.
+    let node = ObjectReference { kind: Some("Node".to_owned()), uid: name.clone(), name, ..ObjectReference::default() };
+    settings.recorder.record("kubelet", node, note);
+}
+
 /// Serves the saved state if no API server answers soon. Runs until dropped.
 async fn serve_last_known(
-    settings: &Settings,
+    settings: &Settings<'_>,
     proxy: &ProxyState,
     last_known: &LastKnown,
     listeners: &mut PortListeners,
     gateway_watch: &mut GatewayWatch,
 ) {
     let services: Arc<Cache<Service>> = settings.client.cache();
-    sleep(SERVER_GRACE).await;
+    sleep(if settings.has_predecessor { TAKEOVER_TIMEOUT } else { SERVER_GRACE }).await;
     let Some(state) = last_known.load().await else {
         sleep(SYNC_TIMEOUT.saturating_sub(SERVER_GRACE)).await;
         listeners.close_rebound();
         return pending().await;
     };
+    let Config { data_dir, run_dir, node_name, cluster_cidr, .. } = settings.config;
+    let network =
+        netdata::last_known::LastKnown::new(settings.client, &data_dir.join("network"), &run_dir.join("network"));
+    network.restore(node_name, *cluster_cidr).await;
     if timeout(SYNC_TIMEOUT, services.usable()).await.is_err() {
         listeners.close_rebound();
         services.usable().await;
@@ -297,8 +303,11 @@ async fn serve_last_known(
         tracing::warn!("no server has answered yet; serving the last known Ingresses and Gateways");
     }
     proxy.set_table(&table);
-    listen(settings, listeners, &table).await;
-    pending().await
+    let mut addresses = OtherAddresses::watch(settings.config);
+    loop {
+        listen(settings, proxy, listeners, &mut addresses);
+        let _ = timeout(HEARTBEAT_INTERVAL, addresses.changed()).await;
+    }
 }
 
 /// Returns the Services that Gateways own.
@@ -308,13 +317,23 @@ fn gateway_services(services: &Cache<Service>) -> gateway::GatewayServices {
     services.list().into_iter().filter_map(|service| Some((key(&service)?, service))).collect()
 }
 
-/// Listens on the ports of a table.
-async fn listen(settings: &Settings, listeners: &mut PortListeners, table: &RouteTable) {
-    let ports = table.ports.keys().copied();
-    let addresses = ports.flat_map(|port| settings.node_ips.iter().map(move |ip| SocketAddr::new(ip, port)));
-    for address in listeners.open(&addresses.collect()).await {
+/// Listens on the ports of the proxy's table. The first call takes them over from the predecessor.
+fn listen(settings: &Settings<'_>, proxy: &ProxyState, listeners: &mut PortListeners, others: &mut OtherAddresses<'_>) {
+    let table = proxy.table();
+    let mut addresses = BTreeSet::new();
+    for ip in settings.config.node_ips.iter() {
+        addresses.extend(table.ports.keys().map(|port| ListenAddress::Tcp(SocketAddr::new(ip, *port))));
+        addresses.extend(table.udp_ports.keys().map(|port| ListenAddress::Udp(SocketAddr::new(ip, *port))));
+    }
+    let other_ips = others.refresh();
+    for port in WEB_PORTS.into_iter().filter(|port| table.ports.contains_key(port)) {
+        addresses.extend(other_ips.iter().map(|ip| ListenAddress::Tcp(SocketAddr::new(*ip, port))));
+    }
+    proxy.backends.external_names.set_other_ips(other_ips.iter().copied().collect());
+    listeners.inherit(settings.control.take_over());
+    for address in listeners.open(&addresses) {
         let message = format!("cannot serve Ingresses and Gateways on {address}: another process is using that port");
-        (settings.record_event)(EventNote::warning("PortTaken", message));
+        record_node_event(settings, EventNote::warning("PortTaken", message));
     }
 }
 
@@ -328,6 +347,16 @@ struct Changes {
 }
 
 impl Changes {
+    fn subscribe(client: &Client, own_node: &Cache<Node>) -> Changes {
+        Changes {
+            ingresses: client.cache().subscribe(),
+            services: client.cache().subscribe(),
+            namespaces: client.cache().subscribe(),
+            classes: client.cache().subscribe(),
+            own_node: own_node.subscribe(),
+        }
+    }
+
     async fn next(&mut self) {
         tokio::select! {
             () = changed(&mut self.ingresses, |_| true) => {}
@@ -368,6 +397,18 @@ struct GatewayWatch {
 }
 
 impl GatewayWatch {
+    /// Retries until the objects are known.
+    async fn sync(&mut self, client: &Client) {
+        let mut backoff = utils::Backoff::new(DEBOUNCE, SYNC_TIMEOUT);
+        loop {
+            self.refresh(client, true, false).await;
+            if self.objects.is_some() {
+                return;
+            }
+            backoff.sleep().await;
+        }
+    }
+
     async fn refresh(&mut self, client: &Client, has_gateways: bool, is_periodic: bool) {
         if !has_gateways {
             *self = GatewayWatch::default();

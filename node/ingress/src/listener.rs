@@ -1,27 +1,31 @@
 //! Listens on the node's ingress ports and accepts HTTP, TLS and passthrough connections.
 
+pub mod addresses;
 #[cfg(test)]
 mod annotation_tests;
+#[cfg(test)]
+mod gateway_tests;
+pub mod ports;
 pub mod request_target;
 pub mod sni;
+mod stream;
+pub mod udp;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
     convert::Infallible,
-    fs,
     io::{self, ErrorKind},
-    net::{IpAddr, SocketAddr},
-    path::PathBuf,
+    net::IpAddr,
     pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use api::net::gateway::Protocol;
-use futures_util::{FutureExt, StreamExt, TryFutureExt, stream::FuturesUnordered};
+use futures_util::{StreamExt, TryFutureExt, stream::FuturesUnordered};
+use http::{HeaderValue, StatusCode, Version, header};
 use hyper::service::service_fn;
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
@@ -34,14 +38,13 @@ use rustls::{
 };
 use shared::connection_limits::accept;
 use tokio::{
-    io::{AsyncReadExt, copy_bidirectional},
+    io::AsyncReadExt,
     net::{TcpListener, TcpStream},
     sync::watch,
     task::JoinSet,
-    time::timeout,
+    time::{sleep, timeout},
 };
 use tokio_rustls::TlsAcceptor;
-use utils::AtomicFile;
 
 use self::{
     request_target::{EscapingStream, RawQueries},
@@ -49,14 +52,13 @@ use self::{
 };
 use crate::{
     access::{
-        client_certificate::{CertificateRequest, ClientCa, PeerCertificate},
+        client_certificate::{CertificateRequest, PeerCertificate},
         slots::{Slot, Slots},
     },
-    proxy::{CONNECT_ATTEMPTS, Downstream, ProxyState, client_address::ProxyHeader, handle_request},
-    routing::table::{PortRoutes, Rule, normalize_host, pick_backend},
+    proxy::{Downstream, ProxyState, client_address::ProxyHeader, handle_request},
+    routing::table::{PortRoutes, normalize_host},
     upstream::{
-        endpoints::SelectedEndpoint,
-        pool::{READ_AHEAD_BYTES, Stream, connect, enable_keepalive},
+        pool::{READ_AHEAD_BYTES, Stream},
         tcp::ProxyStream,
         workers::WorkerPool,
     },
@@ -76,143 +78,25 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const IDLE_HEADER_TIMEOUTS: u32 = 10;
 /// Per HTTP/2 connection. Each stream may buffer a limited amount of unread response.
 const MAX_H2_STREAMS: u32 = 100;
-/// The file that lists the last listening addresses. Its name is kept for existing data directories.
-const ADDRESSES_FILE: &str = "doors";
+/// How often a draining port checks whether its upgraded connections have ended.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-pub struct PortListeners {
-    proxy: Arc<ProxyState>,
-    workers: Arc<WorkerPool>,
-    /// The accept loop of each address, which owns its connections.
-    accept_loops: BTreeMap<SocketAddr, JoinSet<()>>,
-    /// Addresses in use by another process.
-    in_use: BTreeSet<SocketAddr>,
-    /// Sockets rebound at startup that do not accept yet.
-    rebound: BTreeMap<SocketAddr, TcpListener>,
-    /// The directory of the address file.
-    dir: PathBuf,
-    /// The current content of the address file.
-    saved_addresses_text: String,
-    /// True during shutdown. Every listener and connection holds a receiver.
-    closing: watch::Sender<bool>,
+/// A process only moves forward through these.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    Serving,
+    /// A successor accepts the new connections. Open ones end without failing a request.
+    Draining,
+    /// Idle connections are closed at once.
+    Closing,
 }
 
-impl PortListeners {
-    pub fn new(proxy: Arc<ProxyState>, dir: PathBuf) -> PortListeners {
-        let (accept_loops, in_use, rebound) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
-        let (workers, closing) = (Arc::new(WorkerPool::new()), watch::Sender::new(false));
-        PortListeners {
-            proxy,
-            workers,
-            accept_loops,
-            in_use,
-            rebound,
-            dir,
-            saved_addresses_text: String::new(),
-            closing,
-        }
-    }
-
-    /// Rebinds the ports from before a restart, so that clients wait in the backlog, instead of being refused, until
-    /// the routes are known.
-    pub async fn rebind(&mut self) {
-        self.saved_addresses_text = fs::read_to_string(self.dir.join(ADDRESSES_FILE)).unwrap_or_default();
-        let saved_addresses: Vec<SocketAddr> =
-            self.saved_addresses_text.lines().filter_map(|line| line.parse().ok()).collect();
-        for address in saved_addresses {
-            // A conflict is reported later, if the port is still needed.
-            if let Ok(listener) = TcpListener::bind(address).await {
-                self.rebound.insert(address, listener);
-            }
-        }
-    }
-
-    /// Closes the rebound sockets, refusing waiting clients.
-    pub fn close_rebound(&mut self) {
-        self.rebound.clear();
-    }
-
-    /// Listens on exactly these addresses. Returns those newly found to be in use.
-    pub async fn open(&mut self, addresses: &BTreeSet<SocketAddr>) -> Vec<SocketAddr> {
-        let mut newly_in_use = Vec::new();
-        self.accept_loops.retain(|address, _| addresses.contains(address));
-        self.in_use.retain(|address| addresses.contains(address));
-        for address in addresses {
-            if self.accept_loops.contains_key(address) {
-                continue;
-            }
-            let listener = match self.rebound.remove(address) {
-                Some(listener) => Ok(listener),
-                None => TcpListener::bind(address).await,
-            };
-            match listener {
-                Ok(listener) => {
-                    if let Err(error) = enable_keepalive(&listener) {
-                        tracing::warn!(%address, %error, "failed to enable TCP keepalive; connections of vanished clients will stay open");
-                    }
-                    tracing::info!(%address, "serving Ingresses and Gateways");
-                    let mut tasks = JoinSet::new();
-                    tasks.spawn(serve(listener, Arc::new(self.port_state(address.port()))).boxed());
-                    self.accept_loops.insert(*address, tasks);
-                    self.in_use.remove(address);
-                }
-                // The machine lacks the node's second address. The port is not taken, and is served on the first.
-                Err(error) if error.kind() == ErrorKind::AddrNotAvailable => {
-                    tracing::debug!(%address, %error, "failed to listen for Ingresses and Gateways; retrying");
-                    self.in_use.remove(address);
-                }
-                // Log once: the other process may be the intended ingress controller.
-                Err(error) if self.in_use.insert(*address) => {
-                    tracing::warn!(%address, %error, "failed to listen for Ingresses and Gateways; another process may be using the port");
-                    newly_in_use.push(*address);
-                }
-                Err(_) => {}
-            }
-        }
-        self.rebound.clear();
-        let open: String = self.accept_loops.keys().map(|address| format!("{address}\n")).collect();
-        if open != self.saved_addresses_text {
-            // Write atomically. No fsync is needed, since no client waits through a power loss.
-            let file = self.dir.join(ADDRESSES_FILE);
-            if let Err(error) = AtomicFile::new(&file).mode(0o644).without_sync().write(&open) {
-                tracing::warn!(%error, "failed to save the listening addresses; clients will be refused during an agent restart");
-            }
-            self.saved_addresses_text = open;
-        }
-        newly_in_use
-    }
-
-    /// Returns the needed ports that another process is using.
-    pub fn taken_ports(&self) -> BTreeSet<u16> {
-        self.in_use.iter().map(SocketAddr::port).collect()
-    }
-
-    /// Closes all connections once their in-flight requests complete.
-    pub async fn close(&self) {
-        self.closing.send_replace(true);
-        self.closing.closed().await;
-    }
-
-    fn port_state(&self, port: u16) -> PortState {
-        let certificates = Arc::new(SniResolver { port, certificates: Arc::clone(&self.proxy.certificates) });
-        let mut stream_config = ServerConfig::builder().with_no_client_auth().with_cert_resolver(certificates);
-        // Stateless session tickets allow resumption for any number of clients.
-        if let Ok(ticketer) = Ticketer::new() {
-            stream_config.ticketer = ticketer;
-        }
-        let mut http = stream_config.clone();
-        http.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        let (stream, http) = (TlsAcceptor::from(Arc::new(stream_config)), TlsAcceptor::from(Arc::new(http)));
-        let (proxy, workers) = (Arc::clone(&self.proxy), Arc::clone(&self.workers));
-        PortState {
-            port,
-            header_timeout: HEADER_TIMEOUT,
-            proxy,
-            workers,
-            stream_acceptor: stream,
-            http_acceptor: http,
-            closing: self.closing.clone(),
-        }
-    }
+/// What the requests of an HTTP connection share with its shutdown.
+#[derive(Default)]
+struct Activity {
+    requests: AtomicU64,
+    is_http2: AtomicBool,
+    is_draining: AtomicBool,
 }
 
 /// The state shared by a port's connections.
@@ -225,19 +109,18 @@ struct PortState {
     stream_acceptor: TlsAcceptor,
     /// Terminates TLS for HTTP, offering h2 and http/1.1.
     http_acceptor: TlsAcceptor,
-    /// The shutdown signal.
-    closing: watch::Sender<bool>,
+    phase: watch::Sender<Phase>,
 }
 
 async fn serve(listener: TcpListener, state: Arc<PortState>) {
     let mut connections = JoinSet::new();
     let slots = Slots::new(MAX_CONNECTIONS, CLIENT_RESERVE_SHARE);
-    let mut closing = state.closing.subscribe();
+    let mut phase = state.phase.subscribe();
     loop {
         while connections.try_join_next().is_some() {}
         let (stream, from) = tokio::select! {
             accepted = accept(&listener) => accepted,
-            () = closed(&mut closing) => break,
+            () = reached(&mut phase, Phase::Draining) => break,
         };
         // A trusted proxy stands for many clients, whose requests are limited one by one.
         let client = Some(from.ip()).filter(|ip| !state.proxy.trusted_proxies.contains(*ip));
@@ -255,18 +138,52 @@ async fn serve(listener: TcpListener, state: Arc<PortState>) {
         let log_failure = move |error| tracing::debug!(%from, %error, "handshake failed");
         connections.spawn_on(connection.unwrap_or_else(log_failure), &worker);
     }
-    drop((listener, closing));
+    drop(listener);
     while connections.join_next().await.is_some() {}
+    // An upgraded connection outlives its task, but keeps its slot.
+    while Arc::strong_count(&slots) > 1 {
+        sleep(DRAIN_POLL_INTERVAL).await;
+    }
 }
 
-/// Waits for shutdown to start.
-pub async fn closed(closing: &mut watch::Receiver<bool>) {
-    let _ = closing.wait_for(|closing| *closing).await;
+async fn reached(phase: &mut watch::Receiver<Phase>, target: Phase) {
+    let _ = phase.wait_for(|phase| *phase >= target).await;
 }
 
 impl PortState {
+    fn new(port: u16, proxy: Arc<ProxyState>, workers: Arc<WorkerPool>, phase: watch::Sender<Phase>) -> PortState {
+        let certificates = Arc::new(SniResolver { port, certificates: Arc::clone(&proxy.certificates) });
+        let mut stream_config = ServerConfig::builder().with_no_client_auth().with_cert_resolver(certificates);
+        // Stateless session tickets allow resumption for any number of clients.
+        if let Ok(ticketer) = Ticketer::new() {
+            stream_config.ticketer = ticketer;
+        }
+        let mut http_config = stream_config.clone();
+        http_config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        PortState {
+            port,
+            header_timeout: HEADER_TIMEOUT,
+            proxy,
+            workers,
+            stream_acceptor: TlsAcceptor::from(Arc::new(stream_config)),
+            http_acceptor: TlsAcceptor::from(Arc::new(http_config)),
+            phase,
+        }
+    }
+
     /// Determines the client's address and serves the connection.
     async fn handle_connection(&self, mut stream: TcpStream, from: IpAddr, slot: Slot<IpAddr>) -> io::Result<()> {
+        // A TCP listener waits for no PROXY header, because the backend may have to speak first.
+        let tcp_route = self
+            .proxy
+            .table()
+            .ports
+            .get(&self.port)
+            .and_then(PortRoutes::tcp_listener)
+            .map(|listener| listener.stream_route("").1.cloned());
+        if let Some(rule) = tcp_route {
+            return stream::relay(&self.proxy, stream, rule, Protocol::Tcp).await;
+        }
         let (proxies, mut prefix) = (&self.proxy.trusted_proxies, Vec::new());
         let client = match proxies.contains(from) {
             true => timeout(self.header_timeout, read_proxy_header(&mut stream, from, &mut prefix)).await??,
@@ -292,21 +209,20 @@ impl PortState {
         mut downstream: Downstream,
     ) -> io::Result<()> {
         let name = timeout(HANDSHAKE_TIMEOUT, read_sni(&mut stream, &mut prefix)).await??;
-        let mut stream = ProxyStream::with_prefix(prefix, stream);
+        let stream = ProxyStream::with_prefix(prefix, stream);
         let table = self.proxy.table();
         let listener = table.ports.get(&self.port).and_then(|routes| routes.listener(&name));
         let listener =
             listener.ok_or_else(|| io::Error::new(ErrorKind::NotFound, format!("no listener matches {name:?}")))?;
         let (protocol, rule) = listener.stream_route(&name);
         let rule = rule.filter(|rule| rule.sources.admits(downstream.from)).cloned();
-        let client_ca =
-            listener.client_policy(&name).and_then(|policy| self.proxy.auth_secrets.client_ca(&policy.settings));
+        let request = self.proxy.auth_secrets.certificate_request(listener, &name)?;
         // Do not pin the table for the lifetime of the connection.
         drop(table);
         match protocol {
             Protocol::Http | Protocol::Https => {
-                (downstream.sni, downstream.was_certificate_requested) = (Some(name), client_ca.is_some());
-                let acceptor = client_ca.map_or_else(|| self.http_acceptor.clone(), |ca| self.client_auth_acceptor(ca));
+                (downstream.sni, downstream.was_certificate_requested) = (Some(name), request.is_some());
+                let acceptor = request.map_or_else(|| self.http_acceptor.clone(), |it| self.client_auth_acceptor(it));
                 let stream = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await??;
                 downstream.certificate =
                     stream.get_ref().1.peer_certificates().and_then(PeerCertificate::new).map(Box::new);
@@ -314,60 +230,47 @@ impl PortState {
                 Ok(())
             }
             Protocol::TlsTerminate => {
-                let mut stream = timeout(HANDSHAKE_TIMEOUT, self.stream_acceptor.accept(stream)).await??;
-                let mut backend = self.connect_backend(rule, protocol).await?;
-                copy_bidirectional(&mut stream, &mut backend).await.map(drop)
+                let stream = timeout(HANDSHAKE_TIMEOUT, self.stream_acceptor.accept(stream)).await??;
+                stream::relay(&self.proxy, stream, rule, protocol).await
             }
-            Protocol::TlsPassthrough => {
-                let mut backend = self.connect_backend(rule, protocol).await?;
-                copy_bidirectional(&mut stream, &mut backend).await.map(drop)
+            Protocol::TlsPassthrough | Protocol::Tcp | Protocol::Udp => {
+                stream::relay(&self.proxy, stream, rule, protocol).await
             }
         }
     }
 
     /// Like `http_acceptor`, but asks for a client certificate. It resumes no sessions, which would skip that.
-    fn client_auth_acceptor(&self, ca: Arc<ClientCa>) -> TlsAcceptor {
-        let (usual, request) = (self.http_acceptor.config(), Arc::new(CertificateRequest(ca)));
+    fn client_auth_acceptor(&self, request: CertificateRequest) -> TlsAcceptor {
+        let usual = self.http_acceptor.config();
         let mut config = ServerConfig::builder()
-            .with_client_cert_verifier(request)
+            .with_client_cert_verifier(Arc::new(request))
             .with_cert_resolver(Arc::clone(&usual.cert_resolver));
         config.alpn_protocols.clone_from(&usual.alpn_protocols);
         config.session_storage = Arc::new(NoServerSessionStorage {});
         TlsAcceptor::from(Arc::new(config))
     }
 
-    /// Connects to a backend for an opaque stream.
-    async fn connect_backend(&self, rule: Option<Arc<Rule>>, protocol: Protocol) -> io::Result<Box<dyn Stream>> {
-        let (resolver, mut last_error) = (&self.proxy.backends, io::Error::from(ErrorKind::ConnectionRefused));
-        for _ in 0..CONNECT_ATTEMPTS {
-            let backend = rule.as_ref().and_then(|rule| pick_backend(&rule.backends, resolver.next_counter()));
-            let table = self.proxy.table();
-            let Some(to) = backend.and_then(|backend| backend.to.as_ref()) else { break };
-            let Ok(SelectedEndpoint { peer, pool }) = resolver.resolve(&table, to, None).await else { break };
-            let connected = match protocol {
-                // Passthrough data is already TLS between the client and the backend.
-                Protocol::TlsPassthrough => connect(peer).await.map(|stream| Box::new(stream) as Box<dyn Stream>),
-                Protocol::Http | Protocol::Https | Protocol::TlsTerminate => pool.stream(peer, &[]).await,
-            };
-            match connected {
-                Ok(stream) => return Ok(stream),
-                Err(error) => last_error = error,
-            }
-            resolver.avoid(to, peer.address);
-        }
-        Err(last_error)
-    }
-
     async fn serve_http(&self, stream: impl Stream + 'static, downstream: Downstream) {
         let downstream = Arc::new(downstream);
-        let requests = AtomicU64::default();
+        let activity = Arc::new(Activity::default());
         let queries = Arc::new(RawQueries::default());
         let stream = EscapingStream::new(stream, Arc::clone(&queries));
         let service = service_fn(|mut request| {
             queries.attach(&mut request);
-            requests.fetch_add(1, Ordering::Relaxed);
-            let (proxy, downstream) = (Arc::clone(&self.proxy), Arc::clone(&downstream));
-            async move { Ok::<_, Infallible>(handle_request(&proxy, &downstream, request).await) }
+            let is_http2 = request.version() == Version::HTTP_2;
+            activity.requests.fetch_add(1, Ordering::Relaxed);
+            activity.is_http2.store(is_http2, Ordering::Relaxed);
+            let proxy = Arc::clone(&self.proxy);
+            let downstream = Arc::clone(&downstream);
+            let activity = Arc::clone(&activity);
+            async move {
+                let mut response = handle_request(&proxy, &downstream, request).await;
+                let is_last = !is_http2 && activity.is_draining.load(Ordering::Relaxed);
+                if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+                }
+                Ok::<_, Infallible>(response)
+            }
         });
         let mut builder = auto::Builder::new(TokioExecutor::new());
         builder
@@ -383,24 +286,14 @@ impl PortState {
             .max_send_buf_size(READ_AHEAD_BYTES)
             .max_header_list_size(READ_AHEAD_BYTES as u32);
         let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
-        let mut closing = self.closing.subscribe();
-        // Resolves at shutdown, if no first request arrives within the header timeout, or when the connection is idle.
-        // hyper's own timeout starts only once it has detected the HTTP version.
-        let shutdown = async {
-            let mut limit = self.header_timeout;
-            let mut seen = 0;
-            while timeout(limit, closed(&mut closing)).await.is_err() && requests.load(Ordering::Relaxed) > seen {
-                seen = requests.load(Ordering::Relaxed);
-                limit = self.header_timeout * IDLE_HEADER_TIMEOUTS;
-            }
-        };
+        let mut phase = self.phase.subscribe();
         // `FuturesUnordered` polls this only when woken, not on every request.
-        let mut shutdown = FuturesUnordered::from_iter([shutdown]);
+        let mut shutdown = FuturesUnordered::from_iter([self.shutdown_due(&activity, &mut phase)]);
         let result = tokio::select! {
             biased;
             result = &mut connection => result,
             _ = shutdown.next() => {
-                if requests.load(Ordering::Relaxed) == 0 {
+                if activity.requests.load(Ordering::Relaxed) == 0 {
                     return;
                 }
                 connection.as_mut().graceful_shutdown();
@@ -409,6 +302,27 @@ impl PortState {
         };
         if let Err(error) = result {
             tracing::debug!(error = &*error, "connection failed");
+        }
+    }
+
+    /// Resolves if no first request arrives within the header timeout, when the connection is idle, or when the process
+    /// is done with it. hyper's own timeout starts only once it has detected the HTTP version.
+    async fn shutdown_due(&self, activity: &Activity, phase: &mut watch::Receiver<Phase>) {
+        let mut limit = self.header_timeout;
+        let mut seen = 0;
+        while timeout(limit, reached(phase, Phase::Draining)).await.is_err() {
+            let requests = activity.requests.load(Ordering::Relaxed);
+            if requests == seen {
+                return;
+            }
+            seen = requests;
+            limit = self.header_timeout * IDLE_HEADER_TIMEOUTS;
+        }
+        // HTTP/1.1 has no GOAWAY, and closing an idle connection would fail a request that is on its way. So the next
+        // response announces the end.
+        if !activity.is_http2.load(Ordering::Relaxed) {
+            activity.is_draining.store(true, Ordering::Relaxed);
+            let _ = timeout(self.header_timeout, reached(phase, Phase::Closing)).await;
         }
     }
 }
@@ -460,17 +374,26 @@ async fn read_more(stream: &mut TcpStream, prefix: &mut Vec<u8>) -> io::Result<(
 
 #[cfg(test)]
 mod tests {
-    use std::{future::pending, net::Ipv4Addr};
+    use std::{
+        collections::{BTreeMap, BTreeSet},
+        future::pending,
+        net::Ipv4Addr,
+        path::PathBuf,
+    };
 
     use bytes::Bytes;
     use client::{Client, Transport, transport};
+    use futures_util::FutureExt;
     use http_body_util::{BodyExt, Full};
     use k8s_openapi::{ByteString, api::core::v1::Secret};
     use rustls::{ClientConfig, RootCertStore, pki_types::ServerName};
     use tokio::io::{AsyncWriteExt, duplex};
     use tokio_rustls::TlsConnector;
 
-    use super::*;
+    use super::{
+        ports::{ListenAddress, PortListeners},
+        *,
+    };
     use crate::{loader::load_all, routing::table::RouteTable};
 
     /// An API server that never responds.
@@ -540,7 +463,7 @@ mod tests {
             (get, 4096, "host and path\n", "host and path\n"),
             (get, 16, "HTTP/1.1", "host and path\n"),
         ] {
-            let listeners = PortListeners::new(Arc::clone(&proxy), PathBuf::new());
+            let mut listeners = PortListeners::new(Arc::clone(&proxy), PathBuf::new());
             let (state, (mut client, stream), mut response) =
                 (listeners.port_state(80), duplex(buffer_size), Vec::new());
             let downstream = Downstream::new(Ipv4Addr::LOCALHOST.into(), 80);
@@ -561,41 +484,60 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn clients_wait_while_agent_restarts() {
+    async fn draining_connection_answers_one_more_request() {
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let proxy = Arc::new(ProxyState::new(&Client::new(UnresponsiveServer)));
+        let mut listeners = PortListeners::new(proxy, PathBuf::new());
+        let state = listeners.port_state(80);
+        let (mut client, stream) = duplex(4096);
+        let mut served = pin!(state.serve_http(stream, Downstream::new(Ipv4Addr::LOCALHOST.into(), 80)));
+        assert!(served.as_mut().now_or_never().is_none());
+        assert!(listeners.drain().now_or_never().is_none(), "the drain waits for the connection");
+        assert!(served.as_mut().now_or_never().is_none(), "the connection stays open");
+        client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.expect("write the request");
+        timeout(HANDSHAKE_TIMEOUT, served).await.expect("the connection ends");
+        let mut response = String::new();
+        client.read_to_string(&mut response).await.expect("a response");
+        assert!(response.starts_with("HTTP/1.1 404") && response.contains("connection: close"), "{response}");
+    }
+
+    #[tokio::test]
+    async fn clients_wait_while_proxy_restarts() {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let dir = tempfile::tempdir().expect("a directory");
         let proxy = Arc::new(ProxyState::new(&Client::new(UnresponsiveServer)));
         let listeners = || PortListeners::new(Arc::clone(&proxy), dir.path().to_owned());
         // No other test binds this IP address, so none takes the port while it is closed.
         let address = TcpListener::bind("127.0.80.1:0").await.and_then(|it| it.local_addr()).expect("a port");
-        let addresses = BTreeSet::from([address]);
+        let addresses = BTreeSet::from([ListenAddress::Tcp(address)]);
         let mut before = listeners();
-        assert!(before.open(&addresses).await.is_empty());
+        assert!(before.open(&addresses).is_empty());
         let mut other = listeners();
-        assert_eq!(other.open(&addresses).await, [address], "the port is in use");
-        assert!(other.open(&addresses).await.is_empty(), "reported only once");
+        assert_eq!(other.open(&addresses), [ListenAddress::Tcp(address)], "the port is in use");
+        assert!(other.open(&addresses).is_empty(), "reported only once");
         drop(before);
-        let closed = async {
+        let closed = async || {
             while TcpListener::bind(address).await.is_err() {
                 tokio::task::yield_now().await;
             }
         };
-        timeout(HEADER_TIMEOUT, closed).await.expect("the previous listener closes");
+        timeout(HEADER_TIMEOUT, closed()).await.expect("the previous listener closes");
 
         let mut after = listeners();
-        after.rebind().await;
+        after.rebind();
         let mut client = TcpStream::connect(address).await.expect("the connection waits in the backlog");
         client.write_all(b"GET / HTTP/1.1\r\n\r\n").await.expect("write the request");
-        after.open(&addresses).await;
+        after.open(&addresses);
         let mut response = [0; 12];
         timeout(HEADER_TIMEOUT, client.read_exact(&mut response)).await.expect("in time").expect("a response");
         assert_eq!(&response, b"HTTP/1.1 404");
 
         // Ports that are no longer served are not rebound.
-        after.open(&BTreeSet::new()).await;
+        after.open(&BTreeSet::new());
+        timeout(HEADER_TIMEOUT, closed()).await.expect("the listener closes");
         let mut last = listeners();
-        last.rebind().await;
-        assert!(last.rebound.is_empty());
+        last.rebind();
+        assert!(TcpStream::connect(address).await.is_err());
     }
 
     /// An API server that returns one fixed object.

@@ -40,7 +40,7 @@ use crate::{
         slots::{Slot, Slots},
     },
     error::ProxyError,
-    listener::sni::Certificates,
+    listener::{sni::Certificates, udp},
     routing::{
         filters::{Mirror, RequestContext},
         ingress::ACME_PATH,
@@ -102,6 +102,8 @@ pub struct ProxyState {
     pub namespace_slots: Arc<Slots<String>>,
     /// Limits concurrent mirror requests, by namespace.
     pub mirror_slots: Arc<Slots<String>>,
+    /// Limits the UDP flows of all ports, by namespace.
+    pub flow_slots: Arc<Slots<String>>,
     pub hashing_permits: Arc<Semaphore>,
     pub auth_secrets: AuthSecrets,
     pub rate_limiter: RateLimiter,
@@ -182,13 +184,15 @@ fn ip_header(ip: IpAddr) -> HeaderValue {
 impl ProxyState {
     pub fn new(client: &Client) -> ProxyState {
         let (table, proxies, metrics, unrouted) = Default::default();
+        let certificates = Arc::new(Certificates::new());
         ProxyState {
             table,
-            backends: BackendResolver::new(client),
-            certificates: Arc::new(Certificates::new()),
+            backends: BackendResolver::new(client, Arc::clone(&certificates)),
+            certificates,
             client_slots: Slots::new(MAX_REQUESTS, CLIENT_RESERVE_SHARE),
             namespace_slots: Slots::new(MAX_REQUESTS, NAMESPACE_RESERVE_SHARE),
             mirror_slots: Slots::new(MAX_MIRROR_REQUESTS, MIRROR_RESERVE_SHARE),
+            flow_slots: Slots::new(udp::MAX_FLOWS, NAMESPACE_RESERVE_SHARE),
             trusted_proxies: proxies,
             hashing_permits: Arc::new(Semaphore::new(MAX_HASHING_THREADS)),
             auth_secrets: AuthSecrets::default(),
@@ -260,11 +264,18 @@ async fn route_request(
     if let Some(key_authorization) = table.acme.key_authorization(host, parts.uri.path()) {
         return Ok(Response::new(ResponseBody::buffered(Bytes::from(key_authorization.to_owned()))));
     }
+    // Podman names local images `localhost/NAME`. No Ingress may supply them to this node, which pulls without TLS.
+    if downstream.from.is_loopback() && host == "localhost" && parts.uri.path().starts_with("/v2/") {
+        return Err(ProxyError::NoRoute);
+    }
     let routes = table.ports.get(&downstream.port).ok_or(ProxyError::NoRoute)?;
     let (listener, Route { matcher, rule }) = routes.find(downstream.sni.as_deref(), host, &parts)?;
     let backend = rule.backend_for(&parts.headers, state.backends.next_counter());
     let counts = state.metrics.counts_for(backend.map_or(&rule.meter, |backend| &backend.meter));
     record.counts = Some(Arc::clone(counts));
+    if let Some(validation) = &listener.frontend_validation {
+        validation.check(&state.auth_secrets, downstream.certificate.as_deref())?;
+    }
     let port = downstream.external_port(original_client, listener);
     set_forwarding_headers(&mut parts.headers, host_header.clone(), original_client);
     let context =
@@ -480,7 +491,7 @@ impl Forwarding<'_> {
         for _ in 0..CONNECT_ATTEMPTS {
             let endpoint = resolver.resolve(self.table, to, sticky_hash).await?;
             let address = endpoint.peer.address;
-            match endpoint.pool.send(endpoint.peer, upstream_request).await {
+            match resolver.send(to, endpoint, upstream_request).await {
                 Ok(response) => return Ok(response),
                 Err(SendError::Unsent(error)) => {
                     tracing::debug!(%address, error = &*error, "failed to connect to backend");

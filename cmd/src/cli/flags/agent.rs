@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use netdata::Cidr;
+use node::ingress_proxy::AddressSelector;
 use shared::ingress::source_range;
 
 use super::{ConfigFile, DataDir, Node, TokenFile};
@@ -34,6 +35,11 @@ pub struct Agent {
 
 #[derive(Args, Clone, Debug)]
 pub struct Ingress {
+    /// The machine's addresses at which ports 80 and 443 are served besides the node IPs: `all`, `node` for no others,
+    /// `localhost`, IP addresses or CIDRs. The default is `all`, but `node` in dev clusters and on nodes that joined
+    /// under a release without this flag.
+    #[arg(long, env = "MINIK8S_INGRESS_ADDRESSES", value_name = "ADDRESSES", value_delimiter = ',')]
+    pub ingress_addresses: Vec<AddressSelector>,
     /// IP addresses or CIDRs of trusted load balancers in front of Ingresses and Gateways. The PROXY protocol,
     /// X-Forwarded-For and X-Forwarded-Proto are accepted only from these.
     #[arg(long, env = "MINIK8S_INGRESS_TRUSTED_PROXIES", value_name = "CIDR", value_delimiter = ',', value_parser = source_range)]

@@ -177,6 +177,7 @@ fn invalid_node_flags_are_usage_errors() {
         ("--node-label", "disk=ssd,zone"),
         ("--node-taint", "dedicated=gpu"),
         ("--allowed-unsafe-sysctls", "vm.swappiness"),
+        ("--ingress-addresses", "eth0"),
         ("--ingress-trusted-proxies", "10.0.0.0/33"),
     ] {
         for command in [&["dev"][..], &["server", "--node"], &["agent"]] {

@@ -1,6 +1,6 @@
 //! Ingresses written for ingress-nginx, served by the whole proxy to a backend that echoes request heads.
 
-use std::future::pending;
+use std::{collections::BTreeMap, future::pending, net::SocketAddr, path::PathBuf};
 
 use api::net::gateway::{GatewayGraph, Objects};
 use base64::{Engine, prelude::BASE64_STANDARD};
@@ -20,7 +20,7 @@ use shared::{
 use tokio::io::AsyncWriteExt;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-use super::*;
+use super::{ports::PortListeners, *};
 use crate::{
     loader::load_all,
     routing::{self, Sources, patterns::Patterns},
@@ -351,4 +351,10 @@ async fn client_certificate_guards_whole_host() {
     check(TcpStream::connect(http).await.expect("a connection"), "a/sibling", "", "308 P").await;
     let mut without_key = connect_tls(https, "a", Some(&CertifiedKey::new(ann.cert, bob.key))).await;
     assert_eq!(without_key.read_u8().await.map_err(|error| error.kind()), Err(ErrorKind::InvalidData));
+}
+
+#[tokio::test]
+async fn ingress_cannot_pose_as_the_registry_localhost() {
+    let cases = [("localhost/v1/", "", "from web"), ("localhost/v2/app/manifests/latest", "", "404|!from web")];
+    check_http(&[("localhost/", "")], json!({}), &cases).await;
 }

@@ -1,5 +1,7 @@
 //! Resolves a backend Service to an endpoint and a connection pool.
 
+mod withdrawal;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
@@ -11,7 +13,6 @@ use std::{
 };
 
 use client::{Cache, Client, Key};
-use k8s_openapi::api::core::v1::ConfigMap;
 use parking_lot::RwLock;
 use shared::{
     ingress::BackendProtocol,
@@ -24,13 +25,15 @@ use utils::with_causes;
 
 use crate::{
     error::ProxyError,
-    loader::LoadFailure,
+    listener::sni::Certificates,
+    loader::{LoadFailure, read_ca_bundle},
     routing::{
         sticky_cookie::endpoint_hash,
         table::{BackendTls, NamespacedName, Port, RouteTable, Target, spread},
     },
     upstream::{
         external_name::ExternalNames,
+        policy_pools::PolicyPools,
         pool::{CONNECT_TIMEOUT, ConnectionPool, Peer},
         tls::Tls,
     },
@@ -49,6 +52,8 @@ pub struct BackendResolver {
     pub external_names: ExternalNames,
     services: Arc<Cache<Service>>,
     slices: Arc<Cache<EndpointSlice>>,
+    /// Has the client certificates of Gateways.
+    certificates: Arc<Certificates>,
     plaintext_pool: Arc<ConnectionPool>,
     /// For TLS backends without a BackendTLSPolicy. Created on first use.
     unverified_tls_pool: OnceLock<Arc<ConnectionPool>>,
@@ -74,12 +79,13 @@ struct TlsPool {
     backend_tls: Arc<BackendTls>,
     /// The CA bundle in PEM, or `None` for the system roots.
     ca_bundle: Option<String>,
-    pool: Arc<ConnectionPool>,
+    pools: Arc<PolicyPools>,
 }
 
 impl BackendResolver {
-    pub fn new(client: &Client) -> BackendResolver {
+    pub fn new(client: &Client, certificates: Arc<Certificates>) -> BackendResolver {
         BackendResolver {
+            certificates,
             external_names: ExternalNames::default(),
             services: client.cache(),
             slices: client.cache(),
@@ -172,7 +178,7 @@ impl BackendResolver {
         BackendProtocol { is_grpc: is_http2, is_tls }: BackendProtocol,
         address: Option<SocketAddr>,
     ) -> Result<SelectedEndpoint, ProxyError> {
-        let pool = match table.backend_tls_for(&to.service, port_name) {
+        let pool = match table.backend_tls_for(&to.service, port_name).filter(|_| !to.is_udp) {
             None if is_tls => Arc::clone(
                 self.unverified_tls_pool.get_or_init(|| Arc::new(ConnectionPool::new(Some(Tls::unverified())))),
             ),
@@ -181,7 +187,8 @@ impl BackendResolver {
                 let tls_pools = self.tls_pools.read();
                 let cached = tls_pools.get(&backend_tls.policy).filter(|cached| cached.backend_tls == *backend_tls);
                 // Never fall back to plaintext if the CA bundle is missing.
-                Arc::clone(&cached.ok_or(ProxyError::BackendUnavailable)?.pool)
+                let pools = &cached.ok_or(ProxyError::BackendUnavailable)?.pools;
+                pools.get(&self.certificates, to.client_certificate.as_deref())
             }
         };
         let connect_timeout = to.connect_timeout.unwrap_or(CONNECT_TIMEOUT);
@@ -234,15 +241,15 @@ impl BackendResolver {
         let mut bundles = BTreeMap::from_iter(bundles);
         let restored = table.backend_tls.values().flat_map(BTreeMap::values).filter_map(|backend_tls| {
             let ca_bundle = bundles.remove(&backend_tls.policy)?;
-            let pool = Arc::new(ConnectionPool::new(Some(Tls::new(backend_tls, ca_bundle.as_deref()).ok()?)));
-            Some((backend_tls.policy.clone(), TlsPool { backend_tls: Arc::clone(backend_tls), ca_bundle, pool }))
+            let pools = Arc::new(PolicyPools::new(Tls::new(backend_tls, ca_bundle.as_deref()).ok()?));
+            Some((backend_tls.policy.clone(), TlsPool { backend_tls: Arc::clone(backend_tls), ca_bundle, pools }))
         });
         *self.tls_pools.write() = restored.collect();
     }
 
     /// Prepares for a new table, and drops the pools of the policies that it does not have.
     pub fn set_table(&self, table: &RouteTable) {
-        if !table.ports.is_empty() {
+        if !table.ports.is_empty() || !table.udp_ports.is_empty() {
             self.slices.add_index(BY_SERVICE, |slice| slice.service().iter().map(Key::to_string).collect());
         }
         let policies: BTreeSet<&NamespacedName> =
@@ -265,16 +272,15 @@ impl BackendResolver {
 
     /// Closes idle connections, and forgets which endpoints were unreachable.
     pub fn expire(&self) {
-        let tls_pools = self.tls_pools.read();
-        let pools = tls_pools.values().map(|tls_pool| &tls_pool.pool);
-        pools.chain([&self.plaintext_pool]).chain(self.unverified_tls_pool.get()).for_each(|pool| pool.close_idle());
+        self.tls_pools.read().values().for_each(|tls_pool| tls_pool.pools.expire(&self.certificates));
+        self.unverified_tls_pool.get().into_iter().chain([&self.plaintext_pool]).for_each(|pool| pool.close_idle());
         self.avoided.write().clear();
     }
 }
 
 /// Finds a Service's port. As with ingress-nginx, an Ingress may also name its `targetPort`.
 fn find_port<'s>(service: &'s Service, to: &Target) -> Option<&'s service::Port> {
-    let ports = || service.ports.iter();
+    let ports = || service.ports.iter().filter(|port| (port.protocol == service::Protocol::Udp) == to.is_udp);
     match &to.port {
         Port::Name(name) => ports().find(|port| *port.name == **name),
         Port::Number(number) => ports()
@@ -331,21 +337,14 @@ async fn load_tls_pool(
     backend_tls: &Arc<BackendTls>,
     cached: Option<&TlsPool>,
 ) -> Result<TlsPool, String> {
-    let mut ca_bundle = backend_tls.ca_config_maps.as_ref().map(|_| String::new());
-    for (namespace, name) in backend_tls.ca_config_maps.iter().flatten() {
-        match client.get::<ConfigMap>(namespace, name).await {
-            Ok(map) => {
-                let found = map.data.as_ref().and_then(|data| data.get("ca.crt"));
-                ca_bundle
-                    .iter_mut()
-                    .for_each(|pem| pem.extend(found.into_iter().flat_map(|bundle| [bundle.as_str(), "\n"])));
-            }
-            // Missing ConfigMaps are skipped.
-            Err(error) if error.is_not_found() => {}
+    let ca_bundle = match &backend_tls.ca_config_maps {
+        None => None,
+        Some(config_maps) => match read_ca_bundle(client, config_maps).await {
+            Ok(bundle) => Some(bundle),
             // Keep the previous bundle while the API server is unreachable.
             Err(error) => return cached.cloned().ok_or_else(|| with_causes(&error)),
-        }
-    }
+        },
+    };
     if ca_bundle.as_ref().is_some_and(String::is_empty) {
         return Err("none of its ConfigMaps has certificates in ca.crt".to_owned());
     }
@@ -353,8 +352,8 @@ async fn load_tls_pool(
     if let Some(cached) = cached.filter(|cached| cached.ca_bundle == ca_bundle) {
         return Ok(cached.clone());
     }
-    let pool = ConnectionPool::new(Some(Tls::new(backend_tls, ca_bundle.as_deref())?));
-    Ok(TlsPool { backend_tls: Arc::clone(backend_tls), ca_bundle, pool: Arc::new(pool) })
+    let pools = Arc::new(PolicyPools::new(Tls::new(backend_tls, ca_bundle.as_deref())?));
+    Ok(TlsPool { backend_tls: Arc::clone(backend_tls), ca_bundle, pools })
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use hickory_resolver::{
     net::runtime::TokioRuntimeProvider,
 };
 use k8s_openapi::api::core::v1::Node;
+use parking_lot::RwLock;
 use tokio::time::timeout;
 
 use crate::{error::ProxyError, routing::table::RouteTable};
@@ -37,6 +38,8 @@ pub struct ExternalNames {
     cluster_domain: String,
     /// This node's addresses, which are known before `nodes` has synced.
     node_ips: Vec<IpAddr>,
+    /// The machine's other addresses at which the proxy listens.
+    other_ips: RwLock<Vec<IpAddr>>,
     nodes: Option<Arc<Cache<Node>>>,
     /// Created on first use. It caches answers for their TTL.
     resolver: OnceLock<Option<TokioResolver>>,
@@ -50,7 +53,11 @@ impl ExternalNames {
         nodes: Arc<Cache<Node>>,
     ) -> ExternalNames {
         let cluster_dns = Some(SocketAddr::new(cluster_dns, DNS_PORT));
-        ExternalNames { cluster_dns, cluster_domain, node_ips, nodes: Some(nodes), resolver: OnceLock::new() }
+        ExternalNames { cluster_dns, cluster_domain, node_ips, nodes: Some(nodes), ..ExternalNames::default() }
+    }
+
+    pub fn set_other_ips(&self, ips: Vec<IpAddr>) {
+        *self.other_ips.write() = ips;
     }
 
     /// Returns the addresses that may be dialed. They are checked, not the name, which can resolve to anything.
@@ -60,7 +67,8 @@ impl ExternalNames {
             Err(_) => self.lookup(name).await.ok_or(ProxyError::UnresolvedName)?,
         };
         // A request to the proxy of any node could loop, and would pass allowlists that admit the nodes.
-        let is_proxy = |ip: &IpAddr| table.ports.contains_key(&port) && self.is_node(*ip);
+        let is_listening = table.ports.contains_key(&port) || table.udp_ports.contains_key(&port);
+        let is_proxy = |ip: &IpAddr| is_listening && self.is_node(*ip);
         let allowed = ips.iter().map(IpAddr::to_canonical).filter(|ip| !is_node_only(*ip) && !is_proxy(ip));
         let addresses: Vec<SocketAddr> = allowed.map(|ip| SocketAddr::new(ip, port)).collect();
         if addresses.is_empty() { Err(ProxyError::ForbiddenAddress) } else { Ok(addresses) }
@@ -71,7 +79,9 @@ impl ExternalNames {
             let mut addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
             addresses.any(|entry| entry.address.parse::<IpAddr>() == Ok(ip))
         };
-        self.node_ips.contains(&ip) || self.nodes.as_ref().is_some_and(|nodes| nodes.list().iter().any(has_ip))
+        self.node_ips.contains(&ip)
+            || self.other_ips.read().contains(&ip)
+            || self.nodes.as_ref().is_some_and(|nodes| nodes.list().iter().any(has_ip))
     }
 
     async fn lookup(&self, name: &str) -> Option<Vec<IpAddr>> {
@@ -178,7 +188,7 @@ mod tests {
             cluster_domain: "corp.test".to_owned(),
             node_ips: vec![[192, 0, 2, 1].into()],
             nodes: Some(nodes),
-            resolver: OnceLock::new(),
+            ..ExternalNames::default()
         };
         tokio::spawn(serve_dns(socket));
         let mut table = RouteTable::default();
@@ -201,7 +211,8 @@ mod tests {
         let names = ExternalNames { node_ips: vec![[192, 0, 2, 1].into()], ..ExternalNames::default() };
         let mut table = RouteTable::default();
         table.listener(80, "", 80, Protocol::Http);
-        for name in ["127.0.0.2", "0.0.0.0", "169.254.0.1", "::ffff:127.0.0.1", "fe80::1", "192.0.2.1"] {
+        names.set_other_ips(vec![[192, 0, 2, 9].into()]);
+        for name in ["127.0.0.2", "0.0.0.0", "169.254.0.1", "::ffff:127.0.0.1", "fe80::1", "192.0.2.1", "192.0.2.9"] {
             assert_eq!(names.resolve(name, 80, &table).await, Err(ProxyError::ForbiddenAddress), "{name}");
         }
         assert_eq!(names.resolve("192.0.2.1", 8123, &table).await, Ok(vec![([192, 0, 2, 1], 8123).into()]));

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
+    future::pending,
     io, iter, mem,
     net::SocketAddr,
     os::fd::AsFd,
@@ -9,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::{FutureExt, future::BoxFuture};
 use http::{
     Request, Response, Uri, Version, header,
     request::Parts,
@@ -51,6 +53,9 @@ const USER_TIMEOUT_MS: u32 = 5 * 60 * 1000;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
+/// Returns a future that resolves when connecting to an endpoint has become pointless.
+type Withdrawn<'a> = dyn Fn() -> BoxFuture<'a, ()> + Sync + 'a;
+
 /// A request to a backend, which may be retried.
 pub struct UpstreamRequest {
     /// The host is in the headers.
@@ -61,7 +66,7 @@ pub struct UpstreamRequest {
 
 /// Why a request got no response.
 pub enum SendError {
-    /// The request was not sent and is safe to retry.
+    /// The request is safe to retry, usually because it was not sent.
     Unsent(Error),
     /// The backend may have processed the request.
     Broken(Error),
@@ -179,8 +184,18 @@ impl ConnectionPool {
         to: Peer,
         upstream: &mut UpstreamRequest,
     ) -> Result<Response<ResponseBody>, SendError> {
+        self.send_unless(to, upstream, &|| pending().boxed()).await
+    }
+
+    /// Like `send`, but stops connecting if the endpoint is withdrawn.
+    pub async fn send_unless(
+        self: Arc<Self>,
+        to: Peer,
+        upstream: &mut UpstreamRequest,
+        withdrawn: &Withdrawn<'_>,
+    ) -> Result<Response<ResponseBody>, SendError> {
         if to.is_http2 {
-            return Box::pin(self.send_http2(to, upstream)).await;
+            return Box::pin(self.send_http2(to, upstream, withdrawn)).await;
         }
         let key = PoolKey { worker: WorkerId::current(), address: to.address };
         let mut idle = self.take_idle(key);
@@ -189,7 +204,7 @@ impl ConnectionPool {
             let mut connection = match idle.take() {
                 Some(connection) => connection,
                 // Handshakes are rare, so they are boxed to keep every request's future small.
-                None => Box::pin(self.dial_http1(to)).await.map_err(SendError::Unsent)?,
+                None => Box::pin(dial_unless(self.dial_http1(to), withdrawn)).await?,
             };
             let body = upstream.body_to_send()?;
             match connection.send_request(&upstream.parts, body).await {
@@ -207,8 +222,13 @@ impl ConnectionPool {
         }
     }
 
-    async fn send_http2(&self, to: Peer, upstream: &mut UpstreamRequest) -> Result<Response<ResponseBody>, SendError> {
-        let (mut sender, slot) = self.http2_connection(to).await.map_err(SendError::Unsent)?;
+    async fn send_http2(
+        &self,
+        to: Peer,
+        upstream: &mut UpstreamRequest,
+        withdrawn: &Withdrawn<'_>,
+    ) -> Result<Response<ResponseBody>, SendError> {
+        let (mut sender, slot) = dial_unless(self.http2_connection(to), withdrawn).await?;
         let mut request = Request::from_parts(upstream.parts.clone(), upstream.body_to_send()?);
         let host = request.headers_mut().remove(header::HOST);
         let host = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
@@ -310,6 +330,17 @@ impl ConnectionPool {
             None => Ok(Box::new(ProxyStream::new(stream))),
             Some(tls) => Ok(Box::new(timeout(to.connect_timeout, tls.handshake(stream, protocols)).await??)),
         }
+    }
+}
+
+async fn dial_unless<T>(
+    dial: impl Future<Output = Result<T, Error>>,
+    withdrawn: &Withdrawn<'_>,
+) -> Result<T, SendError> {
+    tokio::select! {
+        biased;
+        result = dial => result.map_err(SendError::Unsent),
+        () = async { withdrawn().await } => Err(SendError::Unsent("the endpoint has left its Service".into())),
     }
 }
 

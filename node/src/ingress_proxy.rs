@@ -1,0 +1,40 @@
+//! The entry point of the ingress proxy process, and the default of `--ingress-addresses`.
+
+use std::{ffi::OsStr, fs, io, path::Path};
+
+pub use ingress::{AddressSelector, SUBCOMMAND};
+
+use crate::{Config, Error, host::cgroup::Cgroups, paths::Paths, preflight};
+
+/// Exists on nodes whose default is `all`. Earlier releases listened only on the node IPs, and an upgrade must not
+/// expose a node on another interface.
+const ALL_ADDRESSES_FILE: &str = "ingress-all-addresses";
+
+/// Runs `minik8s ingress-proxy CONFIG`. Call it on the main thread, whose name is that of the process.
+pub async fn main(config: &OsStr) -> io::Result<()> {
+    let config: ingress::Config = serde_json::from_slice(config.as_encoded_bytes())
+        .map_err(|_| io::Error::other(format!("`{SUBCOMMAND}` is started only by the agent")))?;
+    // Neither the agent's terminal nor its service manager may stop this process.
+    let _ = nix::unistd::setsid();
+    Cgroups::detect()?.join(&config.cgroup);
+    let _ = nix::sys::prctl::set_name(c"minik8s-ingress");
+    ingress::run(config).await
+}
+
+/// Records the default of a node that has yet to join.
+pub(crate) fn record_default_addresses(data_dir: &Path) -> Result<(), Error> {
+    if preflight::has_joined(data_dir) {
+        return Ok(());
+    }
+    let marker = Paths::new(data_dir).agent_dir().join(ALL_ADDRESSES_FILE);
+    fs::write(&marker, "").map_err(Error::io("write", &marker))
+}
+
+/// Returns `--ingress-addresses`, or the node's default.
+pub(crate) fn addresses(config: &Config) -> Vec<AddressSelector> {
+    let marker = Paths::new(&config.data_dir).agent_dir().join(ALL_ADDRESSES_FILE);
+    if config.ingress_addresses.is_empty() && marker.exists() {
+        return vec![AddressSelector::All];
+    }
+    config.ingress_addresses.clone()
+}
