@@ -55,7 +55,7 @@ pub use overlay_xattrs::{is_in_user_namespace, uses_user_xattrs};
 pub(crate) use pattern::match_length;
 pub(crate) use pull::combine_errors;
 pub use pull_authorization::{Access, PullSecret};
-pub use reference::{Reference, is_digest};
+pub use reference::{Reference, is_digest, qualified_name};
 pub use registry_config::{Endpoint, Registries, Tls};
 pub(crate) use rooted_fs::Root;
 pub(crate) use sharing::{BlobKind, ImageCache, Peers, Sharing};

@@ -15,7 +15,7 @@ use crate::{
     host::disk::Disk,
     image::{GcScope, Image, ImageError, ImageStore},
     runtime::Runtime,
-    util::pod_object::containers,
+    util::pod_object::{container_statuses, containers, is_terminal},
 };
 
 /// How often disk usage is checked.
@@ -58,12 +58,20 @@ fn next_victim<'a>(images: &'a [(Image, Duration)], in_use: &BTreeSet<String>, m
 
 /// Images of these pods, whether or not their containers have been created yet.
 fn pod_image_ids<'a>(images: &ImageStore, pods: impl IntoIterator<Item = &'a Pod>) -> BTreeSet<String> {
-    let names = pods.into_iter().flat_map(|pod| {
-        let all = pod.spec.iter().flat_map(containers);
-        all.filter_map(|c| c.image.clone()).collect::<BTreeSet<String>>()
-    });
+    let names: BTreeSet<&str> = pods.into_iter().flat_map(image_names).collect();
     // The bare ID of an image without proof does not resolve, but the image may have no other copy.
-    names.map(|name| images.get(&name).map_or(name, |image| image.id)).collect()
+    names.into_iter().map(|name| images.get(name).map_or_else(|| name.to_owned(), |image| image.id)).collect()
+}
+
+/// Returns the names in a pod's spec, and the digests that its containers restart from. No lease outlasts a reboot.
+fn image_names(pod: &Pod) -> Vec<&str> {
+    let mut names: Vec<&str> = pod.spec.iter().flat_map(containers).filter_map(|it| it.image.as_deref()).collect();
+    if !pod.status.as_ref().is_some_and(is_terminal) {
+        let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        names.extend(volumes.filter_map(|volume| volume.image.as_ref()?.reference.as_deref()));
+        names.extend(container_statuses(pod).filter_map(|status| status.image_id.rsplit('@').next()));
+    }
+    names
 }
 
 /// Returns the images needed by checkpointed pods and preloaded archives, for callers without a pod cache, such as the
@@ -156,8 +164,9 @@ fn free_space(
         let all: Vec<(Image, Duration)> =
             images.list()?.into_iter().map(|i| (i.clone(), images.age(&i, now))).collect();
         protected.append(&mut images.in_use()?);
+        protected.append(&mut images.imported_ids()?);
         let Some(id) = next_victim(&all, &protected, policy.min_age) else {
-            tracing::debug!(?disk, "the disk is nearly full, and every image is in use");
+            tracing::debug!(?disk, "the disk is nearly full, and every image is in use or imported");
             break;
         };
         match images.remove(id) {
@@ -221,6 +230,38 @@ mod tests {
         assert_eq!(images.get(&id), None);
         images.gc(&pod_image_ids(&images, [&pod]), GcScope::Unreferenced).expect("collected");
         assert_eq!(images.list().expect("a list").len(), 1);
+    }
+
+    #[test]
+    fn full_disk_spares_imported_images_and_those_that_pods_restart_from() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let images = ImageStore::open(dir.path(), crate::image::Registries::default()).expect("a store");
+        let digest = |number: u8| format!("sha256:{number:064}");
+        let records = [
+            ("imported:1", 1, 11, Some("Import")),
+            ("earlier-docker-save:1", 2, 2, None),
+            ("", 3, 13, Some("Pull")),
+            ("", 4, 14, Some("Import")),
+            ("pulled:1", 5, 15, Some("Pull")),
+            ("earlier-pull:1", 6, 16, None),
+        ];
+        let records = records.map(|(name, id, manifest, origin)| {
+            let image =
+                Image { id: digest(id), digest: digest(manifest), reference: name.to_owned(), ..Image::default() };
+            let mut record = serde_json::json!(image);
+            if let Some(origin) = origin {
+                record["origin"] = origin.into();
+            }
+            record
+        });
+        let index = serde_json::json!({"images": records});
+        std::fs::write(images.root().join("index.json"), index.to_string()).expect("an index");
+        let pod = serde_json::json!({"status": {"containerStatuses": [{"imageID": format!("moved@{}", digest(13))}]}});
+        let pod: Pod = serde_json::from_value(pod).expect("a pod");
+        let policy = Policy { min_age: Duration::ZERO, ..Policy::default() }.under_disk_pressure();
+        free_space(&images, || pod_image_ids(&images, [&pod]), policy).expect("collected");
+        let kept: Vec<String> = images.list().expect("a list").into_iter().map(|image| image.id).collect();
+        assert_eq!(kept, [1, 2, 3].map(digest));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Imports images from `docker save` and OCI layout tar files.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     fs,
     io::{self, Seek},
     path::Path,
@@ -16,7 +17,7 @@ use sha2::{Digest, Sha256};
 
 use super::{
     Image, ImageError, ImageStore, Reference, go_json,
-    index::Origin,
+    index::{Origin, Record},
     leases::LayerPin,
     manifest::{ConfigFile, Descriptor, Layer, MAX_INDEX_DEPTH, Manifest},
     pull_authorization::Access,
@@ -140,6 +141,16 @@ struct StagedImage {
     _pin: LayerPin,
 }
 
+/// An image's manifest for this host.
+struct Resolved {
+    /// Also has the annotations of the indexes above it.
+    descriptor: Descriptor,
+    manifest: Manifest,
+    bytes: Vec<u8>,
+    /// The digests of those indexes, and its own.
+    digests: Vec<String>,
+}
+
 impl Import<'_> {
     fn import_all(&self, only: Option<&str>) -> Result<Vec<Image>, ImageError> {
         let mut staged = if let Some(bytes) = self.root.read("manifest.json", MAX_DOCUMENT_BYTES) {
@@ -148,17 +159,53 @@ impl Import<'_> {
             saved.iter().map(|s| self.stage_docker_image(s)).collect::<Result<Vec<_>, _>>()?
         } else if let Some(bytes) = self.root.read("index.json", MAX_DOCUMENT_BYTES) {
             let index = Manifest::parse(&bytes).map_err(|m| import_error(self.name, m))?;
-            index.manifests.iter().map(|d| self.stage_oci_image(d, 0)).collect::<Result<Vec<_>, _>>()?
+            index.manifests.iter().map(|d| self.stage_oci_image(d)).collect::<Result<Vec<_>, _>>()?
         } else {
             return Err(import_error(self.name, "it has neither manifest.json nor index.json".to_owned()));
         };
+        let digests_by_id = self.digests_by_id();
         for staged in &mut staged {
             staged.images.retain(|image| only.is_none_or(|name| image.reference == name));
             for image in &staged.images {
-                self.store.record_with_documents(&staged.documents, image.clone(), Origin::Import)?;
+                let digests = digests_by_id.get(&image.id).cloned().unwrap_or_default();
+                let record = Record { image: image.clone(), origin: Origin::Import, digests };
+                self.store.record_with_documents(&staged.documents, record)?;
             }
         }
         Ok(staged.into_iter().flat_map(|r| r.images).collect())
+    }
+
+    /// Returns the digests by which a pod may name each image. Docker and containerd write `index.json` beside
+    /// `manifest.json`, but may leave out the blobs that it lists.
+    fn digests_by_id(&self) -> BTreeMap<String, BTreeSet<String>> {
+        let index = self.root.read("index.json", MAX_DOCUMENT_BYTES).and_then(|bytes| Manifest::parse(&bytes).ok());
+        let mut found: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        for descriptor in index.unwrap_or_default().manifests {
+            if let Ok(Resolved { manifest: Manifest { config: Some(config), .. }, digests, .. }) =
+                self.resolve(&descriptor)
+            {
+                found.entry(config.digest).or_default().extend(digests);
+            }
+        }
+        found
+    }
+
+    /// Follows nested indexes to the manifest for this host.
+    fn resolve(&self, descriptor: &Descriptor) -> Result<Resolved, ImageError> {
+        let mut descriptor = descriptor.clone();
+        let mut digests = Vec::new();
+        for _ in 0..=MAX_INDEX_DEPTH {
+            let bytes = self.blob(&descriptor)?;
+            let manifest = Manifest::parse(&bytes).map_err(|m| import_error(self.name, m))?;
+            digests.push(descriptor.digest.clone());
+            if manifest.config.is_some() {
+                return Ok(Resolved { descriptor, manifest, bytes, digests });
+            }
+            let mut chosen = manifest.select_for_host().map_err(|m| import_error(self.name, m))?.clone();
+            chosen.annotations.extend(descriptor.annotations);
+            descriptor = chosen;
+        }
+        Err(import_error(self.name, format!("its indexes are nested more than {MAX_INDEX_DEPTH} levels deep")))
     }
 
     /// Unpacks an image in `docker save` format.
@@ -182,21 +229,9 @@ impl Import<'_> {
         Ok(StagedImage { images, documents: vec![(id, config_bytes)], _pin: pin })
     }
 
-    /// Unpacks the image of an OCI descriptor, following nested indexes.
-    fn stage_oci_image(&self, descriptor: &Descriptor, depth: usize) -> Result<StagedImage, ImageError> {
-        if depth > MAX_INDEX_DEPTH {
-            return Err(import_error(
-                self.name,
-                format!("its indexes are nested more than {MAX_INDEX_DEPTH} levels deep"),
-            ));
-        }
-        let bytes = self.blob(descriptor)?;
-        let manifest = Manifest::parse(&bytes).map_err(|m| import_error(self.name, m))?;
-        if manifest.config.is_none() {
-            let mut chosen = manifest.select_for_host().map_err(|m| import_error(self.name, m))?.clone();
-            chosen.annotations.extend(descriptor.annotations.clone());
-            return self.stage_oci_image(&chosen, depth + 1);
-        }
+    /// Unpacks the image of an OCI descriptor.
+    fn stage_oci_image(&self, descriptor: &Descriptor) -> Result<StagedImage, ImageError> {
+        let Resolved { descriptor, manifest, bytes, .. } = self.resolve(descriptor)?;
         let (config, descriptors) = manifest.config_and_layers().map_err(|m| import_error(self.name, m))?;
         let config_bytes = self.blob(config)?;
         let config_file = ConfigFile::parse(&config_bytes).map_err(|m| import_error(self.name, m))?;
@@ -288,4 +323,50 @@ pub(super) fn bytes_digest(bytes: &[u8]) -> String {
 
 pub(super) fn import_error(name: &str, message: String) -> ImageError {
     ImageError::Store { operation: "import", path: name.to_owned(), message }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::image::{
+        Registries,
+        testing::{config_of, layer_with, manifest_of},
+    };
+
+    #[tokio::test]
+    async fn image_is_found_by_the_digests_of_its_index_and_its_manifest() {
+        let digest = |text: &str| bytes_digest(text.as_bytes());
+        let path = |text: &str| blob_path(&digest(text));
+        let layer = layer_with("app");
+        let config = config_of(&[&layer]);
+        let manifest = manifest_of(&config, &[&layer]);
+        let platforms = [("foreign", "s390x"), (manifest.as_str(), std::env::consts::ARCH)].map(|(text, architecture)| {
+            json!({"digest": digest(text), "platform": {"os": "linux", "architecture": architecture}})
+        });
+        let index = json!({"manifests": platforms}).to_string();
+        let layout = json!({"manifests": [{"digest": digest(&index), "annotations": {NAME_ANNOTATIONS[0]: "app:2"}}]});
+        let saved = json!([{"Config": path(&config), "RepoTags": ["app:2"], "Layers": [path(&layer)]}]);
+        for is_from_docker in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut files = [&layer, &config, &manifest, &index].map(|text| (path(text), text.clone())).to_vec();
+            files.push(("index.json".to_owned(), layout.to_string()));
+            files.extend(is_from_docker.then(|| ("manifest.json".to_owned(), saved.to_string())));
+            let file = dir.path().join("file");
+            let mut tar = tar::Builder::new(Vec::new());
+            for (name, text) in files {
+                fs::write(&file, text).unwrap();
+                tar.append_path_with_name(&file, name).unwrap();
+            }
+            fs::write(&file, tar.into_inner().unwrap()).unwrap();
+            let store = ImageStore::open(dir.path(), Registries::default()).unwrap();
+            let image = store.import(&file).await.unwrap().pop();
+            let find = |name: &str, text: &str| store.get(&format!("{name}@{}", digest(text)));
+            assert_eq!(store.imported_ids().unwrap(), BTreeSet::from([digest(&config)]));
+            assert_eq!(find("app:2", &index), image);
+            assert_eq!(find("app", &manifest), image);
+            assert_eq!([find("other", &index), find("app", "foreign")], [None, None]);
+        }
+    }
 }

@@ -26,16 +26,33 @@ pub(super) struct Index {
 pub(super) struct Record {
     #[serde(flatten)]
     pub image: Image,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Origin::is_unknown")]
     pub origin: Origin,
+    /// The digests of all indexes and manifests that led to the image in its archive.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub digests: BTreeSet<String>,
+}
+
+impl Record {
+    pub fn pulled(image: Image) -> Record {
+        Record { image, origin: Origin::Pull, digests: BTreeSet::new() }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Origin {
-    /// The image may have no other source. Also the default, because earlier releases did not record the origin.
+    /// Earlier releases did not record the origin.
     #[default]
+    Unknown,
+    /// The image may have no other source.
     Import,
     Pull,
+}
+
+impl Origin {
+    fn is_unknown(&self) -> bool {
+        *self == Origin::Unknown
+    }
 }
 
 impl Index {
@@ -51,6 +68,7 @@ impl Index {
             let is_twin = |other: &Record| other.image.layers == old.image.layers && replaces(&other.image, &old.image);
             if old.image.id == new.image.id {
                 new.image.access = old.image.access.merge(new.image.access);
+                new.digests.append(&mut old.digests);
                 if old.origin == Origin::Import {
                     new.origin = Origin::Import;
                 }
@@ -111,7 +129,8 @@ mod tests {
     use crate::image::ImageConfig;
 
     fn record(reference: &str, id: &str, origin: Origin) -> Record {
-        Record { image: Image { id: id.to_owned(), reference: reference.to_owned(), ..Image::default() }, origin }
+        let image = Image { id: id.to_owned(), reference: reference.to_owned(), ..Image::default() };
+        Record { origin, ..Record::pulled(image) }
     }
 
     fn names(index: &Index) -> Vec<String> {

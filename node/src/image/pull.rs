@@ -18,7 +18,7 @@ use tokio::io::{AsyncWriteExt, BufWriter};
 use super::{
     Access, BlobKind, Endpoint, Image, ImageCache, ImageConfig, ImageError, ImageStore, PullPolicy, PullSecret,
     Reference,
-    index::{Origin, encoded_len},
+    index::{Record, encoded_len},
     inflight::{Progress, ProgressCounter},
     layer_records::{LayerRecord, Verdict},
     manifest::{self, ConfigFile, Descriptor, Layer, MAX_INDEX_DEPTH, Manifest},
@@ -254,7 +254,7 @@ impl<'a> EndpointPull<'a> {
             run_blocking(move || store.layers_to_mount(&name, &layers)).await?
         };
         let image = Image { id, digest, reference: self.name.clone(), config, size, layers: digests, access };
-        store.record_with_documents(&documents, image.clone(), Origin::Pull)?;
+        store.record_with_documents(&documents, Record::pulled(image.clone()))?;
         drop(pin);
         self.record_in_cache(&documents);
         Ok(image)
@@ -449,7 +449,7 @@ fn record_if_intact(store: &ImageStore, image: Image) -> Result<Option<Image>, I
     }
     let document = |digest: &String| Some((digest.clone(), store.read_blob(digest)?));
     let (Some(manifest), Some(config)) = (document(&image.digest), document(&image.id)) else { return Ok(None) };
-    store.record_with_documents(&[manifest, config], image.clone(), Origin::Pull)?;
+    store.record_with_documents(&[manifest, config], Record::pulled(image.clone()))?;
     Ok(Some(image))
 }
 

@@ -88,6 +88,11 @@ impl fmt::Display for Reference {
     }
 }
 
+/// Returns a name as a container's status shows it: normalized, unless it is invalid.
+pub fn qualified_name(name: &str) -> String {
+    Reference::parse(name).map_or_else(|_| name.to_owned(), |reference| reference.to_string())
+}
+
 /// Accepts only sha256: every registry supports it, and digests are file names in the store.
 pub fn is_digest(digest: &str) -> bool {
     digest

@@ -109,6 +109,21 @@ impl ImageStore {
         Ok(self.index()?.records.into_iter().map(|record| record.image).collect())
     }
 
+    /// Returns the IDs of the imported images that still have a name. This node may have their only copy.
+    pub fn imported_ids(&self) -> Result<BTreeSet<String>, ImageError> {
+        let applied = self.applied_imports();
+        let is_imported = |Record { image, origin, .. }: &Record| match origin {
+            Origin::Import => true,
+            Origin::Pull => false,
+            // Only `docker save` leaves a runnable image without a manifest.
+            Origin::Unknown => {
+                applied.contains_key(&image.reference) || image.id == image.digest && !image.config.artifact
+            }
+        };
+        let imported = self.index()?.records.into_iter().filter(is_imported).map(|record| record.image);
+        Ok(imported.filter(|image| !image.reference.is_empty()).map(|image| image.id).collect())
+    }
+
     pub fn root(&self) -> &Path {
         &self.inner.root
     }
@@ -220,18 +235,17 @@ impl ImageStore {
 
     pub(super) fn find(&self, requested: &Reference) -> Result<Option<Image>, ImageError> {
         // An image with missing layers counts as absent and is pulled again.
-        let images = self.list()?;
+        let records = self.index()?.records;
         let name = requested.to_string();
-        if let Some(exact) = images.iter().find(|i| i.reference == name && self.is_complete(i)) {
-            return Ok(Some(exact.clone()));
+        if let Some(exact) = records.iter().find(|it| it.image.reference == name && self.is_complete(&it.image)) {
+            return Ok(Some(exact.image.clone()));
         }
         let Some(digest) = &requested.digest else { return Ok(None) };
-        let same_repository = |i: &&Image| {
-            i.digest == *digest
-                && Reference::parse(&i.reference)
-                    .is_ok_and(|r| r.registry == requested.registry && r.repository == requested.repository)
+        let has_digest = |Record { image, digests, .. }: &Record| {
+            (image.digest == *digest || digests.contains(digest))
+                && Reference::parse(&image.reference).is_ok_and(|other| other.name() == requested.name())
         };
-        Ok(images.iter().filter(same_repository).find(|i| self.is_complete(i)).cloned())
+        Ok(records.into_iter().filter(has_digest).map(|record| record.image).find(|image| self.is_complete(image)))
     }
 
     /// Records an image and its manifest and config, each as (digest, bytes). Blocks garbage collection, which would
@@ -239,13 +253,12 @@ impl ImageStore {
     pub(super) fn record_with_documents(
         &self,
         documents: &[(String, Vec<u8>)],
-        image: Image,
-        origin: Origin,
+        record: Record,
     ) -> Result<(), ImageError> {
         let _gc_guard = self.block_gc()?;
         documents.iter().try_for_each(|(digest, bytes)| self.write_blob(digest, bytes))?;
         self.update_index(|index| {
-            index.insert(Record { image, origin });
+            index.insert(record);
             if index.is_too_large() {
                 index.prune(&self.in_use()?);
             }

@@ -2,11 +2,19 @@
 
 use api::{conditions, pod::is_terminal_phase, well_known::MIRROR_POD_ANNOTATION};
 use client::object;
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, PodStatus};
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodSpec, PodStatus};
 
 /// A pod's regular containers, then its init containers. Ephemeral containers are not included.
 pub fn containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
     spec.containers.iter().chain(spec.init_containers.iter().flatten())
+}
+
+/// The statuses of all of a pod's containers.
+pub fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    let lists = pod.status.iter().flat_map(|status| {
+        [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses]
+    });
+    lists.flatten().flatten()
 }
 
 /// Whether the pod's phase is terminal.

@@ -1,7 +1,7 @@
 //! Tests that leased layers survive removal and garbage collection.
 
 use super::*;
-use crate::image::{Access, GcScope, ImageConfig, Registries, index::Origin, layer_records::LayerRecord};
+use crate::image::{Access, GcScope, ImageConfig, Registries, index::Record, layer_records::LayerRecord};
 
 const WEB: LeaseHolder<'static> = LeaseHolder { pod_uid: "u1", container: "main_0" };
 
@@ -29,7 +29,7 @@ fn image(store: &ImageStore, reference: &str, id: &str, layers: &[&str]) -> Imag
         size: 1,
         access: Access::Public,
     };
-    store.record_with_documents(&[(digest(id), id.as_bytes().to_vec())], image.clone(), Origin::Pull).unwrap();
+    store.record_with_documents(&[(digest(id), id.as_bytes().to_vec())], Record::pulled(image.clone())).unwrap();
     image
 }
 

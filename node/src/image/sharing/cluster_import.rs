@@ -93,6 +93,15 @@ impl ImageStore {
     /// Applies the latest cluster-wide import of an image, if this node missed it or no longer has the image.
     pub(crate) async fn fetch_imported(&self, name: &str) -> Result<(), ImageError> {
         let (Some(peers), Ok(reference)) = (self.peers(), Reference::parse(name)) else { return Ok(()) };
+        self.fetch_by_name(peers, &reference).await?;
+        // An import is recorded under the archive's name, which usually has no digest.
+        if reference.tag.is_some() && reference.digest.is_some() && self.get(name).is_none() {
+            self.fetch_by_name(peers, &Reference { digest: None, ..reference }).await?;
+        }
+        Ok(())
+    }
+
+    async fn fetch_by_name(&self, peers: &Peers, reference: &Reference) -> Result<(), ImageError> {
         let name = reference.to_string();
         let max_age = if self.get(&name).is_some() { LOOKUP_TTL } else { Duration::ZERO };
         let Some(latest) = latest_import(peers, &name, max_age).await else { return Ok(()) };
@@ -108,7 +117,7 @@ impl ImageStore {
         }
         let archive = TempEntry(self.tmp_path("archive"));
         if !self.shared_blobs(BlobKind::Archive).copy_verified(&latest.digest, &archive.0).await
-            && !peers.download(&reference, BlobKind::Archive, &latest.digest, latest.size, &archive.0).await
+            && !peers.download(reference, BlobKind::Archive, &latest.digest, latest.size, &archive.0).await
         {
             peers.lost_archives.lock().insert(latest.digest.clone(), Instant::now());
             return Err(lost());
@@ -157,7 +166,7 @@ impl ImageStore {
         Ok(imported)
     }
 
-    fn applied_imports(&self) -> BTreeMap<String, ClusterImport> {
+    pub(in crate::image) fn applied_imports(&self) -> BTreeMap<String, ClusterImport> {
         serde_json::from_slice(&fs::read(self.root().join(STATE_FILE)).unwrap_or_default()).unwrap_or_default()
     }
 }
