@@ -3,7 +3,7 @@
 //! The pure core:
 //! - [`containers`]: container roles; [`state`]: the observed state; [`plan`]: the next actions
 //! - [`status`]: the reported PodStatus; [`spec`]: runtime specs; [`admission`]: kubelet admission
-//! - `preemption`: making room for critical pods
+//! - `preemption`: making room for critical pods; `node_shutdown`: which pods fail with their node, and which resume
 //! - [`allocation`] and [`resize`]: in-place resize; [`ephemeral_storage`]: disk usage and limits
 //! - [`restore`]: state after an agent restart; `state_update`: state after an action; `status_sync`: the next status
 //!   write; `pull_secrets`: registry credentials; `start_failure`: why a container did not start
@@ -19,6 +19,7 @@ pub mod admission;
 pub mod allocation;
 pub mod containers;
 pub mod ephemeral_storage;
+mod node_shutdown;
 pub mod plan;
 mod preemption;
 pub mod resize;

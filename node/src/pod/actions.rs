@@ -236,9 +236,15 @@ pub async fn teardown(context: Arc<Context>, pod: Arc<Pod>) -> Outcome {
     Outcome::TornDown(work.await)
 }
 
-pub async fn pull(context: Arc<Context>, pod: Arc<Pod>, container: Container) -> Outcome {
-    let request =
+pub async fn pull(
+    context: Arc<Context>,
+    pod: Arc<Pod>,
+    container: Container,
+    last_image_id: Option<String>,
+) -> Outcome {
+    let mut request =
         ImageRequest::new(Some(&container.name), container.image.as_deref(), container.image_pull_policy.as_deref());
+    request.last_image_id = last_image_id.as_deref();
     let result = pull::runnable(&context, &pod, request).await;
     Outcome::Image { container: container.name, result }
 }

@@ -17,6 +17,7 @@ use self::termination::{grace_duration, grace_period};
 use super::{
     admission,
     containers::{PodContainer, Role, pod_containers},
+    node_shutdown,
     resize::{self, PodResize},
     state::{
         ContainerRunState, ContainerView, DesiredState, ImageStep, Phase, PodState, Step, StopStage, TerminalStatus,
@@ -128,7 +129,11 @@ impl Plan {
 pub fn plan(pod: &Pod, state: &PodState, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     match (&state.desired, &state.terminal) {
-        (DesiredState::Stop { since, grace_seconds }, _) => {
+        (DesiredState::Stop { since, grace_seconds }, terminal) => {
+            let is_disrupted = state.node_shutdown && terminal.is_none() && pod.metadata.deletion_timestamp.is_none();
+            if is_disrupted && node_shutdown::fails_pod(pod, state) {
+                plan.actions.push(Action::Finish(node_shutdown::disruption()));
+            }
             stop_all(pod, state, now, *since + effective_grace(grace_duration(*grace_seconds), state), &mut plan);
         }
         (DesiredState::Run, Some(terminal)) => {

@@ -1,6 +1,8 @@
 //! Pulls a pod's images and records the events.
 
-use std::{path::Path, sync::Arc, time::Duration};
+mod fallback;
+
+use std::{path::Path, pin::pin, sync::Arc, time::Duration};
 
 use client::{events::EventNote, object};
 use k8s_openapi::api::core::v1::Pod;
@@ -20,6 +22,10 @@ use crate::{
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_secs(10);
 const PROGRESS_INTERVAL_MAX: Duration = Duration::from_secs(160);
 
+/// How long a pod that has an image to fall back on waits for the registry. Without a network, resolving the registry's
+/// name alone can take a minute, and this pod may be the name server.
+const FALLBACK_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// An image to pull for a pod.
 #[derive(Clone, Copy)]
 pub struct ImageRequest<'a> {
@@ -27,6 +33,8 @@ pub struct ImageRequest<'a> {
     container: Option<&'a str>,
     image: &'a str,
     policy: PullPolicy,
+    /// The `imageID` that this name was last resolved to for the container.
+    pub last_image_id: Option<&'a str>,
 }
 
 impl<'a> ImageRequest<'a> {
@@ -39,13 +47,13 @@ impl<'a> ImageRequest<'a> {
             None if image.ends_with(":latest") => PullPolicy::Always,
             None => PullPolicy::IfNotPresent,
         };
-        ImageRequest { container, image, policy }
+        ImageRequest { container, image, policy, last_image_id: None }
     }
 }
 
 /// Returns the image from the store if the policy and the pod's credentials allow it, and pulls it otherwise.
 async fn image(context: &Context, pod: &Pod, request: ImageRequest<'_>) -> Result<Image, ImageError> {
-    let ImageRequest { container, image, policy } = request;
+    let ImageRequest { container, image, policy, last_image_id } = request;
     let event = |note| context.events.pod(pod, container, note);
     if policy != PullPolicy::Always
         && let Err(error) = context.runtime.fetch_imported(image).await
@@ -53,9 +61,10 @@ async fn image(context: &Context, pod: &Pod, request: ImageRequest<'_>) -> Resul
         event(EventNote::warning("FailedToFetchImportedImage", error.to_string()));
     }
     let found = if policy == PullPolicy::Always { None } else { context.runtime.image(image) };
-    let needs_no_credentials =
-        found.as_ref().is_some_and(|found| found.access == Access::Public || has_run(pod, container, found));
-    let (mut secrets, missing) = if needs_no_credentials || found.is_none() && policy == PullPolicy::Never {
+    let needs_no_credentials = found
+        .as_ref()
+        .is_some_and(|found| found.access == Access::Public || last_image_id == Some(found.repo_digest().as_str()));
+    let (secrets, missing) = if needs_no_credentials || found.is_none() && policy == PullPolicy::Never {
         Default::default()
     } else {
         references::pull_secrets(&context.client, pod, image).await
@@ -66,6 +75,9 @@ async fn image(context: &Context, pod: &Pod, request: ImageRequest<'_>) -> Resul
         return Ok(found);
     }
     if policy == PullPolicy::Never {
+        if let Some(last) = fallback::last_image(context, request) {
+            return Ok(last);
+        }
         let error = ImageError::NeverPull(image.to_owned());
         event(EventNote::warning("ErrImageNeverPull", error.to_string()));
         return Err(error);
@@ -80,6 +92,54 @@ async fn image(context: &Context, pod: &Pod, request: ImageRequest<'_>) -> Resul
         );
         event(EventNote::warning("FailedToRetrieveImagePullSecret", message));
     }
+    pull_or_fall_back(context, pod, request, &secrets).await
+}
+
+/// Pulls an image. If that fails, or no download begins in time, returns the pod's [`fallback`] if it has one.
+async fn pull_or_fall_back(
+    context: &Context,
+    pod: &Pod,
+    request: ImageRequest<'_>,
+    secrets: &[PullSecret],
+) -> Result<Image, ImageError> {
+    let ImageRequest { container, image, .. } = request;
+    let fall_back = |found: Image| {
+        let message =
+            format!("Container image {image:?} already present on machine is used, because the pull has failed");
+        context.events.pod(pod, container, EventNote::normal("Pulled", message));
+        found
+    };
+    let mut pulling = pin!(pull(context, pod, request, secrets.to_vec()));
+    let result = match tokio::time::timeout(FALLBACK_TIMEOUT, &mut pulling).await {
+        Ok(result) => result,
+        Err(_) => {
+            let is_downloading = context.runtime.pull_progress(image).is_some_and(|progress| progress.total > 0);
+            if !is_downloading && let Some(found) = fallback::without_registry(context, pod, request, secrets).await {
+                let waited = format_duration(FALLBACK_TIMEOUT);
+                let message = format!("Failed to pull image {image:?}: no download has begun after {waited}");
+                context.events.pod(pod, container, EventNote::warning("Failed", message));
+                return Ok(fall_back(found));
+            }
+            pulling.await
+        }
+    };
+    let Err(error) = result else { return result };
+    let found = match error {
+        ImageError::Pull { .. } => fallback::without_registry(context, pod, request, secrets).await,
+        _ => fallback::last_image(context, request),
+    };
+    found.map(fall_back).ok_or(error)
+}
+
+/// Pulls with the pod's and the node's credentials, and records the outcome.
+async fn pull(
+    context: &Context,
+    pod: &Pod,
+    request: ImageRequest<'_>,
+    mut secrets: Vec<PullSecret>,
+) -> Result<Image, ImageError> {
+    let ImageRequest { container, image, .. } = request;
+    let event = |note| context.events.pod(pod, container, note);
     let started = tokio::time::Instant::now();
     // As in the kubelet, the pod's credentials come before the node's.
     if let Ok(reference) = Reference::parse(image) {
@@ -131,15 +191,6 @@ pub fn present_image(step: &ImageStep, look_up: impl Fn(&str) -> Option<Image>) 
     })
 }
 
-/// Whether the container has run this exact image before. Lets it restart after a reboot, before its secrets can be
-/// fetched.
-fn has_run(pod: &Pod, container: Option<&str>, image: &Image) -> bool {
-    let Some(status) = &pod.status else { return false };
-    let statuses = [&status.container_statuses, &status.init_container_statuses, &status.ephemeral_container_statuses];
-    let mut statuses = statuses.into_iter().flatten().flatten();
-    statuses.any(|reported| Some(reported.name.as_str()) == container && reported.image_id == image.repo_digest())
-}
-
 /// Tries each secret in turn while access is denied.
 async fn try_secrets<T, F>(secrets: Vec<PullSecret>, attempt: impl Fn(Option<PullSecret>) -> F) -> Result<T, ImageError>
 where
@@ -166,7 +217,7 @@ async fn pull_with_progress(
     request: ImageRequest<'_>,
     secret: Option<PullSecret>,
 ) -> Result<Image, ImageError> {
-    let ImageRequest { container, image, policy } = request;
+    let ImageRequest { container, image, policy, .. } = request;
     let started = tokio::time::Instant::now();
     let mut pulling = context.runtime.pull(object::namespace(pod), image, secret, policy);
     let mut interval = PROGRESS_INTERVAL_MIN;

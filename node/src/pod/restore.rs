@@ -6,14 +6,18 @@ use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod}
 
 use super::{
     containers::{PodContainer, pod_containers},
+    node_shutdown,
     spec::{effective_resources, pod_cgroup},
     state::{
-        ContainerRunState, ContainerView, Exit, ImageStep, Phase, PodState, ProbeView, STATUS_UNKNOWN, Step,
-        TerminalStatus,
+        ContainerRunState, ContainerView, Exit, ImageStep, Phase, PodState, ProbeView, ReportedImage, STATUS_UNKNOWN,
+        Step, TerminalStatus,
     },
     status::{CRASH_LOOP_BACK_OFF, DISRUPTION_TARGET, ID_SCHEME, TERMINATION_BY_KUBELET},
 };
-use crate::runtime::{self, ContainerState, RunState};
+use crate::{
+    runtime::{self, ContainerState, RunState},
+    util::pod_object::container_statuses,
+};
 
 /// A pod's sandbox and containers in the runtime.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -52,8 +56,7 @@ pub fn restore_state(pod: &Pod, started_from: Option<&Pod>, runtime_pod: &Runtim
     } else if pod_state.terminal.is_none() {
         pod_state.ips.clear();
     }
-    let statuses = [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses];
-    let statuses: Vec<&ContainerStatus> = statuses.into_iter().flatten().flatten().collect();
+    let statuses: Vec<&ContainerStatus> = container_statuses(pod).collect();
     let applied_pod = with_reported_resources(pod, &statuses, runtime_pod);
     pod_state.cgroup = applied_pod.spec.as_ref().filter(|_| has_usable_sandbox).map(pod_cgroup);
     for (pod_container, applied_container) in pod_containers(pod).into_iter().zip(pod_containers(&applied_pod)) {
@@ -65,9 +68,6 @@ pub fn restore_state(pod: &Pod, started_from: Option<&Pod>, runtime_pod: &Runtim
         view.probe_failed = same_attempt
             .and_then(|reported| reported.state.as_ref()?.waiting.as_ref()?.reason.as_deref())
             == Some(CRASH_LOOP_BACK_OFF);
-        if !has_usable_sandbox && pod_state.terminal.is_none() {
-            view.apply_sandbox_loss(pod, pod_container, now);
-        }
         let before =
             started_from.map_or_else(Vec::new, pod_containers).into_iter().find(|m| m.name() == pod_container.name());
         view.image_name = match view.run_state {
@@ -78,7 +78,30 @@ pub fn restore_state(pod: &Pod, started_from: Option<&Pod>, runtime_pod: &Runtim
             applied_pod.spec.as_ref().map(|spec| effective_resources(spec, applied_container.spec));
         pod_state.containers.insert(pod_container.name().to_owned(), view);
     }
+    if pod_state.terminal.is_some() {
+        return pod_state;
+    }
+    // `minik8s dev stop` removes sandboxes and checkpoints, and writes no status.
+    let was_removed = started_from.is_none() && !has_usable_sandbox && node_shutdown::fails_pod(pod, &pod_state);
+    if was_removed || status.reason.as_deref() == Some(node_shutdown::TERMINATED) {
+        pod_state.terminal = Some(node_shutdown::disruption());
+    }
+    if !has_usable_sandbox {
+        apply_sandbox_loss(pod, &mut pod_state, now);
+    }
     pod_state
+}
+
+fn apply_sandbox_loss(pod: &Pod, pod_state: &mut PodState, now: Timestamp) {
+    let is_terminal = pod_state.terminal.is_some();
+    for pod_container in pod_containers(pod) {
+        let view = pod_state.view_mut(pod_container.name());
+        if is_terminal {
+            view.assume_lost("The container could not be located after the node was shut down", now);
+        } else {
+            view.apply_sandbox_loss(pod, pod_container, now);
+        }
+    }
 }
 
 /// Returns the pod with the resources reported in its status.
@@ -124,6 +147,9 @@ fn view(
     let last = last.map(|terminated| exit_from_status(terminated, attempt.saturating_sub(1), now));
     let mut view = ContainerView { attempt, previous_exit: last, ..ContainerView::default() };
     view.user = reported.and_then(|s| s.user.as_ref()?.linux.clone());
+    view.reported_image = reported
+        .filter(|reported| !reported.image_id.is_empty())
+        .map(|reported| ReportedImage { name: reported.image.clone(), image_id: reported.image_id.clone() });
     let mut states = states.into_iter();
     let Some(current) = states.next() else {
         view.run_state = reported.map(|s| state_from_status(s, attempt, now)).unwrap_or_default();

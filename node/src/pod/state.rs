@@ -18,7 +18,7 @@ use super::{
 use crate::{
     eviction::Eviction,
     host::lsm::SecurityModules,
-    image::Image,
+    image::{Image, qualified_name},
     runtime::{Resources, sysctl::AllowedSysctls},
 };
 
@@ -160,6 +160,14 @@ impl ImageStep {
     }
 }
 
+/// A container's image as its status showed it when the agent started. Unlike the runtime, that outlasts a reboot.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ReportedImage {
+    /// The fully qualified name.
+    pub name: String,
+    pub image_id: String,
+}
+
 /// A container's process that has ended.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Exit {
@@ -262,6 +270,7 @@ pub struct ContainerView {
     pub image: ImageStep,
     /// The spec's image name that `image` was resolved from, and that the current attempt was started from.
     pub image_name: Option<String>,
+    pub reported_image: Option<ReportedImage>,
     /// The pull that `imagePullPolicy: Always` repeats before a restart, although the image is present.
     pub recheck: Step,
     /// Creation, start and post-start hook of the current attempt.
@@ -274,6 +283,8 @@ pub struct ContainerView {
     pub probe_failed: bool,
     /// It is being stopped for a new image, a resize or `RestartAllContainers`, and restarts regardless of exit code.
     pub replacing: bool,
+    /// The node's shutdown stopped it, so its exit code does not say whether it has finished its work.
+    pub interrupted: bool,
     /// The identity that the last attempt was started with.
     pub user: Option<LinuxContainerUser>,
     /// The resources applied to the current attempt.
@@ -290,6 +301,15 @@ impl ContainerView {
             ContainerRunState::Exited(exit) => Some(exit),
             ContainerRunState::Absent | ContainerRunState::Running { .. } => None,
         }
+    }
+
+    /// Returns the `imageID` that the image `name` was last resolved to for this container.
+    pub fn image_id(&self, name: &str) -> Option<&str> {
+        if let ImageStep::Present { reference, .. } = &self.image {
+            return Some(reference);
+        }
+        let reported = self.reported_image.as_ref().filter(|reported| reported.name == qualified_name(name))?;
+        Some(&reported.image_id)
     }
 
     /// Whether it restarts after this exit. A container killed by a probe has failed even if it exits with 0.
@@ -356,7 +376,7 @@ impl ContainerView {
     }
 
     /// Advances to the next attempt after an exit.
-    fn next_attempt(&mut self, exit: Exit) {
+    pub(super) fn next_attempt(&mut self, exit: Exit) {
         self.attempt += 1;
         self.previous_exit = Some(exit);
     }
@@ -446,7 +466,7 @@ pub struct PodState {
     pub eviction: Option<Eviction>,
     /// Invariant: once set it stays, and nothing is started any more.
     pub terminal: Option<TerminalStatus>,
-    /// The node is shutting down; the pod restarts with it.
+    /// The node is shutting down; unless the pod is terminal, it restarts with the node.
     pub node_shutdown: bool,
     /// The pod is known only from its checkpoint, and may have been deleted while the node was off, so nothing starts.
     pub unconfirmed: bool,
@@ -626,7 +646,9 @@ impl PodState {
 
     fn stop(&mut self, container: &str, stage: StopStage, since: Timestamp, deadline: Timestamp) {
         let is_pod_stopping = self.is_stopping();
+        let node_shutdown = self.node_shutdown;
         let view = self.view_mut(container);
+        view.interrupted = node_shutdown;
         view.stopping = Some(Stopping { stage, since, deadline });
         view.replacing = !is_pod_stopping && view.kill.is_none();
     }

@@ -15,6 +15,7 @@ use k8s_openapi::{
 
 use super::{
     containers::{PodContainer, Role, pod_containers},
+    node_shutdown,
     plan::{PULL_ERROR_DISPLAY_TIME, format_pod},
     resize::{allocated, is_in_progress, reported_resources},
     state::{
@@ -22,7 +23,7 @@ use super::{
         STATUS_UNKNOWN, Step, init_done, ready, started,
     },
 };
-use crate::{events::truncated, image::Reference, util::pod_object::is_terminal};
+use crate::{events::truncated, image::qualified_name, util::pod_object::is_terminal};
 
 /// Prefix of container and image ids in status.
 pub const ID_SCHEME: &str = "minik8s://";
@@ -37,9 +38,24 @@ const MAX_POD_MESSAGE_BYTES: usize = 12 << 10;
 
 /// Computes the kubelet-owned status. `host_ips` are the node's addresses.
 pub fn status(pod: &Pod, pod_state: &PodState, host_ips: &[String], previous: &PodStatus, now: Timestamp) -> PodStatus {
-    if pod_state.node_shutdown && pod_state.terminal.is_none() {
-        return shutdown_status(previous, now);
+    if !pod_state.node_shutdown {
+        return status_of_state(pod, pod_state, host_ips, previous, now);
     }
+    let pod_state = node_shutdown::state_to_report(pod, pod_state, now);
+    let mut status = status_of_state(pod, &pod_state, host_ips, previous, now);
+    if !is_terminal(&status) {
+        node_shutdown::mark_status(&mut status, &pod_state, previous, now);
+    }
+    status
+}
+
+fn status_of_state(
+    pod: &Pod,
+    pod_state: &PodState,
+    host_ips: &[String],
+    previous: &PodStatus,
+    now: Timestamp,
+) -> PodStatus {
     let all_containers = pod_containers(pod);
     let phase = phase(pod, pod_state, &all_containers, previous);
     let of_role = |chosen: fn(Role) -> bool| -> Vec<ContainerStatus> {
@@ -86,21 +102,6 @@ pub fn status(pod: &Pod, pod_state: &PodState, host_ips: &[String], previous: &P
         resources: resources.filter(|resources| *resources != ResourceRequirements::default()),
         ..PodStatus::default()
     }
-}
-
-/// Returns the status during node shutdown: unchanged, since the pod restarts with the node, but not ready.
-fn shutdown_status(previous: &PodStatus, now: Timestamp) -> PodStatus {
-    let mut status = previous.clone();
-    let conditions = status.conditions.iter_mut().flatten();
-    for condition in
-        conditions.filter(|c| matches!(c.type_.as_str(), "Ready" | "ContainersReady") && c.status == "True")
-    {
-        condition.status = "False".to_owned();
-        condition.reason = Some("NodeShutdown".to_owned());
-        condition.message = Some("the node is shutting down".to_owned());
-        condition.last_transition_time = Some(Time(now));
-    }
-    status
 }
 
 fn never_started(view: &ContainerView) -> bool {
@@ -162,13 +163,12 @@ fn container(
         // Ephemeral containers never restart, even in a new sandbox.
         (view.run_state, view.attempt) = (ContainerRunState::Exited(exit), 0);
     }
-    let name = pod_container.spec.image.clone().unwrap_or_default();
-    let (image, image_id) = match &view.image {
-        // Report the fully qualified name.
-        ImageStep::Present { reference, .. } => {
-            (Reference::parse(&name).map_or(name, |image| image.to_string()), reference.clone())
-        }
-        ImageStep::Unknown | ImageStep::Pulling { .. } | ImageStep::Failed(_) => (name, String::new()),
+    // The name must belong to the ID, also while the container is stopped for a new image.
+    let resolved_name = view.image_name.as_ref().filter(|_| matches!(view.image, ImageStep::Present { .. }));
+    let name = resolved_name.or(pod_container.spec.image.as_ref()).cloned().unwrap_or_default();
+    let (image, image_id) = match view.image_id(&name) {
+        Some(image_id) => (qualified_name(&name), image_id.to_owned()),
+        None => (name, String::new()),
     };
     let terminated = |exit: &Exit| terminated(exit, MAX_POD_MESSAGE_BYTES / all_containers.len().max(1));
     let mut last = view.previous_exit.clone();

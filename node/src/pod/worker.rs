@@ -504,7 +504,9 @@ impl Worker {
             Action::PullImage { container } => {
                 if let Some(pod_container) = self.container(&container) {
                     let spec = pod_container.spec.clone();
-                    self.spawn(actions::pull(context, pod, spec));
+                    let name = spec.image.as_deref().unwrap_or_default();
+                    let last_image_id = self.state.view(&container).image_id(name).map(str::to_owned);
+                    self.spawn(actions::pull(context, pod, spec, last_image_id));
                 }
             }
             Action::StartContainer { container, attempt } => self.start_container(&container, attempt),
@@ -676,7 +678,9 @@ impl Worker {
             return;
         };
         let paths = self.context.paths.clone();
+        let pod_uid = uid(&self.pod).to_owned();
         let removed = tokio::task::spawn_blocking(move || {
+            crate::volumes::kubelet_layout::remove(&paths.kubelet(), &pod_uid)?;
             crate::volumes::remove(&dir)?;
             let removed = crate::util::fs_tree::remove(&logs);
             crate::logs::symlinks::remove_dangling(&paths);

@@ -14,7 +14,7 @@ use crate::pod::{
 };
 
 pub const DISRUPTION_TARGET: &str = "DisruptionTarget";
-/// The condition's reason for a pod that the node has evicted or preempted.
+/// The condition's reason for a pod that the node has evicted, preempted or shut down.
 pub const TERMINATION_BY_KUBELET: &str = "TerminationByKubelet";
 
 /// A condition before its times are filled in.

@@ -41,6 +41,7 @@ mod fake_network;
 mod hooks;
 mod leftovers;
 mod node_affinity;
+mod reboot;
 mod resize;
 mod secrets;
 
@@ -66,6 +67,8 @@ struct FakeRuntimeState {
     create_error: Option<&'static str>,
     /// An image that is already present.
     image: Option<Image>,
+    /// Pulls never end.
+    is_registry_silent: bool,
     /// The timeout of the last `exec_sync`.
     exec_timeout: Duration,
     /// SIGTERM is ignored.
@@ -161,6 +164,9 @@ impl ContainerRuntime for FakeRuntime {
         Box::pin(async move {
             let failed = |error: Error| ImageError::Pull { image: image.to_owned(), message: error.to_string() };
             drop(self.step("pull", image).map_err(failed)?);
+            if self.fake_state.lock().is_registry_silent {
+                std::future::pending::<()>().await;
+            }
             Ok(image_of(Access::Public))
         })
     }
@@ -425,7 +431,10 @@ fn context(
 
 impl Fixture {
     fn new(spec: Value, prepare: impl FnOnce(&mut FakeRuntimeState, &Api)) -> Fixture {
-        let pod = pod(spec);
+        Fixture::with_pod(pod(spec), prepare)
+    }
+
+    fn with_pod(pod: Pod, prepare: impl FnOnce(&mut FakeRuntimeState, &Api)) -> Fixture {
         let tmp = tempfile::tempdir().expect("a directory");
         let (mut fake_state, api) = (FakeRuntimeState::default(), Api::default());
         prepare(&mut fake_state, &api);
@@ -648,10 +657,8 @@ async fn node_shutdown_stops_pod_and_keeps_files() {
     let ready =
         after["conditions"].as_array().into_iter().flatten().find(|c| c["type"] == "Ready").expect("a Ready condition");
     assert_eq!((&ready["status"], &ready["reason"]), (&json!("False"), &json!("NodeShutdown")));
-    assert_eq!(
-        after["containerStatuses"], before["containerStatuses"],
-        "container statuses are kept across a node shutdown"
-    );
+    assert_eq!(after["phase"], "Running");
+    assert_eq!(after["containerStatuses"][0]["lastState"]["terminated"]["exitCode"], 143);
 }
 
 #[tokio::test]
