@@ -166,7 +166,7 @@ pub struct DataDir {
 }
 
 /// Selects a cluster on this machine, for commands that do not start one.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 pub struct LocalCluster {
     /// Directory for persistent state. That of an installed service replaces the default. [default: /var/lib/minik8s]
     #[arg(long, env = "MINIK8S_DATA_DIR", value_name = "DIR")]

@@ -14,6 +14,7 @@ use std::{
 use anyhow::{Context, Result};
 use node::image::{GcScope, ImageStore, Registries};
 
+use self::import::Target;
 use crate::{
     cli::{
         flags::{Image, ImageAction},
@@ -26,11 +27,23 @@ pub async fn run(flags: Image) -> Result<()> {
     let data_dir = flags.data_dir();
     // Only an import may create the directory.
     let open_store = || -> Result<ImageStore> {
-        ensure_image_store(&data_dir)?;
+        anyhow::ensure!(
+            has_image_store(&data_dir)?,
+            "no node image store found in {}: set --data-dir to the node's data directory",
+            data_dir.display()
+        );
         Ok(ImageStore::open(&data_dir, Registries::default())?)
     };
     match flags.action {
-        ImageAction::Import { file, local, kubeconfig } => import::run(&file, &data_dir, local, kubeconfig).await?,
+        ImageAction::Import { file, local, kubeconfig } => {
+            let target = match kubeconfig {
+                Some(file) => Target::Kubeconfig(file),
+                None if local => Target::LocalNode,
+                None if flags.data_dir.is_some() || flags.name.is_some() => Target::SelectedCluster,
+                None => Target::DefaultCluster,
+            };
+            import::run(&file, &data_dir, target).await?;
+        }
         ImageAction::Ls => {
             let rows = open_store()?.list()?.into_iter().map(|image| [image.reference, image.digest, size(image.size)]);
             if io::stdout().is_terminal() {
@@ -46,17 +59,24 @@ pub async fn run(flags: Image) -> Result<()> {
                 anyhow::ensure!(images.remove(&name)?, "image {name} not found: list images with `minik8s image ls`");
             }
         }
-        ImageAction::Gc => {
-            let images = open_store()?;
-            let needed_images =
-                node::image_gc::required_image_ids(&images, &data_dir).context("read the node's pods")?;
-            let collected = images.gc(&needed_images, GcScope::Unused)?;
-            collected.images.iter().for_each(|name| println!("{name}"));
-            println!("{} bytes freed", collected.bytes);
-            let remaining = images.list()?.into_iter().map(|image| (image.id, image.reference)).collect::<Vec<_>>();
-            let archive_dir = node::paths::Paths::new(&data_dir).archives();
-            explain_kept(&remaining, &images.preloaded_ids(), &archive_dir).iter().for_each(|line| println!("{line}"));
-        }
+        ImageAction::Gc { all } => collect_garbage(&open_store()?, &data_dir, all)?,
+    }
+    Ok(())
+}
+
+fn collect_garbage(images: &ImageStore, data_dir: &Path, removes_imported: bool) -> Result<()> {
+    let required = node::image_gc::required_image_ids(images, data_dir).context("read the node's pods")?;
+    let imported = if removes_imported { BTreeSet::new() } else { &images.imported_ids()? - &required };
+    let collected = images.gc(&(&required | &imported), GcScope::Unused)?;
+    collected.images.iter().for_each(|name| println!("{name}"));
+    println!("{} bytes freed", collected.bytes);
+    let remaining = images.list()?.into_iter().map(|image| (image.id, image.reference));
+    let (spared, needed): (Vec<_>, Vec<_>) = remaining.partition(|(id, _)| imported.contains(id));
+    let archive_dir = node::paths::Paths::new(data_dir).archives();
+    explain_kept(&needed, &images.preloaded_ids(), &archive_dir).iter().for_each(|line| println!("{line}"));
+    if !spared.is_empty() {
+        let names: Vec<String> = spared.into_iter().map(|(_, name)| name).collect();
+        println!("kept: {}, imported and perhaps the only copy; --all removes them", names.join(", "));
     }
     Ok(())
 }
@@ -80,13 +100,16 @@ fn explain_kept(images: &[(String, String)], archived: &BTreeSet<String>, archiv
         .collect()
 }
 
-fn ensure_image_store(data_dir: &Path) -> Result<()> {
-    let display_path = data_dir.display();
-    anyhow::ensure!(
-        data_dir.join("images").is_dir(),
-        "no node image store found in {display_path}: set --data-dir to the node's data directory"
-    );
-    Ok(())
+/// Fails if the directory cannot be read, which does not say whether a node has run there.
+fn has_image_store(data_dir: &Path) -> Result<bool> {
+    match data_dir.join("images").read_dir() {
+        Ok(_) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            anyhow::bail!("cannot read {}: permission denied. Run this as root", data_dir.display())
+        }
+        Err(error) => Err(error).with_context(|| format!("cannot read {}", data_dir.display())),
+    }
 }
 
 #[cfg(test)]
@@ -126,7 +149,9 @@ mod tests {
     async fn only_import_creates_the_data_directory() {
         let root = tempfile::tempdir().expect("a directory");
         let dir = root.path().join("none");
-        for action in [ImageAction::Ls, ImageAction::Gc, ImageAction::Rm { images: vec!["x".to_owned()] }] {
+        for action in
+            [ImageAction::Ls, ImageAction::Gc { all: false }, ImageAction::Rm { images: vec!["x".to_owned()] }]
+        {
             let error = run(flags(&dir, action)).await.expect_err("no node has run here").to_string();
             assert!(error.contains("no node") && error.contains("none"), "{error}");
             assert!(!dir.exists());

@@ -73,7 +73,8 @@ fn import_reaches_every_node_and_needs_an_administrator() -> Result<()> {
         assert_contains(&error, "not a tar archive");
     }
     cluster.wait("the preloaded image", seconds(30), || Ok(list()?.contains("preloaded").then_some(())))?;
-    sh(&cluster, &client, "$M image gc --data-dir a")?;
+    assert_contains(&sh(&cluster, &client, "$M image gc --data-dir a")?, "kept: localhost:1/app:1, imported");
+    sh(&cluster, &client, "$M image gc --all --data-dir a")?;
     assert_eq!(fs::read_dir(cluster.path("a/images/shared/archives"))?.count(), 1);
     Ok(())
 }

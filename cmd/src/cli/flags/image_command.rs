@@ -43,7 +43,11 @@ pub enum ImageAction {
         images: Vec<String>,
     },
     /// Remove unused images to free disk space. Running containers and pulls in progress are not affected.
-    Gc,
+    Gc {
+        /// Also remove unused imported images, which may have no other copy.
+        #[arg(long)]
+        all: bool,
+    },
 }
 
 impl Image {

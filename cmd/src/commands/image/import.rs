@@ -2,6 +2,9 @@
 
 use std::{
     collections::BTreeMap,
+    fs::File,
+    io::ErrorKind,
+    net::{IpAddr, UdpSocket},
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -20,7 +23,10 @@ use super::{
     upload::{Upload, UploadError},
 };
 use crate::{
-    cli::output,
+    cli::{
+        flags::{LocalCluster, UserCluster},
+        output,
+    },
     util::{
         admin_client::{self, AdminClient},
         progress::Progress,
@@ -32,7 +38,17 @@ const CONCURRENT_UPLOADS: usize = 8;
 /// A server that has lost its quorum must not hold up a local import for long.
 const LIST_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub async fn run(file: &Path, data_dir: &Path, is_local: bool, kubeconfig: Option<PathBuf>) -> Result<()> {
+/// Where the flags say to import.
+#[derive(PartialEq)]
+pub enum Target {
+    Kubeconfig(PathBuf),
+    LocalNode,
+    /// The cluster of `--data-dir` or `--name`.
+    SelectedCluster,
+    DefaultCluster,
+}
+
+pub async fn run(file: &Path, data_dir: &Path, target: Target) -> Result<()> {
     ensure!(!file.is_dir(), "{0} is a directory: tar -C {0} -c . | minik8s image import -", file.display());
     ensure!(
         output::input(file).try_exists().unwrap_or(true),
@@ -40,17 +56,26 @@ pub async fn run(file: &Path, data_dir: &Path, is_local: bool, kubeconfig: Optio
         file.display()
     );
     let import = Import { file: output::input(file), data_dir };
-    if let Some(kubeconfig) = kubeconfig {
+    if let Target::Kubeconfig(kubeconfig) = &target {
         // The local node may belong to another cluster.
-        return import.on_all_nodes(Cluster::connect(kubeconfig).await?, None).await;
+        return import.on_all_nodes(Cluster::open(kubeconfig).await?, None).await;
     }
     let kubeconfig = data_dir.join("kubeconfig.yaml");
-    let local_reason = if is_local {
+    let is_denied = File::open(&kubeconfig).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+    if is_denied && target != Target::LocalNode {
+        let client = if target == Target::DefaultCluster { local_kubectl_client() } else { None };
+        let client = client.with_context(|| {
+            format!("cannot read {}: permission denied. Run this as root, or set --kubeconfig", data_dir.display())
+        })?;
+        eprintln!("importing through {}, the server of kubectl's current context", client.server());
+        return import.on_all_nodes(Cluster::connect(client).await?, None).await;
+    }
+    let local_reason = if target == Target::LocalNode {
         None
     } else if !kubeconfig.exists() {
         Some("to import on every node, run this on a server or set --kubeconfig".to_owned())
     } else {
-        match Cluster::connect(kubeconfig).await {
+        match Cluster::open(&kubeconfig).await {
             Ok(cluster) => {
                 let local_node = node::registration::bootstrap::stored_node_name(data_dir)?;
                 return import.on_all_nodes(cluster, local_node).await;
@@ -58,29 +83,43 @@ pub async fn run(file: &Path, data_dir: &Path, is_local: bool, kubeconfig: Optio
             Err(error) => Some(output::one_line(&error)),
         }
     };
-    import.locally(import.file).await?.iter().for_each(|name| println!("{name}"));
+    print_names(&import.locally(import.file).await?)?;
     if let Some(reason) = local_reason {
         eprintln!("imported on this node only: {reason}");
     }
     Ok(())
 }
 
+/// Returns kubectl's client if its server has a local address. kubectl may point to an unrelated, remote cluster.
+fn local_kubectl_client() -> Option<AdminClient> {
+    let flags = UserCluster { cluster: LocalCluster::default(), kubeconfig: None, context: None };
+    AdminClient::for_user(&flags).ok().filter(|client| is_on_this_machine(client.server()))
+}
+
+fn is_on_this_machine(server: &str) -> bool {
+    let Ok(url) = reqwest::Url::parse(server) else { return false };
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| UdpSocket::bind((ip, 0)).is_ok())
+}
+
 struct Cluster {
-    kubeconfig: PathBuf,
     client: AdminClient,
     nodes: Vec<String>,
 }
 
 impl Cluster {
-    async fn connect(kubeconfig: PathBuf) -> Result<Cluster> {
-        let client = admin_client::open(&kubeconfig)?;
+    async fn open(kubeconfig: &Path) -> Result<Cluster> {
+        Cluster::connect(admin_client::open(kubeconfig)?).await
+    }
+
+    async fn connect(client: AdminClient) -> Result<Cluster> {
         let request = client.request(Method::GET, &format!("/api/v1/nodes?labelSelector=!{HOLLOW_AGENT_LABEL}"));
         let list = client.send(request.timeout(LIST_TIMEOUT), "list the nodes").await?;
         let list: Value = serde_json::from_slice(&list).context("cannot list the nodes")?;
         let items = list["items"].as_array().into_iter().flatten();
         let nodes: Vec<String> = items.map(|node| api::meta::name(node).to_owned()).collect();
         ensure!(!nodes.is_empty(), "the cluster at {} has no nodes", client.server());
-        Ok(Cluster { kubeconfig, client, nodes })
+        Ok(Cluster { client, nodes })
     }
 }
 
@@ -94,7 +133,7 @@ struct Import<'a> {
 
 impl Import<'_> {
     async fn on_all_nodes(&self, cluster: Cluster, local_node: Option<String>) -> Result<()> {
-        let Cluster { kubeconfig, client, nodes } = cluster;
+        let Cluster { client, nodes } = cluster;
         let context = || format!("import {}", self.file.display());
         let archive = Archive::read(self.file, self.data_dir).with_context(context)?;
         let records = ImportRecords::read(&client).await?;
@@ -102,7 +141,7 @@ impl Import<'_> {
         let record = ClusterImport { digest: archive.digest.clone(), size: archive.size, generation };
         let mut outcomes: Outcomes = {
             let progress = Progress::start("uploading and unpacking", archive.size * nodes.len() as u64);
-            let upload = &Upload { kubeconfig: &kubeconfig, archive: &archive.path(), record: &record, progress };
+            let upload = &Upload { client: &client, archive: &archive.path(), record: &record, progress };
             let uploads = nodes.into_iter().map(|node| async move { (node.clone(), upload.to_node(&node).await) });
             stream::iter(uploads).buffer_unordered(CONCURRENT_UPLOADS).collect().await
         };
@@ -127,7 +166,7 @@ impl Import<'_> {
 
     /// Imports `content`, which is the file or a copy of it, and returns the names of its images.
     async fn locally(&self, content: &Path) -> Result<Vec<String>> {
-        if super::ensure_image_store(self.data_dir).is_err() {
+        if !super::has_image_store(self.data_dir)? {
             eprintln!(
                 "no node has run in {} yet; the images will be available to a node started with this --data-dir",
                 self.data_dir.display()
@@ -142,7 +181,9 @@ impl Import<'_> {
 
 /// Prints the names and each node's outcome. A node that is down or of an earlier release is only a warning.
 fn report(outcomes: &Outcomes) -> Result<()> {
-    common_names(outcomes).iter().flatten().for_each(|name| println!("{}", output::escape(name)));
+    if let Some(names) = common_names(outcomes) {
+        print_names(&names)?;
+    }
     for (node, outcome) in outcomes {
         eprintln!("node {node}: {}", outcome.as_ref().map_or_else(ToString::to_string, |_| "imported".to_owned()));
     }
@@ -151,6 +192,19 @@ fn report(outcomes: &Outcomes) -> Result<()> {
     ensure!(imported > 0 && !outcomes.values().any(|outcome| matches!(outcome, Err(UploadError::Failed(_)))), summary);
     if imported < outcomes.len() {
         eprintln!("warning: {summary}");
+    }
+    Ok(())
+}
+
+/// Fails if no image has a name. Garbage collection removes such images.
+fn print_names(names: &[String]) -> Result<()> {
+    const REMEDY: &str =
+        "save it with a name, as in `docker save NAME:TAG` or `skopeo copy SOURCE oci-archive:FILE:NAME:TAG`";
+    let named: Vec<&String> = names.iter().filter(|name| !name.is_empty()).collect();
+    ensure!(!named.is_empty(), "the archive names no image: {REMEDY}");
+    named.iter().for_each(|name| println!("{}", output::escape(name)));
+    if named.len() < names.len() {
+        eprintln!("warning: an image in the archive has no name: {REMEDY}");
     }
     Ok(())
 }

@@ -16,7 +16,10 @@ use tokio::{io::AsyncReadExt, sync::watch, time::timeout};
 use super::archive::CHUNK_BYTES;
 use crate::{
     cli::output,
-    util::{admin_client, progress::Progress},
+    util::{
+        admin_client::{AdminClient, Transport},
+        progress::Progress,
+    },
 };
 
 /// Longer than the server's own timeouts, whose errors say more.
@@ -35,7 +38,7 @@ pub enum UploadError {
 }
 
 pub struct Upload<'a> {
-    pub kubeconfig: &'a Path,
+    pub client: &'a AdminClient,
     pub archive: &'a Path,
     pub record: &'a ClusterImport,
     pub progress: Progress,
@@ -45,7 +48,8 @@ impl Upload<'_> {
     /// Returns the names of the images that the node imported.
     pub async fn to_node(&self, node: &str) -> Result<Vec<String>, UploadError> {
         // Each node gets its own connection, since a stalled upload would use up a shared HTTP/2 window.
-        let client = admin_client::open(self.kubeconfig).map_err(|e| UploadError::Failed(output::one_line(&e)))?;
+        let client =
+            self.client.with_transport(Transport::Requests).map_err(|e| UploadError::Failed(output::one_line(&e)))?;
         let ClusterImport { digest, size, generation } = self.record;
         let path = format!("/api/v1/nodes/{node}/proxy/images/import");
         if let Err(error) = send(client.request(Method::GET, &path).timeout(STALL_TIMEOUT)).await {
