@@ -15,8 +15,9 @@ use super::{
 /// Half of it is left at renewal, of which the node may take 20 seconds to load the new certificate.
 const LIFETIME: u64 = 80;
 const WRONG_SECRET: &str = "bm90IHRoZSByaWdodCBUU0lHIGtleQ==";
+/// The foreign record has the TTL of a challenge, because an update sets that of all the name's TXT records.
 const RECORDS: &str = "
-_acme-challenge.home TXT foreign
+_acme-challenge.home 60 TXT foreign
 _acme-challenge.alias CNAME delegated
 *.dynamic CNAME router.invalid.
 ";
