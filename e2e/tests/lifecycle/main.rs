@@ -5,6 +5,7 @@ mod api_vip;
 mod backup;
 mod certificates;
 mod datastore;
+mod edge;
 mod operator;
 mod repository;
 mod s3;
