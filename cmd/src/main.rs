@@ -44,6 +44,8 @@ fn main() -> ExitCode {
         return node::shim::main(args);
     }
     if subcommand == node::ingress_proxy::SUBCOMMAND {
+        // SAFETY: the process has only read its arguments.
+        unsafe { node::ingress_proxy::close_inherited_fds() };
         // The watches of the proxy fail whenever its agent stops. The agent reports an unreachable server itself.
         start_logging("warn,client::watch=error");
         let config = args.next().unwrap_or_default();

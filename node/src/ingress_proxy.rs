@@ -21,6 +21,16 @@ pub async fn main(config: &OsStr) -> io::Result<()> {
     ingress::run(config).await
 }
 
+/// Closes the descriptors that the agent itself inherited, such as the lock of a wrapper script.
+///
+/// # Safety
+///
+/// The process must not have opened a descriptor yet.
+pub unsafe fn close_inherited_fds() {
+    // SAFETY: by the caller's promise, nothing owns them. Before Linux 5.9 the call fails, and they stay open.
+    unsafe { nix::libc::syscall(nix::libc::SYS_close_range, 3, u32::MAX, 0) };
+}
+
 /// Records the default of a node that has yet to join.
 pub(crate) fn record_default_addresses(data_dir: &Path) -> Result<(), Error> {
     if preflight::has_joined(data_dir) {
