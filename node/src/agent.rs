@@ -182,7 +182,8 @@ impl Agent {
         }
         let (dir, configured) = (self.paths.agent_dir(), self.config.servers());
         let servers = || server_list::merged(&configured, &server_list::load(&dir).unwrap_or_default());
-        let find_node_ip = async || source_address::for_servers(&servers()).await.ok();
+        let fallback = source_address::Fallback::of(&self.config);
+        let find_node_ip = async || source_address::for_servers(&servers(), fallback).await.ok();
         // Watches the secondary IP. Never completes in a single-stack cluster.
         let secondary = async {
             match self.secondary_ip {
@@ -302,7 +303,7 @@ impl Prepared {
 async fn listen(config: &Config, servers: &[String]) -> Result<(IpAddr, TcpListener), Error> {
     let node_ip = match config.node_ips {
         Some(ips) => ips.first(),
-        None => source_address::for_servers(servers).await?,
+        None => source_address::for_servers(servers, source_address::Fallback::of(config)).await?,
     };
     let address = SocketAddr::new(node_ip, config.port);
     let listener = server::bind(address).await.map_err(|source| Error::Listen { address, source })?;

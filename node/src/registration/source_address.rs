@@ -10,21 +10,40 @@ use netdata::Family;
 use nix::libc;
 use utils::host_address::{self, ip_of};
 
-use crate::{Config, Error};
+use crate::{Config, Error, ingress_proxy};
+
+/// The address that a node beside its server takes without a default route.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Fallback {
+    Interface,
+    /// Earlier releases took loopback, and an upgrade must not expose the ingress on an interface unasked.
+    Offline,
+}
+
+impl Fallback {
+    pub fn of(config: &Config) -> Fallback {
+        // Only an upgraded node without `--ingress-addresses` has none.
+        if ingress_proxy::addresses(config).is_empty() { Fallback::Offline } else { Fallback::Interface }
+    }
+}
 
 /// Assigns the offline address if a server's own node starts on a machine that has no other.
 pub async fn ensure_address(config: &Config) -> Result<(), Error> {
     // As on the bridge of a development cluster, or on a VPN tunnel.
     let is_configured = |ip: &IpAddr| config.node_ips.is_some() && !ip.is_loopback() && host_address::is_assigned(*ip);
     let family = config.advertised_server.map(|server| server.ip()).filter(|ip| !is_configured(ip)).map(Family::of);
-    let Some(family) = family.filter(|family| outgoing_address(*family).is_none()) else { return Ok(()) };
-    tracing::warn!("this machine has no network; pods reach it at {} until it has one", family.offline_address());
+    let fallback = if config.node_ips.is_some() { Fallback::Interface } else { Fallback::of(config) };
+    let Some(family) = family.filter(|family| outgoing_address(*family, fallback).is_none()) else { return Ok(()) };
+    tracing::warn!(
+        "this machine has no default route; the node takes {}, which only its own pods can reach",
+        family.offline_address()
+    );
     netdata::host::offline_address::assign(family).await.map_err(Error::Network)
 }
 
 /// Returns the source address for the first routable server. Connecting a UDP socket selects a route without sending
 /// anything.
-pub async fn for_servers(servers: &[String]) -> Result<IpAddr, Error> {
+pub async fn for_servers(servers: &[String], fallback: Fallback) -> Result<IpAddr, Error> {
     let mut reason = "no server is given".to_owned();
     for server in servers {
         let Some(target) = host_and_port(server) else {
@@ -47,7 +66,7 @@ pub async fn for_servers(servers: &[String]) -> Result<IpAddr, Error> {
             Ok(ip) if ip.is_loopback() => {
                 let family = Family::of(ip);
                 let offline = Some(family.offline_address()).filter(|ip| host_address::is_assigned(*ip));
-                return Ok(outgoing_address(family).or(offline).unwrap_or(ip));
+                return Ok(outgoing_address(family, fallback).or(offline).unwrap_or(ip));
             }
             // The API's virtual IP is this host's only while its server holds it.
             Ok(ip) if ip == address.ip() => return Ok(netdata::vip::permanent_address(ip).await),
@@ -60,9 +79,12 @@ pub async fn for_servers(servers: &[String]) -> Result<IpAddr, Error> {
     Err(Error::Refused(reason))
 }
 
-/// Returns the default route's source address, else the address of an interface.
-fn outgoing_address(family: Family) -> Option<IpAddr> {
+/// Returns the default route's source address, else that of an interface if `fallback` allows it.
+fn outgoing_address(family: Family, fallback: Fallback) -> Option<IpAddr> {
     let source = default_route_source(family).ok().filter(|ip| !ip.is_unspecified() && *ip != family.offline_address());
+    if fallback == Fallback::Offline {
+        return source;
+    }
     source.or_else(|| host_address::candidates().into_iter().find(|ip| Family::of(*ip) == family))
 }
 
@@ -130,8 +152,8 @@ mod tests {
 
     #[tokio::test]
     async fn source_address_uses_default_route_for_loopback_server() {
-        let found = for_servers(&["https://127.0.0.1:6443".to_owned()]).await.expect("an address");
-        assert_eq!(found, outgoing_address(Family::V4).unwrap_or(IpAddr::from([127, 0, 0, 1])));
-        assert!(for_servers(&["nonsense".to_owned()]).await.is_err());
+        let found = for_servers(&["https://127.0.0.1:6443".to_owned()], Fallback::Interface).await.expect("an address");
+        assert_eq!(found, outgoing_address(Family::V4, Fallback::Interface).unwrap_or(IpAddr::from([127, 0, 0, 1])));
+        assert!(for_servers(&["nonsense".to_owned()], Fallback::Interface).await.is_err());
     }
 }

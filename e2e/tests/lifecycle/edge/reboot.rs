@@ -140,5 +140,14 @@ fn single_node_serves_its_application_after_a_reboot_without_a_link() -> Result<
 
     // The cable is pulled, and the network manager removes the addresses.
     machine.sh("ip addr flush eth0; ip link set eth0 down")?;
-    machine.wait_until_serving(OFFLINE_ADDRESS, "..")
+    machine.wait_until_serving(OFFLINE_ADDRESS, "..")?;
+
+    // A node of an earlier release lacks this file, and was never reachable without a default route.
+    machine.server = None;
+    machine.sh("rm pi/data/agent/ingress-all-addresses; ip link set eth0 up")?;
+    machine.sh(&format!("ip addr add {ADDRESS}/24 dev eth0"))?;
+    machine.boot()?;
+    machine.wait_until_serving(OFFLINE_ADDRESS, "..")?;
+    let request = format!("curl -so /dev/null -m 2 {ADDRESS} || echo refused");
+    machine.wait_for_output(&request, "refused")
 }
