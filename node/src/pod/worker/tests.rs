@@ -50,6 +50,7 @@ mod secrets;
 const INITIAL_REVISION: u32 = 5;
 /// The node's initial pod CIDR.
 const INITIAL_CIDR: &str = "10.244.0.0/24";
+const DIGEST: &str = "sha256:2222222222222222222222222222222222222222222222222222222222222222";
 /// Longer than anything here takes on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -148,7 +149,7 @@ impl FakeRuntime {
 }
 
 fn image_of(access: Access) -> Image {
-    let (id, digest) = ("sha256:1".to_owned(), "sha256:2".to_owned());
+    let (id, digest) = ("sha256:1".to_owned(), DIGEST.to_owned());
     let (config, layers) = (ImageConfig::default(), Vec::new());
     Image { id, digest, reference: "docker.io/library/x:1".to_owned(), config, layers, size: 1, access }
 }
@@ -506,7 +507,7 @@ async fn runs_and_deletes_pod() {
     let mut fixture = Fixture::new(basic_spec(), |_, _| {});
     let status = fixture.ready().await;
     assert_eq!((&status["phase"], &status["podIP"]), (&json!("Running"), &json!("10.244.0.9")));
-    assert_eq!(status["containerStatuses"][0]["imageID"], "docker.io/library/x@sha256:2");
+    assert_eq!(status["containerStatuses"][0]["imageID"], format!("docker.io/library/x@{DIGEST}"));
     assert!(fixture.tmp.path().join("agent/pods/u/pod.json").exists());
     assert!(*fixture.api.0.writes.lock() <= 2, "a quick start costs few writes");
     fixture.delete(30);

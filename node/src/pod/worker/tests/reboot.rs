@@ -48,7 +48,7 @@ async fn interrupted_container_restarts_from_its_private_image() {
     for (policy, code) in [("Always", 143), ("OnFailure", 0)] {
         let status = start_offline(shut_down(policy, code).await, private()).ready().await;
         let container = &status["containerStatuses"][0];
-        assert_eq!(container["imageID"], "docker.io/library/x@sha256:2");
+        assert_eq!(container["imageID"], format!("docker.io/library/x@{DIGEST}"));
         assert_eq!(container["restartCount"], 1);
         assert_eq!(container["lastState"]["terminated"]["exitCode"], code);
     }
