@@ -83,7 +83,8 @@
   - Service:
       metadata:
         ownerReferences: [{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, name: web, controller: true}]
-      spec: {type: NodePort, selector: null}
+      spec: {type: NodePort}
+    selector: false
   findings: [Warning load-balancer-pending Gateway .. only a cluster IP]
 - name: a taken port that no Ingress needs
   objects: [Node: {metadata: {annotations: {minik8s.io/ingress-ports-taken: "443"}}}, Ingress: {spec: {rules: []}}]
