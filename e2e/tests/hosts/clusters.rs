@@ -131,15 +131,16 @@ impl Drop for Dev {
 }
 
 /// Captures all host state that a cluster may change outside its own directories.
-fn host_state(cluster: &Cluster, host: &Host) -> Result<Vec<String>> {
+fn host_state(cluster: &Cluster, host: &Host, node_name: &str) -> Result<Vec<String>> {
+    // Cgroups are kernel-wide, so list only those of this test's node name.
+    let cgroups = format!("find /sys/fs/cgroup -type d | grep /minik8s/{node_name}- | sort");
     let commands = [
         "nft -s list ruleset",
         "ip -4 -o addr",
         "ip -o link",
         "ip -4 route show table all",
         "cat /proc/sys/net/ipv4/ip_forward /proc/sys/net/ipv4/conf/all/send_redirects",
-        // Cgroups are kernel-wide, so list only those of the node names that these tests use.
-        r#"find /sys/fs/cgroup -type d | grep -E "/minik8s/(one|$(uname -n))-" | sort"#,
+        &cgroups,
     ];
     // Each node records the host resources that it uses in a file in `/run/minik8s-claims`. List only this test's
     // files, because other clusters on this kernel come and go.
@@ -155,7 +156,7 @@ fn stderr(output: &Output) -> String {
 fn dev_clusters_share_one_host() -> Result<()> {
     let mut cluster = Cluster::start("devs", &[])?;
     let host = cluster.network.host("devs", "h", "10.77.0.50")?;
-    let before = host_state(&cluster, &host)?;
+    let before = host_state(&cluster, &host, "one")?;
     let mut first = Dev::start(&cluster, &host, "first", &[])?;
     let url = first.run_web_app(&cluster)?;
     let traffic = Traffic::start(&host, url);
@@ -171,13 +172,13 @@ fn dev_clusters_share_one_host() -> Result<()> {
     ensure!(logs.is_ok(), "the server cannot reach its node: {logs:?}");
 
     // A third cluster with the first one's CIDRs fails with one line and changes nothing.
-    let state_with_both = host_state(&cluster, &host)?;
+    let state_with_both = host_state(&cluster, &host, "one")?;
     let mut third = Dev::command(&cluster, &host, "third")?;
     let refused = third.args(["--bind", "0.0.0.0:7443", "--kubelet-port", "10999"]).output()?;
     let line = stderr(&refused);
     ensure!(refused.status.code() == Some(1) && line.lines().count() == 1, "{:?}: {line}", refused.status);
     ensure!(line.contains("10.244.0.0/16") && line.contains("--name") && line.contains("first"), "{line}");
-    ensure!(host_state(&cluster, &host)? == state_with_both, "the rejected cluster changed the host");
+    ensure!(host_state(&cluster, &host, "one")? == state_with_both, "the rejected cluster changed the host");
     // So does one with the same directories.
     let duplicate = Dev::command(&cluster, &host, "first")?.args(["--bind", "0.0.0.0:7443"]).output()?;
     ensure!(duplicate.status.code() == Some(1) && stderr(&duplicate).lines().count() == 1, "{}", stderr(&duplicate));
@@ -193,7 +194,8 @@ fn dev_clusters_share_one_host() -> Result<()> {
     first.stop()?;
     host.curl(&url)?;
     second.stop()?;
-    ensure!(host_state(&cluster, &host)? == before, "host state was left behind: {:?}", host_state(&cluster, &host)?);
+    let after = host_state(&cluster, &host, "one")?;
+    ensure!(after == before, "host state was left behind: {after:?}");
     Ok(())
 }
 
@@ -202,11 +204,12 @@ fn dev_clusters_share_one_host() -> Result<()> {
 fn preflight_fails_before_any_change() -> Result<()> {
     let mut cluster = Cluster::start("needs", &[])?;
     let host = cluster.network.host("needs", "h", "10.77.0.50")?;
-    let before = host_state(&cluster, &host)?;
+    let before = host_state(&cluster, &host, "needs")?;
     let data = cluster.path("none");
     let binary = binary()?;
     let run = |prefix: &str, args: &str| {
-        let line = format!("{prefix} {} {args} --data-dir {d} --run-dir {d}-run", binary.display(), d = data.display());
+        let flags = format!("--node-name needs --data-dir {d} --run-dir {d}-run", d = data.display());
+        let line = format!("{prefix} {} {args} {flags}", binary.display());
         host.command("sh").args(["-c", &line]).output()
     };
     let agent = &*format!(
@@ -224,7 +227,7 @@ fn preflight_fails_before_any_change() -> Result<()> {
             ensure!(!data.exists(), "{prefix} {args} made a directory");
         }
     }
-    ensure!(host_state(&cluster, &host)? == before, "the host state changed");
+    ensure!(host_state(&cluster, &host, "needs")? == before, "the host state changed");
     let check_output = host.sh(&format!("{} check", binary.display()))?;
     ensure!(
         check_output.lines().count() >= 8 && check_output.lines().any(|line| line == "ok        nftables"),
