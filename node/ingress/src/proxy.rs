@@ -265,7 +265,10 @@ async fn route_request(
         return Ok(Response::new(ResponseBody::buffered(Bytes::from(key_authorization.to_owned()))));
     }
     // Podman names local images `localhost/NAME`. No Ingress may supply them to this node, which pulls without TLS.
-    if downstream.from.is_loopback() && host == "localhost" && parts.uri.path().starts_with("/v2/") {
+    if downstream.from.is_loopback()
+        && parts.uri.path().starts_with("/v2/")
+        && (host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback()))
+    {
         return Err(ProxyError::NoRoute);
     }
     let routes = table.ports.get(&downstream.port).ok_or(ProxyError::NoRoute)?;

@@ -357,4 +357,6 @@ async fn client_certificate_guards_whole_host() {
 async fn ingress_cannot_pose_as_the_registry_localhost() {
     let cases = [("localhost/v1/", "", "from web"), ("localhost/v2/app/manifests/latest", "", "404|!from web")];
     check_http(&[("localhost/", "")], json!({}), &cases).await;
+    let cases = [("127.0.0.1/v1/", "", "from web"), ("127.0.0.1/v2/app/manifests/latest", "", "404|!from web")];
+    check_http(&[("127.0.0.1/", "")], json!({}), &cases).await;
 }
