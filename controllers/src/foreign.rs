@@ -23,8 +23,9 @@ const CREATION_GRACE: Duration = Duration::from_secs(5);
 fn plan(kind: &Kind, found: &Value, installed: &BTreeSet<Consumer>, now: Timestamp) -> Plan {
     let metadata: ObjectMeta = object::from_value(&found["metadata"]).unwrap_or_default();
     let parameters = object::from_value(&found["parameters"]).ok();
+    let controllers = [&found["provisioner"], &found["spec"]["controller"], &found["spec"]["controllerName"]];
     let subject = Subject {
-        controller: found["provisioner"].as_str().unwrap_or(str_field(&found["spec"], "controller")),
+        controller: controllers.into_iter().find_map(Value::as_str).unwrap_or_default(),
         parameters: parameters.as_ref(),
         ..subject(&kind.group, &kind.kind, &metadata)
     };

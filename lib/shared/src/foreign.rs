@@ -24,7 +24,7 @@ pub struct Subject<'a> {
     pub name: &'a str,
     pub annotations: Option<&'a BTreeMap<String, String>>,
     pub labels: Option<&'a BTreeMap<String, String>>,
-    /// The controller of an IngressClass, or the provisioner of a StorageClass.
+    /// The controller of an IngressClass or GatewayClass, or the provisioner of a StorageClass.
     pub controller: &'a str,
     /// The parameters of a StorageClass.
     pub parameters: Option<&'a BTreeMap<String, String>>,
@@ -86,7 +86,12 @@ impl Subject<'_> {
 
     /// Whether objects of the kind can have settings outside their metadata.
     pub fn is_class(&self) -> bool {
-        matches!((self.group, self.kind), ("networking.k8s.io", "IngressClass") | ("storage.k8s.io", "StorageClass"))
+        matches!(
+            (self.group, self.kind),
+            ("networking.k8s.io", "IngressClass")
+                | ("gateway.networking.k8s.io", "GatewayClass")
+                | ("storage.k8s.io", "StorageClass")
+        )
     }
 
     fn describe_matches(&self, setting: &Setting) -> Vec<String> {
@@ -98,7 +103,7 @@ impl Subject<'_> {
             Setting::LocalParameter(key) if self.controller == api::well_known::LOCAL_PROVISIONER => {
                 describe_keys("parameter", self.parameters, key)
             }
-            Setting::Class(controller) => whole(self.controller == controller),
+            Setting::Class(controller) => whole(matches(controller, self.controller)),
             Setting::ConfigMap { namespace, name } if is_kind("ConfigMap") => {
                 whole(matches(namespace, self.namespace) && matches(name, self.name))
             }
@@ -139,6 +144,21 @@ mod tests {
             ("quay.io/metallb/speaker@sha256:00", Some("MetalLB")),
         ] {
             assert_eq!(Consumer::of_image(image), expected.map(Consumer::Program), "{image}");
+        }
+    }
+
+    #[test]
+    fn classes_are_recognized_by_their_controllers() {
+        for (controller, expected) in [
+            ("k8s.io/ingress-nginx", Some("minik8s.io/ingress")),
+            ("k8s.io/internal-ingress-nginx", Some("minik8s.io/ingress")),
+            ("k8s.io/ingress-nginx-internal", Some("minik8s.io/ingress")),
+            ("traefik.io/gateway-controller", Some("minik8s.io/gateway")),
+            ("minik8s.io/ingress", None),
+            ("", None),
+        ] {
+            let found = Subject { controller, ..Subject::default() }.foreign_settings();
+            assert_eq!(found.first().and_then(|it| it.equivalent.rsplit(' ').next()), expected, "{controller}");
         }
     }
 

@@ -57,6 +57,11 @@ fn subject<'a>(cluster: &'a Cluster, object: &'a dyn View, group: &'a str) -> Su
     {
         subject.controller = &class.spec.controller;
     }
+    if kind == "GatewayClass"
+        && let Some(class) = cluster.gateway_classes.get(namespace, name)
+    {
+        subject.controller = &class.spec.controller;
+    }
     if kind == "StorageClass"
         && let Some(class) = cluster.storage_classes.get(namespace, name)
     {

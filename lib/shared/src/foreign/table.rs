@@ -19,8 +19,8 @@ pub enum Setting {
     Label(&'static str, Pattern),
     /// A parameter of a StorageClass for local volumes.
     LocalParameter(Pattern),
-    /// An IngressClass with this controller, or a StorageClass with this provisioner.
-    Class(&'static str),
+    /// An IngressClass or GatewayClass with this controller, or a StorageClass with this provisioner.
+    Class(Pattern),
     ConfigMap {
         namespace: Pattern,
         name: Pattern,
@@ -34,6 +34,8 @@ pub enum Setting {
 
 /// Keys that match a row, but that minik8s implements, or that only record a state.
 pub const IMPLEMENTED: &[&str] = &[
+    "kube-vip.io/active-endpoint",
+    "kube-vip.io/active-endpoint-ipv6",
     "kube-vip.io/vipHost",
     "metallb.io/allow-shared-ip",
     "metallb.io/ip-allocated-from-pool",
@@ -90,6 +92,10 @@ const TRAEFIK: Program = Program {
     images: &["traefik", "traefik-hub"],
     settings: &[
         (Class("traefik.io/ingress-controller"), BUILT_IN_CLASS),
+        (
+            Class("traefik.io/gateway-controller"),
+            "Delete the class, and create it again with the controllerName minik8s.io/gateway",
+        ),
         (traefik("IngressRoute"), "Use an Ingress or an HTTPRoute"),
         (traefik("IngressRouteTCP"), "Use a LoadBalancer Service, a TCPRoute or a TLSRoute"),
         (traefik("IngressRouteUDP"), "Use a LoadBalancer Service or a UDPRoute"),
@@ -100,7 +106,7 @@ const TRAEFIK: Program = Program {
         (traefik("TLSOption"), crate::ingress::TLS_OPTIONS_EQUIVALENT),
         (traefik("ServersTransport*"), BACKEND_TLS),
         (
-            Annotation("Service", "traefik.ingress.kubernetes.io/service.sticky*"),
+            Annotation("Service", "traefik.ingress.kubernetes.io/service.sticky*|traefik.*/affinity"),
             "Set nginx.ingress.kubernetes.io/affinity: cookie on the Ingress",
         ),
         (
@@ -109,7 +115,8 @@ const TRAEFIK: Program = Program {
         ),
         (Annotation("Service", "traefik.ingress.kubernetes.io/service.serverstransport"), BACKEND_TLS),
         (
-            Annotation("Service", "traefik.ingress.kubernetes.io/service.*"),
+            // Also those of Traefik 1, and of its Gateway API provider.
+            Annotation("Service", "traefik.ingress.kubernetes.io/*|traefik.backend.*|traefik.io/service.*"),
             "The ingress follows the Service's sessionAffinity and trafficDistribution",
         ),
     ],
@@ -119,7 +126,12 @@ const INGRESS_NGINX: Program = Program {
     consumer: Consumer::Program("ingress-nginx"),
     images: &["ingress-nginx-controller", "ingress-nginx-controller-chroot", "nginx-ingress-controller"],
     settings: &[
-        (Class("k8s.io/ingress-nginx"), BUILT_IN_CLASS),
+        // A second installation has a name such as k8s.io/internal-ingress-nginx.
+        (Class("k8s.io/*ingress-nginx|k8s.io/ingress-nginx*"), BUILT_IN_CLASS),
+        (
+            config_map("*ingress-nginx-custom-add-headers|*ingress-nginx-custom-proxy-headers"),
+            "Use an HTTPRoute with a RequestHeaderModifier or ResponseHeaderModifier filter",
+        ),
         (
             config_map("tcp-services|*ingress-nginx-tcp|nginx-ingress-tcp-microk8s-conf"),
             "Use a LoadBalancer Service or a TCPRoute for each port",
@@ -165,7 +177,7 @@ const KUBE_VIP: Program = Program {
     images: &["kube-vip", "kube-vip-iptables", "kube-vip-cloud-provider"],
     settings: &[
         (ConfigMap { namespace: "kube-system", name: "kubevip" }, POOL),
-        (Annotation("Service", "kube-vip.io/loadbalancerIPs"), REQUEST_ADDRESS),
+        (Annotation("Service", "kube-vip.io/loadbalancerIPs|kube-vip.io/requestedIP"), REQUEST_ADDRESS),
         (Annotation("Service", "kube-vip.io/ignore"), "Set spec.loadBalancerClass"),
         (Annotation("Service", "kube-vip.io/serviceInterface"), "Nodes announce an address on its subnet's interface"),
         (Annotation("Service", "kube-vip.io/egress*"), "Pods connect from their node's address"),

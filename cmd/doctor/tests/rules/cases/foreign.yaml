@@ -47,6 +47,12 @@
           traefik.ingress.kubernetes.io/service.serversscheme: h2c
           traefik.ingress.kubernetes.io/service.sticky.cookie: "true"
   findings: [service.sticky.cookie .. /affinity, address-pool .. loadBalancerIPs]
+- name: annotations for Traefik 1 and for its Gateway API provider
+  objects:
+  - Pod: {}
+  - Service:
+      metadata: {annotations: {traefik.ingress.kubernetes.io/affinity: "true", traefik.io/service.nativelb: "true"}}
+  findings: [nginx.ingress.kubernetes.io/affinity, service.nativelb .. sessionAffinity]
 - name: a label of a Node
   objects: [Node: {metadata: {labels: {svccontroller.k3s.cattle.io/enablelb: "true"}}}]
   findings: [ignored-setting Node .. exclude-from-external-load-balancers]
