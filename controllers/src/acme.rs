@@ -18,6 +18,7 @@ mod dns01;
 mod error;
 mod hosts;
 mod http01;
+mod metrics;
 mod order;
 mod plan;
 mod renewal_info;
@@ -30,6 +31,7 @@ mod watches;
 
 pub use config::{Config, ConfigError, LETS_ENCRYPT};
 pub use dns01::{DnsConfig, DnsConfigError, DnsConfigFile};
+pub use metrics::write_metrics;
 use sha2::{Digest, Sha256};
 
 /// Returns a hash that fits into names and labels.

@@ -21,7 +21,7 @@ use super::{
     dns01,
     error::Error,
     http01::{self, Solver},
-    order, plan,
+    metrics, order, plan,
     renewal_info::RenewalSchedule,
     requests::{self, Event, Request},
     storage::Storage,
@@ -198,12 +198,14 @@ impl AcmeController {
         self.inform(request, "CertificateOrdered", format!("Ordering a certificate for Secret {name:?}"));
         match self.issue(request, current, &mut backoff, Arc::clone(&retry_after)).await {
             Ok(certificate) => {
+                metrics::count_issued();
                 backoff.succeed(request);
                 let message = format!("Secret {name:?} has a certificate until {}", rfc3339(certificate.not_after));
                 self.inform(request, "CertificateIssued", message);
             }
             Err(error) => {
                 tracing::warn!(secret = %request.secret, %error, "failed to get a certificate");
+                metrics::count_failed();
                 backoff.fail(request, &error.to_string(), retry_after.load(Ordering::Relaxed), now());
             }
         }

@@ -142,6 +142,9 @@ fn refuses_without_ordering(cluster: &Cluster, pebble: &Pebble) -> Result<()> {
     cluster.kubectl(&["create", "quota", "-n", "tenant", "none", "--hard=secrets=0"])?;
     cluster.create(&[over_quota])?;
     wait_for_message(cluster, "quota", "CertificateFailed", "exceeded quota")?;
+    let metrics = cluster.kubectl(&["get", "--raw", "/metrics"])?;
+    let failed = metrics.lines().find_map(|line| line.strip_prefix("minik8s_acme_orders_total{result=\"failed\"} "));
+    ensure!(failed.is_some_and(|count| count != "0"), "{failed:?}");
     ensure!(pebble.orders()? == orders && cluster.get("secret own")? == own_secret);
     cluster.kubectl(&["delete", "secret", "own"])?;
     wait_for_status(cluster, pebble, "own.test", "200")

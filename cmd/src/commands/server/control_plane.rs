@@ -122,6 +122,7 @@ impl ControlPlane {
             health: Box::new(move || for_health.components()),
             write_metrics: Box::new(move |page| {
                 for_metrics.write_metrics(page);
+                controllers::acme::write_metrics(page);
                 backup::schedule::write_metrics(&schedules, page);
             }),
         });
