@@ -8,6 +8,7 @@
 
 if is_first_boot; then
   run 'the package installs' as_user sudo apt-get install --yes --quiet ./minik8s-linux-amd64.deb
+  must 'its maintainer has an address' sh -c 'dpkg --status minik8s | grep -x "Maintainer: .* <.*@.*>"'
   run 'the service installs' as_user sudo minik8s install server --registries registries.yaml
   deploy_readme_app as_user kubectl
   check_upgrade_keeps_pods dpkg --install minik8s-linux-amd64.deb

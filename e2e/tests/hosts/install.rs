@@ -98,8 +98,9 @@ fn sudo_finds_the_binary_without_usr_local_bin() -> Result<()> {
 
     let error = sudo("rm -r /run/systemd; ! sh dist/install.sh server --disable-agent --data-dir data 2>&1")?;
     ensure!(error.contains("--binary-only") && error.contains("minik8s dev"), "{error}");
+    machine.sh("mount -t tmpfs tmpfs /var/cache && mkdir /var/cache/minik8s")?;
     let error = sudo("sh dist/install.sh --binary-only; ! minik8s uninstall --data-dir data 2>&1")?;
-    ensure!(error.contains("rm -r /usr/local/bin/minik8s") && error.contains(" /usr/bin/minik8s`"), "{error}");
+    ensure!(error.contains("rm -r /usr/local/bin/minik8s /var/cache/minik8s /usr/bin/minik8s`"), "{error}");
     Ok(())
 }
 
