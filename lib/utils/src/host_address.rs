@@ -1,4 +1,4 @@
-//! Finds the addresses of a machine that has no default route.
+//! Finds this machine's addresses without using its routes.
 
 use std::net::{IpAddr, UdpSocket};
 
@@ -23,15 +23,24 @@ pub fn candidates() -> Vec<IpAddr> {
     entries.iter().filter_map(candidate).collect()
 }
 
-/// Whether a program can listen on this address.
+/// Whether this machine has the address, and a program can listen on it.
 pub fn is_assigned(ip: IpAddr) -> bool {
-    UdpSocket::bind((ip, 0)).is_ok()
+    // With `ip_nonlocal_bind`, which is common beside keepalived, any address can be bound.
+    UdpSocket::bind((ip, 0)).is_ok() && !is_remote(ip)
 }
 
 /// Returns the IP address in a socket address of either family.
 pub fn ip_of(address: SockaddrStorage) -> Option<IpAddr> {
     let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
     v4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
+}
+
+/// Whether the address is known to be none of this machine's.
+fn is_remote(ip: IpAddr) -> bool {
+    if ip.is_loopback() || ip.is_unspecified() {
+        return false;
+    }
+    nix::ifaddrs::getifaddrs().is_ok_and(|mut entries| entries.all(|entry| entry.address.and_then(ip_of) != Some(ip)))
 }
 
 fn is_on_lan(interface: &str, ip: IpAddr, netmask: IpAddr) -> bool {
@@ -48,6 +57,13 @@ fn is_on_lan(interface: &str, ip: IpAddr, netmask: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn address_on_no_interface_is_remote_unless_loopback() {
+        for (ip, expected) in [("203.0.113.77", true), ("127.0.0.2", false), ("0.0.0.0", false)] {
+            assert_eq!(is_remote(ip.parse().unwrap()), expected, "{ip}");
+        }
+    }
 
     #[test]
     fn container_networks_and_link_local_addresses_are_no_candidates() {

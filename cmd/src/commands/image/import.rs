@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     fs::File,
     io::ErrorKind,
-    net::{IpAddr, UdpSocket},
+    net::IpAddr,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -99,7 +99,7 @@ fn local_kubectl_client() -> Option<AdminClient> {
 fn is_on_this_machine(server: &str) -> bool {
     let Ok(url) = reqwest::Url::parse(server) else { return false };
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| UdpSocket::bind((ip, 0)).is_ok())
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(utils::host_address::is_assigned)
 }
 
 struct Cluster {
