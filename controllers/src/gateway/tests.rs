@@ -63,7 +63,8 @@ fn reconcile_with_ips(
     };
     let nodes: Vec<Arc<Node>> = ips.iter().map(node).collect();
     let namespaces: [Arc<Namespace>; 0] = [];
-    let (reserved_ports, services) = (BTreeSet::from([Port::tcp(6443)]), services.iter().cloned().collect());
+    let reserved_ports = BTreeSet::from([Port::tcp(6443)]);
+    let services = services.iter().cloned().collect();
     let web = Arc::new(from_value(json!({"metadata": {}, "spec": {"ports": [{"port": 80}]}})).expect("a service"));
     let class = json!({"metadata": {"name": "minik8s", "annotations": {OWNERS_ANNOTATION: r#"{"x": ["x.test"]}"#}}});
     let owners = HostOwners::recorded(&[from_value(class).expect("a class")]);

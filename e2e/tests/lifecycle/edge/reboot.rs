@@ -90,7 +90,10 @@ impl Drop for Machine {
 
 /// `web` has a `latest` image and a volume. `on-host` has an imported image, and is in the host's network.
 fn application() -> Value {
-    let pod = |name: &str, spec: Value| json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}}, "spec": spec});
+    let pod = |name: &str, spec: Value| {
+        let metadata = json!({"name": name, "labels": {"app": name}});
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
+    };
     let service = |name: &str, port: u16| {
         json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
             "spec": {"selector": {"app": name}, "ports": [{"port": 80, "targetPort": port}]}})

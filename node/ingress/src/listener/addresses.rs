@@ -39,7 +39,7 @@ impl FromStr for AddressSelector {
             "all" => Ok(AddressSelector::All),
             "node" => Ok(AddressSelector::Node),
             "localhost" => Ok(AddressSelector::Localhost),
-            "0.0.0.0" | "::" => Err("is no address of the machine: use `all`, 0.0.0.0/0 or ::/0"),
+            "0.0.0.0" | "::" => Err("is not an address of the machine: use `all`, 0.0.0.0/0 or ::/0"),
             _ => source_range(text)
                 .map(AddressSelector::Range)
                 .map_err(|_| "must be `all`, `node`, `localhost`, an IP address or a CIDR"),

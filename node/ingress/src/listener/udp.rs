@@ -5,11 +5,12 @@
 use std::{
     collections::HashMap,
     io::{self, ErrorKind},
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
     sync::Arc,
     time::Duration,
 };
 
+use netdata::Family;
 use tokio::{
     io::Interest,
     net::UdpSocket,
@@ -117,8 +118,7 @@ impl Flow {
 
     async fn relay(&self, mut queue: mpsc::Receiver<Datagram>) -> io::Result<()> {
         let endpoint = self.endpoint(None).await.ok_or(ErrorKind::HostUnreachable)?;
-        let any: IpAddr = if endpoint.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-        let backend = UdpSocket::bind((any, 0)).await?;
+        let backend = UdpSocket::bind((Family::of(endpoint.ip()).unspecified(), 0)).await?;
         backend.connect(endpoint).await?;
         let is_dns = self.state.port == DNS_PORT || self.target.port == Port::Number(DNS_PORT.into());
         let idle_timeout = if is_dns { DNS_IDLE_TIMEOUT } else { IDLE_TIMEOUT };

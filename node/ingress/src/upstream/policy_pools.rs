@@ -24,7 +24,7 @@ impl PolicyPools {
         PolicyPools { anonymous: Arc::new(ConnectionPool::new(Some(tls.clone()))), tls, by_secret: Mutex::default() }
     }
 
-    /// Returns the pool that presents the current certificate of a Secret, or none if that is not loaded.
+    /// Returns the pool that presents a Secret's current certificate, or the anonymous pool if that is not loaded.
     pub fn get(&self, certificates: &Certificates, secret: Option<&NamespacedName>) -> Arc<ConnectionPool> {
         let Some((secret, key)) = secret.and_then(|secret| Some((secret, certificates.key(secret)?))) else {
             return Arc::clone(&self.anonymous);

@@ -149,7 +149,8 @@ impl FakeRuntime {
 }
 
 fn image_of(access: Access) -> Image {
-    let (id, digest) = ("sha256:1".to_owned(), DIGEST.to_owned());
+    let id = "sha256:1".to_owned();
+    let digest = DIGEST.to_owned();
     let (config, layers) = (ImageConfig::default(), Vec::new());
     Image { id, digest, reference: "docker.io/library/x:1".to_owned(), config, layers, size: 1, access }
 }
