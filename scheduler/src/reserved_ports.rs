@@ -3,15 +3,22 @@
 use std::net::IpAddr;
 
 use shared::port_grant::{
-    ALLOW_SHARED_PORTS_ANNOTATION, Port,
+    ALLOW_SHARED_PORTS_ANNOTATION, Port, SYSTEM_NAMESPACE,
     reservations::{self, Reservations},
 };
 
 use crate::{pod_info::PodInfo, prefilter::PreFilterError};
 
+/// The value of the PriorityClass `system-cluster-critical`.
+const CRITICAL_PRIORITY: i32 = 2_000_000_000;
+
 pub fn check(pod: &PodInfo, reserved: &Reservations) -> Result<(), PreFilterError> {
     // Such a pod binds its ports itself, and so takes no traffic from others.
     if pod.uses_host_network() {
+        return Ok(());
+    }
+    // No tenant may keep the cluster's own pods from running. The priority alone is open to every namespace.
+    if pod.key.namespace == SYSTEM_NAMESPACE && pod.priority >= CRITICAL_PRIORITY {
         return Ok(());
     }
     for host_port in &pod.host_ports {
@@ -37,6 +44,21 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+
+    #[test]
+    fn critical_pod_of_kube_system_takes_a_reserved_port() {
+        let reserved = from_value(json!({"TCP/80": ["dns"]})).expect("a record");
+        for (namespace, priority, fits) in [
+            (SYSTEM_NAMESPACE, CRITICAL_PRIORITY, true),
+            (SYSTEM_NAMESPACE, 0, false),
+            ("guest", CRITICAL_PRIORITY, false),
+        ] {
+            let container = json!({"name": "c", "ports": [{"containerPort": 80, "hostPort": 80}]});
+            let spec = json!({"priority": priority, "containers": [container]});
+            let pod = from_value(json!({"metadata": {"namespace": namespace}, "spec": spec})).expect("a pod");
+            assert_eq!(check(&PodInfo::new(&pod), &reserved).is_ok(), fits, "{namespace} {priority}");
+        }
+    }
 
     #[test]
     fn host_port_takes_no_reserved_port() {

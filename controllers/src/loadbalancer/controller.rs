@@ -39,7 +39,8 @@ use crate::{
         grants::{self, Request, Review},
         listeners::{self, Listeners},
         pool::{self, Allocations, Pool, PoolState},
-        reservations, sharing,
+        reservations::{self, TemplatePorts},
+        sharing,
         warnings::{has_session_affinity, taken_node_port, unused_endpoints},
     },
     selection::ControllerId,
@@ -269,7 +270,28 @@ impl LoadBalancerController {
             return Ok(Plan::nothing());
         };
         let services = self.caches.services.read()?.list();
-        self.with_listeners(|listeners| reservations::plan(&namespace, listeners, &services))
+        let templates = self.template_ports()?;
+        self.with_listeners(|listeners| reservations::plan(&namespace, listeners, &services, &templates))
+    }
+
+    fn template_ports(&self) -> Result<TemplatePorts, NotSynced> {
+        let mut ports = TemplatePorts::default();
+        for it in self.caches.deployments.read()?.list() {
+            ports.add(object::namespace(&*it), Some(&it.spec.template));
+        }
+        for it in self.caches.stateful_sets.read()?.list() {
+            ports.add(object::namespace(&*it), Some(&it.spec.template));
+        }
+        for it in self.caches.daemon_sets.read()?.list() {
+            ports.add(object::namespace(&*it), Some(&it.spec.template));
+        }
+        for it in self.caches.jobs.read()?.list() {
+            ports.add(object::namespace(&*it), it.spec.as_ref().map(|spec| &spec.template));
+        }
+        for it in self.caches.cron_jobs.read()?.list() {
+            ports.add(object::namespace(&*it), it.spec.job_template.spec.as_ref().map(|spec| &spec.template));
+        }
+        Ok(ports)
     }
 
     fn unmarked_system_namespace(&self) -> Result<Option<Arc<Namespace>>, NotSynced> {

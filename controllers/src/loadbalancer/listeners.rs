@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use client::object;
 use k8s_openapi::api::{
-    core::v1::Service,
+    core::v1::{ContainerPort, Service},
     discovery::v1::EndpointSlice,
     networking::v1::{Ingress, IngressClass},
 };
@@ -66,8 +66,14 @@ pub fn is_of_gateway(slice: &EndpointSlice) -> bool {
 pub fn host_ports(pod: &Pod) -> impl Iterator<Item = Port> {
     let spec = pod.spec.iter().filter(|_| !pod.is_terminal());
     let containers = spec.flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
+    containers.flat_map(|container| container.ports.iter().flatten()).filter_map(host_port)
+}
+
+/// Returns the host port of a container port, unless it is at a loopback address.
+pub fn host_port(port: &ContainerPort) -> Option<Port> {
     let is_loopback = |ip: &str| ip.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-    let ports = containers.flat_map(|container| container.ports.iter().flatten());
-    let ports = ports.filter(move |port| !port.host_ip.as_deref().is_some_and(is_loopback));
-    ports.filter_map(|port| Port::new(port.protocol.as_deref(), port.host_port?))
+    if port.host_ip.as_deref().is_some_and(is_loopback) {
+        return None;
+    }
+    Port::new(port.protocol.as_deref(), port.host_port?)
 }

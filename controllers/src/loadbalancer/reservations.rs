@@ -7,14 +7,14 @@ use std::{
 };
 
 use client::object;
-use k8s_openapi::api::core::v1::{Namespace, Service};
+use k8s_openapi::api::core::v1::{Namespace, PodTemplateSpec, Service};
 use serde_json::json;
 use shared::port_grant::{
     Grant, Port,
     reservations::{self, Reservations},
 };
 
-use super::listeners::{Listeners, host_ports};
+use super::listeners::{Listeners, host_port, host_ports};
 use crate::framework::plan::{ObjectRef, Plan, Step, Subresource, Write};
 
 /// Keeps the record within the 256 KiB of an object's annotations.
@@ -31,9 +31,32 @@ struct Claim<'a> {
     namespace: Option<&'a str>,
 }
 
-pub fn plan(system_namespace: &Namespace, listeners: &Listeners<'_>, services: &[Arc<Service>]) -> Plan {
+/// The host ports in the pod templates of each namespace. A workload may have no pod just now, as a CronJob or during a
+/// drain.
+#[derive(Default)]
+pub struct TemplatePorts(BTreeMap<String, BTreeSet<Port>>);
+
+impl TemplatePorts {
+    pub fn add(&mut self, namespace: &str, template: Option<&PodTemplateSpec>) {
+        let Some(spec) = template.and_then(|template| template.spec.as_ref()) else { return };
+        let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+        for port in containers.flat_map(|container| container.ports.iter().flatten()).filter_map(host_port) {
+            let ports = self.0.entry(namespace.to_owned()).or_default();
+            if ports.len() < MAX_PER_NAMESPACE {
+                ports.insert(port);
+            }
+        }
+    }
+}
+
+pub fn plan(
+    system_namespace: &Namespace,
+    listeners: &Listeners<'_>,
+    services: &[Arc<Service>],
+    templates: &TemplatePorts,
+) -> Plan {
     let old = reservations::recorded(system_namespace);
-    let new = reserve(&old, listeners, services);
+    let new = reserve(&old, listeners, services, templates);
     if new == old {
         return Plan::nothing();
     }
@@ -42,12 +65,23 @@ pub fn plan(system_namespace: &Namespace, listeners: &Listeners<'_>, services: &
     Plan::nothing().then(Step::parallel(vec![Write::merge(ObjectRef::of(system_namespace), Subresource::Main, patch)]))
 }
 
-/// A new reservation exempts the namespaces whose pods have the port. It stays as it is while the port is in use.
-fn reserve(old: &Reservations, listeners: &Listeners<'_>, services: &[Arc<Service>]) -> Reservations {
+/// A new reservation exempts the namespaces whose pods or workloads have the port. It stays as it is while the port is
+/// in use.
+fn reserve(
+    old: &Reservations,
+    listeners: &Listeners<'_>,
+    services: &[Arc<Service>],
+    templates: &TemplatePorts,
+) -> Reservations {
     let mut pod_namespaces = BTreeMap::<Port, BTreeSet<&str>>::new();
     for pod in listeners.pods {
         for port in host_ports(pod) {
             pod_namespaces.entry(port).or_default().insert(object::namespace(&**pod));
+        }
+    }
+    for (namespace, ports) in &templates.0 {
+        for port in ports {
+            pod_namespaces.entry(*port).or_default().insert(namespace.as_str());
         }
     }
     let at_nodes = |port| Claim { port, ip: None, namespace: None };
@@ -81,15 +115,18 @@ fn service_claims(service: &Service) -> Vec<Claim<'_>> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::from_value;
+    use serde_json::{Value, from_value};
     use shared::{port_grant, views::pod::Pod};
 
     use super::*;
     use crate::testing::time;
 
+    fn pod_spec() -> Value {
+        json!({"containers": [{"name": "c", "ports": [{"containerPort": 1, "hostPort": 80}]}]})
+    }
+
     fn pod(namespace: &str) -> Arc<Pod> {
-        let spec = json!({"containers": [{"name": "c", "ports": [{"containerPort": 1, "hostPort": 80}]}]});
-        from_value(json!({"metadata": {"namespace": namespace}, "spec": spec})).expect("a pod")
+        from_value(json!({"metadata": {"namespace": namespace}, "spec": pod_spec()})).expect("a pod")
     }
 
     #[test]
@@ -99,10 +136,15 @@ mod tests {
         let service = json!({"metadata": {"namespace": "dns"}, "status": {"conditions": [grant]}});
         let services = [from_value(service).expect("a Service")];
         let listeners = Listeners { ingresses: &[Arc::default()], classes: &[], slices: &[], pods: &[pod("first")] };
-        let record = reserve(&Reservations::new(), &listeners, &services);
-        let expected = json!({"TCP/80": ["first"], "TCP/443": [], "UDP/53": ["dns"], "UDP/53 at 192.0.2.1": ["dns"]});
+        let template: PodTemplateSpec = from_value(json!({"spec": pod_spec()})).expect("a template");
+        let mut templates = TemplatePorts::default();
+        templates.add("idle", Some(&template));
+        let record = reserve(&Reservations::new(), &listeners, &services, &templates);
+        templates.add("later", Some(&template));
+        let expected =
+            json!({"TCP/80": ["first", "idle"], "TCP/443": [], "UDP/53": ["dns"], "UDP/53 at 192.0.2.1": ["dns"]});
         assert_eq!(json!(record), expected);
-        assert_eq!(reserve(&record, &Listeners { pods: &[pod("later")], ..listeners }, &services), record);
-        assert!(reserve(&record, &Listeners { ingresses: &[], ..listeners }, &[]).is_empty());
+        assert_eq!(reserve(&record, &Listeners { pods: &[pod("later")], ..listeners }, &services, &templates), record);
+        assert!(reserve(&record, &Listeners { ingresses: &[], ..listeners }, &[], &templates).is_empty());
     }
 }
