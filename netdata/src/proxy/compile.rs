@@ -66,6 +66,7 @@ pub fn service(config: &ProxyConfig, zone: Option<&str>, service: &Service, slic
     }
     let mut ready_local = BTreeSet::new();
     let max_endpoints = service.max_endpoints();
+    let is_of_gateway = slices.iter().any(|slice| slice.is_of_gateway);
     for port in &service.ports {
         let mut selected = select_endpoints(config, zone, port, slices);
         selected.cluster.truncate(max_endpoints);
@@ -77,7 +78,7 @@ pub fn service(config: &ProxyConfig, zone: Option<&str>, service: &Service, slic
         ready_local.extend(selected.ready_local.iter().copied());
         let endpoints = selected.cluster.iter().map(SocketAddr::ip);
         rules.external_endpoint_ips.extend(endpoints.filter(|ip| !config.cluster_cidr.contains(*ip)));
-        for (frontend, action) in frontends(config, service, port, &selected) {
+        for (frontend, action) in frontends(config, service, port, &selected, is_of_gateway) {
             if frontend.ip != config.cluster_dns {
                 rules.frontends.insert(frontend, action);
             }
@@ -105,6 +106,7 @@ fn frontends(
     service: &Service,
     port: &Port,
     selected: &SelectedEndpoints,
+    is_of_gateway: bool,
 ) -> Vec<(Frontend, FrontendAction)> {
     let family = config.cluster_cidr.family();
     let mut items = Vec::new();
@@ -138,12 +140,21 @@ fn frontends(
         }
     }
     if let Some(node_port) = node_port {
+        // As in kube-proxy, source ranges do not apply to node ports. But a Gateway cannot turn its node ports off,
+        // and the ingress listens on them, so only an explicit rule closes them.
+        let admits_no_client =
+            only_other_family || service.load_balancer_ips.is_empty() && !service.pool_ips.is_empty();
+        let node_action = |endpoints: &[SocketAddr]| match (is_of_gateway, admits_no_client) {
+            (true, true) => FrontendAction::Reject,
+            (true, false) => action(endpoints, &sources),
+            (false, _) => action(endpoints, &[]),
+        };
         items.push((
             frontend_at(FrontendKind::NodePort, family.unspecified(), node_port),
-            action(&selected.cluster, &[]),
+            node_action(&selected.cluster),
         ));
         if external_local {
-            let action = local_only(selected, action(&selected.local, &[]));
+            let action = local_only(selected, node_action(&selected.local));
             items.push((frontend_at(FrontendKind::NodePortOutside, family.unspecified(), node_port), action));
         }
     }

@@ -1,7 +1,7 @@
 use client::Key;
 use serde_json::{Value, json};
 use shared::views::{
-    endpoint_slice::HEADLESS,
+    endpoint_slice::{GATEWAY_MANAGER, HEADLESS},
     service::{MAX_AFFINITY_COPIES, MAX_ENDPOINT_COPIES},
 };
 
@@ -292,6 +292,25 @@ fn source_ranges_annotation_is_a_fallback() {
         let service = json!({"metadata": {"annotations": annotations}, "spec": {"loadBalancerSourceRanges": field}});
         let ranges = serde_json::from_value::<Service>(service).unwrap().source_ranges;
         assert_eq!(ranges.iter().map(Cidr::to_string).collect::<Vec<_>>().join(" "), expected);
+    }
+}
+
+#[test]
+fn source_ranges_cover_the_node_ports_of_a_gateway() {
+    let address = "192.0.2.1:8080";
+    let restricted = frontend_action(&[address.parse().unwrap()], None, &["10.0.0.0/8".parse().unwrap()]);
+    for (manager, ranges, expected) in [
+        (GATEWAY_MANAGER, json!(["10.0.0.0/8"]), restricted),
+        (GATEWAY_MANAGER, json!(["fd00::/8"]), FrontendAction::Reject),
+        (GATEWAY_MANAGER, json!([]), balance(&[address])),
+        ("other", json!(["10.0.0.0/8"]), balance(&[address])),
+    ] {
+        let spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "loadBalancerSourceRanges": ranges,
+            "ports": [{"port": 80, "nodePort": 30080}], "sliceLabels": {shared::network_policy::MANAGED_BY: manager}});
+        let actual = rules(spec, json!([endpoint("192.0.2.1", "a", json!({}))]));
+        for kind in [FrontendKind::NodePort, FrontendKind::NodePortOutside] {
+            assert_eq!(actual.frontends[&node(kind, 30080)], expected, "{manager} {ranges}");
+        }
     }
 }
 
