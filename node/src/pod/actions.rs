@@ -241,10 +241,12 @@ pub async fn pull(
     pod: Arc<Pod>,
     container: Container,
     last_image_id: Option<String>,
+    is_recheck: bool,
 ) -> Outcome {
     let mut request =
         ImageRequest::new(Some(&container.name), container.image.as_deref(), container.image_pull_policy.as_deref());
     request.last_image_id = last_image_id.as_deref();
+    request.is_recheck = is_recheck;
     let result = pull::runnable(&context, &pod, request).await;
     Outcome::Image { container: container.name, result }
 }

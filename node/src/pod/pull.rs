@@ -22,8 +22,8 @@ use crate::{
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_secs(10);
 const PROGRESS_INTERVAL_MAX: Duration = Duration::from_secs(160);
 
-/// How long a pod that has an image to fall back on waits for the registry. Without a network, resolving the registry's
-/// name alone can take a minute, and this pod may be the name server.
+/// How long a pod that has an image to fall back on waits for the registry after a reboot. Without a network, resolving
+/// the registry's name alone can take a minute, and this pod may be the name server.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An image to pull for a pod.
@@ -35,6 +35,9 @@ pub struct ImageRequest<'a> {
     policy: PullPolicy,
     /// The `imageID` that this name was last resolved to for the container.
     pub last_image_id: Option<&'a str>,
+    /// Whether the container restarts on a running node. It then waits for a slow registry, or else it would never get
+    /// a new image.
+    pub is_recheck: bool,
 }
 
 impl<'a> ImageRequest<'a> {
@@ -47,13 +50,13 @@ impl<'a> ImageRequest<'a> {
             None if image.ends_with(":latest") => PullPolicy::Always,
             None => PullPolicy::IfNotPresent,
         };
-        ImageRequest { container, image, policy, last_image_id: None }
+        ImageRequest { container, image, policy, last_image_id: None, is_recheck: false }
     }
 }
 
 /// Returns the image from the store if the policy and the pod's credentials allow it, and pulls it otherwise.
 async fn image(context: &Context, pod: &Pod, request: ImageRequest<'_>) -> Result<Image, ImageError> {
-    let ImageRequest { container, image, policy, last_image_id } = request;
+    let ImageRequest { container, image, policy, last_image_id, .. } = request;
     let event = |note| context.events.pod(pod, container, note);
     if policy != PullPolicy::Always
         && let Err(error) = context.runtime.fetch_imported(image).await
@@ -112,6 +115,7 @@ async fn pull_or_fall_back(
     let mut pulling = pin!(pull(context, pod, request, secrets.to_vec()));
     let result = match tokio::time::timeout(FALLBACK_TIMEOUT, &mut pulling).await {
         Ok(result) => result,
+        Err(_) if request.is_recheck => pulling.await,
         Err(_) => {
             let is_downloading = context.runtime.pull_progress(image).is_some_and(|progress| progress.total > 0);
             if !is_downloading && let Some(found) = fallback::without_registry(context, pod, request, secrets).await {
@@ -126,6 +130,7 @@ async fn pull_or_fall_back(
     let Err(error) = result else { return result };
     let found = match error {
         ImageError::Pull { .. } => fallback::without_registry(context, pod, request, secrets).await,
+        // A denial may only mean that a token has expired, or that the pull secret could not be read.
         _ => fallback::last_image(context, request),
     };
     found.map(fall_back).ok_or(error)

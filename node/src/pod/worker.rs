@@ -506,7 +506,8 @@ impl Worker {
                     let spec = pod_container.spec.clone();
                     let name = spec.image.as_deref().unwrap_or_default();
                     let last_image_id = self.state.view(&container).image_id(name).map(str::to_owned);
-                    self.spawn(actions::pull(context, pod, spec, last_image_id));
+                    let is_recheck = matches!(self.state.view(&container).image, ImageStep::Present { .. });
+                    self.spawn(actions::pull(context, pod, spec, last_image_id, is_recheck));
                 }
             }
             Action::StartContainer { container, attempt } => self.start_container(&container, attempt),
