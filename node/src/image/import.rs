@@ -167,7 +167,8 @@ impl Import<'_> {
         for staged in &mut staged {
             staged.images.retain(|image| only.is_none_or(|name| image.reference == name));
             for image in &staged.images {
-                let digests = digests_by_id.get(&image.id).cloned().unwrap_or_default();
+                let mut digests = digests_by_id.get(&image.id).cloned().unwrap_or_default();
+                digests.insert(image.digest.clone());
                 let record = Record { image: image.clone(), origin: Origin::Import, digests };
                 self.store.record_with_documents(&staged.documents, record)?;
             }

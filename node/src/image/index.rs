@@ -28,7 +28,8 @@ pub(super) struct Record {
     pub image: Image,
     #[serde(default, skip_serializing_if = "Origin::is_unknown")]
     pub origin: Origin,
-    /// The digests of all indexes and manifests that led to the image in its archive.
+    /// The digests of all indexes and manifests that led to the image in its archive, and its own. Empty for a pull,
+    /// and in the records of earlier releases.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub digests: BTreeSet<String>,
 }
@@ -36,6 +37,11 @@ pub(super) struct Record {
 impl Record {
     pub fn pulled(image: Image) -> Record {
         Record { image, origin: Origin::Pull, digests: BTreeSet::new() }
+    }
+
+    /// Whether the image is known to be imported. Some releases also wrote `Import` for an unknown origin.
+    pub fn is_import(&self) -> bool {
+        self.origin == Origin::Import && !self.digests.is_empty()
     }
 }
 
@@ -67,11 +73,11 @@ impl Index {
             let mut old = self.records.remove(position);
             let is_twin = |other: &Record| other.image.layers == old.image.layers && replaces(&other.image, &old.image);
             if old.image.id == new.image.id {
-                new.image.access = old.image.access.merge(new.image.access);
-                new.digests.append(&mut old.digests);
-                if old.origin == Origin::Import {
+                if old.is_import() {
                     new.origin = Origin::Import;
                 }
+                new.image.access = old.image.access.merge(new.image.access);
+                new.digests.append(&mut old.digests);
             } else if !self.records.iter().any(is_twin) {
                 old.image.reference.clear();
                 self.records.insert(position, old);
@@ -130,7 +136,8 @@ mod tests {
 
     fn record(reference: &str, id: &str, origin: Origin) -> Record {
         let image = Image { id: id.to_owned(), reference: reference.to_owned(), ..Image::default() };
-        Record { origin, ..Record::pulled(image) }
+        let digests = BTreeSet::from_iter((origin == Origin::Import).then(|| id.to_owned()));
+        Record { image, origin, digests }
     }
 
     fn names(index: &Index) -> Vec<String> {

@@ -28,7 +28,7 @@ use super::{
     index::{Index, Origin, Record},
     inflight::Pulls,
     layer_records::{LAYER_RECORDS_DIR, Verdict},
-    manifest::ConfigFile,
+    manifest::{ConfigFile, Manifest},
     pull_slots::PullSlots,
     registry_config::RegistriesFile,
 };
@@ -109,19 +109,21 @@ impl ImageStore {
         Ok(self.index()?.records.into_iter().map(|record| record.image).collect())
     }
 
-    /// Returns the IDs of the imported images that still have a name. This node may have their only copy.
+    /// Returns the IDs of the named images that were, or may have been, imported. This node may have their only copy.
     pub fn imported_ids(&self) -> Result<BTreeSet<String>, ImageError> {
-        let applied = self.applied_imports();
-        let is_imported = |Record { image, origin, .. }: &Record| match origin {
-            Origin::Import => true,
-            Origin::Pull => false,
-            // Only `docker save` leaves a runnable image without a manifest.
-            Origin::Unknown => {
-                applied.contains_key(&image.reference) || image.id == image.digest && !image.config.artifact
-            }
-        };
+        let is_imported =
+            |record: &Record| record.is_import() || record.origin != Origin::Pull && !self.was_pulled(&record.image);
         let imported = self.index()?.records.into_iter().filter(is_imported).map(|record| record.image);
         Ok(imported.filter(|image| !image.reference.is_empty()).map(|image| image.id).collect())
+    }
+
+    /// Whether an image of unknown origin has a trait that no import has: a pull secret, or the digest of an index or
+    /// an artifact.
+    fn was_pulled(&self, image: &Image) -> bool {
+        let manifest = || Manifest::parse(&self.read_blob(&image.digest)?).ok();
+        image.access != Access::Public
+            || image.config.artifact
+            || image.digest != image.id && manifest().is_some_and(|manifest| manifest.config.is_none())
     }
 
     pub fn root(&self) -> &Path {
@@ -445,6 +447,31 @@ mod tests {
             store.layer_dirs(&serde_json::from_value(image).unwrap()),
             [store.layer_dir(&b), store.layer_dir(&a)]
         );
+    }
+
+    #[test]
+    fn image_of_an_earlier_release_counts_as_imported_unless_a_pull_is_evident() {
+        let [id, manifest, index] = ["1", "2", "3"].map(|digit| format!("sha256:{}", digit.repeat(64)));
+        let tmp = tempfile::tempdir().unwrap();
+        let store = ImageStore::open(tmp.path(), Registries::default()).unwrap();
+        store.write_blob(&manifest, br#"{"config": {}}"#).unwrap();
+        store.write_blob(&index, br#"{"manifests": []}"#).unwrap();
+        for origin in [Origin::Unknown, Origin::Import] {
+            for (digest, access, expected) in [
+                (&id, Access::Public, true),
+                (&manifest, Access::Public, true),
+                (&manifest, Access::nobody(), false),
+                (&index, Access::Public, false),
+            ] {
+                let reference = "app:1".to_owned();
+                let image = Image { id: id.clone(), digest: digest.clone(), reference, access, ..Image::default() };
+                let pulled = Record::pulled(image);
+                store.update_index(|stored| stored.records = vec![Record { origin, ..pulled.clone() }]).unwrap();
+                assert_eq!(store.imported_ids().unwrap().contains(&id), expected, "{origin:?} {digest}");
+                store.record_with_documents(&[], pulled).unwrap();
+                assert!(store.imported_ids().unwrap().is_empty());
+            }
+        }
     }
 
     #[test]

@@ -166,7 +166,7 @@ impl ImageStore {
         Ok(imported)
     }
 
-    pub(in crate::image) fn applied_imports(&self) -> BTreeMap<String, ClusterImport> {
+    fn applied_imports(&self) -> BTreeMap<String, ClusterImport> {
         serde_json::from_slice(&fs::read(self.root().join(STATE_FILE)).unwrap_or_default()).unwrap_or_default()
     }
 }
