@@ -4,18 +4,22 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::{FutureExt, future::BoxFuture};
-use hickory_resolver::config::ResolverConfig;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, select_ok};
+use hickory_resolver::config::{ResolverConfig, ResolverOpts};
 use hickory_resolver::lookup_ip::LookupIp;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
+use hickory_resolver::system_conf::read_system_conf;
 use hickory_resolver::{ResolverBuilder, TokioResolver};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// The C library waits five seconds for a name server before it asks again. This also leaves time for that answer.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(7);
 /// Some servers never respond for one IP family. After this, one family's addresses suffice.
 const DUAL_STACK_TIMEOUT: Duration = Duration::from_millis(500);
+/// A name server's head start over the next. Two dead ones still fit into the second in which a Raft peer is dialed.
+const NEXT_SERVER_DELAY: Duration = Duration::from_millis(300);
 
 /// Rereads the resolver configuration on each lookup, because it changes with the network.
 pub(crate) struct HostResolver;
@@ -35,9 +39,33 @@ pub(crate) fn resolve(name: String) -> BoxFuture<'static, Result<Vec<SocketAddr>
         if let Ok(found) = lookup(resolver_builder(ResolverConfig::default()), &name, LOOKUP_TIMEOUT).await {
             return Ok(found);
         }
-        let system = TokioResolver::builder_tokio().map_err(|error| format!("cannot use /etc/resolv.conf: {error}"))?;
-        lookup(system, &name, LOOKUP_TIMEOUT).await
+        let (config, options) = read_system_conf().map_err(|error| format!("cannot use /etc/resolv.conf: {error}"))?;
+        lookup_in_order(&config, &options, &name).await
     })
+}
+
+/// Asks the name servers, of which there must be one, until one has addresses. hickory would take the fastest response,
+/// such as the router's NXDOMAIN for a name that only a VPN's server knows.
+async fn lookup_in_order(
+    config: &ResolverConfig,
+    options: &ResolverOpts,
+    name: &str,
+) -> Result<Vec<SocketAddr>, String> {
+    let mut lookups = Vec::new();
+    let mut delay = Duration::ZERO;
+    for server in &config.name_servers {
+        let mut config = config.clone();
+        config.name_servers = vec![server.clone()];
+        let builder = resolver_builder(config).with_options(options.clone());
+        let delayed = async move {
+            sleep(delay).await;
+            lookup(builder, name, LOOKUP_TIMEOUT).await
+        };
+        lookups.push(delayed.boxed());
+        delay += NEXT_SERVER_DELAY;
+    }
+    let (found, _) = select_ok(lookups).await?;
+    Ok(found)
 }
 
 fn resolver_builder(config: ResolverConfig) -> ResolverBuilder<TokioRuntimeProvider> {
@@ -146,6 +174,30 @@ mod tests {
         let found = tokio::select! {
             found = lookup(resolver_builder(config), "registry.example.com", LOOKUP_TIMEOUT) => found,
             () = slow_server => unreachable!("the fake DNS server never returns"),
+        };
+        assert_eq!(found, Ok(vec![SocketAddr::from(([192, 0, 2, 1], 0))]));
+    }
+
+    #[tokio::test]
+    async fn finds_name_that_a_faster_server_denies() {
+        let (private, mut config) = name_server().await;
+        let (public, public_config) = name_server().await;
+        config.name_servers.extend(public_config.name_servers);
+        let servers = async {
+            let mut query = [0; 512];
+            // One query for each family.
+            for _ in 0..2 {
+                let (length, from) = public.recv_from(&mut query).await.unwrap();
+                // The flags of an NXDOMAIN response.
+                query[2..4].copy_from_slice(&[0x81, 0x83]);
+                public.send_to(&query[..length], from).await.unwrap();
+            }
+            serve(&private, 1, &[192, 0, 2, 1]).await;
+        };
+        let options = ResolverOpts::default();
+        let found = tokio::select! {
+            found = lookup_in_order(&config, &options, "registry.example.com") => found,
+            () = servers => unreachable!("the fake DNS server never returns"),
         };
         assert_eq!(found, Ok(vec![SocketAddr::from(([192, 0, 2, 1], 0))]));
     }
