@@ -1,8 +1,9 @@
-//! The starting point of every HTTP client, so that all resolve names in the same way.
+//! The starting point of every HTTP client, so that all resolve names and select proxies in the same way.
 //!
 //! The resolvers of reqwest and the C library wait for a name server that ignores AAAA queries. reqwest's `hickory-dns`
 //! also turns to public name servers if it cannot read `/etc/resolv.conf`.
 
+mod proxy;
 mod resolver;
 
 use std::{
@@ -13,7 +14,8 @@ use std::{
 use tokio::net::TcpStream;
 
 pub fn builder() -> reqwest::ClientBuilder {
-    reqwest::Client::builder().dns_resolver(resolver::HostResolver)
+    let builder = reqwest::Client::builder().dns_resolver(resolver::HostResolver);
+    proxy::configure(builder, |name| std::env::var(name).ok())
 }
 
 /// Connects to a name or an IP address, for a client that does not use reqwest.
