@@ -7,6 +7,7 @@ pub(crate) mod detached_mount;
 pub(crate) mod disk;
 pub mod hugepages;
 pub(crate) mod info;
+pub(crate) mod limits;
 pub mod lsm;
 pub mod malloc_trim;
 pub(crate) mod mounts;

@@ -4,6 +4,7 @@ mod atomic_file;
 pub mod backoff;
 mod error_chain;
 pub mod host_address;
+pub mod open_files;
 mod runtime_thread;
 
 pub use atomic_file::AtomicFile;
