@@ -244,7 +244,7 @@ impl Netdata {
             networks: config.service_cidr.iter().chain(config.cluster_cidr.iter()).collect(),
             server: config.cluster_dns,
         };
-        let dns = dns::Server::start(config.cluster_dns, zone, Arc::clone(&index), config.resolv_conf.clone()).await?;
+        let dns = dns::Server::start(&config.node_name, zone, Arc::clone(&index), config.resolv_conf.clone()).await?;
         // The Service table has these rules too, but it is replaced only once the caches have synced.
         let dns_redirect = dns::apply_redirect(&config.names.table, config.cluster_dns).await?;
 

@@ -1,12 +1,6 @@
 //! The cluster DNS server (UDP and TCP).
 
-use std::{
-    io::ErrorKind,
-    net::{IpAddr, SocketAddr},
-    path::PathBuf,
-    sync::Arc,
-    time::Duration,
-};
+use std::{io::ErrorKind, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use api::metrics::MetricsPage;
 use async_trait::async_trait;
@@ -51,6 +45,10 @@ const MAX_UDP_RESPONSE_BYTES: u16 = 1232;
 /// Bounds CNAME chains, which may loop.
 const MAX_CNAME_CHAIN: usize = 8;
 
+/// The usual domains of home networks, which have no public names. `internal` is absent because clouds have their
+/// services there.
+const HOME_SUFFIXES: [&str; 5] = [".home", ".home.arpa", ".lan", ".local", ".localdomain"];
+
 /// The shared Service index. `None` until the caches have synced.
 pub type SharedIndex = Arc<RwLock<Option<Index>>>;
 
@@ -71,8 +69,9 @@ const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Server {
-    /// Listens on `address`, which must be assigned to this host. `resolv_conf` lists the upstream servers.
-    pub async fn start(address: IpAddr, zone: Zone, index: SharedIndex, resolv_conf: PathBuf) -> Result<Server> {
+    /// Listens on `zone.server`, which must be assigned to this host. `resolv_conf` lists the upstream servers.
+    pub async fn start(node_name: &str, zone: Zone, index: SharedIndex, resolv_conf: PathBuf) -> Result<Server> {
+        let address = zone.server;
         let bind_address = SocketAddr::from((address, LISTEN_PORT));
         let listen_error =
             |protocol| move |source| Error::DnsListen { address: bind_address, protocol, source: Arc::new(source) };
@@ -80,7 +79,8 @@ impl Server {
         drop_responses(&udp).map_err(listen_error("UDP"))?;
         let listener = bind_with_retry(|| TcpListener::bind(bind_address)).await.map_err(listen_error("TCP"))?;
         let forwarder = Arc::new(Forwarder::new(address, resolv_conf));
-        let handler = Handler { zone: Arc::new(zone), index, forwarder: Arc::clone(&forwarder) };
+        let handler =
+            Handler { node_name: node_name.into(), zone: Arc::new(zone), index, forwarder: Arc::clone(&forwarder) };
         let mut server = Hickory::new(handler.clone());
         let worker = RuntimeThread::start("dns").map_err(listen_error("UDP"))?;
         // Re-register the sockets with the worker's runtime, so that queries are served on its thread.
@@ -149,6 +149,8 @@ fn drop_responses(socket: &UdpSocket) -> std::io::Result<()> {
 
 #[derive(Clone)]
 struct Handler {
+    /// The node that this server runs on.
+    node_name: Arc<str>,
     zone: Arc<Zone>,
     /// `None` until the caches have synced; until then NXDOMAIN cannot be returned.
     index: SharedIndex,
@@ -356,7 +358,7 @@ impl Handler {
     }
 
     /// Looks up a name among the nodes and upstream. For a name with dots the upstream's answer wins, so that a node
-    /// takes over no public name.
+    /// takes over no public name, even while the upstream fails.
     async fn lookup_outside(&self, name: &Name, kind: RecordType, message: Option<&[u8]>, origin: Origin) -> Reply {
         let is_single_label = name.num_labels() == 1;
         if is_single_label
@@ -373,8 +375,19 @@ impl Handler {
             ResponseCode::NoError => reply,
             // musl ends its search at a failure, so without an upstream it would never ask for the Service's own name.
             ResponseCode::ServFail if self.zone.is_search_expansion(name) => self.nx_domain(),
-            _ => self.node_reply(name, kind).unwrap_or(reply),
+            code if code == ResponseCode::NXDomain || self.is_local_name(name) => {
+                self.node_reply(name, kind).unwrap_or(reply)
+            }
+            _ => reply,
         }
+    }
+
+    /// Whether a node may have `name` while no upstream server says that it is free. This node may have any, since it
+    /// controls its own pods anyway.
+    fn is_local_name(&self, name: &Name) -> bool {
+        let lower = name.to_ascii().to_ascii_lowercase();
+        let lower = lower.trim_end_matches('.');
+        !lower.contains('.') || lower == &*self.node_name || HOME_SUFFIXES.iter().any(|suffix| lower.ends_with(suffix))
     }
 
     fn node_reply(&self, name: &Name, kind: RecordType) -> Option<Reply> {
@@ -432,6 +445,8 @@ mod upstream_tests;
 
 #[cfg(test)]
 mod tests {
+    use std::net::IpAddr;
+
     use hickory_proto::rr::rdata::A;
 
     use super::*;
@@ -460,7 +475,12 @@ mod tests {
                      template IN ANY apps.test {\nanswer \"{{ .Name }} 60 IN CNAME api.home.test.\"\n}";
         forwarder.configure(crate::dns::corefile::Corefile::parse([("home.override", rules)]));
         let zone = Zone { domain: "cluster.local".to_owned(), networks: Vec::new(), server };
-        let handler = Handler { zone: Arc::new(zone), index: Arc::new(RwLock::new(Some(index))), forwarder };
+        let handler = Handler {
+            node_name: "a".into(),
+            zone: Arc::new(zone),
+            index: Arc::new(RwLock::new(Some(index))),
+            forwarder,
+        };
         let address = "api.home.test. 5 IN A 10.96.0.1";
         for (name, expected) in [
             ("api.home.test.", vec![address]),
@@ -507,7 +527,8 @@ mod tests {
         let address = listener.local_addr().expect("an address");
         let zone = Arc::new(Zone { domain: "cluster.local".to_owned(), networks: Vec::new(), server: address.ip() });
         let forwarder = Arc::new(Forwarder::new(address.ip(), PathBuf::new()));
-        let handler = Handler { zone, index: Arc::new(RwLock::new(Some(Index::default()))), forwarder };
+        let handler =
+            Handler { node_name: "a".into(), zone, index: Arc::new(RwLock::new(Some(Index::default()))), forwarder };
         tokio::spawn(tcp::serve(listener, handler, shared::connection_limits::Limits { total: 2, per_client: 1 }));
         let mut idle = tokio::net::TcpStream::connect(address).await.expect("a connection");
         let mut stream = tokio::net::TcpStream::connect(address).await.expect("a connection");

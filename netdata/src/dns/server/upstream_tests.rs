@@ -1,12 +1,14 @@
 //! Names outside the cluster domain.
 
+use std::net::IpAddr;
+
 use hickory_proto::rr::rdata::{A, NULL};
 use serde_json::{from_value, json};
 
 use super::*;
 use crate::dns::corefile::Corefile;
 
-/// Returns a handler whose only upstream serves `example.`, and answers every query there with `data`.
+/// Returns a handler whose only upstream serves `example.`, and answers with `data` except for `free.example.`.
 async fn handler(index: Index, data: RData) -> Handler {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let stub_domain = format!("example {{\nforward . {}\n}}", socket.local_addr().unwrap());
@@ -14,7 +16,12 @@ async fn handler(index: Index, data: RData) -> Handler {
         let mut buffer = [0; 512];
         while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
             let mut response = Message::from_vec(&buffer[..length]).unwrap();
-            response.add_answer(Record::from_rdata(response.queries[0].name.clone(), 60, data.clone()));
+            let name = response.queries[0].name.clone();
+            if name.to_ascii() == "free.example." {
+                response.metadata.response_code = ResponseCode::NXDomain;
+            } else {
+                response.add_answer(Record::from_rdata(name, 60, data.clone()));
+            }
             socket.send_to(&response.to_vec().unwrap(), from).await.unwrap();
         }
     });
@@ -22,7 +29,7 @@ async fn handler(index: Index, data: RData) -> Handler {
     let forwarder = Arc::new(Forwarder::new(server, PathBuf::new()));
     forwarder.configure(Corefile::parse([("a.server", &*stub_domain)]));
     let zone = Arc::new(Zone { domain: "cluster.local".to_owned(), networks: Vec::new(), server });
-    Handler { zone, index: Arc::new(RwLock::new(Some(index))), forwarder }
+    Handler { node_name: "own.example.com".into(), zone, index: Arc::new(RwLock::new(Some(index))), forwarder }
 }
 
 async fn lookup(handler: &Handler, name: &str, kind: RecordType) -> Reply {
@@ -35,10 +42,11 @@ async fn node_names_resolve_and_shadow_nothing() {
     use ResponseCode::{NXDomain, NoError, ServFail};
     let mut index = Index::default();
     let service = from_value(json!({"spec": {"clusterIP": "10.96.1.1"}})).unwrap();
-    index.set_service(&client::Key::new("shop", "web"), Some(Arc::new(service)));
+    index.set_service(&client::Key::new("lan", "web"), Some(Arc::new(service)));
     let node =
         from_value(json!({"status": {"addresses": [{"type": "InternalIP", "address": "192.168.1.5"}]}})).unwrap();
-    for name in ["pi", "pi.lan", "gone", "www.example", "web.shop", "web.shop.svc", "web.shop.svc.cluster.local"] {
+    let outside = ["pi", "pi.lan", "gone", "www.example", "free.example", "own.example.com", "other.example.com"];
+    for name in outside.into_iter().chain(["web.lan", "web.lan.svc", "web.lan.svc.cluster.local"]) {
         index.set_node(name, Some(&node));
     }
     index.set_node("gone", None);
@@ -47,12 +55,15 @@ async fn node_names_resolve_and_shadow_nothing() {
         ("Pi.", RecordType::A, (NoError, "192.168.1.5")),
         ("pi.", RecordType::AAAA, (NoError, "")),
         ("pi.lan.", RecordType::A, (NoError, "192.168.1.5")),
+        ("free.example.", RecordType::A, (NoError, "192.168.1.5")),
+        ("own.example.com.", RecordType::A, (NoError, "192.168.1.5")),
+        ("other.example.com.", RecordType::A, (ServFail, "")),
         ("gone.", RecordType::A, (ServFail, "")),
         ("www.example.", RecordType::A, (NoError, "192.0.2.1")),
-        ("web.shop.", RecordType::A, (ServFail, "")),
-        ("web.shop.svc.", RecordType::A, (ServFail, "")),
-        ("web.shop.svc.cluster.local.", RecordType::A, (NoError, "10.96.1.1")),
-        ("web.shop.svc.cluster.local.lan.", RecordType::A, (NXDomain, "")),
+        ("web.lan.", RecordType::A, (ServFail, "")),
+        ("web.lan.svc.", RecordType::A, (ServFail, "")),
+        ("web.lan.svc.cluster.local.", RecordType::A, (NoError, "10.96.1.1")),
+        ("web.lan.svc.cluster.local.lan.", RecordType::A, (NXDomain, "")),
     ] {
         let reply = lookup(&handler, name, kind).await;
         let answers: String = reply.answers.iter().map(|record| record.data.to_string()).collect();
