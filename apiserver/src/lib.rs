@@ -239,6 +239,9 @@ impl Server {
         server.tasks.spawn(members::reconcile::run(server.app.clone()).boxed());
         server.tasks.spawn(join_tokens::sync_token_file(server.app.clone()).boxed());
         server.tasks.spawn(bootstrap::reconcile_forever(server.app.clone(), advertised).boxed());
+        if bootstrap::dns_service::reconcile_once(&server.app).await.is_err() {
+            server.tasks.spawn(bootstrap::dns_service::reconcile_until_done(server.app.clone()).boxed());
+        }
         // If the default RBAC roles cannot be written, for example to a full store, start anyway and retry in the
         // background: administrators need no role to free space.
         if bootstrap::roles::reconcile_once(&server.app).await.is_err() {

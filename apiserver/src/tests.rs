@@ -26,6 +26,7 @@ mod certificates;
 mod conversion;
 mod crd;
 mod deletes;
+mod dns_service;
 mod dual_stack;
 mod encryption;
 mod external_auth;

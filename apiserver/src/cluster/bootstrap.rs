@@ -42,6 +42,7 @@ use crate::{
     write::{Payload, Write, WriteOp},
 };
 
+pub mod dns_service;
 pub mod node_role_label;
 pub mod roles;
 

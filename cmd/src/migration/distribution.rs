@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use api::{
     json::{items, str_field},
     meta,
+    net::dns_service,
     well_known::{APF_AUTO_UPDATE_ANNOTATION, BOOTSTRAPPING_LABEL, LOCAL_PROVISIONER},
 };
 use serde_json::Value;
@@ -55,6 +56,7 @@ impl Distribution {
             // k3s installs these with Traefik, and the user's routes need them.
             CRD if defined_kind(object).0 == "gateway.networking.k8s.io" => None,
             _ if meta::name(object) == "local" && object["provisioner"] == LOCAL_PROVISIONER => Some("minik8s"),
+            ("", "Service") if dns_service::is_built_in(object) => Some("minik8s"),
             INGRESS if is_implemented_by_minik8s(object) && meta::name(object) != "minik8s" => None,
             _ if is_kubernetes_default(object) => Some("Kubernetes"),
             _ if self.controller_accounts.contains(&ObjectId::of(object)) => Some("Kubernetes"),

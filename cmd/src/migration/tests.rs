@@ -32,6 +32,16 @@ const TILLS: &str = "apiextensions.k8s.io/v1 CustomResourceDefinition tills \
     spec: {group: a.io, names: {kind: Till}, versions: [{name: v1}]}";
 
 #[test]
+fn restores_kube_dns_only_if_it_is_the_users() {
+    let plain = "v1 Service kube-system/kube-dns";
+    let built_in = format!("{plain} metadata: {{labels: {{service.kubernetes.io/service-proxy-name: minik8s-dns}}}}");
+    let adopted = format!("{built_in}, spec: {{selector: {{a: b}}}}");
+    for (text, kept) in [(plain, 1), (built_in.as_str(), 0), (adopted.as_str(), 1)] {
+        assert_eq!(select::select_with_add_ons(objects(&[text])).kept.len(), kept, "{text}");
+    }
+}
+
+#[test]
 fn selects_only_the_users_objects() {
     let owned = "metadata: {ownerReferences: [{apiVersion: a.io/v1, kind: Till, controller: true}]}";
     let default = "metadata: {labels: {kubernetes.io/bootstrapping: rbac-defaults}}";

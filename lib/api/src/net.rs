@@ -2,6 +2,7 @@
 
 pub mod cidr;
 pub mod dial;
+pub mod dns_service;
 pub mod gateway;
 pub mod ingress_class;
 pub mod ip_family;

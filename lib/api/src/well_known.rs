@@ -57,6 +57,8 @@ pub const CUSTOM_DNS: (&str, &str) = ("kube-system", "coredns-custom");
 
 /// Names an EndpointSlice's Service.
 pub const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
+/// Assigns a Service to a service proxy other than the default one.
+pub const SERVICE_PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
 /// Opts an Endpoints object out of mirroring.
 pub const SKIP_MIRROR_LABEL: &str = "endpointslice.kubernetes.io/skip-mirror";
 pub const TOPOLOGY_MODE_ANNOTATION: &str = "service.kubernetes.io/topology-mode";

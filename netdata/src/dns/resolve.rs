@@ -8,7 +8,7 @@ use std::{
     str::FromStr,
 };
 
-use api::net::cidr::Cidr;
+use api::net::{cidr::Cidr, dns_service};
 use client::Key;
 use hickory_proto::rr::{
     Name, RData, Record, RecordType,
@@ -111,15 +111,19 @@ impl Zone {
             ["pod", namespace, pod] if index.has_namespace(namespace) => resolve_pod(name, pod, kind),
             ["svc", namespace, ref rest @ ..] if !rest.is_empty() => {
                 let key = Key::new(namespace, rest[0]);
+                let is_kube_dns = namespace == dns_service::NAMESPACE && *rest == [dns_service::NAME];
+                let is_address_query = matches!(kind, RecordType::A | RecordType::AAAA);
                 match index.service(&key) {
+                    // A node that joined before `--cluster-dns` changed does not serve the built-in Service's address.
+                    Some(service) if is_kube_dns && is_address_query && service.has_other_proxy => {
+                        Resolution::addresses(name, [self.server], kind)
+                    }
                     Some(service) => {
                         self.resolve_service(index, name, kind, &ServiceQuery { key, service, rest: &rest[1..] })
                     }
-                    // minik8s has no kube-dns Service, but resolves its name to this server anyway: many charts
+                    // The name also resolves without the Service, which an older server does not create: many charts
                     // configure nginx with this resolver name, and nginx does not start unless it resolves.
-                    None if namespace == "kube-system" && *rest == ["kube-dns"] => {
-                        Resolution::addresses(name, [self.server], kind)
-                    }
+                    None if is_kube_dns => Resolution::addresses(name, [self.server], kind),
                     None => Resolution::NxDomain,
                 }
             }

@@ -3,7 +3,10 @@
 
 use std::sync::Arc;
 
-use api::{net::gateway::GROUP, well_known::SERVICE_NAME_LABEL};
+use api::{
+    net::gateway::GROUP,
+    well_known::{SERVICE_NAME_LABEL, SERVICE_PROXY_NAME_LABEL},
+};
 use client::object;
 use k8s_openapi::api::{
     core::v1::{Namespace, Node},
@@ -16,7 +19,7 @@ use shared::{
     port_grant::{self, REVIEWED_ANNOTATION},
     views::{
         endpoint_slice::{Endpoint, EndpointSlice, EndpointState, HEADLESS},
-        service::{OTHER_PROXY_LABEL, Protocol, SCHEME_ANNOTATION, Service, ServiceKind, TrafficPolicy},
+        service::{Protocol, SCHEME_ANNOTATION, Service, ServiceKind, TrafficPolicy},
     },
 };
 
@@ -92,7 +95,7 @@ impl Encode for Service {
         let policy = |traffic: TrafficPolicy| (traffic == TrafficPolicy::Local).then_some("Local");
         let affinity = self.affinity_seconds.map(|seconds| json!({"clientIP": {"timeoutSeconds": seconds}}));
         let metadata = json!({"namespace": self.identity.key.namespace, "name": self.identity.key.name, "ownerReferences": owner,
-            "labels": {OTHER_PROXY_LABEL: self.has_other_proxy.then_some("")},
+            "labels": {SERVICE_PROXY_NAME_LABEL: self.has_other_proxy.then_some("")},
             "annotations": {ANY_INGRESS_GUARD: self.has_access_restriction.then_some("unenforced"),
                 SCHEME_ANNOTATION: self.scheme}});
         let spec = json!({
@@ -200,7 +203,8 @@ mod tests {
     #[test]
     fn services_survive_encoding() {
         let owner = json!({"apiVersion": format!("{GROUP}/v1"), "kind": "Gateway", "name": "g", "uid": "u", "controller": true});
-        let metadata = json!({"namespace": "n", "name": "web", "labels": {OTHER_PROXY_LABEL: "x"}, "ownerReferences": [owner],
+        let metadata = json!({"namespace": "n", "name": "web", "labels": {SERVICE_PROXY_NAME_LABEL: "x"},
+            "ownerReferences": [owner],
             "annotations": {"konghq.com/plugins": "key-auth"}});
         let condition = json!({"type": FROM_POOL_CONDITION, "status": "True", "reason": "A", "message": "192.0.2.7",
             "lastTransitionTime": "2020-01-01T00:00:00Z"});

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use api::well_known::SERVICE_NAME_LABEL;
+use api::well_known::{SERVICE_NAME_LABEL, SERVICE_PROXY_NAME_LABEL};
 
 use crate::{
     diagnosis::{Diagnosis, Problem},
@@ -29,7 +29,9 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         let routes = index.routes_to(service).iter().filter(|backend| backend.service_port(service).is_some());
         let is_routed = routes.clone().next().is_some();
         let targets: Vec<_> = routes.map(|backend| backend.route).chain([service.id()]).collect();
-        if !service.selects_pods() && slices.covers(service.namespace()) {
+        // A Service that another proxy implements, such as kube-dns, needs endpoints only for the ingress.
+        let needs_endpoints = is_routed || !service.metadata.labels.contains_key(SERVICE_PROXY_NAME_LABEL);
+        if needs_endpoints && !service.selects_pods() && slices.covers(service.namespace()) {
             let hint = format!("Add a selector, or an EndpointSlice labeled {SERVICE_NAME_LABEL}={}", service.name());
             let problem = Problem::new(service.id(), "The Service has no selector and no endpoints");
             let problem = problem.evidence(&hint).next_edit();

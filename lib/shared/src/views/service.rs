@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, fmt, net::IpAddr};
 
-use api::net::cidr::Cidr;
+use api::{net::cidr::Cidr, well_known::SERVICE_PROXY_NAME_LABEL};
 use client::{Cached, IdentityRef, decode::ObjectIdentity, object};
 use k8s_openapi::api::core::v1::{self as full, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -17,8 +17,6 @@ use crate::{
     port_grant::Grant,
 };
 
-/// The label that assigns a Service to a service proxy other than the built-in one.
-pub const OTHER_PROXY_LABEL: &str = "service.kubernetes.io/service-proxy-name";
 /// Traefik's annotation for the protocol that a Service's pods speak: `http`, `https` or `h2c`.
 pub const SCHEME_ANNOTATION: &str = "traefik.ingress.kubernetes.io/service.serversscheme";
 /// Kubernetes' default of `sessionAffinityConfig.clientIP.timeoutSeconds`: three hours.
@@ -191,7 +189,7 @@ impl From<full::Service> for Service {
             health_check_node_port: spec.health_check_node_port.filter(|_| has_health_check).and_then(port_number),
             affinity_seconds: session_affinity_seconds(spec),
             has_traffic_distribution: spec.traffic_distribution.is_some(),
-            has_other_proxy: object::label(&full, OTHER_PROXY_LABEL).is_some(),
+            has_other_proxy: object::label(&full, SERVICE_PROXY_NAME_LABEL).is_some(),
             has_access_restriction: !service_guards(&full).is_empty(),
             scheme: object::annotation(&full, SCHEME_ANNOTATION).map(Box::from),
             gateway: gateway::owner_uid(&full).map(Box::from),

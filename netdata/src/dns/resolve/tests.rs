@@ -72,6 +72,23 @@ fn lookup(name: &str, kind: RecordType) -> String {
 }
 
 #[test]
+fn kube_dns_resolves_to_this_server_unless_it_is_the_users() {
+    let built_in = dns_service::built_in(IpAddr::from([10, 96, 0, 53]));
+    let mut own = built_in.clone();
+    own["metadata"]["labels"] = json!({});
+    let name = Name::from_str("kube-dns.kube-system.svc.cluster.local.").unwrap();
+    for (service, expected) in [(built_in, "10.96.0.10"), (own, "10.96.0.53")] {
+        let mut index = Index::default();
+        let key = Key::new("kube-system", "kube-dns");
+        index.set_service(&key, Some(Arc::new(serde_json::from_value(service).unwrap())));
+        let Resolution::Records { answers, .. } = zone().resolve(Some(&index), &name, RecordType::A) else {
+            panic!("no records for {expected}");
+        };
+        assert_eq!(answers[0].data.to_string(), expected);
+    }
+}
+
+#[test]
 fn resolves_cluster_names() {
     use RecordType::{A, AAAA, CNAME, MX, PTR, SOA, SRV, TXT};
     for (name, kind, expected) in [

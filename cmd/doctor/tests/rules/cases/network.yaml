@@ -148,6 +148,9 @@
   findings: [service-endpoints Service .. no selector]
 - name: an unrouted Service without a selector
   objects: [*manual]
+- name: a named Service of another proxy
+  target: Service
+  objects: [{Service: {metadata: {labels: {service.kubernetes.io/service-proxy-name: minik8s-dns}}}, selector: false}]
 - name: manual endpoints
   objects:
   - *manual
