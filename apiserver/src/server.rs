@@ -1,6 +1,7 @@
 //! The listener: TLS, HTTP/1.1 and HTTP/2, client certificate identities, and graceful shutdown.
 
 pub mod cert_rotation;
+mod host_names;
 pub mod http2;
 pub mod lifecycle;
 pub mod preflight;

@@ -15,9 +15,10 @@ use crate::{
     app::App,
     cidrs::Network,
     cluster::join_tokens,
-    config::{Config, hostname},
+    config::Config,
     error::Error,
     pki::{self, Pki, trust_file},
+    server::host_names,
     storage::{encryption::EncryptedStore, keys},
     trust,
     util::{clock, data_dir},
@@ -66,7 +67,7 @@ pub fn load(config: &Config, network: &Network, store: &EncryptedStore) -> Resul
     } else {
         sans.push(config.bind.ip().to_string());
     }
-    sans.extend(hostname());
+    sans.extend(host_names::read());
     sans.extend(config.tls_sans.iter().cloned());
     let kubeconfig_ip = match config.advertise_address {
         Some(address) => address,
@@ -105,7 +106,7 @@ fn local_addresses(network: &Network) -> Vec<String> {
 /// Renews certificates, and applies revocations and CA rotations, until the store closes.
 pub async fn renew(app: Arc<App>, config: Config, tls: watch::Sender<TlsConfigs>) {
     let (network, store, key) = (app.cluster.network, &app.storage.store, keys::Range::key(keys::TRUST_STATE.into()));
-    let mut last_check = Observation { time: clock::seconds(), addresses: local_addresses(&network) };
+    let mut last_check = Observation::take(&network);
     loop {
         // Watch before reading, so that no change is missed.
         let Ok(mut watcher) = store.watch(key.start.clone(), key.end.clone(), 0) else { return };
@@ -116,7 +117,7 @@ pub async fn renew(app: Arc<App>, config: Config, tls: watch::Sender<TlsConfigs>
             // First, because it works on a full disk too.
             app.trust.sessions.enforce(state.client_policy());
         }
-        let now = Observation { time: clock::seconds(), addresses: local_addresses(&network) };
+        let now = Observation::take(&network);
         if changed.is_some() || is_due(&last_check, &now) {
             match rewrite_lost_tokens(&config, &applied, store).and_then(|()| load(&config, &network, store)) {
                 Ok((pki, renewed)) => {
@@ -145,11 +146,19 @@ fn rewrite_lost_tokens(config: &Config, pki: &Pki, store: &EncryptedStore) -> Re
     Ok(())
 }
 
-/// The wall-clock time and this machine's addresses.
+/// The wall-clock time and this machine's addresses, including its names.
 #[derive(Debug)]
 struct Observation {
     time: i64,
     addresses: Vec<String>,
+}
+
+impl Observation {
+    fn take(network: &Network) -> Observation {
+        let mut addresses = local_addresses(network);
+        addresses.extend(host_names::read());
+        Observation { time: clock::seconds(), addresses }
+    }
 }
 
 /// Whether to check the certificates again.
