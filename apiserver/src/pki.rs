@@ -34,7 +34,7 @@ use crate::{
     request::user::{Identity, MASTERS, NODES},
     util::{
         self,
-        data_dir::{JOIN_TOKEN, SERVER_TOKEN, create_dir, read, write, write_if_changed},
+        data_dir::{JOIN_TOKEN, SERVER_TOKEN, create_dir, read, read_replaceable, write, write_if_changed},
     },
 };
 
@@ -90,7 +90,7 @@ const RENEW_BEFORE: Duration = Duration::from_secs(122 * DAY_SECONDS);
 /// Backdating for short-lived certificates, for nodes whose clocks are behind.
 const SHORT_BACKDATE: Duration = Duration::from_secs(3600);
 /// Backdating for one-year certificates. The signer's clock may be ahead (14 hours if it takes local time for UTC) and
-/// be corrected later; a node with a not-yet-valid certificate could not renew it.
+/// be corrected later.
 const LONG_BACKDATE: Duration = Duration::from_secs(7 * DAY_SECONDS);
 /// The start of 2026. A machine without an RTC may boot in 1970, and its certificates must stay valid once the clock is
 /// set.
@@ -436,12 +436,20 @@ impl Profile {
         params.extended_key_usages = self.usages.clone();
         params.use_authority_key_identifier_extension = true;
         set_validity(&mut params, now, LEAF_VALIDITY);
+        // The clock may be years ahead. Once it is corrected, a node could not renew a certificate that is not yet
+        // valid, and copies of the kubeconfig would stop working.
+        params.not_before =
+            params.not_before.min(rcgen::date_time_ymd(1970, 1, 1) + since_epoch(EARLIEST_PLAUSIBLE_TIME));
         Ok(params)
     }
 }
 
+fn since_epoch(second: i64) -> Duration {
+    Duration::from_secs(second.max(0).unsigned_abs())
+}
+
 fn set_validity(params: &mut CertificateParams, now: i64, validity: Duration) {
-    let to_date = |second: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(second.max(0).unsigned_abs());
+    let to_date = |second: i64| rcgen::date_time_ymd(1970, 1, 1) + since_epoch(second);
     params.not_before = to_date(now) - if validity < LEAF_VALIDITY { SHORT_BACKDATE } else { LONG_BACKDATE };
     params.not_after = to_date(now.max(EARLIEST_PLAUSIBLE_TIME)) + validity;
     let mut serial = util::random::bytes::<16>();
@@ -459,23 +467,24 @@ fn load_or_issue_leaf(
     profile: &Profile,
 ) -> Result<Leaf, Error> {
     let (certificate_path, key_path) = (tls_dir.join(format!("{name}.crt")), tls_dir.join(format!("{name}.key")));
-    let mut previous_start = None;
-    if let (Some(certificate), Some(key)) = (read(&certificate_path)?, read(&key_path)?) {
+    let mut previous_validity = None;
+    if let (Some(certificate), Some(key)) = (read_replaceable(&certificate_path)?, read_replaceable(&key_path)?) {
         let is_accepted =
             parse_certificate(&certificate).is_ok_and(|der| policy.accepts(&der) && is_issued_by(&der, &ca.der));
         if is_accepted && is_current(&certificate, &key, now, profile) {
             return Ok(Leaf { certificate, key });
         }
-        previous_start = validity_of(&certificate).map(|(not_before, _)| not_before);
+        previous_validity = validity_of(&certificate);
     }
     let issue_error = |source| Error::Issue { subject: profile.common_name.clone(), source };
     let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(issue_error)?;
     let signed = profile.params(now).and_then(|mut params| {
         // The clock is behind the one that signed the previous certificate. Make the new certificate valid by both
         // clocks.
-        if let Some(not_before) = previous_start.filter(|not_before| *not_before > now) {
-            let later = profile.params(not_before)?;
-            params.not_after = later.not_after;
+        if let Some((_, not_after)) =
+            previous_validity.filter(|(_, not_after)| *not_after > params.not_after.unix_timestamp())
+        {
+            params.not_after = rcgen::date_time_ymd(1970, 1, 1) + since_epoch(not_after);
         }
         params.signed_by(&pair, &ca.issuer)
     });
@@ -729,7 +738,21 @@ mod tests {
         let csr = CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
         let node = pki.sign_node(&csr, "a", "10.0.0.7".parse().unwrap(), NOW, None).unwrap();
         for pem in [&node.client, &node.serving, &pki.server.certificate] {
-            assert!(validity_of(pem).unwrap().0 <= NOW - 14 * 3600, "covers the largest time zone offset");
+            assert_eq!(validity_of(pem).unwrap().0, EARLIEST_PLAUSIBLE_TIME, "however far the clock is ahead");
+        }
+    }
+
+    #[test]
+    fn replaces_damaged_leaves_and_kubeconfig() {
+        let dir = tempfile::tempdir().unwrap();
+        let load = || Pki::load(&inputs(dir.path(), &["a"], None, NOW)).unwrap();
+        load();
+        for file in ["tls/server.crt", "tls/server.key", "kubeconfig.yaml"] {
+            for content in [Vec::new(), vec![0_u8; 64], vec![0xff; 64]] {
+                fs::write(dir.path().join(file), &content).unwrap();
+                load().server_config().unwrap();
+                assert_ne!(fs::read(dir.path().join(file)).unwrap(), content, "{file}");
+            }
         }
     }
 

@@ -48,7 +48,8 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
         aud: app.authn.tokens.audiences.clone(),
         exp: now + TOKEN_TTL_SECONDS,
         iat: now,
-        nbf: now,
+        // Nothing refreshes this token, so it must stay valid if the clock is set back.
+        nbf: 0,
         jti: util::random::uid(),
         bound,
     };

@@ -42,9 +42,17 @@ pub fn read(path: &Path) -> Result<Option<String>, Error> {
     }
 }
 
+/// Like [`read`], for a file that the server can write again: one that is not text counts as missing.
+pub fn read_replaceable(path: &Path) -> Result<Option<String>, Error> {
+    match read(path) {
+        Err(Error::File { source, .. }) if source.kind() == std::io::ErrorKind::InvalidData => Ok(None),
+        result => result,
+    }
+}
+
 /// Like [`write`], unless the content is unchanged.
 pub fn write_if_changed(path: &Path, content: &[u8]) -> Result<(), Error> {
-    if read(path)?.is_some_and(|old| old.as_bytes() == content) {
+    if read_replaceable(path)?.is_some_and(|old| old.as_bytes() == content) {
         return Ok(());
     }
     write(path, content)

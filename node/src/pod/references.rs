@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
+    ops::Range,
     path::Path,
     sync::Arc,
     time::Duration,
@@ -37,8 +38,8 @@ const SERVICES_TIMEOUT: Duration = Duration::from_secs(3);
 /// A pod's cached tokens and certificates.
 #[derive(Clone, Default)]
 pub struct CachedCredentials {
-    /// Tokens with their refresh times.
-    tokens: HashMap<TokenKey, (String, Timestamp)>,
+    /// Each token with the period from its request to its refresh. A clock that is set back also leaves that period.
+    tokens: HashMap<TokenKey, (String, Range<Timestamp>)>,
     certificates: certificates::Certificates,
 }
 
@@ -64,12 +65,12 @@ pub async fn sources(
         tokio::try_join!(get_all::<ConfigMap>(client, namespace, maps), get_all::<Secret>(client, namespace, secrets))?;
     let now = Timestamp::now();
     for key in referenced.tokens {
-        if credentials.tokens.get(&key).is_none_or(|(_, refresh_at)| *refresh_at <= now)
+        if credentials.tokens.get(&key).is_none_or(|(_, fresh)| !fresh.contains(&now))
             && let Some(token) = token(client, pod, &key).await?
         {
             // Refresh at 80% of the TTL, since clients reread the file only periodically.
             let refresh_at = now + SignedDuration::from_secs(key.expiration_seconds * 4 / 5);
-            credentials.tokens.insert(key, (token, refresh_at));
+            credentials.tokens.insert(key, (token, now..refresh_at));
         }
     }
     let tokens = credentials.tokens.iter().map(|(key, (token, _))| (key.clone(), token.clone())).collect();

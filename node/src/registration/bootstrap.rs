@@ -40,6 +40,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The size limit of a response.
 const MAX_BODY_BYTES: usize = 1 << 20;
+/// A third of a year. Servers backdate certificates by years, which must not bring their renewal forward.
+const MAX_RENEW_BEFORE_SECONDS: i64 = 122 * 24 * 3600;
 
 /// `m8s1.<sha256 of the CA certificate>.<secret>`
 pub struct Token {
@@ -69,10 +71,8 @@ impl Token {
 impl Token {
     /// Builds a secretless token from an unexpired identity. It only pins the cluster's CA.
     fn for_identity(stored: &Identity, now: Timestamp) -> Option<Token> {
-        let (der, ca) = (first_der(&stored.certificate)?, first_der(&stored.ca)?);
-        let (_, certificate) = X509Certificate::from_der(&der).ok()?;
-        let is_unexpired = now.as_second() < lifetime(&certificate).end;
-        is_unexpired.then(|| Token { text: String::new(), ca_hash: hex::encode(Sha256::digest(&ca)) })
+        let token = Token { text: String::new(), ca_hash: ca_hash(&stored.ca)? };
+        stored.is_unexpired(now).then_some(token)
     }
 
     /// Whether the token pins one of the CAs with these hashes.
@@ -112,6 +112,13 @@ impl Identity {
     pub fn is_of_signing_ca(&self) -> bool {
         let both = first_der(&self.certificate).zip(first_der(&self.ca));
         both.is_some_and(|(certificate, ca)| tls_verify::clients::is_issued_by(&certificate, &ca))
+    }
+
+    /// Whether the client certificate parses and has not expired.
+    pub fn is_unexpired(&self, now: Timestamp) -> bool {
+        let Some(der) = first_der(&self.certificate) else { return false };
+        let Ok((_, certificate)) = X509Certificate::from_der(&der) else { return false };
+        now.as_second() < lifetime(&certificate).end
     }
 
     /// Which clients the kubelet server accepts. Before the first rotation, the issuer needs no check beyond TLS.
@@ -310,7 +317,7 @@ fn is_usable(stored: &Identity, join_params: &JoinParams<'_>, token: Option<&Tok
 /// A certificate's validity period, in seconds since the epoch.
 struct Lifetime {
     from: i64,
-    /// The start of the last third, when the certificate is renewed.
+    /// When the certificate is renewed.
     renew_at: i64,
     end: i64,
 }
@@ -318,7 +325,7 @@ struct Lifetime {
 fn lifetime(certificate: &X509Certificate<'_>) -> Lifetime {
     let validity = certificate.validity();
     let (from, end) = (validity.not_before.timestamp(), validity.not_after.timestamp());
-    Lifetime { from, renew_at: end - (end - from) / 3, end }
+    Lifetime { from, renew_at: end - ((end - from) / 3).min(MAX_RENEW_BEFORE_SECONDS), end }
 }
 
 /// Returns when a PEM certificate is due for renewal, or `None` if it does not parse.
@@ -567,12 +574,15 @@ fn secret(dir: &Path) -> Result<String, Error> {
     Ok(secret)
 }
 
-/// Loads the stored identity; `None` if it is missing or incomplete.
+/// Loads the stored identity; `None` if it is missing or damaged.
 fn load(dir: &Path) -> Result<Option<Identity>, Error> {
-    let read = |name: &str| state_files::read(dir, name);
-    if let Some(text) = read(IDENTITY_FILE)? {
-        return Ok(serde_json::from_str(&text).ok());
+    let path = dir.join(IDENTITY_FILE);
+    match fs::read(&path) {
+        Ok(bytes) => return Ok(serde_json::from_slice(&bytes).ok()),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+        Err(error) => return Err(Error::io("read", path)(error)),
     }
+    let read = |name: &str| state_files::read(dir, name);
     let [certificate, key, ca, cluster] = LEGACY_FILES.map(read);
     let (Some(certificate), Some(key), Some(ca), Some(cluster)) = (certificate?, key?, ca?, cluster?) else {
         return Ok(None);

@@ -13,14 +13,14 @@ use utils::{Backoff, with_causes};
 use crate::{
     Error,
     registration::{
-        bootstrap::{self, Identity},
+        bootstrap::{self, Identity, JoinParams},
         trust,
     },
     util::tls::ServingConfig,
 };
 
 /// Bounds a sleep, since the wall clock can jump and keeps running during suspend.
-const MAX_SLEEP: Duration = Duration::from_secs(3600);
+const MAX_SLEEP: Duration = Duration::from_secs(60);
 /// The delay after every renewal attempt, since it may have failed or yielded a certificate that is already due.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Backoff bounds for following a revocation or a CA rotation, for which an administrator is waiting.
@@ -38,6 +38,13 @@ pub struct Renewal {
     pub node_ip: IpAddr,
     /// Where the identity is kept.
     pub dir: PathBuf,
+    pub rejoin: Option<Rejoin>,
+}
+
+/// How to replace a certificate that has expired, as happens when a slow clock is corrected.
+pub struct Rejoin {
+    pub servers: Vec<String>,
+    pub token: String,
 }
 
 impl Renewal {
@@ -107,6 +114,24 @@ impl Renewal {
     }
 
     async fn renew(&mut self) -> Result<(), Error> {
+        if !self.identity.is_unexpired(Timestamp::now())
+            && let Some(rejoin) = &self.rejoin
+        {
+            let join_params = JoinParams {
+                servers: &rejoin.servers,
+                token: Some(rejoin.token.as_str()),
+                node_name: &self.node_name,
+                node_ip: self.node_ip,
+                dir: self.dir.clone(),
+            };
+            // A join retries forever, and logs why.
+            let joined = tokio::time::timeout(RETRY_DELAY, bootstrap::load_or_join(&join_params)).await;
+            match joined {
+                Ok(Ok(next)) => return self.install(next),
+                Ok(Err(error)) => tracing::warn!(%error, "failed to replace the expired certificate with --token"),
+                Err(_) => {}
+            }
+        }
         let next = self.with_new_certificate(self.identity.clone()).await?;
         self.install(next)
     }
@@ -263,8 +288,16 @@ pub(crate) mod tests {
         let dir = tmp.path().to_owned();
         let node_ip = IpAddr::from([127, 0, 0, 1]);
         let (node_name, identity) = ("n1".to_owned(), old.clone());
-        let mut renewal =
-            Renewal { client: client.clone(), credentials, serving_config: server, identity, node_name, node_ip, dir };
+        let mut renewal = Renewal {
+            client: client.clone(),
+            credentials,
+            serving_config: server,
+            identity,
+            node_name,
+            node_ip,
+            dir,
+            rejoin: None,
+        };
         assert!(renewal.credentials.replace(old.ca.as_bytes(), b"nonsense").is_err(), "an invalid PEM is rejected");
         renewal.renew().await.expect("a renewal");
         let new = renewal.identity.clone();

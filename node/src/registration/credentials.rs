@@ -14,7 +14,11 @@ use tokio::{sync::watch, task::JoinSet};
 
 use crate::{
     Config, Error,
-    registration::{bootstrap, cert_rotation::Renewal, server_list},
+    registration::{
+        bootstrap,
+        cert_rotation::{Rejoin, Renewal},
+        server_list,
+    },
     util::tls::ServingConfig,
 };
 
@@ -48,6 +52,7 @@ impl JoinedNode {
             dir: dir.clone(),
         };
         let identity = bootstrap::load_or_join(&join_params).await?;
+        let rejoin = config.token.clone().map(|token| Rejoin { servers: join_params.servers.to_vec(), token });
         // Includes the servers learned while joining.
         let mut stored = server_list::load(&dir)?;
         if !server_list::is_of_own_cluster(&stored, config.advertised_server) {
@@ -61,7 +66,7 @@ impl JoinedNode {
         let serving_config = watch::Sender::new(ServingConfig::new(identity.tls()?));
         serving_config.borrow().sessions.enforce(identity.client_policy());
         let node_name = node_name.to_owned();
-        let renewal = Renewal { client, credentials, serving_config, identity, node_name, node_ip, dir };
+        let renewal = Renewal { client, credentials, serving_config, identity, node_name, node_ip, dir, rejoin };
         Ok(JoinedNode { renewal, servers, configured, stored, own_server: config.advertised_server })
     }
 

@@ -83,6 +83,15 @@ fn reuses_stored_certificate_while_usable() {
 }
 
 #[test]
+fn backdating_does_not_advance_renewal() {
+    let mut params = CertificateParams::default();
+    params.not_before = rcgen::date_time_ymd(2026, 1, 1);
+    params.not_after = rcgen::date_time_ymd(2036, 1, 1);
+    let certificate = params.self_signed(&KeyPair::generate().expect("a key")).expect("a certificate");
+    assert_eq!(renewal_time(&certificate.pem()).expect("a time").to_string(), "2035-09-01T00:00:00Z");
+}
+
+#[test]
 fn remembers_joined_node_name() {
     let tmp = tempfile::tempdir().expect("a directory");
     let tmp = tmp.path();
