@@ -179,8 +179,8 @@ pub fn remove_files(data_dir: &Path) -> io::Result<()> {
 }
 
 /// Removes paths below a stopped node's data directory, whose path must be canonical, and then the directory if it is
-/// empty. A disk mounted at one of `MOUNTABLE_DIRS` is emptied and unmounted. A disk mounted at `data_dir` itself stays
-/// mounted. Local volumes are removed wherever they are.
+/// empty. A disk mounted at one of `MOUNTABLE_DIRS` is emptied. It stays mounted, as does one at `data_dir`, or else the
+/// next installation would write beneath it. Local volumes are removed wherever they are.
 pub fn remove_entries(data_dir: &Path, entries: &[PathBuf]) -> io::Result<()> {
     // First, because only the records in the data directory lead to them.
     volumes::local::remove_external(&Paths::new(data_dir).storage()).map_err(io::Error::other)?;
@@ -189,16 +189,23 @@ pub fn remove_entries(data_dir: &Path, entries: &[PathBuf]) -> io::Result<()> {
         let disks: Vec<PathBuf> = parts.filter(|dir| dir.starts_with(entry) && mounts::is_mounted(dir)).collect();
         // Other mounts are not ours, so unmount them without deleting their files.
         mounts::unmount_except(entry, &disks)?;
-        for disk in &disks {
-            fs_tree::clear(disk)?;
-            mounts::unmount_below(disk)?;
-        }
-        fs_tree::remove(entry)?;
+        remove_except_mount_points(entry, &disks)?;
     }
     if mounts::is_mounted(data_dir) || fs::read_dir(data_dir)?.next().is_some() {
         return Ok(());
     }
     fs::remove_dir(data_dir)
+}
+
+/// Removes a tree, except for the directories in `mount_points` and their ancestors, which are only emptied.
+fn remove_except_mount_points(path: &Path, mount_points: &[PathBuf]) -> io::Result<()> {
+    if !mount_points.iter().any(|point| point.starts_with(path)) {
+        return fs_tree::remove(path);
+    }
+    for entry in fs::read_dir(path)? {
+        remove_except_mount_points(&entry?.path(), mount_points)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -244,13 +251,16 @@ mod tests {
                 bind_mount("disk", "data");
             }
             bind_mount("keys", "data/tls");
+            bind_mount("volumes", "data/agent/storage");
             bind_mount("others", "data/agent/pods/u/volume");
             remove_files(&data_dir).expect("removed");
             assert_eq!(mounts::is_mounted(&data_dir), on_own_disk);
+            assert!(["tls", "agent/storage"].iter().all(|disk| mounts::is_mounted(&data_dir.join(disk))));
             mounts::unmount_below(&tmp).expect("unmounted");
             let entry_count = |path: &str| fs::read_dir(tmp.join(path)).map_or(0, Iterator::count);
-            assert_eq!((entry_count("disk"), entry_count("keys"), entry_count("others")), (0, 0, 1), "{on_own_disk}");
-            assert_eq!(data_dir.exists(), on_own_disk);
+            assert_eq!(["keys", "volumes", "others"].map(entry_count), [0, 0, 1], "{on_own_disk}");
+            let kept = if on_own_disk { ["disk", "disk/agent"] } else { ["data", "data/agent"] };
+            assert_eq!(kept.map(entry_count), [2, 1], "only the mount points are left");
         }
     }
 }
