@@ -22,8 +22,11 @@ use crate::{
         hide_secrets, k3s_files,
         parse::{self, DEFAULT_CONFIG},
     },
-    commands::{agent, dev::state::State, server::join},
-    util::data_dir::{has_data, has_server},
+    commands::{agent, dev::state::State, server::join, token::credential::read_join_token},
+    util::{
+        data_dir::{has_data, has_server},
+        rollback::has_joined,
+    },
 };
 
 /// The variables that the service takes over from the first `install`.
@@ -186,7 +189,8 @@ fn validate(command: Command) -> Result<Daemon> {
         Command::Agent(agent) => {
             join::validate_urls(&agent.join)?;
             ensure!(agent.hollow.is_none(), "--hollow cannot be installed as a service: run `minik8s agent --hollow`");
-            let can_join = !agent.join.is_empty() && agent.token_file.read_or(agent.token)?.is_some();
+            let can_join = !agent.join.is_empty()
+                && read_join_token(&agent.token_file, agent.token, has_joined(&agent.data.data_dir))?.is_some();
             ensure!(
                 can_join || agent.data.data_dir.join("agent").exists(),
                 "an agent needs --join and --token: `minik8s token create --print-join-command` on a server prints them"

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use apiserver::{BoundSecret, PROOF_HEADER, PROOF_PARAMETER};
 use node::registration::bootstrap::{self, Token};
+
+use crate::cli::{flags::TokenFile, output};
 
 /// Delay after all servers have been tried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -39,6 +41,27 @@ impl Credential {
             (Credential::SharedSecret(secret), Some(ca_hash)) => Ok(derive(secret, ca_hash).await?.token),
             (Credential::SharedSecret(secret), None) => discover(secret, servers).await,
         }
+    }
+}
+
+/// Reads the token of a machine that joins a cluster. Once it has joined, an unusable `--token-file` counts as no
+/// token: provisioning tools delete or overwrite the file, and one in `/run` does not survive a reboot.
+pub fn read_join_token(file: &TokenFile, token_flag: Option<String>, has_joined: bool) -> Result<Option<String>> {
+    let Some(path) = &file.token_file else { return file.read_or(token_flag) };
+    let token = file.read_or(None).and_then(|token| {
+        let text = token.as_deref().unwrap_or_default();
+        Credential::parse(text).with_context(|| format!("--token-file {}", path.display()))?;
+        Ok(token)
+    });
+    match token {
+        Err(error) if has_joined => {
+            tracing::warn!(
+                error = output::one_line(&error),
+                "ignoring the token file: this machine has already joined"
+            );
+            Ok(None)
+        }
+        token => token,
     }
 }
 
@@ -110,6 +133,23 @@ mod tests {
             assert!(error.contains(message) && !error.contains("hunter2"), "{error}");
         }
         assert!(matches!(Credential::parse("K10.my.secret\n"), Ok(Credential::SharedSecret(_))));
+    }
+
+    #[test]
+    fn unusable_token_file_fails_only_before_joining() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("token");
+        let file = TokenFile { token_file: Some(path.clone()) };
+        for content in [None, Some(""), Some("# overwritten after the join"), Some("m8s1.ab")] {
+            if let Some(content) = content {
+                std::fs::write(&path, content).expect("written");
+            }
+            let error = read_join_token(&file, None, false).expect_err("rejected").to_string();
+            assert!(error.contains("--token-file"), "{error}");
+            assert_eq!(read_join_token(&file, None, true).expect("ignored"), None, "{content:?}");
+        }
+        std::fs::write(&path, "mysecret\n").expect("written");
+        assert_eq!(read_join_token(&file, None, true).expect("read").as_deref(), Some("mysecret"));
     }
 
     /// Other releases must derive the same values. These were computed with Python's hashlib.
