@@ -22,7 +22,7 @@ use tracing_subscriber::{
 };
 
 use crate::{
-    cli::{flags, hide_secrets, logging, output, parse},
+    cli::{flags, hide_secrets, k3s_files, logging, output, parse},
     commands::{
         agent, check, dev, encryption, envtest, image, info, kubeconfig, server, signing, snapshot, token, trace,
         uninstall, volume,
@@ -106,9 +106,10 @@ fn exit_on_broken_pipe() {
 }
 
 fn run(command: Command) -> anyhow::Result<ExitCode> {
+    let startup_events = k3s_files::events(&k3s_files::ignored_by(&command));
     let result = match command {
-        Command::Server(flags) => as_daemon(server::run(*flags)),
-        Command::Agent(flags) => as_daemon(agent::run(*flags)),
+        Command::Server(flags) => as_daemon(server::run(*flags, startup_events)),
+        Command::Agent(flags) => as_daemon(agent::run(*flags, startup_events)),
         Command::Dev(flags) => as_daemon(dev::run(*flags)),
         Command::Envtest(flags) => envtest::assets::prepare(flags),
         Command::Status { server, json: true } => with_runtime(commands::status::status_as_json(server)),

@@ -25,7 +25,10 @@ use crate::{
     context::{Context, Permits},
     events::Events,
     eviction::{self, EvictionManager, HostStats, NodeResources},
-    host::shutdown::{self, NodeShutdown},
+    host::{
+        limits,
+        shutdown::{self, NodeShutdown},
+    },
     image, image_gc, ingress_proxy,
     network::{self, Network, NetworkState},
     paths::{self, Paths},
@@ -101,6 +104,7 @@ impl Agent {
             paths::create_private_dir(&dir).map_err(Error::io("protect", &dir))?;
         }
         storage_path::prepare(&config)?;
+        limits::raise();
         source_address::ensure_address(&config).await?;
         let (node_ip, listener) = listen(&config, &servers).await?;
         if let Err(error) = node_id::record_address(&paths.agent_dir(), SocketAddr::new(node_ip, config.port)) {
@@ -333,6 +337,9 @@ impl Components {
         let (network, network_signals) = Network::new(self.settings.network_mode());
         let context = Arc::new(self.context(&network, Events::new(recorder)));
         context.events.node(&name, EventNote::normal("Starting", "Starting kubelet."));
+        for note in &self.config.startup_events {
+            context.events.node(&name, note.clone());
+        }
         let registration = watch::Sender::new(RegistrationState::Unregistered);
         let local_volumes = Arc::new(crate::volumes::backup::capture::NodeVolumes {
             pods: client.cache_with_selectors(ListParams::fields(format!("spec.nodeName={name}"))),

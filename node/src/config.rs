@@ -5,6 +5,7 @@ use std::{
     path::PathBuf,
 };
 
+use client::events::EventNote;
 use netdata::{Cidr, Dual, podnet::cni};
 
 use crate::{
@@ -67,6 +68,8 @@ pub struct Config {
     pub cni: Option<cni::Dirs>,
     /// If set, pod traffic between nodes uses WireGuard on this port.
     pub wireguard_port: Option<u16>,
+    /// Recorded on the Node at each start.
+    pub startup_events: Vec<EventNote>,
     pub network: crate::network::Settings,
 }
 

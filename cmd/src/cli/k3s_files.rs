@@ -5,7 +5,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use client::events::EventNote;
 use doctor::IgnoredFile;
+use shared::foreign::IGNORED_REASON;
 
 use super::{
     flags::{Command, Node},
@@ -21,11 +23,12 @@ const K3S_ENVIRONMENT_FILES: [&str; 2] =
 const REGISTRIES_FILES: [&str; 2] = ["etc/rancher/k3s/registries.yaml", "etc/minik8s/registries.yaml"];
 const CREDENTIAL_PROVIDER_CONFIG: &str = "var/lib/rancher/credentialprovider/config.yaml";
 /// Name prefixes of the files that k3s installs for itself.
-const BUNDLED: [&str; 10] = [
+const BUNDLED: [&str; 11] = [
     ".",
     "00-k3s-defaults.conf",
     "ccm.yaml",
     "coredns.yaml",
+    "gateway-api-crd",
     "k3s-airgap-images",
     "local-storage.yaml",
     "metrics-server",
@@ -33,9 +36,19 @@ const BUNDLED: [&str; 10] = [
     "runtimes.yaml",
     "traefik.yaml",
 ];
+/// Events are rate-limited for each object, and a starting node has others to record.
+const MAX_EVENTS: usize = 8;
 
 pub fn ignored_by(command: &Command) -> Vec<IgnoredFile> {
     find(Path::new("/"), command)
+}
+
+pub fn events(files: &[IgnoredFile]) -> Vec<EventNote> {
+    let mut messages: Vec<String> = files.iter().take(MAX_EVENTS).map(ToString::to_string).collect();
+    if files.len() > MAX_EVENTS {
+        messages.push(format!("{} files of k3s are not read by minik8s: its log names them all", files.len()));
+    }
+    messages.into_iter().map(|message| EventNote::warning(IGNORED_REASON, message)).collect()
 }
 
 fn find(root: &Path, command: &Command) -> Vec<IgnoredFile> {
@@ -151,6 +164,16 @@ mod tests {
 
     use super::*;
     use crate::cli::flags::Cli;
+
+    #[test]
+    fn events_name_the_equivalent_and_are_bounded() {
+        let file = |number: usize| IgnoredFile { path: format!("/{number}.yaml"), advice: "copy it".to_owned() };
+        let expected = EventNote::warning("IgnoredSetting", "/0.yaml is not read by minik8s: copy it");
+        assert_eq!(events(&[file(0)]), [expected]);
+        let many = events(&Vec::from_iter((0..30).map(file)));
+        assert_eq!(many.len(), MAX_EVENTS + 1);
+        assert!(many[MAX_EVENTS].message.starts_with("30 files"));
+    }
 
     #[test]
     fn reports_a_file_until_its_equivalent_is_used() {

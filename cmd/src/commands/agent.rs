@@ -11,12 +11,16 @@ use std::{
 
 use anyhow::{Context, Result};
 use api::cluster_api::NodeNetwork;
+use client::events::EventNote;
 use netdata::Family;
 use node::registration::node_status::RegistrationState;
 
 use crate::{
     cli::{flags, output},
-    commands::{server::join, token::credential::Credential},
+    commands::{
+        server::join,
+        token::credential::{Credential, read_join_token},
+    },
     util::{
         rollback::{self, Rollback},
         sd_notify, signals,
@@ -29,11 +33,11 @@ const NOT_READY_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay between attempts to start an embedded node.
 const START_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-pub async fn run(flags: flags::Agent) -> Result<()> {
+pub async fn run(flags: flags::Agent, startup_events: Vec<EventNote>) -> Result<()> {
     join::validate_urls(&flags.join)?;
-    let token = flags.token_file.read_or(flags.token)?;
+    let token = read_join_token(&flags.token_file, flags.token, rollback::has_joined(&flags.data.data_dir))?;
     let config = config(flags.data.data_dir, flags.node)?;
-    let mut config = node::Config { server_urls: flags.join, token, ..config };
+    let mut config = node::Config { server_urls: flags.join, token, startup_events, ..config };
     config.validate()?;
     reject_k3s_data_dir(&config.data_dir)?;
     let credential = config.token.as_deref().map(Credential::parse).transpose().context("--token")?;
@@ -271,6 +275,7 @@ pub fn config(data_dir: PathBuf, flags: flags::Node) -> Result<node::Config> {
         network: flags.pod_network.into(),
         cni: flags.cni.cni_conf.map(|conf| netdata::podnet::cni::Dirs { conf, bin }),
         wireguard_port: flags.encryption.wireguard.then_some(flags.encryption.wireguard_port),
+        startup_events: Vec::new(),
     })
 }
 

@@ -11,6 +11,7 @@ pub mod next_start;
 mod recover;
 mod reset;
 mod secrets;
+mod startup_events;
 pub mod upgrade;
 mod uplink;
 pub mod vip;
@@ -24,6 +25,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use apiserver::SharedSecrets;
+use client::events::EventNote;
 pub use config::Config;
 pub use control_plane::ControlPlane;
 use control_plane::TokenDisplay;
@@ -40,27 +42,31 @@ use crate::{
     commands::{
         agent,
         snapshot::{Schedule, passphrase::Passphrase},
+        token::credential::read_join_token,
     },
     util::{rollback::Rollback, sd_notify, signals},
 };
 
-pub async fn run(flags: flags::Server) -> Result<()> {
+pub async fn run(flags: flags::Server, startup_events: Vec<EventNote>) -> Result<()> {
     match &flags.action {
         Some(ServerAction::Recover { data, force }) => recover::run(&data.data_dir, *force).await,
         Some(ServerAction::Reset(flags)) => reset::run(flags).await,
         Some(ServerAction::GenerateKeys { cluster, force }) => generate_keys::run(&cluster.data_dir(), *force),
-        None => serve(flags).await,
+        None => serve(flags, startup_events).await,
     }
 }
 
-async fn serve(flags: flags::Server) -> Result<()> {
+async fn serve(flags: flags::Server, startup_events: Vec<EventNote>) -> Result<()> {
     if let Some(secret) = &flags.agent_token.agent_token {
         hide_secrets::hide(secret);
     }
     flags.schedules.secrets().for_each(hide_secrets::hide);
     let schedules = flags.schedules.resolve(&flags)?;
     let node = match flags.node().map_err(anyhow::Error::msg)? {
-        Some(node) => Some(agent::config(flags.data.data_dir.clone(), node)?),
+        Some(node) => {
+            let config = agent::config(flags.data.data_dir.clone(), node)?;
+            Some(node::Config { startup_events: startup_events.clone(), ..config })
+        }
         None => None,
     };
     let (token, shared_secrets) = read_secrets(&flags)?;
@@ -97,6 +103,7 @@ async fn serve(flags: flags::Server) -> Result<()> {
     upgrade::check_format(&config.data_dir)?;
     let after_start = AfterStart {
         api_vip: flags.api_vip,
+        events: if node.is_none() { startup_events } else { Vec::new() },
         kubeconfig_copy: KubeconfigCopy::from_flags(flags.kubeconfig)?,
         ingress: ingress_class::Settings {
             is_disabled: flags.disable_ingress,
@@ -142,7 +149,7 @@ async fn serve(flags: flags::Server) -> Result<()> {
 
 fn read_secrets(flags: &flags::Server) -> Result<(Option<String>, SharedSecrets)> {
     let tokens = TokenFlags {
-        token: flags.token_file.read_or(flags.token.clone())?,
+        token: read_token(flags)?,
         agent_token: flags.agent_token.read()?,
         cluster_init: flags.cluster_init,
         is_joining: !flags.join.is_empty(),
@@ -158,9 +165,24 @@ fn read_secrets(flags: &flags::Server) -> Result<(Option<String>, SharedSecrets)
     Ok(secrets)
 }
 
+/// A member whose token file has become unusable falls back to the server token that it received when it joined.
+fn read_token(flags: &flags::Server) -> Result<Option<String>> {
+    if flags.join.is_empty() {
+        // The token sets who may join, so ignoring it could leave a revoked one valid.
+        return flags.token_file.read_or(flags.token.clone());
+    }
+    let data_dir = &flags.data.data_dir;
+    let is_member = store::store_exists(&store_dir(data_dir));
+    let stored = std::fs::read_to_string(data_dir.join("server-token")).ok().filter(|_| is_member);
+    let given = read_join_token(&flags.token_file, flags.token.clone(), stored.is_some())?;
+    Ok(given.or(stored))
+}
+
 /// The settings that take effect through a running API server.
 struct AfterStart {
     api_vip: Option<netdata::Dual<IpAddr>>,
+    /// Empty if the embedded node records them.
+    events: Vec<EventNote>,
     kubeconfig_copy: Option<KubeconfigCopy>,
     ingress: ingress_class::Settings,
 }
@@ -170,6 +192,7 @@ impl AfterStart {
     fn apply(&self, server: &apiserver::Server) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
         let client = client::Client::in_process(server.service(apiserver::Identity::master("system:apiserver")));
+        tasks.spawn(startup_events::record(client.clone(), server.advertised_address(), self.events.clone()));
         tasks.spawn(ingress_class::record(client, self.ingress.clone()));
         if let Some(copy) = &self.kubeconfig_copy {
             tasks.spawn(copy.clone().maintain(server.kubeconfig_path(), server.watch_ca_pem()));

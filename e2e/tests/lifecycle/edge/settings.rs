@@ -1,5 +1,7 @@
 //! Settings for the programs that minik8s replaces get an event and a finding of the doctor.
 
+use std::fs;
+
 use anyhow::{Context, Result, ensure};
 use e2e::{Cluster, wait::seconds};
 
@@ -46,6 +48,24 @@ fn ignored_settings_name_their_equivalents() -> Result<()> {
     ensure!(cluster.get("events --field-selector=involvedObject.name=tcp-services")?.is_empty());
     cluster.kubectl(&["scale", "deployment", "nginx", "--replicas=0"])?;
     expect_warning(&cluster, "tcp-services", "TCPRoute")
+}
+
+#[test]
+fn files_for_k3s_get_events() -> Result<()> {
+    let mut cluster = Cluster::start("k3sfiles", &["a"])?;
+    cluster.stop_agent(0)?;
+    cluster.kill_server()?;
+    for (dir, file) in [("m/server/manifests", "app.yaml"), ("a/agent/etc/containerd", "config.toml.tmpl")] {
+        fs::create_dir_all(cluster.path(dir))?;
+        fs::write(cluster.path(dir).join(file), "")?;
+    }
+    cluster.start_server()?;
+    cluster.start_agent(0)?;
+    for (name, expected) in [("kube-system", "app.yaml is not read by minik8s: copy it"), ("a", "--runtime-handler")] {
+        let events = cluster.wait_for_events(name, "IgnoredSetting")?;
+        ensure!(events.iter().any(|event| event["message"].to_string().contains(expected)), "{events:?}");
+    }
+    Ok(())
 }
 
 fn expect_warning(cluster: &Cluster, name: &str, equivalent: &str) -> Result<()> {
