@@ -16,9 +16,10 @@ use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 use shared::{
     load_balancer::FROM_POOL_CONDITION,
+    network_policy::MANAGED_BY,
     port_grant::{self, REVIEWED_ANNOTATION},
     views::{
-        endpoint_slice::{Endpoint, EndpointSlice, EndpointState, HEADLESS},
+        endpoint_slice::{Endpoint, EndpointSlice, EndpointState, GATEWAY_MANAGER, HEADLESS},
         service::{Protocol, SCHEME_ANNOTATION, Service, ServiceKind, TrafficPolicy},
     },
 };
@@ -119,8 +120,8 @@ impl Encode for Service {
 
 impl Encode for EndpointSlice {
     fn encode(&self) -> Value {
-        let labels =
-            json!({SERVICE_NAME_LABEL: self.service().map(|key| key.name), HEADLESS: self.is_headless.then_some("")});
+        let labels = json!({SERVICE_NAME_LABEL: self.service().map(|key| key.name),
+            HEADLESS: self.is_headless.then_some(""), MANAGED_BY: self.is_of_gateway.then_some(GATEWAY_MANAGER)});
         let ports = self
             .ports
             .iter()
@@ -234,7 +235,8 @@ mod tests {
             {"addresses": ["fd00::3"], "conditions": {"ready": false}},
             {"addresses": ["fd00::4"], "conditions": {"ready": false, "serving": true, "terminating": true}},
         ]);
-        let metadata = json!({"namespace": "n", "name": "web-1", "labels": {SERVICE_NAME_LABEL: "web", HEADLESS: ""}});
+        let metadata = json!({"namespace": "n", "name": "web-1",
+            "labels": {SERVICE_NAME_LABEL: "web", HEADLESS: "", MANAGED_BY: GATEWAY_MANAGER}});
         assert_round_trip::<EndpointSlice>(json!({"metadata": metadata, "addressType": "IPv6", "endpoints": endpoints,
             "ports": [{"name": "a", "port": 80, "protocol": "SCTP"}, {}]}));
     }
