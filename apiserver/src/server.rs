@@ -14,10 +14,7 @@ use futures_util::FutureExt;
 use hyper::{Request, Response, body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use kinds::status::Status;
-use nix::sys::{
-    resource::{Resource, getrlimit, setrlimit},
-    socket::{setsockopt, sockopt},
-};
+use nix::sys::socket::{setsockopt, sockopt};
 use rustls::{ServerConfig, server::Acceptor};
 use tls_verify::clients::Revocable;
 use tokio::{
@@ -58,8 +55,6 @@ const KEEP_ALIVE_COUNT: u32 = 3;
 /// `TCP_USER_TIMEOUT` in milliseconds, for clients that stop reading. Tunnelled connections, such as exec and
 /// port-forward, are exempt.
 const SEND_TIMEOUT_MILLIS: u32 = 60_000;
-/// The desired open file limit, for clients, kubelets and the store. The hard limit may be lower.
-const MAX_OPEN_FILES: u64 = 32_768;
 /// How long shutdown waits for running requests.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an idle client gets at shutdown to finish reading and close.
@@ -84,7 +79,9 @@ pub fn start(
 }
 
 async fn run(listener: TcpListener, tls: watch::Receiver<TlsConfigs>, app: Arc<App>, mut stop: watch::Receiver<bool>) {
-    raise_file_limit();
+    if let Err(error) = utils::open_files::raise_limit() {
+        tracing::warn!(%error, "failed to raise the open file limit");
+    }
     // A standalone server needs no peer to become ready. A health check that waits in the accept queue succeeds sooner
     // than one that fails and is repeated.
     if app.standalone.is_some() {
@@ -140,17 +137,6 @@ async fn accept(listener: &TcpListener, flow_control: &FlowControl) -> Option<(T
             tokio::time::sleep(ACCEPT_PAUSE).await;
             None
         }
-    }
-}
-
-/// Raises the open file limit; shell defaults are too low.
-fn raise_file_limit() {
-    let raised = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(soft, hard)| match soft < MAX_OPEN_FILES.min(hard) {
-        true => setrlimit(Resource::RLIMIT_NOFILE, MAX_OPEN_FILES.min(hard), hard),
-        false => Ok(()),
-    });
-    if let Err(error) = raised {
-        tracing::warn!(%error, "failed to raise the open file limit");
     }
 }
 
