@@ -32,6 +32,12 @@ impl DetachedMount {
         Ok(self.mount_setattr(attr, 0)?)
     }
 
+    /// Ends the propagation of mounts and unmounts to the source, also for submounts.
+    pub fn make_recursively_slave(&self) -> io::Result<()> {
+        let attr = libc::mount_attr { attr_set: 0, attr_clr: 0, propagation: libc::MS_SLAVE, userns_fd: 0 };
+        Ok(self.mount_setattr(attr, libc::AT_RECURSIVE)?)
+    }
+
     /// Gives files the same owners inside `user_namespace` as they have on disk. Submounts are not affected.
     pub fn map_ids(&self, user_namespace: BorrowedFd) -> io::Result<()> {
         self.set_attribute(libc::MOUNT_ATTR_IDMAP, 0, Some(user_namespace)).map_err(|errno| match errno {

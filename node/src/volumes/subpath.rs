@@ -16,7 +16,7 @@ use nix::{
     sys::stat::{Mode, mkdirat},
 };
 
-use crate::runtime::Propagation;
+use crate::{host::detached_mount::DetachedMount, runtime::Propagation};
 
 /// The maximum number of components in a subPath.
 const MAX_DEPTH: usize = 255;
@@ -127,8 +127,11 @@ pub fn bind_fd(fd: &OwnedFd, target: &Path, propagation: Propagation) -> io::Res
     if propagation == Propagation::Bidirectional {
         mount(Some(source.as_str()), target, none, MsFlags::MS_BIND, none)?;
     } else {
-        mount(Some(source.as_str()), target, none, MsFlags::MS_BIND | MsFlags::MS_REC, none)?;
-        mount(none, target, none, MsFlags::MS_SLAVE | MsFlags::MS_REC, none)?;
+        // Before attaching: a data directory that is a bind mount passes a copy to its peer, which our unmount would
+        // no longer reach if the propagation changed afterwards.
+        let tree = DetachedMount::of(Path::new(&source))?;
+        tree.make_recursively_slave()?;
+        tree.attach(target)?;
     }
     Ok(())
 }
@@ -143,9 +146,31 @@ mod tests {
     use nix::fcntl::{RenameFlags, renameat2};
 
     use super::*;
+    use crate::host::mounts;
 
     fn read(fd: &OwnedFd) -> String {
         fs::read_to_string(format!("/proc/self/fd/{}", fd.as_raw_fd())).expect("a file")
+    }
+
+    #[test]
+    fn unmount_reaches_peer_of_data_directory_but_not_the_volume() {
+        let tmp = tempfile::tempdir().expect("a directory");
+        let root = tmp.path().canonicalize().expect("canonical path");
+        let none = None::<&str>;
+        mount(Some("tmpfs"), &root, Some("tmpfs"), MsFlags::empty(), none).expect("mounted");
+        mount(none, &root, none, MsFlags::MS_SHARED, none).expect("shared");
+        let [disk, data, nested] = ["disk", "data", "volume/sub/nested"].map(|dir| root.join(dir));
+        for dir in [&disk, &data, &nested] {
+            fs::create_dir_all(dir).expect("created");
+        }
+        mount(Some(&disk), &data, none, MsFlags::MS_BIND, none).expect("mounted");
+        mount(Some("tmpfs"), &nested, Some("tmpfs"), MsFlags::empty(), none).expect("mounted");
+        let fd = open_or_create(&root.join("volume"), Path::new("sub"), 0o755).expect("opened");
+        bind_fd(&fd, &data.join("pin"), Propagation::HostToContainer).expect("bound");
+        mounts::unmount_below(&data.join("pin")).expect("unmounted");
+        let mounted = [disk.join("pin"), nested].map(|point| mounts::is_mounted(&point));
+        mounts::unmount_below(&root).expect("unmounted");
+        assert_eq!(mounted, [false, true]);
     }
 
     #[test]
