@@ -92,6 +92,7 @@ impl AcmeController {
         let mut watches = Watches::start(&self.executor);
         let mut state = State { clean_up_at: Some(0), ..State::default() };
         loop {
+            heartbeat.beat();
             let result = heartbeat.while_waiting(Box::pin(self.reconcile(&mut watches, &mut state))).await;
             let seconds = result.unwrap_or_else(|error| {
                 tracing::warn!(controller = NAME, %error, "failed to reconcile; retrying");
