@@ -437,9 +437,12 @@ impl Profile {
         params.use_authority_key_identifier_extension = true;
         set_validity(&mut params, now, LEAF_VALIDITY);
         // The clock may be years ahead. Once it is corrected, a node could not renew a certificate that is not yet
-        // valid, and copies of the kubeconfig would stop working.
-        params.not_before =
-            params.not_before.min(rcgen::date_time_ymd(1970, 1, 1) + since_epoch(EARLIEST_PLAUSIBLE_TIME));
+        // valid, and copies of the kubeconfig would stop working. A server reissues its serving certificate instead,
+        // because Apple's systems refuse one that is valid for over 825 days.
+        if self.common_name != SERVING_COMMON_NAME {
+            params.not_before =
+                params.not_before.min(rcgen::date_time_ymd(1970, 1, 1) + since_epoch(EARLIEST_PLAUSIBLE_TIME));
+        }
         Ok(params)
     }
 }
@@ -737,9 +740,10 @@ mod tests {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
         let csr = CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
         let node = pki.sign_node(&csr, "a", "10.0.0.7".parse().unwrap(), NOW, None).unwrap();
-        for pem in [&node.client, &node.serving, &pki.server.certificate] {
+        for pem in [&node.client, &node.serving] {
             assert_eq!(validity_of(pem).unwrap().0, EARLIEST_PLAUSIBLE_TIME, "however far the clock is ahead");
         }
+        assert_eq!(validity_of(&pki.server.certificate).unwrap().0, NOW - LONG_BACKDATE.as_secs() as i64);
     }
 
     #[test]
