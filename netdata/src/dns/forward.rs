@@ -143,6 +143,11 @@ impl Forwarder {
         self.cache.lock().len()
     }
 
+    /// Returns the host's search domains, which pods inherit.
+    pub async fn search_domains(&self) -> Vec<Name> {
+        parse_search_domains(&tokio::fs::read_to_string(&self.resolv_conf).await.unwrap_or_default())
+    }
+
     /// Resolves a query from the cache or upstream. Falls back to a stale response if upstream is slow or fails.
     /// `question` is the whole query message in wire format, starting with its ID.
     pub async fn resolve(self: &Arc<Forwarder>, question: &[u8], origin: Origin) -> Option<Message> {
@@ -251,6 +256,12 @@ pub fn now() -> Instant {
     Instant::now()
 }
 
+fn parse_search_domains(resolv_conf: &str) -> Vec<Name> {
+    let lines = resolv_conf.lines().filter_map(|line| line.trim().strip_prefix("search"));
+    let absolute = |domain: &str| Name::from_ascii(format!("{}.", domain.trim_end_matches('.'))).ok();
+    lines.flat_map(str::split_whitespace).filter_map(absolute).collect()
+}
+
 /// Returns whether to try the next upstream, following libc's resolver.
 fn is_upstream_error(code: ResponseCode) -> bool {
     matches!(code, ResponseCode::ServFail | ResponseCode::Refused | ResponseCode::NotImp)
@@ -347,6 +358,7 @@ mod tests {
             ["9.9.9.9:53", "[::1]:53", "1.1.1.1:53"].iter().map(|s| s.parse().unwrap()).collect();
         assert_eq!(parse_resolv_conf(text, own_ip), expected);
         assert_eq!(parse_resolv_conf("", own_ip), []);
+        assert_eq!(parse_search_domains(text), [Name::from_ascii("pi.x.").unwrap().trim_to(1)]);
         let link_local: SocketAddr = SocketAddrV6::new("fe80::1".parse().unwrap(), 53, 0, 1).into();
         assert_eq!(
             parse_resolv_conf("nameserver fe80::1%lo\nnameserver fe80::1%1\nnameserver fe80::1%none", own_ip),

@@ -371,15 +371,38 @@ impl Handler {
             Some(message) => self.relay(message, origin).await,
             None => self.resolve_upstream(name.clone(), kind, origin).await,
         };
-        match reply.code {
-            ResponseCode::NoError => reply,
-            // musl ends its search at a failure, so without an upstream it would never ask for the Service's own name.
-            ResponseCode::ServFail if self.zone.is_search_expansion(name) => self.nx_domain(),
-            code if code == ResponseCode::NXDomain || self.is_local_name(name) => {
-                self.node_reply(name, kind).unwrap_or(reply)
-            }
-            _ => reply,
+        if reply.code == ResponseCode::NoError {
+            return reply;
         }
+        if (reply.code == ResponseCode::NXDomain || self.is_local_name(name))
+            && let Some(reply) = self.node_reply(name, kind)
+        {
+            return reply;
+        }
+        // musl ends its search at a failure, so it would never ask for the Service's or node's own name.
+        let has_failed = matches!(reply.code, ResponseCode::ServFail | ResponseCode::Refused);
+        if has_failed && (self.zone.is_search_expansion(name) || self.is_node_search_expansion(name).await) {
+            return self.nx_domain();
+        }
+        reply
+    }
+
+    /// Whether `name` is a node's name followed by a search domain. Other domains do not count, or a node `mail` would
+    /// make the temporary failure of any `mail.DOMAIN` look permanent.
+    async fn is_node_search_expansion(&self, name: &Name) -> bool {
+        let labels = name.iter().count();
+        for length in 1..labels {
+            let Ok(node) = Name::from_labels(name.iter().take(length)) else { continue };
+            if !self.is_local_name(&node) || self.node_reply(&node, RecordType::A).is_none() {
+                continue;
+            }
+            // Running pods keep a home domain that the host has lost with its DHCP lease.
+            let domain = name.trim_to(labels - length);
+            if self.is_local_name(name) || self.forwarder.search_domains().await.contains(&domain) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Whether a node may have `name` while no upstream server says that it is free. This node may have any, since it
