@@ -266,7 +266,7 @@ async fn route_request(
     }
     // Podman names local images `localhost/NAME`. No Ingress may supply them to this node, which pulls without TLS.
     if downstream.from.is_loopback()
-        && parts.uri.path().starts_with("/v2/")
+        && is_registry_path(parts.uri.path())
         && (host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback()))
     {
         return Err(ProxyError::NoRoute);
@@ -348,6 +348,13 @@ async fn route_request(
         filters.apply_to_response(origin.as_ref(), response.headers_mut());
     }
     Ok(response)
+}
+
+/// Whether the OCI distribution protocol uses a path for an image's content, or for the version check, whose response
+/// tells clients where to send their credentials.
+fn is_registry_path(path: &str) -> bool {
+    path.strip_prefix("/v2/")
+        .is_some_and(|rest| rest.is_empty() || rest.contains("/manifests/") || rest.contains("/blobs/"))
 }
 
 fn https_redirect(context: &RequestContext<'_>) -> Result<Response<ResponseBody>, ProxyError> {

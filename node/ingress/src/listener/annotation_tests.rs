@@ -355,7 +355,13 @@ async fn client_certificate_guards_whole_host() {
 
 #[tokio::test]
 async fn ingress_cannot_pose_as_the_registry_localhost() {
-    let cases = [("localhost/v1/", "", "from web"), ("localhost/v2/app/manifests/latest", "", "404|!from web")];
+    let cases = [
+        ("localhost/v2/users/1", "", "from web"),
+        ("localhost/v2/blobs/1", "", "from web"),
+        ("localhost/v2/", "", "404|!from web"),
+        ("localhost/v2/team/app/blobs/sha256:00", "", "404|!from web"),
+        ("localhost/v2/app/manifests/latest", "", "404|!from web"),
+    ];
     check_http(&[("localhost/", "")], json!({}), &cases).await;
     let cases = [("127.0.0.1/v1/", "", "from web"), ("127.0.0.1/v2/app/manifests/latest", "", "404|!from web")];
     check_http(&[("127.0.0.1/", "")], json!({}), &cases).await;
