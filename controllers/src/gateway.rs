@@ -6,6 +6,7 @@
 pub mod addresses;
 pub(crate) mod controller;
 mod listener_sets;
+mod route_crds;
 mod status;
 pub(crate) mod watch;
 

@@ -270,7 +270,7 @@ fn port(listener: &Listener<'_>) -> Port {
     if listener.is_udp() { Port::udp(listener.port) } else { Port::tcp(listener.port) }
 }
 
-fn reference(gateway: &Value) -> ObjectReference {
+pub(super) fn reference(gateway: &Value) -> ObjectReference {
     ObjectReference {
         api_version: Some(format!("{GROUP}/v1")),
         kind: Some("Gateway".to_owned()),

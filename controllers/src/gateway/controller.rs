@@ -27,7 +27,10 @@ use crate::{
         runner::{self, Controller, Enqueue, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
-    gateway::{self, CertificateRef, Input, addresses, watch::restart_on_crd_change},
+    gateway::{
+        self, CertificateRef, Input, addresses, route_crds,
+        watch::{restart_on_crd_change, served_plurals},
+    },
     loadbalancer::{
         self,
         controller::{active_pool, node_addresses_changed},
@@ -215,7 +218,7 @@ impl Controller for GatewayController {
         });
         let by_gateway: BTreeMap<_, _> = by_gateway.collect();
         let owners = HostOwners::recorded(&caches.ingress_classes.read()?.list());
-        Ok(gateway::plan(&Input {
+        let mut plan = gateway::plan(&Input {
             graph,
             invalid_routes: &self.invalid_routes(graph),
             cluster: addresses::AddressInput {
@@ -228,6 +231,13 @@ impl Controller for GatewayController {
             valid_certificates: &valid,
             service: &|namespace, name| service_cache.get(namespace, name),
             now,
-        }))
+        });
+        let served = served_plurals(&caches.catalog().borrow());
+        for built_in in graph.list_objects("gateways").into_iter().filter(|it| by_gateway.contains_key(meta::uid(it))) {
+            for warning in route_crds::warnings(built_in, &served) {
+                plan = plan.with_event(addresses::reference(built_in), warning);
+            }
+        }
+        Ok(plan)
     }
 }

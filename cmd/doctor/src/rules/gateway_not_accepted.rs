@@ -1,4 +1,10 @@
-//! A Gateway or route refers to a class or Gateway that does not exist, or its controller rejects it.
+//! A Gateway or route refers to a class or Gateway that does not exist, or its controller rejects or ignores it.
+
+use api::{
+    json::{items, str_field},
+    net::gateway::{CONTROLLER, GROUP, kinds},
+};
+use serde_json::Value;
 
 use crate::{
     diagnosis::{Diagnosis, Problem},
@@ -8,6 +14,7 @@ use crate::{
 };
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
+    check_route_versions(index, diagnosis);
     let (classes, gateways) = (&index.cluster.gateway_classes, &index.cluster.gateways);
     for gateway in gateways.live().filter(|gateway| classes.is_missing("", &gateway.spec.gateway_class_name)) {
         let problem =
@@ -39,6 +46,26 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         if let Some(condition) = condition.filter(|_| !diagnosis.is_explained(id)) {
             let cause = format!("The {}'s condition {} is False: {}", id.kind, condition.r#type, condition.reason);
             diagnosis.report(Problem::new(id, cause).evidence(&condition.message));
+        }
+    }
+}
+
+/// A route is among the other objects if its CRD lacks the version that the built-in controller reads.
+fn check_route_versions<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
+    let cluster = index.cluster;
+    for route in cluster.others.live().filter(|object| object.id().group() == GROUP) {
+        let id = route.id();
+        let Some(kind) = kinds().iter().find(|kind| &*kind.kind == id.kind) else { continue };
+        let is_built_in = |parent: &Value| {
+            let namespace = parent["namespace"].as_str().unwrap_or(id.namespace);
+            let gateway = cluster.gateways.get(namespace, str_field(parent, "name"));
+            let class = gateway.and_then(|it| cluster.gateway_classes.get("", &it.spec.gateway_class_name));
+            matches!(str_field(parent, "kind"), "" | "Gateway")
+                && class.is_some_and(|it| it.spec.controller == CONTROLLER)
+        };
+        if items(&route.spec, "parentRefs").iter().any(is_built_in) {
+            let cause = format!("The {} has no effect, because its CRD does not serve {}", id.kind, kind.version);
+            diagnosis.report(Problem::new(id, cause).evidence("Install the CRDs of Gateway API v1.6 or later"));
         }
     }
 }

@@ -15,6 +15,12 @@ pub fn cluster(objects: &[Value], forbidden: &[String]) -> Cluster {
     let list = |resource: Resource<'_>| {
         let of_kind = objects.iter().filter(|object| object.get(resource.kind).is_some());
         let mut items: Vec<Value> = of_kind.map(|object| expand(object, resource, &defaults)).collect();
+        // A kind that is loaded in two versions has its objects in the alpha one only if they name it.
+        if resource.kind == "TCPRoute" {
+            items.retain(|item| {
+                item["apiVersion"].as_str().unwrap_or("gateway.networking.k8s.io/v1") == resource.api_version
+            });
+        }
         if let Some((field, value)) = resource.field_selector.split_once('=') {
             items.retain(|item| item.pointer(&format!("/{}", field.replace('.', "/"))).is_some_and(|it| it == value));
         }
@@ -31,6 +37,7 @@ pub fn cluster(objects: &[Value], forbidden: &[String]) -> Cluster {
     }
     let custom_resources = [
         Resource::new("example.com/v1", "Widget"),
+        Resource::new("gateway.networking.k8s.io/v1alpha2", "TCPRoute"),
         Resource::new("helm.cattle.io/v1", "HelmChart"),
         Resource::new("helm.cattle.io/v1", "HelmChartConfig"),
         Resource::new("metallb.io/v1beta1", "IPAddressPool"),

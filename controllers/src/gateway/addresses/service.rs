@@ -27,6 +27,10 @@ use crate::{
 const NAME_PREFIX: &str = "gateway-";
 /// The label that names a Service's Gateway.
 const GATEWAY_NAME_LABEL: &str = "gateway.networking.k8s.io/gateway-name";
+/// These list the keys that came from the Gateway, so that they can be removed while those of other writers stay.
+const RECORD_ANNOTATIONS: [&str; 2] = [COPIED_LABELS_ANNOTATION, COPIED_ANNOTATIONS_ANNOTATION];
+const COPIED_LABELS_ANNOTATION: &str = "minik8s.io/gateway-labels";
+const COPIED_ANNOTATIONS_ANNOTATION: &str = "minik8s.io/gateway-annotations";
 /// The maximum length of a label value.
 const MAX_LABEL_LEN: usize = 63;
 
@@ -67,19 +71,28 @@ impl DesiredService<'_> {
 
     pub fn update(&self, service: &Service) -> Option<Write> {
         let mut patch = self.fields(service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or_default());
-        let is_withdrawn =
-            |key: &&str| object::annotation(service, key).is_some() && !self.annotations.contains_key(*key);
-        let withdrawn: Vec<&str> = pool_annotations().filter(is_withdrawn).collect();
+        let copied = |record: &'static str| object::annotation(service, record).unwrap_or_default().split(',');
+        let mut withdrawn = Vec::new();
+        for key in copied(COPIED_LABELS_ANNOTATION).filter(|key| object::label(service, key).is_some()) {
+            withdrawn.push(("labels", key));
+        }
+        let mut managed: Vec<&str> = pool_annotations().chain(RECORD_ANNOTATIONS).collect::<Vec<&'static str>>();
+        managed.extend(copied(COPIED_ANNOTATIONS_ANNOTATION));
+        for key in managed.into_iter().filter(|key| object::annotation(service, key).is_some()) {
+            withdrawn.push(("annotations", key));
+        }
+        withdrawn.retain(|&(field, key)| patch["metadata"][field].get(key).is_none());
         let is_current = Exposure::of(service) == Some(self.exposure)
             && loadbalancer::ports(service).eq(self.ports.iter().copied())
             && entries(&patch["metadata"], "labels").all(|(key, value)| object::label(service, key) == Some(value))
-            && self.annotations.iter().all(|(key, value)| object::annotation(service, key) == Some(value.as_str()))
+            && entries(&patch["metadata"], "annotations")
+                .all(|(key, value)| object::annotation(service, key) == Some(value))
             && withdrawn.is_empty();
         if is_current {
             return None;
         }
-        for key in withdrawn {
-            patch["metadata"]["annotations"][key] = Value::Null;
+        for (field, key) in withdrawn {
+            patch["metadata"][field][key] = Value::Null;
         }
         meta::set(&mut patch, "resourceVersion", service.metadata.resource_version.clone());
         Some(Write::merge(ObjectRef::of(service), Subresource::Main, patch))
@@ -96,13 +109,20 @@ impl DesiredService<'_> {
                 "protocol": port.protocol.name().to_uppercase(), "nodePort": node_port})
         };
         let mut labels: BTreeMap<&str, &str> = entries(&self.gateway["spec"]["infrastructure"], "labels").collect();
+        let mut annotations = self.annotations.clone();
+        annotations.retain(|key, _| !RECORD_ANNOTATIONS.contains(key));
+        let records = [
+            (COPIED_LABELS_ANNOTATION, Vec::from_iter(labels.keys().copied()).join(",")),
+            (COPIED_ANNOTATIONS_ANNOTATION, Vec::from_iter(annotations.keys().copied()).join(",")),
+        ];
+        annotations.extend(records.into_iter().filter(|(_, keys)| !keys.is_empty()));
         if meta::name(self.gateway).len() <= MAX_LABEL_LEN {
             labels.insert(GATEWAY_NAME_LABEL, meta::name(self.gateway));
         }
         let policy = has_node_ports.then_some("Local");
         let ports: Vec<Value> = self.ports.iter().map(port).collect();
         json!({
-            "metadata": {"labels": labels, "annotations": self.annotations},
+            "metadata": {"labels": labels, "annotations": annotations},
             "spec": {"type": self.exposure.service_type(), "externalTrafficPolicy": policy, "ports": ports},
         })
     }

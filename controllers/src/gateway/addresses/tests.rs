@@ -116,6 +116,24 @@ fn edited_gateway_displaces_no_newer_one() {
 }
 
 #[test]
+fn service_loses_only_the_metadata_that_its_gateway_removed() {
+    let mut cluster = Cluster::default();
+    let both = |entries: Value| json!({"labels": entries, "annotations": entries});
+    cluster.apply(0, &json!({"infrastructure": both(json!({"a": "1", "b": "2"}))}));
+    let service = cluster.services.get_mut("gateway-0").expect("a Service");
+    merge(service, &json!({"metadata": both(json!({"other": "3"}))}));
+    for (infrastructure, expected) in
+        [(both(json!({"a": null})), [false, true, true]), (Value::Null, [false, false, true])]
+    {
+        cluster.apply(0, &json!({"infrastructure": infrastructure}));
+        for field in ["labels", "annotations"] {
+            let found = &cluster.services["gateway-0"]["metadata"][field];
+            assert_eq!(["a", "b", "other"].map(|key| found[key].is_string()), expected, "{field}");
+        }
+    }
+}
+
+#[test]
 fn service_has_a_port_for_each_transport() {
     let mut cluster = Cluster::default();
     let listeners = ["UDP", "TCP"].map(|protocol| json!({"name": protocol, "port": 53, "protocol": protocol}));

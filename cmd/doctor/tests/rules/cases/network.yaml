@@ -94,6 +94,17 @@
 - name: a route without its Gateway and backend
   objects: [HTTPRoute: {spec: {parentRefs: [name: main], rules: [backendRefs: [{name: web, port: 80}]]}}]
   findings: [backend-missing HTTPRoute .. httproute.gateway.networking.k8s.io/web, gateway-not-accepted .. "main"]
+- name: a route whose CRD is outdated
+  objects:
+  - GatewayClass: {metadata: {namespace: ""}, spec: {controllerName: minik8s.io/gateway}}
+  - Gateway: {spec: {gatewayClassName: web}}
+  - TCPRoute: &alpha {apiVersion: gateway.networking.k8s.io/v1alpha2, spec: {parentRefs: [name: web]}}
+  findings: [gateway-not-accepted TCPRoute .. does not serve v1]
+- name: another controller may read that version
+  objects:
+  - GatewayClass: {metadata: {namespace: ""}, spec: {controllerName: example.com/gateway}}
+  - Gateway: {spec: {gatewayClassName: web}}
+  - TCPRoute: *alpha
 - name: a UDPRoute to a TCP port
   objects: [Pod: {}, Service: {}, UDPRoute: {spec: {rules: [backendRefs: [{name: web, port: 80}]]}}]
   findings: [backend-missing UDPRoute]
