@@ -9,6 +9,7 @@ use futures_util::future::{BoxFuture, select_ok};
 use hickory_resolver::config::{ResolverConfig, ResolverOpts};
 use hickory_resolver::lookup_ip::LookupIp;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
+use hickory_resolver::proto::rr::Name as DnsName;
 use hickory_resolver::system_conf::read_system_conf;
 use hickory_resolver::{ResolverBuilder, TokioResolver};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
@@ -78,10 +79,15 @@ async fn lookup(
     name: &str,
     limit: Duration,
 ) -> Result<Vec<SocketAddr>, String> {
+    if let Ok(ip) = name.parse() {
+        return Ok(vec![SocketAddr::new(ip, 0)]);
+    }
+    // Given a string, hickory refuses the underscores that some hostnames have.
+    let name = DnsName::from_str_relaxed(name).map_err(|_| "invalid hostname".to_owned())?;
     // Keep results cached for the whole lookup, whatever their TTL.
     builder.options_mut().positive_min_ttl = Some(limit);
     let resolver = builder.build().map_err(|error| error.to_string())?;
-    let mut dual_stack_lookup = pin!(resolver.lookup_ip(name));
+    let mut dual_stack_lookup = pin!(resolver.lookup_ip(name.clone()));
     // After each wait, settle for one family if its answer has arrived.
     let start = Instant::now();
     let doubling = std::iter::successors(Some(DUAL_STACK_TIMEOUT), |wait| Some(*wait * 2));
@@ -89,7 +95,7 @@ async fn lookup(
     for wait in waits {
         let found = match timeout_at(start + wait, dual_stack_lookup.as_mut()).await {
             Ok(found) => found,
-            Err(_) => match cached(&resolver, name) {
+            Err(_) => match cached(&resolver, &name) {
                 Some(found) => Ok(found),
                 None => continue,
             },
@@ -104,9 +110,9 @@ async fn lookup(
 }
 
 /// Returns one family's addresses if they are already cached.
-fn cached(resolver: &TokioResolver, name: &str) -> Option<LookupIp> {
-    let found = resolver.ipv4_lookup(name).now_or_never().and_then(Result::ok);
-    found.or_else(|| resolver.ipv6_lookup(name).now_or_never()?.ok()).map(LookupIp::from)
+fn cached(resolver: &TokioResolver, name: &DnsName) -> Option<LookupIp> {
+    let found = resolver.ipv4_lookup(name.clone()).now_or_never().and_then(Result::ok);
+    found.or_else(|| resolver.ipv6_lookup(name.clone()).now_or_never()?.ok()).map(LookupIp::from)
 }
 
 #[cfg(test)]
@@ -206,7 +212,7 @@ mod tests {
     async fn unresolvable_name_fails_fast() {
         let (_silent, config) = name_server().await;
         for (name, expected) in
-            [("registry.invalid", "no such host"), ("registry.example.com", "DNS lookup timed out after 600ms")]
+            [("my_nas.invalid", "no such host"), ("registry.example.com", "DNS lookup timed out after 600ms")]
         {
             let found = lookup(resolver_builder(config.clone()), name, Duration::from_millis(600)).await;
             assert_eq!(found, Err(expected.to_owned()));
