@@ -6,6 +6,7 @@ pub mod controller_ref;
 pub(crate) mod executor;
 pub mod history;
 pub(crate) mod mappers;
+pub mod metrics;
 pub mod plan;
 pub mod pod_util;
 pub(crate) mod runner;

@@ -47,7 +47,9 @@ pub mod queue;
 mod reserved_ports;
 
 mod events;
+mod metrics;
 pub mod run;
 mod selected_node;
 
+pub use metrics::write_metrics;
 pub use run::run;

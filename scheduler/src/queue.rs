@@ -26,6 +26,7 @@ struct Entry {
     state: State,
     /// The number of failed bindings, which sets the backoff.
     failures: u32,
+    first_attempt: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,7 +90,8 @@ impl SchedulingQueue {
         self.arrivals += 1;
         let position = (Reverse(pod.priority), self.arrivals);
         self.ready.insert(position, key.clone());
-        self.entries.insert(key, Box::new(Entry { pod, position, state: State::Ready, failures: 0 }));
+        let entry = Entry { pod, position, state: State::Ready, failures: 0, first_attempt: None };
+        self.entries.insert(key, Box::new(entry));
     }
 
     /// Removes a pod that was bound, deleted or assigned to another scheduler.
@@ -116,6 +118,11 @@ impl SchedulingQueue {
         let entry = self.entries.get_mut(&key)?;
         entry.state = State::InFlight;
         Some(entry.pod.clone())
+    }
+
+    /// Records an attempt, and returns the time since the first. A pod that has changed starts over.
+    pub fn record_attempt(&mut self, key: &Key, now: Instant) -> Duration {
+        self.entries.get_mut(key).map_or(Duration::ZERO, |entry| now - *entry.first_attempt.get_or_insert(now))
     }
 
     /// Marks a pod unschedulable until [`SchedulingQueue::wake`].

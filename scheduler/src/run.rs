@@ -29,6 +29,7 @@ use crate::{
     dra::{self, DraManager},
     events::Reporter,
     filter::RequeueOn,
+    metrics::Attempt,
     node_info::NodeFacts,
     nominated::Nominated,
     pod_info::{PodInfo, needs_scheduling, scheduler_name},
@@ -281,9 +282,12 @@ impl Scheduler {
             }
             let Some(mut pod) = self.queue.pop() else { return };
             let _span = tracing::debug_span!("cycle", pod = %pod.key).entered();
+            let started = now();
+            let attempt = Attempt { started, waited: self.queue.record_attempt(&pod.key, started) };
             match self.check_reserved_ports(&pod).and_then(|()| self.resolve_claims(&mut pod)) {
                 Ok(()) => {}
                 Err(PreFilterError::Unschedulable(message)) => {
+                    attempt.unschedulable(now());
                     self.reject_everywhere(pod, &message);
                     continue;
                 }
@@ -294,18 +298,20 @@ impl Scheduler {
             }
             pod.node = self.nominated.node(&self.snapshot, &pod.key).map(str::to_owned);
             self.snapshot.track_constraints(&pod);
-            match self
+            let decision = self
                 .nominated
-                .with_view_for(&mut self.snapshot, &pod, |snapshot| decide(snapshot, &pod, &mut self.cursor))
-            {
+                .with_view_for(&mut self.snapshot, &pod, |snapshot| decide(snapshot, &pod, &mut self.cursor));
+            attempt.decided(now());
+            match decision {
                 Decision::Node(node) if pod.volumes.as_ref().is_none_or(|volumes| volumes.are_bound()) => {
-                    self.bind(pod, node);
+                    self.bind(pod, node, attempt);
                 }
                 Decision::Node(node) => self.select_node_for_claims(pod, node),
                 Decision::Unschedulable(message, requeue_on) => {
                     self.release_devices(&pod);
                     let tried_preemption = self.preempt(&pod, requeue_on);
                     self.unschedulable(pod, message, requeue_on);
+                    attempt.unschedulable(now());
                     if tried_preemption {
                         // Preemption is slow with many pods, so handle pending changes first.
                         return;
@@ -337,11 +343,14 @@ impl Scheduler {
         Ok(())
     }
 
-    fn bind(&mut self, mut pod: PodInfo, node: String) {
+    fn bind(&mut self, mut pod: PodInfo, node: String, attempt: Attempt) {
         tracing::debug!(%node, "bind");
         let allocations = match self.allocate_devices(&pod, &node) {
             Ok(allocations) => allocations,
-            Err(message) => return self.reject_everywhere(pod, &message),
+            Err(message) => {
+                attempt.unschedulable(now());
+                return self.reject_everywhere(pod, &message);
+            }
         };
         (pod.node, pod.devices, pod.volumes) = (Some(node.clone()), None, None);
         self.clear_nomination(&pod.key, Some(&node));
@@ -351,6 +360,7 @@ impl Scheduler {
             (self.client.clone(), self.reporter.clone(), Arc::downgrade(&self.device_waiters));
         self.bindings.spawn(async move {
             if let Err(error) = dra::reserve_claims(&client, pod.as_claimant(), &allocations).await {
+                attempt.failed(now());
                 return Binding { pod, result: Err(BindError::Api(error)) };
             }
             if dra::has_binding_conditions(&allocations) {
@@ -366,6 +376,10 @@ impl Scheduler {
                 Ok(()) => client.bind(&pod.key, &pod.uid, &node).await.map_err(BindError::Api),
                 Err(failure) => Err(BindError::DevicesNotReady(failure)),
             };
+            match result {
+                Ok(()) => attempt.scheduled(now()),
+                Err(_) => attempt.failed(now()),
+            }
             Binding { pod, result }
         });
     }

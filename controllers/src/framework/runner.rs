@@ -23,6 +23,7 @@ use tracing::Instrument;
 use crate::framework::{
     caches::Written,
     executor::Executor,
+    metrics::QueueMetrics,
     plan::Plan,
     workqueue::{Outcome, WorkItem, WorkQueue},
 };
@@ -208,6 +209,7 @@ async fn process_queue(
     depth: &Gauge,
 ) {
     let mut queue = WorkQueue::default();
+    let mut metrics = QueueMetrics::new(controller.name());
     let mut reconciles = Reconciles { running: JoinSet::new(), keys: HashMap::new(), settling: JoinSet::new() };
     let all_keys = || heartbeat.while_waiting(retry_until_synced(|| controller.all_keys()));
     all_keys().await.into_iter().for_each(|key| queue.enqueue(key, "start"));
@@ -216,11 +218,13 @@ async fn process_queue(
     let mut tick = tokio::time::interval(watchdog::HEARTBEAT_INTERVAL);
     loop {
         heartbeat.beat();
+        metrics.observe_depth(queue.depth(), now());
         while reconciles.busy_workers(controller.workers()) < controller.workers()
             && let Some(item) = queue.take()
         {
             reconciles.spawn(controller, executor, item);
         }
+        metrics.observe_depth(queue.depth(), now());
         depth.store(queue.depth() as i64, Ordering::Relaxed);
         let deadline = queue.next_deadline();
         tokio::select! {

@@ -18,7 +18,7 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(5);
 /// Long enough to make permanent failures cheap, short enough to notice an external fix.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// Capacity that an empty queue retains. At startup it holds every object at once.
-const RETAINED_CAPACITY: usize = 1024;
+pub(super) const RETAINED_CAPACITY: usize = 1024;
 
 /// The result of a reconcile.
 #[derive(Clone, Debug, PartialEq, Eq)]
