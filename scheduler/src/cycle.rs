@@ -212,4 +212,21 @@ mod tests {
             assert_eq!(matches!(decision, Decision::Node(_)), fits, "{policy:?}: {decision:?}");
         }
     }
+
+    #[test]
+    fn restarting_all_containers_needs_the_declared_feature_or_an_earlier_agent() {
+        let rules = json!([{"action": "RestartAllContainers"}]);
+        let pod = pod("p", json!({"initContainers": [{"name": "i", "restartPolicyRules": rules}]}));
+        for (features, runtime, fits) in [
+            (json!(["RestartAllContainersOnContainerExits"]), "containerd://2", true),
+            (json!([]), "containerd://2", false),
+            (json!([]), "minik8s://0.1.0", true),
+            (json!(["Other"]), "minik8s://0.1.0", false),
+        ] {
+            let info = json!({"containerRuntimeVersion": runtime});
+            let node = node("a", json!({"/status/declaredFeatures": features, "/status/nodeInfo": info}));
+            let decision = decide(&cluster(vec![node]), &pod, &mut Cursor::default());
+            assert_eq!(matches!(decision, Decision::Node(_)), fits, "{features} {runtime}");
+        }
+    }
 }

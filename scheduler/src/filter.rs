@@ -61,6 +61,7 @@ pub const ALL: &[Filter] = &[
     Filter { name: "VolumeBinding", check: volumes },
     Filter { name: "PodTopologySpread", check: spread },
     Filter { name: "InterPodAffinity", check: inter_pod_affinity },
+    Filter { name: "NodeDeclaredFeatures", check: declared_features },
     // Last, because it can be the slowest.
     Filter { name: "DynamicResources", check: devices },
 ];
@@ -101,6 +102,11 @@ fn ports(pod: &PodInfo, Candidate { node, .. }: &Candidate) -> Result<(), Reject
         pod.host_ports.iter().any(|requested| node.host_ports.iter().any(|used| used.conflicts(requested)));
     RequeueOn::NodeOrPodChange
         .reject_unless(!has_conflict, "node(s) didn't have free ports for the requested pod ports")
+}
+
+fn declared_features(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), Rejection> {
+    let passes = pod.required_features.iter().all(|required| facts.features.iter().any(|name| name == required));
+    RequeueOn::NodeChange.reject_unless(passes, "node(s) didn't match Pod's required features")
 }
 
 fn devices(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), Rejection> {

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use api::{
-    scheduling::{host_port::HostPort, node_affinity},
+    scheduling::{declared_features, host_port::HostPort, node_affinity},
     well_known::{NOT_READY_TAINT, ZONE_LABEL},
 };
 use client::object;
-use k8s_openapi::api::core::v1::{Node, Taint};
+use k8s_openapi::api::core::v1::{Node, NodeStatus, Taint};
 use shared::{
     resources::{self, Resources},
     views::pod::Compute,
@@ -22,6 +22,7 @@ pub struct NodeFacts {
     pub unschedulable: bool,
     pub allocatable: Resources,
     pub allocatable_pods: i64,
+    pub features: Vec<String>,
 }
 
 impl NodeFacts {
@@ -58,8 +59,15 @@ impl NodeFacts {
             unschedulable: spec.and_then(|s| s.unschedulable).unwrap_or(false),
             allocatable: Resources::parse(allocatable),
             allocatable_pods: pods.unwrap_or(0),
+            features: node.status.as_ref().map(features).unwrap_or_default(),
         }
     }
+}
+
+fn features(status: &NodeStatus) -> Vec<String> {
+    let declared = status.declared_features.iter().flatten().map(String::as_str);
+    let runtime_version = status.node_info.as_ref().map_or("", |info| info.container_runtime_version.as_str());
+    declared_features::of_node(declared, runtime_version).into_iter().map(str::to_owned).collect()
 }
 
 /// A node's properties, and the totals of what the pods on it use.

@@ -2,7 +2,11 @@
 
 use std::{fmt, sync::Arc};
 
-use api::{meta::selector, pod::is_sidecar, scheduling::host_port::HostPort};
+use api::{
+    meta::selector,
+    pod::is_sidecar,
+    scheduling::{declared_features, host_port::HostPort},
+};
 use client::{Key, object};
 use k8s_openapi::api::core::v1::{NodeAffinity, Toleration};
 use shared::{
@@ -37,6 +41,8 @@ pub struct PodInfo {
     pub node_affinity: Option<NodeAffinity>,
     pub tolerations: Arc<[Toleration]>,
     pub host_ports: Vec<HostPort>,
+    /// The features that its node must declare.
+    pub required_features: &'static [&'static str],
     /// Its ResourceClaims.
     pub device_claims: Vec<PodClaim>,
     /// The state of its ResourceClaims during a scheduling cycle. `None` if it has none.
@@ -97,6 +103,7 @@ impl PodInfo {
             node_affinity: spec.and_then(node_affinity),
             tolerations: spec.and_then(|s| s.tolerations.clone()).unwrap_or_default(),
             host_ports: spec.map(host_ports).unwrap_or_default(),
+            required_features: spec.map(required_features).unwrap_or_default(),
             device_claims: dra::pod_claims(pod),
             devices: None,
             volume_claims: pod.claims().collect(),
@@ -198,4 +205,14 @@ fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
     let sidecars = spec.init_containers.iter().flatten().filter(|c| is_sidecar(c.restart_policy.as_deref()));
     let ports = spec.containers.iter().chain(sidecars).flat_map(|c| c.ports.iter().flatten());
     ports.filter_map(HostPort::from_container_port).collect()
+}
+
+fn required_features(spec: &PodSpec) -> &'static [&'static str] {
+    let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    let mut rules = containers.flat_map(|container| container.restart_policy_rules.as_deref().unwrap_or_default());
+    if rules.any(|rule| rule.action == "RestartAllContainers") {
+        &[declared_features::RESTART_ALL_CONTAINERS]
+    } else {
+        &[]
+    }
 }

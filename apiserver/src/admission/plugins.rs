@@ -24,6 +24,7 @@ pub mod helm;
 pub mod limit_ranger;
 pub mod namespace_exists;
 pub mod namespace_lifecycle;
+pub mod node_declared_features;
 pub mod node_restriction;
 pub mod owner_references;
 pub mod pod_node_selector;

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, sync::Arc, time::Du
 use api::{
     conditions,
     meta::quantity,
+    scheduling::declared_features,
     well_known::{HOSTNAME_LABEL, PREVIOUS_UID_ANNOTATION},
 };
 use client::{Cache, Client, Heartbeat, Patch};
@@ -201,6 +202,7 @@ pub fn status(
         daemon_endpoints: Some(NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(properties.port) }),
         }),
+        declared_features: Some(declared_features::OF_AGENT.iter().map(|name| (*name).to_owned()).collect()),
         node_info: Some(properties.info.clone()),
         ..NodeStatus::default()
     }

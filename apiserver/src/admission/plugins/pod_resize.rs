@@ -24,24 +24,29 @@ use crate::{
 };
 
 pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
-    let name = str_field(&change.new["spec"], "nodeName");
-    let is_resized = matches!(change.write.target.action(), Some(SubresourceAction::Resize))
-        && meta::generation(&change.new) != meta::generation(&change.old);
-    if !is_resized || name.is_empty() {
-        return Ok(());
-    }
-    let reject = |message: &str| Status::forbidden(change.kind, meta::name(&change.new), message);
-    let node = change.state.get(&keys::object(core("nodes"), "", name))?;
-    let node = node.ok_or_else(|| reject(&format!("node {name:?} not found")))?;
-    let node = storage::codec::decode(&node.value, node.mod_revision).map_err(Status::internal)?;
+    let Some(node) = node_of_resized_pod(change)? else { return Ok(()) };
     let Some(message) = shortfall(&change.new["spec"], &node) else { return Ok(()) };
-    let mut status = reject(&message);
+    let mut status = Status::forbidden(change.kind, meta::name(&change.new), &message);
     status.details.causes.push(Cause {
         reason: CauseReason::NodeCapacity,
         message: String::new(),
         field: String::new(),
     });
     Err(status)
+}
+
+/// Returns the pod's Node, if the write resizes a pod that has one.
+pub(super) fn node_of_resized_pod(change: &Change<'_>) -> Result<Option<Value>, Status> {
+    let name = str_field(&change.new["spec"], "nodeName");
+    let is_resized = matches!(change.write.target.action(), Some(SubresourceAction::Resize))
+        && meta::generation(&change.new) != meta::generation(&change.old);
+    if !is_resized || name.is_empty() {
+        return Ok(None);
+    }
+    let reject = |message: &str| Status::forbidden(change.kind, meta::name(&change.new), message);
+    let node = change.state.get(&keys::object(core("nodes"), "", name))?;
+    let node = node.ok_or_else(|| reject(&format!("node {name:?} not found")))?;
+    storage::codec::decode(&node.value, node.mod_revision).map(Some).map_err(Status::internal)
 }
 
 /// Describes the resources for which the pod alone exceeds the node's allocatable.

@@ -26,6 +26,7 @@ plugins! {
     MutatingAdmissionWebhook,
     NamespaceExists,
     NamespaceLifecycle,
+    NodeDeclaredFeatureValidator,
     NodeRestriction,
     OwnerReferencesPermissionEnforcement,
     PersistentVolumeClaimResize,
@@ -53,13 +54,7 @@ const ALWAYS_ON: &[&str] = &[
     "DefaultTolerationSeconds",
 ];
 
-const NOT_IMPLEMENTED: &[&str] = &[
-    "AlwaysDeny",
-    "ImagePolicyWebhook",
-    "NamespaceAutoProvision",
-    "NodeDeclaredFeatureValidator",
-    "PodGroupProtection",
-];
+const NOT_IMPLEMENTED: &[&str] = &["AlwaysDeny", "ImagePolicyWebhook", "NamespaceAutoProvision", "PodGroupProtection"];
 
 /// Disabled both in a cluster and in kube-apiserver.
 const OFF_BY_DEFAULT: [Plugin; 8] = [

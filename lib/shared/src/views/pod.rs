@@ -14,8 +14,8 @@ use client::object;
 use k8s_openapi::{
     Metadata, NamespaceResourceScope, Resource,
     api::core::v1::{
-        Affinity, ContainerPort, PodCondition, PodIP, PodResourceClaim, PodResourceClaimStatus, PodSchedulingGate,
-        Toleration, TopologySpreadConstraint,
+        Affinity, ContainerPort, ContainerRestartRule, PodCondition, PodIP, PodResourceClaim, PodResourceClaimStatus,
+        PodSchedulingGate, Toleration, TopologySpreadConstraint,
     },
     apimachinery::pkg::{
         api::resource::Quantity,
@@ -90,6 +90,7 @@ pub struct Container {
     pub ports: Option<Vec<ContainerPort>>,
     pub resources: Option<ResourceRequirements>,
     pub restart_policy: Option<String>,
+    pub restart_policy_rules: Option<Box<[ContainerRestartRule]>>,
 }
 
 /// The requests of a pod or a container. Controllers and the scheduler do not read limits.
