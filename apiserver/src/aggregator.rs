@@ -82,16 +82,8 @@ pub async fn run(app: Arc<App>) {
             remotes.push(Arc::new(remote));
         }
         let period = if remotes.iter().all(|remote| remote.available) { DISCOVERY_INTERVAL } else { RETRY_INTERVAL };
-        // Serve the built-in metrics API unless an APIService routes its group and version to an extension server.
-        let built_in_metrics = resource_api::built_in_api();
-        let overrides_built_in = |object: &Value| {
-            let spec = &object["spec"];
-            spec["service"].is_object()
-                && str_field(spec, "group") == built_in_metrics.group
-                && str_field(spec, "version") == built_in_metrics.version
-        };
-        if app.standalone.is_none() && !api_services.iter().any(overrides_built_in) {
-            remotes.push(Arc::new(built_in_metrics));
+        if app.standalone.is_none() {
+            remotes.extend(resource_api::built_in_apis(&remote_services));
         }
         if app.kinds.catalog.borrow().aggregated_apis() != remotes.as_slice() {
             app.kinds.catalog.send_modify(|catalog| *catalog = Arc::new(catalog.with_aggregated_apis(remotes)));

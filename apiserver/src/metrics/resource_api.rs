@@ -44,7 +44,9 @@ use crate::{
 };
 
 const GROUP: &str = "metrics.k8s.io";
-const VERSION: &str = "v1beta1";
+const BETA_VERSION: &str = "v1beta1";
+/// The preferred version comes first. Both have the same fields.
+const VERSIONS: [&str; 2] = ["v1", BETA_VERSION];
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_SCRAPE_BYTES: usize = 16 << 20;
 const SCRAPE_CONCURRENCY: usize = 64;
@@ -58,13 +60,22 @@ const USED_FIELDS: [&str; 6] = [
     "spec.initContainers.name",
 ];
 
-/// Returns the API's discovery entry.
-pub fn built_in_api() -> AggregatedApi {
+/// Returns the discovery entries of the versions that these APIServices of extension servers leave to us. One for
+/// `v1beta1` replaces `v1` too, so that `kubectl top` and the HPA controller, which reads `v1beta1`, have one source.
+pub fn built_in_apis(api_services: &[&Value]) -> Vec<Arc<AggregatedApi>> {
+    let is_replaced = |version: &str| {
+        let mut specs = api_services.iter().map(|object| &object["spec"]);
+        specs.any(|spec| spec["group"] == GROUP && [version, BETA_VERSION].contains(&str_field(spec, "version")))
+    };
+    VERSIONS.into_iter().filter(|version| !is_replaced(version)).map(discovery_entry).map(Arc::new).collect()
+}
+
+fn discovery_entry(version: &str) -> AggregatedApi {
     let resource = |name: &str, kind: &str, namespaced: bool| json!({"name": name, "singularName": "", "namespaced": namespaced, "kind": kind, "verbs": ["get", "list"]});
     let resources = vec![resource("nodes", "NodeMetrics", false), resource("pods", "PodMetrics", true)];
     AggregatedApi {
         group: GROUP.to_owned(),
-        version: VERSION.to_owned(),
+        version: version.to_owned(),
         spec: Value::Null,
         resources,
         available: true,
@@ -72,7 +83,7 @@ pub fn built_in_api() -> AggregatedApi {
 }
 
 pub async fn respond(app: &App, info: &RemoteInfo, query: &Query) -> Result<Response<Body>, Status> {
-    let api_version = format!("{GROUP}/{VERSION}");
+    let api_version = format!("{GROUP}/{}", info.remote.version);
     let ok = |body: &Value| Ok(response::value(StatusCode::OK, Form::JSON, body));
     let (kind, metrics_kind) = match &*info.resource {
         "" => {
@@ -185,6 +196,22 @@ async fn scrape(egress: &Egress, node: &str) -> Option<UsageSample> {
         Err(reason) => {
             tracing::debug!(node, reason, "failed to scrape node metrics");
             None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn api_services_replace_built_in_versions() {
+        for (group, version, expected) in
+            [("custom.metrics.k8s.io", "v1beta1", "v1 v1beta1"), (GROUP, "v1", "v1beta1"), (GROUP, "v1beta1", "")]
+        {
+            let apis = built_in_apis(&[&json!({"spec": {"group": group, "version": version}})]);
+            let versions: Vec<&str> = apis.iter().map(|api| api.version.as_str()).collect();
+            assert_eq!(versions.join(" "), expected, "{group}/{version}");
         }
     }
 }
