@@ -309,6 +309,33 @@ async fn node_modifies_only_its_own_objects() {
 }
 
 #[tokio::test]
+async fn node_gets_tokens_for_the_csi_drivers_of_its_pod() {
+    let cluster = Cluster::with_two_nodes().await;
+    let create = async |uri: &str, name: &str, spec: Value| {
+        let created = cluster.call("POST", uri, json!({"metadata": {"name": name}, "spec": spec})).await;
+        assert_eq!(created.code, 201, "{}", created.body);
+        created.body
+    };
+    let size = json!({"storage": "1Gi"});
+    let modes = ["ReadWriteOnce"];
+    let volume = json!({"accessModes": modes, "capacity": size, "csi": {"driver": "claimed", "volumeHandle": "h"}});
+    create("/api/v1/persistentvolumes", "csi", volume).await;
+    let claim = json!({"accessModes": modes, "resources": {"requests": size}, "volumeName": "csi"});
+    create("/api/v1/namespaces/default/persistentvolumeclaims", "csi", claim).await;
+    let spec = json!({"nodeName": "a", "serviceAccountName": "robot-of-a", "containers": [{"name": "c", "image": "i"}],
+        "volumes": [{"name": "a", "csi": {"driver": "inline"}},
+            {"name": "b", "persistentVolumeClaim": {"claimName": "csi"}}]});
+    let pod = create(PODS, "csi", spec).await;
+    let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": "csi", "uid": meta::uid(&pod)});
+    for (driver, code) in [("inline", 201), ("claimed", 201), ("unused", 403)] {
+        create("/apis/storage.k8s.io/v1/csidrivers", driver, json!({"tokenRequests": [{"audience": driver}]})).await;
+        let request = json!({"spec": {"audiences": [driver], "boundObjectRef": bound}});
+        let uri = "/api/v1/namespaces/default/serviceaccounts/robot-of-a/token";
+        assert_eq!(cluster.as_node("a", "POST", uri, request).await.code, code, "{driver}");
+    }
+}
+
+#[tokio::test]
 async fn node_gets_tokens_only_for_own_pods() {
     let cluster = Cluster::with_two_nodes().await;
     let uid = |object: &Value| meta::uid(object).to_owned();

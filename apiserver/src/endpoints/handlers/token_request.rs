@@ -1,17 +1,22 @@
 //! The TokenRequest API. A token bound to a Pod, Secret or Node is valid only while that object exists.
 
 use api::{
-    json::str_field as text_of,
+    json::{items, str_field as text_of},
     meta::{
         self,
         cause::{Cause, CauseReason},
         group_resource::{NODES, SECRETS},
         time,
     },
+    pod::ephemeral_claim_name,
 };
 use axum::body::Body;
 use http::{Response, StatusCode};
-use kinds::{built_in::core::pod::TOKEN_TTL_RANGE, catalog::core, status::Status};
+use kinds::{
+    built_in::core::pod::TOKEN_TTL_RANGE,
+    catalog::{built_in, core},
+    status::Status,
+};
 use serde_json::{Value, json};
 
 use crate::{
@@ -23,6 +28,7 @@ use crate::{
     },
     request_context::RequestContext,
     response,
+    storage::Storage,
     util::{self, clock},
     write,
 };
@@ -77,9 +83,14 @@ pub async fn create(mut context: RequestContext) -> Result<Response<Body>, Statu
             Some(_) if spec["boundObjectRef"]["uid"].as_str().unwrap_or_default().is_empty() => {
                 Some("node requested token with a pod binding without a uid")
             }
-            Some(pod) if !is_audience_allowed(pod, &aud, &app.authn.tokens) => Some(
-                "node may request a token for one audience only, which must appear in one of the pod's projected volumes",
-            ),
+            Some(pod)
+                if !is_audience_allowed(pod, &aud, &app.authn.tokens) && !is_csi_audience(&app.storage, pod, &aud)? =>
+            {
+                Some(
+                    "node may request a token for one audience only, which a projected volume or a CSI driver of the \
+                     pod must name",
+                )
+            }
             Some(_) => None,
         };
         if let Some(reason) = reason {
@@ -152,6 +163,33 @@ fn is_audience_allowed(pod: &Value, audiences: &[String], tokens: &TokenOptions)
     let mut sources = volumes.iter().flat_map(|volume| list(&volume["projected"]["sources"]));
     tokens.audiences.contains(audience)
         || sources.any(|source| source["serviceAccountToken"]["audience"] == audience.as_str())
+}
+
+/// Whether the single audience is in the `tokenRequests` of a CSI driver that the pod uses.
+fn is_csi_audience(storage: &Storage, pod: &Value, audiences: &[String]) -> Result<bool, Status> {
+    let [audience] = audiences else { return Ok(false) };
+    let drivers = built_in().by_plural("storage.k8s.io", "v1", "csidrivers").expect("CSIDrivers are built in");
+    for volume in items(&pod["spec"], "volumes") {
+        let Some(name) = csi_driver_name(storage, pod, volume)? else { continue };
+        let Some(driver) = storage.find(drivers, "", &name)? else { continue };
+        if items(&driver["spec"], "tokenRequests").iter().any(|request| request["audience"] == audience.as_str()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns the driver of an inline CSI volume, or of the PersistentVolume behind a claim.
+fn csi_driver_name(storage: &Storage, pod: &Value, volume: &Value) -> Result<Option<String>, Status> {
+    let driver_of = |source: &Value| source["csi"]["driver"].as_str().map(str::to_owned);
+    let claim_name = match volume["persistentVolumeClaim"]["claimName"].as_str() {
+        Some(name) => name.to_owned(),
+        None if volume["ephemeral"].is_object() => ephemeral_claim_name(meta::name(pod), text_of(volume, "name")),
+        None => return Ok(driver_of(volume)),
+    };
+    let claim = storage.find(core("persistentvolumeclaims"), meta::namespace(pod), &claim_name)?.unwrap_or_default();
+    let Some(volume_name) = claim["spec"]["volumeName"].as_str() else { return Ok(None) };
+    Ok(storage.find(core("persistentvolumes"), "", volume_name)?.and_then(|volume| driver_of(&volume["spec"])))
 }
 
 /// Resolves `boundObjectRef` into `bound`. Returns the object if it is a pod.
