@@ -237,6 +237,11 @@ impl Record {
         self.event.lock()[field] = value;
     }
 
+    /// Records the verb that allowed a constrained impersonation.
+    pub fn set_impersonation_constraint(&self, verb: &str) {
+        self.set("authenticationMetadata", json!({"impersonationConstraint": verb}));
+    }
+
     /// Records the authorization decision.
     pub fn set_decision(&self, denial: Option<&str>) {
         let decision = if denial.is_some() { "forbid" } else { "allow" };

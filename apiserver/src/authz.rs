@@ -46,6 +46,7 @@ pub struct Authorization {
     node_graph: WatchedIndex<NodeGraph>,
     ingress_secrets: WatchedIndex<IngressSecrets>,
     volume_secrets: WatchedIndex<VolumeSecrets>,
+    legacy_impersonators: impersonation::LegacyImpersonators,
 }
 
 impl Authorization {
@@ -60,6 +61,7 @@ impl Authorization {
             node_graph: WatchedIndex::default(),
             ingress_secrets: WatchedIndex::default(),
             volume_secrets: WatchedIndex::default(),
+            legacy_impersonators: impersonation::LegacyImpersonators::default(),
         })
     }
 

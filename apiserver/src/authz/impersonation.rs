@@ -1,43 +1,108 @@
 //! User impersonation (`kubectl --as`).
 
-use std::sync::Arc;
+mod mode;
 
-use api::validation::names;
+use std::collections::HashSet;
+
 use http::{HeaderMap, HeaderValue};
 use kinds::status::Status;
+use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 
+use self::mode::Mode;
 use crate::{
     authz::{Authorization, denial::forbidden, is_allowed, rbac::Attributes},
-    request::user::{AUTHENTICATED, Identity, SERVICE_ACCOUNTS, UNAUTHENTICATED},
+    request::user::Identity,
 };
 
-const AUTHENTICATION_GROUP: &str = "authentication.k8s.io";
 const EXTRA_HEADER_PREFIX: &str = "impersonate-extra-";
+/// As many as kube-apiserver remembers.
+const MAX_LEGACY_IMPERSONATORS: usize = 10_000;
 
-/// Authorizes the `Impersonate-*` headers and returns the effective user.
-pub async fn impersonate(
+/// An allowed impersonation.
+pub struct Impersonation {
+    pub identity: Identity,
+    /// The verb that allowed it, unless that is the unconstrained `impersonate`.
+    pub constraint: Option<&'static str>,
+}
+
+/// The users whose last impersonation was unconstrained. That mode is tried first for them, because each denial costs a
+/// round trip to the leader or to a webhook.
+#[derive(Default)]
+pub struct LegacyImpersonators(Mutex<HashSet<String>>);
+
+impl LegacyImpersonators {
+    fn contains(&self, user: &str) -> bool {
+        self.0.lock().contains(user)
+    }
+
+    fn record(&self, user: &str, mode: Mode) {
+        let mut users = self.0.lock();
+        if mode != Mode::Legacy {
+            users.remove(user);
+            return;
+        }
+        if users.len() >= MAX_LEGACY_IMPERSONATORS {
+            users.clear();
+        }
+        users.insert(user.to_owned());
+    }
+}
+
+/// Checks that some mode lets `caller` make this request as `target`. Otherwise returns the first mode's denial.
+pub async fn authorize(
     authz: &Authorization,
-    identity: Arc<Identity>,
-    headers: &HeaderMap,
-) -> Result<Arc<Identity>, Status> {
-    let Some(target) = parse_headers(headers)? else { return Ok(identity) };
-    for attributes in required_permissions(&target) {
-        if !is_allowed(authz, &identity, &attributes).await? {
-            return Err(forbidden(&identity, &attributes, ""));
+    caller: &Identity,
+    target: Identity,
+    request: &Attributes<'_>,
+) -> Result<Impersonation, Status> {
+    let mut failures = Vec::new();
+    for mode in Mode::applicable(caller, &target, authz.legacy_impersonators.contains(&caller.user)) {
+        match authorize_mode(authz, mode, &mode.caller(caller), &target, request).await {
+            Ok(()) => {
+                authz.legacy_impersonators.record(&caller.user, mode);
+                let constraint = (mode != Mode::Legacy).then_some(mode.verb());
+                return Ok(Impersonation { identity: mode.with_implicit_groups(target), constraint });
+            }
+            Err(status) => failures.push(status),
         }
     }
-    Ok(Arc::new(with_implicit_groups(target)))
+    // A mode that could not be checked might allow the request, so its error comes before any denial.
+    Err(failures.into_iter().min_by_key(|status| status.code == 403).expect("the legacy mode always applies"))
 }
 
-/// Parses a valid service account user name into namespace and name.
-fn parse_service_account(user: &str) -> Option<(&str, &str)> {
-    let (namespace, name) = user.strip_prefix("system:serviceaccount:")?.split_once(':')?;
-    let is_valid = names::dns1123_label(namespace).is_empty() && names::dns1123_subdomain(name).is_empty();
-    is_valid.then_some((namespace, name))
+async fn authorize_mode(
+    authz: &Authorization,
+    mode: Mode,
+    caller: &Identity,
+    target: &Identity,
+    request: &Attributes<'_>,
+) -> Result<(), Status> {
+    if let Some(verb) = mode.request_verb(request.verb()) {
+        require(authz, caller, &request.with_verb(&verb)).await?;
+    }
+    for requirement in mode.requirements(target) {
+        if let Some((attributes, reason)) = &requirement.refusal {
+            return Err(forbidden(caller, attributes, reason));
+        }
+        if let Some(wildcard) = &requirement.wildcard
+            && is_allowed(authz, caller, wildcard).await?
+        {
+            continue;
+        }
+        for attributes in &requirement.permissions {
+            require(authz, caller, attributes).await?;
+        }
+    }
+    Ok(())
 }
 
-fn parse_headers(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
+async fn require(authz: &Authorization, caller: &Identity, attributes: &Attributes<'_>) -> Result<(), Status> {
+    if is_allowed(authz, caller, attributes).await? { Ok(()) } else { Err(forbidden(caller, attributes, "")) }
+}
+
+/// Returns the identity that the `Impersonate-*` headers ask for.
+pub fn parse_headers(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
     if !headers.keys().any(|name| name.as_str().starts_with("impersonate-")) {
         return Ok(None);
     }
@@ -66,56 +131,14 @@ fn parse_headers(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
     }
 }
 
-/// Lists what the caller must be authorized for to impersonate `target`.
-fn required_permissions(target: &Identity) -> Vec<Attributes<'_>> {
-    let user = match parse_service_account(&target.user) {
-        Some((namespace, name)) => Impersonated { resource: "serviceaccounts", namespace, name, ..Default::default() },
-        None => Impersonated { resource: "users", name: &target.user, ..Default::default() },
-    };
-    let groups = target.groups.iter().map(|name| Impersonated { resource: "groups", name, ..Default::default() });
-    let detail = Impersonated { group: AUTHENTICATION_GROUP, ..Default::default() };
-    let uid = (!target.uid.is_empty()).then_some(Impersonated { resource: "uids", name: &target.uid, ..detail });
-    let extra = target.extra.iter().flat_map(|(key, values)| {
-        values.iter().map(move |name| Impersonated { resource: "userextras", subresource: key, name, ..detail })
-    });
-    [user].into_iter().chain(groups).chain(uid).chain(extra).map(Impersonated::attributes).collect()
-}
-
-/// One part of an identity, as the object of the `impersonate` verb.
-#[derive(Clone, Copy, Default)]
-struct Impersonated<'a> {
-    group: &'a str,
-    resource: &'a str,
-    subresource: &'a str,
-    namespace: &'a str,
-    name: &'a str,
-}
-
-impl<'a> Impersonated<'a> {
-    fn attributes(self) -> Attributes<'a> {
-        let Impersonated { group, resource, subresource, namespace, name } = self;
-        Attributes::Resource { verb: "impersonate", group, version: "", resource, subresource, namespace, name }
-    }
-}
-
-/// Adds the groups that authentication would have added: `system:authenticated` or `system:unauthenticated`, and a
-/// service account's groups unless the caller named any group.
-fn with_implicit_groups(mut target: Identity) -> Identity {
-    if let Some((namespace, _)) = parse_service_account(&target.user)
-        && target.groups.is_empty()
-    {
-        target.groups = vec![SERVICE_ACCOUNTS.to_owned(), format!("{SERVICE_ACCOUNTS}:{namespace}")];
-    }
-    let implicit_group = if target.user == "system:anonymous" { UNAUTHENTICATED } else { AUTHENTICATED };
-    if !target.groups.iter().any(|group| [AUTHENTICATED, UNAUTHENTICATED].contains(&group.as_str())) {
-        target.groups.push(implicit_group.to_owned());
-    }
-    target
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{mode::AUTHENTICATION_GROUP, *};
+    use crate::request::user::{AUTHENTICATED, SERVICE_ACCOUNTS};
+
+    fn required_permissions(target: &Identity) -> Vec<Attributes<'_>> {
+        Mode::Legacy.requirements(target).into_iter().flat_map(|requirement| requirement.permissions).collect()
+    }
 
     #[test]
     fn impersonation_authorizes_user_groups_uid_and_extras() {
@@ -133,7 +156,7 @@ mod tests {
         let permission = |group, resource, subresource, namespace, name| Attributes::Resource {
             verb: "impersonate",
             group,
-            version: "",
+            version: "v1",
             resource,
             subresource,
             namespace,
@@ -141,17 +164,17 @@ mod tests {
         };
         let expected = [
             permission("", "users", "", "", "eve"),
-            permission("", "groups", "", "", "g"),
             permission(AUTHENTICATION_GROUP, "uids", "", "", "7"),
+            permission("", "groups", "", "", "g"),
             permission(AUTHENTICATION_GROUP, "userextras", "acme.com/project", "", "x"),
         ];
         assert_eq!(required_permissions(&target), expected);
-        assert_eq!(with_implicit_groups(target).groups, ["g", AUTHENTICATED]);
-        assert_eq!(parse_service_account("system:serviceaccount:A_:b"), None);
+        assert_eq!(Mode::Legacy.with_implicit_groups(target).groups, ["g", AUTHENTICATED]);
+        assert_eq!(mode::parse_service_account("system:serviceaccount:A_:b"), None);
         let service_account = Identity { user: "system:serviceaccount:n:a".into(), ..Identity::default() };
         assert_eq!(required_permissions(&service_account), [permission("", "serviceaccounts", "", "n", "a")]);
         assert_eq!(
-            with_implicit_groups(service_account).groups,
+            Mode::Legacy.with_implicit_groups(service_account).groups,
             [SERVICE_ACCOUNTS, "system:serviceaccounts:n", AUTHENTICATED]
         );
     }

@@ -71,6 +71,12 @@ impl<'a> Attributes<'a> {
         }
     }
 
+    pub fn with_verb(mut self, new_verb: &'a str) -> Attributes<'a> {
+        let (Attributes::Resource { verb, .. } | Attributes::NonResource { verb, .. }) = &mut self;
+        *verb = new_verb;
+        self
+    }
+
     /// Returns the resource attributes as JSON, with the given keys for group and version. `None` for a non-resource
     /// URL.
     pub fn object(&self, group_key: &str, version_key: &str) -> Option<Map<String, Value>> {

@@ -87,9 +87,9 @@ async fn run_chain(
         *series = target.route.as_ref().ok().and_then(|route| app.metrics.requests.series(route));
         let user = authentication::authenticate(&app.authn, &peer, &target, &mut head.headers).await;
         permit.admit_client(user.as_deref().ok(), &head.extensions).await?;
-        let users = authentication::impersonate(&app.authz, user, &head.headers).await;
         let name = target.object_name();
         let attributes = target.attributes(&name, head.uri.path());
+        let users = authentication::impersonate(&app.authz, user, &head.headers, &attributes).await;
         *audit_record = audit::begin(&app.audit, &head, id, users.as_ref().ok(), &attributes).await;
         let users = users?;
         let route = authentication::check_anonymous(&app.authn, &users.authenticated, &target, head.uri.path())?;

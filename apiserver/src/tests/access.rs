@@ -103,8 +103,8 @@ async fn denials_name_the_verb_and_the_scope() {
         [message(request("POST", "/minik8s/v1/tokens", &[])).await, message(request("GET", PODS, &account)).await];
     let expected = [
         "forbidden: User \"eve\" cannot post path \"/minik8s/v1/tokens\"",
-        "serviceaccounts \"a\" is forbidden: User \"eve\" cannot impersonate resource \"serviceaccounts\" in API group \
-         \"\" in the namespace \"n\"",
+        "pods is forbidden: User \"eve\" cannot impersonate-on:serviceaccount:list resource \"pods\" in API group \"\" \
+         in the namespace \"default\"",
     ];
     assert_eq!(found, expected);
 }

@@ -303,6 +303,48 @@ async fn impersonating_uid_and_extras_needs_permission() {
 }
 
 #[tokio::test]
+async fn constrained_impersonation_limits_the_identity_and_the_request() {
+    const GROUP: &str = "authentication.k8s.io";
+    let cluster = Cluster::start().await;
+    let extra = vec![("authentication.kubernetes.io/node-name".to_owned(), vec!["own".to_owned()])];
+    let robot = Identity { extra, ..account("robot") };
+    let send = async |path: &str, user: &str, header: Option<(&str, &str)>| {
+        let mut request = Request::get(path).header("impersonate-user", user);
+        if let Some((name, value)) = header {
+            request = request.header(format!("impersonate-{name}"), value);
+        }
+        cluster.send(robot.clone(), request.body(Body::empty()).unwrap()).await.status()
+    };
+    for (mode, resource, names, allowed, denied) in [
+        ("user-info", "*", &[][..], "eve", "system:node:own"),
+        ("serviceaccount", "serviceaccounts", &["a"][..], "system:serviceaccount:n:a", "system:serviceaccount:n:b"),
+        ("associated-node", "nodes", &[][..], "system:node:own", "system:node:a"),
+        ("arbitrary-node", "nodes", &["a"][..], "system:node:a", "system:node:b"),
+    ] {
+        let on_request = json!({"verbs": [format!("impersonate-on:{mode}:get")], "nonResourceURLs": ["/version"]});
+        cluster.grant(&format!("on-{mode}"), on_request).await;
+        assert_eq!(send("/version", allowed, None).await, 403, "{mode}: no permission for the identity");
+        cluster.grant(mode, rule(&format!("impersonate:{mode}"), GROUP, resource, names)).await;
+        assert_eq!(send("/version", allowed, None).await, 200, "{mode}");
+        assert_eq!(send("/api", allowed, None).await, 403, "{mode}: another request");
+        assert_eq!(send("/version", denied, None).await, 403, "{mode}: another identity");
+    }
+    for (user, header, code) in [
+        ("eve", ("group", "g"), 200),
+        ("eve", ("group", "system:masters"), 403),
+        ("eve", ("extra-example.com%2fscopes", "view"), 200),
+        ("eve", ("extra-scopes", "view"), 403),
+        ("system:node:own", ("group", "g"), 403),
+        ("system:serviceaccount:n:a", ("uid", "7"), 403),
+    ] {
+        assert_eq!(send("/version", user, Some(header)).await, code, "{user} {header:?}");
+    }
+    cluster.grant("list", rule("impersonate-on:associated-node:list", "", "*", &[])).await;
+    assert_eq!(send("/api/v1/services", "system:node:own", None).await, 200, "the Node authorizer applies");
+    assert_eq!(send(SECRETS, "system:node:own", None).await, 403, "the node itself has no access");
+}
+
+#[tokio::test]
 async fn trust_bundle_requires_attest() {
     let (cluster, robot, group) = (Cluster::start().await, account("robot"), "certificates.k8s.io");
     cluster.grant("bundles", rule("create", group, "clustertrustbundles", &[])).await;

@@ -23,7 +23,11 @@ pub async fn begin(
     let unknown = Identity::default();
     let user = users.map_or(&unknown, |users| &users.authenticated);
     let effective_user = users.and_then(|users| users.effective.as_deref().ok()).unwrap_or(user);
-    audit.begin(head, id, user, effective_user, attributes).await
+    let record = audit.begin(head, id, user, effective_user, attributes).await?;
+    if let Some(verb) = users.and_then(|users| users.impersonation_constraint) {
+        record.set_impersonation_constraint(verb);
+    }
+    Some(record)
 }
 
 /// Captures the body of a write.

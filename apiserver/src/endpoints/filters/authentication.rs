@@ -8,7 +8,7 @@ use kinds::status::Status;
 use crate::{
     admission::plugins::helm,
     authn::{self, Authentication, Peer},
-    authz::{Authorization, impersonation},
+    authz::{Authorization, impersonation, rbac::Attributes},
     endpoints::{
         filters::request_info::{Target, requires_member_certificate},
         websocket,
@@ -25,6 +25,8 @@ pub struct Users {
     /// The impersonated user, or an error if impersonation is denied. Without impersonation, this is the same `Arc` as
     /// `authenticated`.
     pub effective: Result<Arc<Identity>, Status>,
+    /// The verb that allowed a constrained impersonation.
+    pub impersonation_constraint: Option<&'static str>,
 }
 
 pub async fn authenticate(
@@ -48,17 +50,21 @@ pub async fn impersonate(
     authz: &Authorization,
     user: Result<Arc<Identity>, Status>,
     headers: &HeaderMap,
+    request: &Attributes<'_>,
 ) -> Result<Users, Status> {
     let authenticated = user?;
-    let mut effective = impersonation::impersonate(authz, authenticated.clone(), headers).await;
-    if let Ok(target) = &effective
-        && !Arc::ptr_eq(target, &authenticated)
-    {
-        // Boxed, because this future is part of every request's.
-        let allowed = Box::pin(helm::job::check_impersonation(authz, &authenticated, &target.user)).await;
-        effective = allowed.and(effective);
-    }
-    Ok(Users { authenticated, effective })
+    let Some(target) = impersonation::parse_headers(headers).transpose() else {
+        return Ok(Users { effective: Ok(authenticated.clone()), authenticated, impersonation_constraint: None });
+    };
+    // Boxed, because this future is part of every request's.
+    let allowed = Box::pin(async {
+        let allowed = impersonation::authorize(authz, &authenticated, target?, request).await?;
+        helm::job::check_impersonation(authz, &authenticated, &allowed.identity.user).await?;
+        Ok::<_, Status>(allowed)
+    })
+    .await;
+    let impersonation_constraint = allowed.as_ref().ok().and_then(|allowed| allowed.constraint);
+    Ok(Users { authenticated, effective: allowed.map(|allowed| Arc::new(allowed.identity)), impersonation_constraint })
 }
 
 /// Rejects an anonymous request that the configuration does not allow, then an unknown URL. Returns the route.

@@ -34,7 +34,7 @@ pub const ALL: &[Check] = &[
     row(
         &["5.1.8"],
         "use of the bind, impersonate and escalate permissions is limited",
-        Evaluator::Cluster(|cluster| permission(cluster, &["bind", "escalate", "impersonate"], ANY, ANY)),
+        Evaluator::Cluster(|cluster| permission(cluster, ESCALATING_VERBS, ANY, ANY)),
     ),
     row(
         &["5.1.9"],
@@ -142,6 +142,15 @@ pub const ALL: &[Check] = &[
     ),
 ];
 
+const ESCALATING_VERBS: &[&str] = &[
+    "bind",
+    "escalate",
+    "impersonate",
+    "impersonate:arbitrary-node",
+    "impersonate:associated-node",
+    "impersonate:serviceaccount",
+    "impersonate:user-info",
+];
 const ANY: &str = "*";
 
 /// Whether the object is part of the bootstrap RBAC policy.
