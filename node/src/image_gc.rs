@@ -1,15 +1,19 @@
 //! Image garbage collection.
 
+mod max_age;
+
 use std::{
     collections::BTreeSet,
     path::Path,
     sync::Arc,
-    time::{Duration, SystemTime},
+    time::{Duration, Instant, SystemTime},
 };
 
 use client::{Cache, Heartbeat};
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
 
+use self::max_age::UnusedImages;
 use crate::{
     eviction::EvictionManager,
     host::disk::Disk,
@@ -32,11 +36,18 @@ pub struct Policy {
     pub low_threshold_percent: u8,
     /// Gives a freshly pulled or imported image time to be used.
     pub min_age: Duration,
+    /// An image that is unused for longer is removed, whatever the disk usage and the thresholds.
+    pub max_age: Option<Duration>,
 }
 
 impl Default for Policy {
     fn default() -> Policy {
-        Policy { high_threshold_percent: 85, low_threshold_percent: 80, min_age: Duration::from_secs(120) }
+        Policy {
+            high_threshold_percent: 85,
+            low_threshold_percent: 80,
+            min_age: Duration::from_secs(120),
+            max_age: None,
+        }
     }
 }
 
@@ -93,6 +104,7 @@ pub async fn run(
 ) {
     heartbeat.while_waiting(pods.synced()).await;
     let mut first = true;
+    let unused = Arc::new(Mutex::new(UnusedImages::default()));
     let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -105,6 +117,7 @@ pub async fn run(
         heartbeat.beat();
         let (runtime, pods) = (runtime.clone(), Arc::clone(&pods));
         let is_startup = std::mem::take(&mut first);
+        let unused = Arc::clone(&unused);
         let work = move || {
             if is_startup {
                 let images = runtime.images();
@@ -124,7 +137,11 @@ pub async fn run(
                 ids.append(&mut runtime.unleased_images());
                 ids
             };
-            free_space(runtime.images(), protected, policy)
+            free_space(runtime.images(), protected, policy)?;
+            match policy.max_age {
+                Some(max_age) => unused.lock().remove_expired(runtime.images(), protected(), max_age, Instant::now()),
+                None => Ok(()),
+            }
         };
         if let Ok(Err(error)) = tokio::task::spawn_blocking(work).await {
             // The next tick tries again.

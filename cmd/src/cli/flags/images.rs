@@ -32,6 +32,10 @@ pub struct Images {
     #[arg(long, env = "MINIK8S_MINIMUM_IMAGE_TTL_DURATION", value_name = "DURATION")]
     #[arg(default_value = "2m", value_parser = duration)]
     pub minimum_image_ttl_duration: Duration,
+    /// Time after which an unused image is removed even if the disk has room. 0s turns this off.
+    #[arg(long, env = "MINIK8S_IMAGE_MAXIMUM_GC_AGE", value_name = "DURATION")]
+    #[arg(default_value = "0s", value_parser = duration)]
+    pub image_maximum_gc_age: Duration,
     /// Directory of an image cache that the nodes of this machine share, and that outlives their clusters.
     #[arg(long, env = "MINIK8S_IMAGE_CACHE_DIR", value_name = "DIR")]
     pub image_cache_dir: Option<PathBuf>,
@@ -53,9 +57,14 @@ impl Images {
             _ => CredentialProviders::default(),
         };
         let min_age = self.minimum_image_ttl_duration;
+        let max_age = Some(self.image_maximum_gc_age).filter(|age| !age.is_zero());
+        ensure!(
+            max_age.is_none_or(|max_age| max_age > min_age),
+            "--image-maximum-gc-age must be greater than --minimum-image-ttl-duration ({min_age:?})"
+        );
         Ok(Settings {
             credential_providers: Arc::new(providers),
-            gc: Policy { high_threshold_percent: high, low_threshold_percent: low, min_age },
+            gc: Policy { high_threshold_percent: high, low_threshold_percent: low, min_age, max_age },
             cache: self
                 .image_cache_dir
                 .clone()
@@ -86,8 +95,9 @@ mod tests {
         assert_eq!(settings("").unwrap().gc, Policy::default());
         let line = "--image-gc-high-threshold=100 --image-gc-low-threshold=0 --minimum-image-ttl-duration=1h0m0s";
         let min_age = Duration::from_secs(3600);
-        let expected = Policy { high_threshold_percent: 100, low_threshold_percent: 0, min_age };
+        let expected = Policy { high_threshold_percent: 100, low_threshold_percent: 0, min_age, max_age: None };
         assert_eq!(settings(line).unwrap().gc, expected);
+        assert_eq!(settings("--image-maximum-gc-age=3m").unwrap().gc.max_age, Some(Duration::from_secs(180)));
     }
 
     #[test]
@@ -95,6 +105,7 @@ mod tests {
         for (line, expected) in [
             ("--image-gc-high-threshold=101", "--image-gc-high-threshold"),
             ("--image-gc-high-threshold=80", "--image-gc-low-threshold (80) must be less"),
+            ("--image-maximum-gc-age=2m", "--image-maximum-gc-age must be greater"),
             ("--minimum-image-ttl-duration=2", "--minimum-image-ttl-duration"),
             ("--image-credential-provider-config=/nonexistent", "--image-credential-provider-bin-dir"),
             (
