@@ -145,7 +145,12 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
 fn as_daemon(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     start_logging("warn");
     node::host::oom::protect_self();
-    block_on(work)
+    // Boxed, so that the block below does not hold this large future twice.
+    let work = Box::pin(work);
+    block_on(async {
+        util::sd_watchdog::start()?;
+        work.await
+    })
 }
 
 fn with_runtime<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {

@@ -7,4 +7,5 @@ pub mod progress;
 pub mod rollback;
 pub mod s3;
 pub mod sd_notify;
+pub mod sd_watchdog;
 pub mod signals;

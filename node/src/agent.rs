@@ -63,6 +63,9 @@ use crate::{
     },
 };
 
+/// The name of the pod manager in the watchdog.
+const POD_LOOP: &str = "loop/pods";
+
 /// A running node.
 pub struct Agent {
     runtime: Runtime,
@@ -78,6 +81,7 @@ pub struct Agent {
     servers: ApiServers,
     registration: watch::Receiver<RegistrationState>,
     shutdown: NodeShutdown,
+    watchdog: client::Watchdog,
     /// Locks on the data and run directories, which keep a second agent out as long as this one lives.
     _locks: Locks,
 }
@@ -171,6 +175,13 @@ impl Agent {
     /// Watches the node's registration state.
     pub fn registration(&self) -> watch::Receiver<RegistrationState> {
         self.registration.clone()
+    }
+
+    /// Returns a check that fails while the pod manager is stalled, like the kubelet's `syncloop`. Unlike `/healthz`,
+    /// it passes without an API server, and once the agent has stopped.
+    pub fn liveness_check(&self) -> impl Fn() -> bool + Send + use<> {
+        let watchdog = self.watchdog.clone();
+        move || !watchdog.components().iter().any(|component| component.name == POD_LOOP && component.is_stalled())
     }
 
     /// Returns the API server in use, or `None` before one is found.
@@ -389,6 +400,7 @@ impl Components {
             servers,
             registration: registration.subscribe(),
             shutdown: context.shutdown.clone(),
+            watchdog: context.client.watchdog().clone(),
             _locks: locks,
         }
     }
@@ -430,6 +442,7 @@ impl Components {
             runtime: Arc::new(self.runtime.clone()),
             network: Arc::new(network.clone()),
             credential_providers: Arc::clone(&self.config.images.credential_providers),
+            max_container_restart_period: self.config.max_container_restart_period,
             events,
             paths: self.paths.clone(),
             drivers: Arc::new(csi::Drivers::new(self.paths.kubelet())),
@@ -566,7 +579,7 @@ impl Components {
         let workers = (Arc::clone(context), Arc::clone(pods), node);
         tasks.spawn(supervise(
             client,
-            "loop/pods",
+            POD_LOOP,
             pod::manager::WATCHDOG_TIMEOUT,
             workers,
             |(context, pods, node), heartbeat| Manager::new(context, pods, node).run(heartbeat),

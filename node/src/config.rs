@@ -3,6 +3,7 @@
 use std::{
     net::{IpAddr, SocketAddr},
     path::PathBuf,
+    time::Duration,
 };
 
 use client::events::EventNote;
@@ -49,6 +50,8 @@ pub struct Config {
     pub images: crate::image::Settings,
     /// Allowed unsafe sysctls: names, or prefixes ending in `*`.
     pub unsafe_sysctls: Vec<String>,
+    /// Lowers the longest delay of `CrashLoopBackOff`.
+    pub max_container_restart_period: Option<Duration>,
     /// OCI runtimes for RuntimeClasses, as `NAME=PATH`.
     pub runtime_handlers: Vec<String>,
     /// The PID limit and swap behaviour of pods.

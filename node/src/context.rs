@@ -42,6 +42,8 @@ pub struct Context {
     pub shutdown: NodeShutdown,
     /// Allowed unsafe sysctls.
     pub sysctls: AllowedSysctls,
+    /// Lowers the longest delay of `CrashLoopBackOff`.
+    pub max_container_restart_period: Option<Duration>,
 }
 
 /// Sandbox creation takes milliseconds. One that takes this long is stuck and releases its permit.

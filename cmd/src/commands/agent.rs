@@ -23,7 +23,7 @@ use crate::{
     },
     util::{
         rollback::{self, Rollback},
-        sd_notify, signals,
+        sd_notify, sd_watchdog, signals,
     },
 };
 
@@ -87,7 +87,7 @@ async fn run_node(config: &node::Config, hollow_count: Option<usize>, rollback: 
     }
     loop {
         let agent = tokio::select! {
-            agent = node::Agent::start(config.clone()) => agent.context("start the agent")?,
+            agent = start_node(config.clone()) => agent.context("start the agent")?,
             shutdown = &mut shutdown => return shutdown,
         };
         rollback.commit();
@@ -110,6 +110,13 @@ async fn run_node(config: &node::Config, hollow_count: Option<usize>, rollback: 
             return shutdown;
         }
     }
+}
+
+/// Starts a node, and puts it under the systemd watchdog.
+pub async fn start_node(config: node::Config) -> Result<node::Agent, node::Error> {
+    let agent = node::Agent::start(config).await?;
+    sd_watchdog::set_node_check(agent.liveness_check());
+    Ok(agent)
 }
 
 /// Rejects a data directory that a k3s configuration has brought along: `uninstall` would delete k3s' files with ours.
@@ -140,7 +147,7 @@ pub fn embedded_config(server: &apiserver::Server, config: node::Config) -> node
 pub async fn start_embedded(node: &node::Config) -> node::Agent {
     let mut last_reported = String::new();
     loop {
-        let error = match node::Agent::start(node.clone()).await {
+        let error = match start_node(node.clone()).await {
             Ok(agent) => return agent,
             Err(error) => output::one_line(&error.into()),
         };
@@ -264,6 +271,7 @@ pub fn config(data_dir: PathBuf, flags: flags::Node) -> Result<node::Config> {
         registries: flags.registries,
         images: flags.images.settings()?,
         unsafe_sysctls: flags.allowed_unsafe_sysctls,
+        max_container_restart_period: flags.max_container_restart_period,
         runtime_handlers: flags.runtime_handler,
         cgroups: flags.cgroups.settings(),
         pod_manifests: flags.pod_manifest_path,

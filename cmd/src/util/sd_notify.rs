@@ -1,4 +1,4 @@
-//! Readiness notification for systemd (`sd_notify(3)`).
+//! Notifications for systemd (`sd_notify(3)`).
 
 use std::{
     ffi::OsStr,
@@ -9,11 +9,19 @@ use std::{
     },
 };
 
-/// Sends `READY=1`. Does nothing if `NOTIFY_SOCKET` is not set.
 pub fn ready() {
+    send("READY=1");
+}
+
+pub fn keep_alive() {
+    send("WATCHDOG=1");
+}
+
+/// Does nothing if `NOTIFY_SOCKET` is not set.
+fn send(state: &str) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else { return };
-    if let Err(error) = notify(&socket, b"READY=1") {
-        tracing::warn!(%error, ?socket, "failed to send the readiness notification to the service manager");
+    if let Err(error) = notify(&socket, state.as_bytes()) {
+        tracing::warn!(%error, ?socket, state, "failed to notify the service manager");
     }
 }
 

@@ -240,12 +240,10 @@ impl Backoff {
     }
 
     /// Counts a restart after an end at `finished_at`.
-    pub fn record_restart(&mut self, finished_at: Timestamp, now: Timestamp) {
-        self.delay = if self.delay.is_zero() || self.is_reset(finished_at) {
-            RESTART_DELAY
-        } else {
-            self.delay.saturating_mul(2).min(RESTART_DELAY_MAX)
-        };
+    pub fn record_restart(&mut self, finished_at: Timestamp, now: Timestamp, max_delay: Option<SignedDuration>) {
+        let is_first = self.delay.is_zero() || self.is_reset(finished_at);
+        let delay = if is_first { RESTART_DELAY } else { self.delay.saturating_mul(2) };
+        self.delay = delay.min(max_delay.unwrap_or(RESTART_DELAY_MAX));
         self.updated = Some(now);
         self.announced = false;
     }
@@ -446,6 +444,8 @@ pub struct PodState {
     pub ips: Vec<IpAddr>,
     /// Allowed unsafe sysctls.
     pub sysctls: AllowedSysctls,
+    /// Replaces [`RESTART_DELAY_MAX`] for restarts, but not for pulls.
+    pub max_restart_delay: Option<SignedDuration>,
     pub security_modules: SecurityModules,
     pub teardown: Step,
     /// The limits applied to the pod's cgroup.
@@ -565,6 +565,7 @@ impl PodState {
 
     /// Resets all containers, keeping the sandbox and volumes.
     fn restart_all(&mut self, pod: &Pod, now: Timestamp) {
+        let max_delay = self.max_restart_delay;
         for pod_container in
             pod_containers(pod).into_iter().filter(|pod_container| pod_container.role != Role::Ephemeral)
         {
@@ -573,7 +574,7 @@ impl PodState {
             if let ContainerRunState::Exited(exit) = std::mem::take(&mut view.run_state) {
                 // Only the container that caused the restart backs off.
                 if is_cause {
-                    view.backoff.record_restart(exit.finished_at, now);
+                    view.backoff.record_restart(exit.finished_at, now, max_delay);
                 }
                 view.next_attempt(exit);
             }
@@ -618,12 +619,13 @@ impl PodState {
                     .as_ref()
                     .zip(pod_container)
                     .map(|(spec, pod_container)| spec::effective_resources(spec, pod_container.spec));
+                let max_delay = self.max_restart_delay;
                 let view = self.view_mut(container);
                 view.applied_resources = applied;
                 let was_replaced = std::mem::take(&mut view.replacing);
                 if let ContainerRunState::Exited(exit) = std::mem::take(&mut view.run_state) {
                     if !was_replaced {
-                        view.backoff.record_restart(exit.finished_at, now);
+                        view.backoff.record_restart(exit.finished_at, now, max_delay);
                     }
                     view.previous_exit = Some(exit);
                     view.start = Step::Idle;

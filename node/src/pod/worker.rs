@@ -263,6 +263,7 @@ impl Worker {
         state.started_at.get_or_insert(now);
         state.rejection = signals.rejection.get().cloned();
         state.sysctls.clone_from(&context.sysctls);
+        state.max_restart_delay = context.max_container_restart_period.and_then(|period| period.try_into().ok());
         state.security_modules = SecurityModules::detect();
         let has_leftovers = seed.runtime_pod.is_none()
             || runtime_pod.is_sandbox_alive

@@ -1,13 +1,13 @@
 //! Flags of a node, which `agent`, `server --node` and `dev` share.
 
-use std::{net::IpAddr, path::PathBuf};
+use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use clap::Args;
 use netdata::Dual;
 
 use super::{
     agent, cgroups, images, node_resources, pod_network, storage,
-    values::{node_label, node_name, node_taint, runtime_handler, sysctl, unicast_ips},
+    values::{node_label, node_name, node_taint, restart_period, runtime_handler, sysctl, unicast_ips},
 };
 
 /// The default run directory. It is cleared at boot.
@@ -61,6 +61,9 @@ pub struct Node {
     /// Directory of static pod manifests. Defaults to <data-dir>/agent/pod-manifests.
     #[arg(long, env = "MINIK8S_POD_MANIFEST_PATH", value_name = "DIR")]
     pub pod_manifest_path: Option<PathBuf>,
+    /// Longest delay before a crashing container is restarted, from 1s to the default of 5m.
+    #[arg(long, env = "MINIK8S_MAX_CONTAINER_RESTART_PERIOD", value_name = "DURATION", value_parser = restart_period)]
+    pub max_container_restart_period: Option<Duration>,
     #[command(flatten)]
     pub cgroups: cgroups::Cgroups,
     #[command(flatten)]

@@ -202,6 +202,13 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Parses the kubelet's `crashLoopBackOff.maxContainerRestartPeriod`.
+pub fn restart_period(text: &str) -> Result<Duration, String> {
+    let period = duration(text)?;
+    let allowed = Duration::from_secs(1)..=Duration::from_secs(300);
+    if allowed.contains(&period) { Ok(period) } else { Err("must be between 1s and 5m".to_owned()) }
+}
+
 fn duration_in_days(number: &str) -> Option<Duration> {
     let is_number = !number.contains(char::is_alphabetic);
     // Parse the number as hours, which may be fractional, and scale it to days.
@@ -327,5 +334,10 @@ mod tests {
         for text in ["", "h", "12", "-1h", "d", "12 h", "1h2d", "1d2", "9h\u{e9}"] {
             assert!(duration(text).is_err_and(|e| e.contains("12h")), "{text}");
         }
+    }
+
+    #[test]
+    fn restart_period_has_the_kubelets_range() {
+        assert_eq!(["0s", "1s", "5m", "301s"].map(|text| restart_period(text).is_ok()), [false, true, true, false]);
     }
 }

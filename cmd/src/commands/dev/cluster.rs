@@ -122,7 +122,7 @@ impl Cluster {
             Some(bridge) => bridge.ensure().await.context("create the node bridge")?,
             None => NodeBridge::remove(&self.state.id).await.context("remove the node bridge")?,
         }
-        node::Agent::start(node).await.context("start the node")
+        agent::start_node(node).await.context("start the node")
     }
 
     /// Cleans up when the embedded node has failed to start, or the cluster was stopped before it had.

@@ -411,6 +411,7 @@ fn context(
         volume_stats: Arc::default(),
         drivers: Arc::default(),
         credential_providers: Arc::default(),
+        max_container_restart_period: None,
         devices: Arc::new(Devices::new(Paths::new(tmp))),
         services: client.cache(),
         client,

@@ -86,3 +86,19 @@ fn new_image_ends_the_backoff() {
     sim.state.apply_object(&old, &sim.pod, sim.now);
     assert_eq!(sim.plan(), ["pull c"]);
 }
+
+#[test]
+fn configured_maximum_caps_every_restart_delay() {
+    for (max_seconds, restart_times) in [(2, [2, 4, 6]), (15, [10, 25, 40])] {
+        let mut sim = Scenario::new(json!({"containers": [{"name": "c", "image": "x"}]}));
+        sim.state.max_restart_delay = Some(jiff::SignedDuration::from_secs(max_seconds));
+        sim.plan();
+        sim.ready().image("c").plan();
+        assert_eq!(sim.runs("c").exits("c", 1).plan(), ["start c 1"]);
+        for time in restart_times {
+            sim.runs("c").exits("c", 1).plan();
+            assert_eq!(sim.wake(), Some(time));
+            sim.at(time).plan();
+        }
+    }
+}
