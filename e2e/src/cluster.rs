@@ -421,6 +421,7 @@ pub fn remove_node(cgroup: &str, dir: &Path) {
          for p in $(grep -alF -- '{dir}' /proc/[0-9]*/cmdline 2>/dev/null | cut -d/ -f3); do
            [ $p = {me} ] || [ $p = $$ ] || kill -KILL $p 2>/dev/null
          done
+         for n in /var/run/netns/minik8s-{id}-*; do umount -l $n; rm -f $n; done 2>/dev/null
          i=0
          while [ $i -lt 50 ]; do
            awk -v d={dir}/ 'index($2, d) == 1 {{print $2}}' /proc/mounts | sort -r | xargs -r -n1 umount -l

@@ -130,7 +130,8 @@ fn pods_with_logs(logs_dir: &Path) -> Vec<Pod> {
             ..stub(namespace, name, component(uid).ok()?)
         })
     };
-    names_in(logs_dir).into_iter().filter_map(pod).collect()
+    // A symlink is the second name of a static pod.
+    names_in(logs_dir).into_iter().filter(|name| !logs_dir.join(name).is_symlink()).filter_map(pod).collect()
 }
 
 /// A pod that has only an identity.

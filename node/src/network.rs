@@ -1,5 +1,7 @@
 //! Starts the pod network and adapts it for pod workers, which may already be waiting for it.
 
+pub(crate) mod named_netns;
+
 use std::{
     net::IpAddr,
     path::{Path, PathBuf},
@@ -22,12 +24,15 @@ use netdata::{
 use tokio::sync::watch;
 use utils::{Backoff, with_causes};
 
+use self::named_netns::NamedNetns;
 use crate::{
     Config, Error,
     backend::{BackendFuture, PodNetwork},
     events::Events,
-    paths::Paths,
+    paths::{Paths, host_layout},
+    plugins::csi::children,
     registration::{node_id, source_address},
+    runtime::Runtime,
 };
 
 /// How long a pod waits for the network to come up. After this, its network setup fails with an event and is retried.
@@ -68,6 +73,8 @@ pub struct Network {
     netdata: watch::Receiver<Option<Arc<Netdata>>>,
     pod_cidrs: watch::Receiver<Option<Dual<Cidr>>>,
     mode: NetworkMode,
+    /// `None` if the node does not show its pods in `/var/run/netns`.
+    named_netns: Option<NamedNetns>,
 }
 
 impl Network {
@@ -77,9 +84,37 @@ impl Network {
         let (network, pod_cidrs, ready) =
             (watch::Sender::new(None), watch::Sender::new(None), watch::Sender::new(not_yet));
         (
-            Network { netdata: network.subscribe(), pod_cidrs: pod_cidrs.subscribe(), mode },
+            Network { netdata: network.subscribe(), pod_cidrs: pod_cidrs.subscribe(), mode, named_netns: None },
             NetworkPublisher { network, pod_cidrs, ready },
         )
+    }
+
+    /// Shows the namespaces of running and future pods on the host, if this is its primary node or has CNI plugins.
+    pub fn name_namespaces(&mut self, config: &Config, node_id: &str, runtime: &Runtime) {
+        let names = NamedNetns::of_node(node_id);
+        let result = if config.cni.is_some() || host_layout::is_primary(&config.run_dir) {
+            let dirs = children(&config.run_dir.join("pods"));
+            let uids = dirs.iter().filter_map(|dir| dir.file_name()?.to_str());
+            let pods: Vec<_> = uids.map(|uid| (uid.to_owned(), runtime.netns_path(uid))).collect();
+            self.named_netns.insert(names).sync(&pods)
+        } else {
+            names.remove_all()
+        };
+        if let Err(error) = result {
+            tracing::warn!(%error, "failed to update /var/run/netns");
+        }
+    }
+
+    /// Changes a pod's name in `/var/run/netns`. A failure is logged, since few plugins need the name.
+    async fn change_name<T: Send + 'static>(
+        &self,
+        pod_uid: &str,
+        change: impl FnOnce(&NamedNetns, &str) -> std::io::Result<T> + Send + 'static,
+    ) -> Option<T> {
+        let names = self.named_netns.clone()?;
+        let uid = pod_uid.to_owned();
+        let result = tokio::task::spawn_blocking(move || change(&names, &uid)).await.ok()?;
+        result.inspect_err(|error| tracing::warn!(pod = pod_uid, %error, "failed to update /var/run/netns")).ok()
     }
 
     pub fn current(&self) -> Option<Arc<Netdata>> {
@@ -98,6 +133,10 @@ impl PodNetwork for Network {
     fn attach<'a>(&'a self, netns: PathBuf, pod: &'a Pod) -> BackendFuture<'a, Vec<IpAddr>, String> {
         Box::pin(async move {
             let network = self.wait().await?;
+            let pin = netns.clone();
+            let named = self.change_name(client::object::uid(pod), move |names, uid| names.add(uid, &pin)).await;
+            // The built-in network frees an address once its path is gone, which `ip netns delete` must not cause.
+            let netns = named.filter(|_| self.mode != NetworkMode::Bridge).unwrap_or(netns);
             let ips = network.attach(&netns, pod).await.map_err(|error| with_causes(&error))?;
             Ok(ips.iter().collect())
         })
@@ -105,8 +144,11 @@ impl PodNetwork for Network {
 
     fn detach(&self, pod_uid: String) -> BackendFuture<'_, (), String> {
         Box::pin(async move {
-            let network = self.wait().await?;
-            network.detach(&pod_uid).await.map_err(|error| with_causes(&error))
+            let detach = async { self.wait().await?.detach(&pod_uid).await.map_err(|error| with_causes(&error)) };
+            let result = detach.await;
+            // Also after a failure, because the sandbox is removed regardless.
+            self.change_name(&pod_uid, NamedNetns::remove).await;
+            result
         })
     }
 

@@ -1,10 +1,11 @@
 //! The node's directory layout. Only this module joins names from a pod spec to paths.
 
+pub mod host_layout;
 mod kubelet_link;
 
 use std::{
     fs, io,
-    os::unix::fs::PermissionsExt,
+    os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
     sync::{Arc, Once},
 };
@@ -13,7 +14,8 @@ use k8s_openapi::api::core::v1::Pod;
 use nix::mount::{MsFlags, mount};
 use parking_lot::Mutex;
 
-use crate::{Config, host::mounts, volumes::kubelet_layout::Layout};
+pub(crate) use self::kubelet_link::relative_path;
+use crate::{Config, host::mounts, util::pod_object::config_hash, volumes::kubelet_layout::Layout};
 
 /// Longest name that the API allows, and that a file system takes.
 const MAX_COMPONENT_LEN: usize = 253;
@@ -35,6 +37,12 @@ pub fn component(name: &str) -> Result<&str, UnsafeName> {
 /// Resolves symlinks, giving the path that mountinfo shows.
 pub fn canonical(path: &Path) -> io::Result<PathBuf> {
     fs::canonicalize(path)
+}
+
+/// Whether both paths exist and lead to one inode.
+pub fn is_same_file(a: &Path, b: &Path) -> bool {
+    let inode = |path: &Path| fs::metadata(path).ok().map(|meta| (meta.dev(), meta.ino()));
+    inode(a).is_some_and(|found| Some(found) == inode(b))
 }
 
 /// Creates a directory and restricts it to root.
@@ -70,19 +78,24 @@ pub struct KubeletDirs {
 }
 
 impl KubeletDirs {
+    /// Whether well-known paths lead to a node's directories, not to the host's.
+    pub fn is_mapped(&self) -> bool {
+        self.agent_dir.is_absolute()
+    }
+
     /// Returns the real location of a well-known path.
     pub fn resolve(&self, well_known: &Path) -> PathBuf {
         let node_dir = PATH_MAP
             .iter()
             .find_map(|(path, node_dir)| Some(self.agent_dir.join(node_dir).join(well_known.strip_prefix(path).ok()?)));
-        node_dir.filter(|_| self.agent_dir.is_absolute()).unwrap_or_else(|| well_known.to_owned())
+        node_dir.filter(|_| self.is_mapped()).unwrap_or_else(|| well_known.to_owned())
     }
 
     /// If `well_known` is in the kubelet directory or a log directory, creates this node's version of that directory.
     /// The kubelet directory ends up on a shared mount, so that mounts propagate between the node and plugins.
     /// The host gets a link to it, unless its own `/var/lib/kubelet` is taken.
     pub fn ensure_node_dir(&self, well_known: &Path) -> io::Result<()> {
-        if !self.agent_dir.is_absolute() {
+        if !self.is_mapped() {
             return Ok(());
         }
         if let Some(logs) = [POD_LOGS, LOG_LINKS].iter().find(|logs| well_known.starts_with(logs)) {
@@ -212,9 +225,18 @@ impl Paths {
     }
 
     pub fn pod_logs(&self, pod: &Pod) -> Result<PathBuf, UnsafeName> {
+        self.pod_logs_by_id(pod, pod.metadata.uid.as_deref().unwrap_or_default())
+    }
+
+    /// The kubelet's name for the log directory of a static pod.
+    pub fn static_pod_logs(&self, pod: &Pod) -> Option<PathBuf> {
+        self.pod_logs_by_id(pod, config_hash(pod)?).ok()
+    }
+
+    fn pod_logs_by_id(&self, pod: &Pod, id: &str) -> Result<PathBuf, UnsafeName> {
         let meta = &pod.metadata;
         let part = |value: &Option<String>| component(value.as_deref().unwrap_or_default()).map(str::to_owned);
-        Ok(self.logs().join(format!("{}_{}_{}", part(&meta.namespace)?, part(&meta.name)?, part(&meta.uid)?)))
+        Ok(self.logs().join(format!("{}_{}_{}", part(&meta.namespace)?, part(&meta.name)?, component(id)?)))
     }
 
     pub fn container_log(&self, pod: &Pod, container: &str, attempt: u32) -> Result<PathBuf, UnsafeName> {

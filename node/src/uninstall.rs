@@ -17,8 +17,8 @@ use crate::{
     Config, Error,
     host::mounts,
     image::Registries,
-    network,
-    paths::{self, Paths},
+    network::{self, named_netns::NamedNetns},
+    paths::{self, Paths, host_layout},
     registration::{bootstrap, node_id},
     runtime::{self, Runtime, RuntimeConfig},
     util::{
@@ -149,6 +149,16 @@ pub async fn remove_node_state(
             .collect::<Vec<_>>()
             .await,
     );
+    if let Some(node) = node_id::load(&paths.agent_dir())
+        && let Err(error) = NamedNetns::of_node(&node.id).remove_all()
+    {
+        failures.push(format!("failed to remove the node's pods from /var/run/netns: {error}"));
+    }
+    if host_layout::is_primary(run_dir)
+        && let Err(error) = host_layout::withdraw(&paths.kubelet(), Path::new("/"))
+    {
+        failures.push(format!("failed to unmount the node's logs in /var/log: {error}"));
+    }
     let (pods, kubelet) = (paths.pods(), paths.kubelet());
     if let Ok(Err(error)) =
         tokio::task::spawn_blocking(move || kubelet.unshare().and_then(|()| volumes::remove(&pods))).await

@@ -116,6 +116,9 @@ fn cni_plugins_replace_the_built_in_network() -> Result<()> {
     cluster.apply(&INSTALLER.replace("HOST", &cluster.path("cni").display().to_string()))?;
     cluster.wait_nodes_ready()?;
     let (web, caller) = (wait_pod_ip(&cluster, "web", "10.88.")?, wait_pod_ip(&cluster, "caller", "10.88.")?);
+    let uid = cluster.kubectl(&["get", "pod", "web", "-o", "jsonpath={.metadata.uid}"])?;
+    let netns = host.sh(&format!("ls /var/run/netns/minik8s-*-{}", uid.trim()))?;
+    ensure!(host.sh(&format!("nsenter --net={} ip address", netns.trim()))?.contains(&web));
     // Nothing is left of the built-in network, whose interface names start with `mk8`.
     let host_network = host.sh("ip -o link; ip route; nft list tables bridge")?;
     ensure!(!host_network.contains("mk8") && !host_network.contains("minik8s"), "{host_network}");
@@ -146,6 +149,7 @@ fn cni_plugins_replace_the_built_in_network() -> Result<()> {
     cluster.wait("cleanup of the pod's network", seconds(30), || {
         let leftovers = plugin_state(&cluster)?;
         ensure!(!leftovers.contains(&web) && !leftovers.contains("bwp"), "{leftovers}");
+        ensure!(!fs::exists(netns.trim())?, "{netns} is left");
         Ok(Some(()))
     })?;
 

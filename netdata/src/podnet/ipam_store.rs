@@ -94,7 +94,7 @@ impl IpamStore {
 }
 
 /// Returns whether a namespace is mounted at `path`. The empty mount point outlives it.
-pub(crate) fn is_netns(path: &Path) -> bool {
+pub fn is_netns(path: &Path) -> bool {
     statfs(path).is_ok_and(|stat| stat.filesystem_type() == NSFS)
 }
 

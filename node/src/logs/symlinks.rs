@@ -31,14 +31,26 @@ fn link_name(pod: &Pod, id: &ContainerId) -> String {
     name + SUFFIX
 }
 
-/// Makes the link to a container's log.
+/// Makes the link to a container's log, and for a static pod the link that has the kubelet's name for its directory.
 pub fn link(paths: &Paths, pod: &Pod, id: &ContainerId) -> io::Result<()> {
     let invalid = |error: UnsafeName| io::Error::new(io::ErrorKind::InvalidInput, error);
     let log = paths.container_log(pod, &id.name, id.attempt).map_err(invalid)?;
     let target = Path::new(POD_LOGS).join(log.strip_prefix(paths.logs()).unwrap_or(&log));
     let links = paths.kubelet().resolve(Path::new(LOG_LINKS));
     fs::create_dir_all(&links)?;
-    match symlink(target, links.join(link_name(pod, id))) {
+    symlink_if_missing(&target, &links.join(link_name(pod, id)))?;
+    let Some(alias) = paths.static_pod_logs(pod) else { return Ok(()) };
+    let dir = paths.pod_logs(pod).map_err(invalid)?;
+    let dir_name = Path::new(dir.file_name().unwrap_or_default());
+    // A re-created pod has the same hash as its predecessor.
+    if fs::read_link(&alias).is_ok_and(|previous| previous != dir_name) {
+        let _ = fs::remove_file(&alias);
+    }
+    symlink_if_missing(dir_name, &alias)
+}
+
+fn symlink_if_missing(target: &Path, link: &Path) -> io::Result<()> {
+    match symlink(target, link) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
         _ => Ok(()),
     }
@@ -46,6 +58,11 @@ pub fn link(paths: &Paths, pod: &Pod, id: &ContainerId) -> io::Result<()> {
 
 /// Removes the links to logs that are gone.
 pub fn remove_dangling(paths: &Paths) {
+    for entry in fs::read_dir(paths.logs()).into_iter().flatten().flatten() {
+        if entry.file_type().is_ok_and(|kind| kind.is_symlink()) && !entry.path().exists() {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
     let kubelet = paths.kubelet();
     for link in fs::read_dir(kubelet.resolve(Path::new(LOG_LINKS))).into_iter().flatten().flatten() {
         let is_dangling = |target: PathBuf| {
@@ -60,8 +77,8 @@ pub fn remove_dangling(paths: &Paths) {
     }
 }
 
-/// Returns the extra mounts for a container that mounts the host's `/var/log`, whose `pods` and `containers` are not
-/// this node's.
+/// Returns the extra mounts for a container that mounts the host's `/var/log`, whose `pods` and `containers` may not
+/// be this node's.
 pub fn extra_mounts(paths: &Paths, mounts: &[Mount]) -> Vec<Mount> {
     let kubelet = paths.kubelet();
     let mut out = Vec::new();
@@ -143,6 +160,29 @@ mod tests {
             [false, true, true],
             "the link to a deleted log is removed; the link to a rotated log stays"
         );
+    }
+
+    #[test]
+    fn config_hash_leads_to_the_logs_of_the_latest_static_pod() {
+        let tmp = tempfile::tempdir().expect("a directory");
+        let paths = Paths::new(tmp.path());
+        let hash = "0f".repeat(16);
+        let alias = paths.logs().join(format!("shop_a_{hash}"));
+        let dirs = ["old", "new"].map(|uid| {
+            let mut pod = pod("a");
+            pod.metadata.uid = Some(uid.into());
+            pod.metadata.annotations = Some([("kubernetes.io/config.mirror".to_owned(), hash.clone())].into());
+            let dir = paths.pod_logs(&pod).expect("a path");
+            fs::create_dir_all(&dir).expect("made");
+            link(&paths, &pod, &ContainerId { pod_uid: uid.into(), name: "web".into(), attempt: 0 }).expect("linked");
+            dir
+        });
+        for dir in dirs {
+            assert!(alias.is_dir());
+            fs::remove_dir(dir).expect("removed");
+            remove_dangling(&paths);
+        }
+        assert!(!alias.is_symlink());
     }
 
     #[test]

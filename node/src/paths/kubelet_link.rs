@@ -75,7 +75,7 @@ pub fn remove(link: &Path, node_dir: &Path) -> io::Result<()> {
 
 /// The path from one canonical directory to another. Unlike an absolute link, a relative one also resolves in a
 /// container that has the host's root at `/host`.
-fn relative_path(from: &Path, to: &Path) -> PathBuf {
+pub fn relative_path(from: &Path, to: &Path) -> PathBuf {
     let common = from.iter().zip(to).take_while(|(a, b)| a == b).count();
     from.iter().skip(common).map(|_| "..".as_ref()).chain(to.iter().skip(common)).collect()
 }

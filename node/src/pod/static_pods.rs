@@ -23,12 +23,12 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use utils::with_causes;
 
+use crate::util::pod_object::CONFIG_HASH_DIGITS;
+
 pub const WATCHDOG_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Larger than any valid object.
 const MAX_MANIFEST_BYTES: u64 = 4 << 20;
-/// Hex digits of the config hash.
-const HASH_DIGITS: usize = 32;
 
 /// The static pod source of a node.
 #[derive(Clone)]
@@ -213,7 +213,7 @@ fn parse(text: &str, node: &Node) -> Result<Manifest, String> {
     // Hash `cpu: 1.0` as a float, as earlier releases did. A different hash would restart the pod after an upgrade.
     let hashed = document.to_value_with(Numbers::KeepFloats).map_err(|error| error.to_string())?;
     let hash = hex::encode(Sha256::digest(format!("{node_name}\n{hashed}")));
-    let hash = &hash[..HASH_DIGITS];
+    let hash = &hash[..CONFIG_HASH_DIGITS];
     let mut annotations = meta::annotations(&manifest).cloned().unwrap_or_default();
     for (key, value) in
         [("kubernetes.io/config.source", "file"), ("kubernetes.io/config.hash", hash), (MIRROR_POD_ANNOTATION, hash)]

@@ -4,6 +4,9 @@ use api::{conditions, pod::is_terminal_phase, well_known::MIRROR_POD_ANNOTATION}
 use client::object;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodSpec, PodStatus};
 
+/// Hex digits of a static pod's config hash.
+pub const CONFIG_HASH_DIGITS: usize = 32;
+
 /// A pod's regular containers, then its init containers. Ephemeral containers are not included.
 pub fn containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
     spec.containers.iter().chain(spec.init_containers.iter().flatten())
@@ -24,6 +27,13 @@ pub fn is_terminal(status: &PodStatus) -> bool {
 
 pub fn is_ready(status: &PodStatus) -> bool {
     conditions::is_true(status.conditions.iter().flatten(), conditions::READY)
+}
+
+/// A static pod's config hash, which the kubelet uses as its UID. Only hex digits count: anyone who creates a pod can
+/// set the annotation, and it must not name another pod's directory.
+pub fn config_hash(pod: &Pod) -> Option<&str> {
+    let is_hash = |text: &&str| text.len() == CONFIG_HASH_DIGITS && text.bytes().all(|b| b.is_ascii_hexdigit());
+    object::annotation(pod, MIRROR_POD_ANNOTATION).filter(is_hash)
 }
 
 /// Whether the pod is a static pod or its mirror pod, going by the mirror pod annotation.

@@ -1,24 +1,25 @@
 //! Shows each pod's volumes where the kubelet has them, at `/var/lib/kubelet/pods/UID/volumes/PLUGIN/NAME`.
 //!
-//! They are bind mounts, because a tool that mounts only that directory cannot follow a symlink out of it. None is made
-//! until a pod mounts the directory, so the pods of other nodes do not pay for them.
+//! They are symlinks, because each mount slows the start of every container. Once a pod mounts the directory, they
+//! become bind mounts, because that pod cannot follow a symlink out of it.
 //!
 //! Invariant: no container's own volume depends on these mounts, and they are removed only by `umount` and `rmdir`.
 
+mod static_pods;
 #[cfg(test)]
 mod tests;
 
 use std::{
     collections::BTreeMap,
     fs, io,
-    os::unix::fs::PermissionsExt,
+    os::unix::fs::{PermissionsExt, symlink},
     path::{Path, PathBuf},
     thread,
 };
 
 use api::well_known::LOCAL_PROVISIONER;
 use client::object;
-use k8s_openapi::api::core::v1::{Pod, Volume};
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod, Volume};
 use nix::{
     errno::Errno,
     mount::{MntFlags, umount2},
@@ -28,12 +29,16 @@ use shared::storage::{claim_of, is_block};
 use super::PreparedVolumes;
 use crate::{
     host::{detached_mount::DetachedMount, mounts},
-    paths::{KubeletDirs, PODS_DIR, component},
+    paths::{KubeletDirs, PODS_DIR, component, relative_path},
     plugins::csi::{self, children},
     podenv::env::Sources,
     runtime::Access,
+    util::pod_object::config_hash,
 };
 
+const VOLUMES: &str = "volumes";
+/// Raw block volumes. These are always symlinks, as with the kubelet.
+const DEVICES: &str = "volumeDevices";
 const CSI: &str = "kubernetes.io~csi";
 const EMPTY_DIR: &str = "kubernetes.io~empty-dir";
 const NFS: &str = "kubernetes.io~nfs";
@@ -47,6 +52,8 @@ pub struct Layout {
     is_active: bool,
     /// By pod UID. Directories and mounts are made only under the lock, and only for a pod that is listed here.
     pods: BTreeMap<String, Vec<Entry>>,
+    /// Those of static pods, by UID.
+    config_hashes: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug)]
@@ -55,6 +62,7 @@ struct Entry {
     name: String,
     source: PathBuf,
     is_read_only: bool,
+    is_device: bool,
 }
 
 /// Whether a resolved `hostPath` is a node's kubelet directory, or the `pods` in it.
@@ -62,34 +70,50 @@ pub fn shows_pods(host_path: &Path) -> bool {
     host_path.ends_with("agent/kubelet") || host_path.ends_with("agent/kubelet/pods")
 }
 
-/// Records a pod's volumes, and shows them if any pod can see them. Failures are logged: the pod runs regardless.
+/// Records a pod's volumes, and shows them. Failures are logged: the pod runs regardless.
 pub fn update(pod_dir: &Path, pod: &Pod, sources: &Sources, prepared: &PreparedVolumes) {
     let kubelet = &sources.node.kubelet;
-    let Ok(uid) = component(object::uid(pod)) else { return };
+    let Some(uid) = component(object::uid(pod)).ok().filter(|_| kubelet.is_mapped()) else { return };
     let entries = entries(pod, sources, prepared);
     let is_reader = prepared.values().any(|volume| shows_pods(&volume.path));
     if is_reader && let Err(error) = kubelet.ensure_node_dir(Path::new(PODS_DIR)) {
         tracing::warn!(%error, "failed to create {PODS_DIR}");
     }
     let mut layout = kubelet.layout.lock();
+    let is_first_pod = layout.pods.is_empty();
     layout.pods.insert(uid.to_owned(), entries.clone());
-    if layout.is_active {
-        drop(layout);
-        show(kubelet, uid, &entries);
-    } else if is_reader {
-        layout.is_active = true;
-        let pods = layout.pods.clone();
-        drop(layout);
+    layout.config_hashes.extend(config_hash(pod).map(|hash| (uid.to_owned(), hash.to_owned())));
+    let pods_to_mount = (is_reader && !layout.is_active).then(|| layout.pods.clone());
+    layout.is_active |= is_reader;
+    drop(layout);
+    if is_first_pod {
         remove_orphans(kubelet, pod_dir);
-        show_all(kubelet, pods);
+    }
+    match pods_to_mount {
+        Some(pods) => show_all(kubelet, pods),
+        None => show(kubelet, uid, &entries),
+    }
+    if config_hash(pod).is_some() {
+        sync_aliases(kubelet);
     }
 }
 
-/// Unmounts what [`update`] has mounted for a pod, also under an earlier agent. Leaves the volumes of CSI drivers.
+/// Removes what [`update`] has made for a pod, also under an earlier agent. Leaves the volumes of CSI drivers.
 pub fn remove(kubelet: &KubeletDirs, uid: &str) -> io::Result<()> {
-    kubelet.layout.lock().pods.remove(uid);
+    if !kubelet.is_mapped() {
+        return Ok(());
+    }
+    let mut layout = kubelet.layout.lock();
+    layout.pods.remove(uid);
+    layout.config_hashes.remove(uid);
+    drop(layout);
     let dir = kubelet.resolve(Path::new(PODS_DIR)).join(component(uid).map_err(io::Error::other)?);
-    for plugin_dir in children(&dir.join("volumes")) {
+    for plugin_dir in children(&dir.join(DEVICES)) {
+        children(&plugin_dir).iter().try_for_each(|device| remove_symlink(device))?;
+        let _ = fs::remove_dir(plugin_dir);
+    }
+    let _ = fs::remove_dir(dir.join(DEVICES));
+    for plugin_dir in children(&dir.join(VOLUMES)) {
         for volume_dir in children(&plugin_dir) {
             let Some(target) = mount_point(&volume_dir) else { continue };
             loop {
@@ -99,15 +123,23 @@ pub fn remove(kubelet: &KubeletDirs, uid: &str) -> io::Result<()> {
                     Err(errno) => return Err(errno.into()),
                 }
             }
+            remove_symlink(&target)?;
             // A directory that is not empty holds the files of another program, and stays.
             let _ = fs::remove_dir(target);
             let _ = fs::remove_dir(volume_dir);
         }
         let _ = fs::remove_dir(plugin_dir);
     }
-    let _ = fs::remove_dir(dir.join("volumes"));
+    let _ = fs::remove_dir(dir.join(VOLUMES));
     let _ = fs::remove_dir(dir);
+    sync_aliases(kubelet);
     Ok(())
+}
+
+fn sync_aliases(kubelet: &KubeletDirs) {
+    if let Err(error) = static_pods::sync_aliases(kubelet) {
+        tracing::warn!(%error, "failed to show static pods in {PODS_DIR}");
+    }
 }
 
 /// Removes the pods that have no directory beside `pod_dir`, such as those that an earlier release has deleted.
@@ -115,6 +147,7 @@ fn remove_orphans(kubelet: &KubeletDirs, pod_dir: &Path) {
     for dir in children(&kubelet.resolve(Path::new(PODS_DIR))) {
         let uid = dir.file_name().unwrap_or_default().to_string_lossy();
         if !pod_dir.with_file_name(&*uid).exists()
+            && !static_pods::is_alias(&dir)
             && let Err(error) = remove(kubelet, &uid)
         {
             tracing::warn!(pod = %uid, %error, "failed to remove a deleted pod from {PODS_DIR}");
@@ -138,20 +171,29 @@ fn show_all(kubelet: &KubeletDirs, pods: BTreeMap<String, Vec<Entry>>) {
 }
 
 fn show(kubelet: &KubeletDirs, uid: &str, entries: &[Entry]) {
-    if let Err(error) = mount_entries(kubelet, uid, entries) {
+    if let Err(error) = show_entries(kubelet, uid, entries) {
         tracing::warn!(pod = uid, %error, "failed to show the pod's volumes in {PODS_DIR}");
     }
 }
 
-fn mount_entries(kubelet: &KubeletDirs, uid: &str, entries: &[Entry]) -> io::Result<()> {
-    let dir = kubelet.resolve(Path::new(PODS_DIR)).canonicalize()?.join(uid);
-    unless_removed(kubelet, uid, || {
-        fs::create_dir_all(dir.join("volumes"))?;
-        fs::set_permissions(&dir, fs::Permissions::from_mode(POD_DIR_MODE))
-    })?;
+fn show_entries(kubelet: &KubeletDirs, uid: &str, entries: &[Entry]) -> io::Result<()> {
+    let pods_dir = kubelet.resolve(Path::new(PODS_DIR));
+    unless_removed(kubelet, uid, || fs::create_dir_all(pods_dir.join(uid).join(VOLUMES)))?;
+    let dir = pods_dir.canonicalize()?.join(uid);
+    unless_removed(kubelet, uid, || fs::set_permissions(&dir, fs::Permissions::from_mode(POD_DIR_MODE)))?;
+    let is_active = kubelet.layout.lock().is_active;
     for entry in entries {
-        let target = mount_point(&dir.join("volumes").join(entry.plugin).join(&entry.name));
+        if entry.is_device {
+            let target = dir.join(DEVICES).join(entry.plugin).join(&entry.name);
+            unless_removed(kubelet, uid, || link(&entry.source, &target))?;
+            continue;
+        }
+        let target = mount_point(&dir.join(VOLUMES).join(entry.plugin).join(&entry.name));
         let Some(target) = target.filter(|target| !mounts::is_mounted(target)) else { continue };
+        if !is_active {
+            unless_removed(kubelet, uid, || link(&entry.source, &target))?;
+            continue;
+        }
         // Not under the lock, because the source may hang.
         let mount = DetachedMount::without_submounts(&entry.source)?;
         // KubeVirt passes disks to a pod by mounting them in its emptyDir. Any other volume may hold mounts of the
@@ -166,12 +208,30 @@ fn mount_entries(kubelet: &KubeletDirs, uid: &str, entries: &[Entry]) -> io::Res
             if mounts::is_mounted(&target) {
                 return Ok(());
             }
+            remove_symlink(&target)?;
             fs::create_dir_all(&target)?;
             // A backup tool would take an empty directory for an empty volume.
             mount.attach(&target).inspect_err(|_| drop(fs::remove_dir(&target)))
         })?;
     }
     Ok(())
+}
+
+fn link(source: &Path, target: &Path) -> io::Result<()> {
+    let parent = target.parent().unwrap_or(target);
+    let relative = relative_path(parent, source);
+    if mounts::is_mounted(target) || fs::read_link(target).is_ok_and(|found| found == relative) {
+        return Ok(());
+    }
+    fs::create_dir_all(parent)?;
+    remove_symlink(target)?;
+    // A mount point from before a reboot.
+    let _ = fs::remove_dir(target);
+    symlink(relative, target)
+}
+
+fn remove_symlink(path: &Path) -> io::Result<()> {
+    if path.is_symlink() { fs::remove_file(path) } else { Ok(()) }
 }
 
 fn unless_removed(kubelet: &KubeletDirs, uid: &str, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
@@ -192,19 +252,23 @@ fn entries(pod: &Pod, sources: &Sources, prepared: &PreparedVolumes) -> Vec<Entr
         let prepared = prepared.get(&volume.name)?;
         let (plugin, name) = plugin_and_name(pod, volume, sources)?;
         let name = component(name).ok()?.to_owned();
-        Some(Entry { plugin, name, source: prepared.path.clone(), is_read_only: prepared.access == Access::Projected })
+        let is_read_only = prepared.access == Access::Projected;
+        let is_device = bound_volume(pod, volume, sources).is_some_and(is_block);
+        Some(Entry { plugin, name, source: prepared.path.clone(), is_read_only, is_device })
     };
     pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter_map(entry).collect()
 }
 
-/// Returns `None` for the volumes of CSI drivers, which are in place already, and for those that the kubelet does not
-/// have in `volumes` either: host paths, images and raw block devices.
+fn bound_volume<'a>(pod: &Pod, volume: &Volume, sources: &'a Sources) -> Option<&'a PersistentVolume> {
+    Some(&*sources.bound_claims.get(&claim_of(pod, volume)?)?.as_ref().ok()?.volume)
+}
+
+/// Returns `None` for the file systems of CSI drivers, which are in place already, and for the volumes that the kubelet
+/// does not show either: host paths and images.
 fn plugin_and_name<'a>(pod: &Pod, volume: &'a Volume, sources: &'a Sources) -> Option<(&'static str, &'a str)> {
-    if let Some(claim) = claim_of(pod, volume) {
-        let bound = &*sources.bound_claims.get(&claim)?.as_ref().ok()?.volume;
+    if let Some(bound) = bound_volume(pod, volume, sources) {
         let plugin = match bound.spec.as_ref()? {
-            _ if is_block(bound) => return None,
-            spec if spec.csi.as_ref().is_some_and(|csi| csi.driver == LOCAL_PROVISIONER) => CSI,
+            spec if spec.csi.as_ref().is_some_and(|csi| csi.driver == LOCAL_PROVISIONER || is_block(bound)) => CSI,
             spec if spec.local.is_some() => "kubernetes.io~local-volume",
             spec if spec.nfs.is_some() => NFS,
             _ => return None,

@@ -70,10 +70,12 @@ impl Drop for Node {
 }
 
 #[test]
-fn shows_all_pods_once_one_mounts_the_directory() {
+fn links_become_mounts_once_a_pod_mounts_the_directory() {
     let node = Node::new();
-    assert!(!node.shown("").exists());
+    let claim = node.shown("owner/volumes/kubernetes.io~local-volume/pv");
+    assert!(claim.is_symlink() && node.shown(CLAIM_FILE).is_file());
     node.prepare_reader();
+    assert!(mounts::is_mounted(&claim));
     node.prepare("later", &json!([]));
     assert!(node.shown("later/volumes").is_dir());
     assert_eq!(fs::read_to_string(node.shown(CLAIM_FILE)).expect("read"), "data");
@@ -106,6 +108,36 @@ fn no_cleanup_reaches_the_claim() {
         assert!(!node.shown("owner").exists(), "{index}");
         assert!(node.root.join("disk/file").exists() && mounts::is_mounted(&node.root.join("disk/nested")), "{index}");
     }
+}
+
+#[test]
+fn removes_the_links_to_volumes_and_devices() {
+    let node = Node::new();
+    let kubelet = &node.sources.node.kubelet;
+    let source = node.root.join("disk/file");
+    show(kubelet, "owner", &[Entry { plugin: CSI, name: "raw".into(), source, is_read_only: false, is_device: true }]);
+    assert!(node.shown("owner/volumeDevices/kubernetes.io~csi/raw").exists());
+    remove(kubelet, "owner").expect("removed");
+    assert!(!node.shown("owner").exists() && node.root.join("disk/file").exists());
+}
+
+#[test]
+fn config_hash_names_the_directory_of_a_static_pod() {
+    let node = Node::new();
+    let hash = "0f".repeat(16);
+    for (uid, annotation) in [("old", &*hash), ("new", &*hash), ("forged", "../outside")] {
+        let metadata = json!({"uid": uid, "annotations": {"kubernetes.io/config.mirror": annotation}});
+        let pod = json!({"metadata": metadata, "spec": {"volumes": [{"name": uid, "emptyDir": {}}]}});
+        let dir = node.root.join("data/agent/pods").join(uid);
+        volumes::prepare(&dir, &from_value(pod).expect("a pod"), &node.sources).expect("prepared");
+    }
+    let alias = node.shown(&hash);
+    assert!(!alias.is_symlink() && !node.shown("../outside").exists());
+    for uid in ["old", "new"] {
+        assert!(alias.join("volumes/kubernetes.io~empty-dir").join(uid).is_dir(), "{uid}");
+        remove(&node.sources.node.kubelet, uid).expect("removed");
+    }
+    assert!(!alias.exists());
 }
 
 #[test]
