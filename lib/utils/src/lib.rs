@@ -5,6 +5,7 @@ pub mod backoff;
 mod error_chain;
 pub mod host_address;
 pub mod open_files;
+pub mod process;
 mod runtime_thread;
 
 pub use atomic_file::AtomicFile;
