@@ -1,6 +1,6 @@
 //! The API client that all components use to read, watch and write objects (client-go's role).
 //!
-//! - Requests: [`Client`] (HTTPS or in-process), [`request`], [`transport`], [`failover`], [`error`]
+//! - Requests: [`Client`] (HTTPS or in-process), [`request`], [`transport`], [`failover`], [`error`], [`metrics`]
 //! - Informers: [`cache`] (typed, one per kind and client), [`informer`] (type-erased), `indexer`, `watch`,
 //!   `type_info`, [`checked_cache`] (readable only once synced)
 //! - Kinds known at run time: [`dynamic`], `partial_metadata`
@@ -31,6 +31,7 @@ pub mod events;
 pub mod failover;
 mod indexer;
 pub mod informer;
+pub mod metrics;
 pub mod object;
 mod partial_metadata;
 pub mod request;

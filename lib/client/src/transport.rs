@@ -18,6 +18,7 @@ use tower::{Service, ServiceExt};
 use crate::{
     error::{Error, Result},
     failover::{ApiServers, Connections, Pools, failure_reason},
+    metrics,
 };
 
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -160,7 +161,12 @@ impl Transport for HttpsTransport {
             loop {
                 let server = servers.pick().await?;
                 let client = connections.read().shared.clone();
-                let failed = match attempt(&client, &servers, &server, &request).await {
+                #[expect(clippy::disallowed_methods, reason = "the shell reads the clock")]
+                let started = tokio::time::Instant::now();
+                let result = attempt(&client, &servers, &server, &request).await;
+                let code = result.as_ref().ok().map(Response::status);
+                metrics::record(&server, request.method(), code, started.elapsed());
+                let failed = match result {
                     Ok(response) => return Ok(response),
                     Err(failed) => failed,
                 };
