@@ -75,7 +75,7 @@ fn collect_garbage(images: &ImageStore, data_dir: &Path, removes_imported: bool)
     let archive_dir = node::paths::Paths::new(data_dir).archives();
     explain_kept(&needed, &images.preloaded_ids(), &archive_dir).iter().for_each(|line| println!("{line}"));
     if !spared.is_empty() {
-        let names: Vec<String> = spared.into_iter().map(|(_, name)| name).collect();
+        let names: Vec<&str> = spared.iter().map(|(id, name)| name_or_id(id, name)).collect();
         println!("kept: {}, imported and perhaps the only copy; --all removes them", names.join(", "));
     }
     Ok(())
@@ -86,7 +86,7 @@ fn collect_garbage(images: &ImageStore, data_dir: &Path, removes_imported: bool)
 fn explain_kept(images: &[(String, String)], archived: &BTreeSet<String>, archive_dir: &Path) -> Vec<String> {
     let names = |from_archives: bool| {
         let matching = images.iter().filter(|(id, _)| archived.contains(id) == from_archives);
-        let names: BTreeSet<&str> = matching.map(|(_, name)| name.as_str()).collect();
+        let names: BTreeSet<&str> = matching.map(|(id, name)| name_or_id(id, name)).collect();
         Vec::from_iter(names).join(", ")
     };
     let reasons = [
@@ -98,6 +98,11 @@ fn explain_kept(images: &[(String, String)], archived: &BTreeSet<String>, archiv
         .filter(|(names, _)| !names.is_empty())
         .map(|(names, reason)| format!("kept: {names}, {reason}"))
         .collect()
+}
+
+/// An untagged image has an empty name.
+fn name_or_id<'a>(id: &'a str, name: &'a str) -> &'a str {
+    if name.is_empty() { id } else { name }
 }
 
 /// Fails if the directory cannot be read, which does not say whether a node has run there.
@@ -143,6 +148,11 @@ mod tests {
         );
         assert_eq!(explain(&["1", "2"]), [format!("kept: a:1, a:2, b:1, {archive_reason}")]);
         assert!(explain_kept(&[], &BTreeSet::new(), Path::new("/d")).is_empty());
+        let untagged = [("sha256:3".to_owned(), String::new())];
+        assert_eq!(
+            explain_kept(&untagged, &BTreeSet::new(), Path::new("/d")),
+            [format!("kept: sha256:3, {in_use_reason}")]
+        );
     }
 
     #[tokio::test]
