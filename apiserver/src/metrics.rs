@@ -1,10 +1,15 @@
 //! Health endpoints, Prometheus metrics and the resource metrics API.
 
+mod api_services;
+pub mod client_certificates;
+pub mod excluded_time;
 pub mod healthz;
+pub mod prometheus;
 pub mod requests;
 pub mod resource_api;
 pub mod resource_usage;
 mod status;
+mod storage;
 
 use std::{sync::OnceLock, time::Duration};
 
@@ -13,7 +18,9 @@ use parking_lot::Mutex;
 
 use crate::{
     metrics::{
-        requests::{RequestMetrics, WebhookMetrics},
+        api_services::ApiServiceMetrics,
+        client_certificates::ClientCertificateMetrics,
+        requests::{RequestMetrics, Terminations, WebhookMetrics},
         resource_usage::UsageSamples,
     },
     util::clock::LogThrottle,
@@ -26,7 +33,10 @@ const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub struct Metrics {
     pub requests: RequestMetrics,
+    pub terminations: Terminations,
     pub webhooks: WebhookMetrics,
+    pub client_certificates: ClientCertificateMetrics,
+    pub api_services: ApiServiceMetrics,
     /// Set once at process startup.
     pub components: OnceLock<ComponentProbes>,
     /// For the resource metrics API.

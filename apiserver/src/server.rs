@@ -35,6 +35,7 @@ use crate::{
         client_limits::SEND_BUFFER_BYTES,
         connection_limits::{ClientAddress, ConnectionSlot},
     },
+    metrics::client_certificates,
     pki,
     request::user::{Identity, MASTERS},
     response,
@@ -219,10 +220,14 @@ impl Accepted {
             // The handshake is over: the connection counts as idle and unauthenticated until its first request.
             _ => self.slot.end_activity(),
         }
+        let not_after = certificate.filter(|_| !is_raft).and_then(|der| client_certificates::not_after(der));
         let (slot, stream) = (self.slot.clone(), Revocable::new(stream, revocation));
         let reply = move |mut request: Request<Body>| {
             let (app, peer, guard) = (app.clone(), peer.clone(), slot.request());
             request.extensions_mut().insert(slot.clone());
+            if let Some(not_after) = not_after {
+                app.metrics.client_certificates.count(not_after, clock::seconds());
+            }
             async move {
                 let reply = match is_raft && request.uri().path() != paths::RAFT {
                     true => response::failure(&Status::bad_request("this connection only accepts Raft messages")),

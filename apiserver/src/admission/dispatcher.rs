@@ -34,7 +34,7 @@ use crate::{
     app::App,
     audit,
     egress::{Egress, conversion_webhook, webhook},
-    metrics::{Metrics, requests::WebhookLabels},
+    metrics::{Metrics, excluded_time, requests::WebhookLabels},
     registry::{
         change::{Change, Write, WriteOp},
         ratchet,
@@ -589,6 +589,8 @@ async fn call(
         operation: request.operation.to_owned(),
         is_rejected: outcome.as_ref().map_or(hook.fail_closed, |body| matches!(body, WebhookVerdict::Denied(_))),
     };
-    metrics.webhooks.count(labels, clock::instant() - started);
+    let ended = clock::instant();
+    metrics.webhooks.count(labels, ended - started);
+    excluded_time::add(started, ended);
     outcome
 }

@@ -45,6 +45,7 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
         Route::NodeTrust => Verdict::allow_if(identity.node().is_some()),
         Route::Root
         | Route::Metrics
+        | Route::HealthMetrics
         | Route::Issuer
         | Route::TokenKeys
         | Route::Snapshot

@@ -14,7 +14,7 @@ use crate::{
     authn::Peer,
     endpoints::{handlers, websocket::Socket},
     flowcontrol::Permit,
-    metrics::requests::RequestSeries,
+    metrics::{excluded_time, requests::RequestSeries},
     request::{body, info::Route},
     response,
     util::clock,
@@ -32,19 +32,22 @@ struct RequestState<'a> {
     series: Option<RequestSeries>,
     audit_record: Option<Record>,
     permit: Permit<'a>,
+    reached_handler: bool,
 }
 
 /// Handles one request, and logs, counts and audits its outcome. A handler panic fails only that request.
 pub async fn handle(app: Arc<App>, peer: Peer, request: Request<Body>) -> Response<Body> {
     let permit = app.flow_control.permit(&peer, request.extensions());
-    let mut state = RequestState { id: AuditId::of(request.headers()), series: None, audit_record: None, permit };
+    let id = AuditId::of(request.headers());
+    let mut state = RequestState { id, series: None, audit_record: None, permit, reached_handler: false };
     let (started, verb, uri) = (clock::instant(), request.method().clone(), request.uri().clone());
     let span =
         tracing::debug_span!("request", id = state.id.get(), %verb, path = uri.path(), user = tracing::field::Empty);
 
     // Boxed, so that this large future is not moved and is freed as soon as there is a response.
     let chain = Box::pin(run_chain(&app, peer, request, &mut state));
-    let (result, annotations) = annotated(AssertUnwindSafe(chain.instrument(span.clone())).catch_unwind()).await;
+    let chain = annotated(AssertUnwindSafe(chain.instrument(span.clone())).catch_unwind());
+    let ((result, annotations), excluded) = excluded_time::measure(pin!(chain)).await;
     state.permit.release();
     let result = result.unwrap_or_else(|_| Err(Status::internal("the request handler panicked; see the server log")));
     let (mut response, rejection) = match result {
@@ -61,7 +64,10 @@ pub async fn handle(app: Arc<App>, peer: Peer, request: Request<Body>) -> Respon
     }
     state.id.set_header(response.headers_mut());
     if let Some(series) = state.series {
-        series.count(code, latency);
+        series.count(code, latency, excluded);
+    }
+    if rejection.is_some() {
+        app.metrics.terminations.count(code, state.reached_handler);
     }
     if let Some(record) = state.audit_record {
         record.add(annotations);
@@ -76,7 +82,7 @@ async fn run_chain(
     request: Request<Body>,
     state: &mut RequestState<'_>,
 ) -> Result<Response<Body>, Status> {
-    let RequestState { id, series, audit_record, permit } = state;
+    let RequestState { id, series, audit_record, permit, reached_handler } = state;
     let (mut head, body) = request.into_parts();
     let is_remote = matches!(peer, Peer::Tls(_));
 
@@ -119,8 +125,12 @@ async fn run_chain(
         _ => None,
     };
     // API Priority and Fairness.
-    deadline.enforce(pin!(permit.admit_request(&user, &route, &mut request))).await?;
+    let queued = clock::instant();
+    let admitted = deadline.enforce(pin!(permit.admit_request(&user, &route, &mut request))).await;
+    excluded_time::add(queued, clock::instant());
+    admitted?;
     audit::capture_body(audit_record.as_ref(), &route, &mut request).await?;
+    *reached_handler = true;
     let response = deadline.enforce(pin!(handlers::handle(app.clone(), user, route, target.query, request))).await?;
     let response = permit.track_response(response)?;
     Ok(match websocket {

@@ -16,7 +16,7 @@ use crate::{
     cluster::{join_tokens, members, node_join, raft_transport, shared_secrets, snapshot, status},
     egress::{self, proxy},
     endpoints::discovery,
-    metrics::{healthz, resource_api},
+    metrics::{healthz, prometheus, resource_api},
     request::{
         info::{RequestInfo, Route, Verb},
         negotiation::{self, Form, Indent, ProtobufSupport, header_text},
@@ -52,7 +52,8 @@ pub async fn handle(
             Ok(response::value(StatusCode::OK, form, &json!({"paths": discovery::paths(&app.kinds.catalog())})))
         }
         Route::Health(probe) => healthz::health(&app, &probe, &query),
-        Route::Metrics => Ok(healthz::metrics(&app, header_text(headers, header::ACCEPT)).await),
+        Route::HealthMetrics => Ok(prometheus::slis(&app, header_text(headers, header::ACCEPT))),
+        Route::Metrics => Ok(prometheus::metrics(&app, header_text(headers, header::ACCEPT)).await),
         Route::Version => Ok(response::value(StatusCode::OK, form, &version())),
         Route::Issuer => Ok(response::value(
             StatusCode::OK,

@@ -15,7 +15,7 @@ use api::{
 };
 use parking_lot::{Mutex, RwLock};
 
-use crate::request::info::{Route, Verb};
+use crate::request::info::{RequestInfo, Route, Verb};
 
 /// Status codes with their own label; the rest count as `other`.
 const CODES: [u16; 20] =
@@ -44,6 +44,32 @@ struct VerbMetrics {
     counts: [AtomicU64; CODES.len() + 1],
     /// Time to the response headers.
     latency: OnceLock<Histogram>,
+    /// The same without [`super::excluded_time`]. Boxed, because a map reserves space for 11 entries.
+    sli_latency: Mutex<BTreeMap<SliLabels, Box<Histogram>>>,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct SliLabels {
+    subresource: CowStr,
+    scope: &'static str,
+}
+
+impl SliLabels {
+    /// Returns `None` for long-running requests, which have no latency objective.
+    fn of(target: &RequestInfo) -> Option<SliLabels> {
+        if target.verb == Verb::Watch || target.is_proxied() {
+            return None;
+        }
+        let scope = if !target.name.is_empty() || target.verb == Verb::Create {
+            "resource"
+        } else if target.namespace.is_empty() {
+            "cluster"
+        } else {
+            "namespace"
+        };
+        let subresource = target.subresource_spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
+        Some(SliLabels { subresource, scope })
+    }
 }
 
 /// Request metrics by resource, verb and code. Keyed by name, since kinds come and go.
@@ -61,6 +87,7 @@ type ResourceMetrics = Arc<[VerbMetrics; Verb::ALL.len()]>;
 pub struct RequestSeries {
     by_verb: ResourceMetrics,
     verb_index: usize,
+    sli: Option<SliLabels>,
 }
 
 impl RequestMetrics {
@@ -75,7 +102,7 @@ impl RequestMetrics {
             let mut by_resource = self.0.write();
             by_resource.entry(name).or_default().clone()
         });
-        Some(RequestSeries { by_verb, verb_index: verb })
+        Some(RequestSeries { by_verb, verb_index: verb, sli: SliLabels::of(target) })
     }
 
     pub fn write(&self, page: &mut MetricsPage) {
@@ -95,20 +122,60 @@ impl RequestMetrics {
         }
         let name = "apiserver_request_duration_seconds";
         page.family(name, MetricType::Histogram, "Time to the response headers of resource requests, in seconds.");
-        for (labels, metrics) in series {
+        for (labels, metrics) in series.clone() {
             if let Some(latency) = metrics.latency.get() {
                 latency.write_samples(page, name, &labels);
+            }
+        }
+        let name = "apiserver_request_sli_duration_seconds";
+        page.family(name, MetricType::Histogram, "Request latency without queueing and webhooks, in seconds.");
+        for (labels, metrics) in series {
+            for (sli, latency) in &*metrics.sli_latency.lock() {
+                let own_labels = [("subresource", &*sli.subresource), ("scope", sli.scope)];
+                latency.write_samples(page, name, &[&labels[..], &own_labels].concat());
             }
         }
     }
 }
 
 impl RequestSeries {
-    pub fn count(&self, code: u16, latency: Duration) {
+    pub fn count(self, code: u16, latency: Duration, excluded: Duration) {
         let index = CODES.iter().position(|known| *known == code).unwrap_or(CODES.len());
         let metrics = &self.by_verb[self.verb_index];
         metrics.counts[index].fetch_add(1, Ordering::Relaxed);
-        metrics.latency.get_or_init(|| Histogram::with_native_buckets(LATENCY_BUCKETS)).observe(latency);
+        let empty = || Histogram::with_native_buckets(LATENCY_BUCKETS);
+        metrics.latency.get_or_init(empty).observe(latency);
+        if let Some(labels) = self.sli {
+            let mut series = metrics.sli_latency.lock();
+            series.entry(labels).or_insert_with(|| Box::new(empty())).observe(latency.saturating_sub(excluded));
+        }
+    }
+}
+
+/// Requests that flow control rejected or that timed out.
+#[derive(Default)]
+pub struct Terminations {
+    throttled: AtomicU64,
+    timed_out: AtomicU64,
+}
+
+impl Terminations {
+    /// Counts a failure if it is a termination. A handler's 429, as for a disruption budget, is none.
+    pub fn count(&self, code: u16, reached_handler: bool) {
+        let counter = match code {
+            429 if !reached_handler => &self.throttled,
+            504 => &self.timed_out,
+            _ => return,
+        };
+        counter.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn write(&self, page: &mut MetricsPage) {
+        let name = "apiserver_request_terminations_total";
+        page.family(name, MetricType::Counter, "Number of requests that flow control rejected or that timed out.");
+        for (code, counter) in [("429", &self.throttled), ("504", &self.timed_out)] {
+            page.sample(name, &[("code", code)], counter.load(Ordering::Relaxed) as f64);
+        }
     }
 }
 
@@ -158,6 +225,29 @@ mod tests {
     use crate::request::{self, query::Query};
 
     #[test]
+    fn sli_has_a_scope_and_no_long_running_requests() {
+        for (method, uri, scope) in [
+            (Method::GET, "/api/v1/namespaces/a/pods", Some("namespace")),
+            (Method::POST, "/api/v1/namespaces/a/pods", Some("resource")),
+            (Method::GET, "/api/v1/namespaces/a/pods/p/log", None),
+            (Method::GET, "/api/v1/watch/pods", None),
+        ] {
+            let route = request::info::parse(built_in(), &method, uri, &Query::parse(None)).unwrap();
+            let series = RequestMetrics::default().series(&route).unwrap();
+            assert_eq!(series.sli.map(|labels| labels.scope), scope, "{method} {uri}");
+        }
+    }
+
+    #[test]
+    fn refused_eviction_is_no_termination() {
+        let terminations = Terminations::default();
+        for (code, reached_handler) in [(429, false), (429, true), (504, true), (403, false)] {
+            terminations.count(code, reached_handler);
+        }
+        assert_eq!([terminations.throttled.into_inner(), terminations.timed_out.into_inner()], [1, 1]);
+    }
+
+    #[test]
     fn counts_requests_by_verb_resource_and_code() {
         let requests = RequestMetrics::default();
         for (method, uri, code) in [
@@ -169,7 +259,7 @@ mod tests {
             let method: Method = method.parse().unwrap();
             let route = request::info::parse(built_in(), &method, uri, &Query::parse(None)).unwrap();
             if let Some(series) = requests.series(&route) {
-                series.count(code, Duration::from_millis(250));
+                series.count(code, Duration::from_millis(250), Duration::from_millis(50));
             }
         }
         let mut page = MetricsPage::default();
@@ -183,6 +273,10 @@ mod tests {
                 "apiserver_request_total{verb=\"LIST\",group=\"\",version=\"v1\",resource=\"pods\",code=\"200\"} 2",
                 "apiserver_request_duration_seconds_sum{verb=\"DELETE\",group=\"apps\",version=\"v1\",resource=\"deployments\"} 0.25",
                 "apiserver_request_duration_seconds_sum{verb=\"LIST\",group=\"\",version=\"v1\",resource=\"pods\"} 0.5",
+                "apiserver_request_sli_duration_seconds_sum{verb=\"DELETE\",group=\"apps\",version=\"v1\",\
+                 resource=\"deployments\",subresource=\"\",scope=\"resource\"} 0.2",
+                "apiserver_request_sli_duration_seconds_sum{verb=\"LIST\",group=\"\",version=\"v1\",\
+                 resource=\"pods\",subresource=\"\",scope=\"cluster\"} 0.4",
             ]
         );
     }

@@ -1,4 +1,4 @@
-//! The metrics of backups, snapshots, certificates and an external etcd. Pure.
+//! The metrics of backups, snapshots, certificates, the disk and an external etcd. Pure.
 
 use api::{
     cluster_api::{Datastore, LastBackup},
@@ -18,6 +18,10 @@ pub fn write(page: &mut MetricsPage, report: &Report, last_backup: Option<&LastB
         let time = snapshots.last_success.unwrap_or(0);
         gauge("minik8s_snapshot_last_success_timestamp_seconds", "Time of the newest scheduled snapshot, or 0.", time);
         gauge("minik8s_snapshot_overdue", "1 if scheduled snapshots have stopped.", snapshots.overdue.into());
+    }
+    if let Some(disk) = report.disk {
+        gauge("minik8s_server_disk_size_bytes", "Size of the data directory's file system.", disk.size_bytes as i64);
+        gauge("minik8s_server_disk_available_bytes", "Free space for the data directory.", disk.available_bytes as i64);
     }
     if let Some(datastore) = &report.datastore {
         let has_failed = datastore.compaction_error.is_some();

@@ -20,6 +20,8 @@ pub enum Route {
     Health(HealthCheck),
     /// `/metrics`
     Metrics,
+    /// `/metrics/slis`
+    HealthMetrics,
     Version,
     /// The CA certificate, for joining nodes.
     CaCerts,
@@ -238,6 +240,7 @@ pub fn parse(catalog: &Catalog, method: &Method, path: &str, query: &Query) -> R
         ["livez", ref check @ ..] => health("livez", check),
         ["readyz", ref check @ ..] => health("readyz", check),
         ["metrics"] => Route::Metrics,
+        ["metrics", "slis"] => Route::HealthMetrics,
         ["version"] => Route::Version,
         [".well-known", "openid-configuration"] => Route::Issuer,
         ["openid", "v1", "jwks"] => Route::TokenKeys,

@@ -67,6 +67,22 @@ async fn metrics_require_authorization() {
 }
 
 #[tokio::test]
+async fn metrics_show_a_healthy_server() {
+    let cluster = Cluster::start().await;
+    for (path, prefix, value) in [
+        ("/metrics", "etcd_server_is_leader", " 1"),
+        ("/metrics", "minik8s_server_reachable", " 1"),
+        ("/metrics", "minik8s_server_disk_full", " 0"),
+        ("/metrics", "minik8s_store_quota_exceeded", " 0"),
+        ("/metrics/slis", r#"kubernetes_healthcheck{name="etcd",type="readyz"}"#, " 1"),
+    ] {
+        let response = cluster.get(path, "").await;
+        let text = String::from_utf8_lossy(&response.bytes);
+        assert!(text.lines().any(|line| line.starts_with(prefix) && line.ends_with(value)), "{prefix}: {text}");
+    }
+}
+
+#[tokio::test]
 async fn metrics_format_is_negotiated() {
     let cluster = Cluster::start().await;
     let protobuf = "application/vnd.google.protobuf;proto=io.prometheus.client.MetricFamily;encoding=delimited";

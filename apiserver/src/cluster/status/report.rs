@@ -14,6 +14,7 @@ use api::cluster_api::{CertificateExpiry, ClusterStatus, Datastore, Member, Sche
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::{HeaderMap, Method};
+use nix::sys::statvfs::statvfs;
 use tokio::{
     sync::{Notify, watch},
     task::spawn_blocking,
@@ -40,6 +41,15 @@ pub struct Report {
     pub snapshots: Option<ScheduleStatus>,
     pub certificates: Vec<CertificateExpiry>,
     pub datastore: Option<Datastore>,
+    /// Peers do not report this.
+    pub disk: Option<DiskSpace>,
+}
+
+/// The file system of the data directory.
+#[derive(Clone, Copy)]
+pub struct DiskSpace {
+    pub size_bytes: u64,
+    pub available_bytes: u64,
 }
 
 /// What only the process around the API server knows.
@@ -129,12 +139,17 @@ fn read_local(app: &App, scope: Scope) -> Report {
         alarms: datastore.health.alarms.into_iter().map(str::to_owned).collect(),
         compaction_error: datastore.health.compaction_error,
     });
+    let disk = statvfs(&app.cluster.data_dir).ok().map(|stats| DiskSpace {
+        size_bytes: stats.blocks().saturating_mul(stats.fragment_size()),
+        available_bytes: stats.blocks_available().saturating_mul(stats.fragment_size()),
+    });
     Report {
         version: local.version.get().map(|version| (*version).to_owned()),
         api_vips: Some(local.vips().iter().map(|vip| Vip { ip: vip.ip, held: *vip.is_held.borrow() }).collect()),
         snapshots: local.snapshots.get().map(|read| read()),
         certificates,
         datastore,
+        disk,
     }
 }
 
@@ -165,5 +180,6 @@ async fn ask(cluster: &ClusterState, id: u64, url: String) -> Option<(u64, Repor
     if version.is_none() && api_vips.is_none() {
         version = Some(UNREPORTED_VERSION.to_owned());
     }
-    Some((id, Report { version, api_vips, snapshots, certificates: status.certificates, datastore: status.datastore }))
+    let certificates = status.certificates;
+    Some((id, Report { version, api_vips, snapshots, certificates, datastore: status.datastore, disk: None }))
 }

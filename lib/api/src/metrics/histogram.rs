@@ -50,7 +50,7 @@ impl Histogram {
         let bucket = self.bounds.partition_point(|bound| *bound < duration.as_secs_f64());
         let mut observations = self.observations.lock();
         observations.counts[bucket] += 1;
-        observations.sum += duration;
+        observations.sum = observations.sum.saturating_add(duration);
         if let Some(native) = observations.native.as_mut().filter(|_| !duration.is_zero()) {
             let index = (duration.as_secs_f64().log2() * f64::from(1 << NATIVE_SCHEMA)).ceil();
             *native.entry(index as i16).or_default() += 1;
