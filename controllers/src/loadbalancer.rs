@@ -2,6 +2,7 @@
 //! addresses for an IP family that the pool lacks. Ports at the node addresses and at `externalIPs` need [`grants`].
 //! Pure, except for `controller`.
 
+mod contention;
 pub(crate) mod controller;
 pub mod grants;
 pub mod listeners;
@@ -309,8 +310,15 @@ fn status_write(input: &Input<'_>) -> Option<Write> {
         let terms = sharing::terms(service).filter(|_| !pool_addresses.is_empty());
         let shared = terms.map(|terms| condition(sharing::CONDITION, "True", "Allowed", terms));
         set_condition(&mut conditions, sharing::CONDITION, shared);
-        let entry = |ip| LoadBalancerIngress { ip: Some(ip), ip_mode: Some("VIP".to_owned()), ..Default::default() };
-        ingress = pool_addresses.into_iter().chain(served_node_addresses(input)).map(entry).collect();
+        ingress = desired_ingress(input);
+    } else {
+        // A pool address is no longer announced, but stays listed so that the other controller can adopt it.
+        conditions.retain(|it| it.type_ != FROM_POOL_CONDITION && it.type_ != sharing::CONDITION);
+        if Grant::of(service).is_some_and(|grant| grant.at_nodes) {
+            let of_nodes = host_addresses(&Servers::default(), input.nodes);
+            ingress
+                .retain(|entry| entry.ip.iter().flat_map(|ip| ip.parse::<IpAddr>()).all(|ip| !of_nodes.contains(&ip)));
+        }
     }
     let is_refused =
         review.port_conflict.is_some() || !review.refused_ips.is_empty() || !review.refused_ports.is_empty();
@@ -324,6 +332,11 @@ fn status_write(input: &Input<'_>) -> Option<Write> {
         json!({"loadBalancer": {"ingress": ingress}, "conditions": conditions})
     };
     Write::status(*service, &status(old_ingress, old_conditions), &status(ingress, conditions))
+}
+
+fn desired_ingress(input: &Input<'_>) -> Vec<LoadBalancerIngress> {
+    let entry = |ip| LoadBalancerIngress { ip: Some(ip), ip_mode: Some("VIP".to_owned()), ..Default::default() };
+    input.allocations.values().flatten().map(IpAddr::to_string).chain(served_node_addresses(input)).map(entry).collect()
 }
 
 /// Returns the node addresses at which the Service is served. A node whose agent has one of its ports is left out.
@@ -607,6 +620,20 @@ mod tests {
             let events = format!("{:?}", plan(&service, &["10.0.0.1".to_owned()]).events);
             assert!(events.contains(expected), "{events}");
         }
+    }
+
+    #[test]
+    fn node_addresses_are_withdrawn_for_another_load_balancer() {
+        let nodes = ready_nodes(&["10.0.0.1".to_owned()]);
+        let mut service = service("LoadBalancer", &["10.0.0.1", "192.0.2.1"]);
+        let withdraw = |service: &Service| {
+            let input = Input { owns_addresses: false, review: Review::default(), ..input(service, &nodes) };
+            patched(&super::plan(&input), "/loadBalancer/ingress")
+        };
+        assert_eq!(withdraw(&service), None, "without a grant, the addresses are the other controller's");
+        let granted = patched(&plan(&service, &[]), "/conditions").expect("a grant");
+        service.status.get_or_insert_default().conditions = serde_json::from_value(granted).expect("conditions");
+        assert_eq!(withdraw(&service), Some(json!([{"ip": "192.0.2.1", "ipMode": "VIP"}])));
     }
 
     #[test]

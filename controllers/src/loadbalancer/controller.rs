@@ -15,11 +15,12 @@ use k8s_openapi::api::{
     discovery::v1::EndpointSlice,
     networking::v1::Ingress,
 };
+use parking_lot::Mutex;
 use serde_json::json;
 use shared::{
     agent_ports::reported_ports,
     ingress::taken_ports,
-    load_balancer::{ingress_ips, is_local, is_managed},
+    load_balancer::{ingress_ips, is_local, is_managed, is_yielded},
     port_grant::{self, Grant, Port, REVIEWED_ANNOTATION, SYSTEM_NAMESPACE, allows_shared_ports},
     views::pod::Pod,
 };
@@ -36,6 +37,7 @@ use crate::{
     },
     loadbalancer::{
         self, Input, Servers,
+        contention::{self, Contention},
         grants::{self, Request, Review},
         listeners::{self, Listeners},
         pool::{self, Allocations, Pool, PoolState},
@@ -57,6 +59,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
         cluster_cidr: config.cluster_cidr,
         assigns_addresses: config.controllers.contains(ControllerId::LoadBalancer),
         started: OnceLock::new(),
+        contention: Mutex::default(),
     });
     let triggers = triggers(&controller);
     if controller.assigns_addresses {
@@ -118,6 +121,7 @@ struct LoadBalancerController {
     assigns_addresses: bool,
     /// When the controller first found the upgrade unfinished.
     started: OnceLock<Timestamp>,
+    contention: Mutex<Contention>,
 }
 
 /// Reviews only `externalIPs`, while the built-in load balancer is disabled.
@@ -159,10 +163,17 @@ impl Controller for LoadBalancerController {
 
 impl LoadBalancerController {
     fn plan_addresses(&self, service: &Service, now: Timestamp) -> Result<Plan, NotSynced> {
+        let is_load_balancer = service.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("LoadBalancer"));
+        if is_yielded(service) && !(self.assigns_addresses && is_load_balancer) {
+            return Ok(contention::plan_reset(service));
+        }
+        if is_managed(service) && self.contention.lock().is_contested(service) {
+            return Ok(contention::plan_yield(service, now));
+        }
         let has_class = service.spec.as_ref().is_some_and(|spec| spec.load_balancer_class.is_some());
         let mut input = Input {
             service,
-            owns_addresses: self.assigns_addresses && !has_class,
+            owns_addresses: self.assigns_addresses && !has_class && !is_yielded(service),
             nodes: &[],
             foreign_ips: BTreeSet::new(),
             review: Review::default(),
@@ -170,7 +181,7 @@ impl LoadBalancerController {
             now,
         };
         // The common case: the Service needs nothing from this controller, so skip the scans below.
-        if !self.is_affected(service) {
+        if !self.is_affected(service) && Grant::of(service).is_none() {
             return Ok(loadbalancer::plan(&input));
         }
         let (mut nodes, services) = (self.caches.nodes.read()?.list(), self.caches.services.read()?.list());
@@ -190,13 +201,17 @@ impl LoadBalancerController {
         let is_granted = |port: &Port| input.review.grant.as_ref().is_some_and(|grant| grant.ports.contains(port));
         input.foreign_ips = grants::foreign_external_ips(service, &services, is_granted);
         // With `externalTrafficPolicy: Local`, publish only the nodes that have a ready endpoint.
-        if is_local(service) {
+        if input.owns_addresses && is_local(service) {
             let slices = self.caches.slices_of(&Key::of(service))?;
             let hosts: BTreeSet<&str> =
                 slices.iter().flat_map(|slice| loadbalancer::ready_endpoint_nodes(slice)).collect();
             nodes.retain(|node| hosts.contains(object::name(&**node)));
         }
-        Ok(loadbalancer::plan(&Input { nodes: &nodes, ..input }))
+        let input = Input { nodes: &nodes, ..input };
+        if input.owns_addresses && is_managed(service) {
+            self.contention.lock().record(service, loadbalancer::desired_ingress(&input), now);
+        }
+        Ok(loadbalancer::plan(&input))
     }
 
     fn warnings(&self, service: &Service) -> Result<Vec<EventNote>, NotSynced> {
@@ -312,6 +327,9 @@ impl LoadBalancerController {
     }
 
     fn on_service(&self, change: &Change<Service>) -> Enqueued {
+        if let Some(old) = &change.old {
+            self.contention.lock().observe(old, change.new.as_deref());
+        }
         let mut keys = [vec![change.key.clone()], self.pool_rivals(change)?, self.port_rivals(change)?].concat();
         for key in change.old.iter().chain(&change.new).filter_map(|service| sharing::key(service)) {
             keys.extend(self.keys_where(|other| sharing::key(other) == Some(key))?);

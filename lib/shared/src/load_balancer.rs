@@ -10,6 +10,9 @@ use k8s_openapi::api::core::v1::{Node, Service};
 /// balancer's address pool. Nodes announce only these; the others belong to nodes or to another load balancer.
 pub const FROM_POOL_CONDITION: &str = "minik8s.io/FromPool";
 
+/// The Service condition with which the built-in load balancer leaves a Service to another that overwrites its status.
+pub const YIELDED_CONDITION: &str = "minik8s.io/Yielded";
+
 /// The MetalLB annotations with which a Service requests an address per family.
 pub const REQUEST_ANNOTATIONS: [&str; 2] = ["metallb.io/loadBalancerIPs", "metallb.universe.tf/loadBalancerIPs"];
 
@@ -74,7 +77,12 @@ pub fn exceeds_rule_limit(service: &Service, ranges: &SourceRanges<'_>) -> bool 
 pub fn is_managed(service: &Service) -> bool {
     let Some(spec) = &service.spec else { return false };
     // A `loadBalancerClass` selects another implementation.
-    spec.type_.as_deref() == Some("LoadBalancer") && spec.load_balancer_class.is_none()
+    spec.type_.as_deref() == Some("LoadBalancer") && spec.load_balancer_class.is_none() && !is_yielded(service)
+}
+
+pub fn is_yielded(service: &Service) -> bool {
+    let mut conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == YIELDED_CONDITION)
 }
 
 /// Whether `externalTrafficPolicy` is `Local`.
