@@ -20,7 +20,7 @@ use k8s_openapi::{
         apis::meta::v1::{ObjectMeta, Time},
     },
 };
-use netdata::Dual;
+use netdata::{Dual, podnet::cni::NetworkMode};
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 use utils::Backoff;
@@ -57,12 +57,20 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// Images reported in the status, for image locality scoring.
 const MAX_IMAGES: usize = 50;
 
+const NETWORK_UNAVAILABLE: &str = "NetworkUnavailable";
+/// The reasons of the built-in pod network's [`NETWORK_UNAVAILABLE`].
+const NETWORK_READY: &str = "NetworkReady";
+const NETWORK_NOT_READY: &str = "NetworkNotReady";
+/// How the kubelet's Ready condition begins while it waits for a CNI plugin.
+const PLUGIN_NOT_READY: &str = "container runtime network not ready: NetworkReady=false reason:NetworkPluginNotReady";
+
 /// Node properties that are fixed while the agent runs.
 #[derive(Clone, Debug)]
 pub struct NodeProperties {
     pub name: String,
     pub ips: Dual<IpAddr>,
     pub port: u16,
+    pub network_mode: NetworkMode,
     pub labels: BTreeMap<String, String>,
     pub taints: Vec<Taint>,
     pub data_dir: PathBuf,
@@ -89,7 +97,7 @@ impl NotReady {
     fn reason(&self) -> &'static str {
         match self {
             NotReady::NoPodCidr => "KubeletNotReady",
-            NotReady::Network(_) => "NetworkNotReady",
+            NotReady::Network(_) => NETWORK_NOT_READY,
         }
     }
 }
@@ -130,6 +138,7 @@ impl NodeProperties {
             name: name.to_owned(),
             ips,
             port: server::PORT,
+            network_mode: NetworkMode::Bridge,
             labels,
             taints,
             data_dir,
@@ -179,21 +188,24 @@ pub fn status(
         let (reason, _) = kind.reasons(is_true);
         condition(kind.name(), is_true, reason, kind.message(is_true))
     });
+    let has_plugins = properties.network_mode == NetworkMode::Plugins;
     let (reason, message) = match ready {
         Ok(()) => ("KubeletReady", "the node is ready for pods".to_owned()),
+        Err(NotReady::Network(cause)) if has_plugins => {
+            ("KubeletNotReady", format!("{PLUGIN_NOT_READY} message:{cause}"))
+        }
         Err(cause) => (cause.reason(), cause.to_string()),
     };
     let (unavailable, network_reason, network_message) = match ready {
-        Ok(()) => (false, "NetworkReady", "the node's pod network is up".to_owned()),
-        Err(_) => (true, "NetworkNotReady", message.clone()),
+        Ok(()) => (false, NETWORK_READY, "the node's pod network is up".to_owned()),
+        Err(_) => (true, NETWORK_NOT_READY, message.clone()),
     };
     let address = |kind: &str, address: String| NodeAddress { type_: kind.to_owned(), address };
     let internal = properties.ips.iter().map(|ip| address("InternalIP", ip.to_string()));
     let external = properties.flags.current.external_ips.iter().copied().map(external_address);
-    let other_conditions = [
-        condition("NetworkUnavailable", unavailable, network_reason, network_message),
-        condition("Ready", ready.is_ok(), reason, message),
-    ];
+    // With CNI plugins the condition is theirs. Its taint would keep their own pods, such as Cilium's operator, away.
+    let network = (!has_plugins).then(|| condition(NETWORK_UNAVAILABLE, unavailable, network_reason, network_message));
+    let other_conditions = network.into_iter().chain([condition("Ready", ready.is_ok(), reason, message)]);
     NodeStatus {
         addresses: Some(internal.chain(external).chain([address("Hostname", properties.name.clone())]).collect()),
         capacity: Some(properties.capacity.clone()),
@@ -236,6 +248,15 @@ fn conditions_differ(observed: &NodeStatus, desired: &NodeStatus) -> bool {
         let other = observed.conditions.iter().flatten().find(|c| c.type_ == condition.type_);
         other.is_none_or(|c| c.status != condition.status)
     })
+}
+
+/// Whether the Node has the built-in pod network's condition, which this agent does not report.
+fn has_stale_network_condition(observed: &NodeStatus, desired: &NodeStatus) -> bool {
+    let is_own = |condition: &NodeCondition| {
+        condition.type_ == NETWORK_UNAVAILABLE
+            && matches!(condition.reason.as_deref(), Some(NETWORK_READY | NETWORK_NOT_READY))
+    };
+    observed.conditions.iter().flatten().any(is_own) && !desired.conditions.iter().flatten().any(is_own)
 }
 
 /// Whether another client or a restore has changed a field that this node owns.
@@ -418,6 +439,7 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
                 !is_equivalent(status, &current)
                     || elapsed >= STATUS_REPORT_INTERVAL
                     || conditions_differ(&observed_status, &current)
+                    || has_stale_network_condition(&observed_status, &current)
                     || elapsed >= REPAIR_DELAY && !removed_addresses.is_empty()
                     || elapsed >= REPAIR_DELAY && is_overwritten(&observed_status, &current)
             }
@@ -497,6 +519,11 @@ pub async fn patch_status(
 /// Builds the status patch, preserving what others added, such as an ExternalIP. Pure.
 fn status_patch(status: &NodeStatus, observed: &NodeStatus, removed_addresses: &[NodeAddress]) -> serde_json::Value {
     let mut change = serde_json::json!(status);
+    if has_stale_network_condition(observed, status)
+        && let Some(conditions) = change["conditions"].as_array_mut()
+    {
+        conditions.push(serde_json::json!({"type": NETWORK_UNAVAILABLE, "$patch": "delete"}));
+    }
     let [desired, observed] = [status, observed].map(|status| status.addresses.as_deref().unwrap_or_default());
     // Addresses merge by type, so several of one type require replacing the whole list, as does removing one.
     let has_repeated_type = |all: &[NodeAddress]| {
@@ -560,6 +587,20 @@ mod tests {
         assert_eq!(show(&second), expected);
         assert!(is_equivalent(&second, &third) && !is_equivalent(&first, &second));
         assert!(conditions_differ(&first, &second) && !conditions_differ(&second, &third));
+    }
+
+    #[test]
+    fn network_condition_is_left_to_cni_plugins() {
+        let [mut bridge, plugins] = [NetworkMode::Bridge, NetworkMode::Plugins].map(|network_mode| {
+            let ready = Err(NotReady::Network("no configuration".to_owned()));
+            let properties = NodeProperties { network_mode, ..properties() };
+            status(&properties, &ready, &Pressure::default(), &NodeStatus::default(), at(1))
+        });
+        let patch = status_patch(&plugins, &bridge, &[]);
+        assert_eq!(patch["conditions"][3]["reason"], "KubeletNotReady");
+        assert_eq!(patch["conditions"][4], serde_json::json!({"type": NETWORK_UNAVAILABLE, "$patch": "delete"}));
+        bridge.conditions.get_or_insert_default()[3].reason = Some("CiliumIsUp".to_owned());
+        assert!(!status_patch(&plugins, &bridge, &[]).to_string().contains(NETWORK_UNAVAILABLE));
     }
 
     #[test]
