@@ -16,7 +16,7 @@ pub mod status;
 
 use std::{net::IpAddr, path::PathBuf, sync::Arc};
 
-use api::cluster_api::NetworkFlags;
+use api::{cluster_api::NetworkFlags, components::Disabled};
 use store::StoreThread;
 use tokio::sync::{Mutex, watch};
 
@@ -44,6 +44,7 @@ pub struct ClusterState {
     /// The DNS suffix of Services.
     pub domain: String,
     pub node_ports: NodePortRange,
+    pub disabled: Disabled,
     load_balancer_pool: String,
     pub etcd_urls: Vec<String>,
     /// The `--join` flags.
@@ -82,6 +83,7 @@ impl ClusterState {
             endpoint_ip: config::endpoint_address(config, network.advertised),
             domain: config.cluster_domain.clone(),
             node_ports: config.node_ports,
+            disabled: config.disabled,
             load_balancer_pool: config.load_balancer_pool.clone(),
             etcd_urls: config.etcd_urls.clone(),
             join_urls: config.join.clone(),
@@ -109,6 +111,7 @@ impl ClusterState {
             cluster_dns: self.network.ranges.dns,
             load_balancer_pool: self.load_balancer_pool.clone(),
             cluster_domain: self.domain.clone(),
+            disabled_components: self.disabled.on_nodes().to_string(),
             service_node_port_range: self.node_ports.to_string(),
         }
     }

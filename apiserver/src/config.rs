@@ -58,6 +58,7 @@ pub struct Config {
     pub access: AccessControlFiles,
     /// How long a node may miss heartbeats before it counts as lost.
     pub node_monitor_grace: Duration,
+    pub disabled: api::components::Disabled,
 }
 
 /// Authentication, authorization, admission and audit configuration files, and the secrets for joining.

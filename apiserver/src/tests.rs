@@ -26,6 +26,7 @@ mod certificates;
 mod conversion;
 mod crd;
 mod deletes;
+mod disabled_components;
 mod dns_service;
 mod dual_stack;
 mod encryption;
@@ -176,6 +177,7 @@ fn config(dir: &TempDir) -> Config {
     Config {
         cluster_name: "minik8s".to_owned(),
         peers: Arc::default(),
+        disabled: Default::default(),
         etcd_urls: Vec::new(),
         cluster_domain: crate::DEFAULT_CLUSTER_DOMAIN.to_owned(),
         node_ports: Default::default(),

@@ -18,7 +18,7 @@ use k8s_openapi::api::{
 };
 use shared::{
     ingress::{
-        Annotations, AuthServer, MAX_NAMESPACE_PATTERN_BYTES,
+        Annotations, AuthServer, MAX_NAMESPACE_PATTERN_BYTES, has_built_in_controller,
         hosts::{ANY_HOST, CONFLICT_REASON, CONFLICT_REPEAT_INTERVAL, HostOwners, conflict_message, ingress_hosts},
         ignored_message, is_served, service_guards, taken_ports,
     },
@@ -60,7 +60,11 @@ pub fn plan(
     }
     if !is_served(ingress, classes) {
         let missing = Vec::from_iter(references::missing_class(ingress, classes));
-        return references::report(Plan::nothing(), ingress, missing, *now);
+        // While the built-in controller is disabled, the status of an Ingress without a class may be another's.
+        let class = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
+        let is_built_in = classes.iter().any(|it| Some(object::name(&**it)) == class && has_built_in_controller(it));
+        let plan = if is_built_in { update_status(ingress, &[]) } else { Plan::nothing() };
+        return references::report(plan, ingress, missing, *now);
     }
     let annotations = Annotations::of(ingress);
     let ports = needed_ports(ingress, &annotations);

@@ -45,6 +45,7 @@ async fn harness() -> Harness {
     let settings = apiserver::Config {
         cluster_name: "minik8s".to_owned(),
         peers: std::sync::Arc::default(),
+        disabled: Default::default(),
         etcd_urls: Vec::new(),
         cluster_domain: apiserver::DEFAULT_CLUSTER_DOMAIN.to_owned(),
         node_ports: Default::default(),

@@ -50,6 +50,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         cluster_dns: [10, 96, 0, 10].into(),
         dns_redirect: netdata::dns::RedirectMode::Stateless,
         network_mode: netdata::podnet::cni::NetworkMode::Bridge,
+        disabled: Default::default(),
     };
     let mut ruleset = Ruleset::default();
     let started = Instant::now();

@@ -7,6 +7,7 @@ mod cache;
 mod corefile;
 mod custom;
 mod forward;
+mod lifecycle;
 mod metrics;
 pub mod redirect;
 pub mod resolve;
@@ -17,6 +18,7 @@ use std::net::IpAddr;
 
 pub use custom::ignored_directives;
 pub(crate) use forward::parse_resolv_conf;
+pub(crate) use lifecycle::ClusterDns;
 pub use redirect::RedirectMode;
 pub use server::{Server, SharedIndex};
 
@@ -33,8 +35,21 @@ pub const LISTEN_PORT: u16 = 10053;
 
 /// Applies the redirection to the table of this name, in the best mode that the kernel allows.
 pub(crate) async fn apply_redirect(table_name: &str, cluster_dns: IpAddr) -> Result<RedirectMode> {
-    let apply =
-        |mode| async move { nft::apply_text(&redirect::rules(table_name, cluster_dns, mode)).await.map(|()| mode) };
+    apply_best_mode(|mode| redirect::rules(table_name, cluster_dns, mode)).await
+}
+
+/// Finds the mode of [`apply_redirect`] with a table that exists only within one transaction.
+pub(crate) async fn probe_redirect(table_name: &str, cluster_dns: IpAddr) -> Result<RedirectMode> {
+    let name = format!("{table_name}-probe");
+    let table = nft::batch::Table { family: crate::Family::of(cluster_dns), name: &name };
+    apply_best_mode(|mode| format!("{}delete table {table}\n", redirect::rules(&name, cluster_dns, mode))).await
+}
+
+async fn apply_best_mode(script: impl Fn(RedirectMode) -> String) -> Result<RedirectMode> {
+    let apply = |mode| {
+        let text = script(mode);
+        async move { nft::apply_text(&text).await.map(|()| mode) }
+    };
     match apply(RedirectMode::Stateless).await {
         Err(error @ Error::Nft { .. }) => {
             let mode = apply(RedirectMode::Dnat).await?;

@@ -59,8 +59,10 @@ impl FamilyState {
             cluster_dns,
             dns_redirect: crate::dns::RedirectMode::Stateless,
             network_mode: NetworkMode::Bridge,
+            disabled: Default::default(),
         };
-        let proxy_config = ProxyConfig { node_name: "a".to_owned(), cluster_cidr, service_cidr, cluster_dns };
+        let proxy_config =
+            ProxyConfig { node_name: "a".to_owned(), cluster_cidr, service_cidr, cluster_dns: Some(cluster_dns) };
         FamilyState { proxy_config, base, ruleset: None, policies: String::new() }
     }
 

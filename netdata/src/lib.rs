@@ -56,9 +56,7 @@ use api::{metrics::MetricsPage, net::ip_family::HasIpFamily};
 use client::{
     Cache, Client,
     events::{EventNote, Recorder},
-    object,
-    state_file::StateFile,
-    watchdog,
+    object, watchdog,
 };
 use futures_util::FutureExt;
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -176,7 +174,7 @@ impl Config {
                 node_name: self.node_name.clone(),
                 cluster_cidr,
                 service_cidr,
-                cluster_dns: self.cluster_dns,
+                cluster_dns: Some(self.cluster_dns),
             },
             base: BaseChains {
                 names: self.names.clone(),
@@ -185,6 +183,7 @@ impl Config {
                 cluster_dns: self.cluster_dns,
                 dns_redirect,
                 network_mode: self.network_mode(),
+                disabled: Default::default(),
             },
         };
         self.cluster_cidr.iter().zip(self.service_cidr.iter()).map(family_config).collect()
@@ -210,8 +209,7 @@ pub struct Netdata {
     loops: Mutex<JoinSet<()>>,
     /// Pending link deletions. Bounded by the number of pods.
     deletions: Mutex<JoinSet<()>>,
-    /// `None` after `stop`.
-    dns: Mutex<Option<dns::Server>>,
+    dns: Arc<dns::ClusterDns>,
 }
 
 /// Pod IP allocations and their on-disk records.
@@ -234,26 +232,27 @@ impl Netdata {
         let config = Arc::new(config);
         let links = Arc::new(Links::open()?);
         claim.prepare_host(&config.legacy_sysctl_file(), config.cluster_cidr.families()).await?;
-        links.ensure_host_address(config.cluster_dns).await?;
         wireguard::apply_mode(&config, &links).await?;
         let cni = podnet::open_cni_plugins(&config, &links).await?.map(Arc::new);
 
         let index = dns::SharedIndex::default();
-        let zone = dns::resolve::Zone {
-            domain: config.cluster_domain.clone(),
-            networks: config.service_cidr.iter().chain(config.cluster_cidr.iter()).collect(),
-            server: config.cluster_dns,
+        let dns = Arc::new(dns::ClusterDns::new(&client, Arc::clone(&config), Arc::clone(&links), Arc::clone(&index)));
+        dns.sync().await?;
+        let dns_redirect = if dns.is_running() {
+            // The Service table has these rules too, but it is replaced only once the caches have synced.
+            dns::apply_redirect(&config.names.table, config.cluster_dns).await?
+        } else {
+            dns::probe_redirect(&config.names.table, config.cluster_dns).await?
         };
-        let dns = dns::Server::start(&config.node_name, zone, Arc::clone(&index), config.resolv_conf.clone()).await?;
-        // The Service table has these rules too, but it is replaced only once the caches have synced.
-        let dns_redirect = dns::apply_redirect(&config.names.table, config.cluster_dns).await?;
 
         let addresses = Arc::new(Addresses { records: IpamStore::open(&config.run_dir)?, allocator: Mutex::new(None) });
         let restored = if cni.is_none() { restore(&config, &links, &addresses).await? } else { None };
         let (network_sender, network) = watch::channel(restored);
         let mut loops = JoinSet::new();
-        let dns_flows = dns::redirect::flows(config.cluster_dns, dns_redirect);
-        loops.spawn(conntrack::delete_stale_in_background(dns_flows).boxed());
+        if dns.is_running() {
+            let dns_flows = dns::redirect::flows(config.cluster_dns, dns_redirect);
+            loops.spawn(conntrack::delete_stale_in_background(dns_flows).boxed());
+        }
         let health = NetworkHealth::default();
         let settings = sync::ProxySettings {
             node_name: config.node_name.clone(),
@@ -267,7 +266,10 @@ impl Netdata {
         };
         let services = Arc::new(ServiceProxy::new(&client, settings));
         loops.spawn(Arc::clone(&services).run().boxed());
-        loops.spawn(healthz::run(Arc::clone(&services), config.node_ips).boxed());
+        loops.spawn(healthz::run(Arc::clone(&services), config.node_ips, client.cache()).boxed());
+        loops.spawn(
+            status::disabled::report(client.clone(), config.node_name.clone(), services.watch_applied()).boxed(),
+        );
         let gate = PolicyGate::default();
         let families = config.cluster_cidr.families().collect();
         let policies = Arc::new(PolicyController::new(
@@ -282,10 +284,9 @@ impl Netdata {
         loops.spawn(Arc::clone(&policies).run().boxed());
         let announcer = Arc::new(Announcer::new(&client, Arc::clone(&config), Arc::clone(&links), health.clone()));
         loops.spawn(Arc::clone(&announcer).run().boxed());
-        let custom_dns = StateFile::new(config.data_dir.join("network/last-known-dns"));
         let (recorder, write_events) = Recorder::new(client.clone(), Some(config.node_name.clone()));
         loops.spawn(write_events.boxed());
-        loops.spawn(dns.poll_config(client.clone(), recorder, custom_dns).boxed());
+        loops.spawn(Arc::clone(&dns).run(client.clone(), recorder, health.clone()).boxed());
         loops.spawn(Arc::clone(&last_known).run().boxed());
         loops.spawn(match &cni {
             Some(cni) => Arc::clone(cni).run(&client, health.clone()).boxed(),
@@ -315,7 +316,7 @@ impl Netdata {
             announcer,
             loops: Mutex::new(loops),
             deletions: Mutex::default(),
-            dns: Mutex::new(Some(dns)),
+            dns,
         })
     }
 
@@ -445,10 +446,7 @@ impl Netdata {
         self.last_known.save().await;
         let mut deletions = std::mem::take(&mut *self.deletions.lock());
         while deletions.join_next().await.is_some() {}
-        let dns = self.dns.lock().take();
-        if let Some(dns) = dns {
-            dns.stop().await;
-        }
+        self.dns.stop().await;
     }
 
     /// Stops, and removes all of the node's interfaces, addresses, routes, rules, sysctls and files.
@@ -513,9 +511,7 @@ impl Netdata {
     pub async fn metrics(&self) -> String {
         let (services, policies) = (Arc::clone(&self.services), Arc::clone(&self.policies));
         let mut page = MetricsPage::default();
-        if let Some(dns) = &*self.dns.lock() {
-            dns.write_metrics(&mut page);
-        }
+        self.dns.write_metrics(&mut page);
         self.announcer.write_metrics(&mut page);
         let rendering = spawn_blocking(move || {
             services.write_metrics(&mut page);

@@ -24,12 +24,15 @@ use std::{
     time::Duration,
 };
 
-use api::net::{
-    cidr::Cidr,
-    ip_family::{Dual, Family, HasIpFamily},
+use api::{
+    components::Component,
+    net::{
+        cidr::Cidr,
+        ip_family::{Dual, Family, HasIpFamily},
+    },
 };
 use client::{Cache, CacheUpdate, Client, Heartbeat, Patch, object, watchdog};
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Namespace, Node};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage, address::AddressScope, link::LinkAttribute};
 use serde_json::json;
 use tokio::{
@@ -109,6 +112,7 @@ pub struct PodNetworkController {
     networks: Vec<FamilyNetwork>,
     links: Arc<Links>,
     nodes: Arc<Cache<Node>>,
+    namespaces: Arc<Cache<Namespace>>,
     network: watch::Sender<Option<Network>>,
     heartbeat: Arc<Heartbeat>,
     health: NetworkHealth,
@@ -130,6 +134,7 @@ impl PodNetworkController {
             networks,
             links,
             nodes: client.cache(),
+            namespaces: client.cache(),
             network,
             health,
             heartbeat,
@@ -260,7 +265,8 @@ impl PodNetworkController {
     /// Adds the cluster DNS address again if a network manager has removed it from the loopback interface.
     async fn restore_dns_address(&self) -> Result<()> {
         // Adding an existing address would cause an event, and so another sync.
-        if self.links.addresses().await?.iter().any(|address| address.ip == self.config.cluster_dns) {
+        let exists = self.links.addresses().await?.iter().any(|address| address.ip == self.config.cluster_dns);
+        if exists || shared::components::disabled(&self.namespaces).contains(Component::Dns) {
             return Ok(());
         }
         self.links.ensure_host_address(self.config.cluster_dns).await

@@ -13,6 +13,7 @@ use std::{
 };
 
 use api::{
+    components::Component,
     metrics::{MetricType, MetricsPage},
     net::ip_family::{Dual, Family},
     pod::is_terminal_phase,
@@ -24,7 +25,7 @@ use k8s_openapi::api::{
     networking::v1::NetworkPolicy,
 };
 use parking_lot::Mutex;
-use shared::{network_policy::Direction, views::endpoint_slice::EndpointSlice};
+use shared::{components, network_policy::Direction, views::endpoint_slice::EndpointSlice};
 use tokio::{
     sync::watch,
     time::{MissedTickBehavior, interval, sleep, timeout},
@@ -172,7 +173,7 @@ impl PolicyController {
         let is_offline = self.pods.revision() == 0;
         // While the API server is reachable, wait for its policies instead of trusting the saved ones.
         let policies_known = self.policies.revision() > 0 || is_offline && self.policies.is_preloaded();
-        if policies_known && !compile::is_isolated(pod, &self.policies.list()) { Ok(()) } else { Err(error) }
+        if policies_known && !compile::is_isolated(pod, &self.enforced_policies()) { Ok(()) } else { Err(error) }
     }
 
     /// Evaluates the policies for a connection to or from a local pod.
@@ -182,7 +183,7 @@ impl PolicyController {
             Direction::Egress => (packet.from, packet.to.ip()),
         };
         let local_pods = self.local_pods(Family::of(pod_ip));
-        let policies = self.policies.list();
+        let policies = self.enforced_policies();
         let mut groups = budget::groups(&local_pods, &policies);
         groups.retain(|group| group.profile.direction == direction && group.pods.iter().any(|it| it.ip == pod_ip));
         let Some(group) = groups.pop() else { return PolicyVerdict::default() };
@@ -261,7 +262,7 @@ impl PolicyController {
         loop {
             self.heartbeat.beat();
             let requested = *changes.requested.borrow_and_update();
-            let (policies, slices) = (self.policies.list(), self.slices.list());
+            let (policies, slices) = (self.enforced_policies(), self.slices.list());
             let compile_family = |family| {
                 let ingress = if policies.is_empty() { IngressPeer::default() } else { self.ingress_peer(family) };
                 let local_pods = self.local_pods(family);
@@ -289,7 +290,7 @@ impl PolicyController {
             match woken {
                 None => return,
                 // Without policies there is nothing to batch, so do not delay new pods.
-                Some(Wake::Changed) if self.policies.list().is_empty() => {}
+                Some(Wake::Changed) if self.enforced_policies().is_empty() => {}
                 Some(Wake::Changed) => {
                     sleep(DEBOUNCE).await;
                     while next_change(&mut changes).now_or_never().flatten().is_some() {}
@@ -305,6 +306,11 @@ impl PolicyController {
                 }
             }
         }
+    }
+
+    fn enforced_policies(&self) -> Vec<Arc<NetworkPolicy>> {
+        let is_disabled = components::disabled(&self.namespaces).contains(Component::NetworkPolicy);
+        if is_disabled { Vec::new() } else { self.policies.list() }
     }
 
     fn ingress_peer(&self, family: Family) -> IngressPeer {

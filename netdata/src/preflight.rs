@@ -118,6 +118,7 @@ impl ProbeObjects {
             // The fallback, which is all that a node requires.
             dns_redirect: RedirectMode::Dnat,
             network_mode: NetworkMode::Bridge,
+            disabled: Default::default(),
         };
         // A minimal podCIDR suffices to test the rule types.
         let pod_cidr = range(cluster, family.bits() - 2);

@@ -1,5 +1,7 @@
 //! Tracks failures of the network components, logs their transitions, and feeds the node's Ready condition.
 
+pub(crate) mod disabled;
+
 use std::collections::BTreeMap;
 
 use tokio::sync::watch;
@@ -19,6 +21,7 @@ pub enum NetworkComponent {
     HostFirewall,
     Announcements,
     Plugins,
+    Dns,
 }
 
 impl NetworkComponent {
@@ -30,6 +33,7 @@ impl NetworkComponent {
             NetworkComponent::HostFirewall => "host firewall rules for pod traffic",
             NetworkComponent::Announcements => "load balancer IP announcements",
             NetworkComponent::Plugins => "CNI plugins",
+            NetworkComponent::Dns => "cluster DNS listeners",
         }
     }
 

@@ -11,6 +11,7 @@ use std::{
 };
 
 use api::{
+    components::{Component, Disabled},
     metrics::MetricsPage,
     net::{
         cidr::Cidr,
@@ -25,6 +26,7 @@ use k8s_openapi::{
 };
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use shared::{
+    components,
     network_policy::Direction,
     port_grant::{self, SYSTEM_NAMESPACE},
     views::{endpoint_slice::EndpointSlice, service::Service},
@@ -85,6 +87,13 @@ pub struct FamilyConfig {
     pub base: BaseChains,
 }
 
+impl FamilyConfig {
+    fn without(&self, disabled: Disabled) -> FamilyConfig {
+        let base = BaseChains { disabled, ..self.base.clone() };
+        FamilyConfig { proxy: ProxyConfig { cluster_dns: base.served_dns(), ..self.proxy.clone() }, base }
+    }
+}
+
 pub struct ProxySettings {
     pub node_name: String,
     pub names: Names,
@@ -126,6 +135,8 @@ pub struct ServiceProxy {
     syncs: SyncMetrics,
     /// When the rules were last known to be current.
     last_synced: Mutex<Option<Timestamp>>,
+    /// The disabled components that the kernel's rules reflect. `None` before the first sync.
+    applied: watch::Sender<Option<Disabled>>,
 }
 
 /// The loop's state between syncs.
@@ -148,6 +159,7 @@ struct SyncState {
     zone: Option<String>,
     /// The podCIDRs that the tables were last written for.
     pod_cidrs: Option<Dual<Cidr>>,
+    disabled: Disabled,
     health: HealthCheckServer,
 }
 
@@ -164,6 +176,7 @@ impl SyncState {
             flows: EndpointsByFrontend::new(),
             zone: None,
             pod_cidrs: None,
+            disabled: Disabled::default(),
             // Listen on the IPv6 wildcard address if the cluster has IPv6 (`V6` sorts after `V4`), since it serves both
             // families.
             health: HealthCheckServer::new(families.max().unwrap_or(Family::V4).unspecified()),
@@ -200,6 +213,7 @@ impl ServiceProxy {
             rulesets: RwLock::default(),
             syncs: SyncMetrics::default(),
             last_synced: Mutex::default(),
+            applied: watch::Sender::new(None),
         }
     }
 
@@ -268,6 +282,18 @@ impl ServiceProxy {
         counts.write(page, &self.rulesets());
     }
 
+    pub fn watch_applied(&self) -> watch::Receiver<Option<Disabled>> {
+        self.applied.subscribe()
+    }
+
+    pub fn disabled(&self) -> Disabled {
+        components::disabled(&self.namespaces).on_nodes()
+    }
+
+    fn configs(&self, disabled: Disabled) -> Vec<FamilyConfig> {
+        self.settings.configs.iter().map(|config| config.without(disabled)).collect()
+    }
+
     pub fn sync_metrics(&self) -> &SyncMetrics {
         &self.syncs
     }
@@ -288,13 +314,18 @@ impl ServiceProxy {
         evaluate: &dyn Fn(Direction, &Packet) -> PolicyVerdict,
         find_listeners: &dyn Fn(&Packet) -> Listeners,
     ) -> TraceResult {
+        let disabled = self.disabled();
+        if disabled.contains(Component::KubeProxy) {
+            return TraceResult::failure("with --disable-kube-proxy, connections cannot be traced".to_owned());
+        }
         // Work on copies, so that a slow trace blocks neither DNS nor rule syncs.
         let rulesets = self.rulesets().clone();
         let index = self.settings.index.read().clone();
         let Some(index) = &index else {
             return TraceResult::failure("this node has not synced its Services yet".to_owned());
         };
-        let mut configs = self.settings.configs.iter().zip(&rulesets);
+        let configs = self.configs(disabled);
+        let mut configs = configs.iter().zip(&rulesets);
         let family = query.family(index, configs.clone().map(|(config, _)| config.proxy.cluster_cidr.family()));
         let config = configs.find(|(config, _)| Some(config.proxy.cluster_cidr.family()) == family);
         let (Some((config, ruleset)), Some(pod_cidr)) = (config, family.and_then(|family| host.pod_cidrs.get(family)))
@@ -397,7 +428,9 @@ impl ServiceProxy {
 
     /// Restores deleted tables and updates the host firewall rules.
     async fn check_tables(&self, state: &mut SyncState) {
-        let (ProxySettings { names, configs, .. }, network) = (&self.settings, *self.settings.network.borrow());
+        let names = &self.settings.names;
+        let configs = self.configs(state.disabled);
+        let network = *self.settings.network.borrow();
         let Ok(chains) = nft::chains().await else { return };
         let pass = if state.table_state == TableState::Unknown { SyncPass::First } else { SyncPass::Again };
         let firewall_result =
@@ -471,6 +504,13 @@ impl ServiceProxy {
     /// Syncs the kernel with the caches.
     #[expect(clippy::disallowed_methods, reason = "the shell reads the clock")]
     async fn sync(&self, state: &mut SyncState) {
+        let disabled = self.disabled();
+        if state.disabled != disabled {
+            state.disabled = disabled;
+            state.table_state = TableState::Unknown;
+            state.next_table_check = None;
+            self.relist(state);
+        }
         if state.next_table_check.is_none() {
             self.check_tables(state).await;
             state.next_table_check = Some(Instant::now() + TABLE_CHECK_INTERVAL);
@@ -499,6 +539,7 @@ impl ServiceProxy {
         self.settings.network_health.record(NetworkComponent::Rules, &result);
         if result.is_ok() {
             state.backoff.reset();
+            self.applied.send_if_modified(|applied| applied.replace(disabled) != Some(disabled));
             *self.last_synced.lock() = Some(Timestamp::now());
             if has_changes {
                 let (elapsed, now) = (started.elapsed(), Timestamp::now());
@@ -519,8 +560,10 @@ impl ServiceProxy {
         let changes = self.plan(state);
         match state.table_state {
             TableState::Unknown => {
-                self.replace().await?;
-                if let Some(config) = self.settings.configs.first() {
+                self.replace(state.disabled).await?;
+                if let Some(config) = self.settings.configs.first()
+                    && !state.disabled.contains(Component::Dns)
+                {
                     state.flows.extend(dns::redirect::flows(config.base.cluster_dns, config.base.dns_redirect));
                 }
             }
@@ -544,9 +587,10 @@ impl ServiceProxy {
         for (config, ruleset) in self.settings.configs.iter().zip(&mut *rulesets) {
             let index = self.settings.index.read();
             let zone = state.zone.as_deref();
+            let effective = config.without(state.disabled);
             for owners in dirty.chunks(if is_incremental { usize::MAX } else { CHUNK_SIZE }) {
                 let compiled =
-                    owners.iter().map(|owner| (owner.clone(), self.rules(&config.proxy, zone, index.as_ref(), owner)));
+                    owners.iter().map(|owner| (owner.clone(), self.rules(&effective, zone, index.as_ref(), owner)));
                 let change = ruleset.apply(compiled);
                 state.flows.extend(change.flows);
                 changes.extend(is_incremental.then(|| (config.base.table(), change.batch)));
@@ -556,11 +600,12 @@ impl ServiceProxy {
         changes
     }
 
-    fn rules(&self, config: &ProxyConfig, zone: Option<&str>, index: Option<&Index>, owner: &Owner) -> Option<Rules> {
+    fn rules(&self, config: &FamilyConfig, zone: Option<&str>, index: Option<&Index>, owner: &Owner) -> Option<Rules> {
         match owner {
+            Owner::Service(_) if config.base.disabled.contains(Component::KubeProxy) => None,
             Owner::Service(key) => {
                 let index = index?;
-                Some(compile::service(config, zone, &*index.served(key)?, &index.slices(key)))
+                Some(compile::service(&config.proxy, zone, &*index.served(key)?, &index.slices(key)))
             }
             Owner::Pod(key) => {
                 let pod = self.pods.by_key(key)?;
@@ -570,16 +615,16 @@ impl ServiceProxy {
                         .as_ref()
                         .is_some_and(|attachments| attachments.handles_host_ports(object::uid(&*pod)))
                 };
-                host_ports::pod_rules(config, &pod).filter(|_| !handled_by_cni())
+                host_ports::pod_rules(&config.proxy, &pod).filter(|_| !handled_by_cni())
             }
         }
     }
 
     /// Builds the script that replaces all tables, and also returns its affinity set declarations. The script is
     /// written in chunks: as one string, it would take a sixth of the heap.
-    fn script(&self, legacy: LegacyTable) -> Result<(nft::Script, String)> {
+    fn script(&self, legacy: LegacyTable, disabled: Disabled) -> Result<(nft::Script, String)> {
         let (mut script, mut sets) = (nft::Script::of(b"")?, String::new());
-        for (config, ruleset) in self.settings.configs.iter().zip(&*self.rulesets()) {
+        for (config, ruleset) in self.configs(disabled).iter().zip(&*self.rulesets()) {
             for chunk in base_chains::replace(&config.base, legacy, ruleset) {
                 sets.extend(affinity::set_declarations(&chunk));
                 script.add(chunk.as_bytes())?;
@@ -604,15 +649,15 @@ impl ServiceProxy {
         commands
     }
 
-    async fn replace(&self) -> Result<()> {
+    async fn replace(&self, disabled: Disabled) -> Result<()> {
         let migration_marker = &self.settings.migration_marker;
         let legacy = if migration_marker.exists() { LegacyTable::Absent } else { LegacyTable::Possible };
-        let (mut script, sets) = self.script(legacy)?;
+        let (mut script, sets) = self.script(legacy, disabled)?;
         let affinity_commands = self.affinity_entries(&sets).await;
         script.add(affinity_commands.as_bytes())?;
         match script.apply().await {
             // Losing affinity is better than having no rules.
-            Err(_) if !affinity_commands.is_empty() => self.script(legacy)?.0.apply().await?,
+            Err(_) if !affinity_commands.is_empty() => self.script(legacy, disabled)?.0.apply().await?,
             result => result?,
         }
         if legacy == LegacyTable::Possible
@@ -702,7 +747,7 @@ mod tests {
                     node_name: "a".to_owned(),
                     cluster_cidr,
                     service_cidr: cidr("10.96.0.0/16"),
-                    cluster_dns,
+                    cluster_dns: Some(cluster_dns),
                 },
                 base: BaseChains {
                     names: names(),
@@ -711,6 +756,7 @@ mod tests {
                     cluster_dns,
                     dns_redirect: dns::RedirectMode::Stateless,
                     network_mode: crate::podnet::cni::NetworkMode::Bridge,
+                    disabled: Default::default(),
                 },
             }],
             migration_marker: PathBuf::new(),

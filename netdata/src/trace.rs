@@ -88,7 +88,7 @@ impl NodeNetwork<'_> {
     pub fn match_service<'r>(&self, ruleset: &'r Ruleset, packet: &Packet) -> ServiceMatch<'r> {
         let (ip, port) = (packet.to.ip(), packet.to.port());
         let is_host_ip = self.is_host_address(ip);
-        if ip == self.base.cluster_dns || packet.from == Ipv6Addr::LOCALHOST {
+        if Some(ip) == self.base.served_dns() || packet.from == Ipv6Addr::LOCALHOST {
             return ServiceMatch::Unmatched;
         }
         let lookup = |kind| {

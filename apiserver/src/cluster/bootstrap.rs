@@ -19,7 +19,6 @@ use kinds::{
         core::service::API_VIP_ANNOTATION,
         flowcontrol::{flow_schema, priority_level_configuration},
         scheduling::priority_class,
-        storage::storage_class,
     },
     catalog::{built_in, core},
     kind::Kind,
@@ -36,12 +35,14 @@ use crate::{
     config::DEFAULT_CLUSTER_DOMAIN,
     error::Error,
     flowcontrol,
+    registry::delete::{DeleteOptions, Preconditions},
     request::info::{RequestInfo, Verb},
     storage::{Storage, encryption::EncryptedStore, keys},
     util::clock::{self, LogThrottle},
     write::{Payload, Write, WriteOp},
 };
 
+mod components;
 pub mod dns_service;
 pub mod node_role_label;
 pub mod roles;
@@ -122,6 +123,7 @@ async fn try_bootstrap(app: &App, advertised: AdvertisedAddress) -> Result<(), E
     // Ignore a failure, because fixing it may need a serving API: clients must free space in a full store, or a
     // controller must finish deleting a namespace. [`reconcile_forever`] retries and logs.
     let _ = ensure_optional(app, advertised).await;
+    components::warn_of_mismatch(app);
     Ok(())
 }
 
@@ -157,7 +159,7 @@ async fn ensure_optional(app: &App, advertised: AdvertisedAddress) -> Result<(),
     ensure(app, "", "configmaps", "kube-system", aggregator::authentication_config_map(&app.pki())).await?;
     if app.standalone.is_none() {
         ensure(app, "networking.k8s.io", "ingressclasses", "", ingress_class::built_in_class()).await?;
-        ensure(app, "storage.k8s.io", "storageclasses", "", storage_class::local()).await?;
+        components::reconcile(app).await?;
     }
     try_join3(try_join_all(accounts), try_join_all(classes), ensure_service_cidr(app)).await?;
     let flows = [
@@ -397,6 +399,27 @@ async fn replace(app: &App, group: &str, plural: &str, namespace: &str, value: V
     let kind = kind_of(group, plural);
     let written = app.write(&write(kind, Verb::Update, namespace, value.clone())).await;
     written.map(drop).map_err(|status| fail(kind, &value, status))
+}
+
+/// Writes back a stored object, unless it has changed since it was read.
+async fn update(app: &App, kind: &Arc<Kind>, object: Value) -> Result<(), Status> {
+    let namespace = api::meta::namespace(&object).to_owned();
+    app.write(&write(kind, Verb::Update, &namespace, object)).await.map(drop)
+}
+
+/// Deletes a stored object, unless it has changed since it was read.
+async fn delete(app: &App, kind: &Arc<Kind>, object: &Value) -> Result<(), Status> {
+    let target = RequestInfo {
+        kind: kind.clone(),
+        verb: Verb::Delete,
+        namespace: api::meta::namespace(object).to_owned(),
+        name: api::meta::name(object).to_owned(),
+        subresource_spec: None,
+    };
+    let preconditions =
+        Preconditions { uid: None, resource_version: Some(api::meta::resource_version(object).to_owned()) };
+    let options = DeleteOptions { preconditions: Some(preconditions), ..DeleteOptions::default() };
+    app.write(&Write::internal(target, WriteOp::Delete(options))).await.map(drop)
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use std::{
 
 use api::{
     cluster_api::{MemberResponse, NetworkFlags, ServerJoinRequest, ServerJoinResponse, paths},
+    components::Disabled,
     net::{cidr::Cidr, ip_family::Dual},
 };
 use axum::body::Body;
@@ -77,6 +78,7 @@ pub fn server_join_request(config: &Config) -> ServerJoinRequest {
             load_balancer_pool: config.load_balancer_pool.clone(),
             cluster_domain: config.cluster_domain.clone(),
             service_node_port_range: config.node_ports.to_string(),
+            disabled_components: config.disabled.on_nodes().to_string(),
         },
         datastore: None,
     }
@@ -233,6 +235,13 @@ fn check_cluster_flags(cluster: &ClusterState, join_request: &ServerJoinRequest)
     }
     let ours = cluster.network_flags();
     let theirs = &join_request.networks;
+    if ours.disabled_components != theirs.disabled_components {
+        let [ours, theirs] = [&ours, theirs].map(|flags| Disabled::parse(&flags.disabled_components).flags());
+        let [ours, theirs] = [&ours, &theirs].map(|flags| if flags.is_empty() { "none" } else { flags.trim() });
+        return Err(Status::bad_request(format!(
+            "disabled components: this cluster has {ours}, but the new server has {theirs}; use the same flags"
+        )));
+    }
     for (flag, ours, theirs) in [
         ("cluster-cidr", ours.cluster_cidr, &theirs.cluster_cidr),
         ("service-cidr", ours.service_cidr, &theirs.service_cidr),

@@ -5,6 +5,7 @@ mod agent;
 pub mod backup;
 pub mod certificate;
 mod cgroups;
+mod components;
 mod console;
 mod controllers;
 mod datastore;

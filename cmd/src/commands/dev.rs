@@ -190,6 +190,7 @@ fn server_config(flags: &flags::Dev, node: &node::Config) -> Result<Config> {
         access: flags.access.clone().resolve(&node.data_dir).map_err(anyhow::Error::msg)?,
         profiles: flags.scheduling.profiles()?,
         controllers: flags.controllers.clone(),
+        disabled: flags.components.disabled(&flags.controllers),
         data_dir: node.data_dir.clone(),
         bind: flags.bind,
         advertise_address: node.node_ips.map(|ips| ips.first()),

@@ -80,6 +80,7 @@ async fn serve(flags: flags::Server, startup_events: Vec<EventNote>) -> Result<(
         node: node.as_ref().map(|node| node.node_name.clone()),
         access: apiserver::AccessControlFiles { shared_secrets, ..access },
         profiles: flags.scheduling.profiles()?,
+        disabled: flags.components.disabled(&flags.controllers),
         controllers: flags.controllers,
         data_dir: flags.data.data_dir,
         bind: flags.bind,
@@ -218,7 +219,8 @@ async fn run_server(
     mut shutdown: Pin<&mut impl Future<Output = Result<()>>>,
     rollback: &mut Rollback,
 ) -> Result<StopReason> {
-    let (data_dir, network_flags) = (config.data_dir.clone(), config.networks.non_default_flags());
+    let data_dir = config.data_dir.clone();
+    let network_flags = config.networks.non_default_flags() + &config.disabled.on_nodes().flags();
     let is_token_new = !data_dir.join("token").exists();
     let uplink = Uplink::observe(&config, node.as_ref());
     // Startup can block for a long time while the other servers are down.

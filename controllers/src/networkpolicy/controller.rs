@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use api::net::ip_family::Family;
+use api::{components::Component, net::ip_family::Family};
 use client::{Change, Key, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::api::{core::v1::Namespace, discovery::v1::EndpointSlice, networking::v1::NetworkPolicy};
-use shared::{network_policy, views::pod::Pod};
+use shared::{components, network_policy, views::pod::Pod};
 
 use crate::{
     Config,
@@ -25,11 +25,16 @@ use crate::{
 pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
     let caches = builder.caches().clone();
     let (for_pods, for_namespaces) = (caches.clone(), caches.clone());
+    let policies = caches.network_policies.clone();
     let triggers = Triggers::new()
         .on(&caches.network_policies, "the policy changed", |change| vec![change.key.clone()])
         .on(&caches.slices, "a slice changed", |change| {
             let slices = change.old.iter().chain(&change.new);
             slices.filter_map(|slice| policy_of(slice)).collect::<BTreeSet<Key>>().into_iter().collect()
+        })
+        .try_on(&caches.nodes, "a node started or stopped enforcing policies", move |change| {
+            let [old, new] = [&change.old, &change.new].map(|node| node.as_deref().map(components::stopped_on));
+            if old == new { Ok(Vec::new()) } else { all_keys(&policies) }
         })
         .try_on(&caches.pods, "a pod changed", move |change| policies_selecting(&for_pods, change))
         .try_on(&caches.namespaces, "a namespace changed", move |change| {
@@ -43,6 +48,14 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
         });
     let families = config.cluster_cidr.families().collect();
     builder.run(Arc::new(NetworkPolicyController { caches, families }), triggers);
+}
+
+/// Whether any node needs the peers. An agent of an earlier release does so even while enforcement is disabled.
+fn is_enforced(caches: &Caches) -> Result<bool, NotSynced> {
+    if !components::disabled(caches.namespaces.read()?).contains(Component::NetworkPolicy) {
+        return Ok(true);
+    }
+    Ok(caches.nodes.read()?.list().iter().any(|node| !components::stopped_on(node).contains(Component::NetworkPolicy)))
 }
 
 /// Returns the NetworkPolicy that owns a peer slice.
@@ -99,7 +112,8 @@ impl Controller for NetworkPolicyController {
         // The slices of a deleted policy are garbage-collected.
         let Some(policy) = found.filter(|policy| !object::is_deleting(&**policy)) else { return Ok(Plan::nothing()) };
         let mut peers = Vec::new();
-        for peer in network_policy::peer_selectors(&policy) {
+        let selectors = if is_enforced(&self.caches)? { network_policy::peer_selectors(&policy) } else { Vec::new() };
+        for peer in selectors {
             let cache = self.caches.pods.read()?;
             let pods = match &peer.namespaces {
                 None => matching(cache, &item.key.namespace, &peer.pods),

@@ -60,6 +60,7 @@ async fn harness_with(stored: &[(&'static str, String)]) -> Harness {
     let store = Store::in_memory(store::Config::new(dir.path().join("store"))).await.expect("a store");
     let settings = apiserver::Config {
         peers: std::sync::Arc::default(),
+        disabled: Default::default(),
         etcd_urls: Vec::new(),
         cluster_domain: apiserver::DEFAULT_CLUSTER_DOMAIN.to_owned(),
         node_ports: Default::default(),

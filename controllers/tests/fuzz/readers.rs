@@ -174,7 +174,7 @@ fn proxy_configs(node: &str) -> [compile::ProxyConfig; 2] {
         service_cidr: pod_cidr.parse().expect("a range"),
         node_name: node.into(),
         cluster_cidr: pod_cidr.parse().expect("a range"),
-        cluster_dns: [10, 96, 0, 10].into(),
+        cluster_dns: Some([10, 96, 0, 10].into()),
     })
 }
 

@@ -11,6 +11,7 @@
 //! - [`scheduling`]: taints, node affinity, host ports and pod requests
 //! - [`net`]: IP families, CIDRs, URLs and Gateway API types
 //! - [`cluster_api`]: the paths and messages of minik8s's own API
+//! - [`components`]: the built-in components that can be disabled
 //! - [`metrics`]: Prometheus metrics types
 //! - [`util`]: JSONPath, cron schedules and other helpers
 //!
@@ -18,6 +19,7 @@
 
 pub mod cel;
 pub mod cluster_api;
+pub mod components;
 pub mod conditions;
 pub mod json;
 pub mod meta;

@@ -60,10 +60,8 @@ impl ForeignSetting {
 }
 
 impl Consumer {
-    /// Recognizes a program by the end of its image's repository, which mirrors keep, some with `-` for `/`.
     pub fn of_image(image: &str) -> Option<Consumer> {
-        let (path, last) = image.rsplit_once('/').unwrap_or(("", image));
-        let repository = format!("{path}/{}", last.split([':', '@']).next()?).replace('/', "-");
+        let repository = flat_repository(image);
         let program = PROGRAMS.iter().find(|it| it.images.iter().any(|suffix| repository.ends_with(suffix)))?;
         Some(program.consumer)
     }
@@ -113,6 +111,12 @@ impl Subject<'_> {
             _ => Vec::new(),
         }
     }
+}
+
+/// Returns an image's repository with `-` for `/`. Its end identifies a program, also in the names that mirrors use.
+pub fn flat_repository(image: &str) -> String {
+    let (path, last) = image.rsplit_once('/').unwrap_or(("", image));
+    format!("{path}/{}", last.split([':', '@']).next().unwrap_or_default()).replace('/', "-")
 }
 
 fn describe_keys(noun: &str, entries: Option<&BTreeMap<String, String>>, pattern: &str) -> Vec<String> {

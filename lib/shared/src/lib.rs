@@ -4,11 +4,13 @@
 //! - [`ingress`], [`gateway`]: Ingress selection and annotations; the watch on Gateway API objects
 //! - [`load_balancer`], [`network_policy`]: LoadBalancer Services and NetworkPolicy peers
 //! - [`port_grant`], [`agent_ports`]: the ports that Services and agents have at the node addresses
+//! - [`components`]: which built-in components are disabled
 //! - [`foreign`]: settings for the programs that minik8s replaces, and their equivalents
 //! - [`storage`], [`resource_claim`], [`resources`]: volumes and claims, DRA, and pod requests and node capacity
 //! - [`connection_limits`], [`lock_file`]: listeners and locks that no client or local user can monopolize
 
 pub mod agent_ports;
+pub mod components;
 pub mod connection_limits;
 pub mod foreign;
 pub mod gateway;

@@ -152,7 +152,8 @@ impl Encode for Endpoint {
 
 impl Encode for Namespace {
     fn encode(&self) -> Value {
-        let annotations = object::annotation(self, REVIEWED_ANNOTATION).map(|it| json!({REVIEWED_ANNOTATION: it}));
+        let names = [REVIEWED_ANNOTATION, api::components::ANNOTATION].into_iter();
+        let annotations: Value = names.filter_map(|name| Some((name, object::annotation(self, name)?))).collect();
         json!({"metadata": {"name": self.metadata.name, "labels": self.metadata.labels, "annotations": annotations}})
     }
 }

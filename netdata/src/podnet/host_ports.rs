@@ -74,7 +74,12 @@ mod tests {
         let rendered = |cidr: &str| {
             let (cidr, cluster_dns) = (cidr.parse().unwrap(), "10.96.0.10".parse().unwrap());
             pod_rules(
-                &ProxyConfig { node_name: "a".to_owned(), cluster_cidr: cidr, service_cidr: cidr, cluster_dns },
+                &ProxyConfig {
+                    node_name: "a".to_owned(),
+                    cluster_cidr: cidr,
+                    service_cidr: cidr,
+                    cluster_dns: Some(cluster_dns),
+                },
                 &object,
             )
             .unwrap_or_default()

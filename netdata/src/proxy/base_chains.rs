@@ -5,9 +5,12 @@
 
 use std::{fmt::Write, iter, net::IpAddr};
 
-use api::net::{
-    cidr::Cidr,
-    ip_family::{Family, HasIpFamily},
+use api::{
+    components::{Component, Disabled},
+    net::{
+        cidr::Cidr,
+        ip_family::{Family, HasIpFamily},
+    },
 };
 
 use crate::{
@@ -35,11 +38,19 @@ pub struct BaseChains {
     pub cluster_dns: IpAddr,
     pub dns_redirect: dns::RedirectMode,
     pub network_mode: NetworkMode,
+    pub disabled: Disabled,
 }
 
 impl BaseChains {
     pub fn table(&self) -> Table<'_> {
         Table { family: self.cluster_cidr.family(), name: &self.names.table }
+    }
+
+    /// The cluster DNS address, if this node serves it in this IP family.
+    pub fn served_dns(&self) -> Option<IpAddr> {
+        let is_served =
+            self.cluster_dns.family() == self.cluster_cidr.family() && !self.disabled.contains(Component::Dns);
+        is_served.then_some(self.cluster_dns)
     }
 }
 
@@ -66,9 +77,8 @@ pub fn replace(base: &BaseChains, legacy: LegacyTable, ruleset: &Ruleset) -> imp
         // The legacy table was IPv4 only.
         (LegacyTable::Absent, _) | (_, Family::V6) => String::new(),
     };
-    let serves_dns = Family::of(base.cluster_dns) == table.family;
     let dns_rules =
-        if serves_dns { dns::redirect::rules(table.name, base.cluster_dns, base.dns_redirect) } else { String::new() };
+        base.served_dns().map(|ip| dns::redirect::rules(table.name, ip, base.dns_redirect)).unwrap_or_default();
     let begin = format!("{delete_legacy}{}{}{dns_rules}", delete(table), declare(base));
     iter::once(begin).chain(ruleset.full().map(move |batch| text::encode(table, &batch)))
 }
@@ -96,7 +106,7 @@ fn delete(table: Table<'_>) -> String {
 /// Kernel-side names: the chain `unanswered` rejects a connection, and `nobody` counts and rejects one to an address
 /// and port that no Service has. The counter `not_led` counts packets to a Service address that were not DNATed.
 fn declare(base: &BaseChains) -> String {
-    let BaseChains { names, cluster_cidr, service_cidr, cluster_dns, network_mode, .. } = base;
+    let BaseChains { names, cluster_cidr, service_cidr, network_mode, .. } = base;
     let (table, bridge) = (base.table(), &names.bridge);
     let (ip, address, vxlan) = (keyword(table.family), address_type(table.family), names.vxlan(table.family));
     let (loopback, multicast, icmp) = match table.family {
@@ -118,7 +128,7 @@ fn declare(base: &BaseChains) -> String {
     let from_outside = format!("{ip} saddr != {cluster_cidr} fib saddr type != local");
     // The `services` chain skips traffic to cluster DNS, which this host serves itself, and traffic from `::1`, for
     // which the kernel would accept no replies.
-    let dns = Some(cluster_dns.to_string()).filter(|_| Family::of(*cluster_dns) == table.family);
+    let dns = base.served_dns();
     let loopback_match = (table.family == Family::V6).then(|| format!("saddr {loopback}"));
     let exemptions = loopback_match.into_iter().chain(dns.as_ref().map(|dns| format!("daddr {dns}")));
     let exemption_rules: String = exemptions.map(|exemption| format!("    {ip} {exemption} return\n")).collect();
@@ -131,6 +141,18 @@ fn declare(base: &BaseChains) -> String {
         // CNI interface names are unknown, so local endpoints are matched by IP. The plugins masquerade pod egress.
         NetworkMode::Plugins => format!("{ip} daddr . {ip} daddr @{HAIRPIN_SET} return"),
     };
+    // These rules would interfere with another Service proxy. The others serve host ports and pod egress, or match
+    // only by sets that are then empty.
+    let proxy_rule = |rule: String| if base.disabled.contains(Component::KubeProxy) { String::new() } else { rule };
+    let reject_unknown = proxy_rule(format!(
+        "{ip} daddr {service_cidr} meta l4proto vmap {{ tcp : goto nobody, udp : goto nobody, sctp : goto nobody }}"
+    ));
+    let masquerade_to_pods = proxy_rule(format!(
+        "ct status dnat {ip} saddr != {cluster_cidr} {ip} daddr {cluster_cidr} masquerade fully-random"
+    ));
+    let drop_output = proxy_rule(format!("{except_dns}{ip} daddr {service_cidr} counter name not_led drop"));
+    let drop_forwarded = proxy_rule(format!("{ip} daddr {service_cidr} counter name not_led drop"));
+    let drop_invalid = proxy_rule(format!("{ip} saddr {cluster_cidr} ct state invalid counter name invalid drop"));
     // `services` runs in both prerouting and output. Clients inside the cluster (pods and this host) are never subject
     // to `externalTrafficPolicy`. Addresses come before node ports under either policy, so that a node port takes
     // nothing from a load balancer at the node addresses.
@@ -195,7 +217,7 @@ fn declare(base: &BaseChains) -> String {
   chain services {{
 {exemption_rules}    {from_outside} {vip} vmap @{vip_outside}
     {vip} vmap @{vip_map}
-    {ip} daddr {service_cidr} meta l4proto vmap {{ tcp : goto nobody, udp : goto nobody, sctp : goto nobody }}
+    {reject_unknown}
     {ip} daddr @{CLOSED_IPS_SET} meta l4proto vmap {{ tcp : goto nobody, udp : goto nobody, sctp : goto nobody }}
     {from_outside} fib daddr type local {node_port} vmap @{node_outside}
     fib daddr type local {node_port} vmap @{node_map}
@@ -218,23 +240,23 @@ fn declare(base: &BaseChains) -> String {
     {ip} saddr {loopback} oifname != \"{WSL_LOOPBACK}\" masquerade fully-random
     ct status dnat {ip} saddr . {ip} daddr @{HAIRPIN_SET} masquerade
     {pod_egress_rules}
-    ct status dnat {ip} saddr != {cluster_cidr} {ip} daddr {cluster_cidr} masquerade fully-random
+    {masquerade_to_pods}
     ct status dnat {ip} saddr != {cluster_cidr} {ip} daddr @{EXTERNAL_ENDPOINTS_SET} masquerade fully-random
   }}
   chain filter-output {{
     type filter hook output priority filter; policy accept;
-    {except_dns}{ip} daddr {service_cidr} counter name not_led drop
+    {drop_output}
     {ip} daddr @{CLOSED_IPS_SET} meta l4proto {{ tcp, udp, sctp }} counter name not_led drop
   }}
   chain filter-input {{
     type filter hook input priority filter; policy accept;
-    {ip} saddr {cluster_cidr} ct state invalid counter name invalid drop
+    {drop_invalid}
   }}
   chain forward {{
     type filter hook forward priority filter; policy accept;
-    {ip} daddr {service_cidr} counter name not_led drop
+    {drop_forwarded}
     {ip} daddr @{CLOSED_IPS_SET} counter name not_led drop
-    {ip} saddr {cluster_cidr} ct state invalid counter name invalid drop
+    {drop_invalid}
     oifname \"{vxlan}\" tcp flags syn / syn,rst tcp option maxseg size set rt mtu
     iifname \"{vxlan}\" tcp flags syn / syn,rst tcp option maxseg size set rt mtu
   }}

@@ -39,8 +39,8 @@ pub struct ProxyConfig {
     pub cluster_cidr: Cidr,
     /// The cluster's initial service CIDR.
     pub service_cidr: Cidr,
-    /// Served by this node itself, so never DNATed. May belong to either family.
-    pub cluster_dns: IpAddr,
+    /// Served by this node itself, so never DNATed. May belong to either family. `None` if cluster DNS is disabled.
+    pub cluster_dns: Option<IpAddr>,
 }
 
 /// The endpoints of one Service port, sorted and deduplicated.
@@ -79,7 +79,7 @@ pub fn service(config: &ProxyConfig, zone: Option<&str>, service: &Service, slic
         let endpoints = selected.cluster.iter().map(SocketAddr::ip);
         rules.external_endpoint_ips.extend(endpoints.filter(|ip| !config.cluster_cidr.contains(*ip)));
         for (frontend, action) in frontends(config, service, port, &selected, is_of_gateway) {
-            if frontend.ip != config.cluster_dns {
+            if Some(frontend.ip) != config.cluster_dns {
                 rules.frontends.insert(frontend, action);
             }
         }

@@ -7,11 +7,15 @@ use std::{
     sync::Arc,
 };
 
-use api::{metrics::MetricsPage, net::ip_family::Dual};
+use api::{components::Component, metrics::MetricsPage, net::ip_family::Dual};
+use client::Cache;
 use futures_util::future::join_all;
-use k8s_openapi::{api::core::v1::Node, jiff::Timestamp};
+use k8s_openapi::{
+    api::core::v1::{Namespace, Node},
+    jiff::Timestamp,
+};
 use serde_json::json;
-use shared::agent_ports::HEALTHZ_PORT;
+use shared::{agent_ports::HEALTHZ_PORT, components};
 
 use super::http::{self, Handler};
 use crate::sync::ServiceProxy;
@@ -27,8 +31,18 @@ pub struct ProxyHealth {
     pub node: Option<Arc<Node>>,
 }
 
-/// Serves until dropped.
-pub async fn run(proxy: Arc<ServiceProxy>, node_ips: Dual<IpAddr>) {
+/// Serves until dropped. While the proxy is disabled, the ports are free for its replacement.
+pub async fn run(proxy: Arc<ServiceProxy>, node_ips: Dual<IpAddr>, namespaces: Arc<Cache<Namespace>>) {
+    loop {
+        components::until_enabled(&namespaces, Component::KubeProxy).await;
+        tokio::select! {
+            () = serve_all(Arc::clone(&proxy), node_ips) => return,
+            () = components::until_disabled(&namespaces, Component::KubeProxy) => {}
+        }
+    }
+}
+
+async fn serve_all(proxy: Arc<ServiceProxy>, node_ips: Dual<IpAddr>) {
     let (loopback, for_health) = (IpAddr::from(Ipv4Addr::LOCALHOST), Arc::clone(&proxy));
     let health: Handler = Arc::new(move |path: &str| health_response(path, &for_health.health(), Timestamp::now()));
     let metrics: Handler = Arc::new(move |path: &str| metrics_response(path, &proxy));

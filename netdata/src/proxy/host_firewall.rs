@@ -77,8 +77,7 @@ fn accepted(hook: Hook, config: &BaseChains) -> Vec<Accepted> {
         // Only cluster DNS, and the pings with which nodes test their routes (see `connectivity`): a dropped ping makes
         // a working route look blocked. Other access to the host is up to the host's firewall.
         Hook::Input => {
-            let dns = Cidr::containing(config.cluster_dns, family.bits());
-            let dns = dns.filter(|_| Family::of(config.cluster_dns) == family);
+            let dns = config.served_dns().and_then(|ip| Cidr::containing(ip, family.bits()));
             let dns = dns.map(|dns| Accepted { destination: Some(dns), ..from_pods });
             dns.into_iter().chain([Accepted { destination: pod_cidr, only_icmp: true, ..from_pods }]).collect()
         }
@@ -303,6 +302,7 @@ table bridge filter {
             cluster_dns: "10.96.0.10".parse().unwrap(),
             dns_redirect: crate::dns::RedirectMode::Stateless,
             network_mode: crate::podnet::cni::NetworkMode::Bridge,
+            disabled: Default::default(),
         }
     }
 

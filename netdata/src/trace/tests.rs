@@ -35,6 +35,7 @@ impl Fixture {
             cluster_dns: ip("10.96.0.10"),
             dns_redirect: crate::dns::RedirectMode::Stateless,
             network_mode: crate::podnet::cni::NetworkMode::Bridge,
+            disabled: Default::default(),
         };
         let nodes = [("192.168.1.2", "b"), ("192.168.9.3", "c")];
         let nodes = nodes.map(|(address, name)| (ip(address), name.to_owned())).into();
@@ -72,8 +73,12 @@ impl Fixture {
         self.index.set_service(&key, Some(Arc::new(serde_json::from_value(service).unwrap())));
         self.index.set_slice(None, Some(&Arc::new(serde_json::from_value(slice).unwrap())));
         let BaseChains { cluster_cidr, cluster_dns, .. } = self.base;
-        let config =
-            ProxyConfig { node_name: "a".to_owned(), cluster_cidr, service_cidr: cidr("10.96.0.0/16"), cluster_dns };
+        let config = ProxyConfig {
+            node_name: "a".to_owned(),
+            cluster_cidr,
+            service_cidr: cidr("10.96.0.0/16"),
+            cluster_dns: Some(cluster_dns),
+        };
         let rules = compile::service(&config, None, self.index.service(&key).unwrap(), &self.index.slices(&key));
         self.ruleset.apply([(Owner::Service(key), Some(rules))]);
     }

@@ -5,6 +5,7 @@ mod bandwidth;
 mod cleanup;
 mod clusters;
 mod conntrack;
+mod disabled;
 mod dns;
 mod dual_stack;
 mod ingress_peer;

@@ -115,6 +115,7 @@ fn json_updates_match_full_text_table() {
             cluster_dns: services.nth(10).unwrap(),
             dns_redirect: netdata::dns::RedirectMode::Stateless,
             network_mode: netdata::podnet::cni::NetworkMode::Bridge,
+            disabled: Default::default(),
         };
         assert_matches_full_table(family, &base);
     }

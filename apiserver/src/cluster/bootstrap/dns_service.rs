@@ -3,21 +3,17 @@
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use api::{
+    components::Component,
     json::str_field,
     meta,
-    net::dns_service::{self, NAME, NAMESPACE},
+    net::dns_service::{self, NAME, NAMESPACE, PROXY_NAME},
+    well_known::SERVICE_PROXY_NAME_LABEL,
 };
 use kinds::{catalog::core, status::Status};
 use utils::Backoff;
 
-use super::{RETRY_INTERVAL, ensure, fail};
-use crate::{
-    app::App,
-    error::Error,
-    registry::delete::{DeleteOptions, Preconditions},
-    request::info::{RequestInfo, Verb},
-    write::{Write, WriteOp},
-};
+use super::{RETRY_INTERVAL, delete, ensure, fail, update};
+use crate::{app::App, error::Error};
 
 /// A failure can last, as when another Service has the address or a ResourceQuota is used up.
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -25,7 +21,7 @@ const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Retries [`reconcile_once`] until it succeeds. Warns only once, because DNS works without the Service.
 pub async fn reconcile_until_done(app: Arc<App>) {
     let Err(error) = reconcile_once(&app).await else { return };
-    tracing::warn!(%error, "failed to create the Service {NAMESPACE}/{NAME}; cluster DNS works without it; retrying");
+    tracing::warn!(%error, "failed to reconcile the Service {NAMESPACE}/{NAME}; retrying");
     let mut backoff = Backoff::new(RETRY_INTERVAL, MAX_RETRY_INTERVAL);
     while reconcile_once(&app).await.is_err() {
         backoff.sleep().await;
@@ -39,6 +35,9 @@ pub async fn reconcile_once(app: &App) -> Result<(), Error> {
     }
     let cluster_dns = app.cluster.network.ranges.dns;
     let service = dns_service::built_in(cluster_dns);
+    if app.cluster.disabled.contains(Component::Dns) {
+        return withdraw(app).await.map_err(|status| fail(core("services"), &service, status));
+    }
     delete_outdated(app, cluster_dns).await.map_err(|status| fail(core("services"), &service, status))?;
     ensure(app, "", "services", NAMESPACE, service).await
 }
@@ -51,14 +50,21 @@ async fn delete_outdated(app: &App, cluster_dns: IpAddr) -> Result<(), Status> {
     if !is_outdated || !dns_service::is_built_in(&stored) {
         return Ok(());
     }
-    let target = RequestInfo {
-        kind: kind.clone(),
-        verb: Verb::Delete,
-        namespace: NAMESPACE.to_owned(),
-        name: NAME.to_owned(),
-        subresource_spec: None,
-    };
-    let preconditions = Preconditions { uid: Some(meta::uid(&stored).to_owned()), resource_version: None };
-    let options = DeleteOptions { preconditions: Some(preconditions), ..DeleteOptions::default() };
-    app.write(&Write::internal(target, WriteOp::Delete(options))).await.map(drop)
+    delete(app, kind, &stored).await
+}
+
+/// Deletes the built-in Service. One that a user has applied over it loses the label that makes proxies skip it.
+async fn withdraw(app: &App) -> Result<(), Status> {
+    let kind = core("services");
+    let Some(mut stored) = app.storage.find(kind, NAMESPACE, NAME)? else { return Ok(()) };
+    if dns_service::is_built_in(&stored) {
+        return delete(app, kind, &stored).await;
+    }
+    if meta::label(&stored, SERVICE_PROXY_NAME_LABEL) != Some(PROXY_NAME) {
+        return Ok(());
+    }
+    if let Some(labels) = stored["metadata"]["labels"].as_object_mut() {
+        labels.retain(|key, _| key != SERVICE_PROXY_NAME_LABEL);
+    }
+    update(app, kind, stored).await
 }

@@ -150,6 +150,8 @@ pub struct Server {
     pub controllers: Controllers,
     #[command(flatten)]
     pub networks: Networks,
+    #[command(flatten)]
+    pub components: super::components::Components,
     /// Turn off the built-in Ingress controller on all nodes. Use the same value on all servers.
     #[arg(long, env = "MINIK8S_DISABLE_INGRESS")]
     pub disable_ingress: bool,

@@ -37,6 +37,11 @@ fn translates_flags_and_variables() {
             "server --disable traefik,servicelb --disable-helm-controller",
             "controllers=*,-service,-helm disable-ingress=true node=true",
         ),
+        (
+            "server --disable coredns,local-storage,metrics-server",
+            "disable-dns=true disable-local-storage=true disable-metrics-api=true node=true",
+        ),
+        ("server --disable-kube-proxy", "disable-kube-proxy=true node=true"),
         ("server --etcd-snapshot-schedule-cron @daily --etcd-disable-snapshots", "node=true snapshot-interval=0"),
         ("server -s u -i 10.0.0.1 -i fd00::1", "advertise-address=10.0.0.1 join=u node-ip=10.0.0.1,fd00::1 node=true"),
         ("agent --kubelet-arg max-pods=5 --kubelet-arg --max-pods=6 --kubelet-arg=port=7", "kubelet-port=7 max-pods=6"),
@@ -53,7 +58,7 @@ fn translates_flags_and_variables() {
 #[test]
 fn reports_all_refusals_without_their_values() {
     let line = "server --kine-tls --docker --etcd-s3-proxy hunter2 --tokn hunter2 \
-                --disable coredns --kube-apiserver-arg oidc-client-id=hunter2 --kubelet-arg max-pods=x";
+                --disable my-app --kube-apiserver-arg oidc-client-id=hunter2 --kubelet-arg max-pods=x";
     let error = translated(line).expect_err("refused");
     for part in ["7 settings", "SQL datastores", "--runtime-handler", "mean --token", "--authentication-config"] {
         assert!(error.contains(part) && !error.contains("hunter2"), "{part}: {error}");

@@ -8,12 +8,10 @@ pub(super) fn disable(components: &str) -> Vec<Effect> {
         match component {
             "traefik" => Some(Set("disable-ingress", "true".to_owned())),
             "servicelb" => Some(Add("controllers", "-service")),
-            "metrics-server" => {
-                Some(Note("no metrics-server runs; the built-in metrics API stays until you install one"))
-            }
+            "coredns" => Some(Set("disable-dns", "true".to_owned())),
+            "local-storage" => Some(Set("disable-local-storage", "true".to_owned())),
+            "metrics-server" => Some(Set("disable-metrics-api", "true".to_owned())),
             "runtimes" | "" => None,
-            "coredns" => refuse("cluster DNS is built in; configure it with the ConfigMap coredns-custom"),
-            "local-storage" => refuse("the StorageClass `local` always exists; make another class the default"),
             _ => refuse("it is not a packaged component; for a manifest, remove its file from <data-dir>/manifests"),
         }
     };

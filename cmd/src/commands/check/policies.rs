@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use api::{
+    components::{self, Component, Disabled},
     json::{is_true, items, non_empty_str, str_field},
     well_known::BOOTSTRAPPING_LABEL,
 };
@@ -12,7 +13,7 @@ use serde_json::Value;
 
 use super::facts::{
     Check, Cluster,
-    Evaluator::{self, ByDesign, NotApplicable},
+    Evaluator::{self, NotApplicable},
     Verdict, name, namespace, pass, qualified_name, row, skip, summarize, warn,
 };
 
@@ -115,7 +116,7 @@ pub const ALL: &[Check] = &[
         }),
     ),
     row(&["5.2.12"], "no pod uses host ports", Evaluator::Cluster(|cluster| pods(cluster, uses_host_ports))),
-    row(&["5.3.1"], "the pod network supports NetworkPolicies", ByDesign("each node enforces them for its pods")),
+    row(&["5.3.1"], "the pod network supports NetworkPolicies", Evaluator::Cluster(policy_enforcement)),
     row(&["5.3.2"], "namespaces with pods have NetworkPolicies", Evaluator::Cluster(network_policies)),
     row(
         &["5.4.1"],
@@ -379,6 +380,15 @@ fn pod_security(cluster: &Cluster) -> Verdict {
             "kubectl label namespace NAME pod-security.kubernetes.io/enforce=baseline",
         ),
     }
+}
+
+fn policy_enforcement(cluster: &Cluster) -> Verdict {
+    let system = cluster.list("namespaces").iter().find(|it| name(it) == components::NAMESPACE);
+    let disabled = system.and_then(|it| api::meta::annotation(it, components::ANNOTATION)).unwrap_or_default();
+    if Disabled::parse(disabled).contains(Component::NetworkPolicy) {
+        return warn("the servers have --disable-network-policy", "make sure that a CNI plugin enforces them");
+    }
+    pass("each node enforces them for its pods")
 }
 
 fn network_policies(cluster: &Cluster) -> Verdict {

@@ -123,6 +123,7 @@ fn config(mut flags: Flags, storage: &Storage, controllers: Controllers) -> Resu
         encrypt: Vec::new(),
         access: flags.access.resolve(&data_dir).map_err(anyhow::Error::msg)?,
         profiles: Default::default(),
+        disabled: Default::default(),
         snapshots: None,
         datastore: None,
         schedules: Vec::new(),

@@ -41,6 +41,7 @@ pub struct Config {
     pub access: apiserver::AccessControlFiles,
     pub profiles: Profiles,
     pub controllers: flags::Controllers,
+    pub disabled: api::components::Disabled,
     /// `None` disables scheduled snapshots.
     pub snapshots: Option<Schedule>,
     /// Backups, and snapshots in S3.

@@ -122,6 +122,8 @@ impl ControlPlane {
             health: Box::new(move || for_health.components()),
             write_metrics: Box::new(move |page| {
                 for_metrics.write_metrics(page);
+                scheduler::write_metrics(page);
+                controllers::framework::metrics::write_metrics(page);
                 controllers::acme::write_metrics(page);
                 backup::schedule::write_metrics(&schedules, page);
             }),
@@ -219,6 +221,7 @@ impl Config {
             node_ports: self.networks.service_node_port_range,
             encrypt: self.encrypt.clone(),
             access: self.access.clone(),
+            disabled: self.disabled,
             node_monitor_grace: controllers::NODE_MONITOR_GRACE,
             peers: Arc::default(),
             etcd_urls: Vec::new(),
@@ -368,6 +371,7 @@ mod tests {
             encrypt: Vec::new(),
             access: apiserver::AccessControlFiles::default(),
             profiles: Profiles::default(),
+            disabled: Default::default(),
             controllers: flags::Controllers::default(),
             snapshots: None,
             datastore: None,

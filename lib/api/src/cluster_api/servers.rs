@@ -34,6 +34,9 @@ pub struct NetworkFlags {
     pub cluster_domain: String,
     #[serde(default = "default_node_port_range")]
     pub service_node_port_range: String,
+    /// The [disabled components](crate::components::Disabled) of the nodes.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub disabled_components: String,
 }
 
 #[derive(Serialize, Deserialize)]

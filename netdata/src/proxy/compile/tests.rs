@@ -14,7 +14,7 @@ fn proxy_config() -> ProxyConfig {
         node_name: "a".into(),
         cluster_cidr: "10.244.0.0/16".parse().unwrap(),
         service_cidr: "10.96.0.0/16".parse().unwrap(),
-        cluster_dns: [10, 96, 0, 10].into(),
+        cluster_dns: Some([10, 96, 0, 10].into()),
     }
 }
 

@@ -1,0 +1,39 @@
+//! The flags that disable built-in components.
+
+use api::components::{Component, Disabled};
+use clap::Args;
+use controllers::{ControllerId, Selection};
+
+#[derive(Args, Clone, Debug)]
+pub struct Components {
+    /// Turn off the Service proxy on all nodes, for a replacement such as Cilium. Use the same value on all servers.
+    #[arg(long, env = "MINIK8S_DISABLE_KUBE_PROXY")]
+    disable_kube_proxy: bool,
+    /// Turn off the enforcement of NetworkPolicies on all nodes. Use the same value on all servers.
+    #[arg(long, env = "MINIK8S_DISABLE_NETWORK_POLICY")]
+    disable_network_policy: bool,
+    /// Turn off cluster DNS on all nodes. Pods still query --cluster-dns. Use the same value on all servers.
+    #[arg(long, env = "MINIK8S_DISABLE_DNS")]
+    disable_dns: bool,
+    /// Turn off local storage: delete the StorageClass `local`. Volumes stay. Use the same value on all servers.
+    #[arg(long, env = "MINIK8S_DISABLE_LOCAL_STORAGE")]
+    disable_local_storage: bool,
+    /// Turn off the built-in metrics.k8s.io API. Use the same value on all servers.
+    #[arg(long, env = "MINIK8S_DISABLE_METRICS_API")]
+    disable_metrics_api: bool,
+}
+
+impl Components {
+    pub fn disabled(&self, controllers: &super::Controllers) -> Disabled {
+        let selection = Selection::parse(&controllers.controllers);
+        let flags = [
+            (Component::KubeProxy, self.disable_kube_proxy),
+            (Component::NetworkPolicy, self.disable_network_policy),
+            (Component::Dns, self.disable_dns),
+            (Component::LocalStorage, self.disable_local_storage),
+            (Component::MetricsApi, self.disable_metrics_api),
+            (Component::LoadBalancer, selection.is_ok_and(|it| !it.contains(ControllerId::LoadBalancer))),
+        ];
+        flags.into_iter().filter_map(|(component, is_disabled)| is_disabled.then_some(component)).collect()
+    }
+}
