@@ -1,6 +1,7 @@
 //! Lookups that the rules share, built once so that no rule scans a table for each object.
 
 mod acme;
+mod components;
 mod containers;
 mod failures;
 mod pod_groups;

@@ -68,16 +68,16 @@ impl<'g, 'a> Policies<'g, 'a> {
 
     /// The policy to edit if a client could not query the CoreDNS pods of a usual cluster.
     pub fn blocking_dns(&self, from: &PodGroup<'a>) -> Option<&'a NetworkPolicy> {
-        let is_dns = |allowed: &PolicyPort| match &allowed.port {
-            _ if allowed.protocol != "UDP" => false,
-            Some(Port::Number(first)) => (*first..=allowed.end_port.unwrap_or(*first)).contains(&DNS_PORT),
-            Some(Port::Name(name)) => name == "dns",
-            None => true,
-        };
         blocking(&self.egress[from.position], |policy| &policy.spec.egress, &|policy, rule| {
             let labels = Labels::from([("k8s-app".to_owned(), "kube-dns".to_owned())]);
-            (rule.ports.is_empty() || rule.ports.iter().any(is_dns))
-                && self.allows_peer(policy, rule, "kube-system", &labels)
+            allows_dns_port(rule) && self.allows_peer(policy, rule, "kube-system", &labels)
+        })
+    }
+
+    /// The policy to edit if a CNI plugin would keep a client from the built-in cluster DNS, which is not a pod.
+    pub fn blocking_node_dns(&self, from: &PodGroup<'a>) -> Option<&'a NetworkPolicy> {
+        blocking(&self.egress[from.position], |policy| &policy.spec.egress, &|_, rule| {
+            allows_dns_port(rule) && (rule.peers.is_empty() || rule.peers.iter().any(|peer| peer.ip_block.is_some()))
         })
     }
 
@@ -102,6 +102,16 @@ pub fn allows_port(rule: &PolicyRule, to: Destination<'_, '_>) -> bool {
             && allowed.port.as_ref().is_none_or(|port| to.pod.port_number(port, to.protocol).is_some_and(contains))
     };
     rule.ports.is_empty() || rule.ports.iter().any(matches)
+}
+
+fn allows_dns_port(rule: &PolicyRule) -> bool {
+    let is_dns = |allowed: &PolicyPort| match &allowed.port {
+        _ if allowed.protocol != "UDP" => false,
+        Some(Port::Number(first)) => (*first..=allowed.end_port.unwrap_or(*first)).contains(&DNS_PORT),
+        Some(Port::Name(name)) => name == "dns",
+        None => true,
+    };
+    rule.ports.is_empty() || rule.ports.iter().any(is_dns)
 }
 
 /// Of the isolating policies, one with rules is more likely to be wrong than a default deny.

@@ -9,6 +9,8 @@ mod certificate;
 mod claim_missing;
 mod claim_single_node;
 mod claim_unbound;
+mod component_duplicate;
+mod component_missing;
 mod component_stalled;
 mod config_key_missing;
 mod config_missing;
@@ -81,6 +83,8 @@ pub const RULES: &[(&str, Check)] = &[
     ("node-down", node_down::check),
     ("node-pressure", node_pressure::check),
     ("pod-network", pod_network::check),
+    ("component-duplicate", component_duplicate::check),
+    ("component-missing", component_missing::check),
     // What pods need.
     ("storage-class-missing", storage_class_missing::check),
     ("claim-unbound", claim_unbound::check),

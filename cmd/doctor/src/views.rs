@@ -64,6 +64,7 @@ macro_rules! impl_view {
 impl_view!(Object<Spec, State>, Spec, State);
 impl_view!(event::Event);
 impl_view!(extension::WebhookConfiguration);
+impl_view!(network::CiliumConfig);
 impl_view!(network::EndpointSlice);
 impl_view!(network::TlsSecret);
 impl_view!(storage::StorageClass);

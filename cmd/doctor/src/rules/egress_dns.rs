@@ -1,4 +1,6 @@
-//! Egress rules forget DNS. That works here, where a pod's own node answers, and fails on a cluster with DNS pods.
+//! Egress rules forget DNS. That works only while both cluster DNS and policy enforcement are built in.
+
+use api::components::Component;
 
 use crate::{
     diagnosis::{Diagnosis, Problem},
@@ -9,10 +11,19 @@ use crate::{
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     let policies = Policies::new(index);
+    let has_dns_pods = index.is_disabled(Component::Dns);
+    let is_node_filtered = !has_dns_pods && index.other_policy_engine().is_some();
+    let cause = if has_dns_pods {
+        "No egress rule allows DNS"
+    } else if is_node_filtered {
+        "No egress rule allows DNS: the CNI plugin enforces this policy, and no pod selector matches cluster DNS"
+    } else {
+        "No egress rule allows DNS: names resolve here, but would not on a cluster with DNS pods"
+    };
     for group in index.groups.all.iter().filter(|it| !["Default", "None"].contains(&it.spec.dns_policy.as_str())) {
+        let blocking = if is_node_filtered { policies.blocking_node_dns(group) } else { policies.blocking_dns(group) };
         // A pod that may connect to nothing needs no names.
-        let Some(policy) = policies.blocking_dns(group).filter(|it| !it.spec.egress.is_empty()) else { continue };
-        let cause = "No egress rule allows DNS: names resolve here, but would not on a cluster with DNS pods";
+        let Some(policy) = blocking.filter(|it| !it.spec.egress.is_empty()) else { continue };
         let problem = Problem::new(policy.id(), cause)
             .evidence("Add the egress rule {ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]}");
         diagnosis.report(problem.warning().affects([group.id]).next_edit());

@@ -1,8 +1,12 @@
 //! A process on a node, a `hostPort` or a LoadBalancer Service, has a port of the built-in ingress.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::SocketAddr};
 
-use shared::{ingress::PORTS_TAKEN_ANNOTATION, port_grant::Port};
+use api::components::Component;
+use shared::{
+    ingress::{ADDRESSES_TAKEN_ANNOTATION, PORTS_TAKEN_ANNOTATION},
+    port_grant::Port,
+};
 
 use crate::{
     diagnosis::{Diagnosis, Problem},
@@ -17,7 +21,8 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         let ports: &[u16] = if ingress.spec.tls.is_empty() { &[80] } else { &[80, 443] };
         ports.iter().for_each(|port| users.entry(*port).or_default().push(ingress.id()));
     }
-    for service in index.cluster.services.live().filter(|service| service.uses_node_addresses()) {
+    let is_built_in = !index.is_disabled(Component::LoadBalancer);
+    for service in index.cluster.services.live().filter(|service| is_built_in && service.uses_node_addresses()) {
         for port in service.spec.ports.iter().filter(|port| port.protocol == "TCP") {
             let Some(ingresses) = users.get(&port.port) else { continue };
             if service.partial_grant().is_some_and(|grant| !grant.ports.contains(&Port::tcp(port.port))) {
@@ -61,5 +66,22 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         .next(format!("ss -ltnp 'sport = :{port}'"));
         let is_served_elsewhere = nodes.len() < index.cluster.nodes.iter().len();
         diagnosis.report(problem.warning_if(is_served_elsewhere).affects(nodes.iter().chain(users).copied()));
+    }
+    check_other_addresses(index, &users, diagnosis);
+}
+
+/// Reports the ports that are taken at an address other than the node IPs, such as localhost.
+fn check_other_addresses<'a>(index: &Index<'a>, users: &BTreeMap<u16, Vec<Id<'a>>>, diagnosis: &mut Diagnosis<'a>) {
+    for node in index.cluster.nodes.iter() {
+        let Some(addresses) = node.metadata.annotations.get(ADDRESSES_TAKEN_ANNOTATION) else { continue };
+        for address in addresses.split(',').filter_map(|address| address.parse::<SocketAddr>().ok()) {
+            let Some(users) = users.get(&address.port()) else { continue };
+            let cause = format!("Another process uses {address}, so the node serves no Ingress or Gateway there");
+            let problem = Problem::new(node.id(), cause)
+                .evidence("If that is intended, leave the address out of the node's --ingress-addresses")
+                .evidence("Run the next command on the node to find the process")
+                .next(format!("ss -ltnp 'sport = :{}'", address.port()));
+            diagnosis.report(problem.warning().affects(users.iter().copied()));
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use api::components::Component;
 use shared::load_balancer::REQUEST_ANNOTATIONS;
 
 use crate::{
@@ -33,15 +34,26 @@ fn check_pending<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         let detail = match (&service.spec.load_balancer_class, port_holder(index, service)) {
             _ if event.is_none() && index.age(created) < ASSIGNMENT_SECONDS => continue,
             (Some(class), _) => format!(": no controller has handled its loadBalancerClass {class:?}"),
+            _ if index.is_disabled(Component::LoadBalancer) => {
+                ": the built-in load balancer is disabled, and no other has assigned one".to_owned()
+            }
             (_, Some(other)) => format!(": Service {}/{} already uses its port", other.namespace(), other.name()),
             // With `externalTrafficPolicy: Local`, the addresses are those of the nodes with ready pods.
             _ if event.is_none() && index.ready_backend(service).is_none() => continue,
             _ => String::new(),
         };
-        let problem = Problem::new(service.id(), format!("The LoadBalancer has no external address{detail}"));
+        let problem = address_problem(service, &format!("has no external address{detail}"));
         diagnosis.report(
             problem.evidence(message).evidence(&format!("It was created {} ago", index.elapsed(created))).next_edit(),
         );
+    }
+}
+
+/// Reports on the Gateway if the Service is generated from one, because edits of such a Service are reverted.
+fn address_problem<'a>(service: &'a Service, symptom: &str) -> Problem<'a> {
+    match service.controller().filter(|owner| owner.kind == "Gateway") {
+        Some(gateway) => Problem::new(gateway, format!("The Gateway {symptom}")).affects([service.id()]),
+        None => Problem::new(service.id(), format!("The LoadBalancer {symptom}")),
     }
 }
 
@@ -59,8 +71,8 @@ fn gateway_problem(service: &Service) -> Option<Problem<'_>> {
 
 fn request_problem(service: &Service) -> Option<Problem<'_>> {
     let address = unmet_request(service).filter(|_| !service.status.load_balancer.ingress.is_empty())?;
-    let problem = Problem::new(service.id(), format!("The LoadBalancer does not have its requested address {address}"));
-    Some(problem.evidence("The address must be in the servers' --load-balancer-pool, and of the Service's IP family"))
+    let problem = address_problem(service, &format!("does not have its requested address {address}"));
+    Some(problem.evidence("The address must be free, in the servers' --load-balancer-pool, and of the right IP family"))
 }
 
 /// Returns a requested address that the status lacks.

@@ -22,7 +22,7 @@ const MAX_CLIENTS: usize = 200;
 const INGRESS_LABELS: [(&str, &str); 2] = [("minik8s.io/component", "ingress"), ("app.kubernetes.io/name", "traefik")];
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
-    if index.cluster.network_policies.is_empty() {
+    if index.cluster.network_policies.is_empty() || index.lacks_policy_engine() {
         return;
     }
     let policies = Policies::new(index);

@@ -55,6 +55,7 @@ impl Service {
             && self.spec.load_balancer_class.is_none()
             && !self.status.load_balancer.ingress.is_empty()
             && self.status.conditions.if_true(shared::load_balancer::FROM_POOL_CONDITION).is_none()
+            && self.status.conditions.if_true(shared::load_balancer::YIELDED_CONDITION).is_none()
             && self.controller().is_none_or(|owner| owner.kind != "Gateway")
     }
 
@@ -248,6 +249,21 @@ pub struct RouteSpec {
 #[serde(default, rename_all = "camelCase")]
 pub struct RouteRule {
     pub backend_refs: Vec<Reference>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct CiliumConfig {
+    pub metadata: Meta,
+    pub data: CiliumSettings,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct CiliumSettings {
+    pub kube_proxy_replacement: String,
+    pub enable_policy: String,
+    pub enable_k8s_networkpolicy: String,
 }
 
 /// A Secret of type `kubernetes.io/tls`, without its private key.

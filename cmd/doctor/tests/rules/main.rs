@@ -50,6 +50,11 @@ fn foreign_setting_rules() {
 }
 
 #[test]
+fn component_rules() {
+    run(include_str!("cases/components.yaml"));
+}
+
+#[test]
 fn tenancy_rules() {
     run(include_str!("cases/tenancy.yaml"));
 }
