@@ -38,6 +38,10 @@ pub const DISABLED_ANNOTATION: &str = "minik8s.io/disabled";
 /// On a Node: the ports of Ingresses and Gateways that it cannot listen on, separated by commas. The node sets it.
 pub const PORTS_TAKEN_ANNOTATION: &str = "minik8s.io/ingress-ports-taken";
 
+/// On a Node: the `IP:PORT` pairs that it cannot listen on although it serves that port at its node IPs, separated by
+/// commas. The node sets it.
+pub const ADDRESSES_TAKEN_ANNOTATION: &str = "minik8s.io/ingress-addresses-taken";
+
 /// The event reason for an Ingress or route that nodes do not serve in full, because its namespace has too many.
 pub const LIMIT_REASON: &str = "NamespaceLimitExceeded";
 

@@ -204,7 +204,7 @@ async fn serve(
         let node = settings.own_node.list().pop();
         if let Some(node) = &node {
             let ports = listeners.taken_ports(settings.config.node_ips);
-            taken_ports::annotate(client, node, &ports).await;
+            taken_ports::annotate(client, node, &ports, &listeners.taken_addresses()).await;
         }
         if is_periodic {
             ticker.reset();

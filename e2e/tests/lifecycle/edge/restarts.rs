@@ -90,6 +90,8 @@ fn proxy_serves_the_chosen_addresses_until_the_node_is_uninstalled() -> Result<(
     host.sh("ip addr add 10.77.1.1/32 dev eth0")?;
     wait_for(&cluster, [true, true, true])?;
     ensure!(!cluster.get("node a")?[0].to_string().contains("ingress-ports-taken"), "the node IP counts as taken");
+    let taken = r"--for=jsonpath={.metadata.annotations.minik8s\.io/ingress-addresses-taken}=10.77.1.9:80";
+    cluster.kubectl(&["wait", "node/a", taken, "--timeout=30s"])?;
 
     // A node that joined under an earlier release lacks this file.
     cluster.stop_agent(0)?;

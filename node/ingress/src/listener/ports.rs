@@ -134,9 +134,14 @@ impl PortListeners {
         newly_in_use
     }
 
+    /// Returns the needed TCP addresses that another process is using.
+    pub fn taken_addresses(&self) -> BTreeSet<SocketAddr> {
+        self.in_use.iter().filter_map(ListenAddress::tcp).collect()
+    }
+
     /// Returns the needed TCP ports that another process is using at a node IP.
     pub fn taken_ports(&self, node_ips: Dual<IpAddr>) -> BTreeSet<u16> {
-        let taken = self.in_use.iter().filter_map(ListenAddress::tcp);
+        let taken = self.taken_addresses().into_iter();
         taken.filter(|address| node_ips.iter().any(|ip| ip == address.ip())).map(|address| address.port()).collect()
     }
 

@@ -11,15 +11,14 @@ use std::{
 use client::{Client, Heartbeat};
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use shared::{
-    ingress::{is_served, taken_ports},
-    views::service::Service,
-};
+use shared::{ingress::is_served, views::service::Service};
 use tokio::{process::Command, time::sleep};
 use utils::Backoff;
 
 use super::{Config, JOURNAL_VARIABLE, agent_link, control};
-use crate::{Changes, DEBOUNCE, gateway_services, own_node_cache, routing::last_known::LastKnown};
+use crate::{
+    Changes, DEBOUNCE, gateway_services, own_node_cache, routing::last_known::LastKnown, telemetry::taken_ports,
+};
 
 /// The first argument of the process. The second is its [`Config`] as JSON.
 pub const SUBCOMMAND: &str = "ingress-proxy";
@@ -73,7 +72,7 @@ impl Supervisor {
             let classes = client.cache::<IngressClass>().list();
             if client.cache::<Ingress>().list().iter().any(|ingress| is_served(ingress, &classes))
                 || !gateway_services(&client.cache::<Service>()).is_empty()
-                || own_node.list().iter().any(|node| !taken_ports(node).is_empty())
+                || own_node.list().iter().any(|node| taken_ports::is_annotated(node))
             {
                 return;
             }

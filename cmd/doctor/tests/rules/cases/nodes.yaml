@@ -1,3 +1,8 @@
+- name: an ingress port that is taken only at localhost
+  objects:
+  - Node: {metadata: {annotations: {minik8s.io/ingress-addresses-taken: "127.0.0.1:80,[::1]:443"}}}
+  - Ingress: {spec: {rules: []}}
+  findings: ["Warning ingress-port-taken Node .. 127.0.0.1:80 .. --ingress-addresses"]
 - name: a node that is down explains its pods, and those that wait for it
   target: Service
   objects:
