@@ -86,6 +86,16 @@
       spec: {type: NodePort}
     selector: false
   findings: [Warning load-balancer-pending Gateway .. only a cluster IP]
+- name: a Gateway that requests a taken pool address
+  forbidden: [EndpointSlice]
+  objects:
+  - Service:
+      metadata:
+        ownerReferences: [{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, name: web, controller: true}]
+      spec: {type: LoadBalancer, loadBalancerIP: 10.0.0.9}
+    selector: false
+  - Event: {involvedObject: {kind: Service}, reason: SyncLoadBalancerFailed, message: 10.0.0.9 is in use}
+  findings: [Error load-balancer-pending Gateway .. 10.0.0.9 is in use .. edit gateway]
 - name: a taken port that no Ingress needs
   objects: [Node: {metadata: {annotations: {minik8s.io/ingress-ports-taken: "443"}}}, Ingress: {spec: {rules: []}}]
 - name: a LoadBalancer of an unknown class
