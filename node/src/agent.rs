@@ -31,7 +31,7 @@ use crate::{
     },
     image, image_gc, ingress_proxy,
     network::{self, Network, NetworkState},
-    paths::{self, Paths},
+    paths::{self, Paths, host_layout},
     plugins::{
         csi,
         devices::{self, Devices},
@@ -151,6 +151,7 @@ impl Agent {
         let mut properties =
             NodeProperties::gather(&config.node_name, node_ips, &labels, taints, config.data_dir.clone());
         properties.port = config.port;
+        properties.network_mode = settings.network_mode();
         if let Some(version) = config.version {
             properties.info.container_runtime_version = format!("minik8s://{version}");
         }
@@ -345,7 +346,11 @@ impl Components {
     fn run(self, listener: TcpListener, locks: Locks) -> Agent {
         let (client, name) = (self.joined.renewal.client.clone(), self.config.node_name.clone());
         let (recorder, recorder_task) = Recorder::new(client.clone(), Some(name.clone()));
-        let (network, network_signals) = Network::new(self.settings.network_mode());
+        let (mut network, network_signals) = Network::new(self.settings.network_mode());
+        network.name_namespaces(&self.config, &self.settings.names.id, &self.runtime);
+        if host_layout::is_primary(&self.config.run_dir) {
+            host_layout::publish(&self.paths.kubelet(), Path::new("/"));
+        }
         let context = Arc::new(self.context(&network, Events::new(recorder)));
         context.events.node(&name, EventNote::normal("Starting", "Starting kubelet."));
         for note in &self.config.startup_events {
@@ -368,7 +373,8 @@ impl Components {
             watchdog: client.watchdog().clone(),
             tokens: Arc::new(server::auth::TokenAuth::new(client.clone(), name.clone())),
             network: network.clone(),
-            start_metrics: Arc::clone(&context.start_metrics),
+            metrics: Arc::clone(&context.metrics),
+            certificates: Arc::clone(&self.joined.renewal.metrics),
             volumes: Arc::clone(&context.volume_stats),
             run_dir: self.config.run_dir.clone(),
             readings: Arc::default(),
@@ -447,7 +453,7 @@ impl Components {
             paths: self.paths.clone(),
             drivers: Arc::new(csi::Drivers::new(self.paths.kubelet())),
             devices: Arc::new(Devices::new(self.paths.clone())),
-            start_metrics: Arc::default(),
+            metrics: Arc::default(),
             volume_stats: Arc::default(),
             services: client.cache(),
             node: NodeView {

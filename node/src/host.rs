@@ -14,6 +14,7 @@ pub(crate) mod mounts;
 pub(crate) mod net_stats;
 pub mod oom;
 pub(crate) mod project_quota;
+pub(crate) mod psi;
 pub(crate) mod pty;
 pub mod selinux;
 pub(crate) mod shutdown;

@@ -13,7 +13,7 @@
 //! - `worker`: observes, plans and acts through `actions`, `container_inputs`, `references`, `certificates`, `pull`,
 //!   `sandbox_check`, `hooks`, `managed_files`, `probers` and `status_manager`
 //! - `checkpoint` and `inputs`: state kept on disk for starting without an API server; `clock`: detects wall clock
-//!   steps; [`metrics`]: counts of pod starts
+//!   steps; [`metrics`]: pod lifecycle metrics
 
 pub mod admission;
 pub mod allocation;

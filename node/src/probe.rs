@@ -2,11 +2,12 @@
 //!
 //! - [`state`]: applies thresholds to results (pure)
 //! - [`check`]: one exec, HTTP, TCP or gRPC attempt; `address` and [`http`]: its target and HTTP client
-//! - [`run`]: the loop of one probe of one container attempt
+//! - [`run`]: the loop of one probe of one container attempt; [`metrics`]: its results and durations
 
 mod address;
 pub mod check;
 pub mod http;
+pub mod metrics;
 pub mod state;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
@@ -16,6 +17,7 @@ use k8s_openapi::api::core::v1::{Container, Probe};
 use tokio::{sync::mpsc, time::Instant};
 
 use check::{ProbeError, Success};
+use metrics::ProbeMetrics;
 use state::{ThresholdCounter, Verdict};
 
 use crate::{backend::ContainerRuntime, runtime::ContainerId};
@@ -65,6 +67,7 @@ pub struct ProbeSpec {
     pub ip: Option<IpAddr>,
     /// The container's uptime, so that an agent restart does not repeat the initial delay.
     pub age: Duration,
+    pub metrics: Arc<ProbeMetrics>,
 }
 
 /// Probes until the task is aborted or the receiver is dropped.
@@ -96,6 +99,7 @@ pub async fn run(spec: ProbeSpec, runtime: Arc<dyn ContainerRuntime>, reports: m
             continue;
         }
         fast_retry_delay = None;
+        spec.metrics.record(&result, attempt_started.elapsed());
         let kind = spec.kind.name();
         let unhealthy = |text: String| Some(EventNote::warning("Unhealthy", format!("{kind} probe {text}")));
         let (verdict, event) = match result {
@@ -150,6 +154,7 @@ mod tests {
             id: ContainerId { pod_uid: "u".to_owned(), name: "c".to_owned(), attempt: 0 },
             ip: Some(IpAddr::from([127, 0, 0, 1])),
             age: Duration::ZERO,
+            metrics: Arc::default(),
         };
         let (reports, mut received) = mpsc::channel(1);
         let started = Instant::now();
@@ -171,6 +176,7 @@ mod tests {
             id: ContainerId { pod_uid: "u".to_owned(), name: "c".to_owned(), attempt: 0 },
             ip: Some(IpAddr::from([127, 0, 0, 1])),
             age: Duration::ZERO,
+            metrics: Arc::default(),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Joins the node to a cluster, and maintains its credentials, Lease and Node status.
 
 pub mod bootstrap;
+pub mod cert_metrics;
 pub mod cert_rotation;
 pub(crate) mod credentials;
 pub mod labels;

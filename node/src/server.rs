@@ -14,7 +14,7 @@
 //!
 //! `/healthz` reports stalled components, `/metrics` adds network and ingress metrics, `/pods` lists the pods,
 //! `/runningpods` those that have a sandbox, `/stats/history` has the last hour of the node's CPU and memory usage, and
-//! `/trace` shows where a connection would go.
+//! `/trace` shows where a connection would go. `/metrics/probes` has probe results, and `/metrics/slis` health checks.
 //!
 //! Invariant: only the API server, with a `system:masters` certificate from the cluster CA, can reach into pods. Other
 //! clients get the read-only endpoints that the API server authorizes, and other nodes get `/healthz` and shared
@@ -36,7 +36,7 @@ mod volume_transfer;
 
 use std::{net::SocketAddr, panic::AssertUnwindSafe, sync::Arc};
 
-use api::metrics::{self, Check, ComponentHealth, MetricsPage};
+use api::metrics::{self, Check, ComponentHealth, MetricType, MetricsPage};
 use axum::{
     Router,
     extract::{Path, Request, State},
@@ -68,8 +68,9 @@ use crate::{
     image::ImageStore,
     network::Network,
     paths::Paths,
-    pod::metrics::StartMetrics,
+    pod::metrics::PodMetrics,
     podenv::ephemeral_containers,
+    registration::cert_metrics::CertificateMetrics,
     runtime::{RunState, SandboxState},
     util::{pod_object::containers, tls},
     volumes::{self, stats::VolumeStats},
@@ -90,7 +91,8 @@ pub struct KubeletState {
     pub network: Network,
     pub volumes: Arc<VolumeStats>,
     pub local_volumes: Arc<volumes::backup::capture::NodeVolumes>,
-    pub start_metrics: Arc<StartMetrics>,
+    pub metrics: Arc<PodMetrics>,
+    pub certificates: Arc<CertificateMetrics>,
     /// Has the socket of the ingress proxy.
     pub run_dir: std::path::PathBuf,
     /// Earlier usage readings, from which `/stats/summary` computes rates.
@@ -105,6 +107,7 @@ impl KubeletState {
             cores: host::info::cores(),
             memory_bytes: host::info::meminfo("MemTotal"),
             usage: host::info::usage(),
+            psi: host::psi::Psi::of_host(),
             disk: volumes::stats::file_system_stats(&self.paths.pods()).ok(),
         };
         (host_stats, pod_stats)
@@ -142,6 +145,8 @@ fn router(kubelet: KubeletState) -> Router {
         .route("/metrics", get(metrics))
         .route("/metrics/resource", get(resource))
         .route("/metrics/cadvisor", get(cadvisor))
+        .route("/metrics/probes", get(probes))
+        .route("/metrics/slis", get(slis))
         .route("/stats/summary", get(summary))
         .route("/stats/history", get(history))
         .route("/pods", get(pods))
@@ -176,6 +181,22 @@ async fn resource(State(kubelet): State<KubeletState>) -> Response {
 async fn cadvisor(State(kubelet): State<KubeletState>) -> Response {
     let (host_stats, pod_stats) = kubelet.collect_stats().await;
     metrics_response(stats::cadvisor(&host_stats, &pod_stats).into_text())
+}
+
+async fn probes(State(kubelet): State<KubeletState>) -> Response {
+    let mut page = MetricsPage::default();
+    kubelet.metrics.workers.write_probes(&mut page);
+    metrics_response(page.into_text())
+}
+
+async fn slis(State(kubelet): State<KubeletState>) -> Response {
+    let mut page = MetricsPage::default();
+    let name = "kubernetes_healthcheck";
+    page.family(name, MetricType::Gauge, "Whether a health check passes.");
+    for check in health_checks(&kubelet.watchdog.components()) {
+        page.sample(name, &[("name", check.name.as_str()), ("type", "healthz")], f64::from(check.failure.is_none()));
+    }
+    metrics_response(page.into_text())
 }
 
 async fn summary(State(kubelet): State<KubeletState>) -> Response {
@@ -228,7 +249,10 @@ async fn metrics(State(kubelet): State<KubeletState>) -> Response {
     let pods = kubelet.pods.list();
     stats::node(&mut page, kubelet.tokens.node(), &pods);
     stats::volumes(&mut page, &kubelet.volumes.claims(&pods));
-    kubelet.start_metrics.write(&mut page);
+    stats::process(&mut page);
+    kubelet.metrics.write(&mut page);
+    kubelet.certificates.write(&mut page, Timestamp::now());
+    client::metrics::write(&mut page);
     let ingress_metrics = ingress::metrics(&kubelet.run_dir).await;
     let network_metrics = match kubelet.network.current() {
         Some(network) => network.metrics().await,
@@ -261,15 +285,17 @@ async fn healthz(State(kubelet): State<KubeletState>, uri: Uri) -> Response {
     health_response(&kubelet.watchdog.components(), &query(&uri))
 }
 
+fn health_checks(components: &[ComponentHealth]) -> Vec<Check> {
+    std::iter::once(Check::new("ping", None)).chain(components.iter().map(ComponentHealth::check)).collect()
+}
+
 fn health_response(components: &[ComponentHealth], query: &[(String, String)]) -> Response {
     let healthy = !components.iter().any(ComponentHealth::is_stalled);
     if healthy && query_value(query, "verbose").is_none() {
         return "ok".into_response();
     }
-    let checks: Vec<Check> =
-        std::iter::once(Check::new("ping", None)).chain(components.iter().map(ComponentHealth::check)).collect();
     let code = if healthy { StatusCode::OK } else { StatusCode::INTERNAL_SERVER_ERROR };
-    (code, metrics::verbose("healthz", &checks)).into_response()
+    (code, metrics::verbose("healthz", &health_checks(components))).into_response()
 }
 
 async fn authorize(State(kubelet): State<KubeletState>, request: Request, next: Next) -> Response {

@@ -36,6 +36,18 @@ fn attach_follows_stdin_once_and_node_reports_the_pods() -> Result<()> {
 
     let (metrics, labels) = (get("metrics")?, r#"{container_type="container",exit_code="7",reason="Error"}"#);
     ensure!(metrics.contains(&format!("kubelet_terminated_containers_total{labels} 1\n")), "{metrics}");
+    for expected in [
+        "kubelet_pod_start_duration_seconds_count 2\n",
+        "kubelet_runtime_operations_total{operation_type=\"start_container\"} 2\n",
+        "kubelet_running_containers{container_state=\"running\"} 1\n",
+        "\nkubelet_certificate_manager_server_ttl_seconds ",
+        "\nprocess_resident_memory_bytes ",
+        "rest_client_requests_total{code=\"200\"",
+    ] {
+        ensure!(metrics.contains(expected), "{expected} is not in {metrics}");
+    }
+    ensure!(get("metrics/probes")?.contains("# TYPE prober_probe_total counter"));
+    ensure!(get("metrics/slis")?.contains(r#"kubernetes_healthcheck{name="ping",type="healthz"} 1"#));
     cluster.wait("one running pod", seconds(60), || {
         let pods = get("runningpods/")?;
         Ok((pods.contains("\"open\"") && !pods.contains("\"once\"")).then_some(()))

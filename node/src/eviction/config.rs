@@ -78,7 +78,7 @@ pub enum Signal {
 }
 
 impl Signal {
-    const ALL: [Signal; 6] = [
+    pub const ALL: [Signal; 6] = [
         Signal::MemoryAvailable,
         Signal::PidAvailable,
         Signal::NodeFsAvailable,

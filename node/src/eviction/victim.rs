@@ -21,12 +21,14 @@ pub struct Eviction {
     pub grace_seconds: i64,
     /// Whether the pod gives way to the node's needs, as opposed to exceeding its own limits.
     pub is_disruption: bool,
+    /// The `eviction_signal` in metrics. A preemption has none.
+    pub signal: Option<&'static str>,
 }
 
 impl Eviction {
     /// Evicts a pod that exceeds its own limits.
-    pub fn immediate(message: String) -> Eviction {
-        Eviction { reason: EVICTED, message, grace_seconds: 0, is_disruption: false }
+    pub fn immediate(signal: &'static str, message: String) -> Eviction {
+        Eviction { reason: EVICTED, message, grace_seconds: 0, is_disruption: false, signal: Some(signal) }
     }
 }
 
@@ -133,7 +135,7 @@ pub fn eviction(config: &Config, met: &MetThreshold, victim: &ActivePod) -> Evic
         ..0 => own_grace_seconds,
         max => own_grace_seconds.min(max),
     };
-    Eviction { reason: EVICTED, message, grace_seconds, is_disruption: true }
+    Eviction { reason: EVICTED, message, grace_seconds, is_disruption: true, signal: Some(met.signal.name()) }
 }
 
 pub fn priority(pod: &Pod) -> i32 {

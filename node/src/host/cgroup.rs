@@ -1,9 +1,10 @@
 //! cgroup v1, v2 and hybrid: the mounted hierarchies, their controllers, and the processes in a cgroup.
 //!
-//! `create` makes cgroups and enables their controllers, `limits` writes limits, and `usage` reads statistics.
-//! libcontainer puts a container into its cgroup and sets that cgroup's first limits.
+//! `create` makes cgroups and enables their controllers, `limits` writes limits, and `usage` and `disk_io` read
+//! statistics. libcontainer puts a container into its cgroup and sets that cgroup's first limits.
 
 mod create;
+mod disk_io;
 #[cfg(test)]
 pub(crate) mod fake;
 mod limits;
@@ -17,6 +18,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+pub use disk_io::DiskIo;
 pub use limits::page_size_name;
 pub use usage::Usage;
 

@@ -165,7 +165,7 @@ pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, leftovers: Leftovers)
         let sandbox = with_permit(
             &context.permits.sandbox_creations,
             SANDBOX_PERMIT_TIMEOUT,
-            context.runtime.create_sandbox(&spec),
+            Box::pin(context.metrics.operations.time("run_podsandbox", context.runtime.create_sandbox(&spec))),
         )
         .await;
         match sandbox.map_err(|error| with_causes(&error))?.netns {
@@ -181,7 +181,7 @@ pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, leftovers: Leftovers)
         }
     };
     let result: Result<Vec<IpAddr>, String> = work.await;
-    context.start_metrics.record_sandbox(&pod, result.is_err());
+    context.metrics.record_sandbox(&pod, result.is_err());
     if let Err(error) = &result {
         let message = format!("Failed to create pod sandbox: {error}");
         context.events.pod(&pod, None, EventNote::warning("FailedCreatePodSandBox", message));
@@ -193,7 +193,10 @@ pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, leftovers: Leftovers)
 /// even if they fail. With the built-in bridge, the sandbox goes first.
 pub async fn remove_sandbox_and_network(context: &Context, uid: &str) -> Result<(), String> {
     let detach = || context.network.detach(uid.to_owned());
-    let remove = async { context.runtime.remove_sandbox(uid).await.map_err(|error| with_causes(&error)) };
+    let remove = async {
+        let removed = context.metrics.operations.time("remove_podsandbox", context.runtime.remove_sandbox(uid)).await;
+        removed.map_err(|error| with_causes(&error))
+    };
     match context.network.mode() {
         NetworkMode::Bridge => {
             remove.await?;
@@ -294,7 +297,7 @@ fn start_outcome(context: &Context, pod: &Pod, id: ContainerId, result: Result<(
     let ContainerId { name: container, attempt, .. } = id;
     if let Err(failure) = &result {
         if attempt == 0 && failure.is_container_error() {
-            context.start_metrics.record_container_error(pod);
+            context.metrics.record_container_error(pod);
         }
         if let Some(note) = failure.event() {
             context.events.pod(pod, Some(&container), note);
@@ -308,7 +311,8 @@ async fn launch(context: &Context, start: &StartParams) -> Result<(), StartFailu
     let id = |attempt| ContainerId { pod_uid: uid(&start.pod).to_owned(), name: name.clone(), attempt };
     if let Some(previous) = start.previous {
         // Removing the previous attempt keeps its log. A failure is harmless: what remains is removed with the sandbox.
-        if let Err(error) = context.runtime.remove(&id(previous)).await {
+        let removed = context.metrics.operations.time("remove_container", context.runtime.remove(&id(previous))).await;
+        if let Err(error) = removed {
             tracing::debug!(pod = uid(&start.pod), container = name, %error, "failed to remove the previous container");
         }
     }
@@ -321,7 +325,8 @@ async fn launch(context: &Context, start: &StartParams) -> Result<(), StartFailu
     let spec = spec::container(&start.pod, &start.container, inputs).map_err(ContainerConfigError::Spec)?;
     let event = |reason, message| context.events.pod(&start.pod, Some(name), EventNote::normal(reason, message));
     let create_and_start = async move {
-        let created = context.runtime.create_container(&spec).await;
+        let created =
+            context.metrics.operations.time("create_container", context.runtime.create_container(&spec)).await;
         drop((spec, launch_guard));
         let id = created.map_err(StartFailure::from_create)?;
         event("Created", format!("Container created: {name}"));
@@ -332,7 +337,8 @@ async fn launch(context: &Context, start: &StartParams) -> Result<(), StartFailu
         if let Err(error) = linked {
             tracing::warn!(container = %id, %error, "failed to create the container log symlink");
         }
-        context.runtime.start(&id).await.map_err(StartFailure::from_start)
+        let started = context.metrics.operations.time("start_container", context.runtime.start(&id)).await;
+        started.map_err(StartFailure::from_start)
     };
     with_permit(&context.permits.container_starts, OPERATION_PERMIT_TIMEOUT, Box::pin(create_and_start)).await?;
     event("Started", format!("Container started: {name}"));
@@ -348,7 +354,7 @@ pub async fn pre_stop(context: Arc<Context>, target: HookTarget, timeout: Durati
 }
 
 pub async fn signal(context: Arc<Context>, id: ContainerId, signal: i32) -> Outcome {
-    if let Err(error) = context.runtime.signal(&id, signal).await {
+    if let Err(error) = context.metrics.operations.time("stop_container", context.runtime.signal(&id, signal)).await {
         // Only log the failure: the planner sends SIGKILL until the container exits, and the runtime reports it
         // separately if the pod's shim process has died.
         tracing::warn!(
@@ -375,7 +381,8 @@ pub async fn resize(context: Arc<Context>, pod: Arc<Pod>, change: PodResize) -> 
             (ContainerId { pod_uid: uid(&pod).to_owned(), name, attempt }, target.limits.clone())
         };
         let containers: Vec<_> = change.containers.iter().map(limits).collect();
-        let resized = context.runtime.resize(uid(&pod), &containers, &change.pod).await;
+        let resize = context.runtime.resize(uid(&pod), &containers, &change.pod);
+        let resized = context.metrics.operations.time("update_container", resize).await;
         resized.map_err(|error| with_causes(&error))
     };
     let result: Result<(), String> = work.await;

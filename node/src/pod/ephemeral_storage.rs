@@ -14,11 +14,17 @@ use shared::resources::Resources;
 
 use super::spec::container_limits;
 use crate::{
-    eviction::has_critical_priority,
+    eviction::{Eviction, has_critical_priority},
     util::fs_tree::{self, TreeUsage},
 };
 
 const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
+
+const EMPTY_DIR_SIGNAL: &str = "emptydirfs.limit";
+const POD_SIGNAL: &str = "ephemeralpodfs.limit";
+const CONTAINER_SIGNAL: &str = "ephemeralcontainerfs.limit";
+/// The kubelet's eviction signals for these limits.
+pub const LIMIT_SIGNALS: [&str; 3] = [EMPTY_DIR_SIGNAL, POD_SIGNAL, CONTAINER_SIGNAL];
 
 /// Bytes on the disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -81,20 +87,23 @@ impl Usage {
     }
 }
 
-/// Returns the eviction message if a limit is exceeded, worded as by the kubelet.
-pub fn eviction_message(pod: &Pod, usage: &Usage) -> Option<String> {
-    let message = exceeded(pod, usage).filter(|_| !has_critical_priority(pod))?;
-    let suffix = if usage.parts().any(|n| n == UNCOUNTED) { "It has more files than can be counted. " } else { "" };
-    Some(message + suffix)
+/// Returns the eviction if a limit is exceeded, worded as by the kubelet.
+pub fn limit_eviction(pod: &Pod, usage: &Usage) -> Option<Eviction> {
+    let mut eviction = exceeded(pod, usage).filter(|_| !has_critical_priority(pod))?;
+    if usage.parts().any(|n| n == UNCOUNTED) {
+        eviction.message += "It has more files than can be counted. ";
+    }
+    Some(eviction)
 }
 
-fn exceeded(pod: &Pod, usage: &Usage) -> Option<String> {
+fn exceeded(pod: &Pod, usage: &Usage) -> Option<Eviction> {
     let exceeds = |used: u64, limit: &Quantity| i64::try_from(used).unwrap_or(i64::MAX) > quantity::units(limit);
     let usage_of = |map: &BTreeMap<String, u64>, name: &str| map.get(name).copied().unwrap_or(0);
     for (name, size) in empty_dirs(pod).filter_map(|(name, size)| Some((name, size?))) {
         // A zero limit means unlimited.
         if quantity::units(size) > 0 && exceeds(usage_of(&usage.volumes, name), size) {
-            return Some(format!("Usage of EmptyDir volume {name:?} exceeds the limit {:?}. ", size.0));
+            let message = format!("Usage of EmptyDir volume {name:?} exceeds the limit {:?}. ", size.0);
+            return Some(Eviction::immediate(EMPTY_DIR_SIGNAL, message));
         }
     }
     let limits: Vec<(&Container, &Quantity)> = containers(pod).filter_map(|c| Some((c, limit(c)?))).collect();
@@ -107,12 +116,14 @@ fn exceeded(pod: &Pod, usage: &Usage) -> Option<String> {
             [(_, only)] => only.0.clone(),
             _ => total.to_string(),
         };
-        return Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {total}. "));
+        let message = format!("Pod ephemeral local storage usage exceeds the total limit of containers {total}. ");
+        return Some(Eviction::immediate(POD_SIGNAL, message));
     }
     let (container, limit) = limits
         .into_iter()
         .find(|(c, limit)| quantity::units(limit) > 0 && exceeds(usage_of(&usage.containers, &c.name), limit))?;
-    Some(format!("Container {} exceeded its local ephemeral storage limit {:?}. ", container.name, limit.0))
+    let message = format!("Container {} exceeded its local ephemeral storage limit {:?}. ", container.name, limit.0);
+    Some(Eviction::immediate(CONTAINER_SIGNAL, message))
 }
 
 /// Measures usage, blocking. Missing paths count as zero.
@@ -184,7 +195,7 @@ mod tests {
             ),
         ];
         for (usage, expected) in table {
-            assert_eq!(eviction_message(&pod(), &usage).as_deref(), expected, "{usage:?}");
+            assert_eq!(limit_eviction(&pod(), &usage).map(|it| it.message).as_deref(), expected, "{usage:?}");
         }
         assert!(has_limits(&pod()) && !has_limits(&Pod::default()));
         assert_eq!(counted_volumes(&pod()).collect::<Vec<_>>(), ["v", "unlimited"]);
@@ -202,7 +213,7 @@ mod tests {
         let usage = measure(&paths_to_measure);
         assert!(usage.volumes["v"] >= 2 << 20 && usage.containers["a"] == 0 && usage.files >= 2 << 20, "{usage:?}");
         assert_eq!(usage.inodes, 3, "the volume, and the file under both of its paths");
-        assert!(eviction_message(&pod(), &usage).is_some());
+        assert!(limit_eviction(&pod(), &usage).is_some());
     }
 
     #[test]
@@ -221,6 +232,6 @@ mod tests {
         critical.spec.as_mut().expect("a spec").priority = Some(crate::host::shutdown::CRITICAL_PRIORITY);
         zero.spec.as_mut().expect("a spec").containers[0].resources =
             serde_json::from_value(json!({"limits": {"ephemeral-storage": "0"}})).expect("resources");
-        assert_eq!([pod(), critical, zero].map(|pod| eviction_message(&pod, &usage).is_some()), [true, false, false]);
+        assert_eq!([pod(), critical, zero].map(|pod| limit_eviction(&pod, &usage).is_some()), [true, false, false]);
     }
 }

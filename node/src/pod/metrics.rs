@@ -1,4 +1,10 @@
-//! Counts pod starts and container terminations, under the kubelet's metric names.
+//! Pod lifecycle metrics, under the kubelet's names. This module counts sandboxes and container terminations.
+//!
+//! - `operations`: durations and errors of runtime calls and of the workers' actions
+//! - `workers`: what each pod worker reports about its pod
+
+mod operations;
+mod workers;
 
 use std::{
     collections::BTreeMap,
@@ -9,13 +15,17 @@ use api::metrics::{MetricType, MetricsPage};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 
+pub(super) use self::workers::PodTracker;
+use self::{operations::OperationMetrics, workers::WorkerMetrics};
 use super::{
     containers::{Role, pod_containers},
     state::PodState,
 };
 
 #[derive(Default)]
-pub struct StartMetrics {
+pub struct PodMetrics {
+    pub operations: OperationMetrics,
+    pub workers: WorkerMetrics,
     pods: AtomicU64,
     pod_errors: AtomicU64,
     user_namespaced_pods: AtomicU64,
@@ -31,7 +41,7 @@ struct Termination {
     reason: String,
 }
 
-impl StartMetrics {
+impl PodMetrics {
     /// Counts an attempt to create a pod's sandbox.
     pub fn record_sandbox(&self, pod: &Pod, failed: bool) {
         count_if(true, &self.pods);
@@ -69,6 +79,8 @@ impl StartMetrics {
     }
 
     pub fn write(&self, page: &mut MetricsPage) {
+        self.operations.write(page);
+        self.workers.write(page);
         for (name, help, counter) in [
             ("kubelet_started_pods_total", "Attempts to create a pod sandbox.", &self.pods),
             ("kubelet_started_pods_errors_total", "Failed attempts to create a pod sandbox.", &self.pod_errors),

@@ -49,7 +49,13 @@ pub fn victims<'a>(pod: &Pod, capacity: &NodeCapacity, admitted: impl Iterator<I
 /// A victim gets its whole grace period.
 pub fn eviction(victim: &Pod) -> Eviction {
     let message = "Preempted in order to admit critical pod".to_owned();
-    Eviction { reason: PREEMPTING, message, grace_seconds: grace_period(victim).as_secs(), is_disruption: true }
+    Eviction {
+        reason: PREEMPTING,
+        message,
+        grace_seconds: grace_period(victim).as_secs(),
+        is_disruption: true,
+        signal: None,
+    }
 }
 
 struct Candidate<'a> {

@@ -224,7 +224,8 @@ async fn pull_with_progress(
 ) -> Result<Image, ImageError> {
     let ImageRequest { container, image, policy, .. } = request;
     let started = tokio::time::Instant::now();
-    let mut pulling = context.runtime.pull(object::namespace(pod), image, secret, policy);
+    let pull = context.runtime.pull(object::namespace(pod), image, secret, policy);
+    let mut pulling = std::pin::pin!(context.metrics.operations.time("pull_image", pull));
     let mut interval = PROGRESS_INTERVAL_MIN;
     loop {
         match tokio::time::timeout(interval, &mut pulling).await {

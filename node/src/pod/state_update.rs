@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Pod, Volume};
 
 use super::{
     containers::pod_containers,
-    ephemeral_storage::{Usage, eviction_message},
+    ephemeral_storage::{Usage, limit_eviction},
     plan::disk_usage,
     resize::{self, PodResize},
     restore::exit_from_runtime,
@@ -18,7 +18,6 @@ use super::{
     status::ERR_IMAGE_PULL,
 };
 use crate::{
-    eviction::Eviction,
     image::{Image, ImageError},
     podenv::env::Sources,
     probe::{ProbeKind, Report, state::Verdict},
@@ -180,7 +179,7 @@ impl PodState {
     pub(super) fn apply_disk_usage(&mut self, pod: &Pod, usage: &Usage, elapsed: Duration, now: Timestamp) {
         self.measured = true;
         (self.measuring, self.measure_at) = (false, Some(now + disk_usage::pause_after(elapsed)));
-        self.eviction = eviction_message(pod, usage).map(Eviction::immediate).or(self.eviction.take());
+        self.eviction = limit_eviction(pod, usage).or(self.eviction.take());
     }
 
     pub(super) fn apply_observed(&mut self, observed: Vec<ObservedContainer>) {

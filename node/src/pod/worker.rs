@@ -34,6 +34,7 @@ use super::{
     hooks::{ContainerGone, HookTarget},
     inputs::{self, Inputs},
     managed_files,
+    metrics::PodTracker,
     plan::{Action, ActiveProbe, Plan, disk_usage, plan, probes, termination},
     probers::Probers,
     pull::present_image,
@@ -145,6 +146,7 @@ struct Worker {
     observing: Observing,
     probers: Probers,
     clock: WallClock,
+    tracker: PodTracker,
 }
 
 /// Whether a query of the runtime for the pod's containers is in flight.
@@ -275,6 +277,7 @@ impl Worker {
             None => StatusSync::from_api(status, now),
         };
         Worker {
+            tracker: context.metrics.workers.track(&seed.pod, !has_leftovers),
             context,
             signals,
             pod: seed.pod,
@@ -412,7 +415,7 @@ impl Worker {
 
     /// Applies a change that may terminate containers.
     fn update_containers<T>(&mut self, update: impl FnOnce(&mut PodState) -> T) -> T {
-        self.context.start_metrics.record_terminations(&self.pod, &mut self.state, update)
+        self.context.metrics.record_terminations(&self.pod, &mut self.state, update)
     }
 
     /// Treats every task as failed, since it is not known which one has panicked.
@@ -457,6 +460,7 @@ impl Worker {
         for note in self.status_sync.update(&self.pod, &self.state, &self.context.node.ips, now) {
             self.context.events.pod(&self.pod, None, note);
         }
+        self.context.metrics.workers.update(&mut self.tracker, &self.pod, &self.state, self.status_sync.current());
         let next = self.status_sync.next(&self.pod, &self.state, plan, now);
         if next.save_checkpoint {
             self.save_checkpoint();
@@ -478,6 +482,9 @@ impl Worker {
 
     /// Spawns an action whose outcome the worker awaits.
     fn spawn(&mut self, task: impl Future<Output = Outcome> + Send + 'static) {
+        let metrics = Arc::clone(&self.context.metrics);
+        let started = Instant::now();
+        let task = task.inspect(move |outcome| metrics.operations.record_action(outcome, started.elapsed()));
         self.tasks.spawn(task.boxed());
     }
 
@@ -628,6 +635,7 @@ impl Worker {
             id: self.id(pod_container.name()),
             ip: self.state.ips.first().copied(),
             age: until(Timestamp::now(), started_at),
+            metrics: self.tracker.probe(pod_container.name(), kind),
         };
         let specs = probes(&self.pod, &self.state).into_iter().map(spec).collect();
         self.probers.reconcile(specs, &self.context.runtime);

@@ -128,7 +128,7 @@ impl Identity {
     }
 
     /// Returns the serving certificate.
-    fn serving(&self) -> &str {
+    pub(super) fn serving(&self) -> &str {
         self.serving.as_deref().unwrap_or(&self.certificate)
     }
 
@@ -333,6 +333,12 @@ pub fn renewal_time(certificate: &str) -> Option<Timestamp> {
     let der = first_der(certificate)?;
     let (_, certificate) = X509Certificate::from_der(&der).ok()?;
     Timestamp::from_second(lifetime(&certificate).renew_at).ok()
+}
+
+pub(super) fn expiry_time(certificate: &str) -> Option<Timestamp> {
+    let der = first_der(certificate)?;
+    let (_, certificate) = X509Certificate::from_der(&der).ok()?;
+    Timestamp::from_second(lifetime(&certificate).end).ok()
 }
 
 /// A join request body with its CSR's private key.

@@ -14,6 +14,7 @@ use crate::{
     Error,
     registration::{
         bootstrap::{self, Identity, JoinParams},
+        cert_metrics::CertificateMetrics,
         trust,
     },
     util::tls::ServingConfig,
@@ -39,6 +40,7 @@ pub struct Renewal {
     /// Where the identity is kept.
     pub dir: PathBuf,
     pub rejoin: Option<Rejoin>,
+    pub metrics: Arc<CertificateMetrics>,
 }
 
 /// How to replace a certificate that has expired, as happens when a slow clock is corrected.
@@ -50,6 +52,7 @@ pub struct Rejoin {
 impl Renewal {
     /// Runs until dropped.
     pub async fn run(mut self) {
+        self.metrics.set_identity(&self.identity);
         // A node that joined before serving certificates existed requests one at once.
         let mut delay = match &self.identity.serving {
             Some(_) => renewal_delay(bootstrap::renewal_time(&self.identity.certificate), Timestamp::now()),
@@ -79,10 +82,13 @@ impl Renewal {
             }
             match self.renew().await {
                 Ok(()) => tracing::info!("the node's certificate has been renewed"),
-                Err(error) => tracing::warn!(
-                    error = with_causes(&error),
-                    "failed to renew the node's certificate; retrying (restarting with --token also helps)"
-                ),
+                Err(error) => {
+                    self.metrics.record_renewal_error();
+                    tracing::warn!(
+                        error = with_causes(&error),
+                        "failed to renew the node's certificate; retrying (restarting with --token also helps)"
+                    );
+                }
             }
             delay = RETRY_DELAY;
         }
@@ -92,6 +98,7 @@ impl Renewal {
     /// certificate: a server of an earlier release issues none.
     async fn obtain_serving_certificate(&mut self) -> Duration {
         while let Err(error) = self.renew().await {
+            self.metrics.record_renewal_error();
             tracing::debug!(error = with_causes(&error), "failed to get a serving certificate; retrying");
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -158,6 +165,7 @@ impl Renewal {
             config.tls = tls;
             config.sessions.enforce(next.client_policy());
         });
+        self.metrics.set_identity(&next);
         bootstrap::save(&self.dir, &next)?;
         self.identity = next;
         Ok(())
@@ -297,6 +305,7 @@ pub(crate) mod tests {
             node_ip,
             dir,
             rejoin: None,
+            metrics: Arc::default(),
         };
         assert!(renewal.credentials.replace(old.ca.as_bytes(), b"nonsense").is_err(), "an invalid PEM is rejected");
         renewal.renew().await.expect("a renewal");

@@ -66,7 +66,17 @@ impl JoinedNode {
         let serving_config = watch::Sender::new(ServingConfig::new(identity.tls()?));
         serving_config.borrow().sessions.enforce(identity.client_policy());
         let node_name = node_name.to_owned();
-        let renewal = Renewal { client, credentials, serving_config, identity, node_name, node_ip, dir, rejoin };
+        let renewal = Renewal {
+            client,
+            credentials,
+            serving_config,
+            identity,
+            node_name,
+            node_ip,
+            dir,
+            rejoin,
+            metrics: Arc::default(),
+        };
         Ok(JoinedNode { renewal, servers, configured, stored, own_server: config.advertised_server })
     }
 

@@ -53,12 +53,21 @@ impl Runtime {
         };
         // Any running container will do, since all share the pod's network namespace.
         let netns_pid = containers.iter().find_map(|container| container.pid).filter(|_| !sandbox.host_network);
-        let running = containers.into_iter().filter(|container| container.pid.is_some());
-        let usages = running.filter_map(|container| {
-            let usage = self.inner.host_features.cgroups.usage(&self.container_cgroup(&sandbox, &container.id))?;
-            Some((container.id.name, usage))
-        });
-        PodUsage { containers: usages.collect(), interfaces: netns_pid.map(net_stats::of_process).unwrap_or_default() }
+        let cgroups = &self.inner.host_features.cgroups;
+        let mut pod = PodUsage {
+            interfaces: netns_pid.map(net_stats::of_process).unwrap_or_default(),
+            psi: cgroups.psi(&self.inner.cgroups.pod(&sandbox)),
+            ..PodUsage::default()
+        };
+        for container in containers.into_iter().filter(|container| container.pid.is_some()) {
+            let cgroup = self.container_cgroup(&sandbox, &container.id);
+            let Some(usage) = cgroups.usage(&cgroup) else { continue };
+            let name = container.id.name;
+            pod.disk_io.insert(name.clone(), cgroups.disk_io(&cgroup));
+            pod.container_psi.extend(cgroups.psi(&cgroup).map(|psi| (name.clone(), psi)));
+            pod.containers.push((name, usage));
+        }
+        pod
     }
 
     /// Updates the limits of running containers and of their pod.

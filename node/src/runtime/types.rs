@@ -1,5 +1,6 @@
 //! The runtime's request and response types.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,7 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{CgroupSettings, Handlers, Security, UserSpec, cdi_edits::Edits, sysctl::AllowedSysctls};
 use crate::{
-    host::{cgroup::Usage, net_stats::Interface},
+    host::{
+        cgroup::{DiskIo, Usage},
+        net_stats::Interface,
+        psi::Psi,
+    },
     image::{Image, Registries},
     protocol::{Resources, RunState, SandboxSpec},
 };
@@ -20,6 +25,12 @@ pub struct PodUsage {
     pub containers: Vec<(String, Usage)>,
     /// Empty with `hostNetwork`.
     pub interfaces: Vec<Interface>,
+    /// By container name and device.
+    pub disk_io: BTreeMap<String, BTreeMap<String, DiskIo>>,
+    /// By container name.
+    pub container_psi: BTreeMap<String, Psi>,
+    /// The pressure of the pod's cgroup, which is not the sum over its containers.
+    pub psi: Option<Psi>,
 }
 
 /// The runtime's directories, and how it starts shims.

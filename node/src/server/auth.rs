@@ -11,10 +11,12 @@ use sha2::{Digest, Sha256};
 use tokio::{sync::Semaphore, time::Instant};
 
 /// The paths that accept tokens, with their `nodes` subresources.
-const TOKEN_PATHS: [(&str, &str); 9] = [
+const TOKEN_PATHS: [(&str, &str); 11] = [
     ("/metrics", "metrics"),
     ("/metrics/resource", "metrics"),
     ("/metrics/cadvisor", "metrics"),
+    ("/metrics/probes", "metrics"),
+    ("/metrics/slis", "metrics"),
     ("/stats/summary", "stats"),
     ("/stats/history", "stats"),
     ("/pods", "pods"),

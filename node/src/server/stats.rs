@@ -15,9 +15,11 @@ use serde_json::{Value, json};
 use crate::{
     backend::ContainerRuntime,
     host::{
-        cgroup::Usage,
+        cgroup::{DiskIo, Usage},
         net_stats::{Counters, Interface},
+        psi::Psi,
     },
+    runtime::PodUsage,
     util::pod_object::containers,
     volumes::stats::{FsStats, MountedClaim, VolumeStats},
 };
@@ -31,9 +33,7 @@ const RATE_WINDOW: Duration = Duration::from_secs(10);
 /// A pod's resource usage.
 pub struct PodStats {
     pod: Arc<Pod>,
-    /// Usage by container name.
-    containers: Vec<(String, Usage)>,
-    interfaces: Vec<Interface>,
+    usage: PodUsage,
     volumes: Vec<(MountedClaim, FsStats)>,
 }
 
@@ -43,6 +43,7 @@ pub struct HostStats {
     /// Installed memory.
     pub memory_bytes: u64,
     pub usage: Usage,
+    pub psi: Option<Psi>,
     /// The data directory's filesystem.
     pub disk: Option<FsStats>,
 }
@@ -58,7 +59,7 @@ pub async fn collect_pod_stats(
     for pod in pods {
         queries.push(Box::pin(async move {
             let usage = runtime.usage(object::uid(&*pod)).await;
-            PodStats { containers: usage.containers, interfaces: usage.interfaces, volumes: volumes.for_pod(&pod), pod }
+            PodStats { usage, volumes: volumes.for_pod(&pod), pod }
         }));
     }
     stream::iter(queries).buffered(CONCURRENCY).collect().await
@@ -76,7 +77,7 @@ impl PodStats {
 
     /// Sums the usage of its containers.
     fn sum(&self) -> Usage {
-        self.containers.iter().fold(Usage::default(), |sum, (_, usage)| Usage {
+        self.usage.containers.iter().fold(Usage::default(), |sum, (_, usage)| Usage {
             cpu: sum.cpu + usage.cpu,
             working_set_bytes: sum.working_set_bytes + usage.working_set_bytes,
             usage_bytes: sum.usage_bytes + usage.usage_bytes,
@@ -101,9 +102,26 @@ const CADVISOR_METRICS: &[Family<Usage>] = &[
     ("memory_usage_bytes", Gauge, "Memory usage including all page cache, in bytes.", |it| it.usage_bytes as f64),
     ("memory_rss", Gauge, "Anonymous memory, in bytes.", |it| it.rss_bytes as f64),
     ("memory_cache", Gauge, "Page cache, in bytes.", |it| it.cache_bytes as f64),
+    ("memory_swap", Gauge, "Swap usage, in bytes.", |it| it.swap_bytes as f64),
     ("cpu_cfs_periods_total", Counter, "Elapsed CFS enforcement periods.", |it| it.periods as f64),
     ("cpu_cfs_throttled_periods_total", Counter, "Throttled CFS periods.", |it| it.throttled_periods as f64),
     ("cpu_cfs_throttled_seconds_total", Counter, "Time throttled, in seconds.", |it| it.throttled_time.as_secs_f64()),
+];
+
+const DISK_METRICS: &[Family<DiskIo>] = &[
+    ("reads_total", Counter, "Read operations.", |it| it.reads as f64),
+    ("writes_total", Counter, "Write operations.", |it| it.writes as f64),
+    ("reads_bytes_total", Counter, "Bytes read.", |it| it.read_bytes as f64),
+    ("writes_bytes_total", Counter, "Bytes written.", |it| it.written_bytes as f64),
+];
+
+const PRESSURE_METRICS: &[Family<Psi>] = &[
+    ("cpu_waiting_seconds_total", Counter, "Time that some tasks waited for a CPU.", |it| it.cpu.some.seconds()),
+    ("cpu_stalled_seconds_total", Counter, "Time that all tasks waited for a CPU.", |it| it.cpu.full.seconds()),
+    ("memory_waiting_seconds_total", Counter, "Time that some tasks waited for memory.", |it| it.memory.some.seconds()),
+    ("memory_stalled_seconds_total", Counter, "Time that all tasks waited for memory.", |it| it.memory.full.seconds()),
+    ("io_waiting_seconds_total", Counter, "Time that some tasks waited for I/O.", |it| it.io.some.seconds()),
+    ("io_stalled_seconds_total", Counter, "Time that all tasks waited for I/O.", |it| it.io.full.seconds()),
 ];
 
 const NETWORK_METRICS: &[Family<Counters>] = &[
@@ -116,6 +134,11 @@ const NETWORK_METRICS: &[Family<Counters>] = &[
 const MACHINE_METRICS: &[Family<HostStats>] = &[
     ("cpu_cores", Gauge, "Number of logical CPU cores.", |it| it.cores as f64),
     ("memory_bytes", Gauge, "Installed memory, in bytes.", |it| it.memory_bytes as f64),
+];
+
+const PROCESS_METRICS: &[Family<utils::process::Usage>] = &[
+    ("cpu_seconds_total", Counter, "CPU time used.", |it| it.cpu_seconds),
+    ("resident_memory_bytes", Gauge, "Resident memory.", |it| it.resident_bytes),
 ];
 
 const VOLUME_METRICS: &[Family<FsStats>] = &[
@@ -136,12 +159,12 @@ fn write_families<T>(page: &mut MetricsPage, prefix: &str, families: &[Family<T>
 }
 
 /// Each container, with its own labels before those of its pod.
-fn container_samples<'a>(
-    pod_stats: &'a [PodStats],
-    container_labels: fn(&'a PodStats, &'a str) -> Labels<'a>,
-) -> Vec<(Labels<'a>, &'a Usage)> {
+fn container_samples<'a>(pod_stats: &'a [PodStats]) -> Vec<(Labels<'a>, &'a Usage)> {
     let samples_of_pod = |pod: &'a PodStats| {
-        pod.containers.iter().map(move |(name, usage)| ([container_labels(pod, name), pod.labels()].concat(), usage))
+        pod.usage
+            .containers
+            .iter()
+            .map(move |(name, usage)| ([vec![("container", name.as_str())], pod.labels()].concat(), usage))
     };
     pod_stats.iter().flat_map(samples_of_pod).collect()
 }
@@ -150,7 +173,7 @@ fn container_samples<'a>(
 pub fn resource(host: &HostStats, pod_stats: &[PodStats]) -> MetricsPage {
     let mut page = MetricsPage::default();
     write_families(&mut page, "node", RESOURCE_METRICS, &[(Vec::new(), &host.usage)]);
-    let running = pod_stats.iter().filter(|pod| !pod.containers.is_empty());
+    let running = pod_stats.iter().filter(|pod| !pod.usage.containers.is_empty());
     let sums: Vec<(&PodStats, Usage)> = running.map(|pod| (pod, pod.sum())).collect();
     write_families(
         &mut page,
@@ -158,12 +181,7 @@ pub fn resource(host: &HostStats, pod_stats: &[PodStats]) -> MetricsPage {
         RESOURCE_METRICS,
         &sums.iter().map(|(pod, sum)| (pod.labels(), sum)).collect::<Vec<_>>(),
     );
-    write_families(
-        &mut page,
-        "container",
-        RESOURCE_METRICS,
-        &container_samples(pod_stats, |_, name| vec![("container", name)]),
-    );
+    write_families(&mut page, "container", RESOURCE_METRICS, &container_samples(pod_stats));
     page
 }
 
@@ -171,11 +189,26 @@ pub fn resource(host: &HostStats, pod_stats: &[PodStats]) -> MetricsPage {
 pub fn cadvisor(host: &HostStats, pod_stats: &[PodStats]) -> MetricsPage {
     let mut page = MetricsPage::default();
     write_families(&mut page, "machine", MACHINE_METRICS, &[(Vec::new(), host)]);
-    let containers = container_samples(pod_stats, |pod, name| vec![("container", name), ("image", pod.image(name))]);
+    let mut containers = Vec::new();
+    let mut disks = Vec::new();
+    // cAdvisor reports the node as the root cgroup.
+    let mut pressures: Vec<_> = host.psi.iter().map(|psi| (vec![("id", "/")], psi)).collect();
+    for pod in pod_stats {
+        for (name, usage) in &pod.usage.containers {
+            let labels = [vec![("container", name.as_str()), ("image", pod.image(name))], pod.labels()].concat();
+            for (device, io) in pod.usage.disk_io.get(name).into_iter().flatten() {
+                disks.push(([labels.clone(), vec![("device", device.as_str())]].concat(), io));
+            }
+            pressures.extend(pod.usage.container_psi.get(name).map(|psi| (labels.clone(), psi)));
+            containers.push((labels, usage));
+        }
+    }
     write_families(&mut page, "container", RESOURCE_METRICS, &containers);
     write_families(&mut page, "container", CADVISOR_METRICS, &containers);
+    write_families(&mut page, "container_fs", DISK_METRICS, &disks);
+    write_families(&mut page, "container_pressure", PRESSURE_METRICS, &pressures);
     let (mut received, mut sent) = (Vec::new(), Vec::new());
-    for (pod, interface) in pod_stats.iter().flat_map(|pod| pod.interfaces.iter().map(move |it| (pod, it))) {
+    for (pod, interface) in pod_stats.iter().flat_map(|pod| pod.usage.interfaces.iter().map(move |it| (pod, it))) {
         let labels = [vec![("interface", &*interface.name)], pod.labels()].concat();
         received.push((labels.clone(), &interface.received));
         sent.push((labels, &interface.sent));
@@ -193,6 +226,13 @@ pub fn node(page: &mut MetricsPage, name: &str, pods: &[Arc<Pod>]) {
     page.sample("kubelet_node_name", &[("node", name)], 1.0);
     page.family("kubelet_running_pods", Gauge, "Number of running pods.");
     page.sample("kubelet_running_pods", &[], pods.iter().filter(is_running).count() as f64);
+}
+
+/// Writes the usage of this process, which with `server --node` includes the server.
+pub fn process(page: &mut MetricsPage) {
+    if let Some(usage) = utils::process::Usage::read() {
+        write_families(page, "process", PROCESS_METRICS, &[(Vec::new(), &usage)]);
+    }
 }
 
 /// Writes the PVC usage metrics.
@@ -219,7 +259,7 @@ impl Readings {
         if self.0.last().is_none_or(|last| at.duration_since(last.at).unsigned_abs() >= RATE_WINDOW) {
             let mut cpu = BTreeMap::from([(Default::default(), host.usage.cpu)]);
             for pod in pod_stats {
-                let containers = pod.containers.iter().map(|(name, usage)| (name.clone(), usage.cpu));
+                let containers = pod.usage.containers.iter().map(|(name, usage)| (name.clone(), usage.cpu));
                 let cpu_times = containers.chain([(String::new(), pod.sum().cpu)]);
                 cpu.extend(cpu_times.map(|(name, time)| ((object::uid(&*pod.pod).to_owned(), name), time)));
             }
@@ -242,11 +282,16 @@ impl Reading {
 /// Renders the Summary API. Readings are taken only on request, so the first has no `usageNanoCores`.
 pub fn summary(node: &str, host: &HostStats, pod_stats: &[PodStats], readings: &mut Readings, at: Timestamp) -> Value {
     let (before, now) = (readings.add(at, host, pod_stats), &*at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string());
-    let stats = |uid: &str, container: &str, usage: &Usage| {
+    let stats = |uid: &str, container: &str, usage: &Usage, psi: Option<&Psi>| {
         let mut stats = json!({"cpu": {"time": now, "usageCoreNanoSeconds": usage.cpu.as_nanos() as u64},
             "memory": {"time": now, "workingSetBytes": usage.working_set_bytes, "usageBytes": usage.usage_bytes, "rssBytes": usage.rss_bytes}});
         if let Some(nanocores) = before.nanocores(uid, container, usage.cpu, at) {
             stats["cpu"]["usageNanoCores"] = nanocores.into();
+        }
+        if let Some(psi) = psi {
+            stats["cpu"]["psi"] = json!(psi.cpu);
+            stats["memory"]["psi"] = json!(psi.memory);
+            stats["io"] = json!({"time": now, "psi": psi.io});
         }
         stats
     };
@@ -265,13 +310,16 @@ pub fn summary(node: &str, host: &HostStats, pod_stats: &[PodStats], readings: &
     };
     let pod = |pod_stats: &PodStats| {
         let (pod, uid) = (&*pod_stats.pod, object::uid(&*pod_stats.pod));
-        let mut entry = stats(uid, "", &pod_stats.sum());
+        let mut entry = stats(uid, "", &pod_stats.sum(), pod_stats.usage.psi.as_ref());
         entry["podRef"] = json!({"name": object::name(pod), "namespace": object::namespace(pod), "uid": uid});
-        let container = |(name, usage): &(String, Usage)| with_field(stats(uid, name, usage), "name", &**name);
-        entry["containers"] = pod_stats.containers.iter().map(container).collect();
-        if let Some(primary) = pod_stats.interfaces.iter().find(|it| it.name == "eth0").or(pod_stats.interfaces.first())
+        let container = |(name, usage): &(String, Usage)| {
+            with_field(stats(uid, name, usage, pod_stats.usage.container_psi.get(name)), "name", &**name)
+        };
+        entry["containers"] = pod_stats.usage.containers.iter().map(container).collect();
+        if let Some(primary) =
+            pod_stats.usage.interfaces.iter().find(|it| it.name == "eth0").or(pod_stats.usage.interfaces.first())
         {
-            let interfaces: Value = pod_stats.interfaces.iter().map(interface).collect();
+            let interfaces: Value = pod_stats.usage.interfaces.iter().map(interface).collect();
             entry["network"] = with_field(with_field(interface(primary), "time", now), "interfaces", interfaces);
         }
         if !pod_stats.volumes.is_empty() {
@@ -279,7 +327,7 @@ pub fn summary(node: &str, host: &HostStats, pod_stats: &[PodStats], readings: &
         }
         entry
     };
-    let mut node_entry = with_field(stats("", "", &host.usage), "nodeName", node);
+    let mut node_entry = with_field(stats("", "", &host.usage, host.psi.as_ref()), "nodeName", node);
     node_entry["memory"]["availableBytes"] = host.memory_bytes.saturating_sub(host.usage.working_set_bytes).into();
     if let Some(disk) = &host.disk {
         node_entry["fs"] = file_system(disk);
@@ -306,13 +354,24 @@ mod tests {
             ..Usage::default()
         };
         let counters = |bytes| Counters { bytes, packets: 1, errors: 0, dropped: 0 };
+        let psi = |micros| {
+            let mut psi = Psi::default();
+            psi.io.full.total = micros;
+            psi
+        };
+        let disks = BTreeMap::from([("/dev/sda".to_owned(), DiskIo { writes: 6, ..DiskIo::default() })]);
         let pod_stats = PodStats {
             pod: Arc::new(serde_json::from_value(pod).expect("a pod")),
-            containers: vec![("a".to_owned(), usage(1)), ("b".to_owned(), usage(2))],
-            interfaces: vec![Interface { name: "eth0".to_owned(), received: counters(7), sent: counters(8) }],
+            usage: PodUsage {
+                containers: vec![("a".to_owned(), usage(1)), ("b".to_owned(), usage(2))],
+                interfaces: vec![Interface { name: "eth0".to_owned(), received: counters(7), sent: counters(8) }],
+                disk_io: [("b".to_owned(), disks)].into(),
+                container_psi: [("b".to_owned(), psi(500_000))].into(),
+                psi: Some(psi(600_000)),
+            },
             volumes: Vec::new(),
         };
-        (HostStats { cores: 2, memory_bytes: 100, usage: usage(9), disk: None }, [pod_stats])
+        (HostStats { cores: 2, memory_bytes: 100, usage: usage(9), psi: Some(psi(700_000)), disk: None }, [pod_stats])
     }
 
     #[test]
@@ -329,6 +388,9 @@ mod tests {
             r#"pod_memory_working_set_bytes{namespace="n",pod="p"} 30"#,
             r#"container_cpu_usage_seconds_total{container="b",namespace="n",pod="p"} 2"#,
             "machine_cpu_cores 2",
+            r#"container_fs_writes_total{container="b",image="j",namespace="n",pod="p",device="/dev/sda"} 6"#,
+            r#"container_pressure_io_stalled_seconds_total{container="b",image="j",namespace="n",pod="p"} 0.5"#,
+            r#"container_pressure_io_stalled_seconds_total{id="/"} 0.7"#,
             r#"kubelet_node_name{node="x"} 1"#,
             "kubelet_running_pods 0",
             r#"container_cpu_cfs_throttled_periods_total{container="b",image="j",namespace="n",pod="p"} 2"#,
@@ -345,7 +407,11 @@ mod tests {
         let summary = summary("x", &host, &pod_stats, &mut Readings::default(), Timestamp::UNIX_EPOCH);
         let (node, pod) = (&summary["node"], &summary["pods"][0]);
         assert_eq!((&node["nodeName"], &node["memory"]["availableBytes"]), (&json!("x"), &json!(10)));
-        assert_eq!(pod["cpu"], json!({"time": "1970-01-01T00:00:00Z", "usageCoreNanoSeconds": 3_000_000_000_u64}));
+        assert_eq!(pod["cpu"]["usageCoreNanoSeconds"], 3_000_000_000_u64);
+        let without_psi = json!({"time": "1970-01-01T00:00:00Z", "usageCoreNanoSeconds": 1_000_000_000});
+        assert_eq!(pod["containers"][0]["cpu"], without_psi);
+        let stalled = [node, pod, &pod["containers"][1]].map(|it| it["io"]["psi"]["full"]["total"].as_u64());
+        assert_eq!(stalled, [700_000, 600_000, 500_000].map(Some));
         assert_eq!((&pod["network"]["rxBytes"], &pod["containers"][1]["name"]), (&json!(7), &json!("b")));
     }
 
@@ -356,7 +422,7 @@ mod tests {
         for (at, cpu, expected) in
             [(0, 1, None), (2, 2, Some(500)), (10, 3, Some(200)), (16, 5, Some(250)), (20, 7, Some(400)), (21, 0, None)]
         {
-            pod_stats[0].containers[0].1.cpu = Duration::from_secs(cpu);
+            pod_stats[0].usage.containers[0].1.cpu = Duration::from_secs(cpu);
             let summary = summary("x", &host, &pod_stats, &mut readings, Timestamp::constant(at, 0));
             let reported = summary["pods"][0]["containers"][0]["cpu"]["usageNanoCores"].as_u64();
             assert_eq!(reported, expected.map(|millicores| millicores * 1_000_000), "at {at} s");

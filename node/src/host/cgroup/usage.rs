@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use super::Cgroups;
+use crate::host::psi::Psi;
 
 /// The resource usage of a cgroup. The figures of a controller that the machine lacks are 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,6 +22,7 @@ pub struct Usage {
     /// The anonymous and file-backed parts of `usage_bytes`.
     pub rss_bytes: u64,
     pub cache_bytes: u64,
+    pub swap_bytes: u64,
     /// CFS periods elapsed, periods throttled, and total time throttled.
     pub periods: u64,
     pub throttled_periods: u64,
@@ -62,6 +64,8 @@ impl Cgroups {
         let usage_bytes = usage_bytes.unwrap_or(0);
         let [inactive_file_bytes, active_file_bytes, rss_bytes, cache_bytes] =
             names.map(|name| stat_value(&memory_stat, name).unwrap_or(0));
+        let swap_bytes =
+            if self.is_unified() { number("memory.swap.current") } else { stat_value(&memory_stat, "total_swap") };
         Some(Usage {
             cpu: cpu.unwrap_or_default(),
             working_set_bytes: usage_bytes.saturating_sub(inactive_file_bytes),
@@ -70,11 +74,17 @@ impl Cgroups {
             usage_bytes,
             rss_bytes,
             cache_bytes,
+            swap_bytes: swap_bytes.unwrap_or(0),
             periods: stat_value(&cpu_stat, "nr_periods").unwrap_or(0),
             throttled_periods: stat_value(&cpu_stat, "nr_throttled").unwrap_or(0),
             throttled_time: throttled_time.unwrap_or_default(),
             pids: number("pids.current").unwrap_or(0),
         })
+    }
+
+    /// Returns the cgroup's pressure, which only cgroup v2 has.
+    pub fn psi(&self, path: &str) -> Option<Psi> {
+        Psi::of_cgroup(&self.hierarchies.first().filter(|_| self.is_unified())?.dir(path))
     }
 
     /// Returns the cgroup's OOM kill count.
@@ -84,14 +94,14 @@ impl Cgroups {
     }
 
     /// Reads an interface file, whose name starts with its controller's. Empty if it is missing.
-    fn read(&self, path: &str, file: &str) -> String {
+    pub(super) fn read(&self, path: &str, file: &str) -> String {
         let hierarchy = file.split('.').next().and_then(|controller| self.hierarchy_of(controller));
         hierarchy.and_then(|hierarchy| fs::read_to_string(hierarchy.dir(path).join(file)).ok()).unwrap_or_default()
     }
 }
 
 /// Returns the value in the line `name value`.
-fn stat_value(text: &str, name: &str) -> Option<u64> {
+pub(super) fn stat_value(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
 }
 
@@ -110,6 +120,7 @@ mod tests {
             "anon 60\nfile_mapped 1\nfile 40\ninactive_file 30\nactive_file 10\nslab_reclaimable 5\n",
         );
         tree.write("a/memory.events", "oom 4\noom_kill 2\n");
+        tree.write("a/memory.swap.current", "8\n");
         tree.write("a/pids.current", "7\n");
         let expected = Usage {
             cpu: Duration::from_millis(2),
@@ -119,6 +130,7 @@ mod tests {
             usage_bytes: 100,
             rss_bytes: 60,
             cache_bytes: 40,
+            swap_bytes: 8,
             periods: 5,
             throttled_periods: 3,
             throttled_time: Duration::from_millis(1),

@@ -621,7 +621,7 @@ fn evicted_pod_gets_two_seconds() {
     sim.plan();
     sim.image("a").ready().plan();
     assert_eq!(sim.runs("a").plan(), Vec::<String>::new());
-    sim.state.eviction = Some(Eviction::immediate("too much".into()));
+    sim.state.eviction = Some(Eviction::immediate("emptydirfs.limit", "too much".into()));
     assert_eq!(sim.plan(), ["event Evicted", "finish Failed", "event Killing", "term a"]);
     assert_eq!(sim.at(2).plan(), ["kill a"]);
     assert_eq!(sim.exits("a", 137).plan(), ["teardown"]);
@@ -634,7 +634,7 @@ fn evicted_pod_gets_two_seconds() {
     sim.plan();
     sim.image("a").ready().plan();
     assert_eq!(sim.runs("a").stop(9999).plan(), ["event Killing", "term a"]);
-    sim.state.eviction = Some(Eviction::immediate("too much".into()));
+    sim.state.eviction = Some(Eviction::immediate("emptydirfs.limit", "too much".into()));
     assert_eq!(sim.at(2).plan(), ["kill a"]);
 }
 
@@ -643,8 +643,13 @@ fn soft_eviction_grants_its_grace_period() {
     let mut sim = Scenario::new(json!({"containers": [{"name": "a", "image": "x"}]}));
     sim.plan();
     sim.image("a").ready().plan();
-    sim.runs("a").state.eviction =
-        Some(Eviction { reason: EVICTED, message: "too much".into(), grace_seconds: 7, is_disruption: true });
+    sim.runs("a").state.eviction = Some(Eviction {
+        reason: EVICTED,
+        message: "too much".into(),
+        grace_seconds: 7,
+        is_disruption: true,
+        signal: None,
+    });
     assert_eq!(sim.plan(), ["event Evicted", "finish Failed", "event Killing", "term a"]);
     assert_eq!((sim.at(6).plan(), sim.wake()), (Vec::new(), Some(7)));
     assert_eq!(sim.at(7).plan(), ["kill a"]);

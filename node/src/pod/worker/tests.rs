@@ -407,7 +407,7 @@ fn context(
     tokio::spawn(recording);
     Arc::new(Context {
         eviction: crate::eviction::EvictionManager::idle(),
-        start_metrics: Arc::default(),
+        metrics: Arc::default(),
         volume_stats: Arc::default(),
         drivers: Arc::default(),
         credential_providers: Arc::default(),
@@ -639,7 +639,12 @@ async fn replaces_lost_shim() {
 async fn evicts_pod_on_signal() {
     let fixture = Fixture::new(basic_spec(), |_, _| {});
     fixture.ready().await;
-    fixture.handle.signals.eviction.set(Eviction::immediate("the disk is full".to_owned())).expect("set once");
+    fixture
+        .handle
+        .signals
+        .eviction
+        .set(Eviction::immediate("emptydirfs.limit", "the disk is full".to_owned()))
+        .expect("set once");
     fixture.handle.signals.wake.notify_one();
     let status = fixture.status("phase Failed", |s| s["phase"] == "Failed").await;
     assert_eq!((&status["reason"], &status["message"]), (&json!("Evicted"), &json!("the disk is full")));
