@@ -544,7 +544,9 @@ fn read_record(dir: &Path) -> Option<VolumeRecord> {
 
 /// Returns all volume records on this node with their directories.
 fn records(kubelet: &KubeletDirs) -> Vec<(PathBuf, VolumeRecord)> {
-    let pods = children(&kubelet.resolve(Path::new(PODS_DIR)));
+    let mut pods = children(&kubelet.resolve(Path::new(PODS_DIR)));
+    // A static pod's alias would count as a second user of its volumes, which then would never be unstaged.
+    pods.retain(|pod| !pod.join("volumes").is_symlink());
     let dirs = pods.iter().flat_map(|pod| children(&pod.join("volumes/kubernetes.io~csi")));
     dirs.filter_map(|dir| read_record(&dir).map(|record| (dir, record))).collect()
 }
