@@ -20,11 +20,11 @@ use crate::{
         dispatcher,
         plugins::{
             self, always_pull_images, anti_affinity, backup_hooks, certificates, crd_terminating, default_class,
-            deny_external_ips, dra_admin_access, event_rate_limit, field_authorization, helm, limit_ranger,
-            namespace_exists, namespace_lifecycle, node_declared_features, node_restriction, owner_references,
-            pod_node_selector, pod_resize, pod_security, pod_toleration_restriction, pod_topology_labels,
-            preserved_fields::PreservedFields, pvc_resize, rbac_escalation, resource_quota, runtime_class,
-            selection::Plugin, taint_nodes,
+            deny_external_ips, disabled_components, dra_admin_access, event_rate_limit, field_authorization, helm,
+            limit_ranger, namespace_exists, namespace_lifecycle, node_declared_features, node_restriction,
+            owner_references, pod_node_selector, pod_resize, pod_security, pod_toleration_restriction,
+            pod_topology_labels, preserved_fields::PreservedFields, pvc_resize, rbac_escalation, resource_quota,
+            runtime_class, selection::Plugin, taint_nodes,
         },
     },
     app::App,
@@ -81,6 +81,8 @@ const STAGES: &[Stage] = &[
     Stage { name: "TaintNodesByCondition", run: Run::Plugin(Plugin::TaintNodesByCondition, taint_nodes::run) },
     Stage { name: "mutating admission", run: Run::Async(dispatcher::applies, dispatcher::mutate) },
     Stage { name: "prepare", run: Run::Sync(prepare_object) },
+    // After `prepare`, so that it also covers subresources and the patches of webhooks.
+    Stage { name: "disabled components", run: Run::Sync(disabled_components::run) },
     Stage { name: "managed fields", run: Run::Sync(field_manager::on_update) },
     Stage {
         name: "managed fields versions",

@@ -17,6 +17,7 @@ pub mod certificates;
 pub mod crd_terminating;
 pub mod default_class;
 pub mod deny_external_ips;
+pub mod disabled_components;
 pub mod dra_admin_access;
 pub mod event_rate_limit;
 pub mod field_authorization;

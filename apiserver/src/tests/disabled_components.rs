@@ -21,12 +21,21 @@ async fn objects_follow_the_flags() {
 }
 
 #[tokio::test]
-async fn edited_annotation_is_restored() {
-    let cluster = Cluster::start_with(|config| config.disabled = Disabled::parse("dns")).await;
-    let edited = json!({"metadata": {"name": "kube-system", "annotations": {ANNOTATION: "network-policy"}}});
-    assert_eq!(cluster.call("PUT", KUBE_SYSTEM, edited).await.code, 200);
-    let pointer = "/metadata/annotations/minik8s.io~1disabled-components";
-    cluster.wait_for_field("/api/v1/namespaces", "kube-system", pointer, json!("dns")).await;
+async fn clients_cannot_change_the_annotation() {
+    let status = format!("{KUBE_SYSTEM}/status");
+    for list in [None, Some("dns")] {
+        let cluster = Cluster::start_with(|config| config.disabled = Disabled::parse(list.unwrap_or_default())).await;
+        for annotations in [json!({ANNOTATION: "network-policy"}), json!({"other": "value"})] {
+            let metadata = json!({"name": "kube-system", "annotations": annotations});
+            let edited = json!({"metadata": metadata, "status": {"phase": "Active"}});
+            for path in [KUBE_SYSTEM, status.as_str()] {
+                let response = cluster.call("PUT", path, edited.clone()).await;
+                assert_eq!(response.code, 200, "{path}: {}", response.body);
+                assert_eq!(api::meta::annotation(&response.body, ANNOTATION), list, "{path}");
+            }
+        }
+        assert_eq!(api::meta::annotation(&cluster.get(KUBE_SYSTEM, "").await.body, "other"), Some("value"));
+    }
 }
 
 #[tokio::test]

@@ -1,0 +1,33 @@
+//! Keeps clients from changing the list of disabled components. Nodes obey it at once, so the permission to patch
+//! namespaces would otherwise turn off Services, DNS and NetworkPolicies.
+//!
+//! The rest of the write is accepted, so that `kubectl replace` and restores of the namespace work.
+
+use api::{
+    components::{ANNOTATION, NAMESPACE},
+    meta::{self, group_resource::NAMESPACES},
+};
+use kinds::status::Status;
+use serde_json::Map;
+
+use crate::{app::App, registry::change::Change};
+
+pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+    // The user does not identify the leader's own write: auto-deployed manifests have the same one.
+    if change.write.skips_admission || !change.kind.is(NAMESPACES) || meta::name(&change.new) != NAMESPACE {
+        return Ok(());
+    }
+    let stored = meta::annotation(&change.old, ANNOTATION);
+    if meta::annotation(&change.new, ANNOTATION) == stored {
+        return Ok(());
+    }
+    match stored {
+        Some(list) => meta::set_annotation(&mut change.new, ANNOTATION, list),
+        None => meta::unset_annotation(&mut change.new, ANNOTATION),
+    }
+    if change.new["metadata"]["annotations"].as_object().is_some_and(Map::is_empty) {
+        meta::unset(&mut change.new, "annotations");
+    }
+    change.warnings.push(format!("the annotation {ANNOTATION} was not changed: the servers' --disable flags set it"));
+    Ok(())
+}
