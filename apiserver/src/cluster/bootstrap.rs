@@ -148,6 +148,12 @@ async fn ensure_required(app: &App, advertised: AdvertisedAddress) -> Result<(),
 
 /// Creates the remaining bootstrap objects. A failure here does not keep the server from starting.
 async fn ensure_optional(app: &App, advertised: AdvertisedAddress) -> Result<(), Error> {
+    // A failure of one must not hold up the other: nodes follow both the disabled components and the server list.
+    let reconciled = if app.standalone.is_none() { components::reconcile(app).await } else { Ok(()) };
+    ensure_defaults_and_endpoints(app, advertised).await.and(reconciled)
+}
+
+async fn ensure_defaults_and_endpoints(app: &App, advertised: AdvertisedAddress) -> Result<(), Error> {
     // Create each system namespace's default ServiceAccount here, so that system pods need not wait for the controller.
     let accounts = core("namespaces").protected_names.iter().filter(|_| app.standalone.is_none());
     let accounts =
@@ -159,7 +165,6 @@ async fn ensure_optional(app: &App, advertised: AdvertisedAddress) -> Result<(),
     ensure(app, "", "configmaps", "kube-system", aggregator::authentication_config_map(&app.pki())).await?;
     if app.standalone.is_none() {
         ensure(app, "networking.k8s.io", "ingressclasses", "", ingress_class::built_in_class()).await?;
-        components::reconcile(app).await?;
     }
     try_join3(try_join_all(accounts), try_join_all(classes), ensure_service_cidr(app)).await?;
     let flows = [
