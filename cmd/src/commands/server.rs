@@ -220,7 +220,9 @@ async fn run_server(
     rollback: &mut Rollback,
 ) -> Result<StopReason> {
     let data_dir = config.data_dir.clone();
-    let network_flags = config.networks.non_default_flags() + &config.disabled.on_nodes().flags();
+    let disabled = config.disabled.on_nodes();
+    let disable_flags = if node.is_some() { disabled.flags() } else { join::flags_without_node(disabled) };
+    let network_flags = config.networks.non_default_flags() + &disable_flags;
     let is_token_new = !data_dir.join("token").exists();
     let uplink = Uplink::observe(&config, node.as_ref());
     // Startup can block for a long time while the other servers are down.

@@ -233,7 +233,8 @@ fn networks(status: &ClusterStatus) -> String {
         service_node_port_range: flags.service_node_port_range.parse().unwrap_or_default(),
         load_balancer_pool: flags.load_balancer_pool.split(',').filter_map(|range| range.parse().ok()).collect(),
     };
-    networks.non_default_flags() + &api::components::Disabled::parse(&flags.disabled_components).flags()
+    let disabled = api::components::Disabled::parse(&flags.disabled_components);
+    networks.non_default_flags() + &join::flags_without_node(disabled)
 }
 
 /// Formats a table with one row per server.

@@ -9,7 +9,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use api::cluster_api::{ServerJoinRequest, ServerJoinResponse, paths};
+use api::{
+    cluster_api::{ServerJoinRequest, ServerJoinResponse, paths},
+    components::{Component, Disabled},
+};
 use apiserver::save_join_response;
 use node::registration::bootstrap::{JoinFailure, Token, ca_hash, post_with_token};
 use utils::AtomicFile;
@@ -24,6 +27,13 @@ const CA_FILE: &str = "tls/ca.crt";
 /// location is shown.
 pub fn command(server_command: &str, url: &str, token_location: &str) -> String {
     format!("{server_command} --join {url} --token TOKEN  (TOKEN is in {token_location})")
+}
+
+/// Formats the flags that disable components, for a server without a node. Those that k3s has too imply `--node`.
+pub fn flags_without_node(disabled: Disabled) -> String {
+    let implies_node = disabled.contains(Component::KubeProxy) || disabled.contains(Component::NetworkPolicy);
+    let suffix = if implies_node { " --disable-agent" } else { "" };
+    disabled.flags() + suffix
 }
 
 /// Describes where to find the server token.
@@ -146,6 +156,12 @@ pub async fn join(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn disable_flags_imply_no_node() {
+        assert_eq!(flags_without_node(Disabled::parse("dns")), " --disable-dns");
+        assert_eq!(flags_without_node(Disabled::parse("kube-proxy")), " --disable-kube-proxy --disable-agent");
+    }
 
     #[test]
     fn validates_join_urls() {
