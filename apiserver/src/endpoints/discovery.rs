@@ -272,13 +272,14 @@ fn remote_resources(remote: &AggregatedApi) -> Vec<Value> {
     remote.resources.iter().filter(|it| !str_field(it, "name").contains('/')).map(convert).collect()
 }
 
-const STATIC_PATHS: [&str; 11] = [
+const STATIC_PATHS: [&str; 12] = [
     "/.well-known/openid-configuration",
     "/api",
     "/apis",
     "/healthz",
     "/livez",
     "/metrics",
+    "/metrics/slis",
     "/openapi/v2",
     "/openapi/v3",
     "/openid/v1/jwks",
