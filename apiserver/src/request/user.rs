@@ -12,6 +12,8 @@ pub const NODES: &str = "system:nodes";
 pub const AUTHENTICATED: &str = "system:authenticated";
 pub const UNAUTHENTICATED: &str = "system:unauthenticated";
 pub const SERVICE_ACCOUNTS: &str = "system:serviceaccounts";
+/// The key in `extra` for the node of a bound service-account token.
+pub const NODE_NAME_KEY: &str = "authentication.kubernetes.io/node-name";
 
 /// An authenticated user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

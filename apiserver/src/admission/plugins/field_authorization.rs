@@ -16,7 +16,7 @@ use crate::{
     authz::{is_allowed, rbac::Attributes},
     crd_watch::ServedKinds,
     registry::change::{Change, WriteOp},
-    request::user::MASTERS,
+    request::user::{MASTERS, NODE_NAME_KEY},
     storage::Storage,
 };
 
@@ -150,8 +150,7 @@ fn claim_requirements(change: &Change<'_>) -> Vec<Requirement> {
         devices_only_in(new, old).chain(devices_only_in(old, new)).map(|device| str_field(device, "driver")).collect();
     let node = new.pointer("/allocation/nodeSelector/nodeSelectorTerms/0/matchFields/0/values");
     let mut extra = change.write.identity.extra.iter();
-    let token_node =
-        extra.find(|(key, _)| key == "authentication.kubernetes.io/node-name").map(|(_, names)| names.clone());
+    let token_node = extra.find(|(key, _)| key == NODE_NAME_KEY).map(|(_, names)| names.clone());
     // Whether the user's token is bound to the one node on which the claim is allocated.
     let is_associated = token_node.is_some_and(|token_node| node == Some(&token_node.into()));
     for driver in drivers {

@@ -6,11 +6,10 @@ use api::validation::names;
 
 use crate::{
     authz::rbac::Attributes,
-    request::user::{AUTHENTICATED, Identity, MASTERS, NODES, SERVICE_ACCOUNTS, UNAUTHENTICATED},
+    request::user::{AUTHENTICATED, Identity, MASTERS, NODE_NAME_KEY, NODES, SERVICE_ACCOUNTS, UNAUTHENTICATED},
 };
 
 pub const AUTHENTICATION_GROUP: &str = "authentication.k8s.io";
-const NODE_NAME_KEY: &str = "authentication.kubernetes.io/node-name";
 const ASSOCIATED_NODE_KEYS: &str = "authentication.kubernetes.io/associated-node-keys";
 /// From this many groups or extra values on, kube-apiserver first checks the name `*`.
 const MIN_WILDCARD_VALUES: usize = 4;
