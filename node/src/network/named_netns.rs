@@ -1,7 +1,8 @@
 //! Shows pods' network namespaces in `/var/run/netns`, as containerd does. The node agents of Istio, Cilium and Multus
 //! mount only that directory, and open `CNI_NETNS` in it.
 //!
-//! Invariant: the shim's pin keeps a pod's namespace alive, so no running pod depends on these mounts.
+//! The shim's pin keeps a pod's namespace alive, so the built-in network does not depend on these mounts. A CNI
+//! attachment records the name, though: a pod that loses it counts as detached.
 
 use std::{
     fs, io,
@@ -41,8 +42,13 @@ impl NamedNetns {
         // Also without pods, so that a pod which mounts the directory receives later mounts.
         self.share_dir()?;
         // An earlier release may have replaced a sandbox, so a name that exists proves nothing.
-        self.retain(|uid, path| pods.iter().any(|(pod, pin)| pod == uid && is_same_file(pin, path)))?;
-        pods.iter().filter(|(_, pin)| is_netns(pin)).try_for_each(|(uid, pin)| self.add(uid, pin).map(drop))
+        let mut result = self.retain(|uid, path| pods.iter().any(|(pod, pin)| pod == uid && is_same_file(pin, path)));
+        // One failure must not leave the other pods without names.
+        for (uid, pin) in pods.iter().filter(|(_, pin)| is_netns(pin)) {
+            let added = self.add(uid, pin).map(drop);
+            result = result.and(added);
+        }
+        result
     }
 
     /// Names the namespace that is pinned at `pin`, and returns its new path. Idempotent.
@@ -123,6 +129,8 @@ mod tests {
 
         node.sync(&[("old".into(), pin.into()), ("host-network".into(), root.join("none"))]).expect("synced");
         assert!(is_netns(&dir.join("minik8s-a-old")) && !deleted.exists());
+        node.sync(&[("in/valid".into(), pin.into()), ("later".into(), pin.into())]).expect_err("an invalid UID");
+        assert!(is_netns(&dir.join("minik8s-a-later")));
         node.remove_all().expect("removed");
         assert_eq!(children(&dir), [dir.join("minik8s-b-old")]);
         other.remove("old").and_then(|()| other.remove("old")).expect("removed");

@@ -181,40 +181,44 @@ fn show_entries(kubelet: &KubeletDirs, uid: &str, entries: &[Entry]) -> io::Resu
     unless_removed(kubelet, uid, || fs::create_dir_all(pods_dir.join(uid).join(VOLUMES)))?;
     let dir = pods_dir.canonicalize()?.join(uid);
     unless_removed(kubelet, uid, || fs::set_permissions(&dir, fs::Permissions::from_mode(POD_DIR_MODE)))?;
-    let is_active = kubelet.layout.lock().is_active;
     for entry in entries {
-        if entry.is_device {
-            let target = dir.join(DEVICES).join(entry.plugin).join(&entry.name);
-            unless_removed(kubelet, uid, || link(&entry.source, &target))?;
-            continue;
+        if let Err(error) = show_entry(kubelet, uid, &dir, entry) {
+            tracing::warn!(pod = uid, volume = %entry.name, %error, "failed to show a volume in {PODS_DIR}");
         }
-        let target = mount_point(&dir.join(VOLUMES).join(entry.plugin).join(&entry.name));
-        let Some(target) = target.filter(|target| !mounts::is_mounted(target)) else { continue };
-        if !is_active {
-            unless_removed(kubelet, uid, || link(&entry.source, &target))?;
-            continue;
-        }
-        // Not under the lock, because the source may hang.
-        let mount = DetachedMount::without_submounts(&entry.source)?;
-        // KubeVirt passes disks to a pod by mounting them in its emptyDir. Any other volume may hold mounts of the
-        // host, which our unmount must not reach.
-        if entry.plugin != EMPTY_DIR {
-            mount.make_private()?;
-        }
-        if entry.is_read_only {
-            mount.make_read_only()?;
-        }
-        unless_removed(kubelet, uid, || {
-            if mounts::is_mounted(&target) {
-                return Ok(());
-            }
-            remove_symlink(&target)?;
-            fs::create_dir_all(&target)?;
-            // A backup tool would take an empty directory for an empty volume.
-            mount.attach(&target).inspect_err(|_| drop(fs::remove_dir(&target)))
-        })?;
     }
     Ok(())
+}
+
+fn show_entry(kubelet: &KubeletDirs, uid: &str, dir: &Path, entry: &Entry) -> io::Result<()> {
+    if entry.is_device {
+        let target = dir.join(DEVICES).join(entry.plugin).join(&entry.name);
+        return unless_removed(kubelet, uid, || link(&entry.source, &target));
+    }
+    let target = mount_point(&dir.join(VOLUMES).join(entry.plugin).join(&entry.name));
+    let Some(target) = target.filter(|target| !mounts::is_mounted(target)) else { return Ok(()) };
+    let is_active = kubelet.layout.lock().is_active;
+    if !is_active {
+        return unless_removed(kubelet, uid, || link(&entry.source, &target));
+    }
+    // Not under the lock, because the source may hang.
+    let mount = DetachedMount::without_submounts(&entry.source)?;
+    // KubeVirt passes disks to a pod by mounting them in its emptyDir. Any other volume may hold mounts of the
+    // host, which our unmount must not reach.
+    if entry.plugin != EMPTY_DIR {
+        mount.make_private()?;
+    }
+    if entry.is_read_only {
+        mount.make_read_only()?;
+    }
+    unless_removed(kubelet, uid, || {
+        if mounts::is_mounted(&target) {
+            return Ok(());
+        }
+        remove_symlink(&target)?;
+        fs::create_dir_all(&target)?;
+        // A backup tool would take an empty directory for an empty volume.
+        mount.attach(&target).inspect_err(|_| drop(fs::remove_dir(&target)))
+    })
 }
 
 fn link(source: &Path, target: &Path) -> io::Result<()> {
