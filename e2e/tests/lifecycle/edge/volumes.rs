@@ -38,6 +38,9 @@ fn a_pod_finds_the_volumes_of_others_in_the_kubelet_directory() -> Result<()> {
     cluster.pods_ready("app=first", 1, seconds(60))?;
     // The agent adopts a running pod that is not in the directory, as after an upgrade.
     cluster.kill_agent(0)?;
+    for pod_dir in std::fs::read_dir(cluster.path("a/agent/kubelet/pods"))? {
+        std::fs::remove_dir_all(pod_dir?.path())?;
+    }
     cluster.start_agent(0)?;
     let pods_dir = json!({"name": "pods", "hostPath": {"path": "/var/lib/kubelet/pods"}});
     cluster.create(&[pod("reader", &[pods_dir], "true")])?;
