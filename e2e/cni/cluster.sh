@@ -4,39 +4,8 @@
 : "${binary:?}" "${flannel:?}" "${logs:?}"
 readonly ROUTER=10.77.0.254
 declare -rA ADDRESS=([server]=10.77.0.1 [registry]=10.77.0.9 [node-1]=10.77.0.11 [node-2]=10.77.0.12)
-# Far more than an idle machine needs, so that a busy one does not fail the run.
-readonly TIMEOUT_SECONDS=180
-# The kernel releases a cgroup shortly after its last process has exited. Attempts are 0.1 s apart.
-readonly CGROUP_REMOVAL_ATTEMPTS=100
 # By host: the process that holds its namespaces, and its registry, server or agent.
 declare -A host_pid daemon_pid
-
-# Runs the script again as the init process of new namespaces, which end even if this shell is killed.
-isolate() { # ARGUMENT...
-  [ $$ != 1 ] || [ -z "${CLUSTER_DIR:-}" ] || return 0
-  CLUSTER_DIR=$(mktemp -d /tmp/m8s-cni-XXXXXX)
-  export CLUSTER_DIR
-  setpriv --pdeathsig KILL unshare --pid --mount-proc --net --kill-child env --default-signal "$0" "$@" &
-  trap remove_cluster EXIT
-  trap 'exit 130' HUP INT TERM
-  wait $!
-  exit
-}
-
-# Only cgroups and files outlive the namespaces.
-remove_cluster() {
-  local id_file attempt cgroups
-  { kill -KILL %% && wait; } 2>/dev/null || true
-  for id_file in "$CLUSTER_DIR"/*/agent/id; do
-    [ -s "$id_file" ] || continue
-    for ((attempt = 0; attempt < CGROUP_REMOVAL_ATTEMPTS; attempt++)); do
-      mapfile -t cgroups < <(find /sys/fs/cgroup -depth -type d -path "*/minik8s/$(<"$id_file")*" 2>/dev/null)
-      [ ${#cgroups[@]} -gt 0 ] || break
-      rmdir "${cgroups[@]}" 2>/dev/null || sleep 0.1
-    done
-  done
-  rm -rf --one-file-system "$CLUSTER_DIR"
-}
 
 on() { # HOST COMMAND...
   nsenter --target "${host_pid[$1]}" --net --mount "${@:2}"
@@ -53,24 +22,12 @@ stop() { # HOST
   wait "${daemon_pid[$1]}"
 }
 
-expect() { # DESCRIPTION CONDITION...
-  local deadline=$((SECONDS + TIMEOUT_SECONDS)) output
-  until output=$("${@:2}" 2>&1); do
-    if [ $SECONDS -ge $deadline ]; then
-      printf 'FAILED: %s\n%s\nsee the logs in %s\n' "$1" "$output" "$logs" >&2
-      exit 1
-    fi
-    sleep 1
-  done
-  echo "ok: $1"
-}
-
-# A host has its own copy of the directories that CNI plugins write to.
+# A host has its own copy of the directories that the agent and CNI plugins write to.
 add_host() { # NAME
   local pid path layers
   read -r pid < <(exec unshare --net --mount sh -c 'echo $$; exec sleep infinity')
   host_pid[$1]=$pid
-  for path in /etc /opt /var/lib; do
+  for path in /etc /opt /var/lib /var/log; do
     layers=$CLUSTER_DIR/overlays/$1$path
     mkdir -p "$layers"/{upper,work}
     on "$1" mount -t overlay -o "lowerdir=$path,upperdir=$layers/upper,workdir=$layers/work" overlay $path

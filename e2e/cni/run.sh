@@ -8,19 +8,13 @@ set -euo pipefail
 [ $# = 3 ] || { sed -n '2,6s/^# \?//p' "$0" >&2; exit 2; }
 [ -x "$1" ] || { echo "$1 is not an executable: run 'make suite-build'" >&2; exit 2; }
 binary=$(realpath "$1") flannel=$(realpath "$2") logs=$(realpath -m "$3") here=$(dirname "$(realpath "$0")")
+. "$here/../lib.sh"
 . "$here/cluster.sh"
 
 readonly CURL=(curl --silent --show-error --max-time 5) CLUSTER_DNS=10.96.0.10 NODE_PORT=30080 HOST_PORT=8080
 # The web app's pod on each node.
 declare -A pod pod_ip
 
-prints() { # PATTERN COMMAND...
-  local output
-  output=$("${@:2}" 2>&1) || true
-  echo "$output"
-  [[ $output =~ $1 ]]
-}
-field() { kubectl get "${@:2}" -o "jsonpath={$1}"; }
 in_pod() { kubectl exec "${pod[$1]}" -- "${@:2}"; }
 # The web app responds with "POD saw CLIENT-ADDRESS".
 reaches_both_pods() { # COMMAND... URL

@@ -1,0 +1,59 @@
+# shellcheck shell=bash
+# Isolation and assertions for the suites in cni/ and addons/.
+
+# Far more than an idle machine needs, so that a busy one does not fail the run.
+: "${TIMEOUT_SECONDS:=180}"
+# The kernel releases a cgroup shortly after its last process has exited. Attempts are 0.1 s apart.
+readonly CGROUP_REMOVAL_ATTEMPTS=100
+
+# Runs the script again as the init process of new namespaces, which end even if this shell is killed.
+isolate() { # ARGUMENT...
+  [ $$ != 1 ] || [ -z "${CLUSTER_DIR:-}" ] || return 0
+  CLUSTER_DIR=$(mktemp -d /tmp/m8s-cluster-XXXXXX)
+  export CLUSTER_DIR
+  setpriv --pdeathsig KILL unshare --pid --mount-proc --net --kill-child env --default-signal "$0" "$@" &
+  echo $! >"$CLUSTER_DIR/unshare.pid"
+  trap remove_cluster EXIT
+  trap 'exit 130' HUP INT TERM
+  wait $!
+  exit
+}
+
+# Only cgroups and files outlive the namespaces.
+remove_cluster() {
+  local data_dir
+  { kill -KILL %% && wait; } 2>/dev/null || true
+  for data_dir in "$CLUSTER_DIR"/*/; do remove_cgroups "$data_dir"; done
+  rm -rf --one-file-system "$CLUSTER_DIR"
+}
+
+remove_cgroups() { # DATA-DIR
+  local id_file=$1/agent/id attempt cgroups
+  [ -s "$id_file" ] || return 0
+  for ((attempt = 0; attempt < CGROUP_REMOVAL_ATTEMPTS; attempt++)); do
+    mapfile -t cgroups < <(find /sys/fs/cgroup -depth -type d -path "*/minik8s/$(<"$id_file")*" 2>/dev/null)
+    [ ${#cgroups[@]} -gt 0 ] || break
+    rmdir "${cgroups[@]}" 2>/dev/null || sleep 0.1
+  done
+}
+
+expect() { # DESCRIPTION CONDITION...
+  local deadline=$((SECONDS + TIMEOUT_SECONDS)) output
+  until output=$("${@:2}" 2>&1); do
+    if [ $SECONDS -ge $deadline ]; then
+      printf 'FAILED: %s\n%s\nsee the logs in %s\n' "$1" "$output" "${logs:?}" >&2
+      exit 1
+    fi
+    sleep 1
+  done
+  echo "ok: $1"
+}
+
+prints() { # PATTERN COMMAND...
+  local output
+  output=$("${@:2}" 2>&1) || true
+  echo "$output"
+  [[ $output =~ $1 ]]
+}
+
+field() { kubectl get "${@:2}" -o "jsonpath={$1}"; }
