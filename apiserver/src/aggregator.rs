@@ -81,8 +81,9 @@ pub async fn run(app: Arc<App>) {
             let remote = discovered.unwrap_or_else(|_| unavailable_remote(&app.kinds, &object["spec"]));
             remotes.push(Arc::new(remote));
         }
+        app.metrics.api_services.observe(&remotes);
         let period = if remotes.iter().all(|remote| remote.available) { DISCOVERY_INTERVAL } else { RETRY_INTERVAL };
-        if app.standalone.is_none() {
+        if app.standalone.is_none() && !app.cluster.disabled.contains(api::components::Component::MetricsApi) {
             remotes.extend(resource_api::built_in_apis(&remote_services));
         }
         if app.kinds.catalog.borrow().aggregated_apis() != remotes.as_slice() {
