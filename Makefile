@@ -158,6 +158,7 @@ lint-console: $(CONSOLE_MODULES)
 
 include cmd/packaging/dist.mk
 include e2e/suites.mk
+include e2e/addons/suite.mk
 include e2e/cni/suite.mk
 include e2e/install/suite.mk
 include e2e/migration/suite.mk

@@ -14,7 +14,8 @@ isolate() { # ARGUMENT...
   setpriv --pdeathsig KILL unshare --pid --mount-proc --net --kill-child env --default-signal "$0" "$@" &
   echo $! >"$CLUSTER_DIR/unshare.pid"
   trap remove_cluster EXIT
-  trap 'exit 130' HUP INT TERM
+  # A second signal must not interrupt the removal.
+  trap 'trap "" HUP INT TERM; exit 130' HUP INT TERM
   wait $!
   exit
 }

@@ -77,10 +77,16 @@ def main() -> None:
     parser.add_argument("--layers", nargs="+", type=Path, required=True, metavar="DIR", help="lowest first")
     parser.add_argument("--entrypoint", metavar="PATH")
     parser.add_argument("--user")
+    parser.add_argument("--env", action="append", default=[], metavar="NAME=VALUE")
+    parser.add_argument("--workdir", metavar="DIR")
     parser.add_argument("--cmd", nargs=argparse.REMAINDER, default=[], help="takes the remaining arguments")
     args = parser.parse_args()
 
-    settings: dict[str, object] = {"Cmd": args.cmd, "Env": [f"PATH={SEARCH_PATH}"]}
+    if not any(variable.startswith("PATH=") for variable in args.env):
+        args.env.append(f"PATH={SEARCH_PATH}")
+    settings: dict[str, object] = {"Cmd": args.cmd, "Env": args.env}
+    if args.workdir:
+        settings["WorkingDir"] = args.workdir
     if args.entrypoint:
         settings["Entrypoint"] = [args.entrypoint]
     if args.user:
