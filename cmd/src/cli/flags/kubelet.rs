@@ -11,7 +11,7 @@ use super::{
 };
 
 /// The default run directory. It is cleared at boot.
-pub const RUN_DIR: &str = "/run/minik8s";
+pub const RUN_DIR: &str = node::paths::host_layout::DEFAULT_RUN_DIR;
 
 #[derive(Args, Clone, Debug)]
 pub struct RunDir {
