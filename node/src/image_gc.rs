@@ -260,7 +260,7 @@ mod tests {
             ("", 3, 13, Some("Pull")),
             ("", 4, 14, Some("Import")),
             ("pulled:1", 5, 15, Some("Pull")),
-            ("earlier-pull:1", 6, 16, None),
+            ("earlier-oci-archive:1", 6, 16, None),
         ];
         let records = records.map(|(name, id, manifest, origin)| {
             let image =
@@ -278,7 +278,7 @@ mod tests {
         let policy = Policy { min_age: Duration::ZERO, ..Policy::default() }.under_disk_pressure();
         free_space(&images, || pod_image_ids(&images, [&pod]), policy).expect("collected");
         let kept: Vec<String> = images.list().expect("a list").into_iter().map(|image| image.id).collect();
-        assert_eq!(kept, [1, 2, 3].map(digest));
+        assert_eq!(kept, [1, 2, 3, 6].map(digest));
     }
 
     #[test]
