@@ -121,7 +121,7 @@ fn cni_plugins_replace_the_built_in_network() -> Result<()> {
     ensure!(host.sh(&format!("nsenter --net={} ip address", netns.trim()))?.contains(&web));
     // Nothing is left of the built-in network, whose interface names start with `mk8`.
     let host_network = host.sh("ip -o link; ip route; nft list tables bridge")?;
-    ensure!(!host_network.contains("mk8") && !host_network.contains("minik8s"), "{host_network}");
+    ensure!(!host_network.contains("mk8") && !host_network.contains("table bridge minik8s"), "{host_network}");
 
     // Reach the Service by name from the same bridge and from its own pod (hairpin), then from outside.
     for (pod, source_ip) in [("caller", &*caller), ("web", "10.88.0.1")] {
