@@ -92,15 +92,14 @@ impl Network {
     /// Shows the namespaces of running and future pods on the host, if this is its primary node or has CNI plugins.
     pub fn name_namespaces(&mut self, config: &Config, node_id: &str, runtime: &Runtime) {
         let names = NamedNetns::of_node(node_id);
-        let result = if config.cni.is_some() || host_layout::is_primary(&config.run_dir) {
-            let dirs = children(&config.run_dir.join("pods"));
-            let uids = dirs.iter().filter_map(|dir| dir.file_name()?.to_str());
-            let pods: Vec<_> = uids.map(|uid| (uid.to_owned(), runtime.netns_path(uid))).collect();
-            self.named_netns.insert(names).sync(&pods)
-        } else {
-            names.remove_all()
-        };
-        if let Err(error) = result {
+        // After a switch to the built-in network, the plugins still need the names to detach their pods.
+        if config.cni.is_none() && !host_layout::is_primary(&config.run_dir) && names.is_empty() {
+            return;
+        }
+        let dirs = children(&config.run_dir.join("pods"));
+        let uids = dirs.iter().filter_map(|dir| dir.file_name()?.to_str());
+        let pods: Vec<_> = uids.map(|uid| (uid.to_owned(), runtime.netns_path(uid))).collect();
+        if let Err(error) = self.named_netns.insert(names).sync(&pods) {
             tracing::warn!(%error, "failed to update /var/run/netns");
         }
     }

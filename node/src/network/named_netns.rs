@@ -72,10 +72,17 @@ impl NamedNetns {
         self.retain(|_, _| false)
     }
 
+    pub fn is_empty(&self) -> bool {
+        children(&self.dir).iter().all(|path| self.uid_of(path).is_none())
+    }
+
+    fn uid_of<'a>(&self, path: &'a Path) -> Option<&'a str> {
+        path.file_name()?.to_str()?.strip_prefix(&self.prefix)
+    }
+
     fn retain(&self, keep: impl Fn(&str, &Path) -> bool) -> io::Result<()> {
         for path in children(&self.dir) {
-            let uid = path.file_name().and_then(|name| name.to_str()?.strip_prefix(&self.prefix));
-            if uid.is_some_and(|uid| !keep(uid, &path)) {
+            if self.uid_of(&path).is_some_and(|uid| !keep(uid, &path)) {
                 remove_name(&path)?;
             }
         }
