@@ -38,8 +38,6 @@ run() { # NAME[+NAME...]
   KEEP=$keep setpriv --pdeathsig TERM "$suite/scenario.sh" "$binary" "$logs" "$1"
 }
 
-[ -x "${1:-}" ] || usage "MINIK8S is not an executable: run 'make suite-build'"
-binary=$(realpath "$1")
 mapfile -t known < <(dirname "$suite"/*/test.sh | sed 's|.*/||')
 build_only='' keep='' selected=() failed=()
 for argument in "${@:2}"; do
@@ -49,6 +47,8 @@ for argument in "${@:2}"; do
   *) selected+=("$argument") ;;
   esac
 done
+[ -n "$build_only" ] || [ -x "${1:-}" ] || usage "MINIK8S is not an executable: run 'make suite-build'"
+binary=$(realpath -m "$1")
 [ ${#selected[@]} != 0 ] || selected=("${known[@]}" "$TOGETHER")
 for scenario in "${selected[@]}"; do
   for name in ${scenario//+/ }; do
