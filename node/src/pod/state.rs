@@ -439,6 +439,8 @@ pub struct PodState {
     /// When they were last refreshed, and whether a refresh is running.
     pub refreshed_at: Option<Timestamp>,
     pub refreshing: bool,
+    /// A ConfigMap or Secret of the volumes was absent or empty at the last refresh.
+    pub has_empty_source: bool,
     /// `Done` means that the sandbox and its network exist.
     pub sandbox: Step,
     pub ips: Vec<IpAddr>,

@@ -1,6 +1,6 @@
 //! Applies spec changes, action outcomes, runtime observations and probe reports to a pod's state. Pure.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use client::events::EventNote;
 use jiff::{SignedDuration, Timestamp};
@@ -22,11 +22,13 @@ use crate::{
     podenv::env::Sources,
     probe::{ProbeKind, Report, state::Verdict},
     runtime::{ContainerId, ContainerState, RunState},
-    volumes::VolumeError,
+    volumes::{VolumeError, payload},
 };
 
 /// The refresh interval for ConfigMaps, Secrets and tokens in volumes.
 const REFRESH_INTERVAL: SignedDuration = SignedDuration::from_secs(60);
+/// The shortest interval; see [`PodState::refresh_interval`].
+const MIN_REFRESH_INTERVAL: SignedDuration = SignedDuration::from_secs(1);
 /// The exit code of a container whose command could not be started, as with containerd.
 const START_ERROR_EXIT_CODE: i32 = 128;
 
@@ -66,9 +68,25 @@ impl PodState {
 
     pub(super) fn apply_volumes_ready(&mut self, pod: &Pod, sources: &Sources, now: Timestamp) {
         (self.volumes, self.refreshing, self.refreshed_at) = (Step::Done, false, Some(now));
+        self.has_empty_source = has_empty_source(pod, sources);
         if needs_refresh(pod, sources) {
-            self.refresh_at = Some(now + REFRESH_INTERVAL);
+            self.refresh_at = Some(now + self.refresh_interval(now));
         }
+    }
+
+    /// Operators such as CloudNativePG write a Secret that their own pod mounts, and fail their startup probe until it
+    /// appears. So while a source is absent or empty, the interval is half the age of the youngest container.
+    fn refresh_interval(&self, now: Timestamp) -> SignedDuration {
+        if !self.has_empty_source {
+            return REFRESH_INTERVAL;
+        }
+        let ages = self.containers.values().filter_map(|view| match &view.run_state {
+            // The difference is negative after the clock was set back.
+            ContainerRunState::Running { started_at, .. } => Some(now.duration_since(*started_at).abs()),
+            ContainerRunState::Absent | ContainerRunState::Exited(_) => None,
+        });
+        let Some(age) = ages.min() else { return REFRESH_INTERVAL };
+        SignedDuration::from_secs(age.as_secs() / 2).clamp(MIN_REFRESH_INTERVAL, REFRESH_INTERVAL)
     }
 
     /// Records a failure to prepare or refresh volumes, and returns the event to record, if any. A refresh that fails
@@ -150,6 +168,8 @@ impl PodState {
             // Assume it runs; the next observation supplies the start time or an exit.
             view.run_state = ContainerRunState::Running { id: id.hex(), started_at: now };
         }
+        let next_refresh = now + self.refresh_interval(now);
+        self.refresh_at = self.refresh_at.map(|at| at.min(next_refresh));
         true
     }
 
@@ -265,6 +285,20 @@ fn needs_refresh(pod: &Pod, sources: &Sources) -> bool {
         || sources.bound_claims.values().flatten().any(|claim| shared::storage::csi_source(&claim.volume).is_some())
 }
 
+/// Whether a ConfigMap or Secret of the pod's volumes is absent or has no keys.
+fn has_empty_source(pod: &Pod, sources: &Sources) -> bool {
+    let is_empty_config_map = |name: &String| match sources.config_maps.get(name) {
+        Some(Some(map)) => map.data.iter().all(BTreeMap::is_empty) && map.binary_data.iter().all(BTreeMap::is_empty),
+        _ => true,
+    };
+    let is_empty_secret = |name: &String| match sources.secrets.get(name) {
+        Some(Some(secret)) => secret.data.iter().all(BTreeMap::is_empty),
+        _ => true,
+    };
+    let referenced = payload::references(pod);
+    referenced.config_maps.iter().any(is_empty_config_map) || referenced.secrets.iter().any(is_empty_secret)
+}
+
 /// Returns the kubelet's events after a failed pull. Those that only name the waiting reason are not repeated, because
 /// they would use up the pod's event rate limit.
 fn pull_failure_events(image: &str, failure: &Failure) -> Vec<EventNote> {
@@ -313,6 +347,42 @@ mod tests {
             assert_eq!(state.apply_volume_error(&error, NOW).is_some(), has_event, "{error}");
             assert_eq!(state.refresh_at, is_refresh.then_some(NOW + REFRESH_INTERVAL));
             assert_eq!((state.volumes == Step::Done, state.refreshing), (is_refresh, false));
+        }
+    }
+
+    #[test]
+    fn refreshes_sooner_after_a_start_while_a_source_is_empty() {
+        let volumes = json!([
+            {"name": "a", "secret": {"secretName": "s", "optional": true}},
+            {"name": "b", "projected": {"sources": [{"configMap": {"name": "m", "optional": true}}]}},
+        ]);
+        let pod: Pod = serde_json::from_value(json!({"spec": {"containers": [], "volumes": volumes}})).expect("a pod");
+        let id = ContainerId { pod_uid: "u".to_owned(), name: "c".to_owned(), attempt: 0 };
+        let filled = Some(r#"{"data": {"k": "AA=="}}"#);
+        let growing: &[i64] = &[1, 2, 3, 4, 6, 9, 13, 19, 28, 42, 63, 94, 141, 201, 261];
+        let steady: &[i64] = &[60, 120];
+        for (secret_json, map_json, expected) in [
+            (None, filled, growing),
+            (Some("{}"), filled, growing),
+            (filled, None, growing),
+            (filled, Some("{}"), growing),
+            (filled, filled, steady),
+            (filled, Some(r#"{"binaryData": {"k": "AA=="}}"#), steady),
+        ] {
+            let secret = secret_json.map(|text| Arc::new(serde_json::from_str(text).expect("a Secret")));
+            let map = map_json.map(|text| Arc::new(serde_json::from_str(text).expect("a ConfigMap")));
+            let mut sources = Sources::default();
+            sources.secrets.insert("s".to_owned(), secret);
+            sources.config_maps.insert("m".to_owned(), map);
+            let mut state = PodState::default();
+            state.apply_volumes_ready(&pod, &sources, NOW);
+            assert_eq!(state.refresh_at, Some(NOW + REFRESH_INTERVAL), "nothing runs yet");
+            state.apply_start(&id, Ok(()), NOW);
+            for second in expected {
+                let at = state.refresh_at.expect("a scheduled refresh");
+                assert_eq!(at.as_second(), *second, "{secret_json:?} {map_json:?}");
+                state.apply_volumes_ready(&pod, &sources, at);
+            }
         }
     }
 
