@@ -59,7 +59,7 @@ use client::{
     object, watchdog,
 };
 use futures_util::FutureExt;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use parking_lot::{Mutex, MutexGuard};
 use shared::network_policy::Direction;
 use tokio::{
@@ -77,7 +77,7 @@ use crate::{
     connectivity::prober::Prober,
     host::listeners,
     l2::Announcer,
-    last_known::LastKnown,
+    last_known::{LastKnown, SERVER_GRACE},
     names::{Names, legacy_pod_link},
     podnet::{
         Network, PodNetworkController,
@@ -220,7 +220,7 @@ struct Addresses {
 }
 
 impl Netdata {
-    /// Starts the node's network without waiting for the API server.
+    /// Starts the node's network. Waits for the API server only briefly, and only if there is no saved state.
     pub async fn start(config: Config, claim: Arc<HeldClaim>, client: Client) -> Result<Netdata> {
         for dir in [&config.data_dir, &config.run_dir] {
             let dir = dir.join("network");
@@ -234,6 +234,10 @@ impl Netdata {
         claim.prepare_host(&config.legacy_sysctl_file(), config.cluster_cidr.families()).await?;
         wireguard::apply_mode(&config, &links).await?;
         let cni = podnet::open_cni_plugins(&config, &links).await?.map(Arc::new);
+
+        // A Namespace lists the disabled components, whose address and ports may belong to their replacements.
+        let namespaces = client.cache::<Namespace>();
+        _ = timeout(SERVER_GRACE, namespaces.usable()).await;
 
         let index = dns::SharedIndex::default();
         let dns = Arc::new(dns::ClusterDns::new(&client, Arc::clone(&config), Arc::clone(&links), Arc::clone(&index)));
@@ -266,7 +270,7 @@ impl Netdata {
         };
         let services = Arc::new(ServiceProxy::new(&client, settings));
         loops.spawn(Arc::clone(&services).run().boxed());
-        loops.spawn(healthz::run(Arc::clone(&services), config.node_ips, client.cache()).boxed());
+        loops.spawn(healthz::run(Arc::clone(&services), config.node_ips, namespaces).boxed());
         loops.spawn(
             status::disabled::report(client.clone(), config.node_name.clone(), services.watch_applied()).boxed(),
         );
