@@ -546,7 +546,7 @@ fn read_record(dir: &Path) -> Option<VolumeRecord> {
 fn records(kubelet: &KubeletDirs) -> Vec<(PathBuf, VolumeRecord)> {
     let mut pods = children(&kubelet.resolve(Path::new(PODS_DIR)));
     // A static pod's alias would count as a second user of its volumes, which then would never be unstaged.
-    pods.retain(|pod| !pod.join("volumes").is_symlink());
+    pods.retain(|pod| !kubelet_layout::is_alias(pod));
     let dirs = pods.iter().flat_map(|pod| children(&pod.join("volumes/kubernetes.io~csi")));
     dirs.filter_map(|dir| read_record(&dir).map(|record| (dir, record))).collect()
 }

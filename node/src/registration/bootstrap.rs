@@ -116,9 +116,7 @@ impl Identity {
 
     /// Whether the client certificate parses and has not expired.
     pub fn is_unexpired(&self, now: Timestamp) -> bool {
-        let Some(der) = first_der(&self.certificate) else { return false };
-        let Ok((_, certificate)) = X509Certificate::from_der(&der) else { return false };
-        now.as_second() < lifetime(&certificate).end
+        expiry_time(&self.certificate).is_some_and(|expiry| now < expiry)
     }
 
     /// Which clients the kubelet server accepts. Before the first rotation, the issuer needs no check beyond TLS.
@@ -338,7 +336,8 @@ pub fn renewal_time(certificate: &str) -> Option<Timestamp> {
 pub(super) fn expiry_time(certificate: &str) -> Option<Timestamp> {
     let der = first_der(certificate)?;
     let (_, certificate) = X509Certificate::from_der(&der).ok()?;
-    Timestamp::from_second(lifetime(&certificate).end).ok()
+    // RFC 5280 writes "no expiration" as the end of the year 9999, which is beyond the range of a `Timestamp`.
+    Some(Timestamp::from_second(lifetime(&certificate).end).unwrap_or(Timestamp::MAX))
 }
 
 /// A join request body with its CSR's private key.

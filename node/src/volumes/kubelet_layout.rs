@@ -36,6 +36,8 @@ use crate::{
     util::pod_object::config_hash,
 };
 
+pub use static_pods::is_alias;
+
 const VOLUMES: &str = "volumes";
 /// Raw block volumes. These are always symlinks, as with the kubelet.
 const DEVICES: &str = "volumeDevices";
@@ -147,7 +149,7 @@ fn remove_orphans(kubelet: &KubeletDirs, pod_dir: &Path) {
     for dir in children(&kubelet.resolve(Path::new(PODS_DIR))) {
         let uid = dir.file_name().unwrap_or_default().to_string_lossy();
         if !pod_dir.with_file_name(&*uid).exists()
-            && !static_pods::is_alias(&dir)
+            && !is_alias(&dir)
             && let Err(error) = remove(kubelet, &uid)
         {
             tracing::warn!(pod = %uid, %error, "failed to remove a deleted pod from {PODS_DIR}");
