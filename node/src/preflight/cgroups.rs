@@ -19,6 +19,11 @@ struct Boot {
 pub fn check_mounted() -> Result<(), String> {
     match Cgroups::detect() {
         Ok(cgroups) if ["memory", "cpu", "pids"].iter().any(|name| cgroups.supports(name)) => Ok(()),
+        Ok(_) if Path::new("/sys/fs/cgroup/cgroup.controllers").exists() => Err(
+            "cgroup v2 is mounted at /sys/fs/cgroup without the memory, cpu and pids controllers: enable them in the \
+            kernel, release them from cgroup v1, or in a container have the host delegate them"
+                .to_owned(),
+        ),
         Ok(_) => Err(
             "no control groups are mounted at /sys/fs/cgroup: mount them, by `mount -t cgroup2 none /sys/fs/cgroup`, \
             or run in a container with the host's"
