@@ -17,6 +17,28 @@ mounts_are_as_before() {
   diff /tmp/mounts /proc/self/mounts
 }
 
+metric_exceeds() { # SERIES-REGEX VALUE
+  request /api/v1/nodes/vm/proxy/metrics/cadvisor |
+    awk -v series="^$1" -v value="$2" '$1 ~ series { print; if ($2 > value) found = 1 } END { exit !found }'
+}
+
+check_disk_io_and_pressure() {
+  local disk='pod="disk-io",device="/dev/vda"' resource
+  run_pod disk-io
+  must 'the pod has used the disk' prints finished logs disk-io
+  eventually 'bytes read are counted' metric_exceeds "container_fs_reads_bytes_total.*$disk" 4000000
+  expect 'bytes written are counted' metric_exceeds "container_fs_writes_bytes_total.*$disk" 8000000
+  expect 'reads are counted' metric_exceeds "container_fs_reads_total.*$disk" 3
+  expect 'writes are counted' metric_exceeds "container_fs_writes_total.*$disk" 7
+  for resource in cpu io; do
+    expect "the container has $resource pressure" \
+      metric_exceeds "container_pressure_${resource}_waiting_seconds_total.*pod=\"disk-io\"" 0
+  done
+  expect 'the summary has PSI of the node, the pod and the container' prints '^true.true.true$' \
+    get /api/v1/nodes/vm/proxy/stats/summary '.node, (.pods[] | select(.podRef.name == "disk-io") | ., .containers[])
+      | .cpu.psi.some.total > 0 and .io.psi.some.total > 0 and .memory.psi.some.total >= 0'
+}
+
 start_minik8s
 run_pod guaranteed
 run_pod burstable
@@ -57,3 +79,5 @@ for start in {1..6}; do
   must 'the driver is deleted' delete_pod storage-driver
 done
 eventually "the host's mount table is as before" mounts_are_as_before
+
+check_disk_io_and_pressure
