@@ -107,20 +107,6 @@ struct StatusBuilder<'a> {
 }
 
 impl StatusBuilder<'_> {
-    /// Returns whether the HPA itself, and not a user, scaled the target to zero. If the status has no `ScaledToZero`
-    /// condition, this is assumed when it wants zero replicas and the reason of `ScalingActive` is not
-    /// `ScalingDisabled`.
-    fn is_scaled_to_zero(&self) -> bool {
-        let find = |kind: &str| self.status.conditions.iter().flatten().find(|condition| condition.type_ == kind);
-        match (find(SCALED_TO_ZERO), find("ScalingActive")) {
-            (Some(scaled_to_zero), _) => scaled_to_zero.status == "True",
-            (None, Some(active)) => {
-                self.status.desired_replicas == 0 && active.reason.as_deref() != Some("ScalingDisabled")
-            }
-            (None, None) => false,
-        }
-    }
-
     fn set_scaled_to_zero(&mut self, is_true: bool) {
         match is_true {
             true => self.set_condition(
@@ -238,13 +224,11 @@ pub fn plan(input: &Input<'_>, history: &mut History) -> Plan {
         "the HPA controller was able to get the target's current scale",
     );
     builder.status.current_replicas = Some(target.replicas);
+    builder.status.current_metrics = None;
     let (min, max) = (hpa.spec.min_replicas.unwrap_or(1), hpa.spec.max_replicas);
-    // Only object and external metrics can scale up from zero.
     let metrics = hpa.spec.metrics.as_deref().unwrap_or_default();
-    let can_scale_from_zero = metrics.iter().any(|metric| metric.object.is_some() || metric.external.is_some());
     if target.replicas == 0 {
-        // Stay at zero if a user scaled the target there, or if neither a metric nor `minReplicas` can raise it.
-        if !builder.is_scaled_to_zero() || !can_scale_from_zero && min == 0 {
+        if stays_at_zero(hpa) {
             let detail = "scaling is disabled since the replica count of the target is zero";
             builder.set_condition("ScalingActive", false, "ScalingDisabled", detail);
             builder.status.desired_replicas = 0;
@@ -268,7 +252,11 @@ pub fn plan(input: &Input<'_>, history: &mut History) -> Plan {
             .enumerate()
             .map(|(index, metric)| replica_calculator::propose(input, target, index, metric))
             .collect();
-        let status: Vec<MetricStatus> = proposals.iter().flatten().map(|proposal| proposal.status.clone()).collect();
+        // Clients pair these with `spec.metrics` by position, so a failed metric leaves an empty entry.
+        let status: Vec<MetricStatus> = proposals
+            .iter()
+            .map(|proposal| proposal.as_ref().map(|proposal| proposal.status.clone()).unwrap_or_default())
+            .collect();
         builder.status.current_metrics = Some(status).filter(|status| !status.is_empty());
         let highest = proposals.iter().flatten().max_by_key(|proposal| proposal.replicas);
         let failures: Vec<&(&'static str, String)> =
@@ -306,7 +294,7 @@ pub fn plan(input: &Input<'_>, history: &mut History) -> Plan {
     history.previous_size = Some(target.replicas);
     let message = format!("the HPA controller was able to update the target scale to {bounded}");
     builder.set_condition("AbleToScale", true, "SucceededRescale", &message);
-    builder.set_scaled_to_zero(bounded == 0 && can_scale_from_zero);
+    builder.set_scaled_to_zero(bounded == 0 && can_scale_from_zero(hpa));
     builder.status.last_scale_time = Some(Time(now));
     let scale_patch = json!({"metadata": {"resourceVersion": target.resource_version}, "spec": {"replicas": bounded}});
     let rescale = Write::merge(target.resource.clone(), Subresource::Scale, scale_patch).with_events(
@@ -317,6 +305,29 @@ pub fn plan(input: &Input<'_>, history: &mut History) -> Plan {
     let rescale = Step::parallel(vec![rescale]);
     // Write the `ScaledToZero` condition before scaling to zero; without it the HPA never scales back up.
     if bounded == 0 { builder.finish(plan).then(rescale) } else { builder.finish(plan.then(rescale)) }
+}
+
+/// Returns whether a target without replicas is left alone: the HPA did not scale it there, or neither a metric nor
+/// `minReplicas` can raise it. Its metrics are then not fetched, because KEDA would query an idle workload's source.
+fn stays_at_zero(hpa: &HorizontalPodAutoscaler) -> bool {
+    !hpa.status.as_ref().is_some_and(is_scaled_to_zero) || !can_scale_from_zero(hpa) && hpa.spec.min_replicas == Some(0)
+}
+
+/// Only object and external metrics exist without pods.
+fn can_scale_from_zero(hpa: &HorizontalPodAutoscaler) -> bool {
+    hpa.spec.metrics.iter().flatten().any(|metric| metric.object.is_some() || metric.external.is_some())
+}
+
+/// Returns whether the HPA itself, and not a user, scaled the target to zero. If the status has no `ScaledToZero`
+/// condition, this is assumed when it wants zero replicas and the reason of `ScalingActive` is not
+/// `ScalingDisabled`.
+fn is_scaled_to_zero(status: &HorizontalPodAutoscalerStatus) -> bool {
+    let find = |kind: &str| status.conditions.iter().flatten().find(|condition| condition.type_ == kind);
+    match (find(SCALED_TO_ZERO), find("ScalingActive")) {
+        (Some(scaled_to_zero), _) => scaled_to_zero.status == "True",
+        (None, Some(active)) => status.desired_replicas == 0 && active.reason.as_deref() != Some("ScalingDisabled"),
+        (None, None) => false,
+    }
 }
 
 /// Returns the furthest size that the scaling policies allow now.

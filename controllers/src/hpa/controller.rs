@@ -76,10 +76,14 @@ impl Controller for HpaController {
             true => overlap,
             false => Some(("InvalidSelector", "the HPA target's scale is missing a selector".to_owned())),
         };
+        let metrics = autoscaler.spec.metrics.as_deref().unwrap_or_default();
+        let is_idle = target.as_ref().is_ok_and(|target| target.replicas == 0) && hpa::stays_at_zero(&autoscaler);
+        let metrics = if has_selector && !is_idle { metrics } else { &[] };
+        let needs_usage = metrics.iter().any(|metric| metric.resource.is_some() || metric.container_resource.is_some());
         let resource_usage =
-            if has_selector { self.fetch_usage(namespace, &selector).await } else { Ok(HashMap::new()) };
+            if needs_usage { self.fetch_usage(namespace, &selector).await } else { Ok(HashMap::new()) };
         let mut custom_metrics = Vec::new();
-        for metric in autoscaler.spec.metrics.iter().flatten().filter(|_| has_selector) {
+        for metric in metrics {
             custom_metrics.push(match self.metric_path(namespace, metric, &selector) {
                 Some((group, path)) => Some(self.fetch_metric(group, &path).await),
                 None => None,
@@ -87,8 +91,8 @@ impl Controller for HpaController {
         }
         // Fetching metrics takes time, so read the scale again.
         let target = match target {
-            Ok(_) => self.target(&autoscaler).await?.map(|(target, _)| target),
-            Err(message) => Err(message),
+            Ok(_) if !metrics.is_empty() => self.target(&autoscaler).await?.map(|(target, _)| target),
+            unchanged => unchanged,
         };
         let mut history = take_history().unwrap_or_default();
         let input =

@@ -223,6 +223,23 @@ fn missing_metric_blocks_scale_down() {
 }
 
 #[test]
+fn current_metrics_keep_their_positions_and_are_cleared_at_zero() {
+    let missing = json!({"type": "External", "external": {"metric": {"name": "queue"},
+        "target": {"type": "AverageValue", "averageValue": "10"}}});
+    let mut both = autoscaler(json!({}));
+    both.spec.metrics.get_or_insert_default().insert(0, from_value(missing).expect("a metric"));
+    let written = reconcile_with_metrics(&both, &[Some(50.0)], Vec::new(), &mut History::default(), 1000);
+    let status = &written[0].1["status"];
+    assert_eq!(status["currentMetrics"][0], json!({"type": ""}));
+    assert_eq!(status["currentMetrics"][1]["type"], "Resource");
+
+    both.status = Some(from_value(status.clone()).expect("a status"));
+    assert!(stays_at_zero(&both));
+    let written = reconcile_with_metrics(&both, &[], Vec::new(), &mut History::default(), 1015);
+    assert_eq!(written[0].1["status"].get("currentMetrics"), Some(&Value::Null));
+}
+
+#[test]
 fn container_resource_failure_has_its_own_reason() {
     let source = json!({"name": "cpu", "container": "absent", "target": {"type": "AverageValue", "averageValue": "1"}});
     let autoscaler = autoscaler(json!({"metrics": [{"type": "ContainerResource", "containerResource": source}]}));
