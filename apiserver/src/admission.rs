@@ -178,14 +178,27 @@ impl MatchResources {
         }
     }
 
+    /// Returns the version of the request's kind that the rules match. An exclusion takes precedence in any version.
+    pub fn matching_kind(&self, catalog: &Catalog, request: &AdmissionRequest<'_>) -> Option<Arc<Kind>> {
+        let kind = self.match_rules(&self.rules, catalog, request)?;
+        (!self.excludes(catalog, request)).then_some(kind)
+    }
+
+    /// A binding without rules matches whatever its policy matches, apart from its exclusions.
+    fn matches_as_binding(&self, catalog: &Catalog, request: &AdmissionRequest<'_>) -> bool {
+        let is_included = self.rules.is_empty() || self.match_rules(&self.rules, catalog, request).is_some();
+        is_included && !self.excludes(catalog, request)
+    }
+
+    fn excludes(&self, catalog: &Catalog, request: &AdmissionRequest<'_>) -> bool {
+        !self.exclude_rules.is_empty() && self.match_rules(&self.exclude_rules, catalog, request).is_some()
+    }
+
     /// Returns the request's kind if the rules match it. Otherwise, with `matchPolicy: Equivalent`, returns a matching
     /// version of the same resource. Core and `events.k8s.io` Events count as one resource.
-    pub fn matching_kind(&self, catalog: &Catalog, request: &AdmissionRequest<'_>) -> Option<Arc<Kind>> {
+    fn match_rules(&self, rules: &[Rule], catalog: &Catalog, request: &AdmissionRequest<'_>) -> Option<Arc<Kind>> {
         let requested = &request.target.kind;
-        let matches_kind = |kind: &Kind| {
-            let any_rule_matches = |rules: &[Rule]| rules.iter().any(|rule| rule.matches(request, kind));
-            any_rule_matches(&self.rules) && !any_rule_matches(&self.exclude_rules)
-        };
+        let matches_kind = |kind: &Kind| rules.iter().any(|rule| rule.matches(request, kind));
         if matches_kind(requested) {
             return Some(requested.clone());
         }
@@ -291,6 +304,32 @@ mod tests {
             (json!({"apiVersions": ["v2"]}), &hpa, "CREATE", Some("v2")),
         ] {
             assert_eq!(matched_version(rule.clone(), target, operation).as_deref(), want, "{rule}");
+        }
+    }
+
+    #[test]
+    fn exclusions_cover_equivalent_versions() {
+        let user = Identity::default();
+        let hpa = target(built_in().by_plural("autoscaling", "v1", "horizontalpodautoscalers").unwrap(), "");
+        let request = AdmissionRequest {
+            operation: "CREATE",
+            target: &hpa,
+            name: "a",
+            user: &user,
+            dry_run: DryRun::No,
+            options: &Value::Null,
+        };
+        let rules = |version: &str| json!([{"operations": ["*"], "apiGroups": ["*"], "apiVersions": [version], "resources": ["*"]}]);
+        for (policy, excluded, want) in
+            [("Equivalent", "v1", false), ("Equivalent", "v2", false), ("Exact", "v1", false), ("Exact", "v2", true)]
+        {
+            let spec =
+                json!({"matchPolicy": policy, "resourceRules": rules("*"), "excludeResourceRules": rules(excluded)});
+            let matched = MatchResources::read(&spec).matching_kind(built_in(), &request);
+            assert_eq!(matched.is_some(), want, "{policy} {excluded}");
+            let binding =
+                MatchResources::read(&json!({"matchPolicy": policy, "excludeResourceRules": rules(excluded)}));
+            assert_eq!(binding.matches_as_binding(built_in(), &request), want, "binding: {policy} {excluded}");
         }
     }
 

@@ -326,10 +326,7 @@ impl Policies {
         let bound = |(_, binding): &(u64, Arc<Binding>)| {
             let (_, policy) = self.policies.get(&(phase, binding.policy_name.clone()))?;
             let kind = policy.match_resources.matching_kind(catalog, request)?;
-            // A binding without rules matches whatever the policy matches.
-            let narrowed = binding.match_resources.as_ref().filter(|match_resources| !match_resources.rules.is_empty());
-            let is_bound =
-                narrowed.is_none_or(|match_resources| match_resources.matching_kind(catalog, request).is_some());
+            let is_bound = binding.match_resources.as_ref().is_none_or(|it| it.matches_as_binding(catalog, request));
             is_bound.then(|| BoundPolicy { policy: policy.clone(), binding: binding.clone(), kind })
         };
         self.bindings
