@@ -187,11 +187,15 @@ fn service_address(spec: &Value) -> String {
     format!("{}.{}.svc:{port}", str_field(service, "name"), str_field(service, "namespace"))
 }
 
+fn resolve(storage: &Storage, service: &Value) -> Result<dialer::DialTarget, Status> {
+    let port = service["port"].as_u64().unwrap_or(443).to_string();
+    dialer::service(storage, str_field(service, "namespace"), str_field(service, "name"), &port)
+}
+
 async fn connect(app: &App, remote: &AggregatedApi) -> Result<Box<dyn Stream>, Status> {
     let service = &remote.spec["service"];
     let (name, namespace) = (str_field(service, "name"), str_field(service, "namespace"));
-    let port = service["port"].as_u64().unwrap_or(443).to_string();
-    let stream = dialer::connect(&app.egress, &dialer::service(&app.storage, namespace, name, &port)?).await?;
+    let stream = dialer::connect(&app.egress, &resolve(&app.storage, service)?).await?;
     let fail = |detail: &dyn std::fmt::Display| {
         Status::service_unavailable(format!("{}: {detail}", service_address(&remote.spec)))
     };
@@ -285,7 +289,7 @@ fn unavailable_status(storage: &Storage, remote: &AggregatedApi) -> Result<Statu
 async fn update_availability(app: &App, object: &Value, failure: Option<&String>) {
     let (status, reason, message) = match failure {
         None => ("True", "Passed", "all checks passed"),
-        Some(detail) => ("False", "FailedDiscoveryCheck", detail.as_str()),
+        Some(detail) => ("False", unavailable_reason(&app.storage, &object["spec"]["service"]), detail.as_str()),
     };
     let conditions = items(&object["status"], "conditions");
     let existing = conditions.iter().find(|entry| str_field(entry, "type") == "Available");
@@ -314,6 +318,14 @@ async fn update_availability(app: &App, object: &Value, failure: Option<&String>
     };
     if let Err(error) = app.write(&Write::internal(target, WriteOp::Replace(Payload::Value(new)))).await {
         tracing::debug!(%error, "failed to update APIService status; retrying");
+    }
+}
+
+fn unavailable_reason(storage: &Storage, service: &Value) -> &'static str {
+    match resolve(storage, service).map_err(|status| status.reason) {
+        Ok(_) => "FailedDiscoveryCheck",
+        Err(Reason::NotFound) => "ServiceNotFound",
+        Err(_) => "MissingEndpoints",
     }
 }
 

@@ -116,3 +116,20 @@ async fn proxies_to_extension_api_server() {
     .unwrap();
     assert_eq!(get_as(Identity::master("root")).await.code, 404);
 }
+
+#[tokio::test]
+async fn reports_why_api_service_is_unavailable() {
+    let cluster = Cluster::start().await;
+    let service = json!({"metadata": {"name": "empty"}, "spec": {"ports": [{"port": 443}]}});
+    assert_eq!(cluster.call("POST", SERVICES, service).await.code, 201);
+    let api_services = "/apis/apiregistration.k8s.io/v1/apiservices";
+    for (service, reason) in [("absent", "ServiceNotFound"), ("empty", "MissingEndpoints")] {
+        let group = format!("{service}.example.org");
+        let name = format!("v1.{group}");
+        let api_service = json!({"metadata": {"name": name}, "spec": {"group": group, "version": "v1",
+            "groupPriorityMinimum": 100, "versionPriority": 100,
+            "service": {"name": service, "namespace": "default", "port": 443}}});
+        assert_eq!(cluster.call("POST", api_services, api_service).await.code, 201);
+        cluster.wait_for_field(api_services, &name, "/status/conditions/0/reason", json!(reason)).await;
+    }
+}
