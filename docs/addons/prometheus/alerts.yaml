@@ -1,4 +1,5 @@
 # Alerts for minik8s itself. See ../../operate/monitoring.md. Without the operator, use `spec` as a rule file.
+# `make addons` checks that they evaluate and are silent on a healthy cluster, but makes none of them fire.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:

@@ -1,4 +1,5 @@
 # Values for kube-prometheus-stack on minik8s. See ../prometheus.md.
+# Only additionalScrapeConfigs is tested. The chart has not been rendered with this file.
 
 # These components have no pods to select. Their rules and dashboards stay enabled, and use the jobs below.
 kubeScheduler: {service: {enabled: false}, serviceMonitor: {enabled: false}}
