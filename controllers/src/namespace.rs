@@ -2,7 +2,7 @@
 
 pub(crate) mod controller;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use api::{
     conditions,
@@ -19,6 +19,9 @@ use kinds::catalog::Catalog;
 use crate::framework::plan::{ObjectRef, Plan, Resource, Step, Write, value};
 
 const FINALIZER: &str = "kubernetes";
+/// As in Kubernetes. `kubectl delete -f` fails on objects that are already gone, and most manifests list their
+/// Namespace first.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// The remaining objects of one resource.
 #[derive(Clone, Debug, PartialEq)]
@@ -69,6 +72,13 @@ pub fn undiscovered_apis(catalog: &Catalog) -> Vec<String> {
     discovery_errors
         .map(|item| format!("{}/{}: the aggregated API server has not responded yet", item.group, item.version))
         .collect()
+}
+
+/// Returns how long a deleted namespace still keeps its contents. A deletion time that is far ahead comes from a wrong
+/// clock, and is not waited for.
+pub fn remaining_grace_period(namespace: &Namespace, now: Timestamp) -> Option<Duration> {
+    let deleted = namespace.metadata.deletion_timestamp.as_ref()?;
+    GRACE_PERIOD.checked_sub(now.duration_since(deleted.0).unsigned_abs()).filter(|left| !left.is_zero())
 }
 
 pub fn plan(input: &Input<'_>) -> Plan {
@@ -228,6 +238,13 @@ mod tests {
             _ => None,
         });
         plurals.collect()
+    }
+
+    #[test]
+    fn keeps_contents_for_five_seconds() {
+        for (now, want) in [(1, Some(5)), (5, Some(1)), (6, None), (60, None), (-3600, None)] {
+            assert_eq!(remaining_grace_period(&namespace(true), at(now)), want.map(Duration::from_secs), "at {now}");
+        }
     }
 
     #[test]

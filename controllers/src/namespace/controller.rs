@@ -53,6 +53,9 @@ impl Controller for NamespaceController {
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
         let namespace = self.caches.namespaces.read()?.by_key(&item.key);
         let Some(namespace) = namespace.filter(|n| object::is_deleting(&**n)) else { return Ok(Plan::nothing()) };
+        if let Some(delay) = namespace::remaining_grace_period(&namespace, now) {
+            return Ok(Plan::nothing().requeue_after(Some(delay)));
+        }
         let mut remaining: Vec<namespace::RemainingObjects> = Vec::new();
         let catalog = self.caches.catalog().borrow().clone();
         for kind in catalog.iter().filter(|k| k.namespaced() && k.alias.is_none() && k.verbs.contains(&"list")) {
