@@ -17,7 +17,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::calls::{self, Call};
+use super::calls::{self, Call, Verb};
 use crate::{
     error::{Error, Result},
     nft,
@@ -25,6 +25,9 @@ use crate::{
 
 /// Plugins take milliseconds, or seconds if they call an API or a DHCP server.
 const PLUGIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// The kubelet's timeout for a new sandbox. A plugin that is killed cannot release the pod's address, and Cilium's
+/// waits up to two minutes for its agent.
+const ADD_TIMEOUT: Duration = Duration::from_secs(240);
 /// Per stream. A result is under a kilobyte.
 const MAX_OUTPUT_BYTES: u64 = 256 << 10;
 
@@ -38,7 +41,11 @@ pub fn find(bin: &[PathBuf], program: &str) -> Result<PathBuf> {
 
 /// Runs a plugin and returns its stdout.
 pub async fn run(bin: &[PathBuf], call: &Call) -> Result<Vec<u8>> {
-    run_within(PLUGIN_TIMEOUT, bin, call).await
+    run_within(timeout_of(call.verb), bin, call).await
+}
+
+pub(super) fn timeout_of(verb: Verb) -> Duration {
+    if verb == Verb::Add { ADD_TIMEOUT } else { PLUGIN_TIMEOUT }
 }
 
 pub(super) async fn run_within(limit: Duration, bin: &[PathBuf], call: &Call) -> Result<Vec<u8>> {

@@ -244,6 +244,11 @@ async fn limits_plugin_time_and_output() {
     assert_eq!(error.to_string(), "the CNI plugin p failed (ADD): timed out after 50ms");
 }
 
+#[test]
+fn add_has_the_sandbox_timeout_of_the_kubelet() {
+    assert_eq!([Verb::Add, Verb::Del].map(|verb| plugin::timeout_of(verb).as_secs()), [240, 60]);
+}
+
 #[tokio::test]
 async fn plugin_does_not_inherit_the_oom_score() {
     const SCORE: &str = "/proc/self/oom_score_adj";
