@@ -8,7 +8,7 @@
 set -euo pipefail
 suite=$(dirname "$(realpath "$0")")
 target=$(realpath -m "$suite/../../target/e2e")
-readonly TOGETHER=flux+
+readonly TOGETHER=flux+cert-manager+cloudnative-pg+prometheus
 
 usage() { # ERROR
   echo "$1" >&2

@@ -26,10 +26,10 @@ addon_install() {
 }
 
 addon_verify() {
-  local now=$EPOCHSECONDS job nodes=${#NODES[@]}
+  local now=$EPOCHSECONDS job node_count=${#NODES[@]}
   local -A targets=(
     [apiserver]=1 [kube-scheduler]=1 [kube-controller-manager]=1
-    [kubelet]=$((3 * nodes)) [kube-proxy]=$nodes [coredns]=$nodes
+    [kubelet]=$((3 * node_count)) [kube-proxy]=$node_count [coredns]=$node_count
     [kube-state-metrics]=2 [prometheus-operator]=1 [prometheus-operated]=1
   )
   apply_rules marker <<<"groups: [{name: marker, rules: [{record: marker, expr: vector($now)}]}]"
