@@ -30,9 +30,10 @@ remove_cluster() {
 
 remove_cgroups() { # DATA-DIR
   local id_file=$1/agent/id attempt cgroups
-  [ -s "$id_file" ] || return 0
+  local filter=(-path "*/${CLUSTER_DIR##*/}-$(basename "$1")*")
+  [ ! -s "$id_file" ] || filter+=(-o -path "*/minik8s/$(<"$id_file")*")
   for ((attempt = 0; attempt < CGROUP_REMOVAL_ATTEMPTS; attempt++)); do
-    mapfile -t cgroups < <(find /sys/fs/cgroup -depth -type d -path "*/minik8s/$(<"$id_file")*" 2>/dev/null)
+    mapfile -t cgroups < <(find /sys/fs/cgroup -depth -type d \( "${filter[@]}" \) 2>/dev/null)
     [ ${#cgroups[@]} -gt 0 ] || break
     rmdir "${cgroups[@]}" 2>/dev/null || sleep 0.1
   done

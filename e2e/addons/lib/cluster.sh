@@ -44,11 +44,14 @@ start_cluster() {
   mapfile -t NODES < <(seq -f node-%g "$(for_each_addon setting NODE_COUNT | sort -n | tail -n 1)")
   for_each_addon setting SERVER_FLAGS >"$CLUSTER_DIR/server.flags"
   for_each_addon setting AGENT_FLAGS >"$CLUSTER_DIR/agent.flags"
+  for_each_addon setting LOADS_BPF >"$CLUSTER_DIR/loads-bpf"
   declare -p ADDONS NODES PATH KUBECONFIG KUBECACHEDIR "${!HELM_@}" binary logs >"$CLUSTER_DIR/variables"
   create_network
   boot external
   start_registry
   for host in server "${NODES[@]}"; do power_on "$host"; done
+  # With CNI plugins, they are not Ready before the add-on is installed.
+  if grep -q -e --cni-conf "$CLUSTER_DIR/agent.flags"; then return; fi
   expect 'the nodes are Ready' kubectl wait --for=condition=Ready --timeout=0 node "${NODES[@]}"
 }
 

@@ -2,6 +2,9 @@
 # Hosts on one link, without a route to any other network. Each has its own processes, mounts and system directories.
 # Their state is in files, so that any subshell can power them off and on.
 
+# shellcheck source=bpf.sh
+. "$(dirname "${BASH_SOURCE[0]}")/bpf.sh"
+
 readonly ROUTER=10.77.0.254
 declare -rA ADDRESS=(
   [server]=10.77.0.1 [external]=10.77.0.8 [registry]=10.77.0.9
@@ -16,7 +19,12 @@ create_network() {
 }
 
 on() { # HOST COMMAND...
-  nsenter --target "$(<"$CLUSTER_DIR/hosts/$1/pid")" --net --mount --pid --uts --ipc "${@:2}"
+  local enter=(nsenter --target "$(<"$CLUSTER_DIR/hosts/$1/pid")" --net --mount --pid --uts --ipc)
+  if loads_bpf "$1"; then
+    (echo 0 >"$(host_cgroup "$1")/init/cgroup.procs" && exec "${enter[@]}" --cgroup "${@:2}")
+  else
+    "${enter[@]}" "${@:2}"
+  fi
 }
 
 # Runs a command in the background until its host is powered off.
@@ -25,9 +33,10 @@ start() { # HOST COMMAND...
 }
 
 boot() { # HOST
-  local pid
+  local pid launch=(exec)
+  if loads_bpf "$1"; then launch=(exec_in_host_cgroup "$1"); fi
   # The init process reports its ID outside the host, and then reaps orphans.
-  read -r pid < <(exec setsid --fork unshare --net --mount --pid --uts --ipc --fork bash -c \
+  read -r pid < <("${launch[@]}" setsid --fork unshare --net --mount --pid --uts --ipc --fork bash -c \
     'cd -P /proc/self && pwd | cut -d / -f 3; cd /; while :; do sleep infinity; done' </dev/null 2>/dev/null)
   mkdir -p "$CLUSTER_DIR/hosts/$1"
   echo "$pid" >"$CLUSTER_DIR/hosts/$1/pid"
@@ -53,11 +62,16 @@ power_off() { # HOST
 }
 
 mount_file_systems() { # HOST
-  local disk=$CLUSTER_DIR/hosts/$1 path
+  local disk=$CLUSTER_DIR/hosts/$1 overlays=(/etc /opt) path
   on "$1" mount -t proc proc /proc
-  for path in /etc /opt; do
+  if loads_bpf "$1"; then
+    mount_for_bpf "$1"
+    # A hostPath volume creates /lib/modules if it is missing.
+    overlays+=(/usr/lib)
+  fi
+  for path in "${overlays[@]}"; do
     mkdir -p "$disk$path"/{upper,work}
-    on "$1" mount -t overlay -o "lowerdir=$path,upperdir=$disk$path/upper,workdir=$disk$path/work" overlay $path
+    on "$1" mount -t overlay -o "lowerdir=$path,upperdir=$disk$path/upper,workdir=$disk$path/work" overlay "$path"
   done
   # These hide any installation on this machine.
   for path in /var/lib /var/log /etc/cni /opt/cni /etc/minik8s /etc/rancher; do
