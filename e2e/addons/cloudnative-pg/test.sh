@@ -23,6 +23,8 @@ addon_verify() {
 
 addon_check() {
   local primary node writer rows start
+  expect 'the operator got its new Secret without a restart' \
+    prints '^0$' field '.items[*].status.containerStatuses[*].restartCount' -n cnpg-system pods
   primary=$(field .status.currentPrimary -n cnpg-demo cluster/db)
   node=$(field .spec.nodeName -n cnpg-demo "pod/$primary")
   # The operator and the client must survive. Cordoning the node would cause a switchover instead.

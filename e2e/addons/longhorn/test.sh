@@ -57,7 +57,8 @@ YAML
 # As app/get_proc_arg.go. Without either process, the driver deployer needs the chart value csi.kubeletRootDir.
 check_root_dir() {
   longhorn run detect --image longhorn-stand-in --restart Never --privileged \
-    --overrides '{"spec": {"hostPID": true}}' -- bash /detect-root-dir
+    --overrides '{"spec": {"hostPID": true}}' -- bash -c 'grep -l 10.77.0.1:644[3] /proc/*/cmdline; bash /detect-root-dir'
+  expect "the pod sees the agent's process" prints '^/proc/[0-9]+/cmdline' longhorn logs detect
   expect 'the root directory is not detected' prints 'Proc not found: kubelet.*Proc not found: k3s' longhorn logs detect
   plugin touch /csi/marker /registration/.marker
   expect 'the socket directories are below the default one' \

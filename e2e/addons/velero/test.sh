@@ -49,7 +49,8 @@ finds_all_pods() { # NODE
   local found
   found=$(kubectl -n velero exec "agent-$1" -- find /host -maxdepth 1 -type d) || return
   kubectl get pods -A --field-selector "spec.nodeName=$1,status.phase=Running" -o json | jq -e --arg found "$found" '
-    [.items[].metadata | "/host/" + (.annotations["kubernetes.io/config.mirror"] // .uid)] - ($found / "\n")
+    select(.items != [])
+    | [.items[].metadata | "/host/" + (.annotations["kubernetes.io/config.mirror"] // .uid)] - ($found / "\n")
     | ., length == 0'
 }
 
