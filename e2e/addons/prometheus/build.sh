@@ -20,9 +20,10 @@ build() { # PACKAGE IMAGE [FLAG...]
 }
 
 go_require $OPERATOR $STATE_METRICS
+# This comes first, because Go raises the shared versions only when it loads the package.
+build "${STATE_METRICS%@*}" "registry.k8s.io/kube-state-metrics/kube-state-metrics:${STATE_METRICS#*@}"
 build ./cmd/operator "quay.io/prometheus-operator/prometheus-operator:${OPERATOR#*@}"
 build ./cmd/prometheus-config-reloader "quay.io/prometheus-operator/prometheus-config-reloader:${OPERATOR#*@}"
-build "${STATE_METRICS%@*}" "registry.k8s.io/kube-state-metrics/kube-state-metrics:${STATE_METRICS#*@}"
 
 copy=$(module_copy $OPERATOR)
 go -C "$copy" mod edit -print -replace "${MEMORY_LIMIT%@*}=$MEMORY_LIMIT" >"$copy/prometheus.mod"
