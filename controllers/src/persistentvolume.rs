@@ -2,6 +2,7 @@
 //! provisions a directory on the node selected for its pod. Pure.
 
 pub(crate) mod controller;
+mod move_expiry;
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 

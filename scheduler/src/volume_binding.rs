@@ -5,7 +5,11 @@ use std::{
     sync::Arc,
 };
 
-use api::{meta::selector::Selector, well_known::LOCAL_PROVISIONER};
+use api::{
+    meta::selector::Selector,
+    volume_move::{MoveRecord, Phase},
+    well_known::LOCAL_PROVISIONER,
+};
 use client::{CheckedCache, Key, NotSynced, object};
 use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim, TopologySelectorTerm},
@@ -221,7 +225,7 @@ impl VolumeCaches {
         if let Some(volume) = volume_name(claim) {
             let volume = self.volumes.read()?.get("", volume).filter(|_| is_bound(claim));
             return match (volume, selected) {
-                (Some(volume), _) => Ok(ClaimBinding::Bound(volume)),
+                (Some(volume), _) => check_not_held(&volume).map(|()| ClaimBinding::Bound(volume)),
                 (None, Some(node)) => Ok(ClaimBinding::Provisioning(node.to_owned())),
                 (None, None) => unbound(),
             };
@@ -323,6 +327,14 @@ impl VolumeCaches {
             }
         }
         Ok(volumes)
+    }
+}
+
+/// Holds pods back during the last steps of a volume's move. The update that ends the hold wakes them.
+fn check_not_held(volume: &PersistentVolume) -> Result<(), PreFilterError> {
+    match volume.metadata.annotations.as_ref().and_then(MoveRecord::in_annotations) {
+        Some(record) if record.phase == Phase::Held => Err(Unschedulable(record.wait_message(object::name(volume)))),
+        _ => Ok(()),
     }
 }
 

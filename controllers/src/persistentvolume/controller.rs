@@ -5,6 +5,7 @@ use std::sync::Arc;
 use client::{Change, Client, Key, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod as WholePod};
+use parking_lot::Mutex;
 use shared::{
     storage::{candidates_for, claim_ref, claimed_by, class, volume_name},
     views::pod::Pod,
@@ -21,7 +22,8 @@ use crate::{
         workqueue::WorkItem,
     },
     persistentvolume::{
-        ClaimInput, PodUse, VolumeInput, default_class_name, matches_claim_ref, plan_claim, plan_pod, plan_volume,
+        ClaimInput, PodUse, VolumeInput, default_class_name, matches_claim_ref, move_expiry::Renewals, plan_claim,
+        plan_pod, plan_volume,
     },
     selection::ControllerId,
 };
@@ -57,7 +59,11 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
         .try_on(&caches.pods, "a pod started or stopped using claims", move |change| keys_for_pod(&for_pods, change));
     builder.run_if_enabled(
         ControllerId::PersistentVolume,
-        Arc::new(PersistentVolumeController { caches, client: builder.executor.client.clone() }),
+        Arc::new(PersistentVolumeController {
+            caches,
+            client: builder.executor.client.clone(),
+            moves: Mutex::default(),
+        }),
         triggers,
     );
 }
@@ -167,6 +173,7 @@ impl Controller for EphemeralVolumeController {
 struct PersistentVolumeController {
     caches: Caches,
     client: Client,
+    moves: Mutex<Renewals>,
 }
 
 impl Controller for PersistentVolumeController {
@@ -181,12 +188,20 @@ impl Controller for PersistentVolumeController {
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
         let (caches, nodes) = (&self.caches, self.caches.nodes.read()?.list());
         if item.key.namespace.is_empty() {
-            let Some(volume) = caches.volumes.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
+            let Some(volume) = caches.volumes.read()?.by_key(&item.key) else {
+                self.moves.lock().forget(&item.key.name);
+                return Ok(Plan::nothing());
+            };
+            let expiry = self.moves.lock().plan(&volume, now);
+            if !expiry.steps.is_empty() {
+                return Ok(expiry);
+            }
             let claim = match claim_ref(&volume) {
                 Some(key) => self.fetch_claim(&volume, &key).await?,
                 None => None,
             };
-            return Ok(plan_volume(&VolumeInput { volume: &volume, claim: claim.as_deref(), nodes: &nodes, now }));
+            let plan = plan_volume(&VolumeInput { volume: &volume, claim: claim.as_deref(), nodes: &nodes, now });
+            return Ok(plan.requeue_after(expiry.after));
         }
         let Some(claim) = caches.claims.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
         let classes = caches.storage_classes.read()?.list();

@@ -12,6 +12,7 @@
 //! - [`net`]: IP families, CIDRs, URLs and Gateway API types
 //! - [`cluster_api`]: the paths and messages of minik8s's own API
 //! - [`components`]: the built-in components that can be disabled
+//! - [`volume_move`]: the record of a local volume that is being moved
 //! - [`metrics`]: Prometheus metrics types
 //! - [`util`]: JSONPath, cron schedules and other helpers
 //!
@@ -33,6 +34,7 @@ pub mod scheduling;
 pub mod schema;
 pub mod util;
 pub mod validation;
+pub mod volume_move;
 pub mod well_known;
 
 /// The version that all components report: the Kubernetes release, then minik8s's own.

@@ -7,6 +7,7 @@ use api::{
         field::{Errors, Path},
         names::{self, Rule},
     },
+    volume_move,
     well_known::{
         self, ARCH_LABEL, BETA_ARCH_LABEL, BETA_INSTANCE_TYPE_LABEL, BETA_OS_LABEL, BETA_REGION_LABEL, BETA_ZONE_LABEL,
         INSTANCE_TYPE_LABEL, OS_LABEL, PV_PROTECTION_FINALIZER,
@@ -156,6 +157,7 @@ impl Strategy for PersistentVolumes {
         if scope != UpdateScope::Main {
             return;
         }
+        let is_moved = volume_move::is_switch(new, old);
         let (new, old, path) = (&new["spec"], &old["spec"], Path::root("spec"));
         let mut masked = new.clone();
         // The expansion secret may be added later.
@@ -172,7 +174,9 @@ impl Strategy for PersistentVolumes {
             );
         }
         errors.immutable(&Path::root("volumeMode"), new.get("volumeMode"), old.get("volumeMode"));
-        if old.get("nodeAffinity").is_some_and(|affinity| !is_same_affinity(&new["nodeAffinity"], affinity)) {
+        if !is_moved
+            && old.get("nodeAffinity").is_some_and(|affinity| !is_same_affinity(&new["nodeAffinity"], affinity))
+        {
             errors.immutable(&Path::root("nodeAffinity"), new.get("nodeAffinity"), old.get("nodeAffinity"));
         }
         if old.get("volumeAttributesClassName").is_some() && new.get("volumeAttributesClassName").is_none() {
@@ -359,6 +363,34 @@ mod tests {
         };
         assert!(error_fields(&csi(secret.clone()), &old).is_empty(), "the expansion secret may be added");
         assert_eq!(error_fields(&old, &csi(secret)), ["spec.persistentvolumesource"]);
+    }
+
+    #[test]
+    fn only_the_switch_of_a_move_changes_the_node_affinity() {
+        use volume_move::{MOVE_ANNOTATION, MoveRecord, Phase};
+        use well_known::{LOCAL_PROVISIONER, VOLUME_NODE_LABEL};
+        for (driver, phase, old_node, new_node, is_allowed) in [
+            (LOCAL_PROVISIONER, Some(Phase::Switched), "a", "b", true),
+            (LOCAL_PROVISIONER, Some(Phase::Switched), "b", "a", false),
+            (LOCAL_PROVISIONER, Some(Phase::Switched), "a", "c", false),
+            (LOCAL_PROVISIONER, Some(Phase::Held), "a", "b", false),
+            (LOCAL_PROVISIONER, None, "a", "b", false),
+            ("other", Some(Phase::Switched), "a", "b", false),
+        ] {
+            let [old, mut new] = [old_node, new_node].map(|node| {
+                let term = json!({"matchExpressions": [{"key": "host", "operator": "In", "values": [node]}]});
+                let mut volume = volume(json!({"csi": {"driver": driver, "volumeHandle": "h"},
+                    "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}}));
+                meta::set_label(&mut volume, VOLUME_NODE_LABEL, node);
+                volume
+            });
+            if let Some(phase) = phase {
+                let record = MoveRecord { from: "a".into(), to: "b".into(), phase, ..MoveRecord::default() };
+                meta::set_annotation(&mut new, MOVE_ANNOTATION, &record.encode());
+            }
+            let errors = kind().validate_update(&new, &old, UpdateScope::Main);
+            assert_eq!(errors.is_empty(), is_allowed, "{driver} {phase:?} {old_node} {new_node}");
+        }
     }
 
     #[test]
