@@ -17,8 +17,8 @@ use base64::{
     prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD},
 };
 use rcgen::{
-    CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, SerialNumber,
+    CertificateParams, CertificateSigningRequestParams, ExtendedKeyUsagePurpose, Issuer, KeyPair,
+    PKCS_ECDSA_P256_SHA256, SerialNumber,
 };
 use ring::signature::{
     ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _, UnparsedPublicKey,
@@ -26,7 +26,6 @@ use ring::signature::{
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, pem::PemObject};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use tls_verify::clients::{ClientPolicy, is_issued_by};
 
 use self::shared_serial::SharedSerial;
 use crate::{
@@ -34,7 +33,7 @@ use crate::{
     request::user::{Identity, MASTERS, NODES},
     util::{
         self,
-        data_dir::{JOIN_TOKEN, SERVER_TOKEN, create_dir, read, read_replaceable, write, write_if_changed},
+        data_dir::{JOIN_TOKEN, SERVER_TOKEN, create_dir, read, write, write_if_changed},
     },
 };
 
@@ -45,6 +44,7 @@ mod derived;
 mod describe;
 mod external;
 mod front_proxy;
+mod leaf;
 mod shared_serial;
 pub mod trust_file;
 mod trust_state;
@@ -56,6 +56,7 @@ pub use front_proxy::FRONT_PROXY_CLIENT;
 pub use trust_state::TrustState;
 
 use authority::LoadedCa;
+use leaf::{Profile, load_or_issue_leaf, validity_of};
 
 /// What a server writes into `<data-dir>/tls`.
 pub const TLS_FILES: [&str; 13] = [
@@ -85,8 +86,6 @@ const SERVING_COMMON_NAME: &str = "kube-apiserver";
 const DAY_SECONDS: u64 = 24 * 3600;
 const CA_VALIDITY: Duration = Duration::from_secs(3652 * DAY_SECONDS);
 const LEAF_VALIDITY: Duration = Duration::from_secs(365 * DAY_SECONDS);
-/// A third of the leaf lifetime.
-const RENEW_BEFORE: Duration = Duration::from_secs(122 * DAY_SECONDS);
 /// Backdating for short-lived certificates, for nodes whose clocks are behind.
 const SHORT_BACKDATE: Duration = Duration::from_secs(3600);
 /// Backdating for one-year certificates. The signer's clock may be ahead (14 hours if it takes local time for UTC) and
@@ -395,58 +394,6 @@ pub fn is_allowed_on_etcd(der: &[u8]) -> bool {
     Identity::from_certificate(der).is_some_and(|identity| identity.in_group(MASTERS))
 }
 
-/// A leaf certificate's subject, SANs and usages.
-struct Profile {
-    common_name: String,
-    organization: Option<&'static str>,
-    sans: BTreeSet<String>,
-    usages: Vec<ExtendedKeyUsagePurpose>,
-}
-
-impl Profile {
-    fn server(sans: BTreeSet<String>) -> Self {
-        let usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        Self { common_name: SERVING_COMMON_NAME.into(), organization: None, sans, usages }
-    }
-
-    /// A client certificate with administrator rights.
-    fn client(name: &str) -> Self {
-        Self {
-            common_name: name.into(),
-            organization: Some("system:masters"),
-            sans: BTreeSet::new(),
-            usages: vec![ExtendedKeyUsagePurpose::ClientAuth],
-        }
-    }
-
-    fn params(&self, now: i64) -> Result<CertificateParams, rcgen::Error> {
-        let mut params = CertificateParams::default();
-        params.distinguished_name = rcgen::DistinguishedName::new();
-        if let Some(organization) = self.organization {
-            params.distinguished_name.push(DnType::OrganizationName, organization);
-        }
-        params.distinguished_name.push(DnType::CommonName, self.common_name.as_str());
-        for san in &self.sans {
-            params.subject_alt_names.push(match san.parse::<IpAddr>() {
-                Ok(ip) => SanType::IpAddress(ip),
-                Err(_) => SanType::DnsName(san.as_str().try_into()?),
-            });
-        }
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = self.usages.clone();
-        params.use_authority_key_identifier_extension = true;
-        set_validity(&mut params, now, LEAF_VALIDITY);
-        // The clock may be years ahead. Once it is corrected, a node could not renew a certificate that is not yet
-        // valid, and copies of the kubeconfig would stop working. A server reissues its serving certificate instead,
-        // because Apple's systems refuse one that is valid for over 825 days.
-        if self.common_name != SERVING_COMMON_NAME {
-            params.not_before =
-                params.not_before.min(rcgen::date_time_ymd(1970, 1, 1) + since_epoch(EARLIEST_PLAUSIBLE_TIME));
-        }
-        Ok(params)
-    }
-}
-
 fn since_epoch(second: i64) -> Duration {
     Duration::from_secs(second.max(0).unsigned_abs())
 }
@@ -459,77 +406,6 @@ fn set_validity(params: &mut CertificateParams, now: i64, validity: Duration) {
     // A serial number is a positive integer.
     serial[0] &= 0x7f;
     params.serial_number = Some(SerialNumber::from_slice(&serial));
-}
-
-fn load_or_issue_leaf(
-    tls_dir: &Path,
-    name: &str,
-    ca: &LoadedCa,
-    policy: &ClientPolicy,
-    now: i64,
-    profile: &Profile,
-) -> Result<Leaf, Error> {
-    let (certificate_path, key_path) = (tls_dir.join(format!("{name}.crt")), tls_dir.join(format!("{name}.key")));
-    let mut previous_validity = None;
-    if let (Some(certificate), Some(key)) = (read_replaceable(&certificate_path)?, read_replaceable(&key_path)?) {
-        let is_accepted =
-            parse_certificate(&certificate).is_ok_and(|der| policy.accepts(&der) && is_issued_by(&der, &ca.der));
-        if is_accepted && is_current(&certificate, &key, now, profile) {
-            return Ok(Leaf { certificate, key });
-        }
-        previous_validity = validity_of(&certificate);
-    }
-    let issue_error = |source| Error::Issue { subject: profile.common_name.clone(), source };
-    let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(issue_error)?;
-    let signed = profile.params(now).and_then(|mut params| {
-        // The clock is behind the one that signed the previous certificate. Make the new certificate valid by both
-        // clocks.
-        if let Some((_, not_after)) =
-            previous_validity.filter(|(_, not_after)| *not_after > params.not_after.unix_timestamp())
-        {
-            params.not_after = rcgen::date_time_ymd(1970, 1, 1) + since_epoch(not_after);
-        }
-        params.signed_by(&pair, &ca.issuer)
-    });
-    let certificate = signed.map_err(issue_error)?.pem();
-    let leaf = Leaf { certificate, key: pair.serialize_pem() };
-    write(&key_path, leaf.key.as_bytes())?;
-    write(&certificate_path, leaf.certificate.as_bytes())?;
-    Ok(leaf)
-}
-
-/// Returns the validity period in Unix seconds.
-fn validity_of(certificate: &str) -> Option<(i64, i64)> {
-    let der = parse_certificate(certificate).ok()?;
-    let (_, x509) = x509_parser::parse_x509_certificate(&der).ok()?;
-    let validity = x509.validity();
-    Some((validity.not_before.timestamp(), validity.not_after.timestamp()))
-}
-
-/// Whether a certificate matches its profile and key and is not due for renewal.
-fn is_current(certificate: &str, key: &str, now: i64, profile: &Profile) -> bool {
-    let Ok(der) = parse_certificate(certificate) else { return false };
-    let Ok((_, x509)) = x509_parser::parse_x509_certificate(&der) else { return false };
-    let Ok(pair) = KeyPair::from_pem(key) else { return false };
-    let (begins, expires) = (x509.validity().not_before.timestamp(), x509.validity().not_after.timestamp());
-    let sans = x509.subject_alternative_name().ok().flatten().map(|e| names(&e.value.general_names));
-    begins <= now
-        && expires - now > RENEW_BEFORE.as_secs() as i64
-        && sans.unwrap_or_default() == profile.sans
-        && x509.public_key().subject_public_key.data.as_ref() == pair.public_key_raw()
-}
-
-fn names(names: &[x509_parser::extensions::GeneralName<'_>]) -> BTreeSet<String> {
-    use x509_parser::extensions::GeneralName;
-    let name = |n: &GeneralName<'_>| match n {
-        GeneralName::DNSName(name) => Some((*name).to_owned()),
-        GeneralName::IPAddress(b) => match b.len() {
-            4 => <[u8; 4]>::try_from(*b).ok().map(|b| IpAddr::from(b).to_string()),
-            _ => <[u8; 16]>::try_from(*b).ok().map(|b| IpAddr::from(b).to_string()),
-        },
-        _ => None,
-    };
-    names.iter().filter_map(name).collect()
 }
 
 fn token_key(tls_dir: &Path) -> Result<TokenKey, Error> {
@@ -656,7 +532,9 @@ fn parse_certificate(pem: &str) -> Result<CertificateDer<'static>, String> {
 mod tests {
     use std::{fs, os::unix::fs::PermissionsExt};
 
-    use super::*;
+    use rcgen::DnType;
+
+    use super::{leaf::names, *};
 
     pub const NOW: i64 = 1_800_000_000;
 
