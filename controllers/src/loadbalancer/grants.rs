@@ -17,7 +17,9 @@ use shared::{
     port_grant::{ALLOW_SHARED_PORTS_ANNOTATION, Grant, Port, SYSTEM_NAMESPACE},
 };
 
-use super::{Servers, creation_order, host_addresses, is_on_node_addresses, node_ips, node_ports, ports};
+use super::{
+    Servers, creation_order, host_addresses, is_on_node_addresses, listeners::INGRESSES, node_ips, node_ports, ports,
+};
 
 /// The cluster state that the review of one Service depends on.
 pub struct Cluster<'a> {
@@ -310,9 +312,10 @@ impl<'a> Reviewer<'a> {
             return Some(format!("port {port} is a node port of another namespace"));
         }
         let user = self.cluster.listeners.get(&port).filter(|_| standing < Standing::Trusted)?;
+        let alternative = if *user == INGRESSES { "start the servers with --disable-ingress, or " } else { "" };
         Some(format!(
-            "port {port} is in use by {user}; to take it, an administrator can annotate this Service's namespace with \
-             {ALLOW_SHARED_PORTS_ANNOTATION}=true"
+            "port {port} is in use by {user}; to take it, an administrator can {alternative}annotate this Service's \
+             namespace with {ALLOW_SHARED_PORTS_ANNOTATION}=true"
         ))
     }
 

@@ -17,6 +17,9 @@ use shared::{
 
 use crate::ingress::INGRESS_PORTS;
 
+/// Describes the built-in ingress as the user of a port.
+pub const INGRESSES: &str = "Ingresses";
+
 pub struct Listeners<'a> {
     pub ingresses: &'a [Arc<Ingress>],
     pub classes: &'a [Arc<IngressClass>],
@@ -35,7 +38,7 @@ impl Listeners<'_> {
             ports.extend(host_ports(pod).map(|port| (port, user)));
         }
         ports.extend(self.gateway_ports().map(|port| (port, "a Gateway")));
-        ports.extend(self.ingress_ports().map(|port| (port, "Ingresses")));
+        ports.extend(self.ingress_ports().map(|port| (port, INGRESSES)));
         ports
     }
 

@@ -131,9 +131,9 @@ fn service_takes_no_port_of_cluster_or_other_namespace() {
         ("TCP/10256", "health checks"),
         ("TCP/30080", "a node port of another namespace"),
         ("TCP/8443", "port TCP/8443 is in use by a Service of another namespace"),
-        ("TCP/80", "in use by Ingresses"),
+        ("TCP/80", "in use by Ingresses; to take it, an administrator can start the servers with --disable-ingress"),
         ("TCP/443", ALLOW_SHARED_PORTS_ANNOTATION),
-        ("TCP/8080", "a Gateway"),
+        ("TCP/8080", "a Gateway; to take it, an administrator can annotate"),
         ("TCP/9100", "a pod of another namespace"),
         ("UDP/8443", ""),
         // A refused Service holds nothing.
