@@ -21,6 +21,22 @@ impl<'a> Index<'a> {
         self.disabled().is_some_and(|disabled| disabled.contains(component))
     }
 
+    /// A line of evidence that names the flag. Empty unless the component is disabled.
+    pub fn disabled_evidence(&self, component: Component) -> String {
+        if !self.is_disabled(component) {
+            return String::new();
+        }
+        format!(
+            "The built-in {} component is disabled: use a replacement, or start the servers without {}",
+            component.name(),
+            match component {
+                Component::LocalStorage => "--disable-local-storage or --disable local-storage".to_owned(),
+                Component::MetricsApi => "--disable-metrics-api or --disable metrics-server".to_owned(),
+                _ => component.flag(),
+            }
+        )
+    }
+
     pub fn is_enabled(&self, component: Component) -> bool {
         self.disabled().is_some_and(|disabled| !disabled.contains(component))
     }

@@ -1,6 +1,6 @@
 //! A HorizontalPodAutoscaler has no target or no metrics.
 
-use api::meta::selector::Selector;
+use api::{components::Component, meta::selector::Selector};
 
 use crate::{
     diagnosis::{Diagnosis, Problem},
@@ -11,6 +11,7 @@ use crate::{
 
 /// New pods have no resource metrics until they have been sampled twice.
 const FIRST_METRICS_SECONDS: i64 = 90;
+const METRICS_API_SERVICE: &str = "v1beta1.metrics.k8s.io";
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     for autoscaler in index.cluster.autoscalers.live() {
@@ -35,9 +36,13 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             .filter(|it| it.id == target)
             .flat_map(|it| &it.pods)
             .max_by_key(|pod| pod.metadata.creation_timestamp);
-        let is_warming_up = condition.reason.ends_with("ResourceMetric")
-            && index.age(condition.last_transition_time) < FIRST_METRICS_SECONDS;
+        let needs_metrics_api = condition.reason.ends_with("ResourceMetric");
+        let is_warming_up = needs_metrics_api && index.age(condition.last_transition_time) < FIRST_METRICS_SECONDS;
         let problem = match newest.and_then(|pod| missing_request(autoscaler, pod)) {
+            _ if needs_metrics_api && lacks_metrics_api(index) => {
+                Problem::new(id, "The autoscaler cannot get its metrics: nothing serves metrics.k8s.io")
+                    .evidence(&index.disabled_evidence(Component::MetricsApi))
+            }
             Some((container, resource)) => {
                 let flags =
                     format!("-c {} {}", text::quote(container), text::quote(&format!("--requests={resource}=AMOUNT")));
@@ -54,6 +59,10 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         };
         diagnosis.report(problem.evidence(&condition.message).affects(workload.map(View::id)));
     }
+}
+
+fn lacks_metrics_api(index: &Index<'_>) -> bool {
+    index.is_disabled(Component::MetricsApi) && index.cluster.api_services.is_missing("", METRICS_API_SERVICE)
 }
 
 /// A container and the resource that it must request, because utilization is a percentage of the request.

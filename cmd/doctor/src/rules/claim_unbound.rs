@@ -1,6 +1,6 @@
 //! A claim gets no volume, or has lost it.
 
-use api::well_known::STORAGE_PROVISIONER_ANNOTATION;
+use api::{components::Component, well_known::STORAGE_PROVISIONER_ANNOTATION};
 
 use crate::{
     diagnosis::{Diagnosis, Problem, STARTING},
@@ -56,12 +56,15 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         } else {
             continue;
         };
-        let problem =
+        let mut problem =
             Problem::new(claim.id(), cause).evidence(event.map_or("", |event| &event.message)).evidence(&format!(
                 "It was created {} ago, with access modes {}",
                 index.elapsed(created),
                 text::list(spec.access_modes.iter())
             ));
+        if spec.volume_name.is_empty() && spec.storage_class_name.is_empty() {
+            problem = problem.evidence(&index.disabled_evidence(Component::LocalStorage));
+        }
         diagnosis.report(problem.shared().affects(index.active_pods_of(claim.id())));
     }
 }

@@ -9,6 +9,8 @@ use crate::{
 
 /// A controller creates this in every namespace, and again if it is deleted.
 const ROOT_CA: &str = "kube-root-ca.crt";
+/// The time for an operator that was installed with the pod to pull its image, start and create the object.
+const OPERATOR_START_SECONDS: i64 = 90;
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     let kinds =
@@ -41,6 +43,9 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
                 }
                 if is_running {
                     problem = problem.warning().evidence("The current pods run, but new ones will not start");
+                } else if index.age(pod.metadata.creation_timestamp) < OPERATOR_START_SECONDS {
+                    let advice = format!("The pod is new: if an operator or a Job creates this {kind}, wait for that");
+                    problem = problem.evidence(&advice);
                 }
                 if table.covers(namespace) {
                     problem = problem.evidence(&format!("{kind}s in the namespace: {}", table.names(namespace)));

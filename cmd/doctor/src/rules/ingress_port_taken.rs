@@ -15,6 +15,8 @@ use crate::{
     views::{View, pod::ContainerPort},
 };
 
+const REPLACEMENT_ADVICE: &str = "To replace the built-in ingress controller, start the servers with --disable-ingress";
+
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     let mut users = BTreeMap::<u16, Vec<Id<'a>>>::new();
     for ingress in index.cluster.ingresses.live().filter(|ingress| index.serves(ingress)) {
@@ -31,7 +33,8 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             let cause =
                 format!("The LoadBalancer takes port {} on the nodes, so Ingresses are not reachable on it", port.port);
             let problem = Problem::new(service.id(), cause)
-                .evidence("Give it another port or type, or an address of --load-balancer-pool");
+                .evidence("Give it another port or type, or an address of --load-balancer-pool")
+                .evidence(REPLACEMENT_ADVICE);
             diagnosis.report(problem.affects(ingresses.iter().copied()).next_edit());
         }
     }
@@ -41,7 +44,8 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             let Some(ingresses) = users.get(&port) else { continue };
             let cause = format!("Pods have the hostPort {port}, so their nodes serve no Ingress on it");
             let problem = Problem::of_pod(index, pod, cause)
-                .evidence("If they are an ingress controller, give the Ingresses its class");
+                .evidence("If they are an ingress controller, give the Ingresses its class")
+                .evidence(REPLACEMENT_ADVICE);
             diagnosis.report(problem.warning().affects(ingresses.iter().copied()).next_edit());
         }
     }

@@ -29,14 +29,14 @@ fn check_pending<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     let is_pending = |it: &&Service| it.spec.r#type == "LoadBalancer" && it.status.load_balancer.ingress.is_empty();
     for service in index.cluster.services.live().filter(is_pending) {
         let created = service.metadata.creation_timestamp;
-        let event = index.last_warning(service, &["SyncLoadBalancerFailed"]);
+        let is_disabled = service.spec.load_balancer_class.is_none() && index.is_disabled(Component::LoadBalancer);
+        // The events of the built-in load balancer outlast it.
+        let event = index.last_warning(service, &["SyncLoadBalancerFailed"]).filter(|_| !is_disabled);
         let message = event.map_or("", |event| &event.message);
         let detail = match (&service.spec.load_balancer_class, port_holder(index, service)) {
             _ if event.is_none() && index.age(created) < ASSIGNMENT_SECONDS => continue,
             (Some(class), _) => format!(": no controller has handled its loadBalancerClass {class:?}"),
-            _ if index.is_disabled(Component::LoadBalancer) => {
-                ": the built-in load balancer is disabled, and no other has assigned one".to_owned()
-            }
+            _ if is_disabled => ": the built-in load balancer is disabled, and no other has assigned one".to_owned(),
             (_, Some(other)) => format!(": Service {}/{} already uses its port", other.namespace(), other.name()),
             // With `externalTrafficPolicy: Local`, the addresses are those of the nodes with ready pods.
             _ if event.is_none() && index.ready_backend(service).is_none() => continue,

@@ -1,6 +1,6 @@
 //! A pending claim names a StorageClass that does not exist.
 
-use api::well_known::LOCAL_PROVISIONER;
+use api::{components::Component, well_known::LOCAL_PROVISIONER};
 
 use crate::{
     diagnosis::{Diagnosis, Problem},
@@ -18,6 +18,7 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             let problem =
                 Problem::new(claim.id(), format!("StorageClass {class:?} does not exist, so the claim stays Pending"))
                     .evidence(&format!("StorageClasses: {}", classes.names("")))
+                    .evidence(&index.disabled_evidence(Component::LocalStorage))
                     .evidence("A claim's class cannot be changed: create the claim again, or create the class")
                     .evidence(&format!("For local volumes, give it the provisioner {LOCAL_PROVISIONER}"));
             diagnosis

@@ -40,3 +40,30 @@
         policyTypes: [Egress]
         egress: [to: [{namespaceSelector: {}, podSelector: {matchLabels: {k8s-app: kube-dns}}}]]
   findings: [egress-dns .. no pod selector matches]
+- name: an event from before the load balancer was disabled
+  objects:
+  - &optional
+    Namespace:
+      metadata:
+        name: kube-system
+        annotations: {minik8s.io/disabled-components: "load-balancer,local-storage,metrics-api"}
+  - Pod: {}
+  - Service: {spec: {type: LoadBalancer}}
+  - Event: {involvedObject: {kind: Service}, reason: SyncLoadBalancerFailed, message: the port is in use}
+  findings: [load-balancer-pending .. is disabled .. !in use]
+- name: a claim without a class and without local storage
+  objects: [*optional, PersistentVolumeClaim: {spec: {storageClassName: ""}}]
+  findings: [claim-unbound .. --disable-local-storage]
+- name: a claim of the disabled class
+  objects: [*optional, PersistentVolumeClaim: {spec: {storageClassName: local}}]
+  findings: [storage-class-missing .. --disable-local-storage]
+- name: an autoscaler without the metrics API
+  objects:
+  - *optional
+  - &autoscaler
+    HorizontalPodAutoscaler:
+      status: {conditions: [{type: ScalingActive, status: "False", reason: FailedGetResourceMetric}]}
+  findings: [autoscaler .. --disable-metrics-api]
+- name: an autoscaler with another metrics server
+  objects: [*optional, *autoscaler, APIService: {metadata: {name: v1beta1.metrics.k8s.io}}]
+  findings: [autoscaler .. !disabled]

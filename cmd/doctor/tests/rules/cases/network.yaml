@@ -66,12 +66,12 @@
   findings: [ingress-annotation .. must be addresses]
 - name: a LoadBalancer on the port of the ingress
   objects: [Pod: {}, Service: {spec: {type: LoadBalancer}, status: *address}, Ingress: {}]
-  findings: [ingress-port-taken Service]
+  findings: [ingress-port-taken Service .. --disable-ingress]
 - name: a host port on the port of the ingress
   objects:
   - Pod: {spec: {containers: [{name: app, ports: [{containerPort: 80, hostPort: 80}]}]}}
   - Ingress: {spec: {rules: []}}
-  findings: [Warning ingress-port-taken .. hostPort 80]
+  findings: [Warning ingress-port-taken .. hostPort 80 .. --disable-ingress]
 - name: a requested address without a pool
   objects: [Pod: {}, Service: {spec: {type: LoadBalancer, loadBalancerIP: 10.0.0.9}, status: *address}]
   findings: [Warning load-balancer-pending .. 10.0.0.9 .. --load-balancer-pool]

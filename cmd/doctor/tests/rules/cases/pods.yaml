@@ -92,7 +92,10 @@
     Pod: {}
     container: *secret
     state: {state: {waiting: {reason: CreateContainerConfigError, message: secret "web" not found}}}
-  findings: [Error config-missing]
+  findings: [Error config-missing .. !The pod is new]
+- name: an operator may still create the Secret of a new pod
+  objects: [{Pod: {metadata: {creationTimestamp: 9s ago}, status: {phase: Pending}}, container: *secret}]
+  findings: [Error config-missing .. if an operator or a Job creates this Secret]
 - name: a Secret that was created since the last attempt
   objects: [*waiting, Secret: {}]
 - name: a missing key
