@@ -6,6 +6,7 @@
 
 pub(super) mod command_line;
 mod config_file;
+pub(super) mod disable_hint;
 pub(super) mod schema;
 pub(super) mod setting;
 #[cfg(test)]
@@ -180,7 +181,7 @@ fn with_origins(mut error: clap::Error, settings: &Settings) -> clap::Error {
 
 /// Parses the commands that know nothing of k3s. Of these, only `dev` takes a config file.
 fn parse_other(args: &[OsString], report: &mut Report) -> Result<Command, clap::Error> {
-    let matches = help::command().try_get_matches_from(args)?;
+    let matches = help::command().try_get_matches_from(args).map_err(|error| with_disable_hint(error, args))?;
     let dev = matches.subcommand_matches("dev").filter(|dev| dev.subcommand().is_none());
     let Some((dev, path)) = dev.and_then(|dev| Some((dev, dev.get_one::<PathBuf>("file")?))) else {
         return from_matches(&matches);
@@ -195,6 +196,16 @@ fn parse_other(args: &[OsString], report: &mut Report) -> Result<Command, clap::
     report.check("dev")?;
     let args = args.iter().cloned().chain(settings.0.iter().flat_map(|setting| schema.arguments(setting)));
     from_matches(&help::command().try_get_matches_from(args).map_err(|error| with_origins(error, &settings))?)
+}
+
+/// Replaces clap's guess at a `--disable-*` flag of `dev`, which may be that of another component.
+fn with_disable_hint(error: clap::Error, args: &[OsString]) -> clap::Error {
+    let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    if args.get(1).is_none_or(|name| name != "dev") || !context(ContextKind::SuggestedArg).starts_with("--disable-") {
+        return error;
+    }
+    let message = Schema::of("dev").unknown(context(ContextKind::InvalidArg).trim_start_matches('-'));
+    clap::Error::raw(ErrorKind::UnknownArgument, format!("{message}\n"))
 }
 
 /// Builds the command, and fills in what depends on which flags were left at their defaults.

@@ -1,21 +1,31 @@
 //! Converts the k3s flags whose meaning depends on their value.
 
 use super::Effect::{self, Add, Note, Refuse, Set};
+use crate::cli::parse::disable_hint;
 
 pub(super) fn disable(components: &str) -> Vec<Effect> {
-    let effect = |component: &str| {
-        let refuse = |advice: &str| Some(Refuse(format!("cannot disable {component:?}: {advice}")));
-        match component {
-            "traefik" => Some(Set("disable-ingress", "true".to_owned())),
-            "servicelb" => Some(Add("controllers", "-service")),
-            "coredns" => Some(Set("disable-dns", "true".to_owned())),
-            "local-storage" => Some(Set("disable-local-storage", "true".to_owned())),
-            "metrics-server" => Some(Set("disable-metrics-api", "true".to_owned())),
-            "runtimes" | "" => None,
-            _ => refuse("it is not a packaged component; for a manifest, remove its file from <data-dir>/manifests"),
-        }
+    let effect = |component: &str| match component {
+        "traefik" => Some(Set("disable-ingress", "true".to_owned())),
+        "servicelb" => Some(Add("controllers", "-service")),
+        "coredns" => Some(Set("disable-dns", "true".to_owned())),
+        "local-storage" => Some(Set("disable-local-storage", "true".to_owned())),
+        "metrics-server" => Some(Set("disable-metrics-api", "true".to_owned())),
+        "runtimes" | "" => None,
+        _ => Some(Refuse(unknown_component(component))),
     };
     components.split(',').map(str::trim).filter_map(effect).collect()
+}
+
+fn unknown_component(component: &str) -> String {
+    let advice = match disable_hint::flag_for(component) {
+        Some(flag) => format!("use {flag}"),
+        None => "other components have flags such as --disable-kube-proxy; for a manifest, remove its file from \
+                 <data-dir>/manifests"
+            .to_owned(),
+    };
+    format!(
+        "{component:?} is not one of coredns, local-storage, metrics-server, runtimes, servicelb, traefik; {advice}"
+    )
 }
 
 pub(super) fn flannel_backend(backend: &str) -> Vec<Effect> {

@@ -4,7 +4,10 @@ use std::ffi::{OsStr, OsString};
 
 use clap::{Arg, ArgAction, CommandFactory, error::ContextKind};
 
-use super::setting::{Report, Setting, Settings, Source};
+use super::{
+    disable_hint,
+    setting::{Report, Setting, Settings, Source},
+};
 use crate::cli::{flags::Cli, k3s};
 
 pub struct Schema {
@@ -36,13 +39,39 @@ impl Schema {
         let mut server_flags = self.cli.find_subcommand("server").into_iter().flat_map(clap::Command::get_arguments);
         let hint = if server_flags.any(|arg| arg.get_long() == Some(name)) || k3s::find("server", name).is_some() {
             "; it is a flag of `minik8s server`".to_owned()
+        } else if let Some(flag) = name.strip_prefix("disable").and_then(disable_hint::flag_for) {
+            if self.subcommand == "server" || self.own_flag(flag.trim_start_matches('-')).is_some() {
+                format!("; did you mean {flag}?")
+            } else if flag == "--disable servicelb" && self.own_flag("controllers").is_some() {
+                "; did you mean --controllers='*,-service'?".to_owned()
+            } else {
+                format!("; `minik8s server` has {flag}")
+            }
         } else {
-            let command = self.cli.find_subcommand(&self.subcommand).cloned();
-            let error = command.and_then(|command| command.try_get_matches_from(["", &format!("--{name}")]).err());
-            let similar = error.as_ref().and_then(|error| error.get(ContextKind::SuggestedArg));
-            similar.map(|flag| format!("; did you mean {flag}?")).unwrap_or_default()
+            match self.similar_flag(name) {
+                // The common prefix makes all of these similar, so the closest may disable another component.
+                Some(flag) if flag.starts_with("--disable-") => format!("; it has {}", self.disable_flags().join(", ")),
+                Some(flag) => format!("; did you mean {flag}?"),
+                None => String::new(),
+            }
         };
         format!("{} has no flag named {name:?}{hint}", self.subcommand)
+    }
+
+    fn similar_flag(&self, name: &str) -> Option<String> {
+        let command = self.cli.find_subcommand(&self.subcommand)?.clone();
+        let error = command.try_get_matches_from(["", &format!("--{name}")]).err()?;
+        error.get(ContextKind::SuggestedArg).map(ToString::to_string)
+    }
+
+    fn disable_flags(&self) -> Vec<String> {
+        let names = self.own_flags().filter_map(Arg::get_long).filter(|name| name.starts_with("disable-"));
+        let mut flags: Vec<String> = names.map(|name| format!("--{name}")).collect();
+        if self.subcommand == "server" {
+            flags.extend(["--disable servicelb", "--disable-agent", "--disable-helm-controller"].map(String::from));
+        }
+        flags.sort();
+        flags
     }
 
     /// Checks each value separately, because clap stops at the first invalid one.

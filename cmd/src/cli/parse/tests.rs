@@ -17,6 +17,25 @@ fn clap_definition_is_valid() {
 }
 
 #[test]
+fn names_the_flag_that_disables_a_component() {
+    for (line, expected) in [
+        ("server --disable-servicelb", "did you mean --disable servicelb?"),
+        ("server --disable-load-balancer", "did you mean --disable servicelb?"),
+        ("server --disable-traefik", "did you mean --disable-ingress?"),
+        ("server --disable-servicelbb", "it has --disable servicelb, --disable-agent, --disable-dns"),
+        ("agent --disable-coredns", "`minik8s server` has --disable-dns"),
+        ("dev --disable-servicelb", "did you mean --controllers='*,-service'?"),
+        ("server --disable kube-proxy", "use --disable-kube-proxy"),
+        ("server --disable dns", "use --disable-dns"),
+        ("server --disable ingress", "use --disable-ingress"),
+        ("server --disable servicelbb", "servicelb, traefik; other components have flags"),
+    ] {
+        let error = parsed(&Vec::from_iter(line.split(' '))).expect_err(line);
+        assert!(error.contains(expected), "{line}: {error}");
+    }
+}
+
+#[test]
 fn reads_token_from_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("token");
