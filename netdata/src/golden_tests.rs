@@ -61,8 +61,13 @@ impl FamilyState {
             network_mode: NetworkMode::Bridge,
             disabled: Default::default(),
         };
-        let proxy_config =
-            ProxyConfig { node_name: "a".to_owned(), cluster_cidr, service_cidr, cluster_dns: Some(cluster_dns) };
+        let proxy_config = ProxyConfig {
+            node_name: "a".to_owned(),
+            cluster_cidr,
+            service_cidr,
+            cluster_dns: Some(cluster_dns),
+            avoided: Default::default(),
+        };
         FamilyState { proxy_config, base, ruleset: None, policies: String::new() }
     }
 

@@ -4,6 +4,7 @@
 //! - `proxy`: compiles Services and host ports to nftables rules.
 //! - `policy`: NetworkPolicy enforcement.
 //! - `sync`: the control loop that applies the Service rules.
+//! - `failure_detector`: probes other nodes, so that traffic avoids those that do not respond.
 //! - `nft`: nftables commands, encodings and netlink queries.
 //! - `netlink`: the request and dump client for netfilter and WireGuard.
 //! - `dns`: cluster DNS.
@@ -30,6 +31,7 @@ pub mod connectivity;
 pub mod dev;
 pub mod dns;
 pub mod error;
+pub mod failure_detector;
 pub mod host;
 mod l2;
 pub mod last_known;
@@ -75,6 +77,7 @@ pub use api::net::{
 
 use crate::{
     connectivity::prober::Prober,
+    failure_detector::{AvoidedNodes, FailureDetector},
     host::listeners,
     l2::Announcer,
     last_known::{LastKnown, SERVER_GRACE},
@@ -128,6 +131,8 @@ pub struct Config {
     pub wireguard_port: Option<u16>,
     /// Whether nodes on the same link are reached by VXLAN too, even if direct routes work.
     pub force_vxlan: bool,
+    /// If set, this node probes and avoids no other node.
+    pub disable_failure_detector: bool,
 }
 
 impl Config {
@@ -175,6 +180,7 @@ impl Config {
                 cluster_cidr,
                 service_cidr,
                 cluster_dns: Some(self.cluster_dns),
+                avoided: AvoidedNodes::default(),
             },
             base: BaseChains {
                 names: self.names.clone(),
@@ -203,6 +209,7 @@ pub struct Netdata {
     nodes: Arc<Cache<Node>>,
     gate: PolicyGate,
     last_known: Arc<LastKnown>,
+    detector: Arc<FailureDetector>,
     services: Arc<ServiceProxy>,
     policies: Arc<PolicyController>,
     announcer: Arc<Announcer>,
@@ -258,6 +265,10 @@ impl Netdata {
             loops.spawn(conntrack::delete_stale_in_background(dns_flows).boxed());
         }
         let health = NetworkHealth::default();
+        let detector = Arc::new(FailureDetector::restore(Arc::clone(&config)).await);
+        loops.spawn(Arc::clone(&detector).run(client.clone()).boxed());
+        loops
+            .spawn(status::avoided::report(client.clone(), config.node_name.clone(), detector.watch_avoided()).boxed());
         let settings = sync::ProxySettings {
             node_name: config.node_name.clone(),
             names: config.names.clone(),
@@ -265,6 +276,7 @@ impl Netdata {
             migration_marker: config.migration_marker(),
             index,
             network: network.clone(),
+            avoided: detector.watch_avoided(),
             network_health: health.clone(),
             attachments: cni.is_some().then(|| Attachments::new(&config.data_dir)),
         };
@@ -315,6 +327,7 @@ impl Netdata {
             health,
             gate,
             last_known,
+            detector,
             services,
             policies,
             announcer,
@@ -448,6 +461,7 @@ impl Netdata {
         let mut loops = std::mem::take(&mut *self.loops.lock());
         loops.shutdown().await;
         self.last_known.save().await;
+        self.detector.save().await;
         let mut deletions = std::mem::take(&mut *self.deletions.lock());
         while deletions.join_next().await.is_some() {}
         self.dns.stop().await;
@@ -516,6 +530,7 @@ impl Netdata {
         let (services, policies) = (Arc::clone(&self.services), Arc::clone(&self.policies));
         let mut page = MetricsPage::default();
         self.dns.write_metrics(&mut page);
+        self.detector.write_metrics(&mut page);
         self.announcer.write_metrics(&mut page);
         let rendering = spawn_blocking(move || {
             services.write_metrics(&mut page);
@@ -524,6 +539,11 @@ impl Netdata {
         });
         // The panic hook has already logged a panic.
         rendering.await.unwrap_or_default()
+    }
+
+    /// Watches the nodes that this node avoids because they do not respond.
+    pub fn watch_avoided(&self) -> watch::Receiver<AvoidedNodes> {
+        self.detector.watch_avoided()
     }
 
     /// Watches the node's pod network.

@@ -1,5 +1,6 @@
 //! Tracks failures of the network components, logs their transitions, and feeds the node's Ready condition.
 
+pub(crate) mod avoided;
 pub(crate) mod disabled;
 
 use std::collections::BTreeMap;

@@ -40,6 +40,7 @@ use utils::Backoff;
 use crate::{
     dns::{self, SharedIndex},
     error::Result,
+    failure_detector::AvoidedNodes,
     host::{monitor, sysctl},
     last_known::SERVER_GRACE,
     names::Names,
@@ -103,6 +104,7 @@ pub struct ProxySettings {
     pub migration_marker: PathBuf,
     pub index: SharedIndex,
     pub network: watch::Receiver<Option<Network>>,
+    pub avoided: watch::Receiver<AvoidedNodes>,
     pub network_health: NetworkHealth,
     /// Set with CNI plugins, which may handle host ports themselves.
     pub attachments: Option<Attachments>,
@@ -116,6 +118,7 @@ struct Changes {
     nodes: Subscription<Node>,
     pods: Subscription<Pod>,
     network: watch::Receiver<Option<Network>>,
+    avoided: watch::Receiver<AvoidedNodes>,
     /// Signals that our tables were deleted.
     table_deletions: mpsc::Receiver<()>,
 }
@@ -155,6 +158,10 @@ struct SyncState {
     /// Conntrack cleanup pending since the last successful sync. It accumulates because a rejected change is not
     /// planned again. Bounded by the number of frontends.
     flows: EndpointsByFrontend,
+    /// The avoided nodes, as last seen.
+    avoided: AvoidedNodes,
+    /// The endpoint IPs on newly avoided nodes, whose unanswered connections have yet to be deleted from conntrack.
+    avoided_ips: BTreeSet<IpAddr>,
     /// This node's topology zone, as last seen.
     zone: Option<String>,
     /// The podCIDRs that the tables were last written for.
@@ -174,6 +181,8 @@ impl SyncState {
             retry_at: None,
             next_table_check: None,
             flows: EndpointsByFrontend::new(),
+            avoided: AvoidedNodes::default(),
+            avoided_ips: BTreeSet::new(),
             zone: None,
             pod_cidrs: None,
             disabled: Disabled::default(),
@@ -230,17 +239,32 @@ impl ServiceProxy {
     /// Clears the rulesets, and marks everything in the caches as changed.
     fn reset(&self) -> SyncState {
         let mut state = SyncState::initial(&self.settings.configs);
+        state.avoided = self.settings.avoided.borrow().clone();
         let empty = self.settings.configs.iter().map(|_| Ruleset::default()).collect();
         *self.rulesets.write() = empty;
         self.relist(&mut state);
         state
     }
 
-    /// Serves DNS from the preloaded caches. After a reboot without a server, it also rebuilds the kernel's rules.
+    /// Serves DNS from the preloaded caches until they have synced. After a reboot without a server, it also rebuilds
+    /// the kernel's rules.
     async fn serve_last_known(&self) {
         let mut state = self.reset();
-        if self.nodes.is_preloaded() && timeout(SERVER_GRACE, self.synced()).await.is_err() {
-            self.sync(&mut state).await;
+        let mut avoided = self.settings.avoided.clone();
+        let rebuilds_rules = self.nodes.is_preloaded() && timeout(SERVER_GRACE, self.synced()).await.is_err();
+        loop {
+            self.heartbeat.beat();
+            avoided.mark_unchanged();
+            if rebuilds_rules {
+                state.retry_at = None;
+                self.sync(&mut state).await;
+            } else {
+                self.update_avoided(&mut state);
+            }
+            tokio::select! {
+                () = self.heartbeat.while_waiting(self.synced()) => return,
+                Ok(()) = avoided.changed() => {}
+            }
         }
     }
 
@@ -359,6 +383,7 @@ impl ServiceProxy {
             nodes: self.nodes.subscribe(),
             pods: self.pods.subscribe(),
             network: self.settings.network.clone(),
+            avoided: self.settings.avoided.clone(),
             table_deletions: monitor::watch_table_deletion(self.settings.names.table.clone()),
         }
     }
@@ -419,6 +444,7 @@ impl ServiceProxy {
                 }
             },
             Ok(()) = changes.network.changed() => {}
+            Ok(()) = changes.avoided.changed() => {}
             () = retry => state.retry_at = None,
             () = check => state.next_table_check = None,
             Some(()) = changes.table_deletions.recv() => state.next_table_check = None,
@@ -488,12 +514,31 @@ impl ServiceProxy {
         for node in self.nodes.list() {
             fresh.set_node(object::name(&*node), Some(&node));
         }
+        fresh.avoided = state.avoided.clone();
         fresh.requires_grants =
             self.namespaces.get("", SYSTEM_NAMESPACE).is_some_and(|it| port_grant::is_required(&it));
         state.dirty.extend(fresh.services().cloned().map(Owner::Service));
         state.dirty.extend(self.pods.list().iter().map(|pod| Owner::Pod(Key::of(&**pod))));
         state.dirty.extend(self.rulesets().iter().flat_map(Ruleset::owners).cloned());
         *self.settings.index.write() = Some(fresh);
+    }
+
+    /// Takes over the failure detector's verdicts, and marks the Services that they affect as dirty.
+    fn update_avoided(&self, state: &mut SyncState) {
+        let new = self.settings.avoided.borrow().clone();
+        if new == state.avoided {
+            return;
+        }
+        let old = std::mem::replace(&mut state.avoided, new.clone());
+        self.with_index(|index| index.avoided = new.clone());
+        let index = self.settings.index.read();
+        for (service, endpoint) in index.iter().flat_map(Index::endpoints) {
+            let Some(node) = endpoint.node().filter(|node| old.contains(node) != new.contains(node)) else { continue };
+            state.dirty.insert(Owner::Service(service.clone()));
+            if new.contains(node) {
+                state.avoided_ips.insert(endpoint.ip);
+            }
+        }
     }
 
     fn with_index<T>(&self, change: impl FnOnce(&mut Index) -> T) -> T {
@@ -504,6 +549,7 @@ impl ServiceProxy {
     /// Syncs the kernel with the caches.
     #[expect(clippy::disallowed_methods, reason = "the shell reads the clock")]
     async fn sync(&self, state: &mut SyncState) {
+        self.update_avoided(state);
         let disabled = self.disabled();
         if state.disabled != disabled {
             state.disabled = disabled;
@@ -572,6 +618,10 @@ impl ServiceProxy {
         }
         state.table_state = TableState::Known;
         state.health.set(self.rulesets().iter().flat_map(Ruleset::health));
+        let avoided_ips = std::mem::take(&mut state.avoided_ips);
+        if !avoided_ips.is_empty() && !state.disabled.contains(Component::KubeProxy) {
+            conntrack::delete_unanswered_in_background(avoided_ips).await;
+        }
         if !state.flows.is_empty() {
             conntrack::delete_stale_in_background(std::mem::take(&mut state.flows)).await;
         }
@@ -587,7 +637,8 @@ impl ServiceProxy {
         for (config, ruleset) in self.settings.configs.iter().zip(&mut *rulesets) {
             let index = self.settings.index.read();
             let zone = state.zone.as_deref();
-            let effective = config.without(state.disabled);
+            let mut effective = config.without(state.disabled);
+            effective.proxy.avoided = state.avoided.clone();
             for owners in dirty.chunks(if is_incremental { usize::MAX } else { CHUNK_SIZE }) {
                 let compiled =
                     owners.iter().map(|owner| (owner.clone(), self.rules(&effective, zone, index.as_ref(), owner)));
@@ -748,6 +799,7 @@ mod tests {
                     cluster_cidr,
                     service_cidr: cidr("10.96.0.0/16"),
                     cluster_dns: Some(cluster_dns),
+                    avoided: AvoidedNodes::default(),
                 },
                 base: BaseChains {
                     names: names(),
@@ -762,6 +814,7 @@ mod tests {
             migration_marker: PathBuf::new(),
             index: SharedIndex::default(),
             network: watch::channel(None).1,
+            avoided: watch::channel(AvoidedNodes::default()).1,
             network_health: NetworkHealth::default(),
             attachments: None,
         };

@@ -15,6 +15,7 @@ use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Pod;
 use netdata::{
     Cidr, Dual, Family, Netdata,
+    failure_detector::AvoidedNodes,
     names::Names,
     podnet::{
         cni::{NetworkMode, PodNetworkStatus},
@@ -51,6 +52,8 @@ pub struct Settings {
     pub resolv_conf: Option<PathBuf>,
     /// Whether nodes on the same link are reached by VXLAN too.
     pub force_vxlan: bool,
+    /// If set, this node probes and avoids no other node.
+    pub disable_failure_detector: bool,
 }
 
 impl Settings {
@@ -118,6 +121,16 @@ impl Network {
 
     pub fn current(&self) -> Option<Arc<Netdata>> {
         self.netdata.borrow().clone()
+    }
+
+    /// Publishes the failure detector's verdicts from when the network is up.
+    pub async fn forward_avoided_nodes(mut self, sender: watch::Sender<AvoidedNodes>) {
+        drop(self.netdata.wait_for(Option::is_some).await);
+        let Some(mut nodes) = self.current().map(|netdata| netdata.watch_avoided()) else { return };
+        nodes.mark_changed();
+        while nodes.changed().await.is_ok() {
+            sender.send_replace(nodes.borrow_and_update().clone());
+        }
     }
 
     async fn wait(&self) -> Result<Arc<Netdata>, String> {
@@ -227,6 +240,7 @@ pub fn settings(
         cni: config.cni.clone(),
         wireguard_port: config.wireguard_port,
         force_vxlan: config.network.force_vxlan,
+        disable_failure_detector: config.network.disable_failure_detector,
     })
 }
 

@@ -10,6 +10,8 @@ pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 pub const REGION_LABEL: &str = "topology.kubernetes.io/region";
 /// Set on a Node that its running kubelet re-created after a deletion. The value is the UID of the deleted Node.
 pub const PREVIOUS_UID_ANNOTATION: &str = "minik8s.io/previous-uid";
+/// On a Node: the comma-separated names of the nodes that it avoids, because they do not respond to its probes.
+pub const AVOIDED_NODES_ANNOTATION: &str = "minik8s.io/avoided-nodes";
 
 pub const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 pub const OS_LABEL: &str = "kubernetes.io/os";
@@ -91,6 +93,8 @@ pub const DIRECTORY_PENDING: &str = "pending";
 /// The value that the node sets once it has created the directory. From then on a missing directory means lost data, so
 /// the node does not create it again.
 pub const DIRECTORY_CREATED: &str = "created";
+/// On the volume that `minik8s backup recover-node` leaves on a lost node: its former claim, as `NAMESPACE/NAME`.
+pub const OLD_COPY_ANNOTATION: &str = "backup.minik8s.io/old-copy-of";
 
 pub const BIND_COMPLETED_ANNOTATION: &str = "pv.kubernetes.io/bind-completed";
 /// Marks a binding that the controller chose, not a user.

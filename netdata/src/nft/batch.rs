@@ -19,6 +19,9 @@ pub const EXTERNAL_ENDPOINTS_SET: &str = "beyond";
 /// The set of allocated Service IPs outside the service CIDR. Traffic to a port that no Service has there is refused.
 pub const CLOSED_IPS_SET: &str = "closed";
 
+/// The set of pod IPs to which a TCP client has repeated its SYN in the last second. The failure detector reads it.
+pub const RETRANSMITTED_SET: &str = "retransmitted";
+
 /// The chain that counts connections sent to an endpoint. This chain, `REJECT_CHAIN`, `DROP_CHAIN` and
 /// `SOURCE_DENIED_CHAIN` each keep per-destination counters in a set of the same name.
 pub const COUNT_CHAIN: &str = "called";

@@ -1,9 +1,13 @@
-//! Reads nftables counters over netlink, which is far cheaper than running `nft` on each scrape.
+//! Reads nftables counters and sets over netlink, which is far cheaper than running `nft` on each scrape.
 //!
 //! `netlink-packet-netfilter` drops the data of a set element's expression, which is the counter, and has no types for
 //! named objects. So responses are read by attribute type, with the constants of linux/netfilter/nf_tables.h.
 
-use std::{collections::BTreeMap, io, net::SocketAddr};
+use std::{
+    collections::BTreeMap,
+    io,
+    net::{IpAddr, SocketAddr},
+};
 
 use api::net::ip_family::Family;
 use netlink_packet_netfilter::nftables::{NfTablesMessage, SetElementList, SetElementMessage};
@@ -41,14 +45,23 @@ pub type Destination = (Protocol, SocketAddr);
 
 /// Returns a set's packet counts by destination. A missing set is empty.
 pub fn set_counters(table: Table<'_>, set: &str) -> Result<Vec<(Destination, u64)>> {
+    set_elements(table, set, |element| parse_element(element, table.family))
+}
+
+/// Returns the elements of a set of IPs. A missing set is empty.
+pub fn set_addresses(table: Table<'_>, set: &str) -> Result<Vec<IpAddr>> {
+    set_elements(table, set, |element| parse_ip(find_attribute(element, &[NFTA_SET_ELEM_KEY, NFTA_DATA_VALUE])?).ok())
+}
+
+fn set_elements<T>(table: Table<'_>, set: &str, parse: impl Fn(&[u8]) -> Option<T>) -> Result<Vec<T>> {
     let filter = vec![SetElementList::Table(table.name.to_owned()), SetElementList::Set(set.to_owned())];
     let query = NfTablesMessage::GetSetElement(SetElementMessage { attributes: filter });
-    let mut counts = Vec::new();
+    let mut parsed = Vec::new();
     dump(AddressFamily::Ip(table.family), query, |message| {
         let elements = find_attribute(message, &[NFTA_SET_ELEM_LIST_ELEMENTS]).unwrap_or_default();
-        counts.extend(attributes(elements).filter_map(|element| parse_element(element.value(), table.family)));
+        parsed.extend(attributes(elements).filter_map(|element| parse(element.value())));
     })?;
-    Ok(counts)
+    Ok(parsed)
 }
 
 /// Returns the packet counts of a table's named counters. A missing table has none.

@@ -79,6 +79,7 @@ mod tests {
                     cluster_cidr: cidr,
                     service_cidr: cidr,
                     cluster_dns: Some(cluster_dns),
+                    avoided: Default::default(),
                 },
                 &object,
             )

@@ -19,7 +19,7 @@ use crate::{
     nft::{
         batch::{
             CLOSED_IPS_SET, COUNT_CHAIN, DROP_CHAIN, EXTERNAL_ENDPOINTS_SET, HAIRPIN_SET, REJECT_CHAIN,
-            SOURCE_DENIED_CHAIN, Table, keyword,
+            RETRANSMITTED_SET, SOURCE_DENIED_CHAIN, Table, keyword,
         },
         frontend::FrontendKind,
         text::{self, address_type, key_type, lookup},
@@ -56,6 +56,9 @@ impl BaseChains {
 
 /// Destinations tracked per counter set; further ones are not counted.
 const MAX_COUNTED_DESTINATIONS: u32 = 65_535;
+
+/// Bounds the failure detector's work. The nodes of further destinations wait for their regular probes.
+const MAX_RETRANSMITTED_DESTINATIONS: u32 = 256;
 
 /// In WSL2's mirrored mode, TCP and UDP to 127.0.0.1 leave and return through this interface, even between two Linux
 /// programs. Only Windows is at its other end.
@@ -153,6 +156,11 @@ fn declare(base: &BaseChains) -> String {
     let drop_output = proxy_rule(format!("{except_dns}{ip} daddr {service_cidr} counter name not_led drop"));
     let drop_forwarded = proxy_rule(format!("{ip} daddr {service_cidr} counter name not_led drop"));
     let drop_invalid = proxy_rule(format!("{ip} saddr {cluster_cidr} ct state invalid counter name invalid drop"));
+    // A connection is confirmed after its first packet, and new until the first reply.
+    let record_retransmission = format!(
+        "ct state new ct status confirmed meta l4proto tcp {ip} daddr {cluster_cidr} \
+         update @{RETRANSMITTED_SET} {{ {ip} daddr }}"
+    );
     // `services` runs in both prerouting and output. Clients inside the cluster (pods and this host) are never subject
     // to `externalTrafficPolicy`. Addresses come before node ports under either policy, so that a node port takes
     // nothing from a load balancer at the node addresses.
@@ -188,6 +196,7 @@ fn declare(base: &BaseChains) -> String {
 {maps}  set {HAIRPIN_SET} {{ type {address} . {address}; }}
   set {EXTERNAL_ENDPOINTS_SET} {{ type {address}; }}
   set {CLOSED_IPS_SET} {{ type {address}; }}
+  set {RETRANSMITTED_SET} {{ type {address}; size {MAX_RETRANSMITTED_DESTINATIONS}; flags dynamic,timeout; timeout 1s; }}
   counter no_such_service {{ }}
   counter not_led {{ }}
   counter invalid {{ }}
@@ -247,6 +256,7 @@ fn declare(base: &BaseChains) -> String {
     type filter hook output priority filter; policy accept;
     {drop_output}
     {ip} daddr @{CLOSED_IPS_SET} meta l4proto {{ tcp, udp, sctp }} counter name not_led drop
+    {record_retransmission}
   }}
   chain filter-input {{
     type filter hook input priority filter; policy accept;
@@ -256,6 +266,7 @@ fn declare(base: &BaseChains) -> String {
     type filter hook forward priority filter; policy accept;
     {drop_forwarded}
     {ip} daddr @{CLOSED_IPS_SET} counter name not_led drop
+    {record_retransmission}
     {drop_invalid}
     oifname \"{vxlan}\" tcp flags syn / syn,rst tcp option maxseg size set rt mtu
     iifname \"{vxlan}\" tcp flags syn / syn,rst tcp option maxseg size set rt mtu

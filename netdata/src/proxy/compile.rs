@@ -3,6 +3,7 @@
 //! Endpoint selection follows kube-proxy: ready endpoints, or else serving terminating ones. `internalTrafficPolicy:
 //! Local` and `externalTrafficPolicy: Local` use only local endpoints; the external policy never applies to in-cluster
 //! clients. Topology hints are followed if every ready endpoint has them and some match this node or zone.
+//! Before all that, endpoints on avoided nodes are left out, unless no other endpoint of the port serves.
 //!
 //! Each IP family in which the Service has a ClusterIP is compiled separately.
 
@@ -24,6 +25,7 @@ use shared::{
 };
 
 use crate::{
+    failure_detector::AvoidedNodes,
     nft::frontend::{Frontend, FrontendKind, Protocol},
     proxy::{
         healthcheck::HealthCheck,
@@ -41,6 +43,7 @@ pub struct ProxyConfig {
     pub service_cidr: Cidr,
     /// Served by this node itself, so never DNATed. May belong to either family. `None` if cluster DNS is disabled.
     pub cluster_dns: Option<IpAddr>,
+    pub avoided: AvoidedNodes,
 }
 
 /// The endpoints of one Service port, sorted and deduplicated.
@@ -52,7 +55,7 @@ struct SelectedEndpoints {
     local: Vec<SocketAddr>,
     /// Ready local endpoints.
     ready_local: Vec<IpAddr>,
-    /// All serving endpoints, regardless of hints.
+    /// All serving endpoints that are not avoided, regardless of hints.
     serving: BTreeSet<SocketAddr>,
 }
 
@@ -225,12 +228,11 @@ fn select_endpoints(
 ) -> SelectedEndpoints {
     let mut ready = BTreeSet::new();
     let mut terminating = BTreeSet::new();
-    for (address, endpoint) in port_endpoints(config.cluster_cidr.family(), port, slices) {
-        let candidates = match endpoint.state {
-            EndpointState::Ready => &mut ready,
-            EndpointState::Terminating => &mut terminating,
-            EndpointState::NotReady => continue,
-        };
+    let endpoints = port_endpoints(config.cluster_cidr.family(), port, slices);
+    let mut serving: Vec<_> = endpoints.filter(|(_, endpoint)| endpoint.state != EndpointState::NotReady).collect();
+    config.avoided.retain_reachable(&mut serving, |(_, endpoint)| endpoint.node());
+    for (address, endpoint) in serving {
+        let candidates = if endpoint.state == EndpointState::Ready { &mut ready } else { &mut terminating };
         let is_local = endpoint.node() == Some(&*config.node_name);
         let [nodes, zones] = endpoint.hints();
         let hints = [HintMatch::of(nodes, Some(&config.node_name)), HintMatch::of(zones, zone)];
@@ -249,16 +251,20 @@ fn select_endpoints(
 }
 
 /// Returns the endpoints of a port that this node does not use, with the likely reason. For a ready endpoint, that is
-/// taken to be its topology hints if it has any, and otherwise a Local traffic policy.
+/// taken to be an avoided node, then its topology hints if it has any, and otherwise a Local traffic policy.
 pub fn excluded_endpoints(
     family: Family,
     port: &Port,
     slices: &[&EndpointSlice],
     selected: &[SocketAddr],
+    avoided: &AvoidedNodes,
 ) -> Vec<(SocketAddr, &'static str)> {
     let reason = |endpoint: &Endpoint| match endpoint.state {
         EndpointState::NotReady => "it is not ready",
         EndpointState::Terminating => "it is terminating",
+        EndpointState::Ready if endpoint.node().is_some_and(|node| avoided.contains(node)) => {
+            "its node does not respond to probes"
+        }
         EndpointState::Ready if endpoint.hints().iter().any(|names| !names.is_empty()) => {
             "its topology hints name other nodes or zones"
         }

@@ -1,18 +1,19 @@
 //! Deletes stale conntrack entries over netlink (linux/netfilter/nfnetlink_conntrack.h).
 //!
 //! Tracked flows bypass the NAT rules, so a UDP flow to a removed endpoint is blackholed for as long as the client
-//! keeps sending. So is a TCP connection whose SYN arrived while there were no rules.
+//! keeps sending. So is a TCP connection whose SYN arrived while there were no rules, or went to a node that has
+//! failed.
 
 use std::{
     collections::BTreeSet,
     io,
-    net::{SocketAddr, UdpSocket},
+    net::{IpAddr, SocketAddr, UdpSocket},
 };
 
 use api::net::ip_family::{Family, HasIpFamily};
 use netlink_packet_netfilter::{
     NetfilterMessage, NetfilterMessageInner,
-    conntrack::{self, ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Tuple},
+    conntrack::{self, ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Status, Tuple},
 };
 use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 
@@ -30,44 +31,57 @@ use crate::{
 pub fn delete_stale(valid_endpoints: &EndpointsByFrontend) -> Result<usize> {
     let families: BTreeSet<Family> =
         valid_endpoints.keys().map(|(_, destination)| Family::of(destination.ip())).collect();
-    let counts = families.into_iter().map(|family| delete_stale_in(AddressFamily::Ip(family), valid_endpoints));
+    delete(families, &|entry| is_stale(entry, valid_endpoints))
+}
+
+/// Deletes the connections that were DNATed to one of these IPs and got no reply. The client's next SYN then passes the
+/// rules again.
+fn delete_unanswered(endpoint_ips: &BTreeSet<IpAddr>) -> Result<usize> {
+    let families = endpoint_ips.iter().copied().map(Family::of).collect();
+    delete(families, &|entry| is_unanswered(entry) && endpoint_ips.contains(&entry.reply.source.ip()))
+}
+
+fn delete(families: BTreeSet<Family>, is_selected: &dyn Fn(&Entry) -> bool) -> Result<usize> {
+    let counts = families.into_iter().map(|family| delete_in(AddressFamily::Ip(family), is_selected));
     counts.sum::<io::Result<usize>>().map_err(Error::system("read", "the connection tracking table"))
 }
 
-fn delete_stale_in(family: AddressFamily, valid_endpoints: &EndpointsByFrontend) -> io::Result<usize> {
+fn delete_in(family: AddressFamily, is_selected: &dyn Fn(&Entry) -> bool) -> io::Result<usize> {
     let socket = Socket::open(NETLINK_NETFILTER)?;
     let mut deletions = Vec::new();
     let list = request(family, ConntrackMessage::Get(Vec::new()));
-    socket.dump(list, |entry| deletions.extend(deletion_if_stale(&entry, valid_endpoints)))?;
+    socket.dump(list, |entry| deletions.extend(deletion_if(&entry, is_selected)))?;
     let count = deletions.len();
     // Errors are ignored: a flow may already have expired.
     socket.send_and_close(deletions.into_iter().map(|deletion| request(family, deletion)))?;
     Ok(count)
 }
 
-/// Returns the request that deletes an entry, if it is stale. Skips unparsable entries and those without ports.
-fn deletion_if_stale(entry: &Message<'_>, valid_endpoints: &EndpointsByFrontend) -> Option<ConntrackMessage> {
+/// Returns the request that deletes an entry, if it is selected. Skips unparsable entries and those without ports.
+fn deletion_if(entry: &Message<'_>, is_selected: &dyn Fn(&Entry) -> bool) -> Option<ConntrackMessage> {
     let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = entry.parse::<NetfilterMessage>()?.inner
     else {
         return None;
     };
     let (mut original, mut reply) = (None, None);
+    let mut status = Status::empty();
     for attribute in attributes {
         match attribute {
             ConntrackAttribute::CtaTupleOrig(tuple) => original = Some(tuple),
             ConntrackAttribute::CtaTupleReply(tuple) => reply = Some(tuple),
+            ConntrackAttribute::CtaStatus(flags) => status = flags,
             _ => {}
         }
     }
     // A deletion without a tuple would flush the whole table.
     let (original, reply) = (original?, reply?);
-    is_stale(&Flow::parse(&original)?, &Flow::parse(&reply)?, valid_endpoints)
+    is_selected(&Entry { original: Flow::parse(&original)?, reply: Flow::parse(&reply)?, status })
         .then(|| ConntrackMessage::Delete(vec![ConntrackAttribute::CtaTupleOrig(original)]))
 }
 
 /// A UDP flow is stale if its replies come from an address that is not a valid endpoint. A TCP flow is stale if it was
 /// never DNATed.
-fn is_stale(original: &Flow, reply: &Flow, valid_endpoints: &EndpointsByFrontend) -> bool {
+fn is_stale(Entry { original, reply, .. }: &Entry, valid_endpoints: &EndpointsByFrontend) -> bool {
     let destination = original.destination;
     match original.protocol {
         conntrack::Protocol::Udp => {
@@ -87,6 +101,16 @@ fn is_stale(original: &Flow, reply: &Flow, valid_endpoints: &EndpointsByFrontend
         }
         _ => false,
     }
+}
+
+fn is_unanswered(entry: &Entry) -> bool {
+    entry.status.contains(Status::DstNat) && !entry.status.contains(Status::SeenReply)
+}
+
+struct Entry {
+    original: Flow,
+    reply: Flow,
+    status: Status,
 }
 
 /// One direction of a conntrack entry.
@@ -124,10 +148,17 @@ impl Flow {
     }
 }
 
-/// Deletes stale flows on a blocking thread. Failures are only logged, since the entries expire within minutes.
 pub async fn delete_stale_in_background(valid_endpoints: EndpointsByFrontend) {
-    let result = tokio::task::spawn_blocking(move || delete_stale(&valid_endpoints)).await;
-    match result {
+    in_background(move || delete_stale(&valid_endpoints)).await;
+}
+
+pub async fn delete_unanswered_in_background(endpoint_ips: BTreeSet<IpAddr>) {
+    in_background(move || delete_unanswered(&endpoint_ips)).await;
+}
+
+/// Deletes flows on a blocking thread. Failures are only logged, since the entries expire within minutes.
+async fn in_background(deletion: impl FnOnce() -> Result<usize> + Send + 'static) {
+    match tokio::task::spawn_blocking(deletion).await {
         Ok(Ok(0)) | Err(_) => {}
         Ok(Ok(count)) => tracing::debug!(count, "deleted stale conntrack entries"),
         Ok(Err(error)) => {
@@ -138,8 +169,6 @@ pub async fn delete_stale_in_background(valid_endpoints: EndpointsByFrontend) {
 
 #[cfg(test)]
 mod tests {
-    use std::net::IpAddr;
-
     use rtnetlink::packet_core::{Emitable, NLA_F_NESTED};
 
     use super::*;
@@ -172,6 +201,7 @@ mod tests {
             let [client, service, endpoint, removed] = addresses.map(|text| text.parse::<SocketAddr>().unwrap());
             let valid_endpoints =
                 [Protocol::Tcp, Protocol::Udp].map(|protocol| ((protocol, service), [endpoint].into())).into();
+            let is_selected = |entry: &Entry| is_stale(entry, &valid_endpoints);
             for (protocol, replier, is_stale) in [
                 (udp, endpoint, false),
                 (udp, removed, true),
@@ -185,14 +215,13 @@ mod tests {
                 let reply = attribute(CTA_TUPLE_REPLY, &tuple(protocol, replier, client));
                 // The nfnetlink header, both tuples, and an attribute of an unknown type.
                 let entry = [&[0; 4][..], &original, &reply, &attribute(99, &[1])].concat();
-                let deletion =
-                    deletion_if_stale(&message(IPCTNL_MSG_CT_NEW, &entry), &valid_endpoints).map(|deletion| {
-                        let mut bytes = vec![0; deletion.buffer_len()];
-                        deletion.emit(&mut bytes);
-                        bytes
-                    });
+                let deletion = deletion_if(&message(IPCTNL_MSG_CT_NEW, &entry), &is_selected).map(|deletion| {
+                    let mut bytes = vec![0; deletion.buffer_len()];
+                    deletion.emit(&mut bytes);
+                    bytes
+                });
                 assert_eq!(deletion, is_stale.then_some(original), "{protocol} {replier}");
-                assert!(deletion_if_stale(&message(IPCTNL_MSG_CT_NEW, &entry[..20]), &valid_endpoints).is_none());
+                assert!(deletion_if(&message(IPCTNL_MSG_CT_NEW, &entry[..20]), &is_selected).is_none());
             }
         }
     }

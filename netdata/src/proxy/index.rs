@@ -15,7 +15,7 @@ use shared::views::{
     service::{Service, ServiceKind},
 };
 
-use crate::podnet::routes::internal_ip;
+use crate::{failure_detector::AvoidedNodes, podnet::routes::internal_ip};
 
 #[derive(Clone, Debug, Default)]
 pub struct Index {
@@ -29,6 +29,7 @@ pub struct Index {
     node_ips: HashMap<String, Vec<IpAddr>>,
     /// Whether the controller grants `externalIPs`. One of an earlier release does not.
     pub requires_grants: bool,
+    pub avoided: AvoidedNodes,
 }
 
 /// A Service and its slices. Slices may exist without the Service.
@@ -78,6 +79,13 @@ impl Index {
 
     pub fn slices(&self, service: &Key) -> Vec<&EndpointSlice> {
         self.entries.get(service).into_iter().flat_map(|entry| &entry.slices).map(Arc::as_ref).collect()
+    }
+
+    /// Returns every endpoint with its Service.
+    pub fn endpoints(&self) -> impl Iterator<Item = (&Key, &Endpoint)> {
+        self.entries.iter().flat_map(|(key, entry)| {
+            entry.slices.iter().flat_map(|slice| &slice.endpoints).map(move |endpoint| (key, endpoint))
+        })
     }
 
     pub fn has_namespace(&self, name: &str) -> bool {

@@ -8,6 +8,7 @@ mod conntrack;
 mod disabled;
 mod dns;
 mod dual_stack;
+mod failure_detector;
 mod ingress_peer;
 mod links;
 mod netlink;
@@ -128,6 +129,7 @@ impl Node {
             cni: None,
             wireguard_port: None,
             force_vxlan: self.force_vxlan,
+            disable_failure_detector: false,
         }
     }
 

@@ -15,10 +15,18 @@ pub struct PodNetwork {
     /// route has failed.
     #[arg(long, env = "MINIK8S_VXLAN", conflicts_with_all = ["cni_conf", "wireguard"])]
     pub vxlan: bool,
+    /// Do not probe other nodes. Services, the ingress and DNS on this node then use the endpoints of a failed node
+    /// until it is NotReady, instead of avoiding them within seconds.
+    #[arg(long, env = "MINIK8S_DISABLE_FAILURE_DETECTOR")]
+    pub disable_failure_detector: bool,
 }
 
 impl From<PodNetwork> for node::network::Settings {
     fn from(flags: PodNetwork) -> node::network::Settings {
-        node::network::Settings { resolv_conf: flags.resolv_conf.map(PathBuf::from), force_vxlan: flags.vxlan }
+        node::network::Settings {
+            resolv_conf: flags.resolv_conf.map(PathBuf::from),
+            force_vxlan: flags.vxlan,
+            disable_failure_detector: flags.disable_failure_detector,
+        }
     }
 }

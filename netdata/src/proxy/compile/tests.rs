@@ -15,10 +15,11 @@ fn proxy_config() -> ProxyConfig {
         cluster_cidr: "10.244.0.0/16".parse().unwrap(),
         service_cidr: "10.96.0.0/16".parse().unwrap(),
         cluster_dns: Some([10, 96, 0, 10].into()),
+        avoided: AvoidedNodes::from_iter(["dead".to_owned()]),
     }
 }
 
-/// Compiles a Service with one slice, for node `a` in zone `z`.
+/// Compiles a Service with one slice, for node `a` in zone `z`, which avoids the node `dead`.
 ///
 /// Besides spec fields, `spec` may hold the Service's `metadata` and `status`, and
 /// `sliceLabels` for the slice.
@@ -393,4 +394,33 @@ fn rules_are_in_proportion_to_service() {
     let endpoints: Value = (1..=200).map(|n| endpoint(&format!("10.244.2.{n}"), "b", json!({}))).collect();
     let sticky = rules(json!({"externalIPs": ips, "sessionAffinity": "ClientIP"}), endpoints);
     assert!(sticky.frontends.values().map(|action| action.endpoints().len()).sum::<usize>() <= MAX_AFFINITY_COPIES);
+}
+
+#[test]
+fn avoided_node_gets_connections_only_if_no_other_endpoint_serves() {
+    let in_zone = |zone: &str, mut endpoint: Value| {
+        endpoint["hints"] = json!({"forZones": [{"name": zone}]});
+        endpoint
+    };
+    let dead = in_zone("z", endpoint("10.244.3.2", "dead", json!({})));
+    let other = |conditions| endpoint("10.244.2.2", "b", conditions);
+    let ports = json!([{"name": "b", "port": 53, "protocol": "UDP", "nodePort": 30053}]);
+    for (other, expected) in [
+        (other(json!({})), "10.244.2.2:9090"),
+        (in_zone("y", other(json!({}))), "10.244.2.2:9090"),
+        (other(json!({"ready": false, "serving": true, "terminating": true})), "10.244.2.2:9090"),
+        (json!({"addresses": ["192.0.2.9"]}), "192.0.2.9:9090"),
+        (other(json!({"ready": false})), "10.244.3.2:9090"),
+    ] {
+        let expected: SocketAddr = expected.parse().unwrap();
+        for affinity in ["None", "ClientIP"] {
+            let spec = json!({"ports": ports, "externalIPs": ["192.0.2.1"], "sessionAffinity": affinity});
+            let rules = rules(spec, json!([dead, other]));
+            assert_eq!(rules.frontends.len(), 3);
+            assert!(rules.frontends.values().all(|action| action.endpoints() == [expected]), "{other}: {rules:?}");
+            assert_eq!(rules.serving_udp, BTreeSet::from([expected]), "{other}");
+        }
+    }
+    let local = rules(json!({"internalTrafficPolicy": "Local"}), json!([dead]));
+    assert_eq!(local.frontends[&vip(CLUSTER_IP, 80)], FrontendAction::Drop);
 }
