@@ -358,11 +358,14 @@ impl Components {
         }
         let registration = watch::Sender::new(RegistrationState::Unregistered);
         let local_volumes = Arc::new(crate::volumes::backup::capture::NodeVolumes {
+            name: name.clone(),
+            client: client.clone(),
             pods: client.cache_with_selectors(ListParams::fields(format!("spec.nodeName={name}"))),
             runtime: self.runtime.clone(),
             storage: self.paths.storage(),
             eviction: self.config.eviction.clone(),
             capture_lock: tokio::sync::Mutex::default(),
+            replicas: Default::default(),
         });
         let kubelet_state = server::KubeletState {
             pods: Arc::clone(&local_volumes.pods),
@@ -382,7 +385,9 @@ impl Components {
         };
         let mut tasks = JoinSet::new();
         self.spawn_loops(&context, &kubelet_state, network_signals.ready.subscribe(), registration.clone(), &mut tasks);
-        let proxy = Arc::new(self.ingress_supervisor(&context));
+        let avoided_nodes = watch::Sender::default();
+        let proxy = Arc::new(self.ingress_supervisor(&context, avoided_nodes.subscribe()));
+        tasks.spawn(network.clone().forward_avoided_nodes(avoided_nodes).boxed());
         tasks.spawn(supervise(&client, ingress::COMPONENT, ingress::STALL_TIMEOUT, proxy, ingress::Supervisor::run));
         tasks.spawn(recorder_task.boxed());
         let certificate = self.joined.renewal.serving_config.subscribe();
@@ -411,7 +416,11 @@ impl Components {
         }
     }
 
-    fn ingress_supervisor(&self, context: &Context) -> ingress::Supervisor {
+    fn ingress_supervisor(
+        &self,
+        context: &Context,
+        avoided_nodes: watch::Receiver<netdata::failure_detector::AvoidedNodes>,
+    ) -> ingress::Supervisor {
         let config = ingress::Config {
             node_name: self.config.node_name.clone(),
             node_ips: self.properties.ips,
@@ -427,7 +436,12 @@ impl Components {
             trusted_proxies: self.config.trusted_proxies.clone(),
             has_access_log: self.config.access_log_enabled,
         };
-        ingress::Supervisor { client: context.client.clone(), program: self.runtime.shim_program(), config }
+        ingress::Supervisor {
+            client: context.client.clone(),
+            program: self.runtime.shim_program(),
+            config,
+            avoided_nodes,
+        }
     }
 
     /// Builds the context shared by all pod workers.

@@ -9,7 +9,7 @@
 //! - `port_forward`: `GET /portforward/..`
 //! - `stats`: `GET /metrics/resource`, `/metrics/cadvisor` and `/stats/summary`
 //! - `images`: `POST /images/import` and `GET /images/shared/..`
-//! - `volume_transfer`: `POST /volumes/transfer`, for backups
+//! - `volume_transfer`: `POST /volumes/transfer`, for backups; `volume_move`: its requests for moves
 //! - [`auth`]: bearer token authentication and authorization
 //!
 //! `/healthz` reports stalled components, `/metrics` adds network and ingress metrics, `/pods` lists the pods,
@@ -32,6 +32,7 @@ mod remote_command;
 mod reverse_tunnel;
 mod spdy;
 mod stats;
+mod volume_move;
 mod volume_transfer;
 
 use std::{net::SocketAddr, panic::AssertUnwindSafe, sync::Arc};

@@ -9,7 +9,7 @@
 //! - `nfs`, `mount_options`: NFS mounts and `mountOptions`
 //! - `kubelet_layout`: shows the volumes in `/var/lib/kubelet/pods`
 //! - `stats`: volume usage
-//! - [`backup`]: captures and restores local volumes
+//! - [`backup`]: captures and restores local volumes; [`transfer`]: moves them between nodes
 //!
 //! Invariant: every path from a pod spec is a single validated name or is opened beneath a root.
 
@@ -27,6 +27,7 @@ mod persistent;
 pub(crate) mod stats;
 pub(crate) mod storage_path;
 pub mod subpath;
+pub mod transfer;
 
 use std::{
     cell::Cell,

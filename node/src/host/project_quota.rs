@@ -62,6 +62,11 @@ pub fn set_limit(path: &Path, bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
+/// Whether a new directory in `dir` would get a quota.
+pub fn is_supported(dir: &File) -> bool {
+    attributes(dir).is_ok_and(|it| it.project == 0) && get_quota(dir, FIRST_PROJECT).is_ok()
+}
+
 /// The bytes that a directory holds, if the file system counts them.
 pub fn used_bytes(path: &Path) -> Option<u64> {
     owned_project(path, &File::open(path).ok()?).map(|(_, quota)| quota.dqb_curspace)

@@ -54,7 +54,19 @@ impl Runtime {
     }
 
     pub(crate) fn has_processes(&self, pod_uid: &str) -> bool {
-        self.pod_cgroup(pod_uid).is_some_and(|cgroup| !self.inner.host_features.cgroups.processes(&cgroup).is_empty())
+        !self.processes(pod_uid).is_empty()
+    }
+
+    pub(crate) fn processes(&self, pod_uid: &str) -> Vec<i32> {
+        self.pod_cgroup(pod_uid).map(|cgroup| self.inner.host_features.cgroups.processes(&cgroup)).unwrap_or_default()
+    }
+
+    /// Returns the pods that have a sandbox.
+    pub(crate) fn pod_uids(&self) -> io::Result<Vec<String>> {
+        match self.read_all_specs() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            specs => Ok(specs?.into_iter().map(|spec| spec.uid).collect()),
+        }
     }
 
     pub(super) fn thaw_all(&self) {

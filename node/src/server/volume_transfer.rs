@@ -9,7 +9,7 @@ use axum::{Router, body::Body, extract::State, routing::post};
 use futures_util::{StreamExt, TryStreamExt};
 use tokio::{task::spawn_blocking, time::timeout};
 
-use super::KubeletState;
+use super::{KubeletState, volume_move};
 use crate::volumes::{
     backup::{
         Error,
@@ -52,7 +52,8 @@ async fn transfer(State(node): State<Arc<NodeVolumes>>, body: Body) -> Body {
     Body::from_stream(chunks)
 }
 
-/// Returns the last frame of the response. There is none if sending broke off, possibly within a file.
+/// Returns the last frame of the response. There is none if sending broke off, possibly within a file, or for a
+/// move, which has messages of its own.
 async fn serve(
     node: Arc<NodeVolumes>,
     mut input: pipe::Reader,
@@ -61,8 +62,10 @@ async fn serve(
     let failed = |message: &str| Error::Transfer(io::Error::other(message));
     let (frame, input) = spawn_blocking(move || (Frame::read(&mut input), input)).await?;
     let Frame::Request(request) = frame.map_err(Error::Transfer)? else { return Err(failed("expected a request")) };
-    // Before that, a volume in use would look unused.
-    timeout(POD_SYNC_TIMEOUT, node.pods.synced()).await.map_err(|_| failed("the node cannot list its pods"))?;
+    // Before that, a volume in use would look unused. A move waits itself, to report a transient error.
+    if !matches!(request, Request::Move(_)) {
+        timeout(POD_SYNC_TIMEOUT, node.pods.synced()).await.map_err(|_| failed("the node cannot list its pods"))?;
+    }
     let summary = match request {
         Request::Status { handle } => {
             let exists = local::directory(&node.storage, &handle)?.try_exists().map_err(Error::Transfer)?;
@@ -70,6 +73,11 @@ async fn serve(
         }
         Request::Capture(volumes) => capture(&node, &volumes, None, response).await?,
         Request::CaptureWithLimits { volumes, limits } => capture(&node, &volumes, Some(&limits), response).await?,
+        Request::Move(request) => {
+            let last = with_heartbeats(response, volume_move::serve(node, request, input, response.clone())).await;
+            let _ = response.send(last.encode().into()).await;
+            None
+        }
         Request::Restore(request) => {
             let replaced = with_heartbeats(response, spawn_blocking(move || restore(&node, &request, input))).await??;
             Some(Summary { replaced: replaced.map(|dir| dir.display().to_string()), ..Summary::default() })

@@ -3,7 +3,7 @@
 //! - [`protocol`]: the requests and the stream of files; [`pipe`]: connects blocking code to HTTP bodies
 //! - `capture`: the passes over the volumes, and the freeze; [`hooks`]: the commands that replace a freeze
 //! - `mirror`: the staged copy of one volume; `file_copy`: of one file; `staging`: its directory and disk space
-//! - `extents`: the data of a sparse file
+//! - `extents`: the data of a sparse file; `walk`: lists a tree as entries; `tree_writer`: creates them
 //! - [`unpack`]: writes a restored volume; `replaced`: keeps the data that it overwrites
 //! - `tree`: opens files without following symlinks; [`xattr_name`]: names of attributes that are not UTF-8
 //!
@@ -11,8 +11,8 @@
 
 pub(crate) mod capture;
 pub mod compare;
-mod extents;
-mod file_copy;
+pub(super) mod extents;
+pub(super) mod file_copy;
 #[cfg(test)]
 mod fuzz;
 pub mod hooks;
@@ -23,8 +23,10 @@ pub(super) mod replaced;
 pub(crate) mod staging;
 #[cfg(test)]
 mod tests;
-mod tree;
+pub(super) mod tree;
+pub(super) mod tree_writer;
 pub mod unpack;
+pub(super) mod walk;
 pub mod xattr_name;
 
 use std::{io, path::PathBuf};

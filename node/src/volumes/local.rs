@@ -7,6 +7,8 @@
 //!
 //! Invariant: a directory that is known to have existed is never created again.
 
+pub(super) mod moves;
+
 use std::{
     collections::BTreeSet,
     fs, io,
@@ -14,7 +16,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use api::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING, LOCAL_PROVISIONER, PROVISIONED_BY_ANNOTATION};
+use api::{
+    volume_move::MoveRecord,
+    well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING, LOCAL_PROVISIONER, PROVISIONED_BY_ANNOTATION},
+};
 use client::object;
 use k8s_openapi::api::core::v1::{ContainerStatus, PersistentVolume, Pod};
 use parking_lot::Mutex;
@@ -26,6 +31,7 @@ use crate::{
     paths::{StorageDirs, UnsafeName, component},
     registration::node_id,
     util::{fs_tree, state_files},
+    volumes::transfer::marker::was_moved_away,
 };
 
 const RECORD_SUFFIX: &str = ".json";
@@ -43,6 +49,15 @@ pub enum Error {
         path = path.display()
     )]
     Missing { volume: String, path: PathBuf },
+    #[error("{0}")]
+    Moving(String),
+    #[error("persistentvolume {volume:?} is on node {node}: the pod must run there")]
+    OnOtherNode { volume: String, node: String },
+    #[error(
+        "the directory of persistentvolume {0:?} is missing, since `minik8s volume move` took it to another node: \
+         find it there with `minik8s volume ls` and rebind it, or run `minik8s backup restore --volumes`"
+    )]
+    MovedAway(String),
     #[error("cannot {operation} {path}: {cause}", path = path.display())]
     Io { operation: &'static str, path: PathBuf, cause: io::Error },
 }
@@ -72,6 +87,9 @@ struct RecordFile {
     directory: Option<PathBuf>,
     #[serde(default)]
     newest: Binding,
+    /// The ID of the move that has brought the directory here, until the node has its PersistentVolume.
+    #[serde(rename = "unusedCopyOf", skip_serializing_if = "Option::is_none")]
+    unused_copy_of: Option<String>,
 }
 
 /// A PersistentVolume's claim at one revision. A restored object keeps its revision, and so is older than this.
@@ -114,8 +132,21 @@ pub fn handle(volume: &PersistentVolume) -> Option<&str> {
 
 /// Returns the directory for a pod to mount, and creates it if it has never existed.
 pub fn provide(storage: &StorageDirs, volume: &PersistentVolume, pod: &Pod) -> Result<PathBuf, Error> {
+    // The scheduler holds such pods back too, but not every pod passes through it.
+    if let Some(record) = volume.metadata.annotations.as_ref().and_then(MoveRecord::in_annotations)
+        && record.usable_on() != pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref())
+        && !has_run(pod)
+    {
+        return Err(Error::Moving(record.wait_message(object::name(volume))));
+    }
+    if let Some(node) = moves::other_node(volume, pod) {
+        return Err(Error::OnOtherNode { volume: object::name(volume).to_owned(), node: node.to_owned() });
+    }
     match ensure(storage, volume, Some(pod))? {
         (State::Present, path) => Ok(path),
+        (State::Lost, _) if was_moved_away(storage, handle(volume).unwrap_or_default()) => {
+            Err(Error::MovedAway(object::name(volume).to_owned()))
+        }
         (State::Lost | State::NotCreated, path) => {
             Err(Error::Missing { volume: object::name(volume).to_owned(), path })
         }
@@ -163,6 +194,9 @@ pub fn remove(storage: &StorageDirs, handle: &str) -> Result<(), Error> {
 /// Deletes the volumes whose directories are outside the storage directory.
 pub fn remove_external(storage: &StorageDirs) -> Result<(), Error> {
     super::backup::staging::remove_abandoned(storage);
+    for VolumeDirectory { path, .. } in moves::list_staging(storage) {
+        fs_tree::remove(&path).map_err(io_error("remove", &path))?;
+    }
     for handle in handles(storage)? {
         let dir = locate(storage, &handle);
         if !dir.starts_with(&storage.default_dir) {
@@ -174,9 +208,12 @@ pub fn remove_external(storage: &StorageDirs) -> Result<(), Error> {
     Ok(())
 }
 
-/// Lists and measures all volume directories, ordered by claim.
+/// Lists and measures all volume directories and the staged copies of moves, ordered by claim.
 pub fn list(storage: &StorageDirs) -> Result<Vec<VolumeDirectory>, Error> {
-    let mut volumes = Vec::new();
+    let mut volumes = moves::list_staging(storage);
+    for staged in &mut volumes {
+        staged.bytes = fs_tree::usage(&staged.path).ok().flatten();
+    }
     for handle in handles(storage)? {
         let path = locate(storage, &handle);
         if path.is_dir() {
@@ -259,7 +296,7 @@ fn has_existed(volume: &PersistentVolume, evidence: Evidence) -> bool {
     }
 }
 
-fn has_run(pod: &Pod) -> bool {
+pub(super) fn has_run(pod: &Pod) -> bool {
     let lists = pod.status.iter().flat_map(|status| [&status.init_container_statuses, &status.container_statuses]);
     let has_started = |container: &ContainerStatus| {
         container.container_id.as_ref().is_some_and(|id| !id.is_empty())
@@ -302,7 +339,8 @@ fn ensure(storage: &StorageDirs, volume: &PersistentVolume, pod: Option<&Pod>) -
         (record.namespace, record.claim) = (Some(claim.namespace), Some(claim.name));
     }
     let directory = (dir != storage.default_dir.join(handle)).then(|| dir.clone());
-    let text = serde_json::to_string(&RecordFile { record, directory, newest }).unwrap_or_default() + "\n";
+    let file = RecordFile { record, directory, newest, unused_copy_of: None };
+    let text = serde_json::to_string(&file).unwrap_or_default() + "\n";
     if let Err(error) = state_files::write(&storage.default_dir, &record_name(handle), &text) {
         // A full disk must not keep pods from mounting their data.
         tracing::warn!(volume = object::name(volume), %error, "failed to record the claim of a volume");
@@ -398,6 +436,21 @@ mod tests {
         }
         remove(storage, "h").expect("removed");
         assert_eq!(fs::read_dir(&temp_dir).expect("listed").count(), 1);
+    }
+
+    #[test]
+    fn pod_starts_only_with_the_current_copy_of_a_moving_volume() {
+        use api::volume_move::{MOVE_ANNOTATION, Phase};
+        let temp_dir = tempfile::tempdir().expect("a directory");
+        for (phase, expected) in
+            [(Phase::Copying, [true, false]), (Phase::Held, [false, false]), (Phase::Switched, [false, true])]
+        {
+            let record = MoveRecord { from: "a".into(), to: "b".into(), phase, ..MoveRecord::default() };
+            let mut volume = volume(Some("pending"), Value::Null);
+            volume.metadata.annotations.get_or_insert_default().insert(MOVE_ANNOTATION.to_owned(), record.encode());
+            let pods = ["a", "b"].map(|node| from_value::<Pod>(json!({"spec": {"nodeName": node}})).expect("a pod"));
+            assert_eq!(pods.map(|pod| provide(&dirs(temp_dir.path(), None), &volume, &pod).is_ok()), expected);
+        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use client::object;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use shared::storage::{capacity_bytes, is_block};
 
-use super::{block_device::BlockDevice, fs_group, host_path, local, mount_options, nfs};
+use super::{block_device::BlockDevice, fs_group, host_path, local, mount_options, nfs, transfer::users};
 use crate::{
     host::project_quota,
     plugins::csi,
@@ -59,6 +59,11 @@ pub fn prepare(
             return csi::mount_point(&node.kubelet, pod, object::name(volume));
         }
         let dir = local::provide(&node.storage, volume, pod).map_err(|error| error.to_string())?;
+        // The mount point is `volumes/NAME` in the pod's directory.
+        let pod_dir = mount_point.ancestors().nth(2).unwrap_or(mount_point);
+        if !users::admit(&dir, object::revision(volume), object::uid(pod), pod_dir) {
+            return Err(format!("persistentvolume {:?} is being moved to another node", object::name(volume)));
+        }
         let limited = project_quota::set_limit(&dir, capacity_bytes(volume).unsigned_abs());
         limited.map_err(|error| format!("set the project quota of {}: {error}", dir.display()))?;
         return local(dir);

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use client::{Cache, object};
+use client::{Cache, Client, object};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use shared::storage::claim_of;
@@ -19,7 +19,12 @@ use super::{
     pipe,
     protocol::{Limits, Summary, Volume},
 };
-use crate::{eviction, paths::StorageDirs, runtime::Runtime, volumes::local};
+use crate::{
+    eviction,
+    paths::StorageDirs,
+    runtime::Runtime,
+    volumes::{local, transfer::target::Replicas},
+};
 
 /// The second pass copies what changed during the first, which may have taken long.
 const LIVE_PASSES: usize = 2;
@@ -28,12 +33,15 @@ const MAX_FINAL_PASSES: usize = 3;
 
 /// The node's volumes and the pods that use them.
 pub struct NodeVolumes {
+    pub name: String,
+    pub client: Client,
     pub pods: Arc<Cache<Pod>>,
     pub runtime: Runtime,
     pub storage: StorageDirs,
     pub eviction: eviction::Config,
     /// Keeps one capture from thawing the pods of another.
     pub capture_lock: tokio::sync::Mutex<()>,
+    pub replicas: Replicas,
 }
 
 /// The staged copies for one request. Dropping the last clone removes them, and blocks.

@@ -16,6 +16,8 @@ use rustix::fs::ioctl_ficlone;
 
 use super::extents::{next_data, next_hole};
 
+/// For all files of a volume. The kernel breaks one lease after 45 seconds.
+pub const MAX_LEASE_WAIT: Duration = Duration::from_secs(60);
 const BLOCK_BYTES: u64 = 256 << 10;
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const SECOND: i128 = 1_000_000_000;

@@ -4,43 +4,32 @@ use std::{
     collections::HashMap,
     fs::{self, File, Metadata},
     io::{self, BufRead, BufReader, BufWriter, Write},
-    os::unix::fs::{FileTypeExt, MetadataExt},
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     slice,
     time::Duration,
 };
 
-use nix::libc::{ELOOP, ENOENT, ENOTDIR, EXDEV};
-
 use super::{
     Error, extents,
-    file_copy::{self, Version},
+    file_copy::{self, MAX_LEASE_WAIT, Version},
     protocol::{Entry, Frame, Kind, Limits, MAX_EXTENTS},
     staging::Staging,
     tree::Inode,
+    walk::{FileId, Walk, file_id},
 };
 use crate::eviction;
 
-/// Bounds the agent's memory, which holds about 100 bytes for each file, and some paths.
-const MAX_MEMORY_BYTES: usize = 512 << 20;
-const BYTES_PER_FILE: usize = 100;
-/// Ends a pass over a tree that grows as fast as it is listed.
-const MAX_ENTRIES: u64 = 10_000_000;
 /// Bounds the paths, link targets and extended attributes of a volume, which can be far larger than they are on disk.
 const MAX_LIST_BYTES: usize = 4_000_000_000;
 /// How often the list is checked against the free space.
 const SPACE_CHECK_BYTES: usize = 1 << 20;
 /// A volume may have this many times its disk's size in data. Compression explains that much, but not shared extents.
 const MAX_DISK_MULTIPLE: u64 = 2;
-/// For all files of a volume. The kernel breaks one lease after 45 seconds.
-const MAX_LEASE_WAIT: Duration = Duration::from_secs(60);
 /// The unit of `st_blocks`.
 const STAT_BLOCK_BYTES: u64 = 512;
 /// Holds the entries of the latest pass, as frames.
 const ENTRIES_FILE: &str = "entries";
-
-/// The device and inode numbers. Btrfs subvolumes have their own devices.
-type FileId = (u64, u64);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Pass {
@@ -73,17 +62,10 @@ struct StagedFile {
     is_sparse: bool,
 }
 
-/// The state of one pass.
-struct Walk<'a> {
+struct PassState<'a> {
     pass: Pass,
     check: &'a dyn Fn() -> io::Result<()>,
-    /// In descending order.
-    pending: Vec<PathBuf>,
-    /// The first path of each file that has several.
-    links: HashMap<FileId, PathBuf>,
-    /// An estimate for `pending` and `links`.
-    memory_bytes: usize,
-    entries: u64,
+    walk: Walk,
     /// An estimate of what has to be sent.
     data_bytes: u64,
 }
@@ -121,20 +103,11 @@ impl Mirror {
         // Before it truncates a file, ext4 may wait for the disk.
         let _ = fs::remove_file(&list);
         let mut entries = BufWriter::new(File::create(&list).map_err(Error::io("create", &list))?);
-        let mut walk = Walk {
-            pass,
-            check,
-            pending: vec![PathBuf::new()],
-            links: HashMap::new(),
-            memory_bytes: 0,
-            entries: 0,
-            data_bytes: 0,
-        };
+        let mut state = PassState { pass, check, walk: Walk::new(&self.handle), data_bytes: 0 };
         let mut list_bytes = 0;
         self.files.clear();
-        while let Some(path) = walk.pending.pop() {
-            walk.memory_bytes = walk.memory_bytes.saturating_sub(memory_of(&path));
-            let entry = self.visit(&path, &mut walk).map_err(Error::io("copy", self.handle.join(&path)))?;
+        while let Some(path) = state.walk.next_path() {
+            let entry = self.visit(&path, &mut state).map_err(Error::io("copy", self.handle.join(&path)))?;
             if let Some(entry) = entry.filter(|_| pass == Pass::Final) {
                 let frame = Frame::Entry(entry).encode();
                 self.check_list(list_bytes, frame.len()).map_err(Error::io("list", &self.handle))?;
@@ -203,77 +176,41 @@ impl Mirror {
     }
 
     /// Returns `None` for a socket, a mount point, or a file that is gone.
-    fn visit(&mut self, path: &Path, walk: &mut Walk<'_>) -> io::Result<Option<Entry>> {
-        (walk.check)()?;
-        let inode = match self.root.open(path) {
-            Err(error) if matches!(error.raw_os_error(), Some(ENOENT | ENOTDIR | ELOOP | EXDEV)) => return Ok(None),
-            inode => inode?,
-        };
-        let (meta, full_path) = (inode.metadata()?, self.handle.iter().chain(path).collect::<PathBuf>());
-        let kind = match (meta.file_type(), walk.first_link(&meta, &full_path)) {
-            (kind, _) if kind.is_socket() => return Ok(None),
-            (_, Some(first)) => Kind::HardLink(first.into()),
-            (kind, _) if kind.is_dir() => self.list(&inode, path, walk).map(|()| Kind::Directory)?,
-            (kind, _) if kind.is_file() => self.stage(&inode, &meta, walk)?,
-            (kind, _) if kind.is_symlink() => Kind::Symlink(inode.link_target()?),
-            (kind, _) if kind.is_fifo() => Kind::Fifo,
-            (kind, _) if kind.is_char_device() => Kind::CharDevice(meta.rdev()),
-            (kind, _) if kind.is_block_device() => Kind::BlockDevice(meta.rdev()),
-            _ => return Ok(None),
-        };
-        let xattrs = if matches!(kind, Kind::HardLink(_)) { Vec::new() } else { inode.xattrs()? };
-        Ok(Some(Entry {
-            path: full_path.into(),
-            kind,
-            mode: meta.mode() & 0o7777,
-            uid: meta.uid(),
-            gid: meta.gid(),
-            mtime: (meta.mtime(), meta.mtime_nsec()),
-            xattrs,
-        }))
-    }
-
-    fn list(&self, dir: &Inode, path: &Path, walk: &mut Walk<'_>) -> io::Result<()> {
-        let start = walk.pending.len();
-        for entry in fs::read_dir(dir.path())? {
-            let child = path.join(entry?.file_name());
-            walk.memory_bytes += memory_of(&child);
-            walk.entries += 1;
-            if walk.memory_bytes + self.files.len() * BYTES_PER_FILE > MAX_MEMORY_BYTES || walk.entries > MAX_ENTRIES {
-                return Err(io::Error::other("the volume has too many files"));
-            }
-            walk.pending.push(child);
+    fn visit(&mut self, path: &Path, state: &mut PassState<'_>) -> io::Result<Option<Entry>> {
+        (state.check)()?;
+        let Some(found) = state.walk.visit(&self.root, path)? else { return Ok(None) };
+        if matches!(found.entry.kind, Kind::File(_)) {
+            self.stage(&found.inode, &found.meta, state)?;
         }
-        walk.pending[start..].sort_unstable_by(|a, b| b.as_os_str().cmp(a.as_os_str()));
-        Ok(())
+        Ok(Some(found.entry))
     }
 
-    fn stage(&mut self, inode: &Inode, meta: &Metadata, walk: &mut Walk<'_>) -> io::Result<Kind> {
+    fn stage(&mut self, inode: &Inode, meta: &Metadata, state: &mut PassState<'_>) -> io::Result<()> {
         let id = file_id(meta);
         let version = Version::of(meta);
         let allocated_bytes = meta.blocks().saturating_mul(STAT_BLOCK_BYTES);
         let is_sparse = self.skips_holes && allocated_bytes < version.size;
-        self.count_data(if is_sparse { allocated_bytes } else { version.size }, walk)?;
+        self.count_data(if is_sparse { allocated_bytes } else { version.size }, state)?;
         self.files.push(StagedFile { id, is_sparse });
         if self.versions.get(&id) != Some(&version) {
             self.versions.remove(&id);
-            let source = file_copy::open(&inode.path(), &mut self.lease_wait_left, walk.check)?;
+            let source = file_copy::open(&inode.path(), &mut self.lease_wait_left, state.check)?;
             let now = jiff::Timestamp::now().as_nanosecond();
-            if walk.pass == Pass::Live && self.tracks_mapped_writes && version.is_settled(now) {
+            if state.pass == Pass::Live && self.tracks_mapped_writes && version.is_settled(now) {
                 file_copy::write_back(&source)?;
                 self.versions.insert(id, version);
             }
             self.staging.check_metadata_space()?;
             let copy =
                 File::options().read(true).write(true).create(true).truncate(false).open(self.staged_path(id))?;
-            file_copy::update(&source, &copy, version.size, walk.check, &|| self.staging.check_space())?;
+            file_copy::update(&source, &copy, version.size, state.check, &|| self.staging.check_space())?;
         }
-        Ok(Kind::File(version.size))
+        Ok(())
     }
 
-    fn count_data(&self, bytes: u64, walk: &mut Walk<'_>) -> io::Result<()> {
-        walk.data_bytes = walk.data_bytes.saturating_add(bytes);
-        if walk.data_bytes <= self.max_data_bytes {
+    fn count_data(&self, bytes: u64, state: &mut PassState<'_>) -> io::Result<()> {
+        state.data_bytes = state.data_bytes.saturating_add(bytes);
+        if state.data_bytes <= self.max_data_bytes {
             return Ok(());
         }
         let hint = if self.skips_holes { "" } else { ": a later release of `minik8s backup` skips holes" };
@@ -283,27 +220,4 @@ impl Mirror {
     fn staged_path(&self, (device, inode): FileId) -> PathBuf {
         self.staging.dir.join(format!("{device}-{inode}"))
     }
-}
-
-impl Walk<'_> {
-    /// Returns the path under which this pass has already seen a file.
-    fn first_link(&mut self, meta: &Metadata, path: &Path) -> Option<PathBuf> {
-        if meta.is_dir() || meta.nlink() <= 1 {
-            return None;
-        }
-        let first = self.links.get(&file_id(meta)).cloned();
-        if first.is_none() {
-            self.memory_bytes += memory_of(path);
-            self.links.insert(file_id(meta), path.to_owned());
-        }
-        first
-    }
-}
-
-fn file_id(meta: &Metadata) -> FileId {
-    (meta.dev(), meta.ino())
-}
-
-fn memory_of(path: &Path) -> usize {
-    path.as_os_str().len() + BYTES_PER_FILE
 }

@@ -10,12 +10,14 @@ use std::{
     path::{Component, Path},
 };
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::volumes::transfer;
 
 /// The path in the kubelet API.
 pub const PATH: &str = "/volumes/transfer";
-/// Version 1 adds [`Request::CaptureWithLimits`] and [`Kind::SparseFile`].
-pub const VERSION: u32 = 1;
+/// Version 1 adds [`Request::CaptureWithLimits`] and [`Kind::SparseFile`], and version 2 [`Request::Move`].
+pub const VERSION: u32 = 2;
 /// With more, the entry of a sparse file would not fit in a frame.
 pub const MAX_EXTENTS: usize = 1 << 16;
 /// `PATH_MAX`, after a volume's handle.
@@ -44,6 +46,8 @@ pub enum Request {
     CaptureWithLimits { volumes: Vec<Volume>, limits: Limits },
     /// The volume's entries follow, with paths relative to its root.
     Restore(Restore),
+    /// Both directions continue in [`transfer::protocol`].
+    Move(transfer::protocol::Request),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -131,20 +135,11 @@ pub type Visitor<'a> = dyn FnMut(Entry, &mut dyn Read) -> io::Result<()> + 'a;
 
 impl Frame {
     pub fn encode(&self) -> Vec<u8> {
-        let json = serde_json::to_vec(self).unwrap_or_default();
-        [&u32::try_from(json.len()).unwrap_or(u32::MAX).to_be_bytes()[..], &json].concat()
+        encode_frame(self)
     }
 
     pub fn read(input: &mut dyn Read) -> io::Result<Frame> {
-        let mut length = [0; 4];
-        input.read_exact(&mut length)?;
-        let length = u32::from_be_bytes(length) as usize;
-        if length > MAX_FRAME_BYTES {
-            return Err(io::Error::other(format!("a frame is larger than {MAX_FRAME_BYTES} bytes")));
-        }
-        let mut json = vec![0; length];
-        input.read_exact(&mut json)?;
-        Ok(serde_json::from_slice(&json)?)
+        read_frame(input)
     }
 }
 
@@ -164,7 +159,7 @@ impl Entry {
         if io::copy(&mut content.take(size), out)? == size { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
 
-    fn validate(&self) -> io::Result<()> {
+    pub(crate) fn validate(&self) -> io::Result<()> {
         validate_path(self.path.as_ref())?;
         let is_valid = match &self.kind {
             Kind::HardLink(target) => return validate_path(target.as_ref()),
@@ -196,6 +191,23 @@ pub fn read_entries(input: &mut dyn Read, visit: &mut Visitor<'_>) -> io::Result
             Frame::End(summary) => return Ok(summary),
         }
     }
+}
+
+pub(crate) fn encode_frame(frame: &impl Serialize) -> Vec<u8> {
+    let json = serde_json::to_vec(frame).unwrap_or_default();
+    [&u32::try_from(json.len()).unwrap_or(u32::MAX).to_be_bytes()[..], &json].concat()
+}
+
+pub(crate) fn read_frame<T: DeserializeOwned>(input: &mut dyn Read) -> io::Result<T> {
+    let mut length = [0; 4];
+    input.read_exact(&mut length)?;
+    let length = u32::from_be_bytes(length) as usize;
+    if length > MAX_FRAME_BYTES {
+        return Err(io::Error::other(format!("a frame is larger than {MAX_FRAME_BYTES} bytes")));
+    }
+    let mut json = vec![0; length];
+    input.read_exact(&mut json)?;
+    Ok(serde_json::from_slice(&json)?)
 }
 
 fn validate_path(path: &Path) -> io::Result<()> {

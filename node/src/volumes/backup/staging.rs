@@ -16,7 +16,9 @@ use crate::{
 };
 
 /// No volume handle begins with a dot.
-const PREFIX: &str = ".staging-";
+pub const PREFIX: &str = ".staging-";
+const BYTE_SIGNALS: [Signal; 2] = [Signal::NodeFsAvailable, Signal::ImageFsAvailable];
+const INODE_SIGNALS: [Signal; 2] = [Signal::NodeFsInodesFree, Signal::ImageFsInodesFree];
 /// The distance that is kept from an eviction threshold, as a divisor of the threshold: pods write too.
 const HEADROOM_DIVISOR: u64 = 5;
 
@@ -55,9 +57,8 @@ impl Staging {
         let lock = File::open(&dir)?;
         lock.lock()?;
         let disk = rustix::fs::fstatvfs(&lock)?;
-        let bytes =
-            threshold(eviction, [Signal::NodeFsAvailable, Signal::ImageFsAvailable], disk.f_blocks * disk.f_frsize);
-        let inodes = threshold(eviction, [Signal::NodeFsInodesFree, Signal::ImageFsInodesFree], disk.f_files);
+        let bytes = threshold(eviction, BYTE_SIGNALS, disk.f_blocks * disk.f_frsize);
+        let inodes = threshold(eviction, INODE_SIGNALS, disk.f_files);
         Ok(Staging {
             dir,
             lock,
@@ -100,6 +101,19 @@ impl Drop for Staging {
     fn drop(&mut self) {
         remove(&self.dir);
     }
+}
+
+/// Returns how much data the file system of `dir` can take. One that reports no total has no limit.
+pub fn available(dir: &File, eviction: &eviction::Config) -> io::Result<fs_tree::TreeUsage> {
+    let disk = rustix::fs::fstatvfs(dir)?;
+    let above_reserve = |signals, total: u64, free: u64| match total {
+        0 => u64::MAX,
+        _ => free.saturating_sub(Reserve::new(threshold(eviction, signals, total), free).for_data),
+    };
+    Ok(fs_tree::TreeUsage {
+        bytes: above_reserve(BYTE_SIGNALS, disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize),
+        inodes: above_reserve(INODE_SIGNALS, disk.f_files, disk.f_favail),
+    })
 }
 
 /// Removes the directories that a killed process has left.

@@ -4,20 +4,16 @@ use std::{
     fs::{self, File, Permissions},
     io::{self, Read},
     ops::Range,
-    os::unix::fs::{FileExt, PermissionsExt, lchown, symlink},
+    os::unix::fs::{FileExt, PermissionsExt},
     path::{Path, PathBuf},
 };
-
-use nix::sys::stat::{Mode, SFlag, mknod};
-use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags, lsetxattr, utimensat};
 
 use super::{
     Error,
     protocol::{Entry, Kind, Restore},
     replaced,
     staging::{self, Staging},
-    tree::Inode,
-    xattr_name,
+    tree_writer::TreeWriter,
 };
 use crate::{eviction, host::project_quota, paths::StorageDirs, volumes::local};
 
@@ -31,10 +27,7 @@ pub struct Unpacker {
     overwrite: bool,
     /// Has the name of `target`, from which its quota's project is derived.
     dir: PathBuf,
-    root: Inode,
-    /// The ancestors of the latest entry. They get their attributes after their children, which would otherwise change
-    /// their times and inherit their default ACLs.
-    open_dirs: Vec<Entry>,
+    tree: TreeWriter,
     staging: Staging,
 }
 
@@ -51,27 +44,27 @@ impl Unpacker {
             // The mode of a new volume, in case no entries follow.
             fs::set_permissions(&dir, Permissions::from_mode(0o777))?;
             project_quota::set_limit(&dir, request.quota_bytes)?;
-            let (root, overwrite) = (Inode::root(&dir)?, request.overwrite);
-            io::Result::Ok(Unpacker { target: target.clone(), overwrite, dir, root, open_dirs: Vec::new(), staging })
+            let tree = TreeWriter::new(&dir)?;
+            io::Result::Ok(Unpacker { target: target.clone(), overwrite: request.overwrite, dir, tree, staging })
         };
         create().map_err(Error::io("restore", &target))
     }
 
     /// Adds an entry. Entries come depth first.
     pub fn add(&mut self, entry: Entry, content: &mut dyn Read) -> Result<(), Error> {
-        let path = PathBuf::from(&entry.path);
-        let created = self.close_dirs(Some(&path)).and_then(|()| self.create(&entry, content));
-        created.map_err(Error::io("restore", path))?;
-        if entry.kind == Kind::Directory {
-            self.open_dirs.push(entry);
-        }
-        Ok(())
+        let staging = &self.staging;
+        let create_file = |path: &Path| match &entry.kind {
+            Kind::SparseFile { size, extents } => write_file(staging, path, *size, extents, content),
+            _ => write_file(staging, path, entry.size(), std::slice::from_ref(&(0..entry.size())), content),
+        };
+        let added = staging.check_space().and_then(|()| self.tree.add(&entry, create_file));
+        added.map_err(Error::io("restore", &entry.path))
     }
 
     /// Syncs the volume to disk, and moves it into place if `check` then succeeds. Returns the directory that has the
     /// overwritten data.
     pub fn commit(mut self, check: &dyn Fn() -> Result<(), Error>) -> Result<Option<PathBuf>, Error> {
-        let synced = self.close_dirs(None).and_then(|()| Ok(rustix::fs::syncfs(File::open(&self.dir)?)?));
+        let synced = self.tree.finish().and_then(|()| Ok(rustix::fs::syncfs(File::open(&self.dir)?)?));
         synced.map_err(Error::io("write", &self.dir))?;
         check()?;
         let moved = match self.target.exists() {
@@ -83,62 +76,6 @@ impl Unpacker {
         let synced = moved.and_then(|replaced| File::open(parent)?.sync_all().map(|()| replaced));
         synced.map_err(Error::io("restore", &self.target))
     }
-
-    /// Every call here fails if the name exists, so none writes through a symlink.
-    fn create(&self, entry: &Entry, content: &mut dyn Read) -> io::Result<()> {
-        self.staging.check_space()?;
-        let (_parent, path) = self.resolve(entry.path.as_ref())?;
-        match &entry.kind {
-            Kind::Directory if entry.path.is_empty() => return Ok(()),
-            Kind::Directory => return fs::create_dir(path),
-            Kind::HardLink(target) => {
-                let (_target_parent, target) = self.resolve(target.as_ref())?;
-                return fs::hard_link(target, path);
-            }
-            Kind::File(size) => self.write_file(&path, *size, std::slice::from_ref(&(0..*size)), content)?,
-            Kind::SparseFile { size, extents } => self.write_file(&path, *size, extents, content)?,
-            Kind::Symlink(target) => symlink(target, &path)?,
-            Kind::Fifo => mknod(&path, SFlag::S_IFIFO, Mode::empty(), 0)?,
-            Kind::CharDevice(device) => mknod(&path, SFlag::S_IFCHR, Mode::empty(), *device)?,
-            Kind::BlockDevice(device) => mknod(&path, SFlag::S_IFBLK, Mode::empty(), *device)?,
-        }
-        set_attributes(&path, entry)
-    }
-
-    /// Returns an entry's directory, and a path to the entry that is valid while that is open.
-    fn resolve(&self, path: &Path) -> io::Result<(Inode, PathBuf)> {
-        let parent = self.root.open(path.parent().unwrap_or(path))?;
-        if !parent.metadata()?.is_dir() {
-            return Err(io::ErrorKind::NotADirectory.into());
-        }
-        let path = parent.path().join(path.file_name().unwrap_or(".".as_ref()));
-        Ok((parent, path))
-    }
-
-    /// Finishes the directories that do not contain `next`.
-    fn close_dirs(&mut self, next: Option<&Path>) -> io::Result<()> {
-        while let Some(dir) = self.open_dirs.pop_if(|dir| next.is_none_or(|next| !next.starts_with(&dir.path))) {
-            let (_parent, path) = self.resolve(dir.path.as_ref())?;
-            set_attributes(&path, &dir)?;
-        }
-        Ok(())
-    }
-
-    fn write_file(&self, path: &Path, size: u64, extents: &[Range<u64>], content: &mut dyn Read) -> io::Result<()> {
-        let file = File::create_new(path)?;
-        let mut buffer = vec![0_u8; size.min(BUFFER_BYTES) as usize];
-        for extent in extents {
-            for offset in extent.clone().step_by(BUFFER_BYTES as usize) {
-                let data = &mut buffer[..(extent.end - offset).min(BUFFER_BYTES) as usize];
-                content.read_exact(data)?;
-                for run in nonzero_runs(data) {
-                    self.staging.check_space()?;
-                    file.write_all_at(&data[run.clone()], offset + run.start as u64)?;
-                }
-            }
-        }
-        file.set_len(size)
-    }
 }
 
 impl Drop for Unpacker {
@@ -148,8 +85,30 @@ impl Drop for Unpacker {
     }
 }
 
+fn write_file(
+    staging: &Staging,
+    path: &Path,
+    size: u64,
+    extents: &[Range<u64>],
+    content: &mut dyn Read,
+) -> io::Result<()> {
+    let file = File::create_new(path)?;
+    let mut buffer = vec![0_u8; size.min(BUFFER_BYTES) as usize];
+    for extent in extents {
+        for offset in extent.clone().step_by(BUFFER_BYTES as usize) {
+            let data = &mut buffer[..(extent.end - offset).min(BUFFER_BYTES) as usize];
+            content.read_exact(data)?;
+            for run in nonzero_runs(data) {
+                staging.check_space()?;
+                file.write_all_at(&data[run.clone()], offset + run.start as u64)?;
+            }
+        }
+    }
+    file.set_len(size)
+}
+
 /// Returns the ranges between the blocks of zeros.
-fn nonzero_runs(data: &[u8]) -> Vec<Range<usize>> {
+pub(crate) fn nonzero_runs(data: &[u8]) -> Vec<Range<usize>> {
     let mut runs: Vec<Range<usize>> = Vec::new();
     for (index, block) in data.chunks(BLOCK_BYTES).enumerate() {
         if [0; BLOCK_BYTES].starts_with(block) {
@@ -162,18 +121,4 @@ fn nonzero_runs(data: &[u8]) -> Vec<Range<usize>> {
         }
     }
     runs
-}
-
-/// The owner comes first, because changing it clears setuid bits and capabilities.
-fn set_attributes(path: &Path, entry: &Entry) -> io::Result<()> {
-    lchown(path, Some(entry.uid), Some(entry.gid))?;
-    for (name, value) in &entry.xattrs {
-        lsetxattr(path, xattr_name::decode(name), value, XattrFlags::empty())
-            .map_err(|error| io::Error::other(format!("extended attribute {name:?}: {error}")))?;
-    }
-    if !matches!(entry.kind, Kind::Symlink(_)) {
-        fs::set_permissions(path, Permissions::from_mode(entry.mode))?;
-    }
-    let time = Timespec { tv_sec: entry.mtime.0, tv_nsec: entry.mtime.1 };
-    Ok(utimensat(CWD, path, &Timestamps { last_access: time, last_modification: time }, AtFlags::SYMLINK_NOFOLLOW)?)
 }

@@ -1,0 +1,138 @@
+//! Lists a tree that pods write to: depth first, with names in ascending order. Everything blocks.
+
+use std::{
+    collections::HashMap,
+    fs::{self, Metadata},
+    io,
+    os::unix::fs::{FileTypeExt, MetadataExt},
+    path::{Path, PathBuf},
+};
+
+use nix::libc::{ELOOP, ENOENT, ENOTDIR, EXDEV};
+
+use super::{
+    protocol::{Entry, Kind},
+    tree::Inode,
+};
+
+/// Bounds the agent's memory, which holds about 100 bytes for each file, and some paths.
+const MAX_MEMORY_BYTES: usize = 512 << 20;
+const BYTES_PER_FILE: usize = 100;
+/// Ends a pass over a tree that grows as fast as it is listed.
+const MAX_ENTRIES: u64 = 10_000_000;
+
+/// The device and inode numbers. Btrfs subvolumes have their own devices.
+pub type FileId = (u64, u64);
+
+pub struct Walk {
+    /// Precedes the paths in entries.
+    prefix: PathBuf,
+    /// In descending order.
+    pending: Vec<PathBuf>,
+    /// The first path of each file that has several.
+    links: HashMap<FileId, PathBuf>,
+    /// An estimate for `pending`, `links`, and what the caller keeps for each regular file.
+    memory_bytes: usize,
+    entries: u64,
+    pub has_skipped_mount: bool,
+}
+
+pub struct Found {
+    pub entry: Entry,
+    pub inode: Inode,
+    pub meta: Metadata,
+}
+
+impl Walk {
+    pub fn new(prefix: &Path) -> Walk {
+        Walk {
+            prefix: prefix.to_owned(),
+            pending: vec![PathBuf::new()],
+            links: HashMap::new(),
+            memory_bytes: 0,
+            entries: 0,
+            has_skipped_mount: false,
+        }
+    }
+
+    /// Returns the next path to visit. That of the root is empty.
+    pub fn next_path(&mut self) -> Option<PathBuf> {
+        let path = self.pending.pop()?;
+        self.memory_bytes = self.memory_bytes.saturating_sub(memory_of(&path));
+        Some(path)
+    }
+
+    /// Returns `None` for a socket, a mount point, or a file that is gone.
+    pub fn visit(&mut self, root: &Inode, path: &Path) -> io::Result<Option<Found>> {
+        let inode = match root.open(path) {
+            Err(error) if matches!(error.raw_os_error(), Some(ENOENT | ENOTDIR | ELOOP | EXDEV)) => {
+                self.has_skipped_mount |= error.raw_os_error() == Some(EXDEV);
+                return Ok(None);
+            }
+            inode => inode?,
+        };
+        let meta = inode.metadata()?;
+        let full_path: PathBuf = self.prefix.iter().chain(path).collect();
+        let kind = match (meta.file_type(), self.first_link(&meta, &full_path)) {
+            (kind, _) if kind.is_socket() => return Ok(None),
+            (_, Some(first)) => Kind::HardLink(first.into()),
+            (kind, _) if kind.is_dir() => self.list(&inode, path).map(|()| Kind::Directory)?,
+            (kind, _) if kind.is_file() => {
+                self.memory_bytes += BYTES_PER_FILE;
+                Kind::File(meta.len())
+            }
+            (kind, _) if kind.is_symlink() => Kind::Symlink(inode.link_target()?),
+            (kind, _) if kind.is_fifo() => Kind::Fifo,
+            (kind, _) if kind.is_char_device() => Kind::CharDevice(meta.rdev()),
+            (kind, _) if kind.is_block_device() => Kind::BlockDevice(meta.rdev()),
+            _ => return Ok(None),
+        };
+        let xattrs = if matches!(kind, Kind::HardLink(_)) { Vec::new() } else { inode.xattrs()? };
+        let entry = Entry {
+            path: full_path.into(),
+            kind,
+            mode: meta.mode() & 0o7777,
+            uid: meta.uid(),
+            gid: meta.gid(),
+            mtime: (meta.mtime(), meta.mtime_nsec()),
+            xattrs,
+        };
+        Ok(Some(Found { entry, inode, meta }))
+    }
+
+    fn list(&mut self, dir: &Inode, path: &Path) -> io::Result<()> {
+        let start = self.pending.len();
+        for entry in fs::read_dir(dir.path())? {
+            let child = path.join(entry?.file_name());
+            self.memory_bytes += memory_of(&child);
+            self.entries += 1;
+            if self.memory_bytes > MAX_MEMORY_BYTES || self.entries > MAX_ENTRIES {
+                return Err(io::Error::other("the volume has too many files"));
+            }
+            self.pending.push(child);
+        }
+        self.pending[start..].sort_unstable_by(|a, b| b.as_os_str().cmp(a.as_os_str()));
+        Ok(())
+    }
+
+    /// Returns the path under which this walk has already seen a file.
+    fn first_link(&mut self, meta: &Metadata, path: &Path) -> Option<PathBuf> {
+        if meta.is_dir() || meta.nlink() <= 1 {
+            return None;
+        }
+        let first = self.links.get(&file_id(meta)).cloned();
+        if first.is_none() {
+            self.memory_bytes += memory_of(path);
+            self.links.insert(file_id(meta), path.to_owned());
+        }
+        first
+    }
+}
+
+pub fn file_id(meta: &Metadata) -> FileId {
+    (meta.dev(), meta.ino())
+}
+
+fn memory_of(path: &Path) -> usize {
+    path.as_os_str().len() + BYTES_PER_FILE
+}
