@@ -30,6 +30,11 @@ use crate::util::{
 /// A working node sends heartbeats. Longer than the server's own timeouts, whose errors say more.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A refusal that a retry does not change.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Refused(String);
+
 pub struct NodeClient<'a> {
     pub server: &'a AdminClient,
     pub node: &'a str,
@@ -49,7 +54,11 @@ impl NodeClient<'_> {
     }
 
     pub async fn status(&self, volume: &SavedVolume) -> Result<Summary> {
-        let request = Frame::Request(Request::Status { handle: volume.id().handle });
+        self.status_of(volume.id().handle).await
+    }
+
+    pub async fn status_of(&self, handle: String) -> Result<Summary> {
+        let request = Frame::Request(Request::Status { handle });
         let status = timeout(STALL_TIMEOUT, self.call(request.encode().into(), read_summary)).await;
         status.ok().context("the node does not respond")?
     }
@@ -91,7 +100,10 @@ impl NodeClient<'_> {
         let body: Value = serde_json::from_slice(&response.bytes().await?).unwrap_or_default();
         let message = body["message"].as_str().unwrap_or(status.as_str());
         if [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].iter().any(|it| message.ends_with(&it.to_string())) {
-            bail!("the node or the server is of an earlier release: upgrade both");
+            bail!(Refused("the node or the server is of an earlier release: upgrade both".to_owned()));
+        }
+        if status == StatusCode::FORBIDDEN {
+            bail!(Refused(message.to_owned()));
         }
         bail!("{message}")
     }
