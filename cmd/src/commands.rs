@@ -7,6 +7,7 @@ pub mod check;
 pub mod console;
 pub mod dev;
 pub mod doctor;
+pub mod drain;
 pub mod encryption;
 pub mod envtest;
 pub mod export;

@@ -11,6 +11,7 @@ mod controllers;
 mod datastore;
 mod dev;
 pub mod doctor;
+pub mod drain;
 mod envtest;
 mod image_command;
 mod images;
@@ -49,7 +50,7 @@ pub use token::{Token, TokenAction};
 #[cfg(test)]
 pub use values::node_name;
 pub use values::{EtcdListen, TraceDestination, TracePeer, trace_destination, trace_peer};
-pub use volume::VolumeAction;
+pub use volume::{VolumeAction, VolumeMove};
 
 use crate::commands::install::record::Installation;
 
@@ -98,6 +99,8 @@ pub enum Command {
         #[arg(value_name = "TO:PORT", value_parser = trace_destination)]
         to: TraceDestination,
     },
+    /// Cordon a node, evict its pods, and move their local volumes to other nodes.
+    Drain(drain::Drain),
     /// Permanently remove a server from the cluster.
     Remove {
         #[command(flatten)]
@@ -118,7 +121,7 @@ pub enum Command {
     Logs(Logs),
     /// Manage container images.
     Image(Image),
-    /// List local persistent volumes on this node.
+    /// List local persistent volumes, and move them between nodes.
     #[command(subcommand)]
     Volume(VolumeAction),
     /// Create, list, verify and restore backups of the store and the local volumes.

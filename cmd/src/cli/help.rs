@@ -54,6 +54,12 @@ const ORDER: &[(&str, &str)] = &[
          minik8s trace 192.0.2.1 node-a:30080         # from outside to a NodePort\n  \
          minik8s trace shop/front-0 10.96.0.10:53/udp # to cluster DNS",
     ),
+    (
+        "drain",
+        "  minik8s drain node-a --ignore-daemonsets --dry-run\n  \
+         minik8s drain node-a --ignore-daemonsets                  # moves pods and local volumes\n  \
+         minik8s drain node-a --ignore-daemonsets --keep-volumes   # before a reboot",
+    ),
     ("remove", "  minik8s remove 10.0.0.3"),
     (
         "backup",
@@ -61,7 +67,8 @@ const ORDER: &[(&str, &str)] = &[
          minik8s backup verify ... --restore           # rehearse in a scratch directory\n  \
          minik8s backup restore ...                    # the whole cluster, on a new machine\n  \
          minik8s backup restore ... --volumes          # the volumes that nodes lack\n  \
-         minik8s backup restore ... --namespace shop   # into a running cluster",
+         minik8s backup restore ... --namespace shop   # into a running cluster\n  \
+         minik8s backup recover-node NODE ...          # the claims of a node that is gone",
     ),
     (
         "snapshot",
@@ -91,6 +98,7 @@ const ORDER: &[(&str, &str)] = &[
     (
         "volume",
         "  minik8s volume ls\n  \
+         minik8s volume move data-db-0 -n shop --to node-2\n  \
          minik8s volume ls -o json | jq -r '.volumes[] | select(.claim == \"data\") | .path'",
     ),
     (

@@ -5,6 +5,7 @@
 //! - `capture`: saves each group, or records why not; `hook_admission`: submits its hooks to admission
 //! - `node_client`: transfers to and from nodes; `entries`: their files in the repository; `holes`: sparse files
 //! - `shared_writer`: the backup in progress; `destination`: whether it may create its repository
+//! - [`transfer`]: copies a volume from node to node, for `minik8s volume move`
 
 mod capture;
 pub mod create;
@@ -14,11 +15,12 @@ mod grouping;
 mod holes;
 mod hook_admission;
 mod inspect;
-mod manifest;
+pub mod manifest;
 mod node_client;
 mod restore;
 pub mod schedule;
 mod shared_writer;
+pub mod transfer;
 
 use crate::cli::flags::backup::BackupAction;
 
@@ -29,5 +31,6 @@ pub async fn run(action: BackupAction) -> anyhow::Result<()> {
         BackupAction::Verify(flags) if flags.restore => restore::rehearsal::run(flags).await,
         BackupAction::Verify(flags) => inspect::verify(flags).await,
         BackupAction::Restore(flags) => restore::run(*flags).await,
+        BackupAction::RecoverNode(flags) => restore::lost_node::run(*flags).await,
     }
 }

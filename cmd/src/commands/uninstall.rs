@@ -1,9 +1,6 @@
 //! `minik8s uninstall`: removes a server, a node, or both from this machine.
 
-use std::{
-    io::{BufRead, IsTerminal, Write},
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use node::uninstall::InstalledNode;
@@ -23,7 +20,10 @@ use crate::{
         kubeconfig::{self, Uninstalled, destination::Destination},
         volume,
     },
-    util::data_dir::{Contents, has_data, has_node, is_dev_cluster},
+    util::{
+        data_dir::{Contents, has_data, has_node, is_dev_cluster},
+        prompt,
+    },
 };
 
 pub async fn run(options: Uninstall) -> Result<()> {
@@ -205,17 +205,6 @@ fn membership(data_dir: &Path) -> Result<Option<Membership>> {
     }
 }
 
-/// Prompts for confirmation on the terminal, unless `--yes` was given.
 fn confirm(summary: &str, yes: bool) -> Result<()> {
-    if yes {
-        return Ok(());
-    }
-    let input = std::io::stdin();
-    ensure!(input.is_terminal(), "{summary} Nothing was deleted: add --yes to confirm");
-    print!("{summary} Continue? [y/N] ");
-    std::io::stdout().flush().context("write the prompt")?;
-    let mut answer = String::new();
-    input.lock().read_line(&mut answer).context("read the answer")?;
-    ensure!(matches!(answer.trim(), "y" | "Y" | "yes"), "cancelled; nothing was deleted");
-    Ok(())
+    prompt::confirm(summary, "deleted", yes)
 }

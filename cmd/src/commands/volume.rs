@@ -1,85 +1,59 @@
-//! `minik8s volume`: the local volumes of a node, read from its disk.
+//! `minik8s volume`: lists local volumes, and moves them between nodes.
+//!
+//! - `ls`: the volumes on a node's disk
+//! - [`state`]: which volumes move together; `fit`: to which nodes; `plan`: a move's decisions; `preflight`: its checks
+//! - [`mover`]: drives a move through its `steps`; `lock`: its records; `images`: pulls on the target; `requests`
 
-use std::path::Path;
+mod fit;
+mod images;
+mod lock;
+mod ls;
+pub mod mover;
+mod plan;
+mod preflight;
+mod requests;
+pub mod state;
+mod steps;
 
-use anyhow::{Context, Result, ensure};
-use node::{
-    paths::Paths,
-    volumes::local::{self, VolumeDirectory},
+use anyhow::{Result, ensure};
+
+pub use self::ls::{list, table};
+use self::{mover::Options, state::ClusterState};
+use crate::{
+    cli::flags::{VolumeAction, VolumeMove},
+    util::{admin_client::AdminClient, eviction::Eviction},
 };
-use serde_json::json;
 
-use crate::cli::flags::{Output, VolumeAction};
+pub async fn run(action: VolumeAction) -> Result<()> {
+    match action {
+        VolumeAction::Ls { cluster, output } => ls::run(&cluster, output),
+        VolumeAction::Move(flags) => move_claim(flags).await,
+    }
+}
 
-const UNKNOWN: &str = "<unknown>";
+async fn move_claim(flags: VolumeMove) -> Result<()> {
+    let admin = AdminClient::find(flags.server)?;
+    let namespace_flag = flags.namespace.as_deref();
+    let default_namespace = namespace_flag.or(admin.namespace()).unwrap_or("default");
+    let (namespace, claim) = flags.claim.split_once('/').unwrap_or((default_namespace, flags.claim.as_str()));
+    ensure!(namespace_flag.is_none_or(|it| it == namespace), "--namespace differs from that in {}", flags.claim);
+    let state = ClusterState::read(&admin).await?;
+    let group = state.group_of(namespace, claim)?;
+    let Some(to) = flags.to.as_deref() else { return mover::abort(&admin, &group, flags.force).await };
 
-pub fn run(action: VolumeAction) -> Result<()> {
-    let VolumeAction::Ls { cluster, output } = action;
-    let data_dir = std::path::absolute(cluster.data_dir()).context("resolve --data-dir")?;
-    let display_path = data_dir.display();
-    let has_node = Paths::new(&data_dir).agent_dir().try_exists().with_context(|| format!("read {display_path}"))?;
-    ensure!(
-        has_node,
-        "{display_path} has no node: run this on the node that has the volumes, or set --data-dir or --name"
-    );
-    let volumes = list(&data_dir)?;
-    match output {
-        Output::Text => print!("{}", table(&volumes)),
-        Output::Json => println!("{:#}", json!({ "volumes": serde_json::to_value(&volumes)? })),
+    let eviction = Eviction { grace_period: flags.grace_period, bypass_budgets: flags.disable_eviction };
+    let options = Options { eviction, force: flags.force, waits_for_budget: false };
+    if !flags.dry_run {
+        return mover::run(&admin, &group, to, &options, mover::interrupted()).await;
+    }
+    if group.node == to && group.record().is_none() {
+        println!("{group}: already on node {to}");
+    } else {
+        mover::check(&admin, &state, &group, Some(to), &options).await?;
+        println!("{group}: would move from node {} to node {to} (dry run)", group.node);
     }
     Ok(())
 }
 
-pub fn list(data_dir: &Path) -> Result<Vec<VolumeDirectory>> {
-    Ok(local::list(&Paths::new(data_dir).storage())?)
-}
-
-/// A header, and one line for each volume.
-pub fn table(volumes: &[VolumeDirectory]) -> String {
-    let row = |VolumeDirectory { record, bytes, path }: &VolumeDirectory| {
-        let claim = record.namespace.as_ref().zip(record.claim.as_ref());
-        // Escape the names: they come from a claimRef, which the API server does not validate.
-        let claim = claim.map(|(namespace, name)| format!("{namespace}/{name}").escape_debug().to_string());
-        [claim, bytes.map(size), Some(path.display().to_string())]
-            .map(|cell| cell.unwrap_or_else(|| UNKNOWN.to_owned()))
-    };
-    let rows: Vec<[String; 3]> =
-        [["CLAIM", "SIZE", "PATH"].map(str::to_owned)].into_iter().chain(volumes.iter().map(row)).collect();
-    let [claim_width, size_width] = [0, 1].map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
-    let lines: Vec<String> = rows
-        .iter()
-        .map(|[claim, size, path]| format!("{claim:claim_width$}   {size:size_width$}   {path}\n"))
-        .collect();
-    lines.concat()
-}
-
-fn size(bytes: u64) -> String {
-    let unit = [("TiB", 1_u64 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)]
-        .into_iter()
-        .find(|(_, unit)| bytes >= *unit);
-    unit.map_or_else(|| format!("{bytes} B"), |(name, unit)| format!("{:.1} {name}", bytes as f64 / unit as f64))
-}
-
 #[cfg(test)]
-mod tests {
-    use node::volumes::local::Record;
-
-    use super::*;
-
-    #[test]
-    fn table_has_one_line_per_volume() {
-        let listed = |claim: Option<&str>, bytes| {
-            let record =
-                Record { namespace: Some("n".to_owned()), claim: claim.map(str::to_owned), ..Record::default() };
-            VolumeDirectory { record, bytes, path: "/s/v".into() }
-        };
-        let text = table(&[listed(Some("db"), Some(3 << 29)), listed(Some("a\nb"), Some(0)), listed(None, None)]);
-        let expected = [
-            "CLAIM       SIZE        PATH",
-            "n/db        1.5 GiB     /s/v",
-            "n/a\\nb      0 B         /s/v",
-            "<unknown>   <unknown>   /s/v",
-        ];
-        assert_eq!(text.lines().collect::<Vec<_>>(), expected);
-    }
-}
+mod tests;

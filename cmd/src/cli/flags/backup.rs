@@ -21,6 +21,8 @@ pub enum BackupAction {
     Verify(VerifyBackups),
     /// Restore a cluster onto a new machine, or volumes or a namespace into a running cluster.
     Restore(Box<RestoreBackup>),
+    /// Restore the claims of a node that is gone for good onto other nodes, and replace its pods.
+    RecoverNode(Box<RecoverNode>),
 }
 
 #[derive(Args, Debug)]
@@ -78,6 +80,32 @@ pub struct RestoreBackup {
     /// The server's --default-local-storage-path, when restoring a cluster.
     #[arg(long, value_name = "DIR", conflicts_with = "running")]
     pub default_local_storage_path: Option<PathBuf>,
+}
+
+#[derive(Args, Debug)]
+pub struct RecoverNode {
+    /// Name of the lost node. Its Node object may be deleted already.
+    #[arg(value_parser = node_name)]
+    pub node: String,
+    #[command(flatten)]
+    pub repository: RepositoryArgs,
+    #[command(flatten)]
+    pub server: RunningServer,
+    /// Restore the claims onto this node. By default, each goes to the node that fits it best.
+    #[arg(long, value_name = "NODE", value_parser = node_name)]
+    pub to: Option<String>,
+    /// Use no later backup than this one. By default, each claim comes from the latest backup that has it.
+    #[arg(long, value_name = "ID")]
+    pub backup: Option<String>,
+    /// Give the claims that are in no backup an empty volume. By default, they stay on the lost node.
+    #[arg(long)]
+    pub allow_empty: bool,
+    /// Do not prompt for confirmation.
+    #[arg(long)]
+    pub yes: bool,
+    /// Print the age of each claim's backup and its new node, and change nothing.
+    #[arg(long)]
+    pub dry_run: bool,
 }
 
 fn object_name(text: &str) -> Result<String, String> {

@@ -25,7 +25,7 @@ use super::{
     grouping::was_created,
     holes::{self, ZeroLimited},
     hook_admission,
-    manifest::{SavedVolume, VOLUMES_DIR, is_reclaimed},
+    manifest::{SavedVolume, VOLUMES_DIR, is_reclaimed, node_of},
     node_client::NodeClient,
     shared_writer::SharedWriter,
 };
@@ -178,11 +178,16 @@ impl Capturer<'_> {
         stored.await
     }
 
+    /// Fails if the volume has moved, since its former node may have been removing the files.
     async fn is_deleted(&self, volume: &SavedVolume) -> Result<bool> {
         let path = format!("/api/v1/persistentvolumes/{}", meta::name(&volume.persistent_volume));
         match self.server.request_json::<Value>(Method::GET, &path, "get the PersistentVolume").await {
             Err(error) if status_of(&error) == Some(StatusCode::NOT_FOUND) => Ok(true),
-            current => Ok(is_reclaimed(&current?)),
+            Err(error) => Err(error),
+            Ok(current) => match node_of(&current) {
+                node if node.is_empty() || node == volume.node() => Ok(is_reclaimed(&current)),
+                node => bail!("it was moved to node {node} during the backup: back up again"),
+            },
         }
     }
 }

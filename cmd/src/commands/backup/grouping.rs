@@ -6,7 +6,7 @@ use api::{
     json::{items, str_field},
     meta,
     util::hollow::HOLLOW_AGENT_LABEL,
-    well_known::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED},
+    well_known::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED, OLD_COPY_ANNOTATION},
 };
 use serde_json::Value;
 
@@ -49,6 +49,10 @@ pub fn plan(objects: &[Value]) -> Plan {
     let mut plan = Plan::default();
     for volume in of_kind(VOLUME).filter(|it| !is_reclaimed(it) && !hollow_nodes.contains(&node_of(it))) {
         let claim = claims.get(str_field(&volume["spec"]["claimRef"], "uid")).copied().unwrap_or(&Value::Null);
+        // Its node is usually gone, which would make every backup incomplete.
+        if claim.is_null() && meta::annotation(volume, OLD_COPY_ANNOTATION).is_some() {
+            continue;
+        }
         let (namespace, name) = (meta::namespace(claim).to_owned(), meta::name(claim).to_owned());
         let saved = SavedVolume { namespace, claim: name, persistent_volume: volume.clone(), ..SavedVolume::default() };
         let is_excluded = [volume, claim].iter().any(|it| meta::annotation(it, EXCLUDE_ANNOTATION) == Some("true"));

@@ -81,7 +81,7 @@ impl SavedVolume {
         meta::name(&self.persistent_volume)
     }
 
-    fn restored_from(&self) -> Option<&str> {
+    pub fn restored_from(&self) -> Option<&str> {
         meta::annotation(&self.persistent_volume, RESTORED_FROM_ANNOTATION)
     }
 

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result, bail, ensure};
 use api::{
     conditions, meta,
-    well_known::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED, HOSTNAME_LABEL, VOLUME_NODE_LABEL},
+    volume_move::MOVE_ANNOTATION,
+    well_known::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED, HOSTNAME_LABEL, OLD_COPY_ANNOTATION, VOLUME_NODE_LABEL},
 };
 use serde_json::{Value, json};
 
@@ -52,6 +53,8 @@ pub fn volume_on(node: &Value, template: &Value, name: &str, claim: Option<&Valu
     let mut volume = json!({"apiVersion": "v1", "kind": VOLUME, "metadata": metadata, "spec": template["spec"]});
     volume["metadata"]["labels"][VOLUME_NODE_LABEL] = meta::name(node).into();
     volume["metadata"]["annotations"][DIRECTORY_ANNOTATION] = DIRECTORY_CREATED.into();
+    meta::unset_annotation(&mut volume, MOVE_ANNOTATION);
+    meta::unset_annotation(&mut volume, OLD_COPY_ANNOTATION);
     let host = meta::label(node, HOSTNAME_LABEL).unwrap_or(meta::name(node));
     let term = json!({"matchExpressions": [{"key": HOSTNAME_LABEL, "operator": "In", "values": [host]}]});
     volume["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [term]}});

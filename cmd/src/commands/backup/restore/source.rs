@@ -100,7 +100,7 @@ impl Source {
 }
 
 /// A repository does not show that a cluster is a copy if its restore could not reach the original.
-fn warn_of_earlier_generation(listing: &Listing, latest: &Backup) {
+pub fn warn_of_earlier_generation(listing: &Listing, latest: &Backup) {
     let generation = |backup: &Backup| backup.generation().unwrap_or(0);
     if let Some(original) = listing.before(latest).find(|earlier| generation(earlier) < generation(latest)) {
         eprintln!(
@@ -111,7 +111,7 @@ fn warn_of_earlier_generation(listing: &Listing, latest: &Backup) {
     }
 }
 
-fn read_manifest(reader: &Reader, backup: &Backup) -> Result<Manifest> {
+pub fn read_manifest(reader: &Reader, backup: &Backup) -> Result<Manifest> {
     let failed = || format!("cannot read {MANIFEST_FILE} of backup {}", backup.short_id());
     serde_json::from_slice(&reader.read(Path::new(MANIFEST_FILE)).with_context(failed)?).with_context(failed)
 }

@@ -1,7 +1,5 @@
 //! Restores volumes onto the nodes of a running cluster.
 
-use std::time::Duration;
-
 use anyhow::{Context, Result, bail, ensure};
 use api::{
     json::{items, str_field},
@@ -9,13 +7,16 @@ use api::{
     validation::names,
     well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING},
 };
-use reqwest::{Method, StatusCode};
-use serde_json::{Value, json};
+use reqwest::Method;
+use serde_json::Value;
 
 use super::{
     Source,
+    down_node::{self, DownNode},
     placement::{Placement, volume_on},
-    print_restored, report_volumes,
+    print_restored,
+    replacement::{self, delete},
+    report_volumes,
     source::MissingVolumeError,
 };
 use crate::{
@@ -26,14 +27,8 @@ use crate::{
         node_client::NodeClient,
     },
     migration::cluster::Cluster,
-    util::admin_client::{AdminClient, status_of},
+    util::admin_client::AdminClient,
 };
-
-/// The duration of a node's Lease, in which a running node renews it four times.
-const LEASE_DURATION: Duration = Duration::from_secs(40);
-/// Marks a ConfigMap that holds the replacement of a PersistentVolume until that is created.
-const RECORD_LABEL: &str = "backup.minik8s.io/volume-replacement";
-const RECORD_NAMESPACE: &str = "kube-system";
 
 pub struct Restorer {
     pub cluster: Cluster,
@@ -70,7 +65,7 @@ impl Restorer {
 
     /// Restores the data that existing volumes lack, and deletes the nodes that `--map-node` replaces.
     pub async fn restore_missing(&self) -> Result<()> {
-        self.resume_replacements().await?;
+        replacement::resume(&self.cluster).await?;
         let unsaved = self.unsaved_volumes().await?;
         for volume in
             unsaved.iter().map(|it| &it.volume).filter(|volume| self.placement.mapped(volume.node()).is_some())
@@ -78,7 +73,7 @@ impl Restorer {
             let id = &self.source.id;
             eprintln!("warning: {volume}: backup {id} does not have it: keep the disk of node {}", volume.node());
         }
-        self.check_mapped_nodes_down().await?;
+        self.check_mapped_nodes_down().await.context("--map-node")?;
         let mut errors = Vec::new();
         for unsaved in &unsaved {
             let volume = &unsaved.volume;
@@ -177,7 +172,7 @@ impl Restorer {
             Err(error) => return Err(error),
         };
         if let Some(volume) = moved {
-            self.replace_volume(&old_uid, &volume).await?;
+            replacement::replace(&self.cluster, &old_uid, &volume, None).await?;
         }
         result
     }
@@ -202,7 +197,7 @@ impl Restorer {
         let is_missing = match self.placement.mapped(volume.node()) {
             Some(node) => {
                 target.persistent_volume = volume_on(node, current, volume.name(), None);
-                self.replace_volume(meta::uid(current), &target.persistent_volume).await?;
+                replacement::replace(&self.cluster, meta::uid(current), &target.persistent_volume, None).await?;
                 if *starts_empty {
                     return self.fill(&target, false).await.map(drop);
                 }
@@ -217,94 +212,34 @@ impl Restorer {
         Ok(())
     }
 
-    /// A volume's node affinity is immutable. Its claim is Lost for a moment, and then binds again.
-    async fn replace_volume(&self, old_uid: &str, volume: &Value) -> Result<()> {
-        let record = replacement_record(old_uid, volume);
-        ensure!(self.cluster.create(&record).await?, "another restore is moving its volume");
-        self.delete(&format!("persistentvolumes/{}", meta::name(volume))).await?;
-        self.finish_replacement(&record).await
-    }
-
-    async fn resume_replacements(&self) -> Result<()> {
-        let path = format!("/api/v1/namespaces/{RECORD_NAMESPACE}/configmaps?labelSelector={RECORD_LABEL}%3Dtrue");
-        let records: Value = self.cluster.admin.request_json(Method::GET, &path, "list ConfigMaps").await?;
-        for record in items(&records, "items") {
-            let name = meta::name(record);
-            let failed = || format!("cannot create the volume in the ConfigMap {RECORD_NAMESPACE}/{name}");
-            self.finish_replacement(record).await.with_context(failed)?;
-        }
-        Ok(())
-    }
-
-    /// Only deletes the record if the old volume was never deleted, or is already replaced.
-    async fn finish_replacement(&self, record: &Value) -> Result<()> {
-        let (volume, old_uid) = (recorded_volume(record)?, str_field(&record["data"], "oldUID"));
-        let current = self.cluster.get(&volume).await?;
-        if current.is_none_or(|it| meta::uid(&it) == old_uid && meta::deletion_timestamp(&it).is_some()) {
-            ignore_not_found(self.cluster.merge_patch(&volume, &json!({"metadata": {"finalizers": null}})).await)?;
-            ensure!(self.cluster.create(&volume).await?, "the volume {} is still being deleted", meta::name(&volume));
-        }
-        self.delete(&format!("namespaces/{RECORD_NAMESPACE}/configmaps/{}", meta::name(record))).await
-    }
-
-    /// A node that runs has newer data than the backup, even if the server cannot reach it. Its Ready condition may be
-    /// as old as the backup, and its clock may be wrong, so only a change of its Lease counts.
     async fn check_mapped_nodes_down(&self) -> Result<()> {
         let mut observed = Vec::new();
         for node in self.placement.mapping.keys() {
-            self.check_unreachable(node).await?;
+            down_node::check_unreachable(&self.cluster, node).await?;
             if self.placement.node(node).is_some() {
-                observed.push((node, self.lease_renew_time(node).await?));
+                observed.push(DownNode::observe(&self.cluster, node).await?);
             }
         }
-        if !observed.is_empty() {
-            println!("waiting {} s to confirm that the replaced nodes are down", LEASE_DURATION.as_secs());
-            tokio::time::sleep(LEASE_DURATION).await;
-        }
-        for (node, earlier) in observed {
-            let latest = self.lease_renew_time(node).await?;
-            ensure!(
-                latest.is_none() || latest == earlier,
-                "--map-node: node {node} is running, since it renews its Lease: shut it down first"
-            );
+        for node in observed {
+            node.confirm().await?;
         }
         Ok(())
-    }
-
-    async fn lease_renew_time(&self, node: &str) -> Result<Option<String>> {
-        let mut lease = reference("Lease", "kube-node-lease", node);
-        lease["apiVersion"] = "coordination.k8s.io/v1".into();
-        Ok(self.cluster.get(&lease).await?.map(|it| str_field(&it["spec"], "renewTime").to_owned()))
-    }
-
-    async fn check_unreachable(&self, node: &str) -> Result<()> {
-        let path = format!("/api/v1/nodes/{node}/proxy/healthz");
-        match self.cluster.admin.fetch(Method::GET, &path, &format!("check that node {node} is down")).await {
-            Err(error) if status_of(&error) == Some(StatusCode::SERVICE_UNAVAILABLE) => Ok(()),
-            Err(error) => ignore_not_found(Err(error)),
-            Ok(_) => bail!("--map-node: node {node} is running, and cannot be replaced: shut it down first"),
-        }
     }
 
     /// Also deletes its pods at once, so that their controllers replace them.
     async fn delete_node(&self, node: &str) -> Result<()> {
-        self.delete(&format!("nodes/{node}")).await?;
+        delete(&self.cluster, &format!("nodes/{node}")).await?;
         let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}");
         let pods: Value = self.cluster.admin.request_json(Method::GET, &path, "list pods").await?;
         for pod in items(&pods, "items") {
             let (namespace, name) = (meta::namespace(pod), meta::name(pod));
-            self.delete(&format!("namespaces/{namespace}/pods/{name}")).await?;
+            delete(&self.cluster, &format!("namespaces/{namespace}/pods/{name}")).await?;
             if meta::controller(pod).is_none() {
                 println!("pod {namespace}/{name} has no controller: restore it with --namespace {namespace}");
             }
         }
         println!("deleted node {node} and its pods");
         Ok(())
-    }
-
-    async fn delete(&self, object: &str) -> Result<()> {
-        let path = format!("/api/v1/{object}?gracePeriodSeconds=0");
-        ignore_not_found(self.cluster.admin.fetch(Method::DELETE, &path, &format!("delete {object}")).await.map(drop))
     }
 }
 
@@ -327,27 +262,10 @@ fn check_new_name(name: &str, saved: &SavedVolume, all: &[SavedVolume]) -> Resul
     Ok(())
 }
 
-fn replacement_record(old_uid: &str, volume: &Value) -> Value {
-    let mut record = reference("ConfigMap", RECORD_NAMESPACE, &format!("minik8s-restore-{old_uid}"));
-    record["metadata"]["labels"] = json!({RECORD_LABEL: "true"});
-    record["data"] = json!({"oldUID": old_uid, "volume": volume.to_string()});
-    record
-}
-
-/// Accepts only a local volume, since the object is created with an administrator's permissions.
-fn recorded_volume(record: &Value) -> Result<Value> {
-    let volume: Value = serde_json::from_str(str_field(&record["data"], "volume")).unwrap_or_default();
-    let is_local = volume["apiVersion"] == "v1" && volume["kind"] == VOLUME && local_handle(&volume).is_some();
-    ensure!(is_local, "it is not a PersistentVolume of the local provisioner: delete the ConfigMap");
-    Ok(volume)
-}
-
-fn ignore_not_found(result: Result<()>) -> Result<()> {
-    result.or_else(|error| if status_of(&error) == Some(StatusCode::NOT_FOUND) { Ok(()) } else { Err(error) })
-}
-
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -357,15 +275,6 @@ mod tests {
         for (name, expected) in [("own", true), ("pvc-restored-1", true), ("other", false), ("../nodes/a", false)] {
             assert_eq!(check_new_name(name, &all[0], &all).is_ok(), expected, "{name}");
         }
-    }
-
-    #[test]
-    fn record_yields_only_a_local_volume() {
-        let template = json!({"spec": {"csi": {"driver": "local.minik8s.io"}}});
-        let mut volume = volume_on(&reference("Node", "", "n"), &template, "v", None);
-        assert_eq!(recorded_volume(&replacement_record("u", &volume)).expect("valid"), volume);
-        volume["kind"] = "Pod".into();
-        assert!(recorded_volume(&replacement_record("u", &volume)).is_err());
     }
 
     #[test]
