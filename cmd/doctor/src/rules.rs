@@ -37,6 +37,7 @@ mod liveness_probe;
 mod load_balancer_pending;
 mod namespace_stuck;
 mod network_policy;
+mod node_avoided;
 mod node_down;
 mod node_port_conflict;
 mod node_pressure;
@@ -62,6 +63,9 @@ pub mod target_port;
 mod tls_secret_missing;
 mod unreadable_restriction;
 mod unschedulable;
+mod volume_move;
+mod volume_node_missing;
+mod volume_old_copy;
 mod webhook_unavailable;
 
 use crate::{diagnosis::Diagnosis, index::Index};
@@ -81,6 +85,7 @@ pub const RULES: &[(&str, Check)] = &[
     ("backup-old", backup_old::check),
     ("ignored-file", ignored_file::check),
     ("node-down", node_down::check),
+    ("node-avoided", node_avoided::check),
     ("node-pressure", node_pressure::check),
     ("pod-network", pod_network::check),
     ("component-duplicate", component_duplicate::check),
@@ -90,6 +95,9 @@ pub const RULES: &[(&str, Check)] = &[
     ("claim-unbound", claim_unbound::check),
     ("claim-missing", claim_missing::check),
     ("claim-single-node", claim_single_node::check),
+    ("volume-move", volume_move::check),
+    ("volume-node-missing", volume_node_missing::check),
+    ("volume-old-copy", volume_old_copy::check),
     ("config-missing", config_missing::check),
     ("config-key-missing", config_key_missing::check),
     // Pods, in the order of their life.

@@ -51,6 +51,21 @@
   findings: [Error evicted]
 - name: an evicted pod that was replaced
   objects: [ReplicaSet: {status: {readyReplicas: 1}}, {Pod: *evicted, owner: ReplicaSet}]
+- name: a node that another avoids
+  objects:
+  - Node: {metadata: {name: b}}
+  - Node: {metadata: &observer {name: c, annotations: {minik8s.io/avoided-nodes: "b,deleted"}}}
+  findings: ["Warning node-avoided Node .. avoid it: c"]
+- name: an avoided node that is down
+  objects:
+  - Node: {metadata: {name: b}, status: {conditions: [{type: Ready, status: Unknown}]}}
+  - Node: {metadata: *observer}
+  findings: ["node-down Node .. avoid it: c"]
+- name: the outdated report of a node that is down
+  objects:
+  - Node: {metadata: {name: b}}
+  - Node: {metadata: *observer, status: {conditions: [{type: Ready, status: Unknown}]}}
+  findings: [node-down]
 - name: a broken pod network
   objects:
   - Node: {}
@@ -92,6 +107,43 @@
   findings: [Warning claim-single-node]
 - name: ReadWriteMany on another volume
   objects: [PersistentVolume: {}, PersistentVolumeClaim: *many]
+- name: a running volume move
+  objects:
+  - PersistentVolume:
+      metadata:
+        annotations: {minik8s.io/move: '{"id":"1","from":"a","to":"b","phase":"Copying","holder":"h","renewals":0}'}
+  - PersistentVolumeClaim: {spec: {volumeName: web}, status: {phase: Bound}}
+- name: an interrupted volume move
+  objects:
+  - PersistentVolume:
+      metadata:
+        annotations: {minik8s.io/move: '{"id":"1","from":"a","to":"b","phase":"Copying","holder":null,"renewals":0}'}
+  - PersistentVolumeClaim: {spec: {volumeName: web}, status: {phase: Bound}}
+  findings: [Warning volume-move]
+- name: a local volume on a node that is down
+  objects:
+  - Node: &unreachable {status: {conditions: [{type: Ready, status: Unknown}]}}
+  - PersistentVolume: &on-web {metadata: {labels: {minik8s.io/node: web}}}
+  - PersistentVolumeClaim: &bound-to-web {spec: {volumeName: web}, status: {phase: Bound}}
+  findings: [node-down .. shop/web .. minik8s backup recover-node web]
+- name: a local volume on a deleted node
+  objects:
+  - Node: {metadata: {name: other}}
+  - PersistentVolume: *on-web
+  - PersistentVolumeClaim: *bound-to-web
+  findings: [Error volume-node-missing .. minik8s backup recover-node web]
+- name: a recovered node returns
+  objects:
+  - Node: {}
+  - PersistentVolume: &old-copy
+      metadata: {labels: {minik8s.io/node: web}, annotations: {backup.minik8s.io/old-copy-of: shop/db}}
+      status: {phase: Released}
+  findings: [Warning volume-old-copy .. shop/db]
+- name: a recovered node stays down
+  objects:
+  - Node: *unreachable
+  - PersistentVolume: *old-copy
+  findings: ["node-down .. !recover-node"]
 - name: a deleted claim that is in use
   objects:
   - PersistentVolumeClaim: {metadata: {deletionTimestamp: 9s ago, finalizers: [kubernetes.io/pvc-protection]}}
