@@ -3,6 +3,7 @@
 //! Service, endpoint and pod names follow the Kubernetes DNS specification 1.1.0. Other names are forwarded to stub
 //! domain servers or the host's resolvers, and the responses are cached.
 
+pub(crate) mod avoidance;
 mod cache;
 mod corefile;
 mod custom;

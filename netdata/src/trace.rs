@@ -20,6 +20,7 @@ use shared::{
 };
 
 use crate::{
+    dns::avoidance::omitted_ips,
     nft::frontend::{Frontend, FrontendKind, Protocol},
     podnet::routes::{RouteKind, Routes},
     policy::{compile::PolicyVerdict, ingress_peer},
@@ -37,6 +38,9 @@ use crate::{
 
 /// Only this many endpoints of a Service are traced. The others are assumed to behave alike.
 const MAX_TRACED_ENDPOINTS: usize = 8;
+
+/// An isolated node avoids all others.
+const MAX_LISTED_NODES: usize = 8;
 
 /// The first packet of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -317,6 +321,9 @@ impl Tracer<'_> {
     /// Traces a connection through this node.
     pub fn trace(&self, request: &TraceRequest) -> TraceResult {
         let (mut result, port, protocol) = (TraceResult::default(), request.port, request.protocol);
+        for node in self.index.avoided.iter().take(MAX_LISTED_NODES) {
+            result.lines.push(format!("this node avoids node {node}, which does not respond to its probes"));
+        }
         let destinations = match &request.to {
             Target::Address(ip) => Ok(vec![*ip]),
             Target::Service(key) => self.addresses(&mut result, key, port, protocol),
@@ -350,7 +357,12 @@ impl Tracer<'_> {
         if service.kind == ServiceKind::Headless {
             let slices = self.index.slices(key);
             let ready = slices.iter().filter(|slice| slice.family == Some(family)).flat_map(|slice| slice.ready());
-            let ips: BTreeSet<IpAddr> = ready.map(|endpoint| endpoint.ip).collect();
+            let mut ips: BTreeSet<IpAddr> = ready.map(|endpoint| endpoint.ip).collect();
+            for ip in omitted_ips(service, &slices, &self.index.avoided) {
+                if ips.remove(&ip) {
+                    result.lines.push(format!("skipped endpoint {ip} because its node does not respond to probes"));
+                }
+            }
             if ips.is_empty() {
                 result.note_unready_service(key);
                 return Err(format!("service {key} has no ready endpoint"));
@@ -453,8 +465,10 @@ impl Tracer<'_> {
             number == Some(frontend.port) && port.protocol == frontend.protocol
         };
         let port = service.ports.iter().find(is_frontend_port);
-        port.map(|port| compile::excluded_endpoints(self.family(), port, &self.index.slices(key), selected))
-            .unwrap_or_default()
+        port.map(|port| {
+            compile::excluded_endpoints(self.family(), port, &self.index.slices(key), selected, &self.index.avoided)
+        })
+        .unwrap_or_default()
     }
 
     /// Records the host firewall chains that a packet passes. Returns why one of them drops it, if one does.
@@ -536,6 +550,11 @@ impl Tracer<'_> {
                 failure_reason = failure_reason.or_else(|| Some(format!("no node has pods at {}", to.ip())))
             }
             RouteTarget::HostRoutes => steps.push("leaves by the host's routes".to_owned()),
+        }
+        if let RouteTarget::Node(ip, _) = exit
+            && let Some(name) = self.nodes.get(&ip).filter(|name| self.index.avoided.contains(name))
+        {
+            failure_reason.get_or_insert_with(|| format!("node {name} does not respond to probes"));
         }
         if source != packet.from {
             steps.push(format!("is masqueraded as {source}"));

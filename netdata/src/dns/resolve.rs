@@ -19,7 +19,8 @@ use shared::views::{
     service::{Protocol, Service, ServiceKind},
 };
 
-use crate::proxy::index::Index;
+use super::avoidance::omitted_ips;
+use crate::{failure_detector::AvoidedNodes, proxy::index::Index};
 
 /// Record TTL in seconds, as in kube-dns. Bounds how long clients see a stale endpoint.
 pub const TTL: u32 = 5;
@@ -119,7 +120,8 @@ impl Zone {
                         Resolution::addresses(name, [self.server], kind)
                     }
                     Some(service) => {
-                        self.resolve_service(index, name, kind, &ServiceQuery { key, service, rest: &rest[1..] })
+                        let query = ServiceQuery { key, service, rest: &rest[1..], avoided: &index.avoided };
+                        self.resolve_service(index, name, kind, &query)
                     }
                     // The name also resolves without the Service, which an older server does not create: many charts
                     // configure nginx with this resolver name, and nginx does not start unless it resolves.
@@ -186,7 +188,14 @@ impl Zone {
             [] if headless => match &*hosts(&slices, |_| true) {
                 [] => Resolution::NxDomain,
                 _ if kind == RecordType::SRV => self.endpoint_srv_records(name, query, &slices, |_, _| true),
-                found => Resolution::addresses(name, found.iter().map(|host| host.ip), kind),
+                found => {
+                    let omitted = omitted_ips(query.service, &slices, query.avoided);
+                    Resolution::addresses(
+                        name,
+                        found.iter().map(|host| host.ip).filter(|ip| !omitted.contains(ip)),
+                        kind,
+                    )
+                }
             },
             [] if kind == RecordType::SRV => self.service_srv_records(name, query, |_, _| true),
             [] => Resolution::addresses(name, query.service.cluster_ips.iter().copied(), kind),
@@ -260,14 +269,20 @@ impl Zone {
         slices: &[&EndpointSlice],
         filter: impl Fn(&str, &str) -> bool,
     ) -> Resolution {
-        let mut found: BTreeSet<(Host, u16)> = BTreeSet::new();
-        for slice in slices {
+        let matching_ports = |slice: &EndpointSlice| -> Vec<u16> {
             let ports = slice.ports.iter().filter(|port| {
                 let (name, protocol) = srv_labels(&port.name, port.protocol);
                 filter(&name, &protocol)
             });
-            let ports: Vec<u16> = ports.filter_map(|port| port.number).collect();
-            let hosts = hosts(&[slice], |_| true);
+            ports.filter_map(|port| port.number).collect()
+        };
+        let mut slices = slices.to_vec();
+        slices.retain(|slice| !matching_ports(slice).is_empty());
+        let omitted = omitted_ips(query.service, &slices, query.avoided);
+        let mut found: BTreeSet<(Host, u16)> = BTreeSet::new();
+        for slice in slices {
+            let ports = matching_ports(slice);
+            let hosts = hosts(&[slice], |host| !omitted.contains(&host.ip));
             let pairs = hosts.iter().flat_map(|host| ports.iter().map(|port| (host.clone(), *port)));
             found.extend(pairs.take(MAX_SRV_RECORDS - found.len()));
         }
@@ -321,6 +336,7 @@ struct ServiceQuery<'a> {
     service: &'a Service,
     /// The labels to the left of the Service's name, from right to left: `["_tcp", "_http"]` for `_http._tcp.web`.
     rest: &'a [&'a str],
+    avoided: &'a AvoidedNodes,
 }
 
 /// Lowercases a name and drops the final dot. Dots and non-graphic bytes inside a label become `?`.

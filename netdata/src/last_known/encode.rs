@@ -113,6 +113,7 @@ impl Encode for Service {
             "sessionAffinity": self.affinity_seconds.map(|_| "ClientIP"),
             "sessionAffinityConfig": affinity,
             "trafficDistribution": self.has_traffic_distribution.then_some("PreferClose"),
+            "publishNotReadyAddresses": self.publishes_not_ready_addresses.then_some(true),
         });
         json!({"metadata": metadata, "spec": spec, "status": {"loadBalancer": {"ingress": ingress}, "conditions": conditions}})
     }
@@ -216,7 +217,7 @@ mod tests {
         let ports = json!([{"name": "a", "port": 80, "nodePort": 30080, "appProtocol": "kubernetes.io/h2c"},
             {"name": "b", "port": 53, "protocol": "UDP"}]);
         for spec in [
-            json!({"clusterIP": "None"}),
+            json!({"clusterIP": "None", "publishNotReadyAddresses": true}),
             json!({"type": "ExternalName", "externalName": "a.org"}),
             json!({"type": "NodePort", "clusterIPs": ["fd00::1", "10.96.0.2"], "ports": ports, "externalIPs": ["192.0.2.1"],
                 "sessionAffinity": "ClientIP", "trafficDistribution": "PreferSameNode", "internalTrafficPolicy": "Local"}),

@@ -78,6 +78,7 @@ impl Fixture {
             cluster_cidr,
             service_cidr: cidr("10.96.0.0/16"),
             cluster_dns: Some(cluster_dns),
+            avoided: Default::default(),
         };
         let rules = compile::service(&config, None, self.index.service(&key).unwrap(), &self.index.slices(&key));
         self.ruleset.apply([(Owner::Service(key), Some(rules))]);
@@ -295,4 +296,17 @@ fn request_round_trips_and_selects_family() {
     assert_eq!(family("10.244.1.2,fd00::2", web()), Some(Family::V4));
     assert_eq!(family("10.244.1.2,fd00::2", Target::Address(ip("fd00::3"))), Some(ip("fd00::3").family()));
     assert_eq!(family("10.244.1.2", Target::Address(ip("fd00::3"))), None);
+}
+
+#[test]
+fn names_avoided_nodes_and_fails_only_if_the_connection_needs_one() {
+    let mut fixture = Fixture::new();
+    fixture.add("db", json!({"clusterIP": "None"}), 0, &["10.244.1.5 a", "10.244.2.5 b"]);
+    fixture.index.avoided = ["b".to_owned()].into_iter().collect();
+    let result = fixture.trace(None, "db", 8080);
+    assert_eq!(result.lines[0], "this node avoids node b, which does not respond to its probes");
+    assert_eq!(result.lines[1], "skipped endpoint 10.244.2.5 because its node does not respond to probes");
+    assert!(result.failure.is_none() && result.next_nodes.is_empty(), "{result:?}");
+    let failure = fixture.trace(None, "own", 8080).failure;
+    assert_eq!(failure.unwrap(), "10.244.2.2:8080/tcp is unreachable: node b does not respond to probes");
 }

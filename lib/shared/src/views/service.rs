@@ -57,6 +57,7 @@ pub struct Service {
     pub affinity_seconds: Option<u32>,
     /// Whether it has a `trafficDistribution`.
     pub has_traffic_distribution: bool,
+    pub publishes_not_ready_addresses: bool,
     /// Whether a label assigns it to another service proxy.
     pub has_other_proxy: bool,
     /// Whether it has an annotation that restricts access through Ingresses, which nodes cannot enforce.
@@ -189,6 +190,7 @@ impl From<full::Service> for Service {
             health_check_node_port: spec.health_check_node_port.filter(|_| has_health_check).and_then(port_number),
             affinity_seconds: session_affinity_seconds(spec),
             has_traffic_distribution: spec.traffic_distribution.is_some(),
+            publishes_not_ready_addresses: spec.publish_not_ready_addresses == Some(true),
             has_other_proxy: object::label(&full, SERVICE_PROXY_NAME_LABEL).is_some(),
             has_access_restriction: !service_guards(&full).is_empty(),
             scheme: object::annotation(&full, SCHEME_ANNOTATION).map(Box::from),

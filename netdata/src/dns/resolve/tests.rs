@@ -57,12 +57,16 @@ fn index() -> Index {
 /// Formats a lookup result: sorted record data, with additionals after `+`. An empty string is NODATA. SRV data reads
 /// `<priority> <weight> <port> <target>`.
 fn lookup(name: &str, kind: RecordType) -> String {
+    lookup_in(&index(), name, kind)
+}
+
+fn lookup_in(index: &Index, name: &str, kind: RecordType) -> String {
     let texts = |records: &[Record]| {
         let mut rendered: Vec<String> = records.iter().map(|record| record.data.to_string()).collect();
         rendered.sort();
         rendered.join(", ")
     };
-    match zone().resolve(Some(&index()), &Name::from_str(name).unwrap(), kind) {
+    match zone().resolve(Some(index), &Name::from_str(name).unwrap(), kind) {
         Resolution::Records { answers, additionals } if additionals.is_empty() => texts(&answers),
         Resolution::Records { answers, additionals } => format!("{} + {}", texts(&answers), texts(&additionals)),
         Resolution::NxDomain => "no such name".into(),
@@ -216,4 +220,36 @@ fn srv_answer_is_bounded() {
     let name = Name::from_ascii("headless.default.svc.cluster.local.").unwrap();
     let Resolution::Records { answers, .. } = zone().resolve(Some(&index), &name, RecordType::SRV) else { panic!() };
     assert!((1..=MAX_SRV_RECORDS).contains(&answers.len()), "{} records", answers.len());
+}
+
+#[test]
+fn headless_service_omits_avoided_nodes_but_not_its_last_endpoints() {
+    let key = Key::new("n", "db");
+    let service = |spec: Value| Some(Arc::new(serde_json::from_value::<Service>(json!({"spec": spec})).unwrap()));
+    let mut index = Index::default();
+    index.set_service(&key, service(json!({"clusterIP": "None"})));
+    for (family, ip, node, port) in [
+        ("IPv4", "10.244.1.2", "a", "sql"),
+        ("IPv4", "10.244.2.2", "b", "sql"),
+        ("IPv4", "10.244.3.2", "c", "admin"),
+        ("IPv6", "fd00:1::2", "b", "other"),
+    ] {
+        let slice = json!({"metadata": {"name": ip, "namespace": "n", "labels": {"kubernetes.io/service-name": "db"}},
+            "addressType": family, "ports": [{"name": port, "port": 1}],
+            "endpoints": [{"addresses": [ip], "hostname": node, "nodeName": node}]});
+        index.set_slice(None, Some(&Arc::new(serde_json::from_value(slice).unwrap())));
+    }
+    index.avoided = ["b", "c"].into_iter().map(str::to_owned).collect();
+    for (name, kind, expected) in [
+        ("db", RecordType::A, "10.244.1.2"),
+        ("_sql._tcp.db", RecordType::SRV, "0 100 1 a.db.n.svc.cluster.local. + 10.244.1.2"),
+        // The last endpoint of a family, of a port, and of a pod's own name.
+        ("db", RecordType::AAAA, "fd00:1::2"),
+        ("_admin._tcp.db", RecordType::SRV, "0 100 1 c.db.n.svc.cluster.local. + 10.244.3.2"),
+        ("b.db", RecordType::A, "10.244.2.2"),
+    ] {
+        assert_eq!(lookup_in(&index, &format!("{name}.n.svc.cluster.local."), kind), expected, "{name} {kind}");
+    }
+    index.set_service(&key, service(json!({"clusterIP": "None", "publishNotReadyAddresses": true})));
+    assert_eq!(lookup_in(&index, "db.n.svc.cluster.local.", RecordType::A), "10.244.1.2, 10.244.2.2, 10.244.3.2");
 }
