@@ -162,6 +162,7 @@ async fn serve(
     tokio::select! {
         () = follow_routes(config, &client, control, &heartbeat, proxy, &last_known, listeners) => {}
         () = link.run() => {}
+        () = agent_link::follow_avoided_nodes(&client, |nodes| proxy.backends.set_avoided_nodes(nodes)) => {}
         _ = requests.as_mut().peek() => {}
     }
     if let Err(error) = release_output() {

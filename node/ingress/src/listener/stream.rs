@@ -11,10 +11,7 @@ use tokio::io::copy_bidirectional;
 use crate::{
     proxy::{CONNECT_ATTEMPTS, ProxyState},
     routing::table::{Rule, pick_backend},
-    upstream::{
-        endpoints::SelectedEndpoint,
-        pool::{Stream, connect},
-    },
+    upstream::{endpoints::Handshake, pool::Stream},
 };
 
 /// Connects a client to a backend of the rule, until both have closed. Without a backend, it closes the connection.
@@ -34,28 +31,17 @@ async fn connect_backend(
     protocol: Protocol,
 ) -> io::Result<Box<dyn Stream>> {
     let resolver = &proxy.backends;
+    let handshake = if protocol == Protocol::TlsPassthrough { Handshake::Passthrough } else { Handshake::OfPool(&[]) };
     let mut last_error = io::Error::from(ErrorKind::ConnectionRefused);
     for _ in 0..CONNECT_ATTEMPTS {
         let backend = rule.as_ref().and_then(|rule| pick_backend(&rule.backends, resolver.next_counter()));
         let Some(to) = backend.and_then(|backend| backend.to.as_ref()) else { break };
-        let Ok(SelectedEndpoint { peer, pool }) = resolver.resolve(&proxy.table(), to, None).await else { break };
-        // Passthrough data is already TLS between the client and the backend.
-        let connecting = async {
-            if protocol == Protocol::TlsPassthrough {
-                connect(peer).await.map(|stream| Box::new(stream) as Box<dyn Stream>)
-            } else {
-                pool.stream(peer, &[]).await
-            }
-        };
-        let connected = tokio::select! {
-            connected = connecting => connected,
-            () = resolver.withdrawn(to, peer.address) => continue,
-        };
-        match connected {
-            Ok(stream) => return Ok(stream),
+        let Ok(selected) = resolver.resolve(&proxy.table(), to, None).await else { break };
+        match resolver.dial(to, &selected, handshake).await {
+            Ok(dialed) => return Ok(dialed.stream),
             Err(error) => last_error = error,
         }
-        resolver.avoid(to, peer.address);
+        resolver.avoid(to, selected.peer.address);
     }
     Err(last_error)
 }

@@ -117,6 +117,7 @@ impl Flow {
     }
 
     async fn relay(&self, mut queue: mpsc::Receiver<Datagram>) -> io::Result<()> {
+        let mut avoided_nodes = self.state.proxy.backends.watch_avoided_nodes();
         let endpoint = self.endpoint(None).await.ok_or(ErrorKind::HostUnreachable)?;
         let backend = UdpSocket::bind((Family::of(endpoint.ip()).unspecified(), 0)).await?;
         backend.connect(endpoint).await?;
@@ -131,6 +132,10 @@ impl Flow {
                 }
                 reply = receive(&backend) => {
                     self.state.socket.send_to(&reply?, self.client).await?;
+                }
+                Ok(()) = avoided_nodes.changed() => {
+                    checks.reset_immediately();
+                    continue;
                 }
                 _ = checks.tick() => {
                     if last_used.elapsed() >= idle_timeout || self.endpoint(Some(endpoint)).await != Some(endpoint) {

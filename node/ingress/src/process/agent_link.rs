@@ -2,7 +2,7 @@
 //!
 //! The agent forwards API requests with its own client, so certificate rotation and server failover apply to them.
 
-use std::{io, net::Shutdown, os::unix::net::UnixStream, sync::Arc};
+use std::{future::pending, io, net::Shutdown, os::unix::net::UnixStream, sync::Arc};
 
 use bytes::Bytes;
 use client::{
@@ -11,7 +11,7 @@ use client::{
     watchdog::HEARTBEAT_INTERVAL,
 };
 use futures_util::{FutureExt, future::BoxFuture};
-use http::{Request, Response, Uri};
+use http::{Method, Request, Response, Uri};
 use http_body_util::{BodyExt, Full};
 use hyper::{
     body::Incoming,
@@ -20,7 +20,9 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use netdata::failure_detector::AvoidedNodes;
 use tokio::{
+    sync::watch,
     task::JoinHandle,
     time::{sleep, timeout},
 };
@@ -30,6 +32,8 @@ use crate::STALL_TIMEOUT;
 
 /// The agent answers this path itself.
 const HEARTBEAT_PATH: &str = "/heartbeat";
+/// The proxy posts the avoided nodes that it knows, and the agent responds with the current ones once they differ.
+const AVOIDED_NODES_PATH: &str = "/avoided-nodes";
 
 /// The proxy's end. Dropping it makes a running agent start a successor.
 pub struct AgentLink {
@@ -71,6 +75,23 @@ impl Drop for AgentLink {
     }
 }
 
+/// Reports each change of the nodes that the agent avoids. Returns when the link fails.
+pub async fn follow_avoided_nodes(client: &Client, on_change: impl Fn(AvoidedNodes)) {
+    let mut known = AvoidedNodes::default();
+    while let Ok(nodes) = next_avoided_nodes(client, &known).await {
+        known.clone_from(&nodes);
+        on_change(nodes);
+    }
+}
+
+async fn next_avoided_nodes(client: &Client, known: &AvoidedNodes) -> Result<AvoidedNodes, BoxError> {
+    let mut request = Request::new(Bytes::from(serde_json::to_vec(known)?));
+    *request.method_mut() = Method::POST;
+    *request.uri_mut() = Uri::from_static(AVOIDED_NODES_PATH);
+    let body = client.transport().send(request).await?.into_body().collect().await?;
+    Ok(serde_json::from_slice(&body.to_bytes())?)
+}
+
 struct AgentTransport(SendRequest<Full<Bytes>>);
 
 impl Transport for AgentTransport {
@@ -87,11 +108,19 @@ impl Transport for AgentTransport {
 }
 
 /// Serves the agent's end until the proxy closes the link.
-pub fn serve(socket: tokio::net::UnixStream, client: Client, heartbeat: Arc<Heartbeat>) -> BoxFuture<'static, ()> {
+pub fn serve(
+    socket: tokio::net::UnixStream,
+    client: Client,
+    heartbeat: Arc<Heartbeat>,
+    avoided_nodes: watch::Receiver<AvoidedNodes>,
+) -> BoxFuture<'static, ()> {
     let service = service_fn(move |request: Request<Incoming>| -> ResponseFuture {
         if request.uri().path() == HEARTBEAT_PATH {
             heartbeat.beat();
             return Box::pin(async { Ok(Response::new(Body::default())) });
+        }
+        if request.uri().path() == AVOIDED_NODES_PATH {
+            return Box::pin(serve_avoided_nodes(request.into_body(), avoided_nodes.clone()));
         }
         let client = client.clone();
         Box::pin(async move {
@@ -102,6 +131,19 @@ pub fn serve(socket: tokio::net::UnixStream, client: Client, heartbeat: Arc<Hear
         })
     });
     Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(socket), service).map(drop).boxed()
+}
+
+async fn serve_avoided_nodes(
+    body: Incoming,
+    mut nodes: watch::Receiver<AvoidedNodes>,
+) -> Result<Response<Body>, BoxError> {
+    let body = body.collect().await?.to_bytes();
+    let known: AvoidedNodes = serde_json::from_slice(&body)?;
+    let changed = nodes.wait_for(|nodes| *nodes != known).await.map(|nodes| AvoidedNodes::clone(&nodes));
+    // The network stops before the link does. An error would make the proxy ask for a successor.
+    let Ok(current) = changed else { return pending().await };
+    let json = Bytes::from(serde_json::to_vec(&current)?);
+    Ok(Response::new(Full::new(json).map_err(|never| match never {}).boxed_unsync()))
 }
 
 #[cfg(test)]
@@ -129,12 +171,17 @@ mod tests {
         let (agent_end, proxy_end) = UnixStream::pair().expect("sockets");
         let client = Client::new(Server);
         let heartbeat = client.watchdog().register(COMPONENT, STALL_TIMEOUT);
-        let agent = tokio::spawn(serve(into_async(agent_end).expect("a socket"), client, heartbeat));
+        let (avoided_nodes, receiver) = watch::channel(AvoidedNodes::default());
+        let agent = tokio::spawn(serve(into_async(agent_end).expect("a socket"), client, heartbeat, receiver));
         let link = AgentLink::connect(proxy_end).await.expect("a link");
         let client = link.client.clone();
         let running = tokio::spawn(link.run());
         assert!(matches!(client.get::<Secret>("n", "other").await, Err(client::Error::Transport { .. })));
         assert!(matches!(client.get::<Secret>("n", "missing").await, Err(client::Error::Api(_))));
+        for nodes in [AvoidedNodes::from_iter(["b".to_owned()]), AvoidedNodes::default()] {
+            let known = avoided_nodes.send_replace(nodes.clone());
+            assert_eq!(next_avoided_nodes(&client, &known).await.expect("a response"), nodes);
+        }
         assert!(!running.is_finished());
         agent.abort();
         timeout(HEARTBEAT_INTERVAL / 2, running).await.expect("the proxy notices at once").expect("no panic");

@@ -11,8 +11,9 @@ use std::{
 use client::{Client, Heartbeat};
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use netdata::failure_detector::AvoidedNodes;
 use shared::{ingress::is_served, views::service::Service};
-use tokio::{process::Command, time::sleep};
+use tokio::{process::Command, sync::watch, time::sleep};
 use utils::Backoff;
 
 use super::{Config, JOURNAL_VARIABLE, agent_link, control};
@@ -33,6 +34,7 @@ pub struct Supervisor {
     /// The agent's own binary, even after its file was replaced.
     pub program: PathBuf,
     pub config: Config,
+    pub avoided_nodes: watch::Receiver<AvoidedNodes>,
 }
 
 impl Supervisor {
@@ -44,7 +46,10 @@ impl Supervisor {
             loop {
                 let started = Instant::now();
                 match self.spawn() {
-                    Ok(link) => agent_link::serve(link, self.client.clone(), Arc::clone(&heartbeat)).await,
+                    Ok(link) => {
+                        let avoided_nodes = self.avoided_nodes.clone();
+                        agent_link::serve(link, self.client.clone(), Arc::clone(&heartbeat), avoided_nodes).await;
+                    }
                     Err(error) => tracing::error!(%error, "failed to start the ingress proxy; retrying"),
                 }
                 if started.elapsed() > BACKOFF_MAX {

@@ -1,5 +1,9 @@
 //! Resolves a backend Service to an endpoint and a connection pool.
 
+mod avoidance;
+mod dial;
+#[cfg(test)]
+mod failover_tests;
 mod withdrawal;
 
 use std::{
@@ -10,19 +14,23 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
+    time::Instant,
 };
 
 use client::{Cache, Client, Key};
+use netdata::failure_detector::AvoidedNodes;
 use parking_lot::RwLock;
 use shared::{
     ingress::BackendProtocol,
     views::{
-        endpoint_slice::{EndpointSlice, EndpointState},
+        endpoint_slice::{Endpoint, EndpointSlice, EndpointState},
         service::{self, Service, ServiceKind},
     },
 };
+use tokio::sync::watch;
 use utils::with_causes;
 
+pub use self::dial::Handshake;
 use crate::{
     error::ProxyError,
     listener::sni::Certificates,
@@ -46,6 +54,8 @@ const BY_SERVICE: &str = "service";
 pub struct SelectedEndpoint {
     pub peer: Peer,
     pub pool: Arc<ConnectionPool>,
+    /// Whether the client's sticky cookie names this endpoint.
+    is_sticky: bool,
 }
 
 pub struct BackendResolver {
@@ -60,10 +70,27 @@ pub struct BackendResolver {
     /// TLS pools by BackendTLSPolicy.
     tls_pools: RwLock<BTreeMap<NamespacedName, TlsPool>>,
     endpoints: RwLock<Endpoints>,
+    /// Changes only under the write lock of `endpoints`, which depends on it.
+    avoided_nodes: watch::Sender<AvoidedNodes>,
     /// Recently unreachable endpoints, which are tried last. By the Service's namespace, because another namespace can
     /// make its own connections to the same address fail.
-    avoided: RwLock<BTreeMap<String, BTreeSet<SocketAddr>>>,
+    penalties: RwLock<BTreeMap<String, BTreeMap<SocketAddr, Penalty>>>,
     counter: AtomicU64,
+}
+
+/// Why an endpoint is tried last.
+enum Penalty {
+    Unreachable,
+    /// Another endpoint accepted a connection sooner. One lost packet can cause that, so sticky sessions stay.
+    SlowUntil(Instant),
+}
+
+/// The endpoints of one Service port.
+struct PortEndpoints {
+    /// Those that get new requests.
+    usable: Vec<SocketAddr>,
+    /// Those that get none because their node is avoided.
+    avoided: Vec<SocketAddr>,
 }
 
 /// Caches the endpoints of each port for one EndpointSlice revision.
@@ -71,7 +98,7 @@ pub struct BackendResolver {
 struct Endpoints {
     revision: u64,
     /// Keyed by the port's memory address. Holding the Service prevents reuse of that address.
-    by_port: BTreeMap<usize, (Arc<Service>, Arc<[SocketAddr]>)>,
+    by_port: BTreeMap<usize, (Arc<Service>, Arc<PortEndpoints>)>,
 }
 
 #[derive(Clone)]
@@ -93,7 +120,8 @@ impl BackendResolver {
             unverified_tls_pool: OnceLock::new(),
             tls_pools: RwLock::default(),
             endpoints: RwLock::default(),
-            avoided: RwLock::default(),
+            avoided_nodes: watch::Sender::default(),
+            penalties: RwLock::default(),
             counter: AtomicU64::default(),
         }
     }
@@ -165,9 +193,11 @@ impl BackendResolver {
         let uses_cluster_ip = !protocol.is_grpc && to.cookie.is_none() && needs_cluster_ip(&service);
         let address = match service.cluster_ips.first().filter(|_| uses_cluster_ip) {
             Some(ip) => Some(SocketAddr::new(*ip, port.number)),
-            None => self.pick(to, &self.endpoints(&service, port), sticky_hash),
+            None => self.pick(to, &self.endpoints(&service, port).usable, sticky_hash),
         };
-        self.with_pool(table, to, &port.name, protocol, address)
+        let mut selected = self.with_pool(table, to, &port.name, protocol, address)?;
+        selected.is_sticky = sticky_hash.is_some_and(|hash| hash == endpoint_hash(selected.peer.address));
+        Ok(selected)
     }
 
     fn with_pool(
@@ -195,26 +225,32 @@ impl BackendResolver {
         Ok(SelectedEndpoint {
             peer: Peer { address: address.ok_or(ProxyError::BackendUnavailable)?, is_http2, connect_timeout },
             pool,
+            is_sticky: false,
         })
     }
 
     /// Marks an endpoint as unreachable, so that it is tried last until the next `expire`.
     pub fn avoid(&self, to: &Target, address: SocketAddr) {
-        self.avoided.write().entry(to.service.namespace.clone()).or_default().insert(address);
+        self.penalties.write().entry(to.service.namespace.clone()).or_default().insert(address, Penalty::Unreachable);
     }
 
     fn pick(&self, to: &Target, addresses: &[SocketAddr], sticky_hash: Option<u64>) -> Option<SocketAddr> {
-        let (first, avoided) = (spread(self.next_counter(), addresses.len() as u64) as usize, self.avoided.read());
-        let avoided = avoided.get(&to.service.namespace);
+        let penalties = self.penalties.read();
+        let penalties = penalties.get(&to.service.namespace);
+        let penalty = |address: &SocketAddr| penalties?.get(address);
+        let is_slow =
+            |address: &SocketAddr| matches!(penalty(address), Some(Penalty::SlowUntil(end)) if Instant::now() < *end);
+        let first = spread(self.next_counter(), addresses.len() as u64) as usize;
         let (before, after) = addresses.split_at(first);
         let mut reachable =
-            after.iter().chain(before).filter(|address| avoided.is_none_or(|avoided| !avoided.contains(*address)));
+            after.iter().chain(before).filter(|address| !matches!(penalty(address), Some(Penalty::Unreachable)));
         let sticky = sticky_hash
             .and_then(|sticky_hash| reachable.clone().find(|address| endpoint_hash(**address) == sticky_hash));
-        sticky.or_else(|| reachable.next()).or(addresses.get(first)).copied()
+        let preferred = sticky.or_else(|| reachable.clone().find(|address| !is_slow(address)));
+        preferred.or_else(|| reachable.next()).or(addresses.get(first)).copied()
     }
 
-    fn endpoints(&self, service: &Arc<Service>, port: &service::Port) -> Arc<[SocketAddr]> {
+    fn endpoints(&self, service: &Arc<Service>, port: &service::Port) -> Arc<PortEndpoints> {
         let (revision, key) = (self.slices.revision(), ptr::from_ref(port).addr());
         let cached = self.endpoints.read();
         if let Some((_, addresses)) = cached.by_port.get(&key).filter(|_| cached.revision == revision) {
@@ -222,8 +258,8 @@ impl BackendResolver {
         }
         drop(cached);
         let slices = self.slices.by_index(BY_SERVICE, &service.identity.key.to_string());
-        let addresses: Arc<[SocketAddr]> = serving_endpoints(&slices, &port.name).into();
         let mut cached = self.endpoints.write();
+        let addresses = Arc::new(serving_endpoints(&slices, &port.name, &self.avoided_nodes.borrow()));
         if cached.revision != revision {
             *cached = Endpoints { revision, by_port: BTreeMap::new() };
         }
@@ -273,8 +309,13 @@ impl BackendResolver {
     /// Closes idle connections, and forgets which endpoints were unreachable.
     pub fn expire(&self) {
         self.tls_pools.read().values().for_each(|tls_pool| tls_pool.pools.expire(&self.certificates));
-        self.unverified_tls_pool.get().into_iter().chain([&self.plaintext_pool]).for_each(|pool| pool.close_idle());
-        self.avoided.write().clear();
+        self.for_each_pool(ConnectionPool::close_idle);
+        self.penalties.write().clear();
+    }
+
+    fn for_each_pool(&self, action: fn(&ConnectionPool)) {
+        self.tls_pools.read().values().for_each(|tls_pool| tls_pool.pools.for_each(action));
+        self.unverified_tls_pool.get().into_iter().chain([&self.plaintext_pool]).for_each(|pool| action(pool));
     }
 }
 
@@ -314,22 +355,28 @@ fn needs_cluster_ip(service: &Service) -> bool {
     service.affinity_seconds.is_some() || service.has_traffic_distribution
 }
 
-/// Returns a port's ready endpoints, or else its serving terminating ones.
-fn serving_endpoints(slices: &[Arc<EndpointSlice>], port: &str) -> Vec<SocketAddr> {
-    let (mut ready, mut terminating) = (Vec::new(), Vec::new());
+/// Selects a port's ready endpoints, or else its serving terminating ones. Those on avoided nodes are the last resort.
+fn serving_endpoints(slices: &[Arc<EndpointSlice>], port: &str, avoided_nodes: &AvoidedNodes) -> PortEndpoints {
+    let mut serving: Vec<(&Endpoint, SocketAddr)> = Vec::new();
     for slice in slices {
         let Some(port) = slice.ports.iter().filter(|served| *served.name == *port).find_map(|it| it.number) else {
             continue;
         };
-        for endpoint in &slice.endpoints {
-            match endpoint.state {
-                EndpointState::Ready => ready.push(SocketAddr::new(endpoint.ip, port)),
-                EndpointState::Terminating => terminating.push(SocketAddr::new(endpoint.ip, port)),
-                EndpointState::NotReady => {}
-            }
-        }
+        let endpoints = slice.endpoints.iter().filter(|endpoint| endpoint.state != EndpointState::NotReady);
+        serving.extend(endpoints.map(|endpoint| (endpoint, SocketAddr::new(endpoint.ip, port))));
     }
-    if ready.is_empty() { terminating } else { ready }
+    let (mut avoided, mut usable): (Vec<_>, Vec<_>) =
+        serving.into_iter().partition(|(endpoint, _)| endpoint.node().is_some_and(|node| avoided_nodes.contains(node)));
+    if usable.is_empty() {
+        usable.append(&mut avoided);
+    }
+    if usable.iter().any(|(endpoint, _)| endpoint.state == EndpointState::Ready) {
+        usable.retain(|(endpoint, _)| endpoint.state == EndpointState::Ready);
+    }
+    PortEndpoints {
+        usable: usable.iter().map(|(_, address)| *address).collect(),
+        avoided: avoided.iter().map(|(_, address)| *address).collect(),
+    }
 }
 
 async fn load_tls_pool(
@@ -402,7 +449,8 @@ mod tests {
             (vec![terminating.clone(), starting.clone(), ready, other_port], vec!["10.0.0.3:80", "10.0.0.4:80"]),
             (vec![terminating, starting], vec!["10.0.0.1:80"]),
         ] {
-            let found: Vec<String> = serving_endpoints(&slices, "web").iter().map(SocketAddr::to_string).collect();
+            let usable = serving_endpoints(&slices, "web", &AvoidedNodes::default()).usable;
+            let found: Vec<String> = usable.iter().map(SocketAddr::to_string).collect();
             assert_eq!(found, expected);
         }
     }

@@ -38,10 +38,13 @@ impl PolicyPools {
         pool
     }
 
-    /// Closes idle connections, and drops the pools of Secrets that are no longer loaded.
+    /// Drops the pools of Secrets that are no longer loaded.
     pub fn expire(&self, certificates: &Certificates) {
-        let mut by_secret = self.by_secret.lock();
-        by_secret.retain(|secret, _| certificates.key(secret).is_some());
-        by_secret.values().map(|cached| &cached.pool).chain([&self.anonymous]).for_each(|pool| pool.close_idle());
+        self.by_secret.lock().retain(|secret, _| certificates.key(secret).is_some());
+    }
+
+    pub fn for_each(&self, action: fn(&ConnectionPool)) {
+        action(&self.anonymous);
+        self.by_secret.lock().values().for_each(|cached| action(&cached.pool));
     }
 }

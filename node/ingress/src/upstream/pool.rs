@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    future::pending,
     io, iter, mem,
     net::SocketAddr,
     os::fd::AsFd,
@@ -53,8 +52,14 @@ const USER_TIMEOUT_MS: u32 = 5 * 60 * 1000;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// Returns a future that resolves when connecting to an endpoint has become pointless.
-type Withdrawn<'a> = dyn Fn() -> BoxFuture<'a, ()> + Sync + 'a;
+/// Opens a stream when the pool has no connection to reuse.
+type Dial<'a> = dyn Fn() -> BoxFuture<'a, io::Result<Dialed>> + Sync + 'a;
+
+/// A new stream. It may lead to another endpoint than the selected one.
+pub struct Dialed {
+    pub stream: Box<dyn Stream>,
+    pub address: SocketAddr,
+}
 
 /// A request to a backend, which may be retried.
 pub struct UpstreamRequest {
@@ -126,6 +131,13 @@ pub struct PooledConnection {
     connection: Option<Connection>,
 }
 
+impl Peer {
+    /// The ALPN protocols to offer for HTTP requests.
+    pub fn http_protocols(self) -> &'static [&'static str] {
+        if self.is_http2 { &["h2"] } else { &["http/1.1"] }
+    }
+}
+
 impl UpstreamRequest {
     pub fn new(parts: Parts, body: RequestBody) -> UpstreamRequest {
         UpstreamRequest { parts, body: Some(body) }
@@ -133,6 +145,11 @@ impl UpstreamRequest {
 
     pub fn can_be_sent(&self) -> bool {
         self.body.is_some()
+    }
+
+    /// Whether the request may be sent again after the backend has received it.
+    pub fn is_repeatable(&self) -> bool {
+        self.parts.method.is_idempotent() && matches!(self.body, Some(RequestBody::Buffered(_)))
     }
 
     /// Clones the request if its body is fully buffered.
@@ -184,34 +201,39 @@ impl ConnectionPool {
         to: Peer,
         upstream: &mut UpstreamRequest,
     ) -> Result<Response<ResponseBody>, SendError> {
-        self.send_unless(to, upstream, &|| pending().boxed()).await
+        let dial = || self.dial(to).boxed();
+        self.send_with(to, upstream, &dial).await
     }
 
-    /// Like `send`, but stops connecting if the endpoint is withdrawn.
-    pub async fn send_unless(
-        self: Arc<Self>,
+    /// Like `send`, but the caller opens new streams.
+    pub async fn send_with(
+        self: &Arc<Self>,
         to: Peer,
         upstream: &mut UpstreamRequest,
-        withdrawn: &Withdrawn<'_>,
+        dial: &Dial<'_>,
     ) -> Result<Response<ResponseBody>, SendError> {
         if to.is_http2 {
-            return Box::pin(self.send_http2(to, upstream, withdrawn)).await;
+            return Box::pin(self.send_http2(to, upstream, dial)).await;
         }
-        let key = PoolKey { worker: WorkerId::current(), address: to.address };
+        let mut key = PoolKey { worker: WorkerId::current(), address: to.address };
         let mut idle = self.take_idle(key);
         loop {
             let is_reused = idle.is_some();
             let mut connection = match idle.take() {
                 Some(connection) => connection,
-                // Handshakes are rare, so they are boxed to keep every request's future small.
-                None => Box::pin(dial_unless(self.dial_http1(to), withdrawn)).await?,
+                None => {
+                    let Dialed { stream, address } = dial().await.map_err(unsent)?;
+                    key.address = address;
+                    // Handshakes are rare, so they are boxed to keep every request's future small.
+                    Box::pin(Connection::handshake(stream)).await.map_err(unsent)?
+                }
             };
             let body = upstream.body_to_send()?;
             match connection.send_request(&upstream.parts, body).await {
                 Ok(response) => {
-                    let connection = PooledConnection { pool: self, key, connection: Some(connection) };
+                    let connection = PooledConnection { pool: Arc::clone(self), key, connection: Some(connection) };
                     let mut response = response.map(|body| ResponseBody::http1(body, connection));
-                    response.body_mut().endpoint = Some(to.address);
+                    response.body_mut().endpoint = Some(key.address);
                     return Ok(response);
                 }
                 Err(RequestError::Unsent(body)) if is_reused => upstream.body = Some(body),
@@ -226,9 +248,17 @@ impl ConnectionPool {
         &self,
         to: Peer,
         upstream: &mut UpstreamRequest,
-        withdrawn: &Withdrawn<'_>,
+        dial: &Dial<'_>,
     ) -> Result<Response<ResponseBody>, SendError> {
-        let (mut sender, slot) = dial_unless(self.http2_connection(to), withdrawn).await?;
+        let mut address = to.address;
+        let (mut sender, slot) = match self.http2_connection(address) {
+            Some(existing) => existing,
+            None => {
+                let dialed = dial().await.map_err(unsent)?;
+                address = dialed.address;
+                Box::pin(self.handshake_http2(dialed)).await.map_err(SendError::Unsent)?
+            }
+        };
         let mut request = Request::from_parts(upstream.parts.clone(), upstream.body_to_send()?);
         let host = request.headers_mut().remove(header::HOST);
         let host = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
@@ -241,7 +271,7 @@ impl ConnectionPool {
         let mut error = match sender.try_send_request(request).await {
             Ok(response) => {
                 let mut response = response.map(|body| ResponseBody::http2(body, slot));
-                response.body_mut().endpoint = Some(to.address);
+                response.body_mut().endpoint = Some(address);
                 return Ok(response);
             }
             Err(error) => error,
@@ -267,28 +297,24 @@ impl ConnectionPool {
         }
     }
 
-    async fn dial_http1(&self, to: Peer) -> Result<Connection, Error> {
-        Ok(Connection::handshake(self.stream(to, &["http/1.1"]).await?).await?)
+    async fn dial(&self, to: Peer) -> io::Result<Dialed> {
+        let stream = connect(to).await?;
+        Ok(Dialed { stream: self.wrap(stream, to, to.http_protocols()).await?, address: to.address })
     }
 
     /// Returns an HTTP/2 connection with a free stream slot.
-    async fn http2_connection(&self, to: Peer) -> Result<(http2::SendRequest<RequestBody>, StreamSlot), Error> {
+    fn http2_connection(&self, address: SocketAddr) -> Option<(http2::SendRequest<RequestBody>, StreamSlot)> {
         let has_capacity = |connection: &&mut Http2Connection| {
             !connection.sender.is_closed() && Arc::strong_count(&connection.stream_slot) <= MAX_H2_STREAMS
         };
-        let existing = self.http2.lock().get_mut(&to.address).and_then(|connections| {
-            let existing = connections.iter_mut().find(has_capacity)?;
-            existing.is_old = false;
-            Some((existing.sender.clone(), Arc::clone(&existing.stream_slot)))
-        });
-        match existing {
-            Some(existing) => Ok(existing),
-            None => Box::pin(self.dial_http2(to)).await,
-        }
+        let mut connections = self.http2.lock();
+        let existing = connections.get_mut(&address)?.iter_mut().find(has_capacity)?;
+        existing.is_old = false;
+        Some((existing.sender.clone(), Arc::clone(&existing.stream_slot)))
     }
 
-    async fn dial_http2(&self, to: Peer) -> Result<(http2::SendRequest<RequestBody>, StreamSlot), Error> {
-        let stream = self.stream(to, &["h2"]).await?;
+    async fn handshake_http2(&self, dialed: Dialed) -> Result<(http2::SendRequest<RequestBody>, StreamSlot), Error> {
+        let Dialed { stream, address } = dialed;
         let mut builder = http2::Builder::new(TokioExecutor::new());
         // Detect vanished backends.
         builder.timer(TokioTimer::new()).keep_alive_interval(H2_PING_INTERVAL).keep_alive_while_idle(true);
@@ -299,12 +325,12 @@ impl ConnectionPool {
         let (sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
         tokio::spawn(async move {
             if let Err(error) = connection.await {
-                tracing::debug!(to = %to.address, %error, "backend connection failed");
+                tracing::debug!(to = %address, %error, "backend connection failed");
             }
         });
         let slot = StreamSlot::default();
         let new = Http2Connection { sender: sender.clone(), stream_slot: Arc::clone(&slot), is_old: false };
-        self.http2.lock().entry(to.address).or_default().push(new);
+        self.http2.lock().entry(address).or_default().push(new);
         Ok((sender, slot))
     }
 
@@ -323,9 +349,14 @@ impl ConnectionPool {
         });
     }
 
-    /// Opens a stream, offering `protocols` by ALPN if it uses TLS.
-    pub async fn stream(&self, to: Peer, protocols: &[&str]) -> io::Result<Box<dyn Stream>> {
-        let stream = connect(to).await?;
+    /// Closes the idle connections, and each HTTP/2 connection once its requests have ended.
+    pub fn clear(&self) {
+        self.http1.lock().clear();
+        self.http2.lock().clear();
+    }
+
+    /// Starts TLS if the pool uses it, offering `protocols` by ALPN.
+    pub async fn wrap(&self, stream: TcpStream, to: Peer, protocols: &[&str]) -> io::Result<Box<dyn Stream>> {
         match &self.tls {
             None => Ok(Box::new(ProxyStream::new(stream))),
             Some(tls) => Ok(Box::new(timeout(to.connect_timeout, tls.handshake(stream, protocols)).await??)),
@@ -333,15 +364,8 @@ impl ConnectionPool {
     }
 }
 
-async fn dial_unless<T>(
-    dial: impl Future<Output = Result<T, Error>>,
-    withdrawn: &Withdrawn<'_>,
-) -> Result<T, SendError> {
-    tokio::select! {
-        biased;
-        result = dial => result.map_err(SendError::Unsent),
-        () = async { withdrawn().await } => Err(SendError::Unsent("the endpoint has left its Service".into())),
-    }
+fn unsent(error: impl Into<Error>) -> SendError {
+    SendError::Unsent(error.into())
 }
 
 pub async fn connect(to: Peer) -> io::Result<TcpStream> {
@@ -455,6 +479,8 @@ mod tests {
                 Err(SendError::Unsent(error) | SendError::Broken(error)) => panic!("{error}"),
             }
         }
+        // Responses outlive the pool's hold on their connection.
+        pool.clear();
         let last = responses.pop().expect("a response");
         let read = timeout(CONNECT_TIMEOUT, last.collect()).await.expect("stalled streams must not block this one");
         assert_eq!(read.expect("a body").to_bytes().len(), BODY_BYTES);

@@ -10,7 +10,7 @@ use http::Response;
 use shared::views::service::ServiceKind;
 use tokio::time::timeout;
 
-use super::{BackendResolver, SelectedEndpoint, find_port};
+use super::{BackendResolver, Handshake, SelectedEndpoint, find_port};
 use crate::{
     routing::table::Target,
     upstream::{
@@ -29,33 +29,49 @@ impl BackendResolver {
     pub async fn send(
         &self,
         to: &Target,
-        SelectedEndpoint { peer, pool }: SelectedEndpoint,
+        selected: SelectedEndpoint,
         request: &mut UpstreamRequest,
     ) -> Result<Response<ResponseBody>, SendError> {
-        let withdrawn = || self.withdrawn(to, peer.address).boxed();
-        let error = match pool.send_unless(peer, request, &withdrawn).await {
+        let peer = selected.peer;
+        let dial = || self.dial(to, &selected, Handshake::OfPool(peer.http_protocols())).boxed();
+        let is_repeatable = request.is_repeatable();
+        let result = tokio::select! {
+            biased;
+            result = selected.pool.send_with(peer, request, &dial) => result,
+            // Other requests keep waiting, since the node may return.
+            () = self.node_lost(to, peer.address, self.watch_avoided_nodes()), if is_repeatable => {
+                return Err(SendError::Unsent("the endpoint's node does not respond".into()));
+            }
+        };
+        let error = match result {
             Err(SendError::Broken(error)) => error,
             result => return result,
         };
-        let is_repeatable = request.parts.method.is_idempotent() && request.can_be_sent() && is_disconnect(&*error);
-        if is_repeatable && Box::pin(timeout(WITHDRAWAL_TIMEOUT, withdrawn())).await.is_ok() {
+        if is_repeatable
+            && is_disconnect(&*error)
+            && Box::pin(timeout(WITHDRAWAL_TIMEOUT, self.withdrawn(to, peer.address))).await.is_ok()
+        {
             return Err(SendError::Unsent(error));
         }
         Err(SendError::Broken(error))
     }
 
     /// Waits until new requests no longer go to `address`. Never returns for an address that is not a pod's.
-    pub async fn withdrawn(&self, to: &Target, address: SocketAddr) {
+    pub(super) async fn withdrawn(&self, to: &Target, address: SocketAddr) {
+        let mut avoided_nodes = self.watch_avoided_nodes();
         loop {
             let revision = self.slices.revision();
             let Ok(service) = self.service(to) else { return };
             if matches!(service.kind, ServiceKind::ExternalName(_)) || service.cluster_ips.contains(&address.ip()) {
                 return pending().await;
             }
-            if find_port(&service, to).is_none_or(|port| !self.endpoints(&service, port).contains(&address)) {
+            if find_port(&service, to).is_none_or(|port| !self.endpoints(&service, port).usable.contains(&address)) {
                 return;
             }
-            self.slices.wait_for(revision + 1).await;
+            tokio::select! {
+                () = self.slices.wait_for(revision + 1) => {}
+                Ok(()) = avoided_nodes.changed() => {}
+            }
         }
     }
 }
