@@ -4,12 +4,15 @@
 //! The protocol resembles VRRP without preemption. A holder advertises its IPs on every tick. When it falls silent, all
 //! candidates bid and the highest [`rank`] wins. Nodes need neither the API server nor a member list.
 
+mod acks;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
     time::Duration,
 };
 
+use self::acks::Acks;
 use crate::names::fnv;
 
 pub const TICK: Duration = Duration::from_millis(200);
@@ -45,6 +48,8 @@ pub enum MessageKind {
     Hold = 1,
     Bid = 2,
     Release = 3,
+    /// Earlier releases ignore this kind.
+    Ack = 4,
 }
 
 /// An election message.
@@ -53,6 +58,8 @@ pub struct Advertisement {
     pub from: NodeId,
     pub kind: MessageKind,
     pub addresses: Vec<IpAddr>,
+    /// The sender has not heard any other node lately.
+    pub requests_ack: bool,
 }
 
 /// The actions for one tick.
@@ -70,6 +77,7 @@ pub struct TickActions {
 pub struct Election {
     node_id: NodeId,
     addresses: BTreeMap<IpAddr, (Role, State)>,
+    acks: Acks,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,7 +101,7 @@ enum State {
 
 impl Election {
     pub fn new(node_id: NodeId) -> Election {
-        Election { node_id, addresses: BTreeMap::new() }
+        Election { node_id, addresses: BTreeMap::new(), acks: Acks::default() }
     }
 
     /// Sets the link's IPs and this node's role for each.
@@ -104,9 +112,17 @@ impl Election {
         self.addresses = roles.iter().map(|(ip, role)| (*ip, (*role, state(ip)))).collect();
     }
 
-    pub fn receive(&mut self, Advertisement { from, kind, addresses }: &Advertisement) {
+    pub fn receive(&mut self, message: &Advertisement) {
+        let Advertisement { from, kind, addresses, requests_ack } = message;
         // Some switches reflect frames back to the sender.
-        for ip in addresses.iter().filter(|_| *from != self.node_id) {
+        if *from == self.node_id {
+            return;
+        }
+        let known_address = addresses.iter().copied().find(|ip| self.contains(*ip));
+        self.acks.receive(message, known_address);
+        // A deaf holder serves no client, and never learns that it should release its IPs.
+        let kind = if self.acks.is_deaf(*from) { MessageKind::Release } else { *kind };
+        for ip in addresses {
             let Some((_, state)) = self.addresses.get_mut(ip) else { continue };
             let is_outranked = || rank(*from, *ip) > rank(self.node_id, *ip);
             *state = match (*state, kind) {
@@ -120,12 +136,12 @@ impl Election {
                     State::Standby { holder: None, ticks_left: HOLDER_TIMEOUT_TICKS }
                 }
                 // A partition healed with a holder on each side. The winner announces again to take over the other's
-                // clients.
-                (State::Holding { .. }, MessageKind::Hold) if is_outranked() => {
+                // clients. It must have heard another node, or it may be deaf.
+                (State::Holding { .. }, MessageKind::Hold) if !requests_ack && is_outranked() => {
                     State::Releasing { ticks_left: REPEAT_TICKS }
                 }
                 (State::Holding { .. }, MessageKind::Hold | MessageKind::Release) => State::Holding { ticks_held: 0 },
-                (state, MessageKind::Hold | MessageKind::Bid | MessageKind::Release) => state,
+                (state, MessageKind::Hold | MessageKind::Bid | MessageKind::Release | MessageKind::Ack) => state,
             };
         }
     }
@@ -162,8 +178,13 @@ impl Election {
                 outgoing.entry(kind).or_default().push(*ip);
             }
         }
+        if let Some(ip) = self.acks.tick() {
+            outgoing.insert(MessageKind::Ack, vec![ip]);
+        }
+        let requests_ack = self.acks.should_request();
+        let from = self.node_id;
         let advertise =
-            outgoing.into_iter().map(|(kind, addresses)| Advertisement { from: self.node_id, kind, addresses });
+            outgoing.into_iter().map(|(kind, addresses)| Advertisement { from, kind, addresses, requests_ack });
         TickActions { advertise: advertise.collect(), ..actions }
     }
 
@@ -261,7 +282,7 @@ mod tests {
             (&["a observer"], "--BBbbbBbbbbBbbb"),
             (&["a observer", "c observer", "b observer"], "----------------"),
             // The higher-ranked of two holders stays and announces again.
-            (&["a cut", "a joined"], "aAAAaaaAaaaaAaaa"),
+            (&["a cut", "a joined"], "aBAAAAaaaAaaaaAaa"),
             (&["c cut", "c joined"], "aAAAaaaAaaaaAaaa"),
         ] {
             let mut link = Link::new(&[ADDRESS]);
@@ -283,6 +304,51 @@ mod tests {
             let ticks_without_holder = u32::try_from(holders.matches('-').count()).unwrap();
             assert!(TICK * (ticks_without_holder + 1) <= Duration::from_millis(1400), "{holders}");
             assert!(holders.trim_start_matches('-').chars().all(|holder| "Bb".contains(holder)), "{holders}");
+        }
+    }
+
+    /// Ticks every node, and delivers its messages to the nodes that `receives` selects by name.
+    fn tick_with_loss(link: &mut Link, receives: impl Fn(char) -> bool) -> Vec<TickActions> {
+        let mut all_actions = Vec::new();
+        for sender in 0..link.0.len() {
+            let actions = link.0[sender].2.tick();
+            for (.., election) in link.0.iter_mut().filter(|node| receives(node.0)) {
+                actions.advertise.iter().for_each(|message| election.receive(message));
+            }
+            all_actions.push(actions);
+        }
+        all_actions
+    }
+
+    #[test]
+    fn deaf_node_neither_keeps_nor_takes_an_address() {
+        // In the second case `b` is the holder, and `a` outranks it.
+        for (events, takeover_ticks) in [(&["a candidate"][..], 10), (&["a observer", "a candidate"], 0)] {
+            let mut link = Link::new(&[ADDRESS]);
+            for event in events {
+                link.apply_event(event);
+                (0..30).for_each(|_| drop(link.tick(0)));
+            }
+            for tick in 0..300 {
+                let actions = tick_with_loss(&mut link, |name| name != 'a');
+                if tick >= takeover_ticks {
+                    assert!(link.0[1].2.holds(ADDRESS) && !link.0[2].2.holds(ADDRESS), "{events:?} {tick}");
+                    assert!(actions[0].announce.is_empty() || !actions[1].announce.is_empty(), "b announces last");
+                }
+            }
+            (0..30).for_each(|_| drop(link.tick(0)));
+            assert_eq!(link.tick(0), "a", "one holder remains once `a` receives again");
+        }
+    }
+
+    #[test]
+    fn holder_survives_lost_acks_which_only_one_node_sends() {
+        let mut link = Link::new(&[ADDRESS]);
+        (0..30).for_each(|_| drop(link.tick(0)));
+        for tick in 0..100 {
+            let actions = tick_with_loss(&mut link, |name| name != 'a' || tick % 6 == 0);
+            assert!(link.0[0].2.holds(ADDRESS) && !link.0[1].2.holds(ADDRESS), "{tick}");
+            assert!(actions[2].advertise.iter().all(|message| message.kind != MessageKind::Ack), "{tick}");
         }
     }
 

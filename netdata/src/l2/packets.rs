@@ -16,6 +16,8 @@ const ALL_NODES_MAC: Mac = [0x33, 0x33, 0, 0, 0, 1];
 pub const ELECTION_ETHER_TYPE: u16 = 0x88b5;
 /// Protocol identifier and version.
 const MAGIC: [u8; 4] = *b"mk8\x01";
+/// Follows the addresses, where earlier releases ignore it. Padding is not always zero, so one bit would not do.
+const ACK_REQUEST: [u8; 4] = *b"ack?";
 /// Fits the IPv6 minimum MTU.
 const MAX_ADDRESSES_PER_PACKET: usize = 75;
 
@@ -109,13 +111,17 @@ pub fn announcement(ip: IpAddr, own_mac: Mac) -> Packet {
 }
 
 /// Encodes an advertisement: magic, sender, kind, address count (short frames are padded), and IPv6-mapped addresses.
-pub fn encode_advertisement(Advertisement { from, kind, addresses }: &Advertisement) -> impl Iterator<Item = Packet> {
+pub fn encode_advertisement(advertisement: &Advertisement) -> impl Iterator<Item = Packet> {
+    let Advertisement { from, kind, addresses, requests_ack } = advertisement;
     addresses.chunks(MAX_ADDRESSES_PER_PACKET).map(move |addresses| {
         let mut bytes = [&MAGIC[..], &from.0.to_be_bytes(), &[*kind as u8, addresses.len() as u8]].concat();
         bytes.extend(addresses.iter().flat_map(|ip| match ip {
             IpAddr::V4(ip) => ip.to_ipv6_mapped().octets(),
             IpAddr::V6(ip) => ip.octets(),
         }));
+        if *requests_ack {
+            bytes.extend(ACK_REQUEST);
+        }
         Packet { to: BROADCAST, bytes }
     })
 }
@@ -126,10 +132,11 @@ pub fn parse_advertisement(bytes: &[u8]) -> Option<Advertisement> {
     let addresses = rest.as_chunks::<16>().0.get(..count.into())?;
     Some(Advertisement {
         from: NodeId(u64::from_be_bytes(*from)),
-        kind: [MessageKind::Hold, MessageKind::Bid, MessageKind::Release]
+        kind: [MessageKind::Hold, MessageKind::Bid, MessageKind::Release, MessageKind::Ack]
             .into_iter()
             .find(|it| *it as u8 == kind_byte)?,
         addresses: addresses.iter().map(|octets| Ipv6Addr::from(*octets).to_canonical()).collect(),
+        requests_ack: rest[size_of_val(addresses)..].starts_with(&ACK_REQUEST),
     })
 }
 
@@ -168,7 +175,8 @@ mod tests {
     fn advertisements_round_trip() {
         let addresses: Vec<IpAddr> =
             (0..100).map(|n| [10, 0, 0, n].into()).chain(["fd77::1".parse().unwrap()]).collect();
-        let original = Advertisement { from: NodeId::of("a"), kind: MessageKind::Release, addresses };
+        let original =
+            Advertisement { from: NodeId::of("a"), kind: MessageKind::Release, addresses, requests_ack: false };
         let packets: Vec<Packet> = encode_advertisement(&original).collect();
         // A header of 14 bytes, then 75 and 26 addresses of 16 bytes.
         assert_eq!(packets.iter().map(|packet| packet.bytes.len()).collect::<Vec<_>>(), [1214, 430]);
@@ -180,6 +188,9 @@ mod tests {
             );
             assert!((0..packet.bytes.len()).all(|end| parse_advertisement(&packet.bytes[..end]).is_none()));
         }
+        let request = encode_advertisement(&Advertisement { requests_ack: true, ..original }).next().unwrap();
+        assert!(request.bytes.starts_with(&packets[0].bytes), "earlier releases take the rest for padding");
+        assert!(parse_advertisement(&request.bytes).unwrap().requests_ack);
     }
 
     #[test]

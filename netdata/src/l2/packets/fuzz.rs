@@ -54,10 +54,15 @@ fn read_query(input: &[u8]) {
 
 fn advertisements() -> Vec<Vec<u8>> {
     let encode = |kind| {
-        let advertisement = Advertisement { from: NodeId::of("a"), kind, addresses: vec![IPV4.into(), IPV6.into()] };
+        let advertisement = Advertisement {
+            from: NodeId::of("a"),
+            kind,
+            addresses: vec![IPV4.into(), IPV6.into()],
+            requests_ack: true,
+        };
         encode_advertisement(&advertisement).flat_map(|packet| packet.bytes).collect()
     };
-    [MessageKind::Hold, MessageKind::Bid, MessageKind::Release].map(encode).into()
+    [MessageKind::Hold, MessageKind::Bid, MessageKind::Release, MessageKind::Ack].map(encode).into()
 }
 
 fn read_advertisement(input: &[u8]) {
