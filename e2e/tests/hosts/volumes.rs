@@ -162,6 +162,37 @@ fn uninstall_lists_volumes(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
+/// Needs the nodes `a` and `b`, so it runs on another test's cluster. `make lifecycle` has the moves with faults.
+pub fn volume_moves_with_its_pod(cluster: &Cluster) -> Result<()> {
+    let mut claim = claim("moved", None);
+    claim["metadata"]["annotations"] = json!({"volume.kubernetes.io/selected-node": "a"});
+    let script = "trap 'echo stop >>/d/file; exit' TERM; echo start >>/d/file; cat /d/file; sleep 1000 & wait";
+    let mut spec = pod("moved", "moved", script)["spec"].take();
+    spec["restartPolicy"] = json!("Always");
+    spec["terminationGracePeriodSeconds"] = json!(30);
+    let labels = json!({"app": "moved"});
+    let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "moved"},
+        "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": spec}}});
+    cluster.create(&[claim, deployment])?;
+    let wait_for_log = |expected: &str| {
+        cluster.wait(&format!("log {expected:?}"), seconds(60), || {
+            let log = cluster.kubectl(&["logs", "-l", "app=moved"])?;
+            ensure!(log == expected, "{log:?}");
+            Ok(Some(()))
+        })
+    };
+    wait_for_log("start\n")?;
+
+    let mut command = cluster.client_host.command(&cluster.binary.to_string_lossy());
+    command.args(["volume", "move", "moved", "--to", "b", "--kubeconfig"]).arg(cluster.kubeconfig());
+    stdout_of(command.output()?, "volume move")?;
+    wait_for_log("start\nstop\nstart\n")?;
+    let volume = cluster.kubectl(&["get", "pvc", "moved", "-o", "jsonpath={.spec.volumeName}"])?;
+    ensure!(cluster.path("b/agent/storage").join(&volume).exists(), "the target lacks the volume");
+    ensure!(!storage_dir(cluster).join(&volume).exists(), "the source still has the volume");
+    Ok(())
+}
+
 fn storage_dir(cluster: &Cluster) -> PathBuf {
     cluster.path("a/agent/storage")
 }

@@ -19,6 +19,7 @@ fn example_manifests_run() -> Result<()> {
     let cluster = Cluster::start("web", &["a", "b disk=ssd"])?;
     web_app(&cluster)?;
     hello_world(&cluster)?;
+    crate::volumes::volume_moves_with_its_pod(&cluster)?;
     replication_controller(&cluster)
 }
 

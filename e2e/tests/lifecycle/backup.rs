@@ -2,6 +2,7 @@
 
 mod capture;
 mod disaster;
+mod lost_node;
 mod running_cluster;
 
 use std::{fs, path::PathBuf, process::Command};
@@ -47,7 +48,7 @@ impl Backups {
 }
 
 /// A StatefulSet that runs a script, with each of `volumes` mounted at `/NAME`.
-fn stateful_set(name: &str, volumes: &[&str], script: &str) -> Value {
+pub fn stateful_set(name: &str, volumes: &[&str], script: &str) -> Value {
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}});
     let claims: Vec<_> = volumes.iter().map(|name| json!({"metadata": {"name": name}, "spec": claim})).collect();
     let mounts: Vec<_> = volumes.iter().map(|name| json!({"name": name, "mountPath": format!("/{name}")})).collect();
@@ -61,7 +62,7 @@ fn stateful_set(name: &str, volumes: &[&str], script: &str) -> Value {
 }
 
 /// Runs a script in a pod, as soon as that succeeds. `pod` may include flags.
-fn exec(cluster: &Cluster, pod: &str, script: &str) -> Result<String> {
+pub fn exec(cluster: &Cluster, pod: &str, script: &str) -> Result<String> {
     let args: Vec<&str> = ["exec"].into_iter().chain(pod.split(' ')).chain(["--", "sh", "-ec", script]).collect();
     cluster.wait(script, seconds(180), || Ok(Some(cluster.kubectl(&args)?.trim().to_owned())))
 }

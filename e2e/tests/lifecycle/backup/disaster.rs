@@ -3,31 +3,14 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use e2e::{
-    Cluster,
-    host::{Host, sh},
-    wait::seconds,
-};
-use serde_json::{Value, json};
+use e2e::{Cluster, host::Host, wait::seconds};
+use serde_json::json;
 
 use super::{Backups, exec, stateful_set};
-use crate::s3::S3;
-
-/// The write-ahead log has a volume of its own, so the database starts only if both are of the same instant.
-fn postgres() -> Value {
-    let script = "[ -s $PGDATA/PG_VERSION ] || initdb --auth=trust --locale=C --waldir=/wal/db; exec postgres -k /tmp";
-    let mut set = stateful_set("db", &["data", "wal"], script);
-    let pod = &mut set["spec"]["template"]["spec"];
-    (pod["nodeSelector"], pod["securityContext"]) = (json!({"role": "db"}), json!({"runAsUser": 999}));
-    let env = [("PATH", "/usr/lib/postgresql/15/bin:/bin"), ("PGDATA", "/data/db"), ("PGHOST", "/tmp")];
-    pod["containers"][0]["env"] = json!(env.map(|(name, value)| json!({"name": name, "value": value})));
-    pod["containers"][0]["image"] = "postgres".into();
-    set
-}
-
-fn sql(cluster: &Cluster, query: &str) -> Result<String> {
-    exec(cluster, "db-0", &format!("psql -qAtc \"{query}\""))
-}
+use crate::{
+    postgres::{self, sql},
+    s3::S3,
+};
 
 fn wipe(cluster: &Cluster, host: &Host, name: &str) -> Result<()> {
     let (binary, dir) = (cluster.binary.display(), cluster.path(name));
@@ -44,15 +27,14 @@ fn replace_server_host(cluster: &mut Cluster) -> Result<()> {
 #[test]
 fn postgres_has_every_committed_row_on_new_machines() -> Result<()> {
     let mut cluster = Cluster::start("backup-pg", &["a role=db", "b"])?;
-    sh(&format!("{}/images.sh {} postgres", env!("CARGO_MANIFEST_DIR"), cluster.path("images").display()))?;
-    cluster.registry.push(&cluster.path("images/oci"), "postgres", "library/postgres:latest")?;
+    postgres::push_image(&cluster)?;
     let s3 = S3::start(&cluster.client_host)?;
     let backups = Backups::new(&cluster, &format!("s3://backups/cluster {}", s3.flags()))?;
     let mut files = stateful_set("files", &["data"], "sleep 9999");
     files["spec"]["template"]["spec"]["nodeSelector"] = json!({"role": "files"});
     cluster.kubectl(&["label", "node", "b", "role=files"])?;
     cluster.kubectl(&["create", "secret", "generic", "encrypted", "--from-literal=key=value"])?;
-    cluster.create(&[postgres(), files])?;
+    cluster.create(&[postgres::stateful_set(), files])?;
     exec(&cluster, "files-0", "echo kept >/data/file")?;
     sql(&cluster, "create table t (id serial primary key, pad text); create extension amcheck")?;
     let write = "insert into t (pad) select repeat('x', 200) from generate_series(1, 20); select pg_sleep(0.01)";
