@@ -2,6 +2,7 @@
 
 mod clocks;
 mod disks;
+mod moves;
 mod overlaps;
 mod restores;
 
@@ -43,6 +44,8 @@ static ACTIONS: &[Action] = &[
     Action { name: "interrupt", perform: overlaps::interrupt },
     Action { name: "two-at-once", perform: overlaps::two_at_once },
     Action { name: "slow-backup", perform: overlaps::during_slow_backup },
+    Action { name: "move-volume", perform: moves::beside_job },
+    Action { name: "interrupt-move", perform: moves::interrupted },
 ];
 
 /// Returns the actions in a comma-separated list, or all.

@@ -10,7 +10,6 @@ use super::{
     api::items,
     process::tail,
     run::{AGENT, Operator, SERVERS},
-    volumes::JOURNALS,
 };
 
 const RESET_ADVICE: &str = "minik8s server reset";
@@ -107,7 +106,7 @@ impl Operator {
             |url: String| members.iter().any(|it| it["url"] == url && it["voter"] == true && it["reachable"] == true);
         let is_complete = self.machines[SERVERS].iter().all(|server| has_voter(server.url()));
         ensure!(status["ready"] == true && members.len() == SERVERS.len() && is_complete, "{status}");
-        for node in JOURNALS.map(|claim| claim.node) {
+        for node in self.cluster.workers.iter().map(|worker| &worker.name) {
             ensure!(condition(&get(&format!("/api/v1/nodes/{node}"))?, "Ready") == "True", "node {node} is not Ready");
             get(&format!("/api/v1/nodes/{node}/proxy/pods"))?;
         }

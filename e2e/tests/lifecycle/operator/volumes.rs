@@ -1,4 +1,4 @@
-//! The claims: a journal on each node, to which a pod appends, and an idle one that no pod uses.
+//! The claims: a journal on each node, to which a pod appends, one that moves, and an idle one that no pod uses.
 
 use std::{
     fs,
@@ -16,14 +16,18 @@ use super::{
     ledger::{Files, Writes},
     run::Operator,
 };
+use crate::volume_move::fixture::{claim_on, node_of, records, volume_dir, writer_set};
 
 #[derive(Clone, Copy)]
 pub struct Claim {
     pub name: &'static str,
+    /// Where the volume is created.
     pub node: &'static str,
 }
 
-pub const JOURNALS: [Claim; 2] = [Claim { name: "journal-a", node: "a" }, Claim { name: "journal-b", node: "b" }];
+pub const JOURNALS: [Claim; 3] =
+    [Claim { name: "journal-a", node: "a" }, Claim { name: "journal-b", node: "b" }, MOVABLE];
+pub const MOVABLE: Claim = Claim { name: "journal-movable", node: "a" };
 pub const IDLE: Claim = Claim { name: "idle", node: "a" };
 /// The name of a claim that is restored beside its original.
 pub const COPY: &str = "copy";
@@ -35,12 +39,12 @@ const APPEND_SCRIPT: &str = "while sleep 1; do read id </proc/sys/kernel/random/
 
 impl Operator {
     pub fn create_volumes(&self) -> Result<()> {
-        let mut objects = vec![claim_object(IDLE)];
+        let mut objects = vec![claim_on(IDLE.name, IDLE.node)];
         for claim in JOURNALS {
             let acknowledged = self.cluster.path(claim.name);
             fs::create_dir(&acknowledged)?;
             fs::write(acknowledged.join("journal"), "")?;
-            objects.extend([claim_object(claim), stateful_set(claim, &acknowledged)]);
+            objects.extend([claim_on(claim.name, claim.node), writer_set(claim.name, APPEND_SCRIPT, &acknowledged)]);
         }
         self.cluster.create(&objects)?;
         let dir = self.volume_dir(IDLE)?;
@@ -48,11 +52,17 @@ impl Operator {
     }
 
     pub fn volume_dir(&self, claim: Claim) -> Result<PathBuf> {
-        let path = format!("{NAMESPACE}/persistentvolumeclaims/{}", claim.name);
-        let storage = self.cluster.path(claim.node).join("agent/storage");
+        let volume = self.volume(claim)?;
+        Ok(volume_dir(&self.cluster, &volume, node_of(&volume)))
+    }
+
+    /// The claim's PersistentVolume.
+    pub fn volume(&self, claim: Claim) -> Result<Value> {
+        let get = |path: String| self.api().get(&self.machines[0].url(), &path);
         wait(&format!("volume of the claim {}", claim.name), DEADLINE, || {
-            let object = self.api().get(&self.machines[0].url(), &path)?;
-            Ok(object["spec"]["volumeName"].as_str().map(|name| storage.join(name)))
+            let object = get(format!("{NAMESPACE}/persistentvolumeclaims/{}", claim.name))?;
+            let name = object["spec"]["volumeName"].as_str();
+            name.map(|name| get(format!("/api/v1/persistentvolumes/{name}"))).transpose()
         })
     }
 
@@ -85,11 +95,8 @@ impl Operator {
     }
 }
 
-/// Ignores a last line that is still being written.
 pub fn read_journal(dir: &Path) -> Result<Writes> {
-    let file = dir.join("journal");
-    let content = fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))?;
-    Ok(content.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')).map(str::to_owned).collect())
+    records(&dir.join("journal"))
 }
 
 pub fn read_files(dir: &Path) -> Result<Files> {
@@ -99,29 +106,4 @@ pub fn read_files(dir: &Path) -> Result<Files> {
         files.insert(entry.file_name().to_string_lossy().into_owned(), fs::read_to_string(entry.path())?);
     }
     Ok(files)
-}
-
-fn claim_object(claim: Claim) -> Value {
-    json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
-        "metadata": {"name": claim.name, "annotations": {"volume.kubernetes.io/selected-node": claim.node}},
-        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}})
-}
-
-fn stateful_set(claim: Claim, acknowledged: &Path) -> Value {
-    let mounts = ["data", "acknowledged"].map(|name| json!({"name": name, "mountPath": format!("/{name}")}));
-    let pod = json!({
-        "terminationGracePeriodSeconds": 1,
-        "nodeSelector": {"kubernetes.io/hostname": claim.node},
-        "containers": [
-            {"name": "c", "image": "busybox", "command": ["sh", "-c", APPEND_SCRIPT], "volumeMounts": mounts},
-        ],
-        "volumes": [
-            {"name": "data", "persistentVolumeClaim": {"claimName": claim.name}},
-            {"name": "acknowledged", "hostPath": {"path": acknowledged}},
-        ],
-    });
-    json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": claim.name}, "spec": {
-        "selector": {"matchLabels": {"app": claim.name}},
-        "template": {"metadata": {"labels": {"app": claim.name}}, "spec": pod},
-    }})
 }

@@ -22,14 +22,7 @@ const MAX_STALL: Duration = seconds(30);
 pub fn interrupt(operator: &mut Operator) -> Result<()> {
     for job in [Job::Backup, operator.any_of(&JOBS)] {
         let mut started = operator.begin(job)?;
-        if operator.rng.bool() {
-            interrupt_soon(&mut operator.rng, &mut started.process)?;
-        } else {
-            started.process.exits_within(any_delay(&mut operator.rng));
-            let index = operator.rng.usize(..operator.machines.len());
-            operator.machines[index].stop()?;
-            operator.machines[index].start()?;
-        }
+        interrupt_or_restart(operator, &mut started.process)?;
         if job == Job::RotateCa {
             // The admin's certificate may have ended already.
             operator.complete_all(vec![started])?;
@@ -67,6 +60,17 @@ pub fn during_slow_backup(operator: &mut Operator) -> Result<()> {
     operator.complete_all(vec![backup, overwrite, other])
 }
 
+/// Soon ends the command, or kills and starts a machine.
+pub fn interrupt_or_restart(operator: &mut Operator, process: &mut Process) -> Result<()> {
+    if operator.rng.bool() {
+        return interrupt_soon(&mut operator.rng, process);
+    }
+    process.exits_within(any_delay(&mut operator.rng));
+    let index = operator.rng.usize(..operator.machines.len());
+    operator.machines[index].stop()?;
+    operator.machines[index].start()
+}
+
 pub fn interrupt_soon(rng: &mut Rng, process: &mut Process) -> Result<()> {
     let signal = if rng.bool() { Signal::SIGTERM } else { Signal::SIGKILL };
     let delay = any_delay(rng);
@@ -77,7 +81,7 @@ pub fn interrupt_soon(rng: &mut Rng, process: &mut Process) -> Result<()> {
 }
 
 /// From 50 ms to 3.2 s, with each doubling equally likely, since commands differ that much in length.
-fn any_delay(rng: &mut Rng) -> Duration {
+pub fn any_delay(rng: &mut Rng) -> Duration {
     Duration::from_millis(rng.u64(50..100) << rng.u32(..6))
 }
 

@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::FileExt, path::Path};
 
 use anyhow::{Result, ensure};
 
-use super::overlaps::interrupt_soon;
+use super::{moves::reconcile_after_restore, overlaps::interrupt_soon};
 use crate::operator::{
     jobs::Job,
     ledger::RestorePoint,
@@ -63,7 +63,8 @@ pub fn cluster_in_place(operator: &mut Operator) -> Result<()> {
         interrupt_soon(&mut operator.rng, &mut process)?;
         process.finish()?;
     }
-    roll_back(operator, index, &command, point)
+    roll_back(operator, index, &command, point)?;
+    reconcile_after_restore(operator)
 }
 
 /// Loses the disks of all servers. The restore point has the current CA, so that the nodes need no new identity.
@@ -77,7 +78,8 @@ pub fn cluster_onto_new_disks(operator: &mut Operator) -> Result<()> {
         server.join_flags.clear();
     }
     roll_back(operator, index, &point.restore_command(), point)?;
-    SERVERS.filter(|other| *other != index).try_for_each(|other| operator.configure_join(other, index))
+    SERVERS.filter(|other| *other != index).try_for_each(|other| operator.configure_join(other, index))?;
+    reconcile_after_restore(operator)
 }
 
 /// Overwrites the idle volume, after restores that must change nothing.

@@ -1,0 +1,87 @@
+//! Moves of a journal to the other node, while its pod writes.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use e2e::wait;
+use serde_json::Value;
+
+use super::overlaps::{any_delay, interrupt_or_restart};
+use crate::{
+    operator::{DEADLINE, api::text, jobs::JOBS, process::Process, run::Operator, volumes::MOVABLE},
+    volume_move::fixture::{MOVE_ANNOTATION, node_of, other_node, storage_entries, volume_dir},
+};
+
+/// Moves the volume while another command runs.
+pub fn beside_job(operator: &mut Operator) -> Result<()> {
+    let (mut process, target) = begin(operator)?;
+    process.exits_within(any_delay(&mut operator.rng));
+    let job = operator.any_of(&JOBS);
+    let started = operator.begin(job)?;
+    let is_moved = process.finish()?.is_success;
+    operator.complete_all(vec![started])?;
+    if !is_moved {
+        operator.machines[0].run(&move_to(target))?;
+    }
+    check_only_on(operator, target)
+}
+
+/// Ends the command or kills a machine, and then continues or aborts the move.
+pub fn interrupted(operator: &mut Operator) -> Result<()> {
+    let (mut process, target) = begin(operator)?;
+    interrupt_or_restart(operator, &mut process)?;
+    process.finish()?;
+    operator.recover()?;
+    let server = operator.any_server();
+    let source = other_node(target);
+    if operator.rng.bool() && node_of(&operator.volume(MOVABLE)?) == source {
+        operator.machines[server].run(&format!("volume move {} --abort", MOVABLE.name))?;
+        return check_only_on(operator, source);
+    }
+    operator.machines[server].run(&move_to(target))?;
+    check_only_on(operator, target)
+}
+
+/// Follows the manual after the store has gone back, possibly to before a move or into one. The data must survive.
+pub fn reconcile_after_restore(operator: &mut Operator) -> Result<()> {
+    operator.recover()?;
+    let volume = operator.volume(MOVABLE)?;
+    if let Some(record) = volume["metadata"]["annotations"][MOVE_ANNOTATION].as_str() {
+        let record: Value = serde_json::from_str(record)?;
+        if !operator.machines[0].attempt(&move_to(text(&record["to"])))?.is_success {
+            operator.machines[0].run(&format!("volume move {} --abort --force", MOVABLE.name))?;
+        }
+    }
+    let volume = operator.volume(MOVABLE)?;
+    let node = node_of(&volume);
+    let expected = volume_dir(&operator.cluster, &volume, node);
+    if !expected.exists() {
+        eprintln!("  copy {} back to node {node}", MOVABLE.name);
+        fs::rename(volume_dir(&operator.cluster, &volume, other_node(node)), expected)?;
+    }
+    check_only_on(operator, node)
+}
+
+/// Returns the command and its target.
+fn begin(operator: &mut Operator) -> Result<(Process, &'static str)> {
+    let target = other_node(node_of(&operator.volume(MOVABLE)?));
+    let server = operator.any_server();
+    Ok((operator.machines[server].spawn(&move_to(target))?, target))
+}
+
+fn move_to(node: &str) -> String {
+    format!("volume move {} --to {node}", MOVABLE.name)
+}
+
+/// Checks that the move has ended, and has left exactly one copy.
+fn check_only_on(operator: &Operator, node: &str) -> Result<()> {
+    let volume = operator.volume(MOVABLE)?;
+    ensure!(node_of(&volume) == node && volume["metadata"]["annotations"][MOVE_ANNOTATION].is_null(), "{volume}");
+    let handle = text(&volume["spec"]["csi"]["volumeHandle"]);
+    wait("deletion of the spare copy", DEADLINE, || {
+        let entries = storage_entries(&operator.cluster).into_iter();
+        let copies: Vec<_> = entries.filter(|path| path.to_string_lossy().contains(handle)).collect();
+        ensure!(copies == [volume_dir(&operator.cluster, &volume, node)], "{copies:?}");
+        Ok(Some(()))
+    })
+}
