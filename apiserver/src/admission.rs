@@ -38,6 +38,7 @@ const GROUP: &str = "admissionregistration.k8s.io";
 /// The configuration of admission control.
 pub struct Admission {
     pub plugins: AdmissionPlugins,
+    pub toleration_seconds: crate::DefaultTolerationSeconds,
     /// The `AdmissionConfiguration` file.
     pub plugin_config: Reloadable<Plugins>,
     webhooks: WatchedIndex<AdmissionWebhooks>,
@@ -50,6 +51,7 @@ impl Admission {
         access.admission_plugins.check_config(&plugin_config.current())?;
         Ok(Admission {
             plugins: access.admission_plugins.clone(),
+            toleration_seconds: access.toleration_seconds,
             plugin_config,
             webhooks: WatchedIndex::default(),
             policies: WatchedIndex::default(),

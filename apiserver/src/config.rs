@@ -56,7 +56,8 @@ pub struct Config {
     /// Resources whose objects are encrypted in the store, such as `secrets` or `deployments.apps`.
     pub encrypt: Vec<String>,
     pub access: AccessControlFiles,
-    /// How long a node may miss heartbeats before it counts as lost.
+    /// How long a node may miss heartbeats before this server's own node may take over its name. Unlike an
+    /// eviction, that locks the node out, so `--node-monitor-grace-period` does not change it.
     pub node_monitor_grace: Duration,
     pub disabled: api::components::Disabled,
 }
@@ -73,6 +74,7 @@ pub struct AccessControlFiles {
     /// An `AdmissionConfiguration`.
     pub admission: Option<PathBuf>,
     pub admission_plugins: crate::AdmissionPlugins,
+    pub toleration_seconds: crate::DefaultTolerationSeconds,
     /// `None` disables auditing.
     pub audit: Option<AuditOptions>,
     pub shared_secrets: SharedSecrets,

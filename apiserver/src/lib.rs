@@ -83,6 +83,7 @@ mod write;
 mod tests;
 
 pub use crate::storage::leader_fence::Term;
+pub use admission::plugins::default_toleration_seconds::DefaultTolerationSeconds;
 pub use admission::plugins::selection::AdmissionPlugins;
 pub use audit::AuditOptions;
 pub use authn::TokenOptions;

@@ -6,8 +6,11 @@ use api::net::{cidr::Cidr, ip_family::Dual};
 
 use crate::{Selection, loadbalancer::pool::Pool};
 
-/// How long a node may miss heartbeats before it is marked unreachable.
+/// How long a node may miss heartbeats before it is marked unreachable, by default. Also the duration of its Lease.
 pub const NODE_MONITOR_GRACE: Duration = Duration::from_secs(40);
+/// Agents of every release renew their Lease every 10 s. If their server fails just before a renewal, they need up to
+/// 5 s to notice, and then a new connection and perhaps a new leader. With less, that could evict healthy nodes' pods.
+pub const MIN_NODE_MONITOR_GRACE: Duration = Duration::from_secs(20);
 
 /// Pinned by digest, because Helm Jobs run as cluster-admin.
 pub const DEFAULT_HELM_JOB_IMAGE: &str =
@@ -26,6 +29,6 @@ pub struct Config {
     pub load_balancer_pool: Pool,
     /// The PEM CA bundle with which pods verify the API server.
     pub root_ca_pem: String,
-    /// [`NODE_MONITOR_GRACE`], except in tests.
+    /// `--node-monitor-grace-period`.
     pub node_monitor_grace: Duration,
 }

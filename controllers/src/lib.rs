@@ -68,7 +68,7 @@ mod testing;
 #[cfg(test)]
 mod tests;
 
-pub use config::{Config, DEFAULT_HELM_JOB_IMAGE, NODE_MONITOR_GRACE};
+pub use config::{Config, DEFAULT_HELM_JOB_IMAGE, MIN_NODE_MONITOR_GRACE, NODE_MONITOR_GRACE};
 pub use selection::{ControllerId, Selection, SelectionError};
 
 use std::sync::Arc;

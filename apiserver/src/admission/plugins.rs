@@ -16,6 +16,7 @@ pub mod backup_hooks;
 pub mod certificates;
 pub mod crd_terminating;
 pub mod default_class;
+pub mod default_toleration_seconds;
 pub mod deny_external_ips;
 pub mod disabled_components;
 pub mod dra_admin_access;
@@ -77,6 +78,8 @@ pub fn admit_pod<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, 
         if is_new && plugins.is_enabled(Plugin::RuntimeClass) {
             runtime_class::admit(&app.storage, change).await?;
         }
+        // Later than in kube-apiserver, so that no default precedes, and so overrides, a RuntimeClass's toleration.
+        app.admission.toleration_seconds.admit(&mut change.new);
         Ok(())
     })
 }

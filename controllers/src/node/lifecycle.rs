@@ -205,6 +205,16 @@ mod tests {
         assert_eq!(super::grace(GRACE, None), GRACE);
     }
 
+    #[test]
+    fn shortest_grace_period_covers_two_renewals() {
+        // An agent's Lease lasts four renewal intervals.
+        for (lease_seconds, grace) in [(40, 20), (44, 24), (400, 380)] {
+            let spec = LeaseSpec { lease_duration_seconds: Some(lease_seconds), ..LeaseSpec::default() };
+            let lease = Lease { spec: Some(spec), ..Lease::default() };
+            assert_eq!(super::grace(crate::MIN_NODE_MONITOR_GRACE, Some(&lease)), Duration::from_secs(grace));
+        }
+    }
+
     /// Plans at second 1000, so a `last_heartbeat` of 960 or earlier has used up `GRACE`.
     fn run(node: &Node, last_heartbeat: i64, eviction: EvictionDecision, pods: &[Arc<Pod>]) -> Plan {
         plan(&Input { node, last_heartbeat: at(last_heartbeat), grace: GRACE, eviction, pods, now: at(1000) })

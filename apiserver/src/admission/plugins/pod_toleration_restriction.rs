@@ -4,13 +4,12 @@
 use api::{json::items, meta};
 use input::Node;
 use kinds::{
-    built_in::core::pod,
     policy::tolerations::{self, Toleration},
     status::{Reason, Status},
 };
 use serde::Deserialize;
 
-use super::{is_pod_write, preserved_fields::PreservedFields, reject_pod, selection::Plugin};
+use super::{is_pod_write, reject_pod, selection::Plugin};
 use crate::{admission::lookup, app::App, registry::change::Change, util::reloadable_file};
 
 const DEFAULTS_ANNOTATION: &str = "scheduler.alpha.kubernetes.io/defaultTolerations";
@@ -49,9 +48,7 @@ pub fn admit(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     if change.is_new() {
         defaults = annotated(app, change, DEFAULTS_ANNOTATION)?.unwrap_or(settings.default);
         // DefaultTolerationSeconds comes first, so its tolerations are merged and checked too.
-        let preserved = PreservedFields::of(&app.admission.plugins, change.kind, &change.new);
-        pod::admit(&mut change.new);
-        preserved.restore(&mut change.new);
+        app.admission.toleration_seconds.admit(&mut change.new);
     }
     tolerations::add_defaults(&mut change.new, &defaults).map_err(Status::internal)?;
     validate(app, change)

@@ -132,3 +132,18 @@ async fn pod_toleration_restriction_merges_and_limits_tolerations() {
     let defaulted: Vec<Value> = keys(assert_allowed(dry_run_pod(&cluster, burstable).await));
     assert_eq!(defaulted[2..], ["node.kubernetes.io/memory-pressure"]);
 }
+
+#[tokio::test]
+async fn default_toleration_seconds_apply_only_to_pods_without_tolerations() {
+    let seconds = |pod: Value| [0_usize, 1].map(|index| pod["spec"]["tolerations"][index]["tolerationSeconds"].clone());
+    let cluster = Cluster::start().await;
+    cluster.must_create(PODS, pod("old")).await;
+    let configured = crate::DefaultTolerationSeconds { not_ready: 7, unreachable: 5 };
+    let cluster = cluster.restart(|config, _| config.access.toleration_seconds = configured).await;
+    assert_eq!(seconds(cluster.must_create(PODS, pod("new")).await), [7, 5]);
+    let old = format!("{PODS}/old");
+    let label = json!({"metadata": {"labels": {"a": "b"}}});
+    assert_eq!(seconds(assert_allowed(cluster.patch(&old, "merge-patch", label).await)), [300, 300]);
+    let reset = json!({"spec": {"tolerations": null}});
+    assert_eq!(seconds(assert_allowed(cluster.patch(&old, "merge-patch", reset).await)), [7, 5]);
+}

@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::Context;
+use apiserver::DefaultTolerationSeconds;
 use clap::{Args, Subcommand};
 use scheduler::profile::Profiles;
 
@@ -229,13 +230,27 @@ pub struct ClusterAccess {
     /// value on all servers.
     #[arg(long, env = "MINIK8S_ENABLE_ADMISSION_PLUGINS", value_name = "NAME", value_delimiter = ',')]
     enable_admission_plugins: Vec<String>,
+    /// How long a new pod stays on a node that is not ready, unless it has its own toleration. Use the same value on
+    /// all servers.
+    #[arg(long, env = "MINIK8S_DEFAULT_NOT_READY_TOLERATION_SECONDS", value_name = "SECONDS")]
+    #[arg(default_value_t = DefaultTolerationSeconds::default().not_ready, value_parser = whole_seconds)]
+    default_not_ready_toleration_seconds: u32,
+    /// How long a new pod stays on a node that is unreachable, unless it has its own toleration. Use the same value on
+    /// all servers.
+    #[arg(long, env = "MINIK8S_DEFAULT_UNREACHABLE_TOLERATION_SECONDS", value_name = "SECONDS")]
+    #[arg(default_value_t = DefaultTolerationSeconds::default().unreachable, value_parser = whole_seconds)]
+    default_unreachable_toleration_seconds: u32,
 }
 
 impl ClusterAccess {
     pub fn resolve(self, data_dir: &Path) -> Result<apiserver::AccessControlFiles, String> {
         let plugins = apiserver::AdmissionPlugins::default().enable(&self.enable_admission_plugins);
         let admission_plugins = plugins.map_err(|error| error.to_string())?;
-        Ok(apiserver::AccessControlFiles { admission_plugins, ..self.files.resolve(data_dir)? })
+        let toleration_seconds = DefaultTolerationSeconds {
+            not_ready: self.default_not_ready_toleration_seconds,
+            unreachable: self.default_unreachable_toleration_seconds,
+        };
+        Ok(apiserver::AccessControlFiles { admission_plugins, toleration_seconds, ..self.files.resolve(data_dir)? })
     }
 }
 
@@ -341,6 +356,10 @@ pub struct ConfigFile {
     /// read after it. `server` and `agent` default to /etc/minik8s/config.yaml.
     #[arg(short = 'c', long = "config", env = "MINIK8S_CONFIG", value_name = "FILE")]
     pub file: Option<PathBuf>,
+}
+
+fn whole_seconds(text: &str) -> Result<u32, &'static str> {
+    text.parse().map_err(|_| "expected a number of seconds without a unit, from 0 to 4294967295")
 }
 
 fn secret_name(text: &str) -> Result<String, &'static str> {

@@ -49,6 +49,11 @@ fn translates_flags_and_variables() {
             "server --kube-apiserver-arg enable-admission-plugins=NodeRestriction,AlwaysPullImages",
             "enable-admission-plugins=NodeRestriction,AlwaysPullImages node=true",
         ),
+        (
+            "server --kube-controller-manager-arg node-monitor-grace-period=20s \
+             --kube-apiserver-arg default-unreachable-toleration-seconds=5",
+            "default-unreachable-toleration-seconds=5 node-monitor-grace-period=20s node=true",
+        ),
         ("agent --flannel-backend wireguard-native --flannel-iface eth1", "node-interface=eth1 wireguard=true"),
     ] {
         assert_eq!(translated(line).as_deref(), Ok(expected), "{line}");

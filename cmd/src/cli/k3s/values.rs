@@ -140,6 +140,7 @@ pub(super) fn kubelet_arg(argument: &str) -> Vec<Effect> {
         advice: &[
             ("config", "give the file's settings as flags, such as --max-pods and --eviction-hard"),
             ("cluster-d", "set --cluster-dns and --cluster-domain on the servers"),
+            ("node-status-update-frequency", "nodes renew their Lease every 10s and report changes at once; remove it"),
             ("root-dir", "use --data-dir"),
         ],
     };
@@ -157,6 +158,8 @@ pub(super) const APISERVER_FLAGS: &[&str] = &[
     "authentication-config",
     "authentication-token-webhook-config-file",
     "authorization-config",
+    "default-not-ready-toleration-seconds",
+    "default-unreachable-toleration-seconds",
     "enable-admission-plugins",
     "service-node-port-range",
 ];
@@ -179,7 +182,16 @@ pub(super) fn apiserver_arg(argument: &str) -> Vec<Effect> {
 }
 
 pub(super) fn controller_manager_arg(argument: &str) -> Vec<Effect> {
-    Component { same: &["controllers"], already_true: &["profiling=false"], ..Component::default() }.convert(argument)
+    let controller_manager = Component {
+        same: &["controllers", "node-monitor-grace-period"],
+        already_true: &["profiling=false"],
+        advice: &[
+            ("node-monitor-period", "a node is marked as soon as --node-monitor-grace-period ends; remove it"),
+            ("pod-eviction-timeout", "use --default-unreachable-toleration-seconds"),
+        ],
+        ..Component::default()
+    };
+    controller_manager.convert(argument)
 }
 
 pub(super) fn scheduler_arg(argument: &str) -> Vec<Effect> {

@@ -1,18 +1,14 @@
-//! Server-set fields of a new pod: service account, priority, default tolerations, QoS class and initial status.
+//! Server-set fields of a new pod: service account, priority, QoS class and initial status.
 
 use api::{
-    json::{copy_field, items, non_empty_str, object_mut, push, set_default, set_default_str},
+    json::{copy_field, items, object_mut, set_default, set_default_str},
     meta::{self, quantity::Quantity},
-    well_known::{MIRROR_POD_ANNOTATION, NOT_READY_TAINT, UNREACHABLE_TAINT},
+    well_known::MIRROR_POD_ANNOTATION,
 };
 use serde_json::{Value, json};
 
 use super::{defaults, pod_resources};
 use crate::built_in::core::resource_names::{amounts, is_pod_resource};
-
-/// The default `tolerationSeconds` for not-ready and unreachable nodes.
-const DEFAULT_TOLERATION_SECONDS: i64 = 300;
-const DEFAULT_TOLERATED_TAINTS: [&str; 2] = [NOT_READY_TAINT, UNREACHABLE_TAINT];
 
 /// Applies what Kubernetes' built-in admission plugins set, before webhooks see the pod.
 pub fn admit(object: &mut Value) {
@@ -25,7 +21,6 @@ pub fn admit(object: &mut Value) {
     // Already set if the pod has a PriorityClass.
     set_default(spec, "priority", 0);
     set_default_str(spec, "preemptionPolicy", "PreemptLowerPriority");
-    add_default_tolerations(spec);
 }
 
 pub fn prepare_new_pod(object: &mut Value) {
@@ -48,30 +43,11 @@ pub fn prepare_new_pod(object: &mut Value) {
 /// Restores server-set fields that an update omits, except the service account.
 pub fn restore_server_fields(new: &mut Value, old: &Value) {
     let spec = object_mut(new, "spec");
-    add_default_tolerations(spec);
     for key in ["priority", "preemptionPolicy", "resources"] {
         if spec.get(key).is_none() {
             copy_field(spec, &old["spec"], key);
         }
     }
-}
-
-fn add_default_tolerations(spec: &mut Value) {
-    for taint in DEFAULT_TOLERATED_TAINTS {
-        if items(spec, "tolerations").iter().any(|toleration| covers_taint(toleration, taint)) {
-            continue;
-        }
-        let toleration = json!({"key": taint, "operator": "Exists", "effect": "NoExecute",
-            "tolerationSeconds": DEFAULT_TOLERATION_SECONDS});
-        push(spec, "tolerations", toleration);
-    }
-}
-
-/// Returns whether a toleration covers a taint's `NoExecute` effect. An empty key or effect matches any.
-fn covers_taint(toleration: &Value, taint: &str) -> bool {
-    let key = non_empty_str(toleration, "key").is_none_or(|key| key == taint);
-    let effect = non_empty_str(toleration, "effect").is_none_or(|effect| effect == "NoExecute");
-    key && effect
 }
 
 /// Computes the QoS class. Pod-level resources take precedence over the containers'.
@@ -107,19 +83,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_pod_is_pending_with_default_tolerations() {
-        let mut object = json!({"spec": {"containers": [{"name": "c"}], "tolerations": [
-            {"key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5}]}});
+    fn new_pod_is_pending_with_defaults() {
+        let mut object = json!({"spec": {"containers": [{"name": "c"}]}});
         prepare_new_pod(&mut object);
         assert_eq!(object["status"], json!({"phase": "Pending", "qosClass": "BestEffort"}));
         let spec = &object["spec"];
         assert_eq!(spec["serviceAccountName"], "default");
         assert_eq!((&spec["priority"], &spec["preemptionPolicy"]), (&json!(0), &json!("PreemptLowerPriority")));
-        let seconds: Vec<_> = items(spec, "tolerations").iter().map(|t| t["tolerationSeconds"].clone()).collect();
-        assert_eq!(seconds, [5, 300]);
-        let mut tolerates_all = json!({"spec": {"tolerations": [{"operator": "Exists"}]}});
-        prepare_new_pod(&mut tolerates_all);
-        assert_eq!(tolerates_all["spec"]["tolerations"], json!([{"operator": "Exists"}]));
         let mut mirror = json!({"metadata": {"annotations": {MIRROR_POD_ANNOTATION: "x"}}, "spec": {}});
         prepare_new_pod(&mut mirror);
         assert_eq!(mirror["spec"].get("serviceAccountName"), None, "mirror pods get no service account");
