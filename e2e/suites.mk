@@ -121,6 +121,13 @@ lifecycle: $(SUITE_PREREQUISITE) build-setup $(REFERENCE)/etcd | suite-setup
 	@.ci/tools garage minio
 	MINIK8S_BIN=$(SUITE_BINARY) cargo test --locked --package e2e --test lifecycle -- --test-threads=1 --nocapture $(ARGS)
 
+# The failure detector under load. DURATION is in seconds; the script's header lists further variables.
+
+.PHONY: soak
+soak: $(SUITE_PREREQUISITE) $(E2E)/bin/kubectl | suite-setup
+	@.ci/packages jq
+	$(WITH_KUBECTL) e2e/bench/failover/soak.sh $(SUITE_BINARY) $(E2E)/results/$@
+
 # The host matrix. ARGS selects scenarios by name. Without ARGS, `hosts` runs all, and then `hosts-conformance`.
 
 $(E2E)/hosts/root.img: e2e/hosts/rootfs.sh | suite-setup
@@ -146,7 +153,7 @@ hosts-conformance: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,e2e.test ginkgo
 # some by name. The target script-NAME runs SCRIPT, by default e2e/bench/NAME.sh, with the binary and SCRIPT_ARGS.
 
 SCENARIOS ?= stateful streams webhooks abuse informers etcdctl etcd-control-plane csi
-BENCHMARKS ?= start everyday clients load pods pull flip definitions schedule hollow etcd ingress rolling dns services console
+BENCHMARKS ?= start everyday clients load pods pull flip definitions schedule hollow etcd ingress rolling failover dns services move console
 
 scenarios: $(SUITE_PREREQUISITE)
 	@$(MAKE) --no-print-directory --keep-going --jobs=1 BINARY=$(SUITE_BINARY) $(SCENARIOS:%=script-%)
@@ -156,6 +163,13 @@ bench: $(if $(BINARY),,release)
 script-%: $(SUITE_PREREQUISITE) $(E2E)/bin/kubectl | suite-setup
 	@.ci/packages $(SCRIPT_PACKAGES)
 	$(WITH_KUBECTL) $(or $(SCRIPT),e2e/bench/$*.sh) $(SUITE_BINARY) $(SCRIPT_ARGS)
+
+# This benchmark is a lifecycle test.
+.PHONY: script-move
+script-move: $(SUITE_PREREQUISITE) build-setup $(E2E)/bin/kubectl | suite-setup
+	@.ci/packages postgresql-15
+	$(WITH_KUBECTL) MINIK8S_BIN=$(SUITE_BINARY) \
+		cargo test --locked --package e2e --test lifecycle -- --nocapture volume_move::database
 
 script-stateful: SCRIPT_PACKAGES := postgresql-15 etcd-server etcd-client
 script-abuse script-ingress: SCRIPT_PACKAGES := wrk
@@ -176,6 +190,8 @@ script-flip script-services: $(REFERENCE)/kube-proxy
 script-definitions script-schedule: SCRIPT_ARGS := $(REFERENCE_CLUSTER)
 script-definitions script-schedule: $(REFERENCE_CONTROL_PLANE)
 script-etcd: $(addprefix $(REFERENCE)/,etcd etcdctl etcd-benchmark)
+script-failover: SCRIPT_PACKAGES := jq
+script-failover: SCRIPT_ARGS := $(E2E)/results/failover
 script-console: browser-setup
 script-dns: SCRIPT_PACKAGES := dnsperf python3-dnspython
 script-dns: SCRIPT_ARGS := $(E2E)/bin/coredns
