@@ -40,8 +40,8 @@ pub struct VolumeMove {
     /// Time for each pod to stop. Defaults to its terminationGracePeriodSeconds.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
     pub grace_period: Option<u32>,
-    /// Also stop pods without a controller, which are lost, and pods with ResourceClaims. With --abort, end the move
-    /// even if a node cannot delete its spare copy.
+    /// Also stop pods without a controller, which are lost, and pods whose devices or images the target may lack.
+    /// With --abort, end the move even if a node cannot delete its spare copy.
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]

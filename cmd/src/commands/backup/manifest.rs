@@ -107,8 +107,7 @@ impl SavedVolume {
     }
 
     pub fn capacity_bytes(&self) -> u64 {
-        let capacity = Quantity::from_value(&self.persistent_volume["spec"]["capacity"]["storage"]);
-        capacity.map_or(0, |quantity| quantity.units().unsigned_abs())
+        capacity_bytes(&self.persistent_volume)
     }
 
     pub fn node(&self) -> &str {
@@ -142,6 +141,10 @@ impl std::fmt::Display for SavedVolume {
 pub fn local_handle(volume: &Value) -> Option<&str> {
     let csi = &volume["spec"]["csi"];
     csi["volumeHandle"].as_str().filter(|_| csi["driver"] == LOCAL_PROVISIONER && !node_of(volume).is_empty())
+}
+
+pub fn capacity_bytes(volume: &Value) -> u64 {
+    Quantity::from_value(&volume["spec"]["capacity"]["storage"]).map_or(0, |quantity| quantity.units().unsigned_abs())
 }
 
 pub fn node_of(volume: &Value) -> &str {

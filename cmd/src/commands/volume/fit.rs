@@ -19,7 +19,6 @@ use serde_json::Value;
 use shared::views::pod::Pod;
 
 use super::state::{ClusterState, Group, claim_names};
-use crate::commands::backup::manifest::local_handle;
 
 /// Keeps the error readable in a large cluster.
 const MAX_REASONS: usize = 5;
@@ -86,13 +85,13 @@ impl ClusterState {
         snapshot
     }
 
-    /// The pods that will need the target, with their volumes that are not local.
+    /// The pods that will need the target, with their volumes that do not move.
     fn replacements(&self, group: &Group) -> Result<Vec<PodInfo>> {
         let mut pods = Vec::new();
         for pod in &group.pods {
             let mut claims = Vec::new();
-            let volumes = claim_names(pod).filter_map(|name| self.bound_volume(&group.namespace, name));
-            for volume in volumes.filter(|volume| local_handle(volume).is_none()) {
+            let others = claim_names(pod).filter(|name| !group.has_claim(name));
+            for volume in others.filter_map(|name| self.bound_volume(&group.namespace, name)) {
                 claims.push(ClaimBinding::Bound(Arc::new(PersistentVolume::deserialize(volume)?)));
             }
             let volumes =

@@ -81,8 +81,10 @@ async fn wait_for_images(admin: &AdminClient, path: &str, node: &str) -> Result<
 pub(super) fn pull_pod(group: &Group, target: &Value, id: &str) -> Option<Value> {
     let from_pods = |field: &'static str| group.pods.iter().flat_map(move |pod| items(&pod["spec"], field));
     let present = Vec::from_iter(items(&target["status"], "images").iter().flat_map(|image| items(image, "names")));
-    let mut policies: BTreeMap<&str, &Value> = from_pods("initContainers")
-        .chain(from_pods("containers"))
+    let mut policies: BTreeMap<&str, &Value> = group
+        .pods
+        .iter()
+        .flat_map(containers_with_image)
         .map(|container| (str_field(container, "image"), &container["imagePullPolicy"]))
         .collect();
     policies.retain(|image, _| !present.contains(&&Value::from(qualified_name(image))));
@@ -112,6 +114,16 @@ pub(super) fn pull_pod(group: &Group, target: &Value, id: &str) -> Option<Value>
             "seccompProfile": {"type": "RuntimeDefault"}},
     });
     Some(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": pod_name(id)}, "spec": spec}))
+}
+
+/// An image that the source could not pull either must not block the move.
+fn containers_with_image(pod: &Value) -> impl Iterator<Item = &Value> {
+    let containers = items(&pod["spec"], "initContainers").iter().chain(items(&pod["spec"], "containers"));
+    containers.filter(move |container| {
+        let status = &pod["status"];
+        let mut statuses = items(status, "initContainerStatuses").iter().chain(items(status, "containerStatuses"));
+        statuses.any(|it| it["name"] == container["name"] && !str_field(it, "imageID").is_empty())
+    })
 }
 
 fn pods_path(group: &Group) -> String {

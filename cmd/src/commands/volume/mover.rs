@@ -21,7 +21,7 @@ use crate::{
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
     pub eviction: Eviction,
-    /// Also stops pods that may not come back: those without a controller, or with ResourceClaims.
+    /// Also stops pods that may not come back: those without a controller or a pullable image, or with ResourceClaims.
     pub force: bool,
     /// Waits for a PodDisruptionBudget in place of refusing.
     pub waits_for_budget: bool,

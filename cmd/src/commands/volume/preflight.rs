@@ -4,11 +4,11 @@ use anyhow::{Context, Result, bail, ensure};
 use api::{
     conditions,
     json::{non_empty_str, str_field},
-    meta::{self, quantity::Quantity},
+    meta,
     volume_move::{MoveRecord, Phase},
 };
 use reqwest::StatusCode;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{
     mover::Options,
@@ -17,8 +17,9 @@ use super::{
     state::{ClusterState, Group},
 };
 use crate::{
+    cli::output::one_line,
     commands::backup::{
-        manifest::local_handle,
+        manifest::{capacity_bytes, local_handle},
         transfer::{self, Usage},
     },
     util::{
@@ -77,10 +78,34 @@ pub async fn check_pods(
     for pod in &group.pods {
         check_not_pinned(admin, pod).await?;
     }
-    match plan::budget_violation(state, group).filter(|_| !options.eviction.bypass_budgets) {
+    if options.eviction.bypass_budgets {
+        return Ok(None);
+    }
+    let violation = match plan::budget_violation(state, group) {
+        None => refused_eviction(admin, group).await?,
+        violation => violation,
+    };
+    match violation {
         Some(violation) if !options.waits_for_budget => bail!("{violation}: try later, or add --disable-eviction"),
         violation => Ok(violation),
     }
+}
+
+/// Evicts each running pod as a dry run. A budget may also protect a pod that is not Ready, and so may a webhook.
+async fn refused_eviction(admin: &AdminClient, group: &Group) -> Result<Option<String>> {
+    for pod in group.pods.iter().filter(|pod| api::pod::phase(pod) == "Running") {
+        let name = meta::name(pod);
+        let path = format!("/api/v1/namespaces/{}/pods/{name}/eviction?dryRun=All", group.namespace);
+        let body = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
+        let action = format!("evict {}", describe_pod(pod));
+        let Err(error) = admin.post::<Value>(&path, body, &action).await else { continue };
+        match status_of(&error) {
+            Some(StatusCode::NOT_FOUND) => {}
+            Some(StatusCode::TOO_MANY_REQUESTS) => return Ok(Some(one_line(&error).trim_end_matches('.').to_owned())),
+            _ => return Err(error),
+        }
+    }
+    Ok(None)
 }
 
 /// A pod does not show whether its `nodeName` comes from the scheduler or from its template.
@@ -126,8 +151,4 @@ async fn check_switch(admin: &AdminClient, state: &ClusterState, group: &Group, 
         }
     }
     Ok(())
-}
-
-fn capacity_bytes(volume: &Value) -> u64 {
-    Quantity::from_value(&volume["spec"]["capacity"]["storage"]).map_or(0, |quantity| quantity.units().unsigned_abs())
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fmt};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use api::{
     json::{items, str_field},
     meta, pod,
@@ -125,7 +125,13 @@ impl ClusterState {
         );
         let source = MoveRecord::of(volume).map_or_else(|| node_of(volume).to_owned(), |record| record.from);
         let group = self.groups_on(&source).into_iter().find(|group| group.volumes.contains(volume));
-        group.with_context(|| format!("claim {namespace}/{name} is an ephemeral volume, which is deleted with its pod"))
+        let Some(group) = group else {
+            bail!("claim {namespace}/{name} is an ephemeral volume, which is deleted with its pod");
+        };
+        // A command may have been killed after it removed this volume's record, and before that of another.
+        let Some(record) = group.record().filter(|record| record.from != source) else { return Ok(group) };
+        let is_of_move = |other: &Group| other.record().is_some_and(|it| it.id == record.id);
+        Ok(self.groups_on(&record.from).into_iter().find(is_of_move).unwrap_or(group))
     }
 
     pub fn claim(&self, namespace: &str, name: &str) -> Option<&Value> {

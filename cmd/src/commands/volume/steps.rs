@@ -17,6 +17,7 @@ use super::{
     state::{ClusterState, Group, claim_name},
 };
 use crate::{
+    cli::output::one_line,
     commands::backup::{
         manifest::local_handle,
         transfer::{self, Pass, Transfer},
@@ -96,7 +97,10 @@ impl Move<'_> {
     async fn copy(&self, transfers: &[Transfer<'_>]) -> Result<()> {
         let (admin, group) = (self.admin, self.group);
         let pull = || async { images::pull(admin, group, &self.target().await?, &self.lock.record.id).await };
-        retry(RETRY_PERIOD, pull).await?;
+        match retry(RETRY_PERIOD, pull).await {
+            Err(error) if self.options.force => eprintln!("warning: {}", one_line(&error)),
+            result => result?,
+        }
         let mut sent = Vec::new();
         loop {
             println!("{group}: copying (pass {})", sent.len() + 1);

@@ -1,7 +1,7 @@
 //! Tests of a move's decisions.
 
 use api::{
-    volume_move::{MoveRecord, Phase, is_switch},
+    volume_move::{MOVE_ANNOTATION, MoveRecord, Phase, is_switch},
     well_known::{LOCAL_PROVISIONER, VOLUME_NODE_LABEL},
 };
 use serde_json::{Value, json};
@@ -32,7 +32,7 @@ fn cluster(claims: &[&str], pods: &[&[&str]]) -> ClusterState {
         state.pods.push(json!({
             "metadata": {"namespace": "n", "name": format!("p{index}")},
             "spec": {"nodeName": "a", "containers": [container], "volumes": Vec::from_iter(volumes)},
-            "status": {"phase": "Running", "conditions": ready},
+            "status": {"phase": "Running", "conditions": ready, "containerStatuses": [{"name": "c", "imageID": "i"}]},
         }));
     }
     state
@@ -50,6 +50,15 @@ fn claims_that_pods_connect_move_together() {
     state.stateful_sets.push(set);
     let groups = Vec::from_iter(state.groups_on("a").iter().map(Group::to_string));
     assert_eq!(groups, ["n/data-db-0, wal-db-0", "n/data-db-1", "n/x, y, z"]);
+}
+
+#[test]
+fn move_is_found_by_a_claim_whose_record_is_already_removed() {
+    let mut state = cluster(&["x", "y"], &[&["x", "y"]]);
+    let record = MoveRecord { from: "b".into(), to: "a".into(), phase: Phase::Switched, ..MoveRecord::default() };
+    state.volumes[1]["metadata"]["annotations"] = json!({MOVE_ANNOTATION: record.encode()});
+    let found = group(&state, "x");
+    assert_eq!(format!("{found} from {}", found.node), "n/y from b");
 }
 
 #[test]
@@ -148,7 +157,8 @@ fn server_recognizes_the_switch() {
 
 #[test]
 fn only_missing_images_are_pulled() {
-    let group = group(&cluster(&["x"], &[&["x"], &["x"]]), "x");
+    let mut group = group(&cluster(&["x"], &[&["x"], &["x"], &["x"]]), "x");
+    group.pods[2] = json!({"spec": {"containers": [{"name": "c", "image": "never-pulled"}]}});
     let pod = pull_pod(&group, &Value::Null, "1").expect("a pod");
     assert_eq!(pod["spec"]["containers"].as_array().map(Vec::len), Some(1));
     let node = json!({"status": {"images": [{"names": ["docker.io/library/db:1"]}]}});
