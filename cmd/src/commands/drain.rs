@@ -1,6 +1,7 @@
 //! `minik8s drain`: `kubectl drain` that also moves the node's local volumes.
 //!
-//! Volumes move first, so that no evicted pod takes the room that their pods need. A rerun continues.
+//! Volumes move first, so that no evicted pod takes the room that their pods need. Only while budgets block
+//! all remaining moves do the evictions go ahead. A rerun continues.
 
 mod plan;
 mod targets;
@@ -8,14 +9,14 @@ mod targets;
 use std::{collections::BTreeSet, pin::pin, time::Duration};
 
 use anyhow::{Error, Result, anyhow, bail, ensure};
-use api::{conditions, meta};
+use api::meta;
 use futures_util::{
     FutureExt,
     future::{FusedFuture, join_all},
 };
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use self::{
     plan::{Input, Plan},
@@ -42,8 +43,11 @@ use crate::{
 
 /// kubectl's interval, while it waits for an evicted pod to be gone.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// kubectl's delay after a refused eviction.
+const BUDGET_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 struct Drainer {
+    started: Instant,
     cluster: Cluster,
     options: DrainOptions,
     move_options: mover::Options,
@@ -66,7 +70,12 @@ pub async fn run(Drain { server, options }: Drain) -> Result<()> {
     let grace_period = u32::try_from(options.grace_period).ok();
     let eviction = Eviction { grace_period, bypass_budgets: options.disable_eviction };
     let move_options = mover::Options { eviction, force: options.force, waits_for_budget: true };
-    let drainer = Drainer { cluster: Cluster::connect(AdminClient::find(server)?).await?, options, move_options };
+    let drainer = Drainer {
+        started: Instant::now(),
+        cluster: Cluster::connect(AdminClient::find(server)?).await?,
+        options,
+        move_options,
+    };
 
     let (state, plan) = drainer.observe().await?;
     let planned = uids(&plan);
@@ -150,14 +159,41 @@ impl Drainer {
 
     /// A step that fails does not stop the others.
     async fn execute(&self, steps: &Steps) -> Result<()> {
-        let mut cancel = pin!(cancellation(self.options.timeout).fuse());
-        // The budget of a move may wait for their replacements. A failure is retried and reported below.
-        for pod in steps.evictions.iter().filter(|pod| !conditions::is_ready(pod)) {
-            let _ = self.move_options.eviction.try_evict(&self.cluster.admin, pod).await;
+        let mut cancel = pin!(self.cancellation().fuse());
+        let mut pending = Vec::from_iter(&steps.moves);
+        let mut failures = self.run_allowed_moves(&mut pending, &mut cancel).await?;
+        for Move { group, .. } in &pending {
+            println!("{group}: waiting for a PodDisruptionBudget");
         }
+        let blocked_moves = async {
+            while !pending.is_empty() {
+                tokio::select! {
+                    () = sleep(BUDGET_POLL_INTERVAL) => {}
+                    error = &mut cancel => return Err(error),
+                }
+                failures += self.run_allowed_moves(&mut pending, &mut cancel).await?;
+            }
+            Ok(())
+        };
+        // Both run to their end, so that a cancelled move can roll back.
+        let (moved, failed_evictions) = tokio::join!(blocked_moves, self.evict_all(&steps.evictions));
+        moved?;
+        failures += failed_evictions?;
+        ensure!(failures == 0, "{} of the drain failed", output::count(failures, "step"));
+        Ok(())
+    }
+
+    /// Runs moves until budgets block all that are left in `pending`. Returns the number of failures.
+    async fn run_allowed_moves(
+        &self,
+        pending: &mut Vec<&Move>,
+        cancel: &mut (impl FusedFuture<Output = Error> + Unpin),
+    ) -> Result<usize> {
         let mut failures = 0;
-        for Move { group, to } in &steps.moves {
-            let result = mover::run(&self.cluster.admin, group, to, &self.move_options, &mut cancel).await;
+        while !pending.is_empty() {
+            let Some(index) = self.first_allowed(pending).await else { break };
+            let Move { group, to } = pending.remove(index);
+            let result = mover::run(&self.cluster.admin, group, to, &self.move_options, &mut *cancel).await;
             if cancel.is_terminated() {
                 return Err(result.err().unwrap_or_else(|| anyhow!("stopped after the move of {group}")));
             }
@@ -166,15 +202,34 @@ impl Drainer {
                 failures += 1;
             }
         }
-        let evictions = steps.evictions.iter().map(|pod| async move {
+        Ok(failures)
+    }
+
+    /// Skips the moves that wait for a budget. With any other problem, the move itself retries, and reports it.
+    async fn first_allowed(&self, pending: &[&Move]) -> Option<usize> {
+        let admin = &self.cluster.admin;
+        let state = ClusterState::read(admin).await.unwrap_or_default();
+        let strict = mover::Options { waits_for_budget: false, ..self.move_options };
+        for (index, Move { group, to }) in pending.iter().enumerate() {
+            let Ok(group) = state.group_of(&group.namespace, group.first_claim()) else { return Some(index) };
+            let is_blocked = mover::check(admin, &state, &group, Some(to), &strict).await.is_err()
+                && mover::check(admin, &state, &group, Some(to), &self.move_options).await.is_ok();
+            if !is_blocked {
+                return Some(index);
+            }
+        }
+        None
+    }
+
+    /// Returns the number of failures.
+    async fn evict_all(&self, pods: &[Value]) -> Result<usize> {
+        let evictions = pods.iter().map(|pod| async move {
             self.evict(pod).await.inspect_err(|error| eprintln!("{}", output::one_line(error)))
         });
         tokio::select! {
-            results = join_all(evictions) => failures += results.iter().filter(|result| result.is_err()).count(),
-            error = &mut cancel => return Err(error),
+            results = join_all(evictions) => Ok(results.iter().filter(|result| result.is_err()).count()),
+            error = self.cancellation() => Err(error),
         }
-        ensure!(failures == 0, "{} of the drain failed", output::count(failures, "step"));
-        Ok(())
     }
 
     async fn evict(&self, pod: &Value) -> Result<()> {
@@ -190,13 +245,14 @@ impl Drainer {
         println!("{} evicted", describe_pod(pod));
         Ok(())
     }
-}
 
-async fn cancellation(timeout: Duration) -> Error {
-    tokio::select! {
-        error = mover::interrupted() => error,
-        () = sleep(timeout), if !timeout.is_zero() => {
-            anyhow!("the drain did not finish within its --timeout of {} s", timeout.as_secs())
+    async fn cancellation(&self) -> Error {
+        let timeout = self.options.timeout;
+        tokio::select! {
+            error = mover::interrupted() => error,
+            () = sleep(timeout.saturating_sub(self.started.elapsed())), if !timeout.is_zero() => {
+                anyhow!("the drain did not finish within its --timeout of {} s", timeout.as_secs())
+            }
         }
     }
 }
