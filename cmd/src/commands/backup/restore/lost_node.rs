@@ -75,6 +75,10 @@ pub async fn run(flags: RecoverNode) -> Result<()> {
     let mut recoveries = Vec::new();
     let mut staying = Vec::new();
     for lost in plan::regroup(groups, &backups.volumes) {
+        if let Err(error) = check_no_newer_copy(&cluster.admin, &lost).await {
+            leave(lost.group, &error, &mut staying);
+            continue;
+        }
         let chosen = match lost.check_backed_up() {
             Err(error) if !allow_empty => Err(error),
             _ => targets.choose(&lost, to.as_deref()).await,
@@ -124,6 +128,22 @@ fn check_node(state: &ClusterState, node: &str) -> Result<()> {
         !object.is_some_and(conditions::is_ready),
         "node {node} is still Ready: if it has just failed, wait until `kubectl get nodes` shows it as NotReady"
     );
+    Ok(())
+}
+
+/// If the node was lost just after a move to it, the source still has the data as of that move.
+async fn check_no_newer_copy(admin: &AdminClient, lost: &LostGroup) -> Result<()> {
+    for volume in &lost.saved {
+        let record = MoveRecord::of(&volume.persistent_volume).filter(|record| record.from != volume.node());
+        let Some(MoveRecord { from, .. }) = record else { continue };
+        let source = NodeClient { server: admin, node: &from };
+        ensure!(
+            !source.status(volume).await.is_ok_and(|status| status.exists),
+            "node {from} still has {volume} as of its unfinished move, which may be newer than any backup: run \
+             `{} --abort --force`, and then rebind that copy, or run this again to use the backup",
+            lost.group.command()
+        );
+    }
     Ok(())
 }
 
