@@ -51,11 +51,18 @@ impl Journal {
             Ok((is_running && pod["spec"]["nodeName"] == node).then_some(()))
         })?;
         let before = records(&self.acknowledged)?.len();
-        let acknowledged = cluster
-            .wait("new record", DEADLINE, || Ok(Some(records(&self.acknowledged)?).filter(|now| now.len() > before)))?;
-        let lost = acknowledged.difference(&records(&self.dir(cluster, node)?.join("journal"))?).count();
-        ensure!(lost == 0, "{} on node {node} lacks {lost} of {} acknowledged records", self.name, acknowledged.len());
-        Ok(())
+        cluster.wait("new record", DEADLINE, || Ok((records(&self.acknowledged)?.len() > before).then_some(())))?;
+        self.check_records(cluster).map(drop)
+    }
+
+    /// Checks that the directory that the PersistentVolume names has every acknowledged record, and returns it.
+    pub fn check_records(&self, cluster: &Cluster) -> Result<PathBuf> {
+        let acknowledged = records(&self.acknowledged)?;
+        let volume = self.volume(cluster)?;
+        let dir = volume_dir(cluster, &volume, node_of(&volume));
+        let lost = acknowledged.difference(&records(&dir.join("journal"))?).count();
+        ensure!(lost == 0, "{} lacks {lost} of {} acknowledged records", dir.display(), acknowledged.len());
+        Ok(dir)
     }
 
     /// Where the volume is, or would be, on a node.

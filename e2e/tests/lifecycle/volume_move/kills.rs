@@ -119,6 +119,7 @@ impl Scenario {
             Some(command)
         };
         self.kill_and_restart(link)?;
+        self.check_complete_copy().context("before the recovery")?;
         survivor.map(Stepper::succeed).transpose()?;
 
         let mut expected = target;
@@ -164,7 +165,9 @@ impl Scenario {
                 Ok((is_terminating || pod["status"]["phase"] == "Pending").then_some(()))
             })?;
         } else {
-            thread::park_timeout(Duration::from_micros(fastrand::u64(..SHORT_STEP_MICROS)));
+            let delay = Duration::from_micros(fastrand::u64(..SHORT_STEP_MICROS));
+            eprintln!("the kill follows {delay:?} after the start of the step");
+            thread::park_timeout(delay);
         }
         Ok((command, link))
     }
@@ -215,7 +218,12 @@ impl Scenario {
 
     fn check_data(&self, node: &str) -> Result<()> {
         self.journal.check(&self.cluster, node)?;
-        ensure!(fs::read(self.journal.dir(&self.cluster, node)?.join("file"))? == self.file, "the large file differs");
+        self.check_complete_copy()
+    }
+
+    fn check_complete_copy(&self) -> Result<()> {
+        let dir = self.journal.check_records(&self.cluster)?;
+        ensure!(fs::read(dir.join("file"))? == self.file, "the large file differs");
         Ok(())
     }
 }
