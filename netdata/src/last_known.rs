@@ -2,7 +2,8 @@
 //!
 //! After a restart of the agent, the kernel still has rules and routes that are at least as new as the file, so only
 //! DNS and the ingress use it. After a reboot, the Node cache is preloaded too, which makes the loops for service rules
-//! and routes rebuild them if no server answers within [`SERVER_GRACE`].
+//! and routes rebuild them if no server answers within [`SERVER_GRACE`]. Service rules are also rebuilt from the file
+//! when the avoided nodes change before a server answers.
 
 mod encode;
 

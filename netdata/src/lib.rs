@@ -58,7 +58,9 @@ use api::{metrics::MetricsPage, net::ip_family::HasIpFamily};
 use client::{
     Cache, Client,
     events::{EventNote, Recorder},
-    object, watchdog,
+    object,
+    state_file::StateFile,
+    watchdog,
 };
 use futures_util::FutureExt;
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
@@ -274,6 +276,7 @@ impl Netdata {
             names: config.names.clone(),
             configs: config.family_configs(dns_redirect),
             migration_marker: config.migration_marker(),
+            local_inputs: StateFile::new(config.run_dir.join("network/proxy-inputs")),
             index,
             network: network.clone(),
             avoided: detector.watch_avoided(),

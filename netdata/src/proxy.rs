@@ -9,5 +9,6 @@ pub mod healthz;
 pub mod host_firewall;
 mod http;
 pub mod index;
+pub mod local_inputs;
 pub mod metrics;
 pub mod ruleset;

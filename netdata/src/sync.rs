@@ -19,7 +19,9 @@ use api::{
     },
     well_known::ZONE_LABEL,
 };
-use client::{Cache, CacheUpdate, Client, Heartbeat, Key, ListParams, Subscription, object, watchdog};
+use client::{
+    Cache, CacheUpdate, Client, Heartbeat, Key, ListParams, Subscription, object, state_file::StateFile, watchdog,
+};
 use k8s_openapi::{
     api::core::v1::{Namespace, Node, Pod},
     jiff::Timestamp,
@@ -65,6 +67,7 @@ use crate::{
         healthz::ProxyHealth,
         host_firewall::{self, SyncPass},
         index::{Exists, Index},
+        local_inputs::LocalInputs,
         metrics::{Counts, SyncMetrics},
         ruleset::{CHUNK_SIZE, EndpointsByFrontend, Owner, Rules, Ruleset},
     },
@@ -102,6 +105,8 @@ pub struct ProxySettings {
     pub configs: Vec<FamilyConfig>,
     /// Path of a file that exists once the nftables table of an earlier release (`LEGACY_NAMES`) has been deleted.
     pub migration_marker: PathBuf,
+    /// Holds the [`LocalInputs`] until a reboot.
+    pub local_inputs: StateFile,
     pub index: SharedIndex,
     pub network: watch::Receiver<Option<Network>>,
     pub avoided: watch::Receiver<AvoidedNodes>,
@@ -164,6 +169,8 @@ struct SyncState {
     avoided_ips: BTreeSet<IpAddr>,
     /// This node's topology zone, as last seen.
     zone: Option<String>,
+    /// The previous agent's inputs. Empty once the caches have synced.
+    saved: LocalInputs,
     /// The podCIDRs that the tables were last written for.
     pod_cidrs: Option<Dual<Cidr>>,
     disabled: Disabled,
@@ -184,6 +191,7 @@ impl SyncState {
             avoided: AvoidedNodes::default(),
             avoided_ips: BTreeSet::new(),
             zone: None,
+            saved: LocalInputs::default(),
             pod_cidrs: None,
             disabled: Disabled::default(),
             // Listen on the IPv6 wildcard address if the cluster has IPv6 (`V6` sorts after `V4`), since it serves both
@@ -246,24 +254,34 @@ impl ServiceProxy {
         state
     }
 
-    /// Serves DNS from the preloaded caches until they have synced. After a reboot without a server, it also rebuilds
-    /// the kernel's rules.
+    /// Serves DNS from the preloaded caches until they have synced. If no server responds, it also rebuilds the
+    /// kernel's rules: after a reboot, and whenever the avoided nodes change.
     async fn serve_last_known(&self) {
         let mut state = self.reset();
+        if timeout(SERVER_GRACE, self.synced()).await.is_ok() {
+            return;
+        }
+        let mut can_rebuild = self.nodes.is_preloaded();
+        if can_rebuild {
+            self.sync(&mut state).await;
+        } else if let Some(saved) = self.settings.local_inputs.load::<LocalInputs>().await {
+            state.zone.clone_from(&saved.zone);
+            state.dirty.extend(saved.pods.iter().map(|pod| Owner::Pod(Key::of(&**pod))));
+            state.saved = saved;
+            can_rebuild = true;
+        }
         let mut avoided = self.settings.avoided.clone();
-        let rebuilds_rules = self.nodes.is_preloaded() && timeout(SERVER_GRACE, self.synced()).await.is_err();
         loop {
             self.heartbeat.beat();
-            avoided.mark_unchanged();
-            if rebuilds_rules {
-                state.retry_at = None;
-                self.sync(&mut state).await;
-            } else {
-                self.update_avoided(&mut state);
-            }
             tokio::select! {
                 () = self.heartbeat.while_waiting(self.synced()) => return,
                 Ok(()) = avoided.changed() => {}
+                () = sleep_until_opt(state.retry_at) => state.retry_at = None,
+            }
+            if can_rebuild {
+                self.sync(&mut state).await;
+            } else {
+                self.update_avoided(&mut state);
             }
         }
     }
@@ -277,9 +295,15 @@ impl ServiceProxy {
         // Subscribe only now, or the initial lists would be compiled twice.
         let mut changes = self.subscribe();
         let mut state = self.reset();
+        let mut saved_zone = None;
         loop {
             self.heartbeat.beat();
+            let has_pod_changes = state.dirty.iter().any(|owner| matches!(owner, Owner::Pod(_)));
             self.sync(&mut state).await;
+            if has_pod_changes || saved_zone.as_ref() != Some(&state.zone) {
+                saved_zone = Some(state.zone.clone());
+                self.settings.local_inputs.save(LocalInputs::new(state.zone.clone(), &self.pods.list())).await;
+            }
             self.heartbeat.beat();
             if !self.next_event(&mut state, &mut changes).await {
                 return;
@@ -636,12 +660,11 @@ impl ServiceProxy {
         let mut rulesets = self.rulesets.write();
         for (config, ruleset) in self.settings.configs.iter().zip(&mut *rulesets) {
             let index = self.settings.index.read();
-            let zone = state.zone.as_deref();
             let mut effective = config.without(state.disabled);
             effective.proxy.avoided = state.avoided.clone();
             for owners in dirty.chunks(if is_incremental { usize::MAX } else { CHUNK_SIZE }) {
                 let compiled =
-                    owners.iter().map(|owner| (owner.clone(), self.rules(&effective, zone, index.as_ref(), owner)));
+                    owners.iter().map(|owner| (owner.clone(), self.rules(&effective, state, index.as_ref(), owner)));
                 let change = ruleset.apply(compiled);
                 state.flows.extend(change.flows);
                 changes.extend(is_incremental.then(|| (config.base.table(), change.batch)));
@@ -651,15 +674,15 @@ impl ServiceProxy {
         changes
     }
 
-    fn rules(&self, config: &FamilyConfig, zone: Option<&str>, index: Option<&Index>, owner: &Owner) -> Option<Rules> {
+    fn rules(&self, config: &FamilyConfig, state: &SyncState, index: Option<&Index>, owner: &Owner) -> Option<Rules> {
         match owner {
             Owner::Service(_) if config.base.disabled.contains(Component::KubeProxy) => None,
             Owner::Service(key) => {
                 let index = index?;
-                Some(compile::service(&config.proxy, zone, &*index.served(key)?, &index.slices(key)))
+                Some(compile::service(&config.proxy, state.zone.as_deref(), &*index.served(key)?, &index.slices(key)))
             }
             Owner::Pod(key) => {
-                let pod = self.pods.by_key(key)?;
+                let pod = self.pods.by_key(key).or_else(|| state.saved.pod(key))?;
                 let handled_by_cni = || {
                     self.settings
                         .attachments
@@ -812,6 +835,7 @@ mod tests {
                 },
             }],
             migration_marker: PathBuf::new(),
+            local_inputs: StateFile::new(PathBuf::new()),
             index: SharedIndex::default(),
             network: watch::channel(None).1,
             avoided: watch::channel(AvoidedNodes::default()).1,

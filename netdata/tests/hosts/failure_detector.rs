@@ -1,6 +1,16 @@
 //! Service traffic avoids a node that does not respond.
 
+use client::{Client, Transport, transport::ResponseFuture};
+
 use super::*;
+
+struct UnresponsiveServer;
+
+impl Transport for UnresponsiveServer {
+    fn send(&self, _: http::Request<bytes::Bytes>) -> ResponseFuture {
+        Box::pin(std::future::pending())
+    }
+}
 
 fn wait_for_metric(node: &Node, line: &str) {
     eventually(line, || {
@@ -25,6 +35,10 @@ fn connections_avoid_a_partitioned_node_until_it_returns() {
         let status = json!({"addresses": [{"type": "InternalIP", "address": format!("192.168.77.{number}")}]});
         lan.api.put(NODES, json!({"metadata": {"name": format!("idle-{number}")}, "status": status}));
     }
+    let container = json!({"name": "c", "ports": [{"containerPort": 8080, "hostPort": 8125}]});
+    let pod = json!({"metadata": {"name": "p", "namespace": "default"},
+        "spec": {"nodeName": "node-a", "containers": [container]}, "status": {"podIP": pod_a.ip}});
+    lan.api.put(PODS, pod);
     // With TCP blocked, only pings can show that the node is alive.
     nft(&lan.b, "add table ip cut");
     nft(&lan.b, "add chain ip cut arriving { type filter hook prerouting priority -400 ; }");
@@ -47,14 +61,15 @@ fn connections_avoid_a_partitioned_node_until_it_returns() {
     expect_server.send("pod-a").unwrap();
     replied.recv_timeout(TEST_TIMEOUT).unwrap();
 
+    // The rest happens after a restart without a server.
     lan.a.stop_agent();
-    lan.a.start(&lan.api);
+    lan.a.try_start_with(Client::new(UnresponsiveServer)).unwrap();
     wait_for_metric(&lan.a, "minik8s_node_avoided{peer=\"node-b\"} 1");
-    synced_table_handles(&lan.api, &lan.a);
     pod_a.netns.connect_until_all_reply(web, &["pod-a"]);
 
     // Now only TCP can show it, by a reset from the closed kubelet port.
     nft(&lan.b, "flush chain ip cut arriving ; add rule ip cut arriving meta l4proto icmp drop");
     wait_for_metric(&lan.a, "minik8s_failure_detector_peers{state=\"responding\"} 1");
     pod_a.netns.connect_until_all_reply(web, &["pod-b"]);
+    lan.external.connect_until_all_reply(socket_addr("192.168.77.1:8125"), &["pod-a"]);
 }

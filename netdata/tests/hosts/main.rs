@@ -134,7 +134,11 @@ impl Node {
     }
 
     fn try_start(&mut self, api: &Api) -> Result<(), String> {
-        let (config, client, claims) = (self.config(), api.client(), self.claims.clone());
+        self.try_start_with(api.client())
+    }
+
+    fn try_start_with(&mut self, client: client::Client) -> Result<(), String> {
+        let (config, claims) = (self.config(), self.claims.clone());
         let started = self.host.block_on(async move {
             let held = HeldClaim::acquire(&claims, &config.claim(), PriorState::New)
                 .await
