@@ -27,6 +27,6 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         };
         let flag = if phase == Phase::Aborting { "--abort".to_owned() } else { format!("--to {}", text::quote(&to)) };
         let command = format!("minik8s volume move {}/{} {flag}", claim.metadata.namespace, claim.name());
-        diagnosis.report(problem.warning().next(command));
+        diagnosis.report(problem.warning_if(phase != Phase::Held).next(command));
     }
 }
