@@ -105,12 +105,13 @@ impl Sender<'_, '_> {
                 let mut data = vec![0; (size - offset).min(run.len() as u64 * hasher.block_bytes) as usize];
                 blocks::read_padded(file, &mut data, offset)?;
                 sink(Message::Data { block: run[0], bytes: data.len() }, &data)?;
+                sink(Message::Progress(data.len() as u64), &[])?;
                 // A running pod may have changed the blocks since the scan.
                 for block in hasher.hash(run[0], &mut data)? {
                     checksum = checksum.wrapping_add(block.hash);
                 }
             }
-            sink(Message::Progress(size.min(batch.len() as u64 * hasher.block_bytes)), &[])
+            sink(Message::Progress(size.min((batch.len() - changed.len()) as u64 * hasher.block_bytes)), &[])
         })?;
         for block in copied.into_keys().take_while(|block| *block < size.div_ceil(hasher.block_bytes)) {
             sink(Message::Hole { block }, &[])?;
