@@ -27,7 +27,7 @@ use crate::{
     commands::{
         backup::{
             create::cluster_id,
-            manifest::{SavedVolume, node_of},
+            manifest::{SavedVolume, VOLUME, node_of, reference},
             node_client::NodeClient,
         },
         volume::state::{ClusterState, Group},
@@ -203,7 +203,7 @@ async fn switch(cluster: &Cluster, node: &str, Recovery { lost, targets }: &Reco
     for (saved, target) in lost.saved.iter().zip(targets) {
         let old_uid = meta::uid(&saved.persistent_volume);
         // The restore may have taken hours, in which the volume may have been retained, rebound or replaced.
-        let current = cluster.get(&saved.persistent_volume).await?.unwrap_or_default();
+        let current = cluster.get(&reference(VOLUME, "", saved.name())).await?.unwrap_or_default();
         let is_unchanged = meta::uid(&current) == old_uid && current["spec"] == saved.persistent_volume["spec"];
         ensure!(is_unchanged, "the volume {} has changed meanwhile", saved.name());
         let old_copy = plan::old_copy(saved);
