@@ -209,11 +209,10 @@ impl Drainer {
     async fn first_allowed(&self, pending: &[&Move]) -> Option<usize> {
         let admin = &self.cluster.admin;
         let state = ClusterState::read(admin).await.unwrap_or_default();
-        let strict = mover::Options { waits_for_budget: false, ..self.move_options };
-        for (index, Move { group, to }) in pending.iter().enumerate() {
+        for (index, Move { group, .. }) in pending.iter().enumerate() {
             let Ok(group) = state.group_of(&group.namespace, group.first_claim()) else { return Some(index) };
-            let is_blocked = mover::check(admin, &state, &group, Some(to), &strict).await.is_err()
-                && mover::check(admin, &state, &group, Some(to), &self.move_options).await.is_ok();
+            let is_blocked = group.record().is_none()
+                && matches!(mover::check_pods(admin, &state, &group, &self.move_options).await, Ok(Some(_)));
             if !is_blocked {
                 return Some(index);
             }

@@ -5,7 +5,7 @@ use std::pin::{Pin, pin};
 use anyhow::{Context, Error, Result, anyhow, bail, ensure};
 use api::volume_move::{MoveRecord, Phase};
 
-pub use super::preflight::check;
+pub use super::preflight::{check, check_pods};
 use super::{
     lock::{Lock, LockLost},
     plan::{Step, next_step},
