@@ -125,6 +125,12 @@ impl Drainer {
     /// Chooses the nodes, and prints the steps or all that prevents them. Changes nothing.
     async fn prepare(&self, state: ClusterState, plan: Plan) -> Result<Steps> {
         let Plan { pods: mut evictions, groups, mut warnings, mut obstacles } = plan;
+        for group in &groups {
+            // Choosing a node reports any error.
+            if let Ok(Some(budget)) = mover::check_pods(&self.cluster.admin, &state, group, &self.move_options).await {
+                warnings.push(format!("{budget}: the move of {group} will wait, unless you add --disable-eviction"));
+            }
+        }
         let mut targets = Targets::new(&self.cluster.admin, state, &self.move_options);
         let mut moves = Vec::new();
         let mut advice = "";
@@ -136,7 +142,7 @@ impl Drainer {
                 }
                 Err(error) => {
                     obstacles.push(format!("cannot move {group}: {}", output::one_line(&error)));
-                    advice = " (--keep-unmovable-volumes leaves such volumes there, and their pods without a node)";
+                    advice = " (--keep-unmovable-volumes leaves such volumes there, and their pods Pending)";
                 }
             }
         }
