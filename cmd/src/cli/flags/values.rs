@@ -198,7 +198,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     match parsed {
         Some(duration) if duration.is_zero() || duration.as_secs() > 0 => Ok(duration),
         Some(_) => Err("must be at least 1s".to_owned()),
-        None => Err("expected a duration such as 30m, 1h30m, 12h or 7d".to_owned()),
+        None => Err("expected a duration such as 30s, 1h30m, 12h or 7d".to_owned()),
     }
 }
 

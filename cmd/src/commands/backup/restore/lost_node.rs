@@ -59,6 +59,7 @@ pub async fn run(flags: RecoverNode) -> Result<()> {
         eprintln!("warning: a restore was interrupted: run this without --dry-run to finish it");
     }
     let down = DownNode::observe(&cluster, &node).await?;
+    eprintln!("checking that node {} is down", output::escape(&node));
     down_node::check_unreachable(&cluster, &node).await?;
     let state = ClusterState::read(&cluster.admin).await?;
     check_node(&state, &node)?;
