@@ -2,7 +2,7 @@
 //!
 //! A peer is probed in rounds. A round ends with the first answer, or fails after [`ROUND_TIMEOUT`].
 //!
-//! The detector's time is the sum of the pauses that it has asked for. If the agent stalls, time stands still, so a
+//! The detector's time is the sum of the pauses that it has asked for. It excludes stalls of the agent, so a
 //! round fails only after all its probes were sent, and each had at least its time to be answered.
 
 use std::{
