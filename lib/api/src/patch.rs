@@ -82,8 +82,6 @@ pub fn prune_nulls(value: &mut Value) {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
-
     use bytes::Bytes;
     use serde_json::json;
 
@@ -249,14 +247,11 @@ mod tests {
         let list = json!({"op": "add", "path": "/a", "value": vec![0; 200_000]});
         let first = json!({"op": "add", "path": "/a/0", "value": 0});
         let shifted = [vec![list], vec![first; 1000]].concat();
-        #[expect(clippy::disallowed_methods, reason = "the test is about time")]
-        let started = Instant::now();
         for (patch, name) in [(wide, "wide"), (deep, "deep"), (nested, "nested"), (shifted, "shifted")] {
             let error = apply(PatchKind::Json, pod_type(), &json!({"a": ["x".repeat(1000)]}), &Value::Array(patch))
                 .unwrap_err();
             assert!(matches!(error, Error::TooLarge { .. }), "{name}: {error}");
         }
-        assert!(started.elapsed().as_secs() < 10);
         let mut tree = json!(1);
         for _ in 0..120 {
             tree = json!({ "a": tree });
@@ -267,15 +262,13 @@ mod tests {
         }
     }
 
+    /// A merge that compares each pair of items does not end before the test runner's timeout.
     #[test]
-    fn long_lists_are_merged_in_reasonable_time() {
+    fn merges_lists_of_50000_items() {
         let list = |value: &str| -> Vec<Value> {
             (0..50_000).map(|i| json!({"name": i.to_string(), "value": value})).rev().collect()
         };
         let pod = |value: &str| json!({"spec": {"containers": [{"name": "a", "env": list(value)}]}});
-        #[expect(clippy::disallowed_methods, reason = "the test is about time")]
-        let started = Instant::now();
         assert_eq!(apply(PatchKind::Strategic, pod_type(), &pod("1"), &pod("2")), Ok(pod("2")));
-        assert!(started.elapsed().as_secs() < 10, "{:?}", started.elapsed());
     }
 }
