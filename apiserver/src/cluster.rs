@@ -1,6 +1,7 @@
 //! Membership of servers and nodes, bootstrap objects, and snapshots.
 
 pub mod bootstrap;
+pub mod clone;
 pub mod join_tokens;
 pub mod local_node;
 pub mod manifests;

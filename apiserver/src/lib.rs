@@ -90,6 +90,7 @@ pub use admission::plugins::default_toleration_seconds::DefaultTolerationSeconds
 pub use admission::plugins::selection::AdmissionPlugins;
 pub use audit::AuditOptions;
 pub use authn::TokenOptions;
+pub use cluster::clone;
 pub use cluster::join_tokens::derive_for_one_day as derive_one_day_token;
 pub use cluster::members::{save_join_response, server_join_request};
 pub use cluster::peers::Peers;

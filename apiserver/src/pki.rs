@@ -408,7 +408,7 @@ fn set_validity(params: &mut CertificateParams, now: i64, validity: Duration) {
     params.serial_number = Some(SerialNumber::from_slice(&serial));
 }
 
-fn token_key(tls_dir: &Path) -> Result<TokenKey, Error> {
+pub fn token_key(tls_dir: &Path) -> Result<TokenKey, Error> {
     let path = tls_dir.join("service-account.key");
     let pem = match read(&path)? {
         Some(pem) => pem,

@@ -142,7 +142,7 @@ fn by_certificate(
     Ok(Some(Record { address: request.address, ..record.clone() }))
 }
 
-fn digest(secret: &str) -> String {
+pub fn digest(secret: &str) -> String {
     hex::encode(Sha256::digest(secret.as_bytes()))
 }
 

@@ -7,11 +7,13 @@ use api::{
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use kinds::{catalog::core, status::Status};
+use serde_json::Value;
 
 use super::change::{Change, WriteOp};
 use crate::{
     app::App,
-    authn::{BoundObjects, Claims, Reference, sign},
+    authn::{BoundObjects, Claims, Reference, TokenOptions, sign},
+    pki::TokenKey,
     util::{self, clock},
 };
 
@@ -26,41 +28,58 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     {
         return Ok(());
     }
-    let (namespace, name) = (meta::namespace(&change.new).to_owned(), meta::name(&change.new).to_owned());
-    let account = meta::annotation(&change.new, SERVICE_ACCOUNT_NAME_ANNOTATION).unwrap_or_default().to_owned();
     if change.new.pointer("/data/token").is_some() {
         return Ok(());
     }
+    let namespace = meta::namespace(&change.new);
+    let account = meta::annotation(&change.new, SERVICE_ACCOUNT_NAME_ANNOTATION).unwrap_or_default();
     // If the ServiceAccount does not exist yet, store the Secret without a token. A later write of the Secret fills it
     // in.
-    let Some(service_account) = app.storage.find(core("serviceaccounts"), &namespace, &account)? else { return Ok(()) };
-    let (now, uid) = (clock::seconds(), meta::uid(&service_account).to_owned());
-    let bound = BoundObjects {
-        namespace: namespace.clone(),
-        serviceaccount: Reference { name: account.clone(), uid: uid.clone() },
-        pod: None,
-        secret: Some(Reference { name, uid: meta::uid(&change.new).to_owned() }),
-        node: None,
-    };
-    let claims = Claims {
-        iss: app.authn.tokens.issuer.clone(),
-        sub: format!("system:serviceaccount:{namespace}:{account}"),
-        aud: app.authn.tokens.audiences.clone(),
-        exp: now + TOKEN_TTL_SECONDS,
-        iat: now,
-        // Nothing refreshes this token, so it must stay valid if the clock is set back.
-        nbf: 0,
-        jti: util::random::uid(),
-        bound,
-    };
+    let Some(service_account) = app.storage.find(core("serviceaccounts"), namespace, account)? else { return Ok(()) };
+    let now = clock::seconds();
     let keys = app.authn.signing_keys.ring()?;
-    let token = sign(keys.signer(now), &claims);
+    let pki = app.pki();
+    let issuer = Issuer { key: keys.signer(now), options: &app.authn.tokens, ca_pem: &pki.ca_pem };
+    issuer.fill(&mut change.new, meta::uid(&service_account), now);
     // Guard against the key being removed before this Secret exists.
     change.claims.compare.push(keys.guard());
-    let data = object_mut(&mut change.new, "data");
-    for (key, value) in [("token", &token), ("ca.crt", &app.pki().ca_pem), ("namespace", &namespace)] {
-        data[key] = BASE64_STANDARD.encode(value).into();
-    }
-    meta::set_annotation(&mut change.new, SERVICE_ACCOUNT_UID_ANNOTATION, &uid);
     Ok(())
+}
+
+pub struct Issuer<'a> {
+    pub key: &'a TokenKey,
+    pub options: &'a TokenOptions,
+    pub ca_pem: &'a str,
+}
+
+impl Issuer<'_> {
+    /// Puts a new token and the CA into a token Secret.
+    pub fn fill(&self, secret: &mut Value, account_uid: &str, now: i64) {
+        let namespace = meta::namespace(secret).to_owned();
+        let account = meta::annotation(secret, SERVICE_ACCOUNT_NAME_ANNOTATION).unwrap_or_default();
+        let bound = BoundObjects {
+            namespace: namespace.clone(),
+            serviceaccount: Reference { name: account.to_owned(), uid: account_uid.to_owned() },
+            pod: None,
+            secret: Some(Reference { name: meta::name(secret).to_owned(), uid: meta::uid(secret).to_owned() }),
+            node: None,
+        };
+        let claims = Claims {
+            iss: self.options.issuer.clone(),
+            sub: format!("system:serviceaccount:{namespace}:{account}"),
+            aud: self.options.audiences.clone(),
+            exp: now + TOKEN_TTL_SECONDS,
+            iat: now,
+            // Nothing refreshes this token, so it must stay valid if the clock is set back.
+            nbf: 0,
+            jti: util::random::uid(),
+            bound,
+        };
+        let token = sign(self.key, &claims);
+        let data = object_mut(secret, "data");
+        for (key, value) in [("token", token.as_str()), ("ca.crt", self.ca_pem), ("namespace", namespace.as_str())] {
+            data[key] = BASE64_STANDARD.encode(value).into();
+        }
+        meta::set_annotation(secret, SERVICE_ACCOUNT_UID_ANNOTATION, account_uid);
+    }
 }

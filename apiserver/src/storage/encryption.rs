@@ -275,6 +275,27 @@ pub fn is_key_of(content: &[u8], store: &Snapshot) -> Option<bool> {
     Some(record.unwrap(&Key::new(&key_file::parse(content)?)).is_some())
 }
 
+/// Returns the API objects of a closed store, decrypted with the content of its key file.
+pub fn decrypt_objects(content: &[u8], store: &Snapshot) -> Result<Vec<KeyValue>, Status> {
+    let data_keys = || {
+        let record = parse_record(store.get(keys::ENCRYPTION.as_bytes())?).ok()?;
+        record.unwrap(&Key::new(&key_file::parse(content)?))
+    };
+    let data_keys = data_keys().ok_or_else(|| Status::internal("the key file does not decrypt the store's keys"))?;
+    let decrypt = |kv: &Arc<KeyValue>| {
+        let value = match envelope::form(&kv.value) {
+            Form::Plain => Some(kv.value.clone()),
+            Form::Sealed { id, sealed } => {
+                data_keys.get(&id).and_then(|key| key.decrypt(&kv.key, sealed)).map(Bytes::from)
+            }
+            Form::Unsupported => None,
+        };
+        let value = value.ok_or_else(|| unreadable(&kv.key, "it is damaged, or its key is lost"))?;
+        Ok(KeyValue { value, ..KeyValue::clone(kv) })
+    };
+    rotate::registry(store).map(decrypt).collect()
+}
+
 fn parse_record(kv: &KeyValue) -> Result<Record, String> {
     serde_json::from_slice(&kv.value).map_err(|error| format!("{}: {error}", keys::ENCRYPTION))
 }

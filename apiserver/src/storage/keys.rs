@@ -37,6 +37,9 @@ pub const CERTIFICATES: &str = "/minik8s/certificates/";
 /// Written by each new leader, so that the writes of the previous leader's controllers fail: see `leader_fence`.
 pub const TERM: &str = "/minik8s/term";
 
+/// The prefix of the ClusterIP and node port allocations.
+pub const ALLOCATIONS: &str = "/allocations/";
+
 /// The prefix of the node port allocations.
 const NODE_PORTS: &str = "/allocations/nodeport/";
 

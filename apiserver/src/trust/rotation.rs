@@ -14,7 +14,7 @@ use store::Revision;
 use super::{commit, confirmations, conflict, decode, delete_prefix, settled};
 use crate::{app::App, pki::Pki, response, storage::keys, util::clock};
 
-const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
+pub const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 
 pub async fn status(app: &App) -> Result<Response<Body>, Status> {
     let (pki, revision) = settled(app).await?;
