@@ -26,6 +26,7 @@ pub use server::{Server, SharedIndex};
 
 use crate::{
     error::{Error, Result},
+    host::user_namespace::is_in_user_namespace,
     nft,
 };
 
@@ -55,7 +56,10 @@ async fn apply_best_mode(script: impl Fn(RedirectMode) -> String) -> Result<Redi
     match apply(RedirectMode::Stateless).await {
         Err(error @ Error::Nft { .. }) => {
             let mode = apply(RedirectMode::Dnat).await?;
-            tracing::warn!(%error, "stateless NAT failed; firewalls see cluster DNS queries at port {LISTEN_PORT}");
+            // Recent kernels forbid it in a user namespace, and no setting changes that.
+            if !is_in_user_namespace() {
+                tracing::warn!(%error, "stateless NAT failed; firewalls see cluster DNS queries at port {LISTEN_PORT}");
+            }
             Ok(mode)
         }
         result => result,

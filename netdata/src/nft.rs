@@ -52,6 +52,10 @@ const SBIN_DIRS: [&str; 3] = ["/usr/sbin", "/sbin", "/usr/local/sbin"];
 /// nft's errors repeat the whole failing command, so they are truncated.
 const MAX_ERROR_CHARS: usize = 400;
 
+/// Explains `EMSGSIZE`. With the kernel's default, a transaction holds about 3,000 elements.
+const BUFFER_TOO_SMALL: &str = "they exceed the netlink buffer, which nft cannot enlarge in a user namespace: run \
+                                `sysctl net.core.wmem_default=4194304` on the host";
+
 /// Applies the batches atomically. If nft crashes on another program's table, each batch is its own transaction.
 pub async fn apply(changes: &[(Table<'_>, Batch)]) -> Result<()> {
     if let Some(result) = try_unscoped(apply_together(changes)).await {
@@ -232,6 +236,9 @@ fn failure(status: ExitStatus, stderr: &[u8]) -> Error {
     match status.signal().and_then(|number| Signal::try_from(number).ok()) {
         Some(signal) => Error::NftSignal { signal },
         None if stderr.is_empty() => Error::Nft { message: status.to_string() },
+        None if stderr.trim_ascii_end().ends_with(b"Message too long") => {
+            Error::Nft { message: BUFFER_TOO_SMALL.to_owned() }
+        }
         None => Error::Nft { message: summarize_error(&String::from_utf8_lossy(stderr)) },
     }
 }

@@ -80,6 +80,10 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     fn was_frozen_since(&self, _pod_uid: &str, _start: Instant) -> bool {
         false
     }
+    /// Explains a limit that the node cannot enforce.
+    fn unenforced_limit(&self, _: &Resources) -> Option<String> {
+        None
+    }
     /// Updates the limits of running containers and of their pod.
     fn resize<'a>(
         &'a self,
@@ -179,6 +183,10 @@ impl ContainerRuntime for Runtime {
 
     fn was_frozen_since(&self, pod_uid: &str, start: Instant) -> bool {
         Runtime::was_frozen_since(self, pod_uid, start)
+    }
+
+    fn unenforced_limit(&self, limits: &Resources) -> Option<String> {
+        Runtime::unenforced_limit(self, limits)
     }
 
     fn events(&self) -> broadcast::Receiver<RuntimeEvent> {

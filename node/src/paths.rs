@@ -15,7 +15,12 @@ use nix::mount::{MsFlags, mount};
 use parking_lot::Mutex;
 
 pub(crate) use self::kubelet_link::relative_path;
-use crate::{Config, host::mounts, util::pod_object::config_hash, volumes::kubelet_layout::Layout};
+use crate::{
+    Config,
+    host::{isolation, mounts},
+    util::pod_object::config_hash,
+    volumes::kubelet_layout::Layout,
+};
 
 /// Longest name that the API allows, and that a file system takes.
 const MAX_COMPONENT_LEN: usize = 253;
@@ -58,6 +63,8 @@ pub const PODS_DIR: &str = "/var/lib/kubelet/pods";
 /// The expected subdirectories of the kubelet directory.
 const KUBELET_SUBDIRS: [&str; 6] =
     ["device-plugins", "plugins", "plugins_registry", "pod-resources", "pods", "seccomp"];
+/// The parent of both log directories.
+pub const HOST_LOG_DIR: &str = "/var/log";
 /// The well-known pod log directory.
 pub const POD_LOGS: &str = "/var/log/pods";
 /// The well-known container log symlink directory.
@@ -65,6 +72,8 @@ pub const LOG_LINKS: &str = "/var/log/containers";
 
 /// The node's own subdirectory for each well-known path.
 const PATH_MAP: [(&str, &str); 3] = [(KUBELET_DIR, "kubelet"), (POD_LOGS, "logs"), (LOG_LINKS, "log-links")];
+/// An isolated node has its own `/var/log` too, because it must not create mount points in the host's.
+const ISOLATED_LOG_DIR: (&str, &str) = (HOST_LOG_DIR, "var-log");
 
 /// Maps well-known kubelet paths to directories under the agent's own, since several nodes may share a host. If that
 /// directory is not absolute, as in `KubeletDirs::default()`, paths map to themselves.
@@ -86,7 +95,8 @@ impl KubeletDirs {
     /// Returns the real location of a well-known path.
     pub fn resolve(&self, well_known: &Path) -> PathBuf {
         let node_dir = PATH_MAP
-            .iter()
+            .into_iter()
+            .chain(isolation::is_isolated().then_some(ISOLATED_LOG_DIR))
             .find_map(|(path, node_dir)| Some(self.agent_dir.join(node_dir).join(well_known.strip_prefix(path).ok()?)));
         node_dir.filter(|_| self.is_mapped()).unwrap_or_else(|| well_known.to_owned())
     }
@@ -98,7 +108,8 @@ impl KubeletDirs {
         if !self.is_mapped() {
             return Ok(());
         }
-        if let Some(logs) = [POD_LOGS, LOG_LINKS].iter().find(|logs| well_known.starts_with(logs)) {
+        let mut log_dirs = [POD_LOGS, LOG_LINKS].into_iter().chain(isolation::is_isolated().then_some(HOST_LOG_DIR));
+        if let Some(logs) = log_dirs.find(|logs| well_known.starts_with(logs)) {
             return fs::create_dir_all(self.resolve(Path::new(logs)));
         }
         if !well_known.starts_with(KUBELET_DIR) {
@@ -167,7 +178,7 @@ impl Paths {
     pub fn of_agent(config: &Config) -> Paths {
         Paths {
             local_storage_path: config.local_storage_path.clone(),
-            kubelet_link: Some(KUBELET_DIR.into()),
+            kubelet_link: (!isolation::is_isolated()).then(|| KUBELET_DIR.into()),
             ..Paths::new(&config.data_dir)
         }
     }

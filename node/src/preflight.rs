@@ -20,7 +20,7 @@ use utils::with_causes;
 
 pub use report::{check_user_namespaces, report};
 
-use crate::{Error, registration::bootstrap, runtime};
+use crate::{Error, host::isolation, registration::bootstrap, runtime};
 
 /// Whether a requirement is mandatory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +71,10 @@ pub async fn check_disk(data_dir: &Path) -> Result<(), Error> {
 
 /// Fails for a new node without the memory cgroup. Logs any other missing controller.
 pub fn check_cgroup_controllers(data_dir: &Path) -> Result<(), Error> {
+    // A rootless cluster runs with the controllers that its user has, and names the missing ones itself.
+    if isolation::is_rootless() {
+        return Ok(());
+    }
     let requirements = cgroups::check_controllers(has_joined(data_dir));
     ensure(&requirements)?;
     for Requirement { name, state, .. } in requirements {

@@ -47,7 +47,7 @@ use shared::storage::claim_of;
 
 use self::payload::{Budget, Secrecy};
 use crate::{
-    host::mounts,
+    host::{id_map, mounts},
     paths::{KubeletDirs, component},
     plugins::csi,
     podenv::env::{
@@ -115,6 +115,9 @@ fn fs_group(pod: &Pod) -> Option<u32> {
 /// Prepares all of a pod's volumes. `sources` holds what was fetched for the pod beforehand, such as its ConfigMaps,
 /// Secrets, tokens and bound claims. Idempotent; repeated calls refresh file contents.
 pub fn prepare(pod_dir: &Path, pod: &Pod, sources: &Sources) -> Result<PreparedVolumes, VolumeError> {
+    if let Some(group) = fs_group(pod) {
+        id_map::GIDS.check("fsGroup", group).map_err(VolumeError::Other)?;
+    }
     let (mut out, mut budget) = (PreparedVolumes::new(), Budget::new(sources));
     let mut first_error = None;
     for volume in pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()) {
@@ -149,6 +152,9 @@ fn prepare_one(
     let failed = |error: io::Error| VolumeError::set_up(&volume.name, error);
     if let Some(files) = payload::build(pod, volume, sources, budget) {
         let (files, secrecy) = files.map_err(|error| VolumeError::set_up(&volume.name, error))?;
+        for uid in files.values().filter_map(|file| file.uid) {
+            id_map::UIDS.check("runAsUser", uid).map_err(|error| VolumeError::set_up(&volume.name, error))?;
+        }
         fs::create_dir_all(dir).map_err(failed)?;
         if secrecy == Secrecy::Secret && !mounts::is_mounted(dir) {
             mount_filesystem("tmpfs", dir, "mode=0755").map_err(failed)?;

@@ -50,7 +50,7 @@ pub use process::{
     COMPONENT, Config,
     control::{failures, metrics, stop},
     run,
-    supervisor::{SUBCOMMAND, Supervisor},
+    supervisor::{ISOLATION_VARIABLE, SUBCOMMAND, Supervisor},
 };
 
 use crate::routing::{gateway, last_known};

@@ -17,6 +17,8 @@ pub enum Status {
     Enabled,
     /// The kernel has AppArmor, but `apparmor_parser` is not installed.
     ParserMissing,
+    /// The node is rootless, and so may neither load nor list profiles.
+    Rootless,
     /// The kernel has no AppArmor, or the node runs in a container that may not manage profiles.
     #[default]
     Disabled,
@@ -28,6 +30,7 @@ impl Status {
         match self {
             Status::Enabled => None,
             Status::ParserMissing => Some("apparmor_parser is not installed on the host"),
+            Status::Rootless => Some("AppArmor is not available in a rootless cluster"),
             // The kubelet's message.
             Status::Disabled => Some("AppArmor is not enabled on the host"),
         }
@@ -36,6 +39,9 @@ impl Status {
 
 /// Returns the host's AppArmor status.
 pub fn status() -> Status {
+    if super::isolation::is_rootless() {
+        return Status::Rootless;
+    }
     // Container managers set this variable. Like containerd, leave the profiles to the outer host then.
     let is_in_container = env::var_os("container").is_some_and(|manager| !manager.is_empty());
     if is_in_container { Status::Disabled } else { AppArmorHost::new(Path::new("/")).status() }

@@ -1,10 +1,12 @@
 //! cgroup v1, v2 and hybrid: the mounted hierarchies, their controllers, and the processes in a cgroup.
 //!
 //! `create` makes cgroups and enables their controllers, `limits` writes limits, and `usage` and `disk_io` read
-//! statistics. libcontainer puts a container into its cgroup and sets that cgroup's first limits.
+//! statistics. libcontainer puts a container into its cgroup and sets that cgroup's first limits. `emulated` stands in
+//! on a rootless node that may create no cgroup.
 
 mod create;
 mod disk_io;
+mod emulated;
 #[cfg(test)]
 pub(crate) mod fake;
 mod limits;
@@ -16,13 +18,20 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
+use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
+use nix::sys::statvfs::FsFlags;
 use nix::unistd::Pid;
 
 pub use disk_io::DiskIo;
 pub use limits::page_size_name;
 pub use usage::Usage;
 
-use super::hugepages;
+use self::emulated::EmulatedCgroups;
+use super::{hugepages, isolation};
+
+const MOUNT_POINT: &str = "/sys/fs/cgroup";
+/// In an isolated cluster's own `/run`.
+const EMULATED_ROOT: &str = "/run/minik8s.cgroups";
 
 /// Killed processes leave their group within this, or are stuck in the kernel.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,6 +68,8 @@ pub struct Cgroups {
     hierarchies: Vec<Hierarchy>,
     /// The kernel's huge page sizes in bytes. The hugetlb controller has one limit for each.
     huge_page_sizes: Vec<u64>,
+    /// If set, there is no hierarchy, and so no controller.
+    emulated: Option<EmulatedCgroups>,
 }
 
 /// The freezer interface of one cgroup, which differs between v1 and v2.
@@ -74,8 +85,23 @@ struct Freezer {
 
 impl Cgroups {
     pub fn detect() -> io::Result<Cgroups> {
-        let mounted = Self::parse(&fs::read_to_string("/proc/self/mountinfo")?);
+        let mut mounted = Self::parse(&fs::read_to_string("/proc/self/mountinfo")?);
+        if isolation::is_rootless()
+            && let Some(mount) = statfs(MOUNT_POINT).ok().filter(|it| it.filesystem_type() == CGROUP2_SUPER_MAGIC)
+        {
+            // In a user namespace, OCI runtimes can leave a container in the shim's cgroup if cgroup v2 is read-only.
+            if mount.flags().contains(FsFlags::ST_RDONLY) {
+                return Ok(Cgroups::emulated(Path::new(EMULATED_ROOT)));
+            }
+            // The mount table also lists the host's hierarchies, which this mount covers.
+            mounted.hierarchies = vec![Hierarchy { mount: MOUNT_POINT.into(), controllers: Vec::new() }];
+        }
         Ok(Cgroups { huge_page_sizes: hugepages::pools().into_keys().collect(), ..mounted })
+    }
+
+    fn emulated(root: &Path) -> Cgroups {
+        let emulated = Some(EmulatedCgroups { root: root.to_owned() });
+        Cgroups { hierarchies: Vec::new(), huge_page_sizes: Vec::new(), emulated }
     }
 
     fn parse(mountinfo: &str) -> Cgroups {
@@ -92,13 +118,16 @@ impl Cgroups {
             };
             let hierarchy = Hierarchy { mount: PathBuf::from(mount), controllers };
             // The same hierarchy may be mounted again elsewhere; the first is the system's own.
-            if mount.starts_with("/sys/fs/cgroup")
-                && !hierarchies.iter().any(|h| h.controllers == hierarchy.controllers)
-            {
+            if mount.starts_with(MOUNT_POINT) && !hierarchies.iter().any(|h| h.controllers == hierarchy.controllers) {
                 hierarchies.push(hierarchy);
             }
         }
-        Cgroups { hierarchies, huge_page_sizes: Vec::new() }
+        Cgroups { hierarchies, huge_page_sizes: Vec::new(), emulated: None }
+    }
+
+    /// Whether the node runs without cgroups. Every container then needs a cgroup namespace of its own.
+    pub fn is_emulated(&self) -> bool {
+        self.emulated.is_some()
     }
 
     /// Whether version 2 alone is in use, and containers get a cgroup namespace.
@@ -160,8 +189,21 @@ impl Cgroups {
         self.hierarchies.iter().any(|h| h.dir(path).is_dir())
     }
 
+    /// Creates the emulated cgroup of a new container. A real one is created by the OCI runtime.
+    pub fn register_container(&self, path: &str, init: Pid) -> io::Result<()> {
+        self.emulated.as_ref().map_or(Ok(()), |emulated| emulated.register(path, init))
+    }
+
+    /// Call it before a new process of a container runs. The kernel holds back one that joins a real frozen cgroup.
+    pub fn wait_until_thawed(&self, path: &str) {
+        if let Some(emulated) = &self.emulated {
+            emulated.wait_until_thawed(path);
+        }
+    }
+
     /// Moves a process into an existing cgroup in every hierarchy that has it.
     pub fn add_process(&self, path: &str, pid: Pid) -> io::Result<()> {
+        self.wait_until_thawed(path);
         for procs in self.hierarchies.iter().map(|h| h.dir(path).join("cgroup.procs")) {
             match fs::write(procs, pid.to_string()) {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
@@ -173,6 +215,9 @@ impl Cgroups {
 
     /// Freezes the cgroup and waits until it is frozen.
     pub fn freeze(&self, path: &str) -> io::Result<()> {
+        if let Some(emulated) = &self.emulated {
+            return emulated.freeze(path);
+        }
         let deadline = Instant::now() + FREEZE_TIMEOUT;
         let freezer = self.freezer(path)?;
         fs::write(&freezer.control, freezer.freeze)?;
@@ -186,6 +231,9 @@ impl Cgroups {
     }
 
     pub fn thaw(&self, path: &str) {
+        if let Some(emulated) = &self.emulated {
+            return emulated.thaw(path);
+        }
         let Some(freezer) = self.freezer(path).ok().filter(|freezer| freezer.control.exists()) else { return };
         if let Err(error) = fs::write(&freezer.control, freezer.thaw) {
             tracing::error!(path = %freezer.control.display(), %error, "failed to thaw cgroup");
@@ -205,6 +253,9 @@ impl Cgroups {
 
     /// Processes of the group and all groups below it.
     pub fn processes(&self, path: &str) -> Vec<i32> {
+        if let Some(emulated) = &self.emulated {
+            return emulated.processes(path);
+        }
         let mut pids: Vec<i32> = self.hierarchies.iter().flat_map(|h| processes_below(&h.dir(path))).collect();
         pids.sort_unstable();
         pids.dedup();
@@ -234,6 +285,9 @@ impl Cgroups {
 
     /// Removes the group and those below it. A group whose last process is still leaving is busy for a moment.
     pub fn remove(&self, path: &str) -> io::Result<()> {
+        if let Some(emulated) = &self.emulated {
+            return if self.kill(path) { emulated.remove(path) } else { Err(io::ErrorKind::ResourceBusy.into()) };
+        }
         let deadline = Instant::now() + KILL_TIMEOUT;
         for hierarchy in &self.hierarchies {
             let dir = hierarchy.dir(path);

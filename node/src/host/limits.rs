@@ -12,6 +12,9 @@ pub fn raise() {
     if let Err(error) = utils::open_files::raise_limit() {
         tracing::warn!(%error, "failed to raise the open file limit");
     }
+    if super::isolation::is_isolated() {
+        return;
+    }
     if let Err(error) = raise_sysctl(Path::new(INOTIFY_INSTANCES), MIN_INOTIFY_INSTANCES) {
         tracing::warn!(
             %error,

@@ -39,8 +39,11 @@ impl NodeShutdown {
     }
 }
 
-/// Whether OpenRC or systemd reports that the host is shutting down.
+/// Whether OpenRC or systemd reports that the host is shutting down. An isolated node does not ask them.
 pub async fn is_host_shutting_down() -> bool {
+    if super::isolation::is_isolated() {
+        return false;
+    }
     match tokio::fs::read_to_string(OPENRC_RUNLEVEL).await {
         Ok(runlevel) if matches!(runlevel.trim(), "shutdown" | "reboot") => true,
         // Debian's OpenRC stops services before it changes its runlevel, so only sysvinit knows.

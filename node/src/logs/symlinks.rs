@@ -13,13 +13,11 @@ use client::object;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::{
-    paths::{LOG_LINKS, POD_LOGS, Paths, UnsafeName},
+    paths::{HOST_LOG_DIR, LOG_LINKS, POD_LOGS, Paths, UnsafeName},
     runtime::{Access, ContainerId, Mount},
     shim::log::with_number,
 };
 
-/// The parent of both directories.
-const HOST_LOG_DIR: &str = "/var/log";
 const NAME_MAX: usize = 255;
 const SUFFIX: &str = ".log";
 
@@ -81,10 +79,12 @@ pub fn remove_dangling(paths: &Paths) {
 /// be this node's.
 pub fn extra_mounts(paths: &Paths, mounts: &[Mount]) -> Vec<Mount> {
     let kubelet = paths.kubelet();
+    let log_dir = kubelet.resolve(Path::new(HOST_LOG_DIR));
     let mut out = Vec::new();
-    for MountTarget { parent, well_known_path, container_path } in mount_targets(mounts) {
+    for MountTarget { parent, well_known_path, container_path } in mount_targets(mounts, &log_dir) {
+        let mount_point = log_dir.join(well_known_path.file_name().unwrap_or_default());
         // Create the mount point. If the host directory is read-only, the pod gets only the mount it requested.
-        if fs::create_dir_all(well_known_path).and_then(|()| kubelet.ensure_node_dir(well_known_path)).is_ok() {
+        if fs::create_dir_all(mount_point).and_then(|()| kubelet.ensure_node_dir(well_known_path)).is_ok() {
             out.push(Mount {
                 host_path: kubelet.resolve(well_known_path),
                 container_path,
@@ -105,8 +105,8 @@ struct MountTarget<'a> {
     container_path: PathBuf,
 }
 
-fn mount_targets(mounts: &[Mount]) -> Vec<MountTarget<'_>> {
-    let parents = mounts.iter().filter(|mount| mount.host_path == Path::new(HOST_LOG_DIR));
+fn mount_targets<'a>(mounts: &'a [Mount], log_dir: &Path) -> Vec<MountTarget<'a>> {
+    let parents = mounts.iter().filter(|mount| mount.host_path == log_dir);
     let targets = parents.flat_map(|parent| {
         [POD_LOGS, LOG_LINKS].map(Path::new).map(|well_known_path| {
             let container_path =
@@ -194,7 +194,7 @@ mod tests {
             propagation: Propagation::None,
         };
         let describe = |mounts: &[Mount]| -> Vec<String> {
-            let found = mount_targets(mounts).into_iter();
+            let found = mount_targets(mounts, Path::new(HOST_LOG_DIR)).into_iter();
             found.map(|it| format!("{} at {}", it.well_known_path.display(), it.container_path.display())).collect()
         };
         let both = [mount("/var/log", "/host/log"), mount("/x", "/host/log/containers")];

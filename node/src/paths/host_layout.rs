@@ -13,14 +13,15 @@ use std::{
 use nix::mount::{MntFlags, umount2};
 
 use super::{KUBELET_DIR, KubeletDirs, LOG_LINKS, POD_LOGS, PODS_DIR, is_same_file, kubelet_link};
-use crate::host::{detached_mount::DetachedMount, mounts};
+use crate::host::{detached_mount::DetachedMount, isolation, mounts};
 
 /// The default of `--run-dir`.
 pub const DEFAULT_RUN_DIR: &str = "/run/minik8s";
 
-/// Whether a canonical run directory is the default one. Its lock admits one node per host: the primary node.
+/// Whether a canonical run directory is the default one. Its lock admits one node per host: the primary node. An
+/// isolated node has another `/run` than the host, and is never primary.
 pub fn is_primary(run_dir: &Path) -> bool {
-    fs::canonicalize(DEFAULT_RUN_DIR).is_ok_and(|default| default == run_dir)
+    !isolation::is_isolated() && fs::canonicalize(DEFAULT_RUN_DIR).is_ok_and(|default| default == run_dir)
 }
 
 /// Makes the link and the mounts below the host's `root`. Idempotent. Failures are logged: pods do not need them.

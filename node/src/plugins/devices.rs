@@ -50,7 +50,7 @@ use crate::{
         },
     },
     runtime::{CdiMount, DeviceNode, Edits, cdi_specs},
-    util::{keyed_mutex::KeyedMutex, state_files},
+    util::{keyed_mutex::KeyedMutex, socket_path::ShortPath, state_files},
 };
 
 pub const WATCHDOG_TIMEOUT: Duration = watchdog::CONTROLLER_STALL_TIMEOUT;
@@ -216,7 +216,7 @@ impl Devices {
                 fs::remove_file(path)?;
             }
         }
-        UnixListener::bind(dir.join(SOCKET))
+        UnixListener::bind(ShortPath::to(&dir.join(SOCKET))?.path())
     }
 
     async fn watch_plugin(self: Arc<Self>, plugin: RegisterRequest, generation: u64) {

@@ -21,7 +21,7 @@ use crate::{
             GetPodResourcesRequest, GetPodResourcesResponse, ListPodResourcesResponse, PodResources,
         },
     },
-    util::pod_object::is_terminal,
+    util::{pod_object::is_terminal, socket_path::ShortPath},
 };
 
 const SOCKET: &str = "/var/lib/kubelet/pod-resources/kubelet.sock";
@@ -61,7 +61,7 @@ impl PodResourcesServer {
         socket.parent().map_or(Ok(()), fs::create_dir_all)?;
         match fs::remove_file(&socket) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => UnixListener::bind(socket),
+            _ => UnixListener::bind(ShortPath::to(&socket)?.path()),
         }
     }
 

@@ -323,6 +323,9 @@ async fn launch(context: &Context, start: &StartParams) -> Result<(), StartFailu
     let launch_guard = context.permits.launches.acquire(&launch_key).await;
     let inputs = container_inputs(context, start, image).await?;
     let spec = spec::container(&start.pod, &start.container, inputs).map_err(ContainerConfigError::Spec)?;
+    if let Some(message) = context.runtime.unenforced_limit(&spec.resources) {
+        context.events.pod(&start.pod, Some(name), EventNote::warning("LimitNotEnforced", message));
+    }
     let event = |reason, message| context.events.pod(&start.pod, Some(name), EventNote::normal(reason, message));
     let create_and_start = async move {
         let created =

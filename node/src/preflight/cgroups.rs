@@ -18,6 +18,7 @@ struct Boot {
 /// Checks that there are cgroups at all.
 pub fn check_mounted() -> Result<(), String> {
     match Cgroups::detect() {
+        Ok(cgroups) if cgroups.is_emulated() => Ok(()),
         Ok(cgroups) if ["memory", "cpu", "pids"].iter().any(|name| cgroups.supports(name)) => Ok(()),
         Ok(_) if Path::new("/sys/fs/cgroup/cgroup.controllers").exists() => Err(
             "cgroup v2 is mounted at /sys/fs/cgroup without the memory, cpu and pids controllers: enable them in the \

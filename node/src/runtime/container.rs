@@ -24,7 +24,7 @@ use super::{
     user,
 };
 use crate::{
-    host::{self, mounts, selinux},
+    host::{self, id_map, mounts, selinux},
     image::{Image, LeaseHolder, Root},
     paths::component,
     protocol::{
@@ -200,13 +200,16 @@ impl Runtime {
         } else {
             Vec::new()
         };
-        let spec = &ContainerSpec {
-            mounts: mount_points::resolve_mounts(&root, &spec.mounts).map_err(invalid)?,
-            edits,
-            ..spec.clone()
-        };
+        let mut mounts = mount_points::resolve_mounts(&root, &spec.mounts).map_err(invalid)?;
+        if host::isolation::is_rootless() && mounts.iter().any(|mount| mount.container_path == Path::new("/dev")) {
+            // A user cannot create its mount point in the host's /dev.
+            mounts.retain(|mount| mount.container_path != Path::new(oci::TERMINATION_LOG));
+        }
+        let spec = &ContainerSpec { mounts, edits, ..spec.clone() };
         if sandbox.user_namespace {
             oci::user_namespace::check(spec, &user).map_err(invalid)?;
+        } else {
+            check_ids_are_mapped(&user).map_err(invalid)?;
         }
         mount_points::make_working_dir(&spec.mounts, &cwd);
         let host_hostname = sandbox.host_network.then(|| host::info::read("/proc/sys/kernel/hostname"));
@@ -460,6 +463,12 @@ fn old_shim_refusal(spec: &ContainerSpec) -> Option<String> {
     spec.is_ephemeral.then(|| {
         format!("cannot apply the AppArmor profile {name:?}: an earlier release started the pod; recreate the pod")
     })
+}
+
+fn check_ids_are_mapped(user: &user::User) -> Result<(), String> {
+    id_map::UIDS.check("runAsUser", user.uid)?;
+    id_map::GIDS.check("runAsGroup", user.gid)?;
+    user.additional_gids.iter().try_for_each(|gid| id_map::GIDS.check("fsGroup or supplemental group", *gid))
 }
 
 /// Returns the CDI edits for the container's allocated devices, and for those that the `nvidia` handler adds.

@@ -17,6 +17,8 @@ pub enum DeviceGuard {
     Allowlist,
     /// An eBPF program on the container's cgroup.
     Filter,
+    /// A rootless node: the kernel allows no new device nodes, and only those devices that the user may open.
+    UserNamespace,
     /// Unavailable: containers lose `CAP_MKNOD`, and images and volumes are mounted `nodev`.
     Unavailable,
 }

@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use super::device_filter::{self, DeviceGuard};
-use crate::host::{capabilities, cgroup::Cgroups, info};
+use crate::host::{capabilities, cgroup::Cgroups, info, isolation};
 
 /// Entries of `/dev` that are private to each container. In `.lxc`, LXC mounts a whole `/proc` and `/sys`.
 const PRIVATE_DEV_ENTRIES: [&str; 7] = ["pts", "ptmx", "shm", "mqueue", "fd", "console", ".lxc"];
@@ -68,6 +68,9 @@ impl HostFeatures {
 }
 
 fn detect_device_guard(cgroups: &Cgroups) -> DeviceGuard {
+    if isolation::is_rootless() {
+        return DeviceGuard::UserNamespace;
+    }
     if cgroups.v1().any(|h| h.controllers.iter().any(|c| c == "devices")) {
         return DeviceGuard::Allowlist;
     }

@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::Runtime;
-use crate::protocol::FREEZE_FLAG;
+use crate::{host::isolation, protocol::FREEZE_FLAG};
 
 /// How long the end of a freeze is remembered: longer than the timeout of any sensible probe.
 const THAW_RETENTION: Duration = Duration::from_secs(3600);
@@ -35,6 +35,7 @@ impl Runtime {
             .args(["shim", FREEZE_FLAG, &timeout.as_secs().to_string(), &self.inner.cgroups.shims()])
             .args(uids.iter().filter_map(|uid| self.pod_cgroup(uid)))
             .env_clear()
+            .envs(isolation::child_environment())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())

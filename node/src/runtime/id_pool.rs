@@ -6,7 +6,7 @@ use std::{
     io,
 };
 
-use crate::protocol::IdRange;
+use crate::{host::isolation, protocol::IdRange};
 
 /// The user whose subordinate IDs a kubelet uses.
 const SUBORDINATE_USER: &str = "kubelet";
@@ -24,6 +24,9 @@ pub struct IdPool {
 
 impl IdPool {
     pub fn of_host() -> Result<IdPool, String> {
+        if isolation::is_rootless() {
+            return Err("a rootless cluster cannot create ID-mapped mounts: run the cluster as root".to_owned());
+        }
         let read = |path: &str| match fs::read(path) {
             Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),

@@ -10,6 +10,7 @@ use std::path::{Component, Path, PathBuf};
 use libcontainer::oci_spec::runtime::LinuxSeccomp;
 use serde_json::{Value, json};
 
+pub(super) use self::mounts::TERMINATION_LOG;
 use super::{
     device_filter::DeviceGuard,
     features::{HostDevice, HostFeatures},
@@ -131,10 +132,13 @@ pub fn config(input: &OciInput) -> Result<Value, String> {
     };
     let mut linux = json!({
         "namespaces": namespaces(input),
-        "cgroupsPath": input.cgroup,
-        "resources": cgroups::resources(input),
         "rootfsPropagation": root_propagation,
     });
+    // OCI runtimes accept a read-only hierarchy only if the config asks for no cgroup.
+    if !input.host_features.cgroups.is_emulated() {
+        linux["cgroupsPath"] = json!(input.cgroup);
+        linux["resources"] = cgroups::resources(input);
+    }
     if !security.privileged && !security.unmasked_proc {
         linux["maskedPaths"] = json!(MASKED_PATHS);
         linux["readonlyPaths"] = json!(READ_ONLY_PATHS);
@@ -314,7 +318,8 @@ fn namespaces(input: &OciInput) -> Value {
             json!({"type": "pid"})
         });
     }
-    if input.host_features.cgroups.is_unified() && !input.spec.security.privileged {
+    let cgroups = &input.host_features.cgroups;
+    if cgroups.is_emulated() || cgroups.is_unified() && !input.spec.security.privileged {
         out.push(json!({"type": "cgroup"}));
     }
     Value::Array(out)

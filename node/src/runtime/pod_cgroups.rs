@@ -10,11 +10,11 @@ use std::{io, path::PathBuf};
 use utils::AtomicFile;
 
 pub use settings::{AllocatableLimits, CgroupSettings, SwapBehavior};
-pub(super) use tree::CgroupTree;
+pub(crate) use tree::CgroupTree;
 
 use super::{ContainerId, Error, PodUsage, Qos, Resources, Runtime, SandboxSpec};
 use crate::{
-    host::{cgroup::Usage, net_stats},
+    host::{cgroup::Usage, isolation, net_stats},
     protocol::SANDBOX_FILE,
 };
 
@@ -28,7 +28,7 @@ impl Runtime {
 
     /// Returns the usage of all pods together.
     pub fn pods_usage(&self) -> Option<Usage> {
-        self.inner.host_features.cgroups.usage(self.inner.cgroups.all_pods())
+        self.inner.cgroups.usage()
     }
 
     /// Returns the PID limit of all pods together.
@@ -115,6 +115,11 @@ impl Runtime {
         self.inner.cgroups.container(sandbox, id)
     }
 
+    /// Explains a limit for which the node has no cgroup controller.
+    pub fn unenforced_limit(&self, limits: &Resources) -> Option<String> {
+        self.inner.cgroups.check_limits(limits).err()
+    }
+
     /// Warns of limits that the host cannot enforce, and applies the settings that the OCI config does not carry.
     pub(super) fn prepare_container_cgroup(
         &self,
@@ -124,7 +129,7 @@ impl Runtime {
     ) -> Result<(), Error> {
         let cgroups = &self.inner.cgroups;
         // Earlier releases ran such containers, and an upgrade must not keep them from restarting.
-        if let Err(message) = cgroups.check_limits(limits) {
+        if let Some(message) = self.unenforced_limit(limits).filter(|_| !isolation::is_rootless()) {
             self.warn_once("container limits", &message);
         }
         if !limits.hugepages.is_empty() && !self.inner.host_features.cgroups.supports("hugetlb") {

@@ -16,7 +16,7 @@ use super::{
     types::{RuntimeChange, RuntimeEvent, Sandbox, SandboxState},
 };
 use crate::{
-    host::mounts,
+    host::{isolation, mounts},
     paths::component,
     protocol::{IdRange, LOG_FILE, NAMESPACES_DIR, PID_FILE, Qos, Request, SANDBOX_FILE, SandboxSpec, ShimResponse},
     util::fs_tree,
@@ -108,6 +108,7 @@ impl Runtime {
             .arg("--cgroup")
             .arg(self.inner.cgroups.shims())
             .env_clear()
+            .envs(isolation::child_environment())
             .process_group(0)
             .stdin(Stdio::from(listener))
             .stdout(Stdio::from(log.try_clone()?))

@@ -17,6 +17,8 @@ use nix::libc;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::stat::Mode;
 
+use crate::host::isolation;
+
 /// A program to start shims from, by `/proc/self/fd/<n>`.
 pub struct SealedExe {
     fd: OwnedFd,
@@ -95,7 +97,9 @@ fn into_owned_fd(result: libc::c_long) -> io::Result<OwnedFd> {
 fn tempdir() -> io::Result<PathBuf> {
     static SERIAL: AtomicU64 = AtomicU64::new(0);
     let serial = SERIAL.fetch_add(1, Ordering::Relaxed);
-    let path = std::env::temp_dir().join(format!("minik8s-seal-{}-{serial}", std::process::id()));
+    // Isolated clusters have the same PIDs, and share the host's temporary directory.
+    let parent = if isolation::is_isolated() { PathBuf::from("/run") } else { std::env::temp_dir() };
+    let path = parent.join(format!("minik8s-seal-{}-{serial}", std::process::id()));
     match fs::create_dir(&path) {
         // Left by an earlier process with this PID; it is only used as an empty lower directory.
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists && fs::symlink_metadata(&path)?.is_dir() => Ok(path),

@@ -22,9 +22,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 use tokio::io::AsyncReadExt;
 
 use super::KubeletState;
-use crate::paths::{KubeletDirs, LOG_LINKS, POD_LOGS};
+use crate::paths::{HOST_LOG_DIR, KubeletDirs, LOG_LINKS, POD_LOGS};
 
-const LOG_DIR: &str = "/var/log";
 /// A listing is sorted in memory, and leaves out any further entries.
 const MAX_ENTRIES: usize = 10_000;
 const CHUNK_BYTES: usize = 64 << 10;
@@ -38,13 +37,13 @@ enum Content {
 
 pub(super) async fn handle(State(kubelet): State<KubeletState>, uri: Uri) -> Response {
     let relative = percent_decode_str(uri.path().strip_prefix("/logs/").unwrap_or_default()).decode_utf8_lossy();
-    let path = Path::new(LOG_DIR).join(relative.trim_start_matches('/'));
+    let path = Path::new(HOST_LOG_DIR).join(relative.trim_start_matches('/'));
     let content = tokio::task::spawn_blocking(move || open(&kubelet.paths.kubelet(), &path)).await;
     match content.unwrap_or_else(|panic| Err(io::Error::other(panic))) {
         Ok(Content::Directory(names)) => Html(listing(&names)).into_response(),
         Ok(Content::File(file)) => ([(header::CONTENT_TYPE, "text/plain")], file_body(file)).into_response(),
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-            (StatusCode::NOT_FOUND, format!("no such log file in {LOG_DIR}\n")).into_response()
+            (StatusCode::NOT_FOUND, format!("no such log file in {HOST_LOG_DIR}\n")).into_response()
         }
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("cannot read the log: {error}\n")).into_response(),
     }
@@ -52,6 +51,7 @@ pub(super) async fn handle(State(kubelet): State<KubeletState>, uri: Uri) -> Res
 
 /// Opens a well-known path. Special files, and files outside the log directories, count as missing.
 fn open(dirs: &KubeletDirs, path: &Path) -> io::Result<Content> {
+    dirs.ensure_node_dir(Path::new(HOST_LOG_DIR))?;
     let mut location = dirs.resolve(path);
     if let Some(target) = fs::read_link(&location).ok().filter(|target| target.starts_with(POD_LOGS)) {
         location = dirs.resolve(&target);
@@ -63,7 +63,7 @@ fn open(dirs: &KubeletDirs, path: &Path) -> io::Result<Content> {
     let resolved = fs::read_link(&fd_path)?;
     let holds_file =
         |dir: &&str| dirs.resolve(Path::new(dir)).canonicalize().is_ok_and(|dir| resolved.starts_with(dir));
-    if ![LOG_DIR, POD_LOGS, LOG_LINKS].iter().any(holds_file) {
+    if ![HOST_LOG_DIR, POD_LOGS, LOG_LINKS].iter().any(holds_file) {
         return Err(io::ErrorKind::NotFound.into());
     }
     if fd_path.is_file() {

@@ -131,6 +131,7 @@ pub fn exec(
         }
         let console = streams.is_none().then(|| Console::open(container.bundle)).transpose()?;
         let pipes = streams.map(|[stdin, stdout, stderr]| Streams::Pipes { stdin: Some(stdin), stdout, stderr });
+        container.cgroups.wait_until_thawed(container.cgroup);
         let pid = runtime.exec(process_file, pipes.unwrap_or(Streams::Terminal))?;
         let terminal = console.map(Console::receive).transpose();
         if terminal.is_err() {

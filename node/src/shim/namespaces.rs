@@ -12,6 +12,7 @@ use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction
 use nix::unistd::{ForkResult, Pid, fork, pivot_root};
 
 use super::user_namespace;
+use crate::host::id_map;
 use crate::protocol::{IdRange, NAMESPACES_DIR, SHM_DIR, SandboxSpec, private_namespaces, user_namespace_path};
 
 /// Makes and pins everything the pod's containers share. `Some` is the process that holds a shared pid namespace.
@@ -59,9 +60,12 @@ fn create(spec: &SandboxSpec) -> io::Result<Option<Pid>> {
     if !spec.host_network {
         loopback_up()?;
         rustix::system::sethostname(spec.hostname.as_bytes())?;
-        // As in other runtimes, any user may bind low ports and ping. Best effort: a host that is itself a container
-        // may not map so many groups.
-        let last_gid = if spec.id_range.is_some() { IdRange::SIZE - 1 } else { i32::MAX.unsigned_abs() };
+        // As in other runtimes, any user may bind low ports and ping. Best effort.
+        let last_gid = if spec.id_range.is_some() {
+            IdRange::SIZE - 1
+        } else {
+            id_map::GIDS.highest().min(i32::MAX.unsigned_abs())
+        };
         let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
         let _ = fs::write("/proc/sys/net/ipv4/ping_group_range", format!("0 {last_gid}"));
     }

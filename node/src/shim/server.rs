@@ -321,7 +321,13 @@ impl Server {
         }
         match created {
             Ok(container) => {
-                self.containers.insert(name, container);
+                let registered = container.pid.map_or(Ok(()), |init| self.cgroups.register_container(&cgroup, init));
+                self.containers.insert(name.clone(), container);
+                if let Err(error) = registered {
+                    self.remove(&name).map_err(SpawnError::other)?;
+                    return Err(SpawnError::new("track the container's processes", error));
+                }
+                self.cgroups.wait_until_thawed(&cgroup);
                 Ok(())
             }
             Err(e) => {

@@ -7,7 +7,7 @@ use nix::{
     sys::statvfs::{FsFlags, statvfs},
 };
 
-use crate::host::mounts;
+use crate::host::{isolation, mounts};
 
 const FLAGS: [(&str, MsFlags); 9] = [
     ("ro", MsFlags::MS_RDONLY),
@@ -53,6 +53,10 @@ pub fn bind(dir: &Path, target: &Path, mut flags: MsFlags) -> io::Result<()> {
     }
     // Unmounts at pod teardown must not propagate back to `dir`.
     mount(none, target, none, MsFlags::MS_SLAVE, none)?;
+    if isolation::is_rootless() {
+        // The kernel locks these flags of the host's mounts. They only save writes.
+        flags -= MsFlags::MS_NOATIME | MsFlags::MS_NODIRATIME | MsFlags::MS_RELATIME;
+    }
     let current_flags = statvfs(target)?.flags();
     flags.extend(
         INHERITED_FLAGS.iter().filter(|(statvfs_flag, _)| current_flags.contains(*statvfs_flag)).map(|(_, flag)| *flag),

@@ -13,7 +13,10 @@ use nix::{
     mount::{MsFlags, mount},
 };
 
-use crate::{host::mounts, volumes::mount_options};
+use crate::{
+    host::{isolation, mounts},
+    volumes::mount_options,
+};
 
 const PORT: u16 = 2049;
 /// The server is dialed first, so that an unreachable one does not hang the mount in the kernel.
@@ -51,6 +54,9 @@ fn plan(read_only: bool, requested: &[String]) -> Plan {
 
 /// Mounts an export at `dir` unless it is already mounted.
 pub fn provide(dir: &Path, source: &NFSVolumeSource, requested: &[String]) -> Result<(), String> {
+    if isolation::is_rootless() {
+        return Err("a rootless cluster cannot mount NFS: run the cluster as root".to_owned());
+    }
     // Do not touch a mounted `dir`: a dead server would hang the call.
     if mounts::is_mounted(dir) {
         return Ok(());

@@ -23,9 +23,11 @@ use crate::{
 
 /// The first argument of the process. The second is its [`Config`] as JSON.
 pub const SUBCOMMAND: &str = "ingress-proxy";
+/// Marks the processes of an isolated development cluster.
+pub const ISOLATION_VARIABLE: &str = "_MINIK8S_ISOLATED";
 /// Others may hold the join token or other credentials.
-const INHERITED_VARIABLES: [&str; 6] =
-    ["MINIK8S_LOG", "RUST_BACKTRACE", "SSL_CERT_DIR", "SSL_CERT_FILE", "TZ", JOURNAL_VARIABLE];
+const INHERITED_VARIABLES: [&str; 7] =
+    ["MINIK8S_LOG", "RUST_BACKTRACE", "SSL_CERT_DIR", "SSL_CERT_FILE", "TZ", JOURNAL_VARIABLE, ISOLATION_VARIABLE];
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 

@@ -31,7 +31,7 @@ impl Tree {
     }
 
     fn new(dir: tempfile::TempDir, hierarchies: Vec<Hierarchy>) -> Tree {
-        Tree { cgroups: Cgroups { hierarchies, huge_page_sizes: vec![2 << 20, 1 << 30] }, dir }
+        Tree { cgroups: Cgroups { hierarchies, huge_page_sizes: vec![2 << 20, 1 << 30], emulated: None }, dir }
     }
 
     /// Writes a file, creating its directory.

@@ -42,6 +42,9 @@ impl Usage {
 impl Cgroups {
     /// Returns the cgroup's usage, or `None` if neither its CPU time nor its memory is accounted.
     pub fn usage(&self, path: &str) -> Option<Usage> {
+        if let Some(emulated) = &self.emulated {
+            return emulated.usage(path);
+        }
         let number = |file: &str| self.read(path, file).trim().parse::<u64>().ok();
         let (cpu_stat, memory_stat) = (self.read(path, "cpu.stat"), self.read(path, "memory.stat"));
         let (cpu, throttled_time, usage_bytes, names) = match self.is_unified() {

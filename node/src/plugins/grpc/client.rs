@@ -2,9 +2,7 @@
 
 use std::{
     error::Error as _,
-    fs::File,
     io,
-    os::fd::AsRawFd,
     path::Path,
     task::{Context, Poll},
 };
@@ -25,6 +23,7 @@ use tonic::{Code, Status, Streaming, body::Body, client::Grpc};
 use tonic_prost::ProstCodec;
 
 use super::{Error, failed};
+use crate::util::socket_path::ShortPath;
 
 /// The size limit for messages from local plugins.
 const MAX_MESSAGE_BYTES: usize = 4 << 20;
@@ -56,11 +55,8 @@ impl GrpcClient {
     /// Connects to a Unix socket.
     pub async fn connect_unix(socket: &Path) -> Result<GrpcClient, Error> {
         let connected = async {
-            // Socket paths are limited to 107 bytes and drivers put pod UIDs in theirs, so connect through the
-            // directory's descriptor.
-            let dir = File::open(socket.parent().unwrap_or(Path::new("/")))?;
-            let short_dir = Path::new("/proc/self/fd").join(dir.as_raw_fd().to_string());
-            UnixStream::connect(short_dir.join(socket.file_name().unwrap_or_default())).await
+            let short = ShortPath::to(socket)?;
+            UnixStream::connect(short.path()).await
         };
         let stream: io::Result<UnixStream> = connected.await;
         let stream = stream.map_err(|error| Error::Connection(format!("{}: {error}", socket.display())))?;

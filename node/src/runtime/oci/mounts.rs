@@ -39,7 +39,7 @@ const DEFAULT_DEVICES: [&str; 6] = ["/dev/full", "/dev/null", "/dev/random", "/d
 const STAGING_DIR: &str = "/dev/.waiting";
 
 /// The default `terminationMessagePath`.
-const TERMINATION_LOG: &str = "/dev/termination-log";
+pub const TERMINATION_LOG: &str = "/dev/termination-log";
 
 /// Returns the runtime's mounts and the pod's, parents first.
 pub(super) fn mounts(input: &OciInput) -> Result<Value, String> {

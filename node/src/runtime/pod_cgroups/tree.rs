@@ -15,7 +15,10 @@ use parking_lot::Mutex;
 
 use super::settings::{AllocatableLimits, CgroupSettings, SwapBehavior, limited_swap_bytes};
 use crate::{
-    host::{cgroup::Cgroups, info::meminfo},
+    host::{
+        cgroup::{Cgroups, Usage},
+        info::meminfo,
+    },
     runtime::{ContainerId, Qos, Resources, SandboxSpec},
 };
 
@@ -95,7 +98,7 @@ impl CgroupTree {
     /// Writes the ceiling. Repeated for each pod, because on cgroup v1 systemd may remove cgroups while they are empty.
     pub fn apply_ceiling(&self) -> io::Result<()> {
         let ceiling = self.ceiling.lock();
-        let used = self.cgroups.usage(&self.node).map_or(0, |usage| usage.unreclaimable_bytes());
+        let used = self.usage().map_or(0, |usage| usage.unreclaimable_bytes());
         let limited = if ceiling.memory_limit.is_some_and(|limit| used > limit.unsigned_abs()) {
             // cgroup v2 would kill containers to meet the limit. Eviction lowers the usage, in order of priority.
             let others = self.cgroups.apply_limits(&self.node, &Resources { memory_limit: None, ..ceiling.clone() });
@@ -105,6 +108,11 @@ impl CgroupTree {
         };
         // Weights count only among siblings, and it is the root that competes with the host's services.
         limited.and(self.cgroups.apply_limits(ROOT, &weight(ceiling.cpu_shares)))
+    }
+
+    /// Returns the usage of all pods. The estimate of emulated cgroups is too rough to evict pods by.
+    pub fn usage(&self) -> Option<Usage> {
+        if self.cgroups.is_emulated() { None } else { self.cgroups.usage(&self.node) }
     }
 
     pub fn pid_limit(&self) -> Option<u64> {
@@ -152,7 +160,7 @@ impl CgroupTree {
 
     /// Creates a v2 cgroup, whose controllers decide the limits in the OCI config, and applies the other settings.
     pub fn prepare_container(&self, cgroup: &str, limits: &Resources) -> io::Result<()> {
-        if !self.cgroups.is_unified() {
+        if !self.cgroups.is_unified() || self.cgroups.is_emulated() {
             return Ok(());
         }
         let swap_bytes = match (self.settings.swap_behavior, limits.swappable_request) {

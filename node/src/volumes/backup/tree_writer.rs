@@ -15,6 +15,7 @@ use super::{
     tree::Inode,
     xattr_name,
 };
+use crate::host::id_map;
 
 pub struct TreeWriter {
     root: Inode,
@@ -83,6 +84,7 @@ impl TreeWriter {
 
 /// The owner comes first, because changing it clears setuid bits and capabilities.
 fn set_attributes(path: &Path, entry: &Entry) -> io::Result<()> {
+    id_map::UIDS.check("owner", entry.uid).and(id_map::GIDS.check("group", entry.gid)).map_err(io::Error::other)?;
     lchown(path, Some(entry.uid), Some(entry.gid))?;
     for (name, value) in &entry.xattrs {
         lsetxattr(path, xattr_name::decode(name), value, XattrFlags::empty())
