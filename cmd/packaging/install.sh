@@ -14,6 +14,7 @@ arguments. Run it again to upgrade.
   --from DIR|URL  Where the release files are. Defaults to MINIK8S_INSTALL_FROM, then to the
                   directory of this script.
   --binary-only   Install /usr/local/bin/minik8s and no service, as for `minik8s dev`.
+                  Without root, install ~/.local/bin/minik8s and no packages.
   --dry-run       Print what would be written, and change nothing.
 END
 }
@@ -86,6 +87,17 @@ link_for_sudo() {
   fi
 }
 
+advise_user() {
+  case :$PATH: in
+  *:"$bin_dir":* | *:"$bin_dir"/:*)
+    found=$(command -v minik8s || true)
+    [ -z "$found" ] || cmp -s "$found" "$bin_dir/minik8s" || echo "note: $found comes first on your PATH"
+    ;;
+  *) echo "$bin_dir is not on your PATH. To add it:  export PATH=\"\$HOME/.local/bin:\$PATH\"" ;;
+  esac
+  echo 'to see what a cluster without root needs:  minik8s check'
+}
+
 main() {
   PATH=$PATH:/usr/sbin:/sbin
   from=${MINIK8S_INSTALL_FROM:-} binary_only=false dry_run=false
@@ -112,15 +124,22 @@ main() {
   from=${from%/}
   ! $dry_run || set -- --dry-run "$@"
   ! $binary_only || [ $# = 0 ] || fail '--binary-only takes no other argument than --from'
-  $dry_run || [ "$(id -u)" = 0 ] || fail 'run this as root, for example with sudo'
+  bin_dir=/usr/local/bin is_root=true
+  if ! $dry_run && [ "$(id -u)" != 0 ]; then
+    $binary_only || fail 'run this as root, for example with sudo. Without root, use --binary-only'
+    case ${HOME:-} in
+    /*) bin_dir=${HOME%/}/.local/bin is_root=false ;;
+    *) fail 'set HOME to an absolute path, or run this as root' ;;
+    esac
+  fi
   binary=minik8s-linux-$(architecture)
 
   if $dry_run; then
     dir=$(mktemp -d)
   else
     # Not in /tmp, which may be mounted with noexec.
-    mkdir -p /usr/local/bin
-    dir=$(mktemp -d /usr/local/bin/.minik8s.XXXXXX)
+    mkdir -p "$bin_dir"
+    dir=$(mktemp -d "$bin_dir/.minik8s.XXXXXX")
   fi
   trap 'rm -rf "$dir"' EXIT
   trap 'exit 1' HUP INT TERM
@@ -130,11 +149,11 @@ main() {
   mv "$dir/$binary" "$dir/minik8s"
   chmod 755 "$dir/minik8s"
 
-  $dry_run || install_packages
+  $dry_run || ! $is_root || install_packages
   if $binary_only; then
-    mv "$dir/minik8s" /usr/local/bin/minik8s
-    echo 'installed /usr/local/bin/minik8s'
-    link_for_sudo
+    mv "$dir/minik8s" "$bin_dir/minik8s"
+    echo "installed $bin_dir/minik8s"
+    if $is_root; then link_for_sudo; else advise_user; fi
   else
     "$dir/minik8s" install "$@"
   fi
