@@ -45,6 +45,10 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     fn fetch_imported<'a>(&'a self, _image: &'a str) -> BackendFuture<'a, (), ImageError> {
         Box::pin(async { Ok(()) })
     }
+    /// Returns an image that the cluster was cloned with, if its registry is unreachable.
+    fn saved_image_if_offline<'a>(&'a self, _image: &'a str) -> BackendFuture<'a, Option<Image>, ImageError> {
+        Box::pin(async { Ok(None) })
+    }
     /// Looks up a local image by name or ID.
     fn image(&self, name: &str) -> Option<Image>;
     /// Mounts an image volume.
@@ -119,6 +123,10 @@ impl ContainerRuntime for Runtime {
 
     fn fetch_imported<'a>(&'a self, image: &'a str) -> BackendFuture<'a, (), ImageError> {
         Box::pin(self.images().fetch_imported(image))
+    }
+
+    fn saved_image_if_offline<'a>(&'a self, image: &'a str) -> BackendFuture<'a, Option<Image>, ImageError> {
+        Box::pin(self.images().saved_image_if_offline(image))
     }
 
     fn image(&self, name: &str) -> Option<Image> {

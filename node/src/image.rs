@@ -5,14 +5,15 @@
 //! - Unpacking: `rooted_fs`, `tar_entries`, `sparse`, `overlay_xattrs`, `unpack`, `size_limits`, `layer`,
 //!   `implicit_dirs`.
 //! - Storage: `store`, `index`, `layer_records`, `repair`, `leases` (what is in use), `inflight` (running pulls),
-//!   `pull_slots`.
-//! - Sources: `registry_config`, `resolver`, `registry`, `pull`, `import`, `preload`, `sharing`.
+//!   `pull_slots`, `tmp_dir`.
+//! - Sources: `registry_config`, `resolver`, `registry`, `pull`, `import`, `preload`, `sharing`, `saved`.
 //!
 //! Invariant: a directory under `layers/` is complete. It was unpacked elsewhere from digest-verified bytes and renamed
-//! into place. Nothing else is ever mounted.
+//! into place, or is a link to a saved layer. Nothing else is ever mounted.
 //!
 //! Invariant: an image ID fixes the content of the image's layers. An image is recorded only if each layer has the diff
-//! ID that its configuration lists, and a record without that proof is never found by its ID.
+//! ID that its configuration lists, and a record without that proof is never found by its ID. A clone takes that
+//! proof from its file.
 
 mod pattern;
 mod pull_authorization;
@@ -39,6 +40,7 @@ mod pull;
 mod pull_slots;
 mod registry;
 mod repair;
+pub mod saved;
 mod sharing;
 mod size_limits;
 mod sparse;
@@ -46,6 +48,7 @@ mod store;
 mod tar_entries;
 #[cfg(test)]
 mod testing;
+mod tmp_dir;
 mod unpack;
 
 pub use credential_provider::CredentialProviders;

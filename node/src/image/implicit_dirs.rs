@@ -88,7 +88,7 @@ impl ImageStore {
     }
 
     /// Returns `None` if there is no record.
-    fn read_implicit_dirs(&self, digest: &str) -> Result<Option<BTreeSet<PathBuf>>, ImageError> {
+    pub(super) fn read_implicit_dirs(&self, digest: &str) -> Result<Option<BTreeSet<PathBuf>>, ImageError> {
         let file = self.implicit_dirs_file(digest);
         match fs::read(&file) {
             Ok(text) => serde_json::from_slice(&text).map(Some).map_err(|e| ImageError::io("parse", &file)(e.into())),

@@ -53,6 +53,8 @@ pub(super) enum Origin {
     /// The image may have no other source.
     Import,
     Pull,
+    /// From the file that the cluster was cloned from.
+    Saved,
 }
 
 impl Origin {
@@ -73,8 +75,8 @@ impl Index {
             let mut old = self.records.remove(position);
             let is_twin = |other: &Record| other.image.layers == old.image.layers && replaces(&other.image, &old.image);
             if old.image.id == new.image.id {
-                if old.is_import() {
-                    new.origin = Origin::Import;
+                if old.is_import() || old.origin == Origin::Saved {
+                    new.origin = old.origin;
                 }
                 new.image.access = old.image.access.merge(new.image.access);
                 new.digests.append(&mut old.digests);

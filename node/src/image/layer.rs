@@ -91,6 +91,6 @@ fn install_file(mut source: fs::File, name: &Path, budget: &Budget, dest: &Path)
     Ok(Unpacked { digest: String::new(), implicit_dirs: BTreeSet::new() })
 }
 
-fn sync_file_system(path: &Path) -> io::Result<()> {
+pub(super) fn sync_file_system(path: &Path) -> io::Result<()> {
     Ok(nix::unistd::syncfs(fs::File::open(path)?)?)
 }

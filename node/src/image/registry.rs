@@ -145,6 +145,17 @@ impl Registry {
         })
     }
 
+    /// Whether one request without credentials gets any response but a server error, as from a proxy that is offline.
+    pub async fn responds_within(&self, limit: Duration) -> bool {
+        // Some registries redirect a repository's path to another host.
+        let base = self.base.as_str();
+        let api_root = base.strip_suffix(&format!("{}/", self.repository)).unwrap_or(base);
+        match self.http.get(api_root).timeout(limit).send().await {
+            Ok(response) => !response.status().is_server_error(),
+            Err(error) => matches!(send_error(&error, limit), RegistryError::NotTls(_)),
+        }
+    }
+
     /// Returns the digest that the registry reports for a manifest, if any. Docker Hub does not count this as a pull.
     pub async fn manifest_digest(&self, selector: &str) -> Result<Option<String>, RegistryError> {
         let response =

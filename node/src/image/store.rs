@@ -1,7 +1,7 @@
 //! The on-disk image store: `blobs/sha256/<hex>` (manifests and configs), `layers/<short digest>/` (unpacked layers),
 //! `implied/` (each layer's implicit directories, see `implicit_dirs`), `layer-records/` (see `layer_records`),
 //! `index.json` (names), `uses/` (leases, which list what containers and pulls use), `shared/` (blobs for other nodes,
-//! see `sharing`) and `tmp/`.
+//! see `sharing`), `saved/` (in a clone, see `saved`) and `tmp/`.
 //!
 //! The CLI and the agent share the directory: the index is read under a file lock, and every change is a rename.
 //!
@@ -13,10 +13,7 @@ use std::{
     fs, io,
     os::fd::OwnedFd,
     path::{Path, PathBuf},
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, OnceLock},
     time::{Duration, SystemTime},
 };
 
@@ -31,6 +28,7 @@ use super::{
     manifest::{ConfigFile, Manifest},
     pull_slots::PullSlots,
     registry_config::RegistriesFile,
+    tmp_dir::TmpDir,
 };
 use crate::util::{fs_tree, keyed_mutex::KeyedMutex};
 
@@ -52,7 +50,7 @@ pub(super) struct Inner {
     /// Locks by registry and layer, so that images with a common base fetch it once.
     pub(super) layer_locks: KeyedMutex,
     pub(super) sharing: OnceLock<Sharing>,
-    tmp_serial: AtomicU64,
+    tmp: TmpDir,
 }
 
 /// Raised whenever image configurations are parsed differently. Version 0 matched keys by case, so it missed `user`
@@ -71,6 +69,7 @@ impl ImageStore {
         use std::os::unix::fs::PermissionsExt;
         fs::set_permissions(&root, fs::Permissions::from_mode(0o700))
             .map_err(ImageError::io("protect directory", &root))?;
+        let tmp = TmpDir::open(root.join("tmp")).map_err(ImageError::io("read directory", root.join("tmp")))?;
         let store = ImageStore {
             inner: Arc::new(Inner {
                 root,
@@ -79,10 +78,9 @@ impl ImageStore {
                 pull_slots: PullSlots::default(),
                 layer_locks: KeyedMutex::default(),
                 sharing: OnceLock::new(),
-                tmp_serial: AtomicU64::new(0),
+                tmp,
             }),
         };
-        store.clear_stale_tmp()?;
         store.clear_stale_boots()?;
         if let Err(error) = store.upgrade_index() {
             tracing::warn!(%error, "cannot upgrade the image index; the next change to it tries again");
@@ -109,12 +107,14 @@ impl ImageStore {
         Ok(self.index()?.records.into_iter().map(|record| record.image).collect())
     }
 
-    /// Returns the IDs of the named images that were, or may have been, imported. This node may have their only copy.
+    /// Returns the IDs of a clone's saved images, and of the named images that were, or may have been, imported. This
+    /// node may have their only copy.
     pub fn imported_ids(&self) -> Result<BTreeSet<String>, ImageError> {
         let is_imported =
             |record: &Record| record.is_import() || record.origin != Origin::Pull && !self.was_pulled(&record.image);
-        let imported = self.index()?.records.into_iter().filter(is_imported).map(|record| record.image);
-        Ok(imported.filter(|image| !image.reference.is_empty()).map(|image| image.id).collect())
+        let mut records = self.index()?.records;
+        records.retain(|it| it.origin == Origin::Saved || !it.image.reference.is_empty() && is_imported(it));
+        Ok(records.into_iter().map(|record| record.image.id).collect())
     }
 
     /// Whether an image of unknown origin has a trait that no import has: a pull secret, or the digest of an index or
@@ -170,8 +170,9 @@ impl ImageStore {
         let mut out = GcOutcome::default();
         let needed = |i: &Image| spared.contains(&i.id) || leases.iter().any(|u| u.image == i.id);
         let (keep, removed): (Vec<Record>, Vec<Record>) =
-            index.records.drain(..).partition(|Record { image, .. }| {
-                needed(image) || (collect == GcScope::Unreferenced && !image.reference.is_empty())
+            index.records.drain(..).partition(|Record { image, origin, .. }| {
+                let is_referenced = !image.reference.is_empty() || *origin == Origin::Saved;
+                needed(image) || (collect == GcScope::Unreferenced && is_referenced)
             });
         let removed = removed.into_iter().map(|record| record.image);
         out.images = removed.map(|i| if i.reference.is_empty() { i.id } else { i.reference }).collect();
@@ -294,24 +295,9 @@ impl ImageStore {
         }
     }
 
-    /// Returns a unique path under `tmp/`. It contains the PID, so that later processes can identify leftovers.
+    /// Returns a unique path under `tmp/`.
     pub(super) fn tmp_path(&self, label: &str) -> PathBuf {
-        let serial = self.inner.tmp_serial.fetch_add(1, Ordering::Relaxed);
-        self.inner.root.join("tmp").join(format!("{}-{serial}-{label}", std::process::id()))
-    }
-
-    fn clear_stale_tmp(&self) -> Result<(), ImageError> {
-        let tmp = self.inner.root.join("tmp");
-        let own_pid = std::process::id().to_string();
-        for entry in fs::read_dir(&tmp).map_err(ImageError::io("read directory", &tmp))?.flatten() {
-            let name = entry.file_name().to_string_lossy().into_owned();
-            let owner = name.split('-').next().unwrap_or_default();
-            // Keep the files of this process and of other live ones.
-            if owner != own_pid && !Path::new("/proc").join(owner).exists() {
-                remove_tree(&entry.path());
-            }
-        }
-        Ok(())
+        self.inner.tmp.unique_path(label)
     }
 
     pub(super) fn index(&self) -> Result<Index, ImageError> {

@@ -52,13 +52,23 @@ const MAX_SMALL_WINDOW_BLOCKS: usize = (MAX_SMALL_WINDOW_BYTES / (128 << 10)) as
 /// Held until the frame ends. Layers are unpacked from complete local files, so no registry can stall its holder.
 static LARGE_ZSTD_WINDOW: Mutex<()> = Mutex::new(());
 
-const WHITEOUT_PREFIX: &str = ".wh.";
-const OPAQUE_MARKER: &str = ".wh..wh..opq";
+pub(super) const WHITEOUT_PREFIX: &str = ".wh.";
+pub(super) const OPAQUE_MARKER: &str = ".wh..wh..opq";
+
+/// What an archive is unpacked as.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Layer,
+    /// A layer whose diff ID is not needed. Computing it can take half of the time.
+    SavedLayer,
+    /// The archive around an image's blobs. Its owners are ignored, since a user namespace may not map them.
+    ImageArchive,
+}
 
 /// The result of unpacking a layer.
 #[derive(Debug)]
 pub(super) struct Unpacked {
-    /// The digest of the uncompressed archive.
+    /// The digest of the uncompressed archive. Empty except for [`Purpose::Layer`].
     pub digest: String,
     /// Parent directories that the archive does not list.
     pub implicit_dirs: BTreeSet<PathBuf>,
@@ -66,11 +76,17 @@ pub(super) struct Unpacked {
 
 /// Unpacks a layer into the empty directory `dest`, as far as the image's budget allows it.
 pub(super) fn unpack(layer: impl Read, budget: &Budget, dest: &Path) -> Result<Unpacked, String> {
+    unpack_as(Purpose::Layer, layer, budget, dest)
+}
+
+pub(super) fn unpack_as(purpose: Purpose, layer: impl Read, budget: &Budget, dest: &Path) -> Result<Unpacked, String> {
+    let hash = (purpose == Purpose::Layer).then(Sha256::new);
     let plain = decompressed(layer).map_err(|e| format!("decompress: {e}"))?;
-    let mut source = HashingReader { inner: plain, hash: Sha256::new(), budget, disk_guard: budget.disk_guard() };
+    let mut source = HashingReader { inner: plain, hash, budget, disk_guard: budget.disk_guard() };
     let dest = fs::canonicalize(dest).map_err(|e| e.to_string())?;
     let root = Root::open(&dest).map_err(|e| e.to_string())?;
     let mut unpacker = Unpacker {
+        purpose,
         root,
         dest,
         dirs: Vec::new(),
@@ -83,7 +99,7 @@ pub(super) fn unpack(layer: impl Read, budget: &Budget, dest: &Path) -> Result<U
     // Padding behind the archive's end is part of what the digest covers. What was buffered is already hashed.
     io::copy(&mut source, &mut io::sink()).map_err(|e| format!("read: {e}"))?;
     Ok(Unpacked {
-        digest: format!("sha256:{}", hex::encode(source.hash.finalize())),
+        digest: source.hash.map(|hash| format!("sha256:{}", hex::encode(hash.finalize()))).unwrap_or_default(),
         implicit_dirs: unpacker.implicit_dirs,
     })
 }
@@ -180,7 +196,7 @@ fn declares_small_window(head: &[u8]) -> bool {
 /// Hashes the stream and enforces the budget.
 struct HashingReader<'a, R> {
     inner: R,
-    hash: Sha256,
+    hash: Option<Sha256>,
     budget: &'a Budget,
     disk_guard: DiskGuard,
 }
@@ -188,7 +204,9 @@ struct HashingReader<'a, R> {
 impl<R: Read> Read for HashingReader<'_, R> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         let n = self.inner.read(buf)?;
-        self.hash.update(&buf[..n]);
+        if let Some(hash) = &mut self.hash {
+            hash.update(&buf[..n]);
+        }
         let count = n as u64;
         self.budget.charge(count).and_then(|()| self.disk_guard.charge(count)).map_err(io::Error::other)?;
         Ok(n)
@@ -223,6 +241,7 @@ struct TarEntry {
 }
 
 struct Unpacker {
+    purpose: Purpose,
     root: Root,
     /// The canonical path of `root`.
     dest: PathBuf,
@@ -263,6 +282,10 @@ impl Unpacker {
                     extensions.sparse = sparse.transpose().map_err(|e| format!("read: {e}"))?;
                     if let Some(overhead) = extensions.sparse.as_ref().map(SparseMap::disk_overhead) {
                         budget.charge(overhead).and_then(|()| disk_guard.check(overhead))?;
+                    }
+                    if self.purpose == Purpose::ImageArchive {
+                        extensions.uid = Some(Uid::effective().as_raw());
+                        extensions.gid = Some(Gid::effective().as_raw());
                     }
                     let tar_entry = parse_entry(&header, std::mem::take(&mut extensions))?;
                     let display_path = tar_entry.path.display().to_string();
@@ -624,7 +647,7 @@ fn parse_pax_records(mut bytes: &[u8], out: &mut Extensions) -> Result<(), Strin
 
 /// Keeps only `user.*` xattrs and file capabilities. overlayfs' own would let a layer reach into others, and the
 /// remaining namespaces belong to the host.
-fn keeps_xattr(name: &[u8]) -> bool {
+pub(super) fn keeps_xattr(name: &[u8]) -> bool {
     name.starts_with(b"user.") && !name.starts_with(b"user.overlay.") || name == b"security.capability"
 }
 

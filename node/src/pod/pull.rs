@@ -85,6 +85,14 @@ async fn image(context: &Context, pod: &Pod, request: ImageRequest<'_>) -> Resul
         event(EventNote::warning("ErrImageNeverPull", error.to_string()));
         return Err(error);
     }
+    if policy == PullPolicy::Always
+        && let Ok(Some(saved)) = context.runtime.saved_image_if_offline(image).await
+        && saved.access.allows(&secrets)
+    {
+        let message = format!("Saved container image {image:?} is used, because its registry is unreachable");
+        event(EventNote::normal("Pulled", message));
+        return Ok(saved);
+    }
     // An image that is present also gets here if the pod lacks the secret that pulled it. Pulling again lets the
     // registry decide whether this pod may use it.
     event(EventNote::normal("Pulling", format!("Pulling image {image:?}")));

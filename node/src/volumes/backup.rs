@@ -23,10 +23,10 @@ pub(super) mod replaced;
 pub(crate) mod staging;
 #[cfg(test)]
 mod tests;
-pub(super) mod tree;
-pub(super) mod tree_writer;
+pub(crate) mod tree;
+pub(crate) mod tree_writer;
 pub mod unpack;
-pub(super) mod walk;
+pub(crate) mod walk;
 pub mod xattr_name;
 
 use std::{io, path::PathBuf};

@@ -1,5 +1,5 @@
 //! The machine-wide cache of public images: `sha256/` (layers, manifests and configs), `references/` (the digest that
-//! a name last had at an endpoint) and `locks/`.
+//! a name last had at an endpoint), `unpacked/` (the layers of clones) and `locks/`.
 
 use std::{
     fs, io,
@@ -11,7 +11,7 @@ use std::{
 use nix::fcntl::{Flock, FlockArg};
 
 use super::{blob_dir::BlobDir, warn_on_failure};
-use crate::image::{Endpoint, import::bytes_digest, registry_config::is_loopback};
+use crate::image::{Endpoint, import::bytes_digest, registry_config::is_loopback, saved::LayerCache};
 
 /// Room for 4096 names.
 const MAX_REFERENCE_BYTES: u64 = 16 << 20;
@@ -32,18 +32,20 @@ pub struct CacheSettings {
 pub(crate) struct ImageCache {
     pub(super) blobs: BlobDir,
     references: BlobDir,
+    pub(in crate::image) unpacked: LayerCache,
     locks: PathBuf,
 }
 
 impl ImageCache {
     /// Creates the cache if necessary. Refuses one that another user can change, since a name cannot be verified.
     pub fn open(CacheSettings { dir, max_bytes }: &CacheSettings) -> io::Result<ImageCache> {
-        let [blobs, references, locks] = ["sha256", "references", "locks"].map(|name| dir.join(name));
-        for path in [dir, &blobs, &references, &locks] {
+        let [blobs, references, unpacked, locks] =
+            ["sha256", "references", "unpacked", "locks"].map(|name| dir.join(name));
+        for path in [dir, &blobs, &references, &unpacked, &locks] {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
             let meta = fs::metadata(path)?;
             if meta.uid() != nix::unistd::geteuid().as_raw() || meta.mode() & 0o022 != 0 {
-                let message = "the directory and its contents must be owned by root and writable only by root";
+                let message = "the directory and its contents must be owned by this user and writable by no other";
                 return Err(io::Error::other(message));
             }
             if path != dir {
@@ -52,7 +54,8 @@ impl ImageCache {
         }
         let blobs = BlobDir { dir: blobs, max_bytes: *max_bytes };
         blobs.trim();
-        Ok(ImageCache { blobs, references: BlobDir { dir: references, max_bytes: MAX_REFERENCE_BYTES }, locks })
+        let references = BlobDir { dir: references, max_bytes: MAX_REFERENCE_BYTES };
+        Ok(ImageCache { blobs, references, unpacked: LayerCache { dir: unpacked }, locks })
     }
 
     /// Records a public image's manifests and config, as (digest, bytes). The first is the one that `selector` names.
@@ -93,10 +96,15 @@ impl ImageCache {
 
     /// Empties the cache if it is on the same file system as `path`.
     pub fn clear_if_on_disk_of(&self, path: &Path) {
-        let device = |path: &Path| fs::metadata(path).ok().map(|meta| meta.dev());
-        if device(path) == device(&self.blobs.dir) {
+        if self.is_on_disk_of(path) {
             self.blobs.retain(|_| false);
+            self.unpacked.trim_to(0);
         }
+    }
+
+    pub fn is_on_disk_of(&self, path: &Path) -> bool {
+        let device = |path: &Path| fs::metadata(path).ok().map(|meta| meta.dev());
+        device(path) == device(&self.blobs.dir)
     }
 }
 

@@ -157,7 +157,7 @@ impl ImageStore {
         let (mut applied, images) = (self.applied_imports(), self.list()?);
         applied.extend(imported.iter().map(|image| (image.reference.clone(), record.clone())));
         applied.retain(|name, _| !name.is_empty() && images.iter().any(|image| image.reference == *name));
-        self.write_file(&self.root().join(STATE_FILE), &serde_json::to_vec(&applied).unwrap_or_default())?;
+        self.write_applied_imports(&applied)?;
         self.remove_unused_archives(&images);
         if self.peers().is_some() {
             let archives = self.shared_blobs(BlobKind::Archive);
@@ -166,7 +166,14 @@ impl ImageStore {
         Ok(imported)
     }
 
-    fn applied_imports(&self) -> BTreeMap<String, ClusterImport> {
+    pub(in crate::image) fn write_applied_imports(
+        &self,
+        applied: &BTreeMap<String, ClusterImport>,
+    ) -> Result<(), ImageError> {
+        self.write_file(&self.root().join(STATE_FILE), &serde_json::to_vec(applied).unwrap_or_default())
+    }
+
+    pub(in crate::image) fn applied_imports(&self) -> BTreeMap<String, ClusterImport> {
         serde_json::from_slice(&fs::read(self.root().join(STATE_FILE)).unwrap_or_default()).unwrap_or_default()
     }
 }
