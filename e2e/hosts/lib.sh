@@ -50,7 +50,7 @@ finish() {
   else
     get $PODS '.items[] | [.metadata.name, .status.phase, .status.message, .status.containerStatuses[]?.state] | tojson'
     get /api/v1/events '.items[] | select(.type == "Warning") | "\(.involvedObject.name) \(.reason): \(.message)"'
-    on_node journalctl --no-pager --output cat --lines 60 --unit minik8s
+    node_log
     dmesg | tail -n 20
   fi
   # Setting a terminal attribute waits until the console has sent everything.
@@ -104,6 +104,10 @@ on_node() { # COMMAND...
   "$@"
 }
 
+node_log() {
+  on_node journalctl --no-pager --output cat --lines 60 --unit minik8s
+}
+
 # Runs minik8s under the unit of `minik8s install`.
 start_minik8s() { # [FLAG...]
   sed "/^ExecStart=/s|\$| $*|" minik8s.service >/etc/systemd/system/minik8s.service
@@ -146,9 +150,13 @@ deploy_web_app() {
 }
 
 # The client pod logs one line for each round of requests.
-check_web_app() {
+check_client() {
   eventually 'a pod reaches the Service by address and by name, and the API server' \
     prints 'service=200 dns=200 api=(200|401|403)' request "$PODS/client/log?tailLines=1&sinceSeconds=5"
+}
+
+check_web_app() {
+  check_client
   eventually 'the Ingress answers' prints '^web saw' curl -sS --max-time 10 --header 'Host: web.test' "http://$NODE_IP/"
   eventually 'the Ingress answers the peer' prints '^web saw' request_from_peer 80
   eventually 'the node port answers the peer' prints '^web saw' request_from_peer 30080

@@ -8,6 +8,7 @@
 #   fresh   a minimal installation with Linux 6.1
 #   openrc  the same with OpenRC in place of systemd
 #   podman  the same as fresh, with podman
+#   user    the same as fresh, with login sessions, systemd-resolved and the prerequisites of rootless clusters
 set -euo pipefail
 out=${1:?usage: rootfs.sh DIR [MIRROR...]}
 
@@ -21,6 +22,7 @@ hosts)
 fresh) packages+=,systemd-sysv,dbus ;;
 openrc) packages+=,sysvinit-core,openrc ;;
 podman) packages+=,systemd-sysv,dbus,podman,crun,netavark,aardvark-dns,iptables ;;
+user) packages+=,systemd-sysv,dbus,dbus-user-session,libpam-systemd,systemd-resolved,passt,uidmap ;;
 *) echo "unknown VARIANT $variant" >&2 && exit 2 ;;
 esac
 

@@ -2,7 +2,7 @@
 # Boots one virtual machine for each scenario, and exits with 0 only if all pass. Needs kubectl on the PATH, but no KVM.
 #
 # usage: run.sh MINIK8S ROOTFS LOGS [SCENARIO...]
-#   ROOTFS    a directory from rootfs.sh; the machines do not change it
+#   ROOTFS    a directory from rootfs.sh, which stays unchanged; a comment `# variant: NAME` selects ROOTFS/NAME
 #   LOGS      receives each machine's console as SCENARIO.log
 #   SCENARIO  the name of a file in scenarios/, without .sh; all by default
 #
@@ -22,8 +22,10 @@ dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
 
 boot() { # SCENARIO
-  timeout --foreground "${SCENARIO_TIMEOUT:-1h}" \
-    "$here/boot.sh" "$binary" "$rootfs" "$here/scenarios/$1.sh" "$dir/images.tar" </dev/null
+  local script=$here/scenarios/$1.sh variant
+  variant=$(sed -n 's/^# variant: //p' "$script")
+  timeout --foreground "${SCENARIO_TIMEOUT:-1h}" "$here/boot.sh" "$binary" "$rootfs/$variant" "$script" \
+    "$dir/images.tar" "$here/../../cmd/packaging/install.sh" </dev/null
 }
 
 mkdir -p "$logs"

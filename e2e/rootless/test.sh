@@ -1,0 +1,80 @@
+#!/bin/bash
+# Two users run rootless clusters side by side, without cgroups. `make test` runs this.
+#
+# usage: test.sh MINIK8S
+set -euo pipefail
+binary=$(realpath "${1:?usage: test.sh MINIK8S}")
+: "${TIMEOUT_SECONDS:=60}"
+# shellcheck source=../rootless/lib.sh
+. "$(dirname "$0")/lib.sh"
+
+start_cluster() { # USER [FLAG...]
+  as "$1" minik8s dev --detach --registries "$CLUSTER_DIR/registries.yaml" "${@:2}"
+  as "$1" minik8s kubeconfig --merge --use
+}
+
+expect_now() { # DESCRIPTION CONDITION...
+  TIMEOUT_SECONDS=0 expect "$@"
+}
+
+fails() { # COMMAND...
+  ! "$@"
+}
+
+request() { # USER URL
+  as "$1" curl --fail --silent --show-error --max-time 5 "$2"
+}
+
+host_settings() {
+  ip -brief link
+  ip route
+  nft list ruleset
+  cat /proc/sys/net/ipv4/ip_forward /proc/self/mounts
+}
+
+# Includes the processes of the user's subordinate IDs.
+has_no_processes() { # USER
+  ps -e -o uid=,stat=,args= | awk -v user="${USER_ID[$1]}" -v first="${FIRST_SUBORDINATE_ID[$1]}" -v n=$SUBORDINATE_IDS \
+    '$2 !~ /Z/ && ($1 == user || $1 >= first && $1 < first + n) { print; found = 1 } END { exit found }'
+}
+
+remove_and_check() { # USER
+  as "$1" minik8s dev rm
+  expect "$1 has no process left" has_no_processes "$1"
+  expect_now "$1 has no file left" prints '^$' find "$CLUSTER_DIR/$1" "/run/user/${USER_ID[$1]}" \
+    -name .kube -prune -o \( ! -type d -o -name '*minik8s*' \) -print
+}
+
+isolate "$@"
+trap '[ $? = 0 ] || tail -n 40 "$CLUSTER_DIR"/*/.local/share/minik8s/*/dev.log' EXIT
+set_up_host "$binary"
+# shellcheck disable=SC2119
+start_registry
+host_settings >"$CLUSTER_DIR/settings"
+
+as alice minik8s check
+start_cluster alice --node-name laptop --nodes 2
+as alice kubectl create --validate=false --filename - <"$e2e/rootless/web-app.yaml"
+expect 'a pod with a pulled image writes to its volume' \
+  as alice kubectl exec web -- sh -c 'umask 077 && mkdir -p /data/private && echo hello >/data/private/page'
+expect_now 'the file belongs to a subordinate ID' prints "^$((FIRST_SUBORDINATE_ID[alice] + 998))\$" \
+  find "$CLUSTER_DIR/alice" -path '*/private/page' -printf %U -quit
+expect 'the load balancer answers at localhost' prints '^hello$' request alice localhost:8080/private/page
+expect 'the Ingress answers at a high port' prints '^hello$' request alice localhost:20080/private/page
+expect_now 'the registry answers its owner' request alice localhost:5001/v2/
+expect_now 'the registry refuses another user' fails request bob localhost:5001/v2/
+
+# The second user's cluster is a clone, so the volume's owner moves to other subordinate IDs.
+as alice minik8s dev save web.cluster
+install --owner bob "$CLUSTER_DIR/alice/web.cluster" "$CLUSTER_DIR"
+rm "$CLUSTER_DIR/alice/web.cluster"
+start_cluster bob --from "$CLUSTER_DIR/web.cluster" --no-localhost
+expect "another user's cluster runs beside it" prints '^hello$' as bob kubectl exec web -- cat /data/private/page
+expect_now "the host's settings are as before" diff "$CLUSTER_DIR/settings" <(host_settings)
+remove_and_check bob
+
+kill -KILL "$(pgrep --oldest --uid alice)"
+expect 'the pods end with a killed cluster' has_no_processes alice
+start_cluster alice --node-name laptop
+expect 'the volume is intact after a restart' prints '^hello$' request alice localhost:8080/private/page
+remove_and_check alice
