@@ -63,7 +63,9 @@ fn main() -> ExitCode {
         Err(error) => error.exit(),
     };
     // For a daemon a broken stdout remains a failure, so that its supervisor restarts it.
-    if !matches!(command, Command::Server(_) | Command::Agent(_) | Command::Dev(_)) {
+    // `dev rm` prints before it deletes, so it must not end there with success either.
+    let prints_last = matches!(&command, Command::Dev(dev) if matches!(dev.action, Some(flags::DevAction::Save(_))));
+    if prints_last || !matches!(command, Command::Server(_) | Command::Agent(_) | Command::Dev(_)) {
         exit_on_broken_pipe();
     }
     if let Some(secret) = command.secret() {
@@ -87,7 +89,10 @@ fn exit_code(result: anyhow::Result<ExitCode>) -> ExitCode {
             let line = output::one_line(&error);
             // Tasks may still be logging. Leak the stderr lock, so that the error is the last line.
             std::mem::forget(std::io::stderr().lock());
-            eprintln!("minik8s: {line}{}", output::sudo_hint(&line, node::preflight::is_root()));
+            // With sudo, `dev` would act on another cluster.
+            let is_dev = std::env::args_os().nth(1).is_some_and(|subcommand| subcommand == "dev");
+            let hint = if is_dev { "" } else { output::sudo_hint(&line, node::preflight::is_root()) };
+            eprintln!("minik8s: {line}{hint}");
             ExitCode::FAILURE
         }
     }
@@ -106,11 +111,12 @@ fn exit_on_broken_pipe() {
 }
 
 fn run(command: Command) -> anyhow::Result<ExitCode> {
+    dev::isolation::commands::enter(&command)?;
     let startup_events = k3s_files::events(&k3s_files::ignored_by(&command));
     let result = match command {
         Command::Server(flags) => as_daemon(server::run(*flags, startup_events)),
         Command::Agent(flags) => as_daemon(agent::run(*flags, startup_events)),
-        Command::Dev(flags) => as_daemon(dev::run(*flags)),
+        Command::Dev(flags) => run_dev(*flags),
         Command::Envtest(flags) => envtest::assets::prepare(flags),
         Command::Status { server, json: true } => with_runtime(commands::status::status_as_json(server)),
         Command::Status { server, json: false } => with_runtime(commands::status::status(server)),
@@ -143,9 +149,23 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
     result.map(|()| ExitCode::SUCCESS)
 }
 
-/// Runs a server or an agent, protected from the OOM killer so that pods are killed first.
+/// Enters the cluster's namespaces, if it has any, before the runtime starts its threads.
+fn run_dev(flags: flags::Dev) -> anyhow::Result<()> {
+    if let Some(flags::DevAction::Exec { cluster, command }) = &flags.action {
+        return dev::exec::run(cluster, command);
+    }
+    start_logging("warn");
+    let launch = dev::launch::Launch::begin(&flags)?;
+    run_protected(dev::run(flags, launch))
+}
+
 fn as_daemon(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     start_logging("warn");
+    run_protected(work)
+}
+
+/// Runs a server or an agent, protected from the OOM killer so that pods are killed first.
+fn run_protected(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     node::host::oom::protect_self();
     // Boxed, so that the block below does not hold this large future twice.
     let work = Box::pin(work);

@@ -71,7 +71,7 @@ use crate::image::ImageStore;
 use crate::paths::{Paths, component, create_private_dir};
 use crate::util::keyed_mutex::with_permit;
 use features::HostFeatures;
-use pod_cgroups::CgroupTree;
+pub(crate) use pod_cgroups::CgroupTree;
 use sealed_exe::SealedExe;
 use seccomp_cache::SeccompCache;
 

@@ -15,12 +15,12 @@ use utils::with_causes;
 
 use crate::{
     Config, Error,
-    host::mounts,
+    host::{cgroup::Cgroups, mounts},
     image::Registries,
     network::{self, named_netns::NamedNetns},
     paths::{self, Paths, host_layout},
     registration::{bootstrap, node_id},
-    runtime::{self, Runtime, RuntimeConfig},
+    runtime::{self, CgroupTree, Runtime, RuntimeConfig},
     util::{
         dir_lock::{self, Locks},
         fs_tree, state_files,
@@ -180,6 +180,15 @@ pub async fn remove_node_state(
         failures.push(format!("failed to remove the node's cgroups and run directory: {}", with_causes(&error)));
     }
     failures
+}
+
+/// Removes the cgroups of a stopped node whose other kernel state has gone with its namespaces.
+pub fn remove_cgroups(data_dir: &Path) -> Result<(), Error> {
+    let Some(node) = node_id::load(&Paths::new(data_dir).agent_dir()) else { return Ok(()) };
+    let cgroups = Cgroups::detect().map_err(Error::io("find the cgroups of", data_dir))?;
+    // Such a node has no cgroup of an earlier release, so its name does not matter.
+    let tree = CgroupTree::new(cgroups, Default::default(), &node.cgroup, &node.cgroup, None);
+    tree.remove_all().map_err(Error::io("remove the cgroups of", data_dir))
 }
 
 /// Like [`remove_entries`], for everything in the directory.

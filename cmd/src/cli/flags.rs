@@ -55,7 +55,7 @@ pub use values::node_name;
 pub use values::{EtcdListen, TraceDestination, TracePeer, trace_destination, trace_peer};
 pub use volume::{VolumeAction, VolumeMove};
 
-use crate::commands::install::record::Installation;
+use crate::commands::{dev::dirs, install::record::Installation};
 
 /// A lightweight Kubernetes distribution: API server, store, scheduler, controllers and node agent in one binary.
 #[derive(Parser, Debug)]
@@ -165,7 +165,7 @@ pub enum Command {
 }
 
 /// The data directory of the default (unnamed) cluster.
-const DATA_DIR: &str = "/var/lib/minik8s";
+pub const DATA_DIR: &str = "/var/lib/minik8s";
 
 #[derive(Args, Debug)]
 pub struct DataDir {
@@ -195,6 +195,11 @@ impl LocalCluster {
         self.name.is_some() || self.data_dir.is_some()
     }
 
+    /// Whether this is the user's rootless cluster, and no flag has selected it.
+    pub fn is_rootless_default(&self) -> bool {
+        !self.is_selected() && dirs::user_data_dir() == Some(self.data_dir())
+    }
+
     /// Whether the user selected a cluster other than the default one, with `--name` or `--data-dir`.
     pub fn is_non_default(&self) -> bool {
         self.name.is_some() || self.data_dir.as_ref().is_some_and(|dir| dir != Path::new(DATA_DIR))
@@ -202,6 +207,14 @@ impl LocalCluster {
 }
 
 fn select_data_dir(data_dir: Option<&Path>, name: Option<&str>) -> PathBuf {
+    let of_machine = machine_data_dir(data_dir, name);
+    let Some(base) = dirs::user_data_dir().filter(|_| data_dir.is_none()) else { return of_machine };
+    let of_user = name.map_or_else(|| base.clone(), |name| named_cluster_dir(&base, name));
+    // A command that lacks its `sudo`, such as a restore, must fail rather than create the user's directory.
+    if of_user.exists() || name.is_some() && !of_machine.exists() { of_user } else { of_machine }
+}
+
+fn machine_data_dir(data_dir: Option<&Path>, name: Option<&str>) -> PathBuf {
     match (data_dir, name) {
         (_, Some(name)) => named_cluster_dir(data_dir.unwrap_or(Path::new(DATA_DIR)), name),
         (Some(data_dir), None) => data_dir.to_owned(),

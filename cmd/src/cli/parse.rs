@@ -27,9 +27,12 @@ use config_file::ConfigFiles;
 use schema::Schema;
 use setting::{Report, Setting, Settings, Source};
 
-use crate::cli::{
-    flags::{Cli, Command},
-    help, k3s, k3s_files,
+use crate::{
+    cli::{
+        flags::{Cli, Command, Dev, default_dev_dir},
+        help, k3s, k3s_files,
+    },
+    commands::dev::dirs,
 };
 
 /// The config file that `server` and `agent` read if `--config` is not set.
@@ -183,11 +186,20 @@ fn with_origins(mut error: clap::Error, settings: &Settings) -> clap::Error {
 fn parse_other(args: &[OsString], report: &mut Report) -> Result<Command, clap::Error> {
     let matches = help::command().try_get_matches_from(args).map_err(|error| with_disable_hint(error, args))?;
     let dev = matches.subcommand_matches("dev").filter(|dev| dev.subcommand().is_none());
-    let Some((dev, path)) = dev.and_then(|dev| Some((dev, dev.get_one::<PathBuf>("file")?))) else {
+    let file =
+        |dev: &ArgMatches| dev.get_one::<PathBuf>("file").cloned().or_else(|| dirs::user_config_file("config.yaml"));
+    let Some((dev, path)) = dev.and_then(|dev| Some((dev, file(dev)?))) else {
         return from_matches(&matches);
     };
     let schema = Schema::of("dev");
-    let mut settings = ConfigFiles::load(path, input::read(path)).settings(&schema, report);
+    let mut settings = ConfigFiles::load(&path, input::read(&path)).settings(&schema, report);
+    if !dev.contains_id("file") {
+        // The other commands would not find the cluster.
+        for setting in ["data-dir", "name", "from"].into_iter().filter_map(|name| settings.get(name)) {
+            report
+                .problem(setting.origin(), "this file is for all your clusters: use the flag. XDG_DATA_HOME moves all");
+        }
+    }
     settings.0.retain(|setting| {
         let source = schema.own_flag(&setting.name).and_then(|flag| dev.value_source(flag.get_id().as_str()));
         !matches!(source, Some(ValueSource::CommandLine | ValueSource::EnvVariable))
@@ -222,6 +234,7 @@ fn from_matches(matches: &ArgMatches) -> Result<Command, clap::Error> {
     let networks = match &mut command {
         Command::Dev(dev) => {
             dev.defaulted_flags = matches.ids().map(ToString::to_string).filter(|id| is_default(id)).collect();
+            apply_user_defaults(dev, matches);
             Some(&mut dev.networks)
         }
         Command::Server(server) => Some(&mut server.networks),
@@ -231,4 +244,18 @@ fn from_matches(matches: &ArgMatches) -> Result<Command, clap::Error> {
         networks.default_cluster_dns();
     }
     Ok(command)
+}
+
+/// Fills in the defaults of a user other than root. clap has root's, so that the help is the same for all users.
+fn apply_user_defaults(dev: &mut Dev, matches: &ArgMatches) {
+    let matches = matches.subcommand().map_or(matches, |(_, action)| action);
+    if matches.value_source("data_dir") == Some(ValueSource::DefaultValue) {
+        dev.data_mut().data_dir = default_dev_dir();
+    }
+    if dev.node.registries.is_none()
+        && let Some(file) = dirs::user_config_file("registries.yaml")
+    {
+        dev.worker_args.0.push(["--registries=".as_ref(), file.as_os_str()].into_iter().collect());
+        dev.node.registries = Some(file);
+    }
 }

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use crate::{
     cli::flags::{self, Output},
+    commands::dev::isolation::{commands::isolated_cluster, prerequisites},
     util::admin_client::AdminClient,
 };
 use facts::{Check, Evaluator, Facts, Verdict, warn};
@@ -26,9 +27,18 @@ const BENCHMARK: &str = "CIS Kubernetes Benchmark v1.12";
 
 pub async fn run(flags: flags::Check) -> Result<()> {
     let data_dir = flags.server.cluster.data_dir();
-    let preflight = tokio::task::spawn_blocking(move || node::preflight::report(&data_dir));
+    let is_isolated = isolated_cluster(&data_dir).is_some();
+    // Inside a rootless cluster, as with `dev exec`, this process is root and checks the node.
+    let preflight = if node::preflight::is_root() {
+        tokio::task::spawn_blocking(move || node::preflight::report(&data_dir))
+    } else {
+        let data_dir = if flags.server.cluster.is_selected() { data_dir } else { flags::default_dev_dir() };
+        tokio::task::spawn_blocking(move || prerequisites::report(&data_dir))
+    };
     let is_remote = flags.server.kubeconfig.is_some();
-    let all_facts = collect::collect_facts(flags.server).await;
+    // The benchmark, which a development cluster does not pass, would bury the prerequisites that its user asks for.
+    let skips_benchmark = flags.server.cluster.is_rootless_default() && !is_remote;
+    let all_facts = if skips_benchmark { Facts::default() } else { collect::collect_facts(flags.server).await };
     let requirements = preflight.await.context("run the preflight checks")?;
     let results = evaluate(&all_facts);
     match flags.output {
@@ -37,7 +47,7 @@ pub async fn run(flags: flags::Check) -> Result<()> {
     }
     // The node requirements count if this machine runs a node, or runs nothing yet and no --kubeconfig is given. A
     // machine that runs only a server need not meet them.
-    let requires_node = all_facts.node.is_some() || all_facts.server.is_none() && !is_remote;
+    let requires_node = is_isolated || all_facts.node.is_some() || all_facts.server.is_none() && !is_remote;
     let missing_count = requirements
         .iter()
         .filter(|requirement| requirement.state.is_err() && requirement.necessity == Necessity::Required)

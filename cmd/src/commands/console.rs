@@ -24,13 +24,14 @@ mod usage;
 
 use std::{
     io::BufRead,
-    net::{SocketAddr, TcpListener},
+    net::SocketAddr,
     path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use anyhow::{Result, ensure};
+use netdata::dev::network::Network;
 use nix::sys::signal::{SigSet, Signal};
 use parking_lot::{Mutex, MutexGuard};
 use reqwest::StatusCode;
@@ -53,7 +54,7 @@ const INPUT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub async fn run(flags: flags::Console) -> Result<()> {
     ensure!(assets::is_bundled(), assets::NOT_BUNDLED);
     let client = AdminClient::for_user(&flags.server)?;
-    let console = Console::start(client, flags.server.cluster.data_dir(), flags.port)?;
+    let console = Console::start(client, flags.server.cluster.data_dir(), &Network::Current, flags.port)?;
     eprintln!("The console for {} runs until Ctrl-C.", output::escape(console.client.server()));
     eprintln!("The URL works once, within a minute. For a new one, press Enter.");
     println!("{}", console.login_url());
@@ -84,9 +85,9 @@ pub struct Console {
 
 impl Console {
     /// Serves the console until the process ends.
-    pub fn start(client: AdminClient, data_dir: PathBuf, port: Option<u16>) -> Result<Arc<Console>> {
+    pub fn start(client: AdminClient, data_dir: PathBuf, network: &Network, port: Option<u16>) -> Result<Arc<Console>> {
         ensure!(assets::is_bundled(), assets::NOT_BUNDLED);
-        Console::serve(listener::bind(port)?, client, data_dir)
+        Console::serve(client, data_dir, network, port)
     }
 
     /// Returns a URL with a new one-time code. Browsers never send the fragment, so no log or referrer has it.
@@ -115,7 +116,8 @@ impl Console {
         });
     }
 
-    fn serve(listener: TcpListener, client: AdminClient, data_dir: PathBuf) -> Result<Arc<Console>> {
+    fn serve(client: AdminClient, data_dir: PathBuf, network: &Network, port: Option<u16>) -> Result<Arc<Console>> {
+        let listener = listener::bind(network, port)?;
         let console = Arc::new(Console {
             address: listener.local_addr()?,
             relay_client: client.with_transport(Transport::Http1)?,
@@ -124,10 +126,9 @@ impl Console {
             logins: Mutex::default(),
             websockets: Arc::new(Semaphore::new(MAX_WEBSOCKETS)),
             operations: Operations::new(),
-            forwards: Forwards::new(),
+            forwards: Forwards::new(network.clone()),
         });
-        listener.set_nonblocking(true)?;
-        tokio::spawn(listener::serve(tokio::net::TcpListener::from_std(listener)?, console.clone()));
+        tokio::spawn(listener::serve(network.listener(listener)?, console.clone()));
         Ok(console)
     }
 

@@ -1,31 +1,43 @@
 //! `minik8s dev`: a cluster on one machine. The server and the first node run in this process.
 
+mod cache;
 mod cluster;
 mod console;
 mod detach;
+pub mod dirs;
+pub mod exec;
+mod host_services;
 pub mod instance;
 mod instructions;
-mod manage;
-mod process;
+pub mod isolation;
+pub mod launch;
+pub mod manage;
+pub mod process;
 mod readiness;
 mod registry;
 mod registry_hosting;
+mod saved;
 pub mod state;
 pub mod stopped;
 mod supervisor;
 pub mod workers;
 
-use std::{collections::BTreeSet, path::Path, pin::pin};
+use std::{collections::BTreeSet, pin::pin};
 
 use anyhow::{Context, Result, ensure};
 use netdata::{
     Cidr, Dual,
     dev::bridge::{BridgeRequest, NodeBridge},
 };
-use nix::unistd::{AccessFlags, access};
 
 use self::{
-    cluster::Cluster, console::DevConsole, detach::Parent, instructions::Instructions, registry_hosting::RegistryPort,
+    cluster::Cluster,
+    console::DevConsole,
+    detach::Parent,
+    instructions::Instructions,
+    isolation::{Isolation, network::HostNetwork},
+    launch::Launch,
+    registry_hosting::RegistryPort,
     state::State,
 };
 use crate::{
@@ -43,38 +55,44 @@ use crate::{
     },
 };
 
-/// Outlives all development clusters.
-pub const CACHE_DIR: &str = "/var/cache/minik8s";
-/// The image cache that all development clusters of a machine share.
-pub const IMAGE_CACHE_DIR: &str = "/var/cache/minik8s/images";
-
-pub async fn run(mut flags: flags::Dev) -> Result<()> {
+pub async fn run(mut flags: flags::Dev, launch: Launch) -> Result<()> {
     if let Some(action) = flags.action.take() {
         return manage::run(action).await;
     }
-    let mut parent = Parent::connect()?;
+    let Launch { mut parent, isolation } = launch;
     if flags.detach && parent.is_none() {
         return detach::start().await;
     }
-    let result = serve(flags, &mut parent).await;
+    let result = serve(flags, isolation, &mut parent).await;
     if let (Err(error), Some(parent)) = (&result, parent) {
         parent.report(&Err(output::one_line(error)));
     }
     result
 }
 
-async fn serve(flags: flags::Dev, parent: &mut Option<Parent>) -> Result<()> {
-    let (cluster, mut rollback) = prepare(flags).await?;
+async fn serve(flags: flags::Dev, isolation: Option<Isolation>, parent: &mut Option<Parent>) -> Result<()> {
+    let Prepared { mut cluster, source, mut rollback } = prepare(flags, isolation).await?;
     // Keep one signal listener across restarts, so that no signal is lost.
     let mut shutdown = pin!(signals::shutdown_requested());
+    if let Some(source) = source {
+        let notes = source.restore(&cluster, &mut rollback, shutdown.as_mut()).await?;
+        cluster.instructions.push_str(&notes);
+    }
     while let StopReason::IpChanged(new_ip) = cluster.run(shutdown.as_mut(), &mut rollback, parent).await? {
         agent::report_ip_change(new_ip);
     }
     Ok(())
 }
 
+struct Prepared {
+    cluster: Cluster,
+    /// The file of `--from`, which has yet to be restored.
+    source: Option<saved::Source>,
+    rollback: Rollback,
+}
+
 /// Validates the flags, chooses addresses and ports, and then locks the data directory.
-async fn prepare(mut flags: flags::Dev) -> Result<(Cluster, Rollback)> {
+async fn prepare(mut flags: flags::Dev, isolation: Option<Isolation>) -> Result<Prepared> {
     // The slow preflight checks run while the server starts.
     node::preflight::begin()?;
     // The ports and CIDRs of a named cluster. They are saved below, once the configuration has been validated.
@@ -88,16 +106,21 @@ async fn prepare(mut flags: flags::Dev) -> Result<(Cluster, Rollback)> {
     let is_new = state::is_unused(&data_dir) && !rollback::has_joined(&data_dir);
     let previous = State::load(&data_dir)?.unwrap_or_else(|| State::new(&data_dir, is_new));
     let mut state = State { name: flags.name.clone(), nodes: flags.nodes.unwrap_or(previous.nodes), ..previous };
+    state.is_isolated = isolation.is_some();
     let previous_flags = std::mem::replace(&mut state.node_flags, node_flag_names(&flags));
+    let source = saved::configure(&mut flags, &mut state, &data_dir, is_new)?;
     workers::check_surplus(&data_dir, state.nodes)?;
     let siblings = state::siblings(&data_dir);
-    let bridge = if state.nodes > 1 { Some(plan_bridge(&flags, &state, &siblings).await?) } else { None };
+    let host = HostNetwork::connect(isolation.as_ref(), &mut flags, &mut state, &data_dir).await?;
+    let bridge = if state.nodes > 1 { Some(plan_bridge(&flags, &state, &siblings, &host).await?) } else { None };
     if let Some(bridge) = &bridge {
         (state.subnets, flags.node.node_ip) = (Some(bridge.subnets), Some(bridge.node_ips(1)));
     }
-    if flags.node.images.image_cache_dir.is_none() && is_writable(Path::new(IMAGE_CACHE_DIR)) {
-        flags.node.images.image_cache_dir = Some(IMAGE_CACHE_DIR.into());
-        flags.worker_args.0.push(format!("--image-cache-dir={IMAGE_CACHE_DIR}").into());
+    if flags.node.images.image_cache_dir.is_none()
+        && let Some(dir) = dirs::claim_image_cache(&data_dir)
+    {
+        flags.worker_args.0.push(["--image-cache-dir=".as_ref(), dir.as_os_str()].into_iter().collect());
+        flags.node.images.image_cache_dir = Some(dir);
     }
     let mut node = agent::config(data_dir.clone(), flags.node.clone())?;
     if node.ingress_addresses.is_empty() {
@@ -109,10 +132,11 @@ async fn prepare(mut flags: flags::Dev) -> Result<(Cluster, Rollback)> {
     agent::check_conflicts(&node, &flags.networks).await?;
     let config = server_config(&flags, &node)?;
     config.validate().await?;
-    let registry =
-        (!flags.no_registry).then(|| RegistryPort::bind(flags.registry_port, &state, &siblings)).transpose()?;
+    let registry = (!flags.no_registry)
+        .then(|| RegistryPort::bind(&host.sockets, flags.registry_port, &state, &siblings))
+        .transpose()?;
     state.has_registry = registry.is_some();
-    let previous_port = registry.as_ref().and_then(|registry| state.registry_port.replace(registry.number));
+    let previous_port = registry.as_ref().and_then(|registry| registry.remember(&mut state));
 
     let mut rollback = config.track_first_start(Some(&node))?;
     process::lock(&data_dir, &mut rollback)?;
@@ -128,42 +152,52 @@ async fn prepare(mut flags: flags::Dev) -> Result<(Cluster, Rollback)> {
         lost_registry_port: previous_port
             .filter(|_| flags.registry_port.is_none() && previous_port != state.registry_port),
         dropped_flags: previous_flags.difference(&state.node_flags).cloned().collect(),
+        network_notes: host.notes.clone(),
         is_detached: flags.detach,
-        is_sudo: std::env::var_os("SUDO_USER").is_some_and(|user| user != "root"),
+        unenforced_limits: isolation.as_ref().map(isolation::prerequisites::unenforced_limits).unwrap_or_default(),
+        is_sudo: !isolation::is_rootless() && std::env::var_os("SUDO_USER").is_some_and(|user| user != "root"),
         keeps_pods: flags.keep,
     };
     let cluster = Cluster {
-        console: DevConsole::new(flags.console, instructions.console_command()),
+        console: DevConsole::new(flags.console, instructions.console_command(), host.sockets.clone()),
         instructions: instructions.render(),
         config,
         node,
         state,
         bridge,
+        host,
         worker_args: flags.worker_args.0,
         registry,
         serves_localhost: !flags.no_localhost,
         keeps_pods: flags.keep,
         ready_timeout: flags.ready_timeout,
     };
-    Ok((cluster, rollback))
+    Ok(Prepared { cluster, source, rollback })
 }
 
-/// Returns the given node and history flags that last only for this start. A named cluster remembers its ports.
+/// Returns the given flags that last only for this start. A named cluster remembers its ports.
 fn node_flag_names(flags: &flags::Dev) -> BTreeSet<String> {
     let args = flags.worker_args.0.iter();
     let names = args.filter_map(|arg| arg.to_string_lossy().split('=').next().map(str::to_owned));
     let is_given = |id: &&str| !flags.defaulted_flags.iter().any(|defaulted| defaulted == id);
     let history_ids = ["history_max_size", "history_max_age"].into_iter().filter(is_given);
     let history = history_ids.map(|id| format!("--{}", id.replace('_', "-")));
-    names.chain(history).filter(|name| flags.name.is_none() || name != "--kubelet-port").collect()
+    let forward = flags.forward_host_port.first().map(|_| "--forward-host-port".to_owned());
+    let access = &flags.access.files;
+    let files = [
+        ("--authentication-config", &access.authentication_config),
+        ("--authentication-token-webhook-config-file", &access.authentication_token_webhook_config_file),
+        ("--authorization-config", &access.authorization_config),
+        ("--admission-control-config-file", &access.admission_control_config_file),
+        ("--audit-policy-file", &access.audit_policy_file),
+        ("--scheduler-config", &flags.scheduling.scheduler_config),
+    ];
+    let files = files.into_iter().filter(|(_, file)| file.is_some()).map(|(name, _)| name.to_owned());
+    let names = names.chain(history).chain(forward).chain(files);
+    names.filter(|name| flags.name.is_none() || name != "--kubelet-port").collect()
 }
 
-/// Whether `dir` can be written or created. It cannot in a container with a read-only root.
-fn is_writable(dir: &Path) -> bool {
-    dir.ancestors().find(|dir| dir.exists()).is_some_and(|dir| access(dir, AccessFlags::W_OK).is_ok())
-}
-
-async fn plan_bridge(flags: &flags::Dev, state: &State, siblings: &[State]) -> Result<NodeBridge> {
+async fn plan_bridge(flags: &flags::Dev, state: &State, siblings: &[State], host: &HostNetwork) -> Result<NodeBridge> {
     ensure!(
         flags.node.node_ip.is_none() && flags.node.node_interface.is_none(),
         "--node-ip and --node-interface need --nodes 1: several nodes get addresses on their own bridge"
@@ -180,7 +214,7 @@ async fn plan_bridge(flags: &flags::Dev, state: &State, siblings: &[State]) -> R
         id: &state.id,
         cluster_cidrs: flags.networks.cluster_cidr.parse().ok().context("--cluster-cidr is invalid")?,
         previous: state.subnets,
-        reserved: others.chain([services]).flat_map(Dual::iter).collect(),
+        reserved: others.chain([services]).flat_map(Dual::iter).chain(host.routes.iter().copied()).collect(),
         uplink: apiserver::outgoing_address(flags.networks.primary_family()),
     };
     Ok(NodeBridge::plan(request).await?)
@@ -197,7 +231,8 @@ fn server_config(flags: &flags::Dev, node: &node::Config) -> Result<Config> {
         disabled: flags.components.disabled(&flags.controllers),
         data_dir: node.data_dir.clone(),
         bind: flags.bind,
-        advertise_address: node.node_ips.map(|ips| ips.first()),
+        // Without it, the server advertises the uplink's address, and writes 127.0.0.1 into the kubeconfig.
+        advertise_address: node.node_ips.filter(|_| !node::host::isolation::is_isolated()).map(|ips| ips.first()),
         join: Vec::new(),
         token: None,
         etcd: Some(EtcdListen::Disabled),

@@ -14,6 +14,7 @@ use destination::Destination;
 use serde_json::{Map, Value, json};
 use utils::AtomicFile;
 
+use super::dev::isolation::is_rootless;
 use crate::cli::flags::Kubeconfig;
 
 pub fn run(flags: &Kubeconfig) -> Result<()> {
@@ -58,10 +59,12 @@ pub fn missing_kubectl_hint() -> String {
     }
     let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
     let version = api::VERSION.split(['+', '-']).next().unwrap_or_default();
+    let install =
+        if is_rootless() { "install -D kubectl ~/.local/bin/kubectl" } else { "sudo install kubectl /usr/local/bin/" };
     format!(
         "kubectl is not on the PATH. To install it:\n  \
          curl -fLO https://dl.k8s.io/release/{version}/bin/linux/{architecture}/kubectl\n  \
-         sudo install kubectl /usr/local/bin/\n"
+         {install}\n"
     )
 }
 
@@ -69,7 +72,8 @@ pub fn missing_kubectl_hint() -> String {
 pub fn read_admin(data_dir: &Path) -> Result<ClusterAccess> {
     let path = data_dir.join("kubeconfig.yaml");
     let text = input::read(&path).with_context(|| {
-        format!("run this on a server, as root, with its --data-dir or --name: cannot read {}", path.display())
+        let user = if is_rootless() && !data_dir.exists() { "as the user who started it" } else { "as root" };
+        format!("run this on a server, {user}, with its --data-dir or --name: cannot read {}", path.display())
     })?;
     ClusterAccess::from_kubeconfig(&parse(&text, &path)?).with_context(|| format!("read {}", path.display()))
 }

@@ -13,9 +13,12 @@ use node::{
 };
 use serde_json::json;
 
-use crate::cli::{
-    flags::{self, LocalCluster, Output},
-    output,
+use crate::{
+    cli::{
+        flags::{self, LocalCluster, Output},
+        output,
+    },
+    commands::dev::isolation::commands::isolated_cluster,
 };
 
 /// As many digits of a container's ID as crictl shows.
@@ -68,6 +71,10 @@ fn open(cluster: &LocalCluster) -> Result<LocalNode> {
         has_node,
         "{display_path} has no node: run this on the node that has the pods, or set --data-dir or --name"
     );
+    if isolated_cluster(&data_dir).is_some() && !node::host::isolation::is_isolated() {
+        // The cluster is stopped. The host's run directory may have the original of a clone, with the same pod UIDs.
+        return Ok(LocalNode::new(&data_dir, "/dev/null".into()));
+    }
     let run_dir = node::uninstall::run_dir(&data_dir)?.unwrap_or_else(|| flags::RUN_DIR.into());
     Ok(LocalNode::new(&data_dir, run_dir))
 }

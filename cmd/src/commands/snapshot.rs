@@ -26,6 +26,7 @@ use crate::{
         flags::{PassphraseFile, RestoreMode, SnapshotAction},
         output,
     },
+    commands::dev::isolation::commands::isolated_cluster,
     util::{admin_client::AdminClient, progress::Progress},
 };
 
@@ -103,6 +104,10 @@ fn restore_into(data_dir: &Path, snapshot: &apiserver::Snapshot, mode: RestoreMo
         return restore::keys::restore(data_dir, snapshot, mode.force);
     }
     Restore::prepare(data_dir, snapshot, mode)?.commit()?;
+    if isolated_cluster(data_dir).is_some() {
+        println!("start the cluster with `minik8s dev` and its previous flags");
+        return Ok(());
+    }
     let server = format!("minik8s server --node --data-dir {}", data_dir.display());
     println!("start the server with its previous flags, for example:  {server}");
     println!("{SERVICE_HINT}");

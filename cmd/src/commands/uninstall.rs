@@ -12,7 +12,11 @@ use crate::{
     },
     commands::{
         agent,
-        dev::{CACHE_DIR, workers},
+        dev::{
+            dirs::{self, ROOT_CACHE_DIR},
+            isolation::{commands::isolated_cluster, is_rootless},
+            manage, process, workers,
+        },
         install::{
             record::{Installation, LOCAL_BINARY},
             sudo_link,
@@ -64,15 +68,27 @@ async fn remove_data(options: Uninstall, kubeconfigs: Vec<Destination>) -> Resul
     let requested_dir = options.cluster.data_dir();
     let data_dir = requested_dir.canonicalize().unwrap_or_else(|_| requested_dir.clone());
     let display_path = requested_dir.display();
+    let isolated = isolated_cluster(&data_dir);
     ensure!(
-        has_data(&data_dir)?,
+        has_data(&data_dir)? || isolated.is_some(),
         "no minik8s data found in {display_path}: select a cluster with --data-dir or --name{}",
         leftovers_hint()
     );
     agent::reject_k3s_data_dir(&data_dir)?;
+    if let Some(cluster) = &isolated {
+        ensure!(
+            *cluster == data_dir,
+            "{display_path} is a node of a development cluster: start that with fewer --nodes"
+        );
+        ensure!(
+            process::find(cluster)?.is_none(),
+            "the cluster in {display_path} is running: stop it first, or use `minik8s dev rm`"
+        );
+        manage::clean_up_isolated(cluster)?;
+    }
     let server = check_membership(&data_dir, options.force)?;
     let run_dir = match options.run_dir {
-        _ if !has_node(&data_dir)? => None,
+        _ if isolated.is_some() || !has_node(&data_dir)? => None,
         Some(run_dir) => Some(run_dir),
         None => Some(node::uninstall::run_dir(&data_dir)?.unwrap_or_else(|| flags::RUN_DIR.into())),
     };
@@ -95,7 +111,9 @@ async fn remove_data(options: Uninstall, kubeconfigs: Vec<Destination>) -> Resul
     ];
     let parts: Vec<&str> = parts.into_iter().flatten().chain(["all other files of minik8s"]).collect();
     confirm(&format!("This permanently deletes {} in {display_path}.", parts.join(", ")), options.yes)?;
-    if is_dev_cluster(&data_dir) {
+    if isolated.is_some() {
+        workers::remove_files(&data_dir).await?;
+    } else if is_dev_cluster(&data_dir) {
         workers::uninstall(&data_dir).await?;
     }
     let node_name = match node {
@@ -132,16 +150,20 @@ async fn remove_data(options: Uninstall, kubeconfigs: Vec<Destination>) -> Resul
     if let (Some(name), false) = (node_name, matches!(server, Some(Membership::Alone))) {
         println!("if the node is still registered in its cluster, run:  kubectl delete node {name}");
     }
+    if isolated.is_some() {
+        dirs::remove_unused()?;
+    }
     Ok(())
 }
 
 /// Names the files that belong to no cluster, as a further sentence. They are kept, since other clusters may need them.
 fn leftovers_hint() -> String {
-    let mut paths: Vec<&str> = [LOCAL_BINARY, CACHE_DIR].into_iter().filter(|path| Path::new(path).exists()).collect();
+    let mut paths: Vec<&str> =
+        [LOCAL_BINARY, ROOT_CACHE_DIR].into_iter().filter(|path| Path::new(path).exists()).collect();
     if sudo_link::exists() {
         paths.push(sudo_link::LINK);
     }
-    if paths.is_empty() || !matches!(Installation::load(), Ok(None)) {
+    if paths.is_empty() || is_rootless() || !matches!(Installation::load(), Ok(None)) {
         return String::new();
     }
     format!(". If no cluster is left (see `minik8s dev ls`), remove the rest with `sudo rm -r {}`", paths.join(" "))

@@ -14,7 +14,7 @@ use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-pub use self::kube_context::KubeContext;
+pub use self::{kube_context::KubeContext, lookup::for_admin as admin_kubeconfig};
 use crate::{
     cli::flags::{RunningServer, UserCluster},
     util::progress::Progress,

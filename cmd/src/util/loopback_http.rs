@@ -7,9 +7,9 @@ use axum::{body::Body, extract::Request, response::Response};
 use futures_util::FutureExt;
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use netdata::host::local_client;
-use shared::connection_limits::{self, Limiter, Limits};
-use tokio::{net::TcpListener, task::JoinSet};
+use netdata::dev::network::Listener;
+use shared::connection_limits::{Limiter, Limits};
+use tokio::task::JoinSet;
 
 /// A browser opens 6 connections, and an image push or pull a few more.
 pub const LIMITS: Limits = Limits { total: 256, per_client: 128 };
@@ -17,15 +17,15 @@ pub const LIMITS: Limits = Limits { total: 256, per_client: 128 };
 const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Serves until dropped.
-pub async fn serve<F>(listener: TcpListener, limiter: Limiter, handle: impl Fn(Request) -> F + Clone + Send + 'static)
+pub async fn serve<F>(listener: Listener, limiter: Limiter, handle: impl Fn(Request) -> F + Clone + Send + 'static)
 where
     F: Future<Output = Response> + Send + 'static,
 {
     let mut connections = JoinSet::new();
     loop {
-        let (stream, peer) = connection_limits::accept(&listener).await;
+        let (stream, client) = listener.accept().await;
         while connections.try_join_next().is_some() {}
-        let Some(slot) = limiter.admit(local_client::identify(&stream, peer)) else { continue };
+        let Some(slot) = limiter.admit(client) else { continue };
         // Without it a shell only echoes more slowly.
         let _ = stream.set_nodelay(true);
         let handle = handle.clone();
@@ -44,7 +44,7 @@ mod tests {
     use axum::response::IntoResponse;
     use tokio::{
         io::{AsyncReadExt, AsyncWriteExt},
-        net::TcpStream,
+        net::{TcpListener, TcpStream},
         time::timeout,
     };
 
@@ -55,7 +55,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
         let limiter = Limiter::new(Limits { total: 4, per_client: 2 });
-        tokio::spawn(serve(listener, limiter, |_| async { "ok".into_response() }));
+        tokio::spawn(serve(listener.into(), limiter, |_| async { "ok".into_response() }));
         let mut streams = Vec::new();
         for _ in 0..6 {
             streams.push(TcpStream::connect(address).await.expect("a connection"));

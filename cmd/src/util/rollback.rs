@@ -1,7 +1,7 @@
 //! Removes what a failed first start or restore has created, and nothing else.
 //!
-//! Invariant: only paths that were absent when tracking began are removed, and outside the store no directory that
-//! holds a file is removed as a whole.
+//! Invariant: only paths that were absent when tracking began are removed, and outside the store and an unfinished
+//! clone, no directory that holds a file is removed as a whole.
 
 use std::{
     collections::BTreeSet,
@@ -84,6 +84,11 @@ impl Rollback {
         self.track_tree(&config.run_dir);
         self.track_file(&config.run_dir.join(RUN_DIR_LOCK));
         Ok(())
+    }
+
+    /// Tracks all that is added to `dir`. Commit before a node starts, which may mount other files there.
+    pub fn track_contents(&mut self, dir: &Path) -> Result<()> {
+        self.track_entries(dir, true)
     }
 
     /// Tracks a file, unless it exists.

@@ -1,14 +1,24 @@
 //! Signal handling: the first signal starts a graceful shutdown, and the second exits immediately.
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Context, Result};
 use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// A terminal or systemd signals all processes of an isolated development cluster, and two of them forward the signal.
+/// The copies that arrive within this time count as one.
+const FORWARDING_TIME: Duration = Duration::from_secs(1);
 
 /// Waits for SIGTERM, SIGINT or SIGHUP. A further signal then exits the process immediately.
 pub async fn shutdown_requested() -> Result<()> {
     let mut signals = Signals::new()?;
     signals.next().await;
+    let first = Instant::now();
     tokio::spawn(async move {
         signals.next().await;
+        while node::host::isolation::is_isolated() && first.elapsed() < FORWARDING_TIME {
+            signals.next().await;
+        }
         std::process::exit(1);
     });
     Ok(())

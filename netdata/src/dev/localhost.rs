@@ -1,4 +1,4 @@
-//! Serves the ports of Ingresses and LoadBalancer Services at `localhost`.
+//! Serves the ports of Ingresses and LoadBalancer Services at `localhost`, and the node ports of an isolated cluster.
 //!
 //! It listens on sockets instead of adding NAT rules, so that the kernel gives each port to one owner: a port that a
 //! program of the host or another cluster listens on is left to it.
@@ -19,9 +19,11 @@ use shared::{
 };
 use tokio::{task::JoinSet, time::sleep};
 
-use super::relay::Relay;
+use super::{network::Network, relay::Relay};
 
-const INGRESS_PORTS: [u16; 2] = [80, 443];
+pub const INGRESS_PORTS: [u16; 2] = [80, 443];
+/// Added to a port that the host reserves for root. The result is below the node ports and the ephemeral ports.
+pub const PRIVILEGED_PORT_OFFSET: u16 = 20_000;
 /// Each port takes two file descriptors.
 const MAX_PORTS: usize = 256;
 /// How often a port that is in use is tried again.
@@ -41,8 +43,32 @@ pub fn bind<T>(port: u16, bind_one: impl Fn(SocketAddr) -> io::Result<T>) -> io:
     }
 }
 
+/// Returns the port of the host at which `port` is served.
+pub fn published_port(host: &Network, port: u16) -> u16 {
+    let is_moved = matches!(host, Network::Host(_)) && host.denies_port(port);
+    port.checked_add(PRIVILEGED_PORT_OFFSET).filter(|_| is_moved).unwrap_or(port)
+}
+
+/// Forwards a TCP port of `localhost` to the same port of 127.0.0.1 in another network namespace.
+pub struct TcpForward {
+    pub port: u16,
+    relays: Vec<Relay>,
+}
+
+impl TcpForward {
+    pub fn bind(from: &Network, port: u16) -> io::Result<TcpForward> {
+        Ok(TcpForward { port, relays: bind(port, |address| Relay::bind(from, Protocol::Tcp, address))? })
+    }
+
+    pub fn spawn(self, to: &Network, tasks: &mut JoinSet<()>) {
+        for relay in self.relays {
+            tasks.spawn(relay.run(to.clone(), (Ipv4Addr::LOCALHOST, self.port).into()));
+        }
+    }
+}
+
 /// Runs until dropped. `node_ip` is that of the node in this network namespace.
-pub async fn run(client: Client, node_ip: IpAddr) {
+pub async fn run(client: Client, node_ip: IpAddr, host: Network) {
     let (services, ingresses, classes) =
         (client.cache::<Service>(), client.cache::<Ingress>(), client.cache::<IngressClass>());
     let (mut service_changes, mut ingress_changes, mut class_changes) =
@@ -55,7 +81,12 @@ pub async fn run(client: Client, node_ip: IpAddr) {
         class_changes.skip();
         let all_classes = classes.list();
         let has_ingress = ingresses.list().iter().any(|ingress| is_served(ingress, &all_classes));
-        listeners.sync(&plan(services.list(), has_ingress, node_ip)).await;
+        let mut targets = plan(services.list(), has_ingress, node_ip);
+        // A node in the host's network serves its node ports at localhost itself.
+        if matches!(host, Network::Host(_)) {
+            add_node_ports(&mut targets, &services.list(), node_ip);
+        }
+        listeners.sync(&host, &targets).await;
         tokio::select! {
             _ = service_changes.next() => {}
             _ = ingress_changes.next() => {}
@@ -85,6 +116,15 @@ fn plan(mut services: Vec<Arc<Service>>, has_ingress: bool, node_ip: IpAddr) -> 
     targets.into_iter().filter(|(_, target)| is_relayed(target.ip().to_canonical())).take(MAX_PORTS).collect()
 }
 
+/// Node ports get what the others leave of [`MAX_PORTS`].
+fn add_node_ports(targets: &mut BTreeMap<Port, SocketAddr>, services: &[Arc<Service>], node_ip: IpAddr) {
+    let ports = services.iter().flat_map(|service| &service.ports).filter(|port| port.protocol != Protocol::Sctp);
+    let node_ports: BTreeSet<Port> = ports.filter_map(|port| Some((port.node_port?, port.protocol))).collect();
+    for (number, protocol) in node_ports.into_iter().take(MAX_PORTS.saturating_sub(targets.len())) {
+        targets.entry((number, protocol)).or_insert(SocketAddr::new(node_ip, number));
+    }
+}
+
 /// Prefers the ClusterIP, because the clusters of a machine may share a load balancer address. Only the latter enforces
 /// source ranges and ignores the internal traffic policy. Returns `None` while the load balancer is pending.
 fn service_ip(service: &Service) -> Option<IpAddr> {
@@ -101,7 +141,7 @@ struct Listeners {
 }
 
 impl Listeners {
-    async fn sync(&mut self, targets: &BTreeMap<Port, SocketAddr>) {
+    async fn sync(&mut self, host: &Network, targets: &BTreeMap<Port, SocketAddr>) {
         for (port, (target, mut tasks)) in std::mem::take(&mut self.open) {
             if targets.get(&port) == Some(&target) {
                 self.open.insert(port, (target, tasks));
@@ -115,9 +155,11 @@ impl Listeners {
                 continue;
             }
             let (number, protocol) = port;
-            match bind(number, |address| Relay::bind(protocol, address)) {
+            let number = published_port(host, number);
+            match bind(number, |address| Relay::bind(host, protocol, address)) {
                 Ok(relays) => {
-                    self.open.insert(port, (target, relays.into_iter().map(|relay| relay.run(target)).collect()));
+                    let tasks = relays.into_iter().map(|relay| relay.run(Network::Current, target));
+                    self.open.insert(port, (target, tasks.collect()));
                 }
                 Err(error) => {
                     self.in_use.insert(port);
@@ -135,6 +177,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn node_ports_displace_no_other_port() {
+        let ports: Vec<_> = (1..=MAX_PORTS).map(|port| json!({"port": port, "nodePort": 30_000 + port})).collect();
+        let service = json!({"metadata": {"name": "a"}, "spec": {"type": "NodePort", "ports": ports}});
+        let node_ip = IpAddr::from([10, 0, 0, 1]);
+        let mut targets = plan(Vec::new(), true, node_ip);
+        add_node_ports(&mut targets, &[Arc::new(serde_json::from_value(service).unwrap())], node_ip);
+        assert_eq!(targets.len(), MAX_PORTS);
+        assert_eq!(targets.values().take(3).map(SocketAddr::port).collect::<Vec<_>>(), [80, 443, 30_001]);
+    }
 
     #[test]
     fn ports_lead_to_services_before_ingresses() {

@@ -1,5 +1,5 @@
-//! Forwards the TCP connections or UDP datagrams of a socket to another address. The socket may be in another network
-//! namespace; the target is reached from the process's own.
+//! Forwards the TCP connections or UDP datagrams of a socket to another address. Each of the two may be in another
+//! network namespace.
 
 use std::{
     collections::HashMap,
@@ -9,17 +9,17 @@ use std::{
     time::Duration,
 };
 
-use api::net::ip_family::Family;
 use nix::sys::resource::{Resource, getrlimit};
-use shared::connection_limits::{self, Limiter, Limits, Slot};
+use shared::connection_limits::{Limiter, Limits, Slot};
 use tokio::{
     io::copy_bidirectional,
-    net::{TcpListener, TcpStream, UdpSocket},
+    net::{TcpStream, UdpSocket},
     task::{AbortHandle, JoinSet},
     time::timeout,
 };
 
-use crate::{host::local_client, nft::frontend::Protocol};
+use super::network::Network;
+use crate::nft::frontend::Protocol;
 
 /// For all sockets together.
 const MAX_CONNECTIONS: usize = 8192;
@@ -38,46 +38,59 @@ static LIMITER: LazyLock<Limiter> = LazyLock::new(|| {
     Limiter::new(Limits { total, per_client: total / 2 })
 });
 
-pub enum Relay {
+pub struct Relay {
+    socket: Socket,
+    network: Network,
+}
+
+enum Socket {
     Tcp(net::TcpListener),
     Udp(net::UdpSocket),
 }
 
+#[derive(Clone)]
+struct Target {
+    network: Network,
+    address: SocketAddr,
+}
+
 impl Relay {
-    /// Binds a socket in the calling thread's network namespace.
-    pub fn bind(protocol: Protocol, address: SocketAddr) -> io::Result<Relay> {
-        match protocol {
-            Protocol::Tcp => net::TcpListener::bind(address).map(Relay::Tcp),
-            Protocol::Udp => net::UdpSocket::bind(address).map(Relay::Udp),
-            Protocol::Sctp => Err(io::ErrorKind::Unsupported.into()),
-        }
+    pub fn bind(network: &Network, protocol: Protocol, address: SocketAddr) -> io::Result<Relay> {
+        let socket = match protocol {
+            Protocol::Tcp => Socket::Tcp(network.listen(address)?),
+            Protocol::Udp => Socket::Udp(network.bind_udp(address)?),
+            Protocol::Sctp => return Err(io::ErrorKind::Unsupported.into()),
+        };
+        Ok(Relay { socket, network: network.clone() })
     }
 
-    /// Forwards until dropped, which also closes the connections.
-    pub async fn run(self, target: SocketAddr) {
-        let result = match self {
-            Relay::Tcp(listener) => relay_tcp(listener, target).await,
-            Relay::Udp(socket) => relay_udp(socket, target).await,
+    /// Forwards to `address` in `network` until dropped, which also closes the connections.
+    pub async fn run(self, network: Network, address: SocketAddr) {
+        let target = Target { network, address };
+        let result = match self.socket {
+            Socket::Tcp(listener) => relay_tcp(listener, self.network, target).await,
+            Socket::Udp(socket) => relay_udp(socket, self.network, target).await,
         };
         if let Err(error) = result {
-            tracing::warn!(%error, %target, "stopped forwarding a loopback port");
+            tracing::warn!(%error, target = %address, "stopped forwarding a loopback port");
         }
     }
 }
 
-async fn relay_tcp(listener: net::TcpListener, target: SocketAddr) -> io::Result<()> {
-    listener.set_nonblocking(true)?;
-    let (listener, mut connections) = (TcpListener::from_std(listener)?, JoinSet::new());
+async fn relay_tcp(listener: net::TcpListener, network: Network, target: Target) -> io::Result<()> {
+    let listener = network.listener(listener)?;
+    let mut connections = JoinSet::new();
     loop {
-        let (client, peer) = connection_limits::accept(&listener).await;
+        let (client, identity) = listener.accept().await;
         while connections.try_join_next().is_some() {}
-        let Some(slot) = LIMITER.admit(local_client::identify(&client, peer)) else { continue };
+        let Some(slot) = LIMITER.admit(identity) else { continue };
+        let target = target.clone();
         connections.spawn(async move { slot.run(relay_connection(client, target, &slot)).await });
     }
 }
 
-async fn relay_connection(mut client: TcpStream, target: SocketAddr, slot: &Slot) -> io::Result<()> {
-    let mut server = timeout(DIAL_TIMEOUT, TcpStream::connect(target)).await??;
+async fn relay_connection(mut client: TcpStream, target: Target, slot: &Slot) -> io::Result<()> {
+    let mut server = timeout(DIAL_TIMEOUT, target.network.connect_tcp(target.address)).await??;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     // A connection that has carried data may rest for long, as one to a database does.
@@ -103,17 +116,20 @@ impl Drop for Flow {
     }
 }
 
-async fn relay_udp(socket: net::UdpSocket, target: SocketAddr) -> io::Result<()> {
-    socket.set_nonblocking(true)?;
+async fn relay_udp(socket: net::UdpSocket, network: Network, target: Target) -> io::Result<()> {
+    let local = socket.local_addr()?;
     let socket = Arc::new(UdpSocket::from_std(socket)?);
     let (mut flows, mut buffer) = (HashMap::<SocketAddr, Flow>::new(), vec![0; MAX_DATAGRAM_BYTES]);
     let mut sequence = 0;
     loop {
         let (length, client) = socket.recv_from(&mut buffer).await?;
+        if !network.admits_datagram(client, local) {
+            continue;
+        }
         sequence += 1;
         let mut flow = match flows.remove(&client).filter(|flow| !flow.responses.is_finished()) {
             Some(flow) => flow,
-            None => match open_flow(&socket, client, target).await {
+            None => match open_flow(&socket, network.clone(), client, &target).await {
                 Ok(flow) => flow,
                 // The datagram is lost, and the client retries.
                 Err(_) => continue,
@@ -130,13 +146,16 @@ async fn relay_udp(socket: net::UdpSocket, target: SocketAddr) -> io::Result<()>
     }
 }
 
-async fn open_flow(socket: &Arc<UdpSocket>, client: SocketAddr, target: SocketAddr) -> io::Result<Flow> {
-    let upstream = Arc::new(UdpSocket::bind((Family::of(target.ip()).unspecified(), 0)).await?);
-    upstream.connect(target).await?;
+async fn open_flow(socket: &Arc<UdpSocket>, network: Network, client: SocketAddr, target: &Target) -> io::Result<Flow> {
+    let local = socket.local_addr()?;
+    let upstream = Arc::new(target.network.connect_udp(target.address).await?);
     let (from, to) = (Arc::clone(&upstream), Arc::clone(socket));
     let responses = tokio::spawn(async move {
         let mut buffer = Vec::with_capacity(MAX_DATAGRAM_BYTES);
         while let Ok(Ok(_)) = timeout(UDP_IDLE_TIMEOUT, from.recv_buf(&mut buffer)).await {
+            if !network.admits_datagram(client, local) {
+                break;
+            }
             let _ = to.send_to(&buffer, client).await;
             buffer.clear();
         }

@@ -9,7 +9,7 @@
 use std::{
     fs::File,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
-    os::fd::AsRawFd,
+    os::fd::{AsRawFd, FromRawFd, IntoRawFd, OwnedFd},
     path::Path,
     sync::Arc,
     thread,
@@ -103,6 +103,14 @@ impl Links {
     pub fn open() -> Result<Links> {
         let (connection, handle, _) = rtnetlink::new_connection().map_err(Error::system("open", "netlink"))?;
         Ok(Links { handle, connection: tokio::spawn(connection), dump_lock: tokio::sync::Mutex::default() })
+    }
+
+    /// Uses a route netlink socket, which may belong to another network namespace.
+    pub(crate) fn from_socket(socket: OwnedFd) -> Links {
+        // SAFETY: the descriptor is open, and its ownership is passed on.
+        let socket = unsafe { rtnetlink::sys::TokioSocket::from_raw_fd(socket.into_raw_fd()) };
+        let (connection, handle, _) = rtnetlink::from_socket(socket);
+        Links { handle, connection: tokio::spawn(connection), dump_lock: tokio::sync::Mutex::default() }
     }
 
     /// Opens a socket in a pod's network namespace and sets the sysctls there, from a temporary thread. `subject` names

@@ -4,7 +4,9 @@
 use std::path::Path;
 
 use netdata::preflight::{host_firewalls, port_conflicts};
-use nix::sys::statfs::{FsType, MSDOS_SUPER_MAGIC, NFS_SUPER_MAGIC, OVERLAYFS_SUPER_MAGIC, statfs};
+use nix::sys::statfs::{
+    ECRYPTFS_SUPER_MAGIC, FsType, MSDOS_SUPER_MAGIC, NFS_SUPER_MAGIC, OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, statfs,
+};
 use tls_verify::CaBundle;
 
 use super::{Necessity, Requirement, cgroups, has_joined, is_root, ports, run_checks};
@@ -16,8 +18,12 @@ use crate::{
 };
 
 /// File systems that cannot hold the writable layer of an overlay.
-const UNFIT_FILESYSTEMS: [(FsType, &str); 3] =
-    [(OVERLAYFS_SUPER_MAGIC, "overlayfs"), (NFS_SUPER_MAGIC, "NFS"), (MSDOS_SUPER_MAGIC, "FAT")];
+const UNFIT_FILESYSTEMS: [(FsType, &str); 4] = [
+    (OVERLAYFS_SUPER_MAGIC, "overlayfs"),
+    (NFS_SUPER_MAGIC, "NFS"),
+    (MSDOS_SUPER_MAGIC, "FAT"),
+    (ECRYPTFS_SUPER_MAGIC, "eCryptfs"),
+];
 
 /// Checks this machine for the node in `data_dir`, which need not exist. Blocks.
 pub fn report(data_dir: &Path) -> Vec<Requirement> {
@@ -46,7 +52,10 @@ pub fn report(data_dir: &Path) -> Vec<Requirement> {
 fn check_filesystem_of(dir: &Path) -> Result<(), String> {
     let dir = std::path::absolute(dir).map_err(|error| format!("cannot resolve {}: {error}", dir.display()))?;
     let found = dir.ancestors().find_map(|dir| statfs(dir).ok()).map(|found| found.filesystem_type());
-    UNFIT_FILESYSTEMS.iter().find(|(kind, _)| Some(*kind) == found).map_or(Ok(()), |(_, name)| {
+    // Without root, overlayfs keeps its metadata in user xattrs.
+    let is_tmpfs_fit = is_root() || info::is_version_at_least(&info::read("/proc/sys/kernel/osrelease"), [6, 6]);
+    let tmpfs = (!is_tmpfs_fit).then_some((TMPFS_MAGIC, "a tmpfs before Linux 6.6"));
+    UNFIT_FILESYSTEMS.into_iter().chain(tmpfs).find(|(kind, _)| Some(*kind) == found).map_or(Ok(()), |(_, name)| {
         Err(format!(
             "{} is on {name}, which cannot hold the file systems of containers: set --data-dir to a disk with ext4, \
              XFS or btrfs; in Docker, use a volume",

@@ -566,7 +566,7 @@ const SECRET_FILE: &str = "secret";
 const NAME_FILE: &str = "node-name";
 
 /// Returns this machine's node secret, generating it if needed.
-fn secret(dir: &Path) -> Result<String, Error> {
+pub fn secret(dir: &Path) -> Result<String, Error> {
     let stored = state_files::read(dir, SECRET_FILE)?.map(|text| text.trim().to_owned());
     if let Some(stored) = stored.filter(|text| !text.is_empty()) {
         return Ok(stored);

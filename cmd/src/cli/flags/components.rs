@@ -8,19 +8,19 @@ use controllers::{ControllerId, Selection};
 pub struct Components {
     /// Turn off the Service proxy on all nodes, for a replacement such as Cilium. Use the same value on all servers.
     #[arg(long, env = "MINIK8S_DISABLE_KUBE_PROXY")]
-    disable_kube_proxy: bool,
+    pub disable_kube_proxy: bool,
     /// Turn off the enforcement of NetworkPolicies on all nodes. Use the same value on all servers.
     #[arg(long, env = "MINIK8S_DISABLE_NETWORK_POLICY")]
-    disable_network_policy: bool,
+    pub disable_network_policy: bool,
     /// Turn off cluster DNS on all nodes. Pods still query --cluster-dns. Use the same value on all servers.
     #[arg(long, env = "MINIK8S_DISABLE_DNS")]
-    disable_dns: bool,
+    pub disable_dns: bool,
     /// Turn off local storage: delete the StorageClass `local`. Volumes stay. Use the same value on all servers.
     #[arg(long, env = "MINIK8S_DISABLE_LOCAL_STORAGE")]
-    disable_local_storage: bool,
+    pub disable_local_storage: bool,
     /// Turn off the built-in metrics.k8s.io API. Use the same value on all servers.
     #[arg(long, env = "MINIK8S_DISABLE_METRICS_API")]
-    disable_metrics_api: bool,
+    pub disable_metrics_api: bool,
 }
 
 impl Components {

@@ -8,25 +8,31 @@ use super::{
     ClusterAccess, ConfigFile, Controllers, DataDir, Encrypt, LocalCluster, Networks, Node, Output, Scheduling,
     Uninstall, values::duration,
 };
+use crate::commands::dev::dirs;
 
 /// The data directory of the cluster without a name.
-pub const DEFAULT_DEV_DIR: &str = super::DATA_DIR;
+pub fn default_dev_dir() -> PathBuf {
+    dirs::user_data_dir().unwrap_or_else(|| super::DATA_DIR.into())
+}
 
 /// Each node is a process that offers the whole machine to the scheduler, so more have no use.
-const MAX_NODES: i64 = 32;
+pub const MAX_NODES: i64 = 32;
 
 #[derive(Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct Dev {
     #[command(subcommand)]
     pub action: Option<DevAction>,
-    /// Run an additional cluster with this name on the same machine. It stores its data in /var/lib/minik8s-NAME and
-    /// picks unused ports and CIDRs.
+    /// Run an additional cluster with this name on the same machine. It stores its data in /var/lib/minik8s-NAME, or
+    /// without root in ~/.local/share/minik8s/dev-NAME, and picks unused ports and CIDRs.
     #[arg(long, env = "MINIK8S_NAME", value_name = "NAME")]
     pub name: Option<String>,
     /// Number of nodes, all on this machine. Defaults to the number at the last start, or 1.
     #[arg(long, env = "MINIK8S_NODES", value_name = "N", value_parser = value_parser!(u8).range(1..=MAX_NODES))]
     pub nodes: Option<u8>,
+    /// Create the cluster as a clone of the one in this file, which `minik8s dev save` has written.
+    #[arg(long, value_name = "FILE")]
+    pub from: Option<PathBuf>,
     /// Run in the background, and return when all nodes are Ready. The log goes to <data-dir>/dev.log.
     #[arg(long, short)]
     pub detach: bool,
@@ -42,6 +48,11 @@ pub struct Dev {
     /// Do not serve Ingresses and LoadBalancer Services at localhost.
     #[arg(long, env = "MINIK8S_NO_LOCALHOST")]
     pub no_localhost: bool,
+    /// Make a TCP port of this machine's 127.0.0.1, such as a proxy or a registry mirror, reachable at localhost on
+    /// every node. Can be repeated.
+    #[arg(long, env = "MINIK8S_FORWARD_HOST_PORT", value_name = "PORT", value_delimiter = ',')]
+    #[arg(value_parser = value_parser!(u16).range(1..))]
+    pub forward_host_port: Vec<u16>,
     /// When to serve the web console and print a URL that logs in as the admin. With auto, only if the output is a
     /// terminal, or a file that no other user can read.
     #[arg(long, env = "MINIK8S_CONSOLE", value_enum, default_value = "auto", value_name = "WHEN")]
@@ -54,7 +65,8 @@ pub struct Dev {
     /// Leave pods running on exit. The next start adopts them.
     #[arg(long)]
     pub keep: bool,
-    /// Address and port for the API server to listen on.
+    /// Address and port for the API server to listen on. A rootless cluster or a clone accepts only 127.0.0.1, and
+    /// defaults to a free port there.
     #[arg(long, env = "MINIK8S_BIND", default_value = "0.0.0.0:6443", value_name = "ADDRESS:PORT")]
     pub bind: SocketAddr,
     // Must precede `node`, which takes its values out of the matches.
@@ -89,7 +101,7 @@ pub enum When {
 
 #[derive(Subcommand, Debug)]
 pub enum DevAction {
-    /// List the development clusters of this machine.
+    /// List your development clusters on this machine.
     #[command(visible_alias = "list")]
     Ls {
         #[command(flatten)]
@@ -98,6 +110,16 @@ pub enum DevAction {
         #[arg(long, short, value_enum, default_value = "text", value_name = "FORMAT")]
         output: Output,
     },
+    /// Run a command in the namespaces of the first node, where the addresses of nodes, pods and Services are reachable.
+    Exec {
+        #[command(flatten)]
+        cluster: DevCluster,
+        /// Command and arguments. Defaults to your shell. KUBECONFIG is set for it.
+        #[arg(last = true, value_name = "COMMAND")]
+        command: Vec<OsString>,
+    },
+    /// Save a running development cluster to a file, with its objects, Secrets, local volumes and images.
+    Save(DevSave),
     /// Stop a development cluster and its pods. Its objects, volumes and images are kept.
     Stop(DevCluster),
     /// Stop a development cluster and delete it, with its volumes. Does not prompt for confirmation.
@@ -111,6 +133,24 @@ pub enum DevAction {
     },
 }
 
+#[derive(Args, Debug)]
+pub struct DevSave {
+    /// The file to write or replace. `minik8s dev --from FILE` starts a clone of it.
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+    /// Name of the cluster. The one that was started without --name is called default.
+    #[arg(long, env = "MINIK8S_NAME", value_name = "NAME")]
+    pub name: Option<String>,
+    #[command(flatten)]
+    pub data: DataDir,
+}
+
+impl DevSave {
+    pub fn cluster(&self) -> DevCluster {
+        DevCluster { cluster: None, name: self.name.clone(), data: DataDir { data_dir: self.data.data_dir.clone() } }
+    }
+}
+
 /// Selects a development cluster.
 #[derive(Args, Debug)]
 pub struct DevCluster {
@@ -122,6 +162,22 @@ pub struct DevCluster {
     pub name: Option<String>,
     #[command(flatten)]
     pub data: DataDir,
+}
+
+impl Dev {
+    /// The `--data-dir` of the subcommand, or else that of `dev` itself.
+    pub fn data_mut(&mut self) -> &mut DataDir {
+        match &mut self.action {
+            None => &mut self.data,
+            Some(DevAction::Save(save)) => &mut save.data,
+            Some(
+                DevAction::Ls { cluster, .. }
+                | DevAction::Exec { cluster, .. }
+                | DevAction::Stop(cluster)
+                | DevAction::Rm { cluster, .. },
+            ) => &mut cluster.data,
+        }
+    }
 }
 
 impl DevCluster {

@@ -13,7 +13,7 @@ pub struct NodeResources {
     /// Maximum number of pods on this node.
     #[arg(long, env = "MINIK8S_MAX_PODS", value_name = "N", default_value_t = eviction::DEFAULT_MAX_PODS)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(i32::MAX)))]
-    max_pods: u32,
+    pub max_pods: u32,
     /// Resources to keep from pods for the host's own processes, such as cpu=200m,memory=500Mi: cpu, memory,
     /// ephemeral-storage or pid. Memory defaults to an eighth of the machine's, up to 256Mi.
     #[arg(long, env = "MINIK8S_SYSTEM_RESERVED", value_name = "RESOURCE=AMOUNT", value_parser = reservations)]

@@ -227,11 +227,11 @@ impl Scheduling {
 #[derive(Args, Clone, Debug)]
 pub struct ClusterAccess {
     #[command(flatten)]
-    files: Access,
+    pub files: Access,
     /// Admission plugins to enable besides the defaults, such as AlwaysPullImages,DenyServiceExternalIPs. Use the same
     /// value on all servers.
     #[arg(long, env = "MINIK8S_ENABLE_ADMISSION_PLUGINS", value_name = "NAME", value_delimiter = ',')]
-    enable_admission_plugins: Vec<String>,
+    pub enable_admission_plugins: Vec<String>,
     /// How long a new pod stays on a node that is not ready, unless it has its own toleration. Use the same value on
     /// all servers.
     #[arg(long, env = "MINIK8S_DEFAULT_NOT_READY_TOLERATION_SECONDS", value_name = "SECONDS")]
@@ -355,7 +355,8 @@ pub struct Reset {
 #[derive(Args, Debug)]
 pub struct ConfigFile {
     /// YAML config file with flag names as keys, such as `data-dir: /srv/minik8s`. Drop-ins in FILE.d/*.yaml are
-    /// read after it. `server` and `agent` default to /etc/minik8s/config.yaml.
+    /// read after it. `server` and `agent` default to /etc/minik8s/config.yaml, and `dev` without root to
+    /// ~/.config/minik8s/config.yaml.
     #[arg(short = 'c', long = "config", env = "MINIK8S_CONFIG", value_name = "FILE")]
     pub file: Option<PathBuf>,
 }

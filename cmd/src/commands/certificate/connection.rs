@@ -25,9 +25,9 @@ pub enum Connection {
 
 impl Connection {
     pub fn new(server: RunningServer) -> Result<Connection> {
-        let path = server.kubeconfig.clone().unwrap_or_else(|| server.cluster.data_dir().join("kubeconfig.yaml"));
+        let path = admin_client::admin_kubeconfig(&server.cluster, server.kubeconfig)?;
         let is_local = path.ends_with("kubeconfig.yaml") && path.with_file_name("tls").join("ca.key").exists();
-        Ok(if is_local { Connection::Local(path) } else { Connection::Remote(AdminClient::find(server)?) })
+        Ok(if is_local { Connection::Local(path) } else { Connection::Remote(admin_client::open(&path)?) })
     }
 
     pub fn client(&self) -> Result<AdminClient> {

@@ -17,7 +17,9 @@ use super::{
     tls_probe,
 };
 use crate::{
-    cli::flags::RunningServer, cli::parse::DEFAULT_CONFIG, commands::install::record::ENVIRONMENT_FILE,
+    cli::flags::RunningServer,
+    cli::parse::DEFAULT_CONFIG,
+    commands::{dev::isolation::commands::isolated_cluster, install::record::ENVIRONMENT_FILE},
     util::admin_client::AdminClient,
 };
 
@@ -45,16 +47,19 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const UNIT_DIR: &str = "/etc/systemd/system";
 const CONFIG_FILES: [&str; 4] = [DEFAULT_CONFIG, ENVIRONMENT_FILE, "/etc/minik8s.yaml", "/etc/minik8s.token"];
 
-pub async fn collect_facts(server: RunningServer) -> Facts {
+pub async fn collect_facts(mut server: RunningServer) -> Facts {
     let data_dir = server.cluster.data_dir();
     let has_server = data_dir.join("tls/ca.key").exists();
-    let node = match data_dir.join("agent/identity.json").exists() {
+    // Outside its namespaces, the address of an isolated node may be that of another machine.
+    let is_reachable = isolated_cluster(&data_dir).is_none() || node::host::isolation::is_isolated();
+    let node = match is_reachable && data_dir.join("agent/identity.json").exists() {
         true => Some(node(&data_dir).await),
         false => None,
     };
     // Ignore KUBECONFIG: on a machine without a server, it may point to an unrelated cluster.
     let cluster = match has_server || server.kubeconfig.is_some() {
         true => {
+            server.kubeconfig.get_or_insert_with(|| data_dir.join("kubeconfig.yaml"));
             let cluster = async { cluster(&AdminClient::find(server)?).await };
             Some(cluster.await.map_err(|error| format!("{error:#}")))
         }

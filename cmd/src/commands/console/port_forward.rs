@@ -7,15 +7,12 @@ mod tunnel;
 use std::{net::Ipv4Addr, sync::Arc};
 
 use anyhow::{Context, Result, ensure};
-use netdata::host::local_client;
+use netdata::dev::network::{Listener, Network};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use shared::connection_limits::{self, Limiter, Limits};
-use tokio::{
-    net::TcpListener,
-    task::{JoinHandle, JoinSet},
-};
+use shared::connection_limits::{Limiter, Limits};
+use tokio::task::{JoinHandle, JoinSet};
 
 use self::target::Target;
 use super::listener::DEFAULT_PORTS;
@@ -40,6 +37,7 @@ pub struct Forwards {
     /// Oldest first.
     all: Mutex<Vec<Listening>>,
     limiter: Limiter,
+    network: Network,
 }
 
 struct Listening {
@@ -57,8 +55,8 @@ struct Forward {
 }
 
 impl Forwards {
-    pub fn new() -> Forwards {
-        Forwards { all: Mutex::default(), limiter: Limiter::new(CONNECTION_LIMITS) }
+    pub fn new(network: Network) -> Forwards {
+        Forwards { all: Mutex::default(), limiter: Limiter::new(CONNECTION_LIMITS), network }
     }
 
     /// `client` must use HTTP/1.
@@ -70,14 +68,14 @@ impl Forwards {
         // A pod's page could leave a service worker at the origin of a later console.
         ensure!(!DEFAULT_PORTS.contains(&local_port), "port {local_port} is reserved for consoles: choose another");
         target.resolve(client).await?;
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, local_port)).await;
+        let listener = self.network.listen((Ipv4Addr::LOCALHOST, local_port).into());
         let listener = listener.with_context(|| format!("cannot listen at 127.0.0.1:{local_port}"))?;
         let port = listener.local_addr()?.port();
 
         let mut all = self.all.lock();
         ensure!(all.len() < MAX_FORWARDS, "{MAX_FORWARDS} ports are already forwarded: stop one");
         let forward = Arc::new(Forward { client: client.clone(), target, error: Mutex::default() });
-        let task = tokio::spawn(serve(listener, self.limiter.clone(), forward.clone()));
+        let task = tokio::spawn(serve(self.network.listener(listener)?, self.limiter.clone(), forward.clone()));
         all.push(Listening { port, forward, task });
         Ok(())
     }
@@ -102,12 +100,12 @@ impl Forwards {
     }
 }
 
-async fn serve(listener: TcpListener, limiter: Limiter, forward: Arc<Forward>) {
+async fn serve(listener: Listener, limiter: Limiter, forward: Arc<Forward>) {
     let mut connections = JoinSet::new();
     loop {
-        let (mut stream, peer) = connection_limits::accept(&listener).await;
+        let (mut stream, client) = listener.accept().await;
         while connections.try_join_next().is_some() {}
-        let Some(slot) = limiter.try_admit(local_client::identify(&stream, peer)) else {
+        let Some(slot) = limiter.try_admit(client) else {
             *forward.error.lock() = Some("too many connections are open".to_owned());
             continue;
         };

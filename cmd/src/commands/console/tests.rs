@@ -7,6 +7,7 @@ use axum::{
     response::{IntoResponse, Redirect, Response},
 };
 use futures_util::{StreamExt, stream};
+use netdata::dev::network::Network;
 use reqwest::RequestBuilder;
 use serde_json::{Value, json};
 use tokio::{
@@ -89,7 +90,7 @@ impl Fixture {
 
         let client = AdminClient::new(KubeContext { server, token: Some("kube".into()), ..KubeContext::default() })?;
         let data_dir = tempfile::tempdir()?;
-        let console = Console::serve(listener::bind(Some(0))?, client, data_dir.path().to_owned())?;
+        let console = Console::serve(client, data_dir.path().to_owned(), &Network::Current, Some(0))?;
         let browser = reqwest::Client::builder().no_proxy().timeout(DEADLINE).build()?;
         let url = console.login_url();
         let (origin, code) = url.split_once("/#code=").expect("a code");

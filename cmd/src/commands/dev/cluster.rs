@@ -12,15 +12,16 @@ use std::{
 use anyhow::{Context, Result};
 use client::Client;
 use futures_util::future::join_all;
-use netdata::dev::{bridge::NodeBridge, localhost, resolver};
+use netdata::dev::{bridge::NodeBridge, localhost, network::Network};
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{
     console::{self, DevConsole},
     detach::Parent,
+    isolation::network::HostNetwork,
     process,
     readiness::Readiness,
-    registry_hosting::{self, RegistryPort},
+    registry_hosting::{self, RegistryPort, RunningRegistry},
     state::{self, State},
     supervisor::Supervisor,
     workers::{self, Template},
@@ -42,6 +43,7 @@ pub struct Cluster {
     pub state: State,
     /// `None` for a single node.
     pub bridge: Option<NodeBridge>,
+    pub host: HostNetwork,
     pub worker_args: Vec<OsString>,
     pub registry: Option<RegistryPort>,
     pub serves_localhost: bool,
@@ -95,6 +97,8 @@ impl Cluster {
         rollback.track_file(&data_dir.join(state::FILE));
         self.state.save(data_dir)?;
         workers::delete_surplus(data_dir, self.state.nodes, &client).await?;
+        // The embedded node pulls images as soon as it runs.
+        let registry = self.registry.as_ref().map(|port| port.serve(data_dir, &self.state)).transpose()?;
         let mut end = pin!(server::wait_for_stop(control_plane, shutdown));
         let agent = tokio::select! {
             started = self.start_embedded(node) => match started {
@@ -107,7 +111,7 @@ impl Cluster {
         if parent.is_none() {
             print!("{}{}", self.instructions, self.console.announce(data_dir, console::is_output_private()));
         }
-        let running = self.run_workers(template, &agent, &client, parent, end);
+        let running = self.run_workers(template, registry, &agent, &client, parent, end);
         let stop_reason = agent::report_progress_until(&agent, name, role_label_task, running).await;
         if self.keeps_pods || matches!(stop_reason, Ok(StopReason::IpChanged(_))) {
             agent.stop().await;
@@ -138,6 +142,7 @@ impl Cluster {
     async fn run_workers(
         &self,
         template: Option<Template<'_>>,
+        mut registry: Option<RunningRegistry>,
         agent: &node::Agent,
         client: &Client,
         parent: &mut Option<Parent>,
@@ -147,6 +152,11 @@ impl Cluster {
         if let Some(template) = template {
             for number in 2..=self.state.nodes {
                 workers.push(template.prepare(number).await.with_context(|| format!("prepare node {number}"))?);
+            }
+        }
+        if let Some(registry) = &mut registry {
+            for Supervisor { name, netns, .. } in &workers {
+                registry.serve_node(name, &Network::Worker(netns.clone()))?;
             }
         }
         let mut services = self.start_loopback_services(client, &workers)?;
@@ -164,22 +174,20 @@ impl Cluster {
         let agents = join_all(workers.iter().map(|worker| worker.run(stopping.clone())));
         let (stop_reason, _) = tokio::join!(until_end, agents);
         services.shutdown().await;
+        if let Some(registry) = registry {
+            registry.stop().await;
+        }
         stop_reason
     }
 
     fn start_loopback_services(&self, client: &Client, workers: &[Supervisor]) -> Result<JoinSet<()>> {
         let mut tasks = JoinSet::new();
-        if let Some(registry) = &self.registry {
-            registry.serve(&self.node.data_dir, workers, &mut tasks)?;
-        }
-        // An agent resolves the names of registries with the host's file, whatever `--resolv-conf` says.
-        let files = vec![node::network::Settings::default().resolv_conf(), self.node.network.resolv_conf()];
         for worker in workers {
-            tasks.spawn(resolver::relay(worker.netns.clone(), files.clone()));
+            self.host.services.serve(&Network::Worker(worker.netns.clone()), &mut tasks)?;
         }
         let kubelet = node::registration::node_id::address(&self.node.data_dir);
         if let Some(kubelet) = kubelet.filter(|_| self.serves_localhost) {
-            tasks.spawn(localhost::run(client.clone(), kubelet.ip()));
+            tasks.spawn(localhost::run(client.clone(), kubelet.ip(), self.host.sockets.clone()));
         }
         Ok(tasks)
     }

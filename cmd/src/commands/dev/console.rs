@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::Result;
+use netdata::dev::network::Network;
 use nix::{
     libc::{S_IFMT, S_IFREG, S_IRGRP, S_IROTH},
     sys::stat::fstat,
@@ -22,13 +23,14 @@ pub struct DevConsole {
     when: When,
     /// The command that serves another console for this cluster.
     command: String,
+    host: Network,
     /// Outlives restarts of the control plane, so that open tabs stay logged in.
     started: OnceLock<Result<Arc<Console>>>,
 }
 
 impl DevConsole {
-    pub fn new(when: When, command: String) -> DevConsole {
-        DevConsole { when, command, started: OnceLock::new() }
+    pub fn new(when: When, command: String, host: Network) -> DevConsole {
+        DevConsole { when, command, host, started: OnceLock::new() }
     }
 
     /// Starts the console if its URL may be shown, and returns the lines to print.
@@ -47,7 +49,7 @@ impl DevConsole {
         let is_interactive = stdin().is_terminal() && stdout().is_terminal();
         let started = self.started.get_or_init(|| {
             let admin = admin_client::open(&data_dir.join("kubeconfig.yaml"))?;
-            let console = Console::start(admin, data_dir.to_owned(), None)?;
+            let console = Console::start(admin, data_dir.to_owned(), &self.host, None)?;
             if is_interactive {
                 console.clone().print_url_on_enter();
             }

@@ -89,6 +89,15 @@ impl Parent {
     }
 }
 
+/// In the background, sends the launcher's standard error to the log file, once the cluster process has created it.
+pub fn follow_log(data_dir: &Path) {
+    if std::env::var_os(BACKGROUND_VARIABLE).is_some()
+        && let Ok(log) = OpenOptions::new().append(true).open(data_dir.join(LOG_FILE))
+    {
+        let _ = dup2_stderr(log);
+    }
+}
+
 /// Sends this process's output to the log file, and keeps the log of the previous start.
 pub fn redirect_output(data_dir: &Path, rollback: &mut Rollback) -> Result<()> {
     let path = data_dir.join(LOG_FILE);

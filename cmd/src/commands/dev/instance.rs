@@ -11,6 +11,7 @@ use anyhow::{Context, Result, ensure};
 use netdata::podnet::reservations::{self, Ranges};
 use serde::{Deserialize, Serialize};
 
+use super::state::State;
 use crate::{
     cli::flags::{Dev, named_cluster_dir},
     util::rollback::Rollback,
@@ -18,6 +19,7 @@ use crate::{
 
 /// The file in the data directory that records the allocation.
 pub const ALLOCATION_FILE: &str = "dev.json";
+pub const DEFAULT_API_PORT: u16 = 6443;
 /// How many ports above the default to try. No machine can run this many clusters.
 pub const PORT_SEARCH_RANGE: u16 = 200;
 /// Keeps Unix socket paths in the cluster's directories within their length limit.
@@ -38,6 +40,18 @@ struct Allocation {
     service_cidr: String,
     #[serde(rename = "clusterDNS")]
     cluster_dns: IpAddr,
+}
+
+impl Allocation {
+    fn of(flags: &Dev) -> Allocation {
+        Allocation {
+            api: flags.bind.port(),
+            kubelet: flags.node.kubelet_port,
+            cluster_cidr: flags.networks.cluster_cidr.clone(),
+            service_cidr: flags.networks.service_cidr.clone(),
+            cluster_dns: flags.networks.cluster_dns,
+        }
+    }
 }
 
 /// An allocation that has not been persisted yet.
@@ -68,6 +82,8 @@ pub async fn apply_defaults(flags: &mut Dev, name: &str) -> Result<PendingAlloca
     let file = flags.data.data_dir.join(ALLOCATION_FILE);
     let allocation = match read(&file)? {
         Some(allocation) => allocation,
+        // Nothing conflicts in a network namespace of its own, and the host's port is chosen at each start.
+        None if node::host::isolation::is_isolated() => Allocation::of(flags),
         None => allocate(&flags.data.data_dir).await?,
     };
     if is_default("bind") {
@@ -85,14 +101,7 @@ pub async fn apply_defaults(flags: &mut Dev, name: &str) -> Result<PendingAlloca
             flags.networks.cluster_dns = allocation.cluster_dns;
         }
     }
-    let allocation = Allocation {
-        api: flags.bind.port(),
-        kubelet: flags.node.kubelet_port,
-        cluster_cidr: flags.networks.cluster_cidr.clone(),
-        service_cidr: flags.networks.service_cidr.clone(),
-        cluster_dns: flags.networks.cluster_dns,
-    };
-    Ok(PendingAllocation { file, allocation })
+    Ok(PendingAllocation { file, allocation: Allocation::of(flags) })
 }
 
 pub fn validate_name(name: &str) -> Result<()> {
@@ -121,7 +130,8 @@ async fn allocate(data_dir: &Path) -> Result<Allocation> {
         found.with_context(|| format!("no free port among the {PORT_SEARCH_RANGE} ports after {default_port}"))
     };
     Ok(Allocation {
-        api: find_free_port(6443, |allocation| allocation.api).context("choose the API server's port: set --bind")?,
+        api: find_free_port(DEFAULT_API_PORT, |allocation| allocation.api)
+            .context("choose the API server's port: set --bind")?,
         kubelet: find_free_port(node::server::PORT, |allocation| allocation.kubelet)
             .context("choose --kubelet-port")?,
         cluster_cidr: pod_cidr.to_string(),
@@ -138,6 +148,13 @@ fn is_free(port: u16) -> bool {
 fn siblings(data_dir: &Path) -> Vec<Allocation> {
     // A cluster with an unreadable file cannot start, so it cannot conflict.
     sibling_dirs(data_dir).filter_map(|dir| read(&dir.join(ALLOCATION_FILE)).ok().flatten()).collect()
+}
+
+/// Returns the host's ports that the API servers of the clusters in sibling directories had last.
+pub fn sibling_api_ports(data_dir: &Path) -> Vec<u16> {
+    let port =
+        |dir: PathBuf| State::load(&dir).ok()??.api_port.or_else(|| Some(read(&dir.join(ALLOCATION_FILE)).ok()??.api));
+    sibling_dirs(data_dir).filter_map(port).collect()
 }
 
 /// Lists the other entries of the directory that contains `data_dir`.

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::{detach::LOG_FILE, state::State};
-use crate::cli::flags::{DEFAULT_DEV_DIR, named_cluster_dir};
+use crate::cli::flags::{default_dev_dir, named_cluster_dir};
 
 pub struct Instructions<'a> {
     pub data_dir: &'a Path,
@@ -13,7 +13,10 @@ pub struct Instructions<'a> {
     pub lost_registry_port: Option<u16>,
     /// The node flags that the last start had, and this one lacks.
     pub dropped_flags: Vec<String>,
+    pub network_notes: Vec<String>,
     pub is_detached: bool,
+    /// The cgroup controllers that the nodes lack.
+    pub unenforced_limits: Vec<&'static str>,
     pub is_sudo: bool,
     pub keeps_pods: bool,
 }
@@ -27,9 +30,14 @@ impl Instructions<'_> {
         lines.extend(self.lost_registry_port.map(|port| {
             format!("the registry has moved because port {port} is in use: --registry-port {port} moves it back")
         }));
+        lines.extend_from_slice(&self.network_notes);
         if !self.dropped_flags.is_empty() {
             let flags = self.dropped_flags.join(", ");
             lines.push(format!("note: running without {flags}, unlike the last start: give such flags at each start"));
+        }
+        if !self.unenforced_limits.is_empty() {
+            let limits = self.unenforced_limits.join(", ");
+            lines.push(format!("note: limits are not enforced for {limits}: `minik8s check` says why"));
         }
         let nodes = match self.state.nodes {
             1 => format!("node {} is", self.node_name),
@@ -61,17 +69,17 @@ impl Instructions<'_> {
     pub fn console_command(&self) -> String {
         let sudo = if self.is_sudo { "sudo " } else { "" };
         match self.selector().as_str() {
-            "" => format!("{sudo}minik8s console --data-dir {DEFAULT_DEV_DIR}"),
+            "" => format!("{sudo}minik8s console --data-dir {}", shell_word(self.data_dir)),
             selector => format!("{sudo}minik8s console{selector}"),
         }
     }
 
     /// Returns the flag with which other commands find this cluster, with a leading space.
     fn selector(&self) -> String {
-        let default_dir = Path::new(DEFAULT_DEV_DIR);
+        let default_dir = default_dev_dir();
         match &self.state.name {
             _ if self.data_dir == default_dir => String::new(),
-            Some(name) if self.data_dir == named_cluster_dir(default_dir, name) => format!(" --name {name}"),
+            Some(name) if self.data_dir == named_cluster_dir(&default_dir, name) => format!(" --name {name}"),
             _ => format!(" --data-dir {}", shell_word(self.data_dir)),
         }
     }

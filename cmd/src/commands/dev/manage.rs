@@ -6,13 +6,20 @@ use anyhow::{Context, Result, ensure};
 use serde::Serialize;
 use serde_json::json;
 
-use super::{instance, process, state::State, workers};
+use super::{
+    dirs, exec, instance,
+    isolation::{self, commands::isolated_cluster},
+    process,
+    state::State,
+    workers,
+};
 use crate::{
     cli::{
-        flags::{DevAction, DevCluster, Output, Uninstall, named_cluster_dir},
+        flags::{DATA_DIR, DevAction, DevCluster, Output, Uninstall, named_cluster_dir},
         output,
     },
     commands::{install::record::Installation, uninstall},
+    util::rollback::Rollback,
 };
 
 /// Stands for the cluster that was started without `--name`.
@@ -21,9 +28,15 @@ const DEFAULT_NAME: &str = "default";
 pub async fn run(action: DevAction) -> Result<()> {
     match action {
         DevAction::Ls { cluster, output } => list(&cluster, output),
+        DevAction::Exec { cluster, command } => exec::run(&cluster, &command),
+        DevAction::Save(save) => super::saved::save(&data_dir(&save.cluster())?, &save.file).await,
         DevAction::Stop(cluster) => stop(&data_dir(&cluster)?).await,
         DevAction::Rm { cluster, .. } => {
             let dir = data_dir(&cluster)?;
+            if !dir.exists() {
+                // A failed first start or an interrupted removal may have left a cache.
+                dirs::remove_unused()?;
+            }
             ensure_disposable(&dir)?;
             process::stop(&dir).await?;
             uninstall::run(Uninstall::of_dev_cluster(dir)).await
@@ -38,15 +51,39 @@ async fn stop(dir: &Path) -> Result<()> {
     }
     // A crash or `--keep` may have left pods.
     ensure_disposable(dir)?;
-    workers::remove_pods(dir).await?;
-    workers::tear_down(dir).await?;
+    if isolated_cluster(dir).is_some() {
+        clean_up_isolated(dir)?;
+    } else {
+        workers::remove_pods(dir).await?;
+        workers::tear_down(dir).await?;
+    }
     println!("the cluster in {} is stopped, and so are its pods", dir.display());
+    Ok(())
+}
+
+/// Removes what a killed isolated cluster has left in the kernel, and keeps it from starting until this process exits.
+/// Its pods, network and run directory have gone with its namespaces: the host's of the same names are not its own.
+pub fn clean_up_isolated(dir: &Path) -> Result<()> {
+    let mut rollback = Rollback::default();
+    process::lock(dir, &mut rollback)?;
+    rollback.commit();
+    // Whoever has delegated a user's cgroup removes it.
+    if isolation::is_rootless() {
+        return Ok(());
+    }
+    for node_dir in [dir.to_owned()].into_iter().chain(workers::dirs(dir)?) {
+        node::uninstall::remove_cgroups(&node_dir)?;
+    }
     Ok(())
 }
 
 fn ensure_disposable(dir: &Path) -> Result<()> {
     let path = dir.display();
-    ensure!(dir.exists(), "there is no development cluster in {path}: `minik8s dev ls` lists them");
+    ensure!(
+        dir.exists(),
+        "there is no development cluster in {path}: `minik8s dev ls` lists them{}",
+        other_user_hint()
+    );
     ensure!(
         Installation::using(dir)?.is_none(),
         "{path} belongs to the installed service: name a development cluster, as `minik8s dev ls` lists them"
@@ -59,7 +96,7 @@ fn ensure_disposable(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-fn data_dir(cluster: &DevCluster) -> Result<PathBuf> {
+pub fn data_dir(cluster: &DevCluster) -> Result<PathBuf> {
     let base = std::path::absolute(&cluster.data.data_dir).context("resolve --data-dir")?;
     let Some(name) = cluster.name() else { return Ok(base) };
     instance::validate_name(name)?;
@@ -68,6 +105,18 @@ fn data_dir(cluster: &DevCluster) -> Result<PathBuf> {
     let is_in_base =
         !named.exists() && State::load(&base)?.is_some_and(|it| it.name.as_deref().unwrap_or(DEFAULT_NAME) == name);
     Ok(if is_in_base { base } else { named })
+}
+
+/// Returns a further sentence for a command that may have a `sudo` too few or too many.
+fn other_user_hint() -> &'static str {
+    let is_of_root = |dir: PathBuf| dir.to_string_lossy().starts_with(DATA_DIR);
+    if !isolation::is_rootless() {
+        std::env::var_os("SUDO_USER").map_or("", |_| ". For a cluster that you started without sudo, omit sudo")
+    } else if Path::new(DATA_DIR).exists() || instance::sibling_dirs(Path::new(DATA_DIR)).any(is_of_root) {
+        ". For a cluster that you started with sudo, use sudo"
+    } else {
+        ""
+    }
 }
 
 #[derive(Serialize)]

@@ -21,7 +21,7 @@ use nix::{
 };
 use tokio::time::{sleep, timeout};
 
-use super::instructions::shell_word;
+use super::{instructions::shell_word, state::State};
 use crate::util::rollback::Rollback;
 
 const LOCK_FILE: &str = "dev.lock";
@@ -70,12 +70,15 @@ pub fn find(data_dir: &Path) -> Result<Option<i32>> {
 pub async fn stop(data_dir: &Path) -> Result<bool> {
     let Some(pid) = find(data_dir)? else { return Ok(false) };
     ensure!(pid > 0, "the cluster in {} runs in another PID namespace: stop it there", data_dir.display());
+    let is_isolated = matches!(State::load(data_dir), Ok(Some(State { is_isolated: true, .. })));
+    // The launcher is the parent of init, and the last of an isolated cluster's processes to exit.
+    let launcher = live_parent(pid).and_then(live_parent).filter(|_| is_isolated);
     match kill(Pid::from_raw(pid), Signal::SIGTERM) {
         Err(Errno::ESRCH) => {}
         result => result.with_context(|| format!("stop process {pid}"))?,
     }
     let exit = async {
-        while find(data_dir)? == Some(pid) {
+        while find(data_dir)? == Some(pid) || launcher.and_then(live_parent).is_some() {
             sleep(POLL_INTERVAL).await;
         }
         Ok(true)
@@ -86,4 +89,11 @@ pub async fn stop(data_dir: &Path) -> Result<bool> {
             STOP_TIMEOUT.as_secs()
         )
     })?
+}
+
+/// Returns the parent of a process that has not exited.
+fn live_parent(pid: i32) -> Option<i32> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
+    if field("State:")?.starts_with('Z') { None } else { field("PPid:")?.parse().ok() }
 }

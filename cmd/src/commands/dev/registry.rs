@@ -1,6 +1,7 @@
 //! The image registry of a development cluster: the push and pull API of the OCI distribution specification, over plain
 //! HTTP on loopback and without authentication.
 
+pub mod content;
 mod error;
 mod route;
 mod storage;
@@ -16,13 +17,13 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use error::Error;
+use netdata::dev::network::Listener;
 use route::{Digest, Reference, Repository, Route, UploadId};
 use serde_json::{Value, json};
 use shared::connection_limits::Limiter;
 use storage::Storage;
 use tokio::{
     io::{AsyncReadExt, AsyncSeekExt},
-    net::TcpListener,
     time::timeout,
 };
 
@@ -54,7 +55,7 @@ impl Registry {
         Ok(Registry { storage: Arc::new(Storage::open(dir)?), limiter: Limiter::new(loopback_http::LIMITS) })
     }
 
-    pub async fn serve(self, listener: TcpListener) {
+    pub async fn serve(self, listener: Listener) {
         let limiter = self.limiter.clone();
         loopback_http::serve(listener, limiter, move |request| self.clone().respond(request)).await;
     }

@@ -7,7 +7,7 @@ use netdata::{Cidr, Dual};
 use serde::{Deserialize, Serialize};
 use utils::AtomicFile;
 
-use super::instance;
+use super::{instance, saved::Settings};
 
 pub const FILE: &str = "dev-state.json";
 
@@ -24,10 +24,37 @@ pub struct State {
     pub subnets: Option<Dual<Cidr>>,
     /// Kept while the registry is off, since image references contain it.
     pub registry_port: Option<u16>,
+    /// The earlier values of `registry_port` in an isolated cluster, newest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_registry_ports: Vec<u16>,
+    /// The port of an isolated cluster's API server on the host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api_port: Option<u16>,
     pub has_registry: bool,
     /// The names of the node flags of the last start. Their values are not remembered.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub node_flags: BTreeSet<String>,
+    /// Whether the cluster runs in namespaces of its own. Its run directory and its network are then not the host's.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_isolated: bool,
+    /// Those of the last start, for `dev save`. Earlier releases have not recorded them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings: Option<Settings>,
+    /// Set for a clone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Origin>,
+}
+
+/// The settings of a saved cluster that its objects depend on, and that its clones therefore keep.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Origin {
+    pub node_name: String,
+    pub settings: Settings,
+    /// The ports of `localhost` in image references.
+    pub registry_ports: Vec<u16>,
+    /// The addresses of the saved cluster's nodes and load balancers, which a clone must not reach.
+    pub blocked: Vec<Cidr>,
 }
 
 impl State {
@@ -41,9 +68,19 @@ impl State {
             nodes: 1,
             subnets: None,
             registry_port: None,
+            former_registry_ports: Vec::new(),
+            api_port: None,
             has_registry: false,
             node_flags: BTreeSet::new(),
+            is_isolated: false,
+            settings: None,
+            origin: None,
         }
+    }
+
+    /// Named clusters and clones leave the default ports to the default cluster.
+    pub fn takes_default_ports(&self) -> bool {
+        self.name.is_none() && self.origin.is_none()
     }
 
     /// Returns `None` unless `dev` is known to have run in `data_dir`.
@@ -62,6 +99,12 @@ impl State {
             }
             Err(error) => Err(error).with_context(|| format!("read {}", file.display())),
         }
+    }
+
+    /// The ports of `localhost` by which image references may name this cluster's registry.
+    pub fn registry_ports(&self) -> BTreeSet<u16> {
+        let inherited = self.origin.iter().flat_map(|origin| &origin.registry_ports);
+        inherited.chain(&self.former_registry_ports).chain(&self.registry_port).copied().collect()
     }
 
     /// Writes nothing if nothing has changed, so that a cluster starts on a full disk.

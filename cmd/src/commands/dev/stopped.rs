@@ -4,19 +4,22 @@ use std::{fs, io::ErrorKind, path::Path};
 
 use doctor::DevCluster;
 
-use super::{instance, instructions::shell_word, process, state::State};
+use super::{instance, instructions::shell_word, isolation, process, state::State};
 use crate::{
-    cli::flags::{DEFAULT_DEV_DIR, named_cluster_dir},
+    cli::flags::{default_dev_dir, named_cluster_dir},
     commands::install::record::Installation,
     util::admin_client::AdminClient,
 };
 
-/// Looks in `data_dir` and in the named clusters beside it. A cluster's own process must not call this, because it
-/// would release its lock.
+/// Looks in `data_dir`, in the user's default directory, and in the named clusters beside them. A cluster's own process
+/// must not call this, because it would release its lock.
 pub fn find(admin: &AdminClient, data_dir: &Path) -> Option<DevCluster> {
-    let prefix = named_cluster_dir(data_dir, "").display().to_string();
-    let named = instance::sibling_dirs(data_dir).filter(|dir| dir.to_string_lossy().starts_with(&prefix));
-    let mut dirs: Vec<_> = [data_dir.to_owned()].into_iter().chain(named).collect();
+    let mut dirs = Vec::new();
+    for base in [data_dir.to_owned()].into_iter().chain(super::dirs::user_data_dir()) {
+        let prefix = named_cluster_dir(&base, "").display().to_string();
+        dirs.push(base.clone());
+        dirs.extend(instance::sibling_dirs(&base).filter(|dir| dir.to_string_lossy().starts_with(&prefix)));
+    }
     dirs.retain(|dir| matches!(Installation::using(dir), Ok(None)));
     let Some(dir) = dirs.iter().find(|dir| admin.is_cluster_of(dir)) else {
         let mut errors = dirs.iter().filter_map(|dir| fs::File::open(dir.join(super::state::FILE)).err());
@@ -26,8 +29,9 @@ pub fn find(admin: &AdminClient, data_dir: &Path) -> Option<DevCluster> {
     if !state.is_disposable || process::find(dir).ok()?.is_some() {
         return None;
     }
-    let mut start_command = "sudo minik8s dev --detach".to_owned();
-    let mut default_dir = Path::new(DEFAULT_DEV_DIR).to_owned();
+    let sudo = if isolation::is_rootless() { "" } else { "sudo " };
+    let mut start_command = format!("{sudo}minik8s dev --detach");
+    let mut default_dir = default_dev_dir();
     if let Some(name) = &state.name {
         start_command += &format!(" --name {name}");
         default_dir = named_cluster_dir(&default_dir, name);

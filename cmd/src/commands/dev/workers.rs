@@ -42,6 +42,7 @@ impl Template<'_> {
     pub async fn prepare(&self, number: u8) -> Result<Supervisor> {
         let worker = Worker::new(&self.first.data_dir, number);
         apiserver::create_private_dir(&worker.dir)?;
+        node::image::saved::add_to_node(&self.first.data_dir, &worker.dir)?;
         let netns = Netns::ensure(&worker.netns_path())?;
         self.bridge.connect(number, &netns).await?;
         // Keeps the token out of the process list, and replaces the default config file.
@@ -112,6 +113,17 @@ pub async fn tear_down(data_dir: &Path) -> Result<()> {
     results.into_iter().collect()
 }
 
+/// Lists the data directories of all workers.
+pub fn dirs(data_dir: &Path) -> Result<Vec<PathBuf>> {
+    Ok(list(data_dir)?.into_iter().map(|worker| worker.dir).collect())
+}
+
+/// Returns the data directories of nodes 1 to `nodes`, which need not exist.
+pub fn node_dirs(data_dir: &Path, nodes: u8) -> Vec<PathBuf> {
+    let workers = (2..=nodes).map(|number| Worker::new(data_dir, number).dir);
+    [data_dir.to_owned()].into_iter().chain(workers).collect()
+}
+
 /// Lists the local volumes of all workers.
 pub fn volumes(data_dir: &Path) -> Result<Vec<VolumeDirectory>> {
     let lists = list(data_dir)?.iter().map(|worker| volume::list(&worker.dir)).collect::<Result<Vec<_>>>()?;
@@ -121,6 +133,11 @@ pub fn volumes(data_dir: &Path) -> Result<Vec<VolumeDirectory>> {
 /// Removes the stopped workers from this machine, with their data. Does nothing if `data_dir` has none.
 pub async fn uninstall(data_dir: &Path) -> Result<()> {
     tear_down(data_dir).await?;
+    remove_files(data_dir).await
+}
+
+/// Removes the data of the stopped workers, and nothing in the kernel.
+pub async fn remove_files(data_dir: &Path) -> Result<()> {
     for worker in list(data_dir)? {
         worker.remove_files().await?;
     }

@@ -112,7 +112,7 @@ pub async fn run(flags: Flags) -> Result<()> {
     tokio::select! {
         biased;
         result = parent.stop_requested() => result?,
-        () = loopback_http::serve(listener, Limiter::new(loopback_http::LIMITS), handle) => {}
+        () = loopback_http::serve(listener.into(), Limiter::new(loopback_http::LIMITS), handle) => {}
     }
     parent.clean_up(&storage.etcd_dir);
     Ok(())

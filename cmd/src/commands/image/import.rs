@@ -27,6 +27,7 @@ use crate::{
         flags::{LocalCluster, UserCluster},
         output,
     },
+    commands::dev::isolation::is_rootless,
     util::{
         admin_client::{self, AdminClient},
         progress::Progress,
@@ -67,8 +68,14 @@ pub async fn run(file: &Path, data_dir: &Path, target: Target) -> Result<()> {
         let client = client.with_context(|| {
             format!("cannot read {}: permission denied. Run this as root, or set --kubeconfig", data_dir.display())
         })?;
-        eprintln!("importing through {}, the server of kubectl's current context", client.server());
-        return import.on_all_nodes(Cluster::connect(client).await?, None).await;
+        return import.through_kubectl(client).await;
+    }
+    if target == Target::DefaultCluster
+        && is_rootless()
+        && (std::env::var_os("KUBECONFIG").is_some() || !data_dir.exists())
+        && let Some(client) = local_kubectl_client().filter(|client| !client.is_cluster_of(data_dir))
+    {
+        return import.through_kubectl(client).await;
     }
     let local_reason = if target == Target::LocalNode {
         None
@@ -132,6 +139,11 @@ struct Import<'a> {
 }
 
 impl Import<'_> {
+    async fn through_kubectl(&self, client: AdminClient) -> Result<()> {
+        eprintln!("importing through {}, the server of kubectl's current context", client.server());
+        self.on_all_nodes(Cluster::connect(client).await?, None).await
+    }
+
     async fn on_all_nodes(&self, cluster: Cluster, local_node: Option<String>) -> Result<()> {
         let Cluster { client, nodes } = cluster;
         let context = || format!("import {}", self.file.display());

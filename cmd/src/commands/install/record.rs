@@ -18,7 +18,7 @@ use crate::{
         flags::{Command, DEFAULT_KUBECONFIG_COPY},
         parse::{self, DEFAULT_CONFIG},
     },
-    commands::kubeconfig::destination::Destination,
+    commands::{dev::isolation::is_rootless, kubeconfig::destination::Destination},
 };
 
 pub const LOCAL_BINARY: &str = "/usr/local/bin/minik8s";
@@ -63,6 +63,10 @@ impl Installation {
 
     /// Returns the installation if its service uses `data_dir`.
     pub fn using(data_dir: &Path) -> Result<Option<Installation>> {
+        // A user's own directories must not depend on whether root's config directory is readable.
+        if is_rootless() && fs::File::open(RECORD_FILE).is_err() {
+            return Ok(None);
+        }
         let resolve = |dir: &Path| dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
         Ok(Installation::load()?.filter(|installation| resolve(&installation.data_dir) == resolve(data_dir)))
     }

@@ -10,6 +10,8 @@ use std::{
 use nix::unistd::{setfsgid, setfsuid};
 use serde::{Deserialize, Serialize};
 
+use crate::commands::dev::isolation::is_rootless;
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Destination {
     pub file: PathBuf,
@@ -30,7 +32,7 @@ struct Account {
 
 impl Destination {
     pub fn of_user() -> Vec<Destination> {
-        let is_root = node::preflight::is_root();
+        let is_root = !is_rootless();
         let root_home = is_root.then(|| find_account("root")).flatten().map(|root| root.home);
         // HOME is not set under cloud-init.
         let home = env::var_os("HOME").filter(|home| !home.is_empty()).map(PathBuf::from).or(root_home.clone());

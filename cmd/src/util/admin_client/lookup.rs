@@ -44,7 +44,8 @@ pub fn for_user(flags: &UserCluster) -> Result<Vec<PathBuf>> {
 }
 
 /// For commands that operate a server, such as `token`. The local server comes first, so that a command that runs on a
-/// server never changes the cluster that kubectl happens to point to.
+/// server never changes the cluster that kubectl happens to point to. A rootless cluster does not make a workstation a
+/// server, so it comes after KUBECONFIG.
 pub fn for_admin(local_cluster: &LocalCluster, explicit_path: Option<PathBuf>) -> Result<PathBuf> {
     if let Some(file) = explicit_path {
         return Ok(file);
@@ -52,15 +53,17 @@ pub fn for_admin(local_cluster: &LocalCluster, explicit_path: Option<PathBuf>) -
     let data_dir = local_cluster.data_dir();
     let local_file = data_dir.join("kubeconfig.yaml");
     let has_local_file = local_file.try_exists();
-    if matches!(has_local_file, Ok(true)) {
-        return Ok(local_file);
-    }
+    let is_local = matches!(has_local_file, Ok(true));
     // Never fall back to another cluster if the user selected one.
-    if !local_cluster.is_non_default()
+    if (!is_local || local_cluster.is_rootless_default())
+        && !local_cluster.is_non_default()
         && let Some(variable) = env::var_os("KUBECONFIG")
         && let Some(file) = env::split_paths(&variable).find(|file| file.is_file())
     {
         return Ok(file);
+    }
+    if is_local {
+        return Ok(local_file);
     }
     let data_dir = data_dir.display();
     match has_local_file {

@@ -76,6 +76,12 @@ impl Unpacker {
         let synced = moved.and_then(|replaced| File::open(parent)?.sync_all().map(|()| replaced));
         synced.map_err(Error::io("restore", &self.target))
     }
+
+    /// Moves a new volume into place without waiting for the disk. For a copy that can be made again.
+    pub fn commit_without_sync(mut self) -> Result<(), Error> {
+        let moved = self.tree.finish().and_then(|()| fs::rename(&self.dir, &self.target));
+        moved.map_err(Error::io("restore", &self.target))
+    }
 }
 
 impl Drop for Unpacker {
