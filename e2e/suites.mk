@@ -90,6 +90,23 @@ conformance: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,e2e.test ginkgo kubec
 conformance-etcd: $(REFERENCE)/etcd
 	EXTERNAL_ETCD=$(abspath $<) $(MAKE) conformance
 
+# The same on an ordinary user's cluster. The tests that need cgroups have a target of their own, in a virtual machine.
+.PHONY: conformance-rootless conformance-rootless-vm
+# $(call test-pattern,FILE): a regular expression for the tests in the first column of a list in e2e/rootless.
+test-pattern = "$$(grep -v '^\#' e2e/rootless/$1 | cut -f1 | paste -sd '|')"
+ROOTLESS_CONFORMANCE = e2e/rootless/cluster.sh $(SUITE_BINARY) $(E2E)/images/conformance $(E2E)/results/$@ \
+	e2e/conformance/run.sh --out $(E2E)/results/$@
+
+conformance-rootless conformance-rootless-vm: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,e2e.test ginkgo kubectl) \
+		$(E2E)/images/conformance/index.json
+conformance-rootless:
+	@.ci/packages dnsmasq-base passt uidmap
+	$(WITH_KUBECTL) $(ROOTLESS_CONFORMANCE) --skip $(call test-pattern,needs-cgroups.txt) $(ARGS)
+conformance-rootless-vm: $(E2E)/hosts/user/root.img
+	@.ci/packages dnsmasq-base qemu-system-x86 e2fsprogs
+	$(WITH_KUBECTL) VM_ROOTFS=$(E2E)/hosts/user \
+		$(ROOTLESS_CONFORMANCE) --focus $(call test-pattern,needs-cgroups.txt) --procs 2 $(ARGS)
+
 gateway-conformance: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,gateway.test kubectl) $(E2E)/images/gateway/index.json
 	go -C e2e/conformance/gateway mod download sigs.k8s.io/gateway-api && $(WITH_KUBECTL) \
 		e2e/conformance/cluster.sh $(SUITE_BINARY) $(E2E)/images/gateway $(E2E)/results/$@ \
@@ -141,8 +158,14 @@ doctor-cases: $(SUITE_PREREQUISITE) | suite-setup
 $(E2E)/hosts/root.img: e2e/hosts/rootfs.sh | suite-setup
 	@.ci/packages mmdebstrap e2fsprogs
 	e2e/hosts/rootfs.sh $(@D)
+$(E2E)/hosts/user/root.img: e2e/hosts/rootfs.sh | suite-setup
+	@.ci/packages mmdebstrap e2fsprogs
+	VARIANT=user e2e/hosts/rootfs.sh $(@D)
 
-hosts: $(SUITE_PREREQUISITE) $(E2E)/bin/kubectl $(E2E)/hosts/root.img
+HOST_ROOTS := $(if $(filter-out rootless,$(or $(ARGS),all)),$(E2E)/hosts/root.img)
+HOST_ROOTS += $(if $(filter rootless,$(or $(ARGS),rootless)),$(E2E)/hosts/user/root.img)
+
+hosts: $(SUITE_PREREQUISITE) $(E2E)/bin/kubectl $(HOST_ROOTS)
 	@.ci/packages qemu-system-x86 e2fsprogs
 	$(WITH_KUBECTL) e2e/hosts/run.sh $(SUITE_BINARY) $(E2E)/hosts $(E2E)/results/$@ $(ARGS)
 	$(if $(ARGS),,$(MAKE) --no-print-directory BINARY=$(SUITE_BINARY) hosts-conformance)
@@ -161,7 +184,7 @@ hosts-conformance: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,e2e.test ginkgo
 # some by name. The target script-NAME runs SCRIPT, by default e2e/bench/NAME.sh, with the binary and SCRIPT_ARGS.
 
 SCENARIOS ?= stateful streams webhooks abuse informers etcdctl etcd-control-plane csi
-BENCHMARKS ?= start everyday clients load pods pull flip definitions schedule hollow etcd ingress rolling failover dns services move console history
+BENCHMARKS ?= start everyday clients load pods pull flip definitions schedule hollow etcd ingress rolling failover dns services move console history clone
 
 scenarios: $(SUITE_PREREQUISITE)
 	@$(MAKE) --no-print-directory --keep-going --jobs=1 BINARY=$(SUITE_BINARY) $(SCENARIOS:%=script-%)
@@ -206,3 +229,11 @@ script-dns: SCRIPT_ARGS := $(E2E)/bin/coredns
 script-dns: $(E2E)/bin/coredns
 script-services: SCRIPT_PACKAGES := iperf3
 script-services: SCRIPT_ARGS := $(REFERENCE)/kube-proxy
+script-clone: SCRIPT_PACKAGES := jq passt uidmap dnsmasq-base
+script-clone: SCRIPT_ARGS := $(E2E)/addons/clone
+script-clone: $(E2E)/addons/clone/cert-manager.yaml
+
+$(E2E)/addons/clone/cert-manager.yaml: e2e/bench/clone/build.sh e2e/bench/clone/cert_manager.go | suite-setup
+	@.ci/packages jq
+	@.ci/tools helm
+	e2e/bench/clone/build.sh

@@ -218,14 +218,16 @@ fn preflight_fails_before_any_change() -> Result<()> {
     );
     let as_nobody = "setpriv --reuid 65534 --regid 65534 --clear-groups";
     let without_nft = r#"exec unshare --mount sh -c 'mount -t tmpfs none /usr/sbin; exec "$0" "$@"'"#;
-    for (prefix, part) in [(as_nobody, "root: "), (without_nft, "apt install nftables")] {
-        for args in [agent, "dev"] {
-            let refused = run(prefix, args)?;
-            let line = stderr(&refused);
-            let is_expected = refused.status.code() == Some(1) && line.lines().count() == 1 && line.contains(part);
-            ensure!(is_expected && refused.stdout.is_empty(), "{prefix} {args}: {:?}: {line}", refused.status);
-            ensure!(!data.exists(), "{prefix} {args} made a directory");
-        }
+    for (prefix, args, part) in [
+        (as_nobody, agent, "root: "),
+        (without_nft, agent, "apt install nftables"),
+        (without_nft, "dev", "apt install nftables"),
+    ] {
+        let refused = run(prefix, args)?;
+        let line = stderr(&refused);
+        let is_expected = refused.status.code() == Some(1) && line.lines().count() == 1 && line.contains(part);
+        ensure!(is_expected && refused.stdout.is_empty(), "{prefix} {args}: {:?}: {line}", refused.status);
+        ensure!(!data.exists(), "{prefix} {args} made a directory");
     }
     ensure!(host_state(&cluster, &host, "needs")? == before, "the host state changed");
     let check_output = host.sh(&format!("{} check", binary.display()))?;

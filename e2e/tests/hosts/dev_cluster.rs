@@ -1,4 +1,5 @@
-//! `minik8s dev --nodes`, `--detach`, `ls`, `stop` and `rm`, its registry, and its ports at localhost.
+//! `minik8s dev --nodes`, `--detach`, `ls`, `stop`, `rm`, `save` and `--from`, its registry, and its ports at
+//! localhost.
 
 use std::{
     fs,
@@ -123,6 +124,7 @@ fn three_nodes_run_on_one_machine() -> Result<()> {
         machine
             .soon_prints(&format!("kubectl exec imported-{node} -- timeout 5 sh -c '{script}'"), "trio-3\nno pod")?;
     }
+    clone_has_the_data_and_other_credentials(&machine)?;
 
     // A killed agent is restarted.
     let pid = machine.clusters()?[0]["pid"].as_u64().context("no PID")?;
@@ -139,6 +141,8 @@ fn three_nodes_run_on_one_machine() -> Result<()> {
     drop(resolver);
     machine.sh("$M dev stop")?;
     ensure!(machine.state()? == before, "stop has left:\n{}", machine.state()?);
+    machine.fails("$M dev save saved.tar", "is stopped")?;
+    machine.fails("$M dev --detach --from saved.tar", "nothing was changed")?;
     machine.fails("$M doctor", "sudo minik8s dev --detach --data-dir")?;
     machine.prints("$M dev --detach --resolv-conf resolv.conf --nodes 2 --keep", "running without --node-label,")?;
     machine.prints("kubectl get nodes -o name | wc -l", "2")?;
@@ -170,6 +174,26 @@ fn imported_and_pushed_images_run_on_all_nodes(machine: &Machine) -> Result<()> 
     machine.create(&objects)?;
     machine.sh("kubectl wait --for=condition=Ready pods --all --timeout=60s || { kubectl get events; false; }")?;
     machine.soon_prints("kubectl logs pushed-trio-3", "serving")
+}
+
+fn clone_has_the_data_and_other_credentials(machine: &Machine) -> Result<()> {
+    machine.prints("$M dev save saved.tar 2>&1", "Secrets")?;
+    machine.prints("stat -c %a saved.tar", "600")?;
+    machine.sh("$M dev --name b --from saved.tar --detach --no-registry --no-localhost")?;
+    let clone = "kubectl --kubeconfig data-b/kubeconfig.yaml";
+    machine.sh(&format!("{clone} wait --for=condition=Ready pods --all --timeout=60s"))?;
+    machine.soon_prints(&format!("{clone} exec writer -- cat /data/starts"), "start\nstart\n")?;
+    ensure!(machine.sh("kubectl exec writer -- cat /data/starts")? == "start\n");
+    let server = format!("$({clone} config view -o 'jsonpath={{..server}}')");
+    let request = |issuer: &str| {
+        format!(r#"curl -sSk --noproxy '*' --oauth2-bearer "$({issuer} create token default)" "{server}/api""#)
+    };
+    machine.prints(&request(clone), "APIVersions")?;
+    machine.prints(&request("kubectl"), "Unauthorized")?;
+    machine.sh("for file in tls/ca.key tls/encryption.key token server-token agent/secret nodes/2/agent/secret; do
+            test \"$(cat data/$file)\" != \"$(cat data-b/$file)\"
+        done")?;
+    machine.sh("$M dev rm b; test ! -e data-b").map(drop)
 }
 
 fn localhost_reaches_a_worker(machine: &Machine) -> Result<()> {

@@ -37,6 +37,7 @@ mod pod_history;
 mod python;
 mod recorded_responses;
 mod resize;
+mod rootless;
 mod server_failover;
 mod server_node;
 mod shared_token;

@@ -1,0 +1,1 @@
+require('../post.cjs').runAfterJob('diagnose.sh');

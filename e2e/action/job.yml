@@ -1,0 +1,32 @@
+# A job for run.sh, which starts a cluster and runs a script.
+on:
+  workflow_dispatch:
+    inputs:
+      binary: {default: minik8s}
+      sha256: {default: ''}
+      name: {default: ci}
+      sudo: {default: 'false'}
+      from: {default: ''}
+      args: {default: ''}
+      script: {default: 'true'}
+
+jobs:
+  script:
+    runs-on: self-hosted
+    steps:
+      - id: cluster
+        uses: ./.github/actions/cluster
+        with:
+          binary: ${{ inputs.binary }}
+          sha256: ${{ inputs.sha256 }}
+          name: ${{ inputs.name }}
+          sudo: ${{ inputs.sudo }}
+          from: ${{ inputs.from }}
+          args: ${{ inputs.args }}
+      - run: |
+          curl --fail --silent --show-error --output /dev/null "http://$REGISTRY/v2/"
+          test "$(stat --format %a "$KUBECONFIG")" = 600
+          eval "$SCRIPT"
+        env:
+          REGISTRY: ${{ steps.cluster.outputs.registry }}
+          SCRIPT: ${{ inputs.script }}

@@ -1,0 +1,8 @@
+# The GitHub Action, without GitHub. ARGS selects cases by name. Uses the variables of ../suites.mk.
+.PHONY: action-test
+
+action-test: $(SUITE_PREREQUISITE) | suite-setup
+	@.ci/packages passt uidmap dnsmasq-base python3-yaml sudo
+	@.ci/tools node
+	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
+	e2e/action/run.sh $(SUITE_BINARY) $(ARGS)

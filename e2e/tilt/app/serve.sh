@@ -1,0 +1,3 @@
+#!/bin/sh
+echo 'first server' | tee /www/version
+exec httpd -f -p 8080 -h /www

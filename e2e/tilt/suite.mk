@@ -1,0 +1,8 @@
+# Tilt with a rootless cluster. Uses the variables of ../suites.mk.
+.PHONY: tilt-test
+
+tilt-test: $(SUITE_PREREQUISITE) | suite-setup
+	@.ci/packages passt uidmap dnsmasq-base umoci
+	@.ci/tools tilt
+	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
+	e2e/tilt/run.sh $(SUITE_BINARY)
