@@ -176,7 +176,7 @@ fn print_volumes(data_dir: &Path) -> Result<bool> {
         volumes.extend(workers::volumes(data_dir)?);
     }
     if !volumes.is_empty() {
-        println!("Uninstalling deletes these volumes and their data:\n{}", volume::table(&volumes));
+        println!("This deletes these volumes and their data:\n{}", volume::table(&volumes));
     }
     Ok(!volumes.is_empty())
 }

@@ -11,7 +11,8 @@ use crate::cli::flags::DevCluster;
 pub fn run(cluster: &DevCluster, command: &[OsString]) -> Result<()> {
     let data_dir = &manage::data_dir(cluster)?;
     let pid = process::find(data_dir)?.with_context(|| {
-        format!("no development cluster is running in {}: `minik8s dev ls` lists them", data_dir.display())
+        let hint = if command.is_empty() { "; a command must follow `--`" } else { "" };
+        format!("no development cluster is running in {}: `minik8s dev ls` lists them{hint}", data_dir.display())
     })?;
     if State::load(data_dir)?.context("the cluster is still starting: try again")?.is_isolated {
         isolation::join(pid)?;

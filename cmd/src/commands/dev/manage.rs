@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// Stands for the cluster that was started without `--name`.
-const DEFAULT_NAME: &str = "default";
+pub const DEFAULT_NAME: &str = "default";
 
 pub async fn run(action: DevAction) -> Result<()> {
     match action {

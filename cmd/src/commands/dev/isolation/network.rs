@@ -59,7 +59,7 @@ impl HostNetwork {
         host.services.serve(&Network::Current, &mut host.tasks)?;
         host.publish_api(flags, state, data_dir)?;
         if !flags.no_localhost {
-            host.note_moved_ports();
+            host.note_ports(state);
         }
         Ok(host)
     }
@@ -112,13 +112,23 @@ impl HostNetwork {
         Ok(())
     }
 
-    fn note_moved_ports(&mut self) {
+    fn note_ports(&mut self, state: &State) {
         let [http, https] = INGRESS_PORTS.map(|port| localhost::published_port(&self.sockets, port));
-        if [http, https] != INGRESS_PORTS {
+        let is_taken = self.sockets.listen((Ipv4Addr::LOCALHOST, http).into()).is_err();
+        if is_taken {
+            self.notes.push(format!("note: localhost:{http} is in use, and does not lead to this cluster's Ingresses"));
+        } else if [http, https] != INGRESS_PORTS {
             self.notes.push(format!(
                 "ingress: http://localhost:{http} and https://localhost:{https}\n  \
                  Ports that need root move up by {PRIVILEGED_PORT_OFFSET}, also those of load balancers."
             ));
+        }
+        if is_taken || state.origin.is_some() {
+            self.notes.push(
+                "note: a port of localhost stays with the first cluster that has it. To be sure to reach this one, \
+                 use\n  `kubectl port-forward`, or `minik8s dev exec` with the address of a node or Service."
+                    .to_owned(),
+            );
         }
     }
 }

@@ -22,7 +22,7 @@ use utils::AtomicFile;
 
 use super::{
     Settings,
-    archive::Writer,
+    archive::{Archive, Writer},
     images,
     manifest::{self, Manifest},
     objects,
@@ -33,7 +33,7 @@ use crate::{
     cli::output::{count, escape},
     commands::{
         backup::grouping::{self, Plan},
-        dev::{instructions::shell_word, isolation, process, state::State, workers},
+        dev::{instructions::shell_word, isolation, manage::DEFAULT_NAME, process, state::State, workers},
         info::VERSION,
     },
     util::{
@@ -57,10 +57,17 @@ pub async fn save(data_dir: &Path, file: &Path) -> Result<()> {
     let original = Original::find(data_dir)?;
     let is_replaceable = fs::symlink_metadata(file).ok().is_none_or(|metadata| metadata.is_file());
     ensure!(is_replaceable && file != Path::new("-"), "{} is not a regular file: name another", file.display());
+    let has_content = fs::metadata(file).is_ok_and(|metadata| metadata.len() > 0);
+    ensure!(
+        !has_content || Archive::open(file).is_ok(),
+        "{} exists, and is not a saved cluster: remove it, or name another file",
+        file.display()
+    );
+    let name = original.state.name.clone().unwrap_or_else(|| DEFAULT_NAME.to_owned());
     let path = file.to_owned();
     let written = spawn_blocking(move || original.write_file(&path)).await?;
     let Report { contents, notes } = written.with_context(|| format!("cannot save to {}", file.display()))?;
-    println!("saved {}: {contents}", file.display());
+    println!("saved cluster {name} to {}: {contents}", file.display());
     println!("start a clone with:  minik8s dev --name NAME --from {}", shell_word(file));
     for note in notes {
         eprintln!("note: {}", escape(&note));
