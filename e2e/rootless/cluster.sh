@@ -41,7 +41,9 @@ IP
   expect 'the machine has booted' grep -aE 'kubeconfig: \S+\.\s*$|^FAILED' "$logs/vm.log"
   if grep -a -A 40 ^FAILED "$logs/vm.log" >&2; then exit 1; fi
   grep -aoP '^kubeconfig: \K[\w+/=]+(?=\.\s*$)' "$logs/vm.log" | base64 --decode >"$KUBECONFIG"
-  kubectl config set-cluster "$(kubectl config view -o 'jsonpath={.clusters[0].name}')" --tls-server-name kubernetes
+  # The certificate of the API server has this name, and the tests ignore a kubeconfig's tls-server-name.
+  echo '10.0.2.15 kubernetes' | cat - /etc/hosts >"$CLUSTER_DIR/hosts"
+  mount --bind "$CLUSTER_DIR/hosts" /etc/hosts
   expect 'the API server answers' on_router kubectl get --raw /readyz
   on_router "$@"
 }
