@@ -155,6 +155,7 @@ lint-scripts: tools
 
 lint-console: $(CONSOLE_MODULES)
 	cd cmd/console && npm run typecheck && npm run lint
+	cmd/console/node_modules/.bin/eslint --config .github/eslint.config.cjs .github
 
 include cmd/packaging/dist.mk
 include e2e/suites.mk

@@ -21,6 +21,8 @@ mapfile -t libraries < <(
 go -C "$copy" mod edit "${libraries[@]}"
 cp "$here/cert_manager.go" "$copy"
 go_build $MODULE cert_manager.go program
+# `make lint` lacks the module in which this file compiles.
+go -C "$copy" vet -mod=mod cert_manager.go
 # As in upstream's images, each program is in a layer of its own.
 for program in controller webhook cainjector; do
   install -D program $program/$program
