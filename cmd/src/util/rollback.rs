@@ -129,7 +129,8 @@ impl Rollback {
         self.tracked.extend(absent.into_iter().rev().map(|dir| Tracked::Parent(dir.to_owned())));
     }
 
-    fn track_tree(&mut self, dir: &Path) {
+    /// Tracks a directory, unless it exists. It is removed if it holds nothing but directories.
+    pub fn track_tree(&mut self, dir: &Path) {
         if is_absent(dir) {
             self.tracked.push(Tracked::Tree(dir.to_owned()));
         }

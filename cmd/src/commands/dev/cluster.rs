@@ -97,6 +97,7 @@ impl Cluster {
         rollback.track_file(&data_dir.join(state::FILE));
         self.state.save(data_dir)?;
         workers::delete_surplus(data_dir, self.state.nodes, &client).await?;
+        rollback.track_tree(&data_dir.join(registry_hosting::STORAGE_DIR));
         // The embedded node pulls images as soon as it runs.
         let registry = self.registry.as_ref().map(|port| port.serve(data_dir, &self.state)).transpose()?;
         let mut end = pin!(server::wait_for_stop(control_plane, shutdown));
