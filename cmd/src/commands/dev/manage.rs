@@ -67,7 +67,7 @@ pub fn clean_up_isolated(dir: &Path) -> Result<()> {
     let mut rollback = Rollback::default();
     process::lock(dir, &mut rollback)?;
     rollback.commit();
-    // Whoever has delegated a user's cgroup removes it.
+    // systemd removes the delegated cgroup of a rootless cluster.
     if isolation::is_rootless() {
         return Ok(());
     }
