@@ -29,7 +29,13 @@ host_settings() {
   ip -brief link
   ip route
   nft list ruleset
-  cat /proc/sys/net/ipv4/ip_forward /proc/self/mounts
+  cat /proc/sys/net/ipv4/ip_forward
+}
+
+# Prints the mounts whose IDs are not in an earlier copy of the table. Mounts that this namespace has inherited from
+# other tests vanish or move whenever those tests change the mount points.
+new_mounts() { # MOUNTINFO
+  awk 'NR == FNR { known[$1]; next } !($1 in known)' "$1" /proc/self/mountinfo
 }
 
 # Includes the processes of the user's subordinate IDs.
@@ -51,6 +57,7 @@ set_up_host "$binary"
 # shellcheck disable=SC2119
 start_registry
 host_settings >"$CLUSTER_DIR/settings"
+cat /proc/self/mountinfo >"$CLUSTER_DIR/mounts"
 
 as alice minik8s check
 start_cluster alice --node-name laptop --nodes 2
@@ -72,6 +79,7 @@ rm "$CLUSTER_DIR/alice/web.cluster"
 start_cluster bob --from "$CLUSTER_DIR/web.cluster" --no-localhost
 expect "another user's cluster runs beside it" prints '^hello$' as bob kubectl exec web -- cat /data/private/page
 expect_now "the host's settings are as before" diff "$CLUSTER_DIR/settings" <(host_settings)
+expect_now 'the host has no new mount' prints '^$' new_mounts "$CLUSTER_DIR/mounts"
 remove_and_check bob
 
 kill -KILL "$(pgrep --oldest --uid alice)"
