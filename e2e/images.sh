@@ -47,6 +47,7 @@ for tool in $(busybox --list); do [ -e "$base/bin/$tool" ] || ln -s busybox "$ba
 printf 'root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/:/bin/false\n' >"$base/etc/passwd"
 printf 'root:x:0:\nnogroup:x:65534:\n' >"$base/etc/group"
 echo 'hello from the demo' >"$base/www/index.html"
+mkdir -p "$base/var"; ln -sfn ../www "$base/var/www" # where Docker Hub's busybox has it
 layer base; base_layer=$layer:$diff
 image busybox '["sh"]' "$base_layer"
 image pause '["sleep","2147483647"]' "$base_layer"

@@ -183,8 +183,8 @@ hosts-conformance: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,e2e.test ginkgo
 # Scenarios and benchmarks run one at a time, and the rest still run after one has failed. SCENARIOS and BENCHMARKS select
 # some by name. The target script-NAME runs SCRIPT, by default e2e/bench/NAME.sh, with the binary and SCRIPT_ARGS.
 
-SCENARIOS ?= stateful streams webhooks abuse informers etcdctl etcd-control-plane csi
-BENCHMARKS ?= start everyday clients load pods pull flip definitions schedule hollow etcd ingress rolling failover dns services move console history clone
+SCENARIOS ?= stateful dense streams webhooks abuse informers etcdctl etcd-control-plane csi
+BENCHMARKS ?= start everyday clients load pods node churn pull flip definitions schedule hollow etcd ingress rolling failover dns services move console history clone
 
 scenarios: $(SUITE_PREREQUISITE)
 	@$(MAKE) --no-print-directory --keep-going --jobs=1 BINARY=$(SUITE_BINARY) $(SCENARIOS:%=script-%)
@@ -212,16 +212,18 @@ script-etcd-control-plane: $(REFERENCE_CONTROL_PLANE) $(REFERENCE)/etcdctl $(E2E
 script-csi: SCRIPT := e2e/csi/run.sh
 script-csi: SCRIPT_ARGS := $(E2E)/csi
 
-script-everyday script-clients script-load script-pods script-flip: SCRIPT_ARGS := $(E2E)/bin/load $(REFERENCE_CLUSTER)
-script-everyday script-clients script-load script-pods script-flip: $(REFERENCE_CONTROL_PLANE) $(E2E)/bin/load
+script-everyday script-clients script-load script-node script-flip: SCRIPT_ARGS := $(E2E)/bin/load $(REFERENCE_CLUSTER)
+script-everyday script-clients script-load script-node script-flip: $(REFERENCE_CONTROL_PLANE) $(E2E)/bin/load
 script-pull: SCRIPT_PACKAGES := containerd
-script-pods: SCRIPT_PACKAGES := containerd runc containernetworking-plugins iptables
-script-pods: $(REFERENCE)/kubelet
+script-node: SCRIPT_PACKAGES := containerd runc containernetworking-plugins iptables
+script-node: $(REFERENCE)/kubelet
+script-pods: SCRIPT_ARGS := $(E2E)/bin/load
+script-pods: $(E2E)/bin/load
 script-flip script-services: $(REFERENCE)/kube-proxy
 script-definitions script-schedule: SCRIPT_ARGS := $(REFERENCE_CLUSTER)
 script-definitions script-schedule: $(REFERENCE_CONTROL_PLANE)
 script-etcd: $(addprefix $(REFERENCE)/,etcd etcdctl etcd-benchmark)
-script-failover: SCRIPT_PACKAGES := jq
+script-dense script-failover: SCRIPT_PACKAGES := jq
 script-failover: SCRIPT_ARGS := $(E2E)/results/failover
 script-console: browser-setup
 script-dns: SCRIPT_PACKAGES := dnsperf python3-dnspython

@@ -84,15 +84,35 @@ private_mb() { awk '/^Private_/{s+=$2} END{printf "%.2f", s/1024}' "/proc/$1/sma
 cpu_ticks() { awk '{print $14+$15}' "/proc/$1/stat"; }
 shims() { pgrep -f "shim.*$dir/run" || true; }
 
-tear_down() {
+registries_down() {
+  [ ${#registries[@]} = 0 ] || { kill -KILL "${registries[@]}"; wait "${registries[@]}"; } 2>/dev/null || true
+  registries=()
+}
+node_cgroups() { find /sys/fs/cgroup -depth -type d -path "*/minik8s/$node*" 2>/dev/null; }
+
+# Ends the host as a power failure does: its processes, mounts, cgroups and network go, and its files stay.
+host_down() {
+  local - attempt
   set +e
   [ -z "${agent:-}" ] || kill -KILL "$agent" 2>/dev/null
   [ -z "${server:-}" ] || kill -KILL "$server" 2>/dev/null
-  [ ${#registries[@]} = 0 ] || { kill -KILL "${registries[@]}"; wait "${registries[@]}"; } 2>/dev/null
-  for g in $(find /sys/fs/cgroup -depth -type d -path "*/minik8s/$node*" 2>/dev/null); do xargs -r kill -KILL <"$g/cgroup.procs" 2>/dev/null; done
+  agent= server=
+  registries_down
+  # Shims first, so that they record no exit of a container.
   for p in $(ip netns pids $ns 2>/dev/null) $(shims); do kill -KILL "$p" 2>/dev/null; done
-  awk -v d="$dir/" 'index($2, d) == 1 {print $2}' /proc/mounts | sort -r | xargs -r -n1 umount -l
-  find /sys/fs/cgroup -depth -type d -path "*/minik8s/$node*" -exec rmdir {} ';' 2>/dev/null
-  ip netns del $ns 2>/dev/null; rm -rf "$dir"
+  # The kernel releases a cgroup shortly after its last process has exited.
+  for ((attempt = 0; attempt < 100; attempt++)); do
+    node_cgroups | sed 's,$,/cgroup.procs,' | xargs -r cat | sort -u | xargs -r kill -KILL
+    node_cgroups | xargs -r rmdir && break
+    sleep 0.1
+  done 2>/dev/null
+  awk -v d="$dir/" 'index($2, d) == 1 {print $2}' /proc/mounts | sort -r | xargs -r umount -l
+  ip netns del $ns 2>/dev/null || true
+}
+
+tear_down() {
+  set +e
+  host_down
+  rm -rf "$dir"
 }
 trap tear_down EXIT
