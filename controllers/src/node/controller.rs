@@ -74,7 +74,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
     let pod_gc_controller = Arc::new(PodGcController {
         client: builder.executor.client.clone(),
         caches: caches.clone(),
-        missing_since: Mutex::default(),
+        missing_nodes: Mutex::default(),
     });
     let for_nodes = Arc::clone(&pod_gc_controller);
     let triggers = Triggers::new().on(&caches.pods, "a pod changed", pod_placement_changed).try_on(
@@ -194,7 +194,15 @@ impl NodeLifecycleController {
 
     /// Records a Lease renewal. Enqueues the node only if its readiness is `Unknown`.
     fn lease_renewed(&self, change: &Change<Lease>) -> Result<Vec<Key>, NotSynced> {
-        if change.key.namespace != LEASE_NAMESPACE || change.new.is_none() {
+        if change.key.namespace != LEASE_NAMESPACE {
+            return Ok(Vec::new());
+        }
+        let key = Key::new("", &change.key.name);
+        if change.new.is_none() {
+            // An agent may have renewed its Lease after its Node was deleted.
+            if !self.caches.nodes.read()?.exists(&key) {
+                self.last_heartbeats.lock().remove(&key.name);
+            }
             return Ok(Vec::new());
         }
         let renewal = |l: &Option<Arc<Lease>>| l.as_ref().and_then(|l| l.spec.as_ref()?.renew_time.clone());
@@ -202,7 +210,6 @@ impl NodeLifecycleController {
             return Ok(Vec::new());
         }
         self.last_heartbeats.lock().insert(change.key.name.clone(), runner::now());
-        let key = Key::new("", &change.key.name);
         let is_unknown = self.caches.nodes.read()?.by_key(&key).is_some_and(|n| node::readiness(&n) == "Unknown");
         Ok(if is_unknown { vec![key] } else { Vec::new() })
     }
@@ -317,8 +324,7 @@ impl TaintEvictionController {
 struct PodGcController {
     client: Client,
     caches: Caches,
-    /// When each missing node was first found missing.
-    missing_since: Mutex<HashMap<String, Timestamp>>,
+    missing_nodes: Mutex<pod_gc::MissingNodes>,
 }
 
 impl Controller for PodGcController {
@@ -340,8 +346,7 @@ impl Controller for PodGcController {
         }
         let is_out_of_service = cached.is_some_and(|node| node::is_out_of_service(&node));
         let node_exists = node.is_empty() || self.caches.nodes.read()?.exists(&Key::new("", node));
-        let node_missing_since =
-            (!node_exists).then(|| *self.missing_since.lock().entry(node.to_owned()).or_insert(now));
+        let node_missing_since = (!node_exists).then(|| self.missing_nodes.lock().observe(node, now));
         Ok(pod_gc::plan(&pod_gc::Input { pod: &pod, node_missing_since, is_out_of_service, now }))
     }
 }
@@ -355,10 +360,10 @@ impl PodGcController {
             {
                 return Ok(Vec::new());
             }
-            (Some(_), Some(_)) => None,
-            (_, None) => self.missing_since.lock().insert(change.key.name.clone(), runner::now()),
-            (None, _) => self.missing_since.lock().remove(&change.key.name),
-        };
+            (Some(_), Some(_)) => {}
+            // After a deletion, the quarantine starts when the first of the pods below is planned.
+            (_, None) | (None, _) => self.missing_nodes.lock().forget(&change.key.name),
+        }
         Ok(self.caches.pods_on(&change.key.name)?.iter().map(|p| Key::of(&**p)).collect())
     }
 }

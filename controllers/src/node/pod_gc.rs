@@ -1,7 +1,7 @@
 //! Pod garbage collection (PodGC): deletes pods whose node is gone, terminating pods that were never scheduled or are
 //! on an out-of-service node, and the oldest terminated pods beyond a threshold.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use client::{DeleteOptions, object};
 use jiff::Timestamp;
@@ -16,8 +16,31 @@ use crate::framework::{
 /// How long the pods of a missing node are kept: long enough for a node that is only re-registering to return.
 const QUARANTINE_TIME: Duration = Duration::from_secs(40);
 
+/// How long a missing node is remembered. A pod that is bound to it later gets a new quarantine.
+const MISSING_NODE_RETENTION: Duration = Duration::from_secs(600);
+
 /// The maximum number of terminated pods that are kept.
 pub const TERMINATED_POD_THRESHOLD: usize = 12_500;
+
+/// When each missing node was first found missing.
+#[derive(Default)]
+pub struct MissingNodes(HashMap<String, Timestamp>);
+
+impl MissingNodes {
+    /// Returns since when a node has been missing. Recording a new one forgets those past their retention.
+    pub fn observe(&mut self, node: &str, now: Timestamp) -> Timestamp {
+        if let Some(since) = self.0.get(node) {
+            return *since;
+        }
+        self.0.retain(|_, since| remaining(*since, MISSING_NODE_RETENTION, now).is_some());
+        self.0.insert(node.to_owned(), now);
+        now
+    }
+
+    pub fn forget(&mut self, node: &str) {
+        self.0.remove(node);
+    }
+}
 
 pub struct Input<'a> {
     pub pod: &'a Pod,
@@ -83,6 +106,15 @@ mod tests {
         framework::plan::Action,
         testing::{at, pod, running, time},
     };
+
+    #[test]
+    fn forgets_nodes_that_are_long_gone() {
+        let mut missing = MissingNodes::default();
+        for (node, now, since) in [("a", 0, 0), ("b", 500, 500), ("a", 501, 0), ("c", 700, 700), ("b", 701, 500)] {
+            assert_eq!(missing.observe(node, at(now)), at(since), "{node} at {now}");
+        }
+        assert!(!missing.0.contains_key("a"));
+    }
 
     #[test]
     fn deletes_only_orphaned_pods() {
