@@ -79,7 +79,9 @@ pub fn start(store: Arc<EncryptedStore>, kinds: Arc<ServedKinds>) -> Result<CrdW
     }
     drop(snapshot);
     let crd_watcher = CrdWatcher { store, kinds, crds, watcher };
-    if !crd_watcher.crds.is_empty() {
+    // A relist may find that the last CRD was deleted.
+    let serves_crds = crd_watcher.kinds.catalog().served().count() > built_in().served().count();
+    if serves_crds || !crd_watcher.crds.is_empty() {
         crd_watcher.publish();
     }
     crd_watcher.kinds.crd_revision.send_replace(revision);
