@@ -41,7 +41,7 @@ pub struct Admission {
     pub toleration_seconds: crate::DefaultTolerationSeconds,
     /// The `AdmissionConfiguration` file.
     pub plugin_config: Reloadable<Plugins>,
-    webhooks: WatchedIndex<AdmissionWebhooks>,
+    pub webhooks: WatchedIndex<AdmissionWebhooks>,
     policies: WatchedIndex<Policies>,
 }
 

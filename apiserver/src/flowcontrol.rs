@@ -101,7 +101,7 @@ impl FlowControl {
 
     pub fn write_metrics(&self, page: &mut MetricsPage, plan: &Plan) {
         plan.write(page);
-        self.seats.write(page);
+        self.seats.write(page, plan);
     }
 
     #[cfg(test)]

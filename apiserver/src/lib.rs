@@ -239,6 +239,7 @@ impl Server {
         let crd_watcher =
             crd_watch::start(server.app.storage.store.clone(), server.app.kinds.clone()).map_err(failed)?;
         server.tasks.spawn(crd_watcher.run().boxed());
+        server.tasks.spawn(metrics::drop_unserved_resources(server.app.clone()).boxed());
         server.tasks.spawn(aggregator::run(server.app.clone()).boxed());
         server.tasks.spawn(history::run(server.app.clone()).boxed());
         server.tasks.spawn(manifests::run(server.app.clone()).boxed());

@@ -11,12 +11,16 @@ pub mod resource_usage;
 mod status;
 mod storage;
 
-use std::{sync::OnceLock, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use api::metrics::{ComponentHealth, MetricsPage};
 use parking_lot::Mutex;
 
 use crate::{
+    app::App,
     metrics::{
         api_services::ApiServiceMetrics,
         client_certificates::ClientCertificateMetrics,
@@ -48,6 +52,14 @@ impl Metrics {
     /// Whether a failed request may be logged now.
     pub fn should_log_failure(&self) -> bool {
         self.failure_log.lock().is_due(FAILURE_LOG_INTERVAL)
+    }
+}
+
+/// Drops the series of resources that leave the catalog, so that a server that is never scraped frees them too.
+pub async fn drop_unserved_resources(app: Arc<App>) {
+    let mut catalogs = app.kinds.catalog.subscribe();
+    while catalogs.changed().await.is_ok() {
+        app.metrics.requests.retain_served(&app.kinds);
     }
 }
 

@@ -585,7 +585,7 @@ async fn call(
     });
     let labels = WebhookLabels {
         name: hook.name.clone(),
-        phase: if phase == Phase::Mutating { "admit" } else { "validating" },
+        phase,
         operation: request.operation.to_owned(),
         is_rejected: outcome.as_ref().map_or(hook.fail_closed, |body| matches!(body, WebhookVerdict::Denied(_))),
     };

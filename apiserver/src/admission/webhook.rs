@@ -1,6 +1,10 @@
 //! Mutating and validating admission webhooks: their configuration and AdmissionReview responses.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use api::{
     json::{entries, items, str_field},
@@ -181,6 +185,15 @@ fn key(object: &Value) -> (Phase, String) {
 }
 
 impl AdmissionWebhooks {
+    /// Returns the phase and name of every webhook.
+    pub fn names(&self) -> BTreeSet<(Phase, &str)> {
+        let mut names = BTreeSet::new();
+        for ((phase, _), (_, webhooks)) in &self.0 {
+            names.extend(webhooks.iter().map(|hook| (*phase, hook.name.as_str())));
+        }
+        names
+    }
+
     /// Returns the webhooks that match a request, each with the matched version.
     pub fn matching(
         &self,

@@ -172,6 +172,10 @@ impl LevelState {
         flow == SINGLE_FLOW || running < self.quota.nominal.div_ceil(2).max(1)
     }
 
+    fn has_requests(&self) -> bool {
+        self.running + self.waiting > 0
+    }
+
     fn begin(&mut self, flow: &Arc<str>) {
         self.running += 1;
         self.served += 1;
@@ -201,9 +205,7 @@ impl State {
         if !Arc::ptr_eq(&self.plan, plan) {
             self.plan = Arc::clone(plan);
             // A deleted level is dropped after its last request.
-            self.level_states.retain(|name, level_state| {
-                plan.quotas.contains_key(name) || level_state.running + level_state.waiting > 0
-            });
+            self.level_states.retain(|name, level_state| plan.quotas.contains_key(name) || level_state.has_requests());
             self.level_states.iter_mut().for_each(|(name, level_state)| level_state.quota = plan.quota(name));
             self.dispatch();
         }
@@ -362,11 +364,12 @@ impl SeatDispatcher {
         Ok(seat(Some(dispatched)))
     }
 
-    /// Writes the `apiserver_flowcontrol_*` metrics.
-    pub fn write(&self, page: &mut MetricsPage) {
+    /// Writes the `apiserver_flowcontrol_*` metrics. A level that has left `plan` is omitted after its last request.
+    pub fn write(&self, page: &mut MetricsPage, plan: &Plan) {
         type Value = fn(&LevelState) -> f64;
         let state = self.lock();
         let mut level_states: Vec<_> = state.level_states.iter().collect();
+        level_states.retain(|(name, level_state)| plan.quotas.contains_key(*name) || level_state.has_requests());
         level_states.sort_by_key(|(name, _)| *name);
         let families: [(&str, MetricType, &str, Value); 4] = [
             ("current_executing_seats", MetricType::Gauge, "Number of requests currently executing.", |level_state| {
@@ -444,6 +447,21 @@ mod tests {
         let plan = Plan::new([level("a", 30, 33, 1), level("b", 10, 0, 1)].into_iter(), 100);
         let quota = |reserved, nominal| SeatQuota { reserved, nominal, max: 100 };
         assert_eq!((plan.quota("a"), plan.quota("b"), plan.lendable), (quota(50, 75), quota(25, 25), 25));
+    }
+
+    #[tokio::test]
+    async fn deleted_level_is_reported_until_its_last_request_ends() {
+        let test = Fixture::new(vec![level("a", 1, 0, 1)], 8);
+        let is_reported = |plan: &Plan| {
+            let mut page = MetricsPage::default();
+            test.dispatcher.write(&mut page, plan);
+            page.into_text().contains("priority_level=\"a\"")
+        };
+        let seat = test.take(0, "x").await.unwrap();
+        assert!(is_reported(&Plan::default()));
+        drop(seat);
+        assert!(is_reported(&test.plan));
+        assert!(!is_reported(&Plan::default()));
     }
 
     #[tokio::test]

@@ -26,6 +26,7 @@ const PROTOBUF_CONTENT_TYPE: &str =
 pub async fn metrics(app: &Arc<App>, accept: &str) -> Response<Body> {
     let plan = app.flow_control.plan().await;
     let report = report::local(app, Scope::Cluster).await;
+    drop_stale_series(app).await;
     respond(accept, |page| {
         app.metrics.requests.write(page);
         app.metrics.terminations.write(page);
@@ -53,6 +54,14 @@ pub fn slis(app: &App, accept: &str) -> Response<Body> {
             }
         }
     })
+}
+
+/// Drops the series of deleted objects, including any that a request in flight has added since the deletion.
+async fn drop_stale_series(app: &App) {
+    app.metrics.requests.retain_served(&app.kinds);
+    // If the configurations cannot be read, the series stay until the next scrape.
+    let webhooks = &app.admission.webhooks;
+    let _ = webhooks.query(&app.storage.store, |configured| app.metrics.webhooks.retain_configured(configured)).await;
 }
 
 fn respond(accept: &str, write: impl FnOnce(&mut MetricsPage)) -> Response<Body> {

@@ -15,7 +15,11 @@ use api::{
 };
 use parking_lot::{Mutex, RwLock};
 
-use crate::request::info::{RequestInfo, Route, Verb};
+use crate::{
+    admission::{Phase, webhook::AdmissionWebhooks},
+    crd_watch::ServedKinds,
+    request::info::{RequestInfo, Route, Verb},
+};
 
 /// Status codes with their own label; the rest count as `other`.
 const CODES: [u16; 20] =
@@ -72,7 +76,7 @@ impl SliLabels {
     }
 }
 
-/// Request metrics by resource, verb and code. Keyed by name, since kinds come and go.
+/// Request metrics by resource, verb and code. Keyed by name, so that counts survive an update of a CRD.
 #[derive(Default)]
 pub struct RequestMetrics(RwLock<BTreeMap<ResourceKey, ResourceMetrics>>);
 
@@ -82,7 +86,7 @@ type ResourceKey = (CowStr, CowStr, CowStr);
 /// The counters of a kind, by verb.
 type ResourceMetrics = Arc<[VerbMetrics; Verb::ALL.len()]>;
 
-/// A handle to one resource and verb's metrics.
+/// A handle to one resource and verb's metrics. Counting does not bring back a series that was dropped meanwhile.
 #[derive(Clone)]
 pub struct RequestSeries {
     by_verb: ResourceMetrics,
@@ -103,6 +107,14 @@ impl RequestMetrics {
             by_resource.entry(name).or_default().clone()
         });
         Some(RequestSeries { by_verb, verb_index: verb, sli: SliLabels::of(target) })
+    }
+
+    /// Drops the series of deleted CRDs, and of versions that are no longer served.
+    pub fn retain_served(&self, kinds: &ServedKinds) {
+        let mut by_resource = self.0.write();
+        // Read under the lock, so that no series is newer than the catalog.
+        let catalog = kinds.catalog();
+        by_resource.retain(|(plural, group, version), _| catalog.by_plural(group, version, plural).is_some());
     }
 
     pub fn write(&self, page: &mut MetricsPage) {
@@ -183,13 +195,12 @@ impl Terminations {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct WebhookLabels {
     pub name: String,
-    /// `admit` or `validating`.
-    pub phase: &'static str,
+    pub phase: Phase,
     pub operation: String,
     pub is_rejected: bool,
 }
 
-/// Webhooks come and go. Beyond this many series all are reset, which scrapers treat as a restart.
+/// Only a scrape drops the series of deleted webhooks. Beyond this many all are reset, as by a restart.
 const MAX_WEBHOOK_SERIES: usize = 4096;
 
 #[derive(Default)]
@@ -204,13 +215,20 @@ impl WebhookMetrics {
         series.entry(call).or_insert_with(|| Histogram::with_native_buckets(LATENCY_BUCKETS)).observe(latency);
     }
 
+    /// Drops the series of deleted webhooks.
+    pub fn retain_configured(&self, webhooks: &AdmissionWebhooks) {
+        let names = webhooks.names();
+        self.0.lock().retain(|call, _| names.contains(&(call.phase, call.name.as_str())));
+    }
+
     pub fn write(&self, page: &mut MetricsPage) {
         let name = "apiserver_admission_webhook_admission_duration_seconds";
         page.family(name, MetricType::Histogram, "Admission webhook latency, in seconds.");
         for (call, latency) in &*self.0.lock() {
+            let phase = if call.phase == Phase::Mutating { "admit" } else { "validating" };
             let rejected = if call.is_rejected { "true" } else { "false" };
             let labels =
-                [("name", &*call.name), ("operation", &call.operation), ("rejected", rejected), ("type", call.phase)];
+                [("name", &*call.name), ("operation", &call.operation), ("rejected", rejected), ("type", phase)];
             latency.write_samples(page, name, &labels);
         }
     }

@@ -69,6 +69,11 @@ async fn admission_annotates_audit_events() {
     let expected_sample = "apiserver_admission_webhook_admission_duration_seconds_count{name=\"authorization.k8s.io\",\
                    operation=\"CREATE\",rejected=\"false\",type=\"admit\"} 1";
     assert!(metrics.lines().any(|line| line == expected_sample), "{metrics}");
+
+    let configuration = format!("{ADMISSION_API}/mutatingwebhookconfigurations/x");
+    assert_eq!(cluster.call("DELETE", &configuration, json!({})).await.code, 200);
+    let metrics = String::from_utf8(cluster.get("/metrics", "").await.bytes.into()).unwrap();
+    assert!(!metrics.contains("{name=\"authorization.k8s.io\""), "a deleted webhook has no series: {metrics}");
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! Custom resources, served by the same code as built-in kinds.
 
+mod removal;
 mod scope;
 
 use super::*;
