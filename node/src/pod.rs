@@ -10,6 +10,7 @@
 //!
 //! The shell:
 //! - [`manager`]: one worker per pod; [`own_node`]: label and taint checks; `static_pods`: manifests on disk
+//! - `source_poll`: finds the pods whose ConfigMaps, Secrets or tokens are out of date
 //! - `worker`: observes, plans and acts through `actions`, `container_inputs`, `references`, `certificates`, `pull`,
 //!   `sandbox_check`, `hooks`, `managed_files`, `probers` and `status_manager`
 //! - `checkpoint` and `inputs`: state kept on disk for starting without an API server; `clock`: detects wall clock
@@ -45,6 +46,7 @@ mod pull;
 mod pull_secrets;
 pub(crate) mod references;
 mod sandbox_check;
+mod source_poll;
 mod start_failure;
 mod state_update;
 mod status_manager;

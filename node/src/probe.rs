@@ -10,7 +10,11 @@ pub mod http;
 pub mod metrics;
 pub mod state;
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    net::IpAddr,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use client::events::EventNote;
 use k8s_openapi::api::core::v1::{Container, Probe};
@@ -25,6 +29,11 @@ use crate::{backend::ContainerRuntime, runtime::ContainerId};
 /// The first retry delay of a startup or readiness probe that has not succeeded yet; it doubles. A 10 s period must not
 /// delay a pod that is ready in 50 ms. Fast retries end with the first period.
 const INITIAL_FAST_RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Passing probes run at multiples of this, so that those of different pods share a wake-up. It divides every period,
+/// so a probe is delayed only once. A longer tick would run so many commands at once that they might time out.
+const TICK: Duration = Duration::from_millis(250);
+static FIRST_TICK: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum ProbeKind {
@@ -70,8 +79,16 @@ pub struct ProbeSpec {
     pub metrics: Arc<ProbeMetrics>,
 }
 
+/// Returns the part of a container that its probe refers to.
+pub fn needed_fields(container: &Container, probe: &Probe) -> Container {
+    let env = probe.exec.as_ref().and_then(|_| container.env.clone());
+    Container { name: container.name.clone(), ports: container.ports.clone(), env, ..Container::default() }
+}
+
 /// Probes until the task is aborted or the receiver is dropped.
-pub async fn run(spec: ProbeSpec, runtime: Arc<dyn ContainerRuntime>, reports: mpsc::Sender<Report>) {
+///
+/// The spec and the attempts are boxed to keep this future small while it sleeps.
+pub async fn run(spec: Box<ProbeSpec>, runtime: Arc<dyn ContainerRuntime>, reports: mpsc::Sender<Report>) {
     let seconds = |value: Option<i32>, default: i32| {
         Duration::from_secs(u64::try_from(value.unwrap_or(default).max(0)).unwrap_or_default())
     };
@@ -88,7 +105,8 @@ pub async fn run(spec: ProbeSpec, runtime: Arc<dyn ContainerRuntime>, reports: m
         // A pod that a backup has frozen cannot respond, which says nothing about its health.
         let attempt_started = Instant::now().into_std();
         let was_frozen = || runtime.was_frozen_since(&spec.id.pod_uid, attempt_started);
-        let result = if was_frozen() { None } else { Some(check::attempt(&spec, runtime.as_ref(), timeout).await) };
+        let result =
+            if was_frozen() { None } else { Some(Box::pin(check::attempt(&spec, runtime.as_ref(), timeout)).await) };
         due = (due + period).max(Instant::now());
         let Some(result) = result.filter(|result| result.is_ok() || !was_frozen()) else { continue };
         if let (Err(_), Some(retry_delay)) = (&result, fast_retry_delay.filter(|_| started.elapsed() < period)) {
@@ -99,6 +117,9 @@ pub async fn run(spec: ProbeSpec, runtime: Arc<dyn ContainerRuntime>, reports: m
             continue;
         }
         fast_retry_delay = None;
+        if result.is_ok() {
+            due = round_up_to_tick(due, *FIRST_TICK);
+        }
         spec.metrics.record(&result, attempt_started.elapsed());
         let kind = spec.kind.name();
         let unhealthy = |text: String| Some(EventNote::warning("Unhealthy", format!("{kind} probe {text}")));
@@ -130,6 +151,11 @@ pub async fn run(spec: ProbeSpec, runtime: Arc<dyn ContainerRuntime>, reports: m
     }
 }
 
+fn round_up_to_tick(time: Instant, first_tick: Instant) -> Instant {
+    let nanos = time.saturating_duration_since(first_tick).as_nanos();
+    time + Duration::from_nanos((nanos.next_multiple_of(TICK.as_nanos()) - nanos) as u64)
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
@@ -138,6 +164,15 @@ mod tests {
 
     use super::*;
     use crate::pod::FakeRuntime;
+
+    #[test]
+    fn ticks_never_make_a_probe_early_and_keep_its_period() {
+        let first_tick = Instant::now();
+        let at = |millis| first_tick + Duration::from_millis(millis);
+        for (due, expected) in [(0, 0), (1, 250), (249, 250), (1250, 1250), (1251, 1500)] {
+            assert_eq!(round_up_to_tick(at(due), first_tick), at(expected), "{due}");
+        }
+    }
 
     #[tokio::test]
     async fn slow_attempts_count_from_the_second_period_on() {
@@ -158,7 +193,7 @@ mod tests {
         };
         let (reports, mut received) = mpsc::channel(1);
         let started = Instant::now();
-        let prober = tokio::spawn(run(spec, FakeRuntime::new(), reports));
+        let prober = tokio::spawn(run(Box::new(spec), FakeRuntime::new(), reports));
         assert!(received.recv().await.expect("a report").event.is_some());
         // The limit rules out five uncounted fast retries, each of which would wait for the 1 s timeout.
         assert!(started.elapsed() < Duration::from_secs(6), "{:?}", started.elapsed());
@@ -183,7 +218,7 @@ mod tests {
     async fn first_report(spec: ProbeSpec, runtime: Arc<dyn ContainerRuntime>) -> Report {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let (reports, mut received) = mpsc::channel(1);
-        let prober = tokio::spawn(run(spec, runtime, reports));
+        let prober = tokio::spawn(run(Box::new(spec), runtime, reports));
         let report = tokio::time::timeout(Duration::from_secs(60), received.recv()).await;
         prober.abort();
         report.expect("in time").expect("a report")

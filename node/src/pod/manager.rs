@@ -23,7 +23,7 @@ use netdata::{Cidr, Dual};
 use tokio::{
     sync::{broadcast, watch},
     task::{Id, JoinSet},
-    time::Instant,
+    time::{Instant, MissedTickBehavior},
 };
 use utils::with_causes;
 
@@ -35,6 +35,8 @@ use super::{
     own_node::OwnNode,
     preemption,
     restore::RuntimePod,
+    source_poll,
+    state_update::REFRESH_INTERVAL,
     worker::{self, DesiredPod, Footprint, Handle, Signals, WorkerSeed},
 };
 use crate::{
@@ -91,6 +93,8 @@ impl Manager {
         let mut changes = pods.subscribe();
         let mut pod_cidrs = self.context.network.pod_cidrs();
         let mut initial_sync = std::pin::pin!(pods.synced());
+        let mut source_polls = tokio::time::interval(REFRESH_INTERVAL.unsigned_abs());
+        source_polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             heartbeat.beat();
             tokio::select! {
@@ -98,6 +102,7 @@ impl Manager {
                     checked_at = Instant::now();
                     next_check = checked_at + self.check_pressure();
                 }
+                _ = source_polls.tick() => self.poll_sources(),
                 () = &mut initial_sync, if !self.synced => {
                     self.synced = true;
                     self.reconcile();
@@ -163,7 +168,8 @@ impl Manager {
             }
             let found = Some(RuntimePod { is_sandbox_alive, containers });
             orphans.remove(&uid);
-            let seed = WorkerSeed { pod: Arc::new(pod.clone()), started_from: Some(pod), runtime_pod: found };
+            let pod = Arc::new(pod);
+            let seed = WorkerSeed { pod: Arc::clone(&pod), started_from: Some(pod), runtime_pod: found };
             self.start(uid, seed, None);
         }
         orphans
@@ -314,6 +320,13 @@ impl Manager {
         }
     }
 
+    fn poll_sources(&mut self) {
+        let workers = self.workers.values().map(|handle| Arc::clone(&handle.signals)).collect();
+        let poll = source_poll::poll(Arc::clone(&self.context), workers, jiff::Timestamp::now());
+        // The next poll replaces one that a slow server holds up.
+        self.tasks.spawn(tokio::time::timeout(REFRESH_INTERVAL.unsigned_abs(), poll).map(drop));
+    }
+
     /// Removes pods that have neither an object nor a checkpoint.
     fn remove_orphans(&mut self, orphans: &BTreeSet<String>) {
         for uid in orphans.iter().filter(|uid| !self.workers.contains_key(*uid)) {
@@ -395,7 +408,7 @@ impl Manager {
             // Restart even if the object is gone, or nothing would stop its containers.
             let pod = Arc::clone(&handle.desired.borrow().pod);
             let rejection = handle.signals.rejection.get().cloned();
-            self.start(uid, WorkerSeed { started_from: Some((*pod).clone()), pod, runtime_pod: None }, rejection);
+            self.start(uid, WorkerSeed { started_from: Some(Arc::clone(&pod)), pod, runtime_pod: None }, rejection);
         }
         if self.synced {
             self.reconcile();

@@ -150,7 +150,9 @@ pub fn plan(pod: &Pod, state: &PodState, now: Timestamp) -> Plan {
             None => run(pod, state, now, &mut plan),
         },
     }
-    match state.refresh_at.filter(|_| !plan.stopped && state.volumes == Step::Done) {
+    let refresh_at =
+        if state.is_refresh_requested && state.can_refresh_volumes() { Some(now) } else { state.refresh_at };
+    match refresh_at.filter(|_| !plan.stopped && state.volumes == Step::Done) {
         Some(at) if at <= now => plan.refresh(),
         Some(at) => plan.wake_at(at),
         None => {}

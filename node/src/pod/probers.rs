@@ -41,9 +41,9 @@ impl Probers {
             keep
         });
         for spec in specs {
-            self.started
-                .entry((spec.id.clone(), spec.kind))
-                .or_insert_with(|| self.tasks.spawn(probe::run(spec, Arc::clone(runtime), self.reports.clone())));
+            self.started.entry((spec.id.clone(), spec.kind)).or_insert_with(|| {
+                self.tasks.spawn(probe::run(Box::new(spec), Arc::clone(runtime), self.reports.clone()))
+            });
         }
         while self.tasks.try_join_next().is_some() {}
     }

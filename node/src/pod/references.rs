@@ -43,6 +43,13 @@ pub struct CachedCredentials {
     certificates: certificates::Certificates,
 }
 
+impl CachedCredentials {
+    /// Whether no token is due for its refresh.
+    pub fn has_fresh_tokens(&self, now: Timestamp) -> bool {
+        self.tokens.values().all(|(_, fresh)| fresh.contains(&now))
+    }
+}
+
 /// Fetches everything that the pod's volumes and containers refer to. A missing object is recorded in the result;
 /// an unreachable server is an error.
 pub async fn sources(
@@ -61,8 +68,10 @@ pub async fn sources(
         maps.extend(env_maps);
         secrets.extend(env_secrets);
     }
-    let (config_maps, secrets) =
-        tokio::try_join!(get_all::<ConfigMap>(client, namespace, maps), get_all::<Secret>(client, namespace, secrets))?;
+    let (config_maps, secrets) = tokio::try_join!(
+        get_all(maps, |name| async move { get_content::<ConfigMap>(client, namespace, &name).await }),
+        get_all(secrets, |name| async move { get_content::<Secret>(client, namespace, &name).await }),
+    )?;
     let now = Timestamp::now();
     for key in referenced.tokens {
         if credentials.tokens.get(&key).is_none_or(|(_, fresh)| !fresh.contains(&now))
@@ -115,7 +124,8 @@ async fn resolve_claims(
     let names = volumes().filter_map(|volume| claim_of(pod, volume)).collect();
     let ephemeral_claims: Vec<String> =
         volumes().filter(|volume| volume.ephemeral.is_some()).filter_map(|volume| claim_of(pod, volume)).collect();
-    let claims = get_all::<PersistentVolumeClaim>(client, namespace, names).await?;
+    let get_claim = |name: String| async move { get_optional::<PersistentVolumeClaim>(client, namespace, &name).await };
+    let claims = get_all(names, get_claim).await?;
     let lookups = claims.into_iter().map(|(name, claim)| (ephemeral_claims.contains(&name), name, claim));
     let lookups = lookups.map(|(is_ephemeral, name, claim)| async move {
         let Some(claim) = claim else {
@@ -137,19 +147,38 @@ async fn resolve_claims(
     Ok(try_join_all(lookups).await?.into_iter().collect())
 }
 
-async fn get_all<K: Object>(
+async fn get_all<K, F: Future<Output = Result<Option<Arc<K>>, client::Error>>>(
+    names: BTreeSet<String>,
+    get: impl Fn(String) -> F,
+) -> Result<HashMap<String, Option<Arc<K>>>, client::Error> {
+    let lookups: Vec<F> = names.iter().cloned().map(get).collect();
+    let found = try_join_all(lookups).await?;
+    Ok(names.into_iter().zip(found).collect())
+}
+
+async fn get_optional<K: Object>(
     client: &Client,
     namespace: &str,
-    names: BTreeSet<String>,
-) -> Result<HashMap<String, Option<Arc<K>>>, client::Error> {
-    let lookups = names.into_iter().map(|name| async move {
-        match client.get::<K>(namespace, &name).await {
-            Ok(object) => Ok((name, Some(Arc::new(object)))),
-            Err(error) if error.is_not_found() => Ok((name, None)),
-            Err(error) => Err(error),
-        }
-    });
-    Ok(try_join_all(lookups).await?.into_iter().collect())
+    name: &str,
+) -> Result<Option<Arc<K>>, client::Error> {
+    match client.get::<K>(namespace, name).await {
+        Ok(object) => Ok(Some(Arc::new(object))),
+        Err(error) if error.is_not_found() => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Fetches a ConfigMap or Secret without its metadata, which no pod sees and which is often most of its size.
+pub async fn get_content<K: Object>(
+    client: &Client,
+    namespace: &str,
+    name: &str,
+) -> Result<Option<Arc<K>>, client::Error> {
+    let mut found = get_optional::<K>(client, namespace, name).await?;
+    if let Some(object) = &mut found {
+        *Arc::make_mut(object).meta_mut() = Default::default();
+    }
+    Ok(found)
 }
 
 /// Returns the handler of the pod's RuntimeClass, or an empty string if it has none. A copy in `pod_dir` lets the pod

@@ -76,7 +76,7 @@ pub fn restore_state(pod: &Pod, started_from: Option<&Pod>, runtime_pod: &Runtim
         };
         view.applied_resources =
             applied_pod.spec.as_ref().map(|spec| effective_resources(spec, applied_container.spec));
-        pod_state.containers.insert(pod_container.name().to_owned(), view);
+        pod_state.containers.insert(pod_container.name().to_owned(), Box::new(view));
     }
     if pod_state.terminal.is_some() {
         return pod_state;

@@ -434,8 +434,12 @@ pub struct PodState {
     /// `status.startTime`
     pub started_at: Option<Timestamp>,
     pub volumes: Step,
-    /// When to refresh volumes; `None` if none has API-backed content.
+    /// When to refresh volumes; `None` if none has API-backed content, or if their sources are polled.
     pub refresh_at: Option<Timestamp>,
+    /// The node's poll finds every change to the sources of the volumes, so the pod needs no timer.
+    pub are_sources_polled: bool,
+    /// The pod or a source has changed since the last refresh began.
+    pub is_refresh_requested: bool,
     /// When they were last refreshed, and whether a refresh is running.
     pub refreshed_at: Option<Timestamp>,
     pub refreshing: bool,
@@ -454,7 +458,8 @@ pub struct PodState {
     pub cgroup: Option<Resources>,
     /// The progress of an in-place resize.
     pub resize: Step,
-    pub containers: BTreeMap<String, ContainerView>,
+    /// Boxed, because the map allocates room for eleven values at once.
+    pub containers: BTreeMap<String, Box<ContainerView>>,
     /// The admission rejection, if any.
     pub rejection: Option<PodRejection>,
     /// The node has disk pressure, so the pod is measured even without limits.
@@ -476,7 +481,7 @@ pub struct PodState {
 
 impl PodState {
     pub fn view(&self, name: &str) -> ContainerView {
-        self.containers.get(name).cloned().unwrap_or_default()
+        self.containers.get(name).map(Box::as_ref).cloned().unwrap_or_default()
     }
 
     pub fn view_mut(&mut self, name: &str) -> &mut ContainerView {
@@ -484,7 +489,7 @@ impl PodState {
     }
 
     pub fn any_container_alive(&self) -> bool {
-        self.containers.values().any(ContainerView::alive)
+        self.containers.values().any(|view| view.alive())
     }
 
     /// Whether the pod is terminating or terminal, so that no container starts any more.
@@ -497,10 +502,15 @@ impl PodState {
         self.sandbox == Step::Done && self.teardown == Step::Idle
     }
 
+    /// Whether a volume has API-backed content, and no refresh is running.
+    pub fn can_refresh_volumes(&self) -> bool {
+        self.refresh_at.is_some() || self.are_sources_polled
+    }
+
     /// Whether volume contents may be stale.
     pub fn volumes_stale(&self, now: Timestamp) -> bool {
         let fresh = |at: Timestamp| now.duration_since(at) <= REFRESH_MAX_AGE;
-        self.refresh_at.is_some() && !self.refreshed_at.is_some_and(fresh)
+        self.can_refresh_volumes() && !self.refreshed_at.is_some_and(fresh)
     }
 
     /// Whether the pod holds no DRA devices: it has no ResourceClaims, or is torn down. Such devices are reassigned as
@@ -588,7 +598,12 @@ impl PodState {
     pub fn mark_started(&mut self, pod: &Pod, action: &Action, now: Timestamp) {
         match action {
             Action::PrepareVolumes => self.volumes.begin(),
-            Action::RefreshVolumes => (self.refresh_at, self.refreshing) = (None, true),
+            Action::RefreshVolumes => {
+                self.refresh_at = None;
+                self.are_sources_polled = false;
+                self.is_refresh_requested = false;
+                self.refreshing = true;
+            }
             Action::CreateSandbox => {
                 self.sandbox.begin();
                 (self.cgroup, self.resize) = (pod.spec.as_ref().map(spec::pod_cgroup), Step::Idle);

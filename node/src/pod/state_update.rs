@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// The refresh interval for ConfigMaps, Secrets and tokens in volumes.
-const REFRESH_INTERVAL: SignedDuration = SignedDuration::from_secs(60);
+pub(super) const REFRESH_INTERVAL: SignedDuration = SignedDuration::from_secs(60);
 /// The shortest interval; see [`PodState::refresh_interval`].
 const MIN_REFRESH_INTERVAL: SignedDuration = SignedDuration::from_secs(1);
 /// The exit code of a container whose command could not be started, as with containerd.
@@ -40,13 +40,11 @@ pub struct ObservedContainer {
 
 impl PodState {
     /// Applies a new version of the pod's object.
-    pub(super) fn apply_object(&mut self, old: &Pod, new: &Pod, now: Timestamp) {
-        // Downward API volumes show labels and annotations.
+    pub(super) fn apply_object(&mut self, old: &Pod, new: &Pod) {
+        // Downward API volumes show labels, annotations and resources.
         let is_metadata_changed =
             new.metadata.labels != old.metadata.labels || new.metadata.annotations != old.metadata.annotations;
-        if is_metadata_changed && self.refresh_at.is_some() {
-            self.refresh_at = Some(now);
-        }
+        self.is_refresh_requested |= is_metadata_changed || new.spec != old.spec;
         // Forget containers that are no longer in the spec: a snapshot restore can remove an ephemeral one. It keeps
         // running until the sandbox is removed, and termination does not wait for it.
         let containers = pod_containers(new);
@@ -70,7 +68,8 @@ impl PodState {
         (self.volumes, self.refreshing, self.refreshed_at) = (Step::Done, false, Some(now));
         self.has_empty_source = has_empty_source(pod, sources);
         if needs_refresh(pod, sources) {
-            self.refresh_at = Some(now + self.refresh_interval(now));
+            self.are_sources_polled = !self.has_empty_source && is_covered_by_poll(pod, sources);
+            self.refresh_at = (!self.are_sources_polled).then(|| now + self.refresh_interval(now));
         }
     }
 
@@ -285,6 +284,16 @@ fn needs_refresh(pod: &Pod, sources: &Sources) -> bool {
         || sources.bound_claims.values().flatten().any(|claim| shared::storage::csi_source(&claim.volume).is_some())
 }
 
+/// Whether the volumes change only with the pod, its ConfigMaps and Secrets, and the tokens that it already has.
+fn is_covered_by_poll(pod: &Pod, sources: &Sources) -> bool {
+    let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes.all(|volume| volume.csi.is_none() && volume.nfs.is_none())
+        && sources.bound_claims.is_empty()
+        && sources.bundles.is_empty()
+        && sources.certificates.is_empty()
+        && payload::references(pod).tokens.iter().all(|key| sources.tokens.contains_key(key))
+}
+
 /// Whether a ConfigMap or Secret of the pod's volumes is absent or has no keys.
 fn has_empty_source(pod: &Pod, sources: &Sources) -> bool {
     let is_empty_config_map = |name: &String| match sources.config_maps.get(name) {
@@ -360,14 +369,14 @@ mod tests {
         let id = ContainerId { pod_uid: "u".to_owned(), name: "c".to_owned(), attempt: 0 };
         let filled = Some(r#"{"data": {"k": "AA=="}}"#);
         let growing: &[i64] = &[1, 2, 3, 4, 6, 9, 13, 19, 28, 42, 63, 94, 141, 201, 261];
-        let steady: &[i64] = &[60, 120];
+        let polled: &[i64] = &[];
         for (secret_json, map_json, expected) in [
             (None, filled, growing),
             (Some("{}"), filled, growing),
             (filled, None, growing),
             (filled, Some("{}"), growing),
-            (filled, filled, steady),
-            (filled, Some(r#"{"binaryData": {"k": "AA=="}}"#), steady),
+            (filled, filled, polled),
+            (filled, Some(r#"{"binaryData": {"k": "AA=="}}"#), polled),
         ] {
             let secret = secret_json.map(|text| Arc::new(serde_json::from_str(text).expect("a Secret")));
             let map = map_json.map(|text| Arc::new(serde_json::from_str(text).expect("a ConfigMap")));
@@ -376,7 +385,8 @@ mod tests {
             sources.config_maps.insert("m".to_owned(), map);
             let mut state = PodState::default();
             state.apply_volumes_ready(&pod, &sources, NOW);
-            assert_eq!(state.refresh_at, Some(NOW + REFRESH_INTERVAL), "nothing runs yet");
+            assert_eq!(state.are_sources_polled, expected == polled);
+            assert_eq!(state.refresh_at, (expected != polled).then_some(NOW + REFRESH_INTERVAL), "nothing runs yet");
             state.apply_start(&id, Ok(()), NOW);
             for second in expected {
                 let at = state.refresh_at.expect("a scheduled refresh");

@@ -40,6 +40,7 @@ use super::{
     pull::present_image,
     restore::{RuntimePod, restore_state},
     sandbox_check,
+    source_poll::PolledSources,
     spec::stop_signal,
     start_failure::StartFailure,
     state::{ContainerRunState, DesiredState, ImageStep, PodState, Step},
@@ -50,7 +51,7 @@ use crate::{
     context::{Context, STARTUP_PERMIT_TIMEOUT},
     eviction::Eviction,
     host::lsm::SecurityModules,
-    probe::{ProbeSpec, Report},
+    probe::{self, ProbeSpec, Report},
     runtime::{ContainerId, RunState, SandboxState},
     util::{fs_tree::TreeUsage, pod_object::is_static},
 };
@@ -96,6 +97,10 @@ pub struct Signals {
     pub wake: Notify,
     /// Asks the worker to check that the sandbox is alive and its IPs are still valid.
     pub check_sandbox: AtomicBool,
+    /// What the node polls for the pod's volumes, if anything.
+    pub polled_sources: Mutex<Option<Arc<PolledSources>>>,
+    /// Asks the worker to refresh the volumes.
+    pub refresh_volumes: AtomicBool,
     /// True until an API server has listed a pod that was loaded from its checkpoint.
     pub unconfirmed: AtomicBool,
     /// True once the pod is terminating; cancels waits that only startup needs.
@@ -126,7 +131,7 @@ pub struct Footprint {
 pub struct WorkerSeed {
     pub pod: Arc<Pod>,
     /// The pod as loaded from its checkpoint, or as last seen before a worker crash. `None` for a pod new to this node.
-    pub started_from: Option<Pod>,
+    pub started_from: Option<Arc<Pod>>,
     /// The runtime's state. `None` after a worker crash: the new worker waits and queries it.
     pub runtime_pod: Option<RuntimePod>,
 }
@@ -206,6 +211,9 @@ pub async fn run(
         worker.cancel_orphaned_hooks();
         let plan = worker.plan_and_act();
         worker.signals.stopped.send_replace(plan.stopped);
+        if plan.stopped || !worker.state.are_sources_polled {
+            *worker.signals.polled_sources.lock() = None;
+        }
         worker.reconcile_probers();
         permit.take_if(|_| plan.clean || !worker.is_starting_up());
         if plan.clean && worker.state.is_gone {
@@ -261,7 +269,7 @@ impl Worker {
         probers: Probers,
     ) -> Worker {
         let now = Timestamp::now();
-        let mut state = restore_state(&seed.pod, seed.started_from.as_ref(), runtime_pod, now);
+        let mut state = restore_state(&seed.pod, seed.started_from.as_deref(), runtime_pod, now);
         state.started_at.get_or_insert(now);
         state.rejection = signals.rejection.get().cloned();
         state.sysctls.clone_from(&context.sysctls);
@@ -315,7 +323,7 @@ impl Worker {
     /// Applies the manager's latest version of the pod.
     fn apply_desired(&mut self, DesiredPod { pod, is_gone }: DesiredPod, now: Timestamp) {
         if !is_gone && !Arc::ptr_eq(&pod, &self.pod) {
-            self.state.apply_object(&self.pod, &pod, now);
+            self.state.apply_object(&self.pod, &pod);
             if !has_same_resources(&pod, &self.pod) {
                 self.state.apply_reallocation();
                 // Rewrite the checkpoint at once, so that a restarted agent finds the newly allocated resources.
@@ -340,6 +348,7 @@ impl Worker {
                 self.state.ips.clone(),
             ));
         }
+        self.state.is_refresh_requested |= self.signals.refresh_volumes.swap(false, Ordering::AcqRel);
         if self.state.eviction.is_none() {
             self.state.eviction = self.signals.eviction.get().cloned();
         }
@@ -350,6 +359,11 @@ impl Worker {
         match outcome {
             Outcome::Volumes(Ok(volumes)) => {
                 self.state.apply_volumes_ready(&self.pod, &volumes.sources, now);
+                *self.signals.polled_sources.lock() = Some(Arc::new(PolledSources {
+                    namespace: client::object::namespace(&*self.pod).to_owned(),
+                    sources: Arc::clone(&volumes.sources),
+                    credentials: volumes.credentials.clone(),
+                }));
                 self.volumes = volumes;
                 self.save_inputs();
             }
@@ -630,7 +644,7 @@ impl Worker {
         let spec = |ActiveProbe { container: pod_container, kind, probe, attempt, started_at }| ProbeSpec {
             kind,
             probe: probe.clone(),
-            container: pod_container.spec.clone(),
+            container: probe::needed_fields(pod_container.spec, probe),
             attempt,
             id: self.id(pod_container.name()),
             ip: self.state.ips.first().copied(),

@@ -72,7 +72,7 @@ pub async fn attempt(
             return address.connect().await.map(drop).map_err(failed);
         }
         if let Some(grpc) = &probe.grpc {
-            return grpc_check(grpc, spec.ip).await;
+            return Box::pin(grpc_check(grpc, spec.ip)).await;
         }
         Err(ProbeError::Errored("the probe has no supported handler".to_owned()))
     };

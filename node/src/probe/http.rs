@@ -80,10 +80,11 @@ fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
 async fn send(request: &Request) -> io::Result<Response> {
     let message = request.encode()?;
     let tcp = request.address.connect().await?;
-    tcp.set_nodelay(true)?;
     let mut stream: Box<dyn Stream> = if request.is_tls {
         let name = ServerName::try_from(request.address.host.clone()).unwrap_or(tcp.peer_addr()?.ip().into());
-        Box::new(TLS.connect(name, tcp).await?)
+        // Without TLS there is only one write, which is never delayed.
+        tcp.set_nodelay(true)?;
+        Box::new(Box::pin(TLS.connect(name, tcp)).await?)
     } else {
         Box::new(tcp)
     };

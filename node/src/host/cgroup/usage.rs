@@ -1,10 +1,15 @@
 //! Reads the statistics of a cgroup.
 
-use std::fs;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
 use std::time::Duration;
 
 use super::Cgroups;
 use crate::host::psi::Psi;
+
+/// Enough for `memory.stat`, the longest.
+const INTERFACE_FILE_BYTES: usize = 4096;
 
 /// The resource usage of a cgroup. The figures of a controller that the machine lacks are 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -110,8 +115,16 @@ impl Cgroups {
     /// Reads an interface file, whose name starts with its controller's. Empty if it is missing.
     pub(super) fn read(&self, path: &str, file: &str) -> String {
         let hierarchy = file.split('.').next().and_then(|controller| self.hierarchy_of(controller));
-        hierarchy.and_then(|hierarchy| fs::read_to_string(hierarchy.dir(path).join(file)).ok()).unwrap_or_default()
+        hierarchy.and_then(|hierarchy| read_interface_file(&hierarchy.dir(path).join(file)).ok()).unwrap_or_default()
     }
+}
+
+/// The kernel reports these files as empty, so `fs::read_to_string` would read them in many small steps.
+fn read_interface_file(path: &Path) -> io::Result<String> {
+    let mut text = String::with_capacity(INTERFACE_FILE_BYTES);
+    // `take` keeps the standard library from asking for the size.
+    File::open(path)?.take(u64::MAX).read_to_string(&mut text)?;
+    Ok(text)
 }
 
 /// Returns the value in the line `name value`.

@@ -6,10 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{Action, Plan};
-use crate::pod::{
-    ephemeral_storage,
-    state::{ContainerView, PodState},
-};
+use crate::pod::{ephemeral_storage, state::PodState};
 
 /// The interval between measurements, as in the kubelet.
 const INTERVAL: SignedDuration = SignedDuration::from_secs(10);
@@ -39,7 +36,7 @@ pub fn is_pending(state: &PodState) -> bool {
 }
 
 fn is_running(state: &PodState) -> bool {
-    state.terminal.is_none() && state.containers.values().any(ContainerView::running)
+    state.terminal.is_none() && state.containers.values().any(|view| view.running())
 }
 
 /// Returns the pause after a measurement that took `elapsed`.

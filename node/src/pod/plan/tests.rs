@@ -676,6 +676,27 @@ fn refreshes_volumes_until_pod_has_stopped() {
 }
 
 #[test]
+fn idle_pod_has_no_timer_and_misses_no_change_during_a_refresh() {
+    let volumes = json!([{"name": "v", "secret": {"secretName": "s"}}]);
+    let mut sim = Scenario::new(json!({"containers": [{"name": "c", "image": "x"}], "volumes": volumes}));
+    let secret = serde_json::from_value(json!({"data": {"k": "AA=="}})).expect("a Secret");
+    let mut sources = crate::podenv::env::Sources::default();
+    sources.secrets.insert("s".to_owned(), Some(std::sync::Arc::new(secret)));
+    sim.plan();
+    sim.state.apply_volumes_ready(&sim.pod, &sources, sim.now);
+    sim.ready().image("c").plan();
+    assert_eq!((sim.runs("c").at(86_400).plan(), sim.wake()), (Vec::new(), None));
+    sim.state.is_refresh_requested = true;
+    assert_eq!(sim.plan(), ["refresh"]);
+    sim.state.is_refresh_requested = true;
+    assert!(sim.plan().is_empty());
+    sim.state.apply_volumes_ready(&sim.pod, &sources, sim.now);
+    assert_eq!(sim.plan(), ["refresh"]);
+    sim.state.apply_volumes_ready(&sim.pod, &sources, sim.now);
+    assert_eq!((sim.plan(), sim.wake()), (Vec::new(), None));
+}
+
+#[test]
 fn probes_follow_container_state() {
     let probe = json!({"exec": {"command": ["x"]}});
     let mut sim = Scenario::new(json!({

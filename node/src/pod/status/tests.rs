@@ -70,7 +70,7 @@ fn conditions(status: &Value) -> Vec<String> {
 fn running_pod_is_ready() {
     let pod = pod(json!({"containers": [{"name": "c", "image": "x"}]}));
     let mut pod_state = pod_state();
-    pod_state.containers.insert("c".into(), running());
+    *pod_state.view_mut("c") = running();
     let status = status_json(&pod, &pod_state, 9);
     assert_eq!(status["phase"], "Running");
     assert_eq!((&status["podIP"], &status["hostIP"]), (&json!("10.244.0.2"), &json!("192.0.2.1")));
@@ -105,7 +105,7 @@ fn reports_all_containers_restarting() {
         (exited(42), "AllContainersRestarting=True:RestartAllContainersStarted"),
     ] {
         let mut pod_state = pod_state();
-        pod_state.containers.insert("c".into(), view);
+        *pod_state.view_mut("c") = view;
         assert_eq!(conditions(&status_json(&pod, &pod_state, 9))[5..], [expected]);
     }
 }
@@ -118,7 +118,7 @@ fn reports_applied_resources() {
         json!({"conditions": [{"type": RESIZE_PENDING, "status": "True", "reason": DEFERRED, "message": "full"}]});
     let applied = serde_json::from_value(requests("1")).expect("resources");
     let mut pod_state = pod_state();
-    pod_state.containers.insert("c".into(), ContainerView { applied_resources: Some(applied), ..running() });
+    *pod_state.view_mut("c") = ContainerView { applied_resources: Some(applied), ..running() };
     let failure = Failure::new(RESIZE_ERROR_REASON, "why".into(), 0, second(0));
     // (the resize step, whether another is pending, the expected conditions)
     let table = [
@@ -169,7 +169,7 @@ fn reports_waiting_reasons() {
     let pod = pod(json!({"containers": [{"name": "c", "image": "x"}]}));
     for (view, now, reason, message) in table {
         let mut pod_state = pod_state();
-        pod_state.containers.insert("c".into(), view);
+        *pod_state.view_mut("c") = view;
         let status = status_json(&pod, &pod_state, now);
         let waiting = &status["containerStatuses"][0]["state"]["waiting"];
         assert_eq!((&waiting["reason"], &waiting["message"]), (&json!(reason), &message));
@@ -186,7 +186,7 @@ fn crash_loop_reports_last_state() {
     let mut pod_state = pod_state();
     let mut view = exited(3);
     view.backoff = Backoff { delay: jiff::SignedDuration::from_secs(10), updated: Some(second(1)), announced: true };
-    pod_state.containers.insert("c".into(), view);
+    *pod_state.view_mut("c") = view;
     let status = status_json(&pod, &pod_state, 6);
     assert_eq!(status["containerStatuses"][0]["lastState"]["terminated"]["exitCode"], 3);
 }
@@ -197,13 +197,13 @@ fn init_containers_hold_the_pod_pending() {
         "initContainers": [{"name": "i", "image": "x"}], "containers": [{"name": "c", "image": "x"}],
     }));
     let mut pod_state = pod_state();
-    pod_state.containers.insert("i".into(), running());
+    *pod_state.view_mut("i") = running();
     let status = status_json(&pod, &pod_state, 2);
     assert_eq!(status["phase"], "Pending");
     assert_eq!(status["containerStatuses"][0]["state"]["waiting"]["reason"], "PodInitializing");
     assert_eq!(conditions(&status)[1], "Initialized=False:ContainersNotInitialized");
-    pod_state.containers.insert("i".into(), exited(0));
-    pod_state.containers.insert("c".into(), running());
+    *pod_state.view_mut("i") = exited(0);
+    *pod_state.view_mut("c") = running();
     let status = status_json(&pod, &pod_state, 2);
     assert_eq!((&status["phase"], conditions(&status)[1].as_str()), (&json!("Running"), "Initialized=True"));
     assert_eq!(status["initContainerStatuses"][0]["ready"], true);
@@ -222,7 +222,7 @@ fn probes_and_gates_decide_readiness() {
         let mut view = running();
         view.probes.startup = startup;
         view.probes.readiness = readiness;
-        pod_state.containers.insert("c".into(), view);
+        *pod_state.view_mut("c") = view;
         let status = status_json(pod, &pod_state, 2);
         let container = &status["containerStatuses"][0];
         (container["started"] == true, container["ready"] == true, conditions(&status)[2].clone())
@@ -259,8 +259,8 @@ fn derives_terminal_phase() {
     ];
     for (a, b, terminal, desired, phase, reason) in table {
         let mut pod_state = PodState { terminal, desired, ..pod_state() };
-        pod_state.containers.insert("a".into(), a);
-        pod_state.containers.insert("b".into(), b);
+        *pod_state.view_mut("a") = a;
+        *pod_state.view_mut("b") = b;
         let status = status_json(&pod, &pod_state, 6);
         assert_eq!(status["phase"], phase);
         assert_eq!(conditions(&status)[2], format!("Ready=False:{reason}"));
@@ -273,7 +273,7 @@ fn terminal_phase_waits_for_claim_release() {
     let pod = pod(json!({"containers": [{"name": "c", "image": "x"}], "resourceClaims": claims}));
     let terminal = Some(TerminalStatus { phase: Phase::Succeeded, reason: None, message: None, is_disruption: false });
     let mut pod_state = PodState { terminal, ..pod_state() };
-    pod_state.containers.insert("c".into(), exited(0));
+    *pod_state.view_mut("c") = exited(0);
     for (teardown, before, expected) in [
         (Step::InProgress { tries: 0 }, "Running", "Running"),
         (Step::Done, "Running", "Succeeded"),
@@ -291,7 +291,7 @@ fn transitions_keep_their_times() {
     let pod = pod(json!({"containers": [{"name": "c", "image": "x"}]}));
     let mut pod_state = pod_state();
     let first = status(&pod, &pod_state, &[], &PodStatus::default(), second(1));
-    pod_state.containers.insert("c".into(), running());
+    *pod_state.view_mut("c") = running();
     let next = status(&pod, &pod_state, &[], &first, second(2));
     let times = |status: &PodStatus| -> Vec<i64> {
         let second = |c: &PodCondition| c.last_transition_time.as_ref().map_or(0, |t| t.0.as_second() - 1_767_225_600);
@@ -310,7 +310,7 @@ fn termination_messages_share_twelve_kibibytes() {
         exit.message = Some("é".repeat(2048));
         view.previous_exit = Some(exit.clone());
     }
-    pod_state.containers.extend(names.into_iter().map(|name| (name, view.clone())));
+    pod_state.containers.extend(names.into_iter().map(|name| (name, Box::new(view.clone()))));
     let status = status_json(&pod, &pod_state, 9);
     for state in ["state", "lastState"] {
         let message = status["containerStatuses"][6][state]["terminated"]["message"].as_str();
@@ -328,7 +328,7 @@ fn only_node_pressure_makes_a_disruption_target() {
         let reason = Some("Evicted".to_owned());
         let message = Some("why".to_owned());
         let terminal = Some(TerminalStatus { phase: Phase::Failed, reason, message, is_disruption });
-        let state = PodState { terminal, containers: [("c".to_owned(), view)].into(), ..pod_state() };
+        let state = PodState { terminal, containers: [("c".to_owned(), Box::new(view))].into(), ..pod_state() };
         let found = conditions(&status_json(&pod, &state, 9));
         assert_eq!(found.iter().any(|it| it == "DisruptionTarget=True:TerminationByKubelet"), expected, "{found:?}");
     }
@@ -339,7 +339,7 @@ fn sorts_containers_and_reports_mounts_and_unmet_gates() {
     let mounts = json!([{"name": "v", "mountPath": "/v", "readOnly": true}]);
     let containers = json!([{"name": "zz"}, {"name": "aa", "volumeMounts": mounts}]);
     let pod = pod(json!({"containers": containers, "readinessGates": [{"conditionType": "example.org/gate"}]}));
-    let containers = [("zz".into(), running()), ("aa".into(), running())].into();
+    let containers = [("zz".into(), Box::new(running())), ("aa".into(), Box::new(running()))].into();
     let status = status_json(&pod, &PodState { containers, ..pod_state() }, 9);
     let expected = json!([{"name": "v", "mountPath": "/v", "readOnly": true, "recursiveReadOnly": "Disabled"}]);
     assert_eq!(status["containerStatuses"][0]["volumeMounts"], expected);
@@ -349,7 +349,7 @@ fn sorts_containers_and_reports_mounts_and_unmet_gates() {
 #[test]
 fn failed_pull_of_a_new_image_is_the_waiting_reason() {
     let image = ImageStep::Failed(Failure::pull(ERR_IMAGE_PULL, "not found".into(), 0, second(5)));
-    let containers = [("c".into(), ContainerView { image, replacing: true, ..exited(143) })].into();
+    let containers = [("c".into(), Box::new(ContainerView { image, replacing: true, ..exited(143) }))].into();
     let status = status_json(&pod(json!({"containers": [{"name": "c"}]})), &PodState { containers, ..pod_state() }, 9);
     assert_eq!(status["containerStatuses"][0]["state"]["waiting"]["reason"], "ImagePullBackOff");
     assert_eq!(status["containerStatuses"][0]["lastState"]["terminated"]["exitCode"], 143);

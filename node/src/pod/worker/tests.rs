@@ -39,6 +39,7 @@ use crate::{
 mod concurrency;
 mod fake_network;
 mod hooks;
+mod idle;
 mod leftovers;
 mod node_affinity;
 mod reboot;
@@ -310,6 +311,8 @@ struct Api(Arc<ApiState>);
 #[derive(Default)]
 struct ApiState {
     status: Mutex<Value>,
+    /// The ConfigMap `m`.
+    config_map: Mutex<Value>,
     deleted: AtomicBool,
     /// How many more status writes fail.
     faults: Mutex<u32>,
@@ -360,6 +363,10 @@ impl Transport for Api {
                 );
                 api.deleted.store(true, Ordering::Release);
                 pod
+            } else if path.ends_with("/configmaps/m") {
+                api.config_map.lock().clone()
+            } else if path.ends_with("/token") {
+                json!({"status": {"token": "t"}})
             } else if *request.method() == Method::POST {
                 serde_json::from_slice(request.body())?
             } else {

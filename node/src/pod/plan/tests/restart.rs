@@ -83,7 +83,7 @@ fn new_image_ends_the_backoff() {
     assert_eq!(sim.runs("c").exits("c", 1).plan(), ["announce c", "event BackOff"]);
     let old = sim.pod.clone();
     sim.pod.spec.as_mut().expect("a spec").containers[0].image = Some("y".into());
-    sim.state.apply_object(&old, &sim.pod, sim.now);
+    sim.state.apply_object(&old, &sim.pod);
     assert_eq!(sim.plan(), ["pull c"]);
 }
 
