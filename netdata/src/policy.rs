@@ -335,7 +335,7 @@ impl PolicyController {
             let (policies, slices) = (self.enforced_policies(), self.slices.list());
             let compile_family = |family| {
                 let ingress = if policies.is_empty() { IngressPeer::default() } else { self.ingress_peer(family) };
-                let local_pods = self.local_pods(family);
+                let local_pods = if policies.is_empty() { Vec::new() } else { self.local_pods(family) };
                 compile::compile(&self.names, self.network_mode, family, &local_pods, &policies, &slices, &ingress)
             };
             let desired: Vec<CompiledPolicies> = self.families.iter().copied().map(compile_family).collect();

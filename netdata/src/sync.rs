@@ -581,7 +581,8 @@ impl ServiceProxy {
             state.next_table_check = None;
             self.relist(state);
         }
-        if state.next_table_check.is_none() {
+        let is_check_due = state.next_table_check.is_none();
+        if is_check_due {
             self.check_tables(state).await;
             state.next_table_check = Some(Instant::now() + TABLE_CHECK_INTERVAL);
         }
@@ -605,7 +606,9 @@ impl ServiceProxy {
             sysctl::tune_conntrack();
         }
         let has_v4 = self.settings.configs.iter().any(|config| config.proxy.cluster_cidr.family() == Family::V4);
-        let result = result.and_then(|()| if has_v4 { sysctl::enable_route_localnet() } else { Ok(()) });
+        // Not for every pod event: the lookup of a sysctl gets slower with each network namespace.
+        let sets_sysctl = has_v4 && (has_changes || is_check_due);
+        let result = result.and_then(|()| if sets_sysctl { sysctl::enable_route_localnet() } else { Ok(()) });
         self.settings.network_health.record(NetworkComponent::Rules, &result);
         if result.is_ok() {
             state.backoff.reset();
