@@ -27,8 +27,8 @@ use state::{ThresholdCounter, Verdict};
 use crate::{backend::ContainerRuntime, runtime::ContainerId};
 
 /// The first retry delay of a startup or readiness probe that has not succeeded yet; it doubles. A 10 s period must not
-/// delay a pod that is ready in 50 ms. Fast retries end with the first period.
-const INITIAL_FAST_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// delay a pod that is ready in 10 ms. Fast retries end with the first period.
+const INITIAL_FAST_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// Passing probes run at multiples of this, so that those of different pods share a wake-up. It divides every period,
 /// so a probe is delayed only once. A longer tick would run so many commands at once that they might time out.

@@ -19,6 +19,9 @@ use nix::{
 /// The sticky bit marks files created only as mount points. Files written to volumes never have it.
 pub const MOUNT_POINT_MARK: u32 = 0o1000;
 
+/// More files than the directory of a typical pod has outside its mounts.
+const MAX_SEARCHED_FILES: usize = 256;
+
 /// Returns all mount points in mount order.
 fn mount_points() -> io::Result<Vec<PathBuf>> {
     let table = fs::read("/proc/self/mountinfo")?;
@@ -92,9 +95,39 @@ impl LocalFilesystems {
     }
 }
 
-/// Unmounts everything at or below `dir`, newest first.
+/// Unmounts everything at or below `dir`.
 pub fn unmount_below(dir: &Path) -> io::Result<()> {
-    unmount_except(dir, &[])
+    // The mount table grows with the number of pods, and one pod's directory does not.
+    search_and_unmount(dir).or_else(|_| unmount_except(dir, &[]))
+}
+
+/// Finds the mounts in a small tree without the mount table, and never touches a mounted file system.
+fn search_and_unmount(dir: &Path) -> io::Result<()> {
+    let mut pending = vec![dir.to_owned()];
+    let mut files = 0;
+    while let Some(path) = pending.pop() {
+        match open_no_xdev(&path) {
+            Err(Errno::ENOENT) => {}
+            Err(Errno::EXDEV) => {
+                umount2(&path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)?;
+                // The mount may have covered others.
+                pending.push(path);
+            }
+            opened => {
+                if !fs::File::from(opened?).metadata()?.is_dir() {
+                    continue;
+                }
+                for entry in fs::read_dir(&path)? {
+                    files += 1;
+                    if files > MAX_SEARCHED_FILES {
+                        return Err(io::Error::other("too many files to search"));
+                    }
+                    pending.push(entry?.path());
+                }
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Like [`unmount_below`], but skips the mount points in `kept`.
@@ -182,6 +215,26 @@ mod tests {
         assert!(is_mounted(Path::new("/")), "falls back to mountinfo");
         unmount_below(&root).expect("unmounted");
         assert!(!is_mounted(&root.join("dir")));
+    }
+
+    #[test]
+    fn unmounts_nested_and_covered_mounts_in_trees_of_any_size() {
+        for files in [0, MAX_SEARCHED_FILES] {
+            let tmp = tempfile::tempdir().expect("a directory");
+            let root = tmp.path().canonicalize().expect("canonicalize the path");
+            for dir in ["other", "pod/a/covered", "pod/a", "pod/a", "pod/a/nested"].map(|dir| root.join(dir)) {
+                fs::create_dir_all(&dir).expect("made");
+                mount(Some("tmpfs"), &dir, Some("tmpfs"), MsFlags::empty(), None::<&str>).expect("mounted");
+            }
+            for index in 0..=files {
+                symlink("../other", root.join(format!("pod/{index}"))).expect("linked");
+            }
+            unmount_below(&root.join("pod")).expect("unmounted");
+            let mut left = mount_points().expect("a table");
+            left.retain(|point| point.starts_with(&root));
+            unmount_below(&root).expect("unmounted");
+            assert_eq!(left, [root.join("other")], "{files} files");
+        }
     }
 
     #[test]

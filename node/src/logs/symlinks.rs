@@ -23,10 +23,16 @@ const SUFFIX: &str = ".log";
 
 /// Returns the symlink name, which collectors parse.
 fn link_name(pod: &Pod, id: &ContainerId) -> String {
-    let (namespace, pod_name) = (pod.metadata.namespace.as_deref().unwrap_or_default(), object::name(pod));
-    let mut name = format!("{pod_name}_{namespace}_{}-{}", id.name, id.hex());
+    let mut name = format!("{}{}-{}", link_prefix(pod), id.name, id.hex());
     name.truncate(NAME_MAX - SUFFIX.len());
     name + SUFFIX
+}
+
+/// Returns the start of the names of a pod's symlinks.
+fn link_prefix(pod: &Pod) -> String {
+    let mut prefix = format!("{}_{}_", object::name(pod), pod.metadata.namespace.as_deref().unwrap_or_default());
+    prefix.truncate(NAME_MAX - SUFFIX.len());
+    prefix
 }
 
 /// Makes the link to a container's log, and for a static pod the link that has the kubelet's name for its directory.
@@ -54,8 +60,9 @@ fn symlink_if_missing(target: &Path, link: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes the links to logs that are gone.
-pub fn remove_dangling(paths: &Paths) {
+/// Removes the links to logs that are gone: those of one pod, or all.
+pub fn remove_dangling(paths: &Paths, pod: Option<&Pod>) {
+    let prefix = pod.map(link_prefix).unwrap_or_default();
     for entry in fs::read_dir(paths.logs()).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_symlink()) && !entry.path().exists() {
             let _ = fs::remove_file(entry.path());
@@ -68,7 +75,9 @@ pub fn remove_dangling(paths: &Paths) {
             let log = kubelet.resolve(&target);
             [&log, &with_number(&log, 1)].iter().all(|file| fs::symlink_metadata(file).is_err())
         };
-        if fs::read_link(link.path()).is_ok_and(is_dangling) {
+        if link.file_name().as_encoded_bytes().starts_with(prefix.as_bytes())
+            && fs::read_link(link.path()).is_ok_and(is_dangling)
+        {
             // It may have been removed concurrently.
             let _ = fs::remove_file(link.path());
         }
@@ -153,7 +162,7 @@ mod tests {
         assert!(long.to_str().is_some_and(|path| path.ends_with(".log")));
         fs::remove_file(&first.0).expect("removed");
         fs::rename(&second.0, with_number(&second.0, 1)).expect("moved");
-        remove_dangling(&paths);
+        remove_dangling(&paths, Some(&pod("a")));
         let exists = [&first.1, &second.1, &long].map(|link| fs::symlink_metadata(link).is_ok());
         assert_eq!(
             exists,
@@ -180,7 +189,7 @@ mod tests {
         for dir in dirs {
             assert!(alias.is_dir());
             fs::remove_dir(dir).expect("removed");
-            remove_dangling(&paths);
+            remove_dangling(&paths, None);
         }
         assert!(!alias.is_symlink());
     }

@@ -33,7 +33,7 @@ pub struct PodAllocation {
 pub fn refresh(allocations: &mut [PodAllocation]) -> Vec<usize> {
     let mut resizing = Vec::new();
     for (index, PodAllocation { desired, allocated }) in allocations.iter_mut().enumerate() {
-        let is_allocated = has_same_resources(desired, allocated);
+        let is_allocated = Arc::ptr_eq(desired, allocated) || has_same_resources(desired, allocated);
         if !is_allocated {
             resizing.push(index);
             *allocated = Arc::new(with_resources(desired, allocated));

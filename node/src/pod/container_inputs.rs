@@ -155,7 +155,7 @@ impl ContainerFiles {
         }
         // From the third attempt on, pruning has removed a log and left its symlink dangling.
         if self.outdated_termination_log.is_some() {
-            symlinks::remove_dangling(&self.paths);
+            symlinks::remove_dangling(&self.paths, Some(&self.pod));
         }
         Ok(())
     }

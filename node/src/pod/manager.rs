@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use client::{Cache, Heartbeat, Object, object};
+use client::{Cache, CacheUpdate, Heartbeat, Key, Object, object};
 use futures_util::FutureExt;
 use k8s_openapi::api::core::v1::Pod;
 use netdata::{Cidr, Dual};
@@ -67,6 +67,8 @@ pub struct Manager {
     uid_by_task: HashMap<Id, String>,
     /// Whether an API server has listed this node's pods.
     synced: bool,
+    /// Whether the last pass over all pods found a resize, which a change to any pod may make room for.
+    has_resizes: bool,
 }
 
 impl Manager {
@@ -79,6 +81,7 @@ impl Manager {
             tasks: JoinSet::new(),
             uid_by_task: HashMap::new(),
             synced: false,
+            has_resizes: false,
         }
     }
 
@@ -109,7 +112,17 @@ impl Manager {
                     self.remove_orphans(&orphans);
                 }
                 update = changes.next() => match update {
-                    Some(_) if self.synced => self.reconcile(),
+                    Some(update) if self.synced => {
+                        if let CacheUpdate::Change(change) = &update
+                            && let Some((handle, pod)) = self.independent_update(&change.key)
+                        {
+                            handle.update(&pod);
+                            continue;
+                        }
+                        // One pass over the cache covers the queued changes too.
+                        changes.skip();
+                        self.reconcile();
+                    }
                     Some(_) => {}
                     None => return,
                 },
@@ -150,6 +163,7 @@ impl Manager {
             tracing::error!(%error, "failed to read pod checkpoints");
             Vec::new()
         });
+        symlinks::remove_dangling(&self.context.paths, None);
         let mut orphans: BTreeSet<String> = alive.keys().cloned().collect();
         for (dir, pod) in saved {
             let uid = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -275,6 +289,18 @@ impl Manager {
             .collect()
     }
 
+    /// Returns a changed pod and its worker, if the change needs no admission and affects no other pod.
+    fn independent_update(&self, key: &Key) -> Option<(&Handle, Arc<Pod>)> {
+        let pod = ephemeral_containers::merged(self.pods.by_key(key)?);
+        let handle = self.workers.get(object::uid(&*pod))?;
+        let desired = handle.desired.borrow();
+        let is_independent = !self.has_resizes
+            && !desired.is_gone
+            && allocation::has_same_resources(&pod, &desired.pod)
+            && allocation::resize_pending_condition(&pod).is_none();
+        is_independent.then_some((handle, pod))
+    }
+
     /// Sends each worker its desired state, deleted pods first.
     fn reconcile(&mut self) {
         let listed: HashMap<String, Arc<Pod>> = self
@@ -306,6 +332,7 @@ impl Manager {
             }
         }
         let resizing = allocation::refresh(&mut allocations);
+        self.has_resizes = !resizing.is_empty();
         self.start_new(new, &mut allocations);
         allocation::admit_resizes(&mut allocations, resizing, &self.context.node.allocatable);
         for PodAllocation { allocated, .. } in &allocations {

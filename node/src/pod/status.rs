@@ -175,7 +175,10 @@ fn container(
     let state = match &view.run_state {
         ContainerRunState::Running { .. } if starting(&view) => waiting(all_containers, &view),
         ContainerRunState::Running { started_at, .. } => ContainerState {
-            running: Some(ContainerStateRunning { started_at: Some(Time(*started_at)) }),
+            // In seconds, as the API has it: the exact time replaces an estimate, which must not cost a second write.
+            running: Some(ContainerStateRunning {
+                started_at: Timestamp::from_second(started_at.as_second()).ok().map(Time),
+            }),
             ..ContainerState::default()
         },
         ContainerRunState::Absent if phase == Phase::Failed && was_due(pod_state, all_containers, pod_container) => {

@@ -713,7 +713,7 @@ impl Worker {
             crate::volumes::kubelet_layout::remove(&paths.kubelet(), uid(&pod))?;
             crate::volumes::remove(&dir)?;
             let removed = crate::util::fs_tree::remove(&logs);
-            crate::logs::symlinks::remove_dangling(&paths);
+            crate::logs::symlinks::remove_dangling(&paths, Some(&pod));
             removed
         });
         if let Ok(Err(error)) = removed.await {

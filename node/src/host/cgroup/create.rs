@@ -8,7 +8,7 @@ use std::sync::Once;
 
 use nix::libc::ESRCH;
 
-use super::{Cgroups, Hierarchy, lists, write};
+use super::{Cgroups, Hierarchy, write};
 
 /// The v2 controllers for pods' limits, and for containers that run containers. `memory` is first because it fails on a
 /// cgroup that has processes, which `cpu` would turn into a threaded one, whose children accept no process.
@@ -24,8 +24,15 @@ impl Cgroups {
     /// Creates a cgroup and its parents, so that it accepts limits and processes. Returns the controllers that the
     /// kernel refused to enable.
     pub(super) fn create(&self, hierarchy: &Hierarchy, path: &str) -> io::Result<Vec<&'static str>> {
-        let controllers: Vec<&'static str> =
-            CONTROLLERS.into_iter().filter(|controller| self.is_unified() && self.supports(controller)).collect();
+        let mut controllers = Vec::new();
+        if self.is_unified() {
+            controllers = listed_controllers(&hierarchy.mount.join("cgroup.controllers"));
+            if !controllers.is_empty()
+                && listed_controllers(&hierarchy.dir(path).join("cgroup.controllers")) == controllers
+            {
+                return Ok(Vec::new());
+            }
+        }
         let mut attempts = 1;
         loop {
             match create_levels(hierarchy, path, &controllers) {
@@ -41,7 +48,10 @@ fn create_levels(hierarchy: &Hierarchy, path: &str, controllers: &[&'static str]
     let mut refused: Vec<&'static str> = Vec::new();
     for part in path.split('/').filter(|part| !part.is_empty()) {
         let mut missing = controllers.to_vec();
-        missing.retain(|name| !refused.contains(name) && !lists(&dir.join("cgroup.subtree_control"), name));
+        if hierarchy.is_v2() {
+            let enabled = listed_controllers(&dir.join("cgroup.subtree_control"));
+            missing.retain(|name| !refused.contains(name) && !enabled.contains(name));
+        }
         if !missing.is_empty() {
             // Only the kernel's root cgroup lacks `cgroup.type`, and only it may have both processes and controllers.
             if dir == hierarchy.mount && dir.join("cgroup.type").exists() {
@@ -59,6 +69,12 @@ fn create_levels(hierarchy: &Hierarchy, path: &str, controllers: &[&'static str]
         }
     }
     Ok(refused)
+}
+
+/// Returns those of [`CONTROLLERS`] that a file names.
+fn listed_controllers(file: &Path) -> Vec<&'static str> {
+    let text = fs::read_to_string(file).unwrap_or_default();
+    CONTROLLERS.into_iter().filter(|controller| text.split_whitespace().any(|name| name == *controller)).collect()
 }
 
 /// Enables controllers one by one, and returns those that the kernel refuses, as it does `cpu` while there are

@@ -17,7 +17,8 @@ pub fn sync_aliases(kubelet: &KubeletDirs) -> io::Result<()> {
     let layout = kubelet.layout.lock();
     let pods_dir = kubelet.resolve(Path::new(PODS_DIR));
     for dir in children(&pods_dir) {
-        if is_alias(&dir) && !dir.join("volumes").exists() {
+        let is_pod = dir.file_name().and_then(|name| name.to_str()).is_some_and(|uid| layout.pods.contains_key(uid));
+        if !is_pod && is_alias(&dir) && !dir.join("volumes").exists() {
             fs::remove_file(dir.join("volumes"))?;
             let _ = fs::remove_dir(dir);
         }
