@@ -20,8 +20,13 @@ readonly NODE_IP=10.99.0.1
 # Far more than an idle machine needs, so that a busy one does not fail the run.
 readonly START_TIMEOUT_SECONDS=300
 # `ip netns exec` would hide the cgroup mounts.
-readonly ENTER=(nsenter "--net=/var/run/netns/$NETNS")
+ENTER=(nsenter "--net=/var/run/netns/$NETNS")
 readonly EC_KEY=(-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes)
+# The kubelet sets these for the whole machine, which would then reboot after a kernel oops.
+readonly KUBELET_SYSCTLS=(vm/{overcommit_memory,panic_on_oom} kernel/{panic,panic_on_oops}
+  kernel/keys/root_max{keys,bytes})
+# The kernel releases a cgroup shortly after its last process has exited. Attempts are 0.1 s apart.
+readonly CGROUP_REMOVAL_ATTEMPTS=100
 
 kubectl() { "${ENTER[@]}" "$bin/kubectl" --kubeconfig "$run/admin.kubeconfig" "$@"; }
 seconds_since() { awk -v start="$1" -v now="$EPOCHREALTIME" 'BEGIN { printf "%.2f s", now - start }'; }
@@ -123,9 +128,54 @@ YAML
   echo "kubeconfig: $run/admin.kubeconfig (try: $0 in kubectl get namespaces)"
 }
 
+# The pods are in the cgroup /NETNS/kubepods, apart from those of any other kubelet.
+create_cgroups() {
+  local hierarchy
+  if [ -e /sys/fs/cgroup/cgroup.controllers ]; then
+    sed -E 's/\w+/+&/g' /sys/fs/cgroup/cgroup.controllers >/sys/fs/cgroup/cgroup.subtree_control
+  fi
+  findmnt -ln --types cgroup,cgroup2 --output TARGET | grep ^/sys/fs/cgroup | while read -r hierarchy; do
+    mkdir -p "$hierarchy/$NETNS"
+    echo "$hierarchy/$NETNS"
+  done >"$run/cgroups"
+}
+
+# Also kills the pods, which are not in the cluster's network namespace.
+remove_cgroups() {
+  local attempt roots cgroups
+  [ -s "$run/cgroups" ] || return 0
+  mapfile -t roots <"$run/cgroups"
+  for ((attempt = 0; attempt < CGROUP_REMOVAL_ATTEMPTS; attempt++)); do
+    mapfile -t cgroups < <(find "${roots[@]}" -depth -type d)
+    [ ${#cgroups[@]} -gt 0 ] || break
+    cat "${cgroups[@]/%//cgroup.procs}" | sort -u | xargs -r kill -KILL || true
+    rmdir "${cgroups[@]}" || sleep 0.1
+  done 2>/dev/null
+}
+
+# Replaces the fixed paths that the kubelet and containerd write to.
+mask_host_paths() {
+  local path
+  [ ! /proc/$$/ns/mnt -ef /proc/$PPID/ns/mnt ] ||
+    { echo "the node needs a new mount namespace: run '$0 node'" >&2; exit 2; }
+  for path in /run/containerd /run/netns; do mount --mkdir -t tmpfs tmpfs $path; done
+  for path in /var/lib /var/log; do
+    [[ $home != $path/* ]] || { echo "the node hides $path: set ORACLE to a directory outside it" >&2; exit 1; }
+    mkdir -p "$run/host$path"
+    mount --bind "$run/host$path" $path
+  done
+  for path in "${KUBELET_SYSCTLS[@]/#//proc/sys/}"; do
+    install -D -m 644 "$path" "$run/host$path"
+    mount --bind "$run/host$path" "$path"
+  done
+  mount --make-rshared /
+}
+
 node() { # [REGISTRY]
   local registry=${1:-127.0.0.1:5000} started
   require kubelet
+  mask_host_paths
+  create_cgroups
   mkdir -p "$run/cni"
   cat >"$run/cni/10-bridge.conflist" <<JSON
 {"cniVersion": "0.4.0", "name": "b", "plugins": [
@@ -137,6 +187,7 @@ JSON
 version = 2
 root = "$run/containerd/root"
 state = "$run/containerd/state"
+disabled_plugins = ["io.containerd.internal.v1.opt"]
 [grpc]
   address = "$run/containerd.sock"
 [plugins."io.containerd.grpc.v1.cri"]
@@ -156,9 +207,14 @@ kind: KubeletConfiguration
 authentication: {anonymous: {enabled: false}, webhook: {enabled: true}, x509: {clientCAFile: $pki/ca.crt}}
 authorization: {mode: Webhook}
 cgroupDriver: cgroupfs
+cgroupRoot: /$NETNS
 failCgroupV1: false
 failSwapOn: false
 containerRuntimeEndpoint: unix://$run/containerd.sock
+# The defaults are percentages, which a large disk can fall below with plenty of room left.
+evictionHard: {memory.available: 100Mi, nodefs.available: 1Gi, imagefs.available: 1Gi}
+imageGCHighThresholdPercent: 100
+registryPullQPS: 0
 maxPods: 500
 serializeImagePulls: false
 kubeAPIQPS: 500
@@ -211,13 +267,18 @@ down() {
     done
     ip netns del "$NETNS"
   fi
-  awk -v prefix="$run/" 'index($2, prefix) == 1 { print $2 }' /proc/mounts | sort -r | xargs -r -n1 umount -l
+  remove_cgroups
   rm -rf --one-file-system "$run"
 }
 
 case ${1:-} in
   up) up ;;
-  node) node "${@:2}" ;;
+  node) "${ENTER[@]}" unshare --mount "$0" node-unshared "${@:2}" ;;
+  node-unshared)
+    # Already in the network namespace, whose name the node's own /run/netns hides.
+    ENTER=()
+    node "${@:2}"
+    ;;
   proxy) proxy ;;
   usage) usage ;;
   down) down ;;
