@@ -1,4 +1,4 @@
-//! The shim as a standalone binary for tests: `shim shim --dir DIR --cgroup PATH`. The second `shim` stands for
+//! The shim as a standalone binary for tests: `shim shim ARGUMENT...`. The second `shim` stands for
 //! the subcommand of `minik8s shim`, and is skipped.
 
 fn main() -> std::process::ExitCode {

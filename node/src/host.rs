@@ -3,6 +3,7 @@
 pub mod apparmor;
 pub(crate) mod capabilities;
 pub(crate) mod cgroup;
+pub mod command_line;
 pub(crate) mod detached_mount;
 pub(crate) mod disk;
 pub mod hugepages;

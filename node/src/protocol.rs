@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 pub use frame::{FrameReader, send};
 pub use log_rotation::LogRotation;
-pub use message::{Create, OnHangup, Request, ShimContainer, ShimResponse};
+pub use message::{Create, ForkShim, OnHangup, Request, ShimContainer, ShimResponse};
 pub use resources::{Qos, Resources};
 pub use spec::{SandboxSpec, private_namespaces};
 pub use state::{Exit, RunState, read_exit, write_exit};
@@ -44,6 +44,8 @@ pub const SHM_DIR: &str = "shm";
 pub const DEV_MOUNTS_FLAG: &str = "--cover";
 /// The first argument of a shim process that only holds pods frozen.
 pub const FREEZE_FLAG: &str = "--freeze";
+/// The first argument of the process that shims are forked from.
+pub const TEMPLATE_FLAG: &str = "--template";
 /// The [`BindSource`]s, in the bundle of a container with a user namespace.
 pub const BIND_SOURCES_FILE: &str = "bind-sources.json";
 /// In a bundle: the seccomp profile of its `config.json` as a BPF program. Without this file, and in earlier releases,
@@ -51,6 +53,12 @@ pub const BIND_SOURCES_FILE: &str = "bind-sources.json";
 pub const SECCOMP_FILTER_FILE: &str = "seccomp.bpf";
 /// The PATH of OCI runtime programs, and of containers whose image sets none.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// Returns a shim's `/proc/<pid>/cmdline`. Agents recognize a pod's shim by its `--dir`.
+pub fn shim_command_line(pod_dir: &Path, cgroup: &str) -> Vec<u8> {
+    let dir = pod_dir.as_os_str().as_encoded_bytes();
+    [b"minik8s\0shim\0--dir\0", dir, b"\0--cgroup\0", cgroup.as_bytes(), b"\0"].concat()
+}
 
 /// Where the pod's user namespace is pinned, if it has one.
 pub fn user_namespace_path(pod_dir: &Path) -> PathBuf {

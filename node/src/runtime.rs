@@ -1,6 +1,6 @@
 //! The container runtime inside the agent: the image store, and one shim process per pod.
 //!
-//! - API: `types`, `error`, `sandbox`, `container`, `exec`, `freeze`, `readings`, `shim_client`
+//! - API: `types`, `error`, `sandbox`, `container`, `exec`, `freeze`, `readings`, `shim_client`, `shim_template`
 //! - OCI config: `oci` (pure), `cdi_specs`, `cdi_edits`, `apparmor`, `seccomp`, `user`, `sysctl`, `mount_points`
 //! - Host: `rootfs`, `pod_cgroups`, `device_filter`, `device_mounts`, `features`, `id_pool`, `sealed_exe`,
 //!   `seccomp_cache`
@@ -36,6 +36,7 @@ mod seccomp;
 mod seccomp_cache;
 mod security;
 mod shim_client;
+mod shim_template;
 pub mod sysctl;
 mod types;
 mod user;
@@ -74,6 +75,7 @@ use features::HostFeatures;
 pub(crate) use pod_cgroups::CgroupTree;
 use sealed_exe::SealedExe;
 use seccomp_cache::SeccompCache;
+use shim_template::ShimTemplate;
 
 /// The event queue's capacity. A receiver that gets `Lagged` rechecks every pod.
 const EVENT_CAPACITY: usize = 1024;
@@ -96,6 +98,8 @@ struct Inner {
     apparmor: apparmor::Profiles,
     seccomp_cache: SeccompCache,
     shim: SealedExe,
+    /// Held for one fork at a time, which is all that the template can do.
+    shim_template: tokio::sync::Mutex<Option<ShimTemplate>>,
     cgroups: CgroupTree,
     events: broadcast::Sender<RuntimeEvent>,
     /// The UIDs of pods whose shim's notifications are being turned into events.
@@ -141,6 +145,7 @@ impl Runtime {
             apparmor: apparmor::Profiles::detect(),
             seccomp_cache: SeccompCache::default(),
             shim,
+            shim_template: Default::default(),
             cgroups,
             events,
             watched_pods: Mutex::default(),
@@ -152,6 +157,7 @@ impl Runtime {
         };
         let runtime = Runtime { inner: Arc::new(inner) };
         runtime.thaw_all();
+        runtime.restore_shares();
         runtime.restore_leases()?;
         if let Err(error) = runtime.images().repair_index() {
             tracing::warn!(%error, "failed to check the image index; the next start tries again");

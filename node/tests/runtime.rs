@@ -272,6 +272,40 @@ async fn containers_survive_agent_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn shims_share_a_template_and_outlive_it() {
+    let host = host("template").await;
+    let read_proc = |uid: &str, file: &str| {
+        let pid = fs::read_to_string(host.dir.join("run/pods").join(uid).join("shim.pid")).unwrap();
+        fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap()
+    };
+    let parent = |uid: &str| -> i32 { read_proc(uid, "stat").split(' ').nth(3).unwrap().parse().unwrap() };
+    for uid in ["t1", "t2"] {
+        host.runtime.create_sandbox(&host.sandbox(uid)).await.unwrap();
+    }
+    let template = parent("t1");
+    assert_eq!(parent("t2"), template);
+    assert!(fs::read_to_string(format!("/proc/{template}/cmdline")).unwrap().contains("--template"));
+
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(template), nix::sys::signal::Signal::SIGKILL).unwrap();
+    wait_until("the template ends", || {
+        fs::read_to_string(format!("/proc/{template}/stat")).map_or(true, |stat| stat.contains(") Z"))
+    })
+    .await;
+    let long_uid = "t".repeat(100);
+    for uid in ["t3", &long_uid] {
+        host.runtime.create_sandbox(&host.sandbox(uid)).await.unwrap();
+    }
+    for uid in ["t1", "t2", "t3", &long_uid] {
+        let expected = format!("minik8s\0shim\0--dir\0{}/run/pods/{uid}\0--cgroup\0", host.dir.display());
+        assert!(read_proc(uid, "cmdline").starts_with(&expected), "{uid}");
+        host.run(&host.container(uid, "exec sleep 1000")).await;
+        host.runtime.remove_sandbox(uid).await.unwrap();
+        host.assert_gone(uid);
+    }
+    host.runtime.remove_node_resources().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn removes_containers_of_dead_shim() {
     let host = host("orphans").await;
     host.runtime.create_sandbox(&host.sandbox("u6")).await.unwrap();

@@ -213,6 +213,15 @@ impl Cgroups {
         Ok(())
     }
 
+    /// Moves a process into the cgroup `path`, where it is already, so that a move which follows need not wait.
+    ///
+    /// The first move after a pause blocks for an RCU grace period, 10 ms or more. Moves within the next one do not.
+    pub fn warm_up_migration(&self, path: &str, pid: u32) {
+        if let Some(hierarchy) = self.hierarchies.first() {
+            let _ = write(&hierarchy.dir(path), "cgroup.procs", &pid.to_string());
+        }
+    }
+
     /// Freezes the cgroup and waits until it is frozen.
     pub fn freeze(&self, path: &str) -> io::Result<()> {
         if let Some(emulated) = &self.emulated {

@@ -74,6 +74,13 @@ pub struct Create {
     pub for_external_runtime: bool,
 }
 
+/// Asks the template for a pod's shim. It carries two descriptors: the socket to listen on, and the log. Unlike a shim,
+/// the template always has its agent's version.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ForkShim {
+    pub dir: PathBuf,
+}
+
 /// What happens to an exec'd process when its client disconnects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OnHangup {

@@ -100,6 +100,12 @@ impl Resizer {
     }
 }
 
+/// The part of a container's `config.json` that an exec needs. Most of that file is the seccomp profile.
+#[derive(serde::Deserialize)]
+struct ProcessConfig {
+    process: serde_json::Value,
+}
+
 impl Runtime {
     /// Starts a process in a running container.
     pub async fn exec(&self, id: &ContainerId, spec: ExecSpec) -> Result<ExecSession, Error> {
@@ -195,10 +201,12 @@ impl Runtime {
         let bundle = pod_dir.join("containers").join(id.local_name());
         let config = bundle.join("config.json");
         let bytes = fs::read(&config).map_err(|_| Error::NoSandbox { uid: id.pod_uid.clone() })?;
-        let config: serde_json::Value =
-            serde_json::from_slice(&bytes).map_err(|e| Error::io("parse", &config)(e.into()))?;
-        let process = oci::exec_process(&config, &spec.command, &spec.env, spec.tty);
-        let process = if self.has_old_shim(id) { oci::adapt_to_old_shims(&config, process) } else { process };
+        let malformed = |e: serde_json::Error| Error::io("parse", &config)(e.into());
+        let ProcessConfig { process } = serde_json::from_slice(&bytes).map_err(malformed)?;
+        let mut process = oci::exec_process(process, &spec.command, &spec.env, spec.tty);
+        if self.has_old_shim(id) {
+            process = oci::adapt_to_old_shims(&serde_json::from_slice(&bytes).map_err(malformed)?, process);
+        }
         // Include the PID, so that successive agents do not reuse a name.
         let name = format!("exec-{}-{}.json", std::process::id(), SERIAL.fetch_add(1, Ordering::Relaxed));
         let file = bundle.join(&name);

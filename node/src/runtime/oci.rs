@@ -192,8 +192,7 @@ fn seccomp_filter(
 }
 
 /// The OCI process of something exec'd in a container with this configuration.
-pub fn exec_process(config: &Value, command: &[String], env: &[(String, String)], terminal: bool) -> Value {
-    let mut process = config["process"].clone();
+pub fn exec_process(mut process: Value, command: &[String], env: &[(String, String)], terminal: bool) -> Value {
     process["args"] = json!(command);
     process["terminal"] = json!(terminal);
     let mut merged: Vec<String> =
@@ -439,7 +438,8 @@ mod tests {
     #[test]
     fn exec_inherits_container_process() {
         let mut config = json!({"process": {"env": ["A=1"], "cwd": "/", "user": {"uid": 7}, "capabilities": {"bounding": ["CAP_CHOWN"]}}});
-        let process = exec_process(&config, &["ls".to_owned()], &[("A".to_owned(), "2".to_owned())], false);
+        let process =
+            exec_process(config["process"].clone(), &["ls".to_owned()], &[("A".to_owned(), "2".to_owned())], false);
         assert_eq!(
             (&process["user"]["uid"], &process["env"], &process["args"]),
             (&json!(7), &json!(["A=2"]), &json!(["ls"]))
@@ -447,11 +447,13 @@ mod tests {
         assert_eq!(process["capabilities"], json!({"bounding": ["CAP_CHOWN"]}));
         // With a seccomp filter, the spec gains the capabilities that shims of earlier releases need to install it.
         config["linux"] = json!({"seccomp": {}});
-        let process = adapt_to_old_shims(&config, exec_process(&config, &["ls".to_owned()], &[], false));
+        let process =
+            adapt_to_old_shims(&config, exec_process(config["process"].clone(), &["ls".to_owned()], &[], false));
         assert_eq!(process["minik8s-capabilities"], json!(["CAP_CHOWN"]));
         assert_eq!(process["capabilities"]["effective"], json!(["CAP_CHOWN", "CAP_SETPCAP", "CAP_SYS_ADMIN"]));
         config["process"]["noNewPrivileges"] = json!(true);
-        let process = adapt_to_old_shims(&config, exec_process(&config, &["ls".to_owned()], &[], false));
+        let process =
+            adapt_to_old_shims(&config, exec_process(config["process"].clone(), &["ls".to_owned()], &[], false));
         assert_eq!(
             (&process["capabilities"], process.get("minik8s-capabilities")),
             (&json!({"bounding": ["CAP_CHOWN"]}), None)

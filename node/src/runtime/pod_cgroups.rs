@@ -23,7 +23,7 @@ impl Runtime {
     /// more memory than the ceiling allows.
     pub fn set_pods_ceiling(&self, ceiling: &AllocatableLimits) -> io::Result<()> {
         let limited = self.inner.cgroups.set_ceiling(ceiling);
-        limited.and(self.update_qos_weights())
+        limited.and(self.inner.cgroups.set_qos_weights())
     }
 
     /// Returns the usage of all pods together.
@@ -83,32 +83,38 @@ impl Runtime {
             if sandbox.qos != Qos::Burstable || sandbox.resources.cpu_shares == pod.cpu_shares {
                 return Ok(());
             }
-            // Save the new CPU shares: the Burstable cgroup's weight is the sum over the pods' sandbox files, which a
-            // restarted agent reads too.
+            // A restarted agent reads the CPU shares from the sandbox file.
             let resized = SandboxSpec { resources: pod.clone(), ..sandbox.clone() };
             let file = self.pod_dir(pod_uid).join(SANDBOX_FILE);
             AtomicFile::new(&file).mode(0o644).without_sync().write(serde_json::to_vec(&resized)?)?;
-            self.update_qos_weights()
+            self.update_qos_weights(&resized)
         };
         resize().map_err(|error: io::Error| Error::Invalid { subject: pod_uid.to_owned(), message: error.to_string() })
     }
 
-    /// Creates the pod's cgroup and its parents, with their limits. The pod's sandbox file must be written already.
+    /// Creates the pod's cgroup and its parents, with their limits. Blocks while any process changes its cgroup.
     pub(super) fn create_pod_cgroup(&self, spec: &SandboxSpec) -> Result<(), Error> {
         // A ceiling that is below the pods' usage must not keep a pod from starting.
         if let Err(error) = self.inner.cgroups.apply_ceiling() {
             self.warn_once("the limit on all pods", &error.to_string());
         }
         let created = self.inner.cgroups.create_pod(spec).and_then(|()| match spec.qos {
-            Qos::Burstable => self.update_qos_weights(),
+            Qos::Burstable => self.update_qos_weights(spec),
             Qos::Guaranteed | Qos::BestEffort => Ok(()),
         });
         created.map_err(Error::io("create the cgroup of pod", &spec.uid))
     }
 
-    /// Sets the CPU weights of the QoS classes' cgroups from the sandbox files of all pods.
-    pub(super) fn update_qos_weights(&self) -> io::Result<()> {
-        self.inner.cgroups.set_qos_weights(|| self.read_all_specs().unwrap_or_default())
+    fn update_qos_weights(&self, pod: &SandboxSpec) -> io::Result<()> {
+        self.inner.cgroups.record_shares(pod);
+        self.inner.cgroups.set_qos_weights()
+    }
+
+    /// Records the CPU shares of the pods that an earlier agent started.
+    pub(super) fn restore_shares(&self) {
+        for pod in self.read_all_specs().unwrap_or_default() {
+            self.inner.cgroups.record_shares(&pod);
+        }
     }
 
     pub(super) fn container_cgroup(&self, sandbox: &SandboxSpec, id: &ContainerId) -> String {

@@ -4,7 +4,6 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 
 use super::{
@@ -16,9 +15,9 @@ use super::{
     types::{RuntimeChange, RuntimeEvent, Sandbox, SandboxState},
 };
 use crate::{
-    host::{isolation, mounts},
+    host::mounts,
     paths::component,
-    protocol::{IdRange, LOG_FILE, NAMESPACES_DIR, PID_FILE, Qos, Request, SANDBOX_FILE, SandboxSpec, ShimResponse},
+    protocol::{IdRange, LOG_FILE, NAMESPACES_DIR, PID_FILE, Request, SANDBOX_FILE, SandboxSpec, ShimResponse},
     util::fs_tree,
 };
 
@@ -87,36 +86,17 @@ impl Runtime {
                 .map_err(|message| Error::Invalid { subject: subject.clone(), message })?;
         }
         fs::create_dir_all(&spec.log_dir).map_err(Error::io("create directory", &spec.log_dir))?;
-        self.create_pod_cgroup(&spec)?;
+        let runtime = self.clone();
+        let created = tokio::task::spawn_blocking(move || runtime.create_pod_cgroup(&spec).map(|()| spec)).await;
+        let spec = created.map_err(|e| Error::io("create the cgroup of", dir)(io::Error::other(e)))??;
         let listener = shim_client::listen(dir).map_err(Error::io("listen in", dir))?;
-        self.spawn_shim(dir, listener.into()).map_err(Error::io("start the shim of", dir))?;
         let mut connection = ShimConnection::connect(dir).map_err(Error::io("connect to the shim in", dir))?;
+        self.spawn_shim(dir, listener).await.map_err(Error::io("start the shim of", dir))?;
         let (response, _) =
             connection.call(&Request::Ready, &[]).await.map_err(|e| self.shim_died(e, dir, &subject))?;
         check_response(response, "start", &subject)?;
         self.watch(&spec.uid, connection).await?;
         Ok(self.sandbox(spec, SandboxState::Ready))
-    }
-
-    fn spawn_shim(&self, dir: &Path, listener: std::os::fd::OwnedFd) -> io::Result<()> {
-        let log = fs::OpenOptions::new().create(true).append(true).open(dir.join(LOG_FILE))?;
-        let mut child = tokio::process::Command::new(self.inner.shim.path())
-            .arg0("minik8s")
-            .arg("shim")
-            .arg("--dir")
-            .arg(dir)
-            .arg("--cgroup")
-            .arg(self.inner.cgroups.shims())
-            .env_clear()
-            .envs(isolation::child_environment())
-            .process_group(0)
-            .stdin(Stdio::from(listener))
-            .stdout(Stdio::from(log.try_clone()?))
-            .stderr(Stdio::from(log))
-            .spawn()?;
-        // Only reap the child; its exit is detected through the connection.
-        tokio::spawn(async move { child.wait().await });
-        Ok(())
     }
 
     fn shim_died(&self, error: io::Error, dir: &Path, subject: &str) -> Error {
@@ -245,13 +225,12 @@ impl Runtime {
     fn clean_up(&self, uid: &str) -> Result<(), Error> {
         let dir = self.pod_dir(uid);
         kill_shim(&dir);
-        let is_burstable = self.read_spec(uid).is_some_and(|spec| spec.qos == Qos::Burstable);
         self.inner.cgroups.remove_pod(uid).map_err(Error::io("remove the cgroup of pod", uid))?;
         mounts::unmount_below(&dir).map_err(Error::io("unmount everything in", &dir))?;
         for tree in [self.upper_dir(uid), dir] {
             remove_dir(&tree)?;
         }
-        if is_burstable && let Err(error) = self.update_qos_weights() {
+        if let Err(error) = self.inner.cgroups.release_shares(uid) {
             self.warn_once("QoS weights", &error.to_string());
         }
         Ok(self.inner.images.release_pod_leases(uid)?)

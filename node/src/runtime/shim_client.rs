@@ -6,6 +6,7 @@ use std::os::unix::net::{UnixListener, UnixStream as StdStream};
 use std::path::Path;
 use std::time::Duration;
 
+use serde::Serialize;
 use tokio::io::Interest;
 use tokio::net::UnixStream;
 
@@ -24,13 +25,20 @@ pub struct ShimConnection {
 impl ShimConnection {
     /// Fails if no shim is listening.
     pub fn connect(pod_dir: &Path) -> io::Result<ShimConnection> {
-        let socket = with_socket_path(pod_dir, |path| StdStream::connect(path))?;
+        ShimConnection::new(with_socket_path(pod_dir, |path| StdStream::connect(path))?)
+    }
+
+    pub fn new(socket: StdStream) -> io::Result<ShimConnection> {
         socket.set_nonblocking(true)?;
         Ok(ShimConnection { socket: UnixStream::from_std(socket)?, frames: FrameReader::default() })
     }
 
     /// Sends a request and returns the response with its attached descriptor, if any.
-    pub async fn call(&mut self, request: &Request, fds: &[RawFd]) -> io::Result<(ShimResponse, Option<OwnedFd>)> {
+    pub async fn call(
+        &mut self,
+        request: &impl Serialize,
+        fds: &[RawFd],
+    ) -> io::Result<(ShimResponse, Option<OwnedFd>)> {
         let exchange = async {
             self.socket.async_io(Interest::WRITABLE, || send(self.socket.as_fd(), request, fds)).await?;
             let response = self.next().await?.ok_or(io::ErrorKind::UnexpectedEof)?;

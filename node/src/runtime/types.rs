@@ -44,7 +44,7 @@ pub struct RuntimeConfig {
     pub cgroup: String,
     pub cgroups: CgroupSettings,
     pub registries: Registries,
-    /// The program started as `<program> shim --dir ..`; `None` is this process's own executable.
+    /// The program started as `<program> shim ..`; `None` is this process's own executable.
     pub shim_exe: Option<PathBuf>,
     /// Allowed unsafe sysctls.
     pub sysctls: AllowedSysctls,

@@ -12,23 +12,28 @@ use jiff::{SignedDuration, Timestamp};
 use libcontainer::container::Container as OciContainer;
 use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::error::LibcontainerError;
-use libcontainer::oci_spec::runtime::{Capability, Spec};
+use libcontainer::oci_spec::runtime::{Capability, Process, Spec};
 use libcontainer::syscall::syscall::SyscallType;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::Pid;
+use serde::Deserialize;
+use serde_json::Value;
 
 use super::bind_sources;
 use super::executor::{InitExecutor, SpawnError};
 use super::external_runtime::{self, ExternalRuntime};
 use super::log::{LineBuffer, LogFile, Stream};
 use super::seccomp::InitFilter;
+use super::staging::EmptyNamespace;
 use super::streams::{self, CONSOLE_SOCKET, Console, Streams};
 use crate::{
     host::{cgroup::Cgroups, pty},
     protocol::{Create, Exit, IdRange, RunState, SandboxSpec, write_exit},
 };
 
+/// The directory in a bundle with the config as adapted for libcontainer.
+const INIT_BUNDLE_DIR: &str = "init";
 /// The buffer size for one read of a container's output.
 const READ_BYTES: usize = 16 * 1024;
 /// Bounds the drain after exit, in case an outside process still writes to a pipe.
@@ -110,7 +115,12 @@ impl Paths<'_> {
 
 impl Container {
     /// Runs the pod's OCI runtime up to the point where the command would start.
-    pub fn create(paths: &Paths, sandbox: &SandboxSpec, spec: Create) -> Result<Container, SpawnError> {
+    pub fn create(
+        paths: &Paths,
+        sandbox: &SandboxSpec,
+        empty_namespace: Option<&EmptyNamespace>,
+        spec: Create,
+    ) -> Result<Container, SpawnError> {
         let fds_to_close = open_descriptors().map_err(|e| SpawnError::new("list open descriptors", e))?;
         let log = LogFile::open(&spec.log_path, spec.log_rotation)
             .map_err(|e| SpawnError::new(&format!("open log {}", spec.log_path.display()), e))?;
@@ -133,11 +143,15 @@ impl Container {
             report_pipe: None,
             spec,
         };
-        let create_init = || container.create_init(paths, sandbox.id_range, fds_to_close);
-        let created = match sandbox.id_range {
-            Some(ids) => bind_sources::with_sources(paths.pod, &bundle, ids, create_init),
-            None => create_init(),
-        };
+        let empty_namespace = empty_namespace.filter(|_| sandbox.external_runtime.is_none());
+        let created = super::read_json(&bundle.join("config.json")).and_then(|config: Value| {
+            let create_init = |config| container.create_init(paths, config, sandbox.id_range, fds_to_close);
+            match (sandbox.id_range, empty_namespace) {
+                (Some(ids), _) => bind_sources::with_sources(paths.pod, &bundle, ids, || create_init(config)),
+                (None, Some(empty_namespace)) => empty_namespace.stage(paths.pod, config, create_init),
+                (None, None) => create_init(config),
+            }
+        });
         let pid = created.inspect_err(|_| container.remove_empty_log())?;
         set_oom_score(pid, container.spec.oom_score_adj);
         container.pid = Some(pid);
@@ -148,12 +162,13 @@ impl Container {
     fn create_init(
         &mut self,
         paths: &Paths,
+        config: Value,
         ids: Option<IdRange>,
         fds_to_close: Vec<RawFd>,
     ) -> Result<Pid, SpawnError> {
         let bundle = paths.bundle(&self.spec.container);
-        let config: Spec = super::read_json(&bundle.join("config.json"))?;
-        let (uid, gid) = config.process().as_ref().map(|process| streams::owner(process, ids)).unwrap_or_default();
+        let process = Process::deserialize(&config["process"]).map_err(|e| SpawnError::new("read config.json", e))?;
+        let (uid, gid) = streams::owner(&process, ids);
         let console = self.spec.terminal.then(|| Console::open(&bundle)).transpose()?;
         let streams = match console {
             Some(_) => Streams::Terminal,
@@ -162,7 +177,7 @@ impl Container {
         let pid = match &self.external_runtime {
             Some(_) if !self.spec.for_external_runtime => return Err(external_runtime::old_agent_error()),
             Some(runtime) => runtime.create(streams)?,
-            None => self.create_with_libcontainer(paths, streams, fds_to_close)?,
+            None => self.create_with_libcontainer(paths, config, streams, fds_to_close)?,
         };
         if let Some(console) = console {
             self.use_terminal(console.receive()?, uid, gid).map_err(|e| SpawnError::new("use the terminal", e))?;
@@ -173,12 +188,18 @@ impl Container {
     fn create_with_libcontainer(
         &mut self,
         paths: &Paths,
+        mut config: Value,
         streams: Streams,
         fds_to_close: Vec<RawFd>,
     ) -> Result<Pid, SpawnError> {
         let bundle = paths.bundle(&self.spec.container);
-        let filter = InitFilter::prepare(&bundle)?;
-        let init_bundle = filter.as_ref().map_or(&bundle, |filter| &filter.bundle).clone();
+        let filter = InitFilter::prepare(&bundle, &mut config)?;
+        let init_bundle = bundle.join(INIT_BUNDLE_DIR);
+        fs::create_dir_all(&init_bundle)
+            .and_then(|()| fs::write(init_bundle.join("config.json"), serde_json::to_vec(&config)?))
+            .map_err(|e| SpawnError::new(&format!("write the config in {}", init_bundle.display()), e))?;
+        // libcontainer reads its own copy, which can reuse this memory.
+        drop(config);
         let (report, writer) = pipe().map_err(|e| SpawnError::new("make a pipe", e))?;
         set_nonblocking(&report).map_err(|e| SpawnError::new("make a pipe", e))?;
         self.report_pipe = Some(report);

@@ -26,12 +26,13 @@ use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::{Mode, SFlag, fstat, major, minor, umask};
 use nix::sys::wait::waitpid;
-use nix::unistd::{ForkResult, Gid, Pid, Uid, chdir, dup2_stderr, dup2_stdin, dup2_stdout, fork, setsid};
+use nix::unistd::{ForkResult, Gid, Pid, Uid, chdir, dup2_stderr, dup2_stdin, dup2_stdout, setsid};
 use serde::Deserialize;
 
 use super::capability_sets::{permitted, set_capabilities};
 use super::executor::{self, SpawnError};
 use super::external_runtime::{self, ExternalRuntime};
+use super::fork::fork;
 use super::read_json;
 use super::seccomp::Filter;
 use super::streams::{self, Console, Streams};
@@ -97,15 +98,38 @@ struct ConfigLinux {
     seccomp: Option<LinuxSeccomp>,
 }
 
+enum Seccomp {
+    Compiled(Filter),
+    Profile(LinuxSeccomp),
+}
+
+impl Seccomp {
+    /// Returns `None` for an unconfined container.
+    fn read(bundle: &Path) -> Result<Option<Seccomp>, SpawnError> {
+        if let Some(filter) = Filter::read(bundle)? {
+            return Ok(Some(Seccomp::Compiled(filter)));
+        }
+        let config: Config = read_json(&bundle.join("config.json"))?;
+        Ok(config.linux.seccomp.map(Seccomp::Profile))
+    }
+
+    fn load(&self) -> Result<(), SpawnError> {
+        match self {
+            Seccomp::Compiled(filter) => filter.load(),
+            Seccomp::Profile(profile) => libcontainer::seccomp::initialize_seccomp(profile)
+                .map(drop)
+                .map_err(|e| SpawnError::other(format!("load the seccomp filter: {e}"))),
+        }
+    }
+}
+
 /// Everything the children need, prepared before the fork.
 struct Plan<'a> {
     container: &'a RunningContainer<'a>,
     process: Process,
     argv: Vec<CString>,
     env: Vec<CString>,
-    seccomp: Option<LinuxSeccomp>,
-    /// `seccomp` as the agent has compiled it, if it has.
-    filter: Option<Filter>,
+    seccomp: Option<Seccomp>,
     namespaces: Vec<(OwnedFd, CloneFlags)>,
     streams: [OwnedFd; 3],
     terminal: bool,
@@ -141,7 +165,6 @@ pub fn exec(
     }
     let capabilities = capability_mask(&request);
     let process = request.process;
-    let config: Config = read_json(&container.bundle.join("config.json"))?;
     let (streams, terminal) = match streams {
         Some(streams) => (streams, None),
         None => {
@@ -154,8 +177,7 @@ pub fn exec(
     let plan = Plan {
         argv: c_strings(process.args().as_deref().unwrap_or_default())?,
         env: c_strings(process.env().as_deref().unwrap_or_default())?,
-        seccomp: config.linux.seccomp,
-        filter: Filter::read(container.bundle)?,
+        seccomp: Seccomp::read(container.bundle)?,
         namespaces: namespaces(container).map_err(|e| SpawnError::new("find the container's namespaces", e))?,
         streams,
         terminal: terminal.is_some(),
@@ -441,16 +463,11 @@ fn become_user(plan: &Plan) -> Result<(), SpawnError> {
         Errno::result(unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) })
             .map_err(failed("set no_new_privs"))?;
     }
-    if let Some(profile) = &plan.seccomp {
+    if let Some(seccomp) = &plan.seccomp {
         // Installing a filter without no_new_privs needs CAP_SYS_ADMIN. The change of user cleared the effective set,
         // so raise it to the permitted set again first.
         set_capabilities(permitted().map_err(failed("read capabilities"))?).map_err(failed("keep capabilities"))?;
-        if let Some(filter) = &plan.filter {
-            filter.load()?;
-        } else {
-            libcontainer::seccomp::initialize_seccomp(profile)
-                .map_err(|e| SpawnError::other(format!("load the seccomp filter: {e}")))?;
-        }
+        seccomp.load()?;
     }
     set_capabilities(plan.capabilities).map_err(failed("set capabilities"))
 }

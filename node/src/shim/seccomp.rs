@@ -3,10 +3,7 @@
 //! libcontainer accepts only a profile, which it compiles. So it gets a copy of the config without one, and the
 //! executor loads the filter before anything from the image runs.
 
-use std::{
-    fs, io,
-    path::{Path, PathBuf},
-};
+use std::{fs, io, path::Path};
 
 use nix::{errno::Errno, libc};
 use serde_json::{Value, json};
@@ -17,8 +14,6 @@ use super::{
 };
 use crate::{host::capabilities, protocol::SECCOMP_FILTER_FILE};
 
-/// The directory in a bundle with the config for libcontainer.
-const INIT_BUNDLE_DIR: &str = "init";
 /// Loading a filter without no_new_privs needs this capability.
 const SYS_ADMIN: &str = "CAP_SYS_ADMIN";
 
@@ -50,28 +45,21 @@ impl Filter {
 /// The filter of a container's first process.
 #[derive(Clone)]
 pub struct InitFilter {
-    /// The bundle to give to libcontainer. Its process must call [`InitFilter::load`].
-    pub bundle: PathBuf,
     filter: Filter,
     /// The capabilities that the process has only to load the filter, as a mask.
     extra_capabilities: u64,
 }
 
 impl InitFilter {
-    /// Writes the config for libcontainer. Returns `None` if the bundle has no compiled filter.
-    pub fn prepare(bundle: &Path) -> Result<Option<InitFilter>, SpawnError> {
+    /// Adapts the config for libcontainer, whose process must then call [`InitFilter::load`].
+    /// Returns `None` if the bundle has no compiled filter.
+    pub fn prepare(bundle: &Path, config: &mut Value) -> Result<Option<InitFilter>, SpawnError> {
         let Some(filter) = Filter::read(bundle)? else { return Ok(None) };
-        let mut config: Value = super::read_json(&bundle.join("config.json"))?;
         // Without HOME, libcontainer looks up the user before the filter is loaded, which may run the image's NSS modules.
-        if !has_home(&config) {
+        if !has_home(config) {
             return Err(SpawnError::other("a device's CDI spec sets HOME to an empty value; remove that entry".into()));
         }
-        let extra_capabilities = defer_seccomp(&mut config);
-        let bundle = bundle.join(INIT_BUNDLE_DIR);
-        fs::create_dir_all(&bundle)
-            .and_then(|()| fs::write(bundle.join("config.json"), config.to_string()))
-            .map_err(|e| SpawnError::new(&format!("write the config in {}", bundle.display()), e))?;
-        Ok(Some(InitFilter { bundle, filter, extra_capabilities }))
+        Ok(Some(InitFilter { filter, extra_capabilities: defer_seccomp(config) }))
     }
 
     /// Loads the filter, and drops the extra capabilities.

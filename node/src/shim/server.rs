@@ -24,6 +24,7 @@ use super::{
     exec::{self, RunningContainer},
     executor::SpawnError,
     log::Stream,
+    staging::EmptyNamespace,
 };
 use crate::{
     host::{cgroup::Cgroups, malloc_trim, pty},
@@ -77,6 +78,7 @@ pub struct Server {
     dir: PathBuf,
     sandbox: SandboxSpec,
     cgroups: Cgroups,
+    empty_namespace: Option<EmptyNamespace>,
     errors: Tail,
     /// The outcome of the namespace setup: the holder of a shared PID namespace, if any, or the error.
     ready: Result<Option<Pid>, String>,
@@ -106,6 +108,7 @@ impl Server {
         dir: PathBuf,
         sandbox: SandboxSpec,
         cgroups: Cgroups,
+        empty_namespace: Option<EmptyNamespace>,
         errors: Tail,
         ready: Result<Option<Pid>, String>,
     ) -> io::Result<Server> {
@@ -117,6 +120,7 @@ impl Server {
             dir,
             sandbox,
             cgroups,
+            empty_namespace,
             errors,
             ready,
             connections: BTreeMap::new(),
@@ -315,7 +319,7 @@ impl Server {
         let name = spec.container.clone();
         let cgroup = spec.cgroup.clone();
         let frozen = self.freeze_tracers().map_err(SpawnError::other)?;
-        let created = Container::create(&Paths { pod: &self.dir }, &self.sandbox, spec);
+        let created = Container::create(&Paths { pod: &self.dir }, &self.sandbox, self.empty_namespace.as_ref(), spec);
         for tracer in frozen {
             self.cgroups.thaw(&tracer);
         }

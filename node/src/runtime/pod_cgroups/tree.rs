@@ -9,7 +9,7 @@
 //!     besteffort/podUID/CONTAINER_ID
 //! ```
 
-use std::io;
+use std::{collections::HashMap, io};
 
 use parking_lot::Mutex;
 
@@ -36,8 +36,8 @@ pub struct CgroupTree {
     default_pid_limit: Option<i64>,
     /// The limits of `node`.
     ceiling: Mutex<Resources>,
-    /// Held from listing the pods to writing their weight, so that the last write has the newest sum.
-    qos_update: Mutex<()>,
+    /// The CPU shares of Burstable pods, by UID. Held while their sum is written, so that the last write is the newest.
+    burstable_shares: Mutex<HashMap<String, u64>>,
 }
 
 impl CgroupTree {
@@ -56,7 +56,7 @@ impl CgroupTree {
             legacy_node: format!("{ROOT}/{node_name}"),
             default_pid_limit,
             ceiling: Mutex::new(Resources { pids_limit: default_pid_limit, ..Resources::default() }),
-            qos_update: Mutex::default(),
+            burstable_shares: Mutex::default(),
         }
     }
 
@@ -120,11 +120,23 @@ impl CgroupTree {
         limit.and_then(|limit| u64::try_from(limit).ok())
     }
 
+    /// Records a pod's CPU shares for the next [`Self::set_qos_weights`].
+    pub fn record_shares(&self, pod: &SandboxSpec) {
+        if pod.qos == Qos::Burstable {
+            self.burstable_shares.lock().insert(pod.uid.clone(), pod.resources.cpu_shares.unwrap_or(0));
+        }
+    }
+
+    /// Takes a removed pod out of its class's weight.
+    pub fn release_shares(&self, uid: &str) -> io::Result<()> {
+        let was_recorded = self.burstable_shares.lock().remove(uid).is_some();
+        if was_recorded { self.set_qos_weights() } else { Ok(()) }
+    }
+
     /// Gives the Burstable class the sum of its pods' CPU shares, and the BestEffort class the minimum.
-    pub fn set_qos_weights(&self, list_pods: impl FnOnce() -> Vec<SandboxSpec>) -> io::Result<()> {
-        let _guard = self.qos_update.lock();
-        let burstable = list_pods().into_iter().filter(|pod| pod.qos == Qos::Burstable);
-        self.set_class_weight(Qos::Burstable, burstable.filter_map(|pod| pod.resources.cpu_shares).sum())?;
+    pub fn set_qos_weights(&self) -> io::Result<()> {
+        let shares = self.burstable_shares.lock();
+        self.set_class_weight(Qos::Burstable, shares.values().sum())?;
         self.set_class_weight(Qos::BestEffort, Resources::MIN_CPU_SHARES)
     }
 
@@ -302,10 +314,11 @@ mod tests {
     fn qos_classes_weigh_their_requests() {
         let host = Tree::v2("cpu");
         let node = node(&host, CgroupSettings::default());
-        let pods = vec![pod("a", Qos::Burstable, 1024), pod("b", Qos::Burstable, 1024), pod("c", Qos::Guaranteed, 512)];
-        node.set_qos_weights(|| pods).unwrap();
+        let pods = [pod("a", Qos::Burstable, 1024), pod("b", Qos::Burstable, 1024), pod("c", Qos::Guaranteed, 512)];
+        pods.iter().for_each(|pod| node.record_shares(pod));
+        node.set_qos_weights().unwrap();
         host.assert_files(&[("minik8s/n-1/burstable/cpu.weight", "79"), ("minik8s/n-1/besteffort/cpu.weight", "1")]);
-        node.set_qos_weights(Vec::new).unwrap();
+        pods.iter().try_for_each(|pod| node.release_shares(&pod.uid)).unwrap();
         host.assert_files(&[("minik8s/n-1/burstable/cpu.weight", "1")]);
     }
 

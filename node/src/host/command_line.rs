@@ -1,0 +1,26 @@
+//! Changes this process's command line, as shown by `ps`.
+
+use std::{fs, io, ops::Range, os::unix::fs::FileExt};
+
+/// Replaces the contents of `/proc/self/cmdline`: arguments that each end with NUL. It cannot grow.
+pub fn overwrite(arguments: &[u8]) -> io::Result<()> {
+    let range = address_range()?;
+    let capacity = range.end.saturating_sub(range.start) as usize;
+    if arguments.len() > capacity {
+        return Err(io::Error::other(format!("the command line has room for only {capacity} bytes")));
+    }
+    let mut padded = arguments.to_vec();
+    padded.resize(capacity, 0);
+    fs::OpenOptions::new().write(true).open("/proc/self/mem")?.write_all_at(&padded, range.start)
+}
+
+/// Returns `arg_start` and `arg_end` of proc_pid_stat(5).
+fn address_range() -> io::Result<Range<u64>> {
+    let text = fs::read_to_string("/proc/self/stat")?;
+    let unreadable = || io::Error::new(io::ErrorKind::InvalidData, "no arguments in /proc/self/stat");
+    // Field 2, the command name, may contain spaces. Field 3 follows its closing parenthesis.
+    let (_, rest) = text.rsplit_once(')').ok_or_else(unreadable)?;
+    let field = |number: usize| rest.split_whitespace().nth(number - 3)?.parse().ok();
+    let (start, end) = field(48).zip(field(49)).ok_or_else(unreadable)?;
+    Ok(start..end)
+}
