@@ -1,8 +1,10 @@
-//! Bundles the web console, and records the commit for `minik8s version`. A build from a source archive can name the
-//! commit in `MINIK8S_COMMIT`.
+//! Bundles the web console, packs relocations, and records the commit for `minik8s version`. A build from a source
+//! archive can name the commit in `MINIK8S_COMMIT`.
 
 #[path = "build/console.rs"]
 mod console;
+#[path = "build/relocations.rs"]
+mod relocations;
 
 use std::{path::Path, process::Command};
 
@@ -10,6 +12,7 @@ fn main() -> std::io::Result<()> {
     println!("cargo::rerun-if-env-changed=MINIK8S_COMMIT");
     let commit = std::env::var("MINIK8S_COMMIT").ok().or_else(checked_out_commit);
     println!("cargo::rustc-env=BUILD_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
+    relocations::pack();
     console::embed()
 }
 

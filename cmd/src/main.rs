@@ -7,6 +7,7 @@
 //!
 //! Exit codes: 0 for success, 1 for failure (with one line on stderr), 2 for a usage error.
 
+mod allocator;
 mod cli;
 mod commands;
 mod migration;
@@ -29,11 +30,6 @@ use crate::{
     },
 };
 use cli::flags::Command;
-
-/// With jemalloc, requests cost a tenth less CPU than with the C library's allocator, and memory returns to the kernel
-/// after a peak.
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     // `minik8s shim` runs the container shim, which must stay small and single-threaded. Dispatch it before the Tokio
@@ -171,7 +167,10 @@ fn run_protected(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Resu
     let work = Box::pin(work);
     block_on(async {
         util::sd_watchdog::start()?;
-        work.await
+        tokio::select! {
+            result = work => result,
+            never = allocator::purge::run() => match never {},
+        }
     })
 }
 
@@ -185,7 +184,10 @@ fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<
     if rustls::crypto::ring::default_provider().install_default().is_err() {
         anyhow::bail!("another TLS provider was installed first");
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .on_thread_park(allocator::purge::flush_cache_if_due)
+        .enable_all()
+        .build()?;
     let result = runtime.block_on(Box::pin(work));
     runtime.shutdown_background();
     result
