@@ -11,7 +11,9 @@ pub fn overwrite(arguments: &[u8]) -> io::Result<()> {
     }
     let mut padded = arguments.to_vec();
     padded.resize(capacity, 0);
-    fs::OpenOptions::new().write(true).open("/proc/self/mem")?.write_all_at(&padded, range.start)
+    let memory = fs::OpenOptions::new().write(true).open("/proc/self/mem");
+    let written = memory.and_then(|memory| memory.write_all_at(&padded, range.start));
+    written.map_err(|e| io::Error::new(e.kind(), format!("write the command line to /proc/self/mem: {e}")))
 }
 
 /// Returns `arg_start` and `arg_end` of proc_pid_stat(5).

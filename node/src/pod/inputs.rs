@@ -78,11 +78,8 @@ impl Inputs {
             }
         }
         let has_links = pod.spec.as_ref().and_then(|spec| spec.enable_service_links).unwrap_or(true);
-        let is_linked = |service: &&Arc<Service>| {
-            let Key { namespace, name } = &service.identity.key;
-            (namespace == "default" && name == "kubernetes") || (has_links && namespace == object::namespace(pod))
-        };
-        let services = sources.services.iter().filter(is_linked).map(|service| service_env_fields(service)).collect();
+        let linked = linked_services(&sources.services, has_links.then(|| object::namespace(pod)));
+        let services = linked.map(|service| service_env_fields(service)).collect();
         let volume = |prepared: &PreparedVolume| Volume { path: prepared.path.clone(), access: prepared.access };
         let volumes = prepared.iter().map(|(name, prepared)| (name.clone(), volume(prepared))).collect();
         Inputs { volumes, config_maps, secrets, services }
@@ -127,6 +124,23 @@ impl Inputs {
     }
 }
 
+/// Whether a pod of this namespace would save the same Services from both lists.
+pub fn saves_same_services(old: &[Arc<Service>], new: &[Arc<Service>], namespace: &str) -> bool {
+    let [old, new] = [old, new].map(|services| linked_services(services, Some(namespace)).map(Arc::as_ptr));
+    old.eq(new)
+}
+
+/// Returns the Services that get variables: the API server's, and those of the pod's namespace if it enables links.
+fn linked_services<'a>(
+    services: &'a [Arc<Service>],
+    linked_namespace: Option<&str>,
+) -> impl Iterator<Item = &'a Arc<Service>> {
+    services.iter().filter(move |service| {
+        let Key { namespace, name } = &service.identity.key;
+        (namespace == "default" && name == "kubernetes") || linked_namespace.is_some_and(|linked| namespace == linked)
+    })
+}
+
 fn service_env_fields(service: &Service) -> Value {
     let Key { namespace, name } = &service.identity.key;
     let ports = service.ports.iter();
@@ -142,6 +156,18 @@ mod tests {
     use serde_json::from_value;
 
     use super::*;
+
+    #[test]
+    fn services_of_other_namespaces_are_no_change() {
+        for (namespace, name, is_same) in
+            [("other", "web", true), ("ns", "db", false), ("default", "kubernetes", false)]
+        {
+            let service =
+                json!({"metadata": {"namespace": namespace, "name": name}, "spec": {"clusterIP": "10.96.0.7"}});
+            let added = [Arc::new(from_value::<Service>(service).expect("a service"))];
+            assert_eq!(saves_same_services(&[], &added, "ns"), is_same, "{namespace}/{name}");
+        }
+    }
 
     #[test]
     fn saved_inputs_give_the_same_environment_and_volumes() {

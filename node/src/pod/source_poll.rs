@@ -12,6 +12,7 @@ use futures_util::{StreamExt, stream::FuturesUnordered};
 use jiff::Timestamp;
 
 use super::{
+    inputs::saves_same_services,
     references::{CachedCredentials, get_content},
     worker::Signals,
 };
@@ -46,7 +47,7 @@ pub async fn poll(context: Arc<Context>, workers: Vec<Arc<Signals>>, now: Timest
     for signals in workers {
         let Some(last) = signals.polled_sources.lock().clone() else { continue };
         // A refresh also saves the Services, for container restarts without an API server.
-        let has_same_services = last.sources.services.iter().map(Arc::as_ptr).eq(services.iter().map(Arc::as_ptr));
+        let has_same_services = saves_same_services(&last.sources.services, &services, &last.namespace);
         let pod = PolledPod { last, signals };
         if has_same_services && pod.last.credentials.has_fresh_tokens(now) {
             pods.push(pod);

@@ -671,13 +671,17 @@ impl Worker {
     }
 
     /// Saves what containers are started from, once there are both volumes and a sandbox.
-    fn save_inputs(&self) {
+    fn save_inputs(&mut self) {
         if self.state.volumes == Step::Done
             && self.state.has_sandbox()
             && let Some(dir) = inputs::directory(&self.context, &self.pod)
             && let Err(error) = Inputs::new(&self.pod, &self.volumes.prepared, &self.volumes.sources).save(&dir)
         {
             tracing::warn!(pod = uid(&self.pod), %error, "failed to save the inputs for restarts without an API server");
+            // Each refresh tries again, and the poll starts one only after a change.
+            if self.state.are_sources_polled {
+                self.state.refresh_at = Some(Timestamp::now() + super::state_update::REFRESH_INTERVAL);
+            }
         }
     }
 

@@ -34,6 +34,11 @@ impl ErrorCapture {
         tracing::subscriber::set_global_default(ErrorCapture { file }).map_err(io::Error::other)?;
         Ok(tail)
     }
+
+    /// Appends the errors of one action to a file, in a process without a global subscriber.
+    pub fn during(file: fs::File, action: impl FnOnce()) {
+        tracing::subscriber::with_default(ErrorCapture { file }, action);
+    }
 }
 
 /// Reads the errors that were logged during one shim request.

@@ -22,7 +22,7 @@ use nix::{
     unistd::{ForkResult, Pid, dup2_stderr, dup2_stdin, dup2_stdout, setpgid},
 };
 
-use super::fork::fork;
+use super::{error_capture::ErrorCapture, fork::fork};
 use crate::{
     host::{cgroup::Cgroups, command_line},
     protocol::{ForkShim, FrameReader, ShimResponse, send, shim_command_line},
@@ -45,7 +45,7 @@ pub fn serve(cgroups: &Cgroups, cgroup: &str) -> io::Result<Option<NewShim>> {
             .map_err(|_| io::Error::other("expected the descriptors of a socket and a log"))?;
         // Joining takes milliseconds, and is needed only if the template has failed to join or was moved.
         if !fs::read_to_string("/proc/self/cgroup")?.lines().all(|line| line.ends_with(cgroup)) {
-            cgroups.join(cgroup);
+            ErrorCapture::during(log.try_clone()?.into(), || cgroups.join(cgroup));
         }
         // SAFETY: the template has one thread.
         let response = match unsafe { fork() } {
