@@ -43,20 +43,23 @@ class PodWatch:
     def __init__(self, namespace: str, expected_restarts: int = 0) -> None:
         self.namespace = namespace
         self.expected_restarts = expected_restarts
-        # Guards `pods` and `faults`.
+        # Guards the fields below.
         self.changed = threading.Condition()
+        self.closed = False
         self.faults: list[str] = []
-        path = f"/api/v1/namespaces/{namespace}/pods"
-        initial = json.loads(run("kubectl", "get", "--raw", path))
+        self.path = f"/api/v1/namespaces/{namespace}/pods"
+        initial = json.loads(run("kubectl", "get", "--raw", self.path))
         self.pods: dict[str, Object] = {pod["metadata"]["name"]: pod for pod in initial["items"]}
-        path += f"?watch=true&resourceVersion={initial['metadata']['resourceVersion']}"
-        self.kubectl = subprocess.Popen(["kubectl", "get", "--raw", path], stdout=subprocess.PIPE)
+        self.resource_version: str = initial["metadata"]["resourceVersion"]
+        self.kubectl = self._watch()
         threading.Thread(target=self._follow, daemon=True).start()
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
+        with self.changed:
+            self.closed = True
         self.kubectl.kill()
         self.kubectl.wait()
 
@@ -79,22 +82,37 @@ class PodWatch:
         ready = any(condition["type"] == "Ready" and condition["status"] == "True" for condition in conditions)
         return ready and restarts(pod) == self.expected_restarts
 
+    def _watch(self) -> "subprocess.Popen[bytes]":
+        path = f"{self.path}?watch=true&resourceVersion={self.resource_version}"
+        return subprocess.Popen(["kubectl", "get", "--raw", path], stdout=subprocess.PIPE)
+
     def _follow(self) -> None:
+        """Resumes the watch, which kube-apiserver ends if its client falls behind in a burst."""
+        while True:
+            self._read_events()
+            status = self.kubectl.wait()
+            with self.changed:
+                if status != 0:
+                    self.faults.append(f"the watch ended with status {status}")
+                    self.changed.notify()
+                if self.closed or self.faults:
+                    return
+                self.kubectl = self._watch()
+
+    def _read_events(self) -> None:
         for line in self.kubectl.stdout or []:
             if not line.endswith(b"\n"):
                 break
             with self.changed:
                 self._apply(json.loads(line))
                 self.changed.notify()
-        with self.changed:
-            self.faults.append("the watch ended")
-            self.changed.notify()
 
     def _apply(self, event: Object) -> None:
         if event["type"] == "ERROR":
             self.faults.append(f"the watch failed: {event['object']['message']}")
             return
         pod = event["object"]
+        self.resource_version = pod["metadata"]["resourceVersion"]
         name = pod["metadata"]["name"]
         if event["type"] == "DELETED":
             self.faults.append(f"pod {name} was deleted")
