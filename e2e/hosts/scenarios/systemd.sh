@@ -13,8 +13,11 @@ check_pod_is_unchanged() { # EVENT
     kubectl exec guaranteed -- cat /proc/self/attr/current /sys/fs/cgroup/{memory.max,cpu.max}
 }
 
+# Once a pod has mounted /var/lib/kubelet, each volume of the pods that ran before it has one more mount there.
 mounts_are_as_before() {
-  diff /tmp/mounts /proc/self/mounts
+  local old_pods
+  old_pods=$(grep -oE '/pods/[0-9a-f-]+/' /tmp/mounts | sort -u | paste -sd '|')
+  awk -v shown="/agent/kubelet($old_pods)volumes/" '$2 !~ shown || seen[$2]++' /proc/self/mounts | diff /tmp/mounts -
 }
 
 metric_exceeds() { # SERIES-REGEX VALUE
