@@ -59,6 +59,7 @@ pub async fn respond(app: &Arc<App>, headers: &HeaderMap) -> Result<Response<Bod
     let now = clock::seconds();
     let schedule = |name: &str| backups::schedule(&app.storage, name).map(|status| status.summary(now));
     let body = ClusterStatus {
+        upgrade: None,
         id: format!("{:016x}", status.member_id),
         leader: format!("{:016x}", status.leader_id),
         term: status.term,

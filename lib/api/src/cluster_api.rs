@@ -20,6 +20,7 @@ mod settings;
 mod signing;
 mod status;
 mod tokens;
+pub mod upgrade;
 
 pub use certificates::{
     Authority, CaStatus, Certificate, Pending, RevokeRequest, RevokeResponse, RotateRequest, RotateResponse, Step,

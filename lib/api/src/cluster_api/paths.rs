@@ -28,6 +28,10 @@ pub const HISTORY_USAGE: &str = "/minik8s/v1/history/usage";
 /// Servers pass each other the changes that they have recorded.
 pub const HISTORY_REPLICATION: &str = "/minik8s/v1/history/replication";
 pub const OBSERVATIONS: &str = "/minik8s/v1/observations";
+pub const UPGRADE: &str = "/minik8s/v1/upgrade";
+/// A machine sends its report, and gets its order.
+pub const UPGRADE_SYNC: &str = "/minik8s/v1/upgrade/sync";
+pub const UPGRADE_BINARIES: &str = "/minik8s/v1/upgrade/binaries";
 pub const RAFT: &str = "/minik8s/v1/raft";
 pub const RAFT_SNAPSHOT: &str = "/minik8s/v1/raft/snapshot";
 
@@ -42,6 +46,11 @@ pub fn signing_key(id: &str) -> String {
 
 pub fn token(id: &str) -> String {
     child(TOKENS, id)
+}
+
+/// The path of a release's binary, by its SHA-256 digest.
+pub fn upgrade_binary(digest: &str) -> String {
+    child(UPGRADE_BINARIES, digest)
 }
 
 fn child(parent: &str, name: &str) -> String {

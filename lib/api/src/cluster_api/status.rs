@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CertificateExpiry, LastBackup, NetworkFlags, ScheduleStatus, renamed};
+use super::{CertificateExpiry, LastBackup, NetworkFlags, ScheduleStatus, renamed, upgrade::UpgradeProgress};
 
 /// Member IDs are 16 hexadecimal digits.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -42,6 +42,9 @@ pub struct ClusterStatus {
     pub s3_snapshot_schedule: Option<ScheduleStatus>,
     /// Those of the cluster, and of each server that responded.
     pub certificates: Vec<CertificateExpiry>,
+    /// The latest `minik8s upgrade`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<UpgradeProgress>,
 }
 
 impl ClusterStatus {
