@@ -14,6 +14,7 @@ pub mod restored_nodes;
 pub mod shared_secrets;
 pub mod snapshot;
 pub mod status;
+pub mod upgrade;
 
 use std::{net::IpAddr, path::PathBuf, sync::Arc};
 
@@ -57,6 +58,7 @@ pub struct ClusterState {
     pub local_node: LocalNode,
     shared_secrets: shared_secrets::Verifiers,
     report: status::report::LocalReport,
+    upgrade: upgrade::UpgradeState,
     /// Serializes membership changes.
     membership_lock: Mutex<()>,
     /// The URL of a peer through which this server must rejoin as a new member: the cluster was restored or recovered
@@ -94,6 +96,7 @@ impl ClusterState {
             local_node: LocalNode::new(config.node_monitor_grace),
             shared_secrets: shared_secrets::Verifiers::new(&config.access.shared_secrets, pki),
             report: Default::default(),
+            upgrade: upgrade::UpgradeState::new(&config.data_dir),
             membership_lock: Mutex::default(),
             superseded_by: watch::Sender::new(None),
             partitioned: watch::Sender::new(false),

@@ -15,7 +15,7 @@
 //!
 //! - `aggregator`, `crd_watch`: APIServices and CustomResourceDefinitions
 //! - `egress`: connections to kubelets, pods and webhooks
-//! - `cluster`: bootstrap objects, joining of nodes and servers, the Raft transport, snapshots
+//! - `cluster`: bootstrap objects, joining of nodes and servers, the Raft transport, snapshots, upgrades
 //! - `history`: who changed which fields, and Events beyond their TTL
 //! - `trust`: certificate revocation and CA rotation
 //! - `metrics`: health checks, Prometheus metrics and the resource metrics API
@@ -243,6 +243,7 @@ impl Server {
         server.tasks.spawn(aggregator::run(server.app.clone()).boxed());
         server.tasks.spawn(history::run(server.app.clone()).boxed());
         server.tasks.spawn(manifests::run(server.app.clone()).boxed());
+        server.tasks.spawn(cluster::upgrade::run(server.app.clone()).boxed());
         server.tasks.spawn(encryption::rotate::run(server.app.storage.store.clone()).boxed());
         server.tasks.spawn(signing_keys::run(server.app.authn.signing_keys.clone()).boxed());
         server.tasks.spawn(members::reconcile::run(server.app.clone()).boxed());

@@ -15,10 +15,7 @@ pub mod rotation;
 
 use std::{sync::Arc, time::Duration};
 
-use axum::body::Body;
-use http::Request;
 use kinds::status::Status;
-use serde::de::DeserializeOwned;
 use store::{Compare, Op, Revision, Txn};
 use tls_verify::clients::ClientSessions;
 use tokio::sync::watch;
@@ -26,7 +23,6 @@ use tokio::sync::watch;
 use crate::{
     app::App,
     pki::{Pki, TrustState},
-    request::body,
     storage::{encryption::EncryptedStore, keys},
 };
 
@@ -108,9 +104,4 @@ fn conflict() -> Status {
 fn delete_prefix(prefix: &str) -> Op {
     let keys::Range { start, end } = keys::Range::prefix(prefix.to_owned());
     Op::Delete { start, end: Some(end) }
-}
-
-async fn decode<T: DeserializeOwned>(request: Request<Body>) -> Result<T, Status> {
-    let bytes = body::read(request.into_body()).await?;
-    serde_json::from_slice(&bytes).map_err(|error| Status::bad_request(format!("invalid request: {error}")))
 }

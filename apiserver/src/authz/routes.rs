@@ -6,7 +6,7 @@ use crate::{
     request::{
         info::Route,
         query::Query,
-        user::{Identity, MASTERS, UNAUTHENTICATED},
+        user::{Identity, LOOPBACK_USER, MASTERS, UNAUTHENTICATED},
     },
 };
 
@@ -20,6 +20,11 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
         // Reverse tunnel routes act on the calling node, so administrators are denied too.
         Route::ControlStream | Route::TunnelConnection { .. } if identity.node().is_some() => return Verdict::Allow,
         Route::ControlStream | Route::TunnelConnection { .. } => return Verdict::deny(),
+        // A machine reports about itself, and an administrator is none.
+        Route::UpgradeSync => {
+            let is_this_server = identity.user == LOOPBACK_USER && identity.in_group(MASTERS);
+            return Verdict::allow_if(is_this_server || identity.node().is_some());
+        }
         _ if identity.in_group(MASTERS) => return Verdict::Allow,
         _ => {}
     }
@@ -41,7 +46,7 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
         Route::Remote(info) => Verdict::allow_if(identity.node().is_some() && info.resource.is_empty()),
         // Nodes may create token and access reviews, to authenticate and authorize clients that read their metrics.
         Route::Review(_) => Verdict::allow_if(identity.node().is_some()),
-        Route::NodeTrust => Verdict::allow_if(identity.node().is_some()),
+        Route::NodeTrust | Route::DownloadBinary { .. } => Verdict::allow_if(identity.node().is_some()),
         Route::History | Route::HistoryPods | Route::HistoryLog | Route::HistoryUsage | Route::Observations => {
             Verdict::allow_if(identity.node().is_none() && !identity.in_group(UNAUTHENTICATED))
         }
@@ -64,6 +69,9 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
         | Route::Tokens
         | Route::RotateToken
         | Route::Token { .. }
+        | Route::Upgrade
+        | Route::UpgradeSync
+        | Route::UploadBinary { .. }
         | Route::ControlStream
         | Route::TunnelConnection { .. }
         | Route::HistoryReplication

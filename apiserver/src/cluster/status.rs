@@ -17,7 +17,7 @@ use kinds::status::Status;
 
 use crate::{
     app::App,
-    cluster::{ClusterState, members::forward_to_leader, peers::is_from_peer},
+    cluster::{ClusterState, members::forward_to_leader, peers::is_from_peer, upgrade},
     metrics::healthz,
     response,
     util::clock,
@@ -59,7 +59,6 @@ pub async fn respond(app: &Arc<App>, headers: &HeaderMap) -> Result<Response<Bod
     let now = clock::seconds();
     let schedule = |name: &str| backups::schedule(&app.storage, name).map(|status| status.summary(now));
     let body = ClusterStatus {
-        upgrade: None,
         id: format!("{:016x}", status.member_id),
         leader: format!("{:016x}", status.leader_id),
         term: status.term,
@@ -77,6 +76,8 @@ pub async fn respond(app: &Arc<App>, headers: &HeaderMap) -> Result<Response<Bod
         stalled: healthz::stalled_components(&app.metrics).iter().map(describe_stalled).collect(),
         members: membership.ids().map(member).collect(),
         time: Some(now),
+        // It grows with the cluster, and peers limit the size of a response.
+        upgrade: if is_from_peer(headers) { None } else { upgrade::progress(&app.storage) },
         last_backup: backups::last(&app.storage),
         backup_schedule: schedule(BACKUPS),
         s3_snapshot_schedule: schedule(S3_SNAPSHOTS),

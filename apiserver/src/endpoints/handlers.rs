@@ -13,7 +13,7 @@ use crate::{
     aggregator,
     app::App,
     authz,
-    cluster::{join_tokens, members, node_join, raft_transport, shared_secrets, snapshot, status},
+    cluster::{join_tokens, members, node_join, raft_transport, shared_secrets, snapshot, status, upgrade},
     egress::{self, proxy},
     endpoints::discovery,
     history,
@@ -109,6 +109,15 @@ pub async fn handle(
         Route::HistoryUsage => Box::pin(history::nodes::usage(&app, &identity, &query)).await,
         Route::HistoryReplication => Box::pin(history::replication::respond(&app, request)).await,
         Route::Observations => Box::pin(observations::respond(&app, &identity, &query)).await,
+        Route::Upgrade if request.method() == http::Method::PUT => {
+            Box::pin(upgrade::update(&app.storage, request)).await
+        }
+        Route::Upgrade => Box::pin(upgrade::get(&app.storage)).await,
+        Route::UpgradeSync => Box::pin(upgrade::sync::respond(app, &identity, request)).await,
+        Route::UploadBinary { digest } => {
+            Box::pin(upgrade::binaries::upload(&app.cluster, &digest, request.into_body())).await
+        }
+        Route::DownloadBinary { digest } => Box::pin(upgrade::binaries::download(&app, &digest, headers)).await,
         Route::Raft => raft_transport::receive(&app.cluster, &app.lifecycle, request).await,
         Route::RaftSnapshot => raft_transport::receive_snapshot(&app.cluster, request).await,
         Route::CoreDiscovery => discovery::core(&app, headers),

@@ -124,6 +124,11 @@ impl<'a> Permit<'a> {
             Route::Root | Route::Version | Route::Issuer | Route::TokenKeys => {
                 self.acquire_seat(user, &Attributes::NonResource { verb: "get", path: request.uri().path() }).await
             }
+            // Takes no seat, but a client that stops reading is disconnected.
+            Route::DownloadBinary { .. } => {
+                self.response_access = Some(Access::Read);
+                Ok(())
+            }
             // Health checks, metrics and the cluster's own routes must work under overload.
             _ => Ok(()),
         }

@@ -11,13 +11,14 @@ use api::{
 };
 use axum::body::Body;
 use bytes::Bytes;
+use http::Request;
 use http_body_util::BodyExt;
 use kinds::{
     kind::{Kind, Subresource},
     rules,
     status::Status,
 };
-use serde::de::{DeserializeSeed, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeOwned, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 use tokio::time::timeout;
 
@@ -38,6 +39,12 @@ const EARLY_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub async fn read(body: Body) -> Result<Bytes, Status> {
     receive(body, |_| Ok(())).await
+}
+
+/// Reads a message of [`api::cluster_api`], which is always JSON.
+pub async fn read_message<T: DeserializeOwned>(request: Request<Body>) -> Result<T, Status> {
+    let bytes = read(request.into_body()).await?;
+    serde_json::from_slice(&bytes).map_err(|error| Status::bad_request(format!("invalid request: {error}")))
 }
 
 /// Reads a body, passing each chunk's size to `allow`. An error from `allow` rejects the body.

@@ -81,6 +81,16 @@ pub enum Route {
     HistoryReplication,
     /// What servers and nodes have observed about pods, for the doctor.
     Observations,
+    /// Reads or replaces the cluster's upgrade.
+    Upgrade,
+    /// Takes a machine's report, and returns its order.
+    UpgradeSync,
+    UploadBinary {
+        digest: String,
+    },
+    DownloadBinary {
+        digest: String,
+    },
     /// A peer's Raft messages.
     Raft,
     /// A peer's Raft snapshot.
@@ -131,6 +141,8 @@ impl Route {
                 | Route::Raft
                 | Route::RaftSnapshot
                 | Route::HistoryReplication
+                | Route::UpgradeSync
+                | Route::DownloadBinary { .. }
         )
     }
 
@@ -270,7 +282,7 @@ pub fn parse(catalog: &Catalog, method: &Method, path: &str, query: &Query) -> R
         [".well-known", "openid-configuration"] => Route::Issuer,
         ["openid", "v1", "jwks"] => Route::TokenKeys,
         ["cacerts"] => Route::CaCerts,
-        ["minik8s", ..] => minik8s_route(path).ok_or_else(Status::no_such_resource)?,
+        ["minik8s", ..] => minik8s_route(method, path).ok_or_else(Status::no_such_resource)?,
         ["openapi", "v2"] => Route::Swagger,
         ["openapi", "v3"] => Route::OpenApiIndex,
         ["openapi", "v3", ref document @ ..] => Route::OpenApi { document: document.join("/") },
@@ -299,7 +311,10 @@ pub fn parse(catalog: &Catalog, method: &Method, path: &str, query: &Query) -> R
         | Route::Servers
         | Route::Raft
         | Route::HistoryReplication
+        | Route::UpgradeSync
         | Route::RaftSnapshot => &[Method::POST],
+        Route::Upgrade => &[Method::GET, Method::HEAD, Method::PUT],
+        Route::UploadBinary { .. } => &[Method::PUT],
         Route::Server { .. } => &[Method::DELETE, Method::POST, Method::PUT],
         Route::Token { .. } | Route::SigningKey { .. } => &[Method::DELETE],
         Route::Tokens | Route::Certificates | Route::Ca => &[Method::GET, Method::HEAD, Method::POST],
@@ -333,7 +348,7 @@ fn health(endpoint: &'static str, check: &[&str]) -> Route {
 }
 
 /// Routes minik8s's own paths.
-fn minik8s_route(path: &str) -> Option<Route> {
+fn minik8s_route(method: &Method, path: &str) -> Option<Route> {
     Some(match path {
         paths::JOIN => Route::Join,
         paths::REVERSE_TUNNEL => Route::ControlStream,
@@ -356,12 +371,20 @@ fn minik8s_route(path: &str) -> Option<Route> {
         paths::HISTORY_USAGE => Route::HistoryUsage,
         paths::HISTORY_REPLICATION => Route::HistoryReplication,
         paths::OBSERVATIONS => Route::Observations,
+        paths::UPGRADE => Route::Upgrade,
+        paths::UPGRADE_SYNC => Route::UpgradeSync,
         paths::RAFT => Route::Raft,
         paths::RAFT_SNAPSHOT => Route::RaftSnapshot,
         _ => {
             let suffix_after = |prefix: &str| Some(decode(path.strip_prefix(prefix)?.strip_prefix('/')?).into_owned());
             if let Some(dial_id) = suffix_after(paths::REVERSE_TUNNEL) {
                 return Some(Route::TunnelConnection { dial_id: dial_id.parse().ok()? });
+            }
+            if let Some(digest) = suffix_after(paths::UPGRADE_BINARIES) {
+                return Some(match *method {
+                    Method::PUT => Route::UploadBinary { digest },
+                    _ => Route::DownloadBinary { digest },
+                });
             }
             match (suffix_after(paths::TOKENS), suffix_after(paths::SIGNING)) {
                 (Some(id), _) => Route::Token { id },

@@ -34,6 +34,12 @@ pub const TRUST_CONFIRMATIONS: &str = "/minik8s/trust/confirmed/";
 /// The prefix of the known client certificates, by serial number.
 pub const CERTIFICATES: &str = "/minik8s/certificates/";
 
+/// The upgrade that `minik8s upgrade` drives.
+pub const UPGRADE: &str = "/minik8s/upgrade/state";
+
+/// The prefix of the machines' upgrade reports, by machine ID.
+pub const UPGRADE_REPORTS: &str = "/minik8s/upgrade/reports/";
+
 /// Written by each new leader, so that the writes of the previous leader's controllers fail: see `leader_fence`.
 pub const TERM: &str = "/minik8s/term";
 
@@ -115,6 +121,10 @@ pub fn node_claim(name: &str) -> Bytes {
 
 pub fn token(id: &str) -> Bytes {
     format!("{TOKENS}{id}").into()
+}
+
+pub fn upgrade_report(machine: &str) -> Bytes {
+    format!("{UPGRADE_REPORTS}{machine}").into()
 }
 
 pub fn node_port(port: u16) -> Bytes {

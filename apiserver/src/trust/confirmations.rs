@@ -12,8 +12,14 @@ use http::{Request, Response, StatusCode};
 use kinds::{catalog::core, status::Status};
 use store::{Op, Revision};
 
-use super::{conflict, decode, settled, write_if_current};
-use crate::{app::App, pki::Pki, request::user::Identity, response, storage::keys};
+use super::{conflict, settled, write_if_current};
+use crate::{
+    app::App,
+    pki::Pki,
+    request::{body, user::Identity},
+    response,
+    storage::keys,
+};
 
 /// What a node needs of the state.
 pub fn for_nodes(pki: &Pki) -> Trust {
@@ -28,7 +34,7 @@ pub fn for_nodes(pki: &Pki) -> Trust {
 pub async fn sync_node(app: &App, identity: &Identity, request: Request<Body>) -> Result<Response<Body>, Status> {
     let node = identity.node().ok_or_else(Status::unauthorized)?;
     // JSON of another shape confirms nothing, but still gets the current state.
-    let applied = serde_json::from_value::<TrustUpdate>(decode(request).await?).ok();
+    let applied = serde_json::from_value::<TrustUpdate>(body::read_message(request).await?).ok();
     let (pki, revision) = settled(app).await?;
     let current = TrustUpdate { ca: pki.ca_pem.clone(), trust: for_nodes(&pki) };
     if applied.as_ref() == Some(&current) {

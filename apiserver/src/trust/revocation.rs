@@ -9,11 +9,14 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{Request, Response, StatusCode};
 use kinds::status::{Reason, Status};
 
-use super::{commit, decode, inventory, settled};
+use super::{commit, inventory, settled};
 use crate::{
     app::App,
     pki::SERVER_CLIENT_USER,
-    request::user::{Identity, MASTERS},
+    request::{
+        body,
+        user::{Identity, MASTERS},
+    },
     response,
     util::clock,
 };
@@ -29,7 +32,7 @@ pub async fn list(app: &App) -> Result<Response<Body>, Status> {
 }
 
 pub async fn revoke(app: &App, caller: &Identity, request: Request<Body>) -> Result<Response<Body>, Status> {
-    let request: RevokeRequest = decode(request).await?;
+    let request: RevokeRequest = body::read_message(request).await?;
     let (pki, revision) = settled(app).await?;
     let describe = |base64: &String| pki.describe_client(&BASE64_STANDARD.decode(base64).unwrap_or_default());
     let given = request.certificate.as_ref().map(describe).transpose().map_err(Status::bad_request)?;

@@ -11,8 +11,8 @@ use kinds::{catalog::core, status::Status};
 use serde_json::Value;
 use store::Revision;
 
-use super::{commit, confirmations, conflict, decode, delete_prefix, settled};
-use crate::{app::App, pki::Pki, response, storage::keys, util::clock};
+use super::{commit, confirmations, conflict, delete_prefix, settled};
+use crate::{app::App, pki::Pki, request::body, response, storage::keys, util::clock};
 
 pub const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 
@@ -30,7 +30,7 @@ pub async fn status(app: &App) -> Result<Response<Body>, Status> {
 }
 
 pub async fn step(app: &App, request: Request<Body>) -> Result<Response<Body>, Status> {
-    let request: RotateRequest = decode(request).await?;
+    let request: RotateRequest = body::read_message(request).await?;
     let (pki, revision) = settled(app).await?;
     let mut state = pki.state.clone();
     if request.version != state.version {

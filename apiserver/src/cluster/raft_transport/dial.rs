@@ -188,6 +188,17 @@ pub async fn call_peer(
     if code.is_success() { Ok(body) } else { Err(error_status(code, &body)) }
 }
 
+/// Gets a body of any size from a peer. The caller limits its size and time.
+pub async fn download_from_peer(cluster: &ClusterState, url: &str, path: &str) -> io::Result<Incoming> {
+    let request = connect(cluster, url).await?.send(cluster, Method::GET, path, Full::new(Bytes::new()));
+    let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "request timed out");
+    let response = timeout(RESPONSE_TIMEOUT, request).await.map_err(timed_out)??;
+    match response.status() {
+        StatusCode::OK => Ok(response.into_body()),
+        code => Err(io::Error::other(code.to_string())),
+    }
+}
+
 /// Converts a peer's error response to a `Status`.
 fn error_status(code: StatusCode, body: &[u8]) -> Status {
     let json: Value = serde_json::from_slice(body).unwrap_or_default();

@@ -55,6 +55,11 @@ fn message_types() -> BTreeMap<String, RoundTrip> {
         response("GET", paths::SIGNING, round_trip::<SigningStatus>),
         response("POST", paths::ROTATE_SIGNING, round_trip::<SigningStatus>),
         response("DELETE", &signing_key, round_trip::<SigningStatus>),
+        response("GET", paths::UPGRADE, round_trip::<upgrade::UpgradeStatus>),
+        request("PUT", paths::UPGRADE, round_trip::<upgrade::UpgradeUpdate>),
+        response("PUT", paths::UPGRADE, round_trip::<upgrade::UpgradeStatus>),
+        request("POST", paths::UPGRADE_SYNC, round_trip::<upgrade::SyncRequest>),
+        response("POST", paths::UPGRADE_SYNC, round_trip::<upgrade::SyncResponse>),
     ])
 }
 
