@@ -1,6 +1,7 @@
 //! `minik8s status` and `minik8s remove`: lists the cluster's machines, and removes servers.
 
 pub mod snapshots;
+mod upgrade;
 mod versions;
 mod vips;
 
@@ -62,6 +63,9 @@ pub async fn status(server: RunningServer) -> Result<()> {
     let nodes = fetch_nodes(&admin).await?;
     let machines: Vec<Value> = nodes.iter().filter_map(versions::summarize).collect();
     print!("{}", versions::describe(&status, &machines));
+    if let Some(progress) = &status.upgrade {
+        print!("{}", upgrade::describe(progress));
+    }
     // Fails without quorum. Scripts that wait for a server rely on that exit code.
     let page: Value = match admin.request_json(Method::GET, ONE_NODE, "list nodes").await {
         // The server's own message refers to this command.

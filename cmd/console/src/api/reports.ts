@@ -42,6 +42,22 @@ export interface Trace {
   conclusion?: string;
 }
 
+export interface MachineProgress {
+  name: string;
+  server: boolean;
+  version: string;
+  state: "Idle" | "Downloading" | "Staged" | "Restarting" | "Done" | "Failed";
+  late: boolean;
+  message: string;
+}
+
+export interface UpgradeProgress {
+  version: string;
+  phase: "Upgrading" | "Stopped" | "Completed" | "RollingBack" | "RollbackStopped" | "RolledBack";
+  message: string;
+  machines: MachineProgress[];
+}
+
 export interface Reports {
   doctor: { findings: Finding[]; skipped: { check: string; reason: string }[] };
   usage: { samples: (Usage & { time: number })[]; capacity: Usage; missingNodes: number };
@@ -55,6 +71,7 @@ export interface Reports {
     warnings: string[];
     networks?: { clusterCIDR: string; serviceCIDR: string; clusterDNS: string; clusterDomain: string };
     members: { id: string; name: string | null; url: string | null; voter: boolean; reachable: boolean | null }[];
+    upgrade?: UpgradeProgress | null;
   };
   snapshots: { snapshots: { name: string; time: string; bytes: number }[]; unavailable: string | null };
   images: { images: { name: string; bytes: number; nodes: string[] }[] };

@@ -10,6 +10,7 @@ import { ErrorNotice, Loaded } from "../ui/states";
 import { Command } from "../ui/values";
 import { NodesCard } from "./NodesCard";
 import { ServersCard } from "./ServersCard";
+import { UpgradeCard } from "./UpgradeCard";
 
 interface JoinCommand {
   command: string;
@@ -22,6 +23,7 @@ export function General() {
   const join = useCan(NEEDS.join);
   return (
     <>
+      {status && <UpgradeCard />}
       <div class="columns">
         {status && <ServersCard />}
         {nodes && <NodesCard />}
