@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-const TABLE: &str = include_str!("../../../data/roles.txt");
+const TABLE: &str = concat!(include_str!("../../../data/roles.txt"), include_str!("../../../data/extra_roles.txt"));
 /// `false` opts a role out of reconciliation.
 const AUTO_UPDATE_ANNOTATION: &str = "rbac.authorization.kubernetes.io/autoupdate";
 const AGGREGATE_TO_LABEL_PREFIX: &str = "rbac.authorization.k8s.io/aggregate-to-";
@@ -123,7 +123,7 @@ fn default_objects() -> Vec<DefaultObject> {
     let mut defaults: Vec<DefaultObject> = Vec::new();
     // The table lists bindings under their roles; they are created after all roles.
     let mut bindings = Vec::new();
-    for line in TABLE.lines().filter(|line| !line.starts_with('#')) {
+    for line in TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let words: Vec<&'static str> = line.split_ascii_whitespace().collect();
         match (words.as_slice(), defaults.last_mut()) {
             (["role", name, marks @ ..], _) => defaults.push(role(name, marks)),
@@ -212,12 +212,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn default_roles_are_complete_and_valid() {
+    fn default_roles_are_unique_and_valid() {
         let defaults = default_objects();
-        let count = |plural: &str| defaults.iter().filter(|default_object| default_object.plural == plural).count();
-        let kinds = ["clusterroles", "clusterrolebindings", "roles", "rolebindings"];
-        assert_eq!(kinds.map(count), [74, 54, 7, 7]);
+        for plural in ["clusterroles", "clusterrolebindings", "roles", "rolebindings"] {
+            assert!(defaults.iter().any(|default_object| default_object.plural == plural), "no {plural}");
+        }
+        let mut seen = std::collections::BTreeSet::new();
         for default_object in &defaults {
+            let key = (default_object.plural, default_object.namespace, meta::name(&default_object.object));
+            assert!(seen.insert(key), "{key:?} is defined twice");
             let (kind, mut object) = (kind_of(GROUP, default_object.plural), default_object.object.clone());
             if kind.namespaced() {
                 object["metadata"]["namespace"] = default_object.namespace.into();

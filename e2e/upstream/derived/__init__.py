@@ -1,0 +1,1 @@
+"""The generators and checks of derive.py, one module for each."""
