@@ -1,6 +1,6 @@
 //! Golden tests against Kubernetes. `testdata/` holds its responses to the same requests, without values that vary
-//! (identity, allocated addresses and ports). To regenerate them, run `kubectl proxy --unix-socket=/tmp/kubernetes`
-//! against a cluster, and these tests with `GOLDEN_FROM=/tmp/kubernetes`.
+//! (identity, allocated addresses and ports). `make update-kubernetes STEPS=golden` records them: it runs these tests
+//! with `GOLDEN_FROM` set to the socket of a `kubectl proxy` to Kubernetes.
 
 use std::{collections::BTreeSet, env, fs, path::PathBuf};
 
@@ -45,12 +45,17 @@ impl Backend {
         read(sender.send_request(request).await.unwrap().map(Body::new)).await
     }
 
+    async fn call(&self, method: &str, uri: &str, body: &Value) -> TestResponse {
+        let content_type = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
+        let request = Request::builder().method(method).uri(uri).header("host", "localhost");
+        self.send(request.header("content-type", content_type).body(body.to_string().into()).unwrap()).await
+    }
+
     /// Creates an object as a dry run.
     async fn create(&self, input: &Value) -> TestResponse {
         let text = |key: &str| input[key].as_str().expect("a kind");
         let kind = built_in().by_kind(text("apiVersion"), text("kind")).expect("a kind that is served");
-        let request = Request::post(format!("{}?dryRun=All", path(kind))).header("host", "localhost");
-        self.send(request.header("content-type", "application/json").body(input.to_string().into()).unwrap()).await
+        self.call("POST", &format!("{}?dryRun=All", path(kind)), input).await
     }
 
     /// Updates the golden value when running against Kubernetes.
@@ -193,6 +198,37 @@ async fn validation_causes_match_kubernetes() {
     }
     save(&backend, "refused.json", &cases);
     assert!(failures.is_empty() || matches!(backend, Backend::Upstream(_)), "{}", failures.join("\n"));
+}
+
+/// Each case is a create, or a create and merge patches. `expected` is Kubernetes' verdict on its last request.
+#[tokio::test]
+async fn verdicts_match_kubernetes() {
+    let backend = Backend::start().await;
+    let mut cases = load("verdicts.json");
+    let mut failures = Vec::new();
+    for case in &mut cases {
+        let object = case.get("object").unwrap_or(&case["steps"][0]["create"]);
+        let collection = path(validation::kind_of(object));
+        let uri = format!("{collection}/{}", meta::name(object));
+        let mut response = backend.call("POST", &collection, object).await;
+        for step in case["steps"].as_array().into_iter().flatten().skip(1) {
+            assert!(response.code < 300, "{}: {}", case["name"], response.body);
+            let uri = step["subresource"].as_str().map_or(uri.clone(), |subresource| format!("{uri}/{subresource}"));
+            response = backend.call("PATCH", &uri, &step["mergePatch"]).await;
+        }
+        let verdict = match response.code {
+            200 | 201 => json!("accepted"),
+            422 => json!("rejected"),
+            code => panic!("{}: {code} {}", case["name"], response.body),
+        };
+        backend.update_golden(&mut case["expected"], &verdict);
+        if case["expected"] != verdict {
+            failures.push(format!("{}: {} {}", case["name"], response.code, response.body["message"]));
+        }
+        backend.call("DELETE", &uri, &json!({"gracePeriodSeconds": 0, "propagationPolicy": "Background"})).await;
+    }
+    save(&backend, "verdicts.json", &cases);
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Validation and defaulting: Kubernetes' verdicts, and objects that an earlier release stored under laxer rules.
+//! Validation and defaulting: new objects, and objects that an earlier release stored under laxer rules.
 
 use api::meta;
 use kinds::catalog::built_in;
@@ -9,34 +9,8 @@ use crate::storage::{codec, keys};
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const REPLICA_SETS: &str = "/apis/apps/v1/namespaces/default/replicasets";
 
-fn kind_of(object: &Value) -> &'static Arc<kinds::kind::Kind> {
+pub(super) fn kind_of(object: &Value) -> &'static Arc<kinds::kind::Kind> {
     built_in().by_kind(object["apiVersion"].as_str().unwrap(), object["kind"].as_str().unwrap()).unwrap()
-}
-
-/// Each case is a create, or a create and merge patches. `expected` is Kubernetes' verdict on its last request.
-#[tokio::test]
-async fn verdicts_match_kubernetes() {
-    let cluster = Cluster::start().await;
-    let mut differences = Vec::new();
-    for case in golden::load("verdicts.json") {
-        let object = case.get("object").unwrap_or(&case["steps"][0]["create"]);
-        let collection = golden::path(kind_of(object));
-        let uri = format!("{collection}/{}", meta::name(object));
-        let mut response = cluster.call("POST", &collection, object.clone()).await;
-        for step in case["steps"].as_array().into_iter().flatten().skip(1) {
-            assert!(response.code < 300, "{}: {}", case["name"], response.body);
-            let uri = step["subresource"].as_str().map_or(uri.clone(), |subresource| format!("{uri}/{subresource}"));
-            response = cluster.patch(&uri, "merge-patch", step["mergePatch"].clone()).await;
-        }
-        if !matches!(
-            (case["expected"].as_str(), response.code),
-            (Some("accepted"), 200 | 201) | (Some("rejected"), 422)
-        ) {
-            differences.push(format!("{}: {} {}", case["name"], response.code, response.body["message"]));
-        }
-        cluster.call("DELETE", &uri, json!({"gracePeriodSeconds": 0, "propagationPolicy": "Background"})).await;
-    }
-    assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
 #[tokio::test]
