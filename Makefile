@@ -14,7 +14,7 @@ export MINIK8S_REQUIRE_CONSOLE := 1
 # To build, and to route; then, what the tests' hosts, images and clients are made of.
 BUILD_PACKAGES := build-essential libseccomp-dev protobuf-compiler libprotobuf-dev nftables
 TEST_PACKAGES := iproute2 util-linux e2fsprogs procps curl openssl docker-registry skopeo busybox-static nginx-light dnsutils python3-venv
-TEST_PACKAGES += containernetworking-plugins iptables crun dnsmasq-base passt uidmap
+TEST_PACKAGES += containernetworking-plugins iptables crun dnsmasq-base passt uidmap jq minisign
 BROWSER_PACKAGES := chromium fonts-liberation
 # Virtual machines, their box, and their images.
 VAGRANT_PACKAGES := vagrant vagrant-libvirt libvirt-daemon-system qemu-system-x86 qemu-utils dnsmasq-base iproute2
@@ -166,3 +166,4 @@ include e2e/migration/suite.mk
 include e2e/envtest/suite.mk
 include e2e/action/suite.mk
 include e2e/tilt/suite.mk
+include e2e/upstream/suite.mk

@@ -20,7 +20,9 @@ suite-setup:
 # version that they are linked with, and one conformance test needs it to find its fixture.
 
 GO_VERSION_PACKAGE := k8s.io/component-base/version
-GO_BUILD_FLAGS := -buildvcs=false -ldflags '-s -w $(addprefix -X $(GO_VERSION_PACKAGE).,gitVersion=v1.37.2 gitMajor=1 gitMinor=37)'
+KUBERNETES_VERSION := $(file <lib/api/data/kubernetes-version)
+GO_VERSION_VALUES := gitVersion=$(KUBERNETES_VERSION) gitMajor=1 gitMinor=$(word 2,$(subst ., ,$(KUBERNETES_VERSION)))
+GO_BUILD_FLAGS := -buildvcs=false -ldflags '-s -w $(addprefix -X $(GO_VERSION_PACKAGE).,$(GO_VERSION_VALUES))'
 # $(call go-build,MODULE DIRECTORY,PACKAGE) and $(call go-test,MODULE DIRECTORY). Go does not rewrite a current output.
 go-build = CGO_ENABLED=0 go -C $1 build $(GO_BUILD_FLAGS) -o $@ $2 && touch $@
 go-test = CGO_ENABLED=0 go -C $1 test -c -vet=off $(GO_BUILD_FLAGS) -o $@ . && touch $@
@@ -129,7 +131,7 @@ clients: $(SUITE_PREREQUISITE) build-setup | suite-setup
 
 # Backups, accidents, certificates, datastores and upgrades. ARGS selects tests by name.
 
-LIFECYCLE_PACKAGES := attr knot pebble postgresql-15 restic xfsprogs
+LIFECYCLE_PACKAGES := attr knot minisign pebble postgresql-15 restic xfsprogs
 
 .PHONY: lifecycle
 lifecycle: $(SUITE_PREREQUISITE) build-setup $(REFERENCE)/etcd | suite-setup

@@ -19,7 +19,7 @@
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 
-# The size of the conformance set in Kubernetes v1.37. Any other count means that e2e.test was built wrongly.
+# `make update-kubernetes` sets this. Any other count means that e2e.test was built wrongly.
 readonly CONFORMANCE_TESTS=462
 # Linux limits one argument to 128 KiB, so the names are spread over several patterns.
 readonly NAMES_PER_PATTERN=200

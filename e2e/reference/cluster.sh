@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs Kubernetes v1.37.2 in a network namespace, as the reference for comparisons. `make reference` builds its programs.
+# Runs Kubernetes in a network namespace, as the reference for comparisons. `make reference` builds its programs.
 #
 # usage: cluster.sh up               starts etcd, kube-apiserver, kube-controller-manager and kube-scheduler
 #        cluster.sh node [REGISTRY]  adds a node; needs Debian's containerd, runc, containernetworking-plugins and iptables.

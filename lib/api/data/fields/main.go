@@ -2,9 +2,7 @@
 // their numbers, types and merge rules, and what the types themselves declare of values that are taken. The format is
 // described at the top of src/schema.rs. To regenerate:
 //
-//	mkdir /tmp/fields && cp main.go /tmp/fields && cd /tmp/fields && go mod init fields
-//	go get k8s.io/api@v0.37.2 k8s.io/apimachinery@v0.37.2 k8s.io/apiextensions-apiserver@v0.37.2 k8s.io/kube-aggregator@v0.37.2
-//	go run . > .../lib/api/data/fields.txt
+//	make update-kubernetes STEPS=fields
 package main
 
 import (

@@ -1,9 +1,7 @@
 // Command generate prints the cases of a file such as ../strategic.json again, each with the result, or the error, that
 // the original gives. To regenerate:
 //
-//	mkdir /tmp/generate && cp main.go /tmp/generate && cd /tmp/generate && go mod init generate
-//	go get k8s.io/api@v0.37.2 k8s.io/apimachinery@v0.37.2
-//	go run . .../strategic.json
+//	make update-kubernetes STEPS=patch
 package main
 
 import (

@@ -2,9 +2,7 @@
 // with every field set (`full`), in protobuf and in JSON, the JSON less what src/protobuf.rs says stands for nothing.
 // A part of the output is kept here; to check all of it, run the tests with all of it here. To regenerate:
 //
-//	mkdir /tmp/generate && cp main.go /tmp/generate && cd /tmp/generate && go mod init generate
-//	go get k8s.io/api@v0.37.2 k8s.io/apimachinery@v0.37.2 k8s.io/client-go@v0.37.2 k8s.io/apiextensions-apiserver@v0.37.2
-//	go run . <output directory>
+//	make update-kubernetes STEPS=protobuf
 package main
 
 import (
