@@ -179,7 +179,8 @@ async fn long_poll_ends_without_quorum_and_at_shutdown() {
 #[tokio::test]
 async fn late_machine_has_an_order_until_it_is_done() {
     let cluster = cluster_with_nodes(&["a"]).await;
-    set_upgrade(&cluster, json!({"id": "u", "phase": "Completed", "late": ["node/a"]})).await;
+    let upgrade = json!({"id": "u", "phase": "Completed", "late": ["node/a"], "binaries": [digest(b"")]});
+    set_upgrade(&cluster, upgrade).await;
     for (name, action, state, is_late) in [
         ("b", "Install", "Done", true),
         ("a", "RollBack", "Done", true),
@@ -190,6 +191,7 @@ async fn late_machine_has_an_order_until_it_is_done() {
         assert_eq!(response.body["order"].is_object(), name == "a" && is_late);
         let status = cluster.get(paths::STATUS, "").await.body;
         assert_eq!(status["upgrade"]["machines"][1]["late"], is_late, "{name} {action} {state}");
+        assert_eq!(cluster.get(UPGRADE, "").await.body["upgrade"]["binaries"][0].is_string(), is_late);
     }
 }
 

@@ -69,6 +69,9 @@ async fn record_catch_up(storage: &Storage, machine: &str, report: &Report) -> R
         && matches!(upgrade.phase, Phase::Completed | Phase::RolledBack)
         && upgrade.late.remove(machine)
     {
+        if upgrade.late.is_empty() {
+            upgrade.binaries.clear();
+        }
         let revision = records::replace_upgrade(storage, stored.revision, Some(upgrade)).await?;
         stored.revision =
             revision.ok_or_else(|| Status::too_many_requests("the upgrade has just changed; try again", 1))?;
