@@ -5,11 +5,12 @@ use std::{fs, path::PathBuf, process::Stdio, time::Duration};
 use anyhow::{Context, Result, ensure};
 use e2e::{
     Cluster,
+    cluster::pod_identity,
     compat::objects,
     host::{Host, Running, sh},
     wait::seconds,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::serves;
 
@@ -173,14 +174,8 @@ fn check_new_pods(cluster: &Cluster, has_claim: bool) -> Result<()> {
     Ok(())
 }
 
-/// One line per pod, which changes if a container restarts or the pod gets another address.
 fn containers(cluster: &Cluster) -> Result<String> {
-    let line = |pod: &Value| {
-        let (status, container) = (&pod["status"], &pod["status"]["containerStatuses"][0]);
-        let (name, id, restarts) = (&pod["metadata"]["name"], &container["containerID"], &container["restartCount"]);
-        format!("{name} {} {} {id} {restarts}\n", status["phase"], status["podIP"])
-    };
-    Ok(cluster.get("pods -n shop")?.iter().map(line).collect())
+    Ok(cluster.get("pods -n shop")?.iter().map(pod_identity).collect())
 }
 
 fn exec(cluster: &Cluster, script: &str) -> Result<String> {

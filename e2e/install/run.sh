@@ -13,13 +13,15 @@ here=$(dirname "$(realpath "$0")")
 [ ${#scenarios[@]} -gt 0 ] || mapfile -t scenarios < <(basename -s .sh "$here"/scenarios/*.sh)
 mkdir -p "$logs"
 "$here/../images.sh" "$dir/images"
+"$here/releases.sh" "$dist" "$dir/releases"
 start_gateway "$dist" "oci:$dir/images/oci:nginx"
 failed=0
 for name in "${scenarios[@]}"; do
   script=$here/scenarios/$name.sh start=$SECONDS
   variant=$(grep -oP '^# variant: \K.*' "$script")
-  TAP=tap0 timeout --foreground 30m "$here/../hosts/boot.sh" '' "$roots/$variant" "$script" \
-    "$here/steps.sh" "$dir/registries.yaml" "$dist"/{install.sh,SHA256SUMS,*amd64*} </dev/null >"$logs/$name.log" || true
+  TAP=tap0 timeout --foreground 30m "$here/../hosts/boot.sh" '' "$roots/$variant" "$script" "$dir/releases" \
+    "$here/steps.sh" "$dir/registries.yaml" "$dist"/{install.sh,SHA256SUMS*,*amd64*} \
+    </dev/null >"$logs/$name.log" || true
   if grep -qa '^scenario passed' "$logs/$name.log"; then
     echo "$name passed in $((SECONDS - start)) s"
   else

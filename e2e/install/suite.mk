@@ -6,7 +6,7 @@ $(E2E)/install/%/root.img: e2e/hosts/rootfs.sh | suite-setup
 	VARIANT=$* e2e/hosts/rootfs.sh $(@D)
 
 install-test: $(E2E)/bin/kubectl $(foreach variant,fresh openrc podman,$(E2E)/install/$(variant)/root.img)
-	@.ci/packages qemu-system-x86 e2fsprogs
+	@.ci/packages qemu-system-x86 e2fsprogs minisign
 	$(WITH_KUBECTL) e2e/install/run.sh dist $(E2E)/install $(E2E)/results/install $(ARGS)
 
 $(E2E)/install/arm64-kernel: | dist-setup

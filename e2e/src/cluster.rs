@@ -466,3 +466,10 @@ pub fn condition<'a>(object: &'a Value, kind: &str) -> &'a str {
     let found = conditions.and_then(|list| list.iter().find(|c| c["type"] == kind));
     found.and_then(|c| c["status"].as_str()).unwrap_or_default()
 }
+
+/// Returns a line that changes if the pod's first container restarts, or the pod gets another address.
+pub fn pod_identity(pod: &Value) -> String {
+    let (status, container) = (&pod["status"], &pod["status"]["containerStatuses"][0]);
+    let (name, id, restarts) = (&pod["metadata"]["name"], &container["containerID"], &container["restartCount"]);
+    format!("{name} {} {} {id} {restarts}\n", status["phase"], status["podIP"])
+}

@@ -12,4 +12,5 @@ mod postgres;
 mod repository;
 mod s3;
 mod upgrade;
+mod upgrade_command;
 mod volume_move;

@@ -1,0 +1,81 @@
+//! Release directories, signed by minisign with throwaway keys.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use anyhow::{Context, Result};
+use e2e::host::{binary, stdout_of};
+use serde_json::{Value, json};
+
+pub const BINARY: &str = if cfg!(target_arch = "aarch64") { "minik8s-linux-arm64" } else { "minik8s-linux-amd64" };
+/// The directory with a copy of the binary under test.
+pub const OLD: &str = "old";
+/// The release of the same binary with bytes appended.
+pub const NEW: &str = "new";
+/// The name of the key that the machines trust.
+pub const KEY: &str = "publisher";
+
+pub struct Releases {
+    dir: PathBuf,
+    version: String,
+    manifest: Value,
+}
+
+impl Releases {
+    /// Writes [`KEY`], [`OLD`] and [`NEW`] to the directory of a cluster whose first server has run.
+    pub fn create(dir: &Path) -> Result<Releases> {
+        let text = stdout_of(Command::new(binary()?).arg("version").output()?, "minik8s version")?;
+        let after = |label: &str| {
+            let value = text.split_once(label).and_then(|(_, rest)| rest.split([' ', '+', ')', '\n']).next());
+            value.with_context(|| format!("no {label:?} in {text:?}"))
+        };
+        let record: Value = serde_json::from_slice(&fs::read(dir.join("m/store/version.json"))?)?;
+        let manifest = json!({"name": "minik8s", "commit": after("commit ")?, "kubernetes": after("Kubernetes ")?,
+            "dataFormat": record["format"]});
+        let releases = Releases { dir: dir.to_owned(), version: after("minik8s ")?.to_owned(), manifest };
+        releases.generate_key(KEY)?;
+        fs::create_dir(dir.join(OLD))?;
+        fs::copy(binary()?, dir.join(OLD).join(BINARY))?;
+        releases.copy(OLD, NEW)?;
+        releases.sh(&format!("echo appended >>{NEW}/{BINARY}"))?;
+        releases.publish(NEW, &releases.version)?;
+        Ok(releases)
+    }
+
+    /// Writes `NAME.key` and `NAME.pub`.
+    pub fn generate_key(&self, name: &str) -> Result<()> {
+        self.sh(&format!("minisign -G -W -s {name}.key -p {name}.pub"))
+    }
+
+    pub fn copy(&self, from: &str, to: &str) -> Result<()> {
+        self.sh(&format!("cp -r {from} {to}"))
+    }
+
+    pub fn publish_script(&self, release: &str, script: &str) -> Result<()> {
+        fs::create_dir(self.dir.join(release))?;
+        fs::write(self.dir.join(release).join(BINARY), format!("#!/bin/sh\n{script}\n"))?;
+        self.publish(release, &self.version)
+    }
+
+    /// Adds the manifest, the checksums and their signature to a directory with a binary.
+    pub fn publish(&self, release: &str, version: &str) -> Result<()> {
+        let mut manifest = self.manifest.clone();
+        manifest["version"] = version.into();
+        manifest["upgradesFrom"] = version.into();
+        fs::write(self.dir.join(release).join("release.json"), manifest.to_string())?;
+        self.sh(&format!("cd {release}; sha256sum {BINARY} release.json >SHA256SUMS"))?;
+        self.sign(release, KEY)
+    }
+
+    /// Also adds the public key, as `make dist` does. Nothing may trust that copy.
+    pub fn sign(&self, release: &str, key: &str) -> Result<()> {
+        self.sh(&format!("minisign -S -s {key}.key -m {release}/SHA256SUMS; cp {key}.pub {release}/minisign.pub"))
+    }
+
+    fn sh(&self, script: &str) -> Result<()> {
+        stdout_of(Command::new("sh").args(["-ec", script]).current_dir(&self.dir).output()?, script).map(drop)
+    }
+}
