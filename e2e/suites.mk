@@ -140,6 +140,13 @@ lifecycle: $(SUITE_PREREQUISITE) build-setup $(REFERENCE)/etcd | suite-setup
 	@.ci/tools garage minio
 	MINIK8S_BIN=$(SUITE_BINARY) cargo test --locked --package e2e --test lifecycle -- --test-threads=1 --nocapture $(ARGS)
 
+# Only its tests of `minik8s upgrade`, which need none of those servers. The release workflow runs them.
+.PHONY: upgrade-test
+upgrade-test: $(SUITE_PREREQUISITE) build-setup | suite-setup
+	@.ci/packages $(TEST_PACKAGES)
+	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
+	MINIK8S_BIN=$(SUITE_BINARY) cargo test --locked --package e2e --test lifecycle -- --test-threads=1 upgrade_command
+
 # The failure detector under load. DURATION is in seconds; the script's header lists further variables.
 
 .PHONY: soak

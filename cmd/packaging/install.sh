@@ -2,20 +2,29 @@
 # Installs minik8s from the files of `make dist`.
 set -eu
 
+# `make dist` fills in the publisher's public key when it signs.
+EMBEDDED_KEY=
+
 usage() {
   cat <<'END'
 usage: install.sh [--from DIR|URL] [server|agent] [FLAG...]
        install.sh [--from DIR|URL] --binary-only
 
-Fetches the binary for this machine, verifies it against SHA256SUMS, installs the packages
-nftables and ca-certificates if they are missing, and runs `minik8s install` with the other
-arguments. Run it again to upgrade.
+Fetches the binary for this machine, verifies it against SHA256SUMS and its signature, installs
+the packages nftables and ca-certificates if they are missing, and runs `minik8s install` with
+the other arguments. Run it again to upgrade.
 
   --from DIR|URL  Where the release files are. Defaults to MINIK8S_INSTALL_FROM, then to the
                   directory of this script.
   --binary-only   Install /usr/local/bin/minik8s and no service, as for `minik8s dev`.
                   Without root, install ~/.local/bin/minik8s and no packages.
   --dry-run       Print what would be written, and change nothing.
+
+The script of a signed release has its publisher's key. The check needs minisign or OpenSSL 3.
+
+  --publisher-key KEY  Require a signature by this minisign public key (RW...) instead.
+  --release-key FILE   The same with a key file, which the service then also uses for upgrades.
+  --skip-signature     Verify only the checksum, as for an unsigned release.
 END
 }
 
@@ -36,7 +45,7 @@ architecture() {
   esac
 }
 
-fetch() { # NAME
+fetch() { # NAME [ADVICE]
   case $from in
   http://* | https://*)
     if has curl; then
@@ -48,7 +57,66 @@ fetch() { # NAME
     fi
     ;;
   *) cp -- "${from#file://}/$1" "$dir/$1" ;;
-  esac || fail "cannot fetch $1: set --from to the directory or URL that has the release files"
+  esac || fail "cannot fetch $1: ${2:-set --from to the directory or URL that has the release files}"
+}
+
+is_public_key() { # TEXT
+  [ ${#1} = 56 ] && printf '%s\n' "$1" | grep -qx 'RW[A-Za-z0-9+/]\{54\}'
+}
+
+can_verify_signatures() {
+  command -v minisign >/dev/null || openssl version 2>/dev/null | grep '^OpenSSL [3-9]' >/dev/null
+}
+
+# Verifies FILE.minisig, and leaves scratch files beside it.
+is_signed_with() { # PUBLIC-KEY FILE
+  if command -v minisign >/dev/null; then
+    minisign -V -q -P "$1" -m "$2" 2>/dev/null
+    return
+  fi
+  # minisign signs the file's BLAKE2b hash with Ed25519. Its keys and signatures start with 10 bytes that name the
+  # algorithm and the key. The constant is the DER header of an Ed25519 public key (RFC 8410).
+  { echo MCowBQYDK2VwAyEA | base64 -d && echo "$1" | base64 -d | tail -c +11; } >"$2.key" &&
+    sed -n 2p "$2.minisig" | tr -d '\r' | base64 -d 2>/dev/null | tail -c +11 >"$2.signature" &&
+    openssl dgst -blake2b512 -binary "$2" >"$2.hash" &&
+    openssl pkeyutl -verify -pubin -keyform DER -inkey "$2.key" -rawin -in "$2.hash" -sigfile "$2.signature" \
+      >/dev/null 2>&1
+}
+
+add_key() { # PUBLIC-KEY
+  is_public_key "$1" || fail '--publisher-key needs a minisign public key: the line that starts with RW'
+  keys="$keys $1"
+}
+
+add_key_files() { # FILE[,FILE...]
+  file=${1%%,*}
+  key=$(sed '/^untrusted comment:/d' <"$file" | tr -d ' \r\n')
+  is_public_key "$key" || fail "--release-key: $file is not a minisign public key file"
+  add_key "$key"
+  [ "$file" = "$1" ] || add_key_files "${1#*,}"
+}
+
+warn_unverified() { # REASON
+  echo "install.sh: warning: verifying only the checksum, and no signature: $1" >&2
+}
+
+verify_signature() {
+  if $skip_signature; then
+    warn_unverified '--skip-signature is set'
+  elif [ -z "$keys$EMBEDDED_KEY" ]; then
+    warn_unverified 'this script is from an unsigned release, and --publisher-key is not set'
+  elif ! can_verify_signatures; then
+    fail 'cannot verify the signature: install minisign or OpenSSL 3, or use --skip-signature'
+  else
+    fetch SHA256SUMS.minisig 'put it beside SHA256SUMS, or use --skip-signature for an unsigned release'
+    for key in ${keys:-$EMBEDDED_KEY}; do
+      if is_signed_with "$key" "$dir/SHA256SUMS"; then
+        echo "verified the signature with the key $key" >&2
+        return
+      fi
+    done
+    fail "the signature of SHA256SUMS does not match the key${keys:- $EMBEDDED_KEY}; nothing was installed"
+  fi
 }
 
 verify() { # NAME
@@ -100,14 +168,21 @@ advise_user() {
 
 main() {
   PATH=$PATH:/usr/sbin:/sbin
-  from=${MINIK8S_INSTALL_FROM:-} binary_only=false dry_run=false
+  from=${MINIK8S_INSTALL_FROM:-} binary_only=false dry_run=false skip_signature=false keys=''
   # Takes out this script's options, and leaves the others in order.
   previous=
   for argument; do
     shift
     case $previous:$argument in
     --from:*) from=$argument ;;
-    "$previous":--from) ;;
+    --publisher-key:*) add_key "$argument" ;;
+    --release-key:* | "$previous":--release-key=*)
+      add_key_files "${argument#--release-key=}"
+      set -- "$@" "$argument"
+      ;;
+    "$previous":--from | "$previous":--publisher-key) ;;
+    "$previous":--publisher-key=*) add_key "${argument#--publisher-key=}" ;;
+    "$previous":--skip-signature) skip_signature=true ;;
     "$previous":--from=*) from=${argument#--from=} ;;
     "$previous":--binary-only) binary_only=true ;;
     "$previous":--dry-run) dry_run=true ;;
@@ -117,13 +192,16 @@ main() {
     previous=$argument
   done
   [ "$previous" != --from ] || fail '--from needs a directory or a URL'
+  case $previous in --publisher-key | --release-key) fail "$previous needs a value" ;; esac
+  [ -n "$keys" ] || [ -z "${MINIK8S_RELEASE_KEY:-}" ] || add_key_files "$MINIK8S_RELEASE_KEY"
+  ! $skip_signature || [ -z "$keys" ] || fail '--skip-signature cannot be used with --publisher-key or --release-key'
   if [ -z "$from" ]; then
     [ -f "$0" ] || fail 'set --from to the directory or URL that has the release files'
     from=$(dirname -- "$0")
   fi
   from=${from%/}
   ! $dry_run || set -- --dry-run "$@"
-  ! $binary_only || [ $# = 0 ] || fail '--binary-only takes no other argument than --from'
+  ! $binary_only || [ $# = 0 ] || fail '--binary-only takes only --from, --publisher-key and --skip-signature'
   bin_dir=/usr/local/bin is_root=true
   if ! $dry_run && [ "$(id -u)" != 0 ]; then
     $binary_only || fail 'run this as root, for example with sudo. Without root, use --binary-only'
@@ -144,6 +222,7 @@ main() {
   trap 'rm -rf "$dir"' EXIT
   trap 'exit 1' HUP INT TERM
   fetch SHA256SUMS
+  verify_signature
   fetch "$binary"
   verify "$binary"
   mv "$dir/$binary" "$dir/minik8s"

@@ -26,7 +26,7 @@ mkdir -p "$dir/blobs/sha256"
 diff_ids=()
 for root in "${roots[@]}"; do
   diff_ids+=("sha256:$(pack "$root" . | tee "$dir/layer" | sha256sum | cut -d' ' -f1)")
-  gzip -n <"$dir/layer" | add_blob "$TYPE.layer.v1.tar+gzip" >>"$dir/layers"
+  gzip -n "-${GZIP_LEVEL:-6}" <"$dir/layer" | add_blob "$TYPE.layer.v1.tar+gzip" >>"$dir/layers"
 done
 config=$(jq -n --arg arch "$arch" --argjson config "$config" --argjson epoch "$EPOCH" --args '{
     architecture: $arch, os: "linux", created: ($epoch | todate), config: $config,

@@ -4,6 +4,7 @@ on:
     inputs:
       binary: {default: minik8s}
       sha256: {default: ''}
+      publisher-key: {default: ''}
       name: {default: ci}
       sudo: {default: 'false'}
       from: {default: ''}
@@ -19,6 +20,7 @@ jobs:
         with:
           binary: ${{ inputs.binary }}
           sha256: ${{ inputs.sha256 }}
+          publisher-key: ${{ inputs.publisher-key }}
           name: ${{ inputs.name }}
           sudo: ${{ inputs.sudo }}
           from: ${{ inputs.from }}

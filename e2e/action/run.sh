@@ -8,7 +8,7 @@ here=$(dirname "$(realpath "$0")")
 : "${1:?usage: run.sh MINIK8S [CASE...]}"
 isolate "$@"
 
-readonly CASES=(bad_inputs failing_job rootless_clone existing_cluster gitlab sudo_failing_job sudo_workflow)
+readonly CASES=(bad_inputs signature failing_job rootless_clone existing_cluster gitlab sudo_failing_job sudo_workflow)
 readonly WORKSPACE=$CLUSTER_DIR/alice/work/app/app URL=http://$ROUTER:8000/minik8s LOG=$CLUSTER_DIR/job.log
 
 test_bad_inputs() {
@@ -20,6 +20,21 @@ test_bad_inputs() {
   job failed '"sudo" must be' sudo=yes
   job failed 'cannot have --data-dir' args=--data-dir=data
   job failed "unexpected argument '--a b; c'" args='--a b; c'
+}
+
+test_signature() {
+  local key sums=$CLUSTER_DIR/bin/SHA256SUMS
+  minisign -G -W -p "$CLUSTER_DIR/key.pub" -s "$CLUSTER_DIR/key" >/dev/null
+  key=$(tail -1 "$CLUSTER_DIR/key.pub")
+  job failed '"publisher-key" must be' publisher-key=key.pub
+  echo "$checksum  install.sh" >"$sums"
+  job failed 'cannot download SHA256SUMS.minisig' binary="$URL" publisher-key="$key"
+  minisign -S -s "$CLUSTER_DIR/key" -m "$sums"
+  job failed 'lists no binary' binary="$CLUSTER_DIR/bin/minik8s" publisher-key="$key"
+  echo "$checksum  minik8s-linux-amd64" >"$sums"
+  job failed 'signature of SHA256SUMS does not match' binary="$URL" publisher-key="$key"
+  minisign -S -s "$CLUSTER_DIR/key" -m "$sums"
+  job succeeded 'verified the signature' binary="$URL" publisher-key="$key"
 }
 
 test_failing_job() { # [INPUT=VALUE...]

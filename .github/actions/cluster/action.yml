@@ -6,7 +6,9 @@ inputs:
     description: Path or HTTP(S) URL of the minik8s binary.
     required: true
   sha256:
-    description: SHA-256 checksum of the binary. Required with a URL.
+    description: SHA-256 checksum of the binary. A URL requires this or `publisher-key`.
+  publisher-key:
+    description: Minisign public key (RW...) that must have signed the SHA256SUMS beside the binary.
   name:
     description: Name of the cluster. No cluster of that name may exist.
     default: ci
@@ -42,6 +44,7 @@ runs:
         CLUSTER_SUDO: ${{ inputs.sudo }}
         CLUSTER_BINARY: ${{ inputs.binary }}
         CLUSTER_SHA256: ${{ inputs.sha256 }}
+        CLUSTER_PUBLISHER_KEY: ${{ inputs.publisher-key }}
 
     # A composite action has no post step, but the runner runs those of the actions that it uses, in reverse order.
     # `uses` takes no expression and is relative to the caller's workspace, so install.sh copies them to a fixed path.

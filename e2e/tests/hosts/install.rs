@@ -30,6 +30,25 @@ echo ready
 exec sleep infinity
 "#;
 
+/// Signs a release, whose binary prints its arguments, as `make dist` does. Its argument is the repository.
+const SIGN: &str = r#"
+set -eu
+for name in publisher other; do minisign -G -W -p $name.pub -s $name.key; done
+printf '#!/bin/sh\necho ran "$@" # %s\n' "$(tail -1 publisher.pub)" >$(echo dist/minik8s-*)
+export MINIK8S_COMMIT=0123456789ab SOURCE_DATE_EPOCH=0
+"$1/cmd/packaging/manifest.sh" dist
+SIGNING_KEY=other.key "$1/cmd/packaging/sign.sh" dist 2>&1 | grep "lacks the publisher's key"
+SIGNING_KEY=publisher.key "$1/cmd/packaging/sign.sh" dist
+for name in unsigned changed truncated; do cp -r dist $name; done
+rm unsigned/SHA256SUMS.minisig
+echo >>changed/SHA256SUMS
+truncate --size 80 truncated/SHA256SUMS.minisig
+mkdir up wk
+mount -t overlay -o lowerdir=/usr/bin,upperdir=up,workdir=wk overlay /usr/bin
+"#;
+
+const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+
 #[test]
 fn installs_reconfigures_and_uninstalls_a_server() -> Result<()> {
     let machine = Machine::start()?;
@@ -104,6 +123,49 @@ fn sudo_finds_the_binary_without_usr_local_bin() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn script_verifies_the_signature_with_either_tool() -> Result<()> {
+    let machine = Machine::start()?;
+    machine.sh(&format!("set -- '{REPOSITORY}'{SIGN}"))?;
+    let check = |arguments: &str, installs: bool, expected: &str| -> Result<()> {
+        let output = machine.sh(&format!("sh dist/install.sh {arguments} 2>&1 || echo refused"))?;
+        let has_outcome = output.contains("ran install") == installs && output.contains("refused") != installs;
+        ensure!(has_outcome && output.contains(expected), "{arguments}: {output}");
+        Ok(())
+    };
+    for tool in ["minisign", "openssl"] {
+        for (arguments, installs, expected) in [
+            ("", true, "verified the signature"),
+            ("--publisher-key $(tail -1 publisher.pub) agent", true, "ran install agent\n"),
+            ("--release-key other.pub --release-key=publisher.pub", true, "other.pub --release-key=publisher.pub"),
+            ("--release-key other.pub,publisher.pub", true, "verified the signature"),
+            ("--from unsigned --skip-signature", true, "no signature"),
+            ("--from unsigned", false, "cannot fetch SHA256SUMS.minisig"),
+            ("--from changed", false, "does not match the key"),
+            ("--from truncated", false, "does not match the key"),
+            ("--release-key other.pub", false, "does not match the key"),
+            ("--release-key publisher.key", false, "not a minisign public key"),
+            ("--publisher-key=", false, "needs a minisign public key"),
+            ("--publisher-key", false, "needs a value"),
+            ("--release-key publisher.pub --skip-signature", false, "cannot be used with"),
+        ] {
+            check(arguments, installs, expected).context(tool)?;
+        }
+        // This changes only the overlay.
+        machine.sh(&format!("rm /usr/bin/{tool}"))?;
+    }
+    check("--skip-signature", true, "no signature")?;
+    check("", false, "cannot verify the signature")
+}
+
+#[test]
+fn action_verifies_signatures_as_the_script_does() -> Result<()> {
+    let action = include_str!("../../../.github/actions/cluster/signature.sh");
+    let (_, functions) = action.split_once("\n\n").context("no header")?;
+    ensure!(include_str!("../../../cmd/packaging/install.sh").contains(functions), "the two copies differ");
+    Ok(())
+}
+
 /// Network, mount and PID namespaces, which end with this value.
 struct Machine(Running);
 
@@ -111,7 +173,7 @@ impl Machine {
     fn start() -> Result<Machine> {
         let mut unshare = Command::new("unshare");
         unshare.args(["--net", "--pid", "--mount-proc", "--kill-child", "sh", "-c", SETUP, "setup"]);
-        unshare.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).arg(binary()?).stdout(Stdio::piped());
+        unshare.arg(REPOSITORY).arg(binary()?).stdout(Stdio::piped());
         let mut process = Running(unshare.spawn()?);
         let first_line = BufReader::new(process.0.stdout.take().context("no output")?).lines().next().transpose()?;
         ensure!(first_line.as_deref() == Some("ready"), "the set-up failed");

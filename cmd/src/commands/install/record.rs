@@ -110,7 +110,8 @@ impl Installation {
             println!("kept your other files in {CONFIG_DIR}");
         }
         if self.is_packaged {
-            println!("to remove the package too, run:  sudo apt remove minik8s");
+            let remove = if Path::new("/etc/debian_version").exists() { "apt remove" } else { "rpm --erase" };
+            println!("to remove the package too, run:  sudo {remove} minik8s");
         } else {
             if sudo_link::exists() {
                 files::remove(sudo_link::LINK)?;
