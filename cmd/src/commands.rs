@@ -25,4 +25,5 @@ pub mod status;
 pub mod token;
 pub mod trace;
 pub mod uninstall;
+pub mod upgrade;
 pub mod volume;

@@ -3,6 +3,8 @@
 //! - [`cli`]: flags, config file parsing, help texts, and log and error formatting
 //! - [`commands`]: one module per subcommand; `server`, `agent` and `dev` are the long-running ones
 //! - [`migration`]: selects, cleans and orders objects to copy them between clusters
+//! - [`release`]: verifies signed releases
+//! - [`updater`]: replaces the binary of a running server or agent, for `minik8s upgrade`
 //! - [`util`]: the admin API client, rollback of a failed first start, signals and systemd notification
 //!
 //! Exit codes: 0 for success, 1 for failure (with one line on stderr), 2 for a usage error.
@@ -11,6 +13,8 @@ mod allocator;
 mod cli;
 mod commands;
 mod migration;
+mod release;
+mod updater;
 mod util;
 
 use std::{io::IsTerminal, process::ExitCode};
@@ -48,6 +52,12 @@ fn main() -> ExitCode {
         let result = block_on(async { Ok(node::ingress_proxy::main(&config).await?) });
         return exit_code(result.map(|()| ExitCode::SUCCESS));
     }
+    if subcommand == updater::guard::SUBCOMMAND {
+        // SAFETY: the process has only read its arguments.
+        unsafe { node::ingress_proxy::close_inherited_fds() };
+        return exit_code(updater::guard::main().map(|()| ExitCode::SUCCESS));
+    }
+    updater::process::save_arguments();
     reset_sigchld();
     if let Some(program) = envtest::Program::from_command_line() {
         let program = program.unwrap_or_else(|error| error.exit());
@@ -123,6 +133,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Remove { server, member } => with_runtime(commands::status::remove(server, member)),
         Command::Trace { server, from, to } => with_runtime(trace::run(server, from, to)),
         Command::Install(flags) => with_runtime(commands::install::run(flags)),
+        Command::Upgrade(flags) => with_runtime(commands::upgrade::run(flags)),
         Command::Uninstall(flags) => with_runtime(uninstall::run(flags)),
         Command::Kubeconfig(flags) => kubeconfig::run(&flags),
         Command::Token(flags::Token { cluster, action: None }) => info::token(&cluster.data_dir()),

@@ -82,7 +82,7 @@ pub struct Agent {
     servers: ApiServers,
     registration: watch::Receiver<RegistrationState>,
     shutdown: NodeShutdown,
-    watchdog: client::Watchdog,
+    client: Client,
     history: Option<Arc<PodHistory>>,
     /// Locks on the data and run directories, which keep a second agent out as long as this one lives.
     _locks: Locks,
@@ -183,8 +183,13 @@ impl Agent {
     /// Returns a check that fails while the pod manager is stalled, like the kubelet's `syncloop`. Unlike `/healthz`,
     /// it passes without an API server, and once the agent has stopped.
     pub fn liveness_check(&self) -> impl Fn() -> bool + Send + use<> {
-        let watchdog = self.watchdog.clone();
+        let watchdog = self.client.watchdog().clone();
         move || !watchdog.components().iter().any(|component| component.name == POD_LOOP && component.is_stalled())
+    }
+
+    /// Returns the node's client, which follows certificate renewals and fails over between servers.
+    pub fn client(&self) -> Client {
+        self.client.clone()
     }
 
     /// Returns the API server in use, or `None` before one is found.
@@ -417,7 +422,7 @@ impl Components {
             servers,
             registration: registration.subscribe(),
             shutdown: context.shutdown.clone(),
-            watchdog: context.client.watchdog().clone(),
+            client: context.client.clone(),
             history: context.history.clone(),
             _locks: locks,
         }

@@ -30,6 +30,7 @@ mod server;
 mod snapshot;
 mod storage;
 mod token;
+mod upgrade;
 mod values;
 mod volume;
 
@@ -50,6 +51,7 @@ pub use pods::{Logs, Ps};
 pub use server::*;
 pub use snapshot::{RestoreMode, SnapshotAction};
 pub use token::{Token, TokenAction};
+pub use upgrade::{Upgrade, UpgradePolicy};
 #[cfg(test)]
 pub use values::node_name;
 pub use values::{EtcdListen, TraceDestination, TracePeer, trace_destination, trace_peer};
@@ -106,6 +108,8 @@ pub enum Command {
     },
     /// Cordon a node, evict its pods, and move their local volumes to other nodes.
     Drain(drain::Drain),
+    /// Upgrade all servers and agents to a signed release, one at a time. Pods keep running.
+    Upgrade(Upgrade),
     /// Permanently remove a server from the cluster.
     Remove {
         #[command(flatten)]
@@ -158,7 +162,7 @@ pub enum Command {
     },
     /// Check this machine's node requirements and run the CIS Kubernetes Benchmark.
     Check(Check),
-    /// Print the version and the commit.
+    /// Print the version, the commit and the publisher's key.
     Version,
     /// Print a shell completion script.
     Completion { shell: clap_complete::Shell },

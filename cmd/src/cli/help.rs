@@ -1,4 +1,4 @@
-//! The parts of `--help` that clap does not derive: the order of commands, and examples.
+//! The parts of `--help` that clap does not derive: the order of commands, examples, and the topics of flags.
 
 use clap::CommandFactory;
 
@@ -66,6 +66,13 @@ const ORDER: &[(&str, &str)] = &[
          minik8s drain node-a --ignore-daemonsets                  # moves pods and local volumes\n  \
          minik8s drain node-a --ignore-daemonsets --keep-volumes   # before a reboot",
     ),
+    (
+        "upgrade",
+        "  minik8s upgrade ./release --dry-run  # verify, show the plan and save a snapshot\n  \
+         minik8s upgrade ./release            # or the URL of that directory\n  \
+         minik8s upgrade --continue           # after a failure or an interruption\n  \
+         minik8s upgrade --rollback",
+    ),
     ("remove", "  minik8s remove 10.0.0.3"),
     (
         "backup",
@@ -118,6 +125,29 @@ const ORDER: &[(&str, &str)] = &[
     ("completion", "  source <(minik8s completion bash)"),
 ];
 
+/// The commands with too many flags for one list.
+const GROUPED_COMMANDS: [&str; 3] = ["server", "agent", "dev"];
+
+/// Each heading, with the prefixes of its flags. The first match counts, and other flags stay under `Options`.
+pub const TOPICS: &[(&str, &[&str])] = &[
+    ("Store", &["datastore-", "store-", "etcd-listen"]),
+    ("Snapshots and backups", &["snapshot-", "skip-upgrade-snapshot", "backup-", "s3-", "etcd-s3"]),
+    ("Upgrades", &["release-key", "disable-upgrade"]),
+    ("Security", &["encrypt", "authentication-", "authorization-", "audit-"]),
+    ("Admission", &["admission-", "enable-admission-", "default-not-ready-", "default-unreachable-"]),
+    ("Scheduler and controllers", &["scheduler-", "controllers", "helm-", "node-monitor-"]),
+    ("ACME certificates", &["acme-"]),
+    ("History", &["history-"]),
+    ("Cluster network", &["cluster-cidr", "cluster-dns", "cluster-domain", "service-", "load-balancer-"]),
+    ("Node", &["node-", "run-dir", "kubelet-"]),
+    ("Images", &["registries", "image-", "minimum-image-", "disable-image-"]),
+    ("Node resources", &["max-pods", "pod-max-", "swap-", "system-reserved", "kube-reserved", "eviction-"]),
+    ("Pods", &["pod-", "container-", "max-container-", "runtime-", "allowed-unsafe-", "default-local-"]),
+    ("Ingress", &["ingress-", "disable-ingress"]),
+    ("Pod network", &["cni-", "resolv-conf", "vxlan", "wireguard", "disable-failure-detector"]),
+    ("Built-in components", &["disable-"]),
+];
+
 const FIRST_STEPS: &str = "First steps:
   minik8s dev                   # run a local cluster until Ctrl-C
   minik8s kubeconfig --merge    # in another terminal: configure kubectl
@@ -136,9 +166,16 @@ pub fn command() -> clap::Command {
     rows.fold(command, |command, (order, (name, examples))| {
         command.mut_subcommand(name, |sub| {
             let sub = sub.display_order(order);
+            let sub = if GROUPED_COMMANDS.contains(name) { sub.mut_args(with_topic) } else { sub };
             if examples.is_empty() { sub } else { sub.after_help(format!("Examples:\n{examples}")) }
         })
     })
+}
+
+fn with_topic(flag: clap::Arg) -> clap::Arg {
+    let name = flag.get_long().unwrap_or_default();
+    let topic = TOPICS.iter().find(|(_, prefixes)| prefixes.iter().any(|prefix| name.starts_with(prefix)));
+    flag.help_heading(topic.map(|(heading, _)| *heading))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
     pin::pin,
+    sync::Arc,
     time::Duration,
 };
 
@@ -14,6 +15,7 @@ use api::cluster_api::NodeNetwork;
 use client::events::EventNote;
 use netdata::Family;
 use node::registration::node_status::RegistrationState;
+use tokio::task::JoinSet;
 
 use crate::{
     cli::{flags, output},
@@ -21,9 +23,10 @@ use crate::{
         server::join,
         token::credential::{Credential, read_join_token},
     },
+    updater::{Role, Updater},
     util::{
         rollback::{self, Rollback},
-        sd_notify, sd_watchdog, signals,
+        sd_notify, sd_watchdog,
     },
 };
 
@@ -34,6 +37,11 @@ const NOT_READY_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 const START_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 pub async fn run(flags: flags::Agent, startup_events: Vec<EventNote>) -> Result<()> {
+    let updater = Updater::start(&flags.data.data_dir, &flags.upgrade)?;
+    updater.finish(serve(flags, startup_events, &updater).await)
+}
+
+async fn serve(flags: flags::Agent, startup_events: Vec<EventNote>, updater: &Arc<Updater>) -> Result<()> {
     join::validate_urls(&flags.join)?;
     let token = read_join_token(&flags.token_file, flags.token, rollback::has_joined(&flags.data.data_dir))?;
     let config = config(flags.data.data_dir, flags.node)?;
@@ -51,13 +59,13 @@ pub async fn run(flags: flags::Agent, startup_events: Vec<EventNote>) -> Result<
         let trusted_ca_hash = node::registration::bootstrap::stored_ca_hash(&config.data_dir)?;
         config.token = tokio::select! {
             token = credential.resolve(&config.server_urls, trusted_ca_hash) => Some(token?),
-            shutdown = signals::shutdown_requested() => return shutdown,
+            shutdown = updater.shutdown_requested() => return shutdown,
         };
     }
     // Removes what a failed first start has created, unless it is committed.
     let mut rollback = Rollback::default();
     rollback.track_node(&config)?;
-    let result = run_node(&config, flags.hollow.map(Into::into), &mut rollback).await;
+    let result = run_node(&config, flags.hollow.map(Into::into), &mut rollback, updater).await;
     // Keep the node's files even after a failure if a server may have registered its secret: without that secret, the
     // node could not join under the same name again.
     if result.is_ok() || rollback::has_joined(&config.data_dir) {
@@ -68,10 +76,15 @@ pub async fn run(flags: flags::Agent, startup_events: Vec<EventNote>) -> Result<
 
 /// Runs a node, or `hollow_count` simulated ones, until a signal stops it. Restarts the node when the machine's IP
 /// address changes.
-async fn run_node(config: &node::Config, hollow_count: Option<usize>, rollback: &mut Rollback) -> Result<()> {
+async fn run_node(
+    config: &node::Config,
+    hollow_count: Option<usize>,
+    rollback: &mut Rollback,
+    updater: &Arc<Updater>,
+) -> Result<()> {
     let name = config.node_name.clone();
     // Keep one signal listener across restarts, so that no signal is lost.
-    let mut shutdown = pin!(signals::shutdown_requested());
+    let mut shutdown = pin!(updater.shutdown_requested());
     if let Some(count) = hollow_count {
         let _nodes = tokio::select! {
             nodes = node::hollow::Hollow::start(config.clone(), count) => nodes.context("start the hollow nodes")?,
@@ -94,6 +107,9 @@ async fn run_node(config: &node::Config, hollow_count: Option<usize>, rollback: 
         super::dev::state::disown(&config.data_dir)?;
         // Do not wait for Ready: after a power failure the servers may start last, and systemd would block on them.
         sd_notify::ready();
+        updater.set_node(&agent);
+        let mut tasks = JoinSet::new();
+        tasks.spawn(Arc::clone(updater).sync(agent.client(), Role::Agent));
         // `Some` on shutdown; `None` if the node must restart.
         let end = async {
             tokio::select! {
@@ -105,6 +121,7 @@ async fn run_node(config: &node::Config, hollow_count: Option<usize>, rollback: 
             }
         };
         let result = report_progress_until(&agent, &name, async {}, end).await;
+        tasks.shutdown().await;
         agent.stop().await;
         if let Some(shutdown) = result {
             return shutdown;

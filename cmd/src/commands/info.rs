@@ -5,9 +5,9 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use clap::CommandFactory;
 
-use crate::cli::flags::Cli;
+use crate::{cli::flags::Cli, release};
 
-/// Identifies a release. The package version alone does not: several releases share it.
+/// Identifies a build. The package version alone does not: many commits share it.
 pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+", env!("BUILD_COMMIT"));
 
 /// Prints a 24-hour join token, derived from the one in the server's data directory.
@@ -26,6 +26,9 @@ pub fn token(data_dir: &Path) -> Result<()> {
 pub fn version() -> Result<()> {
     println!("minik8s {} (Kubernetes {})", env!("CARGO_PKG_VERSION"), api::VERSION);
     println!("commit {}", env!("BUILD_COMMIT"));
+    if let Some(key) = release::publisher_key() {
+        println!("publisher key {key}");
+    }
     Ok(())
 }
 

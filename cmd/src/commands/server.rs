@@ -21,6 +21,7 @@ use std::{
     net::IpAddr,
     path::{Path, PathBuf},
     pin::{Pin, pin},
+    sync::Arc,
 };
 
 use anyhow::{Context, Result};
@@ -44,7 +45,8 @@ use crate::{
         snapshot::{Schedule, passphrase::Passphrase},
         token::credential::read_join_token,
     },
-    util::{rollback::Rollback, sd_notify, signals},
+    updater::{Role, Updater},
+    util::{rollback::Rollback, sd_notify},
 };
 
 pub async fn run(flags: flags::Server, startup_events: Vec<EventNote>) -> Result<()> {
@@ -52,15 +54,18 @@ pub async fn run(flags: flags::Server, startup_events: Vec<EventNote>) -> Result
         Some(ServerAction::Recover { data, force }) => recover::run(&data.data_dir, *force).await,
         Some(ServerAction::Reset(flags)) => reset::run(flags).await,
         Some(ServerAction::GenerateKeys { cluster, force }) => generate_keys::run(&cluster.data_dir(), *force),
-        None => serve(flags, startup_events).await,
+        None => {
+            if let Some(secret) = &flags.agent_token.agent_token {
+                hide_secrets::hide(secret);
+            }
+            flags.schedules.secrets().for_each(hide_secrets::hide);
+            let updater = Updater::start(&flags.data.data_dir, &flags.upgrade)?;
+            updater.finish(serve(flags, startup_events, &updater).await)
+        }
     }
 }
 
-async fn serve(flags: flags::Server, startup_events: Vec<EventNote>) -> Result<()> {
-    if let Some(secret) = &flags.agent_token.agent_token {
-        hide_secrets::hide(secret);
-    }
-    flags.schedules.secrets().for_each(hide_secrets::hide);
+async fn serve(flags: flags::Server, startup_events: Vec<EventNote>, updater: &Arc<Updater>) -> Result<()> {
     let schedules = flags.schedules.resolve(&flags)?;
     let node = match flags.node().map_err(anyhow::Error::msg)? {
         Some(node) => {
@@ -74,7 +79,9 @@ async fn serve(flags: flags::Server, startup_events: Vec<EventNote>) -> Result<(
     let advertises_interface = flags.node.node_interface.is_some() && flags.bind.ip().is_unspecified();
     let interface_ips = node.as_ref().and_then(|node| node.node_ips).filter(|_| advertises_interface);
     let passphrase = flags.snapshot_passphrase_file.as_deref().map(Passphrase::read).transpose()?;
-    let upgrade = upgrade::Options { has_skip_flag: true, skips_snapshot: flags.skip_upgrade_snapshot, passphrase };
+    // The way back must not need disk space, nor displace the snapshot from before the trial.
+    let skips_snapshot = flags.skip_upgrade_snapshot || updater.has_reverted();
+    let upgrade = upgrade::Options { has_skip_flag: true, skips_snapshot, passphrase };
     let mut config = Config {
         cluster_name: "minik8s".to_owned(),
         node: node.as_ref().map(|node| node.node_name.clone()),
@@ -104,6 +111,8 @@ async fn serve(flags: flags::Server, startup_events: Vec<EventNote>) -> Result<(
     agent::reject_k3s_data_dir(&config.data_dir)?;
     upgrade::check_format(&config.data_dir)?;
     let after_start = AfterStart {
+        updater: Arc::clone(updater),
+        node_name: config.node.clone(),
         api_vip: flags.api_vip,
         events: if node.is_none() { startup_events } else { Vec::new() },
         kubeconfig_copy: KubeconfigCopy::from_flags(flags.kubeconfig)?,
@@ -124,7 +133,7 @@ async fn serve(flags: flags::Server, startup_events: Vec<EventNote>) -> Result<(
     upgrade::prepare(&config.data_dir, config.datastore.as_ref(), &upgrade).await?;
     let mut rollback = config.track_first_start(node.as_ref())?;
     // Keep one signal listener across restarts, so that no signal is lost.
-    let mut shutdown = pin!(signals::shutdown_requested());
+    let mut shutdown = pin!(updater.shutdown_requested());
     loop {
         // An existing server must start even if its node cannot. A new one is checked first: a member that joins and
         // then exits can cost the cluster its quorum.
@@ -182,6 +191,8 @@ fn read_token(flags: &flags::Server) -> Result<Option<String>> {
 
 /// The settings that take effect through a running API server.
 struct AfterStart {
+    updater: Arc<Updater>,
+    node_name: Option<String>,
     api_vip: Option<netdata::Dual<IpAddr>>,
     /// Empty if the embedded node records them.
     events: Vec<EventNote>,
@@ -195,6 +206,7 @@ impl AfterStart {
         let mut tasks = JoinSet::new();
         let client = client::Client::in_process(server.service(apiserver::Identity::master("system:apiserver")));
         tasks.spawn(startup_events::record(client.clone(), server.advertised_address(), self.events.clone()));
+        tasks.spawn(Arc::clone(&self.updater).sync(client.clone(), Role::Server { node_name: self.node_name.clone() }));
         tasks.spawn(ingress_class::record(client, self.ingress.clone()));
         if let Some(copy) = &self.kubeconfig_copy {
             tasks.spawn(copy.clone().maintain(server.kubeconfig_path(), server.watch_ca_pem()));
@@ -205,6 +217,7 @@ impl AfterStart {
 
 /// Why a healthy server stops.
 pub enum StopReason {
+    /// Or a request of the updater.
     Signal,
     /// The cluster was restored or recovered without this server, which must rejoin it through this URL.
     Superseded(String),
@@ -267,7 +280,7 @@ async fn run_server(
     println!("add a server:  {}", join::command(&command, &join_url, &join::token_file(&data_dir)));
     sd_notify::ready();
     let result = match node {
-        Some(node) => run_with_node(&mut control_plane, node, uplink, shutdown).await,
+        Some(node) => run_with_node(&mut control_plane, node, uplink, &after_start.updater, shutdown).await,
         None => {
             println!("{NO_NODE_HINT}");
             tokio::select! {
@@ -316,6 +329,7 @@ async fn run_with_node(
     control_plane: &mut ControlPlane,
     node: node::Config,
     uplink: Uplink,
+    updater: &Updater,
     shutdown: Pin<&mut impl Future<Output = Result<()>>>,
 ) -> Result<StopReason> {
     let node = agent::embedded_config(&control_plane.server, uplink.adapt(node));
@@ -335,6 +349,7 @@ async fn run_with_node(
         started = agent::start_embedded(&node) => started,
         result = &mut end => return result,
     };
+    updater.set_node(&agent);
     let end = async {
         tokio::select! {
             result = end => result,

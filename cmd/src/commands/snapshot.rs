@@ -30,9 +30,9 @@ use crate::{
     util::{admin_client::AdminClient, progress::Progress},
 };
 
-const EXTENSION: &str = "snapshot";
+pub const EXTENSION: &str = "snapshot";
 /// The time in the names of scheduled snapshots.
-const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+pub const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 /// Follows the advice to start a restored server.
 pub const SERVICE_HINT: &str =
     "to run it as a service:  systemctl start minik8s, or on a new machine `minik8s install server` with those flags";
@@ -141,7 +141,7 @@ fn write_verified(out: &mut impl Write, archive: Vec<u8>, passphrase: Option<&Pa
 }
 
 /// Writes an archive and verifies it by reading it back.
-fn save(file: &Path, archive: &[u8], passphrase: Option<&Passphrase>) -> Result<(SnapshotSummary, u64)> {
+pub fn save(file: &Path, archive: &[u8], passphrase: Option<&Passphrase>) -> Result<(SnapshotSummary, u64)> {
     let sealed = passphrase.map(|passphrase| passphrase::seal(passphrase, archive)).transpose()?;
     AtomicFile::new(file)
         .write(sealed.as_deref().unwrap_or(archive))
@@ -170,7 +170,7 @@ fn decode(archive: &[u8], passphrase: Option<&Passphrase>) -> Result<apiserver::
     apiserver::Snapshot::read(&plain).map_err(anyhow::Error::msg)
 }
 
-fn contents(snapshot: apiserver::Snapshot) -> Result<SnapshotSummary> {
+pub fn contents(snapshot: apiserver::Snapshot) -> Result<SnapshotSummary> {
     SnapshotSummary::of(snapshot.image).map_err(anyhow::Error::msg)
 }
 

@@ -24,6 +24,7 @@ use crate::{
         kubeconfig::{self, Uninstalled, destination::Destination},
         volume,
     },
+    updater,
     util::{
         data_dir::{Contents, has_data, has_node, is_dev_cluster},
         prompt,
@@ -123,6 +124,9 @@ async fn remove_data(options: Uninstall, kubeconfigs: Vec<Destination>) -> Resul
     let uninstalled =
         if matches!(server, Some(Membership::Alone)) { Uninstalled::Cluster } else { Uninstalled::Server };
     let access = server.as_ref().and_then(|_| kubeconfig::read_admin(&data_dir).ok());
+    if let Err(error) = updater::remove_binaries(&data_dir) {
+        println!("failed to {}", output::one_line(&error));
+    }
     let Contents { own, foreign } = Contents::list(&data_dir)?;
     let dir = data_dir.clone();
     let removed = tokio::task::spawn_blocking(move || node::uninstall::remove_entries(&dir, &own)).await?;

@@ -9,12 +9,24 @@ use std::{
 use anyhow::{Context, Result};
 use node::registration::bootstrap::stored_node_name;
 
-use crate::commands::{dev::state::State, server::next_start};
+use crate::{
+    commands::{dev::state::State, server::next_start},
+    updater,
+};
 
 /// The credentials that a server writes directly into its data directory.
 pub const CREDENTIAL_FILES: [&str; 3] = ["token", "server-token", "kubeconfig.yaml"];
-const SERVER_ENTRIES: [&str; 8] =
-    ["store", "snapshots", "history", "audit.log", "api-vip", "rejoin", "restored-revision", next_start::FILE];
+const SERVER_ENTRIES: [&str; 9] = [
+    "store",
+    "snapshots",
+    "history",
+    "audit.log",
+    "api-vip",
+    "rejoin",
+    "restored-revision",
+    "upgrade-binaries",
+    next_start::FILE,
+];
 const NODE_ENTRIES: [&str; 5] = ["agent", "hollow", "containers", "images", "network"];
 const DEV_ENTRIES: [&str; 6] = ["nodes", "registry", "dev.json", "dev-state.json", "dev.lock", "dev.log"];
 /// What is appended to the name of an entry for its temporary files, locks and records.
@@ -41,6 +53,9 @@ impl Contents {
         // A restore writes volumes before their node has run.
         if has_node(data_dir)? || data_dir.join("agent/storage").is_dir() {
             names.extend(NODE_ENTRIES);
+        }
+        if has_file(&data_dir.join(updater::DIR), updater::LOCK_FILE)? {
+            names.push(updater::DIR);
         }
         if is_dev_cluster(data_dir) {
             names.extend(DEV_ENTRIES);

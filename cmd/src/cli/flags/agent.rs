@@ -28,6 +28,8 @@ pub struct Agent {
     #[command(flatten)]
     pub data: DataDir,
     #[command(flatten)]
+    pub upgrade: super::UpgradePolicy,
+    #[command(flatten)]
     pub node: Node,
     #[command(flatten)]
     pub config: ConfigFile,

@@ -140,6 +140,8 @@ pub struct Server {
     #[arg(long, env = "MINIK8S_SKIP_UPGRADE_SNAPSHOT")]
     pub skip_upgrade_snapshot: bool,
     #[command(flatten)]
+    pub upgrade: super::UpgradePolicy,
+    #[command(flatten)]
     pub schedules: super::schedules::Schedules,
     #[command(flatten)]
     pub encrypt: Encrypt,

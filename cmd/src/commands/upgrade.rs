@@ -1,0 +1,135 @@
+//! `minik8s upgrade`: upgrades all machines of a cluster to a signed release, one at a time.
+//!
+//! The command has no state of its own. It writes whose turn it is to the cluster, and the machines do the rest.
+
+mod connection;
+mod plan;
+mod preflight;
+mod print;
+mod rollout;
+mod snapshot;
+mod source;
+
+use std::{io::IsTerminal, time::Duration};
+
+use anyhow::{Context, Result, ensure};
+use api::cluster_api::upgrade::{Phase, Upgrade};
+use tokio::time::{Instant, sleep};
+
+use self::{connection::Connection, plan::Direction, snapshot::Destination, source::Source};
+use crate::{
+    cli::flags,
+    release::Keys,
+    util::{admin_client, prompt},
+};
+
+/// Enough for a server with a large store to take its snapshot and start.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
+/// Spans an election, or a busy server's late response.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+pub async fn run(flags: flags::Upgrade) -> Result<()> {
+    let kubeconfig = admin_client::admin_kubeconfig(&flags.server.cluster, flags.server.kubeconfig.clone())?;
+    let mut connection = Connection::new(admin_client::open(&kubeconfig)?);
+    if let Some(source) = &flags.source {
+        let destination = Destination::new(&flags, &kubeconfig)?;
+        return start(connection, &Source::parse(source)?, &destination, &flags).await;
+    }
+    let view = connection.observe().await?;
+    if flags.status {
+        print!("{}", print::status(&view));
+        return Ok(());
+    }
+    let upgrade = view.status.upgrade.as_ref();
+    let upgrade = upgrade.context("the cluster has no upgrade: start one with `minik8s upgrade SOURCE`")?;
+    print!("{}", print::status(&view));
+    if flags.abort {
+        confirm("A forgotten upgrade cannot be continued or rolled back, and offline nodes do not catch up.", &flags)?;
+        connection.update(view.status.generation, None).await?;
+        println!("forgot the upgrade; each machine keeps the version that it runs");
+        return Ok(());
+    }
+    if flags.resume && upgrade.phase == Phase::Completed && upgrade.binaries.is_empty() {
+        println!("nothing to continue; to include further machines, run `minik8s upgrade SOURCE` again");
+        return Ok(());
+    }
+    let direction = if flags.rollback {
+        confirm("Each upgraded machine restarts with its previous binary. Pods keep running.", &flags)?;
+        Direction::Rollback
+    } else {
+        Direction::of(upgrade)
+    };
+    let upgrade = with_timeout(plan::resume(upgrade, direction, &view), &flags);
+    rollout::run(connection, view.status.generation, upgrade).await
+}
+
+/// Starts the upgrade to a release, or continues it.
+async fn start(
+    mut connection: Connection,
+    source: &Source,
+    destination: &Destination,
+    flags: &flags::Upgrade,
+) -> Result<()> {
+    let keys = Keys::load(&flags.release_key)?;
+    let signed = source.signed_release().await?;
+    let release = keys.verify(&signed)?;
+    let view = connection.observe().await?;
+    let earlier = preflight::upgrade_to_continue(&view.status, &signed)?;
+    print!("{}", print::plan(&view, &release));
+    let mut binaries = Vec::new();
+    for architecture in preflight::required_architectures(&view, &release)? {
+        binaries.push(source.binary(&release, architecture).await?);
+    }
+    // A server of an interrupted upgrade may be restarting. The rollout waits for it.
+    if earlier.is_none() {
+        wait_until_healthy(&mut connection).await?;
+    }
+    if !flags.dry_run {
+        confirm("The machines restart one at a time. Pods keep running.", flags)?;
+    }
+    if earlier.is_none() || flags.snapshot.is_some() {
+        println!("saved the snapshot {}", destination.save(connection.snapshot().await?)?.display());
+    }
+    if flags.dry_run {
+        println!("dry run: no machine was changed");
+        return Ok(());
+    }
+    let mut upgrade = match earlier {
+        Some(earlier) => Upgrade { release: signed, ..plan::resume(earlier, Direction::Upgrade, &view) },
+        None => Upgrade {
+            id: format!("{:016x}", fastrand::u64(..)),
+            phase: Phase::Upgrading,
+            release: signed,
+            version: release.version(),
+            timeout_seconds: DEFAULT_TIMEOUT.as_secs(),
+            ..Upgrade::default()
+        },
+    };
+    for binary in binaries {
+        connection.upload(&binary).await?;
+        upgrade.binaries.insert(binary.digest);
+    }
+    rollout::run(connection, view.status.generation, with_timeout(upgrade, flags)).await
+}
+
+async fn wait_until_healthy(connection: &mut Connection) -> Result<()> {
+    let started = Instant::now();
+    loop {
+        let view = connection.observe().await?;
+        let Some(problem) = view.health_problem(Direction::Upgrade) else { return Ok(()) };
+        ensure!(
+            started.elapsed() < HEALTH_TIMEOUT,
+            "the cluster is not healthy, so nothing was changed: {problem}. See `minik8s status`"
+        );
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn with_timeout(upgrade: Upgrade, flags: &flags::Upgrade) -> Upgrade {
+    Upgrade { timeout_seconds: flags.timeout.map_or(upgrade.timeout_seconds, |timeout| timeout.as_secs()), ..upgrade }
+}
+
+fn confirm(summary: &str, flags: &flags::Upgrade) -> Result<()> {
+    prompt::confirm(summary, "changed", flags.yes || !std::io::stdin().is_terminal())
+}
