@@ -23,7 +23,7 @@ use e2e::{
 };
 use flate2::read::GzDecoder;
 
-/// Releases are named by their commit, oldest first. See docs/operate/upgrades.md.
+/// Releases are named by their commit, oldest first. See docs/releases/support.md.
 const RELEASES: [&str; 3] = ["b9790e8", "85c084ea", "00840f52"];
 
 /// The releases that have a feature, given the first one. A test fails if one of them lacks its recording.
