@@ -244,7 +244,10 @@ async fn binaries_are_verified_bounded_and_deleted() {
 
 #[tokio::test]
 async fn large_binary_is_fetched_from_a_peer() {
-    let source = cluster_with_nodes(&[]).await;
+    // With the same member ID, one server would stop as a copy of the other.
+    let member = 7;
+    let store = Store::in_memory(store::Config { member_id: member, ..store::Config::new("") }).await.unwrap();
+    let source = start(tempfile::tempdir().unwrap(), store, &[]).await;
     let content = Bytes::from(b"binary.".repeat(body::MAX_BODY_BYTES / 6));
     let large = digest(&content);
     let mut admin = network::https(&source, Some(&source.server.app.pki().kubelet_client)).await;
@@ -254,7 +257,7 @@ async fn large_binary_is_fetched_from_a_peer() {
     let cluster = start(peer_data_dir(&source), in_memory().await, &[]).await;
     let url = source.server.app.cluster.url();
     cluster.server.app.cluster.peers.admit(&PeerIdentity {
-        member: 7,
+        member,
         url,
         generation: None,
         instance: None,

@@ -179,7 +179,7 @@ impl Fixture {
         Ok(fixture)
     }
 
-    /// Runs a web server on `a` and an idle pod on `b`. Returns the hosts and curl arguments of two clients: an external
+    /// Runs nginx on `a` and an idle pod on `b`. Returns the hosts and curl arguments of two clients: an external
     /// one of the Ingress, and one of the Service on the other node.
     fn deploy(&self) -> Result<[(Host, String); 2]> {
         let cluster = &self.cluster;
