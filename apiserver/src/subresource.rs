@@ -8,8 +8,11 @@ use api::{
         selector::Selector,
         time,
     },
+    validation::field::Errors,
 };
 use kinds::{
+    built_in::core::pod,
+    catalog::core,
     kind::{Kind, Scale, SubresourceAction},
     status::Status,
 };
@@ -122,6 +125,11 @@ pub fn bound(kind: &Kind, binding: &Value, old: &Value, now: i64) -> Result<Valu
     for (key, value) in meta::labels(binding).into_iter().flatten() {
         meta::set_label(&mut new, key, value.as_str().unwrap_or_default());
     }
+    let mut errors = Errors::new();
+    pod::validate_binding(&mut errors, binding, &new, old);
+    if !errors.causes.is_empty() {
+        return Err(Status::invalid(core("bindings"), name, errors.causes));
+    }
     // The preemption nomination is obsolete now.
     if let Some(status) = new.get_mut("status").and_then(Value::as_object_mut) {
         status.remove("nominatedNodeName");
@@ -142,7 +150,7 @@ pub fn set_condition(object: &mut Value, condition: Value) {
 
 #[cfg(test)]
 mod tests {
-    use kinds::catalog::core;
+    use api::{validation::names::ANNOTATIONS_LIMIT, well_known::MIRROR_POD_ANNOTATION};
 
     use super::*;
 
@@ -162,6 +170,24 @@ mod tests {
             scaled(core("pods"), &Scale::STANDARD, &json!({"spec": {"replicas": -1}}), &object).unwrap_err().code,
             422
         );
+    }
+
+    #[test]
+    fn rejects_binding_with_invalid_metadata() {
+        let half = "x".repeat(ANNOTATIONS_LIMIT / 2);
+        let pod =
+            json!({"metadata": {"name": "p", "annotations": {"a": half}}, "spec": {"containers": [{"name": "c"}]}});
+        for (field, key, value) in [
+            ("labels", "a", "not valid"),
+            ("annotations", "not valid", ""),
+            ("annotations", "b", half.as_str()),
+            ("annotations", MIRROR_POD_ANNOTATION, "x"),
+            ("annotations", "container.apparmor.security.beta.kubernetes.io/c", "unconfined"),
+        ] {
+            let binding = json!({"metadata": {field: {key: value}}, "target": {"name": "n"}});
+            let status = bound(core("pods"), &binding, &pod, 0).unwrap_err();
+            assert!(status.details.causes[0].field.starts_with(&format!("metadata.{field}")), "{key}: {status:?}");
+        }
     }
 
     #[test]

@@ -20,6 +20,7 @@ pub(crate) mod warnings;
 pub(crate) use pod_resources::container_totals;
 pub(crate) use prepare::qos_class;
 
+pub use annotations::validate_binding;
 pub use prepare::admit;
 pub use projected::TOKEN_TTL_RANGE;
 pub use status::{drop_stale_ips, waive_restart_errors};

@@ -9,7 +9,7 @@ use api::{
 use serde_json::Value;
 
 use super::profile_annotations::{self, APPARMOR_CONTAINER_PREFIX, annotations};
-use crate::rules;
+use crate::{object_meta, rules};
 
 /// The predecessor of `spec.tolerations`. It has no effect.
 const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
@@ -50,6 +50,15 @@ pub fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
         }
     }
     validate(errors, &path, new);
+}
+
+/// Validates the labels and annotations that a Binding has copied to a pod.
+pub fn validate_binding(errors: &mut Errors, binding: &Value, new: &Value, old: &Value) {
+    object_meta::labels(errors, &Path::root("metadata.labels"), &binding["metadata"]);
+    if annotations(binding).next().is_some() {
+        object_meta::annotations(errors, &Path::root("metadata.annotations"), &new["metadata"]);
+        validate_update(errors, new, old);
+    }
 }
 
 pub fn is_mirror(pod: &Value) -> bool {
