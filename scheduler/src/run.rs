@@ -539,7 +539,12 @@ impl Scheduler {
         if pod.is_terminal() {
             return self.remove_pod(&Key::of(&**pod));
         }
-        let (info, profile) = (PodInfo::new(pod), self.profiles.named(scheduler_name(pod)));
+        let info = PodInfo::new(pod);
+        // After a relist, a pod that was deleted and recreated arrives as one update.
+        if self.snapshot.pod(&info.key).is_some_and(|placed| placed.uid != info.uid) {
+            self.remove_pod(&info.key);
+        }
+        let profile = self.profiles.named(scheduler_name(pod));
         if info.node.is_some() {
             // Binding may have copied the node's topology labels to the pod. If so, treat it as a new pod, so that
             // `place` wakes only the pods that it may help.

@@ -98,6 +98,16 @@ fn scheduler_with_full_nodes(nodes: &[&str]) -> Scheduler {
 }
 
 #[tokio::test]
+async fn recreated_pod_frees_the_old_pods_resources() {
+    let mut scheduler = scheduler_with_full_nodes(&["a"]);
+    let pod = json!({"metadata": {"namespace": "d", "name": "a0", "uid": "new"},
+        "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "500m"}}}]}});
+    scheduler.observe(&Arc::new(serde_json::from_value(pod).expect("a pod")));
+    scheduler.schedule_batch();
+    assert_eq!(scheduler.assumed[&Key::new("d", "a0")].node.as_deref(), Some("a"));
+}
+
+#[tokio::test]
 async fn removed_pod_wakes_pods_it_may_help() {
     let mut scheduler = scheduler_with_full_nodes(&["a", "b", "c"]);
     scheduler.place(PodInfo { terminating: true, priority: -1, ..pod_with_cpu("a0", 500, Some("a")) });
