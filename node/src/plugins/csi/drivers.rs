@@ -118,9 +118,11 @@ async fn update_csi_node(client: &Client, name: &str, drivers: &BTreeMap<String,
             .then(|| VolumeNodeResources { count: i32::try_from(driver.max_volumes).ok() }),
     };
     let spec = CSINodeSpec { drivers: drivers.values().map(entry).collect() };
-    let patched = client.patch::<CSINode>("", name, &Patch::Merge(json!({ "spec": spec }))).await;
+    // If the Node has been recreated, the garbage collector would delete a CSINode that the old one owns.
+    let owners = Some(vec![object::owner_reference(&node)]);
+    let patch = Patch::Merge(json!({"metadata": {"ownerReferences": owners}, "spec": spec}));
+    let patched = client.patch::<CSINode>("", name, &patch).await;
     if patched.as_ref().is_err_and(client::Error::is_not_found) {
-        let owners = Some(vec![object::owner_reference(&node)]);
         let metadata = ObjectMeta { name: Some(name.to_owned()), owner_references: owners, ..ObjectMeta::default() };
         return client.create(&CSINode { metadata, spec, status: None }).await.map(drop);
     }
