@@ -23,6 +23,8 @@ pub fn node_id(name: &str) -> String {
 }
 
 /// Lists the servers, then the agents, each by name. Decodes no Node, and so leaves `ready` unset.
+///
+/// Servers that share a host name have their member ID added to it.
 pub fn list(storage: &Storage) -> Vec<Machine> {
     let snapshot = storage.store.raw().snapshot();
     let membership = storage.store.raw().membership().borrow().clone();
@@ -36,8 +38,12 @@ pub fn list(storage: &Storage) -> Vec<Machine> {
     let mut machines = Vec::new();
     for id in membership.ids() {
         let member = format!("{id:016x}");
-        let name = members.get(&id).map(|info| &info.name).filter(|name| !name.is_empty()).unwrap_or(&member);
-        machines.push(Machine { member: Some(member.clone()), ..machine(server_id(id), name) });
+        let name = match members.get(&id).map(|info| &info.name).filter(|name| !name.is_empty()) {
+            Some(name) if members.values().filter(|info| info.name == *name).count() > 1 => format!("{name}/{member}"),
+            Some(name) => name.clone(),
+            None => member.clone(),
+        };
+        machines.push(Machine { member: Some(member), ..machine(server_id(id), &name) });
     }
     machines.sort_by(|a, b| a.name.cmp(&b.name));
 
