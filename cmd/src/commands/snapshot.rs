@@ -67,7 +67,12 @@ pub async fn run(action: SnapshotAction) -> Result<()> {
         SnapshotAction::Ls { cluster, secret, folder: None, .. } => {
             let passphrase = passphrase_to_decrypt(&secret)?;
             let dir = schedule::dir(&cluster.data_dir());
-            let found = [directory::list(&dir)?, super::server::upgrade::snapshots(&cluster.data_dir())?].concat();
+            let found = [
+                directory::list(&dir)?,
+                super::server::upgrade::snapshots(&cluster.data_dir())?,
+                super::upgrade::snapshot::list(&cluster.data_dir())?,
+            ]
+            .concat();
             if found.is_empty() {
                 println!("there are no snapshots in {}", dir.display());
             }

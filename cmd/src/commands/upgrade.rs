@@ -7,10 +7,10 @@ mod plan;
 mod preflight;
 mod print;
 mod rollout;
-mod snapshot;
+pub mod snapshot;
 mod source;
 
-use std::{io::IsTerminal, time::Duration};
+use std::{io::IsTerminal, path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use api::cluster_api::upgrade::{Phase, Upgrade};
@@ -18,9 +18,13 @@ use tokio::time::{Instant, sleep};
 
 use self::{connection::Connection, plan::Direction, snapshot::Destination, source::Source};
 use crate::{
-    cli::flags,
+    cli::flags::{self, Command},
+    commands::install::record::Installation,
     release::Keys,
-    util::{admin_client, prompt},
+    util::{
+        admin_client::{self, AdminClient},
+        prompt,
+    },
 };
 
 /// Enough for a server with a large store to take its snapshot and start.
@@ -29,9 +33,13 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-pub async fn run(flags: flags::Upgrade) -> Result<()> {
+pub async fn run(mut flags: flags::Upgrade) -> Result<()> {
     let kubeconfig = admin_client::admin_kubeconfig(&flags.server.cluster, flags.server.kubeconfig.clone())?;
-    let mut connection = Connection::new(admin_client::open(&kubeconfig)?);
+    let admin = admin_client::open(&kubeconfig)?;
+    if flags.release_key.is_empty() {
+        flags.release_key = keys_of_local_server(&admin).unwrap_or_default();
+    }
+    let mut connection = Connection::new(admin);
     if let Some(source) = &flags.source {
         let destination = Destination::new(&flags, &kubeconfig)?;
         return start(connection, &Source::parse(source)?, &destination, &flags).await;
@@ -62,6 +70,14 @@ pub async fn run(flags: flags::Upgrade) -> Result<()> {
     };
     let upgrade = with_timeout(plan::resume(upgrade, direction, &view), &flags);
     rollout::run(connection, view.status.generation, upgrade).await
+}
+
+/// The `release-key` files of the installed service, if it is a server of this cluster.
+fn keys_of_local_server(admin: &AdminClient) -> Option<Vec<PathBuf>> {
+    let service = Installation::load().ok()?.filter(|service| admin.is_cluster_of(&service.data_dir))?;
+    let Command::Server(server) = service.configuration().ok()?? else { return None };
+    // The service runs in the root directory.
+    Some(server.upgrade.release_key.iter().map(|file| PathBuf::from("/").join(file)).collect())
 }
 
 /// Starts the upgrade to a release, or continues it.

@@ -9,7 +9,7 @@
 readonly KEY=/e2e/releases/test.pub OLD=minik8s-linux-amd64 NEW=releases/new/minik8s-linux-amd64
 
 upgrade_to() { # RELEASE [FLAG...]
-  minik8s upgrade "releases/$1" --yes --release-key $KEY "${@:2}"
+  minik8s upgrade "releases/$1" --yes "${@:2}"
 }
 
 check_binary() { # FILE

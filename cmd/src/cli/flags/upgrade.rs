@@ -36,7 +36,8 @@ pub struct Upgrade {
     /// Do not prompt for confirmation. There is no prompt without a terminal.
     #[arg(long)]
     pub yes: bool,
-    /// Minisign public key to verify SOURCE with, instead of the publisher's. Machines use their own keys.
+    /// Minisign public key to verify SOURCE with. Defaults to those of the server that is installed here, or else to
+    /// the publisher's. Machines use their own keys.
     #[arg(long, env = "MINIK8S_RELEASE_KEY", value_name = "FILE", value_delimiter = ',')]
     pub release_key: Vec<PathBuf>,
     /// Time for each machine to become healthy, before it returns to its old binary. Defaults to 5m, or to the value

@@ -19,7 +19,11 @@ use super::{
 use crate::{
     cli::flags::RunningServer,
     cli::parse::DEFAULT_CONFIG,
-    commands::{dev::isolation::commands::isolated_cluster, install::record::ENVIRONMENT_FILE},
+    commands::{
+        dev::isolation::commands::isolated_cluster,
+        install::record::ENVIRONMENT_FILE,
+        upgrade::snapshot::{DRY_RUN_DIR, SNAPSHOT_DIR},
+    },
     util::admin_client::AdminClient,
 };
 
@@ -66,7 +70,7 @@ pub async fn collect_facts(mut server: RunningServer) -> Facts {
         false => None,
     };
     // The empty name is the data directory itself.
-    let server_dirs = ["", "store", "tls", "snapshots", "snapshots/pre-upgrade"];
+    let server_dirs = ["", "store", "tls", "snapshots", "snapshots/pre-upgrade", SNAPSHOT_DIR, DRY_RUN_DIR];
     Facts { server: has_server.then(|| Server { files: files(&data_dir, &server_dirs) }), node, cluster }
 }
 

@@ -5,10 +5,7 @@ use std::path::Path;
 use doctor::{IgnoredFile, LocalMachine};
 
 use crate::{
-    cli::{
-        k3s_files,
-        parse::{self, DEFAULT_CONFIG},
-    },
+    cli::k3s_files,
     commands::{dev, install::record::Installation},
     util::admin_client::AdminClient,
 };
@@ -22,7 +19,5 @@ pub fn collect(admin: &AdminClient, data_dir: &Path) -> LocalMachine {
 
 fn ignored_files(admin: &AdminClient) -> Option<Vec<IgnoredFile>> {
     let service = Installation::load().ok()?.filter(|service| admin.is_cluster_of(&service.data_dir))?;
-    let path = Path::new(DEFAULT_CONFIG);
-    let command = parse::parse_config(service.role.command(), path, &input::read(path).ok()?).ok()?;
-    Some(k3s_files::ignored_by(&command))
+    Some(k3s_files::ignored_by(&service.configuration().ok()??))
 }

@@ -71,13 +71,17 @@ impl Installation {
         Ok(Installation::load()?.filter(|installation| resolve(&installation.data_dir) == resolve(data_dir)))
     }
 
+    /// Returns the service's configuration. `None` if it is missing or invalid, so that the service cannot have used it.
+    pub fn configuration(&self) -> Result<Option<Command>> {
+        let parse = |text: String| parse::parse_config(self.role.command(), Path::new(DEFAULT_CONFIG), &text).ok();
+        Ok(files::read(DEFAULT_CONFIG)?.and_then(parse))
+    }
+
     /// Fails if the config file has been edited to name another data directory.
     pub fn check_data_dir(&self) -> Result<()> {
-        let Some(text) = files::read(DEFAULT_CONFIG)? else { return Ok(()) };
-        let configured = match parse::parse_config(self.role.command(), Path::new(DEFAULT_CONFIG), &text) {
-            Ok(Command::Server(server)) => server.data.data_dir,
-            Ok(Command::Agent(agent)) => agent.data.data_dir,
-            // The service cannot have started with this file.
+        let configured = match self.configuration()? {
+            Some(Command::Server(server)) => server.data.data_dir,
+            Some(Command::Agent(agent)) => agent.data.data_dir,
             _ => return Ok(()),
         };
         ensure!(

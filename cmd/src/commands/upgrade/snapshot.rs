@@ -13,11 +13,16 @@ use crate::{
     commands::snapshot::{self, EXTENSION, TIME_FORMAT, directory, passphrase::Passphrase},
 };
 
-const SNAPSHOT_DIR: &str = "snapshots/upgrade";
+pub const SNAPSHOT_DIR: &str = "snapshots/upgrade";
 /// Apart, so that dry runs do not displace the snapshot that a rollback needs.
-const DRY_RUN_DIR: &str = "snapshots/upgrade-dry-run";
+pub const DRY_RUN_DIR: &str = "snapshots/upgrade-dry-run";
 /// Enough to go back past an upgrade and two attempts to fix it.
 const MAX_SNAPSHOTS: usize = 3;
+
+/// Lists the snapshots that the command has saved on this server.
+pub fn list(data_dir: &Path) -> Result<Vec<PathBuf>> {
+    Ok([directory::list(&data_dir.join(SNAPSHOT_DIR))?, directory::list(&data_dir.join(DRY_RUN_DIR))?].concat())
+}
 
 pub struct Destination {
     file: Option<PathBuf>,
