@@ -233,8 +233,8 @@ struct Scheduler {
     nominated: Nominated,
     /// Evictions of preemption victims. Each returns whether all of its writes succeeded; if not, the state is rebuilt.
     evictions: JoinSet<bool>,
-    /// The last message reported for each pending pod, to avoid repeating it.
-    last_messages: HashMap<Key, String>,
+    /// The UID of each pending pod and the last message reported for it, to avoid repeating it.
+    last_messages: HashMap<Key, (String, String)>,
 }
 
 struct Binding {
@@ -451,8 +451,8 @@ impl Scheduler {
     fn unschedulable(&mut self, pod: PodInfo, message: String, requeue_on: RequeueOn) {
         tracing::debug!(%message, "unschedulable");
         self.queue.park(&pod.key, requeue_on);
-        if self.last_messages.get(&pod.key) != Some(&message) {
-            self.last_messages.insert(pod.key.clone(), message.clone());
+        if self.last_messages.get(&pod.key).is_none_or(|(uid, last)| *uid != pod.uid || *last != message) {
+            self.last_messages.insert(pod.key.clone(), (pod.uid.clone(), message.clone()));
             self.reporter.unschedulable(pod, message);
         }
     }
