@@ -1,11 +1,14 @@
 #!/bin/sh
-# Builds an earlier commit as target/compat/COMMIT/minik8s, unless that file exists.
-# usage: build.sh COMMIT
+# Builds a recorded release, or any commit, as target/compat/RELEASE/minik8s, unless that file exists.
+# usage: build.sh RELEASE
 set -eu
-commit=${1:?usage: build.sh COMMIT}
+release=${1:?usage: build.sh RELEASE}
 cd "$(dirname "$0")/../.."
 compat=$PWD/target/compat
-[ ! -x "$compat/$commit/minik8s" ] || exit 0
+[ ! -x "$compat/$release/minik8s" ] || exit 0
+commit=$release
+recorded=e2e/testdata/releases/$release/commit.txt
+[ ! -f "$recorded" ] || commit=$(cat "$recorded")
 git cat-file -e "$commit^{commit}" || {
   echo "commit $commit is not in this clone: run git fetch --unshallow" >&2
   exit 1
@@ -16,7 +19,10 @@ source=$(mktemp -d)
 trap 'rm -rf "$source"' EXIT
 # -m gives the files the current time, so that cargo does not take another commit's build for this one's.
 git archive "$commit" | tar -xm -C "$source"
+# The archive has no repository in which the build could find its commit.
+MINIK8S_COMMIT=$(git rev-parse --short=12 "$commit^{commit}")
+export MINIK8S_COMMIT
 # Unoptimized: the binary runs for a minute, and builds much faster this way.
 (cd "$source" && CARGO_INCREMENTAL=0 cargo build --locked --package minik8s --target-dir "$compat/build" \
   --config profile.dev.debug=false --config 'profile.dev.package."*".opt-level=0')
-install -D "$compat/build/$(rustc --print host-tuple)/debug/minik8s" "$compat/$commit/minik8s"
+install -D "$compat/build/$(rustc --print host-tuple)/debug/minik8s" "$compat/$release/minik8s"

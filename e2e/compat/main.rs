@@ -15,7 +15,7 @@ enum Command {
     Record {
         /// The release's binary.
         binary: PathBuf,
-        /// The directory to write: e2e/testdata/releases/COMMIT.
+        /// The directory to write: e2e/testdata/releases/RELEASE, which already has requests.json.
         directory: PathBuf,
         /// Write only messages.json, and keep the directory's other files.
         #[arg(long)]

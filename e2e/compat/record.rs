@@ -2,24 +2,28 @@
 //! modules record the rest.
 
 mod backup;
+mod history;
 mod installation;
 pub mod messages;
 mod rotated_ca;
+mod trial;
 
 use std::{
     fs,
     path::{Path, PathBuf},
+    process::Command,
 };
 
 use anyhow::{Context, Result};
 use e2e::{
     Cluster,
     compat::{
-        COMMAND_LINE, DATA_DIR_ARCHIVE, ENCRYPTED_SNAPSHOT, OBJECTS, PASSPHRASE_FILE, SNAPSHOT,
+        COMMAND_LINE, COMMIT, DATA_DIR_ARCHIVE, ENCRYPTED_SNAPSHOT, OBJECTS, PASSPHRASE_FILE, SNAPSHOT,
         cli::{self, Entry},
         objects::{self, Objects},
         shell,
     },
+    host::stdout_of,
     wait::seconds,
 };
 use serde_json::Value;
@@ -47,6 +51,10 @@ impl Release {
         Ok(Release { binary, directory: directory.canonicalize()?, command_line })
     }
 
+    fn is_named_by_commit(&self) -> bool {
+        self.directory.file_name().is_some_and(|name| is_commit(&name.to_string_lossy()))
+    }
+
     fn has_command(&self, command: &str) -> bool {
         self.command_line.iter().any(|entry| entry.command == command)
     }
@@ -67,6 +75,9 @@ impl Release {
 }
 
 pub fn run(release: &Release) -> Result<()> {
+    if !release.is_named_by_commit() {
+        record_commit(release)?;
+    }
     let lines = release.command_line.iter().map(|entry| Ok(serde_json::to_string(entry)? + "\n"));
     fs::write(release.file(COMMAND_LINE), lines.collect::<Result<String>>()?)?;
     println!("recorded {} commands and flags", release.command_line.len());
@@ -84,7 +95,27 @@ pub fn run(release: &Release) -> Result<()> {
     if release.has_command("install") {
         installation::record(release)?;
     }
+    if release.has_command("history") {
+        history::record(release)?;
+    }
+    if release.has_command("upgrade") {
+        trial::record(release)?;
+    }
     messages::record(release)
+}
+
+fn record_commit(release: &Release) -> Result<()> {
+    let version = stdout_of(Command::new(&release.binary).arg("version").output()?, "minik8s version")?;
+    let commit = version.lines().find_map(|line| line.strip_prefix("commit ")).filter(|commit| is_commit(commit));
+    let commit = commit
+        .with_context(|| format!("{} names no commit: build it with MINIK8S_COMMIT", release.binary.display()))?;
+    fs::write(release.file(COMMIT), format!("{commit}\n"))?;
+    println!("recorded the commit {commit}");
+    Ok(())
+}
+
+fn is_commit(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Records the objects, the snapshots and the data directory. Leaves the server stopped.

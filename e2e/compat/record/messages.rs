@@ -1,11 +1,12 @@
 //! Records the response of each JSON route below `/minik8s/v1`. Snapshots, Raft and the reverse tunnel are not JSON.
+//! The history has a recording of its own, and observations have none.
 
 use std::{collections::BTreeMap, fs};
 
 use anyhow::{Context, Result, ensure};
 use e2e::{
     Cluster,
-    compat::{MESSAGES, shell},
+    compat::{MESSAGES, REQUESTS, shell},
     servers::Server,
     wait::seconds,
 };
@@ -38,6 +39,9 @@ pub fn record(release: &Release) -> Result<()> {
     let mut recorder = Recorder { cluster: &cluster, messages: BTreeMap::new() };
     recorder.certificates()?;
     let joined = recorder.node_join()?;
+    if release.has_command("upgrade") {
+        recorder.upgrade(&release.file(REQUESTS))?;
+    }
     recorder.servers(&joined)?;
     recorder.tokens()?;
     recorder.signing_keys()?;
@@ -98,6 +102,21 @@ impl Recorder<'_> {
             self.call(Request { credentials: NODE, body, ..Request::new("POST", "trust") })?;
         }
         Ok(joined)
+    }
+
+    /// Sends the transcribed requests. Their upgrade has an order only for the joined node, which runs no agent.
+    fn upgrade(&mut self, requests_file: &str) -> Result<()> {
+        let requests = fs::read(requests_file).with_context(|| format!("read {requests_file}"))?;
+        let requests: Value = serde_json::from_slice(&requests).with_context(|| format!("decode {requests_file}"))?;
+        self.cluster.create(&[json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "a"}})])?;
+
+        let mut body = requests[format!("PUT {PREFIX}/upgrade request")].clone();
+        body["generation"] = 0.into();
+        self.call(Request { body, ..Request::new("PUT", "upgrade") })?;
+        let body = requests[format!("POST {PREFIX}/upgrade/sync request")].clone();
+        let synced = self.call(Request { credentials: NODE, body, ..Request::new("POST", "upgrade/sync") })?;
+        ensure!(synced.is_some_and(|response| response["order"].is_object()), "the node has no order");
+        self.get("upgrade").map(drop)
     }
 
     /// Adds a server that never starts, so that the status has a learner without a version beside the two voters.

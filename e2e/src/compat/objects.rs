@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::Cluster;
@@ -73,6 +73,14 @@ pub fn differences(before: &Objects, after: &Objects) -> Vec<String> {
     differences
 }
 
+/// Fails unless `current` has every field of `recorded`, with the same value.
+pub fn ensure_kept(subject: &str, recorded: &Value, current: &Value) -> Result<()> {
+    let mut differences = Vec::new();
+    compare(&format!("{subject} "), recorded, current, &mut differences);
+    ensure!(differences.is_empty(), "{}", differences.join("\n"));
+    Ok(())
+}
+
 /// Reports the fields of `expected` that differ in `actual`. Extra fields are allowed, because a later release may add
 /// some, such as new defaults.
 fn compare(location: &str, expected: &Value, actual: &Value, differences: &mut Vec<String>) {
@@ -93,7 +101,8 @@ fn compare(location: &str, expected: &Value, actual: &Value, differences: &mut V
     }
 }
 
-fn get(cluster: &Cluster, path: &str) -> Result<Value> {
+/// Returns the JSON response of a path.
+pub fn get(cluster: &Cluster, path: &str) -> Result<Value> {
     serde_json::from_str(&cluster.kubectl(&["get", "--raw", path])?).with_context(|| format!("decode {path}"))
 }
 

@@ -156,6 +156,8 @@ fn snapshot_of_a_recorded_release_has_only_that_releases_files() -> Result<()> {
         let (data, snapshot) = (release.join(e2e::compat::DATA_DIR_ARCHIVE), release.join(e2e::compat::SNAPSHOT));
         cluster.stop_server()?;
         run(&cluster, &format!("rm -r m; mkdir -m 700 m; tar -C m -xzf {}", data.display()))?;
+        // The binary under test may be the recorded one, which would take no snapshot.
+        run(&cluster, r#"find m/store -name version.json -exec sed -i 's/"binaryBytes":/&1/' {} +"#)?;
         cluster.start_server()?;
         let taken = run(&cluster, "tar -tf m/snapshots/pre-upgrade/*.snapshot")?;
         ensure!(taken == run(&cluster, &format!("tar -tzf {}", snapshot.display()))?, "{}: {taken}", release.display());

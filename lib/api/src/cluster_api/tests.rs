@@ -105,6 +105,21 @@ fn parts_that_the_records_lack_keep_their_keys() {
     }
 }
 
+/// The records hold only some of these values. A release cannot decode a message with one that it does not know.
+#[test]
+fn upgrade_phases_actions_and_states_keep_their_names() {
+    let cases: [(RoundTrip, &str); 3] = [
+        (round_trip::<upgrade::Phase>, "Upgrading Stopped Completed RollingBack RollbackStopped RolledBack"),
+        (round_trip::<upgrade::Action>, "Stage Install RollBack"),
+        (round_trip::<upgrade::State>, "Idle Downloading Staged Restarting Done Failed"),
+    ];
+    for (codec, names) in cases {
+        for name in names.split(' ') {
+            assert_eq!(codec(&json!(name)).expect(name), json!(name));
+        }
+    }
+}
+
 #[test]
 fn flags_that_an_earlier_release_omits_have_its_fixed_values() {
     let mut message = json!({
