@@ -126,7 +126,9 @@ fn ready_endpoints<'a>(
 pub async fn connect(egress: &Egress, target: &DialTarget) -> Result<Box<dyn Stream>, Status> {
     let (host, port) = match target {
         DialTarget::Node { node, address, port } => {
-            return Ok(Box::new(node::dial_through(egress, node, *address, *port).await?));
+            // Clients retry a 503, but not the node's own error code.
+            let stream = node::dial_through(egress, node, *address, *port).await;
+            return Ok(Box::new(stream.map_err(|status| Status::service_unavailable(status.message))?));
         }
         DialTarget::Host(host, port) => (host, *port),
     };

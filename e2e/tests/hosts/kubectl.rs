@@ -236,6 +236,8 @@ fn port_forward_and_proxy(cluster: &Cluster) -> Result<()> {
         let page = cluster.wait("a page", seconds(20), || Ok(cluster.kubectl(&["get", "--raw", &path]).ok()))?;
         ensure!(page.contains("saw"), "{target}: {page}");
     }
+    let closed = cluster.kubectl(&["get", "--raw", &format!("/api/v1/namespaces/default/pods/{pod}:81/proxy/")]);
+    ensure!(closed.as_ref().is_err_and(|error| format!("{error:#}").contains("ServiceUnavailable")), "{closed:?}");
     cluster.kubectl(&["delete", "service", "site"]).map(drop)
 }
 
