@@ -62,7 +62,14 @@ pub async fn run(mut flags: flags::Upgrade) -> Result<()> {
         println!("nothing to continue; to include further machines, run `minik8s upgrade SOURCE` again");
         return Ok(());
     }
+    if upgrade.phase == Phase::RolledBack && upgrade.late.is_empty() {
+        println!("nothing to do; to upgrade again, run `minik8s upgrade SOURCE`");
+        return Ok(());
+    }
     let direction = if flags.rollback {
+        if !view.status.machines.iter().any(|machine| plan::is_changed(upgrade, machine)) {
+            println!("note: this upgrade has changed no machine yet, and an earlier one can only be undone by hand");
+        }
         confirm("Each upgraded machine restarts with its previous binary. Pods keep running.", &flags)?;
         Direction::Rollback
     } else {
@@ -104,7 +111,7 @@ async fn start(
     if !flags.dry_run {
         confirm("The machines restart one at a time. Pods keep running.", flags)?;
     }
-    if earlier.is_none() || flags.snapshot.is_some() {
+    if earlier.is_none() || flags.dry_run || flags.snapshot.is_some() {
         println!("saved the snapshot {}", destination.save(connection.snapshot().await?)?.display());
     }
     if flags.dry_run {

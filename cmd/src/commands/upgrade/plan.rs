@@ -167,6 +167,11 @@ pub fn state(upgrade: &Upgrade, machine: &Machine) -> State {
     }
 }
 
+/// Whether the machine runs a binary that this upgrade has installed.
+pub fn is_changed(upgrade: &Upgrade, machine: &Machine) -> bool {
+    machine.report.as_ref().is_some_and(|report| report.installed_by.as_ref() == Some(&upgrade.id))
+}
+
 /// A restart of an earlier attempt or upgrade counts too.
 fn is_restarting(upgrade: &Upgrade, machine: &Machine) -> bool {
     let reports_restart = machine.report.as_ref().is_some_and(|report| report.state == State::Restarting);

@@ -1,6 +1,6 @@
 //! Formats the plan and the status of an upgrade. Pure.
 
-use api::cluster_api::upgrade::{Machine, Phase, State, Upgrade};
+use api::cluster_api::upgrade::{Machine, Phase, Report, State, Upgrade};
 
 use super::{
     plan::{self, Direction, View},
@@ -15,10 +15,13 @@ use crate::{
 const MIN_REDUNDANT_SERVERS: usize = 3;
 
 pub fn plan(view: &View, release: &Release) -> String {
+    let runs_release =
+        |report: &Report| release.binary_digest(&report.architecture).is_ok_and(|digest| digest == report.digest);
     let table = table(view, "PLAN", |machine| {
         match plan::managed(machine).map(|report| preflight::check_machine(report, release)) {
             Err(reason) => format!("left out: {reason}"),
             Ok(Err(error)) => format!("refuses: {error}"),
+            Ok(Ok(())) if machine.report.as_ref().is_some_and(runs_release) => "up to date".to_owned(),
             Ok(Ok(())) if plan::is_offline(machine) => "offline: upgrade when it returns".to_owned(),
             Ok(Ok(())) => "upgrade".to_owned(),
         }

@@ -80,8 +80,7 @@ impl Rollout {
         self.upgrade.turns.insert(machine.id.clone());
         self.write().await?;
         self.waits.clear();
-        let installed_by = machine.report.as_ref().and_then(|report| report.installed_by.as_ref());
-        if Direction::of(&self.upgrade) == Direction::Upgrade || installed_by == Some(&self.upgrade.id) {
+        if Direction::of(&self.upgrade) == Direction::Upgrade || plan::is_changed(&self.upgrade, machine) {
             print_line(machine, "restarting");
         }
         self.restarting = Some(machine.id.clone());
@@ -111,7 +110,7 @@ impl Rollout {
     async fn finish(&mut self, view: &View) -> Result<()> {
         let (phase, summary) = match Direction::of(&self.upgrade) {
             Direction::Upgrade => (Phase::Completed, "upgraded to"),
-            Direction::Rollback => (Phase::RolledBack, "rolled back the upgrade to"),
+            Direction::Rollback => (Phase::RolledBack, "rolled back from"),
         };
         self.upgrade.phase = phase;
         // Lets the servers delete the files that no machine needs any more.
