@@ -96,6 +96,7 @@ fn single_machine_is_restored_by_one_command() -> Result<()> {
     let flags = format!("--node --node-name backup-one --run-dir {dir}/m-run --registries {dir}/registries.yaml");
     cluster.server_flags = flags.leak().split(' ').collect();
     cluster.start_server()?;
+    let disk = cluster.path("m/agent/storage").display().to_string();
     let mut lose_and_restore = || {
         let backups = Backups::in_directory(&cluster)?;
         cluster.create(&[stateful_set("files", &["data"], "sleep 9999")])?;
@@ -104,7 +105,6 @@ fn single_machine_is_restored_by_one_command() -> Result<()> {
         backups.fails(&cluster, "restore", "already has a server")?;
         replace_server_host(&mut cluster)?;
         // The volume fits, although its disk is beyond the default eviction threshold.
-        let disk = cluster.path("m/agent/storage").display().to_string();
         cluster.server_host.sh(&format!(
             "mkdir -p {disk} && mount -t tmpfs -o size=100M tmpfs {disk} && fallocate -l 96M {disk}/filler"
         ))?;
@@ -116,7 +116,9 @@ fn single_machine_is_restored_by_one_command() -> Result<()> {
     let content = lose_and_restore();
     // The cluster cleans up only after its agents.
     let _ = cluster.kill_server();
+    // `uninstall` would leave the disk mounted.
+    let unmounted = cluster.server_host.sh(&format!("umount --lazy {disk}"));
     let wiped = wipe(&cluster, &cluster.server_host, "m");
     assert_eq!(content?, "kept");
-    wiped
+    unmounted.and(wiped)
 }
