@@ -143,7 +143,7 @@ install -D -t consumer/consume-cpu "$programs/consume-cpu"
 image e2e-test-images/resource-consumer:1.14 --layers base consumer --entrypoint /consumer
 
 add_commands conntrack conntrack
-image build-image/distroless-iptables:v0.9.9 --layers base conntrack --cmd sh
+image build-image/distroless-iptables:v0.9.10 --layers base conntrack --cmd sh
 
 # Installing the package would load its profiles on this machine, so it is only unpacked.
 unpack_package apparmor
