@@ -16,7 +16,8 @@ Release: 1
 Summary: Kubernetes distribution in one binary
 License: Apache-2.0
 AutoReqProv: no
-Requires: nftables >= 1.0.2, ca-certificates
+# Some distributions give nftables the epoch 1.
+Requires: ((nftables >= 1.0.2 with nftables < 1:0) or nftables >= 1:1.0.2), ca-certificates
 Requires(post,preun): grep
 
 %description

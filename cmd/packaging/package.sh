@@ -73,6 +73,8 @@ build_image() {
   install -d "$root"/{etc/ssl/certs,root,run,var/lib/minik8s,var/log}
   install -d -m 1777 "$root/tmp"
   awk 1 "$image_root"/usr/share/ca-certificates/mozilla/*.crt >"$root/etc/ssl/certs/ca-certificates.crt"
+  # Vulnerability scanners need the distribution that the packages are from.
+  cp -L /etc/os-release /etc/debian_version "$root/etc"
   echo 'root:x:0:0:root:/root:/bin/sh' >"$root/etc/passwd"
   echo 'root:x:0:' >"$root/etc/group"
   config=$(jq -n --arg version "$version" --arg commit "$commit" '{
