@@ -1,8 +1,10 @@
 //! Checks that the stored data, installed files and command lines of earlier releases still work.
 
 mod backup;
+mod history;
 mod installation;
 mod rotated_ca;
+mod trial;
 
 use std::{
     fs::{self, File},
@@ -22,9 +24,10 @@ use e2e::{
     host::{Host, Network, binary, sh},
 };
 use flate2::read::GzDecoder;
+use serde_json::Value;
 
-/// Releases are named by their commit, oldest first. See docs/releases/support.md.
-const RELEASES: [&str; 3] = ["b9790e8", "85c084ea", "00840f52"];
+/// Oldest first. Releases before 0.2.0 are named by their commit. See docs/releases/support.md.
+const RELEASES: [&str; 4] = ["b9790e8", "85c084ea", "00840f52", "0.2.0"];
 
 /// The releases that have a feature, given the first one. A test fails if one of them lacks its recording.
 fn releases_since(first: &str) -> &'static [&'static str] {
@@ -34,6 +37,10 @@ fn releases_since(first: &str) -> &'static [&'static str] {
 
 fn directory(release: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/releases").join(release)
+}
+
+fn read_json(file: &Path) -> Result<Value> {
+    Ok(serde_json::from_slice(&fs::read(file).with_context(|| format!("read {}", file.display()))?)?)
 }
 
 #[test]
@@ -98,14 +105,18 @@ fn commands_flags_and_variables_of_earlier_releases_are_accepted() -> Result<()>
     let host = network.host("compat-cli", "m", "10.77.0.1")?;
     let current = cli::describe(&binary()?, "")?;
     let mut problems = Vec::new();
+    let mut checked: Vec<Entry> = Vec::new();
     for release in RELEASES {
         let lines = fs::read_to_string(directory(release).join(COMMAND_LINE))?;
         let entries = lines.lines().map(serde_json::from_str).collect::<Result<Vec<Entry>, _>>()?;
         ensure!(entries.iter().any(|entry| entry.env.is_some()), "the record of {release} is incomplete");
-        let checks = entries.iter().map(|entry| check_entry(&host, entry, &current));
+        // Each check starts a process, and most entries repeat those of the previous release.
+        let checks =
+            entries.iter().filter(|entry| !checked.contains(entry)).map(|entry| check_entry(&host, entry, &current));
         let config_checks = ["server", "agent", "dev"].map(|command| check_config_keys(&host, command, &entries));
         let errors = checks.chain(config_checks).filter_map(Result::err);
         problems.extend(errors.map(|error| format!("{release}: {error:#}")));
+        checked.extend(entries);
     }
     ensure!(problems.is_empty(), "{}", problems.join("\n"));
     Ok(())
