@@ -29,7 +29,7 @@ if is_first_boot; then
   run 'install succeeds' as_user sudo ./$OLD install server --registries registries.yaml --release-key $KEY
   deploy_readme_app as_user kubectl
   pgrep nginx >$STATE/pids
-  send_requests "$(kubectl get service web --output 'jsonpath={.spec.ports[0].nodePort}')" >$STATE/codes &
+  send_requests "$(as_user kubectl get service web --output 'jsonpath={.spec.ports[0].nodePort}')" >$STATE/codes &
   client=$!
 
   expect 'a binary that exits stops the upgrade' prints 'exited before it became healthy' upgrade_to exits
@@ -42,6 +42,8 @@ if is_first_boot; then
   kill "$client"
   expect 'every request succeeded' prints '^200$' sort --unique $STATE/codes
   expect 'the pod kept running' diff $STATE/pids <(pgrep nginx)
+  run 'a rollout starts' as_user kubectl rollout restart deployment web
+  run 'the new binary starts a pod' as_user kubectl rollout status deployment web --timeout 5m
   reboot_machine
 fi
 check_readme_app as_user kubectl
