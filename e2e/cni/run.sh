@@ -8,7 +8,7 @@ set -euo pipefail
 [ $# = 3 ] || { sed -n '2,6s/^# \?//p' "$0" >&2; exit 2; }
 [ -x "$1" ] || { echo "$1 is not an executable: run 'make suite-build'" >&2; exit 2; }
 binary=$(realpath "$1") flannel=$(realpath "$2") logs=$(realpath -m "$3") here=$(dirname "$(realpath "$0")")
-. "$here/../lib.sh"
+. "$here/../lib/isolate.sh"
 . "$here/cluster.sh"
 
 readonly CURL=(curl --silent --show-error --max-time 5) CLUSTER_DNS=10.96.0.10 NODE_PORT=30080 HOST_PORT=8080

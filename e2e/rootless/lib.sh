@@ -4,8 +4,8 @@
 # the first host. The machine's users, devices and network stay as they are.
 
 e2e=$(realpath "$(dirname "${BASH_SOURCE[0]}")/..")
-# shellcheck source=../lib.sh
-. "$e2e/lib.sh"
+# shellcheck source=../lib/isolate.sh
+. "$e2e/lib/isolate.sh"
 
 readonly HOST_IP=10.77.0.1 ROUTER=10.77.0.254 REGISTRY=registry.test:5000
 declare -rA USER_ID=([alice]=61001 [bob]=61002) FIRST_SUBORDINATE_ID=([alice]=1000000 [bob]=2000000)

@@ -4,10 +4,10 @@
 : "${binary:?}" "${logs:?}"
 suite=$(realpath "$(dirname "${BASH_SOURCE[0]}")/..")
 built=$(realpath -m "$suite/../../target/e2e/addons")
-# shellcheck source=../../lib.sh
-. "$suite/../lib.sh"
-# shellcheck source=hosts.sh
-. "$suite/lib/hosts.sh"
+# shellcheck source=../../lib/isolate.sh
+. "$suite/../lib/isolate.sh"
+# shellcheck source=../../lib/hosts.sh
+. "$suite/../lib/hosts.sh"
 
 readonly REGISTRY=${ADDRESS[registry]}:5000 PID_FILE=/run/minik8s.pid
 
