@@ -5,7 +5,6 @@
 
 pub mod cli;
 pub mod history;
-pub mod machine;
 pub mod objects;
 pub mod shell;
 pub mod volume;

@@ -1,7 +1,8 @@
-//! Fuzzes a real server with untrusted input. [`e2e::fuzz`] mutates valid seeds, and explains how to run it for longer.
+//! Fuzzes a real server with untrusted input. [`fuzz`] mutates valid seeds, and explains how to run it for longer.
 
 use std::{fs, path::Path, sync::OnceLock};
 
+use ::fuzz::{BoundedAllocator, Target};
 use api::{
     cel::{self, Activation, Program},
     json::str_field,
@@ -13,7 +14,6 @@ use base64::{
     Engine,
     prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD},
 };
-use e2e::fuzz::{BoundedAllocator, Target};
 use kinds::{
     catalog::{built_in, core},
     kind::Kind,
@@ -76,7 +76,7 @@ async fn untrusted_input_is_handled_within_bounds() {
     assert_eq!(cluster.call("POST", DEPLOYMENTS, json!({"metadata": {"name": "d"}, "spec": spec})).await.code, 201);
     let service = cluster.server.service(Identity::master("fuzz"));
     assert!(SERVER.set((Handle::current(), service)).is_ok(), "only one test sets the server");
-    tokio::task::spawn_blocking(|| e2e::fuzz::run(TARGETS)).await.unwrap();
+    tokio::task::spawn_blocking(|| ::fuzz::run(TARGETS)).await.unwrap();
 }
 
 /// Guards against quadratic validation: one large object may cost little more than the same items in small objects.

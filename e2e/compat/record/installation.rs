@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::Result;
-use e2e::compat::{INSTALLATION_ARCHIVE, machine::Machine};
+use e2e::{compat::INSTALLATION_ARCHIVE, machine::Machine};
 
 use super::Release;
 

@@ -4,8 +4,9 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use e2e::{
-    compat::{INSTALLATION_ARCHIVE, machine::Machine},
+    compat::INSTALLATION_ARCHIVE,
     host::binary,
+    machine::Machine,
     wait::{seconds, wait},
 };
 use serde_json::Value;

@@ -50,7 +50,9 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
     ("node/ingress", "ingress", &["api", "client", "netdata", "shared", "tls-verify"]),
     ("netdata", "netdata", &["api", "client", "input", "shared"]),
     ("lib/workspace-hack", "workspace-hack", &[]),
-    ("e2e", "e2e", &[]),
+    ("lib/fuzz", "fuzz", &[]),
+    ("lib/harness", "harness", &[]),
+    ("e2e", "e2e", &["harness"]),
 ];
 const COMMON_CRATES: [&str; 2] = ["http-client", "utils"];
 
@@ -108,7 +110,8 @@ fn every_crate_is_tested_with_the_same_library_features() {
 fn crates_have_only_allowed_dependencies() {
     let workspace_crates: Vec<&str> = ALLOWED_DEPENDENCIES.iter().map(|(_, name, _)| *name).collect();
     for (folder, name, allowed) in ALLOWED_DEPENDENCIES {
-        // Dev-dependencies are unrestricted.
+        // Other dev-dependencies are unrestricted.
+        assert!(table(folder, "dev-dependencies").iter().all(|line| key(line) != "e2e"), "{name} must not use e2e");
         for line in table(folder, "dependencies") {
             let used = key(&line);
             assert!(

@@ -4,7 +4,7 @@ mod packet;
 
 use std::collections::BTreeMap;
 
-use e2e::policies::{PolicyPeer, PolicyScenario, allows, seeds_with_multiplier};
+use harness::policies::{PolicyPeer, PolicyScenario, allows, seeds_with_multiplier};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use netdata::policy::compile::{self, LocalPod};
 use packet::{Packet, Rules};

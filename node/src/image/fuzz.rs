@@ -1,4 +1,4 @@
-//! Fuzzes what a registry sends. [`e2e::fuzz`] mutates valid samples and explains how to run longer.
+//! Fuzzes what a registry sends. [`fuzz`] mutates valid samples and explains how to run longer.
 
 use std::{
     fs,
@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use e2e::fuzz::Target;
+use fuzz::Target;
 use nix::{
     sched::{CloneFlags, unshare},
     unistd::{chdir, chroot, fchdir},
@@ -37,7 +37,7 @@ const MAGIC_OFFSET: usize = 257;
 
 #[test]
 fn parsers_survive_fuzzed_input() {
-    e2e::fuzz::run(&[
+    fuzz::run(&[
         Target { name: "tar entries", corpus: archives, read: read_entries },
         Target { name: "sparse maps", corpus: sparse_maps, read: read_sparse_map },
         Target { name: "Go JSON", corpus: go_documents, read: read_go_document },
@@ -50,7 +50,7 @@ fn parsers_survive_fuzzed_input() {
 /// Needs root.
 #[test]
 fn unpacking_touches_nothing_outside_the_layer() {
-    e2e::fuzz::run(&[
+    fuzz::run(&[
         Target { name: "layer entries", corpus: entry_lists, read: |data| unpack_confined(&archive_of(data)) },
         Target { name: "layer archives", corpus: archives, read: |data| unpack_confined(&with_checksums(data)) },
         Target { name: "compressed layers", corpus: compressed_archives, read: unpack_confined },

@@ -1,6 +1,6 @@
 //! Fuzzes request lines. What is authorized must be what the method and the path say.
 
-use e2e::fuzz::Target;
+use ::fuzz::Target;
 use http::Uri;
 
 use super::{tests::CATALOG, *};
@@ -8,7 +8,7 @@ use crate::request::query::encode;
 
 #[test]
 fn fuzzed_paths_are_authorized_as_they_are_served() {
-    e2e::fuzz::run(&[Target { name: "request paths", corpus, read }]);
+    ::fuzz::run(&[Target { name: "request paths", corpus, read }]);
 }
 
 fn corpus() -> Vec<Vec<u8>> {

@@ -1,12 +1,12 @@
 //! Fuzzes the `Accept` and `Content-Type` headers.
 
-use e2e::fuzz::Target;
+use ::fuzz::Target;
 
 use super::*;
 
 #[test]
 fn fuzzed_media_types_select_only_forms_that_exist() {
-    e2e::fuzz::run(&[Target { name: "media types", corpus, read }]);
+    ::fuzz::run(&[Target { name: "media types", corpus, read }]);
 }
 
 fn corpus() -> Vec<Vec<u8>> {

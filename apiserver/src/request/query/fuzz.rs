@@ -1,13 +1,13 @@
 //! Fuzzes query strings and percent-encoding.
 
-use e2e::fuzz::Target;
+use fuzz::Target;
 
 use super::{Query, decode, encode};
 
 #[test]
 fn fuzzed_queries_round_trip() {
     let corpus = || ["command=sh&command=-c&watch=1&limit=&x", "a%2Fb+c=%zz%e2%82%ac&=%ff%"].map(Vec::from).into();
-    e2e::fuzz::run(&[Target { name: "queries", corpus, read }]);
+    fuzz::run(&[Target { name: "queries", corpus, read }]);
 }
 
 fn read(input: &[u8]) {

@@ -1,13 +1,7 @@
 //! Servers that have lost files, a disk or their membership, and `uninstall` among a user's files.
 
 use anyhow::{Result, ensure};
-use e2e::{
-    Cluster,
-    compat::{machine::Machine, shell::run},
-    host::binary,
-    servers::Server,
-    wait::seconds,
-};
+use e2e::{Cluster, compat::shell::run, host::binary, machine::Machine, servers::Server, wait::seconds};
 
 #[test]
 fn server_with_missing_files_changes_nothing() -> Result<()> {

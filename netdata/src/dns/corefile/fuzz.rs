@@ -1,12 +1,12 @@
 //! Fuzzes the Corefile snippets of `coredns-custom`, and applies their rules to queries.
 
-use e2e::fuzz::Target;
+use ::fuzz::Target;
 
 use super::*;
 
 #[test]
 fn fuzzed_corefiles_stay_within_their_limits() {
-    e2e::fuzz::run(&[Target { name: "Corefiles", corpus, read }]);
+    ::fuzz::run(&[Target { name: "Corefiles", corpus, read }]);
 }
 
 fn corpus() -> Vec<Vec<u8>> {

@@ -1,6 +1,6 @@
-//! Fuzzes the packets that any host on the link can send. [`e2e::fuzz`] explains how to run it for longer.
+//! Fuzzes the packets that any host on the link can send. [`fuzz`] explains how to run it for longer.
 
-use e2e::fuzz::{BoundedAllocator, Target};
+use ::fuzz::{BoundedAllocator, Target};
 
 use super::*;
 
@@ -14,7 +14,7 @@ const IPV6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 5);
 
 #[test]
 fn fuzzed_packets_get_valid_replies() {
-    e2e::fuzz::run(&[
+    ::fuzz::run(&[
         Target { name: "neighbor queries", corpus: queries, read: read_query },
         Target { name: "election packets", corpus: advertisements, read: read_advertisement },
     ]);

@@ -1,6 +1,6 @@
 //! Fuzzes what a pod answers to a probe.
 
-use e2e::fuzz::Target;
+use ::fuzz::Target;
 use k8s_openapi::api::core::v1::Container;
 use serde_json::json;
 use tokio::runtime::Builder;
@@ -12,7 +12,7 @@ const BODY_BYTES: usize = 10 << 10;
 
 #[test]
 fn fuzzed_responses_are_read_within_bounds() {
-    e2e::fuzz::run(&[
+    ::fuzz::run(&[
         Target { name: "probe responses", corpus: responses, read: read_response },
         Target { name: "probe bodies", corpus: responses, read: read_framed_body },
         Target { name: "probe redirects", corpus: locations, read: read_location },

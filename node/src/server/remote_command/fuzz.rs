@@ -1,6 +1,6 @@
-//! Fuzzes the stream decoders with untrusted input. [`e2e::fuzz`] mutates valid samples and explains how to run longer.
+//! Fuzzes the stream decoders with untrusted input. [`fuzz`] mutates valid samples and explains how to run longer.
 
-use e2e::fuzz::{BoundedAllocator, Target};
+use ::fuzz::{BoundedAllocator, Target};
 use tokio::{
     io::{join, sink},
     runtime::Builder,
@@ -19,7 +19,7 @@ const TARGETS: &[Target] = &[
 
 #[test]
 fn decoders_survive_fuzzed_input() {
-    e2e::fuzz::run(TARGETS);
+    ::fuzz::run(TARGETS);
 }
 
 /// What kubectl sends, whole and frame by frame.

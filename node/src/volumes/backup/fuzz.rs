@@ -1,8 +1,8 @@
-//! Fuzzes the streams between `minik8s backup` and a node. [`e2e::fuzz`] explains how to run longer.
+//! Fuzzes the streams between `minik8s backup` and a node. [`fuzz`] explains how to run longer.
 
 use std::{io, path::Path};
 
-use e2e::fuzz::Target;
+use fuzz::Target;
 
 use super::protocol::{Entry, Frame, HookCommand, Kind, Limits, Request, Restore, Summary, Volume, read_entries};
 
@@ -13,7 +13,7 @@ const TARGETS: &[Target] = &[
 
 #[test]
 fn backup_protocol_survives_fuzzed_input() {
-    e2e::fuzz::run(TARGETS);
+    fuzz::run(TARGETS);
 }
 
 fn entries() -> [Entry; 6] {

@@ -131,7 +131,7 @@ fn write_to_a_dirty_mapped_page_is_captured() {
     write(b'1');
     let version = Version::of(&file.metadata().expect("found"));
     let is_settled = || Ok(version.is_settled(jiff::Timestamp::now().as_nanosecond()).then_some(()));
-    e2e::wait::wait("settled file", e2e::wait::seconds(30), is_settled).expect("settled");
+    harness::wait::wait("settled file", harness::wait::seconds(30), is_settled).expect("settled");
     let mut mirror = stage(&volume);
     mirror.update(Pass::Live, &|| Ok(())).expect("copied");
     write(b'2');

@@ -1,6 +1,6 @@
 //! Fuzzes the pages that a pod serves through the proxy.
 
-use e2e::fuzz::Target;
+use ::fuzz::Target;
 
 use super::*;
 
@@ -8,7 +8,7 @@ const PREFIX: &str = "/x/proxy";
 
 #[test]
 fn fuzzed_pages_change_only_in_their_links() {
-    e2e::fuzz::run(&[Target { name: "proxied pages", corpus, read }]);
+    ::fuzz::run(&[Target { name: "proxied pages", corpus, read }]);
 }
 
 fn corpus() -> Vec<Vec<u8>> {

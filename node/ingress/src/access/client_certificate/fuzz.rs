@@ -2,7 +2,7 @@
 
 use std::{sync::LazyLock, time::Duration};
 
-use e2e::fuzz::Target;
+use ::fuzz::Target;
 use k8s_openapi::ByteString;
 use rcgen::{CertificateParams, CertifiedIssuer, DnType, KeyPair};
 
@@ -20,7 +20,7 @@ fn fuzzed_certificates_gain_no_other_identity() {
     let _ = default_provider().install_default();
     assert_eq!(trusted_subject(&corpus()[0]).as_deref(), Some(SUBJECT));
     let read = |der: &[u8]| assert_eq!(trusted_subject(der).filter(|subject| subject != SUBJECT), None);
-    e2e::fuzz::run(&[Target { name: "client certificates", corpus, read }]);
+    ::fuzz::run(&[Target { name: "client certificates", corpus, read }]);
 }
 
 /// Fixed keys and Ed25519's deterministic signatures let a seed replay the same input.

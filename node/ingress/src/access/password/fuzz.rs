@@ -1,12 +1,12 @@
 //! Fuzzes the password hashes in a Secret.
 
-use e2e::fuzz::Target;
+use fuzz::Target;
 
 use super::{PasswordHash, tests::HASHES};
 
 #[test]
 fn fuzzed_hashes_accept_no_wrong_password() {
-    e2e::fuzz::run(&[Target { name: "password hashes", corpus, read }]);
+    fuzz::run(&[Target { name: "password hashes", corpus, read }]);
 }
 
 fn corpus() -> Vec<Vec<u8>> {

@@ -1,11 +1,11 @@
-//! Fuzzes the scanner, and compares it with hyper. [`e2e::fuzz`] explains how to run it for longer.
+//! Fuzzes the scanner, and compares it with hyper. [`fuzz`] explains how to run it for longer.
 
 mod http1;
 mod http2;
 
 use std::{convert::Infallible, mem};
 
-use e2e::fuzz::{BoundedAllocator, Target};
+use ::fuzz::{BoundedAllocator, Target};
 use http::{Response, StatusCode, request::Parts};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
@@ -21,7 +21,7 @@ const FULLY_SPLIT_BYTES: usize = 256;
 
 #[test]
 fn fuzzed_connections_are_read_as_hyper_reads_them() {
-    e2e::fuzz::run(&[
+    ::fuzz::run(&[
         Target { name: "HTTP/1 connections", corpus: http1::corpus, read: |input| block_on(http1::check(input)) },
         Target { name: "HTTP/2 frames", corpus: http2::frames, read: |input| block_on(http2::check_frames(input)) },
         Target { name: "HTTP/2 paths", corpus: http2::paths, read: |input| block_on(http2::check_paths(input)) },

@@ -1,13 +1,13 @@
 //! Fuzzes the PROXY protocol and `X-Forwarded-For`.
 
-use e2e::fuzz::Target;
+use ::fuzz::Target;
 use http::HeaderValue;
 
 use super::*;
 
 #[test]
 fn fuzzed_headers_name_no_forged_client() {
-    e2e::fuzz::run(&[
+    ::fuzz::run(&[
         Target { name: "PROXY protocol", corpus: proxy_headers, read: read_proxy_header },
         Target { name: "X-Forwarded-For", corpus: address_lists, read: read_address_list },
     ]);

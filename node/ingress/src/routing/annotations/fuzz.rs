@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use e2e::fuzz::Target;
+use fuzz::Target;
 use http::{HeaderValue, Request};
 use k8s_openapi::api::networking::v1::Ingress;
 use serde_json::{Map, Value, json};
@@ -15,7 +15,7 @@ const NAMESPACE: &str = "own";
 
 #[test]
 fn fuzzed_annotations_are_enforced_or_refused() {
-    e2e::fuzz::run(&[Target { name: "ingress annotations", corpus, read }]);
+    fuzz::run(&[Target { name: "ingress annotations", corpus, read }]);
 }
 
 /// The names lack their common prefix.

@@ -2,7 +2,7 @@
 
 use std::hash::{DefaultHasher, Hasher};
 
-use e2e::fuzz::Target;
+use ::fuzz::Target;
 use http::Uri;
 use percent_encoding::percent_decode_str;
 
@@ -54,7 +54,7 @@ const BACKENDS: [fn(&str) -> String; 5] = [
 
 #[test]
 fn fuzzed_paths_do_not_bypass_guards() {
-    e2e::fuzz::run(&[
+    ::fuzz::run(&[
         Target { name: "paths", corpus: paths, read: |input| check(&String::from_utf8_lossy(input)) },
         Target { name: "path pieces", corpus: paths, read: read_pieces },
     ]);

@@ -1,6 +1,6 @@
 //! Fuzzes the HTTP/2 framing with what a plugin may send.
 
-use e2e::fuzz::Target;
+use ::fuzz::Target;
 use tokio::{io::join, runtime::Builder};
 
 use super::*;
@@ -10,7 +10,7 @@ const METHODS: &[&str] = &["/v1.Test/Echo"];
 #[test]
 fn fuzzed_connections_get_whole_frames() {
     assert!(respond(&corpus()[0]).windows(5).any(|bytes| bytes == b"hello"), "the sample is a valid call");
-    e2e::fuzz::run(&[Target { name: "plugin gRPC", corpus, read }]);
+    ::fuzz::run(&[Target { name: "plugin gRPC", corpus, read }]);
 }
 
 /// What follows the preface.

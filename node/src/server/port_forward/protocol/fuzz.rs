@@ -1,7 +1,7 @@
 //! Fuzzes the SPDY session of a port-forward client.
 
+use ::fuzz::Target;
 use bytes::BufMut;
-use e2e::fuzz::Target;
 
 use super::*;
 
@@ -12,7 +12,7 @@ const ZLIB_HEADER: &[u8] = b"\x78\xbb\xe3\xc6\xa7\xc2";
 fn fuzzed_sessions_do_not_depend_on_read_sizes() {
     let (events, _) = run(&corpus()[0], 1);
     assert_eq!(events[0], ClientEvent::Open(Connection { port: 80, data_stream: 3, error_stream: 1 }));
-    e2e::fuzz::run(&[Target { name: "port-forward sessions", corpus, read }]);
+    ::fuzz::run(&[Target { name: "port-forward sessions", corpus, read }]);
 }
 
 fn corpus() -> Vec<Vec<u8>> {

@@ -1,6 +1,6 @@
 //! Fuzzes the corrections to what a backend sends and receives.
 
-use e2e::fuzz::Target;
+use ::fuzz::Target;
 use http::{Request, Uri};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, duplex},
@@ -17,7 +17,7 @@ const MAX_INPUT_BYTES: usize = 512;
 
 #[test]
 fn fuzzed_messages_change_only_in_their_first_line() {
-    e2e::fuzz::run(&[
+    ::fuzz::run(&[
         Target { name: "backend responses", corpus: responses, read: |input| block_on(read_response(input)) },
         Target { name: "restored queries", corpus: queries, read: |input| block_on(write_query(input)) },
     ]);

@@ -1,5 +1,4 @@
 //! A runtime in its own directory, with an image built from Debian's static busybox.
-#![allow(dead_code)]
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,13 +1,12 @@
 //! Container isolation tests through a real shim. Needs root.
 
-mod common;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use common::{DEADLINE, Host, host};
 use node::{image::Image, runtime::*, volumes::atomic_writer};
+
+use crate::common::{self, DEADLINE, Host, host};
 
 /// Set in the process that `rerun_on_cgroup_v2` starts.
 const CGROUP_V2_ONLY_ENV: &str = "MINIK8S_TEST_CGROUP2_ALONE";
@@ -117,11 +116,11 @@ fn rerun_in_mount_namespace(test: &str, variable: &str, setup: &str) -> bool {
     if std::env::var_os(variable).is_some() {
         return true;
     }
-    let script = &format!("{setup} && exec \"$0\" --exact \"$1\" --nocapture");
+    let script = &format!("{setup} && exec \"$0\" --exact \"confined::$1\" --nocapture");
     let mut run = Command::new("unshare");
     run.args(["-m", "--propagation", "private", "sh", "-c", script]).arg(std::env::current_exe().unwrap()).arg(test);
-    let status = run.env(variable, "1").status().unwrap();
-    assert!(status.success(), "{status}");
+    let output = harness::host::stdout_of(run.env(variable, "1").output().unwrap(), test).unwrap();
+    assert!(output.contains("ok. 1 passed"), "{output}");
     false
 }
 
@@ -772,7 +771,7 @@ fn default_seccomp_filter_tells_denied_calls_from_unknown_ones() {
         let host = host("syscalls").await;
         host.runtime.create_sandbox(&host.sandbox("syscalls")).await.unwrap();
         // This binary is static, so it runs in any image.
-        let script = "/test --exact default_seccomp_filter_tells_denied_calls_from_unknown_ones";
+        let script = "/test --exact confined::default_seccomp_filter_tells_denied_calls_from_unknown_ones";
         let spec = ContainerSpec {
             env: vec![(IN_CONTAINER_ENV.to_owned(), "1".to_owned())],
             mounts: vec![bind(&std::env::current_exe().unwrap(), "/test", Access::Read)],

@@ -1,7 +1,5 @@
 //! Tests of pulling images from a real registry (Debian's docker-registry), importing and running them. Needs root.
 
-mod common;
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write;
@@ -9,11 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
-use common::{DEADLINE, busybox_layer, config, digest, docker_archive};
 use node::image::*;
 use node::runtime::*;
 use serde_json::json;
 use tokio::net::TcpSocket;
+
+use crate::common::{DEADLINE, busybox_layer, config, digest, docker_archive};
 
 const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";

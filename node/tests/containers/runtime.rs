@@ -1,14 +1,13 @@
 //! Tests of the container runtime through a real shim. Needs root.
 
-mod common;
-
 use std::fs;
 use std::os::unix::fs::FileTypeExt;
 use std::time::{Duration, Instant};
 
-use common::{DEADLINE, host, wait_until};
 use node::runtime::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::common::{self, DEADLINE, host, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn container_runs_logs_and_is_cleaned_up() {

@@ -1,15 +1,14 @@
 //! User namespaces and external OCI runtimes, with real containers. Needs root, Linux 6.3, crun and runc.
 
-mod common;
-
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use common::{DEADLINE, Host};
 use nix::mount::{MsFlags, mount};
 use node::runtime::*;
 use tokio::io::AsyncReadExt;
+
+use crate::common::{self, DEADLINE, Host};
 
 /// A runtime below a directory that only root can search, with runc as the handler `external-runc`.
 async fn host(test: &str) -> Host {

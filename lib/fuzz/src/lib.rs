@@ -3,6 +3,8 @@
 //! The inputs are the same on every run by default. `FUZZ_SECONDS=600` tries new ones for that long per target.
 //! `FUZZ_SEED=7` replays the input of one seed, which a failure prints. `FUZZ_TARGET=expressions` runs one target only.
 
+#![expect(clippy::disallowed_methods, reason = "a timed run reads the clock")]
+
 use std::{
     alloc::{GlobalAlloc, Layout, System},
     cell::Cell,

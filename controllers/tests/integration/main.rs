@@ -1,0 +1,4 @@
+//! The controllers against the real API server.
+
+mod fuzz;
+mod real;

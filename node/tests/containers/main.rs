@@ -1,0 +1,7 @@
+//! Tests with real containers and registries. They need root.
+
+mod common;
+mod confined;
+mod images;
+mod runtime;
+mod runtimes;
