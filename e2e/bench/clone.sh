@@ -223,5 +223,5 @@ set_up_host "$1"
 mount_private_var
 start_registry "$build/images"
 registry_shell=$!
-echo "  quay.io: {endpoint: [\"http://$REGISTRY\"]}" >>"$CLUSTER_DIR/registries.yaml"
+mirror_config registry.k8s.io docker.io quay.io >"$CLUSTER_DIR/registries.yaml"
 main

@@ -8,8 +8,7 @@ set -euo pipefail
 [ $# = 3 ] || { sed -n '2,6s/^# \?//p' "$0" >&2; exit 2; }
 [ -x "$1" ] || { echo "$1 is not an executable: run 'make suite-build'" >&2; exit 2; }
 binary=$(realpath "$1") flannel=$(realpath "$2") logs=$(realpath -m "$3") here=$(dirname "$(realpath "$0")")
-. "$here/../lib/isolate.sh"
-. "$here/cluster.sh"
+. "$here/../lib/cluster.sh"
 
 readonly CURL=(curl --silent --show-error --max-time 5) CLUSTER_DNS=10.96.0.10 NODE_PORT=30080 HOST_PORT=8080
 # The web app's pod on each node.
@@ -22,6 +21,13 @@ reaches_both_pods() { # COMMAND... URL
   responses=$("${@:1:$#-1}" --fail-early --header 'Connection: close' "${!#}/[1-20]") || return
   echo "$responses"
   [[ $responses = *"${pod[node-1]} saw"* && $responses = *"${pod[node-2]} saw"* ]]
+}
+
+start_cluster() {
+  local host
+  prepare_cluster "$flannel/images"
+  printf '%s\n' --resolv-conf '' --cni-conf /etc/cni/net.d >"$CLUSTER_DIR/agent.flags"
+  for host in server node-1 node-2; do power_on $host; done
 }
 
 save_logs() {
@@ -59,7 +65,7 @@ check_traffic() { # NODE OTHER-NODE
   expect "$1 reaches both pods by the cluster IP" reaches_both_pods \
     on "$1" "${CURL[@]}" "$(field .spec.clusterIP service/web-app-service)"
   expect "the node port of $1 reaches both pods" reaches_both_pods "${CURL[@]}" "${ADDRESS[$1]}:$NODE_PORT"
-  expect "the pod on $1 reaches a host outside the cluster" in_pod "$1" "${CURL[@]}" "${ADDRESS[registry]}:5000/v2/"
+  expect "the pod on $1 reaches a host outside the cluster" in_pod "$1" "${CURL[@]}" "$REGISTRY/v2/"
 }
 
 check_host_port() {
@@ -109,8 +115,9 @@ check_dns_beside_dnsmasq() {
 check_restarts() {
   local containers='.items[*].status.containerStatuses[*].containerID' before
   before=$(field "$containers" pods)
-  stop node-1
-  start_agent node-1
+  stop_minik8s node-1
+  expect 'the agent exits with 0' prints '^0$' on node-1 cat $STATUS_FILE
+  start_minik8s node-1
   kubectl -n kube-flannel rollout restart ds/kube-flannel-ds
   expect 'an agent and Flannel restart' kubectl -n kube-flannel rollout status ds/kube-flannel-ds --timeout=10s
   check_traffic node-1 node-2

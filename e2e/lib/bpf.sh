@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# Keeps an add-on that loads BPF programs from changing the machine, whose kernel the hosts share.
+# Keeps pods that load BPF programs from changing the machine, whose kernel the hosts share. It applies to the nodes of
+# hosts.sh if $CLUSTER_DIR/loads-bpf is not empty.
 
 loads_bpf() { # HOST
   [[ $1 = node-* && -s $CLUSTER_DIR/loads-bpf ]]

@@ -2,8 +2,14 @@
 # Hosts on one link, without a route to any other network. Each has its own processes, mounts and system directories.
 # Their state is in files, so that any subshell can power them off and on.
 
+# shellcheck source=assert.sh
+. "$(dirname "${BASH_SOURCE[0]}")/assert.sh"
 # shellcheck source=bpf.sh
 . "$(dirname "${BASH_SOURCE[0]}")/bpf.sh"
+# shellcheck source=isolate.sh
+. "$(dirname "${BASH_SOURCE[0]}")/isolate.sh"
+# shellcheck source=network.sh
+. "$(dirname "${BASH_SOURCE[0]}")/network.sh"
 
 readonly ROUTER=10.77.0.254
 declare -rA ADDRESS=(
@@ -11,12 +17,7 @@ declare -rA ADDRESS=(
   [node-1]=10.77.0.11 [node-2]=10.77.0.12 [node-3]=10.77.0.13
 )
 
-create_network() {
-  ip link set lo up
-  # Without an address of its own, a bridge changes it as hosts come and go.
-  ip link add switch address "$(mac_address $ROUTER)" up type bridge
-  ip addr add $ROUTER/24 dev switch
-}
+create_network() { create_switch $ROUTER; }
 
 on() { # HOST COMMAND...
   local enter=(nsenter --target "$(<"$CLUSTER_DIR/hosts/$1/pid")" --net --mount --pid --uts --ipc)
@@ -42,13 +43,7 @@ boot() { # HOST
   echo "$pid" >"$CLUSTER_DIR/hosts/$1/pid"
   mount_file_systems "$1"
   on "$1" hostname "$1"
-  ip link add "$1" up master switch type veth peer name eth0 address "$(mac_address "${ADDRESS[$1]}")" netns "$pid"
-  on "$1" ip -batch - <<IP
-link set lo up
-link set eth0 up
-addr add ${ADDRESS[$1]}/24 dev eth0
-route add default via $ROUTER
-IP
+  connect_netns "/proc/$pid/ns/net" "${ADDRESS[$1]}" "$1"
 }
 
 # Only files survive, including writes that were not synced. The link goes first, so that peers see no connection close.
@@ -88,5 +83,3 @@ mount_file_systems() { # HOST
   # As under systemd. unshare has already cut the propagation to the machine's mounts.
   on "$1" mount --make-rshared /
 }
-
-mac_address() { printf '02:77:00:00:00:%02x' "${1##*.}"; }

@@ -1,16 +1,16 @@
 # shellcheck shell=bash
-# Isolation and assertions for the suites in cni/ and addons/.
+# Runs a suite in its own PID, mount and network namespaces, and removes what it leaves behind.
 
-# Far more than an idle machine needs, so that a busy one does not fail the run.
-: "${TIMEOUT_SECONDS:=180}"
 # The kernel releases a cgroup shortly after its last process has exited. Attempts are 0.1 s apart.
 readonly CGROUP_REMOVAL_ATTEMPTS=100
 
-# Runs the script again as the init process of new namespaces, which end even if this shell is killed.
+# Runs the script again as the init process of new namespaces, which end even if this shell is killed. Returns only
+# there, with a temporary directory in CLUSTER_DIR. A node's data directory must be a direct child of it.
 isolate() { # ARGUMENT...
   [ $$ != 1 ] || [ -z "${CLUSTER_DIR:-}" ] || return 0
   CLUSTER_DIR=$(mktemp -d /tmp/m8s-cluster-XXXXXX)
-  export CLUSTER_DIR
+  export CLUSTER_DIR KUBECACHEDIR=$CLUSTER_DIR/kubectl-cache
+  unset {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY
   setpriv --pdeathsig KILL unshare --pid --mount-proc --net --kill-child env --default-signal "$0" "$@" &
   echo $! >"$CLUSTER_DIR/unshare.pid"
   trap remove_cluster EXIT
@@ -38,24 +38,3 @@ remove_cgroups() { # DATA-DIR
     rmdir "${cgroups[@]}" 2>/dev/null || sleep 0.1
   done
 }
-
-expect() { # DESCRIPTION CONDITION...
-  local deadline=$((SECONDS + TIMEOUT_SECONDS)) output
-  until output=$("${@:2}" 2>&1); do
-    if [ $SECONDS -ge $deadline ]; then
-      printf 'FAILED: %s\n%s\nsee the logs in %s\n' "$1" "$output" "${logs:?}" >&2
-      exit 1
-    fi
-    sleep 1
-  done
-  echo "ok: $1"
-}
-
-prints() { # PATTERN COMMAND...
-  local output
-  output=$("${@:2}" 2>&1) || true
-  echo "$output"
-  [[ $output =~ $1 ]]
-}
-
-field() { kubectl get "${@:2}" -o "jsonpath={$1}"; }

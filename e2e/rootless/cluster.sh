@@ -49,7 +49,7 @@ IP
 }
 
 isolate "$@"
-export KUBECONFIG=$CLUSTER_DIR/kubeconfig.yaml KUBECACHEDIR=$CLUSTER_DIR/kubectl-cache
+export KUBECONFIG=$CLUSTER_DIR/kubeconfig.yaml
 set_up_host "$binary"
 start_registry "$images"
 if [ -n "${VM_ROOTFS:-}" ]; then

@@ -4,8 +4,12 @@
 # the first host. The machine's users, devices and network stay as they are.
 
 e2e=$(realpath "$(dirname "${BASH_SOURCE[0]}")/..")
+# shellcheck source=../lib/assert.sh
+. "$e2e/lib/assert.sh"
 # shellcheck source=../lib/isolate.sh
 . "$e2e/lib/isolate.sh"
+# shellcheck source=../lib/registry.sh
+. "$e2e/lib/registry.sh"
 
 readonly HOST_IP=10.77.0.1 ROUTER=10.77.0.254 REGISTRY=registry.test:5000
 declare -rA USER_ID=([alice]=61001 [bob]=61002) FIRST_SUBORDINATE_ID=([alice]=1000000 [bob]=2000000)
@@ -31,7 +35,6 @@ add_program() { # NAME [FILE]
 set_up_host() { # MINIK8S
   local user
   : "${logs:=$CLUSTER_DIR}"
-  unset {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY
   umask 022
   chmod 755 "$CLUSTER_DIR"
   mkdir -p "$logs"
@@ -45,30 +48,9 @@ set_up_host() { # MINIK8S
 # Serves an OCI layout from mkimage.py, or else busybox and nginx from images.sh. With
 # `--registries "$CLUSTER_DIR/registries.yaml"`, it is a cluster's mirror of docker.io and registry.k8s.io.
 start_registry() { # [IMAGES]
-  local image
-  cat >"$CLUSTER_DIR/registry.yaml" <<YAML
-version: 0.1
-log: {level: error}
-storage: {filesystem: {rootdirectory: $CLUSTER_DIR/registry}}
-http: {addr: "$REGISTRY"}
-YAML
-  cat >"$CLUSTER_DIR/registries.yaml" <<YAML
-mirrors:
-  registry.k8s.io: {endpoint: ["http://$REGISTRY"]}
-  docker.io: {endpoint: ["http://$REGISTRY"]}
-YAML
-  on_router docker-registry serve "$CLUSTER_DIR/registry.yaml" >"$logs/registry.log" 2>&1 &
-  [ $# = 1 ] || "$e2e/images.sh" "$CLUSTER_DIR/images"
-  expect 'the registry is ready' curl --fail --max-time 5 "http://$REGISTRY/v2/"
-  if [ $# = 1 ]; then
-    while read -r image; do push_image "$1:$image" "$image"; done <"$1/names.txt"
-  else
-    for image in busybox nginx; do push_image "$CLUSTER_DIR/images/oci:$image" "library/$image"; done
-  fi
-}
-
-push_image() { # LAYOUT:NAME REPOSITORY[:TAG]
-  skopeo --insecure-policy copy --quiet --dest-tls-verify=false "oci:$1" "docker://$REGISTRY/$2"
+  serve_registry "$CLUSTER_DIR" "$logs/registry.log" on_router
+  mirror_config registry.k8s.io docker.io >"$CLUSTER_DIR/registries.yaml"
+  if [ $# = 1 ]; then push_layout "$1"; else push_default_images "$CLUSTER_DIR/images"; fi
 }
 
 # For a script that also starts clusters as root.

@@ -13,14 +13,6 @@ start_cluster() { # USER [FLAG...]
   as "$1" minik8s kubeconfig --merge --use
 }
 
-expect_now() { # DESCRIPTION CONDITION...
-  TIMEOUT_SECONDS=0 expect "$@"
-}
-
-fails() { # COMMAND...
-  ! "$@"
-}
-
 request() { # USER URL
   as "$1" curl --fail --silent --show-error --max-time 5 "$2"
 }

@@ -3,22 +3,19 @@
 # run `server --node`, and the others an agent. The script's own namespace is the switch and the outside client.
 
 : "${binary:?}" "${here:?}" "${logs:?}"
+. "$here/../../lib/assert.sh"
+. "$here/../../lib/isolate.sh"
+. "$here/../../lib/network.sh"
+
 readonly SUBNET=10.77.0 SERVERS=3 NODE_PORT=30080
 readonly TIMERS=(--node-monitor-grace-period=20s --default-{not-ready,unreachable}-toleration-seconds=5)
 node_flags=()
 daemon_pid=()
 
-on() { nsenter "--net=/run/netns/host-$1" "${@:2}"; } # HOST COMMAND...
+on() { in_netns "host-$1" "${@:2}"; } # HOST COMMAND...
 
 add_host() { # HOST
-  ip netns add "host-$1"
-  ip link add "port-$1" up master switch type veth peer name eth0 netns "host-$1"
-  on "$1" ip -batch - <<IP
-link set lo up
-link set eth0 up
-addr add $SUBNET.$1/24 dev eth0
-route add default via $SUBNET.254
-IP
+  add_netns "host-$1" "$SUBNET.$1" "port-$1"
   mkdir -p "$CLUSTER_DIR/node-$1/agent/images"
   ln "$CLUSTER_DIR/images.tar" "$CLUSTER_DIR/node-$1/agent/images/"
   : >"$logs/node-$1.log"
@@ -50,15 +47,12 @@ cluster_status() { # JQ-FILTER
 start_cluster() { # HOSTS
   local host
   export KUBECONFIG=$CLUSTER_DIR/node-1/kubeconfig.yaml HOME=$CLUSTER_DIR
-  unset {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY
   mkdir -p "$logs"
   mount -t tmpfs tmpfs /run
   mount --make-rshared /
   "$here/../../images.sh" "$CLUSTER_DIR/images"
   tar -C "$CLUSTER_DIR/images/oci" -cf "$CLUSTER_DIR/images.tar" .
-  # Without an address of its own, a bridge takes the lowest of its ports'.
-  ip link add switch up address 02:00:00:00:00:fe type bridge
-  ip addr add $SUBNET.254/24 dev switch
+  create_switch $SUBNET.254
   nft 'add table bridge faults
     add chain bridge faults received { type filter hook prerouting priority 0; }
     add chain bridge faults sent { type filter hook postrouting priority 0; }'

@@ -15,8 +15,6 @@ here=$(dirname "$(realpath "$0")")
 for name in DURATION LOSS_PERCENT BUSY_LOOPS SEED; do
   [[ ${!name} =~ ^(0|[1-9][0-9]*)$ ]] || { echo "$name must be a whole number without a unit" >&2 && exit 2; }
 done
-# shellcheck source=../../lib/isolate.sh
-. "$here/../../lib/isolate.sh"
 # shellcheck source=cluster.sh
 . "$here/cluster.sh"
 isolate "$@"

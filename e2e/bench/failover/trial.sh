@@ -5,8 +5,6 @@
 set -euo pipefail
 binary=$(realpath "$1") logs=$2 fault=$3 role=$4 detector=$5
 here=$(dirname "$(realpath "$0")")
-# shellcheck source=../../lib/isolate.sh
-. "$here/../../lib/isolate.sh"
 # shellcheck source=cluster.sh
 . "$here/cluster.sh"
 isolate "$@"
