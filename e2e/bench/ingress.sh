@@ -13,7 +13,7 @@ at=10.78.0.1
 declare -A ports=([ours-http]=80 [ours-https]=443 [nginx-http]=8080 [nginx-https]=8443)
 
 upstream_up() {
-  in_ns skopeo --insecure-policy copy -q --dest-tls-verify=false "oci:$dir/images/oci:nginx" docker://127.0.0.1:5000/library/nginx:latest
+  push nginx
   local conf='daemon off; user root; pid /tmp/pid; events { worker_connections 4096; }
     http { access_log off; keepalive_requests 1000000000; server { listen 80; return 200 "hello"; } }'
   k create deployment web --image=nginx:latest --replicas=2 -- sh -c "echo '$conf' >/tmp/conf; exec nginx -c /tmp/conf" >/dev/null

@@ -2,9 +2,15 @@
 # Needs root, kubectl, nft, perl, curl, docker-registry, skopeo, busybox and nginx; the original's node also Debian's containerd, runc
 # and containernetworking-plugins. Everything goes when the script ends.
 
+# shellcheck source=../lib/network.sh
+. "$(dirname "${BASH_SOURCE[0]}")/../lib/network.sh"
+# shellcheck source=../lib/registry.sh
+. "$(dirname "${BASH_SOURCE[0]}")/../lib/registry.sh"
+
 node=${node:-bench} # A script that sets another name before it reads this file can run beside the others.
 export ORACLE=${ORACLE:-$(realpath -m "$(dirname "${BASH_SOURCE[0]}")/../../target/e2e/reference")} # as in ../reference/cluster.sh
 ns=m8s-$node; dir=$(mktemp -d /tmp/m8s-bench-XXXXXX)
+SWITCH_NETNS=$ns; REGISTRY=127.0.0.1:5000
 
 enter="nsenter --net=/var/run/netns/$ns" # a plain prefix: behind a function, $! would be a shell of its own
 in_ns() { $enter "$@"; }
@@ -34,22 +40,20 @@ load_average() { echo "load average: $(cut -d' ' -f1 /proc/loadavg) on $(nproc) 
 
 host_up() {
   ip netns add $ns; ip -n $ns link set lo up
-  ip -n $ns link add uplink type bridge; ip -n $ns addr add 10.78.0.1/24 dev uplink
-  ip -n $ns link set uplink up; ip -n $ns route add default via 10.78.0.254
+  ip -n $ns link add switch type bridge; ip -n $ns addr add 10.78.0.1/24 dev switch
+  ip -n $ns link set switch up; ip -n $ns route add default via 10.78.0.254
 }
 
 # A registry at 127.0.0.1:5000 of the host (or of the one entered with the words given), with busybox:latest and pause:latest.
 registry_up() {
   local enter=${*:-$enter}
   [ -d "$dir/images" ] || "$(dirname "$0")/../images.sh" "$dir/images"
-  printf 'version: 0.1\nlog: {level: error}\nstorage: {filesystem: {rootdirectory: %s}}\nhttp: {addr: 127.0.0.1:5000}\n' "$dir/registry" >"$dir/registry.yml"
-  $enter docker-registry serve "$dir/registry.yml" >"$dir/registry.log" 2>&1 & registries+=($!)
-  soon $enter curl -sf http://127.0.0.1:5000/v2/
+  serve_registry "$dir" "$dir/registry.log" $enter; registries+=($!)
   push busybox; push pause pause
-  printf 'mirrors: {docker.io: {endpoint: ["http://127.0.0.1:5000"]}}\n' >"$dir/registries.yaml"
+  mirror_config docker.io >"$dir/registries.yaml"
 }
 push() { # an image of images.sh, [its name in the registry]
-  $enter skopeo --insecure-policy copy -q --dest-tls-verify=false "oci:$dir/images/oci:$1" "docker://127.0.0.1:5000/${2:-library/$1}:latest"
+  push_image "oci:$dir/images/oci:$1" "${2:-library/$1}:latest" $enter
 }
 
 # A server alone, once its API answers: sets server to its pid.

@@ -99,7 +99,7 @@ median_of() { awk -v name="$1" -v figure="$2" '$1 == name {print $(figure + 2)}'
 host_up
 registry_up "$enter"
 summary=$(python3 "$(dirname "$0")/pull_image.py" "$dir/large" "$size_mb")
-in_ns skopeo --insecure-policy copy -q --dest-tls-verify=false "oci:$dir/large" "docker://$IMAGE"
+push_image "oci:$dir/large" "${IMAGE#*/}" in_ns
 for ((run = 1; run <= runs; run++)); do
   echo "run $run of $runs; $(load_average)" >&2
   measure_minik8s "$run"

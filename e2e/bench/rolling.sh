@@ -15,14 +15,9 @@ trap 'set +e; for n in $ns-2 $ns-outside; do ip netns pids $n | xargs -r kill -K
 
 # The machine outside is the switch between the two nodes, and their router.
 link_up() {
-  local i=0 host
-  ip netns add $ns; ip netns add $ns-2; ip netns add $ns-outside
-  ip -n $ns-outside link add switch up type bridge; ip -n $ns-outside addr add 10.78.0.254/24 dev switch
-  for host in $ns $ns-2; do
-    ip -n $ns-outside link add port$((++i)) up master switch type veth peer name uplink netns $host
-    ip -n $host link set lo up; ip -n $host link set uplink up
-    ip -n $host addr add 10.78.0.$i/24 dev uplink; ip -n $host route add default via 10.78.0.254
-  done
+  local SWITCH_NETNS=$ns-outside
+  ip netns add $ns-outside; create_switch 10.78.0.254
+  add_netns $ns 10.78.0.1 port1; add_netns $ns-2 10.78.0.2 port2
 }
 
 second_up() {

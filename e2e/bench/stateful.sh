@@ -23,10 +23,7 @@ check() { # WHAT COMMAND...
 # The nodes, by their numbers. The server's host is the switch between them.
 on() { echo "nsenter --net=/var/run/netns/$ns-$1"; }
 power_on() {
-  ip netns add $ns-$1
-  ip -n $ns link add port$1 up master uplink type veth peer name uplink address 02:00:00:00:00:0$1 netns $ns-$1
-  ip -n $ns-$1 link set lo up; ip -n $ns-$1 link set uplink up
-  ip -n $ns-$1 addr add 10.78.0.1$1/24 dev uplink; ip -n $ns-$1 route add default via 10.78.0.254
+  add_netns $ns-$1 10.78.0.1$1 port$1
   registry_up $(on $1)
 }
 agent_on() {

@@ -28,10 +28,7 @@ start_cluster() {
   host_up
   registry_up "$enter"
   # With the tag latest, every restart would pull.
-  for image in busybox nginx; do
-    on_host skopeo --insecure-policy copy -q --dest-tls-verify=false "oci:$dir/images/oci:$image" \
-      "docker://127.0.0.1:5000/library/$image:1"
-  done
+  for image in busybox nginx; do push_image "oci:$dir/images/oci:$image" "library/$image:1" on_host; done
   # An upstream name server, so that an unknown name gets NXDOMAIN and not a timeout.
   on_host dnsmasq --conf-file=/dev/null --pid-file --no-resolv --no-hosts --address=/#/ \
     --bind-interfaces --listen-address=10.78.0.1

@@ -22,13 +22,5 @@ host_up
 # Chromium aborts requests whenever the host gains an address, such as the link-local one of a new pod's interface.
 in_ns sysctl --quiet --ignore net.ipv6.conf.default.addr_gen_mode=1
 # The host of a second node.
-ip netns add "$ns-b"
-ip -n "$ns" link add second type veth peer name uplink netns "$ns-b"
-ip -n "$ns" link set second master uplink up
-ip -n "$ns-b" -batch - <<END
-link set lo up
-link set uplink up
-addr add 10.78.0.2/24 dev uplink
-route add default via 10.78.0.254
-END
+add_netns "$ns-b" 10.78.0.2 second
 TEST_SECOND_HOST=/var/run/netns/$ns-b TEST_DIR=$dir TEST_NODE=$node in_ns "$@"
