@@ -1,11 +1,11 @@
 #!/bin/bash
 # Whether all that kubectl streams arrives whole, and leaves nothing behind: exec, attach, run, cp, logs and port-forward, by every kubectl
 # and in both of its framings. One line for each check with what differed, then a table. Ends with 1 if anything did.
-# usage: streams.sh MINIK8S     (KUBECTLS: the programs, by default those of all versions that lie beside kubectl; CHECKS: which, default all;
+# usage: streams.sh MINIK8S     (KUBECTLS: the programs, by default kubectl and kubectl.1.20 from the PATH; CHECKS: which, default all;
 #                               MB: how much passes, default 100; LIMIT: seconds for each check, default 90)
 set -euo pipefail
 bin=$(readlink -f "${1:?usage: streams.sh MINIK8S}")
-beside=$(readlink -f "$(command -v kubectl)"); kubectls=${KUBECTLS:-$(ls "$beside".[0-9]* 2>/dev/null || echo "$beside")}
+kubectls=$(which ${KUBECTLS:-kubectl kubectl.1.20}) || { echo "not all of ${KUBECTLS:-kubectl kubectl.1.20} are on the PATH: run 'make scenarios SCENARIOS=streams'" >&2; exit 2; }
 all="terminal bytes code gone attach run cp logs follow forward half reset"; checks=${CHECKS:-$all}
 . "$(dirname "$0")/lib.sh"
 export dir k="" MB=${MB:-100}
