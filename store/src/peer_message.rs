@@ -159,6 +159,14 @@ mod tests {
     use super::*;
     use crate::mvcc::Position;
 
+    /// `.cargo/deny.toml` ignores RUSTSEC-2024-0437 for this reason.
+    #[test]
+    fn nested_groups_are_rejected_without_recursion() {
+        // The tag that starts a group in field 100, which Raft messages do not have.
+        let groups = Bytes::from([0xa3, 0x06].repeat(1_000_000));
+        assert_eq!(read_message(1, &groups), Err(PeerMessageError("malformed protobuf")));
+    }
+
     #[test]
     fn snapshot_round_trips_and_rejects_truncation() {
         let inbox = Arc::new(Queue::default());
