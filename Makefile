@@ -1,11 +1,15 @@
-# `make dev` and `make test` are the two commands of the README: each does all set-up on a fresh Debian 12 with cargo and root.
-.PHONY: dev check test simulate compat docs openapi-schemas vagrant tools build quick suite-build release
-.PHONY: lint lint-rust lint-scripts lint-dependencies advisories build-setup nextest-setup browser-setup console-test lint-console
+# `make dev` and `make test` are the two commands of the README: each does all set-up on a fresh Debian 12 or 13 with
+# cargo and root. `make verify` runs the suites that are too long for `make test`.
+.PHONY: dev check test verify compat docs openapi-schemas vagrant tools build test-build suite-build release
+.PHONY: lint lint-rust lint-format lint-scripts lint-dependencies lint-console advisories
+.PHONY: build-setup nextest-setup browser-setup lint-setup
 
 HOST := $(shell rustc --print host-tuple)
 LIBRARIES := $(firstword $(wildcard /usr/lib/$(shell uname -m)-linux-gnu) /usr/lib)
 export LIBSECCOMP_LIB_PATH ?= $(LIBRARIES)
-export PATH := $(CURDIR)/target/tools/bin:$(PATH)
+TOOLS := $(CURDIR)/target/tools/bin
+MACHINE_PATH := $(PATH)
+export PATH := $(TOOLS):$(PATH):/usr/sbin:/sbin
 # Keeps the tests from reading the config file of an installed service.
 export MINIK8S_CONFIG ?= /dev/null
 # Plain cargo only warns if it cannot bundle the web console.
@@ -13,7 +17,7 @@ export MINIK8S_REQUIRE_CONSOLE := 1
 
 # To build, and to route; then, what the tests' hosts, images and clients are made of.
 BUILD_PACKAGES := build-essential libseccomp-dev protobuf-compiler libprotobuf-dev nftables
-TEST_PACKAGES := iproute2 util-linux e2fsprogs procps curl openssl docker-registry skopeo busybox-static nginx-light dnsutils python3-venv
+TEST_PACKAGES := iproute2 util-linux e2fsprogs procps curl openssl docker-registry skopeo busybox-static nginx-light bind9-dnsutils python3-venv
 TEST_PACKAGES += containernetworking-plugins iptables crun dnsmasq-base passt uidmap jq minisign
 BROWSER_PACKAGES := chromium fonts-liberation
 # Virtual machines, their box, and their images.
@@ -21,18 +25,25 @@ VAGRANT_PACKAGES := vagrant vagrant-libvirt libvirt-daemon-system qemu-system-x8
 VAGRANT_PACKAGES += mmdebstrap fdisk mtools syslinux syslinux-common e2fsprogs busybox-static nginx-light curl
 
 NEXTEST := cargo nextest run --locked --workspace
+DEBUG_BUILD := target/$(HOST)/debug/minik8s
 # The optimized binary that the suites test. Benchmarks and `dist` use the release.
 SUITE_BUILD := target/$(HOST)/suite/minik8s
 RELEASE_BUILD := target/$(HOST)/release/minik8s
 
 # npm writes this file at the end of an installation.
 CONSOLE_MODULES := cmd/console/node_modules/.package-lock.json
-CONSOLE_TEST = cd cmd/console && MINIK8S_BINARY=$(abspath $(or $(BINARY),target/$(HOST)/debug/minik8s)) npm test
 
-dev: quick
-	./target/$(HOST)/quick/minik8s dev
+.DEFAULT_GOAL := dev
+include e2e/tools/tools.mk
 
-# The same seeds of the simulation each time: `simulate` takes other ones.
+# ARGS has flags for `minik8s dev`. A kubectl that the machine already has is left alone.
+dev: build $(KUBECTL_BINARY)
+	@PATH='$(MACHINE_PATH)' command -v kubectl >/dev/null || test ! -w /usr/local/bin || \
+		install -v $(KUBECTL_BINARY) /usr/local/bin/
+	@echo 'For kubectl $(KUBERNETES_VERSION) in another terminal: export PATH="$(TOOLS):$$PATH"'
+	$(DEBUG_BUILD) dev $(ARGS)
+
+# A few seeds of each simulation, the same each time. .ci/run derives them from the commit.
 check test: export SIM_SEED ?= 1
 check test: export SIM_SEEDS ?= 200
 check test: export MODEL_SEED ?= 1
@@ -43,31 +54,16 @@ check test: export MODEL_SEEDS ?= 100
 check: lint-rust nextest-setup
 	.ci/check $(if $(ALL),--all)
 
-# The same random user and tenant, who never meet quite the same cluster.
-test: export USER_SEED ?= 7
-test: export TENANT_SEED ?= 7
-# The Rust tests compile while the browser tests wait for their cluster. The second cargo command shows any errors.
-# ARGS selects Rust tests, and leaves out the browser tests.
-test: tools build
-	nice -n 10 cargo test --locked --workspace --no-run >/dev/null 2>&1 & \
-		($(if $(ARGS),true,$(CONSOLE_TEST))); console=$$?; wait; \
-		$(NEXTEST) $(ARGS) && \
-		{ test $$console = 0 || { echo 'the console tests failed: see above, or run `make console-test`' >&2; false; }; }
+# The first tier, as .config/nextest.toml selects it. ARGS selects tests by name.
+test: tools test-build
+	$(NEXTEST) $(ARGS)
 
-# The web console's unit and browser tests. BINARY names the binary to test.
-console-test: browser-setup $(if $(BINARY),,build)
-	$(CONSOLE_TEST)
-
-# About three minutes of seeds that derive from the commit; a failure prints the command that replays it.
-simulate: export SIM_SEED ?= $(shell .ci/seed)
-simulate: export SIM_SEEDS ?= 6000
-simulate: export MODEL_SEED ?= $(SIM_SEED)
-simulate: export MODEL_SEEDS ?= 1000
-simulate: nextest-setup
-	cargo nextest run --locked --package store --package controllers --lib --success-output final seeds_run_clean
+# The second tier. SUITES selects suites by name, and SINCE those that the changes since a commit affect.
+verify:
+	@e2e/verify/run.sh $(if $(SINCE),--since '$(SINCE)') $(SUITES)
 
 # Builds each release in e2e/testdata/releases, and upgrades a running cluster from it. BINARY names the new binary.
-compat: build-setup $(if $(BINARY),,suite-build)
+compat: build-setup suite-setup $(if $(BINARY),,suite-build)
 	@.ci/packages $(TEST_PACKAGES)
 	cargo build --locked --package e2e --example compat
 	set -e; for release in $$(ls e2e/testdata/releases); do \
@@ -89,28 +85,25 @@ openapi-schemas:
 
 # By hand: a server and two workers as virtual machines. The box is made once, of Debian's packages.
 vagrant: export BINARY ?= $(CURDIR)/$(SUITE_BUILD)
-vagrant: $(if $(BINARY),,suite-build)
+vagrant: $(KUBECTL_BINARY) $(if $(BINARY),,suite-build)
 	@.ci/packages $(VAGRANT_PACKAGES)
 	test -e target/bookworm.box || e2e/vagrant/box.sh target/bookworm.box
 	e2e/vagrant/isolated.sh target/bookworm.box e2e/vagrant/test.sh
 
-build: build-setup
-	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
-	cargo build --locked --workspace --bins --examples
-
+# workspace-hack gives the libraries the features that they have in the tests, so the two builds are one.
 # The figure is that of docs/design/build.md.
-quick: build-setup
-	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
-	@test -e target/$(HOST)/quick/minik8s || \
-		echo "The first build takes up to $$((30 / $$(nproc) + 2)) minutes on this machine's $$(nproc) CPUs."
-	cargo build --locked --profile quick --package minik8s
+build: build-setup
+	@test -e $(DEBUG_BUILD) || \
+		echo "The first build takes up to $$((24 / $$(nproc) + 2)) minutes on this machine's $$(nproc) CPUs."
+	cargo build --locked --package minik8s --package workspace-hack
+
+test-build: build-setup
+	cargo build --locked --workspace --all-targets
 
 suite-build: build-setup
-	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
 	cargo build --locked --profile suite --package minik8s
 
 release: build-setup
-	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
 	cargo build --locked --release --package minik8s
 
 build-setup:
@@ -122,22 +115,25 @@ nextest-setup: build-setup
 
 browser-setup: $(CONSOLE_MODULES)
 	@.ci/packages $(TEST_PACKAGES) $(BROWSER_PACKAGES)
-	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
 
 # For the linters and the tests. cmd/build.rs installs its own, smaller set.
 $(CONSOLE_MODULES): cmd/console/package.json cmd/console/package-lock.json | build-setup
 	cd cmd/console && npm ci --include=dev --prefer-offline
 
-tools: nextest-setup browser-setup
+tools: nextest-setup browser-setup $(KUBECTL_BINARY) $(HELM_BINARY)
 	@.ci/packages $(TEST_PACKAGES) git
 	@command -v runc >/dev/null || .ci/packages runc
-	@.ci/tools go helm kubectl linters actionlint
 
 lint: lint-rust lint-dependencies lint-scripts lint-console
 
-lint-rust: build-setup
+lint-setup: build-setup upstream-setup $(CONSOLE_MODULES)
+	@.ci/tools linters actionlint deny
+
+lint-format:
 	cargo fmt --all --check
 	rustfmt --check --edition 2024 $(OPENAPI)/main.rs
+
+lint-rust: lint-format build-setup
 	cargo clippy --locked --workspace --all-targets -- -D warnings
 
 # The licences, sources and duplicate versions of the crates in Cargo.lock: see .cargo/deny.toml.
@@ -145,12 +141,12 @@ lint-dependencies:
 	@.ci/tools deny
 	cargo deny --locked check --hide-inclusion-graph licenses sources bans
 
-# Known vulnerabilities. This downloads RustSec's database, so CI does not run it.
+# Known vulnerabilities. This downloads RustSec's database, so only the release workflow runs it.
 advisories:
 	@.ci/tools deny
 	cargo deny --locked check advisories
 
-lint-scripts: tools
+lint-scripts: lint-setup
 	.ci/lint-scripts
 
 lint-console: $(CONSOLE_MODULES)
@@ -159,6 +155,8 @@ lint-console: $(CONSOLE_MODULES)
 
 include cmd/packaging/dist.mk
 include e2e/suites.mk
+include e2e/tests/suite.mk
+include e2e/debian-13/suite.mk
 include e2e/addons/suite.mk
 include e2e/cni/suite.mk
 include e2e/install/suite.mk

@@ -8,30 +8,16 @@ SUITE_BINARY = $(abspath $(or $(BINARY),$(SUITE_BUILD)))
 SUITE_PREREQUISITE := $(if $(BINARY),,suite-build)
 SUITE_PACKAGES := build-essential nftables iproute2 util-linux procps curl openssl perl python3
 SUITE_PACKAGES += docker-registry skopeo busybox-static nginx-light
-# Scripts find kubectl on the PATH, and Debian's is too old for them.
-WITH_KUBECTL = PATH="$(E2E)/bin:$$PATH"
 
-suite-setup:
+suite-setup: go-setup $(KUBECTL_BINARY)
 	@test "$$(id -u)" = 0 || { echo 'the suites create network namespaces: run them as root' >&2; exit 1; }
 	@.ci/packages $(SUITE_PACKAGES)
-	@.ci/tools go
-
-# Go programs. All are built with the same flags, so that they share Go's build cache. Kubernetes' programs report the
-# version that they are linked with, and one conformance test needs it to find its fixture.
-
-GO_VERSION_PACKAGE := k8s.io/component-base/version
-KUBERNETES_VERSION := $(file <lib/api/data/kubernetes-version)
-GO_VERSION_VALUES := gitVersion=$(KUBERNETES_VERSION) gitMajor=1 gitMinor=$(word 2,$(subst ., ,$(KUBERNETES_VERSION)))
-GO_BUILD_FLAGS := -buildvcs=false -ldflags '-s -w $(addprefix -X $(GO_VERSION_PACKAGE).,$(GO_VERSION_VALUES))'
-# $(call go-build,MODULE DIRECTORY,PACKAGE) and $(call go-test,MODULE DIRECTORY). Go does not rewrite a current output.
-go-build = CGO_ENABLED=0 go -C $1 build $(GO_BUILD_FLAGS) -o $@ $2 && touch $@
-go-test = CGO_ENABLED=0 go -C $1 test -c -vet=off $(GO_BUILD_FLAGS) -o $@ . && touch $@
 
 # The programs of e2e/conformance/go.mod, each named after the last element of its package.
 IMAGE_GO_PACKAGES := $(addprefix k8s.io/kubernetes/test/images/,agnhost nonewprivs regression-issue-74839 resource-consumer)
 IMAGE_GO_PACKAGES += k8s.io/kubernetes/test/images/resource-consumer/consume-cpu k8s.io/sample-apiserver
 IMAGE_GO_PACKAGES += k8s.io/kubernetes/test/images/apparmor-loader
-CONFORMANCE_GO_PACKAGES := $(IMAGE_GO_PACKAGES) github.com/onsi/ginkgo/v2/ginkgo k8s.io/kubernetes/cmd/kubectl
+CONFORMANCE_GO_PACKAGES := $(IMAGE_GO_PACKAGES) github.com/onsi/ginkgo/v2/ginkgo
 
 $(addprefix $(E2E)/bin/,$(notdir $(CONFORMANCE_GO_PACKAGES))): e2e/conformance/go.mod | suite-setup
 	$(call go-build,e2e/conformance,$(filter %/$(@F),$(CONFORMANCE_GO_PACKAGES)))
@@ -64,7 +50,7 @@ $(REFERENCE)/etcdctl: e2e/reference/go.mod | suite-setup
 	$(call go-build,e2e/reference,go.etcd.io/etcd/etcdctl/v3)
 $(REFERENCE)/etcd-benchmark: e2e/reference/benchmark/go.mod | suite-setup
 	$(call go-build,e2e/reference/benchmark,go.etcd.io/etcd/v3/tools/benchmark)
-$(REFERENCE)/kubectl: $(E2E)/bin/kubectl
+$(REFERENCE)/kubectl: $(KUBECTL_BINARY)
 	install -D $< $@
 
 # Conformance. An image directory is complete once it has its index.
@@ -83,8 +69,8 @@ $(E2E)/images/gateway/index.json: $(E2E)/bin/echo-basic $(E2E)/bin/coredns \
 	e2e/conformance/gateway/images.sh $(E2E)/bin $(@D).new
 	mv $(@D).new $(@D)
 
-conformance: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,e2e.test ginkgo kubectl) $(E2E)/images/conformance/index.json
-	$(WITH_KUBECTL) e2e/conformance/cluster.sh $(SUITE_BINARY) $(E2E)/images/conformance $(E2E)/results/$@ \
+conformance: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,e2e.test ginkgo) $(E2E)/images/conformance/index.json
+	e2e/conformance/cluster.sh $(SUITE_BINARY) $(E2E)/images/conformance $(E2E)/results/$@ \
 		e2e/conformance/run.sh --out $(E2E)/results/$@ $(ARGS)
 
 # The same on two servers, with three etcd members as their datastore.
@@ -99,68 +85,48 @@ test-pattern = "$$(grep -v '^\#' e2e/rootless/$1 | cut -f1 | paste -sd '|')"
 ROOTLESS_CONFORMANCE = e2e/rootless/cluster.sh $(SUITE_BINARY) $(E2E)/images/conformance $(E2E)/results/$@ \
 	e2e/conformance/run.sh --out $(E2E)/results/$@
 
-conformance-rootless conformance-rootless-vm: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,e2e.test ginkgo kubectl) \
+conformance-rootless conformance-rootless-vm: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,e2e.test ginkgo) \
 		$(E2E)/images/conformance/index.json
 conformance-rootless:
 	@.ci/packages dnsmasq-base passt uidmap
-	$(WITH_KUBECTL) $(ROOTLESS_CONFORMANCE) --skip $(call test-pattern,needs-cgroups.txt) $(ARGS)
+	$(ROOTLESS_CONFORMANCE) --skip $(call test-pattern,needs-cgroups.txt) $(ARGS)
 conformance-rootless-vm: $(E2E)/hosts/user/root.img
 	@.ci/packages dnsmasq-base qemu-system-x86 e2fsprogs
-	$(WITH_KUBECTL) VM_ROOTFS=$(E2E)/hosts/user \
+	VM_ROOTFS=$(E2E)/hosts/user \
 		$(ROOTLESS_CONFORMANCE) --focus $(call test-pattern,needs-cgroups.txt) --procs 2 $(ARGS)
 
-gateway-conformance: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,gateway.test kubectl) $(E2E)/images/gateway/index.json
-	go -C e2e/conformance/gateway mod download sigs.k8s.io/gateway-api && $(WITH_KUBECTL) \
+gateway-conformance: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,gateway.test) $(E2E)/images/gateway/index.json
+	go -C e2e/conformance/gateway mod download sigs.k8s.io/gateway-api && \
 		e2e/conformance/cluster.sh $(SUITE_BINARY) $(E2E)/images/gateway $(E2E)/results/$@ \
 		e2e/conformance/gateway/run.sh $(E2E)/results/$@ $(ARGS)
 
-differential: $(SUITE_PREREQUISITE) $(E2E)/bin/kubectl $(REFERENCE_CONTROL_PLANE)
-	$(WITH_KUBECTL) e2e/differential/run.sh $(SUITE_BINARY) $(REFERENCE_CLUSTER) $(ARGS)
+differential: $(SUITE_PREREQUISITE) suite-setup $(REFERENCE_CONTROL_PLANE)
+	e2e/differential/run.sh $(SUITE_BINARY) $(REFERENCE_CLUSTER) $(ARGS)
 
 .PHONY: cel-differential
-cel-differential: $(SUITE_PREREQUISITE) $(E2E)/bin/kubectl $(REFERENCE_CONTROL_PLANE)
-	$(WITH_KUBECTL) e2e/cel/run.sh $(SUITE_BINARY) $(REFERENCE_CLUSTER) $(ARGS)
-
-# Controllers written with client-go, controller-runtime and kube-rs.
-
-.PHONY: clients
-clients: $(SUITE_PREREQUISITE) build-setup | suite-setup
-	@.ci/packages $(TEST_PACKAGES)
-	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
-	MINIK8S_BIN=$(SUITE_BINARY) cargo test --locked --package e2e --test clients -- $(ARGS)
-
-# Backups, accidents, certificates, datastores and upgrades. ARGS selects tests by name.
-
-LIFECYCLE_PACKAGES := attr knot minisign pebble postgresql-15 restic xfsprogs
-
-.PHONY: lifecycle
-lifecycle: $(SUITE_PREREQUISITE) build-setup $(REFERENCE)/etcd | suite-setup
-	@.ci/packages $(TEST_PACKAGES) $(LIFECYCLE_PACKAGES)
-	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
-	@.ci/tools garage minio
-	MINIK8S_BIN=$(SUITE_BINARY) cargo test --locked --package e2e --test lifecycle -- --test-threads=1 --nocapture $(ARGS)
-
-# Only its tests of `minik8s upgrade`, which need none of those servers. The release workflow runs them.
-.PHONY: upgrade-test
-upgrade-test: $(SUITE_PREREQUISITE) build-setup | suite-setup
-	@.ci/packages $(TEST_PACKAGES)
-	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
-	MINIK8S_BIN=$(SUITE_BINARY) cargo test --locked --package e2e --test lifecycle -- --test-threads=1 upgrade_command
+cel-differential: $(SUITE_PREREQUISITE) suite-setup $(REFERENCE_CONTROL_PLANE)
+	e2e/cel/run.sh $(SUITE_BINARY) $(REFERENCE_CLUSTER) $(ARGS)
 
 # The failure detector under load. DURATION is in seconds; the script's header lists further variables.
 
 .PHONY: soak
-soak: $(SUITE_PREREQUISITE) $(E2E)/bin/kubectl | suite-setup
+soak: $(SUITE_PREREQUISITE) | suite-setup
 	@.ci/packages jq
-	$(WITH_KUBECTL) e2e/bench/failover/soak.sh $(SUITE_BINARY) $(E2E)/results/$@
+	e2e/bench/failover/soak.sh $(SUITE_BINARY) $(E2E)/results/$@
 
 # The doctor on broken and healthy applications. ARGS selects cases by name.
 
 .PHONY: doctor-cases
 doctor-cases: $(SUITE_PREREQUISITE) | suite-setup
 	@.ci/packages jq dnsmasq-base
-	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
 	e2e/doctor/run.sh $(SUITE_BINARY) $(E2E)/results/$@ $(ARGS)
+
+# Kernel features that a network namespace cannot provide. ARGS selects scripts by name.
+
+.PHONY: vm-test
+vm-test: $(SUITE_PREREQUISITE) | suite-setup
+	@.ci/packages qemu-system-x86 cpio kmod e2fsprogs xfsprogs nfs-ganesha nfs-ganesha-vfs postgresql-15 wireguard-tools
+	set -e; for name in $(or $(ARGS),nfs quotas postgres wireguard devices); do e2e/vm/$$name.sh $(SUITE_BINARY); done
 
 # The host matrix. ARGS selects scenarios by name. Without ARGS, `hosts` runs all, and then `hosts-conformance`.
 
@@ -174,18 +140,20 @@ $(E2E)/hosts/user/root.img: e2e/hosts/rootfs.sh | suite-setup
 HOST_ROOTS := $(if $(filter-out rootless,$(or $(ARGS),all)),$(E2E)/hosts/root.img)
 HOST_ROOTS += $(if $(filter rootless,$(or $(ARGS),rootless)),$(E2E)/hosts/user/root.img)
 
-hosts: $(SUITE_PREREQUISITE) $(E2E)/bin/kubectl $(HOST_ROOTS)
+hosts: $(SUITE_PREREQUISITE) suite-setup $(HOST_ROOTS)
 	@.ci/packages qemu-system-x86 e2fsprogs
-	$(WITH_KUBECTL) e2e/hosts/run.sh $(SUITE_BINARY) $(E2E)/hosts $(E2E)/results/$@ $(ARGS)
+	e2e/hosts/run.sh $(SUITE_BINARY) $(E2E)/hosts $(E2E)/results/$@ $(ARGS)
 	$(if $(ARGS),,$(MAKE) --no-print-directory BINARY=$(SUITE_BINARY) hosts-conformance)
 
 # The conformance area `node`, AppArmor and user namespaces. The AppArmor tests skip unless the node is said to be Ubuntu.
 HOST_TESTS := --set 'sig-node || sig-storage' --focus '\[Conformance\]|\] AppArmor |\[Feature:UserNamespacesSupport\]'
+# The emulated CPU is too slow for more processes, and for this test, which does not wait until its server listens.
+HOST_TESTS += --procs 4 --skip 'PreStop should call prestop'
 
-hosts-conformance: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,e2e.test ginkgo kubectl) \
+hosts-conformance: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,e2e.test ginkgo) \
 		$(E2E)/images/conformance/index.json $(E2E)/hosts/root.img
 	@.ci/packages qemu-system-x86 e2fsprogs uidmap
-	$(WITH_KUBECTL) VM_ROOTFS=$(E2E)/hosts \
+	VM_ROOTFS=$(E2E)/hosts \
 		e2e/conformance/cluster.sh $(SUITE_BINARY) $(E2E)/images/conformance $(E2E)/results/$@ \
 		e2e/conformance/run.sh --out $(E2E)/results/$@ --no-skips $(HOST_TESTS) $(ARGS) -- -node-os-distro=ubuntu
 
@@ -193,26 +161,27 @@ hosts-conformance: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,e2e.test ginkgo
 # some by name. The target script-NAME runs SCRIPT, by default e2e/bench/NAME.sh, with the binary and SCRIPT_ARGS.
 
 SCENARIOS ?= stateful dense streams webhooks abuse informers etcdctl etcd-control-plane csi
-BENCHMARKS ?= start everyday clients load pods node churn pull flip definitions schedule hollow etcd ingress rolling failover dns services move console history clone
+BENCHMARKS ?= start everyday clients load pods node churn pull definitions schedule hollow etcd ingress rolling failover dns services move console history clone
 
 scenarios: $(SUITE_PREREQUISITE)
 	@$(MAKE) --no-print-directory --keep-going --jobs=1 BINARY=$(SUITE_BINARY) $(SCENARIOS:%=script-%)
 bench: $(if $(BINARY),,release)
 	@$(MAKE) --no-print-directory --keep-going --jobs=1 BINARY=$(abspath $(or $(BINARY),$(RELEASE_BUILD))) $(BENCHMARKS:%=script-%)
 
-script-%: $(SUITE_PREREQUISITE) $(E2E)/bin/kubectl | suite-setup
+script-%: $(SUITE_PREREQUISITE) | suite-setup
 	@.ci/packages $(SCRIPT_PACKAGES)
-	$(WITH_KUBECTL) $(or $(SCRIPT),e2e/bench/$*.sh) $(SUITE_BINARY) $(SCRIPT_ARGS)
+	$(or $(SCRIPT),e2e/bench/$*.sh) $(SUITE_BINARY) $(SCRIPT_ARGS)
 
 # This benchmark is a lifecycle test.
 .PHONY: script-move
-script-move: $(SUITE_PREREQUISITE) build-setup $(E2E)/bin/kubectl | suite-setup
+script-move: $(SUITE_PREREQUISITE) build-setup | suite-setup
 	@.ci/packages postgresql-15
-	$(WITH_KUBECTL) MINIK8S_BIN=$(SUITE_BINARY) \
+	MINIK8S_BIN=$(SUITE_BINARY) \
 		cargo test --locked --package e2e --test lifecycle -- --nocapture volume_move::database
 
 script-stateful: SCRIPT_PACKAGES := postgresql-15 etcd-server etcd-client
 script-abuse script-ingress: SCRIPT_PACKAGES := wrk
+script-streams: old-kubectl
 script-etcdctl: SCRIPT := e2e/etcd/etcdctl.sh
 script-etcdctl: $(REFERENCE)/etcd $(REFERENCE)/etcdctl
 script-etcd-control-plane: SCRIPT := e2e/etcd/control_plane.sh
@@ -221,14 +190,14 @@ script-etcd-control-plane: $(REFERENCE_CONTROL_PLANE) $(REFERENCE)/etcdctl $(E2E
 script-csi: SCRIPT := e2e/csi/run.sh
 script-csi: SCRIPT_ARGS := $(E2E)/csi
 
-script-everyday script-clients script-load script-node script-flip: SCRIPT_ARGS := $(E2E)/bin/load $(REFERENCE_CLUSTER)
-script-everyday script-clients script-load script-node script-flip: $(REFERENCE_CONTROL_PLANE) $(E2E)/bin/load
+script-everyday script-clients script-load script-node: SCRIPT_ARGS := $(E2E)/bin/load $(REFERENCE_CLUSTER)
+script-everyday script-clients script-load script-node: $(REFERENCE_CONTROL_PLANE) $(E2E)/bin/load
 script-pull: SCRIPT_PACKAGES := containerd
 script-node: SCRIPT_PACKAGES := containerd runc containernetworking-plugins iptables
 script-node: $(REFERENCE)/kubelet
 script-pods: SCRIPT_ARGS := $(E2E)/bin/load
 script-pods: $(E2E)/bin/load
-script-flip script-services: $(REFERENCE)/kube-proxy
+script-services: $(REFERENCE)/kube-proxy
 script-definitions script-schedule: SCRIPT_ARGS := $(REFERENCE_CLUSTER)
 script-definitions script-schedule: $(REFERENCE_CONTROL_PLANE)
 script-etcd: $(addprefix $(REFERENCE)/,etcd etcdctl etcd-benchmark)
@@ -244,7 +213,6 @@ script-clone: SCRIPT_PACKAGES := jq passt uidmap dnsmasq-base
 script-clone: SCRIPT_ARGS := $(E2E)/addons/clone
 script-clone: $(E2E)/addons/clone/cert-manager.yaml
 
-$(E2E)/addons/clone/cert-manager.yaml: e2e/bench/clone/build.sh e2e/bench/clone/cert_manager.go | suite-setup
+$(E2E)/addons/clone/cert-manager.yaml: e2e/bench/clone/build.sh e2e/bench/clone/cert_manager.go | suite-setup $(HELM_BINARY)
 	@.ci/packages jq
-	@.ci/tools helm
 	e2e/bench/clone/build.sh

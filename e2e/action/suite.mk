@@ -4,5 +4,4 @@
 action-test: $(SUITE_PREREQUISITE) | suite-setup
 	@.ci/packages passt uidmap dnsmasq-base python3-yaml sudo minisign
 	@.ci/tools node
-	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
 	e2e/action/run.sh $(SUITE_BINARY) $(ARGS)

@@ -14,6 +14,6 @@ $(FLANNEL)/images/index.json: $(FLANNEL)/kube-flannel.yml e2e/cni/images.sh e2e/
 	e2e/cni/images.sh $(FLANNEL) $(@D).new
 	mv $(@D).new $(@D)
 
-cni: $(SUITE_PREREQUISITE) $(E2E)/bin/kubectl $(FLANNEL)/images/index.json
+cni: $(SUITE_PREREQUISITE) suite-setup $(FLANNEL)/images/index.json
 	@.ci/packages containernetworking-plugins iptables jq dnsmasq-base bind9-dnsutils
-	$(WITH_KUBECTL) e2e/cni/run.sh $(SUITE_BINARY) $(FLANNEL) $(E2E)/results/$@
+	e2e/cni/run.sh $(SUITE_BINARY) $(FLANNEL) $(E2E)/results/$@

@@ -108,7 +108,7 @@ fn deploy(cluster: &Cluster, with_claim: bool) -> Result<()> {
     }
     start_writer(cluster, with_claim)?;
     exec(cluster, &format!("echo {FILE_CONTENT} >/data/file"))?;
-    cluster.pods_ready("app=web -n shop", 2, DEADLINE).map(drop)
+    cluster.pods_ready_in("shop", "app=web", 2, DEADLINE).map(drop)
 }
 
 fn create_claim(cluster: &Cluster) -> Result<()> {
@@ -138,7 +138,7 @@ fn start_writer(cluster: &Cluster, with_claim: bool) -> Result<()> {
         },
     });
     cluster.wait("created pod", DEADLINE, || cluster.apply(&pod.to_string()).map(Some))?;
-    cluster.pods_ready("app=writer -n shop", 1, DEADLINE).map(drop)
+    cluster.pods_ready_in("shop", "app=writer", 1, DEADLINE).map(drop)
 }
 
 /// Checks that the cluster takes a write, and that exec, volumes, DNS and the Service work. Returns the name of the

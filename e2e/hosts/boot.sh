@@ -5,12 +5,13 @@
 # usage: boot.sh MINIK8S ROOTFS SCRIPT [FILE...]
 #   MINIK8S is empty if the script installs minik8s
 #   ROOTFS  a directory from rootfs.sh; the machine does not change it
-#   SCRIPT  its comments `# memory: MIB`, `# linux: VERSION`, `# kernel: PARAMETERS` and `# reboot: reset` configure it
+#   SCRIPT  its comments `# cpus: N`, `# memory: MIB`, `# linux: VERSION`, `# kernel: PARAMETERS` and
+#           `# reboot: reset` configure it
 #   FILE    is copied to /e2e, the script's working directory
 #
 # TAP names a tap device to connect the machine to. Without it, the machine reaches neither this host nor a network.
 set -euo pipefail
-[ $# -ge 3 ] || { sed -n '2,11s/^# \?//p' "$0" >&2; exit 2; }
+[ $# -ge 3 ] || { sed -n '2,12s/^# \?//p' "$0" >&2; exit 2; }
 here=$(dirname "$(realpath "$0")")
 binary=$1 rootfs=$2 script=$3 files=("${@:4}")
 
@@ -44,7 +45,7 @@ rm -rf "$dir"
 linux=$(setting linux $DEFAULT_LINUX)
 network=user,restrict=on
 [ -z "${TAP:-}" ] || network=tap,ifname=$TAP,script=no,downscript=no
-exec qemu-system-x86_64 -accel tcg -cpu Westmere -smp 1 -m "$(setting memory $DEFAULT_MEMORY_MIB)" \
+exec qemu-system-x86_64 -accel tcg -cpu Westmere -smp "$(setting cpus 1)" -m "$(setting memory $DEFAULT_MEMORY_MIB)" \
   -nodefaults -display none -serial stdio -action "reboot=$(setting reboot shutdown)" -snapshot \
   -kernel "$rootfs/vmlinuz-$linux" -initrd "$rootfs/initrd.img-$linux" \
   -append "root=/dev/vda rw console=ttyS0 quiet panic=-1 net.ifnames=0 $FAST_EMULATION $(setting kernel '')" \

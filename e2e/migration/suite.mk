@@ -2,7 +2,6 @@
 #   ARGS=DIR...  also copies the applications in these directories of manifests
 .PHONY: migration
 
-migration: $(SUITE_PREREQUISITE) $(REFERENCE_CONTROL_PLANE) | suite-setup
+migration: $(SUITE_PREREQUISITE) $(REFERENCE_CONTROL_PLANE) | suite-setup $(HELM_BINARY)
 	@.ci/packages jq
-	@.ci/tools helm
 	e2e/migration/run.sh $(SUITE_BINARY) $(REFERENCE) $(ARGS)

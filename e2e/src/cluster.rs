@@ -1,6 +1,7 @@
 //! A test cluster: starts and stops a server and agents, runs kubectl, and cleans up.
 
 use std::{
+    collections::BTreeSet,
     fs,
     io::Write,
     path::{Path, PathBuf},
@@ -9,13 +10,15 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{
+    api::{Api, NAMESPACE, items},
     host::{Host, Network, binary, sh, stdout_of},
-    images::{Registry, layout},
+    images::start_registry,
+    registry::Registry,
     wait::{seconds, wait},
 };
 
@@ -112,7 +115,7 @@ impl Cluster {
         let server_host = network.host(test, "m", "10.77.0.1")?;
         let client_host = network.host(test, "x", "10.77.0.200")?;
         let registry_host = network.host(test, "r", "10.77.0.9")?;
-        let registry = Registry::start(registry_host, dir.path())?;
+        let registry = start_registry(registry_host, dir.path())?;
         let mut hosts = Vec::new();
         for (i, spec) in workers.iter().enumerate() {
             let name = spec.split(' ').next().unwrap_or_default();
@@ -135,7 +138,6 @@ impl Cluster {
             dir,
             network,
         };
-        cluster.push_images()?;
         fs::write(
             cluster.path("registries.yaml"),
             format!("mirrors:\n  docker.io:\n    endpoint: [\"{}\"]\n", cluster.registry.url()),
@@ -153,17 +155,6 @@ impl Cluster {
         let (flags, labels) = tokens.partition(|word| word.starts_with("--"));
         self.workers.push(Worker { node: name.clone(), name, host, labels, flags, agent: None });
         self.start_agent(self.workers.len() - 1)
-    }
-
-    fn push_images(&self) -> Result<()> {
-        let images = layout()?;
-        let pushes = [
-            ("busybox", "library/busybox:latest"),
-            ("nginx", "library/nginx:latest"),
-            ("nginx2", "library/nginx:2"),
-            ("demo", "thecraftman/docker-demo:latest"),
-        ];
-        pushes.iter().try_for_each(|(image, reference)| self.registry.push(images, image, reference))
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -195,11 +186,7 @@ impl Cluster {
         let child =
             self.spawn(&self.server_host, "server", &[&args, self.families.flags(), &self.server_flags].concat())?;
         self.server = Some(child);
-        wait("ready API server", seconds(20), || {
-            let response = self.kubectl(&["get", "--raw", "/readyz"])?;
-            Ok((response == "ok").then_some(()))
-        })
-        .inspect_err(|_| self.dump())
+        wait("ready API server", seconds(60), || self.get_raw("/readyz").map(|_| Some(()))).inspect_err(|_| self.dump())
     }
 
     pub fn start_agent(&mut self, index: usize) -> Result<()> {
@@ -249,7 +236,7 @@ impl Cluster {
 
     pub fn wait_nodes_ready(&self) -> Result<()> {
         self.wait("Ready nodes", seconds(60), || {
-            let ready = self.get("nodes")?.iter().filter(|n| condition(n, "Ready") == "True").count();
+            let ready = self.list("/api/v1/nodes")?.iter().filter(|n| condition(n, "Ready") == "True").count();
             Ok((ready == self.workers.len()).then_some(()))
         })
     }
@@ -261,9 +248,9 @@ impl Cluster {
 
     /// Waits for an event on the object with this name, and returns all its events with that reason.
     pub fn wait_for_events(&self, name: &str, reason: &str) -> Result<Vec<Value>> {
-        let query = format!("events --field-selector=involvedObject.name={name},reason={reason}");
+        let query = format!("{NAMESPACE}/events?fieldSelector=involvedObject.name={name},reason={reason}");
         self.wait(&format!("event {reason} on {name}"), seconds(30), || {
-            Ok(Some(self.get(&query)?).filter(|events| !events.is_empty()))
+            Ok(Some(self.list(&query)?).filter(|events| !events.is_empty()))
         })
     }
 
@@ -309,11 +296,33 @@ impl Cluster {
 
     /// Waits until exactly `count` pods match and all are Ready.
     pub fn pods_ready(&self, selector: &str, count: usize, timeout: Duration) -> Result<Vec<Value>> {
+        self.pods_ready_in("default", selector, count, timeout)
+    }
+
+    /// `selector` is the value of the query parameter `labelSelector`, which other parameters may follow.
+    pub fn pods_ready_in(
+        &self,
+        namespace: &str,
+        selector: &str,
+        count: usize,
+        timeout: Duration,
+    ) -> Result<Vec<Value>> {
         self.wait(&format!("{count} Ready pods of {selector}"), timeout, || {
-            let pods = self.get(&format!("pods -l {selector}"))?;
-            let all_ready = pods.len() == count && pods.iter().all(|p| condition(p, "Ready") == "True");
-            if all_ready { Ok(Some(pods)) } else { Err(anyhow!("{}", self.kubectl(&["get", "pods", "-o", "wide"])?)) }
+            let pods = self.list(&format!("/api/v1/namespaces/{namespace}/pods?labelSelector={selector}"))?;
+            let ready = pods.iter().filter(|pod| condition(pod, "Ready") == "True").count();
+            ensure!(pods.len() == count && ready == count, "{ready} of {} are Ready", pods.len());
+            Ok(Some(pods))
         })
+    }
+
+    /// Requests a path as the admin. For polls: a start of kubectl takes many times the CPU.
+    fn get_raw(&self, path: &str) -> Result<Value> {
+        let api = Api::new(&self.client_host, &self.kubeconfig())?;
+        api.get(&api.server, path)
+    }
+
+    fn list(&self, path: &str) -> Result<Vec<Value>> {
+        Ok(items(&self.get_raw(path)?["items"]).to_vec())
     }
 
     pub fn server_pid(&self) -> Result<u32> {
@@ -336,6 +345,14 @@ impl Cluster {
     pub fn cgroup(&self, index: usize) -> Result<String> {
         let file = self.path(&format!("{}/agent/id", self.workers[index].name));
         Ok(fs::read_to_string(file).context("read the node's id")?.trim().to_owned())
+    }
+
+    /// Returns the processes in a worker's cgroups, of v1 or v2, whose paths contain `fragment`.
+    pub fn cgroup_pids(&self, index: usize, fragment: &str) -> Result<BTreeSet<u32>> {
+        let pattern = format!("*/minik8s/{}/*{fragment}*", self.cgroup(index)?);
+        // `find` fails if a cgroup disappears meanwhile, such as another test's.
+        let line = format!("find /sys/fs/cgroup -path '{pattern}' -name cgroup.procs -exec cat {{}} + || true");
+        Ok(self.workers[index].host.sh(&line)?.lines().filter_map(|pid| pid.parse().ok()).collect())
     }
 
     /// Kills the server with SIGKILL.

@@ -1,4 +1,4 @@
-//! A test registry, and images built locally from Debian packages.
+//! Images built locally from Debian packages, and a cluster's registry with them.
 
 use std::{
     env, fs,
@@ -10,58 +10,28 @@ use std::{
 use anyhow::{Context, Result};
 
 use crate::{
-    host::{Host, Running, sh},
-    wait::{seconds, wait},
+    host::{Host, sh},
+    registry::{Registry, STORAGE_DIR},
 };
 
-/// A registry on its own host. It stops when dropped.
-pub struct Registry {
-    _child: Running,
-    host: Host,
-}
+/// The images of [`layout`], and their names in the registry.
+const PUSHED_IMAGES: [(&str, &str); 4] = [
+    ("busybox", "library/busybox:latest"),
+    ("nginx", "library/nginx:latest"),
+    ("nginx2", "library/nginx:2"),
+    ("demo", "thecraftman/docker-demo:latest"),
+];
 
-impl Registry {
-    pub fn start(host: Host, dir: &Path) -> Result<Registry> {
-        let config = dir.join("registry.yml");
-        let store = dir.join("registry");
-        fs::write(
-            &config,
-            format!(
-                "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: '0.0.0.0:5000'}}\n",
-                store.display()
-            ),
-        )?;
-        let log = fs::File::create(dir.join("registry.log"))?;
-        let child = host
-            .command("docker-registry")
-            .arg("serve")
-            .arg(&config)
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()
-            .context("start docker-registry")?;
-        let registry = Registry { _child: Running(child), host };
-        wait("registry", seconds(20), || registry.host.curl("http://127.0.0.1:5000/v2/").map(Some))?;
-        Ok(registry)
-    }
-
-    pub fn host(&self) -> &Host {
-        &self.host
-    }
-
-    /// The URL to configure as a mirror.
-    pub fn url(&self) -> String {
-        format!("http://{}:5000", self.host.address)
-    }
-
-    /// Pushes one of [`layout`]'s images under a repository name and tag.
-    pub fn push(&self, layout: &Path, image: &str, reference: &str) -> Result<()> {
-        let line = format!(
-            "skopeo --insecure-policy copy -q --dest-tls-verify=false oci:{}:{image} docker://127.0.0.1:5000/{reference}",
-            layout.display()
-        );
-        self.host.sh(&line).map(drop)
-    }
+/// Starts a registry that has the images. Only the first test pushes them; the others copy its storage.
+pub fn start_registry(host: Host, dir: &Path) -> Result<Registry> {
+    let layout = layout()?;
+    let prepared = layout.with_file_name("pushed");
+    create_once(&prepared, |new| {
+        let registry = Registry::start(host.clone(), new)?;
+        PUSHED_IMAGES.iter().try_for_each(|(image, reference)| registry.push(layout, image, reference))
+    })?;
+    sh(&format!("cp -r {} {}", prepared.join(STORAGE_DIR).display(), dir.display()))?;
+    Registry::start(host, dir)
 }
 
 /// Returns an OCI layout with the images `busybox`, `demo` (port 3000), `nginx` (responds with
@@ -75,6 +45,7 @@ pub fn layout() -> Result<&'static Path> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/images.sh");
     let mut inputs = DefaultHasher::new();
     fs::read(script)?.hash(&mut inputs);
+    PUSHED_IMAGES.hash(&mut inputs);
     for program in ["/bin/busybox", "/usr/bin/curl", "/usr/sbin/nginx"] {
         fs::metadata(program)
             .with_context(|| format!("read {program}: run `make tools`"))?
@@ -83,12 +54,19 @@ pub fn layout() -> Result<&'static Path> {
     }
     let test_binary = env::current_exe().context("find this test's own file")?;
     let dir = test_binary.with_file_name(format!("images-{:016x}", inputs.finish()));
-    // One test builds the images while the others wait.
+    create_once(&dir, |new| sh(&format!("{script} {}", new.display())))?;
+    Ok(LAYOUT.get_or_init(|| dir.join("oci")))
+}
+
+/// Creates a directory whole or not at all. One test fills it while the others wait.
+fn create_once(dir: &Path, fill: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     let lock = fs::File::create(dir.with_extension("lock"))?;
     lock.lock()?;
-    if !dir.exists() {
-        let line = format!("rm -rf {0}.new && {script} {0}.new && mv {0}.new {0}", dir.display());
-        sh(&line).context("make images")?;
+    if dir.exists() {
+        return Ok(());
     }
-    Ok(LAYOUT.get_or_init(|| dir.join("oci")))
+    let new = dir.with_extension("new");
+    sh(&format!("rm -rf {0} && mkdir {0}", new.display()))?;
+    fill(&new).with_context(|| format!("create {}", dir.display()))?;
+    Ok(fs::rename(new, dir)?)
 }

@@ -1,26 +1,27 @@
 //! End-to-end test harness: runs the real binary on hosts simulated by network namespaces, driven by stock clients.
 //!
-//! - [`host`], [`mod@wait`], [`policies`]: from the crate `harness`
+//! - [`host`], [`registry`], [`tools`], [`mod@wait`], [`policies`]: from the crate `harness`
 //! - [`machine`]: a machine on which `minik8s install` is safe to run
-//! - [`images`]: a registry, and images built locally from Debian packages
+//! - [`images`]: images built locally from Debian packages
+//! - [`api`], [`netns_runtime`]: HTTP requests from a test host
 //! - [`cluster`]: a server, agents and kubectl
 //! - [`servers`]: further servers of a cluster
 //! - [`objects`], [`traffic`]: a web server with its Ingress, and background requests
-//! - [`tools`]: the programs that `make tools` installs
 //! - [`compat`]: what earlier releases stored and accepted
 //!
 //! Invariant: the machine's root network namespace gets no address, link or nftables table. Everything is named after
 //! its test and is removed when the test ends, even on failure.
 
+pub mod api;
 pub mod compat;
 pub mod images;
 pub mod machine;
+pub mod netns_runtime;
 pub mod objects;
 pub mod servers;
-pub mod tools;
 pub mod traffic;
 
 pub mod cluster;
 
 pub use cluster::Cluster;
-pub use harness::{host, policies, wait, wait::wait};
+pub use harness::{host, policies, registry, tools, wait, wait::wait};

@@ -10,19 +10,20 @@ use anyhow::{Context, Result, ensure};
 
 use crate::host::{Running, stdout_of};
 
-/// Hides the directories that an installation changes. Its arguments are the double for systemd and the binary.
+/// Hides the directories that an installation changes. Its arguments are the repository and the binary.
 /// `/var/lib` comes last, because both may lie below it.
 const SETUP: &str = r#"
 set -eu
 ip link set lo up
 mount -t tmpfs tmpfs /run
-mkdir -p /run/systemd/system /run/bin /run/dist /run/home /run/root /run/etc /run/work
+mkdir -p /run/systemd/system /run/bin /run/dist /run/home /run/root /run/etc /run/work /run/repository
 mount -t overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/work overlay /etc
 rm -rf /etc/minik8s /etc/systemd/system
 printf 'root:x:0:0::/run/root:\nuser:x:1234:1234::/run/home:\n' >/etc/passwd.new
 mv /etc/passwd.new /etc/passwd
 chown 1234 /run/home
-cp "$1" /run/bin/systemctl
+mount --bind -o ro "$1" /run/repository
+cp "$1/e2e/install/fake-systemctl.sh" /run/bin/systemctl
 ln -s systemctl /run/bin/journalctl
 touch /run/dist/minik8s
 mount --bind -o ro "$2" /run/dist/minik8s
@@ -38,11 +39,11 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Starts a machine that has `binary` as `/run/dist/minik8s`.
+    /// Starts a machine that has `binary` as `/run/dist/minik8s`, and this checkout as `/run/repository`.
     pub fn start(binary: &Path) -> Result<Machine> {
         let mut command = Command::new("unshare");
         command.args(["--net", "--pid", "--mount-proc", "--kill-child", "sh", "-c", SETUP, "setup"]);
-        command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/install/fake-systemctl.sh")).arg(binary);
+        command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).arg(binary);
         let mut unshare = Running(command.stdout(Stdio::piped()).spawn().context("run unshare")?);
         let output = unshare.0.stdout.take().context("the set-up has no output")?;
         let first_line = BufReader::new(output).lines().next().transpose()?;

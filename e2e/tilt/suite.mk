@@ -4,5 +4,4 @@
 tilt-test: $(SUITE_PREREQUISITE) | suite-setup
 	@.ci/packages passt uidmap dnsmasq-base umoci
 	@.ci/tools tilt
-	@command -v kubectl >/dev/null || .ci/packages kubernetes-client
 	e2e/tilt/run.sh $(SUITE_BINARY)

@@ -25,6 +25,5 @@ record-responses:
 	$(MAKE) differential ARGS='--count 9000 --record $(E2E)/answers.json.gz'
 	mv $(E2E)/answers.json.gz e2e/testdata/
 
-record-kubectl: $(SUITE_PREREQUISITE) | suite-setup
-	@.ci/tools kubectl
+record-kubectl: $(SUITE_PREREQUISITE) | suite-setup old-kubectl
 	e2e/upstream/record-kubectl.sh $(SUITE_BINARY)

@@ -174,7 +174,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn slow_attempts_count_from_the_second_period_on() {
         let _ = rustls::crypto::ring::default_provider().install_default();
         // Accepts connections but never responds.

@@ -41,7 +41,7 @@ pub fn run(cluster: &Cluster, script: &str) -> Result<String> {
         },
     });
     cluster.wait("created pod", seconds(60), || cluster.apply(&pod.to_string()).map(Some))?;
-    cluster.pods_ready(&format!("app={POD} -n shop"), 1, seconds(180))?;
+    cluster.pods_ready_in("shop", &format!("app={POD}"), 1, seconds(180))?;
     let output = cluster.kubectl(&["-n", "shop", "exec", POD, "--", "sh", "-ec", script])?;
     cluster.kubectl(&["-n", "shop", "delete", "pod", POD, "--timeout=120s"])?;
     Ok(output)

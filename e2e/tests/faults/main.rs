@@ -4,7 +4,7 @@
 //! - [`members`]: tests of membership changes and single faults
 //! - [`schedule`]: the seeded sequence of faults
 //! - [`servers`]: server processes; [`disk`]: disk faults; [`partition`]: network faults
-//! - [`clients`], [`watchers`]: the workload, which uses [`kube`] from its own host ([`netns_runtime`])
+//! - [`clients`], [`watchers`]: the workload, which uses [`kube`] from its own host
 //! - [`history`]: the recorded operations; [`check`]: the linearizability checker
 //! - [`report`]: availability figures
 //!
@@ -23,7 +23,6 @@ mod servers;
 
 mod clients;
 mod kube;
-mod netns_runtime;
 mod watchers;
 
 mod check;

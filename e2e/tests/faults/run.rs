@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use e2e::wait::{seconds, wait};
+use e2e::wait::{seconds, wait, wait_at_most};
 use tokio::task::JoinHandle;
 
 use super::{
@@ -270,7 +270,7 @@ impl Run {
         server.disk.free_space()?;
         if exit_status.is_none() {
             // The server may survive a full disk.
-            exit_status = wait("exit after a full disk", DISK_FULL_EXIT_WINDOW, || server.exit_status()).ok();
+            exit_status = wait_at_most("exit after a full disk", DISK_FULL_EXIT_WINDOW, || server.exit_status()).ok();
         }
         if exit_status.is_none() && server.is_stopping()? {
             exit_status =

@@ -11,6 +11,7 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use e2e::{
     host::{Host, Network, binary},
+    netns_runtime::NetnsRuntime,
     wait::wait,
 };
 use nix::{
@@ -22,7 +23,6 @@ use reqwest::Client;
 use super::{
     disk::{self, Disk},
     kube::{self, Credentials, Protocol, Status},
-    netns_runtime::NetnsRuntime,
 };
 
 /// How long a server may take to become a ready, voting member.

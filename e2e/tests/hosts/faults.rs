@@ -88,24 +88,16 @@ fn killed_server_loses_nothing() -> Result<()> {
     Ok(())
 }
 
-/// Lists the PIDs of a node's containers from their cgroups. Needs the cgroup v1 `pids` hierarchy.
-fn container_pids(cluster: &Cluster, worker: usize) -> Result<BTreeSet<u32>> {
-    let cgroup = cluster.cgroup(worker)?;
-    let line = format!("find /sys/fs/cgroup/pids/minik8s/{cgroup} -path '*pod*' -name cgroup.procs -exec cat {{}} +");
-    let output = std::process::Command::new("sh").args(["-c", &line]).output()?;
-    Ok(String::from_utf8_lossy(&output.stdout).lines().filter_map(|l| l.parse().ok()).collect())
-}
-
 /// Containers survive their agent and are adopted. A killed container is restarted with back-off.
 #[test]
 fn containers_survive_agent_and_restart_with_backoff() -> Result<()> {
     let mut cluster = Cluster::start("agent", &["a"])?;
     cluster.apply(WEB_APP)?;
     let before = cluster.pods_ready("app=web-app", 2, seconds(60))?;
-    let pids = container_pids(&cluster, 0)?;
+    let pids = cluster.cgroup_pids(0, "pod")?;
     ensure!(pids.len() >= 2, "{pids:?}");
     cluster.kill_agent(0)?;
-    ensure!(container_pids(&cluster, 0)? == pids, "the containers died with the agent");
+    ensure!(cluster.cgroup_pids(0, "pod")? == pids, "the containers died with the agent");
     cluster.start_agent(0)?;
     cluster.wait_nodes_ready()?;
     let after = cluster.pods_ready("app=web-app", 2, seconds(30))?;
@@ -119,7 +111,7 @@ fn containers_survive_agent_and_restart_with_backoff() -> Result<()> {
             })
             .collect()
     };
-    ensure!(ids(&before) == ids(&after) && container_pids(&cluster, 0)? == pids, "the containers were replaced");
+    ensure!(ids(&before) == ids(&after) && cluster.cgroup_pids(0, "pod")? == pids, "the containers were replaced");
 
     let name = string_at(&after[0], "/metadata/name").to_owned();
     let wait_for_restarts = |n: i64| {
@@ -130,12 +122,12 @@ fn containers_survive_agent_and_restart_with_backoff() -> Result<()> {
         })
     };
     // A container's PID 1 ignores unhandled signals from inside, so kill it from the host.
-    let cgroup = cluster.cgroup(0)?;
     let kill = || {
-        let uid = string_at(&after[0], "/metadata/uid");
-        sh(&format!(
-            "kill -KILL $(find /sys/fs/cgroup/pids/minik8s/{cgroup} -path '*{uid}*' -name cgroup.procs -exec cat {{}} + | sort -n | head -1)"
-        ))
+        let pids = cluster.cgroup_pids(0, string_at(&after[0], "/metadata/uid"))?;
+        // The lowest PID need not be the container's first process, and the others may die with that one.
+        let killed = pids.iter().filter(|pid| sh(&format!("kill -KILL {pid}")).is_ok()).count();
+        ensure!(killed > 0, "the pod has no process");
+        Ok(())
     };
     kill()?;
     wait_for_restarts(1)?;
@@ -154,7 +146,7 @@ fn containers_survive_agent_and_restart_with_backoff() -> Result<()> {
 /// partition heals.
 #[test]
 fn partitioned_node_is_evicted_and_recovers() -> Result<()> {
-    let cluster = Cluster::start("cut", &["a", "b"])?;
+    let cluster = Cluster::start_with_server_flags("cut", &["a", "b"], &["--node-monitor-grace-period=20s"])?;
     let short_tolerations = "tolerations:
         - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
         - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 5}
@@ -204,7 +196,7 @@ fn partitioned_node_is_evicted_and_recovers() -> Result<()> {
     ensure!(restarts == 0, "it was restarted {restarts} times");
     cluster.kubectl(&["delete", "pod", "stays"])?;
     cluster.wait("exit of all processes on b", seconds(30), || {
-        Ok(container_pids(&cluster, 1)?.is_empty().then_some(()))
+        Ok(cluster.cgroup_pids(1, "pod")?.is_empty().then_some(()))
     })?;
     let node = cluster.get("node b")?;
     ensure!(node[0]["spec"]["taints"].is_null(), "{}", node[0]["spec"]);

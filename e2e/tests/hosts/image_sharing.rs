@@ -7,6 +7,7 @@ use e2e::{
     Cluster,
     host::{Host, Running},
     images::layout,
+    registry,
     wait::seconds,
 };
 use serde_json::{Value, json};
@@ -214,16 +215,9 @@ fn configure_registries(cluster: &Cluster) -> Result<()> {
 
 fn start_private_registry(cluster: &Cluster) -> Result<Running> {
     fs::write(cluster.path("htpasswd"), HTPASSWD)?;
-    let config = fs::read_to_string(cluster.path("registry.yml"))?.replace(":5000", ":5001");
     let auth = json!({"htpasswd": {"realm": "test", "path": cluster.path("htpasswd")}});
-    fs::write(cluster.path("private.yml"), format!("{config}auth: {auth}\n"))?;
-    let log = fs::File::create(cluster.path("private.log"))?;
-    let mut command = cluster.registry.host().command("docker-registry");
-    command.arg("serve").arg(cluster.path("private.yml")).stdout(log.try_clone()?).stderr(log);
-    let registry = Running(command.spawn()?);
-    cluster
-        .wait("the private registry", seconds(20), || status(cluster, &format!("http://{PRIVATE}/v2/")).map(Some))?;
-    Ok(registry)
+    let config = json!({"http": {"addr": PRIVATE}, "auth": auth});
+    registry::serve(Some(cluster.registry.host()), cluster.dir.path(), "private", config)
 }
 
 fn pod(name: &str, node: &str, image: &str, policy: &str) -> Value {

@@ -1,44 +1,27 @@
 //! `install.sh`, `install` and `uninstall`, with a double for systemd. `make install-test` has the real one.
 
-use std::{
-    io::{BufRead, BufReader},
-    process::{Command, Stdio},
-};
-
 use anyhow::{Context, Result, ensure};
-use e2e::host::{Running, binary, stdout_of};
+use e2e::{host::binary, machine::Machine};
 
-/// Hides the directories that an installation changes. Its arguments are the repository and the binary.
-const SETUP: &str = r#"
-set -eu
-ip link set lo up
-mount -t tmpfs tmpfs /run
-mkdir -p /run/systemd/system /run/bin /run/dist /run/home /run/root /run/etc /run/work
-mount -t overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/work overlay /etc
-rm -rf /etc/minik8s /etc/systemd/system
-printf 'root:x:0:0::/run/root:\nuser:x:1234:1234::/run/home:\n' >/etc/passwd.new
-mv /etc/passwd.new /etc/passwd
-chown 1234 /run/home
-cp "$1/e2e/install/fake-systemctl.sh" /run/bin/systemctl
-ln -s systemctl /run/bin/journalctl
-cp "$1/cmd/packaging/install.sh" /run/dist
-cp "$2" "/run/dist/minik8s-linux-$(dpkg --print-architecture)"
-mount -t tmpfs tmpfs /usr/local/bin
-cd /run/dist
+/// Turns `dist` into an unsigned release.
+const PACKAGE: &str = r#"
+cd dist
+cp minik8s "minik8s-linux-$(dpkg --print-architecture)"
+umount minik8s
+rm minik8s
+cp ../repository/cmd/packaging/install.sh .
 sha256sum minik8s-* >SHA256SUMS
-echo ready
-exec sleep infinity
 "#;
 
-/// Signs a release, whose binary prints its arguments, as `make dist` does. Its argument is the repository.
+/// Signs a release, whose binary prints its arguments, as `make dist` does.
 const SIGN: &str = r#"
 set -eu
 for name in publisher other; do minisign -G -W -p $name.pub -s $name.key; done
 printf '#!/bin/sh\necho ran "$@" # %s\n' "$(tail -1 publisher.pub)" >$(echo dist/minik8s-*)
 export MINIK8S_COMMIT=0123456789ab SOURCE_DATE_EPOCH=0
-"$1/cmd/packaging/manifest.sh" dist
-SIGNING_KEY=other.key "$1/cmd/packaging/sign.sh" dist 2>&1 | grep "lacks the publisher's key"
-SIGNING_KEY=publisher.key "$1/cmd/packaging/sign.sh" dist
+repository/cmd/packaging/manifest.sh dist
+SIGNING_KEY=other.key repository/cmd/packaging/sign.sh dist 2>&1 | grep "lacks the publisher's key"
+SIGNING_KEY=publisher.key repository/cmd/packaging/sign.sh dist
 for name in unsigned changed truncated; do cp -r dist $name; done
 rm unsigned/SHA256SUMS.minisig
 echo >>changed/SHA256SUMS
@@ -47,11 +30,9 @@ mkdir up wk
 mount -t overlay -o lowerdir=/usr/bin,upperdir=up,workdir=wk overlay /usr/bin
 "#;
 
-const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-
 #[test]
 fn installs_reconfigures_and_uninstalls_a_server() -> Result<()> {
-    let machine = Machine::start()?;
+    let machine = machine_with_release()?;
     let install =
         "sh dist/install.sh server --disable-agent --bind 127.0.0.1:6443 --data-dir data --token my-shared-secret";
     machine.sh("mkdir -p /etc/rancher/k3s && echo 'tls-san: old.test' >/etc/rancher/k3s/config.yaml")?;
@@ -99,7 +80,7 @@ fn installs_reconfigures_and_uninstalls_a_server() -> Result<()> {
 
 #[test]
 fn keeps_a_unit_that_the_user_wrote() -> Result<()> {
-    let machine = Machine::start()?;
+    let machine = machine_with_release()?;
     machine.sh("mkdir -p /etc/systemd/system && echo '[Service]' >/etc/systemd/system/minik8s.service")?;
     let error = machine.sh("! sh dist/install.sh server --disable-agent 2>&1 && test ! -e /etc/minik8s")?;
     ensure!(error.contains("was not written by `minik8s install`"), "{error}");
@@ -108,7 +89,7 @@ fn keeps_a_unit_that_the_user_wrote() -> Result<()> {
 
 #[test]
 fn sudo_finds_the_binary_without_usr_local_bin() -> Result<()> {
-    let machine = Machine::start()?;
+    let machine = machine_with_release()?;
     machine.sh("mkdir up wk && mount -t overlay -o lowerdir=/usr/bin,upperdir=up,workdir=wk overlay /usr/bin")?;
     let sudo = |line: &str| machine.sh(&format!("set -e; PATH=/run/bin:/usr/bin:/bin; {line}"));
     sudo("sh dist/install.sh server --disable-agent --bind 127.0.0.1:6443 --data-dir data")?;
@@ -125,8 +106,8 @@ fn sudo_finds_the_binary_without_usr_local_bin() -> Result<()> {
 
 #[test]
 fn script_verifies_the_signature_with_either_tool() -> Result<()> {
-    let machine = Machine::start()?;
-    machine.sh(&format!("set -- '{REPOSITORY}'{SIGN}"))?;
+    let machine = machine_with_release()?;
+    machine.sh(SIGN)?;
     let check = |arguments: &str, installs: bool, expected: &str| -> Result<()> {
         let output = machine.sh(&format!("sh dist/install.sh {arguments} 2>&1 || echo refused"))?;
         let has_outcome = output.contains("ran install") == installs && output.contains("refused") != installs;
@@ -166,31 +147,8 @@ fn action_verifies_signatures_as_the_script_does() -> Result<()> {
     Ok(())
 }
 
-/// Network, mount and PID namespaces, which end with this value.
-struct Machine(Running);
-
-impl Machine {
-    fn start() -> Result<Machine> {
-        let mut unshare = Command::new("unshare");
-        unshare.args(["--net", "--pid", "--mount-proc", "--kill-child", "sh", "-c", SETUP, "setup"]);
-        unshare.arg(REPOSITORY).arg(binary()?).stdout(Stdio::piped());
-        let mut process = Running(unshare.spawn()?);
-        let first_line = BufReader::new(process.0.stdout.take().context("no output")?).lines().next().transpose()?;
-        ensure!(first_line.as_deref() == Some("ready"), "the set-up failed");
-        Ok(Machine(process))
-    }
-
-    /// Runs a command in /run, as `sudo` would for `user`.
-    fn sh(&self, line: &str) -> Result<String> {
-        let (pid, mut nsenter) = (self.0.0.id(), Command::new("nsenter"));
-        nsenter.args([
-            &format!("--target={pid}"),
-            "--net",
-            "--mount",
-            &format!("--pid=/proc/{pid}/ns/pid_for_children"),
-        ]);
-        nsenter.args(["env", "--ignore-environment", "--chdir=/run", "HOME=/run/root", "SUDO_USER=user"]);
-        nsenter.args(["PATH=/run/bin:/usr/local/bin:/usr/bin:/bin", "sh", "-c", line]);
-        stdout_of(nsenter.output()?, line)
-    }
+fn machine_with_release() -> Result<Machine> {
+    let machine = Machine::start(&binary()?)?;
+    machine.sh(PACKAGE)?;
+    Ok(machine)
 }

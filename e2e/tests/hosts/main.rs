@@ -7,6 +7,7 @@ mod block_devices;
 mod cluster_settings;
 mod clusters;
 mod cni;
+mod console;
 mod containers;
 mod dev_cluster;
 mod disk_full;

@@ -28,7 +28,7 @@ fn environment() -> Result<PathBuf> {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(PACKAGE);
     let (python, complete_marker) = (dir.join("bin/python"), dir.join("whole"));
     if !complete_marker.exists() {
-        stdout_of(Command::new("python3").args(["-m", "venv"]).arg(&dir).output()?, "python3 -m venv")?;
+        stdout_of(Command::new("/usr/bin/python3").args(["-m", "venv"]).arg(&dir).output()?, "python3 -m venv")?;
         stdout_of(Command::new(&python).args(["-m", "pip", "install", "--quiet", PACKAGE]).output()?, "pip install")?;
         std::fs::write(complete_marker, "")?;
     }

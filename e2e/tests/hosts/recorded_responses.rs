@@ -16,7 +16,7 @@ fn responses_match_recorded_kubernetes_responses() -> Result<()> {
     let mut command = cluster.kubectl_command();
     let _proxy = Running(command.arg("proxy").arg("--unix-socket").arg(&socket).spawn()?);
     wait("socket", seconds(10), || Ok(socket.exists().then_some(())))?;
-    // `make build` puts the example next to the tests.
+    // `make test` puts the example next to the tests.
     let tests = current_exe()?;
     let target_dir = tests.parent().and_then(|deps| deps.parent()).context("a directory of tests")?;
     let mut command = std::process::Command::new(target_dir.join("examples/differential"));

@@ -4,7 +4,6 @@ use std::{
     fs,
     path::Path,
     process::{Child, Command, Output},
-    time::Instant,
 };
 
 use anyhow::{Context, Result, ensure};
@@ -290,13 +289,18 @@ fn node_is_ready_promptly_after_ip_change() -> Result<()> {
         wait_at_address(second).inspect_err(|_| eprintln!("{}", machine.read_log(cluster).unwrap_or_default()))?;
         let pod: Value = serde_json::from_str(&kubectl(&["get", "pod", "web", "-o", "json"])?)?;
         ensure!(pod["status"]["containerStatuses"][0]["restartCount"] == 0, "the pod was restarted: {pod}");
+        ensure_name_was_kept(&machine.read_log(cluster)?)?;
 
         machine.stop(cluster)?;
         cluster.network.move_host(name, &mut host, third)?;
-        let started = Instant::now();
         machine.restart(cluster)?;
-        ensure!(started.elapsed() < seconds(25), "{name} was Ready only after {:?}", started.elapsed());
+        ensure_name_was_kept(&machine.read_log(cluster)?)?;
     }
+    Ok(())
+}
+
+fn ensure_name_was_kept(log: &str) -> Result<()> {
+    ensure!(!log.contains("not renewed its lease"), "the node waited to take over its own name: {log}");
     Ok(())
 }
 

@@ -86,7 +86,7 @@ fn replication_controller(cluster: &Cluster) -> Result<()> {
         Ok((pods.len() == 3 && waiting).then_some(()))
     })?;
     cluster.wait("scheduling failure message", seconds(20), || {
-        let described = cluster.kubectl(&["describe", "pods", "-l", "app=shop"])?;
+        let described = cluster.kubectl(&["describe", "pods", "-l", "app=shop", "--show-events"])?;
         Ok(described.contains("didn't match Pod's node affinity/selector").then_some(()))
     })?;
     cluster.kubectl(&["label", "node", "a", "disk=ssd"])?;

@@ -1,4 +1,5 @@
-//! Long tests of backups, certificates, datastores, upgrades and migration. `make lifecycle` runs them.
+//! Long tests of backups, certificates, datastores, upgrades and migration. `make lifecycle` runs them all,
+//! and `make test` those that `.config/nextest.toml` names.
 mod accidents;
 mod acme;
 mod api_vip;

@@ -11,11 +11,7 @@
 //!
 //! `docs/contributing/testing.md` lists the variables.
 
-#[path = "../faults/netns_runtime.rs"]
-mod netns_runtime;
-
 mod actions;
-mod api;
 mod clock;
 mod invariants;
 mod jobs;

@@ -18,6 +18,15 @@ use self::{
 };
 
 #[test]
+fn upgrades_from_a_directory() -> Result<()> {
+    Fixture::under_load("upgrade-dir", |fixture| {
+        fixture.upgrade(NEW)?.succeeds()?;
+        fixture.check_installed(&MACHINES, NEW)?;
+        fixture.check_phase("Completed")
+    })
+}
+
+#[test]
 fn upgrades_from_a_url_and_rolls_back() -> Result<()> {
     Fixture::under_load("upgrade-url", |fixture| {
         let pids = fixture.pids()?;

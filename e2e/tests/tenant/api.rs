@@ -4,12 +4,10 @@ use std::{fs, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use base64::{Engine, prelude::BASE64_STANDARD};
-use e2e::{Cluster, wait::seconds};
+use e2e::{Cluster, netns_runtime::NetnsRuntime, wait::seconds};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 use reqwest::{Certificate, Client, Identity, Method, header::CONTENT_TYPE};
 use serde_json::{Value, json};
-
-use crate::netns_runtime::NetnsRuntime;
 
 const REQUEST_TIMEOUT: Duration = seconds(120);
 

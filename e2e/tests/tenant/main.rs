@@ -13,9 +13,6 @@
 //!
 //! `docs/contributing/testing.md` lists the variables. [`permissions`] checks the manual's page on multi-tenancy.
 
-#[path = "../faults/netns_runtime.rs"]
-mod netns_runtime;
-
 mod draw;
 mod generators;
 mod invariants;

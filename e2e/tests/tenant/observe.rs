@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use e2e::{Cluster, cluster::Worker, wait::seconds};
+use e2e::{Cluster, cluster::Worker, netns_runtime::NetnsRuntime, wait::seconds};
 use reqwest::{Client, Url, header::LOCATION, redirect::Policy, tls::TlsInfo};
 use serde_json::Value;
 
@@ -19,7 +19,6 @@ use crate::{
     generators::POD_PORT,
     invariants::{Answers, ObservedState},
     neighbor::{self, LOAD_BALANCER_PORT, NAMESPACE, NODE_PORT},
-    netns_runtime::NetnsRuntime,
 };
 
 /// A request that takes longer is repeated with the next observation.

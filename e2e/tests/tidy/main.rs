@@ -1,8 +1,9 @@
 //! Enforces the rules in ARCHITECTURE.md: allowed crate dependencies, pure modules, and document format. Also checks
-//! that the statements on multi-tenancy have tests.
+//! that the statements on multi-tenancy have tests, and that each suite has a place in `make verify`.
 
 mod purity;
 mod statements;
+mod verify;
 
 use std::{
     fs,

@@ -20,6 +20,10 @@ use std::{
 };
 
 use fastrand::Rng;
+use nix::sys::{
+    resource::{UsageWho, getrusage},
+    time::TimeValLike,
+};
 use serde_json::{Map, Value, json};
 
 /// A parser of untrusted input.
@@ -32,8 +36,10 @@ pub struct Target {
 
 /// The default number of inputs per target.
 const DEFAULT_INPUTS: u64 = 50;
-/// Time limit per input, on a machine that is busy with other tests.
-const INPUT_TIMEOUT: Duration = Duration::from_secs(20);
+/// The CPU time that the process may use during one input. Unlike the elapsed time, it does not grow on a busy machine.
+const CPU_LIMIT: Duration = Duration::from_secs(20);
+/// Ends an input that is blocked, and so uses no CPU.
+const INPUT_TIMEOUT: Duration = Duration::from_secs(300);
 /// Memory limit per input, including one-time initialization.
 const MEMORY_LIMIT_BYTES: i64 = 256 << 20;
 /// The stack size of the server's threads. Unoptimized code needs several times more.
@@ -97,10 +103,23 @@ fn run_input(target: &Target, seed: u64, input: &Arc<Vec<u8>>) -> Result<(), &'s
         let _ = done_sender.send(());
     });
     spawned.expect("a thread");
-    done_receiver.recv_timeout(INPUT_TIMEOUT).map_err(|error| match error {
-        RecvTimeoutError::Disconnected => "panics",
-        RecvTimeoutError::Timeout => "takes too long, or too much memory",
-    })
+    let started = Instant::now();
+    let cpu_before = cpu_time();
+    while started.elapsed() < INPUT_TIMEOUT {
+        match done_receiver.recv_timeout(CPU_LIMIT) {
+            Ok(()) => return Ok(()),
+            Err(RecvTimeoutError::Disconnected) => return Err("panics"),
+            Err(RecvTimeoutError::Timeout) if cpu_time() - cpu_before > CPU_LIMIT => break,
+            Err(RecvTimeoutError::Timeout) => {}
+        }
+    }
+    Err("takes too long, or too much memory")
+}
+
+/// Counts all threads, because a target may pass its input to a server in this process.
+fn cpu_time() -> Duration {
+    let usage = getrusage(UsageWho::RUSAGE_SELF).expect("the process's resource usage");
+    Duration::from_micros((usage.user_time() + usage.system_time()).num_microseconds().unsigned_abs())
 }
 
 const UNBOUNDED: i64 = i64::MAX / 2;

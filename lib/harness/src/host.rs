@@ -8,6 +8,8 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 
+use crate::tools;
+
 /// The bridge namespace and its hosts. Dropping it deletes them all.
 pub struct Network {
     name: String,
@@ -105,7 +107,7 @@ impl Host {
     pub fn command(&self, program: &str) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/var/run/netns/{}", self.netns)).arg(program);
-        command.stdin(Stdio::null());
+        command.env("PATH", tools::search_path()).stdin(Stdio::null());
         command
     }
 
@@ -144,7 +146,9 @@ impl Host {
 }
 
 pub fn sh(line: &str) -> Result<()> {
-    stdout_of(Command::new("sh").args(["-c", line]).stdin(Stdio::null()).output().context("run sh")?, line).map(drop)
+    let mut command = Command::new("sh");
+    command.args(["-c", line]).env("PATH", tools::search_path()).stdin(Stdio::null());
+    stdout_of(command.output().context("run sh")?, line).map(drop)
 }
 
 /// Returns a command's standard output, or an error with its output if it failed.

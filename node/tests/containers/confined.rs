@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
+use harness::archive;
 use node::{image::Image, runtime::*, volumes::atomic_writer};
 
 use crate::common::{self, DEADLINE, Host, host};
@@ -41,7 +42,7 @@ async fn image_with_devices(host: &Host) -> Image {
     }
     let layer = tar.into_inner().unwrap();
     let archive = host.dir.join("devices.tar");
-    fs::write(&archive, common::docker_archive("devices:1", &[&common::busybox_layer(), &layer], "")).unwrap();
+    fs::write(&archive, archive::docker_archive("devices:1", &[&archive::busybox_layer(), &layer], "")).unwrap();
     host.runtime.images().import(&archive).await.unwrap().remove(0)
 }
 
@@ -100,6 +101,9 @@ async fn device_nodes_are_unusable() {
 
 /// Re-executes a test with only cgroup v2 mounted, as on current distributions. Returns whether this is that run.
 fn rerun_on_cgroup_v2(test: &str) -> bool {
+    if common::is_cgroup_v2() {
+        return rerun_in_mount_namespace(test, CGROUP_V2_ONLY_ENV, "true");
+    }
     // The options of a cgroup2 mount apply to the whole machine, so repeat the current ones.
     let setup = "options=$(findmnt -nf -t cgroup2 -o FS-OPTIONS); umount -R /sys/fs/cgroup/* 2>/dev/null; \
                  mount -t cgroup2 -o \"${options:-rw}\" cgroup2 /sys/fs/cgroup";
@@ -146,6 +150,10 @@ async fn assert_limits_visible(host: &Host) {
     if std::env::var_os(CGROUP_V2_ONLY_ENV).is_some() {
         // The host may have bound its controllers to v1, leaving no limits to read.
         assert!(has_line("own .") && has_line("0::/"), "{text}");
+    } else if common::is_cgroup_v2() {
+        for line in ["memory.max 67108864", "cpu.max 50000 100000", "own .", "0::/"] {
+            assert!(has_line(line), "{line}: {text}");
+        }
     } else {
         for line in ["memory/memory.limit_in_bytes 67108864", "cpu/cpu.cfs_quota_us 50000", "own memory", "own cpu"] {
             assert!(has_line(line), "{line}: {text}");
@@ -294,8 +302,8 @@ async fn orders_mounts_and_protects_proc() {
         tar.append_link(&mut header(tar::EntryType::Symlink, 0o777), name, target).unwrap();
     }
     let archive = host.dir.join("links.tar");
-    let layers: [&[u8]; 2] = [&common::busybox_layer(), &tar.into_inner().unwrap()];
-    fs::write(&archive, common::docker_archive("links:1", &layers, "")).unwrap();
+    let layers: [&[u8]; 2] = [&archive::busybox_layer(), &tar.into_inner().unwrap()];
+    fs::write(&archive, archive::docker_archive("links:1", &layers, "")).unwrap();
     let image = host.runtime.images().import(&archive).await.unwrap().remove(0);
     // Without a /proc, libcontainer fails before it can report the cause.
     for (attempt, container_path, expected) in
@@ -315,10 +323,10 @@ async fn orders_mounts_and_protects_proc() {
 async fn image_volumes_are_writable_with_read_only_root() {
     let host = host("volumes").await;
     let archive = host.dir.join("volumes.tar");
-    let layers: [&[u8]; 1] = [&common::busybox_layer()];
+    let layers: [&[u8]; 1] = [&archive::busybox_layer()];
     fs::write(
         &archive,
-        common::docker_archive_with_volumes("volumes:1", &layers, &["/root", "/made/here", "/bin/../etc"]),
+        archive::docker_archive_with_volumes("volumes:1", &layers, &["/root", "/made/here", "/bin/../etc"]),
     )
     .unwrap();
     let image = host.runtime.images().import(&archive).await.unwrap().remove(0);
@@ -543,8 +551,8 @@ async fn creates_mount_points_behind_symlinks_and_in_projected_volumes() {
         tar.append_link(&mut header(tar::EntryType::Symlink, 0o777), name, target).unwrap();
     }
     let archive = host.dir.join("links.tar");
-    let layers: [&[u8]; 2] = [&common::busybox_layer(), &tar.into_inner().unwrap()];
-    fs::write(&archive, common::docker_archive("links:1", &layers, "")).unwrap();
+    let layers: [&[u8]; 2] = [&archive::busybox_layer(), &tar.into_inner().unwrap()];
+    fs::write(&archive, archive::docker_archive("links:1", &layers, "")).unwrap();
     let spec = ContainerSpec {
         image: host.runtime.images().import(&archive).await.unwrap().remove(0).into(),
         mounts: vec![

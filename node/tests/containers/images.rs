@@ -4,21 +4,22 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::Instant;
+use std::process::Command;
 
+use harness::archive::{busybox_layer, digest, docker_archive};
+use harness::{host::Running, registry};
 use node::image::*;
 use node::runtime::*;
 use serde_json::json;
 use tokio::net::TcpSocket;
 
-use crate::common::{DEADLINE, busybox_layer, config, digest, docker_archive};
+use crate::common::{DEADLINE, config};
 
 const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 
 struct Registry {
-    child: Child,
+    _process: Running,
     dir: tempfile::TempDir,
     scheme: &'static str,
     host: String,
@@ -28,51 +29,29 @@ struct Registry {
     unreachable_mirror: TcpSocket,
 }
 
-impl Drop for Registry {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 impl Registry {
-    async fn start() -> Registry {
-        Registry::start_with(None).await
+    fn start() -> Registry {
+        Registry::start_with(None)
     }
 
     /// Serves HTTPS if `tls_dir` is set, with its `server.crt` and `server.key`.
-    async fn start_with(tls_dir: Option<&Path>) -> Registry {
+    fn start_with(tls_dir: Option<&Path>) -> Registry {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let dir = tempfile::tempdir().unwrap();
         // Keeps the kernel from giving the port to another test, but lets the registry bind it.
         let reservation = closed_port();
         reservation.set_reuseaddr(true).unwrap();
         let port = reservation.local_addr().unwrap().port();
-        let root = dir.path().join("store");
-        let file = dir.path().join("config.yml");
-        let tls = tls_dir
-            .map(|dir| format!(", tls: {{certificate: {0}/server.crt, key: {0}/server.key}}", dir.display()))
-            .unwrap_or_default();
-        let text = format!(
-            "version: 0.1\nlog: {{level: error}}\nstorage: {{filesystem: {{rootdirectory: {}}}}}\nhttp: {{addr: '127.0.0.1:{port}'{tls}}}\n",
-            root.display()
-        );
-        fs::write(&file, text).unwrap();
-        let child =
-            Command::new("docker-registry").arg("serve").arg(&file).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        let child = child.expect("the Debian package docker-registry");
         let (host, scheme) = (format!("127.0.0.1:{port}"), if tls_dir.is_some() { "https" } else { "http" });
+        let mut config = json!({"http": {"addr": host}});
+        if let Some(dir) = tls_dir {
+            config["http"]["tls"] = json!({"certificate": dir.join("server.crt"), "key": dir.join("server.key")});
+        }
+        let _process = registry::serve(None, dir.path(), "registry", config).unwrap();
         let mut tls = tls_verify::Verifier::insecure().into_config().with_no_client_auth();
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
         let http = reqwest::Client::builder().tls_backend_preconfigured(tls).build().unwrap();
-        let registry =
-            Registry { child, dir, scheme, host, http, upstream: closed_port(), unreachable_mirror: closed_port() };
-        let deadline = Instant::now() + DEADLINE;
-        while registry.http.get(registry.url("")).send().await.is_err() {
-            assert!(Instant::now() < deadline, "the registry did not start");
-            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-        }
-        registry
+        Registry { _process, dir, scheme, host, http, upstream: closed_port(), unreachable_mirror: closed_port() }
     }
 
     fn url(&self, path: &str) -> String {
@@ -132,7 +111,7 @@ impl Registry {
 
     fn blob_file(&self, name: &str) -> PathBuf {
         let hex = name.strip_prefix("sha256:").unwrap();
-        self.dir.path().join("store/docker/registry/v2/blobs/sha256").join(&hex[..2]).join(hex).join("data")
+        self.dir.path().join("registry/docker/registry/v2/blobs/sha256").join(&hex[..2]).join(hex).join("data")
     }
 }
 
@@ -180,7 +159,7 @@ fn assert_tmp_empty(dir: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pulls_image_through_mirror_and_runs_it() {
-    let registry = Registry::start().await;
+    let registry = Registry::start();
     let (base, top) = (busybox_layer(), small_layer("etc/message", "from the top layer"));
     let (manifest, length) =
         registry.push("library/web", "v1", &[(base.clone(), gzip(&base)), (top.clone(), zstd(&top))]).await;
@@ -257,7 +236,7 @@ async fn pulls_image_through_mirror_and_runs_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_pull_reports_cause_and_keeps_nothing() {
-    let registry = Registry::start().await;
+    let registry = Registry::start();
     let uncompressed = small_layer("a", &"something to compress ".repeat(200));
     let dir = tempfile::tempdir().unwrap();
     let images = store(dir.path(), registry.registries());
@@ -339,7 +318,7 @@ async fn trusts_self_signed_and_p521_certificates_from_ca_file() {
         // An authority with the same name and another key.
         fs::create_dir(certificates.join("other")).unwrap();
         openssl_certificate(&certificates.join("other"), trusted, curve, "");
-        let registry = Registry::start_with(Some(certificates)).await;
+        let registry = Registry::start_with(Some(certificates));
         registry.push("web", "v1", &[(small_layer("a", "b"), small_layer("a", "b"))]).await;
         let pull = async |ca_file: String| {
             let (host, ca_file) = (&registry.host, certificates.join(ca_file));
@@ -356,7 +335,7 @@ async fn trusts_self_signed_and_p521_certificates_from_ca_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn loopback_registry_without_tls_works_despite_tls_settings() {
-    let registry = Registry::start().await;
+    let registry = Registry::start();
     registry.push("web", "v1", &[(small_layer("a", "b"), small_layer("a", "b"))]).await;
     let (dir, host) = (tempfile::tempdir().unwrap(), &registry.host);
     let text = format!("configs: {{'{host}': {{tls: {{insecure_skip_verify: true}}}}}}");
@@ -368,7 +347,7 @@ async fn loopback_registry_without_tls_works_despite_tls_settings() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pulls_oci_artifact_files() {
-    let registry = Registry::start().await;
+    let registry = Registry::start();
     let empty = registry.push_blob("notes", b"{}").await;
     let (text, archive) = (b"by its name".as_slice(), gzip(&small_layer("dir/b", "packed")));
     let layers = [
@@ -393,7 +372,7 @@ async fn pulls_oci_artifact_files() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pull_authorization_persists() {
-    let registry = Registry::start().await;
+    let registry = Registry::start();
     let layer = small_layer("v", "1");
     registry.push("own", "v1", &[(layer.clone(), gzip(&layer))]).await;
     let name = format!("{}/own:v1", registry.host);
@@ -416,7 +395,7 @@ async fn pull_authorization_persists() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pull_always_follows_moved_tag() {
-    let registry = Registry::start().await;
+    let registry = Registry::start();
     let (old, new) = (small_layer("v", "1"), small_layer("v", "2"));
     registry.push("library/app", "latest", &[(old.clone(), gzip(&old))]).await;
     let dir = tempfile::tempdir().unwrap();

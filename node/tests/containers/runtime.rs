@@ -4,10 +4,11 @@ use std::fs;
 use std::os::unix::fs::FileTypeExt;
 use std::time::{Duration, Instant};
 
+use harness::archive;
 use node::runtime::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::common::{self, DEADLINE, host, wait_until};
+use crate::common::{self, DEADLINE, host, is_cgroup_v2, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn container_runs_logs_and_is_cleaned_up() {
@@ -51,7 +52,8 @@ async fn container_is_confined_by_default() {
     let host = host("confined").await;
     host.runtime.create_sandbox(&host.sandbox("u2")).await.unwrap();
     let script = "grep -E '^(Cap|NoNew|Seccomp:|Sig(Ign|Blk))' /proc/self/status; ls /proc/self/fd | wc -l; \
-         mkdir /sys/fs/cgroup/memory/x 2>/dev/null && echo writable-cgroup; mount -t tmpfs x /tmp 2>/dev/null && echo mounted; \
+         (mkdir /sys/fs/cgroup/memory/x || { [ -e /sys/fs/cgroup/cgroup.procs ] && mkdir /sys/fs/cgroup/x; }) \
+         2>/dev/null && echo writable-cgroup; mount -t tmpfs x /tmp 2>/dev/null && echo mounted; \
          unshare -m true 2>/dev/null && echo unshared; readlink /proc/self/exe; \
          (echo x > /proc/sys/kernel/hostname) 2>/dev/null && echo renamed; head -c1 /proc/kcore | wc -c; echo done";
     let (exit, text) = host.output(&host.container("u2", script)).await;
@@ -623,7 +625,7 @@ async fn hostile_images_do_not_reach_the_node() {
             let layer = tar.into_inner().unwrap();
             let archive = host.dir.join("hostile.tar");
             let tag = format!("hostile:v{n}-{m}");
-            fs::write(&archive, common::docker_archive(&tag, &[&common::busybox_layer(), &layer], "")).unwrap();
+            fs::write(&archive, archive::docker_archive(&tag, &[&archive::busybox_layer(), &layer], "")).unwrap();
             let image = host.runtime.images().import(&archive).await.unwrap().remove(0);
             let hosts = host.dir.join("hosts");
             fs::write(&hosts, "hosts").unwrap();
@@ -690,9 +692,10 @@ async fn creates_and_removes_many_pods_concurrently() {
     host.runtime.remove_node_resources().unwrap();
 }
 
-/// Reads a file of one of the node's v1 cgroups.
+/// Reads a file of one of the node's cgroups.
 fn read_cgroup(host: &common::Host, controller: &str, file: &str) -> String {
-    let path = format!("/sys/fs/cgroup/{controller}/minik8s/{}/{file}", host.name);
+    let hierarchy = if is_cgroup_v2() { "" } else { controller };
+    let path = format!("/sys/fs/cgroup/{hierarchy}/minik8s/{}/{file}", host.name);
     fs::read_to_string(&path).expect(&path).trim().to_owned()
 }
 
@@ -706,12 +709,18 @@ async fn qos_weights_follow_the_pods() {
             .await
             .unwrap();
     }
-    let weights = || ["burstable", "besteffort"].map(|class| read_cgroup(&host, "cpu", &format!("{class}/cpu.shares")));
-    assert_eq!(weights(), ["300", "2"]);
+    // On cgroup v2, the shares 2 to 262,144 are the weights 1 to 10,000.
+    let (file, expected) = if is_cgroup_v2() {
+        ("cpu.weight", [["12", "1"], ["27", "1"], ["19", "1"]])
+    } else {
+        ("cpu.shares", [["300", "2"], ["700", "2"], ["500", "2"]])
+    };
+    let weights = || ["burstable", "besteffort"].map(|class| read_cgroup(&host, "cpu", &format!("{class}/{file}")));
+    assert_eq!(weights(), expected[0]);
     host.runtime.resize("a", &[], &shares(500)).await.unwrap();
-    assert_eq!(weights(), ["700", "2"]);
+    assert_eq!(weights(), expected[1]);
     host.runtime.remove_sandbox("b").await.unwrap();
-    assert_eq!(weights(), ["500", "2"]);
+    assert_eq!(weights(), expected[2]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -722,8 +731,14 @@ async fn container_cgroup_is_named_by_its_id_and_resized() {
     let id = host.run(&ContainerSpec { resources: limit(32), ..host.container("u", "exec sleep 1000") }).await;
     let read = |file: &str| read_cgroup(&host, "memory", &format!("besteffort/podu/{}/{file}", id.hex()));
     let assert_limit = |mebibytes: i64| {
-        assert_eq!(read("memory.limit_in_bytes"), (mebibytes << 20).to_string());
-        assert_eq!(read("memory.memsw.limit_in_bytes"), (mebibytes << 20).to_string(), "no swap");
+        let bytes = (mebibytes << 20).to_string();
+        if is_cgroup_v2() {
+            assert_eq!(read("memory.max"), bytes);
+            assert_eq!(read("memory.swap.max"), "0");
+        } else {
+            assert_eq!(read("memory.limit_in_bytes"), bytes);
+            assert_eq!(read("memory.memsw.limit_in_bytes"), bytes, "no swap");
+        }
     };
     assert_limit(32);
     for mebibytes in [64, 16] {
@@ -742,7 +757,9 @@ async fn ceiling_kills_container_without_limits() {
     let ceiling = AllocatableLimits { memory_bytes: 64 << 20, milli_cpu: 2000, ..Default::default() };
     host.runtime.set_pods_ceiling(&ceiling).unwrap();
     // On cgroup v1, a container without a limit would swap if the host has swap.
-    fs::write(host.runtime.pods_memory_cgroup().unwrap().join("memory.swappiness"), "0").unwrap();
+    if !is_cgroup_v2() {
+        fs::write(host.runtime.pods_memory_cgroup().unwrap().join("memory.swappiness"), "0").unwrap();
+    }
     host.runtime.create_sandbox(&host.sandbox("u")).await.unwrap();
     let (exit, text) = host.output(&host.container("u", "exec dd if=/dev/zero of=/dev/null bs=200M count=1")).await;
     assert_eq!((exit.code, exit.oom_killed), (137, true), "{text}");

@@ -57,7 +57,7 @@ fn pods_and_jobs_continue_after_a_shutdown_without_the_registry() -> Result<()> 
     assert_eq!(status["imageID"], before[0]["status"]["containerStatuses"][0]["imageID"]);
     assert_eq!(status["restartCount"], 1);
     assert_eq!(status["lastState"]["terminated"]["exitCode"], 42);
-    cluster.pods_ready("job-name=long --field-selector=status.phase=Running", 1, seconds(60)).map(drop)
+    cluster.pods_ready("job-name=long&fieldSelector=status.phase=Running", 1, seconds(60)).map(drop)
 }
 
 #[test]

@@ -125,12 +125,12 @@ impl Machine {
     pub fn run(&self, args: &str) -> Result<String> {
         let mut outcome = self.attempt(args)?;
         for _ in 1..MAX_ATTEMPTS {
-            if !outcome.is_success {
+            if outcome.failed_during_election() {
                 thread::park_timeout(RETRY_DELAY);
                 outcome = self.attempt(args)?;
             }
         }
-        ensure!(outcome.is_success, "`minik8s {args}` keeps failing on {}:\n{}", self.name, outcome.output);
+        ensure!(outcome.is_success, "`minik8s {args}` failed on {}:\n{}", self.name, outcome.output);
         Ok(outcome.output)
     }
 

@@ -3,7 +3,7 @@
 use std::{fs, process::Command, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use e2e::{host::Running, wait};
+use e2e::{host::Running, wait::wait_at_most};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -14,6 +14,8 @@ use super::{DEADLINE, clock};
 
 /// How the binary reports a panic.
 const PANIC_MESSAGES: [&str; 2] = ["internal error: ", "panicked at"];
+/// What a command prints if it meets an election. Its exit status does not tell causes apart.
+const ELECTION_MESSAGES: [&str; 4] = ["no leader", "leader changed", "waiting for a quorum", "outcome is unknown"];
 
 /// Killed when dropped.
 pub struct Process {
@@ -25,6 +27,12 @@ pub struct Process {
 pub struct Outcome {
     pub is_success: bool,
     pub output: String,
+}
+
+impl Outcome {
+    pub fn failed_during_election(&self) -> bool {
+        !self.is_success && ELECTION_MESSAGES.iter().any(|message| self.output.contains(message))
+    }
 }
 
 impl Process {
@@ -44,7 +52,7 @@ impl Process {
     }
 
     pub fn exits_within(&mut self, limit: Duration) -> bool {
-        wait("exit", limit, || Ok(self.has_exited().then_some(()))).is_ok()
+        wait_at_most("exit", limit, || Ok(self.has_exited().then_some(()))).is_ok()
     }
 
     pub fn signal(&mut self, signal: Signal) -> Result<()> {

@@ -3,11 +3,10 @@
 use std::{fs, path::Path};
 
 use anyhow::{Context, Result, bail, ensure};
-use e2e::{cluster::condition, wait};
+use e2e::{api::items, cluster::condition, wait};
 
 use super::{
     DEADLINE,
-    api::items,
     process::tail,
     run::{AGENT, Operator, SERVERS},
 };

@@ -3,12 +3,11 @@
 use std::{fs, ops::Range};
 
 use anyhow::{Context, Result};
-use e2e::{Cluster, host::Host};
+use e2e::{Cluster, api::Api, host::Host};
 use fastrand::Rng;
 
 use super::{
     actions::Action,
-    api::Api,
     jobs::Job,
     ledger::{Files, Ledger, RestorePoint},
     machine::Machine,

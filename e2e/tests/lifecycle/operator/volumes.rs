@@ -6,13 +6,15 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use e2e::wait;
+use e2e::{
+    api::{NAMESPACE, items, text},
+    wait,
+};
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::{
     DEADLINE,
-    api::{NAMESPACE, items, text},
     ledger::{Files, Writes},
     run::Operator,
 };

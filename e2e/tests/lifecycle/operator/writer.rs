@@ -8,13 +8,11 @@ use std::{
 };
 
 use anyhow::Result;
+use e2e::api::{Api, NAMESPACE, items};
 use reqwest::Method;
 use serde_json::json;
 
-use super::{
-    api::{Api, NAMESPACE, items},
-    ledger::Writes,
-};
+use super::ledger::Writes;
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(400);
 /// Keeps both a write and a list of all Secrets cheap.

@@ -39,6 +39,8 @@ impl Releases {
         releases.generate_key(KEY)?;
         fs::create_dir(dir.join(OLD))?;
         fs::copy(binary()?, dir.join(OLD).join(BINARY))?;
+        // Each machine downloads and hashes the binary, and a third of a debug build is symbols.
+        releases.sh(&format!("strip {OLD}/{BINARY}"))?;
         releases.copy(OLD, NEW)?;
         releases.sh(&format!("echo appended >>{NEW}/{BINARY}"))?;
         releases.publish(NEW, &releases.version)?;

@@ -188,7 +188,7 @@ fn output_delay_is_capped_for_distant_clients() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn delays_output_until_client_is_ready() {
     assert!(MIN_OUTPUT_DELAY <= Duration::from_millis(5), "an exec must not become slower than that");
     let quick = time_to_first_output(Some(Duration::ZERO)).await;

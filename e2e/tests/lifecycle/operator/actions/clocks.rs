@@ -1,11 +1,10 @@
 //! Clocks that are wrong for a while.
 
 use anyhow::{Result, ensure};
-use e2e::wait;
+use e2e::{api::text, wait};
 
 use crate::operator::{
     DEADLINE,
-    api::text,
     jobs::Job,
     ledger::check_files,
     run::Operator,

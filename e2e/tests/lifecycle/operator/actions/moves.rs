@@ -3,12 +3,12 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use e2e::wait;
+use e2e::{api::text, wait};
 use serde_json::Value;
 
 use super::overlaps::{any_delay, interrupt_or_restart};
 use crate::{
-    operator::{DEADLINE, api::text, jobs::JOBS, process::Process, run::Operator, volumes::MOVABLE},
+    operator::{DEADLINE, jobs::JOBS, process::Process, run::Operator, volumes::MOVABLE},
     volume_move::fixture::{MOVE_ANNOTATION, node_of, other_node, storage_entries, volume_dir},
 };
 

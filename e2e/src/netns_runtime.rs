@@ -3,7 +3,7 @@
 use std::{fs::File, future::Future};
 
 use anyhow::{Context, Result};
-use e2e::host::Host;
+use harness::host::Host;
 use nix::sched::{CloneFlags, setns};
 use tokio::{
     runtime::{Builder, Runtime},

@@ -4,17 +4,19 @@ use std::{fs, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use base64::{Engine, prelude::BASE64_STANDARD};
-use e2e::{host::Host, wait::seconds};
+use harness::{host::Host, wait::seconds};
 use reqwest::{Certificate, Client, Identity, Method, RequestBuilder, header::CONTENT_TYPE};
 use serde_json::Value;
 
-use super::netns_runtime::NetnsRuntime;
+use crate::netns_runtime::NetnsRuntime;
 
 pub const NAMESPACE: &str = "/api/v1/namespaces/default";
 const REQUEST_TIMEOUT: Duration = seconds(15);
 
 #[derive(Clone)]
 pub struct Api {
+    /// The URL in the kubeconfig.
+    pub server: String,
     runtime: Arc<NetnsRuntime>,
     admin: Client,
     without_certificate: Client,
@@ -33,6 +35,7 @@ impl Api {
         // With HTTP/1, a timeout closes the connection, so none to a machine that is gone stays in the pool.
         let builder = || Client::builder().tls_certs_only(ca.clone()).http1_only().no_proxy().timeout(REQUEST_TIMEOUT);
         Ok(Api {
+            server: text(&config["clusters"][0]["cluster"]["server"]).to_owned(),
             runtime: Arc::new(NetnsRuntime::new(host)?),
             admin: builder().identity(Identity::from_pem(&identity)?).build()?,
             without_certificate: builder().build()?,
