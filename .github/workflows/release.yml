@@ -15,25 +15,27 @@ env:
   MINIK8S_PUBLISHER_KEY: ${{ vars.MINIK8S_PUBLISHER_KEY }}
 
 jobs:
-  test:
+  ci:
+    uses: ./.github/workflows/ci.yml
+
+  check:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
-    container:
-      image: rust:1.95-bookworm
-      # The tests start containers, whose overlays cannot lie on an overlay.
-      options: --privileged --init --cgroupns=host --volume /tmp --volume /var/tmp
+    timeout-minutes: 30
+    container: rust:1.95-bookworm
+    outputs:
+      suites: ${{ steps.list.outputs.suites }}
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: make check-tag
-      - run: make advisories
-      - run: make test
-      - run: make simulate
-      - run: make upgrade-test
+      - run: make signing-setup check-tag advisories
+      - id: list
+        shell: bash
+        run: e2e/verify/run.sh --list | jq --raw-input --raw-output --null-input '"suites=\([inputs])"' >>"$GITHUB_OUTPUT"
 
   build:
+    needs: check
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     container: rust:1.95-bookworm
@@ -42,7 +44,6 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: make check-tag
       - run: make dist
         env:
           DEBFULLNAME: ${{ vars.DEBFULLNAME }}
@@ -52,9 +53,46 @@ jobs:
           name: unsigned
           path: dist
 
+  # The second tier, on the files that will be published. All suites in turn would exceed a job's time limit.
+  verify:
+    needs: [check, build]
+    strategy:
+      fail-fast: false
+      matrix:
+        suite: ${{ fromJSON(needs.check.outputs.suites) }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    env:
+      CARGO_INCREMENTAL: 0
+      SUITE: ${{ matrix.suite }}
+    container:
+      image: rust:1.95-bookworm
+      # The tests start containers, whose overlays cannot lie on an overlay.
+      options: --privileged --init --cgroupns=host --volume /tmp --volume /var/tmp --volume /lib/modules:/lib/modules:ro
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+          # `make compat` builds the earlier releases.
+          fetch-depth: 0
+      - uses: ./.github/actions/test-host
+      - uses: actions/download-artifact@v5
+        with:
+          name: unsigned
+          path: dist
+      # An artifact keeps no permissions.
+      - run: chmod +x dist/install.sh dist/minik8s-linux-amd64 dist/minik8s-linux-arm64
+      - run: install -D dist/minik8s-linux-amd64 target/published/minik8s
+      - run: make verify SUITES="$SUITE" BINARY="$PWD/target/published/minik8s"
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: logs-${{ matrix.suite }}
+          path: target/e2e/results
+
   # Only this job has the secret key. It runs no build script of a dependency, and nothing that was built.
   publish:
-    needs: [test, build]
+    needs: [ci, build, verify]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     container: rust:1.95-bookworm
