@@ -432,12 +432,11 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn idle_http2_connection_is_closed() {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let proxy = Arc::new(ProxyState::new(&Client::new(UnresponsiveServer)));
         let mut state = PortListeners::new(proxy, PathBuf::new()).port_state(80);
-        // The first request must arrive within this time too, even on a busy machine.
         state.header_timeout = Duration::from_secs(2);
         let (client, stream) = duplex(4096);
         let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client));
