@@ -58,7 +58,8 @@ pub fn config(dir: &Path, name: &str) -> RuntimeConfig {
 
 pub async fn host(test: &str) -> Host {
     let name = format!("test-{test}-{}", std::process::id());
-    let dir = std::env::temp_dir().join(&name);
+    // Debian 13 mounts /tmp with `nodev` and `nosuid`, unlike a data directory.
+    let dir = Path::new("/var/tmp").join(&name);
     fs::create_dir_all(&dir).unwrap();
     let runtime = Runtime::open(config(&dir, &name)).unwrap();
     let archive = dir.join("busybox.tar");
