@@ -83,12 +83,11 @@ openapi-schemas:
 	cargo run --locked --manifest-path $(OPENAPI)/Cargo.toml --target-dir target/openapi-schemas >target/schemas.txt
 	mv target/schemas.txt $(OPENAPI)/schemas.txt
 
-# By hand: a server and two workers as virtual machines. The box is made once, of Debian's packages.
-vagrant: export BINARY ?= $(CURDIR)/$(SUITE_BUILD)
+# A server and two workers as virtual machines. The box is made once, of Debian's packages.
 vagrant: $(KUBECTL_BINARY) $(if $(BINARY),,suite-build)
 	@.ci/packages $(VAGRANT_PACKAGES)
 	test -e target/bookworm.box || e2e/vagrant/box.sh target/bookworm.box
-	e2e/vagrant/isolated.sh target/bookworm.box e2e/vagrant/test.sh
+	BINARY=$(SUITE_BINARY) e2e/vagrant/isolated.sh target/bookworm.box e2e/vagrant/test.sh
 
 # workspace-hack gives the libraries the features that they have in the tests, so the two builds are one.
 # The figure is that of docs/design/build.md.

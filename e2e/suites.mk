@@ -100,11 +100,11 @@ gateway-conformance: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,gateway.test)
 		e2e/conformance/cluster.sh $(SUITE_BINARY) $(E2E)/images/gateway $(E2E)/results/$@ \
 		e2e/conformance/gateway/run.sh $(E2E)/results/$@ $(ARGS)
 
-differential: $(SUITE_PREREQUISITE) suite-setup $(REFERENCE_CONTROL_PLANE)
+differential: $(SUITE_PREREQUISITE) build-setup suite-setup $(REFERENCE_CONTROL_PLANE)
 	e2e/differential/run.sh $(SUITE_BINARY) $(REFERENCE_CLUSTER) $(ARGS)
 
 .PHONY: cel-differential
-cel-differential: $(SUITE_PREREQUISITE) suite-setup $(REFERENCE_CONTROL_PLANE)
+cel-differential: $(SUITE_PREREQUISITE) build-setup suite-setup $(REFERENCE_CONTROL_PLANE)
 	e2e/cel/run.sh $(SUITE_BINARY) $(REFERENCE_CLUSTER) $(ARGS)
 
 # The failure detector under load. DURATION is in seconds; the script's header lists further variables.

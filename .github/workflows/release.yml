@@ -88,7 +88,9 @@ jobs:
         uses: actions/upload-artifact@v4
         with:
           name: logs-${{ matrix.suite }}
-          path: target/e2e/results
+          path: |
+            target/verify
+            target/e2e/results
 
   # Only this job has the secret key. It runs no build script of a dependency, and nothing that was built.
   publish:

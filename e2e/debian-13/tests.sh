@@ -25,6 +25,6 @@ mount -t overlay -o lowerdir=/e2e/checkout,upperdir=/var/tmp/upper,workdir=/var/
 rm /usr/local/bin/minik8s
 
 # shellcheck disable=SC2154 # settings.sh sets the arguments.
-env --unset KUBECONFIG --chdir "$checkout" MINIK8S_BIN=/e2e/bin/minik8s TEST_DEADLINE_FACTOR=15 \
+env --unset KUBECONFIG --chdir "$checkout" MINIK8S_BIN=/e2e/bin/minik8s TEST_DEADLINE_FACTOR=8 \
   target/tools/bin/cargo-nextest nextest run --cargo-metadata /e2e/cargo.json --binaries-metadata /e2e/binaries.json \
   --profile emulated --filterset "($TESTS) - ($TOO_SLOW)" "${arguments[@]}" 2>&1 | cat

@@ -299,7 +299,6 @@ impl Cluster {
         self.pods_ready_in("default", selector, count, timeout)
     }
 
-    /// `selector` is the value of the query parameter `labelSelector`, which other parameters may follow.
     pub fn pods_ready_in(
         &self,
         namespace: &str,

@@ -22,6 +22,8 @@ fuzz: export FUZZ_SECONDS ?= 15
 fuzz: nextest-setup
 	$(call second-tier,test(/(^|::)fuzz::/))
 
+# These tests run one at a time, and some deadlines are the longest harm that they accept.
+random long-test lifecycle clients: export TEST_DEADLINE_FACTOR ?= 1
 random long-test lifecycle clients: export MINIK8S_BIN = $(SUITE_BINARY)
 random long-test lifecycle clients: $(SUITE_PREREQUISITE) tools test-build
 

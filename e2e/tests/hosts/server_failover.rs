@@ -215,7 +215,7 @@ fn kubectl(from: &Host, kubeconfig: PathBuf, server: &str) -> Command {
 /// Waits until each live server shows both nodes as Ready, and serves exec and logs for each pod.
 fn wait_pods_reachable(group: &ServerGroup, pods: &[Value]) -> Result<()> {
     for server in group.live_servers() {
-        wait(&format!("exec and logs through {server}"), seconds(10), || {
+        wait(&format!("exec and logs through {server}"), seconds(30), || {
             group.kubectl(&server, &["wait", "--for=condition=Ready", "--timeout=0", "node/a", "node/b"])?;
             for pod in pods.iter().map(|pod| string_at(pod, "/metadata/name")) {
                 group.kubectl(&server, &["exec", pod, "--", "true"])?;

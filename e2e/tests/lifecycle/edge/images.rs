@@ -57,7 +57,10 @@ fn pods_and_jobs_continue_after_a_shutdown_without_the_registry() -> Result<()> 
     assert_eq!(status["imageID"], before[0]["status"]["containerStatuses"][0]["imageID"]);
     assert_eq!(status["restartCount"], 1);
     assert_eq!(status["lastState"]["terminated"]["exitCode"], 42);
-    cluster.pods_ready("job-name=long&fieldSelector=status.phase=Running", 1, seconds(60)).map(drop)
+    cluster.wait("one Ready pod of the Job", seconds(60), || {
+        let running = cluster.get("pods -l job-name=long --field-selector=status.phase=Running")?;
+        Ok((running.len() == 1 && condition(&running[0], "Ready") == "True").then_some(()))
+    })
 }
 
 #[test]
