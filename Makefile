@@ -40,7 +40,7 @@ include e2e/tools/tools.mk
 dev: build $(KUBECTL_BINARY)
 	@PATH='$(MACHINE_PATH)' command -v kubectl >/dev/null || test ! -w /usr/local/bin || \
 		install -v $(KUBECTL_BINARY) /usr/local/bin/
-	@echo 'For kubectl $(KUBERNETES_VERSION) in another terminal: export PATH="$(TOOLS):$$PATH"'
+	@echo 'For minik8s and kubectl in another terminal: export PATH="$(abspath $(dir $(DEBUG_BUILD))):$(TOOLS):$$PATH"'
 	$(DEBUG_BUILD) dev $(ARGS)
 
 # A few seeds of each simulation, the same each time. .ci/run derives them from the commit.

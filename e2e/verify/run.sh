@@ -43,7 +43,7 @@ run_suite() { # SUITE
   if grep -qs "^passed .* $inputs$" "$STATE/$1"; then
     echo "== $1 has passed already"
   else
-    echo "== $1 (${minutes[$1]} min): SEED=$SEED; ${commands[$1]}"
+    echo "== $1 (${minutes[$1]} min, after its builds): SEED=$SEED; ${commands[$1]}"
     echo interrupted >"$STATE/$1"
     results[$1]=interrupted
     bash -c "${commands[$1]}" </dev/null 2>&1 | tee --ignore-interrupts "$LOGS/$1.log" || result=FAILED
@@ -60,6 +60,7 @@ print_results() {
     printf '%-14s %-12s %s\n' "$name" "$result" "$seconds"
   done
   echo "seed $SEED; the logs are in $LOGS"
+  [ ! -d $STATE ] || echo "the next \`make verify\` continues this run; delete $STATE to start another"
 }
 
 all=()
@@ -93,7 +94,7 @@ done
 ! $list || { printf '%s\n' "${selected[@]}"; exit; }
 
 [ -z "${ARGS:-}" ] || fail "ARGS would run only a part of each suite: pass it to the suite's own target"
-[ -z "${BINARY:-}" ] || [ -x "$BINARY" ] || fail "BINARY: $BINARY is not an executable"
+[[ -z ${BINARY:-} || (-f $BINARY && -x $BINARY) ]] || fail "BINARY: $BINARY is not an executable"
 [[ ${SEED:-0} =~ ^[0-9]+$ ]] || fail "SEED: '$SEED' is not a number"
 git rev-parse --git-dir >/dev/null
 mkdir -p $STATE
