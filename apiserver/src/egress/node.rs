@@ -425,7 +425,7 @@ async fn send(
 ) -> Result<Response<Incoming>, Status> {
     let fail = |action: &str, detail: &dyn std::fmt::Display| {
         let message = format!("{action} node {} at {}: {detail}", location.node, authority(location));
-        Status::new(Reason::ServiceUnavailable, printable(&message))
+        Status::new(Reason::ServiceUnavailable, utils::text::printable(&message, message.len()))
     };
     // Boxed, because two handshakes would add kilobytes to every request's future.
     let open = || Box::pin(connect(egress, location));
@@ -485,25 +485,7 @@ async fn error_status(location: &KubeletAddress, response: Response<Incoming>) -
         _ => Reason::InternalError,
     };
     let message = if message.is_empty() { format!("node {} answered {code}", location.node) } else { message };
-    Status::new(reason, printable(&message))
-}
-
-/// Makes a kubelet's message safe for one terminal line by escaping control and bidi characters.
-fn printable(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '\n' | '\r' | '\t' => out.push(' '),
-            c if c.is_control() || is_invisible(c) => out.extend(c.escape_unicode()),
-            c => out.push(c),
-        }
-    }
-    out
-}
-
-/// Zero-width and bidi control characters.
-fn is_invisible(c: char) -> bool {
-    matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
+    Status::new(reason, utils::text::printable(&message, message.len()))
 }
 
 #[cfg(test)]
@@ -525,19 +507,6 @@ mod tests {
         assert_eq!(select_container(&annotated, None).unwrap(), "b");
         let single_container = json!({"metadata": {}, "spec": {"containers": [{"name": "a"}]}});
         assert_eq!(select_container(&single_container, None).unwrap(), "a");
-    }
-
-    #[test]
-    fn escapes_terminal_control_characters() {
-        for (raw, expected) in [
-            ("no such container: \"c\" é", "no such container: \"c\" é"),
-            ("two\nlines\r\n", "two lines  "),
-            ("\u{1b}[2J\u{1b}]0;owned\u{7}", "\\u{1b}[2J\\u{1b}]0;owned\\u{7}"),
-            ("\u{9b}31m", "\\u{9b}31m"),
-            ("a\u{202e}b\u{200b}", "a\\u{202e}b\\u{200b}"),
-        ] {
-            assert_eq!(printable(raw), expected);
-        }
     }
 
     #[test]

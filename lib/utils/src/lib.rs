@@ -3,10 +3,12 @@
 mod atomic_file;
 pub mod backoff;
 mod error_chain;
+pub mod fd_passing;
 pub mod host_address;
 pub mod open_files;
 pub mod process;
 mod runtime_thread;
+pub mod text;
 
 pub use atomic_file::AtomicFile;
 pub use backoff::Backoff;

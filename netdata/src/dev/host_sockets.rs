@@ -5,22 +5,20 @@
 //! errno, and has the socket attached if that is 0.
 
 use std::{
-    io::{self, IoSlice, IoSliceMut},
+    io,
     net::SocketAddr,
     ops::Range,
-    os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd},
+    os::fd::{AsFd, AsRawFd, OwnedFd, RawFd},
     sync::Arc,
 };
 
 use nix::{
     errno::Errno,
-    sys::socket::{
-        AddressFamily, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockProtocol, SockType, recv, recvmsg,
-        send, sendmsg, socket, socketpair,
-    },
+    sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket, socketpair},
 };
 use parking_lot::Mutex;
 use socket2::Socket;
+use utils::fd_passing;
 
 use crate::{host::local_client, nft::frontend::Protocol};
 
@@ -36,14 +34,12 @@ pub fn channel() -> io::Result<(OwnedFd, OwnedFd)> {
 pub fn serve(channel: OwnedFd) {
     let mut request = [0];
     while uninterrupted(|| recv(channel.as_raw_fd(), &mut request, MsgFlags::empty())) == Ok(1) {
-        let respond = |errno: i32, attached: &[ControlMessage<'_>]| {
-            let errno = errno.to_ne_bytes();
-            let data = [IoSlice::new(&errno)];
-            uninterrupted(|| sendmsg::<()>(channel.as_raw_fd(), &data, attached, MsgFlags::MSG_NOSIGNAL, None))
+        let respond = |errno: i32, attached: &[RawFd]| {
+            uninterrupted(|| fd_passing::send(channel.as_fd(), &errno.to_ne_bytes(), attached, MsgFlags::empty()))
         };
         let kind = Kind::ALL.into_iter().find(|kind| *kind as u8 == request[0]);
         let socket = kind.ok_or(Errno::EINVAL).and_then(Kind::open);
-        let sent = socket.and_then(|socket| respond(0, &[ControlMessage::ScmRights(&[socket.as_raw_fd()])]));
+        let sent = socket.and_then(|socket| respond(0, &[socket.as_raw_fd()]));
         if sent.or_else(|errno| respond(errno as i32, &[])).is_err() {
             return;
         }
@@ -134,15 +130,8 @@ impl Kind {
 fn receive(channel: &OwnedFd) -> nix::Result<OwnedFd> {
     // Stays if the launcher has exited.
     let mut errno = (Errno::EPIPE as i32).to_ne_bytes();
-    let mut data = [IoSliceMut::new(&mut errno)];
-    let mut control = nix::cmsg_space!(RawFd);
-    let message = recvmsg::<()>(channel.as_raw_fd(), &mut data, Some(&mut control), MsgFlags::MSG_CMSG_CLOEXEC)?;
-    // The kernel truncates the control message if this process has no file descriptor left.
-    match message.cmsgs().map_err(|_| Errno::EMFILE)?.next() {
-        // SAFETY: the kernel has just created this descriptor, so nothing else owns it.
-        Some(ControlMessageOwned::ScmRights(fds)) if fds.len() == 1 => Ok(unsafe { OwnedFd::from_raw_fd(fds[0]) }),
-        _ => Err(Errno::from_raw(i32::from_ne_bytes(errno))),
-    }
+    let (_, mut fds) = fd_passing::receive(channel.as_fd(), &mut errno, MsgFlags::empty())?;
+    fds.pop().ok_or(Errno::from_raw(i32::from_ne_bytes(errno)))
 }
 
 fn uninterrupted<T>(mut call: impl FnMut() -> nix::Result<T>) -> nix::Result<T> {

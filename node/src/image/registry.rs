@@ -18,6 +18,7 @@ use reqwest::{
 };
 use serde::Deserialize;
 use tokio::time::{Instant, timeout};
+use utils::text::printable;
 
 use super::{Auth, Endpoint};
 
@@ -361,7 +362,7 @@ impl Registry {
         }
         let text = timeout(self.timeouts.document, read_prefix(response, MAX_ERROR_BYTES)).await.unwrap_or_default();
         let entries = super::go_json::from_slice::<Errors>(&text).unwrap_or_default().errors;
-        match entries.first().map(|entry| printable(&entry.message)).filter(|m| !m.is_empty()) {
+        match entries.first().map(|entry| printable(&entry.message, MAX_MESSAGE_CHARS)).filter(|m| !m.is_empty()) {
             Some(message) => error(format!("{summary}: {message}")),
             None => error(summary),
         }
@@ -517,15 +518,16 @@ impl Challenge {
 /// Validates a token realm. Credentials are sent there, so it must be HTTPS unless the registry is configured as plain
 /// HTTP.
 pub(super) fn token_server(realm: &str, plain_http: bool) -> Result<Url, String> {
-    let url: Url =
-        realm.parse().map_err(|_| format!("the registry sent an invalid token realm: {:?}", printable(realm)))?;
+    let url: Url = realm
+        .parse()
+        .map_err(|_| format!("the registry sent an invalid token realm: {:?}", printable(realm, MAX_MESSAGE_CHARS)))?;
     let allowed = match url.scheme() {
         "https" => true,
         "http" => plain_http,
         _ => false,
     };
     if !allowed || !url.username().is_empty() || url.password().is_some() || url.host_str().is_none() {
-        let sanitized = printable(realm);
+        let sanitized = printable(realm, MAX_MESSAGE_CHARS);
         return Err(format!("refusing to request a token from {sanitized}: not an HTTPS URL"));
     }
     Ok(url)
@@ -580,11 +582,6 @@ fn root_cause(error: &reqwest::Error) -> String {
 fn innermost_text(error: &reqwest::Error) -> String {
     let innermost = std::iter::successors(std::error::Error::source(error), |e| e.source()).last();
     innermost.map_or_else(|| error.to_string(), ToString::to_string)
-}
-
-/// Truncates untrusted text and strips control characters.
-fn printable(text: &str) -> String {
-    text.chars().filter(|c| !c.is_control()).take(MAX_MESSAGE_CHARS).collect()
 }
 
 #[cfg(test)]

@@ -1,17 +1,16 @@
 //! The wire format: length-prefixed JSON on a Unix socket, with file descriptors attached for process streams.
 
-use std::io::{self, IoSlice, IoSliceMut};
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::io;
+use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
 
 use nix::errno::Errno;
-use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
+use nix::sys::socket::MsgFlags;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use utils::fd_passing::{self, MAX_FDS};
 
 /// Messages are small, since specs are passed as files. A longer frame means a broken peer.
 const MAX_FRAME_BYTES: usize = 1 << 20;
-/// Three streams at most accompany a message.
-const MAX_FDS: usize = 3;
 const READ_CHUNK_BYTES: usize = 4096;
 
 /// Sends one frame, with the descriptors on its first byte. Never blocks: a full buffer means that the peer has stopped
@@ -21,17 +20,15 @@ pub fn send<T: Serialize>(socket: BorrowedFd, message: &T, fds: &[RawFd]) -> io:
     let mut frame = Vec::with_capacity(body.len() + 4);
     frame.extend_from_slice(&u32::try_from(body.len()).map_err(io::Error::other)?.to_be_bytes());
     frame.extend_from_slice(&body);
-    let rights = [ControlMessage::ScmRights(fds)];
-    let mut control: &[ControlMessage] = if fds.is_empty() { &[] } else { &rights };
+    let mut attached = fds;
     let mut sent = 0;
     while sent < frame.len() {
-        let flags = MsgFlags::MSG_NOSIGNAL | MsgFlags::MSG_DONTWAIT;
-        match sendmsg::<()>(socket.as_raw_fd(), &[IoSlice::new(&frame[sent..])], control, flags, None) {
+        match fd_passing::send(socket, &frame[sent..], attached, MsgFlags::MSG_DONTWAIT) {
             Ok(n) => sent += n,
             Err(Errno::EINTR) => continue,
             Err(e) => return Err(e.into()),
         }
-        control = &[];
+        attached = &[];
     }
     Ok(())
 }
@@ -48,17 +45,8 @@ impl FrameReader {
     /// Reads available data. Returns `Ok(false)` at EOF, and `WouldBlock` if there is none.
     pub fn fill(&mut self, socket: BorrowedFd) -> io::Result<bool> {
         let mut chunk = [0u8; READ_CHUNK_BYTES];
-        let mut control_buffer = nix::cmsg_space!([RawFd; MAX_FDS]);
-        let mut iov = [IoSliceMut::new(&mut chunk)];
-        let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_CMSG_CLOEXEC;
-        let message = recvmsg::<()>(socket.as_raw_fd(), &mut iov, Some(&mut control_buffer), flags)?;
-        for control in message.cmsgs()? {
-            if let ControlMessageOwned::ScmRights(received) = control {
-                // SAFETY: the kernel has just installed these descriptors, so they have no other owner.
-                self.fds.extend(received.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }));
-            }
-        }
-        let n = message.bytes;
+        let (n, fds) = fd_passing::receive(socket, &mut chunk, MsgFlags::MSG_DONTWAIT)?;
+        self.fds.extend(fds);
         if self.fds.len() > MAX_FDS {
             return Err(io::Error::other("too many file descriptors in a message"));
         }
@@ -89,7 +77,7 @@ impl FrameReader {
 #[cfg(test)]
 mod tests {
     use std::io::{Read, Write};
-    use std::os::fd::AsFd;
+    use std::os::fd::{AsFd, AsRawFd};
     use std::os::unix::net::UnixStream;
 
     use super::*;

@@ -1,5 +1,9 @@
 //! The control socket of the proxy process that has the node's ports.
 //!
+//! In a handover, a successor asks for the listening sockets, receives copies of them, and confirms. Only then does the
+//! old process stop accepting, and finish its open connections. The sockets are never closed in between, so no client
+//! is refused. If the successor fails or is killed before it confirms, the old process goes on serving.
+//!
 //! Invariant: this protocol works between releases. A request is one byte. [`TAKE_OVER`] is answered by one tag byte
 //! per descriptor, and then [`DONE`]. The process keeps serving unless the successor confirms with [`DONE`] too.
 //! Unknown requests and tags are ignored.
@@ -8,9 +12,9 @@
 
 use std::{
     fs::{self, File, Permissions},
-    io::{self, ErrorKind, IoSlice, IoSliceMut, Read, Write},
+    io::{self, ErrorKind, Read, Write},
     os::{
-        fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd},
+        fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
         unix::{fs::PermissionsExt, net::UnixStream},
     },
     path::{Path, PathBuf},
@@ -23,7 +27,7 @@ use nix::{
     errno::Errno,
     sys::{
         signal::{Signal, kill},
-        socket::{self, Backlog, ControlMessage, ControlMessageOwned, MsgFlags, sockopt::PeerCredentials},
+        socket::{self, Backlog, MsgFlags, sockopt::PeerCredentials},
     },
     unistd::Pid,
 };
@@ -33,6 +37,7 @@ use tokio::{
     sync::SetOnce,
     time::{sleep, timeout},
 };
+use utils::fd_passing;
 
 use crate::telemetry::metrics::IngressMetrics;
 
@@ -272,26 +277,17 @@ fn is_open(connection: &OwnedFd) -> bool {
 }
 
 fn send(stream: &UnixStream, tag: u8, fd: BorrowedFd<'_>) -> io::Result<()> {
-    let fds = [fd.as_raw_fd()];
-    let rights = [ControlMessage::ScmRights(&fds)];
-    socket::sendmsg::<()>(stream.as_raw_fd(), &[IoSlice::new(&[tag])], &rights, MsgFlags::MSG_NOSIGNAL, None)?;
+    fd_passing::send(stream.as_fd(), &[tag], &[fd.as_raw_fd()], MsgFlags::empty())?;
     Ok(())
 }
 
 fn receive(stream: &UnixStream) -> io::Result<(u8, Option<OwnedFd>)> {
     let mut tag = [0];
-    let mut data = [IoSliceMut::new(&mut tag)];
-    let mut space = nix::cmsg_space!(RawFd);
-    let message = socket::recvmsg::<()>(stream.as_raw_fd(), &mut data, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)?;
-    if message.bytes == 0 {
+    let (count, fds) = fd_passing::receive(stream.as_fd(), &mut tag, MsgFlags::empty())?;
+    if count == 0 {
         return Err(ErrorKind::UnexpectedEof.into());
     }
-    let fd = match message.cmsgs()?.next() {
-        // SAFETY: the kernel has just installed the descriptor, so it has no other owner.
-        Some(ControlMessageOwned::ScmRights(fds)) => fds.first().map(|fd| unsafe { OwnedFd::from_raw_fd(*fd) }),
-        _ => None,
-    };
-    Ok((tag[0], fd))
+    Ok((tag[0], fds.into_iter().next()))
 }
 
 #[cfg(test)]
