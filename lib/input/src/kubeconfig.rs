@@ -51,18 +51,21 @@ struct File {
     root: Value,
     /// The base of relative paths.
     dir: PathBuf,
+    /// `None` if it was parsed from text.
+    path: Option<PathBuf>,
 }
 
 impl File {
     fn parse(text: &str, dir: &Path) -> Result<File, crate::Error> {
         // A token may look like a number.
         let root = crate::document(text)?.to_value_with(Numbers::Strings)?;
-        Ok(File { root, dir: dir.to_owned() })
+        Ok(File { root, dir: dir.to_owned(), path: None })
     }
 
     fn read(path: &Path) -> io::Result<File> {
         let dir = path.parent().unwrap_or(Path::new("."));
-        File::parse(&crate::read(path)?, dir).map_err(crate::file::invalid_data)
+        let file = File::parse(&crate::read(path)?, dir).map_err(crate::file::invalid_data)?;
+        Ok(File { path: Some(path.to_owned()), ..file })
     }
 }
 
@@ -104,7 +107,7 @@ impl Kubeconfig {
         let found = self.files.iter().find_map(|file| {
             let items = file.root[list].as_array()?;
             let item = items.iter().find(|item| item["name"].as_str().unwrap_or_default() == name)?;
-            Some(Entry { fields: &item[key], dir: &file.dir })
+            Some(Entry { fields: &item[key], file })
         });
         found.ok_or_else(|| Error::NoEntry { list, name: name.to_owned() })
     }
@@ -127,6 +130,19 @@ impl Cluster<'_> {
         self.0.text("server")
     }
 
+    /// The URL, which may contain a password.
+    pub fn proxy_url(&self) -> Option<&str> {
+        self.0.text("proxy-url")
+    }
+
+    pub fn tls_server_name(&self) -> Option<&str> {
+        self.0.text("tls-server-name")
+    }
+
+    pub fn extension(&self, name: &str) -> Option<&Value> {
+        self.0.fields["extensions"].as_array()?.iter().find(|item| item["name"] == name)?.get("extension")
+    }
+
     /// The CA bundle as PEM.
     pub fn certificate_authority(&self) -> Result<Option<Vec<u8>>, Error> {
         self.0.pem("certificate-authority")
@@ -137,7 +153,7 @@ impl Cluster<'_> {
         self.0.fields["insecure-skip-tls-verify"] == true
     }
 
-    /// The fields that are set, that kubectl would act on, and that have no accessor here.
+    /// The fields that are set, that kubectl would act on, and that the API server's clients do not support.
     pub fn unsupported_fields(&self) -> Vec<&'static str> {
         self.0.those_set(&UNSUPPORTED_CLUSTER_FIELDS)
     }
@@ -179,6 +195,16 @@ impl User<'_> {
         self.0.path("tokenFile")
     }
 
+    /// A field that is set, such as `exec`, for the caller to decode. Numbers are strings.
+    pub fn field(&self, name: &str) -> Option<&Value> {
+        self.0.is_set(name).then(|| &self.0.fields[name])
+    }
+
+    /// The kubeconfig that has this entry.
+    pub fn origin(&self) -> Option<&Path> {
+        self.0.file.path.as_deref()
+    }
+
     /// Whether `as` is set.
     pub fn impersonates(&self) -> bool {
         self.0.is_set("as")
@@ -205,7 +231,7 @@ impl User<'_> {
         Ok(headers)
     }
 
-    /// The fields that are set, that kubectl would act on, and that have no accessor here.
+    /// The fields that are set, that kubectl would act on, and that the API server's clients do not support.
     pub fn unsupported_fields(&self) -> Vec<&'static str> {
         self.0.those_set(&UNSUPPORTED_USER_FIELDS)
     }
@@ -224,8 +250,7 @@ impl User<'_> {
 /// The fields of a context, cluster or user.
 struct Entry<'a> {
     fields: &'a Value,
-    /// The base of relative paths.
-    dir: &'a Path,
+    file: &'a File,
 }
 
 impl<'a> Entry<'a> {
@@ -234,7 +259,7 @@ impl<'a> Entry<'a> {
     }
 
     fn path(&self, field: &str) -> Option<PathBuf> {
-        self.text(field).map(|path| self.dir.join(path))
+        self.text(field).map(|path| self.file.dir.join(path))
     }
 
     fn is_set(&self, field: &str) -> bool {
@@ -259,7 +284,7 @@ impl<'a> Entry<'a> {
             return Ok(Some(pem.into_owned()));
         }
         let Some(name) = self.text(field) else { return Ok(None) };
-        let path = self.dir.join(name);
+        let path = self.file.dir.join(name);
         match crate::read_bytes(&path) {
             Ok(pem) => Ok(Some(pem)),
             // To show this file name would be to show the key.
