@@ -1,9 +1,9 @@
 //! Container images: references, registries, pulling, unpacking and the on-disk store.
 //!
-//! - Basics: `types`, `reference`, `manifest` (decoded by `go_json`).
-//! - Credentials: `pattern`, `credential_provider`, `pull_authorization`.
+//! - Basics: `types`, `manifest` (decoded by `go_json`).
+//! - Credentials: `credential_provider`, `pull_authorization`.
 //! - Unpacking: `rooted_fs`, `tar_entries`, `sparse`, `overlay_xattrs`, `unpack`, `size_limits`, `layer`,
-//!   `implicit_dirs`.
+//!   `implicit_dirs`, `zstd`.
 //! - Storage: `store`, `index`, `layer_records`, `repair`, `leases` (what is in use), `inflight` (running pulls),
 //!   `pull_slots`, `tmp_dir`.
 //! - Sources: `registry_config`, `resolver`, `registry`, `pull`, `import`, `preload`, `sharing`, `saved`.
@@ -15,9 +15,7 @@
 //! ID that its configuration lists, and a record without that proof is never found by its ID. A clone takes that
 //! proof from its file.
 
-mod pattern;
 mod pull_authorization;
-mod reference;
 mod registry_config;
 mod rooted_fs;
 mod types;
@@ -50,18 +48,19 @@ mod tar_entries;
 mod testing;
 mod tmp_dir;
 mod unpack;
+mod zstd;
 
 pub use credential_provider::CredentialProviders;
 pub use inflight::Progress;
 pub(crate) use leases::LeaseHolder;
 pub(crate) use overlay_xattrs::opaque_attribute;
 pub use overlay_xattrs::{is_in_user_namespace, uses_user_xattrs};
-pub(crate) use pattern::match_length;
 pub(crate) use pull::combine_errors;
 pub use pull_authorization::{Access, PullSecret};
-pub use reference::{Reference, is_digest, qualified_name};
 pub use registry_config::{Endpoint, Registries, Tls};
 pub(crate) use rooted_fs::Root;
+use shared::image::pattern::{self, match_length};
+pub use shared::image::reference::{Reference, is_digest, qualified_name};
 pub(crate) use sharing::{BlobKind, ImageCache, Peers, Sharing};
 pub use sharing::{CacheSettings, ClusterImport, IMPORTS_CONFIG_MAP};
 pub use store::ImageStore;

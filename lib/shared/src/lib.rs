@@ -4,6 +4,7 @@
 //! - [`ingress`], [`gateway`]: Ingress selection and annotations; the watch on Gateway API objects
 //! - [`load_balancer`], [`network_policy`]: LoadBalancer Services and NetworkPolicy peers
 //! - [`port_grant`], [`agent_ports`]: the ports that Services and agents have at the node addresses
+//! - [`image`]: image names, and the entries of a Docker config file that match one
 //! - [`components`]: which built-in components are disabled
 //! - [`foreign`]: settings for the programs that minik8s replaces, and their equivalents
 //! - [`storage`], [`resource_claim`], [`resources`]: volumes and claims, DRA, and pod requests and node capacity
@@ -14,6 +15,7 @@ pub mod components;
 pub mod connection_limits;
 pub mod foreign;
 pub mod gateway;
+pub mod image;
 pub mod ingress;
 pub mod load_balancer;
 pub mod lock_file;

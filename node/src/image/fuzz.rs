@@ -138,7 +138,7 @@ fn archives() -> Vec<Vec<u8>> {
 }
 
 fn compressed_archives() -> Vec<Vec<u8>> {
-    let zstd = |bytes: &[u8]| ruzstd::encoding::compress_to_vec(bytes, ruzstd::encoding::CompressionLevel::Fastest);
+    let zstd = |bytes: &[u8]| ::zstd::encode_all(bytes, 1).expect("compressed");
     archives().iter().flat_map(|archive| [gzip(archive), zstd(archive)]).collect()
 }
 

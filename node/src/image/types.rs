@@ -87,8 +87,8 @@ impl fmt::Debug for Auth {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ImageError {
     /// The kubelet's `InvalidImageName`.
-    #[error("invalid image name \"{name}\": {message}")]
-    InvalidName { name: String, message: String },
+    #[error(transparent)]
+    InvalidName(#[from] shared::image::reference::InvalidName),
     /// The kubelet's `ErrImageNeverPull`.
     #[error(
         "image \"{0}\" is not on this node, or was pulled with credentials that this pod does not have; \

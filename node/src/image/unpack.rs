@@ -27,7 +27,6 @@ use nix::{
     },
     unistd::{Gid, Uid, UnlinkatFlags, fchown, fchownat, linkat, symlinkat, unlinkat},
 };
-use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 use tar::EntryType;
 
@@ -44,13 +43,6 @@ use super::{
 const MAX_HEADER_BYTES: u64 = 1 << 20;
 /// The buffers before and after decompression. Inflating and writing are both slow in small pieces.
 const BUFFER_BYTES: usize = 128 << 10;
-/// A zstd decoder fills its window, of up to 128 MiB, before it returns anything, and a few kilobytes can demand that.
-/// A frame that declares a larger window than this needs [`LARGE_ZSTD_WINDOW`]. Levels up to 19 declare at most 8 MiB.
-const MAX_SMALL_WINDOW_BYTES: u64 = 32 << 20;
-/// A block has at most 128 KiB, so any frame may decode this many without the lock.
-const MAX_SMALL_WINDOW_BLOCKS: usize = (MAX_SMALL_WINDOW_BYTES / (128 << 10)) as usize;
-/// Held until the frame ends. Layers are unpacked from complete local files, so no registry can stall its holder.
-static LARGE_ZSTD_WINDOW: Mutex<()> = Mutex::new(());
 
 pub(super) const WHITEOUT_PREFIX: &str = ".wh.";
 pub(super) const OPAQUE_MARKER: &str = ".wh..wh..opq";
@@ -117,7 +109,9 @@ pub(super) fn decompressed<'a>(source: impl Read + 'a) -> io::Result<Box<dyn Rea
         // gzip.
         [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(source)),
         // A zstd frame, or a skippable one.
-        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Box::new(Zstd::new(source)),
+        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
+            Box::new(super::zstd::Reader::new(source)?)
+        }
         [b'B', b'Z', b'h', _, b'1', b'A', b'Y', ..]
         | [0xfd, b'7', b'z', b'X', b'Z', ..]
         | [4, 0x22, 0x4d, 0x18, ..] => {
@@ -127,70 +121,6 @@ pub(super) fn decompressed<'a>(source: impl Read + 'a) -> io::Result<Box<dyn Rea
         }
         _ => Box::new(source),
     })
-}
-
-/// Decodes concatenated zstd frames, ignoring skippable ones.
-struct Zstd<R> {
-    source: R,
-    /// `None` between frames.
-    decoder: Option<ruzstd::decoding::FrameDecoder>,
-    /// Whether the current frame's window is known to be small: its header says so, or it filled without the lock.
-    is_window_small: bool,
-    large_window: Option<MutexGuard<'static, ()>>,
-}
-
-impl<R> Zstd<R> {
-    fn new(source: R) -> Zstd<R> {
-        Zstd { source, decoder: None, is_window_small: false, large_window: None }
-    }
-}
-
-impl<R: BufRead> Read for Zstd<R> {
-    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
-        use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
-        use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
-        loop {
-            if let Some(decoder) = &mut self.decoder {
-                while decoder.can_collect() < buf.len() && !decoder.is_finished() {
-                    let is_large = !self.is_window_small && decoder.blocks_decoded() > MAX_SMALL_WINDOW_BLOCKS;
-                    if is_large && self.large_window.is_none() {
-                        self.large_window = Some(LARGE_ZSTD_WINDOW.lock());
-                    }
-                    decoder
-                        .decode_blocks(&mut self.source, BlockDecodingStrategy::UptoBytes(buf.len()))
-                        .map_err(io::Error::other)?;
-                }
-                let n = decoder.read(buf)?;
-                if n > 0 || buf.is_empty() {
-                    self.is_window_small |= n > 0 && self.large_window.is_none();
-                    return Ok(n);
-                }
-                self.decoder = None;
-                self.large_window = None;
-            }
-            let head = self.source.fill_buf()?;
-            if head.is_empty() {
-                return Ok(0);
-            }
-            self.is_window_small = declares_small_window(head);
-            let mut decoder = FrameDecoder::new();
-            match decoder.init(&mut self.source) {
-                Ok(()) => self.decoder = Some(decoder),
-                Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame { length, .. })) => {
-                    io::copy(&mut (&mut self.source).take(u64::from(length)), &mut io::sink())?;
-                }
-                Err(e) => return Err(io::Error::other(e)),
-            }
-        }
-    }
-}
-
-/// Whether `head` starts with the whole header of a zstd frame whose window is small.
-fn declares_small_window(head: &[u8]) -> bool {
-    // The decoder does not tell the size, but it enforces a limit.
-    let mut decoder = ruzstd::decoding::FrameDecoder::new();
-    decoder.set_max_window_size(MAX_SMALL_WINDOW_BYTES);
-    decoder.init(head).is_ok()
 }
 
 /// Hashes the stream and enforces the budget.

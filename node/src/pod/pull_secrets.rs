@@ -5,8 +5,9 @@ use std::cmp::Reverse;
 
 use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD};
 use serde_json::Value;
+use shared::image::pattern::matching_entries;
 
-use crate::image::{Auth, PullSecret, Reference, match_length};
+use crate::image::{Auth, PullSecret, Reference};
 
 /// Each costs an attempt to pull, and one Secret has room for tens of thousands.
 const MAX_CREDENTIALS: usize = 100;
@@ -31,12 +32,10 @@ pub fn for_image(files: &[(String, Vec<u8>)], image: &Reference) -> Vec<PullSecr
     secrets
 }
 
-/// Returns a file's credentials for an image, each with its [`match_length`].
+/// Returns a file's credentials for an image, each with the length of the path that it matches.
 fn entries(file: &[u8], image: &Reference) -> Vec<(usize, Auth)> {
     let file: Value = serde_json::from_slice(file).unwrap_or_default();
-    let auths = file.as_object().into_iter().flatten().find(|(key, _)| key.eq_ignore_ascii_case("auths"));
-    let registries = auths.map_or(&file, |(_, auths)| auths).as_object().into_iter().flatten();
-    registries.filter_map(|(key, entry)| Some((match_length(key, image)?, auth(entry)?))).collect()
+    matching_entries(&file, image).into_iter().filter_map(|(length, entry)| Some((length, auth(entry)?))).collect()
 }
 
 fn auth(entry: &Value) -> Option<Auth> {

@@ -129,7 +129,7 @@ fn gzip(uncompressed: &[u8]) -> Vec<u8> {
 }
 
 fn zstd(uncompressed: &[u8]) -> Vec<u8> {
-    ruzstd::encoding::compress_to_vec(uncompressed, ruzstd::encoding::CompressionLevel::Fastest)
+    ::zstd::encode_all(uncompressed, 1).expect("compressed")
 }
 
 fn small_layer(path: &str, text: &str) -> Vec<u8> {

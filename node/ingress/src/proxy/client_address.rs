@@ -88,7 +88,7 @@ fn parse_v1(bytes: &[u8]) -> ProxyHeader {
     }
 }
 
-/// Parses a v2 header after its signature.
+/// Parses a v2 header after its signature. The `ppp` crate would refuse a LOCAL header with a family and no addresses.
 fn parse_v2(bytes: &[u8]) -> ProxyHeader {
     const LOCAL: u8 = 0x20;
     const PROXY: u8 = 0x21;

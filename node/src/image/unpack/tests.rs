@@ -418,25 +418,3 @@ fn cancelled_pull_stops_unpacking() {
     assert!(unpack(Tar::default().file("x", "").end().as_slice(), &budget, &dest.inside()).is_err());
     assert!(!dest.inside().join("x").exists());
 }
-
-#[test]
-fn only_one_large_zstd_window_is_filled_at_a_time() {
-    // A frame is the magic number, no flags, the window's size and blocks. Each block here repeats a zero 1024 times.
-    let frame = |window_descriptor: u8| {
-        let blocks = [0x02, 0x20, 0, 0].repeat(2 * MAX_SMALL_WINDOW_BLOCKS);
-        [&[0x28, 0xb5, 0x2f, 0xfd, 0, window_descriptor][..], &blocks, &[0x03, 0x20, 0, 0]].concat()
-    };
-    // The windows have 1 KiB, and 8, 32, 36 and 128 MiB. Small blocks do not make a small window wait for the lock.
-    for (window_descriptor, is_large) in
-        [(0, false), (13 << 3, false), (15 << 3, false), ((15 << 3) + 1, true), (17 << 3, true)]
-    {
-        let frame = frame(window_descriptor);
-        let mut reader = Zstd::new(frame.as_slice());
-        for _ in 0..MAX_SMALL_WINDOW_BLOCKS + 10 {
-            reader.read_exact(&mut [0; 1024]).unwrap();
-        }
-        assert_eq!(reader.large_window.is_some(), is_large);
-        io::copy(&mut reader, &mut io::sink()).unwrap();
-        assert!(reader.large_window.is_none());
-    }
-}

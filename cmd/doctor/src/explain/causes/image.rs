@@ -1,6 +1,7 @@
 //! An image that exists cannot be pulled.
 
 use serde_json::Value;
+use shared::image::{pattern::matching_entries, reference::Reference};
 
 use crate::{
     DataRef,
@@ -10,7 +11,6 @@ use crate::{
     views::View,
 };
 
-const DOCKER_HUB: &str = "docker.io";
 /// Usual parts of the names of pull Secrets.
 const PULL_SECRET_NAMES: &str = "regcred|registry|pull|docker|ghcr";
 
@@ -50,17 +50,10 @@ fn check_secret(failure: &Failure<'_>, name: &str) -> Option<Result<(), String>>
         other => return Some(Err(format!("has the type {other}, not kubernetes.io/dockerconfigjson"))),
     };
     let config: Value = serde_json::from_str(config).ok()?;
-    let first = failure.spec.image.split_once('/').map(|(first, _)| first);
-    let registry = first.filter(|it| it.contains(['.', ':']) || *it == "localhost").map_or(DOCKER_HUB, host);
-    let mut entries = config.get("auths").unwrap_or(&config).as_object()?.iter();
-    Some(match entries.find(|(key, _)| key.contains('*') || host(key) == registry) {
-        None => Err(format!("is for another registry than {registry}")),
+    let image = Reference::parse(&failure.spec.image).ok()?;
+    Some(match matching_entries(&config, &image).first() {
+        None => Err(format!("is for another registry than {}", image.registry)),
         Some((_, entry)) if entry.as_object()?.is_empty() => Err("leaves them to a credential helper".to_owned()),
         Some(_) => Ok(()),
     })
-}
-
-fn host(url: &str) -> &str {
-    let host = url.rsplit("://").next().and_then(|rest| rest.split('/').next()).unwrap_or(url);
-    if host.ends_with(".docker.io") { DOCKER_HUB } else { host }
 }

@@ -1,11 +1,20 @@
 //! Matches images against the keys of pull secrets and the patterns of credential providers. Pure.
 //! <https://kubernetes.io/docs/concepts/containers/images/#config-json>
 
-use super::Reference;
+use serde_json::Value;
+
+use super::reference::Reference;
+
+/// Returns the entries of a Docker config file that apply to an image, each with its [`match_length`].
+pub fn matching_entries<'a>(config: &'a Value, image: &Reference) -> Vec<(usize, &'a Value)> {
+    let auths = config.as_object().into_iter().flatten().find(|(key, _)| key.eq_ignore_ascii_case("auths"));
+    let registries = auths.map_or(config, |(_, auths)| auths).as_object().into_iter().flatten();
+    registries.filter_map(|(key, entry)| Some((match_length(key, image)?, entry))).collect()
+}
 
 /// Returns the length of the repository prefix that a pattern such as `*.azurecr.io/team` matches, or `None` if it does
 /// not match.
-pub(crate) fn match_length(pattern: &str, image: &Reference) -> Option<usize> {
+pub fn match_length(pattern: &str, image: &Reference) -> Option<usize> {
     let bare = pattern.trim_start_matches("https://").trim_start_matches("http://");
     let (host, path) = bare.split_once('/').unwrap_or((bare, ""));
     // Normalize Docker Hub's aliases, and strip the API version.
@@ -17,7 +26,7 @@ pub(crate) fn match_length(pattern: &str, image: &Reference) -> Option<usize> {
 }
 
 /// Splits `host:port`. An IPv6 address keeps its brackets.
-pub(super) fn split_port(host: &str) -> (&str, Option<&str>) {
+pub fn split_port(host: &str) -> (&str, Option<&str>) {
     match host.rsplit_once(':') {
         Some((name, port)) if !port.contains(']') => (name, Some(port)),
         _ => (host, None),

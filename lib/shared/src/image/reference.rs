@@ -2,13 +2,20 @@
 
 use std::fmt;
 
-use super::{ImageError, pattern::split_port};
+use super::pattern::split_port;
 
 /// The registry of unqualified names.
 const DEFAULT_REGISTRY: &str = "docker.io";
 /// The distribution specification's bound on a repository's name.
 const MAX_REPOSITORY_LEN: usize = 255;
 const MAX_TAG_LEN: usize = 128;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid image name \"{name}\": {message}")]
+pub struct InvalidName {
+    name: String,
+    message: String,
+}
 
 /// A normalized image name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -24,8 +31,8 @@ pub struct Reference {
 }
 
 impl Reference {
-    pub fn parse(name: &str) -> Result<Reference, ImageError> {
-        let invalid = |message: &str| ImageError::InvalidName { name: name.to_owned(), message: message.to_owned() };
+    pub fn parse(name: &str) -> Result<Reference, InvalidName> {
+        let invalid = |message: &str| InvalidName { name: name.to_owned(), message: message.to_owned() };
         let (rest, digest) = match name.split_once('@') {
             Some((rest, digest)) if is_digest(digest) => (rest, Some(digest.to_owned())),
             Some(_) => return Err(invalid("the digest is not sha256: and 64 lower-case hexadecimal digits")),
