@@ -9,13 +9,22 @@
 //!
 //! Exit codes: 0 for success, 1 for failure (with one line on stderr), 2 for a usage error.
 
+#[path = "../admin-client/src/lib.rs"]
+mod admin_client;
 mod allocator;
 mod cli;
 mod commands;
-mod migration;
-mod release;
-mod updater;
-mod util;
+#[path = "../console/server/src/lib.rs"]
+mod console_server;
+#[path = "../dev/src/lib.rs"]
+mod dev_cluster;
+#[path = "../machine/src/lib.rs"]
+mod machine;
+#[path = "../operations/src/lib.rs"]
+mod operations;
+#[path = "../reporting/src/lib.rs"]
+mod reporting;
+mod wiring;
 
 use std::{io::IsTerminal, process::ExitCode};
 
@@ -27,13 +36,12 @@ use tracing_subscriber::{
 };
 
 use crate::{
-    cli::{flags, hide_secrets, k3s_files, logging, output, parse},
-    commands::{
-        agent, check, dev, encryption, envtest, image, info, kubeconfig, server, signing, snapshot, token, trace,
-        uninstall, volume,
-    },
+    cli::{flags, flags::Command, hide_secrets, k3s_files, logging, output, parse},
+    commands::{dev, encryption, envtest, image, info, server, signing, token},
+    machine::updater,
+    reporting::one_line::one_line,
+    wiring::{isolation, sd_watchdog},
 };
-use cli::flags::Command;
 
 fn main() -> ExitCode {
     // `minik8s shim` runs the container shim, which must stay small and single-threaded. Dispatch it before the Tokio
@@ -92,7 +100,7 @@ fn exit_code(result: anyhow::Result<ExitCode>) -> ExitCode {
     match result {
         Ok(code) => code,
         Err(error) => {
-            let line = output::one_line(&error);
+            let line = one_line(&error);
             // Tasks may still be logging. Leak the stderr lock, so that the error is the last line.
             std::mem::forget(std::io::stderr().lock());
             // With sudo, `dev` would act on another cluster.
@@ -117,11 +125,11 @@ fn exit_on_broken_pipe() {
 }
 
 fn run(command: Command) -> anyhow::Result<ExitCode> {
-    dev::isolation::commands::enter(&command)?;
+    isolation::enter(&command)?;
     let startup_events = k3s_files::events(&k3s_files::ignored_by(&command));
     let result = match command {
         Command::Server(flags) => as_daemon(server::run(*flags, startup_events)),
-        Command::Agent(flags) => as_daemon(agent::run(*flags, startup_events)),
+        Command::Agent(flags) => as_daemon(commands::agent::run(*flags, startup_events)),
         Command::Dev(flags) => run_dev(*flags),
         Command::Envtest(flags) => envtest::assets::prepare(flags),
         Command::Status { server, json: true } => with_runtime(commands::status::status_as_json(server)),
@@ -131,25 +139,25 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Console(flags) => with_runtime(commands::console::run(flags)),
         Command::Drain(flags) => with_runtime(commands::drain::run(flags)),
         Command::Remove { server, member } => with_runtime(commands::status::remove(server, member)),
-        Command::Trace { server, from, to } => with_runtime(trace::run(server, from, to)),
+        Command::Trace { server, from, to } => with_runtime(commands::trace::run(server, from, to)),
         Command::Install(flags) => with_runtime(commands::install::run(flags)),
         Command::Upgrade(flags) => with_runtime(commands::upgrade::run(flags)),
-        Command::Uninstall(flags) => with_runtime(uninstall::run(flags)),
-        Command::Kubeconfig(flags) => kubeconfig::run(&flags),
+        Command::Uninstall(flags) => with_runtime(commands::uninstall::run(flags)),
+        Command::Kubeconfig(flags) => commands::kubeconfig::run(&flags),
         Command::Token(flags::Token { cluster, action: None }) => info::token(&cluster.data_dir()),
         Command::Token(flags::Token { action: Some(action), .. }) => with_runtime(token::run(action)),
         Command::Image(flags) => with_runtime(image::run(flags)),
         Command::Ps(flags) => with_runtime(commands::pods::ps(flags)),
         Command::Logs(flags) => with_runtime(commands::pods::logs(flags)),
         Command::Backup(action) => with_runtime(commands::backup::run(action)),
-        Command::Volume(action) => with_runtime(volume::run(action)),
-        Command::Snapshot { action } => with_runtime(snapshot::run(action)),
+        Command::Volume(action) => with_runtime(commands::volume::run(action)),
+        Command::Snapshot { action } => with_runtime(commands::snapshot::run(action)),
         Command::Import(flags) => with_runtime(commands::import::run(*flags)),
         Command::Export(flags) => with_runtime(commands::export::run(*flags)),
         Command::Encryption { action } => with_runtime(encryption::run(action)),
         Command::Certificate { action } => with_runtime(commands::certificate::run(action)),
         Command::Signing { action } => with_runtime(signing::run(action)),
-        Command::Check(flags) => with_runtime(check::run(flags)),
+        Command::Check(flags) => with_runtime(commands::check::run(flags)),
         Command::Version => info::version(),
         Command::Completion { shell } => info::completion(shell),
     };
@@ -177,7 +185,7 @@ fn run_protected(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Resu
     // Boxed, so that the block below does not hold this large future twice.
     let work = Box::pin(work);
     block_on(async {
-        util::sd_watchdog::start()?;
+        sd_watchdog::start()?;
         tokio::select! {
             result = work => result,
             never = allocator::purge::run() => match never {},

@@ -26,7 +26,7 @@ mod pod_network;
 mod pods;
 pub mod repository;
 mod schedules;
-mod server;
+pub mod server;
 mod snapshot;
 mod storage;
 mod token;
@@ -36,28 +36,39 @@ mod volume;
 
 use std::path::{Path, PathBuf};
 
-pub use agent::Agent;
 use clap::{Args, Parser, Subcommand};
-pub use console::Console;
-pub use controllers::*;
-pub use dev::*;
-pub use envtest::*;
-pub use history_command::HistoryCommand;
-pub use image_command::*;
-pub use install::Install;
-pub use kubelet::*;
-pub use networks::Networks;
-pub use pods::{Logs, Ps};
-pub use server::*;
-pub use snapshot::{RestoreMode, SnapshotAction};
-pub use token::{Token, TokenAction};
-pub use upgrade::{Upgrade, UpgradePolicy};
-#[cfg(test)]
-pub use values::node_name;
-pub use values::{EtcdListen, TraceDestination, TracePeer, trace_destination, trace_peer};
-pub use volume::{VolumeAction, VolumeMove};
 
-use crate::commands::{dev::dirs, install::record::Installation};
+#[cfg(test)]
+pub use self::values::node_name;
+pub use self::{
+    agent::Agent,
+    console::Console,
+    controllers::*,
+    dev::*,
+    envtest::*,
+    history_command::HistoryCommand,
+    image_command::*,
+    install::Install,
+    kubelet::*,
+    networks::Networks,
+    pods::{Logs, Ps},
+    server::*,
+    snapshot::{RestoreMode, SnapshotAction},
+    token::{Token, TokenAction},
+    upgrade::{Upgrade, UpgradePolicy},
+    values::EtcdListen,
+    volume::{VolumeAction, VolumeMove},
+};
+use crate::{
+    machine::{
+        dev::dirs,
+        paths::{DATA_DIR, select_data_dir},
+    },
+    operations::trace::{
+        peer,
+        peer::{TraceDestination, TracePeer},
+    },
+};
 
 /// A lightweight Kubernetes distribution: API server, store, scheduler, controllers and node agent in one binary.
 #[derive(Parser, Debug)]
@@ -98,12 +109,12 @@ pub enum Command {
         #[command(flatten)]
         server: RunningServer,
         /// Source: a pod as NAMESPACE/NAME, pod/NAME or deploy/NAME, a node name, or an IP address.
-        #[arg(value_name = "FROM", value_parser = trace_peer)]
+        #[arg(value_name = "FROM", value_parser = peer::trace_peer)]
         from: TracePeer,
         /// Destination: a Service or pod as NAMESPACE/NAME, svc/NAME, pod/NAME or deploy/NAME, a Service's DNS name, a
         /// node name, or an IP address, followed by the port. Append /udp or /sctp for other protocols than TCP. The
         /// namespace defaults to that of the source; KIND/NAMESPACE/NAME selects another.
-        #[arg(value_name = "TO:PORT", value_parser = trace_destination)]
+        #[arg(value_name = "TO:PORT", value_parser = peer::trace_destination)]
         to: TraceDestination,
     },
     /// Cordon a node, evict its pods, and move their local volumes to other nodes.
@@ -168,9 +179,6 @@ pub enum Command {
     Completion { shell: clap_complete::Shell },
 }
 
-/// The data directory of the default (unnamed) cluster.
-pub const DATA_DIR: &str = "/var/lib/minik8s";
-
 #[derive(Args, Debug)]
 pub struct DataDir {
     /// Directory for persistent state.
@@ -208,28 +216,6 @@ impl LocalCluster {
     pub fn is_non_default(&self) -> bool {
         self.name.is_some() || self.data_dir.as_ref().is_some_and(|dir| dir != Path::new(DATA_DIR))
     }
-}
-
-fn select_data_dir(data_dir: Option<&Path>, name: Option<&str>) -> PathBuf {
-    let of_machine = machine_data_dir(data_dir, name);
-    let Some(base) = dirs::user_data_dir().filter(|_| data_dir.is_none()) else { return of_machine };
-    let of_user = name.map_or_else(|| base.clone(), |name| named_cluster_dir(&base, name));
-    // A command that lacks its `sudo`, such as a restore, must fail rather than create the user's directory.
-    if of_user.exists() || name.is_some() && !of_machine.exists() { of_user } else { of_machine }
-}
-
-fn machine_data_dir(data_dir: Option<&Path>, name: Option<&str>) -> PathBuf {
-    match (data_dir, name) {
-        (_, Some(name)) => named_cluster_dir(data_dir.unwrap_or(Path::new(DATA_DIR)), name),
-        (Some(data_dir), None) => data_dir.to_owned(),
-        (None, None) => Installation::load().ok().flatten().map_or_else(|| DATA_DIR.into(), |service| service.data_dir),
-    }
-}
-
-/// Derives the data or run directory of a named cluster from that of the default cluster.
-pub fn named_cluster_dir(default_dir: &Path, name: &str) -> PathBuf {
-    let parts = [default_dir.as_os_str().to_owned(), "-".into(), name.into()];
-    parts.into_iter().collect::<std::ffi::OsString>().into()
 }
 
 #[derive(Args, Debug)]

@@ -2,7 +2,7 @@
 
 use clap::CommandFactory;
 
-use crate::cli::flags::Cli;
+use super::flags::Cli;
 
 /// All commands in display order, each with optional examples.
 const ORDER: &[(&str, &str)] = &[

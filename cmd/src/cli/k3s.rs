@@ -8,10 +8,9 @@ mod values;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-pub use table::{COMMANDS, SHORT_FLAGS, VARIABLES, find};
-use table::{DUAL_STACK_FLAGS, Rule};
-
-use crate::cli::parse::{
+pub use self::table::{COMMANDS, SHORT_FLAGS, VARIABLES, find};
+use self::table::{DUAL_STACK_FLAGS, Rule};
+use super::parse::{
     schema::Schema,
     setting::{Report, Setting, Settings, Source, Value},
 };

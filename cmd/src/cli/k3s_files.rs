@@ -9,11 +9,8 @@ use client::events::EventNote;
 use doctor::IgnoredFile;
 use shared::foreign::IGNORED_REASON;
 
-use super::{
-    flags::{Command, Node},
-    parse::DEFAULT_CONFIG,
-};
-use crate::commands::install::record::ENVIRONMENT_FILE;
+use super::flags::{Command, Node};
+use crate::machine::{install::record::ENVIRONMENT_FILE, paths::DEFAULT_CONFIG};
 
 const K3S_CONFIG: &str = "etc/rancher/k3s/config.yaml";
 const K3S_DATA_DIR: &str = "var/lib/rancher/k3s";
@@ -137,7 +134,7 @@ impl Search<'_> {
 
     fn report(&mut self, path: &Path, advice: &str) {
         if path.exists() {
-            let path = super::output::escape(&path.to_string_lossy());
+            let path = utils::text::escape(&path.to_string_lossy());
             self.found.push(IgnoredFile { path, advice: advice.to_owned() });
         }
     }

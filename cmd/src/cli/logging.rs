@@ -6,8 +6,7 @@ use tracing_subscriber::{
     field::RecordFields,
     fmt::format::{DefaultFields, FormatFields, Writer},
 };
-
-use crate::cli::output::escape;
+use utils::text::escape;
 
 /// The default format of fields, the message among them, with line breaks and control characters escaped.
 pub struct EscapedFields;

@@ -22,21 +22,21 @@ use clap::{
     error::{ContextKind, ErrorKind},
     parser::ValueSource,
 };
-use command_line::Environment;
-use config_file::ConfigFiles;
-use schema::Schema;
-use setting::{Report, Setting, Settings, Source};
 
-use crate::{
-    cli::{
-        flags::{Cli, Command, Dev, default_dev_dir},
-        help, k3s, k3s_files,
-    },
-    commands::dev::dirs,
+use self::{
+    command_line::Environment,
+    config_file::ConfigFiles,
+    schema::Schema,
+    setting::{Report, Setting, Settings, Source},
 };
-
-/// The config file that `server` and `agent` read if `--config` is not set.
-pub const DEFAULT_CONFIG: &str = "/etc/minik8s/config.yaml";
+use super::{
+    flags::{Cli, Command, Dev},
+    help, k3s, k3s_files,
+};
+use crate::machine::{
+    dev::dirs,
+    paths::{DEFAULT_CONFIG, default_dev_dir},
+};
 
 /// Parses the command line, the environment and the config files. Prints notes about them to standard error.
 pub fn parse() -> Result<Command, clap::Error> {
@@ -176,8 +176,7 @@ fn with_origins(mut error: clap::Error, settings: &Settings) -> clap::Error {
     let flags = [ContextKind::InvalidArg, ContextKind::PriorArg].map(|kind| error.get(kind).map(ToString::to_string));
     let names = flags.iter().flatten().flat_map(|flags| flags.split([' ', ',']));
     let involved = names.filter_map(|flag| settings.get(flag.strip_prefix("--")?));
-    let tips =
-        involved.map(|it| crate::cli::output::escape(&format!("--{} is set by {}", it.name, it.origin())).into());
+    let tips = involved.map(|it| utils::text::escape(&format!("--{} is set by {}", it.name, it.origin())).into());
     error.insert(ContextKind::Suggested, clap::error::ContextValue::StyledStrs(tips.collect()));
     error
 }

@@ -21,7 +21,8 @@ macro_rules! errln {
     ($($argument:tt)*) => {{ $crate::cli::transcript::stderr(format_args!($($argument)*)); }};
 }
 
-pub(crate) use {errln, outln};
+pub(crate) use errln;
+pub(crate) use outln;
 
 /// The last lines that a command has printed. Clones share them.
 #[derive(Clone, Default)]

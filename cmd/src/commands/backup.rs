@@ -1,28 +1,9 @@
-//! `minik8s backup`: encrypted, incremental backups of the store and the local volumes.
-//!
-//! - [`create`], `restore`, `inspect`: the subcommands; [`schedule`]: a server's scheduled backups
-//! - `manifest`: what a backup contains; `grouping`: which volumes are captured together
-//! - `capture`: saves each group, or records why not; `hook_admission`: submits its hooks to admission
-//! - `node_client`: transfers to and from nodes; `entries`: their files in the repository; `holes`: sparse files
-//! - `shared_writer`: the backup in progress; `destination`: whether it may create its repository
-//! - [`transfer`]: copies a volume from node to node, for `minik8s volume move`
+//! `minik8s backup`: creates, lists, verifies and restores backups.
 
-mod capture;
-pub mod create;
-mod destination;
-mod entries;
-pub mod grouping;
-mod holes;
-pub mod hook_admission;
+mod create;
 mod inspect;
-pub mod manifest;
-pub mod node_client;
-mod restore;
-pub mod schedule;
-mod shared_writer;
-pub mod transfer;
 
-use crate::cli::flags::backup::BackupAction;
+use crate::{cli::flags::backup::BackupAction, operations::backup::restore};
 
 pub async fn run(action: BackupAction) -> anyhow::Result<()> {
     match action {

@@ -1,20 +1,20 @@
 //! `minik8s certificate`: lists and revokes client certificates, and rotates the cluster CA.
 
-mod connection;
 mod revoke;
-mod rotate;
 
 use anyhow::Result;
 use api::cluster_api::{CaStatus, Certificate, Step, paths};
 use reqwest::Method;
 use serde_json::json;
+use utils::text::escape;
 
 use crate::{
+    admin_client::AdminClient,
     cli::{
         flags::certificate::{CertificateAction, ListCertificates, ListFormat},
-        output::{self, escape},
+        output,
     },
-    util::admin_client::AdminClient,
+    operations::certificate::rotate,
 };
 
 pub async fn run(action: CertificateAction) -> Result<()> {

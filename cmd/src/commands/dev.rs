@@ -1,26 +1,10 @@
 //! `minik8s dev`: a cluster on one machine. The server and the first node run in this process.
 
-mod cache;
-mod cluster;
-mod console;
-mod detach;
-pub mod dirs;
+pub mod cluster;
+pub mod console;
 pub mod exec;
-mod host_services;
-pub mod instance;
 mod instructions;
-pub mod isolation;
 pub mod launch;
-pub mod manage;
-pub mod process;
-mod readiness;
-mod registry;
-mod registry_hosting;
-mod saved;
-pub mod state;
-pub mod stopped;
-mod supervisor;
-pub mod workers;
 
 use std::{collections::BTreeSet, pin::pin};
 
@@ -30,29 +14,29 @@ use netdata::{
     dev::bridge::{BridgeRequest, NodeBridge},
 };
 
-use self::{
-    cluster::Cluster,
-    console::DevConsole,
-    detach::Parent,
-    instructions::Instructions,
-    isolation::{Isolation, network::HostNetwork},
-    launch::Launch,
-    registry_hosting::RegistryPort,
-    state::State,
-};
+use self::{cluster::Cluster, console::DevConsole, instructions::Instructions, launch::Launch};
 use crate::{
-    cli::{
-        flags::{self, EtcdListen},
-        output,
+    cli::{flags, flags::EtcdListen},
+    dev_cluster::{
+        detach,
+        detach::Parent,
+        instance, isolation,
+        isolation::{Isolation, network::HostNetwork},
+        manage,
+        registry_hosting::RegistryPort,
+        saved,
     },
-    commands::{
-        agent,
-        server::{Config, StopReason, upgrade},
-    },
-    util::{
-        rollback::{self, Rollback},
+    machine::{
+        data_dir::reject_k3s_data_dir,
+        dev::{dirs, process, state, state::State, workers},
+        rollback,
+        rollback::Rollback,
         signals,
+        user::is_rootless,
     },
+    operations::snapshot::store_version,
+    reporting::one_line::one_line,
+    wiring::{agent, config::Config, stop::StopReason},
 };
 
 pub async fn run(mut flags: flags::Dev, launch: Launch) -> Result<()> {
@@ -65,7 +49,7 @@ pub async fn run(mut flags: flags::Dev, launch: Launch) -> Result<()> {
     }
     let result = serve(flags, isolation, &mut parent).await;
     if let (Err(error), Some(parent)) = (&result, parent) {
-        parent.report(&Err(output::one_line(error)));
+        parent.report(&Err(one_line(error)));
     }
     result
 }
@@ -102,7 +86,7 @@ async fn prepare(mut flags: flags::Dev, isolation: Option<Isolation>) -> Result<
     };
     let data_dir = std::path::absolute(&flags.data.data_dir).context("resolve --data-dir")?;
     ensure!(process::find(&data_dir)?.is_none(), process::already_running(&data_dir));
-    agent::reject_k3s_data_dir(&data_dir)?;
+    reject_k3s_data_dir(&data_dir)?;
     let is_new = state::is_unused(&data_dir) && !rollback::has_joined(&data_dir);
     let previous = State::load(&data_dir)?.unwrap_or_else(|| State::new(&data_dir, is_new));
     let mut state = State { name: flags.name.clone(), nodes: flags.nodes.unwrap_or(previous.nodes), ..previous };
@@ -140,7 +124,7 @@ async fn prepare(mut flags: flags::Dev, isolation: Option<Isolation>) -> Result<
 
     let mut rollback = config.track_first_start(Some(&node))?;
     process::lock(&data_dir, &mut rollback)?;
-    upgrade::prepare(&data_dir, None, &upgrade::Options::default()).await?;
+    store_version::prepare(&data_dir, None, &store_version::Options::default()).await?;
     allocation.map_or(Ok(()), |allocation| allocation.write(&mut rollback))?;
     if flags.detach {
         detach::redirect_output(&data_dir, &mut rollback)?;
@@ -155,7 +139,7 @@ async fn prepare(mut flags: flags::Dev, isolation: Option<Isolation>) -> Result<
         network_notes: host.notes.clone(),
         is_detached: flags.detach,
         unenforced_limits: isolation.as_ref().map(isolation::prerequisites::unenforced_limits).unwrap_or_default(),
-        is_sudo: !isolation::is_rootless() && std::env::var_os("SUDO_USER").is_some_and(|user| user != "root"),
+        is_sudo: !is_rootless() && std::env::var_os("SUDO_USER").is_some_and(|user| user != "root"),
         keeps_pods: flags.keep,
     };
     let cluster = Cluster {

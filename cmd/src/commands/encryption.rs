@@ -4,7 +4,7 @@ use anyhow::Result;
 use api::cluster_api::{EncryptionPhase, EncryptionStatus, paths};
 use reqwest::Method;
 
-use crate::{cli::flags::EncryptionAction, util::admin_client::AdminClient};
+use crate::{admin_client::AdminClient, cli::flags::EncryptionAction};
 
 pub async fn run(action: EncryptionAction) -> Result<()> {
     let (server, method, path, action_text) = match action {

@@ -12,17 +12,18 @@ use client::request::with_query;
 use jiff::Timestamp;
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
+use utils::text::escape;
 
-use super::doctor::{
-    reader::{Discovery, Reader},
-    target,
-};
 use crate::{
+    admin_client::{AdminClient, status_of},
     cli::{
         flags::{HistoryCommand, Output},
         output,
     },
-    util::admin_client::{AdminClient, status_of},
+    operations::diagnosis::{
+        reader::{Discovery, Reader},
+        target,
+    },
 };
 
 /// Keeps each response small, and within the server's limit.
@@ -73,7 +74,7 @@ async fn timeline(admin: &AdminClient, selection: &Selection, flags: &HistoryCom
     warn(&timeline.warnings);
     if timeline.entries.is_empty() {
         let hint = if flags.all { "" } else { " --all adds Normal events and automatic changes." };
-        eprintln!("Found no history that you may read {}.{hint}", output::escape(&selection.to_string()));
+        eprintln!("Found no history that you may read {}.{hint}", escape(&selection.to_string()));
     } else if timeline.more {
         eprintln!("There are older entries: raise --limit.");
     }
@@ -118,7 +119,7 @@ async fn get<T: DeserializeOwned>(admin: &AdminClient, path: &str, query: &Query
 
 fn warn(warnings: &[String]) {
     for warning in warnings {
-        eprintln!("Warning: {}", output::escape(warning));
+        eprintln!("Warning: {}", escape(warning));
     }
 }
 

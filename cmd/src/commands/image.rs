@@ -5,22 +5,16 @@ mod import;
 mod import_records;
 mod upload;
 
-use std::{
-    collections::BTreeSet,
-    io::{self, IsTerminal},
-    path::Path,
-};
+use std::{collections::BTreeSet, io, io::IsTerminal, path::Path};
 
 use anyhow::{Context, Result};
 use node::image::{GcScope, ImageStore, Registries};
+use utils::text::size;
 
 use self::import::Target;
-use crate::{
-    cli::{
-        flags::{Image, ImageAction},
-        output,
-    },
-    util::progress::size,
+use crate::cli::{
+    flags::{Image, ImageAction},
+    output,
 };
 
 pub async fn run(flags: Image) -> Result<()> {

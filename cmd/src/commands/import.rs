@@ -1,30 +1,23 @@
 //! `minik8s import`: copies the workloads of another cluster into this one.
 
-mod apply;
-mod shared_hosts;
-
-use std::{
-    collections::BTreeSet,
-    io::{IsTerminal, Write},
-};
+use std::io::{IsTerminal, Write};
 
 use anyhow::{Context, Result, ensure};
-use api::meta;
+use utils::text::escape;
 
 use crate::{
-    cli::{
-        flags::{RunningServer, migration::Import},
-        output::escape,
-    },
-    migration::{
-        ObjectId, classes, clean,
+    admin_client::AdminClient,
+    cli::flags::{RunningServer, migration::Import},
+    operations::{
         cluster::Cluster,
-        plan::{Action, Plan, Step, Target},
-        report::{self, count},
-        served_kind,
-        source::{self, Source},
+        migration::{
+            import::{apply, check_direction, observe, shared_hosts},
+            plan::{Action, Plan, Step},
+            report,
+            report::count,
+            source::Source,
+        },
     },
-    util::admin_client::AdminClient,
 };
 
 pub async fn run(flags: Import) -> Result<()> {
@@ -64,42 +57,6 @@ pub async fn run(flags: Import) -> Result<()> {
     }
     ensure!(unread.is_empty(), "the import is incomplete: parts of the source cannot be read, as listed above");
     Ok(())
-}
-
-/// Keeps swapped flags or a stale KUBECONFIG from causing writes to the cluster that the user is leaving.
-async fn check_direction(source: &Cluster, target: &Cluster) -> Result<()> {
-    ensure!(
-        target.get(&shared_hosts::built_in_class()).await?.is_some(),
-        "the target at {} is not a minik8s cluster: select one with --data-dir, --name or --target-kubeconfig",
-        target.admin.server()
-    );
-    let system = source::namespace("kube-system");
-    // The source's user may have rights in some namespaces only.
-    if let (Ok(Some(theirs)), Some(ours)) = (source.get(&system).await, target.get(&system).await?) {
-        ensure!(
-            meta::uid(&theirs) != meta::uid(&ours),
-            "the source and the target are the same cluster: --kubeconfig must name the cluster to copy from"
-        );
-    }
-    Ok(())
-}
-
-async fn observe(cluster: &Cluster, plan: &Plan) -> Result<Target> {
-    let planned: BTreeSet<_> = plan.steps.iter().map(Step::version_kind).collect();
-    let mut target = Target::default();
-    for resource in &cluster.resources {
-        let version_kind = (resource.api_version(), resource.kind.to_string());
-        let is_class = classes::REFERENCES.iter().any(|(kind, _)| *kind == served_kind(resource));
-        if planned.contains(&version_kind) || (is_class && resource.version == "v1") {
-            let objects = cluster.list(resource, "").await?;
-            target.objects.extend(objects.into_iter().map(|object| (ObjectId::of(&object), object)));
-        }
-        target.served.insert(version_kind);
-    }
-    if plan.steps.iter().any(|step| clean::node_ports(&step.object).next().is_some()) {
-        target.port_users = cluster.port_users().await?;
-    }
-    Ok(target)
 }
 
 fn confirm(objects: usize) -> Result<()> {

@@ -5,10 +5,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use clap::CommandFactory;
 
-use crate::{cli::flags::Cli, release};
-
-/// Identifies a build. The package version alone does not: many commits share it.
-pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+", env!("BUILD_COMMIT"));
+use crate::{cli::flags::Cli, machine::release};
 
 /// Prints a 24-hour join token, derived from the one in the server's data directory.
 pub fn token(data_dir: &Path) -> Result<()> {

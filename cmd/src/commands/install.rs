@@ -4,28 +4,24 @@
 //! waits for [`readiness`]. The [`record`] tells the next `install` and `uninstall` what was done.
 
 mod config_file;
-mod files;
 mod plan;
 mod readiness;
-pub mod record;
-mod service;
-pub mod sudo_link;
 
 use std::{path::Path, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
 use node::preflight::Necessity;
-use plan::Plan;
-use readiness::Outcome;
-use record::Role;
 
+use self::{plan::Plan, readiness::Outcome};
 use crate::{
     cli::flags,
-    commands::{
-        check,
-        kubeconfig::{self, Select, destination::Destination},
-        server::next_start::NextStart,
+    machine::{
+        install::{files, record, record::Role, sudo_link},
+        kubeconfig,
+        kubeconfig::{Select, destination::Destination},
+        next_start::NextStart,
     },
+    operations::check,
 };
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);

@@ -4,21 +4,20 @@ use anyhow::{Context, Result, ensure};
 use api::meta::time::human_duration;
 use jiff::Timestamp;
 use node::{
-    inspect::{
-        ContainerSummary, LocalNode, LogRequest, PodSummary, State,
-        select::{self, Target},
-    },
+    inspect::{ContainerSummary, LocalNode, LogRequest, PodSummary, State, select, select::Target},
     logs::Options,
     paths::Paths,
 };
 use serde_json::json;
+use utils::text::escape;
 
 use crate::{
     cli::{
-        flags::{self, LocalCluster, Output},
+        flags,
+        flags::{LocalCluster, Output},
         output,
     },
-    commands::dev::isolation::commands::isolated_cluster,
+    machine::dev::isolated::isolated_cluster,
 };
 
 /// As many digits of a container's ID as crictl shows.
@@ -49,7 +48,7 @@ pub async fn logs(flags: flags::Logs) -> Result<()> {
     let (pod, container) = select::container(&pods, target).map_err(anyhow::Error::msg)?;
     if flags.container.is_none() && pod.containers.len() > 1 && flags.pod.ends_with(&pod.name) {
         let names: Vec<&str> = pod.containers.iter().map(|container| container.name.as_str()).collect();
-        eprintln!("Defaulted container {:?} out of: {}", container.name, output::escape(&names.join(", ")));
+        eprintln!("Defaulted container {:?} out of: {}", container.name, escape(&names.join(", ")));
     }
     let options = Options {
         tail_lines: u64::try_from(flags.tail).ok(),
@@ -93,7 +92,7 @@ fn table(pods: &[PodSummary], now: Timestamp) -> String {
             container.id.as_ref().map(|id| id.chars().take(SHORT_ID_DIGITS).collect()),
             container.image.clone(),
         ]
-        .map(|cell| output::escape(cell.as_deref().unwrap_or(NONE)))
+        .map(|cell| escape(cell.as_deref().unwrap_or(NONE)))
     };
     let rows = pods.iter().flat_map(|pod| pod.containers.iter().map(move |container| row(pod, container)));
     output::table(["NAMESPACE", "POD", "CONTAINER", "STATUS", "RESTARTS", "AGE", "PID", "ID", "IMAGE"], rows)

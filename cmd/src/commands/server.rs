@@ -1,25 +1,17 @@
 //! `minik8s server`: store, API server, scheduler and controllers in one process.
 
-mod config;
-pub mod control_plane;
 mod generate_keys;
-mod identity;
 mod ingress_class;
-pub mod join;
 mod kubeconfig_copy;
-pub mod next_start;
 mod recover;
 mod reset;
 mod secrets;
 mod startup_events;
-pub mod upgrade;
 mod uplink;
-pub mod vip;
 
 use std::{
     io::IsTerminal,
     net::IpAddr,
-    path::{Path, PathBuf},
     pin::{Pin, pin},
     sync::Arc,
 };
@@ -27,26 +19,28 @@ use std::{
 use anyhow::{Context, Result};
 use apiserver::SharedSecrets;
 use client::events::EventNote;
-pub use config::Config;
-pub use control_plane::ControlPlane;
-use control_plane::TokenDisplay;
-use kubeconfig_copy::KubeconfigCopy;
-use secrets::TokenFlags;
 use tokio::task::JoinSet;
-use uplink::Uplink;
 
+use self::{kubeconfig_copy::KubeconfigCopy, secrets::TokenFlags, uplink::Uplink};
 use crate::{
-    cli::{
-        flags::{self, ServerAction},
-        hide_secrets,
+    cli::{flags, flags::ServerAction, hide_secrets},
+    machine::{
+        data_dir::{reject_k3s_data_dir, store_dir},
+        dev::state::disown,
+        rollback::Rollback,
+        sd_notify,
+        updater::{Role, Updater},
     },
-    commands::{
+    operations::snapshot::{Schedule, passphrase::Passphrase, store_version},
+    wiring::{
         agent,
-        snapshot::{Schedule, passphrase::Passphrase},
-        token::credential::read_join_token,
+        config::Config,
+        control_plane::{ControlPlane, TokenDisplay},
+        credential::read_join_token,
+        join,
+        stop::{StopReason, wait_for_stop},
+        vip,
     },
-    updater::{Role, Updater},
-    util::{rollback::Rollback, sd_notify},
 };
 
 pub async fn run(flags: flags::Server, startup_events: Vec<EventNote>) -> Result<()> {
@@ -81,7 +75,7 @@ async fn serve(flags: flags::Server, startup_events: Vec<EventNote>, updater: &A
     let passphrase = flags.snapshot_passphrase_file.as_deref().map(Passphrase::read).transpose()?;
     // The way back must not need disk space, nor displace the snapshot from before the trial.
     let skips_snapshot = flags.skip_upgrade_snapshot || updater.has_reverted();
-    let upgrade = upgrade::Options { has_skip_flag: true, skips_snapshot, passphrase };
+    let upgrade = store_version::Options { has_skip_flag: true, skips_snapshot, passphrase };
     let mut config = Config {
         cluster_name: "minik8s".to_owned(),
         node: node.as_ref().map(|node| node.node_name.clone()),
@@ -108,8 +102,8 @@ async fn serve(flags: flags::Server, startup_events: Vec<EventNote>, updater: &A
             passphrase: upgrade.passphrase.clone(),
         }),
     };
-    agent::reject_k3s_data_dir(&config.data_dir)?;
-    upgrade::check_format(&config.data_dir)?;
+    reject_k3s_data_dir(&config.data_dir)?;
+    store_version::check_format(&config.data_dir)?;
     let after_start = AfterStart {
         updater: Arc::clone(updater),
         node_name: config.node.clone(),
@@ -130,7 +124,7 @@ async fn serve(flags: flags::Server, startup_events: Vec<EventNote>, updater: &A
         vip::validate(ips, &config, node.as_ref()).await?;
         config.tls_sans.extend(ips.iter().map(|ip| ip.to_string()));
     }
-    upgrade::prepare(&config.data_dir, config.datastore.as_ref(), &upgrade).await?;
+    store_version::prepare(&config.data_dir, config.datastore.as_ref(), &upgrade).await?;
     let mut rollback = config.track_first_start(node.as_ref())?;
     // Keep one signal listener across restarts, so that no signal is lost.
     let mut shutdown = pin!(updater.shutdown_requested());
@@ -215,16 +209,6 @@ impl AfterStart {
     }
 }
 
-/// Why a healthy server stops.
-pub enum StopReason {
-    /// Or a request of the updater.
-    Signal,
-    /// The cluster was restored or recovered without this server, which must rejoin it through this URL.
-    Superseded(String),
-    /// The machine's IP address changed to this one.
-    IpChanged(IpAddr),
-}
-
 /// Runs the server until it is stopped or must restart.
 async fn run_server(
     config: Config,
@@ -260,7 +244,7 @@ async fn run_server(
         },
     };
     rollback.commit();
-    super::dev::state::disown(&data_dir)?;
+    disown(&data_dir)?;
     let api_vip = after_start.api_vip.map(|ips| vip::ApiVip::start(ips, &control_plane)).transpose()?;
     if api_vip.is_none() {
         control_plane.server.register_vips(Vec::new());
@@ -295,33 +279,6 @@ async fn run_server(
         None => control_plane.stop().await,
     };
     result.and_then(|result| stopped.map(|()| result))
-}
-
-/// Waits until the server must stop.
-pub async fn wait_for_stop(
-    control_plane: &mut ControlPlane,
-    shutdown: impl Future<Output = Result<()>>,
-) -> Result<StopReason> {
-    let (superseded, ip_change) = (control_plane.server.superseded(), ip_changed(control_plane.detected_ip));
-    tokio::select! {
-        shutdown = shutdown => shutdown.map(|()| StopReason::Signal),
-        error = control_plane.failed() => Err(error),
-        url = superseded => Ok(StopReason::Superseded(url)),
-        new_ip = ip_change => Ok(StopReason::IpChanged(new_ip)),
-    }
-}
-
-/// Waits until the machine's IP address differs from the detected one. Never returns if the address was configured.
-async fn ip_changed(detected_ip: Option<IpAddr>) -> IpAddr {
-    match detected_ip {
-        Some(from) => {
-            netdata::host::monitor::wait_for_address_change(from, async || {
-                apiserver::outgoing_address(netdata::Family::of(from))
-            })
-            .await
-        }
-        None => std::future::pending().await,
-    }
 }
 
 /// Runs the embedded node until the server must stop. Its pods keep running afterwards, as when an agent stops.
@@ -366,7 +323,3 @@ const SERVER_WITH_NODE: &str = "minik8s server --node";
 
 /// Printed for users who would expect the server in `kubectl get nodes`.
 const NO_NODE_HINT: &str = "this server does not run pods: restart it with --node, or join an agent as shown above";
-
-fn store_dir(data_dir: &Path) -> PathBuf {
-    data_dir.join("store")
-}

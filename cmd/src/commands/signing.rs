@@ -4,7 +4,7 @@ use anyhow::Result;
 use api::cluster_api::{SigningStatus, paths};
 use reqwest::Method;
 
-use crate::{cli::flags::SigningAction, util::admin_client::AdminClient};
+use crate::{admin_client::AdminClient, cli::flags::SigningAction};
 
 pub async fn run(action: SigningAction) -> Result<()> {
     let (server, method, path, action_text) = match action {

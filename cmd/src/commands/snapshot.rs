@@ -1,15 +1,6 @@
-//! `minik8s snapshot`: saves, lists and restores cluster snapshots. Also runs the server's snapshot schedule.
-
-pub mod directory;
-pub mod passphrase;
-pub mod restore;
-mod retention;
-pub mod s3;
-mod schedule;
+//! `minik8s snapshot`: saves, lists and restores cluster snapshots.
 
 use std::{
-    borrow::Cow,
-    fs,
     io::{IsTerminal, Write},
     path::Path,
 };
@@ -17,28 +8,17 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use api::cluster_api::paths;
 use store::SnapshotSummary;
-use utils::AtomicFile;
 
-pub use self::schedule::{Schedule, newest_scheduled, run_schedule, scheduled_files};
-use self::{passphrase::Passphrase, restore::Restore, s3::RemoteFile};
 use crate::{
-    cli::{
-        flags::{PassphraseFile, RestoreMode, SnapshotAction},
-        output,
+    admin_client::AdminClient,
+    cli::flags::{PassphraseFile, RestoreMode, SnapshotAction},
+    machine::dev::isolated::isolated_cluster,
+    operations::snapshot::{
+        NEW_ADDRESS_HINT, NeedsPassphrase, SERVICE_HINT, contents, decode, directory, inspect, passphrase,
+        passphrase::Passphrase, read, restore, restore::Restore, s3, s3::RemoteFile, save, schedule,
     },
-    commands::dev::isolation::commands::isolated_cluster,
-    util::{admin_client::AdminClient, progress::Progress},
+    reporting::progress::Progress,
 };
-
-pub const EXTENSION: &str = "snapshot";
-/// The time in the names of scheduled snapshots.
-pub const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
-/// Follows the advice to start a restored server.
-pub const SERVICE_HINT: &str =
-    "to run it as a service:  systemctl start minik8s, or on a new machine `minik8s install server` with those flags";
-/// The old servers look for a restored one only at the addresses of their members.
-pub const NEW_ADDRESS_HINT: &str = "if this server replaces the cluster at a new address, run `minik8s server reset \
-    --join URL` on each old server before it starts: otherwise they can form a second, writable cluster";
 
 pub async fn run(action: SnapshotAction) -> Result<()> {
     match action {
@@ -69,8 +49,8 @@ pub async fn run(action: SnapshotAction) -> Result<()> {
             let dir = schedule::dir(&cluster.data_dir());
             let found = [
                 directory::list(&dir)?,
-                super::server::upgrade::snapshots(&cluster.data_dir())?,
-                super::upgrade::snapshot::list(&cluster.data_dir())?,
+                crate::operations::snapshot::store_version::snapshots(&cluster.data_dir())?,
+                crate::operations::upgrade::snapshot::list(&cluster.data_dir())?,
             ]
             .concat();
             if found.is_empty() {
@@ -124,11 +104,6 @@ fn passphrase_to_decrypt(passphrase_flag: &PassphraseFile) -> Result<Option<Pass
     passphrase_flag.passphrase_file.as_deref().map(Passphrase::read_to_decrypt).transpose()
 }
 
-/// The snapshot is encrypted and no passphrase was given.
-#[derive(Debug, thiserror::Error)]
-#[error("the snapshot is encrypted: set --passphrase-file")]
-struct NeedsPassphrase;
-
 fn describe(SnapshotSummary { revision, keys, .. }: SnapshotSummary, bytes: u64) -> String {
     format!("revision {revision}, {keys} keys, {bytes} bytes")
 }
@@ -143,46 +118,6 @@ fn write_verified(out: &mut impl Write, archive: Vec<u8>, passphrase: Option<&Pa
     out.write_all(&written).and_then(|()| out.flush()).context("write to the standard output")?;
     eprintln!("{}", describe(contents, written.len() as u64));
     Ok(())
-}
-
-/// Writes an archive and verifies it by reading it back.
-pub fn save(file: &Path, archive: &[u8], passphrase: Option<&Passphrase>) -> Result<(SnapshotSummary, u64)> {
-    let sealed = passphrase.map(|passphrase| passphrase::seal(passphrase, archive)).transpose()?;
-    AtomicFile::new(file)
-        .write(sealed.as_deref().unwrap_or(archive))
-        .with_context(|| format!("write {}", file.display()))?;
-    let inspected = inspect(file, passphrase);
-    if inspected.is_err() {
-        // Do not leave a corrupt file that looks like a valid backup.
-        let _ = fs::remove_file(file);
-    }
-    inspected.with_context(|| format!("{} could not be read back", file.display()))
-}
-
-/// Reads and decodes a snapshot file. Also returns its size in bytes.
-fn read(file: &Path, passphrase: Option<&Passphrase>) -> Result<(apiserver::Snapshot, u64)> {
-    let context = || format!("read {}", file.display());
-    let archive = fs::read(output::input(file)).with_context(context)?;
-    Ok((decode(&archive, passphrase).with_context(context)?, archive.len() as u64))
-}
-
-fn decode(archive: &[u8], passphrase: Option<&Passphrase>) -> Result<apiserver::Snapshot> {
-    let plain = if passphrase::is_sealed(archive) {
-        Cow::Owned(passphrase::open(passphrase.ok_or(NeedsPassphrase)?, archive)?)
-    } else {
-        Cow::Borrowed(archive)
-    };
-    apiserver::Snapshot::read(&plain).map_err(anyhow::Error::msg)
-}
-
-pub fn contents(snapshot: apiserver::Snapshot) -> Result<SnapshotSummary> {
-    SnapshotSummary::of(snapshot.image).map_err(anyhow::Error::msg)
-}
-
-/// Verifies a snapshot file. Returns its summary and its size in bytes.
-fn inspect(file: &Path, passphrase: Option<&Passphrase>) -> Result<(SnapshotSummary, u64)> {
-    let (snapshot, bytes) = read(file, passphrase)?;
-    Ok((contents(snapshot).with_context(|| format!("the store in {}", file.display()))?, bytes))
 }
 
 #[cfg(test)]

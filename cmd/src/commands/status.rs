@@ -1,6 +1,5 @@
 //! `minik8s status` and `minik8s remove`: lists the cluster's machines, and removes servers.
 
-pub mod snapshots;
 mod upgrade;
 mod versions;
 mod vips;
@@ -8,19 +7,20 @@ mod vips;
 use std::{net::SocketAddr, time::Duration};
 
 use anyhow::{Result, bail};
-use api::cluster_api::{ClusterStatus, Datastore, Member, StalledComponent, paths};
+use api::cluster_api::{ClusterStatus, Datastore, Member, paths};
 use netdata::Dual;
 use reqwest::{Method, StatusCode};
-use serde::de::DeserializeOwned;
 use serde_json::Value;
+use utils::text::escape;
 
 use crate::{
+    admin_client::{AdminClient, status_of},
     cli::{
         flags::{Networks, RunningServer},
         output,
     },
-    commands::server::{join, vip},
-    util::admin_client::{AdminClient, status_of},
+    operations::status::{fetch_status, is_external, problems, text},
+    wiring::{join, vip},
 };
 
 /// A consistent read that shows whether the cluster has any node.
@@ -30,13 +30,6 @@ const CACHED_NODES: &str = "/api/v1/nodes?resourceVersion=0";
 /// How long `--json` waits for the nodes before it prints the status without them.
 const NODES_TIMEOUT: Duration = Duration::from_secs(5);
 const NODES: &str = "/api/v1/nodes";
-/// Hundreds of certificates can expire together.
-const MAX_FINDINGS: usize = 10;
-
-/// `T` is [`ClusterStatus`], or [`Value`] to pass on exactly the keys that the server's release sends.
-pub async fn fetch_status<T: DeserializeOwned>(server: &AdminClient) -> Result<T> {
-    server.request_json(Method::GET, paths::STATUS, "get the cluster status").await
-}
 
 async fn fetch_nodes(server: &AdminClient) -> Result<Vec<Value>> {
     let mut list: Value = server.request_json(Method::GET, CACHED_NODES, "list nodes").await?;
@@ -135,15 +128,11 @@ fn endpoint(member: &Member) -> Option<SocketAddr> {
     member.url.as_deref()?.strip_prefix("https://")?.parse().ok()
 }
 
-fn text(value: Option<&str>) -> String {
-    output::escape(value.unwrap_or("?"))
-}
-
 /// Formats one line per problem, followed by the command that adds a server.
 fn warnings(status: &ClusterStatus, token_file: &str) -> String {
     let mut lines = vips::describe(status);
     lines.extend(status.datastore.as_ref().map(describe_datastore));
-    lines.extend(doctor::diagnose_status(status).summary.iter().map(|line| output::escape(line)));
+    lines.extend(doctor::diagnose_status(status).summary.iter().map(|line| escape(line)));
     lines.extend(problems(status));
     let leader = status.members.iter().find(|member| member.id == status.leader);
     if let Some(leader) = leader
@@ -158,72 +147,10 @@ fn warnings(status: &ClusterStatus, token_file: &str) -> String {
     lines.iter().map(|line| format!("{line}\n")).collect()
 }
 
-/// Whether the cluster is kept in an external etcd, where the servers do not vote.
-fn is_external(status: &ClusterStatus) -> bool {
-    status.datastore.is_some()
-}
-
 fn describe_datastore(datastore: &Datastore) -> String {
-    let endpoints = output::escape(&datastore.endpoints.join(","));
-    let connected = output::escape(datastore.connected_to.as_deref().unwrap_or("none of them"));
+    let endpoints = escape(&datastore.endpoints.join(","));
+    let connected = escape(datastore.connected_to.as_deref().unwrap_or("none of them"));
     format!("datastore: etcd at {endpoints}, connected to {connected}")
-}
-
-pub fn problems(status: &ClusterStatus) -> Vec<String> {
-    let mut lines = Vec::new();
-    if !status.has_leader() {
-        let cause = if is_external(status) {
-            "this server cannot reach a majority of etcd's members"
-        } else {
-            "a majority of the voting servers must be running (quorum)"
-        };
-        lines.push(format!("no leader: {cause}"));
-    } else if status.members.iter().any(|member| member.reachable.is_none()) {
-        lines.push("server reachability is unknown: the leader did not report it".to_owned());
-    }
-    for member in status.members.iter().filter(|member| member.reachable == Some(false)) {
-        lines.push(format!(
-            "{} is unreachable at {}: if it is running, check its --advertise-address and --bind",
-            text(member.name.as_deref()),
-            text(member.url.as_deref())
-        ));
-    }
-    if !status.alarms.is_empty() {
-        let ClusterStatus { bytes, quota_bytes, .. } = status;
-        lines.push(format!("the store is full ({bytes} of {quota_bytes} bytes): it accepts no writes except deletes"));
-    }
-    if status.disk_full {
-        let warning = "this server's disk is full and its store is using reserved space: delete the pods and \
-                      PersistentVolumeClaims that fill it, or free space on the server";
-        lines.push(warning.to_owned());
-    }
-    for StalledComponent { component, seconds, restarts } in &status.stalled {
-        let name = output::escape(component);
-        lines.push(format!(
-            "{name} on this server has been stalled for {seconds} s and was restarted {restarts} times: see the server's log"
-        ));
-    }
-    let findings = doctor::diagnose_status(status).findings;
-    for finding in findings.iter().take(MAX_FINDINGS) {
-        lines.push(output::escape(&format!("{}: {}", finding.cause, finding.evidence.join(". "))));
-    }
-    if !findings.is_empty() {
-        lines.push("for all findings and what to do next, run:  minik8s doctor".to_owned());
-    }
-    let voters = status.members.iter().filter(|member| member.voter).count();
-    if voters > 0 && voters % 2 == 0 && !is_external(status) {
-        let one_fewer = voters - 1;
-        let one_more = voters + 1;
-        let tolerated_with_one_more = voters / 2;
-        let tolerated = match tolerated_with_one_more - 1 {
-            0 => "none".to_owned(),
-            tolerated => format!("only {tolerated}"),
-        };
-        lines.push(format!(
-            "with {voters} voting servers {tolerated} can fail, the same as with {one_fewer}; with {one_more}, any {tolerated_with_one_more} can fail"
-        ));
-    }
-    lines
 }
 
 /// Formats the network flags that an additional server needs. Older servers do not report them.
@@ -261,7 +188,7 @@ fn table(status: &ClusterStatus) -> String {
             text(member.url.as_deref()),
             role.to_owned(),
             reachable.to_owned(),
-            output::escape(&member.id),
+            escape(&member.id),
             text(member.version.as_deref()),
         ]);
     }

@@ -1,14 +1,14 @@
 //! `minik8s token create`, `ls`, `rm` and `rotate`: manages join tokens.
 
-pub mod credential;
-
-use std::time::Duration;
-
 use anyhow::Result;
-use api::cluster_api::{CreateTokenRequest, CreatedToken, RotatedToken, TokenList, paths};
+use api::cluster_api::{RotatedToken, TokenList, paths};
 use reqwest::Method;
 
-use crate::{cli::flags::TokenAction, util::admin_client::AdminClient};
+use crate::{
+    admin_client::AdminClient,
+    cli::flags::TokenAction,
+    operations::token::{create, join_command},
+};
 
 pub async fn run(action: TokenAction) -> Result<()> {
     match action {
@@ -34,17 +34,6 @@ pub async fn run(action: TokenAction) -> Result<()> {
         }
     }
     Ok(())
-}
-
-pub fn join_command(created: &CreatedToken) -> String {
-    format!("minik8s agent --join {} --token {}", created.server, created.token)
-}
-
-pub async fn create(server: &AdminClient, ttl: Duration, note: &str) -> Result<CreatedToken> {
-    // The server rejects a TTL that is too long, and names the limit.
-    let ttl_seconds = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX);
-    let request = CreateTokenRequest { ttl_seconds, note: note.to_owned() };
-    server.post(paths::TOKENS, serde_json::to_value(request)?, "create a token").await
 }
 
 /// Formats a table with one row per token. Secrets are not shown.

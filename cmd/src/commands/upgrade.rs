@@ -1,37 +1,22 @@
 //! `minik8s upgrade`: upgrades all machines of a cluster to a signed release, one at a time.
-//!
-//! The command has no state of its own. It writes whose turn it is to the cluster, and the machines do the rest.
 
-mod connection;
-mod plan;
-mod preflight;
 mod print;
-mod rollout;
-pub mod snapshot;
-mod source;
 
-use std::{io::IsTerminal, path::PathBuf, time::Duration};
+use std::{io::IsTerminal, path::PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use api::cluster_api::upgrade::{Phase, Upgrade};
-use tokio::time::{Instant, sleep};
 
-use self::{connection::Connection, plan::Direction, snapshot::Destination, source::Source};
 use crate::{
-    cli::flags::{self, Command},
-    commands::install::record::Installation,
-    release::Keys,
-    util::{
-        admin_client::{self, AdminClient},
-        prompt,
+    admin_client,
+    admin_client::AdminClient,
+    cli::{flags, flags::Command, prompt},
+    machine::{install::record::Installation, release::Keys},
+    operations::upgrade::{
+        DEFAULT_TIMEOUT, connection::Connection, plan, plan::Direction, preflight, rollout, snapshot::Destination,
+        source::Source, wait_until_healthy, with_timeout,
     },
 };
-
-/// Enough for a server with a large store to take its snapshot and start.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
-/// Spans an election, or a busy server's late response.
-const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub async fn run(mut flags: flags::Upgrade) -> Result<()> {
     let kubeconfig = admin_client::admin_kubeconfig(&flags.server.cluster, flags.server.kubeconfig.clone())?;
@@ -134,23 +119,6 @@ async fn start(
         upgrade.binaries.insert(binary.digest);
     }
     rollout::run(connection, view.status.generation, with_timeout(upgrade, flags)).await
-}
-
-async fn wait_until_healthy(connection: &mut Connection) -> Result<()> {
-    let started = Instant::now();
-    loop {
-        let view = connection.observe().await?;
-        let Some(problem) = view.health_problem(Direction::Upgrade) else { return Ok(()) };
-        ensure!(
-            started.elapsed() < HEALTH_TIMEOUT,
-            "the cluster is not healthy, so nothing was changed: {problem}. See `minik8s status`"
-        );
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
-fn with_timeout(upgrade: Upgrade, flags: &flags::Upgrade) -> Upgrade {
-    Upgrade { timeout_seconds: flags.timeout.map_or(upgrade.timeout_seconds, |timeout| timeout.as_secs()), ..upgrade }
 }
 
 fn confirm(summary: &str, flags: &flags::Upgrade) -> Result<()> {

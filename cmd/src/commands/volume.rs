@@ -1,32 +1,19 @@
 //! `minik8s volume`: lists local volumes, and moves them between nodes.
-//!
-//! - `ls`: the volumes on a node's disk
-//! - [`state`]: which volumes move together; `fit`: to which nodes; `plan`: a move's decisions; `preflight`: its checks
-//! - [`mover`]: drives a move through its `steps`; `lock`: its records; `images`: pulls on the target; `requests`
 
-mod fit;
-mod images;
-mod lock;
 mod ls;
-pub mod mover;
-mod plan;
-mod preflight;
-mod requests;
-pub mod state;
-mod steps;
 
 use anyhow::{Result, ensure};
 use api::meta;
 use serde_json::Value;
 
-pub use self::ls::{list, table};
-use self::{
-    mover::{Interrupt, Options},
-    state::ClusterState,
-};
 use crate::{
+    admin_client::AdminClient,
     cli::flags::{VolumeAction, VolumeMove},
-    util::{admin_client::AdminClient, eviction::Eviction},
+    operations::{
+        eviction::Eviction,
+        interrupt::Interrupt,
+        volume::{mover, mover::Options, state::ClusterState},
+    },
 };
 
 pub async fn run(action: VolumeAction) -> Result<()> {
@@ -56,7 +43,7 @@ async fn move_claim(flags: VolumeMove) -> Result<()> {
 }
 
 /// Strips the kind from kubectl's `pvc/NAME`, unless that is the `NAMESPACE/NAME` of an existing claim.
-fn without_kind<'a>(argument: &'a str, namespace_flag: Option<&str>, claims: &[Value]) -> &'a str {
+pub fn without_kind<'a>(argument: &'a str, namespace_flag: Option<&str>, claims: &[Value]) -> &'a str {
     let Some((prefix @ ("pvc" | "persistentvolumeclaim" | "persistentvolumeclaims"), name)) = argument.split_once('/')
     else {
         return argument;
@@ -65,6 +52,3 @@ fn without_kind<'a>(argument: &'a str, namespace_flag: Option<&str>, claims: &[V
         && claims.iter().any(|claim| meta::namespace(claim) == prefix && meta::name(claim) == name);
     if is_namespace { argument } else { name }
 }
-
-#[cfg(test)]
-mod tests;

@@ -8,15 +8,7 @@ use super::{
     ClusterAccess, ConfigFile, Controllers, DataDir, Encrypt, LocalCluster, Networks, Node, Output, Scheduling,
     Uninstall, values::duration,
 };
-use crate::commands::dev::dirs;
-
-/// The data directory of the cluster without a name.
-pub fn default_dev_dir() -> PathBuf {
-    dirs::user_data_dir().unwrap_or_else(|| super::DATA_DIR.into())
-}
-
-/// Each node is a process that offers the whole machine to the scheduler, so more have no use.
-pub const MAX_NODES: i64 = 32;
+use crate::machine::dev::workers::MAX_NODES;
 
 #[derive(Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::{Output, UserCluster};
-use crate::commands::doctor::target;
+use crate::operations::diagnosis::target;
 
 #[derive(Args, Debug)]
 pub struct Doctor {

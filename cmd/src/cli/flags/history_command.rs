@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 
 use super::{Output, UserCluster, values::duration};
-use crate::commands::doctor::target;
+use crate::operations::diagnosis::target;
 
 const TIMELINE_FLAGS: [&str; 3] = ["since", "limit", "all"];
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::select_data_dir;
+use crate::machine::paths::select_data_dir;
 
 #[derive(Args, Debug)]
 pub struct Image {

@@ -6,8 +6,8 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use super::{LocalCluster, UserCluster};
-use crate::{
-    commands::doctor::target::check_namespace,
+use crate::operations::{
+    diagnosis::target::check_namespace,
     migration::{
         ObjectId,
         classes::{GATEWAY, INGRESS, Renames, STORAGE},

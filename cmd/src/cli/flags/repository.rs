@@ -10,7 +10,7 @@ use clap::{
 };
 
 use super::Output;
-use crate::{commands::snapshot::passphrase::Passphrase, util::s3::S3Settings};
+use crate::operations::{s3::S3Settings, snapshot::passphrase::Passphrase};
 
 #[derive(Args, Debug, Clone)]
 pub struct RepositoryArgs {

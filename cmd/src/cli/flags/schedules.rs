@@ -11,12 +11,10 @@ use super::{
     repository::{RepositoryArgs, S3Args, bucket_lookup},
     values::duration,
 };
-use crate::{
-    commands::{
-        backup::schedule::{Job, Schedule},
-        snapshot::{passphrase::Passphrase, s3::Destination},
-    },
-    util::s3::S3Settings,
+use crate::operations::{
+    backup::schedule::{Job, Schedule},
+    s3::S3Settings,
+    snapshot::{passphrase::Passphrase, s3::Destination},
 };
 
 #[derive(Args, Debug)]

@@ -59,9 +59,6 @@ impl AgentToken {
     }
 }
 
-/// Where the kubeconfig is copied if only its mode or group is given.
-pub const DEFAULT_KUBECONFIG_COPY: &str = "/etc/minik8s/kubeconfig.yaml";
-
 #[derive(Args, Debug)]
 pub struct WriteKubeconfig {
     /// Keep a copy of the admin kubeconfig in this file, replacing its content. With only one of the next two flags,

@@ -3,8 +3,7 @@
 use std::{ffi::OsString, path::PathBuf};
 
 use clap::error::ErrorKind;
-
-use crate::cli::output::escape;
+use utils::text::escape;
 
 /// Where a setting was given, in rising order of precedence.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

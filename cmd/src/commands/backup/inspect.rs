@@ -4,13 +4,14 @@ use anyhow::{Result, ensure};
 use backup::{Backup, Listing, MissingVolume, Verification};
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
+use utils::text::{escape, size};
 
 use crate::{
     cli::{
         flags::{Output, backup::VerifyBackups, repository::ListBackups},
-        output::{escape, table},
+        output::table,
     },
-    util::progress::{Progress, size},
+    reporting::progress::Progress,
 };
 
 pub async fn list(ListBackups { repository, output }: ListBackups) -> Result<()> {

@@ -8,11 +8,12 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use serde_json::to_value;
 use tokio::time::sleep;
+use utils::text::escape;
 
-use super::connection::{Connection, POLL_INTERVAL};
 use crate::{
-    cli::{flags::certificate::Revoke, output::escape},
-    util::admin_client::KubeContext,
+    admin_client::KubeContext,
+    cli::flags::certificate::Revoke,
+    operations::certificate::connection::{Connection, POLL_INTERVAL},
 };
 
 const ACTION: &str = "revoke the certificate";

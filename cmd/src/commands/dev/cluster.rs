@@ -15,23 +15,27 @@ use futures_util::future::join_all;
 use netdata::dev::{bridge::NodeBridge, localhost, network::Network};
 use tokio::{sync::watch, task::JoinSet};
 
-use super::{
-    console::{self, DevConsole},
-    detach::Parent,
-    isolation::network::HostNetwork,
-    process,
-    readiness::Readiness,
-    registry_hosting::{self, RegistryPort, RunningRegistry},
-    state::{self, State},
-    supervisor::Supervisor,
-    workers::{self, Template},
-};
+use super::{console, console::DevConsole};
 use crate::{
-    commands::{
-        agent,
-        server::{self, Config, ControlPlane, StopReason},
+    dev_cluster::{
+        detach::Parent,
+        isolation::network::HostNetwork,
+        readiness::Readiness,
+        registry_hosting,
+        registry_hosting::{RegistryPort, RunningRegistry},
+        supervisor::Supervisor,
+        worker::Template,
     },
-    util::rollback::Rollback,
+    machine::{
+        dev::{process, state, state::State, workers},
+        rollback::Rollback,
+    },
+    wiring::{
+        agent,
+        config::Config,
+        control_plane::ControlPlane,
+        stop::{StopReason, wait_for_stop},
+    },
 };
 
 /// The user name of this command's own API requests.
@@ -100,7 +104,7 @@ impl Cluster {
         rollback.track_tree(&data_dir.join(registry_hosting::STORAGE_DIR));
         // The embedded node pulls images as soon as it runs.
         let registry = self.registry.as_ref().map(|port| port.serve(data_dir, &self.state)).transpose()?;
-        let mut end = pin!(server::wait_for_stop(control_plane, shutdown));
+        let mut end = pin!(wait_for_stop(control_plane, shutdown));
         let agent = tokio::select! {
             started = self.start_embedded(node) => match started {
                 Ok(agent) => agent,

@@ -13,11 +13,7 @@ use nix::{
     sys::stat::fstat,
 };
 
-use crate::{
-    cli::{flags::When, output},
-    commands::console::Console,
-    util::admin_client,
-};
+use crate::{admin_client, cli::flags::When, console_server::Console, reporting::one_line::one_line};
 
 pub struct DevConsole {
     when: When,
@@ -61,7 +57,7 @@ impl DevConsole {
                 "console: {}\n  The URL works once, within a minute. For a new one, {renewal}.\n",
                 console.login_url()
             ),
-            Err(error) => format!("console: {}\n", output::one_line(error)),
+            Err(error) => format!("console: {}\n", one_line(error)),
         }
     }
 }

@@ -4,8 +4,11 @@ use std::{env, ffi::OsString, os::unix::process::CommandExt, process::Command};
 
 use anyhow::{Context, Result};
 
-use super::{isolation, manage, process, state::State};
-use crate::cli::flags::DevCluster;
+use crate::{
+    cli::flags::DevCluster,
+    dev_cluster::{isolation, manage},
+    machine::dev::{process, state::State},
+};
 
 /// Replaces this process, which must have one thread, with the command. Returns only an error.
 pub fn run(cluster: &DevCluster, command: &[OsString]) -> Result<()> {

@@ -2,8 +2,13 @@
 
 use std::path::Path;
 
-use super::{detach::LOG_FILE, state::State};
-use crate::cli::flags::{default_dev_dir, named_cluster_dir};
+use crate::{
+    dev_cluster::detach::LOG_FILE,
+    machine::{
+        dev::state::State,
+        paths::{default_dev_dir, named_cluster_dir, shell_word},
+    },
+};
 
 pub struct Instructions<'a> {
     pub data_dir: &'a Path,
@@ -83,10 +88,4 @@ impl Instructions<'_> {
             _ => format!(" --data-dir {}", shell_word(self.data_dir)),
         }
     }
-}
-
-pub fn shell_word(path: &Path) -> String {
-    let text = path.display().to_string();
-    let is_plain = text.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c));
-    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }

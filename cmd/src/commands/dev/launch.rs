@@ -4,16 +4,15 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{
-    detach::Parent,
-    instance,
-    isolation::{self, Isolation},
-    process,
-    state::State,
-};
-use crate::cli::{
-    flags::{Dev, named_cluster_dir},
-    output,
+use crate::{
+    cli::flags::Dev,
+    dev_cluster::{detach::Parent, instance, isolation, isolation::Isolation},
+    machine::{
+        dev::{process, state::State},
+        paths::named_cluster_dir,
+        user::is_rootless,
+    },
+    reporting::one_line::one_line,
 };
 
 #[derive(Default)]
@@ -37,7 +36,7 @@ impl Launch {
             Ok(isolation) => Ok(Launch { parent, isolation }),
             Err(error) => {
                 if let Some(parent) = parent {
-                    parent.report(&Err(output::one_line(&error)));
+                    parent.report(&Err(one_line(&error)));
                 }
                 Err(error)
             }
@@ -48,9 +47,8 @@ impl Launch {
 fn isolate(flags: &Dev) -> Result<Option<Isolation>> {
     ensure!(!node::host::isolation::is_isolated(), "cannot start a cluster inside `minik8s dev exec`: exit that first");
     let data_dir = data_dir(flags)?;
-    let is_isolated = isolation::is_rootless()
-        || flags.from.is_some()
-        || State::load(&data_dir)?.is_some_and(|state| state.is_isolated);
+    let is_isolated =
+        is_rootless() || flags.from.is_some() || State::load(&data_dir)?.is_some_and(|state| state.is_isolated);
     if !is_isolated {
         return Ok(None);
     }

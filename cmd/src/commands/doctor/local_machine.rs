@@ -4,15 +4,12 @@ use std::path::Path;
 
 use doctor::{IgnoredFile, LocalMachine};
 
-use crate::{
-    cli::k3s_files,
-    commands::{dev, install::record::Installation},
-    util::admin_client::AdminClient,
-};
+use super::stopped;
+use crate::{admin_client::AdminClient, cli::k3s_files, machine::install::record::Installation};
 
 pub fn collect(admin: &AdminClient, data_dir: &Path) -> LocalMachine {
     LocalMachine {
-        dev_cluster: dev::stopped::find(admin, data_dir),
+        dev_cluster: stopped::find(admin, data_dir),
         ignored_files: ignored_files(admin).unwrap_or_default(),
     }
 }

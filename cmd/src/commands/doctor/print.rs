@@ -2,8 +2,7 @@
 
 use api::meta::time::rfc3339;
 use doctor::{Change, Finding, Report, Scope, Severity};
-
-use crate::cli::output::{count, escape};
+use utils::text::{count, escape};
 
 /// Names per kind in the list of affected objects. `-o json` has all.
 const MAX_NAMES: usize = 3;

@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use super::{foreign_flags::ForeignFlags, lifetime::Parent};
-use crate::util::loopback_http;
+use crate::machine::loopback_http;
 
 const STORAGE_PATH: &str = "/minik8s/storage";
 /// Half of envtest's default start timeout.

@@ -12,12 +12,12 @@ use api::net::{
 };
 use apiserver::{AdmissionPlugins, AuthorizationModes, CredentialFiles, Standalone, TokenOptions};
 use controllers::{ControllerId, Selection};
-pub use flags::Flags;
 
+pub use self::flags::Flags;
 use super::{assets, etcd::Storage, lifetime::Parent};
 use crate::{
     cli::flags::{Controllers, EtcdListen, Networks},
-    commands::server::{Config, ControlPlane},
+    wiring::{config::Config, control_plane::ControlPlane},
 };
 
 /// Stands for `--audit-log-maxbackup=0`, with which kube-apiserver keeps every file.
@@ -160,7 +160,8 @@ fn pod_cidr_beside(services: Cidr) -> Option<&'static str> {
 mod tests {
     use std::ffi::OsString;
 
-    use super::{super::foreign_flags, *};
+    use super::*;
+    use crate::commands::envtest::foreign_flags;
 
     fn options(extra: &str) -> Result<Standalone> {
         let line =

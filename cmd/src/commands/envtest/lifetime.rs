@@ -4,7 +4,7 @@ use std::{os::unix::process::parent_id, path::Path, time::Duration};
 
 use anyhow::Result;
 
-use crate::util::signals;
+use crate::machine::signals;
 
 /// The parent is polled. `PR_SET_PDEATHSIG` would also fire when the Go runtime ends the thread that started us.
 const PARENT_CHECK_INTERVAL: Duration = Duration::from_millis(250);

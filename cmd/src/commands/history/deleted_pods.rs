@@ -11,14 +11,15 @@ use api::{
 use client::request::with_query;
 use jiff::Timestamp;
 use reqwest::Method;
+use utils::text::{count, escape};
 
 use super::{Query, Selection, get, warn};
 use crate::{
+    admin_client::AdminClient,
     cli::{
         flags::{HistoryCommand, Output},
-        output::{self, escape},
+        output,
     },
-    util::admin_client::AdminClient,
 };
 
 /// The first group of a UUID tells the pods of one name apart.
@@ -55,7 +56,7 @@ pub async fn log(admin: &AdminClient, selection: &Selection, flags: &HistoryComm
     if pod.name != selection.name || pods.len() > 1 {
         eprintln!(
             "Found {}, using {}",
-            output::count(pods.len(), "deleted pod"),
+            count(pods.len(), "deleted pod"),
             escape(&format!("{} ({})", pod.name, pod.uid))
         );
     }

@@ -6,8 +6,7 @@ use api::{
 };
 use serde_json::Value;
 use similar::TextDiff;
-
-use crate::cli::output::{count, escape};
+use utils::text::{count, escape};
 
 /// The unchanged lines to show around a change in a value of several lines.
 const CONTEXT_LINES: usize = 2;

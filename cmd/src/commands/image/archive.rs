@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, Result};
 use ring::digest;
 
-use crate::util::progress::Progress;
+use crate::reporting::progress::Progress;
 
 pub const CHUNK_BYTES: usize = 256 << 10;
 

@@ -16,6 +16,7 @@ use futures_util::{StreamExt, stream};
 use node::image::{ClusterImport, ImageStore, Registries};
 use reqwest::Method;
 use serde_json::Value;
+use utils::text::escape;
 
 use super::{
     archive::Archive,
@@ -23,15 +24,11 @@ use super::{
     upload::{Upload, UploadError},
 };
 use crate::{
-    cli::{
-        flags::{LocalCluster, UserCluster},
-        output,
-    },
-    commands::dev::isolation::is_rootless,
-    util::{
-        admin_client::{self, AdminClient},
-        progress::Progress,
-    },
+    admin_client,
+    admin_client::AdminClient,
+    cli::flags::{LocalCluster, UserCluster},
+    machine::{paths, user::is_rootless},
+    reporting::{one_line::one_line, progress::Progress},
 };
 
 /// Uploads share the client's link, but nodes unpack in parallel.
@@ -52,11 +49,11 @@ pub enum Target {
 pub async fn run(file: &Path, data_dir: &Path, target: Target) -> Result<()> {
     ensure!(!file.is_dir(), "{0} is a directory: tar -C {0} -c . | minik8s image import -", file.display());
     ensure!(
-        output::input(file).try_exists().unwrap_or(true),
+        paths::input(file).try_exists().unwrap_or(true),
         "{}: no such file. To import an image from Docker: docker save IMAGE | minik8s image import -",
         file.display()
     );
-    let import = Import { file: output::input(file), data_dir };
+    let import = Import { file: paths::input(file), data_dir };
     if let Target::Kubeconfig(kubeconfig) = &target {
         // The local node may belong to another cluster.
         return import.on_all_nodes(Cluster::open(kubeconfig).await?, None).await;
@@ -87,7 +84,7 @@ pub async fn run(file: &Path, data_dir: &Path, target: Target) -> Result<()> {
                 let local_node = node::registration::bootstrap::stored_node_name(data_dir)?;
                 return import.on_all_nodes(cluster, local_node).await;
             }
-            Err(error) => Some(output::one_line(&error)),
+            Err(error) => Some(one_line(&error)),
         }
     };
     print_names(&import.locally(import.file).await?)?;
@@ -161,7 +158,7 @@ impl Import<'_> {
         // The local node needs no running agent.
         if let Some(node) = local_node.filter(|node| !matches!(outcomes.get(node), Some(Ok(_)))) {
             let result = self.locally(&archive.path()).await;
-            outcomes.insert(node, result.map_err(|error| UploadError::Failed(output::one_line(&error))));
+            outcomes.insert(node, result.map_err(|error| UploadError::Failed(one_line(&error))));
         }
         let result = report(&outcomes).with_context(context);
         if let Some(names) = uploaded {
@@ -214,7 +211,7 @@ fn print_names(names: &[String]) -> Result<()> {
         "save it with a name, as in `docker save NAME:TAG` or `skopeo copy SOURCE oci-archive:FILE:NAME:TAG`";
     let named: Vec<&String> = names.iter().filter(|name| !name.is_empty()).collect();
     ensure!(!named.is_empty(), "the archive names no image: {REMEDY}");
-    named.iter().for_each(|name| println!("{}", output::escape(name)));
+    named.iter().for_each(|name| println!("{}", escape(name)));
     if named.len() < names.len() {
         eprintln!("warning: an image in the archive has no name: {REMEDY}");
     }

@@ -5,7 +5,7 @@ use node::image::{ClusterImport, IMPORTS_CONFIG_MAP};
 use reqwest::{Method, header::CONTENT_TYPE};
 use serde_json::{Map, Value, json};
 
-use crate::util::admin_client::AdminClient;
+use crate::admin_client::AdminClient;
 
 /// Keeps the ConfigMap small, since nodes read it when they start pods.
 const MAX_RECORDS: usize = 256;

@@ -12,14 +12,12 @@ use node::image::ClusterImport;
 use reqwest::{Method, RequestBuilder, StatusCode};
 use serde_json::Value;
 use tokio::{io::AsyncReadExt, sync::watch, time::timeout};
+use utils::text::escape;
 
 use super::archive::CHUNK_BYTES;
 use crate::{
-    cli::output,
-    util::{
-        admin_client::{AdminClient, Transport},
-        progress::Progress,
-    },
+    admin_client::{AdminClient, Transport},
+    reporting::{one_line::one_line, progress::Progress},
 };
 
 /// Longer than the server's own timeouts, whose errors say more.
@@ -48,8 +46,7 @@ impl Upload<'_> {
     /// Returns the names of the images that the node imported.
     pub async fn to_node(&self, node: &str) -> Result<Vec<String>, UploadError> {
         // Each node gets its own connection, since a stalled upload would use up a shared HTTP/2 window.
-        let client =
-            self.client.with_transport(Transport::Requests).map_err(|e| UploadError::Failed(output::one_line(&e)))?;
+        let client = self.client.with_transport(Transport::Requests).map_err(|e| UploadError::Failed(one_line(&e)))?;
         let ClusterImport { digest, size, generation } = self.record;
         let path = format!("/api/v1/nodes/{node}/proxy/images/import");
         if let Err(error) = send(client.request(Method::GET, &path).timeout(STALL_TIMEOUT)).await {
@@ -87,7 +84,7 @@ async fn send(request: RequestBuilder) -> Result<Value, UploadError> {
     let response = request.send().await.map_err(failed)?;
     let status = response.status();
     let body: Value = serde_json::from_slice(&response.bytes().await.map_err(failed)?).unwrap_or_default();
-    let message = output::escape(body["message"].as_str().unwrap_or(status.as_str()));
+    let message = escape(body["message"].as_str().unwrap_or(status.as_str()));
     match status {
         StatusCode::OK => Ok(body),
         StatusCode::NOT_FOUND => Err(UploadError::Unsupported("its agent")),

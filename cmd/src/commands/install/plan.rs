@@ -10,23 +10,27 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::CommandFactory;
 use doctor::IgnoredFile;
 
-use super::{
-    config_file::{self, Setting},
-    files::{self, Replacement},
-    record::{ENVIRONMENT_FILE, Installation, LOCAL_BINARY, PACKAGED_BINARY, Role},
-    service::{self, Service},
-};
+use super::{config_file, config_file::Setting};
 use crate::{
     cli::{
-        flags::{self, Cli, Command},
-        hide_secrets, k3s_files,
-        parse::{self, DEFAULT_CONFIG},
+        flags,
+        flags::{Cli, Command},
+        hide_secrets, k3s_files, parse,
     },
-    commands::{agent, dev::state::State, server::join, token::credential::read_join_token},
-    util::{
-        data_dir::{has_data, has_server},
+    machine::{
+        data_dir::{has_data, has_server, reject_k3s_data_dir},
+        dev::state::State,
+        install::{
+            files,
+            files::Replacement,
+            record::{ENVIRONMENT_FILE, Installation, LOCAL_BINARY, PACKAGED_BINARY, Role},
+            service,
+            service::Service,
+        },
+        paths::DEFAULT_CONFIG,
         rollback::has_joined,
     },
+    wiring::{agent, credential::read_join_token, join},
 };
 
 /// The variables that the service takes over from the first `install`.
@@ -201,7 +205,7 @@ fn validate(command: Command) -> Result<Daemon> {
     };
     // The service resolves a relative path from the root directory.
     let data_dir = Path::new("/").join(data_dir);
-    agent::reject_k3s_data_dir(&data_dir)?;
+    reject_k3s_data_dir(&data_dir)?;
     ensure!(
         !State::load(&data_dir).is_ok_and(|state| state.is_some_and(|state| state.is_disposable)),
         "{} holds a development cluster: delete it with `minik8s dev rm`",

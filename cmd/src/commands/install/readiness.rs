@@ -9,14 +9,15 @@ use node::{paths::Paths, registration::bootstrap};
 use reqwest::Method;
 use serde_json::Value;
 
-use super::{
-    plan::Plan,
-    record::Role,
-    service::{Start, State},
-};
+use super::plan::Plan;
 use crate::{
-    cli::output,
-    util::admin_client::{self, AdminClient},
+    admin_client,
+    admin_client::AdminClient,
+    machine::install::{
+        record::Role,
+        service::{Start, State},
+    },
+    reporting::one_line::one_line,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -44,7 +45,7 @@ pub async fn wait(plan: &Plan, start: &Start, timeout: Duration) -> Result<Outco
             State::Starting => "it is starting".to_owned(),
             State::Running => match tokio::time::timeout(PROBE_TIMEOUT, probe(plan, start.time)).await {
                 Ok(Ok(())) => return Ok(Outcome::Ready),
-                Ok(Err(error)) => output::one_line(&error),
+                Ok(Err(error)) => one_line(&error),
                 Err(_) => "the API server does not respond".to_owned(),
             },
         };

@@ -4,11 +4,11 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 
-use super::{store_dir, upgrade};
+use crate::{machine::data_dir::store_dir, operations::snapshot::store_version};
 
 pub fn run(data_dir: &Path, force: bool) -> Result<()> {
     let dir = data_dir.display();
-    upgrade::check_format(data_dir)?;
+    store_version::check_format(data_dir)?;
     let config = store::Config::new(store_dir(data_dir));
     ensure!(
         store::store_exists(&config.dir),

@@ -1,7 +1,8 @@
 //! `--write-kubeconfig`: keeps a copy of the admin kubeconfig outside the private data directory.
 
 use std::{
-    fs::{self, DirBuilder, Permissions},
+    fs,
+    fs::{DirBuilder, Permissions},
     io::Write,
     os::unix::fs::{DirBuilderExt, PermissionsExt, fchown},
     path::{Path, PathBuf},
@@ -14,7 +15,7 @@ use tempfile::NamedTempFile;
 use tokio::sync::watch;
 use utils::AtomicFile;
 
-use crate::cli::flags::{DEFAULT_KUBECONFIG_COPY, WriteKubeconfig};
+use crate::{cli::flags::WriteKubeconfig, machine::paths::DEFAULT_KUBECONFIG_COPY};
 
 /// For retries. A new admin certificate is copied at once.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
@@ -73,7 +74,7 @@ impl KubeconfigCopy {
     }
 
     fn update(&self, source: &Path, copied: &mut Vec<u8>) -> Result<()> {
-        let content = super::vip::read_kubeconfig(source)?;
+        let content = crate::wiring::vip::read_kubeconfig(source)?;
         if content != *copied {
             let dir = self.path.parent().unwrap_or(Path::new("/"));
             DirBuilder::new().recursive(true).mode(0o755).create(dir)?;

@@ -3,13 +3,17 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
+use utils::text::count;
 
-use super::{SERVER_WITH_NODE, store_dir, upgrade};
+use super::SERVER_WITH_NODE;
 use crate::{
-    cli::output::count,
-    commands::snapshot::restore::{
-        announce_loss, lock_store,
-        probe::{Probe, RunningServer},
+    machine::data_dir::store_dir,
+    operations::snapshot::{
+        restore::{
+            announce_loss, lock_store,
+            probe::{Probe, RunningServer},
+        },
+        store_version,
     },
 };
 
@@ -36,7 +40,7 @@ fn warning(data_dir: &Path) -> anyhow::Error {
 
 /// Turns this server's store into a single-member cluster, unless a peer still has a leader.
 async fn recover(data_dir: &Path, force: bool) -> Result<()> {
-    upgrade::check_format(data_dir)?;
+    store_version::check_format(data_dir)?;
     let store = lock_store(data_dir)?;
     let state = store.state().context("read the store")?;
     ensure!(
@@ -61,7 +65,7 @@ async fn recover(data_dir: &Path, force: bool) -> Result<()> {
     }
     announce_loss(state.revision());
     let recovered = store.recover().context("recover the store")?;
-    upgrade::record_build(data_dir);
+    store_version::record_build(data_dir);
     println!("recovered the store as of revision {} ({})", recovered.revision, count(recovered.keys, "record"));
     if recovered.unconfirmed_entries > 0 {
         println!("kept {} that may not have been committed", count(recovered.unconfirmed_entries as usize, "change"));

@@ -3,7 +3,8 @@
 //! Invariant: nothing is deleted or leaves its disk, the node is not touched, and an interrupted reset can be repeated.
 
 use std::{
-    fs::{self, File},
+    fs,
+    fs::File,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -11,14 +12,16 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use futures_util::future::join_all;
 
-use super::{identity, join, next_start::NextStart, store_dir, upgrade};
 use crate::{
     cli::flags::Reset,
-    commands::snapshot::restore::probe::Probe,
-    util::{
-        data_dir::{self, CREDENTIAL_FILES},
+    machine::{
+        data_dir,
+        data_dir::{CREDENTIAL_FILES, store_dir},
+        next_start::NextStart,
         rollback::Rollback,
     },
+    operations::snapshot::{restore::probe::Probe, store_version},
+    wiring::{identity, join},
 };
 
 /// Longer than the other servers take to notice that they have lost their quorum with this one.
@@ -35,7 +38,7 @@ pub async fn run(flags: &Reset) -> Result<()> {
         "there is no server in {dir}: set --data-dir to a server's data directory"
     );
     let _lock = Rollback::exclude_first_start(&data_dir)?;
-    upgrade::check_format_if_readable(&data_dir)?;
+    store_version::check_format_if_readable(&data_dir)?;
     if !flags.force {
         check_cluster_survives(&data_dir, &flags.join).await?;
     }

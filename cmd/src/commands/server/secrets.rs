@@ -5,7 +5,7 @@
 use anyhow::{Context, Result, bail, ensure};
 use apiserver::SharedSecrets;
 
-use crate::commands::token::credential::{Credential, reject_k3s_token};
+use crate::wiring::credential::{Credential, reject_k3s_token};
 
 /// Twenty random hexadecimal digits are out of reach for offline guessing.
 const RECOMMENDED_SECRET_BYTES: usize = 20;
@@ -19,7 +19,7 @@ pub struct TokenFlags {
 }
 
 impl TokenFlags {
-    /// Returns the value for [`Config::token`](super::Config::token), and the shared secrets. `stored_token` is the
+    /// Returns the value for [`Config::token`](crate::wiring::config::Config::token), and the shared secrets. `stored_token` is the
     /// content of `<data-dir>/token`.
     pub fn resolve(self, stored_token: &str) -> Result<(Option<String>, SharedSecrets)> {
         let agent = match self.agent_token.as_deref().map(Credential::parse).transpose().context("--agent-token")? {

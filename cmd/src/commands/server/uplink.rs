@@ -7,7 +7,7 @@ use netdata::{Family, host::monitor};
 use tokio::time::sleep;
 use utils::host_address::is_assigned;
 
-use super::Config;
+use crate::wiring::config::Config;
 
 /// Longer than a network manager takes to restart, or to replace a lease.
 const OFFLINE_DELAY: Duration = Duration::from_secs(10);

@@ -1,8 +1,9 @@
 //! The progress of `minik8s upgrade`. Pure.
 
 use api::cluster_api::upgrade::{MachineProgress, Phase, State, UpgradeProgress};
+use utils::text::escape;
 
-use crate::cli::output::{self, escape};
+use crate::cli::output;
 
 /// Formats the phase, and one row per machine unless nothing remains to be done.
 pub fn describe(upgrade: &UpgradeProgress) -> String {

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use api::cluster_api::ClusterStatus;
 use serde_json::{Value, json};
 
-use super::text;
-use crate::cli::output;
+use crate::{cli::output, operations::status::text};
 
 /// Reduces a Node to its entry in the status. Returns `None` for a hollow node, which is not a machine.
 pub fn summarize(node: &Value) -> Option<Value> {

@@ -1,14 +1,17 @@
 //! Formats the plan and the status of an upgrade. Pure.
 
-use api::cluster_api::upgrade::{Machine, Phase, Report, State, Upgrade};
+use api::cluster_api::upgrade::{Machine, Phase, Report};
+use utils::text::escape;
 
-use super::{
-    plan::{self, Direction, View},
-    preflight,
-};
 use crate::{
-    cli::output::{self, escape},
-    release::Release,
+    cli::output,
+    machine::release::Release,
+    operations::upgrade::{
+        plan,
+        plan::{Direction, View},
+        preflight,
+        rollout::state,
+    },
 };
 
 /// With fewer servers, a restart interrupts the quorum.
@@ -46,24 +49,6 @@ pub fn status(view: &View) -> String {
     };
     let table = table(view, "STATE", |machine| state(upgrade, machine));
     format!("upgrade to {}: {}\n\n{table}\n", escape(&upgrade.version), escape(&phase))
-}
-
-pub fn state(upgrade: &Upgrade, machine: &Machine) -> String {
-    let report = match plan::managed(machine) {
-        Ok(report) => report,
-        Err(reason) => return format!("left out: {reason}"),
-    };
-    let text = match plan::state(upgrade, machine) {
-        State::Failed => return format!("failed: {}", report.message),
-        State::Done => "done",
-        _ if upgrade.late.contains(&machine.id) && plan::is_offline(machine) => "offline: catches up when it returns",
-        State::Restarting => "restarting",
-        _ if plan::is_offline(machine) => "offline",
-        State::Downloading => "downloading",
-        State::Staged => "staged",
-        State::Idle => "not started",
-    };
-    text.to_owned()
 }
 
 fn table(view: &View, last_column: &str, describe: impl Fn(&Machine) -> String) -> String {

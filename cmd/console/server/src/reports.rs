@@ -1,0 +1,120 @@
+//! `/console/*`: what other commands print, as JSON.
+
+use std::{collections::BTreeMap, path::Path, time::Duration};
+
+use anyhow::Result;
+use api::cluster_api::paths;
+use axum::http::{Method, StatusCode, Uri};
+use serde_json::{Value, json};
+
+use crate::{
+    admin_client::{AdminClient, RequestError},
+    console_server::{Console, relay, response::Failure, usage},
+    operations::{check, diagnosis, snapshot, status, token, trace},
+    reporting::one_line::one_line,
+};
+
+/// Enough to paste the command on another machine.
+const JOIN_TOKEN_TTL: Duration = Duration::from_secs(3600);
+const ACCESS_REVIEWS: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
+
+pub async fn serve(console: &Console, method: &Method, uri: &Uri) -> Result<Value, Failure> {
+    match report(console, method, uri).await {
+        Ok(report) => Ok(report),
+        Err(error) => Err(classify(&console.client, error).await),
+    }
+}
+
+async fn report(console: &Console, method: &Method, uri: &Uri) -> Result<Value> {
+    let client = &console.client;
+    let query: Vec<_> = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).collect();
+    let parameter =
+        |name: &str| query.iter().find(|(key, value)| key == name && !value.is_empty()).map(|(_, value)| &**value);
+    Ok(match (method.as_str(), uri.path()) {
+        ("GET", "/console/info") => {
+            json!({"version": env!("CARGO_PKG_VERSION"), "server": client.server(), "namespace": client.namespace()})
+        }
+        ("GET", "/console/doctor") => {
+            serde_json::to_value(diagnosis::diagnose(client, parameter("namespace"), parameter("target")).await?)?
+        }
+        ("GET", "/console/trace") => {
+            let (from, to) = trace::parse(parameter("from").unwrap_or_default(), parameter("to").unwrap_or_default())?;
+            serde_json::to_value(trace::trace(client, from, to).await?)?
+        }
+        ("GET", "/console/status") => {
+            let mut status: Value = status::fetch_status(client).await?;
+            status["warnings"] = status::problems(&serde_json::from_value(status.clone())?).into();
+            status
+        }
+        ("GET", "/console/usage") => usage::collect(client, &list_nodes(client).await?).await?,
+        ("GET", "/console/images") => images(&list_nodes(client).await?),
+        ("GET", "/console/snapshots") => snapshots(client, &console.data_dir).await?,
+        ("GET", "/console/check") => check::cluster_report(client).await?,
+        ("POST", "/console/join-command") => {
+            let created = token::create(client, JOIN_TOKEN_TTL, "created in the console").await?;
+            json!({"command": token::join_command(&created), "id": created.info.id, "expires": created.info.expires})
+        }
+        _ => return Err(Failure::not_found().into()),
+    })
+}
+
+/// Chooses the status code for a command's error.
+pub async fn classify(client: &AdminClient, error: anyhow::Error) -> Failure {
+    let error = match error.downcast::<Failure>() {
+        Ok(failure) => return failure,
+        Err(error) => error,
+    };
+    let message = one_line(&error);
+    match error.downcast_ref::<RequestError>().map(|error| error.status) {
+        Some(Some(code)) if code != StatusCode::UNAUTHORIZED && !code.is_redirection() => Failure { code, message },
+        Some(_) => Failure::bad_gateway(&message),
+        // With a working connection, the cause is the user's input, such as the name of a missing pod.
+        None => relay::probe(client).await.err().unwrap_or_else(|| Failure::bad_request(&message)),
+    }
+}
+
+async fn list_nodes(client: &AdminClient) -> Result<Vec<Value>> {
+    let mut list: Value = client.request_json(Method::GET, "/api/v1/nodes", "list nodes").await?;
+    Ok(list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default())
+}
+
+/// Lists the images that the nodes report. Unlike the local image store, that is subject to RBAC.
+fn images(nodes: &[Value]) -> Value {
+    let mut images = BTreeMap::new();
+    for node in nodes {
+        for image in node["status"]["images"].as_array().into_iter().flatten() {
+            // The tag follows the digest.
+            let Some(name) = image["names"].as_array().and_then(|names| names.last()?.as_str()) else { continue };
+            let (_, node_names) = images.entry(name).or_insert((image["sizeBytes"].as_u64().unwrap_or(0), Vec::new()));
+            node_names.push(&node["metadata"]["name"]);
+        }
+    }
+    let images = images.iter().map(|(name, (bytes, nodes))| json!({"name": name, "bytes": bytes, "nodes": nodes}));
+    json!({"images": images.collect::<Value>()})
+}
+
+/// Lists local files, and so does it only for a user who may download a snapshot of the same cluster.
+async fn snapshots(client: &AdminClient, data_dir: &Path) -> Result<Value> {
+    let review = json!({
+        "apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
+        "spec": {"nonResourceAttributes": {"verb": "get", "path": paths::SNAPSHOT}},
+    });
+    let review: Value = client.post(ACCESS_REVIEWS, review, "list snapshots").await?;
+    if review["status"]["allowed"] != true {
+        return Err(
+            Failure::forbidden(&format!("cannot list snapshots: this user may not get {}", paths::SNAPSHOT)).into()
+        );
+    }
+    if !client.is_cluster_of(data_dir) {
+        let reason = "Snapshots are files on the servers. Run minik8s snapshot ls or the console there, as root.";
+        return Ok(json!({"snapshots": [], "unavailable": reason}));
+    }
+    let files = snapshot::scheduled_files(data_dir)?;
+    // The schedule may delete a file after it was listed.
+    let snapshots = files.iter().rev().filter_map(|file| {
+        let metadata = file.metadata().ok()?;
+        let time = jiff::Timestamp::try_from(metadata.modified().ok()?).ok()?;
+        Some(json!({"name": file.file_name()?.to_str()?, "time": format!("{time:.0}"), "bytes": metadata.len()}))
+    });
+    Ok(json!({"snapshots": snapshots.collect::<Value>(), "unavailable": null}))
+}

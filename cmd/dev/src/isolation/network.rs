@@ -1,0 +1,171 @@
+//! Connects an isolated cluster to its host: the uplink, the host's loopback services, and the API server's port.
+
+use std::{net::Ipv4Addr, path::Path};
+
+use anyhow::{Context, Result, ensure};
+use netdata::{
+    Cidr, Dual,
+    dev::{
+        localhost,
+        localhost::{INGRESS_PORTS, PRIVILEGED_PORT_OFFSET, TcpForward},
+        network::Network,
+        uplink,
+        uplink::{Policy, Uplink},
+    },
+};
+use tokio::task::JoinSet;
+
+use super::{Isolation, pasta};
+use crate::{
+    cli::flags::Dev,
+    dev_cluster::{host_services::HostServices, instance, instance::PORT_SEARCH_RANGE},
+    machine::dev::state::State,
+    reporting::one_line::one_line,
+};
+
+/// How a cluster sees its host's network.
+pub struct HostNetwork {
+    pub sockets: Network,
+    pub services: HostServices,
+    /// The host's routes, if they are not those of this network namespace.
+    pub routes: Vec<Cidr>,
+    /// Lines for the user, on what differs from the defaults.
+    pub notes: Vec<String>,
+    tasks: JoinSet<()>,
+}
+
+impl HostNetwork {
+    /// In an isolated cluster, sets up the network namespace, and sets `--bind` and `--node-ip` to addresses in it.
+    pub async fn connect(
+        isolation: Option<&Isolation>,
+        flags: &mut Dev,
+        state: &mut State,
+        data_dir: &Path,
+    ) -> Result<HostNetwork> {
+        let sockets = isolation.map_or(Network::Current, |isolation| Network::Host(isolation.host.clone()));
+        let services = HostServices::new(sockets.clone(), flags);
+        let mut host = HostNetwork { sockets, services, routes: Vec::new(), notes: Vec::new(), tasks: JoinSet::new() };
+        let Some(isolation) = isolation else { return Ok(host) };
+        ensure!(
+            flags.node.node_ip.is_none() && flags.node.node_interface.is_none(),
+            "--node-ip and --node-interface do not apply to a rootless cluster or a clone, which has its own network"
+        );
+        ensure!(
+            host.sockets.admits_owner().await.context("connect to the host's 127.0.0.1")?,
+            "cannot keep other users out, because the kernel does not report the owners of sockets: run \
+             `sudo modprobe -a tcp_diag udp_diag`"
+        );
+        host.start_uplink(isolation, flags, state).await?;
+        host.services.serve(&Network::Current, &mut host.tasks)?;
+        host.publish_api(flags, state, data_dir)?;
+        if !flags.no_localhost {
+            host.note_ports(state);
+        }
+        Ok(host)
+    }
+
+    async fn start_uplink(&mut self, isolation: &Isolation, flags: &mut Dev, state: &State) -> Result<()> {
+        let pasta = pasta::find_usable();
+        let policy = Policy {
+            has_pasta: pasta.is_ok(),
+            cluster_cidrs: cluster_cidrs(flags)?,
+            original: state.origin.as_ref().map(|origin| origin.blocked.clone()),
+        };
+        let uplink = Uplink::create(&isolation.host, policy, self.services.resolv_confs.clone()).await;
+        let uplink = uplink.context("set up the cluster's network")?;
+        if let Err(error) = pasta {
+            self.notes.push(format!("note: the cluster has no outbound network: {}", one_line(&error)));
+        } else if !uplink.wait_for_carrier().await {
+            self.notes.push("note: the cluster has no outbound network until pasta has started: see the log".into());
+        }
+        let families = flags.networks.cluster_cidr.parse::<Dual<Cidr>>().into_iter().flat_map(Dual::families);
+        flags.node.node_ip =
+            Dual::from_values(families.map(|family| uplink::addresses(family).node)).filter(|_| state.nodes == 1);
+        self.routes = uplink.host_routes();
+        self.tasks.spawn(uplink.maintain());
+        Ok(())
+    }
+
+    /// The API server has the same port on the host as inside, so that one kubeconfig works in both.
+    fn publish_api(&mut self, flags: &mut Dev, state: &mut State, data_dir: &Path) -> Result<()> {
+        let bind = flags.bind;
+        let open = |port| TcpForward::bind(&self.sockets, port);
+        let forward = if flags.defaulted_flags.iter().any(|id| id == "bind") {
+            let candidates = api_ports(state, instance::sibling_api_ports(data_dir));
+            let mut candidates = candidates.filter(|port| !flags.forward_host_port.contains(port));
+            candidates.find_map(|port| open(port).ok()).context("no port is free for the API server: set --bind")?
+        } else {
+            ensure!(
+                bind.ip() == Ipv4Addr::LOCALHOST && bind.port() != 0,
+                "--bind {bind}: a rootless cluster or a clone listens only at localhost: use --bind 127.0.0.1:PORT"
+            );
+            open(bind.port()).with_context(|| format!("--bind: cannot listen on localhost:{}", bind.port()))?
+        };
+        let port = forward.port;
+        if let Some(previous) = state.api_port.replace(port).filter(|previous| *previous != port) {
+            self.notes.push(format!(
+                "note: the API server has moved from port {previous} to {port}: merge or copy the kubeconfig again"
+            ));
+        }
+        flags.bind = (Ipv4Addr::UNSPECIFIED, port).into();
+        forward.spawn(&Network::Current, &mut self.tasks);
+        Ok(())
+    }
+
+    fn note_ports(&mut self, state: &State) {
+        let [http, https] = INGRESS_PORTS.map(|port| localhost::published_port(&self.sockets, port));
+        let is_taken = self.sockets.listen((Ipv4Addr::LOCALHOST, http).into()).is_err();
+        if is_taken {
+            self.notes.push(format!("note: localhost:{http} is in use, and does not lead to this cluster's Ingresses"));
+        } else if [http, https] != INGRESS_PORTS {
+            self.notes.push(format!(
+                "ingress: http://localhost:{http} and https://localhost:{https}\n  \
+                 Ports that need root move up by {PRIVILEGED_PORT_OFFSET}, also those of load balancers."
+            ));
+        }
+        if is_taken || state.origin.is_some() {
+            self.notes.push(
+                "note: a port of localhost stays with the first cluster that has it. To be sure to reach this one, \
+                 use\n  `kubectl port-forward`, or `minik8s dev exec` with the address of a node or Service."
+                    .to_owned(),
+            );
+        }
+    }
+}
+
+/// Lists the ports to try: the remembered one, and then those that no other cluster remembers.
+fn api_ports(state: &State, taken: Vec<u16>) -> impl Iterator<Item = u16> + use<> {
+    let first = instance::DEFAULT_API_PORT + u16::from(!state.takes_default_ports());
+    state.api_port.into_iter().chain((first..first + PORT_SEARCH_RANGE).filter(move |port| !taken.contains(port)))
+}
+
+fn cluster_cidrs(flags: &Dev) -> Result<Vec<Cidr>> {
+    let networks = &flags.networks;
+    let mut all = Vec::new();
+    for (flag, text) in [("--cluster-cidr", &networks.cluster_cidr), ("--service-cidr", &networks.service_cidr)] {
+        let cidrs: Dual<Cidr> = text.parse().ok().with_context(|| format!("{flag} is invalid"))?;
+        for node in [uplink::V4.node, uplink::V6.node] {
+            ensure!(
+                !cidrs.iter().any(|cidr| cidr.contains(node)),
+                "{flag} {text} contains {node}, the node's address in a rootless cluster or a clone: use another range"
+            );
+        }
+        all.extend(cidrs.iter());
+    }
+    Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remembered_api_port_precedes_unused_ones() {
+        for (name, api_port, expected) in
+            [(None, None, [6443, 6445]), (Some("b"), None, [6445, 6446]), (Some("b"), Some(7000), [7000, 6445])]
+        {
+            let state = State { name: name.map(str::to_owned), api_port, ..State::new(Path::new("/a"), true) };
+            assert_eq!(api_ports(&state, vec![6444]).take(2).collect::<Vec<_>>(), expected);
+        }
+    }
+}

@@ -1,0 +1,195 @@
+use std::{
+    collections::BTreeMap,
+    fs,
+    fs::File,
+    io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use anyhow::Result;
+use apiserver::{Snapshot, SnapshotArchive, clone, clone::Record};
+use clap::{Args, FromArgMatches, parser::ValueSource};
+use node::volumes::backup::protocol::{Entry, Frame, Kind, Summary};
+use serde_json::{Value, json};
+
+use super::{
+    archive::{Archive, Writer},
+    configure, manifest,
+    manifest::{Manifest, Volume, VolumeGroup},
+    objects,
+    restore::Restore,
+    scrub::scrub,
+    volumes::Restorer,
+};
+use crate::{
+    cli::flags::Dev,
+    machine::dev::{state::State, workers},
+};
+
+/// Written by the first release with `dev save`, from a cluster of two nodes. Never write it again.
+fn fixture() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/saved-cluster-1.tar")
+}
+
+fn flags(line: &str) -> Dev {
+    let matches = Dev::augment_args(clap::Command::new("dev")).get_matches_from(line.split(' '));
+    let ids = matches.ids().map(ToString::to_string);
+    let defaulted_flags = ids.filter(|id| matches.value_source(id) == Some(ValueSource::DefaultValue)).collect();
+    Dev { defaulted_flags, from: Some(fixture()), ..Dev::from_arg_matches(&matches).unwrap() }
+}
+
+/// Clones the fixture, and returns what the new store holds.
+async fn clone_into(data_dir: &Path) -> Vec<Record> {
+    let mut state = State::new(data_dir, true);
+    let mut flags = flags("dev");
+    let source = configure(&mut flags, &mut state, data_dir, true).unwrap().unwrap();
+    let restore = Restore {
+        source,
+        data_dir: data_dir.to_owned(),
+        node_dirs: workers::node_dirs(data_dir, state.nodes),
+        state,
+        kubelets: BTreeMap::new(),
+        encrypt: flags.encrypt.encrypt,
+        image_cache_dir: None,
+    };
+    restore.run().await.unwrap();
+    let (revision, image) = store::export_offline(&store::Config::new(data_dir.join("store"))).unwrap().unwrap();
+    assert!(!String::from_utf8_lossy(&image).contains("aHVudGVyMg=="), "Secrets are encrypted at rest");
+    let archive = SnapshotArchive::of_existing_files(data_dir, revision, &image).unwrap().archive;
+    clone::export(&Snapshot::read(&archive).unwrap()).unwrap()
+}
+
+fn field<'a>(records: &'a [Record], key: &str, pointer: &str) -> &'a Value {
+    let record = records.iter().find(|record| record.key == format!("/registry/{key}")).expect(key);
+    record.value.pointer(pointer).unwrap_or(&Value::Null)
+}
+
+#[tokio::test]
+async fn clones_of_format_1_have_its_data_and_credentials_of_their_own() {
+    if !node::preflight::is_root() {
+        return eprintln!("skipped: only root can restore the owners of files");
+    }
+    let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let first = clone_into(dirs[0].path()).await;
+    let second = clone_into(dirs[1].path()).await;
+    let archive = Archive::open(&fixture()).unwrap();
+    let saved = objects::read(&archive).unwrap();
+    for (key, pointer, before, after) in [
+        ("secrets/default/password", "/data/password", json!("aHVudGVyMg=="), json!("aHVudGVyMg==")),
+        ("services/default/web", "/spec/clusterIP", json!("10.111.0.80"), json!("10.111.0.80")),
+        ("pods/default/done", "/status/phase", json!("Succeeded"), json!("Succeeded")),
+        ("pods/default/web-0", "/status/phase", json!("Running"), json!("Pending")),
+        ("pods/default/web-0", "/status/containerStatuses/0/ready", json!(true), Value::Null),
+        ("statefulsets.apps/default/web", "/status/readyReplicas", json!(1), json!(0)),
+        ("endpoints/default/web", "/subsets/0/addresses/0/targetRef/name", json!("web-0"), Value::Null),
+        ("leases.coordination.k8s.io/default/leader", "/spec/holderIdentity", json!("web-0"), Value::Null),
+        ("persistentvolumes/host", "/spec/persistentVolumeReclaimPolicy", json!("Delete"), json!("Retain")),
+        ("persistentvolumes/host", "/spec/hostPath/path", json!("/var/lib/minik8s/x"), json!(dirs[0].path().join("x"))),
+    ] {
+        assert_eq!([field(&saved, key, pointer), field(&first, key, pointer)], [&before, &after], "{key} {pointer}");
+        assert_eq!(field(&saved, key, "/metadata/uid"), field(&first, key, "/metadata/uid"));
+    }
+    for (key, pointer) in [
+        ("secrets/default/legacy", "/data/token"),
+        ("configmaps/default/kube-root-ca.crt", "/data/ca.crt"),
+        ("namespaces/kube-system", "/metadata/uid"),
+    ] {
+        assert_ne!(field(&first, key, pointer), field(&second, key, pointer), "{key}");
+    }
+    assert!(!first.iter().any(|record| record.key.ends_with("/local-registry-hosting")), "it has no registry");
+    assert!(first.iter().any(|record| record.key == "/allocations/clusterip/10.111.0.80"));
+
+    let manifest: Manifest = archive.read_json(manifest::MEMBER).unwrap();
+    let volume = dirs[0].path().join("nodes/2/agent/storage").join(&manifest.volume_groups[0].volumes[0].handle);
+    assert_eq!(fs::read_to_string(volume.join("symlink")).unwrap(), "rows\n");
+    let file = fs::metadata(volume.join("file")).unwrap();
+    assert_eq!((file.uid(), file.mode() & 0o7777, file.nlink()), (999, 0o640, 2));
+    let sparse = fs::metadata(volume.join("sparse")).unwrap();
+    assert!(sparse.len() == 1 << 30 && sparse.blocks() < 1024);
+}
+
+#[test]
+fn clone_inherits_flags_and_refuses_conflicting_ones() {
+    let dir = Path::new("/nonexistent");
+    let configured = |line: &str| -> Result<Dev> {
+        let mut flags = flags(line);
+        configure(&mut flags, &mut State::new(dir, true), dir, true)?;
+        Ok(flags)
+    };
+    let inherited = configured("dev --nodes 3 --encrypt configmaps").unwrap();
+    assert_eq!(inherited.networks.service_cidr, "10.111.0.0/16");
+    assert_eq!(inherited.encrypt.encrypt, ["configmaps"]);
+    assert!(inherited.components.disable_metrics_api);
+    for flag in ["--nodes 1", "--node-name other", "--service-cidr 10.96.0.0/16", "--cluster-domain other"] {
+        assert!(configured(&format!("dev {flag}")).unwrap_err().to_string().starts_with(flag), "{flag}");
+    }
+}
+
+#[test]
+fn unusable_file_is_reported() {
+    let whole = fs::read(fixture()).unwrap();
+    let changed = |text: &str, offset: usize| {
+        let mut bytes = whole.clone();
+        bytes[whole.windows(text.len()).position(|window| window == text.as_bytes()).unwrap() + offset] ^= 3;
+        bytes
+    };
+    for (bytes, expected) in [
+        (Vec::new(), "not a file of"),
+        (vec![b'x'; 4096], "not a file of"),
+        (changed("cluster 1", 8), "format 2 of a newer release"),
+        (whole[..whole.len() / 2].to_vec(), "truncated"),
+        (changed("objects.jsonl.gz", 600), "wrong checksum"),
+    ] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, bytes).unwrap();
+        let error = Archive::open(file.path()).and_then(|archive| objects::read(&archive)).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn credentials_of_the_cluster_are_not_saved() {
+    let secret = |name: &str, kind: &str| Record {
+        key: format!("/registry/secrets/kube-system/{name}"),
+        value: json!({"metadata": {"namespace": "kube-system", "name": name}, "type": kind, "data": {"token": name}}),
+    };
+    let mut records = vec![
+        secret("bootstrap-token-abcdef", "bootstrap.kubernetes.io/token"),
+        secret("minik8s-acme-0123", "Opaque"),
+        secret("legacy", "kubernetes.io/service-account-token"),
+        secret("own", "Opaque"),
+    ];
+    scrub(&mut records);
+    assert_eq!(Value::from_iter(records.iter().map(|it| it.value["data"].clone())), json!([{}, {"token": "own"}]));
+}
+
+#[test]
+fn no_path_leads_out_of_a_volume() {
+    for (handle, path, is_valid) in
+        [("v", "v/new", true), ("v", "v/link/new", false), ("v", "v/../../../new", false), ("../../new", "v/a", false)]
+    {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path().to_owned();
+        let owner = fs::metadata(&dir).unwrap();
+        let mut stream = Vec::new();
+        for (path, kind) in [("v/link", Kind::Symlink(dir.clone().into())), (path, Kind::File(0))] {
+            let (uid, gid) = (owner.uid(), owner.gid());
+            let entry = Entry { path: path.into(), kind, mode: 0o600, uid, gid, mtime: (0, 0), xattrs: Vec::new() };
+            entry.write(&mut io::empty(), &mut stream).unwrap();
+        }
+        stream.extend(Frame::End(Summary::default()).encode());
+        let mut writer = Writer::new(File::create(dir.join("file")).unwrap()).unwrap();
+        let mut compressed = flate2::read::GzEncoder::new(&stream[..], flate2::Compression::fast());
+        writer.append("m", |out| Ok(io::copy(&mut compressed, out).map(drop)?)).unwrap();
+        writer.finish().unwrap();
+
+        let node = "a".to_owned();
+        let volume = Volume { description: String::new(), node: node.clone(), handle: handle.into(), quota_bytes: 0 };
+        let group = VolumeGroup { member: Some("m".into()), volumes: vec![volume] };
+        let archive = Archive::open(&dir.join("file")).unwrap();
+        let restored = Restorer::new(&archive, [(&node, &dir)].into(), false).restore(&group);
+        assert_eq!(restored.is_ok(), is_valid, "{path}: {restored:?}");
+        assert!(!dir.join("new").exists());
+    }
+}

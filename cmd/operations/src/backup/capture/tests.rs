@@ -1,0 +1,157 @@
+//! Captures from a mock API server into a real repository. A node's name says how it behaves.
+
+use std::sync::atomic::AtomicU64;
+
+use axum::{
+    Router,
+    body::{Body, Bytes},
+    http::Uri,
+    response::{IntoResponse, Response},
+};
+use backup::{NewBackup, Repository, Storage};
+use futures_util::{StreamExt, stream};
+use node::volumes::backup::{
+    protocol,
+    protocol::{Entry, Kind},
+};
+use serde_json::json;
+
+use super::*;
+use crate::{admin_client::KubeContext, operations::backup::manifest::Manifest};
+
+const HUGE_BYTES: u64 = 4000 << 30;
+
+fn entry(path: &str, kind: Kind) -> Vec<u8> {
+    Frame::Entry(Entry { path: path.into(), kind, mode: 0o644, uid: 0, gid: 0, mtime: (0, 0), xattrs: Vec::new() })
+        .encode()
+}
+
+fn status(code: StatusCode, message: &str) -> Response {
+    (code, json!({"message": message}).to_string()).into_response()
+}
+
+async fn respond(uri: Uri, body: Bytes) -> Response {
+    match uri.path().split('/').skip(3).collect::<Vec<_>>()[..] {
+        ["nodes", "down", ..] => status(StatusCode::SERVICE_UNAVAILABLE, "no route to host"),
+        ["nodes", node, ..] => respond_as_node(node, &body).into_response(),
+        ["namespaces", "denied" | "old-denied", "pods", _, "exec"] => {
+            status(StatusCode::BAD_REQUEST, "a webhook denied it")
+        }
+        ["namespaces", _, "pods", _, "exec"] => {
+            (StatusCode::BAD_REQUEST, kinds::status::Status::upgrade_required(&[]).to_json().to_string())
+                .into_response()
+        }
+        ["namespaces", namespace, "pods"] => {
+            let annotations = json!({"backup.minik8s.io/pre-hook": r#"["sync"]"#});
+            let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
+            let pod = json!({
+                "metadata": {"name": "p", "uid": "u", "namespace": namespace, "annotations": annotations},
+                "spec": {"containers": [{"name": "c"}], "volumes": volumes},
+                "status": {"startTime": "2000-01-01T00:00:00Z"},
+            });
+            json!({"metadata": {}, "items": [pod]}).to_string().into_response()
+        }
+        _ => "{}".into_response(),
+    }
+}
+
+fn respond_as_node(node: &str, mut body: &[u8]) -> Body {
+    let is_old = node.starts_with("old");
+    match Frame::read(&mut body).expect("a frame") {
+        Frame::Request(Request::Status { .. }) => {
+            let version = if is_old { 0 } else { protocol::VERSION };
+            return Frame::End(Summary { exists: node != "lost", version, ..Summary::default() }).encode().into();
+        }
+        Frame::Request(Request::Capture(_)) if is_old => {}
+        Frame::Request(Request::CaptureWithLimits { limits, .. }) if node == "denied" => {
+            assert!(limits.admitted_hooks.is_empty() && limits.denied_pod_uids == ["u"], "{limits:?}");
+        }
+        Frame::Request(Request::CaptureWithLimits { limits, .. }) if !is_old && limits.admitted_hooks.len() == 1 => {}
+        frame => panic!("{node}: {frame:?}"),
+    }
+    let file = |kind| [entry(node, Kind::Directory), entry(&format!("{node}/f"), kind), b"abcd".to_vec()].concat();
+    let sparse = |size| file(Kind::SparseFile { size, extents: vec![0..1, size - 3..size] });
+    let frames = match node {
+        "hook" => Frame::Error(format!("\n{} exited with 1", "x".repeat(9999))).encode(),
+        "cut" => file(Kind::File(3 << 20)).into_iter().chain(vec![1; 2 << 20]).collect(),
+        "foreign" => entry("good/f", Kind::File(0)),
+        "unsorted" => [file(Kind::File(4)), entry("unsorted/a", Kind::Fifo)].concat(),
+        "small-holes" => sparse(1 << 20),
+        "large-holes" => sparse(HUGE_BYTES),
+        "old-holes" => {
+            let zeros = stream::repeat(Bytes::from(vec![0; 1 << 20]));
+            return Body::from_stream(
+                stream::iter([file(Kind::File(HUGE_BYTES)).into()]).chain(zeros).map(io::Result::Ok),
+            );
+        }
+        _ => file(Kind::File(4)),
+    };
+    [frames, Frame::End(Summary::default()).encode()].concat().into()
+}
+
+fn volume(name: &str) -> SavedVolume {
+    use api::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED, LOCAL_PROVISIONER, VOLUME_NODE_LABEL};
+    let labels = json!({VOLUME_NODE_LABEL: name});
+    let persistent_volume = json!({
+        "metadata": {"name": name, "labels": labels, "annotations": {DIRECTORY_ANNOTATION: DIRECTORY_CREATED}},
+        "spec": {"csi": {"driver": LOCAL_PROVISIONER, "volumeHandle": name}},
+    });
+    SavedVolume { namespace: name.to_owned(), claim: "data".to_owned(), persistent_volume, ..SavedVolume::default() }
+}
+
+#[tokio::test]
+async fn failure_of_a_pod_a_file_or_a_node_costs_only_its_volume() {
+    let failures = [
+        ("hook", "exited with 1"),
+        ("old-denied", "a webhook denied it; upgrade node"),
+        ("down", "no route to host"),
+        ("lost", "its directory is missing"),
+        ("cut", "the connection was lost"),
+        ("foreign", "a file of another volume"),
+        ("unsorted", "not sorted"),
+        ("old-holes", "upgrade the node"),
+    ];
+    let successes = [
+        ("good", Kind::File(4)),
+        ("old", Kind::File(4)),
+        ("denied", Kind::File(4)),
+        ("small-holes", Kind::File(1 << 20)),
+        ("large-holes", Kind::SparseFile { size: HUGE_BYTES, extents: vec![0..1, HUGE_BYTES - 3..HUGE_BYTES] }),
+    ];
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bound");
+    let url = format!("http://{}", listener.local_addr().expect("an address"));
+    tokio::spawn(async move { axum::serve(listener, Router::new().fallback(respond)).await });
+    let server = AdminClient::new(KubeContext { server: url, ..KubeContext::default() }).expect("a client");
+    let dir = tempfile::tempdir().expect("a directory");
+    let repository = Repository::open_or_init(&Storage::directory(dir.path().into()), "passphrase").expect("created");
+    let new = NewBackup { cluster: "a".to_owned(), ..NewBackup::default() };
+    let writer = SharedWriter::new(repository.writer(new).expect("started"));
+
+    let names = failures.iter().map(|(name, _)| name).chain(successes.iter().map(|(name, _)| name));
+    let groups = names.map(|name| vec![volume(name)]).collect();
+    let Captured { volumes, skipped_hooks } = capture_all(&server, &writer, groups, true).await.expect("captured");
+    assert_eq!(skipped_hooks, ["pod denied/p: its hook may not run: a webhook denied it"]);
+    let manifest = Manifest { volumes, ..Manifest::default() };
+    let backup = writer.commit(manifest.summary()).await.expect("committed");
+
+    assert!(backup.incomplete && backup.bytes < 2 << 20, "{backup:?}");
+    assert_eq!(backup.missing_volumes().len(), failures.len(), "{backup:?}");
+    for (missing, (name, reason)) in backup.missing_volumes().iter().zip(failures) {
+        assert!(missing.namespace == name && missing.reason.contains(reason), "{missing}");
+        assert!(missing.reason.len() < 500 && !missing.reason.contains('\n') && !backup.may_have(name), "{missing}");
+    }
+    let reader = repository.reader(&backup).expect("opened");
+    for (volume, (name, kind)) in manifest.volumes[failures.len()..].iter().zip(successes) {
+        let mut last = None;
+        let loaded = entries::load(&reader, volume, &AtomicU64::default(), &mut |entry, content| {
+            let mut data = Vec::new();
+            content.read_to_end(&mut data)?;
+            data.retain(|byte| *byte != 0);
+            last = Some((entry.kind, data));
+            Ok(())
+        });
+        loaded.expect("loaded");
+        assert_eq!((volume.bytes, last), (4, Some((kind, b"abcd".to_vec()))), "{name}");
+    }
+}

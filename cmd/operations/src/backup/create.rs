@@ -1,0 +1,204 @@
+//! `minik8s backup create`.
+//!
+//! Invariant: a backup has the store, and each volume either whole or listed as missing.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use anyhow::Result;
+use api::{cluster_api::paths, meta, well_known::CONTROL_PLANE_LABEL};
+use backup::{Backup, NewBackup, Repository};
+use client::discovery::Unavailable;
+use jiff::Timestamp;
+use reqwest::Method;
+use serde_json::Value;
+use store::SnapshotSummary;
+use tokio::task::spawn_blocking;
+
+use super::{
+    capture::capture_all,
+    grouping,
+    grouping::Plan,
+    manifest::{MANIFEST_FILE, Manifest, OBJECTS_FILE, SNAPSHOT_FILE, VOLUME},
+    shared_writer::SharedWriter,
+};
+use crate::{
+    admin_client::AdminClient,
+    operations::{
+        cluster::{Cluster, reference},
+        migration::{select::is_cluster_state, served_kind},
+    },
+    reporting::progress::Progress,
+};
+
+/// A cluster that provisions volumes all the time must still get its backup.
+const MAX_SNAPSHOT_ATTEMPTS: usize = 3;
+/// Enough for a node to create a new volume's directory.
+const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(2);
+
+pub struct Created {
+    pub backup: Backup,
+    /// The volumes without data in the backup: first those of other provisioners, then the excluded local ones.
+    pub left_out: Vec<String>,
+    /// The volumes whose data is saved, but which the snapshot may lack.
+    pub late: Vec<String>,
+    /// The pods that were frozen because admission denied their hooks, each with the reason.
+    pub skipped_hooks: Vec<String>,
+}
+
+/// Prints nothing if `scheduled`. The backup may be incomplete. Dropping the future aborts the backup.
+pub async fn create(server: &AdminClient, repository: Arc<Repository>, scheduled: bool) -> Result<Created> {
+    let progress = (!scheduled).then(|| Progress::start("backing up the store", 0));
+    let new =
+        NewBackup { cluster: cluster_id(server).await?, time: Timestamp::now(), scheduled, ..NewBackup::default() };
+    let cluster = Cluster::connect(server.clone()).await?;
+    let State { snapshot, objects, plan, late_uids } = read_state(&cluster).await?;
+    let Objects { lines, for_plan, unlisted } = objects;
+    let left_out: Vec<String> = plan.unsupported.iter().chain(&plan.excluded).map(ToString::to_string).collect();
+    let servers =
+        for_plan.into_iter().filter(|it| it["kind"] == "Node" && meta::label(it, CONTROL_PLANE_LABEL).is_some());
+    let server_nodes = servers.map(|node| meta::name(&node).to_owned()).collect();
+    let mut manifest = Manifest { volumes: plan.excluded, server_nodes, unlisted };
+    let (writer, snapshot) = spawn_blocking(move || {
+        let image = apiserver::Snapshot::read(&snapshot).map_err(anyhow::Error::msg)?.image;
+        let SnapshotSummary { generation, is_copy, revision, .. } =
+            SnapshotSummary::of(image).map_err(anyhow::Error::msg)?;
+        let writer = repository.writer(NewBackup { generation, is_copy, revision, ..new })?;
+        anyhow::Ok((SharedWriter::new(writer), snapshot))
+    })
+    .await??;
+    let backup = async {
+        writer.add_file(OBJECTS_FILE, lines).await?;
+        writer.add_file(SNAPSHOT_FILE, snapshot).await?;
+        drop(progress);
+        let captured = capture_all(server, &writer, plan.groups, scheduled).await?;
+        manifest.volumes.extend(captured.volumes);
+        let _progress = (!scheduled).then(|| Progress::start("completing the backup", 0));
+        writer.add_file(MANIFEST_FILE, serde_json::to_vec(&manifest)?).await?;
+        anyhow::Ok((writer.commit(manifest.summary()).await?, captured.skipped_hooks))
+    }
+    .await;
+    writer.close().await;
+    let (backup, skipped_hooks) = backup?;
+    for denial in &skipped_hooks {
+        warn(scheduled, &format!("skipped the hooks and froze {denial}"));
+    }
+    for volume in &plan.unsupported {
+        warn(scheduled, &format!("the data of {volume} is not backed up: it is not of the local provisioner"));
+    }
+    let mut late = Vec::new();
+    for volume in &manifest.volumes {
+        if volume.path.is_some() && late_uids.contains(meta::uid(&volume.persistent_volume)) {
+            warn(scheduled, &format!("{volume} is newer than the snapshot: restore it with --claim and --overwrite"));
+            late.push(volume.to_string());
+        }
+    }
+    Ok(Created { backup, left_out, late, skipped_hooks })
+}
+
+/// Returns the UID of the namespace `kube-system`, which neither a restore nor a new CA changes.
+pub async fn cluster_id(server: &AdminClient) -> Result<String> {
+    let namespace: Value =
+        server.request_json(Method::GET, "/api/v1/namespaces/kube-system", "identify the cluster").await?;
+    Ok(meta::uid(&namespace).to_owned())
+}
+
+struct State {
+    snapshot: Vec<u8>,
+    objects: Objects,
+    plan: Plan,
+    /// The planned volumes that were provisioned too late even for the last snapshot.
+    late_uids: BTreeSet<String>,
+}
+
+/// Repeats the snapshot until it records the directory of every planned volume. A restored cluster would otherwise
+/// provision an empty one, which `backup restore --volumes` keeps.
+async fn read_state(cluster: &Cluster) -> Result<State> {
+    let volumes = cluster.resource(&reference(VOLUME, "", ""))?;
+    let mut attempts = 0;
+    loop {
+        let earlier = cluster.list(volumes, "").await?;
+        let snapshot = cluster.admin.fetch(Method::GET, paths::SNAPSHOT, "take a snapshot").await?;
+        let objects = list_objects(cluster).await?;
+        let plan = grouping::plan(&objects.for_plan);
+        let late_uids = plan.provisioned_since(&earlier);
+        attempts += 1;
+        if late_uids.is_empty() || attempts == MAX_SNAPSHOT_ATTEMPTS {
+            return Ok(State { snapshot, objects, plan, late_uids });
+        }
+        tokio::time::sleep(SNAPSHOT_RETRY_DELAY).await;
+    }
+}
+
+#[derive(Default)]
+struct Objects {
+    /// The content of [`OBJECTS_FILE`].
+    lines: Vec<u8>,
+    for_plan: Vec<Value>,
+    unlisted: Vec<String>,
+}
+
+impl Objects {
+    fn skip(&mut self, api: String, error: &anyhow::Error) {
+        tracing::warn!("`backup restore --namespace` will lack {api}: {error:#}");
+        self.unlisted.push(api);
+    }
+}
+
+async fn list_objects(cluster: &Cluster) -> Result<Objects> {
+    let mut objects = Objects::default();
+    for Unavailable { api_version, error } in &cluster.unavailable {
+        objects.skip(api_version.clone(), error);
+    }
+    let mut seen = BTreeSet::new();
+    for resource in &cluster.resources {
+        let (group, kind) = served_kind(resource);
+        let is_saved = resource.namespaced && !is_cluster_state((group, kind)) || (group, kind) == ("", "Namespace");
+        let is_planned = group.is_empty() && grouping::KINDS.contains(&kind);
+        // A kind is listed once, in its preferred version.
+        let is_needed = (is_saved || is_planned) && seen.insert((group, kind));
+        if !is_needed {
+            continue;
+        }
+        let mut list = match cluster.list(resource, "").await {
+            // A broken webhook or extension must not stop backups.
+            Err(error) if group.contains('.') => {
+                objects.skip(format!("{kind}.{group}"), &error);
+                continue;
+            }
+            list => list?,
+        };
+        for object in &mut list {
+            meta::unset(object, "managedFields");
+            if is_saved {
+                objects.lines.extend(format!("{object}\n").bytes());
+            }
+        }
+        if is_planned {
+            objects.for_plan.extend(list);
+        }
+    }
+    Ok(objects)
+}
+
+fn warn(scheduled: bool, warning: &str) {
+    if scheduled {
+        tracing::warn!("{warning}");
+    } else {
+        eprintln!("warning: {warning}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin_client::KubeContext;
+
+    #[tokio::test]
+    async fn api_whose_discovery_failed_is_recorded() {
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let admin = AdminClient::new(KubeContext::default()).expect("a client");
+        let failed = Unavailable { api_version: "example.org/v1".to_owned(), error: anyhow::anyhow!("no endpoints") };
+        let cluster = Cluster { admin, resources: Vec::new(), unavailable: vec![failed] };
+        assert_eq!(list_objects(&cluster).await.expect("listed").unlisted, ["example.org/v1"]);
+    }
+}

@@ -1,0 +1,76 @@
+//! Opens the repository for a new backup.
+//!
+//! Once a cluster has backed up, a location without a repository may be mistyped, or be an empty mount point on the
+//! very disk that is to be backed up. The command warns of that. The schedule fails, since no user sees its output.
+//! A schedule that has never saved anything disregards a manual backup in another location.
+
+use anyhow::{Result, anyhow};
+use api::cluster_api::backup_status::{BACKUPS, BackupStatus, NAMESPACE};
+use backup::{Location, Repository};
+use k8s_openapi::api::core::v1::ConfigMap;
+use reqwest::{Method, StatusCode};
+use utils::text::escape;
+
+use super::schedule::last_backup;
+use crate::{
+    admin_client::{AdminClient, status_of},
+    cli::flags::repository::RepositoryArgs,
+};
+
+/// Describes where the cluster has backed up to before, if it has.
+pub async fn previous(server: &AdminClient) -> Result<Option<String>> {
+    if let Some(last) = last_backup::read(server).await? {
+        return Ok(Some(escape(&last.repository)));
+    }
+    // That record covers neither incomplete backups nor those of earlier releases.
+    Ok(has_schedule_saved(server).await?.then(|| "its --backup-repository".to_owned()))
+}
+
+/// Like [`previous`], but `None` if the schedule may create its repository in `location`.
+pub async fn previous_for_schedule(server: &AdminClient, location: &Location) -> Result<Option<String>> {
+    if has_schedule_saved(server).await? {
+        return previous(server).await;
+    }
+    let last = last_backup::read(server).await?.filter(|last| last_backup::is_in(last, location));
+    Ok(last.map(|last| escape(&last.repository)))
+}
+
+async fn has_schedule_saved(server: &AdminClient) -> Result<bool> {
+    let path = format!("/api/v1/namespaces/{NAMESPACE}/configmaps/{BACKUPS}");
+    let schedule: ConfigMap = match server.request_json(Method::GET, &path, "read the backup schedule").await {
+        Err(error) if status_of(&error) == Some(StatusCode::NOT_FOUND) => return Ok(false),
+        found => found?,
+    };
+    let status = BackupStatus::parse(&schedule.metadata.annotations.unwrap_or_default());
+    Ok(status.last_success != 0 || status.last_incomplete != 0)
+}
+
+/// For the schedule: creates a missing repository unless [`previous_for_schedule`] has found one. Blocks.
+pub fn open(args: &RepositoryArgs, previous: Option<&str>) -> Result<Repository> {
+    let Some(previous) = previous else { return args.open_or_init() };
+    args.open().map_err(|error| match describe_missing(&error, previous) {
+        Some(missing) => anyhow!("{missing}. To start a new repository there, run `minik8s backup create` once"),
+        None => error,
+    })
+}
+
+/// For the command: creates a missing repository, with a warning if there is a [`previous`] one. Blocks.
+pub fn open_or_create(args: &RepositoryArgs, previous: Option<&str>) -> Result<Repository> {
+    let Some(previous) = previous else { return args.open_or_init() };
+    let error = match args.open() {
+        Ok(repository) => return Ok(repository),
+        Err(error) => error,
+    };
+    let missing = describe_missing(&error, previous).ok_or(error)?;
+    eprintln!("warning: {missing}. Creating a new repository, which has none of the earlier backups");
+    args.open_or_init()
+}
+
+/// Returns `None` for errors other than a missing repository.
+fn describe_missing(error: &anyhow::Error, previous: &str) -> Option<String> {
+    let backup::Error::NoRepository(location) = error.downcast_ref::<backup::Error>()? else { return None };
+    Some(format!(
+        "there is no backup repository in {location}, and this cluster has backed up to {previous} before: check the \
+         location, and that its file system is mounted"
+    ))
+}

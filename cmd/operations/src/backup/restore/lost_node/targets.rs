@@ -1,0 +1,87 @@
+//! Chooses for each group of claims a node that fits its pods and has room for its data.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, bail};
+
+use super::{plan, plan::LostGroup};
+use crate::{
+    admin_client::AdminClient,
+    operations::{
+        backup::manifest::SavedVolume,
+        node_client::NodeClient,
+        volume::{
+            state::ClusterState,
+            transfer,
+            transfer::{Space, Usage},
+        },
+    },
+    reporting::one_line::one_line,
+};
+
+pub struct Targets<'a> {
+    admin: &'a AdminClient,
+    state: ClusterState,
+    /// What the groups so far leave on their nodes.
+    space: BTreeMap<String, Space>,
+}
+
+struct Candidate {
+    node: String,
+    volumes: Vec<SavedVolume>,
+    /// An interrupted run has restored some of them there.
+    has_data: bool,
+    /// `None` for a node of an earlier release, which checks its space only during the restore.
+    space_left: Option<Space>,
+}
+
+impl<'a> Targets<'a> {
+    pub fn new(admin: &'a AdminClient, state: ClusterState) -> Targets<'a> {
+        Targets { admin, state, space: BTreeMap::new() }
+    }
+
+    /// Returns the group's volumes as they will be on the chosen node.
+    pub async fn choose(&mut self, lost: &LostGroup, to: Option<&str>) -> Result<Vec<SavedVolume>> {
+        let required = lost.required_node(&self.state);
+        if let Some(node) = required.filter(|node| to.is_some_and(|to| to != *node)) {
+            bail!("--to: other claims of the same pod are on node {node} already");
+        }
+        let to = required.or(to);
+        let mut candidates = Vec::new();
+        let mut refusals = Vec::new();
+        for node in self.state.fitting_nodes(&lost.group, to)? {
+            match self.examine(lost, &node).await {
+                Ok(candidate) => candidates.push(candidate),
+                Err(error) => refusals.push(format!("node {node}: {}", one_line(&error))),
+            }
+        }
+        let Some(best) = candidates.into_iter().min_by_key(|candidate| !candidate.has_data) else {
+            bail!("no node can take the data: {}", refusals.join("; "));
+        };
+        self.state.assume(&lost.group, &best.node);
+        if let Some(space) = best.space_left {
+            self.space.insert(best.node, space);
+        }
+        Ok(best.volumes)
+    }
+
+    async fn examine(&self, lost: &LostGroup, node: &str) -> Result<Candidate> {
+        let object = self.state.node(node).context("it does not exist")?;
+        let volumes = Vec::from_iter(lost.saved.iter().map(|saved| plan::recovered(saved, object)));
+        let mut space_left = match self.space.get(node) {
+            Some(space) => Some(*space),
+            None => transfer::space(self.admin, node).await.ok(),
+        };
+        let client = NodeClient { server: self.admin, node };
+        let mut has_data = false;
+        for volume in &volumes {
+            if client.status(volume).await?.exists {
+                has_data = true;
+            } else if let Some(space) = &mut space_left {
+                // A backup does not record the number of files in a volume.
+                space.take(Usage { bytes: volume.bytes, inodes: 0 }, volume.restore_request(false).quota_bytes)?;
+            }
+        }
+        Ok(Candidate { node: node.to_owned(), volumes, has_data, space_left })
+    }
+}

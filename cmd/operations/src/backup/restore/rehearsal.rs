@@ -1,0 +1,212 @@
+//! `minik8s backup verify --restore`: restores the store and each volume in turn, checks it, and deletes it.
+//!
+//! Invariant: it connects to nothing but the repository, and writes only to its scratch directory.
+
+mod scratch;
+
+use std::{
+    fs, io,
+    io::Read,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use futures_util::FutureExt;
+use nix::sys::statvfs::statvfs;
+use node::{
+    eviction,
+    paths::Paths,
+    volumes::{
+        backup::{
+            compare::Comparison,
+            protocol::{Restore, Visitor},
+            unpack::Unpacker,
+        },
+        local,
+    },
+};
+use serde::de::IgnoredAny;
+use store::Store;
+use tokio::{runtime::Handle, task::spawn_blocking};
+use utils::text::{count, escape, size};
+
+use self::scratch::Scratch;
+use super::Source;
+use crate::{
+    cli::flags::backup::VerifyBackups,
+    machine::signals::shutdown_requested,
+    operations::{
+        backup::{
+            entries,
+            manifest::{OBJECTS_FILE, SNAPSHOT_FILE, SavedVolume},
+        },
+        snapshot::restore,
+    },
+    reporting::{one_line::one_line, progress::Progress},
+};
+
+/// Unlike `/tmp`, it is rarely in memory.
+const DEFAULT_SCRATCH_DIR: &str = "/var/tmp";
+/// An open store has a checkpoint beside its snapshot, which may be twice as large.
+const STORE_SIZE_FACTOR: u64 = 3;
+/// How long an interrupted rehearsal may take to stop. It may be waiting for a repository that does not respond.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub async fn run(VerifyBackups { repository, id, scratch_dir, .. }: VerifyBackups) -> Result<()> {
+    let source = spawn_blocking(move || Source::open(&repository.open()?, id.as_deref(), None)).await??;
+    ensure!(
+        node::preflight::is_root() || source.manifest.volumes.iter().all(|volume| volume.path.is_none()),
+        "only root can restore the owners of the files in volumes: run this with sudo"
+    );
+    let id = source.id.clone();
+    let parent = scratch_dir.or_else(|| std::env::var_os("TMPDIR").filter(|it| !it.is_empty()).map(PathBuf::from));
+    let outcomes = rehearse_in(parent.as_deref().unwrap_or(Path::new(DEFAULT_SCRATCH_DIR)), source).await?;
+    // Only now, because a closed standard output ends the process without any cleanup.
+    for outcome in &outcomes {
+        match outcome {
+            Ok(line) => println!("{line}"),
+            Err(error) => eprintln!("{}", one_line(error)),
+        }
+    }
+    ensure!(outcomes.iter().all(Result::is_ok), "backup {id} could not be restored in full: see the lines above");
+    println!("backup {id} can be restored");
+    Ok(())
+}
+
+async fn rehearse_in(parent: &Path, source: Source) -> Result<Vec<Outcome>> {
+    let mut signal = std::pin::pin!(shutdown_requested());
+    // The first poll installs the handlers.
+    ensure!(signal.as_mut().now_or_never().transpose()?.is_none(), "interrupted");
+    let scratch = Scratch::create_in(parent)
+        .with_context(|| format!("cannot use {} (choose another directory with --scratch-dir)", parent.display()))?;
+    let dir = scratch.path().to_owned();
+    let is_interrupted = Arc::new(AtomicBool::new(false));
+    let rehearsal = Rehearsal { source, dir: dir.clone(), is_interrupted: Arc::clone(&is_interrupted) };
+    let mut work = spawn_blocking(move || rehearsal.run());
+    let outcomes = tokio::select! {
+        outcomes = &mut work => outcomes?,
+        _ = signal => {
+            is_interrupted.store(true, Ordering::Relaxed);
+            let _ = tokio::time::timeout(STOP_TIMEOUT, work).await;
+            Err(anyhow!("the rehearsal was interrupted"))
+        }
+    };
+    scratch.remove().with_context(|| format!("cannot remove {}, which may hold unencrypted data", dir.display()))?;
+    outcomes
+}
+
+/// The line to print for one part of a backup.
+type Outcome = Result<String>;
+
+/// Its methods block.
+struct Rehearsal {
+    source: Source,
+    dir: PathBuf,
+    is_interrupted: Arc<AtomicBool>,
+}
+
+impl Rehearsal {
+    fn run(&self) -> Result<Vec<Outcome>> {
+        let volumes = &self.source.manifest.volumes;
+        self.check_space(volumes.iter().map(|volume| volume.bytes).max().unwrap_or(0))?;
+        let mut outcomes = vec![
+            Progress::during("restoring the store", || self.restore_store()).context("cannot restore the store"),
+            self.read_objects().context("cannot read the objects of the namespaces"),
+        ];
+        for volume in volumes {
+            check_interrupt(&self.is_interrupted)?;
+            outcomes.push(self.restore_volume(volume).with_context(|| format!("cannot restore {volume}")));
+        }
+        Ok(outcomes)
+    }
+
+    fn restore_store(&self) -> Outcome {
+        let archive = self.source.reader.read(Path::new(SNAPSHOT_FILE))?;
+        self.check_space(STORE_SIZE_FACTOR * archive.len() as u64)?;
+        let snapshot = apiserver::Snapshot::read(&archive).map_err(anyhow::Error::msg)?;
+        check_interrupt(&self.is_interrupted)?;
+        let data_dir = self.dir.join("server");
+        let contents = restore::unpack(&data_dir, &snapshot)?;
+        let objects = Handle::current().block_on(async {
+            let store = Store::open(store::Config::new(data_dir.join("store"))).await?;
+            let checked = apiserver::check_restored(&data_dir, &store);
+            store.shutdown().await?;
+            anyhow::Ok(checked?)
+        })?;
+        fs::remove_dir_all(&data_dir)?;
+        Ok(format!("store: ok, {objects} objects as of revision {}", contents.revision))
+    }
+
+    fn read_objects(&self) -> Outcome {
+        let lines = self.source.reader.read(Path::new(OBJECTS_FILE))?;
+        let objects: Vec<IgnoredAny> =
+            serde_json::Deserializer::from_slice(&lines).into_iter().collect::<Result<_, _>>()?;
+        let unlisted = match &self.source.manifest.unlisted[..] {
+            [] => String::new(),
+            apis => format!(", without those of {}", escape(&apis.join(", "))),
+        };
+        Ok(format!("namespaces: ok, {} objects{unlisted}", objects.len()))
+    }
+
+    fn restore_volume(&self, volume: &SavedVolume) -> Outcome {
+        ensure!(volume.missing.is_none(), "neither this backup nor an earlier one has its data");
+        if volume.path.is_none() {
+            return Ok(format!("{volume}: the backup has no data of it"));
+        }
+        let storage = Paths::new(&self.dir).storage();
+        // A quota would outlast a killed process.
+        let request = Restore { quota_bytes: 0, ..volume.restore_request(false) };
+        // The disk may be a node's, whose pods must not be evicted.
+        let mut unpacker = Unpacker::new(&storage, &request, &eviction::Config::default())?;
+        self.visit("restoring", volume, &mut |entry, content| unpacker.add(entry, content).map_err(io::Error::other))?;
+        unpacker.commit(&|| Ok(()))?;
+
+        let mut comparison = Comparison::new(&local::directory(&storage, &request.volume.handle)?)?;
+        let compared = self.visit("comparing", volume, &mut |entry, content| comparison.check(&entry, content));
+        local::remove(&storage, &request.volume.handle)?;
+        compared?;
+        Ok(format!("{volume}: ok, {} of {}", count(comparison.finish()?, "file"), size(volume.bytes)))
+    }
+
+    fn visit(&self, step: &str, volume: &SavedVolume, visit: &mut Visitor<'_>) -> Result<()> {
+        let progress = Progress::start(&format!("{step} {volume}"), volume.bytes);
+        Ok(entries::load(self.source.reader_of(volume)?, volume, &progress.done, &mut |entry, content| {
+            check_interrupt(&self.is_interrupted)?;
+            visit(entry, &mut Interruptible { content, is_interrupted: &self.is_interrupted })
+        })?)
+    }
+
+    fn check_space(&self, needed_bytes: u64) -> Result<()> {
+        let disk = statvfs(&self.dir).with_context(|| format!("cannot measure {}", self.dir.display()))?;
+        let free_bytes = disk.blocks_available().saturating_mul(disk.fragment_size());
+        ensure!(
+            needed_bytes <= free_bytes,
+            "the rehearsal needs {}, but {} has only {} free: choose another disk with --scratch-dir",
+            size(needed_bytes),
+            self.dir.parent().unwrap_or(&self.dir).display(),
+            size(free_bytes)
+        );
+        Ok(())
+    }
+}
+
+struct Interruptible<'a> {
+    content: &'a mut dyn Read,
+    is_interrupted: &'a AtomicBool,
+}
+
+impl Read for Interruptible<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        check_interrupt(self.is_interrupted)?;
+        self.content.read(buffer)
+    }
+}
+
+fn check_interrupt(is_interrupted: &AtomicBool) -> io::Result<()> {
+    if is_interrupted.load(Ordering::Relaxed) { Err(io::Error::other("interrupted")) } else { Ok(()) }
+}

@@ -1,0 +1,126 @@
+//! Restores a cluster into the data directory of its first server. Everything blocks.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, Result, ensure};
+use node::{
+    eviction,
+    paths::{Paths, StorageDirs},
+    volumes::{backup::unpack::Unpacker, local},
+};
+
+use super::{Source, print_restored, report_with_advice};
+use crate::{
+    cli::flags::RestoreMode,
+    operations::{
+        backup::{
+            entries,
+            manifest::{SNAPSHOT_FILE, SavedVolume},
+        },
+        snapshot::{
+            NEW_ADDRESS_HINT, SERVICE_HINT,
+            restore::{Restore, keys},
+        },
+    },
+    reporting::progress::Progress,
+};
+
+pub struct Target {
+    data_dir: PathBuf,
+    storage: StorageDirs,
+    mode: RestoreMode,
+}
+
+impl Target {
+    pub fn new(data_dir: &Path, configured_dir: Option<PathBuf>, mode: RestoreMode) -> Result<Target> {
+        let data_dir = std::path::absolute(data_dir).context("resolve --data-dir")?;
+        let has_server = store::has_files(&data_dir.join("store")) || data_dir.join("kubeconfig.yaml").exists();
+        ensure!(
+            !has_server || mode.in_place || mode.keys_only,
+            "{} already has a server: to restore into its running cluster, add --volumes or --namespace; to replace \
+             its store and keep its volumes, stop it and add --in-place; to get back only lost keys, add --keys-only",
+            data_dir.display()
+        );
+        ensure!(
+            configured_dir.as_deref().is_none_or(Path::is_absolute),
+            "--default-local-storage-path: expected an absolute path"
+        );
+        Ok(Target { storage: StorageDirs { configured_dir, ..Paths::new(&data_dir).storage() }, data_dir, mode })
+    }
+
+    pub fn restore(&self, source: &Source) -> Result<()> {
+        let archive = Progress::during("reading the store", || source.reader.read(Path::new(SNAPSHOT_FILE)))?;
+        let snapshot = apiserver::Snapshot::read(&archive).map_err(anyhow::Error::msg)?;
+        if self.mode.keys_only {
+            return keys::restore(&self.data_dir, &snapshot, self.mode.force);
+        }
+        let restore = Restore::prepare(&self.data_dir, &snapshot, self.mode)?;
+        if !self.mode.in_place {
+            return self.restore_with_volumes(source, restore);
+        }
+        restore.commit()?;
+        println!("start the server with its previous flags");
+        println!("{SERVICE_HINT}");
+        println!("{NEW_ADDRESS_HINT}");
+        println!("if volumes were lost or deleted too, then run:  minik8s backup restore {} --volumes", source.id);
+        Ok(())
+    }
+
+    /// The store comes last, so that an interrupted restore can be repeated. A volume that fails stops nothing else.
+    fn restore_with_volumes(&self, source: &Source, restore: Restore<'_>) -> Result<()> {
+        // Of several servers, it is not known which one this machine replaces.
+        let own_node = if let [node] = &source.manifest.server_nodes[..] { Some(node.as_str()) } else { None };
+        let mut other_nodes = BTreeSet::new();
+        let mut errors = Vec::new();
+        for volume in &source.manifest.volumes {
+            if Some(volume.node()) == own_node {
+                let restored = self.restore_volume(source, volume);
+                errors.extend(restored.with_context(|| format!("cannot restore {volume}")).err());
+            } else {
+                other_nodes.insert(volume.node());
+            }
+        }
+        let data_dir = self.data_dir.display();
+        apiserver::open_node_names(&self.data_dir, restore.contents.revision)
+            .with_context(|| format!("write to {data_dir}"))?;
+        restore.commit()?;
+
+        let node_flags = own_node.map(|node| format!(" --node --node-name {node}")).unwrap_or_default();
+        println!("start the server with its previous flags:  minik8s server{node_flags} --data-dir {data_dir}");
+        println!("{SERVICE_HINT}");
+        println!("{NEW_ADDRESS_HINT}");
+        println!("for 24 hours, new machines can join under the old agents' names:  minik8s token create");
+        if !other_nodes.is_empty() {
+            println!("then join the nodes that had volumes: {}", Vec::from_iter(other_nodes).join(", "));
+            println!("(if one of them ran in this server, start the server with --node --node-name NAME)");
+            println!("once they are Ready, run with the same flags:  minik8s backup restore {} --volumes", source.id);
+        }
+        let advice = format!("start the server, then run `minik8s backup restore {} --volumes`", source.id);
+        report_with_advice(&errors, "volumes", &advice)
+    }
+
+    fn restore_volume(&self, source: &Source, volume: &SavedVolume) -> Result<()> {
+        let request = volume.restore_request(false);
+        let dir = local::directory(&self.storage, &request.volume.handle)?;
+        if dir.try_exists()? {
+            println!("{volume}: kept the data in {}", dir.display());
+            return Ok(());
+        }
+        let reader = source.reader_of(volume)?;
+        let progress = Progress::start(&format!("restoring {volume}"), volume.bytes);
+        // The node's thresholds are unknown here, and no pod runs yet that could be evicted.
+        let no_thresholds = eviction::Config { hard: BTreeMap::new(), ..eviction::Config::default() };
+        let mut unpacker = Unpacker::new(&self.storage, &request, &no_thresholds)?;
+        entries::load(reader, volume, &progress.done, &mut |entry, content| {
+            unpacker.add(entry, content).map_err(io::Error::other)
+        })?;
+        unpacker.commit(&|| Ok(()))?;
+        drop(progress);
+        print_restored(volume);
+        Ok(())
+    }
+}

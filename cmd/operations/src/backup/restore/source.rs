@@ -1,0 +1,190 @@
+//! The backup that is restored, with the earlier ones that have the volumes it lacks. Everything blocks.
+
+use std::{collections::BTreeMap, path::Path, sync::Arc};
+
+use anyhow::{Context, Result, bail};
+use backup::{Backup, Listing, Reader, Repository};
+use utils::text::escape;
+
+use crate::{
+    operations::backup::manifest::{MANIFEST_FILE, Manifest, SavedVolume},
+    reporting::one_line::one_line,
+};
+
+pub struct Source {
+    pub id: String,
+    pub reader: Arc<Reader>,
+    pub manifest: Manifest,
+    /// By [`SavedVolume::earlier_backup`].
+    earlier: BTreeMap<String, Arc<Reader>>,
+}
+
+/// Why a volume that the backup lacks is not restored. Repeating the restore does not help.
+#[derive(Debug, thiserror::Error)]
+pub enum MissingVolumeError {
+    #[error(
+        "neither backup {backup} nor an earlier one has its data: if `minik8s backup ls` has a later one, restore \
+         from that. Otherwise copy its directory from the old disk to node {node}, or create it there with \
+         `mkdir -m 777` to continue with an empty volume. The path is agent/storage/{handle} in the node's \
+         --data-dir, or {handle} in its --default-local-storage-path"
+    )]
+    NoData { backup: String, node: String, handle: String },
+    #[error(
+        "backup {backup} lacks it, and its data is not overwritten from an earlier backup: to do that, run \
+         `minik8s backup restore {earlier}` with --namespace, --claim and --overwrite"
+    )]
+    OnlyEarlierData { backup: String, earlier: String },
+}
+
+impl Source {
+    /// Without an ID, opens the latest backup of `cluster`, or else of the repository's only cluster.
+    pub fn open(repository: &Repository, id: Option<&str>, cluster: Option<&str>) -> Result<Source> {
+        let listing = repository.list()?;
+        let cluster = cluster.filter(|cluster| id.is_none() && listing.backups.iter().any(|it| it.cluster == *cluster));
+        let backup = listing.find(id, cluster)?;
+        if id.is_none() {
+            listing.check_date(backup, jiff::Timestamp::now())?;
+            warn_of_earlier_generation(&listing, backup);
+        }
+        let reader = Arc::new(repository.reader(backup)?);
+        let manifest = read_manifest(&reader, backup)?;
+        println!("restoring from {}", describe(backup));
+        let mut source = Source { id: backup.short_id().to_owned(), reader, manifest, earlier: BTreeMap::new() };
+        source.add_earlier_data(&listing, backup);
+        Ok(source)
+    }
+
+    /// Returns the reader that has a volume's files. Fails if they are missing, so that no empty volume replaces them.
+    pub fn reader_of(&self, volume: &SavedVolume) -> Result<&Arc<Reader>> {
+        if volume.missing.is_some() {
+            bail!(self.no_data_error(volume));
+        }
+        Ok(volume.earlier_backup.as_ref().and_then(|id| self.earlier.get(id)).unwrap_or(&self.reader))
+    }
+
+    pub fn no_data_error(&self, volume: &SavedVolume) -> MissingVolumeError {
+        let handle = volume.id().handle;
+        MissingVolumeError::NoData { backup: self.id.clone(), node: volume.node().to_owned(), handle }
+    }
+
+    fn add_earlier_data(&mut self, listing: &Listing, backup: &Backup) {
+        if backup.incomplete {
+            let complete = listing.before(backup).find(|earlier| !earlier.incomplete);
+            let complete = complete.map_or_else(|| "none".to_owned(), describe);
+            eprintln!("warning: backup {} is incomplete. The last complete one before it is {complete}", self.id);
+        }
+        for volume in self.manifest.volumes.iter().filter(|volume| volume.deleted) {
+            eprintln!("warning: backup {} was running when {volume} was deleted", self.id);
+        }
+        for earlier in listing.before(backup) {
+            if !self.manifest.volumes.iter().any(SavedVolume::needs_earlier_data) {
+                break;
+            }
+            let reader = self.reader.of(earlier);
+            let read = read_manifest(&reader, earlier);
+            let Ok(manifest) = read.inspect_err(|error| eprintln!("warning: {}", one_line(error))) else {
+                continue;
+            };
+            for volume in self.manifest.volumes.iter_mut().filter(|volume| volume.needs_earlier_data()) {
+                if volume.take_data_from(&manifest, earlier.short_id()) {
+                    eprintln!("warning: it lacks {volume}, whose latest data is in {}", describe(earlier));
+                }
+            }
+            self.earlier.insert(earlier.short_id().to_owned(), Arc::new(reader));
+        }
+        for volume in &self.manifest.volumes {
+            if let Some(reason) = &volume.missing {
+                eprintln!("warning: it lacks {volume}, and so do all earlier backups: {}", escape(reason));
+            }
+        }
+    }
+}
+
+/// A repository does not show that a cluster is a copy if its restore could not reach the original.
+pub fn warn_of_earlier_generation(listing: &Listing, latest: &Backup) {
+    let generation = |backup: &Backup| backup.generation().unwrap_or(0);
+    if let Some(original) = listing.before(latest).find(|earlier| generation(earlier) < generation(latest)) {
+        eprintln!(
+            "warning: a restored or recovered cluster made the latest backup. If that was only a copy, the \
+             original's latest is {}",
+            describe(original)
+        );
+    }
+}
+
+pub fn read_manifest(reader: &Reader, backup: &Backup) -> Result<Manifest> {
+    let failed = || format!("cannot read {MANIFEST_FILE} of backup {}", backup.short_id());
+    serde_json::from_slice(&reader.read(Path::new(MANIFEST_FILE)).with_context(failed)?).with_context(failed)
+}
+
+fn describe(backup: &Backup) -> String {
+    format!("backup {} of {:.0}", backup.short_id(), backup.time)
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use backup::{Entry, NewBackup, Storage};
+
+    use super::*;
+    use crate::operations::{backup::manifest::VOLUME, cluster::reference};
+
+    /// Saves the volumes `a`, `b` and `c`, except the missing ones. Each is a file that holds `time`. A name in upper
+    /// case is deleted during the backup.
+    pub fn back_up(repository: &Repository, cluster: &str, time: u8, missing: &str) -> Backup {
+        let timestamp = jiff::Timestamp::from_second(time.into()).expect("a time");
+        let new = NewBackup { cluster: cluster.to_owned(), time: timestamp, ..NewBackup::default() };
+        let mut writer = repository.writer(new).expect("started");
+        let mut manifest = Manifest::default();
+        for name in ["a", "b", "c"] {
+            let mut volume = SavedVolume { persistent_volume: reference(VOLUME, "", name), ..SavedVolume::default() };
+            if missing.contains(name) {
+                volume.missing = Some("a hook failed".to_owned());
+            } else if missing.contains(&name.to_uppercase()) {
+                volume.deleted = true;
+            } else {
+                volume.path = Some(name.into());
+                writer.add(&Entry::file(name, 1), &mut &[time][..]).expect("added");
+            }
+            manifest.volumes.push(volume);
+        }
+        let json = serde_json::to_vec(&manifest).expect("JSON");
+        writer.add(&Entry::file(MANIFEST_FILE, json.len() as u64), &mut &json[..]).expect("added");
+        writer.commit(&manifest.summary()).expect("committed")
+    }
+
+    #[test]
+    fn missing_volume_comes_from_the_newest_earlier_backup_or_fails() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let storage = Storage::directory(dir.path().into());
+        let repository = Repository::open_or_init(&storage, "passphrase").expect("created");
+        back_up(&repository, "own", 1, "c");
+        back_up(&repository, "own", 2, "c");
+        back_up(&repository, "other", 3, "");
+        let chosen = back_up(&repository, "own", 4, "bc");
+        back_up(&repository, "own", 5, "a");
+        for (id, expected) in [(Some(chosen.short_id()), [Some(4), Some(2), None]), (None, [Some(4), Some(5), Some(5)])]
+        {
+            let source = Source::open(&repository, id, Some("own")).expect("opened");
+            let time = |volume: &SavedVolume| {
+                let reader = source.reader_of(volume).ok()?;
+                Some(reader.read(volume.path.as_ref().expect("a path")).expect("read")[0])
+            };
+            assert_eq!(Vec::from_iter(source.manifest.volumes.iter().map(time)), expected);
+        }
+    }
+
+    #[test]
+    fn deleted_volume_comes_from_an_earlier_backup_and_fails_nothing() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let storage = Storage::directory(dir.path().into());
+        let repository = Repository::open_or_init(&storage, "passphrase").expect("created");
+        back_up(&repository, "own", 1, "c");
+        assert!(!back_up(&repository, "own", 2, "BC").incomplete);
+        let source = Source::open(&repository, None, None).expect("opened");
+        let time = |volume: &SavedVolume| {
+            let reader = source.reader_of(volume).expect("a reader");
+            Some(reader.read(volume.path.as_ref()?).expect("read")[0])
+        };
+        assert_eq!(Vec::from_iter(source.manifest.volumes.iter().map(time)), [Some(2), Some(1), None]);
+    }
+}

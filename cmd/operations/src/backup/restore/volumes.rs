@@ -1,0 +1,315 @@
+//! Restores volumes onto the nodes of a running cluster.
+
+use anyhow::{Context, Result, bail, ensure};
+use api::{
+    json::{items, str_field},
+    meta,
+    validation::names,
+    well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING},
+};
+use reqwest::Method;
+use serde_json::Value;
+use utils::text::escape;
+
+use super::{
+    Source, down_node,
+    down_node::DownNode,
+    placement::{Placement, volume_on},
+    print_restored, replacement,
+    replacement::delete,
+    report_volumes,
+    source::MissingVolumeError,
+};
+use crate::{
+    admin_client::AdminClient,
+    operations::{
+        backup::{
+            grouping,
+            grouping::was_created,
+            manifest::{CLAIM, SavedVolume, VOLUME},
+        },
+        cluster::{Cluster, reference},
+        local_volume::{is_reclaimed, local_handle, node_of},
+        node_client::NodeClient,
+    },
+};
+
+pub struct Restorer {
+    pub cluster: Cluster,
+    pub(super) source: Source,
+    pub placement: Placement,
+}
+
+/// A local volume of the cluster that the backup does not know.
+struct UnsavedVolume {
+    volume: SavedVolume,
+    /// No later backup has its data either.
+    starts_empty: bool,
+}
+
+impl UnsavedVolume {
+    fn new(volume: SavedVolume, is_excluded: bool) -> UnsavedVolume {
+        // A volume of an earlier release has no annotation, and may have data.
+        let is_pending = meta::annotation(&volume.persistent_volume, DIRECTORY_ANNOTATION) == Some(DIRECTORY_PENDING);
+        UnsavedVolume { volume, starts_empty: is_excluded || is_pending }
+    }
+}
+
+impl Restorer {
+    pub(super) async fn new(server: AdminClient, source: Source, mapping: Vec<(String, String)>) -> Result<Restorer> {
+        let cluster = Cluster::connect(server).await?;
+        let nodes = cluster.list(cluster.resource(&reference("Node", "", ""))?, "").await?;
+        let placement = Placement::new(nodes, mapping)?;
+        for old in placement.mapping.keys() {
+            let is_known = placement.node(old).is_some() || source.manifest.volumes.iter().any(|it| it.node() == old);
+            ensure!(is_known, "--map-node: neither the cluster nor the backup's volumes have a node {old}");
+        }
+        Ok(Restorer { cluster, source, placement })
+    }
+
+    /// Restores the data that existing volumes lack, and deletes the nodes that `--map-node` replaces.
+    pub async fn restore_missing(&self) -> Result<()> {
+        replacement::resume(&self.cluster).await?;
+        let unsaved = self.unsaved_volumes().await?;
+        for volume in
+            unsaved.iter().map(|it| &it.volume).filter(|volume| self.placement.mapped(volume.node()).is_some())
+        {
+            let id = &self.source.id;
+            eprintln!("warning: {volume}: backup {id} does not have it: keep the disk of node {}", volume.node());
+        }
+        self.check_mapped_nodes_down().await.context("--map-node")?;
+        let mut errors = Vec::new();
+        for unsaved in &unsaved {
+            let volume = &unsaved.volume;
+            errors.extend(self.handle_unsaved(unsaved).await.with_context(|| format!("cannot restore {volume}")).err());
+        }
+        for saved in &self.source.manifest.volumes {
+            errors
+                .extend(self.restore_if_missing(saved).await.with_context(|| format!("cannot restore {saved}")).err());
+        }
+        // A claim that cannot be restored must not keep the pods of others on a node that is gone.
+        for old in self.placement.mapping.keys() {
+            errors.extend(self.delete_node(old).await.err());
+        }
+        report_volumes(&errors)
+    }
+
+    /// Returns the PersistentVolume that a claim names. Creates it if it is missing.
+    pub async fn volume_for(&self, claim: &Value, saved: &SavedVolume) -> Result<Value> {
+        let name = str_field(&claim["spec"], "volumeName");
+        if let Some(volume) = self.cluster.get(&reference(VOLUME, "", name)).await? {
+            // Anybody who can create a claim can make it name the volume of another.
+            let owner = &volume["spec"]["claimRef"];
+            let is_own = owner["namespace"] == meta::namespace(claim) && owner["name"] == meta::name(claim);
+            ensure!(is_own, "its volume {name} is not bound to it");
+            return Ok(volume);
+        }
+        check_new_name(name, saved, &self.source.manifest.volumes)?;
+        let volume = volume_on(self.placement.choose(saved.node())?, &saved.persistent_volume, name, Some(claim));
+        // The name also selects a directory, which may have outlived another volume.
+        let target = SavedVolume { persistent_volume: volume, ..saved.clone() };
+        let is_foreign =
+            name != meta::name(&saved.persistent_volume) && self.client(&target).status(&target).await?.exists;
+        ensure!(!is_foreign, "it names the missing volume {name}, whose directory exists: delete the claim");
+        ensure!(self.cluster.create(&target.persistent_volume).await?, "its volume {name} was created meanwhile");
+        Ok(target.persistent_volume)
+    }
+
+    /// Writes saved data to `target`'s PersistentVolume. Returns `false` if that has data, which is kept.
+    pub async fn fill(&self, target: &SavedVolume, overwrite: bool) -> Result<bool> {
+        ensure!(local_handle(&target.persistent_volume).is_some(), "its volume is not of the local provisioner");
+        let (client, node) = (self.client(target), target.node());
+        let hint = || format!("join node {node}, or replace it with --volumes --map-node {node}=NODE");
+        let status = client.status(target).await.map_err(|error| anyhow::anyhow!("{error:#}; {}", hint()))?;
+        if status.exists && !(overwrite && target.path.is_some()) {
+            return Ok(false);
+        }
+        if let Some(earlier) = target.earlier_backup.clone().filter(|_| status.exists) {
+            bail!(MissingVolumeError::OnlyEarlierData { backup: self.source.id.clone(), earlier });
+        }
+        let reader = self.source.reader_of(target)?;
+        if status.exists {
+            println!("{target}: trying to replace its data on node {node} with that of backup {}", self.source.id);
+        }
+        let summary = client.restore(reader, target, status).await?;
+        print_restored(target);
+        if let Some(dir) = summary.replaced {
+            println!("{target}: the previous data is in {} on node {node}: delete it to free its space", escape(&dir));
+        }
+        Ok(true)
+    }
+
+    fn client<'a>(&'a self, volume: &'a SavedVolume) -> NodeClient<'a> {
+        NodeClient { server: &self.cluster.admin, node: volume.node() }
+    }
+
+    async fn restore_if_missing(&self, saved: &SavedVolume) -> Result<()> {
+        let claim = match saved.claim.as_str() {
+            "" => None,
+            name => self.cluster.get(&reference(CLAIM, &saved.namespace, name)).await?,
+        };
+        let current = match claim.filter(|claim| !str_field(&claim["spec"], "volumeName").is_empty()) {
+            Some(claim) => Some(self.volume_for(&claim, saved).await?),
+            None => self.cluster.get(&saved.persistent_volume).await?,
+        };
+        let Some(current) = current.filter(|volume| local_handle(volume).is_some() && !is_reclaimed(volume)) else {
+            println!("{saved}: skipped, since the cluster no longer has its volume");
+            return Ok(());
+        };
+        let owner = str_field(&current["spec"]["claimRef"], "namespace");
+        if !saved.claim.is_empty() && !owner.is_empty() && owner != saved.namespace {
+            println!("{saved}: skipped, since its volume now belongs to the namespace {owner}");
+            return Ok(());
+        }
+        let old_uid = meta::uid(&current).to_owned();
+        let moved = self.placement.mapped(node_of(&current));
+        let moved = moved.map(|node| volume_on(node, &current, meta::name(&current), None));
+        let target = SavedVolume { persistent_volume: moved.clone().unwrap_or(current), ..saved.clone() };
+        let result = match self.fill(&target, false).await {
+            Ok(true) => Ok(()),
+            Ok(false) => {
+                println!("{target}: kept the data on node {}", target.node());
+                Ok(())
+            }
+            // The volume moves even without data, since its old node is deleted.
+            Err(error) if error.is::<MissingVolumeError>() => Err(error),
+            Err(error) => return Err(error),
+        };
+        if let Some(volume) = moved {
+            replacement::replace(&self.cluster, &old_uid, &volume, None).await?;
+        }
+        result
+    }
+
+    async fn unsaved_volumes(&self) -> Result<Vec<UnsavedVolume>> {
+        let mut objects = Vec::new();
+        for kind in [VOLUME, CLAIM, "Node"] {
+            objects.extend(self.cluster.list(self.cluster.resource(&reference(kind, "", ""))?, "").await?);
+        }
+        let plan = grouping::plan(&objects);
+        let moved = plan.excluded.into_iter().filter(|volume| self.placement.mapped(volume.node()).is_some());
+        let included = plan.groups.into_iter().flatten().map(|volume| UnsavedVolume::new(volume, false));
+        let mut volumes = Vec::from_iter(included.chain(moved.map(|volume| UnsavedVolume::new(volume, true))));
+        volumes.retain(|it| !self.source.manifest.volumes.iter().any(|saved| is_source_of(saved, &it.volume)));
+        Ok(volumes)
+    }
+
+    /// Moves a volume off a replaced node, and fails if its data is missing. Its pods then wait for a directory.
+    async fn handle_unsaved(&self, UnsavedVolume { volume, starts_empty }: &UnsavedVolume) -> Result<()> {
+        let current = &volume.persistent_volume;
+        let mut target = volume.clone();
+        let is_missing = match self.placement.mapped(volume.node()) {
+            Some(node) => {
+                target.persistent_volume = volume_on(node, current, volume.name(), None);
+                replacement::replace(&self.cluster, meta::uid(current), &target.persistent_volume, None).await?;
+                if *starts_empty {
+                    return self.fill(&target, false).await.map(drop);
+                }
+                !self.client(&target).status(&target).await?.exists
+            }
+            // A node that is down may still have it.
+            None => was_created(current) && self.client(volume).status(volume).await.is_ok_and(|it| !it.exists),
+        };
+        if is_missing {
+            bail!(self.source.no_data_error(&target));
+        }
+        Ok(())
+    }
+
+    async fn check_mapped_nodes_down(&self) -> Result<()> {
+        let mut observed = Vec::new();
+        for node in self.placement.mapping.keys() {
+            down_node::check_unreachable(&self.cluster, node).await?;
+            if self.placement.node(node).is_some() {
+                observed.push(DownNode::observe(&self.cluster, node).await?);
+            }
+        }
+        for node in observed {
+            node.confirm().await?;
+        }
+        Ok(())
+    }
+
+    /// Also deletes its pods at once, so that their controllers replace them.
+    async fn delete_node(&self, node: &str) -> Result<()> {
+        delete(&self.cluster, &format!("nodes/{node}")).await?;
+        let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}");
+        let pods: Value = self.cluster.admin.request_json(Method::GET, &path, "list pods").await?;
+        for pod in items(&pods, "items") {
+            let (namespace, name) = (meta::namespace(pod), meta::name(pod));
+            delete(&self.cluster, &format!("namespaces/{namespace}/pods/{name}")).await?;
+            if meta::controller(pod).is_none() {
+                println!("pod {namespace}/{name} has no controller: restore it with --namespace {namespace}");
+            }
+        }
+        println!("deleted node {node} and its pods");
+        Ok(())
+    }
+}
+
+/// Whether `--volumes` takes the data for `current` from `saved`.
+fn is_source_of(saved: &SavedVolume, current: &SavedVolume) -> bool {
+    if saved.claim.is_empty() || current.claim.is_empty() {
+        return saved.name() == current.name();
+    }
+    saved.namespace == current.namespace && (saved.claim == current.claim || saved.name() == current.name())
+}
+
+/// The author of a claim chooses the name of its volume, which is then created with an administrator's permissions.
+fn check_new_name(name: &str, saved: &SavedVolume, all: &[SavedVolume]) -> Result<()> {
+    if name == saved.name() {
+        return Ok(());
+    }
+    ensure!(names::dns1123_subdomain(name).is_empty(), "its spec.volumeName is not a valid name: delete the claim");
+    let is_taken = all.iter().any(|other| other.name() == name || other.id().handle == name);
+    ensure!(!is_taken, "it names the volume {name} of another claim: delete the claim");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn claim_cannot_take_the_name_of_another_saved_volume() {
+        let all = ["own", "other"]
+            .map(|name| SavedVolume { persistent_volume: reference(VOLUME, "", name), ..SavedVolume::default() });
+        for (name, expected) in [("own", true), ("pvc-restored-1", true), ("other", false), ("../nodes/a", false)] {
+            assert_eq!(check_new_name(name, &all[0], &all).is_ok(), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn volume_is_saved_under_its_claim_or_its_name() {
+        let volume = |name: &str, namespace: &str, claim: &str| SavedVolume {
+            namespace: namespace.to_owned(),
+            claim: claim.to_owned(),
+            persistent_volume: reference(VOLUME, "", name),
+            ..SavedVolume::default()
+        };
+        for (current, expected) in [
+            (volume("w", "a", "data"), true),
+            (volume("v", "", ""), true),
+            (volume("w", "a", "newer"), false),
+            (volume("v", "b", "data"), false),
+        ] {
+            assert_eq!(is_source_of(&volume("v", "a", "data"), &current), expected, "{current}");
+        }
+    }
+
+    #[test]
+    fn only_excluded_and_pending_volumes_start_empty() {
+        for (state, is_excluded, expected) in [
+            (Some("created"), true, true),
+            (Some("pending"), false, true),
+            (Some("created"), false, false),
+            (None, false, false),
+        ] {
+            let persistent_volume = json!({"metadata": {"annotations": {DIRECTORY_ANNOTATION: state}}});
+            let volume = SavedVolume { persistent_volume, ..SavedVolume::default() };
+            assert_eq!(UnsavedVolume::new(volume, is_excluded).starts_empty, expected, "{state:?}");
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! One run of a schedule: saves, and then deletes what has expired.
+
+use std::{path::PathBuf, sync::Arc};
+
+use anyhow::{Context, Result};
+use api::cluster_api::backup_status::{BACKUPS, S3_SNAPSHOTS};
+use apiserver::Snapshots;
+use client::Client;
+use k8s_openapi::api::core::v1::Namespace;
+use tokio::sync::oneshot;
+use utils::text::size;
+
+use super::last_backup;
+use crate::{
+    admin_client,
+    cli::flags::repository::RepositoryArgs,
+    operations::{
+        backup::{create, destination},
+        snapshot::s3::Destination,
+    },
+};
+
+/// Keeps an event's message short.
+const MAX_NAMED_VOLUMES: usize = 5;
+
+#[derive(Clone)]
+pub enum Job {
+    Backup(RepositoryArgs),
+    S3Snapshot(Box<Destination>),
+}
+
+pub struct Names {
+    pub config_map: &'static str,
+    /// In metrics and logs.
+    pub label: &'static str,
+}
+
+pub struct LocalServer {
+    pub client: Client,
+    pub kubeconfig: PathBuf,
+    pub snapshots: Snapshots,
+}
+
+pub struct Saved {
+    pub message: String,
+    pub missing_volumes: usize,
+    pub retention: Result<()>,
+}
+
+impl Job {
+    pub(super) fn names(&self) -> Names {
+        match self {
+            Job::Backup(_) => Names { config_map: BACKUPS, label: "backup" },
+            Job::S3Snapshot(_) => Names { config_map: S3_SNAPSHOTS, label: "s3-snapshot" },
+        }
+    }
+
+    pub(super) async fn run(self, server: &LocalServer, keep: usize) -> Result<Saved> {
+        match self {
+            Job::Backup(args) => back_up(args, server, keep).await,
+            Job::S3Snapshot(destination) => upload_snapshot(*destination, server, keep).await,
+        }
+    }
+}
+
+async fn back_up(args: RepositoryArgs, server: &LocalServer, keep: usize) -> Result<Saved> {
+    let admin = admin_client::open(&server.kubeconfig)?;
+    let location = args.repository.clone();
+    let previous = destination::previous_for_schedule(&admin, &location).await?;
+    let repository = Arc::new(on_thread(move || destination::open(&args, previous.as_deref())).await?);
+    let create::Created { backup, left_out, late, skipped_hooks } =
+        create::create(&admin, repository.clone(), true).await?;
+    last_backup::record(&admin, &backup, &location).await;
+    let (total, added) = (size(backup.bytes), size(backup.added_bytes));
+    let kind = if backup.incomplete { "incomplete backup" } else { "backup" };
+    let missing = Vec::from_iter(backup.missing_volumes().iter().map(ToString::to_string));
+    let message = [
+        format!("Saved {kind} {} of {total}, which added {added} to the repository", backup.short_id()),
+        volume_note("Missing", &missing),
+        volume_note("Left out", &left_out),
+        volume_note("Newer than the snapshot", &late),
+        volume_note("Hooks skipped", &skipped_hooks),
+    ];
+    let retention = on_thread(move || Ok(repository.retain(&backup, keep)?)).await;
+    Ok(Saved { message: message.concat(), missing_volumes: missing.len(), retention })
+}
+
+/// Returns a sentence to append to an event's message, or nothing if there are no volumes.
+fn volume_note(heading: &str, volumes: &[String]) -> String {
+    match volumes.split_at(volumes.len().min(MAX_NAMED_VOLUMES)) {
+        ([], _) => String::new(),
+        (named, []) => format!(". {heading}: {}", named.join(", ")),
+        (named, rest) => format!(". {heading}: {} and {} more", named.join(", "), rest.len()),
+    }
+}
+
+async fn upload_snapshot(destination: Destination, server: &LocalServer, keep: usize) -> Result<Saved> {
+    let namespace = server.client.get::<Namespace>("", "kube-system").await?;
+    let cluster = namespace.metadata.uid.context("the namespace kube-system has no UID")?;
+    // A restored copy must not expire its original's snapshots.
+    let cluster = match server.snapshots.copy_generation() {
+        Some(generation) => format!("{cluster}-copy-{generation}"),
+        None => cluster,
+    };
+    let snapshot = server.snapshots.take().await.map_err(anyhow::Error::msg)?;
+    on_thread(move || {
+        let file = destination.upload(&cluster, snapshot)?;
+        Ok(Saved {
+            message: format!("Saved {}", file.url()),
+            missing_volumes: 0,
+            retention: file.retain(&cluster, keep),
+        })
+    })
+    .await
+}
+
+/// Unlike with `spawn_blocking`, a server that stops does not wait for the work, which is safe to interrupt.
+async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    let (sender, receiver) = oneshot::channel();
+    std::thread::Builder::new().name("backup".to_owned()).spawn(move || drop(sender.send(work())))?;
+    receiver.await.ok().context("the backup thread panicked: see the server's log")?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn note_names_the_first_volumes_and_counts_the_rest() {
+        let volumes = ["a", "b", "c", "d", "e", "f", "g"].map(str::to_owned);
+        assert_eq!(volume_note("Left out", &[]), "");
+        assert_eq!(volume_note("Left out", &volumes[..2]), ". Left out: a, b");
+        assert_eq!(volume_note("Left out", &volumes), ". Left out: a, b, c, d, e and 2 more");
+    }
+}

@@ -1,0 +1,201 @@
+//! Follows the plan of one schedule: claims a run in the ConfigMap, renews the claim, and records the result.
+
+use std::{
+    sync::atomic::{AtomicI64, Ordering},
+    time::Duration,
+};
+
+use api::{
+    cluster_api::backup_status::{BackupStatus, NAMESPACE},
+    meta::time::human_duration,
+};
+use client::events::{EventNote, Recorder};
+use k8s_openapi::api::core::v1::ConfigMap;
+use parking_lot::Mutex;
+use tokio::time::sleep;
+
+use super::{
+    Schedule,
+    job::{LocalServer, Saved},
+    local_times::LocalTimes,
+    now, plan,
+    plan::Step,
+};
+use crate::reporting::one_line::one_line;
+
+const COMPONENT: &str = "backup-scheduler";
+/// Also the time that nodes get to reconnect after the server starts.
+const POLL_SECONDS: u32 = 30;
+const RENEW_INTERVAL: Duration = Duration::from_secs(15);
+/// Enough to outlast an election. If a result is lost, the run counts as interrupted.
+const RECORD_ATTEMPTS: u32 = 10;
+const RECORD_RETRY_DELAY: Duration = Duration::from_secs(3);
+/// Events expire after an hour.
+const OVERDUE_EVENT_SECONDS: i64 = 1800;
+const MAX_ERROR_CHARS: usize = 900;
+const INTERRUPTED: &str = "the run was interrupted: its server stopped, or the cluster was restored";
+
+pub struct Runner {
+    schedule: Schedule,
+    server: LocalServer,
+    events: Recorder,
+    overdue_reported_at: AtomicI64,
+    local_times: Mutex<LocalTimes>,
+}
+
+impl Runner {
+    pub fn new(schedule: Schedule, server: LocalServer, events: Recorder) -> Runner {
+        Runner { schedule, server, events, overdue_reported_at: AtomicI64::new(0), local_times: Mutex::default() }
+    }
+
+    pub async fn run(&self) {
+        loop {
+            sleep(Duration::from_secs(self.schedule.interval_seconds.min(POLL_SECONDS).into())).await;
+            match self.reconcile().await {
+                Ok(()) => {}
+                // Another server was first.
+                Err(error) if error.is_conflict() || error.is_already_exists() => {}
+                Err(error) => tracing::warn!(%error, "failed to update the status of a backup schedule"),
+            }
+        }
+    }
+
+    async fn reconcile(&self) -> client::Result<()> {
+        let (object, status) = self.read().await?;
+        let (interval_seconds, started) = (i64::from(self.schedule.interval_seconds), now());
+        let is_interval_new = status.interval_seconds != interval_seconds;
+        let enabled_at = if status.enabled_at == 0 { started } else { status.enabled_at };
+        let status = BackupStatus { interval_seconds, enabled_at, ..status };
+        let step = plan::next_step(self.local_times.lock().status(), interval_seconds, started);
+        match step {
+            Step::Wait if is_interval_new => self.write(object, status).await.map(drop),
+            Step::Wait => Ok(()),
+            Step::RecordInterruption => {
+                let object = self.write(object, plan::failed(status, started, INTERRUPTED.to_owned())).await?;
+                self.warn(&object, "BackupFailed", INTERRUPTED);
+                Ok(())
+            }
+            Step::Start => {
+                let holder = format!("{:016x}", fastrand::u64(..));
+                let claimed = BackupStatus { holder: holder.clone(), renewed_at: started, ..status };
+                let object = self.write(object, claimed).await?;
+                self.run_job(&object, &holder, started).await
+            }
+        }
+    }
+
+    async fn run_job(&self, object: &ConfigMap, holder: &str, started: i64) -> client::Result<()> {
+        let result = tokio::select! {
+            result = self.schedule.job.clone().run(&self.server, self.schedule.keep) => result,
+            () = self.renew_until_lost(holder) => return Ok(()),
+        };
+        let missing_volumes = result.as_ref().ok().map(|saved| saved.missing_volumes as i64);
+        let error = self.report(object, result);
+        // The clock may have been set back during the run.
+        let started = started.min(now());
+        let finish = |status| match missing_volumes {
+            Some(0) => plan::succeeded(status, started, error.clone()),
+            Some(count) => plan::incomplete(status, started, now(), count, error.clone()),
+            None => plan::failed(status, now(), error.clone()),
+        };
+        for _ in 1..RECORD_ATTEMPTS {
+            if self.update_held(holder, &finish).await.is_ok() {
+                return Ok(());
+            }
+            sleep(RECORD_RETRY_DELAY).await;
+        }
+        self.update_held(holder, &finish).await.map(drop)
+    }
+
+    /// Records the events of a run. Returns its error, or an empty string.
+    fn report(&self, object: &ConfigMap, result: anyhow::Result<Saved>) -> String {
+        let warn = |reason, message: String| {
+            let message: String = message.chars().take(MAX_ERROR_CHARS).collect();
+            self.warn(object, reason, &message);
+            message
+        };
+        let Saved { message, missing_volumes, retention } = match result {
+            Ok(saved) => saved,
+            Err(error) => return warn("BackupFailed", one_line(&error)),
+        };
+        let mut errors = Vec::from_iter(retention.err().map(|error| warn("BackupPruneFailed", one_line(&error))));
+        if missing_volumes == 0 {
+            self.record(object, EventNote::normal("BackupSucceeded", message));
+        } else {
+            errors.push(warn("BackupIncomplete", message));
+        }
+        errors.join(". ")
+    }
+
+    async fn renew_until_lost(&self, holder: &str) {
+        let renew = |status| BackupStatus { renewed_at: now(), ..status };
+        loop {
+            sleep(RENEW_INTERVAL).await;
+            if matches!(self.update_held(holder, &renew).await, Ok(false)) {
+                return;
+            }
+        }
+    }
+
+    /// Returns false if the run is no longer ours.
+    async fn update_held(
+        &self,
+        holder: &str,
+        change: &(dyn Fn(BackupStatus) -> BackupStatus + Sync),
+    ) -> client::Result<bool> {
+        let (object, status) = self.read().await?;
+        if status.holder != holder {
+            return Ok(false);
+        }
+        self.write(object, change(status)).await.map(|_| true)
+    }
+
+    async fn read(&self) -> client::Result<(ConfigMap, BackupStatus)> {
+        let name = self.schedule.job.names().config_map;
+        let object = match self.server.client.get::<ConfigMap>(NAMESPACE, name).await {
+            Err(error) if error.is_not_found() => {
+                let mut new = ConfigMap::default();
+                (new.metadata.namespace, new.metadata.name) = (Some(NAMESPACE.to_owned()), Some(name.to_owned()));
+                new
+            }
+            found => found?,
+        };
+        let status = object.metadata.annotations.as_ref().map(BackupStatus::parse).unwrap_or_default();
+        self.observe(&object, status.clone());
+        Ok((object, status))
+    }
+
+    /// Fails if another server has written since `object` was read.
+    async fn write(&self, mut object: ConfigMap, status: BackupStatus) -> client::Result<ConfigMap> {
+        status.write(object.metadata.annotations.get_or_insert_default());
+        let (client, exists) = (&self.server.client, object.metadata.resource_version.is_some());
+        let written = if exists { client.update(&object).await? } else { client.create(&object).await? };
+        self.observe(&written, status);
+        Ok(written)
+    }
+
+    fn observe(&self, object: &ConfigMap, status: BackupStatus) {
+        let now = now();
+        self.local_times.lock().observe(&status, now);
+        if status.is_overdue(now)
+            && (now - self.overdue_reported_at.load(Ordering::Relaxed)).abs() >= OVERDUE_EVENT_SECONDS
+        {
+            self.overdue_reported_at.store(now, Ordering::Relaxed);
+            let message = match now - status.unprotected_since() {
+                ..0 => "the last run is dated in the future: check the servers' clocks".to_owned(),
+                elapsed => format!("no run has succeeded for {}", human_duration(elapsed)),
+            };
+            self.warn(object, "BackupOverdue", &message);
+        }
+        *self.schedule.observed.lock() = Some(status);
+    }
+
+    fn warn(&self, object: &ConfigMap, reason: &'static str, message: &str) {
+        tracing::warn!(schedule = self.schedule.job.names().label, "{reason}: {message}");
+        self.record(object, EventNote::warning(reason, message));
+    }
+
+    fn record(&self, object: &ConfigMap, note: EventNote) {
+        self.events.record(COMPONENT, client::object::reference(object), note);
+    }
+}

@@ -1,0 +1,151 @@
+//! `minik8s certificate rotate-ca`. All progress is in the cluster, so the command resumes wherever it stopped.
+
+use std::{pin::pin, time::Duration};
+
+use anyhow::{Result, bail, ensure};
+use api::{
+    cluster_api::{CaStatus, Pending, RotateRequest, RotateResponse, Step, paths},
+    json::{items, str_field},
+};
+use controllers::serviceaccount::FAILED_ROOT_CA_UPDATE;
+use reqwest::Method;
+use serde_json::{Value, to_value};
+use tokio::time::sleep;
+use utils::text::escape;
+
+use super::connection::{Connection, POLL_INTERVAL, is_transient};
+use crate::cli::flags::certificate::{PauseAfter, RotateCa};
+
+const ACTION: &str = "rotate the CA";
+/// For what cannot confirm a step: pods' volumes, extension API servers, and requests on earlier connections.
+const SETTLE_DELAY: Duration = Duration::from_secs(3);
+
+pub async fn run(flags: RotateCa) -> Result<()> {
+    let connection = Connection::new(flags.server)?;
+    ensure!(
+        matches!(connection, Connection::Local(_)),
+        "the rotation would end the kubeconfig in use: run the command on a server, without --kubeconfig"
+    );
+    let CaStatus { version, mut step, .. } = connection.client()?.request_json(Method::GET, paths::CA, ACTION).await?;
+    let request =
+        RotateRequest { version, abort: flags.abort, skip_nodes: flags.skip_node, ignore_pods: flags.ignore_pods };
+    if flags.abort {
+        ensure!(step != Step::Done, "--abort: no CA rotation is in progress");
+        connection.client()?.post::<RotateResponse>(paths::CA, to_value(&request)?, "abort the rotation").await?;
+        println!("aborted the rotation; the CA is unchanged");
+        return Ok(());
+    }
+    let pause_after = match flags.until {
+        Some(PauseAfter::Trust) => Step::Trust,
+        Some(PauseAfter::Sign) => Step::Sign,
+        None => Step::Done,
+    };
+    let rotation = Rotation { connection, request, pause_after, timeout: flags.timeout };
+    let mut status = loop {
+        if step != Step::Done {
+            println!("{}", title(step));
+        }
+        let status = rotation.complete(step).await?;
+        if status.step == step {
+            println!("paused; `minik8s certificate rotate-ca` continues");
+            return Ok(());
+        }
+        if status.step == Step::Done {
+            ensure!(step != Step::Trust, "another command has aborted or finished the rotation");
+            break status;
+        }
+        step = status.step;
+    };
+    println!("rotated the CA; earlier kubeconfigs and generated join tokens no longer work");
+    println!("get new ones with `minik8s kubeconfig` and `minik8s token`, and take a new snapshot");
+    println!("secrets set with a server's --token or --agent-token stay valid: change them if they have leaked");
+    status.pending.nodes.retain(|node| rotation.request.skip_nodes.contains(node));
+    for node in &status.pending.nodes {
+        println!("node {} was skipped: start its agent with a new --token", escape(node));
+    }
+    Ok(())
+}
+
+pub fn title(step: Step) -> &'static str {
+    match step {
+        Step::Trust => "step 1 of 3 (trust): distributing the new CA",
+        Step::Sign => "step 2 of 3 (sign): replacing the certificates of servers and nodes",
+        Step::Retire | Step::Done => "step 3 of 3 (retire): removing the old CA",
+    }
+}
+
+struct Rotation {
+    connection: Connection,
+    request: RotateRequest,
+    pause_after: Step,
+    timeout: Duration,
+}
+
+impl Rotation {
+    /// Waits until `step` is confirmed, and takes the next one unless the rotation pauses here.
+    async fn complete(&self, step: Step) -> Result<CaStatus> {
+        let is_pausing = step != Step::Done && step >= self.pause_after;
+        let mut deadline = pin!(sleep(self.timeout));
+        loop {
+            let mut status = self.connection.status().await?;
+            if status.step != step {
+                return Ok(status);
+            }
+            status.pending.waive(&self.request);
+            let pods = Pending { pods: std::mem::take(&mut status.pending.pods), ..Pending::default() };
+            let waiting_for = status.pending.describe().filter(|_| step != Step::Done);
+            let mut problem = match (&waiting_for, pods.describe()) {
+                (Some(pending), _) => format!("still waiting for {pending}"),
+                (None, _) if is_pausing => return Ok(status),
+                (None, Some(pods)) => bail!(
+                    "the old CA cannot cross-sign the new one, so a pod that read its CA only at startup would lose \
+                     the API server: {pods}. Recreate those that use the API, then run this command again; add \
+                     --ignore-pods to keep the others"
+                ),
+                (None, None) => match self.advance(&status).await {
+                    Ok(()) => return self.connection.status().await,
+                    Err(error) if is_transient(&error) => format!("{error:#}"),
+                    Err(error) => return Err(error),
+                },
+            };
+            tokio::select! {
+                () = &mut deadline => {}
+                () = sleep(POLL_INTERVAL) => continue,
+            }
+            if waiting_for.is_some() {
+                let failure = self.root_ca_failure(&status.pending).await;
+                problem = format!("{problem}. {}", advice(&status.pending, failure.as_deref()));
+            }
+            bail!("the rotation is paused, and this command resumes it: {problem}");
+        }
+    }
+
+    /// Returns why the controller last failed to write `kube-root-ca.crt` in the first pending namespace.
+    async fn root_ca_failure(&self, pending: &Pending) -> Option<String> {
+        let namespace = pending.namespaces.first()?;
+        let path = format!("/api/v1/namespaces/{namespace}/events?fieldSelector=reason%3D{FAILED_ROOT_CA_UPDATE}");
+        let events: Value = self.connection.client().ok()?.request_json(Method::GET, &path, ACTION).await.ok()?;
+        let latest = items(&events, "items").iter().max_by_key(|event| str_field(event, "lastTimestamp"))?;
+        Some(format!("{namespace}: {}", escape(str_field(latest, "message"))))
+    }
+
+    async fn advance(&self, status: &CaStatus) -> Result<()> {
+        if status.step < Step::Retire {
+            sleep(SETTLE_DELAY).await;
+        }
+        let request = RotateRequest { version: status.version, ..self.request.clone() };
+        self.connection.client()?.post::<RotateResponse>(paths::CA, to_value(&request)?, ACTION).await.map(drop)
+    }
+}
+
+fn advice(pending: &Pending, root_ca_failure: Option<&str>) -> String {
+    if !pending.servers.is_empty() {
+        "Start or upgrade each server, or remove it with `minik8s remove`".to_owned()
+    } else if !pending.nodes.is_empty() {
+        "Start or upgrade each node, or leave it behind with --skip-node NAME".to_owned()
+    } else if let Some(failure) = root_ca_failure {
+        format!("In namespace {failure}. Allow that write, or delete the ConfigMap")
+    } else {
+        "Check that the serviceaccount controller runs, or add --ignore-pods".to_owned()
+    }
+}

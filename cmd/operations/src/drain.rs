@@ -1,0 +1,268 @@
+//! `minik8s drain`: `kubectl drain` that also moves the node's local volumes.
+//!
+//! Volumes move first, so that no evicted pod takes the room that their pods need. Only while budgets block
+//! all remaining moves do the evictions go ahead. A rerun continues.
+
+mod plan;
+mod targets;
+
+use std::{collections::BTreeSet, pin::pin, time::Duration};
+
+use anyhow::{Error, Result, anyhow, bail, ensure};
+use api::meta;
+use futures_util::{
+    FutureExt,
+    future::{FusedFuture, join_all},
+};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+use utils::text::{count, escape};
+
+use self::{
+    plan::{Input, Plan},
+    targets::Targets,
+};
+use crate::{
+    admin_client::AdminClient,
+    cli::{
+        flags::drain::DrainOptions,
+        transcript::{errln, outln},
+    },
+    operations::{
+        cluster::{Cluster, reference},
+        eviction,
+        eviction::{Eviction, describe_pod},
+        interrupt::Interrupt,
+        volume::{
+            mover,
+            state::{ClusterState, Group},
+        },
+    },
+    reporting::one_line::one_line,
+};
+
+/// kubectl's interval, while it waits for an evicted pod to be gone.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// kubectl's delay after a refused eviction.
+const BUDGET_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+struct Drainer {
+    started: Instant,
+    cluster: Cluster,
+    options: DrainOptions,
+    move_options: mover::Options,
+    interrupt: Interrupt,
+}
+
+struct Move {
+    group: Group,
+    to: String,
+}
+
+struct Steps {
+    moves: Vec<Move>,
+    /// The pods that no move stops.
+    evictions: Vec<Value>,
+}
+
+pub async fn drain(admin: AdminClient, options: DrainOptions, interrupt: Interrupt) -> Result<()> {
+    let node = options.node.clone();
+    ensure!(options.to.as_ref() != Some(&node), "--to: {node} is the node to drain");
+    let grace_period = u32::try_from(options.grace_period).ok();
+    let eviction = Eviction { grace_period, bypass_budgets: options.disable_eviction };
+    let move_options = mover::Options { eviction, force: options.force, waits_for_budget: true };
+    let drainer =
+        Drainer { started: Instant::now(), cluster: Cluster::connect(admin).await?, options, move_options, interrupt };
+
+    let (state, plan) = drainer.observe().await?;
+    let planned = uids(&plan);
+    let steps = drainer.prepare(state, plan).await.map_err(|error| anyhow!("{error}; nothing was changed"))?;
+    if drainer.options.dry_run.is_some() {
+        outln!("node {node} can be drained (dry run)");
+        return Ok(());
+    }
+    ensure!(!drainer.interrupt.is_requested(), "interrupted; nothing was changed");
+    drainer.cluster.merge_patch(&reference("Node", "", &node), &json!({"spec": {"unschedulable": true}})).await?;
+    outln!("node {node} cordoned");
+    let drain = async {
+        // Pods may have been scheduled until now.
+        let (state, plan) = drainer.observe().await?;
+        let steps = if uids(&plan) == planned { steps } else { drainer.prepare(state, plan).await? };
+        ensure!(!drainer.interrupt.is_requested(), "interrupted");
+        drainer.execute(&steps).await
+    };
+    if let Err(error) = drain.await {
+        bail!(
+            "{}. No new pod starts on the node: run this again to continue, or run `kubectl uncordon {node}`",
+            one_line(&error)
+        );
+    }
+    outln!("node {node} drained");
+    Ok(())
+}
+
+impl Drainer {
+    async fn observe(&self) -> Result<(ClusterState, Plan)> {
+        let Drainer { cluster, options, .. } = self;
+        let state = ClusterState::read(&cluster.admin).await?;
+        for name in std::iter::once(&options.node).chain(&options.to) {
+            ensure!(state.node(name).is_some(), "there is no node {name}");
+        }
+        let resource = cluster.resource(&json!({"apiVersion": "apps/v1", "kind": "DaemonSet"}))?;
+        let daemon_sets = cluster.list(resource, "").await?;
+        let input = Input {
+            pods: &state.pods,
+            volumes: &state.volumes,
+            daemon_sets: &daemon_sets,
+            groups: state.groups_on(&options.node),
+            now: Timestamp::now().as_second(),
+        };
+        let plan = plan::plan(input, options);
+        Ok((state, plan))
+    }
+
+    /// Chooses the nodes, and prints the steps or all that prevents them. Changes nothing.
+    async fn prepare(&self, state: ClusterState, plan: Plan) -> Result<Steps> {
+        let Plan { pods: mut evictions, groups, mut warnings, mut obstacles } = plan;
+        for group in &groups {
+            // Choosing a node reports any error.
+            if let Ok(Some(budget)) = mover::check_pods(&self.cluster.admin, &state, group, &self.move_options).await {
+                warnings.push(format!("{budget}: the move of {group} will wait, unless you add --disable-eviction"));
+            }
+        }
+        let mut targets = Targets::new(&self.cluster.admin, state, &self.move_options);
+        let mut moves = Vec::new();
+        let mut advice = "";
+        for group in groups {
+            match targets.choose(&group, self.options.to.as_deref()).await {
+                Ok(to) => moves.push(Move { group, to }),
+                Err(error) if self.options.keep_unmovable_volumes => {
+                    warnings.push(format!("not moving {group}: {}", one_line(&error)));
+                }
+                Err(error) => {
+                    obstacles.push(format!("cannot move {group}: {}", one_line(&error)));
+                    advice = " (--keep-unmovable-volumes leaves such volumes there, and their pods Pending)";
+                }
+            }
+        }
+        for warning in &warnings {
+            errln!("warning: {}", escape(warning));
+        }
+        for obstacle in &obstacles {
+            errln!("{obstacle}");
+        }
+        ensure!(obstacles.is_empty(), "cannot drain node {}, for the reasons above{advice}", self.options.node);
+        for Move { group, to } in &moves {
+            evictions.retain(|pod| !plan::contains(&group.pods, pod));
+            outln!("{group} will move to node {to}, with {}", count(group.pods.len(), "pod"));
+        }
+        for pod in &evictions {
+            outln!("{} will be evicted", describe_pod(pod));
+        }
+        Ok(Steps { moves, evictions })
+    }
+
+    /// A step that fails does not stop the others.
+    async fn execute(&self, steps: &Steps) -> Result<()> {
+        let mut cancel = pin!(self.cancellation().fuse());
+        let mut pending = Vec::from_iter(&steps.moves);
+        let mut failures = self.run_allowed_moves(&mut pending, &mut cancel).await?;
+        for Move { group, .. } in &pending {
+            outln!("{group}: waiting for a PodDisruptionBudget");
+        }
+        let blocked_moves = async {
+            while !pending.is_empty() {
+                tokio::select! {
+                    () = sleep(BUDGET_POLL_INTERVAL) => {}
+                    error = &mut cancel => return Err(error),
+                }
+                failures += self.run_allowed_moves(&mut pending, &mut cancel).await?;
+            }
+            Ok(())
+        };
+        // Both run to their end, so that a cancelled move can roll back.
+        let (moved, failed_evictions) = tokio::join!(blocked_moves, self.evict_all(&steps.evictions));
+        moved?;
+        failures += failed_evictions?;
+        ensure!(failures == 0, "{} of the drain failed", count(failures, "step"));
+        Ok(())
+    }
+
+    /// Runs moves until budgets block all that are left in `pending`. Returns the number of failures.
+    async fn run_allowed_moves(
+        &self,
+        pending: &mut Vec<&Move>,
+        cancel: &mut (impl FusedFuture<Output = Error> + Unpin),
+    ) -> Result<usize> {
+        let mut failures = 0;
+        while !pending.is_empty() {
+            let Some(index) = self.first_allowed(pending).await else { break };
+            let Move { group, to } = pending.remove(index);
+            let result = mover::run(&self.cluster.admin, group, to, &self.move_options, &mut *cancel).await;
+            if cancel.is_terminated() {
+                return Err(result.err().unwrap_or_else(|| anyhow!("stopped after the move of {group}")));
+            }
+            if let Err(error) = result {
+                errln!("cannot move {group}: {}", one_line(&error));
+                failures += 1;
+            }
+        }
+        Ok(failures)
+    }
+
+    /// Skips the moves that wait for a budget. With any other problem, the move itself retries, and reports it.
+    async fn first_allowed(&self, pending: &[&Move]) -> Option<usize> {
+        let admin = &self.cluster.admin;
+        let state = ClusterState::read(admin).await.unwrap_or_default();
+        for (index, Move { group, .. }) in pending.iter().enumerate() {
+            let Ok(group) = state.group_of(&group.namespace, group.first_claim()) else { return Some(index) };
+            let is_blocked = group.record().is_none()
+                && matches!(mover::check_pods(admin, &state, &group, &self.move_options).await, Ok(Some(_)));
+            if !is_blocked {
+                return Some(index);
+            }
+        }
+        None
+    }
+
+    /// Returns the number of failures.
+    async fn evict_all(&self, pods: &[Value]) -> Result<usize> {
+        let evictions = pods
+            .iter()
+            .map(|pod| async move { self.evict(pod).await.inspect_err(|error| errln!("{}", one_line(error))) });
+        tokio::select! {
+            results = join_all(evictions) => Ok(results.iter().filter(|result| result.is_err()).count()),
+            error = self.cancellation() => Err(error),
+        }
+    }
+
+    async fn evict(&self, pod: &Value) -> Result<()> {
+        let admin = &self.cluster.admin;
+        self.move_options.eviction.evict(admin, pod).await?;
+        while let Some(current) = eviction::current(admin, pod).await? {
+            if plan::is_overdue(&current, &self.options, Timestamp::now().as_second()) {
+                outln!("{} is still terminating: not waiting for it", describe_pod(pod));
+                return Ok(());
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        outln!("{} evicted", describe_pod(pod));
+        Ok(())
+    }
+
+    async fn cancellation(&self) -> Error {
+        let timeout = self.options.timeout;
+        tokio::select! {
+            error = self.interrupt.wait() => error,
+            () = sleep(timeout.saturating_sub(self.started.elapsed())), if !timeout.is_zero() => {
+                anyhow!("the drain did not finish within its --timeout of {} s", timeout.as_secs())
+            }
+        }
+    }
+}
+
+fn uids(plan: &Plan) -> BTreeSet<String> {
+    let volumes = plan.groups.iter().flat_map(|group| &group.volumes);
+    plan.pods.iter().chain(volumes).map(|object| meta::uid(object).to_owned()).collect()
+}

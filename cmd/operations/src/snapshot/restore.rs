@@ -1,0 +1,184 @@
+//! Restores a snapshot into an empty data directory, or in place of a stopped server's store. Everything blocks.
+//!
+//! - `guard`, `probe`: whether the cluster still runs
+//! - `keys`: the keys and tokens
+//!
+//! Invariant: the store is committed last, so that an interrupted restore can be repeated.
+
+mod guard;
+pub mod keys;
+pub mod probe;
+
+use std::path::Path;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use apiserver::{Snapshot, SnapshotArchive};
+use store::{ClosedStore, Export, Lineage, Revision, SnapshotSummary, StagedStore};
+use tokio::runtime::Handle;
+use utils::text::count;
+
+use self::{
+    keys::{CA, Comparison},
+    probe::Probe,
+};
+use super::store_version;
+use crate::{cli::flags::RestoreMode, machine::rollback::Rollback, reporting::progress::Progress};
+
+/// A restore that has passed all checks, and has taken the disk space for its store. Dropping it changes nothing.
+pub struct Restore<'a> {
+    pub contents: SnapshotSummary,
+    data_dir: &'a Path,
+    mode: RestoreMode,
+    lineage: Lineage,
+    keys: Comparison<'a>,
+    /// Dropped before `rollback`, which does not remove a lock that is held.
+    store: StagedStore,
+    rollback: Rollback,
+}
+
+impl<'a> Restore<'a> {
+    /// Call it on one of the runtime's blocking threads.
+    pub fn prepare(data_dir: &'a Path, snapshot: &'a Snapshot, mode: RestoreMode) -> Result<Restore<'a>> {
+        check_target(data_dir, mode)?;
+        let export = Export::decode(snapshot.image.clone()).map_err(anyhow::Error::msg)?;
+        let contents = export.summary();
+        let config = store::Config::new(data_dir.join("store"));
+        let mut rollback = Rollback::default();
+        if !store::has_files(&config.dir) {
+            rollback.track_server(data_dir)?;
+        }
+        let store = lock_store(data_dir)?;
+        // Another restore may have finished in the meantime.
+        check_target(data_dir, mode)?;
+        let replaced = store.state().ok();
+        let keys = Comparison::of(data_dir, snapshot)?;
+        keys.check(data_dir, replaced.as_ref().and_then(|state| snapshot.has_key_of(state)))?;
+
+        let states = replaced.into_iter().chain([export.state()]);
+        let members = Vec::from_iter(states.flat_map(|state| state.members().into_values()).filter(|it| !it.removed));
+        let probe = Probe::new(data_dir).with_snapshot(snapshot).with_unverified();
+        let lineage = Handle::current().block_on(guard::check_cluster_is_down(&probe, &members, mode))?;
+        if lineage == Lineage::Successor {
+            announce_loss(contents.revision);
+        }
+        let store = Progress::during("restoring the store", || store.stage(export, lineage));
+        Ok(Restore { contents, data_dir, mode, lineage, keys, store: store.context("restore the store")?, rollback })
+    }
+
+    pub fn commit(mut self) -> Result<()> {
+        self.keys.write_missing(self.data_dir)?;
+        self.rollback.commit();
+        let replaced = self.store.commit().context("restore the store")?;
+        store_version::record_build(self.data_dir);
+        println!(
+            "restored the store as of revision {} ({})",
+            self.contents.revision,
+            count(self.contents.keys, "record")
+        );
+        if let Some(replaced) = replaced {
+            println!(
+                "the replaced store is kept in {}: to go back to it, pass it to `minik8s snapshot restore --in-place`",
+                replaced.display()
+            );
+        }
+        if self.mode.in_place {
+            println!("the node, its images and the data of its volumes are unchanged");
+        }
+        match self.lineage {
+            Lineage::Successor => {
+                println!("after this server starts, the cluster's other servers set their stores aside and rejoin it");
+            }
+            Lineage::Copy => {
+                println!("while the original runs, start this copy without its address, --api-vip and backup schedule");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Restores into a scratch directory, from which no server will start.
+pub fn unpack(dir: &Path, snapshot: &Snapshot) -> Result<SnapshotSummary> {
+    Comparison::of(dir, snapshot)?.write_missing(dir)?;
+    store::restore(&store::Config::new(dir.join("store")), snapshot.image.clone()).context("restore the store")
+}
+
+/// Makes a snapshot of a store that was set aside, with the keys of the data directory.
+pub fn read_kept_store(kept: &Path, data_dir: &Path) -> Result<Snapshot> {
+    let name = kept.display();
+    ensure!(store::store_exists(kept), "{name} is neither a snapshot file nor a store.before-TIME directory");
+    ensure!(!store::external::is_external(kept)?, "{name} has no data: its cluster is in an external etcd");
+    store_version::check_store_format(kept, data_dir)?;
+    let exported = store::export_offline(&store::Config::new(kept)).with_context(|| format!("read {name}"))?;
+    let (revision, image) = exported.with_context(|| format!("{name} has no data"))?;
+    let archive = SnapshotArchive::of_existing_files(data_dir, revision, &image).map_err(anyhow::Error::msg)?;
+    let state = Export::decode(image.into()).map_err(anyhow::Error::msg)?.state();
+    let snapshot = Snapshot::read(&archive.archive).ok().filter(|it| it.has_key_of(&state) != Some(false));
+    snapshot.with_context(|| {
+        format!(
+            "{} does not have the keys of {name}: correct --data-dir, or put that cluster's tls directory and tokens \
+             back",
+            data_dir.display()
+        )
+    })
+}
+
+/// Keeps servers and other commands out of a data directory's store.
+pub fn lock_store(data_dir: &Path) -> Result<ClosedStore> {
+    ClosedStore::lock(&store::Config::new(data_dir.join("store"))).map_err(|error| match error {
+        store::Error::InUse { .. } => anyhow!(
+            "the server in {} is running: stop it, then try again. If it is stopped, another command uses its store",
+            data_dir.display()
+        ),
+        error => anyhow::Error::new(error).context("open the store"),
+    })
+}
+
+pub fn announce_loss(revision: Revision) {
+    eprintln!("warning: this discards all changes to the cluster after revision {revision}");
+}
+
+fn check_target(data_dir: &Path, mode: RestoreMode) -> Result<()> {
+    let store_dir = data_dir.join("store");
+    let has_store = store::has_files(&store_dir);
+    if mode.in_place {
+        let exists = |name| data_dir.join(name).try_exists().with_context(|| format!("read {}", data_dir.display()));
+        ensure!(
+            has_store || exists(CA)? || exists("kubeconfig.yaml")?,
+            "there is no server in {}: correct --data-dir, or omit --in-place to restore into an empty directory",
+            data_dir.display()
+        );
+    } else {
+        ensure!(
+            !has_store,
+            "{} already exists: to replace it and keep this node's images and volumes, stop the server and add \
+             --in-place; to get back only lost keys, add --keys-only",
+            store_dir.display()
+        );
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn unfinished_restore_excludes_another_and_leaves_nothing_behind() {
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let root = tempfile::tempdir().unwrap();
+        let data_dir = root.path().join("data");
+        let (_, image) = store::Store::in_memory(store::Config::new(&data_dir)).await.unwrap().export();
+        let snapshot = Snapshot { image: image.into(), files: Vec::new() };
+        let test = move || {
+            let prepare =
+                |in_place| Restore::prepare(&data_dir, &snapshot, RestoreMode { in_place, ..RestoreMode::default() });
+            let refusal = |in_place| prepare(in_place).err().unwrap().to_string();
+            assert!(refusal(true).contains("omit --in-place"));
+            let unfinished = prepare(false).unwrap();
+            assert!(refusal(false).contains("in use by another process"));
+            drop(unfinished);
+            assert!(!data_dir.exists());
+        };
+        tokio::task::spawn_blocking(test).await.unwrap();
+    }
+}

@@ -1,0 +1,127 @@
+//! Snapshots in S3, as `FOLDER/CLUSTER/TIME-REVISION.snapshot`. Every call blocks.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use apiserver::SnapshotArchive;
+use backup::{BucketPath, Storage};
+use jiff::Timestamp;
+use store::{Revision, SnapshotSummary};
+use utils::text::{escape, size};
+
+use super::{EXTENSION, TIME_FORMAT, contents, decode, passphrase, passphrase::Passphrase, retention};
+use crate::{cli::flags::repository::S3Args, operations::s3::S3Settings};
+
+/// Where scheduled snapshots go.
+#[derive(Clone)]
+pub struct Destination {
+    pub path: BucketPath,
+    pub settings: S3Settings,
+    pub passphrase: Option<Passphrase>,
+}
+
+impl Destination {
+    pub fn storage(&self) -> Result<Storage> {
+        self.settings.storage(self.path.clone())
+    }
+
+    pub fn upload(&self, cluster: &str, snapshot: SnapshotArchive) -> Result<RemoteFile> {
+        let key = format!("{cluster}/{}-{}.{EXTENSION}", Timestamp::now().strftime(TIME_FORMAT), snapshot.revision);
+        let file = RemoteFile { storage: self.storage()?, key };
+        file.save(snapshot.archive, self.passphrase.as_ref())?;
+        Ok(file)
+    }
+}
+
+pub struct RemoteFile {
+    storage: Storage,
+    key: String,
+}
+
+impl RemoteFile {
+    /// Returns `None` for a local file.
+    pub fn parse(file: &Path, flags: &S3Args) -> Result<Option<RemoteFile>> {
+        let Some(path) = file.to_str().and_then(|url| url.strip_prefix("s3://")) else { return Ok(None) };
+        let parts = path.rsplit_once('/').filter(|(_, name)| !["", ".", ".."].contains(name));
+        let (folder, name) = parts.context("expected s3://BUCKET/PATH/FILE")?;
+        let storage = flags.settings().storage(format!("s3://{folder}").parse()?)?;
+        Ok(Some(RemoteFile { storage, key: name.to_owned() }))
+    }
+
+    pub fn url(&self) -> String {
+        format!("{}/{}", self.storage, self.key)
+    }
+
+    pub fn read(&self, passphrase: Option<&Passphrase>) -> Result<apiserver::Snapshot> {
+        let missing = || format!("{} does not exist: see `minik8s snapshot ls {}`", self.url(), self.storage);
+        let archive = self.storage.get(&self.key)?.with_context(missing)?;
+        decode(&archive, passphrase).with_context(|| format!("read {}", self.url()))
+    }
+
+    /// Uploads an archive and verifies it by reading it back. Also returns its size in bytes.
+    pub fn save(&self, archive: Vec<u8>, passphrase: Option<&Passphrase>) -> Result<(SnapshotSummary, u64)> {
+        ensure!(self.storage.get(&self.key)?.is_none(), "{} already exists: choose another name", self.url());
+        let sealed = passphrase.map(|passphrase| passphrase::seal(passphrase, &archive)).transpose()?;
+        let written = sealed.unwrap_or(archive);
+        let bytes = written.len() as u64;
+        self.storage.put(&self.key, written.into())?;
+        let summary = self.read(passphrase).and_then(contents);
+        if summary.is_err() {
+            // It would look like a valid snapshot, and count for the retention.
+            let _ = self.storage.delete(&self.key);
+        }
+        Ok((summary.with_context(|| format!("{} could not be read back", self.url()))?, bytes))
+    }
+
+    /// Keeps `keep` scheduled snapshots of a cluster, including this one.
+    pub fn retain(&self, cluster: &str, keep: usize) -> Result<()> {
+        let saved = revision(&self.key).with_context(|| format!("{} is not a scheduled snapshot", self.url()))?;
+        let keys = self.storage.list(cluster)?.into_iter().map(|object| object.key);
+        let keys = keys.filter(|key| *key != self.key && Path::new(key).parent() == Some(Path::new(cluster)));
+        let earlier = keys.filter_map(|key| Some((revision(&key)?, key))).collect();
+        for key in retention::expired(earlier, saved, keep) {
+            self.storage.delete(&key)?;
+        }
+        Ok(())
+    }
+}
+
+/// Prints the snapshots of all clusters below a folder, each cluster's by revision.
+pub fn list(folder: BucketPath, flags: &S3Args) -> Result<()> {
+    let storage = flags.settings().storage(folder)?;
+    let mut objects = storage.list("")?;
+    objects.retain(|object| object.key.rsplit('.').next() == Some(EXTENSION));
+    objects.sort_by_cached_key(|object| (Path::new(&object.key).parent().map(Path::to_owned), revision(&object.key)));
+    if objects.is_empty() {
+        println!("there are no *.{EXTENSION} files in {storage}");
+    }
+    for object in objects {
+        println!("{storage}/{}\t{:.0}, {}", escape(&object.key), object.modified, size(object.size));
+    }
+    Ok(())
+}
+
+/// Returns the revision in the name of a scheduled snapshot, or `None` for a file that a user has put beside them.
+fn revision(key: &str) -> Option<Revision> {
+    let name = key.rsplit('/').next()?;
+    let (time, revision) = name.strip_suffix(EXTENSION)?.strip_suffix('.')?.split_once('-')?;
+    revision.parse().ok().filter(|_| time.chars().filter(|c| !c.is_ascii_digit()).eq("TZ".chars()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retention_ignores_the_time_and_spares_other_clusters_and_other_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let storage = Storage::directory(dir.path().into());
+        let key = |cluster: &str, year: u32, revision: u64| format!("{cluster}/{year}0101T000000Z-{revision}.snapshot");
+        let kept = [key("a", 1970, 11), key("a", 2020, 10), "a/mine.snapshot".to_owned(), key("b", 2020, 1)];
+        for key in kept.iter().chain([&key("a", 2030, 9)]) {
+            storage.put(key, Vec::new().into()).unwrap();
+        }
+        RemoteFile { storage: storage.clone(), key: key("a", 1970, 11) }.retain("a", 2).unwrap();
+        assert_eq!(Vec::from_iter(storage.list("").unwrap().into_iter().map(|object| object.key)), kept);
+    }
+}

@@ -1,0 +1,184 @@
+//! `minik8s uninstall`: removes a server, a node, or both from this machine.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail, ensure};
+use node::uninstall::InstalledNode;
+use utils::text::escape;
+
+use crate::{
+    cli::{flags, flags::Uninstall},
+    commands::uninstall::{confirm, print_volumes},
+    machine::{
+        data_dir::{Contents, has_data, has_node, is_dev_cluster, reject_k3s_data_dir},
+        dev::{
+            dirs,
+            dirs::ROOT_CACHE_DIR,
+            isolated::{clean_up_isolated, isolated_cluster},
+            process, workers,
+        },
+        install::{
+            record::{Installation, LOCAL_BINARY},
+            sudo_link,
+        },
+        kubeconfig,
+        kubeconfig::{Uninstalled, destination::Destination},
+        updater,
+        user::is_rootless,
+    },
+    reporting::one_line::one_line,
+};
+
+pub async fn remove_data(options: Uninstall, kubeconfigs: Vec<Destination>) -> Result<()> {
+    let requested_dir = options.cluster.data_dir();
+    let data_dir = requested_dir.canonicalize().unwrap_or_else(|_| requested_dir.clone());
+    let display_path = requested_dir.display();
+    let isolated = isolated_cluster(&data_dir);
+    ensure!(
+        has_data(&data_dir)? || isolated.is_some(),
+        "no minik8s data found in {display_path}: select a cluster with --data-dir or --name{}",
+        leftovers_hint()
+    );
+    reject_k3s_data_dir(&data_dir)?;
+    if let Some(cluster) = &isolated {
+        ensure!(
+            *cluster == data_dir,
+            "{display_path} is a node of a development cluster: start that with fewer --nodes"
+        );
+        ensure!(
+            process::find(cluster)?.is_none(),
+            "the cluster in {display_path} is running: stop it first, or use `minik8s dev rm`"
+        );
+        clean_up_isolated(cluster)?;
+    }
+    let server = check_membership(&data_dir, options.force)?;
+    let run_dir = match options.run_dir {
+        _ if isolated.is_some() || !has_node(&data_dir)? => None,
+        Some(run_dir) => Some(run_dir),
+        None => Some(node::uninstall::run_dir(&data_dir)?.unwrap_or_else(|| flags::RUN_DIR.into())),
+    };
+    // Holds the node's lock from before the prompt until the end, so that no agent starts in between.
+    let node =
+        run_dir.as_deref().map(|run_dir| InstalledNode::find(&data_dir, run_dir)).transpose().map_err(|error| {
+            match error {
+                node::Error::InUse(_) => {
+                    anyhow::anyhow!("the agent in {display_path} is running: stop it first, then uninstall it")
+                }
+                error => error.into(),
+            }
+        })?;
+    let has_volumes = print_volumes(&data_dir)?;
+    let parts = [
+        node.as_ref().map(|_| "the node and its pods"),
+        has_volumes.then_some("the volumes listed above"),
+        server.as_ref().map(|_| "the server and its store"),
+        Contents::list(&data_dir)?.own.contains(&data_dir.join("snapshots")).then_some("the snapshots"),
+    ];
+    let parts: Vec<&str> = parts.into_iter().flatten().chain(["all other files of minik8s"]).collect();
+    confirm(&format!("This permanently deletes {} in {display_path}.", parts.join(", ")), options.yes)?;
+    if isolated.is_some() {
+        workers::remove_files(&data_dir).await?;
+    } else if is_dev_cluster(&data_dir) {
+        workers::uninstall(&data_dir).await?;
+    }
+    let node_name = match node {
+        Some(node) => node.remove().await?,
+        None => None,
+    };
+    let uninstalled =
+        if matches!(server, Some(Membership::Alone)) { Uninstalled::Cluster } else { Uninstalled::Server };
+    let access = server.as_ref().and_then(|_| kubeconfig::read_admin(&data_dir).ok());
+    if let Err(error) = updater::remove_binaries(&data_dir) {
+        println!("failed to {}", one_line(&error));
+    }
+    let Contents { own, foreign } = Contents::list(&data_dir)?;
+    let dir = data_dir.clone();
+    let removed = tokio::task::spawn_blocking(move || node::uninstall::remove_entries(&dir, &own)).await?;
+    removed.with_context(|| format!("remove {display_path}"))?;
+    if !data_dir.exists() {
+        // If --data-dir was a symbolic link, it now dangles and would keep the next server from creating the directory.
+        let _ = std::fs::remove_file(&requested_dir);
+    }
+    if foreign.is_empty() {
+        println!("removed {display_path}");
+    } else {
+        println!("removed the files of minik8s from {display_path}, and kept these:");
+        for path in &foreign {
+            println!("  {}", escape(&path.to_string_lossy()));
+        }
+    }
+    for destination in &kubeconfigs {
+        let file = destination.file.display();
+        match access.as_ref().map(|access| kubeconfig::remove_entries(destination, access, uninstalled)) {
+            Some(Ok(true)) => println!("removed the cluster's context from {file}"),
+            Some(Err(error)) => println!("failed to remove the cluster's context from {file}: {error:#}"),
+            Some(Ok(false)) | None => {}
+        }
+    }
+    if let (Some(name), false) = (node_name, matches!(server, Some(Membership::Alone))) {
+        println!("if the node is still registered in its cluster, run:  kubectl delete node {name}");
+    }
+    if isolated.is_some() {
+        dirs::remove_unused()?;
+    }
+    Ok(())
+}
+
+/// Names the files that belong to no cluster, as a further sentence. They are kept, since other clusters may need them.
+fn leftovers_hint() -> String {
+    let mut paths: Vec<&str> =
+        [LOCAL_BINARY, ROOT_CACHE_DIR].into_iter().filter(|path| Path::new(path).exists()).collect();
+    if sudo_link::exists() {
+        paths.push(sudo_link::LINK);
+    }
+    if paths.is_empty() || is_rootless() || !matches!(Installation::load(), Ok(None)) {
+        return String::new();
+    }
+    format!(". If no cluster is left (see `minik8s dev ls`), remove the rest with `sudo rm -r {}`", paths.join(" "))
+}
+
+/// Fails if other servers count on this one, unless `force` is set.
+pub fn check_membership(data_dir: &Path, force: bool) -> Result<Option<Membership>> {
+    let server = membership(data_dir)?;
+    if let (Some(Membership::Member(peers)), false) = (&server, force) {
+        bail!(
+            "this server is still a cluster member: {peers} would keep counting it towards quorum. First run `minik8s remove` on another server with this server's name, address or ID. If that is done or the other servers are gone, add --force"
+        );
+    }
+    Ok(server)
+}
+
+/// The cluster membership of the server in a data directory.
+enum Membership {
+    /// The only server of its cluster, so uninstalling it removes the cluster.
+    Alone,
+    /// The cluster goes on without it: it was removed, or the cluster is in an external etcd.
+    Removed,
+    /// One of several members. Holds the names and addresses of the others.
+    Member(String),
+}
+
+fn membership(data_dir: &Path) -> Result<Option<Membership>> {
+    let dir: PathBuf = data_dir.join("store");
+    if !store::store_exists(&dir) {
+        return Ok(None);
+    }
+    match store::known_peers(&store::Config::new(&dir)) {
+        Ok(None) => Ok(Some(Membership::Removed)),
+        Ok(Some(peers)) if peers.is_empty() => Ok(Some(Membership::Alone)),
+        Ok(Some(peers)) => {
+            let names = peers.iter().map(|peer| format!("{} at {}", peer.name, peer.peer_urls.join(", ")));
+            Ok(Some(Membership::Member(names.collect::<Vec<_>>().join("; "))))
+        }
+        Err(store::Error::InUse { .. }) => {
+            bail!("the server in {} is running: stop it first, then uninstall it", data_dir.display())
+        }
+        Err(_) if store::external::is_external(&dir)? => {
+            println!("the cluster's data stays in the external etcd; only another server or a snapshot can run it");
+            println!("if another server still lists this one in `minik8s status`, run `minik8s remove` there");
+            Ok(Some(Membership::Removed))
+        }
+        // A corrupt store can be uninstalled too, but its peers are unknown.
+        Err(error) => Ok(Some(Membership::Member(format!("any other servers (cannot list them: {error})")))),
+    }
+}

@@ -1,0 +1,72 @@
+//! Saves the snapshot that the command takes before it changes any machine.
+
+use std::{
+    fs::File,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, Result, ensure};
+use apiserver::{Snapshot, SnapshotArchive, create_private_dir};
+
+use crate::{
+    cli::flags,
+    operations::{
+        snapshot,
+        snapshot::{EXTENSION, TIME_FORMAT, directory, passphrase::Passphrase},
+    },
+};
+
+pub const SNAPSHOT_DIR: &str = "snapshots/upgrade";
+/// Apart, so that dry runs do not displace the snapshot that a rollback needs.
+pub const DRY_RUN_DIR: &str = "snapshots/upgrade-dry-run";
+/// Enough to go back past an upgrade and two attempts to fix it.
+const MAX_SNAPSHOTS: usize = 3;
+
+/// Lists the snapshots that the command has saved on this server.
+pub fn list(data_dir: &Path) -> Result<Vec<PathBuf>> {
+    Ok([directory::list(&data_dir.join(SNAPSHOT_DIR))?, directory::list(&data_dir.join(DRY_RUN_DIR))?].concat())
+}
+
+pub struct Destination {
+    file: Option<PathBuf>,
+    /// In the data directory of the server whose own kubeconfig the command uses.
+    dir: Option<PathBuf>,
+    passphrase: Option<Passphrase>,
+}
+
+impl Destination {
+    pub fn new(flags: &flags::Upgrade, kubeconfig: &Path) -> Result<Destination> {
+        if let Some(file) = &flags.snapshot {
+            ensure!(file != Path::new("-"), "--snapshot needs a file name");
+            ensure!(!file.exists(), "--snapshot {} already exists: choose another name", file.display());
+        }
+        let is_local = kubeconfig.ends_with("kubeconfig.yaml") && kubeconfig.with_file_name("tls/ca.key").exists();
+        let dir = if flags.dry_run { DRY_RUN_DIR } else { SNAPSHOT_DIR };
+        Ok(Destination {
+            file: flags.snapshot.clone(),
+            dir: is_local.then(|| kubeconfig.with_file_name(dir)),
+            passphrase: flags.secret.passphrase_file.as_deref().map(Passphrase::read).transpose()?,
+        })
+    }
+
+    pub fn save(&self, archive: Vec<u8>) -> Result<PathBuf> {
+        self.write(archive).context("cannot save the snapshot, so nothing was changed (see --snapshot)")
+    }
+
+    fn write(&self, archive: Vec<u8>) -> Result<PathBuf> {
+        let time = jiff::Timestamp::now().strftime(TIME_FORMAT).to_string();
+        let passphrase = self.passphrase.as_ref();
+        if let (None, Some(dir)) = (&self.file, &self.dir) {
+            let revision = snapshot::contents(Snapshot::read(&archive).map_err(anyhow::Error::msg)?)?.revision;
+            let archive = SnapshotArchive { revision, archive };
+            create_private_dir(dir)?;
+            // Two commands would delete each other's temporary files.
+            let lock = File::open(dir).with_context(|| format!("open {}", dir.display()))?;
+            lock.lock().with_context(|| format!("lock {}", dir.display()))?;
+            return directory::add(dir, &archive, &time, passphrase, MAX_SNAPSHOTS);
+        }
+        let file = self.file.clone().unwrap_or_else(|| format!("minik8s-upgrade-{time}.{EXTENSION}").into());
+        snapshot::save(&file, &archive, passphrase)?;
+        Ok(file)
+    }
+}

@@ -1,0 +1,181 @@
+//! Reads the files of a release from a directory or a URL.
+
+use std::{
+    fs,
+    io::Write,
+    path::{Path, PathBuf},
+    sync::atomic::Ordering,
+    time::Duration,
+};
+
+use anyhow::{Context, Result, ensure};
+use api::cluster_api::upgrade::{MAX_BINARY_BYTES, SignedRelease};
+use reqwest::{Client, Url};
+use tempfile::{NamedTempFile, TempPath};
+use utils::text::size;
+
+use crate::{
+    machine::{
+        release,
+        release::{CHECKSUMS_FILE, MANIFEST_FILE, Release, SIGNATURE_FILE},
+    },
+    reporting::progress::Progress,
+};
+
+/// Holds the checksums of more than a hundred files.
+const MAX_TEXT_BYTES: u64 = 16 << 10;
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Enough for a binary at 250 kbit/s.
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(3600);
+
+pub enum Source {
+    Directory(PathBuf),
+    Url { client: Client, base: Url },
+}
+
+/// A file that has matched its signed checksum.
+pub struct Binary {
+    pub name: String,
+    pub digest: String,
+    file: LocalFile,
+}
+
+enum LocalFile {
+    Original(PathBuf),
+    Downloaded(TempPath),
+}
+
+impl Source {
+    pub fn parse(text: &str) -> Result<Source> {
+        if !text.contains("://") {
+            ensure!(Path::new(text).is_dir(), "{text} is not a directory: give the directory or URL of a release");
+            return Ok(Source::Directory(text.into()));
+        }
+        let base = Url::parse(text).context("SOURCE is not a valid URL")?;
+        ensure!(matches!(base.scheme(), "http" | "https"), "SOURCE must be a directory, or an http or https URL");
+        let builder = http_client::builder().read_timeout(STALL_TIMEOUT).timeout(DOWNLOAD_TIMEOUT);
+        Ok(Source::Url { client: builder.build().context("cannot create an HTTP client")?, base })
+    }
+
+    pub async fn signed_release(&self) -> Result<SignedRelease> {
+        Ok(SignedRelease {
+            checksums: self.text(CHECKSUMS_FILE).await?,
+            signature: self.text(SIGNATURE_FILE).await.context("cannot verify the signature")?,
+            manifest: self.text(MANIFEST_FILE).await?,
+        })
+    }
+
+    pub async fn binary(&self, release: &Release, architecture: &str) -> Result<Binary> {
+        let expected = release.binary_digest(architecture)?;
+        let name = release::binary_name(architecture);
+        let file = self.fetch(&name, MAX_BINARY_BYTES).await?;
+        let digest = release::sha256_file(file.path()).with_context(|| format!("cannot read {name}"))?;
+        ensure!(
+            digest == expected,
+            "{name} does not match its checksum: it is truncated or changed; download it again"
+        );
+        Ok(Binary { name, digest, file })
+    }
+
+    async fn text(&self, name: &str) -> Result<String> {
+        let file = self.fetch(name, MAX_TEXT_BYTES).await?;
+        fs::read_to_string(file.path()).with_context(|| format!("cannot read {name}"))
+    }
+
+    async fn fetch(&self, name: &str, limit: u64) -> Result<LocalFile> {
+        match self {
+            Source::Directory(dir) => {
+                let path = dir.join(name);
+                check_file(&path, limit).with_context(|| format!("cannot read {}", path.display()))?;
+                Ok(LocalFile::Original(path))
+            }
+            Source::Url { client, base } => {
+                let mut url = base.clone();
+                url.set_path(&format!("{}/{name}", base.path().trim_end_matches('/')));
+                // The user and the query may hold secrets.
+                let shown = format!("{}{}", url.origin().ascii_serialization(), url.path());
+                let progress = Progress::start(&format!("downloading {name}"), 0);
+                let file = download(client, url, limit, progress).await;
+                Ok(LocalFile::Downloaded(file.with_context(|| format!("cannot download {shown}"))?))
+            }
+        }
+    }
+}
+
+impl Binary {
+    pub fn path(&self) -> &Path {
+        self.file.path()
+    }
+}
+
+impl LocalFile {
+    fn path(&self) -> &Path {
+        match self {
+            LocalFile::Original(path) => path,
+            LocalFile::Downloaded(path) => path,
+        }
+    }
+}
+
+async fn download(client: &Client, url: Url, limit: u64, progress: Progress) -> Result<TempPath> {
+    let mut response = client.get(url).send().await.map_err(reqwest::Error::without_url)?;
+    ensure!(response.status().is_success(), "the server responded with {}", response.status());
+    progress.total.store(response.content_length().unwrap_or(0), Ordering::Relaxed);
+    let mut file = NamedTempFile::new().context("cannot create a file in TMPDIR")?;
+    while let Some(chunk) = response.chunk().await.map_err(reqwest::Error::without_url)? {
+        progress.add(chunk.len());
+        check_size(progress.done.load(Ordering::Relaxed), limit)?;
+        file.write_all(&chunk).context("cannot write to TMPDIR")?;
+    }
+    Ok(file.into_temp_path())
+}
+
+fn check_file(path: &Path, limit: u64) -> Result<()> {
+    let metadata = fs::metadata(path)?;
+    ensure!(metadata.is_file(), "it is not a regular file");
+    check_size(metadata.len(), limit)
+}
+
+fn check_size(bytes: u64, limit: u64) -> Result<()> {
+    ensure!(bytes <= limit, "it is larger than {}", size(limit));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::{
+        Router,
+        http::{StatusCode, Uri},
+    };
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::machine::release::tests::{assert_fails, directory, release};
+
+    #[tokio::test]
+    async fn directories_and_urls_are_verified_and_bounded() -> Result<()> {
+        // Another test may have installed it.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let dir = tempfile::tempdir()?;
+        fs::copy(directory().join("minik8s-linux-amd64"), dir.path().join("minik8s-linux-amd64"))?;
+        fs::write(dir.path().join("minik8s-linux-arm64"), "truncated")?;
+        fs::write(dir.path().join(CHECKSUMS_FILE), vec![b'0'; MAX_TEXT_BYTES as usize + 1])?;
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let url = format!("http://user:secret@{}/v1/?token=secret", listener.local_addr()?);
+        let root = dir.path().to_owned();
+        let serve = move |uri: Uri| {
+            let content = uri.path().strip_prefix("/v1/").and_then(|name| fs::read(root.join(name)).ok());
+            async { content.ok_or(StatusCode::NOT_FOUND) }
+        };
+        tokio::spawn(axum::serve(listener, Router::new().fallback(serve)).into_future());
+        for text in [url, dir.path().display().to_string()] {
+            let source = Source::parse(&text)?;
+            assert_eq!(fs::read(source.binary(&release(), "amd64").await?.path())?, b"amd64\n");
+            assert_fails(source.binary(&release(), "arm64").await, "does not match its checksum");
+            assert_fails(source.signed_release().await, "larger than");
+            let error = format!("{:#}", source.text(MANIFEST_FILE).await.expect_err("a missing file"));
+            assert!(error.contains(MANIFEST_FILE) && !error.contains("secret"), "{error}");
+        }
+        Ok(())
+    }
+}

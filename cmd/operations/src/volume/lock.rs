@@ -1,0 +1,181 @@
+//! Reads and writes a move's records, which also exclude other commands.
+//!
+//! Invariant: every write is conditional on a record that names this holder, and a holder that has lost a record never
+//! takes it again. So a volume that is switched has been held without a gap.
+
+use std::time::Duration;
+
+use anyhow::{Error, Result, ensure};
+use api::{
+    meta,
+    volume_move::{MoveRecord, Phase},
+};
+use reqwest::StatusCode;
+use serde_json::Value;
+use tokio::time::sleep;
+
+use super::{
+    plan::{record_patch, switch_patch},
+    requests,
+    requests::{RETRY_PERIOD, retry, volume_path},
+    state::Group,
+};
+use crate::{
+    admin_client::{AdminClient, status_of},
+    cli::transcript::outln,
+    operations::local_volume::node_of,
+};
+
+const RENEW_INTERVAL: Duration = Duration::from_secs(2);
+/// A holder that misses three renewals is taken for dead. If it is not, it stops at its next write.
+const TAKEOVER_DELAY: Duration = Duration::from_secs(6);
+/// A conflict is usually with this command's own renewal.
+const MAX_CONFLICTS: usize = 5;
+
+#[derive(Debug, thiserror::Error)]
+#[error("this command's move has expired, or another command has taken it over: run it again")]
+pub struct LockLost;
+
+pub struct Lock<'a> {
+    admin: &'a AdminClient,
+    /// The volumes as they were at the start. They are written in this order, so the first one decides any race.
+    pub volumes: Vec<Value>,
+    /// The record that a volume starts with.
+    pub record: MoveRecord,
+}
+
+impl<'a> Lock<'a> {
+    /// Starts a move, or takes over the group's unfinished one.
+    pub async fn acquire(admin: &'a AdminClient, group: &Group, to: &str) -> Result<Lock<'a>> {
+        let record = MoveRecord {
+            id: group.record().map_or_else(random_id, |record| record.id),
+            from: group.node.clone(),
+            to: to.to_owned(),
+            holder: Some(random_id()),
+            ..MoveRecord::default()
+        };
+        let mut volumes = group.volumes.clone();
+        volumes.retain(|volume| MoveRecord::of(volume).is_none_or(|other| other.id == record.id));
+        if volumes.iter().filter_map(MoveRecord::of).any(|record| record.holder.is_some()) {
+            outln!("{group}: checking whether the command that began the move still runs");
+            sleep(TAKEOVER_DELAY).await;
+        }
+        let lock = Lock { admin, volumes, record };
+        for seen in &lock.volumes {
+            let take = |current: &Value| {
+                let record = lock.taken_over(seen, current);
+                ensure!(record.is_some(), "another command is moving {group}: wait for it, or interrupt it");
+                Ok(Some(record_patch(record.as_ref())))
+            };
+            retry(RETRY_PERIOD, || lock.update(seen, take)).await?;
+        }
+        Ok(lock)
+    }
+
+    /// Renews the records until one is lost.
+    pub async fn keep(&self) -> Error {
+        loop {
+            sleep(RENEW_INTERVAL).await;
+            let renew = |record: MoveRecord| MoveRecord { renewals: record.renewals + 1, ..record };
+            if let Err(error) = self.update_all(|record| Ok(record_patch(Some(&renew(record))))).await
+                && error.is::<LockLost>()
+            {
+                return error;
+            }
+        }
+    }
+
+    /// Each volume's phase; `None` if it was deleted.
+    pub async fn phases(&self) -> Result<Vec<Option<Phase>>> {
+        let mut phases = Vec::new();
+        for volume in &self.volumes {
+            let record = self.current(volume).await?.map(|current| self.own_record(&current)).transpose()?;
+            phases.push(record.map(|record| record.phase));
+        }
+        Ok(phases)
+    }
+
+    pub async fn hold(&self) -> Result<()> {
+        self.update_all(|record| {
+            let phase = if record.phase == Phase::Copying { Phase::Held } else { record.phase };
+            Ok(record_patch(Some(&MoveRecord { phase, ..record })))
+        })
+        .await
+    }
+
+    pub async fn switch(&self, target: &Value) -> Result<()> {
+        self.update_all(|record| match record.phase {
+            Phase::Held => Ok(switch_patch(record, target)),
+            Phase::Switched => Ok(record_patch(Some(&record))),
+            Phase::Copying | Phase::Aborting => Err(LockLost.into()),
+        })
+        .await
+    }
+
+    /// Ends the hold, and rules out a switch, including one whose request is still under way.
+    pub async fn abort(&self) -> Result<()> {
+        self.update_all(|record| {
+            ensure!(record.phase != Phase::Switched, "the volume has already switched to node {}", record.to);
+            Ok(record_patch(Some(&MoveRecord { phase: Phase::Aborting, ..record })))
+        })
+        .await
+    }
+
+    /// Leaves the move to a later command.
+    pub async fn release(&self) -> Result<()> {
+        self.update_all(|record| Ok(record_patch(Some(&record.released())))).await
+    }
+
+    pub async fn remove(&self) -> Result<()> {
+        for volume in &self.volumes {
+            self.update(volume, |current| Ok(self.own_record(current).ok().map(|_| record_patch(None)))).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if another command has written to the volume since it was seen.
+    fn taken_over(&self, seen: &Value, current: &Value) -> Option<MoveRecord> {
+        let before = MoveRecord::of(seen);
+        let Some(record) = MoveRecord::of(current) else {
+            return (before.is_none() && node_of(current) == self.record.from).then(|| self.record.clone());
+        };
+        let is_abandoned = before.is_some_and(|before| before == record || before.released() == record);
+        (is_abandoned || record.holder == self.record.holder)
+            .then(|| MoveRecord { holder: self.record.holder.clone(), ..record })
+    }
+
+    fn own_record(&self, volume: &Value) -> Result<MoveRecord, LockLost> {
+        MoveRecord::of(volume).filter(|record| record.holder == self.record.holder).ok_or(LockLost)
+    }
+
+    async fn update_all(&self, patch_for: impl Fn(MoveRecord) -> Result<Value>) -> Result<()> {
+        for volume in &self.volumes {
+            self.update(volume, |current| patch_for(self.own_record(current)?).map(Some)).await?;
+        }
+        Ok(())
+    }
+
+    /// Patches the version of a volume that `patch_for` has seen. Skips a deleted volume.
+    async fn update(&self, volume: &Value, patch_for: impl Fn(&Value) -> Result<Option<Value>>) -> Result<()> {
+        let mut conflicts = 0;
+        loop {
+            let Some(current) = self.current(volume).await? else { return Ok(()) };
+            let Some(mut patch) = patch_for(&current)? else { return Ok(()) };
+            meta::set(&mut patch, "resourceVersion", meta::resource_version(&current));
+            let result = requests::merge_patch(self.admin, &volume_path(volume), &patch).await;
+            match result.as_ref().err().and_then(status_of) {
+                Some(StatusCode::CONFLICT | StatusCode::NOT_FOUND) if conflicts < MAX_CONFLICTS => conflicts += 1,
+                _ => return result,
+            }
+        }
+    }
+
+    /// A volume that a restore has replaced is returned too. It has no record, so the lock is lost.
+    async fn current(&self, volume: &Value) -> Result<Option<Value>> {
+        requests::get(self.admin, &volume_path(volume)).await
+    }
+}
+
+fn random_id() -> String {
+    format!("{:016x}", fastrand::u64(..))
+}

@@ -1,0 +1,240 @@
+//! The steps of a move. Each can be repeated.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use api::{json::int, meta, volume_move::Phase};
+use serde_json::Value;
+use tokio::time::sleep;
+use utils::text::size;
+
+use super::{
+    images,
+    lock::Lock,
+    mover::Options,
+    plan,
+    plan::Step,
+    preflight, requests,
+    requests::{RETRY_PERIOD, retry},
+    state::{ClusterState, Group, claim_name},
+    transfer,
+    transfer::{Pass, Transfer},
+};
+use crate::{
+    admin_client::AdminClient,
+    cli::transcript::{errln, outln},
+    operations::{eviction::describe_pod, local_volume::local_handle},
+    reporting::{one_line::one_line, progress::Progress},
+};
+
+/// Short, because it adds to the downtime.
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const BUDGET_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// A rollback often follows a node's failure, for which the move has already waited.
+const CLEANUP_RETRY_PERIOD: Duration = Duration::from_secs(10);
+
+pub struct Move<'a> {
+    pub admin: &'a AdminClient,
+    pub group: &'a Group,
+    pub options: &'a Options,
+    pub lock: Lock<'a>,
+}
+
+impl Move<'_> {
+    pub async fn run(&self, step: Step, phases: &[Option<Phase>]) -> Result<()> {
+        let group = self.group;
+        let in_phases = |wanted: &[Option<Phase>]| {
+            let transfers = self.transfers().into_iter().zip(phases);
+            Vec::from_iter(transfers.filter(|(_, phase)| wanted.contains(phase)).map(|(transfer, _)| transfer))
+        };
+        let pending = in_phases(&[Some(Phase::Copying), Some(Phase::Held)]);
+        match step {
+            Step::Copy => self.copy(&pending).await,
+            Step::StopPods => {
+                outln!("{group}: stopping pods");
+                retry(RETRY_PERIOD, || self.lock.hold()).await?;
+                self.stop_pods().await
+            }
+            Step::FinalCopy => {
+                outln!("{group}: copying the rest and verifying");
+                for transfer in &pending {
+                    retry(RETRY_PERIOD, || self.final_copy(transfer)).await?;
+                }
+                Ok(())
+            }
+            Step::Switch => {
+                outln!("{group}: switching to node {}", self.lock.record.to);
+                retry(RETRY_PERIOD, || async { self.lock.switch(&self.target().await?).await }).await
+            }
+            Step::DeleteSource => {
+                outln!("{group}: deleting the source on node {}", group.node);
+                let switched = in_phases(&[Some(Phase::Switched)]);
+                retry(RETRY_PERIOD, || self.delete_source(&switched)).await
+            }
+            Step::RollBack => bail!("a volume of {group} was deleted, or its move was aborted"),
+        }
+    }
+
+    /// Lets the pods start on the source again, then deletes the target's copy.
+    pub async fn roll_back(&self) -> Result<()> {
+        let (group, to) = (self.group, &self.lock.record.to);
+        let command = group.command();
+        let unfinished =
+            |error| anyhow!("cannot finish the rollback: {error:#}; run `{command} --abort` later, or with --force");
+        let phases = retry(CLEANUP_RETRY_PERIOD, || self.lock.phases()).await.map_err(unfinished)?;
+        ensure!(
+            !phases.contains(&Some(Phase::Switched)),
+            "{group} has already switched to node {to}: finish the move with `{command} --to {to}`"
+        );
+        outln!("{group}: rolling back");
+        retry(RETRY_PERIOD, || self.lock.abort()).await.map_err(unfinished)?;
+        retry(CLEANUP_RETRY_PERIOD, || self.delete_copies()).await.map_err(unfinished)
+    }
+
+    /// Copies while the pods run, until little is left and they may be stopped.
+    async fn copy(&self, transfers: &[Transfer<'_>]) -> Result<()> {
+        let (admin, group) = (self.admin, self.group);
+        let pull = || async { images::pull(admin, group, &self.target().await?, &self.lock.record.id).await };
+        match retry(RETRY_PERIOD, pull).await {
+            Err(error) if self.options.force => errln!("warning: {}", one_line(&error)),
+            result => result?,
+        }
+        let mut sent = Vec::new();
+        loop {
+            outln!("{group}: copying (pass {})", sent.len() + 1);
+            let started = Instant::now();
+            let mut bytes = 0;
+            for transfer in transfers {
+                bytes += retry(RETRY_PERIOD, || live_pass(transfer)).await?;
+            }
+            outln!("{group}: sent {} in {:.1} s", size(bytes), started.elapsed().as_secs_f64());
+            sent.push(bytes);
+            if !group.pods.is_empty() && plan::needs_another_pass(&sent) {
+                continue;
+            }
+            let Some(violation) = retry(RETRY_PERIOD, || self.check_again()).await? else { return Ok(()) };
+            outln!("{group}: waiting: {violation}");
+            while retry(RETRY_PERIOD, || self.check_again()).await?.is_some() {
+                sleep(BUDGET_POLL_INTERVAL).await;
+            }
+        }
+    }
+
+    /// The copy may have taken hours. Returns the budget to wait for, if any.
+    async fn check_again(&self) -> Result<Option<String>> {
+        let state = ClusterState::read(self.admin).await?;
+        let group = state.group_of(&self.group.namespace, self.group.first_claim())?;
+        for volume in &group.volumes {
+            let is_locked = self.lock.volumes.iter().any(|locked| meta::uid(locked) == meta::uid(volume));
+            ensure!(is_locked, "a pod now also uses claim {}: start the move again", claim_name(volume));
+        }
+        state.fitting_nodes(&group, Some(&self.lock.record.to))?;
+        preflight::check_pods(self.admin, &state, &group, self.options).await
+    }
+
+    /// Stops the pods that were on the source when the hold began. The kubelet starts no later one.
+    async fn stop_pods(&self) -> Result<()> {
+        let Options { eviction, force, .. } = self.options;
+        let pods = retry(RETRY_PERIOD, || self.pods_on_source()).await?;
+        pods.iter().try_for_each(|pod| plan::check_pod(pod, *force))?;
+        for pod in &pods {
+            retry(RETRY_PERIOD, || eviction.try_evict(self.admin, pod)).await?;
+        }
+        let longest = pods.iter().filter_map(|pod| int(&pod["spec"], "terminationGracePeriodSeconds")).max();
+        let grace_seconds = eviction.grace_period.map(i64::from).or(longest).unwrap_or_default();
+        let timeout = Duration::from_secs(grace_seconds.unsigned_abs()).saturating_add(RETRY_PERIOD);
+        let started = Instant::now();
+        let _progress = Progress::start("waiting for the pods to stop", 0);
+        loop {
+            let current = retry(RETRY_PERIOD, || self.pods_on_source()).await?;
+            let remaining = pods.iter().find(|pod| current.iter().any(|it| meta::uid(it) == meta::uid(pod)));
+            let Some(pod) = remaining else { return Ok(()) };
+            ensure!(
+                started.elapsed() < timeout,
+                "{} has not stopped: check node {}",
+                describe_pod(pod),
+                self.group.node
+            );
+            sleep(STOP_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn final_copy(&self, transfer: &Transfer<'_>) -> Result<()> {
+        // Takes back the commit of an earlier attempt.
+        transfer.reopen().await?;
+        transfer.pass(Pass::Final, &Progress::start(&format!("verifying {}", transfer.claim), 0)).await?;
+        if let Some(path) = transfer.commit().await? {
+            outln!("{}: node {} had an old copy, which is now in {}", self.group, transfer.to, path);
+        }
+        Ok(())
+    }
+
+    async fn delete_source(&self, transfers: &[Transfer<'_>]) -> Result<()> {
+        images::delete_pod(self.admin, self.group, &self.lock.record.id).await?;
+        // Another scheduler may have bound these during the hold. They never started, and never can.
+        for pod in self.pods_on_source().await?.iter().filter(|pod| meta::controller(pod).is_some()) {
+            self.options.eviction.try_evict(self.admin, pod).await?;
+        }
+        if self.node(&self.group.node).await?.is_none() {
+            errln!("warning: node {} was deleted, so its disk keeps the old copy", self.group.node);
+            return Ok(());
+        }
+        for transfer in transfers {
+            transfer.delete_source().await?;
+        }
+        Ok(())
+    }
+
+    /// Skips a node that was deleted. The source comes first: while it is down, the target may have the last copy.
+    async fn delete_copies(&self) -> Result<()> {
+        images::delete_pod(self.admin, self.group, &self.lock.record.id).await?;
+        if self.node(&self.group.node).await?.is_none() {
+            errln!("warning: node {} was deleted, so node {} keeps its copy", self.group.node, self.lock.record.to);
+            return Ok(());
+        }
+        for transfer in self.transfers() {
+            transfer.abort_source().await?;
+            if self.node(transfer.to).await?.is_some() {
+                transfer.abort_target().await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn pods_on_source(&self) -> Result<Vec<Value>> {
+        let Group { namespace, node, .. } = self.group;
+        let path = format!("/api/v1/namespaces/{namespace}/pods?fieldSelector=spec.nodeName%3D{node}");
+        let mut pods = requests::list(self.admin, &path).await?;
+        pods.retain(|pod| self.group.is_used_by(pod));
+        Ok(pods)
+    }
+
+    async fn target(&self) -> Result<Value> {
+        let name = &self.lock.record.to;
+        self.node(name).await?.with_context(|| format!("node {name} was deleted"))
+    }
+
+    async fn node(&self, name: &str) -> Result<Option<Value>> {
+        requests::get(self.admin, &format!("/api/v1/nodes/{name}")).await
+    }
+
+    fn transfers(&self) -> Vec<Transfer<'_>> {
+        let record = &self.lock.record;
+        Vec::from_iter(self.lock.volumes.iter().map(|volume| Transfer {
+            server: self.admin,
+            id: &record.id,
+            from: &record.from,
+            to: &record.to,
+            namespace: &self.group.namespace,
+            claim: claim_name(volume),
+            handle: local_handle(volume).unwrap_or_default(),
+        }))
+    }
+}
+
+/// Returns the bytes sent.
+async fn live_pass(transfer: &Transfer<'_>) -> Result<u64> {
+    let usage = transfer::usage(transfer.server, transfer.from, transfer.handle).await?;
+    transfer.begin().await?;
+    transfer.pass(Pass::Live, &Progress::start(&format!("copying {}", transfer.claim), usage.bytes)).await
+}

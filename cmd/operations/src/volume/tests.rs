@@ -1,0 +1,181 @@
+//! Tests of a move's decisions.
+
+use api::{
+    volume_move::{MOVE_ANNOTATION, MoveRecord, Phase, is_switch},
+    well_known::{LOCAL_PROVISIONER, VOLUME_NODE_LABEL},
+};
+use serde_json::{Value, json};
+
+use super::{
+    images::pull_pod,
+    plan,
+    plan::Step,
+    state::{ClusterState, Group},
+};
+
+/// The nodes a, b and c have two CPUs each. The claims are on a, and each pod there requests one CPU.
+fn cluster(claims: &[&str], pods: &[&[&str]]) -> ClusterState {
+    let mut state = ClusterState::default();
+    let ready = json!([{"type": "Ready", "status": "True"}]);
+    for name in ["a", "b", "c"] {
+        let status = json!({"conditions": ready, "allocatable": {"cpu": "2", "pods": "9"}});
+        state.nodes.push(json!({"metadata": {"name": name}, "status": status}));
+    }
+    for name in claims {
+        let metadata = json!({"namespace": "n", "name": name, "uid": name});
+        state.claims.push(json!({"metadata": metadata, "spec": {"volumeName": name}}));
+        let spec = json!({"claimRef": metadata, "csi": {"driver": LOCAL_PROVISIONER, "volumeHandle": name}});
+        state.volumes.push(json!({"metadata": {"name": name, "labels": {VOLUME_NODE_LABEL: "a"}}, "spec": spec}));
+    }
+    for (index, claims) in pods.iter().enumerate() {
+        let volumes = claims.iter().map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+        let container = json!({"name": "c", "image": "db:1", "resources": {"requests": {"cpu": "1"}}});
+        state.pods.push(json!({
+            "metadata": {"namespace": "n", "name": format!("p{index}")},
+            "spec": {"nodeName": "a", "containers": [container], "volumes": Vec::from_iter(volumes)},
+            "status": {"phase": "Running", "conditions": ready, "containerStatuses": [{"name": "c", "imageID": "i"}]},
+        }));
+    }
+    state
+}
+
+fn group(state: &ClusterState, claim: &str) -> Group {
+    state.group_of("n", claim).expect("a group")
+}
+
+#[test]
+fn claims_that_pods_connect_move_together() {
+    let mut state = cluster(&["x", "z", "y", "data-db-0", "data-db-1", "wal-db-0"], &[&["x", "y"], &["y", "z"]]);
+    let templates = ["data", "wal"].map(|name| json!({"metadata": {"name": name}}));
+    let set = json!({"metadata": {"namespace": "n", "name": "db"}, "spec": {"volumeClaimTemplates": templates}});
+    state.stateful_sets.push(set);
+    let groups = Vec::from_iter(state.groups_on("a").iter().map(Group::to_string));
+    assert_eq!(groups, ["n/data-db-0, wal-db-0", "n/data-db-1", "n/x, y, z"]);
+}
+
+#[test]
+fn move_is_found_by_a_claim_whose_record_is_already_removed() {
+    let mut state = cluster(&["x", "y"], &[&["x", "y"]]);
+    let record = MoveRecord { from: "b".into(), to: "a".into(), phase: Phase::Switched, ..MoveRecord::default() };
+    state.volumes[1]["metadata"]["annotations"] = json!({MOVE_ANNOTATION: record.encode()});
+    let found = group(&state, "x");
+    assert_eq!(format!("{found} from {}", found.node), "n/y from b");
+}
+
+#[test]
+fn only_a_bound_local_claim_has_a_group() {
+    let mut state = cluster(&["foreign", "csi", "scratch"], &[]);
+    state.claims[0]["spec"]["volumeName"] = "scratch".into();
+    state.volumes[1]["spec"]["csi"]["driver"] = "other".into();
+    state.claims[2]["metadata"]["ownerReferences"] = json!([{"kind": "Pod", "controller": true}]);
+    for (claim, expected) in
+        [("foreign", "not bound"), ("csi", "not a local volume"), ("scratch", "ephemeral"), ("none", "there is no")]
+    {
+        let error = state.group_of("n", claim).expect_err(claim).to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn pods_must_fit_together_beside_those_placed_before() {
+    let mut state = cluster(&["x", "y", "unused"], &[&["x"], &["x"], &["y"]]);
+    let [x, y, unused] = ["x", "y", "unused"].map(|claim| group(&state, claim));
+    assert_eq!(state.fitting_nodes(&x, None).expect("nodes"), ["b", "c"]);
+    state.assume(&y, "b");
+    assert_eq!(state.fitting_nodes(&unused, None).expect("nodes"), ["c", "b"]);
+    let error = state.fitting_nodes(&x, Some("b")).expect_err("no room");
+    assert_eq!(format!("{error:#}"), "n/x does not fit on node b: pod p1: Insufficient cpu");
+    state.nodes[2]["spec"]["unschedulable"] = true.into();
+    assert_eq!(state.fitting_nodes(&unused, None).expect("nodes"), ["b"]);
+}
+
+#[test]
+fn pod_that_would_not_come_back_is_refused() {
+    for (kind, expected) in [
+        (Some("StatefulSet"), [true, true]),
+        (Some("DaemonSet"), [false, false]),
+        (Some("Node"), [false, false]),
+        (None, [false, true]),
+    ] {
+        let owners = Vec::from_iter(kind.map(|kind| json!({"kind": kind, "controller": true})));
+        let pod = json!({"metadata": {"ownerReferences": owners}, "spec": {"nodeName": "a"}});
+        assert_eq!([false, true].map(|force| plan::check_pod(&pod, force).is_ok()), expected, "{kind:?}");
+    }
+}
+
+#[test]
+fn budget_must_allow_all_pods_to_stop_at_once() {
+    let mut state = cluster(&["x"], &[&["x"], &["x"]]);
+    for (allowed, is_violated) in [(1, true), (2, false)] {
+        let status = json!({"disruptionsAllowed": allowed});
+        state.budgets = vec![json!({"metadata": {"namespace": "n"}, "spec": {"selector": {}}, "status": status})];
+        assert_eq!(plan::budget_violation(&state, &group(&state, "x")).is_some(), is_violated);
+    }
+}
+
+#[test]
+fn switch_follows_only_a_final_copy_under_the_hold() {
+    let [copying, held, switched, aborting] = [Phase::Copying, Phase::Held, Phase::Switched, Phase::Aborting].map(Some);
+    for (phases, last, expected) in [
+        ([copying, copying], None, Step::Copy),
+        ([copying, copying], Some(Step::Copy), Step::StopPods),
+        ([held, held], Some(Step::StopPods), Step::FinalCopy),
+        ([held, held], Some(Step::FinalCopy), Step::Switch),
+        ([switched, switched], Some(Step::Switch), Step::DeleteSource),
+        // After an interruption.
+        ([held, held], None, Step::StopPods),
+        ([held, copying], Some(Step::FinalCopy), Step::Copy),
+        ([switched, held], None, Step::StopPods),
+        ([switched, copying], None, Step::Copy),
+        ([switched, None], None, Step::DeleteSource),
+        ([aborting, held], None, Step::RollBack),
+        ([held, None], Some(Step::FinalCopy), Step::RollBack),
+    ] {
+        assert_eq!(plan::next_step(&phases, last), expected, "{phases:?} {last:?}");
+    }
+}
+
+#[test]
+fn live_passes_end_when_they_are_small_or_stop_shrinking() {
+    for (mebibytes, expected) in [
+        (&[1_u64][..], false),
+        (&[900], true),
+        (&[900, 100], true),
+        (&[900, 100, 90], false),
+        (&[3200, 1600, 800, 400, 200, 100], false),
+    ] {
+        let sent = Vec::from_iter(mebibytes.iter().map(|amount| amount << 20));
+        assert_eq!(plan::needs_another_pass(&sent), expected, "{mebibytes:?}");
+    }
+}
+
+#[test]
+fn server_recognizes_the_switch() {
+    let state = cluster(&["x"], &[]);
+    let record = MoveRecord { from: "a".into(), to: "b".into(), ..MoveRecord::default() };
+    assert!(is_switch(&plan::switch_patch(record, &state.nodes[1]), &state.volumes[0]));
+}
+
+#[test]
+fn only_missing_images_are_pulled() {
+    let mut group = group(&cluster(&["x"], &[&["x"], &["x"], &["x"]]), "x");
+    group.pods[2] = json!({"spec": {"containers": [{"name": "c", "image": "never-pulled"}]}});
+    let pod = pull_pod(&group, &Value::Null, "1").expect("a pod");
+    assert_eq!(pod["spec"]["containers"].as_array().map(Vec::len), Some(1));
+    let node = json!({"status": {"images": [{"names": ["docker.io/library/db:1"]}]}});
+    assert_eq!(pull_pod(&group, &node, "1"), None);
+}
+
+#[test]
+fn claim_may_be_named_with_its_kind() {
+    let claims = [json!({"metadata": {"namespace": "pvc", "name": "old"}})];
+    for (argument, namespace, expected) in [
+        ("pvc/data", None, "data"),
+        ("persistentvolumeclaim/data", None, "data"),
+        ("shop/data", None, "shop/data"),
+        ("pvc/old", None, "pvc/old"),
+        ("pvc/old", Some("shop"), "old"),
+    ] {
+        assert_eq!(crate::commands::volume::without_kind(argument, namespace, &claims), expected);
+    }
+}

@@ -1,0 +1,4 @@
+//! How the engines below `cmd/` report to their callers.
+
+pub mod one_line;
+pub mod progress;

@@ -1,0 +1,12 @@
+//! Builds servers and nodes from flags, and runs them. `server`, `agent`, `dev` and `envtest` share it.
+
+pub mod agent;
+pub mod config;
+pub mod control_plane;
+pub mod credential;
+pub mod identity;
+pub mod isolation;
+pub mod join;
+pub mod sd_watchdog;
+pub mod stop;
+pub mod vip;

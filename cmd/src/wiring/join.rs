@@ -1,0 +1,180 @@
+//! Joins an existing cluster as an additional server: presents the server token, and receives a member ID and the
+//! cluster's keys.
+
+use std::{
+    fs,
+    io::ErrorKind,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use api::{
+    cluster_api::{ServerJoinRequest, ServerJoinResponse, paths},
+    components::{Component, Disabled},
+};
+use apiserver::save_join_response;
+use node::registration::bootstrap::{JoinFailure, Token, ca_hash, post_with_token};
+use utils::AtomicFile;
+
+use super::credential::Credential;
+
+/// Delay after all servers have been tried.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const CA_FILE: &str = "tls/ca.crt";
+
+/// Formats the command that joins another server through `url`. The server token grants full access, so only its
+/// location is shown.
+pub fn command(server_command: &str, url: &str, token_location: &str) -> String {
+    format!("{server_command} --join {url} --token TOKEN  (TOKEN is in {token_location})")
+}
+
+/// Formats the flags that disable components, for a server without a node. Those that k3s has too imply `--node`.
+pub fn flags_without_node(disabled: Disabled) -> String {
+    let implies_node = disabled.contains(Component::KubeProxy) || disabled.contains(Component::NetworkPolicy);
+    let suffix = if implies_node { " --disable-agent" } else { "" };
+    disabled.flags() + suffix
+}
+
+/// Describes where to find the server token.
+pub fn token_file(data_dir: &Path) -> String {
+    let file = data_dir.join("server-token");
+    if file.exists() {
+        return format!("{} on this machine", file.display());
+    }
+    "the file server-token in a server's --data-dir".to_owned()
+}
+
+/// The file that records the URL through which this server must rejoin, after the cluster was restored or recovered
+/// without it.
+fn rejoin_file(data_dir: &Path) -> PathBuf {
+    data_dir.join("rejoin")
+}
+
+/// Returns the URL and token of an interrupted rejoin.
+pub fn pending_rejoin(data_dir: &Path) -> Result<Option<(Vec<String>, String)>> {
+    let path = rejoin_file(data_dir);
+    let url = match fs::read_to_string(&path) {
+        Ok(url) => url,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
+    };
+    let token = data_dir.join("server-token");
+    let token = fs::read_to_string(&token).with_context(|| format!("read {}", token.display()))?;
+    Ok(Some((vec![url], token)))
+}
+
+/// Records the URL to rejoin through.
+pub fn record_rejoin(data_dir: &Path, url: &str) -> Result<()> {
+    let path = rejoin_file(data_dir);
+    AtomicFile::new(&path).write(url.as_bytes()).with_context(|| format!("write {}", path.display()))
+}
+
+/// Validates the `--join` URLs.
+pub fn validate_urls(servers: &[String]) -> Result<()> {
+    for server in servers {
+        let host = server.strip_prefix("https://").unwrap_or_default().trim_end_matches('/');
+        let is_invalid = host.is_empty() || host.contains(['/', ' ', '@']);
+        ensure!(!is_invalid, "--join {server:?}: expected https://HOST:6443");
+    }
+    Ok(())
+}
+
+/// Parses the token. Rejects invalid URLs, and a data directory of another cluster.
+pub fn check(servers: &[String], token: &str, data_dir: &Path) -> Result<Credential> {
+    validate_urls(servers)?;
+    let credential = Credential::parse(token).context("--token")?;
+    if let (Credential::Token(token), Some(pem)) = (&credential, stored_ca(data_dir)?) {
+        let token = Token::parse(token)?;
+        let mut known_cas = apiserver::known_ca_hashes(data_dir)?;
+        // Keys from a snapshot may predate a CA rotation. The server then takes the current CA from its store.
+        let server_token = fs::read_to_string(data_dir.join("server-token")).unwrap_or_default();
+        known_cas.extend(server_token.split('.').nth(1).map(str::to_owned));
+        ensure!(
+            token.matches_ca(&pem) || token.pins_any(&known_cas),
+            "--token is for another CA than {}: it is of another cluster, or this server has missed a CA rotation or \
+             lost tls/trust.json. Check the token. To join with it, run `minik8s server reset`, which keeps this \
+             machine's node and volumes, and start again",
+            data_dir.join(CA_FILE).display()
+        );
+    }
+    Ok(credential)
+}
+
+fn stored_ca(data_dir: &Path) -> Result<Option<String>> {
+    let path = data_dir.join(CA_FILE);
+    match fs::read_to_string(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).with_context(|| format!("read {}", path.display())),
+    }
+}
+
+/// Clears the rejoin record after a successful join.
+pub fn clear_rejoin(data_dir: &Path) -> Result<()> {
+    let path = rejoin_file(data_dir);
+    match fs::remove_file(&path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(error).with_context(|| format!("remove {}", path.display()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Joins the cluster, retrying until it succeeds or is rejected, and initializes the member's store in `store_dir`.
+pub async fn join(
+    servers: &[String],
+    credential: &Credential,
+    data_dir: &Path,
+    store_dir: &Path,
+    join_request: ServerJoinRequest,
+) -> Result<()> {
+    let trusted_ca_hash = stored_ca(data_dir)?.as_deref().and_then(ca_hash);
+    let token = Token::parse(&credential.resolve(servers, trusted_ca_hash).await?)?;
+    let mut last_reported = String::new();
+    let response = 'joined: loop {
+        for server in servers {
+            match post_with_token(server.trim_end_matches('/'), &token, paths::SERVERS, &join_request).await {
+                Ok(response) => break 'joined response,
+                Err(JoinFailure::Fatal(error)) => bail!("join {server}: {error}"),
+                Err(JoinFailure::WrongCluster(reason)) => bail!("join {server}: {reason}"),
+                // Log an error only if it differs from the previous one.
+                Err(JoinFailure::Retryable(reason) | JoinFailure::NameInUse(reason)) if reason != last_reported => {
+                    tracing::warn!(server, reason, "failed to join the cluster; retrying");
+                    last_reported = reason;
+                }
+                Err(JoinFailure::Retryable(_) | JoinFailure::NameInUse(_)) => {}
+            }
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    };
+    let join_response: ServerJoinResponse = serde_json::from_str(&response).context("decode the join response")?;
+    let id = save_join_response(data_dir, &join_response).map_err(anyhow::Error::msg)?;
+    // This comes last, because a store marks the server as joined.
+    store::prepare_join(store_dir, id).context("initialize the store of the joining server")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn disable_flags_imply_no_node() {
+        assert_eq!(flags_without_node(Disabled::parse("dns")), " --disable-dns");
+        assert_eq!(flags_without_node(Disabled::parse("kube-proxy")), " --disable-kube-proxy --disable-agent");
+    }
+
+    #[test]
+    fn validates_join_urls() {
+        for (server, is_valid) in [
+            ("https://10.0.0.1:6443", true),
+            ("https://[fd00::1]:6443/", true),
+            ("https://k8s.example.org", true),
+            ("https://10.0.0.1:6443/api", false),
+            ("https://", false),
+            ("http://10.0.0.1:6443", false),
+            ("10.0.0.1:6443", false),
+        ] {
+            assert_eq!(validate_urls(&[server.to_owned()]).is_ok(), is_valid, "{server}");
+        }
+    }
+}
