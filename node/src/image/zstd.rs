@@ -51,8 +51,8 @@ impl<R: BufRead> Read for Reader<R> {
             self.source.consume(status.bytes_read);
             frame.decoded_bytes += status.bytes_written;
             if status.remaining == 0 {
-                if frame.large_window.is_some() {
-                    // Frees the window before another layer may fill one.
+                if !frame.has_small_window {
+                    // Frees the window before another layer may fill one, and before the next frame could reuse it.
                     self.decoder = Decoder::new()?;
                 }
                 self.frame = None;
