@@ -1,33 +1,22 @@
-//! Bundles the web console, packs relocations, and records the commit for `minik8s version`. A build from a source
-//! archive can name the commit in `MINIK8S_COMMIT`.
+//! Packs the binary's relocations. Unpacked, they are megabytes that every process reads at its start.
 
-#[path = "build/console.rs"]
-mod console;
-#[path = "build/relocations.rs"]
-mod relocations;
+use std::{env, process::Command};
 
-use std::{path::Path, process::Command};
+/// Older versions of glibc ignore packed relocations in a static PIE, which then crashes.
+const MIN_GLIBC_MINOR: u32 = 36;
 
-fn main() -> std::io::Result<()> {
-    println!("cargo::rerun-if-env-changed=MINIK8S_COMMIT");
-    let commit = std::env::var("MINIK8S_COMMIT").ok().or_else(checked_out_commit);
-    println!("cargo::rustc-env=BUILD_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
-    relocations::pack();
-    console::embed()
-}
-
-fn checked_out_commit() -> Option<String> {
-    // Fails in a source archive that lies inside another repository.
-    git(&["ls-files", "--error-unmatch", "build.rs"])?;
-    // The reflog grows whenever HEAD moves. A missing file would make cargo rebuild every time.
-    let files = git(&["rev-parse", "--git-path", "HEAD", "--git-path", "logs/HEAD"])?;
-    for file in files.lines().filter(|file| Path::new(file).exists()) {
-        println!("cargo::rerun-if-changed={file}");
+fn main() {
+    let is_pie = env::var("TARGET").is_ok_and(|target| target == "x86_64-unknown-linux-gnu");
+    if is_pie && glibc_minor().is_some_and(|minor| minor >= MIN_GLIBC_MINOR) {
+        println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
     }
-    git(&["rev-parse", "--short=12", "HEAD"])
 }
 
-fn git(args: &[&str]) -> Option<String> {
-    let output = Command::new("git").args(args).output().ok().filter(|output| output.status.success())?;
-    Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
+/// Asks the compiler that links the binary, since its glibc may not be the host's.
+fn glibc_minor() -> Option<u32> {
+    let linker = env::var("RUSTC_LINKER").unwrap_or_else(|_| "cc".to_owned());
+    let output =
+        Command::new(linker).args(["-E", "-dM", "-include", "features.h", "-xc", "/dev/null"]).output().ok()?;
+    let macros = String::from_utf8(output.stdout).ok()?;
+    macros.lines().find_map(|line| line.strip_prefix("#define __GLIBC_MINOR__ ")?.trim().parse().ok())
 }

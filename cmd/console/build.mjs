@@ -1,4 +1,4 @@
-// Bundles the console into OUTDIR/index.html.gz and OUTDIR/assets/*.gz, which cmd/build.rs embeds in the binary.
+// Bundles the console into OUTDIR/index.html.gz and OUTDIR/assets/*.gz, which server/build.rs embeds in the binary.
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { basename, join, resolve } from "node:path";
 import process from "node:process";

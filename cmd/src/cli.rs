@@ -7,10 +7,13 @@ pub mod hide_secrets;
 mod k3s;
 pub mod k3s_files;
 pub mod logging;
+pub mod login_url;
 pub mod output;
 pub mod parse;
+mod progress_line;
 pub mod prompt;
 #[cfg(test)]
 mod reference;
-pub mod transcript;
+pub mod service_config;
+pub mod terminal;
 pub mod volumes;

@@ -4,6 +4,7 @@ pub mod agent;
 pub mod backup;
 pub mod certificate;
 pub mod check;
+pub mod completion;
 pub mod console;
 pub mod dev;
 pub mod doctor;

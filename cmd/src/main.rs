@@ -2,33 +2,25 @@
 //!
 //! - [`cli`]: flags, config file parsing, help texts, and log and error formatting
 //! - [`commands`]: one module per subcommand; `server`, `agent` and `dev` are the long-running ones
-//! - [`migration`]: selects, cleans and orders objects to copy them between clusters
-//! - [`release`]: verifies signed releases
-//! - [`updater`]: replaces the binary of a running server or agent, for `minik8s upgrade`
-//! - [`util`]: the admin API client, rollback of a failed first start, signals and systemd notification
+//! - [`wiring`]: builds servers and nodes from flags
 //!
-//! Exit codes: 0 for success, 1 for failure (with one line on stderr), 2 for a usage error.
+//! The engines are the crates beside `src`. No command imports another.
+//!
+//! Exit codes: 0 for success, 1 for failure (the last line on stderr says why), 2 for a usage error.
 
-#[path = "../admin-client/src/lib.rs"]
-mod admin_client;
+// They panic on a closed pipe. Use the macros of `cli::output`.
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
 mod allocator;
 mod cli;
 mod commands;
-#[path = "../console/server/src/lib.rs"]
-mod console_server;
-#[path = "../dev/src/lib.rs"]
-mod dev_cluster;
-#[path = "../machine/src/lib.rs"]
-mod machine;
-#[path = "../operations/src/lib.rs"]
-mod operations;
-#[path = "../reporting/src/lib.rs"]
-mod reporting;
 mod wiring;
 
 use std::{io::IsTerminal, process::ExitCode};
 
+use machine::updater;
 use nix::sys::signal::{SigHandler, Signal, signal};
+use reporting::one_line;
 use tracing_subscriber::{
     filter::{LevelFilter, ParseError, Targets},
     layer::SubscriberExt,
@@ -36,10 +28,13 @@ use tracing_subscriber::{
 };
 
 use crate::{
-    cli::{flags, flags::Command, hide_secrets, k3s_files, logging, output, parse},
+    cli::{
+        flags::{self, Command},
+        hide_secrets, k3s_files, logging,
+        output::{self, errln},
+        parse,
+    },
     commands::{dev, encryption, envtest, image, info, server, signing, token},
-    machine::updater,
-    reporting::one_line::one_line,
     wiring::{isolation, sd_watchdog},
 };
 
@@ -63,10 +58,11 @@ fn main() -> ExitCode {
     if subcommand == updater::guard::SUBCOMMAND {
         // SAFETY: the process has only read its arguments.
         unsafe { node::ingress_proxy::close_inherited_fds() };
-        return exit_code(updater::guard::main().map(|()| ExitCode::SUCCESS));
+        return exit_code(updater::guard::main().map(|()| ExitCode::SUCCESS).map_err(Into::into));
     }
     updater::process::save_arguments();
     reset_sigchld();
+    commands::completion::complete_if_asked();
     if let Some(program) = envtest::Program::from_command_line() {
         let program = program.unwrap_or_else(|error| error.exit());
         start_logging(program.log_level());
@@ -76,12 +72,7 @@ fn main() -> ExitCode {
         Ok(command) => command,
         Err(error) => error.exit(),
     };
-    // For a daemon a broken stdout remains a failure, so that its supervisor restarts it.
-    // `dev rm` prints before it deletes, so it must not end there with success either.
-    let prints_last = matches!(&command, Command::Dev(dev) if matches!(dev.action, Some(flags::DevAction::Save(_))));
-    if prints_last || !matches!(command, Command::Server(_) | Command::Agent(_) | Command::Dev(_)) {
-        exit_on_broken_pipe();
-    }
+
     if let Some(secret) = command.secret() {
         hide_secrets::hide(secret);
     }
@@ -97,7 +88,7 @@ fn reset_sigchld() {
 
 /// Prints the error, if any.
 fn exit_code(result: anyhow::Result<ExitCode>) -> ExitCode {
-    match result {
+    match result.and_then(|code| output::check_stdout().map(|()| code)) {
         Ok(code) => code,
         Err(error) => {
             let line = one_line(&error);
@@ -105,26 +96,16 @@ fn exit_code(result: anyhow::Result<ExitCode>) -> ExitCode {
             std::mem::forget(std::io::stderr().lock());
             // With sudo, `dev` would act on another cluster.
             let is_dev = std::env::args_os().nth(1).is_some_and(|subcommand| subcommand == "dev");
-            let hint = if is_dev { "" } else { output::sudo_hint(&line, node::preflight::is_root()) };
-            eprintln!("minik8s: {line}{hint}");
+            let needs_root = !is_dev && !node::preflight::is_root() && output::is_permission_denied(&error);
+            let hint = if needs_root { ": run it as root, for example with sudo" } else { "" };
+            errln!("minik8s: {line}{hint}");
             ExitCode::FAILURE
         }
     }
 }
 
-/// Exits quietly when stdout is closed early, as by `head`. `println!` panics in that case, hence the panic hook.
-fn exit_on_broken_pipe() {
-    let previous_hook = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |info| {
-        let text = info.to_string();
-        if text.contains("failed printing to stdout") && text.contains("Broken pipe") {
-            std::process::exit(0);
-        }
-        previous_hook(info);
-    }));
-}
-
-fn run(command: Command) -> anyhow::Result<ExitCode> {
+fn run(mut command: Command) -> anyhow::Result<ExitCode> {
+    command.choose_data_dir()?;
     isolation::enter(&command)?;
     let startup_events = k3s_files::events(&k3s_files::ignored_by(&command));
     let result = match command {
@@ -132,14 +113,16 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Agent(flags) => as_daemon(commands::agent::run(*flags, startup_events)),
         Command::Dev(flags) => run_dev(*flags),
         Command::Envtest(flags) => envtest::assets::prepare(flags),
-        Command::Status { server, json: true } => with_runtime(commands::status::status_as_json(server)),
-        Command::Status { server, json: false } => with_runtime(commands::status::status(server)),
+        Command::Status { server, json: true, .. } | Command::Status { server, output: flags::Output::Json, .. } => {
+            with_runtime(commands::status::status_as_json(server))
+        }
+        Command::Status { server, .. } => with_runtime(commands::status::status(server)),
         Command::Doctor(flags) => return with_runtime(commands::doctor::run(flags)),
         Command::History(flags) => with_runtime(commands::history::run(flags)),
         Command::Console(flags) => with_runtime(commands::console::run(flags)),
         Command::Drain(flags) => with_runtime(commands::drain::run(flags)),
         Command::Remove { server, member } => with_runtime(commands::status::remove(server, member)),
-        Command::Trace { server, from, to } => with_runtime(commands::trace::run(server, from, to)),
+        Command::Trace { server, from, to, output } => with_runtime(commands::trace::run(server, from, to, output)),
         Command::Install(flags) => with_runtime(commands::install::run(flags)),
         Command::Upgrade(flags) => with_runtime(commands::upgrade::run(flags)),
         Command::Uninstall(flags) => with_runtime(commands::uninstall::run(flags)),
@@ -158,8 +141,8 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Certificate { action } => with_runtime(commands::certificate::run(action)),
         Command::Signing { action } => with_runtime(signing::run(action)),
         Command::Check(flags) => with_runtime(commands::check::run(flags)),
-        Command::Version => info::version(),
-        Command::Completion { shell } => info::completion(shell),
+        Command::Version { output } => info::version(output),
+        Command::Completion { shell } => commands::completion::print_script(shell),
     };
     result.map(|()| ExitCode::SUCCESS)
 }

@@ -37,15 +37,48 @@ has_no_processes() { # USER
 }
 
 remove_and_check() { # USER
-  as "$1" minik8s dev rm
+  as "$1" minik8s dev rm 2>&1 | true
   expect "$1 has no process left" has_no_processes "$1"
   expect_now "$1 has no file left" prints '^$' find "$CLUSTER_DIR/$1" "/run/user/${USER_ID[$1]}" \
     -name .kube -prune -o \( ! -type d -o -name '*minik8s*' \) -print
 }
 
+in_terminal() { # ANSWER COMMAND-LINE
+  as alice script --quiet --return --command "$2" /dev/null <<<"$1"
+}
+
+cordoned_nodes() { # DIRECTORY
+  as alice kubectl --kubeconfig ".local/share/minik8s/$1/kubeconfig.yaml" get nodes -o name \
+    --field-selector spec.unschedulable=true
+}
+
+# With kubectl on a clone, no command changes the original unless the user chooses that.
+check_cluster_choice() {
+  local drain='minik8s drain node laptop --pod-selector app=none' archive=$CLUSTER_DIR/imported.tar
+  start_cluster alice --name copy --from web.cluster --no-localhost
+  as alice minik8s kubeconfig --name copy --merge --use
+  skopeo copy --quiet --src-tls-verify=false "docker://$ROUTER:5000/library/busybox" "docker-archive:$archive:imported:1"
+  in_terminal '' "minik8s image import $archive"
+  expect_now 'an import follows kubectl' prints imported:1 as alice minik8s image list --name copy -o json
+  expect_now 'the original has no import' fails prints imported:1 as alice minik8s image ls
+  expect_now 'a drain needs an answer' prints 'nothing was changed' in_terminal '' "$drain"
+  in_terminal 2 "$drain"
+  expect_now 'the clone is drained' prints '^node/laptop$' cordoned_nodes dev-copy
+  expect_now 'the original is not' prints '^$' cordoned_nodes dev
+  in_terminal 1 "$drain"
+  expect_now 'the user can choose the original' prints '^node/laptop$' cordoned_nodes dev
+  expect_now 'completion has the name' prints '^copy$' as alice MINIK8S_COMPLETE=fish minik8s -- minik8s dev rm c
+  expect_now 'a list of one node says so' prints 'only node laptop' as alice minik8s volume ls
+  as alice minik8s dev rm copy
+  as alice minik8s kubeconfig --merge --use
+  as alice kubectl uncordon laptop
+}
+
 isolate "$@"
 trap '[ $? = 0 ] || tail -n 40 "$CLUSTER_DIR"/*/.local/share/minik8s/*/dev.log' EXIT
 set_up_host "$binary"
+# Acts as Debian 13's AppArmor profile does.
+add_program pasta <(printf '#!/bin/sh\nexec setpriv --pdeathsig clear %s "$@"\n' "$(type -P pasta)")
 # shellcheck disable=SC2119
 start_registry
 host_settings >"$CLUSTER_DIR/settings"
@@ -67,6 +100,7 @@ expect_now 'the registry refuses another user' fails request bob localhost:5001/
 expect_now 'saving does not replace an unrelated file' fails as alice minik8s dev save .kube/config
 as alice minik8s dev save web.cluster
 install --owner bob "$CLUSTER_DIR/alice/web.cluster" "$CLUSTER_DIR"
+check_cluster_choice
 rm "$CLUSTER_DIR/alice/web.cluster"
 start_cluster bob --from "$CLUSTER_DIR/web.cluster" --no-localhost
 expect "another user's cluster runs beside it" prints '^hello$' as bob kubectl exec web -- cat /data/private/page

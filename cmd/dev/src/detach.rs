@@ -3,8 +3,7 @@
 //! The report is one line of JSON on a socket, which the background process gets as its standard input.
 
 use std::{
-    fs,
-    fs::{File, OpenOptions},
+    fs::{self, File, OpenOptions},
     io::Write,
     os::{
         fd::{AsFd, OwnedFd},
@@ -14,18 +13,15 @@ use std::{
     process::Stdio,
 };
 
-use anyhow::{Context, Result, bail};
+use machine::{rollback::Rollback, signals};
 use nix::unistd::{dup2_stderr, dup2_stdin, dup2_stdout, setsid};
+use reporting::{Context, Result, bail};
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     process::Command,
 };
 
-use crate::{
-    commands::dev::console,
-    dev_cluster::supervisor::terminate,
-    machine::{rollback::Rollback, signals},
-};
+use crate::supervisor::terminate;
 
 pub const LOG_FILE: &str = "dev.log";
 const PREVIOUS_LOG_FILE: &str = "dev.log.1";
@@ -37,12 +33,13 @@ const PRIVATE_OUTPUT: &str = "private-output";
 /// The text to print once the cluster is ready, or why it has failed.
 type Report = std::result::Result<String, String>;
 
-/// Starts the background process and returns when the cluster is ready. On failure, that process has exited.
-pub async fn start() -> Result<()> {
+/// Starts the background process and returns its report when the cluster is ready.
+/// On failure, that process has exited.
+pub async fn start(is_output_private: bool) -> Result<String> {
     let (socket, child_socket) = UnixStream::pair().context("create a socket pair")?;
     let mut child = Command::new(std::env::current_exe().context("find the minik8s binary")?)
         .args(std::env::args_os().skip(1))
-        .env(BACKGROUND_VARIABLE, if console::is_output_private() { PRIVATE_OUTPUT } else { "1" })
+        .env(BACKGROUND_VARIABLE, if is_output_private { PRIVATE_OUTPUT } else { "1" })
         .stdin(OwnedFd::from(child_socket))
         .stdout(Stdio::null())
         .stderr(Stdio::null())
@@ -58,10 +55,7 @@ pub async fn start() -> Result<()> {
         }
     };
     let cause = match report {
-        Some(Ok(text)) => {
-            print!("{text}");
-            return Ok(());
-        }
+        Some(Ok(text)) => return Ok(text),
         Some(Err(cause)) => Some(cause),
         None => None,
     };

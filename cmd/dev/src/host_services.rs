@@ -2,12 +2,10 @@
 
 use std::{collections::BTreeSet, path::PathBuf};
 
-use anyhow::{Context, Result};
 use netdata::dev::{localhost::TcpForward, network::Network, resolver};
 use node::network::Settings;
+use reporting::{Context, Result};
 use tokio::task::JoinSet;
-
-use crate::cli::flags::Dev;
 
 pub struct HostServices {
     host: Network,
@@ -16,11 +14,11 @@ pub struct HostServices {
 }
 
 impl HostServices {
-    pub fn new(host: Network, flags: &Dev) -> HostServices {
+    pub fn new(host: Network, ports: &[u16], pod_network: Settings) -> HostServices {
         // An agent resolves the names of registries with the host's file, whatever `--resolv-conf` says.
-        let settings = [Settings::default(), flags.node.pod_network.clone().into()];
+        let settings = [Settings::default(), pod_network];
         let resolv_confs = settings.iter().map(Settings::resolv_conf).collect();
-        HostServices { host, ports: flags.forward_host_port.iter().copied().collect(), resolv_confs }
+        HostServices { host, ports: ports.iter().copied().collect(), resolv_confs }
     }
 
     /// `node` must not be the host's network.

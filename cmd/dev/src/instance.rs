@@ -7,18 +7,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result, ensure};
-use netdata::podnet::{reservations, reservations::Ranges};
-use serde::{Deserialize, Serialize};
-
-use crate::{
-    cli::flags::Dev,
-    machine::{
-        dev::state::{ALLOCATION_FILE, State},
-        paths::{named_cluster_dir, sibling_dirs},
-        rollback::Rollback,
-    },
+use machine::{
+    dev::state::{ALLOCATION_FILE, State},
+    paths::sibling_dirs,
+    rollback::Rollback,
 };
+use netdata::podnet::reservations::{self, Ranges};
+use reporting::{Context, Result, ensure};
+use serde::{Deserialize, Serialize};
 
 pub const DEFAULT_API_PORT: u16 = 6443;
 /// How many ports above the default to try. No machine can run this many clusters.
@@ -28,38 +24,26 @@ const MAX_NAME_LEN: usize = 40;
 
 /// The ports and CIDRs of a named cluster, as persisted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Allocation {
+pub struct Allocation {
     /// The API server's port.
     #[serde(rename = "apiPort")]
-    api: u16,
+    pub api: u16,
     /// The kubelet API's port.
     #[serde(rename = "kubeletPort")]
-    kubelet: u16,
+    pub kubelet: u16,
     #[serde(rename = "clusterCIDR")]
-    cluster_cidr: String,
+    pub cluster_cidr: String,
     #[serde(rename = "serviceCIDR")]
-    service_cidr: String,
+    pub service_cidr: String,
     #[serde(rename = "clusterDNS")]
-    cluster_dns: IpAddr,
-}
-
-impl Allocation {
-    fn of(flags: &Dev) -> Allocation {
-        Allocation {
-            api: flags.bind.port(),
-            kubelet: flags.node.kubelet_port,
-            cluster_cidr: flags.networks.cluster_cidr.clone(),
-            service_cidr: flags.networks.service_cidr.clone(),
-            cluster_dns: flags.networks.cluster_dns,
-        }
-    }
+    pub cluster_dns: IpAddr,
 }
 
 /// An allocation that has not been persisted yet.
 #[must_use]
 pub struct PendingAllocation {
-    file: PathBuf,
-    allocation: Allocation,
+    pub file: PathBuf,
+    pub allocation: Allocation,
 }
 
 impl PendingAllocation {
@@ -68,41 +52,6 @@ impl PendingAllocation {
         rollback.track_file(&self.file);
         write(&self.file, &self.allocation)
     }
-}
-
-/// Fills in the directories, ports and CIDRs that the user did not set. Returns the values in effect, to be persisted.
-pub async fn apply_defaults(flags: &mut Dev, name: &str) -> Result<PendingAllocation> {
-    validate_name(name)?;
-    let defaulted = flags.defaulted_flags.clone();
-    let is_default = |flag: &str| defaulted.iter().any(|name| name == flag);
-    for (flag, dir) in [("data_dir", &mut flags.data.data_dir), ("run_dir", &mut flags.node.run.run_dir)] {
-        if is_default(flag) {
-            *dir = named_cluster_dir(dir, name);
-        }
-    }
-    let file = flags.data.data_dir.join(ALLOCATION_FILE);
-    let allocation = match read(&file)? {
-        Some(allocation) => allocation,
-        // Nothing conflicts in a network namespace of its own, and the host's port is chosen at each start.
-        None if node::host::isolation::is_isolated() => Allocation::of(flags),
-        None => allocate(&flags.data.data_dir).await?,
-    };
-    if is_default("bind") {
-        flags.bind.set_port(allocation.api);
-    }
-    if is_default("kubelet_port") {
-        flags.node.kubelet_port = allocation.kubelet;
-    }
-    if is_default("cluster_cidr") {
-        flags.networks.cluster_cidr = allocation.cluster_cidr;
-    }
-    if is_default("service_cidr") {
-        flags.networks.service_cidr = allocation.service_cidr;
-        if is_default("cluster_dns") {
-            flags.networks.cluster_dns = allocation.cluster_dns;
-        }
-    }
-    Ok(PendingAllocation { file, allocation: Allocation::of(flags) })
 }
 
 pub fn validate_name(name: &str) -> Result<()> {
@@ -114,7 +63,7 @@ pub fn validate_name(name: &str) -> Result<()> {
 }
 
 /// Allocates ports and CIDRs that no other cluster uses, whether it is running or stopped.
-async fn allocate(data_dir: &Path) -> Result<Allocation> {
+pub async fn allocate(data_dir: &Path) -> Result<Allocation> {
     let siblings = siblings(data_dir);
     let taken: Vec<netdata::Cidr> = siblings
         .iter()
@@ -158,7 +107,7 @@ pub fn sibling_api_ports(data_dir: &Path) -> Vec<u16> {
     sibling_dirs(data_dir).filter_map(port).collect()
 }
 
-fn read(file: &Path) -> Result<Option<Allocation>> {
+pub fn read(file: &Path) -> Result<Option<Allocation>> {
     let bytes = match fs::read(file) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),

@@ -19,10 +19,11 @@ pub mod network;
 pub mod pasta;
 pub mod prerequisites;
 
+use machine::user::is_rootless;
 use netdata::dev::host_sockets::HostSockets;
+use reporting::{Result, ensure};
 
 pub use self::{id_map::become_namespace_root, join::join, launcher::launch};
-use crate::machine::user::is_rootless;
 
 /// What the cluster process knows about its namespaces.
 #[derive(Clone)]
@@ -33,14 +34,14 @@ pub struct Isolation {
 }
 
 /// Fails unless it is safe to fork without an exec, and to change the environment.
-fn ensure_single_thread() -> anyhow::Result<()> {
+fn ensure_single_thread() -> Result<()> {
     let threads = std::fs::read_dir("/proc/self/task")?.count();
-    anyhow::ensure!(threads == 1, "cannot change namespaces in a process with {threads} threads");
+    ensure!(threads == 1, "cannot change namespaces in a process with {threads} threads");
     Ok(())
 }
 
 /// Tells this process and its descendants that they run inside a cluster's namespaces.
-fn mark_environment() -> anyhow::Result<()> {
+fn mark_environment() -> Result<()> {
     ensure_single_thread()?;
     let value = if is_rootless() { node::host::isolation::ROOTLESS } else { "1" };
     // SAFETY: no other thread can read the environment.

@@ -1,4 +1,11 @@
-//! The engine of `minik8s dev`.
+//! The engine of `minik8s dev`. A cluster's files are in `machine::dev`, since other commands need them too.
+//!
+//! - [`instance`]: the ports and ranges of a named cluster; [`detach`]: the background process; [`manage`]: list and
+//!   stop
+//! - [`isolation`]: the namespaces of a rootless cluster or a clone; [`host_services`]: what they reach on the host
+//! - [`worker`], [`supervisor`], [`readiness`]: further nodes
+//! - `registry`, [`registry_hosting`]: the image registry
+//! - [`saved`]: saved clusters and their clones
 
 pub mod detach;
 mod host_services;

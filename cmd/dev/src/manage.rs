@@ -1,55 +1,37 @@
-//! `minik8s dev ls`, `stop` and `rm`.
+//! Finds, lists and stops development clusters.
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
-use serde::Serialize;
-use serde_json::json;
-use utils::text::escape;
-
-use crate::{
-    cli::{
-        flags::{DevAction, DevCluster, Output, Uninstall},
-        output,
+use machine::{
+    dev::{
+        dirs,
+        isolated::{clean_up_isolated, isolated_cluster},
+        process,
+        state::{ALLOCATION_FILE, DEFAULT_NAME, State},
+        workers,
     },
-    commands::{dev::exec, uninstall},
-    dev_cluster::instance,
-    machine::{
-        dev::{
-            dirs,
-            isolated::{clean_up_isolated, isolated_cluster},
-            process,
-            state::{ALLOCATION_FILE, DEFAULT_NAME, State},
-            workers,
-        },
-        install::record::Installation,
-        paths::{DATA_DIR, named_cluster_dir, sibling_dirs},
-        user::is_rootless,
-    },
+    install::record::Installation,
+    paths::{DATA_DIR, named_cluster_dir, named_cluster_dirs, sibling_dirs},
+    user::is_rootless,
 };
+use reporting::{Context, Reporter, Result, ensure};
+use serde::Serialize;
 
-pub async fn run(action: DevAction) -> Result<()> {
-    match action {
-        DevAction::Ls { cluster, output } => list(&cluster, output),
-        DevAction::Exec { cluster, command } => exec::run(&cluster, &command),
-        DevAction::Save(save) => crate::dev_cluster::saved::save(&data_dir(&save.cluster())?, &save.file).await,
-        DevAction::Stop(cluster) => stop(&data_dir(&cluster)?).await,
-        DevAction::Rm { cluster, .. } => {
-            let dir = data_dir(&cluster)?;
-            if !dir.exists() {
-                // A failed first start or an interrupted removal may have left a cache.
-                dirs::remove_unused()?;
-            }
-            ensure_disposable(&dir)?;
-            process::stop(&dir).await?;
-            uninstall::run(Uninstall::of_dev_cluster(dir)).await
-        }
+use crate::instance;
+
+/// Stops a cluster so that its data can be removed. Fails unless `dev` has created that.
+pub async fn stop_for_removal(dir: &Path, reporter: &Reporter) -> Result<()> {
+    if !dir.exists() {
+        // A failed first start or an interrupted removal may have left a cache.
+        dirs::remove_unused(reporter)?;
     }
+    ensure_disposable(dir)?;
+    process::stop(dir).await.map(drop)
 }
 
-async fn stop(dir: &Path) -> Result<()> {
+pub async fn stop(dir: &Path, reporter: &Reporter) -> Result<()> {
     if process::stop(dir).await? {
-        println!("stopped the cluster in {}", dir.display());
+        reporter.info(format!("stopped the cluster in {}", dir.display()));
         return Ok(());
     }
     // A crash or `--keep` may have left pods.
@@ -60,7 +42,7 @@ async fn stop(dir: &Path) -> Result<()> {
         workers::remove_pods(dir).await?;
         workers::tear_down(dir).await?;
     }
-    println!("the cluster in {} is stopped, and so are its pods", dir.display());
+    reporter.info(format!("the cluster in {} is stopped, and so are its pods", dir.display()));
     Ok(())
 }
 
@@ -83,9 +65,9 @@ fn ensure_disposable(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-pub fn data_dir(cluster: &DevCluster) -> Result<PathBuf> {
-    let base = std::path::absolute(&cluster.data.data_dir).context("resolve --data-dir")?;
-    let Some(name) = cluster.name() else { return Ok(base) };
+pub fn data_dir(base: &Path, name: Option<&str>) -> Result<PathBuf> {
+    let base = std::path::absolute(base).context("resolve --data-dir")?;
+    let Some(name) = name else { return Ok(base) };
     instance::validate_name(name)?;
     let named = named_cluster_dir(&base, name);
     // `dev --name NAME --data-dir DIR` uses DIR itself.
@@ -108,24 +90,22 @@ fn other_user_hint() -> &'static str {
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Listed {
-    name: String,
-    status: &'static str,
-    nodes: u8,
-    registry: Option<String>,
-    pid: Option<i32>,
-    data_dir: String,
-    kubeconfig: String,
+pub struct Listed {
+    pub name: String,
+    pub status: &'static str,
+    pub nodes: u8,
+    pub registry: Option<String>,
+    pub pid: Option<i32>,
+    pub data_dir: String,
+    pub kubeconfig: String,
 }
 
-fn list(cluster: &DevCluster, format: Output) -> Result<()> {
-    let base = std::path::absolute(&cluster.data.data_dir).context("resolve --data-dir")?;
-    let prefix = named_cluster_dir(&base, "").display().to_string();
-    let with_name = |dir: PathBuf| Some((dir.to_str()?.strip_prefix(&prefix)?.to_owned(), dir));
-    let mut dirs: Vec<(String, PathBuf)> = sibling_dirs(&base).filter_map(with_name).collect();
-    dirs.sort();
+/// Lists the cluster in `base`, and the named ones beside it.
+pub fn list(base: &Path) -> Result<Vec<Listed>> {
+    let base = std::path::absolute(base).context("resolve --data-dir")?;
+
     let mut clusters = Vec::new();
-    for (name, dir) in [(DEFAULT_NAME.to_owned(), base.clone())].into_iter().chain(dirs) {
+    for (name, dir) in [(DEFAULT_NAME.to_owned(), base.clone())].into_iter().chain(named_cluster_dirs(&base)) {
         let pid = process::find(&dir)?;
         let is_listed = |it: &State| it.is_disposable || pid.is_some() || dir.join(ALLOCATION_FILE).exists();
         let Some(state) = State::load(&dir)?.filter(is_listed) else { continue };
@@ -139,15 +119,5 @@ fn list(cluster: &DevCluster, format: Output) -> Result<()> {
             kubeconfig: dir.join("kubeconfig.yaml").display().to_string(),
         });
     }
-    clusters.retain(|listed| cluster.name().is_none_or(|name| name == listed.name));
-    let row = |it: Listed| {
-        let registry = it.registry.unwrap_or_else(|| "<none>".to_owned());
-        [it.name, it.status.to_owned(), it.nodes.to_string(), registry, it.data_dir].map(|cell| escape(&cell))
-    };
-    let header = ["NAME", "STATUS", "NODES", "REGISTRY", "DATA DIR"];
-    match format {
-        Output::Text => print!("{}", output::table(header, clusters.into_iter().map(row))),
-        Output::Json => println!("{:#}", json!({ "clusters": clusters })),
-    }
-    Ok(())
+    Ok(clusters)
 }

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
 use api::well_known::{NETWORK_UNAVAILABLE_TAINT, NOT_READY_TAINT, UNREACHABLE_TAINT};
 use client::Client;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, ServiceAccount};
 use node::registration::node_status::RegistrationState;
+use reporting::{Context, Result, bail, ensure};
 
-use crate::dev_cluster::supervisor::Supervisor;
+use crate::supervisor::Supervisor;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// An agent's first exit may be due to the lock of a predecessor that is still exiting.

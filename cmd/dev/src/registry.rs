@@ -16,6 +16,7 @@ use axum::{
     http::{HeaderMap, Method, StatusCode, Uri, header},
     response::{IntoResponse, Response},
 };
+use machine::loopback_http;
 use netdata::dev::network::Listener;
 use serde_json::{Value, json};
 use shared::connection_limits::Limiter;
@@ -29,7 +30,6 @@ use self::{
     route::{Digest, Reference, Repository, Route, UploadId},
     storage::Storage,
 };
-use crate::machine::loopback_http;
 
 /// The size that the specification asks registries to accept.
 const MAX_MANIFEST_BYTES: usize = 4 << 20;

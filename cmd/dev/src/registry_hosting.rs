@@ -2,17 +2,15 @@
 
 use std::{collections::BTreeSet, io, net::TcpListener, path::Path};
 
-use anyhow::{Context, Result};
 use apiserver::clone::Record;
 use client::{Client, DeleteOptions, object};
 use k8s_openapi::{api::core::v1::ConfigMap, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use machine::dev::state::State;
 use netdata::dev::{localhost, network::Network};
+use reporting::{Context, Result};
 use tokio::task::JoinSet;
 
-use crate::{
-    dev_cluster::{instance::PORT_SEARCH_RANGE, registry::Registry},
-    machine::dev::state::State,
-};
+use crate::{instance::PORT_SEARCH_RANGE, registry::Registry};
 
 const DEFAULT_PORT: u16 = 5001;
 /// Each takes two sockets on each node.

@@ -1,7 +1,7 @@
 //! Saved clusters: `minik8s dev save` and `minik8s dev --from`. `docs/develop/save-and-clone.md` has the file format.
 //!
 //! - `create`, `restore`: the two commands
-//! - `archive`: the members of the file; `manifest`: what it contains; `settings`: the flags that a clone inherits
+//! - `archive`: the members of the file; `manifest`: what it contains
 //! - `objects`, `volumes`, `images`: the three parts of a cluster
 //! - `scrub`: what a file must not hold; `reset`: what no longer holds in a clone
 //!
@@ -15,12 +15,11 @@ mod objects;
 mod reset;
 mod restore;
 mod scrub;
-pub mod settings;
 #[cfg(test)]
 mod tests;
 mod volumes;
 
 pub use self::{
     create::save,
-    restore::{Source, configure},
+    restore::{Source, Target},
 };

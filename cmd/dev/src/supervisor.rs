@@ -2,12 +2,10 @@
 
 use std::{
     ffi::OsString,
-    io::Write,
     process::{ExitStatus, Stdio},
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result};
 use netdata::dev::netns::Netns;
 use nix::{
     sys::{
@@ -16,6 +14,7 @@ use nix::{
     },
     unistd::{Pid, setsid},
 };
+use reporting::{Context, Event, Reporter, Result};
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader},
     process::{Child, Command},
@@ -54,11 +53,11 @@ pub struct Supervisor {
 impl Supervisor {
     /// Keeps the agent running until `stop` is set. Must be polled on the main thread: the kernel kills the agent when
     /// the thread that started it exits.
-    pub async fn run(&self, mut stop: watch::Receiver<bool>) {
+    pub async fn run(&self, mut stop: watch::Receiver<bool>, reporter: &Reporter) {
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
             let started = Instant::now();
-            let result = self.run_agent(&mut stop).await;
+            let result = self.run_agent(&mut stop, reporter).await;
             if *stop.borrow() {
                 return;
             }
@@ -78,7 +77,7 @@ impl Supervisor {
         }
     }
 
-    async fn run_agent(&self, stop: &mut watch::Receiver<bool>) -> Result<ExitStatus> {
+    async fn run_agent(&self, stop: &mut watch::Receiver<bool>, reporter: &Reporter) -> Result<ExitStatus> {
         let mut child = self.command().spawn().context("start the agent")?;
         let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).context("open the agent's output")?;
         let ready_line = format!("node {} is Ready", self.name);
@@ -88,13 +87,12 @@ impl Supervisor {
                 line.clone_into(&mut progress.message);
             });
         };
-        // Writes are not checked: after a hangup they fail, and the cluster must still stop in order.
         let stdout = for_each_line(stdout, |line| {
-            let _ = writeln!(std::io::stdout(), "{line}");
+            reporter.info(line);
             record(line);
         });
         let stderr = for_each_line(stderr, |line| {
-            let _ = writeln!(std::io::stderr(), "{}: {line}", self.name);
+            reporter.report(Event::Notice(format!("{}: {line}", self.name)));
             record(line);
         });
         let (exited, mut has_exited) = watch::channel(false);

@@ -2,16 +2,14 @@
 
 use std::ffi::OsString;
 
-use anyhow::Result;
+use machine::dev::{state, workers::Worker};
 use netdata::dev::{bridge::NodeBridge, netns::Netns};
 use node::registration::bootstrap::stored_node_name;
+use reporting::Result;
 use serde_json::json;
 use tokio::sync::watch;
 
-use crate::{
-    dev_cluster::supervisor::Supervisor,
-    machine::dev::{state, workers::Worker},
-};
+use crate::supervisor::Supervisor;
 
 /// With a suffix such as `-32`, a name must fit into the 63 characters of the label `kubernetes.io/hostname`.
 const MAX_NAME_PREFIX: usize = 60;

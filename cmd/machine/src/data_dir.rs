@@ -6,10 +6,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result};
 use node::registration::bootstrap::stored_node_name;
+use reporting::{Context, Result, bail, ensure};
 
-use crate::machine::{dev::state::State, next_start, rollback, updater};
+use crate::{dev::state::State, next_start, rollback, updater};
 
 /// The credentials that a server writes directly into its data directory.
 pub const CREDENTIAL_FILES: [&str; 3] = ["token", "server-token", "kubeconfig.yaml"];
@@ -119,7 +119,7 @@ fn has_file(data_dir: &Path, name: &str) -> Result<bool> {
     match fs::metadata(data_dir.join(name)) {
         Ok(metadata) => Ok(metadata.is_file()),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(false),
-        Err(error) => Err(error).with_context(|| format!("cannot read {}; run this as root", data_dir.display())),
+        Err(error) => bail!("cannot read {}; run this as root: {error}", data_dir.display()),
     }
 }
 
@@ -150,7 +150,7 @@ fn entries(dir: &Path) -> Result<Vec<PathBuf>> {
 /// Rejects a data directory that a k3s configuration has brought along: `uninstall` would delete k3s' files with ours.
 pub fn reject_k3s_data_dir(data_dir: &Path) -> Result<()> {
     let is_of_k3s = ["server/db", "agent/containerd"].iter().any(|dir| data_dir.join(dir).exists());
-    anyhow::ensure!(
+    ensure!(
         !is_of_k3s || rollback::has_joined(data_dir) || data_dir.join("store").exists(),
         "--data-dir {} holds the data of k3s, which minik8s cannot read: choose another directory",
         data_dir.display()

@@ -1,4 +1,4 @@
-//! `minik8s kubeconfig`: prints the admin kubeconfig, or merges it into the user's.
+//! Merges a server's admin credentials into users' kubeconfigs, and removes them again.
 
 pub mod destination;
 
@@ -9,17 +9,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result, bail};
+use reporting::{Context, Error, Reporter, Result, bail};
 use serde_json::{Map, Value, json};
 use utils::AtomicFile;
 
 use self::destination::Destination;
-use crate::machine::user::is_rootless;
+use crate::user::is_rootless;
 
 /// Merges a cluster into a kubeconfig. Returns whether its context is the current one.
-pub fn merge(destination: &Destination, access: &ClusterAccess, select: Select) -> Result<bool> {
+pub fn merge(destination: &Destination, access: &ClusterAccess, select: Select, reporter: &Reporter) -> Result<bool> {
     let (name, is_current) = destination.as_owner(|file| merge_into(file, access, select))?;
-    println!("merged cluster {name} into {}", destination.file.display());
+    reporter.info(format!("merged cluster {name} into {}", destination.file.display()));
     Ok(is_current)
 }
 
@@ -42,9 +42,10 @@ pub fn missing_kubectl_hint() -> String {
 /// Reads the admin credentials from a server's data directory.
 pub fn read_admin(data_dir: &Path) -> Result<ClusterAccess> {
     let path = data_dir.join("kubeconfig.yaml");
-    let text = input::read(&path).with_context(|| {
+    let text = input::read(&path).map_err(|error| {
         let user = if is_rootless() && !data_dir.exists() { "as the user who started it" } else { "as root" };
-        format!("run this on a server, {user}, with its --data-dir or --name: cannot read {}", path.display())
+        let path = path.display();
+        format!("run this on a server, {user}, with its --data-dir or --name: cannot read {path}: {error}")
     })?;
     ClusterAccess::from_kubeconfig(&parse(&text, &path)?).with_context(|| format!("read {}", path.display()))
 }
@@ -135,7 +136,7 @@ fn parse(text: &str, file: &Path) -> Result<Value> {
 /// Serializes like kubectl: certificates stay on one line instead of becoming block scalars.
 pub fn yaml(value: &Value) -> Result<String> {
     let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
-    Ok(serde_saphyr::to_string_with_options(value, options)?)
+    serde_saphyr::to_string_with_options(value, options).map_err(Error::library)
 }
 
 /// The cluster and user entries for one cluster.

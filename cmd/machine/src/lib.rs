@@ -1,4 +1,10 @@
 //! The files and processes of minik8s on one machine.
+//!
+//! - [`paths`], [`data_dir`], [`next_start`], [`rollback`], [`volumes`]: data directories, and what is in them
+//! - [`install`], [`kubeconfig`], [`user`]: the installed service, and users' kubeconfigs
+//! - [`dev`]: the state and the processes of development clusters
+//! - [`release`], [`updater`], [`version`]: signed releases, and this machine's part of an upgrade
+//! - [`signals`], [`sd_notify`], [`loopback_http`]: what a long-running process needs
 
 pub mod data_dir;
 pub mod dev;

@@ -3,7 +3,7 @@
 
 use std::{fs, io::ErrorKind, path::Path};
 
-use anyhow::{Context, Result};
+use reporting::{Context, Result};
 use serde::{Deserialize, Serialize};
 use utils::AtomicFile;
 

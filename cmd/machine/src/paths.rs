@@ -5,12 +5,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::machine::{dev::dirs, install::record::Installation};
+use crate::{
+    dev::{dirs, state::DEFAULT_NAME},
+    install::record::Installation,
+};
 
 /// The data directory of the default (unnamed) cluster.
 pub const DATA_DIR: &str = "/var/lib/minik8s";
 
 pub fn select_data_dir(data_dir: Option<&Path>, name: Option<&str>) -> PathBuf {
+    // `dev ls` calls the cluster without a name so, unless a cluster has that very name.
+    let name = name.filter(|name| *name != DEFAULT_NAME || named_cluster_dir(&default_dev_dir(), name).exists());
     let of_machine = machine_data_dir(data_dir, name);
     let Some(base) = dirs::user_data_dir().filter(|_| data_dir.is_none()) else { return of_machine };
     let of_user = name.map_or_else(|| base.clone(), |name| named_cluster_dir(&base, name));
@@ -59,3 +64,15 @@ pub fn sibling_dirs(data_dir: &Path) -> impl Iterator<Item = PathBuf> {
 pub fn input(file: &Path) -> &Path {
     if file == Path::new("-") { Path::new("/dev/stdin") } else { file }
 }
+
+/// Lists the named clusters beside the default one, with their directories, by name.
+pub fn named_cluster_dirs(default_dir: &Path) -> Vec<(String, PathBuf)> {
+    let prefix = named_cluster_dir(default_dir, "").display().to_string();
+    let with_name = |dir: PathBuf| Some((dir.to_str()?.strip_prefix(&prefix)?.to_owned(), dir));
+    let mut dirs = Vec::from_iter(sibling_dirs(default_dir).filter_map(with_name));
+    dirs.sort();
+    dirs
+}
+
+/// The default run directory. It is cleared at boot.
+pub const RUN_DIR: &str = node::paths::host_layout::DEFAULT_RUN_DIR;

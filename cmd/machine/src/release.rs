@@ -4,22 +4,18 @@
 
 mod keys;
 #[cfg(test)]
-pub mod tests;
+mod tests;
 
 use std::{
     collections::BTreeMap,
     fs::File,
-    io,
-    io::{BufRead, BufReader},
+    io::{self, BufRead, BufReader},
     path::Path,
 };
 
-use anyhow::{Context, Result, ensure};
 use api::cluster_api::upgrade::SignedRelease;
-use ring::{
-    digest,
-    digest::{SHA256, SHA256_OUTPUT_LEN},
-};
+use reporting::{Context, Result, ensure};
+use ring::digest::{self, SHA256, SHA256_OUTPUT_LEN};
 use semver::Version;
 use serde::Deserialize;
 

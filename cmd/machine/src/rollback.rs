@@ -5,15 +5,14 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
-    fs::{File, TryLockError},
+    fs::{self, File, TryLockError},
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result, bail};
-use shared::{lock_file, lock_file::LockedFile};
+use reporting::{Context, Result, bail};
+use shared::lock_file::{self, LockedFile};
 
-use crate::machine::data_dir::CREDENTIAL_FILES;
+use crate::data_dir::CREDENTIAL_FILES;
 
 /// Directories that a node creates in its data directory, besides `agent`.
 const NODE_DIRS: [&str; 2] = ["containers", "images"];

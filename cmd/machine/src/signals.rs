@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use reporting::{Context, Result};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// A terminal or systemd signals all processes of an isolated development cluster, and two of them forward the signal.

@@ -22,9 +22,9 @@ use std::{
     sync::{Arc, Once, OnceLock},
 };
 
-use anyhow::{Context, Result};
 use node::registration::node_status::RegistrationState;
 use parking_lot::Mutex;
+use reporting::{Context, Error, Reporter, Result, one_line};
 use tokio::{sync::watch, task::block_in_place};
 
 use self::{binaries::Binaries, journal::Journal};
@@ -33,9 +33,8 @@ pub use self::{
     sync::Role,
 };
 use crate::{
-    cli::flags::UpgradePolicy,
-    machine::{release, release::Keys, signals},
-    reporting::one_line::one_line,
+    release::{self, Keys},
+    signals,
 };
 
 /// Lives as long as the process, in which servers and nodes stop and start.
@@ -45,6 +44,7 @@ pub struct Updater {
     installed: PathBuf,
     keys: Keys,
     is_disabled: bool,
+    reporter: Reporter,
     /// The digest of the binary that began the trial which this start has found in the journal.
     digest_before_trial: Option<String>,
     /// Ahead of the file if the disk is full.
@@ -66,7 +66,12 @@ enum Stop {
 
 impl Updater {
     /// Reads the release keys, and continues or concludes a trial. Without one, it writes nothing.
-    pub fn start(data_dir: &Path, policy: &UpgradePolicy) -> Result<Arc<Updater>> {
+    pub fn start(
+        data_dir: &Path,
+        release_keys: &[PathBuf],
+        is_disabled: bool,
+        reporter: &Reporter,
+    ) -> Result<Arc<Updater>> {
         let journal = Journal::read(data_dir).unwrap_or_else(|error| {
             tracing::warn!("ignoring the journal of the last upgrade: {}", one_line(&error));
             Journal::default()
@@ -76,8 +81,9 @@ impl Updater {
         let updater = Arc::new(Updater {
             data_dir: data_dir.to_owned(),
             installed: journal.installed.clone().filter(|_| is_on_trial).unwrap_or(binary),
-            keys: Keys::load(&policy.release_key)?,
-            is_disabled: policy.disable_upgrade,
+            keys: Keys::load(release_keys)?,
+            is_disabled,
+            reporter: reporter.clone(),
             digest_before_trial: journal.trial.as_ref().map(|trial| trial.previous_digest.clone()),
             journal: Mutex::new(journal),
             running_digest: OnceLock::new(),
@@ -107,9 +113,9 @@ impl Updater {
     pub async fn shutdown_requested(self: &Arc<Self>) -> Result<()> {
         self.listen_for_signals();
         let mut stop = self.stop.subscribe();
-        let stop = stop.wait_for(Option::is_some).await?.clone();
+        let stop = stop.wait_for(Option::is_some).await.map_err(Error::library)?.clone();
         match stop {
-            Some(Stop::Signal(result)) => result.map_err(anyhow::Error::msg),
+            Some(Stop::Signal(result)) => result.map_err(Error::message),
             _ => Ok(()),
         }
     }

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use anyhow::Result;
 use node::{
     paths::Paths,
-    volumes::{local, local::VolumeDirectory},
+    volumes::local::{self, VolumeDirectory},
 };
+use reporting::Result;
 
 pub fn list(data_dir: &Path) -> Result<Vec<VolumeDirectory>> {
     Ok(local::list(&Paths::new(data_dir).storage())?)

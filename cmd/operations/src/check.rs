@@ -1,5 +1,4 @@
-//! `minik8s check`: preflight checks for a node, and the CIS Kubernetes Benchmark for the local server, node and
-//! cluster.
+//! The CIS Kubernetes Benchmark for the local server, node and cluster, and the report of `minik8s check`.
 //!
 //! - [`collect`] gathers the [`facts`], using [`tls_probe`] for TLS versions and ciphers
 //! - [`control_plane`], [`nodes`], [`policies`]: the benchmark's checks, each a table row with a pure function
@@ -11,12 +10,12 @@ mod nodes;
 mod policies;
 mod tls_probe;
 
-use anyhow::Result;
+use admin_client::AdminClient;
 use node::preflight::{Necessity, Requirement};
+use reporting::Result;
 use serde_json::{Value, json};
 
 use self::facts::{Check, Evaluator, Facts, Verdict, warn};
-use crate::admin_client::AdminClient;
 
 /// The benchmark version that the check IDs refer to.
 const BENCHMARK: &str = "CIS Kubernetes Benchmark v1.12";

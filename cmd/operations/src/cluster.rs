@@ -2,27 +2,22 @@
 
 use std::{sync::Arc, time::Duration};
 
-use anyhow::{Context, Error, Result};
+use admin_client::AdminClient;
 use api::{json::str_field, meta, resource::ApiResource};
 use client::{ApiReader, Discovery, api_reader, discovery::Unavailable, dynamic::resource_path};
 use controllers::loadbalancer::{Servers, host_addresses};
 use k8s_openapi::api::{core::v1::Node, discovery::v1::EndpointSlice};
+use reporting::{Context, Error, Result};
 use reqwest::{
-    Method, RequestBuilder, StatusCode,
+    Method, StatusCode,
     header::{ACCEPT, CONTENT_TYPE},
 };
 use serde_json::{Value, json};
 
-use crate::{
-    admin_client::{AdminClient, status_of},
-    operations::migration::{node_ports::PortUsers, object::ObjectId},
-};
+use crate::migration::{node_ports::PortUsers, object::ObjectId};
 
 /// What a resource must support to be copied.
 const VERBS: [&str; 2] = ["list", "create"];
-/// For a throttled request.
-const MAX_ATTEMPTS: usize = 4;
-const THROTTLE_DELAY: Duration = Duration::from_secs(1);
 /// Longer than the API server's own limit, so that its error is reported.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
 
@@ -41,15 +36,16 @@ impl Cluster {
         let discovery = Discovery::legacy(&cluster).await?;
         cluster.resources.extend(discovery.with_verbs(&VERBS).into_iter().cloned());
         cluster.unavailable = discovery.unavailable;
+        cluster.admin.discover_servers().await;
         Ok(cluster)
     }
 
-    /// Updates the resources of one API version.
-    pub async fn discover(&mut self, api_version: &str) -> Result<()> {
-        let discovery = Discovery::of_version(&*self, api_version).await?;
-        self.resources.retain(|resource| resource.api_version() != api_version);
-        self.resources.extend(discovery.with_verbs(&VERBS).into_iter().cloned());
-        Ok(())
+    /// Returns this cluster with the current resources of one API version.
+    pub async fn rediscover(&self, api_version: &str) -> Result<Cluster> {
+        let discovery = Discovery::of_version(self, api_version).await?;
+        let others = self.resources.iter().filter(|resource| resource.api_version() != api_version);
+        let resources = others.chain(discovery.with_verbs(&VERBS)).cloned().collect();
+        Ok(Cluster { admin: self.admin.clone(), resources, unavailable: Vec::new() })
     }
 
     /// Lists one namespace, or all if `namespace` is empty.
@@ -74,7 +70,7 @@ impl Cluster {
     pub async fn get(&self, object: &Value) -> Result<Option<Value>> {
         let action = format!("get {}", ObjectId::of(object));
         match self.get_json(&self.object_path(object)?, "application/json", &action).await {
-            Err(error) if status_of(&error) == Some(StatusCode::NOT_FOUND) => Ok(None),
+            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
             result => result.map(Some),
         }
     }
@@ -89,8 +85,8 @@ impl Cluster {
         let path = resource_path(self.resource(object)?, meta::namespace(object), "");
         let request =
             self.admin.request(Method::POST, &format!("{path}?fieldValidation=Strict&fieldManager={manager}"));
-        match self.send(request.json(object), &format!("create {}", ObjectId::of(object))).await {
-            Err(error) if status_of(&error) == Some(StatusCode::CONFLICT) && self.get(object).await?.is_some() => {
+        match request.json(object).timeout(REQUEST_TIMEOUT).fetch(&format!("create {}", ObjectId::of(object))).await {
+            Err(error) if error.status() == Some(StatusCode::CONFLICT) && self.get(object).await?.is_some() => {
                 Ok(false)
             }
             result => result.map(|_| true),
@@ -100,7 +96,7 @@ impl Cluster {
     pub async fn merge_patch(&self, object: &Value, patch: &Value) -> Result<()> {
         let request = self.admin.request(Method::PATCH, &format!("{}?fieldManager=minik8s", self.object_path(object)?));
         let request = request.header(CONTENT_TYPE, "application/merge-patch+json").body(patch.to_string());
-        self.send(request, &format!("update {}", ObjectId::of(object))).await.map(drop)
+        request.timeout(REQUEST_TIMEOUT).fetch(&format!("update {}", ObjectId::of(object))).await.map(drop)
     }
 
     pub fn resource(&self, object: &Value) -> Result<&ApiResource> {
@@ -114,31 +110,17 @@ impl Cluster {
     fn object_path(&self, object: &Value) -> Result<String> {
         Ok(resource_path(self.resource(object)?, meta::namespace(object), meta::name(object)).to_string())
     }
-
-    async fn send(&self, request: RequestBuilder, action: &str) -> Result<Vec<u8>> {
-        let request = request.timeout(REQUEST_TIMEOUT);
-        for _ in 1..MAX_ATTEMPTS {
-            let Some(attempt) = request.try_clone() else { break };
-            match self.admin.send(attempt, action).await {
-                Err(error) if status_of(&error) == Some(StatusCode::TOO_MANY_REQUESTS) => {}
-                result => return result,
-            }
-            tokio::time::sleep(THROTTLE_DELAY).await;
-        }
-        self.admin.send(request, action).await
-    }
 }
 
 impl ApiReader for Cluster {
     type Error = Error;
 
     async fn get_json(&self, url: &str, accept: &str, action: &str) -> Result<Value> {
-        let body = self.send(self.admin.request(Method::GET, url).header(ACCEPT, accept), action).await?;
-        serde_json::from_slice(&body).with_context(|| format!("cannot {action}: the response is not valid JSON"))
+        self.admin.request(Method::GET, url).header(ACCEPT, accept).timeout(REQUEST_TIMEOUT).fetch_json(action).await
     }
 
     fn status_of(error: &Error) -> Option<StatusCode> {
-        status_of(error)
+        error.status()
     }
 }
 

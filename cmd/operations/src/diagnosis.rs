@@ -1,4 +1,4 @@
-//! `minik8s doctor`: collects the cluster's state, runs the rules of the `doctor` crate, and prints the findings.
+//! Collects a cluster's state, and runs the rules of the `doctor` crate on it.
 
 pub mod bundle;
 mod dns;
@@ -13,18 +13,18 @@ mod servers;
 pub mod target;
 mod webhooks;
 
-use anyhow::Result;
+use admin_client::AdminClient;
 use doctor::{Cluster, LocalMachine, Report, Scope, Skipped};
+use reporting::Result;
 
 use self::reader::{Discovery, Reader};
-use crate::admin_client::AdminClient;
 
 /// Diagnoses through the API alone: it reads no local file, so the result shows only what the client's user may see.
 pub async fn diagnose(admin: &AdminClient, namespace: Option<&str>, target: Option<&str>) -> Result<Report> {
     Ok(examine(&Reader::new(admin), namespace, target, LocalMachine::default()).await?.report)
 }
 
-struct Outcome {
+pub struct Outcome {
     pub report: Report,
     pub scope: Scope,
     /// Empty if the servers cannot serve objects.

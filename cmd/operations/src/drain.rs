@@ -1,45 +1,34 @@
-//! `minik8s drain`: `kubectl drain` that also moves the node's local volumes.
-//!
-//! Volumes move first, so that no evicted pod takes the room that their pods need. Only while budgets block
-//! all remaining moves do the evictions go ahead. A rerun continues.
+//! Drains a node as `kubectl drain` does, and also moves its local volumes.
 
 mod plan;
 mod targets;
 
 use std::{collections::BTreeSet, pin::pin, time::Duration};
 
-use anyhow::{Error, Result, anyhow, bail, ensure};
-use api::meta;
+use admin_client::AdminClient;
+use api::{meta, meta::selector::Selector};
 use futures_util::{
     FutureExt,
     future::{FusedFuture, join_all},
 };
 use jiff::Timestamp;
+use reporting::{Cause, Error, Event, NodeStep, PodStep, Reporter, Result, VolumeStep, bail, ensure, one_line};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
-use utils::text::{count, escape};
+use utils::text::count;
 
 use self::{
     plan::{Input, Plan},
     targets::Targets,
 };
 use crate::{
-    admin_client::AdminClient,
-    cli::{
-        flags::drain::DrainOptions,
-        transcript::{errln, outln},
+    cluster::{Cluster, reference},
+    eviction::{self, Eviction},
+    interrupt::Interrupt,
+    volume::{
+        mover,
+        state::{ClusterState, Group},
     },
-    operations::{
-        cluster::{Cluster, reference},
-        eviction,
-        eviction::{Eviction, describe_pod},
-        interrupt::Interrupt,
-        volume::{
-            mover,
-            state::{ClusterState, Group},
-        },
-    },
-    reporting::one_line::one_line,
 };
 
 /// kubectl's interval, while it waits for an evicted pod to be gone.
@@ -47,7 +36,27 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// kubectl's delay after a refused eviction.
 const BUDGET_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The fields have the names and the meanings of the flags of `minik8s drain`.
+#[derive(Debug, Default)]
+pub struct DrainOptions {
+    pub node: String,
+    pub ignore_daemonsets: bool,
+    pub delete_emptydir_data: bool,
+    pub force: bool,
+    pub pod_selector: Option<Selector>,
+    pub eviction: Eviction,
+    /// Zero waits forever.
+    pub timeout: Duration,
+    /// In seconds. Zero waits for all pods.
+    pub skip_wait_for_delete_timeout: u32,
+    pub to: Option<String>,
+    pub keep_volumes: bool,
+    pub keep_unmovable_volumes: bool,
+    pub dry_run: bool,
+}
+
 struct Drainer {
+    reporter: Reporter,
     started: Instant,
     cluster: Cluster,
     options: DrainOptions,
@@ -66,30 +75,39 @@ struct Steps {
     evictions: Vec<Value>,
 }
 
-pub async fn drain(admin: AdminClient, options: DrainOptions, interrupt: Interrupt) -> Result<()> {
+/// Changes nothing unless every pod and volume can leave. It then cordons the node, and moves the volumes first, so
+/// that no evicted pod takes the room that their pods need. Only while budgets block all remaining moves do the
+/// evictions go ahead. An interruption rolls back the current move and leaves the node cordoned. A rerun continues.
+pub async fn drain(admin: AdminClient, options: DrainOptions, interrupt: Interrupt, reporter: &Reporter) -> Result<()> {
     let node = options.node.clone();
     ensure!(options.to.as_ref() != Some(&node), "--to: {node} is the node to drain");
-    let grace_period = u32::try_from(options.grace_period).ok();
-    let eviction = Eviction { grace_period, bypass_budgets: options.disable_eviction };
-    let move_options = mover::Options { eviction, force: options.force, waits_for_budget: true };
-    let drainer =
-        Drainer { started: Instant::now(), cluster: Cluster::connect(admin).await?, options, move_options, interrupt };
+
+    let move_options = mover::Options { eviction: options.eviction, force: options.force, waits_for_budget: true };
+    let drainer = Drainer {
+        reporter: reporter.clone(),
+        started: Instant::now(),
+        cluster: Cluster::connect(admin).await?,
+        options,
+        move_options,
+        interrupt,
+    };
 
     let (state, plan) = drainer.observe().await?;
     let planned = uids(&plan);
-    let steps = drainer.prepare(state, plan).await.map_err(|error| anyhow!("{error}; nothing was changed"))?;
-    if drainer.options.dry_run.is_some() {
-        outln!("node {node} can be drained (dry run)");
+    let steps =
+        drainer.prepare(state, plan).await.map_err(|error| Error::message(format!("{error}; nothing was changed")))?;
+    if drainer.options.dry_run {
+        reporter.report(Event::Node { name: node, step: NodeStep::CanBeDrained });
         return Ok(());
     }
     ensure!(!drainer.interrupt.is_requested(), "interrupted; nothing was changed");
     drainer.cluster.merge_patch(&reference("Node", "", &node), &json!({"spec": {"unschedulable": true}})).await?;
-    outln!("node {node} cordoned");
+    reporter.report(Event::Node { name: node.clone(), step: NodeStep::Cordoned });
     let drain = async {
         // Pods may have been scheduled until now.
         let (state, plan) = drainer.observe().await?;
         let steps = if uids(&plan) == planned { steps } else { drainer.prepare(state, plan).await? };
-        ensure!(!drainer.interrupt.is_requested(), "interrupted");
+        ensure!(!drainer.interrupt.is_requested(), Cause::Interrupted);
         drainer.execute(&steps).await
     };
     if let Err(error) = drain.await {
@@ -98,7 +116,7 @@ pub async fn drain(admin: AdminClient, options: DrainOptions, interrupt: Interru
             one_line(&error)
         );
     }
-    outln!("node {node} drained");
+    reporter.report(Event::Node { name: node, step: NodeStep::Drained });
     Ok(())
 }
 
@@ -147,18 +165,22 @@ impl Drainer {
             }
         }
         for warning in &warnings {
-            errln!("warning: {}", escape(warning));
+            self.reporter.warning(warning);
         }
         for obstacle in &obstacles {
-            errln!("{obstacle}");
+            self.reporter.failure(obstacle);
         }
         ensure!(obstacles.is_empty(), "cannot drain node {}, for the reasons above{advice}", self.options.node);
         for Move { group, to } in &moves {
             evictions.retain(|pod| !plan::contains(&group.pods, pod));
-            outln!("{group} will move to node {to}, with {}", count(group.pods.len(), "pod"));
+            self.reporter.report(Event::MovePlanned {
+                volume: group.to_string(),
+                to: to.clone(),
+                pods: group.pods.len(),
+            });
         }
         for pod in &evictions {
-            outln!("{} will be evicted", describe_pod(pod));
+            self.reporter.report(eviction::pod_event(pod, PodStep::EvictionPlanned));
         }
         Ok(Steps { moves, evictions })
     }
@@ -169,7 +191,7 @@ impl Drainer {
         let mut pending = Vec::from_iter(&steps.moves);
         let mut failures = self.run_allowed_moves(&mut pending, &mut cancel).await?;
         for Move { group, .. } in &pending {
-            outln!("{group}: waiting for a PodDisruptionBudget");
+            self.reporter.volume(group, VolumeStep::WaitingForBudget);
         }
         let blocked_moves = async {
             while !pending.is_empty() {
@@ -199,12 +221,15 @@ impl Drainer {
         while !pending.is_empty() {
             let Some(index) = self.first_allowed(pending).await else { break };
             let Move { group, to } = pending.remove(index);
-            let result = mover::run(&self.cluster.admin, group, to, &self.move_options, &mut *cancel).await;
+            let result =
+                mover::run(&self.cluster.admin, group, to, &self.move_options, &mut *cancel, &self.reporter).await;
             if cancel.is_terminated() {
-                return Err(result.err().unwrap_or_else(|| anyhow!("stopped after the move of {group}")));
+                return Err(result
+                    .err()
+                    .unwrap_or_else(|| Error::message(format!("stopped after the move of {group}"))));
             }
             if let Err(error) = result {
-                errln!("cannot move {group}: {}", one_line(&error));
+                self.reporter.failure(format!("cannot move {group}: {}", one_line(&error)));
                 failures += 1;
             }
         }
@@ -228,9 +253,9 @@ impl Drainer {
 
     /// Returns the number of failures.
     async fn evict_all(&self, pods: &[Value]) -> Result<usize> {
-        let evictions = pods
-            .iter()
-            .map(|pod| async move { self.evict(pod).await.inspect_err(|error| errln!("{}", one_line(error))) });
+        let evictions = pods.iter().map(|pod| async move {
+            self.evict(pod).await.inspect_err(|error| self.reporter.failure(one_line(error)))
+        });
         tokio::select! {
             results = join_all(evictions) => Ok(results.iter().filter(|result| result.is_err()).count()),
             error = self.cancellation() => Err(error),
@@ -239,15 +264,15 @@ impl Drainer {
 
     async fn evict(&self, pod: &Value) -> Result<()> {
         let admin = &self.cluster.admin;
-        self.move_options.eviction.evict(admin, pod).await?;
+        self.move_options.eviction.evict(admin, pod, &self.reporter).await?;
         while let Some(current) = eviction::current(admin, pod).await? {
             if plan::is_overdue(&current, &self.options, Timestamp::now().as_second()) {
-                outln!("{} is still terminating: not waiting for it", describe_pod(pod));
+                self.reporter.report(eviction::pod_event(pod, PodStep::StillTerminating));
                 return Ok(());
             }
             sleep(POLL_INTERVAL).await;
         }
-        outln!("{} evicted", describe_pod(pod));
+        self.reporter.report(eviction::pod_event(pod, PodStep::Evicted));
         Ok(())
     }
 
@@ -256,7 +281,7 @@ impl Drainer {
         tokio::select! {
             error = self.interrupt.wait() => error,
             () = sleep(timeout.saturating_sub(self.started.elapsed())), if !timeout.is_zero() => {
-                anyhow!("the drain did not finish within its --timeout of {} s", timeout.as_secs())
+                Error::message(format!("the drain did not finish within its --timeout of {} s", timeout.as_secs()))
             }
         }
     }

@@ -1,9 +1,8 @@
 //! How the caller stops an operation.
 
-use anyhow::{Error, anyhow};
+use machine::signals::shutdown_requested;
+use reporting::{Cause, Error};
 use tokio::sync::watch;
-
-use crate::machine::signals::shutdown_requested;
 
 /// What stops a move or a drain.
 pub enum Interrupt {
@@ -16,10 +15,10 @@ pub enum Interrupt {
 impl Interrupt {
     pub async fn wait(&self) -> Error {
         match self {
-            Interrupt::Signal => shutdown_requested().await.err().unwrap_or_else(|| anyhow!("interrupted")),
+            Interrupt::Signal => shutdown_requested().await.err().unwrap_or_else(|| Error::from(Cause::Interrupted)),
             Interrupt::Request(requested) => {
                 let _ = requested.clone().wait_for(|is_requested| *is_requested).await;
-                anyhow!("interrupted")
+                Error::from(Cause::Interrupted)
             }
         }
     }

@@ -1,4 +1,13 @@
-//! The operations on a cluster.
+//! The operations on a cluster. The commands, the console and a server's schedules call the same ones.
+//!
+//! - [`backup`], [`snapshot`], [`s3`]: save and restore a cluster
+//! - [`volume`], [`drain`], [`eviction`]: move volumes and pods; [`interrupt`]: how a caller stops that
+//! - [`upgrade`], [`certificate`], [`token`], [`uninstall`]: change a cluster's machines and credentials
+//! - [`migration`]: import and export
+//! - [`diagnosis`], [`trace`], [`check`], [`status`]: reports, which change nothing
+//! - `cluster`, [`node_client`], [`local_volume`]: objects of any kind, and the volumes on nodes
+//!
+//! Invariant: an operation knows no flags, prints nothing and never prompts. It reports to a [`reporting::Reporter`].
 
 pub mod backup;
 pub mod certificate;

@@ -1,7 +1,7 @@
 //! Copies objects from one cluster to another.
 //!
-//! [`cluster`] and [`source`] do the I/O. The rest is pure: [`plan`] combines [`select`], [`clean`], [`classes`],
-//! [`node_ports`] and [`order`], and [`report`] formats the result. Every object has its `apiVersion` and `kind`.
+//! [`import`], [`export`] and `source` do the I/O. The rest is pure: [`plan`] combines `select`, `clean`, [`classes`],
+//! `node_ports` and `order`, and [`report`] describes the result. Every object has its `apiVersion` and `kind`.
 
 pub mod classes;
 pub mod clean;

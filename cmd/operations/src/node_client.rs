@@ -1,42 +1,31 @@
 //! Transfers volumes to and from a node, through the API server's node proxy.
 
 use std::{
-    io,
-    io::{Read, Write},
+    io::{self, Read, Write},
     sync::Arc,
     time::Duration,
 };
 
-use anyhow::{Context, Result, bail};
+use admin_client::{AdminClient, Transport};
 use backup::Reader;
 use futures_util::{StreamExt, TryStreamExt};
 use node::volumes::backup::{
-    pipe,
-    pipe::Chunks,
-    protocol,
-    protocol::{Entry, Frame, Kind, Request, Summary},
+    pipe::{self, Chunks},
+    protocol::{self, Entry, Frame, Kind, Request, Summary},
 };
+use reporting::{Cause, Context, Reporter, Result, bail};
 use reqwest::{Body, Method, StatusCode};
 use serde_json::Value;
 use tokio::{task::spawn_blocking, time::timeout};
 
-use crate::{
-    admin_client::{AdminClient, Transport},
-    operations::backup::{
-        entries, holes,
-        holes::{Filled, MAX_TRANSFERRED_ZERO_BYTES},
-        manifest::SavedVolume,
-    },
-    reporting::progress::Progress,
+use crate::backup::{
+    entries,
+    holes::{self, Filled, MAX_TRANSFERRED_ZERO_BYTES},
+    manifest::SavedVolume,
 };
 
 /// A working node sends heartbeats. Longer than the server's own timeouts, whose errors say more.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// A refusal that a retry does not change.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct Refused(String);
 
 pub struct NodeClient<'a> {
     pub server: &'a AdminClient,
@@ -67,8 +56,14 @@ impl NodeClient<'_> {
     }
 
     /// Replaces the volume's directory if `status` says that it exists.
-    pub async fn restore(&self, reader: &Arc<Reader>, volume: &SavedVolume, status: Summary) -> Result<Summary> {
-        let progress = Progress::start(&format!("restoring {volume}"), volume.bytes);
+    pub async fn restore(
+        &self,
+        reader: &Arc<Reader>,
+        volume: &SavedVolume,
+        status: Summary,
+        reporter: &Reporter,
+    ) -> Result<Summary> {
+        let progress = reporter.progress(&format!("restoring {volume}"), volume.bytes);
         let (reader, volume, done) = (Arc::clone(reader), volume.clone(), Arc::clone(&progress.done));
         let (sender, chunks) = pipe::outgoing();
         // Holds the body open, so that a repository's error is reported and not the node's about a short stream.
@@ -93,20 +88,20 @@ impl NodeClient<'_> {
 
     async fn open(&self, body: Body) -> Result<Chunks> {
         let path = format!("/api/v1/nodes/{}/proxy{}", self.node, protocol::PATH);
-        let request = self.server.with_transport(Transport::Streams)?.request(Method::POST, &path).body(body);
-        let response = timeout(STALL_TIMEOUT, request.send()).await.ok().context("the node does not respond")?;
-        let response = response.map_err(reqwest::Error::without_url).context("the server does not respond")?;
+        let request = self.server.with_transport(Transport::Streams).request(Method::POST, &path).body(body);
+        let response = timeout(STALL_TIMEOUT, request.send()).await.ok().context("the node does not respond")??;
         let status = response.status();
         if status.is_success() {
             return Ok(response.bytes_stream().map_err(io::Error::other).boxed());
         }
         let body: Value = serde_json::from_slice(&response.bytes().await?).unwrap_or_default();
         let message = body["message"].as_str().unwrap_or(status.as_str());
+        // The proxy of a released server passes on the node's status only in this text.
         if [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].iter().any(|it| message.ends_with(&it.to_string())) {
-            bail!(Refused("the node or the server is of an earlier release: upgrade both".to_owned()));
+            bail!(Cause::Refused("the node or the server is of an earlier release: upgrade both".to_owned()));
         }
         if status == StatusCode::FORBIDDEN {
-            bail!(Refused(message.to_owned()));
+            bail!(Cause::Refused(message.to_owned()));
         }
         bail!("{message}")
     }

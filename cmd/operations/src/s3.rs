@@ -2,8 +2,8 @@
 
 use std::{env, path::PathBuf};
 
-use anyhow::{Context, Result};
 use backup::{BucketLookup, BucketPath, Credentials, S3Config, Storage};
+use reporting::{Context, Result};
 
 const DEFAULT_REGION: &str = "us-east-1";
 const DEFAULT_PROFILE: &str = "default";

@@ -1,4 +1,4 @@
-//! `minik8s snapshot`: saves, lists and restores cluster snapshots. Also runs the server's snapshot schedule.
+//! Saves, lists and restores cluster snapshots, and runs a server's snapshot schedule.
 
 pub mod directory;
 pub mod passphrase;
@@ -9,15 +9,19 @@ pub mod schedule;
 pub mod status;
 pub mod store_version;
 
-use std::{borrow::Cow, fs, io::Write, path::Path};
+use std::{
+    borrow::Cow,
+    fs,
+    path::{Path, PathBuf},
+};
 
-use anyhow::{Context, Result};
+use machine::paths;
+use reporting::{Cause, Context, Error, Result};
 use store::SnapshotSummary;
 use utils::AtomicFile;
 
 use self::passphrase::Passphrase;
 pub use self::schedule::{Schedule, newest_scheduled, run_schedule, scheduled_files};
-use crate::machine::paths;
 
 pub const EXTENSION: &str = "snapshot";
 /// The time in the names of scheduled snapshots.
@@ -28,11 +32,6 @@ pub const SERVICE_HINT: &str =
 /// The old servers look for a restored one only at the addresses of their members.
 pub const NEW_ADDRESS_HINT: &str = "if this server replaces the cluster at a new address, run `minik8s server reset \
     --join URL` on each old server before it starts: otherwise they can form a second, writable cluster";
-
-/// The snapshot is encrypted and no passphrase was given.
-#[derive(Debug, thiserror::Error)]
-#[error("the snapshot is encrypted: set --passphrase-file")]
-pub struct NeedsPassphrase;
 
 /// Writes an archive and verifies it by reading it back.
 pub fn save(file: &Path, archive: &[u8], passphrase: Option<&Passphrase>) -> Result<(SnapshotSummary, u64)> {
@@ -57,19 +56,25 @@ pub fn read(file: &Path, passphrase: Option<&Passphrase>) -> Result<(apiserver::
 
 pub fn decode(archive: &[u8], passphrase: Option<&Passphrase>) -> Result<apiserver::Snapshot> {
     let plain = if passphrase::is_sealed(archive) {
-        Cow::Owned(passphrase::open(passphrase.ok_or(NeedsPassphrase)?, archive)?)
+        Cow::Owned(passphrase::open(passphrase.ok_or(Cause::NeedsPassphrase)?, archive)?)
     } else {
         Cow::Borrowed(archive)
     };
-    apiserver::Snapshot::read(&plain).map_err(anyhow::Error::msg)
+    apiserver::Snapshot::read(&plain).map_err(Error::message)
 }
 
 pub fn contents(snapshot: apiserver::Snapshot) -> Result<SnapshotSummary> {
-    SnapshotSummary::of(snapshot.image).map_err(anyhow::Error::msg)
+    SnapshotSummary::of(snapshot.image).map_err(Error::message)
 }
 
 /// Verifies a snapshot file. Returns its summary and its size in bytes.
 pub fn inspect(file: &Path, passphrase: Option<&Passphrase>) -> Result<(SnapshotSummary, u64)> {
     let (snapshot, bytes) = read(file, passphrase)?;
     Ok((contents(snapshot).with_context(|| format!("the store in {}", file.display()))?, bytes))
+}
+
+/// Lists a server's scheduled snapshots, and those that preceded its upgrades.
+pub fn automatic_files(data_dir: &Path) -> Result<Vec<PathBuf>> {
+    Ok([scheduled_files(data_dir)?, store_version::snapshots(data_dir)?, crate::upgrade::snapshot::list(data_dir)?]
+        .concat())
 }

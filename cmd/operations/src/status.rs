@@ -1,12 +1,11 @@
 //! The status of the cluster's servers.
 
-use anyhow::Result;
+use admin_client::AdminClient;
 use api::cluster_api::{ClusterStatus, StalledComponent, paths};
+use reporting::Result;
 use reqwest::Method;
 use serde::de::DeserializeOwned;
 use utils::text::escape;
-
-use crate::admin_client::AdminClient;
 
 /// Hundreds of certificates can expire together.
 const MAX_FINDINGS: usize = 10;

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use admin_client::AdminClient;
 use api::cluster_api::{CreateTokenRequest, CreatedToken, paths};
-
-use crate::admin_client::AdminClient;
+use reporting::Result;
 
 pub async fn create(server: &AdminClient, ttl: Duration, note: &str) -> Result<CreatedToken> {
     // The server rejects a TTL that is too long, and names the limit.

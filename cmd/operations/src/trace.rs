@@ -1,5 +1,4 @@
-//! `minik8s trace`: explains the path of a connection. Each node on the path is queried through the API server's node
-//! proxy.
+//! Explains the path of a connection. Each node on the path is queried through the API server's node proxy.
 
 mod cluster;
 mod endpoints;
@@ -8,15 +7,16 @@ pub mod peer;
 
 use std::collections::{BTreeSet, VecDeque};
 
-use anyhow::{Result, anyhow};
+use admin_client::AdminClient;
 use netdata::trace::{Target, TraceRequest, TraceResult};
+use reporting::{Error, Reporter, Result, one_line};
 use serde::Serialize;
+use utils::text::escape;
 
 use self::{
     cluster::{Cluster, not_ready_reason},
     peer::{TraceDestination, TracePeer, trace_destination, trace_peer},
 };
-use crate::{admin_client::AdminClient, reporting::one_line::one_line};
 
 /// Limits the node queries per trace. A Service may have endpoints on many nodes, with similar results.
 const MAX_NODE_QUERIES: usize = 16;
@@ -43,29 +43,25 @@ pub struct Hop {
 
 /// Parses a source and a destination as the command line does.
 pub fn parse(from: &str, to: &str) -> Result<(TracePeer, TraceDestination)> {
-    let source = trace_peer(from).map_err(|error| anyhow!("invalid source {from:?}: {error}"))?;
-    Ok((source, trace_destination(to).map_err(|error| anyhow!("invalid destination {to:?}: {error}"))?))
+    let source = trace_peer(from).map_err(|error| Error::message(format!("invalid source {from:?}: {error}")))?;
+    Ok((source, trace_destination(to).map_err(|error| Error::message(format!("invalid destination {to:?}: {error}")))?))
 }
 
-/// Traces a connection. Returns an error only if the source or destination cannot be looked up.
-pub async fn trace(server: &AdminClient, from: TracePeer, to: TraceDestination) -> Result<Trace> {
-    follow(server, from, to, |_| {}).await
-}
-
-/// Queries the nodes on the path. `print` gets each line of text at once, because a node that is down fails slowly.
-pub async fn follow(server: &AdminClient, from: TracePeer, to: TraceDestination, print: fn(&str)) -> Result<Trace> {
+/// Queries the nodes on the path, and reports each step at once, because a node that is down fails slowly. Returns an
+/// error only if the source or destination cannot be looked up.
+pub async fn trace(server: &AdminClient, from: TracePeer, to: TraceDestination, reporter: &Reporter) -> Result<Trace> {
     let cluster = Cluster::load(server).await?;
     let mut pending = VecDeque::from([cluster.first_hop(from, &to).await?]);
     let (mut hops, mut firewalls) = (Vec::<Hop>::new(), BTreeSet::new());
     for _ in 0..MAX_NODE_QUERIES {
         let Some((node, query)) = pending.pop_front() else { break };
         if hops.last().is_none_or(|last| last.node != node) {
-            print(&format!("on node {node}:"));
+            reporter.info(format!("on node {node}:"));
         }
         let mut steps = Vec::new();
         let mut add_step = |text: &str| {
-            let step = sanitize(text);
-            print(&format!("  {step}"));
+            let step = escape(text);
+            reporter.info(format!("  {step}"));
             steps.push(step);
         };
         if let Some(reason) = cluster.node(&node).and_then(not_ready_reason) {
@@ -76,10 +72,10 @@ pub async fn follow(server: &AdminClient, from: TracePeer, to: TraceDestination,
             TraceResult::failure(one_line(&error))
         });
         report.lines.iter().for_each(|line| add_step(line));
-        firewalls.extend(report.firewalls.iter().map(|chain| format!("{} on node {node}", sanitize(chain))));
+        firewalls.extend(report.firewalls.iter().map(|chain| format!("{} on node {node}", escape(chain))));
         let cause = cluster.explain_unready_service(&report, &query).await;
         let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
-        hops.push(Hop { node, steps, failure: report.failure.map(|reason| sanitize(&format!("{reason}{cause}"))) });
+        hops.push(Hop { node, steps, failure: report.failure.map(|reason| escape(&format!("{reason}{cause}"))) });
         pending.extend(report.next_nodes.into_iter().map(|next| {
             let (to, port) = (Target::Address(next.to.ip()), next.to.port());
             (next.node, TraceRequest { from: Some(next.from.into()), to, port, protocol: query.protocol })
@@ -88,7 +84,7 @@ pub async fn follow(server: &AdminClient, from: TracePeer, to: TraceDestination,
     let failure = hops.iter().find_map(|hop| hop.failure.clone());
     let conclusion = failure.is_none().then(|| conclusion(pending.len(), firewalls));
     if let Some(line) = &conclusion {
-        print(line);
+        reporter.info(line);
     }
     Ok(Trace { hops, failure, conclusion })
 }
@@ -103,11 +99,6 @@ fn conclusion(unchecked_paths: usize, firewalls: BTreeSet<String>) -> String {
         return line;
     }
     format!("unless a rule of a host firewall does ({}), {line}", Vec::from_iter(firewalls).join(", "))
-}
-
-/// Strips control characters from a node's response.
-fn sanitize(text: &str) -> String {
-    text.chars().filter(|c| !c.is_control()).collect()
 }
 
 #[cfg(test)]

@@ -1,36 +1,45 @@
-//! `minik8s uninstall`: removes a server, a node, or both from this machine.
+//! Removes the data of a server, a node, or both from this machine.
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail, ensure};
-use node::uninstall::InstalledNode;
+use machine::{
+    data_dir::{Contents, has_data, has_node, is_dev_cluster, reject_k3s_data_dir},
+    dev::{
+        dirs::{self, ROOT_CACHE_DIR},
+        isolated::{clean_up_isolated, isolated_cluster},
+        process, workers,
+    },
+    install::{
+        record::{Installation, LOCAL_BINARY},
+        sudo_link,
+    },
+    kubeconfig::{self, Uninstalled, destination::Destination},
+    paths::RUN_DIR,
+    updater,
+    user::is_rootless,
+    volumes,
+};
+use node::{uninstall::InstalledNode, volumes::local::VolumeDirectory};
+use reporting::{Context, Error, Reporter, Result, bail, ensure, one_line};
 use utils::text::escape;
 
-use crate::{
-    cli::{flags, flags::Uninstall},
-    commands::uninstall::{confirm, print_volumes},
-    machine::{
-        data_dir::{Contents, has_data, has_node, is_dev_cluster, reject_k3s_data_dir},
-        dev::{
-            dirs,
-            dirs::ROOT_CACHE_DIR,
-            isolated::{clean_up_isolated, isolated_cluster},
-            process, workers,
-        },
-        install::{
-            record::{Installation, LOCAL_BINARY},
-            sudo_link,
-        },
-        kubeconfig,
-        kubeconfig::{Uninstalled, destination::Destination},
-        updater,
-        user::is_rootless,
-    },
-    reporting::one_line::one_line,
-};
+pub struct Options {
+    pub data_dir: PathBuf,
+    /// Needed only if the data directory does not record it.
+    pub run_dir: Option<PathBuf>,
+    /// Also removes a server that others count on.
+    pub force: bool,
+    /// The files to remove the cluster's context from.
+    pub kubeconfigs: Vec<Destination>,
+}
 
-pub async fn remove_data(options: Uninstall, kubeconfigs: Vec<Destination>) -> Result<()> {
-    let requested_dir = options.cluster.data_dir();
+/// Deletes nothing unless `review` accepts the volumes and the summary of what would be lost.
+pub async fn remove_data(
+    options: Options,
+    review: impl FnOnce(&[VolumeDirectory], &str) -> Result<()>,
+    reporter: &Reporter,
+) -> Result<()> {
+    let requested_dir = options.data_dir;
     let data_dir = requested_dir.canonicalize().unwrap_or_else(|_| requested_dir.clone());
     let display_path = requested_dir.display();
     let isolated = isolated_cluster(&data_dir);
@@ -51,31 +60,31 @@ pub async fn remove_data(options: Uninstall, kubeconfigs: Vec<Destination>) -> R
         );
         clean_up_isolated(cluster)?;
     }
-    let server = check_membership(&data_dir, options.force)?;
+    let server = check_membership(&data_dir, options.force, reporter)?;
     let run_dir = match options.run_dir {
         _ if isolated.is_some() || !has_node(&data_dir)? => None,
         Some(run_dir) => Some(run_dir),
-        None => Some(node::uninstall::run_dir(&data_dir)?.unwrap_or_else(|| flags::RUN_DIR.into())),
+        None => Some(node::uninstall::run_dir(&data_dir)?.unwrap_or_else(|| RUN_DIR.into())),
     };
     // Holds the node's lock from before the prompt until the end, so that no agent starts in between.
     let node =
         run_dir.as_deref().map(|run_dir| InstalledNode::find(&data_dir, run_dir)).transpose().map_err(|error| {
             match error {
                 node::Error::InUse(_) => {
-                    anyhow::anyhow!("the agent in {display_path} is running: stop it first, then uninstall it")
+                    Error::message(format!("the agent in {display_path} is running: stop it first, then uninstall it"))
                 }
                 error => error.into(),
             }
         })?;
-    let has_volumes = print_volumes(&data_dir)?;
+    let volumes = all_volumes(&data_dir)?;
     let parts = [
         node.as_ref().map(|_| "the node and its pods"),
-        has_volumes.then_some("the volumes listed above"),
+        (!volumes.is_empty()).then_some("the volumes listed above"),
         server.as_ref().map(|_| "the server and its store"),
         Contents::list(&data_dir)?.own.contains(&data_dir.join("snapshots")).then_some("the snapshots"),
     ];
     let parts: Vec<&str> = parts.into_iter().flatten().chain(["all other files of minik8s"]).collect();
-    confirm(&format!("This permanently deletes {} in {display_path}.", parts.join(", ")), options.yes)?;
+    review(&volumes, &format!("This permanently deletes {} in {display_path}.", parts.join(", ")))?;
     if isolated.is_some() {
         workers::remove_files(&data_dir).await?;
     } else if is_dev_cluster(&data_dir) {
@@ -89,7 +98,7 @@ pub async fn remove_data(options: Uninstall, kubeconfigs: Vec<Destination>) -> R
         if matches!(server, Some(Membership::Alone)) { Uninstalled::Cluster } else { Uninstalled::Server };
     let access = server.as_ref().and_then(|_| kubeconfig::read_admin(&data_dir).ok());
     if let Err(error) = updater::remove_binaries(&data_dir) {
-        println!("failed to {}", one_line(&error));
+        reporter.info(format!("failed to {}", one_line(&error)));
     }
     let Contents { own, foreign } = Contents::list(&data_dir)?;
     let dir = data_dir.clone();
@@ -100,28 +109,37 @@ pub async fn remove_data(options: Uninstall, kubeconfigs: Vec<Destination>) -> R
         let _ = std::fs::remove_file(&requested_dir);
     }
     if foreign.is_empty() {
-        println!("removed {display_path}");
+        reporter.info(format!("removed {display_path}"));
     } else {
-        println!("removed the files of minik8s from {display_path}, and kept these:");
+        reporter.info(format!("removed the files of minik8s from {display_path}, and kept these:"));
         for path in &foreign {
-            println!("  {}", escape(&path.to_string_lossy()));
+            reporter.info(format!("  {}", escape(&path.to_string_lossy())));
         }
     }
-    for destination in &kubeconfigs {
+    for destination in &options.kubeconfigs {
         let file = destination.file.display();
         match access.as_ref().map(|access| kubeconfig::remove_entries(destination, access, uninstalled)) {
-            Some(Ok(true)) => println!("removed the cluster's context from {file}"),
-            Some(Err(error)) => println!("failed to remove the cluster's context from {file}: {error:#}"),
+            Some(Ok(true)) => reporter.info(format!("removed the cluster's context from {file}")),
+            Some(Err(error)) => reporter.info(format!("failed to remove the cluster's context from {file}: {error:#}")),
             Some(Ok(false)) | None => {}
         }
     }
     if let (Some(name), false) = (node_name, matches!(server, Some(Membership::Alone))) {
-        println!("if the node is still registered in its cluster, run:  kubectl delete node {name}");
+        reporter.info(format!("if the node is still registered in its cluster, run:  kubectl delete node {name}"));
     }
     if isolated.is_some() {
-        dirs::remove_unused()?;
+        dirs::remove_unused(reporter)?;
     }
     Ok(())
+}
+
+/// Includes those of a development cluster's workers.
+pub fn all_volumes(data_dir: &Path) -> Result<Vec<VolumeDirectory>> {
+    let mut volumes = volumes::list(data_dir)?;
+    if is_dev_cluster(data_dir) {
+        volumes.extend(workers::volumes(data_dir)?);
+    }
+    Ok(volumes)
 }
 
 /// Names the files that belong to no cluster, as a further sentence. They are kept, since other clusters may need them.
@@ -138,8 +156,8 @@ fn leftovers_hint() -> String {
 }
 
 /// Fails if other servers count on this one, unless `force` is set.
-pub fn check_membership(data_dir: &Path, force: bool) -> Result<Option<Membership>> {
-    let server = membership(data_dir)?;
+pub fn check_membership(data_dir: &Path, force: bool, reporter: &Reporter) -> Result<Option<Membership>> {
+    let server = membership(data_dir, reporter)?;
     if let (Some(Membership::Member(peers)), false) = (&server, force) {
         bail!(
             "this server is still a cluster member: {peers} would keep counting it towards quorum. First run `minik8s remove` on another server with this server's name, address or ID. If that is done or the other servers are gone, add --force"
@@ -149,7 +167,7 @@ pub fn check_membership(data_dir: &Path, force: bool) -> Result<Option<Membershi
 }
 
 /// The cluster membership of the server in a data directory.
-enum Membership {
+pub enum Membership {
     /// The only server of its cluster, so uninstalling it removes the cluster.
     Alone,
     /// The cluster goes on without it: it was removed, or the cluster is in an external etcd.
@@ -158,7 +176,7 @@ enum Membership {
     Member(String),
 }
 
-fn membership(data_dir: &Path) -> Result<Option<Membership>> {
+fn membership(data_dir: &Path, reporter: &Reporter) -> Result<Option<Membership>> {
     let dir: PathBuf = data_dir.join("store");
     if !store::store_exists(&dir) {
         return Ok(None);
@@ -174,8 +192,9 @@ fn membership(data_dir: &Path) -> Result<Option<Membership>> {
             bail!("the server in {} is running: stop it first, then uninstall it", data_dir.display())
         }
         Err(_) if store::external::is_external(&dir)? => {
-            println!("the cluster's data stays in the external etcd; only another server or a snapshot can run it");
-            println!("if another server still lists this one in `minik8s status`, run `minik8s remove` there");
+            reporter
+                .info("the cluster's data stays in the external etcd; only another server or a snapshot can run it");
+            reporter.info("if another server still lists this one in `minik8s status`, run `minik8s remove` there");
             Ok(Some(Membership::Removed))
         }
         // A corrupt store can be uninstalled too, but its peers are unknown.

@@ -1,8 +1,8 @@
-//! `minik8s volume`: lists local volumes, and moves them between nodes.
+//! Moves local volumes between nodes. [`mover::run`] is the entry point.
 //!
-//! - `ls`: the volumes on a node's disk
 //! - [`state`]: which volumes move together; `fit`: to which nodes; `plan`: a move's decisions; `preflight`: its checks
-//! - [`mover`]: drives a move through its `steps`; `lock`: its records; `images`: pulls on the target; `requests`
+//! - [`mover`]: drives a move through its `steps`; `lock`: its records; `images`: pulls on the target
+//! - `transfer`: copies a volume from node to node; `requests`: the API requests
 
 mod fit;
 mod images;

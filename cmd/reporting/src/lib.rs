@@ -1,4 +1,14 @@
-//! How the engines below `cmd/` report to their callers.
+//! How the engines below `cmd/` report to their callers. An engine prints nothing: it gives each [`Event`] to a
+//! [`Reporter`], and fails with an [`Error`]. The terminal, the console and a server's log each have a [`Presenter`].
 
-pub mod one_line;
-pub mod progress;
+mod error;
+mod error_line;
+mod event;
+mod reporter;
+
+pub use self::{
+    error::{Cause, Context, Error, Result},
+    error_line::one_line,
+    event::{Event, NodeStep, PodStep, VolumeStep},
+    reporter::{Presenter, Progress, Reporter},
+};

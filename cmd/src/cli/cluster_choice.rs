@@ -1,97 +1,238 @@
-//! Finds the kubeconfig that a command uses. There are two orders, on purpose:
+//! Chooses the cluster of a command. `docs/install/cluster-access.md` tells users the same.
 //!
-//! | | [`for_user`] | [`for_admin`] |
-//! |---|---|---|
-//! | 1 | `--kubeconfig` | `--kubeconfig` |
-//! | 2 | the server of `--data-dir` or `--name` | the server of `--data-dir` or `--name` |
-//! | 3 | KUBECONFIG, or if that is unset, `~/.kube/config` | this machine's server |
-//! | 4 | this machine's server | the first existing file of KUBECONFIG |
+//! The flags come first: `--kubeconfig`, then `--data-dir` or `--name`, then `--context` in kubectl's files. Without
+//! any, the command's [`Order`] decides.
 //!
-//! So on a server whose kubectl points elsewhere, the two select different clusters. `docs/install/cluster-access.md`
-//! tells users so. `status` changes nothing, so it tries [`in_home`] after the admin order.
+//! Invariant: no command silently changes this machine's default cluster while kubectl points to another local one.
+
+mod data_dir;
+mod kubectl;
 
 use std::{
     env,
-    ffi::OsStr,
     path::{Path, PathBuf},
 };
 
-use anyhow::{Result, bail, ensure};
+use admin_client::{AdminClient, KubeContext};
+use anyhow::{Context, Result, bail, ensure};
+use machine::{paths::shell_word, user::is_rootless};
+use reporting::one_line;
+use utils::text::escape;
 
-use super::flags::{LocalCluster, UserCluster};
+use super::{
+    flags::{LocalCluster, RunningServer, UserCluster},
+    output::errln,
+    prompt,
+};
 
-/// For commands that stand beside kubectl, such as `doctor`: they see its cluster, as its user. The local server comes
-/// last, so that its admin never replaces a configured user.
-pub fn for_user(flags: &UserCluster) -> Result<Vec<PathBuf>> {
-    if let Some(file) = &flags.kubeconfig {
-        return Ok(vec![file.clone()]);
+/// What the user has given.
+pub struct Selection<'a> {
+    pub local: &'a LocalCluster,
+    pub kubeconfig: Option<&'a Path>,
+    pub context: Option<&'a str>,
+    /// What precedes `kubeconfig` and `context` in the names of the flags.
+    pub flag_prefix: &'static str,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Order {
+    /// kubectl's files, then this machine's server, whose admin must never replace a configured user.
+    Kubectl,
+    /// This machine's server, then KUBECONFIG. So a command on a server never changes the cluster that kubectl happens
+    /// to point to. A rootless cluster does not make a workstation a server, and comes last.
+    Server,
+    /// Like `Server`, and then `~/.kube/config`.
+    ServerThenKubectl,
+    /// Without root, kubectl's cluster if that is on this machine. Then this machine's server.
+    LocalOnly,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Effect {
+    Read,
+    Change,
+    /// With `--yes`, which rules out any question.
+    ConfirmedChange,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "no server found in {}: run this on a server, or set --data-dir, --name, {flag_prefix}kubeconfig or \
+     {flag_prefix}context",
+    data_dir.display()
+)]
+pub struct NoServer {
+    data_dir: PathBuf,
+    flag_prefix: &'static str,
+}
+
+/// Returns a client for the command's cluster. Names the cluster on standard error if the command changes it.
+pub fn choose(selection: &Selection<'_>, order: Order, effect: Effect) -> Result<AdminClient> {
+    let mut chosen = selection.look_up(order)?;
+    let has_flag = selection.kubeconfig.is_some() || selection.context.is_some() || selection.local.is_selected();
+    if !has_flag && order != Order::Kubectl {
+        let other = kubectl::other_local_cluster(&chosen);
+        chosen = settle(chosen, other, effect, selection.flag_prefix)?;
     }
-    if !flags.cluster.is_selected() {
-        let home = env::var_os("HOME").map(PathBuf::from);
-        let files = kubectl_files(&env::var_os("KUBECONFIG").unwrap_or_default(), home.as_deref())?;
-        if !files.is_empty() {
-            return Ok(files);
-        }
+    if effect != Effect::Read {
+        errln!("cluster: {}", describe(&chosen));
     }
-    let data_dir = flags.cluster.data_dir();
-    let file = data_dir.join("kubeconfig.yaml");
+    let failed = format!("cannot use {}", chosen.files);
+    // kubectl refuses this. The admin commands check the CA.
     ensure!(
-        may_exist(&file),
-        "no server found in {}: set KUBECONFIG, --kubeconfig, --data-dir or --name",
-        data_dir.display()
+        order != Order::Kubectl || !chosen.skips_tls_verify || chosen.ca_pem.is_none(),
+        "{failed}: set either certificate-authority or insecure-skip-tls-verify"
     );
-    Ok(vec![file])
+    AdminClient::new(chosen).context(failed)
 }
 
-/// For commands that operate a server, such as `token`. The local server comes first, so that a command that runs on a
-/// server never changes the cluster that kubectl happens to point to. A rootless cluster does not make a workstation a
-/// server, so it comes after KUBECONFIG.
-pub fn for_admin(local_cluster: &LocalCluster, explicit_path: Option<PathBuf>) -> Result<PathBuf> {
-    if let Some(file) = explicit_path {
-        return Ok(file);
+/// Like [`choose`], for a command that works on a data directory. Returns the directory if the user has chosen another.
+pub fn choose_data_dir(local: &LocalCluster, effect: Effect) -> Result<Option<PathBuf>> {
+    // An agent's directory, or an empty one, has no cluster to mistake for another.
+    let Ok(mut chosen) = KubeContext::of_server(&local.data_dir()) else { return Ok(None) };
+    if !local.is_selected() {
+        let other = kubectl::other_local_cluster(&chosen).and_then(|other| kubectl::server_of(&other));
+        chosen = settle(chosen, other, effect, "--")?;
     }
-    let data_dir = local_cluster.data_dir();
-    let local_file = data_dir.join("kubeconfig.yaml");
-    let has_local_file = local_file.try_exists();
-    let is_local = matches!(has_local_file, Ok(true));
-    // Never fall back to another cluster if the user selected one.
-    if (!is_local || local_cluster.is_rootless_default())
-        && !local_cluster.is_non_default()
-        && let Some(variable) = env::var_os("KUBECONFIG")
-        && let Some(file) = env::split_paths(&variable).find(|file| file.is_file())
-    {
-        return Ok(file);
+    if effect != Effect::Read {
+        errln!("cluster: {}", describe(&chosen));
     }
-    if is_local {
-        return Ok(local_file);
+    Ok(chosen.data_dir.filter(|dir| *dir != local.data_dir()))
+}
+
+impl RunningServer {
+    pub fn connect(&self, effect: Effect) -> Result<AdminClient> {
+        choose(&self.selection(), Order::Server, effect)
     }
-    let data_dir = data_dir.display();
-    match has_local_file {
-        Ok(_) => {
-            bail!("no server found in {data_dir}: run this on a server, or set --data-dir, --name or --kubeconfig")
+
+    pub fn selection(&self) -> Selection<'_> {
+        Selection::new(&self.cluster, self.kubeconfig.as_deref(), self.context.as_deref())
+    }
+}
+
+impl UserCluster {
+    pub fn connect(&self) -> Result<AdminClient> {
+        choose(
+            &Selection::new(&self.cluster, self.kubeconfig.as_deref(), self.context.as_deref()),
+            Order::Kubectl,
+            Effect::Read,
+        )
+    }
+}
+
+impl Effect {
+    pub fn change(yes: bool) -> Effect {
+        if yes { Effect::ConfirmedChange } else { Effect::Change }
+    }
+}
+
+impl<'a> Selection<'a> {
+    pub fn new(local: &'a LocalCluster, kubeconfig: Option<&'a Path>, context: Option<&'a str>) -> Selection<'a> {
+        Selection { local, kubeconfig, context, flag_prefix: "--" }
+    }
+
+    fn look_up(&self, order: Order) -> Result<KubeContext> {
+        if let Some(file) = self.kubeconfig {
+            return Ok(KubeContext::load(&[file.to_owned()], self.context)?);
         }
-        Err(error) => bail!("cannot read {data_dir}: {error}. Run this as root, or set --kubeconfig"),
+        let server_file = self.server_file();
+        let has_variable = env::var_os("KUBECONFIG").is_some_and(|value| !value.is_empty());
+        let mut files = match order {
+            // Never fall back to another cluster if the user has selected one.
+            _ if self.local.is_non_default() => Vec::new(),
+            Order::Kubectl | Order::LocalOnly if self.local.is_selected() => Vec::new(),
+            Order::Kubectl => kubectl::files()?,
+            _ if self.context.is_some() && !self.local.is_selected() => kubectl::files()?,
+            Order::LocalOnly if is_rootless() && kubectl::is_local() => kubectl::files()?,
+            Order::LocalOnly => Vec::new(),
+            _ if has_variable && (server_file.is_err() || self.local.is_rootless_default()) => {
+                kubectl::files().unwrap_or_default()
+            }
+            Order::ServerThenKubectl if server_file.is_err() => {
+                let files = kubectl::files()?;
+                if let Some(file) = files.first() {
+                    errln!("note: using the current context of {}", file.display());
+                }
+                files
+            }
+            Order::Server | Order::ServerThenKubectl => Vec::new(),
+        };
+        if files.is_empty() {
+            files.push(server_file?);
+        }
+        Ok(KubeContext::load(&files, self.context)?)
+    }
+
+    fn server_file(&self) -> Result<PathBuf> {
+        let data_dir = self.local.data_dir();
+        let file = data_dir.join("kubeconfig.yaml");
+        let flag_prefix = self.flag_prefix;
+        match file.try_exists() {
+            Ok(true) => Ok(file),
+            Ok(false) => bail!(NoServer { data_dir, flag_prefix }),
+            Err(error) => {
+                bail!("cannot read {}: {error}. Run this as root, or set {flag_prefix}kubeconfig", data_dir.display())
+            }
+        }
     }
 }
 
-/// Returns `~/.kube/config`, if kubectl would use it.
-pub fn in_home() -> Option<PathBuf> {
-    let file = Path::new(&env::var_os("HOME")?).join(".kube/config");
-    (env::var_os("KUBECONFIG").unwrap_or_default().is_empty() && file.is_file()).then_some(file)
-}
-
-fn kubectl_files(variable: &OsStr, home: Option<&Path>) -> Result<Vec<PathBuf>> {
-    if variable.is_empty() {
-        return Ok(home.map(|home| home.join(".kube/config")).into_iter().filter(|file| may_exist(file)).collect());
+/// Asks which of two clusters to change. A script, and a command that only reads, get the default with a warning.
+fn settle(
+    default: KubeContext,
+    of_kubectl: Option<KubeContext>,
+    effect: Effect,
+    flag_prefix: &str,
+) -> Result<KubeContext> {
+    let Some(of_kubectl) = of_kubectl else { return confirm_if_variable_is_stale(default, effect) };
+    let [default_flag, kubectl_flag] = [&default, &of_kubectl].map(|context| escape(&flag_for(context, flag_prefix)));
+    let flags = format!("{default_flag} selects the default cluster, and {kubectl_flag} selects kubectl's");
+    let question = format!(
+        "kubectl points to another cluster than this machine's default.\n  1) the default:  {}\n  2) kubectl's:    {}\n\
+         Which cluster do you mean? [1/2] ",
+        describe(&default),
+        describe(&of_kubectl)
+    );
+    let answer = if effect == Effect::Change { prompt::ask(&question)? } else { None };
+    match answer.as_deref() {
+        Some("1") => Ok(default),
+        // The command would have acted as a server's admin, so it does for the other one too.
+        Some("2") => Ok(kubectl::server_of(&of_kubectl).unwrap_or(of_kubectl)),
+        Some(_) => bail!("cancelled; nothing was changed. {flags}"),
+        None => {
+            let [used, other] = [&default.name, &of_kubectl.name].map(|name| escape(name));
+            errln!("warning: using the default cluster {used}, although kubectl points to {other}: {flags}");
+            Ok(default)
+        }
     }
-    let files: Vec<PathBuf> = env::split_paths(variable).filter(|file| may_exist(file)).collect();
-    ensure!(!files.is_empty(), "KUBECONFIG names no existing file: {}", variable.display());
-    Ok(files)
 }
 
-/// An inaccessible file counts, so that reading it reports the cause.
-fn may_exist(file: &Path) -> bool {
-    file.try_exists().unwrap_or(true)
+/// KUBECONFIG may have a typo, or name a cluster that has been removed since.
+fn confirm_if_variable_is_stale(default: KubeContext, effect: Effect) -> Result<KubeContext> {
+    let Some(problem) = kubectl::files().err().map(|error| one_line(&error)) else { return Ok(default) };
+    let question = format!("{problem}\nDo you mean the default cluster, {}? [y/N] ", describe(&default));
+    let answer = if effect == Effect::Change { prompt::ask(&question)? } else { None };
+    match answer.as_deref() {
+        Some("y" | "Y" | "yes") => {}
+        Some(_) => bail!("cancelled; nothing was changed"),
+        None => errln!("warning: using the default cluster {}, since {problem}", escape(&default.name)),
+    }
+    Ok(default)
+}
+
+fn flag_for(context: &KubeContext, prefix: &str) -> String {
+    // Under sudo, kubectl's files may be another user's.
+    let is_in_own_files = kubectl::files().is_ok_and(|files| env::split_paths(&context.files).eq(files));
+    match &context.data_dir {
+        Some(dir) => format!("--data-dir {}", shell_word(dir)),
+        None if is_in_own_files => format!("{prefix}context {}", shell_word(context.name.as_ref())),
+        None => format!("{prefix}kubeconfig {}", shell_word(context.files.as_ref())),
+    }
+}
+
+fn describe(context: &KubeContext) -> String {
+    let place = context.data_dir.as_ref().map_or_else(|| context.files.clone(), |dir| dir.display().to_string());
+    escape(&format!("{} at {} ({place})", context.name, context.server))
 }
 
 #[cfg(test)]
@@ -110,19 +251,5 @@ mod tests {
             let local_cluster = LocalCluster::from_arg_matches(&matches).expect("flags");
             assert_eq!(local_cluster.is_non_default(), is_non_default, "{flags}");
         }
-    }
-
-    #[test]
-    fn kubeconfig_variable_replaces_the_home_directory() -> Result<()> {
-        let home = tempfile::tempdir()?;
-        let files = |variable: &OsStr| kubectl_files(variable, Some(home.path()));
-        assert!(files("".as_ref())?.is_empty());
-        let [default, a, b, missing] = [".kube/config", "a", "b", "missing"].map(|name| home.path().join(name));
-        std::fs::create_dir(home.path().join(".kube"))?;
-        [&default, &a, &b].into_iter().try_for_each(|file| std::fs::write(file, ""))?;
-        assert_eq!(files("".as_ref())?, [default]);
-        assert_eq!(files(&env::join_paths([&b, &missing, &a])?)?, [b, a]);
-        assert!(files(missing.as_os_str()).is_err());
-        Ok(())
     }
 }

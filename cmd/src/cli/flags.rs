@@ -37,9 +37,12 @@ mod volume;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Parser, Subcommand};
+use machine::{
+    dev::dirs,
+    paths::{DATA_DIR, select_data_dir},
+};
+use operations::trace::peer::{self, TraceDestination, TracePeer};
 
-#[cfg(test)]
-pub use self::values::node_name;
 pub use self::{
     agent::Agent,
     console::Console,
@@ -56,21 +59,11 @@ pub use self::{
     snapshot::{RestoreMode, SnapshotAction},
     token::{Token, TokenAction},
     upgrade::{Upgrade, UpgradePolicy},
-    values::EtcdListen,
+    values::{EtcdListen, node_name},
     volume::{VolumeAction, VolumeMove},
 };
-use crate::{
-    machine::{
-        dev::dirs,
-        paths::{DATA_DIR, select_data_dir},
-    },
-    operations::trace::{
-        peer,
-        peer::{TraceDestination, TracePeer},
-    },
-};
 
-/// A lightweight Kubernetes distribution: API server, store, scheduler, controllers and node agent in one binary.
+/// A lightweight Kubernetes distribution in one binary.
 #[derive(Parser, Debug)]
 #[command(name = "minik8s", version, max_term_width = 100)]
 pub struct Cli {
@@ -88,14 +81,17 @@ pub enum Command {
     Agent(Box<Agent>),
     /// Run and manage development clusters on this machine.
     Dev(Box<Dev>),
-    /// Prepare a directory for KUBEBUILDER_ASSETS, so that controller-runtime's envtest starts minik8s.
+    /// Let controller-runtime's envtest start minik8s. Prepares a directory for KUBEBUILDER_ASSETS.
     Envtest(Envtest),
     /// Show the cluster's servers, their health and the current leader.
     Status {
         #[command(flatten)]
         server: RunningServer,
-        /// Print the full status as JSON.
-        #[arg(long)]
+        /// Output format.
+        #[arg(short, long, value_enum, default_value = "text", value_name = "FORMAT")]
+        output: Output,
+        /// The same as -o json.
+        #[arg(long, conflicts_with = "output")]
         json: bool,
     },
     /// Find what is wrong in the cluster, and why.
@@ -116,6 +112,9 @@ pub enum Command {
         /// namespace defaults to that of the source; KIND/NAMESPACE/NAME selects another.
         #[arg(value_name = "TO:PORT", value_parser = peer::trace_destination)]
         to: TraceDestination,
+        /// Output format.
+        #[arg(short, long, value_enum, default_value = "text", value_name = "FORMAT")]
+        output: Output,
     },
     /// Cordon a node, evict its pods, and move their local volumes to other nodes.
     Drain(drain::Drain),
@@ -129,7 +128,8 @@ pub enum Command {
         #[arg(value_name = "SERVER")]
         member: String,
     },
-    /// Delete all pods, volumes, network configuration and cluster data from this machine, and undo `install`.
+    /// Remove minik8s from this machine. Deletes all pods, volumes, network configuration and cluster data, and undoes
+    /// `install`.
     Uninstall(Uninstall),
     /// Print the admin kubeconfig, or merge it into your kubeconfig.
     Kubeconfig(Kubeconfig),
@@ -152,7 +152,7 @@ pub enum Command {
         #[command(subcommand)]
         action: SnapshotAction,
     },
-    /// Copy the workloads of another cluster, such as k3s, kubeadm or kind, without volume data.
+    /// Copy the workloads of another cluster, such as k3s, kubeadm or kind. Copies no volume data.
     Import(Box<migration::Import>),
     /// Write the workloads as manifests that apply to any other cluster, without volume data.
     Export(Box<migration::Export>),
@@ -172,9 +172,13 @@ pub enum Command {
         action: SigningAction,
     },
     /// Check this machine's node requirements and run the CIS Kubernetes Benchmark.
-    Check(Check),
+    Check(Report),
     /// Print the version, the commit and the publisher's key.
-    Version,
+    Version {
+        /// Output format.
+        #[arg(short, long, value_enum, default_value = "text", value_name = "FORMAT")]
+        output: Output,
+    },
     /// Print a shell completion script.
     Completion { shell: clap_complete::Shell },
 }
@@ -187,14 +191,14 @@ pub struct DataDir {
 }
 
 /// Selects a cluster on this machine, for commands that do not start one.
-#[derive(Args, Debug, Default)]
+#[derive(Args, Clone, Debug, Default)]
 pub struct LocalCluster {
     /// Directory for persistent state. That of an installed service replaces the default. [default: /var/lib/minik8s]
     #[arg(long, env = "MINIK8S_DATA_DIR", value_name = "DIR")]
-    data_dir: Option<PathBuf>,
+    pub data_dir: Option<PathBuf>,
     /// Use the cluster created by `minik8s dev --name NAME`, instead of --data-dir.
     #[arg(long, env = "MINIK8S_NAME", value_name = "NAME", conflicts_with = "data_dir")]
-    name: Option<String>,
+    pub name: Option<String>,
 }
 
 impl LocalCluster {
@@ -260,7 +264,7 @@ pub struct PassphraseFile {
 #[derive(Subcommand, Debug)]
 pub enum EncryptionAction {
     /// Show the encryption keys, the encrypted resources and the progress of a key rotation.
-    Status(RunningServer),
+    Status(Report),
     /// Create a new data key and re-encrypt all encrypted resources with it.
     Rotate(RunningServer),
 }
@@ -268,7 +272,7 @@ pub enum EncryptionAction {
 #[derive(Subcommand, Debug)]
 pub enum SigningAction {
     /// List the signing keys and how long the old ones remain valid.
-    Status(RunningServer),
+    Status(Report),
     /// Sign new tokens with a new key. Tokens signed by old keys remain valid.
     Rotate(RunningServer),
     /// Revoke an old key immediately. Tokens signed by it are rejected, including those of pods until they are
@@ -289,6 +293,9 @@ pub struct RunningServer {
     /// Kubeconfig of the server to connect to. Defaults to the one in --data-dir, then to KUBECONFIG.
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
+    /// Context to use, from --kubeconfig or else from kubectl's files.
+    #[arg(long, value_name = "NAME")]
+    pub context: Option<String>,
 }
 
 /// Selects a cluster and a user as kubectl does, for commands that are not only for admins.
@@ -305,8 +312,9 @@ pub struct UserCluster {
     pub context: Option<String>,
 }
 
+// The flags of a command that only reports on a running cluster.
 #[derive(Args, Debug)]
-pub struct Check {
+pub struct Report {
     #[command(flatten)]
     pub server: RunningServer,
     /// Output format.

@@ -7,10 +7,10 @@ use std::{
 
 use client::events::EventNote;
 use doctor::IgnoredFile;
+use machine::{install::record::ENVIRONMENT_FILE, paths::DEFAULT_CONFIG};
 use shared::foreign::IGNORED_REASON;
 
 use super::flags::{Command, Node};
-use crate::machine::{install::record::ENVIRONMENT_FILE, paths::DEFAULT_CONFIG};
 
 const K3S_CONFIG: &str = "etc/rancher/k3s/config.yaml";
 const K3S_DATA_DIR: &str = "var/lib/rancher/k3s";

@@ -1,51 +1,144 @@
-//! Command-line conventions: `-` for standard input, and errors on one line.
+//! All that the commands print goes through here.
+//!
+//! Invariant: printing never fails or panics, so a closed pipe or terminal stops no change halfway. Any other failure
+//! of standard output, such as a full disk, sets the exit code.
 
-use std::io::Write;
+use std::{
+    io::{self, ErrorKind, Write},
+    path::Path,
+    sync::OnceLock,
+};
 
-use anyhow::Context;
+use anyhow::{Result, bail};
+use machine::{dev::workers, paths::shell_word};
+use reporting::Cause;
+use serde::Serialize;
+use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
+use utils::text::escape;
 
-/// A reader that stops early, such as `head`, is no error.
-pub fn write_stdout(bytes: &[u8]) -> anyhow::Result<()> {
-    match std::io::stdout().write_all(bytes) {
-        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
-        result => result.context("write to the standard output"),
+use super::flags::Output;
+
+/// Holds any `NAMESPACE/NAME`. A wider cell is cut, unless it is in the last column, where it shifts nothing.
+const MAX_CELL_WIDTH: usize = 320;
+const ELLIPSIS: &str = "...";
+const COLUMN_GAP: usize = 3;
+
+static STDOUT_ERROR: OnceLock<io::Error> = OnceLock::new();
+
+/// Replaces `print!`.
+macro_rules! out {
+    ($($argument:tt)*) => { $crate::cli::output::write_stdout(format!($($argument)*).as_bytes()) };
+}
+
+/// Replaces `println!`.
+macro_rules! outln {
+    ($($argument:tt)*) => { $crate::cli::output::write_stdout((format!($($argument)*) + "\n").as_bytes()) };
+}
+
+/// Replaces `eprintln!`.
+macro_rules! errln {
+    ($($argument:tt)*) => { $crate::cli::output::write_stderr(&(format!($($argument)*) + "\n")) };
+}
+
+pub(crate) use errln;
+pub(crate) use out;
+pub(crate) use outln;
+
+pub fn write_stdout(bytes: &[u8]) {
+    let mut stdout = io::stdout().lock();
+    if let Err(error) = stdout.write_all(bytes).and_then(|()| stdout.flush()) {
+        STDOUT_ERROR.get_or_init(|| error);
     }
 }
 
-/// Returns a hint to append to a permission error for a non-root user, unless the error already has one.
-pub fn sudo_hint(line: &str, is_root: bool) -> &'static str {
-    let needs_root = !is_root && line.contains("Permission denied") && !line.contains("as root");
-    if needs_root { ": run it as root, for example with sudo" } else { "" }
+pub fn write_stderr(text: &str) {
+    let _ = io::stderr().write_all(text.as_bytes());
 }
 
-/// Formats a table with aligned columns, as kubectl does.
+/// Fails if output was lost. A reader that stops early, such as `head`, is no error.
+pub fn check_stdout() -> Result<()> {
+    match STDOUT_ERROR.get() {
+        Some(error) if error.kind() != ErrorKind::BrokenPipe => bail!("cannot write to the standard output: {error}"),
+        _ => Ok(()),
+    }
+}
+
+/// Prints a result in the format of `-o`.
+pub fn report<T: Serialize>(format: Output, result: &T, to_text: impl FnOnce(&T) -> String) -> Result<()> {
+    match format {
+        Output::Text => out!("{}", to_text(result)),
+        Output::Json => outln!("{}", serde_json::to_string_pretty(result)?),
+    }
+    Ok(())
+}
+
+/// For a command whose result could be taken for the whole cluster's.
+pub fn note_one_node(data_dir: &Path) {
+    let name = node::registration::bootstrap::stored_node_name(data_dir).ok().flatten();
+    let node = name.map_or_else(|| "the node".to_owned(), |name| format!("node {name}"));
+    let mut note = format!("note: this covers only {node} in {}", data_dir.display());
+    if let Some(second) = workers::dirs(data_dir).unwrap_or_default().first() {
+        note += &format!("; for the others, use --data-dir {} and so on", shell_word(second));
+    }
+    errln!("{}", escape(&note));
+}
+
+pub fn is_permission_denied(error: &anyhow::Error) -> bool {
+    error.chain().any(|cause| {
+        let io_error = match cause.downcast_ref::<reporting::Error>().map(reporting::Error::kind) {
+            Some(Cause::Io(error)) => Some(error),
+            _ => cause.downcast_ref::<io::Error>(),
+        };
+        io_error.is_some_and(|error| error.kind() == ErrorKind::PermissionDenied)
+            || cause.downcast_ref() == Some(&nix::Error::EACCES)
+    })
+}
+
+/// Formats a table with aligned columns, as kubectl does. Cells are escaped.
 pub fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
-    let rows: Vec<[String; N]> = [header.map(str::to_owned)].into_iter().chain(rows).collect();
-    let mut widths = [0; N];
-    for row in &rows {
-        widths.iter_mut().zip(row).for_each(|(width, cell)| *width = (*width).max(cell.len()));
+    let mut rows: Vec<[String; N]> =
+        [header.map(escape)].into_iter().chain(rows.into_iter().map(|row| row.map(|cell| escape(&cell)))).collect();
+    for column in 0..N - 1 {
+        rows.iter_mut().for_each(|row| shorten(&mut row[column]));
+        let width = rows.iter().map(|row| row[column].width()).max().unwrap_or(0) + COLUMN_GAP;
+        for row in &mut rows {
+            let padding = " ".repeat(width - row[column].width());
+            row[column] += &padding;
+        }
     }
-    let line = |row: &[String; N]| {
-        let cells: Vec<String> = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
-        format!("{}\n", cells.join("   ").trim_end())
-    };
-    rows.iter().map(line).collect()
+    rows.iter().map(|row| row.concat().trim_end().to_owned() + "\n").collect()
+}
+
+fn shorten(cell: &mut String) {
+    if cell.width() <= MAX_CELL_WIDTH {
+        return;
+    }
+    let mut width = ELLIPSIS.len();
+    cell.retain(|c| {
+        width += c.width().unwrap_or(0);
+        width <= MAX_CELL_WIDTH
+    });
+    cell.push_str(ELLIPSIS);
 }
 
 #[cfg(test)]
 mod tests {
-    use super::sudo_hint;
+    use super::*;
 
     #[test]
-    fn sudo_hint_is_added_once_for_non_root() {
-        let denied = "open /var/lib/minik8s/agent/agent.lock: Permission denied";
-        for (line, is_root, has_hint) in [
-            (denied, false, true),
-            (denied, true, false),
-            ("no such file", false, false),
-            ("Permission denied: run this as root", false, false),
-        ] {
-            assert_eq!(!sudo_hint(line, is_root).is_empty(), has_hint, "{line}");
-        }
+    fn permission_error_is_recognized_by_its_type() {
+        let denied = || io::Error::from(ErrorKind::PermissionDenied);
+        assert!(is_permission_denied(&anyhow::Error::from(denied()).context("open")));
+        assert!(is_permission_denied(&reporting::Error::from(denied()).context("open").into()));
+        assert!(!is_permission_denied(&anyhow::anyhow!("the hook has failed: Permission denied")));
+    }
+
+    #[test]
+    fn no_value_breaks_a_table() {
+        let values = ["a".repeat(100_000), "two\nlines\t\x1b[2J".into(), "名前".into(), "é".into(), String::new()];
+        let text = table(["NAME", "|", "NOTE"], values.clone().map(|value| [value.clone(), "|".into(), value]));
+        let offsets = Vec::from_iter(text.lines().map(|line| line.split_once('|').unwrap().0.width()));
+        assert_eq!(offsets, [MAX_CELL_WIDTH + COLUMN_GAP; 6]);
+        assert!(text.contains(&values[0]) && !text.contains('\x1b'));
     }
 }

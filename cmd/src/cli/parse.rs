@@ -7,6 +7,7 @@
 pub(super) mod command_line;
 mod config_file;
 pub(super) mod disable_hint;
+mod object;
 pub(super) mod schema;
 pub(super) mod setting;
 #[cfg(test)]
@@ -22,6 +23,10 @@ use clap::{
     error::{ContextKind, ErrorKind},
     parser::ValueSource,
 };
+use machine::{
+    dev::dirs,
+    paths::{DEFAULT_CONFIG, default_dev_dir},
+};
 
 use self::{
     command_line::Environment,
@@ -32,10 +37,7 @@ use self::{
 use super::{
     flags::{Cli, Command, Dev},
     help, k3s, k3s_files,
-};
-use crate::machine::{
-    dev::dirs,
-    paths::{DEFAULT_CONFIG, default_dev_dir},
+    output::errln,
 };
 
 /// Parses the command line, the environment and the config files. Prints notes about them to standard error.
@@ -98,11 +100,11 @@ pub fn overriding_drop_in(path: &Path, key: &str) -> Option<PathBuf> {
 
 fn print_notes(report: &Report) {
     for note in &report.notes {
-        eprintln!("note: {note}");
+        errln!("note: {note}");
     }
 }
 
-fn parse_from(
+pub(super) fn parse_from(
     args: &[OsString],
     environment: &Environment,
     default_config: &Path,
@@ -183,7 +185,9 @@ fn with_origins(mut error: clap::Error, settings: &Settings) -> clap::Error {
 
 /// Parses the commands that know nothing of k3s. Of these, only `dev` takes a config file.
 fn parse_other(args: &[OsString], report: &mut Report) -> Result<Command, clap::Error> {
-    let matches = help::command().try_get_matches_from(args).map_err(|error| with_disable_hint(error, args))?;
+    let matches = help::command()
+        .try_get_matches_from(args)
+        .map_err(|error| with_disable_hint(help::shorten(error, args), args))?;
     let dev = matches.subcommand_matches("dev").filter(|dev| dev.subcommand().is_none());
     let file =
         |dev: &ArgMatches| dev.get_one::<PathBuf>("file").cloned().or_else(|| dirs::user_config_file("config.yaml"));
@@ -222,6 +226,7 @@ fn with_disable_hint(error: clap::Error, args: &[OsString]) -> clap::Error {
 /// Builds the command, and fills in what depends on which flags were left at their defaults.
 fn from_matches(matches: &ArgMatches) -> Result<Command, clap::Error> {
     let mut command = Cli::from_arg_matches(matches)?.command;
+    object::normalize(&mut command)?;
     let Some((_, matches)) = matches.subcommand() else { return Ok(command) };
     // Argument groups have IDs too, but no values.
     let is_default = |id: &str| match matches.try_contains_id(id).ok().and_then(|_| matches.value_source(id)) {
@@ -248,7 +253,8 @@ fn from_matches(matches: &ArgMatches) -> Result<Command, clap::Error> {
 /// Fills in the defaults of a user other than root. clap has root's, so that the help is the same for all users.
 fn apply_user_defaults(dev: &mut Dev, matches: &ArgMatches) {
     let matches = matches.subcommand().map_or(matches, |(_, action)| action);
-    if matches.value_source("data_dir") == Some(ValueSource::DefaultValue) {
+    dev.has_data_dir = matches.value_source("data_dir") != Some(ValueSource::DefaultValue);
+    if !dev.has_data_dir {
         dev.data_mut().data_dir = default_dev_dir();
     }
     if dev.node.registries.is_none()

@@ -1,8 +1,15 @@
-//! Asks for confirmation on the terminal.
+//! Asks the user on the terminal.
 
-use std::io::{BufRead, IsTerminal, Write};
+use std::{
+    fs::File,
+    io::{BufRead, BufReader, IsTerminal, Write},
+    os::fd::AsFd,
+};
 
-use anyhow::{Context, Result, ensure};
+use nix::unistd::{getpgrp, tcgetpgrp};
+use reporting::{Context, Result, ensure};
+
+use super::output::{self, out};
 
 /// Prompts unless `--yes` was given. `done` completes the sentence "nothing was ...".
 pub fn confirm(summary: &str, done: &str, yes: bool) -> Result<()> {
@@ -11,10 +18,41 @@ pub fn confirm(summary: &str, done: &str, yes: bool) -> Result<()> {
     }
     let input = std::io::stdin();
     ensure!(input.is_terminal(), "{summary} Nothing was {done}: add --yes to confirm");
-    print!("{summary} Continue? [y/N] ");
-    std::io::stdout().flush().context("write the prompt")?;
+    let question = format!("{summary} Continue? [y/N] ");
+    // A pipe may be closed, or hold the question back.
+    if std::io::stdout().is_terminal() {
+        out!("{question}");
+    } else {
+        output::write_stderr(&question);
+    }
+
     let mut answer = String::new();
     input.lock().read_line(&mut answer).context("read the answer")?;
     ensure!(matches!(answer.trim(), "y" | "Y" | "yes"), "cancelled; nothing was {done}");
     Ok(())
+}
+
+/// Returns the answer, or `None` if no user is there. The question is visible even if the output is piped.
+pub fn ask(question: &str) -> Result<Option<String>> {
+    let Some(mut terminal) = user_terminal() else { return Ok(None) };
+    terminal.write_all(question.as_bytes()).context("write the question")?;
+    let mut answer = String::new();
+    BufReader::new(terminal).read_line(&mut answer).context("read the answer")?;
+    Ok(Some(answer.trim().to_owned()))
+}
+
+fn user_terminal() -> Option<File> {
+    let input = std::io::stdin();
+    // As in `docker save IMAGE | minik8s image import -`.
+    let is_input_data = std::env::args_os().any(|argument| argument == "-");
+    let is_typed = input.is_terminal() || is_input_data && std::io::stderr().is_terminal();
+    if !is_typed {
+        return None;
+    }
+    match File::options().read(true).write(true).open("/dev/tty") {
+        // A read would stop a background job.
+        Ok(terminal) => (tcgetpgrp(&terminal) == Ok(getpgrp())).then_some(terminal),
+        // `su -c` passes its terminal on, but not as the controlling one.
+        Err(_) => input.as_fd().try_clone_to_owned().ok().map(File::from).filter(File::is_terminal),
+    }
 }

@@ -1,6 +1,12 @@
-//! The table of local volumes. Pure.
+//! Shows local volumes.
 
 use node::volumes::local::VolumeDirectory;
+use utils::text::fractional_size;
+
+use super::{
+    output::{self, outln},
+    prompt,
+};
 
 const UNKNOWN: &str = "<unknown>";
 
@@ -8,26 +14,19 @@ const UNKNOWN: &str = "<unknown>";
 pub fn table(volumes: &[VolumeDirectory]) -> String {
     let row = |VolumeDirectory { record, bytes, path }: &VolumeDirectory| {
         let claim = record.namespace.as_ref().zip(record.claim.as_ref());
-        // Escape the names: they come from a claimRef, which the API server does not validate.
-        let claim = claim.map(|(namespace, name)| format!("{namespace}/{name}").escape_debug().to_string());
-        [claim, bytes.map(size), Some(path.display().to_string())]
+        let claim = claim.map(|(namespace, name)| format!("{namespace}/{name}"));
+        [claim, bytes.map(fractional_size), Some(path.display().to_string())]
             .map(|cell| cell.unwrap_or_else(|| UNKNOWN.to_owned()))
     };
-    let rows: Vec<[String; 3]> =
-        [["CLAIM", "SIZE", "PATH"].map(str::to_owned)].into_iter().chain(volumes.iter().map(row)).collect();
-    let [claim_width, size_width] = [0, 1].map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
-    let lines: Vec<String> = rows
-        .iter()
-        .map(|[claim, size, path]| format!("{claim:claim_width$}   {size:size_width$}   {path}\n"))
-        .collect();
-    lines.concat()
+    output::table(["CLAIM", "SIZE", "PATH"], volumes.iter().map(row))
 }
 
-fn size(bytes: u64) -> String {
-    let unit = [("TiB", 1_u64 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)]
-        .into_iter()
-        .find(|(_, unit)| bytes >= *unit);
-    unit.map_or_else(|| format!("{bytes} B"), |(name, unit)| format!("{:.1} {name}", bytes as f64 / unit as f64))
+/// Lists the volumes that are about to be deleted, and prompts unless `yes` is set.
+pub fn confirm_deletion(volumes: &[VolumeDirectory], summary: &str, yes: bool) -> reporting::Result<()> {
+    if !volumes.is_empty() {
+        outln!("This deletes these volumes and their data:\n{}", table(volumes));
+    }
+    prompt::confirm(summary, "deleted", yes)
 }
 
 #[cfg(test)]

@@ -4,18 +4,18 @@ use std::{pin::pin, sync::Arc};
 
 use anyhow::{Context, Result};
 use client::events::EventNote;
+use futures_util::TryFutureExt;
+use machine::{
+    data_dir::reject_k3s_data_dir,
+    dev::state::disown,
+    rollback::{self, Rollback},
+    sd_notify,
+    updater::{Role, Updater},
+};
 use tokio::task::JoinSet;
 
 use crate::{
-    cli::flags,
-    machine::{
-        data_dir::reject_k3s_data_dir,
-        dev::state::disown,
-        rollback,
-        rollback::Rollback,
-        sd_notify,
-        updater::{Role, Updater},
-    },
+    cli::{flags, output::outln, terminal::terminal},
     wiring::{
         agent::{config, report_ip_change, report_progress_until, start_node},
         credential::{Credential, read_join_token},
@@ -24,7 +24,8 @@ use crate::{
 };
 
 pub async fn run(flags: flags::Agent, startup_events: Vec<EventNote>) -> Result<()> {
-    let updater = Updater::start(&flags.data.data_dir, &flags.upgrade)?;
+    let updater =
+        Updater::start(&flags.data.data_dir, &flags.upgrade.release_key, flags.upgrade.disable_upgrade, terminal())?;
     updater.finish(serve(flags, startup_events, &updater).await)
 }
 
@@ -46,7 +47,7 @@ async fn serve(flags: flags::Agent, startup_events: Vec<EventNote>, updater: &Ar
         let trusted_ca_hash = node::registration::bootstrap::stored_ca_hash(&config.data_dir)?;
         config.token = tokio::select! {
             token = credential.resolve(&config.server_urls, trusted_ca_hash) => Some(token?),
-            shutdown = updater.shutdown_requested() => return shutdown,
+            shutdown = updater.shutdown_requested().map_err(anyhow::Error::from) => return shutdown,
         };
     }
     // Removes what a failed first start has created, unless it is committed.
@@ -71,14 +72,14 @@ async fn run_node(
 ) -> Result<()> {
     let name = config.node_name.clone();
     // Keep one signal listener across restarts, so that no signal is lost.
-    let mut shutdown = pin!(updater.shutdown_requested());
+    let mut shutdown = pin!(updater.shutdown_requested().map_err(anyhow::Error::from));
     if let Some(count) = hollow_count {
         let _nodes = tokio::select! {
             nodes = node::hollow::Hollow::start(config.clone(), count) => nodes.context("start the hollow nodes")?,
             shutdown = &mut shutdown => return shutdown,
         };
         rollback.commit();
-        println!(
+        outln!(
             "{count} hollow nodes are joining the cluster: kubectl get nodes -l {}={name}",
             api::util::hollow::HOLLOW_AGENT_LABEL
         );

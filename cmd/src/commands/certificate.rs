@@ -1,36 +1,38 @@
 //! `minik8s certificate`: lists and revokes client certificates, and rotates the cluster CA.
 
-mod revoke;
+use std::path::Path;
 
-use anyhow::Result;
-use api::cluster_api::{CaStatus, Certificate, Step, paths};
+use anyhow::{Context, Result};
+use api::cluster_api::{CaStatus, Certificate, RevokeRequest, Step, paths};
+use operations::certificate::{revoke, rotate};
 use reqwest::Method;
 use serde_json::json;
 use utils::text::escape;
 
-use crate::{
-    admin_client::AdminClient,
-    cli::{
-        flags::certificate::{CertificateAction, ListCertificates, ListFormat},
-        output,
+use crate::cli::{
+    cluster_choice::Effect,
+    flags::{
+        Output, Report,
+        certificate::{CertificateAction, PauseAfter, Revoke, RotateCa},
     },
-    operations::certificate::rotate,
+    output::{self, outln},
+    terminal::terminal,
 };
 
 pub async fn run(action: CertificateAction) -> Result<()> {
     match action {
         CertificateAction::Ls(flags) => list(flags).await,
-        CertificateAction::Revoke(flags) => revoke::run(flags).await,
-        CertificateAction::RotateCa(flags) => rotate::run(flags).await,
+        CertificateAction::Revoke(flags) => revoke_certificates(flags).await,
+        CertificateAction::RotateCa(flags) => rotate_ca(flags).await,
     }
 }
 
-async fn list(flags: ListCertificates) -> Result<()> {
-    let (server, action) = (AdminClient::find(flags.server)?, "list the certificates");
+async fn list(flags: Report) -> Result<()> {
+    let (server, action) = (flags.server.connect(Effect::Read)?, "list the certificates");
     let certificates: Vec<Certificate> = server.request_json(Method::GET, paths::CERTIFICATES, action).await?;
     let status: CaStatus = server.request_json(Method::GET, paths::CA, action).await?;
-    if flags.output == ListFormat::Json {
-        println!("{:#}", json!({"certificates": certificates, "ca": status}));
+    if flags.output == Output::Json {
+        outln!("{:#}", json!({"certificates": certificates, "ca": status}));
         return Ok(());
     }
     let row = |certificate: Certificate| {
@@ -44,15 +46,33 @@ async fn list(flags: ListCertificates) -> Result<()> {
         let groups = if groups.is_empty() { "<none>".to_owned() } else { groups.join(",") };
         [serial, escape(&user), escape(&groups), expires, state.to_owned()]
     };
-    println!("{}", output::table(["SERIAL", "USER", "GROUPS", "EXPIRES", "STATUS"], certificates.into_iter().map(row)));
+    outln!("{}", output::table(["SERIAL", "USER", "GROUPS", "EXPIRES", "STATUS"], certificates.into_iter().map(row)));
     for (ca, role) in status.authorities.iter().zip(["signs", "is trusted"]) {
-        println!("CA {} {role}, and expires {}", ca.fingerprint, ca.expires);
+        outln!("CA {} {role}, and expires {}", ca.fingerprint, ca.expires);
     }
     if status.step != Step::Done {
-        println!("a CA rotation is at {}; `minik8s certificate rotate-ca` continues it", rotate::title(status.step));
+        outln!("a CA rotation is at {}; `minik8s certificate rotate-ca` continues it", rotate::title(status.step));
     }
     if let Some(pending) = status.pending.describe() {
-        println!("not up to date: {}", escape(&pending));
+        outln!("not up to date: {}", escape(&pending));
     }
     Ok(())
+}
+
+async fn revoke_certificates(flags: Revoke) -> Result<()> {
+    let read = |file: &Path| revoke::read_certificate(file).with_context(|| format!("--file {}", file.display()));
+    let certificate = flags.file.as_deref().map(read).transpose()?;
+    let request = RevokeRequest { ids: flags.serials, user: flags.user, certificate, dry_run: flags.dry_run };
+    Ok(revoke::revoke(&flags.server.connect(Effect::Change)?, request, flags.timeout, terminal()).await?)
+}
+
+async fn rotate_ca(flags: RotateCa) -> Result<()> {
+    let RotateCa { server, until, skip_node, ignore_pods, abort, timeout } = flags;
+    let pause_after = match until {
+        Some(PauseAfter::Trust) => Step::Trust,
+        Some(PauseAfter::Sign) => Step::Sign,
+        None => Step::Done,
+    };
+    let options = rotate::Options { abort, skip_nodes: skip_node, ignore_pods, pause_after, timeout };
+    Ok(rotate::rotate(&server.connect(Effect::Change)?, options, terminal()).await?)
 }

@@ -1,20 +1,23 @@
 //! `minik8s check`: this machine's node requirements, and the CIS Kubernetes Benchmark.
 
 use anyhow::{Context, Result, ensure};
+use dev_cluster::isolation::prerequisites;
+use machine::{dev::isolated::isolated_cluster, paths::default_dev_dir};
 use node::preflight::Necessity;
+use operations::check::{
+    as_json, collect, evaluate,
+    facts::{Facts, Verdict},
+    format_text,
+};
+use reporting::one_line;
 
-use crate::{
-    cli::{flags, flags::Output},
-    dev_cluster::isolation::prerequisites,
-    machine::{dev::isolated::isolated_cluster, paths::default_dev_dir},
-    operations::check::{
-        as_json, collect, evaluate,
-        facts::{Facts, Verdict},
-        format_text,
-    },
+use crate::cli::{
+    cluster_choice::Effect,
+    flags::{self, Output},
+    output::{out, outln},
 };
 
-pub async fn run(flags: flags::Check) -> Result<()> {
+pub async fn run(flags: flags::Report) -> Result<()> {
     let data_dir = flags.server.cluster.data_dir();
     let is_isolated = isolated_cluster(&data_dir).is_some();
     // Inside a rootless cluster, as with `dev exec`, this process is root and checks the node.
@@ -24,15 +27,20 @@ pub async fn run(flags: flags::Check) -> Result<()> {
         let data_dir = if flags.server.cluster.is_selected() { data_dir } else { default_dev_dir() };
         tokio::task::spawn_blocking(move || prerequisites::report(&data_dir))
     };
-    let is_remote = flags.server.kubeconfig.is_some();
+    let is_remote = flags.server.kubeconfig.is_some() || flags.server.context.is_some();
+    let selected = is_remote.then(|| flags.server.connect(Effect::Read).map_err(|error| one_line(&error).into()));
     // The benchmark, which a development cluster does not pass, would bury the prerequisites that its user asks for.
     let skips_benchmark = flags.server.cluster.is_rootless_default() && !is_remote;
-    let all_facts = if skips_benchmark { Facts::default() } else { collect::collect_facts(flags.server).await };
+    let all_facts = if skips_benchmark {
+        Facts::default()
+    } else {
+        collect::collect_facts(&flags.server.cluster.data_dir(), selected).await
+    };
     let requirements = preflight.await.context("run the preflight checks")?;
     let results = evaluate(&all_facts);
     match flags.output {
-        Output::Text => print!("{}", format_text(&requirements, &results)),
-        Output::Json => println!("{:#}", as_json(&requirements, &results)),
+        Output::Text => out!("{}", format_text(&requirements, &results)),
+        Output::Json => outln!("{:#}", as_json(&requirements, &results)),
     }
     // The node requirements count if this machine runs a node, or runs nothing yet and no --kubeconfig is given. A
     // machine that runs only a server need not meet them.

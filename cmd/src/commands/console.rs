@@ -1,32 +1,35 @@
 //! `minik8s console`: serves the web console until it is stopped.
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
+use console_server::Console;
+use machine::signals;
 use netdata::dev::network::Network;
+use reporting::one_line;
 use utils::text::escape;
 
-use crate::{
-    admin_client::AdminClient,
-    cli::flags,
-    console_server::{Console, assets, relay},
-    machine::signals,
+use crate::cli::{
+    flags, login_url,
+    output::{errln, outln},
+    terminal::terminal,
 };
 
 pub async fn run(flags: flags::Console) -> Result<()> {
-    ensure!(assets::is_bundled(), assets::NOT_BUNDLED);
-    let client = AdminClient::for_user(&flags.server)?;
-    let console = Console::start(client, flags.server.cluster.data_dir(), &Network::Current, flags.port)?;
-    eprintln!("The console for {} runs until Ctrl-C.", escape(console.client.server()));
-    eprintln!("The URL works once, within a minute. For a new one, press Enter.");
-    println!("{}", console.login_url());
-    console.clone().print_url_on_enter();
-    let client = console.client.clone();
+    let client = flags.server.connect()?;
+    // The plugin may prompt, and later the standard input is taken.
+    client.log_in().await?;
+    let console = Console::start(client.clone(), flags.server.cluster.data_dir(), &Network::Current, flags.port)?;
+    errln!("The console for {} runs until Ctrl-C.", escape(client.server()));
+    errln!("The URL works once, within a minute. For a new one, press Enter.");
+    outln!("{}", console.login_url());
+    login_url::print_on_enter(console.clone());
+    let probed = console.clone();
     // Not fatal: the server may be starting, and the page connects when it is up.
     tokio::spawn(async move {
-        if let Err(failure) = relay::probe(&client).await {
-            eprintln!("warning: {}", escape(&failure.message));
+        if let Err(error) = probed.probe().await {
+            errln!("warning: {}", one_line(&error));
         }
     });
     signals::shutdown_requested().await?;
-    console.operations.shut_down().await;
+    console.shut_down(terminal()).await;
     Ok(())
 }

@@ -1,51 +1,63 @@
 //! `minik8s dev`: a cluster on one machine. The server and the first node run in this process.
 
+mod actions;
 pub mod cluster;
 pub mod console;
+mod defaults;
 pub mod exec;
+mod inherited;
 mod instructions;
 pub mod launch;
 
 use std::{collections::BTreeSet, pin::pin};
 
 use anyhow::{Context, Result, ensure};
+use dev_cluster::{
+    detach::{self, Parent},
+    isolation::{
+        self, Isolation,
+        network::{self, HostNetwork},
+    },
+    registry_hosting::RegistryPort,
+    saved,
+};
+use futures_util::TryFutureExt;
+use machine::{
+    data_dir::reject_k3s_data_dir,
+    dev::{
+        dirs, process,
+        state::{self, State},
+        workers,
+    },
+    rollback::{self, Rollback},
+    signals,
+    user::is_rootless,
+};
 use netdata::{
     Cidr, Dual,
     dev::bridge::{BridgeRequest, NodeBridge},
 };
+use operations::snapshot::store_version;
+use reporting::one_line;
 
 use self::{cluster::Cluster, console::DevConsole, instructions::Instructions, launch::Launch};
 use crate::{
-    cli::{flags, flags::EtcdListen},
-    dev_cluster::{
-        detach,
-        detach::Parent,
-        instance, isolation,
-        isolation::{Isolation, network::HostNetwork},
-        manage,
-        registry_hosting::RegistryPort,
-        saved,
+    cli::{
+        flags::{self, EtcdListen},
+        output::out,
+        terminal::terminal,
     },
-    machine::{
-        data_dir::reject_k3s_data_dir,
-        dev::{dirs, process, state, state::State, workers},
-        rollback,
-        rollback::Rollback,
-        signals,
-        user::is_rootless,
-    },
-    operations::snapshot::store_version,
-    reporting::one_line::one_line,
     wiring::{agent, config::Config, stop::StopReason},
 };
 
 pub async fn run(mut flags: flags::Dev, launch: Launch) -> Result<()> {
     if let Some(action) = flags.action.take() {
-        return manage::run(action).await;
+        return actions::run(action).await;
     }
     let Launch { mut parent, isolation } = launch;
     if flags.detach && parent.is_none() {
-        return detach::start().await;
+        out!("{}", detach::start(console::is_output_private()).await?);
+        return Ok(());
     }
     let result = serve(flags, isolation, &mut parent).await;
     if let (Err(error), Some(parent)) = (&result, parent) {
@@ -57,9 +69,16 @@ pub async fn run(mut flags: flags::Dev, launch: Launch) -> Result<()> {
 async fn serve(flags: flags::Dev, isolation: Option<Isolation>, parent: &mut Option<Parent>) -> Result<()> {
     let Prepared { mut cluster, source, mut rollback } = prepare(flags, isolation).await?;
     // Keep one signal listener across restarts, so that no signal is lost.
-    let mut shutdown = pin!(signals::shutdown_requested());
+    let mut shutdown = pin!(signals::shutdown_requested().map_err(anyhow::Error::from));
     if let Some(source) = source {
-        let notes = source.restore(&cluster, &mut rollback, shutdown.as_mut()).await?;
+        let target = saved::Target {
+            node: &cluster.node,
+            state: &cluster.state,
+            bridge: cluster.bridge.as_ref(),
+            worker_args: &cluster.worker_args,
+            encrypt: &cluster.config.encrypt,
+        };
+        let notes = source.restore(&target, &mut rollback, shutdown.as_mut(), terminal()).await?;
         cluster.instructions.push_str(&notes);
     }
     while let StopReason::IpChanged(new_ip) = cluster.run(shutdown.as_mut(), &mut rollback, parent).await? {
@@ -81,7 +100,7 @@ async fn prepare(mut flags: flags::Dev, isolation: Option<Isolation>) -> Result<
     node::preflight::begin()?;
     // The ports and CIDRs of a named cluster. They are saved below, once the configuration has been validated.
     let allocation = match flags.name.clone() {
-        Some(name) => Some(instance::apply_defaults(&mut flags, &name).await?),
+        Some(name) => Some(defaults::apply(&mut flags, &name).await?),
         None => None,
     };
     let data_dir = std::path::absolute(&flags.data.data_dir).context("resolve --data-dir")?;
@@ -92,10 +111,12 @@ async fn prepare(mut flags: flags::Dev, isolation: Option<Isolation>) -> Result<
     let mut state = State { name: flags.name.clone(), nodes: flags.nodes.unwrap_or(previous.nodes), ..previous };
     state.is_isolated = isolation.is_some();
     let previous_flags = std::mem::replace(&mut state.node_flags, node_flag_names(&flags));
-    let source = saved::configure(&mut flags, &mut state, &data_dir, is_new)?;
+    let source = inherited::configure(&mut flags, &mut state, &data_dir, is_new)?;
     workers::check_surplus(&data_dir, state.nodes)?;
     let siblings = state::siblings(&data_dir);
-    let host = HostNetwork::connect(isolation.as_ref(), &mut flags, &mut state, &data_dir).await?;
+    let host = HostNetwork::connect(isolation.as_ref(), &network_options(&flags), &mut state, &data_dir).await?;
+    flags.bind = host.bind.unwrap_or(flags.bind);
+    flags.node.node_ip = host.node_ips.or(flags.node.node_ip);
     let bridge = if state.nodes > 1 { Some(plan_bridge(&flags, &state, &siblings, &host).await?) } else { None };
     if let Some(bridge) = &bridge {
         (state.subnets, flags.node.node_ip) = (Some(bridge.subnets), Some(bridge.node_ips(1)));
@@ -124,7 +145,7 @@ async fn prepare(mut flags: flags::Dev, isolation: Option<Isolation>) -> Result<
 
     let mut rollback = config.track_first_start(Some(&node))?;
     process::lock(&data_dir, &mut rollback)?;
-    store_version::prepare(&data_dir, None, &store_version::Options::default()).await?;
+    store_version::prepare(&data_dir, None, &store_version::Options::default(), terminal()).await?;
     allocation.map_or(Ok(()), |allocation| allocation.write(&mut rollback))?;
     if flags.detach {
         detach::redirect_output(&data_dir, &mut rollback)?;
@@ -179,6 +200,18 @@ fn node_flag_names(flags: &flags::Dev) -> BTreeSet<String> {
     let files = files.into_iter().filter(|(_, file)| file.is_some()).map(|(name, _)| name.to_owned());
     let names = names.chain(history).chain(forward).chain(files);
     names.filter(|name| flags.name.is_none() || name != "--kubelet-port").collect()
+}
+
+fn network_options(flags: &flags::Dev) -> network::Options<'_> {
+    network::Options {
+        bind: flags.defaulted_flags.iter().all(|id| id != "bind").then_some(flags.bind),
+        has_node_address: flags.node.node_ip.is_some() || flags.node.node_interface.is_some(),
+        cluster_cidr: &flags.networks.cluster_cidr,
+        service_cidr: &flags.networks.service_cidr,
+        forwarded_ports: &flags.forward_host_port,
+        pod_network: flags.node.pod_network.clone().into(),
+        serves_localhost: !flags.no_localhost,
+    }
 }
 
 async fn plan_bridge(flags: &flags::Dev, state: &State, siblings: &[State], host: &HostNetwork) -> Result<NodeBridge> {

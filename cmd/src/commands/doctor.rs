@@ -7,29 +7,19 @@ mod stopped;
 use std::process::ExitCode;
 
 use anyhow::Result;
+use operations::diagnosis::{bundle::Bundle, examine, reader::Reader};
 
-use crate::{
-    admin_client::AdminClient,
-    cli::{
-        flags::{Output, doctor::Doctor},
-        output,
-    },
-    operations::diagnosis::{bundle::Bundle, examine, reader::Reader},
-};
+use crate::cli::{flags::doctor::Doctor, output, terminal::terminal};
 
 pub async fn run(flags: Doctor) -> Result<ExitCode> {
-    let admin = AdminClient::for_user(&flags.server)?;
+    let admin = flags.server.connect()?;
     let bundle = flags.bundle.as_deref().map(Bundle::create).transpose()?;
     let reader = Reader::new(&admin);
     let local = local_machine::collect(&admin, &flags.server.cluster.data_dir());
     let outcome = examine(&reader, flags.namespace.as_deref(), flags.target.as_deref(), local).await?;
-    let text = match flags.output {
-        Output::Json => serde_json::to_string_pretty(&outcome.report)? + "\n",
-        Output::Text => print::text(&outcome.report, &outcome.scope),
-    };
-    output::write_stdout(text.as_bytes())?;
+    output::report(flags.output, &outcome.report, |report| print::text(report, &outcome.scope))?;
     if let Some(bundle) = bundle {
-        bundle.write(&reader, &outcome).await?;
+        bundle.write(&reader, &outcome, terminal()).await?;
     }
     Ok(if outcome.report.findings.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

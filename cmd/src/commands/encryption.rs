@@ -4,17 +4,23 @@ use anyhow::Result;
 use api::cluster_api::{EncryptionPhase, EncryptionStatus, paths};
 use reqwest::Method;
 
-use crate::{admin_client::AdminClient, cli::flags::EncryptionAction};
+use crate::cli::{
+    cluster_choice::Effect,
+    flags::{EncryptionAction, Output},
+    output,
+};
 
 pub async fn run(action: EncryptionAction) -> Result<()> {
-    let (server, method, path, action_text) = match action {
-        EncryptionAction::Status(server) => (server, Method::GET, paths::ENCRYPTION, "get the encryption status"),
-        EncryptionAction::Rotate(server) => {
-            (server, Method::POST, paths::ROTATE_ENCRYPTION, "rotate the encryption key")
+    match action {
+        EncryptionAction::Status(flags) => {
+            let request = flags.server.connect(Effect::Read)?.request(Method::GET, paths::ENCRYPTION);
+            output::report(flags.output, &request.fetch_json("get the encryption status").await?, describe)
         }
-    };
-    print!("{}", describe(&AdminClient::find(server)?.request_json(method, path, action_text).await?));
-    Ok(())
+        EncryptionAction::Rotate(server) => {
+            let request = server.connect(Effect::Change)?.request(Method::POST, paths::ROTATE_ENCRYPTION);
+            output::report(Output::Text, &request.fetch_json("rotate the encryption key").await?, describe)
+        }
+    }
 }
 
 /// Formats the encryption status as text.

@@ -3,6 +3,7 @@
 mod deleted_pods;
 mod print;
 
+use admin_client::AdminClient;
 use anyhow::{Context, Result, ensure};
 use api::cluster_api::{
     history::{Action, Entry, Timeline},
@@ -10,20 +11,17 @@ use api::cluster_api::{
 };
 use client::request::with_query;
 use jiff::Timestamp;
+use operations::diagnosis::{
+    reader::{Discovery, Reader},
+    target,
+};
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use utils::text::escape;
 
-use crate::{
-    admin_client::{AdminClient, status_of},
-    cli::{
-        flags::{HistoryCommand, Output},
-        output,
-    },
-    operations::diagnosis::{
-        reader::{Discovery, Reader},
-        target,
-    },
+use crate::cli::{
+    flags::{HistoryCommand, Output},
+    output::{self, errln},
 };
 
 /// Keeps each response small, and within the server's limit.
@@ -41,7 +39,7 @@ struct Selection {
 }
 
 pub async fn run(flags: HistoryCommand) -> Result<()> {
-    let admin = AdminClient::for_user(&flags.server)?;
+    let admin = flags.server.connect()?;
     let selection = Selection::resolve(&admin, &flags).await?;
     let result = if flags.logs {
         deleted_pods::log(&admin, &selection, &flags).await?
@@ -52,7 +50,8 @@ pub async fn run(flags: HistoryCommand) -> Result<()> {
     } else {
         timeline(&admin, &selection, &flags).await?.into()
     };
-    output::write_stdout(&result)
+    output::write_stdout(&result);
+    Ok(())
 }
 
 async fn timeline(admin: &AdminClient, selection: &Selection, flags: &HistoryCommand) -> Result<String> {
@@ -74,9 +73,9 @@ async fn timeline(admin: &AdminClient, selection: &Selection, flags: &HistoryCom
     warn(&timeline.warnings);
     if timeline.entries.is_empty() {
         let hint = if flags.all { "" } else { " --all adds Normal events and automatic changes." };
-        eprintln!("Found no history that you may read {}.{hint}", escape(&selection.to_string()));
+        errln!("Found no history that you may read {}.{hint}", escape(&selection.to_string()));
     } else if timeline.more {
-        eprintln!("There are older entries: raise --limit.");
+        errln!("There are older entries: raise --limit.");
     }
     Ok(print::timeline(&timeline.entries, now))
 }
@@ -108,9 +107,9 @@ async fn undo_patch(admin: &AdminClient, selection: &Selection, revision: u64) -
     Ok(format!("{patch}\n"))
 }
 
-async fn get<T: DeserializeOwned>(admin: &AdminClient, path: &str, query: &Query) -> Result<T> {
+async fn get<T: DeserializeOwned>(admin: &AdminClient, path: &str, query: &Query) -> reporting::Result<T> {
     match admin.request_json(Method::GET, &with_query(path.to_owned(), query), "read the history").await {
-        Err(error) if status_of(&error) == Some(StatusCode::NOT_FOUND) => {
+        Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {
             Err(error.context(format!("the server at {} is not a minik8s release with history", admin.server())))
         }
         result => result,
@@ -119,7 +118,7 @@ async fn get<T: DeserializeOwned>(admin: &AdminClient, path: &str, query: &Query
 
 fn warn(warnings: &[String]) {
     for warning in warnings {
-        eprintln!("Warning: {}", escape(warning));
+        errln!("Warning: {}", escape(warning));
     }
 }
 

@@ -5,20 +5,26 @@ mod import;
 mod import_records;
 mod upload;
 
-use std::{collections::BTreeSet, io, io::IsTerminal, path::Path};
+use std::{
+    collections::BTreeSet,
+    io::{self, IsTerminal},
+    path::Path,
+};
 
 use anyhow::{Context, Result};
 use node::image::{GcScope, ImageStore, Registries};
+use serde_json::json;
 use utils::text::size;
 
-use self::import::Target;
 use crate::cli::{
-    flags::{Image, ImageAction},
-    output,
+    cluster_choice::Selection,
+    flags::{Image, ImageAction, Output},
+    output::{self, out, outln},
 };
 
 pub async fn run(flags: Image) -> Result<()> {
-    let data_dir = flags.data_dir();
+    let cluster = flags.cluster();
+    let data_dir = cluster.data_dir();
     // Only an import may create the directory.
     let open_store = || -> Result<ImageStore> {
         anyhow::ensure!(
@@ -26,25 +32,27 @@ pub async fn run(flags: Image) -> Result<()> {
             "no node image store found in {}: set --data-dir to the node's data directory",
             data_dir.display()
         );
+        output::note_one_node(&data_dir);
         Ok(ImageStore::open(&data_dir, Registries::default())?)
     };
     match flags.action {
-        ImageAction::Import { file, local, kubeconfig } => {
-            let target = match kubeconfig {
-                Some(file) => Target::Kubeconfig(file),
-                None if local => Target::LocalNode,
-                None if flags.data_dir.is_some() || flags.name.is_some() => Target::SelectedCluster,
-                None => Target::DefaultCluster,
-            };
-            import::run(&file, &data_dir, target).await?;
+        ImageAction::Import { file, local, kubeconfig, context } => {
+            let selection = Selection::new(&cluster, kubeconfig.as_deref(), context.as_deref());
+            import::run(&file, &selection, local).await?;
         }
-        ImageAction::Ls => {
+        ImageAction::Ls { output: Output::Json } => {
+            let images = open_store()?.list()?.into_iter();
+            let images =
+                images.map(|it| json!({"name": it.reference, "id": it.id, "digest": it.digest, "bytes": it.size}));
+            outln!("{:#}", json!({"images": Vec::from_iter(images)}));
+        }
+        ImageAction::Ls { output: Output::Text } => {
             let rows = open_store()?.list()?.into_iter().map(|image| [image.reference, image.digest, size(image.size)]);
             if io::stdout().is_terminal() {
-                print!("{}", output::table(["IMAGE", "DIGEST", "SIZE"], rows));
+                out!("{}", output::table(["IMAGE", "DIGEST", "SIZE"], rows));
             } else {
                 // Scripts read tab-separated fields, without a header.
-                rows.for_each(|row| println!("{}", row.join("\t")));
+                rows.for_each(|row| outln!("{}", row.join("\t")));
             }
         }
         ImageAction::Rm { images: names } => {
@@ -62,15 +70,15 @@ fn collect_garbage(images: &ImageStore, data_dir: &Path, removes_imported: bool)
     let required = node::image_gc::required_image_ids(images, data_dir).context("read the node's pods")?;
     let imported = if removes_imported { BTreeSet::new() } else { &images.imported_ids()? - &required };
     let collected = images.gc(&(&required | &imported), GcScope::Unused)?;
-    collected.images.iter().for_each(|name| println!("{name}"));
-    println!("{} bytes freed", collected.bytes);
+    collected.images.iter().for_each(|name| outln!("{name}"));
+    outln!("{} bytes freed", collected.bytes);
     let remaining = images.list()?.into_iter().map(|image| (image.id, image.reference));
     let (spared, needed): (Vec<_>, Vec<_>) = remaining.partition(|(id, _)| imported.contains(id));
     let archive_dir = node::paths::Paths::new(data_dir).archives();
-    explain_kept(&needed, &images.preloaded_ids(), &archive_dir).iter().for_each(|line| println!("{line}"));
+    explain_kept(&needed, &images.preloaded_ids(), &archive_dir).iter().for_each(|line| outln!("{line}"));
     if !spared.is_empty() {
         let names: Vec<&str> = spared.iter().map(|(id, name)| name_or_id(id, name)).collect();
-        println!("kept: {}, imported and perhaps the only copy; --all removes them", names.join(", "));
+        outln!("kept: {}, imported and perhaps the only copy; --all removes them", names.join(", "));
     }
     Ok(())
 }
@@ -153,16 +161,19 @@ mod tests {
     async fn only_import_creates_the_data_directory() {
         let root = tempfile::tempdir().expect("a directory");
         let dir = root.path().join("none");
-        for action in
-            [ImageAction::Ls, ImageAction::Gc { all: false }, ImageAction::Rm { images: vec!["x".to_owned()] }]
-        {
+        for action in [
+            ImageAction::Ls { output: Output::Text },
+            ImageAction::Gc { all: false },
+            ImageAction::Rm { images: vec!["x".to_owned()] },
+        ] {
             let error = run(flags(&dir, action)).await.expect_err("no node has run here").to_string();
             assert!(error.contains("no node") && error.contains("none"), "{error}");
             assert!(!dir.exists());
         }
         ImageStore::open(&dir, Registries::default()).expect("create the image store");
-        run(flags(&dir, ImageAction::Ls)).await.expect("listed");
-        let import = ImageAction::Import { file: root.path().to_owned(), local: false, kubeconfig: None };
+        run(flags(&dir, ImageAction::Ls { output: Output::Text })).await.expect("listed");
+        let import =
+            ImageAction::Import { file: root.path().to_owned(), local: false, kubeconfig: None, context: None };
         let error = run(flags(&dir, import)).await.expect_err("refused").to_string();
         assert!(error.contains("is a directory: tar -C "), "{error}");
         let error = run(flags(&dir, ImageAction::Rm { images: vec!["x".to_owned()] })).await.expect_err("refused");

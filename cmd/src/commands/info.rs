@@ -1,37 +1,43 @@
-//! `minik8s token` without a subcommand, `version` and `completion`: commands that only print.
+//! `minik8s token` without a subcommand, and `minik8s version`: commands that only print.
 
 use std::path::Path;
 
-use anyhow::{Context, Result};
-use clap::CommandFactory;
+use anyhow::{Context, Result, bail};
+use machine::{release, version::COMMIT};
+use serde_json::json;
 
-use crate::{cli::flags::Cli, machine::release};
+use crate::cli::{flags::Output, output::outln};
 
 /// Prints a 24-hour join token, derived from the one in the server's data directory.
 pub fn token(data_dir: &Path) -> Result<()> {
     let path = data_dir.join("token");
-    let token = input::read(&path).with_context(|| {
-        format!(
-            "no server found in {}: run this on a server with its --data-dir or --name, or use `minik8s token create` with a KUBECONFIG",
+    let token = match input::read(&path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => bail!(
+            "no server found in {}: run this on a server with its --data-dir or --name, or use `minik8s token create` \
+             with a KUBECONFIG",
             data_dir.display()
-        )
-    })?;
-    println!("{}", apiserver::derive_one_day_token(token.trim()));
+        ),
+        read => read.with_context(|| format!("read {}", path.display()))?,
+    };
+    outln!("{}", apiserver::derive_one_day_token(token.trim()));
     Ok(())
 }
 
-pub fn version() -> Result<()> {
-    println!("minik8s {} (Kubernetes {})", env!("CARGO_PKG_VERSION"), api::VERSION);
-    println!("commit {}", env!("BUILD_COMMIT"));
-    if let Some(key) = release::publisher_key() {
-        println!("publisher key {key}");
+pub fn version(format: Output) -> Result<()> {
+    if format == Output::Json {
+        let version = json!({
+            "version": env!("CARGO_PKG_VERSION"),
+            "kubernetesVersion": api::VERSION,
+            "commit": COMMIT,
+            "publisherKey": release::publisher_key(),
+        });
+        outln!("{version:#}");
+        return Ok(());
     }
-    Ok(())
-}
-
-pub fn completion(shell: clap_complete::Shell) -> Result<()> {
-    let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "minik8s", &mut script);
-    print!("{}", String::from_utf8(script).context("decode the completion script")?);
+    outln!("minik8s {} (Kubernetes {})", env!("CARGO_PKG_VERSION"), api::VERSION);
+    outln!("commit {}", COMMIT);
+    if let Some(key) = release::publisher_key() {
+        outln!("publisher key {key}");
+    }
     Ok(())
 }

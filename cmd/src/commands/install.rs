@@ -10,18 +10,23 @@ mod readiness;
 use std::{path::Path, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
+use machine::{
+    install::{
+        files,
+        record::{self, Role},
+        sudo_link,
+    },
+    kubeconfig::{self, Select, destination::Destination},
+    next_start::NextStart,
+};
 use node::preflight::Necessity;
+use operations::check;
 
 use self::{plan::Plan, readiness::Outcome};
-use crate::{
-    cli::flags,
-    machine::{
-        install::{files, record, record::Role, sudo_link},
-        kubeconfig,
-        kubeconfig::{Select, destination::Destination},
-        next_start::NextStart,
-    },
-    operations::check,
+use crate::cli::{
+    flags,
+    output::{errln, out, outln},
+    terminal::terminal,
 };
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
@@ -31,7 +36,7 @@ pub async fn run(flags: flags::Install) -> Result<()> {
     ensure!(flags.dry_run || node::preflight::is_root(), "cannot install a service: run this as root, with sudo");
     let plan = Plan::new(&flags).map_err(|error| error.downcast().map_or_else(|error| error, exit_with_usage))?;
     for file in &plan.ignored_files {
-        eprintln!("note: {file}");
+        errln!("note: {file}");
     }
     if flags.dry_run {
         print_plan(&plan);
@@ -45,7 +50,7 @@ pub async fn run(flags: flags::Install) -> Result<()> {
     match apply(&plan, timeout).await {
         Ok(Outcome::Ready) => finish(plan),
         Ok(Outcome::NotReady(_)) if timeout.is_zero() => {
-            println!("started the service; follow it with:  {log_command}");
+            outln!("started the service; follow it with:  {log_command}");
             Ok(())
         }
         Ok(Outcome::NotReady(reason)) => bail!(
@@ -66,17 +71,17 @@ fn exit_with_usage(error: clap::Error) -> anyhow::Error {
 
 fn print_plan(plan: &Plan) {
     if plan.copies_binary {
-        println!("would copy this binary to {}\n", record::LOCAL_BINARY);
+        outln!("would copy this binary to {}\n", record::LOCAL_BINARY);
     }
     if sudo_link::is_needed() {
-        println!("would link {} to {}\n", sudo_link::LINK, record::LOCAL_BINARY);
+        outln!("would link {} to {}\n", sudo_link::LINK, record::LOCAL_BINARY);
     }
     for file in &plan.files {
-        println!("would write {} (mode {:04o}):\n{}", file.path, file.mode, file.redacted_text);
+        outln!("would write {} (mode {:04o}):\n{}", file.path, file.mode, file.redacted_text);
     }
-    println!("would enable and start the {} service minik8s", plan.record.service.name());
+    outln!("would enable and start the {} service minik8s", plan.record.service.name());
     for destination in kubeconfigs(plan) {
-        println!("would add the cluster to {}", destination.file.display());
+        outln!("would add the cluster to {}", destination.file.display());
     }
 }
 
@@ -84,7 +89,7 @@ async fn check_machine(data_dir: &Path) -> Result<()> {
     let data_dir = data_dir.to_owned();
     let mut unmet = tokio::task::spawn_blocking(move || node::preflight::report(&data_dir)).await?;
     unmet.retain(|requirement| requirement.state.is_err());
-    print!("{}", check::format_requirements(&unmet));
+    out!("{}", check::format_requirements(&unmet));
     ensure!(
         unmet.iter().all(|requirement| requirement.necessity == Necessity::Optional),
         "this machine cannot run a node: see the missing requirements above. Nothing was changed"
@@ -101,18 +106,18 @@ async fn apply(plan: &Plan, timeout: Duration) -> Result<Outcome> {
     plan.record.save()?;
     if plan.copies_binary {
         files::copy_own_binary(record::LOCAL_BINARY)?;
-        println!("installed {}", record::LOCAL_BINARY);
+        outln!("installed {}", record::LOCAL_BINARY);
     }
     if sudo_link::is_needed() {
-        sudo_link::create();
+        sudo_link::create(terminal());
     }
     for file in plan.files.iter().filter(|file| file.is_changed()) {
         file.write()?;
-        println!("wrote {}", file.path);
+        outln!("wrote {}", file.path);
     }
     service.enable()?;
     service.stop()?;
-    println!("starting the {} service minik8s", service.name());
+    outln!("starting the {} service minik8s", service.name());
     let started = service.start()?;
     readiness::wait(plan, &started, timeout).await
 }
@@ -149,7 +154,7 @@ fn finish(mut plan: Plan) -> Result<()> {
         // It would hide the package's binary on the PATH.
         files::remove(record::LOCAL_BINARY)?;
     }
-    println!("the {} is ready", plan.record.role.command());
+    outln!("the {} is ready", plan.record.role.command());
     if plan.record.role == Role::Agent {
         return Ok(());
     }
@@ -157,15 +162,15 @@ fn finish(mut plan: Plan) -> Result<()> {
     for destination in kubeconfigs(&plan) {
         let is_new = !plan.record.kubeconfigs.contains(&destination);
         let select = if is_new { Select::Always } else { Select::IfNone };
-        kubeconfig::merge(&destination, &access, select)
+        kubeconfig::merge(&destination, &access, select, terminal())
             .context("the server runs, but you have no kubeconfig for it; `minik8s kubeconfig` prints one")?;
         plan.record.kubeconfigs.extend(is_new.then_some(destination));
         plan.record.save()?;
     }
-    print!("{}", kubeconfig::missing_kubectl_hint());
-    println!("try it:      kubectl get nodes");
-    println!("add a node:  run `minik8s install agent` on it, with the flags that this prints here:");
-    println!("             sudo minik8s token create --print-join-command");
+    out!("{}", kubeconfig::missing_kubectl_hint());
+    outln!("try it:      kubectl get nodes");
+    outln!("add a node:  run `minik8s install agent` on it, with the flags that this prints here:");
+    outln!("             sudo minik8s token create --print-join-command");
     Ok(())
 }
 

@@ -1,11 +1,13 @@
 //! `minik8s kubeconfig`: prints the admin kubeconfig, or merges it into the user's.
 
 use anyhow::{Context, Result, ensure};
+use machine::kubeconfig::{Select, destination::Destination, merge, merged, missing_kubectl_hint, read_admin, yaml};
 use serde_json::Value;
 
-use crate::{
-    cli::flags::Kubeconfig,
-    machine::kubeconfig::{Select, destination::Destination, merge, merged, missing_kubectl_hint, read_admin, yaml},
+use crate::cli::{
+    flags::Kubeconfig,
+    output::{out, outln},
+    terminal::terminal,
 };
 
 pub fn run(flags: &Kubeconfig) -> Result<()> {
@@ -16,22 +18,22 @@ pub fn run(flags: &Kubeconfig) -> Result<()> {
     }
     if !flags.merge {
         let kubeconfig = merged(Value::Null, &access, Select::Always)?.0;
-        print!("{}", yaml(&kubeconfig)?);
+        out!("{}", yaml(&kubeconfig)?);
         return Ok(());
     }
     let select = if flags.select { Select::Always } else { Select::IfNone };
     let mut is_current = None;
     // The last one is the user's own.
     for destination in Destination::of_user() {
-        is_current = Some(merge(&destination, &access, select)?);
+        is_current = Some(merge(&destination, &access, select, terminal())?);
     }
     let is_current = is_current.context("cannot locate the kubeconfig to merge into: set KUBECONFIG or HOME")?;
-    print!("{}", missing_kubectl_hint());
+    out!("{}", missing_kubectl_hint());
     if is_current {
-        println!("try it:  kubectl get nodes");
+        outln!("try it:  kubectl get nodes");
     } else {
-        println!("try it:  kubectl --context {} get nodes", access.name);
-        println!("to switch to it:  kubectl config use-context {}", access.name);
+        outln!("try it:  kubectl --context {} get nodes", access.name);
+        outln!("to switch to it:  kubectl config use-context {}", access.name);
     }
     Ok(())
 }

@@ -3,21 +3,21 @@
 use anyhow::{Context, Result, ensure};
 use api::meta::time::human_duration;
 use jiff::Timestamp;
+use machine::{dev::isolated::isolated_cluster, paths::RUN_DIR};
 use node::{
-    inspect::{ContainerSummary, LocalNode, LogRequest, PodSummary, State, select, select::Target},
+    inspect::{
+        ContainerSummary, LocalNode, LogRequest, PodSummary, State,
+        select::{self, Target},
+    },
     logs::Options,
     paths::Paths,
 };
 use serde_json::json;
 use utils::text::escape;
 
-use crate::{
-    cli::{
-        flags,
-        flags::{LocalCluster, Output},
-        output,
-    },
-    machine::dev::isolated::isolated_cluster,
+use crate::cli::{
+    flags::{self, LocalCluster, Output},
+    output::{self, errln, out, outln},
 };
 
 /// As many digits of a container's ID as crictl shows.
@@ -26,6 +26,7 @@ const NONE: &str = "<none>";
 
 pub async fn ps(flags: flags::Ps) -> Result<()> {
     let mut pods = open(&flags.cluster)?.pods().await?;
+    output::note_one_node(&flags.cluster.data_dir());
     pods.retain(|pod| flags.namespace.as_ref().is_none_or(|namespace| pod.namespace == *namespace));
     if !flags.all {
         for pod in &mut pods {
@@ -34,8 +35,8 @@ pub async fn ps(flags: flags::Ps) -> Result<()> {
         pods.retain(|pod| !pod.containers.is_empty());
     }
     match flags.output {
-        Output::Text => print!("{}", table(&pods, Timestamp::now())),
-        Output::Json => println!("{:#}", json!({ "pods": serde_json::to_value(&pods)? })),
+        Output::Text => out!("{}", table(&pods, Timestamp::now())),
+        Output::Json => outln!("{:#}", json!({ "pods": serde_json::to_value(&pods)? })),
     }
     Ok(())
 }
@@ -48,7 +49,7 @@ pub async fn logs(flags: flags::Logs) -> Result<()> {
     let (pod, container) = select::container(&pods, target).map_err(anyhow::Error::msg)?;
     if flags.container.is_none() && pod.containers.len() > 1 && flags.pod.ends_with(&pod.name) {
         let names: Vec<&str> = pod.containers.iter().map(|container| container.name.as_str()).collect();
-        eprintln!("Defaulted container {:?} out of: {}", container.name, escape(&names.join(", ")));
+        errln!("Defaulted container {:?} out of: {}", container.name, escape(&names.join(", ")));
     }
     let options = Options {
         tail_lines: u64::try_from(flags.tail).ok(),
@@ -74,7 +75,7 @@ fn open(cluster: &LocalCluster) -> Result<LocalNode> {
         // The cluster is stopped. The host's run directory may have the original of a clone, with the same pod UIDs.
         return Ok(LocalNode::new(&data_dir, "/dev/null".into()));
     }
-    let run_dir = node::uninstall::run_dir(&data_dir)?.unwrap_or_else(|| flags::RUN_DIR.into());
+    let run_dir = node::uninstall::run_dir(&data_dir)?.unwrap_or_else(|| RUN_DIR.into());
     Ok(LocalNode::new(&data_dir, run_dir))
 }
 

@@ -19,19 +19,25 @@ use std::{
 use anyhow::{Context, Result};
 use apiserver::SharedSecrets;
 use client::events::EventNote;
+use futures_util::TryFutureExt;
+use machine::{
+    data_dir::{reject_k3s_data_dir, store_dir},
+    dev::state::disown,
+    rollback::Rollback,
+    sd_notify,
+    updater::{Role, Updater},
+};
+use operations::snapshot::{Schedule, passphrase::Passphrase, store_version};
 use tokio::task::JoinSet;
 
 use self::{kubeconfig_copy::KubeconfigCopy, secrets::TokenFlags, uplink::Uplink};
 use crate::{
-    cli::{flags, flags::ServerAction, hide_secrets},
-    machine::{
-        data_dir::{reject_k3s_data_dir, store_dir},
-        dev::state::disown,
-        rollback::Rollback,
-        sd_notify,
-        updater::{Role, Updater},
+    cli::{
+        flags::{self, ServerAction},
+        hide_secrets,
+        output::outln,
+        terminal::terminal,
     },
-    operations::snapshot::{Schedule, passphrase::Passphrase, store_version},
     wiring::{
         agent,
         config::Config,
@@ -53,7 +59,12 @@ pub async fn run(flags: flags::Server, startup_events: Vec<EventNote>) -> Result
                 hide_secrets::hide(secret);
             }
             flags.schedules.secrets().for_each(hide_secrets::hide);
-            let updater = Updater::start(&flags.data.data_dir, &flags.upgrade)?;
+            let updater = Updater::start(
+                &flags.data.data_dir,
+                &flags.upgrade.release_key,
+                flags.upgrade.disable_upgrade,
+                terminal(),
+            )?;
             updater.finish(serve(flags, startup_events, &updater).await)
         }
     }
@@ -124,10 +135,10 @@ async fn serve(flags: flags::Server, startup_events: Vec<EventNote>, updater: &A
         vip::validate(ips, &config, node.as_ref()).await?;
         config.tls_sans.extend(ips.iter().map(|ip| ip.to_string()));
     }
-    store_version::prepare(&config.data_dir, config.datastore.as_ref(), &upgrade).await?;
+    store_version::prepare(&config.data_dir, config.datastore.as_ref(), &upgrade, terminal()).await?;
     let mut rollback = config.track_first_start(node.as_ref())?;
     // Keep one signal listener across restarts, so that no signal is lost.
-    let mut shutdown = pin!(updater.shutdown_requested());
+    let mut shutdown = pin!(updater.shutdown_requested().map_err(anyhow::Error::from));
     loop {
         // An existing server must start even if its node cannot. A new one is checked first: a member that joins and
         // then exits can cost the cluster its quorum.
@@ -253,20 +264,20 @@ async fn run_server(
     vip::record_url(&data_dir, api_vip.is_some().then_some(join_url.as_str()));
     let mut tasks = after_start.apply(&control_plane.server);
     let copy = after_start.kubeconfig_copy.as_ref().map(|copy| copy.path.clone());
-    println!("kubeconfig: {}", copy.unwrap_or_else(|| control_plane.server.kubeconfig_path()).display());
+    outln!("kubeconfig: {}", copy.unwrap_or_else(|| control_plane.server.kubeconfig_path()).display());
     // Output that is not a terminal often goes to a log that others can read, so print the token there only once.
     let token_display =
         if is_token_new || std::io::stdout().is_terminal() { TokenDisplay::Inline } else { TokenDisplay::ByCommand };
-    println!("{}", control_plane.join_instructions(token_display, &data_dir));
+    outln!("{}", control_plane.join_instructions(token_display, &data_dir));
     let command = if node.is_some() { SERVER_WITH_NODE } else { "minik8s server" };
     let datastore_flags = if control_plane.store.datastore().is_some() { " DATASTORE-FLAGS" } else { "" };
     let command = format!("{command}{datastore_flags}{network_flags}{}", vip::flag(after_start.api_vip));
-    println!("add a server:  {}", join::command(&command, &join_url, &join::token_file(&data_dir)));
+    outln!("add a server:  {}", join::command(&command, &join_url, &join::token_file(&data_dir)));
     sd_notify::ready();
     let result = match node {
         Some(node) => run_with_node(&mut control_plane, node, uplink, &after_start.updater, shutdown).await,
         None => {
-            println!("{NO_NODE_HINT}");
+            outln!("{NO_NODE_HINT}");
             tokio::select! {
                 result = wait_for_stop(&mut control_plane, shutdown) => result,
                 new_ip = uplink.improved() => Ok(StopReason::IpChanged(new_ip)),

@@ -4,20 +4,28 @@ use anyhow::Result;
 use api::cluster_api::{SigningStatus, paths};
 use reqwest::Method;
 
-use crate::{admin_client::AdminClient, cli::flags::SigningAction};
+use crate::cli::{
+    cluster_choice::Effect,
+    flags::{Output, SigningAction},
+    output,
+};
 
 pub async fn run(action: SigningAction) -> Result<()> {
-    let (server, method, path, action_text) = match action {
-        SigningAction::Status(server) => (server, Method::GET, paths::SIGNING.to_owned(), "list the signing keys"),
-        SigningAction::Rotate(server) => {
-            (server, Method::POST, paths::ROTATE_SIGNING.to_owned(), "rotate the signing key")
+    let format = if let SigningAction::Status(flags) = &action { flags.output } else { Output::Text };
+    let status = match action {
+        SigningAction::Status(flags) => {
+            flags.server.connect(Effect::Read)?.request(Method::GET, paths::SIGNING).fetch_json("list the signing keys")
         }
-        SigningAction::Forget { server, id } => {
-            (server, Method::DELETE, paths::signing_key(&id), "revoke the signing key")
-        }
+        SigningAction::Rotate(server) => server
+            .connect(Effect::Change)?
+            .request(Method::POST, paths::ROTATE_SIGNING)
+            .fetch_json("rotate the signing key"),
+        SigningAction::Forget { server, id } => server
+            .connect(Effect::Change)?
+            .request(Method::DELETE, &paths::signing_key(&id))
+            .fetch_json("revoke the signing key"),
     };
-    print!("{}", describe(&AdminClient::find(server)?.request_json(method, &path, action_text).await?));
-    Ok(())
+    output::report(format, &status.await?, describe)
 }
 
 /// Formats one line per key, newest first.

@@ -6,20 +6,21 @@ mod vips;
 
 use std::{net::SocketAddr, time::Duration};
 
+use admin_client::AdminClient;
 use anyhow::{Result, bail};
 use api::cluster_api::{ClusterStatus, Datastore, Member, paths};
 use netdata::Dual;
+use operations::status::{fetch_status, is_external, problems, text};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use utils::text::escape;
 
 use crate::{
-    admin_client::{AdminClient, status_of},
     cli::{
+        cluster_choice::{self, Effect, Order},
         flags::{Networks, RunningServer},
-        output,
+        output::{self, out, outln},
     },
-    operations::status::{fetch_status, is_external, problems, text},
     wiring::{join, vip},
 };
 
@@ -38,31 +39,31 @@ async fn fetch_nodes(server: &AdminClient) -> Result<Vec<Value>> {
 
 /// Prints the full status as JSON.
 pub async fn status_as_json(server: RunningServer) -> Result<()> {
-    let admin = AdminClient::find_or_user(server)?;
+    let admin = cluster_choice::choose(&server.selection(), Order::ServerThenKubectl, Effect::Read)?;
     let mut status: Value = fetch_status(&admin).await?;
     let nodes = tokio::time::timeout(NODES_TIMEOUT, fetch_nodes(&admin)).await;
     if let (Ok(Ok(nodes)), Some(status)) = (nodes, status.as_object_mut()) {
         status.insert("nodes".to_owned(), nodes.iter().filter_map(versions::summarize).collect());
     }
-    println!("{}", serde_json::to_string_pretty(&status)?);
+    outln!("{}", serde_json::to_string_pretty(&status)?);
     Ok(())
 }
 
 pub async fn status(server: RunningServer) -> Result<()> {
     let data_dir = server.cluster.data_dir();
-    let admin = AdminClient::find_or_user(server)?;
+    let admin = cluster_choice::choose(&server.selection(), Order::ServerThenKubectl, Effect::Read)?;
     let status: ClusterStatus = fetch_status(&admin).await?;
-    print!("{}{}", table(&status), warnings(&status, &join::token_file(&data_dir)));
+    out!("{}{}", table(&status), warnings(&status, &join::token_file(&data_dir)));
     let nodes = fetch_nodes(&admin).await?;
     let machines: Vec<Value> = nodes.iter().filter_map(versions::summarize).collect();
-    print!("{}", versions::describe(&status, &machines));
+    out!("{}", versions::describe(&status, &machines));
     if let Some(progress) = &status.upgrade {
-        print!("{}", upgrade::describe(progress));
+        out!("{}", upgrade::describe(progress));
     }
     // Fails without quorum. Scripts that wait for a server rely on that exit code.
     let page: Value = match admin.request_json(Method::GET, ONE_NODE, "list nodes").await {
         // The server's own message refers to this command.
-        Err(error) if status_of(&error) == Some(StatusCode::SERVICE_UNAVAILABLE) && has_lost_quorum(&admin).await => {
+        Err(error) if error.status() == Some(StatusCode::SERVICE_UNAVAILABLE) && has_lost_quorum(&admin).await => {
             bail!(
                 "the cluster has no leader: start the servers that are down. If most are lost for good, see \
                  `minik8s server recover --help` and docs/operate/recovery.md"
@@ -71,7 +72,7 @@ pub async fn status(server: RunningServer) -> Result<()> {
         page => page?,
     };
     if page["items"].as_array().is_some_and(Vec::is_empty) {
-        println!(
+        outln!(
             "the cluster has no nodes to run pods: start a server with `minik8s server --node`, or join one with `minik8s agent`"
         );
     }
@@ -84,22 +85,22 @@ async fn has_lost_quorum(server: &AdminClient) -> bool {
 }
 
 pub async fn remove(server: RunningServer, target: String) -> Result<()> {
-    let server = AdminClient::find(server)?;
+    let server = server.connect(Effect::Change)?;
     // Fetch both before the removal: it drops the member's address, and may remove the server that we query.
     let status: ClusterStatus = fetch_status(&server).await?;
     let nodes: Value = server.request_json(Method::GET, NODES, "list nodes").await?;
     server.fetch(Method::DELETE, &paths::server(&target), &format!("remove {target}")).await?;
-    println!("removed server {target} from the cluster");
+    outln!("removed server {target} from the cluster");
     for node in nodes_of(&status, &target, &nodes) {
-        println!(
+        outln!(
             "node {node} has the same address. If it was the server's embedded node, it has stopped too; \
              delete it with:  kubectl delete node {node}"
         );
-        println!(
+        outln!(
             "if its machine is gone and had local volumes, run this instead:  \
              minik8s backup restore --volumes --map-node {node}=NODE"
         );
-        println!("if its machine is to rejoin, run neither: `minik8s server reset` there keeps its node and volumes");
+        outln!("if its machine is to rejoin, run neither: `minik8s server reset` there keeps its node and volumes");
     }
     Ok(())
 }

@@ -2,35 +2,35 @@
 
 use anyhow::Result;
 use api::cluster_api::{RotatedToken, TokenList, paths};
+use operations::token::{create, join_command};
 use reqwest::Method;
+use utils::text::escape;
 
-use crate::{
-    admin_client::AdminClient,
-    cli::flags::TokenAction,
-    operations::token::{create, join_command},
+use crate::cli::{
+    cluster_choice::Effect,
+    flags::TokenAction,
+    output::{self, outln},
 };
 
 pub async fn run(action: TokenAction) -> Result<()> {
     match action {
         TokenAction::Create { server, ttl, note, print_join_command } => {
-            let created = create(&AdminClient::find(server)?, ttl, &note).await?;
-            println!("{}", if print_join_command { join_command(&created) } else { created.token });
+            let created = create(&server.connect(Effect::Change)?, ttl, &note).await?;
+            outln!("{}", if print_join_command { join_command(&created) } else { created.token });
         }
-        TokenAction::Ls(server) => {
-            print!(
-                "{}",
-                table(&AdminClient::find(server)?.request_json(Method::GET, paths::TOKENS, "list the tokens").await?)
-            );
+        TokenAction::Ls(flags) => {
+            let request = flags.server.connect(Effect::Read)?.request(Method::GET, paths::TOKENS);
+            output::report(flags.output, &request.fetch_json("list the tokens").await?, table)?;
         }
         TokenAction::Rm { server, id } => {
-            AdminClient::find(server)?.fetch(Method::DELETE, &paths::token(&id), "revoke the token").await?;
-            println!("revoked token {id}");
+            server.connect(Effect::Change)?.fetch(Method::DELETE, &paths::token(&id), "revoke the token").await?;
+            outln!("revoked token {id}");
         }
         TokenAction::Rotate(server) => {
-            let server = AdminClient::find(server)?;
+            let server = server.connect(Effect::Change)?;
             let rotated: RotatedToken =
                 server.request_json(Method::POST, paths::ROTATE_TOKEN, "rotate the join token").await?;
-            println!("{}", rotated.token);
+            outln!("{}", rotated.token);
         }
     }
     Ok(())
@@ -44,7 +44,7 @@ fn table(list: &TokenList) -> String {
     let mut out = format!("{:<8}   {:<20}   NOTE\n", "ID", "EXPIRES");
     for token in &list.tokens {
         let expires = if token.expired { "expired" } else { &token.expires };
-        let line = format!("{:<8}   {expires:<20}   {}", token.id, token.note);
+        let line = format!("{:<8}   {expires:<20}   {}", token.id, escape(&token.note));
         out += line.trim_end();
         out.push('\n');
     }

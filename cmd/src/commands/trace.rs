@@ -1,18 +1,23 @@
 //! `minik8s trace`: explains the path of a connection.
 
 use anyhow::{Result, bail};
-
-use crate::{
-    admin_client::AdminClient,
-    cli::flags::RunningServer,
-    operations::trace::{
-        follow,
-        peer::{TraceDestination, TracePeer},
-    },
+use operations::{
+    trace,
+    trace::peer::{TraceDestination, TracePeer},
 };
 
-pub async fn run(server: RunningServer, from: TracePeer, to: TraceDestination) -> Result<()> {
-    match follow(&AdminClient::find(server)?, from, to, |line| println!("{line}")).await?.failure {
+use crate::cli::{
+    cluster_choice::Effect,
+    flags::{Output, RunningServer},
+    output,
+    terminal::for_format,
+};
+
+pub async fn run(server: RunningServer, from: TracePeer, to: TraceDestination, format: Output) -> Result<()> {
+    let trace = trace::trace(&server.connect(Effect::Read)?, from, to, &for_format(format)).await?;
+    // The text is printed step by step.
+    output::report(format, &trace, |_| String::new())?;
+    match trace.failure {
         Some(failure) => bail!(failure),
         None => Ok(()),
     }

@@ -1,20 +1,10 @@
 //! `minik8s uninstall`: removes a server, a node, or both from this machine.
 
-use std::path::Path;
-
 use anyhow::{Result, ensure};
+use machine::{data_dir::has_data, install::record::Installation, kubeconfig::destination::Destination};
+use operations::uninstall::{self, check_membership};
 
-use crate::{
-    cli::{flags::Uninstall, prompt},
-    machine::{
-        data_dir::{has_data, is_dev_cluster},
-        dev::workers,
-        install::record::Installation,
-        kubeconfig::destination::Destination,
-        volumes,
-    },
-    operations::uninstall::{check_membership, remove_data},
-};
+use crate::cli::{flags::Uninstall, output::outln, service_config, terminal::terminal, volumes::confirm_deletion};
 
 pub async fn run(options: Uninstall) -> Result<()> {
     match Installation::using(&options.cluster.data_dir())? {
@@ -26,42 +16,37 @@ pub async fn run(options: Uninstall) -> Result<()> {
 /// Undoes `install`. The service runs until the user has confirmed.
 async fn remove_installation(installation: &Installation, options: Uninstall) -> Result<()> {
     ensure!(node::preflight::is_root(), "cannot remove the service: run this as root, with sudo");
-    installation.check_data_dir()?;
+    service_config::check_data_dir(installation)?;
     let data_dir = &installation.data_dir;
     if !options.yes {
-        print_volumes(data_dir)?;
         let path = data_dir.display();
-        confirm(
+        confirm_deletion(
+            &uninstall::all_volumes(data_dir)?,
             &format!("This permanently deletes the service, its config file, its pods and its data in {path}."),
             false,
         )?;
     }
     installation.service.stop()?;
-    if let Err(error) = check_membership(data_dir, options.force) {
+    if let Err(error) = check_membership(data_dir, options.force, terminal()) {
         installation.service.start()?;
-        return Err(error);
+        return Err(error.into());
     }
     if has_data(data_dir)? {
         let kubeconfigs = [installation.kubeconfigs.clone(), Destination::of_user()].concat();
         remove_data(Uninstall { yes: true, ..options }, kubeconfigs).await?;
     } else {
-        println!("found no data in {}; a disk that is not mounted keeps its data", data_dir.display());
+        outln!("found no data in {}; a disk that is not mounted keeps its data", data_dir.display());
     }
-    installation.remove()
+    Ok(installation.remove(terminal())?)
 }
 
-/// Returns whether there are any.
-pub fn print_volumes(data_dir: &Path) -> Result<bool> {
-    let mut volumes = volumes::list(data_dir)?;
-    if is_dev_cluster(data_dir) {
-        volumes.extend(workers::volumes(data_dir)?);
-    }
-    if !volumes.is_empty() {
-        println!("This deletes these volumes and their data:\n{}", crate::cli::volumes::table(&volumes));
-    }
-    Ok(!volumes.is_empty())
-}
-
-pub fn confirm(summary: &str, yes: bool) -> Result<()> {
-    prompt::confirm(summary, "deleted", yes)
+async fn remove_data(flags: Uninstall, kubeconfigs: Vec<Destination>) -> Result<()> {
+    let options = uninstall::Options {
+        data_dir: flags.cluster.data_dir(),
+        run_dir: flags.run_dir,
+        force: flags.force,
+        kubeconfigs,
+    };
+    Ok(uninstall::remove_data(options, |volumes, summary| confirm_deletion(volumes, summary, flags.yes), terminal())
+        .await?)
 }

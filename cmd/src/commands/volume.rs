@@ -4,16 +4,20 @@ mod ls;
 
 use anyhow::{Result, ensure};
 use api::meta;
+use operations::{
+    eviction::Eviction,
+    interrupt::Interrupt,
+    volume::{
+        mover::{self, Options},
+        state::ClusterState,
+    },
+};
 use serde_json::Value;
 
-use crate::{
-    admin_client::AdminClient,
-    cli::flags::{VolumeAction, VolumeMove},
-    operations::{
-        eviction::Eviction,
-        interrupt::Interrupt,
-        volume::{mover, mover::Options, state::ClusterState},
-    },
+use crate::cli::{
+    cluster_choice::Effect,
+    flags::{VolumeAction, VolumeMove},
+    terminal::terminal,
 };
 
 pub async fn run(action: VolumeAction) -> Result<()> {
@@ -24,7 +28,7 @@ pub async fn run(action: VolumeAction) -> Result<()> {
 }
 
 async fn move_claim(flags: VolumeMove) -> Result<()> {
-    let admin = AdminClient::find(flags.server)?;
+    let admin = flags.server.connect(Effect::Change)?;
     let namespace_flag = flags.namespace.as_deref();
     let default_namespace = namespace_flag.or(admin.namespace()).unwrap_or("default");
     let state = ClusterState::read(&admin).await?;
@@ -32,14 +36,14 @@ async fn move_claim(flags: VolumeMove) -> Result<()> {
     let (namespace, claim) = argument.split_once('/').unwrap_or((default_namespace, argument));
     ensure!(namespace_flag.is_none_or(|it| it == namespace), "--namespace differs from that in {}", flags.claim);
     let group = state.group_of(namespace, claim)?;
-    let Some(to) = flags.to.as_deref() else { return mover::abort(&admin, &group, flags.force).await };
+    let Some(to) = flags.to.as_deref() else { return Ok(mover::abort(&admin, &group, flags.force, terminal()).await?) };
 
     let eviction = Eviction { grace_period: flags.grace_period, bypass_budgets: flags.disable_eviction };
     let options = Options { eviction, force: flags.force, waits_for_budget: false };
     if flags.dry_run {
-        return mover::dry_run(&admin, &state, &group, to, &options).await;
+        return Ok(mover::dry_run(&admin, &state, &group, to, &options, terminal()).await?);
     }
-    mover::run(&admin, &group, to, &options, Interrupt::Signal.wait()).await
+    Ok(mover::run(&admin, &group, to, &options, Interrupt::Signal.wait(), terminal()).await?)
 }
 
 /// Strips the kind from kubectl's `pvc/NAME`, unless that is the `NAMESPACE/NAME` of an existing claim.
@@ -51,4 +55,24 @@ pub fn without_kind<'a>(argument: &'a str, namespace_flag: Option<&str>, claims:
     let is_namespace = namespace_flag.is_none_or(|namespace| namespace == prefix)
         && claims.iter().any(|claim| meta::namespace(claim) == prefix && meta::name(claim) == name);
     if is_namespace { argument } else { name }
+}
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn claim_may_be_named_with_its_kind() {
+        let claims = [json!({"metadata": {"namespace": "pvc", "name": "old"}})];
+        for (argument, namespace, expected) in [
+            ("pvc/data", None, "data"),
+            ("persistentvolumeclaim/data", None, "data"),
+            ("shop/data", None, "shop/data"),
+            ("pvc/old", None, "pvc/old"),
+            ("pvc/old", Some("shop"), "old"),
+        ] {
+            assert_eq!(without_kind(argument, namespace, &claims), expected);
+        }
+    }
 }

@@ -1,4 +1,4 @@
-//! `minik8s agent`, and the embedded node of `server --node` and `dev`.
+//! Builds and starts a node: that of `minik8s agent`, or the embedded one of `server --node` and `dev`.
 
 mod interface;
 
@@ -11,11 +11,13 @@ use std::{
 
 use anyhow::{Context, Result};
 use api::cluster_api::NodeNetwork;
+use machine::version::VERSION;
 use netdata::Family;
 use node::registration::node_status::RegistrationState;
+use reporting::one_line;
 
 use super::sd_watchdog;
-use crate::{cli::flags, machine::version::VERSION, reporting::one_line::one_line};
+use crate::cli::{flags, output::outln};
 
 /// How long to wait for the node to become Ready before printing the reason.
 const NOT_READY_REPORT_INTERVAL: Duration = Duration::from_secs(5);
@@ -32,7 +34,7 @@ pub async fn start_node(config: node::Config) -> Result<node::Agent, node::Error
 
 /// Reports a restart caused by a change of the machine's IP address.
 pub fn report_ip_change(new_ip: IpAddr) {
-    println!("this machine's IP address changed to {new_ip}; restarting");
+    outln!("this machine's IP address changed to {new_ip}; restarting");
 }
 
 /// Completes the config of a node that runs in the same process as `server`.
@@ -49,7 +51,7 @@ pub async fn start_embedded(node: &node::Config) -> node::Agent {
     loop {
         let error = match start_node(node.clone()).await {
             Ok(agent) => return agent,
-            Err(error) => one_line(&error.into()),
+            Err(error) => one_line(&anyhow::Error::from(error)),
         };
         // Log each distinct error once.
         if error != last_reported {
@@ -116,12 +118,12 @@ async fn report_progress(agent: &node::Agent, name: &str) {
     if state.wait_for(|state| *state != RegistrationState::Unregistered).await.is_err() {
         return;
     }
-    println!("node {name} has joined the cluster of {}", agent.server().unwrap_or_default());
+    outln!("node {name} has joined the cluster of {}", agent.server().unwrap_or_default());
     let mut last_reported = String::new();
     loop {
         let ready = state.wait_for(|state| *state == RegistrationState::Ready);
         match tokio::time::timeout(NOT_READY_REPORT_INTERVAL, ready).await.map(|ready| ready.is_ok()) {
-            Ok(true) => return println!("node {name} is Ready"),
+            Ok(true) => return outln!("node {name} is Ready"),
             // The agent has stopped.
             Ok(false) => return,
             Err(_) => {}
@@ -129,7 +131,7 @@ async fn report_progress(agent: &node::Agent, name: &str) {
         if let RegistrationState::NotReady(reason) = &*state.borrow()
             && *reason != last_reported
         {
-            println!("node {name} is not Ready yet: {reason}");
+            outln!("node {name} is not Ready yet: {reason}");
             last_reported.clone_from(reason);
         }
     }

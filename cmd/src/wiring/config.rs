@@ -6,14 +6,12 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use machine::{data_dir::store_dir, rollback::Rollback};
+use operations::{backup, snapshot::Schedule};
 use scheduler::profile::Profiles;
 
 use super::{credential::Credential, identity, join};
-use crate::{
-    cli::{flags, flags::EtcdListen},
-    machine::{data_dir::store_dir, rollback::Rollback},
-    operations::{backup, snapshot::Schedule},
-};
+use crate::cli::flags::{self, EtcdListen};
 
 /// The configuration of a control plane.
 #[derive(Clone)]

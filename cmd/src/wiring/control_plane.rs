@@ -9,16 +9,14 @@ use std::{
 use anyhow::{Context, Result};
 use apiserver::{Service, Standalone};
 use client::{Client, Watchdog};
+use machine::{data_dir::store_dir, next_start::NextStart, rollback::Rollback};
+use operations::{backup, snapshot};
 use scheduler::profile::Profiles;
 use store::{Membership, Store};
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 
 use super::{config::Config, identity, join};
-use crate::{
-    cli::flags::EtcdListen,
-    machine::{data_dir::store_dir, next_start::NextStart, rollback::Rollback},
-    operations::{backup, snapshot},
-};
+use crate::cli::flags::EtcdListen;
 
 /// Whether to print the join token, or a command that creates one.
 pub enum TokenDisplay {
@@ -88,7 +86,7 @@ impl ControlPlane {
         };
         let store = opened.with_context(|| format!("open the store in --data-dir {}", config.data_dir.display()))?;
         if standalone.is_none() {
-            crate::operations::snapshot::store_version::record_build(&config.data_dir);
+            operations::snapshot::store_version::record_build(&config.data_dir);
         }
         let starting = async {
             identity::check_member_id(&store, &store_config, &apiserver::server_join_request(&settings))?;
@@ -112,7 +110,7 @@ impl ControlPlane {
         let mut tasks = JoinSet::new();
         let controllers = config.controllers.config(&config.networks, &server.ca_pem())?;
         let service = |user: &str| server.service(apiserver::Identity::master(user));
-        server.register_version(crate::machine::version::VERSION);
+        server.register_version(machine::version::VERSION);
         snapshot::status::register(&server, &config.data_dir, config.snapshots.as_ref());
         let watchdog = Watchdog::default();
         let (for_health, for_metrics) = (watchdog.clone(), watchdog.clone());

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use apiserver::{BoundSecret, PROOF_HEADER, PROOF_PARAMETER};
-use node::registration::{bootstrap, bootstrap::Token};
+use node::registration::bootstrap::{self, Token};
+use reporting::one_line;
 
-use crate::{cli::flags::TokenFile, reporting::one_line::one_line};
+use crate::cli::flags::TokenFile;
 
 /// Delay after all servers have been tried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);

@@ -6,15 +6,15 @@ use std::path::Path;
 
 use anyhow::{Result, bail, ensure};
 use api::cluster_api::ServerJoinRequest;
-use node::registration::bootstrap::stored_node_name;
-use store::Store;
-
-use super::join;
-use crate::machine::{
+use machine::{
     data_dir::store_dir,
     install::record::{Installation, Role},
     next_start::NextStart,
 };
+use node::registration::bootstrap::stored_node_name;
+use store::Store;
+
+use super::join;
 
 /// A server writes these once it has a store. A join or a restore does not write them.
 const FILES_OF_A_START: [&str; 2] = ["kubeconfig.yaml", "tls/apiserver-node-client.crt"];

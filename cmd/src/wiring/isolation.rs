@@ -1,32 +1,21 @@
 //! Gives a command the access to an isolated cluster that it needs. Most need none: they use the cluster's kubeconfig.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Result, bail, ensure};
-
-use crate::{
-    cli::{
-        flags,
-        flags::{Command, DevAction, ImageAction, VolumeAction, backup::BackupAction},
+use dev_cluster::isolation::{self, become_namespace_root, prerequisites};
+use machine::{
+    data_dir::is_dev_cluster,
+    dev::{
+        dirs,
+        isolated::{ensure_owner, isolated_cluster},
+        process,
     },
-    commands::dev::launch,
-    dev_cluster::{
-        isolation,
-        isolation::{become_namespace_root, prerequisites},
-        manage,
-    },
-    machine::{
-        data_dir::is_dev_cluster,
-        dev::{
-            dirs,
-            isolated::{ensure_owner, isolated_cluster},
-            process, state,
-            state::State,
-        },
-        paths::default_dev_dir,
-        user::is_rootless,
-    },
+    paths::default_dev_dir,
+    user::is_rootless,
 };
+
+use crate::cli::flags::{self, Command, DevAction, ImageAction, VolumeAction, backup::BackupAction};
 
 /// What a command needs if its data directory is that of an isolated cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,8 +49,8 @@ pub fn enter(command: &Command) -> Result<()> {
              with `minik8s dev rm`, or choose another --data-dir",
             dir.display()
         ),
-        (Need::Namespaces, Some(pid)) => isolation::join(pid),
-        (Need::Files | Need::Namespaces, _) if is_rootless() => become_namespace_root(),
+        (Need::Namespaces, Some(pid)) => Ok(isolation::join(pid)?),
+        (Need::Files | Need::Namespaces, _) if is_rootless() => Ok(become_namespace_root()?),
         _ => Ok(()),
     }
 }
@@ -73,13 +62,16 @@ fn need(command: &Command) -> Result<Option<(PathBuf, Need)>> {
         Command::Agent(agent) => (agent.data.data_dir.clone(), Need::Host),
         Command::Ps(ps) => (ps.cluster.data_dir(), Need::Namespaces),
         Command::Logs(logs) => (logs.cluster.data_dir(), Need::Namespaces),
-        Command::Image(flags::Image { action: ImageAction::Import { kubeconfig: Some(_), .. }, .. }) => {
+        Command::Image(flags::Image {
+            action: ImageAction::Import { kubeconfig: Some(_), .. } | ImageAction::Import { context: Some(_), .. },
+            ..
+        }) => {
             return Ok(None);
         }
         Command::Image(image @ flags::Image { action: ImageAction::Import { local: false, .. }, .. }) => {
-            (image.data_dir(), Need::Files)
+            (image.cluster().data_dir(), Need::Files)
         }
-        Command::Image(image) => (image.data_dir(), Need::Namespaces),
+        Command::Image(image) => (image.cluster().data_dir(), Need::Namespaces),
         Command::Volume(VolumeAction::Ls { cluster, .. }) => (cluster.data_dir(), Need::Files),
         Command::Uninstall(uninstall) => (uninstall.cluster.data_dir(), Need::Files),
         Command::Snapshot { action: flags::SnapshotAction::Restore { cluster, .. } } => {
@@ -93,9 +85,9 @@ fn need(command: &Command) -> Result<Option<(PathBuf, Need)>> {
 fn need_of_dev(dev: &flags::Dev) -> Result<Option<(PathBuf, Need)>> {
     let (dir, need) = match &dev.action {
         None => (start_dir(dev)?, Need::Owner),
-        Some(DevAction::Stop(cluster) | DevAction::Exec { cluster, .. }) => (manage::data_dir(cluster)?, Need::Owner),
-        Some(DevAction::Rm { cluster, .. }) => (manage::data_dir(cluster)?, Need::Files),
-        Some(DevAction::Save(save)) => (manage::data_dir(&save.cluster())?, Need::Namespaces),
+        Some(DevAction::Stop(cluster) | DevAction::Exec { cluster, .. }) => (cluster.data_dir()?, Need::Owner),
+        Some(DevAction::Rm { cluster, .. }) => (cluster.data_dir()?, Need::Files),
+        Some(DevAction::Save(save)) => (save.cluster().data_dir()?, Need::Namespaces),
         Some(DevAction::Ls { .. }) => return Ok(None),
     };
     // A user cannot read what kind of cluster another user has.
@@ -110,7 +102,7 @@ fn start_dir(dev: &flags::Dev) -> Result<PathBuf> {
         !is_rootless() || dirs::user_data_dir().is_some() || dev.data.data_dir != default_dev_dir(),
         "cannot choose a data directory: set HOME or XDG_DATA_HOME to an absolute path, or give --data-dir"
     );
-    launch::data_dir(dev)
+    dev.start_dir()
 }
 
 /// Whether a command handles files of subordinate IDs outside a data directory: a cache, or a scratch directory.
@@ -126,7 +118,10 @@ fn has_files_without_cluster(command: &Command) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use clap::Parser;
+    use machine::dev::state::{self, State};
 
     use super::*;
 

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use machine::sd_notify;
 use parking_lot::Mutex;
-
-use crate::machine::sd_notify;
 
 /// As in the kubelet, the timeout must be longer than this.
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);

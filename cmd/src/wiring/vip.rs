@@ -2,7 +2,14 @@
 
 mod validation;
 
-use std::{fs, io::ErrorKind, net::IpAddr, path::Path, thread, thread::JoinHandle, time::Duration};
+use std::{
+    fs,
+    io::ErrorKind,
+    net::IpAddr,
+    path::Path,
+    thread::{self, JoinHandle},
+    time::Duration,
+};
 
 use anyhow::{Context, Result};
 use apiserver::VipState;

@@ -38,7 +38,8 @@ pub fn describe(binary: &Path, command: &str) -> Result<Vec<Entry>> {
 }
 
 fn subcommands(help: &str) -> Vec<&str> {
-    let section = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    let sections = help.split("\n\n").filter_map(|section| section.split_once("Commands:\n"));
+    let section = sections.flat_map(|(_, list)| list.lines());
     // A line that is indented further continues a description.
     let names = section.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     names.filter(|name| !name.is_empty() && *name != "help").collect()

@@ -142,13 +142,13 @@ fn refused_token_does_not_replace_the_join_token() -> Result<()> {
     Ok(())
 }
 
-/// Simulates `minik8s completion bash | head -1`. The script is larger than a pipe's buffer.
+/// Simulates `minik8s completion bash | true`.
 #[test]
 fn closed_stdout_is_not_an_error() -> Result<()> {
     let mut command = Command::new(binary()?);
-    let mut child = command.args(["completion", "bash"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    drop(child.stdout.take());
-    let output = child.wait_with_output()?;
+    let (reader, writer) = std::io::pipe()?;
+    drop(reader);
+    let output = command.args(["completion", "bash"]).stdout(writer).output()?;
     ensure!(output.status.success() && output.stderr.is_empty(), "{output:?}");
     Ok(())
 }

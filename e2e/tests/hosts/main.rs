@@ -4,6 +4,7 @@ mod access_guards;
 mod address_pool;
 mod bad_input;
 mod block_devices;
+mod cluster_access;
 mod cluster_settings;
 mod clusters;
 mod cni;

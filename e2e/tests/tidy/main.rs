@@ -1,6 +1,7 @@
 //! Enforces the rules in ARCHITECTURE.md: allowed crate dependencies, pure modules, and document format. Also checks
 //! that the statements on multi-tenancy have tests, and that each suite has a place in `make verify`.
 
+mod commands;
 mod purity;
 mod statements;
 mod verify;
@@ -30,7 +31,64 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
             "scheduler",
             "store",
             "shared",
+            "admin-client",
+            "console-server",
+            "dev-cluster",
+            "machine",
+            "operations",
+            "reporting",
         ],
+    ),
+    ("cmd/reporting", "reporting", &["apiserver", "backup", "client", "input", "netdata", "node", "store"]),
+    (
+        "cmd/machine",
+        "machine",
+        &["api", "apiserver", "client", "input", "netdata", "node", "reporting", "shared", "store"],
+    ),
+    ("cmd/admin-client", "admin-client", &["api", "client", "input", "machine", "reporting", "tls-verify"]),
+    (
+        "cmd/operations",
+        "operations",
+        &[
+            "admin-client",
+            "api",
+            "apiserver",
+            "backup",
+            "client",
+            "controllers",
+            "doctor",
+            "input",
+            "kinds",
+            "machine",
+            "netdata",
+            "node",
+            "reporting",
+            "scheduler",
+            "shared",
+            "store",
+        ],
+    ),
+    (
+        "cmd/dev",
+        "dev-cluster",
+        &[
+            "admin-client",
+            "api",
+            "apiserver",
+            "client",
+            "machine",
+            "netdata",
+            "node",
+            "operations",
+            "reporting",
+            "shared",
+            "store",
+        ],
+    ),
+    (
+        "cmd/console/server",
+        "console-server",
+        &["admin-client", "api", "client", "machine", "netdata", "operations", "reporting", "shared"],
     ),
     ("cmd/doctor", "doctor", &["api", "kinds", "shared"]),
     ("apiserver", "apiserver", &["api", "codec", "input", "kinds", "store", "tls-verify"]),

@@ -7,7 +7,7 @@ use axum::{
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::console_server::{Console, reports::classify, response::Failure};
+use crate::{Console, reports::classify, response::Failure};
 
 /// A request has a few names and flags.
 const MAX_BODY_BYTES: usize = 4096;

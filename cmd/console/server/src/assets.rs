@@ -7,7 +7,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 
-use crate::console_server::{guard, response::Failure};
+use crate::{guard, response::Failure};
 
 /// Paths with their gzipped content. Empty if the build had no npm.
 static FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/console_assets.rs"));

@@ -1,36 +1,28 @@
-//! Runs `minik8s drain` and `minik8s volume move` for the page, and keeps their output.
+//! Runs drains and volume moves for the page, and keeps their events.
 
-use std::{
-    io::{Write, stderr},
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicU64, Ordering},
-    },
+use std::sync::{
+    Arc, OnceLock,
+    atomic::{AtomicU64, Ordering},
 };
 
-use anyhow::Result;
+use admin_client::AdminClient;
 use axum::http::StatusCode;
+use operations::{
+    drain::{self, DrainOptions},
+    eviction::Eviction,
+    interrupt::Interrupt,
+    volume::{mover, state::ClusterState},
+};
 use parking_lot::Mutex;
+use reporting::{Event, Reporter, Result, one_line};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::{
     runtime::Handle,
     sync::{Semaphore, watch},
 };
-use utils::text::escape;
 
-use crate::{
-    admin_client::AdminClient,
-    cli::{flags::drain::DrainOptions, transcript::Transcript},
-    console_server::response::Failure,
-    operations::{
-        drain,
-        eviction::Eviction,
-        interrupt::Interrupt,
-        volume::{mover, state::ClusterState},
-    },
-    reporting::one_line::one_line,
-};
+use crate::{response::Failure, transcript::Transcript};
 
 /// Running and ended ones. Each running one takes a thread, and holds all pods of the cluster in memory.
 const MAX_OPERATIONS: usize = 8;
@@ -127,14 +119,13 @@ impl Operations {
     }
 
     /// Stops all, and waits for their rollbacks.
-    pub async fn shut_down(&self) {
+    pub async fn shut_down(&self, reporter: &Reporter) {
         let running: Vec<_> = self.all.lock().iter().filter(|operation| operation.is_running()).cloned().collect();
         for operation in &running {
             operation.stop.send_replace(true);
         }
         for operation in &running {
-            // The rollback must go on if the terminal has been closed.
-            let _ = writeln!(stderr(), "{}: stopping; start it again to continue", escape(&operation.title));
+            reporter.report(Event::Notice(format!("{}: stopping; start it again to continue", operation.title)));
             operation.stop.closed().await;
         }
     }
@@ -175,7 +166,7 @@ impl Command {
         }
     }
 
-    async fn run(self, client: AdminClient, mode: Mode) -> Result<()> {
+    async fn run(self, client: AdminClient, mode: Mode, reporter: &Reporter) -> Result<()> {
         match self {
             Command::Drain {
                 node,
@@ -186,23 +177,22 @@ impl Command {
                 keep_unmovable_volumes,
             } => {
                 let (dry_run, interrupt) = match mode {
-                    Mode::DryRun => (Some("client".to_owned()), Interrupt::Signal),
-                    Mode::Run(interrupt) => (None, interrupt),
+                    Mode::DryRun => (true, Interrupt::Signal),
+                    Mode::Run(interrupt) => (false, interrupt),
                 };
                 let options = DrainOptions {
                     node,
                     force,
-                    disable_eviction,
+                    eviction: Eviction { grace_period: None, bypass_budgets: disable_eviction },
                     delete_emptydir_data,
                     keep_volumes,
                     keep_unmovable_volumes,
                     dry_run,
                     ignore_daemonsets: true,
-                    // Each pod's own.
-                    grace_period: -1,
+
                     ..DrainOptions::default()
                 };
-                drain::drain(client, options, interrupt).await
+                drain::drain(client, options, interrupt, reporter).await
             }
             Command::MoveVolume { namespace, claim, to, force, disable_eviction } => {
                 let state = ClusterState::read(&client).await?;
@@ -210,8 +200,10 @@ impl Command {
                 let eviction = Eviction { grace_period: None, bypass_budgets: disable_eviction };
                 let options = mover::Options { eviction, force, waits_for_budget: false };
                 match mode {
-                    Mode::DryRun => mover::dry_run(&client, &state, &group, &to, &options).await,
-                    Mode::Run(interrupt) => mover::run(&client, &group, &to, &options, interrupt.wait()).await,
+                    Mode::DryRun => mover::dry_run(&client, &state, &group, &to, &options, reporter).await,
+                    Mode::Run(interrupt) => {
+                        mover::run(&client, &group, &to, &options, interrupt.wait(), reporter).await
+                    }
                 }
             }
         }
@@ -220,7 +212,7 @@ impl Command {
 
 /// The commands are written for a main thread: their futures need not be `Send`, and they parse large lists.
 async fn run_on_thread(client: AdminClient, command: Command, mode: Mode, output: Transcript) -> Result<(), String> {
-    let run = move || Handle::current().block_on(output.capture(Box::pin(command.run(client, mode))));
+    let run = move || Handle::current().block_on(Box::pin(command.run(client, mode, &Reporter::new(output))));
     let result = tokio::task::spawn_blocking(run).await.unwrap_or_else(|error| Err(error.into()));
     result.map_err(|error| one_line(&error))
 }

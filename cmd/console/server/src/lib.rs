@@ -1,66 +1,58 @@
-//! `minik8s console`: serves the web console on loopback. Every request to the cluster is the kubeconfig user's.
+//! Serves the web console on loopback. Every request to the cluster is the kubeconfig user's.
 //!
 //! - [`routes`] applies the [`guard`] and the [`login`] to each request, and serves the page's [`assets`]
 //! - [`relay`] and [`streams`] pass requests for an [`api_path`] to the API server
 //! - [`reports`] and [`usage`] answer `/console/*`
-//! - [`activity`] controls what outlives a tab: [`operations`] and each [`port_forward`]
+//! - [`activity`] controls what outlives a tab: [`jobs`] and each [`port_forward`]
 
 mod activity;
 mod api_path;
-pub mod assets;
+mod assets;
 mod guard;
 mod jobs;
 mod listener;
 mod login;
 mod port_forward;
-pub mod relay;
+mod relay;
 mod reports;
 mod response;
 mod routes;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod transcript;
 mod usage;
 
-use std::{
-    io::BufRead,
-    net::SocketAddr,
-    path::PathBuf,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Instant};
 
-use anyhow::{Result, ensure};
+use admin_client::{AdminClient, Transport};
 use netdata::dev::network::Network;
-use nix::sys::signal::{SigSet, Signal};
 use parking_lot::{Mutex, MutexGuard};
+use reporting::{Reporter, Result, ensure};
 use reqwest::StatusCode;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use self::{jobs::Operations, login::Logins, port_forward::Forwards, response::Failure};
-use crate::admin_client::{AdminClient, Transport};
 
 /// One for each tab and each shell. Each takes two file descriptors, of usually 1,024.
 const MAX_WEBSOCKETS: usize = 128;
-/// How often a background job checks whether it may read from the terminal.
-const INPUT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct Console {
     address: SocketAddr,
-    pub client: AdminClient,
+    client: AdminClient,
     relay_client: AdminClient,
     /// Where a server on this machine keeps its data. It may be missing, or belong to another cluster.
     data_dir: PathBuf,
     logins: Mutex<Logins>,
     websockets: Arc<Semaphore>,
-    pub operations: Operations,
+    operations: Operations,
     forwards: Forwards,
 }
 
 impl Console {
     /// Serves the console until the process ends.
     pub fn start(client: AdminClient, data_dir: PathBuf, network: &Network, port: Option<u16>) -> Result<Arc<Console>> {
-        ensure!(assets::is_bundled(), assets::NOT_BUNDLED);
+        ensure!(assets::is_bundled(), "{}", assets::NOT_BUNDLED);
         Console::serve(client, data_dir, network, port)
     }
 
@@ -71,30 +63,27 @@ impl Console {
         format!("http://{}/#code={code}", self.address)
     }
 
-    /// Prints a new login URL for each line of standard input.
-    pub fn print_url_on_enter(self: Arc<Console>) {
-        std::thread::spawn(move || {
-            // A read by a background job then fails, instead of stopping the process.
-            if SigSet::from(Signal::SIGTTIN).thread_block().is_err() {
-                return;
-            }
-            loop {
-                match std::io::stdin().lock().skip_until(b'\n') {
-                    Ok(1..) => println!("{}", self.login_url()),
-                    Err(error) if error.raw_os_error() == Some(nix::libc::EIO) => {
-                        std::thread::sleep(INPUT_RETRY_INTERVAL)
-                    }
-                    Ok(0) | Err(_) => return,
-                }
-            }
-        });
+    pub fn client(&self) -> &AdminClient {
+        &self.client
+    }
+
+    /// Checks that the server is reachable and accepts the credentials.
+    pub async fn probe(&self) -> Result<()> {
+        relay::probe(&self.client).await?;
+        self.client.discover_servers().await;
+        Ok(())
+    }
+
+    /// Stops all drains and moves, and waits for their rollbacks.
+    pub async fn shut_down(&self, reporter: &Reporter) {
+        self.operations.shut_down(reporter).await;
     }
 
     fn serve(client: AdminClient, data_dir: PathBuf, network: &Network, port: Option<u16>) -> Result<Arc<Console>> {
         let listener = listener::bind(network, port)?;
         let console = Arc::new(Console {
             address: listener.local_addr()?,
-            relay_client: client.with_transport(Transport::Http1)?,
+            relay_client: client.with_transport(Transport::Http1),
             client,
             data_dir,
             logins: Mutex::default(),

@@ -6,14 +6,12 @@ use std::{
     sync::Arc,
 };
 
-use anyhow::{Context, Result};
+use machine::loopback_http;
 use netdata::dev::network::{Listener, Network};
+use reporting::{Context, Result};
 use shared::connection_limits::Limiter;
 
-use crate::{
-    console_server::{Console, routes},
-    machine::loopback_http,
-};
+use crate::{Console, routes};
 
 /// Tried in order, so that saved and shared links usually keep working.
 pub const DEFAULT_PORTS: Range<u16> = 9480..9490;

@@ -6,16 +6,17 @@ mod tunnel;
 
 use std::{net::Ipv4Addr, sync::Arc};
 
-use anyhow::{Context, Result, ensure};
+use admin_client::AdminClient;
 use netdata::dev::network::{Listener, Network};
 use parking_lot::Mutex;
+use reporting::{Context, Result, ensure, one_line};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use shared::connection_limits::{Limiter, Limits};
 use tokio::task::{JoinHandle, JoinSet};
 
 use self::target::Target;
-use crate::{admin_client::AdminClient, console_server::listener::DEFAULT_PORTS, reporting::one_line::one_line};
+use crate::listener::DEFAULT_PORTS;
 
 /// Each takes a file descriptor.
 pub const MAX_FORWARDS: usize = 16;

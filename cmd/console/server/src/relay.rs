@@ -2,21 +2,18 @@
 
 use std::time::Duration;
 
+use admin_client::{AdminClient, Request};
 use api::cluster_api::paths;
 use axum::{
     body::{Body, to_bytes},
     http::{HeaderMap, Method, StatusCode, header, request::Parts},
     response::Response,
 };
-use client::failover::failure_reason;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use reqwest::RequestBuilder;
+use reporting::one_line;
 
-use crate::{
-    admin_client::AdminClient,
-    console_server::{Console, api_path::ApiPath, guard, response::Failure},
-};
+use crate::{Console, api_path::ApiPath, guard, response::Failure};
 
 const REQUEST_HEADERS: &[&str] = &["accept", "content-type"];
 const RESPONSE_HEADERS: &[&str] = &["content-type", "retry-after", "warning"];
@@ -62,7 +59,7 @@ pub async fn history(console: &Console, head: Parts) -> Result<Response, Failure
 }
 
 /// Returns the API server's response, unless the page would take it for the console's own.
-pub async fn send(client: &AdminClient, request: RequestBuilder) -> Result<reqwest::Response, Failure> {
+pub async fn send(client: &AdminClient, request: Request) -> Result<reqwest::Response, Failure> {
     let sent = tokio::time::timeout(RESPONSE_TIMEOUT, request.header(header::USER_AGENT, USER_AGENT).send());
     let problem = match sent.await {
         Ok(Ok(response)) => match response.status() {
@@ -70,7 +67,10 @@ pub async fn send(client: &AdminClient, request: RequestBuilder) -> Result<reqwe
             status if status.is_redirection() => "sent a redirect, which the console does not follow".to_owned(),
             _ => return Ok(response),
         },
-        Ok(Err(error)) => format!("is not responding ({})", failure_reason(&error).to_lowercase()),
+        Ok(Err(error)) => match error.connection_failure() {
+            Some(reason) => format!("is not responding ({})", reason.to_lowercase()),
+            None => return Err(Failure::bad_gateway(&one_line(&error))),
+        },
         Err(_) => "is not responding".to_owned(),
     };
     Err(Failure::bad_gateway(&format!("the server at {} {problem}", client.server())))

@@ -2,35 +2,36 @@
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
-use anyhow::Result;
+use admin_client::AdminClient;
 use api::cluster_api::paths;
 use axum::http::{Method, StatusCode, Uri};
+use operations::{check, diagnosis, snapshot, status, token, trace};
+use reporting::{Error, Reporter, Result, one_line};
 use serde_json::{Value, json};
 
-use crate::{
-    admin_client::{AdminClient, RequestError},
-    console_server::{Console, relay, response::Failure, usage},
-    operations::{check, diagnosis, snapshot, status, token, trace},
-    reporting::one_line::one_line,
-};
+use crate::{Console, relay, response::Failure, usage};
 
 /// Enough to paste the command on another machine.
 const JOIN_TOKEN_TTL: Duration = Duration::from_secs(3600);
 const ACCESS_REVIEWS: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
 
 pub async fn serve(console: &Console, method: &Method, uri: &Uri) -> Result<Value, Failure> {
+    if (method, uri.path()) == (&Method::GET, "/console/snapshots") {
+        authorize_snapshots(&console.client).await?;
+    }
     match report(console, method, uri).await {
-        Ok(report) => Ok(report),
+        Ok(report) => report.ok_or_else(Failure::not_found),
         Err(error) => Err(classify(&console.client, error).await),
     }
 }
 
-async fn report(console: &Console, method: &Method, uri: &Uri) -> Result<Value> {
+/// Returns `None` if there is no such report.
+async fn report(console: &Console, method: &Method, uri: &Uri) -> Result<Option<Value>> {
     let client = &console.client;
     let query: Vec<_> = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).collect();
     let parameter =
         |name: &str| query.iter().find(|(key, value)| key == name && !value.is_empty()).map(|(_, value)| &**value);
-    Ok(match (method.as_str(), uri.path()) {
+    Ok(Some(match (method.as_str(), uri.path()) {
         ("GET", "/console/info") => {
             json!({"version": env!("CARGO_PKG_VERSION"), "server": client.server(), "namespace": client.namespace()})
         }
@@ -39,7 +40,7 @@ async fn report(console: &Console, method: &Method, uri: &Uri) -> Result<Value> 
         }
         ("GET", "/console/trace") => {
             let (from, to) = trace::parse(parameter("from").unwrap_or_default(), parameter("to").unwrap_or_default())?;
-            serde_json::to_value(trace::trace(client, from, to).await?)?
+            serde_json::to_value(trace::trace(client, from, to, &Reporter::to_log()).await?)?
         }
         ("GET", "/console/status") => {
             let mut status: Value = status::fetch_status(client).await?;
@@ -48,26 +49,23 @@ async fn report(console: &Console, method: &Method, uri: &Uri) -> Result<Value> 
         }
         ("GET", "/console/usage") => usage::collect(client, &list_nodes(client).await?).await?,
         ("GET", "/console/images") => images(&list_nodes(client).await?),
-        ("GET", "/console/snapshots") => snapshots(client, &console.data_dir).await?,
+        ("GET", "/console/snapshots") => snapshots(client, &console.data_dir)?,
         ("GET", "/console/check") => check::cluster_report(client).await?,
         ("POST", "/console/join-command") => {
             let created = token::create(client, JOIN_TOKEN_TTL, "created in the console").await?;
             json!({"command": token::join_command(&created), "id": created.info.id, "expires": created.info.expires})
         }
-        _ => return Err(Failure::not_found().into()),
-    })
+        _ => return Ok(None),
+    }))
 }
 
 /// Chooses the status code for a command's error.
-pub async fn classify(client: &AdminClient, error: anyhow::Error) -> Failure {
-    let error = match error.downcast::<Failure>() {
-        Ok(failure) => return failure,
-        Err(error) => error,
-    };
+pub async fn classify(client: &AdminClient, error: Error) -> Failure {
     let message = one_line(&error);
-    match error.downcast_ref::<RequestError>().map(|error| error.status) {
-        Some(Some(code)) if code != StatusCode::UNAUTHORIZED && !code.is_redirection() => Failure { code, message },
+    match error.status() {
+        Some(code) if code != StatusCode::UNAUTHORIZED && !code.is_redirection() => Failure { code, message },
         Some(_) => Failure::bad_gateway(&message),
+        None if error.connection_failure().is_some() => Failure::bad_gateway(&message),
         // With a working connection, the cause is the user's input, such as the name of a missing pod.
         None => relay::probe(client).await.err().unwrap_or_else(|| Failure::bad_request(&message)),
     }
@@ -93,18 +91,20 @@ fn images(nodes: &[Value]) -> Value {
     json!({"images": images.collect::<Value>()})
 }
 
-/// Lists local files, and so does it only for a user who may download a snapshot of the same cluster.
-async fn snapshots(client: &AdminClient, data_dir: &Path) -> Result<Value> {
+/// The list is of local files, so it is only for a user who may download a snapshot.
+async fn authorize_snapshots(client: &AdminClient) -> Result<(), Failure> {
     let review = json!({
         "apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
         "spec": {"nonResourceAttributes": {"verb": "get", "path": paths::SNAPSHOT}},
     });
-    let review: Value = client.post(ACCESS_REVIEWS, review, "list snapshots").await?;
-    if review["status"]["allowed"] != true {
-        return Err(
-            Failure::forbidden(&format!("cannot list snapshots: this user may not get {}", paths::SNAPSHOT)).into()
-        );
+    match client.post::<Value>(ACCESS_REVIEWS, review, "list snapshots").await {
+        Ok(review) if review["status"]["allowed"] == true => Ok(()),
+        Ok(_) => Err(Failure::forbidden(&format!("cannot list snapshots: this user may not get {}", paths::SNAPSHOT))),
+        Err(error) => Err(classify(client, error).await),
     }
+}
+
+fn snapshots(client: &AdminClient, data_dir: &Path) -> Result<Value> {
     if !client.is_cluster_of(data_dir) {
         let reason = "Snapshots are files on the servers. Run minik8s snapshot ls or the console there, as root.";
         return Ok(json!({"snapshots": [], "unavailable": reason}));

@@ -4,6 +4,7 @@ use axum::{
     http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
+use reporting::Cause;
 use serde_json::{Value, json};
 
 #[derive(Debug, thiserror::Error)]
@@ -45,4 +46,10 @@ impl Failure {
 
 pub fn json(code: StatusCode, body: &Value) -> Response {
     (code, [(header::CONTENT_TYPE, "application/json")], body.to_string()).into_response()
+}
+
+impl From<Failure> for Cause {
+    fn from(failure: Failure) -> Cause {
+        Cause::Message(failure.message)
+    }
 }

@@ -13,8 +13,12 @@ use axum::{
 };
 use serde_json::{Value, json};
 
-use crate::console_server::{
-    Console, activity, api_path::ApiPath, assets, guard, login, relay, reports, response, response::Failure, streams,
+use crate::{
+    Console, activity,
+    api_path::ApiPath,
+    assets, guard, login, relay, reports,
+    response::{self, Failure},
+    streams,
 };
 
 /// Limits on the only body that is read before authentication.

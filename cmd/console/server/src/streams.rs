@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use admin_client::{AdminClient, Transport};
 use axum::{
     extract::{
         FromRequestParts,
@@ -14,16 +15,13 @@ use axum::{
 };
 use client::failover::failure_reason;
 use futures_util::{
-    StreamExt, stream,
-    stream::{AbortHandle, Abortable, BoxStream, SelectAll},
+    StreamExt,
+    stream::{self, AbortHandle, Abortable, BoxStream, SelectAll},
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::{
-    admin_client::{AdminClient, Transport},
-    console_server::{Console, api_path::ApiPath, relay, response::Failure},
-};
+use crate::{Console, api_path::ApiPath, relay, response::Failure};
 
 /// Per socket. Below the 250 streams that HTTP/2 servers commonly allow on a connection.
 pub const MAX_STREAMS: usize = 200;
@@ -49,7 +47,7 @@ pub async fn accept(console: &Console, mut head: Parts) -> Result<Response, Fail
     let permit = console.websocket_permit()?;
     // On a shared connection, a tab that stops reading would use up the flow control window of all.
     let client = console.client.with_transport(Transport::Streams);
-    let streams = Streams::new(client.map_err(|error| Failure::bad_gateway(&error.to_string()))?);
+    let streams = Streams::new(client);
     let upgrade = upgrade.protocols(["streams"]).max_message_size(MAX_COMMAND_BYTES).max_frame_size(MAX_COMMAND_BYTES);
     Ok(upgrade.on_upgrade(async move |socket| {
         serve(socket, streams).await;

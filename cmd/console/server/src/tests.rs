@@ -1,5 +1,9 @@
 //! Tests the console against a mock API server on loopback.
 
+use std::time::Duration;
+
+use admin_client::KubeContext;
+use anyhow::Result;
 use axum::{
     body::{Body, to_bytes},
     extract::{FromRequestParts, Request, ws::WebSocketUpgrade},
@@ -17,10 +21,7 @@ use tokio::{
 };
 
 use super::*;
-use crate::{
-    admin_client::KubeContext,
-    console_server::streams::{MAX_LINE_BYTES, MAX_STREAMS, Streams},
-};
+use crate::streams::{MAX_LINE_BYTES, MAX_STREAMS, Streams};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const EXEC: &str = "/k8s/api/v1/namespaces/a/pods/b/exec";

@@ -5,15 +5,14 @@ use std::{
     time::Duration,
 };
 
-use anyhow::Result;
+use admin_client::AdminClient;
 use api::{meta::quantity::Quantity, util::hollow::HOLLOW_AGENT_LABEL};
 use futures_util::{StreamExt, stream};
+use reporting::Result;
 use reqwest::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
-
-use crate::admin_client::{AdminClient, RequestError};
 
 /// Leaves most of the user's share of the API server to the page.
 const MAX_CONCURRENT_REQUESTS: usize = 16;
@@ -44,7 +43,7 @@ pub async fn collect(client: &AdminClient, nodes: &[Value]) -> Result<Value> {
     while let Ok(Some(response)) = timeout_at(deadline, responses.next()).await {
         match response {
             Ok((node, history)) => usage.add(node, &history.samples),
-            Err(error) if is_forbidden(&error) => refusal = Some(error),
+            Err(error) if error.status() == Some(StatusCode::FORBIDDEN) => refusal = Some(error),
             Err(error) => tracing::debug!("{error:#}"),
         }
     }
@@ -62,10 +61,6 @@ async fn fetch<'a>(client: &AdminClient, node: &'a Value) -> Result<(&'a Value, 
 fn is_reporting(node: &Value) -> bool {
     let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
     conditions.any(|condition| condition["type"] == "Ready" && condition["status"] != "Unknown")
-}
-
-fn is_forbidden(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<RequestError>().is_some_and(|error| error.status == Some(StatusCode::FORBIDDEN))
 }
 
 #[derive(Default)]

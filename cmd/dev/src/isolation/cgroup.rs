@@ -9,8 +9,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, ensure};
 use nix::unistd::{AccessFlags, Pid, access, geteuid};
+use reporting::{Context, Result, ensure};
 
 pub const ROOT: &str = "/sys/fs/cgroup";
 /// The D-Bus name, object and interface of systemd.

@@ -8,16 +8,16 @@ use std::{
     process::Command,
 };
 
-use anyhow::{Context, Result, ensure};
+use machine::user::is_rootless;
 use nix::{
     mount::MsFlags,
     sched::{CloneFlags, unshare},
     sys::wait::waitpid,
     unistd::{ForkResult, Pid, fork, getegid, geteuid},
 };
+use reporting::{Context, Result, ensure};
 
 use super::{ensure_single_thread, mounts::set_propagation};
-use crate::machine::user::is_rootless;
 
 /// Images use IDs up to 65535, and `useradd` gives each user one more than that needs.
 const MIN_SUBORDINATE_IDS: usize = 65_535;

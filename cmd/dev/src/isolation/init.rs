@@ -5,7 +5,6 @@ use std::{
     path::Path,
 };
 
-use anyhow::{Context, Result};
 use nix::{
     errno::Errno,
     sched::{CloneFlags, unshare},
@@ -16,8 +15,13 @@ use nix::{
     },
     unistd::{ForkResult, Pid, fork},
 };
+use reporting::{Context, Result};
 
-use super::{launcher::Rootless, mark_environment, mounts, mounts::Cgroups};
+use super::{
+    launcher::Rootless,
+    mark_environment,
+    mounts::{self, Cgroups},
+};
 
 /// Shells report a signal as this plus its number.
 const SIGNAL_EXIT_BASE: i32 = 128;

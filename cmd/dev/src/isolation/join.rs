@@ -1,16 +1,20 @@
 //! Enters the namespaces of a running cluster.
 
-use std::{env, fs, fs::File, os::unix::fs::MetadataExt};
+use std::{
+    env,
+    fs::{self, File},
+    os::unix::fs::MetadataExt,
+};
 
-use anyhow::{Context, Result, ensure};
+use machine::user::is_rootless;
 use nix::{
     sched::{CloneFlags, setns},
     sys::{prctl::set_pdeathsig, signal::Signal},
     unistd::{ForkResult, fork, geteuid},
 };
+use reporting::{Context, Result, ensure};
 
 use super::{init, launcher::NAMESPACES, mark_environment};
-use crate::machine::user::is_rootless;
 
 /// Continues in a child inside the namespaces of process `pid`. The caller must have one thread, and exits with the
 /// child.

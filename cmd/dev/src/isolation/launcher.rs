@@ -7,15 +7,12 @@ use std::{
     thread,
 };
 
-use anyhow::{Context, Result};
-use netdata::dev::{
-    host_sockets,
-    host_sockets::{ALL_UIDS, HostSockets},
-};
+use machine::user::is_rootless;
+use netdata::dev::host_sockets::{self, ALL_UIDS, HostSockets};
 use nix::{errno::Errno, libc, sched::CloneFlags, unistd::Pid};
+use reporting::{Context, Result};
 
 use super::{Isolation, cgroup, ensure_single_thread, id_map::IdMap, init, pasta::Pasta, prerequisites};
-use crate::machine::user::is_rootless;
 
 /// All but the user and cgroup namespaces, which only a rootless cluster has.
 pub const NAMESPACES: [(&str, CloneFlags); 5] = [

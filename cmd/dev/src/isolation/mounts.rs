@@ -1,18 +1,17 @@
 //! The mounts of an isolated cluster. It sees the host's files at their paths, and the host sees none of its mounts.
 
 use std::{
-    fs,
-    fs::{DirEntry, File},
+    fs::{self, DirEntry, File},
     io,
     os::{fd::AsRawFd, unix::fs::symlink},
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result};
 use nix::{
     mount::{MsFlags, mount},
     sys::statvfs::{FsFlags, statvfs},
 };
+use reporting::{Context, Result};
 
 use super::cgroup;
 

@@ -1,27 +1,40 @@
 //! Connects an isolated cluster to its host: the uplink, the host's loopback services, and the API server's port.
 
-use std::{net::Ipv4Addr, path::Path};
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    path::Path,
+};
 
-use anyhow::{Context, Result, ensure};
+use machine::dev::state::State;
 use netdata::{
     Cidr, Dual,
     dev::{
-        localhost,
-        localhost::{INGRESS_PORTS, PRIVILEGED_PORT_OFFSET, TcpForward},
+        localhost::{self, INGRESS_PORTS, PRIVILEGED_PORT_OFFSET, TcpForward},
         network::Network,
-        uplink,
-        uplink::{Policy, Uplink},
+        uplink::{self, Policy, Uplink},
     },
 };
+use node::network::Settings;
+use reporting::{Context, Result, ensure, one_line};
 use tokio::task::JoinSet;
 
 use super::{Isolation, pasta};
 use crate::{
-    cli::flags::Dev,
-    dev_cluster::{host_services::HostServices, instance, instance::PORT_SEARCH_RANGE},
-    machine::dev::state::State,
-    reporting::one_line::one_line,
+    host_services::HostServices,
+    instance::{self, PORT_SEARCH_RANGE},
 };
+
+pub struct Options<'a> {
+    /// `None` chooses a port.
+    pub bind: Option<SocketAddr>,
+    /// Whether the user has chosen the node's address or interface.
+    pub has_node_address: bool,
+    pub cluster_cidr: &'a str,
+    pub service_cidr: &'a str,
+    pub forwarded_ports: &'a [u16],
+    pub pod_network: Settings,
+    pub serves_localhost: bool,
+}
 
 /// How a cluster sees its host's network.
 pub struct HostNetwork {
@@ -31,23 +44,35 @@ pub struct HostNetwork {
     pub routes: Vec<Cidr>,
     /// Lines for the user, on what differs from the defaults.
     pub notes: Vec<String>,
+    /// Where the API server of an isolated cluster must listen.
+    pub bind: Option<SocketAddr>,
+    /// The addresses of an isolated cluster's only node.
+    pub node_ips: Option<Dual<IpAddr>>,
     tasks: JoinSet<()>,
 }
 
 impl HostNetwork {
-    /// In an isolated cluster, sets up the network namespace, and sets `--bind` and `--node-ip` to addresses in it.
+    /// In an isolated cluster, sets up the network namespace.
     pub async fn connect(
         isolation: Option<&Isolation>,
-        flags: &mut Dev,
+        options: &Options<'_>,
         state: &mut State,
         data_dir: &Path,
     ) -> Result<HostNetwork> {
         let sockets = isolation.map_or(Network::Current, |isolation| Network::Host(isolation.host.clone()));
-        let services = HostServices::new(sockets.clone(), flags);
-        let mut host = HostNetwork { sockets, services, routes: Vec::new(), notes: Vec::new(), tasks: JoinSet::new() };
+        let services = HostServices::new(sockets.clone(), options.forwarded_ports, options.pod_network.clone());
+        let mut host = HostNetwork {
+            sockets,
+            services,
+            routes: Vec::new(),
+            notes: Vec::new(),
+            bind: None,
+            node_ips: None,
+            tasks: JoinSet::new(),
+        };
         let Some(isolation) = isolation else { return Ok(host) };
         ensure!(
-            flags.node.node_ip.is_none() && flags.node.node_interface.is_none(),
+            !options.has_node_address,
             "--node-ip and --node-interface do not apply to a rootless cluster or a clone, which has its own network"
         );
         ensure!(
@@ -55,20 +80,20 @@ impl HostNetwork {
             "cannot keep other users out, because the kernel does not report the owners of sockets: run \
              `sudo modprobe -a tcp_diag udp_diag`"
         );
-        host.start_uplink(isolation, flags, state).await?;
+        host.start_uplink(isolation, options, state).await?;
         host.services.serve(&Network::Current, &mut host.tasks)?;
-        host.publish_api(flags, state, data_dir)?;
-        if !flags.no_localhost {
+        host.publish_api(options, state, data_dir)?;
+        if options.serves_localhost {
             host.note_ports(state);
         }
         Ok(host)
     }
 
-    async fn start_uplink(&mut self, isolation: &Isolation, flags: &mut Dev, state: &State) -> Result<()> {
+    async fn start_uplink(&mut self, isolation: &Isolation, options: &Options<'_>, state: &State) -> Result<()> {
         let pasta = pasta::find_usable();
         let policy = Policy {
             has_pasta: pasta.is_ok(),
-            cluster_cidrs: cluster_cidrs(flags)?,
+            cluster_cidrs: cluster_cidrs(options)?,
             original: state.origin.as_ref().map(|origin| origin.blocked.clone()),
         };
         let uplink = Uplink::create(&isolation.host, policy, self.services.resolv_confs.clone()).await;
@@ -78,8 +103,8 @@ impl HostNetwork {
         } else if !uplink.wait_for_carrier().await {
             self.notes.push("note: the cluster has no outbound network until pasta has started: see the log".into());
         }
-        let families = flags.networks.cluster_cidr.parse::<Dual<Cidr>>().into_iter().flat_map(Dual::families);
-        flags.node.node_ip =
+        let families = options.cluster_cidr.parse::<Dual<Cidr>>().into_iter().flat_map(Dual::families);
+        self.node_ips =
             Dual::from_values(families.map(|family| uplink::addresses(family).node)).filter(|_| state.nodes == 1);
         self.routes = uplink.host_routes();
         self.tasks.spawn(uplink.maintain());
@@ -87,19 +112,18 @@ impl HostNetwork {
     }
 
     /// The API server has the same port on the host as inside, so that one kubeconfig works in both.
-    fn publish_api(&mut self, flags: &mut Dev, state: &mut State, data_dir: &Path) -> Result<()> {
-        let bind = flags.bind;
+    fn publish_api(&mut self, options: &Options<'_>, state: &mut State, data_dir: &Path) -> Result<()> {
         let open = |port| TcpForward::bind(&self.sockets, port);
-        let forward = if flags.defaulted_flags.iter().any(|id| id == "bind") {
-            let candidates = api_ports(state, instance::sibling_api_ports(data_dir));
-            let mut candidates = candidates.filter(|port| !flags.forward_host_port.contains(port));
-            candidates.find_map(|port| open(port).ok()).context("no port is free for the API server: set --bind")?
-        } else {
+        let forward = if let Some(bind) = options.bind {
             ensure!(
                 bind.ip() == Ipv4Addr::LOCALHOST && bind.port() != 0,
                 "--bind {bind}: a rootless cluster or a clone listens only at localhost: use --bind 127.0.0.1:PORT"
             );
             open(bind.port()).with_context(|| format!("--bind: cannot listen on localhost:{}", bind.port()))?
+        } else {
+            let candidates = api_ports(state, instance::sibling_api_ports(data_dir));
+            let mut candidates = candidates.filter(|port| !options.forwarded_ports.contains(port));
+            candidates.find_map(|port| open(port).ok()).context("no port is free for the API server: set --bind")?
         };
         let port = forward.port;
         if let Some(previous) = state.api_port.replace(port).filter(|previous| *previous != port) {
@@ -107,7 +131,7 @@ impl HostNetwork {
                 "note: the API server has moved from port {previous} to {port}: merge or copy the kubeconfig again"
             ));
         }
-        flags.bind = (Ipv4Addr::UNSPECIFIED, port).into();
+        self.bind = Some((Ipv4Addr::UNSPECIFIED, port).into());
         forward.spawn(&Network::Current, &mut self.tasks);
         Ok(())
     }
@@ -139,10 +163,9 @@ fn api_ports(state: &State, taken: Vec<u16>) -> impl Iterator<Item = u16> + use<
     state.api_port.into_iter().chain((first..first + PORT_SEARCH_RANGE).filter(move |port| !taken.contains(port)))
 }
 
-fn cluster_cidrs(flags: &Dev) -> Result<Vec<Cidr>> {
-    let networks = &flags.networks;
+fn cluster_cidrs(options: &Options<'_>) -> Result<Vec<Cidr>> {
     let mut all = Vec::new();
-    for (flag, text) in [("--cluster-cidr", &networks.cluster_cidr), ("--service-cidr", &networks.service_cidr)] {
+    for (flag, text) in [("--cluster-cidr", options.cluster_cidr), ("--service-cidr", options.service_cidr)] {
         let cidrs: Dual<Cidr> = text.parse().ok().with_context(|| format!("{flag} is invalid"))?;
         for node in [uplink::V4.node, uplink::V6.node] {
             ensure!(

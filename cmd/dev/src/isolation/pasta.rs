@@ -1,8 +1,7 @@
 //! Runs pasta in the launcher. It carries the cluster's outbound traffic, and forwards no port in either direction.
 
 use std::{
-    fs,
-    fs::File,
+    fs::{self, File},
     io::{BufRead, BufReader},
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
@@ -12,7 +11,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, bail};
 pub use netdata::dev::uplink::pasta_program as program;
 use netdata::{Family, dev::uplink};
 use nix::{
@@ -24,9 +22,10 @@ use nix::{
     unistd::{Pid, setsid},
 };
 use parking_lot::Mutex;
+use reporting::{Context, Result, bail, one_line};
 use utils::{Backoff, host_address};
 
-use crate::{dev_cluster::detach, reporting::one_line::one_line};
+use crate::detach;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
@@ -41,6 +40,8 @@ pub struct Pasta(Arc<Mutex<Process>>);
 #[derive(Default)]
 struct Process {
     child: Option<Child>,
+    /// Dropped before `child` is reaped, so that it never kills a reused PID.
+    guard: Option<Guard>,
     is_stopped: bool,
 }
 
@@ -63,9 +64,28 @@ impl Drop for Pasta {
     fn drop(&mut self) {
         let mut process = self.0.lock();
         process.is_stopped = true;
+        process.guard = None;
         if let Some(mut child) = process.child.take() {
             let _ = child.kill().and_then(|()| child.wait());
         }
+    }
+}
+
+/// A shell that kills pasta once the launcher's end of a pipe closes. The parent-death signal is not enough: AppArmor
+/// clears it when pasta enters its profile, as on Debian 13.
+struct Guard(Child);
+
+impl Guard {
+    fn start(pasta: &Child) -> std::io::Result<Guard> {
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", &format!("read -r line; kill -KILL {}", pasta.id())]).process_group(0);
+        shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(Guard)
+    }
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
     }
 }
 
@@ -112,10 +132,14 @@ impl Supervisor {
                 return Ok(());
             }
             let child = self.command()?.spawn().with_context(|| format!("run {}", self.program.display()))?;
+            process.guard = Guard::start(&child)
+                .inspect_err(|error| tracing::warn!(%error, "pasta may outlive a killed cluster"))
+                .ok();
             process.child.insert(child).stderr.take().context("open the output of pasta")?
         };
         let lines = BufReader::new(stderr).split(b'\n').map_while(Result::ok);
         let last_line = lines.filter(|line| !line.is_empty()).last();
+        self.process.lock().guard = None;
         let Some(mut child) = self.process.lock().child.take() else { return Ok(()) };
         let status = child.wait().context("wait for pasta")?;
         match last_line {

@@ -4,15 +4,18 @@ mod rules;
 #[cfg(test)]
 mod tests;
 
-use std::{env, fs, fs::File, path::Path};
+use std::{
+    env,
+    fs::{self, File},
+    path::Path,
+};
 
-use anyhow::{Result, ensure};
 use nix::unistd::geteuid;
 use node::preflight::Requirement;
+use reporting::{Result, ensure, one_line};
 
 use self::rules::{Essentials, Extras};
 use super::{Isolation, cgroup, id_map, pasta};
-use crate::reporting::one_line::one_line;
 
 /// The checks of a node that mean the same without root. A starting node runs them itself.
 const NODE_CHECKS: [&str; 4] = ["kernel version", "overlayfs", "data directory", "CA certificates"];

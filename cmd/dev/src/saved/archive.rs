@@ -5,10 +5,8 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
-    fs::File,
-    io,
-    io::{BufRead, BufReader, BufWriter, Read, Seek, Write},
+    fs::{self, File},
+    io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write},
     ops::Range,
     os::unix::fs::FileExt,
     path::Path,
@@ -18,8 +16,8 @@ use std::{
     },
 };
 
-use anyhow::{Context, Result, ensure};
 use flate2::{CrcReader, CrcWriter};
+use reporting::{Context, Result, ensure};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 /// Increment it when the previous release would misread a file. New members and fields do not need that.

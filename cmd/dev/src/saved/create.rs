@@ -4,50 +4,45 @@
 
 use std::{
     collections::BTreeSet,
-    env, fs,
-    fs::File,
+    env,
+    fs::{self, File},
     io,
     os::unix::fs::fchown,
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use admin_client::AdminClient;
 use api::{cluster_api::paths, meta::time, net::ip_family::Family};
-use apiserver::{clone, clone::Record};
+use apiserver::clone::{self, Record};
+use machine::{
+    dev::{
+        process,
+        state::{DEFAULT_NAME, Settings, State},
+        workers,
+    },
+    paths::shell_word,
+    signals,
+    user::is_rootless,
+    version::VERSION,
+};
 use netdata::{Cidr, Dual};
 use node::registration::bootstrap::stored_node_name;
+use operations::backup::grouping::{self, Plan};
+use reporting::{Cause, Context, Error, Event, Reporter, Result, bail, ensure};
 use reqwest::Method;
 use tokio::{runtime::Handle, task::spawn_blocking};
 use utils::{
     AtomicFile,
-    text::{count, escape, size},
+    text::{count, size},
 };
 
 use super::{
     archive::{Archive, Writer},
-    images, manifest,
-    manifest::Manifest,
+    images,
+    manifest::{self, Manifest},
     objects,
     scrub::scrub,
-    settings::Settings,
     volumes,
-};
-use crate::{
-    admin_client,
-    admin_client::AdminClient,
-    machine::{
-        dev::{
-            process,
-            state::{DEFAULT_NAME, State},
-            workers,
-        },
-        paths::shell_word,
-        signals,
-        user::is_rootless,
-        version::VERSION,
-    },
-    operations::backup::{grouping, grouping::Plan},
-    reporting::progress::Progress,
 };
 
 /// Node flags that a clone does not need again: their effect is in the objects, or they only serve pulls or the host.
@@ -60,7 +55,7 @@ const UNNEEDED_FLAGS: [&str; 6] = [
     "--default-local-storage-path",
 ];
 
-pub async fn save(data_dir: &Path, file: &Path) -> Result<()> {
+pub async fn save(data_dir: &Path, file: &Path, reporter: &Reporter) -> Result<()> {
     let original = Original::find(data_dir)?;
     let is_replaceable = fs::symlink_metadata(file).ok().is_none_or(|metadata| metadata.is_file());
     ensure!(is_replaceable && file != Path::new("-"), "{} is not a regular file: name another", file.display());
@@ -72,14 +67,14 @@ pub async fn save(data_dir: &Path, file: &Path) -> Result<()> {
     );
     let name = original.state.name.clone().unwrap_or_else(|| DEFAULT_NAME.to_owned());
     let path = file.to_owned();
-    let written = spawn_blocking(move || original.write_file(&path)).await?;
+    let written = reporter.blocking(move |reporter| original.write_file(&path, reporter)).await;
     let Report { contents, notes } = written.with_context(|| format!("cannot save to {}", file.display()))?;
-    println!("saved cluster {name} to {}: {contents}", file.display());
-    println!("start a clone with:  minik8s dev --name NAME --from {}", shell_word(file));
+    reporter.info(format!("saved cluster {name} to {}: {contents}", file.display()));
+    reporter.info(format!("start a clone with:  minik8s dev --name NAME --from {}", shell_word(file)));
     for note in notes {
-        eprintln!("note: {}", escape(&note));
+        reporter.report(Event::Notice(format!("note: {note}")));
     }
-    eprintln!("warning: the file holds the cluster's Secrets and data, unencrypted: keep it private");
+    reporter.warning("the file holds the cluster's Secrets and data, unencrypted: keep it private");
     Ok(())
 }
 
@@ -115,15 +110,15 @@ impl Original {
         for node_dir in workers::node_dirs(data_dir, state.nodes) {
             node_names.push(stored_node_name(&node_dir)?.context("the cluster is still starting: try again")?);
         }
-        let server = admin_client::open(&data_dir.join("kubeconfig.yaml"))?;
+        let server = AdminClient::of_server(data_dir)?;
         Ok(Original { data_dir: data_dir.to_owned(), state, settings, node_names, server })
     }
 
     /// Blocks.
-    fn write_file(&self, path: &Path) -> Result<Report> {
+    fn write_file(&self, path: &Path, reporter: &Reporter) -> Result<Report> {
         let mut report = Report::default();
         AtomicFile::new(path).unique_temp_in(path.parent().unwrap_or(path)).write_with(|file| {
-            let written = Handle::current().block_on(self.write_until_signal(file.try_clone()?));
+            let written = Handle::current().block_on(self.write_until_signal(file.try_clone()?, reporter));
             report = written.map_err(|error| io::Error::other(format!("{error:#}")))?;
             if let Err(error) = give_to_sudo_user(file) {
                 report.notes.push(format!("cannot make you the file's owner: {error}"));
@@ -133,7 +128,7 @@ impl Original {
         Ok(report)
     }
 
-    async fn write_until_signal(&self, file: File) -> Result<Report> {
+    async fn write_until_signal(&self, file: File, reporter: &Reporter) -> Result<Report> {
         let writer = Writer::new(file)?;
         let cancellation = writer.cancellation.clone();
         tokio::select! {
@@ -141,15 +136,16 @@ impl Original {
             signal = signals::shutdown_requested() => {
                 cancellation.cancel();
                 signal?;
-                bail!("interrupted")
+                bail!(Cause::Interrupted)
             }
-            report = self.write(writer) => report,
+            report = self.write(writer, reporter) => report,
         }
     }
 
-    async fn write(&self, mut writer: Writer) -> Result<Report> {
+    async fn write(&self, mut writer: Writer, reporter: &Reporter) -> Result<Report> {
         let snapshot = self.server.fetch(Method::GET, paths::SNAPSHOT, "take a snapshot").await?;
-        let mut records = clone::export(&apiserver::Snapshot::read(&snapshot).map_err(anyhow::Error::msg)?)?;
+        let mut records =
+            clone::export(&apiserver::Snapshot::read(&snapshot).map_err(Error::message)?).map_err(Error::library)?;
         scrub(&mut records);
 
         // The volumes come first, so that they are as close to the snapshot as they can be.
@@ -158,13 +154,13 @@ impl Original {
         for (index, group) in plan.groups.iter_mut().enumerate() {
             let member = format!("volumes/{index}.gz");
             let subject = join(group.iter());
-            let _progress = Progress::start(&format!("saving {subject}"), 0);
-            writer = volumes::save(&self.server, writer, member.clone(), group).await.context(subject)?;
+            let _progress = reporter.progress(&format!("saving {subject}"), 0);
+            writer = volumes::save(&self.server, writer, member.clone(), group, reporter).await.context(subject)?;
             volume_groups.push(volumes::describe(Some(member), group));
         }
         volume_groups.extend(plan.excluded.chunks(1).map(|volume| volumes::describe(None, volume)));
         objects::write(&mut writer, &records)?;
-        let (mut writer, images) = self.save_images(writer, &records).await.context("save the images")?;
+        let (mut writer, images) = self.save_images(writer, &records, reporter).await.context("save the images")?;
 
         let manifest = Manifest {
             version: VERSION.to_owned(),
@@ -188,8 +184,13 @@ impl Original {
         Ok(Report { contents: contents.join(", "), notes: self.notes(&records, &plan, &images.missing) })
     }
 
-    async fn save_images(&self, mut writer: Writer, records: &[Record]) -> Result<(Writer, images::Saved)> {
-        let _progress = Progress::start("saving the images", 0);
+    async fn save_images(
+        &self,
+        mut writer: Writer,
+        records: &[Record],
+        reporter: &Reporter,
+    ) -> Result<(Writer, images::Saved)> {
+        let _progress = reporter.progress("saving the images", 0);
         let references = objects::image_references(records);
         let data_dir = self.data_dir.clone();
         let node_dirs = workers::node_dirs(&data_dir, self.state.nodes);

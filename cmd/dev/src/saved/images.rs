@@ -3,25 +3,22 @@
 use std::{
     collections::BTreeSet,
     fs::File,
-    io,
-    io::Read,
+    io::{self, Read},
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result};
+use machine::dev::state::State;
 use node::image::{
-    ImageStore, PullPolicy, Reference, Registries, qualified_name, saved,
-    saved::{BlobSource, Outcome},
+    ImageStore, PullPolicy, Reference, Registries, qualified_name,
+    saved::{self, BlobSource, Outcome},
 };
+use reporting::{Context, Error, Result};
 use tokio::runtime::Handle;
 
 use super::archive::{Archive, Writer};
 use crate::{
-    dev_cluster::{
-        registry::{content, content::Content},
-        registry_hosting::STORAGE_DIR,
-    },
-    machine::dev::state::State,
+    registry::content::{self, Content},
+    registry_hosting::STORAGE_DIR,
 };
 
 const CATALOG: &str = "images/catalog.json";
@@ -102,7 +99,7 @@ fn restore_registry(archive: &Archive, dir: &Path) -> Result<()> {
     for digest in &content.blobs {
         let mut file = io::BufWriter::with_capacity(COPY_BUFFER_BYTES, File::create(content::blob_path(dir, digest)?)?);
         archive.read(&blob_member(digest), |blob| Ok(io::copy(blob, &mut file)?))?;
-        file.into_inner()?;
+        file.into_inner().map_err(Error::library)?;
     }
     Ok(())
 }
@@ -125,6 +122,6 @@ fn blob_member(digest: &str) -> String {
     format!("images/blobs/{}", digest.trim_start_matches("sha256:"))
 }
 
-fn to_io_error(error: anyhow::Error) -> io::Error {
+fn to_io_error(error: Error) -> io::Error {
     io::Error::other(format!("{error:#}"))
 }

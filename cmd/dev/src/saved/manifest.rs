@@ -2,13 +2,11 @@
 
 use std::{collections::BTreeSet, path::PathBuf};
 
-use anyhow::{Result, ensure};
 use api::validation::names::dns1123_subdomain;
+use machine::dev::{state::Settings, workers::MAX_NODES};
 use netdata::Cidr;
+use reporting::{Result, ensure};
 use serde::{Deserialize, Serialize};
-
-use super::settings::Settings;
-use crate::machine::dev::workers::MAX_NODES;
 
 pub const MEMBER: &str = "manifest.json";
 

@@ -6,10 +6,10 @@ use std::{
     net::IpAddr,
 };
 
-use anyhow::{Context, Result};
 use api::json::{items, non_empty_str, str_field};
 use apiserver::clone::Record;
 use flate2::{Compression, bufread::GzDecoder, write::GzEncoder};
+use reporting::{Context, Error, Result};
 use serde_json::Value;
 
 use super::archive::{Archive, Writer};
@@ -44,7 +44,7 @@ pub fn read(archive: &Archive) -> Result<Vec<Record>> {
             // The parser's message may quote a Secret.
             let record: Option<Record> = serde_json::from_str(&line?).ok();
             let record = record.with_context(|| format!("line {} of {MEMBER} is invalid", records.len() + 1))?;
-            record.validate()?;
+            record.validate().map_err(Error::library)?;
             records.push(record);
         }
         Ok(records)

@@ -15,11 +15,11 @@ use api::{
     well_known::{AVOIDED_NODES_ANNOTATION, PREVIOUS_UID_ANNOTATION},
 };
 use apiserver::clone::Record;
+use operations::local_volume::local_handle;
 use serde_json::{Value, json};
 use shared::{agent_ports::WIREGUARD_ANNOTATION, network_policy};
 
-use super::{objects, objects::remove_fields};
-use crate::operations::local_volume::local_handle;
+use super::objects::{self, remove_fields};
 
 /// The lock of client-go's leader election on a ConfigMap or Endpoints.
 const LEADER_ANNOTATION: &str = "control-plane.alpha.kubernetes.io/leader";

@@ -5,40 +5,39 @@
 
 use std::{
     collections::BTreeMap,
+    ffi::OsString,
     path::{Path, PathBuf},
-    pin::{Pin, pin},
+    pin::pin,
     sync::Arc,
 };
 
-use anyhow::{Context, Result, bail, ensure};
 use api::meta::time;
-use apiserver::{clone, clone::NewCluster};
-use netdata::Dual;
+use apiserver::clone::{self, NewCluster};
+use machine::{
+    dev::{
+        state::{Origin, State},
+        workers,
+    },
+    rollback::Rollback,
+    user::is_rootless,
+};
+use netdata::{Dual, dev::bridge::NodeBridge};
 use node::{paths::Paths, registration::bootstrap};
+use operations::snapshot::store_version;
+use reporting::{Context, Error, Reporter, Result, bail, ensure};
 use store::Store;
 use tokio::{runtime::Handle, task::spawn_blocking};
 use utils::text::escape;
 
 use super::{
-    archive::Archive, images, manifest, manifest::Manifest, objects, reset, reset::Kubelet, settings::Settings,
+    archive::Archive,
+    images,
+    manifest::{self, Manifest},
+    objects,
+    reset::{self, Kubelet},
     volumes::Restorer,
 };
-use crate::{
-    cli::flags::Dev,
-    commands::dev::cluster::Cluster,
-    dev_cluster::registry_hosting,
-    machine::{
-        dev::{
-            state::{Origin, State},
-            workers,
-        },
-        paths::shell_word,
-        rollback::Rollback,
-        user::is_rootless,
-    },
-    operations::snapshot::store_version,
-    reporting::progress::Progress,
-};
+use crate::registry_hosting;
 
 /// The file of `--from`.
 pub struct Source {
@@ -47,41 +46,31 @@ pub struct Source {
     manifest: Manifest,
 }
 
-/// Gives a new or restarted clone the flags of its original, and records those of any cluster for `dev save`. Returns
-/// the file to restore, if there is one. Writes nothing.
-pub fn configure(flags: &mut Dev, state: &mut State, data_dir: &Path, is_new: bool) -> Result<Option<Source>> {
-    ensure!(
-        state.origin.is_none() || store::store_exists(&data_dir.join("store")),
-        "the clone in {} is incomplete: remove it with `minik8s dev rm --data-dir {}`, and clone again",
-        data_dir.display(),
-        shell_word(data_dir)
-    );
-    let mut source = None;
-    if let Some(path) = &flags.from {
-        ensure!(is_new, not_new(data_dir));
-        let opened = Source::open(path).with_context(|| format!("--from {}", path.display()))?;
-        opened.initialize(flags, state)?;
-        source = Some(opened);
-    }
-    if let Some(origin) = &state.origin {
-        ensure!(
-            flags.node.storage.default_local_storage_path.is_none(),
-            "--default-local-storage-path cannot be used for a clone, whose volumes have the names of the original's: \
-             to use another disk, set --data-dir"
-        );
-        origin.settings.apply(flags)?;
-        let name = flags.node.node_name.get_or_insert_with(|| origin.node_name.clone());
-        ensure!(
-            *name == origin.node_name,
-            "--node-name {name}: a clone keeps the saved cluster's {:?}; omit the flag",
-            origin.node_name
-        );
-    }
-    state.settings = Some(Settings::of(flags));
-    Ok(source)
+/// The clone, which has not started yet.
+pub struct Target<'a> {
+    pub node: &'a node::Config,
+    pub state: &'a State,
+    pub bridge: Option<&'a NodeBridge>,
+    pub worker_args: &'a [OsString],
+    /// The resources to encrypt at rest.
+    pub encrypt: &'a [String],
 }
 
 impl Source {
+    /// Opens the file for a new cluster in `data_dir`, and gives `state` its origin. Writes nothing.
+    pub fn for_clone(
+        path: &Path,
+        nodes: Option<u8>,
+        state: &mut State,
+        data_dir: &Path,
+        is_new: bool,
+    ) -> Result<Source> {
+        ensure!(is_new, not_new(data_dir));
+        let source = Source::open(path).with_context(|| format!("--from {}", path.display()))?;
+        source.initialize(nodes, state)?;
+        Ok(source)
+    }
+
     fn open(path: &Path) -> Result<Source> {
         let archive = Archive::open(path)?;
         let manifest: Manifest = archive.read_json(manifest::MEMBER)?;
@@ -89,10 +78,10 @@ impl Source {
         Ok(Source { path: path.to_owned(), archive, manifest })
     }
 
-    fn initialize(&self, flags: &Dev, state: &mut State) -> Result<()> {
+    fn initialize(&self, wanted_nodes: Option<u8>, state: &mut State) -> Result<()> {
         let Manifest { nodes, settings, registry_ports, addresses, .. } = &self.manifest;
         let saved_nodes = u8::try_from(nodes.len())?;
-        state.nodes = flags.nodes.unwrap_or(saved_nodes);
+        state.nodes = wanted_nodes.unwrap_or(saved_nodes);
         ensure!(
             state.nodes >= saved_nodes,
             "--nodes {}: a clone starts with at least the {saved_nodes} saved nodes; omit the flag",
@@ -110,15 +99,16 @@ impl Source {
     /// Leaves a complete, stopped cluster, or else nothing once `rollback` is dropped. Returns notes for the user.
     pub async fn restore(
         self,
-        cluster: &Cluster,
+        cluster: &Target<'_>,
         rollback: &mut Rollback,
-        shutdown: Pin<&mut impl Future<Output = Result<()>>>,
+        shutdown: impl Future,
+        reporter: &Reporter,
     ) -> Result<String> {
         let data_dir = &cluster.node.data_dir;
         // Another command may have created a cluster before this one took the lock.
         ensure!(!store::store_exists(&data_dir.join("store")), not_new(data_dir));
         let failed = format!("cannot clone {}", self.path.display());
-        let _progress = Progress::start(&format!("cloning {}", self.path.display()), 0);
+        let _progress = reporter.progress(&format!("cloning {}", self.path.display()), 0);
         rollback.track_contents(data_dir)?;
         rollback.track_contents(&Paths::new(data_dir).agent_dir())?;
         let restore = Restore {
@@ -126,7 +116,7 @@ impl Source {
             kubelets: kubelets(cluster, &self.manifest.nodes),
             data_dir: data_dir.clone(),
             state: cluster.state.clone(),
-            encrypt: cluster.config.encrypt.clone(),
+            encrypt: cluster.encrypt.to_vec(),
             image_cache_dir: cluster.node.images.cache.as_ref().map(|cache| cache.dir.clone()),
             source: self,
         };
@@ -134,11 +124,10 @@ impl Source {
         let mut work = pin!(restore.run());
         let notes = tokio::select! {
             biased;
-            signal = shutdown => {
+            _ = shutdown => {
                 cancellation.cancel();
                 // Nothing may write while the rollback removes the files.
                 let _ = work.await;
-                signal?;
                 bail!("{failed}: interrupted")
             }
             notes = &mut work => notes.context(failed)?,
@@ -214,7 +203,7 @@ impl Restore {
         let cluster = NewCluster { data_dir: &self.data_dir, encrypt: &self.encrypt, node_secrets };
         Handle::current().block_on(async {
             let store = Store::in_memory(store::Config::new(&self.data_dir)).await?;
-            clone::import(&cluster, &store, records).await?;
+            clone::import(&cluster, &store, records).await.map_err(Error::library)?;
             let (_, image) = store.export();
             store.shutdown().await?;
             Ok(image)
@@ -237,7 +226,7 @@ impl Restore {
     }
 }
 
-fn kubelets(cluster: &Cluster, names: &[String]) -> BTreeMap<String, Kubelet> {
+fn kubelets(cluster: &Target<'_>, names: &[String]) -> BTreeMap<String, Kubelet> {
     let has_port_flag = cluster.worker_args.iter().any(|arg| arg.as_encoded_bytes().starts_with(b"--kubelet-port="));
     let kubelet = |number| {
         let ips = cluster.bridge.as_ref().map(|bridge| bridge.node_ips(number)).or(cluster.node.node_ips);

@@ -1,56 +1,45 @@
 use std::{
     collections::BTreeMap,
-    fs,
-    fs::File,
+    fs::{self, File},
     io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
-use anyhow::Result;
-use apiserver::{Snapshot, SnapshotArchive, clone, clone::Record};
-use clap::{Args, FromArgMatches, parser::ValueSource};
+use apiserver::{
+    Snapshot, SnapshotArchive,
+    clone::{self, Record},
+};
+use machine::dev::{state::State, workers};
 use node::volumes::backup::protocol::{Entry, Frame, Kind, Summary};
 use serde_json::{Value, json};
 
 use super::{
+    Source,
     archive::{Archive, Writer},
-    configure, manifest,
-    manifest::{Manifest, Volume, VolumeGroup},
+    manifest::{self, Manifest, Volume, VolumeGroup},
     objects,
     restore::Restore,
     scrub::scrub,
     volumes::Restorer,
 };
-use crate::{
-    cli::flags::Dev,
-    machine::dev::{state::State, workers},
-};
 
 /// Written by the first release with `dev save`, from a cluster of two nodes. Never write it again.
 fn fixture() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/saved-cluster-1.tar")
-}
-
-fn flags(line: &str) -> Dev {
-    let matches = Dev::augment_args(clap::Command::new("dev")).get_matches_from(line.split(' '));
-    let ids = matches.ids().map(ToString::to_string);
-    let defaulted_flags = ids.filter(|id| matches.value_source(id) == Some(ValueSource::DefaultValue)).collect();
-    Dev { defaulted_flags, from: Some(fixture()), ..Dev::from_arg_matches(&matches).unwrap() }
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../testdata/saved-cluster-1.tar")
 }
 
 /// Clones the fixture, and returns what the new store holds.
 async fn clone_into(data_dir: &Path) -> Vec<Record> {
     let mut state = State::new(data_dir, true);
-    let mut flags = flags("dev");
-    let source = configure(&mut flags, &mut state, data_dir, true).unwrap().unwrap();
+    let source = Source::for_clone(&fixture(), None, &mut state, data_dir, true).unwrap();
     let restore = Restore {
         source,
         data_dir: data_dir.to_owned(),
         node_dirs: workers::node_dirs(data_dir, state.nodes),
         state,
         kubelets: BTreeMap::new(),
-        encrypt: flags.encrypt.encrypt,
+        encrypt: vec!["secrets".into()],
         image_cache_dir: None,
     };
     restore.run().await.unwrap();
@@ -107,23 +96,6 @@ async fn clones_of_format_1_have_its_data_and_credentials_of_their_own() {
     assert_eq!((file.uid(), file.mode() & 0o7777, file.nlink()), (999, 0o640, 2));
     let sparse = fs::metadata(volume.join("sparse")).unwrap();
     assert!(sparse.len() == 1 << 30 && sparse.blocks() < 1024);
-}
-
-#[test]
-fn clone_inherits_flags_and_refuses_conflicting_ones() {
-    let dir = Path::new("/nonexistent");
-    let configured = |line: &str| -> Result<Dev> {
-        let mut flags = flags(line);
-        configure(&mut flags, &mut State::new(dir, true), dir, true)?;
-        Ok(flags)
-    };
-    let inherited = configured("dev --nodes 3 --encrypt configmaps").unwrap();
-    assert_eq!(inherited.networks.service_cidr, "10.111.0.0/16");
-    assert_eq!(inherited.encrypt.encrypt, ["configmaps"]);
-    assert!(inherited.components.disable_metrics_api);
-    for flag in ["--nodes 1", "--node-name other", "--service-cidr 10.96.0.0/16", "--cluster-domain other"] {
-        assert!(configured(&format!("dev {flag}")).unwrap_err().to_string().starts_with(flag), "{flag}");
-    }
 }
 
 #[test]

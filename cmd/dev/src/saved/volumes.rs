@@ -3,34 +3,29 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::{OsStr, OsString},
-    io,
-    io::{BufReader, Read, Write},
+    io::{self, BufReader, Read, Write},
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result, ensure};
+use admin_client::AdminClient;
 use flate2::{Compression, bufread::GzDecoder, write::GzEncoder};
 use node::{
     eviction,
     paths::Paths,
     volumes::backup::{
-        protocol,
-        protocol::{Entry, Frame, Kind, Limits, Request, Restore, Summary},
+        protocol::{self, Entry, Frame, Kind, Limits, Request, Restore, Summary},
         unpack::Unpacker,
     },
 };
+use operations::{
+    backup::{grouping::was_created, hook_admission, manifest::SavedVolume},
+    node_client::NodeClient,
+};
+use reporting::{Context, Error, Reporter, Result, ensure, one_line};
 
 use super::{
     archive::{Archive, Writer},
     manifest::{Volume, VolumeGroup},
-};
-use crate::{
-    admin_client::AdminClient,
-    operations::{
-        backup::{grouping::was_created, hook_admission, manifest::SavedVolume},
-        node_client::NodeClient,
-    },
-    reporting::one_line::one_line,
 };
 
 /// For all hooks of a group. Each hook has a timeout of its own too.
@@ -42,10 +37,11 @@ pub async fn save(
     mut writer: Writer,
     member: String,
     group: &mut [SavedVolume],
+    reporter: &Reporter,
 ) -> Result<Writer> {
     let hooks = hook_admission::admit(server, group).await?;
     for denial in hooks.denied.values() {
-        eprintln!("warning: skipped the hooks and froze {}", one_line(denial));
+        reporter.warning(format!("skipped the hooks and froze {}", one_line(denial)));
     }
     let limits = Limits {
         capacity_bytes: group.iter().map(SavedVolume::capacity_bytes).max().unwrap_or_default(),
@@ -132,7 +128,7 @@ impl<'a> Restorer<'a> {
         }
         for (volume, unpacker) in unpackers.into_values() {
             // A sync would wait for the images too, and for those of other clones.
-            unpacker.commit_without_sync().context(volume.description.clone())?;
+            unpacker.commit_without_sync().map_err(Error::library).context(volume.description.clone())?;
         }
         Ok(())
     }
@@ -143,7 +139,7 @@ impl<'a> Restorer<'a> {
         let request = Restore { volume: id, quota_bytes: volume.quota_bytes, overwrite: false };
         // No pod runs yet that could be evicted.
         let no_thresholds = eviction::Config { hard: BTreeMap::new(), ..eviction::Config::default() };
-        Ok(Unpacker::new(&Paths::new(node_dir).storage(), &request, &no_thresholds)?)
+        Unpacker::new(&Paths::new(node_dir).storage(), &request, &no_thresholds).map_err(Error::library)
     }
 
     fn add(
@@ -173,7 +169,7 @@ impl<'a> Restorer<'a> {
         if let Kind::HardLink(target) = &mut entry.kind {
             (_, *target) = split_handle(target);
         }
-        Ok(unpacker.add(entry, content)?)
+        unpacker.add(entry, content).map_err(Error::library)
     }
 }
 

@@ -1,17 +1,15 @@
 //! The cache directory that development clusters share, and the record of which of them need it.
 
 use std::{
-    fs,
-    fs::{DirBuilder, File, TryLockError},
-    io,
-    io::ErrorKind,
+    fs::{self, DirBuilder, File, TryLockError},
+    io::{self, ErrorKind},
     os::unix::fs::{DirBuilderExt, MetadataExt, symlink},
     path::{Path, PathBuf},
 };
 
 use nix::unistd::{AccessFlags, access};
 
-use crate::machine::data_dir::is_dev_cluster;
+use crate::data_dir::is_dev_cluster;
 
 const IMAGES_DIR: &str = "images";
 /// Has a symlink to each cluster's data directory, which may be anywhere. A starting cluster has no files there yet, so
@@ -89,10 +87,10 @@ impl Cache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::dev::state::State;
+    use crate::dev::state::State;
 
     #[test]
-    fn cache_stays_for_starting_and_stopped_clusters() -> anyhow::Result<()> {
+    fn cache_stays_for_starting_and_stopped_clusters() -> reporting::Result<()> {
         let root = tempfile::tempdir()?;
         let cache = Cache::new(root.path().join("cache"));
         let data_dir = root.path().join("elsewhere");

@@ -6,10 +6,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result};
+use reporting::{Context, Reporter, Result};
 
 use super::cache::Cache;
-use crate::machine::user::is_rootless;
+use crate::user::is_rootless;
 
 /// Outlives all of root's development clusters.
 pub const ROOT_CACHE_DIR: &str = "/var/cache/minik8s";
@@ -54,11 +54,11 @@ pub fn claim_image_cache(data_dir: &Path) -> Option<PathBuf> {
 }
 
 /// Removes the user's image cache unless a cluster needs it, and the directories that are empty. Does nothing for root.
-pub fn remove_unused() -> Result<()> {
+pub fn remove_unused(reporter: &Reporter) -> Result<()> {
     if let Some(dir) = user_cache_dir()
         && Cache::new(dir.clone()).remove_if_unused().with_context(|| format!("remove {}", dir.display()))?
     {
-        println!("removed the image cache in {}", dir.display());
+        reporter.info(format!("removed the image cache in {}", dir.display()));
     }
     DATA.remove_empty();
     CACHE.remove_empty();

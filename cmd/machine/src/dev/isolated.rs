@@ -5,11 +5,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Result, bail};
 use nix::unistd::geteuid;
+use reporting::{Result, bail};
 
-use super::{process, state, state::State, workers};
-use crate::machine::{data_dir::is_dev_cluster, paths::shell_word, rollback::Rollback, user::is_rootless};
+use super::{
+    process,
+    state::{self, State},
+    workers,
+};
+use crate::{data_dir::is_dev_cluster, paths::shell_word, rollback::Rollback, user::is_rootless};
 
 /// Returns the data directory of the isolated cluster that has `data_dir` as its own, or as that of a worker.
 pub fn isolated_cluster(data_dir: &Path) -> Option<PathBuf> {

@@ -11,7 +11,6 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, anyhow, ensure};
 use nix::{
     errno::Errno,
     fcntl::{FcntlArg, fcntl},
@@ -19,10 +18,11 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use reporting::{Context, Error, Result, ensure};
 use tokio::time::{sleep, timeout};
 
 use super::state::State;
-use crate::machine::{paths::shell_word, rollback::Rollback};
+use crate::{paths::shell_word, rollback::Rollback};
 
 const LOCK_FILE: &str = "dev.lock";
 /// Enough to remove the pods of full nodes.
@@ -46,12 +46,12 @@ pub fn lock(data_dir: &Path, rollback: &mut Rollback) -> Result<()> {
     Ok(())
 }
 
-pub fn already_running(data_dir: &Path) -> anyhow::Error {
-    anyhow!(
+pub fn already_running(data_dir: &Path) -> Error {
+    Error::message(format!(
         "this cluster is already running. To change its flags, first run `minik8s dev stop --data-dir {}`; to start a \
          second cluster, give it a new --name",
         shell_word(data_dir)
-    )
+    ))
 }
 
 /// Returns the PID of the running cluster, which is 0 if it is outside this PID namespace.

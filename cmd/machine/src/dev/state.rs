@@ -1,13 +1,18 @@
 //! What a development cluster remembers between starts, and whether its data directory belongs to `dev`.
 
-use std::{collections::BTreeSet, fs, io::ErrorKind, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    io::ErrorKind,
+    path::Path,
+};
 
-use anyhow::{Context, Result};
 use netdata::{Cidr, Dual};
+use reporting::{Context, Result};
 use serde::{Deserialize, Serialize};
 use utils::AtomicFile;
 
-use crate::{dev_cluster::saved::settings::Settings, machine::paths::sibling_dirs};
+use crate::paths::sibling_dirs;
 
 pub const FILE: &str = "dev-state.json";
 
@@ -55,6 +60,16 @@ pub struct Origin {
     pub registry_ports: Vec<u16>,
     /// The addresses of the saved cluster's nodes and load balancers, which a clone must not reach.
     pub blocked: Vec<Cidr>,
+}
+
+/// The values of flags by name, as on a command line. A name that this release does not know is ignored.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settings(pub BTreeMap<String, String>);
+
+impl Settings {
+    pub fn contains(&self, flag: &str) -> bool {
+        self.0.contains_key(flag.trim_start_matches('-'))
+    }
 }
 
 impl State {

@@ -7,16 +7,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result, ensure};
 use client::{Client, DeleteOptions, ListParams, object};
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use netdata::dev::{bridge::NodeBridge, netns::Netns};
 use node::{registration::bootstrap::stored_node_name, uninstall::InstalledNode, volumes::local::VolumeDirectory};
+use reporting::{Context, Reporter, Result, ensure};
 use tokio::task::spawn_blocking;
 
 use super::state::State;
-use crate::machine::volumes;
+use crate::volumes;
 
 const NODES_DIR: &str = "nodes";
 
@@ -39,13 +39,13 @@ pub fn check_surplus(data_dir: &Path, nodes: u8) -> Result<()> {
 }
 
 /// Deletes the workers beyond the first `nodes` nodes, from the cluster and from this machine.
-pub async fn delete_surplus(data_dir: &Path, nodes: u8, client: &Client) -> Result<()> {
+pub async fn delete_surplus(data_dir: &Path, nodes: u8, client: &Client, reporter: &Reporter) -> Result<()> {
     for worker in list(data_dir)?.into_iter().filter(|worker| worker.number > nodes) {
         worker.tear_down().await?;
         // The Node goes before the files, which have its name.
         if let Some(name) = stored_node_name(&worker.dir)? {
             delete_node(client, &name).await.with_context(|| format!("delete node {name}"))?;
-            println!("removed node {name}");
+            reporter.info(format!("removed node {name}"));
         }
         worker.remove_files().await?;
     }

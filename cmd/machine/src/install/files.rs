@@ -1,13 +1,13 @@
 //! Atomic writes of the installed files, which can be undone.
 
 use std::{
-    fs, io,
-    io::{ErrorKind, Read},
+    fs,
+    io::{self, ErrorKind, Read},
     os::unix::fs::PermissionsExt,
     path::Path,
 };
 
-use anyhow::{Context, Result};
+use reporting::{Context, Result};
 use utils::AtomicFile;
 
 /// The new content of a file.

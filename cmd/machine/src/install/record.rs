@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result, ensure};
+use reporting::{Context, Reporter, Result};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -14,12 +14,9 @@ use super::{
     sudo_link,
 };
 use crate::{
-    cli::{flags::Command, parse},
-    machine::{
-        kubeconfig::destination::Destination,
-        paths::{DEFAULT_CONFIG, DEFAULT_KUBECONFIG_COPY},
-        user::is_rootless,
-    },
+    kubeconfig::destination::Destination,
+    paths::{DEFAULT_CONFIG, DEFAULT_KUBECONFIG_COPY},
+    user::is_rootless,
 };
 
 pub const LOCAL_BINARY: &str = "/usr/local/bin/minik8s";
@@ -72,28 +69,6 @@ impl Installation {
         Ok(Installation::load()?.filter(|installation| resolve(&installation.data_dir) == resolve(data_dir)))
     }
 
-    /// Returns the service's configuration. `None` if it is missing or invalid, so that the service cannot have used it.
-    pub fn configuration(&self) -> Result<Option<Command>> {
-        let parse = |text: String| parse::parse_config(self.role.command(), Path::new(DEFAULT_CONFIG), &text).ok();
-        Ok(files::read(DEFAULT_CONFIG)?.and_then(parse))
-    }
-
-    /// Fails if the config file has been edited to name another data directory.
-    pub fn check_data_dir(&self) -> Result<()> {
-        let configured = match self.configuration()? {
-            Some(Command::Server(server)) => server.data.data_dir,
-            Some(Command::Agent(agent)) => agent.data.data_dir,
-            _ => return Ok(()),
-        };
-        ensure!(
-            Path::new("/").join(&configured) == self.data_dir,
-            "the service was installed with --data-dir {}, but is now configured with {}: run `minik8s install` first",
-            self.data_dir.display(),
-            configured.display()
-        );
-        Ok(())
-    }
-
     pub fn save(&self) -> Result<()> {
         files::write(RECORD_FILE, 0o644, &serde_json::to_vec_pretty(self)?[..])
     }
@@ -103,26 +78,26 @@ impl Installation {
     }
 
     /// Removes the stopped service and the files of `install`. The user's own files, such as a passphrase, stay.
-    pub fn remove(&self) -> Result<()> {
+    pub fn remove(&self, reporter: &Reporter) -> Result<()> {
         self.service.remove()?;
         [DEFAULT_CONFIG, ENVIRONMENT_FILE, DEFAULT_KUBECONFIG_COPY].into_iter().try_for_each(files::remove)?;
         if matches!(self.service, Service::OpenRc) {
             files::remove(OPENRC_LOG)?;
         }
         delete()?;
-        println!("removed the {} service minik8s and {DEFAULT_CONFIG}", self.service.name());
+        reporter.info(format!("removed the {} service minik8s and {DEFAULT_CONFIG}", self.service.name()));
         if Path::new(CONFIG_DIR).exists() {
-            println!("kept your other files in {CONFIG_DIR}");
+            reporter.info(format!("kept your other files in {CONFIG_DIR}"));
         }
         if self.is_packaged {
             let remove = if Path::new("/etc/debian_version").exists() { "apt remove" } else { "rpm --erase" };
-            println!("to remove the package too, run:  sudo {remove} minik8s");
+            reporter.info(format!("to remove the package too, run:  sudo {remove} minik8s"));
         } else {
             if sudo_link::exists() {
                 files::remove(sudo_link::LINK)?;
             }
             files::remove(LOCAL_BINARY)?;
-            println!("removed {LOCAL_BINARY}");
+            reporter.info(format!("removed {LOCAL_BINARY}"));
         }
         Ok(())
     }

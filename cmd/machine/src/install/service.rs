@@ -9,11 +9,14 @@ use std::{
     process::Command,
 };
 
-use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
+use reporting::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
-use super::{files, files::Replacement, record::Role};
+use super::{
+    files::{self, Replacement},
+    record::Role,
+};
 
 /// Tells our service definitions from those that users wrote.
 pub const MARKER: &str = "Written by `minik8s install`";

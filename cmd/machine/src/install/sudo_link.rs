@@ -2,6 +2,8 @@
 
 use std::{env, fs, os::unix::fs::symlink, path::Path};
 
+use reporting::{Event, Reporter};
+
 use super::record::{LOCAL_BINARY, PACKAGED_BINARY};
 
 /// Where the Debian package has its binary, so that installing the package replaces the link.
@@ -14,10 +16,11 @@ pub fn is_needed() -> bool {
 }
 
 /// A failure is only reported, since `/usr` may be read-only.
-pub fn create() {
+pub fn create(reporter: &Reporter) {
     match symlink(LOCAL_BINARY, LINK) {
-        Ok(()) => println!("linked {LINK}, because sudo does not search /usr/local/bin"),
-        Err(error) => eprintln!("note: cannot link {LINK}: {error}. Run minik8s as `sudo {LOCAL_BINARY}`"),
+        Ok(()) => reporter.info(format!("linked {LINK}, because sudo does not search /usr/local/bin")),
+        Err(error) => reporter
+            .report(Event::Notice(format!("note: cannot link {LINK}: {error}. Run minik8s as `sudo {LOCAL_BINARY}`"))),
     }
 }
 

@@ -4,13 +4,12 @@ use std::{
     env,
     ffi::OsString,
     path::{Path, PathBuf},
-    process::Command,
 };
 
 use nix::unistd::{setfsgid, setfsuid};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::user::is_rootless;
+use crate::user::{Account, Owner, find_account, is_rootless, sudo_user};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Destination {
@@ -19,25 +18,13 @@ pub struct Destination {
     pub owner: Option<Owner>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Owner {
-    uid: u32,
-    gid: u32,
-}
-
-struct Account {
-    owner: Owner,
-    home: PathBuf,
-}
-
 impl Destination {
     pub fn of_user() -> Vec<Destination> {
         let is_root = !is_rootless();
         let root_home = is_root.then(|| find_account("root")).flatten().map(|root| root.home);
         // HOME is not set under cloud-init.
         let home = env::var_os("HOME").filter(|home| !home.is_empty()).map(PathBuf::from).or(root_home.clone());
-        let name = env::var("SUDO_USER").or_else(|_| env::var("DOAS_USER")).ok().filter(|_| is_root);
-        let sudo_user = name.and_then(|name| find_account(&name)).filter(|user| {
+        let sudo_user = sudo_user().filter(|user| {
             // Any other HOME was set to select a kubeconfig.
             user.owner.uid != 0 && user.home.is_dir() && (home == root_home || home.as_ref() == Some(&user.home))
         });
@@ -70,20 +57,6 @@ fn select(kubeconfig: Option<OsString>, home: Option<PathBuf>, sudo_user: Option
     files.into_iter().map(|file| Destination { owner: owner(&file), file }).collect()
 }
 
-/// A static binary cannot load NSS modules, so accounts from LDAP and the like are looked up with `getent`.
-fn find_account(name: &str) -> Option<Account> {
-    let find = |entries: &[u8]| {
-        String::from_utf8_lossy(entries).lines().find_map(|line| match line.split(':').collect::<Vec<_>>()[..] {
-            [user, _, uid, gid, _, home, ..] if user == name => {
-                Some(Account { owner: Owner { uid: uid.parse().ok()?, gid: gid.parse().ok()? }, home: home.into() })
-            }
-            _ => None,
-        })
-    };
-    find(&std::fs::read("/etc/passwd").unwrap_or_default())
-        .or_else(|| find(&Command::new("getent").args(["passwd", name]).output().ok()?.stdout))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -99,7 +72,11 @@ mod tests {
             (":/home/u/a:/none/b", None, true, &[("/home/u/a", true)]),
             ("", None, false, &[]),
         ] {
-            let sudo_user = is_sudo.then(|| Account { owner: Owner { uid: 1, gid: 1 }, home: "/home/u".into() });
+            let sudo_user = is_sudo.then(|| Account {
+                name: "ann".to_owned(),
+                owner: Owner { uid: 1, gid: 1 },
+                home: "/home/u".into(),
+            });
             let found = select(Some(kubeconfig.into()), home.map(PathBuf::from), sudo_user);
             let found: Vec<_> = found.iter().map(|to| (to.file.to_str().expect("UTF-8"), to.owner.is_some())).collect();
             assert_eq!(found, expected);

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail, ensure};
 use api::cluster_api::upgrade::SignedRelease;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use minisign_verify::{PublicKey, Signature};
+use reporting::{Context, Result, bail, ensure};
 
 use super::{CHECKSUMS_FILE, Release, SIGNATURE_FILE};
 

@@ -4,17 +4,17 @@ use std::{fs, path::PathBuf};
 
 use super::*;
 
-pub fn directory() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/release")
+fn directory() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../testdata/release")
 }
 
 /// Version 0.4.0 with Kubernetes v1.21.1 and data format 1, which upgrades from 0.3.0.
-pub fn release() -> Release {
+fn release() -> Release {
     keys(&["minisign.pub"]).and_then(|keys| keys.verify(&signed())).expect("a valid release")
 }
 
 #[track_caller]
-pub fn assert_fails<T>(result: Result<T>, expected: &str) {
+fn assert_fails<T>(result: Result<T>, expected: &str) {
     let message = result.err().map(|error| format!("{error:#}"));
     assert!(message.as_ref().is_some_and(|message| message.contains(expected)), "{expected}: {message:?}");
 }

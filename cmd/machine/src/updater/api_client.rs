@@ -2,7 +2,6 @@
 
 use std::{path::Path, time::Duration};
 
-use anyhow::{Context, Result, ensure};
 use api::cluster_api::{
     paths,
     upgrade::{MAX_BINARY_BYTES, Order, SYNC_WAIT, SyncRequest, SyncResponse},
@@ -10,8 +9,9 @@ use api::cluster_api::{
 use axum::body::{Body, Bytes, to_bytes};
 use client::Client;
 use futures_util::StreamExt;
-use hyper::{Request, StatusCode, header::CONTENT_TYPE};
+use hyper::{Request, header::CONTENT_TYPE};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Status;
+use reporting::{Cause, Context, Error, Result, bail, ensure};
 use tokio::{io::AsyncWriteExt, time::timeout};
 
 /// How long a server may stay silent when it has something to send.
@@ -21,30 +21,26 @@ const DOWNLOAD_START_TIMEOUT: Duration = Duration::from_secs(300);
 /// An order has a few kilobytes.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
-#[derive(Debug, thiserror::Error)]
-#[error("the server responded with {code}: {message}")]
-struct Refusal {
-    code: StatusCode,
-    message: String,
-}
-
 /// Whether the server has refused the request, as one of an earlier release does.
-pub fn is_refused(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<Refusal>().is_some_and(|refusal| refusal.code.is_client_error())
+pub fn is_refused(error: &Error) -> bool {
+    matches!(error.kind(), Cause::Refused(_))
 }
 
 pub async fn sync(client: &Client, request: &SyncRequest) -> Result<Option<Order>> {
     let limit = if request.wait { SYNC_WAIT + STALL_TIMEOUT } else { STALL_TIMEOUT };
     let body = Bytes::from(serde_json::to_vec(request)?);
-    let request = Request::post(paths::UPGRADE_SYNC).header(CONTENT_TYPE, "application/json").body(body)?;
-    let exchange = async { anyhow::Ok(to_bytes(send(client, request).await?, MAX_RESPONSE_BYTES).await?) };
+    let request = Request::post(paths::UPGRADE_SYNC)
+        .header(CONTENT_TYPE, "application/json")
+        .body(body)
+        .map_err(Error::library)?;
+    let exchange = async { to_bytes(send(client, request).await?, MAX_RESPONSE_BYTES).await.map_err(Error::library) };
     let response = timeout(limit, exchange).await.context("no response from the server")??;
     Ok(serde_json::from_slice::<SyncResponse>(&response)?.order)
 }
 
 /// Writes a file that is not executable. The caller verifies it.
 pub async fn download(client: &Client, digest: &str, path: &Path) -> Result<()> {
-    let request = Request::get(paths::upgrade_binary(digest)).body(Bytes::new())?;
+    let request = Request::get(paths::upgrade_binary(digest)).body(Bytes::new()).map_err(Error::library)?;
     let body =
         timeout(DOWNLOAD_START_TIMEOUT, send(client, request)).await.context("no response from the server")??;
     let operation = || format!("write {}", path.display());
@@ -52,7 +48,7 @@ pub async fn download(client: &Client, digest: &str, path: &Path) -> Result<()> 
     let mut chunks = body.into_data_stream();
     let mut size = 0;
     while let Some(chunk) = timeout(STALL_TIMEOUT, chunks.next()).await.context("the server has stopped sending")? {
-        let chunk = chunk?;
+        let chunk = chunk.map_err(Error::library)?;
         size += chunk.len() as u64;
         ensure!(size <= MAX_BINARY_BYTES, "the binary exceeds {MAX_BINARY_BYTES} bytes");
         file.write_all(&chunk).await.with_context(operation)?;
@@ -61,12 +57,14 @@ pub async fn download(client: &Client, digest: &str, path: &Path) -> Result<()> 
 }
 
 async fn send(client: &Client, request: Request<Bytes>) -> Result<Body> {
-    let response = client.transport().send(request).await.map_err(anyhow::Error::from_boxed)?;
+    let response = client.transport().send(request).await.map_err(Cause::Library)?;
     let code = response.status();
     let body = Body::new(response.into_body());
     if code.is_success() {
         return Ok(body);
     }
-    let status: Status = serde_json::from_slice(&to_bytes(body, MAX_RESPONSE_BYTES).await?).unwrap_or_default();
-    Err(Refusal { code, message: status.message.unwrap_or_default() }.into())
+    let status: Status =
+        serde_json::from_slice(&to_bytes(body, MAX_RESPONSE_BYTES).await.map_err(Error::library)?).unwrap_or_default();
+    let message = format!("the server responded with {code}: {}", status.message.unwrap_or_default());
+    bail!(if code.is_client_error() { Cause::Refused(message) } else { Cause::Temporary(message) })
 }

@@ -4,23 +4,21 @@
 //! A later release finds out from this path that it is on trial, so the layout must not change.
 
 use std::{
-    fs,
-    fs::{File, Permissions},
-    io,
-    io::ErrorKind,
+    fs::{self, File, Permissions},
+    io::{self, ErrorKind},
     os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result, ensure};
 use nix::{
     fcntl::{AT_FDCWD, AtFlags},
     unistd::{AccessFlags, access, geteuid, linkat},
 };
+use reporting::{Context, Result, ensure};
 use ring::digest::{SHA256, digest};
 
 use super::process::RUNNING_BINARY;
-use crate::machine::release::sha256_file;
+use crate::release::sha256_file;
 
 /// Enough to tell the data directories of one machine apart.
 const ID_BYTES: usize = 6;

@@ -3,8 +3,7 @@
 
 use std::{
     ffi::OsString,
-    io,
-    io::{Read, Write},
+    io::{self, Read, Write},
     net::Shutdown,
     os::{
         fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd},
@@ -15,17 +14,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result};
 use nix::{
     errno::Errno,
     libc,
     poll::{PollFd, PollFlags, poll},
 };
+use reporting::{Context, Result};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    journal,
-    journal::{Journal, Trial, TrialEnd},
+    journal::{self, Journal, Trial, TrialEnd},
     process,
 };
 

@@ -9,10 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, ensure};
 use api::cluster_api::upgrade::OrderKey;
+use reporting::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
-use shared::{lock_file, lock_file::LockedFile};
+use shared::lock_file::{self, LockedFile};
 use utils::AtomicFile;
 
 use super::process::ProcessId;

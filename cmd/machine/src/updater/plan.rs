@@ -5,7 +5,7 @@ use std::path::Path;
 use api::cluster_api::upgrade::{Action, OrderKey};
 
 use super::journal::{Journal, Outcome, Replacement, Trial, TrialEnd};
-use crate::machine::install::record::PACKAGED_BINARY;
+use crate::install::record::PACKAGED_BINARY;
 
 impl Journal {
     /// Whether an order has been carried out, or precedes one that has.

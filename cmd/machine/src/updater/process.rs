@@ -10,8 +10,8 @@ use std::{
     sync::LazyLock,
 };
 
-use anyhow::{Context, Result};
 use nix::{errno::Errno, sys::wait::waitpid, unistd::Pid};
+use reporting::{Context, Error, Result};
 use serde::{Deserialize, Serialize};
 
 /// Opens the running binary even after its file was replaced.
@@ -34,12 +34,12 @@ pub fn arguments() -> &'static [OsString] {
 }
 
 /// Returns only if it fails.
-pub fn exec(binary: &Path, arguments: &[OsString]) -> anyhow::Error {
+pub fn exec(binary: &Path, arguments: &[OsString]) -> Error {
     let mut command = Command::new(binary);
     if let Some((name, arguments)) = arguments.split_first() {
         command.arg0(name).args(arguments);
     }
-    anyhow::Error::new(command.exec()).context(format!("cannot execute {}", binary.display()))
+    Error::from(command.exec()).context(format!("cannot execute {}", binary.display()))
 }
 
 /// Returns the path that this process was started from, without symbolic links.

@@ -7,11 +7,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, bail, ensure};
 use api::cluster_api::upgrade::{Action, Order, OrderKey, Report, State, SyncRequest};
 use apiserver::DATA_FORMAT;
 use client::Client;
 use node::registration::node_status::RegistrationState;
+use reporting::{Context, Result, bail, ensure, one_line};
 use tokio::{task::block_in_place, time::sleep};
 use utils::Backoff;
 
@@ -21,10 +21,7 @@ use super::{
     plan::Installation,
     process,
 };
-use crate::{
-    machine::{release, version::VERSION},
-    reporting::one_line::one_line,
-};
+use crate::{release, version::VERSION};
 
 /// While no server responds, as during its restart.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5));

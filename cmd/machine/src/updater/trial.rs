@@ -1,21 +1,19 @@
 //! The steps of a trial. The old binary begins it and executes the new one, which resumes and commits it. If that
 //! fails, the old binary recovers.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{fmt::Display, path::Path, sync::Arc, time::Duration};
 
-use anyhow::{Context, Result, ensure};
 use api::cluster_api::upgrade::Order;
+use reporting::{Context, Error, Result, ensure, one_line};
 
 use super::{
     Stop, Updater,
     binaries::Binaries,
     guard::Guard,
-    journal,
-    journal::{Journal, Trial, TrialEnd},
-    process,
-    process::ProcessId,
+    journal::{self, Journal, Trial, TrialEnd},
+    process::{self, ProcessId},
 };
-use crate::{machine::version::VERSION, reporting::one_line::one_line};
+use crate::version::VERSION;
 
 /// A trial ends itself this long after its guard should have, in case that was killed.
 const GUARD_GRACE: Duration = Duration::from_secs(5);
@@ -55,7 +53,7 @@ impl Updater {
     }
 
     /// Takes the result of the stopped server or agent. Does not return if the process goes on with another binary.
-    pub fn finish(&self, result: Result<()>) -> Result<()> {
+    pub fn finish<E: From<Error> + Display>(&self, result: Result<(), E>) -> Result<(), E> {
         let Some(trial) = self.journal().trial else { return result };
         let stop = self.stop.borrow().clone();
         let failure = match (stop, result) {
@@ -65,14 +63,14 @@ impl Updater {
             }
             (Some(Stop::StartTrial), Ok(())) => {
                 let binary = self.binaries().path(&trial.digest);
-                println!("upgrade: restarting with {}", binary.display());
+                self.reporter.info(format!("upgrade: restarting with {}", binary.display()));
                 one_line(&process::exec(&binary, process::arguments()))
             }
             (Some(Stop::FailTrial(failure)), _) => failure,
             (_, Err(error)) => format!("minik8s {VERSION} has failed: {}", one_line(&error)),
         };
         self.record(|journal| journal.end_trial(TrialEnd::Failed(failure)));
-        Err(process::exec(&self.installed, process::arguments()))
+        Err(process::exec(&self.installed, process::arguments()).into())
     }
 
     pub(super) fn resume_trial(self: &Arc<Self>) {
@@ -102,7 +100,7 @@ impl Updater {
         concluded.conclude_trial(&trial.digest);
         concluded.write(&self.data_dir, &lock)?;
         *journal = concluded;
-        println!("upgrade: installed minik8s {VERSION} as {}", self.installed.display());
+        self.reporter.info(format!("upgrade: installed minik8s {VERSION} as {}", self.installed.display()));
         Ok(())
     }
 

@@ -7,37 +7,32 @@ mod budget;
 mod tests;
 
 use std::{
-    io,
-    io::Read,
+    io::{self, Read},
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use anyhow::{Result, bail, ensure};
+use admin_client::AdminClient;
 use api::meta;
 use node::volumes::backup::protocol::{Frame, Limits, Request, Summary};
+use reporting::{Error, Reporter, Result, VolumeStep, bail, ensure};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
-use utils::text::{escape, size};
+use utils::text::escape;
 
 use self::budget::{MAX_WAIT, Outcome, TimeBudget};
 use super::{
     entries,
     grouping::was_created,
-    holes,
-    holes::ZeroLimited,
+    holes::{self, ZeroLimited},
     hook_admission,
     manifest::{SavedVolume, VOLUMES_DIR},
     shared_writer::SharedWriter,
 };
 use crate::{
-    admin_client::{AdminClient, status_of},
-    operations::{
-        local_volume::{is_reclaimed, node_of},
-        node_client::NodeClient,
-    },
-    reporting::progress::Progress,
+    local_volume::{is_reclaimed, node_of},
+    node_client::NodeClient,
 };
 
 /// Pods choose the paths in a reason.
@@ -50,14 +45,13 @@ pub struct Captured {
     pub skipped_hooks: Vec<String>,
 }
 
-/// Prints nothing if `is_quiet`.
 pub async fn capture_all(
     server: &AdminClient,
     writer: &SharedWriter,
     groups: Vec<Vec<SavedVolume>>,
-    is_quiet: bool,
+    reporter: &Reporter,
 ) -> Result<Captured> {
-    let mut capturer = Capturer { server, writer, is_quiet, budget: TimeBudget::default(), skipped_hooks: Vec::new() };
+    let mut capturer = Capturer { server, writer, reporter, budget: TimeBudget::default(), skipped_hooks: Vec::new() };
     let mut volumes = Vec::new();
     for (index, group) in groups.into_iter().enumerate() {
         // Numbered, because the repository takes paths in ascending order.
@@ -78,7 +72,7 @@ pub async fn capture_all(
 struct Capturer<'a> {
     server: &'a AdminClient,
     writer: &'a SharedWriter,
-    is_quiet: bool,
+    reporter: &'a Reporter,
     budget: TimeBudget,
     skipped_hooks: Vec<String>,
 }
@@ -127,10 +121,8 @@ impl Capturer<'_> {
             }
         }
         self.skipped_hooks.extend(denied.values().map(reason));
-        if !self.is_quiet {
-            let frozen = summary.frozen_millis.map(|millis| format!(", frozen for {millis} ms")).unwrap_or_default();
-            println!("{subject}: {}{frozen}", size(volumes.iter().map(|volume| volume.bytes).sum()));
-        }
+        let bytes = volumes.iter().map(|volume| volume.bytes).sum();
+        self.reporter.volume(&subject, VolumeStep::Saved { bytes, frozen_millis: summary.frozen_millis });
         Ok(volumes)
     }
 
@@ -162,8 +154,8 @@ impl Capturer<'_> {
         version: u32,
         subject: &str,
     ) -> Result<(Vec<SavedVolume>, Summary)> {
-        let progress = (!self.is_quiet).then(|| Progress::start(&format!("backing up {subject}"), 0));
-        let done = progress.as_ref().map(|progress| Arc::clone(&progress.done)).unwrap_or_default();
+        let progress = self.reporter.progress(&format!("backing up {subject}"), 0);
+        let done = Arc::clone(&progress.done);
         let allowance = holes::allowance(limits.capacity_bytes);
         let ids = group.iter().map(SavedVolume::id).collect();
         let skips_holes = version > 0;
@@ -185,7 +177,7 @@ impl Capturer<'_> {
     async fn is_deleted(&self, volume: &SavedVolume) -> Result<bool> {
         let path = format!("/api/v1/persistentvolumes/{}", meta::name(&volume.persistent_volume));
         match self.server.request_json::<Value>(Method::GET, &path, "get the PersistentVolume").await {
-            Err(error) if status_of(&error) == Some(StatusCode::NOT_FOUND) => Ok(true),
+            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(true),
             Err(error) => Err(error),
             Ok(current) => match node_of(&current) {
                 node if node.is_empty() || node == volume.node() => Ok(is_reclaimed(&current)),
@@ -219,7 +211,7 @@ fn missing_directory(volume: &SavedVolume) -> String {
 }
 
 /// Returns one short line. The cause is at the end of a message, so its middle is cut out.
-fn reason(error: &anyhow::Error) -> String {
+fn reason(error: &Error) -> String {
     let mut characters: Vec<char> = format!("{error:#}").chars().collect();
     if characters.len() > MAX_REASON_CHARS {
         let middle = MAX_REASON_CHARS / 2..characters.len() - MAX_REASON_CHARS / 2;

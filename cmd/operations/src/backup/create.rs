@@ -1,14 +1,15 @@
-//! `minik8s backup create`.
+//! Creates a backup.
 //!
 //! Invariant: a backup has the store, and each volume either whole or listed as missing.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use anyhow::Result;
+use admin_client::AdminClient;
 use api::{cluster_api::paths, meta, well_known::CONTROL_PLANE_LABEL};
 use backup::{Backup, NewBackup, Repository};
 use client::discovery::Unavailable;
 use jiff::Timestamp;
+use reporting::{Error, Reporter, Result};
 use reqwest::Method;
 use serde_json::Value;
 use store::SnapshotSummary;
@@ -16,18 +17,16 @@ use tokio::task::spawn_blocking;
 
 use super::{
     capture::capture_all,
-    grouping,
-    grouping::Plan,
+    destination,
+    grouping::{self, Plan},
     manifest::{MANIFEST_FILE, Manifest, OBJECTS_FILE, SNAPSHOT_FILE, VOLUME},
+    repository::RepositoryConfig,
+    schedule::last_backup,
     shared_writer::SharedWriter,
 };
 use crate::{
-    admin_client::AdminClient,
-    operations::{
-        cluster::{Cluster, reference},
-        migration::{select::is_cluster_state, served_kind},
-    },
-    reporting::progress::Progress,
+    cluster::{Cluster, reference},
+    migration::{select::is_cluster_state, served_kind},
 };
 
 /// A cluster that provisions volumes all the time must still get its backup.
@@ -45,9 +44,32 @@ pub struct Created {
     pub skipped_hooks: Vec<String>,
 }
 
-/// Prints nothing if `scheduled`. The backup may be incomplete. Dropping the future aborts the backup.
-pub async fn create(server: &AdminClient, repository: Arc<Repository>, scheduled: bool) -> Result<Created> {
-    let progress = (!scheduled).then(|| Progress::start("backing up the store", 0));
+/// Creates a backup for a user, and the repository if there is none. Records the backup in the cluster.
+pub async fn create_on_demand(server: &AdminClient, config: RepositoryConfig, reporter: &Reporter) -> Result<Backup> {
+    // Creates no repository for a cluster that cannot be reached.
+    cluster_id(server).await?;
+    let previous = destination::previous(server).await?;
+    let location = config.location.clone();
+    let repository =
+        reporter.blocking(move |reporter| destination::open_or_create(&config, previous.as_deref(), reporter)).await?;
+    let backup = create(server, Arc::new(repository), false, reporter).await?.backup;
+    last_backup::record(server, &backup, &location).await;
+    Ok(backup)
+}
+
+/// Backs up the store and the local volumes.
+///
+/// It takes a snapshot, lists the objects, has each node capture its volumes, one group at a time, and then commits.
+/// The backup exists only after the commit. A group that fails is listed as missing, and makes the backup incomplete;
+/// only a failure of the store or the repository is an error. If the future is dropped or the process is killed, there
+/// is no new backup, the earlier ones stay usable, and the nodes thaw their pods by themselves.
+pub async fn create(
+    server: &AdminClient,
+    repository: Arc<Repository>,
+    scheduled: bool,
+    reporter: &Reporter,
+) -> Result<Created> {
+    let progress = reporter.progress("backing up the store", 0);
     let new =
         NewBackup { cluster: cluster_id(server).await?, time: Timestamp::now(), scheduled, ..NewBackup::default() };
     let cluster = Cluster::connect(server.clone()).await?;
@@ -59,36 +81,36 @@ pub async fn create(server: &AdminClient, repository: Arc<Repository>, scheduled
     let server_nodes = servers.map(|node| meta::name(&node).to_owned()).collect();
     let mut manifest = Manifest { volumes: plan.excluded, server_nodes, unlisted };
     let (writer, snapshot) = spawn_blocking(move || {
-        let image = apiserver::Snapshot::read(&snapshot).map_err(anyhow::Error::msg)?.image;
+        let image = apiserver::Snapshot::read(&snapshot).map_err(Error::message)?.image;
         let SnapshotSummary { generation, is_copy, revision, .. } =
-            SnapshotSummary::of(image).map_err(anyhow::Error::msg)?;
+            SnapshotSummary::of(image).map_err(Error::message)?;
         let writer = repository.writer(NewBackup { generation, is_copy, revision, ..new })?;
-        anyhow::Ok((SharedWriter::new(writer), snapshot))
+        Ok::<_, Error>((SharedWriter::new(writer), snapshot))
     })
     .await??;
     let backup = async {
         writer.add_file(OBJECTS_FILE, lines).await?;
         writer.add_file(SNAPSHOT_FILE, snapshot).await?;
         drop(progress);
-        let captured = capture_all(server, &writer, plan.groups, scheduled).await?;
+        let captured = capture_all(server, &writer, plan.groups, reporter).await?;
         manifest.volumes.extend(captured.volumes);
-        let _progress = (!scheduled).then(|| Progress::start("completing the backup", 0));
+        let _progress = reporter.progress("completing the backup", 0);
         writer.add_file(MANIFEST_FILE, serde_json::to_vec(&manifest)?).await?;
-        anyhow::Ok((writer.commit(manifest.summary()).await?, captured.skipped_hooks))
+        Ok::<_, Error>((writer.commit(manifest.summary()).await?, captured.skipped_hooks))
     }
     .await;
     writer.close().await;
     let (backup, skipped_hooks) = backup?;
     for denial in &skipped_hooks {
-        warn(scheduled, &format!("skipped the hooks and froze {denial}"));
+        reporter.warning(format!("skipped the hooks and froze {denial}"));
     }
     for volume in &plan.unsupported {
-        warn(scheduled, &format!("the data of {volume} is not backed up: it is not of the local provisioner"));
+        reporter.warning(format!("the data of {volume} is not backed up: it is not of the local provisioner"));
     }
     let mut late = Vec::new();
     for volume in &manifest.volumes {
         if volume.path.is_some() && late_uids.contains(meta::uid(&volume.persistent_volume)) {
-            warn(scheduled, &format!("{volume} is newer than the snapshot: restore it with --claim and --overwrite"));
+            reporter.warning(format!("{volume} is newer than the snapshot: restore it with --claim and --overwrite"));
             late.push(volume.to_string());
         }
     }
@@ -138,7 +160,7 @@ struct Objects {
 }
 
 impl Objects {
-    fn skip(&mut self, api: String, error: &anyhow::Error) {
+    fn skip(&mut self, api: String, error: &Error) {
         tracing::warn!("`backup restore --namespace` will lack {api}: {error:#}");
         self.unlisted.push(api);
     }
@@ -180,24 +202,17 @@ async fn list_objects(cluster: &Cluster) -> Result<Objects> {
     Ok(objects)
 }
 
-fn warn(scheduled: bool, warning: &str) {
-    if scheduled {
-        tracing::warn!("{warning}");
-    } else {
-        eprintln!("warning: {warning}");
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use admin_client::KubeContext;
+
     use super::*;
-    use crate::admin_client::KubeContext;
 
     #[tokio::test]
     async fn api_whose_discovery_failed_is_recorded() {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let admin = AdminClient::new(KubeContext::default()).expect("a client");
-        let failed = Unavailable { api_version: "example.org/v1".to_owned(), error: anyhow::anyhow!("no endpoints") };
+        let failed = Unavailable { api_version: "example.org/v1".to_owned(), error: Error::message("no endpoints") };
         let cluster = Cluster { admin, resources: Vec::new(), unavailable: vec![failed] };
         assert_eq!(list_objects(&cluster).await.expect("listed").unlisted, ["example.org/v1"]);
     }

@@ -4,18 +4,15 @@
 //! very disk that is to be backed up. The command warns of that. The schedule fails, since no user sees its output.
 //! A schedule that has never saved anything disregards a manual backup in another location.
 
-use anyhow::{Result, anyhow};
+use admin_client::AdminClient;
 use api::cluster_api::backup_status::{BACKUPS, BackupStatus, NAMESPACE};
 use backup::{Location, Repository};
 use k8s_openapi::api::core::v1::ConfigMap;
+use reporting::{Cause, Error, Reporter, Result};
 use reqwest::{Method, StatusCode};
 use utils::text::escape;
 
-use super::schedule::last_backup;
-use crate::{
-    admin_client::{AdminClient, status_of},
-    cli::flags::repository::RepositoryArgs,
-};
+use super::{repository::RepositoryConfig, schedule::last_backup};
 
 /// Describes where the cluster has backed up to before, if it has.
 pub async fn previous(server: &AdminClient) -> Result<Option<String>> {
@@ -38,7 +35,7 @@ pub async fn previous_for_schedule(server: &AdminClient, location: &Location) ->
 async fn has_schedule_saved(server: &AdminClient) -> Result<bool> {
     let path = format!("/api/v1/namespaces/{NAMESPACE}/configmaps/{BACKUPS}");
     let schedule: ConfigMap = match server.request_json(Method::GET, &path, "read the backup schedule").await {
-        Err(error) if status_of(&error) == Some(StatusCode::NOT_FOUND) => return Ok(false),
+        Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => return Ok(false),
         found => found?,
     };
     let status = BackupStatus::parse(&schedule.metadata.annotations.unwrap_or_default());
@@ -46,29 +43,31 @@ async fn has_schedule_saved(server: &AdminClient) -> Result<bool> {
 }
 
 /// For the schedule: creates a missing repository unless [`previous_for_schedule`] has found one. Blocks.
-pub fn open(args: &RepositoryArgs, previous: Option<&str>) -> Result<Repository> {
-    let Some(previous) = previous else { return args.open_or_init() };
-    args.open().map_err(|error| match describe_missing(&error, previous) {
-        Some(missing) => anyhow!("{missing}. To start a new repository there, run `minik8s backup create` once"),
+pub fn open(config: &RepositoryConfig, previous: Option<&str>) -> Result<Repository> {
+    let Some(previous) = previous else { return config.open_or_init() };
+    config.open().map_err(|error| match describe_missing(&error, previous) {
+        Some(missing) => {
+            Error::message(format!("{missing}. To start a new repository there, run `minik8s backup create` once"))
+        }
         None => error,
     })
 }
 
 /// For the command: creates a missing repository, with a warning if there is a [`previous`] one. Blocks.
-pub fn open_or_create(args: &RepositoryArgs, previous: Option<&str>) -> Result<Repository> {
-    let Some(previous) = previous else { return args.open_or_init() };
-    let error = match args.open() {
+pub fn open_or_create(config: &RepositoryConfig, previous: Option<&str>, reporter: &Reporter) -> Result<Repository> {
+    let Some(previous) = previous else { return config.open_or_init() };
+    let error = match config.open() {
         Ok(repository) => return Ok(repository),
         Err(error) => error,
     };
     let missing = describe_missing(&error, previous).ok_or(error)?;
-    eprintln!("warning: {missing}. Creating a new repository, which has none of the earlier backups");
-    args.open_or_init()
+    reporter.warning(format!("{missing}. Creating a new repository, which has none of the earlier backups"));
+    config.open_or_init()
 }
 
 /// Returns `None` for errors other than a missing repository.
-fn describe_missing(error: &anyhow::Error, previous: &str) -> Option<String> {
-    let backup::Error::NoRepository(location) = error.downcast_ref::<backup::Error>()? else { return None };
+fn describe_missing(error: &Error, previous: &str) -> Option<String> {
+    let Cause::Repository(backup::Error::NoRepository(location)) = error.kind() else { return None };
     Some(format!(
         "there is no backup repository in {location}, and this cluster has backed up to {previous} before: check the \
          location, and that its file system is mounted"

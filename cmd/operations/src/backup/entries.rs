@@ -1,21 +1,20 @@
 //! Moves the files of volumes between a node's stream and the repository. Everything blocks.
 
 use std::{
-    io,
-    io::Read,
+    io::{self, Read},
     path::{Path, PathBuf},
     sync::atomic::{AtomicU64, Ordering},
 };
 
 use backup::{Kind as StoredKind, Reader, Writer};
 use jiff::Timestamp;
-use node::volumes::backup::{
-    protocol,
-    protocol::{Entry, Kind, Summary, Visitor},
-};
+use node::volumes::backup::protocol::{self, Entry, Kind, Summary, Visitor};
 
-use super::{holes, holes::Filled, manifest::SavedVolume};
-use crate::operations::local_volume::local_handle;
+use super::{
+    holes::{self, Filled},
+    manifest::SavedVolume,
+};
+use crate::local_volume::local_handle;
 
 /// A directory's entries are in memory until it ends, in a server's for a scheduled backup.
 const MAX_OPEN_DIRECTORY_BYTES: usize = 1 << 30;

@@ -11,7 +11,7 @@ use api::{
 use serde_json::Value;
 
 use super::manifest::{CLAIM, SavedVolume, VOLUME};
-use crate::operations::local_volume::{is_ephemeral, is_reclaimed, local_handle, node_of};
+use crate::local_volume::{is_ephemeral, is_reclaimed, local_handle, node_of};
 
 /// Set to `true` on a claim or a PersistentVolume.
 pub const EXCLUDE_ANNOTATION: &str = "backup.minik8s.io/exclude";

@@ -1,6 +1,9 @@
 //! Decides where the holes of sparse files become zeros, and bounds what that costs. Pure.
 
-use std::{io, io::Read, ops::Range};
+use std::{
+    io::{self, Read},
+    ops::Range,
+};
 
 /// What a volume may have in zeros beyond its capacity.
 const EXTRA_ZERO_BYTES: u64 = 256 << 20;

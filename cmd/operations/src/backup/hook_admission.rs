@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, Error, Result, anyhow};
+use admin_client::AdminClient;
 use api::json::items;
 use client::object;
 use k8s_openapi::{List, api::core::v1::Pod};
 use kinds::status::is_upgrade_required;
 use node::volumes::backup::{hooks::Hooks, protocol::HookCommand};
+use reporting::{Context, Error, Result};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use shared::storage::claim_of;
 
 use super::manifest::SavedVolume;
-use crate::admin_client::AdminClient;
 
 /// How a server of an earlier release, which gives no cause, answers an exec that asks for no stream.
 const LEGACY_UPGRADE_REQUIRED: &str = "this request requires an upgrade";
@@ -40,9 +40,10 @@ pub async fn admit(server: &AdminClient, group: &[SavedVolume]) -> Result<Decisi
             let denial =
                 submit(server, pod, hook).await.with_context(|| format!("{subject}: cannot submit its hook"))?;
             if let Some(message) = denial {
-                decision
-                    .denied
-                    .insert(object::uid(pod).to_owned(), anyhow!("{subject}: its hook may not run: {message}"));
+                decision.denied.insert(
+                    object::uid(pod).to_owned(),
+                    Error::message(format!("{subject}: its hook may not run: {message}")),
+                );
                 continue 'pods;
             }
         }
@@ -65,8 +66,7 @@ async fn submit(server: &AdminClient, pod: &Pod, hook: &HookCommand) -> Result<O
         .extend_pairs(hook.command.iter().map(|argument| ("command", argument)))
         .finish();
     let path = format!("/api/v1/namespaces/{}/pods/{}/exec?{query}", object::namespace(pod), object::name(pod));
-    // The URL has the command, which may hold passwords.
-    let response = server.request(Method::POST, &path).send().await.map_err(reqwest::Error::without_url)?;
+    let response = server.request(Method::POST, &path).send().await?;
     let status = response.status();
     let body: Value = response.json().await.unwrap_or_default();
     if status == StatusCode::BAD_REQUEST && has_passed_admission(&body) {

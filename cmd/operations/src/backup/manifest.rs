@@ -6,12 +6,9 @@ use api::meta;
 use backup::{MissingVolume, Volumes};
 use node::volumes::backup::protocol::{Restore, Volume};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::operations::{
-    cluster::reference,
-    local_volume::{capacity_bytes, local_handle, node_of},
-};
+use crate::local_volume::{capacity_bytes, local_handle, node_of};
 
 /// Namespaces and their objects, one per line. A running cluster could not read them from the snapshot.
 pub const OBJECTS_FILE: &str = "objects.jsonl";
@@ -141,7 +138,10 @@ impl std::fmt::Display for SavedVolume {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::cluster::reference;
 
     #[test]
     fn missing_data_comes_only_from_a_copy_of_the_same_volume() {

@@ -1,4 +1,4 @@
-//! `minik8s backup restore`.
+//! Restores a backup.
 //!
 //! - `source`: the backup, and where its volumes come from
 //! - `server`: the store and the server's own volumes, into a data directory
@@ -20,56 +20,78 @@ mod source;
 mod tests;
 mod volumes;
 
-use anyhow::{Result, ensure};
-use tokio::task::spawn_blocking;
-use utils::text::size;
+use admin_client::AdminClient;
+use reporting::{Cause, Error, Reporter, Result, VolumeStep, ensure, one_line};
 
-use self::source::{MissingVolumeError, Source};
-use super::{create::cluster_id, manifest::SavedVolume};
-use crate::{admin_client::AdminClient, cli::flags::backup::RestoreBackup, reporting::one_line::one_line};
+use self::source::Source;
+pub use self::{namespace::Scope, server::Target};
+use super::{create::cluster_id, manifest::SavedVolume, repository::RepositoryConfig};
 
-pub async fn run(flags: RestoreBackup) -> Result<()> {
-    let RestoreBackup { id, repository, server, namespace, claim, to_claim, overwrite, .. } = flags;
-    if !flags.volumes && namespace.is_none() {
-        ensure!(server.kubeconfig.is_none(), "--kubeconfig names a running cluster: add --volumes or --namespace");
-        let target = server::Target::new(&server.cluster.data_dir(), flags.default_local_storage_path, flags.mode)?;
-        return spawn_blocking(move || target.restore(&Source::open(&repository.open()?, id.as_deref(), None)?))
-            .await?;
+/// A backup by its ID, or else the latest one.
+pub struct Selection {
+    pub repository: RepositoryConfig,
+    pub id: Option<String>,
+}
+
+impl Selection {
+    async fn open(self, cluster: Option<String>, reporter: &Reporter) -> Result<Source> {
+        reporter
+            .blocking(move |reporter| {
+                Source::open(&self.repository.open()?, self.id.as_deref(), cluster.as_deref(), reporter)
+            })
+            .await
     }
-    let server = AdminClient::find(server)?;
-    let cluster = cluster_id(&server).await?;
-    let source = spawn_blocking(move || Source::open(&repository.open()?, id.as_deref(), Some(&cluster))).await??;
-    let restorer = volumes::Restorer::new(server, source, flags.map_node).await?;
-    match namespace {
-        Some(namespace) => {
-            namespace::restore(&restorer, &namespace::Scope { namespace, claim, to_claim, overwrite }).await
-        }
+}
+
+/// Restores the store and the server's own volumes into a data directory.
+pub async fn into_data_dir(backup: Selection, target: Target, reporter: &Reporter) -> Result<()> {
+    let source = backup.open(None, reporter).await?;
+    reporter.blocking(move |reporter| target.restore(&source, reporter)).await
+}
+
+/// Restores a namespace into a running cluster, or else the volumes that its nodes lack. `node_mapping` has pairs of an
+/// old node and its replacement.
+pub async fn into_cluster(
+    server: AdminClient,
+    backup: Selection,
+    scope: Option<Scope>,
+    node_mapping: Vec<(String, String)>,
+    reporter: &Reporter,
+) -> Result<()> {
+    let source = backup.open(Some(cluster_id(&server).await?), reporter).await?;
+    let restorer = volumes::Restorer::new(server, source, node_mapping, reporter).await?;
+    match scope {
+        Some(scope) => namespace::restore(&restorer, &scope, reporter).await,
         None => restorer.restore_missing().await,
     }
 }
 
-fn print_restored(volume: &SavedVolume) {
-    let origin = volume.earlier_backup.as_ref().map(|id| format!(", from the earlier backup {id}")).unwrap_or_default();
-    match volume.path {
-        Some(_) => println!("{volume}: restored {} on node {}{origin}", size(volume.bytes), volume.node()),
-        None => println!("{volume}: created empty, since the backup has no data of it"),
+fn report_restored(volume: &SavedVolume, reporter: &Reporter) {
+    let step = match volume.path {
+        Some(_) => VolumeStep::Restored {
+            bytes: volume.bytes,
+            node: volume.node().to_owned(),
+            earlier_backup: volume.earlier_backup.clone(),
+        },
+        None => VolumeStep::CreatedEmpty,
+    };
+    reporter.volume(volume, step);
+}
+
+/// Reports the errors of steps that did not stop the others, and fails if there are any.
+fn report(errors: &[Error], subject: &str, reporter: &Reporter) -> Result<()> {
+    report_with_advice(errors, subject, "run this again to continue", reporter)
+}
+
+fn report_volumes(errors: &[Error], reporter: &Reporter) -> Result<()> {
+    if errors.iter().any(|error| matches!(error.kind(), Cause::MissingVolume(_))) {
+        return report_with_advice(errors, "volumes", "the lines above say how to continue", reporter);
     }
+    report(errors, "volumes", reporter)
 }
 
-/// Prints the errors of steps that did not stop the others, and fails if there are any.
-fn report(errors: &[anyhow::Error], subject: &str) -> Result<()> {
-    report_with_advice(errors, subject, "run this again to continue")
-}
-
-fn report_volumes(errors: &[anyhow::Error]) -> Result<()> {
-    if errors.iter().any(|error| error.is::<MissingVolumeError>()) {
-        return report_with_advice(errors, "volumes", "the lines above say how to continue");
-    }
-    report(errors, "volumes")
-}
-
-fn report_with_advice(errors: &[anyhow::Error], subject: &str, advice: &str) -> Result<()> {
-    errors.iter().for_each(|error| eprintln!("{}", one_line(error)));
+fn report_with_advice(errors: &[Error], subject: &str, advice: &str, reporter: &Reporter) -> Result<()> {
+    errors.iter().for_each(|error| reporter.failure(one_line(error)));
     ensure!(errors.is_empty(), "{} of the {subject} could not be restored: {advice}", errors.len());
     Ok(())
 }

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use anyhow::Result;
 use backup::{Backup, Entry, Volumes, Writer};
 use parking_lot::Mutex;
+use reporting::Result;
 use tokio::task::spawn_blocking;
 
 /// Dropping the last clone aborts the backup in the background.

@@ -1,53 +1,63 @@
-//! `minik8s certificate rotate-ca`. All progress is in the cluster, so the command resumes wherever it stopped.
+//! Rotates the cluster's CA. All progress is in the cluster, so a rerun resumes wherever the last one stopped.
 
 use std::{pin::pin, time::Duration};
 
-use anyhow::{Result, bail, ensure};
+use admin_client::AdminClient;
 use api::{
     cluster_api::{CaStatus, Pending, RotateRequest, RotateResponse, Step, paths},
     json::{items, str_field},
 };
 use controllers::serviceaccount::FAILED_ROOT_CA_UPDATE;
+use reporting::{Reporter, Result, bail, ensure};
 use reqwest::Method;
 use serde_json::{Value, to_value};
 use tokio::time::sleep;
 use utils::text::escape;
 
-use super::connection::{Connection, POLL_INTERVAL, is_transient};
-use crate::cli::flags::certificate::{PauseAfter, RotateCa};
+use super::{POLL_INTERVAL, await_new_kubeconfig};
 
 const ACTION: &str = "rotate the CA";
 /// For what cannot confirm a step: pods' volumes, extension API servers, and requests on earlier connections.
 const SETTLE_DELAY: Duration = Duration::from_secs(3);
 
-pub async fn run(flags: RotateCa) -> Result<()> {
-    let connection = Connection::new(flags.server)?;
+pub struct Options {
+    pub abort: bool,
+    pub skip_nodes: Vec<String>,
+    pub ignore_pods: bool,
+    /// `Done` does not pause.
+    pub pause_after: Step,
+    /// For all machines to confirm one step.
+    pub timeout: Duration,
+}
+
+pub async fn rotate(admin: &AdminClient, options: Options, reporter: &Reporter) -> Result<()> {
+    admin.discover_servers().await;
     ensure!(
-        matches!(connection, Connection::Local(_)),
+        admin.kube_context().data_dir.is_some(),
         "the rotation would end the kubeconfig in use: run the command on a server, without --kubeconfig"
     );
-    let CaStatus { version, mut step, .. } = connection.client()?.request_json(Method::GET, paths::CA, ACTION).await?;
-    let request =
-        RotateRequest { version, abort: flags.abort, skip_nodes: flags.skip_node, ignore_pods: flags.ignore_pods };
-    if flags.abort {
+    let CaStatus { version, mut step, .. } = admin.request_json(Method::GET, paths::CA, ACTION).await?;
+    let request = RotateRequest {
+        version,
+        abort: options.abort,
+        skip_nodes: options.skip_nodes,
+        ignore_pods: options.ignore_pods,
+    };
+    if options.abort {
         ensure!(step != Step::Done, "--abort: no CA rotation is in progress");
-        connection.client()?.post::<RotateResponse>(paths::CA, to_value(&request)?, "abort the rotation").await?;
-        println!("aborted the rotation; the CA is unchanged");
+        admin.post::<RotateResponse>(paths::CA, to_value(&request)?, "abort the rotation").await?;
+        reporter.info("aborted the rotation; the CA is unchanged");
         return Ok(());
     }
-    let pause_after = match flags.until {
-        Some(PauseAfter::Trust) => Step::Trust,
-        Some(PauseAfter::Sign) => Step::Sign,
-        None => Step::Done,
-    };
-    let rotation = Rotation { connection, request, pause_after, timeout: flags.timeout };
+
+    let rotation = Rotation { admin, reporter, request, pause_after: options.pause_after, timeout: options.timeout };
     let mut status = loop {
         if step != Step::Done {
-            println!("{}", title(step));
+            reporter.info(title(step));
         }
         let status = rotation.complete(step).await?;
         if status.step == step {
-            println!("paused; `minik8s certificate rotate-ca` continues");
+            reporter.info("paused; `minik8s certificate rotate-ca` continues");
             return Ok(());
         }
         if status.step == Step::Done {
@@ -56,12 +66,12 @@ pub async fn run(flags: RotateCa) -> Result<()> {
         }
         step = status.step;
     };
-    println!("rotated the CA; earlier kubeconfigs and generated join tokens no longer work");
-    println!("get new ones with `minik8s kubeconfig` and `minik8s token`, and take a new snapshot");
-    println!("secrets set with a server's --token or --agent-token stay valid: change them if they have leaked");
+    reporter.info("rotated the CA; earlier kubeconfigs and generated join tokens no longer work");
+    reporter.info("get new ones with `minik8s kubeconfig` and `minik8s token`, and take a new snapshot");
+    reporter.info("secrets set with a server's --token or --agent-token stay valid: change them if they have leaked");
     status.pending.nodes.retain(|node| rotation.request.skip_nodes.contains(node));
     for node in &status.pending.nodes {
-        println!("node {} was skipped: start its agent with a new --token", escape(node));
+        reporter.info(format!("node {} was skipped: start its agent with a new --token", escape(node)));
     }
     Ok(())
 }
@@ -74,20 +84,21 @@ pub fn title(step: Step) -> &'static str {
     }
 }
 
-struct Rotation {
-    connection: Connection,
+struct Rotation<'a> {
+    admin: &'a AdminClient,
+    reporter: &'a Reporter,
     request: RotateRequest,
     pause_after: Step,
     timeout: Duration,
 }
 
-impl Rotation {
+impl Rotation<'_> {
     /// Waits until `step` is confirmed, and takes the next one unless the rotation pauses here.
     async fn complete(&self, step: Step) -> Result<CaStatus> {
         let is_pausing = step != Step::Done && step >= self.pause_after;
         let mut deadline = pin!(sleep(self.timeout));
         loop {
-            let mut status = self.connection.status().await?;
+            let mut status = super::status(self.admin, self.reporter).await?;
             if status.step != step {
                 return Ok(status);
             }
@@ -102,9 +113,9 @@ impl Rotation {
                      the API server: {pods}. Recreate those that use the API, then run this command again; add \
                      --ignore-pods to keep the others"
                 ),
-                (None, None) => match self.advance(&status).await {
-                    Ok(()) => return self.connection.status().await,
-                    Err(error) if is_transient(&error) => format!("{error:#}"),
+                (None, None) => match self.advance(&status).await.map_err(await_new_kubeconfig) {
+                    Ok(()) => return super::status(self.admin, self.reporter).await,
+                    Err(error) if error.is_transient() => format!("{error:#}"),
                     Err(error) => return Err(error),
                 },
             };
@@ -124,7 +135,7 @@ impl Rotation {
     async fn root_ca_failure(&self, pending: &Pending) -> Option<String> {
         let namespace = pending.namespaces.first()?;
         let path = format!("/api/v1/namespaces/{namespace}/events?fieldSelector=reason%3D{FAILED_ROOT_CA_UPDATE}");
-        let events: Value = self.connection.client().ok()?.request_json(Method::GET, &path, ACTION).await.ok()?;
+        let events: Value = self.admin.request_json(Method::GET, &path, ACTION).await.ok()?;
         let latest = items(&events, "items").iter().max_by_key(|event| str_field(event, "lastTimestamp"))?;
         Some(format!("{namespace}: {}", escape(str_field(latest, "message"))))
     }
@@ -134,7 +145,7 @@ impl Rotation {
             sleep(SETTLE_DELAY).await;
         }
         let request = RotateRequest { version: status.version, ..self.request.clone() };
-        self.connection.client()?.post::<RotateResponse>(paths::CA, to_value(&request)?, ACTION).await.map(drop)
+        self.admin.post::<RotateResponse>(paths::CA, to_value(&request)?, ACTION).await.map(drop)
     }
 }
 

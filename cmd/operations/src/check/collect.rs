@@ -7,8 +7,10 @@ use std::{
     time::Duration,
 };
 
-use anyhow::Result;
+use admin_client::AdminClient;
 use api::cluster_api::paths;
+use machine::{dev::isolated::isolated_cluster, install::record::ENVIRONMENT_FILE, paths::DEFAULT_CONFIG};
+use reporting::{Error, Result};
 use reqwest::{Method, Url};
 use serde_json::Value;
 
@@ -16,12 +18,7 @@ use super::{
     facts::{Cluster, EndpointProbe, Facts, File, Node, Server},
     tls_probe,
 };
-use crate::{
-    admin_client::AdminClient,
-    cli::flags::RunningServer,
-    machine::{dev::isolated::isolated_cluster, install::record::ENVIRONMENT_FILE, paths::DEFAULT_CONFIG},
-    operations::upgrade::snapshot::{DRY_RUN_DIR, SNAPSHOT_DIR},
-};
+use crate::upgrade::snapshot::{DRY_RUN_DIR, SNAPSHOT_DIR};
 
 /// The resources that the checks inspect, with their list paths.
 const LISTS: [(&str, &str); 11] = [
@@ -47,27 +44,23 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const UNIT_DIR: &str = "/etc/systemd/system";
 const CONFIG_FILES: [&str; 4] = [DEFAULT_CONFIG, ENVIRONMENT_FILE, "/etc/minik8s.yaml", "/etc/minik8s.token"];
 
-pub async fn collect_facts(mut server: RunningServer) -> Facts {
-    let data_dir = server.cluster.data_dir();
+/// Checks the cluster of `selected`, or else that of the server in `data_dir`, if there is one.
+pub async fn collect_facts(data_dir: &Path, selected: Option<Result<AdminClient>>) -> Facts {
     let has_server = data_dir.join("tls/ca.key").exists();
     // Outside its namespaces, the address of an isolated node may be that of another machine.
-    let is_reachable = isolated_cluster(&data_dir).is_none() || node::host::isolation::is_isolated();
+    let is_reachable = isolated_cluster(data_dir).is_none() || node::host::isolation::is_isolated();
     let node = match is_reachable && data_dir.join("agent/identity.json").exists() {
-        true => Some(node(&data_dir).await),
+        true => Some(node(data_dir).await),
         false => None,
     };
     // Ignore KUBECONFIG: on a machine without a server, it may point to an unrelated cluster.
-    let cluster = match has_server || server.kubeconfig.is_some() {
-        true => {
-            server.kubeconfig.get_or_insert_with(|| data_dir.join("kubeconfig.yaml"));
-            let cluster = async { cluster(&AdminClient::find(server)?).await };
-            Some(cluster.await.map_err(|error| format!("{error:#}")))
-        }
-        false => None,
+    let cluster = match selected.or_else(|| has_server.then(|| AdminClient::of_server(data_dir))) {
+        Some(admin) => Some(async { cluster(&admin?).await }.await.map_err(|error| format!("{error:#}"))),
+        None => None,
     };
     // The empty name is the data directory itself.
     let server_dirs = ["", "store", "tls", "snapshots", "snapshots/pre-upgrade", SNAPSHOT_DIR, DRY_RUN_DIR];
-    Facts { server: has_server.then(|| Server { files: files(&data_dir, &server_dirs) }), node, cluster }
+    Facts { server: has_server.then(|| Server { files: files(data_dir, &server_dirs) }), node, cluster }
 }
 
 /// Lists the given subdirectories of `data_dir` and the files directly in them.
@@ -145,7 +138,7 @@ async fn probe_endpoint(url: &str, probe_paths: &[&str]) -> Result<EndpointProbe
         let response = client.get(format!("{url}{path}")).send().await?;
         anonymous_statuses.push(((*path).to_owned(), response.status().as_u16()));
     }
-    let url: Url = url.parse()?;
+    let url: Url = url.parse().map_err(Error::library)?;
     let address = format!("{}:{}", url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or(443));
     let [accepts_old_tls, accepts_weak_ciphers] = [
         tls_probe::accepts_weak_handshake(&address, tls_probe::TLS_1_1).await?,

@@ -8,8 +8,8 @@ use api::{
 use serde_json::Value;
 
 use super::facts::{
-    Check, Cluster, Evaluator,
-    Evaluator::{ByDesign, NotApplicable},
+    Check, Cluster,
+    Evaluator::{self, ByDesign, NotApplicable},
     Server, Verdict, denies_anonymous, fail, owner_only, pass, qualified_name, row, skip, strong_tls, summarize, warn,
 };
 
@@ -280,7 +280,7 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
-    use crate::operations::check::facts::File;
+    use crate::check::facts::File;
 
     fn label(verdict: &Verdict) -> &'static str {
         match verdict {

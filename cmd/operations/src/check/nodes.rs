@@ -1,8 +1,8 @@
 //! CIS benchmark section 4: worker nodes. Pure.
 
 use super::facts::{
-    Check, Evaluator,
-    Evaluator::{ByDesign, NotApplicable},
+    Check,
+    Evaluator::{self, ByDesign, NotApplicable},
     Node, Verdict, denies_anonymous, owner_only, row, strong_tls, warn,
 };
 
@@ -87,7 +87,7 @@ fn tls(node: &Node) -> Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operations::check::facts::{EndpointProbe, File};
+    use crate::check::facts::{EndpointProbe, File};
 
     #[test]
     fn checks_node_files_and_endpoint() {

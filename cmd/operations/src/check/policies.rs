@@ -5,16 +5,16 @@
 use std::collections::BTreeSet;
 
 use api::{
-    components,
-    components::{Component, Disabled},
+    components::{self, Component, Disabled},
     json::{is_true, items, non_empty_str, str_field},
     well_known::BOOTSTRAPPING_LABEL,
 };
 use serde_json::Value;
 
 use super::facts::{
-    Check, Cluster, Evaluator, Evaluator::NotApplicable, Verdict, name, namespace, pass, qualified_name, row, skip,
-    summarize, warn,
+    Check, Cluster,
+    Evaluator::{self, NotApplicable},
+    Verdict, name, namespace, pass, qualified_name, row, skip, summarize, warn,
 };
 
 pub const ALL: &[Check] = &[

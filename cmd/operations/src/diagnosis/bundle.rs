@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, anyhow, ensure};
 use api::cluster_api::paths;
 use doctor::{Cluster, Skipped, redact::Redactor};
 use flate2::{Compression, write::GzEncoder};
+use reporting::{Context, Error, Event, Reporter, Result, ensure};
 use serde_json::{Value, json, value::RawValue};
 use tempfile::NamedTempFile;
 
@@ -27,16 +27,19 @@ impl Bundle {
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         ensure!(dir.is_dir(), "--bundle: {} is not a directory", dir.display());
         let file = NamedTempFile::new_in(dir)
-            .map_err(|error| anyhow!("--bundle: cannot create {}: {}", path.display(), error.kind()))?;
+            .map_err(|error| Error::message(format!("--bundle: cannot create {}: {}", path.display(), error.kind())))?;
         Ok(Bundle { path: path.to_owned(), archive: tar::Builder::new(GzEncoder::new(file, Compression::default())) })
     }
 
-    pub async fn write(mut self, reader: &Reader, outcome: &Outcome) -> Result<()> {
+    pub async fn write(mut self, reader: &Reader, outcome: &Outcome, reporter: &Reporter) -> Result<()> {
         let context = format!("--bundle: cannot write {}", self.path.display());
         self.fill(reader, outcome).await.context(context.clone())?;
         let file = self.archive.into_inner().and_then(GzEncoder::finish).context(context.clone())?;
         file.persist_noclobber(&self.path).map_err(|failure| failure.error).context(context)?;
-        eprintln!("wrote {}: it has names, labels and addresses, but no secrets or logs", self.path.display());
+        reporter.report(Event::Notice(format!(
+            "wrote {}: it has names, labels and addresses, but no secrets or logs",
+            self.path.display()
+        )));
         Ok(())
     }
 

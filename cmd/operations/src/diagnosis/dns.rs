@@ -1,9 +1,9 @@
 //! Parses the ConfigMap `coredns-custom` as the nodes do.
 
-use anyhow::Result;
 use api::well_known::CUSTOM_DNS;
 use doctor::{Cluster, Skipped};
 use k8s_openapi::api::core::v1::ConfigMap;
+use reporting::Result;
 
 use super::reader::{JSON, Reader, reason};
 

@@ -1,9 +1,9 @@
 //! Reads the recent changes, in which the doctor looks for the cause of each failure.
 
-use anyhow::Result;
 use api::cluster_api::{history::Timeline, paths};
 use client::request::with_query;
 use doctor::{Cluster, Scope, Skipped};
+use reporting::Result;
 
 use super::reader::{JSON, Reader, reason};
 

@@ -2,10 +2,10 @@
 
 use std::collections::HashSet;
 
-use anyhow::Result;
 use client::request::{ResourcePath, with_query};
 use doctor::{Cluster, DataRef, Input, LogRef, Report, Scope, Skipped};
 use futures_util::future::join_all;
+use reporting::Result;
 use reqwest::StatusCode;
 use serde_json::Value;
 
@@ -13,7 +13,6 @@ use super::{
     objects,
     reader::{Discovery, JSON, Reader, reason, relayed},
 };
-use crate::admin_client::status_of;
 
 /// A client's log leads to its server's log, and that to the server's roles or Secrets.
 const MAX_ROUNDS: usize = 3;
@@ -80,7 +79,7 @@ async fn load_data(reader: &Reader, inputs: &[Input], cluster: &mut Cluster) -> 
     for (object, result) in join_all(requests).await {
         match result {
             Ok(content) => cluster.load_data(object.clone(), &content),
-            Err(error) if status_of(&error) == Some(StatusCode::NOT_FOUND) => {}
+            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {}
             Err(error) => {
                 skipped = Some(Skipped { check: format!("the data of some {}s", object.kind), reason: reason(&error) });
             }
@@ -129,7 +128,7 @@ async fn read_log(reader: &Reader, log: &LogRef, is_recent: bool) -> Result<Stri
     let path = with_query(format!("{pod}/log"), &query);
     let log = match reader.get(&format!("{path}&previous={previous}"), "*/*", "read a log").await {
         Ok(log) if is_recent || *previous || !log.is_empty() => log,
-        Err(error) if status_of(&error) != Some(StatusCode::BAD_REQUEST) => return Err(error),
+        Err(error) if error.status() != Some(StatusCode::BAD_REQUEST) => return Err(error),
         // The container may have restarted since the pods were listed.
         _ => reader.get(&format!("{path}&previous={}", !previous), "*/*", "read a log").await.unwrap_or_default(),
     };

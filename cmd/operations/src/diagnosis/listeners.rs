@@ -2,11 +2,11 @@
 //!
 //! Nodes are asked for a trace, which needs `nodes/proxy`, only where the observations have no sockets.
 
-use anyhow::Result;
 use client::request::{ResourcePath, with_query};
 use doctor::{Cluster, Listener, ListenerQuery, Scope, Skipped};
 use futures_util::future::join_all;
 use netdata::trace::TraceResult;
+use reporting::Result;
 
 use super::reader::{JSON, Reader, reason, relayed};
 
@@ -35,7 +35,8 @@ pub async fn collect(reader: &Reader, scope: &Scope, cluster: &mut Cluster) -> O
         .then(|| Skipped { check: format!("listening sockets for {unchecked} of {total} Service ports"), reason: why })
 }
 
-/// Returns `None` if the trace fails for another reason, as when the pod has just gone.
+/// Returns `None` if the trace fails for another reason, as when the pod has just gone, or if the node's
+/// release is older than 0.2.0, and reports no sockets.
 async fn ask(reader: &Reader, ListenerQuery { node, ip, port, protocol }: &ListenerQuery) -> Result<Option<Listener>> {
     let node = ResourcePath { group: "", version: "v1", namespace: "", plural: "nodes", name: node };
     let query = [("to", ip.clone()), ("port", port.to_string()), ("protocol", protocol.clone())];
@@ -44,14 +45,6 @@ async fn ask(reader: &Reader, ListenerQuery { node, ip, port, protocol }: &Liste
     Ok(match (trace.failure, trace.listening_at) {
         (None, _) => Some(Listener::Listening),
         (Some(_), Some(ips)) => Some(ips.first().map_or(Listener::Closed, |ip| Listener::BoundTo(ip.to_string()))),
-        (Some(failure), None) => from_earlier_release(&failure),
+        (Some(_), None) => None,
     })
-}
-
-/// Nodes up to release 00840f52 send only a text, which can no longer change.
-fn from_earlier_release(failure: &str) -> Option<Listener> {
-    if failure.ends_with("no process is listening") {
-        return Some(Listener::Closed);
-    }
-    failure.split_once("bound only to ").map(|(_, address)| Listener::BoundTo(address.to_owned()))
 }

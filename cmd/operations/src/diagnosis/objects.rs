@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use anyhow::Result;
 use api::resource::ApiResource;
 use doctor::{Cluster, Coverage, Load, Resource, Scope, Skipped};
 use futures_util::future::join_all;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
+use reporting::Result;
 
 use super::reader::{Discovery, Reader, is_forbidden, reason, relayed};
 

@@ -6,7 +6,6 @@ use doctor::{Cluster, Scope, Skipped};
 use reqwest::StatusCode;
 
 use super::reader::{JSON, Reader, reason};
-use crate::admin_client::status_of;
 
 const CHECK: &str = "observed traffic, denied requests and container files";
 
@@ -22,7 +21,7 @@ pub async fn collect(reader: &Reader, scope: &Scope, cluster: &mut Cluster) -> V
             cluster.observations = observations;
             cluster.observations.warnings.clone()
         }
-        Err(error) if status_of(&error) == Some(StatusCode::NOT_FOUND) => {
+        Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {
             vec!["this server does not record them; upgrade it".to_owned()]
         }
         Err(error) => vec![reason(&error)],

@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use admin_client::AdminClient;
 use api::resource::ApiResource;
 use client::{ApiReader, dynamic::resource_path, request::with_query};
 use doctor::{Coverage, Resource, Scope};
+use reporting::{Cause, Context, Error, Result};
 use reqwest::{Method, StatusCode, header::ACCEPT};
 use serde_json::Value;
 use tokio::sync::Semaphore;
-
-use crate::admin_client::{AdminClient, status_of};
 
 /// Leaves a small server room for its other clients.
 const MAX_CONCURRENT_REQUESTS: usize = 16;
@@ -23,7 +22,7 @@ pub const JSON: &str = "application/json";
 pub const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
 const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
 
-pub type Discovery = client::Discovery<anyhow::Error>;
+pub type Discovery = client::Discovery<Error>;
 
 pub struct Reader {
     pub admin: AdminClient,
@@ -36,9 +35,9 @@ impl Reader {
     }
 
     pub async fn get(&self, path: &str, accept: &str, action: &str) -> Result<Vec<u8>> {
-        let _permit = self.permits.acquire().await?;
+        let _permit = self.permits.acquire().await.map_err(Error::library)?;
         let request = self.admin.request(Method::GET, path).header(ACCEPT, accept).timeout(REQUEST_TIMEOUT);
-        self.admin.send(request, action).await
+        request.fetch(action).await
     }
 
     /// Lists in one namespace, or in all. A `limit` of zero is none.
@@ -79,14 +78,14 @@ impl Reader {
 }
 
 impl ApiReader for Reader {
-    type Error = anyhow::Error;
+    type Error = Error;
 
     async fn get_json(&self, url: &str, accept: &str, action: &str) -> Result<Value> {
         serde_json::from_slice(&self.get(url, accept, action).await?).with_context(|| format!("cannot {action}"))
     }
 
-    fn status_of(error: &anyhow::Error) -> Option<StatusCode> {
-        status_of(error)
+    fn status_of(error: &Error) -> Option<StatusCode> {
+        error.status()
     }
 }
 
@@ -95,16 +94,17 @@ pub async fn relayed<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
     tokio::time::timeout(RELAYED_TIMEOUT, request).await.ok().context("no response in time")?
 }
 
-pub fn is_forbidden(error: &anyhow::Error) -> bool {
-    status_of(error) == Some(StatusCode::FORBIDDEN)
+pub fn is_forbidden(error: &Error) -> bool {
+    error.status() == Some(StatusCode::FORBIDDEN)
 }
 
 /// Why a check was skipped. It quotes no response, since support bundles include it.
-pub fn reason(error: &anyhow::Error) -> String {
-    match status_of(error) {
+pub fn reason(error: &Error) -> String {
+    match error.status() {
         Some(StatusCode::FORBIDDEN) => "forbidden for this user".to_owned(),
         Some(status) => format!("the server responded with {status}"),
-        None if error.is::<serde_json::Error>() => "the response cannot be decoded".to_owned(),
+        None if matches!(error.kind(), Cause::Credentials(_)) => "the credential plugin has failed".to_owned(),
+        None if matches!(error.kind(), Cause::Json(_)) => "the response cannot be decoded".to_owned(),
         None => "no response".to_owned(),
     }
 }

@@ -5,7 +5,6 @@ use futures_util::future::join_all;
 use reqwest::StatusCode;
 
 use super::reader::{Discovery, Reader, reason};
-use crate::admin_client::status_of;
 
 pub async fn collect(reader: &Reader, discovery: &Discovery, scope: &Scope, cluster: &mut Cluster) -> Option<Skipped> {
     let mut lists = Vec::new();
@@ -18,7 +17,7 @@ pub async fn collect(reader: &Reader, discovery: &Discovery, scope: &Scope, clus
         match result {
             Ok((list, _)) => cluster.check_restrictions(resource, &list),
             // The message names the object, and quotes none of its content.
-            Err(error) if status_of(&error) == Some(StatusCode::INTERNAL_SERVER_ERROR) => {
+            Err(error) if error.status() == Some(StatusCode::INTERNAL_SERVER_ERROR) => {
                 cluster.fail_restrictions(resource, error.to_string());
             }
             Err(error) => skip_reason = Some(reason(&error)),

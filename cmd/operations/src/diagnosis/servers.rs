@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use admin_client::AdminClient;
 use api::cluster_api::{ClusterStatus, paths};
 use doctor::{Cluster, Skipped};
 use jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
+use reporting::{Cause, Result, bail};
 use reqwest::{Method, StatusCode, header::DATE, tls::TlsInfo};
 use tokio::time::Instant;
 
 use super::reader::{JSON, Reader, reason};
-use crate::admin_client::AdminClient;
 
 /// Every user may read this. Its `etcd` check fails without a leader.
 const READYZ: &str = "/readyz?verbose";
@@ -46,8 +46,8 @@ async fn probe(admin: &AdminClient, cluster: &mut Cluster) -> Result<()> {
     let response = match admin.request(Method::GET, READYZ).timeout(RESPONSE_TIMEOUT).send().await {
         Ok(response) => response,
         Err(error) => {
-            let mut reason = client::failover::failure_reason(&error);
-            if !error.is_connect() && !error.is_timeout() {
+            let Some(mut reason) = error.connection_failure().map(str::to_owned) else { return Err(error) };
+            if matches!(error.kind(), Cause::Disconnected { .. }) {
                 reason += ", after the TLS handshake: the server may refuse the client certificate";
             }
             servers.connection_error = Some(format!("Cannot connect to {}: {reason}", servers.url));

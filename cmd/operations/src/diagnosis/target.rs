@@ -1,14 +1,13 @@
 //! Resolves `KIND/NAME` and `--namespace`. A mistyped name is an error, so that it is not taken for a healthy object.
 
-use anyhow::{Context, Result, bail, ensure};
 use api::{resource::ApiResource, validation::names};
 use client::dynamic::resource_path;
 use doctor::{Ref, Resource, Scope};
+use reporting::{Context, Result, bail, ensure};
 use reqwest::StatusCode;
 use serde_json::Value;
 
 use super::reader::{Discovery, METADATA, Reader, is_forbidden};
-use crate::admin_client::status_of;
 
 pub fn split(target: &str) -> Result<(&str, &str)> {
     let is_valid =
@@ -52,12 +51,10 @@ pub(super) async fn resolve(
     };
     let path = resource_path(api, namespace.unwrap_or_default(), name).to_string();
     match reader.get(&path, METADATA, &format!("get {object}")).await {
-        Err(error) if status_of(&error) == Some(StatusCode::NOT_FOUND) => {
-            match other_namespace(reader, api, name).await {
-                Some(other) => bail!("{object} not found, but there is one in another namespace: use -n {other}"),
-                None => bail!("{object} not found"),
-            }
-        }
+        Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => match other_namespace(reader, api, name).await {
+            Some(other) => bail!("{object} not found, but there is one in another namespace: use -n {other}"),
+            None => bail!("{object} not found"),
+        },
         // Rights in a namespace need not include the Namespace object.
         Err(error) if !(is_namespace && is_forbidden(&error)) => Err(error),
         _ if is_namespace => Ok(Scope::Namespace(object.name)),

@@ -18,10 +18,11 @@ pub async fn collect(reader: &Reader, scope: &Scope, cluster: &mut Cluster) -> O
     let mut requests = Vec::new();
     for DryRun { path, object } in dry_runs.into_iter().take(MAX_DRY_RUNS) {
         let request = reader.admin.request(Method::POST, &format!("{path}?dryRun=All")).json(&object).timeout(TIMEOUT);
-        requests.push(reader.admin.send(request, "test a webhook"));
+        requests.push(request.fetch("test a webhook"));
     }
     for error in join_all(requests).await.into_iter().filter_map(Result::err) {
         let message = error.to_string();
+        // Kubernetes tells these two apart from other failures only by these fixed texts.
         match message.find("failed calling webhook") {
             Some(start) => cluster.dry_run_errors.push(message[start..].to_owned()),
             None if message.contains("denied the request") => {}

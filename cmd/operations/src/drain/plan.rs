@@ -2,20 +2,17 @@
 
 use api::{
     json::{items, str_field},
-    meta,
-    meta::time,
+    meta::{self, time},
     pod::{is_terminal_phase, phase},
     well_known::MIRROR_POD_ANNOTATION,
 };
 use serde_json::Value;
 
+use super::DrainOptions;
 use crate::{
-    cli::flags::drain::DrainOptions,
-    operations::{
-        eviction::describe_pod,
-        local_volume::node_of,
-        volume::state::{Group, claim_names},
-    },
+    eviction::describe_pod,
+    local_volume::node_of,
+    volume::state::{Group, claim_names},
 };
 
 #[derive(Default)]

@@ -2,18 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Result, bail};
+use admin_client::AdminClient;
+use reporting::{Result, bail};
 
 use crate::{
-    admin_client::AdminClient,
-    operations::{
-        backup::manifest::SavedVolume,
-        volume::{
-            mover,
-            state::{ClusterState, Group},
-            transfer,
-            transfer::Space,
-        },
+    local_volume::{capacity_bytes, local_handle, node_of},
+    volume::{
+        mover,
+        state::{ClusterState, Group},
+        transfer::{self, Space},
     },
 };
 
@@ -57,9 +54,8 @@ impl<'a> Targets<'a> {
             None => transfer::space(self.admin, node).await?,
         };
         for volume in &group.volumes {
-            let volume = SavedVolume { persistent_volume: volume.clone(), ..SavedVolume::default() };
-            let usage = transfer::usage(self.admin, volume.node(), &volume.id().handle).await?;
-            space.take(usage, volume.capacity_bytes())?;
+            let usage = transfer::usage(self.admin, node_of(volume), local_handle(volume).unwrap_or_default()).await?;
+            space.take(usage, capacity_bytes(volume))?;
         }
         self.space.insert(node.to_owned(), space);
         Ok(())

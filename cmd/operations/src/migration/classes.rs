@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::{
     json::{copy_field, str_field},
     meta,
-    net::{ingress_class, ingress_class::LEGACY_CLASS_ANNOTATION},
+    net::ingress_class::{self, LEGACY_CLASS_ANNOTATION},
     well_known::{LOCAL_PROVISIONER, STORAGE_CLASS_ANNOTATION},
 };
 use kinds::built_in::storage::storage_class;

@@ -1,22 +1,57 @@
-//! `minik8s import`: copies the workloads of another cluster into this one.
+//! Copies the workloads of another cluster into this one.
 
-pub mod apply;
-pub mod shared_hosts;
+mod apply;
+mod shared_hosts;
 
 use std::collections::BTreeSet;
 
-use anyhow::{Result, ensure};
+use admin_client::AdminClient;
 use api::meta;
+use reporting::{Context, Reporter, Result, ensure};
 
 use super::{
     ObjectId, classes, clean,
-    plan::{Plan, Step, Target},
-    served_kind, source,
+    plan::{Options, Plan, Step, Target},
+    served_kind,
+    source::{self, Source},
 };
-use crate::operations::cluster::Cluster;
+use crate::cluster::Cluster;
+
+/// An import that has read both clusters, and written nothing yet.
+pub struct Import {
+    pub plan: Plan,
+    /// Why parts of the source could not be read.
+    pub unread: Vec<String>,
+    source: Cluster,
+    target: Cluster,
+}
+
+impl Import {
+    pub async fn prepare(source: AdminClient, target: AdminClient, options: &Options) -> Result<Import> {
+        let source = Cluster::connect(source).await.context("source cluster")?;
+        let target = Cluster::connect(target).await.context("target cluster")?;
+        check_direction(&source, &target).await?;
+        let Source { objects, unread } = Source::read(&source, &options.namespaces).await?;
+        let mut plan = Plan::import(objects, options);
+        plan.compare(observe(&target, &plan).await?);
+        Ok(Import { plan, unread, source, target })
+    }
+
+    /// Returns the number of objects that failed. A rerun continues an interrupted import.
+    pub async fn apply(&self, reporter: &Reporter) -> Result<usize> {
+        shared_hosts::share(&self.source, &self.target, &self.plan, reporter).await?;
+        apply::apply(&self.target, &self.writes(), reporter)
+            .await
+            .context("the import stopped; run it again to continue")
+    }
+
+    pub fn writes(&self) -> Vec<&Step> {
+        self.plan.steps.iter().filter(|step| step.action.is_write()).collect()
+    }
+}
 
 /// Keeps swapped flags or a stale KUBECONFIG from causing writes to the cluster that the user is leaving.
-pub async fn check_direction(source: &Cluster, target: &Cluster) -> Result<()> {
+async fn check_direction(source: &Cluster, target: &Cluster) -> Result<()> {
     ensure!(
         target.get(&shared_hosts::built_in_class()).await?.is_some(),
         "the target at {} is not a minik8s cluster: select one with --data-dir, --name or --target-kubeconfig",
@@ -33,7 +68,7 @@ pub async fn check_direction(source: &Cluster, target: &Cluster) -> Result<()> {
     Ok(())
 }
 
-pub async fn observe(cluster: &Cluster, plan: &Plan) -> Result<Target> {
+async fn observe(cluster: &Cluster, plan: &Plan) -> Result<Target> {
     let planned: BTreeSet<_> = plan.steps.iter().map(Step::version_kind).collect();
     let mut target = Target::default();
     for resource in &cluster.resources {

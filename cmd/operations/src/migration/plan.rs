@@ -10,14 +10,13 @@ use api::{
 use serde_json::Value;
 
 use super::{
-    classes,
-    classes::Renames,
+    classes::{self, Renames},
     clean,
     distribution::Distribution,
     node_ports::PortUsers,
     object::{CRD, ObjectId, defined_kind, group_kind, remove},
-    order, scope, select,
-    select::{Reason, Selection},
+    order, scope,
+    select::{self, Reason, Selection},
     warnings,
 };
 

@@ -9,8 +9,7 @@ use api::{
 use serde_json::Value;
 
 use super::{
-    classes,
-    classes::Renames,
+    classes::{self, Renames},
     object::{CRD, GroupKind, ObjectId, RBAC, defined_kind, group_kind},
 };
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, Result};
 use api::{
     json::{items, str_field},
     resource::ApiResource,
 };
+use reporting::{Context, Result, one_line};
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 
@@ -14,7 +14,7 @@ use super::{
     object::{CRD, defined_kind, group_kind, served_kind},
     scope, select,
 };
-use crate::{admin_client::status_of, operations::cluster::Cluster, reporting::one_line::one_line};
+use crate::cluster::Cluster;
 
 #[derive(Default)]
 pub struct Source {
@@ -52,7 +52,7 @@ impl Source {
     async fn list(&mut self, cluster: &Cluster, resource: &ApiResource, namespace: &str) -> Result<()> {
         match cluster.list(resource, namespace).await {
             Ok(objects) => self.objects.extend(objects),
-            Err(error) => match status_of(&error) {
+            Err(error) => match error.status() {
                 None | Some(StatusCode::UNAUTHORIZED) => return Err(error),
                 Some(StatusCode::FORBIDDEN) => {
                     let place = if namespace.is_empty() { "the cluster" } else { namespace };

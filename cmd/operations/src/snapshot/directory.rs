@@ -6,8 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result};
 use apiserver::{SnapshotArchive, create_private_dir};
+use reporting::{Context, Result};
 use store::Revision;
 
 use super::{EXTENSION, passphrase::Passphrase, retention};

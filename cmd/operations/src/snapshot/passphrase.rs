@@ -5,7 +5,7 @@
 
 use std::{borrow::Cow, fs, num::NonZeroU32, path::Path};
 
-use anyhow::{Context, Result, ensure};
+use reporting::{Context, Error, Result, ensure};
 use ring::{
     aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
     pbkdf2,
@@ -111,7 +111,7 @@ pub fn seal(passphrase: &Passphrase, plain: &[u8]) -> Result<Vec<u8>> {
     let mut random = [0; SALT_LEN + NONCE_LEN];
     SystemRandom::new()
         .fill(&mut random)
-        .map_err(|_| anyhow::anyhow!("failed to get random bytes from the operating system"))?;
+        .map_err(|_| Error::message("failed to get random bytes from the operating system"))?;
     let (salt, nonce) = random.split_at(SALT_LEN);
     let mut out = [MAGIC, &ITERATIONS.get().to_le_bytes(), &random].concat();
     out.extend_from_slice(plain);
@@ -119,7 +119,7 @@ pub fn seal(passphrase: &Passphrase, plain: &[u8]) -> Result<Vec<u8>> {
     let key = derive_key(&passphrase.bytes, ITERATIONS, salt);
     let nonce = Nonce::assume_unique_for_key(nonce.try_into()?);
     let tag = key.seal_in_place_separate_tag(nonce, Aad::from(head), body);
-    let tag = tag.map_err(|_| anyhow::anyhow!("the snapshot is too large to encrypt"))?;
+    let tag = tag.map_err(|_| Error::message("the snapshot is too large to encrypt"))?;
     out.extend_from_slice(tag.as_ref());
     Ok(out)
 }

@@ -11,8 +11,9 @@ pub mod probe;
 
 use std::path::Path;
 
-use anyhow::{Context, Result, anyhow, ensure};
 use apiserver::{Snapshot, SnapshotArchive};
+use machine::rollback::Rollback;
+use reporting::{Context, Error, Reporter, Result, ensure};
 use store::{ClosedStore, Export, Lineage, Revision, SnapshotSummary, StagedStore};
 use tokio::runtime::Handle;
 use utils::text::count;
@@ -22,7 +23,17 @@ use self::{
     probe::Probe,
 };
 use super::store_version;
-use crate::{cli::flags::RestoreMode, machine::rollback::Rollback, reporting::progress::Progress};
+
+/// What a restore may change in a data directory.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RestoreMode {
+    /// Replaces the store of a stopped server.
+    pub in_place: bool,
+    /// Writes only the keys and tokens that are missing.
+    pub keys_only: bool,
+    /// Goes on although the cluster has a leader, or cannot be identified.
+    pub force: bool,
+}
 
 /// A restore that has passed all checks, and has taken the disk space for its store. Dropping it changes nothing.
 pub struct Restore<'a> {
@@ -38,9 +49,14 @@ pub struct Restore<'a> {
 
 impl<'a> Restore<'a> {
     /// Call it on one of the runtime's blocking threads.
-    pub fn prepare(data_dir: &'a Path, snapshot: &'a Snapshot, mode: RestoreMode) -> Result<Restore<'a>> {
+    pub fn prepare(
+        data_dir: &'a Path,
+        snapshot: &'a Snapshot,
+        mode: RestoreMode,
+        reporter: &Reporter,
+    ) -> Result<Restore<'a>> {
         check_target(data_dir, mode)?;
-        let export = Export::decode(snapshot.image.clone()).map_err(anyhow::Error::msg)?;
+        let export = Export::decode(snapshot.image.clone()).map_err(Error::message)?;
         let contents = export.summary();
         let config = store::Config::new(data_dir.join("store"));
         let mut rollback = Rollback::default();
@@ -57,39 +73,42 @@ impl<'a> Restore<'a> {
         let states = replaced.into_iter().chain([export.state()]);
         let members = Vec::from_iter(states.flat_map(|state| state.members().into_values()).filter(|it| !it.removed));
         let probe = Probe::new(data_dir).with_snapshot(snapshot).with_unverified();
-        let lineage = Handle::current().block_on(guard::check_cluster_is_down(&probe, &members, mode))?;
+        let lineage = Handle::current().block_on(guard::check_cluster_is_down(&probe, &members, mode, reporter))?;
         if lineage == Lineage::Successor {
-            announce_loss(contents.revision);
+            announce_loss(contents.revision, reporter);
         }
-        let store = Progress::during("restoring the store", || store.stage(export, lineage));
+        let store = reporter.during("restoring the store", || store.stage(export, lineage));
         Ok(Restore { contents, data_dir, mode, lineage, keys, store: store.context("restore the store")?, rollback })
     }
 
-    pub fn commit(mut self) -> Result<()> {
+    pub fn commit(mut self, reporter: &Reporter) -> Result<()> {
         self.keys.write_missing(self.data_dir)?;
         self.rollback.commit();
         let replaced = self.store.commit().context("restore the store")?;
         store_version::record_build(self.data_dir);
-        println!(
+        reporter.info(format!(
             "restored the store as of revision {} ({})",
             self.contents.revision,
             count(self.contents.keys, "record")
-        );
+        ));
         if let Some(replaced) = replaced {
-            println!(
+            reporter.info(format!(
                 "the replaced store is kept in {}: to go back to it, pass it to `minik8s snapshot restore --in-place`",
                 replaced.display()
-            );
+            ));
         }
         if self.mode.in_place {
-            println!("the node, its images and the data of its volumes are unchanged");
+            reporter.info("the node, its images and the data of its volumes are unchanged");
         }
         match self.lineage {
             Lineage::Successor => {
-                println!("after this server starts, the cluster's other servers set their stores aside and rejoin it");
+                reporter
+                    .info("after this server starts, the cluster's other servers set their stores aside and rejoin it");
             }
             Lineage::Copy => {
-                println!("while the original runs, start this copy without its address, --api-vip and backup schedule");
+                reporter.info(
+                    "while the original runs, start this copy without its address, --api-vip and backup schedule",
+                );
             }
         }
         Ok(())
@@ -110,8 +129,8 @@ pub fn read_kept_store(kept: &Path, data_dir: &Path) -> Result<Snapshot> {
     store_version::check_store_format(kept, data_dir)?;
     let exported = store::export_offline(&store::Config::new(kept)).with_context(|| format!("read {name}"))?;
     let (revision, image) = exported.with_context(|| format!("{name} has no data"))?;
-    let archive = SnapshotArchive::of_existing_files(data_dir, revision, &image).map_err(anyhow::Error::msg)?;
-    let state = Export::decode(image.into()).map_err(anyhow::Error::msg)?.state();
+    let archive = SnapshotArchive::of_existing_files(data_dir, revision, &image).map_err(Error::message)?;
+    let state = Export::decode(image.into()).map_err(Error::message)?.state();
     let snapshot = Snapshot::read(&archive.archive).ok().filter(|it| it.has_key_of(&state) != Some(false));
     snapshot.with_context(|| {
         format!(
@@ -125,16 +144,16 @@ pub fn read_kept_store(kept: &Path, data_dir: &Path) -> Result<Snapshot> {
 /// Keeps servers and other commands out of a data directory's store.
 pub fn lock_store(data_dir: &Path) -> Result<ClosedStore> {
     ClosedStore::lock(&store::Config::new(data_dir.join("store"))).map_err(|error| match error {
-        store::Error::InUse { .. } => anyhow!(
+        store::Error::InUse { .. } => Error::message(format!(
             "the server in {} is running: stop it, then try again. If it is stopped, another command uses its store",
             data_dir.display()
-        ),
-        error => anyhow::Error::new(error).context("open the store"),
+        )),
+        error => Error::from(error).context("open the store"),
     })
 }
 
-pub fn announce_loss(revision: Revision) {
-    eprintln!("warning: this discards all changes to the cluster after revision {revision}");
+pub fn announce_loss(revision: Revision, reporter: &Reporter) {
+    reporter.warning(format!("this discards all changes to the cluster after revision {revision}"));
 }
 
 fn check_target(data_dir: &Path, mode: RestoreMode) -> Result<()> {
@@ -170,8 +189,14 @@ mod tests {
         let (_, image) = store::Store::in_memory(store::Config::new(&data_dir)).await.unwrap().export();
         let snapshot = Snapshot { image: image.into(), files: Vec::new() };
         let test = move || {
-            let prepare =
-                |in_place| Restore::prepare(&data_dir, &snapshot, RestoreMode { in_place, ..RestoreMode::default() });
+            let prepare = |in_place| {
+                Restore::prepare(
+                    &data_dir,
+                    &snapshot,
+                    RestoreMode { in_place, ..RestoreMode::default() },
+                    &Reporter::to_log(),
+                )
+            };
             let refusal = |in_place| prepare(in_place).err().unwrap().to_string();
             assert!(refusal(true).contains("omit --in-place"));
             let unfinished = prepare(false).unwrap();

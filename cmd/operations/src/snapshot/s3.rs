@@ -2,15 +2,18 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
 use apiserver::SnapshotArchive;
 use backup::{BucketPath, Storage};
 use jiff::Timestamp;
+use reporting::{Context, Result, ensure};
 use store::{Revision, SnapshotSummary};
-use utils::text::{escape, size};
 
-use super::{EXTENSION, TIME_FORMAT, contents, decode, passphrase, passphrase::Passphrase, retention};
-use crate::{cli::flags::repository::S3Args, operations::s3::S3Settings};
+use super::{
+    EXTENSION, TIME_FORMAT, contents, decode,
+    passphrase::{self, Passphrase},
+    retention,
+};
+use crate::s3::S3Settings;
 
 /// Where scheduled snapshots go.
 #[derive(Clone)]
@@ -40,11 +43,11 @@ pub struct RemoteFile {
 
 impl RemoteFile {
     /// Returns `None` for a local file.
-    pub fn parse(file: &Path, flags: &S3Args) -> Result<Option<RemoteFile>> {
+    pub fn parse(file: &Path, settings: &S3Settings) -> Result<Option<RemoteFile>> {
         let Some(path) = file.to_str().and_then(|url| url.strip_prefix("s3://")) else { return Ok(None) };
         let parts = path.rsplit_once('/').filter(|(_, name)| !["", ".", ".."].contains(name));
         let (folder, name) = parts.context("expected s3://BUCKET/PATH/FILE")?;
-        let storage = flags.settings().storage(format!("s3://{folder}").parse()?)?;
+        let storage = settings.storage(format!("s3://{folder}").parse()?)?;
         Ok(Some(RemoteFile { storage, key: name.to_owned() }))
     }
 
@@ -86,19 +89,22 @@ impl RemoteFile {
     }
 }
 
-/// Prints the snapshots of all clusters below a folder, each cluster's by revision.
-pub fn list(folder: BucketPath, flags: &S3Args) -> Result<()> {
-    let storage = flags.settings().storage(folder)?;
+pub struct Listed {
+    pub url: String,
+    pub modified: Timestamp,
+    pub bytes: u64,
+}
+
+/// Lists the snapshots of all clusters below a folder, each cluster's by revision.
+pub fn list(folder: BucketPath, settings: &S3Settings) -> Result<Vec<Listed>> {
+    let storage = settings.storage(folder)?;
     let mut objects = storage.list("")?;
     objects.retain(|object| object.key.rsplit('.').next() == Some(EXTENSION));
     objects.sort_by_cached_key(|object| (Path::new(&object.key).parent().map(Path::to_owned), revision(&object.key)));
-    if objects.is_empty() {
-        println!("there are no *.{EXTENSION} files in {storage}");
-    }
-    for object in objects {
-        println!("{storage}/{}\t{:.0}, {}", escape(&object.key), object.modified, size(object.size));
-    }
-    Ok(())
+    Ok(objects
+        .iter()
+        .map(|it| Listed { url: format!("{storage}/{}", it.key), modified: it.modified, bytes: it.size })
+        .collect())
 }
 
 /// Returns the revision in the name of a scheduled snapshot, or `None` for a file that a user has put beside them.

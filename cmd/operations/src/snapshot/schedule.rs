@@ -5,9 +5,9 @@ use std::{
     time::Duration,
 };
 
-use anyhow::Result;
 use apiserver::Snapshots;
 use jiff::Timestamp;
+use reporting::{Error, Result};
 use store::Revision;
 
 use super::{TIME_FORMAT, directory, passphrase::Passphrase};
@@ -61,7 +61,7 @@ pub fn dir(data_dir: &Path) -> PathBuf {
 }
 
 async fn take(snapshots: &Snapshots, dir: PathBuf, schedule: Schedule) -> Result<()> {
-    let snapshot = snapshots.take().await.map_err(anyhow::Error::msg)?;
+    let snapshot = snapshots.take().await.map_err(Error::message)?;
     let time = Timestamp::now().strftime(TIME_FORMAT).to_string();
     let add = move || directory::add(&dir, &snapshot, &time, schedule.passphrase.as_ref(), schedule.keep);
     tokio::task::spawn_blocking(add).await?.map(drop)

@@ -6,7 +6,7 @@ use api::cluster_api::{ScheduleStatus, is_in_future};
 use jiff::Timestamp;
 
 use super::Schedule;
-use crate::operations::snapshot;
+use crate::snapshot;
 
 /// With a short interval, a failed snapshot has time for a retry before it is overdue.
 const MIN_SLACK_SECONDS: i64 = 600;

@@ -7,14 +7,14 @@ mod record;
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
 use apiserver::{DATA_FORMAT, SnapshotArchive};
+use machine::{data_dir::store_dir, version::VERSION};
+use reporting::{Context, Error, Reporter, Result, bail};
 use store::{Revision, Store, external::Datastore};
 use utils::text::escape;
 
 use self::record::Record;
 use super::{directory, passphrase::Passphrase};
-use crate::machine::{data_dir::store_dir, version::VERSION};
 
 /// Apart from the scheduled snapshots, whose retention would soon delete these.
 const SNAPSHOT_DIR: &str = "snapshots/pre-upgrade";
@@ -34,7 +34,12 @@ pub struct Options {
 }
 
 /// Makes an existing store ready for this build. Call it before the store is opened.
-pub async fn prepare(data_dir: &Path, datastore: Option<&Datastore>, options: &Options) -> Result<()> {
+pub async fn prepare(
+    data_dir: &Path,
+    datastore: Option<&Datastore>,
+    options: &Options,
+    reporter: &Reporter,
+) -> Result<()> {
     let previous = check_format(data_dir)?;
     let store_dir = store_dir(data_dir);
     if !store::store_exists(&store_dir) || previous == Some(Record::of_this_build()) || options.skips_snapshot {
@@ -46,7 +51,7 @@ pub async fn prepare(data_dir: &Path, datastore: Option<&Datastore>, options: &O
     let Some((revision, image)) = exported else { return Ok(()) };
     let version = previous.as_ref().map_or(UNRECORDED_VERSION, |record| &record.version);
     let saved = SnapshotArchive::of_existing_files(data_dir, revision, &image)
-        .map_err(anyhow::Error::msg)
+        .map_err(Error::message)
         .and_then(|archive| save(data_dir, &archive, version, options.passphrase.as_ref()));
     let alternative = if options.has_skip_flag {
         "start without a way back with `minik8s server --skip-upgrade-snapshot`"
@@ -59,7 +64,7 @@ pub async fn prepare(data_dir: &Path, datastore: Option<&Datastore>, options: &O
              Remove the cause, or {alternative}"
         )
     })?;
-    println!("snapshot for rolling back to minik8s {}: {}", escape(version), file.display());
+    reporter.info(format!("snapshot for rolling back to minik8s {}: {}", escape(version), file.display()));
     Record::of_this_build().write(&store_dir)
 }
 
@@ -156,7 +161,9 @@ mod tests {
         for (content, expected) in [(newer, "format 999 of the newer minik8s 9.0.0"), ("{", "is damaged")] {
             fs::write(store_dir(dir.path()).join(record::FILE), content).unwrap();
             let error =
-                prepare(dir.path(), None, &Options { skips_snapshot: true, ..Options::default() }).await.unwrap_err();
+                prepare(dir.path(), None, &Options { skips_snapshot: true, ..Options::default() }, &Reporter::to_log())
+                    .await
+                    .unwrap_err();
             assert!(error.to_string().contains(expected), "{error}");
         }
     }

@@ -2,22 +2,22 @@
 
 use std::net::IpAddr;
 
-use anyhow::{Context, Result, bail};
+use admin_client::AdminClient;
 use api::{meta::selector::Selector, pod::is_terminal_phase};
 use client::Key;
 use netdata::{
     Cidr, Dual, Family,
     trace::{Target, TraceRequest, TraceResult},
 };
+use reporting::{Context, Result, bail};
 use reqwest::Method;
 use serde_json::Value;
 
 use super::{
-    endpoints, names,
-    names::Peer,
+    endpoints,
+    names::{self, Peer},
     peer::{TraceDestination, TracePeer, trace_peer},
 };
-use crate::admin_client::AdminClient;
 
 /// A client for the cluster, with its list of nodes.
 pub struct Cluster<'a> {

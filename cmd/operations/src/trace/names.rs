@@ -3,9 +3,9 @@
 
 use std::net::IpAddr;
 
-use anyhow::{Context, Result, bail};
 use api::{meta, meta::selector::Selector};
 use client::Key;
+use reporting::{Context, Error, Result, bail};
 use serde_json::Value;
 
 use super::{cluster::Cluster, endpoints, peer::TracePeer};
@@ -69,7 +69,7 @@ async fn service_or_pod(cluster: &Cluster<'_>, key: &Key, side: Side) -> Result<
 async fn deployment_pod(cluster: &Cluster<'_>, key: &Key) -> Result<Value> {
     let deployment = cluster.get_in("/apis/apps/v1", "deployments", key).await?;
     let deployment = deployment.with_context(|| format!("Deployment {key} not found"))?;
-    let selector = Selector::from_json(&deployment["spec"]["selector"])?;
+    let selector = Selector::from_json(&deployment["spec"]["selector"]).map_err(Error::library)?;
     let pods = cluster.pods(&key.namespace, &selector).await?;
     let best = pods.into_iter().min_by_key(|pod| (!endpoints::is_ready(pod), pod["status"]["podIP"].is_null()));
     best.with_context(|| format!("Deployment {key} has no pods"))

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context, Result, bail, ensure};
 use api::cluster_api::upgrade::{Phase, Report, SignedRelease, Upgrade, UpgradeStatus};
+use machine::release::Release;
+use reporting::{Context, Result, bail, ensure};
 
 use super::plan::{View, is_offline};
-use crate::machine::release::Release;
 
 /// Returns the cluster's upgrade if it is to the same release, since a new one could not roll it back. Fails if it must
 /// end before another starts.
@@ -73,9 +73,9 @@ pub fn check_machine(report: &Report, release: &Release) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        machine::release::tests::{assert_fails, release},
-        operations::upgrade::plan::tests::cluster,
+    use crate::upgrade::{
+        plan::tests::cluster,
+        test_release::{assert_fails, release},
     };
 
     #[test]

@@ -5,35 +5,46 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use anyhow::{Result, bail, ensure};
 use api::cluster_api::upgrade::{Machine, Phase, State, Upgrade};
+use reporting::{Event, Reporter, Result, bail, ensure};
 use tokio::time::{Instant, sleep};
 use utils::text::escape;
 
 use super::{
     POLL_INTERVAL,
-    connection::{Connection, Superseded},
-    plan,
-    plan::{Direction, Step, View},
+    connection::{Connection, SUPERSEDED},
+    plan::{self, Direction, Step, View},
 };
 
 /// Added to a machine's timeout: enough for its old binary to start and report, or for a dead node to become NotReady.
 const GRACE_PERIOD: Duration = Duration::from_secs(90);
-/// Shorter waits are routine, and are not printed.
+/// Shorter waits are routine, and are not reported.
 const LONG_WAIT: Duration = Duration::from_secs(20);
 /// Keeps a message that quotes a machine's report within the server's limit.
 const MAX_MESSAGE_BYTES: usize = 1024;
 
 /// Writes `upgrade` over the given generation, and takes it to its end.
-pub async fn run(connection: Connection, generation: u64, upgrade: Upgrade) -> Result<()> {
-    let mut rollout = Rollout { connection, generation, upgrade, waits: BTreeMap::new(), restarting: None };
+///
+/// Every machine first downloads and verifies the release. Then each gets its turn to restart, the servers before the
+/// agents, and the next one only once it is healthy. A machine that fails returns to its old binary by itself, and the
+/// upgrade stops. All state is in the cluster: if the future is dropped, the current turn ends on its own, no further
+/// one starts, and [`resume`](super::resume) continues or rolls back.
+pub async fn run(connection: Connection, generation: u64, upgrade: Upgrade, reporter: &Reporter) -> Result<()> {
+    let mut rollout = Rollout {
+        connection,
+        reporter: reporter.clone(),
+        generation,
+        upgrade,
+        waits: BTreeMap::new(),
+        restarting: None,
+    };
     rollout.connection.set_retry_timeout(rollout.wait_timeout());
     rollout.write().await?;
-    println!("started; if this command is interrupted, run `minik8s upgrade --continue`");
+    reporter.info("started; if this command is interrupted, run `minik8s upgrade --continue`");
     loop {
         let view = rollout.connection.observe().await?;
-        ensure!(view.status.generation == rollout.generation, Superseded);
-        rollout.print_finished_restart(&view);
+        ensure!(view.status.generation == rollout.generation, "{SUPERSEDED}");
+        rollout.report_finished_restart(&view);
         match plan::next_step(&rollout.upgrade, &view) {
             Step::Wait(reason) => rollout.wait(reason).await?,
             Step::Turn(machine) => rollout.give_turn(machine).await?,
@@ -47,6 +58,7 @@ pub async fn run(connection: Connection, generation: u64, upgrade: Upgrade) -> R
 }
 
 struct Rollout {
+    reporter: Reporter,
     connection: Connection,
     generation: u64,
     upgrade: Upgrade,
@@ -58,19 +70,19 @@ struct Rollout {
 
 struct Wait {
     since: Instant,
-    is_printed: bool,
+    is_reported: bool,
 }
 
 impl Rollout {
     async fn wait(&mut self, reason: String) -> Result<()> {
         let timeout = self.wait_timeout();
-        let wait = self.waits.entry(reason.clone()).or_insert(Wait { since: Instant::now(), is_printed: false });
+        let wait = self.waits.entry(reason.clone()).or_insert(Wait { since: Instant::now(), is_reported: false });
         if wait.since.elapsed() > timeout {
             return self.stop(&format!("timed out after {}s: {reason}", timeout.as_secs())).await;
         }
-        if wait.since.elapsed() > LONG_WAIT && !wait.is_printed {
-            wait.is_printed = true;
-            println!("waiting: {}", escape(&reason));
+        if wait.since.elapsed() > LONG_WAIT && !wait.is_reported {
+            wait.is_reported = true;
+            self.reporter.info(format!("waiting: {}", escape(&reason)));
         }
         sleep(POLL_INTERVAL).await;
         Ok(())
@@ -81,16 +93,16 @@ impl Rollout {
         self.write().await?;
         self.waits.clear();
         if Direction::of(&self.upgrade) == Direction::Upgrade || plan::is_changed(&self.upgrade, machine) {
-            print_line(machine, "restarting");
+            report_machine(machine, "restarting", &self.reporter);
         }
         self.restarting = Some(machine.id.clone());
         Ok(())
     }
 
-    fn print_finished_restart(&mut self, view: &View) {
+    fn report_finished_restart(&mut self, view: &View) {
         let machine = view.status.machines.iter().find(|machine| self.restarting.as_ref() == Some(&machine.id));
         if let Some(machine) = machine.filter(|machine| plan::state(&self.upgrade, machine) == State::Done) {
-            print_line(machine, &format!("runs {}", view.version(machine).unwrap_or("?")));
+            report_machine(machine, &format!("runs {}", view.version(machine).unwrap_or("?")), &self.reporter);
             self.restarting = None;
         }
     }
@@ -119,9 +131,9 @@ impl Rollout {
         }
         self.write().await?;
         for machine in view.status.machines.iter().filter(|it| plan::state(&self.upgrade, it) != State::Done) {
-            print_line(machine, &state(&self.upgrade, machine));
+            report_machine(machine, &state(&self.upgrade, machine), &self.reporter);
         }
-        println!("{summary} {}", escape(&self.upgrade.version));
+        self.reporter.info(format!("{summary} {}", escape(&self.upgrade.version)));
         Ok(())
     }
 
@@ -135,8 +147,8 @@ impl Rollout {
     }
 }
 
-fn print_line(machine: &Machine, text: &str) {
-    println!("{}: {}", escape(&machine.name), escape(text));
+fn report_machine(machine: &Machine, text: &str, reporter: &Reporter) {
+    reporter.report(Event::Machine { name: machine.name.clone(), state: text.to_owned() });
 }
 
 pub fn state(upgrade: &Upgrade, machine: &Machine) -> String {

@@ -5,16 +5,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result, ensure};
 use apiserver::{Snapshot, SnapshotArchive, create_private_dir};
+use reporting::{Context, Error, Result, ensure};
 
-use crate::{
-    cli::flags,
-    operations::{
-        snapshot,
-        snapshot::{EXTENSION, TIME_FORMAT, directory, passphrase::Passphrase},
-    },
-};
+use crate::snapshot::{self, EXTENSION, TIME_FORMAT, directory, passphrase::Passphrase};
 
 pub const SNAPSHOT_DIR: &str = "snapshots/upgrade";
 /// Apart, so that dry runs do not displace the snapshot that a rollback needs.
@@ -35,17 +29,22 @@ pub struct Destination {
 }
 
 impl Destination {
-    pub fn new(flags: &flags::Upgrade, kubeconfig: &Path) -> Result<Destination> {
-        if let Some(file) = &flags.snapshot {
+    pub fn new(
+        file: Option<PathBuf>,
+        passphrase_file: Option<&Path>,
+        data_dir: Option<&Path>,
+        is_dry_run: bool,
+    ) -> Result<Destination> {
+        if let Some(file) = &file {
             ensure!(file != Path::new("-"), "--snapshot needs a file name");
             ensure!(!file.exists(), "--snapshot {} already exists: choose another name", file.display());
         }
-        let is_local = kubeconfig.ends_with("kubeconfig.yaml") && kubeconfig.with_file_name("tls/ca.key").exists();
-        let dir = if flags.dry_run { DRY_RUN_DIR } else { SNAPSHOT_DIR };
+
+        let dir = if is_dry_run { DRY_RUN_DIR } else { SNAPSHOT_DIR };
         Ok(Destination {
-            file: flags.snapshot.clone(),
-            dir: is_local.then(|| kubeconfig.with_file_name(dir)),
-            passphrase: flags.secret.passphrase_file.as_deref().map(Passphrase::read).transpose()?,
+            file,
+            dir: data_dir.map(|data_dir| data_dir.join(dir)),
+            passphrase: passphrase_file.map(Passphrase::read).transpose()?,
         })
     }
 
@@ -57,7 +56,7 @@ impl Destination {
         let time = jiff::Timestamp::now().strftime(TIME_FORMAT).to_string();
         let passphrase = self.passphrase.as_ref();
         if let (None, Some(dir)) = (&self.file, &self.dir) {
-            let revision = snapshot::contents(Snapshot::read(&archive).map_err(anyhow::Error::msg)?)?.revision;
+            let revision = snapshot::contents(Snapshot::read(&archive).map_err(Error::message)?)?.revision;
             let archive = SnapshotArchive { revision, archive };
             create_private_dir(dir)?;
             // Two commands would delete each other's temporary files.

@@ -8,19 +8,12 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, ensure};
 use api::cluster_api::upgrade::{MAX_BINARY_BYTES, SignedRelease};
+use machine::release::{self, CHECKSUMS_FILE, MANIFEST_FILE, Release, SIGNATURE_FILE};
+use reporting::{Context, Error, Progress, Reporter, Result, ensure};
 use reqwest::{Client, Url};
 use tempfile::{NamedTempFile, TempPath};
 use utils::text::size;
-
-use crate::{
-    machine::{
-        release,
-        release::{CHECKSUMS_FILE, MANIFEST_FILE, Release, SIGNATURE_FILE},
-    },
-    reporting::progress::Progress,
-};
 
 /// Holds the checksums of more than a hundred files.
 const MAX_TEXT_BYTES: u64 = 16 << 10;
@@ -51,24 +44,24 @@ impl Source {
             ensure!(Path::new(text).is_dir(), "{text} is not a directory: give the directory or URL of a release");
             return Ok(Source::Directory(text.into()));
         }
-        let base = Url::parse(text).context("SOURCE is not a valid URL")?;
+        let base = Url::parse(text).map_err(Error::library).context("SOURCE is not a valid URL")?;
         ensure!(matches!(base.scheme(), "http" | "https"), "SOURCE must be a directory, or an http or https URL");
         let builder = http_client::builder().read_timeout(STALL_TIMEOUT).timeout(DOWNLOAD_TIMEOUT);
         Ok(Source::Url { client: builder.build().context("cannot create an HTTP client")?, base })
     }
 
-    pub async fn signed_release(&self) -> Result<SignedRelease> {
+    pub async fn signed_release(&self, reporter: &Reporter) -> Result<SignedRelease> {
         Ok(SignedRelease {
-            checksums: self.text(CHECKSUMS_FILE).await?,
-            signature: self.text(SIGNATURE_FILE).await.context("cannot verify the signature")?,
-            manifest: self.text(MANIFEST_FILE).await?,
+            checksums: self.text(CHECKSUMS_FILE, reporter).await?,
+            signature: self.text(SIGNATURE_FILE, reporter).await.context("cannot verify the signature")?,
+            manifest: self.text(MANIFEST_FILE, reporter).await?,
         })
     }
 
-    pub async fn binary(&self, release: &Release, architecture: &str) -> Result<Binary> {
+    pub async fn binary(&self, release: &Release, architecture: &str, reporter: &Reporter) -> Result<Binary> {
         let expected = release.binary_digest(architecture)?;
         let name = release::binary_name(architecture);
-        let file = self.fetch(&name, MAX_BINARY_BYTES).await?;
+        let file = self.fetch(&name, MAX_BINARY_BYTES, reporter).await?;
         let digest = release::sha256_file(file.path()).with_context(|| format!("cannot read {name}"))?;
         ensure!(
             digest == expected,
@@ -77,12 +70,12 @@ impl Source {
         Ok(Binary { name, digest, file })
     }
 
-    async fn text(&self, name: &str) -> Result<String> {
-        let file = self.fetch(name, MAX_TEXT_BYTES).await?;
+    async fn text(&self, name: &str, reporter: &Reporter) -> Result<String> {
+        let file = self.fetch(name, MAX_TEXT_BYTES, reporter).await?;
         fs::read_to_string(file.path()).with_context(|| format!("cannot read {name}"))
     }
 
-    async fn fetch(&self, name: &str, limit: u64) -> Result<LocalFile> {
+    async fn fetch(&self, name: &str, limit: u64, reporter: &Reporter) -> Result<LocalFile> {
         match self {
             Source::Directory(dir) => {
                 let path = dir.join(name);
@@ -94,7 +87,7 @@ impl Source {
                 url.set_path(&format!("{}/{name}", base.path().trim_end_matches('/')));
                 // The user and the query may hold secrets.
                 let shown = format!("{}{}", url.origin().ascii_serialization(), url.path());
-                let progress = Progress::start(&format!("downloading {name}"), 0);
+                let progress = reporter.progress(&format!("downloading {name}"), 0);
                 let file = download(client, url, limit, progress).await;
                 Ok(LocalFile::Downloaded(file.with_context(|| format!("cannot download {shown}"))?))
             }
@@ -150,7 +143,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::machine::release::tests::{assert_fails, directory, release};
+    use crate::upgrade::test_release::{assert_fails, directory, release};
 
     #[tokio::test]
     async fn directories_and_urls_are_verified_and_bounded() -> Result<()> {
@@ -170,10 +163,11 @@ mod tests {
         tokio::spawn(axum::serve(listener, Router::new().fallback(serve)).into_future());
         for text in [url, dir.path().display().to_string()] {
             let source = Source::parse(&text)?;
-            assert_eq!(fs::read(source.binary(&release(), "amd64").await?.path())?, b"amd64\n");
-            assert_fails(source.binary(&release(), "arm64").await, "does not match its checksum");
-            assert_fails(source.signed_release().await, "larger than");
-            let error = format!("{:#}", source.text(MANIFEST_FILE).await.expect_err("a missing file"));
+            assert_eq!(fs::read(source.binary(&release(), "amd64", &Reporter::to_log()).await?.path())?, b"amd64\n");
+            assert_fails(source.binary(&release(), "arm64", &Reporter::to_log()).await, "does not match its checksum");
+            assert_fails(source.signed_release(&Reporter::to_log()).await, "larger than");
+            let error =
+                format!("{:#}", source.text(MANIFEST_FILE, &Reporter::to_log()).await.expect_err("a missing file"));
             assert!(error.contains(MANIFEST_FILE) && !error.contains("secret"), "{error}");
         }
         Ok(())

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context, Result, bail, ensure};
 use api::{conditions, meta, util::hollow::HOLLOW_AGENT_LABEL};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use reporting::{Context, Result, bail, ensure};
 use scheduler::{
     csi_nodes::CsiConstraints,
     filter,

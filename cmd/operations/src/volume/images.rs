@@ -4,22 +4,18 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use anyhow::{Result, bail};
+use admin_client::AdminClient;
 use api::{
     json::{items, str_field},
     meta, pod,
 };
 use node::image::qualified_name;
+use reporting::{Reporter, Result, VolumeStep, bail, one_line};
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use super::{requests, state::Group};
-use crate::{
-    admin_client::{AdminClient, status_of},
-    cli::transcript::{errln, outln},
-    reporting::one_line::one_line,
-};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PULL_TIMEOUT: Duration = Duration::from_secs(900);
@@ -28,15 +24,15 @@ const PULL_FAILURES: [&str; 4] = ["ErrImagePull", "ImagePullBackOff", "ErrImageN
 const NOBODY_UID: u32 = 65534;
 
 /// Fails if the target cannot get an image. Only warns if the namespace does not admit the pod.
-pub async fn pull(admin: &AdminClient, group: &Group, target: &Value, id: &str) -> Result<()> {
+pub async fn pull(admin: &AdminClient, group: &Group, target: &Value, id: &str, reporter: &Reporter) -> Result<()> {
     let Some(pod) = pull_pod(group, target, id) else { return Ok(()) };
     let node = meta::name(target);
-    outln!("{group}: pulling images on node {node}");
+    reporter.volume(group, VolumeStep::PullingImages { node: node.to_owned() });
     match admin.post::<Value>(&pods_path(group), pod, "create a pod that pulls the images").await {
         Ok(_) => {}
-        Err(error) if status_of(&error) == Some(StatusCode::CONFLICT) => {}
-        Err(error) if requests::is_transient(&error) => return Err(error),
-        Err(error) => errln!("warning: {}; the pods will wait for their images", one_line(&error)),
+        Err(error) if error.status() == Some(StatusCode::CONFLICT) => {}
+        Err(error) if error.is_transient() => return Err(error),
+        Err(error) => reporter.warning(format!("{}; the pods will wait for their images", one_line(&error))),
     }
     let path = format!("{}/{}", pods_path(group), pod_name(id));
     let Ok(result) = timeout(PULL_TIMEOUT, wait_for_images(admin, &path, node)).await else {
@@ -48,8 +44,8 @@ pub async fn pull(admin: &AdminClient, group: &Group, target: &Value, id: &str) 
 
 pub async fn delete_pod(admin: &AdminClient, group: &Group, id: &str) -> Result<()> {
     let request = admin.request(Method::DELETE, &format!("{}/{}", pods_path(group), pod_name(id)));
-    match admin.send(request.timeout(DELETE_TIMEOUT), "delete the pod that pulled the images").await {
-        Err(error) if status_of(&error) != Some(StatusCode::NOT_FOUND) => Err(error),
+    match request.timeout(DELETE_TIMEOUT).fetch("delete the pod that pulled the images").await {
+        Err(error) if error.status() != Some(StatusCode::NOT_FOUND) => Err(error),
         _ => Ok(()),
     }
 }

@@ -5,36 +5,28 @@
 
 use std::time::Duration;
 
-use anyhow::{Error, Result, ensure};
+use admin_client::{AdminClient, RETRY_PERIOD, retry};
 use api::{
     meta,
     volume_move::{MoveRecord, Phase},
 };
+use reporting::{Cause, Error, Reporter, Result, VolumeStep, ensure};
 use reqwest::StatusCode;
 use serde_json::Value;
 use tokio::time::sleep;
 
 use super::{
     plan::{record_patch, switch_patch},
-    requests,
-    requests::{RETRY_PERIOD, retry, volume_path},
+    requests::{self, volume_path},
     state::Group,
 };
-use crate::{
-    admin_client::{AdminClient, status_of},
-    cli::transcript::outln,
-    operations::local_volume::node_of,
-};
+use crate::local_volume::node_of;
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(2);
 /// A holder that misses three renewals is taken for dead. If it is not, it stops at its next write.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(6);
 /// A conflict is usually with this command's own renewal.
 const MAX_CONFLICTS: usize = 5;
-
-#[derive(Debug, thiserror::Error)]
-#[error("this command's move has expired, or another command has taken it over: run it again")]
-pub struct LockLost;
 
 pub struct Lock<'a> {
     admin: &'a AdminClient,
@@ -46,7 +38,7 @@ pub struct Lock<'a> {
 
 impl<'a> Lock<'a> {
     /// Starts a move, or takes over the group's unfinished one.
-    pub async fn acquire(admin: &'a AdminClient, group: &Group, to: &str) -> Result<Lock<'a>> {
+    pub async fn acquire(admin: &'a AdminClient, group: &Group, to: &str, reporter: &Reporter) -> Result<Lock<'a>> {
         let record = MoveRecord {
             id: group.record().map_or_else(random_id, |record| record.id),
             from: group.node.clone(),
@@ -57,7 +49,7 @@ impl<'a> Lock<'a> {
         let mut volumes = group.volumes.clone();
         volumes.retain(|volume| MoveRecord::of(volume).is_none_or(|other| other.id == record.id));
         if volumes.iter().filter_map(MoveRecord::of).any(|record| record.holder.is_some()) {
-            outln!("{group}: checking whether the command that began the move still runs");
+            reporter.volume(group, VolumeStep::CheckingHolder);
             sleep(TAKEOVER_DELAY).await;
         }
         let lock = Lock { admin, volumes, record };
@@ -67,7 +59,7 @@ impl<'a> Lock<'a> {
                 ensure!(record.is_some(), "another command is moving {group}: wait for it, or interrupt it");
                 Ok(Some(record_patch(record.as_ref())))
             };
-            retry(RETRY_PERIOD, || lock.update(seen, take)).await?;
+            retry(RETRY_PERIOD, reporter, || lock.update(seen, take)).await?;
         }
         Ok(lock)
     }
@@ -78,7 +70,7 @@ impl<'a> Lock<'a> {
             sleep(RENEW_INTERVAL).await;
             let renew = |record: MoveRecord| MoveRecord { renewals: record.renewals + 1, ..record };
             if let Err(error) = self.update_all(|record| Ok(record_patch(Some(&renew(record))))).await
-                && error.is::<LockLost>()
+                && is_lost(&error)
             {
                 return error;
             }
@@ -95,6 +87,7 @@ impl<'a> Lock<'a> {
         Ok(phases)
     }
 
+    /// Keeps new pods from starting with the volumes. The hold expires unless the record is renewed.
     pub async fn hold(&self) -> Result<()> {
         self.update_all(|record| {
             let phase = if record.phase == Phase::Copying { Phase::Held } else { record.phase };
@@ -103,11 +96,12 @@ impl<'a> Lock<'a> {
         .await
     }
 
+    /// Gives each held volume to `target` in one write, which also ends its hold. There is no way back after it.
     pub async fn switch(&self, target: &Value) -> Result<()> {
         self.update_all(|record| match record.phase {
             Phase::Held => Ok(switch_patch(record, target)),
             Phase::Switched => Ok(record_patch(Some(&record))),
-            Phase::Copying | Phase::Aborting => Err(LockLost.into()),
+            Phase::Copying | Phase::Aborting => Err(Cause::MoveLockLost.into()),
         })
         .await
     }
@@ -126,6 +120,7 @@ impl<'a> Lock<'a> {
         self.update_all(|record| Ok(record_patch(Some(&record.released())))).await
     }
 
+    /// Ends the move by removing this holder's records. Those of another holder stay.
     pub async fn remove(&self) -> Result<()> {
         for volume in &self.volumes {
             self.update(volume, |current| Ok(self.own_record(current).ok().map(|_| record_patch(None)))).await?;
@@ -144,8 +139,8 @@ impl<'a> Lock<'a> {
             .then(|| MoveRecord { holder: self.record.holder.clone(), ..record })
     }
 
-    fn own_record(&self, volume: &Value) -> Result<MoveRecord, LockLost> {
-        MoveRecord::of(volume).filter(|record| record.holder == self.record.holder).ok_or(LockLost)
+    fn own_record(&self, volume: &Value) -> Result<MoveRecord, Cause> {
+        MoveRecord::of(volume).filter(|record| record.holder == self.record.holder).ok_or(Cause::MoveLockLost)
     }
 
     async fn update_all(&self, patch_for: impl Fn(MoveRecord) -> Result<Value>) -> Result<()> {
@@ -163,8 +158,9 @@ impl<'a> Lock<'a> {
             let Some(mut patch) = patch_for(&current)? else { return Ok(()) };
             meta::set(&mut patch, "resourceVersion", meta::resource_version(&current));
             let result = requests::merge_patch(self.admin, &volume_path(volume), &patch).await;
-            match result.as_ref().err().and_then(status_of) {
+            match result.as_ref().err().and_then(Error::status) {
                 Some(StatusCode::CONFLICT | StatusCode::NOT_FOUND) if conflicts < MAX_CONFLICTS => conflicts += 1,
+                Some(StatusCode::CONFLICT) => return result.map_err(Error::into_temporary),
                 _ => return result,
             }
         }
@@ -174,6 +170,10 @@ impl<'a> Lock<'a> {
     async fn current(&self, volume: &Value) -> Result<Option<Value>> {
         requests::get(self.admin, &volume_path(volume)).await
     }
+}
+
+pub fn is_lost(error: &Error) -> bool {
+    matches!(error.kind(), Cause::MoveLockLost)
 }
 
 fn random_id() -> String {

@@ -2,23 +2,18 @@
 
 use std::pin::{Pin, pin};
 
-use anyhow::{Context, Error, Result, bail, ensure};
+use admin_client::{AdminClient, RETRY_PERIOD, retry};
 use api::volume_move::{MoveRecord, Phase};
+use reporting::{Context, Error, Reporter, Result, VolumeStep, bail, ensure, one_line};
 
 pub use super::preflight::{check, check_pods};
 use super::{
-    lock::{Lock, LockLost},
+    lock::{self, Lock},
     plan::{Step, next_step},
-    requests::{RETRY_PERIOD, retry},
     state::{ClusterState, Group},
     steps::Move,
 };
-use crate::{
-    admin_client::AdminClient,
-    cli::transcript::{errln, outln},
-    operations::eviction::Eviction,
-    reporting::one_line::one_line,
-};
+use crate::eviction::Eviction;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
@@ -36,81 +31,101 @@ pub async fn dry_run(
     group: &Group,
     to: &str,
     options: &Options,
+    reporter: &Reporter,
 ) -> Result<()> {
     if group.node == to && group.record().is_none() {
-        outln!("{group}: already on node {to}");
+        reporter.volume(&group, VolumeStep::AlreadyOn { node: to.to_owned() });
     } else {
         check(admin, state, group, Some(to), options).await?;
-        outln!("{group}: would move from node {} to node {to} (dry run)", group.node);
+        reporter.volume(group, VolumeStep::WouldMove { from: group.node.clone(), to: to.to_owned() });
     }
     Ok(())
 }
 
-/// Moves a group, or continues its move. If `cancel` resolves, rolls back and returns its error.
+/// Moves a group to the node `to`, or continues its move.
+///
+/// It records the move on the PersistentVolumes, and copies while the pods run. It then holds and stops the pods,
+/// copies the rest, verifies the copy, switches the volumes to the target, and deletes the source. No pod can start
+/// between the final copy and the switch, and the source is deleted only after the switch. If `cancel` resolves or a
+/// step fails before the switch, the move is rolled back, and the pods start on the source again. After the switch,
+/// only the deletion is left for the next run. If the future is dropped, the hold expires, and the next run continues.
 pub async fn run(
     admin: &AdminClient,
     group: &Group,
     to: &str,
     options: &Options,
     cancel: impl Future<Output = Error>,
+    reporter: &Reporter,
 ) -> Result<()> {
     let mut cancel = pin!(cancel);
     let prepared = tokio::select! {
         biased;
         error = &mut cancel => Err(error),
-        result = prepare(admin, group, to, options) => result,
+        result = prepare(admin, group, to, options, reporter) => result,
     };
     let Some(group) = &prepared? else { return Ok(()) };
-    let lock = Lock::acquire(admin, group, to).await?;
-    let action = if group.record().is_some() { "continuing the move" } else { "moving" };
-    outln!("{group}: {action} from node {} to node {to}", group.node);
-    let task = Move { admin, group, options, lock };
+    let lock = Lock::acquire(admin, group, to, reporter).await?;
+    let from = group.node.clone();
+    let start = match group.record() {
+        Some(_) => VolumeStep::Continuing { from, to: to.to_owned() },
+        None => VolumeStep::Moving { from, to: to.to_owned() },
+    };
+    reporter.volume(group, start);
+    let task = Move { admin, group, options, reporter, lock };
     if let Err(error) = while_locked(&task.lock, advance(&task, cancel)).await {
-        if !error.is::<LockLost>()
+        if !lock::is_lost(&error)
             && let Err(unfinished) = roll_back(&task).await
         {
             bail!("{error:#}; {unfinished:#}");
         }
         return Err(error);
     }
-    retry(RETRY_PERIOD, || task.lock.remove()).await?;
-    outln!("{group}: moved to node {to}");
+    task.retry(|| task.lock.remove()).await?;
+    reporter.volume(group, VolumeStep::Moved { to: to.to_owned() });
     Ok(())
 }
 
 /// Rolls back the group's unfinished move. With `force`, ends it even if a node keeps a spare copy.
-pub async fn abort(admin: &AdminClient, group: &Group, force: bool) -> Result<()> {
+pub async fn abort(admin: &AdminClient, group: &Group, force: bool, reporter: &Reporter) -> Result<()> {
     let Some(MoveRecord { from, to, .. }) = group.record() else {
-        outln!("{group}: no move to abort");
+        reporter.info(format!("{group}: no move to abort"));
         return Ok(());
     };
     let options = &Options::default();
-    let task = Move { admin, group, options, lock: Lock::acquire(admin, group, &to).await? };
+    let task = Move { admin, group, options, reporter, lock: Lock::acquire(admin, group, &to, reporter).await? };
     if !force {
         return roll_back(&task).await;
     }
     if let Err(error) = while_locked(&task.lock, task.roll_back()).await {
-        ensure!(!error.is::<LockLost>(), LockLost);
-        errln!("warning: {}", one_line(&error));
+        ensure!(!lock::is_lost(&error), error);
+        reporter.warning(one_line(&error));
     }
-    retry(RETRY_PERIOD, || task.lock.remove()).await?;
-    outln!("{group}: ended the move; `minik8s volume ls` on nodes {from} and {to} shows any spare copy");
+    task.retry(|| task.lock.remove()).await?;
+    reporter
+        .info(format!("{group}: ended the move; `minik8s volume ls` on nodes {from} and {to} shows any spare copy"));
     Ok(())
 }
 
 /// Returns the group as it is now, or `None` if it is on the target.
-async fn prepare(admin: &AdminClient, seen: &Group, to: &str, options: &Options) -> Result<Option<Group>> {
+async fn prepare(
+    admin: &AdminClient,
+    seen: &Group,
+    to: &str,
+    options: &Options,
+    reporter: &Reporter,
+) -> Result<Option<Group>> {
+    admin.discover_servers().await;
     loop {
-        let state = retry(RETRY_PERIOD, || ClusterState::read(admin)).await?;
+        let state = retry(RETRY_PERIOD, reporter, || ClusterState::read(admin)).await?;
         let group = state.group_of(&seen.namespace, seen.first_claim())?;
         match group.record() {
-            Some(record) if record.phase == Phase::Aborting => abort(admin, &group, false).await?,
+            Some(record) if record.phase == Phase::Aborting => abort(admin, &group, false, reporter).await?,
             None if group.node == to => {
-                outln!("{group}: already on node {to}");
+                reporter.volume(&group, VolumeStep::AlreadyOn { node: to.to_owned() });
                 return Ok(None);
             }
             _ => {
-                retry(RETRY_PERIOD, || check(admin, &state, &group, Some(to), options)).await?;
+                retry(RETRY_PERIOD, reporter, || check(admin, &state, &group, Some(to), options)).await?;
                 return Ok(Some(group));
             }
         }
@@ -120,7 +135,7 @@ async fn prepare(admin: &AdminClient, seen: &Group, to: &str, options: &Options)
 async fn advance(task: &Move<'_>, mut cancel: Pin<&mut impl Future<Output = Error>>) -> Result<()> {
     let mut last = None;
     while last != Some(Step::DeleteSource) {
-        let phases = retry(RETRY_PERIOD, || task.lock.phases()).await?;
+        let phases = task.retry(|| task.lock.phases()).await?;
         let step = next_step(&phases, last);
         tokio::select! {
             biased;
@@ -140,8 +155,8 @@ async fn roll_back(task: &Move<'_>) -> Result<()> {
         let _ = task.lock.release().await;
         return Err(error);
     }
-    retry(RETRY_PERIOD, || task.lock.remove()).await.context("cannot finish the rollback")?;
-    outln!("{}: rolled back to node {}", task.group, task.group.node);
+    task.retry(|| task.lock.remove()).await.context("cannot finish the rollback")?;
+    task.reporter.volume(task.group, VolumeStep::RolledBack { to: task.group.node.clone() });
     Ok(())
 }
 

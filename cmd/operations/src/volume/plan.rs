@@ -1,6 +1,5 @@
 //! The decisions of a move: whether it may stop the pods, its next step, and its writes. Pure.
 
-use anyhow::{Result, bail, ensure};
 use api::{
     conditions,
     json::{int, items, str_field},
@@ -9,10 +8,11 @@ use api::{
     volume_move::{MOVE_ANNOTATION, MoveRecord, Phase},
     well_known::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED, HOSTNAME_LABEL, VOLUME_NODE_LABEL},
 };
+use reporting::{Result, bail, ensure};
 use serde_json::{Value, json};
 
 use super::state::{ClusterState, Group};
-use crate::operations::eviction::describe_pod;
+use crate::eviction::describe_pod;
 
 /// Takes a tenth of a second on a gigabit link.
 const SMALL_PASS_BYTES: u64 = 12 << 20;

@@ -1,30 +1,26 @@
 //! The checks before a move. They change nothing.
 
-use anyhow::{Context, Result, bail, ensure};
+use admin_client::AdminClient;
 use api::{
     conditions,
     json::{non_empty_str, str_field},
     meta,
     volume_move::{MoveRecord, Phase},
 };
-use reqwest::StatusCode;
+use reporting::{Context, Result, bail, ensure, one_line};
+use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::{
     mover::Options,
-    plan, requests,
-    requests::volume_path,
+    plan,
+    requests::{self, volume_path},
     state::{ClusterState, Group},
-    transfer,
-    transfer::Usage,
+    transfer::{self, Usage},
 };
 use crate::{
-    admin_client::{AdminClient, status_of},
-    operations::{
-        eviction::describe_pod,
-        local_volume::{capacity_bytes, local_handle},
-    },
-    reporting::one_line::one_line,
+    eviction::describe_pod,
+    local_volume::{capacity_bytes, local_handle},
 };
 
 /// Returns the target: that of an unfinished move, or `to`, or the best node with room for the pods and the data.
@@ -97,8 +93,9 @@ async fn refused_eviction(admin: &AdminClient, group: &Group) -> Result<Option<S
         let path = format!("/api/v1/namespaces/{}/pods/{name}/eviction?dryRun=All", group.namespace);
         let body = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
         let action = format!("evict {}", describe_pod(pod));
-        let Err(error) = admin.post::<Value>(&path, body, &action).await else { continue };
-        match status_of(&error) {
+        let request = admin.request(Method::POST, &path).json(&body).without_retries();
+        let Err(error) = request.fetch(&action).await else { continue };
+        match error.status() {
             Some(StatusCode::NOT_FOUND) => {}
             Some(StatusCode::TOO_MANY_REQUESTS) => return Ok(Some(one_line(&error).trim_end_matches('.').to_owned())),
             _ => return Err(error),
@@ -141,7 +138,7 @@ async fn check_switch(admin: &AdminClient, state: &ClusterState, group: &Group, 
     let patch = plan::switch_patch(record, state.node(to).with_context(|| format!("there is no node {to}"))?);
     for volume in &group.volumes {
         match requests::merge_patch(admin, &format!("{}?dryRun=All", volume_path(volume)), &patch).await {
-            Err(error) if status_of(&error) == Some(StatusCode::UNPROCESSABLE_ENTITY) => {
+            Err(error) if error.status() == Some(StatusCode::UNPROCESSABLE_ENTITY) => {
                 return Err(
                     error.context("the server would refuse the move; if it is of an earlier release, upgrade it")
                 );

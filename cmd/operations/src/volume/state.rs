@@ -2,16 +2,16 @@
 
 use std::{collections::BTreeSet, fmt};
 
-use anyhow::{Result, bail, ensure};
 use api::{
     json::{items, str_field},
     meta, pod,
     volume_move::MoveRecord,
 };
+use reporting::{Result, bail, ensure};
 use serde_json::Value;
 use utils::text::escape;
 
-use crate::operations::local_volume::{is_ephemeral, local_handle, node_of};
+use crate::local_volume::{is_ephemeral, local_handle, node_of};
 
 #[derive(Clone, Default)]
 pub struct ClusterState {

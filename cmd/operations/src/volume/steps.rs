@@ -2,30 +2,22 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use admin_client::{AdminClient, RETRY_PERIOD, retry};
 use api::{json::int, meta, volume_move::Phase};
+use reporting::{Context, Error, Reporter, Result, VolumeStep, bail, ensure, one_line};
 use serde_json::Value;
 use tokio::time::sleep;
-use utils::text::size;
 
 use super::{
     images,
     lock::Lock,
     mover::Options,
-    plan,
-    plan::Step,
+    plan::{self, Step},
     preflight, requests,
-    requests::{RETRY_PERIOD, retry},
     state::{ClusterState, Group, claim_name},
-    transfer,
-    transfer::{Pass, Transfer},
+    transfer::{self, Pass, Transfer},
 };
-use crate::{
-    admin_client::AdminClient,
-    cli::transcript::{errln, outln},
-    operations::{eviction::describe_pod, local_volume::local_handle},
-    reporting::{one_line::one_line, progress::Progress},
-};
+use crate::{eviction::describe_pod, local_volume::local_handle};
 
 /// Short, because it adds to the downtime.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -38,6 +30,7 @@ pub struct Move<'a> {
     pub group: &'a Group,
     pub options: &'a Options,
     pub lock: Lock<'a>,
+    pub reporter: &'a Reporter,
 }
 
 impl Move<'_> {
@@ -51,25 +44,25 @@ impl Move<'_> {
         match step {
             Step::Copy => self.copy(&pending).await,
             Step::StopPods => {
-                outln!("{group}: stopping pods");
-                retry(RETRY_PERIOD, || self.lock.hold()).await?;
+                self.reporter.volume(group, VolumeStep::StoppingPods);
+                self.retry(|| self.lock.hold()).await?;
                 self.stop_pods().await
             }
             Step::FinalCopy => {
-                outln!("{group}: copying the rest and verifying");
+                self.reporter.volume(group, VolumeStep::Verifying);
                 for transfer in &pending {
-                    retry(RETRY_PERIOD, || self.final_copy(transfer)).await?;
+                    self.retry(|| self.final_copy(transfer)).await?;
                 }
                 Ok(())
             }
             Step::Switch => {
-                outln!("{group}: switching to node {}", self.lock.record.to);
-                retry(RETRY_PERIOD, || async { self.lock.switch(&self.target().await?).await }).await
+                self.reporter.volume(group, VolumeStep::Switching { to: self.lock.record.to.clone() });
+                self.retry(|| async { self.lock.switch(&self.target().await?).await }).await
             }
             Step::DeleteSource => {
-                outln!("{group}: deleting the source on node {}", group.node);
+                self.reporter.volume(group, VolumeStep::DeletingSource { node: group.node.clone() });
                 let switched = in_phases(&[Some(Phase::Switched)]);
-                retry(RETRY_PERIOD, || self.delete_source(&switched)).await
+                self.retry(|| self.delete_source(&switched)).await
             }
             Step::RollBack => bail!("a volume of {group} was deleted, or its move was aborted"),
         }
@@ -79,42 +72,50 @@ impl Move<'_> {
     pub async fn roll_back(&self) -> Result<()> {
         let (group, to) = (self.group, &self.lock.record.to);
         let command = group.command();
-        let unfinished =
-            |error| anyhow!("cannot finish the rollback: {error:#}; run `{command} --abort` later, or with --force");
-        let phases = retry(CLEANUP_RETRY_PERIOD, || self.lock.phases()).await.map_err(unfinished)?;
+        let unfinished = |error| {
+            Error::message(format!(
+                "cannot finish the rollback: {error:#}; run `{command} --abort` later, or with --force"
+            ))
+        };
+        let phases = retry(CLEANUP_RETRY_PERIOD, self.reporter, || self.lock.phases()).await.map_err(unfinished)?;
         ensure!(
             !phases.contains(&Some(Phase::Switched)),
             "{group} has already switched to node {to}: finish the move with `{command} --to {to}`"
         );
-        outln!("{group}: rolling back");
-        retry(RETRY_PERIOD, || self.lock.abort()).await.map_err(unfinished)?;
-        retry(CLEANUP_RETRY_PERIOD, || self.delete_copies()).await.map_err(unfinished)
+        self.reporter.volume(group, VolumeStep::RollingBack);
+        self.retry(|| self.lock.abort()).await.map_err(unfinished)?;
+        retry(CLEANUP_RETRY_PERIOD, self.reporter, || self.delete_copies()).await.map_err(unfinished)
+    }
+
+    pub async fn retry<T, F: Future<Output = Result<T>>>(&self, step: impl FnMut() -> F) -> Result<T> {
+        retry(RETRY_PERIOD, self.reporter, step).await
     }
 
     /// Copies while the pods run, until little is left and they may be stopped.
     async fn copy(&self, transfers: &[Transfer<'_>]) -> Result<()> {
         let (admin, group) = (self.admin, self.group);
-        let pull = || async { images::pull(admin, group, &self.target().await?, &self.lock.record.id).await };
-        match retry(RETRY_PERIOD, pull).await {
-            Err(error) if self.options.force => errln!("warning: {}", one_line(&error)),
+        let pull =
+            || async { images::pull(admin, group, &self.target().await?, &self.lock.record.id, self.reporter).await };
+        match self.retry(pull).await {
+            Err(error) if self.options.force => self.reporter.warning(one_line(&error)),
             result => result?,
         }
         let mut sent = Vec::new();
         loop {
-            outln!("{group}: copying (pass {})", sent.len() + 1);
+            self.reporter.volume(group, VolumeStep::Copying { pass: sent.len() + 1 });
             let started = Instant::now();
             let mut bytes = 0;
             for transfer in transfers {
-                bytes += retry(RETRY_PERIOD, || live_pass(transfer)).await?;
+                bytes += self.retry(|| live_pass(transfer)).await?;
             }
-            outln!("{group}: sent {} in {:.1} s", size(bytes), started.elapsed().as_secs_f64());
+            self.reporter.volume(group, VolumeStep::Sent { bytes, time: started.elapsed() });
             sent.push(bytes);
             if !group.pods.is_empty() && plan::needs_another_pass(&sent) {
                 continue;
             }
-            let Some(violation) = retry(RETRY_PERIOD, || self.check_again()).await? else { return Ok(()) };
-            outln!("{group}: waiting: {violation}");
-            while retry(RETRY_PERIOD, || self.check_again()).await?.is_some() {
+            let Some(violation) = self.retry(|| self.check_again()).await? else { return Ok(()) };
+            self.reporter.volume(group, VolumeStep::Waiting { reason: violation });
+            while self.retry(|| self.check_again()).await?.is_some() {
                 sleep(BUDGET_POLL_INTERVAL).await;
             }
         }
@@ -135,18 +136,18 @@ impl Move<'_> {
     /// Stops the pods that were on the source when the hold began. The kubelet starts no later one.
     async fn stop_pods(&self) -> Result<()> {
         let Options { eviction, force, .. } = self.options;
-        let pods = retry(RETRY_PERIOD, || self.pods_on_source()).await?;
+        let pods = self.retry(|| self.pods_on_source()).await?;
         pods.iter().try_for_each(|pod| plan::check_pod(pod, *force))?;
         for pod in &pods {
-            retry(RETRY_PERIOD, || eviction.try_evict(self.admin, pod)).await?;
+            self.retry(|| eviction.try_evict(self.admin, pod)).await?;
         }
         let longest = pods.iter().filter_map(|pod| int(&pod["spec"], "terminationGracePeriodSeconds")).max();
         let grace_seconds = eviction.grace_period.map(i64::from).or(longest).unwrap_or_default();
         let timeout = Duration::from_secs(grace_seconds.unsigned_abs()).saturating_add(RETRY_PERIOD);
         let started = Instant::now();
-        let _progress = Progress::start("waiting for the pods to stop", 0);
+        let _progress = self.reporter.progress("waiting for the pods to stop", 0);
         loop {
-            let current = retry(RETRY_PERIOD, || self.pods_on_source()).await?;
+            let current = self.retry(|| self.pods_on_source()).await?;
             let remaining = pods.iter().find(|pod| current.iter().any(|it| meta::uid(it) == meta::uid(pod)));
             let Some(pod) = remaining else { return Ok(()) };
             ensure!(
@@ -162,9 +163,10 @@ impl Move<'_> {
     async fn final_copy(&self, transfer: &Transfer<'_>) -> Result<()> {
         // Takes back the commit of an earlier attempt.
         transfer.reopen().await?;
-        transfer.pass(Pass::Final, &Progress::start(&format!("verifying {}", transfer.claim), 0)).await?;
+        transfer.pass(Pass::Final, &self.reporter.progress(&format!("verifying {}", transfer.claim), 0)).await?;
         if let Some(path) = transfer.commit().await? {
-            outln!("{}: node {} had an old copy, which is now in {}", self.group, transfer.to, path);
+            self.reporter
+                .info(format!("{}: node {} had an old copy, which is now in {}", self.group, transfer.to, path));
         }
         Ok(())
     }
@@ -176,7 +178,7 @@ impl Move<'_> {
             self.options.eviction.try_evict(self.admin, pod).await?;
         }
         if self.node(&self.group.node).await?.is_none() {
-            errln!("warning: node {} was deleted, so its disk keeps the old copy", self.group.node);
+            self.reporter.warning(format!("node {} was deleted, so its disk keeps the old copy", self.group.node));
             return Ok(());
         }
         for transfer in transfers {
@@ -189,7 +191,10 @@ impl Move<'_> {
     async fn delete_copies(&self) -> Result<()> {
         images::delete_pod(self.admin, self.group, &self.lock.record.id).await?;
         if self.node(&self.group.node).await?.is_none() {
-            errln!("warning: node {} was deleted, so node {} keeps its copy", self.group.node, self.lock.record.to);
+            self.reporter.warning(format!(
+                "node {} was deleted, so node {} keeps its copy",
+                self.group.node, self.lock.record.to
+            ));
             return Ok(());
         }
         for transfer in self.transfers() {
@@ -222,6 +227,7 @@ impl Move<'_> {
         let record = &self.lock.record;
         Vec::from_iter(self.lock.volumes.iter().map(|volume| Transfer {
             server: self.admin,
+            reporter: self.reporter,
             id: &record.id,
             from: &record.from,
             to: &record.to,
@@ -236,5 +242,5 @@ impl Move<'_> {
 async fn live_pass(transfer: &Transfer<'_>) -> Result<u64> {
     let usage = transfer::usage(transfer.server, transfer.from, transfer.handle).await?;
     transfer.begin().await?;
-    transfer.pass(Pass::Live, &Progress::start(&format!("copying {}", transfer.claim), usage.bytes)).await
+    transfer.pass(Pass::Live, &transfer.reporter.progress(&format!("copying {}", transfer.claim), usage.bytes)).await
 }

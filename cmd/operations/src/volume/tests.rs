@@ -8,8 +8,7 @@ use serde_json::{Value, json};
 
 use super::{
     images::pull_pod,
-    plan,
-    plan::Step,
+    plan::{self, Step},
     state::{ClusterState, Group},
 };
 
@@ -164,18 +163,4 @@ fn only_missing_images_are_pulled() {
     assert_eq!(pod["spec"]["containers"].as_array().map(Vec::len), Some(1));
     let node = json!({"status": {"images": [{"names": ["docker.io/library/db:1"]}]}});
     assert_eq!(pull_pod(&group, &node, "1"), None);
-}
-
-#[test]
-fn claim_may_be_named_with_its_kind() {
-    let claims = [json!({"metadata": {"namespace": "pvc", "name": "old"}})];
-    for (argument, namespace, expected) in [
-        ("pvc/data", None, "data"),
-        ("persistentvolumeclaim/data", None, "data"),
-        ("shop/data", None, "shop/data"),
-        ("pvc/old", None, "pvc/old"),
-        ("pvc/old", Some("shop"), "old"),
-    ] {
-        assert_eq!(crate::commands::volume::without_kind(argument, namespace, &claims), expected);
-    }
 }

@@ -1,39 +1,27 @@
 //! Transfers a volume between two nodes for `minik8s volume move`. Every step can be repeated.
 
 use std::{
-    io,
-    io::{Read, Write},
+    io::{self, Read, Write},
     sync::{Arc, atomic::Ordering},
 };
 
-use anyhow::{Context, Result, ensure};
+use admin_client::AdminClient;
 pub use node::volumes::transfer::protocol::Pass;
 use node::volumes::{
     backup::{
-        pipe, protocol,
-        protocol::{Frame, Volume},
+        pipe,
+        protocol::{self, Frame, Volume},
     },
     transfer::protocol::{MAX_INDEX_BYTES, MIN_VERSION, Message, Move, Reply, Request, SourceStep, TargetStep},
 };
+use reporting::{Cause, Context, Error, Progress, Reporter, Result, ensure};
 use reqwest::Body;
-use utils::text::{escape, size};
+use utils::text::{printable, size};
 
-use crate::{
-    admin_client::AdminClient,
-    operations::node_client::{NodeClient, Refused},
-    reporting::progress::Progress,
-};
+use crate::node_client::NodeClient;
 
 /// Of a text that a node has sent.
 const MAX_MESSAGE_CHARS: usize = 1000;
-
-#[derive(Debug, thiserror::Error)]
-#[error("node {node}: {message}")]
-struct NodeError {
-    node: String,
-    message: String,
-    is_transient: bool,
-}
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
@@ -51,17 +39,13 @@ pub struct Space {
 
 pub struct Transfer<'a> {
     pub server: &'a AdminClient,
+    pub reporter: &'a Reporter,
     pub id: &'a str,
     pub from: &'a str,
     pub to: &'a str,
     pub namespace: &'a str,
     pub claim: &'a str,
     pub handle: &'a str,
-}
-
-/// Whether a step failed for a reason that may pass, such as a lost connection.
-pub fn is_transient(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<NodeError>().is_some_and(|error| error.is_transient)
 }
 
 pub async fn usage(server: &AdminClient, node: &str, handle: &str) -> Result<Usage> {
@@ -128,7 +112,9 @@ impl Transfer<'_> {
         let (sender, chunks) = pipe::outgoing();
         // Stays open to the end, so that the source's error is reported and not the target's about a short stream.
         let body = sender.clone();
-        body.send(encode(Request::Target(self.subject(), TargetStep::Receive(pass))).into()).await?;
+        body.send(encode(Request::Target(self.subject(), TargetStep::Receive(pass))).into())
+            .await
+            .map_err(Error::library)?;
         let mut out = pipe::writer(sender);
         let done = Arc::clone(&progress.done);
         let relay = move |sent: &mut u64, message: &Message, payload: &[u8]| {
@@ -179,17 +165,17 @@ impl Transfer<'_> {
     }
 
     fn warn_kept(&self, node: &str, dir: &str, reason: &str) {
-        eprintln!("warning: {}/{}: kept {dir} on node {node}, since {reason}", self.namespace, self.claim);
+        self.reporter.warning(format!("{}/{}: kept {dir} on node {node}, since {reason}", self.namespace, self.claim));
     }
 
     async fn on_source(&self, step: SourceStep) -> Result<Option<String>> {
         let reply = ask(&self.source(), Request::Source(self.subject(), step)).await?;
-        Ok(reply.kept.as_deref().map(printable))
+        Ok(reply.kept.map(|dir| printable(&dir, MAX_MESSAGE_CHARS)))
     }
 
     async fn on_target(&self, step: TargetStep) -> Result<Option<String>> {
         let reply = ask(&self.target(), Request::Target(self.subject(), step)).await?;
-        Ok(reply.kept.as_deref().map(printable))
+        Ok(reply.kept.map(|dir| printable(&dir, MAX_MESSAGE_CHARS)))
     }
 
     fn source(&self) -> NodeClient<'_> {
@@ -229,13 +215,13 @@ async fn stream<T: Send + 'static>(
     mut visit: impl FnMut(&mut T, &Message, &[u8]) -> io::Result<()> + Send + 'static,
 ) -> Result<(Reply, T)> {
     let node = client.node.to_owned();
-    let read = move |input: &mut dyn Read| -> io::Result<Result<(Reply, T), NodeError>> {
+    let read = move |input: &mut dyn Read| -> io::Result<Result<(Reply, T)>> {
         let mut payload = Vec::new();
         loop {
             let message = Message::read(input, &mut payload)?;
             if let Message::Error(text) | Message::TransientError(text) = &message {
                 let is_transient = matches!(message, Message::TransientError(_));
-                return Ok(Err(NodeError { node, message: printable(text), is_transient }));
+                return Ok(Err(node_error(&node, text, is_transient)));
             }
             visit(&mut state, &message, &payload)?;
             if let Message::End(reply) = message {
@@ -243,7 +229,7 @@ async fn stream<T: Send + 'static>(
             }
         }
     };
-    Ok(client.call(body, read).await.map_err(|error| connection_error(client, &error))??)
+    client.call(body, read).await.map_err(|error| connection_error(client, &error))?
 }
 
 fn append_index(request: &mut Vec<u8>, message: &Message, payload: &[u8]) -> io::Result<()> {
@@ -260,16 +246,13 @@ fn encode(request: Request) -> Vec<u8> {
     Frame::Request(protocol::Request::Move(request)).encode()
 }
 
-fn connection_error(client: &NodeClient<'_>, error: &anyhow::Error) -> NodeError {
-    NodeError {
-        node: client.node.to_owned(),
-        message: printable(&format!("{error:#}")),
-        is_transient: !error.is::<Refused>(),
-    }
+fn connection_error(client: &NodeClient<'_>, error: &Error) -> Error {
+    node_error(client.node, &format!("{error:#}"), !matches!(error.kind(), Cause::Refused(_) | Cause::Credentials(_)))
 }
 
-fn printable(text: &str) -> String {
-    escape(&String::from_iter(text.chars().take(MAX_MESSAGE_CHARS)))
+fn node_error(node: &str, text: &str, is_transient: bool) -> Error {
+    let message = format!("node {node}: {}", printable(text, MAX_MESSAGE_CHARS));
+    Error::from(if is_transient { Cause::Temporary(message) } else { Cause::Refused(message) })
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use api::validation::names;
 use clap::{ArgGroup, Args, Subcommand};
 
 use super::{
-    RestoreMode, RunningServer,
+    Output, RestoreMode, RunningServer,
     repository::{ListBackups, RepositoryArgs},
     values::node_name,
 };
@@ -45,6 +45,9 @@ pub struct VerifyBackups {
     /// Where --restore creates its scratch directory. Defaults to TMPDIR, then to /var/tmp.
     #[arg(long, value_name = "DIR", requires = "restore")]
     pub scratch_dir: Option<PathBuf>,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value = "text", value_name = "FORMAT")]
+    pub output: Output,
 }
 
 #[derive(Args, Debug)]
@@ -85,8 +88,10 @@ pub struct RestoreBackup {
 #[derive(Args, Debug)]
 pub struct RecoverNode {
     /// Name of the lost node. Its Node object may be deleted already.
-    #[arg(value_parser = node_name)]
     pub node: String,
+    /// The second word of `KIND NAME`.
+    #[arg(hide = true, value_name = "NAME")]
+    pub object_name: Option<String>,
     #[command(flatten)]
     pub repository: RepositoryArgs,
     #[command(flatten)]

@@ -4,32 +4,17 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
-use super::{RunningServer, values::duration};
+use super::{Report, RunningServer, values::duration};
 
 #[derive(Subcommand, Debug)]
 pub enum CertificateAction {
     /// List the client certificates and the cluster CA.
-    Ls(ListCertificates),
+    Ls(Report),
     /// Revoke client certificates on all servers and nodes, and close their open connections.
     Revoke(Revoke),
     /// Replace the cluster CA while the cluster runs, or resume doing so. This ends all earlier kubeconfigs and join
     /// tokens. Run it on a server.
     RotateCa(RotateCa),
-}
-
-#[derive(Args, Debug)]
-pub struct ListCertificates {
-    #[command(flatten)]
-    pub server: RunningServer,
-    /// Output format.
-    #[arg(short, long, value_name = "FORMAT", default_value = "text")]
-    pub output: ListFormat,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum ListFormat {
-    Text,
-    Json,
 }
 
 #[derive(Args, Debug)]

@@ -2,13 +2,14 @@
 
 use std::{ffi::OsString, net::SocketAddr, path::PathBuf, time::Duration};
 
+use anyhow::Context;
 use clap::{ArgMatches, Args, FromArgMatches, Subcommand, parser::ValueSource, value_parser};
+use dev_cluster::{instance, manage};
+use machine::{dev::workers::MAX_NODES, paths::named_cluster_dir};
 
 use super::{
-    ClusterAccess, ConfigFile, Controllers, DataDir, Encrypt, LocalCluster, Networks, Node, Output, Scheduling,
-    Uninstall, values::duration,
+    ClusterAccess, ConfigFile, Controllers, DataDir, Encrypt, Networks, Node, Output, Scheduling, values::duration,
 };
-use crate::machine::dev::workers::MAX_NODES;
 
 #[derive(Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -52,6 +53,9 @@ pub struct Dev {
     /// IDs of the flags that were left at their defaults.
     #[arg(skip)]
     pub defaulted_flags: Vec<String>,
+    /// Whether the user has set `--data-dir`, here or for the subcommand.
+    #[arg(skip)]
+    pub has_data_dir: bool,
     #[command(flatten)]
     pub data: DataDir,
     /// Leave pods running on exit. The next start adopts them.
@@ -94,7 +98,6 @@ pub enum When {
 #[derive(Subcommand, Debug)]
 pub enum DevAction {
     /// List your development clusters on this machine.
-    #[command(visible_alias = "list")]
     Ls {
         #[command(flatten)]
         cluster: DevCluster,
@@ -102,7 +105,8 @@ pub enum DevAction {
         #[arg(long, short, value_enum, default_value = "text", value_name = "FORMAT")]
         output: Output,
     },
-    /// Run a command in the namespaces of the first node, where the addresses of nodes, pods and Services are reachable.
+    /// Run a command in the namespaces of the first node. There, the addresses of nodes, pods and Services are
+    /// reachable.
     Exec {
         #[command(flatten)]
         cluster: DevCluster,
@@ -110,7 +114,7 @@ pub enum DevAction {
         #[arg(last = true, value_name = "COMMAND")]
         command: Vec<OsString>,
     },
-    /// Save a running development cluster to a file, with its objects, Secrets, local volumes and images.
+    /// Save a running development cluster to a file. It has its objects, Secrets, local volumes and images.
     Save(DevSave),
     /// Stop a development cluster and its pods. Its objects, volumes and images are kept.
     Stop(DevCluster),
@@ -119,7 +123,7 @@ pub enum DevAction {
     Rm {
         #[command(flatten)]
         cluster: DevCluster,
-        /// Has no effect. Accepted because `uninstall` takes it.
+        /// Does not ask which cluster is meant.
         #[arg(long, hide = true)]
         yes: bool,
     },
@@ -157,6 +161,18 @@ pub struct DevCluster {
 }
 
 impl Dev {
+    /// The absolute data directory of the cluster that these flags start.
+    pub fn start_dir(&self) -> anyhow::Result<PathBuf> {
+        let mut dir = self.data.data_dir.clone();
+        if let Some(name) = &self.name {
+            instance::validate_name(name)?;
+            if self.defaulted_flags.iter().any(|id| id == "data_dir") {
+                dir = named_cluster_dir(&dir, name);
+            }
+        }
+        std::path::absolute(dir).context("resolve --data-dir")
+    }
+
     /// The `--data-dir` of the subcommand, or else that of `dev` itself.
     pub fn data_mut(&mut self) -> &mut DataDir {
         match &mut self.action {
@@ -173,16 +189,12 @@ impl Dev {
 }
 
 impl DevCluster {
+    pub fn data_dir(&self) -> reporting::Result<PathBuf> {
+        manage::data_dir(&self.data.data_dir, self.name())
+    }
+
     pub fn name(&self) -> Option<&str> {
         self.cluster.as_deref().or(self.name.as_deref())
-    }
-}
-
-impl Uninstall {
-    /// The flags with which `dev rm` uninstalls a cluster.
-    pub fn of_dev_cluster(data_dir: PathBuf) -> Uninstall {
-        let cluster = LocalCluster { data_dir: Some(data_dir), name: None };
-        Uninstall { cluster, run_dir: None, yes: true, force: false }
     }
 }
 

@@ -3,15 +3,18 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use operations::diagnosis::target;
 
 use super::{Output, UserCluster};
-use crate::operations::diagnosis::target;
 
 #[derive(Args, Debug)]
 pub struct Doctor {
     /// Report only the causes that affect this object, such as deploy/web or node/a.
-    #[arg(value_name = "KIND/NAME", value_parser = |text: &str| target::split(text).map(|_| text.to_owned()))]
+    #[arg(value_name = "KIND/NAME")]
     pub target: Option<String>,
+    /// The second word of `KIND NAME`.
+    #[arg(hide = true, value_name = "NAME")]
+    pub object_name: Option<String>,
     /// Report only the causes that affect this namespace, or look for KIND/NAME in it.
     #[arg(short, long, value_parser = |text: &str| target::check_namespace(text).map(|()| text.to_owned()))]
     pub namespace: Option<String>,

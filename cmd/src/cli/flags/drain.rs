@@ -14,15 +14,12 @@ use super::{
 pub struct Drain {
     #[command(flatten)]
     pub server: RunningServer,
-    #[command(flatten)]
-    pub options: DrainOptions,
-}
 
-#[derive(Args, Debug, Default)]
-pub struct DrainOptions {
     /// Name of the node.
-    #[arg(value_parser = node)]
     pub node: String,
+    /// The second word of `KIND NAME`.
+    #[arg(hide = true, value_name = "NAME")]
+    pub object_name: Option<String>,
     /// Leave the pods of DaemonSets running.
     #[arg(long)]
     pub ignore_daemonsets: bool,
@@ -60,14 +57,6 @@ pub struct DrainOptions {
     #[arg(long, value_name = "STRATEGY", value_parser = ["client"])]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "client")]
     pub dry_run: Option<String>,
-}
-
-/// Also accepts `node/NAME`, which `kubectl get nodes -o name` prints.
-fn node(text: &str) -> Result<String, String> {
-    match text.split_once('/') {
-        Some(("node" | "nodes" | "no", name)) => node_name(name),
-        _ => node_name(text),
-    }
 }
 
 fn selector(text: &str) -> Result<Selector, String> {

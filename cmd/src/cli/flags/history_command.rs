@@ -3,17 +3,20 @@
 use std::time::Duration;
 
 use clap::Args;
+use operations::diagnosis::target;
 
 use super::{Output, UserCluster, values::duration};
-use crate::operations::diagnosis::target;
 
 const TIMELINE_FLAGS: [&str; 3] = ["since", "limit", "all"];
 
 #[derive(Args, Debug)]
 pub struct HistoryCommand {
     /// Show only this object and what it controls, such as deploy/web or node/a. It may have been deleted.
-    #[arg(value_name = "KIND/NAME", value_parser = |text: &str| target::split(text).map(|_| text.to_owned()))]
+    #[arg(value_name = "KIND/NAME")]
     pub target: Option<String>,
+    /// The second word of `KIND NAME`.
+    #[arg(hide = true, value_name = "NAME")]
+    pub object_name: Option<String>,
     /// Show only this namespace, or look for KIND/NAME in it.
     #[arg(short, long, value_parser = |text: &str| target::check_namespace(text).map(|()| text.to_owned()))]
     pub namespace: Option<String>,

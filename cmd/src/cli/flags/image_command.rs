@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use crate::machine::paths::select_data_dir;
+use super::{LocalCluster, Output};
 
 #[derive(Args, Debug)]
 pub struct Image {
@@ -28,14 +28,22 @@ pub enum ImageAction {
         /// Archive file, or - for standard input: `docker save IMAGE | minik8s image import -`
         file: PathBuf,
         /// Import only on the node in --data-dir, without contacting a server.
-        #[arg(long, conflicts_with = "kubeconfig")]
+        #[arg(long, conflicts_with_all = ["kubeconfig", "context"])]
         local: bool,
-        /// Kubeconfig of a cluster administrator. Defaults to the one in --data-dir.
+        /// Kubeconfig of a cluster administrator. Defaults to the one in --data-dir, or without root to kubectl's, if
+        /// its server is on this machine.
         #[arg(long, value_name = "FILE")]
         kubeconfig: Option<PathBuf>,
+        /// Context to use, from --kubeconfig or else from kubectl's files.
+        #[arg(long, value_name = "NAME")]
+        context: Option<String>,
     },
     /// List the node's images with name, digest and size.
-    Ls,
+    Ls {
+        /// Output format.
+        #[arg(short, long, value_enum, default_value = "text", value_name = "FORMAT")]
+        output: Output,
+    },
     /// Remove images by name or digest. If a container uses the image, the command fails and lists the pods.
     Rm {
         /// Image names or digests, as shown by `image ls`.
@@ -51,7 +59,7 @@ pub enum ImageAction {
 }
 
 impl Image {
-    pub fn data_dir(&self) -> PathBuf {
-        select_data_dir(self.data_dir.as_deref(), self.name.as_deref())
+    pub fn cluster(&self) -> LocalCluster {
+        LocalCluster { data_dir: self.data_dir.clone(), name: self.name.clone() }
     }
 }

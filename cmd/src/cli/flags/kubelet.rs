@@ -3,15 +3,13 @@
 use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use clap::Args;
+use machine::paths::RUN_DIR;
 use netdata::Dual;
 
 use super::{
     agent, cgroups, images, node_resources, pod_network, storage,
     values::{node_label, node_name, node_taint, restart_period, runtime_handler, sysctl, unicast_ips},
 };
-
-/// The default run directory. It is cleared at boot.
-pub const RUN_DIR: &str = node::paths::host_layout::DEFAULT_RUN_DIR;
 
 #[derive(Args, Clone, Debug)]
 pub struct RunDir {

@@ -4,9 +4,7 @@ use std::{collections::BTreeSet, path::PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-
-use super::{LocalCluster, UserCluster};
-use crate::operations::{
+use operations::{
     diagnosis::target::check_namespace,
     migration::{
         ObjectId,
@@ -14,6 +12,8 @@ use crate::operations::{
         plan::Options,
     },
 };
+
+use super::{LocalCluster, UserCluster};
 
 #[derive(Args, Debug)]
 pub struct Import {
@@ -26,6 +26,9 @@ pub struct Import {
     /// Kubeconfig of the minik8s cluster to copy into. Defaults to the one in --data-dir, then to KUBECONFIG.
     #[arg(long, value_name = "FILE")]
     pub target_kubeconfig: Option<PathBuf>,
+    /// Context of the cluster to copy into, from --target-kubeconfig or else from kubectl's files.
+    #[arg(long, value_name = "NAME")]
+    pub target_context: Option<String>,
     #[command(flatten)]
     pub target: LocalCluster,
     #[command(flatten)]
@@ -93,7 +96,8 @@ impl CopyFlags {
 }
 
 fn namespace(text: &str) -> Result<String> {
-    check_namespace(text).map(|()| text.to_owned())
+    check_namespace(text)?;
+    Ok(text.to_owned())
 }
 
 fn rename(text: &str) -> Result<(String, String)> {

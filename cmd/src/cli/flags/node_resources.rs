@@ -4,10 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Context, Result};
 use clap::Args;
-use node::{
-    eviction,
-    eviction::{Amount, Resource, Signal, SoftThreshold},
-};
+use node::eviction::{self, Amount, Resource, Signal, SoftThreshold};
 
 use super::values::duration;
 

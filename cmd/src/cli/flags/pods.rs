@@ -25,9 +25,12 @@ pub struct Ps {
 pub struct Logs {
     #[command(flatten)]
     pub cluster: LocalCluster,
-    /// A pod as NAME or NAMESPACE/NAME, or the start of a container ID from `minik8s ps`.
+    /// A pod as NAME, pod/NAME or NAMESPACE/NAME, or the start of a container ID from `minik8s ps`.
     #[arg(value_name = "POD")]
     pub pod: String,
+    /// The second word of `KIND NAME`.
+    #[arg(hide = true, value_name = "NAME")]
+    pub object_name: Option<String>,
     /// Namespace of the pod. Needed only if several namespaces have a pod of this name on the node.
     #[arg(short, long, value_name = "NAMESPACE")]
     pub namespace: Option<String>,

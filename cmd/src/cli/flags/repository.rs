@@ -2,15 +2,14 @@
 
 use std::path::PathBuf;
 
-use anyhow::Result;
-use backup::{BucketLookup, Location, Repository, Storage};
+use backup::{BucketLookup, Location};
 use clap::{
     Args,
     builder::{PossibleValuesParser, TypedValueParser},
 };
+use operations::{backup::repository::RepositoryConfig, s3::S3Settings};
 
 use super::Output;
-use crate::operations::{s3::S3Settings, snapshot::passphrase::Passphrase};
 
 #[derive(Args, Debug, Clone)]
 pub struct RepositoryArgs {
@@ -56,28 +55,9 @@ pub struct ListBackups {
     pub output: Output,
 }
 
-impl RepositoryArgs {
-    /// Blocks.
-    pub fn open(&self) -> Result<Repository> {
-        Ok(Repository::open(&self.storage()?, Passphrase::read_to_decrypt(&self.passphrase_file)?.text()?)?)
-    }
-
-    /// Blocks.
-    pub fn open_or_init(&self) -> Result<Repository> {
-        Ok(Repository::open_or_init(&self.storage()?, Passphrase::read(&self.passphrase_file)?.text()?)?)
-    }
-
-    /// Checks the flags and their files, without accessing the repository.
-    pub fn validate(&self) -> Result<()> {
-        Passphrase::read(&self.passphrase_file)?.text()?;
-        self.storage().map(drop)
-    }
-
-    fn storage(&self) -> Result<Storage> {
-        match self.repository.clone() {
-            Location::Directory(path) => Ok(Storage::directory(path)),
-            Location::S3(path) => self.s3.settings().storage(path),
-        }
+impl From<RepositoryArgs> for RepositoryConfig {
+    fn from(flags: RepositoryArgs) -> RepositoryConfig {
+        RepositoryConfig { location: flags.repository, passphrase_file: flags.passphrase_file, s3: flags.s3.settings() }
     }
 }
 

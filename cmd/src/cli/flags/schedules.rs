@@ -5,16 +5,19 @@ use std::{path::PathBuf, time::Duration};
 use anyhow::{Context, Result, bail, ensure};
 use backup::{BucketLookup, BucketPath, Credentials, Location};
 use clap::{Args, value_parser};
+use operations::{
+    backup::{
+        repository::RepositoryConfig,
+        schedule::{Job, Schedule},
+    },
+    s3::S3Settings,
+    snapshot::{passphrase::Passphrase, s3::Destination},
+};
 
 use super::{
     Server,
-    repository::{RepositoryArgs, S3Args, bucket_lookup},
+    repository::{S3Args, bucket_lookup},
     values::duration,
-};
-use crate::operations::{
-    backup::schedule::{Job, Schedule},
-    s3::S3Settings,
-    snapshot::{passphrase::Passphrase, s3::Destination},
 };
 
 #[derive(Args, Debug)]
@@ -95,9 +98,9 @@ impl Schedules {
         };
         ensure!(!matches!(&repository, Location::Directory(path) if path.is_relative()), "the path must be absolute");
         let passphrase_file = self.backup_passphrase_file.clone().context("also set --backup-passphrase-file")?;
-        let args = RepositoryArgs { repository, passphrase_file, s3: self.s3.clone() };
+        let args = RepositoryConfig { location: repository, passphrase_file, s3: self.s3.settings() };
         args.validate()?;
-        Ok(Some(Schedule::new(Job::Backup(args), self.backup_interval, self.backup_keep)))
+        Ok(Some(Schedule::new(Job::Backup(Box::new(args)), self.backup_interval, self.backup_keep)))
     }
 
     fn snapshots(&self, server: &Server) -> Result<Option<Schedule>> {

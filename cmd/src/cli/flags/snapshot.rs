@@ -4,8 +4,9 @@ use std::path::PathBuf;
 
 use backup::BucketPath;
 use clap::{Args, Subcommand};
+use operations::snapshot::restore;
 
-use super::{LocalCluster, PassphraseFile, RunningServer, repository::S3Args};
+use super::{LocalCluster, Output, PassphraseFile, RunningServer, repository::S3Args};
 
 #[derive(Subcommand, Debug)]
 pub enum SnapshotAction {
@@ -30,6 +31,9 @@ pub enum SnapshotAction {
         s3: S3Args,
         /// List the snapshots below s3://BUCKET/PATH instead, without verifying them.
         folder: Option<BucketPath>,
+        /// Output format.
+        #[arg(short, long, value_enum, default_value = "text", value_name = "FORMAT")]
+        output: Output,
     },
     /// Restore a snapshot into an empty data directory, or with --in-place over a stopped server's store.
     Restore {
@@ -58,4 +62,10 @@ pub struct RestoreMode {
     /// Restore even if the cluster's other servers have a leader, or if --keys-only cannot identify the cluster.
     #[arg(long)]
     pub force: bool,
+}
+
+impl From<RestoreMode> for restore::RestoreMode {
+    fn from(RestoreMode { in_place, keys_only, force }: RestoreMode) -> restore::RestoreMode {
+        restore::RestoreMode { in_place, keys_only, force }
+    }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::{LocalCluster, RunningServer, values::duration};
+use super::{LocalCluster, Report, RunningServer, values::duration};
 
 #[derive(Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -32,7 +32,7 @@ pub enum TokenAction {
         print_join_command: bool,
     },
     /// List the tokens created by `token create`.
-    Ls(RunningServer),
+    Ls(Report),
     /// Revoke a token by the ID shown by `token ls`. Nodes that have already joined are not affected.
     Rm {
         #[command(flatten)]

@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{ArgGroup, Args};
 
-use super::{PassphraseFile, RunningServer, values::duration};
+use super::{Output, PassphraseFile, RunningServer, values::duration};
 
 /// Shorter than this, even a healthy machine could fail its trial.
 const MIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,6 +27,10 @@ pub struct Upgrade {
     /// Show the progress of the last upgrade.
     #[arg(long)]
     pub status: bool,
+    /// Output format of --status.
+    #[arg(short, long, value_enum, default_value = "text", value_name = "FORMAT")]
+    #[arg(conflicts_with_all = ["source", "resume", "rollback", "abort"])]
+    pub output: Output,
     /// Forget the last upgrade. Each machine keeps the version that it runs.
     #[arg(long)]
     pub abort: bool,

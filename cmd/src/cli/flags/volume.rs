@@ -20,8 +20,12 @@ pub enum VolumeAction {
 
 #[derive(Args, Debug)]
 pub struct VolumeMove {
-    /// PersistentVolumeClaim, as NAME or NAMESPACE/NAME. The other local claims of its pods move with it.
+    /// PersistentVolumeClaim, as NAME, pvc/NAME or NAMESPACE/NAME. The other local claims of its pods
+    /// move with it.
     pub claim: String,
+    /// The second word of `KIND NAME`.
+    #[arg(hide = true, value_name = "NAME")]
+    pub object_name: Option<String>,
     /// Namespace of the claim. Defaults to that of the kubeconfig's context.
     #[arg(short, long, value_name = "NAME")]
     pub namespace: Option<String>,

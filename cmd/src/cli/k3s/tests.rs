@@ -1,7 +1,7 @@
 use std::ffi::OsString;
 
 use super::*;
-use crate::cli::parse::{command_line, command_line::Environment};
+use crate::cli::parse::command_line::{self, Environment};
 
 /// Translates `VARIABLE=VALUE... SUBCOMMAND ARGUMENT...` to sorted `name=values`.
 fn translated(line: &str) -> Result<String, String> {

@@ -1,9 +1,6 @@
 //! Converts the k3s flags whose meaning depends on their value.
 
-use super::{
-    Effect,
-    Effect::{Add, Note, Refuse, Set},
-};
+use super::Effect::{self, Add, Note, Refuse, Set};
 use crate::cli::parse::disable_hint;
 
 pub(super) fn disable(components: &str) -> Vec<Effect> {

@@ -116,7 +116,7 @@ fn name_selects_the_data_directory() {
         | Command::Uninstall(Uninstall { cluster, .. })
         | Command::Snapshot { action: SnapshotAction::Ls { cluster, .. } }
         | Command::Status { server: RunningServer { cluster, .. }, .. } => cluster.data_dir(),
-        Command::Image(image) => image.data_dir(),
+        Command::Image(image) => image.cluster().data_dir(),
         other => panic!("{other:?}"),
     };
     for command in [&["kubeconfig"][..], &["token"], &["status"], &["uninstall"], &["snapshot", "ls"], &["image", "ls"]]
@@ -228,7 +228,7 @@ fn image_accepts_data_dir_before_or_after_subcommand() {
         &["image", "import", "-", "--data-dir", "/x", "--run-dir", "/y"],
     ] {
         let Ok(Command::Image(flags)) = parsed(args) else { panic!("{args:?}") };
-        assert_eq!(flags.data_dir(), PathBuf::from("/x"), "{args:?}");
+        assert_eq!(flags.cluster().data_dir(), PathBuf::from("/x"), "{args:?}");
     }
     assert!(parsed(&["image", "rm"]).is_err_and(|e| e.contains("IMAGE")));
 }

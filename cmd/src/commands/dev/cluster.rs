@@ -11,25 +11,29 @@ use std::{
 
 use anyhow::{Context, Result};
 use client::Client;
+use dev_cluster::{
+    detach::Parent,
+    isolation::network::HostNetwork,
+    readiness::Readiness,
+    registry_hosting::{self, RegistryPort, RunningRegistry},
+    supervisor::Supervisor,
+    worker::Template,
+};
 use futures_util::future::join_all;
+use machine::{
+    dev::{
+        process,
+        state::{self, State},
+        workers,
+    },
+    rollback::Rollback,
+};
 use netdata::dev::{bridge::NodeBridge, localhost, network::Network};
 use tokio::{sync::watch, task::JoinSet};
 
-use super::{console, console::DevConsole};
+use super::console::{self, DevConsole};
 use crate::{
-    dev_cluster::{
-        detach::Parent,
-        isolation::network::HostNetwork,
-        readiness::Readiness,
-        registry_hosting,
-        registry_hosting::{RegistryPort, RunningRegistry},
-        supervisor::Supervisor,
-        worker::Template,
-    },
-    machine::{
-        dev::{process, state, state::State, workers},
-        rollback::Rollback,
-    },
+    cli::{output::out, terminal::terminal},
     wiring::{
         agent,
         config::Config,
@@ -67,7 +71,7 @@ impl Cluster {
     ) -> Result<StopReason> {
         let started = ControlPlane::start(self.config.clone(), rollback).await;
         let mut control_plane = started.map_err(|error| match error.downcast_ref() {
-            Some(store::Error::InUse { .. }) => process::already_running(&self.node.data_dir),
+            Some(store::Error::InUse { .. }) => process::already_running(&self.node.data_dir).into(),
             _ => error,
         })?;
         let stop_reason = self.run_nodes(&mut control_plane, shutdown, rollback, parent).await;
@@ -100,7 +104,7 @@ impl Cluster {
         });
         rollback.track_file(&data_dir.join(state::FILE));
         self.state.save(data_dir)?;
-        workers::delete_surplus(data_dir, self.state.nodes, &client).await?;
+        workers::delete_surplus(data_dir, self.state.nodes, &client, terminal()).await?;
         rollback.track_tree(&data_dir.join(registry_hosting::STORAGE_DIR));
         // The embedded node pulls images as soon as it runs.
         let registry = self.registry.as_ref().map(|port| port.serve(data_dir, &self.state)).transpose()?;
@@ -114,7 +118,7 @@ impl Cluster {
         };
         rollback.commit();
         if parent.is_none() {
-            print!("{}{}", self.instructions, self.console.announce(data_dir, console::is_output_private()));
+            out!("{}{}", self.instructions, self.console.announce(data_dir, console::is_output_private()));
         }
         let running = self.run_workers(template, registry, &agent, &client, parent, end);
         let stop_reason = agent::report_progress_until(&agent, name, role_label_task, running).await;
@@ -176,7 +180,7 @@ impl Cluster {
             stop.send_replace(true);
             stop_reason
         };
-        let agents = join_all(workers.iter().map(|worker| worker.run(stopping.clone())));
+        let agents = join_all(workers.iter().map(|worker| worker.run(stopping.clone(), terminal())));
         let (stop_reason, _) = tokio::join!(until_end, agents);
         services.shutdown().await;
         if let Some(registry) = registry {
@@ -221,6 +225,6 @@ impl Cluster {
     /// Returns `stop_reason`, unless only the cleanup has failed.
     async fn tear_down_workers(&self, stop_reason: Result<StopReason>) -> Result<StopReason> {
         let removed = workers::tear_down(&self.node.data_dir).await;
-        stop_reason.and_then(|stop_reason| removed.map(|()| stop_reason))
+        stop_reason.and_then(|stop_reason| Ok(removed.map(|()| stop_reason)?))
     }
 }

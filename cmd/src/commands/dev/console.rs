@@ -6,14 +6,17 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use admin_client::AdminClient;
 use anyhow::Result;
+use console_server::Console;
 use netdata::dev::network::Network;
 use nix::{
     libc::{S_IFMT, S_IFREG, S_IRGRP, S_IROTH},
     sys::stat::fstat,
 };
+use reporting::one_line;
 
-use crate::{admin_client, cli::flags::When, console_server::Console, reporting::one_line::one_line};
+use crate::cli::{flags::When, login_url};
 
 pub struct DevConsole {
     when: When,
@@ -44,10 +47,10 @@ impl DevConsole {
         // Any other input may belong to the script that has started the cluster.
         let is_interactive = stdin().is_terminal() && stdout().is_terminal();
         let started = self.started.get_or_init(|| {
-            let admin = admin_client::open(&data_dir.join("kubeconfig.yaml"))?;
+            let admin = AdminClient::of_server(data_dir)?;
             let console = Console::start(admin, data_dir.to_owned(), &self.host, None)?;
             if is_interactive {
-                console.clone().print_url_on_enter();
+                login_url::print_on_enter(console.clone());
             }
             Ok(console)
         });

@@ -3,16 +3,14 @@
 use std::{env, ffi::OsString, os::unix::process::CommandExt, process::Command};
 
 use anyhow::{Context, Result};
+use dev_cluster::isolation;
+use machine::dev::{process, state::State};
 
-use crate::{
-    cli::flags::DevCluster,
-    dev_cluster::{isolation, manage},
-    machine::dev::{process, state::State},
-};
+use crate::cli::flags::DevCluster;
 
 /// Replaces this process, which must have one thread, with the command. Returns only an error.
 pub fn run(cluster: &DevCluster, command: &[OsString]) -> Result<()> {
-    let data_dir = &manage::data_dir(cluster)?;
+    let data_dir = &cluster.data_dir()?;
     let pid = process::find(data_dir)?.with_context(|| {
         let hint = if command.is_empty() { "; a command must follow `--`" } else { "" };
         format!("no development cluster is running in {}: `minik8s dev ls` lists them{hint}", data_dir.display())

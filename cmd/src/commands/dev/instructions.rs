@@ -2,12 +2,10 @@
 
 use std::path::Path;
 
-use crate::{
-    dev_cluster::detach::LOG_FILE,
-    machine::{
-        dev::state::State,
-        paths::{default_dev_dir, named_cluster_dir, shell_word},
-    },
+use dev_cluster::detach::LOG_FILE;
+use machine::{
+    dev::state::State,
+    paths::{default_dev_dir, named_cluster_dir, shell_word},
 };
 
 pub struct Instructions<'a> {

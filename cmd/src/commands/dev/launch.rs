@@ -1,19 +1,17 @@
 //! The steps of `minik8s dev` that must precede the first thread.
 
-use std::path::PathBuf;
-
-use anyhow::{Context, Result, ensure};
-
-use crate::{
-    cli::flags::Dev,
-    dev_cluster::{detach::Parent, instance, isolation, isolation::Isolation},
-    machine::{
-        dev::{process, state::State},
-        paths::named_cluster_dir,
-        user::is_rootless,
-    },
-    reporting::one_line::one_line,
+use anyhow::{Result, ensure};
+use dev_cluster::{
+    detach::Parent,
+    isolation::{self, Isolation},
 };
+use machine::{
+    dev::{process, state::State},
+    user::is_rootless,
+};
+use reporting::one_line;
+
+use crate::cli::flags::Dev;
 
 #[derive(Default)]
 pub struct Launch {
@@ -46,7 +44,7 @@ impl Launch {
 
 fn isolate(flags: &Dev) -> Result<Option<Isolation>> {
     ensure!(!node::host::isolation::is_isolated(), "cannot start a cluster inside `minik8s dev exec`: exit that first");
-    let data_dir = data_dir(flags)?;
+    let data_dir = flags.start_dir()?;
     let is_isolated =
         is_rootless() || flags.from.is_some() || State::load(&data_dir)?.is_some_and(|state| state.is_isolated);
     if !is_isolated {
@@ -54,17 +52,5 @@ fn isolate(flags: &Dev) -> Result<Option<Isolation>> {
     }
     ensure!(!flags.keep, "--keep: the pods of a rootless cluster or a clone always stop with it");
     ensure!(process::find(&data_dir)?.is_none(), process::already_running(&data_dir));
-    isolation::launch(&data_dir).map(Some)
-}
-
-/// The absolute data directory of the cluster that `flags` start.
-pub fn data_dir(flags: &Dev) -> Result<PathBuf> {
-    let mut dir = flags.data.data_dir.clone();
-    if let Some(name) = &flags.name {
-        instance::validate_name(name)?;
-        if flags.defaulted_flags.iter().any(|id| id == "data_dir") {
-            dir = named_cluster_dir(&dir, name);
-        }
-    }
-    std::path::absolute(dir).context("resolve --data-dir")
+    Ok(isolation::launch(&data_dir).map(Some)?)
 }

@@ -2,10 +2,12 @@
 
 use std::path::Path;
 
+use admin_client::AdminClient;
 use doctor::{IgnoredFile, LocalMachine};
+use machine::install::record::Installation;
 
 use super::stopped;
-use crate::{admin_client::AdminClient, cli::k3s_files, machine::install::record::Installation};
+use crate::cli::{k3s_files, service_config};
 
 pub fn collect(admin: &AdminClient, data_dir: &Path) -> LocalMachine {
     LocalMachine {
@@ -16,5 +18,5 @@ pub fn collect(admin: &AdminClient, data_dir: &Path) -> LocalMachine {
 
 fn ignored_files(admin: &AdminClient) -> Option<Vec<IgnoredFile>> {
     let service = Installation::load().ok()?.filter(|service| admin.is_cluster_of(&service.data_dir))?;
-    Some(k3s_files::ignored_by(&service.configuration().ok()??))
+    Some(k3s_files::ignored_by(&service_config::read(&service).ok()??))
 }

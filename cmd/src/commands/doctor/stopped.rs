@@ -2,30 +2,26 @@
 
 use std::{fs, io::ErrorKind, path::Path};
 
+use admin_client::AdminClient;
 use doctor::DevCluster;
-
-use crate::{
-    admin_client::AdminClient,
-    machine::{
-        dev::{process, state::State},
-        install::record::Installation,
-        paths::{default_dev_dir, named_cluster_dir, shell_word, sibling_dirs},
-        user::is_rootless,
-    },
+use machine::{
+    dev::{process, state::State},
+    install::record::Installation,
+    paths::{default_dev_dir, named_cluster_dir, named_cluster_dirs, shell_word},
+    user::is_rootless,
 };
 
 /// Looks in `data_dir`, in the user's default directory, and in the named clusters beside them. A cluster's own process
 /// must not call this, because it would release its lock.
 pub fn find(admin: &AdminClient, data_dir: &Path) -> Option<DevCluster> {
     let mut dirs = Vec::new();
-    for base in [data_dir.to_owned()].into_iter().chain(crate::machine::dev::dirs::user_data_dir()) {
-        let prefix = named_cluster_dir(&base, "").display().to_string();
+    for base in [data_dir.to_owned()].into_iter().chain(machine::dev::dirs::user_data_dir()) {
         dirs.push(base.clone());
-        dirs.extend(sibling_dirs(&base).filter(|dir| dir.to_string_lossy().starts_with(&prefix)));
+        dirs.extend(named_cluster_dirs(&base).into_iter().map(|(_, dir)| dir));
     }
     dirs.retain(|dir| matches!(Installation::using(dir), Ok(None)));
     let Some(dir) = dirs.iter().find(|dir| admin.is_cluster_of(dir)) else {
-        let mut errors = dirs.iter().filter_map(|dir| fs::File::open(dir.join(crate::machine::dev::state::FILE)).err());
+        let mut errors = dirs.iter().filter_map(|dir| fs::File::open(dir.join(machine::dev::state::FILE)).err());
         return errors.any(|error| error.kind() == ErrorKind::PermissionDenied).then_some(DevCluster::Unreadable);
     };
     let state = State::load(dir).ok()??;

@@ -11,7 +11,10 @@ use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::{ETCD, KUBE_APISERVER};
-use crate::cli::flags::{Controllers, Envtest};
+use crate::cli::{
+    flags::{Controllers, Envtest},
+    output::{errln, outln},
+};
 
 const SETTINGS_FILE: &str = "minik8s-envtest.json";
 const CONTROLLERS_VARIABLE: &str = "MINIK8S_ENVTEST_CONTROLLERS";
@@ -41,9 +44,9 @@ pub fn prepare(flags: Envtest) -> Result<()> {
     }
     install(&dir, &Settings { binary, controllers }).with_context(|| format!("cannot write to {}", dir.display()))?;
     if !dir.join(KUBECTL).exists() {
-        eprintln!("kubectl is not on the PATH: if the tests run it, copy it to {}", dir.display());
+        errln!("kubectl is not on the PATH: if the tests run it, copy it to {}", dir.display());
     }
-    println!("{}", dir.display());
+    outln!("{}", dir.display());
     Ok(())
 }
 

@@ -10,6 +10,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use axum::{extract::Request, http::StatusCode, response::IntoResponse};
 use clap::Parser;
+use machine::loopback_http;
 use serde::{Deserialize, Serialize};
 use shared::connection_limits::Limiter;
 use tokio::{
@@ -18,7 +19,6 @@ use tokio::{
 };
 
 use super::{foreign_flags::ForeignFlags, lifetime::Parent};
-use crate::machine::loopback_http;
 
 const STORAGE_PATH: &str = "/minik8s/storage";
 /// Half of envtest's default start timeout.

@@ -3,8 +3,7 @@
 use std::{os::unix::process::parent_id, path::Path, time::Duration};
 
 use anyhow::Result;
-
-use crate::machine::signals;
+use machine::signals;
 
 /// The parent is polled. `PR_SET_PDEATHSIG` would also fire when the Go runtime ends the thread that started us.
 const PARENT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -27,7 +26,7 @@ impl Parent {
             }
         };
         tokio::select! {
-            result = signals::shutdown_requested() => result,
+            result = signals::shutdown_requested() => Ok(result?),
             () = exited => Ok(()),
         }
     }

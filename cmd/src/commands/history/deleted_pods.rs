@@ -1,5 +1,6 @@
 //! Lists the deleted pods that nodes remember, and reads their logs.
 
+use admin_client::AdminClient;
 use anyhow::{Context, Result, bail};
 use api::{
     cluster_api::{
@@ -14,12 +15,9 @@ use reqwest::Method;
 use utils::text::{count, escape};
 
 use super::{Query, Selection, get, warn};
-use crate::{
-    admin_client::AdminClient,
-    cli::{
-        flags::{HistoryCommand, Output},
-        output,
-    },
+use crate::cli::{
+    flags::{HistoryCommand, Output},
+    output::{self, errln},
 };
 
 /// The first group of a UUID tells the pods of one name apart.
@@ -31,7 +29,7 @@ pub async fn list(admin: &AdminClient, selection: &Selection, format: &Output) -
         return Ok(serde_json::to_string_pretty(&pods)? + "\n");
     }
     if pods.items.is_empty() {
-        eprintln!("No deleted pods found {}.", escape(&selection.to_string()));
+        errln!("No deleted pods found {}.", escape(&selection.to_string()));
         return Ok(String::new());
     }
     let now = Timestamp::now().as_second();
@@ -54,11 +52,7 @@ pub async fn log(admin: &AdminClient, selection: &Selection, flags: &HistoryComm
         bail!("--uid: no deleted pod with UID {uid} found {selection}: see --deleted-pods");
     };
     if pod.name != selection.name || pods.len() > 1 {
-        eprintln!(
-            "Found {}, using {}",
-            count(pods.len(), "deleted pod"),
-            escape(&format!("{} ({})", pod.name, pod.uid))
-        );
+        errln!("Found {}, using {}", count(pods.len(), "deleted pod"), escape(&format!("{} ({})", pod.name, pod.uid)));
     }
     let mut query = vec![
         ("namespace", pod.namespace.clone()),
@@ -70,7 +64,7 @@ pub async fn log(admin: &AdminClient, selection: &Selection, flags: &HistoryComm
     ];
     query.extend(flags.tail.map(|lines| ("tailLines", lines.to_string())));
     let url = with_query(paths::HISTORY_LOG.to_owned(), &query);
-    admin.fetch(Method::GET, &url, &format!("read the log of pod {}", pod.name)).await
+    Ok(admin.fetch(Method::GET, &url, &format!("read the log of pod {}", pod.name)).await?)
 }
 
 async fn find(admin: &AdminClient, selection: &Selection) -> Result<NodeResults<DeletedPod>> {

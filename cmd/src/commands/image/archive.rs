@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, Result};
 use ring::digest;
 
-use crate::reporting::progress::Progress;
+use crate::cli::terminal::terminal;
 
 pub const CHUNK_BYTES: usize = 256 << 10;
 
@@ -28,7 +28,7 @@ impl Archive {
         let meta = source.metadata()?;
         let spool = (!meta.is_file()).then(|| tempfile::tempfile_in(spool_dir).or_else(|_| tempfile::tempfile()));
         let mut spool = spool.transpose().context("create a temporary file")?;
-        let progress = Progress::start("reading the archive", meta.len());
+        let progress = terminal().progress("reading the archive", meta.len());
         let (mut hash, mut size, mut buffer) = (digest::Context::new(&digest::SHA256), 0, vec![0; CHUNK_BYTES]);
         while let count @ 1.. = source.read(&mut buffer)? {
             hash.update(&buffer[..count]);

@@ -1,11 +1,10 @@
 //! The ConfigMap that tells nodes which imports they missed.
 
+use admin_client::AdminClient;
 use anyhow::Result;
 use node::image::{ClusterImport, IMPORTS_CONFIG_MAP};
 use reqwest::{Method, header::CONTENT_TYPE};
 use serde_json::{Map, Value, json};
-
-use crate::admin_client::AdminClient;
 
 /// Keeps the ConfigMap small, since nodes read it when they start pods.
 const MAX_RECORDS: usize = 256;
@@ -43,7 +42,7 @@ impl ImportRecords {
         }
         let request = client.request(Method::PATCH, &format!("{collection}/{name}"));
         let patch = json!({"data": self.changes(images, import)}).to_string();
-        client.send(request.header(CONTENT_TYPE, "application/merge-patch+json").body(patch), ACTION).await.map(drop)
+        Ok(request.header(CONTENT_TYPE, "application/merge-patch+json").body(patch).fetch(ACTION).await.map(drop)?)
     }
 
     /// Adds a record for each named image, and removes the oldest beyond the limit.

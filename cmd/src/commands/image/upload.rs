@@ -7,18 +7,16 @@ use std::{
     time::Duration,
 };
 
+use admin_client::{AdminClient, Request, Transport};
 use futures_util::stream;
 use node::image::ClusterImport;
-use reqwest::{Method, RequestBuilder, StatusCode};
+use reporting::{Progress, one_line};
+use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use tokio::{io::AsyncReadExt, sync::watch, time::timeout};
 use utils::text::escape;
 
 use super::archive::CHUNK_BYTES;
-use crate::{
-    admin_client::{AdminClient, Transport},
-    reporting::{one_line::one_line, progress::Progress},
-};
 
 /// Longer than the server's own timeouts, whose errors say more.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,7 +44,7 @@ impl Upload<'_> {
     /// Returns the names of the images that the node imported.
     pub async fn to_node(&self, node: &str) -> Result<Vec<String>, UploadError> {
         // Each node gets its own connection, since a stalled upload would use up a shared HTTP/2 window.
-        let client = self.client.with_transport(Transport::Requests).map_err(|e| UploadError::Failed(one_line(&e)))?;
+        let client = self.client.with_transport(Transport::Requests);
         let ClusterImport { digest, size, generation } = self.record;
         let path = format!("/api/v1/nodes/{node}/proxy/images/import");
         if let Err(error) = send(client.request(Method::GET, &path).timeout(STALL_TIMEOUT)).await {
@@ -79,9 +77,9 @@ impl Upload<'_> {
     }
 }
 
-async fn send(request: RequestBuilder) -> Result<Value, UploadError> {
+async fn send(request: Request) -> Result<Value, UploadError> {
     let failed = |error: reqwest::Error| UploadError::Failed(utils::with_causes(&error.without_url()));
-    let response = request.send().await.map_err(failed)?;
+    let response = request.send().await.map_err(|error| UploadError::Failed(one_line(&error)))?;
     let status = response.status();
     let body: Value = serde_json::from_slice(&response.bytes().await.map_err(failed)?).unwrap_or_default();
     let message = escape(body["message"].as_str().unwrap_or(status.as_str()));

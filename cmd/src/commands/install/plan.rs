@@ -9,26 +9,23 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use clap::CommandFactory;
 use doctor::IgnoredFile;
+use machine::{
+    data_dir::{has_data, has_server, reject_k3s_data_dir},
+    dev::state::State,
+    install::{
+        files::{self, Replacement},
+        record::{ENVIRONMENT_FILE, Installation, LOCAL_BINARY, PACKAGED_BINARY, Role},
+        service::{self, Service},
+    },
+    paths::DEFAULT_CONFIG,
+    rollback::has_joined,
+};
 
-use super::{config_file, config_file::Setting};
+use super::config_file::{self, Setting};
 use crate::{
     cli::{
-        flags,
-        flags::{Cli, Command},
+        flags::{self, Cli, Command},
         hide_secrets, k3s_files, parse,
-    },
-    machine::{
-        data_dir::{has_data, has_server, reject_k3s_data_dir},
-        dev::state::State,
-        install::{
-            files,
-            files::Replacement,
-            record::{ENVIRONMENT_FILE, Installation, LOCAL_BINARY, PACKAGED_BINARY, Role},
-            service,
-            service::Service,
-        },
-        paths::DEFAULT_CONFIG,
-        rollback::has_joined,
     },
     wiring::{agent, credential::read_join_token, join},
 };

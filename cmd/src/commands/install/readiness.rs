@@ -2,23 +2,21 @@
 
 use std::time::{Duration, Instant};
 
+use admin_client::{AdminClient, KubeContext};
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::select_ok;
 use jiff::Timestamp;
+use machine::install::{
+    record::Role,
+    service::{Start, State},
+};
 use node::{paths::Paths, registration::bootstrap};
+use reporting::one_line;
 use reqwest::Method;
 use serde_json::Value;
 
 use super::plan::Plan;
-use crate::{
-    admin_client,
-    admin_client::AdminClient,
-    machine::install::{
-        record::Role,
-        service::{Start, State},
-    },
-    reporting::one_line::one_line,
-};
+use crate::cli::output::outln;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -57,7 +55,7 @@ pub async fn wait(plan: &Plan, start: &Start, timeout: Duration) -> Result<Outco
             return Ok(Outcome::NotReady(reason));
         }
         if reason != last_reported {
-            println!("waiting for the service: {reason}");
+            outln!("waiting for the service: {reason}");
         }
         (next_report, last_reported) = ((began.elapsed() + REPORT_INTERVAL).min(timeout), reason);
     }
@@ -66,7 +64,7 @@ pub async fn wait(plan: &Plan, start: &Start, timeout: Duration) -> Result<Outco
 async fn probe(plan: &Plan, started: Timestamp) -> Result<()> {
     let (data_dir, mut servers) = (&plan.record.data_dir, plan.servers.clone());
     if plan.record.role == Role::Server {
-        let admin = admin_client::open(&data_dir.join("kubeconfig.yaml"))?;
+        let admin = AdminClient::of_server(data_dir)?;
         admin.fetch(Method::GET, "/readyz", "check the API server").await?;
         servers.push(admin.server().to_owned());
     }
@@ -77,7 +75,12 @@ async fn probe(plan: &Plan, started: Timestamp) -> Result<()> {
     let (identity, name) = bootstrap::stored_identity(&agent_dir)?.context("the node has not joined yet")?;
     // The servers that the node has joined through may be gone. This list is never empty.
     let servers = bootstrap::servers(&node::Config { server_urls: servers, ..node::Config::default() }, &agent_dir)?;
-    let client = AdminClient::as_node(&identity, &servers[0])?;
+    let client = AdminClient::new(KubeContext {
+        server: servers[0].clone(),
+        ca_pem: Some(identity.ca.as_bytes().to_vec()),
+        identity_pem: Some(identity.pem()),
+        ..KubeContext::default()
+    })?;
     select_ok(servers.iter().map(|url| Box::pin(probe_node(client.with_server(url), &name, started)))).await.map(drop)
 }
 

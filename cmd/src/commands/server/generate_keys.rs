@@ -3,8 +3,10 @@
 use std::path::Path;
 
 use anyhow::{Result, ensure};
+use machine::data_dir::store_dir;
+use operations::snapshot::store_version;
 
-use crate::{machine::data_dir::store_dir, operations::snapshot::store_version};
+use crate::cli::output::outln;
 
 pub fn run(data_dir: &Path, force: bool) -> Result<()> {
     let dir = data_dir.display();
@@ -18,7 +20,7 @@ pub fn run(data_dir: &Path, force: bool) -> Result<()> {
     ensure!(!is_running, "the server in {dir} is running: stop it first");
     let missing = apiserver::missing_keys(data_dir)?;
     for name in &missing {
-        println!("{name} is missing: {}", consequence(name));
+        outln!("{name} is missing: {}", consequence(name));
     }
     ensure!(
         force || missing.is_empty(),
@@ -29,9 +31,9 @@ pub fn run(data_dir: &Path, force: bool) -> Result<()> {
         apiserver::generate_missing_keys(data_dir)?;
     }
     if missing.is_empty() {
-        println!("no key or token is missing in {dir}");
+        outln!("no key or token is missing in {dir}");
     } else {
-        println!("generated them: start this server, and take a snapshot. All servers need the same keys and tokens");
+        outln!("generated them: start this server, and take a snapshot. All servers need the same keys and tokens");
     }
     Ok(())
 }

@@ -1,8 +1,7 @@
 //! `--write-kubeconfig`: keeps a copy of the admin kubeconfig outside the private data directory.
 
 use std::{
-    fs,
-    fs::{DirBuilder, Permissions},
+    fs::{self, DirBuilder, Permissions},
     io::Write,
     os::unix::fs::{DirBuilderExt, PermissionsExt, fchown},
     path::{Path, PathBuf},
@@ -10,12 +9,13 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use machine::paths::DEFAULT_KUBECONFIG_COPY;
 use nix::unistd::Group;
 use tempfile::NamedTempFile;
 use tokio::sync::watch;
 use utils::AtomicFile;
 
-use crate::{cli::flags::WriteKubeconfig, machine::paths::DEFAULT_KUBECONFIG_COPY};
+use crate::cli::flags::WriteKubeconfig;
 
 /// For retries. A new admin certificate is copied at once.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3600);

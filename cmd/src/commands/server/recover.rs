@@ -3,19 +3,18 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
+use machine::data_dir::store_dir;
+use operations::snapshot::{
+    restore::{
+        announce_loss, lock_store,
+        probe::{Probe, RunningServer},
+    },
+    store_version,
+};
 use utils::text::count;
 
 use super::SERVER_WITH_NODE;
-use crate::{
-    machine::data_dir::store_dir,
-    operations::snapshot::{
-        restore::{
-            announce_loss, lock_store,
-            probe::{Probe, RunningServer},
-        },
-        store_version,
-    },
-};
+use crate::cli::{output::outln, terminal::terminal};
 
 /// Without `force`, only makes the checks, and explains what a recovery would do.
 pub async fn run(data_dir: &Path, force: bool) -> Result<()> {
@@ -57,30 +56,30 @@ async fn recover(data_dir: &Path, force: bool) -> Result<()> {
         );
     }
     if !force {
-        println!("this server's store is at revision {}", state.revision());
+        outln!("this server's store is at revision {}", state.revision());
         for member in store.peers() {
-            println!("would remove member: {} at {}", member.name, member.peer_urls.join(", "));
+            outln!("would remove member: {} at {}", member.name, member.peer_urls.join(", "));
         }
         return Err(warning(data_dir));
     }
-    announce_loss(state.revision());
+    announce_loss(state.revision(), terminal());
     let recovered = store.recover().context("recover the store")?;
     store_version::record_build(data_dir);
-    println!("recovered the store as of revision {} ({})", recovered.revision, count(recovered.keys, "record"));
+    outln!("recovered the store as of revision {} ({})", recovered.revision, count(recovered.keys, "record"));
     if recovered.unconfirmed_entries > 0 {
-        println!("kept {} that may not have been committed", count(recovered.unconfirmed_entries as usize, "change"));
+        outln!("kept {} that may not have been committed", count(recovered.unconfirmed_entries as usize, "change"));
     }
     for member in &recovered.removed_members {
-        println!("removed member: {} at {}", member.name, member.peer_urls.join(", "));
+        outln!("removed member: {} at {}", member.name, member.peer_urls.join(", "));
     }
     if !recovered.removed_members.is_empty() {
-        println!(
+        outln!(
             "writes that were not replicated to this server are lost; the removed servers rejoin it when they start"
         );
     }
-    println!("backup of the old store: {}", recovered.previous_dir.display());
+    outln!("backup of the old store: {}", recovered.previous_dir.display());
     let server = if node::uninstall::run_dir(data_dir)?.is_some() { SERVER_WITH_NODE } else { "minik8s server" };
-    println!("start its service, for example:  systemctl start minik8s");
-    println!("without a service, start it with:  {server} --data-dir {}", data_dir.display());
+    outln!("start its service, for example:  systemctl start minik8s");
+    outln!("without a service, start it with:  {server} --data-dir {}", data_dir.display());
     Ok(())
 }

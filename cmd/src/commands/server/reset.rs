@@ -3,24 +3,22 @@
 //! Invariant: nothing is deleted or leaves its disk, the node is not touched, and an interrupted reset can be repeated.
 
 use std::{
-    fs,
-    fs::File,
+    fs::{self, File},
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use anyhow::{Context, Result, ensure};
 use futures_util::future::join_all;
+use machine::{
+    data_dir::{self, CREDENTIAL_FILES, store_dir},
+    next_start::NextStart,
+    rollback::Rollback,
+};
+use operations::snapshot::{restore::probe::Probe, store_version};
 
 use crate::{
-    cli::flags::Reset,
-    machine::{
-        data_dir,
-        data_dir::{CREDENTIAL_FILES, store_dir},
-        next_start::NextStart,
-        rollback::Rollback,
-    },
-    operations::snapshot::{restore::probe::Probe, store_version},
+    cli::{flags::Reset, output::outln},
     wiring::{identity, join},
 };
 
@@ -45,13 +43,13 @@ pub async fn run(flags: &Reset) -> Result<()> {
     set_aside(&data_dir)?;
     if flags.new_cluster {
         NextStart::CreateOrJoin.save(&data_dir)?;
-        println!("the next start without --join creates a new, empty cluster");
+        outln!("the next start without --join creates a new, empty cluster");
         return Ok(());
     }
     NextStart::Join.save(&data_dir)?;
     let command = if is_installed { "minik8s install".to_owned() } else { format!("minik8s server --data-dir {dir}") };
     let url = flags.join.first().map_or("https://HOST:6443", String::as_str);
-    println!("start it with its previous flags, and:  {}", join::command(&command, url, &join::token_file(&data_dir)));
+    outln!("start it with its previous flags, and:  {}", join::command(&command, url, &join::token_file(&data_dir)));
     Ok(())
 }
 
@@ -59,7 +57,7 @@ pub async fn run(flags: &Reset) -> Result<()> {
 async fn check_cluster_survives(data_dir: &Path, join_urls: &[String]) -> Result<()> {
     let config = store::Config::new(store_dir(data_dir));
     if !store::store_exists(&config.dir) {
-        println!("the store is missing{UNCHECKED}");
+        outln!("the store is missing{UNCHECKED}");
         return Ok(());
     }
     let mut urls = join_urls.to_vec();
@@ -82,7 +80,7 @@ async fn check_cluster_survives(data_dir: &Path, join_urls: &[String]) -> Result
              that cluster with --join, or add --force"
         ),
         Err(store::Error::Corrupt { .. }) if urls.is_empty() => {
-            println!("the store is damaged{UNCHECKED}");
+            outln!("the store is damaged{UNCHECKED}");
             return Ok(());
         }
         Err(error) => ensure!(
@@ -140,7 +138,7 @@ fn set_aside(data_dir: &Path) -> Result<()> {
             report(what, &kept, &dir);
         }
     }
-    println!("reset the server; its node, volumes and snapshots are unchanged");
+    outln!("reset the server; its node, volumes and snapshots are unchanged");
     Ok(())
 }
 
@@ -160,7 +158,7 @@ fn move_files(dir: &Path, files: &[&str], subdirectory: &str) -> Result<Option<P
 }
 
 fn report(what: &str, kept: &Path, origin: &Path) {
-    println!("set aside {what}; to go back before the next start:  mv {}/* {}/", kept.display(), origin.display());
+    outln!("set aside {what}; to go back before the next start:  mv {}/* {}/", kept.display(), origin.display());
 }
 
 fn explain(error: store::Error, data_dir: &Path) -> anyhow::Error {

@@ -19,8 +19,8 @@ pub struct TokenFlags {
 }
 
 impl TokenFlags {
-    /// Returns the value for [`Config::token`](crate::wiring::config::Config::token), and the shared secrets. `stored_token` is the
-    /// content of `<data-dir>/token`.
+    /// Returns the value for [`Config::token`](crate::wiring::config::Config::token), and the shared secrets.
+    /// `stored_token` is the content of `<data-dir>/token`.
     pub fn resolve(self, stored_token: &str) -> Result<(Option<String>, SharedSecrets)> {
         let agent = match self.agent_token.as_deref().map(Credential::parse).transpose().context("--agent-token")? {
             Some(Credential::Token(_)) => bail!("--agent-token: expected a plain secret, not a whole token (m8s1...)"),

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use api::cluster_api::ClusterStatus;
+use operations::status::text;
 use serde_json::{Value, json};
 
-use crate::{cli::output, operations::status::text};
+use crate::cli::output;
 
 /// Reduces a Node to its entry in the status. Returns `None` for a hollow node, which is not a machine.
 pub fn summarize(node: &Value) -> Option<Value> {

@@ -3,9 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 
 use api::cluster_api::{ClusterStatus, Member, Vip};
+use operations::status::text;
 
 use super::endpoint;
-use crate::operations::status::text;
 
 /// Returns the addresses of a server's `--api-vip`.
 pub fn of_member(member: &Member) -> Vec<IpAddr> {

@@ -1,18 +1,15 @@
 //! Formats the plan and the status of an upgrade. Pure.
 
 use api::cluster_api::upgrade::{Machine, Phase, Report};
+use machine::release::Release;
+use operations::upgrade::{
+    plan::{self, Direction, View},
+    preflight,
+    rollout::state,
+};
 use utils::text::escape;
 
-use crate::{
-    cli::output,
-    machine::release::Release,
-    operations::upgrade::{
-        plan,
-        plan::{Direction, View},
-        preflight,
-        rollout::state,
-    },
-};
+use crate::cli::output;
 
 /// With fewer servers, a restart interrupts the quorum.
 const MIN_REDUNDANT_SERVERS: usize = 3;

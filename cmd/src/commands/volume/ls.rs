@@ -1,15 +1,14 @@
 //! `minik8s volume ls`: the local volumes of a node, read from its disk.
 
 use anyhow::{Context, Result, ensure};
+use machine::volumes::list;
 use node::paths::Paths;
 use serde_json::json;
 
-use crate::{
-    cli::{
-        flags::{LocalCluster, Output},
-        volumes::table,
-    },
-    machine::volumes::list,
+use crate::cli::{
+    flags::{LocalCluster, Output},
+    output::{self, out, outln},
+    volumes::table,
 };
 
 pub fn run(cluster: &LocalCluster, output: Output) -> Result<()> {
@@ -20,10 +19,11 @@ pub fn run(cluster: &LocalCluster, output: Output) -> Result<()> {
         has_node,
         "{display_path} has no node: run this on the node that has the volumes, or set --data-dir or --name"
     );
+    output::note_one_node(&data_dir);
     let volumes = list(&data_dir)?;
     match output {
-        Output::Text => print!("{}", table(&volumes)),
-        Output::Json => println!("{:#}", json!({ "volumes": serde_json::to_value(&volumes)? })),
+        Output::Text => out!("{}", table(&volumes)),
+        Output::Json => outln!("{:#}", json!({ "volumes": serde_json::to_value(&volumes)? })),
     }
     Ok(())
 }

@@ -2,18 +2,17 @@
 
 use std::{num::NonZeroU16, time::Duration};
 
-use anyhow::{Context, Result, ensure};
+use admin_client::AdminClient;
 use api::{
     conditions,
     json::{entries, items},
     meta, pod,
     validation::names,
 };
+use reporting::{Context, Result, ensure};
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use crate::admin_client::AdminClient;
 
 /// A local client waits meanwhile, and counts towards the limit on connections.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -60,7 +59,7 @@ impl Target {
 
     async fn get(&self, client: &AdminClient, path: &str) -> Result<Value> {
         let request = client.request(Method::GET, &format!("/api/v1/namespaces/{}/{path}", self.namespace));
-        let body = client.send(request.timeout(LOOKUP_TIMEOUT), "find the pod").await?;
+        let body = request.timeout(LOOKUP_TIMEOUT).fetch("find the pod").await?;
         serde_json::from_slice(&body).context("cannot find the pod")
     }
 }

@@ -5,9 +5,10 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, bail};
+use admin_client::AdminClient;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use futures_util::{SinkExt, StreamExt};
+use reporting::{Context, Error, Result, bail};
 use reqwest::{Method, StatusCode, Upgraded, header};
 use serde_json::Value;
 use tokio::{
@@ -21,7 +22,7 @@ use tokio_tungstenite::{
 };
 
 use super::target::{Endpoint, Target};
-use crate::{admin_client::AdminClient, console_server::relay};
+use crate::relay;
 
 const PROTOCOL: &str = "v4.channel.k8s.io";
 const DATA_CHANNEL: u8 = 0;
@@ -54,7 +55,7 @@ pub async fn run(client: &AdminClient, target: &Target, local: &mut TcpStream) -
             let message = match timeout(HALF_CLOSE_TIMEOUT, messages.next()).await {
                 Err(_) if !was_half_closed => continue,
                 Err(_) | Ok(None | Some(Ok(Message::Close(_)))) => return Ok(()),
-                Ok(Some(message)) => message.context("lost the connection to the pod")?,
+                Ok(Some(message)) => message.map_err(Error::library).context("lost the connection to the pod")?,
             };
             let Message::Binary(message) = message else { continue };
             let data = match &message[..] {

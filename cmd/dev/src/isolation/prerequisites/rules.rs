@@ -2,9 +2,10 @@
 
 use std::{io::ErrorKind, ops::Range, path::Path};
 
+use machine::paths::shell_word;
 use node::preflight::{Necessity, Requirement};
 
-use crate::{dev_cluster::isolation::id_map::parse_line, machine::paths::shell_word};
+use crate::isolation::id_map::parse_line;
 
 /// `SUB_UID_MIN` and `SUB_UID_COUNT` as `useradd` defaults them.
 const FIRST_SUBORDINATE_ID: u64 = 100_000;

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::AtomicU64;
 
+use admin_client::KubeContext;
 use axum::{
     Router,
     body::{Body, Bytes},
@@ -10,14 +11,12 @@ use axum::{
 };
 use backup::{NewBackup, Repository, Storage};
 use futures_util::{StreamExt, stream};
-use node::volumes::backup::{
-    protocol,
-    protocol::{Entry, Kind},
-};
+use node::volumes::backup::protocol::{self, Entry, Kind};
+use reporting::Reporter;
 use serde_json::json;
 
 use super::*;
-use crate::{admin_client::KubeContext, operations::backup::manifest::Manifest};
+use crate::backup::manifest::Manifest;
 
 const HUGE_BYTES: u64 = 4000 << 30;
 
@@ -130,7 +129,8 @@ async fn failure_of_a_pod_a_file_or_a_node_costs_only_its_volume() {
 
     let names = failures.iter().map(|(name, _)| name).chain(successes.iter().map(|(name, _)| name));
     let groups = names.map(|name| vec![volume(name)]).collect();
-    let Captured { volumes, skipped_hooks } = capture_all(&server, &writer, groups, true).await.expect("captured");
+    let Captured { volumes, skipped_hooks } =
+        capture_all(&server, &writer, groups, &Reporter::to_log()).await.expect("captured");
     assert_eq!(skipped_hooks, ["pod denied/p: its hook may not run: a webhook denied it"]);
     let manifest = Manifest { volumes, ..Manifest::default() };
     let backup = writer.commit(manifest.summary()).await.expect("committed");

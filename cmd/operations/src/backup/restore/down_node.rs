@@ -5,14 +5,11 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
 use api::json::str_field;
+use reporting::{Reporter, Result, bail, ensure};
 use reqwest::{Method, StatusCode};
 
-use crate::{
-    admin_client::status_of,
-    operations::cluster::{Cluster, reference},
-};
+use crate::cluster::{Cluster, reference};
 
 /// The duration of a node's Lease, in which a running node renews it at least four times.
 const LEASE_DURATION: Duration = Duration::from_secs(40);
@@ -31,11 +28,11 @@ impl<'a> DownNode<'a> {
     }
 
     /// Fails if the node has renewed its Lease since it was observed. Waits until it has had the time for that.
-    pub async fn confirm(&self) -> Result<()> {
+    pub async fn confirm(&self, reporter: &Reporter) -> Result<()> {
         let name = self.name;
         let remaining = LEASE_DURATION.saturating_sub(self.observed_at.elapsed());
         if remaining.as_secs() > 0 {
-            println!("waiting {:.0} s to confirm that node {name} is down", remaining.as_secs_f64());
+            reporter.info(format!("waiting {:.0} s to confirm that node {name} is down", remaining.as_secs_f64()));
         }
         tokio::time::sleep(remaining).await;
         let latest = renew_time(self.cluster, name).await?;
@@ -53,7 +50,7 @@ pub async fn check_unreachable(cluster: &Cluster, node: &str) -> Result<()> {
     let Err(error) = cluster.admin.fetch(Method::GET, &path, &format!("check that node {node} is down")).await else {
         bail!("node {node} is running, and cannot be replaced: {}", drain_advice(node));
     };
-    match status_of(&error) {
+    match error.status() {
         Some(StatusCode::SERVICE_UNAVAILABLE | StatusCode::NOT_FOUND) => Ok(()),
         _ => Err(error),
     }

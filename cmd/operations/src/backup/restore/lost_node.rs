@@ -1,4 +1,4 @@
-//! `minik8s backup recover-node`: restores the claims of a node that is gone for good onto other nodes.
+//! Restores the claims of a node that is gone for good onto other nodes.
 //!
 //! Invariant: a volume leaves the lost node only after all data of its group is restored and its pods there are
 //! deleted. Each step is derived from the cluster's state, so a rerun continues.
@@ -7,30 +7,29 @@ mod backups;
 mod plan;
 mod targets;
 
-use anyhow::{Context, Error, Result, ensure};
-use api::{conditions, meta, meta::time::human_duration, volume_move::MoveRecord};
+use admin_client::AdminClient;
+use api::{conditions, meta, volume_move::MoveRecord};
 use jiff::Timestamp;
+use reporting::{Context, Error, Event, PodStep, Reporter, Result, VolumeStep, ensure, one_line};
 use serde_json::Value;
-use tokio::task::spawn_blocking;
-use utils::text::{count, escape, size};
+use utils::text::count;
 
 use self::{backups::Backups, plan::LostGroup, targets::Targets};
-use super::{down_node, down_node::DownNode, replacement};
+use super::{
+    Selection,
+    down_node::{self, DownNode},
+    replacement,
+};
 use crate::{
-    admin_client::AdminClient,
-    cli::{flags::backup::RecoverNode, output, prompt},
-    operations::{
-        backup::{
-            create::cluster_id,
-            manifest::{SavedVolume, VOLUME},
-        },
-        cluster::{Cluster, reference},
-        eviction::{Eviction, describe_pod},
-        local_volume::node_of,
-        node_client::NodeClient,
-        volume::state::{ClusterState, Group},
+    backup::{
+        create::cluster_id,
+        manifest::{SavedVolume, VOLUME},
     },
-    reporting::one_line::one_line,
+    cluster::{Cluster, reference},
+    eviction::{Eviction, pod_event},
+    local_volume::node_of,
+    node_client::NodeClient,
+    volume::state::{ClusterState, Group},
 };
 
 /// No kubelet is left to confirm that a pod has stopped.
@@ -42,16 +41,46 @@ struct Recovery {
     targets: Vec<SavedVolume>,
 }
 
-pub async fn run(flags: RecoverNode) -> Result<()> {
-    let RecoverNode { node, repository, server, to, backup, allow_empty, yes, dry_run } = flags;
-    let cluster = Cluster::connect(AdminClient::find(server)?).await?;
+pub struct Options {
+    pub node: String,
+    /// The node for all claims. By default, each goes to the one that fits it best.
+    pub to: Option<String>,
+    /// Gives the claims that are in no backup an empty volume.
+    pub allow_empty: bool,
+    pub dry_run: bool,
+}
+
+/// What a recovery is about to do.
+pub struct Plan {
+    pub claims: Vec<PlannedClaim>,
+    /// The pods to delete.
+    pub pods: Vec<Value>,
+}
+
+pub struct PlannedClaim {
+    /// On its new node.
+    pub volume: SavedVolume,
+    /// `None` if it starts empty.
+    pub backup_time: Option<Timestamp>,
+}
+
+/// Calls `review` if there is anything to recover, also in a dry run. An error from it ends the recovery unchanged.
+pub async fn recover(
+    admin: AdminClient,
+    backup: Selection,
+    options: Options,
+    review: impl FnOnce(&Plan) -> Result<()>,
+    reporter: &Reporter,
+) -> Result<()> {
+    let Options { node, to, allow_empty, dry_run } = options;
+    let cluster = Cluster::connect(admin).await?;
     if !dry_run {
         replacement::resume(&cluster).await?;
     } else if !replacement::unfinished(&cluster).await?.is_empty() {
-        eprintln!("warning: a restore was interrupted: run this without --dry-run to finish it");
+        reporter.warning("a restore was interrupted: run this without --dry-run to finish it");
     }
     let down = DownNode::observe(&cluster, &node).await?;
-    eprintln!("checking that node {} is down", escape(&node));
+    reporter.report(Event::Notice(format!("checking that node {node} is down")));
     down_node::check_unreachable(&cluster, &node).await?;
     let state = ClusterState::read(&cluster.admin).await?;
     check_node(&state, &node)?;
@@ -62,14 +91,18 @@ pub async fn run(flags: RecoverNode) -> Result<()> {
     let groups = state.groups_on(&node);
     let volumes = plan::lost_volumes(&groups, &node);
     let id = cluster_id(&cluster.admin).await?;
-    let backups = spawn_blocking(move || Backups::find(&repository.open()?, backup.as_deref(), &id, volumes)).await??;
+    let backups = reporter
+        .blocking(move |reporter| {
+            Backups::find(&backup.repository.open()?, backup.id.as_deref(), &id, volumes, reporter)
+        })
+        .await?;
     let pods = state.pods.clone();
     let mut targets = Targets::new(&cluster.admin, state);
     let mut recoveries = Vec::new();
     let mut staying = Vec::new();
     for lost in plan::regroup(groups, &backups.volumes) {
         if let Err(error) = check_no_newer_copy(&cluster.admin, &lost).await {
-            leave(lost.group, &error, &mut staying);
+            leave(lost.group, &error, &mut staying, reporter);
             continue;
         }
         let chosen = match lost.check_backed_up() {
@@ -78,31 +111,38 @@ pub async fn run(flags: RecoverNode) -> Result<()> {
         };
         match chosen {
             Ok(targets) => recoveries.push(Recovery { lost, targets }),
-            Err(error) => leave(lost.group, &error, &mut staying),
+            Err(error) => leave(lost.group, &error, &mut staying, reporter),
         }
     }
 
     let stuck = plan::stuck_pods(&pods, &node, &staying);
-    print_plan(&recoveries, &backups, &stuck);
-    if recoveries.is_empty() && stuck.is_empty() {
-        println!("nothing to recover from node {node}");
-    } else if !dry_run {
-        let summary = format!("The claims lose all changes since their backups. Node {node} must be powered off.");
-        prompt::confirm(&summary, "changed", yes)?;
-        down.confirm().await?;
+    warn_of_moves(&backups, reporter);
+    let has_work = !recoveries.is_empty() || !stuck.is_empty();
+    if has_work {
+        let claim = |volume: &SavedVolume| PlannedClaim {
+            volume: volume.clone(),
+            backup_time: backups.of(volume).map(|backup| backup.time),
+        };
+        let claims = recoveries.iter().flat_map(|recovery| &recovery.targets).map(claim).collect();
+        review(&Plan { claims, pods: stuck.into_iter().cloned().collect() })?;
+    } else {
+        reporter.info(format!("nothing to recover from node {node}"));
+    }
+    if has_work && !dry_run {
+        down.confirm(reporter).await?;
         for recovery in recoveries {
-            if let Err(error) = restore_data(&cluster.admin, &backups, &recovery.targets).await {
-                leave(recovery.lost.group, &error, &mut staying);
+            if let Err(error) = restore_data(&cluster.admin, &backups, &recovery.targets, reporter).await {
+                leave(recovery.lost.group, &error, &mut staying, reporter);
                 continue;
             }
-            down.confirm().await?;
+            down.confirm(reporter).await?;
             let interrupted = || format!("run this again to finish the recovery of {}", recovery.lost.group);
-            switch(&cluster, &node, &recovery).await.with_context(interrupted)?;
+            switch(&cluster, &node, &recovery, reporter).await.with_context(interrupted)?;
         }
         let state = ClusterState::read(&cluster.admin).await?;
-        down.confirm().await?;
+        down.confirm(reporter).await?;
         for pod in plan::stuck_pods(&state.pods, &node, &state.groups_on(&node)) {
-            delete_pod(&cluster.admin, pod).await?;
+            delete_pod(&cluster.admin, pod, reporter).await?;
         }
     }
     let left = count(staying.iter().map(|group| group.volumes.len()).sum(), "claim");
@@ -140,58 +180,58 @@ async fn check_no_newer_copy(admin: &AdminClient, lost: &LostGroup) -> Result<()
     Ok(())
 }
 
-fn leave(group: Group, error: &Error, staying: &mut Vec<Group>) {
-    eprintln!("cannot recover {group}: {}", one_line(error));
+fn leave(group: Group, error: &Error, staying: &mut Vec<Group>, reporter: &Reporter) {
+    reporter.failure(format!("cannot recover {group}: {}", one_line(error)));
     staying.push(group);
 }
 
-fn print_plan(recoveries: &[Recovery], backups: &Backups, stuck: &[&Value]) {
-    let now = Timestamp::now().as_second();
-    let row = |volume: &SavedVolume| {
-        let [id, time, age] = match backups.of(volume) {
-            Some(it) => [it.id.clone(), format!("{:.0}", it.time), human_duration(now - it.time.as_second())],
-            None => ["none: starts empty", "-", "-"].map(str::to_owned),
-        };
-        [format!("{}/{}", volume.namespace, volume.claim), id, time, age, size(volume.bytes), volume.node().to_owned()]
-    };
-    if !recoveries.is_empty() {
-        let rows = recoveries.iter().flat_map(|recovery| &recovery.targets).map(row);
-        print!("{}", output::table(["CLAIM", "BACKUP", "TIME", "AGE", "SIZE", "NEW NODE"], rows));
-    }
+fn warn_of_moves(backups: &Backups, reporter: &Reporter) {
     for volume in &backups.volumes {
         if let Some(MoveRecord { from, to, .. }) = MoveRecord::of(&volume.persistent_volume) {
             let other = if from == volume.node() { to } else { from };
-            eprintln!(
-                "warning: {volume} was being moved, so node {other} may have a newer copy than any backup: see \
+            reporter.warning(format!(
+                "{volume} was being moved, so node {other} may have a newer copy than any backup: see \
                  `minik8s volume ls` there"
-            );
+            ));
         }
-    }
-    for pod in stuck {
-        let note = if meta::controller(pod).is_none() { ", and has no controller to replace it" } else { "" };
-        println!("{} will be deleted{note}", describe_pod(pod));
     }
 }
 
-async fn restore_data(admin: &AdminClient, backups: &Backups, targets: &[SavedVolume]) -> Result<()> {
+async fn restore_data(
+    admin: &AdminClient,
+    backups: &Backups,
+    targets: &[SavedVolume],
+    reporter: &Reporter,
+) -> Result<()> {
     for target in targets {
         let node = target.node();
         let client = NodeClient { server: admin, node };
         let status = client.status(target).await?;
         if status.exists {
-            println!("{target}: kept the data that an earlier run restored on node {node}");
+            reporter.info(format!("{target}: kept the data that an earlier run restored on node {node}"));
         } else {
-            client.restore(backups.reader_of(target), target, status).await.with_context(|| format!("node {node}"))?;
-            println!("{target}: restored {} on node {node}", size(target.bytes));
+            client
+                .restore(backups.reader_of(target), target, status, reporter)
+                .await
+                .with_context(|| format!("node {node}"))?;
+            reporter.volume(
+                target,
+                VolumeStep::Restored { bytes: target.bytes, node: node.to_owned(), earlier_backup: None },
+            );
         }
     }
     Ok(())
 }
 
 /// Deletes the pods first: if the node returned, a pod that still existed would go on with the old copy.
-async fn switch(cluster: &Cluster, node: &str, Recovery { lost, targets }: &Recovery) -> Result<()> {
+async fn switch(
+    cluster: &Cluster,
+    node: &str,
+    Recovery { lost, targets }: &Recovery,
+    reporter: &Reporter,
+) -> Result<()> {
     for pod in lost.group.pods.iter().filter(|pod| pod["spec"]["nodeName"] == node) {
-        delete_pod(&cluster.admin, pod).await?;
+        delete_pod(&cluster.admin, pod, reporter).await?;
     }
     for (saved, target) in lost.saved.iter().zip(targets) {
         let old_uid = meta::uid(&saved.persistent_volume);
@@ -201,13 +241,16 @@ async fn switch(cluster: &Cluster, node: &str, Recovery { lost, targets }: &Reco
         ensure!(is_unchanged, "the volume {} has changed meanwhile", saved.name());
         let old_copy = plan::old_copy(saved);
         replacement::replace(cluster, old_uid, &target.persistent_volume, Some(&old_copy)).await?;
-        println!("{target}: now on node {}; its old copy is the volume {}", target.node(), meta::name(&old_copy));
+        reporter.volume(
+            target,
+            VolumeStep::Recovered { node: target.node().to_owned(), old_copy: meta::name(&old_copy).to_owned() },
+        );
     }
     Ok(())
 }
 
-async fn delete_pod(admin: &AdminClient, pod: &Value) -> Result<()> {
-    FORCE_DELETION.evict(admin, pod).await?;
-    println!("{} deleted", describe_pod(pod));
+async fn delete_pod(admin: &AdminClient, pod: &Value, reporter: &Reporter) -> Result<()> {
+    FORCE_DELETION.evict(admin, pod, reporter).await?;
+    reporter.report(pod_event(pod, PodStep::Deleted));
     Ok(())
 }

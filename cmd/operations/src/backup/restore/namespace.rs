@@ -2,18 +2,22 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use anyhow::{Context, Result, ensure};
 use api::{json::str_field, meta};
 use backup::Reader;
+use reporting::{Cause, Context, Reporter, Result, ensure};
 use serde_json::{Value, json};
 use utils::text::escape;
 
-use super::{report, report_volumes, source::MissingVolumeError, volumes::Restorer};
-use crate::operations::{
+use super::{report, report_volumes, volumes::Restorer};
+use crate::{
     backup::manifest::{CLAIM, OBJECTS_FILE, SavedVolume},
     cluster::Cluster,
     local_volume::is_ephemeral,
-    migration::{ObjectId, clean, group_kind, node_ports::PortUsers, select, select::Reason},
+    migration::{
+        ObjectId, clean, group_kind,
+        node_ports::PortUsers,
+        select::{self, Reason},
+    },
 };
 
 /// An object may need what a controller is about to create, such as the default ServiceAccount.
@@ -26,7 +30,7 @@ pub struct Scope {
     pub overwrite: bool,
 }
 
-pub async fn restore(restorer: &Restorer, scope: &Scope) -> Result<()> {
+pub async fn restore(restorer: &Restorer, scope: &Scope, reporter: &Reporter) -> Result<()> {
     let (source, name) = (&restorer.source, &scope.namespace);
     let (reader, owned_name) = (Arc::clone(&source.reader), name.clone());
     let objects = tokio::task::spawn_blocking(move || read_objects(&reader, &owned_name)).await??;
@@ -47,9 +51,14 @@ pub async fn restore(restorer: &Restorer, scope: &Scope) -> Result<()> {
     }
     let mut missing = Vec::new();
     for (claim, saved) in claims {
-        match restore_claim(restorer, scope, claim, saved).await.with_context(|| format!("cannot restore {saved}")) {
+        match restore_claim(restorer, scope, claim, saved, reporter)
+            .await
+            .with_context(|| format!("cannot restore {saved}"))
+        {
             // The claim's volume keeps its data, or has no directory, so that its pods wait. The others can start.
-            Err(error) if scope.claim.is_none() && error.is::<MissingVolumeError>() => missing.push(error),
+            Err(error) if scope.claim.is_none() && matches!(error.kind(), Cause::MissingVolume(_)) => {
+                missing.push(error)
+            }
             restored => restored?,
         }
     }
@@ -57,10 +66,10 @@ pub async fn restore(restorer: &Restorer, scope: &Scope) -> Result<()> {
         return Ok(());
     }
     for kind in &source.manifest.unlisted {
-        eprintln!("warning: objects of {kind} are not restored, since the backup could not list them");
+        reporter.warning(format!("objects of {kind} are not restored, since the backup could not list them"));
     }
-    let created = create_missing(&restorer.cluster, objects).await;
-    created.and(report_volumes(&missing))
+    let created = create_missing(&restorer.cluster, objects, reporter).await;
+    created.and(report_volumes(&missing, reporter))
 }
 
 fn read_objects(reader: &Reader, namespace: &str) -> Result<Vec<Value>> {
@@ -76,7 +85,13 @@ fn read_objects(reader: &Reader, namespace: &str) -> Result<Vec<Value>> {
 }
 
 /// The claim names its volume before that exists, so that no empty volume is provisioned for it.
-async fn restore_claim(restorer: &Restorer, scope: &Scope, saved_claim: &Value, saved: &SavedVolume) -> Result<()> {
+async fn restore_claim(
+    restorer: &Restorer,
+    scope: &Scope,
+    saved_claim: &Value,
+    saved: &SavedVolume,
+    reporter: &Reporter,
+) -> Result<()> {
     let (cluster, name) = (&restorer.cluster, scope.to_claim.as_ref().unwrap_or(&saved.claim));
     let mut new_claim = cleaned(saved_claim);
     meta::set_name(&mut new_claim, name);
@@ -103,45 +118,50 @@ async fn restore_claim(restorer: &Restorer, scope: &Scope, saved_claim: &Value, 
             scope.claim.is_none(),
             "{name} already has a volume: replace its data with --overwrite, or restore a copy with --to-claim NAME"
         );
-        println!("{target}: not restored, since it has a volume; --overwrite replaces its data");
+        reporter.info(format!("{target}: not restored, since it has a volume; --overwrite replaces its data"));
     }
     // The volume exists, and would otherwise pass for overwritten.
     if scope.overwrite && saved.missing.is_some() {
-        println!("{target}: kept its data, since no backup has any");
+        reporter.info(format!("{target}: kept its data, since no backup has any"));
     }
     Ok(())
 }
 
-async fn create_missing(cluster: &Cluster, objects: Vec<Value>) -> Result<()> {
+async fn create_missing(cluster: &Cluster, objects: Vec<Value>, reporter: &Reporter) -> Result<()> {
     let selection = select::select_with_add_ons(objects);
     for (id, reason) in &selection.skipped {
         if matches!(reason, Reason::Terminating | Reason::Storage) {
-            println!("{}: skipped ({reason})", escape(&id.to_string()));
+            reporter.info(format!("{}: skipped ({reason})", escape(&id.to_string())));
         }
     }
     let port_users = cluster.port_users().await?;
     let (mut created, mut errors) = (0, Vec::new());
     for object in &selection.kept {
-        let mut result = create_if_missing(cluster, object, &port_users).await;
+        let mut result = create_if_missing(cluster, object, &port_users, reporter).await;
         if result.is_err() && errors.is_empty() {
             tokio::time::sleep(RETRY_DELAY).await;
-            result = create_if_missing(cluster, object, &port_users).await;
+            result = create_if_missing(cluster, object, &port_users, reporter).await;
         }
         match result {
             Ok(is_created) => created += usize::from(is_created),
             Err(error) if group_kind(object) == ("networking.k8s.io", "NetworkPolicy") => {
                 errors.push(error.context("stopped, so that no workload starts without its NetworkPolicy"));
-                return report(&errors, "objects");
+                return report(&errors, "objects", reporter);
             }
             Err(error) => errors.push(error),
         }
     }
     let existing = selection.kept.len() - created - errors.len();
-    println!("created {created} objects, and left {existing} existing ones unchanged");
-    report(&errors, "objects")
+    reporter.info(format!("created {created} objects, and left {existing} existing ones unchanged"));
+    report(&errors, "objects", reporter)
 }
 
-async fn create_if_missing(cluster: &Cluster, saved: &Value, port_users: &PortUsers) -> Result<bool> {
+async fn create_if_missing(
+    cluster: &Cluster,
+    saved: &Value,
+    port_users: &PortUsers,
+    reporter: &Reporter,
+) -> Result<bool> {
     let (mut object, id) = (cleaned(saved), ObjectId::of(saved));
     if let Some(current) = get_unless_deleting(cluster, saved).await? {
         // A controller creates the default ServiceAccount before the saved one, which may have pull secrets.
@@ -152,10 +172,10 @@ async fn create_if_missing(cluster: &Cluster, saved: &Value, port_users: &PortUs
     }
     let is_taken = |port: u64| port_users.is_taken(saved, port);
     for port in clean::release_node_ports(&mut object, &is_taken) {
-        eprintln!("warning: {id} gets another node port, since {port} is in use");
+        reporter.warning(format!("{id} gets another node port, since {port} is in use"));
     }
     if group_kind(saved) == ("", CLAIM) && saved["status"]["phase"] == "Bound" {
-        eprintln!("warning: {id} is created without its data: its volume was not of the local provisioner");
+        reporter.warning(format!("{id} is created without its data: its volume was not of the local provisioner"));
     }
     cluster.create(&object).await
 }

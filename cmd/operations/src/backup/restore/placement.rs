@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, Result, bail, ensure};
 use api::{
     conditions, meta,
     volume_move::MOVE_ANNOTATION,
     well_known::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED, HOSTNAME_LABEL, OLD_COPY_ANNOTATION, VOLUME_NODE_LABEL},
 };
+use reporting::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
-use crate::operations::backup::manifest::{CLAIM, RESTORED_FROM_ANNOTATION, VOLUME};
+use crate::backup::manifest::{CLAIM, RESTORED_FROM_ANNOTATION, VOLUME};
 
 pub struct Placement {
     nodes: Vec<Value>,

@@ -1,12 +1,12 @@
-//! `minik8s backup verify --restore`: restores the store and each volume in turn, checks it, and deletes it.
+//! Rehearses a restore: restores the store and each volume in turn, checks it, and deletes it.
 //!
 //! Invariant: it connects to nothing but the repository, and writes only to its scratch directory.
 
 mod scratch;
 
 use std::{
-    fs, io,
-    io::Read,
+    fs,
+    io::{self, Read},
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -15,8 +15,8 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, anyhow, ensure};
 use futures_util::FutureExt;
+use machine::signals::shutdown_requested;
 use nix::sys::statvfs::statvfs;
 use node::{
     eviction,
@@ -30,24 +30,20 @@ use node::{
         local,
     },
 };
+use reporting::{Cause, Context, Error, Reporter, Result, ensure};
 use serde::de::IgnoredAny;
 use store::Store;
 use tokio::{runtime::Handle, task::spawn_blocking};
 use utils::text::{count, escape, size};
 
 use self::scratch::Scratch;
-use super::Source;
+use super::{Selection, Source};
 use crate::{
-    cli::flags::backup::VerifyBackups,
-    machine::signals::shutdown_requested,
-    operations::{
-        backup::{
-            entries,
-            manifest::{OBJECTS_FILE, SNAPSHOT_FILE, SavedVolume},
-        },
-        snapshot::restore,
+    backup::{
+        entries,
+        manifest::{OBJECTS_FILE, SNAPSHOT_FILE, SavedVolume},
     },
-    reporting::{one_line::one_line, progress::Progress},
+    snapshot::restore,
 };
 
 /// Unlike `/tmp`, it is rarely in memory.
@@ -57,54 +53,53 @@ const STORE_SIZE_FACTOR: u64 = 3;
 /// How long an interrupted rehearsal may take to stop. It may be waiting for a repository that does not respond.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub async fn run(VerifyBackups { repository, id, scratch_dir, .. }: VerifyBackups) -> Result<()> {
-    let source = spawn_blocking(move || Source::open(&repository.open()?, id.as_deref(), None)).await??;
+pub struct Rehearsed {
+    /// The ID of the backup.
+    pub id: String,
+    pub outcomes: Vec<Outcome>,
+}
+
+pub async fn run(backup: Selection, scratch_dir: Option<PathBuf>, reporter: &Reporter) -> Result<Rehearsed> {
+    let source = backup.open(None, reporter).await?;
     ensure!(
         node::preflight::is_root() || source.manifest.volumes.iter().all(|volume| volume.path.is_none()),
         "only root can restore the owners of the files in volumes: run this with sudo"
     );
     let id = source.id.clone();
     let parent = scratch_dir.or_else(|| std::env::var_os("TMPDIR").filter(|it| !it.is_empty()).map(PathBuf::from));
-    let outcomes = rehearse_in(parent.as_deref().unwrap_or(Path::new(DEFAULT_SCRATCH_DIR)), source).await?;
-    // Only now, because a closed standard output ends the process without any cleanup.
-    for outcome in &outcomes {
-        match outcome {
-            Ok(line) => println!("{line}"),
-            Err(error) => eprintln!("{}", one_line(error)),
-        }
-    }
-    ensure!(outcomes.iter().all(Result::is_ok), "backup {id} could not be restored in full: see the lines above");
-    println!("backup {id} can be restored");
-    Ok(())
+    let outcomes = rehearse_in(parent.as_deref().unwrap_or(Path::new(DEFAULT_SCRATCH_DIR)), source, reporter).await?;
+    Ok(Rehearsed { id, outcomes })
 }
 
-async fn rehearse_in(parent: &Path, source: Source) -> Result<Vec<Outcome>> {
+async fn rehearse_in(parent: &Path, source: Source, reporter: &Reporter) -> Result<Vec<Outcome>> {
     let mut signal = std::pin::pin!(shutdown_requested());
     // The first poll installs the handlers.
-    ensure!(signal.as_mut().now_or_never().transpose()?.is_none(), "interrupted");
+    ensure!(signal.as_mut().now_or_never().transpose()?.is_none(), Cause::Interrupted);
     let scratch = Scratch::create_in(parent)
         .with_context(|| format!("cannot use {} (choose another directory with --scratch-dir)", parent.display()))?;
     let dir = scratch.path().to_owned();
     let is_interrupted = Arc::new(AtomicBool::new(false));
-    let rehearsal = Rehearsal { source, dir: dir.clone(), is_interrupted: Arc::clone(&is_interrupted) };
+    let rehearsal =
+        Rehearsal { source, reporter: reporter.clone(), dir: dir.clone(), is_interrupted: Arc::clone(&is_interrupted) };
     let mut work = spawn_blocking(move || rehearsal.run());
     let outcomes = tokio::select! {
         outcomes = &mut work => outcomes?,
         _ = signal => {
             is_interrupted.store(true, Ordering::Relaxed);
             let _ = tokio::time::timeout(STOP_TIMEOUT, work).await;
-            Err(anyhow!("the rehearsal was interrupted"))
+            Err(Error::message("the rehearsal was interrupted"))
         }
     };
     scratch.remove().with_context(|| format!("cannot remove {}, which may hold unencrypted data", dir.display()))?;
     outcomes
 }
 
-/// The line to print for one part of a backup.
-type Outcome = Result<String>;
+/// The summary of one part of a backup, or why it cannot be restored.
+pub type Outcome = Result<String>;
 
 /// Its methods block.
 struct Rehearsal {
+    reporter: Reporter,
     source: Source,
     dir: PathBuf,
     is_interrupted: Arc<AtomicBool>,
@@ -115,7 +110,7 @@ impl Rehearsal {
         let volumes = &self.source.manifest.volumes;
         self.check_space(volumes.iter().map(|volume| volume.bytes).max().unwrap_or(0))?;
         let mut outcomes = vec![
-            Progress::during("restoring the store", || self.restore_store()).context("cannot restore the store"),
+            self.reporter.during("restoring the store", || self.restore_store()).context("cannot restore the store"),
             self.read_objects().context("cannot read the objects of the namespaces"),
         ];
         for volume in volumes {
@@ -128,7 +123,7 @@ impl Rehearsal {
     fn restore_store(&self) -> Outcome {
         let archive = self.source.reader.read(Path::new(SNAPSHOT_FILE))?;
         self.check_space(STORE_SIZE_FACTOR * archive.len() as u64)?;
-        let snapshot = apiserver::Snapshot::read(&archive).map_err(anyhow::Error::msg)?;
+        let snapshot = apiserver::Snapshot::read(&archive).map_err(Error::message)?;
         check_interrupt(&self.is_interrupted)?;
         let data_dir = self.dir.join("server");
         let contents = restore::unpack(&data_dir, &snapshot)?;
@@ -136,7 +131,7 @@ impl Rehearsal {
             let store = Store::open(store::Config::new(data_dir.join("store"))).await?;
             let checked = apiserver::check_restored(&data_dir, &store);
             store.shutdown().await?;
-            anyhow::Ok(checked?)
+            checked.map_err(Error::library)
         })?;
         fs::remove_dir_all(&data_dir)?;
         Ok(format!("store: ok, {objects} objects as of revision {}", contents.revision))
@@ -162,9 +157,9 @@ impl Rehearsal {
         // A quota would outlast a killed process.
         let request = Restore { quota_bytes: 0, ..volume.restore_request(false) };
         // The disk may be a node's, whose pods must not be evicted.
-        let mut unpacker = Unpacker::new(&storage, &request, &eviction::Config::default())?;
+        let mut unpacker = Unpacker::new(&storage, &request, &eviction::Config::default()).map_err(Error::library)?;
         self.visit("restoring", volume, &mut |entry, content| unpacker.add(entry, content).map_err(io::Error::other))?;
-        unpacker.commit(&|| Ok(()))?;
+        unpacker.commit(&|| Ok(())).map_err(Error::library)?;
 
         let mut comparison = Comparison::new(&local::directory(&storage, &request.volume.handle)?)?;
         let compared = self.visit("comparing", volume, &mut |entry, content| comparison.check(&entry, content));
@@ -174,7 +169,7 @@ impl Rehearsal {
     }
 
     fn visit(&self, step: &str, volume: &SavedVolume, visit: &mut Visitor<'_>) -> Result<()> {
-        let progress = Progress::start(&format!("{step} {volume}"), volume.bytes);
+        let progress = self.reporter.progress(&format!("{step} {volume}"), volume.bytes);
         Ok(entries::load(self.source.reader_of(volume)?, volume, &progress.done, &mut |entry, content| {
             check_interrupt(&self.is_interrupted)?;
             visit(entry, &mut Interruptible { content, is_interrupted: &self.is_interrupted })

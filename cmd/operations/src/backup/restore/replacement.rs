@@ -2,21 +2,18 @@
 //!
 //! A ConfigMap holds the new volume until that is created, so that a later run finishes an interrupted replacement.
 
-use anyhow::{Context, Result, ensure};
 use api::{
     json::{items, str_field},
     meta,
 };
+use reporting::{Context, Result, ensure};
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use crate::{
-    admin_client::status_of,
-    operations::{
-        backup::manifest::VOLUME,
-        cluster::{Cluster, reference},
-        local_volume::local_handle,
-    },
+    backup::manifest::VOLUME,
+    cluster::{Cluster, reference},
+    local_volume::local_handle,
 };
 
 const RECORD_LABEL: &str = "backup.minik8s.io/volume-replacement";
@@ -32,7 +29,7 @@ pub async fn replace(cluster: &Cluster, old_uid: &str, volume: &Value, old_copy:
     let name = meta::name(volume);
     let request = cluster.admin.request(Method::DELETE, &format!("/api/v1/persistentvolumes/{name}"));
     let request = request.json(&json!({"preconditions": {"uid": old_uid}}));
-    ignore_not_found(cluster.admin.send(request, &format!("delete the volume {name}")).await.map(drop))?;
+    ignore_not_found(request.fetch(&format!("delete the volume {name}")).await.map(drop))?;
     finish(cluster, &record).await
 }
 
@@ -89,13 +86,13 @@ fn recorded_volume(record: &Value, key: &str) -> Result<Value> {
 }
 
 fn ignore_not_found(result: Result<()>) -> Result<()> {
-    result.or_else(|error| if status_of(&error) == Some(StatusCode::NOT_FOUND) { Ok(()) } else { Err(error) })
+    result.or_else(|error| if error.status() == Some(StatusCode::NOT_FOUND) { Ok(()) } else { Err(error) })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operations::backup::restore::placement::volume_on;
+    use crate::backup::restore::placement::volume_on;
 
     #[test]
     fn record_yields_only_a_local_volume() {

@@ -6,27 +6,23 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result, ensure};
 use node::{
     eviction,
     paths::{Paths, StorageDirs},
     volumes::{backup::unpack::Unpacker, local},
 };
+use reporting::{Context, Error, Reporter, Result, ensure};
 
-use super::{Source, print_restored, report_with_advice};
+use super::{Source, report_restored, report_with_advice};
 use crate::{
-    cli::flags::RestoreMode,
-    operations::{
-        backup::{
-            entries,
-            manifest::{SNAPSHOT_FILE, SavedVolume},
-        },
-        snapshot::{
-            NEW_ADDRESS_HINT, SERVICE_HINT,
-            restore::{Restore, keys},
-        },
+    backup::{
+        entries,
+        manifest::{SNAPSHOT_FILE, SavedVolume},
     },
-    reporting::progress::Progress,
+    snapshot::{
+        NEW_ADDRESS_HINT, SERVICE_HINT,
+        restore::{Restore, RestoreMode, keys},
+    },
 };
 
 pub struct Target {
@@ -52,33 +48,36 @@ impl Target {
         Ok(Target { storage: StorageDirs { configured_dir, ..Paths::new(&data_dir).storage() }, data_dir, mode })
     }
 
-    pub fn restore(&self, source: &Source) -> Result<()> {
-        let archive = Progress::during("reading the store", || source.reader.read(Path::new(SNAPSHOT_FILE)))?;
-        let snapshot = apiserver::Snapshot::read(&archive).map_err(anyhow::Error::msg)?;
+    pub fn restore(&self, source: &Source, reporter: &Reporter) -> Result<()> {
+        let archive = reporter.during("reading the store", || source.reader.read(Path::new(SNAPSHOT_FILE)))?;
+        let snapshot = apiserver::Snapshot::read(&archive).map_err(Error::message)?;
         if self.mode.keys_only {
-            return keys::restore(&self.data_dir, &snapshot, self.mode.force);
+            return keys::restore(&self.data_dir, &snapshot, self.mode.force, reporter);
         }
-        let restore = Restore::prepare(&self.data_dir, &snapshot, self.mode)?;
+        let restore = Restore::prepare(&self.data_dir, &snapshot, self.mode, reporter)?;
         if !self.mode.in_place {
-            return self.restore_with_volumes(source, restore);
+            return self.restore_with_volumes(source, restore, reporter);
         }
-        restore.commit()?;
-        println!("start the server with its previous flags");
-        println!("{SERVICE_HINT}");
-        println!("{NEW_ADDRESS_HINT}");
-        println!("if volumes were lost or deleted too, then run:  minik8s backup restore {} --volumes", source.id);
+        restore.commit(reporter)?;
+        reporter.info("start the server with its previous flags");
+        reporter.info(SERVICE_HINT);
+        reporter.info(NEW_ADDRESS_HINT);
+        reporter.info(format!(
+            "if volumes were lost or deleted too, then run:  minik8s backup restore {} --volumes",
+            source.id
+        ));
         Ok(())
     }
 
     /// The store comes last, so that an interrupted restore can be repeated. A volume that fails stops nothing else.
-    fn restore_with_volumes(&self, source: &Source, restore: Restore<'_>) -> Result<()> {
+    fn restore_with_volumes(&self, source: &Source, restore: Restore<'_>, reporter: &Reporter) -> Result<()> {
         // Of several servers, it is not known which one this machine replaces.
         let own_node = if let [node] = &source.manifest.server_nodes[..] { Some(node.as_str()) } else { None };
         let mut other_nodes = BTreeSet::new();
         let mut errors = Vec::new();
         for volume in &source.manifest.volumes {
             if Some(volume.node()) == own_node {
-                let restored = self.restore_volume(source, volume);
+                let restored = self.restore_volume(source, volume, reporter);
                 errors.extend(restored.with_context(|| format!("cannot restore {volume}")).err());
             } else {
                 other_nodes.insert(volume.node());
@@ -87,40 +86,45 @@ impl Target {
         let data_dir = self.data_dir.display();
         apiserver::open_node_names(&self.data_dir, restore.contents.revision)
             .with_context(|| format!("write to {data_dir}"))?;
-        restore.commit()?;
+        restore.commit(reporter)?;
 
         let node_flags = own_node.map(|node| format!(" --node --node-name {node}")).unwrap_or_default();
-        println!("start the server with its previous flags:  minik8s server{node_flags} --data-dir {data_dir}");
-        println!("{SERVICE_HINT}");
-        println!("{NEW_ADDRESS_HINT}");
-        println!("for 24 hours, new machines can join under the old agents' names:  minik8s token create");
+        reporter.info(format!(
+            "start the server with its previous flags:  minik8s server{node_flags} --data-dir {data_dir}"
+        ));
+        reporter.info(SERVICE_HINT);
+        reporter.info(NEW_ADDRESS_HINT);
+        reporter.info("for 24 hours, new machines can join under the old agents' names:  minik8s token create");
         if !other_nodes.is_empty() {
-            println!("then join the nodes that had volumes: {}", Vec::from_iter(other_nodes).join(", "));
-            println!("(if one of them ran in this server, start the server with --node --node-name NAME)");
-            println!("once they are Ready, run with the same flags:  minik8s backup restore {} --volumes", source.id);
+            reporter.info(format!("then join the nodes that had volumes: {}", Vec::from_iter(other_nodes).join(", ")));
+            reporter.info("(if one of them ran in this server, start the server with --node --node-name NAME)");
+            reporter.info(format!(
+                "once they are Ready, run with the same flags:  minik8s backup restore {} --volumes",
+                source.id
+            ));
         }
         let advice = format!("start the server, then run `minik8s backup restore {} --volumes`", source.id);
-        report_with_advice(&errors, "volumes", &advice)
+        report_with_advice(&errors, "volumes", &advice, reporter)
     }
 
-    fn restore_volume(&self, source: &Source, volume: &SavedVolume) -> Result<()> {
+    fn restore_volume(&self, source: &Source, volume: &SavedVolume, reporter: &Reporter) -> Result<()> {
         let request = volume.restore_request(false);
         let dir = local::directory(&self.storage, &request.volume.handle)?;
         if dir.try_exists()? {
-            println!("{volume}: kept the data in {}", dir.display());
+            reporter.info(format!("{volume}: kept the data in {}", dir.display()));
             return Ok(());
         }
         let reader = source.reader_of(volume)?;
-        let progress = Progress::start(&format!("restoring {volume}"), volume.bytes);
+        let progress = reporter.progress(&format!("restoring {volume}"), volume.bytes);
         // The node's thresholds are unknown here, and no pod runs yet that could be evicted.
         let no_thresholds = eviction::Config { hard: BTreeMap::new(), ..eviction::Config::default() };
-        let mut unpacker = Unpacker::new(&self.storage, &request, &no_thresholds)?;
+        let mut unpacker = Unpacker::new(&self.storage, &request, &no_thresholds).map_err(Error::library)?;
         entries::load(reader, volume, &progress.done, &mut |entry, content| {
             unpacker.add(entry, content).map_err(io::Error::other)
         })?;
-        unpacker.commit(&|| Ok(()))?;
+        unpacker.commit(&|| Ok(())).map_err(Error::library)?;
         drop(progress);
-        print_restored(volume);
+        report_restored(volume, reporter);
         Ok(())
     }
 }

@@ -2,14 +2,11 @@
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
-use anyhow::{Context, Result, bail};
 use backup::{Backup, Listing, Reader, Repository};
+use reporting::{Cause, Context, Reporter, Result, bail, one_line};
 use utils::text::escape;
 
-use crate::{
-    operations::backup::manifest::{MANIFEST_FILE, Manifest, SavedVolume},
-    reporting::one_line::one_line,
-};
+use crate::backup::manifest::{MANIFEST_FILE, Manifest, SavedVolume};
 
 pub struct Source {
     pub id: String,
@@ -36,21 +33,32 @@ pub enum MissingVolumeError {
     OnlyEarlierData { backup: String, earlier: String },
 }
 
+impl From<MissingVolumeError> for Cause {
+    fn from(error: MissingVolumeError) -> Cause {
+        Cause::MissingVolume(error.to_string())
+    }
+}
+
 impl Source {
     /// Without an ID, opens the latest backup of `cluster`, or else of the repository's only cluster.
-    pub fn open(repository: &Repository, id: Option<&str>, cluster: Option<&str>) -> Result<Source> {
+    pub fn open(
+        repository: &Repository,
+        id: Option<&str>,
+        cluster: Option<&str>,
+        reporter: &Reporter,
+    ) -> Result<Source> {
         let listing = repository.list()?;
         let cluster = cluster.filter(|cluster| id.is_none() && listing.backups.iter().any(|it| it.cluster == *cluster));
         let backup = listing.find(id, cluster)?;
         if id.is_none() {
             listing.check_date(backup, jiff::Timestamp::now())?;
-            warn_of_earlier_generation(&listing, backup);
+            warn_of_earlier_generation(&listing, backup, reporter);
         }
         let reader = Arc::new(repository.reader(backup)?);
         let manifest = read_manifest(&reader, backup)?;
-        println!("restoring from {}", describe(backup));
+        reporter.info(format!("restoring from {}", describe(backup)));
         let mut source = Source { id: backup.short_id().to_owned(), reader, manifest, earlier: BTreeMap::new() };
-        source.add_earlier_data(&listing, backup);
+        source.add_earlier_data(&listing, backup, reporter);
         Ok(source)
     }
 
@@ -67,14 +75,15 @@ impl Source {
         MissingVolumeError::NoData { backup: self.id.clone(), node: volume.node().to_owned(), handle }
     }
 
-    fn add_earlier_data(&mut self, listing: &Listing, backup: &Backup) {
+    fn add_earlier_data(&mut self, listing: &Listing, backup: &Backup, reporter: &Reporter) {
         if backup.incomplete {
             let complete = listing.before(backup).find(|earlier| !earlier.incomplete);
             let complete = complete.map_or_else(|| "none".to_owned(), describe);
-            eprintln!("warning: backup {} is incomplete. The last complete one before it is {complete}", self.id);
+            reporter
+                .warning(format!("backup {} is incomplete. The last complete one before it is {complete}", self.id));
         }
         for volume in self.manifest.volumes.iter().filter(|volume| volume.deleted) {
-            eprintln!("warning: backup {} was running when {volume} was deleted", self.id);
+            reporter.warning(format!("backup {} was running when {volume} was deleted", self.id));
         }
         for earlier in listing.before(backup) {
             if !self.manifest.volumes.iter().any(SavedVolume::needs_earlier_data) {
@@ -82,33 +91,33 @@ impl Source {
             }
             let reader = self.reader.of(earlier);
             let read = read_manifest(&reader, earlier);
-            let Ok(manifest) = read.inspect_err(|error| eprintln!("warning: {}", one_line(error))) else {
+            let Ok(manifest) = read.inspect_err(|error| reporter.warning(one_line(error))) else {
                 continue;
             };
             for volume in self.manifest.volumes.iter_mut().filter(|volume| volume.needs_earlier_data()) {
                 if volume.take_data_from(&manifest, earlier.short_id()) {
-                    eprintln!("warning: it lacks {volume}, whose latest data is in {}", describe(earlier));
+                    reporter.warning(format!("it lacks {volume}, whose latest data is in {}", describe(earlier)));
                 }
             }
             self.earlier.insert(earlier.short_id().to_owned(), Arc::new(reader));
         }
         for volume in &self.manifest.volumes {
             if let Some(reason) = &volume.missing {
-                eprintln!("warning: it lacks {volume}, and so do all earlier backups: {}", escape(reason));
+                reporter.warning(format!("it lacks {volume}, and so do all earlier backups: {}", escape(reason)));
             }
         }
     }
 }
 
 /// A repository does not show that a cluster is a copy if its restore could not reach the original.
-pub fn warn_of_earlier_generation(listing: &Listing, latest: &Backup) {
+pub fn warn_of_earlier_generation(listing: &Listing, latest: &Backup, reporter: &Reporter) {
     let generation = |backup: &Backup| backup.generation().unwrap_or(0);
     if let Some(original) = listing.before(latest).find(|earlier| generation(earlier) < generation(latest)) {
-        eprintln!(
-            "warning: a restored or recovered cluster made the latest backup. If that was only a copy, the \
+        reporter.warning(format!(
+            "a restored or recovered cluster made the latest backup. If that was only a copy, the \
              original's latest is {}",
             describe(original)
-        );
+        ));
     }
 }
 
@@ -126,7 +135,7 @@ pub(super) mod tests {
     use backup::{Entry, NewBackup, Storage};
 
     use super::*;
-    use crate::operations::{backup::manifest::VOLUME, cluster::reference};
+    use crate::{backup::manifest::VOLUME, cluster::reference};
 
     /// Saves the volumes `a`, `b` and `c`, except the missing ones. Each is a file that holds `time`. A name in upper
     /// case is deleted during the backup.
@@ -164,7 +173,7 @@ pub(super) mod tests {
         back_up(&repository, "own", 5, "a");
         for (id, expected) in [(Some(chosen.short_id()), [Some(4), Some(2), None]), (None, [Some(4), Some(5), Some(5)])]
         {
-            let source = Source::open(&repository, id, Some("own")).expect("opened");
+            let source = Source::open(&repository, id, Some("own"), &Reporter::to_log()).expect("opened");
             let time = |volume: &SavedVolume| {
                 let reader = source.reader_of(volume).ok()?;
                 Some(reader.read(volume.path.as_ref().expect("a path")).expect("read")[0])
@@ -180,7 +189,7 @@ pub(super) mod tests {
         let repository = Repository::open_or_init(&storage, "passphrase").expect("created");
         back_up(&repository, "own", 1, "c");
         assert!(!back_up(&repository, "own", 2, "BC").incomplete);
-        let source = Source::open(&repository, None, None).expect("opened");
+        let source = Source::open(&repository, None, None, &Reporter::to_log()).expect("opened");
         let time = |volume: &SavedVolume| {
             let reader = source.reader_of(volume).expect("a reader");
             Some(reader.read(volume.path.as_ref()?).expect("read")[0])

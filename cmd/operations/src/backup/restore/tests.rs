@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use admin_client::KubeContext;
 use api::well_known::LOCAL_PROVISIONER;
 use axum::{
     Router,
@@ -11,13 +12,11 @@ use axum::{
 };
 use backup::{Repository, Storage};
 use node::volumes::backup::protocol::{Frame, Summary};
+use reporting::Reporter;
 use serde_json::{Value, json};
 
 use super::{placement::volume_on, volumes::Restorer, *};
-use crate::{
-    admin_client::KubeContext,
-    operations::{cluster::reference, local_volume::node_of},
-};
+use crate::{cluster::reference, local_volume::node_of};
 
 /// The cluster's only PersistentVolume.
 type StoredVolume = Arc<Mutex<Option<Value>>>;
@@ -71,10 +70,12 @@ async fn start(dir: &std::path::Path) -> (Restorer, StoredVolume) {
 
     let repository = Repository::open_or_init(&Storage::directory(dir.into()), "passphrase").expect("created");
     source::tests::back_up(&repository, "own", 1, "");
-    let mut source = Source::open(&repository, None, None).expect("opened");
+    let mut source = Source::open(&repository, None, None, &Reporter::to_log()).expect("opened");
     let missing = Some("a hook failed".to_owned());
     source.manifest.volumes = vec![SavedVolume { persistent_volume, missing, ..SavedVolume::default() }];
-    let restorer = Restorer::new(server, source, vec![("old".to_owned(), "new".to_owned())]).await.expect("connected");
+    let restorer = Restorer::new(server, source, vec![("old".to_owned(), "new".to_owned())], &Reporter::to_log())
+        .await
+        .expect("connected");
     (restorer, stored)
 }
 

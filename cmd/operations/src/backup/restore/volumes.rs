@@ -1,43 +1,40 @@
 //! Restores volumes onto the nodes of a running cluster.
 
-use anyhow::{Context, Result, bail, ensure};
+use admin_client::AdminClient;
 use api::{
     json::{items, str_field},
     meta,
     validation::names,
     well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING},
 };
+use reporting::{Cause, Context, Error, Reporter, Result, bail, ensure};
 use reqwest::Method;
 use serde_json::Value;
 use utils::text::escape;
 
 use super::{
-    Source, down_node,
-    down_node::DownNode,
+    Source,
+    down_node::{self, DownNode},
     placement::{Placement, volume_on},
-    print_restored, replacement,
-    replacement::delete,
-    report_volumes,
+    replacement::{self, delete},
+    report_restored, report_volumes,
     source::MissingVolumeError,
 };
 use crate::{
-    admin_client::AdminClient,
-    operations::{
-        backup::{
-            grouping,
-            grouping::was_created,
-            manifest::{CLAIM, SavedVolume, VOLUME},
-        },
-        cluster::{Cluster, reference},
-        local_volume::{is_reclaimed, local_handle, node_of},
-        node_client::NodeClient,
+    backup::{
+        grouping::{self, was_created},
+        manifest::{CLAIM, SavedVolume, VOLUME},
     },
+    cluster::{Cluster, reference},
+    local_volume::{is_reclaimed, local_handle, node_of},
+    node_client::NodeClient,
 };
 
 pub struct Restorer {
     pub cluster: Cluster,
     pub(super) source: Source,
     pub placement: Placement,
+    reporter: Reporter,
 }
 
 /// A local volume of the cluster that the backup does not know.
@@ -56,7 +53,12 @@ impl UnsavedVolume {
 }
 
 impl Restorer {
-    pub(super) async fn new(server: AdminClient, source: Source, mapping: Vec<(String, String)>) -> Result<Restorer> {
+    pub(super) async fn new(
+        server: AdminClient,
+        source: Source,
+        mapping: Vec<(String, String)>,
+        reporter: &Reporter,
+    ) -> Result<Restorer> {
         let cluster = Cluster::connect(server).await?;
         let nodes = cluster.list(cluster.resource(&reference("Node", "", ""))?, "").await?;
         let placement = Placement::new(nodes, mapping)?;
@@ -64,7 +66,7 @@ impl Restorer {
             let is_known = placement.node(old).is_some() || source.manifest.volumes.iter().any(|it| it.node() == old);
             ensure!(is_known, "--map-node: neither the cluster nor the backup's volumes have a node {old}");
         }
-        Ok(Restorer { cluster, source, placement })
+        Ok(Restorer { cluster, source, placement, reporter: reporter.clone() })
     }
 
     /// Restores the data that existing volumes lack, and deletes the nodes that `--map-node` replaces.
@@ -75,7 +77,8 @@ impl Restorer {
             unsaved.iter().map(|it| &it.volume).filter(|volume| self.placement.mapped(volume.node()).is_some())
         {
             let id = &self.source.id;
-            eprintln!("warning: {volume}: backup {id} does not have it: keep the disk of node {}", volume.node());
+            self.reporter
+                .warning(format!("{volume}: backup {id} does not have it: keep the disk of node {}", volume.node()));
         }
         self.check_mapped_nodes_down().await.context("--map-node")?;
         let mut errors = Vec::new();
@@ -91,7 +94,7 @@ impl Restorer {
         for old in self.placement.mapping.keys() {
             errors.extend(self.delete_node(old).await.err());
         }
-        report_volumes(&errors)
+        report_volumes(&errors, &self.reporter)
     }
 
     /// Returns the PersistentVolume that a claim names. Creates it if it is missing.
@@ -120,7 +123,7 @@ impl Restorer {
         ensure!(local_handle(&target.persistent_volume).is_some(), "its volume is not of the local provisioner");
         let (client, node) = (self.client(target), target.node());
         let hint = || format!("join node {node}, or replace it with --volumes --map-node {node}=NODE");
-        let status = client.status(target).await.map_err(|error| anyhow::anyhow!("{error:#}; {}", hint()))?;
+        let status = client.status(target).await.map_err(|error| Error::message(format!("{error:#}; {}", hint())))?;
         if status.exists && !(overwrite && target.path.is_some()) {
             return Ok(false);
         }
@@ -129,12 +132,18 @@ impl Restorer {
         }
         let reader = self.source.reader_of(target)?;
         if status.exists {
-            println!("{target}: trying to replace its data on node {node} with that of backup {}", self.source.id);
+            self.reporter.info(format!(
+                "{target}: trying to replace its data on node {node} with that of backup {}",
+                self.source.id
+            ));
         }
-        let summary = client.restore(reader, target, status).await?;
-        print_restored(target);
+        let summary = client.restore(reader, target, status, &self.reporter).await?;
+        report_restored(target, &self.reporter);
         if let Some(dir) = summary.replaced {
-            println!("{target}: the previous data is in {} on node {node}: delete it to free its space", escape(&dir));
+            self.reporter.info(format!(
+                "{target}: the previous data is in {} on node {node}: delete it to free its space",
+                escape(&dir)
+            ));
         }
         Ok(true)
     }
@@ -153,12 +162,12 @@ impl Restorer {
             None => self.cluster.get(&saved.persistent_volume).await?,
         };
         let Some(current) = current.filter(|volume| local_handle(volume).is_some() && !is_reclaimed(volume)) else {
-            println!("{saved}: skipped, since the cluster no longer has its volume");
+            self.reporter.info(format!("{saved}: skipped, since the cluster no longer has its volume"));
             return Ok(());
         };
         let owner = str_field(&current["spec"]["claimRef"], "namespace");
         if !saved.claim.is_empty() && !owner.is_empty() && owner != saved.namespace {
-            println!("{saved}: skipped, since its volume now belongs to the namespace {owner}");
+            self.reporter.info(format!("{saved}: skipped, since its volume now belongs to the namespace {owner}"));
             return Ok(());
         }
         let old_uid = meta::uid(&current).to_owned();
@@ -168,11 +177,11 @@ impl Restorer {
         let result = match self.fill(&target, false).await {
             Ok(true) => Ok(()),
             Ok(false) => {
-                println!("{target}: kept the data on node {}", target.node());
+                self.reporter.info(format!("{target}: kept the data on node {}", target.node()));
                 Ok(())
             }
             // The volume moves even without data, since its old node is deleted.
-            Err(error) if error.is::<MissingVolumeError>() => Err(error),
+            Err(error) if matches!(error.kind(), Cause::MissingVolume(_)) => Err(error),
             Err(error) => return Err(error),
         };
         if let Some(volume) = moved {
@@ -225,7 +234,7 @@ impl Restorer {
             }
         }
         for node in observed {
-            node.confirm().await?;
+            node.confirm(&self.reporter).await?;
         }
         Ok(())
     }
@@ -239,10 +248,11 @@ impl Restorer {
             let (namespace, name) = (meta::namespace(pod), meta::name(pod));
             delete(&self.cluster, &format!("namespaces/{namespace}/pods/{name}")).await?;
             if meta::controller(pod).is_none() {
-                println!("pod {namespace}/{name} has no controller: restore it with --namespace {namespace}");
+                self.reporter
+                    .info(format!("pod {namespace}/{name} has no controller: restore it with --namespace {namespace}"));
             }
         }
-        println!("deleted node {node} and its pods");
+        self.reporter.info(format!("deleted node {node} and its pods"));
         Ok(())
     }
 }

@@ -2,22 +2,19 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use anyhow::{Context, Result};
+use admin_client::{AdminClient, KubeContext};
 use api::cluster_api::backup_status::{BACKUPS, S3_SNAPSHOTS};
 use apiserver::Snapshots;
 use client::Client;
 use k8s_openapi::api::core::v1::Namespace;
+use reporting::{Context, Error, Reporter, Result};
 use tokio::sync::oneshot;
 use utils::text::size;
 
 use super::last_backup;
 use crate::{
-    admin_client,
-    cli::flags::repository::RepositoryArgs,
-    operations::{
-        backup::{create, destination},
-        snapshot::s3::Destination,
-    },
+    backup::{create, destination, repository::RepositoryConfig},
+    snapshot::s3::Destination,
 };
 
 /// Keeps an event's message short.
@@ -25,7 +22,7 @@ const MAX_NAMED_VOLUMES: usize = 5;
 
 #[derive(Clone)]
 pub enum Job {
-    Backup(RepositoryArgs),
+    Backup(Box<RepositoryConfig>),
     S3Snapshot(Box<Destination>),
 }
 
@@ -57,19 +54,19 @@ impl Job {
 
     pub(super) async fn run(self, server: &LocalServer, keep: usize) -> Result<Saved> {
         match self {
-            Job::Backup(args) => back_up(args, server, keep).await,
+            Job::Backup(config) => back_up(*config, server, keep).await,
             Job::S3Snapshot(destination) => upload_snapshot(*destination, server, keep).await,
         }
     }
 }
 
-async fn back_up(args: RepositoryArgs, server: &LocalServer, keep: usize) -> Result<Saved> {
-    let admin = admin_client::open(&server.kubeconfig)?;
-    let location = args.repository.clone();
+async fn back_up(config: RepositoryConfig, server: &LocalServer, keep: usize) -> Result<Saved> {
+    let admin = AdminClient::new(KubeContext::load(std::slice::from_ref(&server.kubeconfig), None)?)?;
+    let location = config.location.clone();
     let previous = destination::previous_for_schedule(&admin, &location).await?;
-    let repository = Arc::new(on_thread(move || destination::open(&args, previous.as_deref())).await?);
+    let repository = Arc::new(on_thread(move || destination::open(&config, previous.as_deref())).await?);
     let create::Created { backup, left_out, late, skipped_hooks } =
-        create::create(&admin, repository.clone(), true).await?;
+        create::create(&admin, repository.clone(), true, &Reporter::to_log()).await?;
     last_backup::record(&admin, &backup, &location).await;
     let (total, added) = (size(backup.bytes), size(backup.added_bytes));
     let kind = if backup.incomplete { "incomplete backup" } else { "backup" };
@@ -102,7 +99,7 @@ async fn upload_snapshot(destination: Destination, server: &LocalServer, keep: u
         Some(generation) => format!("{cluster}-copy-{generation}"),
         None => cluster,
     };
-    let snapshot = server.snapshots.take().await.map_err(anyhow::Error::msg)?;
+    let snapshot = server.snapshots.take().await.map_err(Error::message)?;
     on_thread(move || {
         let file = destination.upload(&cluster, snapshot)?;
         Ok(Saved {

@@ -3,21 +3,20 @@
 
 use std::{path::Path, time::Duration};
 
-use anyhow::Result;
+use admin_client::AdminClient;
 use api::cluster_api::{
     LastBackup,
     backup_status::{LAST_BACKUP, NAMESPACE},
 };
 use backup::{Backup, Location};
+use reporting::Result;
 use reqwest::{Method, StatusCode, header::CONTENT_TYPE};
-
-use crate::admin_client::{AdminClient, status_of};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 pub async fn read(server: &AdminClient) -> Result<Option<LastBackup>> {
     match server.request_json(Method::GET, &path(), "look up the last backup").await {
-        Err(error) if status_of(&error) == Some(StatusCode::NOT_FOUND) => Ok(None),
+        Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
         object => Ok(LastBackup::from_config_map(&object?)),
     }
 }
@@ -32,7 +31,7 @@ pub async fn record(server: &AdminClient, backup: &Backup, location: &Location) 
     let path = path() + "?fieldManager=minik8s&force=true";
     let request = server.request(Method::PATCH, &path).header(CONTENT_TYPE, "application/apply-patch+yaml");
     let request = request.body(last.to_config_map().to_string()).timeout(TIMEOUT);
-    if let Err(error) = server.send(request, "record it in the cluster").await {
+    if let Err(error) = request.fetch("record it in the cluster").await {
         tracing::warn!("the backup is complete, but `minik8s status` will not show it: {error:#}");
     }
 }

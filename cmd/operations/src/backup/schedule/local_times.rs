@@ -46,7 +46,7 @@ impl LocalTimes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operations::backup::schedule::{plan, plan::Step};
+    use crate::backup::schedule::plan::{self, Step};
 
     const HOUR: i64 = 3600;
     const DAY: i64 = 24 * HOUR;

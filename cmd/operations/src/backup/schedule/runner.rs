@@ -12,16 +12,16 @@ use api::{
 use client::events::{EventNote, Recorder};
 use k8s_openapi::api::core::v1::ConfigMap;
 use parking_lot::Mutex;
+use reporting::{Result, one_line};
 use tokio::time::sleep;
 
 use super::{
     Schedule,
     job::{LocalServer, Saved},
     local_times::LocalTimes,
-    now, plan,
-    plan::Step,
+    now,
+    plan::{self, Step},
 };
-use crate::reporting::one_line::one_line;
 
 const COMPONENT: &str = "backup-scheduler";
 /// Also the time that nodes get to reconnect after the server starts.
@@ -108,7 +108,7 @@ impl Runner {
     }
 
     /// Records the events of a run. Returns its error, or an empty string.
-    fn report(&self, object: &ConfigMap, result: anyhow::Result<Saved>) -> String {
+    fn report(&self, object: &ConfigMap, result: Result<Saved>) -> String {
         let warn = |reason, message: String| {
             let message: String = message.chars().take(MAX_ERROR_CHARS).collect();
             self.warn(object, reason, &message);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use api::meta;
 use serde_json::Value;
 
-use crate::operations::migration::{group_kind, order};
+use crate::migration::{group_kind, order};
 
 pub const CRD_FILE: &str = "00_customresourcedefinition.yaml";
 
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ambiguous_strings_round_trip() -> anyhow::Result<()> {
+    fn ambiguous_strings_round_trip() -> reporting::Result<()> {
         for text in ["", "y", "off", "0755", "1_000", "1e3", "~", " a\nb\n\n", "a\n---\nb", "\ta\r\n", "\u{85}\u{2028}"]
         {
             let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "zone": {"on": text}});

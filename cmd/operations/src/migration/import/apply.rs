@@ -1,41 +1,33 @@
 //! Makes the writes of an import. An object that fails does not stop the others, except that a NetworkPolicy holds
 //! back the workloads of its namespace.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
-use anyhow::{Context, Result, bail, ensure};
+use admin_client::{RETRY_PERIOD, retry};
 use api::{
     json::{items, str_field},
     meta,
 };
+use reporting::{Cause, Context, Error, Event, Reporter, Result, bail, ensure, one_line};
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 use utils::text::escape;
 
 use crate::{
-    admin_client::{RequestError, status_of},
-    operations::{
-        cluster::Cluster,
-        migration::{
-            CRD, group_kind, order,
-            order::Stage,
-            plan::{Action, FIELD_MANAGER, Step},
-            report::count,
-        },
+    cluster::{Cluster, reference},
+    migration::{
+        CRD, group_kind,
+        order::{self, Stage},
+        plan::{Action, FIELD_MANAGER, Step},
     },
-    reporting::one_line::one_line,
 };
 
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Enough for a leader election, or for a controller to catch up.
-const MAX_RETRIES_PER_OBJECT: usize = 20;
-/// Keeps a lasting failure, such as a webhook that is down, from delaying every object.
-const MAX_RETRIES: usize = 120;
+const RETRY_PERIOD_PER_OBJECT: Duration = Duration::from_secs(10);
 const PROGRESS_INTERVAL_OBJECTS: usize = 200;
-
-#[derive(Debug, thiserror::Error)]
-#[error("CustomResourceDefinition {0} is not established: see its conditions")]
-struct NotEstablished(String);
 
 #[derive(Clone, Copy)]
 enum Operation {
@@ -46,15 +38,24 @@ enum Operation {
 
 struct Importer {
     cluster: Cluster,
-    retries: usize,
+    reporter: Reporter,
+    /// Keeps a lasting failure, such as a webhook that is down, from delaying every object.
+    retry_time_left: Duration,
     failures: usize,
     /// The namespaces in which a NetworkPolicy failed.
     unprotected: BTreeSet<String>,
 }
 
 /// Returns the number of objects that failed. Fails if the server stops responding.
-pub async fn apply(cluster: Cluster, steps: &[&Step]) -> Result<usize> {
-    let mut importer = Importer { cluster, retries: 0, failures: 0, unprotected: BTreeSet::new() };
+pub async fn apply(target: &Cluster, steps: &[&Step], reporter: &Reporter) -> Result<usize> {
+    let cluster = Cluster { admin: target.admin.clone(), resources: target.resources.clone(), unavailable: Vec::new() };
+    let mut importer = Importer {
+        cluster,
+        reporter: reporter.clone(),
+        retry_time_left: RETRY_PERIOD,
+        failures: 0,
+        unprotected: BTreeSet::new(),
+    };
     let mut done = 0_usize;
     // Dependents are updated after their owners exist, but before a new webhook can refuse that.
     let (early, late) = steps.split_at(steps.partition_point(|step| order::stage(&step.object) < Stage::Admission));
@@ -70,7 +71,7 @@ pub async fn apply(cluster: Cluster, steps: &[&Step]) -> Result<usize> {
             }
             done += 1;
             if done.is_multiple_of(PROGRESS_INTERVAL_OBJECTS) {
-                eprintln!("{done} of {}", count(steps.len()));
+                reporter.report(Event::ObjectsCopied { done, total: steps.len() });
             }
         }
         // Their owners may be held back. The next run resumes the objects that are left unfinished here.
@@ -83,11 +84,11 @@ pub async fn apply(cluster: Cluster, steps: &[&Step]) -> Result<usize> {
 }
 
 impl Importer {
-    /// Returns whether the object exists, and prints the cause if not.
+    /// Returns whether the object exists, and reports the cause if not.
     async fn create_unless_held_back(&mut self, step: &Step) -> Result<bool> {
         if step.action == Action::Create && is_held_back(&step.object, &self.unprotected) {
             let id = escape(&step.id.to_string());
-            eprintln!("error: {id} is not created, since a NetworkPolicy of its namespace failed");
+            self.reporter.failure(format!("error: {id} is not created, since a NetworkPolicy of its namespace failed"));
             self.failures += 1;
             return Ok(false);
         }
@@ -98,30 +99,47 @@ impl Importer {
         Ok(exists)
     }
 
-    /// Returns whether the operation succeeded, and prints the cause if not.
+    /// Returns whether the operation succeeded, and reports the cause if not.
     async fn run(&mut self, operation: Operation, step: &Step) -> Result<bool> {
-        let limit = MAX_RETRIES.min(self.retries + MAX_RETRIES_PER_OBJECT);
-        let mut retries = self.retries;
-        loop {
-            let result = match operation {
-                Operation::Create => self.create(step).await,
-                Operation::AwaitDefinition => self.discover_definition(&step.object).await,
-                Operation::RestoreOwnership => self.restore_ownership(step).await,
-            };
-            match result {
-                Ok(()) => return Ok(true),
-                Err(error) if is_disconnected(&error) => return Err(error),
-                Err(error) if is_transient(&error) && retries < limit => retries += 1,
-                Err(error) => {
-                    eprintln!("error: {}", one_line(&error));
-                    // Only retries that did not help count towards the total.
-                    self.retries = retries;
-                    self.failures += 1;
-                    return Ok(false);
-                }
+        let started = Instant::now();
+        let period = RETRY_PERIOD_PER_OBJECT.min(self.retry_time_left);
+        match retry(period, &self.reporter, || self.attempt(operation, step)).await {
+            Ok(Some(cluster)) => self.cluster = cluster,
+            Ok(None) => {}
+            Err(error) if error.connection_failure().is_some() || matches!(error.kind(), Cause::Credentials(_)) => {
+                return Err(error);
             }
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            Err(error) => {
+                self.reporter.failure(format!("error: {}", one_line(&error)));
+                // Only retries that did not help count towards the total.
+                self.retry_time_left = self.retry_time_left.saturating_sub(started.elapsed());
+                self.failures += 1;
+                return Ok(false);
+            }
         }
+        Ok(true)
+    }
+
+    /// Returns the cluster if it has gained resources.
+    async fn attempt(&self, operation: Operation, step: &Step) -> Result<Option<Cluster>> {
+        // A pod is refused until a controller has given its new namespace a default ServiceAccount.
+        let lacks_account = matches!(operation, Operation::Create) && self.lacks_service_account(&step.object).await;
+        let result = match operation {
+            Operation::Create => self.create(step).await.map(|()| None),
+            Operation::AwaitDefinition => self.discover_definition(&step.object).await,
+            Operation::RestoreOwnership => self.restore_ownership(step).await.map(|()| None),
+        };
+        result.map_err(|error| match error.status() {
+            Some(StatusCode::CONFLICT) => error.into_temporary(),
+            Some(StatusCode::FORBIDDEN) if lacks_account => error.into_temporary(),
+            _ => error,
+        })
+    }
+
+    async fn lacks_service_account(&self, object: &Value) -> bool {
+        let name = api::json::non_empty_str(&object["spec"], "serviceAccountName").unwrap_or("default");
+        let account = reference("ServiceAccount", meta::namespace(object), name);
+        group_kind(object) == ("", "Pod") && matches!(self.cluster.get(&account).await, Ok(None))
     }
 
     async fn create(&self, step: &Step) -> Result<()> {
@@ -142,18 +160,23 @@ impl Importer {
         }
     }
 
-    async fn discover_definition(&mut self, crd: &Value) -> Result<()> {
+    async fn discover_definition(&self, crd: &Value) -> Result<Option<Cluster>> {
         let current = self.cluster.get(crd).await?.unwrap_or_default();
         let is_established = |condition: &Value| condition["type"] == "Established" && condition["status"] == "True";
-        let pending = || NotEstablished(meta::name(crd).to_owned());
+        let name = meta::name(crd);
+        let pending =
+            || Cause::Temporary(format!("CustomResourceDefinition {name} is not established: see its conditions"));
         ensure!(items(&current["status"], "conditions").iter().any(is_established), pending());
+        let mut updated = None;
         for version in items(&crd["spec"], "versions").iter().filter(|version| version["served"] == true) {
             let api_version = api::resource::api_version(str_field(&crd["spec"], "group"), str_field(version, "name"));
-            self.cluster.discover(&api_version).await.with_context(pending)?;
+            let cluster = updated.as_ref().unwrap_or(&self.cluster).rediscover(&api_version).await;
+            let cluster = cluster.with_context(pending).map_err(Error::into_temporary)?;
             let instance = json!({"apiVersion": api_version, "kind": crd["spec"]["names"]["kind"]});
-            ensure!(self.cluster.resource(&instance).is_ok(), pending());
+            ensure!(cluster.resource(&instance).is_ok(), pending());
+            updated = Some(cluster);
         }
-        Ok(())
+        Ok(updated)
     }
 
     /// Restores the owner references and the field managers. Without its fields, the next server-side apply by Helm or
@@ -183,19 +206,6 @@ impl Importer {
 /// Custom resources count as workloads, because their operators start pods.
 fn is_held_back(object: &Value, unprotected: &BTreeSet<String>) -> bool {
     unprotected.contains(meta::namespace(object)) && matches!(order::stage(object), Stage::Workloads | Stage::Custom)
-}
-
-fn is_disconnected(error: &anyhow::Error) -> bool {
-    error.is::<reqwest::Error>() || error.downcast_ref::<RequestError>().is_some_and(|error| error.status.is_none())
-}
-
-fn is_transient(error: &anyhow::Error) -> bool {
-    error.is::<NotEstablished>()
-        || status_of(error).is_some_and(|status| match status {
-            // A pod is refused until its new namespace has a default ServiceAccount.
-            StatusCode::FORBIDDEN => error.to_string().contains("service account"),
-            status => status == StatusCode::CONFLICT || status.is_server_error(),
-        })
 }
 
 #[cfg(test)]

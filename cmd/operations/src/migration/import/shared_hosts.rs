@@ -2,12 +2,10 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context, Result};
 use api::{
     meta,
     net::{
-        gateway,
-        gateway::{GatewayGraph, Objects},
+        gateway::{self, GatewayGraph, Objects},
         ingress_class,
     },
 };
@@ -16,16 +14,17 @@ use k8s_openapi::api::{
     core::v1::Namespace,
     networking::v1::{Ingress, IngressClass},
 };
+use reporting::{Context, Reporter, Result};
 use serde_json::{Value, json};
 use shared::ingress::hosts::{OWNERS_ANNOTATION, Sharing, claims};
 
-use crate::operations::{
+use crate::{
     cluster::Cluster,
     migration::{group_kind, plan::Plan},
 };
 
 /// Updates the target's built-in IngressClass. Call it before the objects are created.
-pub async fn share(source: &Cluster, target: &Cluster, plan: &Plan) -> Result<()> {
+pub async fn share(source: &Cluster, target: &Cluster, plan: &Plan, reporter: &Reporter) -> Result<()> {
     let class = built_in_class();
     let Some(existing) = target.get(&class).await? else { return Ok(()) };
     // The source's user may have rights in some namespaces only.
@@ -40,7 +39,10 @@ pub async fn share(source: &Cluster, target: &Cluster, plan: &Plan) -> Result<()
     let patch = json!({"metadata": {"annotations": annotations}});
     target.merge_patch(&class, &patch).await.context("share the hosts that several namespaces use")?;
     let names: Vec<&str> = annotations.into_keys().collect();
-    println!("Namespaces share Ingress hosts or certificates: see {} on the IngressClass minik8s.", names.join(", "));
+    reporter.info(format!(
+        "Namespaces share Ingress hosts or certificates: see {} on the IngressClass minik8s.",
+        names.join(", ")
+    ));
     Ok(())
 }
 

@@ -2,15 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Result, bail};
 use futures_util::future::join_all;
+use reporting::{Reporter, Result, bail};
 use store::{Lineage, MemberInfo};
 
 use super::{
-    probe,
-    probe::{Probe, RunningServer},
+    RestoreMode,
+    probe::{self, Probe, RunningServer},
 };
-use crate::cli::flags::RestoreMode;
 
 /// What this machine is to a cluster that has a leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,16 +22,21 @@ enum Machine {
 }
 
 /// Fails if the cluster of `members` has a leader and could be harmed, unless the restore is forced.
-pub async fn check_cluster_is_down(probe: &Probe, members: &[MemberInfo], mode: RestoreMode) -> Result<Lineage> {
+pub async fn check_cluster_is_down(
+    probe: &Probe,
+    members: &[MemberInfo],
+    mode: RestoreMode,
+    reporter: &Reporter,
+) -> Result<Lineage> {
     let mut urls: BTreeSet<String> = members.iter().flat_map(|member| member.peer_urls.clone()).collect();
     let callers = join_all(urls.iter().map(|url| probe::callers(url))).await;
     urls.extend(callers.into_iter().flatten());
     let Some(RunningServer { url, has_leader }) = probe.find(&urls).await else { return Ok(Lineage::Successor) };
     if !has_leader {
-        eprintln!(
-            "warning: the server at {url} runs without a leader, and probably has newer data. To keep that, do not \
+        reporter.warning(format!(
+            "the server at {url} runs without a leader, and probably has newer data. To keep that, do not \
              start this server, and run `minik8s server recover` on that one"
-        );
+        ));
         return Ok(Lineage::Successor);
     }
     let machine = if mode.in_place { Machine::Member } else { classify(probe, &url, &urls).await };
@@ -50,7 +54,7 @@ pub async fn check_cluster_is_down(probe: &Probe, members: &[MemberInfo], mode: 
     if machine == Machine::Member {
         return Ok(Lineage::Successor);
     }
-    eprintln!("warning: the cluster still runs at {url}, so this restores a separate copy of it");
+    reporter.warning(format!("the cluster still runs at {url}, so this restores a separate copy of it"));
     Ok(Lineage::Copy)
 }
 

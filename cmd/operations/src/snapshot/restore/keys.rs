@@ -8,9 +8,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result, bail, ensure};
 use apiserver::{Snapshot, create_private_dir};
 use node::registration::bootstrap::ca_hash;
+use reporting::{Context, Reporter, Result, bail, ensure};
 use utils::AtomicFile;
 
 /// The file that identifies a cluster.
@@ -32,7 +32,7 @@ pub struct Comparison<'a> {
 }
 
 /// `--keys-only`: leaves the store as it is. The server may be running.
-pub fn restore(data_dir: &Path, snapshot: &Snapshot, force: bool) -> Result<()> {
+pub fn restore(data_dir: &Path, snapshot: &Snapshot, force: bool, reporter: &Reporter) -> Result<()> {
     let config = store::Config::new(data_dir.join("store"));
     ensure!(
         store::store_exists(&config.dir),
@@ -56,12 +56,12 @@ pub fn restore(data_dir: &Path, snapshot: &Snapshot, force: bool) -> Result<()> 
     );
     comparison.write_missing(data_dir)?;
     for (path, _) in &comparison.missing {
-        println!("restored {}", path.display());
+        reporter.info(format!("restored {}", path.display()));
     }
     if comparison.missing.is_empty() {
-        println!("no key or token is missing");
+        reporter.info("no key or token is missing");
     }
-    println!("the store is unchanged");
+    reporter.info("the store is unchanged");
     Ok(())
 }
 

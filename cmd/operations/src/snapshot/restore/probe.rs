@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, fs, net::SocketAddr, path::Path, time::Duration};
 
+use admin_client::{AdminClient, KubeContext};
 use api::cluster_api::{ClusterStatus, paths};
 use futures_util::future::join_all;
 use reqwest::Method;
@@ -11,10 +12,6 @@ use tokio::{
 };
 
 use super::keys::CA;
-use crate::{
-    admin_client,
-    admin_client::{AdminClient, KubeContext},
-};
 
 /// The server is most likely down.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -39,7 +36,7 @@ pub struct Probe {
 impl Probe {
     /// Accepts only servers that the data directory trusts.
     pub fn new(data_dir: &Path) -> Probe {
-        let admin = admin_client::open(&data_dir.join("kubeconfig.yaml")).ok();
+        let admin = AdminClient::of_server(data_dir).ok();
         let mut probe = Probe { clients: Vec::from_iter(admin) };
         if let Ok(ca_pem) = fs::read(data_dir.join(CA)) {
             probe.add(KubeContext { ca_pem: Some(ca_pem), ..KubeContext::default() });

@@ -3,11 +3,10 @@
 
 use std::{fs, io::ErrorKind, path::Path};
 
-use anyhow::{Context, Result};
+use machine::version::VERSION;
+use reporting::{Context, Result};
 use serde::{Deserialize, Serialize};
 use utils::AtomicFile;
-
-use crate::machine::version::VERSION;
 
 pub const FILE: &str = "version.json";
 

@@ -2,16 +2,13 @@
 
 use std::sync::Arc;
 
-use anyhow::Result;
 use backup::{Reader, Repository};
 use jiff::Timestamp;
+use reporting::{Error, Reporter, Result, one_line};
 
-use crate::{
-    operations::backup::{
-        manifest::SavedVolume,
-        restore::source::{read_manifest, warn_of_earlier_generation},
-    },
-    reporting::one_line::one_line,
+use crate::backup::{
+    manifest::SavedVolume,
+    restore::source::{read_manifest, warn_of_earlier_generation},
 };
 
 pub struct OpenBackup {
@@ -34,12 +31,13 @@ impl Backups {
         id: Option<&str>,
         cluster: &str,
         mut volumes: Vec<SavedVolume>,
+        reporter: &Reporter,
     ) -> Result<Backups> {
         let listing = repository.list()?;
         let latest = listing.find(id, Some(cluster))?;
         if id.is_none() {
             listing.check_date(latest, Timestamp::now())?;
-            warn_of_earlier_generation(&listing, latest);
+            warn_of_earlier_generation(&listing, latest, reporter);
         }
         let latest_reader = repository.reader(latest)?;
         let mut opened = Vec::new();
@@ -52,7 +50,7 @@ impl Backups {
             if !wanted.is_empty() {
                 // The failure may be temporary, and must not silently select older data.
                 let manifest = read_manifest(&reader, backup).map_err(|error| {
-                    anyhow::anyhow!("{}; try again, or choose another with --backup", one_line(&error))
+                    Error::message(format!("{}; try again, or choose another with --backup", one_line(&error)))
                 })?;
                 for volume in wanted {
                     volume.take_data_from(&manifest, backup.short_id());
@@ -78,7 +76,7 @@ mod tests {
     use backup::Storage;
 
     use super::*;
-    use crate::operations::{
+    use crate::{
         backup::{manifest::VOLUME, restore::source::tests::back_up},
         cluster::reference,
     };
@@ -93,7 +91,7 @@ mod tests {
         back_up(&repository, "other", 3, "");
         let volumes = ["a", "b", "c"]
             .map(|name| SavedVolume { persistent_volume: reference(VOLUME, "", name), ..SavedVolume::default() });
-        let backups = Backups::find(&repository, None, "own", volumes.into()).expect("found");
+        let backups = Backups::find(&repository, None, "own", volumes.into(), &Reporter::to_log()).expect("found");
         let times = backups.volumes.iter().map(|volume| backups.of(volume).map(|backup| backup.time.as_second()));
         assert_eq!(Vec::from_iter(times), [Some(2), Some(1), None]);
     }

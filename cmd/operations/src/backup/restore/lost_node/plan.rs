@@ -1,6 +1,5 @@
 //! Decides which claims of a lost node are recovered together, and what becomes of their volumes and pods. Pure.
 
-use anyhow::{Result, bail};
 use api::{
     json::str_field,
     meta, pod,
@@ -9,9 +8,10 @@ use api::{
         OLD_COPY_ANNOTATION, PROVISIONED_BY_ANNOTATION, VOLUME_NODE_LABEL,
     },
 };
+use reporting::{Result, bail};
 use serde_json::{Value, json};
 
-use crate::operations::{
+use crate::{
     backup::{
         manifest::{SavedVolume, VOLUME},
         restore::placement::volume_on,
@@ -130,7 +130,7 @@ fn were_captured_together(a: &SavedVolume, b: &SavedVolume) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operations::{backup::grouping, local_volume::local_handle};
+    use crate::{backup::grouping, local_volume::local_handle};
 
     fn group(claims: &[&str]) -> Group {
         let volume = |name: &&str| {

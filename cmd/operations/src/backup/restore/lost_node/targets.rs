@@ -2,21 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, Result, bail};
+use admin_client::AdminClient;
+use reporting::{Context, Result, bail, one_line};
 
-use super::{plan, plan::LostGroup};
+use super::plan::{self, LostGroup};
 use crate::{
-    admin_client::AdminClient,
-    operations::{
-        backup::manifest::SavedVolume,
-        node_client::NodeClient,
-        volume::{
-            state::ClusterState,
-            transfer,
-            transfer::{Space, Usage},
-        },
+    backup::manifest::SavedVolume,
+    node_client::NodeClient,
+    volume::{
+        state::ClusterState,
+        transfer::{self, Space, Usage},
     },
-    reporting::one_line::one_line,
 };
 
 pub struct Targets<'a> {

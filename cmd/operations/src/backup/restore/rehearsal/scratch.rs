@@ -1,8 +1,7 @@
 //! The directory of a rehearsal, which holds the cluster's keys and data unencrypted. Everything blocks.
 
 use std::{
-    fs,
-    fs::{File, Permissions},
+    fs::{self, File, Permissions},
     io,
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::Path,

@@ -1,32 +1,30 @@
-//! `minik8s certificate revoke`.
+//! Revokes client certificates, and waits until all machines have confirmed that.
 
-use std::{path::Path, pin::pin};
+use std::{path::Path, pin::pin, time::Duration};
 
-use anyhow::{Context, Result, bail, ensure};
+use admin_client::{AdminClient, KubeContext, RETRY_PERIOD, retry};
 use api::cluster_api::{Pending, RevokeRequest, RevokeResponse, paths};
 use base64::{Engine, prelude::BASE64_STANDARD};
+use futures_util::TryFutureExt;
+use reporting::{Context, Reporter, Result, bail, ensure};
+use reqwest::Method;
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use serde_json::to_value;
 use tokio::time::sleep;
 use utils::text::escape;
 
-use crate::{
-    admin_client::KubeContext,
-    cli::flags::certificate::Revoke,
-    operations::certificate::connection::{Connection, POLL_INTERVAL},
-};
+use super::{POLL_INTERVAL, REQUEST_TIMEOUT, await_new_kubeconfig};
 
 const ACTION: &str = "revoke the certificate";
 
-pub async fn run(flags: Revoke) -> Result<()> {
-    let read = |file: &Path| read_certificate(file).with_context(|| format!("--file {}", file.display()));
-    let certificate = flags.file.as_deref().map(read).transpose()?;
-    let connection = Connection::new(flags.server)?;
-    let mut request = RevokeRequest { ids: flags.serials, user: flags.user, certificate, dry_run: true };
-    let selected: RevokeResponse = connection.client()?.post(paths::CERTIFICATES, to_value(&request)?, ACTION).await?;
-    if !flags.dry_run {
+pub async fn revoke(admin: &AdminClient, request: RevokeRequest, timeout: Duration, reporter: &Reporter) -> Result<()> {
+    let is_dry_run = request.dry_run;
+    admin.discover_servers().await;
+    let mut request = RevokeRequest { dry_run: true, ..request };
+    let selected: RevokeResponse = admin.post(paths::CERTIFICATES, to_value(&request)?, ACTION).await?;
+    if !is_dry_run {
         ensure!(
-            !selected.includes_caller || matches!(connection, Connection::Local(_)),
+            !selected.includes_caller || admin.kube_context().data_dir.is_some(),
             "this would revoke the kubeconfig in use: run the command on a server, without --kubeconfig"
         );
         // By serial number, so that a repeated request does not revoke the replacements too.
@@ -34,24 +32,33 @@ pub async fn run(flags: Revoke) -> Result<()> {
             request.ids = selected.certificates.iter().map(|it| it.serial.clone()).collect();
         }
         request.dry_run = false;
-        connection.retry(paths::CERTIFICATES, Some(to_value(&request)?), ACTION).await?;
+        let body = to_value(&request)?;
+        retry(RETRY_PERIOD, reporter, || {
+            admin
+                .request(Method::POST, paths::CERTIFICATES)
+                .json(&body)
+                .timeout(REQUEST_TIMEOUT)
+                .fetch(ACTION)
+                .map_err(await_new_kubeconfig)
+        })
+        .await?;
     }
-    let verb = if flags.dry_run { "would revoke" } else { "revoked" };
+    let verb = if is_dry_run { "would revoke" } else { "revoked" };
     for certificate in &selected.certificates {
-        println!("{verb} certificate {} of {}", certificate.serial, escape(&certificate.user));
+        reporter.info(format!("{verb} certificate {} of {}", certificate.serial, escape(&certificate.user)));
     }
-    if flags.dry_run {
+    if is_dry_run {
         return Ok(());
     }
     if selected.includes_caller {
-        println!("the server has a new admin kubeconfig: `minik8s kubeconfig` prints it, and --merge installs it");
+        reporter.info("the server has a new admin kubeconfig: `minik8s kubeconfig` prints it, and --merge installs it");
     }
     if selected.certificates.iter().any(|certificate| certificate.user.starts_with("system:node:")) {
-        println!("to bring a node back, delete its agent/identity.json, and restart it with its name and a token");
+        reporter.info("to bring a node back, delete its agent/identity.json, and restart it with its name and a token");
     }
-    let mut deadline = pin!(sleep(flags.timeout));
+    let mut deadline = pin!(sleep(timeout));
     loop {
-        let Pending { servers, mut nodes, .. } = connection.status().await?.pending;
+        let Pending { servers, mut nodes, .. } = super::status(admin, reporter).await?.pending;
         // A revoked node cannot confirm.
         nodes.retain(|node| !selected.certificates.iter().any(|it| it.user == format!("system:node:{node}")));
         let pending = Pending { servers, nodes, ..Pending::default() };
@@ -67,7 +74,7 @@ pub async fn run(flags: Revoke) -> Result<()> {
 }
 
 /// Returns the certificate of a PEM file or a kubeconfig as DER in base64, without the key that may be beside it.
-fn read_certificate(file: &Path) -> Result<String> {
+pub fn read_certificate(file: &Path) -> Result<String> {
     let text = input::read(file)?;
     let pem = if text.contains("-----BEGIN ") {
         text.into_bytes()

@@ -1,16 +1,17 @@
 //! Errors on one line. Pure.
 
+use std::fmt::Display;
+
 use utils::text::escape;
 
 /// Formats an error and its causes on one line. Drops repeated phrases, since errors often quote their cause.
-pub fn one_line(error: &anyhow::Error) -> String {
-    let texts: Vec<String> = error.chain().map(|cause| escape(&cause.to_string().replace('\n', " "))).collect();
-    join_unique(texts.iter().map(String::as_str))
+pub fn one_line(error: &impl Display) -> String {
+    without_repeats(&escape(&format!("{error:#}").replace('\n', " ")))
 }
 
-fn join_unique<'a>(causes: impl Iterator<Item = &'a str>) -> String {
+fn without_repeats(text: &str) -> String {
     let mut line = String::new();
-    let phrases = causes.flat_map(|cause| cause.split(": ")).map(|phrase| strip_errno(phrase).trim().to_owned());
+    let phrases = text.split(": ").map(|phrase| strip_errno(phrase).trim().to_owned());
     for phrase in phrases.filter(|phrase| !phrase.is_empty()) {
         let seen = line.split(": ").any(|seen| seen.eq_ignore_ascii_case(&phrase)) || line.ends_with(&phrase);
         if seen {
@@ -33,7 +34,7 @@ fn strip_errno(phrase: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::join_unique;
+    use super::*;
 
     #[test]
     fn repeated_causes_are_dropped() {
@@ -49,7 +50,7 @@ mod tests {
             (&["the port 80", "port 80"], "the port 80"),
             (&["no way (it is down (os error 101)): give another"], "no way (it is down): give another"),
         ] {
-            assert_eq!(join_unique(causes.iter().copied()), line, "{causes:?}");
+            assert_eq!(one_line(&causes.join(": ")), line, "{causes:?}");
         }
     }
 }

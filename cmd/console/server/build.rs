@@ -8,13 +8,13 @@ use std::{
     process::Command,
 };
 
-const SOURCE_DIR: &str = "console";
+const SOURCE_DIR: &str = "..";
 const INSTALL_INPUTS: [&str; 3] = ["package.json", "package-lock.json", ".npmrc"];
 const BUNDLE_INPUTS: [&str; 3] = ["build.mjs", "tsconfig.json", "src"];
 /// If set, a build without the console fails.
 const REQUIRE_VARIABLE: &str = "MINIK8S_REQUIRE_CONSOLE";
 
-pub fn embed() -> Result<()> {
+fn main() -> Result<()> {
     for input in INSTALL_INPUTS.iter().chain(&BUNDLE_INPUTS) {
         println!("cargo::rerun-if-changed={SOURCE_DIR}/{input}");
     }
@@ -39,8 +39,7 @@ fn bundle(work_dir: &Path) -> Result<String> {
     Ok(rows)
 }
 
-/// Copies `inputs` to `work_dir` and runs `command` there, unless it has already succeeded with the same inputs. Cargo
-/// reruns the build script at each commit.
+/// Copies `inputs` to `work_dir` and runs `command` there, unless it has already succeeded with the same inputs.
 fn run_if_changed(work_dir: &Path, inputs: &[&str], command: &[&str]) -> Result<()> {
     let mut files = Vec::new();
     for input in inputs {

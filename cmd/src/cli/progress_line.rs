@@ -1,19 +1,17 @@
 //! Progress on standard error: one redrawn line on a terminal, and an occasional plain line elsewhere.
 
 use std::{
-    io,
-    io::{IsTerminal, Write},
+    io::{self, IsTerminal, Write},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
-        mpsc,
-        mpsc::RecvTimeoutError,
+        atomic::Ordering,
+        mpsc::{self, RecvTimeoutError},
     },
-    thread,
-    thread::JoinHandle,
+    thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
 
+use reporting::Progress;
 use utils::text::size;
 
 const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
@@ -26,40 +24,24 @@ const WRAP_OFF: &str = "\x1b[?7l";
 const WRAP_ON: &str = "\x1b[?7h";
 
 /// Shows one step of a command until dropped. It has its own thread, so the step may block.
-pub struct Progress {
-    /// Bytes processed.
-    pub done: Arc<AtomicU64>,
-    /// Bytes expected; zero if unknown.
-    pub total: Arc<AtomicU64>,
+pub struct ProgressLine {
     stop: mpsc::SyncSender<()>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Progress {
-    pub fn start(step: &str, total: u64) -> Progress {
-        let (done, total) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(total)));
+impl ProgressLine {
+    pub fn start(step: String, progress: &Progress) -> ProgressLine {
         let (stop, stopped) = mpsc::sync_channel(1);
-        let (step, counters, started) = (step.to_owned(), [Arc::clone(&done), Arc::clone(&total)], Instant::now());
-        let current_line = move || {
-            let [done, total] = counters.each_ref().map(|counter| counter.load(Ordering::Relaxed));
-            line(&step, done, total, started.elapsed())
-        };
-        let thread = thread::Builder::new().spawn(move || draw(&stopped, current_line)).ok();
-        Progress { done, total, stop, thread }
-    }
-
-    /// Shows a step that has no byte count while `work` runs.
-    pub fn during<T>(step: &str, work: impl FnOnce() -> T) -> T {
-        let _progress = Progress::start(step, 0);
-        work()
-    }
-
-    pub fn add(&self, bytes: usize) {
-        self.done.fetch_add(bytes as u64, Ordering::Relaxed);
+        let done = Arc::clone(&progress.done);
+        let total = Arc::clone(&progress.total);
+        let started = Instant::now();
+        let current_line =
+            move || line(&step, done.load(Ordering::Relaxed), total.load(Ordering::Relaxed), started.elapsed());
+        ProgressLine { stop, thread: thread::Builder::new().spawn(move || draw(&stopped, current_line)).ok() }
     }
 }
 
-impl Drop for Progress {
+impl Drop for ProgressLine {
     fn drop(&mut self) {
         let _ = self.stop.send(());
         let _ = self.thread.take().map(JoinHandle::join);
