@@ -115,13 +115,15 @@ nextest-setup: build-setup
 browser-setup: $(CONSOLE_MODULES)
 	@.ci/packages $(TEST_PACKAGES) $(BROWSER_PACKAGES)
 
-# For the linters and the tests. cmd/build.rs installs its own, smaller set.
+# For the linters and the tests. cmd/console/server/build.rs installs its own, smaller set.
 $(CONSOLE_MODULES): cmd/console/package.json cmd/console/package-lock.json | build-setup
 	cd cmd/console && npm ci --include=dev --prefer-offline
 
+# The tests of the pod network also run with br_netfilter, which Debian does not load by itself.
 tools: nextest-setup browser-setup $(KUBECTL_BINARY) $(HELM_BINARY)
 	@.ci/packages $(TEST_PACKAGES) git
 	@command -v runc >/dev/null || .ci/packages runc
+	test -e /proc/sys/net/bridge || { .ci/packages kmod && modprobe br_netfilter; }
 
 lint: lint-rust lint-dependencies lint-scripts lint-console
 

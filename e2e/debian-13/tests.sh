@@ -7,17 +7,20 @@
 # The tests that start containers or read cgroups.
 readonly TESTS='binary_id(node::containers) | binary_id(e2e::lifecycle)
   | binary_id(node) & test(/^(host|preflight|shim::staging|uninstall)::/)
-  | package(minik8s) & test(cgroup)
+  | (package(minik8s) | package(dev-cluster)) & test(cgroup)
   | binary_id(e2e::compat) & test(restored)
   | binary_id(e2e::tenant) & test(permissions::)
   | binary_id(e2e::hosts) & not test(/^(bad_input|encryption|envtest|golden|helm|hollow|input_files|install)::/)
-    & not test(/^(python|recorded_responses|shared_token)::/)'
+    & not test(/^(cluster_access|python|recorded_responses|shared_token)::/)'
 readonly TOO_SLOW='test(/^(console|upgrade_command)::/)'
 
 # shellcheck source=/dev/null
 . ./settings.sh
 must 'the host has only cgroup v2' test -e /sys/fs/cgroup/cgroup.controllers
 must 'AppArmor is enabled' grep -qx Y /sys/module/apparmor/parameters/enabled
+
+# As `make tools` does.
+modprobe br_netfilter
 
 # The tests have the checkout's path compiled in.
 mkdir -p "${checkout:?}" /var/tmp/{upper,work}
