@@ -364,7 +364,7 @@ async fn shows_error_body_only_from_the_registry() {
     .await;
     let registry = registry(&host);
     for (name, expected) in [
-        ("own", "the registry returned 429 Too Many Requests: slow [31mdown"),
+        ("own", "the registry returned 429 Too Many Requests: slow \\u{1b}[31mdown"),
         ("missing", "not found"),
         ("loop", "too many redirects"),
         ("file", "the registry returned 307 Temporary Redirect"),
