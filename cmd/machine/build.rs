@@ -1,13 +1,11 @@
 //! Records the commit for `minik8s version`. A build from a source archive can name the commit in `MINIK8S_COMMIT`.
 
-
 use std::{path::Path, process::Command};
 
 fn main() {
     println!("cargo::rerun-if-env-changed=MINIK8S_COMMIT");
     let commit = std::env::var("MINIK8S_COMMIT").ok().or_else(checked_out_commit);
     println!("cargo::rustc-env=BUILD_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
-    
 }
 
 fn checked_out_commit() -> Option<String> {
