@@ -3,6 +3,7 @@
 //! - [`protocol`]: the requests and the stream of files; [`pipe`]: connects blocking code to HTTP bodies
 //! - `capture`: the passes over the volumes, and the freeze; [`hooks`]: the commands that replace a freeze
 //! - `mirror`: the staged copy of one volume; `file_copy`: of one file; `staging`: its directory and disk space
+//! - `version`: which files a pass may skip
 //! - `extents`: the data of a sparse file; `walk`: lists a tree as entries; `tree_writer`: creates them
 //! - [`unpack`]: writes a restored volume; `replaced`: keeps the data that it overwrites
 //! - `tree`: opens files without following symlinks; [`xattr_name`]: names of attributes that are not UTF-8
@@ -26,6 +27,7 @@ mod tests;
 pub(crate) mod tree;
 pub(crate) mod tree_writer;
 pub mod unpack;
+pub(super) mod version;
 pub(crate) mod walk;
 pub mod xattr_name;
 

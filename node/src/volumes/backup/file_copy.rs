@@ -1,55 +1,25 @@
-//! Brings the staged copy of a file up to date, and tells whether that is necessary.
+//! Brings the staged copy of a file up to date.
 
 use std::{
-    fs::{File, Metadata},
+    fs::File,
     io,
-    os::{
-        fd::AsRawFd,
-        unix::fs::{FileExt, MetadataExt, OpenOptionsExt},
-    },
+    os::unix::fs::{FileExt, OpenOptionsExt},
     path::Path,
     time::Duration,
 };
 
-use nix::{libc, sys::statfs};
+use nix::libc;
 use rustix::fs::ioctl_ficlone;
 
-use super::extents::{next_data, next_hole};
+use super::{
+    extents::{next_data, next_hole},
+    version,
+};
 
 /// For all files of a volume. The kernel breaks one lease after 45 seconds.
 pub const MAX_LEASE_WAIT: Duration = Duration::from_secs(60);
 const BLOCK_BYTES: u64 = 256 << 10;
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(5);
-const SECOND: i128 = 1_000_000_000;
-/// File times advance in steps of up to 10 ms, and in whole seconds on ext4 with small inodes.
-const FINE_GRANULARITY: i128 = SECOND / 10;
-const COARSE_GRANULARITY: i128 = 2 * SECOND;
-
-/// A version of a file. Unlike the modification time, a program cannot set the change time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Version {
-    pub size: u64,
-    /// In nanoseconds since the epoch.
-    pub changed_at: i128,
-}
-
-impl Version {
-    pub fn of(meta: &Metadata) -> Version {
-        Version { size: meta.len(), changed_at: i128::from(meta.ctime()) * SECOND + i128::from(meta.ctime_nsec()) }
-    }
-
-    /// Whether a write after `now` is certain to result in another version.
-    pub fn is_settled(self, now: i128) -> bool {
-        now - self.changed_at > if self.changed_at % SECOND == 0 { COARSE_GRANULARITY } else { FINE_GRANULARITY }
-    }
-}
-
-/// Whether the file system updates a file's change time at the first write to a clean mapped page. tmpfs does not.
-pub fn tracks_mapped_writes(dir: &Path) -> bool {
-    let known =
-        [statfs::EXT4_SUPER_MAGIC, statfs::XFS_SUPER_MAGIC, statfs::BTRFS_SUPER_MAGIC, statfs::F2FS_SUPER_MAGIC];
-    statfs::statfs(dir).is_ok_and(|it| known.contains(&it.filesystem_type()))
-}
 
 /// Opens a file for reading. A process with a lease on it would make that block for 45 seconds. Here, the wait is
 /// taken from `wait_left`, and `check` can abort it.
@@ -63,14 +33,6 @@ pub fn open(path: &Path, wait_left: &mut Duration, check: &dyn Fn() -> io::Resul
         *wait_left = rest.ok_or_else(|| io::Error::other("a process does not give up its lease on the file"))?;
         std::thread::sleep(LEASE_POLL_INTERVAL);
     }
-}
-
-/// Writes a file's dirty pages back. A program can write to a dirty mapped page without changing the file's times.
-pub fn write_back(file: &File) -> io::Result<()> {
-    let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
-    // SAFETY: the descriptor is open, and the call takes no pointers.
-    nix::errno::Errno::result(unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) })?;
-    Ok(())
 }
 
 /// Makes `copy` equal to the first `size` bytes of `source`. Without reflinks, it writes only the blocks that differ,
@@ -115,4 +77,16 @@ pub fn update(
         }
         offset += length;
     }
+}
+
+/// Waits until no process has the file open for writing. The wait is taken from `wait_left`. The kernel closes the
+/// files of a process that has exited only once their asynchronous writes have ended.
+pub fn wait_for_writers(file: &File, wait_left: &mut Duration) -> io::Result<()> {
+    while version::has_writer(file) == Some(true) {
+        let rest = wait_left.checked_sub(LEASE_POLL_INTERVAL);
+        *wait_left =
+            rest.ok_or_else(|| io::Error::other("a process outside its pods has it open for writing: stop it"))?;
+        std::thread::sleep(LEASE_POLL_INTERVAL);
+    }
+    Ok(())
 }

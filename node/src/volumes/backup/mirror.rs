@@ -12,10 +12,11 @@ use std::{
 
 use super::{
     Error, extents,
-    file_copy::{self, MAX_LEASE_WAIT, Version},
+    file_copy::{self, MAX_LEASE_WAIT},
     protocol::{Entry, Frame, Kind, Limits, MAX_EXTENTS},
     staging::Staging,
     tree::Inode,
+    version::Version,
     walk::{FileId, Walk, file_id},
 };
 use crate::eviction;
@@ -45,7 +46,6 @@ pub struct Mirror {
     /// As of the end of the latest pass.
     is_deleted: bool,
     staging: Staging,
-    tracks_mapped_writes: bool,
     /// The staged files that equal their source for as long as it has this version.
     versions: HashMap<FileId, Version>,
     /// The regular files in `ENTRIES_FILE`, in its order.
@@ -88,7 +88,6 @@ impl Mirror {
             root: Inode::root(dir).map_err(Error::io("open", dir))?,
             is_deleted: false,
             staging,
-            tracks_mapped_writes: file_copy::tracks_mapped_writes(dir),
             versions: HashMap::new(),
             files: Vec::new(),
             skips_holes: limits.is_some(),
@@ -195,9 +194,7 @@ impl Mirror {
         if self.versions.get(&id) != Some(&version) {
             self.versions.remove(&id);
             let source = file_copy::open(&inode.path(), &mut self.lease_wait_left, state.check)?;
-            let now = jiff::Timestamp::now().as_nanosecond();
-            if state.pass == Pass::Live && self.tracks_mapped_writes && version.is_settled(now) {
-                file_copy::write_back(&source)?;
+            if state.pass == Pass::Live && version.identifies_content(&source) {
                 self.versions.insert(id, version);
             }
             self.staging.check_metadata_space()?;

@@ -17,7 +17,8 @@ use crate::volumes::transfer;
 /// The path in the kubelet API.
 pub const PATH: &str = "/volumes/transfer";
 /// Version 1 adds [`Request::CaptureWithLimits`] and [`Kind::SparseFile`], and version 2 [`Request::Move`].
-pub const VERSION: u32 = 2;
+/// From version 3 on, no pass skips a file that was open for writing when it was read.
+pub const VERSION: u32 = 3;
 /// With more, the entry of a sparse file would not fit in a frame.
 pub const MAX_EXTENTS: usize = 1 << 16;
 /// `PATH_MAX`, after a volume's handle.

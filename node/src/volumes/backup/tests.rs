@@ -7,10 +7,10 @@ use std::{
 use rustix::fs::{XattrFlags, getxattr, lsetxattr};
 
 use super::{
-    file_copy::Version,
     mirror::{Mirror, Pass},
     protocol::{Entry, Frame, Kind, Limits, Restore, Summary, Volume, read_entries},
     unpack::Unpacker,
+    version::Version,
 };
 use crate::{
     eviction::{self, Amount, Signal},
@@ -137,6 +137,22 @@ fn write_to_a_dirty_mapped_page_is_captured() {
     write(b'2');
     restore(storage.path(), &finish(mirror), false).expect("restored");
     assert_eq!(sh(storage.path(), "cat restored/v/f"), "2");
+}
+
+#[test]
+fn version_is_trusted_only_after_the_last_writer_has_closed_the_file() {
+    // Beside the test's binary, since /tmp may be a tmpfs.
+    let dir = tempfile::tempdir_in(std::env::current_exe().expect("a path").with_file_name("")).expect("a directory");
+    let writer = fs::File::create(dir.path().join("f")).expect("created");
+    let reader = fs::File::open(dir.path().join("f")).expect("opened");
+    let old = Version { size: 0, changed_at: 1 };
+    assert!(!old.identifies_content(&reader));
+    let is_supported = super::version::tracks_mapped_writes(&reader);
+    let wait = || super::file_copy::wait_for_writers(&reader, &mut std::time::Duration::from_millis(20));
+    assert_eq!(wait().is_err(), is_supported);
+    drop(writer);
+    assert_eq!(old.identifies_content(&reader), is_supported);
+    wait().expect("no writer");
 }
 
 #[test]

@@ -11,9 +11,10 @@ use super::{
 use crate::{
     paths::is_same_file,
     volumes::backup::{
-        file_copy::{self, MAX_LEASE_WAIT, Version},
+        file_copy::{self, MAX_LEASE_WAIT},
         protocol::Kind,
         tree::Inode,
+        version::Version,
         walk::{Found, Walk},
     },
 };
@@ -26,8 +27,7 @@ struct Sender<'a, 'b> {
     index: Index,
     hasher: Hasher,
     sink: &'a mut Sink<'b>,
-    /// Whether the next pass may skip a file that keeps its version.
-    records_versions: bool,
+    pass: Pass,
     lease_wait_left: Duration,
 }
 
@@ -36,8 +36,7 @@ pub fn send(dir: &Path, index: Index, pass: Pass, sink: &mut Sink<'_>) -> Result
     let root_device = root.metadata()?.dev();
     let hasher = Hasher::new(&index.parameters)?;
     sink(Message::Start(index.parameters), &[])?;
-    let records_versions = pass == Pass::Live && file_copy::tracks_mapped_writes(dir);
-    let mut sender = Sender { index, hasher, sink, records_versions, lease_wait_left: MAX_LEASE_WAIT };
+    let mut sender = Sender { index, hasher, sink, pass, lease_wait_left: MAX_LEASE_WAIT };
     let mut walk = Walk::new(Path::new(""));
     let mut sent = HashSet::new();
     while let Some(path) = walk.next_path() {
@@ -69,7 +68,8 @@ impl Sender<'_, '_> {
     fn send_file(&mut self, id: FileId, found: &Found) -> io::Result<()> {
         let current = Version::of(&found.meta);
         let size = current.size;
-        let mut version = BOOT_ID.as_ref().map(|boot| format!("{boot}/{}", current.changed_at));
+        // The suffix tells it from the versions that 0.2.0 also gave to open files.
+        let mut version = BOOT_ID.as_ref().map(|boot| format!("{boot}/{}/closed", current.changed_at));
         let copy = self.index.take(id);
         (self.sink)(Message::File { id, size }, &[])?;
         if version.is_some() && copy.version == version && copy.size == size {
@@ -77,9 +77,10 @@ impl Sender<'_, '_> {
             return (self.sink)(Message::FileEnd { version, checksum: blocks::checksum(&copy.hashes) }, &[]);
         }
         let file = file_copy::open(&found.inode.path(), &mut self.lease_wait_left, &|| Ok(()))?;
-        if self.records_versions && current.is_settled(jiff::Timestamp::now().as_nanosecond()) {
-            file_copy::write_back(&file)?;
-        } else {
+        if self.pass == Pass::Final {
+            file_copy::wait_for_writers(&file, &mut self.lease_wait_left)?;
+        }
+        if self.pass == Pass::Final || !current.identifies_content(&file) {
             version = None;
         }
         let checksum = self.send_blocks(&file, size, copy.hashes)?;
