@@ -41,6 +41,8 @@ pub enum Error {
     WrongPhase,
     #[error("another pass has begun, or the agent has restarted")]
     Superseded,
+    #[error("another command has taken the move over")]
+    TakenOver,
     #[error("pod {0} still uses the volume")]
     InUse(String),
     #[error("the copy in {0:?} may be in use, or belongs to another volume or node: see `minik8s volume ls`")]

@@ -3,13 +3,17 @@
 //! Invariant: every write is conditional on a record that names this holder, and a holder that has lost a record never
 //! takes it again. So a volume that is switched has been held without a gap.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
 
 use admin_client::{AdminClient, RETRY_PERIOD, retry};
 use api::{
     meta,
     volume_move::{MoveRecord, Phase},
 };
+use node::volumes::transfer::protocol::Holder;
 use reporting::{Cause, Error, Reporter, Result, VolumeStep, ensure};
 use reqwest::StatusCode;
 use serde_json::Value;
@@ -34,6 +38,9 @@ pub struct Lock<'a> {
     pub volumes: Vec<Value>,
     /// The record that a volume starts with.
     pub record: MoveRecord,
+    /// See [`Holder`].
+    revision: u64,
+    serial: AtomicU64,
 }
 
 impl<'a> Lock<'a> {
@@ -52,7 +59,7 @@ impl<'a> Lock<'a> {
             reporter.volume(group, VolumeStep::CheckingHolder);
             sleep(TAKEOVER_DELAY).await;
         }
-        let lock = Lock { admin, volumes, record };
+        let mut lock = Lock { admin, volumes, record, revision: 0, serial: AtomicU64::new(0) };
         for seen in &lock.volumes {
             let take = |current: &Value| {
                 let record = lock.taken_over(seen, current);
@@ -61,7 +68,19 @@ impl<'a> Lock<'a> {
             };
             retry(RETRY_PERIOD, reporter, || lock.update(seen, take)).await?;
         }
+        for volume in &lock.volumes {
+            if let Some(current) = retry(RETRY_PERIOD, reporter, || lock.current(volume)).await? {
+                lock.own_record(&current)?;
+                lock.revision = lock.revision.max(meta::resource_version(&current).parse().map_err(Error::library)?);
+            }
+        }
         Ok(lock)
+    }
+
+    /// Identifies this command in its next request to a node.
+    pub fn next_request(&self) -> Holder {
+        let serial = self.serial.fetch_add(1, Ordering::Relaxed);
+        Holder { revision: self.revision, serial, id: self.record.holder.clone().unwrap_or_default() }
     }
 
     /// Renews the records until one is lost.

@@ -228,7 +228,7 @@ impl Move<'_> {
         Vec::from_iter(self.lock.volumes.iter().map(|volume| Transfer {
             server: self.admin,
             reporter: self.reporter,
-            id: &record.id,
+            lock: &self.lock,
             from: &record.from,
             to: &record.to,
             namespace: &self.group.namespace,

@@ -20,6 +20,7 @@ use reporting::{Cause, Context, Error, Progress, Reporter, Result, ensure};
 use reqwest::Body;
 use utils::text::{printable, size};
 
+use super::lock::Lock;
 use crate::node_client::NodeClient;
 
 /// Of a text that a node has sent.
@@ -42,7 +43,7 @@ pub struct Space {
 pub struct Transfer<'a> {
     pub server: &'a AdminClient,
     pub reporter: &'a Reporter,
-    pub id: &'a str,
+    pub(super) lock: &'a Lock<'a>,
     pub from: &'a str,
     pub to: &'a str,
     pub namespace: &'a str,
@@ -197,7 +198,7 @@ impl Transfer<'_> {
 
     fn subject(&self) -> Move {
         let volume = Volume { handle: self.handle.into(), namespace: self.namespace.into(), claim: self.claim.into() };
-        Move { id: self.id.to_owned(), volume }
+        Move { id: self.lock.record.id.clone(), volume, holder: Some(self.lock.next_request()) }
     }
 }
 

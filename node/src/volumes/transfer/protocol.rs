@@ -34,6 +34,18 @@ pub enum Request {
 pub struct Move {
     pub id: String,
     pub volume: Volume,
+    /// `None` from a command of 0.2.0.
+    pub holder: Option<Holder>,
+}
+
+/// The command that sends a request. The order of two values is that in which their requests were made.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Holder {
+    /// A revision at which the move's record named this holder.
+    pub revision: u64,
+    /// Counts the holder's requests.
+    pub serial: u64,
+    pub id: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -17,7 +17,7 @@ use super::{
     blocks,
     index::read_start,
     marker::{Marker, Phase},
-    protocol::{Message, Move, Pass, Reply, Sink},
+    protocol::{Holder, Message, Move, Pass, Reply, Sink},
     replica::Replica,
 };
 use crate::{
@@ -31,6 +31,8 @@ use crate::{
 };
 
 const BLOCK_SIZE_FILE: &str = ".block-size";
+/// Has the [`Holder`] of the latest `Begin`.
+const HOLDER_FILE: &str = ".holder";
 
 /// Its lock serializes the steps of one move. It is never held while waiting for the network.
 type Slot = Arc<Mutex<Option<Replica>>>;
@@ -74,6 +76,7 @@ impl<'a> Target<'a> {
     /// Creates the staging directory. Takes back a committed copy that was never used.
     pub fn begin(&self, volume_bytes: u64, is_assigned: bool) -> Result<(), Error> {
         let mut slot = self.slot.lock();
+        self.check_holder()?;
         let phase = self.phase()?;
         if !matches!(phase, None | Some(Phase::Receiving | Phase::Verified | Phase::Committed)) {
             return Err(Error::WrongPhase);
@@ -86,6 +89,10 @@ impl<'a> Target<'a> {
         slot.take_if(|_| !layout.files().exists());
         moves::record_staging(self.storage, self.request, &layout.dir)?;
         layout.create().map_err(Error::file(&layout.dir))?;
+        if let Some(holder) = &self.request.holder {
+            let json = serde_json::to_vec(holder).map_err(|_| Error::Protocol)?;
+            AtomicFile::new(&layout.dir.join(HOLDER_FILE)).write(json)?;
+        }
         if phase == Some(Phase::Committed) && !moves::withdraw(self.storage, self.request, &layout.tree())? {
             return Err(Error::Occupied(self.directory()?));
         }
@@ -102,6 +109,7 @@ impl<'a> Target<'a> {
     /// Starts a pass, and sends the index.
     pub fn index(&self, sink: &mut Sink<'_>) -> Result<(), Error> {
         let mut slot = self.slot.lock();
+        self.check_holder()?;
         match self.phase()? {
             Some(Phase::Receiving) => {}
             Some(Phase::Verified) => self.marker.set(Phase::Receiving)?,
@@ -151,6 +159,7 @@ impl<'a> Target<'a> {
     /// Makes the verified tree the volume's directory. Returns where an older copy is kept.
     pub fn commit(&self, is_assigned: bool) -> Result<Option<PathBuf>, Error> {
         let _exclusive = self.slot.lock();
+        self.check_holder()?;
         match self.phase()? {
             Some(Phase::Verified) if is_assigned => return Err(Error::Occupied(self.directory()?)),
             Some(Phase::Verified) => moves::install(self.storage, self.request, &self.layout().tree())?,
@@ -192,6 +201,17 @@ impl<'a> Target<'a> {
         }
         moves::remove_staging(self.storage, self.request)?;
         Ok(is_kept.then_some(self.directory()?))
+    }
+
+    /// Refuses a request that was made before the latest `Begin`. It could take back the copy that another command is
+    /// about to switch to.
+    fn check_holder(&self) -> Result<(), Error> {
+        let recorded = fs::read(self.layout().dir.join(HOLDER_FILE)).unwrap_or_default();
+        let latest: Holder = serde_json::from_slice(&recorded).unwrap_or_default();
+        match &self.request.holder {
+            Some(holder) if *holder < latest => Err(Error::TakenOver),
+            _ => Ok(()),
+        }
     }
 
     /// A crash during a commit may have kept the marker from following the directory.

@@ -12,7 +12,7 @@ use serde_json::{from_value, json};
 use super::{
     Error,
     marker::{Marker, Phase},
-    protocol::{Message, Move, Pass, Reply, Sink},
+    protocol::{Holder, Message, Move, Pass, Reply, Sink},
     source,
     target::{Replicas, Target},
 };
@@ -49,7 +49,11 @@ impl Fixture {
             root,
             eviction: keeping_free(0),
             replicas: Replicas::default(),
-            request: Move { id: "1".to_owned(), volume: Volume { handle: "v".to_owned(), ..Volume::default() } },
+            request: Move {
+                id: "1".to_owned(),
+                volume: Volume { handle: "v".to_owned(), ..Volume::default() },
+                holder: None,
+            },
         };
         fs::create_dir_all(dir(&fixture.from)).expect("created");
         sh(&dir(&fixture.from), script);
@@ -306,4 +310,18 @@ fn nodes_that_share_a_storage_path_are_refused() {
     let mut test = Fixture::new("echo 1 >f");
     test.to.configured_dir = Some(test.from.default_dir.clone());
     assert!(matches!(test.target().begin(0, false), Err(Error::Occupied(_))));
+}
+
+#[test]
+fn request_from_before_a_takeover_does_not_withdraw_the_copy() {
+    let mut test = Fixture::new("echo 1 >f");
+    test.request.holder = Some(Holder { revision: 20, serial: 5, ..Holder::default() });
+    test.target().begin(0, false).expect("begun");
+    test.commit();
+    test.replicas = Replicas::default();
+    for (revision, serial) in [(10, 99), (20, 4)] {
+        test.request.holder = Some(Holder { revision, serial, ..Holder::default() });
+        assert!(matches!(test.target().begin(0, false), Err(Error::TakenOver)));
+        assert_eq!(sh(&dir(&test.to), "cat f"), "1\n");
+    }
 }
