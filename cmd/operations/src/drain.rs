@@ -73,6 +73,8 @@ struct Steps {
     moves: Vec<Move>,
     /// The pods that no move stops.
     evictions: Vec<Value>,
+    /// The volumes that `--keep-unmovable-volumes` leaves on the node.
+    unmovable: Vec<Value>,
 }
 
 /// Changes nothing unless every pod and volume can leave. It then cordons the node, and moves the volumes first, so
@@ -106,9 +108,11 @@ pub async fn drain(admin: AdminClient, options: DrainOptions, interrupt: Interru
     let drain = async {
         // Pods may have been scheduled until now.
         let (state, plan) = drainer.observe().await?;
-        let steps = if uids(&plan) == planned { steps } else { drainer.prepare(state, plan).await? };
+        let is_unchanged = uids(&plan) == planned && plan.obstacles.is_empty();
+        let steps = if is_unchanged { steps } else { drainer.prepare(state, plan).await? };
         ensure!(!drainer.interrupt.is_requested(), Cause::Interrupted);
-        drainer.execute(&steps).await
+        drainer.execute(&steps).await?;
+        drainer.check_no_volume_is_left(&steps).await
     };
     if let Err(error) = drain.await {
         bail!(
@@ -151,12 +155,14 @@ impl Drainer {
         }
         let mut targets = Targets::new(&self.cluster.admin, state, &self.move_options);
         let mut moves = Vec::new();
+        let mut unmovable = Vec::new();
         let mut advice = "";
         for group in groups {
             match targets.choose(&group, self.options.to.as_deref()).await {
                 Ok(to) => moves.push(Move { group, to }),
                 Err(error) if self.options.keep_unmovable_volumes => {
                     warnings.push(format!("not moving {group}: {}", one_line(&error)));
+                    unmovable.extend(group.volumes);
                 }
                 Err(error) => {
                     obstacles.push(format!("cannot move {group}: {}", one_line(&error)));
@@ -182,7 +188,20 @@ impl Drainer {
         for pod in &evictions {
             self.reporter.report(eviction::pod_event(pod, PodStep::EvictionPlanned));
         }
-        Ok(Steps { moves, evictions })
+        Ok(Steps { moves, evictions, unmovable })
+    }
+
+    /// Another command may have brought a volume here meanwhile. As with kubectl, new pods that tolerate the cordon stay.
+    async fn check_no_volume_is_left(&self, steps: &Steps) -> Result<()> {
+        let (state, plan) = self.observe().await?;
+        if let Some(arrival) = plan::arriving_volumes(&state.volumes, &self.options).pop() {
+            bail!(arrival);
+        }
+        for group in plan.groups {
+            let is_kept = group.volumes.iter().all(|volume| plan::contains(&steps.unmovable, volume));
+            ensure!(is_kept, "{group} has come to node {} during the drain", group.node);
+        }
+        Ok(())
     }
 
     /// A step that fails does not stop the others.

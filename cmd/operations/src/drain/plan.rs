@@ -4,6 +4,7 @@ use api::{
     json::{items, str_field},
     meta::{self, time},
     pod::{is_terminal_phase, phase},
+    volume_move::{MoveRecord, Phase},
     well_known::MIRROR_POD_ANNOTATION,
 };
 use serde_json::Value;
@@ -69,7 +70,23 @@ pub fn plan(input: Input<'_>, options: &DrainOptions) -> Plan {
     for volume in input.volumes.iter().filter(|it| node_of(it) == options.node && it["status"]["phase"] != "Bound") {
         plan.warnings.push(format!("not moving volume {}: it has no claim", meta::name(volume)));
     }
+    plan.obstacles.extend(arriving_volumes(input.volumes, options));
     plan
+}
+
+/// Describes the moves to the node that have not switched yet, unless the drain leaves volumes there anyway.
+pub fn arriving_volumes(volumes: &[Value], options: &DrainOptions) -> Vec<String> {
+    if options.keep_volumes || options.pod_selector.is_some() {
+        return Vec::new();
+    }
+    let is_arriving =
+        |record: MoveRecord| record.to == options.node && matches!(record.phase, Phase::Copying | Phase::Held);
+    let describe = |volume: &Value| {
+        let owner = &volume["spec"]["claimRef"];
+        let claim = format!("{}/{}", str_field(owner, "namespace"), str_field(owner, "name"));
+        format!("{claim} is being moved to this node: wait for that, or run `minik8s volume move {claim} --abort`")
+    };
+    volumes.iter().filter(|volume| MoveRecord::of(volume).is_some_and(is_arriving)).map(describe).collect()
 }
 
 pub fn contains(objects: &[Value], object: &Value) -> bool {
@@ -191,6 +208,18 @@ mod tests {
             let input = Input { pods: &pods, daemon_sets: &daemon_sets, groups: groups.to_vec(), ..Input::default() };
             let moved = Vec::from_iter(plan(input, &options).groups.into_iter().map(|group| group.namespace));
             assert_eq!(moved.join(" "), expected);
+        }
+    }
+
+    #[test]
+    fn volume_on_its_way_to_the_node_prevents_the_drain() {
+        for (to, phase, expected) in
+            [("a", Phase::Copying, 1), ("a", Phase::Held, 1), ("a", Phase::Aborting, 0), ("c", Phase::Held, 0)]
+        {
+            let record = MoveRecord { from: "b".into(), to: to.into(), phase, ..MoveRecord::default() };
+            let volumes = [json!({"metadata": {"annotations": {api::volume_move::MOVE_ANNOTATION: record.encode()}}})];
+            let obstacles = plan(Input { volumes: &volumes, ..Input::default() }, &options(true)).obstacles;
+            assert_eq!(obstacles.len(), expected, "{record:?}");
         }
     }
 }

@@ -30,6 +30,11 @@ impl ClusterState {
         let mut pods = self.replacements(group)?;
         if let Some(name) = to {
             let node = self.node(name).with_context(|| format!("--to: there is no node {name}"))?;
+            // The node may have been drained, and a later pod is unlikely to tolerate that.
+            ensure!(
+                !pods.is_empty() || !is_cordoned(node),
+                "{group} cannot move to node {name}, which is cordoned: run `kubectl uncordon {name}` first"
+            );
             check_node(&mut snapshot, &pods, node).with_context(|| format!("{group} does not fit on node {name}"))?;
             return Ok(vec![name.to_owned()]);
         }
@@ -104,6 +109,10 @@ impl ClusterState {
             |pod: &PodInfo| pods.iter().any(|other| other.owner == pod.owner && rank(other) < rank(pod));
         Ok(pods.iter().filter(|pod| !is_superseded(pod)).cloned().collect())
     }
+}
+
+pub fn is_cordoned(node: &Value) -> bool {
+    node["spec"]["unschedulable"] == true
 }
 
 /// Checks that the pods fit on a node together. Leaves the snapshot as it was.

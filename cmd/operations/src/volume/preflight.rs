@@ -71,7 +71,7 @@ pub async fn check_pods(
 ) -> Result<Option<String>> {
     plan::check_group(state, group, options.force)?;
     for pod in &group.pods {
-        check_not_pinned(admin, pod).await?;
+        check_not_pinned(state, pod)?;
     }
     if options.eviction.bypass_budgets {
         return Ok(None);
@@ -105,19 +105,10 @@ async fn refused_eviction(admin: &AdminClient, group: &Group) -> Result<Option<S
 }
 
 /// A pod does not show whether its `nodeName` comes from the scheduler or from its template.
-async fn check_not_pinned(admin: &AdminClient, pod: &Value) -> Result<()> {
+fn check_not_pinned(state: &ClusterState, pod: &Value) -> Result<()> {
     let Some(owner) = meta::controller(pod) else { return Ok(()) };
     let kind = str_field(owner, "kind");
-    let (prefix, plural) = match kind {
-        "ReplicaSet" => ("/apis/apps/v1", "replicasets"),
-        "StatefulSet" => ("/apis/apps/v1", "statefulsets"),
-        "Job" => ("/apis/batch/v1", "jobs"),
-        "ReplicationController" => ("/api/v1", "replicationcontrollers"),
-        _ => return Ok(()),
-    };
-    // Listed, because a tenant can write any text as the owner's name.
-    let workloads = requests::list(admin, &format!("{prefix}/namespaces/{}/{plural}", meta::namespace(pod))).await?;
-    let workload = workloads.iter().find(|workload| owner["uid"] == meta::uid(workload));
+    let workload = state.workloads.iter().find(|workload| owner["uid"] == meta::uid(workload));
     match workload.and_then(|workload| non_empty_str(&workload["spec"]["template"]["spec"], "nodeName")) {
         Some(node) => bail!("the {kind} of {} sets nodeName to {node}: remove that first", describe_pod(pod)),
         None => Ok(()),

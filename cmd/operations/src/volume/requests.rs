@@ -13,16 +13,29 @@ use super::state::ClusterState;
 /// Lets a renewal that hangs be repeated before the record expires.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const LIST_TIMEOUT: Duration = Duration::from_secs(60);
+const WORKLOADS: [&str; 7] = [
+    "/api/v1/replicationcontrollers",
+    "/apis/apps/v1/daemonsets",
+    "/apis/apps/v1/deployments",
+    "/apis/apps/v1/replicasets",
+    "/apis/apps/v1/statefulsets",
+    "/apis/batch/v1/cronjobs",
+    "/apis/batch/v1/jobs",
+];
 
 impl ClusterState {
     pub async fn read(admin: &AdminClient) -> Result<ClusterState> {
+        let mut workloads = Vec::new();
+        for path in WORKLOADS {
+            workloads.extend(list(admin, path).await?);
+        }
         Ok(ClusterState {
             nodes: list(admin, "/api/v1/nodes").await?,
             namespaces: list(admin, "/api/v1/namespaces").await?,
             pods: list(admin, "/api/v1/pods").await?,
             volumes: list(admin, "/api/v1/persistentvolumes").await?,
             claims: list(admin, "/api/v1/persistentvolumeclaims").await?,
-            stateful_sets: list(admin, "/apis/apps/v1/statefulsets").await?,
+            workloads,
             budgets: list(admin, "/apis/policy/v1/poddisruptionbudgets").await?,
         })
     }

@@ -20,7 +20,8 @@ pub struct ClusterState {
     pub pods: Vec<Value>,
     pub volumes: Vec<Value>,
     pub claims: Vec<Value>,
-    pub stateful_sets: Vec<Value>,
+    /// The objects that have a pod template.
+    pub workloads: Vec<Value>,
     pub budgets: Vec<Value>,
 }
 
@@ -73,6 +74,8 @@ impl fmt::Display for Group {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Link {
     Pod(String),
+    /// With its UID.
+    Workload(String),
     Move(String),
 }
 
@@ -160,16 +163,24 @@ impl ClusterState {
         }
     }
 
-    /// Includes finished pods, and those that a StatefulSet would create, since their successors need the same claims.
+    /// Includes finished pods, and those that a workload would create, since their successors need the same claims.
     fn links(&self, volume: &Value) -> BTreeSet<Link> {
         let claim = claim_name(volume);
         let is_in_namespace = |object: &&Value| meta::namespace(object) == claim_namespace(volume);
         let pods = self.pods.iter().filter(is_in_namespace).filter(|pod| claim_names(pod).any(|name| name == claim));
         let mut links = BTreeSet::from_iter(pods.map(|pod| Link::Pod(meta::name(pod).to_owned())));
-        for set in self.stateful_sets.iter().filter(is_in_namespace) {
-            for template in items(&set["spec"], "volumeClaimTemplates") {
-                let ordinal = claim.strip_prefix(&format!("{}-{}-", meta::name(template), meta::name(set)));
-                links.extend(ordinal.map(|ordinal| Link::Pod(format!("{}-{ordinal}", meta::name(set)))));
+        for workload in self.workloads.iter().filter(is_in_namespace) {
+            let name = meta::name(workload);
+            let shared = Vec::from_iter(claim_names(pod_template(workload)));
+            let mut is_linked = shared.contains(&claim);
+            for template in items(&workload["spec"], "volumeClaimTemplates") {
+                let Some(ordinal) = claim.strip_prefix(&format!("{}-{name}-", meta::name(template))) else { continue };
+                links.insert(Link::Pod(format!("{name}-{ordinal}")));
+                let mut volumes = shared.iter().filter_map(|other| self.bound_volume(meta::namespace(workload), other));
+                is_linked |= volumes.any(|other| local_handle(other).is_some());
+            }
+            if is_linked {
+                links.insert(Link::Workload(meta::uid(workload).to_owned()));
             }
         }
         links.extend(MoveRecord::of(volume).map(|record| Link::Move(record.id)));
@@ -188,4 +199,12 @@ pub fn claim_name(volume: &Value) -> &str {
 
 fn claim_namespace(volume: &Value) -> &str {
     str_field(&volume["spec"]["claimRef"], "namespace")
+}
+
+/// Returns null for a ReplicaSet that a Deployment keeps only as its history.
+fn pod_template(workload: &Value) -> &Value {
+    if workload["spec"]["replicas"] == 0 && meta::controller(workload).is_some_and(|it| it["kind"] == "Deployment") {
+        return &Value::Null;
+    }
+    &workload["spec"].get("jobTemplate").unwrap_or(workload)["spec"]["template"]
 }

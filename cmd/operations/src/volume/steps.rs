@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use super::{
-    images,
+    fit, images,
     lock::Lock,
     mover::Options,
     plan::{self, Step},
@@ -57,6 +57,10 @@ impl Move<'_> {
             }
             Step::Switch => {
                 self.reporter.volume(group, VolumeStep::Switching { to: self.lock.record.to.clone() });
+                // Once one volume has switched, the others can only follow.
+                if !phases.contains(&Some(Phase::Switched)) {
+                    self.retry(|| self.check_cordon()).await?;
+                }
                 self.retry(|| async { self.lock.switch(&self.target().await?).await }).await
             }
             Step::DeleteSource => {
@@ -131,6 +135,14 @@ impl Move<'_> {
         }
         state.fitting_nodes(&group, Some(&self.lock.record.to))?;
         preflight::check_pods(self.admin, &state, &group, self.options).await
+    }
+
+    /// Fails if the target has been cordoned, unless the pods tolerate that.
+    async fn check_cordon(&self) -> Result<()> {
+        if fit::is_cordoned(&self.target().await?) {
+            ClusterState::read(self.admin).await?.fitting_nodes(self.group, Some(&self.lock.record.to))?;
+        }
+        Ok(())
     }
 
     /// Stops the pods that were on the source when the hold began. The kubelet starts no later one.

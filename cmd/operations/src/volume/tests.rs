@@ -47,9 +47,26 @@ fn claims_that_pods_connect_move_together() {
     let mut state = cluster(&["x", "z", "y", "data-db-0", "data-db-1", "wal-db-0"], &[&["x", "y"], &["y", "z"]]);
     let templates = ["data", "wal"].map(|name| json!({"metadata": {"name": name}}));
     let set = json!({"metadata": {"namespace": "n", "name": "db"}, "spec": {"volumeClaimTemplates": templates}});
-    state.stateful_sets.push(set);
+    state.workloads.push(set);
     let groups = Vec::from_iter(state.groups_on("a").iter().map(Group::to_string));
     assert_eq!(groups, ["n/data-db-0, wal-db-0", "n/data-db-1", "n/x, y, z"]);
+}
+
+#[test]
+fn claims_that_pod_templates_connect_move_together() {
+    let mut state = cluster(&["x", "y", "data-db-0"], &[&["x", "y"]]);
+    let template = state.pods.remove(0);
+    for (owner, spec, expected_groups) in [
+        ("", json!({"jobTemplate": {"spec": {"template": template}}}), 2),
+        ("", json!({"replicas": 0, "template": template}), 2),
+        ("Deployment", json!({"replicas": 0, "template": template}), 3),
+        ("", json!({"template": template, "volumeClaimTemplates": [{"metadata": {"name": "data"}}]}), 1),
+    ] {
+        let metadata =
+            json!({"namespace": "n", "name": "db", "ownerReferences": [{"kind": owner, "controller": true}]});
+        state.workloads = vec![json!({"metadata": metadata, "spec": spec})];
+        assert_eq!(state.groups_on("a").len(), expected_groups, "{spec}");
+    }
 }
 
 #[test]
@@ -86,6 +103,7 @@ fn pods_must_fit_together_beside_those_placed_before() {
     assert_eq!(format!("{error:#}"), "n/x does not fit on node b: pod p1: Insufficient cpu");
     state.nodes[2]["spec"]["unschedulable"] = true.into();
     assert_eq!(state.fitting_nodes(&unused, None).expect("nodes"), ["b"]);
+    assert!(state.fitting_nodes(&unused, Some("c")).is_err());
 }
 
 #[test]
