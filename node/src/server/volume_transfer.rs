@@ -19,6 +19,7 @@ use crate::volumes::{
         unpack::Unpacker,
     },
     local,
+    transfer::marker,
 };
 
 /// Heartbeats also show the node that a client has gone.
@@ -67,10 +68,7 @@ async fn serve(
         timeout(POD_SYNC_TIMEOUT, node.pods.synced()).await.map_err(|_| failed("the node cannot list its pods"))?;
     }
     let summary = match request {
-        Request::Status { handle } => {
-            let exists = local::directory(&node.storage, &handle)?.try_exists().map_err(Error::Transfer)?;
-            Some(Summary { exists, version: protocol::VERSION, ..Summary::default() })
-        }
+        Request::Status { handle } => Some(spawn_blocking(move || status(&node, &handle)).await??),
         Request::Capture(volumes) => capture(&node, &volumes, None, response).await?,
         Request::CaptureWithLimits { volumes, limits } => capture(&node, &volumes, Some(&limits), response).await?,
         Request::Move(request) => {
@@ -84,6 +82,16 @@ async fn serve(
         }
     };
     Ok(summary.map(Frame::End))
+}
+
+fn status(node: &NodeVolumes, handle: &str) -> Result<Summary, Error> {
+    Ok(Summary {
+        exists: local::directory(&node.storage, handle)?.try_exists().map_err(Error::Transfer)?,
+        was_moved_away: marker::was_moved_away(&node.storage, handle),
+        was_moved_here: marker::was_moved_here(&node.storage, handle),
+        version: protocol::VERSION,
+        ..Summary::default()
+    })
 }
 
 /// Returns `None` if sending broke off.

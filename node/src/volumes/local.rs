@@ -55,7 +55,7 @@ pub enum Error {
     OnOtherNode { volume: String, node: String },
     #[error(
         "the directory of persistentvolume {0:?} is missing, since `minik8s volume move` took it to another node: \
-         find it there with `minik8s volume ls` and rebind it, or run `minik8s backup restore --volumes`"
+         `minik8s backup restore --volumes` finds it there, and keeps its data"
     )]
     MovedAway(String),
     #[error("cannot {operation} {path}: {cause}", path = path.display())]

@@ -10,7 +10,7 @@
 mod assemble;
 mod blocks;
 mod index;
-pub(super) mod marker;
+pub(crate) mod marker;
 pub mod protocol;
 mod replica;
 mod sender;

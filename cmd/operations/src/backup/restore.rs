@@ -4,12 +4,14 @@
 //! - `server`: the store and the server's own volumes, into a data directory
 //! - `volumes`, `namespace`: into a running cluster; `placement`: a volume's node and its PersistentVolume
 //! - `lost_node`: for `backup recover-node`; `down_node`, `replacement`: the steps that it shares with `--map-node`
+//! - `moved`: volumes that have moved since the backup, or that move during the restore
 //! - `rehearsal`: into a scratch directory, for `backup verify --restore`
 //!
 //! Invariant: nothing that exists is replaced without `--overwrite` or `--in-place`, so a restore can be repeated.
 
 mod down_node;
 pub mod lost_node;
+mod moved;
 mod namespace;
 mod placement;
 pub mod rehearsal;

@@ -91,6 +91,9 @@ pub struct Restore {
 pub struct Summary {
     /// For [`Request::Status`].
     pub exists: bool,
+    /// For [`Request::Status`]: how the volume's latest move on this node has ended.
+    pub was_moved_away: bool,
+    pub was_moved_here: bool,
     /// For [`Request::Status`]: the node's [`VERSION`].
     pub version: u32,
     /// For [`Request::Capture`], if it froze pods.

@@ -249,3 +249,15 @@ fn scattered_blocks_do_not_grow() {
     restore(storage.path(), &finish(stage(&volume)), false).expect("restored");
     sh(storage.path(), "cmp v/f restored/v/f; test $(stat -c %b restored/v/f) -lt $((2 * $(stat -c %b v/f)))");
 }
+
+#[test]
+fn overwrite_fails_if_the_volume_has_moved_away_meanwhile() {
+    let (storage, dir) = storage();
+    let dirs = StorageDirs { default_dir: storage.path().to_owned(), configured_dir: None };
+    let volume = Volume { handle: "v".to_owned(), ..Volume::default() };
+    let unpacker =
+        Unpacker::new(&dirs, &Restore { volume, quota_bytes: 0, overwrite: true }, &keeping_free(0)).expect("staged");
+    fs::remove_dir(dir).expect("removed");
+    assert!(unpacker.commit(&|| Ok(())).is_err());
+    assert_eq!(sh(storage.path(), "ls -A"), "");
+}

@@ -36,6 +36,7 @@ impl Unpacker {
         let target = local::directory(storage, &request.volume.handle)?;
         // An administrator may have moved the volume to another disk, and left a symlink.
         let target = target.canonicalize().unwrap_or(target);
+        let overwrite = request.overwrite && target.exists();
         staging::remove_abandoned(storage);
         let create = || {
             let staging = Staging::beside(&target, eviction)?;
@@ -45,7 +46,7 @@ impl Unpacker {
             fs::set_permissions(&dir, Permissions::from_mode(0o777))?;
             project_quota::set_limit(&dir, request.quota_bytes)?;
             let tree = TreeWriter::new(&dir)?;
-            io::Result::Ok(Unpacker { target: target.clone(), overwrite: request.overwrite, dir, tree, staging })
+            io::Result::Ok(Unpacker { target: target.clone(), overwrite, dir, tree, staging })
         };
         create().map_err(Error::io("restore", &target))
     }
@@ -68,6 +69,9 @@ impl Unpacker {
         synced.map_err(Error::io("write", &self.dir))?;
         check()?;
         let moved = match self.target.exists() {
+            false if self.overwrite => {
+                Err(io::Error::other("the volume was moved or deleted meanwhile: run this again"))
+            }
             false => fs::rename(&self.dir, &self.target).map(|()| None),
             true if self.overwrite => replaced::exchange(&self.dir, &self.target).map(Some),
             true => Err(io::ErrorKind::AlreadyExists.into()),

@@ -101,9 +101,18 @@ impl<'a> Marker<'a> {
 
 /// Whether the latest move of a volume took it away from this node.
 pub fn was_moved_away(storage: &StorageDirs, handle: &str) -> bool {
+    last_move_ended_in(storage, handle, Phase::Deleted)
+}
+
+/// Whether the latest move of a volume brought it to this node.
+pub fn was_moved_here(storage: &StorageDirs, handle: &str) -> bool {
+    last_move_ended_in(storage, handle, Phase::Confirmed)
+}
+
+fn last_move_ended_in(storage: &StorageDirs, handle: &str, phase: Phase) -> bool {
     let suffixes = [Phase::Deleted, Phase::Confirmed].map(|phase| format!("+{handle}{}", phase.suffix()));
     let latest = list(storage).into_iter().rfind(|name| suffixes.iter().any(|suffix| name.ends_with(suffix.as_str())));
-    latest.is_some_and(|name| name.ends_with(Phase::Deleted.suffix()))
+    latest.is_some_and(|name| name.ends_with(phase.suffix()))
 }
 
 fn prune(storage: &StorageDirs) {

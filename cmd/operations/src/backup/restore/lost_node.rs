@@ -18,7 +18,7 @@ use self::{backups::Backups, plan::LostGroup, targets::Targets};
 use super::{
     Selection,
     down_node::{self, DownNode},
-    replacement,
+    moved, replacement,
 };
 use crate::{
     backup::{
@@ -97,11 +97,12 @@ pub async fn recover(
         })
         .await?;
     let pods = state.pods.clone();
+    let nodes = state.nodes.clone();
     let mut targets = Targets::new(&cluster.admin, state);
     let mut recoveries = Vec::new();
     let mut staying = Vec::new();
     for lost in plan::regroup(groups, &backups.volumes) {
-        if let Err(error) = check_no_newer_copy(&cluster.admin, &lost).await {
+        if let Err(error) = check_no_newer_copy(&cluster.admin, &nodes, &lost).await {
             leave(lost.group, &error, &mut staying, reporter);
             continue;
         }
@@ -165,8 +166,11 @@ fn check_node(state: &ClusterState, node: &str) -> Result<()> {
 }
 
 /// If the node was lost just after a move to it, the source still has the data as of that move.
-async fn check_no_newer_copy(admin: &AdminClient, lost: &LostGroup) -> Result<()> {
+async fn check_no_newer_copy(admin: &AdminClient, nodes: &[Value], lost: &LostGroup) -> Result<()> {
     for volume in &lost.saved {
+        if MoveRecord::of(&volume.persistent_volume).is_none() {
+            moved::check_not_moved(admin, &Vec::from_iter(nodes), volume).await?;
+        }
         let record = MoveRecord::of(&volume.persistent_volume).filter(|record| record.from != volume.node());
         let Some(MoveRecord { from, .. }) = record else { continue };
         let source = NodeClient { server: admin, node: &from };
@@ -249,7 +253,7 @@ async fn switch(
     Ok(())
 }
 
-async fn delete_pod(admin: &AdminClient, pod: &Value, reporter: &Reporter) -> Result<()> {
+pub(super) async fn delete_pod(admin: &AdminClient, pod: &Value, reporter: &Reporter) -> Result<()> {
     FORCE_DELETION.evict(admin, pod, reporter).await?;
     reporter.report(pod_event(pod, PodStep::Deleted));
     Ok(())

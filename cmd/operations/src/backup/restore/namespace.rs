@@ -113,6 +113,7 @@ async fn restore_claim(
     };
     let persistent_volume = restorer.volume_for(&claim, saved).await?;
     let target = SavedVolume { claim: name.clone(), persistent_volume, ..saved.clone() };
+    let target = restorer.follow_move(target).await?;
     if !restorer.fill(&target, scope.overwrite).await? && saved.path.is_some() {
         ensure!(
             scope.claim.is_none(),

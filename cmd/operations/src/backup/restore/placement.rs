@@ -32,6 +32,11 @@ impl Placement {
         self.nodes.iter().find(|node| meta::name(node) == name)
     }
 
+    /// The nodes that `--map-node` does not replace.
+    pub fn remaining_nodes(&self) -> Vec<&Value> {
+        self.nodes.iter().filter(|node| !self.mapping.contains_key(meta::name(node))).collect()
+    }
+
     pub fn mapped(&self, old: &str) -> Option<&Value> {
         self.node(self.mapping.get(old)?)
     }

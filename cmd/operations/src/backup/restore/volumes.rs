@@ -15,6 +15,7 @@ use utils::text::escape;
 use super::{
     Source,
     down_node::{self, DownNode},
+    moved,
     placement::{Placement, volume_on},
     replacement::{self, delete},
     report_restored, report_volumes,
@@ -118,6 +119,11 @@ impl Restorer {
         Ok(target.persistent_volume)
     }
 
+    /// Must precede [`Restorer::fill`]: see [`moved::follow`].
+    pub async fn follow_move(&self, volume: SavedVolume) -> Result<SavedVolume> {
+        moved::follow(&self.cluster, &self.placement.remaining_nodes(), volume, &self.reporter).await
+    }
+
     /// Writes saved data to `target`'s PersistentVolume. Returns `false` if that has data, which is kept.
     pub async fn fill(&self, target: &SavedVolume, overwrite: bool) -> Result<bool> {
         ensure!(local_handle(&target.persistent_volume).is_some(), "its volume is not of the local provisioner");
@@ -131,13 +137,18 @@ impl Restorer {
             bail!(MissingVolumeError::OnlyEarlierData { backup: self.source.id.clone(), earlier });
         }
         let reader = self.source.reader_of(target)?;
-        if status.exists {
+        let is_overwrite = status.exists;
+        if is_overwrite {
+            moved::check_not_moving(&self.cluster, target).await?;
             self.reporter.info(format!(
                 "{target}: trying to replace its data on node {node} with that of backup {}",
                 self.source.id
             ));
         }
         let summary = client.restore(reader, target, status, &self.reporter).await?;
+        if is_overwrite {
+            moved::check_not_moving(&self.cluster, target).await?;
+        }
         report_restored(target, &self.reporter);
         if let Some(dir) = summary.replaced {
             self.reporter.info(format!(
@@ -174,6 +185,7 @@ impl Restorer {
         let moved = self.placement.mapped(node_of(&current));
         let moved = moved.map(|node| volume_on(node, &current, meta::name(&current), None));
         let target = SavedVolume { persistent_volume: moved.clone().unwrap_or(current), ..saved.clone() };
+        let target = self.follow_move(target).await?;
         let result = match self.fill(&target, false).await {
             Ok(true) => Ok(()),
             Ok(false) => {
