@@ -27,7 +27,7 @@ use crate::{
     eviction::{self, EvictionManager, HostStats, NodeResources},
     history::PodHistory,
     host::{
-        limits,
+        disk_health, limits,
         shutdown::{self, NodeShutdown},
     },
     image, image_gc, ingress_proxy,
@@ -367,6 +367,7 @@ impl Components {
             context.events.node(&name, note.clone());
         }
         let registration = watch::Sender::new(RegistrationState::Unregistered);
+        let disk_faults = watch::Sender::default();
         let local_volumes = Arc::new(crate::volumes::backup::capture::NodeVolumes {
             name: name.clone(),
             client: client.clone(),
@@ -376,6 +377,8 @@ impl Components {
             eviction: self.config.eviction.clone(),
             capture_lock: tokio::sync::Mutex::default(),
             replicas: Default::default(),
+            disk_faults: disk_faults.subscribe(),
+            run_dir: self.config.run_dir.clone(),
         });
         let kubelet_state = server::KubeletState {
             pods: Arc::clone(&local_volumes.pods),
@@ -401,6 +404,7 @@ impl Components {
         tasks.spawn(network.clone().forward_avoided_nodes(avoided_nodes).boxed());
         tasks.spawn(supervise(&client, ingress::COMPONENT, ingress::STALL_TIMEOUT, proxy, ingress::Supervisor::run));
         tasks.spawn(recorder_task.boxed());
+        tasks.spawn(disk_health::run(self.paths.clone(), disk_faults).boxed());
         let certificate = self.joined.renewal.serving_config.subscribe();
         tasks.spawn(server::run(listener, self.joined.servers.clone(), certificate, kubelet_state).boxed());
         let Components { config, joined, runtime, paths, properties, settings, claim, .. } = self;
@@ -530,6 +534,7 @@ impl Components {
             devices: Arc::clone(devices),
             runtime: self.runtime.clone(),
             pressure: context.eviction.pressure(),
+            disk_faults: kubelet_state.local_volumes.disk_faults.clone(),
             in_use_changed: drivers.in_use_changed.subscribe(),
             registration,
             events: context.events.clone(),

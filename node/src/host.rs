@@ -6,6 +6,7 @@ pub(crate) mod cgroup;
 pub mod command_line;
 pub(crate) mod detached_mount;
 pub(crate) mod disk;
+pub mod disk_health;
 pub mod hugepages;
 pub(crate) mod id_map;
 pub(crate) mod info;

@@ -1,5 +1,6 @@
 //! Helpers for files, locks and TLS.
 
+pub(crate) mod blocking;
 pub(crate) mod dir_lock;
 pub(crate) mod fs_tree;
 pub(crate) mod keyed_mutex;

@@ -29,6 +29,7 @@ use crate::{
     events::Events,
     eviction::{Condition, Pressure},
     host::{
+        disk_health::{Content, DISK_FAILED, DiskFaults},
         info::{meminfo, read},
         usage_history::UsageHistory,
     },
@@ -91,6 +92,8 @@ pub enum NotReady {
     NoPodCidr,
     #[error("the node's network does not work: {0}")]
     Network(String),
+    #[error("{0}")]
+    Disk(String),
 }
 
 impl NotReady {
@@ -98,6 +101,7 @@ impl NotReady {
         match self {
             NotReady::NoPodCidr => "KubeletNotReady",
             NotReady::Network(_) => NETWORK_NOT_READY,
+            NotReady::Disk(_) => DISK_FAILED,
         }
     }
 }
@@ -197,7 +201,7 @@ pub fn status(
         Err(cause) => (cause.reason(), cause.to_string()),
     };
     let (unavailable, network_reason, network_message) = match ready {
-        Ok(()) => (false, NETWORK_READY, "the node's pod network is up".to_owned()),
+        Ok(()) | Err(NotReady::Disk(_)) => (false, NETWORK_READY, "the node's pod network is up".to_owned()),
         Err(_) => (true, NETWORK_NOT_READY, message.clone()),
     };
     let address = |kind: &str, address: String| NodeAddress { type_: kind.to_owned(), address };
@@ -341,6 +345,7 @@ pub struct StatusLoop {
     pub devices: Arc<Devices>,
     pub runtime: Runtime,
     pub pressure: watch::Receiver<Pressure>,
+    pub disk_faults: watch::Receiver<DiskFaults>,
     /// Signals a change in `volumesInUse`.
     pub in_use_changed: watch::Receiver<()>,
     /// Publishes what was last reported.
@@ -348,6 +353,19 @@ pub struct StatusLoop {
     pub events: Events,
     /// Updated by this loop, which wakes often enough, so that sampling needs no timer.
     pub usage_history: Arc<Mutex<UsageHistory>>,
+}
+
+/// Sets `DiskPressure`, whose taint keeps new pods away. Unlike NotReady, it spares the pods that do not use the disk.
+fn report_volume_disk(message: String, previous: &NodeStatus, status: &mut NodeStatus) {
+    let Some(condition) = status.conditions.iter_mut().flatten().find(|it| it.type_ == "DiskPressure") else { return };
+    let failed = NodeCondition {
+        status: conditions::status(true).to_owned(),
+        reason: Some(DISK_FAILED.to_owned()),
+        message: Some(message),
+        last_transition_time: condition.last_heartbeat_time.clone(),
+        ..condition.clone()
+    };
+    *condition = conditions::keep_transition_time(failed, previous.conditions.iter().flatten());
 }
 
 /// Adds device plugin resources to capacity and allocatable.
@@ -387,6 +405,7 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
         devices,
         runtime,
         mut pressure,
+        mut disk_faults,
         mut in_use_changed,
         registration,
         events,
@@ -408,10 +427,11 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
             properties.previous_uid.clone_from(&node.metadata.uid);
         }
         let has_pod_cidr = observed.as_ref().is_some_and(|n| n.spec.as_ref().is_some_and(|s| s.pod_cidr.is_some()));
+        let faults = disk_faults.borrow_and_update().clone();
         let ready = match (has_pod_cidr, network.borrow_and_update().clone()) {
             (_, Err(cause)) => Err(NotReady::Network(cause)),
             (false, Ok(())) => Err(NotReady::NoPodCidr),
-            (true, Ok(())) => Ok(()),
+            (true, Ok(())) => faults.of(Content::Node).map(NotReady::Disk).map_or(Ok(()), Err),
         };
         let observed_status = observed.as_ref().and_then(|n| n.status.clone()).unwrap_or_default();
         // Compute transitions from the server's conditions if another writer changed them.
@@ -424,12 +444,23 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
         }
         let reported = pressure.borrow_and_update().clone();
         let mut current = status(&properties, &ready, &reported, before, Timestamp::now());
+        if let Some(message) = faults.of(Content::LocalVolumes) {
+            report_volume_disk(message, before, &mut current);
+        }
         add_devices(&devices.resource_counts(), &mut current);
         current.runtime_handlers = Some(runtime_handlers(&runtime));
-        let task_runtime = runtime.clone();
-        let listed = tokio::task::spawn_blocking(move || task_runtime.images().list().map(images).ok()).await;
-        current.images = listed.ok().flatten();
-        current.volumes_in_use = Some(csi::volumes_in_use(&Paths::new(&properties.data_dir).kubelet()));
+        // A status without these fields leaves them as they are.
+        if faults.of(Content::Node).is_none() {
+            let runtime = runtime.clone();
+            let kubelet = Paths::new(&properties.data_dir).kubelet();
+            let read = move || (runtime.images().list().map(images).ok(), Some(csi::volumes_in_use(&kubelet)));
+            tokio::select! {
+                found = tokio::task::spawn_blocking(read) => {
+                    (current.images, current.volumes_in_use) = found.unwrap_or_default();
+                }
+                Ok(()) = disk_faults.changed() => continue,
+            }
+        }
         // If the Node was deleted while this agent runs, register it again.
         registered &= sent.is_none() || observed.is_some();
         let stale = match &sent {
@@ -494,6 +525,7 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
             Ok(()) = device_changes.changed() => {}
             Ok(()) = in_use_changed.changed() => {}
             Ok(()) = pressure.changed() => {}
+            Ok(()) = disk_faults.changed() => {}
             _ = resync_ticks.tick() => {}
         }
     }

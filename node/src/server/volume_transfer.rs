@@ -7,19 +7,22 @@ use std::{io, path::PathBuf, pin::pin, sync::Arc, time::Duration};
 use api::pod::is_terminal;
 use axum::{Router, body::Body, extract::State, routing::post};
 use futures_util::{StreamExt, TryStreamExt};
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::{sync::watch, task::spawn_blocking, time::timeout};
 
 use super::{KubeletState, volume_move};
-use crate::volumes::{
-    backup::{
-        Error,
-        capture::{Capture, NodeVolumes},
-        pipe,
-        protocol::{self, Frame, Limits, Request, Restore, Summary, Volume},
-        unpack::Unpacker,
+use crate::{
+    host::disk_health::DiskFaults,
+    volumes::{
+        backup::{
+            Error,
+            capture::{Capture, NodeVolumes},
+            pipe,
+            protocol::{self, Frame, Limits, Request, Restore, Summary, Volume},
+            unpack::Unpacker,
+        },
+        local,
+        transfer::marker,
     },
-    local,
-    transfer::marker,
 };
 
 /// Heartbeats also show the node that a client has gone.
@@ -63,21 +66,27 @@ async fn serve(
     let failed = |message: &str| Error::Transfer(io::Error::other(message));
     let (frame, input) = spawn_blocking(move || (Frame::read(&mut input), input)).await?;
     let Frame::Request(request) = frame.map_err(Error::Transfer)? else { return Err(failed("expected a request")) };
+    if let Some(fault) = node.disk_faults.borrow().hung_volumes() {
+        return Err(failed(&fault));
+    }
+    let heartbeats = Heartbeats { response, disk_faults: node.disk_faults.clone() };
     // Before that, a volume in use would look unused. A move waits itself, to report a transient error.
     if !matches!(request, Request::Move(_)) {
         timeout(POD_SYNC_TIMEOUT, node.pods.synced()).await.map_err(|_| failed("the node cannot list its pods"))?;
     }
     let summary = match request {
         Request::Status { handle } => Some(spawn_blocking(move || status(&node, &handle)).await??),
-        Request::Capture(volumes) => capture(&node, &volumes, None, response).await?,
-        Request::CaptureWithLimits { volumes, limits } => capture(&node, &volumes, Some(&limits), response).await?,
+        Request::Capture(volumes) => capture(&node, &volumes, None, &heartbeats).await?,
+        Request::CaptureWithLimits { volumes, limits } => capture(&node, &volumes, Some(&limits), &heartbeats).await?,
         Request::Move(request) => {
-            let last = with_heartbeats(response, volume_move::serve(node, request, input, response.clone())).await;
+            let last = heartbeats.during(volume_move::serve(node, request, input, response.clone())).await;
             let _ = response.send(last.encode().into()).await;
             None
         }
         Request::Restore(request) => {
-            let replaced = with_heartbeats(response, spawn_blocking(move || restore(&node, &request, input))).await??;
+            let client = response.clone();
+            let replaced =
+                heartbeats.during(spawn_blocking(move || restore(&node, &request, input, &client))).await??;
             Some(Summary { replaced: replaced.map(|dir| dir.display().to_string()), ..Summary::default() })
         }
     };
@@ -99,21 +108,26 @@ async fn capture(
     node: &NodeVolumes,
     volumes: &[Volume],
     limits: Option<&Limits>,
-    response: &pipe::Sender,
+    heartbeats: &Heartbeats<'_>,
 ) -> Result<Option<Summary>, Error> {
-    let capture = Capture::new(response.clone());
-    let staged = with_heartbeats(response, capture.stage(node, volumes, limits)).await;
+    let capture = Capture::new(heartbeats.response.clone());
+    let staged = heartbeats.during(capture.stage(node, volumes, limits)).await;
     let log = |error: &Error| tracing::warn!(%error, "failed to send a volume");
     let send = move || (staged.map(|it| capture.send().inspect_err(log).is_ok().then_some(it)), capture);
     let (sent, capture) = spawn_blocking(send).await?;
     let removed = spawn_blocking(move || drop(capture));
     if !matches!(sent, Ok(None)) {
-        with_heartbeats(response, removed).await?;
+        heartbeats.during(removed).await?;
     }
     sent
 }
 
-fn restore(node: &NodeVolumes, request: &Restore, mut input: pipe::Reader) -> Result<Option<PathBuf>, Error> {
+fn restore(
+    node: &NodeVolumes,
+    request: &Restore,
+    mut input: pipe::Reader,
+    client: &pipe::Sender,
+) -> Result<Option<PathBuf>, Error> {
     let check_unused = || {
         let users = if request.overwrite { node.users(std::slice::from_ref(&request.volume)) } else { Vec::new() };
         for pod in users {
@@ -127,18 +141,30 @@ fn restore(node: &NodeVolumes, request: &Restore, mut input: pipe::Reader) -> Re
     let mut unpacker = Unpacker::new(&node.storage, request, &node.eviction)?;
     protocol::read_entries(&mut input, &mut |entry, content| unpacker.add(entry, content).map_err(io::Error::other))
         .map_err(Error::Transfer)?;
-    let replaced = unpacker.commit(&check_unused)?;
+    // A client that has given up on a hung disk has reported a failure.
+    let check = || if client.is_closed() { Err(Error::Transfer(pipe::connection_lost())) } else { check_unused() };
+    let replaced = unpacker.commit(&check)?;
     tracing::info!(volume = request.volume.handle, ?replaced, "restored a volume from a backup");
     Ok(replaced)
 }
 
-async fn with_heartbeats<T>(response: &pipe::Sender, work: impl Future<Output = T>) -> T {
-    let mut work = pin!(work);
-    loop {
-        match timeout(HEARTBEAT_INTERVAL, &mut work).await {
-            Ok(output) => return output,
+struct Heartbeats<'a> {
+    response: &'a pipe::Sender,
+    disk_faults: watch::Receiver<DiskFaults>,
+}
+
+impl Heartbeats<'_> {
+    /// Tells the client that `work` goes on, or that it cannot, because a disk hangs. It still awaits `work` then, which
+    /// may have hooks to run.
+    async fn during<T>(&self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        loop {
+            if let Ok(output) = timeout(HEARTBEAT_INTERVAL, &mut work).await {
+                return output;
+            }
+            let frame = self.disk_faults.borrow().hung_volumes().map_or(Frame::Heartbeat, Frame::Error);
             // Never waits for the client, since pods may be frozen.
-            Err(_) => drop(response.try_send(Frame::Heartbeat.encode().into())),
+            let _ = self.response.try_send(frame.encode().into());
         }
     }
 }

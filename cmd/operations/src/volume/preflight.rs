@@ -7,6 +7,7 @@ use api::{
     meta,
     volume_move::{MoveRecord, Phase},
 };
+use node::host::disk_health::DISK_FAILED;
 use reporting::{Context, Result, bail, ensure, one_line};
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
@@ -42,7 +43,7 @@ pub async fn check(
         return Ok(target);
     }
     ensure!(
-        state.node(source).is_some_and(conditions::is_ready),
+        state.node(source).is_some_and(can_send),
         "{group} is on node {source}, which is not Ready: start it, or see `minik8s backup recover-node --help`"
     );
     check_pods(admin, state, group, options).await?;
@@ -84,6 +85,11 @@ pub async fn check_pods(
         Some(violation) if !options.waits_for_budget => bail!("{violation}: try later, or add --disable-eviction"),
         violation => Ok(violation),
     }
+}
+
+/// A failed disk may still be readable, and that is when its volumes most need to leave.
+fn can_send(node: &Value) -> bool {
+    conditions::is_ready(node) || conditions::of(node).iter().any(|condition| condition["reason"] == DISK_FAILED)
 }
 
 /// Evicts each running pod as a dry run. A budget may also protect a pod that is not Ready, and so may a webhook.

@@ -157,7 +157,8 @@ impl Transfer<'_> {
     pub async fn delete_source(&self) -> Result<()> {
         self.on_target(TargetStep::Confirm).await.context("the source is kept until the target confirms its copy")?;
         if let Some(dir) = self.on_source(SourceStep::Delete).await? {
-            let reason = "it changed after the final pass, is a symlink or a mount point, or is used by another volume";
+            let reason = "it changed after the final pass, is read-only, a symlink or a mount point, or is \
+                          used by another volume";
             self.warn_kept(self.from, &dir, reason);
         }
         Ok(())

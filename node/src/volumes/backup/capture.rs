@@ -2,6 +2,7 @@
 
 use std::{
     io::{self, Write},
+    path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -10,7 +11,7 @@ use client::{Cache, Client, object};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use shared::storage::claim_of;
-use tokio::task::spawn_blocking;
+use tokio::{sync::watch, task::spawn_blocking};
 
 use super::{
     Error,
@@ -21,8 +22,10 @@ use super::{
 };
 use crate::{
     eviction,
+    host::disk_health::DiskFaults,
     paths::StorageDirs,
     runtime::Runtime,
+    util::blocking,
     volumes::{local, transfer::target::Replicas},
 };
 
@@ -42,6 +45,8 @@ pub struct NodeVolumes {
     /// Keeps one capture from thawing the pods of another.
     pub capture_lock: tokio::sync::Mutex<()>,
     pub replicas: Replicas,
+    pub disk_faults: watch::Receiver<DiskFaults>,
+    pub run_dir: PathBuf,
 }
 
 /// The staged copies for one request. Dropping the last clone removes them, and blocks.
@@ -80,12 +85,15 @@ impl Capture {
         limits: Option<&Limits>,
     ) -> Result<Summary, Error> {
         let _exclusive = node.capture_lock.lock().await;
-        for volume in volumes {
-            let dir = local::directory(&node.storage, &volume.handle)?;
-            if dir.try_exists().map_err(Error::io("read", &dir))? {
-                self.mirrors.lock().push(Mirror::new(&volume.handle, &dir, &node.eviction, limits)?);
+        blocking::in_place(|| {
+            for volume in volumes {
+                let dir = local::directory(&node.storage, &volume.handle)?;
+                if dir.try_exists().map_err(Error::io("read", &dir))? {
+                    self.mirrors.lock().push(Mirror::new(&volume.handle, &dir, &node.eviction, limits, &node.run_dir)?);
+                }
             }
-        }
+            Ok::<(), Error>(())
+        })?;
         for _ in 0..LIVE_PASSES {
             self.pass(Pass::Live, Duration::MAX).await?;
         }

@@ -19,7 +19,7 @@ use super::{
     version::Version,
     walk::{FileId, Walk, file_id},
 };
-use crate::eviction;
+use crate::{eviction, host::disk::Disk};
 
 /// Bounds the paths, link targets and extended attributes of a volume, which can be far larger than they are on disk.
 const MAX_LIST_BYTES: usize = 4_000_000_000;
@@ -46,6 +46,8 @@ pub struct Mirror {
     /// As of the end of the latest pass.
     is_deleted: bool,
     staging: Staging,
+    /// The files cannot change, and are sent from the volume itself.
+    is_read_only: bool,
     /// The staged files that equal their source for as long as it has this version.
     versions: HashMap<FileId, Version>,
     /// The regular files in `ENTRIES_FILE`, in its order.
@@ -71,16 +73,22 @@ struct PassState<'a> {
 }
 
 impl Mirror {
-    /// A client of an earlier release sends no `limits`.
+    /// A client of an earlier release sends no `limits`. `spare_dir` takes the list of a volume on a read-only disk.
     pub fn new(
         handle: &str,
         dir: &Path,
         eviction: &eviction::Config,
         limits: Option<&Limits>,
+        spare_dir: &Path,
     ) -> Result<Mirror, Error> {
-        let staging = Staging::beside(dir, eviction).map_err(Error::io("stage a copy of", dir))?;
+        let mut staging = Staging::beside(dir, eviction);
+        let is_read_only = staging.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ReadOnlyFilesystem);
+        if is_read_only {
+            staging = Staging::beside(&spare_dir.join(handle), eviction);
+        }
+        let staging = staging.map_err(Error::io("stage a copy of", dir))?;
         // A file system may not know its size.
-        let disk_bytes = staging.disk_bytes().ok().filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
+        let disk_bytes = Disk::of(dir).ok().map(|disk| disk.total).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
         let capacity_bytes = limits.map_or(0, |limits| limits.capacity_bytes);
         Ok(Mirror {
             handle: handle.into(),
@@ -88,6 +96,7 @@ impl Mirror {
             root: Inode::root(dir).map_err(Error::io("open", dir))?,
             is_deleted: false,
             staging,
+            is_read_only,
             versions: HashMap::new(),
             files: Vec::new(),
             skips_holes: limits.is_some(),
@@ -138,8 +147,30 @@ impl Mirror {
         Ok(())
     }
 
-    fn send_file(&self, mut entry: Entry, size: u64, staged: &StagedFile, out: &mut dyn Write) -> io::Result<()> {
-        let file = File::open(self.staged_path(staged.id))?;
+    fn send_file(&self, entry: Entry, size: u64, staged: &StagedFile, out: &mut dyn Write) -> io::Result<()> {
+        if !self.is_read_only {
+            return Mirror::send_content(File::open(self.staged_path(staged.id))?, entry, size, staged, out);
+        }
+        let inode = self.root.open(Path::new(&entry.path).strip_prefix(&self.handle).map_err(io::Error::other)?)?;
+        // The disk may have been made writable again.
+        let check_unchanged = || {
+            let meta = inode.metadata()?;
+            let is_unchanged =
+                file_id(&meta) == staged.id && self.versions.get(&staged.id) == Some(&Version::of(&meta));
+            if is_unchanged { Ok(()) } else { Err(io::Error::other("a file on a read-only disk has changed")) }
+        };
+        check_unchanged()?;
+        Mirror::send_content(File::open(inode.path())?, entry, size, staged, out)?;
+        check_unchanged()
+    }
+
+    fn send_content(
+        file: File,
+        mut entry: Entry,
+        size: u64,
+        staged: &StagedFile,
+        out: &mut dyn Write,
+    ) -> io::Result<()> {
         let whole = 0..size;
         if !staged.is_sparse {
             return entry.write(&mut extents::Reader::new(file, slice::from_ref(&whole)), out);
@@ -191,7 +222,9 @@ impl Mirror {
         let is_sparse = self.skips_holes && allocated_bytes < version.size;
         self.count_data(if is_sparse { allocated_bytes } else { version.size }, state)?;
         self.files.push(StagedFile { id, is_sparse });
-        if self.versions.get(&id) != Some(&version) {
+        if self.is_read_only {
+            self.versions.insert(id, version);
+        } else if self.versions.get(&id) != Some(&version) {
             self.versions.remove(&id);
             let source = file_copy::open(&inode.path(), &mut self.lease_wait_left, state.check)?;
             if state.pass == Pass::Live && version.identifies_content(&source) {

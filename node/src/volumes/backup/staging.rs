@@ -67,12 +67,6 @@ impl Staging {
         })
     }
 
-    /// Returns the size of the file system.
-    pub fn disk_bytes(&self) -> io::Result<u64> {
-        let disk = rustix::fs::fstatvfs(&self.lock)?;
-        Ok(disk.f_blocks.saturating_mul(disk.f_frsize))
-    }
-
     /// Fails if the disk is nearly full. A backup must not get pods evicted, or make their writes fail.
     pub fn check_space(&self) -> io::Result<()> {
         self.check_free(self.bytes.for_data, self.inodes.for_data)

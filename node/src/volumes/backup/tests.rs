@@ -36,7 +36,7 @@ fn sh(dir: &Path, script: &str) -> String {
 }
 
 fn stage(volume: &Path) -> Mirror {
-    Mirror::new("v", volume, &keeping_free(0), Some(&Limits::default())).expect("staged")
+    Mirror::new("v", volume, &keeping_free(0), Some(&Limits::default()), Path::new("/run")).expect("staged")
 }
 
 fn finish(mut mirror: Mirror) -> Vec<u8> {
@@ -91,7 +91,7 @@ fn holes_are_neither_sent_nor_restored() {
 #[test]
 fn earlier_client_gets_zeros_for_holes_unless_they_dwarf_the_disk() {
     let (_storage, volume) = storage();
-    let stage = || Mirror::new("v", &volume, &keeping_free(0), None).expect("staged");
+    let stage = || Mirror::new("v", &volume, &keeping_free(0), None, Path::new("/run")).expect("staged");
     sh(&volume, "truncate -s 1M f");
     assert!(finish(stage()).len() > 1 << 20);
     sh(&volume, "truncate -s 4000G $(seq 200)");
@@ -171,7 +171,7 @@ fn copy_stops_before_the_eviction_threshold() {
     let storage = tempfile::tempdir_in("/dev/shm").expect("a directory");
     let volume = storage.path().join("v");
     sh(storage.path(), "mkdir v; truncate -s 1M v/f");
-    let mut mirror = Mirror::new("v", &volume, &keeping_free(u64::MAX), None).expect("staged");
+    let mut mirror = Mirror::new("v", &volume, &keeping_free(u64::MAX), None, Path::new("/run")).expect("staged");
     mirror.update(Pass::Live, &|| Ok(())).expect("a copy that writes no data needs no reserve");
     sh(&volume, "echo 1 >f");
     let error = mirror.update(Pass::Live, &|| Ok(())).expect_err("full");

@@ -1,12 +1,13 @@
 //! The steps of a move on the node that has the volume.
 
 use std::{
-    fs,
+    fs, io,
     io::Read,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
+use nix::sys::statvfs::{FsFlags, statvfs};
 use parking_lot::Mutex;
 
 use super::{
@@ -54,9 +55,9 @@ pub fn send(
     {
         let _exclusive = PHASE_LOCK.lock();
         match (marker.phase()?, pass) {
-            (None, Pass::Live) => marker.set(Phase::Sending)?,
+            (None, Pass::Live) => set_if_writable(&marker, Phase::Sending)?,
             (Some(Phase::Sending | Phase::Sent), Pass::Live) => {}
-            (None | Some(Phase::Sending | Phase::Sent), Pass::Final) => marker.set(Phase::Sent)?,
+            (None | Some(Phase::Sending | Phase::Sent), Pass::Final) => set_if_writable(&marker, Phase::Sent)?,
             _ => return Err(Error::WrongPhase),
         }
     }
@@ -82,7 +83,7 @@ pub fn delete(storage: &StorageDirs, request: &Move, is_assigned: bool) -> Resul
             None | Some(Phase::Sending | Phase::Sent | Phase::Aborted) => kept = dir.exists().then_some(dir),
             _ => return Err(Error::WrongPhase),
         }
-        marker.set(Phase::Deleted)?;
+        set_if_writable(&marker, Phase::Deleted)?;
     }
     if !is_assigned {
         moves::remove_retired(storage, request)?;
@@ -94,15 +95,24 @@ pub fn abort(storage: &StorageDirs, request: &Move) -> Result<(), Error> {
     let marker = Marker::of(storage, request)?;
     let _exclusive = PHASE_LOCK.lock();
     if matches!(marker.phase()?, Some(Phase::Sending | Phase::Sent)) {
-        marker.set(Phase::Aborted)?;
+        set_if_writable(&marker, Phase::Aborted)?;
     }
     Ok(())
+}
+
+/// A volume must be able to leave a read-only disk. Without the marker of a final pass, its directory is kept.
+fn set_if_writable(marker: &Marker<'_>, phase: Phase) -> io::Result<()> {
+    match marker.set(phase) {
+        Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => Ok(()),
+        result => result,
+    }
 }
 
 /// Whether nothing has changed since the final pass began. A hostPath volume or a process of the host ignores the
 /// hold. A disk that an administrator has linked or mounted here is never emptied.
 fn is_disposable(dir: &Path, marker: &fs::Metadata) -> Result<bool, Error> {
-    if dir.is_symlink() || mounts::is_mounted(&dir.canonicalize()?) {
+    let is_read_only = statvfs(dir).is_ok_and(|disk| disk.flags().contains(FsFlags::ST_RDONLY));
+    if is_read_only || dir.is_symlink() || mounts::is_mounted(&dir.canonicalize()?) {
         return Ok(false);
     }
     let root = Inode::root(dir)?;
