@@ -22,6 +22,7 @@ use crate::{
         AttachSpec, ContainerId, ContainerPhase, ContainerReading, ContainerSpec, ContainerState, Error, ExecOutput,
         ExecSession, ExecSpec, ImageMount, PodUsage, Resources, Runtime, RuntimeEvent, Sandbox, SandboxSpec,
     },
+    util::blocking,
 };
 
 /// A container and its resource limits.
@@ -130,7 +131,7 @@ impl ContainerRuntime for Runtime {
     }
 
     fn image(&self, name: &str) -> Option<Image> {
-        self.images().get(name)
+        blocking::in_place(|| self.images().get(name))
     }
 
     fn mount_image<'a>(&'a self, mount: ImageMount<'a>) -> BackendFuture<'a, ()> {

@@ -188,6 +188,10 @@ impl Paths {
         data_dir.join("hollow")
     }
 
+    pub fn data_dir(&self) -> &Path {
+        self.agent_dir.parent().unwrap_or(&self.agent_dir)
+    }
+
     /// The directory of the node's certificate, key and other small state files.
     pub fn agent_dir(&self) -> PathBuf {
         self.agent_dir.clone()

@@ -13,6 +13,7 @@
 //! - `source_poll`: finds the pods whose ConfigMaps, Secrets or tokens are out of date
 //! - `worker`: observes, plans and acts through `actions`, `container_inputs`, `references`, `certificates`, `pull`,
 //!   `sandbox_check`, `hooks`, `managed_files`, `probers` and `status_manager`
+//! - `directories`: whether a running pod's files have been replaced
 //! - `checkpoint` and `inputs`: state kept on disk for starting without an API server; `clock`: detects wall clock
 //!   steps; [`metrics`]: pod lifecycle metrics
 
@@ -35,6 +36,7 @@ mod certificates;
 pub(crate) mod checkpoint;
 mod clock;
 mod container_inputs;
+mod directories;
 mod hooks;
 pub(crate) mod inputs;
 mod managed_files;

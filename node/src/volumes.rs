@@ -8,6 +8,7 @@
 //! - [`local`], `local_provisioner`, `storage_path`: local PersistentVolumes
 //! - `nfs`, `mount_options`: NFS mounts and `mountOptions`
 //! - `kubelet_layout`: shows the volumes in `/var/lib/kubelet/pods`
+//! - `lost_and_found`: keeps the files that are found under a mount point
 //! - `stats`: volume usage
 //! - [`backup`]: captures and restores local volumes; [`transfer`]: moves them between nodes
 //!
@@ -20,6 +21,7 @@ mod empty_dir;
 pub(crate) mod kubelet_layout;
 pub mod local;
 pub(crate) mod local_provisioner;
+pub(crate) mod lost_and_found;
 mod mount_options;
 mod nfs;
 pub mod payload;
@@ -98,9 +100,9 @@ impl PreparedVolume {
 pub type PreparedVolumes = BTreeMap<String, PreparedVolume>;
 
 /// Where the subPath of a container's volume mount is bind-mounted on the host.
-pub fn sub_path_pin(pod_dir: &Path, container: &str, mount_index: usize) -> Result<PathBuf, VolumeError> {
+pub fn sub_path_pin(pins_dir: &Path, container: &str, mount_index: usize) -> Result<PathBuf, VolumeError> {
     let name = component(container).map_err(|error| VolumeError::Other(error.to_string()))?;
-    Ok(pod_dir.join("subpaths").join(format!("{name}-{mount_index}")))
+    Ok(pins_dir.join("subpaths").join(format!("{name}-{mount_index}")))
 }
 
 pub fn volume_dir(pod_dir: &Path, volume: &str) -> Result<PathBuf, VolumeError> {
@@ -298,7 +300,7 @@ fn host_path(source: &HostPathVolumeSource, kubelet: &KubeletDirs) -> Result<Pat
 
 /// Returns the mounts of one container. Each subPath is resolved and bind-mounted first (see [`pin_sub_path`]).
 pub fn mounts(
-    pod_dir: &Path,
+    pins_dir: &Path,
     prepared: &PreparedVolumes,
     container: &Container,
     env: &Environment,
@@ -346,7 +348,7 @@ pub fn mounts(
                 volume.path.clone()
             }
             Some((path, spec_path)) => {
-                let pin = sub_path_pin(pod_dir, &container.name, index)?;
+                let pin = sub_path_pin(pins_dir, &container.name, index)?;
                 pin_sub_path(&volume.path, Path::new(&path), &pin, propagation).map_err(|error| {
                     VolumeError::Other(format!(
                         "subPath {spec_path:?} of volume {:?} cannot be mounted: {error}",

@@ -23,7 +23,7 @@ use tokio::{sync::Semaphore, task::spawn_blocking, time::timeout};
 
 use self::filesystem::{Filesystem, Volume};
 use crate::{
-    host::mounts::LocalFilesystems,
+    host::{mounts, mounts::LocalFilesystems},
     image::{Access, Image, ImageStore},
     pod::{inputs::Inputs, spec},
     runtime::{self, ContainerPhase, Runtime, UserSpec},
@@ -125,7 +125,8 @@ fn bounded(text: &str) -> String {
 
 /// Finds a pod's volumes on the host.
 struct PodVolumes {
-    pod_dir: PathBuf,
+    /// Releases up to 0.2.0 have mounted subPaths in the second.
+    pins_dirs: [PathBuf; 2],
     /// `None` before the volumes are set up, and after the pod has ended.
     inputs: Option<Inputs>,
     local: LocalFilesystems,
@@ -135,7 +136,8 @@ impl PodVolumes {
     fn load(runtime: &Runtime, pod: &Pod) -> Option<PodVolumes> {
         let pod_dir = runtime.paths().pod(object::uid(pod)).ok()?;
         let inputs_dir = if is_static(pod) { pod_dir.clone() } else { runtime.pod_dir(object::uid(pod)) };
-        Some(PodVolumes { pod_dir, inputs: Inputs::load(&inputs_dir), local: LocalFilesystems::read() })
+        let pins_dirs = [runtime.pod_dir(object::uid(pod)), pod_dir];
+        Some(PodVolumes { pins_dirs, inputs: Inputs::load(&inputs_dir), local: LocalFilesystems::read() })
     }
 
     fn of(&self, spec: &PodSpec, container: &Container) -> Vec<Volume> {
@@ -156,6 +158,7 @@ impl PodVolumes {
         if [&mount.sub_path, &mount.sub_path_expr].into_iter().flatten().all(String::is_empty) {
             return Some(volume.to_owned());
         }
-        volumes::sub_path_pin(&self.pod_dir, &container.name, index).ok()
+        let mut pins = self.pins_dirs.iter().flat_map(|dir| volumes::sub_path_pin(dir, &container.name, index));
+        pins.find(|pin| mounts::is_mounted(pin))
     }
 }

@@ -231,6 +231,7 @@ pub async fn teardown(context: Arc<Context>, pod: Arc<Pod>) -> Outcome {
         blocking(move || {
             let mut parts = ["volumes", "subpaths", "containers"].into_iter().chain(managed_files::NAMES);
             mounts::unmount_below(&dir)
+                .and_then(|()| volumes::lost_and_found::rescue(&context.paths, &dir, Some(&pod)))
                 .and_then(|()| parts.try_for_each(|part| crate::util::fs_tree::remove(&dir.join(part))))
                 .map_err(|error| format!("remove the pod's volumes: {error}"))
         })

@@ -7,7 +7,7 @@ use tokio::task::spawn_blocking;
 
 use super::{
     actions::{StartParams, uid},
-    managed_files, references,
+    directories, managed_files, references,
     spec::ContainerInputs,
     start_failure::ContainerConfigError,
 };
@@ -40,6 +40,7 @@ pub async fn container_inputs(
     let log_path = files.log.clone();
     let written = spawn_blocking(move || {
         files.prepare_log()?;
+        files.record_directories();
         files.prepare_mounts()
     });
     let mounts = written.await.map_err(ContainerConfigError::Panicked)??;
@@ -110,6 +111,9 @@ async fn allocate_devices(context: &Context, start: &StartParams) -> Result<Devi
 struct ContainerFiles {
     paths: Paths,
     pod_dir: PathBuf,
+    /// Outside the data directory, so that `mv` and `rm -r` on that reach no subPath.
+    sandbox_dir: Option<PathBuf>,
+    sources: Arc<Sources>,
     log: PathBuf,
     termination_log: PathBuf,
     /// That of the attempt before the previous one, which no longer appears in the status.
@@ -138,6 +142,8 @@ impl ContainerFiles {
             termination_log: termination_log(start.attempt)?,
             outdated_termination_log: start.attempt.checked_sub(2).map(termination_log).transpose()?,
             pod_dir: paths.pod(uid(&start.pod))?,
+            sandbox_dir: context.runtime.sandbox_dir(uid(&start.pod)),
+            sources: Arc::clone(&start.cached_sources),
             pod: Arc::clone(&start.pod),
             container: start.container.clone(),
             volumes: start.prepared.clone(),
@@ -160,9 +166,21 @@ impl ContainerFiles {
         Ok(())
     }
 
+    fn record_directories(&self) {
+        let Some(sandbox_dir) = &self.sandbox_dir else { return };
+        let claims = self.sources.bound_claims.values().flatten();
+        let handles = claims.filter_map(|claim| volumes::local::handle(&claim.volume));
+        let mut dirs = vec![self.pod_dir.clone()];
+        dirs.extend(handles.flat_map(|handle| volumes::local::directory(&self.paths.storage(), handle)));
+        if let Err(error) = directories::record(sandbox_dir, self.paths.data_dir(), &dirs) {
+            tracing::warn!(pod = uid(&self.pod), %error, "failed to record the pod's directories");
+        }
+    }
+
     /// Writes the files in `/etc` and the termination log. Returns their mounts and those of the volumes.
     fn prepare_mounts(self) -> Result<Vec<Mount>, ContainerConfigError> {
-        let mut mounts = volumes::mounts(&self.pod_dir, &self.volumes, &self.container, &self.env)?;
+        let pins_dir = self.sandbox_dir.as_ref().unwrap_or(&self.pod_dir);
+        let mut mounts = volumes::mounts(pins_dir, &self.volumes, &self.container, &self.env)?;
         mounts.extend(symlinks::extra_mounts(&self.paths, &mounts));
         let etc = managed_files::etc_mounts(&self.pod_dir, &self.pod, &self.container, &self.ips, &self.dns);
         mounts.extend(etc.map_err(ContainerConfigError::Files)?);

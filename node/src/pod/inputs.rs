@@ -99,12 +99,10 @@ impl Inputs {
         serde_json::from_slice(&fs::read(dir.join(FILE)).ok()?).ok()
     }
 
-    /// The volumes, if all of them are still in place.
-    pub fn volumes(&self) -> Option<PreparedVolumes> {
-        let in_place = |(name, Volume { path, access }): (&String, &Volume)| {
-            path.exists().then(|| (name.clone(), PreparedVolume::new(path.clone(), *access)))
-        };
-        self.volumes.iter().map(in_place).collect()
+    /// Never touches the paths.
+    pub fn volumes(&self) -> PreparedVolumes {
+        let prepared = |volume: &Volume| PreparedVolume::new(volume.path.clone(), volume.access);
+        self.volumes.iter().map(|(name, volume)| (name.clone(), prepared(volume))).collect()
     }
 
     /// Where a volume was set up. Never touches the path.
@@ -194,9 +192,7 @@ mod tests {
 
         let loaded = Inputs::load(tmp.path()).expect("loaded");
         assert_eq!((loaded.secrets.len(), loaded.services.len()), (1, 2), "only what environments show is saved");
-        assert_eq!(loaded.volumes(), Some(prepared));
-        fs::remove_dir(&path).expect("removed");
-        assert_eq!(loaded.volumes(), None);
+        assert_eq!(loaded.volumes(), prepared);
         let container = &pod.spec.as_ref().expect("a spec").containers[0];
         let environment = |sources: &Sources| env::environment(&pod, container, sources, &[]).expect("an environment");
         assert_eq!(environment(&loaded.into_sources(NodeView::default())), environment(&sources));

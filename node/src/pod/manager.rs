@@ -463,7 +463,13 @@ async fn remove_orphan(context: &Context, uid: &str) -> Result<(), String> {
     let unmounted = csi::release(&context.drivers, uid).await;
     cleared.and(released).and(unmounted)?;
     let dir = context.paths.pod(uid).map_err(|error| error.to_string())?;
-    let files = tokio::task::spawn_blocking(move || crate::volumes::remove(&dir)).await;
+    let paths = context.paths.clone();
+    let remove = move || {
+        crate::host::mounts::unmount_below(&dir)?;
+        crate::volumes::lost_and_found::rescue(&paths, &dir, None)?;
+        crate::volumes::remove(&dir)
+    };
+    let files = tokio::task::spawn_blocking(remove).await;
     files.map_err(|error| error.to_string())?.map_err(|error| format!("remove its files: {error}"))
 }
 

@@ -1,14 +1,52 @@
 //! Checks whether a running pod's sandbox is still usable.
 
-use std::{net::IpAddr, sync::Arc};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use client::events::EventNote;
 use k8s_openapi::api::core::v1::Pod;
 use netdata::podnet::cni::PodNetworkStatus;
+use tokio::{task::spawn_blocking, time::timeout};
 use utils::with_causes;
 
-use super::actions::{Outcome, uid, within_pod_cidrs};
-use crate::{context::Context, runtime::SandboxState};
+use super::{
+    actions::{Outcome, uid, within_pod_cidrs},
+    directories,
+};
+use crate::{context::Context, runtime::SandboxState, volumes::PreparedVolumes};
+
+/// A pod whose share hangs must still be looked after, and be deleted on request.
+const FILES_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What has become of the files of a pod that was found running.
+pub enum Files {
+    InPlace,
+    /// The containers keep them, but the volumes' saved paths are out of date.
+    Renamed,
+    /// The containers must start again.
+    Replaced,
+}
+
+/// A file system that does not respond has not been moved, so its files count as in place.
+pub async fn files(context: &Context, pod: &Pod, volumes: PreparedVolumes) -> Files {
+    let sandbox_dir = context.runtime.sandbox_dir(uid(pod));
+    let paths = context.paths.clone();
+    let check = move || match sandbox_dir.and_then(|dir| directories::find_replaced(&dir, paths.data_dir())) {
+        Some(replaced) => Err(replaced),
+        None if volumes.values().all(|volume| volume.path.exists()) => Ok(Files::InPlace),
+        None => Ok(Files::Renamed),
+    };
+    let Ok(Ok(checked)) = timeout(FILES_TIMEOUT, spawn_blocking(check)).await else { return Files::InPlace };
+    checked.unwrap_or_else(|replaced| {
+        let message = format!(
+            "{} was replaced while the pod ran, and lacks what the pod has written since: the pod's sandbox will be \
+             re-created",
+            replaced.display()
+        );
+        tracing::warn!(pod = uid(pod), "{message}");
+        context.events.pod(pod, None, EventNote::warning("SandboxChanged", message));
+        Files::Replaced
+    })
+}
 
 /// Checks the sandbox. A runtime error does not count as loss; an IP outside the node's pod CIDRs does.
 pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, ips: Vec<IpAddr>) -> Outcome {

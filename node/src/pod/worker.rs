@@ -40,6 +40,7 @@ use super::{
     pull::present_image,
     restore::{RuntimePod, restore_state},
     sandbox_check,
+    sandbox_check::Files,
     source_poll::PolledSources,
     spec::stop_signal,
     start_failure::StartFailure,
@@ -53,7 +54,7 @@ use crate::{
     host::lsm::SecurityModules,
     probe::{self, ProbeSpec, Report},
     runtime::{ContainerId, RunState, SandboxState},
-    util::{fs_tree::TreeUsage, pod_object::is_static},
+    util::{blocking, fs_tree::TreeUsage, pod_object::is_static},
 };
 
 /// More consecutive plans than this indicate a planner bug.
@@ -179,7 +180,7 @@ pub async fn run(
         }
     };
     let mut worker = Worker::new(Arc::clone(&context), seed, &runtime_pod, signals, probers);
-    worker.load_inputs();
+    worker.load_inputs().boxed().await;
     // A pod whose sandbox is alive has been running all along, and a static pod comes from this node, so neither needs
     // an API server to confirm that it still exists. For any other pod, the loop below clears the flag at once, unless
     // the pod came from its checkpoint and no API server has listed it yet.
@@ -665,7 +666,7 @@ impl Worker {
             status.pod_ips = Some(ips.collect());
         }
         pod.status = Some(status);
-        if let Err(error) = checkpoint::save(&dir, &pod) {
+        if let Err(error) = blocking::in_place(|| checkpoint::save(&dir, &pod)) {
             tracing::warn!(pod = uid(&self.pod), %error, "failed to write pod checkpoint");
         }
     }
@@ -687,13 +688,20 @@ impl Worker {
 
     /// Continues with what an earlier agent saved. Volumes count as mounted only while the sandbox is alive, and are
     /// refreshed at once.
-    fn load_inputs(&mut self) {
+    async fn load_inputs(&mut self) {
         let Some(saved) = inputs::directory(&self.context, &self.pod).and_then(|dir| Inputs::load(&dir)) else {
             return;
         };
-        if let Some(prepared) = saved.volumes().filter(|_| self.state.sandbox == Step::Done) {
-            self.volumes.prepared = prepared;
-            (self.state.volumes, self.state.refresh_at) = (Step::Done, Some(Timestamp::now()));
+        if self.state.sandbox == Step::Done {
+            match sandbox_check::files(&self.context, &self.pod, saved.volumes()).await {
+                Files::InPlace => {
+                    self.volumes.prepared = saved.volumes();
+                    self.state.volumes = Step::Done;
+                    self.state.refresh_at = Some(Timestamp::now());
+                }
+                Files::Renamed => {}
+                Files::Replaced => self.state.lose_sandbox(&self.pod, Timestamp::now()),
+            }
         }
         self.volumes.sources = Arc::new(saved.into_sources(self.context.node.clone()));
     }

@@ -22,3 +22,20 @@ async fn teardown_unmounts_volumes_and_keeps_checkpoint() {
     let remaining: Vec<_> = dir.read_dir().expect("a directory").map(|entry| entry.expect("one").file_name()).collect();
     assert_eq!(remaining, ["pod.json"], "the checkpoint stays until the object is gone");
 }
+
+#[tokio::test]
+async fn teardown_keeps_files_that_lie_under_a_mount_point() {
+    let tmp = tempfile::tempdir().expect("a directory");
+    let context =
+        context(&runtime(FakeRuntimeState::default()), &Api::default(), &watch::Sender::new(None), tmp.path());
+    let mut spec = basic_spec();
+    spec["volumes"] = json!([{"name": "share", "nfs": {"server": "s", "path": "/"}}, {"name": "tmp", "emptyDir": {}}]);
+    let parts = ["subpaths/c-0", "volumes/share", "volumes/tmp"];
+    for dir in parts.map(|part| tmp.path().join("agent/pods/u").join(part)) {
+        std::fs::create_dir_all(&dir).expect("made");
+        std::fs::write(dir.join("photo"), "1").expect("written");
+    }
+    assert!(matches!(actions::teardown(context, Arc::new(pod(spec))).await, Outcome::TornDown(Ok(()))));
+    let is_kept = |part| tmp.path().join("agent/lost+found/u").join(part).join("photo").exists();
+    assert_eq!(parts.map(is_kept), [true, true, false]);
+}
