@@ -23,6 +23,7 @@ pub mod server;
 pub mod signing;
 pub mod snapshot;
 pub mod status;
+pub mod stop;
 pub mod token;
 pub mod trace;
 pub mod uninstall;

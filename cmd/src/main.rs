@@ -125,6 +125,7 @@ fn run(mut command: Command) -> anyhow::Result<ExitCode> {
         Command::Trace { server, from, to, output } => with_runtime(commands::trace::run(server, from, to, output)),
         Command::Install(flags) => with_runtime(commands::install::run(flags)),
         Command::Upgrade(flags) => with_runtime(commands::upgrade::run(flags)),
+        Command::Stop { cluster } => with_runtime(commands::stop::run(cluster)),
         Command::Uninstall(flags) => with_runtime(commands::uninstall::run(flags)),
         Command::Kubeconfig(flags) => commands::kubeconfig::run(&flags),
         Command::Token(flags::Token { cluster, action: None }) => info::token(&cluster.data_dir()),

@@ -266,8 +266,9 @@ impl Agent {
                 None => self.claim.release().await,
             }
         };
+        let Config { data_dir, run_dir, .. } = &self.config;
         for leftover in
-            uninstall::remove_node_state(&self.runtime, &self.config.data_dir, &self.config.run_dir, network).await
+            uninstall::remove_node_state(&self.runtime, data_dir, run_dir, uninstall::Pods::Delete, network).await
         {
             tracing::error!("{leftover}");
         }

@@ -13,7 +13,7 @@
 //! - `source_poll`: finds the pods whose ConfigMaps, Secrets or tokens are out of date
 //! - `worker`: observes, plans and acts through `actions`, `container_inputs`, `references`, `certificates`, `pull`,
 //!   `sandbox_check`, `hooks`, `managed_files`, `probers` and `status_manager`
-//! - `directories`: whether a running pod's files have been replaced
+//! - `directories`: whether a running pod's files have been replaced; `stop`: stops pods without an agent
 //! - `checkpoint` and `inputs`: state kept on disk for starting without an API server; `clock`: detects wall clock
 //!   steps; [`metrics`]: pod lifecycle metrics
 
@@ -30,6 +30,7 @@ pub mod spec;
 pub mod state;
 pub(crate) mod static_pods;
 pub mod status;
+pub(crate) mod stop;
 
 mod actions;
 mod certificates;

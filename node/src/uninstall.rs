@@ -63,6 +63,14 @@ pub fn check_run_dir(data_dir: &Path, new_dir: &Path) -> Result<(), Error> {
     )))
 }
 
+/// What becomes of a node's pods.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Pods {
+    /// They get their grace periods and keep their files, and so resume as after a reboot.
+    Stop,
+    Delete,
+}
+
 /// An installed node, locked against agents while this is held.
 pub struct InstalledNode {
     data_dir: PathBuf,
@@ -81,6 +89,15 @@ impl InstalledNode {
 
     /// Removes the node's pods, mounts, cgroups and network. Returns its node name, if it ever joined.
     pub async fn remove(self) -> Result<Option<String>, Error> {
+        self.release(Pods::Delete).await
+    }
+
+    /// Like [`InstalledNode::remove`], but the next agent starts the pods again.
+    pub async fn stop(self) -> Result<(), Error> {
+        self.release(Pods::Stop).await.map(drop)
+    }
+
+    async fn release(self, pods: Pods) -> Result<Option<String>, Error> {
         let paths = Paths::new(&self.data_dir);
         let Some((identity, node_name)) = bootstrap::stored_identity(&paths.agent_dir())? else {
             // It never joined, so there is nothing that it could run.
@@ -111,8 +128,11 @@ impl InstalledNode {
         let settings = network::settings(&config, None, &identity.cluster, &node_ids.id)?;
         // Hold the node's reservation of network resources on this host while its network is removed.
         let claim = network::claim(&settings, PriorState::Removing).await?;
+        if pods == Pods::Stop {
+            crate::pod::stop::terminate_all(&runtime).await.map_err(Error::io("read", &paths.pods()))?;
+        }
         let failures =
-            remove_node_state(&runtime, &self.data_dir, &self.run_dir, Netdata::remove(&settings, &claim)).await;
+            remove_node_state(&runtime, &self.data_dir, &self.run_dir, pods, Netdata::remove(&settings, &claim)).await;
         match &failures[..] {
             [] => Ok(Some(node_name)),
             failures => Err(Error::CleanupIncomplete(failures.join("; "))),
@@ -126,6 +146,7 @@ pub async fn remove_node_state(
     runtime: &Runtime,
     data_dir: &Path,
     run_dir: &Path,
+    pods: Pods,
     network: impl Future<Output = netdata::Result<()>>,
 ) -> Vec<String> {
     let (paths, mut failures) = (Paths::new(data_dir), Vec::new());
@@ -159,10 +180,14 @@ pub async fn remove_node_state(
     {
         failures.push(format!("failed to unmount the node's logs in /var/log: {error}"));
     }
-    let (pods, kubelet) = (paths.pods(), paths.kubelet());
-    if let Ok(Err(error)) =
-        tokio::task::spawn_blocking(move || kubelet.unshare().and_then(|()| volumes::remove(&pods))).await
-    {
+    let release_volumes = move || {
+        paths.kubelet().unshare()?;
+        match pods {
+            Pods::Stop => mounts::unmount_below(&paths.pods()),
+            Pods::Delete => volumes::remove(&paths.pods()),
+        }
+    };
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(release_volumes).await {
         failures.push(format!("failed to remove volumes: {error}"));
     }
     if let Err(error) = network.await {

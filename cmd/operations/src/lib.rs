@@ -23,6 +23,7 @@ pub mod node_client;
 pub mod s3;
 pub mod snapshot;
 pub mod status;
+pub mod stop;
 pub mod token;
 pub mod trace;
 pub mod uninstall;

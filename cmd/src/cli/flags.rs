@@ -128,6 +128,11 @@ pub enum Command {
         #[arg(value_name = "SERVER")]
         member: String,
     },
+    /// Stop minik8s and its pods on this machine. Releases their mounts and network, and deletes no data.
+    Stop {
+        #[command(flatten)]
+        cluster: LocalCluster,
+    },
     /// Remove minik8s from this machine. Deletes all pods, volumes, network configuration and cluster data, and undoes
     /// `install`.
     Uninstall(Uninstall),

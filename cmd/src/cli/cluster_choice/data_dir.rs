@@ -22,6 +22,7 @@ impl Command {
             Command::Check(Report { server: RunningServer { cluster, kubeconfig: None, context: None }, .. }) => {
                 (cluster, Effect::Read)
             }
+            Command::Stop { cluster } => (cluster, Effect::Change),
             Command::Uninstall(flags) => (&mut flags.cluster, Effect::change(flags.yes)),
             Command::Image(image) => {
                 let effect = match image.action {

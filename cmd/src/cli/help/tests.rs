@@ -12,7 +12,7 @@ const WITHOUT_JSON: &str = "install, server recover, server reset, server genera
     token create, token rm, token rotate, uninstall, dev exec, dev save, dev stop, dev rm, image import, image rm, \
     image gc, envtest, console, logs, drain, volume move, remove, backup create, backup restore, backup recover-node, \
     snapshot save, snapshot restore, import, export, certificate revoke, certificate rotate-ca, encryption rotate, \
-    signing rotate, signing forget, completion";
+    signing rotate, signing forget, completion, stop";
 
 fn all_commands() -> Vec<(String, Command)> {
     let mut all = Vec::new();
