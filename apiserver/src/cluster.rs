@@ -64,7 +64,7 @@ pub struct ClusterState {
     /// The URL of a peer through which this server must rejoin as a new member: the cluster was restored or recovered
     /// without it, or it was reverted to an earlier state.
     pub superseded_by: watch::Sender<Option<String>>,
-    /// True once this server has seen no leader for a while. Watches end then, because it may be partitioned and stale.
+    /// True once this server has had no leader, or could not read, for a while. Watches end then, since it is stale.
     pub partitioned: watch::Sender<bool>,
 }
 

@@ -85,38 +85,41 @@ mod write;
 #[cfg(test)]
 mod tests;
 
-pub use crate::storage::leader_fence::Term;
-pub use admission::plugins::default_toleration_seconds::DefaultTolerationSeconds;
-pub use admission::plugins::selection::AdmissionPlugins;
+// For the model of the API server in the controller tests, so that it uses the same logic.
+pub use admission::plugins::resource_quota::charge as charge_quota;
+pub use admission::plugins::{default_toleration_seconds::DefaultTolerationSeconds, selection::AdmissionPlugins};
+use app::App;
 pub use audit::AuditOptions;
 pub use authn::TokenOptions;
-pub use cluster::clone;
-pub use cluster::join_tokens::derive_for_one_day as derive_one_day_token;
-pub use cluster::members::{save_join_response, server_join_request};
-pub use cluster::peers::Peers;
-pub use cluster::rehearsal::check_restored;
-pub use cluster::restored_nodes::open_node_names;
-pub use cluster::shared_secrets::proof::{BoundSecret, PROOF_HEADER, PROOF_PARAMETER, SharedSecrets};
-pub use cluster::snapshot::{DATA_FORMAT, Snapshot, SnapshotArchive, Snapshots};
-pub use cluster::status::report::VipState;
+use cidrs::{AdvertisedAddress, Network};
+pub use cluster::{
+    clone,
+    join_tokens::derive_for_one_day as derive_one_day_token,
+    members::{save_join_response, server_join_request},
+    peers::Peers,
+    rehearsal::check_restored,
+    restored_nodes::open_node_names,
+    shared_secrets::proof::{BoundSecret, PROOF_HEADER, PROOF_PARAMETER, SharedSecrets},
+    snapshot::{DATA_FORMAT, Snapshot, SnapshotArchive, Snapshots},
+    status::report::VipState,
+};
 pub use config::{
     AccessControlFiles, Config, DEFAULT_CLUSTER_DOMAIN, advertise_address, default_route_source, outgoing_address,
 };
 pub use error::Error;
 pub use history::HistoryOptions;
 pub use metrics::ComponentProbes;
-pub use pki::trust_file::{former_ca_hashes, known_ca_hashes};
-pub use pki::{KeyError, TLS_FILES, check_keys, generate_missing_keys, missing_keys};
-pub use registry::node_port_range::NodePortRange;
+pub use pki::{
+    KeyError, TLS_FILES, check_keys, generate_missing_keys, missing_keys,
+    trust_file::{former_ca_hashes, known_ca_hashes},
+};
+pub use registry::{eviction::consume_budget, node_port_range::NodePortRange};
 pub use request::user::Identity;
 pub use standalone::{AuthorizationModes, CredentialFiles, Standalone};
+use storage::encryption::EncryptedStore;
 pub use util::data_dir::create_dir as create_private_dir;
-// For the model of the API server in the controller tests, so that it uses the same logic.
-pub use admission::plugins::resource_quota::charge as charge_quota;
-pub use registry::eviction::consume_budget;
 
-use app::App;
-
+pub use crate::storage::leader_fence::Term;
 use crate::{
     admission::Admission,
     audit::Audit,
@@ -131,8 +134,6 @@ use crate::{
     server::{cert_rotation, lifecycle::Lifecycle},
     storage::{Storage, encryption},
 };
-use cidrs::{AdvertisedAddress, Network};
-use storage::encryption::EncryptedStore;
 
 /// A running API server.
 pub struct Server {
@@ -209,11 +210,8 @@ impl Server {
         server.tasks.spawn(raft_transport::run(server.app.clone()).boxed());
         server.tasks.spawn(members::reconcile::watch_for_removal(server.app.clone()).boxed());
         server.tasks.spawn(
-            members::reconcile::watch_for_leader_loss(
-                server.app.storage.store.raw().membership(),
-                server.app.cluster.partitioned.clone(),
-            )
-            .boxed(),
+            members::partition::run(server.app.storage.store.raw().clone(), server.app.cluster.partitioned.clone())
+                .boxed(),
         );
         let app = server.app.clone();
         server.tasks.spawn(async move { app.flow_control.run().await });

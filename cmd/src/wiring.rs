@@ -7,6 +7,7 @@ pub mod credential;
 pub mod identity;
 pub mod isolation;
 pub mod join;
+mod leader_watchdog;
 pub mod sd_watchdog;
 pub mod stop;
 pub mod vip;

@@ -54,6 +54,7 @@ use crate::{
 
 pub mod etcd;
 pub mod fencing;
+pub mod partition;
 pub mod quorum;
 pub mod reconcile;
 

@@ -28,7 +28,9 @@ pub(super) fn checks(app: &App, endpoint: &str) -> Vec<Check> {
     if endpoint == "livez" {
         return checks;
     }
-    checks.push(Check::new("etcd", (!app.storage.has_leader()).then_some("the cluster has no leader")));
+    let leaderless = (!app.storage.has_leader()).then_some("the cluster has no leader");
+    let unreadable = app.cluster.partitioned.borrow().then_some("reads time out: check this server's disk");
+    checks.push(Check::new("etcd", leaderless.or(unreadable)));
     checks.push(Check::new("disk", app.storage.store.raw().is_disk_full().then_some("the server's disk is full")));
     checks.push(Check::new("bootstrap", (!app.lifecycle.is_ready()).then_some("the server is starting")));
     checks.push(Check::new("shutdown", (*app.lifecycle.stop.borrow()).then_some("the server is shutting down")));

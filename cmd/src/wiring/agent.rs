@@ -3,9 +3,11 @@
 mod interface;
 
 use std::{
+    future::poll_fn,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::PathBuf,
     pin::pin,
+    sync::LazyLock,
     time::Duration,
 };
 
@@ -15,6 +17,7 @@ use machine::version::VERSION;
 use netdata::Family;
 use node::registration::node_status::RegistrationState;
 use reporting::one_line;
+use tokio::runtime::{Builder, Runtime};
 
 use super::sd_watchdog;
 use crate::cli::{flags, output::outln};
@@ -25,9 +28,23 @@ const NOT_READY_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay between attempts to start an embedded node.
 const START_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The threads of a node that shares its process with a server, so that neither can block the other.
+static EMBEDDED_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
+    let mut builder = Builder::new_multi_thread();
+    builder.thread_name("node").on_thread_park(crate::allocator::purge::flush_cache_if_due).enable_all();
+    builder.build().expect("the process can start threads")
+});
+
 /// Starts a node, and puts it under the systemd watchdog.
 pub async fn start_node(config: node::Config) -> Result<node::Agent, node::Error> {
-    let agent = node::Agent::start(config).await?;
+    let runtime = config.local_server.is_some().then(|| EMBEDDED_RUNTIME.handle());
+    let mut start = Box::pin(node::Agent::start(config));
+    let agent = poll_fn(|context| {
+        // Tasks, timers and sockets belong to the runtime that is entered when they are created.
+        let _entered = runtime.map(|runtime| runtime.enter());
+        start.as_mut().poll(context)
+    })
+    .await?;
     sd_watchdog::set_node_check(agent.liveness_check());
     Ok(agent)
 }

@@ -15,7 +15,7 @@ use scheduler::profile::Profiles;
 use store::{Membership, Store};
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 
-use super::{config::Config, identity, join};
+use super::{config::Config, identity, join, leader_watchdog};
 use crate::cli::flags::EtcdListen;
 
 /// Whether to print the join token, or a command that creates one.
@@ -126,6 +126,7 @@ impl ControlPlane {
                 backup::schedule::write_metrics(&schedules, page);
             }),
         });
+        tasks.spawn(leader_watchdog::run(store.clone()));
         tasks.spawn(run_as_leader(
             store.membership(),
             service("system:kube-controller-manager"),

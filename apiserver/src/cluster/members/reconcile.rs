@@ -1,20 +1,15 @@
-//! Background membership tasks: promoting learners, repairing member records, and detecting removal or loss of the
-//! leader.
+//! Background membership tasks: promoting learners, repairing member records, and detecting removal.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use kinds::status::Status;
-use store::{MemberChange, MemberInfo, Membership};
-use tokio::sync::watch;
+use store::{MemberChange, MemberInfo};
 
 use super::{RETRY_INTERVAL, catch_up, change, fencing, write_record};
 use crate::{
     app::App,
     cluster::{ClusterState, peers::removed_message},
 };
-
-/// Longer than an election, even a repeated one.
-const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maintains the membership once this server has started.
 pub async fn run(app: Arc<App>) {
@@ -89,45 +84,5 @@ async fn leave_when_removed(app: &App) {
         // Peers may still need this server's acknowledgement of the removal.
         tokio::time::sleep(RETRY_INTERVAL * 20).await;
         app.storage.store.raw().leave(removed_message());
-    }
-}
-
-/// Signals while there has been no leader for longer than an election takes.
-pub async fn watch_for_leader_loss(mut membership: watch::Receiver<Membership>, partitioned: watch::Sender<bool>) {
-    loop {
-        if membership.wait_for(|membership| membership.leader_id == 0).await.is_err() {
-            return;
-        }
-        let leader_elected = membership.wait_for(|membership| membership.leader_id != 0);
-        if tokio::time::timeout(LEADERLESS_TIMEOUT, leader_elected).await.is_ok() {
-            continue;
-        }
-        partitioned.send_replace(true);
-        if membership.wait_for(|membership| membership.leader_id != 0).await.is_err() {
-            return;
-        }
-        partitioned.send_replace(false);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::util::clock;
-
-    #[tokio::test]
-    async fn leaderless_server_is_partitioned_after_timeout() {
-        let led_by = |leader_id| Membership { member_id: 1, leader_id, ..Membership::default() };
-        let (membership, partitioned) = (watch::Sender::new(led_by(2)), watch::Sender::new(false));
-        let mut receiver = partitioned.subscribe();
-        let task = tokio::spawn(watch_for_leader_loss(membership.subscribe(), partitioned));
-        let started = clock::instant();
-        membership.send_replace(led_by(0));
-        receiver.wait_for(|partitioned| *partitioned).await.expect("partition is detected");
-        assert!(started.elapsed() >= LEADERLESS_TIMEOUT, "an election is not a partition: {:?}", started.elapsed());
-        membership.send_replace(led_by(2));
-        receiver.wait_for(|partitioned| !*partitioned).await.expect("partition clears");
-        drop(membership);
-        task.await.expect("task exits when the store closes");
     }
 }
