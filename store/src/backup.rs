@@ -174,6 +174,7 @@ impl ClosedStore {
     }
 
     fn stage_member(self, mut image: StateImage, member_id: u64, lineage: Lineage) -> Result<StagedStore, Error> {
+        let replaces_copy = self.state().is_ok_and(|state| state.is_copy());
         let dir = &self.config.dir;
         let replaced = if external::is_external(dir)? {
             Counters { revision: external::revision_bound(dir), generation: 0 }
@@ -184,7 +185,12 @@ impl ClosedStore {
         // A damaged file must not prevent a restore.
         let recorded = serde_json::from_slice(&fs::read(&counters_file).unwrap_or_default()).unwrap_or_default();
         let counters = Counters::of(&image).next(replaced.highest(recorded), unix_millis());
-        generation::start(&mut image, member_id, counters, lineage);
+        let copy_since = match lineage {
+            Lineage::Copy => Some(counters.generation),
+            // A copy that is recovered, or rolled back to its own snapshot, is still a copy.
+            Lineage::Successor => view(&image).copy_since().filter(|_| replaces_copy),
+        };
+        generation::start(&mut image, member_id, counters, copy_since);
 
         let draft = self.dir.create_draft()?;
         // Lease IDs are log indexes. The log continues from the snapshot's position so that IDs are not reused.

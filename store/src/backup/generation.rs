@@ -11,12 +11,12 @@ use crate::{
     mvcc::{Members, StateImage},
 };
 
-/// The least revision bump of a restore or recovery. Clients that saw lost revisions must not confuse them with new
+/// The revision bump where the clock gives no order. Clients that saw lost revisions must not confuse them with new
 /// ones. This is more than a cluster uses between two snapshots.
 const REVISION_GAP: Revision = 1_000_000_000;
 /// More than a cluster writes, and little enough that revisions stay exact as JSON numbers (2^53) for 2,800 years.
 const REVISIONS_PER_MILLISECOND: Revision = 100;
-/// The key that marks a generation as a copy.
+/// The key that marks a generation as a copy. Its value is the first generation of that copy, or `true` for this one.
 const COPY: &[u8] = b"/minik8s/copy";
 
 /// What a restored store is to the cluster of its snapshot.
@@ -32,6 +32,11 @@ impl Snapshot {
     /// Whether this generation was restored as a [`Lineage::Copy`].
     pub fn is_copy(&self) -> bool {
         self.get(COPY).is_some()
+    }
+
+    /// For a copy, the generation with which it began. Earlier ones are the original's.
+    pub fn copy_since(&self) -> Option<u64> {
+        Some(String::from_utf8_lossy(&self.get(COPY)?.value).parse().unwrap_or(self.generation()))
     }
 }
 
@@ -56,12 +61,16 @@ impl Counters {
     pub fn next(self, used: Counters, unix_millis: u64) -> Counters {
         let generation = unix_millis.max(self.highest(used).generation + 1);
         let by_time = self.revision + (generation - self.generation) * REVISIONS_PER_MILLISECOND;
-        Counters { revision: by_time.max(used.revision) + REVISION_GAP, generation }
+        // If every restore added the gap, a chain of them would get ahead of the clock, and of a later restore.
+        let is_ordered_by_time = generation == unix_millis && by_time > used.revision;
+        let revision =
+            if is_ordered_by_time && self.generation > 0 { by_time } else { by_time.max(used.revision) + REVISION_GAP };
+        Counters { revision, generation }
     }
 }
 
 /// Leaves one member, so that earlier members are not mistaken for current ones.
-pub fn start(image: &mut StateImage, member_id: u64, counters: Counters, lineage: Lineage) {
+pub fn start(image: &mut StateImage, member_id: u64, counters: Counters, copy_since: Option<u64>) {
     let is_stale = |key: &[u8]| key.starts_with(MEMBERS) || key.starts_with(ALARMS) || key == COPY;
     let keys: Vec<Bytes> = image.map.values().map(|kv| kv.key.clone()).filter(|key| is_stale(key)).collect();
     for key in &keys {
@@ -70,8 +79,8 @@ pub fn start(image: &mut StateImage, member_id: u64, counters: Counters, lineage
     image.base.revision = counters.revision;
     image.base.members = Members { voters: vec![member_id], ..Members::default() };
     put(image, GENERATION, counters.generation.to_string().into());
-    if lineage == Lineage::Copy {
-        put(image, COPY, "true".into());
+    if let Some(generation) = copy_since {
+        put(image, COPY, generation.to_string().into());
     }
 }
 
@@ -105,5 +114,13 @@ mod tests {
                 assert!((first.revision + 1_000_000..1 << 53).contains(&second.revision), "{second:?}");
             }
         }
+    }
+
+    #[test]
+    fn chain_of_restores_stays_behind_a_later_restore_of_the_first_snapshot() {
+        const NOW: u64 = 1_800_000_000_000;
+        let original = Counters { revision: 7, generation: 0 };
+        let chained = original.next(Counters::default(), NOW).next(Counters::default(), NOW + 10_000);
+        assert!(original.next(Counters::default(), NOW + 20_000).revision > chained.revision + 100_000);
     }
 }

@@ -143,3 +143,19 @@ async fn recover_keeps_data_and_drops_other_members() {
     assert_eq!(store.membership().borrow().voters, [9]);
     store.shutdown().await.unwrap();
 }
+
+#[tokio::test]
+async fn copy_stays_a_copy_after_a_recovery_or_a_restore_of_its_own_snapshot() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = Config::new(dir.path().join("store"));
+    let store = Store::open(config.clone()).await.unwrap();
+    put(&store, "saved", "1").await;
+    store.shutdown().await.unwrap();
+    let export = || Bytes::from(crate::export_offline(&config).unwrap().unwrap().1);
+    let state = || ClosedStore::lock(&config).unwrap().state().unwrap();
+    replace(&config, export(), Lineage::Copy).unwrap();
+    let first = state().generation();
+    ClosedStore::lock(&config).unwrap().recover().unwrap();
+    replace(&config, export(), Lineage::Successor).unwrap();
+    assert_eq!(state().copy_since(), Some(first));
+}

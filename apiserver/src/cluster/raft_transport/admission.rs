@@ -63,7 +63,7 @@ pub async fn admit(cluster: &ClusterState, headers: &HeaderMap) -> Result<PeerId
     };
     // Check the generation before the ID, which another generation may reuse.
     match sender.generation.map(|generation| generation.cmp(&snapshot.generation())) {
-        Some(Ordering::Less) if snapshot.is_copy() => {
+        Some(Ordering::Less) if sender.generation < snapshot.copy_since() => {
             return Err(Rejection::conflict("this server is a restored copy of the cluster"));
         }
         Some(Ordering::Less) => return Err(Rejection::Superseded),
