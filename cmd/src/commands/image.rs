@@ -58,7 +58,10 @@ pub async fn run(flags: Image) -> Result<()> {
         ImageAction::Rm { images: names } => {
             let images = open_store()?;
             for name in names {
-                anyhow::ensure!(images.remove(&name)?, "image {name} not found: list images with `minik8s image ls`");
+                anyhow::ensure!(
+                    images.remove_with_layers(&name)?,
+                    "image {name} not found: list images with `minik8s image ls`"
+                );
             }
         }
         ImageAction::Gc { all } => collect_garbage(&open_store()?, &data_dir, all)?,

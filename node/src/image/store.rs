@@ -82,6 +82,9 @@ impl ImageStore {
             }),
         };
         store.clear_stale_boots()?;
+        if let Err(error) = store.set_damaged_index_aside() {
+            tracing::warn!(%error, "cannot check the image index");
+        }
         if let Err(error) = store.upgrade_index() {
             tracing::warn!(%error, "cannot upgrade the image index; the next change to it tries again");
         }
@@ -159,6 +162,14 @@ impl ImageStore {
             index.records = kept;
             Ok(!removed.is_empty())
         })?
+    }
+
+    /// Like [`ImageStore::remove`], and deletes the layers that nothing else uses. A pull would reuse a damaged one.
+    pub fn remove_with_layers(&self, name: &str) -> Result<bool, ImageError> {
+        let was_present = self.remove(name)?;
+        let others = self.list()?.into_iter().map(|image| image.id).collect();
+        self.gc(&others, GcScope::Unreferenced)?;
+        Ok(was_present)
     }
 
     /// Collects garbage, except leased content and the image IDs in `spared`.
@@ -280,6 +291,19 @@ impl ImageStore {
         let path = self.inner.root.join("blobs/sha256").join(hex);
         if !path.exists() {
             self.write_file(&path, bytes)?;
+        }
+        Ok(())
+    }
+
+    /// With a damaged index, no image could be pulled. Leases keep the layers of running containers.
+    fn set_damaged_index_aside(&self) -> Result<(), ImageError> {
+        let _lock = self.lock(FlockArg::LockExclusive)?;
+        let path = self.inner.root.join("index.json");
+        // Valid JSON of another shape may be that of a later release.
+        if fs::read(&path).is_ok_and(|bytes| serde_json::from_slice::<serde::de::IgnoredAny>(&bytes).is_err()) {
+            let kept = path.with_extension("json.damaged");
+            fs::rename(&path, &kept).map_err(ImageError::io("set aside", &path))?;
+            tracing::warn!(kept = %kept.display(), "the image index was damaged; images must be pulled or imported again");
         }
         Ok(())
     }
@@ -488,5 +512,23 @@ mod tests {
         fs::write(store.root().join("index.json"), serde_json::json!({"images": [image]}).to_string()).unwrap();
         let config = ImageStore::open(tmp.path(), Registries::default()).unwrap().list().unwrap().remove(0).config;
         assert_eq!((config.user.as_str(), config.artifact), ("1000", true));
+    }
+
+    #[test]
+    fn damaged_index_is_set_aside_and_removal_deletes_only_unshared_layers() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || ImageStore::open(dir.path(), Registries::default()).unwrap();
+        fs::write(open().root().join("index.json"), "").unwrap();
+        let store = open();
+        assert!(store.root().join("index.json.damaged").exists());
+        let layers = ["1", "2"].map(|digit| format!("sha256:{}", digit.repeat(64)));
+        for (name, count) in [("a", 2), ("b", 1)] {
+            let reference = format!("docker.io/library/{name}:1");
+            let image = Image { id: name.to_owned(), reference, layers: layers[..count].to_vec(), ..Image::default() };
+            store.layer_dirs(&image).iter().try_for_each(fs::create_dir_all).unwrap();
+            store.update_index(|index| index.insert(Record::pulled(image))).unwrap();
+        }
+        assert!(store.remove_with_layers("a:1").unwrap());
+        assert_eq!(layers.map(|layer| store.layer_dir(&layer).exists()), [true, false]);
     }
 }
