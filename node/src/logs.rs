@@ -12,8 +12,10 @@ use std::{
 };
 
 use jiff::Timestamp;
-use nix::fcntl::OFlag;
-use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use nix::{
+    fcntl::OFlag,
+    sys::inotify::{AddWatchFlags, InitFlags, Inotify},
+};
 use tokio::{
     fs::File,
     io::{AsyncReadExt, AsyncSeekExt, unix::AsyncFd},
@@ -160,6 +162,12 @@ impl Reader {
         for _ in 0..MAX_ROTATION_RETRIES {
             let inodes = inodes(&self.path);
             let next = match inodes.iter().position(|number| *number == Some(current_inode)) {
+                // A log cleaner has emptied the file.
+                Some(0) if self.file.stream_position().await? > self.file.metadata().await?.len() => {
+                    self.file.rewind().await?;
+                    self.partial.clear();
+                    return Ok(NextFile::More);
+                }
                 Some(0) => return Ok(NextFile::StillCurrent),
                 // The file was rotated, but may have grown since the last read.
                 _ if self.file.stream_position().await? < self.file.metadata().await?.len() => {
@@ -295,8 +303,8 @@ impl AsRawFd for Source {
 impl Watcher {
     pub fn new(path: &Path) -> io::Result<Watcher> {
         let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
-        inotify
-            .add_watch(path, AddWatchFlags::IN_MODIFY | AddWatchFlags::IN_MOVE_SELF | AddWatchFlags::IN_DELETE_SELF)?;
+        // The deletion of a file that is still open only changes its link count.
+        inotify.add_watch(path, AddWatchFlags::IN_MODIFY | AddWatchFlags::IN_MOVE_SELF | AddWatchFlags::IN_ATTRIB)?;
         // SAFETY: the source owns its descriptor, and names the same open one for as long as it lives.
         let inotify = unsafe { AsyncFd::register(Source(inotify))? };
         Ok(Watcher { inotify })
@@ -533,5 +541,26 @@ mod tests {
         let lost = numbers.windows(2).filter(|pair| pair[1] != pair[0] + 1).count();
         assert!(numbers.starts_with(&(0..2900).collect::<Vec<_>>()), "{numbers:?}");
         assert_eq!(lost, 1, "only lines in deleted log files may be lost: {numbers:?}");
+    }
+
+    #[tokio::test]
+    async fn log_is_followed_after_a_cleaner_has_emptied_or_deleted_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("pod/c/0.log");
+        crate::shim::log::make_directory(&path).unwrap();
+        let mut log = crate::shim::log::LogFile::open(&path, LogRotation::default()).unwrap();
+        log.write(b"time stdout F a long line\n").unwrap();
+        let mut reader = Reader::open(&path, &Options::default()).await.unwrap();
+        assert_eq!(reader.next().await.unwrap(), b"a long line\n");
+        for is_deleted in [false, true] {
+            if is_deleted {
+                std::fs::remove_dir_all(dir.path().join("pod")).unwrap();
+            } else {
+                std::fs::write(&path, "").unwrap();
+            }
+            log.write(b"time stdout F new\n").unwrap();
+            assert_eq!(reader.advance().await.unwrap(), NextFile::More);
+            assert_eq!(reader.next().await.unwrap(), b"new\n");
+        }
     }
 }

@@ -128,6 +128,9 @@ fn select_log_file(paths: &Paths, target: &TargetContainer, previous: bool) -> R
             let failed = pod.status.as_ref().filter(|status| status.phase.as_deref() == Some("Failed"));
             let reason = match failed.and_then(|status| status.message.as_deref()) {
                 Some(reason) => format!("has no log: {reason}"),
+                None if status_of(pod, container).is_some_and(|status| status.container_id.is_some()) => {
+                    "has no log: the file was deleted on the node".to_owned()
+                }
                 None => "is waiting to start: ContainerCreating".to_owned(),
             };
             bad_request(format!("container {container:?} in pod {name:?} {reason}"))

@@ -3,16 +3,20 @@
 //! A line is `<RFC 3339 time> <stdout|stderr> <F|P> <text>`; `F` ends a line of output, and `P` marks a partial one:
 //! a piece of a long line, or final output without a newline.
 
-use std::fs;
-use std::io::{self, Write};
-use std::os::fd::OwnedFd;
-use std::path::{Path, PathBuf};
+use std::{
+    fs,
+    io::{self, Write},
+    os::{fd::OwnedFd, unix::fs::MetadataExt},
+    path::{Path, PathBuf},
+};
 
 use jiff::Timestamp;
-use nix::errno::Errno;
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2, renameat};
-use nix::sys::stat::{Mode, mkdirat};
-use nix::unistd::{UnlinkatFlags, unlinkat};
+use nix::{
+    errno::Errno,
+    fcntl::{OFlag, OpenHow, ResolveFlag, openat2, renameat},
+    sys::stat::{Mode, mkdirat},
+    unistd::{UnlinkatFlags, unlinkat},
+};
 
 use crate::protocol::LogRotation;
 
@@ -82,25 +86,27 @@ impl LineBuffer {
 pub struct LogFile {
     path: PathBuf,
     file: fs::File,
-    size: u64,
     rotation: LogRotation,
 }
 
 impl LogFile {
     pub fn open(path: &Path, rotation: LogRotation) -> io::Result<LogFile> {
-        let file = open(path)?;
-        let size = file.metadata()?.len();
-        Ok(LogFile { path: path.to_owned(), file, size, rotation })
+        Ok(LogFile { path: path.to_owned(), file: open(path)?, rotation })
     }
 
     /// Appends whole lines. A full disk loses them: the container must not stop for its log.
     pub fn write(&mut self, lines: &[u8]) -> io::Result<()> {
-        if self.size > 0 && self.size + lines.len() as u64 > self.rotation.max_bytes {
+        // A log cleaner may have emptied or deleted the file.
+        let meta = self.file.metadata()?;
+        if meta.nlink() == 0 {
+            // The data directory may have been moved, and is not created again.
+            log_root(&self.path)?;
+            make_directory(&self.path)?;
+            self.file = open(&self.path)?;
+        } else if meta.len() > 0 && meta.len() + lines.len() as u64 > self.rotation.max_bytes {
             self.rotate()?;
         }
-        self.file.write_all(lines)?;
-        self.size += lines.len() as u64;
-        Ok(())
+        self.file.write_all(lines)
     }
 
     fn rotate(&mut self) -> io::Result<()> {
@@ -112,7 +118,6 @@ impl LogFile {
             }
         }
         self.file = open(&self.path)?;
-        self.size = 0;
         Ok(())
     }
 }
@@ -253,7 +258,7 @@ mod tests {
         fs::rename(pod.join("c"), pod.join("d")).unwrap();
         std::os::unix::fs::symlink(&outside, pod.join("c")).unwrap();
         fs::write(outside.join("0.log"), "host file").unwrap();
-        log.size = log.rotation.max_bytes;
+        log.file.set_len(log.rotation.max_bytes).unwrap();
         assert!(log.write(b"x").is_err());
         assert_eq!(fs::read_to_string(outside.join("0.log")).unwrap(), "host file");
     }
