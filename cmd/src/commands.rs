@@ -28,4 +28,5 @@ pub mod token;
 pub mod trace;
 pub mod uninstall;
 pub mod upgrade;
+pub mod upgrade_check;
 pub mod volume;

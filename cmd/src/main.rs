@@ -60,6 +60,9 @@ fn main() -> ExitCode {
         unsafe { node::ingress_proxy::close_inherited_fds() };
         return exit_code(updater::guard::main().map(|()| ExitCode::SUCCESS).map_err(Into::into));
     }
+    if subcommand == updater::config_check::SUBCOMMAND {
+        return exit_code(block_on(async { commands::upgrade_check::run() }));
+    }
     updater::process::save_arguments();
     reset_sigchld();
     commands::completion::complete_if_asked();

@@ -2,7 +2,7 @@
 
 use std::{ffi::OsStr, fs, io, path::Path};
 
-pub use ingress::{AddressSelector, SUBCOMMAND};
+pub use ingress::{AddressSelector, SUBCOMMAND, TRIAL_LOCK_FILE};
 
 use crate::{Config, Error, host::cgroup::Cgroups, paths::Paths, preflight};
 

@@ -2,6 +2,7 @@
 //!
 //! - [`sync`]: reports to a server and carries out its orders; [`api_client`]: the requests
 //! - [`trial`]: runs a new binary until it is committed or has failed; [`guard`]: the process that watches it
+//! - [`config_check`]: whether both binaries would start with the configuration as it is now
 //! - [`journal`]: the state on disk; [`binaries`]: the staged and previous binaries
 //! - [`plan`]: the pure decisions; [`process`]: `execve`, and what survives it
 //!
@@ -10,6 +11,7 @@
 
 mod api_client;
 mod binaries;
+pub mod config_check;
 pub mod guard;
 mod journal;
 mod plan;

@@ -49,6 +49,11 @@ pub fn parse() -> Result<Command, clap::Error> {
     Ok(command)
 }
 
+/// Like [`parse`], for another command line. Prints no notes.
+pub fn parse_quietly(args: &[OsString]) -> Result<Command, clap::Error> {
+    parse_from(args, &std::env::vars_os().collect(), Path::new(DEFAULT_CONFIG), &mut Report::default())
+}
+
 /// Returns the settings that `args` (the flags after the subcommand) and the environment give, as our own config keys
 /// with their values, for the config file `path`. Does not check for required flags. Prints notes as [`parse`] does.
 pub fn explicit_settings(

@@ -36,7 +36,7 @@ pub async fn run(mut flags: flags::Upgrade) -> Result<()> {
             Destination::new(flags.snapshot.clone(), flags.secret.passphrase_file.as_deref(), data_dir, flags.dry_run)?;
         return start(connection, Source::parse(source)?, &destination, &flags).await;
     }
-    let view = connection.observe().await?;
+    let mut view = connection.observe().await?;
     if flags.status {
         return output::report(flags.output, &view.status, |_| print::status(&view));
     }
@@ -53,12 +53,21 @@ pub async fn run(mut flags: flags::Upgrade) -> Result<()> {
         outln!("nothing to continue; to include further machines, run `minik8s upgrade SOURCE` again");
         return Ok(());
     }
+    let previous = plan::previous(upgrade, &view).filter(|_| flags.rollback);
+    // Only at the second time, so that `upgrade || upgrade --rollback` undoes no more than it has tried.
+    if upgrade.phase == Phase::RolledBack && previous.is_some() {
+        confirm("This undoes the upgrade before that one. Each machine restarts, and pods keep running.", &flags)?;
+        view.status.upgrade = previous;
+        return Ok(upgrade::resume(connection, &view, Direction::Rollback, flags.timeout, terminal()).await?);
+    }
     if upgrade.phase == Phase::RolledBack && upgrade.late.is_empty() {
         outln!("nothing to do; to upgrade again, run `minik8s upgrade SOURCE`");
         return Ok(());
     }
     let direction = if flags.rollback {
-        if !view.status.machines.iter().any(|machine| plan::is_changed(upgrade, machine)) {
+        if previous.is_some() {
+            outln!("note: this upgrade has changed no machine; a second --rollback undoes the one before it");
+        } else if !view.status.machines.iter().any(|machine| plan::is_changed(upgrade, machine)) {
             outln!("note: this upgrade has changed no machine yet, and an earlier one can only be undone by hand");
         }
         confirm("Each upgraded machine restarts with its previous binary. Pods keep running.", &flags)?;

@@ -39,27 +39,20 @@ use k8s_openapi::api::{
     core::v1::{Namespace, Node, ObjectReference},
     networking::v1::{Ingress, IngressClass},
 };
-use netdata::last_known::SERVER_GRACE;
-use tokio::{
-    sync::watch,
-    time::{interval, sleep, timeout},
-};
-
 pub use listener::addresses::AddressSelector;
-pub use process::{
-    COMPONENT, Config,
-    control::{failures, metrics, stop},
-    run,
-    supervisor::{ISOLATION_VARIABLE, SUBCOMMAND, Supervisor},
-};
-
-use crate::routing::{gateway, last_known};
 use listener::{
     addresses::{OtherAddresses, WEB_PORTS},
     ports::{ListenAddress, PortListeners},
 };
 use loader::{Loader, Progress};
+use netdata::last_known::SERVER_GRACE;
 use process::control::{self, Control};
+pub use process::{
+    COMPONENT, Config, TRIAL_LOCK_FILE,
+    control::{failures, metrics, stop},
+    run,
+    supervisor::{ISOLATION_VARIABLE, SUBCOMMAND, Supervisor},
+};
 use proxy::ProxyState;
 use routing::{Sources, last_known::LastKnown, patterns::Patterns, table::RouteTable};
 use shared::{
@@ -71,6 +64,12 @@ use telemetry::{
     events::{Reported, is_reporter},
     taken_ports,
 };
+use tokio::{
+    sync::watch,
+    time::{interval, sleep, timeout},
+};
+
+use crate::routing::{gateway, last_known};
 
 pub const STALL_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;
 

@@ -4,7 +4,8 @@
 //! - `agent_link`: carries the API requests and heartbeats of the process to its agent, which is of the same release.
 //! - `control`: the socket on which the process hands its ports to its successor, which may be of any release.
 //!
-//! Invariant: routes that no agent keeps current get new connections for at most [`ORPHAN_TIMEOUT`].
+//! Invariant: routes that no agent keeps current get new connections for at most [`ORPHAN_TIMEOUT`], not counting an
+//! upgrade's trial.
 
 mod agent_link;
 pub mod control;
@@ -12,7 +13,7 @@ pub mod supervisor;
 
 use std::{
     env,
-    fs::File,
+    fs::{File, TryLockError},
     io,
     net::IpAddr,
     os::{
@@ -50,6 +51,9 @@ use crate::{
 
 /// How long the process waits for a successor after its agent has stopped. A server's upgrade includes a snapshot.
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(120);
+/// In the data directory. The guard of an upgrade's trial locks it, and an agent starts once the guard has exited.
+pub const TRIAL_LOCK_FILE: &str = "updater/trial.lock";
+const TRIAL_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long downloads, WebSockets and TCP streams continue after the successor has taken over.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long the exit waits for in-flight requests. Most finish sooner; some never do.
@@ -169,14 +173,16 @@ async fn serve(
         tracing::warn!(%error, "failed to release the agent's output");
     }
     last_known.flush().await;
-    let deadline = Instant::now() + ORPHAN_TIMEOUT;
+    let mut deadline = Instant::now() + ORPHAN_TIMEOUT;
     while !listeners.sockets().is_empty() {
-        match timeout_at(deadline, requests.next()).await {
+        match timeout_at(deadline.min(Instant::now() + TRIAL_POLL_INTERVAL), requests.next()).await {
             Ok(Some(Request::TakeOver(successor))) => match control.hand_over(&successor, &listeners.sockets()) {
                 Ok(()) => return End::Replaced(successor),
                 Err(error) => tracing::warn!(%error, "failed to hand the ports to the next ingress proxy"),
             },
             Ok(Some(Request::Stop(waiter))) => return End::Stopped(Some(waiter)),
+            Err(_) if is_on_trial(config) => deadline = Instant::now() + ORPHAN_TIMEOUT,
+            Err(_) if Instant::now() < deadline => {}
             Ok(None) | Err(_) => {
                 tracing::warn!("no agent has taken over within {ORPHAN_TIMEOUT:?}; closing the ingress ports");
                 break;
@@ -184,6 +190,11 @@ async fn serve(
         }
     }
     End::Stopped(None)
+}
+
+fn is_on_trial(config: &Config) -> bool {
+    let lock = File::open(config.data_dir.join(TRIAL_LOCK_FILE));
+    lock.is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
 /// Keeps the agent's output only if it is a file or the journal. The reader of a pipe would wait for this process.

@@ -16,7 +16,7 @@ use tokio::{task::block_in_place, time::sleep};
 use utils::Backoff;
 
 use super::{
-    Stop, Updater, api_client,
+    Stop, Updater, api_client, config_check,
     journal::{Outcome, Trial},
     plan::Installation,
     process,
@@ -139,6 +139,8 @@ impl SyncLoop {
             self.download(&digest).await.context("download the binary")?;
             block_in_place(|| binaries.accept_download(&digest))?;
         }
+        config_check::run(process::RUNNING_BINARY.as_ref()).await.context("it would not start again")?;
+        config_check::run(&binaries.path(&digest)).await.context("the other release refuses its configuration")?;
         if order.key.action == Action::Stage {
             return Ok(Completion::Staged);
         }

@@ -172,6 +172,20 @@ pub fn is_changed(upgrade: &Upgrade, machine: &Machine) -> bool {
     machine.report.as_ref().is_some_and(|report| report.installed_by.as_ref() == Some(&upgrade.id))
 }
 
+/// Returns the upgrade before `upgrade`, if every machine still runs its binary, and so can undo it.
+pub fn previous(upgrade: &Upgrade, view: &View) -> Option<Upgrade> {
+    let mut reports = view.status.machines.iter().flat_map(managed);
+    let first = reports.next()?;
+    let id = first.installed_by.clone().filter(|id| *id != upgrade.id)?;
+    reports.all(|report| report.installed_by == first.installed_by).then(|| Upgrade {
+        id,
+        phase: Phase::Completed,
+        version: first.version.clone(),
+        binaries: BTreeSet::new(),
+        ..upgrade.clone()
+    })
+}
+
 /// A restart of an earlier attempt or upgrade counts too.
 fn is_restarting(upgrade: &Upgrade, machine: &Machine) -> bool {
     let reports_restart = machine.report.as_ref().is_some_and(|report| report.state == State::Restarting);

@@ -126,3 +126,14 @@ fn resuming_starts_an_attempt_unless_only_the_command_was_interrupted() {
         assert_eq!(resumed.turns.is_empty(), attempt == 2, "{phase:?} {machines}");
     }
 }
+
+#[test]
+fn previous_upgrade_can_be_undone_only_while_every_machine_runs_it() {
+    for (id, machines, expected) in
+        [("later", "s1:done a:done", true), ("later", "s1 a:done", false), ("u", "s1:done a:done", false)]
+    {
+        let (upgrade, view) = cluster(Phase::RolledBack, machines);
+        let found = previous(&Upgrade { id: id.into(), ..upgrade }, &view);
+        assert_eq!(found.map(|it| it.id).as_deref(), expected.then_some("u"), "{id} {machines}");
+    }
+}

@@ -1,0 +1,73 @@
+//! `minik8s upgrade-check`: reads the configuration of a running server or agent as its next start would.
+
+use std::{ffi::OsString, path::PathBuf, process::ExitCode};
+
+use anyhow::Result;
+use machine::{release::Keys, updater::config_check};
+use operations::snapshot::passphrase::Passphrase;
+use reporting::one_line;
+
+use crate::{
+    cli::{
+        flags::{self, Command},
+        output::errln,
+        parse,
+    },
+    wiring::agent,
+};
+
+pub fn run() -> Result<ExitCode> {
+    let Err(error) = check(&config_check::read_arguments()?) else { return Ok(ExitCode::SUCCESS) };
+    errln!("{}", one_line(&error));
+    Ok(ExitCode::from(config_check::REFUSAL_CODE))
+}
+
+fn check(args: &[OsString]) -> Result<()> {
+    match parse::parse_quietly(args)? {
+        Command::Server(flags) => check_server(*flags),
+        Command::Agent(flags) => {
+            Keys::load(&flags.upgrade.release_key)?;
+            check_node(flags.data.data_dir, flags.node)
+        }
+        _ => Ok(()),
+    }
+}
+
+fn check_server(flags: flags::Server) -> Result<()> {
+    Keys::load(&flags.upgrade.release_key)?;
+    flags.schedules.resolve(&flags)?;
+    if let Some(node) = flags.node().map_err(anyhow::Error::msg)? {
+        check_node(flags.data.data_dir.clone(), node)?;
+    }
+    flags.agent_token.read()?;
+    if flags.join.is_empty() {
+        flags.token_file.read_or(flags.token.clone())?;
+    }
+    flags.snapshot_passphrase_file.as_deref().map(Passphrase::read).transpose()?;
+    flags.access.resolve(&flags.data.data_dir).map_err(anyhow::Error::msg)?;
+    flags.scheduling.profiles()?;
+    flags.datastore.resolve(flags.etcd_listen).map(drop)
+}
+
+fn check_node(data_dir: PathBuf, flags: flags::Node) -> Result<()> {
+    if let Some(file) = agent::config(data_dir, flags)?.registries {
+        node::image::Registries::load(&file)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_keys_and_missing_files_are_refused() {
+        let config = tempfile::NamedTempFile::new().expect("a file");
+        let args = ["minik8s".into(), "server".into(), "--config".into(), config.path().into()];
+        for (text, is_valid) in [("snapshot-keep: 5", true), ("snapshot-kep: 5", false), ("token-file: /absent", false)]
+        {
+            std::fs::write(&config, format!("data-dir: /absent\n{text}")).expect("written");
+            assert_eq!(check(&args).is_ok(), is_valid, "{text}");
+        }
+    }
+}
