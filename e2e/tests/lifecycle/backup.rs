@@ -12,7 +12,7 @@ use e2e::{Cluster, host::stdout_of, wait::seconds};
 use serde_json::{Value, json};
 
 /// Runs `minik8s backup` on the server's host.
-struct Backups {
+pub struct Backups {
     flags: String,
 }
 
@@ -23,7 +23,7 @@ impl Backups {
         Ok(Backups { flags: format!("--repository {repository} --passphrase-file {dir}/passphrase") })
     }
 
-    fn in_directory(cluster: &Cluster) -> Result<Backups> {
+    pub fn in_directory(cluster: &Cluster) -> Result<Backups> {
         Backups::new(cluster, &cluster.path("repository").to_string_lossy())
     }
 
@@ -34,11 +34,11 @@ impl Backups {
         command
     }
 
-    fn run(&self, cluster: &Cluster, args: &str) -> Result<String> {
+    pub fn run(&self, cluster: &Cluster, args: &str) -> Result<String> {
         stdout_of(self.command(cluster, args).output()?, args).inspect(|output| eprint!("{output}"))
     }
 
-    fn fails(&self, cluster: &Cluster, args: &str, expected: &str) -> Result<()> {
+    pub fn fails(&self, cluster: &Cluster, args: &str, expected: &str) -> Result<()> {
         let output = self.command(cluster, args).output()?;
         let error = String::from_utf8_lossy(&output.stderr);
         eprint!("{error}");

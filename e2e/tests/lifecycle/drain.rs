@@ -4,7 +4,13 @@ use anyhow::{Result, ensure};
 use e2e::Cluster;
 use serde_json::json;
 
-use crate::volume_move::fixture::{DEADLINE, Journal, claim_on, fails, node_of, run, wait_for_cleanup};
+use crate::{
+    backup::Backups,
+    volume_move::{
+        fixture::{DEADLINE, Journal, claim_on, fails, minik8s, node_of, run, wait_for_cleanup},
+        stepper::{Step, Stepper},
+    },
+};
 
 #[test]
 fn drain_moves_volumes_and_respects_budgets() -> Result<()> {
@@ -40,4 +46,39 @@ fn drain_moves_volumes_and_respects_budgets() -> Result<()> {
     journal.check(cluster, "b")?;
     run(cluster, "drain node/a")?;
     wait_for_cleanup(cluster)
+}
+
+#[test]
+fn drain_restore_and_move_of_one_volume_exclude_each_other() -> Result<()> {
+    let cluster = &Cluster::start("drain-overlap", &["a", "b"])?;
+    let journal = Journal::create(cluster, "db", "a")?;
+    let backups = Backups::in_directory(cluster)?;
+    backups.run(cluster, "create")?;
+    let mut command = Stepper::spawn(minik8s(cluster, "volume move db --to b"))?;
+    command.advance_to(Step::StopPods)?;
+    cluster.kubectl(&["cordon", "b"])?;
+    fails(cluster, "drain b", "default/db is being moved to this node")?;
+    backups.fails(cluster, "restore -n default --claim db --overwrite", "being moved to node b")?;
+    ensure!(command.finish()?.is_some(), "the volume has moved to a cordoned node");
+    journal.check(cluster, "a")
+}
+
+#[test]
+fn restore_keeps_the_data_that_has_moved_since_the_backup() -> Result<()> {
+    let mut cluster = Cluster::start("drain-restore", &["a", "b"])?;
+    let journal = Journal::create(&cluster, "db", "a")?;
+    let backups = Backups::in_directory(&cluster)?;
+    backups.run(&cluster, "create")?;
+    run(&cluster, "drain a")?;
+    journal.check(&cluster, "b")?;
+
+    cluster.kill_server()?;
+    std::fs::remove_dir_all(cluster.path("m"))?;
+    backups.run(&cluster, "restore")?;
+    cluster.start_server()?;
+    for path in ["/api/v1/nodes/a/proxy/healthz", "/api/v1/nodes/b/proxy/healthz"] {
+        cluster.wait(path, DEADLINE, || cluster.kubectl(&["get", "--raw", path]).map(Some))?;
+    }
+    backups.run(&cluster, "restore --volumes")?;
+    journal.check(&cluster, "b")
 }

@@ -6,6 +6,7 @@ mod api_vip;
 mod backup;
 mod certificates;
 mod datastore;
+mod disks;
 mod drain;
 mod edge;
 mod operator;

@@ -5,4 +5,4 @@ pub mod fixture;
 mod full_disk;
 mod kills;
 mod slow_link;
-mod stepper;
+pub mod stepper;

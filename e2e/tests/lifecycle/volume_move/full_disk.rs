@@ -1,27 +1,23 @@
 //! Moves that meet a full disk.
 
-use std::{
-    fs::{self, File},
-    io::{self, ErrorKind, Read},
-    path::PathBuf,
-};
+use std::fs;
 
 use anyhow::{Result, ensure};
-use e2e::{Cluster, host::sh};
+use e2e::Cluster;
 
 use super::{
     fixture::{Journal, fails, minik8s, run, storage_dir, wait_for_cleanup, write_random},
     slow_link::{FILE_BYTES, SlowLink},
     stepper::{Step, Stepper},
 };
+use crate::disks::small_disk::SmallDisk;
 
-const DISK_BYTES: u64 = 96 << 20;
 const MOVE: &str = "volume move app --to b";
 
 #[test]
 fn full_target_leaves_the_volume_on_its_source() -> Result<()> {
     let cluster = &Cluster::start("move-full-to", &["a", "b"])?;
-    let disk = SmallDisk::mount(cluster, "b")?;
+    let disk = SmallDisk::mount(cluster, storage_dir(cluster, "b"))?;
     let journal = Journal::create(cluster, "app", "a")?;
     let file = journal.dir(cluster, "a")?.join("file");
     let mut content = write_random(&file, FILE_BYTES)?;
@@ -61,7 +57,7 @@ fn full_target_leaves_the_volume_on_its_source() -> Result<()> {
 #[test]
 fn volume_moves_off_a_full_source() -> Result<()> {
     let cluster = &Cluster::start("move-full-from", &["a", "b"])?;
-    let disk = SmallDisk::mount(cluster, "a")?;
+    let disk = SmallDisk::mount(cluster, storage_dir(cluster, "a"))?;
     let journal = Journal::create(cluster, "app", "a")?;
     let content = write_random(&journal.dir(cluster, "a")?.join("file"), FILE_BYTES)?;
     disk.fill()?;
@@ -69,37 +65,4 @@ fn volume_moves_off_a_full_source() -> Result<()> {
     journal.check(cluster, "b")?;
     ensure!(fs::read(journal.dir(cluster, "b")?.join("file"))? == content, "the large file differs");
     wait_for_cleanup(cluster)
-}
-
-/// A file system of its own for a node's volumes. The cluster unmounts it.
-struct SmallDisk {
-    filler: PathBuf,
-}
-
-impl SmallDisk {
-    fn mount(cluster: &Cluster, node: &str) -> Result<SmallDisk> {
-        let storage = storage_dir(cluster, node);
-        sh(&format!(
-            "set -e; truncate -s {DISK_BYTES} {image}; mkfs.ext4 -q -b 4096 -m 0 {image}
-             mkdir -p {dir}; mount -o loop {image} {dir}; mountpoint -q {dir}; rmdir {dir}/lost+found",
-            image = cluster.path("disk").display(),
-            dir = storage.display(),
-        ))?;
-        Ok(SmallDisk { filler: storage.join(".filler") })
-    }
-
-    fn fill(&self) -> Result<()> {
-        let mut filler = File::create(&self.filler)?;
-        // A sync releases the blocks that ext4 has reserved in excess.
-        for _ in 0..2 {
-            let result = io::copy(&mut io::repeat(0).take(DISK_BYTES), &mut filler);
-            ensure!(result.as_ref().is_err_and(|error| error.kind() == ErrorKind::StorageFull), "{result:?}");
-            filler.sync_all()?;
-        }
-        Ok(())
-    }
-
-    fn free(&self) -> Result<()> {
-        Ok(File::create(&self.filler)?.sync_all()?)
-    }
 }

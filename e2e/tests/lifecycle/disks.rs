@@ -1,0 +1,5 @@
+//! Disks that hang, fail or are replaced.
+
+mod data_directory;
+mod faults;
+pub mod small_disk;
