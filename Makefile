@@ -40,6 +40,8 @@ include e2e/tools/tools.mk
 dev: build $(KUBECTL_BINARY)
 	@PATH='$(MACHINE_PATH)' command -v kubectl >/dev/null || test ! -w /usr/local/bin || \
 		install -v $(KUBECTL_BINARY) /usr/local/bin/
+	@PATH='$(MACHINE_PATH)' kubectl version --client 2>/dev/null | grep -qF '$(basename $(KUBERNETES_VERSION)).' || \
+		echo "This machine has no kubectl $(basename $(KUBERNETES_VERSION)), and others may fail. Use the PATH below."
 	@echo 'For minik8s and kubectl in another terminal: export PATH="$(abspath $(dir $(DEBUG_BUILD))):$(TOOLS):$$PATH"'
 	$(DEBUG_BUILD) dev $(ARGS)
 
