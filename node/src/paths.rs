@@ -2,12 +2,13 @@
 
 pub mod host_layout;
 mod kubelet_link;
+pub(crate) mod run_mounts;
 
 use std::{
     fs, io,
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
-    sync::{Arc, Once},
+    sync::{Arc, Once, OnceLock},
 };
 
 use k8s_openapi::api::core::v1::Pod;
@@ -15,9 +16,11 @@ use nix::mount::{MsFlags, mount};
 use parking_lot::Mutex;
 
 pub(crate) use self::kubelet_link::relative_path;
+use self::run_mounts::RunMounts;
 use crate::{
     Config,
     host::{isolation, mounts},
+    pod::checkpoint,
     util::pod_object::config_hash,
     volumes::kubelet_layout::Layout,
 };
@@ -84,6 +87,10 @@ pub struct KubeletDirs {
     host_link: Option<PathBuf>,
     /// What [`PODS_DIR`] shows. Shared by all values that derive from one [`Paths`].
     pub(crate) layout: Arc<Mutex<Layout>>,
+    /// Only for a running agent whose mounts the host sees.
+    pub(crate) run_mounts: Option<RunMounts>,
+    /// Where pods get the kubelet directory from. Decided when the first asks for it, and shared like `layout`.
+    pods_view: Arc<OnceLock<PathBuf>>,
 }
 
 impl KubeletDirs {
@@ -94,6 +101,11 @@ impl KubeletDirs {
 
     /// Returns the real location of a well-known path.
     pub fn resolve(&self, well_known: &Path) -> PathBuf {
+        if let Some(view) = self.pods_view.get()
+            && let Some(rest) = self.strip_kubelet_dir(well_known)
+        {
+            return view.join(rest);
+        }
         let node_dir = PATH_MAP
             .into_iter()
             .chain(isolation::is_isolated().then_some(ISOLATED_LOG_DIR))
@@ -112,13 +124,14 @@ impl KubeletDirs {
         if let Some(logs) = log_dirs.find(|logs| well_known.starts_with(logs)) {
             return fs::create_dir_all(self.resolve(Path::new(logs)));
         }
-        if !well_known.starts_with(KUBELET_DIR) {
+        if self.strip_kubelet_dir(well_known).is_none() {
             return Ok(());
         }
         let node_dir = self.resolve(Path::new(KUBELET_DIR));
         KUBELET_SUBDIRS.iter().try_for_each(|part| fs::create_dir_all(node_dir.join(part)))?;
         // A second, concurrent bind mount would hide the volumes that are mounted on the first.
         let _layout = self.layout.lock();
+        let node_dir = self.decide_pods_view()?;
         // On a shared mount, a bind mount would be a peer of it, and every driver's mount would appear twice.
         if !mounts::is_mounted(&node_dir) && mounts::unshared_mount_of(&node_dir)?.is_some() {
             let none = None::<&str>;
@@ -133,6 +146,47 @@ impl KubeletDirs {
         Ok(())
     }
 
+    fn decide_pods_view(&self) -> io::Result<PathBuf> {
+        let mut view = self.stored_dir();
+        if self.pods_view.get().is_none()
+            && let Some(run_mounts) = &self.run_mounts
+            && !mounts::has_mounts_inside(&canonical(&view)?)?
+        {
+            run_mounts.mount_kubelet_dir(&view)?;
+            view = run_mounts.kubelet_dir();
+        }
+        Ok(self.pods_view.get_or_init(|| view).clone())
+    }
+
+    /// Keeps to the directory that running pods have. Those of release 0.2.0 have the stored one.
+    fn adopt_pods_view(&self, run_dir: &Path) {
+        let Some(run_mounts) = &self.run_mounts else { return };
+        if run_mounts.has_kubelet_dir(&self.stored_dir()) {
+            self.pods_view.get_or_init(|| run_mounts.kubelet_dir());
+            return;
+        }
+        let pods = checkpoint::load_all(&self.agent_dir.join("pods")).unwrap_or_default().into_iter();
+        let running = pods.filter(|(dir, _)| run_dir.join("pods").join(dir.file_name().unwrap_or_default()).exists());
+        let mut host_paths = running.filter_map(|(_, pod)| pod?.spec?.volumes).flatten().filter_map(|it| it.host_path);
+        if host_paths.any(|source| self.strip_kubelet_dir(Path::new(&source.path)).is_some()) {
+            self.pods_view.get_or_init(|| self.stored_dir());
+        }
+    }
+
+    /// For a path in the run directory's `pods`, its counterpart in the tmpfs that covers the stored `pods`.
+    pub fn covered_path(&self, path: &Path) -> Option<PathBuf> {
+        Some(self.stored_dir().join(path.strip_prefix(self.run_mounts.as_ref()?.kubelet_dir()).ok()?))
+    }
+
+    fn stored_dir(&self) -> PathBuf {
+        self.agent_dir.join("kubelet")
+    }
+
+    /// Some manifests name the stored directory.
+    fn strip_kubelet_dir<'a>(&self, path: &'a Path) -> Option<&'a Path> {
+        path.strip_prefix(KUBELET_DIR).or_else(|_| path.strip_prefix(self.stored_dir())).ok()
+    }
+
     /// Fails if the host's `/var/lib/kubelet` cannot lead to this node's directory.
     pub fn check_host_link(&self) -> Result<(), String> {
         kubelet_link::check(Path::new(KUBELET_DIR), &self.resolve(Path::new(KUBELET_DIR)))
@@ -140,7 +194,7 @@ impl KubeletDirs {
 
     /// Unmounts everything in the kubelet directory, and removes the host's link to it.
     pub fn unshare(&self) -> io::Result<()> {
-        let node_dir = self.resolve(Path::new(KUBELET_DIR));
+        let node_dir = canonical(&self.stored_dir()).unwrap_or_else(|_| self.stored_dir());
         mounts::unmount_below(&node_dir)?;
         kubelet_link::remove(self.host_link.as_deref().unwrap_or(Path::new(KUBELET_DIR)), &node_dir)
     }
@@ -160,8 +214,7 @@ pub struct StorageDirs {
 pub struct Paths {
     agent_dir: PathBuf,
     local_storage_path: Option<PathBuf>,
-    kubelet_link: Option<PathBuf>,
-    layout: Arc<Mutex<Layout>>,
+    kubelet: KubeletDirs,
 }
 
 impl Paths {
@@ -169,18 +222,19 @@ impl Paths {
         Paths {
             agent_dir: data_dir.join("agent"),
             local_storage_path: None,
-            kubelet_link: None,
-            layout: Arc::default(),
+            kubelet: KubeletDirs { agent_dir: data_dir.join("agent"), ..KubeletDirs::default() },
         }
     }
 
     /// The paths of a running agent, which also creates files outside its data directory.
     pub fn of_agent(config: &Config) -> Paths {
-        Paths {
-            local_storage_path: config.local_storage_path.clone(),
-            kubelet_link: (!isolation::is_isolated()).then(|| KUBELET_DIR.into()),
-            ..Paths::new(&config.data_dir)
+        let mut paths = Paths { local_storage_path: config.local_storage_path.clone(), ..Paths::new(&config.data_dir) };
+        if !isolation::is_isolated() {
+            paths.kubelet.host_link = Some(KUBELET_DIR.into());
+            paths.kubelet.run_mounts = Some(RunMounts::new(&config.run_dir));
+            paths.kubelet.adopt_pods_view(&config.run_dir);
         }
+        paths
     }
 
     /// Returns the directory for hollow nodes, separate from a real node's.
@@ -207,11 +261,7 @@ impl Paths {
     }
 
     pub fn kubelet(&self) -> KubeletDirs {
-        KubeletDirs {
-            agent_dir: self.agent_dir.clone(),
-            host_link: self.kubelet_link.clone(),
-            layout: Arc::clone(&self.layout),
-        }
+        self.kubelet.clone()
     }
 
     /// The default static pod manifest directory.
@@ -337,5 +387,43 @@ mod tests {
         kubelet.unshare().expect("undone");
         assert_eq!((mounted, seen), (Ok(()), [true; 2]));
         assert!(!on_host.is_symlink() && !mounts::is_mounted(&node_dir));
+    }
+
+    #[test]
+    fn mounts_of_drivers_stay_out_of_the_data_directory() {
+        let tmp = tempfile::tempdir().unwrap();
+        let config = Config { data_dir: tmp.path().join("data"), run_dir: tmp.path().join("run"), ..Config::default() };
+        let link = tmp.path().join("link");
+        let kubelet = KubeletDirs { host_link: Some(link.clone()), ..Paths::of_agent(&config).kubelet() };
+        fs::create_dir_all(kubelet.stored_dir()).unwrap();
+        kubelet_link::create(&link, &kubelet.stored_dir()).unwrap();
+        kubelet.ensure_node_dir(Path::new(PODS_DIR)).unwrap();
+        let restarted = Paths::of_agent(&config).kubelet();
+        for dir in ["pods/mount", "plugins/mount"] {
+            fs::create_dir(link.join(dir)).unwrap();
+            mount(Some("tmpfs"), &link.join(dir), Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
+            fs::write(link.join(dir).join("file"), "").unwrap();
+            assert!(restarted.resolve(&Path::new(KUBELET_DIR).join(dir)).join("file").exists());
+            assert!(!kubelet.stored_dir().join(dir).join("file").exists());
+        }
+        assert!(!kubelet.stored_dir().join("pods/mount").exists(), "0.2.0 would take it for the volume");
+
+        kubelet.unshare().unwrap();
+        RunMounts::new(&config.run_dir).release_all().unwrap();
+        assert!(kubelet.stored_dir().join("pods/mount").exists() && !link.is_symlink());
+        fs::remove_dir(config.run_dir).expect("empty");
+    }
+
+    #[test]
+    fn only_a_running_driver_keeps_its_mounts_in_the_data_directory() {
+        let tmp = tempfile::tempdir().unwrap();
+        let config = Config { data_dir: tmp.path().join("data"), run_dir: tmp.path().join("run"), ..Config::default() };
+        let spec = serde_json::json!({"containers": [], "volumes": [{"name": "v", "hostPath": {"path": PODS_DIR}}]});
+        let pod = serde_json::from_value(serde_json::json!({"metadata": {"uid": "u"}, "spec": spec})).unwrap();
+        checkpoint::save(&config.data_dir.join("agent/pods/u"), &pod).unwrap();
+        let view = || Paths::of_agent(&config).kubelet.pods_view.get().cloned();
+        assert_eq!(view(), None);
+        fs::create_dir_all(config.run_dir.join("pods/u")).unwrap();
+        assert_eq!(view(), Some(config.data_dir.join("agent/kubelet")));
     }
 }

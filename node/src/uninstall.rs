@@ -18,7 +18,7 @@ use crate::{
     host::{cgroup::Cgroups, mounts},
     image::Registries,
     network::{self, named_netns::NamedNetns},
-    paths::{self, Paths, host_layout},
+    paths::{self, Paths, host_layout, run_mounts::RunMounts},
     registration::{bootstrap, node_id},
     runtime::{self, CgroupTree, Runtime, RuntimeConfig},
     util::{
@@ -180,8 +180,10 @@ pub async fn remove_node_state(
     {
         failures.push(format!("failed to unmount the node's logs in /var/log: {error}"));
     }
+    let run_mounts = RunMounts::new(run_dir);
     let release_volumes = move || {
         paths.kubelet().unshare()?;
+        run_mounts.release_all()?;
         match pods {
             Pods::Stop => mounts::unmount_below(&paths.pods()),
             Pods::Delete => volumes::remove(&paths.pods()),

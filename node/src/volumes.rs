@@ -110,6 +110,15 @@ pub fn volume_dir(pod_dir: &Path, volume: &str) -> Result<PathBuf, VolumeError> 
     Ok(pod_dir.join("volumes").join(name))
 }
 
+/// Where to mount users' data for the volume whose [`volume_dir`] is `dir`. The mount of an earlier release stays in it.
+fn mount_dir(kubelet: &KubeletDirs, pod: &Pod, dir: &Path) -> Result<PathBuf, String> {
+    let is_in_use = mounts::is_mounted(dir) || mounts::is_mounted(&dir.join("mount"));
+    let Some(run_mounts) = kubelet.run_mounts.as_ref().filter(|_| !is_in_use) else { return Ok(dir.to_owned()) };
+    let pod_dir = run_mounts.create_pod_dir(client::object::uid(pod));
+    let pod_dir = pod_dir.map_err(|error| format!("create a mount point in the run directory: {error}"))?;
+    Ok(pod_dir.join(dir.file_name().unwrap_or_default()))
+}
+
 fn fs_group(pod: &Pod) -> Option<u32> {
     pod.spec.as_ref()?.security_context.as_ref()?.fs_group.and_then(|g| u32::try_from(g).ok())
 }
@@ -180,8 +189,9 @@ fn prepare_one(
         return Ok(PreparedVolume::new(path, access_for(source.read_only)));
     }
     if let Some(source) = &volume.nfs {
-        nfs::provide(dir, source, &[]).map_err(|error| VolumeError::set_up(&volume.name, error))?;
-        return Ok(PreparedVolume::new(dir.to_owned(), access_for(source.read_only)));
+        let dir = mount_dir(&sources.node.kubelet, pod, dir).map_err(VolumeError::Other)?;
+        nfs::provide(&dir, source, &[]).map_err(|error| VolumeError::set_up(&volume.name, error))?;
+        return Ok(PreparedVolume::new(dir, access_for(source.read_only)));
     }
     if volume.image.is_some() {
         // Already mounted by the image pull.

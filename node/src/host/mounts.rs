@@ -40,6 +40,11 @@ pub fn is_mounted(point: &Path) -> bool {
     }
 }
 
+/// Whether a mount point is below `dir`, a path without symlinks.
+pub fn has_mounts_inside(dir: &Path) -> io::Result<bool> {
+    Ok(mount_points()?.iter().any(|point| point != dir && point.starts_with(dir)))
+}
+
 /// Opens a path on the same mount as its parent. Fails with `EXDEV` otherwise.
 fn open_no_xdev(point: &Path) -> nix::Result<OwnedFd> {
     let open_options =

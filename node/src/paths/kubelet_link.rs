@@ -11,6 +11,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use super::is_same_file;
+
 /// How the target of every node's link ends.
 const TARGET_SUFFIX: &str = "agent/kubelet";
 
@@ -28,7 +30,7 @@ enum Owner {
 fn owner(link: &Path, node_dir: &Path) -> Owner {
     match (fs::read_link(link), link.canonicalize()) {
         (Err(error), _) if error.kind() == io::ErrorKind::NotFound => Owner::Absent,
-        (Ok(_), Ok(target)) if node_dir.canonicalize().is_ok_and(|dir| dir == target) => Owner::ThisNode,
+        (Ok(_), Ok(target)) if is_same_file(node_dir, &target) => Owner::ThisNode,
         (Ok(target), Err(error)) if error.kind() == io::ErrorKind::NotFound && target.ends_with(TARGET_SUFFIX) => {
             Owner::RemovedNode
         }
@@ -57,6 +59,10 @@ pub fn create(link: &Path, node_dir: &Path) -> Result<(), String> {
     let result = match owner(link, node_dir) {
         Owner::Absent => make(),
         Owner::RemovedNode => fs::remove_file(link).and_then(|()| make()),
+        // It leads to another mount of the directory.
+        Owner::ThisNode if link.canonicalize().ok() != node_dir.canonicalize().ok() => {
+            fs::remove_file(link).and_then(|()| make())
+        }
         Owner::ThisNode | Owner::Other => Ok(()),
     };
     match result {

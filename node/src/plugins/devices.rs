@@ -127,7 +127,7 @@ impl From<String> for AllocateError {
 
 pub struct Devices {
     pub dra_drivers: Arc<dra::Drivers>,
-    kubelet: KubeletDirs,
+    pub(crate) kubelet: KubeletDirs,
     paths: Paths,
     /// By resource.
     plugins: watch::Sender<BTreeMap<String, Plugin>>,

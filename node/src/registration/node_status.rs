@@ -452,7 +452,7 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
         // A status without these fields leaves them as they are.
         if faults.of(Content::Node).is_none() {
             let runtime = runtime.clone();
-            let kubelet = Paths::new(&properties.data_dir).kubelet();
+            let kubelet = devices.kubelet.clone();
             let read = move || (runtime.images().list().map(images).ok(), Some(csi::volumes_in_use(&kubelet)));
             tokio::select! {
                 found = tokio::task::spawn_blocking(read) => {

@@ -25,6 +25,7 @@ use nix::{
     mount::{MntFlags, umount2},
 };
 use shared::storage::{claim_of, is_block};
+pub use static_pods::is_alias;
 
 use super::PreparedVolumes;
 use crate::{
@@ -35,8 +36,6 @@ use crate::{
     runtime::Access,
     util::pod_object::config_hash,
 };
-
-pub use static_pods::is_alias;
 
 const VOLUMES: &str = "volumes";
 /// Raw block volumes. These are always symlinks, as with the kubelet.
@@ -52,6 +51,8 @@ const POD_DIR_MODE: u32 = 0o750;
 pub struct Layout {
     /// Whether a pod has mounted the directory since the agent started.
     is_active: bool,
+    /// The symlinks are relative to it.
+    pods_dir: PathBuf,
     /// By pod UID. Directories and mounts are made only under the lock, and only for a pod that is listed here.
     pods: BTreeMap<String, Vec<Entry>>,
     /// Those of static pods, by UID.
@@ -85,7 +86,10 @@ pub fn update(pod_dir: &Path, pod: &Pod, sources: &Sources, prepared: &PreparedV
     let is_first_pod = layout.pods.is_empty();
     layout.pods.insert(uid.to_owned(), entries.clone());
     layout.config_hashes.extend(config_hash(pod).map(|hash| (uid.to_owned(), hash.to_owned())));
-    let pods_to_mount = (is_reader && !layout.is_active).then(|| layout.pods.clone());
+    let pods_dir = kubelet.resolve(Path::new(PODS_DIR));
+    let has_moved = !is_first_pod && layout.pods_dir != pods_dir;
+    layout.pods_dir = pods_dir;
+    let pods_to_mount = (has_moved || (is_reader && !layout.is_active)).then(|| layout.pods.clone());
     layout.is_active |= is_reader;
     drop(layout);
     if is_first_pod {
@@ -100,7 +104,8 @@ pub fn update(pod_dir: &Path, pod: &Pod, sources: &Sources, prepared: &PreparedV
     }
 }
 
-/// Removes what [`update`] has made for a pod, also under an earlier agent. Leaves the volumes of CSI drivers.
+/// Removes what [`update`] has made for a pod, also under an earlier agent. Also unmounts the pod's
+/// volumes in the run directory, but not those of CSI drivers.
 pub fn remove(kubelet: &KubeletDirs, uid: &str) -> io::Result<()> {
     if !kubelet.is_mapped() {
         return Ok(());
@@ -135,7 +140,7 @@ pub fn remove(kubelet: &KubeletDirs, uid: &str) -> io::Result<()> {
     let _ = fs::remove_dir(dir.join(VOLUMES));
     let _ = fs::remove_dir(dir);
     sync_aliases(kubelet);
-    Ok(())
+    kubelet.run_mounts.as_ref().map_or(Ok(()), |mounts| mounts.release_pod(uid))
 }
 
 fn sync_aliases(kubelet: &KubeletDirs) {

@@ -11,7 +11,7 @@ use client::object;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use shared::storage::{capacity_bytes, is_block};
 
-use super::{block_device::BlockDevice, fs_group, host_path, local, mount_options, nfs, transfer::users};
+use super::{block_device::BlockDevice, fs_group, host_path, local, mount_dir, mount_options, nfs, transfer::users};
 use crate::{
     host::project_quota,
     plugins::csi,
@@ -48,10 +48,12 @@ pub fn prepare(
     // Read-only users, such as backups, leave ownership unchanged.
     let with_fs_group =
         |dir, marker: &Path| if access == Access::Write { apply_fs_group(dir, marker, pod) } else { Ok(dir) };
+    let target = || mount_dir(&node.kubelet, pod, mount_point);
     let local = |dir: PathBuf| {
         // The administrator's path may be a symlink. Symlinks inside the volume are never followed.
         let dir = dir.canonicalize().map_err(|error| format!("local volume {}: {error}", dir.display()))?;
-        with_options(with_fs_group(dir, mount_point)?, mount_point, mount_options)
+        let dir = with_fs_group(dir, mount_point)?;
+        if mount_options.is_empty() { Ok(dir) } else { with_options(dir, &target()?, mount_options) }
     };
     if let Some(source) = &spec.csi {
         if source.driver != LOCAL_PROVISIONER {
@@ -72,8 +74,9 @@ pub fn prepare(
         return host_path(source, &node.kubelet).map_err(|error| error.to_string());
     }
     if let Some(source) = &spec.nfs {
-        nfs::provide(mount_point, source, mount_options)?;
-        return Ok(mount_point.to_owned());
+        let dir = target()?;
+        nfs::provide(&dir, source, mount_options)?;
+        return Ok(dir);
     }
     let Some(source) = &spec.local else {
         return Err(format!("this node cannot provide persistentvolume {:?}", object::name(volume)));
@@ -85,7 +88,7 @@ pub fn prepare(
         (true, true) => Ok(path),
         (true, false) => Err(format!("local volume {}: not a block device", source.path)),
         (false, true) => {
-            let dir = mount_point.join("mount");
+            let dir = target()?.join("mount");
             let device = BlockDevice { path: &path, fs_type: source.fs_type.as_deref(), mount_options };
             device.mount(&dir, access).map_err(failed)?;
             with_fs_group(dir, &mount_point.join("fs-group-applied"))
