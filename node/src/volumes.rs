@@ -9,6 +9,7 @@
 //! - `nfs`, `mount_options`: NFS mounts and `mountOptions`
 //! - `kubelet_layout`: shows the volumes in `/var/lib/kubelet/pods`
 //! - `lost_and_found`: keeps the files that are found under a mount point
+//! - `responsiveness`: notices a share that hangs
 //! - `stats`: volume usage
 //! - [`backup`]: captures and restores local volumes; [`transfer`]: moves them between nodes
 //!
@@ -26,6 +27,7 @@ mod mount_options;
 mod nfs;
 pub mod payload;
 mod persistent;
+pub(crate) mod responsiveness;
 pub(crate) mod stats;
 pub(crate) mod storage_path;
 pub mod subpath;

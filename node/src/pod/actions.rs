@@ -118,6 +118,7 @@ pub async fn volumes(
         // Termination cancels the mounts, which is not a driver failure.
         mounted.map_err(if *terminating.borrow() { VolumeError::Other } else { VolumeError::Csi })?;
         pull::volumes(&context, &pod, &dir, terminating).await?;
+        volumes::responsiveness::check_sources(&pod, &sources).await?;
         let (task_sources, task_pod) = (Arc::clone(&sources), Arc::clone(&pod));
         let prepared = blocking(move || {
             std::fs::create_dir_all(&dir).map_err(|error| format!("create {}: {error}", dir.display()))?;

@@ -32,6 +32,11 @@ pub async fn container_inputs(
     start: &StartParams,
     image: Arc<Image>,
 ) -> Result<ContainerInputs, ContainerConfigError> {
+    for mount in start.container.volume_mounts.iter().flatten() {
+        if let Some(volume) = start.prepared.get(&mount.name).filter(|it| !it.path.starts_with(context.paths.pods())) {
+            volumes::responsiveness::check(&mount.name, &volume.path).await?;
+        }
+    }
     let sources = fetch_sources(context, start).await?;
     let devices = allocate_devices(context, start).await?;
     let ips: Vec<String> = start.ips.iter().map(ToString::to_string).collect();
