@@ -74,8 +74,13 @@ pub fn used_bytes(path: &Path) -> Option<u64> {
 
 /// Clears the quota of a directory that is about to be removed.
 pub fn release(path: &Path) -> io::Result<()> {
+    release_renamed(path, path)
+}
+
+/// Like [`release`], for a directory that got its quota at `former_path`.
+pub fn release_renamed(path: &Path, former_path: &Path) -> io::Result<()> {
     let Ok(dir) = File::open(path) else { return Ok(()) };
-    owned_project(path, &dir).map_or(Ok(()), |(project, _)| set_quota(&dir, project, 0))
+    owned_project(former_path, &dir).map_or(Ok(()), |(project, _)| set_quota(&dir, project, 0))
 }
 
 /// Derives candidate project IDs from the directory's name, so no allocator is needed.

@@ -29,12 +29,13 @@ pub fn exchange(new: &Path, volume: &Path) -> io::Result<PathBuf> {
     numbers.sort_unstable();
     let number = u64::from(numbers.last().copied().unwrap_or(0)) + 1;
     let kept = copies.join(number.to_string());
-    // A quota's project is found by the directory's name.
-    project_quota::release(volume)?;
     fs::rename(new, &kept)?;
     if let Err(error) = renameat_with(CWD, &kept, CWD, volume, RenameFlags::EXCHANGE) {
         fs::rename(&kept, new)?;
         return Err(error.into());
+    }
+    if let Err(error) = project_quota::release_renamed(&kept, volume) {
+        tracing::warn!(dir = %kept.display(), %error, "failed to clear the quota of replaced data");
     }
     if numbers.len() >= MAX_COPIES {
         let second = copies.join(numbers[1].to_string());
