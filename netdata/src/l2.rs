@@ -102,6 +102,16 @@ impl Announcer {
         client::supervise(&self.heartbeat, || self.run_loop()).await;
     }
 
+    /// Call it after [`Announcer::run`] has been dropped. If the message is lost, the IPs move as after a crash.
+    pub async fn pause(&self) {
+        let elections = std::mem::take(&mut *self.elections.lock());
+        for (link, election) in elections {
+            if let Ok(sockets) = LinkSockets::open(link) {
+                sockets.send_tick(&election.pause()).await;
+            }
+        }
+    }
+
     pub fn write_metrics(&self, page: &mut MetricsPage) {
         let name = "minik8s_load_balancer_announced";
         page.family(name, MetricType::Gauge, "Load balancer IPs that this node announces.");

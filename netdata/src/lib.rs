@@ -55,6 +55,10 @@ use std::{
     time::Duration,
 };
 
+pub use api::net::{
+    cidr::Cidr,
+    ip_family::{Dual, Family},
+};
 use api::{
     cluster_api::observations::{DnsMiss, PolicyDrop},
     metrics::MetricsPage,
@@ -75,11 +79,6 @@ use tokio::{
     sync::watch,
     task::{JoinSet, spawn_blocking},
     time::timeout,
-};
-
-pub use api::net::{
-    cidr::Cidr,
-    ip_family::{Dual, Family},
 };
 
 use crate::{
@@ -489,6 +488,14 @@ impl Netdata {
         let mut deletions = std::mem::take(&mut *self.deletions.lock());
         while deletions.join_next().await.is_some() {}
         self.dns.stop().await;
+    }
+
+    /// Like [`Netdata::stop`], and the node keeps its load balancer IPs for a moment, with their connections.
+    pub async fn stop_for_restart(&self) {
+        let mut loops = std::mem::take(&mut *self.loops.lock());
+        loops.shutdown().await;
+        self.announcer.pause().await;
+        self.stop().await;
     }
 
     /// Stops, and removes all of the node's interfaces, addresses, routes, rules, sysctls and files.

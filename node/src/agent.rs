@@ -249,8 +249,10 @@ impl Agent {
             self.shutdown.terminate_pods().await;
         }
         self.stop_tasks().await;
-        if let Some(network) = self.network.current() {
-            network.stop().await;
+        match self.network.current() {
+            Some(network) if is_host_shutting_down => network.stop().await,
+            Some(network) => network.stop_for_restart().await,
+            None => {}
         }
         if is_host_shutting_down {
             ingress::stop(&self.config.run_dir).await;

@@ -19,6 +19,8 @@ pub const TICK: Duration = Duration::from_millis(200);
 
 /// Ticks without an advertisement before bidding starts. The holder keeps its IP if it reappears before bidding ends.
 const HOLDER_TIMEOUT_TICKS: u8 = 4;
+/// The same after a [`MessageKind::Pause`]. Enough for a restart, and short, since nothing answers ARP meanwhile.
+const PAUSE_TIMEOUT_TICKS: u8 = 50;
 /// Ticks to wait for an existing holder before bidding for a new IP.
 const LISTEN_TICKS: u8 = 1;
 /// Bids and releases are repeated for this many ticks, because the nodes' ticks are not aligned.
@@ -50,6 +52,8 @@ pub enum MessageKind {
     Release = 3,
     /// Earlier releases ignore this kind.
     Ack = 4,
+    /// The holder's agent stops, and its kernel goes on forwarding. Earlier releases ignore this kind too.
+    Pause = 5,
 }
 
 /// An election message.
@@ -132,6 +136,9 @@ impl Election {
                 (State::Standby { holder, .. }, MessageKind::Release) if holder == Some(*from) => {
                     State::Standby { holder: None, ticks_left: 0 }
                 }
+                (State::Standby { holder, .. }, MessageKind::Pause) if holder == Some(*from) => {
+                    State::Standby { holder, ticks_left: PAUSE_TIMEOUT_TICKS }
+                }
                 (State::Bidding { .. }, MessageKind::Bid) if is_outranked() => {
                     State::Standby { holder: None, ticks_left: HOLDER_TIMEOUT_TICKS }
                 }
@@ -141,7 +148,10 @@ impl Election {
                     State::Releasing { ticks_left: REPEAT_TICKS }
                 }
                 (State::Holding { .. }, MessageKind::Hold | MessageKind::Release) => State::Holding { ticks_held: 0 },
-                (state, MessageKind::Hold | MessageKind::Bid | MessageKind::Release | MessageKind::Ack) => state,
+                (
+                    state,
+                    MessageKind::Hold | MessageKind::Bid | MessageKind::Release | MessageKind::Ack | MessageKind::Pause,
+                ) => state,
             };
         }
     }
@@ -186,6 +196,13 @@ impl Election {
         let advertise =
             outgoing.into_iter().map(|(kind, addresses)| Advertisement { from, kind, addresses, requests_ack });
         TickActions { advertise: advertise.collect(), ..actions }
+    }
+
+    /// Asks the other nodes to leave this node its IPs while its agent restarts.
+    pub fn pause(&self) -> TickActions {
+        let addresses = self.addresses.keys().copied().filter(|ip| self.holds(*ip)).collect();
+        let message = Advertisement { from: self.node_id, kind: MessageKind::Pause, addresses, requests_ack: false };
+        TickActions { advertise: vec![message], ..TickActions::default() }
     }
 
     pub fn contains(&self, ip: IpAddr) -> bool {
@@ -372,5 +389,21 @@ mod tests {
         }
         held.sort();
         assert_eq!(held, addresses);
+    }
+
+    #[test]
+    fn holder_keeps_its_address_through_a_short_pause() {
+        for (ticks_away, expected) in [(PAUSE_TIMEOUT_TICKS - 10, "a"), (PAUSE_TIMEOUT_TICKS + 10, "b")] {
+            let run = |link: &mut Link, ticks: u8| (0..ticks).fold(String::new(), |_, _| link.tick(0));
+            let mut link = Link::new(&[ADDRESS]);
+            assert_eq!(run(&mut link, 20), "a");
+            let pause = link.0[0].2.pause().advertise.remove(0);
+            link.0.iter_mut().for_each(|node| node.2.receive(&pause));
+            link.apply_event("a cut");
+            run(&mut link, ticks_away);
+            link.apply_event("a restarted");
+            link.apply_event("a joined");
+            assert_eq!(run(&mut link, 20), expected);
+        }
     }
 }

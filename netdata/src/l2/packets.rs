@@ -132,7 +132,7 @@ pub fn parse_advertisement(bytes: &[u8]) -> Option<Advertisement> {
     let addresses = rest.as_chunks::<16>().0.get(..count.into())?;
     Some(Advertisement {
         from: NodeId(u64::from_be_bytes(*from)),
-        kind: [MessageKind::Hold, MessageKind::Bid, MessageKind::Release, MessageKind::Ack]
+        kind: [MessageKind::Hold, MessageKind::Bid, MessageKind::Release, MessageKind::Ack, MessageKind::Pause]
             .into_iter()
             .find(|it| *it as u8 == kind_byte)?,
         addresses: addresses.iter().map(|octets| Ipv6Addr::from(*octets).to_canonical()).collect(),

@@ -62,7 +62,7 @@ fn advertisements() -> Vec<Vec<u8>> {
         };
         encode_advertisement(&advertisement).flat_map(|packet| packet.bytes).collect()
     };
-    [MessageKind::Hold, MessageKind::Bid, MessageKind::Release, MessageKind::Ack].map(encode).into()
+    [MessageKind::Hold, MessageKind::Bid, MessageKind::Release, MessageKind::Ack, MessageKind::Pause].map(encode).into()
 }
 
 fn read_advertisement(input: &[u8]) {
