@@ -32,6 +32,9 @@ pub enum Error {
          fill it, or free space on the server; writes resume automatically"
     )]
     DiskFull,
+    /// See [`crate::Store::refuse_writes`].
+    #[error("{reason}")]
+    WritesRefused { reason: String },
     /// The proposal was not accepted; nothing was written and it may be tried again.
     #[error("the store has no leader or too many pending writes; nothing was written")]
     Unavailable,

@@ -1,6 +1,9 @@
 //! State shared by the store's threads and its callers.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::{
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    time::Instant,
+};
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::watch;
@@ -20,6 +23,8 @@ pub struct Shared {
     pub fenced: watch::Sender<bool>,
     /// The [epoch](crate::MemberInfo::epoch) on this member's disk.
     pub epoch: AtomicU64,
+    /// Why this member proposes no transaction.
+    pub write_refusal: RwLock<Option<String>>,
     /// Why the store stopped, once it has.
     stop_reason: watch::Sender<Option<Error>>,
 }
@@ -32,7 +37,16 @@ impl Shared {
         let gauges = Gauges::default();
         gauges.set_usage(&state);
         let fenced = watch::Sender::new(false);
-        Shared { state: RwLock::new(state), hub, gauges, membership, fenced, epoch: AtomicU64::new(0), stop_reason }
+        Shared {
+            state: RwLock::new(state),
+            hub,
+            gauges,
+            membership,
+            fenced,
+            epoch: AtomicU64::new(0),
+            write_refusal: RwLock::new(None),
+            stop_reason,
+        }
     }
 
     pub fn state(&self) -> RwLockReadGuard<'_, State> {
@@ -80,6 +94,8 @@ pub struct Gauges {
     alarmed: AtomicBool,
     /// This member is the only one and the leader, so every acknowledged write is applied here.
     is_sole_leader: AtomicBool,
+    /// When a single member began the log write that is in progress.
+    pub inline_write_start: RwLock<Option<Instant>>,
 }
 
 /// A member's Raft status.

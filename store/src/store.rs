@@ -293,7 +293,10 @@ impl Store {
         txn: Txn,
         priority: Priority,
     ) -> impl Future<Output = Result<TxnResult, Error>> + Send {
-        let submission = self.submit_txn(txn, priority);
+        let submission = match self.write_refusal() {
+            Some(reason) => Err(Error::WritesRefused { reason }),
+            None => self.submit_txn(txn, priority),
+        };
         async move {
             let output = match submission? {
                 Submission::InFlight(receiver) => self.await_result(receiver).await?,
@@ -363,6 +366,20 @@ impl Store {
         let is_sole_voter = self.shared.membership.borrow().voters[..] == [self.member_id];
         is_sole_voter
             .then(|| ReserveSpace { remaining: remaining.saturating_sub(in_flight), segment_bytes: self.segment_bytes })
+    }
+
+    /// Whether the disk of a single member hangs. Among several members, such a one fails its reads.
+    pub fn is_log_stalled(&self) -> bool {
+        self.shared.gauges.inline_write_start.read().is_some_and(|start| start.elapsed() > LOG_STALL_TIMEOUT)
+    }
+
+    /// Fails this member's transactions with `reason`, or accepts them again.
+    pub fn refuse_writes(&self, reason: Option<String>) {
+        *self.shared.write_refusal.write() = reason;
+    }
+
+    pub fn write_refusal(&self) -> Option<String> {
+        self.shared.write_refusal.read().clone()
     }
 
     /// Whether the disk has no space for the log, which is then using its reserve.
@@ -474,7 +491,7 @@ impl Store {
     }
 
     /// Transfers leadership to a given member. Returns whether that succeeded within two seconds.
-    pub(crate) async fn transfer_leadership_to(&self, next: u64) -> bool {
+    pub async fn transfer_leadership_to(&self, next: u64) -> bool {
         self.transfer_and_wait(Some(next), move |membership| membership.leader_id == next).await
     }
 
@@ -702,6 +719,8 @@ fn check_reserve(space: ReserveSpace, priority: Priority, encoded: &EncodedPropo
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 /// A leadership transfer takes one or two round trips.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longer than the kernel's 30 s before it resets a SCSI or USB device.
+const LOG_STALL_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The proposal bytes that one permit covers.
 const PERMIT_BYTES: usize = 1 << 10;

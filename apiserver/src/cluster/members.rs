@@ -55,6 +55,7 @@ use crate::{
 pub mod etcd;
 pub mod fencing;
 pub mod partition;
+mod predecessor;
 pub mod quorum;
 pub mod reconcile;
 
@@ -529,6 +530,7 @@ fn classify_failure(error: store::Error) -> Result<AttemptEffect, Status> {
         | Error::Corrupt { .. }
         | Error::Exists { .. }
         | Error::External { .. }
+        | Error::WritesRefused { .. }
         | Error::InUse { .. } => Err(store_failure(error)),
     }
 }

@@ -30,7 +30,8 @@ pub(super) fn checks(app: &App, endpoint: &str) -> Vec<Check> {
     }
     let leaderless = (!app.storage.has_leader()).then_some("the cluster has no leader");
     let unreadable = app.cluster.partitioned.borrow().then_some("reads time out: check this server's disk");
-    checks.push(Check::new("etcd", leaderless.or(unreadable)));
+    let stalled = app.storage.store.raw().is_log_stalled().then_some("writes time out: check this server's disk");
+    checks.push(Check::new("etcd", leaderless.or(unreadable).or(stalled)));
     checks.push(Check::new("disk", app.storage.store.raw().is_disk_full().then_some("the server's disk is full")));
     checks.push(Check::new("bootstrap", (!app.lifecycle.is_ready()).then_some("the server is starting")));
     checks.push(Check::new("shutdown", (*app.lifecycle.stop.borrow()).then_some("the server is shutting down")));

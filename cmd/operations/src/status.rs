@@ -34,7 +34,7 @@ pub fn problems(status: &ClusterStatus) -> Vec<String> {
     }
     for member in status.members.iter().filter(|member| member.reachable == Some(false)) {
         lines.push(format!(
-            "{} is unreachable at {}: if it is running, check its --advertise-address and --bind",
+            "{} is unreachable at {}: if it is running, check its --advertise-address and --bind, and its disk",
             text(member.name.as_deref()),
             text(member.url.as_deref())
         ));

@@ -1,6 +1,6 @@
 //! Starts a new cluster generation, at a revision that no earlier one has used. Pure.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,8 @@ const REVISION_GAP: Revision = 1_000_000_000;
 const REVISIONS_PER_MILLISECOND: Revision = 100;
 /// The key that marks a generation as a copy. Its value is the first generation of that copy, or `true` for this one.
 const COPY: &[u8] = b"/minik8s/copy";
+/// The key with the servers of the generation that this one replaces.
+const FORMER_SERVERS: &[u8] = b"/minik8s/former-servers";
 
 /// What a restored store is to the cluster of its snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +31,12 @@ pub enum Lineage {
 }
 
 impl Snapshot {
+    /// The member IDs, by URL, of the generation that this one replaces. A copy replaces none.
+    pub fn former_servers(&self) -> BTreeMap<String, u64> {
+        let record = self.get(FORMER_SERVERS).filter(|_| !self.is_copy());
+        record.and_then(|kv| serde_json::from_slice(&kv.value).ok()).unwrap_or_default()
+    }
+
     /// Whether this generation was restored as a [`Lineage::Copy`].
     pub fn is_copy(&self) -> bool {
         self.get(COPY).is_some()
@@ -71,6 +79,8 @@ impl Counters {
 
 /// Leaves one member, so that earlier members are not mistaken for current ones.
 pub fn start(image: &mut StateImage, member_id: u64, counters: Counters, copy_since: Option<u64>) {
+    let members = super::view(image).members().into_iter().filter(|(_, member)| !member.removed);
+    let former = BTreeMap::from_iter(members.filter_map(|(id, member)| Some((member.peer_urls.first()?.clone(), id))));
     let is_stale = |key: &[u8]| key.starts_with(MEMBERS) || key.starts_with(ALARMS) || key == COPY;
     let keys: Vec<Bytes> = image.map.values().map(|kv| kv.key.clone()).filter(|key| is_stale(key)).collect();
     for key in &keys {
@@ -79,6 +89,9 @@ pub fn start(image: &mut StateImage, member_id: u64, counters: Counters, copy_si
     image.base.revision = counters.revision;
     image.base.members = Members { voters: vec![member_id], ..Members::default() };
     put(image, GENERATION, counters.generation.to_string().into());
+    if !former.is_empty() {
+        put(image, FORMER_SERVERS, serde_json::to_vec(&former).expect("the keys are strings").into());
+    }
     if let Some(generation) = copy_since {
         put(image, COPY, generation.to_string().into());
     }

@@ -82,6 +82,7 @@ impl From<Error> for Status {
             | Error::Corrupt { .. }
             | Error::Exists { .. }
             | Error::External { .. }
+            | Error::WritesRefused { .. }
             | Error::InUse { .. } => Status { code: Code::Unknown, message: error.to_string().into() },
         }
     }

@@ -101,7 +101,7 @@ pub struct DriverParts {
 
 pub struct Driver {
     node: RawNode<RaftStorage>,
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
     inbox: Arc<Queue<Input>>,
     log: Arc<Queue<writer::Job>>,
     checkpointer: checkpointer::Handle,

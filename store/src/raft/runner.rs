@@ -195,7 +195,10 @@ impl RunnerState {
             return;
         }
         let write_start = self.started.elapsed();
+        let gauge = &self.driver.shared.gauges.inline_write_start;
+        *gauge.write() = Some(self.started + write_start);
         let flow = writer.process(jobs);
+        *gauge.write() = None;
         self.last_write_duration = self.started.elapsed() - write_start;
         if flow.is_break() {
             self.writer = None;

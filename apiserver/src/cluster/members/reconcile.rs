@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kinds::status::Status;
 use store::{MemberChange, MemberInfo};
 
-use super::{RETRY_INTERVAL, catch_up, change, fencing, write_record};
+use super::{RETRY_INTERVAL, catch_up, change, fencing, predecessor, write_record};
 use crate::{
     app::App,
     cluster::{ClusterState, peers::removed_message},
@@ -13,7 +13,7 @@ use crate::{
 
 /// Maintains the membership once this server has started.
 pub async fn run(app: Arc<App>) {
-    tokio::join!(reconcile_members(&app), fencing::maintain_epoch(&app.cluster));
+    tokio::join!(reconcile_members(&app), fencing::maintain_epoch(&app.cluster), predecessor::run(&app.cluster));
 }
 
 /// While leading, promotes learners that have caught up and repairs member records.

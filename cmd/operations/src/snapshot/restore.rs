@@ -103,7 +103,7 @@ impl<'a> Restore<'a> {
         match self.lineage {
             Lineage::Successor => {
                 reporter
-                    .info("after this server starts, the cluster's other servers set their stores aside and rejoin it");
+                    .info("if this server starts at a member's address, the other servers set their stores aside and rejoin it");
             }
             Lineage::Copy => {
                 reporter.info(
