@@ -192,6 +192,10 @@ impl Agent {
         self.client.clone()
     }
 
+    pub fn runtime(&self) -> Runtime {
+        self.runtime.clone()
+    }
+
     /// Returns the API server in use, or `None` before one is found.
     pub fn server(&self) -> Option<String> {
         self.servers.current()

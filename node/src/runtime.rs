@@ -1,6 +1,7 @@
 //! The container runtime inside the agent: the image store, and one shim process per pod.
 //!
-//! - API: `types`, `error`, `sandbox`, `container`, `exec`, `freeze`, `readings`, `shim_client`, `shim_template`
+//! - API: `types`, `error`, `sandbox`, `container`, `exec`, `freeze`, `readings`, `shim_client`, `shim_template`,
+//!   `self_test`
 //! - OCI config: `oci` (pure), `cdi_specs`, `cdi_edits`, `apparmor`, `seccomp`, `user`, `sysctl`, `mount_points`
 //! - Host: `rootfs`, `pod_cgroups`, `device_filter`, `device_mounts`, `features`, `id_pool`, `sealed_exe`,
 //!   `seccomp_cache`
@@ -35,6 +36,7 @@ mod sealed_exe;
 mod seccomp;
 mod seccomp_cache;
 mod security;
+mod self_test;
 mod shim_client;
 mod shim_template;
 pub mod sysctl;
@@ -49,33 +51,33 @@ use std::{
     time::{Duration, Instant},
 };
 
-use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Semaphore, broadcast};
-
 pub use cdi_edits::{CdiMount, DeviceNode, Edits};
 pub use error::Error;
 pub use exec::{AttachSpec, ExecSession, MAX_EXEC_SYNC_OUTPUT_BYTES, Reader, Resizer, Writer};
+use features::HostFeatures;
 pub use handlers::Handlers;
 pub(crate) use id_pool::IdPool;
 pub(crate) use mount_points::{KERNEL_MOUNTS, resolve as resolve_symlinks};
 pub(crate) use oci::{arguments, working_dir};
+use parking_lot::{Mutex, MutexGuard};
+pub(crate) use pod_cgroups::CgroupTree;
 pub use pod_cgroups::{AllocatableLimits, CgroupSettings, SwapBehavior};
 pub use readings::{ContainerPhase, ContainerReading};
 pub(crate) use rootfs::check_overlay_support;
+use sealed_exe::SealedExe;
+use seccomp_cache::SeccompCache;
 pub use security::*;
+use shim_template::ShimTemplate;
+use tokio::sync::{Semaphore, broadcast};
 pub use types::*;
 pub(crate) use user::resolve_in as resolve_user;
 
 pub use crate::protocol::{Exit, LogRotation, Qos, Resources, RunState, SandboxSpec};
-
-use crate::image::ImageStore;
-use crate::paths::{Paths, component, create_private_dir};
-use crate::util::keyed_mutex::with_permit;
-use features::HostFeatures;
-pub(crate) use pod_cgroups::CgroupTree;
-use sealed_exe::SealedExe;
-use seccomp_cache::SeccompCache;
-use shim_template::ShimTemplate;
+use crate::{
+    image::ImageStore,
+    paths::{Paths, component, create_private_dir},
+    util::keyed_mutex::with_permit,
+};
 
 /// The event queue's capacity. A receiver that gets `Lagged` rechecks every pod.
 const EVENT_CAPACITY: usize = 1024;

@@ -53,6 +53,8 @@ pub struct Updater {
     journal: Mutex<Journal>,
     running_digest: OnceLock<String>,
     node: Mutex<Option<watch::Receiver<RegistrationState>>>,
+    /// That of the node, until it has run a container in this trial.
+    untested_runtime: Mutex<Option<node::runtime::Runtime>>,
     stop: watch::Sender<Option<Stop>>,
     signal_listener: Once,
 }
@@ -90,6 +92,7 @@ impl Updater {
             journal: Mutex::new(journal),
             running_digest: OnceLock::new(),
             node: Mutex::default(),
+            untested_runtime: Mutex::default(),
             stop: watch::Sender::new(None),
             signal_listener: Once::new(),
         });
@@ -108,6 +111,7 @@ impl Updater {
 
     /// Makes a trial wait for this node to be Ready. Replaces the previous node.
     pub fn set_node(&self, agent: &node::Agent) {
+        *self.untested_runtime.lock() = self.journal().trial.map(|_| agent.runtime());
         *self.node.lock() = Some(agent.registration());
     }
 

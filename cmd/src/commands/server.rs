@@ -207,11 +207,12 @@ struct AfterStart {
 
 impl AfterStart {
     /// Dropping the result stops the tasks.
-    fn apply(&self, server: &apiserver::Server) -> JoinSet<()> {
+    fn apply(&self, ControlPlane { server, store, watchdog, .. }: &ControlPlane) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
         let client = client::Client::in_process(server.service(apiserver::Identity::master("system:apiserver")));
         tasks.spawn(startup_events::record(client.clone(), server.advertised_address(), self.events.clone()));
-        tasks.spawn(Arc::clone(&self.updater).sync(client.clone(), Role::Server { node_name: self.node_name.clone() }));
+        let role = Role::Server { node_name: self.node_name.clone(), store: store.clone(), watchdog: watchdog.clone() };
+        tasks.spawn(Arc::clone(&self.updater).sync(client.clone(), role));
         tasks.spawn(ingress_class::record(client, self.ingress.clone()));
         if let Some(copy) = &self.kubeconfig_copy {
             tasks.spawn(copy.clone().maintain(server.kubeconfig_path(), server.watch_ca_pem()));
@@ -262,7 +263,7 @@ async fn run_server(
     }
     let join_url = control_plane.server.join_url();
     vip::record_url(&data_dir, api_vip.is_some().then_some(join_url.as_str()));
-    let mut tasks = after_start.apply(&control_plane.server);
+    let mut tasks = after_start.apply(&control_plane);
     let copy = after_start.kubeconfig_copy.as_ref().map(|copy| copy.path.clone());
     outln!("kubeconfig: {}", copy.unwrap_or_else(|| control_plane.server.kubeconfig_path()).display());
     // Output that is not a terminal often goes to a log that others can read, so print the token there only once.

@@ -31,6 +31,8 @@ const DEFAULT_ETCD_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LO
 pub struct ControlPlane {
     pub server: apiserver::Server,
     pub store: store::Store,
+    /// That of the scheduler and the controllers.
+    pub watchdog: Watchdog,
     /// The advertise address, if it was detected and not configured.
     pub(super) detected_ip: Option<IpAddr>,
     /// Tasks that should never return. One that does returns its name.
@@ -134,7 +136,7 @@ impl ControlPlane {
             controllers,
             server.watch_ca_pem(),
             has_scheduler.then_some(config.profiles),
-            watchdog,
+            watchdog.clone(),
         ));
         if let Some(schedule) = config.snapshots {
             let schedule_task = snapshot::run_schedule(server.snapshots(), config.data_dir, schedule);
@@ -157,7 +159,7 @@ impl ControlPlane {
             });
         }
         let detected_ip = is_address_detected.then(|| server.advertised_address());
-        Ok(ControlPlane { server, store, detected_ip, tasks, etcd: etcd_tasks, stopping })
+        Ok(ControlPlane { server, store, watchdog, detected_ip, tasks, etcd: etcd_tasks, stopping })
     }
 
     /// Waits until a component stops unexpectedly. The server must then exit, or it would only appear healthy.

@@ -254,7 +254,12 @@ impl Runtime {
         target: &Path,
     ) -> io::Result<()> {
         let scratch_dir = self.upper_dir(&id.pod_uid).join(id.local_name());
-        let layers = self.inner.images.layer_dirs(image);
+        let mut layers = self.inner.images.layer_dirs(image);
+        if layers.is_empty() {
+            // An overlay needs a lower directory.
+            layers.push(scratch_dir.join("empty"));
+            fs::create_dir_all(&layers[0])?;
+        }
         if let Some(ids) = sandbox.id_range {
             let namespace = user_namespace_path(&self.pod_dir(&id.pod_uid));
             return rootfs::mount_id_mapped_overlay(&layers, &scratch_dir, target, &namespace, ids);
@@ -524,8 +529,10 @@ pub(super) fn write_json(path: &Path, value: &impl Serialize) -> Result<(), Erro
 
 #[cfg(test)]
 mod tests {
-    use super::super::{RuntimeConfig, Security};
-    use super::*;
+    use super::{
+        super::{RuntimeConfig, Security},
+        *,
+    };
     use crate::image::Registries;
 
     #[test]

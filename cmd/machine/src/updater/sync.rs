@@ -9,9 +9,10 @@ use std::{
 
 use api::cluster_api::upgrade::{Action, Order, OrderKey, Report, State, SyncRequest};
 use apiserver::DATA_FORMAT;
-use client::Client;
+use client::{Client, Watchdog};
 use node::registration::node_status::RegistrationState;
 use reporting::{Context, Result, bail, ensure, one_line};
+use store::Store;
 use tokio::{task::block_in_place, time::sleep};
 use utils::Backoff;
 
@@ -39,7 +40,12 @@ const MAX_MESSAGE_CHARS: usize = 500;
 
 pub enum Role {
     Agent,
-    Server { node_name: Option<String> },
+    Server {
+        node_name: Option<String>,
+        store: Store,
+        /// That of the scheduler and the controllers.
+        watchdog: Watchdog,
+    },
 }
 
 impl Updater {
@@ -139,7 +145,9 @@ impl SyncLoop {
             self.download(&digest).await.context("download the binary")?;
             block_in_place(|| binaries.accept_download(&digest))?;
         }
-        config_check::run(process::RUNNING_BINARY.as_ref()).await.context("it would not start again")?;
+        if order.key.action != Action::RollBack {
+            config_check::run(process::RUNNING_BINARY.as_ref()).await.context("it would not start again")?;
+        }
         config_check::run(&binaries.path(&digest)).await.context("the other release refuses its configuration")?;
         if order.key.action == Action::Stage {
             return Ok(Completion::Staged);
@@ -214,7 +222,12 @@ impl SyncLoop {
         let mut healthy_since = None;
         let mut recorded = None;
         loop {
-            let reason = self.check_health().await.err().map(|error| one_line(&error));
+            let mut health = self.check_health().await;
+            // A rollback may be the cure for a machine that cannot work.
+            if health.is_ok() && trial.order.action != Action::RollBack {
+                health = self.check_work().await;
+            }
+            let reason = health.err().map(|error| one_line(&error));
             if reason.is_some() {
                 healthy_since = None;
             } else if healthy_since.get_or_insert_with(Instant::now).elapsed() >= MIN_HEALTHY_TIME {
@@ -239,7 +252,7 @@ impl SyncLoop {
         }
         let request = SyncRequest { report: self.report(), seen: None, wait: false };
         api_client::sync(&self.client, &request).await.context("cannot report to a server")?;
-        if matches!(self.role, Role::Server { node_name: None }) {
+        if matches!(self.role, Role::Server { node_name: None, .. }) {
             return Ok(());
         }
         let state = self.updater.node.lock().as_ref().map(|node| node.borrow().clone());
@@ -247,6 +260,29 @@ impl SyncLoop {
             RegistrationState::Ready => Ok(()),
             RegistrationState::NotReady(reason) => bail!("the node is not Ready: {reason}"),
             RegistrationState::Unregistered => bail!("the node has not registered"),
+        }
+    }
+
+    /// Has the node run a container, and the server the controllers. With an external etcd, a server cannot ask to lead.
+    async fn check_work(&self) -> Result<()> {
+        let runtime = self.updater.untested_runtime.lock().clone();
+        if let Some(runtime) = runtime {
+            runtime.self_test().await.map_err(reporting::Error::library).context("the node cannot run a container")?;
+            *self.updater.untested_runtime.lock() = None;
+        }
+        let Role::Server { store, watchdog, .. } = &self.role else { return Ok(()) };
+        let membership = store.membership().borrow().clone();
+        if !membership.is_leader() {
+            if store.datastore().is_some() || !membership.voters.contains(&membership.member_id) {
+                return Ok(());
+            }
+            ensure!(store.transfer_leadership_to(membership.member_id).await, "the server cannot become the leader");
+        }
+        let components = watchdog.components();
+        ensure!(!components.is_empty(), "the controllers have not started");
+        match components.iter().find(|it| it.restarts > 0 && !it.name.starts_with("cache/")) {
+            Some(component) => bail!("{} has crashed or stalled", component.name),
+            None => Ok(()),
         }
     }
 
@@ -295,7 +331,7 @@ impl SyncLoop {
             unmanaged: self.unmanaged_reason(),
             ..Report::default()
         };
-        if let Role::Server { node_name } = &self.role {
+        if let Role::Server { node_name, .. } = &self.role {
             report.node.clone_from(node_name);
         }
         let journal = self.updater.journal();

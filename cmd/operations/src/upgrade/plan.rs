@@ -95,7 +95,7 @@ impl Direction {
 }
 
 impl View {
-    /// The order of turns. The leader is the last server in both directions, which costs only one election.
+    /// The order of turns. The leader is the last server in both directions.
     pub fn in_order(&self, direction: Direction) -> Vec<&Machine> {
         let mut machines: Vec<&Machine> = self.status.machines.iter().collect();
         machines.sort_by_key(|machine| {
