@@ -90,6 +90,7 @@ pub struct Agent {
 
 impl Agent {
     /// Joins the cluster if necessary and starts running pods. Returns shortly before the node becomes Ready.
+    /// Runs on the main thread.
     pub async fn start(config: Config) -> Result<Agent, Error> {
         let Prepared { labels, taints, registries, image_cache, sysctls, resources, locks } =
             Prepared::prepare(&config).await?;
@@ -202,7 +203,7 @@ impl Agent {
     }
 
     /// Waits until the node IP changes and returns the new one. The agent must then be restarted; its successor adopts
-    /// the pods. Never returns if the IP was configured explicitly.
+    /// the pods. Never returns if the IP was configured explicitly. Runs on the main thread.
     pub async fn wait_for_ip_change(&self) -> IpAddr {
         if self.config.node_ips.is_some() {
             return std::future::pending().await;
@@ -301,6 +302,7 @@ struct Prepared {
 }
 
 impl Prepared {
+    /// Runs on the main thread.
     async fn prepare(config: &Config) -> Result<Prepared, Error> {
         config.node_ips.map_or(Ok(()), node_ip::validate)?;
         let labels = labels::parse_labels(&config.labels)?;
@@ -332,7 +334,7 @@ impl Prepared {
     }
 }
 
-/// Determines the node IP and binds the kubelet port on it.
+/// Determines the node IP and binds the kubelet port on it. Runs on the main thread.
 async fn listen(config: &Config, servers: &[String]) -> Result<(IpAddr, TcpListener), Error> {
     let node_ip = match config.node_ips {
         Some(ips) => ips.first(),

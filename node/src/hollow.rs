@@ -75,7 +75,7 @@ pub struct Hollow {
 }
 
 impl Hollow {
-    /// Joins the cluster and starts `count` nodes. Host-specific settings are ignored.
+    /// Joins the cluster and starts `count` nodes. Host-specific settings are ignored. Runs on the main thread.
     pub async fn start(config: Config, count: usize) -> Result<Hollow, Error> {
         let agent_name = config.node_name.clone();
         if agent_name.len() > MAX_NAME_LEN {

@@ -11,6 +11,7 @@ use crate::{Config, Error, host::cgroup::Cgroups, paths::Paths, preflight};
 const ALL_ADDRESSES_FILE: &str = "ingress-all-addresses";
 
 /// Runs `minik8s ingress-proxy CONFIG`. Call it on the main thread, whose name is that of the process.
+/// Runs on the main thread.
 pub async fn main(config: &OsStr) -> io::Result<()> {
     let config: ingress::Config = serde_json::from_slice(config.as_encoded_bytes())
         .map_err(|_| io::Error::other(format!("`{SUBCOMMAND}` is started only by the agent")))?;

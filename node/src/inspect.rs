@@ -18,7 +18,6 @@ use std::{
 use client::object;
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
-
 pub use summary::{ContainerSummary, PodSummary, State};
 
 use crate::{
@@ -53,7 +52,7 @@ impl LocalNode {
         LocalNode { paths: Paths::new(data_dir), run_dir }
     }
 
-    /// Returns the node's pods, ordered by namespace, name and age.
+    /// Returns the node's pods, ordered by namespace, name and age. Runs on the main thread.
     pub async fn pods(&self) -> Result<Vec<PodSummary>, Error> {
         let checkpoints = checkpoint::load_all(&self.paths.pods()).map_err(Error::io("list", self.paths.pods()))?;
         // A pod's checkpoint takes precedence over what its log directory's name gives.

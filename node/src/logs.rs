@@ -24,6 +24,7 @@ use tokio::{
 use crate::{
     protocol::LogRotation,
     shim::log::{open_beneath, remove, with_number},
+    util::blocking::in_place,
 };
 
 /// The read size in bytes.
@@ -160,7 +161,7 @@ impl Reader {
         let current_inode = self.file.metadata().await?.ino();
         // The inode is stable while the file is open, but names can change during the scan.
         for _ in 0..MAX_ROTATION_RETRIES {
-            let inodes = inodes(&self.path);
+            let inodes = in_place(|| inodes(&self.path));
             let next = match inodes.iter().position(|number| *number == Some(current_inode)) {
                 // A log cleaner has emptied the file.
                 Some(0) if self.file.stream_position().await? > self.file.metadata().await?.len() => {

@@ -16,9 +16,8 @@ use netdata::{
     Family,
     preflight::{self as network, KernelFeature},
 };
-use utils::with_causes;
-
 pub use report::{check_user_namespaces, report};
+use utils::with_causes;
 
 use crate::{Error, host::isolation, registration::bootstrap, runtime};
 
@@ -47,6 +46,7 @@ pub async fn check() -> Result<(), Error> {
 }
 
 /// Runs the extra checks for an IPv6 cluster. The families are unknown before joining, so [`check`] covers only IPv4.
+/// Runs on the main thread.
 pub async fn check_families(mut families: impl Iterator<Item = Family>) -> Result<(), Error> {
     if !families.any(|family| family == Family::V6) {
         return Ok(());

@@ -77,7 +77,7 @@ use crate::{
     podenv::ephemeral_containers,
     registration::cert_metrics::CertificateMetrics,
     runtime::{RunState, SandboxState},
-    util::{pod_object::containers, tls},
+    util::{blocking::for_request, pod_object::containers, tls},
     volumes::{self, stats::VolumeStats},
 };
 
@@ -114,7 +114,7 @@ impl KubeletState {
             memory_bytes: host::info::meminfo("MemTotal"),
             usage: host::info::usage(),
             psi: host::psi::Psi::of_host(),
-            disk: volumes::stats::file_system_stats(&self.paths.pods()).ok(),
+            disk: for_request(|| volumes::stats::file_system_stats(&self.paths.pods())).await.ok(),
         };
         (host_stats, pod_stats)
     }

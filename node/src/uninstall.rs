@@ -97,6 +97,7 @@ impl InstalledNode {
         self.release(Pods::Stop).await.map(drop)
     }
 
+    /// Runs on the main thread.
     async fn release(self, pods: Pods) -> Result<Option<String>, Error> {
         let paths = Paths::new(&self.data_dir);
         let Some((identity, node_name)) = bootstrap::stored_identity(&paths.agent_dir())? else {
@@ -141,7 +142,7 @@ impl InstalledNode {
 }
 
 /// Removes the node's ingress proxy, pods, volumes, network and cgroups, in that order. Continues after failures and
-/// returns them all.
+/// returns them all. Runs on the main thread.
 pub async fn remove_node_state(
     runtime: &Runtime,
     data_dir: &Path,

@@ -9,7 +9,7 @@ use nix::{
 
 use crate::{host::cgroup::Usage, podenv::env::expansion::ExecLimits};
 
-/// Reads a one-line file; empty if it is missing.
+/// Reads a one-line file; empty if it is missing. Touches no disk.
 pub fn read(path: &str) -> String {
     std::fs::read_to_string(path).unwrap_or_default().trim().to_owned()
 }

@@ -22,7 +22,7 @@ pub const MOUNT_POINT_MARK: u32 = 0o1000;
 /// More files than the directory of a typical pod has outside its mounts.
 const MAX_SEARCHED_FILES: usize = 256;
 
-/// Returns all mount points in mount order.
+/// Returns all mount points in mount order. Touches no disk.
 fn mount_points() -> io::Result<Vec<PathBuf>> {
     let table = fs::read("/proc/self/mountinfo")?;
     Ok(table.split(|b| *b == b'\n').filter_map(|line| line.split(|b| *b == b' ').nth(4)).map(unescape).collect())

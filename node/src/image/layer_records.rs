@@ -13,6 +13,7 @@ use super::{
     manifest::{ConfigFile, Layer},
     store::short_digest,
 };
+use crate::util::blocking::in_place;
 
 pub(super) const LAYER_RECORDS_DIR: &str = "layer-records";
 
@@ -49,8 +50,10 @@ pub(super) enum Verdict {
 impl ImageStore {
     /// Returns the record of a layer, if both exist.
     pub(super) fn stored_layer(&self, digest: &str) -> Option<LayerRecord> {
-        let record = serde_json::from_slice(&fs::read(self.layer_record_file(digest)).ok()?).ok()?;
-        self.layer_dir(digest).is_dir().then_some(record)
+        in_place(|| {
+            let record = serde_json::from_slice(&fs::read(self.layer_record_file(digest)).ok()?).ok()?;
+            self.layer_dir(digest).is_dir().then_some(record)
+        })
     }
 
     /// Needs no fsync: a layer whose record is lost is fetched again.

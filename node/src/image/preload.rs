@@ -2,16 +2,18 @@
 //! when they change. Their images are exempt from garbage collection while the archive exists, because they cannot be
 //! pulled again.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
 use super::ImageStore;
+use crate::util::blocking::in_place;
 
 /// Records which images came from which archive.
 const STATE_FILE: &str = "archives.json";
@@ -37,7 +39,7 @@ impl ImageStore {
     pub async fn preload_archives(&self, dir: &Path) {
         let previous = self.load_preloaded();
         let mut current = Preloaded::new();
-        let found = match archives(dir) {
+        let found = match in_place(|| archives(dir)) {
             Ok(found) => found,
             Err(error) => {
                 return tracing::error!(%error, dir = %dir.display(), "failed to list image archives");
@@ -45,7 +47,7 @@ impl ImageStore {
         };
         for (path, stamp) in found {
             let is_imported = |recorded: &&Archive| {
-                recorded.stamp == stamp && recorded.images.iter().all(|id| self.is_image_complete(id))
+                recorded.stamp == stamp && recorded.images.iter().all(|id| in_place(|| self.is_image_complete(id)))
             };
             let archive = match previous.get(&path).filter(is_imported) {
                 Some(recorded) => recorded.clone(),
@@ -69,7 +71,7 @@ impl ImageStore {
             return;
         }
         let text = serde_json::to_vec_pretty(&current).unwrap_or_default();
-        if let Err(error) = self.write_file(&self.root().join(STATE_FILE), &text) {
+        if let Err(error) = in_place(|| self.write_file(&self.root().join(STATE_FILE), &text)) {
             tracing::warn!(%error, "failed to record imported archives; they will be imported again on the next start");
         }
     }
@@ -81,7 +83,7 @@ impl ImageStore {
         let mut previous = handled.clone();
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let Ok(found) = archives(&dir) else { continue };
+            let Ok(found) = in_place(|| archives(&dir)) else { continue };
             if found == previous && found != handled {
                 self.preload_archives(&dir).await;
                 handled.clone_from(&found);
@@ -100,8 +102,12 @@ impl ImageStore {
     }
 
     fn load_preloaded(&self) -> Preloaded {
-        let text = fs::read(self.root().join(STATE_FILE)).unwrap_or_default();
-        serde_json::from_slice(&text).unwrap_or_default()
+        in_place(|| {
+            in_place(|| {
+                let text = fs::read(self.root().join(STATE_FILE)).unwrap_or_default();
+                serde_json::from_slice(&text).unwrap_or_default()
+            })
+        })
     }
 }
 

@@ -8,6 +8,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
+pub(crate) use errors::combine_errors;
 use futures_util::{
     future::FutureExt,
     stream::{self, StreamExt, TryStreamExt},
@@ -26,7 +27,7 @@ use super::{
     size_limits::{Budget, CancelOnDrop},
     store::{TempEntry, run_blocking, short_digest},
 };
-pub(crate) use errors::combine_errors;
+use crate::util::blocking::in_place;
 
 /// Layers fetched concurrently per image. More is no faster on a local network, and each unpacks on its own thread.
 const CONCURRENT_LAYERS: usize = 3;
@@ -254,7 +255,7 @@ impl<'a> EndpointPull<'a> {
             run_blocking(move || store.layers_to_mount(&name, &layers)).await?
         };
         let image = Image { id, digest, reference: self.name.clone(), config, size, layers: digests, access };
-        store.record_with_documents(&documents, Record::pulled(image.clone()))?;
+        in_place(|| store.record_with_documents(&documents, Record::pulled(image.clone())))?;
         drop(pin);
         self.record_in_cache(&documents);
         Ok(image)
@@ -364,7 +365,7 @@ impl<'a> EndpointPull<'a> {
         }
         drop(download_lock);
         // Unpack through an open descriptor, because unpacking outlasts a cancelled pull by a moment.
-        let file = std::fs::File::open(path).map_err(ImageError::io("open", path))?;
+        let file = in_place(|| std::fs::File::open(path)).map_err(ImageError::io("open", path))?;
         let (store, name, layer, budget) = (self.store.clone(), self.name.clone(), layer.clone(), Arc::clone(budget));
         let access = Access::pulled_with(self.secret);
         // Even a stored layer is unpacked: the text that names an artifact's file has that layer's digest too.

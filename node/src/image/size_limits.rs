@@ -1,7 +1,11 @@
 //! Disk and memory limits for unpacking images, against decompression bombs and full disks.
 
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::{
+    path::{Path, PathBuf},
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use crate::util::blocking::in_place;
 
 /// An image may unpack to this many times its compressed size, or to [`MIN_BUDGET_BYTES`] if that is more. Real images
 /// reach 3 or 4, plain text 10.
@@ -34,20 +38,22 @@ pub(super) struct Budget {
 impl Budget {
     /// Creates the budget for an image of `compressed` bytes unpacked on `disk`.
     pub fn of_image(compressed: u64, disk: &Path) -> Budget {
-        let bytes = MIN_BUDGET_BYTES.max(compressed.saturating_mul(MAX_RATIO));
-        let total = nix::sys::statvfs::statvfs(disk).map_or(0, |fs| fs.blocks() * fs.fragment_size());
-        let disk_guard = DiskGuard {
-            disk: disk.to_owned(),
-            reserved_bytes: RESERVED_BYTES.min(total / RESERVE_DIVISOR),
-            bytes: 0,
-            entries: 0,
-        };
-        Budget {
-            bytes: AtomicU64::new(bytes),
-            entries: AtomicU64::new(MAX_ENTRIES),
-            path_bytes: AtomicU64::new(MAX_PATH_BYTES),
-            disk_guard,
-        }
+        in_place(|| {
+            let bytes = MIN_BUDGET_BYTES.max(compressed.saturating_mul(MAX_RATIO));
+            let total = nix::sys::statvfs::statvfs(disk).map_or(0, |fs| fs.blocks() * fs.fragment_size());
+            let disk_guard = DiskGuard {
+                disk: disk.to_owned(),
+                reserved_bytes: RESERVED_BYTES.min(total / RESERVE_DIVISOR),
+                bytes: 0,
+                entries: 0,
+            };
+            Budget {
+                bytes: AtomicU64::new(bytes),
+                entries: AtomicU64::new(MAX_ENTRIES),
+                path_bytes: AtomicU64::new(MAX_PATH_BYTES),
+                disk_guard,
+            }
+        })
     }
 
     /// Creates a budget with an explicit size and disk reserve.

@@ -30,7 +30,7 @@ use super::{
     registry_config::RegistriesFile,
     tmp_dir::TmpDir,
 };
-use crate::util::{fs_tree, keyed_mutex::KeyedMutex};
+use crate::util::{blocking::in_place, fs_tree, keyed_mutex::KeyedMutex};
 
 /// Digest digits in a layer directory's name. An overlay mount must list all layers in one page, and 112 bits rule out
 /// collisions.
@@ -282,7 +282,7 @@ impl ImageStore {
 
     /// Returns a stored manifest or config.
     pub(super) fn read_blob(&self, digest: &str) -> Option<Vec<u8>> {
-        fs::read(self.inner.root.join("blobs/sha256").join(digest.strip_prefix("sha256:")?)).ok()
+        in_place(|| fs::read(self.inner.root.join("blobs/sha256").join(digest.strip_prefix("sha256:")?)).ok())
     }
 
     /// Stores a blob whose digest the caller has verified.
@@ -325,8 +325,10 @@ impl ImageStore {
     }
 
     pub(super) fn index(&self) -> Result<Index, ImageError> {
-        let _lock = self.lock(FlockArg::LockShared)?;
-        self.read_index()
+        in_place(|| {
+            let _lock = self.lock(FlockArg::LockShared)?;
+            self.read_index()
+        })
     }
 
     pub(super) fn update_index<T>(&self, edit: impl FnOnce(&mut Index) -> T) -> Result<T, ImageError> {
@@ -339,7 +341,7 @@ impl ImageStore {
 
     /// Blocks garbage collection. Held briefly while a lease is written.
     pub(crate) fn block_gc(&self) -> Result<Flock<OwnedFd>, ImageError> {
-        self.lock_file("pull.lock", FlockArg::LockShared)
+        in_place(|| self.lock_file("pull.lock", FlockArg::LockShared))
     }
 
     /// Blocks new leases while garbage is selected.

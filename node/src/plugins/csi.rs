@@ -16,6 +16,7 @@ use std::{
 
 use api::meta::quantity;
 use client::{Client, Patch, object};
+pub use drivers::{Driver, Drivers};
 use k8s_openapi::api::{
     core::v1::{Node, Pod, Secret, SecretReference, Volume},
     storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment},
@@ -44,11 +45,9 @@ use crate::{
         env::{BoundClaim, Sources, TokenKey},
         token_request::token,
     },
-    util::fs_tree,
+    util::{blocking::in_place, fs_tree},
     volumes::kubelet_layout,
 };
-
-pub use drivers::{Driver, Drivers};
 
 /// Bounds mounting or releasing one volume; long enough for a driver to format a disk.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(120);
@@ -226,7 +225,7 @@ async fn mount_volume(client: &Client, drivers: &Drivers, pod: &Pod, volume: &Cs
         fs_group_pending: needs_group,
     };
     let save = |record: &VolumeRecord| {
-        write_record(&target, record)
+        write_records(&drivers.kubelet, &target, record)
             .map_err(|error| format!("failed to record the mount at {}: {error}", target.display()))
     };
     save(&record)?;
@@ -242,7 +241,7 @@ async fn mount_volume(client: &Client, drivers: &Drivers, pod: &Pod, volume: &Cs
     let (volume_id, staging_path) = (volume.handle.clone(), staging_path.unwrap_or_default());
     if !staging_path.is_empty() && !mounted {
         let dir = drivers.kubelet.resolve(Path::new(&staging_path));
-        fs::create_dir_all(&dir).map_err(|error| format!("create {}: {error}", dir.display()))?;
+        in_place(|| fs::create_dir_all(&dir)).map_err(|error| format!("create {}: {error}", dir.display()))?;
         let stage = NodeStageVolumeRequest {
             volume_id: volume_id.clone(),
             publish_context: publish_context.clone(),
@@ -369,10 +368,18 @@ fn staging_path(volume: &CsiVolume) -> String {
     format!("/var/lib/kubelet/plugins/kubernetes.io/csi/{}/{digest}/globalmount", volume.driver)
 }
 
+/// Release 0.2.0 reads the records in the data directory. Without them, it would let mounted volumes be detached.
+fn write_records(kubelet: &KubeletDirs, target: &Path, record: &VolumeRecord) -> io::Result<()> {
+    write_record(target, record)?;
+    kubelet.covered_path(target).map_or(Ok(()), |covered| write_record(&covered, record))
+}
+
 fn write_record(target: &Path, record: &VolumeRecord) -> io::Result<()> {
-    let dir = target.parent().unwrap_or(target);
-    fs::create_dir_all(dir)?;
-    AtomicFile::new(&dir.join(RECORD_FILE)).mode(0o644).without_sync().write(serde_json::to_vec(record)?)
+    in_place(|| {
+        let dir = target.parent().unwrap_or(target);
+        fs::create_dir_all(dir)?;
+        AtomicFile::new(&dir.join(RECORD_FILE)).mode(0o644).without_sync().write(serde_json::to_vec(record)?)
+    })
 }
 
 async fn secrets(client: &Client, secret_ref: Option<&SecretReference>) -> Result<BTreeMap<String, String>, String> {
@@ -488,7 +495,7 @@ pub async fn release(drivers: &Drivers, pod_uid: &str) -> Result<(), String> {
     removed
         .unwrap_or_else(|panic| Err(panic.into()))
         .map_err(|error| format!("unmount the pod's volumes in {PODS_DIR}: {error}"))?;
-    for dir in children(&local_dir) {
+    for dir in in_place(|| children(&local_dir)) {
         let Some(record) = read_record(&dir) else { continue };
         let _guard = drivers.volume_locks.acquire(&record.volume_handle).await;
         let work = release_one(drivers, &driver_dir, &dir, &record);
@@ -499,7 +506,7 @@ pub async fn release(drivers: &Drivers, pod_uid: &str) -> Result<(), String> {
     }
     // Remove `kubernetes.io~csi`, `volumes` and the pod's directory only if empty: anything still mounted is user data.
     for dir in local_dir.ancestors().take(3) {
-        let _ = fs::remove_dir(dir);
+        let _ = in_place(|| fs::remove_dir(dir));
     }
     Ok(())
 }
@@ -514,8 +521,15 @@ async fn release_one(drivers: &Drivers, driver_dir: &str, dir: &Path, record: &V
     if mounts::is_mounted(&target) {
         return Err(format!("driver {} left the volume mounted", record.driver_name));
     }
+    if let Some(covered) = drivers.kubelet.covered_path(dir) {
+        // The volume's directory, `kubernetes.io~csi`, `volumes` and the pod's directory.
+        let _ = in_place(|| {
+            fs::remove_file(covered.join(RECORD_FILE))?;
+            covered.ancestors().take(4).try_for_each(fs::remove_dir)
+        });
+    }
     // A raw block volume's target is a file.
-    let _ = fs::remove_dir(&target).or_else(|_| fs::remove_file(&target));
+    let _ = in_place(|| fs::remove_dir(&target).or_else(|_| fs::remove_file(&target)));
     let others = records(&drivers.kubelet).into_iter().filter(|(other, _)| other != dir);
     let is_same_volume = |other: &VolumeRecord| {
         (&other.volume_handle, &other.driver_name) == (&record.volume_handle, &record.driver_name)
@@ -527,9 +541,10 @@ async fn release_one(drivers: &Drivers, driver_dir: &str, dir: &Path, record: &V
             NodeUnstageVolumeRequest { volume_id: record.volume_handle.clone(), staging_target_path: path.clone() };
         call_node(&mut grpc, "NodeUnstageVolume", &unstage).await?;
         let staging = drivers.kubelet.resolve(Path::new(path));
-        let _ = fs::remove_dir(&staging).and_then(|()| fs::remove_dir(staging.parent().unwrap_or(&staging)));
+        let _ =
+            in_place(|| fs::remove_dir(&staging).and_then(|()| fs::remove_dir(staging.parent().unwrap_or(&staging))));
     }
-    let removed = fs::remove_file(dir.join(RECORD_FILE)).and_then(|()| fs::remove_dir(dir));
+    let removed = in_place(|| fs::remove_file(dir.join(RECORD_FILE)).and_then(|()| fs::remove_dir(dir)));
     removed.map_err(|error| format!("remove {}: {error}", dir.display()))
 }
 
@@ -539,16 +554,18 @@ pub(crate) fn children(dir: &Path) -> Vec<PathBuf> {
 }
 
 fn read_record(dir: &Path) -> Option<VolumeRecord> {
-    serde_json::from_slice(&fs::read(dir.join(RECORD_FILE)).ok()?).ok()
+    in_place(|| serde_json::from_slice(&fs::read(dir.join(RECORD_FILE)).ok()?).ok())
 }
 
 /// Returns all volume records on this node with their directories.
 fn records(kubelet: &KubeletDirs) -> Vec<(PathBuf, VolumeRecord)> {
-    let mut pods = children(&kubelet.resolve(Path::new(PODS_DIR)));
-    // A static pod's alias would count as a second user of its volumes, which then would never be unstaged.
-    pods.retain(|pod| !kubelet_layout::is_alias(pod));
-    let dirs = pods.iter().flat_map(|pod| children(&pod.join("volumes/kubernetes.io~csi")));
-    dirs.filter_map(|dir| read_record(&dir).map(|record| (dir, record))).collect()
+    in_place(|| {
+        let mut pods = children(&kubelet.resolve(Path::new(PODS_DIR)));
+        // A static pod's alias would count as a second user of its volumes, which then would never be unstaged.
+        pods.retain(|pod| !kubelet_layout::is_alias(pod));
+        let dirs = pods.iter().flat_map(|pod| children(&pod.join("volumes/kubernetes.io~csi")));
+        dirs.filter_map(|dir| read_record(&dir).map(|record| (dir, record))).collect()
+    })
 }
 
 /// Returns the Node's `volumesInUse`, which blocks detaching.

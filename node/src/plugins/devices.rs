@@ -50,7 +50,7 @@ use crate::{
         },
     },
     runtime::{CdiMount, DeviceNode, Edits, cdi_specs},
-    util::{keyed_mutex::KeyedMutex, socket_path::ShortPath, state_files},
+    util::{blocking::in_place, keyed_mutex::KeyedMutex, socket_path::ShortPath, state_files},
 };
 
 pub const WATCHDOG_TIMEOUT: Duration = watchdog::CONTROLLER_STALL_TIMEOUT;
@@ -167,7 +167,7 @@ impl Devices {
     pub async fn run(self: Arc<Self>, heartbeat: Arc<Heartbeat>) {
         let (registered, mut registrations) = mpsc::channel(REGISTRATION_QUEUE_SIZE);
         let serve = async {
-            match self.listen() {
+            match in_place(|| self.listen()) {
                 Ok(listener) => {
                     server::serve(listener, &[REGISTER_METHOD], move |_, message| {
                         register(registered.clone(), message)
@@ -287,7 +287,7 @@ impl Devices {
             device_edits.edits.extend(allocation.edits);
             cdi_names.extend(allocation.cdi_names);
         }
-        device_edits.edits.extend(cdi_specs::edits(&cdi_names)?);
+        device_edits.edits.extend(in_place(|| cdi_specs::edits(&cdi_names))?);
         Ok(device_edits)
     }
 
@@ -319,7 +319,7 @@ impl Devices {
     /// Releases a pod's devices after its containers are gone, and wakes waiters.
     pub async fn release(&self, pod_uid: &str) -> Result<(), String> {
         let dir = self.paths.pod(pod_uid).map_err(|error| error.to_string())?;
-        match fs::remove_file(dir.join(CHECKPOINT_FILE)) {
+        match in_place(|| fs::remove_file(dir.join(CHECKPOINT_FILE))) {
             Ok(()) => self.plugins.send_modify(|_| {}),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(format!("remove {CHECKPOINT_FILE} of a pod: {error}")),

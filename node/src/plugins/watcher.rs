@@ -23,6 +23,7 @@ use crate::{
         grpc::{Error, GrpcClient},
         messages::plugin_registration::{InfoRequest, PluginInfo, RegistrationStatus, RegistrationStatusResponse},
     },
+    util::blocking::in_place,
 };
 
 pub const WATCHDOG_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;
@@ -65,7 +66,7 @@ impl PluginWatcher {
         let started = Instant::now();
         loop {
             heartbeat.beat();
-            let present = sockets(&self.kubelet.resolve(Path::new(REGISTRY_DIR))).unwrap_or_default();
+            let present = in_place(|| sockets(&self.kubelet.resolve(Path::new(REGISTRY_DIR)))).unwrap_or_default();
             for socket in &present {
                 if !registered.contains_key(socket) && pending.insert(socket.clone()) {
                     let (plugins, socket) = (Arc::clone(&self), socket.clone());

@@ -33,7 +33,7 @@ use crate::{
     plugins::csi,
     podenv::env::Sources,
     runtime::{self, ContainerId, ContainerPhase, ContainerState, OPERATION_PERMIT_TIMEOUT, RunState, SandboxSpec},
-    util::{keyed_mutex::with_permit, pod_object::containers},
+    util::{blocking::in_place, keyed_mutex::with_permit, pod_object::containers},
     volumes::{self, PreparedVolumes, VolumeError},
 };
 
@@ -435,7 +435,7 @@ async fn termination_message(context: &Context, pod: &Pod, state: &ContainerStat
     let path = context.paths.termination_log(uid(pod), &state.id.name, state.id.attempt).ok()?;
     // The path is safe to open: only the file is mounted, not its directory, so the container cannot replace it with a
     // symlink.
-    let file = std::fs::File::open(path).ok()?;
+    let file = in_place(|| std::fs::File::open(path)).ok()?;
     let text = read_tail(file, MAX_TERMINATION_MESSAGE_BYTES).await.unwrap_or_default();
     if !text.is_empty() {
         return Some(text);

@@ -23,7 +23,7 @@ use crate::{
     },
     runtime::Mount,
     shim,
-    util::pod_object::is_static,
+    util::{blocking::in_place, pod_object::is_static},
     volumes::{self, PreparedVolumes},
 };
 
@@ -41,7 +41,7 @@ pub async fn container_inputs(
     let devices = allocate_devices(context, start).await?;
     let ips: Vec<String> = start.ips.iter().map(ToString::to_string).collect();
     let env = env::environment(&start.pod, &start.container, &sources, &ips)?;
-    let files = ContainerFiles::locate(context, start, ips, env.clone())?;
+    let files = in_place(|| ContainerFiles::locate(context, start, ips, env.clone()))?;
     let log_path = files.log.clone();
     let written = spawn_blocking(move || {
         files.prepare_log()?;
@@ -108,7 +108,7 @@ async fn fetch_config_maps_and_secrets(context: &Context, start: &StartParams) -
 async fn allocate_devices(context: &Context, start: &StartParams) -> Result<DeviceEdits, ContainerConfigError> {
     let allocated = context.devices.allocate_for_container(&start.pod, &start.container).await;
     let mut devices = allocated.map_err(ContainerConfigError::Devices)?;
-    devices.edits.device_nodes.extend(volumes::devices(&start.prepared, &start.container)?);
+    devices.edits.device_nodes.extend(in_place(|| volumes::devices(&start.prepared, &start.container))?);
     Ok(devices)
 }
 

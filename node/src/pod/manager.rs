@@ -47,6 +47,7 @@ use crate::{
     plugins::csi,
     podenv::ephemeral_containers,
     runtime::{RuntimeChange, RuntimeEvent, SandboxState},
+    util::blocking::in_place,
 };
 
 /// Long, because startup inspects every sandbox.
@@ -159,11 +160,11 @@ impl Manager {
         };
         let alive: BTreeMap<String, bool> =
             sandboxes.into_iter().map(|s| (s.uid, s.state == SandboxState::Ready)).collect();
-        let saved = checkpoint::load_all(&self.context.paths.pods()).unwrap_or_else(|error| {
+        let saved = in_place(|| checkpoint::load_all(&self.context.paths.pods())).unwrap_or_else(|error| {
             tracing::error!(%error, "failed to read pod checkpoints");
             Vec::new()
         });
-        symlinks::remove_dangling(&self.context.paths, None);
+        in_place(|| symlinks::remove_dangling(&self.context.paths, None));
         let mut orphans: BTreeSet<String> = alive.keys().cloned().collect();
         for (dir, pod) in saved {
             let uid = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -176,7 +177,7 @@ impl Manager {
             let containers = containers.unwrap_or_default();
             for container in &containers {
                 // Containers created by an earlier minik8s release may lack their `/var/log/containers` symlink.
-                if let Err(error) = symlinks::link(&self.context.paths, &pod, &container.id) {
+                if let Err(error) = in_place(|| symlinks::link(&self.context.paths, &pod, &container.id)) {
                     tracing::warn!(container = %container.id, %error, "failed to create the container log symlink");
                 }
             }

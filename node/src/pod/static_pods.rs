@@ -23,7 +23,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use utils::with_causes;
 
-use crate::util::pod_object::CONFIG_HASH_DIGITS;
+use crate::util::{blocking::in_place, pod_object::CONFIG_HASH_DIGITS};
 
 pub const WATCHDOG_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -72,7 +72,7 @@ enum Action {
 impl StaticPods {
     /// Syncs pods with the files until dropped.
     pub async fn run(self, heartbeat: Arc<Heartbeat>) {
-        if let Err(error) = fs::create_dir_all(&self.dir) {
+        if let Err(error) = in_place(|| fs::create_dir_all(&self.dir)) {
             tracing::warn!(dir = %self.dir.display(), %error, "failed to create the static pod directory");
         }
         heartbeat.while_waiting(async { tokio::join!(self.nodes.synced(), self.pods.synced()) }).await;
@@ -83,7 +83,7 @@ impl StaticPods {
             heartbeat.beat();
             if let Some(node) = self.nodes.get("", &self.node) {
                 let mut other_files = BTreeSet::new();
-                let found = file_stamps(&self.dir, &mut other_files).map_err(|error| error.to_string());
+                let found = in_place(|| file_stamps(&self.dir, &mut other_files)).map_err(|error| error.to_string());
                 for file in skipped.update(other_files) {
                     tracing::warn!(file = %file.display(), "skipping static pod: its extension is not .yaml, .yml or .json");
                 }

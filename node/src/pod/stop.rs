@@ -1,34 +1,61 @@
 //! Asks the containers of a stopped agent to exit, for `minik8s stop`.
 
-use std::{io, time::Duration};
+use std::{io, thread, time::Duration};
 
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
-use tokio::time::{sleep, timeout};
+use shared::storage::claim_of;
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
+};
 
 use super::{
     actions::uid,
     checkpoint,
     containers::{PodContainer, Role, pod_containers},
+    inputs::Inputs,
     plan::termination::grace_period,
     spec::stop_signal,
 };
 use crate::{
+    backend::ContainerRuntime as _,
+    host::mounts,
     runtime::{ContainerState, RunState, Runtime},
     util::pod_object,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Enough for a slow disk. A share that hangs must not keep the other pods running.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns once each pod has exited or used up its grace period. Storage drivers stop last, since other pods write
-/// through them.
+/// through them. Runs on the main thread.
 pub async fn terminate_all(runtime: &Runtime) -> io::Result<()> {
     let pods = checkpoint::load_all(&runtime.paths().pods())?.into_iter().filter_map(|(_, pod)| pod);
     let (drivers, others): (Vec<Pod>, Vec<Pod>) = pods.partition(provides_mounts);
-    for pods in [others, drivers] {
+    let (clients, others) = others.into_iter().partition(|pod| uses_remote_storage(runtime, pod));
+    for pods in [clients, others, drivers] {
         join_all(pods.iter().map(|pod| timeout(grace_period(pod).unsigned_abs(), terminate_pod(runtime, pod)))).await;
+        // Not on the runtime's pool, whose threads the process would wait for.
+        let (done, synced) = oneshot::channel();
+        thread::spawn(move || {
+            rustix::fs::sync();
+            done.send(())
+        });
+        if timeout(SYNC_TIMEOUT, synced).await.is_err() {
+            tracing::warn!("a file system does not respond, and may lose its latest writes");
+        }
     }
     Ok(())
+}
+
+/// Whether a volume is mounted from elsewhere, and so possibly from another pod.
+fn uses_remote_storage(runtime: &Runtime, pod: &Pod) -> bool {
+    let Some(inputs) = runtime.sandbox_dir(uid(pod)).and_then(|dir| Inputs::load(&dir)) else { return false };
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let mut candidates = volumes.filter(|it| it.csi.is_some() || it.nfs.is_some() || claim_of(pod, it).is_some());
+    candidates.any(|volume| inputs.volume_path(&volume.name).is_some_and(mounts::is_mounted))
 }
 
 fn provides_mounts(pod: &Pod) -> bool {

@@ -54,7 +54,7 @@ use crate::{
     host::lsm::SecurityModules,
     probe::{self, ProbeSpec, Report},
     runtime::{ContainerId, RunState, SandboxState},
-    util::{blocking, fs_tree::TreeUsage, pod_object::is_static},
+    util::{blocking::in_place, fs_tree::TreeUsage, pod_object::is_static},
 };
 
 /// More consecutive plans than this indicate a planner bug.
@@ -666,7 +666,7 @@ impl Worker {
             status.pod_ips = Some(ips.collect());
         }
         pod.status = Some(status);
-        if let Err(error) = blocking::in_place(|| checkpoint::save(&dir, &pod)) {
+        if let Err(error) = in_place(|| checkpoint::save(&dir, &pod)) {
             tracing::warn!(pod = uid(&self.pod), %error, "failed to write pod checkpoint");
         }
     }
@@ -676,7 +676,8 @@ impl Worker {
         if self.state.volumes == Step::Done
             && self.state.has_sandbox()
             && let Some(dir) = inputs::directory(&self.context, &self.pod)
-            && let Err(error) = Inputs::new(&self.pod, &self.volumes.prepared, &self.volumes.sources).save(&dir)
+            && let Err(error) =
+                in_place(|| Inputs::new(&self.pod, &self.volumes.prepared, &self.volumes.sources).save(&dir))
         {
             tracing::warn!(pod = uid(&self.pod), %error, "failed to save the inputs for restarts without an API server");
             // Each refresh tries again, and the poll starts one only after a change.
@@ -689,7 +690,8 @@ impl Worker {
     /// Continues with what an earlier agent saved. Volumes count as mounted only while the sandbox is alive, and are
     /// refreshed at once.
     async fn load_inputs(&mut self) {
-        let Some(saved) = inputs::directory(&self.context, &self.pod).and_then(|dir| Inputs::load(&dir)) else {
+        let Some(saved) = inputs::directory(&self.context, &self.pod).and_then(|dir| in_place(|| Inputs::load(&dir)))
+        else {
             return;
         };
         if self.state.sandbox == Step::Done {

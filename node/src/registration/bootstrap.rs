@@ -29,7 +29,7 @@ use crate::{
     Config, Error,
     paths::Paths,
     registration::server_list,
-    util::{state_files, tls},
+    util::{blocking::in_place, state_files, tls},
 };
 
 /// Backoff bounds for retrying the servers.
@@ -165,13 +165,15 @@ pub enum JoinFailure {
 
 /// Returns the stored identity and its node name.
 pub fn stored_identity(dir: &Path) -> Result<Option<(Identity, String)>, Error> {
-    let Some(stored) = load(dir)? else { return Ok(None) };
-    let name = first_der(&stored.certificate).and_then(|der| {
-        let (_, certificate) = X509Certificate::from_der(&der).ok()?;
-        let mut names = certificate.subject().iter_common_name();
-        names.find_map(|cn| Some(cn.as_str().ok()?.strip_prefix("system:node:")?.to_owned()))
-    });
-    Ok(name.map(|name| (stored, name)))
+    in_place(|| {
+        let Some(stored) = load(dir)? else { return Ok(None) };
+        let name = first_der(&stored.certificate).and_then(|der| {
+            let (_, certificate) = X509Certificate::from_der(&der).ok()?;
+            let mut names = certificate.subject().iter_common_name();
+            names.find_map(|cn| Some(cn.as_str().ok()?.strip_prefix("system:node:")?.to_owned()))
+        });
+        Ok(name.map(|name| (stored, name)))
+    })
 }
 
 /// Returns the name that this data directory joined under, if any. The hostname may have changed since.
@@ -227,7 +229,8 @@ pub fn servers(config: &Config, dir: &Path) -> Result<Vec<String>, Error> {
 /// Returns the stored identity if it is usable, or else joins for a new one.
 pub async fn load_or_join(join_params: &JoinParams<'_>) -> Result<Identity, Error> {
     let token = join_params.token.map(Token::parse).transpose()?;
-    let current_identity = load(&join_params.dir)?.filter(|stored| is_for_node(stored, join_params.node_name));
+    let current_identity =
+        in_place(|| load(&join_params.dir))?.filter(|stored| is_for_node(stored, join_params.node_name));
     // A token from before a CA rotation stays in the agent's configuration, but is of no use.
     let token = token.filter(|token| current_identity.as_ref().is_none_or(|it| !token.pins_any(&it.trust.former_cas)));
     if let Some(stored) = &current_identity
@@ -235,7 +238,7 @@ pub async fn load_or_join(join_params: &JoinParams<'_>) -> Result<Identity, Erro
     {
         return Ok(stored.clone());
     }
-    let has_joined = join_params.dir.join(NAME_FILE).exists();
+    let has_joined = in_place(|| join_params.dir.join(NAME_FILE).exists());
     // A node whose IP changed needs no token; it authenticates with its certificate.
     let Some(token) = token.or_else(|| Token::for_identity(current_identity.as_ref()?, Timestamp::now())) else {
         return Err(Error::Refused(match stored_identity(&join_params.dir)? {
@@ -258,20 +261,20 @@ pub async fn load_or_join(join_params: &JoinParams<'_>) -> Result<Identity, Erro
         }));
     };
     let secret_path = join_params.dir.join(SECRET_FILE);
-    let has_lost_secret = has_joined && !secret_path.exists();
+    let has_lost_secret = has_joined && !in_place(|| secret_path.exists());
     let secret = secret(&join_params.dir)?;
     let (identity, servers) = match join(join_params, &token, current_identity.as_ref(), &secret).await {
         Err(Error::Refused(reason)) if has_lost_secret => {
             // No server knows the new secret, and it would hide that the old one is missing.
-            fs::remove_file(&secret_path).map_err(Error::io("remove", &secret_path))?;
+            in_place(|| fs::remove_file(&secret_path)).map_err(Error::io("remove", &secret_path))?;
             let path = secret_path.display();
             return Err(Error::Refused(format!("{path} is missing: put it back, if you have it; {reason}")));
         }
         joined => joined?,
     };
     let identity = keep_cluster_settings(current_identity, identity);
-    save(&join_params.dir, &identity)?;
-    server_list::save(&join_params.dir, &servers)?;
+    in_place(|| save(&join_params.dir, &identity))?;
+    in_place(|| server_list::save(&join_params.dir, &servers))?;
     Ok(identity)
 }
 

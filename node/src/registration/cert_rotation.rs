@@ -17,7 +17,7 @@ use crate::{
         cert_metrics::CertificateMetrics,
         trust,
     },
-    util::tls::ServingConfig,
+    util::{blocking::in_place, tls::ServingConfig},
 };
 
 /// Bounds a sleep, since the wall clock can jump and keeps running during suspend.
@@ -166,7 +166,7 @@ impl Renewal {
             config.sessions.enforce(next.client_policy());
         });
         self.metrics.set_identity(&next);
-        bootstrap::save(&self.dir, &next)?;
+        in_place(|| bootstrap::save(&self.dir, &next))?;
         self.identity = next;
         Ok(())
     }

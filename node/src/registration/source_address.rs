@@ -27,7 +27,7 @@ impl Fallback {
     }
 }
 
-/// Assigns the offline address if a server's own node starts on a machine that has no other.
+/// Assigns the offline address if a server's own node starts on a machine that has no other. Runs on the main thread.
 pub async fn ensure_address(config: &Config) -> Result<(), Error> {
     // As on the bridge of a development cluster, or on a VPN tunnel.
     let is_configured = |ip: &IpAddr| config.node_ips.is_some() && !ip.is_loopback() && host_address::is_assigned(*ip);

@@ -31,6 +31,7 @@ use crate::{
         APPARMOR_MARKER_FILE, BIND_SOURCES_FILE, Create, Exit, IdRange, Request, RunState, SECCOMP_FILTER_FILE,
         SandboxSpec, ShimResponse, read_exit, user_namespace_path,
     },
+    util::blocking::in_place,
 };
 
 /// The limit on the `VOLUME` paths taken from an image's config. Images declare a handful.
@@ -59,7 +60,7 @@ impl Runtime {
         let id = ContainerId { pod_uid: spec.pod_uid.clone(), name: spec.name.clone(), attempt: spec.attempt };
         let sandbox = self.read_spec(&id.pod_uid).ok_or_else(|| Error::NoSandbox { uid: id.pod_uid.clone() })?;
         let bundle = self.bundle(&id);
-        if bundle.exists() {
+        if in_place(|| bundle.exists()) {
             // A bundle is an error if its container exists. Otherwise an agent stopped before creating the container:
             // remove the bundle and start over.
             if self.status(&id.pod_uid).await?.iter().any(|c| c.id == id) {
@@ -349,7 +350,7 @@ impl Runtime {
         tokio::task::spawn_blocking(work).await.map_err(|e| Error::io("remove", "container")(io::Error::other(e)))?
     }
 
-    /// Returns the pod's containers. Falls back to exit records if the shim is gone.
+    /// Returns the pod's containers. Falls back to exit records if the shim is gone. Touches no disk.
     pub async fn status(&self, pod_uid: &str) -> Result<Vec<ContainerState>, Error> {
         let dir = self.pod_dir(pod_uid);
         if !dir.exists() {

@@ -1,18 +1,22 @@
-//! Exec and attach for running containers.
+//! Exec and attach for running containers. Touches no disk.
 
-use std::fs;
-use std::io;
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
-use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::{
+    fs, io,
+    os::fd::{AsRawFd, OwnedFd, RawFd},
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    task::{Context, Poll, ready},
+    time::Duration,
+};
 
 use nix::fcntl::OFlag;
-use tokio::io::unix::AsyncFd;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
-use tokio::net::unix::pipe;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf, unix::AsyncFd},
+    net::unix::pipe,
+};
 
 use super::{
     Error, Runtime, oci,

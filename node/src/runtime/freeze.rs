@@ -1,7 +1,7 @@
 //! Freezes pods for a backup.
 //!
 //! Invariant: no pod stays frozen. A separate process holds the freeze until the agent releases it, dies or runs out of
-//! time. The agent thaws the pods if that process dies, and at its next start if both do.
+//! time. The agent thaws the pods if that process dies, and at its next start if both do. Touches no disk.
 
 use std::{
     io,

@@ -25,7 +25,7 @@ pub struct LiveContainer {
     pub state: RunState,
 }
 
-/// `uid` must be a single path component.
+/// `uid` must be a single path component. Touches no disk.
 pub async fn ask_shim(run_dir: &Path, uid: &str) -> ShimView {
     let dir = run_dir.join("pods").join(uid);
     let call = shim_client::call_once(&dir, uid, "ask for the status of pod", uid, &Request::Status);

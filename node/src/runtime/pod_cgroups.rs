@@ -1,16 +1,16 @@
 //! The runtime's operations on the cgroups of pods: the ceiling on all of them, resizing, and usage.
 //!
 //! `tree` has the node's cgroups and their limits, and `settings` what the node's flags decide about them.
+//! Touches no disk.
 
 mod settings;
 mod tree;
 
 use std::{io, path::PathBuf};
 
-use utils::AtomicFile;
-
 pub use settings::{AllocatableLimits, CgroupSettings, SwapBehavior};
 pub(crate) use tree::CgroupTree;
+use utils::AtomicFile;
 
 use super::{ContainerId, Error, PodUsage, Qos, Resources, Runtime, SandboxSpec};
 use crate::{

@@ -1,10 +1,11 @@
 //! Pod sandboxes: starts, adopts and removes shims.
 
-use std::fs;
-use std::io;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::{
+    fs, io,
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use super::{
     Error, IdPool, Runtime,
@@ -18,7 +19,7 @@ use crate::{
     host::mounts,
     paths::component,
     protocol::{IdRange, LOG_FILE, NAMESPACES_DIR, PID_FILE, Request, SANDBOX_FILE, SandboxSpec, ShimResponse},
-    util::fs_tree,
+    util::{blocking::in_place, fs_tree},
 };
 
 /// A shim that has not exited within this time is killed, and the agent cleans up.
@@ -29,7 +30,7 @@ const POD_DIR_MODE: u32 = 0o700;
 
 impl Runtime {
     /// Starts the pod's shim, which creates and pins its namespaces. Fails if the pod already has a sandbox; any other
-    /// failure is cleaned up.
+    /// failure is cleaned up. Touches no disk.
     pub async fn create_sandbox(&self, spec: &SandboxSpec) -> Result<Sandbox, Error> {
         component(&spec.uid).map_err(Error::invalid_name("pod uid"))?;
         // Admission already rejects these; check again so that no other path can set host sysctls.
@@ -78,14 +79,14 @@ impl Runtime {
     }
 
     async fn bring_up(&self, dir: &Path, spec: &SandboxSpec) -> Result<Sandbox, Error> {
-        let spec = self.write_spec(dir, spec)?;
+        let spec = in_place(|| self.write_spec(dir, spec))?;
         let subject = format!("pod {}/{}", spec.namespace, spec.name);
         if let Some(program) = &spec.external_runtime {
             handlers::check_version(program)
                 .await
                 .map_err(|message| Error::Invalid { subject: subject.clone(), message })?;
         }
-        fs::create_dir_all(&spec.log_dir).map_err(Error::io("create directory", &spec.log_dir))?;
+        in_place(|| fs::create_dir_all(&spec.log_dir)).map_err(Error::io("create directory", &spec.log_dir))?;
         let runtime = self.clone();
         let created = tokio::task::spawn_blocking(move || runtime.create_pod_cgroup(&spec).map(|()| spec)).await;
         let spec = created.map_err(|e| Error::io("create the cgroup of", dir)(io::Error::other(e)))??;
@@ -99,6 +100,7 @@ impl Runtime {
         Ok(self.sandbox(spec, SandboxState::Ready))
     }
 
+    /// Touches no disk.
     fn shim_died(&self, error: io::Error, dir: &Path, subject: &str) -> Error {
         if error.kind() == io::ErrorKind::TimedOut {
             return connection_error(error, subject, "start", subject);
@@ -108,7 +110,7 @@ impl Runtime {
         Error::Shim { operation: "start", subject: subject.to_owned(), message }
     }
 
-    /// Converts the shim's notifications into events until the shim exits.
+    /// Converts the shim's notifications into events until the shim exits. Touches no disk.
     async fn watch(&self, uid: &str, mut connection: ShimConnection) -> Result<(), Error> {
         if !self.watched_pods().insert(uid.to_owned()) {
             return Ok(());
@@ -140,7 +142,7 @@ impl Runtime {
         let _ = self.inner.events.send(RuntimeEvent { pod_uid: uid.to_owned(), change });
     }
 
-    /// Lists all sandboxes on this node, adopting those whose shims are alive.
+    /// Lists all sandboxes on this node, adopting those whose shims are alive. Touches no disk.
     pub async fn sandboxes(&self) -> Result<Vec<Sandbox>, Error> {
         let root = self.inner.config.run_dir.join("pods");
         let entries = match fs::read_dir(&root) {
@@ -180,12 +182,13 @@ impl Runtime {
         Sandbox { uid: spec.uid.clone(), spec, netns, state }
     }
 
+    /// Touches no disk.
     pub(super) fn read_spec(&self, uid: &str) -> Option<SandboxSpec> {
         let bytes = fs::read(self.pod_dir(uid).join(SANDBOX_FILE)).ok()?;
         serde_json::from_slice(&bytes).ok().filter(|s: &SandboxSpec| s.uid == uid)
     }
 
-    /// Returns the specs of all sandboxes, except those that are being created or removed.
+    /// Returns the specs of all sandboxes, except those that are being created or removed. Touches no disk.
     pub(super) fn read_all_specs(&self) -> io::Result<Vec<SandboxSpec>> {
         let mut specs = Vec::new();
         for entry in fs::read_dir(self.inner.config.run_dir.join("pods"))? {

@@ -1,14 +1,17 @@
-//! The client for a shim's socket.
+//! The client for a shim's socket. Touches no disk.
 
-use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
-use std::os::unix::net::{UnixListener, UnixStream as StdStream};
-use std::path::Path;
-use std::time::Duration;
+use std::{
+    io,
+    os::{
+        fd::{AsFd, AsRawFd, OwnedFd, RawFd},
+        unix::net::{UnixListener, UnixStream as StdStream},
+    },
+    path::Path,
+    time::Duration,
+};
 
 use serde::Serialize;
-use tokio::io::Interest;
-use tokio::net::UnixStream;
+use tokio::{io::Interest, net::UnixStream};
 
 use super::error::Error;
 use crate::protocol::{FrameReader, Request, SOCKET, ShimResponse, send};

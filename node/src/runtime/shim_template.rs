@@ -1,4 +1,5 @@
 //! Starts shims through their template process, which is started for the first pod and replaced if it fails.
+//! Touches no disk.
 
 use std::{
     fs, io,

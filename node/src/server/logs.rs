@@ -20,6 +20,7 @@ use crate::{
     logs::{NextFile, Options, Reader, Watcher, attempts},
     paths::Paths,
     runtime::{RunState, RuntimeEvent},
+    util::blocking::for_request,
 };
 
 /// Chunks buffered for a slow client.
@@ -38,7 +39,7 @@ pub(super) async fn handle(state: State<KubeletState>, path: NamedPath, uri: Uri
         Err(text) => return (StatusCode::BAD_REQUEST, text).into_response(),
     };
     let previous = query_flag(&query, "previous");
-    let (attempt, file) = match select_log_file(&state.paths, &target, previous) {
+    let (attempt, file) = match for_request(|| select_log_file(&state.paths, &target, previous)).await {
         Ok(chosen) => chosen,
         Err(missing) => return missing.into_response(),
     };

@@ -4,28 +4,32 @@ use std::{fs, io, os::unix::fs::PermissionsExt, path::Path};
 
 use utils::AtomicFile;
 
-use crate::Error;
+use crate::{Error, util::blocking::in_place};
 
 /// Reads a file; `None` if it does not exist.
 pub fn read(dir: &Path, name: &str) -> Result<Option<String>, Error> {
-    let path = dir.join(name);
-    match fs::read_to_string(&path) {
-        Ok(text) => Ok(Some(text)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(Error::io("read", path)(error)),
-    }
+    in_place(|| {
+        let path = dir.join(name);
+        match fs::read_to_string(&path) {
+            Ok(text) => Ok(Some(text)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(Error::io("read", path)(error)),
+        }
+    })
 }
 
 /// Writes a file atomically, also across a power failure.
 pub fn write(dir: &Path, name: &str, text: &str) -> Result<(), Error> {
-    fs::create_dir_all(dir).map_err(Error::io("create", dir))?;
-    fs::set_permissions(dir, fs::Permissions::from_mode(0o700)).map_err(Error::io("protect", dir))?;
-    let path = dir.join(name);
-    // Skip unchanged content, so that the agent can start on a full disk.
-    if fs::read(&path).is_ok_and(|current| current == text.as_bytes()) {
-        return Ok(());
-    }
-    AtomicFile::new(&path).write(text).map_err(Error::io("write", &path))
+    in_place(|| {
+        fs::create_dir_all(dir).map_err(Error::io("create", dir))?;
+        fs::set_permissions(dir, fs::Permissions::from_mode(0o700)).map_err(Error::io("protect", dir))?;
+        let path = dir.join(name);
+        // Skip unchanged content, so that the agent can start on a full disk.
+        if fs::read(&path).is_ok_and(|current| current == text.as_bytes()) {
+            return Ok(());
+        }
+        AtomicFile::new(&path).write(text).map_err(Error::io("write", &path))
+    })
 }
 
 #[cfg(test)]

@@ -11,7 +11,10 @@ use std::{
 use nix::fcntl::{Flock, FlockArg};
 
 use super::{blob_dir::BlobDir, warn_on_failure};
-use crate::image::{Endpoint, import::bytes_digest, registry_config::is_loopback, saved::LayerCache};
+use crate::{
+    image::{Endpoint, import::bytes_digest, registry_config::is_loopback, saved::LayerCache},
+    util::blocking::in_place,
+};
 
 /// Room for 4096 names.
 const MAX_REFERENCE_BYTES: u64 = 16 << 20;
@@ -80,7 +83,7 @@ impl ImageCache {
     /// Waits until no other node of this machine downloads the layer. The lock only saves work, so it may fail.
     pub async fn lock_download(&self, digest: &str) -> Option<Flock<fs::File>> {
         let name = digest.strip_prefix("sha256:")?.get(..LOCK_NAME_LEN)?;
-        let mut file = fs::File::create(self.locks.join(name)).ok()?;
+        let mut file = in_place(|| fs::File::create(self.locks.join(name))).ok()?;
         let acquire = async move {
             loop {
                 match Flock::lock(file, FlockArg::LockExclusiveNonblock) {

@@ -23,11 +23,14 @@ use tokio::{
 };
 
 use super::{BlobKind, Peers, warn_on_failure};
-use crate::image::{
-    Image, ImageError, ImageStore, Reference,
-    import::{ImportOptions, import, import_error},
-    size_limits::Budget,
-    store::{TempEntry, run_blocking},
+use crate::{
+    image::{
+        Image, ImageError, ImageStore, Reference,
+        import::{ImportOptions, import, import_error},
+        size_limits::Budget,
+        store::{TempEntry, run_blocking},
+    },
+    util::blocking::in_place,
 };
 
 /// The namespace and name of the ConfigMap that has a [`ClusterImport`] for each image name. Every node may read it.
@@ -95,7 +98,7 @@ impl ImageStore {
         let (Some(peers), Ok(reference)) = (self.peers(), Reference::parse(name)) else { return Ok(()) };
         self.fetch_by_name(peers, &reference).await?;
         // An import is recorded under the archive's name, which usually has no digest.
-        if reference.tag.is_some() && reference.digest.is_some() && self.get(name).is_none() {
+        if reference.tag.is_some() && reference.digest.is_some() && in_place(|| self.get(name)).is_none() {
             self.fetch_by_name(peers, &Reference { digest: None, ..reference }).await?;
         }
         Ok(())
@@ -103,10 +106,10 @@ impl ImageStore {
 
     async fn fetch_by_name(&self, peers: &Peers, reference: &Reference) -> Result<(), ImageError> {
         let name = reference.to_string();
-        let max_age = if self.get(&name).is_some() { LOOKUP_TTL } else { Duration::ZERO };
+        let max_age = if in_place(|| self.get(&name)).is_some() { LOOKUP_TTL } else { Duration::ZERO };
         let Some(latest) = latest_import(peers, &name, max_age).await else { return Ok(()) };
         let _download = self.inner.layer_locks.acquire(&latest.digest).await;
-        if !self.needs_import(&name, &latest) {
+        if !in_place(|| self.needs_import(&name, &latest)) {
             return Ok(());
         }
         let lost =
@@ -174,7 +177,9 @@ impl ImageStore {
     }
 
     pub(in crate::image) fn applied_imports(&self) -> BTreeMap<String, ClusterImport> {
-        serde_json::from_slice(&fs::read(self.root().join(STATE_FILE)).unwrap_or_default()).unwrap_or_default()
+        in_place(|| {
+            serde_json::from_slice(&fs::read(self.root().join(STATE_FILE)).unwrap_or_default()).unwrap_or_default()
+        })
     }
 }
 

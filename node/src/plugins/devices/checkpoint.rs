@@ -6,7 +6,7 @@ use std::{fs, io, path::Path};
 use serde::{Serialize, de::DeserializeOwned};
 use utils::with_causes;
 
-use crate::util::state_files;
+use crate::util::{blocking::in_place, state_files};
 
 pub fn read<T: DeserializeOwned + Default>(dir: &Path, name: &str) -> Result<T, String> {
     let Some(text) = state_files::read(dir, name).map_err(|error| with_causes(&error))? else {
@@ -17,19 +17,21 @@ pub fn read<T: DeserializeOwned + Default>(dir: &Path, name: &str) -> Result<T, 
 
 /// Reads the checkpoints of all pods except the one in `dir`.
 pub fn read_other_pods<T: DeserializeOwned + Default>(pods: &Path, dir: &Path, name: &str) -> Result<Vec<T>, String> {
-    let failed = |error: io::Error| format!("read {}: {error}", pods.display());
-    let entries = match fs::read_dir(pods) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(failed)?,
-    };
-    let mut others = Vec::new();
-    for entry in entries {
-        let other = entry.map_err(failed)?.path();
-        if other != dir && other.is_dir() {
-            others.push(read(&other, name)?);
+    in_place(|| {
+        let failed = |error: io::Error| format!("read {}: {error}", pods.display());
+        let entries = match fs::read_dir(pods) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries.map_err(failed)?,
+        };
+        let mut others = Vec::new();
+        for entry in entries {
+            let other = entry.map_err(failed)?.path();
+            if other != dir && other.is_dir() {
+                others.push(read(&other, name)?);
+            }
         }
-    }
-    Ok(others)
+        Ok(others)
+    })
 }
 
 pub fn write(dir: &Path, name: &str, record: &impl Serialize) -> Result<(), String> {

@@ -32,7 +32,7 @@ use crate::{
             NodeUnprepareResourcesResponse,
         },
     },
-    util::keyed_mutex::KeyedMutex,
+    util::{blocking::in_place, keyed_mutex::KeyedMutex},
 };
 
 /// The checkpoint of prepared claims in a pod's directory.
@@ -281,7 +281,7 @@ impl Drivers {
     /// Unprepares a pod's claims, except those that other pods on the node use.
     pub async fn release(&self, pod_uid: &str) -> Result<(), String> {
         let dir = self.paths.pod(pod_uid).map_err(|error| error.to_string())?;
-        if !dir.join(CHECKPOINT_FILE).exists() {
+        if !in_place(|| dir.join(CHECKPOINT_FILE).exists()) {
             return Ok(());
         }
         let mut prepared_claims = read_checkpoint(&dir)?;
@@ -300,7 +300,8 @@ impl Drivers {
             prepared_claims.pop();
             checkpoint::write(&dir, CHECKPOINT_FILE, &prepared_claims)?;
         }
-        std::fs::remove_file(dir.join(CHECKPOINT_FILE)).map_err(|error| format!("remove {CHECKPOINT_FILE}: {error}"))
+        in_place(|| std::fs::remove_file(dir.join(CHECKPOINT_FILE)))
+            .map_err(|error| format!("remove {CHECKPOINT_FILE}: {error}"))
     }
 }
 

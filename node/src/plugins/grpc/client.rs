@@ -23,7 +23,7 @@ use tonic::{Code, Status, Streaming, body::Body, client::Grpc};
 use tonic_prost::ProstCodec;
 
 use super::{Error, failed};
-use crate::util::socket_path::ShortPath;
+use crate::util::{blocking::in_place, socket_path::ShortPath};
 
 /// The size limit for messages from local plugins.
 const MAX_MESSAGE_BYTES: usize = 4 << 20;
@@ -55,7 +55,7 @@ impl GrpcClient {
     /// Connects to a Unix socket.
     pub async fn connect_unix(socket: &Path) -> Result<GrpcClient, Error> {
         let connected = async {
-            let short = ShortPath::to(socket)?;
+            let short = in_place(|| ShortPath::to(socket))?;
             UnixStream::connect(short.path()).await
         };
         let stream: io::Result<UnixStream> = connected.await;
