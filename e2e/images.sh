@@ -7,7 +7,9 @@
 #   nginx2   the same with another answer
 #   postgres a database, if it is asked for: it is large (postgresql-15)
 #   etcd     with etcdctl, if it is asked for (etcd-server, etcd-client)
-# usage: images.sh DIR [postgres] [etcd]
+#   mariadb  with its client, if it is asked for (mariadb-server-core, mariadb-client-core)
+#   large    asleep beside 1 GB of files, if it is asked for
+# usage: images.sh DIR [postgres] [etcd] [mariadb] [large]
 set -euo pipefail
 dir=${1:?usage: images.sh DIR}; asked=" ${*:2} "
 blobs=$dir/oci/blobs/sha256
@@ -85,6 +87,19 @@ if [[ $asked = *" postgres "* ]]; then
   { cat "$base/etc/passwd"; echo 'postgres:x:999:999:postgres:/:/bin/sh'; } >"$db/etc/passwd"
   layer db
   image postgres '["sh"]' "$base_layer" "$layer:$diff"
+fi
+if [[ $asked = *" mariadb "* ]]; then
+  add "$dir/mariadb" /usr/sbin/mariadbd /usr/bin/mariadb
+  cp -r --parents /usr/share/mysql "$dir/mariadb"
+  layer mariadb
+  image mariadb '["sh"]' "$base_layer" "$layer:$diff"
+fi
+if [[ $asked = *" large "* ]]; then
+  mkdir "$dir/large"
+  head -c 1GB <(yes) | split -b 1MB - "$dir/large/file-"
+  layer large
+  rm -r "$dir/large"
+  image large '["sleep","2147483647"]' "$base_layer" "$layer:$diff"
 fi
 if [[ $asked = *" etcd "* ]]; then
   add "$dir/etcd" /usr/bin/{etcd,etcdctl}

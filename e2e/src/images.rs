@@ -10,6 +10,7 @@ use std::{
 use anyhow::{Context, Result};
 
 use crate::{
+    Cluster,
     host::{Host, sh},
     registry::{Registry, STORAGE_DIR},
 };
@@ -32,6 +33,12 @@ pub fn start_registry(host: Host, dir: &Path) -> Result<Registry> {
     })?;
     sh(&format!("cp -r {} {}", prepared.join(STORAGE_DIR).display(), dir.display()))?;
     Registry::start(host, dir)
+}
+
+/// Pushes an image that `images.sh` builds only on request.
+pub fn push_optional(cluster: &Cluster, name: &str) -> Result<()> {
+    sh(&format!("{}/images.sh {} {name}", env!("CARGO_MANIFEST_DIR"), cluster.path("images").display()))?;
+    cluster.registry.push(&cluster.path("images/oci"), name, &format!("library/{name}:latest"))
 }
 
 /// Returns an OCI layout with the images `busybox`, `demo` (port 3000), `nginx` (responds with

@@ -38,7 +38,7 @@ random:
 long-test: old-kubectl
 	$(call second-tier,not default() & not ($(OWN_TARGET_TESTS)))
 
-LIFECYCLE_PACKAGES := attr knot pebble postgresql-15 restic xfsprogs
+LIFECYCLE_PACKAGES := attr bindfs knot mariadb-client-core mariadb-server-core pebble postgresql-15 restic xfsprogs
 
 lifecycle: export OPERATOR_SEED ?= $(SEED)
 lifecycle: $(REFERENCE)/etcd

@@ -4,4 +4,5 @@ mod backups;
 mod identity;
 mod peers;
 mod restore;
+mod two_clusters;
 mod volumes;

@@ -2,4 +2,6 @@
 
 mod data_directory;
 mod faults;
+pub mod share;
+mod slow;
 pub mod small_disk;

@@ -1,7 +1,7 @@
 //! PostgreSQL in the pod `db-0`, on a node with the label `role=db`.
 
 use anyhow::Result;
-use e2e::{Cluster, host::sh};
+use e2e::Cluster;
 use serde_json::{Value, json};
 
 use crate::backup::{self, exec};
@@ -14,8 +14,7 @@ const START: &str = "[ -s $PGDATA/PG_VERSION ] || initdb --auth=trust --locale=C
     exec postgres -k /tmp -h 0.0.0.0 -c max_wal_size=128MB";
 
 pub fn push_image(cluster: &Cluster) -> Result<()> {
-    sh(&format!("{}/images.sh {} postgres", env!("CARGO_MANIFEST_DIR"), cluster.path("images").display()))?;
-    cluster.registry.push(&cluster.path("images/oci"), "postgres", "library/postgres:latest")
+    e2e::images::push_optional(cluster, "postgres")
 }
 
 /// The write-ahead log has a volume of its own, so the database starts only if both are of the same instant.

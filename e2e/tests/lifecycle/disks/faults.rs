@@ -75,6 +75,20 @@ fn server_whose_disk_hangs_is_not_ready() -> Result<()> {
     cluster.wait("a ready server", DEADLINE, || hung.get_raw(&cluster, "/readyz").map(Some)).map(drop)
 }
 
+#[test]
+fn single_server_whose_disk_hangs_is_not_ready() -> Result<()> {
+    let mut cluster = Cluster::start("hung-single", &[])?;
+    cluster.stop_server()?;
+    let disk = SmallDisk::with_size(&cluster, cluster.path("m/store"), 1 << 30)?;
+    cluster.start_server()?;
+    disk.freeze()?;
+    ensure!(cluster.kubectl(&["--request-timeout=5s", "create", "configmap", "late"]).is_err());
+    let readyz = || cluster.kubectl(&["--request-timeout=20s", "get", "--raw", "/readyz?verbose"]);
+    cluster.wait("a failed check", DEADLINE, || Ok(readyz().err().filter(|it| it.to_string().contains("[-]etcd"))))?;
+    drop(disk);
+    cluster.wait("a ready server", DEADLINE, || readyz().map(Some)).map(drop)
+}
+
 fn wait_for_fault(cluster: &Cluster, node: &str, condition: &str, text: &str) -> Result<()> {
     let message = format!("jsonpath={{.status.conditions[?(@.type=='{condition}')].message}}");
     cluster.wait(text, DEADLINE, || {

@@ -20,17 +20,59 @@ const EXT4_GOING_FLAGS_NOLOGFLUSH: u32 = 2;
 /// Dropping it thaws it. The cluster unmounts it.
 pub struct SmallDisk {
     dir: PathBuf,
+    image: PathBuf,
 }
 
 impl SmallDisk {
     pub fn mount(cluster: &Cluster, dir: PathBuf) -> Result<SmallDisk> {
+        SmallDisk::with_size(cluster, dir, DISK_BYTES)
+    }
+
+    /// The disk starts with the files that `dir` has.
+    pub fn with_size(cluster: &Cluster, dir: PathBuf, bytes: u64) -> Result<SmallDisk> {
+        let image = cluster.path(&format!("disk-{}", fastrand::u32(..)));
         sh(&format!(
-            "set -e; truncate -s {DISK_BYTES} {image}; mkfs.ext4 -q -b 4096 -m 0 {image}
-             mkdir -p {dir}; mount -o loop {image} {dir}; mountpoint -q {dir}; rmdir {dir}/lost+found",
-            image = cluster.path("disk").display(),
+            "set -e; mkdir -p {dir}; truncate -s {bytes} {image}; mkfs.ext4 -q -b 4096 -m 0 -d {dir} {image}
+            mount -o loop {image} {dir}; mountpoint -q {dir}; rmdir {dir}/lost+found",
+            image = image.display(),
             dir = dir.display(),
         ))?;
-        Ok(SmallDisk { dir })
+        Ok(SmallDisk { dir, image })
+    }
+
+    /// Limits writes in the present cgroups whose paths match a pattern. Zero means no limit.
+    pub fn throttle(&self, cgroups: &str, bytes_per_second: u32, writes_per_second: u32) -> Result<()> {
+        self.if_mounted("true")?;
+        let unified = format!("wbps={bytes_per_second} wiops={writes_per_second}").replace("=0", "=max");
+        sh(&format!(
+            r#"device=$(mountpoint -d {dir})
+            limit() {{
+              for file in $(find /sys/fs/cgroup -path "{cgroups}/$1"); do echo $device $2 >$file && is_set=1; done
+            }}
+            limit io.max '{unified}'
+            limit blkio.throttle.write_bps_device {bytes_per_second}
+            limit blkio.throttle.write_iops_device {writes_per_second}
+            [ -n "$is_set" ]"#,
+            dir = self.dir.display()
+        ))
+    }
+
+    pub fn unthrottle(&self) -> Result<()> {
+        self.throttle("*", 0, 0)
+    }
+
+    pub fn thaw(&self) -> Result<()> {
+        self.if_mounted("fsfreeze --unfreeze")
+    }
+
+    pub fn make_writable(&self) -> Result<()> {
+        self.if_mounted("mount -o remount,rw")
+    }
+
+    /// Repairs a failed disk that nothing uses.
+    pub fn mount_again(&self) -> Result<()> {
+        self.if_mounted("umount")?;
+        sh(&format!("mount -o loop {} {}", self.image.display(), self.dir.display()))
     }
 
     pub fn fill(&self) -> Result<()> {
@@ -73,6 +115,8 @@ impl SmallDisk {
 impl Drop for SmallDisk {
     fn drop(&mut self) {
         // This fails unless it is frozen.
-        let _ = self.if_mounted("fsfreeze --unfreeze");
+        let _ = self.thaw();
+        // The limits would apply to the next user of the loop device.
+        let _ = self.unthrottle();
     }
 }

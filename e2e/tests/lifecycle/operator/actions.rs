@@ -1,5 +1,6 @@
 //! The table of actions. Each starts on a healthy cluster, and may leave machines stopped or broken.
 
+mod bad_disks;
 mod clocks;
 mod disks;
 mod moves;
@@ -46,6 +47,12 @@ static ACTIONS: &[Action] = &[
     Action { name: "slow-backup", perform: overlaps::during_slow_backup },
     Action { name: "move-volume", perform: moves::beside_job },
     Action { name: "interrupt-move", perform: moves::interrupted },
+    Action { name: "drain-target", perform: moves::beside_drain },
+    Action { name: "throttle-disk", perform: bad_disks::throttle },
+    Action { name: "freeze-disk", perform: bad_disks::freeze_on_leader },
+    Action { name: "read-only-disk", perform: bad_disks::make_read_only },
+    Action { name: "fail-disk", perform: bad_disks::fail },
+    Action { name: "hang-share", perform: bad_disks::hang_share },
 ];
 
 /// Returns the actions in a comma-separated list, or all.

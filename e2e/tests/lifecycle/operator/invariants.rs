@@ -3,12 +3,14 @@
 //! - The store and the volumes accept writes, and have every write in the ledger. The ledger goes back only when the
 //!   operator restores a cluster that has no quorum, or replaces the idle volume.
 //! - Every server accepts the original credentials. Only a CA rotation ends the admin's certificate.
+//! - While a majority of the servers and a node are healthy, a new Deployment becomes Ready there.
 //! - A backup or snapshot that reported success restores, with all that was acknowledged before it started.
 
 use std::{fs, mem, path::PathBuf};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use e2e::wait;
+use serde_json::json;
 
 use super::{
     DEADLINE,
@@ -39,6 +41,18 @@ impl Operator {
         }
         let versions = &ledger.idle_versions[usize::from(self.is_idle_overwritten)..];
         check_files("the idle volume", versions, &read_files(&self.volume_dir(IDLE)?)?)
+    }
+
+    pub fn check_new_deployment(&mut self, node: &str) -> Result<()> {
+        let name = format!("probe-{}", self.next_number());
+        let labels = json!({"app": name});
+        let pod = json!({"nodeSelector": {"kubernetes.io/hostname": node}, "terminationGracePeriodSeconds": 0,
+            "containers": [{"name": "c", "image": "busybox", "args": ["sleep", "9999"]}]});
+        self.apply(&json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},
+            "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod}}}))?;
+        self.kubectl(&format!("rollout status deployment/{name} --timeout=20s"))
+            .context("a new Deployment is not Ready")?;
+        self.kubectl(&format!("delete deployment/{name} --ignore-not-found")).map(drop)
     }
 
     pub fn check_new_restore_points(&mut self) -> Result<()> {

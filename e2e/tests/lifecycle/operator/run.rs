@@ -1,12 +1,14 @@
 //! The operator's cluster, and one step of a run.
 
-use std::{fs, ops::Range};
+use std::{collections::BTreeMap, fs, ops::Range};
 
 use anyhow::{Context, Result};
-use e2e::{Cluster, api::Api, host::Host};
+use e2e::{Cluster, api::Api, host::Host, wait};
 use fastrand::Rng;
+use serde_json::Value;
 
 use super::{
+    DEADLINE,
     actions::Action,
     jobs::Job,
     ledger::{Files, Ledger, RestorePoint},
@@ -14,6 +16,7 @@ use super::{
     volumes::{JOURNALS, read_journal},
     writer::Writer,
 };
+use crate::disks::small_disk::SmallDisk;
 
 /// Indexes of [`Operator::machines`]. The last server also runs the node `b`.
 pub const SERVERS: Range<usize> = 0..3;
@@ -21,6 +24,8 @@ pub const SERVERS: Range<usize> = 0..3;
 pub const AGENT: usize = 3;
 
 pub struct Operator {
+    /// By their paths in the cluster's directory. Declared first, since a process that waits for one cannot be killed.
+    pub disks: BTreeMap<String, SmallDisk>,
     pub rng: Rng,
     pub writer: Writer,
     pub machines: Vec<Machine>,
@@ -56,6 +61,10 @@ impl Operator {
         cluster.kill_agent(1)?;
         cluster.kill_server()?;
 
+        let mut disks = BTreeMap::new();
+        for path in ["a/agent/storage", "b/agent/storage", "b/agent/pods"] {
+            disks.insert(path.to_owned(), SmallDisk::with_size(&cluster, cluster.path(path), 2 << 30)?);
+        }
         let second_host = cluster.network.host(&test, "s", "10.77.0.2")?;
         let spare_host = cluster.network.host(&test, "spare", "10.77.0.50")?;
         let node_flags = |index: usize| {
@@ -76,6 +85,7 @@ impl Operator {
         ];
         let api = Api::new(&cluster.client_host, &cluster.kubeconfig())?;
         let mut operator = Operator {
+            disks,
             rng: Rng::with_seed(seed),
             writer: Writer::start(api, machines[SERVERS].iter().map(Machine::url).collect()),
             machines,
@@ -111,6 +121,8 @@ impl Operator {
         self.rng = rng;
         (action.perform)(self)?;
         self.settle()?;
+        let node = self.any_of(&["a", "b"]);
+        self.check_new_deployment(node)?;
         self.machines.iter().try_for_each(Machine::remove_set_aside)
     }
 
@@ -140,6 +152,15 @@ impl Operator {
     /// The admin's client. Only a CA rotation replaces its credentials.
     pub fn api(&self) -> Api {
         self.writer.state().api.clone()
+    }
+
+    /// Runs kubectl against the first server until it succeeds.
+    pub fn kubectl(&self, args: &str) -> Result<String> {
+        wait(args, DEADLINE, || self.cluster.kubectl(&Vec::from_iter(args.split(' '))).map(Some))
+    }
+
+    pub fn apply(&self, object: &Value) -> Result<()> {
+        wait("kubectl apply", DEADLINE, || self.cluster.apply(&object.to_string()).map(Some)).map(drop)
     }
 
     /// A client with the kubeconfig that a machine has now.

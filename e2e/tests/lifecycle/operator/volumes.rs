@@ -1,7 +1,7 @@
 //! The claims: a journal on each node, to which a pod appends, one that moves, and an idle one that no pod uses.
 
 use std::{
-    fs,
+    env, fs,
     path::{Path, PathBuf},
 };
 
@@ -35,18 +35,20 @@ pub const IDLE: Claim = Claim { name: "idle", node: "a" };
 pub const COPY: &str = "copy";
 const IDLE_FILES: usize = 6;
 
-/// A write counts as acknowledged once its ID is also in a directory outside the cluster.
-const APPEND_SCRIPT: &str = "while sleep 1; do read id </proc/sys/kernel/random/uuid; \
-                             echo $id >>/data/journal && echo $id >>/acknowledged/journal; done";
-
 impl Operator {
     pub fn create_volumes(&self) -> Result<()> {
+        let writer = env::current_exe()?.with_file_name("../examples/record-writer");
         let mut objects = vec![claim_on(IDLE.name, IDLE.node)];
         for claim in JOURNALS {
             let acknowledged = self.cluster.path(claim.name);
             fs::create_dir(&acknowledged)?;
             fs::write(acknowledged.join("journal"), "")?;
-            objects.extend([claim_on(claim.name, claim.node), writer_set(claim.name, APPEND_SCRIPT, &acknowledged)]);
+            fs::copy(&writer, acknowledged.join("writer"))
+                .context("copy the example record-writer: run `make test-build`")?;
+            objects.extend([
+                claim_on(claim.name, claim.node),
+                writer_set(claim.name, "exec /acknowledged/writer", &acknowledged),
+            ]);
         }
         self.cluster.create(&objects)?;
         let dir = self.volume_dir(IDLE)?;
@@ -98,7 +100,11 @@ impl Operator {
 }
 
 pub fn read_journal(dir: &Path) -> Result<Writes> {
-    records(&dir.join("journal"))
+    let mut writes = records(&dir.join("journal"))?;
+    for page in fs::read_dir(dir.join("pages")).into_iter().flatten() {
+        writes.insert(fs::read_to_string(page?.path())?.trim_end_matches('\0').to_owned());
+    }
+    Ok(writes)
 }
 
 pub fn read_files(dir: &Path) -> Result<Files> {

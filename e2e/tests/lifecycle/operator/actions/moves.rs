@@ -4,11 +4,18 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use e2e::{api::text, wait};
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use super::overlaps::{any_delay, interrupt_or_restart};
 use crate::{
-    operator::{DEADLINE, jobs::JOBS, process::Process, run::Operator, volumes::MOVABLE},
+    operator::{
+        DEADLINE,
+        jobs::JOBS,
+        process::Process,
+        run::Operator,
+        volumes::{IDLE, JOURNALS, MOVABLE},
+    },
     volume_move::fixture::{MOVE_ANNOTATION, node_of, other_node, storage_entries, volume_dir},
 };
 
@@ -42,6 +49,27 @@ pub fn interrupted(operator: &mut Operator) -> Result<()> {
     check_only_on(operator, target)
 }
 
+/// Drains the target of a suspended move. A node that is reported as drained has no volume, and gets none.
+pub fn beside_drain(operator: &mut Operator) -> Result<()> {
+    let (mut process, target) = begin(operator)?;
+    wait("the stop of the pods", DEADLINE, || {
+        Ok((process.output().contains("stopping pods") || process.has_exited()).then_some(()))
+    })?;
+    process.signal(Signal::SIGSTOP)?;
+    let is_drained = operator.machines[0].attempt(&format!("drain {target}"))?.is_success;
+    process.signal(Signal::SIGCONT)?;
+    process.finish()?;
+    operator.kubectl(&format!("uncordon {target}"))?;
+    for claim in JOURNALS.into_iter().chain([IDLE]) {
+        let volume = operator.volume(claim)?;
+        ensure!(!is_drained || node_of(&volume) != target, "the drained node {target} has {}", claim.name);
+        if node_of(&volume) != claim.node {
+            operator.machines[0].run(&format!("volume move {} --to {}", claim.name, claim.node))?;
+        }
+    }
+    Ok(())
+}
+
 /// Follows the manual after the store has gone back, possibly to before a move or into one. The data must survive.
 pub fn reconcile_after_restore(operator: &mut Operator) -> Result<()> {
     operator.recover()?;
@@ -69,7 +97,7 @@ fn begin(operator: &mut Operator) -> Result<(Process, &'static str)> {
     Ok((operator.machines[server].spawn(&move_to(target))?, target))
 }
 
-fn move_to(node: &str) -> String {
+pub fn move_to(node: &str) -> String {
     format!("volume move {} --to {node}", MOVABLE.name)
 }
 
