@@ -14,10 +14,11 @@ check_pod_is_unchanged() { # EVENT
 }
 
 # Once a pod has mounted /var/lib/kubelet, each volume of the pods that ran before it has one more mount there.
+# That directory and its `pods` have one each.
 mounts_are_as_before() {
   local old_pods
   old_pods=$(grep -oE '/pods/[0-9a-f-]+/' /tmp/mounts | sort -u | paste -sd '|')
-  awk -v shown="/agent/kubelet($old_pods)volumes/" '$2 !~ shown || seen[$2]++' /proc/self/mounts | diff /tmp/mounts -
+  awk -v shown="/agent/kubelet(($old_pods)volumes/|/pods$|$)" '$2 !~ shown || seen[$2]++' /proc/self/mounts | diff /tmp/mounts -
 }
 
 metric_exceeds() { # SERIES-REGEX VALUE

@@ -142,7 +142,10 @@ fn machines_refuse_a_foreign_signature(fixture: &Fixture) -> Result<()> {
 /// Upgrades to a correctly signed release whose binary is a shell script. No service manager restarts the machines.
 fn recovers_from_script(fixture: &Fixture, release: &str, script: &str, reason: &str) -> Result<()> {
     let starts = fixture.cluster.path(&format!("{release}.starts"));
-    fixture.releases.publish_script(release, &format!("echo $1 >>{}\n{script}", starts.display()))?;
+    fixture.releases.publish_script(
+        release,
+        &format!("[ $1 != upgrade-check ] || exit 0\necho $1 >>{}\n{script}", starts.display()),
+    )?;
     fixture.upgrade(&format!("{release} --timeout 20s"))?.fails_with(reason)?;
     fixture.check_phase("Stopped")?;
     fixture.check_installed(&MACHINES, OLD)?;

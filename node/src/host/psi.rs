@@ -1,4 +1,4 @@
-//! Pressure stall information (PSI) of the host and of cgroups. It serializes as in the Summary API.
+//! Pressure stall information (PSI) of the host and of cgroups. It serializes as in the Summary API. Touches no disk.
 
 use std::{
     fs,

@@ -64,7 +64,7 @@ impl Plan {
         if let Some(Installation { data_dir: old_dir, .. }) = &previous {
             ensure!(
                 has_data(&data_dir)? || !has_data(old_dir)?,
-                "--data-dir {} has no cluster, and the service keeps its data in {}: stop the service and move \
+                "--data-dir {} has no cluster, and the service keeps its data in {}: run `minik8s stop` and move \
                  the data first",
                 data_dir.display(),
                 old_dir.display()
