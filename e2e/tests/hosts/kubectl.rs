@@ -1,10 +1,13 @@
 //! Everyday kubectl commands.
 
 use std::{
+    io,
     io::{BufRead, BufReader},
-    process::{Child, Command, Stdio},
+    process::{Command, Output, Stdio},
     sync::mpsc,
     thread,
+    thread::JoinHandle,
+    time::Duration,
 };
 
 use anyhow::{Context, Result, ensure};
@@ -120,17 +123,23 @@ fn scale_and_watch(cluster: &Cluster) -> Result<()> {
 
 /// More than a pipe's buffer, but small enough that the command can exit with its output still in transit.
 const SLOW_READ_BYTES: usize = 3_000_000;
+/// kubectl itself gives up if it has read no pong for a minute.
+const SLOW_READ_DELAY: Duration = seconds(30);
 
 /// Starts an exec whose output is read only much later, as behind `less` or a slow link.
-fn start_slow_read(cluster: &Cluster) -> Result<Child> {
+fn start_slow_read(cluster: &Cluster) -> Result<JoinHandle<io::Result<Output>>> {
     let size = SLOW_READ_BYTES.to_string();
     let mut command = cluster.kubectl_command();
     command.args(["exec", "deployment/site", "--", "head", "-c", &size, "/dev/zero"]);
-    command.stdout(Stdio::piped()).spawn().context("start kubectl")
+    let kubectl = command.stdout(Stdio::piped()).spawn().context("start kubectl")?;
+    Ok(thread::spawn(|| {
+        thread::park_timeout(SLOW_READ_DELAY);
+        kubectl.wait_with_output()
+    }))
 }
 
-fn finish_slow_read(slow_read: Child) -> Result<()> {
-    let read = slow_read.wait_with_output()?;
+fn finish_slow_read(slow_read: JoinHandle<io::Result<Output>>) -> Result<()> {
+    let read = slow_read.join().expect("the reader does not panic")?;
     ensure!(
         read.status.success() && read.stdout.len() == SLOW_READ_BYTES,
         "{}, {} bytes",
