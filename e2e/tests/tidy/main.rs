@@ -1,6 +1,7 @@
 //! Enforces the rules in ARCHITECTURE.md: allowed crate dependencies, pure modules, and document format. Also checks
 //! that the statements on multi-tenancy have tests, and that each suite has a place in `make verify`.
 
+mod blocking;
 mod commands;
 mod purity;
 mod statements;
