@@ -13,7 +13,8 @@ readonly TESTS='binary_id(node::containers) | binary_id(e2e::lifecycle)
   | binary_id(e2e::hosts) & not test(/^(bad_input|encryption|envtest|golden|helm|hollow|input_files|install)::/)
     & not test(/^(cluster_access|python|recorded_responses|shared_token)::/)'
 readonly TOO_SLOW='test(/^(console|upgrade_command)::/)
-  | test(=doctor::names_root_causes_and_nothing_else) | test(=faults::killed_server_loses_nothing)'
+  | test(=doctor::names_root_causes_and_nothing_else) | test(=faults::killed_server_loses_nothing)
+  | test(=certificates::rotation::rotates_three_servers_and_two_agents_under_load)'
 
 # shellcheck source=/dev/null
 . ./settings.sh
