@@ -32,7 +32,10 @@ async fn mock(mut head: Parts, body: Body) -> Response {
     match head.uri.path() {
         "/api/redirect" => Redirect::temporary("/api/target").into_response(),
         "/api/unauthorized" | "/minik8s/v1/status" => StatusCode::UNAUTHORIZED.into_response(),
-        "/api/v1/nodes" | "/api/v1/namespaces/a/pods/denied/exec" | "/api/v1/namespaces/a/pods/secret/portforward" => {
+        "/api/v1/nodes"
+        | "/api/v1/replicationcontrollers"
+        | "/api/v1/namespaces/a/pods/denied/exec"
+        | "/api/v1/namespaces/a/pods/secret/portforward" => {
             response::json(StatusCode::FORBIDDEN, &Failure::forbidden("denied").to_status())
         }
         "/api/lines" => Body::from_stream(chunks(&[b"a\n\xc3", b"\xa4", b"\nlast"])).into_response(),
