@@ -103,10 +103,8 @@ impl ImageStore {
 
     fn load_preloaded(&self) -> Preloaded {
         in_place(|| {
-            in_place(|| {
-                let text = fs::read(self.root().join(STATE_FILE)).unwrap_or_default();
-                serde_json::from_slice(&text).unwrap_or_default()
-            })
+            let text = fs::read(self.root().join(STATE_FILE)).unwrap_or_default();
+            serde_json::from_slice(&text).unwrap_or_default()
         })
     }
 }
