@@ -12,18 +12,22 @@ pub(crate) mod fake;
 mod limits;
 mod usage;
 
-use std::fs;
-use std::io;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
-
-use nix::sys::signal::{Signal, kill};
-use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
-use nix::sys::statvfs::FsFlags;
-use nix::unistd::Pid;
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
 
 pub use disk_io::DiskIo;
 pub use limits::page_size_name;
+use nix::{
+    sys::{
+        signal::{Signal, kill},
+        statfs::{CGROUP2_SUPER_MAGIC, statfs},
+        statvfs::FsFlags,
+    },
+    unistd::Pid,
+};
 pub use usage::Usage;
 
 use self::emulated::EmulatedCgroups;
@@ -36,8 +40,8 @@ const EMULATED_ROOT: &str = "/run/minik8s.cgroups";
 /// Killed processes leave their group within this, or are stuck in the kernel.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Processes stop within this, or are stuck in the kernel.
-const FREEZE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Processes stop within this, unless they wait for a slow disk.
+pub const FREEZE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One mounted hierarchy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -223,11 +227,11 @@ impl Cgroups {
     }
 
     /// Freezes the cgroup and waits until it is frozen.
-    pub fn freeze(&self, path: &str) -> io::Result<()> {
+    pub fn freeze(&self, path: &str, timeout: Duration) -> io::Result<()> {
         if let Some(emulated) = &self.emulated {
-            return emulated.freeze(path);
+            return emulated.freeze(path, timeout);
         }
-        let deadline = Instant::now() + FREEZE_TIMEOUT;
+        let deadline = Instant::now() + timeout;
         let freezer = self.freezer(path)?;
         fs::write(&freezer.control, freezer.freeze)?;
         while !fs::read_to_string(&freezer.state)?.lines().any(|line| line == freezer.frozen) {

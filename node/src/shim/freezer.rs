@@ -5,7 +5,7 @@ use std::{
     ffi::OsString,
     io::{self, Write},
     os::fd::AsFd,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use nix::{
@@ -13,10 +13,7 @@ use nix::{
     sys::signal::SigSet,
 };
 
-use crate::host::cgroup::Cgroups;
-
-/// On cgroup v1, a process that forks or joins can keep a freeze from completing until the cgroup is thawed.
-const MAX_ATTEMPTS: usize = 3;
+use crate::host::cgroup::{Cgroups, FREEZE_TIMEOUT};
 
 pub fn run(args: impl Iterator<Item = OsString>) -> io::Result<()> {
     let usage = || io::Error::new(io::ErrorKind::InvalidInput, "usage: shim --freeze SECONDS OWN_CGROUP CGROUP...");
@@ -28,28 +25,34 @@ pub fn run(args: impl Iterator<Item = OsString>) -> io::Result<()> {
     super::detach();
     let cgroups = Cgroups::detect()?;
     cgroups.join(own_cgroup);
-    let result = paths.iter().try_for_each(|path| freeze(&cgroups, path)).and_then(|()| wait_for_release(timeout));
+    let deadline = Instant::now() + timeout;
+    let result =
+        paths.iter().try_for_each(|path| freeze(&cgroups, path, deadline)).and_then(|()| wait_for_release(deadline));
     paths.iter().for_each(|path| cgroups.thaw(path));
     result
 }
 
-fn freeze(cgroups: &Cgroups, path: &str) -> io::Result<()> {
-    for _ in 0..MAX_ATTEMPTS {
-        match cgroups.freeze(path) {
+/// A process stops only once its disk I/O has ended. On cgroup v1, one that forks or joins can also keep a freeze from
+/// completing until the cgroup is thawed. So each attempt waits twice as long as the last.
+fn freeze(cgroups: &Cgroups, path: &str, deadline: Instant) -> io::Result<()> {
+    let mut timeout = FREEZE_TIMEOUT;
+    while let Some(left) = deadline.checked_duration_since(Instant::now()) {
+        match cgroups.freeze(path, timeout.min(left)) {
             Err(error) if error.kind() == io::ErrorKind::TimedOut => cgroups.thaw(path),
             // The pod has ended.
             Err(_) if cgroups.processes(path).is_empty() => return Ok(()),
             result => return result,
         }
+        timeout *= 2;
     }
-    Err(io::Error::other(format!("a process in the cgroup {path} does not stop")))
+    Err(io::Error::other(format!("a process in the cgroup {path} did not stop in time")))
 }
 
-fn wait_for_release(timeout: Duration) -> io::Result<()> {
+fn wait_for_release(deadline: Instant) -> io::Result<()> {
     io::stdout().write_all(b"\n")?;
-    let (stdin, limit) = (io::stdin(), PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX));
-    match poll(&mut [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)], limit)? {
-        0 => Err(io::Error::other(format!("they were thawed at their limit of {} s", timeout.as_secs()))),
+    let limit = PollTimeout::try_from(deadline.saturating_duration_since(Instant::now())).unwrap_or(PollTimeout::MAX);
+    match poll(&mut [PollFd::new(io::stdin().as_fd(), PollFlags::POLLIN)], limit)? {
+        0 => Err(io::Error::other("they were thawed at their time limit")),
         _ => Ok(()),
     }
 }

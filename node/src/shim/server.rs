@@ -1,22 +1,32 @@
 //! The loop: one `poll` over the socket, the connections, the children and their streams.
 
-use std::collections::{BTreeMap, HashMap};
-use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
-use std::os::unix::net::{UnixListener, UnixStream};
-use std::os::unix::process::ExitStatusExt;
-use std::path::PathBuf;
-use std::process::ExitStatus;
-use std::time::{Duration, Instant};
+use std::{
+    collections::{BTreeMap, HashMap},
+    io,
+    os::{
+        fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
+        unix::{
+            net::{UnixListener, UnixStream},
+            process::ExitStatusExt,
+        },
+    },
+    path::PathBuf,
+    process::ExitStatus,
+    time::{Duration, Instant},
+};
 
 use jiff::Timestamp;
-use nix::errno::Errno;
-use nix::libc;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::signal::{SigSet, Signal, kill, killpg};
-use nix::sys::signalfd::{SfdFlags, SignalFd};
-use nix::sys::wait::waitpid;
-use nix::unistd::Pid;
+use nix::{
+    errno::Errno,
+    libc,
+    poll::{PollFd, PollFlags, PollTimeout, poll},
+    sys::{
+        signal::{SigSet, Signal, kill, killpg},
+        signalfd::{SfdFlags, SignalFd},
+        wait::waitpid,
+    },
+    unistd::Pid,
+};
 
 use super::{
     container::{self, Container, Paths, exit_code},
@@ -27,7 +37,10 @@ use super::{
     staging::EmptyNamespace,
 };
 use crate::{
-    host::{cgroup::Cgroups, malloc_trim, pty},
+    host::{
+        cgroup::{Cgroups, FREEZE_TIMEOUT},
+        malloc_trim, pty,
+    },
     protocol::{
         Create, FrameReader, NAMESPACES_DIR, OnHangup, Request, RunState, SandboxSpec, ShimContainer, ShimResponse,
         send,
@@ -376,7 +389,7 @@ impl Server {
         let can_trace = |name: &String| container::may_trace(&paths.bundle(name));
         for (_, container) in self.containers.iter().filter(|(name, c)| c.pid.is_some() && can_trace(name)) {
             let cgroup_path = container.spec.cgroup.clone();
-            if let Err(e) = self.cgroups.freeze(&cgroup_path) {
+            if let Err(e) = self.cgroups.freeze(&cgroup_path, FREEZE_TIMEOUT) {
                 self.cgroups.thaw(&cgroup_path);
                 frozen.iter().for_each(|cgroup_path: &String| self.cgroups.thaw(cgroup_path));
                 return Err(format!("failed to freeze a container of this pod that has CAP_SYS_PTRACE: {e}"));

@@ -44,7 +44,7 @@ pub enum Error {
     Replaced(PathBuf),
     #[error("pod {pod}: {problem}")]
     Pod { pod: String, problem: String },
-    #[error("cannot keep the pods frozen: {0}")]
+    #[error("cannot keep the pods frozen: {0}; on a slow disk, raise their annotation {name}", name = hooks::TIMEOUT)]
     Freeze(io::Error),
     #[error(transparent)]
     Transfer(io::Error),

@@ -33,6 +33,8 @@ fn mariadb_keeps_every_acknowledged_row() -> Result<()> {
     let database = |name, script: &str| {
         let mut set = writer_set(name, script, &acknowledged);
         set["spec"]["template"]["spec"]["containers"][0]["image"] = json!("mariadb");
+        // The freeze waits for a whole batch of pages.
+        set["spec"]["template"]["metadata"]["annotations"] = json!({"backup.minik8s.io/timeout-seconds": "300"});
         set
     };
     let under_load = format!(

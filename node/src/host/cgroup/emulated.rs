@@ -31,7 +31,7 @@ use nix::{
 use parking_lot::Mutex;
 
 use self::process_table::{Process, ProcessTable, is_stopped};
-use super::{FREEZE_TIMEOUT, POLL_INTERVAL, Usage};
+use super::{POLL_INTERVAL, Usage};
 use crate::{host::detached_mount::DetachedMount, paths::is_same_file};
 
 /// The mount point of a container's cgroup namespace.
@@ -67,8 +67,8 @@ impl EmulatedCgroups {
 
     /// Stops parents before their children, so that a shell does not take its job for suspended, and a parent in
     /// `vfork` is not kept waiting.
-    pub fn freeze(&self, path: &str) -> io::Result<()> {
-        let deadline = Instant::now() + FREEZE_TIMEOUT;
+    pub fn freeze(&self, path: &str, timeout: Duration) -> io::Result<()> {
+        let deadline = Instant::now() + timeout;
         fs::create_dir_all(self.dir(path))?;
         let mut record = fs::File::options().create(true).append(true).open(self.dir(path).join(FROZEN_FILE))?;
         let mut all_stopped = None;
@@ -222,7 +222,7 @@ mod tests {
         assert!(cgroups.register_container("/pod/agent", Pid::this()).is_err());
         cgroups.register_container("/pod/container", Pid::from_raw(pids[0])).unwrap();
 
-        cgroups.freeze("/pod").unwrap();
+        cgroups.freeze("/pod", crate::host::cgroup::FREEZE_TIMEOUT).unwrap();
         assert_eq!(pids.map(is_stopped), [true; 2]);
         assert!(cgroups.usage("/pod").is_some_and(|usage| usage.pids == 2 && usage.working_set_bytes > 0));
         cgroups.thaw("/pod");
