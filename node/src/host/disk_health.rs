@@ -146,7 +146,19 @@ fn check(dir: &Path, must_write: bool) -> Result<u64, Errno> {
         rustix::io::write(&file, b"\n")?;
         rustix::fs::fsync(file)?;
     }
-    Ok(rustix::fs::stat(dir)?.st_dev)
+    let device = rustix::fs::stat(dir)?.st_dev;
+    if is_emergency_read_only(device) { Err(Errno::ROFS) } else { Ok(device) }
+}
+
+/// Since Linux 6.15, an ext4 that has turned read-only after an error is still mounted `rw`.
+fn is_emergency_read_only(device: u64) -> bool {
+    let Ok(link) = fs::read_link(sysfs_dir(device)) else { return false };
+    let options = Path::new("/proc/fs/ext4").join(link.file_name().unwrap_or_default()).join("options");
+    fs::read_to_string(options).is_ok_and(|text| text.lines().any(|option| option == "emergency_ro"))
+}
+
+fn sysfs_dir(device: u64) -> PathBuf {
+    format!("/sys/dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device)).into()
 }
 
 /// Fields of the kernel's `Documentation/block/stat.rst`.
@@ -158,10 +170,9 @@ struct DeviceCounters {
 }
 
 impl DeviceCounters {
-    /// Returns `None` unless `device` is a block device. That of Btrfs, ZFS or a share is not.
+    /// Returns `None` unless `device` is a block device. That of Btrfs, ZFS or a share is not. Touches no disk.
     fn read(device: u64) -> Option<DeviceCounters> {
-        let path = format!("/sys/dev/block/{}:{}/stat", rustix::fs::major(device), rustix::fs::minor(device));
-        let text = fs::read_to_string(path).ok()?;
+        let text = fs::read_to_string(sysfs_dir(device).join("stat")).ok()?;
         let field = |index: usize| text.split_whitespace().nth(index)?.parse().ok();
         Some(DeviceCounters { reads: field(0)?, writes: field(4)?, in_flight: field(8)? })
     }

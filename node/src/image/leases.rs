@@ -22,7 +22,7 @@ use super::{
     Image, ImageError, ImageStore,
     store::{file_name_of, list_dir, remove_tree},
 };
-use crate::host::mounts::is_mounted;
+use crate::{host::mounts::is_mounted, util::fs_tree::skip_read_only};
 
 const PULLS_DIR: &str = "pulls";
 const VOLUMES_DIR: &str = "volumes";
@@ -260,7 +260,7 @@ fn decode(text: &[u8], path: &Path) -> Result<ImageLease, ImageError> {
 }
 
 fn remove_if_exists(path: &Path, remove: impl FnOnce(&Path) -> io::Result<()>) -> Result<(), ImageError> {
-    match remove(path) {
+    match skip_read_only(remove(path)) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(ImageError::io("remove", path)(e)),
         _ => Ok(()),
     }

@@ -50,7 +50,7 @@ use crate::{
         },
     },
     runtime::{CdiMount, DeviceNode, Edits, cdi_specs},
-    util::{blocking::in_place, keyed_mutex::KeyedMutex, socket_path::ShortPath, state_files},
+    util::{blocking::in_place, fs_tree::skip_read_only, keyed_mutex::KeyedMutex, socket_path::ShortPath, state_files},
 };
 
 pub const WATCHDOG_TIMEOUT: Duration = watchdog::CONTROLLER_STALL_TIMEOUT;
@@ -319,7 +319,7 @@ impl Devices {
     /// Releases a pod's devices after its containers are gone, and wakes waiters.
     pub async fn release(&self, pod_uid: &str) -> Result<(), String> {
         let dir = self.paths.pod(pod_uid).map_err(|error| error.to_string())?;
-        match in_place(|| fs::remove_file(dir.join(CHECKPOINT_FILE))) {
+        match skip_read_only(in_place(|| fs::remove_file(dir.join(CHECKPOINT_FILE)))) {
             Ok(()) => self.plugins.send_modify(|_| {}),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(format!("remove {CHECKPOINT_FILE} of a pod: {error}")),

@@ -33,7 +33,7 @@ use crate::{
     plugins::csi,
     podenv::env::Sources,
     runtime::{self, ContainerId, ContainerPhase, ContainerState, OPERATION_PERMIT_TIMEOUT, RunState, SandboxSpec},
-    util::{blocking::in_place, keyed_mutex::with_permit, pod_object::containers},
+    util::{blocking::in_place, fs_tree, keyed_mutex::with_permit, pod_object::containers},
     volumes::{self, PreparedVolumes, VolumeError},
 };
 
@@ -231,10 +231,10 @@ pub async fn teardown(context: Arc<Context>, pod: Arc<Pod>) -> Outcome {
         // The checkpoint stays until the object is gone; volumes go with the containers.
         blocking(move || {
             let mut parts = ["volumes", "subpaths", "containers"].into_iter().chain(managed_files::NAMES);
-            mounts::unmount_below(&dir)
+            let removed = mounts::unmount_below(&dir)
                 .and_then(|()| volumes::lost_and_found::rescue(&context.paths, &dir, Some(&pod)))
-                .and_then(|()| parts.try_for_each(|part| crate::util::fs_tree::remove(&dir.join(part))))
-                .map_err(|error| format!("remove the pod's volumes: {error}"))
+                .and_then(|()| parts.try_for_each(|part| fs_tree::remove(&dir.join(part))));
+            fs_tree::skip_read_only(removed).map_err(|error| format!("remove the pod's volumes: {error}"))
         })
         .await
     };

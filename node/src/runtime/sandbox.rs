@@ -263,5 +263,5 @@ fn kill_shim(dir: &Path) {
 }
 
 pub(super) fn remove_dir(dir: &Path) -> Result<(), Error> {
-    fs_tree::remove(dir).map_err(Error::io("remove", dir))
+    fs_tree::skip_read_only(fs_tree::remove(dir)).map_err(Error::io("remove", dir))
 }

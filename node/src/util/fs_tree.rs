@@ -1,19 +1,24 @@
 //! Removes, measures and chowns untrusted directory trees of any size, without recursion and with few descriptors.
 //! Names are resolved only as single components under an open directory, and symlinks are never followed.
 
-use std::collections::HashSet;
-use std::ffi::{OsStr, OsString};
-use std::fs;
-use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::{
+    collections::HashSet,
+    ffi::{OsStr, OsString},
+    fs, io,
+    os::{
+        fd::{AsFd, AsRawFd, OwnedFd},
+        unix::fs::MetadataExt,
+    },
+    path::{Path, PathBuf},
+};
 
-use nix::errno::Errno;
-use nix::fcntl::{AtFlags, OFlag, openat, renameat};
-use nix::libc::dev_t;
-use nix::sys::stat::{Mode, fchmod, fstat};
-use nix::unistd::{Gid, UnlinkatFlags, fchown, fchownat, unlinkat};
+use nix::{
+    errno::Errno,
+    fcntl::{AtFlags, OFlag, openat, renameat},
+    libc::dev_t,
+    sys::stat::{Mode, fchmod, fstat},
+    unistd::{Gid, UnlinkatFlags, fchown, fchownat, unlinkat},
+};
 
 /// Limits on measuring.
 #[derive(Clone, Copy)]
@@ -37,6 +42,15 @@ pub fn remove(path: &Path) -> io::Result<()> {
     }
     clear(path)?;
     ignore_not_found(fs::remove_dir(path))
+}
+
+/// Accepts that a pod's files stay on a disk that has turned read-only, so that the pod can still leave the node. Its
+/// checkpoint stays too, and a later agent removes them all.
+pub fn skip_read_only(removed: io::Result<()>) -> io::Result<()> {
+    match removed {
+        Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => Ok(()),
+        result => result,
+    }
 }
 
 /// Removes a directory's contents.

@@ -34,6 +34,20 @@ fn read_only_disk_is_backed_up_and_drained() -> Result<()> {
 }
 
 #[test]
+fn node_whose_only_disk_turns_read_only_is_backed_up_and_drained() -> Result<()> {
+    let cluster = &mut Cluster::start("all-read-only", &["a", "b"])?;
+    cluster.stop_agent(0)?;
+    let disk = SmallDisk::with_size(cluster, cluster.path("a"), 2 << 30)?;
+    cluster.start_agent(0)?;
+    let journal = Journal::create(cluster, "db", "a")?;
+    disk.report_error()?;
+    wait_for_fault(cluster, "a", "Ready", "is read-only")?;
+    Backups::in_directory(cluster)?.run(cluster, "create")?;
+    run(cluster, "drain a")?;
+    journal.check(cluster, "b")
+}
+
+#[test]
 fn node_whose_disk_fails_is_not_ready() -> Result<()> {
     let cluster = &Cluster::start("failed-disk", &["a"])?;
     SmallDisk::mount(cluster, cluster.path("a/containers"))?.fail()?;

@@ -32,7 +32,8 @@ impl SmallDisk {
     pub fn with_size(cluster: &Cluster, dir: PathBuf, bytes: u64) -> Result<SmallDisk> {
         let image = cluster.path(&format!("disk-{}", fastrand::u32(..)));
         sh(&format!(
-            "set -e; mkdir -p {dir}; truncate -s {bytes} {image}; mkfs.ext4 -q -b 4096 -m 0 -d {dir} {image}
+            "set -e; mkdir -p {dir}; truncate -s {bytes} {image}
+            mkfs.ext4 -q -b 4096 -m 0 -e remount-ro -d {dir} {image}
             mount -o loop {image} {dir}; mountpoint -q {dir}; rmdir {dir}/lost+found",
             image = image.display(),
             dir = dir.display(),
@@ -96,6 +97,15 @@ impl SmallDisk {
 
     pub fn make_read_only(&self) -> Result<()> {
         self.if_mounted("mount -o remount,ro")
+    }
+
+    /// Makes ext4 turn read-only by itself, although files are open for writing.
+    pub fn report_error(&self) -> Result<()> {
+        self.if_mounted("sync -f")?;
+        sh(&format!(
+            "echo test >/sys/fs/ext4/$(basename $(findmnt -no SOURCE -M {}))/trigger_fs_error",
+            self.dir.display()
+        ))
     }
 
     /// Makes all further I/O fail.
