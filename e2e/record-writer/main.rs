@@ -4,7 +4,10 @@
 use std::{
     fs::{self, File},
     io::{self, Write},
-    os::{fd::AsRawFd, unix::fs::OpenOptionsExt},
+    os::{
+        fd::AsRawFd,
+        unix::fs::{FileExt, OpenOptionsExt},
+    },
     ptr, thread,
     time::{Duration, Instant},
 };
@@ -12,8 +15,10 @@ use std::{
 use nix::libc;
 
 const PAGE_BYTES: usize = 4096;
+/// Several, so that one is likely to be overwriting its page during a copy.
+const DIRECT_WRITERS: usize = 3;
 /// Keeps the files of an hour few enough to back up.
-const PAUSE: Duration = Duration::from_secs(3);
+const PAUSE: Duration = Duration::from_secs(5);
 /// A slower write is followed by no pause, so that one is always in flight on a throttled disk.
 const SLOW_WRITE: Duration = Duration::from_millis(300);
 
@@ -22,7 +27,9 @@ struct Page([u8; PAGE_BYTES]);
 
 fn main() {
     thread::spawn(|| repeat(write_mapped));
-    thread::spawn(|| repeat(write_direct));
+    for _ in 0..DIRECT_WRITERS {
+        thread::spawn(|| repeat(write_direct));
+    }
     repeat(|id| append("/data/journal", id)?.sync_all());
 }
 
@@ -47,10 +54,12 @@ fn append(path: &str, id: &str) -> io::Result<File> {
 }
 
 fn write_direct(id: &str) -> io::Result<()> {
-    let mut file = create_page(id, libc::O_DIRECT)?;
+    let file = create_page(id, libc::O_DIRECT)?;
     let mut page = Page([0; PAGE_BYTES]);
+    // Readers wait for a write that allocates blocks, but not for one that overwrites them.
+    file.write_all_at(&page.0, 0)?;
     page.0[..id.len()].copy_from_slice(id.as_bytes());
-    file.write_all(&page.0)?;
+    file.write_all_at(&page.0, 0)?;
     file.sync_all()
 }
 

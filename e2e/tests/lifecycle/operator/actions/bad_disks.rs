@@ -19,8 +19,8 @@ use crate::{
 
 /// The server that also runs the node `b`.
 const SERVER_WITH_NODE: usize = 2;
-/// Each of a pod's three writers then needs a second for its page.
-const THROTTLED_BYTES_PER_SECOND: u32 = 3 * 4096;
+/// Each of a pod's five writers then needs a second for its page.
+const THROTTLED_BYTES_PER_SECOND: u32 = 5 * 4096;
 
 /// Backs up and moves a volume while writes to it are in flight.
 pub fn throttle(operator: &mut Operator) -> Result<()> {
