@@ -15,6 +15,7 @@ for kind; do
   truncate -s 4G "$DISK"
   if [ "$kind" = ext4 ]; then mkfs.ext4 -q -O quota,project "$DISK"; else mkfs.xfs -q "$DISK"; fi
   ./boot.sh "$binary" quotas-steps quotas.yaml | tee "$dir/said"
-  for line in 'size 8192' 'stopped at [78]M' 'then 12M' 'the node says 16777216' 'nothing is left'; do grep -q "^$line" "$dir/said"; done
+  for line in 'size 8192' 'stopped at [78]M' 'then 12M' 'the node says 16777216' \
+    'after a failed overwrite 16777216' 'nothing is left'; do grep -q "^$line" "$dir/said"; done
   echo "fine: $kind holds a claim to its size"
 done

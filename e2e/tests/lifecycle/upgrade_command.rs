@@ -68,6 +68,18 @@ fn bad_releases_leave_the_old_binary_running() -> Result<()> {
 }
 
 #[test]
+fn node_that_cannot_run_a_container_fails_its_trial() -> Result<()> {
+    Fixture::under_load("upgrade-trial", |fixture| {
+        for agent in AGENTS {
+            let layer = fixture.cluster.path(agent).join("containers/minik8s-self-test");
+            sh(&format!("mount --mkdir -t tmpfs -o ro none {}", layer.display()))?;
+        }
+        fixture.upgrade("new --timeout 60s")?.fails_with("cannot run a container")?;
+        fixture.check_installed(&AGENTS, OLD)
+    })
+}
+
+#[test]
 fn survives_the_loss_of_the_command_the_leader_and_a_node() -> Result<()> {
     Fixture::under_load("upgrade-kill", |fixture| {
         kill_command_midway(fixture)?;
