@@ -64,14 +64,21 @@ test: tools test-build
 verify:
 	@e2e/verify/run.sh $(if $(SINCE),--since '$(SINCE)') $(SUITES)
 
+CSI_PROGRAMS := $(CURDIR)/target/compat/csi
+$(CSI_PROGRAMS)/driver: e2e/csi/driver.go | go-setup
+	$(call go-build,e2e/reference,$(abspath $<))
+$(CSI_PROGRAMS)/registrar: e2e/compat/registrar.go | go-setup
+	$(call go-build,e2e/reference,$(abspath $<))
+
 # Builds each release in e2e/testdata/releases, and upgrades a running cluster from it. BINARY names the new binary.
-compat: build-setup suite-setup $(if $(BINARY),,suite-build)
+compat: build-setup suite-setup $(CSI_PROGRAMS)/driver $(CSI_PROGRAMS)/registrar $(if $(BINARY),,suite-build)
 	@.ci/packages $(TEST_PACKAGES)
 	cargo build --locked --package e2e --example compat
 	set -e; for release in $$(ls e2e/testdata/releases); do \
 		e2e/compat/build.sh $$release; \
+		case $$release in *.*) revert=--revert ;; *) revert= ;; esac; \
 		target/$(HOST)/debug/examples/compat upgrade --from target/compat/$$release/minik8s \
-			--to $(or $(BINARY),$(SUITE_BUILD)); \
+			--to $(or $(BINARY),$(SUITE_BUILD)) --csi-programs $(CSI_PROGRAMS) $$revert; \
 	done
 
 # Regenerates docs/reference/cli.md. `test` fails while that page is outdated.

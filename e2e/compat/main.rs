@@ -1,5 +1,6 @@
 //! Records what a release stores and accepts, and upgrades a running cluster from a release. See `e2e/README.md`.
 
+mod csi;
 mod record;
 mod upgrade;
 
@@ -29,6 +30,12 @@ enum Command {
         /// The binary that it is upgraded to.
         #[arg(long)]
         to: PathBuf,
+        /// The directory with the CSI driver and its registrar.
+        #[arg(long)]
+        csi_programs: PathBuf,
+        /// Return the agents to the first binary at the end.
+        #[arg(long)]
+        revert: bool,
     },
 }
 
@@ -39,7 +46,9 @@ fn main() -> Result<()> {
             let release = Release::new(&binary, &directory)?;
             if only_messages { record::messages::record(&release) } else { record::run(&release) }
         }
-        Command::Upgrade { from, to } => upgrade::run(from.canonicalize()?, to.canonicalize()?),
+        Command::Upgrade { from, to, csi_programs, revert } => {
+            upgrade::run(from.canonicalize()?, to.canonicalize()?, &csi_programs.canonicalize()?, revert)
+        }
     }
 }
 

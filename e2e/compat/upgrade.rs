@@ -1,6 +1,11 @@
 //! Upgrades a running cluster as the manual describes it: one server at a time, then the agents.
 
-use std::{fs, path::PathBuf, process::Stdio, time::Duration};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
 
 use anyhow::{Context, Result, ensure};
 use e2e::{
@@ -12,9 +17,9 @@ use e2e::{
 };
 use serde_json::json;
 
-use crate::serves;
+use crate::{csi, serves};
 
-const DEADLINE: Duration = seconds(120);
+pub const DEADLINE: Duration = seconds(120);
 const FILE_CONTENT: &str = "written before the upgrade";
 
 /// One of the two servers that join the cluster's first one.
@@ -24,9 +29,9 @@ struct JoinedServer {
     process: Option<Running>,
 }
 
-pub fn run(from: PathBuf, to: PathBuf) -> Result<()> {
+pub fn run(from: PathBuf, to: PathBuf, csi_programs: &Path, revert: bool) -> Result<()> {
     println!("upgrading from {} to {}", from.display(), to.display());
-    let mut cluster = Cluster::start_binary("upgrade", &["a", "b"], from)?;
+    let mut cluster = Cluster::start_binary("upgrade", &["a", "b"], from.clone())?;
     let mut servers = Vec::new();
     for (name, address) in [("s2", "10.77.0.102"), ("s3", "10.77.0.103")] {
         let mut server = JoinedServer { name, host: cluster.network.host("upgrade", name, address)?, process: None };
@@ -35,6 +40,10 @@ pub fn run(from: PathBuf, to: PathBuf) -> Result<()> {
     }
     let has_claims = serves(&cluster, "PersistentVolumeClaim")?;
     deploy(&cluster, has_claims)?;
+    let has_csi = serves(&cluster, "VolumeAttachment")?;
+    if has_csi {
+        csi::deploy(&cluster, csi_programs)?;
+    }
     let (containers_before, objects_before) = (containers(&cluster)?, objects::list_all(&cluster)?);
 
     cluster.binary = to;
@@ -62,9 +71,29 @@ pub fn run(from: PathBuf, to: PathBuf) -> Result<()> {
         }
     }
     check_new_pods(&cluster, has_claims)?;
+    if has_csi {
+        csi::check(&cluster)?;
+    }
+    if revert {
+        revert_agents(&mut cluster, from)?;
+    }
     let count = objects_before.values().flatten().count();
     println!("ok: {count} objects, the running containers and the volume's data are unchanged");
     Ok(())
+}
+
+/// Checks that the earlier release adopts and replaces the pods of the new one.
+fn revert_agents(cluster: &mut Cluster, binary: PathBuf) -> Result<()> {
+    let writer = |cluster: &Cluster| cluster.get("pod writer -n shop").map(|pods| pod_identity(&pods[0]));
+    let before = writer(cluster)?;
+    cluster.binary = binary;
+    for index in 0..cluster.workers.len() {
+        cluster.stop_agent(index)?;
+        cluster.start_agent(index)?;
+    }
+    check_available(cluster, "reverted")?;
+    ensure!(writer(cluster)? == before, "the earlier release restarted a container");
+    check_new_pods(cluster, true)
 }
 
 impl JoinedServer {
@@ -133,7 +162,10 @@ fn start_writer(cluster: &Cluster, with_claim: bool) -> Result<()> {
             "volumes": [volume, {"name": "password", "secret": {"secretName": "password"}}],
             "containers": [{
                 "name": "main", "image": "busybox:latest", "command": ["sleep", "1000000"],
-                "volumeMounts": [{"name": "data", "mountPath": "/data"}, {"name": "password", "mountPath": "/secret"}],
+                "volumeMounts": [
+                    {"name": "data", "mountPath": "/data", "subPath": "part"},
+                    {"name": "password", "mountPath": "/secret"},
+                ],
             }],
         },
     });
