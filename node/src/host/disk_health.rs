@@ -10,6 +10,10 @@ use std::{
     fs,
     path::{Path, PathBuf},
     pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -94,22 +98,29 @@ async fn monitor(content: Content, dir: PathBuf, faults: &watch::Sender<DiskFaul
             tracing::error!("the disk of {} {fault}; this node gets no new pods", dir.display());
         }
     };
-    let mut device = None;
+    let device = Arc::new(AtomicU64::new(0));
+    let counters = || DeviceCounters::read(device.load(Ordering::Relaxed));
     let mut previous = None;
     loop {
-        let current = device.and_then(DeviceCounters::read);
+        let current = counters();
         let is_suspect = current == previous && current.is_some_and(|counters| counters.in_flight > 0);
         previous = current;
         let path = dir.clone();
-        let checked = spawn_blocking(move || check(&path, is_suspect));
-        let writes = move || Some(DeviceCounters::read(device?)?.writes);
+        let found = Arc::clone(&device);
+        let checked = spawn_blocking(move || {
+            // First, since a disk may have been mounted here after the last check.
+            let device = rustix::fs::stat(&path)?.st_dev;
+            found.store(device, Ordering::Relaxed);
+            if is_emergency_read_only(device) { Err(Errno::ROFS) } else { check(&path, is_suspect) }
+        });
+        let writes = || Some(counters()?.writes);
         let Ok(result) = watch_progress(checked, writes, || report(Some(Fault::Hung))).await else { return };
-        device = result.ok();
+
         report(match result {
             Err(Errno::ROFS) => Some(Fault::ReadOnly),
             Err(Errno::IO | Errno::UCLEAN | Errno::STALE | Errno::NOTCONN) => Some(Fault::Io),
             // The eviction manager handles a full disk.
-            Ok(_) | Err(_) => None,
+            Ok(()) | Err(_) => None,
         });
         sleep(CHECK_INTERVAL).await;
     }
@@ -128,8 +139,8 @@ async fn watch_progress<T>(work: impl Future<Output = T>, writes: impl Fn() -> O
     }
 }
 
-/// Returns the directory's device. Blocks for as long as its file system does.
-fn check(dir: &Path, must_write: bool) -> Result<u64, Errno> {
+/// Blocks for as long as the directory's file system does.
+fn check(dir: &Path, must_write: bool) -> Result<(), Errno> {
     // This asks for write access before it looks the name up, and so waits for a frozen file system.
     match rustix::fs::unlink(dir.join(ABSENT_NAME)) {
         Err(Errno::NOENT) => {}
@@ -146,8 +157,7 @@ fn check(dir: &Path, must_write: bool) -> Result<u64, Errno> {
         rustix::io::write(&file, b"\n")?;
         rustix::fs::fsync(file)?;
     }
-    let device = rustix::fs::stat(dir)?.st_dev;
-    if is_emergency_read_only(device) { Err(Errno::ROFS) } else { Ok(device) }
+    Ok(())
 }
 
 /// Since Linux 6.15, an ext4 that has turned read-only after an error is still mounted `rw`.
