@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use e2e::{api::text, wait};
+use e2e::{api::text, host::sh, wait};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -85,7 +85,15 @@ pub fn reconcile_after_restore(operator: &mut Operator) -> Result<()> {
     let expected = volume_dir(&operator.cluster, &volume, node);
     if !expected.exists() {
         eprintln!("  copy {} back to node {node}", MOVABLE.name);
-        fs::rename(volume_dir(&operator.cluster, &volume, other_node(node)), expected)?;
+        let name = text(&volume["metadata"]["name"]);
+        wait("the end of its last writer", DEADLINE, || {
+            sh(&format!("! grep -qs {name} /proc/[0-9]*/mountinfo")).map(Some)
+        })?;
+        let source = volume_dir(&operator.cluster, &volume, other_node(node));
+        // The nodes have different disks, and no pod may start on half of the copy.
+        let partial = expected.with_file_name(".partial");
+        sh(&format!("mv {} {1} && sync -f {1}", source.display(), partial.display()))?;
+        fs::rename(partial, expected)?;
     }
     check_only_on(operator, node)
 }
