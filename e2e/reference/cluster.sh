@@ -16,7 +16,7 @@ bin=$home/bin run=$home/run pki=$home/run/pki
 
 # The scripts in ../bench and ../differential enter the namespace by its default name.
 readonly NETNS=${ORACLE_NETNS:-oracle}
-readonly NODE_IP=10.99.0.1
+readonly NODE_IP=${ORACLE_NODE_IP:-10.99.0.1}
 # Far more than an idle machine needs, so that a busy one does not fail the run.
 readonly START_TIMEOUT_SECONDS=300
 # `ip netns exec` would hide the cgroup mounts.
@@ -219,9 +219,10 @@ maxPods: 500
 serializeImagePulls: false
 kubeAPIQPS: 500
 kubeAPIBurst: 1000
+${ORACLE_KUBELET_CONFIG:-}
 YAML
   start containerd containerd -c "$run/containerd.toml"
-  wait_for containerd ctr -a "$run/containerd.sock" version
+  wait_for containerd test -S "$run/containerd.sock"
   started=$EPOCHREALTIME
   start kubelet "$bin/kubelet" --config "$run/kubelet.yaml" --kubeconfig "$run/node1.kubeconfig" --hostname-override node1 \
     --node-ip $NODE_IP --root-dir "$run/kubelet" --cert-dir "$run/kubelet/pki"
