@@ -69,7 +69,7 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     fn readings(&self, _pod_uid: &str, _: ContainerPhase) -> Vec<ContainerReading> {
         Vec::new()
     }
-    /// Returns the path of the container's writable layer.
+    /// Returns the directory with the container's writable layer, and the `VOLUME` paths of its image.
     fn writable_layer(&self, _: &ContainerId) -> Option<PathBuf> {
         None
     }
@@ -179,7 +179,7 @@ impl ContainerRuntime for Runtime {
     }
 
     fn writable_layer(&self, id: &ContainerId) -> Option<PathBuf> {
-        Some(Runtime::writable_layer_dir(self, id))
+        Some(Runtime::writable_dir(self, id))
     }
 
     fn user(&self, id: &ContainerId) -> Option<LinuxContainerUser> {

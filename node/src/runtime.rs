@@ -4,7 +4,7 @@
 //!   `self_test`
 //! - OCI config: `oci` (pure), `cdi_specs`, `cdi_edits`, `apparmor`, `seccomp`, `user`, `sysctl`, `mount_points`
 //! - Host: `rootfs`, `pod_cgroups`, `device_filter`, `device_mounts`, `features`, `id_pool`, `sealed_exe`,
-//!   `seccomp_cache`
+//!   `seccomp_cache`, `image_volumes`
 //! - RuntimeClasses: `handlers`, `external_mounts`, `nvidia`
 //!
 //! Invariants: this process never calls libcontainer, which forks and changes directory; only the single-threaded shims
@@ -24,6 +24,7 @@ mod features;
 mod freeze;
 pub(crate) mod handlers;
 mod id_pool;
+mod image_volumes;
 pub(crate) mod inspect;
 mod mount_points;
 mod nvidia;

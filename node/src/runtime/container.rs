@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
-    os::fd::AsRawFd,
     path::{Path, PathBuf},
 };
 
@@ -17,25 +16,24 @@ use super::{
     device_filter::{DeviceGuard, attach_filter},
     device_mounts, external_mounts,
     features::host_devices,
-    mount_points, nvidia, oci, rootfs,
+    image_volumes, mount_points, nvidia, oci, rootfs,
     sandbox::remove_dir,
     seccomp, shim_client,
     types::{ContainerId, ContainerSpec, ContainerState, ImageMount},
     user,
 };
 use crate::{
-    host::{self, id_map, mounts, selinux},
+    host,
+    host::{id_map, mounts, selinux},
     image::{Image, LeaseHolder, Root},
     paths::component,
     protocol::{
-        APPARMOR_MARKER_FILE, BIND_SOURCES_FILE, Create, Exit, IdRange, Request, RunState, SECCOMP_FILTER_FILE,
-        SandboxSpec, ShimResponse, read_exit, user_namespace_path,
+        APPARMOR_MARKER_FILE, BIND_SOURCES_FILE, Create, Exit, Request, RunState, SECCOMP_FILTER_FILE, SandboxSpec,
+        ShimResponse, read_exit, user_namespace_path,
     },
     util::blocking::in_place,
 };
 
-/// The limit on the `VOLUME` paths taken from an image's config. Images declare a handful.
-const MAX_VOLUMES: usize = 64;
 /// An image can put a user in so many groups that the pod's status could not be written.
 const MAX_REPORTED_GROUPS: usize = 1024;
 /// The exit code of a container whose exit was not observed.
@@ -176,7 +174,7 @@ impl Runtime {
         let root = Root::open(&target).map_err(Error::io("open", &target))?;
         let container_description =
             format!("(pod: \"{}_{}({})\", container: {})", sandbox.name, sandbox.namespace, sandbox.uid, spec.name);
-        let user = user::resolve(&root, &image.config.user, &spec.user)
+        let mut user = user::resolve(&root, &image.config.user, &spec.user)
             .map_err(|error| invalid(error.message(&container_description)))?;
         let cwd = oci::working_dir(spec, &image.config);
         // Create a missing working directory, as other runtimes do. Start reports any failure.
@@ -196,16 +194,18 @@ impl Runtime {
                 .map_err(Error::io("attach the device filter for", id.to_string()))?;
         }
         self.prepare_container_cgroup(id, cgroup, &spec.resources)?;
-        let volumes = if spec.security.read_only_rootfs {
-            image_volumes(&root, &target, image, spec, sandbox.id_range)
-        } else {
-            Vec::new()
-        };
+
         let mut mounts = mount_points::resolve_mounts(&root, &spec.mounts).map_err(invalid)?;
         if host::isolation::is_rootless() && mounts.iter().any(|mount| mount.container_path == Path::new("/dev")) {
             // A user cannot create its mount point in the host's /dev.
             mounts.retain(|mount| mount.container_path != Path::new(oci::TERMINATION_LOG));
         }
+        if let Some(passwd) = mount_points::read_mounted(&root, &mounts, "/etc/passwd".as_ref(), user::MAX_FILE_BYTES) {
+            user.home = user::home_in(&String::from_utf8_lossy(&passwd), user.uid);
+        }
+        let volumes_dir = self.writable_dir(id).join("volumes");
+        let volumes = image_volumes::create(&root, &image.config, &mounts, &volumes_dir, sandbox.id_range);
+        mounts.extend(volumes.map_err(Error::io("copy the image's VOLUME paths to", &volumes_dir))?);
         let spec = &ContainerSpec { mounts, edits, ..spec.clone() };
         if sandbox.user_namespace {
             oci::user_namespace::check(spec, &user).map_err(invalid)?;
@@ -225,7 +225,7 @@ impl Runtime {
             cgroup,
             host_features: &self.inner.host_features,
             devices: &devices,
-            volumes: &volumes,
+
             profile: profile.as_ref(),
             apparmor_profile: apparmor_profile.as_deref(),
             target_pid,
@@ -254,7 +254,7 @@ impl Runtime {
         privileged: bool,
         target: &Path,
     ) -> io::Result<()> {
-        let scratch_dir = self.upper_dir(&id.pod_uid).join(id.local_name());
+        let scratch_dir = self.writable_dir(id);
         let mut layers = self.inner.images.layer_dirs(image);
         if layers.is_empty() {
             // An overlay needs a lower directory.
@@ -343,7 +343,7 @@ impl Runtime {
             }
             mounts::unmount_below(&bundle).map_err(Error::io("unmount everything in", &bundle))?;
             let local = id.local_name();
-            remove_dir(&runtime.upper_dir(&id.pod_uid).join(&local))?;
+            remove_dir(&runtime.writable_dir(&id))?;
             remove_dir(&bundle)?;
             Ok(runtime.inner.images.release_lease(LeaseHolder { pod_uid: &id.pod_uid, container: &local })?)
         };
@@ -443,9 +443,9 @@ impl Runtime {
         })
     }
 
-    /// Returns the container's writable layer.
-    pub fn writable_layer_dir(&self, id: &ContainerId) -> PathBuf {
-        self.upper_dir(&id.pod_uid).join(id.local_name()).join("upper")
+    /// Returns the directory with the container's writable layer, and the `VOLUME` paths of its image.
+    pub fn writable_dir(&self, id: &ContainerId) -> PathBuf {
+        self.upper_dir(&id.pod_uid).join(id.local_name())
     }
 
     pub(super) async fn call_shim(
@@ -487,31 +487,6 @@ fn device_edits(sandbox: &SandboxSpec, spec: &ContainerSpec, image: &Image) -> R
         })?);
     }
     Ok(edits)
-}
-
-/// Returns the image's `VOLUME` paths as (host path, container path). They are directories in the container's writable
-/// layer, so they stay writable with a read-only rootfs and are removed with it. Pod volumes take precedence.
-fn image_volumes(
-    root: &Root,
-    target: &Path,
-    image: &Image,
-    spec: &ContainerSpec,
-    id_range: Option<IdRange>,
-) -> Vec<(PathBuf, PathBuf)> {
-    let is_usable = |path: &&PathBuf| {
-        let valid = path.is_absolute() && !path.components().any(|c| c == std::path::Component::ParentDir);
-        valid
-            && path.components().count() > 1
-            && !spec.mounts.iter().any(|m| m.container_path.components().eq(path.components()))
-    };
-    let paths: Vec<PathBuf> = image.config.volumes.iter().flatten().take(MAX_VOLUMES).map(PathBuf::from).collect();
-    let create_volume_dir = |path: &PathBuf| {
-        // The kernel resolves the path inside the root; read back where it ended up.
-        let dir = rootfs::make_dirs(root, path, id_range).ok()?;
-        let resolved = fs::read_link(format!("/proc/self/fd/{}", dir.as_raw_fd())).ok()?;
-        (resolved.starts_with(target) && resolved != target).then(|| (resolved, path.clone()))
-    };
-    paths.iter().filter(is_usable).filter_map(create_volume_dir).collect()
 }
 
 fn records(pod_dir: &Path) -> Vec<ContainerRecord> {

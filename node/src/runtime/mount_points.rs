@@ -4,16 +4,22 @@
 //! read one by one beneath the rootfs or their mount, so the kernel follows none on the host. A concurrent change
 //! affects only that container.
 
-use std::fs::{File, Permissions};
-use std::io;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Component, Path, PathBuf};
+use std::{
+    fs::{File, Permissions},
+    io,
+    os::unix::fs::PermissionsExt,
+    path::{Component, Path, PathBuf},
+};
 
-use nix::errno::Errno;
-use nix::fcntl::{OFlag, readlinkat};
+use nix::{
+    errno::Errno,
+    fcntl::{OFlag, readlinkat},
+};
 
-use super::oci::normalize_path;
-use super::types::{Access, Mount, Propagation};
+use super::{
+    oci::normalize_path,
+    types::{Access, Mount, Propagation},
+};
 use crate::{
     host::mounts::{MOUNT_POINT_MARK, unshared_mount_of},
     image::Root,
@@ -33,8 +39,7 @@ pub fn resolve_mounts(root: &Root, mounts: &[Mount]) -> Result<Vec<Mount>, Strin
     for mount in by_depth {
         let path = normalize_path(&mount.container_path);
         // If a symlink leads into /proc, keep the unresolved path, which the shim then rejects.
-        let resolved = resolve(&path, |target| read_link(root, &resolved_mounts, target))
-            .filter(|resolved| !resolved.starts_with("/proc"));
+        let resolved = resolve_in(root, &resolved_mounts, &path).filter(|resolved| !resolved.starts_with("/proc"));
         resolved_mounts.push(Mount { container_path: resolved.unwrap_or(path), ..mount.clone() });
     }
     resolved_mounts.sort_by_key(depth);
@@ -79,6 +84,21 @@ pub fn make_working_dir(resolved_mounts: &[Mount], dir: &Path) {
     {
         let _ = root.make_dirs(relative);
     }
+}
+
+/// Resolves a path as the container would.
+pub fn resolve_in(root: &Root, resolved_mounts: &[Mount], path: &Path) -> Option<PathBuf> {
+    resolve(path, |target| read_link(root, resolved_mounts, target))
+}
+
+/// Reads the start of a file that the container finds in a volume. Returns `None` for one of the image.
+pub fn read_mounted(root: &Root, resolved_mounts: &[Mount], path: &Path, limit: u64) -> Option<Vec<u8>> {
+    let path = resolve_in(root, resolved_mounts, path)?;
+    let (mount, relative) = enclosing_mount(resolved_mounts, &path)?;
+    if relative.as_os_str().is_empty() {
+        return Root::open(Path::new("/")).ok()?.read(mount.host_path.to_str()?, limit);
+    }
+    Root::open(&mount.host_path).ok()?.read(relative.to_str()?, limit)
 }
 
 /// Resolves a path that need not exist. `link` reads a symlink.

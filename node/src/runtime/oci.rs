@@ -4,8 +4,10 @@ mod cgroups;
 mod mounts;
 pub(super) mod user_namespace;
 
-use std::collections::{BTreeSet, HashMap};
-use std::path::{Component, Path, PathBuf};
+use std::{
+    collections::{BTreeSet, HashMap},
+    path::{Component, Path, PathBuf},
+};
 
 use libcontainer::oci_spec::runtime::LinuxSeccomp;
 use serde_json::{Value, json};
@@ -77,8 +79,6 @@ pub struct OciInput<'a> {
     pub host_features: &'a HostFeatures,
     /// Empty unless the container is privileged.
     pub devices: &'a [HostDevice],
-    /// The image's `VOLUME` paths, which stay writable with a read-only rootfs, as (host path, container path).
-    pub volumes: &'a [(PathBuf, PathBuf)],
     /// The Localhost seccomp profile, if any.
     pub profile: Option<&'a LinuxSeccomp>,
     /// The name of a loaded AppArmor profile, if any.

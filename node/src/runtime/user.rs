@@ -1,11 +1,10 @@
 //! Resolves a container's user and groups from the pod spec or image config, using the image's passwd and group files.
 
+use super::{GroupsPolicy, UserSpec};
 use crate::image::Root;
 
-use super::{GroupsPolicy, UserSpec};
-
 /// The size limit of the passwd and group files, enough for a hundred thousand entries.
-const MAX_FILE_BYTES: u64 = 10 << 20;
+pub(super) const MAX_FILE_BYTES: u64 = 10 << 20;
 /// The kernel's `NGROUPS_MAX`.
 const MAX_GROUPS: usize = 65536;
 /// The API's own bound. Larger IDs wrap or are rejected by other layers (CVE-2024-40635).
@@ -111,8 +110,16 @@ pub fn resolve_in(passwd: &str, group: &str, image_user: &str, spec: &UserSpec) 
         let sources = "supplementalGroups, fsGroup and the image's /etc/group";
         return Err(format!("{sources} give the user {count} groups; the kernel allows {MAX_GROUPS}").into());
     }
-    let home = entry.map(|e| e.home).filter(|home| home.starts_with('/')).unwrap_or_else(|| "/".to_owned());
-    Ok(User { uid, gid, additional_gids, home })
+    Ok(User { uid, gid, additional_gids, home: home(entry) })
+}
+
+/// Returns a user's home directory from the content of `/etc/passwd`.
+pub fn home_in(passwd: &str, uid: u32) -> String {
+    home(passwd.lines().filter_map(Entry::parse).find(|entry| entry.id == i64::from(uid)))
+}
+
+fn home(entry: Option<Entry>) -> String {
+    entry.map(|entry| entry.home).filter(|home| home.starts_with('/')).unwrap_or_else(|| "/".to_owned())
 }
 
 /// Checks `runAsNonRoot` by numeric ID only, as the kubelet does, since the image controls what a name maps to.

@@ -13,7 +13,7 @@
 pub(crate) mod capture;
 pub mod compare;
 pub(super) mod extents;
-pub(super) mod file_copy;
+pub(crate) mod file_copy;
 #[cfg(test)]
 mod fuzz;
 pub mod hooks;

@@ -1,8 +1,6 @@
 //! Container isolation tests through a real shim. Needs root.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
-use std::process::Command;
+use std::{fs, os::unix::fs::PermissionsExt, process::Command};
 
 use harness::archive;
 use node::{image::Image, runtime::*, volumes::atomic_writer};
@@ -340,7 +338,7 @@ async fn image_volumes_are_writable_with_read_only_root() {
             "for d in /root /made/here /etc /tmp; do touch $d/x 2>/dev/null && echo $d; done; true",
         )
     };
-    assert_eq!(host.output(&spec).await.1, "/root\n/made/here");
+    assert_eq!(host.output(&spec).await.1, "/root\n/made/here\n/etc");
     host.runtime.remove_sandbox("volumes").await.unwrap();
     host.assert_gone("volumes");
     host.runtime.remove_node_resources().unwrap();
@@ -449,7 +447,7 @@ async fn host_users_cannot_reach_container_files() {
     host.runtime.create_sandbox(&host.sandbox("suid")).await.unwrap();
     let id =
         host.run(&host.container("suid", "cp /bin/busybox /tmp/suid; chmod 4755 /tmp/suid; exec sleep 1000")).await;
-    let upper = host.runtime.writable_layer_dir(&id);
+    let upper = host.runtime.writable_dir(&id).join("upper");
     common::wait_until("the setuid program exists", || {
         fs::metadata(upper.join("tmp/suid")).is_ok_and(|m| m.permissions().mode() & 0o4000 != 0)
     })

@@ -44,10 +44,7 @@ pub const TERMINATION_LOG: &str = "/dev/termination-log";
 /// Returns the runtime's mounts and the pod's, parents first.
 pub(super) fn mounts(input: &OciInput) -> Result<Value, String> {
     let mut out = runtime_mounts(input);
-    for (source, destination) in input.volumes {
-        out.push(json!({"destination": destination, "type": "bind", "source": source,
-            "options": ["rbind", "rprivate", "rw", "nodev"]}));
-    }
+
     let staged_mounts = staged_mounts(input);
     for (index, (mount, mount_path)) in pod_mounts(input.spec).into_iter().enumerate() {
         if hides_proc(&mount_path) && !input.spec.security.privileged {
