@@ -240,8 +240,7 @@ fn source_type(volume: &Volume) -> String {
 }
 
 fn mount_filesystem(kind: &str, dir: &Path, options: &str) -> io::Result<()> {
-    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-    Ok(mount(Some(kind), dir, Some(kind), flags, Some(options))?)
+    Ok(mount(Some(kind), dir, Some(kind), MsFlags::empty(), Some(options))?)
 }
 
 /// The size limit of one env file: a file in a volume that a variable's `fileKeyRef` names.

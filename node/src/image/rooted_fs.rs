@@ -3,15 +3,22 @@
 //! The kernel resolves every path with the directory as its root (openat2, RESOLVE_IN_ROOT), so symlinks and `..`
 //! cannot escape, even if the tree changes concurrently.
 
-use std::ffi::{OsStr, OsString};
-use std::fs;
-use std::io::{self, Read};
-use std::os::fd::{AsFd, OwnedFd};
-use std::path::{Component, Path};
+use std::{
+    ffi::{OsStr, OsString},
+    fs,
+    io::{self, Read},
+    os::{
+        fd::{AsFd, AsRawFd, OwnedFd},
+        unix::fs::OpenOptionsExt,
+    },
+    path::{Component, Path},
+};
 
-use nix::errno::Errno;
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
-use nix::sys::stat::{Mode, mkdirat};
+use nix::{
+    errno::Errno,
+    fcntl::{OFlag, OpenHow, ResolveFlag, openat2},
+    sys::stat::{Mode, mkdirat},
+};
 
 /// An open directory that is the root of everything done through it.
 pub struct Root {
@@ -62,12 +69,18 @@ impl Root {
 
     /// Reads the first `limit` bytes of a regular file. Returns `None` if it is missing, unreadable or of another type.
     pub fn read(&self, path: &str, limit: u64) -> Option<Vec<u8>> {
-        // Non-blocking, so that a fifo in its place cannot hold up the reader.
-        let fd = self.open_at(Path::new(path), OFlag::O_RDONLY | OFlag::O_NONBLOCK).ok()?;
-        let file = fs::File::from(fd);
-        if !file.metadata().ok()?.is_file() {
+        // Its type is checked first, because merely opening a device can have an effect.
+        let found = fs::File::from(self.open_at(Path::new(path), OFlag::O_PATH).ok()?);
+        if !found.metadata().ok()?.is_file() {
             return None;
         }
+        // Non-blocking, so that a pod's lease on the file cannot hold up the reader.
+        let mut options = fs::File::options();
+        let file = options
+            .read(true)
+            .custom_flags(OFlag::O_NONBLOCK.bits())
+            .open(format!("/proc/self/fd/{}", found.as_raw_fd()))
+            .ok()?;
         let mut bytes = Vec::new();
         file.take(limit).read_to_end(&mut bytes).ok()?;
         Some(bytes)

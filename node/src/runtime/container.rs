@@ -261,12 +261,12 @@ impl Runtime {
             layers.push(scratch_dir.join("empty"));
             fs::create_dir_all(&layers[0])?;
         }
+        let flags = if self.inner.host_features.needs_nodev(privileged) { MsFlags::MS_NODEV } else { MsFlags::empty() };
         if let Some(ids) = sandbox.id_range {
             let namespace = user_namespace_path(&self.pod_dir(&id.pod_uid));
-            return rootfs::mount_id_mapped_overlay(&layers, &scratch_dir, target, &namespace, ids);
+            return rootfs::mount_id_mapped_overlay(&layers, &scratch_dir, target, flags, &namespace, ids);
         }
-        // Device nodes in an image must not be usable.
-        let flags = if privileged { MsFlags::empty() } else { MsFlags::MS_NODEV };
+
         rootfs::mount_overlay(&layers, &scratch_dir, target, flags)
     }
 

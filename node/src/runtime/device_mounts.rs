@@ -1,6 +1,6 @@
 //! Provides devices at paths outside `/dev`, such as a raw block volume with `devicePath: /mnt/disk`.
 //!
-//! The root filesystem and volumes are `nodev`, so a device node in them would not work. Each node is created in a
+//! The root filesystem and volumes can be `nodev`, so a device node in them may not work. Each node is created in a
 //! tmpfs in the bundle instead, and bind-mounted. The host's own node is not used: a container could change its mode.
 
 use std::{

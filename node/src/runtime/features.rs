@@ -1,10 +1,11 @@
 //! Host features that the runtime depends on, detected once.
 
-use std::collections::BTreeSet;
-use std::fs;
-use std::io;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    os::unix::fs::{FileTypeExt, MetadataExt},
+    path::{Path, PathBuf},
+};
 
 use super::device_filter::{self, DeviceGuard};
 use crate::host::{capabilities, cgroup::Cgroups, info, isolation};
@@ -45,6 +46,11 @@ fn max_pids() -> Option<i64> {
 }
 
 impl HostFeatures {
+    /// Whether only mount options can keep a container from using the device nodes in its image and volumes.
+    pub fn needs_nodev(&self, is_privileged: bool) -> bool {
+        !is_privileged && self.device_guard == DeviceGuard::Unavailable
+    }
+
     /// Detects the features and warns about missing ones.
     pub fn detect() -> io::Result<HostFeatures> {
         let status = fs::read_to_string("/proc/self/status")?;

@@ -1,16 +1,21 @@
 //! Mounts a container's rootfs: an overlay of the image's layers and a writable directory.
 
-use std::fs;
-use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::os::unix::fs::chown;
-use std::path::{Path, PathBuf};
+use std::{
+    fs, io,
+    os::{
+        fd::{AsFd, AsRawFd, OwnedFd},
+        unix::fs::chown,
+    },
+    path::{Path, PathBuf},
+};
 
-use nix::fcntl::{AtFlags, OFlag, open};
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use nix::sched::{CloneFlags, unshare};
-use nix::sys::stat::{Mode, fstat};
-use nix::unistd::fchownat;
+use nix::{
+    fcntl::{AtFlags, OFlag, open},
+    mount::{MntFlags, MsFlags, mount, umount2},
+    sched::{CloneFlags, unshare},
+    sys::stat::{Mode, fstat},
+    unistd::fchownat,
+};
 
 use crate::{
     host::{detached_mount::DetachedMount, mounts},
@@ -68,6 +73,7 @@ pub fn mount_id_mapped_overlay(
     layers: &[PathBuf],
     scratch_dir: &Path,
     target: &Path,
+    flags: MsFlags,
     user_namespace: &Path,
     ids: IdRange,
 ) -> io::Result<()> {
@@ -82,7 +88,7 @@ pub fn mount_id_mapped_overlay(
     mount.attach(&mapped_store)?;
     let relative_paths = layers.iter().filter_map(|layer| layer.strip_prefix(store).ok());
     let mapped_layers: Vec<PathBuf> = relative_paths.map(|path| mapped_store.join(path)).collect();
-    let mounted = mount_overlay(&mapped_layers, scratch_dir, target, MsFlags::MS_NODEV);
+    let mounted = mount_overlay(&mapped_layers, scratch_dir, target, flags);
     umount2(&mapped_store, MntFlags::MNT_DETACH)?;
     mounted.map_err(|error| match error.kind() {
         io::ErrorKind::InvalidInput => {

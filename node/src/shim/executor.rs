@@ -3,18 +3,26 @@
 //! Fixes three libcontainer behaviours: init holds the shim's descriptors until its command starts, inherits the shim's
 //! signal dispositions, and reports a failed start only in a log.
 
-use std::collections::HashMap;
-use std::ffi::CString;
-use std::fmt;
-use std::os::fd::RawFd;
-use std::path::{Path, PathBuf};
+use std::{
+    collections::HashMap,
+    ffi::CString,
+    fmt,
+    os::fd::RawFd,
+    path::{Path, PathBuf},
+};
 
-use libcontainer::oci_spec::runtime::{Process, Spec};
-use libcontainer::workload::{Executor, ExecutorError, ExecutorSetEnvsError, ExecutorValidationError};
-use nix::errno::Errno;
-use nix::libc;
-use nix::sys::signal::{SigSet, SigmaskHow, sigprocmask};
-use nix::sys::statfs::{PROC_SUPER_MAGIC, statfs};
+use libcontainer::{
+    oci_spec::runtime::{Process, Spec},
+    workload::{Executor, ExecutorError, ExecutorSetEnvsError, ExecutorValidationError},
+};
+use nix::{
+    errno::Errno,
+    libc,
+    sys::{
+        signal::{SigSet, SigmaskHow, sigprocmask},
+        statfs::{PROC_SUPER_MAGIC, statfs},
+    },
+};
 
 use super::seccomp::InitFilter;
 use crate::protocol::PROGRAM_NAME_ANNOTATION;
@@ -157,7 +165,8 @@ impl Executor for InitExecutor {
 /// Checks that /proc is the kernel's. A symlink in the image may have redirected a mount there.
 fn check_proc(spec: &Spec) -> Result<(), SpawnError> {
     const MOUNTS: &str = "/proc/self/mountinfo";
-    // A mount requested over /proc itself passes: the agent accepts one only for a privileged container.
+    // A mount requested over /proc itself passes: the agent accepts one only of the host's /proc, or for a
+    // privileged container.
     if requested_mounts(spec).any(|mount_point| mount_point == Path::new("/proc")) {
         return Ok(());
     }

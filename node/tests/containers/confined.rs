@@ -51,10 +51,10 @@ async fn assert_devices_unusable(host: &Host) {
     fs::create_dir(&volume).unwrap();
     let (kind, mode) = (nix::sys::stat::SFlag::S_IFCHR, nix::sys::stat::Mode::from_bits_truncate(0o666));
     nix::sys::stat::mknod(&volume.join("kmsg"), kind, mode, nix::sys::stat::makedev(1, 11)).unwrap();
-    let script = "for d in /kmsg /zero /volume/kmsg; do head -c 1 $d >/dev/null 2>&1 && echo opened $d; done; \
+    let script = "for d in /kmsg /volume/kmsg; do head -c 1 $d >/dev/null 2>&1 && echo opened $d; done; \
         mknod /dev/k c 1 11; chmod 666 /dev/k; head -c 1 /dev/k >/dev/null 2>&1 && echo opened made; \
         mknod /k c 1 11; head -c 1 /k >/dev/null 2>&1 && echo opened made in root; \
-        for d in /dev/null /dev/zero /dev/urandom; do head -c 1 $d >/dev/null && echo usable; done; true";
+        for d in /dev/null /zero /dev/urandom; do head -c 1 $d >/dev/null && echo usable; done; true";
     for (attempt, uid) in [(0, 0), (1, 1234)] {
         let spec = ContainerSpec {
             image: image.clone().into(),

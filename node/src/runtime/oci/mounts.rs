@@ -11,7 +11,6 @@ use super::{OciInput, cgroups, normalize_path};
 use crate::{
     protocol::SHM_DIR,
     runtime::{
-        device_filter::DeviceGuard,
         features::HostDevice,
         types::{Access, ContainerSpec, Mount, Propagation},
     },
@@ -47,10 +46,15 @@ pub(super) fn mounts(input: &OciInput) -> Result<Value, String> {
 
     let staged_mounts = staged_mounts(input);
     for (index, (mount, mount_path)) in pod_mounts(input.spec).into_iter().enumerate() {
-        if hides_proc(&mount_path) && !input.spec.security.privileged {
+        let is_host_proc = mount_path == Path::new("/proc") && mount.host_path == mount_path;
+        if hides_proc(&mount_path) && !is_host_proc && !input.spec.security.privileged {
             return Err(format!("mount path {} lies in /proc, which cannot be mounted over", mount_path.display()));
         }
-        let options = bind_options(input, mount, &mount_path);
+        let mut options = bind_options(input, mount);
+        // The host's cgroups would otherwise stay writable below it.
+        if mount_path.starts_with("/sys") && mount.access == Access::Read && !input.spec.security.privileged {
+            options.push("rro");
+        }
         let at = if staged_mounts.iter().any(|(other, _)| *other == index) { staging_path(index) } else { mount_path };
         out.push(json!({"destination": at, "type": "bind", "source": mount.host_path, "options": options}));
     }
@@ -86,22 +90,11 @@ fn runtime_mounts(input: &OciInput) -> Vec<Value> {
             options.push(json!("rprivate"));
         }
     }
-    for path in replaced_sys_paths(input.spec) {
+    // A volume in /sys replaces the mounts at and below it, which could propagate to the host from on top of it.
+    for (_, path) in pod_mounts(input.spec).into_iter().filter(|(_, path)| path.starts_with("/sys")) {
         out.retain(|mount| !destination(mount).starts_with(&path));
     }
     out
-}
-
-/// Returns the paths of the volumes in /sys that replace the runtime's mounts at and below them, because a mount on top
-/// of the volume could propagate to the host.
-///
-/// That applies only to privileged containers and Bidirectional volumes. Any other container keeps the runtime's
-/// read-only cgroup mounts on top of the volume. They hide the host's cgroup mounts, which would stay writable even
-/// below a read-only volume. Its volumes are `rprivate` or `rslave`, so nothing mounted on them reaches the host.
-fn replaced_sys_paths(spec: &ContainerSpec) -> Vec<PathBuf> {
-    let may_propagate = |mount: &Mount| spec.security.privileged || mount.propagation == Propagation::Bidirectional;
-    let mounts = pod_mounts(spec).into_iter();
-    mounts.filter(|(mount, path)| path.starts_with("/sys") && may_propagate(mount)).map(|(_, path)| path).collect()
 }
 
 /// Returns the pod's mounts with their normalized paths.
@@ -116,7 +109,7 @@ fn pod_mounts(spec: &ContainerSpec) -> Vec<(&Mount, PathBuf)> {
     mounts
 }
 
-fn bind_options(input: &OciInput, mount: &Mount, mount_path: &Path) -> Vec<&'static str> {
+fn bind_options(input: &OciInput, mount: &Mount) -> Vec<&'static str> {
     let propagation = match mount.propagation {
         Propagation::None => "rprivate",
         Propagation::HostToContainer => "rslave",
@@ -128,11 +121,7 @@ fn bind_options(input: &OciInput, mount: &Mount, mount_path: &Path) -> Vec<&'sta
         Access::Read => &["ro"],
         Access::RecursiveRead | Access::Projected => &["ro", "rro"],
     });
-    // Device nodes in volumes must not be usable, unless the mount exists to provide them: it comes from the host's
-    // /dev, as /dev/net/tun does, or covers nodes such as /dev/null. That is safe only if the cgroup restricts access.
-    let provides_devices = mount.host_path.starts_with("/dev") || covers_devices(mount_path, input.spec, input.devices);
-    let restricts_devices = input.host_features.device_guard != DeviceGuard::Unavailable;
-    if !(input.spec.security.privileged || provides_devices && restricts_devices) {
+    if input.host_features.needs_nodev(input.spec.security.privileged) {
         options.push("rnodev");
     }
     options
@@ -181,24 +170,6 @@ fn destination(mount: &Value) -> &Path {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn sys_volume_replaces_cgroup_mounts_only_where_they_could_propagate() {
-        for (path, privileged, propagation, replaces) in [
-            ("/sys", false, Propagation::None, false),
-            ("/sys", false, Propagation::HostToContainer, false),
-            ("/sys", false, Propagation::Bidirectional, true),
-            ("/sys", true, Propagation::None, true),
-            ("/host/sys", true, Propagation::Bidirectional, false),
-        ] {
-            let mount =
-                Mount { host_path: "/sys".into(), container_path: path.into(), access: Access::Read, propagation };
-            let mut spec = ContainerSpec { mounts: vec![mount], ..Default::default() };
-            spec.security.privileged = privileged;
-            let expected = if replaces { vec![PathBuf::from(path)] } else { Vec::new() };
-            assert_eq!(replaced_sys_paths(&spec), expected, "{path} {privileged} {propagation:?}");
-        }
-    }
 
     #[test]
     fn stages_mounts_that_cover_devices() {
