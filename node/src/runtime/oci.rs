@@ -161,11 +161,9 @@ pub fn config(input: &OciInput) -> Result<Value, String> {
     if let Some(name) = spec.program_name.as_ref().filter(|_| args.len() == spec.command.len() + spec.args.len()) {
         config["annotations"][PROGRAM_NAME_ANNOTATION] = json!(name);
     }
-    let staged_mounts = mounts::staged_mounts(input);
-    if !staged_mounts.is_empty() {
-        let paths = staged_mounts
-            .iter()
-            .flat_map(|(index, destination)| [json!(mounts::staging_path(*index)), json!(destination)]);
+    let moves = mounts::moves(input);
+    if !moves.is_empty() {
+        let paths = moves.iter().flatten().map(|path| json!(path));
         let args =
             [json!("minik8s"), json!("shim"), json!(DEV_MOUNTS_FLAG), json!(input.rootfs)].into_iter().chain(paths);
         // The shim runs the hook, so `/proc/self/exe` is the shim's binary.

@@ -1,32 +1,41 @@
 //! A container inside its shim: OCI runtime calls, streams, log and exit.
 
-use std::fs;
-use std::io::{self, Read};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
-use std::os::unix::process::ExitStatusExt;
-use std::path::{Path, PathBuf};
-use std::process::ExitStatus;
-use std::time::{Duration, Instant};
+use std::{
+    fs,
+    io::{self, Read},
+    os::{
+        fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd},
+        unix::process::ExitStatusExt,
+    },
+    path::{Path, PathBuf},
+    process::ExitStatus,
+    time::{Duration, Instant},
+};
 
 use jiff::{SignedDuration, Timestamp};
-use libcontainer::container::Container as OciContainer;
-use libcontainer::container::builder::ContainerBuilder;
-use libcontainer::error::LibcontainerError;
-use libcontainer::oci_spec::runtime::{Capability, Process, Spec};
-use libcontainer::syscall::syscall::SyscallType;
-use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::unistd::Pid;
+use libcontainer::{
+    container::{Container as OciContainer, builder::ContainerBuilder},
+    error::LibcontainerError,
+    oci_spec::runtime::{Capability, Process, Spec},
+    syscall::syscall::SyscallType,
+};
+use nix::{
+    errno::Errno,
+    poll::{PollFd, PollFlags, PollTimeout, poll},
+    unistd::Pid,
+};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::bind_sources;
-use super::executor::{InitExecutor, SpawnError};
-use super::external_runtime::{self, ExternalRuntime};
-use super::log::{LineBuffer, LogFile, Stream};
-use super::seccomp::InitFilter;
-use super::staging::EmptyNamespace;
-use super::streams::{self, CONSOLE_SOCKET, Console, Streams};
+use super::{
+    bind_sources, dev_mounts,
+    executor::{InitExecutor, SpawnError},
+    external_runtime::{self, ExternalRuntime},
+    log::{LineBuffer, LogFile, Stream},
+    seccomp::InitFilter,
+    staging::EmptyNamespace,
+    streams::{self, CONSOLE_SOCKET, Console, Streams},
+};
 use crate::{
     host::{cgroup::Cgroups, pty},
     protocol::{Create, Exit, IdRange, RunState, SandboxSpec, write_exit},
@@ -90,6 +99,8 @@ pub struct Container {
     early_output: Option<[Vec<u8>; 2]>,
     /// The container's standard input, or its terminal.
     input: Option<OwnedFd>,
+    /// The terminal's slave side. Without it, reads of the master would fail whenever the container has closed its own.
+    terminal_peer: Option<OwnedFd>,
     /// Client input not yet written to the container.
     pending_input: Vec<u8>,
     log: Option<LogFile>,
@@ -138,6 +149,7 @@ impl Container {
             attached: Vec::new(),
             early_output: spec.stdin.then(Default::default),
             input: None,
+            terminal_peer: None,
             pending_input: Vec::new(),
             log: Some(log),
             report_pipe: None,
@@ -162,16 +174,21 @@ impl Container {
     fn create_init(
         &mut self,
         paths: &Paths,
-        config: Value,
+        mut config: Value,
         ids: Option<IdRange>,
         fds_to_close: Vec<RawFd>,
     ) -> Result<Pid, SpawnError> {
         let bundle = paths.bundle(&self.spec.container);
         let process = Process::deserialize(&config["process"]).map_err(|e| SpawnError::new("read config.json", e))?;
         let (uid, gid) = streams::owner(&process, ids);
-        let console = self.spec.terminal.then(|| Console::open(&bundle)).transpose()?;
+        let has_console = self.spec.terminal && !dev_mounts::replaces_dev(&config);
+        config["process"]["terminal"] = has_console.into();
+        let console = has_console.then(|| Console::open(&bundle)).transpose()?;
         let streams = match console {
             Some(_) => Streams::Terminal,
+            None if self.spec.terminal => {
+                self.open_host_terminal(uid, gid).map_err(|e| SpawnError::new("open a terminal", e))?
+            }
             None => self.open_pipes(uid, gid).map_err(|e| SpawnError::new("make pipes", e))?,
         };
         let pid = match &self.external_runtime {
@@ -203,8 +220,9 @@ impl Container {
         let (report, writer) = pipe().map_err(|e| SpawnError::new("make a pipe", e))?;
         set_nonblocking(&report).map_err(|e| SpawnError::new("make a pipe", e))?;
         self.report_pipe = Some(report);
+        let has_host_terminal = self.terminal_peer.is_some();
         let builder = ContainerBuilder::new(self.spec.container.clone(), SyscallType::default())
-            .with_executor(InitExecutor { fds_to_close, report_fd: writer.as_raw_fd(), filter })
+            .with_executor(InitExecutor { fds_to_close, report_fd: writer.as_raw_fd(), filter, has_host_terminal })
             .with_root_path(paths.oci())
             .map_err(|e| SpawnError::other(describe(&e)))?;
         let builder = match streams {
@@ -252,8 +270,17 @@ impl Container {
         Ok(Streams::Pipes { stdin: stdin_end, stdout: stdout_end, stderr: stderr_end })
     }
 
+    /// For a container with the host's /dev, whose /dev/ptmx libcontainer refuses.
+    fn open_host_terminal(&mut self, uid: u32, gid: u32) -> io::Result<Streams> {
+        let flags = OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC;
+        let master = nix::fcntl::open("/dev/ptmx", flags, nix::sys::stat::Mode::empty())?;
+        let peer = pty::open_peer_for(master.as_fd(), uid, gid)?;
+        self.use_terminal(master, uid, gid)?;
+        Ok(Streams::Pipes { stdin: Some(peer.try_clone()?), stdout: peer.try_clone()?, stderr: peer })
+    }
+
     fn use_terminal(&mut self, master: OwnedFd, uid: u32, gid: u32) -> io::Result<()> {
-        pty::open_peer_for(master.as_fd(), uid, gid)?;
+        self.terminal_peer = Some(pty::open_peer_for(master.as_fd(), uid, gid)?);
         set_nonblocking(&master)?;
         self.outputs.push(Output { fd: master.try_clone()?, stream: Stream::Stdout, lines: LineBuffer::default() });
         self.input = Some(master);
@@ -432,6 +459,7 @@ impl Container {
         // process.
         cgroups.kill_once(&self.spec.cgroup);
         let oom_killed = cgroups.oom_kills(&self.spec.cgroup) > 0;
+        self.terminal_peer = None;
         let mut drained = 0;
         while !self.outputs.is_empty() && drained < MAX_DRAIN_BYTES {
             let before = self.outputs.len();

@@ -4,18 +4,23 @@
 //! start would fail or change host entries such as `/dev/ptmx`. Such mounts are therefore staged inside the container's
 //! private `/dev` and moved into place by this hook, before the root is pivoted.
 
-use std::ffi::OsString;
-use std::io;
-use std::os::fd::{AsRawFd, OwnedFd};
-use std::path::{Path, PathBuf};
+use std::{
+    ffi::OsString,
+    io,
+    os::fd::{AsRawFd, OwnedFd},
+    path::{Path, PathBuf},
+};
 
-use nix::errno::Errno;
-use nix::fcntl::OFlag;
-use nix::mount::{MsFlags, mount};
-use nix::sys::stat::{SFlag, fstat};
-use nix::unistd::{UnlinkatFlags, unlinkat};
+use nix::{
+    errno::Errno,
+    fcntl::OFlag,
+    mount::{MsFlags, mount},
+    sys::stat::{SFlag, fstat},
+    unistd::{UnlinkatFlags, unlinkat},
+};
+use serde_json::Value;
 
-use crate::image::Root;
+use crate::{image::Root, protocol::DEV_MOUNTS_FLAG};
 
 /// Moves the staged mounts into place. `args` is the container's root, then pairs of staged and target paths.
 pub fn move_staged(args: impl Iterator<Item = OsString>) -> io::Result<()> {
@@ -39,6 +44,12 @@ pub fn move_staged(args: impl Iterator<Item = OsString>) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Whether this hook puts a volume over the whole /dev of the container with this OCI config.
+pub fn replaces_dev(config: &Value) -> bool {
+    let Some(args) = config["hooks"]["createContainer"][0]["args"].as_array() else { return false };
+    args.contains(&DEV_MOUNTS_FLAG.into()) && args.contains(&"/dev".into())
 }
 
 fn relative_to_root(path: &Path) -> &Path {

@@ -8,36 +8,48 @@
 //! Invariant: between `fork` and `execve` nothing needs freeing and nothing is dropped twice: both children end in
 //! `execve` or `_exit`.
 
-use std::convert::Infallible;
-use std::ffi::CString;
-use std::fs;
-use std::io::{self, Write};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
-use std::os::unix::net::UnixStream;
-use std::path::Path;
-use std::time::{Duration, Instant};
+use std::{
+    convert::Infallible,
+    ffi::CString,
+    fs,
+    io::{self, Write},
+    os::{
+        fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd},
+        unix::net::UnixStream,
+    },
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use libcontainer::oci_spec::runtime::{LinuxSeccomp, Process};
-use nix::errno::Errno;
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
-use nix::libc;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sched::{CloneFlags, setns};
-use nix::sys::signal::{Signal, kill};
-use nix::sys::stat::{Mode, SFlag, fstat, major, minor, umask};
-use nix::sys::wait::waitpid;
-use nix::unistd::{ForkResult, Gid, Pid, Uid, chdir, dup2_stderr, dup2_stdin, dup2_stdout, setsid};
+use nix::{
+    errno::Errno,
+    fcntl::{OFlag, OpenHow, ResolveFlag, openat2},
+    libc,
+    poll::{PollFd, PollFlags, PollTimeout, poll},
+    sched::{CloneFlags, setns},
+    sys::{
+        signal::{Signal, kill},
+        stat::{Mode, SFlag, fstat, major, minor, umask},
+        wait::waitpid,
+    },
+    unistd::{ForkResult, Gid, Pid, Uid, chdir, dup2_stderr, dup2_stdin, dup2_stdout, setsid},
+};
 use serde::Deserialize;
 
-use super::capability_sets::{permitted, set_capabilities};
-use super::executor::{self, SpawnError};
-use super::external_runtime::{self, ExternalRuntime};
-use super::fork::fork;
-use super::read_json;
-use super::seccomp::Filter;
-use super::streams::{self, Console, Streams};
-use crate::host::{capabilities, cgroup::Cgroups, pty};
-use crate::protocol::IdRange;
+use super::{
+    capability_sets::{permitted, set_capabilities},
+    executor::{self, SpawnError},
+    external_runtime::{self, ExternalRuntime},
+    fork::fork,
+    read_json,
+    seccomp::Filter,
+    streams::{self, Console, Streams},
+};
+use crate::{
+    host::{capabilities, cgroup::Cgroups, pty},
+    protocol::IdRange,
+};
 
 /// A slower start means that the container's rootfs hangs.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -230,9 +242,7 @@ fn open_terminal(init: Pid, uid: u32, gid: u32) -> io::Result<(OwnedFd, OwnedFd)
     if !is_device || (major(meta.st_rdev), minor(meta.st_rdev)) != (5, 2) {
         return Err(io::Error::other("the container's /dev/pts/ptmx is not a pseudo-terminal multiplexer"));
     }
-    let unlocked: libc::c_int = 0;
-    // SAFETY: TIOCSPTLCK reads an int, which `unlocked` is.
-    Errno::result(unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK as _, &unlocked) })?;
+
     let peer = pty::open_peer_for(master.as_fd(), uid, gid)?;
     Ok((master, peer))
 }
@@ -409,9 +419,7 @@ fn enter_and_spawn(plan: &Plan, shared_pid: &SharedPid, report: &mut RawFd) -> R
             // Start the session here, not in the intermediate child, whose exit would hang up the terminal.
             setsid().map_err(failed("begin a session"))?;
             if plan.terminal {
-                // SAFETY: TIOCSCTTY takes a number.
-                let result = Errno::result(unsafe { libc::ioctl(0, libc::TIOCSCTTY as _, 0) });
-                result.map_err(failed("use the terminal"))?;
+                pty::set_controlling_terminal().map_err(failed("use the terminal"))?;
             }
             let error = nix::unistd::execve(&program, &plan.argv, &plan.env).err().unwrap_or(Errno::UnknownErrno);
             Err(executor::exec_error(&args[0], error))

@@ -25,7 +25,7 @@ use nix::{
 };
 
 use super::seccomp::InitFilter;
-use crate::protocol::PROGRAM_NAME_ANNOTATION;
+use crate::{host::pty, protocol::PROGRAM_NAME_ANNOTATION};
 
 const LAST_SIGNAL: i32 = 64;
 /// A shell's exit codes for a command that is not executable, and one that is not found.
@@ -95,6 +95,8 @@ pub struct InitExecutor {
     pub report_fd: RawFd,
     /// `None` if libcontainer applies the seccomp profile, or there is none.
     pub filter: Option<InitFilter>,
+    /// Whether the streams are a terminal that libcontainer does not know of.
+    pub has_host_terminal: bool,
 }
 
 impl InitExecutor {
@@ -138,6 +140,10 @@ impl Executor for InitExecutor {
 
     fn validate(&self, spec: &Spec) -> Result<(), ExecutorValidationError> {
         let check = || {
+            if self.has_host_terminal {
+                pty::set_controlling_terminal().map_err(SpawnError::from_errno("use the terminal"))?;
+            }
+            make_null_stdin_writable();
             // This is the first hook that libcontainer calls after it has dropped privileges.
             if let Some(filter) = &self.filter {
                 filter.load()?;
@@ -159,6 +165,14 @@ impl Executor for InitExecutor {
             envs.iter().for_each(|(name, value)| std::env::set_var(name, value));
         }
         Ok(())
+    }
+}
+
+/// libcontainer reopens a standard input of /dev/null for reading only, unlike runc.
+fn make_null_stdin_writable() {
+    let is_null = nix::sys::stat::fstat(std::io::stdin()).is_ok_and(|meta| meta.st_rdev == libc::makedev(1, 3));
+    if is_null && let Ok(null) = std::fs::File::options().read(true).write(true).open("/dev/null") {
+        let _ = nix::unistd::dup2_stdin(null);
     }
 }
 

@@ -1,8 +1,10 @@
 //! Tests of the container runtime through a real shim. Needs root.
 
-use std::fs;
-use std::os::unix::fs::FileTypeExt;
-use std::time::{Duration, Instant};
+use std::{
+    fs,
+    os::unix::fs::FileTypeExt,
+    time::{Duration, Instant},
+};
 
 use harness::archive;
 use node::runtime::*;
@@ -538,8 +540,10 @@ async fn mounts_honor_access_modes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mounting_host_dev_does_not_modify_it() {
-    use nix::mount::{MsFlags, mount, umount};
-    use nix::sys::stat::{Mode, SFlag, makedev, mknod};
+    use nix::{
+        mount::{MsFlags, mount, umount},
+        sys::stat::{Mode, SFlag, makedev, mknod},
+    };
     let host = host("dev").await;
     host.runtime.create_sandbox(&host.sandbox("u14")).await.unwrap();
     let (dev, termination_log) = (host.dir.join("dev"), host.dir.join("termination-log"));
@@ -567,14 +571,14 @@ async fn mounting_host_dev_does_not_modify_it() {
         let (exit, text) = host.output(&ContainerSpec { name: name.into(), security, ..spec.clone() }).await;
         // The first run creates `sda` after its `ls`, so only the second run lists it.
         let found: Vec<&str> = text.lines().filter(|line| *line != "sda").collect();
-        assert_eq!((exit.code, found), (0, vec!["null", "ptmx", "termination-log"]), "{text}");
+        assert_eq!((exit.code, found), (0, vec!["null", "ptmx", "shm", "termination-log"]), "{text}");
         assert_eq!(fs::read_to_string(&termination_log).unwrap(), "last\n");
         fs::remove_file(host.log("u14")).unwrap();
     }
     let mut entries: Vec<_> =
         fs::read_dir(&dev).unwrap().map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
     entries.sort();
-    assert_eq!(entries, ["null", "ptmx", "sda", "termination-log"]);
+    assert_eq!(entries, ["null", "ptmx", "sda", "shm", "termination-log"]);
     assert_eq!(fs::read_to_string(dev.join("ptmx")).unwrap(), "host file");
     host.runtime.remove_sandbox("u14").await.unwrap();
     host.assert_gone("u14");

@@ -127,9 +127,24 @@ fn bind_options(input: &OciInput, mount: &Mount) -> Vec<&'static str> {
     options
 }
 
+/// Returns the paths from and to which the shim's hook moves mounts, in that order.
+pub(super) fn moves(input: &OciInput) -> Vec<[PathBuf; 2]> {
+    let pod_mounts = pod_mounts(input.spec);
+    let mut moves = Vec::new();
+    for (index, path) in staged_mounts(input) {
+        // The pod keeps its own /dev/shm, unless that would cover the host's.
+        let keeps_shm = path == Path::new("/dev") && pod_mounts[index].0.propagation != Propagation::Bidirectional;
+        moves.push([staging_path(index), path]);
+        if keeps_shm {
+            moves.push(["/dev/shm".into(), "/dev/shm".into()]);
+        }
+    }
+    moves
+}
+
 /// Returns the mounts that the shim's hook moves into place after libcontainer has created its device nodes. Other
 /// runtimes need no such step.
-pub(super) fn staged_mounts(input: &OciInput) -> Vec<(usize, PathBuf)> {
+fn staged_mounts(input: &OciInput) -> Vec<(usize, PathBuf)> {
     if input.uses_libcontainer() { mounts_over_devices(input.spec, input.devices) } else { Vec::new() }
 }
 
@@ -154,7 +169,7 @@ fn covers_devices(destination: &Path, spec: &ContainerSpec, devices: &[HostDevic
     destination.starts_with("/dev") && device_paths.any(|node| node.starts_with(destination))
 }
 
-pub(super) fn staging_path(index: usize) -> PathBuf {
+fn staging_path(index: usize) -> PathBuf {
     Path::new(STAGING_DIR).join(index.to_string())
 }
 
