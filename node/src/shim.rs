@@ -7,7 +7,7 @@
 //! - `staging`: the mount namespace that libcontainer runs in
 //! - `external_runtime`: another OCI runtime in place of libcontainer; `streams`: pipes and terminals
 //! - `exec`: processes in running containers; `executor`: the last steps before `execve`
-//! - `seccomp`: compiled filters; `capability_sets`: the capabilities of this process
+//! - `seccomp`: compiled filters; `capability_sets`: the capabilities of this process; `keyring`: session keyrings
 //! - `log`: container logs; `error_capture`: libcontainer's errors
 //! - `freezer`: a separate process that holds pods frozen for a backup
 //!
@@ -24,6 +24,7 @@ mod executor;
 mod external_runtime;
 mod fork;
 mod freezer;
+mod keyring;
 pub(crate) mod log;
 mod namespaces;
 mod seccomp;
@@ -33,11 +34,7 @@ mod streams;
 mod template;
 mod user_namespace;
 
-use std::ffi::OsString;
-use std::fs;
-use std::io;
-use std::path::Path;
-use std::process::ExitCode;
+use std::{ffi::OsString, fs, io, path::Path, process::ExitCode};
 
 use self::{executor::SpawnError, staging::EmptyNamespace, template::NewShim};
 use crate::{

@@ -21,6 +21,7 @@ use libcontainer::{
 };
 use nix::{
     errno::Errno,
+    fcntl::{FcntlArg, OFlag, fcntl},
     poll::{PollFd, PollFlags, PollTimeout, poll},
     unistd::Pid,
 };
@@ -31,6 +32,7 @@ use super::{
     bind_sources, dev_mounts,
     executor::{InitExecutor, SpawnError},
     external_runtime::{self, ExternalRuntime},
+    keyring::Keyring,
     log::{LineBuffer, LogFile, Stream},
     seccomp::InitFilter,
     staging::EmptyNamespace,
@@ -93,6 +95,7 @@ pub struct Container {
     /// The init process; `None` once it has exited.
     pub pid: Option<Pid>,
     pub state: RunState,
+    pub keyring: Keyring,
     pub outputs: Vec<Output>,
     pub attached: Vec<AttachedClient>,
     /// Output buffered for the first client to attach, indexed by [`Stream`]. `None` if there is nothing to replay.
@@ -133,6 +136,8 @@ impl Container {
         spec: Create,
     ) -> Result<Container, SpawnError> {
         let fds_to_close = open_descriptors().map_err(|e| SpawnError::new("list open descriptors", e))?;
+        let keyring = Keyring::new().map_err(|e| SpawnError::new("name the container's keyring", e))?;
+        keyring.join(&paths.bundle(&spec.container))?;
         let log = LogFile::open(&spec.log_path, spec.log_rotation)
             .map_err(|e| SpawnError::new(&format!("open log {}", spec.log_path.display()), e))?;
         let bundle = paths.bundle(&spec.container);
@@ -145,6 +150,7 @@ impl Container {
                 .map(|program| ExternalRuntime::new(program, paths, &spec)),
             pid: None,
             state: RunState::Created,
+            keyring,
             outputs: Vec::new(),
             attached: Vec::new(),
             early_output: spec.stdin.then(Default::default),
@@ -616,11 +622,10 @@ fn describe(error: &LibcontainerError) -> String {
 }
 
 fn pipe() -> nix::Result<(OwnedFd, OwnedFd)> {
-    nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC)
+    nix::unistd::pipe2(OFlag::O_CLOEXEC)
 }
 
 fn set_nonblocking(fd: &OwnedFd) -> io::Result<()> {
-    use nix::fcntl::{FcntlArg, OFlag, fcntl};
     let flags = OFlag::from_bits_truncate(fcntl(fd, FcntlArg::F_GETFL)?);
     fcntl(fd, FcntlArg::F_SETFL(flags | OFlag::O_NONBLOCK))?;
     Ok(())

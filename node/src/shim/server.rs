@@ -474,6 +474,7 @@ impl Server {
             ),
         };
         let bundle = Paths { pod: &dir }.bundle(&exec_request.container);
+        container.keyring.join(&bundle)?;
         let running = RunningContainer {
             init,
             bundle: &bundle,
