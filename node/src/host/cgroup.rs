@@ -193,9 +193,24 @@ impl Cgroups {
         self.hierarchies.iter().any(|h| h.dir(path).is_dir())
     }
 
-    /// Creates the emulated cgroup of a new container. A real one is created by the OCI runtime.
+    /// Puts a new container into the cgroups that OCI runtimes may leave out: an emulated one, or those of hierarchies
+    /// without limits, such as `name=systemd`.
     pub fn register_container(&self, path: &str, init: Pid) -> io::Result<()> {
+        if !self.is_unified()
+            && let Err(error) = self.add_process(path, init, init)
+        {
+            tracing::error!(%error, "failed to add a container to its cgroups");
+        }
         self.emulated.as_ref().map_or(Ok(()), |emulated| emulated.register(path, init))
+    }
+
+    /// Creates a cgroup in each hierarchy that allows it.
+    pub fn create_everywhere(&self, path: &str) {
+        for hierarchy in &self.hierarchies {
+            if let Err(error) = self.create(hierarchy, path) {
+                tracing::debug!(%error, "failed to create cgroup");
+            }
+        }
     }
 
     /// Call it before a new process of a container runs. The kernel holds back one that joins a real frozen cgroup.
@@ -205,13 +220,19 @@ impl Cgroups {
         }
     }
 
-    /// Moves a process into an existing cgroup in every hierarchy that has it.
-    pub fn add_process(&self, path: &str, pid: Pid) -> io::Result<()> {
+    /// Moves a process into the cgroup of the container whose first process is `init`, in every hierarchy that has it.
+    pub fn add_process(&self, path: &str, pid: Pid, init: Pid) -> io::Result<()> {
         self.wait_until_thawed(path);
-        for procs in self.hierarchies.iter().map(|h| h.dir(path).join("cgroup.procs")) {
-            match fs::write(procs, pid.to_string()) {
-                Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
-                _ => {}
+        for hierarchy in &self.hierarchies {
+            let add_to = |path: &str| fs::write(hierarchy.dir(path).join("cgroup.procs"), pid.to_string());
+            match add_to(path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                // The container has enabled controllers for its own cgroups, as systemd and BuildKit do.
+                Err(error) if error.kind() == io::ErrorKind::ResourceBusy && hierarchy.is_v2() => {
+                    let memberships = fs::read_to_string(format!("/proc/{init}/cgroup"))?;
+                    add_to(unified_cgroup_below(path, &memberships).ok_or(error)?)?;
+                }
+                result => result?,
             }
         }
         Ok(())
@@ -323,6 +344,11 @@ impl Cgroups {
     }
 }
 
+/// Returns the v2 cgroup in a `/proc/PID/cgroup`, unless the process has left `parent` and its limits.
+fn unified_cgroup_below<'a>(parent: &str, memberships: &'a str) -> Option<&'a str> {
+    memberships.lines().find_map(|line| line.strip_prefix("0::")).filter(|path| Path::new(path).starts_with(parent))
+}
+
 fn is_mount_option(option: &str) -> bool {
     matches!(option, "rw" | "ro" | "xattr" | "clone_children" | "noprefix" | "nsdelegate" | "cpuset_v2_mode")
         || option.starts_with("release_agent=")
@@ -395,5 +421,11 @@ mod tests {
         }
         assert!(!actual.is_unified());
         assert!(Cgroups::parse("41 31 0:38 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw,nsdelegate").is_unified());
+    }
+
+    #[test]
+    fn exec_follows_init_only_within_its_container() {
+        assert_eq!(unified_cgroup_below("/p/c", "1:cpu:/x\n0::/p/c/init.scope\n"), Some("/p/c/init.scope"));
+        assert_eq!(unified_cgroup_below("/p/c", "0::/p/cc\n"), None);
     }
 }

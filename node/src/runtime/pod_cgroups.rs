@@ -141,6 +141,9 @@ impl Runtime {
         if !limits.hugepages.is_empty() && !self.inner.host_features.cgroups.supports("hugetlb") {
             self.warn_once("huge page limits", "the hugetlb cgroup controller is missing");
         }
+        if !self.inner.host_features.cgroups.is_unified() {
+            self.inner.host_features.cgroups.create_everywhere(cgroup);
+        }
         cgroups.prepare_container(cgroup, limits).map_err(Error::io("prepare the cgroup of", id.to_string()))
     }
 }

@@ -296,8 +296,8 @@ fn start(plan: &Plan) -> Result<Pid, SpawnError> {
         ForkResult::Parent { child } => child,
     };
     drop(writer);
-    let RunningContainer { cgroups, cgroup, .. } = plan.container;
-    let report = read_report(&reader, || cgroups.add_process(cgroup, intermediate));
+    let RunningContainer { cgroups, cgroup, init, .. } = plan.container;
+    let report = read_report(&reader, || cgroups.add_process(cgroup, intermediate, *init));
     if !matches!(report, Ok(Some(_))) {
         let _ = kill(intermediate, Signal::SIGKILL);
     }

@@ -1,6 +1,6 @@
 //! The cgroup limits and cgroup mounts of an OCI config.
 
-use std::path::Path;
+use std::{collections::BTreeSet, path::Path};
 
 use serde_json::{Value, json};
 
@@ -63,19 +63,14 @@ pub(super) fn cgroup_mounts(input: &OciInput, out: &mut Vec<Value>) {
     }
     out.push(json!({"destination": "/sys/fs/cgroup", "type": "tmpfs", "source": "tmpfs",
         "options": ["nosuid", "noexec", "nodev", "mode=755", "size=64k"]}));
-    for hierarchy in input.host_features.cgroups.v1() {
-        // Mount only the controllers that programs read to learn their limits.
-        let is_exposed = |c: &String| match c.as_str() {
-            "cpu" | "cpuacct" | "cpuset" | "memory" | "pids" => true,
-            // Docker in a container does not start without them.
-            "blkio" | "devices" | "freezer" => input.spec.security.privileged,
-            _ => false,
-        };
-        let Some(name) = hierarchy.mount.file_name().filter(|_| hierarchy.controllers.iter().any(is_exposed)) else {
-            continue;
-        };
-        out.push(json!({"destination": Path::new("/sys/fs/cgroup").join(name), "type": "bind",
-            "source": hierarchy.dir(input.cgroup), "options": ["bind", "nosuid", "noexec", "nodev", access]}));
+    for hierarchy in input.host_features.cgroups.v1().filter(|hierarchy| hierarchy.dir(input.cgroup).is_dir()) {
+        let name = hierarchy.mount.file_name().unwrap_or_default().to_string_lossy();
+        // Programs find `cpu,cpuacct` under either name too.
+        for name in BTreeSet::from_iter(name.split(',').chain([&*name])) {
+            out.push(json!({"destination": Path::new("/sys/fs/cgroup").join(name), "type": "bind",
+                            "source": hierarchy.dir(input.cgroup),
+                            "options": ["bind", "nosuid", "noexec", "nodev", access]}));
+        }
     }
 }
 
