@@ -54,9 +54,9 @@ use crate::{
         node_status::{self, NodeProperties, RegistrationState},
         server_list, source_address,
     },
-    runtime::{AllocatableLimits, Handlers, Runtime, RuntimeConfig, sysctl::AllowedSysctls},
+    runtime::{AllocatableLimits, CgroupTree, Handlers, Runtime, RuntimeConfig, sysctl::AllowedSysctls},
     server, uninstall,
-    util::dir_lock::Locks,
+    util::{blocking::in_place, dir_lock::Locks},
     volumes::{
         local_provisioner,
         stats::{self, VolumeStatsLoop},
@@ -125,7 +125,12 @@ impl Agent {
         preflight::check_families(network::families(&identity.cluster)?).await?;
         let id_inputs =
             node_id::IdInputs { ca: &identity.ca, node_name: &config.node_name, data_dir: &config.data_dir };
-        let stored_node_id = node_id::load_or_create(&paths.agent_dir(), &id_inputs)?;
+        let mut stored_node_id = node_id::load_or_create(&paths.agent_dir(), &id_inputs)?;
+        if in_place(|| CgroupTree::is_unused(&stored_node_id.cgroup, &config.run_dir))
+            && let Err(error) = in_place(|| node_id::mark_cgroup(&paths.agent_dir(), &mut stored_node_id))
+        {
+            tracing::warn!(%error, "failed to rename the node's cgroup");
+        }
         let node_ips = network::node_ips(&config, node_ip, &identity.cluster)?;
         let settings = network::settings(&config, Some(node_ips), &identity.cluster, &stored_node_id.id)?;
         let claim = Arc::new(network::claim(&settings, settings.prior_state()).await?);

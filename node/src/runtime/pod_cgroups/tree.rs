@@ -9,7 +9,7 @@
 //!     besteffort/podUID/CONTAINER_ID
 //! ```
 
-use std::{collections::HashMap, io};
+use std::{collections::HashMap, io, path::Path};
 
 use parking_lot::Mutex;
 
@@ -28,7 +28,7 @@ const ROOT: &str = "/minik8s";
 pub struct CgroupTree {
     cgroups: Cgroups,
     settings: CgroupSettings,
-    /// `/minik8s/<node name>-<node ID>`: the parent of this node's pods.
+    /// `/minik8s/<node name>-kubepods-<node ID>`: the parent of this node's pods.
     node: String,
     /// `/minik8s/<node name>`: the parent of pods started by earlier releases of minik8s.
     legacy_node: String,
@@ -58,6 +58,12 @@ impl CgroupTree {
             ceiling: Mutex::new(Resources { pids_limit: default_pid_limit, ..Resources::default() }),
             burstable_shares: Mutex::default(),
         }
+    }
+
+    /// Whether no agent has used the cgroup `name` since the last boot.
+    pub fn is_unused(name: &str, run_dir: &Path) -> bool {
+        !run_dir.join("pods").exists()
+            && Cgroups::detect().is_ok_and(|cgroups| !cgroups.exists(&format!("{ROOT}/{name}")))
     }
 
     pub fn all_pods(&self) -> &str {
