@@ -112,6 +112,8 @@ struct Inner {
     /// The IDs of images that containers use but whose image leases, the records that protect them from garbage
     /// collection, could not be written.
     unleased_images: Mutex<BTreeSet<String>>,
+    /// The tasks that read the output of hooks' and probes' background jobs, with the UIDs of their pods.
+    background_readers: Mutex<Vec<(String, tokio::task::AbortHandle)>>,
     operation_permits: Semaphore,
     /// Held from the choice of a free ID range until the sandbox file records it.
     id_allocation: Mutex<()>,
@@ -154,6 +156,7 @@ impl Runtime {
             watched_pods: Mutex::default(),
             warned_settings: Mutex::default(),
             unleased_images: Mutex::default(),
+            background_readers: Mutex::default(),
             operation_permits,
             id_allocation: Mutex::default(),
             thawed_at: Mutex::default(),

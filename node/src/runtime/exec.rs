@@ -31,6 +31,8 @@ use crate::{
 /// The bytes that `exec_sync` keeps per stream. The rest is read and dropped; a probe's message is far shorter.
 pub const MAX_EXEC_SYNC_OUTPUT_BYTES: usize = 64 * 1024;
 
+/// For each pod. A probe that leaves a job behind at every run must not use up the agent's descriptors.
+const MAX_BACKGROUND_STREAMS: usize = 32;
 /// The minimum time that `exec_sync` gives the shim to start a command. It takes milliseconds unless the node is
 /// overloaded.
 const MIN_START_TIMEOUT: Duration = Duration::from_secs(5);
@@ -133,11 +135,13 @@ impl Runtime {
             error => error,
         })?;
         let run = async move {
-            let (stdout, stderr) = (session.stdout.take(), session.stderr.take());
+            let mut stdout = session.stdout.take();
+            let mut stderr = session.stderr.take();
             let mut out = (Vec::new(), Vec::new());
             let status = {
                 // Do not wait for EOF alone: the command's children may keep the streams open after it has exited.
-                let reading = async { tokio::join!(capture(stdout, &mut out.0), capture(stderr, &mut out.1)) };
+                let reading =
+                    async { tokio::join!(capture(&mut stdout, &mut out.0), capture(&mut stderr, &mut out.1)) };
                 let mut reading = Box::pin(reading);
                 tokio::select! {
                     biased;
@@ -149,12 +153,25 @@ impl Runtime {
                     }
                 }
             };
+            for stream in stdout.into_iter().chain(stderr) {
+                self.discard_output(&id.pod_uid, stream);
+            }
             Ok(ExecOutput { status, stdout: out.0, stderr: out.1 })
         };
         match tokio::time::timeout(timeout, run).await {
             Ok(result) => result,
             // The connection is dropped with the future; the shim kills the process when it sees that.
             Err(_) => Err(Error::Timeout { operation: "exec", subject: id.to_string(), seconds: timeout.as_secs() }),
+        }
+    }
+
+    /// Keeps reading for a command's background job, which would otherwise die of SIGPIPE.
+    fn discard_output(&self, pod_uid: &str, mut stream: Reader) {
+        let mut readers = self.inner.background_readers.lock();
+        readers.retain(|(_, task)| !task.is_finished());
+        if readers.iter().filter(|(uid, _)| uid == pod_uid).count() < MAX_BACKGROUND_STREAMS {
+            let task = tokio::spawn(async move { tokio::io::copy(&mut stream, &mut tokio::io::sink()).await });
+            readers.push((pod_uid.to_owned(), task.abort_handle()));
         }
     }
 
@@ -265,17 +282,15 @@ impl Runtime {
 /// How long a finished command's output may take to arrive.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Reads to EOF, keeping only the first bytes.
-async fn capture(stream: Option<Reader>, captured: &mut Vec<u8>) {
-    let Some(mut stream) = stream else { return };
+/// Reads to EOF, keeping only the first bytes, and then closes the stream.
+async fn capture(stream: &mut Option<Reader>, captured: &mut Vec<u8>) {
+    let Some(reader) = stream else { return };
     let mut chunk = vec![0u8; 8192];
-    while let Ok(n) = stream.read(&mut chunk).await {
-        if n == 0 {
-            return;
-        }
+    while let Ok(count @ 1..) = reader.read(&mut chunk).await {
         let unfilled = MAX_EXEC_SYNC_OUTPUT_BYTES.saturating_sub(captured.len());
-        captured.extend_from_slice(&chunk[..n.min(unfilled)]);
+        captured.extend_from_slice(&chunk[..count.min(unfilled)]);
     }
+    *stream = None;
 }
 
 /// This side of a process's streams.

@@ -26,7 +26,7 @@ use crate::runtime::{self, AttachSpec, ContainerId, ExecSession, ExecSpec, ExitS
 const BLOCK_SIZE: usize = 32 * 1024;
 /// The kernel's limit for one argument, applied to the whole command.
 const MAX_COMMAND_BYTES: usize = 128 << 10;
-/// Output is complete when the exit is reported; only children that hold the pipes keep them open this long.
+/// For a terminal or an attach, whose output is complete when the exit is reported.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
 
 pub(super) async fn exec(state: State<KubeletState>, path: NamedPath, uri: Uri, upgrade: Upgrade) -> Response {
@@ -170,7 +170,11 @@ async fn relay(remote: &mut Remote, mut session: ExecSession) -> Result<Result<E
     let resizer = session.resizer.take();
     let (mut out, mut err) = (vec![0u8; BLOCK_SIZE], vec![0u8; BLOCK_SIZE]);
     let mut pending_stdin = Bytes::new();
+    let mut exit = None;
     loop {
+        if let Some(status) = exit.take_if(|_| stdout.is_none() && stderr.is_none()) {
+            return Ok(Ok(status));
+        }
         tokio::select! {
             // While stdin is full nothing further is read: the client is slowed down, nothing is buffered.
             input = remote.receive(), if pending_stdin.is_empty() => match input? {
@@ -198,7 +202,13 @@ async fn relay(remote: &mut Remote, mut session: ExecSession) -> Result<Result<E
                 Ok(count) if count > 0 => remote.send(Channel::Stderr, &err[..count]).await?,
                 Ok(_) | Err(_) => stderr = None,
             },
-            status = session.wait() => {
+            status = session.wait(), if exit.is_none() => {
+                // As under containerd, a command's pipes are read until its children have closed them too.
+                if status.is_ok() && resizer.is_none() {
+                    exit = status.ok();
+                    stdin = None;
+                    continue;
+                }
                 // Report the exit only after all earlier output.
                 drain(remote, &mut stdout, Channel::Stdout, &mut out).await?;
                 drain(remote, &mut stderr, Channel::Stderr, &mut err).await?;
