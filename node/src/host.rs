@@ -17,6 +17,7 @@ pub mod malloc_trim;
 pub(crate) mod mounts;
 pub(crate) mod net_stats;
 pub mod oom;
+pub(crate) mod pod_sysctls;
 pub(crate) mod project_quota;
 pub(crate) mod psi;
 pub(crate) mod pty;

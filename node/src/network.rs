@@ -184,6 +184,18 @@ impl PodNetwork for Network {
     }
 }
 
+/// Returns the event for a pod that asks Multus for further interfaces, if no plugin is called.
+pub fn ignored_networks(pod: &Pod, mode: NetworkMode) -> Option<EventNote> {
+    const ANNOTATIONS: [&str; 2] = ["k8s.v1.cni.cncf.io/networks", "v1.multus-cni.io/default-network"];
+    let is_set = |name: &&str| client::object::annotation(pod, name).is_some_and(|value| !value.is_empty());
+    let name = ANNOTATIONS.into_iter().find(is_set).filter(|_| mode == NetworkMode::Bridge)?;
+    let message = format!(
+        "The annotation {name} has no effect, because the built-in pod network does not call Multus: start the node \
+         with --cni-conf, or use hostNetwork"
+    );
+    Some(EventNote::warning(shared::foreign::IGNORED_REASON, message))
+}
+
 fn parse_cidrs(text: &str) -> Result<Dual<Cidr>, Error> {
     text.parse().map_err(|_| Error::Refused(format!("the server sent an invalid CIDR: {text:?}")))
 }

@@ -27,9 +27,10 @@ use super::{
 };
 use crate::{
     context::{Context, SANDBOX_PERMIT_TIMEOUT},
-    host::mounts,
+    host::{mounts, pod_sysctls},
     image::{Image, ImageError},
     logs::{self, symlinks},
+    network,
     plugins::csi,
     podenv::env::Sources,
     runtime::{self, ContainerId, ContainerPhase, ContainerState, OPERATION_PERMIT_TIMEOUT, RunState, SandboxSpec},
@@ -171,7 +172,12 @@ pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, leftovers: Leftovers)
         .await;
         match sandbox.map_err(|error| with_causes(&error))?.netns {
             Some(netns) => {
-                let ips = context.network.attach(netns, &pod).await?;
+                let ips = context.network.attach(netns.clone(), &pod).await?;
+                in_place(|| pod_sysctls::set_for_interfaces(&netns, &spec.sysctls))
+                    .map_err(|error| error.to_string())?;
+                if let Some(note) = network::ignored_networks(&pod, context.network.mode()) {
+                    context.events.pod(&pod, None, note);
+                }
                 match within_pod_cidrs(&context, &ips) {
                     true => Ok(ips),
                     false => Err(format!("pod IPs {ips:?} are outside the node's current pod CIDR")),

@@ -1,10 +1,11 @@
 //! The sysctl allowlist: the kubelet's safe set plus the node's allowed unsafe ones, all namespaced.
 
-use crate::protocol::SandboxSpec;
 use api::validation::names::dotted_sysctl;
 
+use crate::protocol::SandboxSpec;
+
 /// The kubelet's safe sysctls, which can harm neither another pod nor the node.
-const SAFE_SYSCTLS: [&str; 12] = [
+const SAFE_SYSCTLS: [&str; 14] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
     "net.ipv4.ip_local_reserved_ports",
@@ -14,7 +15,9 @@ const SAFE_SYSCTLS: [&str; 12] = [
     "net.ipv4.tcp_keepalive_intvl",
     "net.ipv4.tcp_keepalive_probes",
     "net.ipv4.tcp_keepalive_time",
+    "net.ipv4.tcp_notsent_lowat",
     "net.ipv4.tcp_rmem",
+    "net.ipv4.tcp_slow_start_after_idle",
     "net.ipv4.tcp_syncookies",
     "net.ipv4.tcp_wmem",
 ];

@@ -1,19 +1,20 @@
 //! A pod's namespaces: made by the shim, pinned by bind mounts, entered by each container.
 
-use std::fs;
-use std::io;
-use std::os::fd::AsRawFd;
-use std::path::Path;
+use std::{fs, io, os::fd::AsRawFd, path::Path};
 
-use nix::errno::Errno;
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use nix::sched::{CloneFlags, setns, unshare};
-use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
-use nix::unistd::{ForkResult, Pid, fork, pivot_root};
+use nix::{
+    errno::Errno,
+    mount::{MntFlags, MsFlags, mount, umount2},
+    sched::{CloneFlags, setns, unshare},
+    sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction},
+    unistd::{ForkResult, Pid, fork, pivot_root},
+};
 
 use super::user_namespace;
-use crate::host::id_map;
-use crate::protocol::{IdRange, NAMESPACES_DIR, SHM_DIR, SandboxSpec, private_namespaces, user_namespace_path};
+use crate::{
+    host::{id_map, pod_sysctls},
+    protocol::{IdRange, NAMESPACES_DIR, SHM_DIR, SandboxSpec, private_namespaces, user_namespace_path},
+};
 
 /// Makes and pins everything the pod's containers share. `Some` is the process that holds a shared pid namespace.
 pub fn set_up(dir: &Path, spec: &SandboxSpec) -> io::Result<Option<Pid>> {
@@ -69,11 +70,10 @@ fn create(spec: &SandboxSpec) -> io::Result<Option<Pid>> {
         let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
         let _ = fs::write("/proc/sys/net/ipv4/ping_group_range", format!("0 {last_gid}"));
     }
-    for (name, value) in &spec.sysctls {
-        let path = Path::new("/proc/sys").join(sysctl_path(name)?);
+    for (name, value) in spec.sysctls.iter().filter(|(name, _)| !pod_sysctls::is_for_interfaces(name)) {
         let has_mapped_ids = spec.user_namespace && name.ends_with("ping_group_range");
         let hint = if has_mapped_ids { "; with hostUsers: false, IDs must be below 65536" } else { "" };
-        fs::write(&path, value).map_err(|e| io::Error::new(e.kind(), format!("sysctl {name}={value}: {e}{hint}")))?;
+        pod_sysctls::set(name, value).map_err(|e| io::Error::new(e.kind(), format!("{e}{hint}")))?;
     }
     shares_pid_namespace(spec).then(spawn_pid_holder).transpose()
 }
@@ -93,20 +93,11 @@ fn pin(dir: &Path, process: Pid, name: &str) -> io::Result<()> {
     Ok(mount(Some(source.as_str()), &target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?)
 }
 
-/// Converts a sysctl name (`net.ipv4.ip_forward` or `net/ipv4/conf/eth0.1/x`) to a path that cannot escape /proc/sys.
-fn sysctl_path(name: &str) -> io::Result<String> {
-    let path = if name.contains('/') { name.to_owned() } else { name.replace('.', "/") };
-    let valid = |part: &str| !part.is_empty() && part != "." && part != "..";
-    if path.split('/').all(valid) {
-        Ok(path)
-    } else {
-        Err(io::Error::other(format!("sysctl name \"{name}\" is malformed")))
-    }
-}
-
 fn loopback_up() -> io::Result<()> {
-    use nix::libc;
-    use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
+    use nix::{
+        libc,
+        sys::socket::{AddressFamily, SockFlag, SockType, socket},
+    };
     let control = socket(AddressFamily::Inet, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None)?;
     // SAFETY: an all-zero ifreq is valid; it is filled with a terminated name before use.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
@@ -185,18 +176,4 @@ fn drop_capabilities() -> nix::Result<()> {
     let data = [0u32; 6];
     // SAFETY: both pointers are to arrays of the layout capset(2) reads.
     Errno::result(unsafe { libc::syscall(libc::SYS_capset, header.as_ptr(), data.as_ptr()) }).map(drop)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sysctl_names_stay_below_proc_sys() {
-        assert_eq!(sysctl_path("net.ipv4.ip_forward").unwrap(), "net/ipv4/ip_forward");
-        assert_eq!(sysctl_path("net/ipv4/conf/eth0.1/forwarding").unwrap(), "net/ipv4/conf/eth0.1/forwarding");
-        for bad in ["", "../kernel", "/etc/passwd", "a..b", "net/../../x", "net/./x"] {
-            assert!(sysctl_path(bad).is_err(), "{bad}");
-        }
-    }
 }

@@ -494,7 +494,7 @@ fn without_seccomp(pod: &PodUnderCheck<'_>) -> Option<String> {
 
 fn sysctls(pod: &PodUnderCheck<'_>) -> Option<String> {
     /// Each with the minor version since which it is safe.
-    const SAFE_SYSCTLS: [(&str, u32); 12] = [
+    const SAFE_SYSCTLS: [(&str, u32); 14] = [
         ("kernel.shm_rmid_forced", 0),
         ("net.ipv4.ip_local_port_range", 0),
         ("net.ipv4.ip_unprivileged_port_start", 0),
@@ -507,6 +507,8 @@ fn sysctls(pod: &PodUnderCheck<'_>) -> Option<String> {
         ("net.ipv4.tcp_keepalive_time", 29),
         ("net.ipv4.tcp_rmem", 32),
         ("net.ipv4.tcp_wmem", 32),
+        ("net.ipv4.tcp_notsent_lowat", 37),
+        ("net.ipv4.tcp_slow_start_after_idle", 37),
     ];
     let is_safe = |name: &str| SAFE_SYSCTLS.iter().any(|(safe, since)| *safe == name && pod.standard.minor >= *since);
     let names = items(pod.pod_context(), "sysctls").iter().map(|item| str_field(item, "name"));
