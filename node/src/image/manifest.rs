@@ -209,18 +209,7 @@ impl Manifest {
 
 impl ConfigFile {
     pub fn parse(bytes: &[u8]) -> Result<ConfigFile, String> {
-        let file: ConfigFile =
-            go_json::from_slice(bytes).map_err(|e| format!("the image's configuration is malformed: {e}"))?;
-        if !file.architecture.is_empty()
-            && !architectures().contains(&normalize_architecture(&file.architecture).as_str())
-        {
-            return Err(format!(
-                "the image is built for {}, but this node is {}",
-                file.architecture,
-                architectures()[0]
-            ));
-        }
-        Ok(file)
+        go_json::from_slice(bytes).map_err(|e| format!("the image's configuration is malformed: {e}"))
     }
 
     /// Returns `None` for a document that is not an image's configuration.
@@ -255,7 +244,9 @@ impl ConfigFile {
 
     pub fn config(self) -> ImageConfig {
         let config = self.config.unwrap_or_default();
+        let is_foreign = |name: &String| !name.is_empty() && !architectures().contains(&name.as_str());
         ImageConfig {
+            foreign_architecture: Some(normalize_architecture(&self.architecture)).filter(is_foreign),
             entrypoint: config.entrypoint.unwrap_or_default(),
             cmd: config.cmd.unwrap_or_default(),
             env: config.env.unwrap_or_default(),
@@ -368,7 +359,8 @@ mod tests {
         }
         let config =
             |architecture: &str| ConfigFile::parse(format!(r#"{{"architecture": "{architecture}"}}"#).as_bytes());
-        assert!(config(std::env::consts::ARCH).is_ok() && config("mips").is_err());
+        let foreign = |name| config(name).expect("a configuration").config().foreign_architecture;
+        assert_eq!([std::env::consts::ARCH, "mips"].map(foreign), [None, Some("mips".to_owned())]);
     }
 
     #[test]

@@ -22,6 +22,10 @@ pub struct ImageConfig {
     pub volumes: Option<Vec<String>>,
     /// An OCI artifact: mountable as a volume, but not runnable.
     pub artifact: bool,
+    /// The architecture that it names, unless that is the node's. It may run all the same: cross-built images often name
+    /// their builder's, and the host may emulate it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub foreign_architecture: Option<String>,
 }
 
 /// An image whose layers are all unpacked on this node.

@@ -349,7 +349,8 @@ async fn launch(context: &Context, start: &StartParams) -> Result<(), StartFailu
             tracing::warn!(container = %id, %error, "failed to create the container log symlink");
         }
         let started = context.metrics.operations.time("start_container", context.runtime.start(&id)).await;
-        started.map_err(StartFailure::from_start)
+        let foreign = start.image.as_ref().and_then(|image| image.config.foreign_architecture.as_deref());
+        started.map_err(|error| StartFailure::from_start(error).with_architecture(foreign))
     };
     with_permit(&context.permits.container_starts, OPERATION_PERMIT_TIMEOUT, Box::pin(create_and_start)).await?;
     event("Started", format!("Container started: {name}"));

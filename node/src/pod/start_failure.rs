@@ -73,6 +73,16 @@ impl StartFailure {
         }
     }
 
+    /// Adds the likely cause of an `exec format error`.
+    pub fn with_architecture(self, foreign: Option<&str>) -> StartFailure {
+        match (self, foreign) {
+            (StartFailure::StartError(message), Some(name)) => {
+                StartFailure::StartError(format!("{message}; the image is built for {name:.20}, unlike this node"))
+            }
+            (failure, _) => failure,
+        }
+    }
+
     /// Returns the event for the failure. A lost sandbox or image has none, since it is replaced.
     pub fn event(&self) -> Option<EventNote> {
         match self {
