@@ -3,6 +3,7 @@
 //! Registries are untrusted. Every response, including errors, is bounded in size and time. Redirects never downgrade
 //! from HTTPS to HTTP, and an error body is not shown if a redirect led to another host.
 
+mod redirect;
 mod retry;
 mod tls;
 
@@ -14,7 +15,6 @@ use parking_lot::Mutex;
 use reqwest::{
     Method, Response, StatusCode, Url,
     header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, RANGE, WWW_AUTHENTICATE},
-    redirect,
 };
 use serde::Deserialize;
 use tokio::time::{Instant, timeout};
@@ -127,7 +127,7 @@ impl Registry {
         let http = http_client::builder()
             .user_agent(concat!("minik8s/", env!("CARGO_PKG_VERSION")))
             .connect_timeout(timeouts.connect)
-            .redirect(redirects())
+            .redirect(reqwest::redirect::Policy::none())
             .tls_backend_preconfigured(tls::client_config(&endpoint.tls)?);
         let base = endpoint.url();
         let authorization = match auth {
@@ -291,13 +291,27 @@ impl Registry {
         token.map(|t| format!("Bearer {t}")).ok_or_else(|| failed("returned no token".to_owned()))
     }
 
+    /// Sends a request, and follows redirects.
+    async fn send(&self, request: reqwest::RequestBuilder) -> Result<Response, RegistryError> {
+        let first = request.build().map_err(|error| RegistryError::Other(root_cause(&error)))?;
+        let mut url = first.url().clone();
+        for _ in 0..=MAX_REDIRECTS {
+            let request =
+                redirect::request_to(&first, url).map_err(|reason| RegistryError::Other(reason.to_owned()))?;
+            let response = self.send_with_retries(request).await?;
+            let Some(location) = redirect::location(&response) else { return Ok(response) };
+            url = location;
+        }
+        Err(RegistryError::Other("too many redirects".to_owned()))
+    }
+
     /// Sends a request, and repeats it after a transient error status or a dropped connection.
-    async fn send(&self, mut request: reqwest::RequestBuilder) -> Result<Response, RegistryError> {
+    async fn send_with_retries(&self, mut request: reqwest::Request) -> Result<Response, RegistryError> {
         let Timeouts { connect, response: limit, backoff, .. } = self.timeouts;
         let mut retries = 0;
         loop {
             let copy = request.try_clone();
-            let result = timeout(limit, request.send())
+            let result = timeout(limit, self.http.execute(request))
                 .await
                 .map_err(|_| RegistryError::Other(format!("did not respond within {limit:?}")))?;
             let pause = match &result {
@@ -531,18 +545,6 @@ pub(super) fn token_server(realm: &str, plain_http: bool) -> Result<Url, String>
         return Err(format!("refusing to request a token from {sanitized}: not an HTTPS URL"));
     }
     Ok(url)
-}
-
-fn redirects() -> redirect::Policy {
-    redirect::Policy::custom(|attempt| {
-        let from_tls = attempt.previous().first().is_some_and(|url| url.scheme() == "https");
-        match attempt.url().scheme() {
-            _ if attempt.previous().len() > MAX_REDIRECTS => attempt.error("too many redirects"),
-            "https" => attempt.follow(),
-            "http" if !from_tls => attempt.follow(),
-            _ => attempt.error("refusing a redirect to a non-HTTPS URL"),
-        }
-    })
 }
 
 /// Reads at most `limit` bytes of a body.

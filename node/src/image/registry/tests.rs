@@ -5,8 +5,10 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpListener,
+};
 
 use super::*;
 use crate::image::testing::{CLOSE, closed_port, fake_registry, response};
@@ -388,4 +390,17 @@ async fn any_error_status_lets_the_next_pull_secret_be_tried() {
     let (_socket, down) = closed_port();
     let unreachable = registry(&down).manifest("x").await.unwrap_err();
     assert!(!unreachable.other_credentials_may_succeed(), "{unreachable}");
+}
+
+#[tokio::test]
+async fn second_redirect_within_another_origin_gets_no_credentials() {
+    let (storage, _) = fake_registry(|head| match head.starts_with("GET /first") {
+        true => (response(307, "location: /second\r\n", ""), 0),
+        false => (response(200, "", head), 0),
+    })
+    .await;
+    let (host, _) = scripted(vec![response(307, &format!("location: http://{storage}/first\r\n"), "")]).await;
+    let registry = Registry::new(&endpoint(&host), Some(&Auth::Bearer("secret".to_owned()))).unwrap();
+    let head = String::from_utf8(registry.manifest("x").await.unwrap()).unwrap();
+    assert!(head.starts_with("GET /second") && !head.contains("secret"), "{head}");
 }
