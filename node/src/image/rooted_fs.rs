@@ -87,15 +87,15 @@ impl Root {
     }
 }
 
-/// Splits a tar entry's path into (directory, name), relative and without `.`; `None` for the root. Rejects `..` and
-/// NUL.
+/// Splits a tar entry's path into (directory, name), relative and without `.`; `None` for the root. Rejects NUL,
+/// and a `..` that leaves the root.
 pub fn split(path: &Path) -> Result<Option<(std::path::PathBuf, OsString)>, &'static str> {
     let mut parts: Vec<&OsStr> = Vec::new();
     for component in path.components() {
         match component {
             Component::Normal(part) => parts.push(part),
             Component::CurDir | Component::RootDir => {}
-            Component::ParentDir => return Err("its path contains \"..\""),
+            Component::ParentDir => drop(parts.pop().ok_or("its path leaves the root by \"..\"")?),
             Component::Prefix(_) => return Err("its path has a drive prefix"),
         }
     }

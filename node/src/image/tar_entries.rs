@@ -48,6 +48,7 @@ impl<R: Read> TarEntries<R> {
         if sum(&block[..148]) + sum(&block[156..]) + 8 * u32::from(b' ') != header.cksum()? {
             return Err(io::Error::other("invalid tar header checksum"));
         }
+        zero_blank_numbers(header.as_old_mut());
         self.set_size(match header.entry_type() {
             // Some archives give links the size of their target.
             EntryType::Link
@@ -99,5 +100,14 @@ impl<R: BufRead> BufRead for TarEntries<R> {
     fn consume(&mut self, count: usize) {
         self.source.consume(count);
         self.remaining -= count as u64;
+    }
+}
+
+/// Go's `archive/tar` reads a blank number as zero.
+fn zero_blank_numbers(header: &mut tar::OldHeader) {
+    for field in [&mut header.mode[..], &mut header.uid, &mut header.gid, &mut header.size, &mut header.mtime] {
+        if field.iter().all(|byte| matches!(byte, 0 | b' ')) {
+            field.fill(b'0');
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Unpacks a layer's tar into an overlayfs lower directory.
 //!
 //! The archive is untrusted: the kernel resolves every path beneath the destination, sizes and counts are capped, and
-//! whiteout devices and overlayfs attributes are rejected or dropped.
+//! overlayfs attributes are dropped.
 
 use std::{
     collections::BTreeSet,
@@ -38,6 +38,7 @@ use super::{
     sparse::SparseMap,
     tar_entries::TarEntries,
 };
+use crate::util::fs_tree;
 
 /// Bounds an extension header: a long name, a link target or a set of extended attributes.
 const MAX_HEADER_BYTES: u64 = 1 << 20;
@@ -150,6 +151,8 @@ struct Extensions {
     link: Option<Vec<u8>>,
     uid: Option<u32>,
     gid: Option<u32>,
+    /// In whole seconds.
+    mtime: Option<i64>,
     /// A size too large for the header.
     size: Option<u64>,
     xattrs: Vec<(CString, Vec<u8>)>,
@@ -416,11 +419,14 @@ fn make_dir(parent: &OwnedFd, name: &OsStr) -> nix::Result<()> {
     }
 }
 
-/// Removes an earlier entry of the same name. Fails on a non-empty directory.
+/// Removes an earlier entry of the same name.
 fn remove_existing(parent: &OwnedFd, name: &OsStr) -> nix::Result<()> {
     match unlinkat(parent, name, UnlinkatFlags::NoRemoveDir) {
         Ok(()) | Err(Errno::ENOENT) => Ok(()),
-        Err(Errno::EISDIR) => unlinkat(parent, name, UnlinkatFlags::RemoveDir),
+        Err(Errno::EISDIR) => {
+            let dir = Path::new(&format!("/proc/self/fd/{}", parent.as_raw_fd())).join(name);
+            fs_tree::remove(&dir).map_err(|error| Errno::try_from(error).unwrap_or(Errno::ENOTEMPTY))
+        }
         Err(e) => Err(e),
     }
 }
@@ -431,10 +437,7 @@ fn make_device_node(parent: &OwnedFd, name: &OsStr, tar_entry: &TarEntry) -> nix
         EntryType::Block => SFlag::S_IFBLK,
         _ => SFlag::S_IFIFO,
     };
-    // Device 0/0 is an overlayfs whiteout; layers must use `.wh.` names instead.
-    if tar_entry.kind != EntryType::Fifo && tar_entry.device == makedev(0, 0) {
-        return Err(Errno::EINVAL);
-    }
+    // As under containerd, the character device 0/0 acts as a whiteout.
     mknodat(parent, name, kind, Mode::empty(), tar_entry.device)?;
     fchmodat(parent, name, tar_entry.mode, FchmodatFlags::FollowSymlink)
 }
@@ -506,14 +509,20 @@ fn parse_entry(header: &tar::Header, mut extensions: Extensions) -> Result<TarEn
         }
     };
     let number = |n: io::Result<Option<u32>>| n.ok().flatten().map_or(0, u64::from);
+    let kind = match header.entry_type() {
+        _ if extensions.sparse.is_some() => EntryType::Regular,
+        // A directory, as tar wrote it before POSIX.
+        EntryType::Regular if header.as_old().linkflag == [0] && path.ends_with(b"/") => EntryType::Directory,
+        kind => kind,
+    };
     Ok(TarEntry {
         path: PathBuf::from(OsStr::from_bytes(&path)),
         link: link.map(|l| PathBuf::from(OsStr::from_bytes(&l))),
-        kind: if extensions.sparse.is_some() { EntryType::Regular } else { header.entry_type() },
+        kind,
         mode: Mode::from_bits_truncate(header.mode().map_err(malformed)? & 0o7777),
         uid: Uid::from_raw(id(extensions.uid, header.uid())?),
         gid: Gid::from_raw(id(extensions.gid, header.gid())?),
-        mtime: TimeSpec::new(header.mtime().map_err(malformed)?.try_into().unwrap_or(0), 0),
+        mtime: TimeSpec::new(extensions.mtime.unwrap_or(header.mtime().map_err(malformed)?.try_into().unwrap_or(0)), 0),
         device: makedev(number(header.device_major()), number(header.device_minor())),
         xattrs: extensions.xattrs,
         sparse: extensions.sparse,
@@ -558,6 +567,7 @@ fn parse_pax_records(mut bytes: &[u8], out: &mut Extensions) -> Result<(), Strin
             b"linkpath" => out.link = Some(value.to_vec()),
             b"uid" => out.uid = Some(number().ok_or_else(malformed)?),
             b"gid" => out.gid = Some(number().ok_or_else(malformed)?),
+            b"mtime" => out.mtime = std::str::from_utf8(value).ok().and_then(|t| t.split('.').next()?.parse().ok()),
             b"size" => {
                 let size = std::str::from_utf8(value).ok().and_then(|t| t.parse().ok());
                 out.size = Some(size.ok_or_else(malformed)?);

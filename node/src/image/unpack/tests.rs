@@ -1,7 +1,9 @@
 //! A corpus of valid and malicious layers.
 
-use std::io::Write;
-use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
+use std::{
+    io::Write,
+    os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt},
+};
 
 use super::*;
 use crate::image::{
@@ -262,8 +264,6 @@ fn nothing_is_written_outside() {
 
 #[test]
 fn rejects_invalid_entries() {
-    let mut whiteout_device = Tar::default();
-    whiteout_device.member("x", b'3', "", b"", 0o644, (0, 0));
     let mut long = Tar::default().0;
     let mut header = tar::Header::new_gnu();
     header.set_entry_type(tar::EntryType::GNULongName);
@@ -271,8 +271,7 @@ fn rejects_invalid_entries() {
     header.set_cksum();
     long.extend_from_slice(header.as_bytes());
     for (case, bytes, expected) in [
-        ("dot dot", Tar::default().file("a/../b", "").end(), ".."),
-        ("device 0/0", whiteout_device.end(), "Invalid argument"),
+        ("dot dot", Tar::default().file("a/../../b", "").end(), ".."),
         ("a long name without end", long, "too long"),
         ("sparse", Tar::default().add("s", b'S', "", b"").end(), "sparse"),
         ("unknown", Tar::default().add("s", b'Z', "", b"").end(), "not supported"),
@@ -417,4 +416,26 @@ fn cancelled_pull_stops_unpacking() {
     drop(CancelOnDrop(&budget));
     assert!(unpack(Tar::default().file("x", "").end().as_slice(), &budget, &dest.inside()).is_err());
     assert!(!dest.inside().join("x").exists());
+}
+
+#[test]
+fn accepts_the_untidy_layers_that_containerd_accepts() {
+    let mut layer = Tar::default().file("old/", "");
+    let mut header = tar::Header::from_byte_slice(&layer.0).clone();
+    let fields = header.as_old_mut();
+    fields.linkflag = [0];
+    fields.uid = [0; 8];
+    fields.gid = [b' '; 8];
+    header.set_cksum();
+    layer.0 = header.as_bytes().to_vec();
+    let layer = layer
+        .add("old/device", b'3', "", b"")
+        .file("twice/inner", "")
+        .pax(&[("mtime", b"7.5")])
+        .file("old/../twice", "");
+    let dest = UnpackDir::new();
+    dest.unpack(&layer.end()).unwrap();
+    let meta = |path: &str| fs::symlink_metadata(dest.inside().join(path)).unwrap();
+    assert!(meta("old/device").file_type().is_char_device());
+    assert!(meta("twice").is_file() && meta("twice").mtime() == 7);
 }
