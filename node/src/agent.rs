@@ -141,6 +141,7 @@ impl Agent {
             log_rotation: config.log_rotation,
             cgroup: stored_node_id.cgroup,
             cgroups: config.cgroups,
+            disable_default_seccomp: config.disable_default_seccomp,
             registries,
             shim_exe: None,
             handlers: Handlers::parse(&config.runtime_handlers).map_err(Error::Refused)?,
@@ -158,6 +159,7 @@ impl Agent {
         };
         let mut properties =
             NodeProperties::gather(&config.node_name, node_ips, &labels, taints, config.data_dir.clone());
+        properties.seccomp_default = !config.disable_default_seccomp;
         properties.port = config.port;
         properties.network_mode = settings.network_mode();
         if let Some(version) = config.version {

@@ -50,6 +50,8 @@ pub struct Config {
     pub images: crate::image::Settings,
     /// Allowed unsafe sysctls: names, or prefixes ending in `*`.
     pub unsafe_sysctls: Vec<String>,
+    /// Whether containers that name no seccomp profile run unconfined.
+    pub disable_default_seccomp: bool,
     /// Lowers the longest delay of `CrashLoopBackOff`.
     pub max_container_restart_period: Option<Duration>,
     /// OCI runtimes for RuntimeClasses, as `NAME=PATH`.

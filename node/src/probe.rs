@@ -16,13 +16,12 @@ use std::{
     time::Duration,
 };
 
+use check::{ProbeError, Success};
 use client::events::EventNote;
 use k8s_openapi::api::core::v1::{Container, Probe};
-use tokio::{sync::mpsc, time::Instant};
-
-use check::{ProbeError, Success};
 use metrics::ProbeMetrics;
 use state::{ThresholdCounter, Verdict};
+use tokio::{sync::mpsc, time::Instant};
 
 use crate::{backend::ContainerRuntime, runtime::ContainerId};
 
@@ -257,6 +256,7 @@ mod tests {
             log_rotation: Default::default(),
             cgroup: "node-5a6b7c8d".to_owned(),
             cgroups: Default::default(),
+            disable_default_seccomp: false,
             registries: Default::default(),
             shim_exe: Some("/bin/true".into()),
             handlers: Default::default(),

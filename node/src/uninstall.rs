@@ -113,6 +113,7 @@ impl InstalledNode {
             log_rotation: Default::default(),
             cgroup: node_ids.cgroup.clone(),
             cgroups: Default::default(),
+            disable_default_seccomp: false,
             registries: Registries::default(),
             shim_exe: None,
             handlers: Default::default(),

@@ -14,7 +14,7 @@ pub use self::failure::{Failure, ProbeFailure, Symptom};
 use self::{
     causes::{
         command, config_file, connection, credentials, dns, image, memory, missing_file, ports, privileges, probe,
-        program, rbac, storage, tls, values, variables,
+        program, rbac, seccomp, storage, tls, values, variables,
     },
     environment::Origin,
     log::Line,
@@ -25,7 +25,8 @@ type StateExplainer = fn(&Failure<'_>) -> Option<Explanation>;
 type LineExplainer = fn(&Failure<'_>, &Line) -> Option<Explanation>;
 
 /// What holds whatever the log says.
-const BEFORE_LOG: &[StateExplainer] = &[program::explain, probe::misconfigured, command::split_script];
+const BEFORE_LOG: &[StateExplainer] =
+    &[program::explain, probe::misconfigured, command::split_script, seccomp::before_crash];
 
 /// Tried on each line of the log, from the last. A wrong value comes before the errors that it leads to.
 const FROM_LOG: &[LineExplainer] = &[
@@ -35,6 +36,7 @@ const FROM_LOG: &[LineExplainer] = &[
     dns::from_log,
     tls::from_log,
     ports::from_log,
+    seccomp::from_log,
     privileges::from_log,
     storage::from_log,
     credentials::from_log,

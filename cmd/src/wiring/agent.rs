@@ -190,6 +190,7 @@ pub fn config(data_dir: PathBuf, flags: flags::Node) -> Result<node::Config> {
         registries: flags.registries,
         images: flags.images.settings()?,
         unsafe_sysctls: flags.allowed_unsafe_sysctls,
+        disable_default_seccomp: !flags.seccomp_default,
         max_container_restart_period: flags.max_container_restart_period,
         runtime_handlers: flags.runtime_handler,
         cgroups: flags.cgroups.settings(),

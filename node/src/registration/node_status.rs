@@ -72,6 +72,7 @@ pub struct NodeProperties {
     pub ips: Dual<IpAddr>,
     pub port: u16,
     pub network_mode: NetworkMode,
+    pub seccomp_default: bool,
     pub labels: BTreeMap<String, String>,
     pub taints: Vec<Taint>,
     pub data_dir: PathBuf,
@@ -139,6 +140,7 @@ impl NodeProperties {
         let release = read("/etc/os-release");
         let pretty = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
         NodeProperties {
+            seccomp_default: true,
             name: name.to_owned(),
             ips,
             port: server::PORT,
@@ -283,13 +285,18 @@ fn is_overwritten(observed: &NodeStatus, desired: &NodeStatus) -> bool {
         || desired.images.is_some() && images(observed) != images(desired)
 }
 
+/// For the doctor.
+const SECCOMP_DEFAULT_ANNOTATION: &str = "minik8s.io/seccomp-default";
 /// The kubelet always sets this, so clients assume that a Node has annotations. Flannel panics if it has none.
 const ATTACH_DETACH_ANNOTATION: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 
 /// Creates the Node, or syncs an existing one's labels with the flags. Taints are set only on creation; afterwards they
 /// belong to the administrator.
 pub async fn register(client: &Client, properties: &NodeProperties, status: &NodeStatus) -> Result<(), client::Error> {
-    let annotations = BTreeMap::from([(ATTACH_DETACH_ANNOTATION.to_owned(), "true".to_owned())]);
+    let annotations = BTreeMap::from([
+        (ATTACH_DETACH_ANNOTATION.to_owned(), "true".to_owned()),
+        (SECCOMP_DEFAULT_ANNOTATION.to_owned(), properties.seccomp_default.to_string()),
+    ]);
     let previous_uid = properties.previous_uid.clone().map(|uid| (PREVIOUS_UID_ANNOTATION.to_owned(), uid));
     let node = Node {
         metadata: ObjectMeta {

@@ -206,7 +206,11 @@ impl Runtime {
         let volumes_dir = self.writable_dir(id).join("volumes");
         let volumes = image_volumes::create(&root, &image.config, &mounts, &volumes_dir, sandbox.id_range);
         mounts.extend(volumes.map_err(Error::io("copy the image's VOLUME paths to", &volumes_dir))?);
-        let spec = &ContainerSpec { mounts, edits, ..spec.clone() };
+        let mut security = spec.security.clone();
+        if security.seccomp == Seccomp::Unspecified && self.inner.config.disable_default_seccomp {
+            security.seccomp = Seccomp::Unconfined;
+        }
+        let spec = &ContainerSpec { mounts, edits, security, ..spec.clone() };
         if sandbox.user_namespace {
             oci::user_namespace::check(spec, &user).map_err(invalid)?;
         } else {
@@ -536,6 +540,7 @@ mod tests {
             log_rotation: Default::default(),
             cgroup: "node-1f2e3d4c".to_owned(),
             cgroups: Default::default(),
+            disable_default_seccomp: false,
             registries: Registries::default(),
             shim_exe: Some("/bin/true".into()),
             handlers: Default::default(),

@@ -24,7 +24,7 @@ pub struct UserSpec {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Seccomp {
-    /// The default profile if the kernel has seccomp, as under a kubelet with `--seccomp-default`.
+    /// The default profile if the kernel has seccomp, unless the node has `--seccomp-default=false`.
     #[default]
     Unspecified,
     RuntimeDefault,

@@ -1,9 +1,11 @@
 //! The runtime's request and response types.
 
-use std::collections::BTreeMap;
-use std::fmt;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::{
+    collections::BTreeMap,
+    fmt,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -48,6 +50,8 @@ pub struct RuntimeConfig {
     pub shim_exe: Option<PathBuf>,
     /// Allowed unsafe sysctls.
     pub sysctls: AllowedSysctls,
+    /// Whether containers that name no seccomp profile run unconfined.
+    pub disable_default_seccomp: bool,
     pub handlers: Handlers,
 }
 

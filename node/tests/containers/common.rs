@@ -1,12 +1,16 @@
 //! A runtime in its own directory, with an image built from Debian's static busybox.
 
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
 
 use harness::archive::{busybox_layer, docker_archive};
-use node::image::{Image, Registries};
-use node::runtime::*;
+use node::{
+    image::{Image, Registries},
+    runtime::*,
+};
 
 /// Waits take milliseconds; this only ends a failed test.
 pub const DEADLINE: Duration = Duration::from_secs(30);
@@ -49,6 +53,7 @@ pub fn config(dir: &Path, name: &str) -> RuntimeConfig {
         log_rotation: Default::default(),
         cgroup: name.to_owned(),
         cgroups: Default::default(),
+        disable_default_seccomp: false,
         registries: Registries::default(),
         shim_exe: Some(shim),
         handlers: Default::default(),

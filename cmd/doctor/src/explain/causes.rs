@@ -13,6 +13,7 @@ pub mod privileges;
 pub mod probe;
 pub mod program;
 pub mod rbac;
+pub mod seccomp;
 pub mod storage;
 pub mod tls;
 pub mod values;

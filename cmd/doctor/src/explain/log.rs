@@ -27,11 +27,14 @@ pub struct Log {
     pub lines: Vec<Line>,
     pub tolerated: Vec<Line>,
     pub shows_bug: bool,
+    /// Chromium's, however many lines follow it.
+    pub sandbox_error: Option<Line>,
 }
 
 impl Log {
     pub fn new(text: &str) -> Log {
-        let mut log = Log::default();
+        let sandbox_error = text.lines().find(|line| has(line, "no usable sandbox|failed to move to new namespace"));
+        let mut log = Log { sandbox_error: sandbox_error.map(Line::new), ..Log::default() };
         for line in text.lines().rev().filter(|line| !is_stack_frame(line)).map(Line::new).take(MAX_LINES) {
             // The JVM echoes its options, with names such as `ExitOnOutOfMemoryError`.
             if line.has("picked up java_|picked up _java_|picked up jdk_") {

@@ -163,6 +163,7 @@ pub struct SecurityContext {
     pub fs_group: Option<u32>,
     pub privileged: bool,
     pub read_only_root_filesystem: bool,
+    pub seccomp_profile: Option<serde_json::Value>,
     capabilities: Capabilities,
 }
 

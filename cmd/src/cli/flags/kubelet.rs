@@ -53,6 +53,11 @@ pub struct Node {
     /// Unsafe sysctls or patterns that pods may set, such as net.core.somaxconn or net.*
     #[arg(long, env = "MINIK8S_ALLOWED_UNSAFE_SYSCTLS", value_name = "NAME", value_delimiter = ',', value_parser = sysctl)]
     pub allowed_unsafe_sysctls: Vec<String>,
+    /// Give the seccomp profile RuntimeDefault to containers that name none. With false, they run unconfined, as is the
+    /// kubelet's default.
+    #[arg(long, env = "MINIK8S_SECCOMP_DEFAULT", value_name = "BOOL", action = clap::ArgAction::Set)]
+    #[arg(num_args = 0..=1, default_value_t = true, default_missing_value = "true")]
+    pub seccomp_default: bool,
     /// OCI runtime for a RuntimeClass handler, such as runc=/usr/sbin/runc. crun is found without this flag.
     #[arg(long, env = "MINIK8S_RUNTIME_HANDLER", value_name = "NAME=PATH", value_delimiter = ',', value_parser = runtime_handler)]
     pub runtime_handler: Vec<String>,

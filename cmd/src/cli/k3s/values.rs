@@ -124,6 +124,7 @@ pub(super) const KUBELET_FLAGS: &[&str] = &[
     "pod-manifest-path",
     "pod-max-pids",
     "resolv-conf",
+    "seccomp-default",
     "system-reserved",
 ];
 

@@ -47,6 +47,17 @@
   log: &chown 'chown("/var/cache/nginx", 101) failed (1: Operation not permitted)'
   finding: capability CHOWN
 - {name: a capability that it has, log: *chown, finding: symptom}
+- name: buildah under the default seccomp profile
+  log: &unshare "Error during unshare(CLONE_NEWUSER): Operation not permitted"
+  finding: default seccomp profile .. !SYS_ADMIN
+- name: buildah under a profile of its own choice
+  pod: {securityContext: {seccompProfile: {type: RuntimeDefault}}}
+  log: *unshare
+  finding: profile RuntimeDefault .. !--seccomp-default
+- name: Chromium under the default seccomp profile
+  exit: 139
+  log: "FATAL:zygote_host_impl_linux.cc(127)] No usable sandbox!\nSegmentation fault"
+  finding: default seccomp profile
 - name: a probe at another port
   container: *http
   probe: Connection refused

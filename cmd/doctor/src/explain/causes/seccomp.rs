@@ -1,0 +1,42 @@
+//! The default seccomp profile denies a system call that other clusters allow.
+
+use crate::explain::{Explanation, Failure, log::Line};
+
+/// Operations that need no capability, and that the profile denies.
+const OPERATIONS: &str = "clone_newuser|user namespace|userns|new namespace|unshare|cannot clone|io_uring|mempolicy|\
+    mbind|keyctl|add_key|userfaultfd|perf_event_open|personality";
+/// Namespaces that need `SYS_ADMIN` under any profile.
+const PRIVILEGED: &str = "clone_newns|clone_newnet|clone_newpid|mount namespace";
+/// How Chromium, bubblewrap and numactl report it.
+const MESSAGES: &str = "no usable sandbox|no permissions to creat|does not support numa policy";
+/// The node's `--seccomp-default`. Releases up to 0.2.0 lack it, and always apply the profile.
+const NODE_ANNOTATION: &str = "minik8s.io/seccomp-default";
+
+pub fn from_log(failure: &Failure<'_>, line: &Line) -> Option<Explanation> {
+    let is_denied = line.has(OPERATIONS) && line.has("not permitted|eperm") && !line.has(PRIVILEGED);
+    let context = &failure.spec.security_context;
+    if !(is_denied || line.has(MESSAGES)) || context.privileged || context.adds("SYS_ADMIN") {
+        return None;
+    }
+    let node = failure.index.cluster.nodes.get("", &failure.pod.spec.node_name);
+    let has_default =
+        node.and_then(|node| node.metadata.annotations.get(NODE_ANNOTATION)).is_none_or(|it| it != "false");
+    let found = match context.seccomp_profile.as_ref().or(failure.pod.spec.security_context.seccomp_profile.as_ref()) {
+        None if has_default => {
+            let cause =
+                "the node's default seccomp profile denies a system call: set seccompProfile.type to Unconfined";
+            Explanation::new(cause).evidence("With --seccomp-default=false, a node applies no profile unasked")
+        }
+        Some(profile) if profile["type"] == "RuntimeDefault" => {
+            Explanation::new("its seccomp profile RuntimeDefault denies a system call that it needs")
+        }
+        Some(_) | None => return None,
+    };
+    Some(found.field(failure.field("securityContext")))
+}
+
+/// A browser crashes after it has reported this, and a stack trace or a note of the crash follows.
+pub fn before_crash(failure: &Failure<'_>) -> Option<Explanation> {
+    let line = failure.log.sandbox_error.as_ref()?;
+    Some(Explanation { line: Some(line.text.clone()), ..from_log(failure, line)? })
+}
