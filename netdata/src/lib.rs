@@ -90,6 +90,7 @@ use crate::{
     names::{Names, legacy_pod_link},
     podnet::{
         Network, PodNetworkController,
+        allowed_sources::AllowedSource,
         bandwidth::Bandwidth,
         cleanup,
         cni::{self, Attachments, Cni, NetworkMode, PodNetworkStatus},
@@ -139,6 +140,7 @@ pub struct Config {
     pub force_vxlan: bool,
     /// If set, this node probes and avoids no other node.
     pub disable_failure_detector: bool,
+    pub allowed_sources: Vec<AllowedSource>,
 }
 
 impl Config {
@@ -281,6 +283,7 @@ impl Netdata {
             node_name: config.node_name.clone(),
             names: config.names.clone(),
             configs: config.family_configs(dns_redirect),
+            allowed_sources: config.allowed_sources.clone(),
             migration_marker: config.migration_marker(),
             local_inputs: StateFile::new(config.run_dir.join("network/proxy-inputs")),
             index,
@@ -353,7 +356,7 @@ impl Netdata {
     }
 
     /// Probes pod connectivity to other nodes until dropped, records events, and falls back to VXLAN where a direct
-    /// route fails. Returns immediately with CNI plugins, whose routes are unknown.
+    /// route fails. Also reports spoofed packets. Returns immediately with CNI plugins, whose routes are unknown.
     pub async fn self_test(&self, client: &Client, record_event: &(dyn Fn(EventNote) + Sync)) {
         if self.cni.is_none() {
             let probes = Prober {
@@ -364,7 +367,8 @@ impl Netdata {
                 record_event,
             };
             let heartbeat = client.watchdog().register("loop/self-test", watchdog::CONTROLLER_STALL_TIMEOUT);
-            client::supervise(&heartbeat, || probes.run(&heartbeat)).await;
+            let drops = podnet::allowed_sources::report_drops(&self.config.names.table, record_event);
+            tokio::join!(client::supervise(&heartbeat, || probes.run(&heartbeat)), drops);
         }
     }
 
@@ -399,6 +403,9 @@ impl Netdata {
         let ip = self.addresses.allocate(network.pod_cidrs, netns, object::uid(pod))?;
         let link = network.pod_link(&self.config.names, ip, netns);
         self.links.connect_pod(&link).await?;
+        if let Some(source) = self.config.allowed_sources.iter().find(|it| it.namespace == object::namespace(pod)) {
+            self.links.set_group(&link.name, source.link_group()).await?;
+        }
         let ifb = self.config.names.pod_ifb(network.pod_cidrs.first(), ip);
         tc::limit(&self.links, &link.name, &ifb, bandwidth).await?;
         Ok(link.ips)

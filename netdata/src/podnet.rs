@@ -1,6 +1,7 @@
 //! Syncs the pod network with the Node objects: the bridge for this node's podCIDRs, and routes to other nodes'
 //! podCIDRs.
 
+pub mod allowed_sources;
 pub mod antispoof;
 pub mod bandwidth;
 pub mod cleanup;
@@ -41,6 +42,7 @@ use tokio::{
 };
 
 use self::{
+    allowed_sources::AllowedSource,
     cni::{Attachments, Cni},
     ipam_store::IpamStore,
     links::{BridgeSpec, DEFAULT_MTU, Links, PodLink},
@@ -442,13 +444,13 @@ pub async fn set_up(config: &Config, links: &Links, pod_cidrs: Dual<Cidr>) -> Re
         }
     }
     tc::sweep(links, &config.names, pod_cidrs, &IpamStore::open(&config.run_dir)?).await?;
-    let anti_spoofing = apply_anti_spoofing(&config.names, pod_cidrs).await;
+    let anti_spoofing = apply_anti_spoofing(&config.names, pod_cidrs, &config.allowed_sources).await;
     Ok(Network { pod_cidrs, bridge_index: bridge, mtu, anti_spoofing })
 }
 
 /// Installs the anti-spoofing rules. The network still works on kernels without bridge rules.
-pub async fn apply_anti_spoofing(names: &Names, pod_cidrs: Dual<Cidr>) -> AntiSpoofing {
-    let Err(error) = nft::apply_text(&antispoof::replace(names, pod_cidrs)).await else {
+pub async fn apply_anti_spoofing(names: &Names, pod_cidrs: Dual<Cidr>, allowed: &[AllowedSource]) -> AntiSpoofing {
+    let Err(error) = nft::apply_text(&antispoof::replace(names, pod_cidrs, allowed)).await else {
         return AntiSpoofing::Required;
     };
     tracing::warn!(%error, "failed to install anti-spoofing rules; pods on this node can use each other's IPs");

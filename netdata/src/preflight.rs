@@ -125,7 +125,7 @@ impl ProbeObjects {
         ProbeObjects {
             cluster: base.cluster_cidr,
             rules: base_chains::replace(&base, LegacyTable::Absent, &Ruleset::default()).collect(),
-            bridge_rules: antispoof::replace(&names, pod_cidr.into()),
+            bridge_rules: antispoof::replace(&names, pod_cidr.into(), &[]),
             names,
         }
     }

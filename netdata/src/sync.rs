@@ -52,6 +52,7 @@ use crate::{
     },
     podnet::{
         self, AntiSpoofing, Network,
+        allowed_sources::AllowedSource,
         cni::Attachments,
         host_ports,
         routes::{self, Peer},
@@ -107,6 +108,7 @@ pub struct ProxySettings {
     pub migration_marker: PathBuf,
     /// Holds the [`LocalInputs`] until a reboot.
     pub local_inputs: StateFile,
+    pub allowed_sources: Vec<AllowedSource>,
     pub index: SharedIndex,
     pub network: watch::Receiver<Option<Network>>,
     pub avoided: watch::Receiver<AvoidedNodes>,
@@ -497,7 +499,7 @@ impl ServiceProxy {
             self.invalidate(state);
         }
         if let (true, Some(Network { pod_cidrs, .. })) = (missing.anti_spoofing, network) {
-            podnet::apply_anti_spoofing(names, pod_cidrs).await;
+            podnet::apply_anti_spoofing(names, pod_cidrs, &self.settings.allowed_sources).await;
         }
     }
 
@@ -817,6 +819,7 @@ mod tests {
         let cidr = |text: &str| text.parse().unwrap();
         let (cluster_cidr, cluster_dns) = (cidr("10.244.0.0/16"), "10.96.0.10".parse().unwrap());
         let settings = ProxySettings {
+            allowed_sources: Vec::new(),
             node_name: "a".to_owned(),
             names: names(),
             configs: vec![FamilyConfig {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use api::cluster_api::NodeNetwork;
-use client::Client;
+use client::{Client, events::EventNote};
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Pod;
 use netdata::{
@@ -18,6 +18,7 @@ use netdata::{
     failure_detector::AvoidedNodes,
     names::Names,
     podnet::{
+        allowed_sources::AllowedSource,
         cni::{NetworkMode, PodNetworkStatus},
         reservations::{self, HeldClaim, PriorState},
     },
@@ -54,6 +55,7 @@ pub struct Settings {
     pub force_vxlan: bool,
     /// If set, this node probes and avoids no other node.
     pub disable_failure_detector: bool,
+    pub allowed_sources: Vec<AllowedSource>,
 }
 
 impl Settings {
@@ -238,12 +240,18 @@ pub fn settings(
     id: &str,
 ) -> Result<netdata::Config, Error> {
     let cluster_cidr = parse_cidrs(&cluster.cluster_cidr)?;
+    let service_cidr = parse_cidrs(&cluster.service_cidr)?;
+    for AllowedSource { cidr, .. } in &config.network.allowed_sources {
+        if let Some(own) = cluster_cidr.iter().chain(service_cidr.iter()).find(|own| own.overlaps(*cidr)) {
+            return Err(Error::Refused(format!("--allowed-pod-sources: {cidr} must not overlap the cluster's {own}")));
+        }
+    }
     Ok(netdata::Config {
         names: Names::new(id),
         node_name: config.node_name.clone(),
         node_ips: node_ips.unwrap_or_else(|| cluster_cidr.map(|cidr| Family::of(cidr.base()).unspecified())),
         cluster_cidr,
-        service_cidr: parse_cidrs(&cluster.service_cidr)?,
+        service_cidr,
         cluster_dns: cluster.cluster_dns,
         cluster_domain: cluster.cluster_domain.clone(),
         resolv_conf: config.network.resolv_conf(),
@@ -251,6 +259,7 @@ pub fn settings(
         run_dir: config.run_dir.clone(),
         cni: config.cni.clone(),
         wireguard_port: config.wireguard_port,
+        allowed_sources: config.network.allowed_sources.clone(),
         force_vxlan: config.network.force_vxlan,
         disable_failure_detector: config.network.disable_failure_detector,
     })

@@ -8,17 +8,17 @@ use std::fmt::Write;
 
 use api::net::{
     cidr::Cidr,
-    ip_family::{Dual, Family},
+    ip_family::{Dual, Family, HasIpFamily},
 };
 
 use crate::{
     names::Names,
-    nft::text::address_type,
-    podnet::{ipam, links::mac_of},
+    nft::{batch::keyword, text::address_type},
+    podnet::{allowed_sources::AllowedSource, ipam, links::mac_of},
 };
 
 /// Returns a transaction that replaces the `bridge` table of these rules.
-pub fn replace(names: &Names, pod_cidrs: Dual<Cidr>) -> String {
+pub fn replace(names: &Names, pod_cidrs: Dual<Cidr>, allowed: &[AllowedSource]) -> String {
     let Names { table, .. } = names;
     let (mut sets, mut accept_rules) = (String::new(), String::new());
     for family in pod_cidrs.families() {
@@ -50,6 +50,9 @@ pub fn replace(names: &Names, pod_cidrs: Dual<Cidr>) -> String {
             Family::V6 => "    ether type ip6 iifname . ether saddr . ip6 saddr @pods6 accept\n",
         };
     }
+    for source in allowed {
+        accept_rules += &allow(names, pod_cidrs, source);
+    }
     let (prefix, bridge_mac) = (names.pod_link_prefix(), mac(ipam::gateways(pod_cidrs).first()));
     // Frames sent directly to a neighbor's MAC would bypass the host's rules. Multicast is allowed, since ARP needs it.
     // The counter `other_sender` counts frames dropped for a spoofed source.
@@ -71,6 +74,19 @@ table bridge {table} {{
     )
 }
 
+/// Returns the rule for further source addresses. The MAC must still be the pod's own.
+fn allow(names: &Names, pod_cidrs: Dual<Cidr>, source: &AllowedSource) -> String {
+    let ips = ipam::offsets(pod_cidrs).map(|offset| ipam::ips_at_offset(pod_cidrs, offset).first());
+    let ports = Vec::from_iter(ips.map(|ip| format!("\"{}\" . {}", names.pod_link(pod_cidrs.first(), ip), mac(ip))));
+    format!(
+        "    iifgroup {} ether type {ip} {ip} saddr {} iifname . ether saddr {{ {} }} accept\n",
+        source.link_group(),
+        source.cidr,
+        ports.join(", "),
+        ip = keyword(source.cidr.family())
+    )
+}
+
 fn mac(ip: std::net::IpAddr) -> String {
     let [a, b, c, d, e, f] = mac_of(ip);
     format!("{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{f:02x}")
@@ -83,12 +99,12 @@ mod tests {
     #[test]
     fn binds_each_pod_ip_to_its_link_and_mac() {
         let pod_cidrs = "10.244.1.0/29".parse().unwrap();
-        let text = replace(&Names::new("1f2e3d4c"), pod_cidrs);
+        let text = replace(&Names::new("1f2e3d4c"), pod_cidrs, &[]);
         assert!(text.contains("elements = { \"mk81f2e3d4c0002\" . 02:6d:0a:f4:01:02 . 10.244.1.2, \"mk81"), "{text}");
         // One element per pod address and family. A /29 has five pod addresses.
         assert_eq!(text.matches(" . 02:6d:").count(), 5, "{text}");
         assert!(text.contains("ether daddr != 02:6d:0a:f4:01:01 drop") && !text.contains("pods6"), "{text}");
-        let dual_stack = replace(&Names::new("1f2e3d4c"), "10.244.1.0/29,fd00::/64".parse().unwrap());
+        let dual_stack = replace(&Names::new("1f2e3d4c"), "10.244.1.0/29,fd00::/64".parse().unwrap(), &[]);
         assert!(
             dual_stack.contains("elements = { \"mk81f2e3d4c0002\" . 02:6d:0a:f4:01:02 . fd00::2, \"mk81"),
             "{dual_stack}"

@@ -401,6 +401,12 @@ impl Links {
         Ok(())
     }
 
+    pub(crate) async fn set_group(&self, name: &str, group: u32) -> Result<()> {
+        let mut change = LinkMessageBuilder::<LinkUnspec>::new().index(self.require_index(name).await?).build();
+        change.attributes.push(LinkAttribute::Group(group));
+        self.handle.link().change(change).execute().await.map_err(Error::netlink("set the group of", name))
+    }
+
     /// Adds a static IPv6 neighbor entry, with the MAC derived from the primary IP. IPv4 uses ARP.
     async fn add_static_neighbor(&self, interface: u32, ips: Dual<IpAddr>) -> Result<()> {
         let Some(ip) = ips.get(Family::V6) else { return Ok(()) };

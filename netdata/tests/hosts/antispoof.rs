@@ -74,3 +74,30 @@ fn pod_cannot_spoof_neighbor_or_router() {
         assert!(!routes.contains("default") && !addresses.contains("2001:db8:66"), "{routes}{addresses}");
     }
 }
+
+#[test]
+fn only_the_allowed_namespace_sends_from_the_allowed_sources() {
+    let lan = Lan::new();
+    let host = &lan.a.host.netns;
+    let gateway = Ipv4Addr::new(10, 244, 1, 1);
+    let [vpn, tenant] = ["vpn", "tenant"].map(|name| {
+        let netns = Netns::new(name);
+        lan.a.attach_as(&netns, json!({"uid": name, "namespace": name}));
+        netns
+    });
+    host.ip(&format!("route add 10.8.0.0/15 dev {}", lan.a.names.bridge));
+    let socket = host.spawn_inside(move || UdpSocket::bind((gateway, 9999)).unwrap()).join().unwrap();
+    socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+    let bridge = mac(host, &lan.a.names.bridge);
+    // Only the last is allowed.
+    for (sender, mac_owner, source) in [
+        (&tenant, &tenant, "10.8.0.2"),
+        (&vpn, &tenant, "10.8.0.3"),
+        (&vpn, &vpn, "10.9.0.4"),
+        (&vpn, &vpn, "10.8.0.5"),
+    ] {
+        let frame = frames::datagram(bridge, mac(mac_owner, "eth0"), source.parse().unwrap(), gateway, 9999, "text");
+        sender.spawn_inside(move || frames::send(&[frame])).join().unwrap();
+    }
+    assert_eq!(socket.recv_from(&mut [0; 64]).unwrap().1.ip().to_string(), "10.8.0.5");
+}

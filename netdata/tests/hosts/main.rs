@@ -130,6 +130,7 @@ impl Node {
             wireguard_port: None,
             force_vxlan: self.force_vxlan,
             disable_failure_detector: false,
+            allowed_sources: vec!["vpn=10.8.0.0/24".parse().unwrap()],
         }
     }
 

@@ -1,4 +1,4 @@
-//! A node's self-test cannot reach the pods of another node.
+//! A node's self-test cannot reach the pods of another node, or it drops a pod's packets as spoofed.
 
 use std::collections::HashMap;
 
@@ -9,6 +9,9 @@ use crate::{
     views::{View, node::Node},
 };
 
+/// A node repeats the event while packets are dropped, but its events are rate-limited.
+const DROP_SECONDS: i64 = 600;
+
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     let mut recoveries = HashMap::new();
     for event in index.cluster.network_recoveries.iter() {
@@ -16,6 +19,11 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         *time = event.last_seen().max(*time);
     }
     for node in index.cluster.nodes.iter() {
+        let mut recent = index.warnings(node).filter(|event| index.age(event.last_seen()) <= DROP_SECONDS);
+        if let Some(event) = recent.find(|event| event.reason == "SpoofedPacketsDropped") {
+            let problem = Problem::new(node.id(), "The node's anti-spoofing rules drop packets of a pod");
+            diagnosis.report(problem.warning().evidence(&event.message));
+        }
         for event in index.warnings(node).filter(|event| event.reason == "PodNetworkUnreachable") {
             let peer =
                 text::between(&event.message, "on node ", ' ').and_then(|name| index.cluster.nodes.get("", name));

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use netdata::podnet::allowed_sources::AllowedSource;
 
 #[derive(Args, Clone, Debug)]
 pub struct PodNetwork {
@@ -19,12 +20,18 @@ pub struct PodNetwork {
     /// until it is NotReady, instead of avoiding them within seconds.
     #[arg(long, env = "MINIK8S_DISABLE_FAILURE_DETECTOR")]
     pub disable_failure_detector: bool,
+    /// Let new pods of a namespace send from further addresses, such as vpn=10.8.0.0/24 for a VPN server that routes its
+    /// clients without NAT.
+    #[arg(long, env = "MINIK8S_ALLOWED_POD_SOURCES", value_name = "NAMESPACE=CIDR", value_delimiter = ',')]
+    #[arg(conflicts_with = "cni_conf")]
+    pub allowed_pod_sources: Vec<AllowedSource>,
 }
 
 impl From<PodNetwork> for node::network::Settings {
     fn from(flags: PodNetwork) -> node::network::Settings {
         node::network::Settings {
             resolv_conf: flags.resolv_conf.map(PathBuf::from),
+            allowed_sources: flags.allowed_pod_sources,
             force_vxlan: flags.vxlan,
             disable_failure_detector: flags.disable_failure_detector,
         }
