@@ -72,6 +72,11 @@
   - Node: {metadata: {name: b}}
   - Event: &broken {reason: PodNetworkUnreachable, message: pods on node b (ip) are unreachable, involvedObject: *node}
   findings: [pod-network]
+- name: a VPN pod that routes without NAT
+  objects:
+  - Node: {}
+  - Event: {reason: SpoofedPacketsDropped, message: use --allowed-pod-sources, involvedObject: *node}
+  findings: [pod-network]
 - name: a pod network that has recovered
   objects:
   - Node: {}
