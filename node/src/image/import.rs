@@ -163,6 +163,7 @@ impl Import<'_> {
         } else {
             return Err(import_error(self.name, "it has neither manifest.json nor index.json".to_owned()));
         };
+        staged.iter().flat_map(|staged| &staged.images).try_for_each(|image| self.check_architecture(image))?;
         let digests_by_id = self.digests_by_id();
         for staged in &mut staged {
             staged.images.retain(|image| only.is_none_or(|name| image.reference == name));
@@ -176,19 +177,31 @@ impl Import<'_> {
         Ok(staged.into_iter().flat_map(|r| r.images).collect())
     }
 
-    /// Returns the digests by which a pod may name each image. Docker and containerd write `index.json` beside
-    /// `manifest.json`, but may leave out the blobs that it lists.
+    /// Refuses an image for another architecture, unless an index lists it for this one. An import reaches every node of a
+    /// mixed cluster, and would replace the image that works there.
+    fn check_architecture(&self, image: &Image) -> Result<(), ImageError> {
+        let Some(architecture) = &image.config.foreign_architecture else { return Ok(()) };
+        if self.indexed_images().any(|(id, resolved)| id == image.id && resolved.descriptor.is_for_host()) {
+            return Ok(());
+        }
+        Err(import_error(self.name, format!("the image is built for {architecture}, unlike this node")))
+    }
+
+    /// Returns the digests by which a pod may name each image.
     fn digests_by_id(&self) -> BTreeMap<String, BTreeSet<String>> {
-        let index = self.root.read("index.json", MAX_DOCUMENT_BYTES).and_then(|bytes| Manifest::parse(&bytes).ok());
         let mut found: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-        for descriptor in index.unwrap_or_default().manifests {
-            if let Ok(Resolved { manifest: Manifest { config: Some(config), .. }, digests, .. }) =
-                self.resolve(&descriptor)
-            {
-                found.entry(config.digest).or_default().extend(digests);
-            }
+        for (id, resolved) in self.indexed_images() {
+            found.entry(id).or_default().extend(resolved.digests);
         }
         found
+    }
+
+    /// Returns the images of `index.json` with their IDs. Docker and containerd write it beside `manifest.json`, but may
+    /// leave out the blobs that it lists.
+    fn indexed_images(&self) -> impl Iterator<Item = (String, Resolved)> {
+        let index = self.root.read("index.json", MAX_DOCUMENT_BYTES).and_then(|bytes| Manifest::parse(&bytes).ok());
+        let resolved = index.unwrap_or_default().manifests.into_iter().filter_map(|it| self.resolve(&it).ok());
+        resolved.filter_map(|it| Some((it.manifest.config.as_ref()?.digest.clone(), it)))
     }
 
     /// Follows nested indexes to the manifest for this host.

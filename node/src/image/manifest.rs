@@ -145,6 +145,11 @@ const TITLE_ANNOTATION: &str = "org.opencontainers.image.title";
 const UNPACK_ANNOTATION: &str = "io.deis.oras.content.unpack";
 
 impl Descriptor {
+    /// Whether it names a platform that the host runs natively.
+    pub fn is_for_host(&self) -> bool {
+        self.platform.as_ref().is_some_and(|platform| rank(platform, architectures()).is_some())
+    }
+
     /// Whether this may be an image config.
     pub fn is_config(&self) -> bool {
         self.media_type.is_empty() || CONFIG_MEDIA_TYPES.contains(&self.media_type.as_str())
