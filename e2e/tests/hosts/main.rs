@@ -9,6 +9,7 @@ mod cluster_settings;
 mod clusters;
 mod cni;
 mod console;
+mod containerd_parity;
 mod containers;
 mod dev_cluster;
 mod disk_full;

@@ -2,6 +2,7 @@
 
 mod common;
 mod confined;
+mod image_volumes;
 mod images;
 mod runtime;
 mod runtimes;
