@@ -191,7 +191,7 @@ fn link_content(catalog: &Catalog, data_dir: &Path, store: &ImageStore) -> io::R
     Ok(())
 }
 
-/// Fails if the image cannot run on this machine.
+/// Fails for an image of another architecture, in place of which the node pulls its own.
 fn record_of(dir: &Path, saved: &SavedImage) -> io::Result<Record> {
     let SavedImage { reference, id, digest, digests, layers, size, access, is_artifact } = saved.clone();
     let file = match is_artifact {
@@ -199,6 +199,9 @@ fn record_of(dir: &Path, saved: &SavedImage) -> io::Result<Record> {
         false => ConfigFile::parse(&fs::read(document_path(dir, &id))?).map_err(io::Error::other)?,
     };
     let config = ImageConfig { artifact: is_artifact, ..file.config() };
+    if let Some(architecture) = &config.foreign_architecture {
+        return Err(io::Error::other(format!("the image is built for {architecture}, unlike this node")));
+    }
     Ok(Record { image: Image { id, digest, reference, config, layers, size, access }, origin: Origin::Saved, digests })
 }
 
