@@ -20,7 +20,7 @@ ABSENT = "(absent)"
 
 
 def prepare(cases: list[Case], api: Client) -> None:
-    Image("pause", "latest", {"Entrypoint": ["sleep", "1000000"]}).push()
+    Image("pause", "latest", {"Entrypoint": ["/bin/sleep", "1000000"]}).push()
     Image("library/generated", "volume", {}, ["modes", "devices"]).push()
     for image in {case.image.tag: case.image for case in cases}.values():
         image.push()
@@ -81,7 +81,7 @@ def main() -> int:
     parser.add_argument("--out", type=Path, required=True)
     parser.add_argument("--seed", type=int, required=True, help="that of the first pod")
     parser.add_argument("--pods", type=int, default=1000)
-    parser.add_argument("--jobs", type=int, default=16, help="pods at a time")
+    parser.add_argument("--jobs", type=int, default=24, help="pods at a time")
     parser.add_argument("--timeout", type=float, default=120, help="seconds for each step of a pod")
     parser.add_argument("--own-cgroups", action="store_true", help="let pods create cgroups; for a virtual machine")
     options = parser.parse_args()

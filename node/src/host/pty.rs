@@ -8,7 +8,7 @@ use std::{
 use nix::{
     errno::Errno,
     libc,
-    unistd::{Gid, Uid, fchown},
+    unistd::{Uid, fchown},
 };
 
 /// Sets a terminal's size.
@@ -20,7 +20,7 @@ pub fn resize(terminal: BorrowedFd, columns: u16, rows: u16) -> io::Result<()> {
 }
 
 /// Opens the terminal's slave side and chowns it to the user, so that `/dev/tty` and `/dev/stdout` work.
-pub fn open_peer_for(master: BorrowedFd, uid: u32, gid: u32) -> io::Result<OwnedFd> {
+pub fn open_peer_for(master: BorrowedFd, uid: u32) -> io::Result<OwnedFd> {
     let unlocked: libc::c_int = 0;
     // SAFETY: TIOCSPTLCK reads an int, which `unlocked` is.
     Errno::result(unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCSPTLCK as _, &unlocked) })?;
@@ -29,7 +29,7 @@ pub fn open_peer_for(master: BorrowedFd, uid: u32, gid: u32) -> io::Result<Owned
     let peer = Errno::result(unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER as _, flags) })?;
     // SAFETY: the kernel has just returned this descriptor, so it has no other owner.
     let peer = unsafe { OwnedFd::from_raw_fd(peer) };
-    fchown(&peer, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))?;
+    fchown(&peer, Some(Uid::from_raw(uid)), None)?;
     Ok(peer)
 }
 

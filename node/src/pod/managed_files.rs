@@ -31,7 +31,7 @@ pub fn write_sandbox_files(dir: &Path, pod: &Pod, dns: &ClusterDns) -> io::Resul
     let node_file = fs::read_to_string(&dns.resolv_conf).unwrap_or_default();
     write_if_changed(&dir.join(RESOLV_CONF), &etc_files::resolv_conf(pod, dns, &node_file), 0o644)?;
     let hostname = match has_host_network(pod) {
-        true => fs::read_to_string("/etc/hostname").unwrap_or_default(),
+        true => fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default(),
         false => format!("{}\n", etc_files::kernel_hostname(pod, &dns.domain)),
     };
     write_if_changed(&dir.join(HOSTNAME), &hostname, 0o644)?;

@@ -21,6 +21,7 @@ use super::{
     seccomp, shim_client,
     types::{ContainerId, ContainerSpec, ContainerState, ImageMount},
     user,
+    user::UserError,
 };
 use crate::{
     host,
@@ -174,8 +175,11 @@ impl Runtime {
         let root = Root::open(&target).map_err(Error::io("open", &target))?;
         let container_description =
             format!("(pod: \"{}_{}({})\", container: {})", sandbox.name, sandbox.namespace, sandbox.uid, spec.name);
-        let mut user = user::resolve(&root, &image.config.user, &spec.user)
-            .map_err(|error| invalid(error.message(&container_description)))?;
+        let mut user = user::resolve(&root, &image.config.user, &spec.user).map_err(|error| match error {
+            // The kubelet itself checks only `runAsNonRoot`, so this one is a `CreateContainerError`.
+            UserError::Unknown(message) => Error::io("find the user of", &id.name)(io::Error::other(message)),
+            UserError::Root(message) => invalid(format!("{message} {container_description}")),
+        })?;
         let cwd = oci::working_dir(spec, &image.config);
         // Create a missing working directory, as other runtimes do. Start reports any failure.
         let _ = rootfs::make_dirs(&root, &cwd, sandbox.id_range);

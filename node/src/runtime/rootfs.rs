@@ -119,7 +119,7 @@ pub fn mount_read_only(layers: &[PathBuf], target: &Path) -> io::Result<()> {
     fs::create_dir_all(target)?;
     // An overlay without an upper directory needs two lower ones, so add the empty mount point.
     let lower_dirs: Vec<PathBuf> = std::iter::once(target.to_owned()).chain(layers.iter().cloned()).collect();
-    let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOEXEC | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     Lower::open(&lower_dirs)?.mount(target, flags, "")
 }
 

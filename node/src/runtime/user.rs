@@ -25,16 +25,6 @@ pub enum UserError {
     Root(String),
 }
 
-impl UserError {
-    /// Formats the error as the kubelet does; `container_description` names the pod and container.
-    pub fn message(self, container_description: &str) -> String {
-        match self {
-            UserError::Unknown(message) => message,
-            UserError::Root(message) => format!("{message} {container_description}"),
-        }
-    }
-}
-
 impl From<String> for UserError {
     fn from(message: String) -> UserError {
         UserError::Unknown(message)
@@ -243,8 +233,7 @@ mod tests {
             let resolved = resolve_in(PASSWD, GROUP, image, &non_root(uid)).err();
             assert_eq!(resolved, expected.map(|m| UserError::Root(m.to_owned())), "{image} {uid:?}");
         }
-        let text = UserError::Root("no".to_owned()).message("(pod: \"p_n(u)\", container: c)");
-        assert_eq!(text, "no (pod: \"p_n(u)\", container: c)");
+        
     }
 
     #[test]
@@ -264,7 +253,7 @@ mod tests {
             resolve_in(PASSWD, GROUP, "", &spec).map(|user| user.additional_gids.len())
         };
         assert_eq!(group_count(65536), Ok(65536));
-        assert!(group_count(65537).unwrap_err().message("").contains("65537 groups"));
+        assert!(matches!(group_count(65537), Err(UserError::Unknown(text)) if text.contains("65537 groups")));
     }
 
     #[test]
@@ -273,6 +262,6 @@ mod tests {
         std::fs::create_dir(image.path().join("etc")).unwrap();
         std::fs::File::create(image.path().join("etc/group")).unwrap().set_len(MAX_FILE_BYTES + 1).unwrap();
         let error = resolve(&Root::open(image.path()).unwrap(), "", &UserSpec::default()).unwrap_err();
-        assert_eq!(error.message(""), "the image's /etc/group is larger than 10 MiB");
+        assert_eq!(error, UserError::Unknown("the image's /etc/group is larger than 10 MiB".to_owned()));
     }
 }

@@ -193,7 +193,7 @@ impl Container {
         let streams = match console {
             Some(_) => Streams::Terminal,
             None if self.spec.terminal => {
-                self.open_host_terminal(uid, gid).map_err(|e| SpawnError::new("open a terminal", e))?
+                self.open_host_terminal(uid).map_err(|e| SpawnError::new("open a terminal", e))?
             }
             None => self.open_pipes(uid, gid).map_err(|e| SpawnError::new("make pipes", e))?,
         };
@@ -203,7 +203,7 @@ impl Container {
             None => self.create_with_libcontainer(paths, config, streams, fds_to_close)?,
         };
         if let Some(console) = console {
-            self.use_terminal(console.receive()?, uid, gid).map_err(|e| SpawnError::new("use the terminal", e))?;
+            self.use_terminal(console.receive()?, uid).map_err(|e| SpawnError::new("use the terminal", e))?;
         }
         Ok(pid)
     }
@@ -277,16 +277,16 @@ impl Container {
     }
 
     /// For a container with the host's /dev, whose /dev/ptmx libcontainer refuses.
-    fn open_host_terminal(&mut self, uid: u32, gid: u32) -> io::Result<Streams> {
+    fn open_host_terminal(&mut self, uid: u32) -> io::Result<Streams> {
         let flags = OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC;
         let master = nix::fcntl::open("/dev/ptmx", flags, nix::sys::stat::Mode::empty())?;
-        let peer = pty::open_peer_for(master.as_fd(), uid, gid)?;
-        self.use_terminal(master, uid, gid)?;
+        let peer = pty::open_peer_for(master.as_fd(), uid)?;
+        self.use_terminal(master, uid)?;
         Ok(Streams::Pipes { stdin: Some(peer.try_clone()?), stdout: peer.try_clone()?, stderr: peer })
     }
 
-    fn use_terminal(&mut self, master: OwnedFd, uid: u32, gid: u32) -> io::Result<()> {
-        self.terminal_peer = Some(pty::open_peer_for(master.as_fd(), uid, gid)?);
+    fn use_terminal(&mut self, master: OwnedFd, uid: u32) -> io::Result<()> {
+        self.terminal_peer = Some(pty::open_peer_for(master.as_fd(), uid)?);
         set_nonblocking(&master)?;
         self.outputs.push(Output { fd: master.try_clone()?, stream: Stream::Stdout, lines: LineBuffer::default() });
         self.input = Some(master);

@@ -181,7 +181,7 @@ pub fn exec(
         Some(streams) => (streams, None),
         None => {
             let (master, slave) =
-                open_terminal(container.init, uid, gid).map_err(|e| SpawnError::new("open a terminal", e))?;
+                open_terminal(container.init, uid).map_err(|e| SpawnError::new("open a terminal", e))?;
             let copy = || slave.try_clone().map_err(|e| SpawnError::new("open a terminal", e));
             ([copy()?, copy()?, copy()?], Some(master))
         }
@@ -230,7 +230,7 @@ fn capability_mask(request: &ProcessFile) -> u64 {
 }
 
 /// Opens a terminal in the container's devpts, without following symlinks. Returns the master and slave ends.
-fn open_terminal(init: Pid, uid: u32, gid: u32) -> io::Result<(OwnedFd, OwnedFd)> {
+fn open_terminal(init: Pid, uid: u32) -> io::Result<(OwnedFd, OwnedFd)> {
     let root = fs::File::open(format!("/proc/{init}/root"))?;
     let how = OpenHow::new()
         .flags(OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC)
@@ -243,7 +243,7 @@ fn open_terminal(init: Pid, uid: u32, gid: u32) -> io::Result<(OwnedFd, OwnedFd)
         return Err(io::Error::other("the container's /dev/pts/ptmx is not a pseudo-terminal multiplexer"));
     }
 
-    let peer = pty::open_peer_for(master.as_fd(), uid, gid)?;
+    let peer = pty::open_peer_for(master.as_fd(), uid)?;
     Ok((master, peer))
 }
 
