@@ -339,8 +339,12 @@ async fn launch(context: &Context, start: &StartParams) -> Result<(), StartFailu
         let created =
             context.metrics.operations.time("create_container", context.runtime.create_container(&spec)).await;
         drop((spec, launch_guard));
-        let id = created.map_err(StartFailure::from_create)?;
-        event("Created", format!("Container created: {name}"));
+        let created = created.map_err(StartFailure::from_create);
+        // containerd looks for the command only at the start.
+        if matches!(created, Ok(_) | Err(StartFailure::StartError(_))) {
+            event("Created", format!("Container created: {name}"));
+        }
+        let id = created?;
         let paths = context.paths.clone();
         let pod = Arc::clone(&start.pod);
         let task_id = id.clone();
