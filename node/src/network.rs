@@ -241,8 +241,16 @@ pub fn settings(
 ) -> Result<netdata::Config, Error> {
     let cluster_cidr = parse_cidrs(&cluster.cluster_cidr)?;
     let service_cidr = parse_cidrs(&cluster.service_cidr)?;
+    let node_cidrs = Vec::from_iter(
+        node_ips.iter().flat_map(|ips| ips.iter()).filter_map(|ip| Cidr::containing(ip, Family::of(ip).bits())),
+    );
     for AllowedSource { cidr, .. } in &config.network.allowed_sources {
-        if let Some(own) = cluster_cidr.iter().chain(service_cidr.iter()).find(|own| own.overlaps(*cidr)) {
+        if let Some(own) = cluster_cidr
+            .iter()
+            .chain(service_cidr.iter())
+            .chain(node_cidrs.iter().copied())
+            .find(|own| own.overlaps(*cidr))
+        {
             return Err(Error::Refused(format!("--allowed-pod-sources: {cidr} must not overlap the cluster's {own}")));
         }
     }

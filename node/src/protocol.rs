@@ -30,6 +30,8 @@ pub const SOCKET: &str = "shim.sock";
 pub const PID_FILE: &str = "shim.pid";
 /// An empty file from a shim that gives exec'd processes their AppArmor profile. Shims of earlier releases do not.
 pub const APPARMOR_MARKER_FILE: &str = "shim.apparmor";
+/// An empty file from a shim that gives each container a keyring. Without it, containers keep the default seccomp profile.
+pub const KEYRING_MARKER_FILE: &str = "shim.keyring";
 /// The log of the shim and libcontainer.
 pub const LOG_FILE: &str = "shim.log";
 /// An annotation in the OCI `config.json`: the program name as the pod spec writes it, for error messages. After

@@ -40,8 +40,8 @@ use self::{executor::SpawnError, staging::EmptyNamespace, template::NewShim};
 use crate::{
     host::cgroup::Cgroups,
     protocol::{
-        APPARMOR_MARKER_FILE, DEV_MOUNTS_FLAG, FREEZE_FLAG, LOG_FILE, PID_FILE, SANDBOX_FILE, SandboxSpec,
-        TEMPLATE_FLAG,
+        APPARMOR_MARKER_FILE, DEV_MOUNTS_FLAG, FREEZE_FLAG, KEYRING_MARKER_FILE, LOG_FILE, PID_FILE, SANDBOX_FILE,
+        SandboxSpec, TEMPLATE_FLAG,
     },
 };
 
@@ -93,6 +93,7 @@ fn serve_pod(
     fs::write(dir.join(PID_FILE), std::process::id().to_string())?;
     // Tells the agent that this shim applies AppArmor profiles, unlike those of earlier releases.
     fs::write(dir.join(APPARMOR_MARKER_FILE), "")?;
+    fs::write(dir.join(KEYRING_MARKER_FILE), "")?;
     // Success or failure is reported in the response to `Ready`.
     let ready = namespaces::set_up(&dir, &spec).map_err(|e| format!("make the pod's namespaces: {e}"));
     server::Server::new(dir, spec, cgroups, empty_namespace, errors, ready)?.serve(listener)

@@ -40,6 +40,7 @@ spec:
     command: [sh, -exc]
     args:
     - |
+      test $(stat -c %g /dev/console) = 5
       exec </dev/null >/dev/null 2>&1
       sleep 1
       seq 50000 >/dev/console
@@ -85,6 +86,7 @@ apiVersion: v1
 kind: Pod
 metadata: {name: cgroups, labels: {test: script}}
 spec:
+  hostNetwork: true
   restartPolicy: Never
   containers:
   - name: c
@@ -93,6 +95,7 @@ spec:
     command: [sh, -exc]
     args:
     - |
+      test $(cat /etc/hostname) = $(hostname)
       ! grep -v 'kubepods.*/pod' /proc/self/cgroup
 ---
 apiVersion: v1
@@ -102,17 +105,24 @@ spec:
   restartPolicy: Never
   securityContext:
     sysctls: [{name: net.ipv4.conf.eth0.arp_ignore, value: "1"}, {name: net.ipv4.tcp_notsent_lowat, value: "1000"}]
-  volumes: [{name: users, configMap: {name: users}}, {name: memory, emptyDir: {medium: Memory}}]
+  volumes:
+  - {name: users, configMap: {name: users}}
+  - {name: memory, emptyDir: {medium: Memory}}
+  - {name: image, image: {reference: busybox}}
   containers:
   - name: c
     image: busybox
-    volumeMounts: [{name: users, mountPath: /etc/passwd, subPath: passwd}, {name: memory, mountPath: /memory}]
+    volumeMounts:
+    - {name: users, mountPath: /etc/passwd, subPath: passwd}
+    - {name: memory, mountPath: /memory}
+    - {name: image, mountPath: /image}
     command: [sh, -exc]
     args:
     - |
       mknod /null c 1 3
       echo >/null
       echo >&0
+      /image/bin/true
       test $HOME = /from-volume
       grep ' /memory ' /proc/mounts | grep -v nosuid
       grep 'Seccomp:.0' /proc/self/status

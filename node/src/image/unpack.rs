@@ -340,6 +340,12 @@ impl Unpacker {
     fn make_whiteout(&mut self, dir: &Path, hidden: &OsStr) -> nix::Result<()> {
         self.parent = None;
         let parent = self.parent(dir)?;
+        // A whiteout applies only to lower layers.
+        if let Ok(own) =
+            openat(parent, hidden, OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty())
+        {
+            return set_xattr(&own, opaque_attribute(), b"y");
+        }
         remove_existing(parent, hidden)?;
         mknodat(parent, hidden, SFlag::S_IFCHR, Mode::empty(), makedev(0, 0))
     }

@@ -3,6 +3,7 @@
 use std::io;
 
 use client::events::EventNote;
+use nix::errno::Errno;
 use tokio::task::JoinError;
 use utils::with_causes;
 
@@ -76,7 +77,9 @@ impl StartFailure {
     /// Adds the likely cause of an `exec format error`.
     pub fn with_architecture(self, foreign: Option<&str>) -> StartFailure {
         match (self, foreign) {
-            (StartFailure::StartError(message), Some(name)) => {
+            (StartFailure::StartError(message), Some(name))
+                if message.ends_with(&Errno::ENOEXEC.desc().to_lowercase()) =>
+            {
                 StartFailure::StartError(format!("{message}; the image is built for {name:.20}, unlike this node"))
             }
             (failure, _) => failure,

@@ -105,7 +105,6 @@ fn parse(text: &str) -> Option<NodeId> {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     #[test]

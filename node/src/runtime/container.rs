@@ -29,8 +29,8 @@ use crate::{
     image::{Image, LeaseHolder, Root},
     paths::component,
     protocol::{
-        APPARMOR_MARKER_FILE, BIND_SOURCES_FILE, Create, Exit, Request, RunState, SECCOMP_FILTER_FILE, SandboxSpec,
-        ShimResponse, read_exit, user_namespace_path,
+        APPARMOR_MARKER_FILE, BIND_SOURCES_FILE, Create, Exit, KEYRING_MARKER_FILE, Request, RunState,
+        SECCOMP_FILTER_FILE, SandboxSpec, ShimResponse, read_exit, user_namespace_path,
     },
     util::blocking::in_place,
 };
@@ -90,6 +90,7 @@ impl Runtime {
             oom_score_adj: spec.oom_score_adj.unwrap_or(0),
             for_external_runtime: sandbox.external_runtime.is_some(),
         };
+        let is_privileged = spec.security.privileged;
         let work = async {
             let (runtime, spec, task_id) = (self.clone(), spec.clone(), id.clone());
             let cgroup = create.cgroup.clone();
@@ -97,7 +98,12 @@ impl Runtime {
             tokio::task::spawn_blocking(prepare)
                 .await
                 .map_err(|e| Error::io("prepare", &bundle)(io::Error::other(e)))??;
-            self.call_shim(&id, "create", &Request::Create(create)).await.map(drop)
+            let cgroup = create.cgroup.clone();
+            self.call_shim(&id, "create", &Request::Create(create)).await?;
+            if !is_privileged {
+                self.deny_host_console(&cgroup)?;
+            }
+            Ok(())
         };
         if let Err(e) = self.throttled(work).await {
             if let Err(cleanup_error) = self.remove_files(&id).await {
@@ -211,7 +217,10 @@ impl Runtime {
         let volumes = image_volumes::create(&root, &image.config, &mounts, &volumes_dir, sandbox.id_range);
         mounts.extend(volumes.map_err(Error::io("copy the image's VOLUME paths to", &volumes_dir))?);
         let mut security = spec.security.clone();
-        if security.seccomp == Seccomp::Unspecified && self.inner.config.disable_default_seccomp {
+        if security.seccomp == Seccomp::Unspecified
+            && self.inner.config.disable_default_seccomp
+            && self.pod_dir(&id.pod_uid).join(KEYRING_MARKER_FILE).exists()
+        {
             security.seccomp = Seccomp::Unconfined;
         }
         let spec = &ContainerSpec { mounts, edits, security, ..spec.clone() };
@@ -233,7 +242,6 @@ impl Runtime {
             cgroup,
             host_features: &self.inner.host_features,
             devices: &devices,
-
             profile: profile.as_ref(),
             apparmor_profile: apparmor_profile.as_deref(),
             target_pid,

@@ -33,6 +33,8 @@ pub const MAX_EXEC_SYNC_OUTPUT_BYTES: usize = 64 * 1024;
 
 /// For each pod. A probe that leaves a job behind at every run must not use up the agent's descriptors.
 const MAX_BACKGROUND_STREAMS: usize = 32;
+/// Bounds the agent's CPU time for a job that writes without end.
+const BACKGROUND_READ_INTERVAL: Duration = Duration::from_millis(50);
 /// The minimum time that `exec_sync` gives the shim to start a command. It takes milliseconds unless the node is
 /// overloaded.
 const MIN_START_TIMEOUT: Duration = Duration::from_secs(5);
@@ -170,7 +172,12 @@ impl Runtime {
         let mut readers = self.inner.background_readers.lock();
         readers.retain(|(_, task)| !task.is_finished());
         if readers.iter().filter(|(uid, _)| uid == pod_uid).count() < MAX_BACKGROUND_STREAMS {
-            let task = tokio::spawn(async move { tokio::io::copy(&mut stream, &mut tokio::io::sink()).await });
+            let task = tokio::spawn(async move {
+                let mut chunk = vec![0; MAX_EXEC_SYNC_OUTPUT_BYTES];
+                while let Ok(1..) = stream.read(&mut chunk).await {
+                    tokio::time::sleep(BACKGROUND_READ_INTERVAL).await;
+                }
+            });
             readers.push((pod_uid.to_owned(), task.abort_handle()));
         }
     }

@@ -6,7 +6,7 @@
 mod settings;
 mod tree;
 
-use std::{io, path::PathBuf};
+use std::{fs, io, path::PathBuf};
 
 pub use settings::{AllocatableLimits, CgroupSettings, SwapBehavior};
 pub(crate) use tree::CgroupTree;
@@ -103,6 +103,16 @@ impl Runtime {
             Qos::Guaranteed | Qos::BestEffort => Ok(()),
         });
         created.map_err(Error::io("create the cgroup of pod", &spec.uid))
+    }
+
+    /// Unlike runc, libcontainer allows the host's /dev/console on cgroup v1.
+    pub(super) fn deny_host_console(&self, cgroup: &str) -> Result<(), Error> {
+        let Some(dir) = self.inner.host_features.cgroups.controller_dir("devices", cgroup) else { return Ok(()) };
+        match fs::write(dir.join("devices.deny"), "c 5:1 rw") {
+            // A node in a user namespace may neither change the list nor use devices of its own making.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+            result => result.map_err(Error::io("restrict the devices of", cgroup)),
+        }
     }
 
     fn update_qos_weights(&self, pod: &SandboxSpec) -> io::Result<()> {

@@ -233,7 +233,6 @@ mod tests {
             let resolved = resolve_in(PASSWD, GROUP, image, &non_root(uid)).err();
             assert_eq!(resolved, expected.map(|m| UserError::Root(m.to_owned())), "{image} {uid:?}");
         }
-        
     }
 
     #[test]

@@ -170,6 +170,7 @@ async fn relay(remote: &mut Remote, mut session: ExecSession) -> Result<Result<E
     let resizer = session.resizer.take();
     let (mut out, mut err) = (vec![0u8; BLOCK_SIZE], vec![0u8; BLOCK_SIZE]);
     let mut pending_stdin = Bytes::new();
+    let has_own_pipes = resizer.is_none();
     let mut exit = None;
     loop {
         if let Some(status) = exit.take_if(|_| stdout.is_none() && stderr.is_none()) {
@@ -204,7 +205,7 @@ async fn relay(remote: &mut Remote, mut session: ExecSession) -> Result<Result<E
             },
             status = session.wait(), if exit.is_none() => {
                 // As under containerd, a command's pipes are read until its children have closed them too.
-                if status.is_ok() && resizer.is_none() {
+                if status.is_ok() && has_own_pipes {
                     exit = status.ok();
                     stdin = None;
                     continue;

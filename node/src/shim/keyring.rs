@@ -1,4 +1,4 @@
-//! A session keyring for each container, so that none sees the keys of the agent or of another pod.
+//! A session keyring for each container, in place of the agent's.
 
 use std::{ffi::CString, fs, io, path::Path};
 

@@ -53,6 +53,7 @@ async fn assert_devices_unusable(host: &Host) {
     nix::sys::stat::mknod(&volume.join("kmsg"), kind, mode, nix::sys::stat::makedev(1, 11)).unwrap();
     let script = "for d in /kmsg /volume/kmsg; do head -c 1 $d >/dev/null 2>&1 && echo opened $d; done; \
         mknod /dev/k c 1 11; chmod 666 /dev/k; head -c 1 /dev/k >/dev/null 2>&1 && echo opened made; \
+        mknod /c c 5 1; true 2>/dev/null </c && echo opened console; \
         mknod /k c 1 11; head -c 1 /k >/dev/null 2>&1 && echo opened made in root; \
         for d in /dev/null /zero /dev/urandom; do head -c 1 $d >/dev/null && echo usable; done; true";
     for (attempt, uid) in [(0, 0), (1, 1234)] {

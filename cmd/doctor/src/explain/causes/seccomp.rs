@@ -1,6 +1,6 @@
 //! The default seccomp profile denies a system call that other clusters allow.
 
-use crate::explain::{Explanation, Failure, log::Line};
+use crate::explain::{Explanation, Failure, Symptom, log::Line};
 
 /// Operations that need no capability, and that the profile denies.
 const OPERATIONS: &str = "clone_newuser|user namespace|userns|new namespace|unshare|cannot clone|io_uring|mempolicy|\
@@ -37,6 +37,7 @@ pub fn from_log(failure: &Failure<'_>, line: &Line) -> Option<Explanation> {
 
 /// A browser crashes after it has reported this, and a stack trace or a note of the crash follows.
 pub fn before_crash(failure: &Failure<'_>) -> Option<Explanation> {
-    let line = failure.log.sandbox_error.as_ref()?;
+    let has_crashed = matches!(failure.symptom, Symptom::Exit(exit) if exit.exit_code > 128);
+    let line = failure.log.sandbox_error.as_ref().filter(|_| has_crashed)?;
     Some(Explanation { line: Some(line.text.clone()), ..from_log(failure, line)? })
 }
