@@ -10,13 +10,12 @@ from pathlib import Path
 
 from client import Client
 from images import Image
-from known import Difference, reason_for
+from known import ABSENT, Difference, reason_for
 from observe import OURS, REFERENCE, SERVER, Run
 from pods import CONFIG_MAP, Case
 
 # Nodes send events in the background.
 EVENT_ATTEMPTS = 5
-ABSENT = "(absent)"
 
 
 def prepare(cases: list[Case], api: Client) -> None:

@@ -11,7 +11,7 @@ import urllib.request
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
-from typing import Any
+from typing import Any, Literal
 
 Json = dict[str, Any]
 
@@ -22,7 +22,7 @@ PASSWD = b"root:x:0:0::/root:/bin/sh\napp:x:1000:1001::/home/app:/bin/sh\nnobody
 GROUP = b"root:x:0:\nwheel:x:10:root\nstaff:x:50:app,nobody\napp:x:1001:\n"
 
 
-def entry(name: str, data: bytes = b"", form: int = tarfile.PAX_FORMAT, **fields: object) -> bytes:
+def entry(name: str, data: bytes = b"", form: Literal[1, 2] = tarfile.PAX_FORMAT, **fields: object) -> bytes:
     info = tarfile.TarInfo(name)
     for key, value in {"size": len(data), "mode": 0o755, "mtime": 1_000_000, **fields}.items():
         setattr(info, key, value)
@@ -97,7 +97,7 @@ def base_layer() -> bytes:
     members = [directory(name) for name in dirs]
     members += [directory("tmp", 0o1777), directory("x/private", 0o700, 1000)]
     members += [directory("data", 0o2775, 1000), directory("data/sub"), symlink("to-data", "data")]
-    members += [entry(name, b"old") for name in files] + [hard_link("data/link", "data/sub/file")]
+    members += [entry(name, b"old") for name in files] + [hard_link("data/sub/link", "data/sub/file")]
     members += [entry("etc/passwd", PASSWD, mode=0o644), entry("etc/group", GROUP, mode=0o644)]
     members += [entry("bin/busybox", Path("/bin/busybox").read_bytes())]
     members += [entry("bin/probe", Path(__file__).with_name("probe.sh").read_bytes())]

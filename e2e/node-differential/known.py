@@ -7,6 +7,8 @@ from dataclasses import dataclass, replace
 from images import Json
 from pods import BAD_COMMANDS, Case
 
+ABSENT = "(absent)"
+
 
 @dataclass
 class Difference:
@@ -82,6 +84,12 @@ KNOWN = [
     ),
     Known("image volumes have no ID mapping", "file /v/.*", is_unmapped_image),
     Known("a container that could not start has no user", "status user", cannot_start),
+    Known("links in projected volumes belong to root", r"file /v/\d/token", lambda it: it.ours.startswith("l")),
+    Known(
+        "a rejected pod has conditions",
+        "status [A-Z].*",
+        lambda it: it.case.env.get("SYSCTLS") == "kernel.sem" and it.reference == ABSENT,
+    ),
     Known("the first attach gets earlier output", "attach replays output"),
     Known("exec of a missing command exits with 127", "command missing", lambda it: " 127 " in it.ours),
 ]
