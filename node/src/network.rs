@@ -251,7 +251,9 @@ pub fn settings(
             .chain(node_cidrs.iter().copied())
             .find(|own| own.overlaps(*cidr))
         {
-            return Err(Error::Refused(format!("--allowed-pod-sources: {cidr} must not overlap the cluster's {own}")));
+            return Err(Error::Refused(format!(
+                "--allowed-pod-sources: {cidr} overlaps {own}, which pods, Services or this node use"
+            )));
         }
     }
     Ok(netdata::Config {

@@ -13,7 +13,7 @@ use api::net::{
 
 use crate::{
     names::Names,
-    nft::{batch::keyword, text::address_type},
+    nft::text::address_type,
     podnet::{allowed_sources::AllowedSource, ipam, links::mac_of},
 };
 
@@ -74,17 +74,20 @@ table bridge {table} {{
     )
 }
 
-/// Returns the rule for further source addresses. The MAC must still be the pod's own.
+/// Returns the rules for further source addresses. The MAC must still be the pod's own.
 fn allow(names: &Names, pod_cidrs: Dual<Cidr>, source: &AllowedSource) -> String {
     let ips = ipam::offsets(pod_cidrs).map(|offset| ipam::ips_at_offset(pod_cidrs, offset).first());
     let ports = Vec::from_iter(ips.map(|ip| format!("\"{}\" . {}", names.pod_link(pod_cidrs.first(), ip), mac(ip))));
-    format!(
-        "    iifgroup {} ether type {ip} {ip} saddr {} iifname . ether saddr {{ {} }} accept\n",
-        source.link_group(),
-        source.cidr,
-        ports.join(", "),
-        ip = keyword(source.cidr.family())
-    )
+    let ports = ports.join(", ");
+    let sender = format!("iifgroup {} iifname . ether saddr {{ {ports} }}", source.link_group());
+    let cidr = source.cidr;
+    match cidr.family() {
+        Family::V4 => format!(
+            "    {sender} ether type ip ip saddr {cidr} accept
+    {sender} ether type arp arp saddr ip {cidr} iifname . arp saddr ether {{ {ports} }} accept\n"
+        ),
+        Family::V6 => format!("    {sender} ether type ip6 ip6 saddr {cidr} accept\n"),
+    }
 }
 
 fn mac(ip: std::net::IpAddr) -> String {

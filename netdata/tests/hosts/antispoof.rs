@@ -100,4 +100,12 @@ fn only_the_allowed_namespace_sends_from_the_allowed_sources() {
         sender.spawn_inside(move || frames::send(&[frame])).join().unwrap();
     }
     assert_eq!(socket.recv_from(&mut [0; 64]).unwrap().1.ip().to_string(), "10.8.0.5");
+
+    // The pod's first ARP request has that source too.
+    vpn.ip("addr add 10.8.0.6/32 dev lo");
+    vpn.ip("neigh flush all");
+    vpn.spawn_inside(move || UdpSocket::bind("10.8.0.6:0").unwrap().send_to(b"text", (gateway, 9999)).unwrap())
+        .join()
+        .unwrap();
+    assert_eq!(socket.recv_from(&mut [0; 64]).unwrap().1.ip().to_string(), "10.8.0.6");
 }

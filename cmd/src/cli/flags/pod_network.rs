@@ -21,7 +21,7 @@ pub struct PodNetwork {
     #[arg(long, env = "MINIK8S_DISABLE_FAILURE_DETECTOR")]
     pub disable_failure_detector: bool,
     /// Let new pods of a namespace send from further addresses, such as vpn=10.8.0.0/24 for a VPN server that routes its
-    /// clients without NAT.
+    /// clients without NAT. Repeat the flag for each range.
     #[arg(long, env = "MINIK8S_ALLOWED_POD_SOURCES", value_name = "NAMESPACE=CIDR", value_delimiter = ',')]
     #[arg(conflicts_with = "cni_conf")]
     pub allowed_pod_sources: Vec<AllowedSource>,
