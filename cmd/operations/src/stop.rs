@@ -38,7 +38,7 @@ pub async fn stop(data_dir: &Path, reporter: &Reporter) -> Result<()> {
             Err(node::Error::InUse(_)) => bail!("the agent in {dir} is running outside the service: stop it first"),
             node => node?,
         };
-        reporter.info("stopping the pods, which start again with minik8s");
+        reporter.info("stopping this node's pods; they resume when minik8s starts");
         node.stop().await?;
     }
     reporter.info(format!("minik8s no longer uses {dir}"));

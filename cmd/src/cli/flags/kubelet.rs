@@ -8,7 +8,7 @@ use netdata::Dual;
 
 use super::{
     agent, cgroups, images, node_resources, pod_network, storage,
-    values::{node_label, node_name, node_taint, restart_period, runtime_handler, sysctl, unicast_ips},
+    values::{boolean, node_label, node_name, node_taint, restart_period, runtime_handler, sysctl, unicast_ips},
 };
 
 #[derive(Args, Clone, Debug)]
@@ -56,7 +56,7 @@ pub struct Node {
     /// Give the seccomp profile RuntimeDefault to containers that name none. With false, they run unconfined, as is the
     /// kubelet's default.
     #[arg(long, env = "MINIK8S_SECCOMP_DEFAULT", value_name = "BOOL", action = clap::ArgAction::Set)]
-    #[arg(num_args = 0..=1, default_value_t = true, default_missing_value = "true")]
+    #[arg(num_args = 0..=1, default_value_t = true, default_missing_value = "true", value_parser = boolean)]
     pub seccomp_default: bool,
     /// OCI runtime for a RuntimeClass handler, such as runc=/usr/sbin/runc. crun is found without this flag.
     #[arg(long, env = "MINIK8S_RUNTIME_HANDLER", value_name = "NAME=PATH", value_delimiter = ',', value_parser = runtime_handler)]

@@ -161,6 +161,15 @@ fn duration_without_days(text: &str) -> Option<Duration> {
     whole_units.or_else(|| u64::try_from(api::meta::time::duration(text)?).ok().map(Duration::from_nanos))
 }
 
+/// Accepts the spellings of Kubernetes' flags.
+pub fn boolean(text: &str) -> Result<bool, String> {
+    match text.to_ascii_lowercase().as_str() {
+        "true" | "t" | "1" => Ok(true),
+        "false" | "f" | "0" => Ok(false),
+        _ => Err("expected true or false".to_owned()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
