@@ -6,7 +6,10 @@ use std::{fs, io, path::Path};
 use serde::{Serialize, de::DeserializeOwned};
 use utils::with_causes;
 
-use crate::util::{blocking::in_place, state_files};
+use crate::{
+    Error,
+    util::{blocking::in_place, state_files},
+};
 
 pub fn read<T: DeserializeOwned + Default>(dir: &Path, name: &str) -> Result<T, String> {
     let Some(text) = state_files::read(dir, name).map_err(|error| with_causes(&error))? else {
@@ -36,6 +39,15 @@ pub fn read_other_pods<T: DeserializeOwned + Default>(pods: &Path, dir: &Path, n
 
 pub fn write(dir: &Path, name: &str, record: &impl Serialize) -> Result<(), String> {
     state_files::write(dir, name, &serde_json::json!(record).to_string()).map_err(|error| with_causes(&error))
+}
+
+/// Records that devices were released. On a read-only disk the old checkpoint stays, so that the pod can still leave the
+/// node, and a later agent releases them again.
+pub fn write_released(dir: &Path, name: &str, remaining: &impl Serialize) -> Result<(), String> {
+    match state_files::write(dir, name, &serde_json::json!(remaining).to_string()) {
+        Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::ReadOnlyFilesystem => Ok(()),
+        result => result.map_err(|error| with_causes(&error)),
+    }
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ use crate::{
             NodeUnprepareResourcesResponse,
         },
     },
-    util::{blocking::in_place, keyed_mutex::KeyedMutex},
+    util::{blocking::in_place, fs_tree::skip_read_only, keyed_mutex::KeyedMutex},
 };
 
 /// The checkpoint of prepared claims in a pod's directory.
@@ -298,9 +298,9 @@ impl Drivers {
                 }
             }
             prepared_claims.pop();
-            checkpoint::write(&dir, CHECKPOINT_FILE, &prepared_claims)?;
+            checkpoint::write_released(&dir, CHECKPOINT_FILE, &prepared_claims)?;
         }
-        in_place(|| std::fs::remove_file(dir.join(CHECKPOINT_FILE)))
+        skip_read_only(in_place(|| std::fs::remove_file(dir.join(CHECKPOINT_FILE))))
             .map_err(|error| format!("remove {CHECKPOINT_FILE}: {error}"))
     }
 }
