@@ -545,7 +545,7 @@ async fn release_one(drivers: &Drivers, driver_dir: &str, dir: &Path, record: &V
             in_place(|| fs::remove_dir(&staging).and_then(|()| fs::remove_dir(staging.parent().unwrap_or(&staging))));
     }
     let removed = in_place(|| fs::remove_file(dir.join(RECORD_FILE)).and_then(|()| fs::remove_dir(dir)));
-    removed.map_err(|error| format!("remove {}: {error}", dir.display()))
+    fs_tree::skip_read_only(removed).map_err(|error| format!("remove {}: {error}", dir.display()))
 }
 
 /// Lists a directory. A missing or unreadable one has no entries.

@@ -34,7 +34,7 @@ use crate::{
     plugins::csi::{self, children},
     podenv::env::Sources,
     runtime::Access,
-    util::pod_object::config_hash,
+    util::{fs_tree::skip_read_only, pod_object::config_hash},
 };
 
 const VOLUMES: &str = "volumes";
@@ -116,7 +116,7 @@ pub fn remove(kubelet: &KubeletDirs, uid: &str) -> io::Result<()> {
     drop(layout);
     let dir = kubelet.resolve(Path::new(PODS_DIR)).join(component(uid).map_err(io::Error::other)?);
     for plugin_dir in children(&dir.join(DEVICES)) {
-        children(&plugin_dir).iter().try_for_each(|device| remove_symlink(device))?;
+        children(&plugin_dir).iter().try_for_each(|device| skip_read_only(remove_symlink(device)))?;
         let _ = fs::remove_dir(plugin_dir);
     }
     let _ = fs::remove_dir(dir.join(DEVICES));
@@ -130,7 +130,7 @@ pub fn remove(kubelet: &KubeletDirs, uid: &str) -> io::Result<()> {
                     Err(errno) => return Err(errno.into()),
                 }
             }
-            remove_symlink(&target)?;
+            skip_read_only(remove_symlink(&target))?;
             // A directory that is not empty holds the files of another program, and stays.
             let _ = fs::remove_dir(target);
             let _ = fs::remove_dir(volume_dir);
