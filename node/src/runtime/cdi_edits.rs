@@ -1,11 +1,12 @@
 //! Applies Container Device Interface (CDI) edits to an OCI config.
 //! <https://github.com/cncf-tags/container-device-interface/blob/main/SPEC.md>
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::io;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    os::unix::fs::{FileTypeExt, MetadataExt},
+    path::{Path, PathBuf},
+};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -116,6 +117,18 @@ impl Edits {
         Ok(nodes)
     }
 
+    /// The last value of a variable counts. `HOME` stays at the end, where runc adds it after these edits.
+    fn apply_env(&self, env: &mut Vec<Value>) {
+        let has_name =
+            |entry: &Value, name: &str| entry.as_str().and_then(|entry| entry.split('=').next()) == Some(name);
+        for entry in &self.env {
+            let name = entry.split('=').next().unwrap_or_default();
+            env.retain(|old| !has_name(old, name));
+            let ends_with_home = env.last().is_some_and(|last| has_name(last, "HOME"));
+            env.insert(env.len() - usize::from(ends_with_home), json!(entry));
+        }
+    }
+
     /// Applies the edits to an OCI config.
     pub fn apply(&self, nodes: &[ResolvedDevice], config: &mut Value) -> Result<(), String> {
         if !self.net_devices.is_null() || !self.intel_rdt.is_null() {
@@ -139,10 +152,8 @@ impl Edits {
             }
         }
         let process = &mut config["process"];
-        let name = |entry: &str| entry.split('=').next().unwrap_or_default().to_owned();
         if let Some(env) = process["env"].as_array_mut() {
-            env.retain(|old| !self.env.iter().any(|new| old.as_str().is_some_and(|old| name(old) == name(new))));
-            env.extend(self.env.iter().map(|entry| json!(entry)));
+            self.apply_env(env);
         }
         if !self.gids.is_empty() {
             push(&mut process["user"]["additionalGids"], self.gids.iter().map(|gid| json!(gid)).collect());
@@ -308,5 +319,12 @@ mod tests {
         assert!(
             resolve("/dev/nowhere", "/dev/x").expect_err("nothing").starts_with("device /dev/nowhere: No such file")
         );
+    }
+
+    #[test]
+    fn variables_are_set_once_and_before_home() {
+        let mut env = vec![json!("A=0"), json!("HOME=/")];
+        Edits { env: ["A=1", "B=1", "A=2"].map(str::to_owned).into(), ..Edits::default() }.apply_env(&mut env);
+        assert_eq!(env, ["B=1", "A=2", "HOME=/"]);
     }
 }

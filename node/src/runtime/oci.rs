@@ -258,7 +258,8 @@ fn environment(spec: &ContainerSpec, image: &ImageConfig, hostname: &str, home: 
     // An empty HOME counts as unset, as in runc. Otherwise libcontainer would look up the user inside the container,
     // and the C library could load the image's NSS modules while the shim's descriptors are still open.
     if positions.get("HOME").is_none_or(|&position| env[position] == "HOME=") {
-        set_env(&mut env, "HOME", home);
+        env.retain(|entry| entry != "HOME=");
+        env.push(format!("HOME={home}"));
     }
     env
 }

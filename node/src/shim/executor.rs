@@ -128,8 +128,10 @@ impl InitExecutor {
         let program = CString::new(program.as_os_str().as_encoded_bytes())
             .map_err(|_| SpawnError::other("the command contains NUL".to_owned()))?;
         reset_signals().map_err(SpawnError::from_errno("reset signals"))?;
-        // The environment is the process's own by now: libcontainer has replaced it.
-        Err(exec_error(name, nix::unistd::execv(&program, &argv).err().unwrap_or(Errno::UnknownErrno)))
+        // libcontainer has set the variables in a random order.
+        let env = spec.process().iter().flat_map(|process| process.env().iter().flatten());
+        let env: Vec<CString> = env.filter_map(|entry| CString::new(entry.as_bytes()).ok()).collect();
+        Err(exec_error(name, nix::unistd::execve(&program, &argv, &env).err().unwrap_or(Errno::UnknownErrno)))
     }
 }
 
