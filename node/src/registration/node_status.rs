@@ -6,14 +6,15 @@ use api::{
     conditions,
     meta::quantity,
     scheduling::declared_features,
+    validation::names,
     well_known::{HOSTNAME_LABEL, PREVIOUS_UID_ANNOTATION},
 };
 use client::{Cache, Client, Heartbeat, Patch};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{
-        ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeRuntimeHandler,
-        NodeRuntimeHandlerFeatures, NodeSpec, NodeStatus, NodeSystemInfo, Taint,
+        ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures,
+        NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeSpec, NodeStatus, NodeSystemInfo, Taint,
     },
     apimachinery::pkg::{
         api::resource::Quantity,
@@ -221,6 +222,7 @@ pub fn status(
             kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(properties.port) }),
         }),
         declared_features: Some(declared_features::OF_AGENT.iter().map(|name| (*name).to_owned()).collect()),
+        features: Some(NodeFeatures { supplemental_groups_policy: Some(true) }),
         node_info: Some(properties.info.clone()),
         ..NodeStatus::default()
     }
@@ -384,6 +386,17 @@ fn add_devices(devices: &ResourceCounts, status: &mut NodeStatus) {
     }
 }
 
+/// Makes the extended resources allocatable that an administrator has added to the capacity.
+fn add_advertised_resources(observed: &NodeStatus, status: &mut NodeStatus) {
+    for (name, amount) in observed.capacity.iter().flatten().filter(|(name, _)| is_extended_resource(name)) {
+        status.allocatable.get_or_insert_default().entry(name.clone()).or_insert_with(|| amount.clone());
+    }
+}
+
+fn is_extended_resource(name: &str) -> bool {
+    names::extended_resource(name).is_empty()
+}
+
 fn runtime_handlers(runtime: &Runtime) -> Vec<NodeRuntimeHandler> {
     let user_namespaces = Some(preflight::check_user_namespaces().is_ok());
     let features = NodeRuntimeHandlerFeatures { recursive_read_only_mounts: Some(true), user_namespaces };
@@ -455,6 +468,7 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
             report_volume_disk(message, before, &mut current);
         }
         add_devices(&devices.resource_counts(), &mut current);
+        add_advertised_resources(&observed_status, &mut current);
         current.runtime_handlers = Some(runtime_handlers(&runtime));
         // A status without these fields leaves them as they are.
         if faults.of(Content::Node).is_none() {
@@ -558,6 +572,11 @@ pub async fn patch_status(
 /// Builds the status patch, preserving what others added, such as an ExternalIP. Pure.
 fn status_patch(status: &NodeStatus, observed: &NodeStatus, removed_addresses: &[NodeAddress]) -> serde_json::Value {
     let mut change = serde_json::json!(status);
+    if let Some(allocatable) = change.get_mut("allocatable").and_then(serde_json::Value::as_object_mut) {
+        for (name, _) in observed.allocatable.iter().flatten().filter(|(name, _)| is_extended_resource(name)) {
+            allocatable.entry(name).or_insert(serde_json::Value::Null);
+        }
+    }
     if has_stale_network_condition(observed, status)
         && let Some(conditions) = change["conditions"].as_array_mut()
     {
@@ -738,5 +757,16 @@ mod tests {
         assert_eq!(properties.labels["disk"], "ssd");
         assert_eq!(properties.labels["kubernetes.io/hostname"], "n1");
         assert!(properties.memory_bytes > 0);
+    }
+
+    #[test]
+    fn allocatable_follows_extended_resources_in_the_capacity() {
+        let observed =
+            serde_json::json!({"capacity": {"cpu": "9", "a.io/new": "4"}, "allocatable": {"a.io/gone": "1"}});
+        let observed: NodeStatus = serde_json::from_value(observed).unwrap();
+        let mut status = NodeStatus::default();
+        add_advertised_resources(&observed, &mut status);
+        let expected = serde_json::json!({"allocatable": {"a.io/new": "4", "a.io/gone": null}});
+        assert_eq!(status_patch(&status, &observed, &[]), expected);
     }
 }
