@@ -20,7 +20,8 @@ use netdata::{
     podnet::{
         allowed_sources::AllowedSource,
         cni::{NetworkMode, PodNetworkStatus},
-        reservations::{self, HeldClaim, PriorState},
+        reservations,
+        reservations::{HeldClaim, PriorState},
     },
 };
 use tokio::sync::watch;
@@ -32,9 +33,9 @@ use crate::{
     backend::{BackendFuture, PodNetwork},
     events::Events,
     paths::{Paths, host_layout},
-    plugins::csi::children,
     registration::{node_id, source_address},
     runtime::Runtime,
+    util::fs_tree::children,
 };
 
 /// How long a pod waits for the network to come up. After this, its network setup fails with an event and is retried.

@@ -17,7 +17,7 @@ use nix::{
 
 use crate::{
     paths::{component, is_same_file},
-    plugins::csi::children,
+    util::fs_tree::children,
 };
 
 const DIR: &str = "/var/run/netns";

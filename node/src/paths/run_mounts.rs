@@ -16,7 +16,7 @@ use nix::mount::{MsFlags, mount};
 use super::{create_private_dir, is_same_file};
 use crate::{
     host::{detached_mount::DetachedMount, mounts},
-    plugins::csi::children,
+    util::fs_tree::children,
 };
 
 #[derive(Clone, Debug)]

@@ -45,7 +45,7 @@ use crate::{
         env::{BoundClaim, Sources, TokenKey},
         token_request::token,
     },
-    util::{blocking::in_place, fs_tree},
+    util::{blocking::in_place, fs_tree, fs_tree::children},
     volumes::kubelet_layout,
 };
 
@@ -546,11 +546,6 @@ async fn release_one(drivers: &Drivers, driver_dir: &str, dir: &Path, record: &V
     }
     let removed = in_place(|| fs::remove_file(dir.join(RECORD_FILE)).and_then(|()| fs::remove_dir(dir)));
     fs_tree::skip_read_only(removed).map_err(|error| format!("remove {}: {error}", dir.display()))
-}
-
-/// Lists a directory. A missing or unreadable one has no entries.
-pub(crate) fn children(dir: &Path) -> Vec<PathBuf> {
-    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
 }
 
 fn read_record(dir: &Path) -> Option<VolumeRecord> {

@@ -32,6 +32,11 @@ struct WalkLimits {
 /// More files and directories than any legitimate pod has.
 const LIMITS: WalkLimits = WalkLimits { entries: 20_000_000, queued: 500_000 };
 
+/// Lists a directory. A missing or unreadable one has no entries.
+pub fn children(dir: &Path) -> Vec<PathBuf> {
+    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+}
+
 /// Removes a file or a tree. A missing path is not an error.
 pub fn remove(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {

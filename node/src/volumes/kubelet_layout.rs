@@ -31,10 +31,13 @@ use super::PreparedVolumes;
 use crate::{
     host::{detached_mount::DetachedMount, mounts},
     paths::{KubeletDirs, PODS_DIR, component, relative_path},
-    plugins::csi::{self, children},
+    plugins::csi,
     podenv::env::Sources,
     runtime::Access,
-    util::{fs_tree::skip_read_only, pod_object::config_hash},
+    util::{
+        fs_tree::{children, skip_read_only},
+        pod_object::config_hash,
+    },
 };
 
 const VOLUMES: &str = "volumes";

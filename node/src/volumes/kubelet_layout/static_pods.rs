@@ -5,7 +5,7 @@ use std::{fs, io, os::unix::fs::symlink, path::Path};
 
 use crate::{
     paths::{KubeletDirs, PODS_DIR},
-    plugins::csi::children,
+    util::fs_tree::children,
 };
 
 pub fn is_alias(dir: &Path) -> bool {
