@@ -1,9 +1,10 @@
 //! Generates the messages of the kubelet plugin APIs and of gRPC probes from `proto/`.
 
-const FILES: [&str; 6] = [
+const FILES: [&str; 7] = [
     "csi.proto",
     "device_plugin.proto",
     "dra.proto",
+    "dra_health.proto",
     "health.proto",
     "plugin_registration.proto",
     "pod_resources.proto",

@@ -500,6 +500,7 @@ impl Components {
             drivers: Arc::new(csi::Drivers::new(self.paths.kubelet())),
             devices: Arc::new(Devices::new(self.paths.clone())),
             metrics: Arc::default(),
+            claim_users: Default::default(),
             volume_stats: Arc::default(),
             history: PodHistory::open(&self.paths, self.config.pod_history),
             services: client.cache(),
@@ -551,7 +552,7 @@ impl Components {
             runtime: self.runtime.clone(),
             pressure: context.eviction.pressure(),
             disk_faults: kubelet_state.local_volumes.disk_faults.clone(),
-            in_use_changed: drivers.in_use_changed.subscribe(),
+            csi_drivers: Arc::clone(drivers),
             registration,
             events: context.events.clone(),
             usage_history: Arc::clone(&kubelet_state.usage_history),
@@ -561,7 +562,7 @@ impl Components {
             node: name.clone(),
             kubelet: paths.kubelet(),
             csi_drivers: Arc::clone(drivers),
-            dra_drivers: Arc::clone(&devices.dra_drivers),
+            dra_drivers: Arc::clone(&devices.dra.drivers),
         };
         let pod_resources =
             PodResourcesServer { kubelet: paths.kubelet(), pods: Arc::clone(pods), devices: Arc::clone(devices) };

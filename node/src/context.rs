@@ -19,7 +19,7 @@ use crate::{
     podenv::{env::NodeView, etc_files::ClusterDns},
     runtime::sysctl::AllowedSysctls,
     util::keyed_mutex::KeyedMutex,
-    volumes::stats::VolumeStats,
+    volumes::{claim_users::ClaimUsers, stats::VolumeStats},
 };
 
 pub struct Context {
@@ -32,6 +32,7 @@ pub struct Context {
     pub paths: Paths,
     /// The CSI drivers registered on this node.
     pub drivers: Arc<Drivers>,
+    pub claim_users: ClaimUsers,
     pub devices: Arc<Devices>,
     pub volume_stats: Arc<VolumeStats>,
     pub metrics: Arc<PodMetrics>,

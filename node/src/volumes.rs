@@ -5,6 +5,7 @@
 //! - [`subpath`]: resolves paths inside a volume safely
 //! - `empty_dir`: emptyDir volumes
 //! - `persistent`, `block_device`: bound claims, and filesystems on local devices
+//! - `claim_users`: admits pods to claims, and enforces `ReadWriteOncePod`
 //! - [`local`], `local_provisioner`, `storage_path`: local PersistentVolumes
 //! - `nfs`, `mount_options`: NFS mounts and `mountOptions`
 //! - `kubelet_layout`: shows the volumes in `/var/lib/kubelet/pods`
@@ -18,6 +19,7 @@
 pub mod atomic_writer;
 pub mod backup;
 mod block_device;
+pub(crate) mod claim_users;
 mod empty_dir;
 pub(crate) mod kubelet_layout;
 pub mod local;
@@ -68,9 +70,9 @@ pub enum VolumeError {
     /// Worded as by the kubelet.
     #[error("MountVolume.SetUp failed for volume {volume:?} : {message}")]
     SetUp { volume: String, message: String },
-    /// A CSI driver failed to set up a volume. The message names it.
+    /// The node can attach no more volumes, so the pod must go elsewhere.
     #[error("{0}")]
-    Csi(String),
+    AttachLimit(String),
     #[error("{0}")]
     Other(String),
 }
@@ -121,7 +123,7 @@ fn mount_dir(kubelet: &KubeletDirs, pod: &Pod, dir: &Path) -> Result<PathBuf, St
     Ok(pod_dir.join(dir.file_name().unwrap_or_default()))
 }
 
-fn fs_group(pod: &Pod) -> Option<u32> {
+pub(crate) fn fs_group(pod: &Pod) -> Option<u32> {
     pod.spec.as_ref()?.security_context.as_ref()?.fs_group.and_then(|g| u32::try_from(g).ok())
 }
 
@@ -134,6 +136,9 @@ pub fn prepare(pod_dir: &Path, pod: &Pod, sources: &Sources) -> Result<PreparedV
     let (mut out, mut budget) = (PreparedVolumes::new(), Budget::new(sources));
     let mut first_error = None;
     for volume in pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()) {
+        if is_deferred(pod, volume) {
+            continue;
+        }
         match prepare_one(&volume_dir(pod_dir, &volume.name)?, pod, volume, sources, &mut budget) {
             Ok(prepared) => drop(out.insert(volume.name.clone(), prepared)),
             // Ignore the failure of a volume that no container uses: Helm charts often declare unused volumes whose
@@ -145,6 +150,16 @@ pub fn prepare(pod_dir: &Path, pod: &Pod, sources: &Sources) -> Result<PreparedV
     }
     kubelet_layout::update(pod_dir, pod, sources, &out);
     first_error.map_or(Ok(out), Err)
+}
+
+pub(crate) fn used_volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
+    pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter(|volume| is_used(pod, &volume.name))
+}
+
+/// Whether the volume is external storage that no container uses. An ephemeral container may do so later.
+pub(crate) fn is_deferred(pod: &Pod, volume: &Volume) -> bool {
+    let is_external = volume.csi.is_some() || volume.nfs.is_some() || claim_of(pod, volume).is_some();
+    is_external && !is_used(pod, &volume.name)
 }
 
 fn is_used(pod: &Pod, volume: &str) -> bool {

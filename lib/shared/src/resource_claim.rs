@@ -3,7 +3,7 @@
 use api::scheduling::taint::NO_EXECUTE;
 use k8s_openapi::{
     api::{
-        core::v1::{PodResourceClaim, PodResourceClaimStatus},
+        core::v1::{Pod, PodExtendedResourceClaimStatus, PodResourceClaim, PodResourceClaimStatus},
         resource::v1::{
             DeviceClaim, DeviceRequestAllocationResult, DeviceTaint, DeviceTaintRule, DeviceToleration, ResourceClaim,
             ResourceClaimConsumerReference,
@@ -23,6 +23,16 @@ pub const MAX_CONSUMERS: usize = 256;
 pub fn name_of<'a>(claim: &'a PodResourceClaim, statuses: Option<&'a [PodResourceClaimStatus]>) -> Option<&'a str> {
     let generated = || statuses?.iter().find(|status| status.name == claim.name)?.resource_claim_name.as_deref();
     claim.resource_claim_name.as_deref().or_else(generated)
+}
+
+/// Whether a pod's claim needs no ResourceClaim, which a status without a name says.
+pub fn is_not_needed(claim: &PodResourceClaim, statuses: Option<&[PodResourceClaimStatus]>) -> bool {
+    name_of(claim, statuses).is_none() && statuses.unwrap_or_default().iter().any(|status| status.name == claim.name)
+}
+
+/// Returns the claim that the scheduler has created for a pod's extended resources.
+pub fn extended_claim_status(pod: &Pod) -> Option<&PodExtendedResourceClaimStatus> {
+    pod.status.as_ref()?.extended_resource_claim_status.as_ref()
 }
 
 /// Returns the devices that a claim requests.

@@ -12,7 +12,10 @@ use api::{
 };
 use client::{Cache, CheckedCache, Key, Object, object};
 use k8s_openapi::{
-    api::core::v1::{CSIPersistentVolumeSource, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, Volume},
+    api::{
+        core::v1::{CSIPersistentVolumeSource, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, Volume},
+        storage::v1::CSIDriverSpec,
+    },
     apimachinery::pkg::api::resource::Quantity,
 };
 use sha2::{Digest, Sha256};
@@ -109,6 +112,17 @@ pub fn candidates_for(volumes: &Cache<PersistentVolume>, claim: &PersistentVolum
 /// Returns a volume's CSI source, or `None` if it has none or is a directory of the built-in local provisioner.
 pub fn csi_source(volume: &PersistentVolume) -> Option<&CSIPersistentVolumeSource> {
     volume.spec.as_ref()?.csi.as_ref().filter(|csi| csi.driver != LOCAL_PROVISIONER)
+}
+
+/// Fails unless a driver's `volumeLifecycleModes` has `mode`. Nothing else keeps a pod from calling a driver with
+/// attributes of its own.
+pub fn check_lifecycle_mode(driver: &str, spec: Option<&CSIDriverSpec>, mode: &str) -> Result<(), String> {
+    let modes = spec.and_then(|spec| spec.volume_lifecycle_modes.as_deref()).unwrap_or_default();
+    if modes.iter().any(|supported| supported == mode) || modes.is_empty() && mode == "Persistent" {
+        return Ok(());
+    }
+    let reason = if spec.is_some() { format!("only supports {modes:?}") } else { "no CSIDriver object".to_owned() };
+    Err(format!("volume mode {mode:?} not supported by driver {driver} ({reason})"))
 }
 
 /// Whether the volume mode is `Block`.

@@ -4,6 +4,7 @@
 //! - `checkpoint`: per-pod allocation records
 //! - `allocate`, pure: device selection
 //! - [`dra`]: Dynamic Resource Allocation
+//! - [`health`]: the health of devices in a pod's status
 //!
 //! Invariant: an allocation is checkpointed in the pod's directory before the container is created. The checkpoints
 //! alone determine which devices are free.
@@ -11,6 +12,7 @@
 mod allocate;
 mod checkpoint;
 pub mod dra;
+pub mod health;
 
 use std::{
     collections::BTreeMap,
@@ -126,7 +128,7 @@ impl From<String> for AllocateError {
 }
 
 pub struct Devices {
-    pub dra_drivers: Arc<dra::Drivers>,
+    pub dra: dra::Manager,
     pub(crate) kubelet: KubeletDirs,
     paths: Paths,
     /// By resource.
@@ -143,7 +145,7 @@ impl Devices {
         let resources: Vec<String> = resources.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
         let plugins = resources.into_iter().map(|resource| (resource, Plugin::default())).collect();
         Devices {
-            dra_drivers: Arc::new(dra::Drivers::new(paths.clone())),
+            dra: dra::Manager::new(paths.clone()),
             kubelet: paths.kubelet(),
             paths,
             plugins: watch::Sender::new(plugins),
@@ -272,10 +274,11 @@ impl Devices {
     pub async fn allocate_for_container(&self, pod: &Pod, container: &Container) -> Result<DeviceEdits, String> {
         let mut device_edits = DeviceEdits::default();
         let limits = container.resources.iter().flat_map(|resources| resources.limits.iter().flatten());
-        let mut cdi_names = self.dra_drivers.cdi_names(pod, container)?;
+        let mut cdi_names = self.dra.cdi_names(pod, container)?;
         for (resource, amount) in limits {
             let count = usize::try_from(quantity::units(amount)).unwrap_or(0);
-            if count == 0 || !self.plugins.borrow().contains_key(resource) {
+            let is_from_dra = dra::request_mappings(pod, container).any(|mapping| mapping.resource_name == *resource);
+            if count == 0 || is_from_dra || !self.plugins.borrow().contains_key(resource) {
                 continue;
             }
             let allocation = self.allocate_or_wait(pod, &container.name, resource, count).await?;
@@ -283,6 +286,7 @@ impl Devices {
                 let request = PreStartContainerRequest { devices_ids: allocation.ids.clone() };
                 self.call::<PreStartContainerResponse>(resource, "PreStartContainer", &request).await?;
             }
+            in_place(|| create_mount_sources(&allocation.edits))?;
             device_edits.env.extend(allocation.env);
             device_edits.edits.extend(allocation.edits);
             cdi_names.extend(allocation.cdi_names);
@@ -325,7 +329,7 @@ impl Devices {
             Err(error) => return Err(format!("remove {CHECKPOINT_FILE} of a pod: {error}")),
         }
         // Last, so that an unavailable DRA driver does not block the release above.
-        self.dra_drivers.release(pod_uid).await
+        self.dra.release(pod_uid).await
     }
 
     async fn allocate_or_wait(
@@ -449,6 +453,14 @@ impl Devices {
             ..DeviceAllocation::default()
         }
     }
+}
+
+/// containerd creates a missing host path as a directory, and plugins rely on that.
+fn create_mount_sources(edits: &Edits) -> Result<(), String> {
+    for path in edits.mounts.iter().map(|mount| &mount.host_path).filter(|path| !path.exists()) {
+        fs::create_dir_all(path).map_err(|error| format!("create {} for a device plugin: {error}", path.display()))?;
+    }
+    Ok(())
 }
 
 fn method(name: &str) -> String {

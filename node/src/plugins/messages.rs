@@ -15,6 +15,10 @@ pub mod dra {
     include!(concat!(env!("OUT_DIR"), "/k8s.io.kubelet.pkg.apis.dra.v1.rs"));
 }
 
+pub mod dra_health {
+    include!(concat!(env!("OUT_DIR"), "/dra_health.rs"));
+}
+
 pub mod health {
     include!(concat!(env!("OUT_DIR"), "/grpc.health.v1.rs"));
 }

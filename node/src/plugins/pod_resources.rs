@@ -108,7 +108,7 @@ impl PodResourcesServer {
             // Unprepared claims have no devices yet.
             dynamic_resources: self
                 .devices
-                .dra_drivers
+                .dra
                 .claim_devices(pod, container)
                 .unwrap_or_default()
                 .into_iter()

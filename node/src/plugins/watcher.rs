@@ -1,14 +1,16 @@
 //! The plugin watcher: registers CSI and DRA drivers that put a socket in `plugins_registry`.
 
 use std::{
-    collections::{HashMap, HashSet},
-    fs, io,
+    collections::{BTreeMap, HashSet},
+    error::Error,
+    fs,
     os::unix::fs::{FileTypeExt, MetadataExt},
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
+use api::validation::names;
 use client::{Client, Heartbeat, watchdog::CONTROLLER_STALL_TIMEOUT};
 use tokio::{
     task::{JoinError, JoinSet},
@@ -20,10 +22,10 @@ use crate::{
     plugins::{
         csi,
         devices::dra,
-        grpc::{Error, GrpcClient},
+        grpc::GrpcClient,
         messages::plugin_registration::{InfoRequest, PluginInfo, RegistrationStatus, RegistrationStatusResponse},
     },
-    util::blocking::in_place,
+    util::{blocking::in_place, fs_tree::children},
 };
 
 pub const WATCHDOG_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;
@@ -32,21 +34,28 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a pass waits for registrations before it makes the finished ones available.
 const PASS_WAIT: Duration = Duration::from_secs(1);
+/// How many levels of subdirectories are searched.
+const MAX_DEPTH: usize = 4;
 const REGISTRY_DIR: &str = "/var/lib/kubelet/plugins_registry";
 
-/// A registered plugin.
-enum RegisteredPlugin {
-    Csi(csi::Driver),
-    Dra(dra::Driver),
-    /// Rejected for its type or DRA API version. It is not asked again until its socket changes.
-    Unsupported,
+enum Plugin {
+    Csi(Arc<csi::Driver>),
+    Dra(Arc<dra::Instance>),
 }
 
-#[derive(Clone, PartialEq, Eq, Hash)]
+struct Registration {
+    /// `None` if it was rejected. It is not asked again until its socket changes.
+    plugin: Option<Plugin>,
+    _tasks: JoinSet<()>,
+}
+
+/// Ordered by age.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Socket {
-    path: PathBuf,
-    /// Changes when the plugin restarts.
+    /// Changes when the plugin restarts. The inode number alone does not: ext4 reuses it.
+    modified: SystemTime,
     inode: u64,
+    path: PathBuf,
 }
 
 pub struct PluginWatcher {
@@ -60,13 +69,13 @@ pub struct PluginWatcher {
 impl PluginWatcher {
     /// Tracks plugin sockets until dropped.
     pub async fn run(self: Arc<Self>, heartbeat: Arc<Heartbeat>) {
-        let mut registered: HashMap<Socket, RegisteredPlugin> = HashMap::new();
+        let mut registered: BTreeMap<Socket, Registration> = BTreeMap::new();
         // Each socket registers in its own task, so that a plugin that hangs does not delay the others.
         let (mut tasks, mut pending) = (JoinSet::new(), HashSet::new());
         let started = Instant::now();
         loop {
             heartbeat.beat();
-            let present = in_place(|| sockets(&self.kubelet.resolve(Path::new(REGISTRY_DIR)))).unwrap_or_default();
+            let present = in_place(|| sockets(&self.kubelet.resolve(Path::new(REGISTRY_DIR)), MAX_DEPTH));
             for socket in &present {
                 if !registered.contains_key(socket) && pending.insert(socket.clone()) {
                     let (plugins, socket) = (Arc::clone(&self), socket.clone());
@@ -95,21 +104,24 @@ impl PluginWatcher {
         }
     }
 
-    async fn set_drivers(&self, registered: &HashMap<Socket, RegisteredPlugin>) {
-        let (mut csi_drivers, mut dra_drivers) = (Vec::new(), Vec::new());
-        for plugin in registered.values() {
+    async fn set_drivers(&self, registered: &BTreeMap<Socket, Registration>) {
+        let mut csi_drivers = Vec::new();
+        let mut dra_instances = Vec::new();
+        for plugin in registered.values().filter_map(|registration| registration.plugin.as_ref()) {
             match plugin {
-                RegisteredPlugin::Csi(driver) => csi_drivers.push(driver.clone()),
-                RegisteredPlugin::Dra(driver) => dra_drivers.push(driver.clone()),
-                RegisteredPlugin::Unsupported => {}
+                Plugin::Csi(driver) => csi_drivers.push(Arc::clone(driver)),
+                Plugin::Dra(instance) => dra_instances.push(Arc::clone(instance)),
             }
         }
         self.csi_drivers.set_drivers(csi_drivers);
-        self.dra_drivers.set_drivers(dra_drivers, &self.client, &self.node).await;
+        self.dra_drivers.set_instances(dra_instances);
+        if let Err(error) = self.dra_drivers.clean_up_slices(&self.client, &self.node).await {
+            tracing::debug!(%error, "failed to delete the ResourceSlices of removed drivers");
+        }
     }
 
     /// Registers the plugin at a socket. Returns `None` to retry later.
-    async fn try_register(&self, socket: &Path) -> Option<RegisteredPlugin> {
+    async fn try_register(&self, socket: &Path) -> Option<Registration> {
         match tokio::time::timeout(REGISTER_TIMEOUT, self.register(socket)).await {
             Ok(Ok(plugin)) => Some(plugin),
             Ok(Err(error)) => {
@@ -120,7 +132,7 @@ impl PluginWatcher {
         }
     }
 
-    async fn register(&self, socket: &Path) -> Result<RegisteredPlugin, Error> {
+    async fn register(&self, socket: &Path) -> Result<Registration, Box<dyn Error + Send + Sync>> {
         let mut registrar = GrpcClient::connect_unix(socket).await?;
         let info: PluginInfo = registrar.call("/pluginregistration.Registration/GetInfo", &InfoRequest {}).await?;
         let endpoint = match info.endpoint.as_str() {
@@ -129,8 +141,12 @@ impl PluginWatcher {
         };
         let name = info.name.clone();
         let plugin = match &*info.r#type {
-            "CSIPlugin" => Ok(RegisteredPlugin::Csi(csi::Driver::probe(&name, endpoint).await?)),
-            "DRAPlugin" => dra::Driver::negotiate(&name, &info.supported_versions, endpoint).map(RegisteredPlugin::Dra),
+            _ if !names::driver(&name).is_empty() => Err(format!("{name:?} is not a valid driver name")),
+            "CSIPlugin" => {
+                let driver = csi::Driver::probe(&name, endpoint).await?;
+                driver.validate(&info.supported_versions).map(|()| Plugin::Csi(driver))
+            }
+            "DRAPlugin" => dra::Instance::negotiate(&name, &info.supported_versions, endpoint).map(Plugin::Dra),
             _ => Err("only CSI and DRA plugins are supported".to_owned()),
         };
         let error = plugin.as_ref().err().cloned().unwrap_or_default();
@@ -141,106 +157,31 @@ impl PluginWatcher {
             Ok(_) => tracing::info!(name, kind = info.r#type, "registered plugin"),
             Err(error) => tracing::warn!(name, kind = info.r#type, error, "rejected plugin registration"),
         }
-        Ok(plugin.unwrap_or(RegisteredPlugin::Unsupported))
+        let mut tasks = JoinSet::new();
+        if let Ok(plugin) = &plugin {
+            match plugin {
+                Plugin::Csi(driver) => tasks.spawn(Arc::clone(driver).update_periodically(self.client.clone())),
+                Plugin::Dra(instance) => tasks.spawn(dra::monitor(Arc::clone(&self.dra_drivers), Arc::clone(instance))),
+            };
+        }
+        Ok(Registration { plugin: plugin.ok(), _tasks: tasks })
     }
 }
 
-fn sockets(dir: &Path) -> io::Result<Vec<Socket>> {
-    let mut sockets = Vec::new();
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
-        // Skip entries that vanished meanwhile.
-        if let Ok(meta) = entry.metadata().as_ref()
-            && meta.file_type().is_socket()
-        {
-            sockets.push(Socket { path: entry.path(), inode: meta.ino() });
+/// Skips hidden files, as the kubelet does.
+fn sockets(dir: &Path, depth: usize) -> Vec<Socket> {
+    let mut found = Vec::new();
+    for path in children(dir) {
+        let is_hidden = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+        let Some(meta) = fs::metadata(&path).ok().filter(|_| !is_hidden) else { continue };
+        if meta.file_type().is_socket() {
+            found.push(Socket { modified: meta.modified().unwrap_or(SystemTime::UNIX_EPOCH), inode: meta.ino(), path });
+        } else if meta.is_dir() && depth > 0 {
+            found.extend(sockets(&path, depth - 1));
         }
     }
-    Ok(sockets)
+    found
 }
 
 #[cfg(test)]
-mod tests {
-    use axum::{
-        Router,
-        routing::{get, patch},
-    };
-    use futures_util::stream;
-    use prost::Message;
-    use serde_json::{Value, json};
-    use tokio::{net::UnixListener, sync::mpsc};
-
-    use super::*;
-    use crate::{paths::Paths, plugins::grpc::testing};
-
-    /// A watcher that has found two CSI drivers: `ready`, and `slow`, which does not accept connections yet.
-    struct Fixture {
-        csi_drivers: Arc<csi::Drivers>,
-        slow_listener: UnixListener,
-        /// The body of each patch of the CSINode.
-        patches: mpsc::UnboundedReceiver<Value>,
-        _dir: tempfile::TempDir,
-    }
-
-    fn serve_csi_driver(listener: UnixListener, name: &str) {
-        let info = PluginInfo { r#type: "CSIPlugin".to_owned(), name: name.to_owned(), ..PluginInfo::default() };
-        tokio::spawn(testing::serve(listener, move |method, _| {
-            stream::iter([if method == "GetInfo" { info.encode_to_vec() } else { Vec::new() }])
-        }));
-    }
-
-    /// Starts the watcher, and waits until `ready` has registered.
-    async fn start() -> Fixture {
-        let dir = tempfile::tempdir().expect("a directory");
-        let paths = Paths::new(dir.path());
-        let registry = paths.kubelet().resolve(Path::new(REGISTRY_DIR));
-        fs::create_dir_all(&registry).expect("a directory");
-        let slow_listener = UnixListener::bind(registry.join("slow.sock")).expect("a socket");
-        serve_csi_driver(UnixListener::bind(registry.join("ready.sock")).expect("a socket"), "ready");
-        let (patch_sender, patches) = mpsc::unbounded_channel();
-        let record_patch = async move |body: String| {
-            let _ = patch_sender.send(serde_json::from_str(&body).expect("JSON"));
-            body
-        };
-        let router = Router::new()
-            .route("/api/v1/nodes/node", get(async || "{}"))
-            .route("/apis/storage.k8s.io/v1/csinodes/node", patch(record_patch));
-        let client = Client::in_process(router);
-        let heartbeat = client.watchdog().register("loop/plugins", WATCHDOG_TIMEOUT);
-        let (kubelet, csi_drivers) = (paths.kubelet(), Arc::new(csi::Drivers::new(paths.kubelet())));
-        let dra_drivers = Arc::new(dra::Drivers::new(paths));
-        let plugins = PluginWatcher {
-            client,
-            node: "node".to_owned(),
-            kubelet,
-            csi_drivers: Arc::clone(&csi_drivers),
-            dra_drivers,
-        };
-        tokio::spawn(Arc::new(plugins).run(heartbeat));
-        let registered = async {
-            while csi_drivers.find("ready").is_err() {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
-        let deadline = REGISTER_TIMEOUT - POLL_INTERVAL;
-        tokio::time::timeout(deadline, registered).await.expect("registered before the slow driver times out");
-        Fixture { csi_drivers, slow_listener, patches, _dir: dir }
-    }
-
-    #[tokio::test]
-    async fn slow_plugin_does_not_delay_others() {
-        let fixture = start().await;
-        assert!(fixture.csi_drivers.find("slow").is_err());
-    }
-
-    #[tokio::test]
-    async fn first_csi_node_update_waits_for_slow_driver() {
-        let Fixture { slow_listener, mut patches, _dir, .. } = start().await;
-        serve_csi_driver(slow_listener, "slow");
-        let patch =
-            tokio::time::timeout(2 * REGISTER_TIMEOUT, patches.recv()).await.expect("in time").expect("a patch");
-        let drivers = patch["spec"]["drivers"].as_array().expect("a list");
-        let names: Value = drivers.iter().map(|driver| driver["name"].clone()).collect();
-        assert_eq!(names, json!(["ready", "slow"]));
-    }
-}
+mod tests;

@@ -31,6 +31,7 @@ use crate::{
     image::{Image, ImageError},
     logs::{self, symlinks},
     network,
+    paths::PODS_DIR,
     plugins::csi,
     podenv::env::Sources,
     runtime::{self, ContainerId, ContainerPhase, ContainerState, OPERATION_PERMIT_TIMEOUT, RunState, SandboxSpec},
@@ -108,16 +109,31 @@ pub async fn volumes(
     mut credentials: references::CachedCredentials,
     cached_sources: Arc<Sources>,
     terminating: watch::Receiver<bool>,
+    is_refresh: bool,
 ) -> Outcome {
     let work = async {
         let services = references::services(&context.services, &cached_sources).await.unwrap_or_default();
         let sources =
             references::sources(&context.client, &pod, services, context.node.clone(), &mut credentials).await;
-        let sources = Arc::new(sources.map_err(|error| VolumeError::Other(with_causes(&error)))?);
+        let mut sources = sources.map_err(|error| VolumeError::Other(with_causes(&error)))?;
         let dir = context.paths.pod(uid(&pod)).map_err(|error| VolumeError::Other(error.to_string()))?;
+        // A terminating pod may have released its claims already.
+        let admitted = if *terminating.borrow() {
+            Err(VolumeError::Other("the pod is terminating".to_owned()))
+        } else {
+            context.claim_users.admit(&context.client, &pod, &sources).await
+        };
+        match admitted {
+            Err(error) if is_refresh => context.claim_users.withhold(&pod, &mut sources, &error.to_string()),
+            admitted => admitted?,
+        }
+        let sources = Arc::new(sources);
         let mounted = csi::mount_volumes(&context.client, &context.drivers, &pod, &sources, terminating.clone()).await;
-        // Termination cancels the mounts, which is not a driver failure.
-        mounted.map_err(if *terminating.borrow() { VolumeError::Other } else { VolumeError::Csi })?;
+        let driver_error = match mounted {
+            Err(error) if !is_refresh || *terminating.borrow() => return Err(error),
+            // A driver that fails must not keep a running pod's token from being renewed.
+            mounted => mounted.err(),
+        };
         pull::volumes(&context, &pod, &dir, terminating).await?;
         volumes::responsiveness::check_sources(&pod, &sources).await?;
         let (task_sources, task_pod) = (Arc::clone(&sources), Arc::clone(&pod));
@@ -127,7 +143,7 @@ pub async fn volumes(
         });
         let prepared = prepared.await.map_err(VolumeError::Other)??;
         context.volume_stats.register(&pod, &sources, &prepared);
-        Ok(ReadyVolumes { prepared, credentials, sources })
+        driver_error.map_or(Ok(ReadyVolumes { prepared, credentials, sources }), Err)
     };
     Outcome::Volumes(work.await)
 }
@@ -144,6 +160,15 @@ pub enum Leftovers {
 }
 
 pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, leftovers: Leftovers) -> Outcome {
+    if let Err(error) = context.devices.dra.prepare(&context.client, &pod).await {
+        let message = format!("Failed to prepare dynamic resources: {error}");
+        context.events.pod(&pod, None, EventNote::warning("FailedPrepareDynamicResources", message.clone()));
+        // The containers of a lost sandbox must not run on until the driver returns.
+        if leftovers == Leftovers::Possible {
+            let _ = remove_sandbox_and_network(&context, uid(&pod)).await;
+        }
+        return Outcome::Sandbox(Err(message));
+    }
     let work = async {
         let uid = uid(&pod);
         if leftovers == Leftovers::Possible {
@@ -151,7 +176,7 @@ pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, leftovers: Leftovers)
         }
         let dir = context.paths.pod(uid).map_err(|error| error.to_string())?;
         let runtime_handler = references::runtime_handler(&context.client, &pod, &dir).await?;
-        context.devices.dra_drivers.prepare(&context.client, &pod).await?;
+
         let log_dir = context.paths.pod_logs(&pod).map_err(|error| error.to_string())?;
         let spec = SandboxSpec { runtime_handler, ..spec::sandbox(&pod, log_dir, &context.dns.domain)? };
         let (task_pod, dns) = (Arc::clone(&pod), context.dns.clone());
@@ -216,8 +241,20 @@ pub async fn remove_sandbox_and_network(context: &Context, uid: &str) -> Result<
 /// Releases a pod's sandbox, devices and CSI volumes.
 async fn release(context: &Context, uid: &str) -> Result<(), String> {
     remove_sandbox_and_network(context, uid).await?;
-    context.devices.release(uid).await?;
-    csi::release(&context.drivers, uid).await
+    let (devices, volumes) = tokio::join!(context.devices.release(uid), release_volumes(context, uid));
+    devices.and(volumes)
+}
+
+pub async fn release_volumes(context: &Context, uid: &str) -> Result<(), String> {
+    let kubelet = context.drivers.kubelet.clone();
+    let pod_uid = uid.to_owned();
+    let failed = |error| format!("unmount the pod's volumes in {PODS_DIR}: {error}");
+    blocking(move || volumes::kubelet_layout::remove(&kubelet, &pod_uid).map_err(failed)).await?;
+    let unpublished = csi::unpublish_volumes(&context.drivers, uid).await;
+    if unpublished.is_ok() {
+        context.claim_users.release(uid);
+    }
+    unpublished.and(csi::unstage_volumes(&context.drivers, uid).await)
 }
 
 /// Releases a pod for node shutdown, keeping its files.

@@ -22,29 +22,33 @@ use k8s_openapi::api::core::v1::Pod;
 use netdata::{Cidr, Dual};
 use tokio::{
     sync::{broadcast, watch},
-    task::{Id, JoinSet},
+    task::{AbortHandle, Id, JoinSet},
     time::{Instant, MissedTickBehavior},
 };
-use utils::with_causes;
+use utils::{Backoff, with_causes};
 
 use super::{
-    actions,
-    admission::{self, NodeCapacity, PodRejection},
-    allocation::{self, PodAllocation},
+    actions, admission,
+    admission::{NodeCapacity, PodRejection},
+    allocation,
+    allocation::PodAllocation,
     checkpoint,
+    inputs::{self, Inputs},
     own_node::OwnNode,
     preemption,
     restore::RuntimePod,
     source_poll,
     state_update::REFRESH_INTERVAL,
-    worker::{self, DesiredPod, Footprint, Handle, Signals, WorkerSeed},
+    worker,
+    worker::{DesiredPod, Footprint, Handle, Signals, WorkerSeed},
 };
 use crate::{
     context::Context,
-    eviction::{self, ActivePod, PodUsage},
+    eviction,
+    eviction::{ActivePod, PodUsage},
     host::lsm::SecurityModules,
     logs::symlinks,
-    plugins::csi,
+    plugins::devices::health::may_use_devices,
     podenv::ephemeral_containers,
     runtime::{RuntimeChange, RuntimeEvent, SandboxState},
     util::blocking::in_place,
@@ -52,9 +56,9 @@ use crate::{
 
 /// Long, because startup inspects every sandbox.
 pub const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(300);
-/// Ten minutes of retries: an orphan's CSI and DRA drivers are pods themselves, and may take that long to start.
-const MAX_ORPHAN_CLEANUP_ATTEMPTS: usize = 60;
-const ORPHAN_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// An orphan's CSI and DRA drivers may return at any time, so its removal is never given up.
+const ORPHAN_RETRY_MIN: Duration = Duration::from_secs(10);
+const ORPHAN_RETRY_MAX: Duration = Duration::from_secs(120);
 /// How long a pod waits for a deleted predecessor, whose volumes may hang, and for preempted pods.
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -66,6 +70,8 @@ pub struct Manager {
     workers: HashMap<String, Handle>,
     tasks: JoinSet<()>,
     uid_by_task: HashMap<Id, String>,
+    /// By pod UID. A snapshot restore can bring an orphan back.
+    orphan_removals: HashMap<String, AbortHandle>,
     /// Whether an API server has listed this node's pods.
     synced: bool,
     /// Whether the last pass over all pods found a resize, which a change to any pod may make room for.
@@ -81,6 +87,7 @@ impl Manager {
             workers: HashMap::new(),
             tasks: JoinSet::new(),
             uid_by_task: HashMap::new(),
+            orphan_removals: HashMap::new(),
             synced: false,
             has_resizes: false,
         }
@@ -96,6 +103,8 @@ impl Manager {
         let pods = Arc::clone(&self.pods);
         let mut changes = pods.subscribe();
         let mut pod_cidrs = self.context.network.pod_cidrs();
+        let mut plugin_changes = self.context.devices.changes();
+        let mut health_changes = self.context.devices.dra.drivers.health.subscribe();
         let mut initial_sync = std::pin::pin!(pods.synced());
         let mut source_polls = tokio::time::interval(REFRESH_INTERVAL.unsigned_abs());
         source_polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -106,6 +115,8 @@ impl Manager {
                     checked_at = Instant::now();
                     next_check = checked_at + self.check_pressure();
                 }
+                Ok(()) = plugin_changes.changed() => self.wake_device_users(),
+                Ok(()) = health_changes.changed() => self.wake_device_users(),
                 _ = source_polls.tick() => self.poll_sources(),
                 () = &mut initial_sync, if !self.synced => {
                     self.synced = true;
@@ -165,7 +176,9 @@ impl Manager {
             Vec::new()
         });
         in_place(|| symlinks::remove_dangling(&self.context.paths, None));
-        let mut orphans: BTreeSet<String> = alive.keys().cloned().collect();
+        let mut orphans: BTreeSet<String> =
+            alive.keys().cloned().chain(self.context.drivers.records.pod_uids()).collect();
+        let mut seeds = Vec::new();
         for (dir, pod) in saved {
             let uid = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let Some(pod) = pod else {
@@ -181,10 +194,18 @@ impl Manager {
                     tracing::warn!(container = %container.id, %error, "failed to create the container log symlink");
                 }
             }
+            let inputs = inputs::directory(&self.context, &pod).and_then(|dir| in_place(|| Inputs::load(&dir)));
+            if !containers.is_empty() || inputs.is_some() || self.context.drivers.records.is_mounted(&uid) {
+                self.context.claim_users.adopt(&pod);
+            }
             let found = Some(RuntimePod { is_sandbox_alive, containers });
             orphans.remove(&uid);
             let pod = Arc::new(pod);
             let seed = WorkerSeed { pod: Arc::clone(&pod), started_from: Some(pod), runtime_pod: found };
+            seeds.push((uid, seed));
+        }
+        // Only now are the users of all claims known.
+        for (uid, seed) in seeds {
             self.start(uid, seed, None);
         }
         orphans
@@ -248,6 +269,9 @@ impl Manager {
     }
 
     fn start(&mut self, uid: String, seed: WorkerSeed, rejection: Option<PodRejection>) {
+        if let Some(removal) = self.orphan_removals.remove(&uid) {
+            removal.abort();
+        }
         let (desired, receiver) = watch::channel(DesiredPod { pod: Arc::clone(&seed.pod), is_gone: false });
         let rejection = rejection.map_or_else(OnceLock::new, OnceLock::from);
         let signals = Arc::new(Signals { rejection, unconfirmed: AtomicBool::new(!self.synced), ..Signals::default() });
@@ -348,6 +372,13 @@ impl Manager {
         }
     }
 
+    /// Their status shows the health of their devices.
+    fn wake_device_users(&self) {
+        for handle in self.workers.values().filter(|handle| may_use_devices(&handle.desired.borrow().pod)) {
+            handle.signals.wake.notify_one();
+        }
+    }
+
     fn poll_sources(&mut self) {
         let workers = self.workers.values().map(|handle| Arc::clone(&handle.signals)).collect();
         let poll = source_poll::poll(Arc::clone(&self.context), workers, jiff::Timestamp::now());
@@ -357,20 +388,18 @@ impl Manager {
 
     /// Removes pods that have neither an object nor a checkpoint.
     fn remove_orphans(&mut self, orphans: &BTreeSet<String>) {
-        for uid in orphans.iter().filter(|uid| !self.workers.contains_key(*uid)) {
-            let uid = uid.clone();
+        for orphan in orphans.iter().filter(|uid| !self.workers.contains_key(*uid)) {
+            let uid = orphan.clone();
             tracing::info!(uid, "removing orphaned pod");
             let context = Arc::clone(&self.context);
-            self.tasks.spawn(async move {
-                for _ in 0..MAX_ORPHAN_CLEANUP_ATTEMPTS {
-                    match remove_orphan(&context, &uid).await {
-                        Ok(()) => return,
-                        Err(error) => tracing::debug!(uid, error, "failed to remove orphaned pod; retrying"),
-                    }
-                    tokio::time::sleep(ORPHAN_RETRY_DELAY).await;
+            let removal = self.tasks.spawn(async move {
+                let mut backoff = Backoff::new(ORPHAN_RETRY_MIN, ORPHAN_RETRY_MAX);
+                while let Err(error) = remove_orphan(&context, &uid).await {
+                    tracing::warn!(uid, error, "failed to remove orphaned pod; retrying");
+                    backoff.sleep().await;
                 }
-                tracing::warn!(uid, "failed to remove orphaned pod; giving up until the agent restarts");
             });
+            self.orphan_removals.insert(orphan.clone(), removal);
         }
     }
 
@@ -461,7 +490,7 @@ fn replaces(new: &Pod, old: &Pod) -> bool {
 async fn remove_orphan(context: &Context, uid: &str) -> Result<(), String> {
     let cleared = actions::remove_sandbox_and_network(context, uid).await;
     let released = context.devices.release(uid).await;
-    let unmounted = csi::release(&context.drivers, uid).await;
+    let unmounted = actions::release_volumes(context, uid).await;
     cleared.and(released).and(unmounted)?;
     let dir = context.paths.pod(uid).map_err(|error| error.to_string())?;
     let paths = context.paths.clone();

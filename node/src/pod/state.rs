@@ -6,8 +6,9 @@
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{LinuxContainerUser, Pod, ResourceRequirements};
+use k8s_openapi::api::core::v1::{LinuxContainerUser, Pod, ResourceRequirements, ResourceStatus};
 use nix::sys::signal::Signal;
+use shared::resource_claim::extended_claim_status;
 
 use super::{
     admission::PodRejection,
@@ -454,6 +455,10 @@ pub struct PodState {
     pub max_restart_delay: Option<SignedDuration>,
     pub security_modules: SecurityModules,
     pub teardown: Step,
+    /// The pod is not deleted while a driver may have mounted a volume for it, because that would unprotect the claim.
+    pub has_csi_mounts: bool,
+    /// The `allocatedResourcesStatus` of each container with devices.
+    pub device_health: BTreeMap<String, Vec<ResourceStatus>>,
     /// The limits applied to the pod's cgroup.
     pub cgroup: Option<Resources>,
     /// The progress of an in-place resize.
@@ -517,7 +522,7 @@ impl PodState {
     /// soon as the API shows a terminal phase, so they must be unprepared first.
     pub fn is_released(&self, pod: &Pod) -> bool {
         let claims = pod.spec.as_ref().and_then(|spec| spec.resource_claims.as_deref()).unwrap_or_default();
-        claims.is_empty() || self.teardown == Step::Done
+        claims.is_empty() && extended_claim_status(pod).is_none() || self.teardown == Step::Done
     }
 
     /// Shifts all deadlines after a wall clock step.

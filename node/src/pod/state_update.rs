@@ -18,11 +18,12 @@ use super::{
     status::ERR_IMAGE_PULL,
 };
 use crate::{
+    eviction::Eviction,
     image::{Image, ImageError},
     podenv::env::Sources,
     probe::{ProbeKind, Report, state::Verdict},
     runtime::{ContainerId, ContainerState, RunState},
-    volumes::{VolumeError, payload},
+    volumes::{VolumeError, is_deferred, payload},
 };
 
 /// The refresh interval for ConfigMaps, Secrets and tokens in volumes.
@@ -97,8 +98,17 @@ impl PodState {
             self.refresh_at = Some(now + REFRESH_INTERVAL);
         } else {
             self.volumes.fail("FailedMount", error.to_string(), now);
+            if let VolumeError::AttachLimit(message) = error {
+                self.eviction.get_or_insert_with(|| Eviction {
+                    reason: "VolumeAttachmentLimitExceeded",
+                    message: format!("Pod was rejected: {message}"),
+                    grace_seconds: 0,
+                    is_disruption: false,
+                    signal: None,
+                });
+            }
         }
-        let is_set_up_error = matches!(error, VolumeError::SetUp { .. } | VolumeError::Csi(_));
+        let is_set_up_error = matches!(error, VolumeError::SetUp { .. } | VolumeError::AttachLimit(_));
         (is_set_up_error || !is_refresh).then(|| EventNote::warning("FailedMount", error.to_string()))
     }
 
@@ -279,6 +289,7 @@ fn needs_refresh(pod: &Pod, sources: &Sources) -> bool {
             || volume.projected.is_some()
             || volume.downward_api.is_some()
             || volume.csi.is_some()
+            || is_deferred(pod, volume)
     };
     pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).any(can_change)
         || sources.bound_claims.values().flatten().any(|claim| shared::storage::csi_source(&claim.volume).is_some())
@@ -349,7 +360,6 @@ mod tests {
             (Step::InProgress { tries: 0 }, VolumeError::Other("connection refused".to_owned()), true),
             (Step::Done, VolumeError::Other("connection refused".to_owned()), false),
             (Step::Done, VolumeError::set_up("v", "secret not found"), true),
-            (Step::Done, VolumeError::Csi("the driver timed out".to_owned()), true),
         ] {
             let is_refresh = volumes == Step::Done;
             let mut state = PodState { volumes, refreshing: is_refresh, ..PodState::default() };

@@ -3,7 +3,6 @@
 mod conditions;
 
 pub(super) use conditions::{DISRUPTION_TARGET, TERMINATION_BY_KUBELET};
-
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{
@@ -235,6 +234,7 @@ fn container(
         image_id,
         container_id: id.map(|id| format!("{ID_SCHEME}{id}")),
         allocated_resources: allocated.requests.filter(|_| has_started),
+        allocated_resources_status: pod_state.device_health.get(pod_container.name()).cloned(),
         resources: has_started.then_some(applied),
         user: view.user.clone().map(|user| ContainerUser { linux: Some(user) }),
         volume_mounts: pod_container

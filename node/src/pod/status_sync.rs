@@ -148,7 +148,12 @@ impl StatusSync {
                 return wait(debounce_until);
             }
             Write::Status(Box::new(self.current.clone()))
-        } else if plan.stopped && state.is_released(pod) && pod.metadata.deletion_timestamp.is_some() && !self.deleted {
+        } else if plan.stopped
+            && state.is_released(pod)
+            && !state.has_csi_mounts
+            && pod.metadata.deletion_timestamp.is_some()
+            && !self.deleted
+        {
             Write::Delete
         } else {
             return wait(resend_at);
@@ -413,6 +418,16 @@ mod tests {
             cached[field] = value;
             let [cached, stored] = [&cached, &stored].map(|it| object::from_value::<PodStatus>(it).expect("a status"));
             assert_eq!(differs(&cached, &stored, &stored), expected, "{cached:?}");
+        }
+    }
+
+    #[test]
+    fn deletion_waits_until_csi_volumes_are_unpublished() {
+        let pod = serde_json::from_value(json!({"metadata": {"deletionTimestamp": "2030-01-01T00:00:00Z"}})).unwrap();
+        let plan = Plan { stopped: true, ..Plan::default() };
+        for (has_csi_mounts, expected) in [(true, None), (false, Some(Write::Delete))] {
+            let state = PodState { has_csi_mounts, ..PodState::default() };
+            assert_eq!(StatusSync::default().next(&pod, &state, &plan, Timestamp::UNIX_EPOCH).write, expected);
         }
     }
 }

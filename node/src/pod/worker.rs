@@ -409,6 +409,9 @@ impl Worker {
             Outcome::TornDown(Ok(())) => self.state.teardown = Step::Done,
             Outcome::TornDown(Err(message)) => {
                 tracing::warn!(pod = uid(&self.pod), message, "failed to tear down pod; retrying");
+                if !self.state.is_gone {
+                    self.context.events.pod(&self.pod, None, EventNote::warning("FailedKillPod", message.clone()));
+                }
                 self.state.teardown.fail("FailedKillPod", message, now);
             }
             Outcome::Observed(result) => {
@@ -472,6 +475,9 @@ impl Worker {
 
     /// Updates the status and starts the next write, if any. Returns when to call it again.
     fn sync_status(&mut self, plan: &Plan, now: Timestamp) -> Option<Timestamp> {
+        self.state.has_csi_mounts = self.context.drivers.records.has_mounts(uid(&self.pod));
+
+        self.state.device_health = self.context.devices.resource_statuses(&self.pod);
         for note in self.status_sync.update(&self.pod, &self.state, &self.context.node.ips, now) {
             self.context.events.pod(&self.pod, None, note);
         }
@@ -516,6 +522,7 @@ impl Worker {
                     credentials,
                     cached_sources,
                     self.signals.terminating.subscribe(),
+                    self.state.refreshing,
                 ));
             }
             Action::CreateSandbox => {
@@ -523,7 +530,11 @@ impl Worker {
                 self.spawn(actions::sandbox(context, pod, leftovers));
             }
             Action::Suspend => self.spawn(actions::suspend(context, pod)),
-            Action::Teardown => self.spawn(actions::teardown(context, pod)),
+            Action::Teardown => {
+                // A refresh that is still running must not mount again.
+                self.signals.terminating.send_replace(true);
+                self.spawn(actions::teardown(context, pod));
+            }
             Action::PullImage { container } => {
                 if let Some(pod_container) = self.container(&container) {
                     let spec = pod_container.spec.clone();
@@ -664,6 +675,11 @@ impl Worker {
         if !self.state.ips.is_empty() {
             let ips = self.state.ips.iter().map(|ip| k8s_openapi::api::core::v1::PodIP { ip: ip.to_string() });
             status.pod_ips = Some(ips.collect());
+        }
+        // Containers need these to find their devices while no API server is reachable.
+        if let Some(stored) = pod.status.take() {
+            status.resource_claim_statuses = stored.resource_claim_statuses;
+            status.extended_resource_claim_status = stored.extended_resource_claim_status;
         }
         pod.status = Some(status);
         if let Err(error) = in_place(|| checkpoint::save(&dir, &pod)) {

@@ -355,8 +355,7 @@ pub struct StatusLoop {
     pub runtime: Runtime,
     pub pressure: watch::Receiver<Pressure>,
     pub disk_faults: watch::Receiver<DiskFaults>,
-    /// Signals a change in `volumesInUse`.
-    pub in_use_changed: watch::Receiver<()>,
+    pub csi_drivers: Arc<csi::Drivers>,
     /// Publishes what was last reported.
     pub registration: watch::Sender<RegistrationState>,
     pub events: Events,
@@ -426,11 +425,12 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
         runtime,
         mut pressure,
         mut disk_faults,
-        mut in_use_changed,
+        csi_drivers,
         registration,
         events,
         usage_history,
     } = status_loop;
+    let mut in_use_changed = csi_drivers.records.changed.subscribe();
     let mut device_changes = devices.changes();
     let mut changes = nodes.subscribe();
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
@@ -470,15 +470,13 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
         add_devices(&devices.resource_counts(), &mut current);
         add_advertised_resources(&observed_status, &mut current);
         current.runtime_handlers = Some(runtime_handlers(&runtime));
-        // A status without these fields leaves them as they are.
+        current.volumes_in_use = Some(csi_drivers.records.volumes_in_use());
+        // A status without images leaves them as they are.
         if faults.of(Content::Node).is_none() {
             let runtime = runtime.clone();
-            let kubelet = devices.kubelet.clone();
-            let read = move || (runtime.images().list().map(images).ok(), Some(csi::volumes_in_use(&kubelet)));
+            let read = move || runtime.images().list().map(images).ok();
             tokio::select! {
-                found = tokio::task::spawn_blocking(read) => {
-                    (current.images, current.volumes_in_use) = found.unwrap_or_default();
-                }
+                found = tokio::task::spawn_blocking(read) => current.images = found.unwrap_or_default(),
                 Ok(()) = disk_faults.changed() => continue,
             }
         }

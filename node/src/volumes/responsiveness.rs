@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use shared::storage::claim_of;
 use tokio::{sync::watch, task::spawn_blocking, time::timeout};
 
-use super::VolumeError;
+use super::{VolumeError, is_deferred};
 use crate::podenv::env::Sources;
 
 /// A slow disk that misses this only delays the pod, whose action is retried.
@@ -27,6 +27,9 @@ static IN_PROGRESS: Mutex<BTreeMap<PathBuf, watch::Receiver<()>>> = Mutex::new(B
 /// Checks the paths on the host from which the pod's volumes come.
 pub async fn check_sources(pod: &Pod, sources: &Sources) -> Result<(), VolumeError> {
     for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
+        if is_deferred(pod, volume) {
+            continue;
+        }
         if let Some(path) = source_path(pod, volume, sources) {
             check(&volume.name, &path).await?;
         }

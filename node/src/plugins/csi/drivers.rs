@@ -1,90 +1,146 @@
-//! Registered CSI drivers, published in the CSINode.
+//! The registered CSI drivers, and calls to their Node service.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
-use client::{Client, Patch, object};
-use k8s_openapi::{
-    api::{
-        core::v1::Node,
-        storage::v1::{CSINode, CSINodeDriver, CSINodeSpec, VolumeNodeResources},
-    },
-    apimachinery::pkg::apis::meta::v1::ObjectMeta,
-};
+use client::Client;
+use k8s_openapi::api::{core::v1::Node, storage::v1::CSIDriver};
 use parking_lot::Mutex;
-use serde_json::json;
-use tokio::sync::watch;
+use prost::Message;
+use tokio::time::{Instant, sleep, timeout};
 use utils::with_causes;
 
+use super::{
+    Error,
+    csi_node::{self, NodeInfos},
+    records::Records,
+};
 use crate::{
     paths::KubeletDirs,
     plugins::{
-        grpc::{Error, GrpcClient},
-        messages::csi::{NodeGetInfoRequest, NodeGetInfoResponse},
+        grpc::{self, GrpcClient},
+        messages::csi::{
+            NodeGetCapabilitiesRequest, NodeGetCapabilitiesResponse, NodeGetInfoRequest, NodeGetInfoResponse,
+            node_service_capability::{self, rpc::Type as NodeCapability},
+        },
     },
     util::keyed_mutex::KeyedMutex,
 };
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The kubelet's limit; long enough for a driver to format a disk.
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// Half of the shortest `nodeAllocatableUpdatePeriodSeconds`.
+const UPDATE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A connection to a driver's Node service.
+pub struct NodeClient(GrpcClient);
+
+impl NodeClient {
+    pub async fn call<R: Message + Default + 'static>(
+        &mut self,
+        method: &'static str,
+        request: &(impl Message + Clone + 'static),
+    ) -> Result<R, Error> {
+        let response = timeout(CALL_TIMEOUT, self.0.call(&format!("/csi.v1.Node/{method}"), request)).await;
+        let timed_out = |_| Err(grpc::Error::Connection(format!("timed out after {CALL_TIMEOUT:?}")));
+        response.unwrap_or_else(timed_out).map_err(|error| Error::Call { method, error })
+    }
+
+    pub async fn capabilities(&mut self) -> Result<Vec<NodeCapability>, Error> {
+        let response: NodeGetCapabilitiesResponse =
+            self.call("NodeGetCapabilities", &NodeGetCapabilitiesRequest {}).await?;
+        let types = response.capabilities.into_iter().filter_map(|capability| capability.r#type);
+        Ok(types.map(|node_service_capability::Type::Rpc(rpc)| rpc.r#type()).collect())
+    }
+}
+
 pub struct Driver {
-    pub name: String,
+    name: String,
     endpoint: PathBuf,
-    /// The driver's ID for this node.
-    node_id: String,
-    topology: BTreeMap<String, String>,
-    /// The most volumes that the node can use; 0 means no limit.
-    max_volumes: i64,
+    node_info: Mutex<NodeGetInfoResponse>,
 }
 
 impl Driver {
     /// Queries a driver with `NodeGetInfo`.
-    pub async fn probe(name: &str, endpoint: PathBuf) -> Result<Driver, Error> {
-        let info: NodeGetInfoResponse =
-            GrpcClient::connect_unix(&endpoint).await?.call("/csi.v1.Node/NodeGetInfo", &NodeGetInfoRequest {}).await?;
-        Ok(Driver {
-            name: name.to_owned(),
-            endpoint,
-            node_id: info.node_id,
-            topology: info.accessible_topology.unwrap_or_default().segments,
-            max_volumes: info.max_volumes_per_node,
-        })
+    pub async fn probe(name: &str, endpoint: PathBuf) -> Result<Arc<Driver>, Error> {
+        let driver = Driver { name: name.to_owned(), endpoint, node_info: Mutex::default() };
+        let info = driver.get_node_info().await?;
+        *driver.node_info.lock() = info;
+        Ok(Arc::new(driver))
     }
 
-    pub async fn connect(&self) -> Result<GrpcClient, Error> {
-        GrpcClient::connect_unix(&self.endpoint).await
+    /// Returns why the node cannot use a driver that offers these API versions.
+    pub fn validate(&self, versions: &[String]) -> Result<(), String> {
+        if !versions.iter().any(|version| version.trim_start_matches('v').starts_with("1.")) {
+            return Err(format!("none of the CSI versions {versions:?} is supported"));
+        }
+        if self.node_info.lock().node_id.is_empty() {
+            return Err("NodeGetInfo returned an empty node ID".to_owned());
+        }
+        Ok(())
+    }
+
+    pub async fn connect(&self) -> Result<NodeClient, Error> {
+        GrpcClient::connect_unix(&self.endpoint).await.map(NodeClient).map_err(|error| Error::Other(error.to_string()))
+    }
+
+    /// Updates the volume limit as often as the CSIDriver asks, until dropped.
+    pub async fn update_periodically(self: Arc<Self>, client: Client) {
+        let objects = client.cache::<CSIDriver>();
+        let mut updated_at = Instant::now();
+        loop {
+            sleep(UPDATE_CHECK_INTERVAL).await;
+            let period =
+                objects.get("", &self.name).and_then(|object| object.spec.node_allocatable_update_period_seconds);
+            if period.is_some_and(|seconds| updated_at.elapsed().as_secs() >= seconds.unsigned_abs()) {
+                updated_at = Instant::now();
+                self.update_volume_limit().await;
+            }
+        }
+    }
+
+    pub async fn update_volume_limit(&self) {
+        match self.get_node_info().await {
+            Ok(info) => self.node_info.lock().max_volumes_per_node = info.max_volumes_per_node,
+            Err(error) => tracing::warn!(driver = self.name, %error, "failed to update the volume limit"),
+        }
+    }
+
+    async fn get_node_info(&self) -> Result<NodeGetInfoResponse, Error> {
+        self.connect().await?.call("NodeGetInfo", &NodeGetInfoRequest {}).await
     }
 }
 
-/// The node's drivers and per-volume locks.
+/// The node's drivers and their volumes.
 #[derive(Default)]
 pub struct Drivers {
     pub kubelet: KubeletDirs,
-    registered: Mutex<BTreeMap<String, Driver>>,
-    /// The Node's resource version when the drivers were last published, and those drivers.
-    published: Mutex<(String, BTreeMap<String, Driver>)>,
-    /// Signals a change in `volumesInUse`.
-    pub in_use_changed: watch::Sender<()>,
-    /// Per-volume locks, since pods may share a volume.
+    pub records: Records,
+    /// By unique volume name, since pods may share a volume. A state changes only under its volume's lock.
     pub volume_locks: KeyedMutex,
+    registered: Mutex<BTreeMap<String, Arc<Driver>>>,
+    /// The Node's resource version when the drivers were last published, and those drivers.
+    published: Mutex<(String, NodeInfos)>,
 }
 
 impl Drivers {
     pub fn new(kubelet: KubeletDirs) -> Drivers {
-        Drivers { kubelet, ..Drivers::default() }
+        Drivers { records: Records::load(kubelet.clone()), kubelet, ..Drivers::default() }
     }
 
-    pub fn find(&self, name: &str) -> Result<Driver, String> {
+    pub fn find(&self, name: &str) -> Result<Arc<Driver>, String> {
         let registered = self.registered.lock().get(name).cloned();
         registered.ok_or_else(|| format!("driver name {name} not found in the list of registered CSI drivers"))
     }
 
-    /// Replaces the set of drivers. [`Drivers::publish`] writes it to the CSINode.
-    pub fn set_drivers(&self, drivers: Vec<Driver>) {
+    /// Replaces the set of drivers. Of several with one name, the last counts.
+    pub fn set_drivers(&self, drivers: Vec<Arc<Driver>>) {
         *self.registered.lock() = drivers.into_iter().map(|driver| (driver.name.clone(), driver)).collect();
     }
 
     /// Writes the registered drivers to the CSINode, unless it has them already.
     pub async fn publish(&self, client: &Client, node: &str) {
-        let registered = self.registered.lock().clone();
+        let entry = |driver: &Arc<Driver>| (driver.name.clone(), driver.node_info.lock().clone());
+        let registered: NodeInfos = self.registered.lock().values().map(entry).collect();
         // Publish again whenever the Node's resource version changes: deleting the Node also deletes the CSINode, and a
         // snapshot restore may revert it.
         let version = match registered.is_empty() {
@@ -93,38 +149,10 @@ impl Drivers {
         };
         let desired = (version.unwrap_or_default(), registered.clone());
         if *self.published.lock() != desired {
-            match update_csi_node(client, node, &registered).await {
+            match csi_node::update(client, node, &registered).await {
                 Ok(()) => *self.published.lock() = desired,
-                Err(error) => {
-                    tracing::warn!(error = with_causes(&error), "failed to update the CSINode");
-                }
+                Err(error) => tracing::warn!(error = with_causes(&error), "failed to update the CSINode"),
             }
         }
     }
-}
-
-/// Writes the drivers to the CSINode and their topology labels to the Node.
-async fn update_csi_node(client: &Client, name: &str, drivers: &BTreeMap<String, Driver>) -> client::Result<()> {
-    let node: Node = client.get("", name).await?;
-    let labels: BTreeMap<&String, &String> = drivers.values().flat_map(|driver| &driver.topology).collect();
-    if labels.iter().any(|(key, value)| object::label(&node, key) != Some(value)) {
-        client.patch::<Node>("", name, &Patch::Merge(json!({"metadata": {"labels": labels}}))).await?;
-    }
-    let entry = |driver: &Driver| CSINodeDriver {
-        name: driver.name.clone(),
-        node_id: driver.node_id.clone(),
-        topology_keys: Some(driver.topology.keys().cloned().collect()),
-        allocatable: (driver.max_volumes > 0)
-            .then(|| VolumeNodeResources { count: i32::try_from(driver.max_volumes).ok() }),
-    };
-    let spec = CSINodeSpec { drivers: drivers.values().map(entry).collect() };
-    // If the Node has been recreated, the garbage collector would delete a CSINode that the old one owns.
-    let owners = Some(vec![object::owner_reference(&node)]);
-    let patch = Patch::Merge(json!({"metadata": {"ownerReferences": owners}, "spec": spec}));
-    let patched = client.patch::<CSINode>("", name, &patch).await;
-    if patched.as_ref().is_err_and(client::Error::is_not_found) {
-        let metadata = ObjectMeta { name: Some(name.to_owned()), owner_references: owners, ..ObjectMeta::default() };
-        return client.create(&CSINode { metadata, spec, status: None }).await.map(drop);
-    }
-    patched.map(drop)
 }

@@ -1,70 +1,50 @@
 //! Dynamic Resource Allocation (DRA): prepares a pod's ResourceClaims before its sandbox is created, and unprepares
 //! them afterwards. <https://kubernetes.io/docs/concepts/scheduling-eviction/dynamic-resource-allocation/>
 //!
+//! - `drivers`: the registered drivers, and calls to them
+//! - `monitor`: whether a driver is alive, and the health of its devices
+//!
 //! Invariant: a claim is checkpointed before its driver is called, so it can always be unprepared.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::{Path, PathBuf},
-    sync::atomic::{AtomicBool, Ordering},
-    time::Duration,
-};
+mod drivers;
+mod monitor;
+#[cfg(test)]
+mod tests;
 
-use client::{Client, DeleteOptions, ListParams, object};
+use std::{collections::BTreeSet, path::Path, sync::Arc};
+
+use client::{Client, object};
 use k8s_openapi::api::{
-    core::v1::{Container, Pod},
-    resource::v1::{DeviceRequestAllocationResult, ResourceClaim, ResourceSlice},
+    core::v1::{
+        Container, ContainerExtendedResourceRequest, Pod, PodResourceClaim, PodResourceClaimStatus,
+        ResourceClaim as ContainerClaim,
+    },
+    resource::v1::{DeviceRequestAllocationResult, ResourceClaim},
 };
-use parking_lot::Mutex;
-use prost::Message;
 use serde::{Deserialize, Serialize};
-use shared::resource_claim::{is_reserved_for, name_of};
-use tokio::time::Instant;
+use shared::resource_claim::{extended_claim_status, is_not_needed, is_reserved_for, name_of};
 use utils::with_causes;
 
+pub use self::{
+    drivers::{Drivers, Instance},
+    monitor::monitor,
+};
 use super::checkpoint;
 use crate::{
     paths::Paths,
-    plugins::{
-        grpc::{self, GrpcClient},
-        messages::dra::{
-            self as messages, NodePrepareResourcesRequest, NodePrepareResourcesResponse, NodeUnprepareResourcesRequest,
-            NodeUnprepareResourcesResponse,
-        },
+    plugins::messages::dra::{
+        self as messages, NodePrepareResourcesRequest, NodePrepareResourcesResponse, NodeUnprepareResourcesRequest,
+        NodeUnprepareResourcesResponse,
     },
-    util::{blocking::in_place, fs_tree::skip_read_only, keyed_mutex::KeyedMutex},
+    util::keyed_mutex::KeyedMutex,
 };
 
 /// The checkpoint of prepared claims in a pod's directory.
 const CHECKPOINT_FILE: &str = "claims.json";
-/// Bounds a call to a driver; long enough for it to reconfigure a device.
-const CALL_TIMEOUT: Duration = Duration::from_secs(45);
-/// A driver's ResourceSlices are deleted once it has been gone this long.
-const SLICE_CLEANUP_DELAY: Duration = Duration::from_secs(30);
-/// Supported API versions, newest first, with their gRPC service paths.
-const VERSIONS: [(&str, &str); 2] = [
-    ("v1.DRAPlugin", "/k8s.io.kubelet.pkg.apis.dra.v1.DRAPlugin"),
-    ("v1beta1.DRAPlugin", "/k8s.io.kubelet.pkg.apis.dra.v1beta1.DRAPlugin"),
-];
+/// Stands for the claim of a pod's extended resources. No entry in its spec can have this name.
+const EXTENDED_RESOURCES: &str = "<extended-resources>";
 const PREPARE: &str = "NodePrepareResources";
 const UNPREPARE: &str = "NodeUnprepareResources";
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Driver {
-    pub name: String,
-    endpoint: PathBuf,
-    /// The gRPC service path of the negotiated API version.
-    service: &'static str,
-}
-
-impl Driver {
-    /// Picks the newest of the driver's `versions` that is supported.
-    pub fn negotiate(name: &str, versions: &[String], endpoint: PathBuf) -> Result<Driver, String> {
-        let supported = VERSIONS.iter().find(|(version, _)| versions.iter().any(|it| it == version));
-        let (_, service) = supported.ok_or_else(|| format!("none of the versions {versions:?} is supported"))?;
-        Ok(Driver { name: name.to_owned(), endpoint, service })
-    }
-}
 
 /// A claim that is prepared or being prepared.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -77,6 +57,9 @@ struct PreparedClaim {
     uid: String,
     /// The drivers that must unprepare it.
     drivers: BTreeSet<String>,
+    /// The allocated devices that no other claim may have.
+    exclusive_devices: BTreeSet<String>,
+    /// Empty while the result of preparing is uncertain.
     devices: Vec<Device>,
 }
 
@@ -97,127 +80,137 @@ pub struct Device {
 /// A container's devices from one claim.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClaimDevices {
+    /// The entry in the container's `resources.claims`. Extended resources have none.
+    pub reference: Option<ContainerClaim>,
     pub namespace: String,
     pub name: String,
     pub devices: Vec<Device>,
 }
 
 impl PreparedClaim {
+    fn new(name_in_pod: String, claim: &ResourceClaim) -> PreparedClaim {
+        let results = allocation_results(claim);
+        let exclusive = results.iter().filter(|result| result.admin_access != Some(true) && result.share_id.is_none());
+        PreparedClaim {
+            claim: name_in_pod,
+            namespace: object::namespace(claim).to_owned(),
+            name: object::name(claim).to_owned(),
+            uid: object::uid(claim).to_owned(),
+            drivers: drivers_for(results, UNPREPARE),
+            exclusive_devices: exclusive
+                .map(|result| device_id(&result.driver, &result.pool, &result.device))
+                .collect(),
+            devices: Vec::new(),
+        }
+    }
+
+    /// The control plane frees the devices of a force-deleted pod, although the node has not unprepared them.
+    fn check_conflict(&self, other: &PreparedClaim) -> Result<(), String> {
+        let PreparedClaim { namespace, name, uid, .. } = other;
+        if *uid == self.uid {
+            return Ok(());
+        }
+        if *namespace == self.namespace && *name == self.name {
+            return Err(format!("old ResourceClaim with same name {name} and different UID {uid} still exists"));
+        }
+        match self.exclusive_devices.intersection(&other.exclusive_devices).next() {
+            Some(device) => Err(format!("device {device} is still prepared for another ResourceClaim")),
+            None => Ok(()),
+        }
+    }
+
     fn message(&self) -> messages::Claim {
         messages::Claim { namespace: self.namespace.clone(), uid: self.uid.clone(), name: self.name.clone() }
     }
 }
 
-/// The node's DRA drivers.
-pub struct Drivers {
+/// The node's prepared claims.
+pub struct Manager {
+    pub drivers: Arc<Drivers>,
     paths: Paths,
-    registered: Mutex<BTreeMap<String, Driver>>,
-    /// When each missing driver disappeared.
-    missing_since: Mutex<BTreeMap<String, Instant>>,
-    /// Whether `missing_since` was seeded from existing ResourceSlices.
-    seeded: AtomicBool,
     /// Per-claim locks by UID, since pods may share a claim.
     claim_locks: KeyedMutex,
 }
 
-impl Drivers {
-    pub fn new(paths: Paths) -> Drivers {
-        let (registered, missing_since) = (Mutex::default(), Mutex::default());
-        Drivers { paths, registered, missing_since, seeded: AtomicBool::default(), claim_locks: KeyedMutex::default() }
+impl Manager {
+    pub fn new(paths: Paths) -> Manager {
+        Manager { drivers: Arc::default(), paths, claim_locks: KeyedMutex::default() }
     }
 
-    /// Replaces the set of drivers, and deletes the ResourceSlices of those missing for [`SLICE_CLEANUP_DELAY`].
-    pub async fn set_drivers(&self, registered: Vec<Driver>, client: &Client, node: &str) {
-        if !self.seeded.load(Ordering::Acquire) {
-            match node_slices(client, node).await {
-                Ok(slices) => {
-                    let drivers = slices.into_iter().map(|slice| (slice.spec.driver, Instant::now()));
-                    self.missing_since.lock().extend(drivers);
-                    self.seeded.store(true, Ordering::Release);
-                }
-                Err(error) => tracing::debug!(%error, "failed to list ResourceSlices"),
-            }
-        }
-        let current: BTreeMap<String, Driver> =
-            registered.into_iter().map(|driver| (driver.name.clone(), driver)).collect();
-        let previous = std::mem::replace(&mut *self.registered.lock(), current.clone());
-        let expired: Vec<String> = {
-            let mut missing_since = self.missing_since.lock();
-            missing_since.extend(
-                previous.into_keys().filter(|name| !current.contains_key(name)).map(|name| (name, Instant::now())),
-            );
-            missing_since.retain(|name, _| !current.contains_key(name));
-            missing_since
-                .iter()
-                .filter(|(_, since)| since.elapsed() > SLICE_CLEANUP_DELAY)
-                .map(|(name, _)| name.clone())
-                .collect()
-        };
-        for driver in expired {
-            match delete_slices(client, node, &driver).await {
-                Ok(()) => drop(self.missing_since.lock().remove(&driver)),
-                Err(error) => {
-                    tracing::debug!(driver, %error, "failed to delete the ResourceSlices of a removed driver")
-                }
-            }
-        }
-    }
-
-    fn find(&self, name: &str) -> Result<Driver, String> {
-        let registered = self.registered.lock().get(name).cloned();
-        registered.ok_or_else(|| format!("DRA driver {name} is not registered"))
-    }
-
-    /// Prepares a pod's claims.
+    /// Prepares a pod's claims. Idempotent.
     pub async fn prepare(&self, client: &Client, pod: &Pod) -> Result<(), String> {
-        let claim_statuses = pod.status.as_ref().and_then(|status| status.resource_claim_statuses.as_deref());
-        let claims = pod.spec.as_ref().and_then(|spec| spec.resource_claims.as_deref()).unwrap_or_default();
-        if claims.is_empty() {
-            return Ok(());
+        // Check all claims first, so that a pod which cannot start holds no device.
+        let mut claims = Vec::new();
+        for pod_claim in pod_claims(pod) {
+            let claim = get_claim(client, pod, &pod_claim).await?;
+            for driver in drivers_for(allocation_results(&claim), PREPARE) {
+                self.drivers.instances_of(&driver)?;
+            }
+            claims.push((pod_claim.name, claim));
         }
-        let failed = |reason: String| format!("failed to prepare dynamic resources: {reason}");
-        let dir = self.paths.pod(object::uid(pod)).map_err(|error| error.to_string())?;
-        for claim in claims {
-            let name = name_of(claim, claim_statuses)
-                .ok_or_else(|| failed(format!("claim {} has not been created yet", claim.name)))?;
-            let found = client.get::<ResourceClaim>(object::namespace(pod), name).await;
-            let found = found.map_err(|error| failed(with_causes(&error)))?;
-            if !is_reserved_for(&found, object::uid(pod)) {
-                return Err(failed(format!("resource claim {name} is not reserved for the pod")));
-            }
-            let results = allocation_results(&found);
-            let prepared = PreparedClaim {
-                claim: claim.name.clone(),
-                namespace: object::namespace(&found).to_owned(),
-                name: name.to_owned(),
-                uid: object::uid(&found).to_owned(),
-                drivers: drivers_for(results, UNPREPARE),
-                devices: Vec::new(),
-            };
-            // Fail before checkpointing, so that an uncalled driver has nothing to unprepare.
-            for driver in drivers_for(results, PREPARE) {
-                self.find(&driver).map_err(failed)?;
-            }
-            let _guard = self.claim_locks.acquire(&prepared.uid).await;
-            let mut prepared_claims = read_checkpoint(&dir)?;
-            prepared_claims.retain(|other| other.claim != prepared.claim);
-            prepared_claims.push(prepared.clone());
-            checkpoint::write(&dir, CHECKPOINT_FILE, &prepared_claims)?;
-            let mut devices = Vec::new();
-            for driver in drivers_for(results, PREPARE) {
-                devices.extend(self.prepare_one(&driver, &prepared).await.map_err(failed)?);
-            }
-            if let Some(prepared) = prepared_claims.last_mut() {
-                prepared.devices = devices;
-            }
-            checkpoint::write(&dir, CHECKPOINT_FILE, &prepared_claims)?;
+        for (name, claim) in claims {
+            self.prepare_claim(object::uid(pod), name, &claim).await?;
         }
         Ok(())
     }
 
+    async fn prepare_claim(&self, pod_uid: &str, name_in_pod: String, claim: &ResourceClaim) -> Result<(), String> {
+        let dir = self.paths.pod(pod_uid).map_err(|error| error.to_string())?;
+        let mut prepared = PreparedClaim::new(name_in_pod, claim);
+        let _guard = self.claim_locks.acquire(&prepared.uid).await;
+        let mut own = read_checkpoint(&dir)?;
+        if !own.iter().any(|other| other.uid == prepared.uid) {
+            self.claims_of_other_pods(&dir)?.iter().try_for_each(|other| prepared.check_conflict(other))?;
+        }
+        own.retain(|other| other.claim != prepared.claim);
+        let save = |prepared: &PreparedClaim| {
+            checkpoint::write(&dir, CHECKPOINT_FILE, &own.iter().chain([prepared]).collect::<Vec<_>>())
+        };
+        save(&prepared)?;
+        for driver in drivers_for(allocation_results(claim), PREPARE) {
+            let devices = self.prepare_one(&driver, &prepared).await?;
+            prepared.devices.extend(devices);
+        }
+        save(&prepared)
+    }
+
+    /// Unprepares a pod's claims, except those that other pods on the node use. One that fails does not hold up the rest.
+    pub async fn release(&self, pod_uid: &str) -> Result<(), String> {
+        let dir = self.paths.pod(pod_uid).map_err(|error| error.to_string())?;
+        let mut remaining = read_checkpoint(&dir)?;
+        let mut result = Ok(());
+        for claim in remaining.clone() {
+            let _guard = self.claim_locks.acquire(&claim.uid).await;
+            let is_shared = self.claims_of_other_pods(&dir)?.iter().any(|other| other.uid == claim.uid);
+            if !is_shared && let Err(error) = self.unprepare(&claim).await {
+                result = Err(error);
+                continue;
+            }
+            remaining.retain(|other| *other != claim);
+            checkpoint::write_released(&dir, CHECKPOINT_FILE, &remaining)?;
+        }
+        result
+    }
+
+    async fn unprepare(&self, claim: &PreparedClaim) -> Result<(), String> {
+        for driver in &claim.drivers {
+            let request = NodeUnprepareResourcesRequest { claims: vec![claim.message()] };
+            let response: NodeUnprepareResourcesResponse = self.drivers.call(driver, UNPREPARE, &request).await?;
+            let error = response.claims.get(&claim.uid).map_or("the driver skipped it", |result| &result.error);
+            if !error.is_empty() {
+                return Err(format!("{UNPREPARE} failed for ResourceClaim {}: {error}", claim.name));
+            }
+        }
+        Ok(())
+    }
+
+    fn claims_of_other_pods(&self, dir: &Path) -> Result<Vec<PreparedClaim>, String> {
+        Ok(checkpoint::read_other_pods::<Vec<PreparedClaim>>(&self.paths.pods(), dir, CHECKPOINT_FILE)?.concat())
+    }
+
     async fn prepare_one(&self, driver: &str, claim: &PreparedClaim) -> Result<Vec<Device>, String> {
         let request = NodePrepareResourcesRequest { claims: vec![claim.message()] };
-        let response: NodePrepareResourcesResponse = self.call(driver, PREPARE, &request).await?;
+        let response: NodePrepareResourcesResponse = self.drivers.call(driver, PREPARE, &request).await?;
         let result = response.claims.get(&claim.uid);
         let result =
             result.ok_or_else(|| format!("DRA driver {driver} returned no result for claim {}", claim.name))?;
@@ -235,20 +228,6 @@ impl Drivers {
         Ok(result.devices.iter().map(device).collect())
     }
 
-    async fn call<R: Message + Default + 'static>(
-        &self,
-        driver: &str,
-        rpc: &str,
-        request: &(impl Message + Clone + 'static),
-    ) -> Result<R, String> {
-        let Driver { endpoint, service, .. } = self.find(driver)?;
-        let work =
-            async { GrpcClient::connect_unix(&endpoint).await?.call(&format!("{service}/{rpc}"), request).await };
-        let result = tokio::time::timeout(CALL_TIMEOUT, work).await;
-        let result = result.map_err(|_| format!("DRA driver {driver} timed out on {rpc} after {CALL_TIMEOUT:?}"))?;
-        result.map_err(|error: grpc::Error| format!("DRA driver {driver}, {rpc}: {error}"))
-    }
-
     /// Returns the CDI device names of a container's claims.
     pub fn cdi_names(&self, pod: &Pod, container: &Container) -> Result<BTreeSet<String>, String> {
         let by_claim = self.claim_devices(pod, container)?;
@@ -257,7 +236,7 @@ impl Drivers {
 
     /// Returns a container's devices by claim.
     pub fn claim_devices(&self, pod: &Pod, container: &Container) -> Result<Vec<ClaimDevices>, String> {
-        let references = container.resources.as_ref().and_then(|it| it.claims.as_deref()).unwrap_or_default();
+        let references = container_claims(pod, container);
         if references.is_empty() {
             return Ok(Vec::new());
         }
@@ -273,36 +252,72 @@ impl Drivers {
                 device.requests.is_empty() || device.requests.iter().any(matches_request)
             };
             let devices = claim.devices.iter().filter(is_requested).cloned().collect();
-            by_claim.push(ClaimDevices { namespace: claim.namespace.clone(), name: claim.name.clone(), devices });
+            let reference = Some(reference).filter(|reference| reference.name != EXTENDED_RESOURCES);
+            by_claim.push(ClaimDevices {
+                reference,
+                namespace: claim.namespace.clone(),
+                name: claim.name.clone(),
+                devices,
+            });
         }
         Ok(by_claim)
     }
+}
 
-    /// Unprepares a pod's claims, except those that other pods on the node use.
-    pub async fn release(&self, pod_uid: &str) -> Result<(), String> {
-        let dir = self.paths.pod(pod_uid).map_err(|error| error.to_string())?;
-        if !in_place(|| dir.join(CHECKPOINT_FILE).exists()) {
-            return Ok(());
-        }
-        let mut prepared_claims = read_checkpoint(&dir)?;
-        while let Some(claim) = prepared_claims.last() {
-            let _guard = self.claim_locks.acquire(&claim.uid).await;
-            let others = checkpoint::read_other_pods::<Vec<PreparedClaim>>(&self.paths.pods(), &dir, CHECKPOINT_FILE)?;
-            let is_used = others.iter().flatten().any(|other| other.uid == claim.uid);
-            for driver in claim.drivers.iter().filter(|_| !is_used) {
-                let request = NodeUnprepareResourcesRequest { claims: vec![claim.message()] };
-                let response: NodeUnprepareResourcesResponse = self.call(driver, UNPREPARE, &request).await?;
-                let error = response.claims.get(&claim.uid).map(|result| result.error.clone()).unwrap_or_default();
-                if !error.is_empty() {
-                    return Err(format!("{UNPREPARE} failed for ResourceClaim {}: {error}", claim.name));
-                }
-            }
-            prepared_claims.pop();
-            checkpoint::write_released(&dir, CHECKPOINT_FILE, &prepared_claims)?;
-        }
-        skip_read_only(in_place(|| std::fs::remove_file(dir.join(CHECKPOINT_FILE))))
-            .map_err(|error| format!("remove {CHECKPOINT_FILE}: {error}"))
+pub fn device_id(driver: &str, pool: &str, device: &str) -> String {
+    format!("{driver}/{pool}/{device}")
+}
+
+/// Returns the claims that a pod needs, with that of its extended resources.
+fn pod_claims(pod: &Pod) -> Vec<PodResourceClaim> {
+    let listed = pod.spec.iter().flat_map(|spec| spec.resource_claims.iter().flatten());
+    let extended = extended_claim_status(pod).map(|status| PodResourceClaim {
+        name: EXTENDED_RESOURCES.to_owned(),
+        resource_claim_name: Some(status.resource_claim_name.clone()),
+        ..PodResourceClaim::default()
+    });
+    listed.filter(|claim| !is_not_needed(claim, claim_statuses(pod))).cloned().chain(extended).collect()
+}
+
+/// Returns a container's references to [`pod_claims`].
+fn container_claims(pod: &Pod, container: &Container) -> Vec<ContainerClaim> {
+    let needed = pod_claims(pod);
+    let listed = container.resources.iter().flat_map(|resources| resources.claims.iter().flatten());
+    let mut claims: Vec<_> =
+        listed.filter(|claim| needed.iter().any(|other| other.name == claim.name)).cloned().collect();
+    for mapping in request_mappings(pod, container) {
+        claims
+            .push(ContainerClaim { name: EXTENDED_RESOURCES.to_owned(), request: Some(mapping.request_name.clone()) });
     }
+    claims
+}
+
+/// Returns the extended resources that a container gets from DRA drivers.
+pub fn request_mappings<'a>(
+    pod: &'a Pod,
+    container: &'a Container,
+) -> impl Iterator<Item = &'a ContainerExtendedResourceRequest> {
+    let mappings = extended_claim_status(pod).into_iter().flat_map(|status| &status.request_mappings);
+    mappings.filter(|mapping| mapping.container_name == container.name)
+}
+
+fn claim_statuses(pod: &Pod) -> Option<&[PodResourceClaimStatus]> {
+    pod.status.as_ref()?.resource_claim_statuses.as_deref()
+}
+
+/// Fetches a claim, and checks that the pod may use it.
+async fn get_claim(client: &Client, pod: &Pod, pod_claim: &PodResourceClaim) -> Result<ResourceClaim, String> {
+    let name = name_of(pod_claim, claim_statuses(pod));
+    let name = name.ok_or_else(|| format!("claim {} has not been created yet", pod_claim.name))?;
+    let claim: ResourceClaim = client.get(object::namespace(pod), name).await.map_err(|error| with_causes(&error))?;
+    let is_owned = object::controller(&claim).is_some_and(|owner| owner.uid == object::uid(pod));
+    if pod_claim.resource_claim_name.is_none() && !is_owned {
+        return Err(format!("resource claim {name} was not created for the pod"));
+    }
+    if !is_reserved_for(&claim, object::uid(pod)) {
+        return Err(format!("resource claim {name} is not reserved for the pod"));
+    }
+    Ok(claim)
 }
 
 /// Strips the subrequest from a request name.
@@ -325,21 +340,4 @@ fn drivers_for(results: &[DeviceRequestAllocationResult], rpc: &str) -> BTreeSet
 
 fn read_checkpoint(dir: &Path) -> Result<Vec<PreparedClaim>, String> {
     checkpoint::read(dir, CHECKPOINT_FILE)
-}
-
-/// Lists this node's ResourceSlices.
-async fn node_slices(client: &Client, node: &str) -> client::Result<Vec<ResourceSlice>> {
-    let params = ListParams::fields(format!("spec.nodeName={node}"));
-    Ok(client.list::<ResourceSlice>("", &params).await?.items)
-}
-
-/// Deletes a driver's ResourceSlices on this node.
-async fn delete_slices(client: &Client, node: &str, driver: &str) -> client::Result<()> {
-    for slice in node_slices(client, node).await? {
-        if slice.spec.driver == driver {
-            let options = DeleteOptions::uid(object::uid(&slice));
-            client.delete::<ResourceSlice>("", object::name(&slice), &options).await?;
-        }
-    }
-    Ok(())
 }

@@ -1,17 +1,13 @@
-//! Tests with a fake device plugin (three devices, one unhealthy) and a fake DRA driver.
-
-use parking_lot::Mutex as Shared;
+//! Tests with a fake device plugin (three devices, one unhealthy).
 
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex as Shared;
 use serde_json::{from_value, json};
 
 use super::*;
 use crate::plugins::{
     grpc::testing,
-    messages::{
-        self,
-        device_plugin::{ContainerPreferredAllocationResponse, Device, NumaNode},
-    },
+    messages::device_plugin::{ContainerPreferredAllocationResponse, Device, NumaNode},
 };
 
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -199,73 +195,4 @@ async fn allocations_survive_agent_restart() {
 
     drop(plugin);
     wait_for_counts(&devices, (3, 0)).await;
-}
-
-/// Serves a fake DRA driver that returns CDI names and records its calls.
-fn serve_dra(socket: &Path, calls: CallLog) -> JoinSet<()> {
-    let listener = UnixListener::bind(socket).expect("a socket");
-    let mut driver = JoinSet::new();
-    driver.spawn(testing::serve(listener, move |method, body| {
-        // Both requests have the same fields.
-        let claim = messages::dra::NodePrepareResourcesRequest::decode(body).expect("claims").claims.remove(0);
-        calls.lock().push(format!("{method} {}", claim.name));
-        let device = |name: &str| messages::dra::Device {
-            request_names: vec![name.to_owned()],
-            cdi_device_ids: vec![format!("v.com/gpu={name}")],
-            ..messages::dra::Device::default()
-        };
-        let prepared = messages::dra::NodePrepareResourceResponse {
-            devices: ["one", "two"].map(device).into(),
-            error: String::new(),
-        };
-        let reply = match method {
-            "NodePrepareResources" => {
-                messages::dra::NodePrepareResourcesResponse { claims: [(claim.uid, prepared)].into() }.encode_to_vec()
-            }
-            _ => messages::dra::NodeUnprepareResourcesResponse::default().encode_to_vec(),
-        };
-        stream::iter([reply])
-    }));
-    driver
-}
-
-#[tokio::test]
-async fn unprepares_claim_after_last_pod() {
-    let tmp = tempfile::tempdir().expect("a directory");
-    let (paths, calls) = (Paths::new(tmp.path()), CallLog::default());
-    let take_calls = || std::mem::take(&mut *calls.lock()).join("; ");
-    let drivers = dra::Drivers::new(paths.clone());
-    let result = |request: &str| json!({"request": request, "driver": "v.com", "pool": "p", "device": request});
-    let users = ["1", "2"].map(|uid| json!({"resource": "pods", "name": uid, "uid": uid}));
-    let status = json!({"allocation": {"devices": {"results": [result("one"), result("two")]}}, "reservedFor": users});
-    let claim = json!({"metadata": {"name": "c", "namespace": "n", "uid": "u"}, "status": status}).to_string();
-    let claim = axum::routing::get(move || std::future::ready(claim.clone()));
-    let path = "/apis/resource.k8s.io/v1/namespaces/n/resourceclaims/c";
-    let client = client::Client::in_process(axum::Router::new().route(path, claim));
-    let pod = |uid: &str| -> Pod {
-        let claims = json!([{"name": "gpu", "request": "two"}]);
-        let spec = json!({"containers": [{"name": "c", "resources": {"claims": claims}}],
-            "resourceClaims": [{"name": "gpu", "resourceClaimName": "c"}]});
-        from_value(json!({"metadata": {"name": uid, "namespace": "n", "uid": uid}, "spec": spec})).expect("a pod")
-    };
-    let missing = drivers.prepare(&client, &pod("1")).await.expect_err("the driver is not registered");
-    assert_eq!(missing, "failed to prepare dynamic resources: DRA driver v.com is not registered");
-
-    let _driver = serve_dra(&tmp.path().join("dra.sock"), Arc::clone(&calls));
-    let driver = dra::Driver::negotiate("v.com", &["v1.DRAPlugin".to_owned()], tmp.path().join("dra.sock"));
-    drivers.set_drivers(vec![driver.expect("a driver")], &client, "node").await;
-    for uid in ["1", "2"] {
-        drivers.prepare(&client, &pod(uid)).await.expect("ready");
-        assert_eq!(take_calls(), "NodePrepareResources c");
-    }
-    let error = drivers.prepare(&client, &pod("3")).await.expect_err("the claim is reserved for other pods");
-    assert_eq!(error, "failed to prepare dynamic resources: resource claim c is not reserved for the pod");
-
-    // Only what is on disk counts, as after a restart.
-    let names = dra::Drivers::new(paths).cdi_names(&pod("1"), &pod("1").spec.expect("a spec").containers[0]);
-    assert_eq!(names, Ok(["v.com/gpu=two".to_owned()].into()));
-    drivers.release("1").await.expect("released");
-    assert_eq!(take_calls(), "", "another pod still uses the claim");
-    drivers.release("2").await.expect("released");
-    assert_eq!(take_calls(), "NodeUnprepareResources c");
 }

@@ -35,7 +35,7 @@ pub struct GrpcClient {
     grpc: Grpc<Transport>,
     /// The response size limit.
     max_bytes: usize,
-    _connection: JoinSet<hyper::Result<()>>,
+    connection: JoinSet<hyper::Result<()>>,
 }
 
 impl GrpcClient {
@@ -49,7 +49,7 @@ impl GrpcClient {
         let mut driver = JoinSet::new();
         driver.spawn(connection);
         let grpc = Grpc::with_origin(Transport(requests), origin).max_decoding_message_size(max_bytes);
-        Ok(GrpcClient { grpc, max_bytes, _connection: driver })
+        Ok(GrpcClient { grpc, max_bytes, connection: driver })
     }
 
     /// Connects to a Unix socket.
@@ -61,6 +61,11 @@ impl GrpcClient {
         let stream: io::Result<UnixStream> = connected.await;
         let stream = stream.map_err(|error| Error::Connection(format!("{}: {error}", socket.display())))?;
         GrpcClient::from_stream(stream, "localhost", MAX_MESSAGE_BYTES).await
+    }
+
+    /// Waits until the peer has closed the connection.
+    pub async fn closed(&mut self) {
+        self.connection.join_next().await;
     }
 
     /// Makes a unary call. `method` is a path such as `/grpc.health.v1.Health/Check`.

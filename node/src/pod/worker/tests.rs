@@ -415,6 +415,7 @@ fn context(
     Arc::new(Context {
         eviction: crate::eviction::EvictionManager::idle(),
         metrics: Arc::default(),
+        claim_users: Default::default(),
         volume_stats: Arc::default(),
         history: None,
         drivers: Arc::default(),

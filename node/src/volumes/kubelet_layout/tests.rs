@@ -48,7 +48,9 @@ impl Node {
     }
 
     fn prepare(&self, uid: &str, volumes: &Value) {
-        let pod = from_value(json!({"metadata": {"uid": uid}, "spec": {"volumes": volumes}})).expect("a pod");
+        let containers = json!([{"name": "c", "volumeMounts": [{"name": "data", "mountPath": "/data"}]}]);
+        let spec = json!({"containers": containers, "volumes": volumes});
+        let pod = from_value(json!({"metadata": {"uid": uid}, "spec": spec})).expect("a pod");
         let dir = self.root.join("data/agent/pods").join(uid);
         fs::create_dir_all(&dir).expect("created");
         volumes::prepare(&dir, &pod, &self.sources).expect("prepared");
