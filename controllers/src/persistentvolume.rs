@@ -29,14 +29,17 @@ use k8s_openapi::{
         },
         storage::v1::StorageClass,
     },
-    apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
+    apimachinery::pkg::{
+        api::resource::Quantity,
+        apis::meta::v1::{ObjectMeta, Time},
+    },
 };
 use serde_json::json;
 use shared::{
     resources,
     storage::{
         SELECTED_NODE_ANNOTATION, capacity_bytes, class, data_source, fits, has_class, is_bound, is_reclaimable,
-        local_unsupported_reason, matches_node_affinity, mismatch, volume_name,
+        local_unsupported_reason, matches_node_affinity, mismatch, storage_bytes, volume_name,
     },
     views::pod::Pod,
 };
@@ -50,6 +53,7 @@ use crate::framework::{
 const UNUSED_CONDITION: &str = "Unused";
 /// The annotations by which an external provisioner finds its claims: current and deprecated.
 const PROVISIONER_ANNOTATIONS: [&str; 2] = [STORAGE_PROVISIONER_ANNOTATION, BETA_STORAGE_PROVISIONER_ANNOTATION];
+const PRE_RESIZE_CAPACITY_ANNOTATION: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 
 /// The observed state of one claim.
 pub struct ClaimInput<'a> {
@@ -100,7 +104,7 @@ pub fn plan_claim(input: &ClaimInput<'_>) -> Plan {
     {
         Some(uid) if uid == object::uid(claim) => {
             let plan = expand(volume, claim).or_else(|| mark_bind_completed(claim));
-            plan.unwrap_or_else(|| write_status(input, "Bound", Some(&spec)))
+            plan.unwrap_or_else(|| write_status(input, "Bound", Some(volume)))
         }
         // The claim's volume is now bound to another claim, so mark the claim `Lost`. A volume populator waits for
         // that phase after rebinding the volume.
@@ -347,6 +351,7 @@ fn provision_local(claim: &PersistentVolumeClaim, class: &StorageClass, node: &N
             ..CSIPersistentVolumeSource::default()
         }),
         node_affinity: Some(VolumeNodeAffinity { required: Some(NodeSelector { node_selector_terms: vec![term] }) }),
+        mount_options: class.mount_options.clone(),
         persistent_volume_reclaim_policy: class.reclaim_policy.clone(),
         storage_class_name: requested.storage_class_name,
         volume_mode: requested.volume_mode,
@@ -360,7 +365,9 @@ fn provision_local(claim: &PersistentVolumeClaim, class: &StorageClass, node: &N
     Plan::nothing().then(Step::parallel(vec![create])).then(bind_claim(claim, &name))
 }
 
-fn write_status(input: &ClaimInput<'_>, phase: &str, volume: Option<&PersistentVolumeSpec>) -> Plan {
+fn write_status(input: &ClaimInput<'_>, phase: &str, volume: Option<&PersistentVolume>) -> Plan {
+    let pre_resize_capacity = volume.and_then(pre_resize_capacity);
+    let volume = volume.and_then(|volume| volume.spec.as_ref());
     let claim = input.claim;
     let old = claim.status.clone().unwrap_or_default();
     // A bound claim of an external CSI driver keeps its current capacity. The driver's resizer updates it, once the
@@ -368,10 +375,14 @@ fn write_status(input: &ClaimInput<'_>, phase: &str, volume: Option<&PersistentV
     let is_driver_managed =
         volume.and_then(|volume| volume.csi.as_ref()).is_some_and(|csi| csi.driver != LOCAL_PROVISIONER);
     let current_capacity = old.capacity.clone().filter(|_| is_driver_managed && is_bound(claim));
+    let capacity =
+        current_capacity.or(pre_resize_capacity.filter(|_| is_driver_managed)).or_else(|| volume?.capacity.clone());
+    let is_expanded = is_bound(claim) && storage_bytes(capacity.as_ref()) > storage_bytes(old.capacity.as_ref());
     let new = PersistentVolumeClaimStatus {
         phase: Some(phase.to_owned()),
         access_modes: volume.and_then(|volume| volume.access_modes.clone()),
-        capacity: current_capacity.or_else(|| volume.and_then(|volume| volume.capacity.clone())),
+        allocated_resources: if is_expanded { capacity.clone() } else { old.allocated_resources.clone() },
+        capacity,
         // After binding, the driver's resizer maintains this field.
         current_volume_attributes_class_name: match volume.filter(|_| !is_bound(claim)) {
             Some(volume) => volume.volume_attributes_class_name.clone(),
@@ -385,6 +396,12 @@ fn write_status(input: &ClaimInput<'_>, phase: &str, volume: Option<&PersistentV
     let write =
         write.map(|write| if warning.is_some() { write.with_events(reference(claim), warning, None) } else { write });
     Plan::nothing().then(Step::parallel(write.into_iter().collect()))
+}
+
+/// The size of the file system, which the driver's resizer notes while no node has expanded that.
+fn pre_resize_capacity(volume: &PersistentVolume) -> Option<BTreeMap<String, Quantity>> {
+    let size = Quantity(object::annotation(volume, PRE_RESIZE_CAPACITY_ANNOTATION)?.to_owned());
+    (resources::parse(&size).units() > 0).then(|| [("storage".to_owned(), size)].into())
 }
 
 /// Warns if a claim asks for access from many nodes, and its volume is a directory of the local provisioner.
@@ -710,6 +727,7 @@ mod tests {
         cluster.change::<PersistentVolumeClaim>("c", &json!({"spec": {"resources": {"requests": {"storage": "3Gi"}}}}));
         cluster.settle(reconcile);
         assert_eq!(size(&cluster), "3Gi");
+        assert_eq!(value(&*cluster.one::<PersistentVolumeClaim>())["status"]["allocatedResources"]["storage"], "3Gi");
         let deleted = json!({"metadata": {"finalizers": [PV_PROTECTION_FINALIZER], "deletionTimestamp": crate::testing::time(1)}});
         cluster.change::<PersistentVolume>("pvc-u", &deleted);
         cluster.settle(reconcile);
@@ -896,5 +914,20 @@ mod tests {
             };
             assert_eq!(plan_claim(&input).steps.is_empty(), is_protected, "{pod} {owner}");
         }
+    }
+
+    #[test]
+    fn rebound_volume_reports_its_size_before_an_unfinished_expansion() {
+        let mut cluster = new_cluster(true);
+        cluster.change::<PersistentVolumeClaim>(
+            "c",
+            &json!({"metadata": {"annotations": {SELECTED_NODE_ANNOTATION: "a"}}}),
+        );
+        cluster.settle(reconcile);
+        let metadata = json!({"annotations": {PRE_RESIZE_CAPACITY_ANNOTATION: "5Mi"}});
+        cluster.change::<PersistentVolume>("pvc-u", &json!({"metadata": metadata, "spec": {"csi": {"driver": "d"}}}));
+        cluster.change::<PersistentVolumeClaim>("c", &json!({"status": {"phase": "Pending"}}));
+        cluster.settle(reconcile);
+        assert_eq!(value(&*cluster.one::<PersistentVolumeClaim>())["status"]["capacity"]["storage"], "5Mi");
     }
 }
