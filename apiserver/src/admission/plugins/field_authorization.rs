@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::{
     app::App,
-    authz::{is_allowed, rbac::Attributes},
+    authz::{denial::forbidden, is_allowed, rbac::Attributes},
     crd_watch::ServedKinds,
     registry::change::{Change, WriteOp},
     request::user::{MASTERS, NODE_NAME_KEY},
@@ -70,10 +70,9 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
             for permission in &any_of {
                 allowed |= is_allowed(&app.authz, &change.write.identity, &permission.attributes()).await?;
             }
-            if let Some(Permission { verb, resource, subresource, name, .. }) = any_of.first().filter(|_| !allowed) {
-                let resource = format!("{resource}/{subresource}");
-                let message = format!("requires permission to {verb:?} {} {name:?}", resource.trim_end_matches('/'));
-                errors.forbidden(&Path::root(field), &message);
+            if let Some(permission) = any_of.first().filter(|_| !allowed) {
+                let denial = forbidden(&change.write.identity, &permission.attributes(), "");
+                errors.forbidden(&Path::root(field), &format!("requires a further permission: {}", denial.message));
             }
         }
         if errors.causes.is_empty() {

@@ -24,7 +24,7 @@ pub fn kind() -> Kind {
             Column::string("Pool", "The name of the resource pool.").string_at("/spec/pool/name"),
             Column::age(),
         ],
-        selectable_fields: cow_strs(&["spec.driver", "spec.nodeName"]),
+        selectable_fields: cow_strs(&["spec.driver", "spec.nodeName", "spec.pool.name"]),
         strategy: &ResourceSlices,
         generate_name_check: GenerateNameCheck::OnCreate,
         returns_deleted_object: true,
