@@ -9,7 +9,7 @@ use api::{
     json::{is_true, items, str_field},
     meta::{self, time},
 };
-use axum::body::Body;
+use axum::{body::Body, response::IntoResponse};
 use futures_util::future::join_all;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
 use http_body_util::{BodyExt, Limited};
@@ -144,23 +144,54 @@ fn unavailable_remote(kinds: &ServedKinds, spec: &Value) -> AggregatedApi {
     let catalog = kinds.catalog.borrow();
     let existing = catalog.aggregated_apis().iter().find(|entry| entry.group == group && entry.version == version);
     let resources = existing.map(|entry| entry.resources.clone()).unwrap_or_default();
-    AggregatedApi { group, version, spec: spec.clone(), resources, available: false }
+    AggregatedApi { group, version, spec: spec.clone(), resources, available: false, has_openapi: false }
 }
 
 /// Fetches an extension server's discovery document.
 async fn discover(app: &App, spec: &Value) -> Result<AggregatedApi, String> {
     let (group, version) = (str_field(spec, "group").to_owned(), str_field(spec, "version").to_owned());
-    let remote = AggregatedApi { group, version, spec: spec.clone(), resources: Vec::new(), available: true };
-    let path = format!("/apis/{}/{}", remote.group, remote.version);
+    let remote = AggregatedApi {
+        group,
+        version,
+        spec: spec.clone(),
+        resources: Vec::new(),
+        available: true,
+        has_openapi: false,
+    };
+    let path = format!("/{}", remote.path());
+    let result = fetch_json(app, &remote, &path).await;
+    let result = result.and_then(|result| match result["resources"].is_array() {
+        true => Ok(result),
+        false => Err("discovery document has no resources".to_owned()),
+    });
+    let result = result
+        .map_err(|detail| format!("failing or missing response from {}{path}: {detail}", service_address(spec)))?;
+    let index = fetch_json(app, &remote, "/openapi/v3").await.unwrap_or_default();
+    let has_openapi = index["paths"][remote.path()].is_object();
+    Ok(AggregatedApi { resources: items(&result, "resources").to_vec(), has_openapi, ..remote })
+}
+
+/// Fetches the OpenAPI v3 document at a path such as `apis/GROUP/VERSION`, if an extension server has it.
+pub async fn openapi_document(app: &App, path: &str) -> Option<Result<Response<Body>, Status>> {
+    let catalog = app.kinds.catalog();
+    let remote = catalog.aggregated_apis().iter().find(|remote| remote.has_openapi && remote.path() == path)?;
+    Some(match fetch_json(app, remote, &format!("/openapi/v3/{path}")).await {
+        Ok(document) => Ok(([(header::CONTENT_TYPE, "application/json")], document.to_string()).into_response()),
+        Err(detail) => Err(Status::service_unavailable(format!("{}: {detail}", service_address(&remote.spec)))),
+    })
+}
+
+async fn fetch_json(app: &App, remote: &AggregatedApi, path: &str) -> Result<Value, String> {
     let fetch = async {
-        let stream = connect(app, &remote).await.map_err(|status| status.message)?;
+        let stream = connect(app, remote).await.map_err(|status| status.message)?;
         let mut request = Request::new(Body::empty());
         *request.uri_mut() = path.parse().map_err(|error| format!("{path}: {error}"))?;
         set_identity_headers(request.headers_mut(), &Identity::master("system:kube-aggregator"))
             .map_err(|status| status.message)?;
         let proxy_request = ProxyRequest { request, upgrade: None, usage: None };
-        let response =
-            proxy::forward(proxy_request, stream, &service_address(spec)).await.map_err(|status| status.message)?;
+        let response = proxy::forward(proxy_request, stream, &service_address(&remote.spec))
+            .await
+            .map_err(|status| status.message)?;
         let code = response.status();
         let body = Limited::new(response.into_body(), MAX_DISCOVERY_BYTES)
             .collect()
@@ -171,14 +202,7 @@ async fn discover(app: &App, spec: &Value) -> Result<AggregatedApi, String> {
             false => Err(format!("bad status {code}")),
         }
     };
-    let result = timeout(DISCOVERY_TIMEOUT, fetch).await.unwrap_or_else(|_| Err("request timed out".to_owned()));
-    let result = result.and_then(|result| match result["resources"].is_array() {
-        true => Ok(result),
-        false => Err("discovery document has no resources".to_owned()),
-    });
-    let result = result
-        .map_err(|detail| format!("failing or missing response from {}{path}: {detail}", service_address(spec)))?;
-    Ok(AggregatedApi { resources: items(&result, "resources").to_vec(), ..remote })
+    timeout(DISCOVERY_TIMEOUT, fetch).await.unwrap_or_else(|_| Err("request timed out".to_owned()))
 }
 
 fn service_address(spec: &Value) -> String {

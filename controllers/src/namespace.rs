@@ -313,13 +313,20 @@ mod tests {
                 listed("clusterthings", false, &all_verbs),
             ];
             let (group, version) = ("a.io".to_owned(), version.to_owned());
-            Arc::new(AggregatedApi { group, version, spec: json!({}), resources, available: true })
+            Arc::new(AggregatedApi { group, version, spec: json!({}), resources, available: true, has_openapi: false })
         };
         let found = aggregated_resources(&built_in().with_aggregated_apis(vec![remote("v2"), remote("v1")]));
         let found: Vec<_> = found.iter().map(|item| (&*item.version, &*item.plural)).collect();
         assert_eq!(found, [("v2", "things")]);
         let (group, version) = ("b.io".to_owned(), "v1".to_owned());
-        let absent = AggregatedApi { group, version, spec: json!({}), resources: Vec::new(), available: false };
+        let absent = AggregatedApi {
+            group,
+            version,
+            spec: json!({}),
+            resources: Vec::new(),
+            available: false,
+            has_openapi: false,
+        };
         let undiscovered = undiscovered_apis(&built_in().with_aggregated_apis(vec![remote("v1"), Arc::new(absent)]));
         assert_eq!(undiscovered, ["b.io/v1: the aggregated API server has not responded yet"]);
 

@@ -133,7 +133,10 @@ pub async fn handle(
         Route::Remote(info) => aggregator::forward(&app, &identity, &info, request).await,
         Route::Swagger => discovery::swagger(&app.kinds, &app.caches, headers).await,
         Route::OpenApiIndex => discovery::openapi_index(&app.kinds, &app.caches, headers),
-        Route::OpenApi { document } => discovery::openapi(&app.kinds, &app.caches, document, headers).await,
+        Route::OpenApi { document } => match Box::pin(aggregator::openapi_document(&app, &document)).await {
+            Some(response) => response,
+            None => discovery::openapi(&app.kinds, &app.caches, document, headers).await,
+        },
         Route::Resource(target) => {
             let accept = header_text(headers, header::ACCEPT);
             let is_proxied = target.is_proxied();

@@ -61,6 +61,7 @@ mod tests {
                 spec: Value::Null,
                 resources: Vec::new(),
                 available,
+                has_openapi: false,
             };
             metrics.observe(&[Arc::new(api)]);
         }

@@ -79,6 +79,7 @@ fn discovery_entry(version: &str) -> AggregatedApi {
         spec: Value::Null,
         resources,
         available: true,
+        has_openapi: false,
     }
 }
 

@@ -509,6 +509,7 @@ mod tests {
             spec: serde_json::json!({}),
             resources: Vec::new(),
             available: true,
+            has_openapi: false,
         };
         kinds::catalog::built_in().with_aggregated_apis(vec![Arc::new(remote)])
     });

@@ -32,6 +32,15 @@ pub struct AggregatedApi {
     pub resources: Vec<Value>,
     /// Whether the last discovery request succeeded.
     pub available: bool,
+    /// Whether its server has an OpenAPI v3 document for it.
+    pub has_openapi: bool,
+}
+
+impl AggregatedApi {
+    /// Without a leading slash, as in the OpenAPI index.
+    pub fn path(&self) -> String {
+        format!("apis/{}/{}", self.group, self.version)
+    }
 }
 
 static BUILT_IN: LazyLock<Arc<Catalog>> =

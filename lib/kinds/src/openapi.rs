@@ -50,7 +50,11 @@ pub fn index(catalog: &Catalog, hash: impl Fn(&[&Arc<Kind>]) -> String) -> Value
         let url = format!("/openapi/v3/{path}?hash={}", hash(&kinds));
         (path, json!({ "serverRelativeURL": url }))
     };
-    json!({ "paths": documents(catalog).into_iter().map(url).collect::<Map<_, _>>() })
+    let mut paths: Map<_, _> = documents(catalog).into_iter().map(url).collect();
+    for remote in catalog.aggregated_apis().iter().filter(|remote| remote.has_openapi) {
+        paths.insert(remote.path(), json!({ "serverRelativeURL": format!("/openapi/v3/{}", remote.path()) }));
+    }
+    json!({ "paths": paths })
 }
 
 /// Builds the v3 document at a path such as `apis/<group>/<version>`, if there is one.
