@@ -12,7 +12,7 @@ use k8s_openapi::{
 use serde_json::{Value, json};
 use shared::{
     resource_claim::{
-        DELETE_PROTECTION_FINALIZER, MAX_CONSUMERS, POD_CLAIM_NAME_ANNOTATION, consumers, is_allocated,
+        DELETE_PROTECTION_FINALIZER, MAX_CONSUMERS, POD_CLAIM_NAME_ANNOTATION, consumers, is_allocated, is_not_needed,
         is_reserved_for, name_of, pod_consumer,
     },
     views::pod::Pod,
@@ -46,6 +46,10 @@ pub fn plan_pod(
     let mut statuses = Vec::new();
     for claim in pod.spec.iter().flat_map(|spec| spec.resource_claims.iter().flatten()) {
         let Some(template_name) = &claim.resource_claim_template_name else { continue };
+        if is_not_needed(claim, recorded) {
+            statuses.push(json!({"name": claim.name}));
+            continue;
+        }
         let is_for_claim =
             |owned: &&Arc<ResourceClaim>| object::annotation(&***owned, POD_CLAIM_NAME_ANNOTATION) == Some(&claim.name);
         if let Some(owned) = owned.iter().find(is_for_claim) {
@@ -177,7 +181,8 @@ pub fn references_claim(pod: &Pod, claim: &str) -> bool {
 pub fn claims(pod: &Pod) -> impl Iterator<Item = &str> {
     let statuses = pod.status.as_ref().and_then(|status| status.resource_claim_statuses.as_deref());
     let claims = pod.spec.iter().flat_map(|spec| spec.resource_claims.iter().flatten());
-    claims.filter_map(move |claim| name_of(claim, statuses))
+    let extended = pod.status.iter().flat_map(|status| &status.extended_resource_claim_status);
+    claims.filter_map(move |claim| name_of(claim, statuses)).chain(extended.map(|status| &*status.resource_claim_name))
 }
 
 #[cfg(test)]

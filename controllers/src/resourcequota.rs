@@ -10,7 +10,10 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ResourceQuota;
 use kinds::{
     kind::Kind,
-    policy::quota::{Amounts, amounts, consumer_of, grace_period_end, matches_scopes, usage},
+    policy::quota::{
+        Amounts, DEVICE_CLASSES, RESOURCE_CLAIMS, amounts, consumer_of, extended_resource_usage, grace_period_end,
+        matches_scopes, usage,
+    },
 };
 use serde_json::{Map, Value, json};
 
@@ -25,6 +28,15 @@ pub struct Input<'a> {
     pub now: Timestamp,
 }
 
+impl Input<'_> {
+    fn objects_of(&self, resource: (&str, &str)) -> &[Value] {
+        self.objects
+            .iter()
+            .find(|(kind, _)| (&*kind.group, &*kind.plural) == resource)
+            .map_or(&[], |(_, objects)| objects)
+    }
+}
+
 /// Returns whether `spec.hard` differs from `status.hard`.
 pub fn needs_sync(quota: &ResourceQuota) -> bool {
     let limits = |hard: Option<&_>| amounts(&json!({"hard": hard.map(value)}), "hard");
@@ -34,8 +46,12 @@ pub fn needs_sync(quota: &ResourceQuota) -> bool {
 
 /// Returns the group and plural of each resource that a quota counts.
 pub fn counted_resources(quota: &ResourceQuota) -> BTreeSet<(&str, &str)> {
-    let hard = quota.spec.iter().flat_map(|spec| spec.hard.iter().flatten());
-    hard.map(|(resource, _)| consumer_of(resource)).collect()
+    let mut hard = quota.spec.iter().flat_map(|spec| spec.hard.iter().flatten());
+    let mut counted: BTreeSet<_> = hard.clone().map(|(resource, _)| consumer_of(resource)).collect();
+    if hard.any(|(resource, _)| resource.starts_with("requests.") && resource.contains('/')) {
+        counted.extend([RESOURCE_CLAIMS, DEVICE_CLASSES]);
+    }
+    counted
 }
 
 pub fn plan(input: &Input<'_>) -> Plan {
@@ -46,7 +62,16 @@ pub fn plan(input: &Input<'_>) -> Plan {
     let mut next_expiry: Option<i64> = None;
     for (kind, objects) in input.objects {
         for object in objects.iter().filter(|object| matches_scopes(&spec, kind, object)) {
-            for (resource, amount) in usage(kind, object, now) {
+            let mut amounts = usage(kind, object, now);
+            if (&*kind.group, &*kind.plural) == RESOURCE_CLAIMS {
+                amounts.extend(extended_resource_usage(
+                    object,
+                    input.objects_of(DEVICE_CLASSES),
+                    input.objects_of(("", "pods")),
+                    now,
+                ));
+            }
+            for (resource, amount) in amounts {
                 if let Some(sum) = used.get_mut(&resource) {
                     *sum = *sum + amount;
                 }

@@ -60,6 +60,9 @@ pub fn decide(snapshot: &Snapshot, pod: &PodInfo, cursor: &mut Cursor) -> Decisi
                     break;
                 }
             }
+            Err(rejection) if rejection.ends_cycle => {
+                return Decision::Unschedulable(rejection.message.into_owned(), RequeueOn::NodeChange);
+            }
             Err(rejection) => {
                 requeue_on = requeue_on.max(rejection.requeue_on);
                 for message in std::iter::once(rejection.message).chain(rejection.further_messages) {

@@ -4,10 +4,11 @@
 //! - [`inventory`], pure: the devices of all drivers; [`capacity`]: consumable capacity of shared devices
 //! - [`select`], pure: which devices match a request
 //! - [`allocate`](mod@allocate), pure: which devices a pod's claims get on a node
+//! - [`extended_resources`], pure: the claim for a pod's extended resources
 //! - this file: the state of a pod's claims for one scheduling cycle
 //! - `bind`: the writes before the pod is bound; `binding_conditions`: what it then waits for
 //!
-//! Invariant: no device resources are watched until a pod has a claim.
+//! Invariant: no device resources are watched until a pod has a claim or an extended resource.
 //!
 //! Invariant: allocated devices count as taken from the decision until the cache shows the allocation, or the write has
 //! certainly failed.
@@ -16,6 +17,7 @@ pub mod allocate;
 mod bind;
 mod binding_conditions;
 pub mod capacity;
+pub mod extended_resources;
 pub mod inventory;
 pub mod select;
 
@@ -24,28 +26,33 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use api::scheduling::node_affinity::Node;
-use client::{Cache, Change, CheckedCache, Client, Key, Object, object};
-use k8s_openapi::api::resource::v1::{AllocationResult, DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice};
-use tokio::{sync::mpsc, task::JoinSet};
-
 use allocate::{AllocationProblem, Request, allocate, devices};
+use api::scheduling::extended_resources::claim_name;
 use bind::can_release;
+pub use bind::{delete_stale_claim, record_extended_claim, release_claims, reserve_claims};
+pub use binding_conditions::{BindingFailure, has_binding_conditions, wait_until_ready};
 use capacity::Share;
+use client::{Cache, Change, CheckedCache, Client, Key, Object, object};
 use inventory::{Inventory, id};
+use k8s_openapi::api::resource::v1::{AllocationResult, DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice};
 use select::{DeviceAlternative, SelectorCache};
 use shared::{
     resource_claim::{
-        MAX_CONSUMERS, POD_CLAIM_NAME_ANNOTATION, allocated_devices, consumers, is_allocated, is_reserved_for, name_of,
-        requested_devices,
+        MAX_CONSUMERS, POD_CLAIM_NAME_ANNOTATION, allocated_devices, consumers, is_allocated, is_not_needed,
+        is_reserved_for, name_of, requested_devices,
     },
     views::pod::Pod,
 };
+use tokio::{sync::mpsc, task::JoinSet};
 
-use crate::prefilter::PreFilterError::{self, ClaimPending, Unschedulable};
-
-pub use bind::{release_claims, reserve_claims};
-pub use binding_conditions::{BindingFailure, has_binding_conditions, wait_until_ready};
+use self::{allocate::AllocationError, extended_resources::ExtendedResources};
+use crate::{
+    node_info::NodeFacts,
+    prefilter::{
+        PreFilterError,
+        PreFilterError::{ClaimPending, Unschedulable},
+    },
+};
 
 /// Capacity of the channel of changes to the scheduler. Senders wait when it is full.
 const CHANGE_BUFFER: usize = 64;
@@ -66,7 +73,7 @@ pub fn pod_claims(pod: &Pod) -> Vec<PodClaim> {
         name: name_of(claim, statuses).map(str::to_owned),
         is_generated: claim.resource_claim_template_name.is_some(),
     };
-    claims.map(claim).collect()
+    claims.filter(|claim| !is_not_needed(claim, statuses)).map(claim).collect()
 }
 
 /// A pod that has claims.
@@ -86,6 +93,8 @@ pub struct ClaimState {
     tainted_devices: Vec<usize>,
     /// Whether a binding condition of an allocated claim failed or timed out.
     binding_failed: bool,
+    /// The claim and the requests for these resources are the last in `problem`.
+    pub extended: ExtendedResources,
     problem: AllocationProblem,
 }
 
@@ -100,29 +109,41 @@ impl PartialEq for ClaimState {
 pub type ClaimAllocation = (Arc<ResourceClaim>, Option<AllocationResult>);
 
 impl ClaimState {
-    pub fn check(&self, node: Node<'_>) -> Result<(), String> {
+    pub fn check(&self, facts: &NodeFacts) -> Result<(), AllocationError> {
+        let node = facts.as_affinity_node();
         let is_on_node = |claim: &Arc<ResourceClaim>| {
             let allocation = claim.status.as_ref().and_then(|status| status.allocation.as_ref());
             let nodes = allocation.and_then(|allocation| allocation.node_selector.as_ref());
             nodes.is_none_or(|nodes| nodes.node_selector_terms.iter().any(|term| node.matches(term)))
         };
         if !self.allocated_claims.iter().all(is_on_node) {
-            return Err("resourceclaim not available on the node".to_owned());
+            return Err(AllocationError::Unavailable("resourceclaim not available on the node".to_owned()));
         }
         if self.binding_failed {
-            return Err("resourceclaim has devices that cannot be made ready".to_owned());
+            return Err(AllocationError::Unavailable("resourceclaim has devices that cannot be made ready".to_owned()));
         }
         if self.tainted_devices.iter().any(|index| self.problem.inventory.devices[*index].may_be_on(node.name)) {
-            return Err("resourceclaim has tainted devices".to_owned());
+            return Err(AllocationError::Unavailable("resourceclaim has tainted devices".to_owned()));
         }
-        if self.problem.requests.is_empty() { Ok(()) } else { allocate(&self.problem, node).map(drop) }
+        if self.problem.requests.is_empty() { Ok(()) } else { self.allocate(facts).map(drop) }
+    }
+
+    fn allocate(&self, facts: &NodeFacts) -> Result<Vec<AllocationResult>, AllocationError> {
+        let extended = self.extended.requests.iter().zip(self.problem.requests.len() - self.extended.requests.len()..);
+        let skipped = extended.filter(|(request, _)| !self.extended.provides(&request.resource, &facts.allocatable));
+        allocate(&self.problem, &skipped.map(|(_, index)| index).collect::<Vec<_>>(), facts.as_affinity_node())
     }
 
     /// Returns the claims to reserve and allocate for a pod on a node.
-    pub fn allocations(&self, pod_uid: &str, node: Node<'_>) -> Result<Vec<ClaimAllocation>, String> {
+    pub fn allocations(&self, pod_uid: &str, facts: &NodeFacts) -> Result<Vec<ClaimAllocation>, AllocationError> {
         let unreserved = self.allocated_claims.iter().filter(|claim| !is_reserved_for(claim, pod_uid));
         let unreserved = unreserved.map(|claim| (Arc::clone(claim), None));
-        let new = self.problem.claims.iter().cloned().zip(allocate(&self.problem, node)?.into_iter().map(Some));
+        let mut claims = self.problem.claims.clone();
+        if !self.extended.requests.is_empty() {
+            claims.pop();
+            claims.extend(self.extended.on_node(&facts.allocatable).claim());
+        }
+        let new = claims.into_iter().zip(self.allocate(facts)?.into_iter().map(Some));
         Ok(unreserved.chain(new).collect())
     }
 
@@ -176,7 +197,7 @@ impl DraManager {
     }
 
     /// Resolves a pod's claims. The first call starts the caches.
-    pub fn resolve(&mut self, pod: Claimant<'_>) -> Result<Arc<ClaimState>, PreFilterError> {
+    pub fn resolve(&mut self, pod: Claimant<'_>, object: Option<&Pod>) -> Result<Arc<ClaimState>, PreFilterError> {
         let (client, changed) = (&self.client, &self.change_sender);
         let Caches { claims, classes, slices, rules, .. } =
             self.caches.get_or_insert_with(|| start_caches(client, changed));
@@ -194,8 +215,15 @@ impl DraManager {
             || pending.iter().flat_map(|allocations| allocations.iter()).filter(|(_, allocation)| allocation.is_some());
         let (mut allocated, mut unallocated, mut requests) = (Vec::new(), Vec::new(), Vec::new());
         let (mut tainted, mut has_failed, now) = (Vec::new(), false, binding_conditions::now());
-        for pod_claim in pod.claims {
-            let claim = find_claim(claims, pod, pod_claim)?;
+        if let Some(stale) = claims.get(&pod.key.namespace, &claim_name(&pod.key.name, pod.uid))
+            && object::controller(&*stale).is_some_and(|owner| owner.uid == pod.uid)
+        {
+            return Err(PreFilterError::StaleClaim(stale));
+        }
+        let extended = object.map(|object| ExtendedResources::new(object, &classes.list())).unwrap_or_default();
+        let listed = pod.claims.iter().map(|pod_claim| find_claim(claims, pod, pod_claim));
+        for claim in listed.chain(extended.claim().map(Ok)) {
+            let claim = claim?;
             if is_allocated(&claim) {
                 if !is_reserved_for(&claim, pod.uid) && consumers(&claim).len() >= MAX_CONSUMERS {
                     return Err(Unschedulable("resourceclaim in use".to_owned()));
@@ -211,7 +239,7 @@ impl DraManager {
                 allocated.push(claim);
                 continue;
             }
-            if assumed().any(|(other, _)| object::uid(&**other) == object::uid(&*claim)) {
+            if assumed().any(|(other, _)| Key::of(&**other) == Key::of(&*claim)) {
                 return Err(ClaimPending);
             }
             self.selector_cache.start_claim(&claim, now);
@@ -275,6 +303,7 @@ impl DraManager {
             allocated_claims: allocated,
             tainted_devices: tainted,
             binding_failed: has_failed,
+            extended,
             problem,
         }))
     }

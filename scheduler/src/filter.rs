@@ -6,6 +6,7 @@ use api::{scheduling::taint::tolerates, well_known::UNSCHEDULABLE_TAINT};
 use k8s_openapi::api::core::v1::{NodeSelectorTerm, Taint};
 
 use crate::{
+    dra::allocate::AllocationError,
     inter_pod::Candidate,
     node_affinity::{selects, untolerated},
     node_info::{NodeFacts, NodeInfo},
@@ -20,6 +21,8 @@ pub struct Rejection {
     /// The texts for further resources that are insufficient, too.
     pub further_messages: Vec<Cow<'static, str>>,
     pub requeue_on: RequeueOn,
+    /// Whether the pod may go to no other node either.
+    pub ends_cycle: bool,
 }
 
 /// What kind of cluster change could make a rejected node feasible, and so must happen before a retry.
@@ -33,7 +36,7 @@ pub enum RequeueOn {
 
 impl RequeueOn {
     fn reject(self, message: impl Into<Cow<'static, str>>) -> Rejection {
-        Rejection { message: message.into(), further_messages: Vec::new(), requeue_on: self }
+        Rejection { message: message.into(), further_messages: Vec::new(), requeue_on: self, ends_cycle: false }
     }
 
     fn reject_unless(self, passes: bool, message: &'static str) -> Result<(), Rejection> {
@@ -110,8 +113,11 @@ fn declared_features(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Resu
 }
 
 fn devices(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), Rejection> {
-    let checked = pod.devices.as_ref().map_or(Ok(()), |claim_state| claim_state.check(facts.as_affinity_node()));
-    checked.map_err(|message| RequeueOn::NodeOrPodChange.reject(message))
+    let checked = pod.devices.as_ref().map_or(Ok(()), |claim_state| claim_state.check(facts));
+    checked.map_err(|error| Rejection {
+        ends_cycle: matches!(error, AllocationError::Selector(_)),
+        ..RequeueOn::NodeOrPodChange.reject(error.to_string())
+    })
 }
 
 fn volume_restrictions(_: &PodInfo, Candidate { inter_pod, .. }: &Candidate) -> Result<(), Rejection> {
@@ -171,7 +177,9 @@ fn insufficient_resources<'a>(
         ("Insufficient ephemeral-storage", resources.map(|resources| resources.ephemeral_storage)),
     ];
     let basic = basic.into_iter().filter_map(move |(message, amounts)| Some(remedy_for(amounts)?.reject(message)));
-    basic.chain(pod.requests.extended.keys().filter_map(move |name| {
+    let is_from_dra =
+        |name: &str| pod.devices.as_ref().is_some_and(|state| state.extended.provides(name, &facts.allocatable));
+    basic.chain(pod.requests.extended.keys().filter(move |name| !is_from_dra(name)).filter_map(move |name| {
         let amounts = resources.map(|resources| resources.extended.get(name).copied().unwrap_or(0));
         Some(remedy_for(amounts)?.reject(format!("Insufficient {name}")))
     }))

@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc};
 use api::{
     meta::selector,
     pod::is_sidecar,
-    scheduling::{declared_features, host_port::HostPort},
+    scheduling::{declared_features, extended_resources::claim_name, host_port::HostPort},
 };
 use client::{Key, object};
 use k8s_openapi::api::core::v1::{NodeAffinity, Toleration};
@@ -67,6 +67,10 @@ pub struct PodInfo {
 pub struct CachedPod(Option<Arc<Pod>>);
 
 impl CachedPod {
+    pub fn get(&self) -> Option<&Pod> {
+        self.0.as_deref()
+    }
+
     pub fn labels(&self) -> Option<&selector::Labels> {
         self.0.as_ref()?.metadata.labels.as_ref()
     }
@@ -153,10 +157,17 @@ impl PodInfo {
         self.key.namespace == namespace && self.volume_claims.iter().any(|claim| claim == name)
     }
 
+    /// Returns whether it has ResourceClaims or extended resources.
+    pub fn may_need_dra(&self) -> bool {
+        !self.device_claims.is_empty() || self.requests.extended.keys().any(|name| name.contains('/'))
+    }
+
     /// Returns whether it uses this ResourceClaim.
     pub fn has_device_claim(&self, claim: &Key) -> bool {
         let has_name = |pod_claim: &PodClaim| pod_claim.name.as_ref() == Some(&claim.name);
-        self.key.namespace == claim.namespace && self.device_claims.iter().any(has_name)
+        self.key.namespace == claim.namespace
+            && self.may_need_dra()
+            && (self.device_claims.iter().any(has_name) || claim.name == claim_name(&self.key.name, &self.uid))
     }
 
     /// Returns whether an affinity term matches this pod.

@@ -171,7 +171,7 @@ impl SchedulingQueue {
     pub fn wake_on_resource_claim(&mut self, claim: Option<&Key>) {
         self.wake_where(|pod, _| match claim {
             Some(claim) => pod.has_device_claim(claim),
-            None => !pod.device_claims.is_empty(),
+            None => pod.may_need_dra(),
         });
     }
 

@@ -291,6 +291,12 @@ impl Scheduler {
                     self.reject_everywhere(pod, &message);
                     continue;
                 }
+                Err(PreFilterError::StaleClaim(claim)) => {
+                    self.queue.park(&pod.key, RequeueOn::NodeOrPodChange);
+                    let client = self.client.clone();
+                    self.spawn_release(async move { dra::delete_stale_claim(&client, pod.as_claimant(), claim).await });
+                    continue;
+                }
                 Err(PreFilterError::NotSynced(_) | PreFilterError::ClaimPending) => {
                     self.queue.park(&pod.key, RequeueOn::NodeOrPodChange);
                     continue;
@@ -337,8 +343,8 @@ impl Scheduler {
             let others = self.snapshot.pods().filter(|other| other.key != pod.key);
             pod.volumes = Some(Arc::new(self.caches.volumes.resolve(pod, is_node, others)?));
         }
-        if !pod.device_claims.is_empty() {
-            pod.devices = Some(self.devices.resolve(pod.as_claimant())?);
+        if pod.may_need_dra() {
+            pod.devices = Some(self.devices.resolve(pod.as_claimant(), pod.object.get())?);
         }
         Ok(())
     }
@@ -352,6 +358,14 @@ impl Scheduler {
                 return self.reject_everywhere(pod, &message);
             }
         };
+        let extended_claim = pod
+            .devices
+            .as_ref()
+            .and_then(|state| state.extended.on_node(&self.facts_of(&node)?.allocatable).pod_status());
+        if let Some(status) = &extended_claim {
+            pod.device_claims
+                .push(dra::PodClaim { name: Some(status.resource_claim_name.clone()), is_generated: false });
+        }
         (pod.node, pod.devices, pod.volumes) = (Some(node.clone()), None, None);
         self.clear_nomination(&pod.key, Some(&node));
         self.place(pod.clone());
@@ -361,6 +375,10 @@ impl Scheduler {
         self.bindings.spawn(async move {
             if let Err(error) = dra::reserve_claims(&client, pod.as_claimant(), &allocations).await {
                 attempt.failed(now());
+                // A ResourceQuota or an admission policy may refuse the claim.
+                if extended_claim.is_some() && !error.is_transient() && !error.is_conflict() {
+                    reporter.unschedulable(pod.clone(), format!("create claim for extended resources: {error}"));
+                }
                 return Binding { pod, result: Err(BindError::Api(error)) };
             }
             if dra::has_binding_conditions(&allocations) {
@@ -372,10 +390,14 @@ impl Scheduler {
             let waiter = waiting.upgrade();
             let ready = dra::wait_until_ready(&client, pod.as_claimant()).await;
             drop(waiter);
-            let result = match ready {
-                Ok(()) => client.bind(&pod.key, &pod.uid, &node).await.map_err(BindError::Api),
-                Err(failure) => Err(BindError::DevicesNotReady(failure)),
+            let bind = async {
+                ready.map_err(BindError::DevicesNotReady)?;
+                if let Some(status) = &extended_claim {
+                    dra::record_extended_claim(&client, pod.as_claimant(), status).await.map_err(BindError::Api)?;
+                }
+                client.bind(&pod.key, &pod.uid, &node).await.map_err(BindError::Api)
             };
+            let result = bind.await;
             match result {
                 Ok(()) => attempt.scheduled(now()),
                 Err(_) => attempt.failed(now()),
@@ -387,9 +409,12 @@ impl Scheduler {
     /// Allocates a pod's devices on its node. They count as taken until the returned value is dropped.
     fn allocate_devices(&mut self, pod: &PodInfo, node: &str) -> Result<Arc<Vec<dra::ClaimAllocation>>, String> {
         let Some(claim_state) = &pod.devices else { return Ok(Arc::default()) };
-        let facts = self.snapshot.slot_of(node).and_then(|slot| self.snapshot.slots()[slot].facts.as_ref());
-        let allocations = claim_state.allocations(&pod.uid, facts.ok_or("the node is gone")?.as_affinity_node())?;
-        Ok(self.devices.assume(allocations))
+        let allocations = claim_state.allocations(&pod.uid, self.facts_of(node).ok_or("the node is gone")?);
+        Ok(self.devices.assume(allocations.map_err(|error| error.to_string())?))
+    }
+
+    fn facts_of(&self, node: &str) -> Option<&NodeFacts> {
+        self.snapshot.slots()[self.snapshot.slot_of(node)?].facts.as_ref()
     }
 
     /// Releases the devices of a pod that fits on none of their nodes, so that it can get others.
@@ -398,15 +423,19 @@ impl Scheduler {
         if !claims.is_empty() {
             tracing::info!(pod = %pod.key, "releasing devices: the pod fits on none of their nodes");
             let (client, uid) = (self.client.clone(), pod.uid.clone());
-            self.claim_writes.spawn(async move {
-                let released = dra::release_claims(&client, &uid, &claims).await;
-                if let Err(error) = &released {
-                    tracing::debug!(%error, "failed to release devices; retrying");
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
-                released.is_ok()
-            });
+            self.spawn_release(async move { dra::release_claims(&client, &uid, &claims).await });
         }
+    }
+
+    fn spawn_release(&mut self, release: impl Future<Output = client::Result<()>> + Send + 'static) {
+        self.claim_writes.spawn(async move {
+            let released = release.await;
+            if let Err(error) = &released {
+                tracing::debug!(%error, "failed to release devices; retrying");
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            released.is_ok()
+        });
     }
 
     /// Sets the selected node on a pod's unbound claims. Once they are bound, only that node is feasible.

@@ -96,6 +96,7 @@ struct ReferenceFields {
 #[serde(rename_all = "camelCase", default)]
 struct Status {
     resource_claim_statuses: Value,
+    extended_resource_claim_status: Value,
 }
 
 #[derive(Default, PartialEq, Deserialize)]
@@ -137,7 +138,9 @@ pub fn references(pod: &Value) -> Vec<ReferencedObject> {
             .map(|_| ephemeral_claim_name(api::meta::name(pod), str_field(volume, "name")));
         collector.add_reference(ReferenceKind::Claim, name.as_deref());
     }
-    for claim in list(&spec["resourceClaims"]).chain(list(&pod["status"]["resourceClaimStatuses"])) {
+    let generated =
+        list(&pod["status"]["resourceClaimStatuses"]).chain([&pod["status"]["extendedResourceClaimStatus"]]);
+    for claim in list(&spec["resourceClaims"]).chain(generated) {
         collector.add_reference(ReferenceKind::DeviceClaim, claim["resourceClaimName"].as_str());
     }
     collector.references

@@ -88,6 +88,7 @@ impl ResourceQuotaController {
         if !depends_on_content(kind) {
             return Ok(vec![Value::Null; self.client.list_metadata(kind, namespace).await?.items.len()]);
         }
+        let namespace = if kind.namespaced() { namespace } else { "" };
         let path = ObjectRef::named(Resource::of_kind(kind), namespace, "").path();
         let mut list: Value = self.client.call(Method::GET, path, None).await?;
         Ok(list["items"].as_array_mut().map(std::mem::take).unwrap_or_default())

@@ -50,8 +50,8 @@ pub struct Choice {
     pub matches: Vec<bool>,
     /// Which matching devices are unusable: tainted, or with a request policy that rules out the requested capacity.
     pub unusable: Vec<bool>,
-    /// The first selector evaluation error.
-    pub error: Option<String>,
+    /// The devices for which a selector failed, by inventory index.
+    pub errors: HashMap<usize, String>,
 }
 
 /// One request of a claim, with its alternatives in order of preference.
@@ -74,8 +74,21 @@ pub struct AllocationProblem {
     pub requests: Vec<Request>,
 }
 
-/// Allocates devices for all claims, in claim order, or explains why that is impossible.
-pub fn allocate(problem: &AllocationProblem, node: Node<'_>) -> Result<Vec<AllocationResult>, String> {
+#[derive(Debug, thiserror::Error)]
+pub enum AllocationError {
+    #[error("{0}")]
+    Unavailable(String),
+    /// The pod then goes to no node, so that the mistake is noticed.
+    #[error("{0}")]
+    Selector(String),
+}
+
+/// Allocates devices for all claims, in claim order. The requests at the indexes `skipped` get none.
+pub fn allocate(
+    problem: &AllocationProblem,
+    skipped: &[usize],
+    node: Node<'_>,
+) -> Result<Vec<AllocationResult>, AllocationError> {
     let accessible = problem.inventory.accessible_from(node);
     let (used, shares) = (HashSet::new(), HashMap::new());
     let is_shared = accessible.iter().any(|item| problem.inventory.devices[*item].is_shared());
@@ -86,21 +99,24 @@ pub fn allocate(problem: &AllocationProblem, node: Node<'_>) -> Result<Vec<Alloc
         used,
         shares,
         picked: Vec::new(),
+        skipped,
         tries: 0,
         error: None,
+        selector_error: None,
     };
-    if search.allocate_request(0) {
+    let is_allocated = search.allocate_request(0);
+    if let Some(message) = search.selector_error {
+        return Err(AllocationError::Selector(message));
+    }
+    if is_allocated {
         let claims = problem.claims.iter().enumerate();
         return Ok(claims.map(|(index, claim)| search.result(index, claim, node.name)).collect());
     }
-    let choices = || problem.requests.iter().flat_map(|request| &request.choices);
-    Err(match search.error {
+    Err(AllocationError::Unavailable(match search.error {
         _ if search.tries > MAX_TRIES => "timed out trying to allocate devices".to_owned(),
         Some(message) => message,
-        None => {
-            choices().find_map(|entry| entry.error.clone()).unwrap_or_else(|| "cannot allocate all claims".to_owned())
-        }
-    })
+        None => "cannot allocate all claims".to_owned(),
+    }))
 }
 
 /// One alternative of one request, as indexes into the problem.
@@ -128,14 +144,19 @@ struct Search<'a> {
     used: HashSet<usize>,
     shares: HashMap<usize, Vec<Share>>,
     picked: Vec<PickedDevice>,
+    skipped: &'a [usize],
     tries: usize,
     error: Option<String>,
+    selector_error: Option<String>,
 }
 
 impl Search<'_> {
     /// Satisfies this request and all later ones.
     fn allocate_request(&mut self, request: usize) -> bool {
         let Some(Request { choices, .. }) = self.problem.requests.get(request) else { return true };
+        if self.skipped.contains(&request) {
+            return self.allocate_request(request + 1);
+        }
         (0..choices.len()).any(|choice| match choices[choice].count {
             Count::Exactly(count) => self.pick(ChoiceId { request, choice }, count, 0),
             Count::All => self.pick_all(ChoiceId { request, choice }),
@@ -158,6 +179,9 @@ impl Search<'_> {
                 return false;
             }
             let device_index = self.accessible[index];
+            if !problem.exclusively_allocated.contains(&device_index) && self.has_selector_error(id, device_index) {
+                return false;
+            }
             if problem.inventory.devices[device_index].is_pool_complete && self.try_pick(id, device_index) {
                 if self.pick(
                     id,
@@ -174,6 +198,9 @@ impl Search<'_> {
 
     /// Picks all matching devices. Fails if any is unavailable.
     fn pick_all(&mut self, id: ChoiceId) -> bool {
+        if self.accessible.clone().into_iter().any(|device_index| self.has_selector_error(id, device_index)) {
+            return false;
+        }
         let (problem, before) = (self.problem, self.picked.len());
         let choice = self.choice(id);
         let matching: Vec<usize> = self.accessible.iter().copied().filter(|item| choice.matches[*item]).collect();
@@ -199,6 +226,14 @@ impl Search<'_> {
             self.undo_pick();
         }
         false
+    }
+
+    /// Whether a selector has failed, for this device or for one that the search reached earlier.
+    fn has_selector_error(&mut self, id: ChoiceId, device_index: usize) -> bool {
+        if self.selector_error.is_none() {
+            self.selector_error = self.choice(id).errors.get(&device_index).cloned();
+        }
+        self.selector_error.is_some()
     }
 
     /// Whether a request may get `count` more devices. Records the reason if not.

@@ -2,13 +2,19 @@
 
 use std::{sync::Arc, time::Duration};
 
-use client::{CheckedCache, Client, Patch, object};
+use client::{CheckedCache, Client, DeleteOptions, Key, Patch, object};
 use k8s_openapi::{
-    api::resource::v1::{AllocationResult, ResourceClaim},
+    api::{
+        core::v1::PodExtendedResourceClaimStatus,
+        resource::v1::{AllocationResult, ResourceClaim},
+    },
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use serde_json::{Value, json};
-use shared::resource_claim::{DELETE_PROTECTION_FINALIZER, consumers, is_allocated, is_reserved_for, pod_consumer};
+use shared::{
+    resource_claim::{DELETE_PROTECTION_FINALIZER, consumers, is_allocated, is_reserved_for, pod_consumer},
+    views::pod::Pod,
+};
 
 use super::{ClaimAllocation, Claimant, binding_conditions::now};
 
@@ -37,6 +43,10 @@ async fn reserve_claim(
 ) -> client::Result<()> {
     let (namespace, name) = (object::namespace(&**claim), object::name(&**claim));
     let mut claim = ResourceClaim::clone(claim);
+    // The claim for extended resources does not exist yet.
+    if claim.metadata.resource_version.is_none() {
+        claim = client.create(&claim).await?;
+    }
     let mut tries = 0;
     loop {
         // `Ok(Ok(_))` is the written claim. `Ok(Err(_))` is a conflict, with the latest version of the claim.
@@ -111,6 +121,29 @@ async fn write_reservation(
     }
     let patch = json!({"metadata": {"resourceVersion": version}, "status": status});
     client.patch_status(namespace, name, &Patch::Merge(patch)).await
+}
+
+/// Names the claim of the extended resources in the pod's status, for its node.
+pub async fn record_extended_claim(
+    client: &Client,
+    pod: Claimant<'_>,
+    status: &PodExtendedResourceClaimStatus,
+) -> client::Result<()> {
+    let patch = Patch::Merge(json!({"metadata": {"uid": pod.uid}, "status": {"extendedResourceClaimStatus": status}}));
+    client.patch_status::<Pod>(&pod.key.namespace, &pod.key.name, &patch).await.map(drop)
+}
+
+/// Deletes the claim of a pod's extended resources, unless a binding that seemed to fail has succeeded.
+pub async fn delete_stale_claim(client: &Client, pod: Claimant<'_>, claim: Arc<ResourceClaim>) -> client::Result<()> {
+    let Key { namespace, name } = pod.key;
+    if client.get::<Pod>(namespace, name).await?.spec.and_then(|spec| spec.node_name).is_some() {
+        return Ok(());
+    }
+    release_claims(client, pod.uid, &[Arc::clone(&claim)]).await?;
+    client
+        .delete::<ResourceClaim>(namespace, object::name(&*claim), &DeleteOptions::uid(object::uid(&*claim)))
+        .await
+        .map(drop)
 }
 
 /// Returns whether an unscheduled pod may release a claim: it is reserved for this pod or for none.

@@ -45,7 +45,7 @@ pub struct SelectorCache {
     /// The remaining step budget of the current claim.
     budget: u64,
     now: Timestamp,
-    /// The UIDs of claims that exceeded the budget.
+    /// The claims that exceeded the budget.
     over_budget: HashSet<String>,
 }
 
@@ -60,7 +60,7 @@ impl SelectorCache {
     /// Resets the budget for this claim.
     pub fn start_claim(&mut self, claim: &ResourceClaim, now: Timestamp) {
         self.now = now;
-        self.budget = if self.over_budget.contains(object::uid(claim)) { 0 } else { MAX_STEPS };
+        self.budget = if self.over_budget.contains(&claim_id(claim)) { 0 } else { MAX_STEPS };
     }
 
     /// Computes which devices match an alternative. Returns `None` if the budget is exceeded.
@@ -73,25 +73,24 @@ impl SelectorCache {
     ) -> Option<Choice> {
         let mut fits: Vec<bool> =
             inventory.devices.iter().map(|item| item.has_capacity(&alternative.capacity)).collect();
-        let mut first_error = None;
+        let mut errors = HashMap::new();
         for expression in selectors(&class, &alternative) {
             let (mut slice, mut results, mut index): (_, Matches, usize) = (None, Arc::default(), 0);
-            for (item, fits) in inventory.devices.iter().zip(&mut fits) {
+            for (device_index, (item, fits)) in inventory.devices.iter().zip(&mut fits).enumerate() {
                 if slice.is_none_or(|slice| !Arc::ptr_eq(slice, &item.slice)) {
                     (slice, results, index) = (Some(&item.slice), self.evaluate(expression, &item.slice), 0);
                 }
                 let result = results.get(index).cloned().unwrap_or(Ok(false));
                 index += 1;
                 if *fits && let Err(message) = &result {
-                    let describe_error =
-                        || format!("claim {}, request {}: {expression}: {message}", Key::of(claim), alternative.name);
-                    first_error.get_or_insert_with(describe_error);
+                    let request = format!("claim {}, request {}", Key::of(claim), alternative.name);
+                    errors.insert(device_index, format!("{request}: CEL runtime error: {message}"));
                 }
                 *fits &= result == Ok(true);
             }
         }
         if self.budget == 0 {
-            self.over_budget.insert(object::uid(claim).to_owned());
+            self.over_budget.insert(claim_id(claim));
             return None;
         }
         let is_unusable = |item: &DeviceEntry| {
@@ -101,17 +100,7 @@ impl SelectorCache {
         let unusable = inventory.devices.iter().zip(&fits).map(|(item, fits)| *fits && is_unusable(item)).collect();
         let tolerations = Some(alternative.tolerations.to_vec()).filter(|all| !all.is_empty());
         let DeviceAlternative { name, count, is_admin, capacity, .. } = alternative;
-        Some(Choice {
-            name,
-            count,
-            is_admin,
-            capacity,
-            tolerations,
-            class,
-            matches: fits,
-            unusable,
-            error: first_error,
-        })
+        Some(Choice { name, count, is_admin, capacity, tolerations, class, matches: fits, unusable, errors })
     }
 
     /// Evaluates an expression for a slice's devices, with caching.
@@ -150,6 +139,11 @@ impl SelectorCache {
 fn selectors<'a>(class: &'a DeviceClass, alternative: &DeviceAlternative<'a>) -> impl Iterator<Item = &'a str> {
     let combined = class.spec.iter().flat_map(|spec| spec.selectors.iter().flatten()).chain(alternative.selectors);
     combined.map(|selector| selector.cel.as_ref().map_or("false", |cel| &cel.expression))
+}
+
+/// The claim for extended resources has no UID yet.
+fn claim_id(claim: &ResourceClaim) -> String {
+    claim.metadata.uid.clone().unwrap_or_else(|| Key::of(claim).to_string())
 }
 
 fn slice_id(slice: &ResourceSlice) -> SliceId {

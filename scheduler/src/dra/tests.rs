@@ -63,13 +63,14 @@ fn allocate_on_node(inventory: Inventory, taken: &[&str], devices: Value) -> Str
             claims: vec![claim],
             requests,
         },
+        &[],
         node,
     );
     let describe = |allocation: &AllocationResult| {
         let results = allocation.devices.iter().flat_map(|devices| devices.results.iter().flatten());
         results.map(|item| format!("{}:{}", item.request, item.device)).collect::<Vec<_>>().join(" ")
     };
-    got.map_or_else(|reason| reason, |allocations| allocations.iter().map(describe).collect())
+    got.map_or_else(|reason| reason.to_string(), |allocations| allocations.iter().map(describe).collect())
 }
 
 #[test]
@@ -246,7 +247,7 @@ fn claims_share_device_capacity() {
             claims: vec![claim],
             requests,
         };
-        let got = allocate(&problem, node).ok().map(|all| {
+        let got = allocate(&problem, &[], node).ok().map(|all| {
             let results = all.iter().flat_map(devices);
             results
                 .map(|item| item.consumed_capacity.as_ref().expect("consumed capacity")["bandwidth"].0.clone())
@@ -298,10 +299,16 @@ fn rejects_nodes_with_tainted_or_failed_devices() {
             claims,
             requests,
         };
-        let claim_state =
-            ClaimState { allocated_claims: Vec::new(), tainted_devices: tainted, binding_failed: has_failed, problem };
-        let error_on = |name| {
-            claim_state.check(api::scheduling::node_affinity::Node { name, labels: &labels }).err().unwrap_or_default()
+        let claim_state = ClaimState {
+            allocated_claims: Vec::new(),
+            tainted_devices: tainted,
+            binding_failed: has_failed,
+            extended: ExtendedResources::default(),
+            problem,
+        };
+        let error_on = |name: &str| {
+            let facts = NodeFacts { name: name.to_owned(), labels: labels.clone(), ..NodeFacts::default() };
+            claim_state.check(&facts).err().map(|error| error.to_string()).unwrap_or_default()
         };
         assert_eq!((&*error_on("a"), &*error_on("b")), (on_a, on_b));
     }
@@ -408,4 +415,13 @@ fn claim_gets_at_most_32_devices() {
         let inventory = Inventory::new(vec![slice("a", "a", json!({}), shared.clone())]);
         assert_eq!(allocate_on_node(inventory, &[], json!({ "requests": requests })), expected, "{requests}");
     }
+}
+
+#[test]
+fn selector_error_counts_unless_its_device_is_taken() {
+    let selectors = json!([{"cel": {"expression": "device.attributes['v.com'].model == 'large'"}}]);
+    let devices = json!({"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu", "selectors": selectors}}]});
+    let inventory = || Inventory::new(vec![slice("a", "a", json!({}), json!([{"name": "0"}, gpu("1", "large", 0)]))]);
+    assert!(allocate_on_node(inventory(), &[], devices.clone()).contains("CEL runtime error"));
+    assert_eq!(allocate_on_node(inventory(), &["0"], devices), "r:1");
 }

@@ -134,7 +134,9 @@ fn check_update(node: &str, kind: &Kind, old: &Value, new: &Value) -> Result<(),
             Some(format!("node {node:?} cannot update ownerReferences or finalizers through pod status"))
         }
         // A node must not change these, because naming a claim here would give it access to the claim and its devices.
-        PODS if differ(old, new, "/status/resourceClaimStatuses") => {
+        PODS if differ(old, new, "/status/resourceClaimStatuses")
+            || differ(old, new, "/status/extendedResourceClaimStatus") =>
+        {
             Some(format!("node {node:?} cannot update resource claim statuses"))
         }
         PERSISTENT_VOLUME_CLAIMS if PROTECTED_PVC_FIELDS.iter().any(|pointer| differ(old, new, pointer)) => {
@@ -365,6 +367,7 @@ mod tests {
             ("/metadata/labels/app", json!("hijack"), "cannot update labels"),
             ("/metadata/labels/new", json!("x"), "cannot update labels"),
             ("/metadata/finalizers", json!(["a/b"]), "or finalizers"),
+            ("/status/extendedResourceClaimStatus", json!({"resourceClaimName": "x"}), "claim statuses"),
             ("/status/resourceClaimStatuses", json!([{"name": "c", "resourceClaimName": "x"}]), "claim statuses"),
         ] {
             let mut new = old.clone();

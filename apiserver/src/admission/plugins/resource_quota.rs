@@ -1,15 +1,21 @@
 //! The ResourceQuota admission plugin. Usage is charged in the transaction that writes the object, so concurrent writes
 //! cannot overshoot. The quota controller releases usage.
 
-use api::meta::{
-    self,
-    group_resource::{GroupResource, PERSISTENT_VOLUME_CLAIMS, PODS, SERVICES},
-    quantity::Quantity,
+use api::{
+    json::{items, str_field},
+    meta::{
+        self,
+        group_resource::{GroupResource, PERSISTENT_VOLUME_CLAIMS, PODS, SERVICES},
+        quantity::Quantity,
+    },
 };
 use kinds::{
-    catalog::core,
+    catalog::{built_in, core},
     kind::{Kind, SubresourceAction},
-    policy::quota::{Amounts, amounts, consumer_of, matches_scopes, missing_compute_resources, usage},
+    policy::quota::{
+        Amounts, DEVICE_CLASSES, RESOURCE_CLAIMS, amounts, consumer_of, extended_resource_usage, matches_scopes,
+        missing_compute_resources, usage,
+    },
     status::Status,
 };
 use serde_json::Value;
@@ -43,7 +49,7 @@ fn is_counted(change: &Change<'_>) -> bool {
         && !matches!(change.write.op, WriteOp::Delete(_))
 }
 
-pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     if !is_counted(change) {
         return Ok(());
     }
@@ -52,7 +58,10 @@ pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
         return Ok(());
     }
     let now = clock::seconds();
-    let new_usage = usage(change.kind, &change.new, now);
+    let mut new_usage = usage(change.kind, &change.new, now);
+    if (&*change.kind.group, &*change.kind.plural) == RESOURCE_CLAIMS {
+        new_usage.extend(claim_extended_resources(app, &change.new, now)?);
+    }
     let old_usage = (!change.is_new()).then(|| usage(change.kind, &change.old, now));
     let mut charged: Vec<Value> = Vec::new();
     for quota in quotas.iter() {
@@ -70,6 +79,20 @@ pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
         }
     }
     charged.iter().try_for_each(|quota| change.update_related(core("resourcequotas"), quota))
+}
+
+fn claim_extended_resources(app: &App, claim: &Value, now: i64) -> Result<Amounts, Status> {
+    let (group, plural) = DEVICE_CLASSES;
+    let class_kind = built_in().by_plural(group, "v1", plural).expect("DeviceClasses are built in");
+    let mut classes = Vec::new();
+    for request in items(&claim["spec"]["devices"], "requests") {
+        for option in items(request, "firstAvailable").iter().chain(request.get("exactly")) {
+            classes.extend(app.storage.find(class_kind, "", str_field(option, "deviceClassName"))?);
+        }
+    }
+    let owner = str_field(&claim["metadata"]["ownerReferences"][0], "name");
+    let pod = app.storage.find(core("pods"), meta::namespace(claim), owner)?;
+    Ok(extended_resource_usage(claim, &classes, pod.as_slice(), now))
 }
 
 /// Returns the quota with the usage charged, or `None` if it does not apply.

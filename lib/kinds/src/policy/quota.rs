@@ -10,7 +10,10 @@ use api::{
         time,
     },
     pod,
-    scheduling::pod_requests::Amounts as _,
+    scheduling::{
+        extended_resources::{DEVICE_CLASS_PREFIX, claim_name},
+        pod_requests::Amounts as _,
+    },
     well_known::STORAGE_CLASS_ANNOTATION,
 };
 use serde_json::Value;
@@ -33,7 +36,8 @@ const LEGACY_COUNT_RESOURCES: [&str; 4] = ["configmaps", "replicationcontrollers
 const STORAGE_CLASS_INFIX: &str = ".storageclass.storage.k8s.io/";
 /// Follows the name of a DeviceClass.
 const DEVICE_CLASS_SUFFIX: &str = ".deviceclass.resource.k8s.io/devices";
-const RESOURCE_CLAIMS: (&str, &str) = ("resource.k8s.io", "resourceclaims");
+pub const DEVICE_CLASSES: (&str, &str) = ("resource.k8s.io", "deviceclasses");
+pub const RESOURCE_CLAIMS: (&str, &str) = ("resource.k8s.io", "resourceclaims");
 /// The most devices that one claim can be allocated. A request for all devices is charged this many.
 const MAX_ALLOCATED_DEVICES: i64 = 32;
 const COMPUTE_RESOURCES: [&str; 2] = ["cpu", "memory"];
@@ -61,7 +65,10 @@ pub fn consumer_of(resource: &str) -> (&str, &str) {
 
 /// Returns whether the usage of a kind's objects depends on their content. Others are only counted.
 pub fn depends_on_content(kind: &Kind) -> bool {
-    matches!((&*kind.group, &*kind.plural), ("", "persistentvolumeclaims" | "pods" | "services") | RESOURCE_CLAIMS)
+    matches!(
+        (&*kind.group, &*kind.plural),
+        ("", "persistentvolumeclaims" | "pods" | "services") | RESOURCE_CLAIMS | DEVICE_CLASSES
+    )
 }
 
 /// Returns an object's quota usage. `now` is in seconds since the epoch.
@@ -169,6 +176,34 @@ fn add_device_usage(used: &mut Amounts, spec: &Value) {
         }
         used.add(&worst_case);
     }
+}
+
+/// Returns what a ResourceClaim uses of the extended resources of its classes, beyond [`usage`]. If it was created for
+/// one of `pods`, what that pod is charged is left out.
+pub fn extended_resource_usage(claim: &Value, classes: &[Value], pods: &[Value], now: i64) -> Amounts {
+    let mut devices = Amounts::new();
+    add_device_usage(&mut devices, &claim["spec"]);
+    let mut used = Amounts::new();
+    for (resource, count) in devices {
+        let name = resource.strip_suffix(DEVICE_CLASS_SUFFIX).unwrap_or_default();
+        used.insert(format!("requests.{DEVICE_CLASS_PREFIX}{name}"), count);
+        let class = classes.iter().find(|class| meta::name(class) == name);
+        if let Some(resource) = class.and_then(|class| non_empty_str(&class["spec"], "extendedResourceName")) {
+            used.add(&Amounts::from([(format!("requests.{resource}"), count)]));
+        }
+    }
+    let owner = pods.iter().find(|pod| claim_name(meta::name(pod), meta::uid(pod)) == meta::name(claim));
+    // A pod that is bound without the claim has the devices of a device plugin.
+    let may_use_claim = |pod: &Value| {
+        str_field(&pod["spec"], "nodeName").is_empty() || pod["status"]["extendedResourceClaimStatus"].is_object()
+    };
+    if let Some(pod) = owner.filter(|pod| may_use_claim(pod) && !is_terminal(pod, now)) {
+        for (resource, charged) in effective_resources(pod, "requests") {
+            used.entry(format!("requests.{resource}")).and_modify(|amount| *amount = *amount - charged);
+        }
+    }
+    used.retain(|_, amount| *amount > Quantity::ZERO);
+    used
 }
 
 fn add_claim_usage(used: &mut Amounts, claim: &Value) {
@@ -371,5 +406,18 @@ mod tests {
         let pod =
             json!({"metadata": {"deletionTimestamp": time::rfc3339(NOW), "deletionGracePeriodSeconds": i64::MAX}});
         assert_eq!(grace_period_end(&pod), Some(i64::MAX));
+    }
+
+    #[test]
+    fn extended_resources_are_charged_to_the_claim_or_its_pod() {
+        let classes = [json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "v.com/gpu"}})];
+        let containers = json!([{"resources": {"requests": {"v.com/gpu": "2"}}}]);
+        let pods = [json!({"metadata": {"name": "p", "uid": "u"}, "spec": {"containers": containers}})];
+        let spec = json!({"devices": {"requests": [{"exactly": {"deviceClassName": "gpu", "count": 3}}]}});
+        for (name, expected) in [("own", 3), ("p-extended-resources-u", 1)] {
+            let used = extended_resource_usage(&json!({"metadata": {"name": name}, "spec": spec}), &classes, &pods, 0);
+            assert_eq!(used["requests.v.com/gpu"], count_quantity(expected));
+            assert_eq!(used["requests.deviceclass.resource.kubernetes.io/gpu"], count_quantity(3));
+        }
     }
 }

@@ -14,8 +14,8 @@ use client::object;
 use k8s_openapi::{
     Metadata, NamespaceResourceScope, Resource,
     api::core::v1::{
-        Affinity, ContainerPort, ContainerRestartRule, PodCondition, PodIP, PodResourceClaim, PodResourceClaimStatus,
-        PodSchedulingGate, Toleration, TopologySpreadConstraint,
+        Affinity, ContainerPort, ContainerRestartRule, PodCondition, PodExtendedResourceClaimStatus, PodIP,
+        PodResourceClaim, PodResourceClaimStatus, PodSchedulingGate, Toleration, TopologySpreadConstraint,
     },
     apimachinery::pkg::{
         api::resource::Quantity,
@@ -138,6 +138,7 @@ pub struct PodStatus {
     pub container_statuses: Option<Vec<ContainerStatus>>,
     #[serde(deserialize_with = "shrunk_list")]
     pub init_container_statuses: Option<Vec<ContainerStatus>>,
+    pub extended_resource_claim_status: Option<Box<PodExtendedResourceClaimStatus>>,
     pub nominated_node_name: Option<String>,
     pub phase: Option<String>,
     #[serde(rename = "podIP")]
