@@ -79,6 +79,8 @@ pub const PVC_PROTECTION_FINALIZER: &str = "kubernetes.io/pvc-protection";
 pub const VAC_PROTECTION_FINALIZER: &str = "kubernetes.io/vac-protection";
 /// The deprecated predecessor of `storageClassName`.
 pub const STORAGE_CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
+/// The deprecated predecessor of `mountOptions`.
+pub const MOUNT_OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
 /// Marks the class for claims that specify none.
 pub const DEFAULT_STORAGE_CLASS_ANNOTATION: &str = "storageclass.kubernetes.io/is-default-class";
 /// The built-in provisioner, whose volumes are directories on nodes.

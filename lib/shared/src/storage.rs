@@ -7,7 +7,8 @@ use api::{
     pod::ephemeral_claim_name,
     scheduling::node_affinity::Node,
     well_known::{
-        BETA_REGION_LABEL, BETA_ZONE_LABEL, LOCAL_PROVISIONER, REGION_LABEL, STORAGE_CLASS_ANNOTATION, ZONE_LABEL,
+        BETA_REGION_LABEL, BETA_ZONE_LABEL, LOCAL_PROVISIONER, MOUNT_OPTIONS_ANNOTATION, REGION_LABEL,
+        STORAGE_CLASS_ANNOTATION, ZONE_LABEL,
     },
 };
 use client::{Cache, CheckedCache, Key, Object, object};
@@ -123,6 +124,16 @@ pub fn check_lifecycle_mode(driver: &str, spec: Option<&CSIDriverSpec>, mode: &s
     }
     let reason = if spec.is_some() { format!("only supports {modes:?}") } else { "no CSIDriver object".to_owned() };
     Err(format!("volume mode {mode:?} not supported by driver {driver} ({reason})"))
+}
+
+/// Returns a volume's mount options. The deprecated annotation takes precedence, as in the kubelet.
+pub fn mount_options(volume: &PersistentVolume) -> Vec<String> {
+    match object::annotation(volume, MOUNT_OPTIONS_ANNOTATION) {
+        Some(options) => {
+            options.split(',').map(str::trim).filter(|option| !option.is_empty()).map(str::to_owned).collect()
+        }
+        None => volume.spec.as_ref().and_then(|spec| spec.mount_options.clone()).unwrap_or_default(),
+    }
 }
 
 /// Whether the volume mode is `Block`.
@@ -242,13 +253,15 @@ pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opt
         Some(Mismatch::Capacity)
     } else if is_free && class_of(volume, &volume_spec.storage_class_name) != class(claim) {
         Some(Mismatch::Class)
-    } else if volume_spec.volume_attributes_class_name != claim_spec.volume_attributes_class_name {
+    } else if volume_spec.volume_attributes_class_name.as_deref().unwrap_or_default()
+        != claim_spec.volume_attributes_class_name.as_deref().unwrap_or_default()
+    {
         Some(Mismatch::AttributesClass)
     } else if mode(&volume_spec.volume_mode) != mode(&claim_spec.volume_mode) {
         Some(Mismatch::VolumeMode)
     } else if is_free && !claim_spec.access_modes.iter().flatten().all(offers) {
         Some(Mismatch::AccessModes)
-    } else if is_free && !claim_spec.selector.as_ref().is_none_or(selects) {
+    } else if is_free && volume_name(claim).is_none() && !claim_spec.selector.as_ref().is_none_or(selects) {
         Some(Mismatch::Selector)
     } else {
         None

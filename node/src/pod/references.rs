@@ -34,6 +34,8 @@ use crate::{
 
 /// How long a pod waits for the first list of Services, which a reachable server sends well within this time.
 const SERVICES_TIMEOUT: Duration = Duration::from_secs(3);
+/// The kubelet's limit, however long a token is valid.
+const MAX_TOKEN_AGE: SignedDuration = SignedDuration::from_hours(24);
 
 /// A pod's cached tokens and certificates.
 #[derive(Clone, Default)]
@@ -78,7 +80,7 @@ pub async fn sources(
             && let Some(token) = token(client, pod, &key).await?
         {
             // Refresh at 80% of the TTL, since clients reread the file only periodically.
-            let refresh_at = now + SignedDuration::from_secs(key.expiration_seconds * 4 / 5);
+            let refresh_at = now + SignedDuration::from_secs(key.expiration_seconds * 4 / 5).min(MAX_TOKEN_AGE);
             credentials.tokens.insert(key, (token, now..refresh_at));
         }
     }

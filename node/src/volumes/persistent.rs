@@ -44,7 +44,7 @@ pub fn prepare(
     access: Access,
 ) -> Result<PathBuf, String> {
     let spec = volume.spec.clone().unwrap_or_default();
-    let mount_options = spec.mount_options.as_deref().unwrap_or_default();
+    let mount_options = &shared::storage::mount_options(volume);
     // Read-only users, such as backups, leave ownership unchanged.
     let with_fs_group =
         |dir, marker: &Path| if access == Access::Write { apply_fs_group(dir, marker, pod) } else { Ok(dir) };

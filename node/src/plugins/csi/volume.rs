@@ -8,7 +8,7 @@ use k8s_openapi::api::{
     storage::v1::CSIDriverSpec,
 };
 use sha2::{Digest, Sha256};
-use shared::storage::{check_lifecycle_mode, csi_source, is_block, unique_volume_name};
+use shared::storage::{check_lifecycle_mode, csi_source, is_block, mount_options, unique_volume_name};
 
 use crate::{
     plugins::messages::csi::volume_capability::{AccessMode, MountVolume, access_mode::Mode},
@@ -65,7 +65,7 @@ impl CsiVolume {
             attributes: source.volume_attributes.unwrap_or_default(),
             mount: MountVolume {
                 fs_type: source.fs_type.unwrap_or_default(),
-                mount_flags: spec.mount_options.unwrap_or_default(),
+                mount_flags: mount_options(&found),
                 ..MountVolume::default()
             },
             access_modes: spec.access_modes.unwrap_or_default(),

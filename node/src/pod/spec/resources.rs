@@ -45,7 +45,7 @@ pub fn container_cgroup(pod: &Pod, container: &Container) -> Resources {
     let limit = |name: &str| limit(resources, name).or_else(|| limit(pod_level, name));
     Resources {
         cpu_shares: Some(Resources::cpu_shares_for(
-            request(resources, "cpu").as_ref().map(quantity::milli).unwrap_or(0),
+            request(resources, "cpu").or_else(|| limit("cpu")).as_ref().map(quantity::milli).unwrap_or(0),
         )),
         cpu_quota: limit("cpu").as_ref().map(quantity::milli).map(cpu_quota_for),
         cpu_period: Some(CPU_PERIOD_MICROS),

@@ -2,24 +2,27 @@
 
 use api::{
     json::{copy_field, non_empty_str, set_default, set_default_str, str_field},
-    meta::{self, quantity::Quantity, time},
+    meta,
+    meta::{quantity::Quantity, time},
     validation::{
         field::{Errors, Path},
-        names::{self, Rule},
+        names,
+        names::Rule,
     },
-    volume_move,
+    volume_move, well_known,
     well_known::{
-        self, ARCH_LABEL, BETA_ARCH_LABEL, BETA_INSTANCE_TYPE_LABEL, BETA_OS_LABEL, BETA_REGION_LABEL, BETA_ZONE_LABEL,
-        INSTANCE_TYPE_LABEL, OS_LABEL, PV_PROTECTION_FINALIZER,
+        ARCH_LABEL, BETA_ARCH_LABEL, BETA_INSTANCE_TYPE_LABEL, BETA_OS_LABEL, BETA_REGION_LABEL, BETA_ZONE_LABEL,
+        INSTANCE_TYPE_LABEL, MOUNT_OPTIONS_ANNOTATION, OS_LABEL, PV_PROTECTION_FINALIZER,
     },
 };
 use serde_json::{Value, json};
 
 use super::{
-    persistent_volume_claim::{MOUNT_OPTIONS_ANNOTATION, phase, size, storage_class, warn_deprecated_annotations},
-    pod::warnings::{self, Warnings},
+    persistent_volume_claim::{phase, size, storage_class, warn_deprecated_annotations},
+    pod::{warnings, warnings::Warnings},
     resource_names::amounts,
-    volume_source::{self, VolumeSourceTypes},
+    volume_source,
+    volume_source::VolumeSourceTypes,
 };
 use crate::{
     built_in::printer,
@@ -195,6 +198,13 @@ impl Strategy for PersistentVolumes {
         let field_path = path.child("nodeAffinity");
         warnings::node_selector(&mut out, &field_path.child("required"), &spec["nodeAffinity"]["required"]);
         warnings::volume_source(&mut out, &path, spec);
+        if ["csi", "hostPath", "local", "nfs"].iter().all(|source| spec[source].is_null()) {
+            out.warn(&path, "this volume type is not supported by minik8s; use its CSI driver");
+        }
+        if meta::annotation(object, "pv.beta.kubernetes.io/gid").is_some() {
+            let message = "pv.beta.kubernetes.io/gid is not supported by minik8s; set the pod's supplementalGroups";
+            out.warn(&Path::root("metadata.annotations"), message);
+        }
         out.0
     }
 

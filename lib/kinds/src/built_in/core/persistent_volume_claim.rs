@@ -7,12 +7,12 @@ use api::{
         field::{Errors, Path},
         names,
     },
-    well_known::{PVC_PROTECTION_FINALIZER, STORAGE_CLASS_ANNOTATION},
+    well_known::{MOUNT_OPTIONS_ANNOTATION, PVC_PROTECTION_FINALIZER, STORAGE_CLASS_ANNOTATION},
 };
 use serde_json::{Value, json};
 
 use super::{
-    pod::warnings::{self, Warnings},
+    pod::{warnings, warnings::Warnings},
     resource_names::{amount, amounts, is_extended},
 };
 use crate::{
@@ -42,9 +42,6 @@ pub fn kind() -> Kind {
         ..Kind::built_in("", "PersistentVolumeClaim", "persistentvolumeclaims")
     }
 }
-
-/// The deprecated predecessor of `mountOptions`.
-pub const MOUNT_OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
 
 struct PersistentVolumeClaims;
 

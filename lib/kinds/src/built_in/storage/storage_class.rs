@@ -65,6 +65,13 @@ impl Strategy for StorageClasses {
                 }
             }
         }
+        let provisioner = str_field(object, "provisioner");
+        if provisioner.strip_prefix("kubernetes.io/").is_some_and(|name| name != "no-provisioner") {
+            out.warn(&Path::root("provisioner"), "in-tree provisioners are not supported by minik8s; use a CSI driver");
+        }
+        if provisioner == LOCAL_PROVISIONER && object["parameters"].as_object().is_some_and(|all| !all.is_empty()) {
+            out.warn(&Path::root("parameters"), "not supported by minik8s' local provisioner, and ignored");
+        }
         out.0
     }
 

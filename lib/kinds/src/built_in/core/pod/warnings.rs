@@ -236,6 +236,12 @@ fn volumes(out: &mut Warnings, path: &Path<'_>, spec: &Value) {
         if volume["hostPath"]["path"].as_str().is_some_and(|path| !path.starts_with('/')) {
             out.warn(&field_path.child("hostPath.path"), "relative paths are not supported; the pod will not start");
         }
+        for source in items(&volume["projected"], "sources") {
+            if let key_type @ ("RSA3072" | "RSA4096" | "ECDSAP521") = str_field(&source["podCertificate"], "keyType") {
+                let message = format!("keyType {key_type} is not supported by minik8s; the pod will not start");
+                out.warn(&field_path.child("projected"), &message);
+            }
+        }
         warn_overlapping_paths(out, volume);
     }
 }
