@@ -17,12 +17,18 @@ suite-setup: go-setup $(KUBECTL_BINARY)
 IMAGE_GO_PACKAGES := $(addprefix k8s.io/kubernetes/test/images/,agnhost nonewprivs regression-issue-74839 resource-consumer)
 IMAGE_GO_PACKAGES += k8s.io/kubernetes/test/images/resource-consumer/consume-cpu k8s.io/sample-apiserver
 IMAGE_GO_PACKAGES += k8s.io/kubernetes/test/images/apparmor-loader
-CONFORMANCE_GO_PACKAGES := $(IMAGE_GO_PACKAGES) github.com/onsi/ginkgo/v2/ginkgo
+CONFORMANCE_GO_PACKAGES := $(IMAGE_GO_PACKAGES) k8s.io/kubernetes/test/images/sample-device-plugin github.com/onsi/ginkgo/v2/ginkgo
 
 $(addprefix $(E2E)/bin/,$(notdir $(CONFORMANCE_GO_PACKAGES))): e2e/conformance/go.mod | suite-setup
 	$(call go-build,e2e/conformance,$(filter %/$(@F),$(CONFORMANCE_GO_PACKAGES)))
 $(E2E)/bin/etcd: e2e/conformance/go.mod | suite-setup
 	$(call go-build,e2e/conformance,go.etcd.io/etcd/server/v3)
+$(E2E)/bin/hostpathplugin: e2e/conformance/go.mod $(wildcard e2e/conformance/hostpathplugin/*.go) | suite-setup
+	CGO_ENABLED=0 go -C e2e/conformance vet ./hostpathplugin
+	$(call go-build,e2e/conformance,./hostpathplugin)
+# And the other sidecars.
+$(E2E)/bin/snapshot-controller: e2e/conformance/go.mod e2e/conformance/sidecars.sh | suite-setup
+	e2e/conformance/sidecars.sh $(@D) && touch $@
 $(E2E)/bin/e2e.test: e2e/conformance/go.mod e2e/conformance/conformance_test.go | suite-setup
 	$(call go-test,e2e/conformance)
 $(E2E)/bin/gateway.test: e2e/conformance/gateway/go.mod e2e/conformance/gateway/gateway_test.go | suite-setup
@@ -57,11 +63,13 @@ $(REFERENCE)/kubectl: $(KUBECTL_BINARY)
 
 IMAGE_PACKAGES := bind9-dnsutils bind9-host netcat-openbsd iperf stress conntrack
 
-$(E2E)/images/conformance/index.json: $(addprefix $(E2E)/bin/,$(notdir $(IMAGE_GO_PACKAGES)) etcd) \
+$(E2E)/images/full/index.json: $(addprefix $(E2E)/bin/,hostpathplugin sample-device-plugin snapshot-controller)
+$(E2E)/images/conformance/index.json $(E2E)/images/full/index.json: \
+		$(addprefix $(E2E)/bin/,$(notdir $(IMAGE_GO_PACKAGES)) etcd) \
 		e2e/conformance/images.sh e2e/conformance/mkimage.py | suite-setup
 	@.ci/packages $(IMAGE_PACKAGES)
 	rm -rf $(@D) $(@D).new
-	e2e/conformance/images.sh $(E2E)/bin $(@D).new
+	e2e/conformance/images.sh $(E2E)/bin $(@D).new $(filter full,$(notdir $(@D)))
 	mv $(@D).new $(@D)
 $(E2E)/images/gateway/index.json: $(E2E)/bin/echo-basic $(E2E)/bin/coredns \
 		e2e/conformance/gateway/images.sh e2e/conformance/mkimage.py | suite-setup
@@ -69,8 +77,10 @@ $(E2E)/images/gateway/index.json: $(E2E)/bin/echo-basic $(E2E)/bin/coredns \
 	e2e/conformance/gateway/images.sh $(E2E)/bin $(@D).new
 	mv $(@D).new $(@D)
 
-conformance: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,e2e.test ginkgo) $(E2E)/images/conformance/index.json
-	e2e/conformance/cluster.sh $(SUITE_BINARY) $(E2E)/images/conformance $(E2E)/results/$@ \
+CONFORMANCE_IMAGES := $(E2E)/images/$(if $(findstring --set full,$(ARGS)),full,conformance)
+
+conformance: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,e2e.test ginkgo) $(CONFORMANCE_IMAGES)/index.json
+	e2e/conformance/cluster.sh $(SUITE_BINARY) $(CONFORMANCE_IMAGES) $(E2E)/results/$@ \
 		e2e/conformance/run.sh --out $(E2E)/results/$@ $(ARGS)
 
 # The same on two servers, with three etcd members as their datastore.
@@ -150,7 +160,11 @@ HOST_TESTS := --set 'sig-node || sig-storage' --focus '\[Conformance\]|\] AppArm
 # The emulated CPU is too slow for more processes, and for this test, which does not wait until its server listens.
 HOST_TESTS += --procs 4 --skip 'PreStop should call prestop'
 
-hosts-conformance: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,e2e.test ginkgo) \
+# The tests of the set "full" that need cgroup v2 or CAP_SYS_RESOURCE.
+.PHONY: conformance-vm
+conformance-vm: HOST_TESTS := --set full --area full-vm --procs 4
+
+hosts-conformance conformance-vm: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,e2e.test ginkgo) \
 		$(E2E)/images/conformance/index.json $(E2E)/hosts/root.img
 	@.ci/packages qemu-system-x86 e2fsprogs uidmap
 	VM_ROOTFS=$(E2E)/hosts \

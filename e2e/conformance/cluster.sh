@@ -9,8 +9,10 @@
 # VM_ROOTFS names a directory from ../hosts/rootfs.sh. With it, the only node is a virtual machine, and the command runs
 # on the server's host.
 # EXTERNAL_ETCD names an etcd binary. With it, three etcd members are the datastore of two servers.
+# If IMAGES is that of the set "full", the cluster is dual-stack, and has a load balancer pool, the snapshot controller and
+# three nodes, each with its own process 1, /run and /var.
 set -euo pipefail
-[ $# -ge 4 ] || { sed -n '2,11s/^# \?//p' "$0" >&2; exit 2; }
+[ $# -ge 4 ] || { sed -n '2,13s/^# \?//p' "$0" >&2; exit 2; }
 [ -x "$1" ] || { echo "$1 is not an executable: run 'make suite-build'" >&2; exit 2; }
 binary=$(realpath "$1") images=$(realpath "$2") logs=$(realpath -m "$3")
 here=$(dirname "$(realpath "$0")")
@@ -20,7 +22,7 @@ here=$(dirname "$(realpath "$0")")
 
 readonly REGISTRY=10.77.0.9:5000 SERVER=10.77.0.1 SECOND_SERVER=10.77.0.2 ROUTER=10.77.0.254
 declare -rA ETCD_MEMBERS=([etcd-1]=10.77.0.21 [etcd-2]=10.77.0.22 [etcd-3]=10.77.0.23)
-declare -rA NODES=([node-1]=10.77.0.11 [node-2]=10.77.0.12 [vm]=10.77.0.13)
+declare -rA NODES=([node-1]=10.77.0.11 [node-2]=10.77.0.12 [vm]=10.77.0.13 [node-3]=10.77.0.14)
 # The host IDs for the user namespaces of the virtual machine's 110 pods.
 readonly SUBORDINATE_IDS=kubelet:$((1000 * 65536)):$((110 * 65536))
 
@@ -77,6 +79,31 @@ start_node() { # NAME
   wait_for "$1" in_netns server kubectl wait --for=condition=Ready "node/$1"
 }
 
+# The tests of storage enter the mount namespace of a node's process 1, and drivers keep their state in /var and /run.
+start_full_node() { # NAME
+  local address=${NODES[$1]} var=$CLUSTER_DIR/$1-var
+  local ipv6=fd77::${address##*.}
+  add_netns "$1" "$address"
+  in_netns "$1" ip addr add "$ipv6/64" dev eth0 nodad
+  in_netns "$1" ip route add default via fd77::254
+  mkdir -p "$var"/{lib,log,tmp}
+  ln -s ../run "$var/run"
+  start "$1" unshare --pid --fork --mount-proc --uts bash -ec \
+    "hostname $1; mount --bind $var /var; mount -t tmpfs run /run; mount --make-rshared /; \"\$@\"; exit" init \
+    "$binary" agent --join "https://$SERVER:6443" --token-file "$CLUSTER_DIR/server/token" \
+    --data-dir "$CLUSTER_DIR/$1" --registries "$CLUSTER_DIR/registries.yaml" --node-name "$1" --node-ip "$address,$ipv6"
+  wait_for "$1" in_netns server kubectl wait --for=condition=Ready "node/$1"
+}
+
+start_full_cluster() {
+  local name
+  ip addr add fd77::254/64 dev switch nodad
+  start_server server $SERVER --cluster-cidr 10.244.0.0/16,fd00:10:244::/56 \
+    --service-cidr 10.96.0.0/16,fd00:10:96::/112 --load-balancer-pool 10.77.0.100-10.77.0.199,fd77::1000/120
+  for name in node-{1,2,3}; do start_full_node "$name"; done
+  in_netns server kubectl apply --filename "$images/addons" >/dev/null
+}
+
 start_vm_node() {
   local hosts=$here/../hosts
   ip tuntap add vm mode tap
@@ -103,6 +130,11 @@ mount --make-rshared /
 create_switch $ROUTER
 
 start_registry
+if [ -d "$images/addons" ]; then
+  start_full_cluster
+  in_netns node-1 "$@"
+  exit
+fi
 if [ -n "${EXTERNAL_ETCD:-}" ]; then
   start_servers_on_etcd
 else

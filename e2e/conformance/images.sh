@@ -2,9 +2,10 @@
 # Builds the images of Kubernetes' end-to-end tests from Go programs and Debian packages, under upstream's paths and tags.
 # The packages and programs are listed in ../suites.mk.
 #
-# usage: images.sh PROGRAMS LAYOUT
+# usage: images.sh PROGRAMS LAYOUT [full]
+#   full  adds the images that only this set of tests needs
 set -euo pipefail
-[ $# = 2 ] || { echo "usage: images.sh PROGRAMS LAYOUT" >&2; exit 2; }
+[ $# -ge 2 ] || { echo "usage: images.sh PROGRAMS LAYOUT [full]" >&2; exit 2; }
 programs=$(realpath "$1") layout=$(realpath -m "$2") here=$(dirname "$(realpath "$0")")
 kubernetes=$(go -C "$here" list -m -f '{{.Dir}}' k8s.io/kubernetes)
 work=$(mktemp -d)
@@ -36,8 +37,8 @@ unpack_package() { # NAME, into NAME-package
 
 base_layer() {
   local applet
-  mkdir -p base/{bin,dev,etc,home,proc,root,sys,tmp,var}
-  chmod 1777 base/tmp
+  mkdir -p base/{bin,dev,etc,home,proc,root,sys,tmp,var/tmp}
+  chmod 1777 base/{,var/}tmp
   printf '%s\n' root:x:0:0:root:/root:/bin/sh nobody:x:65534:65534:nobody:/:/bin/sh >base/etc/passwd
   printf '%s\n' root:x:0: nogroup:x:65534: >base/etc/group
 
@@ -89,6 +90,17 @@ agnhost_layer() {
   { cat base/etc/group; printf '%s\n' user-defined-in-image:x:1000: group-defined-in-image:x:50000:user-defined-in-image; } >agnhost/etc/group
 }
 
+# agnhost's fake-registry-server serves pause:testing from /var/registry.
+add_registry_content() {
+  local repository=agnhost/var/registry/pause blob digest kind
+  python3 "$here/mkimage.py" pause-layout pause --layers pause --entrypoint /pause
+  for blob in pause-layout/blobs/sha256/*; do
+    digest=${blob##*/}
+    for kind in blobs manifests; do install -D -m 644 "$blob" "$repository/$kind/sha256/${digest:0:2}/$digest/data"; done
+  done
+  grep -oE 'sha256:[0-9a-f]+' pause-layout/index.json >$repository/manifests/testing
+}
+
 nginx_layer() {
   add_commands nginx nginx
   mkdir -p nginx/{etc/nginx,usr/sbin,usr/share/nginx/html,var/lib/nginx,var/log/nginx,run}
@@ -106,15 +118,22 @@ CONF
 }
 
 base_layer
-image e2e-test-images/busybox:1.37.0-2 library/busybox:latest --layers base --cmd sh
+image e2e-test-images/busybox:{1.36.1-1,1.37.0-2} library/busybox:latest --layers base --cmd sh
 
 tools_layer
-image e2e-test-images/glibc-dns-testing:2.1.1 --layers base tools --cmd bash
+# The tests of block volumes need GNU's dd.
+add_commands dd dd
+image e2e-test-images/glibc-dns-testing:2.1.1 --layers base tools dd --cmd bash
 image e2e-test-images/perl:5.26 --layers base tools --cmd perl
 image e2e-test-images/ipc-utils:1.4 --layers base tools --cmd sh
 image e2e-test-images/nonroot:1.5 --layers base tools --user 1234 --cmd bash
 
+mkdir pause
+gcc -Os -static -DVERSION=3.10.2 -o pause/pause "$kubernetes/build/pause/linux/pause.c"
+image pause:3.10.2 --layers pause --entrypoint /pause --user 65535:65535
+
 agnhost_layer
+add_registry_content
 image e2e-test-images/agnhost:{2.55,2.66.1} --layers base tools agnhost --entrypoint /agnhost --cmd pause
 for demo in nautilus kitten; do
   mkdir -p $demo/etc
@@ -126,10 +145,6 @@ done
 
 nginx_layer
 image e2e-test-images/nginx:{1.27.0-2,1.28.0-2} --layers base nginx --cmd nginx -g 'daemon off;'
-
-mkdir pause
-gcc -Os -static -DVERSION=3.10.2 -o pause/pause "$kubernetes/build/pause/linux/pause.c"
-image pause:3.10.2 --layers pause --entrypoint /pause --user 65535:65535
 
 install -D -m 6755 "$programs/nonewprivs" nonewprivs/usr/local/bin/nnp
 image e2e-test-images/nonewprivs:1.4 --layers base nonewprivs --cmd nnp
@@ -157,3 +172,15 @@ install -D -t sample-apiserver "$programs/sample-apiserver"
 image e2e-test-images/sample-apiserver:1.29.2 --layers base sample-apiserver --entrypoint /sample-apiserver
 install -D -t etcd/usr/local/bin "$programs/etcd"
 image etcd:3.7.0-0 --layers base etcd --cmd etcd
+
+[ "${3:-}" = full ] || exit 0
+for name in sig-storage/{hostpathplugin:v1.17.1,csi-node-driver-registrar:v2.17.0,csi-provisioner:v6.3.0} \
+  sig-storage/{csi-attacher:v4.12.0,csi-resizer:v2.2.0,csi-snapshotter:v8.6.0,snapshot-controller:v8.6.0} \
+  e2e-test-images/sample-device-plugin:{1.7,1.8.0}; do
+  program=$(basename "${name%:*}")
+  install -D -t "$program" "$programs/$program"
+  image "$name" --layers base "$program" --entrypoint "/$program"
+done
+# Our hostpathplugin answers the probe itself.
+image sig-storage/livenessprobe:v2.19.0 --layers pause --entrypoint /pause
+install -D -m 644 -t "$layout/addons" "$kubernetes"/cluster/addons/volumesnapshots/*/*.yaml

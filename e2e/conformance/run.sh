@@ -5,6 +5,7 @@
 #   --out DIR      receives log.txt and results.tsv (name, result, seconds, first line of the failure)
 #   --set NAME     conformance (default); extended: the other default tests, except those of not-applicable.txt;
 #                  hpa: autoscaling on CPU; netpol: NetworkPolicies, without the tests that need SCTP sockets;
+#                  full: all further tests of a default cluster, except those of not-in-full.txt;
 #                  or a Ginkgo label filter, such as 'Feature: containsAny UserNamespacesSupport'
 #   --area NAME    only the tests of an area of areas.txt
 #   --focus REGEX  only tests whose names match; may be repeated, and all must match
@@ -23,6 +24,9 @@ here=$(dirname "$(realpath "$0")")
 readonly CONFORMANCE_TESTS=462
 # Linux limits one argument to 128 KiB, so the names are spread over several patterns.
 readonly NAMES_PER_PATTERN=200
+readonly EXTENDED='!Conformance && Feature: isEmpty && !Slow && !Disruptive && !Flaky && !Serial'
+
+patterns_in() { grep -v '^#' "$here/$1" | cut -f1; }
 
 fail() {
   echo "$*" >&2
@@ -36,7 +40,7 @@ while [ $# -gt 0 ]; do
     --no-skips) no_skips=1; shift; continue ;;
     --) flags=("${@:2}"); break ;;
     --out | --set | --area | --focus | --skip | --only | --procs) [ $# -ge 2 ] || fail "$1 needs a value" ;;
-    *) fail "unknown argument $1"$'\n'"$(sed -n '4,15s/^# //p' "$0")" ;;
+    *) fail "unknown argument $1"$'\n'"$(sed -n '4,16s/^# //p' "$0")" ;;
   esac
   case $1 in
     --out) out=$(realpath -m "$2") ;;
@@ -58,8 +62,13 @@ done
 case $set in
   conformance) labels=Conformance no_skips=1 ;;
   extended)
-    labels='!Conformance && Feature: isEmpty && !Slow && !Disruptive && !Flaky && !Serial'
-    mapfile -t -O ${#skip[@]} skip < <(grep -v '^#' "$here/not-applicable.txt" | cut -f1)
+    labels=$EXTENDED
+    mapfile -t -O ${#skip[@]} skip < <(patterns_in not-applicable.txt)
+    ;;
+  full)
+    labels='!Conformance && !Flaky && !(Feature: containsAny OffByDefault)'
+    mapfile -t -O ${#skip[@]} skip < <(patterns_in not-in-full.txt)
+    flags+=(-storage.testdriver "$here/local-class.yaml")
     ;;
   hpa)
     labels='Feature: containsAny HPA' no_skips=1
@@ -76,15 +85,20 @@ narrow() { # ARGUMENTS OF grep
   mv "$selected.new" "$selected"
 }
 
+list_tests() { # LABEL-FILTER
+  rm -f "$out/dry-run.tsv"
+  touch "$out/dry-run.tsv"
+  "$suite" -ginkgo.dry-run -ginkgo.label-filter "$1" -provider=skeleton -kubeconfig "$KUBECONFIG" "${flags[@]}" \
+    -minik8s.results "$out/dry-run.tsv" >"$log" 2>&1 || fail "failed to list the tests: $(tail -n 20 "$log")"
+  cut -f1 "$out/dry-run.tsv" | sort -u
+  rm "$out/dry-run.tsv"
+}
+
 # A dry run names the tests of the set, and the options narrow these down.
 select_tests() {
   local pattern count
-  rm -f "$out/dry-run.tsv"
-  touch "$out/dry-run.tsv"
-  "$suite" -ginkgo.dry-run -ginkgo.label-filter "$labels" -provider=skeleton -kubeconfig "$KUBECONFIG" \
-    -minik8s.results "$out/dry-run.tsv" >"$log" 2>&1 || fail "failed to list the tests: $(tail -n 20 "$log")"
-  cut -f1 "$out/dry-run.tsv" | sort -u >"$selected"
-  rm "$out/dry-run.tsv"
+  list_tests "$labels" >"$selected"
+  [ "$set" != full ] || list_tests "$EXTENDED" | grep -Ev -f <(patterns_in not-applicable.txt) | narrow -vFx -f -
   count=$(wc -l <"$selected")
   [ "$set" != conformance ] || [ "$count" = $CONFORMANCE_TESTS ] ||
     fail "e2e.test has $count conformance tests, expected $CONFORMANCE_TESTS"
