@@ -50,12 +50,22 @@ pub fn deploy(cluster: &Cluster, programs: &Path) -> Result<()> {
         let name = cluster.kubectl(&["get", "volumeattachments", "-o", "name"])?;
         cluster.kubectl(&["patch", name.trim(), "--subresource=status", "--type=merge", "-p", &attached]).map(Some)
     })?;
-    check_writes(cluster, "csi-old")
+    check_writes(cluster, "csi-old")?;
+    // The new release would not mount the volume of such a driver.
+    let spec = json!({"volumeLifecycleModes": ["Ephemeral"]});
+    let driver =
+        json!({"apiVersion": "storage.k8s.io/v1", "kind": "CSIDriver", "metadata": {"name": DRIVER}, "spec": spec});
+    cluster.create(&[driver]).map(drop)
 }
 
 /// Checks that the adopted pod and a new one share the volume, and that both release it without harm to its data.
 pub fn check(cluster: &Cluster) -> Result<()> {
     check_writes(cluster, "csi-old")?;
+    let mut doctor = cluster.client_host.command(&cluster.binary.to_string_lossy());
+    doctor.args(["doctor", "-n", "shop", "pod/csi-old", "--kubeconfig"]).arg(cluster.kubeconfig());
+    let report = String::from_utf8(doctor.output()?.stdout)?;
+    ensure!(report.contains("volumeLifecycleModes"), "the doctor does not name the pod: {report}");
+    cluster.kubectl(&["delete", "csidriver", DRIVER])?;
     create_pod(cluster, "csi-new")?;
     check_writes(cluster, "csi-new")?;
     cluster.kubectl(&["-n", "shop", "delete", "pod", "csi-old", "csi-new", "--timeout=120s"])?;

@@ -18,7 +18,7 @@ use crate::{
         pod::Pod,
         restriction::Unreadable,
         servers::Servers,
-        storage::{Claim, PersistentVolume, StorageClass},
+        storage::{Claim, CsiDriver, PersistentVolume, StorageClass},
         workload::{Autoscaler, DisruptionBudget, LimitRange, Workload},
     },
 };
@@ -117,6 +117,7 @@ cluster! {
     disruption_budgets: DisruptionBudget = Resource::new("policy/v1", "PodDisruptionBudget"),
     claims: Claim = Resource::new("v1", "PersistentVolumeClaim"),
     volumes: PersistentVolume = Resource::new("v1", "PersistentVolume"),
+    csi_drivers: CsiDriver = Resource::new("storage.k8s.io/v1", "CSIDriver"),
     storage_classes: StorageClass = Resource::new("storage.k8s.io/v1", "StorageClass"),
     services: Service = Resource::new("v1", "Service"),
     endpoint_slices: EndpointSlice = Resource::new("discovery.k8s.io/v1", "EndpointSlice"),

@@ -82,6 +82,7 @@ mod unschedulable;
 mod volume_move;
 mod volume_node_missing;
 mod volume_old_copy;
+mod volume_refused;
 mod webhook_unavailable;
 
 use crate::{diagnosis::Diagnosis, index::Index};
@@ -111,6 +112,7 @@ pub const RULES: &[(&str, Check)] = &[
     ("claim-unbound", claim_unbound::check),
     ("claim-missing", claim_missing::check),
     ("claim-single-node", claim_single_node::check),
+    ("volume-refused", volume_refused::check),
     ("claim-volume", claim_volume::check),
     ("volume-move", volume_move::check),
     ("volume-node-missing", volume_node_missing::check),

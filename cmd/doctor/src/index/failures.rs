@@ -61,8 +61,11 @@ impl<'a> Index<'a> {
 
     /// The event that says why a pod still has no volumes or sandbox.
     pub fn setup_failure(&self, pod: &'a Pod) -> Option<&'a Event> {
-        self.last_warning(pod, &["FailedMount", "FailedAttachVolume", "FailedCreatePodSandBox"])
-            .filter(|_| pod.is_creating())
+        self.last_warning(
+            pod,
+            &["FailedMount", "FailedAttachVolume", "FailedPrepareDynamicResources", "FailedCreatePodSandBox"],
+        )
+        .filter(|_| pod.is_creating())
     }
 
     /// The kubelet's errors about a pod's environment and volumes.

@@ -1,4 +1,4 @@
-//! The kubelet cannot set up a pod's volumes or sandbox.
+//! The kubelet cannot set up a pod's volumes, devices or sandbox.
 
 use crate::{
     diagnosis::{Diagnosis, Problem},
@@ -16,6 +16,7 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         let cause = match (event.reason.as_str(), text::between(&event.message, "for volume \"", '"')) {
             _ if index.is_outdated(pod, &event.message) => continue,
             ("FailedCreatePodSandBox", _) => "The node cannot create the pod's sandbox".to_owned(),
+            ("FailedPrepareDynamicResources", _) => "The node cannot prepare the pod's devices".to_owned(),
             (_, Some(volume)) => format!("Volume {volume:?} cannot be mounted"),
             (_, None) => "A volume cannot be mounted".to_owned(),
         };

@@ -1,13 +1,17 @@
-//! PersistentVolumeClaims, PersistentVolumes and StorageClasses.
+//! PersistentVolumeClaims, PersistentVolumes, StorageClasses and CSIDrivers.
 
 use api::meta::quantity::Quantity;
-use k8s_openapi::{api::core::v1 as core_v1, apimachinery::pkg::apis::meta::v1 as meta_v1};
-use serde::{Deserialize, de::IgnoredAny};
-use shared::storage::{self, Mismatch};
+use k8s_openapi::{
+    api::{core::v1 as core_v1, storage::v1::CSIDriverSpec},
+    apimachinery::pkg::apis::meta::v1 as meta_v1,
+};
+use serde::Deserialize;
+use shared::{storage, storage::Mismatch};
 
 use super::{Conditions, Labels, Meta, Object, View};
 
 pub type Claim = Object<ClaimSpec, ClaimStatus>;
+pub type CsiDriver = Object<CSIDriverSpec>;
 pub type PersistentVolume = Object<VolumeSpec>;
 type Amounts = std::collections::BTreeMap<String, k8s_openapi::apimachinery::pkg::api::resource::Quantity>;
 
@@ -30,6 +34,7 @@ impl Claim {
             access_modes: Some(self.spec.access_modes.clone()),
             resources: Some(self.spec.resources.clone()),
             selector: self.spec.selector.clone(),
+            volume_name: Some(self.spec.volume_name.clone()),
             volume_mode: self.spec.volume_mode.clone(),
             volume_attributes_class_name: self.spec.volume_attributes_class_name.clone(),
             ..Default::default()
@@ -113,7 +118,7 @@ pub struct VolumeSpec {
     pub access_modes: Vec<String>,
     pub node_affinity: core_v1::VolumeNodeAffinity,
     pub volume_mode: Option<String>,
-    pub csi: Option<IgnoredAny>,
+    pub csi: Option<CsiSource>,
     capacity: Option<Amounts>,
     claim_ref: Option<core_v1::ObjectReference>,
     volume_attributes_class_name: Option<String>,
@@ -125,4 +130,10 @@ pub struct StorageClass {
     pub metadata: Meta,
     pub provisioner: String,
     pub parameters: Labels,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct CsiSource {
+    pub driver: String,
 }

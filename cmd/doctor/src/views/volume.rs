@@ -3,7 +3,7 @@
 use serde::{Deserialize, de::IgnoredAny};
 
 use super::Reference;
-use crate::DataRef;
+use crate::{DataRef, views::storage::CsiSource};
 
 /// An `envFrom` entry, a `valueFrom`, or a source of a projected volume.
 #[derive(Default, Deserialize)]
@@ -33,6 +33,7 @@ pub struct Volume {
     pub projected: Projected,
     pub persistent_volume_claim: Option<Box<Reference>>,
     pub ephemeral: Option<IgnoredAny>,
+    pub csi: Option<CsiSource>,
     pub host_path: Option<HostPath>,
     pub empty_dir: Option<EmptyDir>,
 }

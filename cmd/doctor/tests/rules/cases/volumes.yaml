@@ -54,3 +54,13 @@
   findings: [Warning claim-volume Pod .. No container mounts]
 - name: a claim as a block device
   objects: [*provisioned, *bound, {Pod: *user, container: {volumeDevices: [name: data]}}]
+- name: an inline volume of a driver without a CSIDriver
+  objects: [Pod: {spec: {volumes: [{name: v, csi: {driver: d}}]}, status: {phase: Running}}]
+  findings: [Warning volume-refused .. "Ephemeral" not supported]
+- name: two pods with a ReadWriteOncePod volume
+  objects:
+  - PersistentVolume: {spec: {accessModes: [ReadWriteOncePod]}}
+  - PersistentVolumeClaim: {spec: {volumeName: web}, status: {phase: Bound}}
+  - Pod: {spec: &writer {volumes: [{name: v, persistentVolumeClaim: {claimName: web}}]}, status: {phase: Running}}
+  - Pod: {metadata: {name: second}, spec: *writer, status: {phase: Running}}
+  findings: [Warning volume-refused .. ReadWriteOncePod, Warning volume-refused .. ReadWriteOncePod]
