@@ -36,7 +36,8 @@ def has_image_group(it: Difference) -> bool:
 
 def has_volume_inside_volume(it: Difference) -> bool:
     paths = it.case.image.config.get("Volumes", {})
-    return "/data/sub" in paths and bool(it.case.source("/data"))
+    # /to-data is a link to /data.
+    return ("/to-data" in paths or ("/data/sub" in paths and "/data/sub" in it.key)) and bool(it.case.source("/data"))
 
 
 def keeps_restrictions(it: Difference) -> bool:
@@ -59,7 +60,7 @@ def is_projected(it: Difference) -> bool:
 
 KNOWN = [
     Known("the group in an image's USER applies", "(exec )?(Gid|Groups)|.*status user|may write in .*", has_image_group),
-    Known("a VOLUME inside a pod's volume is left out", r"\w+ /data/sub.*", has_volume_inside_volume),
+    Known("a VOLUME inside a pod's volume is left out", ".* /data.*", has_volume_inside_volume),
     Known("mounts keep nosuid, nodev and noexec", "(mount|may use a device in) /(dev|proc|v).*", keeps_restrictions),
     Known(
         "a read-only /sys is so recursively",

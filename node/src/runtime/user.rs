@@ -68,17 +68,18 @@ pub fn resolve_in(passwd: &str, group: &str, image_user: &str, spec: &UserSpec) 
             return Err(format!("unable to find user {name}: no matching entries in passwd file").into());
         }
     };
-    let gid = match (spec.gid, image_group.filter(|_| spec.uid.is_none())) {
+    let image_gid = match image_group.filter(|_| spec.uid.is_none() && spec.gid.is_none()).map(parse).transpose()? {
+        Some(IdOrName::Id(gid)) => Some(gid),
+        // containerd ignores this group, so an image that lacks it still runs there.
+        Some(IdOrName::Name(name)) => {
+            let entry = group.lines().filter_map(Entry::parse).find(|e| e.name == name);
+            entry.map(|entry| checked_id(&format!("the id of group {name}"), entry.id)).transpose()?
+        }
+        None => None,
+    };
+    let gid = match (spec.gid, image_gid) {
         (Some(gid), _) => checked_id("runAsGroup", gid)?,
-        (None, Some(name)) => match parse(name)? {
-            IdOrName::Id(gid) => gid,
-            IdOrName::Name(name) => {
-                let entry = group.lines().filter_map(Entry::parse).find(|e| e.name == name);
-                let entry =
-                    entry.ok_or_else(|| format!("unable to find group {name}: no matching entries in group file"))?;
-                checked_id(&format!("the id of group {name}"), entry.id)?
-            }
-        },
+        (None, Some(gid)) => gid,
         (None, None) => match entry.as_ref().and_then(|e| Some((&e.name, e.primary_group?))) {
             Some((name, gid)) => checked_id(&format!("the group of user {name}"), gid)?,
             None => 0,
@@ -182,6 +183,7 @@ mod tests {
             ("", spec(None, None), (0, 0, vec![0])),
             ("web", spec(None, None), (101, 102, vec![102, 200])),
             ("web:logs", spec(None, None), (101, 200, vec![200])),
+            ("web:ghosts", spec(None, None), (101, 102, vec![102, 200])),
             ("1000", spec(None, None), (1000, 0, vec![0])),
             ("1000:1001", spec(None, None), (1000, 1001, vec![1001])),
             ("web", spec(Some(0), None), (0, 0, vec![0])),
@@ -198,7 +200,6 @@ mod tests {
         // Values of the image's `USER`: unknown names, IDs out of range, and names whose entries have invalid IDs.
         for image in [
             "ghost",
-            "web:ghosts",
             "2147483648",
             "4294967295",
             "4294967296",
