@@ -101,7 +101,14 @@ impl ClusterState {
             }
             let volumes =
                 PodVolumes { claims, exclusive_claims: Vec::new(), csi_constraints: CsiConstraints::default() };
-            pods.push(PodInfo { volumes: Some(Arc::new(volumes)), ..PodInfo::new(&Arc::new(Pod::deserialize(pod)?)) });
+            let pod = Arc::new(Pod::deserialize(pod)?);
+            let mut info = PodInfo { volumes: Some(Arc::new(volumes)), ..PodInfo::new(&pod) };
+            // The devices of DRA drivers are not checked.
+            let claims = pod.status.iter().flat_map(|status| &status.extended_resource_claim_status);
+            for mapping in claims.flat_map(|claim| &claim.request_mappings) {
+                info.requests.extended.remove(&mapping.resource_name);
+            }
+            pods.push(info);
         }
         // A terminating or pending pod counts only if it is not the predecessor or the successor of another.
         let rank = |pod: &PodInfo| (pod.terminating, pod.node.is_none());

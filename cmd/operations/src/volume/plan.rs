@@ -83,7 +83,9 @@ pub fn check_pod(pod: &Value, force: bool) -> Result<()> {
         _ => {}
     }
     ensure!(
-        force || items(&pod["spec"], "resourceClaims").is_empty(),
+        force
+            || items(&pod["spec"], "resourceClaims").is_empty()
+                && pod["status"]["extendedResourceClaimStatus"].is_null(),
         "{name} has ResourceClaims: check that the target has such devices, and add --force"
     );
     Ok(())
