@@ -27,6 +27,7 @@ async fn proxies_to_extension_api_server() {
                 Response::builder().status(302).header("location", "https://a.org/").body(Body::empty()).unwrap()
             }
             Some("garbage") => Response::builder().status(500).body(Body::from("<html>")).unwrap(),
+            Some("v3") => Response::new(Body::from(r#"{"paths": {"apis/things.example.org/v1": {}}}"#)),
             Some("silent") => std::future::pending().await,
             _ => Response::new(Body::from(extension_server(parts, body).to_string())),
         })
@@ -55,6 +56,9 @@ async fn proxies_to_extension_api_server() {
         .expect("the group is in discovery");
     assert_eq!(group["versions"][0]["resources"][0]["responseKind"]["kind"], "Thing");
     assert_eq!(cluster.get("/apis/things.example.org/v1", "").await.body["resources"][0]["name"], "things");
+    let index = cluster.get("/openapi/v3", "").await.body;
+    let url = index["paths"]["apis/things.example.org/v1"]["serverRelativeURL"].as_str().unwrap();
+    assert_eq!(cluster.get(url, "").await.body["path"], url);
 
     let identity = Identity {
         user: "eve".into(),

@@ -163,6 +163,7 @@ async fn allocations_survive_agent_restart() {
         annotations: [("v.com/note".to_owned(), "x".to_owned())].into(),
         ..Edits::default()
     };
+    assert!(edits.mounts[0].host_path.is_dir(), "a missing host path is created");
     assert_eq!(device_edits, DeviceEdits { env: vec![("GPU".to_owned(), "b".to_owned())], edits });
     assert_eq!(allocate_first_container(&devices, &second).await.expect("a device").env[0].1, "a");
     take_calls();
