@@ -74,7 +74,7 @@ create_network() {
   ip netns add "$NETNS"
   ip -n "$NETNS" link set lo up
   ip -n "$NETNS" link add node0 up type bridge
-  ip -n "$NETNS" addr add $NODE_IP/24 dev node0
+  ip -n "$NETNS" addr add "$NODE_IP"/24 dev node0
   ip -n "$NETNS" route add default via 10.99.0.254
 }
 
@@ -86,7 +86,7 @@ create_pki() {
   issue admin /O=system:masters/CN=admin
   issue kcm /CN=system:kube-controller-manager
   issue scheduler /CN=system:kube-scheduler
-  issue node1 /O=system:nodes/CN=system:node:node1 DNS:node1,IP:$NODE_IP
+  issue node1 /O=system:nodes/CN=system:node:node1 DNS:node1,IP:"$NODE_IP"
   openssl genrsa -out "$pki/sa.key" 2048 2>/dev/null
 }
 
@@ -104,7 +104,7 @@ up() {
     --listen-peer-urls http://127.0.0.1:2380 --initial-advertise-peer-urls http://127.0.0.1:2380 \
     --initial-cluster default=http://127.0.0.1:2380
   start apiserver "$bin/kube-apiserver" --etcd-servers http://127.0.0.1:2379 --bind-address 127.0.0.1 \
-    --advertise-address $NODE_IP --allow-privileged --service-cluster-ip-range 10.96.0.0/16 --endpoint-reconciler-type none \
+    --advertise-address "$NODE_IP" --allow-privileged --service-cluster-ip-range 10.96.0.0/16 --endpoint-reconciler-type none \
     --authorization-mode Node,RBAC --enable-admission-plugins NodeRestriction \
     --client-ca-file "$pki/ca.crt" --tls-cert-file "$pki/apiserver.crt" --tls-private-key-file "$pki/apiserver.key" \
     --service-account-key-file "$pki/sa.key" --service-account-signing-key-file "$pki/sa.key" \
@@ -225,7 +225,7 @@ YAML
   wait_for containerd test -S "$run/containerd.sock"
   started=$EPOCHREALTIME
   start kubelet "$bin/kubelet" --config "$run/kubelet.yaml" --kubeconfig "$run/node1.kubeconfig" --hostname-override node1 \
-    --node-ip $NODE_IP --root-dir "$run/kubelet" --cert-dir "$run/kubelet/pki"
+    --node-ip "$NODE_IP" --root-dir "$run/kubelet" --cert-dir "$run/kubelet/pki"
   wait_for kubelet kubectl wait --for=condition=Ready node/node1
   echo "node Ready after $(seconds_since "$started")"
 }

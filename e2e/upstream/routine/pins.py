@@ -7,10 +7,12 @@ from .release import ROOT, Release, StepError, run
 
 # Kubernetes' own go.mod requires its staging modules at this version, and replaces them.
 PLACEHOLDER_VERSION = "v0.0.0"
+# containerd chooses its own versions of Kubernetes' modules.
+UNPINNED = "e2e/reference/runtime"
 
 
 def tracked(pattern: str) -> list[Path]:
-    return [ROOT / name for name in run("git", "ls-files", pattern).splitlines()]
+    return [ROOT / name for name in run("git", "ls-files", pattern, f":!{UNPINNED}").splitlines()]
 
 
 def pin_go_mod(text: str, release: Release) -> str:
