@@ -175,7 +175,8 @@ mod tests {
         let pod = |name: &str, phase: &str| {
             let init_containers = json!([{"name": "init"}, {"name": "side", "restartPolicy": "Always"}]);
             let main = json!([{"name": "c", "resources": {"claims": [{"name": "nic"}]}}]);
-            let spec = json!({"initContainers": init_containers, "containers": main});
+            let claims = json!([{"name": "nic", "resourceClaimName": "nic-1"}]);
+            let spec = json!({"initContainers": init_containers, "containers": main, "resourceClaims": claims});
             let metadata = json!({"name": name, "namespace": "n", "uid": name, "resourceVersion": "5"});
             json!({"metadata": metadata, "spec": spec, "status": {"phase": phase}})
         };

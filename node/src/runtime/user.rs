@@ -184,6 +184,7 @@ mod tests {
             ("web", spec(None, None), (101, 102, vec![102, 200])),
             ("web:logs", spec(None, None), (101, 200, vec![200])),
             ("web:ghosts", spec(None, None), (101, 102, vec![102, 200])),
+            ("web:-1", spec(None, None), (101, 102, vec![102, 200])),
             ("1000", spec(None, None), (1000, 0, vec![0])),
             ("1000:1001", spec(None, None), (1000, 1001, vec![1001])),
             ("web", spec(Some(0), None), (0, 0, vec![0])),
@@ -212,7 +213,6 @@ mod tests {
             "neggroup",
             "web:max",
             "1:4294967295",
-            "1:-1",
         ] {
             assert!(resolve_in(PASSWD, GROUP, image, &plain).is_err(), "{image}");
         }

@@ -129,10 +129,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{
-        host::mounts,
-        volumes::{mount_filesystem, remove},
-    };
+    use crate::{host::mounts, volumes::remove};
 
     #[test]
     fn volume_mode_must_match_its_use() {
@@ -201,7 +198,8 @@ mod tests {
         let temp_dir = temp_dir.path().canonicalize().expect("canonical path");
         let (disk, pod_dir) = (temp_dir.join("disk"), temp_dir.join("pod"));
         fs::create_dir(&disk).expect("made");
-        mount_filesystem("tmpfs", &disk, "mode=0755").expect("mounted");
+        let restricted = nix::mount::MsFlags::MS_NOSUID | nix::mount::MsFlags::MS_NODEV;
+        nix::mount::mount(Some("tmpfs"), &disk, Some("tmpfs"), restricted, Some("mode=0755")).expect("mounted");
         fs::write(disk.join("file"), "x").expect("written");
         let volume = json!({"spec": {"local": {"path": disk}, "mountOptions": ["noexec,ro", "noatime", "discard"]}});
         let volume: PersistentVolume = serde_json::from_value(volume).expect("a volume");

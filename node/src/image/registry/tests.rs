@@ -369,7 +369,7 @@ async fn shows_error_body_only_from_the_registry() {
         ("own", "the registry returned 429 Too Many Requests: slow \\u{1b}[31mdown"),
         ("missing", "not found"),
         ("loop", "too many redirects"),
-        ("file", "the registry returned 307 Temporary Redirect"),
+        ("file", "refusing a redirect to a non-HTTPS URL"),
         ("elsewhere", "the registry returned 429 Too Many Requests"),
     ] {
         assert_eq!(registry.manifest(name).await.unwrap_err().to_string(), expected);
