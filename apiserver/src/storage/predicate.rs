@@ -102,12 +102,16 @@ impl Filter {
     /// Like [`Filter::matches`], for watch events. Every node's watch matches each pod event, so they share one parse.
     pub fn matches_cached(&self, parse_cache: &ParseCache, value: &Bytes, revision: u64) -> bool {
         match &self.fields {
-            // The selectable fields of a custom resource can be deeper than the cache parses.
-            Some(fields) if self.kind.schema.crd_schema.is_none() => {
+            Some(fields) if self.has_only_shallow_fields() => {
                 self.matches_labels(value) && self.kind.matches(fields, &parse_cache.get_shallow(value, revision))
             }
             _ => self.matches(value),
         }
+    }
+
+    /// Whether the cache parses all selectable fields. A ResourceSlice has `spec.pool.name`.
+    fn has_only_shallow_fields(&self) -> bool {
+        self.kind.schema.crd_schema.is_none() && self.kind.group != "resource.k8s.io"
     }
 
     fn matches_labels(&self, value: &[u8]) -> bool {
@@ -165,7 +169,8 @@ mod tests {
     fn built_in_selectable_fields_fit_shallow_depth() {
         for kind in built_in().iter() {
             let deepest = kind.selectable_fields.iter().map(|path| path.split('.').count()).max();
-            assert!(deepest.is_none_or(|levels| levels <= codec::SHALLOW_DEPTH), "{}", kind.resource());
+            let is_shallow = Filter::by_labels(kind, "", Selector::everything()).has_only_shallow_fields();
+            assert!(!is_shallow || deepest.is_none_or(|levels| levels <= codec::SHALLOW_DEPTH), "{}", kind.resource());
         }
     }
 
@@ -188,6 +193,15 @@ mod tests {
                 [want; 2],
                 "{selectors}"
             );
+        }
+    }
+
+    #[test]
+    fn watch_selects_resource_slices_by_pool() {
+        let filter = filter("/apis/resource.k8s.io/v1/resourceslices?fieldSelector=spec.pool.name%3Da").unwrap();
+        for (pool, expected) in [("a", true), ("b", false)] {
+            let value = codec::encode(&json!({"metadata": {"name": "s"}, "spec": {"pool": {"name": pool}}}));
+            assert_eq!(filter.matches_cached(&ParseCache::default(), &value, 5), expected);
         }
     }
 }

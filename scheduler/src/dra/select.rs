@@ -84,7 +84,7 @@ impl SelectorCache {
                 index += 1;
                 if *fits && let Err(message) = &result {
                     let request = format!("claim {}, request {}", Key::of(claim), alternative.name);
-                    errors.insert(device_index, format!("{request}: CEL runtime error: {message}"));
+                    errors.insert(device_index, format!("{request}: {expression}: CEL runtime error: {message}"));
                 }
                 *fits &= result == Ok(true);
             }

@@ -117,7 +117,7 @@ fn allocates_matching_devices() {
         (
             vec![],
             json!({"requests": [exactly("r", json!({"selectors": cel("device.attributes['v.com'].speed > 1")}))]}),
-            "claim n/c, request r: device.attributes['v.com'].speed > 1: no such key: speed",
+            "claim n/c, request r: device.attributes['v.com'].speed > 1: CEL runtime error: no such key: speed",
         ),
     ] {
         assert_eq!(allocate_on_node(inventory(), &taken, devices.clone()), expected, "{devices} without {taken:?}");

@@ -63,4 +63,4 @@
   - PersistentVolumeClaim: {spec: {volumeName: web}, status: {phase: Bound}}
   - Pod: {spec: &writer {volumes: [{name: v, persistentVolumeClaim: {claimName: web}}]}, status: {phase: Running}}
   - Pod: {metadata: {name: second}, spec: *writer, status: {phase: Running}}
-  findings: [Warning volume-refused .. ReadWriteOncePod, Warning volume-refused .. ReadWriteOncePod]
+  findings: [Warning volume-refused .. ReadWriteOncePod, Warning claim-volume]
