@@ -338,7 +338,12 @@ impl Server {
         }
         match created {
             Ok(container) => {
-                let registered = container.pid.map_or(Ok(()), |init| self.cgroups.register_container(&cgroup, init));
+                // An external runtime places its exec processes itself, and they must be where the first one is.
+                let is_ours = container.external_runtime.is_none() || self.cgroups.is_emulated();
+                let registered = container
+                    .pid
+                    .filter(|_| is_ours)
+                    .map_or(Ok(()), |init| self.cgroups.register_container(&cgroup, init));
                 self.containers.insert(name.clone(), container);
                 if let Err(error) = registered {
                     self.remove(&name).map_err(SpawnError::other)?;
