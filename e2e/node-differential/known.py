@@ -40,6 +40,11 @@ def has_volume_inside_volume(it: Difference) -> bool:
     return ("/to-data" in paths or ("/data/sub" in paths and "/data/sub" in it.key)) and bool(it.case.source("/data"))
 
 
+def has_relative_volume_at_mount(it: Difference) -> bool:
+    is_covered = "data" in it.case.image.config.get("Volumes", {}) and bool(it.case.source("/data"))
+    return is_covered and it.reference == "CreateContainerError"
+
+
 def keeps_restrictions(it: Difference) -> bool:
     if " /v/" in it.key and "image" not in it.source() and it.source().get("hostPath") != {"path": "/mnt/restricted"}:
         return False
@@ -61,6 +66,7 @@ def is_projected(it: Difference) -> bool:
 KNOWN = [
     Known("the group in an image's USER applies", "(exec )?(Gid|Groups)|.*status user|may write in .*", has_image_group),
     Known("a VOLUME inside a pod's volume is left out", ".* /data.*", has_volume_inside_volume),
+    Known("a pod may mount a volume at a relative VOLUME", "outcome", has_relative_volume_at_mount),
     Known("mounts keep nosuid, nodev and noexec", "(mount|may use a device in) /(dev|proc|v).*", keeps_restrictions),
     Known(
         "a read-only /sys is so recursively",
