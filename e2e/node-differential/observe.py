@@ -159,7 +159,12 @@ class Run:
     def record_lines(self, prefix: str, text: str) -> None:
         text = text.replace(self.node.namespace, "NAMESPACE")
         text = re.sub(r"\b10\.(244\.\d+\.\d+|77\.0\.1[12])\b", "ADDRESS", text)
-        for line in text.splitlines():
+        # A runtime may log the line of stderr between the parts of a long line of stdout.
+        before, stderr, after = text.partition("stderr: text\n")
+        for line in (stderr + before + after).splitlines():
+            # Other programs on the machine create and remove these.
+            if re.match(r"file /dev/loop\d", line):
+                continue
             key, _, value = line.partition(":")
             # Other pods try to write in the same hostPath volumes.
             if not re.search(r"/id-\d+$", key):
