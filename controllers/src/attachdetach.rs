@@ -27,6 +27,8 @@ use crate::{
 
 /// Volumes are force-detached from a node that has not been ready for this long.
 const FORCE_DETACH_TIMEOUT: SignedDuration = SignedDuration::from_mins(6);
+/// An attachment that takes longer gets an event, as in Kubernetes.
+const ATTACH_TIMEOUT: SignedDuration = SignedDuration::from_mins(2);
 /// Poll interval while waiting for a volume to be unmounted or detached.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -51,8 +53,20 @@ pub fn plan(input: &Input<'_>) -> Plan {
     for (volume, pod) in input.desired_volumes {
         let Some(source) = csi_source(volume) else { continue };
         let name = attachment_name(source, input.name);
-        let exists =
-            input.attachments.iter().any(|existing| object::name(&**existing) == name) || desired_names.contains(&name);
+        let existing = input.attachments.iter().find(|existing| object::name(&***existing) == name);
+        if let Some(pending) =
+            existing.filter(|existing| !existing.status.as_ref().is_some_and(|status| status.attached))
+        {
+            plan = match attach_failure(pending, input.now) {
+                Some(cause) => {
+                    let message =
+                        format!("AttachVolume.Attach failed for volume {:?} : {cause}", object::name(&**volume));
+                    plan.with_event(reference(&**pod), EventNote::warning("FailedAttachVolume", message))
+                }
+                None => plan.requeue_after(Some(POLL_INTERVAL)),
+            };
+        }
+        let exists = existing.is_some() || desired_names.contains(&name);
         desired_names.push(name.clone());
         if exists {
             continue;
@@ -95,6 +109,16 @@ pub fn plan(input: &Input<'_>) -> Plan {
         }
     }
     plan.then(Step::parallel(writes))
+}
+
+/// Returns why a volume is not attached, or `None` while its attacher may still be at work.
+fn attach_failure(attachment: &VolumeAttachment, now: Timestamp) -> Option<String> {
+    if let Some(error) = attachment.status.as_ref().and_then(|status| status.attach_error.as_ref()) {
+        return Some(error.message.clone().unwrap_or_default());
+    }
+    let age = now.duration_since(attachment.metadata.creation_timestamp.as_ref()?.0);
+    (age > ATTACH_TIMEOUT)
+        .then(|| format!("timed out waiting for the external-attacher of {}", attachment.spec.attacher))
 }
 
 /// Returns whether this controller created the attachment, judging by its name: `csi-` and a SHA-256 digest in hex.
@@ -230,5 +254,14 @@ mod tests {
                 Input { name: "a", node: Some(&node), desired_volumes: &[], attachments: &attachments, started, now };
             assert_eq!(plan(&input).writes().count(), detached, "{started}");
         }
+    }
+
+    #[test]
+    fn attachment_fails_with_an_error_or_a_timeout() {
+        let mut pending = VolumeAttachment::default();
+        pending.metadata.creation_timestamp = from_value(json!(at(0).to_string())).unwrap();
+        assert_eq!([119, 121].map(|seconds| attach_failure(&pending, at(seconds)).is_some()), [false, true]);
+        pending.status = from_value(json!({"attached": false, "attachError": {"message": "no disk"}})).unwrap();
+        assert_eq!(attach_failure(&pending, at(0)).as_deref(), Some("no disk"));
     }
 }
