@@ -215,12 +215,13 @@ impl DraManager {
             || pending.iter().flat_map(|allocations| allocations.iter()).filter(|(_, allocation)| allocation.is_some());
         let (mut allocated, mut unallocated, mut requests) = (Vec::new(), Vec::new(), Vec::new());
         let (mut tainted, mut has_failed, now) = (Vec::new(), false, binding_conditions::now());
-        if let Some(stale) = claims.get(&pod.key.namespace, &claim_name(&pod.key.name, pod.uid))
-            && object::controller(&*stale).is_some_and(|owner| owner.uid == pod.uid)
-        {
-            return Err(PreFilterError::StaleClaim(stale));
+        if let Some(existing) = claims.get(&pod.key.namespace, &claim_name(&pod.key.name, pod.uid)) {
+            return Err(existing_claim_error(existing, pod.uid));
         }
         let extended = object.map(|object| ExtendedResources::new(object, &classes.list())).unwrap_or_default();
+        if extended.has_lost_its_class() {
+            return Err(Unschedulable("no device class provides the pod's extended resources any more".to_owned()));
+        }
         let listed = pod.claims.iter().map(|pod_claim| find_claim(claims, pod, pod_claim));
         for claim in listed.chain(extended.claim().map(Ok)) {
             let claim = claim?;
@@ -268,13 +269,11 @@ impl DraManager {
         if !requests.is_empty() {
             let all_claims = claims.list();
             let persisted = all_claims.iter().filter_map(|claim| claim.status.as_ref()?.allocation.as_ref());
-            // Do not count allocations twice once the cache shows them.
-            let cached_uids: HashSet<&str> = all_claims
-                .iter()
-                .filter(|cached_claim| is_allocated(cached_claim))
-                .map(|cached_claim| object::uid(&**cached_claim))
-                .collect();
-            let assumed = assumed().filter(|(claim, _)| !cached_uids.contains(object::uid(&**claim)));
+            // Do not count allocations twice once the cache shows them. A claim for extended resources has no UID yet.
+            let is_cached = |claim: &ResourceClaim| {
+                claims.get(object::namespace(claim), object::name(claim)).is_some_and(|cached| is_allocated(&cached))
+            };
+            let assumed = assumed().filter(|(claim, _)| !is_cached(claim));
             let in_use = persisted.chain(assumed.filter_map(|(_, allocation)| allocation.as_ref())).flat_map(devices);
             for allocated_device in in_use.filter(|device| device.admin_access != Some(true)) {
                 for index in
@@ -365,6 +364,19 @@ fn affected_claim(change: &Change<ResourceClaim>) -> Option<Key> {
 
 fn allocation(claim: Option<&Arc<ResourceClaim>>) -> Option<&AllocationResult> {
     claim?.status.as_ref()?.allocation.as_ref()
+}
+
+/// A pod is not bound while the name of the claim for its extended resources is taken. Quotas charge that claim to the
+/// pod, so the pod must not get a device plugin's devices as well.
+fn existing_claim_error(claim: Arc<ResourceClaim>, pod_uid: &str) -> PreFilterError {
+    let name = object::name(&*claim);
+    if object::controller(&*claim).is_none_or(|owner| owner.uid != pod_uid) {
+        return Unschedulable(format!("resourceclaim {name:?} was not created for this pod"));
+    }
+    if object::is_deleting(&*claim) && !is_allocated(&claim) {
+        return Unschedulable(format!("resourceclaim {name:?} is being deleted"));
+    }
+    PreFilterError::StaleClaim(claim)
 }
 
 fn find_claim(

@@ -64,6 +64,11 @@ impl ExtendedResources {
         ExtendedResources { requests, is_committed, claim_metadata }
     }
 
+    /// Whether the pod's status names a claim that can no longer be created. No node would start such a pod.
+    pub fn has_lost_its_class(&self) -> bool {
+        self.is_committed && self.requests.is_empty()
+    }
+
     /// Whether a resource comes from DRA on a node. The node's own amount, as that of a device plugin, takes precedence.
     pub fn provides(&self, resource: &str, allocatable: &Resources) -> bool {
         let is_on_node = allocatable.extended.get(resource).is_some_and(|amount| *amount > 0);

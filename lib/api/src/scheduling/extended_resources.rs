@@ -6,7 +6,7 @@ pub const DEVICE_CLASS_PREFIX: &str = "deviceclass.resource.kubernetes.io/";
 pub const CLAIM_ANNOTATION: &str = "resource.kubernetes.io/extended-resource-claim";
 
 /// Returns the name of the ResourceClaim for a pod's extended resources. Kubernetes generates one; a fixed name means
-/// that a pod never has two.
+/// that a pod never has two, and lets quotas tell which pod is already charged for a claim.
 pub fn claim_name(pod_name: &str, pod_uid: &str) -> String {
     // The result has at most 63 characters, as a generated name does.
     let prefix: String = pod_name.chars().take(35).collect();
