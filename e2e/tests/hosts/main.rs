@@ -18,6 +18,7 @@ mod dual_stack;
 mod encryption;
 mod envtest;
 mod eviction;
+mod extended_resources;
 mod faults;
 mod golden;
 mod helm;
