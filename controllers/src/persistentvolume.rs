@@ -377,7 +377,10 @@ fn write_status(input: &ClaimInput<'_>, phase: &str, volume: Option<&PersistentV
     let current_capacity = old.capacity.clone().filter(|_| is_driver_managed && is_bound(claim));
     let capacity =
         current_capacity.or(pre_resize_capacity.filter(|_| is_driver_managed)).or_else(|| volume?.capacity.clone());
-    let is_expanded = is_bound(claim) && storage_bytes(capacity.as_ref()) > storage_bytes(old.capacity.as_ref());
+    // Quotas charge `allocatedResources`, so an administrator who enlarges a static volume must not raise it.
+    let is_local = volume.and_then(|volume| volume.csi.as_ref()).is_some_and(|csi| csi.driver == LOCAL_PROVISIONER);
+    let has_grown = is_bound(claim) && storage_bytes(capacity.as_ref()) > storage_bytes(old.capacity.as_ref());
+    let is_expanded = is_local && has_grown;
     let new = PersistentVolumeClaimStatus {
         phase: Some(phase.to_owned()),
         access_modes: volume.and_then(|volume| volume.access_modes.clone()),
@@ -929,5 +932,21 @@ mod tests {
         cluster.change::<PersistentVolumeClaim>("c", &json!({"status": {"phase": "Pending"}}));
         cluster.settle(reconcile);
         assert_eq!(value(&*cluster.one::<PersistentVolumeClaim>())["status"]["capacity"]["storage"], "5Mi");
+    }
+
+    #[test]
+    fn enlarged_static_volume_is_not_charged_to_its_claim() {
+        let mut cluster = new_cluster(true);
+        cluster.change::<PersistentVolumeClaim>(
+            "c",
+            &json!({"metadata": {"annotations": {SELECTED_NODE_ANNOTATION: "a"}}}),
+        );
+        cluster.settle(reconcile);
+        let spec = json!({"csi": null, "nfs": {"server": "nas", "path": "/"}, "capacity": {"storage": "200Gi"}});
+        cluster.change::<PersistentVolume>("pvc-u", &json!({"spec": spec}));
+        cluster.settle(reconcile);
+        let status = value(&*cluster.one::<PersistentVolumeClaim>())["status"].clone();
+        assert_eq!(status["capacity"]["storage"], "200Gi");
+        assert_eq!(status["allocatedResources"], Value::Null);
     }
 }
