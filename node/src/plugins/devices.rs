@@ -365,7 +365,8 @@ impl Devices {
         if let Some(allocation) = allocations.get(container).and_then(|by_resource| by_resource.get(resource)) {
             return Ok(allocation.clone());
         }
-        let others: Vec<PodAllocations> = checkpoint::read_other_pods(&self.paths.pods(), &dir, CHECKPOINT_FILE)?;
+        let others: Vec<PodAllocations> =
+            checkpoint::read_other_pods(&self.paths.pods(), &dir, CHECKPOINT_FILE)?.into_values().collect();
         let plugin = self.plugins.borrow().get(resource).cloned().unwrap_or_default();
         let spec = pod.spec.clone().unwrap_or_default();
         let healthy = plugin.devices.iter().filter(|(_, is_healthy)| **is_healthy).map(|(id, _)| id);

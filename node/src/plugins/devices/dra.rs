@@ -11,7 +11,11 @@ mod monitor;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeSet, path::Path, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use client::{Client, object};
 use k8s_openapi::api::{
@@ -21,6 +25,7 @@ use k8s_openapi::api::{
     },
     resource::v1::{DeviceRequestAllocationResult, ResourceClaim},
 };
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shared::resource_claim::{extended_claim_status, is_not_needed, is_reserved_for, name_of};
 use utils::with_causes;
@@ -130,11 +135,19 @@ pub struct Manager {
     paths: Paths,
     /// Per-claim locks by UID, since pods may share a claim.
     claim_locks: KeyedMutex,
+    /// The pod directory and UID of released claims that a checkpoint still lists, because the disk took no write. No
+    /// claim is prepared in that state, which bounds the set.
+    unrecorded_releases: Mutex<BTreeSet<(PathBuf, String)>>,
 }
 
 impl Manager {
     pub fn new(paths: Paths) -> Manager {
-        Manager { drivers: Arc::default(), paths, claim_locks: KeyedMutex::default() }
+        Manager {
+            drivers: Arc::default(),
+            paths,
+            claim_locks: KeyedMutex::default(),
+            unrecorded_releases: Mutex::default(),
+        }
     }
 
     /// Prepares a pod's claims. Idempotent.
@@ -167,6 +180,7 @@ impl Manager {
             checkpoint::write(&dir, CHECKPOINT_FILE, &own.iter().chain([prepared]).collect::<Vec<_>>())
         };
         save(&prepared)?;
+        self.unrecorded_releases.lock().remove(&(dir.clone(), prepared.uid.clone()));
         for driver in drivers_for(allocation_results(claim), PREPARE) {
             let devices = self.prepare_one(&driver, &prepared).await?;
             prepared.devices.extend(devices);
@@ -187,7 +201,9 @@ impl Manager {
                 continue;
             }
             remaining.retain(|other| *other != claim);
-            checkpoint::write_released(&dir, CHECKPOINT_FILE, &remaining)?;
+            if !checkpoint::write_released(&dir, CHECKPOINT_FILE, &remaining)? {
+                self.unrecorded_releases.lock().insert((dir.clone(), claim.uid));
+            }
         }
         result
     }
@@ -205,7 +221,13 @@ impl Manager {
     }
 
     fn claims_of_other_pods(&self, dir: &Path) -> Result<Vec<PreparedClaim>, String> {
-        Ok(checkpoint::read_other_pods::<Vec<PreparedClaim>>(&self.paths.pods(), dir, CHECKPOINT_FILE)?.concat())
+        let mut others = checkpoint::read_other_pods::<Vec<PreparedClaim>>(&self.paths.pods(), dir, CHECKPOINT_FILE)?;
+        for (pod_dir, uid) in self.unrecorded_releases.lock().iter() {
+            if let Some(claims) = others.get_mut(pod_dir) {
+                claims.retain(|claim| claim.uid != *uid);
+            }
+        }
+        Ok(others.into_values().flatten().collect())
     }
 
     async fn prepare_one(&self, driver: &str, claim: &PreparedClaim) -> Result<Vec<Device>, String> {

@@ -4,6 +4,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use nix::mount::{MsFlags, mount, umount};
 use parking_lot::Mutex;
 use prost::Message;
 use serde_json::{from_value, json};
@@ -128,6 +129,23 @@ async fn unprepares_claim_after_last_pod() {
         node.devices.release(uid).await.unwrap();
         assert_eq!(node.server.take_calls(), expected);
     }
+}
+
+#[tokio::test]
+async fn unprepares_shared_claim_on_a_read_only_disk() {
+    let node = Fixture::new();
+    let pods = node.devices.dra.paths.pods();
+    let none = None::<&str>;
+    std::fs::create_dir_all(&pods).unwrap();
+    mount(Some("tmpfs"), &pods, Some("tmpfs"), MsFlags::empty(), none).unwrap();
+    for uid in ["1", "2"] {
+        node.prepare(&pod(uid), "c", "u").await.unwrap();
+    }
+    mount(none, &pods, none, MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY, none).unwrap();
+    let released = [node.devices.dra.release("1").await, node.devices.dra.release("2").await];
+    umount(&pods).unwrap();
+    assert_eq!(released, [Ok(()), Ok(())]);
+    assert!(node.prepared.lock().is_empty());
 }
 
 #[tokio::test]
