@@ -16,6 +16,8 @@ use nix::{
     mount::{MntFlags, umount2},
 };
 
+use crate::util::blocking::in_place;
+
 /// The sticky bit marks files created only as mount points. Files written to volumes never have it.
 pub const MOUNT_POINT_MARK: u32 = 0o1000;
 
@@ -32,7 +34,7 @@ fn mount_points() -> io::Result<Vec<PathBuf>> {
 ///
 /// Never touches the mounted filesystem, which could hang if its NFS or FUSE server is dead.
 pub fn is_mounted(point: &Path) -> bool {
-    match open_no_xdev(point) {
+    match in_place(|| open_no_xdev(point)) {
         Ok(_) | Err(Errno::ENOENT | Errno::ENOTDIR) => false,
         Err(Errno::EXDEV) => true,
         // Slow fallback: mountinfo lists every pod's mounts and is regenerated on each read.

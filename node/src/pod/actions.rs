@@ -176,7 +176,6 @@ pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, leftovers: Leftovers)
         }
         let dir = context.paths.pod(uid).map_err(|error| error.to_string())?;
         let runtime_handler = references::runtime_handler(&context.client, &pod, &dir).await?;
-
         let log_dir = context.paths.pod_logs(&pod).map_err(|error| error.to_string())?;
         let spec = SandboxSpec { runtime_handler, ..spec::sandbox(&pod, log_dir, &context.dns.domain)? };
         let (task_pod, dns) = (Arc::clone(&pod), context.dns.clone());
@@ -238,14 +237,14 @@ pub async fn remove_sandbox_and_network(context: &Context, uid: &str) -> Result<
     }
 }
 
-/// Releases a pod's sandbox, devices and CSI volumes.
-async fn release(context: &Context, uid: &str) -> Result<(), String> {
+/// Releases a pod's sandbox, and only then its devices and CSI volumes, which its containers may still use.
+pub async fn release(context: &Context, uid: &str) -> Result<(), String> {
     remove_sandbox_and_network(context, uid).await?;
     let (devices, volumes) = tokio::join!(context.devices.release(uid), release_volumes(context, uid));
     devices.and(volumes)
 }
 
-pub async fn release_volumes(context: &Context, uid: &str) -> Result<(), String> {
+async fn release_volumes(context: &Context, uid: &str) -> Result<(), String> {
     let kubelet = context.drivers.kubelet.clone();
     let pod_uid = uid.to_owned();
     let failed = |error| format!("unmount the pod's volumes in {PODS_DIR}: {error}");

@@ -196,7 +196,8 @@ impl Manager {
             }
             let inputs = inputs::directory(&self.context, &pod).and_then(|dir| in_place(|| Inputs::load(&dir)));
             if !containers.is_empty() || inputs.is_some() || self.context.drivers.records.is_mounted(&uid) {
-                self.context.claim_users.adopt(&pod);
+                let was_set_up = |name: &str| inputs.as_ref().is_none_or(|saved| saved.volume_path(name).is_some());
+                self.context.claim_users.adopt(&pod, was_set_up);
             }
             let found = Some(RuntimePod { is_sandbox_alive, containers });
             orphans.remove(&uid);
@@ -488,10 +489,7 @@ fn replaces(new: &Pod, old: &Pod) -> bool {
 }
 
 async fn remove_orphan(context: &Context, uid: &str) -> Result<(), String> {
-    let cleared = actions::remove_sandbox_and_network(context, uid).await;
-    let released = context.devices.release(uid).await;
-    let unmounted = actions::release_volumes(context, uid).await;
-    cleared.and(released).and(unmounted)?;
+    actions::release(context, uid).await?;
     let dir = context.paths.pod(uid).map_err(|error| error.to_string())?;
     let paths = context.paths.clone();
     let remove = move || {

@@ -476,8 +476,10 @@ impl Worker {
     /// Updates the status and starts the next write, if any. Returns when to call it again.
     fn sync_status(&mut self, plan: &Plan, now: Timestamp) -> Option<Timestamp> {
         self.state.has_csi_mounts = self.context.drivers.records.has_mounts(uid(&self.pod));
-
-        self.state.device_health = self.context.devices.resource_statuses(&self.pod);
+        // Teardown empties the checkpoints, but the status of a failed pod must still show its unhealthy device.
+        if self.state.teardown == Step::Idle {
+            self.state.device_health = self.context.devices.resource_statuses(&self.pod);
+        }
         for note in self.status_sync.update(&self.pod, &self.state, &self.context.node.ips, now) {
             self.context.events.pod(&self.pod, None, note);
         }

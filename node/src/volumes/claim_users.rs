@@ -1,7 +1,7 @@
 //! Decides whether a pod may begin to use its claims. The scheduler checks most of this too, but a pod with a `nodeName`
 //! bypasses it, and a force-deleted pod is no longer in its view.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use api::scheduling::node_affinity;
 use client::{Client, Key, object};
@@ -17,7 +17,10 @@ const IN_USE: &str = "volume uses the ReadWriteOncePod access mode and is alread
 
 /// The claims in use on this node, by pod UID.
 #[derive(Default)]
-pub struct ClaimUsers(Mutex<BTreeMap<String, BTreeSet<Key>>>);
+pub struct ClaimUsers(Mutex<BTreeMap<String, HeldClaims>>);
+
+/// A pod's claims, each with the name of its PersistentVolume. For an adopted pod, that is unknown until its first refresh.
+type HeldClaims = BTreeMap<Key, Option<String>>;
 
 impl ClaimUsers {
     /// Checks the claims that the pod does not use yet. It gets all of them or none, so that two pods never wait for
@@ -25,25 +28,32 @@ impl ClaimUsers {
     pub async fn admit(&self, client: &Client, pod: &Pod, sources: &Sources) -> Result<(), VolumeError> {
         let held = self.0.lock().get(object::uid(pod)).cloned().unwrap_or_default();
         let mut new_claims = Vec::new();
+        let mut adopted_claims = Vec::new();
         for volume in used_volumes(pod) {
             let Some(key) = claim_of(pod, volume).map(|name| Key::new(object::namespace(pod), name)) else { continue };
-            if let Some(found) = sources.bound_claims.get(&key.name).filter(|_| !held.contains(&key)) {
-                let bound = found.as_ref().map_err(|error| VolumeError::set_up(&volume.name, error))?;
-                check_binding(bound).map_err(|error| VolumeError::set_up(&volume.name, error))?;
-                check_node_affinity(client, pod, bound)
-                    .await
-                    .map_err(|error| VolumeError::set_up(&volume.name, error))?;
-                new_claims.push((key, bound));
+            let Some(found) = sources.bound_claims.get(&key.name) else { continue };
+            match (held.get(&key), found) {
+                (None, Ok(bound)) => {
+                    check_binding(bound).map_err(|error| VolumeError::set_up(&volume.name, error))?;
+                    check_node_affinity(client, pod, bound)
+                        .await
+                        .map_err(|error| VolumeError::set_up(&volume.name, error))?;
+                    new_claims.push((key, bound));
+                }
+                (None, Err(error)) => return Err(VolumeError::set_up(&volume.name, error)),
+                (Some(None), Ok(bound)) => adopted_claims.push((key, bound)),
+                (Some(_), _) => {}
             }
         }
         let mut users = self.0.lock();
         for (key, bound) in &new_claims {
-            if is_exclusive(bound) && users.values().any(|claims| claims.contains(key)) {
+            if is_exclusive(bound) && users.values().any(|claims| holds(claims, key, bound)) {
                 return Err(VolumeError::set_up(object::name(&*bound.volume), IN_USE));
             }
         }
-        for (key, _) in new_claims {
-            users.entry(object::uid(pod).to_owned()).or_default().insert(key);
+        for (key, bound) in new_claims.into_iter().chain(adopted_claims) {
+            let volume = object::name(&*bound.volume).to_owned();
+            users.entry(object::uid(pod).to_owned()).or_default().insert(key, Some(volume));
         }
         Ok(())
     }
@@ -52,22 +62,31 @@ impl ClaimUsers {
     pub fn withhold(&self, pod: &Pod, sources: &mut Sources, reason: &str) {
         let held = self.0.lock().get(object::uid(pod)).cloned().unwrap_or_default();
         for (name, claim) in &mut sources.bound_claims {
-            if !held.iter().any(|key| key.name == *name) {
+            if !held.keys().any(|key| key.name == *name) {
                 *claim = Err(reason.to_owned());
             }
         }
     }
 
-    /// Records a pod whose volumes an earlier agent has set up.
-    pub fn adopt(&self, pod: &Pod) {
+    /// Records the claims of those of a pod's volumes that an earlier agent has set up.
+    pub fn adopt(&self, pod: &Pod, was_set_up: impl Fn(&str) -> bool) {
+        let volumes = used_volumes(pod).filter(|volume| was_set_up(&volume.name));
         let claims =
-            used_volumes(pod).filter_map(|volume| Some(Key::new(object::namespace(pod), claim_of(pod, volume)?)));
+            volumes.filter_map(|volume| Some((Key::new(object::namespace(pod), claim_of(pod, volume)?), None)));
         self.0.lock().insert(object::uid(pod).to_owned(), claims.collect());
     }
 
     pub fn release(&self, pod_uid: &str) {
         self.0.lock().remove(pod_uid);
     }
+}
+
+/// The volume counts, not the claim: after a forced deletion, either may return with another of the two.
+fn holds(claims: &HeldClaims, key: &Key, bound: &BoundClaim) -> bool {
+    claims.iter().any(|(held, volume)| match volume {
+        Some(volume) => volume == object::name(&*bound.volume),
+        None => held == key,
+    })
 }
 
 fn is_exclusive(bound: &BoundClaim) -> bool {
@@ -119,8 +138,12 @@ mod tests {
     }
 
     async fn refusal(users: &ClaimUsers, uid: &str, spec: &Value) -> String {
+        refusal_of_volume(users, uid, json!({"spec": spec})).await
+    }
+
+    async fn refusal_of_volume(users: &ClaimUsers, uid: &str, volume: Value) -> String {
         let client = Client::in_process(axum::Router::new().fallback(async || "{}"));
-        let bound = BoundClaim { claim: Arc::default(), volume: Arc::new(from_value(json!({"spec": spec})).unwrap()) };
+        let bound = BoundClaim { claim: Arc::default(), volume: Arc::new(from_value(volume).unwrap()) };
         let sources = Sources { bound_claims: [("c".to_owned(), Ok(bound))].into(), ..Sources::default() };
         users.admit(&client, &pod(uid), &sources).await.err().map(|error| error.to_string()).unwrap_or_default()
     }
@@ -130,13 +153,30 @@ mod tests {
         let users = ClaimUsers::default();
         let spec = json!({"accessModes": ["ReadWriteOncePod"]});
         assert_eq!(refusal(&users, "first", &spec).await, "");
-        users.adopt(&pod("running"));
+        users.adopt(&pod("running"), |_| true);
         for holder in ["first", "running"] {
             assert_eq!(refusal(&users, holder, &spec).await, "");
             assert!(refusal(&users, "second", &spec).await.ends_with(IN_USE));
             users.release(holder);
         }
         assert_eq!(refusal(&users, "second", &spec).await, "");
+    }
+
+    #[tokio::test]
+    async fn recreated_claim_with_another_volume_is_not_in_use() {
+        let users = ClaimUsers::default();
+        let volume = |name| json!({"metadata": {"name": name}, "spec": {"accessModes": ["ReadWriteOncePod"]}});
+        assert_eq!(refusal_of_volume(&users, "first", volume("old")).await, "");
+        assert_eq!(refusal_of_volume(&users, "second", volume("new")).await, "");
+    }
+
+    #[tokio::test]
+    async fn adoption_grants_no_claim_that_was_refused() {
+        let users = ClaimUsers::default();
+        let spec = json!({"accessModes": ["ReadWriteOncePod"]});
+        users.adopt(&pod("holder"), |_| true);
+        users.adopt(&pod("refused"), |_| false);
+        assert!(refusal(&users, "refused", &spec).await.ends_with(IN_USE));
     }
 
     #[tokio::test]

@@ -157,7 +157,6 @@ fn new_record(volume: &CsiVolume) -> VolumeRecord {
         driver_name: volume.driver.clone(),
         volume_handle: volume.handle.clone(),
         state: MountState::NotStaged,
-
         ..VolumeRecord::default()
     }
 }
