@@ -79,6 +79,10 @@ $(E2E)/images/gateway/index.json: $(E2E)/bin/echo-basic $(E2E)/bin/coredns \
 
 CONFORMANCE_IMAGES := $(E2E)/images/$(if $(findstring --set full,$(ARGS)),full,conformance)
 
+# The scripts find the test programs on the PATH.
+conformance conformance-rootless conformance-rootless-vm conformance-vm hosts-conformance gateway-conformance: \
+	export PATH := $(E2E)/bin:$(PATH)
+
 conformance: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,e2e.test ginkgo) $(CONFORMANCE_IMAGES)/index.json
 	e2e/conformance/cluster.sh $(SUITE_BINARY) $(CONFORMANCE_IMAGES) $(E2E)/results/$@ \
 		e2e/conformance/run.sh --out $(E2E)/results/$@ $(ARGS)
