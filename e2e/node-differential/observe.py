@@ -26,6 +26,10 @@ EXEC_COMMANDS = [
 SAME_REASONS = {"ImagePullBackOff": "ErrImagePull"}
 # These depend on which pod needs an image first, and on when a retry comes.
 TIMING_EVENTS = {"Pulling", "BackOff"}
+# containerd can lose a race with the process that holds a new user namespace. The kubelet then tries again.
+CONTAINERD_RACE = "failed to mount netns from pid"
+# Signals 32 and 33. `make` leaves them ignored, `env` cannot reset them, and so containerd passes them on.
+GLIBC_SIGNALS = 0b11 << 31
 
 
 @dataclass
@@ -136,6 +140,7 @@ class Run:
     def events(self) -> set[str]:
         events = self.api.call("GET", f"{self.root}/events?fieldSelector=involvedObject.name={self.case.name}")["items"]
         self.warnings |= {event["message"] for event in events if event["type"] == "Warning"}
+        events = [event for event in events if CONTAINERD_RACE not in event["message"]]
         # A readiness probe can overlap the container's end.
         return {event["reason"] for event in events if "Readiness probe" not in event["message"]} - TIMING_EVENTS
 
@@ -166,6 +171,8 @@ class Run:
             if re.match(r"file /dev/loop\d", line):
                 continue
             key, _, value = line.partition(":")
+            if key == "SigIgn":
+                value = f"{int(value, 16) & ~GLIBC_SIGNALS:x}"
             # Other pods try to write in the same hostPath volumes.
             if not re.search(r"/id-\d+$", key):
                 value = re.sub(r" id-\d+", "", value) if key == "shm" else value
