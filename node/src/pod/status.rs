@@ -59,7 +59,11 @@ fn status_of_state(
     let phase = phase(pod, pod_state, &all_containers, previous);
     let of_role = |chosen: fn(Role) -> bool| -> Vec<ContainerStatus> {
         let chosen = all_containers.iter().filter(|m| chosen(m.role));
-        chosen.map(|pod_container| container(pod, pod_state, &all_containers, *pod_container, phase, now)).collect()
+        let status = |pod_container: &PodContainer<'_>| {
+            back_off_until_started(pod_state, pod_container.name(), previous)
+                .unwrap_or_else(|| container(pod, pod_state, &all_containers, *pod_container, phase, now))
+        };
+        chosen.map(status).collect()
     };
     let inits = of_role(Role::is_init);
     let (mut mains, mut ephemeral) = (of_role(|role| role == Role::Main), of_role(|role| role == Role::Ephemeral));
@@ -101,6 +105,19 @@ fn status_of_state(
         resources: resources.filter(|resources| *resources != ResourceRequirements::default()),
         ..PodStatus::default()
     }
+}
+
+/// As under the kubelet, a container in `CrashLoopBackOff` keeps that status until its start has ended. Clients would
+/// otherwise take its `lastState` for the run that `restartCount` counts.
+fn back_off_until_started(pod_state: &PodState, name: &str, previous: &PodStatus) -> Option<ContainerStatus> {
+    let view = pod_state.containers.get(name)?;
+    if !matches!(view.start, Step::InProgress { .. }) || view.exit().is_some() {
+        return None;
+    }
+    let mut statuses = previous.container_statuses.iter().chain(&previous.init_container_statuses).flatten();
+    let status = statuses.find(|status| status.name == name)?;
+    let reason = status.state.as_ref()?.waiting.as_ref()?.reason.as_deref();
+    (reason == Some(CRASH_LOOP_BACK_OFF)).then(|| status.clone())
 }
 
 fn never_started(view: &ContainerView) -> bool {

@@ -67,6 +67,21 @@ fn conditions(status: &Value) -> Vec<String> {
 }
 
 #[test]
+fn restart_after_back_off_is_counted_once_the_container_has_started() {
+    let pod = pod(json!({"containers": [{"name": "c", "image": "x"}]}));
+    let mut pod_state = pod_state();
+    let in_back_off = json!({"name": "c", "restartCount": 3, "state": {"waiting": {"reason": CRASH_LOOP_BACK_OFF}}});
+    let previous = serde_json::from_value(json!({"containerStatuses": [in_back_off]})).expect("a status");
+    let mut starting = ContainerView { attempt: 4, ..ContainerView::default() };
+    starting.start.begin();
+    for (view, expected) in [(starting, 3), (ContainerView { attempt: 4, ..running() }, 4)] {
+        *pod_state.view_mut("c") = view;
+        let statuses = status(&pod, &pod_state, &[], &previous, second(9)).container_statuses.expect("statuses");
+        assert_eq!(statuses[0].restart_count, expected);
+    }
+}
+
+#[test]
 fn running_pod_is_ready() {
     let pod = pod(json!({"containers": [{"name": "c", "image": "x"}]}));
     let mut pod_state = pod_state();
