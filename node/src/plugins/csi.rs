@@ -29,6 +29,8 @@ use tonic::Code;
 use utils::with_causes;
 
 use self::records::RECORD_FILE;
+#[cfg(test)]
+pub use self::records::{PodVolume, VolumeRecord};
 pub use self::{
     drivers::{Driver, Drivers},
     mount::mount_volumes,

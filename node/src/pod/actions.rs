@@ -1,6 +1,12 @@
 //! Executes planned actions. Each is a future that returns an [`Outcome`] to the pod worker.
 
-use std::{io, net::IpAddr, path::Path, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::IpAddr,
+    path::Path,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use client::events::EventNote;
 use jiff::Timestamp;
@@ -24,6 +30,7 @@ use super::{
     start_failure::{ContainerConfigError, StartFailure},
     state_update::ObservedContainer,
     status_sync::WriteResult,
+    worker::Signals,
 };
 use crate::{
     context::{Context, SANDBOX_PERMIT_TIMEOUT},
@@ -93,6 +100,8 @@ pub struct ReadyVolumes {
     pub prepared: PreparedVolumes,
     pub credentials: references::CachedCredentials,
     pub sources: Arc<Sources>,
+    /// Why a CSI volume could not be refreshed. The pod's tokens and certificates are renewed all the same.
+    pub driver_error: Option<VolumeError>,
 }
 
 /// Runs blocking work, turning a panic into an error.
@@ -131,7 +140,6 @@ pub async fn volumes(
         let mounted = csi::mount_volumes(&context.client, &context.drivers, &pod, &sources, terminating.clone()).await;
         let driver_error = match mounted {
             Err(error) if !is_refresh || *terminating.borrow() => return Err(error),
-            // A driver that fails must not keep a running pod's token from being renewed.
             mounted => mounted.err(),
         };
         pull::volumes(&context, &pod, &dir, terminating).await?;
@@ -143,7 +151,7 @@ pub async fn volumes(
         });
         let prepared = prepared.await.map_err(VolumeError::Other)??;
         context.volume_stats.register(&pod, &sources, &prepared);
-        driver_error.map_or(Ok(ReadyVolumes { prepared, credentials, sources }), Err)
+        Ok(ReadyVolumes { prepared, credentials, sources, driver_error })
     };
     Outcome::Volumes(work.await)
 }
@@ -237,14 +245,21 @@ pub async fn remove_sandbox_and_network(context: &Context, uid: &str) -> Result<
     }
 }
 
-/// Releases a pod's sandbox, and only then its devices and CSI volumes, which its containers may still use.
-pub async fn release(context: &Context, uid: &str) -> Result<(), String> {
+/// Releases a pod's sandbox, and only then its devices and CSI volumes, which its containers may still use. `signals`
+/// reports the steps that the pod's deletion waits for. Unstaging is not among them.
+pub async fn release(context: &Context, uid: &str, signals: &Signals) -> Result<(), String> {
     remove_sandbox_and_network(context, uid).await?;
-    let (devices, volumes) = tokio::join!(context.devices.release(uid), release_volumes(context, uid));
+    let devices = async {
+        context.devices.release(uid).await?;
+        signals.are_devices_released.store(true, Ordering::Release);
+        signals.released.notify_one();
+        Ok(())
+    };
+    let (devices, volumes) = tokio::join!(devices, release_volumes(context, uid, signals));
     devices.and(volumes)
 }
 
-async fn release_volumes(context: &Context, uid: &str) -> Result<(), String> {
+async fn release_volumes(context: &Context, uid: &str, signals: &Signals) -> Result<(), String> {
     let kubelet = context.drivers.kubelet.clone();
     let pod_uid = uid.to_owned();
     let failed = |error| format!("unmount the pod's volumes in {PODS_DIR}: {error}");
@@ -252,23 +267,24 @@ async fn release_volumes(context: &Context, uid: &str) -> Result<(), String> {
     let unpublished = csi::unpublish_volumes(&context.drivers, uid).await;
     if unpublished.is_ok() {
         context.claim_users.release(uid);
+        signals.released.notify_one();
     }
     unpublished.and(csi::unstage_volumes(&context.drivers, uid).await)
 }
 
 /// Releases a pod for node shutdown, keeping its files.
-pub async fn suspend(context: Arc<Context>, pod: Arc<Pod>) -> Outcome {
+pub async fn suspend(context: Arc<Context>, pod: Arc<Pod>, signals: Arc<Signals>) -> Outcome {
     let work = async {
-        release(&context, uid(&pod)).await?;
+        release(&context, uid(&pod), &signals).await?;
         let dir = context.paths.pod(uid(&pod)).map_err(|error| error.to_string())?;
         blocking(move || mounts::unmount_below(&dir).map_err(|error| error.to_string())).await
     };
     Outcome::TornDown(work.await)
 }
 
-pub async fn teardown(context: Arc<Context>, pod: Arc<Pod>) -> Outcome {
+pub async fn teardown(context: Arc<Context>, pod: Arc<Pod>, signals: Arc<Signals>) -> Outcome {
     let work = async {
-        release(&context, uid(&pod)).await?;
+        release(&context, uid(&pod), &signals).await?;
         let dir = context.paths.pod(uid(&pod)).map_err(|error| error.to_string())?;
         // The checkpoint stays until the object is gone; volumes go with the containers.
         blocking(move || {

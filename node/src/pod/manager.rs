@@ -489,7 +489,7 @@ fn replaces(new: &Pod, old: &Pod) -> bool {
 }
 
 async fn remove_orphan(context: &Context, uid: &str) -> Result<(), String> {
-    actions::release(context, uid).await?;
+    actions::release(context, uid, &Signals::default()).await?;
     let dir = context.paths.pod(uid).map_err(|error| error.to_string())?;
     let paths = context.paths.clone();
     let remove = move || {

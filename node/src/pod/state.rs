@@ -457,6 +457,8 @@ pub struct PodState {
     pub teardown: Step,
     /// The pod is not deleted while a driver may have mounted a volume for it, because that would unprotect the claim.
     pub has_csi_mounts: bool,
+    /// The teardown has released the devices. It may still wait for a CSI driver.
+    pub are_devices_released: bool,
     /// The `allocatedResourcesStatus` of each container with devices.
     pub device_health: BTreeMap<String, Vec<ResourceStatus>>,
     /// The limits applied to the pod's cgroup.
@@ -518,11 +520,13 @@ impl PodState {
         self.can_refresh_volumes() && !self.refreshed_at.is_some_and(fresh)
     }
 
-    /// Whether the pod holds no DRA devices: it has no ResourceClaims, or is torn down. Such devices are reassigned as
-    /// soon as the API shows a terminal phase, so they must be unprepared first.
+    /// Whether the pod holds no DRA devices: it has no ResourceClaims, or has released them. Such devices are reassigned
+    /// as soon as the API shows a terminal phase, so they must be unprepared first.
     pub fn is_released(&self, pod: &Pod) -> bool {
         let claims = pod.spec.as_ref().and_then(|spec| spec.resource_claims.as_deref()).unwrap_or_default();
-        claims.is_empty() && extended_claim_status(pod).is_none() || self.teardown == Step::Done
+        claims.is_empty() && extended_claim_status(pod).is_none()
+            || self.are_devices_released
+            || self.teardown == Step::Done
     }
 
     /// Shifts all deadlines after a wall clock step.

@@ -108,6 +108,10 @@ pub struct Signals {
     pub terminating: watch::Sender<bool>,
     /// True once no container is left, and none will start.
     pub stopped: watch::Sender<bool>,
+    /// Notified when the teardown has released the pod's devices, and when it has unmounted its volumes.
+    pub released: Notify,
+    /// True once no DRA driver has a claim prepared for the pod.
+    pub are_devices_released: AtomicBool,
     /// The node has disk pressure, so the pod's disk usage is measured even if it has no storage limits.
     pub disk_pressure: AtomicBool,
     pub footprint: Mutex<Footprint>,
@@ -237,6 +241,7 @@ pub async fn run(
             },
             Some(report) = reports.recv() => worker.apply_probe_report(&report),
             () = signals.wake.notified() => worker.observe(),
+            () = signals.released.notified() => {}
             Ok(()) = shutdown.changed() => {}
             () = sleep_until(wake) => {}
             () = &mut permit_expiry, if permit.is_some() => permit = None,
@@ -354,17 +359,21 @@ impl Worker {
             self.state.eviction = self.signals.eviction.get().cloned();
         }
         self.state.disk_pressure = self.signals.disk_pressure.load(Ordering::Acquire);
+        self.state.are_devices_released = self.signals.are_devices_released.load(Ordering::Acquire);
     }
 
     fn apply_outcome(&mut self, outcome: Outcome, now: Timestamp) {
         match outcome {
-            Outcome::Volumes(Ok(volumes)) => {
+            Outcome::Volumes(Ok(mut volumes)) => {
                 self.state.apply_volumes_ready(&self.pod, &volumes.sources, now);
                 *self.signals.polled_sources.lock() = Some(Arc::new(PolledSources {
                     namespace: client::object::namespace(&*self.pod).to_owned(),
                     sources: Arc::clone(&volumes.sources),
                     credentials: volumes.credentials.clone(),
                 }));
+                if let Some(error) = volumes.driver_error.take() {
+                    self.apply_outcome(Outcome::Volumes(Err(error)), now);
+                }
                 self.volumes = volumes;
                 self.save_inputs();
             }
@@ -531,11 +540,11 @@ impl Worker {
                 let leftovers = std::mem::replace(&mut self.leftovers, Leftovers::Possible);
                 self.spawn(actions::sandbox(context, pod, leftovers));
             }
-            Action::Suspend => self.spawn(actions::suspend(context, pod)),
+            Action::Suspend => self.spawn(actions::suspend(context, pod, Arc::clone(&self.signals))),
             Action::Teardown => {
                 // A refresh that is still running must not mount again.
                 self.signals.terminating.send_replace(true);
-                self.spawn(actions::teardown(context, pod));
+                self.spawn(actions::teardown(context, pod, Arc::clone(&self.signals)));
             }
             Action::PullImage { container } => {
                 if let Some(pod_container) = self.container(&container) {

@@ -758,6 +758,12 @@ mod tests {
     }
 
     #[test]
+    fn reports_support_for_supplemental_groups_policy() {
+        let status = status(&properties(), &Ok(()), &Pressure::default(), &NodeStatus::default(), at(1));
+        assert_eq!(status.features, Some(NodeFeatures { supplemental_groups_policy: Some(true) }));
+    }
+
+    #[test]
     fn allocatable_follows_extended_resources_in_the_capacity() {
         let observed =
             serde_json::json!({"capacity": {"cpu": "9", "a.io/new": "4"}, "allocatable": {"a.io/gone": "1"}});

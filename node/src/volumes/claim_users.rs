@@ -188,4 +188,15 @@ mod tests {
             assert!(refusal(&ClaimUsers::default(), "pod", &spec).await.contains(expected));
         }
     }
+
+    #[test]
+    fn refresh_withholds_only_the_claims_that_the_pod_does_not_hold() {
+        let users = ClaimUsers::default();
+        users.adopt(&pod("p"), |_| true);
+        let bound = |name: &str| (name.to_owned(), Ok(BoundClaim { claim: Arc::default(), volume: Arc::default() }));
+        let mut sources = Sources { bound_claims: ["c", "new"].map(bound).into(), ..Sources::default() };
+        users.withhold(&pod("p"), &mut sources, IN_USE);
+        assert!(sources.bound_claims["c"].is_ok());
+        assert_eq!(sources.bound_claims["new"].as_ref().err().unwrap(), IN_USE);
+    }
 }

@@ -94,7 +94,7 @@ async fn mount_volume(
     }
     let target = mount_point(&drivers.kubelet, pod, &volume.name)?;
     let key = PodVolume { pod_uid: object::uid(pod).to_owned(), name: volume.name.clone() };
-    let mut record = drivers.records.get(&key).unwrap_or_else(|| new_record(volume));
+    let mut record = drivers.records.get(&key).unwrap_or_else(|| new_record(volume, &target));
     // An inline volume may have the name of a PersistentVolume, and so its directory.
     if record.unique_name() != volume.unique_name() {
         return Err(Error::Other("another CSI volume of the pod has the same name".to_owned()));
@@ -152,11 +152,13 @@ async fn mount_volume(
     Ok(())
 }
 
-fn new_record(volume: &CsiVolume) -> VolumeRecord {
+fn new_record(volume: &CsiVolume, target: &Path) -> VolumeRecord {
+    // A mounted volume has lost its record.
+    let state = if mounts::is_mounted(target) { MountState::PublishUncertain } else { MountState::NotStaged };
     VolumeRecord {
         driver_name: volume.driver.clone(),
         volume_handle: volume.handle.clone(),
-        state: MountState::NotStaged,
+        state,
         ..VolumeRecord::default()
     }
 }

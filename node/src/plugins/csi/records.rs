@@ -87,6 +87,10 @@ impl PodVolume {
         format!("{}/{}/mount", volumes_dir(&self.pod_uid), self.name)
     }
 
+    fn target(&self, kubelet: &KubeletDirs) -> PathBuf {
+        self.dir(kubelet).join("mount")
+    }
+
     fn dir(&self, kubelet: &KubeletDirs) -> PathBuf {
         kubelet.resolve(Path::new(&volumes_dir(&self.pod_uid))).join(&self.name)
     }
@@ -97,14 +101,27 @@ impl PodVolume {
 pub struct Records {
     kubelet: KubeletDirs,
     by_volume: Mutex<BTreeMap<PodVolume, VolumeRecord>>,
+    /// The volumes whose files could not be read at the start, with the reason.
+    unreadable: BTreeMap<PodVolume, String>,
     /// Signals that `volumesInUse` may have changed.
     pub changed: watch::Sender<()>,
 }
 
 impl Records {
     pub fn load(kubelet: KubeletDirs) -> Records {
-        let by_volume = Mutex::new(in_place(|| read_all(&kubelet)));
-        Records { kubelet, by_volume, changed: watch::Sender::default() }
+        let mut records = Records { kubelet, ..Records::default() };
+        for volume in in_place(|| list_volumes(&records.kubelet)) {
+            let file = volume.dir(&records.kubelet).join(RECORD_FILE);
+            match in_place(|| read_record(&file)) {
+                Ok(record) => drop(records.by_volume.get_mut().insert(volume, record)),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => {
+                    tracing::warn!(file = %file.display(), %error, "failed to read the record of a CSI volume");
+                    records.unreadable.insert(volume, format!("read {}: {error}", file.display()));
+                }
+            }
+        }
+        records
     }
 
     pub fn get(&self, volume: &PodVolume) -> Option<VolumeRecord> {
@@ -119,11 +136,32 @@ impl Records {
 
     pub fn has_mounts(&self, pod_uid: &str) -> bool {
         self.of_pod(pod_uid).iter().any(|(_, record)| record.may_be_published())
+            || self
+                .unreadable_of_pod(pod_uid)
+                .iter()
+                .any(|(volume, _)| mounts::is_mounted(&volume.target(&self.kubelet)))
+    }
+
+    /// Removes the pod's unreadable records. Fails while one's volume is mounted, since its driver is unknown.
+    pub fn remove_unreadable(&self, pod_uid: &str) -> Result<(), String> {
+        for (volume, error) in self.unreadable_of_pod(pod_uid) {
+            let target = volume.target(&self.kubelet);
+            if mounts::is_mounted(&target) {
+                return Err(format!("{error}; unmount {} to continue", target.display()));
+            }
+            self.remove(volume)?;
+        }
+        Ok(())
+    }
+
+    /// Leaves out those that a refresh has written anew.
+    fn unreadable_of_pod(&self, pod_uid: &str) -> Vec<(&PodVolume, &String)> {
+        self.unreadable.iter().filter(|(volume, _)| volume.pod_uid == pod_uid && self.get(volume).is_none()).collect()
     }
 
     /// Whether the kernel has a mount of the pod. Its records also outlast a reboot.
     pub fn is_mounted(&self, pod_uid: &str) -> bool {
-        self.of_pod(pod_uid).iter().any(|(volume, _)| mounts::is_mounted(&volume.dir(&self.kubelet).join("mount")))
+        self.of_pod(pod_uid).iter().any(|(volume, _)| mounts::is_mounted(&volume.target(&self.kubelet)))
     }
 
     pub fn pod_uids(&self) -> BTreeSet<String> {
@@ -193,19 +231,19 @@ fn remove_record(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn read_all(kubelet: &KubeletDirs) -> BTreeMap<PodVolume, VolumeRecord> {
+fn read_record(file: &Path) -> io::Result<VolumeRecord> {
+    Ok(serde_json::from_slice(&fs::read(file)?)?)
+}
+
+fn list_volumes(kubelet: &KubeletDirs) -> Vec<PodVolume> {
     let file_name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let mut records = BTreeMap::new();
+    let mut volumes = Vec::new();
     let pods = children(&kubelet.resolve(Path::new(PODS_DIR)));
     // A static pod's alias would count as a second user of its volumes, which then would never be unstaged.
     for pod in pods.iter().filter(|pod| !kubelet_layout::is_alias(pod)) {
         for dir in children(&pod.join("volumes/kubernetes.io~csi")) {
-            if let Ok(bytes) = fs::read(dir.join(RECORD_FILE))
-                && let Ok(record) = serde_json::from_slice(&bytes)
-            {
-                records.insert(PodVolume { pod_uid: file_name(pod), name: file_name(&dir) }, record);
-            }
+            volumes.push(PodVolume { pod_uid: file_name(pod), name: file_name(&dir) });
         }
     }
-    records
+    volumes
 }

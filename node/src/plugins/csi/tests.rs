@@ -10,7 +10,11 @@ use std::{
     },
 };
 
-use axum::{Router, http::StatusCode, routing::get};
+use axum::{
+    Router,
+    http::StatusCode,
+    routing::{any, get},
+};
 use bytes::Bytes;
 use client::Client;
 use nix::mount::{MsFlags, mount};
@@ -40,6 +44,7 @@ const METHODS: &[&str] = &[
     "/csi.v1.Node/NodeGetCapabilities",
     "/csi.v1.Node/NodeStageVolume",
     "/csi.v1.Node/NodePublishVolume",
+    "/csi.v1.Node/NodeExpandVolume",
     "/csi.v1.Node/NodeUnpublishVolume",
     "/csi.v1.Node/NodeUnstageVolume",
 ];
@@ -53,6 +58,7 @@ struct FakeDriver {
     is_staged: bool,
     targets: BTreeSet<PathBuf>,
     mount_group: String,
+    expanded_bytes: i64,
     /// Whether a call came in an order that the specification forbids.
     is_misused: bool,
 }
@@ -65,7 +71,7 @@ impl FakeDriver {
                     .applies_group
                     .then_some(NodeCapability::VolumeMountGroup)
                     .into_iter()
-                    .chain([NodeCapability::StageUnstageVolume]);
+                    .chain([NodeCapability::StageUnstageVolume, NodeCapability::ExpandVolume]);
                 let types =
                     types.map(|capability| node_service_capability::Type::Rpc(Rpc { r#type: capability.into() }));
                 let capabilities = types.map(|rpc| NodeServiceCapability { r#type: Some(rpc) }).collect();
@@ -73,6 +79,10 @@ impl FakeDriver {
             }
             "NodeStageVolume" => self.is_staged = true,
             "NodePublishVolume" => self.publish(NodePublishVolumeRequest::decode(body).unwrap()),
+            "NodeExpandVolume" => {
+                self.expanded_bytes =
+                    NodeExpandVolumeRequest::decode(body).unwrap().capacity_range.unwrap().required_bytes;
+            }
             "NodeUnpublishVolume" => {
                 let target =
                     self.kubelet.resolve(Path::new(&NodeUnpublishVolumeRequest::decode(body).unwrap().target_path));
@@ -114,6 +124,7 @@ struct Fixture {
     /// Whether the next read finds the previous VolumeAttachment, which is being deleted.
     is_detaching: Arc<AtomicBool>,
     access_modes: Value,
+    capacity: &'static str,
     pod_spec: Value,
     dir: tempfile::TempDir,
 }
@@ -132,6 +143,7 @@ impl Fixture {
             attachment_status: json!({"attached": true, "attachmentMetadata": {"state": "attached"}}),
             is_detaching: Arc::default(),
             access_modes: json!(["ReadWriteOnce"]),
+            capacity: "1Gi",
             pod_spec: json!({"nodeName": "node", "containers": containers, "volumes": volumes}),
             dir,
         };
@@ -170,8 +182,10 @@ impl Fixture {
             }
             spec => (StatusCode::OK, json!({"spec": spec}).to_string()),
         };
+        let claim = r#"{"metadata": {"namespace": "n", "name": "c"}}"#;
         let router = Router::new()
             .route("/api/v1/nodes/node", get(node))
+            .route("/api/v1/namespaces/n/persistentvolumeclaims/{*path}", any(async move || claim))
             .route("/apis/storage.k8s.io/v1/volumeattachments/{name}", get(attachment));
         Client::in_process(router.fallback(async move || driver))
     }
@@ -179,8 +193,10 @@ impl Fixture {
     async fn mount(&self, uid: &str) -> Result<(), VolumeError> {
         let csi =
             json!({"driver": "memory", "volumeHandle": "h", "fsType": "ext4", "volumeAttributes": {"size": "small"}});
-        let volume = json!({"metadata": {"name": "v"}, "spec": {"csi": csi, "accessModes": self.access_modes}});
-        let bound = BoundClaim { claim: Arc::default(), volume: Arc::new(from_value(volume).unwrap()) };
+        let spec = json!({"csi": csi, "accessModes": self.access_modes, "capacity": {"storage": self.capacity}});
+        let volume = json!({"metadata": {"name": "v"}, "spec": spec});
+        let claim = Arc::new(from_value(json!({"metadata": {"namespace": "n", "name": "c"}})).unwrap());
+        let bound = BoundClaim { claim, volume: Arc::new(from_value(volume).unwrap()) };
         let sources = Sources { bound_claims: [("c".to_owned(), Ok(bound))].into(), ..Sources::default() };
         let pod = from_value(json!({"metadata": {"uid": uid}, "spec": self.pod_spec})).unwrap();
         let (_stop, terminating) = watch::channel(false);
@@ -274,6 +290,45 @@ async fn inline_volume_cannot_take_the_record_of_a_claim() {
     node.pod_spec["volumes"] = json!([{"name": "v", "csi": {"driver": "memory"}}]);
     node.mount("p").await.unwrap_err();
     assert_eq!(node.drivers.records.volumes_in_use().len(), 1);
+}
+
+#[tokio::test]
+async fn mounted_volume_with_a_corrupt_record_keeps_its_pod() {
+    let mut node = Fixture::new().await;
+    node.mount("p").await.unwrap();
+    fs::write(node.target("p").with_file_name(RECORD_FILE), "").unwrap();
+    node.restart_agent();
+    assert!(node.release("p").await.unwrap_err().contains(RECORD_FILE));
+    assert!(node.drivers.records.has_mounts("p"));
+    node.fail("NodeGetCapabilities", Code::Unavailable);
+    node.mount("p").await.unwrap_err();
+    assert!(node.drivers.records.has_mounts("p"));
+    node.server.faults.lock().errors.clear();
+    node.mount("p").await.unwrap();
+    node.release("p").await.unwrap();
+    node.assert_clean();
+}
+
+#[tokio::test]
+async fn volume_that_needs_no_attachment_is_not_in_volumes_in_use() {
+    let mut node = Fixture::new().await;
+    node.attachment_status = json!({"attachError": {"message": "no attacher"}});
+    node.driver_spec = json!({"attachRequired": false});
+    node.mount("p").await.unwrap();
+    assert!(node.drivers.records.has_mounts("p") && node.drivers.records.volumes_in_use().is_empty());
+}
+
+#[tokio::test]
+async fn expands_a_grown_volume_once() {
+    let mut node = Fixture::new().await;
+    node.mount("p").await.unwrap();
+    node.server.take_calls();
+    node.capacity = "2Gi";
+    for expected in ["NodeGetCapabilities NodeExpandVolume", ""] {
+        node.mount("p").await.unwrap();
+        assert_eq!(node.server.take_calls(), expected);
+    }
+    assert_eq!(node.driver.lock().expanded_bytes, 2 << 30);
 }
 
 #[tokio::test]

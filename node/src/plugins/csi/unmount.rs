@@ -18,7 +18,7 @@ use crate::{
 
 /// Unmounts the volumes from the pod, which may then be deleted. Idempotent.
 pub async fn unpublish_volumes(drivers: &Drivers, pod_uid: &str) -> Result<(), String> {
-    let mut result = Ok(());
+    let mut result = drivers.records.remove_unreadable(pod_uid);
     for (volume, record) in drivers.records.of_pod(pod_uid) {
         let _guard = drivers.volume_locks.acquire(&record.unique_name()).await;
         let failed = |error| format!("UnmountVolume.TearDown failed for volume {:?} : {error}", volume.name);

@@ -63,6 +63,8 @@ pub struct Faults {
     pub random: Option<fastrand::Rng>,
     /// Makes these methods fail without effect.
     pub errors: BTreeMap<&'static str, Code>,
+    /// This method never answers.
+    pub hanging: Option<&'static str>,
     calls: Vec<&'static str>,
 }
 
@@ -85,10 +87,11 @@ impl FaultyServer {
             if result.is_none() {
                 die.notify_one();
             }
+            let hangs = faults.lock().hanging == Some(method);
             async move {
                 match result {
-                    Some(result) => result,
-                    None => future::pending().await,
+                    Some(result) if !hangs => result,
+                    _ => future::pending().await,
                 }
             }
         });

@@ -42,7 +42,8 @@ impl OperationMetrics {
     pub(in crate::pod) fn record_action(&self, outcome: &Outcome, elapsed: Duration) {
         let operation = match outcome {
             Outcome::Volumes(result) => {
-                self.storage.record("volume_mount", elapsed, result.is_err());
+                let is_ok = result.as_ref().is_ok_and(|volumes| volumes.driver_error.is_none());
+                self.storage.record("volume_mount", elapsed, !is_ok);
                 "sync"
             }
             Outcome::Sandbox(_) | Outcome::Image { .. } | Outcome::Started { .. } => "create",

@@ -37,6 +37,7 @@ use crate::{
     },
 };
 mod concurrency;
+mod csi_volumes;
 mod fake_network;
 mod hooks;
 mod idle;
@@ -418,7 +419,7 @@ fn context(
         claim_users: Default::default(),
         volume_stats: Arc::default(),
         history: None,
-        drivers: Arc::default(),
+        drivers: Arc::new(crate::plugins::csi::Drivers::new(Paths::new(tmp).kubelet())),
         credential_providers: Arc::default(),
         max_container_restart_period: None,
         devices: Arc::new(Devices::new(Paths::new(tmp))),

@@ -2,6 +2,7 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
+use axum::routing;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use nix::mount::{MsFlags, mount, umount};
@@ -197,6 +198,30 @@ async fn killed_driver_loses_its_health_reports_and_its_slices() {
     timeout(DEADLINE, disconnected).await.unwrap();
     assert_eq!(status()["resources"][0]["health"], "Unknown");
     assert_eq!([29, 31].map(|seconds| drivers.lost_drivers(last_seen + Duration::from_secs(seconds)).len()), [0, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn deletes_the_slices_of_a_driver_that_does_not_return() {
+    let slice = |driver| json!({"metadata": {"name": driver}, "spec": {"driver": driver, "pool": {"name": "p"}}});
+    let list = json!({"metadata": {}, "items": [slice("gone.com"), slice("v.com")]}).to_string();
+    let deleted = Arc::new(Mutex::new(Vec::new()));
+    let log = Arc::clone(&deleted);
+    let delete = async move |axum::extract::Path(name): axum::extract::Path<String>| {
+        log.lock().push(name);
+        "{}"
+    };
+    let router = axum::Router::new().route("/apis/resource.k8s.io/v1/resourceslices/{name}", routing::delete(delete));
+    let client = Client::in_process(router.fallback(async move || list));
+    let node = Fixture::new();
+    let drivers = &node.devices.dra.drivers;
+    let instance = node.instance("live");
+    instance.is_connected.store(true, Ordering::Release);
+    drivers.set_instances(vec![instance]);
+    for expected in [&[][..], &["gone.com"], &["gone.com"]] {
+        drivers.clean_up_slices(&client, "node").await.unwrap();
+        assert_eq!(*deleted.lock(), expected);
+        sleep(Duration::from_secs(31)).await;
+    }
 }
 
 #[tokio::test]

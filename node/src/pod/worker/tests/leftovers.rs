@@ -17,7 +17,7 @@ async fn teardown_unmounts_volumes_and_keeps_checkpoint() {
         mount(Some("tmpfs"), &mount_point, Some("tmpfs"), MsFlags::empty(), None::<&str>).expect("mounted");
     }
     std::fs::write(dir.join("resolv.conf"), "").expect("written");
-    let outcome = actions::teardown(context, pod).await;
+    let outcome = actions::teardown(context, pod, Arc::default()).await;
     assert!(matches!(outcome, Outcome::TornDown(Ok(()))));
     let remaining: Vec<_> = dir.read_dir().expect("a directory").map(|entry| entry.expect("one").file_name()).collect();
     assert_eq!(remaining, ["pod.json"], "the checkpoint stays until the object is gone");
@@ -35,7 +35,7 @@ async fn teardown_keeps_files_that_lie_under_a_mount_point() {
         std::fs::create_dir_all(&dir).expect("made");
         std::fs::write(dir.join("photo"), "1").expect("written");
     }
-    assert!(matches!(actions::teardown(context, Arc::new(pod(spec))).await, Outcome::TornDown(Ok(()))));
+    assert!(matches!(actions::teardown(context, Arc::new(pod(spec)), Arc::default()).await, Outcome::TornDown(Ok(()))));
     let is_kept = |part| tmp.path().join("agent/lost+found/u").join(part).join("photo").exists();
     assert_eq!(parts.map(is_kept), [true, true, false]);
 }
