@@ -24,6 +24,7 @@ pub mod event_rate_limit;
 pub mod field_authorization;
 pub mod helm;
 pub mod limit_ranger;
+pub mod local_volumes;
 pub mod namespace_exists;
 pub mod namespace_lifecycle;
 pub mod node_declared_features;

@@ -2,7 +2,10 @@
 
 use std::{borrow::Cow, sync::Arc};
 
-use api::meta::selector::{FieldSelector, Selector};
+use api::meta::{
+    group_resource::RESOURCE_SLICES,
+    selector::{FieldSelector, Selector},
+};
 use bytes::Bytes;
 use kinds::{kind::Kind, status::Status};
 use store::KeyValue;
@@ -111,7 +114,7 @@ impl Filter {
 
     /// Whether the cache parses all selectable fields. A ResourceSlice has `spec.pool.name`.
     fn has_only_shallow_fields(&self) -> bool {
-        self.kind.schema.crd_schema.is_none() && self.kind.group != "resource.k8s.io"
+        self.kind.schema.crd_schema.is_none() && !self.kind.is(RESOURCE_SLICES)
     }
 
     fn matches_labels(&self, value: &[u8]) -> bool {

@@ -404,7 +404,10 @@ async fn claim_allocation_and_device_status_need_permission() {
     ] {
         let (uri, patch) = (format!("{claims}/c/status"), json!({"status": status}).to_string());
         let write = || cluster.call_as(robot.clone(), "PATCH", &uri, "application/merge-patch+json", patch.clone());
-        assert_eq!(write().await.code, 422, "{name}");
+        let refused = write().await;
+        assert_eq!(refused.code, 422, "{name}");
+        let denial = format!("is forbidden: User {:?} cannot {}", robot.user, permission["verbs"][0].as_str().unwrap());
+        assert!(refused.body["message"].as_str().unwrap().contains(&denial), "{}", refused.body);
         cluster.grant(name, permission).await;
         let written = write().await;
         assert_eq!(written.code, 200, "{}", written.body);

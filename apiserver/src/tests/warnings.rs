@@ -212,3 +212,56 @@ async fn access_reviews_report_permissions() {
     assert_eq!(rules.body["status"]["resourceRules"][0]["verbs"], json!(["*"]));
     assert_eq!(review(Identity::anonymous(), "selfsubjectaccessreviews", json!({})).await.code, 401);
 }
+
+#[tokio::test]
+async fn warns_of_storage_fields_without_effect() {
+    const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
+    const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
+    const VOLUMES: &str = "/api/v1/persistentvolumes";
+    let cluster = Cluster::start().await;
+    let (local, late) = (api::well_known::LOCAL_PROVISIONER, "WaitForFirstConsumer");
+    let claim = |class: &str| {
+        json!({"spec": {"storageClassName": class, "volumeAttributesClassName": "fast",
+            "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}})
+    };
+    let volume = |kind: &str, source: Value| json!({"spec": {kind: source, "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}}});
+    let mut with_group = volume("hostPath", json!({"path": "/data"}));
+    with_group["metadata"] = json!({"annotations": {"pv.beta.kubernetes.io/gid": "7"}});
+    let pod_with = |kind: &str, source: Value| pod_with_spec(json!({"volumes": [{"name": "v", kind: source}]}));
+    let certificate = json!({"signerName": "a.io/s", "keyType": "RSA4096", "credentialBundlePath": "bundle"});
+    for (path, name, mut object, field) in [
+        (CLASSES, "late", json!({"provisioner": local, "volumeBindingMode": late}), ""),
+        (CLASSES, "csi", json!({"provisioner": "a.io", "parameters": {"a": "b"}}), ""),
+        (CLASSES, "early", json!({"provisioner": local}), "volumeBindingMode"),
+        (
+            CLASSES,
+            "a",
+            json!({"provisioner": local, "volumeBindingMode": late, "parameters": {"a": "b"}}),
+            "parameters",
+        ),
+        (CLASSES, "b", json!({"provisioner": "kubernetes.io/aws-ebs"}), "provisioner"),
+        (CLAIMS, "a", claim("csi"), ""),
+        (CLAIMS, "b", claim("late"), "spec.volumeAttributesClassName"),
+        (VOLUMES, "a", volume("gcePersistentDisk", json!({"pdName": "disk"})), "spec"),
+        (VOLUMES, "b", with_group, "metadata.annotations"),
+        (PODS, "a", pod_with("emptyDir", json!({"medium": "Memory", "sizeLimit": "2Mi"})), ""),
+        (
+            PODS,
+            "b",
+            pod_with("emptyDir", json!({"medium": "HugePages", "sizeLimit": "2Mi"})),
+            "spec.volumes[0].emptyDir.sizeLimit",
+        ),
+        (
+            PODS,
+            "c",
+            pod_with("projected", json!({"sources": [{"podCertificate": certificate}]})),
+            "spec.volumes[0].projected",
+        ),
+    ] {
+        object["metadata"]["name"] = name.into();
+        let created = cluster.call("POST", path, object).await;
+        assert_eq!(created.code, 201, "{}", created.body);
+        let warning = created.headers.get("warning").map_or("", |warning| warning.to_str().unwrap());
+        assert_eq!(warning.trim_start_matches("299 - \"").split(':').next(), Some(field), "{path}/{name}: {warning}");
+    }
+}

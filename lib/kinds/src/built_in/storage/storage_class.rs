@@ -72,6 +72,10 @@ impl Strategy for StorageClasses {
         if provisioner == LOCAL_PROVISIONER && object["parameters"].as_object().is_some_and(|all| !all.is_empty()) {
             out.warn(&Path::root("parameters"), "not supported by minik8s' local provisioner, and ignored");
         }
+        if provisioner == LOCAL_PROVISIONER && object["volumeBindingMode"] == "Immediate" {
+            let message = "Immediate is not supported by minik8s' local provisioner; claims wait for their first pod";
+            out.warn(&Path::root("volumeBindingMode"), message);
+        }
         out.0
     }
 
