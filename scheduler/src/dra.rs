@@ -129,9 +129,15 @@ impl ClaimState {
     }
 
     fn allocate(&self, facts: &NodeFacts) -> Result<Vec<AllocationResult>, AllocationError> {
-        let extended = self.extended.requests.iter().zip(self.problem.requests.len() - self.extended.requests.len()..);
-        let skipped = extended.filter(|(request, _)| !self.extended.provides(&request.resource, &facts.allocatable));
-        allocate(&self.problem, &skipped.map(|(_, index)| index).collect::<Vec<_>>(), facts.as_affinity_node())
+        let first_extended = self.problem.requests.len() - self.extended.requests.len();
+        // The requests that a device plugin serves on this node.
+        let mut skipped = Vec::new();
+        for (index, request) in self.extended.requests.iter().enumerate() {
+            if !self.extended.provides(&request.resource, &facts.allocatable) {
+                skipped.push(first_extended + index);
+            }
+        }
+        allocate(&self.problem, &skipped, facts.as_affinity_node())
     }
 
     /// Returns the claims to reserve and allocate for a pod on a node.
@@ -140,6 +146,7 @@ impl ClaimState {
         let unreserved = unreserved.map(|claim| (Arc::clone(claim), None));
         let mut claims = self.problem.claims.clone();
         if !self.extended.requests.is_empty() {
+            // The last claim has only the requests that DRA serves on this node.
             claims.pop();
             claims.extend(self.extended.on_node(&facts.allocatable).claim());
         }

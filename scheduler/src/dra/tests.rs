@@ -35,9 +35,8 @@ fn inventory() -> Inventory {
     Inventory::new(vec![slice("a", "a", json!({}), devices)])
 }
 
-/// Returns a claim's allocation on node `a` as `request:device` pairs, or the error. `taken` names the devices that
-/// other claims hold.
-fn allocate_on_node(inventory: Inventory, taken: &[&str], devices: Value) -> String {
+/// `taken` names the devices of node `a` that other claims hold.
+fn problem_of_claim(inventory: Inventory, taken: &[&str], devices: Value) -> AllocationProblem {
     let (inventory, claim, mut selector_cache) = (Arc::new(inventory), claim(devices), SelectorCache::default());
     selector_cache.start_claim(&claim, Timestamp::UNIX_EPOCH);
     let mut requests = Vec::new();
@@ -52,20 +51,20 @@ fn allocate_on_node(inventory: Inventory, taken: &[&str], devices: Value) -> Str
         requests.push(Request { claim_index: 0, choices: choices.collect() });
     }
     let taken = taken.iter().flat_map(|device| inventory.find(&id("v.com", "a", device)).to_vec()).collect();
-    let shared = HashMap::new();
+    AllocationProblem {
+        inventory,
+        exclusively_allocated: taken,
+        existing_shares: HashMap::new(),
+        claims: vec![claim],
+        requests,
+    }
+}
+
+/// Returns a claim's allocation on node `a` as `request:device` pairs, or the error.
+fn allocate_on_node(inventory: Inventory, taken: &[&str], devices: Value) -> String {
     let labels = BTreeMap::new();
     let node = api::scheduling::node_affinity::Node { name: "a", labels: &labels };
-    let got = allocate(
-        &AllocationProblem {
-            inventory,
-            exclusively_allocated: taken,
-            existing_shares: shared,
-            claims: vec![claim],
-            requests,
-        },
-        &[],
-        node,
-    );
+    let got = allocate(&problem_of_claim(inventory, taken, devices), &[], node);
     let describe = |allocation: &AllocationResult| {
         let results = allocation.devices.iter().flat_map(|devices| devices.results.iter().flatten());
         results.map(|item| format!("{}:{}", item.request, item.device)).collect::<Vec<_>>().join(" ")
@@ -424,4 +423,43 @@ fn selector_error_counts_unless_its_device_is_taken() {
     let inventory = || Inventory::new(vec![slice("a", "a", json!({}), json!([{"name": "0"}, gpu("1", "large", 0)]))]);
     assert!(allocate_on_node(inventory(), &[], devices.clone()).contains("CEL runtime error"));
     assert_eq!(allocate_on_node(inventory(), &["0"], devices), "r:1");
+}
+
+#[test]
+fn selector_error_on_one_node_keeps_the_pod_off_the_others() {
+    use crate::{
+        cycle::{Cursor, Decision, decide},
+        pod_info::PodInfo,
+        snapshot::Snapshot,
+    };
+    let selectors = json!([{"cel": {"expression": "device.attributes['v.com'].model == 'large'"}}]);
+    let devices = json!({"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu", "selectors": selectors}}]});
+    let slices = vec![
+        slice("a", "a", json!({}), json!([gpu("0", "large", 0)])),
+        slice("b", "b", json!({}), json!([{"name": "0"}])),
+    ];
+    let mut pod = PodInfo::new(&Arc::default());
+    pod.devices = Some(Arc::new(ClaimState {
+        allocated_claims: Vec::new(),
+        tainted_devices: Vec::new(),
+        binding_failed: false,
+        extended: ExtendedResources::default(),
+        problem: problem_of_claim(Inventory::new(slices), &[], devices),
+    }));
+    let mut snapshot = Snapshot::default();
+    let mut decide_with = |name: &str| {
+        let node = json!({"metadata": {"name": name}, "status": {"allocatable": {"pods": "1"}}});
+        snapshot.set_node(NodeFacts::new(&from_value(node).expect("a node")));
+        decide(&snapshot, &pod, &mut Cursor::default())
+    };
+    assert!(matches!(decide_with("a"), Decision::Node(node) if node == "a"));
+    assert!(matches!(decide_with("b"), Decision::Unschedulable(message, _) if message.contains("CEL runtime error")));
+}
+
+#[test]
+fn claim_status_without_a_name_means_not_needed() {
+    let claims = ["unneeded", "pending"].map(|name| json!({"name": name, "resourceClaimTemplateName": "t"}));
+    let pod = json!({"spec": {"containers": [], "resourceClaims": claims},
+        "status": {"resourceClaimStatuses": [{"name": "unneeded"}]}});
+    assert_eq!(pod_claims(&from_value(pod).expect("a pod")), [PodClaim { name: None, is_generated: true }]);
 }
