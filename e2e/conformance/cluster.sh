@@ -10,7 +10,7 @@
 # on the server's host.
 # EXTERNAL_ETCD names an etcd binary. With it, three etcd members are the datastore of two servers.
 # If IMAGES is that of the set "full", the cluster is dual-stack, and has a load balancer pool, the snapshot controller and
-# three nodes, each with its own process 1, /run and /var.
+# three nodes, each with its own process 1, /run and /var. The command then runs on the server's host, or on CLIENT_HOST.
 set -euo pipefail
 [ $# -ge 4 ] || { sed -n '2,13s/^# \?//p' "$0" >&2; exit 2; }
 [ -x "$1" ] || { echo "$1 is not an executable: run 'make suite-build'" >&2; exit 2; }
@@ -132,7 +132,8 @@ create_switch $ROUTER
 start_registry
 if [ -d "$images/addons" ]; then
   start_full_cluster
-  in_netns node-1 "$@"
+  # On a node, a UDP packet to a load balancer without endpoints fails with EPERM, which the tests do not expect.
+  in_netns "${CLIENT_HOST:-server}" "$@"
   exit
 fi
 if [ -n "${EXTERNAL_ETCD:-}" ]; then

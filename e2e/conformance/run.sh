@@ -15,7 +15,7 @@
 #   --no-skips     count a test that skips itself as failed, as conformance, hpa and netpol always do
 #   --list         print the selected tests instead of running them
 #
-# SPEC_TIMEOUT (default 10m) limits each test, and SUITE_TIMEOUT (default 3h) the run.
+# SPEC_TIMEOUT (default 10m, and 35m for full) limits each test, and SUITE_TIMEOUT (default 3h) the run.
 # Exits with 0 only if every selected test passes. In the other sets, a test may also skip itself.
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
@@ -69,6 +69,8 @@ case $set in
     labels='!Conformance && !Flaky && !(Feature: containsAny OffByDefault)'
     mapfile -t -O ${#skip[@]} skip < <(patterns_in not-in-full.txt)
     flags+=(-storage.testdriver "$here/local-class.yaml")
+    # The test of the longest restart back-off takes 27 minutes.
+    : "${SPEC_TIMEOUT:=35m}"
     ;;
   hpa)
     labels='Feature: containsAny HPA' no_skips=1
