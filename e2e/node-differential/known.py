@@ -1,5 +1,6 @@
 """The differences that are intended. docs/reference/compatibility.md repeats them."""
 
+import math
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -8,6 +9,8 @@ from images import Json
 from pods import BAD_COMMANDS, Case
 
 ABSENT = "(absent)"
+# No generated container requests four CPUs.
+MAX_CPU_SHARES = 4096
 
 
 @dataclass
@@ -63,6 +66,15 @@ def is_projected(it: Difference) -> bool:
     return bool(it.source().keys() & {"configMap", "secret", "downwardAPI", "projected"})
 
 
+def is_linear_weight(it: Difference) -> bool:
+    """Whether the same CPU shares give our weight by the kubelet's conversion, and the reference's by runc's."""
+    for shares in range(3, MAX_CPU_SHARES):
+        exponent = (math.log2(shares) ** 2 + 125 * math.log2(shares)) / 612 - 7 / 34
+        if (it.ours, it.reference) == (str(1 + (shares - 2) * 9999 // 262142), str(math.ceil(10**exponent))):
+            return True
+    return False
+
+
 KNOWN = [
     Known("the group in an image's USER applies", "(exec )?(Gid|Groups)|.*status user|may write in .*", has_image_group),
     Known("a VOLUME inside a pod's volume is left out", ".* /data.*", has_volume_inside_volume),
@@ -99,6 +111,13 @@ KNOWN = [
     ),
     Known("the first attach gets earlier output", "attach replays output"),
     Known("exec of a missing command exits with 127", "command missing", lambda it: " 127 " in it.ours),
+    Known("a container's cpu.weight is linear in its request", "resource cpu.weight", is_linear_weight),
+    Known(
+        "the soft limit on open files is at least 32768",
+        "(exec )?limit open files",
+        lambda it: it.ours.split() == ["32768", *it.reference.split()[1:]],
+    ),
+    Known("the link to /proc/kcore is /dev/kcore", "file /dev/k?core", lambda it: ABSENT in (it.ours, it.reference)),
 ]
 
 

@@ -22,6 +22,8 @@ EXEC_COMMANDS = [
     ["seq", "20000"],
     ["missing"],
 ]
+# The outcomes of a pod whose container has started.
+STARTED = ("running", "Completed", "Error")
 # The first alternates with its back-off.
 SAME_REASONS = {"ImagePullBackOff": "ErrImagePull"}
 # These depend on which pod needs an image first, and on when a retry comes.
@@ -66,7 +68,7 @@ class Run:
             self.wait("a start or a failure", self.has_settled)
             self.record_status("status")
             self.facts["outcome"] = self.outcome()
-            if self.facts["outcome"] in ("running", "Completed", "Error"):
+            if self.facts["outcome"] in STARTED:
                 self.wait("the end of the probe", lambda: "probe: done" in self.log())
                 self.record_lines("", self.log())
             if self.facts["outcome"] == "running":
@@ -146,7 +148,11 @@ class Run:
 
     def record_events(self) -> None:
         self.api.connection.close()
-        self.facts["events"] = " ".join(sorted(self.events()))
+        reasons = self.events()
+        # On a slow machine, the kubelet's first attempt at a volume can fail. The outcome shows a lasting failure.
+        if self.node is REFERENCE and self.facts["outcome"] in STARTED:
+            reasons.discard("FailedMount")
+        self.facts["events"] = " ".join(sorted(reasons))
 
     def record_status(self, prefix: str) -> None:
         container = self.container()

@@ -183,6 +183,9 @@ node() { # [REGISTRY]
    "ipam": {"type": "host-local", "dataDir": "$run/ipam", "ranges": [[{"subnet": "10.244.0.0/22"}]], "routes": [{"dst": "0.0.0.0/0"}]}},
   {"type": "portmap", "capabilities": {"portMappings": true}}]}
 JSON
+  # Lowering the score needs CAP_SYS_RESOURCE.
+  local restrict_oom_score=true
+  if (echo -1 >/proc/self/oom_score_adj) 2>/dev/null; then restrict_oom_score=false; fi
   cat >"$run/containerd.toml" <<TOML
 version = 2
 root = "$run/containerd/root"
@@ -191,7 +194,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt"]
 [grpc]
   address = "$run/containerd.sock"
 [plugins."io.containerd.grpc.v1.cri"]
-  restrict_oom_score_adj = true
+  restrict_oom_score_adj = $restrict_oom_score
   sandbox_image = "$registry/pause:latest"
   [plugins."io.containerd.grpc.v1.cri".cni]
     bin_dir = "/usr/lib/cni"
