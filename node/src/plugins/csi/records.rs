@@ -142,7 +142,7 @@ impl Records {
                 .any(|(volume, _)| mounts::is_mounted(&volume.target(&self.kubelet)))
     }
 
-    /// Removes the pod's unreadable records. Fails while one's volume is mounted, since its driver is unknown.
+    /// Removes the pod's unreadable records. Fails if such a volume is still mounted, since its driver is unknown.
     pub fn remove_unreadable(&self, pod_uid: &str) -> Result<(), String> {
         for (volume, error) in self.unreadable_of_pod(pod_uid) {
             let target = volume.target(&self.kubelet);
@@ -154,7 +154,7 @@ impl Records {
         Ok(())
     }
 
-    /// Leaves out those that a refresh has written anew.
+    /// Returns the pod's unreadable records, except those that a refresh has replaced.
     fn unreadable_of_pod(&self, pod_uid: &str) -> Vec<(&PodVolume, &String)> {
         self.unreadable.iter().filter(|(volume, _)| volume.pod_uid == pod_uid && self.get(volume).is_none()).collect()
     }
