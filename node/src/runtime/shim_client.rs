@@ -16,8 +16,9 @@ use tokio::{io::Interest, net::UnixStream};
 use super::error::Error;
 use crate::protocol::{FrameReader, Request, SOCKET, ShimResponse, send};
 
-/// Longer than the shim's own timeout for an unkillable process.
-const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The kubelet's `runtimeRequestTimeout`. A container is created under its own CPU limit, which on a slow machine takes
+/// most of this. It is also longer than the shim's own timeout for an unkillable process.
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A connection to a shim. Responses arrive in request order.
 pub struct ShimConnection {
