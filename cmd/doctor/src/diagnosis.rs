@@ -176,6 +176,11 @@ impl<'a> Problem<'a> {
         self
     }
 
+    /// Merges with problems of other objects only if they also have this detail.
+    pub fn distinguished_by(self, detail: &str) -> Problem<'a> {
+        Problem { merge_key: self.merge_key.map(|key| key + detail), ..self }
+    }
+
     /// Merges with the same cause on other objects of the namespace.
     pub fn shared(self) -> Problem<'a> {
         Problem { merge_key: Some(self.cause.clone()), ..self }

@@ -53,9 +53,10 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
                 diagnosis.skip("claims", claim.id(), STARTING);
                 continue;
             }
-            format!(
-                "The claim is Pending: the provisioner {provisioner:?} has not created a volume; check that it runs"
-            )
+            let is_in_tree = provisioner.starts_with("kubernetes.io/");
+            let advice =
+                if is_in_tree { "minik8s has no in-tree ones, so use a CSI driver" } else { "check that it runs" };
+            format!("The claim is Pending: the provisioner {provisioner:?} has not created a volume; {advice}")
         } else if let Some(problem) = bypassed_scheduler(index, claim) {
             diagnosis.report(problem);
             continue;

@@ -10,7 +10,7 @@ use crate::{
     graph::Id,
     index::Index,
     text,
-    views::View,
+    views::{View, pod::Pod},
 };
 
 /// A running controller removes its finalizer at once, unless it has real cleanup to do.
@@ -86,9 +86,14 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             let cause = finalizer.map_or("The kubelet has not finished terminating the pod".to_owned(), |name| {
                 format!("The finalizer {name:?} blocks the deletion")
             });
-            diagnosis.report(Problem::new(id, cause).evidence(&age));
+            let failure = find_pod(index, id).and_then(|pod| index.last_warning(pod, &["FailedKillPod"]));
+            diagnosis.report(Problem::new(id, cause).evidence(&age).evidence(failure.map_or("", |it| &it.message)));
         }
     }
+}
+
+fn find_pod<'a>(index: &Index<'a>, id: Id<'a>) -> Option<&'a Pod> {
+    index.cluster.pods.get(id.namespace, id.name).filter(|pod| pod.id() == id)
 }
 
 fn bound_volume<'a>(index: &Index<'a>, id: Id<'a>) -> Option<Problem<'a>> {
@@ -102,7 +107,7 @@ fn bound_volume<'a>(index: &Index<'a>, id: Id<'a>) -> Option<Problem<'a>> {
 }
 
 fn orphaned_pod<'a>(index: &Index<'a>, id: Id<'a>) -> Option<Problem<'a>> {
-    let node = &index.cluster.pods.get(id.namespace, id.name).filter(|pod| pod.id() == id)?.spec.node_name;
+    let node = &find_pod(index, id)?.spec.node_name;
     if node.is_empty() || !index.cluster.nodes.is_missing("", node) {
         return None;
     }

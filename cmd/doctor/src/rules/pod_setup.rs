@@ -20,7 +20,12 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             (_, Some(volume)) => format!("Volume {volume:?} cannot be mounted"),
             (_, None) => "A volume cannot be mounted".to_owned(),
         };
-        diagnosis
-            .report(Problem::of_pod(index, pod, cause).evidence(&event.message).evidence(&pod.spec.memory_unit_hint()));
+        let mut problem =
+            Problem::of_pod(index, pod, cause).evidence(&event.message).evidence(&pod.spec.memory_unit_hint());
+        // Unrelated volumes often have the same name.
+        if event.reason == "FailedMount" {
+            problem = problem.distinguished_by(&event.message);
+        }
+        diagnosis.report(problem);
     }
 }

@@ -77,6 +77,16 @@
 - name: a mount failure
   objects: [{Pod: {}, state: &creating {state: {waiting: {reason: ContainerCreating}}}}, Event: {reason: FailedMount}]
   findings: [pod-setup]
+- name: volumes of the same name that fail for different reasons
+  objects:
+  - {Pod: {}, state: *creating}
+  - Event: {reason: FailedMount, message: 'for volume "data" : no driver'}
+  - {Pod: {metadata: {name: worker}}, state: *creating}
+  - Event: {metadata: {name: b}, reason: FailedMount, involvedObject: {name: worker}, message: 'for volume "data" : busy'}
+  findings: [pod-setup .. no driver, pod-setup .. busy]
+- name: a pod whose volume cannot be unmounted
+  objects: [Pod: {metadata: {deletionTimestamp: 90s ago}}, Event: {reason: FailedKillPod, message: no CSI driver}]
+  findings: [finalizer-stuck .. no CSI driver]
 - name: events of an earlier pod of the same name
   objects: [{Pod: {metadata: {uid: b}}, state: *creating}, Event: {reason: FailedMount, involvedObject: {uid: a}}]
 - name: a Secret that was deleted under a running pod

@@ -19,6 +19,11 @@
       status: {phase: Released}
   - PersistentVolumeClaim: {}
   findings: [is Released .. edit persistentvolume/web]
+- name: an in-tree provisioner
+  objects:
+  - StorageClass: {}
+  - PersistentVolumeClaim: {metadata: {annotations: {volume.kubernetes.io/storage-provisioner: kubernetes.io/aws-ebs}}}
+  findings: [claim-unbound .. use a CSI driver]
 - name: a nodeName bypasses the scheduler
   objects:
   - StorageClass: {}

@@ -73,7 +73,7 @@ impl Strategy for StorageClasses {
             out.warn(&Path::root("parameters"), "not supported by minik8s' local provisioner, and ignored");
         }
         if provisioner == LOCAL_PROVISIONER && object["volumeBindingMode"] == "Immediate" {
-            let message = "Immediate is not supported by minik8s' local provisioner; claims wait for their first pod";
+            let message = "Immediate is not supported by minik8s' local provisioner; set WaitForFirstConsumer";
             out.warn(&Path::root("volumeBindingMode"), message);
         }
         out.0

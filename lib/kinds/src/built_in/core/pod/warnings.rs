@@ -229,7 +229,7 @@ fn volumes(out: &mut Warnings, path: &Path<'_>, spec: &Value) {
             if kind != "name" && !SUPPORTED_VOLUME_TYPES.contains(&kind.as_str()) {
                 out.warn(
                     &field_path.child(kind),
-                    "this volume type is not supported by minik8s; the pod will not start",
+                    "this volume type is not supported by minik8s; the pod will not start until it uses a CSI driver",
                 );
             }
         }
