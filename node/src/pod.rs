@@ -14,6 +14,7 @@
 //! - `worker`: observes, plans and acts through `actions`, `container_inputs`, `references`, `certificates`, `pull`,
 //!   `sandbox_check`, `hooks`, `managed_files`, `probers` and `status_manager`
 //! - `directories`: whether a running pod's files have been replaced; `stop`: stops pods without an agent
+//! - `crash_backoff`: holds back a pod whose work has crashed the process
 //! - `checkpoint` and `inputs`: state kept on disk for starting without an API server; `clock`: detects wall clock
 //!   steps; [`metrics`]: pod lifecycle metrics
 
@@ -37,6 +38,7 @@ mod certificates;
 pub(crate) mod checkpoint;
 mod clock;
 mod container_inputs;
+mod crash_backoff;
 mod directories;
 mod hooks;
 pub(crate) mod inputs;

@@ -1,6 +1,7 @@
-//! Helpers for files, locks and TLS.
+//! Helpers for files, locks, crashes and TLS.
 
 pub(crate) mod blocking;
+pub(crate) mod crashes;
 pub(crate) mod dir_lock;
 pub(crate) mod fs_tree;
 pub(crate) mod keyed_mutex;

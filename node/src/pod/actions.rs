@@ -106,7 +106,7 @@ pub struct ReadyVolumes {
 
 /// Runs blocking work, turning a panic into an error.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, String> + Send + 'static) -> Result<T, String> {
-    match tokio::task::spawn_blocking(work).await {
+    match crate::util::crashes::spawn_blocking(work).await {
         Ok(result) => result,
         Err(error) => Err(format!("internal error: {error}")),
     }

@@ -3,7 +3,6 @@
 use std::{path::PathBuf, sync::Arc};
 
 use k8s_openapi::api::core::v1::{Container, Pod};
-use tokio::task::spawn_blocking;
 
 use super::{
     actions::{StartParams, uid},
@@ -23,6 +22,7 @@ use crate::{
     },
     runtime::Mount,
     shim,
+    util::crashes::spawn_blocking,
     util::{blocking::in_place, pod_object::is_static},
     volumes::{self, PreparedVolumes},
 };

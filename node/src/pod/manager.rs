@@ -32,7 +32,7 @@ use super::{
     admission::{NodeCapacity, PodRejection},
     allocation,
     allocation::PodAllocation,
-    checkpoint,
+    checkpoint, crash_backoff,
     inputs::{self, Inputs},
     own_node::OwnNode,
     preemption,
@@ -51,7 +51,7 @@ use crate::{
     plugins::devices::health::may_use_devices,
     podenv::ephemeral_containers,
     runtime::{RuntimeChange, RuntimeEvent, SandboxState},
-    util::blocking::in_place,
+    util::{blocking::in_place, crashes::CrashLog},
 };
 
 /// Long, because startup inspects every sandbox.
@@ -76,11 +76,13 @@ pub struct Manager {
     synced: bool,
     /// Whether the last pass over all pods found a resize, which a change to any pod may make room for.
     has_resizes: bool,
+    crashes: Arc<CrashLog>,
 }
 
 impl Manager {
     pub fn new(context: Arc<Context>, pods: Arc<Cache<Pod>>, node: OwnNode) -> Manager {
         Manager {
+            crashes: Arc::new(in_place(|| CrashLog::open(&context.paths.agent_dir().join("crashes")))),
             context,
             pods,
             node,
@@ -281,6 +283,7 @@ impl Manager {
         // The resources that a new pod was admitted for may still be in use by an evicted or preempted pod.
         let evicted = self.workers.values().filter(|handle| seed.started_from.is_none() && is_evicted(handle));
         let evicted: Vec<_> = evicted.map(|handle| handle.signals.stopped.subscribe()).collect();
+        let backoff = crash_backoff::wait(Arc::clone(&self.crashes), Arc::clone(&context), receiver.clone());
         let work = async move {
             let predecessors_done = async move {
                 for mut stopped in evicted {
@@ -298,7 +301,7 @@ impl Manager {
             }
             worker::run(context, seed, receiver, worker_signals).boxed().await;
         };
-        let task = self.tasks.spawn(work);
+        let task = self.tasks.spawn(backoff.then(|scope| scope.attach(work.boxed())));
         self.uid_by_task.insert(task.id(), uid.clone());
         self.workers.insert(uid, Handle { desired, signals });
     }

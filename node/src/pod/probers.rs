@@ -2,6 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
+use futures_util::FutureExt;
 use tokio::{
     sync::mpsc,
     task::{AbortHandle, JoinSet},
@@ -11,6 +12,7 @@ use crate::{
     backend::ContainerRuntime,
     probe::{self, ProbeKind, ProbeSpec, Report},
     runtime::ContainerId,
+    util::crashes::PodScope,
 };
 
 /// The capacity of the report queue; probers block when it is full.
@@ -42,7 +44,8 @@ impl Probers {
         });
         for spec in specs {
             self.started.entry((spec.id.clone(), spec.kind)).or_insert_with(|| {
-                self.tasks.spawn(probe::run(Box::new(spec), Arc::clone(runtime), self.reports.clone()))
+                let prober = probe::run(Box::new(spec), Arc::clone(runtime), self.reports.clone());
+                self.tasks.spawn(PodScope::current().attach(prober.boxed()))
             });
         }
         while self.tasks.try_join_next().is_some() {}

@@ -54,7 +54,7 @@ use crate::{
     host::lsm::SecurityModules,
     probe::{self, ProbeSpec, Report},
     runtime::{ContainerId, RunState, SandboxState},
-    util::{blocking::in_place, fs_tree::TreeUsage, pod_object::is_static},
+    util::{blocking::in_place, crashes::PodScope, fs_tree::TreeUsage, pod_object::is_static},
 };
 
 /// More consecutive plans than this indicate a planner bug.
@@ -517,7 +517,7 @@ impl Worker {
         let metrics = Arc::clone(&self.context.metrics);
         let started = Instant::now();
         let task = task.inspect(move |outcome| metrics.operations.record_action(outcome, started.elapsed()));
-        self.tasks.spawn(task.boxed());
+        self.tasks.spawn(PodScope::current().attach(task.boxed()));
     }
 
     fn start_action(&mut self, action: Action, now: Timestamp) {

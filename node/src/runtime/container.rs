@@ -32,7 +32,7 @@ use crate::{
         APPARMOR_MARKER_FILE, BIND_SOURCES_FILE, Create, Exit, KEYRING_MARKER_FILE, Request, RunState,
         SECCOMP_FILTER_FILE, SandboxSpec, ShimResponse, read_exit, user_namespace_path,
     },
-    util::blocking::in_place,
+    util::{blocking::in_place, crashes},
 };
 
 /// An image can put a user in so many groups that the pod's status could not be written.
@@ -95,7 +95,7 @@ impl Runtime {
             let (runtime, spec, task_id) = (self.clone(), spec.clone(), id.clone());
             let cgroup = create.cgroup.clone();
             let prepare = move || runtime.prepare(&sandbox, &spec, &task_id, &cgroup, target_pid);
-            tokio::task::spawn_blocking(prepare)
+            crashes::spawn_blocking(prepare)
                 .await
                 .map_err(|e| Error::io("prepare", &bundle)(io::Error::other(e)))??;
             let cgroup = create.cgroup.clone();
@@ -125,7 +125,7 @@ impl Runtime {
             let mount = |layers: &[PathBuf]| rootfs::mount_read_only(layers, &target);
             Ok(runtime.inner.images.mount_as_volume(&uid, &volume, pod_name, &image, &target, mount)?)
         };
-        tokio::task::spawn_blocking(work).await.map_err(|e| Error::io("mount", "image")(io::Error::other(e)))?
+        crashes::spawn_blocking(work).await.map_err(|e| Error::io("mount", "image")(io::Error::other(e)))?
     }
 
     /// Returns the init PID of another container in the pod.
@@ -363,7 +363,7 @@ impl Runtime {
             remove_dir(&bundle)?;
             Ok(runtime.inner.images.release_lease(LeaseHolder { pod_uid: &id.pod_uid, container: &local })?)
         };
-        tokio::task::spawn_blocking(work).await.map_err(|e| Error::io("remove", "container")(io::Error::other(e)))?
+        crashes::spawn_blocking(work).await.map_err(|e| Error::io("remove", "container")(io::Error::other(e)))?
     }
 
     /// Returns the pod's containers. Falls back to exit records if the shim is gone. Touches no disk.
