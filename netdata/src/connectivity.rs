@@ -1,4 +1,5 @@
-//! The self-test of pod connectivity between nodes.
+//! The self-test of pod connectivity: to other nodes (`plan`, `prober`), and to the API servers (`api_server`).
 
+pub(crate) mod api_server;
 pub mod plan;
 pub mod prober;

@@ -76,15 +76,19 @@ use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use parking_lot::{Mutex, MutexGuard};
 use shared::network_policy::Direction;
 use tokio::{
+    runtime::Handle,
     sync::watch,
     task::{JoinSet, spawn_blocking},
     time::timeout,
 };
 
 use crate::{
-    connectivity::prober::Prober,
+    connectivity::{api_server, prober::Prober},
     failure_detector::{AvoidedNodes, FailureDetector},
-    host::listeners,
+    host::{
+        kernel_route::{self, Forwarded},
+        listeners,
+    },
     l2::Announcer,
     last_known::{LastKnown, SERVER_GRACE},
     names::{Names, legacy_pod_link},
@@ -105,7 +109,7 @@ use crate::{
     proxy::{base_chains::BaseChains, compile::ProxyConfig, conntrack, healthz, host_firewall},
     status::NetworkHealth,
     sync::{FamilyConfig, ServiceProxy},
-    trace::{Host, Listeners, Packet, TraceRequest, TraceResult},
+    trace::{Host, Listeners, Lookups, Packet, TraceRequest, TraceResult},
 };
 pub use crate::{
     error::{Error, Result},
@@ -227,6 +231,7 @@ pub struct Netdata {
     /// Pending link deletions. Bounded by the number of pods.
     deletions: Mutex<JoinSet<()>>,
     dns: Arc<dns::ClusterDns>,
+    index: dns::SharedIndex,
 }
 
 /// Pod IP allocations and their on-disk records.
@@ -286,7 +291,7 @@ impl Netdata {
             allowed_sources: config.allowed_sources.clone(),
             migration_marker: config.migration_marker(),
             local_inputs: StateFile::new(config.run_dir.join("network/proxy-inputs")),
-            index,
+            index: Arc::clone(&index),
             network: network.clone(),
             avoided: detector.watch_avoided(),
             network_health: health.clone(),
@@ -316,6 +321,7 @@ impl Netdata {
         loops.spawn(write_events.boxed());
         loops.spawn(Arc::clone(&dns).run(client.clone(), recorder, health.clone()).boxed());
         loops.spawn(Arc::clone(&last_known).run().boxed());
+        loops.spawn(host::forwarding::maintain(Arc::clone(&config), Arc::clone(&claim)).boxed());
         loops.spawn(match &cni {
             Some(cni) => Arc::clone(cni).run(&client, health.clone()).boxed(),
             None => PodNetworkController::new(
@@ -347,6 +353,7 @@ impl Netdata {
             loops: Mutex::new(loops),
             deletions: Mutex::default(),
             dns,
+            index,
         })
     }
 
@@ -355,8 +362,9 @@ impl Netdata {
         &self.health
     }
 
-    /// Probes pod connectivity to other nodes until dropped, records events, and falls back to VXLAN where a direct
-    /// route fails. Also reports spoofed packets. Returns immediately with CNI plugins, whose routes are unknown.
+    /// Probes pod connectivity to other nodes and the API servers until dropped, records events, and falls back to
+    /// VXLAN where a direct route fails. Also reports spoofed packets. Returns immediately with CNI plugins, whose
+    /// routes are unknown.
     pub async fn self_test(&self, client: &Client, record_event: &(dyn Fn(EventNote) + Sync)) {
         if self.cni.is_none() {
             let probes = Prober {
@@ -368,7 +376,9 @@ impl Netdata {
             };
             let heartbeat = client.watchdog().register("loop/self-test", watchdog::CONTROLLER_STALL_TIMEOUT);
             let drops = podnet::allowed_sources::report_drops(&self.config.names.table, record_event);
-            tokio::join!(client::supervise(&heartbeat, || probes.run(&heartbeat)), drops);
+            let marker = self.config.run_dir.join("network/api-unreachable");
+            let api_probes = api_server::run(client, &self.index, &marker, record_event);
+            tokio::join!(client::supervise(&heartbeat, || probes.run(&heartbeat)), api_probes, drops);
         }
     }
 
@@ -538,7 +548,7 @@ impl Netdata {
             return Ok(result);
         }
         let network = *self.network.borrow();
-        let Some(Network { pod_cidrs, .. }) = network else {
+        let Some(Network { pod_cidrs, bridge_index, .. }) = network else {
             let reason = match self.config.network_mode() {
                 NetworkMode::Bridge => "this node has no pod network yet",
                 NetworkMode::Plugins => "this node's pods are connected by CNI plugins, whose routes cannot be traced",
@@ -552,13 +562,26 @@ impl Netdata {
             Host { host_ips: own_addresses, local_networks, node_ips: self.config.node_ips, pod_cidrs, firewalls };
         let (services, policies) = (Arc::clone(&self.services), Arc::clone(&self.policies));
         let (addresses, cluster_dns) = (Arc::clone(&self.addresses), self.config.cluster_dns);
+        let links = Arc::clone(&self.links);
         let run_trace = move || {
             let evaluate_policy = |direction: Direction, packet: &Packet| policies.evaluate(direction, packet);
             let find_listeners = |packet: &Packet| {
                 let to = dns::redirect::destination(cluster_dns, packet.to);
                 addresses.find_listeners(pod_cidrs, &Packet { to, ..*packet })
             };
-            services.trace(&query, host, &evaluate_policy, &find_listeners)
+            let find_route = |packet: &Packet| {
+                let is_from_pod =
+                    pod_cidrs.iter().any(|cidr| cidr.contains(packet.from) && cidr.nth(1) != Some(packet.from));
+                let forwarded = is_from_pod.then_some(Forwarded { from: packet.from, interface: bridge_index });
+                if is_from_pod && !host::sysctl::is_forwarding(packet.from.family()) {
+                    return Err("IP forwarding is turned off on this node".to_owned());
+                }
+                let route = Handle::current().block_on(kernel_route::lookup(&links, packet.to.ip(), forwarded));
+                route.map_err(|error| format!("the kernel cannot {}", utils::with_causes(&error)))
+            };
+            let lookups =
+                Lookups { evaluate_policy: &evaluate_policy, find_listeners: &find_listeners, find_route: &find_route };
+            services.trace(&query, host, lookups)
         };
         spawn_blocking(run_trace).await.map_err(|_| Error::Thread { task: "traces a connection" })
     }

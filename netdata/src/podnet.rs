@@ -10,6 +10,7 @@ pub mod host_ports;
 pub mod ipam;
 pub mod ipam_store;
 pub mod links;
+mod policy_rules;
 pub mod reservations;
 pub mod route_sync;
 pub mod routes;
@@ -232,6 +233,12 @@ impl PodNetworkController {
                 vxlan::reroute(&mut desired, local_node, other_nodes.clone().map(Arc::as_ref));
             }
             results.push(self.sync_routes(syncer, &desired, network.bridge_index, gateway, scope).await);
+            // The routes may work without these rules. If they do not, the self-test says so.
+            if scope == SyncScope::Full
+                && let Err(error) = policy_rules::sync(&self.links, syncer.network()).await
+            {
+                tracing::warn!(error = utils::with_causes(&error), "failed to sync the routing policy rules");
+            }
         }
         if let Some(local_node) = &local_node {
             let mode = vxlan::mode(self.config.force_vxlan, local_node, other_nodes.clone().map(Arc::as_ref));
@@ -497,10 +504,12 @@ fn pod_cidr_file(config: &Config) -> PathBuf {
     config.data_dir.join("network/pod-cidr")
 }
 
-/// Returns whether a netlink event may have removed a route or changed a local subnet. Pod links are ignored.
+/// Returns whether a netlink event may have removed or bypassed a route, or changed a local subnet. Pod links are
+/// ignored.
 pub(crate) fn affects_routes(message: &RouteNetlinkMessage) -> bool {
     match message {
         RouteNetlinkMessage::DelRoute(route) => route_sync::is_ours(route),
+        RouteNetlinkMessage::NewRule(_) | RouteNetlinkMessage::DelRule(_) => true,
         // Ignore IPv6 link-local addresses, which every pod link has.
         RouteNetlinkMessage::NewAddress(address) | RouteNetlinkMessage::DelAddress(address) => {
             address.header.family != AddressFamily::Inet6 || address.header.scope != AddressScope::Link

@@ -29,7 +29,6 @@ use k8s_openapi::{
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use shared::{
     components,
-    network_policy::Direction,
     port_grant::{self, SYSTEM_NAMESPACE},
     views::{endpoint_slice::EndpointSlice, service::Service},
 };
@@ -58,7 +57,6 @@ use crate::{
         routes::{self, Peer},
         vxlan, wireguard,
     },
-    policy::compile::PolicyVerdict,
     proxy::{
         affinity,
         base_chains::{self, BaseChains, LegacyTable},
@@ -73,7 +71,7 @@ use crate::{
         ruleset::{CHUNK_SIZE, EndpointsByFrontend, Owner, Rules, Ruleset},
     },
     status::{NetworkComponent, NetworkHealth},
-    trace::{Host, Listeners, NodeNetwork, Packet, TraceRequest, TraceResult, Tracer},
+    trace::{Host, Lookups, NodeNetwork, TraceRequest, TraceResult, Tracer},
 };
 
 /// Batches a Service with its slices. Longer bursts accumulate anyway while nft runs (about 15 ms).
@@ -357,13 +355,7 @@ impl ServiceProxy {
     }
 
     /// Traces a connection through this node.
-    pub fn trace(
-        &self,
-        query: &TraceRequest,
-        host: Host,
-        evaluate: &dyn Fn(Direction, &Packet) -> PolicyVerdict,
-        find_listeners: &dyn Fn(&Packet) -> Listeners,
-    ) -> TraceResult {
+    pub fn trace(&self, query: &TraceRequest, host: Host, lookups: Lookups<'_>) -> TraceResult {
         let disabled = self.disabled();
         if disabled.contains(Component::KubeProxy) {
             return TraceResult::failure("with --disable-kube-proxy, connections cannot be traced".to_owned());
@@ -397,8 +389,7 @@ impl ServiceProxy {
         }
         let network = NodeNetwork { base: &config.base, host_ips: host.host_ips, node_ip, pod_cidr, routes };
         let nodes: BTreeMap<IpAddr, String> = peers.iter().map(|peer| peer.ip).zip(names).collect();
-        Tracer { network, ruleset, index, nodes: &nodes, firewalls: &host.firewalls, evaluate, find_listeners }
-            .trace(query)
+        Tracer { network, ruleset, index, nodes: &nodes, firewalls: &host.firewalls, lookups }.trace(query)
     }
 
     fn subscribe(&self) -> Changes {

@@ -21,6 +21,7 @@ use shared::{
 
 use crate::{
     dns::avoidance::omitted_ips,
+    host::kernel_route::KernelRoute,
     nft::frontend::{Frontend, FrontendKind, Protocol},
     podnet::routes::{RouteKind, Routes},
     policy::{compile::PolicyVerdict, ingress_peer},
@@ -312,9 +313,15 @@ pub struct Tracer<'a> {
     /// The other nodes by their addresses.
     pub nodes: &'a BTreeMap<IpAddr, String>,
     pub firewalls: &'a [FilterChain],
-    /// Evaluates the NetworkPolicies for a packet.
-    pub evaluate: &'a dyn Fn(Direction, &Packet) -> PolicyVerdict,
+    pub lookups: Lookups<'a>,
+}
+
+/// What a trace asks the running node about a packet.
+pub struct Lookups<'a> {
+    pub evaluate_policy: &'a dyn Fn(Direction, &Packet) -> PolicyVerdict,
     pub find_listeners: &'a dyn Fn(&Packet) -> Listeners,
+    /// Fails with the reason why the kernel does not route the packet.
+    pub find_route: &'a dyn Fn(&Packet) -> Result<KernelRoute, String>,
 }
 
 impl Tracer<'_> {
@@ -488,6 +495,18 @@ impl Tracer<'_> {
         Some(format!("the firewall chain {} has a drop policy, and this node has not opened it for pods", closed.name))
     }
 
+    /// Fails if the kernel does not route the packet as the node has planned.
+    fn check_kernel_route(&self, packet: &Packet, exit: RouteTarget) -> Result<(), String> {
+        let node_ip = match exit {
+            RouteTarget::Host | RouteTarget::NoRoute | RouteTarget::Node(_, RouteKind::Unreachable) => return Ok(()),
+            RouteTarget::HostRoutes => return (self.lookups.find_route)(packet).map(drop),
+            RouteTarget::Pod => None,
+            RouteTarget::Node(ip, _) => Some(ip),
+        };
+        let route = (self.lookups.find_route)(packet)?;
+        if route.leads_to_pods(node_ip) { Ok(()) } else { Err(format!("the host routes it {route}")) }
+    }
+
     fn is_to_ingress_port(&self, packet: &Packet) -> bool {
         let slices = self.index.services().flat_map(|key| self.index.slices(key));
         (packet.protocol == Protocol::Tcp || packet.to.ip() == self.network.node_ip)
@@ -504,7 +523,7 @@ impl Tracer<'_> {
             && !self.network.is_host_address(packet.from)
             && packet.from != to.ip();
         for direction in [Direction::Egress, Direction::Ingress].into_iter().filter(|_| policies_apply) {
-            let verdict = (self.evaluate)(direction, packet);
+            let verdict = (self.lookups.evaluate_policy)(direction, packet);
             let direction_word = if direction == Direction::Egress { "out" } else { "in" };
             match &verdict.allowed_by {
                 Some(policy) => steps.push(format!("network policy {policy} allows it {direction_word}")),
@@ -518,10 +537,11 @@ impl Tracer<'_> {
                 }
             }
         }
+        failure_reason = failure_reason.or_else(|| self.check_kernel_route(packet, exit).err());
         let node = |ip: IpAddr| self.nodes.get(&ip).map_or_else(|| ip.to_string(), |name| format!("{name} at {ip}"));
         match exit {
             RouteTarget::Host | RouteTarget::Pod => {
-                let listeners = (self.find_listeners)(packet);
+                let listeners = (self.lookups.find_listeners)(packet);
                 match check_listener(&listeners, to.ip()) {
                     Ok(step) => steps.push(step.to_owned()),
                     Err(reason) if failure_reason.is_none() => {

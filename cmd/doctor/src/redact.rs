@@ -27,9 +27,9 @@ const SAFE_TREES: &str = "affinity allocatable allocatedResources capacity hard 
 const FREE_MAPS: &str = "annotations binaryData data options parameters stringData volumeAttributes";
 
 /// The reasons of events and conditions whose messages quote neither a program's output nor a field's value.
-const SAFE_REASONS: &str = "BackOff BackoffLimitExceeded ContainersNotReady CrashLoopBackOff Evicted \
-    EvictionThresholdMet FailedScheduling KubeletNotReady NodeNotReady NodeStatusUnknown PodNetworkUnreachable \
-    PortTaken ProgressDeadlineExceeded Unschedulable";
+const SAFE_REASONS: &str = "APIServerUnreachable BackOff BackoffLimitExceeded ContainersNotReady CrashLoopBackOff \
+    Evicted EvictionThresholdMet FailedScheduling KubeletNotReady NodeNotReady NodeStatusUnknown \
+    PodNetworkUnreachable PortTaken ProgressDeadlineExceeded Unschedulable";
 
 pub struct Redactor {
     safe_fields: Words,

@@ -26,7 +26,7 @@ use crate::podnet::{
 /// Each node probes a different subset of this size, so each is probed about equally often.
 const MAX_PEERS: usize = 16;
 
-/// Exponential backoff after a failed probe.
+/// Exponential backoff after a failed probe. A reachable peer is probed at the longest interval.
 const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 pub const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
@@ -35,6 +35,9 @@ const FAILURE_THRESHOLD: u32 = 4;
 /// The threshold for a peer whose agent does not respond either. After this many failures (2 min), a peer that is
 /// merely down would be NotReady and no longer probed, so it causes no event.
 const UNRESPONSIVE_PEER_THRESHOLD: u32 = 8;
+
+/// Events expire after an hour, so a lasting failure is reported again after this many probes.
+const FAILURES_PER_EVENT: u32 = 40;
 
 /// Each time that VXLAN has failed too, the number of failed probes before the next switch to VXLAN is multiplied by
 /// this. The direct route may carry pod traffic and drop only the probes, and then each switch interrupts it.
@@ -70,6 +73,8 @@ pub enum ProbeResult {
     Blocked,
     /// The peer's agent does not respond either.
     Unresponsive,
+    /// A policy rule of this node sends the packets to the routing table with this number.
+    Diverted(u32),
 }
 
 /// Returns whether a node takes part in the self-test: it must be Ready and not hollow (simulated). Other nodes may
@@ -151,12 +156,20 @@ impl Target {
                 )),
             ),
             ProbeResult::Blocked => (FAILURE_THRESHOLD, unreachable(format!(": {blocked}"))),
+            ProbeResult::Diverted(table) => (
+                FAILURE_THRESHOLD,
+                unreachable(format!(
+                    ": a policy rule, as of a VPN, sends packets for {} to routing table {table}; see `ip rule`",
+                    peer.pod_cidr
+                )),
+            ),
             ProbeResult::Unresponsive => (
                 UNRESPONSIVE_PEER_THRESHOLD,
                 unreachable(format!(", and so is its agent: the node is down, or {blocked}")),
             ),
         };
-        (result != reported && failures >= threshold).then_some(note)
+        let is_repeat_due = failures > 0 && failures.is_multiple_of(FAILURES_PER_EVENT);
+        ((result != reported || is_repeat_due) && failures >= threshold).then_some(note)
     }
 
     /// Decides on VXLAN after `failures` consecutive failed probes of this route. `withdrawals` is how often VXLAN to
@@ -164,7 +177,7 @@ impl Target {
     pub fn fallback(&self, result: ProbeResult, failures: u32, withdrawals: u32) -> Option<Fallback> {
         let threshold = match result {
             ProbeResult::Reached => return (self.route == RouteKind::Direct).then_some(Fallback::Cancel),
-            ProbeResult::TooLarge(_) => return None,
+            ProbeResult::TooLarge(_) | ProbeResult::Diverted(_) => return None,
             ProbeResult::Blocked => FAILURE_THRESHOLD,
             ProbeResult::Unresponsive => UNRESPONSIVE_PEER_THRESHOLD,
         };

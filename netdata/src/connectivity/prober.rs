@@ -1,7 +1,6 @@
 //! Runs the connectivity self-test by pinging other nodes' bridges over the pod network.
 //!
-//! The peer's kernel replies, so no port or agent version is required. A reachable peer is not probed again until it
-//! changes.
+//! The peer's kernel replies, so no port or agent version is required.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,6 +23,7 @@ use utils::with_causes;
 
 use crate::{
     connectivity::plan::{self, Fallback, ProbeResult, Target},
+    host::kernel_route::{self, MAIN_TABLE},
     podnet::{
         self,
         links::{DEFAULT_MTU, Links},
@@ -55,8 +55,8 @@ pub struct Prober<'a> {
 struct ProbeState {
     /// Consecutive failed probes.
     failures: u32,
-    /// When to probe next. `None` once the target is reachable.
-    due: Option<Instant>,
+    /// When to probe next.
+    due: Instant,
 }
 
 impl Prober<'_> {
@@ -73,29 +73,26 @@ impl Prober<'_> {
         loop {
             heartbeat.beat();
             changes.skip();
-            let initial = ProbeState { failures: 0, due: Some(Instant::now()) };
+            let initial = ProbeState { failures: 0, due: Instant::now() };
             let with_state = |target: Target| (target.clone(), targets.get(&target).copied().unwrap_or(initial));
             targets = self.targets().await.into_iter().map(with_state).collect();
             reported.retain(|(node, _), _| self.nodes.get("", node).is_some());
             withdrawals.retain(|ip, _| targets.keys().any(|target| target.peer.ip == *ip));
             let mut fallbacks = Vec::new();
             // `initial.due` is the time at which this pass began.
-            let due = targets.iter_mut().filter(|(_, state)| state.due.is_some_and(|due| Some(due) <= initial.due));
+            let due = targets.iter_mut().filter(|(_, state)| state.due <= initial.due);
             let due = due.take(MAX_CONCURRENT_PROBES);
             let probes = due.map(|(target, state)| async move { (self.probe(target).await, target, state) });
             for (result, target, state) in join_all(probes).await {
                 let failures = if result == ProbeResult::Reached { 0 } else { state.failures.saturating_add(1) };
-                *state = ProbeState { failures, due: (failures > 0).then(|| Instant::now() + plan::backoff(failures)) };
+                let delay = if failures == 0 { plan::MAX_BACKOFF } else { plan::backoff(failures) };
+                *state = ProbeState { failures, due: Instant::now() + delay };
                 let ip = target.peer.ip;
                 if result == ProbeResult::Reached {
                     withdrawals.remove(&ip);
                 }
                 let fallback = target.fallback(result, failures, withdrawals.get(&ip).copied().unwrap_or_default());
                 let fallback = fallback.filter(|it| *it != Fallback::Cancel || self.is_request_pending(target));
-                if fallback == Some(Fallback::Cancel) {
-                    // Probe again, in case the update fails.
-                    state.due = Some(Instant::now() + plan::MAX_BACKOFF);
-                }
                 fallbacks.extend(fallback.map(|fallback| (ip, fallback)));
                 let last_reported =
                     reported.entry((target.node.clone(), Family::of(target.peer.ip))).or_insert(ProbeResult::Reached);
@@ -108,7 +105,7 @@ impl Prober<'_> {
             for ip in heartbeat.while_waiting(self.publish(fallbacks)).await {
                 *withdrawals.entry(ip).or_default() += 1;
             }
-            let next = targets.values().filter_map(|state| state.due).min();
+            let next = targets.values().map(|state| state.due).min();
             let is_due = async {
                 match next {
                     Some(next) => sleep_until(next).await,
@@ -174,6 +171,12 @@ impl Prober<'_> {
     async fn probe(&self, target: &Target) -> ProbeResult {
         let gateway = target.gateway();
         if !ping_succeeds(gateway, SMALL_PACKET_BYTES).await {
+            if let Ok(route) = kernel_route::lookup(self.links, gateway, None).await
+                && route.table != MAIN_TABLE
+                && !route.leads_to_pods(Some(target.peer.ip))
+            {
+                return ProbeResult::Diverted(route.table);
+            }
             let result = self.probe_tcp(target).await;
             // If TCP gets through, ping again, because the route may only just have come up. If that fails too, the
             // peer ignores pings: count it as reached and skip the MTU check.

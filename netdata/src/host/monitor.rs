@@ -15,15 +15,15 @@ const SETTLE_DELAY: Duration = Duration::from_secs(1);
 /// notification when they resolve again.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Signals link, route and address changes that match the filter. Signals are coalesced.
+/// Signals link, route, rule and address changes that match the filter. Signals are coalesced.
 pub fn subscribe(
     families: impl Iterator<Item = Family>,
     is_relevant: fn(&RouteNetlinkMessage) -> bool,
 ) -> mpsc::Receiver<()> {
     let (sender, receiver) = mpsc::channel(1);
     let groups_for_family = |family| match family {
-        Family::V4 => [MulticastGroup::Ipv4Route, MulticastGroup::Ipv4Ifaddr],
-        Family::V6 => [MulticastGroup::Ipv6Route, MulticastGroup::Ipv6Ifaddr],
+        Family::V4 => [MulticastGroup::Ipv4Route, MulticastGroup::Ipv4Rule, MulticastGroup::Ipv4Ifaddr],
+        Family::V6 => [MulticastGroup::Ipv6Route, MulticastGroup::Ipv6Rule, MulticastGroup::Ipv6Ifaddr],
     };
     let groups: Vec<MulticastGroup> =
         [MulticastGroup::Link].into_iter().chain(families.flat_map(groups_for_family)).collect();
@@ -107,6 +107,16 @@ pub async fn wait_for<T>(family: Family, find: impl Fn() -> Option<T>) -> T {
     }
 }
 
+/// Whether a node or server that had this address at its last start can keep it.
+pub fn can_keep(ip: IpAddr) -> bool {
+    !is_offline(ip) && utils::host_address::is_assigned(ip)
+}
+
+/// Whether the address is used only while there is no network.
+fn is_offline(ip: IpAddr) -> bool {
+    ip.is_loopback() || ip == Family::of(ip).offline_address()
+}
+
 /// Returns whether a message may affect the node IP.
 fn may_change_address(message: &RouteNetlinkMessage) -> bool {
     match message {
@@ -123,7 +133,6 @@ fn has_moved(from: IpAddr, is_assigned: bool, to: IpAddr) -> bool {
         IpAddr::V4(v4) => !v4.is_link_local(),
         IpAddr::V6(v6) => !v6.is_unicast_link_local(),
     };
-    let is_offline = |ip: IpAddr| ip.is_loopback() || ip == Family::of(ip).offline_address();
     let reachable = is_not_link_local && !is_offline(to) && !to.is_unspecified();
     reachable && to != from && (!is_assigned || is_offline(from))
 }

@@ -11,7 +11,8 @@ use crate::error::{Error, Result};
 /// Traffic between local pods enters and leaves through the bridge. With redirects on, the host would tell the pods to
 /// talk directly, and replies would bypass the rules. `all` is ORed with each interface's value, so other interfaces
 /// are unaffected.
-const HOST_SETTINGS: [(&str, &str); 2] = [("net/ipv4/ip_forward", "1"), ("net/ipv4/conf/all/send_redirects", "0")];
+const HOST_SETTINGS: [(&str, &str); 2] = [(FORWARDING_V4, "1"), ("net/ipv4/conf/all/send_redirects", "0")];
+const FORWARDING_V4: &str = "net/ipv4/ip_forward";
 const ROUTE_LOCALNET: &str = "net/ipv4/conf/all/route_localnet";
 /// Enabling IPv6 forwarding makes the host ignore router advertisements and drop default routes learned from them,
 /// except on links with `accept_ra=2`.
@@ -21,7 +22,7 @@ const IPV6_CONF_DIR: &str = "net/ipv6/conf";
 /// Saved settings, in restore order: disabling forwarding re-enables `accept_redirects`, which the host may have had
 /// off.
 const SAVED_SETTINGS: [&str; 4] =
-    ["net/ipv4/ip_forward", "net/ipv4/conf/all/accept_redirects", "net/ipv4/conf/all/send_redirects", ROUTE_LOCALNET];
+    [FORWARDING_V4, "net/ipv4/conf/all/accept_redirects", "net/ipv4/conf/all/send_redirects", ROUTE_LOCALNET];
 
 /// Applies the host settings. The original values are saved to the given file once and survive agent restarts.
 pub fn prepare_host(saved_path: &Path, mut families: impl Iterator<Item = Family>) -> Result<()> {
@@ -38,6 +39,10 @@ pub fn prepare_host(saved_path: &Path, mut families: impl Iterator<Item = Family
     }
     let v6_settings = v6_settings.iter().map(|(name, value)| (name.as_str(), *value));
     HOST_SETTINGS.into_iter().chain(v6_settings).try_for_each(|(name, value)| set(name, value))
+}
+
+pub fn is_forwarding(family: Family) -> bool {
+    read(if family == Family::V4 { FORWARDING_V4 } else { FORWARDING_V6 }).as_deref() != Some("0")
 }
 
 /// Returns the IPv6 settings. Per-link settings must be applied before forwarding.

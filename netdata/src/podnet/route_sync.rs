@@ -24,17 +24,18 @@ pub use shared::agent_ports::VXLAN_PORT;
 
 use crate::{
     error::{Error, Result},
-    host::sysctl,
+    host::{kernel_route, sysctl},
     names::{self, Names},
     podnet::{
         links::{DEFAULT_MTU, Links, address_family, is_errno, mac_of, route_to},
+        policy_rules,
         routes::{RouteKind, Routes, Step},
     },
 };
 
 /// The route protocol that identifies our routes across restarts. Values below 4 are reserved, and routing daemons use
 /// others (/etc/iproute2/rt_protos).
-const ROUTE_PROTOCOL: RouteProtocol = RouteProtocol::Other(109);
+pub(super) const ROUTE_PROTOCOL: RouteProtocol = RouteProtocol::Other(109);
 
 /// Returns the VXLAN overhead: outer Ethernet, IP, UDP and VXLAN headers.
 pub fn overhead(family: Family) -> u32 {
@@ -180,6 +181,9 @@ impl RouteSyncer {
                 let mut route = self.route(*pod_cidr, *node, *kind);
                 // A fixed source lets NetworkPolicies identify the host on any route.
                 route.attributes.push(RouteAttribute::PrefSource(gateway.into()));
+                if *kind == RouteKind::Direct {
+                    route.attributes.extend(interface_to(links, *node).await.map(RouteAttribute::Oif));
+                }
                 // The VXLAN device's MTU was raised to the IPv6 minimum, which is more than the tunnel carries, so set
                 // the real MTU on the route.
                 if *kind == RouteKind::Vxlan && self.mtu < MIN_MTU_V6 {
@@ -205,6 +209,16 @@ impl RouteSyncer {
             _ => route.build(),
         }
     }
+}
+
+/// Returns the interface on whose link `node` is. Left to choose one for a gateway, the kernel skips a VPN's `throw`
+/// route for the LAN, and takes the VPN's interface.
+async fn interface_to(links: &Links, node: IpAddr) -> Option<u32> {
+    let route = kernel_route::lookup(links, node, None).await.ok()?;
+    if route.gateway.is_some() || route.interface == "lo" {
+        return None;
+    }
+    links.index(&route.interface).await.ok()?
 }
 
 fn is_invalid_address(error: &Error) -> bool {
@@ -233,12 +247,12 @@ pub async fn ensure_service_route(links: &Links, service_cidr: Cidr, bridge: u32
     added.map_err(Error::netlink("add the route to services", service_cidr.to_string()))
 }
 
-/// Removes all routes of this network.
+/// Removes all routes and policy rules of this network.
 pub async fn remove_all_routes(links: &Links, network: &FamilyNetwork) -> Result<()> {
     for (route, to) in our_routes(links, network).await? {
         delete_route(links, route, to).await?;
     }
-    Ok(())
+    policy_rules::remove_all(links, network).await
 }
 
 /// Whether any minik8s node created a route, going by its `ROUTE_PROTOCOL`.

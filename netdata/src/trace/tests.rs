@@ -109,6 +109,8 @@ impl Fixture {
             (_, 9090) => Listeners::At([ip("127.0.0.1")].into()),
             _ => Listeners::At(BTreeSet::new()),
         };
+        let find_route =
+            |_: &Packet| Ok(KernelRoute { interface: self.base.names.bridge.clone(), gateway: None, table: 254 });
         let (node_network, ruleset, index) = (self.network(), &self.ruleset, &self.index);
         let tracer = Tracer {
             network: node_network,
@@ -116,8 +118,7 @@ impl Fixture {
             index,
             nodes: &self.nodes,
             firewalls: &[],
-            evaluate: &evaluate,
-            find_listeners: &find_listeners,
+            lookups: Lookups { evaluate_policy: &evaluate, find_listeners: &find_listeners, find_route: &find_route },
         };
         let to = to.parse().map_or_else(|_| Target::Service(Key::new("n", to)), Target::Address);
         tracer.trace(&TraceRequest { from: from.map(|from| ip(from).into()), to, port, protocol: Protocol::Tcp })

@@ -9,6 +9,7 @@ mod disabled;
 mod dns;
 mod dual_stack;
 mod failure_detector;
+mod host_routing;
 mod ingress_peer;
 mod links;
 mod netlink;

@@ -1,4 +1,4 @@
-//! A node's self-test cannot reach the pods of another node, or it drops a pod's packets as spoofed.
+//! A node's self-test cannot reach the API servers or the pods of another node, or it drops a pod's packets as spoofed.
 
 use std::collections::HashMap;
 
@@ -6,11 +6,11 @@ use crate::{
     diagnosis::{Diagnosis, Problem},
     index::Index,
     text,
-    views::{View, node::Node},
+    views::{View, event::Event, node::Node},
 };
 
-/// A node repeats the event while packets are dropped, but its events are rate-limited.
-const DROP_SECONDS: i64 = 600;
+/// A node repeats an event while it drops packets or reaches no API server, but its events are rate-limited.
+const REPEAT_SECONDS: i64 = 600;
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     let mut recoveries = HashMap::new();
@@ -19,23 +19,32 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         *time = event.last_seen().max(*time);
     }
     for node in index.cluster.nodes.iter() {
-        let mut recent = index.warnings(node).filter(|event| index.age(event.last_seen()) <= DROP_SECONDS);
-        if let Some(event) = recent.find(|event| event.reason == "SpoofedPacketsDropped") {
+        let recent = |reason: &str| {
+            let events = index.warnings(node).filter(|event| event.reason == reason);
+            events.max_by_key(|event| event.last_seen()).filter(|event| index.age(event.last_seen()) <= REPEAT_SECONDS)
+        };
+        let has_recovered = |event: &Event| {
+            recoveries.get(&(node.name(), subject(&event.message))).is_some_and(|time| *time >= event.last_seen())
+        };
+        if let Some(event) = recent("APIServerUnreachable").filter(|event| !has_recovered(event)) {
+            let problem =
+                Problem::new(node.id(), "The node's pods cannot reach the API server").evidence(&event.message);
+            diagnosis.report(problem.shared());
+        }
+        if let Some(event) = recent("SpoofedPacketsDropped") {
             let problem = Problem::new(node.id(), "The node's anti-spoofing rules drop packets of a pod");
             diagnosis.report(problem.warning().evidence(&event.message));
         }
         for event in index.warnings(node).filter(|event| event.reason == "PodNetworkUnreachable") {
             let peer =
                 text::between(&event.message, "on node ", ' ').and_then(|name| index.cluster.nodes.get("", name));
-            let has_recovered =
-                recoveries.get(&(node.name(), subject(&event.message))).is_some_and(|time| *time >= event.last_seen());
             let is_up = |node: &Node| {
                 node.status
                     .conditions
                     .if_true("Ready")
                     .is_some_and(|ready| ready.last_transition_time <= event.last_seen())
             };
-            if let Some(peer) = peer.filter(|peer| !has_recovered && is_up(node) && is_up(peer)) {
+            if let Some(peer) = peer.filter(|peer| !has_recovered(event) && is_up(node) && is_up(peer)) {
                 let problem = Problem::new(node.id(), "Pods on different nodes cannot reach each other");
                 diagnosis.report(problem.warning().shared().evidence(&event.message).affects([peer.id()]));
             }

@@ -83,6 +83,16 @@
   - Node: {metadata: {name: b}}
   - Event: *broken
   - Event: {type: Normal, reason: PodNetworkReachable, message: pods on node b (ip) are reachable again}
+- name: a server that advertises an address which the node cannot reach
+  objects:
+  - Node: {}
+  - Event: &no-api {reason: APIServerUnreachable, message: the API servers are unreachable, involvedObject: *node}
+  findings: [Error pod-network .. cannot reach the API server]
+- name: API servers that are reachable again
+  objects:
+  - Node: {}
+  - Event: *no-api
+  - Event: {type: Normal, reason: PodNetworkReachable, message: the API servers are reachable again}
 - name: a missing class explains the pod
   objects:
   - PersistentVolumeClaim: {}
