@@ -14,12 +14,14 @@ use std::{
 pub use netdata::dev::uplink::pasta_program as program;
 use netdata::{Family, dev::uplink};
 use nix::{
+    fcntl::{OFlag, open},
     ifaddrs::getifaddrs,
     sys::{
         prctl::set_pdeathsig,
         signal::{SigSet, Signal},
+        stat::Mode,
     },
-    unistd::{Pid, setsid},
+    unistd::{Pid, setsid, write},
 };
 use parking_lot::Mutex;
 use reporting::{Context, Result, bail, one_line};
@@ -64,7 +66,9 @@ impl Drop for Pasta {
     fn drop(&mut self) {
         let mut process = self.0.lock();
         process.is_stopped = true;
-        process.guard = None;
+        if let Some(guard) = process.guard.take() {
+            guard.kill_pasta();
+        }
         if let Some(mut child) = process.child.take() {
             let _ = child.kill().and_then(|()| child.wait());
         }
@@ -72,14 +76,28 @@ impl Drop for Pasta {
 }
 
 /// A shell that kills pasta once the launcher's end of a pipe closes. The parent-death signal is not enough: AppArmor
-/// clears it when pasta enters its profile, as on Debian 13.
+/// clears it when pasta enters its profile, as on Debian 13. That profile accepts signals only from `unconfined`, and on
+/// Ubuntu the launcher has the name of the profile that `check` advises.
 struct Guard(Child);
 
 impl Guard {
     fn start(pasta: &Child) -> std::io::Result<Guard> {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", &format!("read -r line; kill -KILL {}", pasta.id())]).process_group(0);
+        let leave_profile = || {
+            // This fails without AppArmor, and under a profile that confines the launcher.
+            let attribute = open(c"/proc/self/attr/apparmor/exec", OFlag::O_WRONLY | OFlag::O_CLOEXEC, Mode::empty());
+            let _ = attribute.and_then(|attribute| write(attribute, b"exec unconfined"));
+            Ok(())
+        };
+        // SAFETY: the closure makes only system calls, and neither allocates nor locks.
+        unsafe { shell.pre_exec(leave_profile) };
         shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(Guard)
+    }
+
+    fn kill_pasta(mut self) {
+        // `wait` closes the pipe first.
+        let _ = self.0.wait();
     }
 }
 
