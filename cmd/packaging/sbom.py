@@ -94,6 +94,8 @@ def bill_of_materials(
         "metadata": {"timestamp": created.isoformat(), "component": product.to_cyclonedx("application")},
         "components": [
             *(component.to_cyclonedx() for component in linked),
+            # Without it, scanners such as Trivy skip the Debian packages, which include the static glibc.
+            {"type": "operating-system", "name": "debian", "version": "12", "bom-ref": "debian-12"},
             image.to_cyclonedx("container"),
             *(package.to_cyclonedx() | {"scope": "optional"} for package in image_packages),
         ],
