@@ -1,4 +1,4 @@
-//! Packs the binary's relocations. Unpacked, they are megabytes that every process reads at its start.
+//! Sets the binary's linker flags.
 
 use std::{env, process::Command};
 
@@ -6,6 +6,9 @@ use std::{env, process::Command};
 const MIN_GLIBC_MINOR: u32 = 36;
 
 fn main() {
+    // See src/host_libraries.rs.
+    println!("cargo::rustc-link-arg-bins=-Wl,--wrap=_dl_open");
+    // Unpacked, the relocations are megabytes that every process reads at its start.
     let is_pie = env::var("TARGET").is_ok_and(|target| target == "x86_64-unknown-linux-gnu");
     if is_pie && glibc_minor().is_some_and(|minor| minor >= MIN_GLIBC_MINOR) {
         println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");

@@ -34,6 +34,8 @@ pub struct Config {
     pub bind: SocketAddr,
     /// Where nodes and pods reach this server; detected if absent.
     pub advertise_address: Option<IpAddr>,
+    /// Takes the place of the detection. Unlike `advertise_address`, it is not written to the admin kubeconfig.
+    pub default_address: Option<IpAddr>,
     /// Extra SANs for the serving certificate.
     pub tls_sans: Vec<String>,
     /// The join token or only its secret; generated at first start if absent.
@@ -146,13 +148,13 @@ pub fn listen_address(config: &Config) -> SocketAddr {
     if needs_dual_stack { (Ipv6Addr::UNSPECIFIED, config.bind.port()).into() } else { config.bind }
 }
 
-/// Returns the configured address, else the bind address, else the machine's address.
+/// Returns the configured address, else the bind address, else the default address, else the machine's.
 pub fn advertise_address(config: &Config) -> IpAddr {
     let family = families(config).next().unwrap_or(Family::V4);
     match (config.advertise_address, config.bind.ip()) {
         (Some(address), _) => address,
         (None, bound) if !bound.is_unspecified() => bound,
-        (None, _) => outgoing_address(family).unwrap_or(family.loopback()),
+        (None, _) => config.default_address.or_else(|| outgoing_address(family)).unwrap_or(family.loopback()),
     }
 }
 

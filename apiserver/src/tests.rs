@@ -189,6 +189,7 @@ fn config(dir: &TempDir) -> Config {
         join: Vec::new(),
         data_dir: dir.path().to_owned(),
         bind: "127.0.0.1:0".parse().unwrap(),
+        default_address: None,
         advertise_address: Some("10.1.2.3".parse().unwrap()),
         tls_sans: vec!["cluster.example".into()],
         token: None,

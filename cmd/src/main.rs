@@ -14,6 +14,7 @@
 mod allocator;
 mod cli;
 mod commands;
+mod host_libraries;
 mod wiring;
 
 use std::{io::IsTerminal, process::ExitCode};
@@ -59,6 +60,12 @@ fn main() -> ExitCode {
         // SAFETY: the process has only read its arguments.
         unsafe { node::ingress_proxy::close_inherited_fds() };
         return exit_code(updater::guard::main().map(|()| ExitCode::SUCCESS).map_err(Into::into));
+    }
+    if subcommand == node::preflight::trial::SUBCOMMAND {
+        let parent = args.next().unwrap_or_default();
+        return exit_code(
+            block_on(async { Ok(node::preflight::trial::main(parent.into()).await?) }).map(|()| ExitCode::SUCCESS),
+        );
     }
     if subcommand == updater::config_check::SUBCOMMAND {
         return exit_code(block_on(async { commands::upgrade_check::run() }));

@@ -2,6 +2,7 @@
 //! namespace. A successful result is cached in [`reservations::DIR`] until the next boot.
 
 mod host;
+mod sample_rules;
 
 use std::{
     fs,
@@ -22,7 +23,10 @@ use crate::{
     dns::RedirectMode,
     error::{Error, Result},
     names::{self, Names},
-    nft,
+    nft::{
+        self,
+        batch::{Batch, Table},
+    },
     podnet::{antispoof, cni::NetworkMode, links::Links, reservations},
     proxy::{
         base_chains::{self, BaseChains, LegacyTable},
@@ -36,6 +40,10 @@ pub enum KernelFeature {
     Namespace,
     Interfaces,
     Rules,
+    /// The rules that only some Services need, and their updates.
+    ServiceRules,
+    /// Without it, pods that a NetworkPolicy selects do not start.
+    PolicyRules,
     /// Without it pods can use each other's addresses.
     BridgeRules,
     /// Without it, only nodes on the same subnet can reach each other's pods.
@@ -96,6 +104,11 @@ struct ProbeObjects {
     /// The cluster CIDR.
     cluster: Cidr,
     rules: String,
+    /// Replaces the table of `rules`.
+    service_rules: String,
+    /// A change of `service_rules`.
+    update: Batch,
+    policy_rules: String,
     bridge_rules: String,
 }
 
@@ -122,9 +135,14 @@ impl ProbeObjects {
         };
         // A minimal podCIDR suffices to test the rule types.
         let pod_cidr = range(cluster, family.bits() - 2);
+        let mut ruleset = Ruleset::default();
+        ruleset.apply([sample_rules::service(&base, 1)]);
         ProbeObjects {
             cluster: base.cluster_cidr,
             rules: base_chains::replace(&base, LegacyTable::Absent, &Ruleset::default()).collect(),
+            service_rules: base_chains::replace(&base, LegacyTable::Absent, &ruleset).collect(),
+            update: ruleset.apply([sample_rules::service(&base, 2)]).batch,
+            policy_rules: sample_rules::policies(&base),
             bridge_rules: antispoof::replace(&names, pod_cidr.into(), &[]),
             names,
         }
@@ -133,22 +151,29 @@ impl ProbeObjects {
     /// Identifies these checks on this boot.
     fn fingerprint(&self) -> String {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-        [&*boot, &*self.rules, &*self.bridge_rules].concat()
+        [&*boot, &*self.service_rules, &*self.policy_rules, &*self.bridge_rules].concat()
     }
 }
 
 async fn probe_features(family: Family) -> Vec<(KernelFeature, Result<()>)> {
-    let ProbeObjects { names, cluster, rules, bridge_rules } = ProbeObjects::new(family);
+    let ProbeObjects { names, cluster, rules, service_rules, update, policy_rules, bridge_rules } =
+        ProbeObjects::new(family);
     // Each nft run takes about 10 ms, so test the tables separately only after a failure.
-    let (rules, bridge_rules) = match nft::apply_text(&format!("{rules}{bridge_rules}")).await {
-        Ok(()) => (Ok(()), Ok(())),
-        Err(_) => (nft::apply_text(&rules).await, nft::apply_text(&bridge_rules).await),
+    let are_all_accepted = nft::apply_text(&format!("{service_rules}{policy_rules}{bridge_rules}")).await.is_ok();
+    let apply = async |script: &str| if are_all_accepted { Ok(()) } else { nft::apply_text(script).await };
+    let rules = apply(&rules).await;
+    let service_rules = match apply(&service_rules).await {
+        // Updates are sent as JSON, which nft can be built without.
+        Ok(()) => nft::apply(&[(Table { family, name: &names.table }, update)]).await,
+        rejected => rejected,
     };
     vec![
         (KernelFeature::Namespace, Ok(())),
         (KernelFeature::Interfaces, probe_interfaces(&names).await),
         (KernelFeature::Rules, rules),
-        (KernelFeature::BridgeRules, bridge_rules),
+        (KernelFeature::ServiceRules, service_rules),
+        (KernelFeature::PolicyRules, apply(&policy_rules).await),
+        (KernelFeature::BridgeRules, apply(&bridge_rules).await),
         (KernelFeature::Tunnels, probe_tunnel(&names, cluster).await),
     ]
 }
@@ -176,4 +201,25 @@ async fn probe_tunnel(names: &Names, cluster: Cidr) -> Result<()> {
 fn range(base: IpAddr, prefix: u8) -> Cidr {
     // The prefixes are valid constants.
     Cidr::containing(base, prefix).unwrap_or_else(|| unreachable!("{base:?}/{prefix} is a range"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn probes_have_each_form_of_rule() {
+        for family in [Family::V4, Family::V6] {
+            let probe = ProbeObjects::new(family);
+            for form in ["numgen random mod 2 vmap", "numgen random mod 2 map", "saddr !=", "update @", " map @"] {
+                assert!(probe.service_rules.contains(form), "{form}: {}", probe.service_rules);
+            }
+            assert!(probe.policy_rules.contains("inet_service; flags interval"), "{}", probe.policy_rules);
+            let update = [(Table { family, name: "check" }, probe.update)];
+            assert!(nft::json::encode(&update).is_some_and(|json| !json.objects.is_empty()));
+            for (feature, result) in check_in_temp_netns(family) {
+                assert!(result.is_ok(), "{feature:?}: {result:?}");
+            }
+        }
+    }
 }

@@ -15,7 +15,7 @@ use client::{
 };
 use futures_util::{FutureExt, future::BoxFuture};
 use k8s_openapi::api::core::v1::{Node, Taint};
-use netdata::podnet::reservations::HeldClaim;
+use netdata::{Family, podnet::reservations::HeldClaim};
 use parking_lot::Mutex;
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 use utils::with_causes;
@@ -113,11 +113,7 @@ impl Agent {
         storage_path::prepare(&config)?;
         limits::raise();
         source_address::ensure_address(&config).await?;
-        let (node_ip, listener) = listen(&config, &servers).await?;
-        if let Err(error) = node_id::record_address(&paths.agent_dir(), SocketAddr::new(node_ip, config.port)) {
-            tracing::warn!(error = with_causes(&error), "failed to record the agent's address for `minik8s check`");
-        }
-        let joined = JoinedNode::join(&config, &servers, &config.node_name, node_ip, paths.agent_dir()).await?;
+        let (node_ip, listener, joined) = join(&config, &servers, &paths).await?;
         if let Err(error) = bootstrap::record_name(&paths.agent_dir(), &config.node_name) {
             tracing::warn!(error = with_causes(&error), "failed to record the node's name");
         }
@@ -132,6 +128,9 @@ impl Agent {
             tracing::warn!(%error, "failed to rename the node's cgroup");
         }
         let node_ips = network::node_ips(&config, node_ip, &identity.cluster)?;
+        if let Err(error) = source_address::record(&config, node_ip) {
+            tracing::warn!(error = with_causes(&error), "failed to record the node IP for the next start");
+        }
         let settings = network::settings(&config, Some(node_ips), &identity.cluster, &stored_node_id.id)?;
         let claim = Arc::new(network::claim(&settings, settings.prior_state()).await?);
         let runtime = Runtime::open(RuntimeConfig {
@@ -180,7 +179,7 @@ impl Agent {
         network::check_conflicts(config, cluster).await?;
         // Last, because it creates directories.
         let _prepared = Prepared::prepare(config).await?;
-        listen(config, &config.servers()).await.map(drop)
+        listen(config, &config.servers(), Family::V4).await.map(drop)
     }
 
     /// Watches the node's registration state.
@@ -218,7 +217,8 @@ impl Agent {
         let (dir, configured) = (self.paths.agent_dir(), self.config.servers());
         let servers = || server_list::merged(&configured, &server_list::load(&dir).unwrap_or_default());
         let fallback = source_address::Fallback::of(&self.config);
-        let find_node_ip = async || source_address::for_servers(&servers(), fallback).await.ok();
+        let find_node_ip =
+            async || source_address::for_servers(&servers(), fallback, Family::of(self.node_ip)).await.ok();
         // Watches the secondary IP. Never completes in a single-stack cluster.
         let secondary = async {
             match self.secondary_ip {
@@ -318,6 +318,7 @@ impl Prepared {
             .map_err(|_| Error::Refused(format!("{:?} is not a valid node name: use --node-name", config.node_name)))?;
         preflight::check().await?;
         preflight::check_cgroup_controllers(&config.data_dir)?;
+        preflight::check_service_rules(&config.data_dir)?;
         network::check_wireguard(config).await?;
         let locks = Locks::take(&config.data_dir, &config.run_dir)?;
         preflight::check_disk(&config.data_dir).await?;
@@ -341,11 +342,32 @@ impl Prepared {
     }
 }
 
+/// Joins the cluster with the node IP, and returns that and the kubelet port. Runs on the main thread.
+async fn join(config: &Config, servers: &[String], paths: &Paths) -> Result<(IpAddr, TcpListener, JoinedNode), Error> {
+    // A server's name may have addresses of both families, and only the cluster can say which is its primary one.
+    let mut preferred = Family::V4;
+    loop {
+        let (node_ip, listener) = listen(config, servers, preferred).await?;
+        if let Err(error) = node_id::record_address(&paths.agent_dir(), SocketAddr::new(node_ip, config.port)) {
+            tracing::warn!(error = with_causes(&error), "failed to record the agent's address for `minik8s check`");
+        }
+        let joined = JoinedNode::join(config, servers, &config.node_name, node_ip, paths.agent_dir()).await?;
+        match primary_family(&joined.renewal.identity.cluster) {
+            Some(primary) if primary != preferred && primary != Family::of(node_ip) => preferred = primary,
+            _ => return Ok((node_ip, listener, joined)),
+        }
+    }
+}
+
+fn primary_family(cluster: &NodeNetwork) -> Option<Family> {
+    network::families(cluster).ok()?.next()
+}
+
 /// Determines the node IP and binds the kubelet port on it. Runs on the main thread.
-async fn listen(config: &Config, servers: &[String]) -> Result<(IpAddr, TcpListener), Error> {
-    let node_ip = match config.node_ips {
-        Some(ips) => ips.first(),
-        None => source_address::for_servers(servers, source_address::Fallback::of(config)).await?,
+async fn listen(config: &Config, servers: &[String], preferred: Family) -> Result<(IpAddr, TcpListener), Error> {
+    let node_ip = match config.node_ips.map(|ips| ips.first()).or_else(|| source_address::previous(config)) {
+        Some(ip) => ip,
+        None => source_address::for_servers(servers, source_address::Fallback::of(config), preferred).await?,
     };
     let address = SocketAddr::new(node_ip, config.port);
     let listener = server::bind(address).await.map_err(|source| Error::Listen { address, source })?;

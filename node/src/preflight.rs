@@ -2,13 +2,14 @@
 //! check` prints them all.
 //!
 //! - `syscalls`, `cgroups`, `nft_version`, `ports`: one kind of check each
-//! - `report`: what `minik8s check` adds to the checks of a start
+//! - `report`: what `minik8s check` adds to the checks of a start; `trial`: the container that it runs
 
 mod cgroups;
 mod nft_version;
 mod ports;
 mod report;
 mod syscalls;
+pub mod trial;
 
 use std::{fs, path::Path, sync::OnceLock};
 
@@ -17,9 +18,18 @@ use netdata::{
     preflight::{self as network, KernelFeature},
 };
 pub use report::{check_user_namespaces, report};
+use rustix::{
+    io::Errno,
+    mount::{FsOpenFlags, fsopen},
+};
 use utils::with_causes;
 
-use crate::{Error, host::isolation, registration::bootstrap, runtime};
+use crate::{
+    Error,
+    host::{info, isolation},
+    registration::bootstrap,
+    runtime,
+};
 
 /// Whether a requirement is mandatory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +95,19 @@ pub fn check_cgroup_controllers(data_dir: &Path) -> Result<(), Error> {
     Ok(())
 }
 
+/// Fails for a new node whose kernel or `nft` rejects the rules of some Services. Earlier releases ran such a node, so
+/// one that has joined only logs it. Must follow [`check`].
+pub fn check_service_rules(data_dir: &Path) -> Result<(), Error> {
+    let Some(rules) = cached_checks().iter().find(|row| row.name == SERVICE_RULES) else { return Ok(()) };
+    match &rules.state {
+        Err(reason) if has_joined(data_dir) => {
+            tracing::warn!("{SERVICE_RULES}: {reason}");
+            Ok(())
+        }
+        _ => ensure(&[Requirement { necessity: Necessity::Required, ..rules.clone() }]),
+    }
+}
+
 /// A node whose identity cannot be read may have joined.
 pub(crate) fn has_joined(data_dir: &Path) -> bool {
     !matches!(bootstrap::stored_node_name(data_dir), Ok(None))
@@ -134,6 +157,8 @@ fn run_checks() -> Vec<Requirement> {
     requirements
 }
 
+const SERVICE_RULES: &str = "nftables for Services";
+
 /// The prerequisites of the kernel probes.
 const PROBE_PREREQUISITES: [&str; 2] = ["root", "nft"];
 
@@ -175,10 +200,19 @@ fn check_filesystem(name: &str) -> Result<(), String> {
     if present.lines().any(|line| line.split_whitespace().next_back() == Some(name)) {
         return Ok(());
     }
-    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let modules = Path::new("/lib/modules").join(release.trim()).join("modules.dep");
-    let loadable = fs::read_to_string(modules).unwrap_or_default();
-    if loadable.contains(&format!("/{name}.ko")) {
+    // This loads the module, as a mount would.
+    let is_loadable = match fsopen(name, FsOpenFlags::FSOPEN_CLOEXEC) {
+        Ok(_) => true,
+        Err(Errno::NODEV) => false,
+        // Only root can try. Some systems, such as NixOS, keep their modules elsewhere.
+        Err(_) => {
+            let modules = Path::new("/lib/modules").join(info::read("/proc/sys/kernel/osrelease"));
+            fs::read_to_string(modules.join("modules.dep"))
+                .ok()
+                .is_none_or(|list| list.contains(&format!("/{name}.ko")))
+        }
+    };
+    if is_loadable {
         return Ok(());
     }
     Err(format!("this kernel has no {name}, which container images need: use one that has it, such as Debian's own"))
@@ -215,8 +249,19 @@ fn kernel_requirement(feature: KernelFeature, result: netdata::Result<()>) -> Re
         KernelFeature::Rules => (
             nft_version::RULES,
             Necessity::Required,
-            "the kernel needs CONFIG_NF_TABLES_IPV4, NFT_NAT, NFT_MASQ, NFT_FIB_IPV4, NFT_REJECT_IPV4, \
-                NFT_NUMGEN and NFT_CT, as Debian's has; for a cluster of IPv6 also those that end in IPV6",
+            "the kernel needs CONFIG_NF_TABLES_IPV4, NFT_NAT, NFT_MASQ, NFT_FIB_IPV4, NFT_REJECT_IPV4 \
+                and NFT_CT, as Debian's has; for a cluster of IPv6 also those that end in IPV6",
+        ),
+        KernelFeature::ServiceRules => (
+            SERVICE_RULES,
+            Necessity::Optional,
+            "a Service with several endpoints makes the node NotReady; the kernel needs CONFIG_NFT_NUMGEN, and nft \
+             needs support for JSON",
+        ),
+        KernelFeature::PolicyRules => (
+            "nftables for NetworkPolicies",
+            Necessity::Optional,
+            "pods that a NetworkPolicy selects do not start without it; use a kernel with all of nftables, as Debian's",
         ),
         KernelFeature::BridgeRules => (
             "nftables for bridges",

@@ -11,5 +11,5 @@ pub mod node_id;
 pub(crate) mod node_ip;
 pub mod node_status;
 pub mod server_list;
-pub(crate) mod source_address;
+pub mod source_address;
 pub mod trust;

@@ -35,12 +35,13 @@ pub async fn fetch_json(request: RequestBuilder, timeout: Duration) -> Result<Va
 
 /// Returns the root cause; the outer errors only say that the request failed.
 pub fn reason(error: &reqwest::Error) -> String {
+    let route = http_client::Proxies::from_env().describe_route(error);
     if error.is_timeout() {
-        return "request timed out".to_owned();
+        return format!("request{route} timed out");
     }
     let mut cause: &dyn Error = error;
     while let Some(inner) = cause.source() {
         cause = inner;
     }
-    cause.to_string()
+    format!("{cause}{route}")
 }

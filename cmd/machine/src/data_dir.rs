@@ -13,7 +13,10 @@ use crate::{dev::state::State, next_start, rollback, updater};
 
 /// The credentials that a server writes directly into its data directory.
 pub const CREDENTIAL_FILES: [&str; 3] = ["token", "server-token", "kubeconfig.yaml"];
-const SERVER_ENTRIES: [&str; 9] = [
+/// The address that a server has advertised, and the flags that it had then.
+pub const ADDRESS_FILE: &str = "address.json";
+const SERVER_ENTRIES: [&str; 10] = [
+    ADDRESS_FILE,
     "store",
     "snapshots",
     "history",

@@ -12,7 +12,7 @@ use std::{
 use reporting::{Context, Result, bail};
 use shared::lock_file::{self, LockedFile};
 
-use crate::data_dir::CREDENTIAL_FILES;
+use crate::data_dir::{ADDRESS_FILE, CREDENTIAL_FILES};
 
 /// Directories that a node creates in its data directory, besides `agent`.
 const NODE_DIRS: [&str; 2] = ["containers", "images"];
@@ -57,7 +57,7 @@ impl Rollback {
         self.track_entries(&data_dir.join("tls"), false)?;
         self.track_tree(&data_dir.join("manifests"));
         self.track_entries(&data_dir.join("history"), false)?;
-        for name in CREDENTIAL_FILES {
+        for name in CREDENTIAL_FILES.into_iter().chain([ADDRESS_FILE]) {
             self.track_file(&data_dir.join(name));
         }
         Ok(())

@@ -23,19 +23,30 @@ pub struct Account {
     pub home: PathBuf,
 }
 
-/// A static binary cannot load NSS modules, so accounts from LDAP and the like are looked up with `getent`.
 pub fn find_account(name_or_uid: &str) -> Option<Account> {
+    find_entry("passwd", name_or_uid, |fields| match *fields {
+        [user, _, uid, gid, _, home, ..] if user == name_or_uid || uid == name_or_uid => {
+            let owner = Owner { uid: uid.parse().ok()?, gid: gid.parse().ok()? };
+            Some(Account { name: user.to_owned(), owner, home: home.into() })
+        }
+        _ => None,
+    })
+}
+
+pub fn find_group_id(name: &str) -> Option<u32> {
+    find_entry("group", name, |fields| match *fields {
+        [group, _, gid, ..] if group == name => gid.parse().ok(),
+        _ => None,
+    })
+}
+
+/// Searches the file in `/etc`. The binary loads no NSS modules, so it asks `getent` for entries of LDAP and the like.
+fn find_entry<T>(database: &str, key: &str, read: impl Fn(&[&str]) -> Option<T>) -> Option<T> {
     let find = |entries: &[u8]| {
-        String::from_utf8_lossy(entries).lines().find_map(|line| match line.split(':').collect::<Vec<_>>()[..] {
-            [user, _, uid, gid, _, home, ..] if user == name_or_uid || uid == name_or_uid => {
-                let owner = Owner { uid: uid.parse().ok()?, gid: gid.parse().ok()? };
-                Some(Account { name: user.to_owned(), owner, home: home.into() })
-            }
-            _ => None,
-        })
+        String::from_utf8_lossy(entries).lines().find_map(|line| read(&line.split(':').collect::<Vec<_>>()))
     };
-    find(&std::fs::read("/etc/passwd").unwrap_or_default())
-        .or_else(|| find(&Command::new("getent").args(["passwd", name_or_uid]).output().ok()?.stdout))
+    find(&std::fs::read(format!("/etc/{database}")).unwrap_or_default())
+        .or_else(|| find(&Command::new("getent").args([database, key]).output().ok()?.stdout))
 }
 
 /// The user behind `sudo` or `doas`, if this process is root's.

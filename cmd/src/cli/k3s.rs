@@ -150,14 +150,15 @@ fn bind_address(settings: &Settings) -> SocketAddr {
     configured.unwrap_or((Ipv4Addr::UNSPECIFIED, 6443).into())
 }
 
-/// A k3s server runs a node, and advertises that node's address.
+/// A k3s server runs a node. Unless that has an external IP, its address is also in the admin kubeconfig.
 fn apply_server_defaults(origin: &str, settings: &mut Settings, report: &mut Report) {
     if settings.get("node").is_none() {
         report.note(origin, "this is a k3s setting, so the server also runs a node; --disable-agent turns that off");
         settings.merge(Setting::new("node", "true", origin, Source::K3sVariable));
     }
     let node_ip = settings.get("node-ip").and_then(|it| it.texts().first()?.split(',').next()?.parse::<IpAddr>().ok());
-    if let Some(ip) = node_ip.filter(|_| bind_address(settings).ip().is_unspecified()) {
+    let has_other_address = settings.get("node-external-ip").is_some() || !bind_address(settings).ip().is_unspecified();
+    if let Some(ip) = node_ip.filter(|_| !has_other_address) {
         settings.merge(Setting::new("advertise-address", ip.to_string(), origin, Source::K3sVariable));
     }
 }

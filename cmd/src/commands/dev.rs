@@ -47,7 +47,11 @@ use crate::{
         output::out,
         terminal::terminal,
     },
-    wiring::{agent, config::Config, stop::StopReason},
+    wiring::{
+        agent,
+        config::{Config, DefaultAddress},
+        stop::StopReason,
+    },
 };
 
 pub async fn run(mut flags: flags::Dev, launch: Launch) -> Result<()> {
@@ -248,6 +252,7 @@ fn server_config(flags: &flags::Dev, node: &node::Config) -> Result<Config> {
         disabled: flags.components.disabled(&flags.controllers),
         data_dir: node.data_dir.clone(),
         bind: flags.bind,
+        default_address: DefaultAddress::Detect,
         // Without it, the server advertises the uplink's address, and writes 127.0.0.1 into the kubeconfig.
         advertise_address: node.node_ips.filter(|_| !node::host::isolation::is_isolated()).map(|ips| ips.first()),
         join: Vec::new(),

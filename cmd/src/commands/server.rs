@@ -1,5 +1,6 @@
 //! `minik8s server`: store, API server, scheduler and controllers in one process.
 
+mod address;
 mod generate_keys;
 mod ingress_class;
 mod kubeconfig_copy;
@@ -30,7 +31,7 @@ use machine::{
 use operations::snapshot::{Schedule, passphrase::Passphrase, store_version};
 use tokio::task::JoinSet;
 
-use self::{kubeconfig_copy::KubeconfigCopy, secrets::TokenFlags, uplink::Uplink};
+use self::{address::Address, kubeconfig_copy::KubeconfigCopy, secrets::TokenFlags, uplink::Uplink};
 use crate::{
     cli::{
         flags::{self, ServerAction},
@@ -40,7 +41,7 @@ use crate::{
     },
     wiring::{
         agent,
-        config::Config,
+        config::{Config, DefaultAddress},
         control_plane::{ControlPlane, TokenDisplay},
         credential::read_join_token,
         join,
@@ -81,7 +82,9 @@ async fn serve(flags: flags::Server, startup_events: Vec<EventNote>, updater: &A
     };
     let (token, shared_secrets) = read_secrets(&flags)?;
     let access = flags.access.resolve(&flags.data.data_dir).map_err(anyhow::Error::msg)?;
-    let advertises_interface = flags.node.node_interface.is_some() && flags.bind.ip().is_unspecified();
+    let advertises_interface = flags.node.node_interface.is_some()
+        && flags.node.node_external_ip.is_none()
+        && flags.bind.ip().is_unspecified();
     let interface_ips = node.as_ref().and_then(|node| node.node_ips).filter(|_| advertises_interface);
     let passphrase = flags.snapshot_passphrase_file.as_deref().map(Passphrase::read).transpose()?;
     // The way back must not need disk space, nor displace the snapshot from before the trial.
@@ -98,6 +101,7 @@ async fn serve(flags: flags::Server, startup_events: Vec<EventNote>, updater: &A
         data_dir: flags.data.data_dir,
         bind: flags.bind,
         advertise_address: flags.advertise_address.or(interface_ips.map(|ips| ips.first())),
+        default_address: DefaultAddress::Detect,
         join: flags.join,
         token,
         etcd: flags.etcd_listen,
@@ -113,6 +117,8 @@ async fn serve(flags: flags::Server, startup_events: Vec<EventNote>, updater: &A
             passphrase: upgrade.passphrase.clone(),
         }),
     };
+    let node_addresses = node.iter().flat_map(|node| node.node_ips.into_iter().chain(node.external_ips));
+    config.tls_sans.extend(node_addresses.flat_map(|ips| ips.iter()).map(|ip| ip.to_string()));
     reject_k3s_data_dir(&config.data_dir)?;
     store_version::check_format(&config.data_dir)?;
     let after_start = AfterStart {
@@ -223,7 +229,7 @@ impl AfterStart {
 
 /// Runs the server until it is stopped or must restart.
 async fn run_server(
-    config: Config,
+    mut config: Config,
     node: Option<node::Config>,
     after_start: &AfterStart,
     mut shutdown: Pin<&mut impl Future<Output = Result<()>>>,
@@ -234,6 +240,7 @@ async fn run_server(
     let disable_flags = if node.is_some() { disabled.flags() } else { join::flags_without_node(disabled) };
     let network_flags = config.networks.non_default_flags() + &disable_flags;
     let is_token_new = !data_dir.join("token").exists();
+    let address = Address::choose(&mut config, node.as_ref());
     let uplink = Uplink::observe(&config, node.as_ref());
     // Startup can block for a long time while the other servers are down.
     let started = tokio::select! {
@@ -256,6 +263,7 @@ async fn run_server(
         },
     };
     rollback.commit();
+    address.record(control_plane.server.advertised_address());
     disown(&data_dir)?;
     let api_vip = after_start.api_vip.map(|ips| vip::ApiVip::start(ips, &control_plane)).transpose()?;
     if api_vip.is_none() {

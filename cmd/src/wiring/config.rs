@@ -23,6 +23,7 @@ pub struct Config {
     pub data_dir: PathBuf,
     pub bind: SocketAddr,
     pub advertise_address: Option<IpAddr>,
+    pub default_address: DefaultAddress,
     /// URLs of the servers to join. If there are any, `token` is the server token.
     pub join: Vec<String>,
     pub token: Option<String>,
@@ -45,6 +46,25 @@ pub struct Config {
     pub snapshots: Option<Schedule>,
     /// Backups, and snapshots in S3.
     pub schedules: Vec<backup::schedule::Schedule>,
+}
+
+/// The address that a server advertises if neither `advertise_address` nor `bind` names one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DefaultAddress {
+    Detect,
+    /// That of the last start. If the machine loses it, the server detects another.
+    Previous(IpAddr),
+    /// That of the node's flags, which need not be on this machine.
+    Node(IpAddr),
+}
+
+impl DefaultAddress {
+    pub fn ip(self) -> Option<IpAddr> {
+        match self {
+            DefaultAddress::Detect => None,
+            DefaultAddress::Previous(ip) | DefaultAddress::Node(ip) => Some(ip),
+        }
+    }
 }
 
 impl Config {

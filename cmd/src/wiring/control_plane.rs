@@ -15,7 +15,10 @@ use scheduler::profile::Profiles;
 use store::{Membership, Store};
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 
-use super::{config::Config, identity, join, leader_watchdog};
+use super::{
+    config::{Config, DefaultAddress},
+    identity, join, leader_watchdog,
+};
 use crate::cli::flags::EtcdListen;
 
 /// Whether to print the join token, or a command that creates one.
@@ -63,7 +66,9 @@ impl ControlPlane {
         let has_scheduler = standalone.is_none();
         let mut settings = config.api_server()?;
         let server_token = config.take_server_token(&mut settings)?;
-        let is_address_detected = config.advertise_address.is_none() && config.bind.ip().is_unspecified();
+        let is_address_detected = config.advertise_address.is_none()
+            && config.bind.ip().is_unspecified()
+            && !matches!(config.default_address, DefaultAddress::Node(_));
         let etcd_listen = if config.datastore.is_some() { Some(EtcdListen::Disabled) } else { config.etcd };
         let etcd = listen_for_etcd(etcd_listen, &mut settings).await?;
         let store_dir = store_dir(&config.data_dir);
@@ -213,6 +218,7 @@ impl Config {
             data_dir: self.data_dir.clone(),
             bind: self.bind,
             advertise_address: self.advertise_address,
+            default_address: self.default_address.ip(),
             tls_sans: self.tls_sans.clone(),
             token: self.token.clone(),
             cluster_cidr: self.networks.cluster_cidr.clone(),
@@ -357,6 +363,7 @@ mod tests {
             data_dir: data_dir.to_owned(),
             bind,
             advertise_address: None,
+            default_address: DefaultAddress::Detect,
             join: Vec::new(),
             token: None,
             etcd: Some(etcd),

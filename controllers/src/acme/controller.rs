@@ -21,7 +21,9 @@ use super::{
     dns01,
     error::Error,
     http01::{self, Solver},
-    metrics, order, plan,
+    metrics,
+    order::{self, Processing},
+    plan,
     renewal_info::RenewalSchedule,
     requests::{self, Event, Request},
     storage::Storage,
@@ -39,7 +41,7 @@ const NAME: &str = "acme-controller";
 const DEBOUNCE: Duration = Duration::from_secs(1);
 const API_RETRY_SECONDS: i64 = 10;
 /// Without the wait for DNS propagation.
-const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
+const ORDER_TIMEOUT: Duration = Duration::from_secs(420);
 /// Events expire after an hour, so lasting warnings are repeated. This is also the longest sleep, because timers stand
 /// still while a machine is suspended.
 const REPEAT_SECONDS: i64 = 20 * 60;
@@ -85,6 +87,7 @@ struct State {
     renewals: RenewalSchedule,
     /// When to remove the TXT records of earlier orders. `None` if there are none.
     clean_up_at: Option<i64>,
+    processing: Processing,
 }
 
 impl AcmeController {
@@ -107,7 +110,7 @@ impl AcmeController {
 
     /// Returns the seconds until the next reconcile.
     async fn reconcile(&self, watches: &mut Watches, state: &mut State) -> client::Result<i64> {
-        let State { reported, renewals, clean_up_at } = state;
+        let State { reported, renewals, clean_up_at, processing } = state;
         if clean_up_at.is_some_and(|time| time <= now()) {
             *clean_up_at = self.remove_dns_records().await.unwrap_or_else(|error| {
                 tracing::warn!(%error, "failed to update the list of TXT records of ACME challenges; retrying");
@@ -139,6 +142,7 @@ impl AcmeController {
             return Ok(REPEAT_SECONDS);
         }
         watches.track(requests.by_secret.keys().chain([&self.storage.state_key]).cloned().collect());
+        processing.0.retain(|secret, _| requests.by_secret.contains_key(secret));
         let mut states = Vec::new();
         for request in requests.by_secret.values() {
             states.push((request, self.storage.secret_state(&request.secret).await?));
@@ -156,7 +160,7 @@ impl AcmeController {
         }
         let state = states.iter().find(|(other, _)| other.secret == request.secret);
         let current = state.and_then(|(_, state)| state.certificate());
-        self.attempt(request, current, backoff).await.map(|()| 0)
+        self.attempt(request, current, backoff, processing).await.map(|()| 0)
     }
 
     /// Returns when to try again, if some are left.
@@ -192,12 +196,13 @@ impl AcmeController {
         request: &Request,
         current: Option<&Certificate>,
         mut backoff: Backoff,
+        processing: &mut Processing,
     ) -> client::Result<()> {
         backoff.begin(request, now());
         self.storage.save_backoff(&backoff).await?;
         let (name, retry_after) = (&request.secret.name, Arc::new(AtomicI64::new(0)));
         self.inform(request, "CertificateOrdered", format!("Ordering a certificate for Secret {name:?}"));
-        match self.issue(request, current, &mut backoff, Arc::clone(&retry_after)).await {
+        match self.issue(request, current, &mut backoff, Arc::clone(&retry_after), processing).await {
             Ok(certificate) => {
                 metrics::count_issued();
                 backoff.succeed(request);
@@ -221,6 +226,7 @@ impl AcmeController {
         current: Option<&Certificate>,
         backoff: &mut Backoff,
         retry_after: Arc<AtomicI64>,
+        processing: &mut Processing,
     ) -> Result<Certificate, Error> {
         let unexpected = |text: &str| Error::Unexpected(text.to_owned());
         let nodes = self.executor.caches.nodes.synced().await.list();
@@ -228,7 +234,13 @@ impl AcmeController {
         let solver = Solver { client: &self.executor.client, config: &self.config, node_addresses };
         let transport = Transport::new(&self.config, retry_after)?;
         let limit = ORDER_TIMEOUT + self.config.dns.propagation_timeout;
-        let order = Box::pin(order::run(request, current, transport, &self.storage, &solver));
+        let order = Box::pin(async {
+            let finalized = match processing.take(request) {
+                Some(finalized) => finalized,
+                None => order::run(request, current, transport, &self.storage, &solver).await?,
+            };
+            processing.download(request, finalized).await
+        });
         let pair = timeout(limit, order).await.map_err(|_| unexpected("did not complete the order in time"))??;
         let certificate = pair.certificate().filter(|certificate| request.hosts.is_subset(&certificate.hosts));
         let certificate = certificate.ok_or_else(|| unexpected("sent a certificate that does not match the order"))?;

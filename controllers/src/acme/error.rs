@@ -33,12 +33,13 @@ pub enum Error {
 
 impl From<reqwest::Error> for Error {
     fn from(error: reqwest::Error) -> Error {
+        let route = http_client::Proxies::from_env().describe_route(&error);
         Error::Unreachable(match with_causes(&error.without_url()) {
             cause if cause.contains("UnknownIssuer") => {
                 "its certificate is signed by an unknown authority; set --acme-ca-file or install ca-certificates"
                     .into()
             }
-            cause => cause,
+            cause => cause + &route,
         })
     }
 }

@@ -1,7 +1,11 @@
 //! Takes one order from the account's registration to the certificate.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
+use client::Key;
 use instant_acme::{
     Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus, RetryPolicy,
 };
@@ -32,6 +36,37 @@ struct PendingChallenges {
     dns: BTreeMap<String, String>,
 }
 
+/// An order for which the CA has the signing request. Some CAs take hours to issue the certificate.
+pub struct Finalized {
+    pub order: Order,
+    /// The private key, in PEM.
+    pub key: String,
+    pub hosts: BTreeSet<String>,
+}
+
+/// The finalized orders without a certificate yet, by Secret.
+#[derive(Default)]
+pub struct Processing(pub BTreeMap<Key, Finalized>);
+
+impl Processing {
+    /// Returns the order to continue, unless the hosts have changed.
+    pub fn take(&mut self, request: &Request) -> Option<Finalized> {
+        self.0.remove(&request.secret).filter(|finalized| finalized.hosts == request.hosts)
+    }
+
+    /// Waits for the certificate. Keeps the order for the next attempt if it may still yield one.
+    pub async fn download(&mut self, request: &Request, mut finalized: Finalized) -> Result<KeyPair, Error> {
+        let error = match finalized.order.poll_certificate(&POLLING).await {
+            Ok(chain) => return Ok(KeyPair { chain, key: finalized.key }),
+            Err(instant_acme::Error::Timeout(_)) => Error::Unexpected("is still processing the order".to_owned()),
+            Err(error) if is_unavailable(&error) => error.into(),
+            Err(error) => return Err(error.into()),
+        };
+        self.0.insert(request.secret.clone(), finalized);
+        Err(error)
+    }
+}
+
 /// The caller withdraws the challenges, also if it cancels the order.
 pub async fn run(
     request: &Request,
@@ -39,7 +74,7 @@ pub async fn run(
     transport: Transport,
     storage: &Storage,
     solver: &Solver<'_>,
-) -> Result<KeyPair, Error> {
+) -> Result<Finalized, Error> {
     let key = rcgen::KeyPair::generate()?;
     let mut params = CertificateParams::new(Vec::from_iter(request.hosts.clone()))?;
     params.distinguished_name = DistinguishedName::new();
@@ -59,7 +94,7 @@ pub async fn run(
     })?;
     let csr = params.serialize_request(&key)?;
     order.finalize_csr(csr.der()).await?;
-    Ok(KeyPair { chain: order.poll_certificate(&POLLING).await?, key: placeholder.key })
+    Ok(Finalized { order, key: placeholder.key, hosts: request.hosts.clone() })
 }
 
 /// Names the certificate that the order replaces, which can exempt it from the CA's rate limits.

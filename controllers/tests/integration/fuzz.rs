@@ -69,6 +69,7 @@ async fn harness_with(stored: &[(&'static str, String)]) -> Harness {
         join: Vec::new(),
         data_dir: dir.path().to_owned(),
         bind: "127.0.0.1:0".parse().expect("an address"),
+        default_address: None,
         advertise_address: Some("10.1.2.3".parse().expect("an address")),
         tls_sans: Vec::new(),
         token: None,

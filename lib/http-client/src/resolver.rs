@@ -1,11 +1,11 @@
-//! Resolves names through `/etc/hosts` and the host's DNS servers.
+//! Resolves names through `/etc/hosts`, the host's DNS servers, and lastly its other sources of names.
 
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, select_ok};
+use futures_util::future::{BoxFuture, Either, select, select_ok};
 use hickory_resolver::config::{ResolverConfig, ResolverOpts};
 use hickory_resolver::lookup_ip::LookupIp;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
@@ -14,6 +14,8 @@ use hickory_resolver::system_conf::read_system_conf;
 use hickory_resolver::{ResolverBuilder, TokioResolver};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::getent;
 
 /// The C library waits five seconds for a name server before it asks again. This also leaves time for that answer.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(7);
@@ -40,8 +42,27 @@ pub(crate) fn resolve(name: String) -> BoxFuture<'static, Result<Vec<SocketAddr>
         if let Ok(found) = lookup(resolver_builder(ResolverConfig::default()), &name, LOOKUP_TIMEOUT).await {
             return Ok(found);
         }
-        let (config, options) = read_system_conf().map_err(|error| format!("cannot use /etc/resolv.conf: {error}"))?;
-        lookup_in_order(&config, &options, &name).await
+        let by_dns = async {
+            let (config, options) =
+                read_system_conf().map_err(|error| format!("cannot use /etc/resolv.conf: {error}"))?;
+            lookup_in_order(&config, &options, &name).await
+        };
+        let by_getent = async {
+            let found = getent::lookup(&name).await;
+            (!found.is_empty()).then(|| found.into_iter().map(|ip| SocketAddr::new(ip, 0)).collect())
+        };
+        // A name server may ignore the names of multicast DNS, and Avahi takes seconds to deny those of a name server.
+        if name.trim_end_matches('.').ends_with(".local") {
+            return match select(pin!(by_dns), pin!(by_getent)).await {
+                Either::Left((Ok(found), _)) | Either::Right((Some(found), _)) => Ok(found),
+                Either::Left((Err(error), by_getent)) => by_getent.await.ok_or(error),
+                Either::Right((None, by_dns)) => by_dns.await,
+            };
+        }
+        match by_dns.await {
+            Ok(found) => Ok(found),
+            Err(error) => by_getent.await.ok_or(error),
+        }
     })
 }
 

@@ -12,6 +12,7 @@ async fn loopback_and_listed_hosts_bypass_the_proxy() {
     // SAFETY: this is the only test of the process, and its runtime has one thread.
     unsafe {
         std::env::set_var("HTTP_PROXY", proxy.to_string());
+        std::env::set_var("HTTPS_PROXY", format!("user:secret@{proxy}"));
         std::env::set_var("NO_PROXY", "listed.test");
     }
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -23,6 +24,8 @@ async fn loopback_and_listed_hosts_bypass_the_proxy() {
         let response = client.get(format!("http://{host}:{}", origin.port())).send().await.unwrap();
         assert_eq!(response.text().await.unwrap(), expected, "{host}");
     }
+    let error = client.get("https://other.test").send().await.unwrap_err();
+    assert_eq!(http_client::Proxies::from_env().describe_route(&error), format!(" through the proxy http://{proxy}"));
 }
 
 /// Starts a server that answers every request with `body`.

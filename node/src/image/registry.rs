@@ -10,6 +10,7 @@ mod tls;
 use std::time::Duration;
 
 use base64::Engine;
+use http_client::Proxies;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use reqwest::{
@@ -124,7 +125,7 @@ impl Registry {
     }
 
     fn with_timeouts(endpoint: &Endpoint, auth: Option<&Auth>, timeouts: Timeouts) -> Result<Registry, String> {
-        let http = http_client::builder()
+        let http = http_client::builder_with(Proxies::for_images())
             .user_agent(concat!("minik8s/", env!("CARGO_PKG_VERSION")))
             .connect_timeout(timeouts.connect)
             .redirect(reqwest::redirect::Policy::none())
@@ -568,9 +569,10 @@ async fn read(mut response: Response, limit: u64) -> (Vec<u8>, Result<(), String
 }
 
 fn send_error(error: &reqwest::Error, connect_timeout: Duration) -> RegistryError {
+    let route = Proxies::for_images().describe_route(error);
     let message = match (error.is_connect(), error.is_timeout()) {
-        (true, true) => format!("cannot be reached: no connection in {connect_timeout:?}"),
-        (true, false) => format!("cannot be reached: {}", root_cause(error)),
+        (true, true) => format!("cannot be reached{route}: no connection in {connect_timeout:?}"),
+        (true, false) => format!("cannot be reached{route}: {}", root_cause(error)),
         (false, _) => root_cause(error),
     };
     if tls::is_not_tls(&innermost_text(error)) { RegistryError::NotTls(message) } else { RegistryError::Other(message) }

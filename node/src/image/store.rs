@@ -405,7 +405,7 @@ impl ImageStore {
 pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ImageError> + Send + 'static,
 ) -> Result<T, ImageError> {
-    match tokio::task::spawn_blocking(work).await {
+    match crate::util::crashes::spawn_blocking(work).await {
         Ok(result) => result,
         Err(e) => Err(ImageError::Store { operation: "run", path: "image task".to_owned(), message: e.to_string() }),
     }

@@ -1,5 +1,5 @@
 //! The report of `minik8s check`: the preflight checks that a starting node runs, plus checks for problems that would
-//! disable a feature or cause a failure later. It changes nothing in the data directory.
+//! disable a feature or cause a failure later. It leaves nothing in the data directory.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use nix::sys::statfs::{
 };
 use tls_verify::CaBundle;
 
-use super::{Necessity, Requirement, cgroups, has_joined, is_root, ports, run_checks};
+use super::{Necessity, Requirement, SERVICE_RULES, cgroups, ensure, has_joined, is_root, ports, run_checks, trial};
 use crate::{
     host::{apparmor, info, selinux},
     paths::Paths,
@@ -31,9 +31,16 @@ pub fn report(data_dir: &Path) -> Vec<Requirement> {
     let may = |name, state| Requirement { name, necessity: Necessity::Optional, state };
     let paths = Paths::new(data_dir);
     let mut rows = run_checks();
+    if let Some(rules) = rows.iter_mut().find(|row| row.name == SERVICE_RULES).filter(|_| !has_joined(data_dir)) {
+        rules.necessity = Necessity::Required;
+    }
     rows.push(must("writable cgroups", cgroups::check_writable()));
     rows.extend(cgroups::check_controllers(has_joined(data_dir)));
     rows.push(must("data directory", check_filesystem_of(&paths.agent_dir())));
+    // A missing requirement explains more than the failure that it would cause.
+    if is_root() && ensure(&rows).is_ok() {
+        rows.push(trial::check(data_dir));
+    }
     rows.push(may("CA certificates", check_ca_certificates(&CaBundle::system())));
     rows.push(may("SELinux", check_selinux(selinux::mode())));
     rows.push(may("user namespaces", check_user_namespaces()));

@@ -57,7 +57,7 @@ impl Address {
     }
 
     pub async fn connect(&self) -> io::Result<TcpStream> {
-        let connected = TcpStream::connect((self.host.as_str(), self.port)).await;
+        let connected = http_client::connect(&self.host, self.port).await;
         connected.map_err(|error| io::Error::new(error.kind(), format!("dial tcp {self}: {error}")))
     }
 }

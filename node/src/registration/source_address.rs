@@ -6,11 +6,14 @@ use std::{
     os::fd::AsRawFd,
 };
 
-use netdata::Family;
+use netdata::{Family, host::monitor};
 use nix::libc;
+use serde::{Deserialize, Serialize};
 use utils::host_address::{self, ip_of};
 
-use crate::{Config, Error, ingress_proxy};
+use crate::{Config, Error, ingress_proxy, paths::Paths, util::state_files};
+
+const DETECTED_FILE: &str = "detected-ip.json";
 
 /// The address that a node beside its server takes without a default route.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,16 +44,43 @@ pub async fn ensure_address(config: &Config) -> Result<(), Error> {
     netdata::host::offline_address::assign(family).await.map_err(Error::Network)
 }
 
-/// Returns the source address for the first routable server. Connecting a UDP socket selects a route without sending
-/// anything.
-pub async fn for_servers(servers: &[String], fallback: Fallback) -> Result<IpAddr, Error> {
+/// The node IP that an earlier start has detected.
+#[derive(Deserialize, Serialize)]
+struct Detected {
+    ip: IpAddr,
+    /// The configured servers, which other flags may replace with some on another network.
+    servers: Vec<String>,
+}
+
+/// Returns the detected node IP of the last start, if the machine still has it. A VPN may have changed the routes.
+pub fn previous(config: &Config) -> Option<IpAddr> {
+    let text = state_files::read(&Paths::new(&config.data_dir).agent_dir(), DETECTED_FILE).ok()??;
+    let Detected { ip, servers } = serde_json::from_str(&text).ok()?;
+    (servers == config.server_urls && monitor::can_keep(ip)).then_some(ip)
+}
+
+/// Records the node IP for [`previous`], unless it is configured, or stands in for that of a late default route.
+pub fn record(config: &Config, ip: IpAddr) -> Result<(), Error> {
+    let is_provisional = config.local_server.is_some() && outgoing_address(Family::of(ip), Fallback::Offline).is_none();
+    if config.node_ips.is_some() || is_provisional || previous(config) == Some(ip) {
+        return Ok(());
+    }
+    let text = serde_json::to_string(&Detected { ip, servers: config.server_urls.clone() }).unwrap_or_default();
+    state_files::write(&Paths::new(&config.data_dir).agent_dir(), DETECTED_FILE, &text)
+}
+
+/// Returns the source address for the first routable server. If its name has addresses of both families,
+/// `preferred` decides. Connecting a UDP socket selects a route without sending anything.
+pub async fn for_servers(servers: &[String], fallback: Fallback, preferred: Family) -> Result<IpAddr, Error> {
     let mut reason = "no server is given".to_owned();
     for server in servers {
-        let Some(target) = host_and_port(server) else {
+        let Some((host, port)) = host_and_port(server) else {
             reason = format!("{server:?} is not of the form https://HOST:PORT");
             continue;
         };
-        let address = match tokio::net::lookup_host(&target).await.map(|mut found| found.next()) {
+        let target = format!("{host}:{port}");
+        let rank = |address: &SocketAddr| (source_for(*address).is_err(), Family::of(address.ip()) != preferred);
+        let address = match http_client::resolve(&host, port).await.map(|found| found.into_iter().min_by_key(rank)) {
             Ok(Some(address)) => address,
             Ok(None) => {
                 reason = format!("the server {target} has no address");
@@ -141,9 +171,9 @@ fn prefer_stable(socket: &UdpSocket) {
     }
 }
 
-fn host_and_port(server: &str) -> Option<String> {
+fn host_and_port(server: &str) -> Option<(String, u16)> {
     let url = reqwest::Url::parse(server).ok()?;
-    Some(format!("{}:{}", url.host_str()?, url.port_or_known_default()?))
+    Some((url.host_str()?.to_owned(), url.port_or_known_default()?))
 }
 
 #[cfg(test)]
@@ -152,8 +182,10 @@ mod tests {
 
     #[tokio::test]
     async fn source_address_uses_default_route_for_loopback_server() {
-        let found = for_servers(&["https://127.0.0.1:6443".to_owned()], Fallback::Interface).await.expect("an address");
+        let found = for_servers(&["https://127.0.0.1:6443".to_owned()], Fallback::Interface, Family::V4)
+            .await
+            .expect("an address");
         assert_eq!(found, outgoing_address(Family::V4, Fallback::Interface).unwrap_or(IpAddr::from([127, 0, 0, 1])));
-        assert!(for_servers(&["nonsense".to_owned()], Fallback::Interface).await.is_err());
+        assert!(for_servers(&["nonsense".to_owned()], Fallback::Interface, Family::V4).await.is_err());
     }
 }

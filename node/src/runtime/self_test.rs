@@ -9,6 +9,7 @@ use std::{
 use tokio::time::sleep;
 
 use super::{Access, ContainerSpec, Error, Mount, Propagation, RunState, Runtime, SandboxSpec};
+use crate::util::blocking::in_place;
 
 const NAME: &str = "minik8s-self-test";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -19,6 +20,13 @@ impl Runtime {
         self.remove_sandbox(NAME).await?;
         let result = self.run_own_binary().await;
         result.and(self.remove_sandbox(NAME).await)
+    }
+
+    /// Removes the processes and cgroups of a runtime that has run nothing but the self-test.
+    pub(crate) async fn remove_self_test_node(&self) -> Result<(), Error> {
+        self.remove_sandbox(NAME).await?;
+        self.stop_shim_template().await;
+        in_place(|| self.remove_node_resources())
     }
 
     async fn run_own_binary(&self) -> Result<(), Error> {

@@ -58,6 +58,14 @@ impl Runtime {
         }
     }
 
+    /// Waits until the template has exited, and so has left its cgroup.
+    pub(super) async fn stop_shim_template(&self) {
+        if let Some(mut template) = self.inner.shim_template.lock().await.take() {
+            // It may have exited already.
+            let _ = template.process.kill().await;
+        }
+    }
+
     fn spawn_template(&self, pod_dir: &Path) -> io::Result<ShimTemplate> {
         let (socket, template_end) = UnixStream::pair()?;
         let max_dir_bytes = pod_dir.as_os_str().len();

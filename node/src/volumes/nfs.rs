@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    net::{SocketAddr, TcpStream, ToSocketAddrs},
+    net::{SocketAddr, TcpStream},
     path::Path,
     time::Duration,
 };
@@ -65,7 +65,8 @@ pub fn provide(dir: &Path, source: &NFSVolumeSource, requested: &[String]) -> Re
     let NFSVolumeSource { server, path, read_only } = source;
     let plan = plan(*read_only == Some(true), requested);
     let host = server.trim_matches(['[', ']']);
-    let addresses = (host, plan.port).to_socket_addrs().map_err(|error| format!("NFS server {server:?}: {error}"))?;
+    let addresses =
+        http_client::resolve_blocking(host, plan.port).map_err(|error| format!("NFS server {server:?}: {error}"))?;
     let address =
         first_reachable(addresses).map_err(|reason| format!("NFS server {server:?}, port {}: {reason}", plan.port))?;
     let remote = device(host, path);
@@ -103,7 +104,7 @@ fn describe_failures(failures: &[(&str, Errno)]) -> String {
 }
 
 /// Returns the first address that accepts a connection.
-fn first_reachable(addresses: impl Iterator<Item = SocketAddr>) -> Result<std::net::IpAddr, String> {
+fn first_reachable(addresses: impl IntoIterator<Item = SocketAddr>) -> Result<std::net::IpAddr, String> {
     let mut reason = "it has no address".to_owned();
     for address in addresses {
         match TcpStream::connect_timeout(&address, DIAL_TIMEOUT) {

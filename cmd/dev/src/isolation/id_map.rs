@@ -58,7 +58,7 @@ impl IdMap {
     }
 }
 
-/// Returns the user's name, or else the UID. A static binary cannot load the NSS modules for LDAP and the like.
+/// Returns the user's name, or else the UID. The binary loads no NSS modules for LDAP and the like.
 pub fn user_name() -> String {
     match Command::new("id").arg("-un").output() {
         Ok(output) if output.status.success() => String::from_utf8_lossy(&output.stdout).trim().to_owned(),

@@ -20,7 +20,7 @@ use super::{Isolation, cgroup, id_map, pasta};
 /// The checks of a node that mean the same without root. A starting node runs them itself.
 const NODE_CHECKS: [&str; 4] = ["kernel version", "overlayfs", "data directory", "CA certificates"];
 /// The kernel loads these on demand, also for a user namespace.
-const MODULES: [&str; 7] = ["overlay", "tun", "bridge", "veth", "nf_tables", "tcp_diag", "udp_diag"];
+const MODULES: [&str; 7] = ["overlay", "tun", "bridge", "veth", "nf_tables", "tcp_diag", rules::UDP_MODULE];
 
 /// Fails with all missing prerequisites of a rootless start. Starts no thread.
 pub fn ensure() -> Result<()> {

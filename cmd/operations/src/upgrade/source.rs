@@ -111,7 +111,13 @@ impl LocalFile {
 }
 
 async fn download(client: &Client, url: Url, limit: u64, progress: Progress) -> Result<TempPath> {
-    let mut response = client.get(url).send().await.map_err(reqwest::Error::without_url)?;
+    let mut response = match client.get(url).send().await {
+        Ok(response) => response,
+        Err(error) => {
+            let route = http_client::Proxies::from_env().describe_route(&error);
+            return Err(error.without_url()).context(format!("the request{route} failed"));
+        }
+    };
     ensure!(response.status().is_success(), "the server responded with {}", response.status());
     progress.total.store(response.content_length().unwrap_or(0), Ordering::Relaxed);
     let mut file = NamedTempFile::new().context("cannot create a file in TMPDIR")?;

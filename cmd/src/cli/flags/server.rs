@@ -85,7 +85,7 @@ pub struct Server {
     #[arg(long, env = "MINIK8S_BIND", default_value = "0.0.0.0:6443", value_name = "ADDRESS:PORT")]
     pub bind: SocketAddr,
     /// IP address that nodes and clients use to reach this server. Defaults to the --bind address if that is a specific
-    /// one, and is otherwise detected automatically.
+    /// one, else to --node-external-ip, else to --node-ip, and is otherwise detected automatically.
     #[arg(long, env = "MINIK8S_ADVERTISE_ADDRESS", value_name = "IP", value_parser = unicast_ip)]
     pub advertise_address: Option<IpAddr>,
     /// Unused address in the servers' subnet, or one per IP family, that a server with quorum holds as a virtual IP for

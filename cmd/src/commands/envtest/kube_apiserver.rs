@@ -17,7 +17,10 @@ pub use self::flags::Flags;
 use super::{assets, etcd::Storage, lifetime::Parent};
 use crate::{
     cli::flags::{Controllers, EtcdListen, Networks},
-    wiring::{config::Config, control_plane::ControlPlane},
+    wiring::{
+        config::{Config, DefaultAddress},
+        control_plane::ControlPlane,
+    },
 };
 
 /// Stands for `--audit-log-maxbackup=0`, with which kube-apiserver keeps every file.
@@ -114,6 +117,7 @@ fn config(mut flags: Flags, storage: &Storage, controllers: Controllers) -> Resu
         cluster_name: "envtest".to_owned(),
         node: None,
         bind: (flags.bind_address, flags.secure_port).into(),
+        default_address: DefaultAddress::Detect,
         advertise_address: flags.advertise_address.or(Some(networks.primary_family().loopback())),
         join: Vec::new(),
         token: None,

@@ -30,7 +30,7 @@ use crate::{
     wiring::{agent, credential::read_join_token, join},
 };
 
-/// The variables that the service takes over from the first `install`.
+/// The variables that the service takes over from the first `install`, also with the prefix `CONTAINERD_`.
 const PROXY_VARIABLES: [&str; 6] = ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "http_proxy", "https_proxy", "no_proxy"];
 /// The parts of the data directory that may be on disks of their own, and that the service cannot run without.
 const DATA_SUBDIRS: [&str; 3] = ["store", "tls", "agent/storage"];
@@ -218,8 +218,9 @@ fn validate(command: Command) -> Result<Daemon> {
 /// Saves the proxy variables, unless the file exists. Their URLs may contain passwords.
 fn environment_file() -> Result<Option<Replacement>> {
     let (mut text, mut redacted_text) = (String::new(), String::new());
-    for name in PROXY_VARIABLES {
-        let Ok(value) = std::env::var(name) else { continue };
+    for name in ["", "CONTAINERD_"].into_iter().flat_map(|prefix| PROXY_VARIABLES.map(|name| format!("{prefix}{name}")))
+    {
+        let Ok(value) = std::env::var(&name) else { continue };
         // Both systemd and the shell read all other characters literally between single quotes.
         ensure!(!value.contains(['\'', '\\', '\n', '\r']), "{name} must not contain ', \\ or a line break");
         text += &format!("{name}='{value}'\n");

@@ -9,8 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use machine::paths::DEFAULT_KUBECONFIG_COPY;
-use nix::unistd::Group;
+use machine::{paths::DEFAULT_KUBECONFIG_COPY, user::find_group_id};
 use tempfile::NamedTempFile;
 use tokio::sync::watch;
 use utils::AtomicFile;
@@ -101,7 +100,8 @@ impl KubeconfigCopy {
 }
 
 fn group_id(group: &str) -> Result<u32> {
-    let by_name = || Some(Group::from_name(group).ok()??.gid.as_raw());
-    let id = group.parse().ok().or_else(by_name);
-    id.with_context(|| format!("--write-kubeconfig-group: there is no group {group:?} in /etc/group; give its number"))
+    let id = group.parse().ok().or_else(|| find_group_id(group));
+    id.with_context(|| {
+        format!("--write-kubeconfig-group: there is no group {group:?} on this machine; give its number")
+    })
 }

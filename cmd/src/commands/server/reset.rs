@@ -129,6 +129,7 @@ fn set_aside(data_dir: &Path) -> Result<()> {
     };
     NextStart::FinishReset(name.clone()).save(data_dir)?;
     join::clear_rejoin(data_dir)?;
+    super::address::forget(data_dir).context("remove the record of the server's address")?;
     for (what, dir, files) in [
         ("the keys and certificates", data_dir.join("tls"), &apiserver::TLS_FILES[..]),
         ("the tokens and the kubeconfig", data_dir.to_owned(), &CREDENTIAL_FILES[..]),

@@ -4,6 +4,7 @@ use std::{future::pending, net::IpAddr, time::Duration};
 
 use apiserver::{default_route_source, outgoing_address};
 use netdata::{Family, host::monitor};
+use node::registration::source_address;
 use tokio::time::sleep;
 use utils::host_address::is_assigned;
 
@@ -25,7 +26,7 @@ pub struct Uplink {
 enum State {
     /// `--bind` names an address, so the server can take no other.
     Bound,
-    /// The addresses are configured, or those of the default route.
+    /// The addresses are configured, or those of the last start or the default route.
     Settled,
     /// This address of an interface stands in for that of the default route, which at boot may come a moment later.
     Provisional(IpAddr),
@@ -35,7 +36,9 @@ enum State {
 impl Uplink {
     pub fn observe(config: &Config, node: Option<&node::Config>) -> Uplink {
         let family = config.networks.primary_family();
-        let is_detected = config.advertise_address.is_none() || node.is_some_and(|node| node.node_ips.is_none());
+        let detects_node_ip = |node: &node::Config| node.node_ips.is_none() && source_address::previous(node).is_none();
+        let is_detected =
+            config.advertise_address.or(config.default_address.ip()).is_none() || node.is_some_and(detects_node_ip);
         let has_default_route = default_route_source(family).is_some();
         let state = match outgoing_address(family) {
             _ if !config.bind.ip().is_unspecified() => State::Bound,

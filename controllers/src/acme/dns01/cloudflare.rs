@@ -22,12 +22,16 @@ pub struct Cloudflare {
 
 impl Cloudflare {
     pub async fn zone(&self, name: &str) -> Result<Option<Zone>, Error> {
-        for candidate in ancestors(name) {
-            if candidate.starts_with('_') || !candidate.contains('.') {
-                continue;
-            }
-            let zones = self.call(Method::GET, "zones", &[("name", candidate), ("status", "active")], None).await?;
-            if let Some(zone) = items(&zones, "result").iter().find(|zone| zone["name"] == candidate) {
+        for candidate in ancestors(name).into_iter().filter(|name| !name.starts_with('_') && name.contains('.')) {
+            // Cloudflare keeps the name of an international zone in Unicode.
+            let (unicode, _) = idna::domain_to_unicode(candidate);
+            let mut spellings = vec![candidate, unicode.as_str()];
+            spellings.dedup();
+            for spelling in spellings {
+                let zones = self.call(Method::GET, "zones", &[("name", spelling), ("status", "active")], None).await?;
+                let Some(zone) = items(&zones, "result").iter().find(|zone| has_name(zone, candidate)) else {
+                    continue;
+                };
                 let nameservers =
                     items(zone, "name_servers").iter().filter_map(|name| Nameserver::parse(name.as_str()?));
                 return Ok(Some(Zone { id: str_field(zone, "id").to_owned(), nameservers: nameservers.collect() }));
@@ -39,7 +43,7 @@ impl Cloudflare {
     pub async fn cname(&self, zone: &Zone, name: &str) -> Result<Option<String>, Error> {
         let filter = [("type", "CNAME"), ("name.exact", name)];
         let records = self.call(Method::GET, &records_path(&zone.id), &filter, None).await?;
-        let record = items(&records, "result").iter().find(|record| record["name"] == name);
+        let record = items(&records, "result").iter().find(|record| has_name(record, name));
         Ok(record.map(|record| normalize(str_field(record, "content"))))
     }
 
@@ -58,7 +62,7 @@ impl Cloudflare {
         let filter = [("type", "TXT"), ("name.exact", &*record.name), ("content.contains", &*record.value)];
         let records = self.call(Method::GET, &path, &filter, None).await?;
         for found in items(&records, "result") {
-            if found["name"] == record.name && str_field(found, "content").trim_matches('"') == record.value {
+            if has_name(found, &record.name) && str_field(found, "content").trim_matches('"') == record.value {
                 self.call(Method::DELETE, &format!("{path}/{}", str_field(found, "id")), &[], None).await?;
             }
         }
@@ -72,7 +76,10 @@ impl Cloudflare {
         query: &[(&str, &str)],
         body: Option<Value>,
     ) -> Result<Value, Error> {
-        let unreachable = |error: reqwest::Error| Error::CloudflareUnreachable(with_causes(&error.without_url()));
+        let unreachable = |error: reqwest::Error| {
+            let route = http_client::Proxies::from_env().describe_route(&error);
+            Error::CloudflareUnreachable(with_causes(&error.without_url()) + &route)
+        };
         let http = public_http_client().timeout(REQUEST_TIMEOUT).build().map_err(unreachable)?;
         let is_delete = method == Method::DELETE;
         let mut builder = http.request(method, format!("{}/{path}", self.url)).bearer_auth(&self.token);
@@ -97,6 +104,11 @@ impl Cloudflare {
         let advice = if is_denied { "; apiToken needs the permissions Zone:Read and DNS:Edit" } else { "" };
         Err(Error::Cloudflare { code: int(error, "code"), message: format!("{status}: {cause}{advice}") })
     }
+}
+
+/// Compares the name of a zone or record with one in ASCII.
+fn has_name(object: &Value, name: &str) -> bool {
+    idna::domain_to_ascii(str_field(object, "name")).is_ok_and(|ascii| ascii == name)
 }
 
 fn records_path(zone_id: &str) -> String {

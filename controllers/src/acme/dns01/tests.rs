@@ -45,6 +45,7 @@ async fn cloudflare_api(State(records): State<Records>, request: Parts, body: By
         ("GET", "/zones") if query["name"] == "a.test" => {
             json!([{"id": "z1", "name": "a.test", "status": "active", "name_servers": ["ns.invalid"]}])
         }
+        ("GET", "/zones") if query["name"] == "b%C3%BCcher.test" => json!([{"id": "z2", "name": "bücher.test"}]),
         ("GET", "/zones") => json!([]),
         ("GET", "/zones/z1/dns_records") => {
             let content = query.get("content.contains").copied().unwrap_or_default();
@@ -115,6 +116,14 @@ fn records(record_type: &str, entries: &[(&str, &str)]) -> Records {
     let record =
         |(name, content): &(&str, &str)| json!({"id": "old", "type": record_type, "name": name, "content": content});
     Arc::new(Mutex::new(entries.iter().map(record).collect()))
+}
+
+#[tokio::test]
+async fn cloudflare_finds_an_international_zone() {
+    let config = cloudflare(&Records::default(), TOKEN).await;
+    let Provider::Cloudflare(api) = &config.solvers[0].provider else { panic!("another provider") };
+    let zone = api.zone("_acme-challenge.www.xn--bcher-kva.test").await.unwrap();
+    assert_eq!(zone.unwrap().id, "z2");
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use super::request;
 use crate::acme::{
     backoff::HOUR,
     certificate::{Certificate, KeyPair},
-    order,
+    order::{self, Finalized, Processing},
     renewal_info::RenewalSchedule,
 };
 
@@ -32,6 +32,7 @@ struct MockCa {
     rejection: Option<&'static str>,
     /// The `replaces` of each order.
     orders: Arc<Mutex<Vec<Value>>>,
+    order_status: Arc<Mutex<&'static str>>,
 }
 
 impl MockCa {
@@ -54,6 +55,11 @@ impl MockCa {
                     }
                 }
             }
+            "/1" => {
+                let status = *self.order_status.lock();
+                (200, json!({"status": status, "authorizations": [], "finalize": "", "certificate": "/chain"}))
+            }
+            "/chain" => (200, json!("chain")),
             _ => {
                 assert_eq!(path, format!("/ari/{ID}"));
                 let [start, end] = self.window.unwrap().map(|day| api::meta::time::rfc3339(day * DAY));
@@ -137,4 +143,23 @@ async fn order_names_the_certificate_that_it_replaces() {
         let result = order::create(&account, &request("shop", host), Some(&certificate(30))).await;
         assert_eq!((result.is_err(), json!(*ca.orders.lock())), (rejection == Some("rateLimited"), expected));
     }
+}
+
+#[tokio::test]
+async fn slow_order_is_continued_with_its_key() {
+    let ca = MockCa { retry_after: Some(HOUR), order_status: Arc::new("processing".into()), ..MockCa::default() };
+    let (_, key) = Key::generate_pkcs8().unwrap();
+    let builder = Account::builder_with_http(Box::new(ca.clone()));
+    let account = builder.from_parts("1".to_owned(), key, DIRECTORY.to_owned()).await.unwrap();
+    let request = request("shop", "a.test");
+    let order = order::create(&account, &request, None).await.unwrap();
+    let mut processing = Processing::default();
+    let finalized = Finalized { order, key: "key".to_owned(), hosts: request.hosts.clone() };
+    let error = processing.download(&request, finalized).await.err().unwrap();
+    assert_eq!(error.to_string(), "the ACME server is still processing the order");
+
+    *ca.order_status.lock() = "valid";
+    let finalized = processing.take(&request).unwrap();
+    assert_eq!(processing.download(&request, finalized).await.unwrap().key, "key");
+    assert!(processing.take(&request).is_none());
 }

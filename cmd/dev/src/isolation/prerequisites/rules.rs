@@ -10,6 +10,8 @@ use crate::isolation::id_map::parse_line;
 /// `SUB_UID_MIN` and `SUB_UID_COUNT` as `useradd` defaults them.
 const FIRST_SUBORDINATE_ID: u64 = 100_000;
 const SUBORDINATE_ID_COUNT: u64 = 65_536;
+/// The Raspberry Pi's kernel lacks it.
+pub const UDP_MODULE: &str = "udp_diag";
 /// The controllers that enforce the limits of pods.
 pub const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
 /// What a node with root raises the limit to.
@@ -87,7 +89,8 @@ pub fn essentials(machine: &Essentials) -> Vec<Requirement> {
 
 /// Of the prerequisites of limits, those after a missing one are left out, since they cannot be judged.
 pub fn extras(machine: &Extras) -> Vec<Requirement> {
-    let mut rows = vec![required("kernel modules", modules(&machine.missing_modules))];
+    let (udp, others): (Vec<&str>, Vec<&str>) = machine.missing_modules.iter().partition(|name| **name == UDP_MODULE);
+    let mut rows = vec![required("kernel modules", modules(&others)), optional("UDP ports", udp_ports(udp.is_empty()))];
     rows.push(optional("cgroup v2", cgroup_v2(machine)));
     if machine.has_cgroup_v2 {
         rows.push(optional("systemd user session", user_session(machine)));
@@ -169,6 +172,16 @@ fn modules(missing: &[&str]) -> Result<(), String> {
     Err(format!(
         "cannot load {names}; if they are installed, run \
          `printf '%s\\n' {names} | sudo tee -a /etc/modules-load.d/minik8s.conf` and reboot"
+    ))
+}
+
+fn udp_ports(has_module: bool) -> Result<(), String> {
+    if has_module {
+        return Ok(());
+    }
+    Err(format!(
+        "the cluster's UDP ports do not work at localhost, because {UDP_MODULE} cannot be loaded; use a kernel with \
+         CONFIG_INET_UDP_DIAG"
     ))
 }
 

@@ -78,6 +78,7 @@ fn each_missing_extra_has_one_remedy() {
     for (machine, expected) in [
         (complete(), ""),
         (Extras { missing_modules: vec!["veth"], ..complete() }, "cannot load veth"),
+        (Extras { missing_modules: vec!["udp_diag"], ..complete() }, "UDP ports do not work at localhost"),
         (Extras { has_cgroup_v2: false, ..no_cgroup() }, "unified_cgroup_hierarchy=1"),
         (Extras { has_systemd: false, has_user_manager: false, ..no_cgroup() }, "no systemd"),
         (Extras { has_user_manager: false, lingers: false, ..no_cgroup() }, "enable-linger 1000"),
@@ -91,4 +92,10 @@ fn each_missing_extra_has_one_remedy() {
     ] {
         assert_reports(rules::extras(&machine), expected);
     }
+}
+
+#[test]
+fn udp_diag_is_optional() {
+    let rows = rules::extras(&Extras { missing_modules: vec!["udp_diag"], ..complete() });
+    assert!(rows.iter().all(|row| row.state.is_ok() || row.necessity == node::preflight::Necessity::Optional));
 }

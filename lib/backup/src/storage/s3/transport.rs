@@ -101,9 +101,13 @@ async fn within<T>(limit: Duration, step: impl Future<Output = reqwest::Result<T
     timeout(limit, step).await.map_err(|_| NO_RESPONSE)?.map_err(reason)
 }
 
-/// Describes the root cause of an error.
+/// Describes the root cause of an error, and the proxy if there is one.
 fn reason(error: reqwest::Error) -> String {
-    let error = error.without_url();
+    let route = http_client::Proxies::from_env().describe_route(&error);
+    root_cause(error.without_url()) + &route
+}
+
+fn root_cause(error: reqwest::Error) -> String {
     let text = causes(&error).last().map(ToString::to_string).unwrap_or_default();
     if causes(&error).any(|cause| cause.to_string() == "dns error") {
         return format!("its name does not resolve: {text}");
