@@ -147,15 +147,17 @@ vm-test: $(SUITE_PREREQUISITE) | suite-setup
 $(E2E)/hosts/root.img: e2e/hosts/rootfs.sh | suite-setup
 	@.ci/packages mmdebstrap e2fsprogs
 	e2e/hosts/rootfs.sh $(@D)
-$(E2E)/hosts/user/root.img: e2e/hosts/rootfs.sh | suite-setup
+$(E2E)/hosts/%/root.img: e2e/hosts/rootfs.sh | suite-setup
 	@.ci/packages mmdebstrap e2fsprogs
-	VARIANT=user e2e/hosts/rootfs.sh $(@D)
+	VARIANT=$* e2e/hosts/rootfs.sh $(@D)
 
-HOST_ROOTS := $(if $(filter-out rootless,$(or $(ARGS),all)),$(E2E)/hosts/root.img)
-HOST_ROOTS += $(if $(filter rootless,$(or $(ARGS),rootless)),$(E2E)/hosts/user/root.img)
+HOST_SCENARIOS := $(wildcard e2e/hosts/scenarios/*.sh)
+HOST_SCENARIOS := $(if $(ARGS),$(filter $(addprefix %/,$(ARGS:=.sh)),$(HOST_SCENARIOS)),$(HOST_SCENARIOS))
+# $(call host-root,SCENARIO FILE)
+host-root = $(E2E)/hosts/$(addsuffix /,$(shell sed -n 's/^\# variant: //p' $1))root.img
 
-hosts: $(SUITE_PREREQUISITE) suite-setup $(HOST_ROOTS)
-	@.ci/packages qemu-system-x86 e2fsprogs
+hosts: $(SUITE_PREREQUISITE) suite-setup $(foreach scenario,$(HOST_SCENARIOS),$(call host-root,$(scenario)))
+	@.ci/packages qemu-system-x86 e2fsprogs dnsmasq-base
 	e2e/hosts/run.sh $(SUITE_BINARY) $(E2E)/hosts $(E2E)/results/$@ $(ARGS)
 	$(if $(ARGS),,$(MAKE) --no-print-directory BINARY=$(SUITE_BINARY) hosts-conformance)
 
@@ -164,9 +166,10 @@ HOST_TESTS := --set 'sig-node || sig-storage' --focus '\[Conformance\]|\] AppArm
 # The emulated CPU is too slow for more processes, and for this test, which does not wait until its server listens.
 HOST_TESTS += --procs 4 --skip 'PreStop should call prestop'
 
-# The tests of the set "full" that need cgroup v2 or CAP_SYS_RESOURCE.
+# The tests of the set "full" that need cgroup v2 or CAP_SYS_RESOURCE. Their pods have 2% of an emulated CPU, so each
+# test waits for about ten minutes.
 .PHONY: conformance-vm
-conformance-vm: HOST_TESTS := --set full --area full-vm --procs 4
+conformance-vm: HOST_TESTS := --set full --area full-vm --procs 16
 
 hosts-conformance conformance-vm: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,e2e.test ginkgo) \
 		$(E2E)/images/conformance/index.json $(E2E)/hosts/root.img

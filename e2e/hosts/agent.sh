@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # The node of ../conformance/cluster.sh: an agent under systemd, until the machine is killed.
 # linux: 6.12
+# cpus: 2
 # memory: 4096
 
 # shellcheck source=/dev/null

@@ -10,12 +10,16 @@
 #   podman  the same as fresh, with podman
 #   user    the same as fresh, with login sessions, systemd-resolved and the prerequisites of rootless clusters
 #   trixie  Debian 13 with its standard kernel, and the packages in PACKAGES
+#   desktop Debian 13 with Avahi, systemd-resolved, Btrfs, a time zone and a German locale
+#   sid     Debian sid with Rust coreutils and sudo-rs, and what the variant user has
+#   selinux Debian 13 with SELinux, firewalld, NetworkManager, XFS and the nsswitch.conf of Fedora
 set -euo pipefail
 out=${1:?usage: rootfs.sh DIR [MIRROR...]}
 
 variant=${VARIANT:-hosts}
 release=bookworm linux=6.1 kernel=linux-image-cloud-amd64
 packages=udev,kmod,apparmor,nftables,iproute2,procps,netbase,ca-certificates,curl,jq,sudo
+options=(--dpkgopt='path-exclude=/usr/share/locale/*')
 case $variant in
 hosts)
   packages+=,systemd-sysv,dbus,linux-image-6.12-cloud-amd64
@@ -28,6 +32,23 @@ user) packages+=,systemd-sysv,dbus,dbus-user-session,libpam-systemd,systemd-reso
 trixie)
   release=trixie linux=6.12 kernel=linux-image-amd64
   packages+=",systemd-sysv,dbus,${PACKAGES:?}"
+  ;;
+desktop)
+  release=trixie linux=6.12
+  packages+=,systemd-sysv,dbus,avahi-daemon,libnss-mdns,libnss-systemd,systemd-resolved,locales,tzdata,btrfs-progs
+  options=()
+  ;;
+sid)
+  release=sid linux=latest
+  packages+=,systemd-sysv,dbus,dbus-user-session,libpam-systemd,systemd-resolved,passt,uidmap,rust-coreutils,sudo-rs
+  packages+=,libnss-myhostname,libnss-resolve,libnss-systemd,util-linux-extra
+  # The index of sid is valid for a week, which a snapshot or a mirror may exceed. Its signature is still checked.
+  options+=(--aptopt='Acquire::Check-Valid-Until false')
+  ;;
+selinux)
+  release=trixie linux=6.12
+  packages=${packages/,apparmor/},systemd-sysv,dbus,selinux-policy-default,policycoreutils,firewalld,network-manager
+  packages+=,xfsprogs,systemd-resolved,libnss-myhostname,libnss-resolve,libnss-systemd
   ;;
 *) echo "unknown VARIANT $variant" >&2 && exit 2 ;;
 esac
@@ -42,7 +63,7 @@ mkdir -p "$root/etc/initramfs-tools/conf.d"
 printf 'MODULES=list\nCOMPRESS=gzip\nRESUME=none\n' >"$root/etc/initramfs-tools/conf.d/small"
 printf 'virtio_pci\nvirtio_blk\next4\n' >"$root/etc/initramfs-tools/modules"
 mmdebstrap --quiet --variant=minbase --skip=check/empty --include="$kernel,$packages" \
-  --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
+  --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/doc/*' "${options[@]}" \
   $release "$root" "${@:2}"
 
 rm -f "$root/etc/resolv.conf"
@@ -73,14 +94,36 @@ UNIT
   chroot "$root" systemctl --quiet enable scenario
   chroot "$root" systemctl --quiet mask getty.target timers.target e2scrub_reap.service
 fi
-for file in {vmlinuz,initrd.img}-$linux; do cp "$root/boot/$file".* "$out/$file"; done
-[ "$variant" != trixie ] || chroot "$root" systemctl --quiet disable nginx docker-registry
-if [ "$variant" = hosts ]; then
+for file in vmlinuz initrd.img; do
+  if [ $linux = latest ]; then version=''; else version=$linux.; fi
+  cp "$root/boot/$file-$version"* "$out/$file-$linux"
+done
+
+case $variant in
+trixie) chroot "$root" systemctl --quiet disable nginx docker-registry ;;
+hosts)
   # A scenario starts the services that it needs.
   chroot "$root" systemctl --quiet disable firewalld ufw docker docker.socket containerd dnsmasq systemd-resolved \
     NetworkManager NetworkManager-wait-online lxc lxc-net lxc-monitord
   for file in {vmlinuz,initrd.img}-6.12; do cp "$root/boot/$file".* "$out/$file"; done
-fi
+  ;;
+desktop)
+  echo 'de_DE.UTF-8 UTF-8' >"$root/etc/locale.gen"
+  chroot "$root" locale-gen >/dev/null
+  echo LANG=de_DE.UTF-8 >"$root/etc/locale.conf"
+  ln -sf /usr/share/zoneinfo/Asia/Tokyo "$root/etc/localtime"
+  ;;
+sid)
+  chroot "$root" bash -ec 'cp --symbolic-link --force /usr/lib/cargo/bin/coreutils/* /usr/bin; ln -sf sudo-rs /usr/bin/sudo'
+  ;;
+selinux)
+  sed -i 's/^hosts:.*/hosts: files myhostname resolve [!UNAVAIL=return] dns/
+    s/^group:.*/group: files [SUCCESS=merge] systemd/' "$root/etc/nsswitch.conf"
+  sed -i 's/^SELINUX=.*/SELINUX=enforcing/' "$root/etc/selinux/config"
+  echo '/dev/vdb /e2e ext4 ro,context=system_u:object_r:bin_t:s0 0 0' >"$root/etc/fstab"
+  chroot "$root" setfiles -F /etc/selinux/default/contexts/files/file_contexts /
+  ;;
+esac
 
 rm -f "$out/root.img.new"
 mkfs.ext4 -q -d "$root" "$out/root.img.new" 8G

@@ -4,11 +4,12 @@
 # usage: run.sh MINIK8S ROOTFS LOGS [SCENARIO...]
 #   ROOTFS    a directory from rootfs.sh, which stays unchanged; a comment `# variant: NAME` selects ROOTFS/NAME
 #   LOGS      receives each machine's console as SCENARIO.log
-#   SCENARIO  the name of a file in scenarios/, without .sh; all by default
+#   SCENARIO  the name of a file in scenarios/, without .sh; all by default. Its comment `# boot: NAME` selects
+#             NAME.sh in place of boot.sh
 #
 # SCENARIO_TIMEOUT (default 1h) limits each scenario.
 set -euo pipefail
-[ $# -ge 3 ] || { sed -n '2,9s/^# \?//p' "$0" >&2; exit 2; }
+[ $# -ge 3 ] || { sed -n '2,10s/^# \?//p' "$0" >&2; exit 2; }
 [ -x "$1" ] || { echo "$1 is not an executable: run 'make suite-build'" >&2; exit 2; }
 here=$(dirname "$(realpath "$0")")
 binary=$1 rootfs=$2 logs=$3 scenarios=("${@:4}")
@@ -22,9 +23,10 @@ dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
 
 boot() { # SCENARIO
-  local script=$here/scenarios/$1.sh variant
+  local script=$here/scenarios/$1.sh variant boot
   variant=$(sed -n 's/^# variant: //p' "$script")
-  timeout --foreground "${SCENARIO_TIMEOUT:-1h}" "$here/boot.sh" "$binary" "$rootfs/$variant" "$script" \
+  boot=$(sed -n 's/^# boot: //p' "$script")
+  timeout --foreground "${SCENARIO_TIMEOUT:-1h}" "$here/${boot:-boot}.sh" "$binary" "$rootfs/$variant" "$script" \
     "$dir/images.tar" "$here/../../cmd/packaging/install.sh" </dev/null
 }
 

@@ -11,12 +11,16 @@ isolate "$@"
 dir=$CLUSTER_DIR
 readonly REGISTRY=10.0.2.2:5000
 
-start_gateway() { # DIST NGINX-IMAGE
+serve_release() { # DIST
   ip link set lo up
   ip tuntap add tap0 mode tap
   ip addr add 10.0.2.2/24 dev tap0
   ip link set tap0 up
   busybox httpd -f -p 8000 -h "$1" &
+}
+
+start_gateway() { # DIST NGINX-IMAGE
+  serve_release "$1"
   serve_registry "$dir" "$dir/registry.log"
   push_image "$2" library/nginx:latest
   mirror_config docker.io >"$dir/registries.yaml"
