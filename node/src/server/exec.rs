@@ -51,7 +51,7 @@ pub(super) async fn exec(state: State<KubeletState>, path: NamedPath, uri: Uri, 
     // With a TTY, stderr is merged into stdout.
     let stderr_channel = if spec.tty { Channel::Stdout } else { Channel::Stderr };
     upgrade.accept(move |mut remote| async move {
-        let session = match state.runtime.exec(&id, spec).await {
+        let session = match remote.wait_for_start(state.runtime.exec(&id, spec)).await {
             // Like a shell: the error goes to stderr, with the matching exit code.
             Err(runtime::Error::Command { code, message }) => {
                 if remote.send(stderr_channel, format!("{message}\n").as_bytes()).await.is_ok() {
@@ -79,8 +79,8 @@ pub(super) async fn attach(state: State<KubeletState>, path: NamedPath, uri: Uri
         stdout: query_flag(&query, "stdout"),
         stderr: query_flag(&query, "stderr") && !tty,
     };
-    upgrade.accept(move |remote| async move {
-        let session = state.runtime.attach(&id, spec).await;
+    upgrade.accept(move |mut remote| async move {
+        let session = remote.wait_for_start(state.runtime.attach(&id, spec)).await;
         run_session(remote, session.map_err(|error| with_causes(&error)), None).await;
     })
 }

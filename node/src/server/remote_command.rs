@@ -306,6 +306,15 @@ impl Socket {
 }
 
 impl Remote {
+    /// Runs the start of a session, and reads the client's pong meanwhile. Read afterwards, the pong would seem as slow
+    /// as the start, and delay the output by a multiple of that.
+    pub async fn wait_for_start<T>(&mut self, start: impl Future<Output = T>) -> T {
+        let Self::WebSocket(socket) = self else { return start.await };
+        // The next read or write notices a disconnect again.
+        let (started, _) = tokio::join!(start, socket.wait_until_ready());
+        started
+    }
+
     /// Receives the next input. Cancel-safe.
     pub async fn receive(&mut self) -> Result<ClientInput, Disconnected> {
         match self {

@@ -48,9 +48,14 @@ struct Client {
 impl Client {
     /// Connects to a server that sends "hello", echoes stdin until it receives "end", then fails with the message "no".
     async fn connect_to_echo(protocol: &str) -> Client {
+        Client::connect_to_slow_echo(protocol, Duration::ZERO).await
+    }
+
+    async fn connect_to_slow_echo(protocol: &str, start_time: Duration) -> Client {
         let (mut io, server) = tokio::io::duplex(4096);
-        let echo = |upgrade: Upgrade| async {
-            upgrade.accept(|mut remote| async move {
+        let echo = move |upgrade: Upgrade| async move {
+            upgrade.accept(move |mut remote| async move {
+                remote.wait_for_start(tokio::time::sleep(start_time)).await;
                 remote.send(Channel::Stdout, b"hello").await.expect("sent");
                 loop {
                     match remote.receive().await.expect("input") {
@@ -207,6 +212,15 @@ async fn delays_output_until_client_is_ready() {
     assert_eq!(client.frame().await, (BINARY, b"\x01hello".to_vec()));
     assert_eq!(client.frame().await, (BINARY, b"\x01there".to_vec()));
     assert!(upgraded.elapsed() < super::PONG_TIMEOUT, "{:?}", upgraded.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_start_does_not_delay_output_further() {
+    let start_time = Duration::from_millis(20);
+    let mut client = Client::connect_to_slow_echo("v5.channel.k8s.io", start_time).await;
+    let upgraded = Instant::now();
+    assert_eq!(client.receive().await, (BINARY, b"\x01hello".to_vec()));
+    assert!(upgraded.elapsed() < start_time + MIN_OUTPUT_DELAY, "{:?}", upgraded.elapsed());
 }
 
 #[test]
