@@ -5,6 +5,7 @@
 //! - `routing`: compiles Ingresses, Gateways and annotations into a route table.
 //! - `loader`: reads the Secrets and CA bundles that the table references.
 //! - `proxy`: request handling, filters, external auth and forwarded headers.
+//! - `relay`: copies the bytes of upgraded connections and opaque streams.
 //! - `access`: basic authentication, client certificates and rate limits.
 //! - `upstream`: endpoint selection, connection pools and HTTP/1.1 to backends.
 //! - `telemetry`: the access log, events and metrics.
@@ -19,6 +20,7 @@ mod listener;
 mod loader;
 mod process;
 mod proxy;
+mod relay;
 mod routing;
 mod telemetry;
 mod upstream;

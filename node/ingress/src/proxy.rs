@@ -27,7 +27,7 @@ use hyper_util::rt::TokioIo;
 use parking_lot::RwLock;
 use shared::ingress::Cookie;
 use tokio::{
-    io::{AsyncWriteExt, copy_bidirectional},
+    io::AsyncWriteExt,
     sync::Semaphore,
     time::{sleep, timeout},
 };
@@ -46,6 +46,7 @@ use crate::{
     },
     error::ProxyError,
     listener::{sni::Certificates, udp},
+    relay::relay,
     routing::{
         edits::{Editor, HeaderChanges},
         filters::{Mirror, RequestContext},
@@ -455,7 +456,7 @@ async fn relay_upgraded(
     let Some(Upgraded { prefix, stream: mut backend }) = http1::upgraded(backend).await else { return };
     if client.write_all(&prefix).await.is_ok() && client.flush().await.is_ok() {
         drop(prefix);
-        let _ = copy_bidirectional(&mut client, &mut backend).await;
+        let _ = relay(&mut client, &mut backend).await;
     }
 }
 

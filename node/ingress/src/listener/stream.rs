@@ -6,7 +6,6 @@ use std::{
 };
 
 use api::net::gateway::Protocol;
-use tokio::io::copy_bidirectional;
 
 use crate::{
     proxy::{CONNECT_ATTEMPTS, ProxyState},
@@ -21,8 +20,8 @@ pub async fn relay(
     rule: Option<Arc<Rule>>,
     protocol: Protocol,
 ) -> io::Result<()> {
-    let mut backend = connect_backend(proxy, rule, protocol).await?;
-    copy_bidirectional(&mut client, &mut backend).await.map(drop)
+    let backend = connect_backend(proxy, rule, protocol).await?;
+    crate::relay::relay(&mut client, backend).await
 }
 
 async fn connect_backend(
