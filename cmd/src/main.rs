@@ -53,7 +53,7 @@ fn main() -> ExitCode {
         // The watches of the proxy fail whenever its agent stops. The agent reports an unreachable server itself.
         start_logging("warn,client::watch=error");
         let config = args.next().unwrap_or_default();
-        let result = block_on(async { Ok(node::ingress_proxy::main(&config).await?) });
+        let result = block_on(with_purging(async { Ok(node::ingress_proxy::main(&config).await?) }));
         return exit_code(result.map(|()| ExitCode::SUCCESS));
     }
     if subcommand == updater::guard::SUBCOMMAND {
@@ -180,11 +180,16 @@ fn run_protected(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Resu
     let work = Box::pin(work);
     block_on(async {
         sd_watchdog::start()?;
-        tokio::select! {
-            result = work => result,
-            never = allocator::purge::run() => match never {},
-        }
+        with_purging(work).await
     })
+}
+
+/// Returns free memory to the kernel while a long-running process works.
+async fn with_purging<T>(work: impl Future<Output = T>) -> T {
+    tokio::select! {
+        result = work => result,
+        never = allocator::purge::run() => match never {},
+    }
 }
 
 fn with_runtime<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
