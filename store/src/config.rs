@@ -7,7 +7,7 @@ use crate::mvcc::Limits;
 /// The default quota, the same as etcd's. All data is also held in memory.
 pub const DEFAULT_QUOTA_BYTES: usize = 2 << 30;
 /// Limits the keys and values in the history, regardless of the other limits, to bound memory.
-const HISTORY_BYTES: usize = 64 << 20;
+const MAX_HISTORY_BYTES: usize = 64 << 20;
 
 /// Matches kube-apiserver's compaction interval, after which continue tokens expire.
 const HISTORY_AGE: Duration = Duration::from_secs(5 * 60);
@@ -42,7 +42,7 @@ impl Config {
         Limits {
             revisions: self.history_revisions.max(1),
             age_ms: self.history_age.as_millis() as u64,
-            bytes: HISTORY_BYTES,
+            bytes: utils::memory::fit(MAX_HISTORY_BYTES),
         }
     }
 }

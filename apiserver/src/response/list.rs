@@ -34,7 +34,7 @@ pub fn list(view: &View, items: Vec<Arc<KeyValue>>, list_meta: &ListMeta, lists:
     let body = if protobuf::can_transcode_list(view) {
         let shape = view.form.shape;
         let list = if is_small { SharedList::new(shape, items) } else { lists.get(shape, items) };
-        let chunks = protobuf_chunks(view.clone(), list_meta, list, MAX_BUFFERED_PROTOBUF_BYTES);
+        let chunks = protobuf_chunks(view.clone(), list_meta, list, utils::memory::fit(MAX_BUFFERED_PROTOBUF_BYTES));
         if is_small { chunks.collect::<Vec<_>>().concat().into() } else { stream(chunks) }
     } else if view.form.is_compact_json() && !is_small {
         stream(json_chunks(view, items, list_meta))

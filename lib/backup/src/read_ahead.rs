@@ -1,4 +1,4 @@
-//! Turns reads of small chunks into few large reads of packs. Pure.
+//! Turns reads of small chunks into few large reads of packs.
 //!
 //! Each backup appends its new chunks in the order of their files, so a restore reads many packs in turns, each
 //! of them forwards. Every such run gets a window, which doubles for as long as the run continues.
@@ -52,7 +52,7 @@ impl ReadAhead {
         self.windows.truncate(MAX_WINDOWS - 1);
         self.windows.retain(|window| {
             total += window.content.len();
-            total <= MAX_TOTAL_BYTES
+            total <= utils::memory::fit(MAX_TOTAL_BYTES)
         });
         self.windows.push_front(Window { pack, start, content });
     }

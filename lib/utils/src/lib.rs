@@ -5,6 +5,7 @@ pub mod backoff;
 mod error_chain;
 pub mod fd_passing;
 pub mod host_address;
+pub mod memory;
 pub mod open_files;
 pub mod process;
 mod runtime_thread;

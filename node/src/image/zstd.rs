@@ -7,8 +7,8 @@ use std::io::{self, BufRead, Read};
 use parking_lot::{Mutex, MutexGuard};
 use zstd::stream::raw::{DParameter, Decoder, Operation};
 
-/// 32 MiB. Compression levels up to 19 declare at most 8 MiB.
-const SMALL_WINDOW_LOG: u32 = 25;
+/// Compression levels up to 19 declare at most 8 MiB.
+const MAX_SMALL_WINDOW_BYTES: usize = 32 << 20;
 /// RFC 8878, section 3.1.1, with the magic number.
 const MAX_FRAME_HEADER_BYTES: usize = 18;
 /// Held until the frame ends. Layers are unpacked from complete local files, so no registry can stall its holder.
@@ -44,7 +44,7 @@ impl<R: BufRead> Read for Reader<R> {
                 None if is_at_end => break,
                 none => none.insert(Frame::start(input)?),
             };
-            if !frame.has_small_window && frame.decoded_bytes > 1 << SMALL_WINDOW_LOG {
+            if !frame.has_small_window && frame.decoded_bytes > 1 << small_window_log() {
                 frame.large_window.get_or_insert_with(|| LARGE_WINDOW.lock());
             }
             let status = self.decoder.run_on_buffers(input, buffer)?;
@@ -75,11 +75,16 @@ impl Frame {
         }
         // The decoder does not tell the window's size, but it enforces a limit.
         let mut limited = Decoder::new()?;
-        limited.set_parameter(DParameter::WindowLogMax(SMALL_WINDOW_LOG))?;
+        limited.set_parameter(DParameter::WindowLogMax(small_window_log()))?;
         let header = input.get(..MAX_FRAME_HEADER_BYTES);
         let has_small_window = header.is_some_and(|header| limited.run_on_buffers(header, &mut []).is_ok());
         Ok(Frame { has_small_window, decoded_bytes: 0, large_window: None })
     }
+}
+
+/// Returns the logarithm of the largest window that several layers may fill at the same time.
+fn small_window_log() -> u32 {
+    utils::memory::fit(MAX_SMALL_WINDOW_BYTES).ilog2()
 }
 
 #[cfg(test)]
