@@ -19,7 +19,7 @@ use crate::{
 
 /// Databases overwrite aligned pages of 4 to 16 KiB all over their files.
 const CHUNK_SIZE: &str = "16 KiB";
-/// The library sets up zstd's tables anew for each chunk. At the default level, they are 48 times its size.
+/// The library sets up zstd's tables again for each chunk. At the default level, they are 48 times its size.
 const COMPRESSION_LEVEL: i32 = 1;
 /// A backup holds a few packs in memory.
 const PACK_SIZE: &str = "8 MiB";

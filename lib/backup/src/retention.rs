@@ -51,7 +51,7 @@ impl Repository {
 fn prune_locked(mut library: Library, grace: Span, now: Timestamp) -> RusticResult<()> {
     let survey = Survey::of(&library)?;
     let any_age = Span::new().years(ANY_AGE_YEARS);
-    // The library cannot date a mark anew, and waiting for a wrong date could fill the storage.
+    // The library cannot give a mark a new date, and waiting for a wrong date could fill the storage.
     let has_future_mark = survey.last_mark.is_some_and(|time| time.duration_since(now) > MAX_CLOCK_SKEW);
     let options = PruneOptions::default()
         .keep_pack(any_age)

@@ -79,7 +79,7 @@ impl S3 {
         })
     }
 
-    /// Sends a request, with retries. Each attempt is signed anew, and the signature covers `headers`.
+    /// Sends a request, with retries. Each attempt is signed again, and the signature covers `headers`.
     fn send<T, F>(&self, path: &Path, headers: HeaderMap, request: impl Fn(AmazonS3, Path) -> F) -> Result<T, Failure>
     where
         T: Send + 'static,
