@@ -40,6 +40,11 @@ $(E2E)/bin/load: e2e/load/go.mod $(wildcard e2e/load/*.go) | suite-setup
 $(E2E)/bin/coredns: | suite-setup
 	CGO_ENABLED=0 GOBIN=$(@D) go install github.com/coredns/coredns@v1.14.6
 
+TRAEFIK := $(E2E)/traefik-3.7.1
+$(TRAEFIK)/bin/traefik:
+	@command -v micromamba >/dev/null || { echo 'cannot install Traefik: install micromamba' >&2; exit 1; }
+	micromamba create --quiet --yes --prefix $(TRAEFIK) --channel conda-forge $(subst -,=,$(notdir $(TRAEFIK)))
+
 # The reference cluster.
 
 REFERENCE := $(E2E)/reference/bin
@@ -202,7 +207,7 @@ script-move: $(SUITE_PREREQUISITE) build-setup | suite-setup
 		cargo test --locked --package e2e --test lifecycle -- --nocapture volume_move::database
 
 script-stateful: SCRIPT_PACKAGES := postgresql-15 etcd-server etcd-client
-script-abuse script-ingress: SCRIPT_PACKAGES := wrk
+script-abuse: SCRIPT_PACKAGES := wrk
 script-streams: old-kubectl
 script-etcdctl: SCRIPT := e2e/etcd/etcdctl.sh
 script-etcdctl: $(REFERENCE)/etcd $(REFERENCE)/etcdctl
@@ -214,6 +219,9 @@ script-csi: SCRIPT_ARGS := $(E2E)/csi
 
 script-everyday script-clients script-load script-node: SCRIPT_ARGS := $(E2E)/bin/load $(REFERENCE_CLUSTER)
 script-everyday script-clients script-load script-node: $(REFERENCE_CONTROL_PLANE) $(E2E)/bin/load
+script-ingress: SCRIPT_PACKAGES := haproxy nghttp2-client
+script-ingress: SCRIPT_ARGS := $(TRAEFIK)/bin/traefik
+script-ingress: $(TRAEFIK)/bin/traefik
 script-backup: SCRIPT_PACKAGES := time
 script-backup: restic
 .PHONY: restic

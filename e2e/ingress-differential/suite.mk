@@ -1,11 +1,6 @@
 # The ingress beside nginx and Traefik. ARGS selects exchanges by a part of their name. Uses the variables of ../suites.mk.
 .PHONY: ingress-differential
 
-TRAEFIK := $(E2E)/traefik-3.7.1
-$(TRAEFIK)/bin/traefik:
-	@command -v micromamba >/dev/null || { echo 'cannot install Traefik: install micromamba' >&2; exit 1; }
-	micromamba create --quiet --yes --prefix $(TRAEFIK) --channel conda-forge $(subst -,=,$(notdir $(TRAEFIK)))
-
 ingress-differential: $(SUITE_PREREQUISITE) suite-setup $(TRAEFIK)/bin/traefik
 	@.ci/packages openssl python3-grpcio python3-h2
 	e2e/ingress-differential/run.sh $(SUITE_BINARY) $(TRAEFIK)/bin/traefik $(E2E)/results/$@ $(ARGS)
