@@ -134,7 +134,7 @@ impl History {
         let now = clock::seconds();
         let mut queue = self.queue.lock();
         let queued_bytes = queue.lines.len();
-        if queued_bytes >= utils::memory::fit(MAX_QUEUED_BYTES) {
+        if queued_bytes >= MAX_QUEUED_BYTES {
             return queue.report_drop(&"the queue is full");
         }
         queue.last.sequence += 1;

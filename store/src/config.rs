@@ -8,6 +8,8 @@ use crate::mvcc::Limits;
 pub const DEFAULT_QUOTA_BYTES: usize = 2 << 30;
 /// Limits the keys and values in the history, regardless of the other limits, to bound memory.
 const MAX_HISTORY_BYTES: usize = 64 << 20;
+/// Twice what is applied at once, so that a watch that keeps up loses no change on a small machine.
+const MIN_HISTORY_BYTES: usize = 16 << 20;
 
 /// Matches kube-apiserver's compaction interval, after which continue tokens expire.
 const HISTORY_AGE: Duration = Duration::from_secs(5 * 60);
@@ -42,7 +44,7 @@ impl Config {
         Limits {
             revisions: self.history_revisions.max(1),
             age_ms: self.history_age.as_millis() as u64,
-            bytes: utils::memory::fit(MAX_HISTORY_BYTES),
+            bytes: utils::memory::fit(MAX_HISTORY_BYTES).max(MIN_HISTORY_BYTES),
         }
     }
 }

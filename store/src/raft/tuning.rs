@@ -1,4 +1,4 @@
-//! raft-rs settings and log retention limits.
+//! raft-rs settings and log retention limits. Pure.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const MAX_INFLIGHT_MESSAGES: usize = 256;
 /// Proposals beyond this are rejected until earlier ones commit.
 pub const MAX_UNCOMMITTED_BYTES: u64 = 64 << 20;
 /// About a second of writes at full speed. A follower that lags further gets a snapshot.
-const MAX_TAIL_BYTES: usize = 32 << 20;
+const TAIL_BYTES: usize = 32 << 20;
 /// Limits the entries applied at once, which blocks readers.
 const MAX_APPLY_BYTES: u64 = 8 << 20;
 /// The segments preallocated for when the disk is full: two for the writes then in flight and for status updates, and
@@ -39,7 +39,7 @@ impl Default for LogSizes {
         LogSizes {
             segment_bytes: SEGMENT_BYTES,
             compact_after_bytes: 32 << 20,
-            tail_bytes: utils::memory::fit(MAX_TAIL_BYTES),
+            tail_bytes: TAIL_BYTES,
             spare_segments: SPARE_SEGMENTS,
         }
     }
