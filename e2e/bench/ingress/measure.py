@@ -25,6 +25,8 @@ UPLOADS = 50
 UPLOAD_BYTES = 20_000_000
 WEBSOCKETS = 2000
 START_TIMEOUT_SECONDS = 60
+# For a proxy to release the memory that it has freed.
+SETTLE_SECONDS = 10
 BACKEND_CONF = """daemon off; user root; pid {dir}/backend.pid; events {{ worker_connections 4096; }}
 http {{ access_log off; keepalive_requests 1000000000; server {{ listen 80; return 200 "{body}"; }} }}"""
 UPGRADE = (
@@ -79,7 +81,8 @@ class Load:
 
 @contextlib.contextmanager
 def running(*command: str) -> Iterator[int]:
-    with subprocess.Popen(command, stdout=sys.stderr) as process:
+    # The program also ends if this one is killed.
+    with subprocess.Popen(["setpriv", "--pdeathsig", "TERM", *command], stdout=sys.stderr) as process:
         try:
             yield process.pid
         finally:
@@ -112,10 +115,12 @@ def open_websocket(proxy: Proxy) -> socket.socket:
 
 
 def websocket_kilobytes(proxy: Proxy) -> float:
+    time.sleep(SETTLE_SECONDS)
     before = proxy.anonymous_bytes()
     with contextlib.ExitStack() as connections:
         for _ in range(WEBSOCKETS):
             connections.enter_context(open_websocket(proxy))
+        time.sleep(SETTLE_SECONDS)
         return (proxy.anonymous_bytes() - before) / WEBSOCKETS / 1000
 
 
