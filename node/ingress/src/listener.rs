@@ -189,7 +189,7 @@ impl PortState {
             .and_then(PortRoutes::tcp_listener)
             .map(|listener| listener.stream_route("").1.cloned());
         if let Some(rule) = tcp_route {
-            return stream::relay(&self.proxy, stream, rule, Protocol::Tcp).await;
+            return stream::forward(&self.proxy, stream, rule, Protocol::Tcp).await;
         }
         let (proxies, mut prefix) = (&self.proxy.trusted_proxies, Vec::new());
         let client = match proxies.contains(from) {
@@ -238,10 +238,10 @@ impl PortState {
             }
             Protocol::TlsTerminate => {
                 let stream = timeout(HANDSHAKE_TIMEOUT, self.stream_acceptor.accept(stream)).await??;
-                stream::relay(&self.proxy, stream, rule, protocol).await
+                stream::forward(&self.proxy, stream, rule, protocol).await
             }
             Protocol::TlsPassthrough | Protocol::Tcp | Protocol::Udp => {
-                stream::relay(&self.proxy, stream, rule, protocol).await
+                stream::forward(&self.proxy, stream, rule, protocol).await
             }
         }
     }

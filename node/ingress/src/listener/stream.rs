@@ -9,19 +9,20 @@ use api::net::gateway::Protocol;
 
 use crate::{
     proxy::{CONNECT_ATTEMPTS, ProxyState},
+    relay::relay,
     routing::table::{Rule, pick_backend},
     upstream::{endpoints::Handshake, pool::Stream},
 };
 
 /// Connects a client to a backend of the rule, until both have closed. Without a backend, it closes the connection.
-pub async fn relay(
+pub async fn forward(
     proxy: &ProxyState,
-    mut client: impl Stream,
+    client: impl Stream,
     rule: Option<Arc<Rule>>,
     protocol: Protocol,
 ) -> io::Result<()> {
     let backend = connect_backend(proxy, rule, protocol).await?;
-    crate::relay::relay(&mut client, backend).await
+    relay(client, backend).await
 }
 
 async fn connect_backend(
