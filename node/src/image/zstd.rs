@@ -18,6 +18,8 @@ static LARGE_WINDOW: Mutex<()> = Mutex::new(());
 pub struct Reader<R> {
     source: R,
     decoder: Decoder<'static>,
+    /// The logarithm of the largest window that several layers may fill at the same time.
+    small_window_log: u32,
     /// `None` between frames.
     frame: Option<Frame>,
 }
@@ -30,7 +32,8 @@ struct Frame {
 
 impl<R> Reader<R> {
     pub fn new(source: R) -> io::Result<Reader<R>> {
-        Ok(Reader { source, decoder: Decoder::new()?, frame: None })
+        let small_window_log = utils::memory::fit(MAX_SMALL_WINDOW_BYTES).ilog2();
+        Ok(Reader { source, decoder: Decoder::new()?, small_window_log, frame: None })
     }
 }
 
@@ -42,9 +45,9 @@ impl<R: BufRead> Read for Reader<R> {
             let frame = match &mut self.frame {
                 Some(frame) => frame,
                 None if is_at_end => break,
-                none => none.insert(Frame::start(input)?),
+                none => none.insert(Frame::start(input, self.small_window_log)?),
             };
-            if !frame.has_small_window && frame.decoded_bytes > 1 << small_window_log() {
+            if !frame.has_small_window && frame.decoded_bytes > 1 << self.small_window_log {
                 frame.large_window.get_or_insert_with(|| LARGE_WINDOW.lock());
             }
             let status = self.decoder.run_on_buffers(input, buffer)?;
@@ -68,23 +71,18 @@ impl<R: BufRead> Read for Reader<R> {
 }
 
 impl Frame {
-    fn start(input: &[u8]) -> io::Result<Frame> {
+    fn start(input: &[u8], small_window_log: u32) -> io::Result<Frame> {
         // The library also reads the formats from before RFC 8878, for which it has no limit on the window.
         if !matches!(input, [0x28 | 0x50..=0x5f, ..]) {
             return Err(io::Error::other("unknown data follows a zstd frame"));
         }
         // The decoder does not tell the window's size, but it enforces a limit.
         let mut limited = Decoder::new()?;
-        limited.set_parameter(DParameter::WindowLogMax(small_window_log()))?;
+        limited.set_parameter(DParameter::WindowLogMax(small_window_log))?;
         let header = input.get(..MAX_FRAME_HEADER_BYTES);
         let has_small_window = header.is_some_and(|header| limited.run_on_buffers(header, &mut []).is_ok());
         Ok(Frame { has_small_window, decoded_bytes: 0, large_window: None })
     }
-}
-
-/// Returns the logarithm of the largest window that several layers may fill at the same time.
-fn small_window_log() -> u32 {
-    utils::memory::fit(MAX_SMALL_WINDOW_BYTES).ilog2()
 }
 
 #[cfg(test)]
@@ -104,7 +102,7 @@ mod tests {
             [(0, false), (13 << 3, false), (15 << 3, false), ((15 << 3) + 1, true), (17 << 3, true)]
         {
             let frame = frame(window_descriptor);
-            let mut reader = Reader::new(frame.as_slice()).unwrap();
+            let mut reader = Reader { small_window_log: 25, ..Reader::new(frame.as_slice()).unwrap() };
             io::copy(&mut reader.by_ref().take(33 << 20), &mut io::sink()).unwrap();
             assert_eq!(reader.frame.as_ref().unwrap().large_window.is_some(), is_large);
             io::copy(&mut reader, &mut io::sink()).unwrap();
