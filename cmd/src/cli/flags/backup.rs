@@ -29,7 +29,7 @@ pub enum BackupAction {
 pub struct CreateBackup {
     #[command(flatten)]
     pub repository: RepositoryArgs,
-    /// Read every file, also those that have not changed since the last backup.
+    /// Read every file, also those that have not changed since the last backup. Use it after a power loss.
     #[arg(long)]
     pub read_all: bool,
     #[command(flatten)]

@@ -15,7 +15,7 @@ pub struct NodeResources {
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(i32::MAX)))]
     pub max_pods: u32,
     /// Resources to keep from pods for the host's own processes, such as cpu=200m,memory=500Mi: cpu, memory,
-    /// ephemeral-storage or pid. Memory defaults to 32Mi and 1/24 of the machine's, up to 256Mi.
+    /// ephemeral-storage or pid. Memory defaults to 32Mi plus 1/24 of the machine's, up to 256Mi.
     #[arg(long, env = "MINIK8S_SYSTEM_RESERVED", value_name = "RESOURCE=AMOUNT", value_parser = reservations)]
     system_reserved: Vec<Entries<Resource, u64>>,
     /// Resources to keep from pods for minik8s, in the form of --system-reserved. Memory defaults to 40Mi and 1/48 of
