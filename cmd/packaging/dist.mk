@@ -1,6 +1,8 @@
-# `make dist` writes the release files to dist/. On x86-64 it also cross-compiles for arm64.
-#   SIGNING_KEY=FILE            signs them with this minisign key, and compiles its public key in
+# `make dist` writes the release files to dist/. On x86-64 it also cross-compiles for arm64. It signs them with
+# ~/.config/minik8s/release.key, which it creates on first use, and compiles the public key in.
+#   SIGNING_KEY=FILE            uses this minisign key instead
 #   SIGNING_PASSWORD_FILE=FILE  has that key's password
+#   UNSIGNED=1                  uses no key
 #   ARCHES=amd64                builds only these architectures
 #   BINARY_arm64=...            packages this binary instead of building one
 #   GZIP_LEVEL=1                compresses faster
@@ -12,19 +14,15 @@ HOST_ARCH := $(if $(findstring aarch64,$(HOST)),arm64,amd64)
 ARCHES ?= $(sort $(HOST_ARCH) arm64)
 PACKAGING := cmd/packaging
 
-ifeq ($(SIGNING_KEY),)
-dist: dist-files
-	@echo 'warning: the files in dist/ are UNSIGNED, so `minik8s upgrade` refuses them. To sign, set SIGNING_KEY=FILE' >&2
-else
+# The script runs `make dist-files`.
 dist: signing-setup
-	@key=$$($(PACKAGING)/sign.sh --print-public-key) && $(MAKE) dist-files MINIK8S_PUBLISHER_KEY="$$key"
-	$(PACKAGING)/sign.sh dist
-endif
+	+@$(PACKAGING)/dist.sh $(foreach arch,$(ARCHES),$(BINARY_$(arch)))
 
 dist-files: $(foreach arch,$(ARCHES),$(if $(BINARY_$(arch)),,release-$(arch)))
-dist-files: $(ARCHES:%=libraries-%) $(ARCHES:%=target/dist/image-root-%) target/dist/npm/installed | dist-setup
+dist-files: site $(ARCHES:%=libraries-%) $(ARCHES:%=target/dist/image-root-%) target/dist/npm/installed | dist-setup
 	@git diff --quiet HEAD || echo "warning: the release files name the last commit, but include uncommitted changes" >&2
 	rm -rf dist
+	install -D -m 644 -t dist target/site/minik8s-manual.tar.gz
 	$(foreach arch,$(ARCHES),$(PACKAGING)/package.sh $(arch) $(or $(BINARY_$(arch)),$(RELEASE_$(arch))) \
 		target/dist/image-root-$(arch) dist && )$(PACKAGING)/manifest.sh dist
 

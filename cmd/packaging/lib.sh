@@ -19,6 +19,13 @@ require_key_in_binaries() { # PUBLIC-KEY BINARY...
   done
 }
 
+# Outside the checkout, so that `git clean` and `cargo clean` keep it.
+default_signing_key() {
+  local config=${XDG_CONFIG_HOME:-}
+  [[ $config = /* ]] || config=${HOME:?set HOME or SIGNING_KEY}/.config
+  echo "$config/minik8s/release.key"
+}
+
 write_checksums() ( # DIR
   cd "$1"
   GLOBIGNORE='SHA256SUMS*'

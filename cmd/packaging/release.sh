@@ -20,13 +20,14 @@ check_tag() {
 
 verify() { # DIR ARCH...
   local key arch file
-  [ -f "$1/SHA256SUMS.minisig" ] || fail "$1 is not signed: run \`make dist SIGNING_KEY=FILE\`"
+  [ -f "$1/SHA256SUMS.minisig" ] || fail "$1 is not signed: run \`make dist-sign SIGNING_KEY=FILE\`"
   cd "$1"
   key=${MINIK8S_PUBLISHER_KEY:-$(sed -n 2p minisign.pub)}
   minisign -V -H -q -P "$key" -m SHA256SUMS || fail "the signature of $1/SHA256SUMS does not match the publisher's key"
   (GLOBIGNORE=SHA256SUMS:SHA256SUMS.minisig && sha256sum -- *) | diff SHA256SUMS - ||
     fail "the files in $1 differ from SHA256SUMS"
   grep -qxF "EMBEDDED_KEY=$key" install.sh || fail "$1/install.sh lacks the publisher's key"
+  [ -s minik8s-manual.tar.gz ] || fail "$1/minik8s-manual.tar.gz is missing"
   for arch in "${@:2}"; do
     for file in minik8s-{linux-"$arch"{,.deb,.rpm},image-"$arch".tar,sbom-"$arch".cdx.json,notices-"$arch".txt}; do
       [ -s "$file" ] || fail "$1/$file is missing"

@@ -1,6 +1,6 @@
 #!/bin/bash
-# Signs release files with the minisign secret key in the file SIGNING_KEY. Its password, if it has one, comes from the
-# file SIGNING_PASSWORD_FILE, or from the terminal.
+# Signs release files with the minisign secret key in the file SIGNING_KEY, by default the one that `make dist` has
+# created. Its password, if it has one, comes from the file SIGNING_PASSWORD_FILE, or from the terminal.
 #
 # usage: sign.sh DIR | --print-public-key
 # shellcheck source=lib.sh
@@ -15,8 +15,9 @@ with_secret_key() { # MINISIGN-ARGUMENT...
   fi || fail "cannot use SIGNING_KEY: it must be a minisign secret key, with any password in SIGNING_PASSWORD_FILE"
 }
 
+SIGNING_KEY=${SIGNING_KEY:-$(default_signing_key)}
 # The values are not printed, in case they are the secrets themselves.
-[ -f "${SIGNING_KEY:-}" ] || fail 'SIGNING_KEY must name the file of a minisign secret key'
+[ -f "$SIGNING_KEY" ] || fail 'SIGNING_KEY must name the file of a minisign secret key'
 password=$(cat -- "${SIGNING_PASSWORD_FILE:-/dev/null}" 2>/dev/null) || fail 'cannot read SIGNING_PASSWORD_FILE'
 with_secret_key -R -p "$dir/minisign.pub"
 key=$(sed -n 2p "$dir/minisign.pub")
