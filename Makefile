@@ -71,7 +71,9 @@ $(CSI_PROGRAMS)/registrar: e2e/compat/registrar.go | go-setup
 	$(call go-build,e2e/reference,$(abspath $<))
 
 # Builds each release in e2e/testdata/releases, and upgrades a running cluster from it. BINARY names the new binary.
-compat: build-setup suite-setup $(CSI_PROGRAMS)/driver $(CSI_PROGRAMS)/registrar $(if $(BINARY),,suite-build)
+# Releases that are named by a version also get there and back by `minik8s upgrade`.
+compat: export MINIK8S_BIN = $(SUITE_BINARY)
+compat: nextest-setup suite-setup $(CSI_PROGRAMS)/driver $(CSI_PROGRAMS)/registrar $(if $(BINARY),,suite-build)
 	@.ci/packages $(TEST_PACKAGES)
 	cargo build --locked --package e2e --example compat
 	set -e; for release in $$(ls e2e/testdata/releases); do \
@@ -79,6 +81,8 @@ compat: build-setup suite-setup $(CSI_PROGRAMS)/driver $(CSI_PROGRAMS)/registrar
 		case $$release in *.*) revert=--revert ;; *) revert= ;; esac; \
 		target/$(HOST)/debug/examples/compat upgrade --from target/compat/$$release/minik8s \
 			--to $(or $(BINARY),$(SUITE_BUILD)) --csi-programs $(CSI_PROGRAMS) $$revert; \
+		test -z "$$revert" || MINIK8S_PREVIOUS_BIN=$(CURDIR)/target/compat/$$release/minik8s \
+			$(call second-tier,test(=upgrade_command::upgrades_from_a_url_and_rolls_back)); \
 	done
 
 # Regenerates docs/reference/cli.md. `test` fails while that page is outdated.
@@ -164,6 +168,7 @@ lint-console: $(CONSOLE_MODULES)
 	cmd/console/node_modules/.bin/eslint --config .github/eslint.config.cjs .github
 
 include cmd/packaging/dist.mk
+include cmd/packaging/site.mk
 include e2e/suites.mk
 include e2e/tests/suite.mk
 include e2e/debian-13/suite.mk

@@ -60,7 +60,7 @@ impl Release {
     }
 
     fn start_cluster(&self, name: &str) -> Result<Cluster> {
-        Cluster::start_binary(name, &[], self.binary.clone())
+        Cluster::start_binary(name, &[], self.binary.clone(), &[])
     }
 
     /// The path of a file of the recording.

@@ -31,7 +31,7 @@ struct JoinedServer {
 
 pub fn run(from: PathBuf, to: PathBuf, csi_programs: &Path, revert: bool) -> Result<()> {
     println!("upgrading from {} to {}", from.display(), to.display());
-    let mut cluster = Cluster::start_binary("upgrade", &["a", "b"], from.clone())?;
+    let mut cluster = Cluster::start_binary("upgrade", &["a", "b"], from.clone(), &[])?;
     let mut servers = Vec::new();
     for (name, address) in [("s2", "10.77.0.102"), ("s3", "10.77.0.103")] {
         let mut server = JoinedServer { name, host: cluster.network.host("upgrade", name, address)?, process: None };

@@ -80,12 +80,12 @@ impl Cluster {
     /// Starts everything and waits until each worker is a Ready node. `workers` are names with labels and flags:
     /// `a disk=ssd --node-taint=a=b:NoSchedule`.
     pub fn start(test: &str, workers: &[&str]) -> Result<Cluster> {
-        Cluster::start_binary(test, workers, binary()?)
+        Cluster::start_binary(test, workers, binary()?, &[])
     }
 
-    /// Starts a cluster that runs another binary, such as an earlier release.
-    pub fn start_binary(test: &str, workers: &[&str], binary: PathBuf) -> Result<Cluster> {
-        Cluster::launch(test, workers, IpFamilies::V4, binary, &[])
+    /// Starts a cluster that runs another binary, such as an earlier release, with these server flags.
+    pub fn start_binary(test: &str, workers: &[&str], binary: PathBuf, flags: &[&'static str]) -> Result<Cluster> {
+        Cluster::launch(test, workers, IpFamilies::V4, binary, flags)
     }
 
     /// Starts a cluster with the given IP families.

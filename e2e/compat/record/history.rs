@@ -24,7 +24,7 @@ const CHANGES: [&str; 8] = [
 ];
 
 pub fn record(release: &Release) -> Result<()> {
-    let mut cluster = Cluster::start_binary("record-history", &["a"], release.binary.clone())?;
+    let mut cluster = Cluster::start_binary("record-history", &["a"], release.binary.clone(), &[])?;
     for change in CHANGES {
         let args: Vec<&str> = ["-n", "shop"].into_iter().chain(change.split(' ')).collect();
         cluster.kubectl(&args)?;

@@ -5,6 +5,11 @@ use std::{fs, path::PathBuf};
 use anyhow::{Context, Result, ensure};
 use e2e::{Cluster, host::binary, objects::web_server, servers::Server, wait::seconds};
 
+/// The release to upgrade from: `MINIK8S_PREVIOUS_BIN`, which `make compat` sets, or else the binary under test.
+pub fn previous_binary() -> Result<PathBuf> {
+    std::env::var_os("MINIK8S_PREVIOUS_BIN").map(PathBuf::from).map_or_else(binary, Ok)
+}
+
 /// Runs a shell command on the first server's host, in the cluster's directory. `$M` is the cluster's binary.
 fn run(cluster: &Cluster, line: &str) -> Result<String> {
     let (dir, binary) = (cluster.dir.path().display(), cluster.binary.display());
@@ -27,12 +32,12 @@ fn set_record(cluster: &Cluster, format: u32, version: &str) -> Result<()> {
     Ok(fs::write(cluster.path("m/store/version.json"), format!(r#"{{"format": {format}, "version": "{version}"}}"#))?)
 }
 
-/// Follows docs/operate/upgrades.md. `MINIK8S_PREVIOUS_BIN` names the release to start from. By default that is the
-/// binary under test, and its version records are deleted, as the releases before them kept none.
+/// Follows docs/operate/upgrades.md. If the cluster starts with the binary under test, its version records are deleted,
+/// as the releases before them kept none.
 #[test]
 fn three_servers_upgrade_and_roll_back_while_pods_run() -> Result<()> {
-    let previous = std::env::var_os("MINIK8S_PREVIOUS_BIN").map(PathBuf::from).map_or_else(binary, Ok)?;
-    let mut cluster = Cluster::start_binary("upgrade-back", &["a"], previous.clone())?;
+    let previous = previous_binary()?;
+    let mut cluster = Cluster::start_binary("upgrade-back", &["a"], previous.clone(), &[])?;
     let mut others =
         [Server::join(&mut cluster, "s1", "10.77.0.101")?, Server::join(&mut cluster, "s2", "10.77.0.102")?];
     cluster.create(&web_server("a"))?;

@@ -16,6 +16,7 @@ use self::{
     fixture::{AGENTS, DEADLINE, Fixture, MACHINES, SERVERS},
     releases::{BINARY, NEW, OLD},
 };
+use crate::upgrade::previous_binary;
 
 #[test]
 fn upgrades_from_a_directory() -> Result<()> {
@@ -28,7 +29,7 @@ fn upgrades_from_a_directory() -> Result<()> {
 
 #[test]
 fn upgrades_from_a_url_and_rolls_back() -> Result<()> {
-    Fixture::under_load("upgrade-url", |fixture| {
+    Fixture::under_load_from(&previous_binary()?, "upgrade-url", |fixture| {
         let pids = fixture.pids()?;
         fixture.upgrade("new --dry-run --snapshot dry-run.snapshot")?.succeeds()?;
         ensure!(fs::metadata(fixture.cluster.path("dry-run.snapshot"))?.len() > 0, "the snapshot is empty");
@@ -53,7 +54,10 @@ fn upgrades_from_a_url_and_rolls_back() -> Result<()> {
         let command = fixture.wait_for_first(command, &SERVERS, OLD)?.command;
         fixture.check_installed(&AGENTS, OLD)?;
         command.succeeds()?;
-        fixture.check_installed(&MACHINES, OLD)
+        fixture.check_installed(&MACHINES, OLD)?;
+
+        fixture.upgrade(NEW)?.succeeds()?;
+        fixture.check_installed(&MACHINES, NEW)
     })
 }
 

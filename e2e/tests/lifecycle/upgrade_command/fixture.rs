@@ -1,12 +1,16 @@
 //! A cluster under load in which each machine has its own copy of the binary, and the command that upgrades it.
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use anyhow::{Context, Result, ensure};
 use e2e::{
     Cluster,
     cluster::pod_identity,
-    host::{Host, Running, sh},
+    host::{Host, Running, binary, sh},
     objects::{ingress, web_server},
     servers::Server,
     traffic::Traffic,
@@ -14,7 +18,7 @@ use e2e::{
 };
 use serde_json::{Value, json};
 
-use super::releases::{BINARY, KEY, OLD, Releases};
+use super::releases::{BINARY, KEY, NEW, OLD, Releases};
 
 pub const SERVERS: [&str; 3] = ["m", "s1", "s2"];
 pub const AGENTS: [&str; 2] = ["a", "b"];
@@ -47,7 +51,12 @@ pub struct Restart {
 impl Fixture {
     /// Runs `steps` on a new cluster. Fails if a request to its application fails, or a container restarts.
     pub fn under_load(test: &str, steps: impl FnOnce(&mut Fixture) -> Result<()>) -> Result<()> {
-        let mut fixture = Fixture::new(test)?;
+        Fixture::under_load_from(&binary()?, test, steps)
+    }
+
+    /// The same on a cluster that the binary `old` has created.
+    pub fn under_load_from(old: &Path, test: &str, steps: impl FnOnce(&mut Fixture) -> Result<()>) -> Result<()> {
+        let mut fixture = Fixture::new(test, old)?;
         let clients = fixture.deploy()?;
         let before = fixture.containers()?;
         let traffic = clients.map(|(host, url)| Traffic::start(&host, url));
@@ -71,7 +80,8 @@ impl Fixture {
         println!("$ minik8s upgrade {args}");
         let log = self.cluster.path("upgrade.log");
         let file = fs::File::create(&log)?;
-        let mut command = self.cluster.client_host.command(&format!("{OLD}/{BINARY}"));
+        let installed = if args == "--rollback" { NEW } else { OLD };
+        let mut command = self.cluster.client_host.command(&format!("{installed}/{BINARY}"));
         command.arg("upgrade").args(args.split(' ')).arg("--kubeconfig").arg(self.cluster.kubeconfig());
         if !args.starts_with("--") {
             command.arg(format!("--release-key={KEY}.pub"));
@@ -153,11 +163,11 @@ impl Fixture {
         pids.lines().filter_map(|pid| pid.parse().ok()).find(is_daemon).with_context(|| format!("{machine} is down"))
     }
 
-    fn new(test: &str) -> Result<Fixture> {
+    fn new(test: &str, old: &Path) -> Result<Fixture> {
         // The first start runs the built binary itself, which nothing may replace.
-        let mut cluster = Cluster::start_with_server_flags(test, &[], &["--disable-upgrade"])?;
+        let mut cluster = Cluster::start_binary(test, &[], old.to_owned(), &["--disable-upgrade"])?;
         cluster.stop_server()?;
-        let releases = Releases::create(cluster.dir.path())?;
+        let releases = Releases::create(cluster.dir.path(), old)?;
         let key_flag: &str = format!("--release-key={}.pub", cluster.path(KEY).display()).leak();
         cluster.server_flags = vec![key_flag];
         let mut fixture = Fixture { joined: Vec::new(), cluster, releases };

@@ -11,9 +11,9 @@ use e2e::host::{binary, stdout_of};
 use serde_json::{Value, json};
 
 pub const BINARY: &str = if cfg!(target_arch = "aarch64") { "minik8s-linux-arm64" } else { "minik8s-linux-amd64" };
-/// The directory with a copy of the binary under test.
+/// The directory with a copy of the binary that the cluster starts with.
 pub const OLD: &str = "old";
-/// The release of the same binary with bytes appended.
+/// The release of the binary under test, with bytes appended so that it differs from [`OLD`].
 pub const NEW: &str = "new";
 /// The name of the key that the machines trust.
 pub const KEY: &str = "publisher";
@@ -26,22 +26,18 @@ pub struct Releases {
 
 impl Releases {
     /// Writes [`KEY`], [`OLD`] and [`NEW`] to the directory of a cluster whose first server has run.
-    pub fn create(dir: &Path) -> Result<Releases> {
-        let text = stdout_of(Command::new(binary()?).arg("version").output()?, "minik8s version")?;
-        let after = |label: &str| {
-            let value = text.split_once(label).and_then(|(_, rest)| rest.split([' ', '+', ')', '\n']).next());
-            value.with_context(|| format!("no {label:?} in {text:?}"))
-        };
+    pub fn create(dir: &Path, old: &Path) -> Result<Releases> {
         let record: Value = serde_json::from_slice(&fs::read(dir.join("m/store/version.json"))?)?;
-        let manifest = json!({"name": "minik8s", "commit": after("commit ")?, "kubernetes": after("Kubernetes ")?,
-            "dataFormat": record["format"]});
-        let releases = Releases { dir: dir.to_owned(), version: after("minik8s ")?.to_owned(), manifest };
+        let new = binary()?;
+        let manifest = json!({"name": "minik8s", "commit": version_field(&new, "commit ")?,
+            "kubernetes": version_field(&new, "Kubernetes ")?, "dataFormat": record["format"],
+            "upgradesFrom": version_field(old, "minik8s ")?});
+        let releases = Releases { dir: dir.to_owned(), version: version_field(&new, "minik8s ")?, manifest };
         releases.generate_key(KEY)?;
-        fs::create_dir(dir.join(OLD))?;
-        fs::copy(binary()?, dir.join(OLD).join(BINARY))?;
-        // Each machine downloads and hashes the binary, and a third of a debug build is symbols.
-        releases.sh(&format!("strip {OLD}/{BINARY}"))?;
-        releases.copy(OLD, NEW)?;
+        for (release, source) in [(OLD, old), (NEW, &new)] {
+            // Each machine downloads and hashes the binary, and a third of a debug build is symbols.
+            releases.sh(&format!("mkdir {release}; strip -o {release}/{BINARY} {}", source.display()))?;
+        }
         releases.sh(&format!("echo appended >>{NEW}/{BINARY}"))?;
         releases.publish(NEW, &releases.version)?;
         Ok(releases)
@@ -66,7 +62,6 @@ impl Releases {
     pub fn publish(&self, release: &str, version: &str) -> Result<()> {
         let mut manifest = self.manifest.clone();
         manifest["version"] = version.into();
-        manifest["upgradesFrom"] = version.into();
         fs::write(self.dir.join(release).join("release.json"), manifest.to_string())?;
         self.sh(&format!("cd {release}; sha256sum {BINARY} release.json >SHA256SUMS"))?;
         self.sign(release, KEY)
@@ -80,4 +75,11 @@ impl Releases {
     fn sh(&self, script: &str) -> Result<()> {
         stdout_of(Command::new("sh").args(["-ec", script]).current_dir(&self.dir).output()?, script).map(drop)
     }
+}
+
+/// Returns the word after `label` in the output of `minik8s version`.
+fn version_field(binary: &Path, label: &str) -> Result<String> {
+    let text = stdout_of(Command::new(binary).arg("version").output()?, "minik8s version")?;
+    let value = text.split_once(label).and_then(|(_, rest)| rest.split([' ', '+', ')', '\n']).next());
+    value.map(str::to_owned).with_context(|| format!("no {label:?} in {text:?}"))
 }
