@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The image under podman, with the commands of docs/install/container.md.
+# The image under podman, with the commands of docs/install/service.md.
 # variant: podman
 
 # shellcheck source=../steps.sh
