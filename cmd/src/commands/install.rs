@@ -169,7 +169,7 @@ fn finish(mut plan: Plan) -> Result<()> {
     }
     out!("{}", kubeconfig::missing_kubectl_hint());
     outln!("try it:      kubectl get nodes");
-    outln!("add a node:  run `minik8s install agent` on it, with the flags that this prints here:");
+    outln!("add a node:  run `sudo sh install.sh agent` on it, with the flags that this prints here:");
     outln!("             sudo minik8s token create --print-join-command");
     Ok(())
 }

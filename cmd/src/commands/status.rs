@@ -21,7 +21,7 @@ use crate::{
         flags::{Networks, RunningServer},
         output::{self, out, outln},
     },
-    wiring::{join, vip},
+    wiring::{identity, join, vip},
 };
 
 /// A consistent read that shows whether the cluster has any node.
@@ -53,7 +53,9 @@ pub async fn status(server: RunningServer) -> Result<()> {
     let data_dir = server.cluster.data_dir();
     let admin = cluster_choice::choose(&server.selection(), Order::ServerThenKubectl, Effect::Read)?;
     let status: ClusterStatus = fetch_status(&admin).await?;
-    out!("{}{}", table(&status), warnings(&status, &join::token_file(&data_dir)));
+    // Further machines are set up as this one was.
+    let program = if identity::is_installed(&data_dir) { "sudo sh install.sh" } else { "minik8s" };
+    out!("{}{}", table(&status), warnings(&status, program, &join::token_file(&data_dir)));
     let nodes = fetch_nodes(&admin).await?;
     let machines: Vec<Value> = nodes.iter().filter_map(versions::summarize).collect();
     out!("{}", versions::describe(&status, &machines));
@@ -73,7 +75,8 @@ pub async fn status(server: RunningServer) -> Result<()> {
     };
     if page["items"].as_array().is_some_and(Vec::is_empty) {
         outln!(
-            "the cluster has no nodes to run pods: start a server with `minik8s server --node`, or join one with `minik8s agent`"
+            "the cluster has no nodes to run pods: start a server with `{program} server --node`, or join one with \
+             `{program} agent`"
         );
     }
     Ok(())
@@ -130,7 +133,7 @@ fn endpoint(member: &Member) -> Option<SocketAddr> {
 }
 
 /// Formats one line per problem, followed by the command that adds a server.
-fn warnings(status: &ClusterStatus, token_file: &str) -> String {
+fn warnings(status: &ClusterStatus, program: &str, token_file: &str) -> String {
     let mut lines = vips::describe(status);
     lines.extend(status.datastore.as_ref().map(describe_datastore));
     lines.extend(doctor::diagnose_status(status).summary.iter().map(|line| escape(line)));
@@ -140,7 +143,7 @@ fn warnings(status: &ClusterStatus, token_file: &str) -> String {
         && let Some(url) = leader.url.as_deref()
     {
         let server =
-            format!("minik8s server{}{}", networks(status), vip::flag(Dual::from_values(vips::of_member(leader))));
+            format!("{program} server{}{}", networks(status), vip::flag(Dual::from_values(vips::of_member(leader))));
         let server = if is_external(status) { format!("{server} DATASTORE-FLAGS") } else { server };
         let url = vips::url(leader).unwrap_or_else(|| url.to_owned());
         lines.push(format!("add a server:  {}", join::command(&server, &url, token_file)));
@@ -245,7 +248,11 @@ mod tests {
     fn warns_about_unhealthy_clusters() {
         let member = |id: u64, voter: bool, reachable: Value| json!({"id": id.to_string(), "name": format!("s{id}"), "url": format!("https://h{id}:1"), "voter": voter, "heard": reachable});
         let warnings_for = |leader: &str, members: Value| {
-            warnings(&decode(json!({"leader": leader, "members": members, "alarms": []})), "/d/server-token here")
+            warnings(
+                &decode(json!({"leader": leader, "members": members, "alarms": []})),
+                "minik8s",
+                "/d/server-token here",
+            )
         };
         let join_line =
             "add a server:  minik8s server --join https://h1:1 --token TOKEN  (TOKEN is in /d/server-token here)\n";
@@ -262,7 +269,7 @@ mod tests {
         }
         let stalled = json!({"leader": "1", "members": [first], "alarms": [],
             "standingStill": [{"part": "cache/pods", "seconds": 300, "restarts": 1}]});
-        let stalled = warnings(&decode(stalled), "/d/server-token here");
+        let stalled = warnings(&decode(stalled), "minik8s", "/d/server-token here");
         assert!(stalled.starts_with("cache/pods on this server has been stalled for 300 s"), "{stalled}");
         let unknown = warnings_for("1", json!([member(1, true, Value::Null), member(2, false, Value::Null)]));
         assert!(
