@@ -8,10 +8,11 @@ use std::{
 };
 
 use nix::{
+    errno::Errno,
     mount::{MsFlags, mount},
     sys::statvfs::{FsFlags, statvfs},
 };
-use reporting::{Context, Result};
+use reporting::{Context, Result, ensure};
 
 use super::cgroup;
 
@@ -134,7 +135,14 @@ fn covered(dir: &File) -> PathBuf {
 }
 
 fn mount_new(kind: &str, target: &str, flags: MsFlags, options: Option<&str>) -> Result<()> {
-    mount(Some(kind), target, Some(kind), flags, options).with_context(|| format!("mount the cluster's {target}"))
+    let result = mount(Some(kind), target, Some(kind), flags, options);
+    // The kernel lets a user namespace mount these only where nothing of the host's mount is hidden.
+    ensure!(
+        result != Err(Errno::EPERM) || !matches!(kind, "proc" | "sysfs"),
+        "mounting the cluster's {target} is not permitted. This happens where other mounts hide parts of {target}, \
+         as in an unprivileged container: use a privileged container or a virtual machine"
+    );
+    result.with_context(|| format!("mount the cluster's {target}"))
 }
 
 fn mount_from(source: &Path, target: &Path, flags: MsFlags) -> nix::Result<()> {
