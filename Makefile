@@ -138,7 +138,7 @@ tools: nextest-setup browser-setup $(KUBECTL_BINARY) $(HELM_BINARY)
 	@command -v runc >/dev/null || .ci/packages runc
 	test -e /proc/sys/net/bridge || { .ci/packages kmod && modprobe br_netfilter; }
 
-lint: lint-rust lint-dependencies lint-scripts lint-console
+lint: lint-rust lint-dependencies lint-scripts lint-console lint-site
 
 lint-setup: build-setup upstream-setup $(CONSOLE_MODULES)
 	@.ci/tools linters actionlint deny

@@ -1,128 +1,120 @@
-"""Builds the manual as a static site that works from file:// and loads nothing from the network.
+"""Builds the manual with mdBook: copies its sources, derives the navigation, and checks the links of the result.
 
-usage: build.py REPOSITORY OUTPUT-DIR     (`make site` runs it)
-
-The pages are written for GitHub. MkDocs reads another dialect of Markdown, mdBook takes minutes to compile, and the
-search of both splits a flag at its hyphens. So this is a thin layer over a CommonMark parser.
+usage: build.py REPOSITORY WORK-DIR     (`make site` runs it; the site is WORK-DIR/minik8s-manual)
 """
 
-import json
+import os
+import re
 import shutil
+import subprocess
 import sys
 import tomllib
-from html import escape
+from collections.abc import Iterator
+from functools import cache, partial
 from pathlib import Path
-from string import Template
-
-import content
-from manual import IMAGES, INDEX, Chapter, Manual, Page, load, relative_url, site_path
+from urllib.parse import unquote, urlsplit
 
 HERE = Path(__file__).parent
-BUILD_OUTPUT = ("__pycache__", "node_modules", "target")
+INDEX = Path("docs/README.md")
+# Code, which is skipped, or the path in a relative link or in a link's definition.
+CODE_OR_LINK = re.compile(r"(?sm)(`+).*?\1|(?P<start>\]\(|^\[[^]\n]+\]: )(?P<path>[^\s#:)]+)(?=[\s#)])")
 
 
-def main() -> None:
-    if len(sys.argv) != 3:
-        sys.exit(__doc__)
-    root = Path(sys.argv[1])
-    manual = load(root)
-    if manual.errors:
-        sys.exit("\n".join(sorted(manual.errors)))
-    write_site(manual, root, Path(sys.argv[2]))
-    print(f"built {len(manual.pages)} pages and {len(manual.files)} linked files")
+def site_path(path: Path) -> Path:
+    """Where a path of the repository is in the book. Browsers show a .txt file, and web servers hide dot files."""
+    if path == INDEX:
+        return Path("index.md")
+    name = str(path).removeprefix("docs/") if path.is_relative_to("docs") else f"source/{path}".replace("/.", "/_")
+    return Path(name if path.suffix in (".md", ".png", ".svg") else f"{name}.txt")
 
 
-def write_site(manual: Manual, root: Path, output: Path) -> None:
-    template = Template((HERE / "page.html").read_text(encoding="utf-8"))
-    version = tomllib.loads((root / "Cargo.toml").read_text(encoding="utf-8"))["workspace"]["package"]["version"]
-    shutil.copytree(HERE / "assets", output / "assets")
-    shutil.copyfile(root / "LICENSE", output / "LICENSE.txt")
-    (output / "assets/search-index.js").write_text(search_index(manual), encoding="utf-8")
-    for path in [*manual.pages, *manual.files]:
-        destination = output / site_path(path)
-        destination.parent.mkdir(parents=True, exist_ok=True)
-        if path.endswith(IMAGES):
-            shutil.copyfile(root / path, destination)
-            continue
-        page = manual.pages.get(path)
-        index_link = f'<a href="{relative_url(path, INDEX)}">All pages of the manual</a>'
-        html = template.substitute(
-            root="../" * site_path(path).count("/"),
-            version=version,
-            path=escape(path),
-            title=escape(page.title if page else path),
-            # In hundreds of source files, the navigation would double the size of the site.
-            navigation=navigation(manual.chapters, path) if page else index_link,
-            content=content.to_html(page) if page else source_view(manual, root, path),
-            contents=table_of_contents(page) if page else "",
-        )
-        destination.write_text(html, encoding="utf-8")
+def copy_sources(root: Path, book: Path) -> list[Path]:
+    """Copies docs/ and all that it links to, because the project has no public URL. Returns the pages."""
+    paths = sorted(path.relative_to(root) for path in root.glob("docs/**/*.md"))
+
+    def rewrite(page: Path, link: re.Match[str]) -> str:
+        if not link["path"]:
+            return link[0]
+        target = (root / page.parent / unquote(link["path"])).resolve()
+        if not target.exists() or not target.is_relative_to(root):
+            return link[0]  # check_links reports it.
+        path = target.relative_to(root)
+        if path not in paths:
+            paths.append(path)
+        return link["start"] + os.path.relpath(site_path(path), site_path(page).parent)
+
+    for path in paths:  # The list grows as links are found.
+        source = root / path
+        copy = book / site_path(path)
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        if source.is_dir():
+            names = sorted(set(os.listdir(source)) - {"__pycache__", "node_modules", "target"})
+            copy.write_text("\n".join([f"The directory {path} of the source tree contains:\n", *names, ""]))
+        elif path.suffix == ".md":
+            copy.write_text(CODE_OR_LINK.sub(partial(rewrite, path), source.read_text()))
+        else:
+            shutil.copyfile(source, copy)
+    return [path for path in paths if path.suffix == ".md"]
 
 
-def search_index(manual: Manual) -> str:
-    """A script, because a page at file:// may not fetch JSON. Equal matches are shown in this order."""
-    entries = [
-        {
-            "title": entry.title,
-            "parent": entry.parent,
-            "url": site_path(path) + (f"#{entry.anchor}" if entry.anchor else ""),
-            "text": entry.text,
-        }
-        for chapter in manual.chapters
-        for path in chapter.labels
-        if path in manual.pages
-        for entry in content.search_entries(manual.pages[path])
-    ]
-    return f"globalThis.searchIndex = {json.dumps(entries, separators=(',', ':'))};\n"
+def navigation(index: str, pages: list[Path]) -> str:
+    """Returns mdBook's SUMMARY.md: the index's headings, and the links in the first column of its tables."""
+    summary = "[Contents](index.md)\n\n"
+    indent = ""
+    for line in index.splitlines():
+        if line.startswith("## "):
+            summary += f"\n# {line[3:]}\n\n"
+            indent = ""
+        elif line.startswith("### "):
+            summary += f"- [{line[4:]}]()\n"
+            indent = "  "
+        elif line.startswith("|"):
+            summary += "".join(f"{indent}- {link}\n" for link in re.findall(r"\[.+?\]\(.+?\)", line.split("|")[1]))
+    unlisted = [page for page in pages if f"]({site_path(page)})" not in summary]
+    if missing := [page for page in unlisted if page.is_relative_to("docs")]:
+        sys.exit("\n".join(f"{INDEX}: list {page} in the first column of a table" for page in missing))
+    summary += "- [Other pages of the source tree]()\n"
+    summary += "".join(f"  - [{page}]({site_path(page)})\n" for page in sorted(unlisted))
+    return summary + "\n[Licences](licenses.md)\n"
 
 
-def navigation(chapters: list[Chapter], current: str) -> str:
-    html = ""
-    for chapter in chapters:
-        title = escape(chapter.heading.text)
-        if not chapter.labels:
-            html += f"<p>{title}</p>"
-            continue
-        items = ""
-        for path, label in chapter.labels.items():
-            mark = ' aria-current="page"' if path == current else ""
-            items += f'<li><a href="{relative_url(current, path)}"{mark}>{escape(label)}</a></li>'
-        is_open = current in chapter.labels or (current == INDEX and chapter is chapters[0])
-        html += f'<details class="level-{chapter.heading.level}"{" open" if is_open else ""}>'
-        html += f"<summary>{title}</summary><ul>{items}</ul></details>\n"
-    return html
+def check_links(site: Path) -> Iterator[str]:
+    read = cache(Path.read_text)
+    for page in sorted(site.rglob("*.html")):
+        html = re.sub(r"(?s)<code\b.*?</code>|<script>.*?</script>", "", read(page))
+        name = page.relative_to(site)
+        # A link with an undefined label, or with a space in its path, remains text.
+        for text in re.findall(r"\[[^][]*\](?:\[[^][]*\]|\([^)]*\))", html):
+            yield f"{name}: broken link {text}"
+        for tag, link in re.findall(r'<(\w+)[^>]* (?:href|src)="([^"]*)"', html):
+            url = urlsplit(link)
+            target = (page.parent / unquote(url.path)).resolve() if url.path else page
+            if url.scheme or url.netloc:
+                if tag != "a":
+                    yield f"{name}: {link} would be loaded from the network"
+            elif not target.is_file() or not target.is_relative_to(site):
+                yield f"{name}: broken link {link}"
+            elif url.fragment and f' id="{unquote(url.fragment)}"' not in read(target):
+                yield f"{name}: broken anchor {link}"
 
 
-def table_of_contents(page: Page) -> str:
-    items = []
-    for heading in page.headings:
-        if heading.level not in (2, 3):
-            continue
-        is_subcommand = page.path == content.CLI_REFERENCE and len(heading.text.split()) > 2
-        level = 3 if is_subcommand else heading.level
-        text = heading.text.removeprefix("minik8s ") if page.path == content.CLI_REFERENCE else heading.text
-        items.append(f'<li class="level-{level}"><a href="#{heading.anchor}">{escape(text)}</a></li>')
-    if len(items) < 2:
-        return ""
-    return f"<details open><summary>On this page</summary><ul>{''.join(items)}</ul></details>"
-
-
-def source_view(manual: Manual, root: Path, path: str) -> str:
-    """Shows a file's text, or a directory's names, of which those that are in the site are links."""
-    html = f"<h1>{escape(path)}</h1>\n"
-    if (root / path).is_file():
-        return html + content.code_block((root / path).read_text(encoding="utf-8", errors="replace"))
-    html += "<p>A directory of the source tree. The manual includes only the files that it links to.</p><ul>"
-    for child in sorted((root / path).iterdir()):
-        if child.name in BUILD_OUTPUT:
-            continue
-        child_path = f"{path}/{child.name}"
-        name = escape(child.name) + ("/" if child.is_dir() else "")
-        if child_path in manual.files or child_path in manual.pages:
-            name = f'<a href="{relative_url(path, child_path)}">{name}</a>'
-        html += f"<li>{name}</li>"
-    return html + "</ul>"
+def main(root: Path, work: Path) -> None:
+    book = work / "src"
+    pages = copy_sources(root, book)
+    (book / "SUMMARY.md").write_text(navigation((book / "index.md").read_text(), pages))
+    shutil.copytree(HERE / "book", work, dirs_exist_ok=True)
+    shutil.copyfile(root / "LICENSE", book / "LICENSE.txt")
+    shutil.copyfile("/usr/share/common-licenses/MPL-2.0", book / "MPL-2.0.txt")
+    version = tomllib.loads((root / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+    environment = os.environ | {"MDBOOK_BOOK__TITLE": f"minik8s {version} manual", "MDBOOK_LOG": "warn"}
+    mdbook = subprocess.run(["mdbook", "build", work], env=environment, capture_output=True, text=True, check=False)
+    if mdbook.returncode or mdbook.stderr:  # A warning means lost text, such as a <name> without backticks.
+        sys.exit(f"mdbook failed: {mdbook.stderr}")
+    if errors := list(check_links(work / "minik8s-manual")):
+        sys.exit("\n".join(errors))
 
 
 if __name__ == "__main__":
-    main()
+    if len(sys.argv) != 3:
+        sys.exit(__doc__)
+    main(Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve())
