@@ -1,4 +1,4 @@
-"""The differences that are intended. docs/networking/ingress.md repeats them."""
+"""The differences that are intended. docs/design/ingress.md repeats them."""
 
 # Patterns for the exchange's name and the subject, and the reason.
 KNOWN: list[tuple[str, str, str]] = [

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The README's development section on three nodes, for a user without sudo. Nothing loads a kernel module for it.
+# A development cluster of three nodes, for a user without sudo. Nothing loads a kernel module for it.
 # variant: user
 
 # shellcheck source=../user.sh

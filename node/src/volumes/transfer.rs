@@ -1,4 +1,4 @@
-//! Transfers a local volume to another node for `minik8s volume move`. See `docs/design/volume-transfer.md`.
+//! Transfers a local volume to another node for `minik8s volume move`. See `docs/design/volume-move.md`.
 //!
 //! - [`protocol`]: the requests and streams; `index`: what the target has; `blocks`: the hashes of a file
 //! - `source`, `target`: the steps on each node; `marker`: their durable phase
