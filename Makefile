@@ -184,4 +184,5 @@ include e2e/migration/suite.mk
 include e2e/envtest/suite.mk
 include e2e/action/suite.mk
 include e2e/tilt/suite.mk
+include e2e/tutorials/suite.mk
 include e2e/upstream/suite.mk

@@ -11,7 +11,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 readonly TABLE=e2e/verify/suites.txt LOGS=target/verify STATE=target/verify/run
 readonly COMMON_PATHS=(Cargo.toml Cargo.lock Makefile '*.mk' .cargo .config .ci/tools lib
-  e2e/{Cargo.toml,bench/lib.sh,conformance/mkimage.py,images.sh,lib,manifests,tools} ':!*.md')
+  e2e/{Cargo.toml,bench/lib.sh,conformance/mkimage.py,images.sh,lib,manifests,tools} ':!*README.md')
 
 fail() {
   echo "verify: $1" >&2
