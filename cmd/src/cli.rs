@@ -9,6 +9,8 @@ mod k3s;
 pub mod k3s_files;
 pub mod logging;
 pub mod login_url;
+#[cfg(test)]
+mod manual;
 pub mod output;
 pub mod parse;
 mod progress_line;
