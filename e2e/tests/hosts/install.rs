@@ -79,6 +79,19 @@ fn installs_reconfigures_and_uninstalls_a_server() -> Result<()> {
 }
 
 #[test]
+fn restored_server_gets_a_node_unless_it_has_run_without_one() -> Result<()> {
+    let machine = machine_with_release()?;
+    machine.sh("sh dist/install.sh server --disable-agent --bind 127.0.0.1:6443 --data-dir data")?;
+    machine.sh("minik8s snapshot save saved && systemctl stop minik8s && cp -a data ran && minik8s uninstall --yes")?;
+    machine.sh("sh dist/install.sh --binary-only && minik8s snapshot restore --data-dir restored saved")?;
+    for (data_dir, expected) in [("restored", "node: true"), ("ran", "node: false")] {
+        let planned = machine.sh(&format!("minik8s install server --dry-run --data-dir {data_dir}"))?;
+        ensure!(planned.contains(expected), "{data_dir}: {planned}");
+    }
+    Ok(())
+}
+
+#[test]
 fn keeps_a_unit_that_the_user_wrote() -> Result<()> {
     let machine = machine_with_release()?;
     machine.sh("mkdir -p /etc/systemd/system && echo '[Service]' >/etc/systemd/system/minik8s.service")?;

@@ -154,7 +154,8 @@ fn configure(role: Role, args: &[OsString], is_first: bool) -> Result<(Replaceme
     let (mut text, mut command) = with(&settings)?;
     if let Command::Server(server) = &command {
         let data_dir = &server.data.data_dir;
-        let ran_without_node = data_dir.join("store").exists() && !data_dir.join("agent").exists();
+        // A server writes its kubeconfig when it starts. A directory that was only restored has none.
+        let ran_without_node = data_dir.join("kubeconfig.yaml").exists() && !data_dir.join("agent").exists();
         if is_first && !config_file::has_any_key(&text, &["node", "disable-agent"]) {
             settings.push(("node".to_owned(), vec![(server.is_node || !ran_without_node).to_string()]));
             (text, command) = with(&settings)?;
