@@ -97,6 +97,8 @@ expect_now 'the registry answers its owner' request alice localhost:5001/v2/
 expect_now 'the registry refuses another user' fails request bob localhost:5001/v2/
 
 # The second user's cluster is a clone, so the volume's owner moves to other subordinate IDs.
+expect_now 'an import into an unknown cluster says so' prints 'there is no cluster' \
+  as alice minik8s image import --name unknown /dev/null
 expect_now 'saving does not replace an unrelated file' fails as alice minik8s dev save .kube/config
 as alice minik8s dev save web.cluster
 install --owner bob "$CLUSTER_DIR/alice/web.cluster" "$CLUSTER_DIR"

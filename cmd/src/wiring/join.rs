@@ -74,7 +74,7 @@ pub fn record_rejoin(data_dir: &Path, url: &str) -> Result<()> {
 pub fn validate_urls(servers: &[String]) -> Result<()> {
     for server in servers {
         let host = server.strip_prefix("https://").unwrap_or_default().trim_end_matches('/');
-        let is_invalid = host.is_empty() || host.contains(['/', ' ', '@']);
+        let is_invalid = host.is_empty() || host.starts_with(':') || host.contains(['/', ' ', '@']);
         ensure!(!is_invalid, "--join {server:?}: expected https://HOST:6443");
     }
     Ok(())
@@ -173,6 +173,7 @@ mod tests {
             ("https://", false),
             ("http://10.0.0.1:6443", false),
             ("10.0.0.1:6443", false),
+            ("https://:6443", false),
         ] {
             assert_eq!(validate_urls(&[server.to_owned()]).is_ok(), is_valid, "{server}");
         }

@@ -125,6 +125,12 @@ impl Import<'_> {
 
     /// Imports `content`, which is the file or a copy of it, and returns the names of its images.
     async fn locally(&self, content: &Path) -> Result<Vec<String>> {
+        // Only a running cluster can map the owners of a layer's files for another user than root.
+        ensure!(
+            node::preflight::is_root() || self.data_dir.exists(),
+            "there is no cluster in {}: check --name, with `minik8s dev ls`",
+            self.data_dir.display()
+        );
         if !super::has_image_store(self.data_dir)? {
             errln!(
                 "no node has run in {} yet; the images will be available to a node started with this --data-dir",
