@@ -75,6 +75,16 @@ pub fn translate(schema: &Schema, mut given: Settings, report: &mut Report) -> S
     settings
 }
 
+/// For `install`: k3s' switches are saved under our names, so `--SWITCH=false` does not undo an earlier `--SWITCH`.
+pub fn note_switches_turned_off(schema: &Schema, given: &Settings, report: &mut Report) {
+    for setting in given.0.iter().filter(|setting| setting.texts() == ["false"]) {
+        let flag = find(&schema.subcommand, &setting.name).filter(|flag| !flag.takes_value);
+        if let Some(Rule::Set(own, _) | Rule::Add(own, _)) = flag.map(|flag| &flag.rule) {
+            report.note(setting.origin(), &format!("false changes no saved setting; to undo this flag, set --{own}"));
+        }
+    }
+}
+
 /// Of two flags that set the same thing, drops the one with the lower precedence.
 fn drop_overridden(given: &mut Settings) {
     for pair in SECRET_FLAGS.into_iter().chain([["server", "join"]]) {

@@ -64,6 +64,7 @@ pub fn explicit_settings(
 ) -> Result<Vec<(String, Vec<String>)>, clap::Error> {
     let (schema, mut report) = (Schema::of(subcommand), Report::default());
     let mut given = command_line::read(&schema, args, &std::env::vars_os().collect(), &mut report);
+    k3s::note_switches_turned_off(&schema, &given, &mut report);
     // Problems in the files are for `parse_config` to report.
     let stored = ConfigFiles::load(path, input::read(path)).settings(&schema, &mut Report::default());
     let mut stored = k3s::translate(&schema, stored, &mut Report::default());

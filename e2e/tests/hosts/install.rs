@@ -54,6 +54,9 @@ fn installs_reconfigures_and_uninstalls_a_server() -> Result<()> {
     let kept = ["# mine", "k8s.test", "my-shared-secret", "127.0.0.1:7443", "node: false"];
     ensure!(kept.iter().all(|part| config.contains(part)), "{config}");
 
+    let output = machine.sh("minik8s install --disable-agent=false --dry-run 2>&1")?;
+    ensure!(output.contains("to undo this flag, set --node"), "{output}");
+
     machine.sh("echo my-shared-secret >token")?;
     machine
         .sh("mkdir /etc/minik8s/config.yaml.d && echo 'token-file: /run/token' >/etc/minik8s/config.yaml.d/a.yaml")?;
