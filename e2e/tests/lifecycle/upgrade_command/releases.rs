@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use e2e::host::{binary, stdout_of};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 pub const BINARY: &str = if cfg!(target_arch = "aarch64") { "minik8s-linux-arm64" } else { "minik8s-linux-amd64" };
 /// The directory with a copy of the binary that the cluster starts with.
@@ -25,14 +25,16 @@ pub struct Releases {
 }
 
 impl Releases {
-    /// Writes [`KEY`], [`OLD`] and [`NEW`] to the directory of a cluster whose first server has run.
+    /// Writes [`KEY`], [`OLD`] and [`NEW`] to a directory.
     pub fn create(dir: &Path, old: &Path) -> Result<Releases> {
-        let record: Value = serde_json::from_slice(&fs::read(dir.join("m/store/version.json"))?)?;
         let new = binary()?;
-        let manifest = json!({"name": "minik8s", "commit": version_field(&new, "commit ")?,
-            "kubernetes": version_field(&new, "Kubernetes ")?, "dataFormat": record["format"],
-            "upgradesFrom": version_field(old, "minik8s ")?});
-        let releases = Releases { dir: dir.to_owned(), version: version_field(&new, "minik8s ")?, manifest };
+        let text = stdout_of(Command::new(&new).arg("version").output()?, "minik8s version")?;
+        let after = |label: &str| {
+            let value = text.split_once(label).and_then(|(_, rest)| rest.split([' ', '+', ')', '\n']).next());
+            value.with_context(|| format!("no {label:?} in {text:?}"))
+        };
+        let manifest = packaged_manifest(after("commit ")?)?;
+        let releases = Releases { dir: dir.to_owned(), version: after("minik8s ")?.to_owned(), manifest };
         releases.generate_key(KEY)?;
         for (release, source) in [(OLD, old), (NEW, &new)] {
             // Each machine downloads and hashes the binary, and a third of a debug build is symbols.
@@ -77,9 +79,11 @@ impl Releases {
     }
 }
 
-/// Returns the word after `label` in the output of `minik8s version`.
-fn version_field(binary: &Path, label: &str) -> Result<String> {
-    let text = stdout_of(Command::new(binary).arg("version").output()?, "minik8s version")?;
-    let value = text.split_once(label).and_then(|(_, rest)| rest.split([' ', '+', ')', '\n']).next());
-    value.map(str::to_owned).with_context(|| format!("no {label:?} in {text:?}"))
+/// Returns the `release.json` that `make dist` writes.
+fn packaged_manifest(commit: &str) -> Result<Value> {
+    let dir = tempfile::tempdir()?;
+    let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../cmd/packaging/manifest.sh"));
+    script.arg(dir.path()).env("MINIK8S_COMMIT", commit).env("SOURCE_DATE_EPOCH", "0");
+    stdout_of(script.output()?, "manifest.sh")?;
+    Ok(serde_json::from_slice(&fs::read(dir.path().join("release.json"))?)?)
 }
