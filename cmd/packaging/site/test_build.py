@@ -14,7 +14,10 @@ class BuildTest(unittest.TestCase):
             "Cargo.toml": 'workspace.package.version = "1.2.3"',
             "LICENSE": "",
             ".ci/README.md": "# CI\n\n## The `--all` flag's use\n\n[index](../docs/README.md) [directory](.)",
-            "docs/README.md": "## Tasks\n\n| page | content |\n|---|---|\n| [A](tasks/a.md) | [B](tasks/a.md) |",
+            "docs/README.md": "## Tasks\n\n| page | content |\n|---|---|\n| [A](tasks/a.md) | [B](tasks/a.md) |\n"
+            "| [C](design/c.md), [D](contributing/d.md) | book.toml names these folders |",
+            "docs/design/c.md": "# C",
+            "docs/contributing/d.md": "# D",
             "docs/tasks/a.md": "# A",
         }
         for name, content in (files | {path: text}).items():
