@@ -1,4 +1,4 @@
-//! The key file of a new repository. The library's own would need 128 MiB each time that it is opened.
+//! Uses of a repository's key that the library does not offer.
 
 use aes256ctr_poly1305aes::{Aes256CtrPoly1305Aes, aead::Aead};
 use ring::rand::{SecureRandom, SystemRandom};
@@ -10,7 +10,8 @@ const BLOCK_SIZE: u32 = 8;
 /// They run one after another. Four are as much work as the library's parameters, and more than OWASP asks for.
 const ROUNDS: u32 = 4;
 
-/// Returns the file's content, or `None` if the system gives no random bytes.
+/// Returns a new repository's key file, or `None` if the system gives no random bytes. The library's own would need
+/// 128 MiB each time that it is opened.
 #[expect(clippy::disallowed_methods, reason = "a salt and a nonce must not be predictable, also in tests")]
 pub fn key_file(master_key: &MasterKey, passphrase: &str) -> Option<Vec<u8>> {
     let mut salt = [0; 64];
@@ -35,4 +36,13 @@ pub fn key_file(master_key: &MasterKey, passphrase: &str) -> Option<Vec<u8>> {
         salt: salt.into(),
     };
     serde_json::to_vec(&file).ok()
+}
+
+/// Whether this is an undamaged blob of the repository: a nonce, the encrypted data, and their MAC.
+pub fn is_authentic(master_key: &MasterKey, blob: &[u8]) -> bool {
+    let key = [&master_key.encrypt[..], &master_key.mac.k, &master_key.mac.r].concat();
+    let (Ok(key), Some((nonce, encrypted))) = (<[u8; 64]>::try_from(key), blob.split_first_chunk::<16>()) else {
+        return false;
+    };
+    Aes256CtrPoly1305Aes::new(&key.into()).decrypt(&(*nonce).into(), encrypted).is_ok()
 }

@@ -16,12 +16,9 @@ use rustic_core::{
 use crate::{
     Backup, Entry, Error, Kind, Repository, Result,
     repository::Library,
-    session::{Session, hash, key},
+    session::{MAX_READ_ATTEMPTS, Session, hash, key},
     sparse,
 };
-
-/// Unlike a whole object, a part of a pack has no checksum that would reveal damage on its way here.
-const MAX_READ_ATTEMPTS: usize = 5;
 
 /// Receives an entry and its content.
 pub type Visitor<'a> = dyn FnMut(&Entry, &mut dyn Read) -> io::Result<()> + 'a;

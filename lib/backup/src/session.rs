@@ -3,29 +3,34 @@
 //! The library skips what it cannot read, and loses causes between its threads. So a session records the first failure,
 //! refuses all writes after it, and holds back the snapshot file, which is what makes a backup exist.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use ring::digest::{SHA256, digest};
 use rustic_core::{
     BytesList, ErrorKind, FileType, Id, ReadBackend, RepositoryBackends, RepositoryOptions, RusticError, RusticResult,
-    WriteBackend,
+    WriteBackend, repofile::MasterKey,
 };
 
 use crate::{
     Error, Result, Storage,
+    key::is_authentic,
     lock::{Lease, Lock},
     read_ahead::ReadAhead,
 };
 
 pub const CONFIG: &str = "config";
+/// Unlike a whole object, a part of a pack has no checksum that would reveal damage on its way here.
+pub const MAX_READ_ATTEMPTS: usize = 5;
 
 pub struct Session {
     storage: Storage,
     lock: Option<Arc<Lease>>,
     /// The keys of damaged index files, which are left out of listings.
     hidden: Vec<String>,
+    /// See [`Session::check_blobs_with`].
+    master_key: OnceLock<MasterKey>,
     state: Mutex<State>,
 }
 
@@ -42,7 +47,13 @@ struct State {
 
 impl Session {
     pub fn new(storage: &Storage, lock: Option<&Lock>, hidden: Vec<String>) -> Arc<Session> {
-        Arc::new(Session { storage: storage.clone(), lock: lock.map(Lock::lease), hidden, state: Mutex::default() })
+        Arc::new(Session {
+            storage: storage.clone(),
+            lock: lock.map(Lock::lease),
+            hidden,
+            master_key: OnceLock::new(),
+            state: Mutex::default(),
+        })
     }
 
     pub fn library(self: &Arc<Self>) -> RusticResult<rustic_core::Repository<()>> {
@@ -115,6 +126,23 @@ impl Session {
         self.state().read_ahead = ReadAhead::default();
     }
 
+    /// Reads a blob again if it arrives damaged. A writer needs this: the library ignores a parent's tree that it
+    /// cannot decrypt, and would then drop the files that were added as unchanged.
+    pub fn check_blobs_with(&self, master_key: MasterKey) {
+        self.master_key.get_or_init(|| master_key);
+    }
+
+    fn read_blob(&self, file_type: FileType, id: &Id, offset: u64, length: usize) -> Result<Bytes> {
+        for _ in 1..MAX_READ_ATTEMPTS {
+            let blob = self.read_range(file_type, id, offset, length)?;
+            if self.master_key.get().is_none_or(|master_key| is_authentic(master_key, &blob)) {
+                return Ok(blob);
+            }
+            self.discard_read_ahead();
+        }
+        self.read_range(file_type, id, offset, length)
+    }
+
     fn read_range(&self, file_type: FileType, id: &Id, offset: u64, length: usize) -> Result<Bytes> {
         let range = offset..offset + length as u64;
         if let Some(content) = self.state().read_ahead.get(id, &range) {
@@ -184,7 +212,7 @@ impl ReadBackend for Session {
     }
 
     fn read_partial(&self, file_type: FileType, id: &Id, _: bool, offset: u32, length: u32) -> RusticResult<Bytes> {
-        self.record(self.read_range(file_type, id, offset.into(), length as usize))
+        self.record(self.read_blob(file_type, id, offset.into(), length as usize))
     }
 
     fn warmup_path(&self, file_type: FileType, id: &Id) -> String {

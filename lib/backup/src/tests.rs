@@ -438,3 +438,22 @@ fn lost_tree_of_an_unchanged_directory_is_stored_again() {
     let reader = repository.reader(&back_up_beside(b"3")).unwrap();
     assert_eq!(reader.walk(Path::new("v"), &mut |_, _| Ok(())), Ok(()));
 }
+
+#[test]
+fn unchanged_file_is_kept_if_the_parents_trees_arrive_damaged() {
+    let (repository, faulty, _dir) = create();
+    let entry = Entry::file("v/file", 1);
+    let version = FileVersion { inode: 1, ctime: Timestamp::UNIX_EPOCH };
+    let mut writer = repository.writer(NewBackup::default()).unwrap();
+    writer.saved_files(Path::new("v"), &mut |_| {}).unwrap();
+    writer.try_add_version(&entry, Some(version), &mut &b"1"[..]).unwrap();
+    writer.commit(&Volumes::default()).unwrap();
+
+    faulty.bad_reads_left.store(2, Ordering::Relaxed);
+    let mut writer = repository.writer(NewBackup::default()).unwrap();
+    writer.saved_files(Path::new("v"), &mut |_| {}).unwrap();
+    writer.try_add_unchanged(&entry, version).unwrap();
+    assert_eq!(writer.commit(&Volumes::default()).unwrap().files, 1);
+    // Two threads read two trees. If no blob were authentic, each of these reads would be made five times.
+    assert!(faulty.bad_reads_left.load(Ordering::Relaxed) > -10);
+}

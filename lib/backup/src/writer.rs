@@ -68,6 +68,7 @@ impl Repository {
         // Before the index, which then has the parent's chunks.
         let existing = self.list()?.backups;
         let (session, (library, indexed_chunks)) = self.load_index(Some(&lock), load_checked_index)?;
+        session.check_blobs_with(library.key());
         let latest = existing.iter().rfind(|it| it.cluster == backup.cluster);
         // The files of 0.2.0 have no change time, which the library takes as equal to any.
         let parent = latest.filter(|it| it.placeholder.is_some() && !backup.reads_all);
@@ -211,6 +212,7 @@ impl Writer {
         let backup = Backup::of(snapshot.clone());
         // The archiver skips a file that it fails to store.
         if (backup.files, backup.bytes) != (self.files, self.bytes) {
+            tracing::warn!("the repository has stored {} of {} files", backup.files, self.files);
             return Err(aborted());
         }
         // Replaces the snapshot file that the session holds back.
