@@ -60,7 +60,7 @@ fn status_of_state(
     let of_role = |chosen: fn(Role) -> bool| -> Vec<ContainerStatus> {
         let chosen = all_containers.iter().filter(|m| chosen(m.role));
         let status = |pod_container: &PodContainer<'_>| {
-            back_off_until_started(pod_state, pod_container.name(), previous)
+            previous_until_restarted(pod_state, pod_container.name(), previous)
                 .unwrap_or_else(|| container(pod, pod_state, &all_containers, *pod_container, phase, now))
         };
         chosen.map(status).collect()
@@ -107,17 +107,20 @@ fn status_of_state(
     }
 }
 
-/// As under the kubelet, a container in `CrashLoopBackOff` keeps that status until its start has ended. Clients would
-/// otherwise take its `lastState` for the run that `restartCount` counts.
-fn back_off_until_started(pod_state: &PodState, name: &str, previous: &PodStatus) -> Option<ContainerStatus> {
+/// As under the kubelet, a container that is terminated or in `CrashLoopBackOff` keeps that status until it has been
+/// restarted. Clients would otherwise take its `lastState` for the run that `restartCount` counts.
+fn previous_until_restarted(pod_state: &PodState, name: &str, previous: &PodStatus) -> Option<ContainerStatus> {
     let view = pod_state.containers.get(name)?;
     if !matches!(view.start, Step::InProgress { .. }) || view.exit().is_some() {
         return None;
     }
     let mut statuses = previous.container_statuses.iter().chain(&previous.init_container_statuses).flatten();
     let status = statuses.find(|status| status.name == name)?;
-    let reason = status.state.as_ref()?.waiting.as_ref()?.reason.as_deref();
-    (reason == Some(CRASH_LOOP_BACK_OFF)).then(|| status.clone())
+    let state = status.state.as_ref()?;
+    let is_backing_off = state.waiting.as_ref().is_some_and(|it| it.reason.as_deref() == Some(CRASH_LOOP_BACK_OFF));
+    // An init container that has completed is ready, and must not stay so when it runs again.
+    let is_still_terminated = state.terminated.is_some() && !status.ready && !view.running();
+    (is_backing_off || is_still_terminated).then(|| status.clone())
 }
 
 fn never_started(view: &ContainerView) -> bool {

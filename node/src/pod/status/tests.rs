@@ -67,17 +67,20 @@ fn conditions(status: &Value) -> Vec<String> {
 }
 
 #[test]
-fn restart_after_back_off_is_counted_once_the_container_has_started() {
+fn restart_is_counted_once_the_container_has_started() {
     let pod = pod(json!({"containers": [{"name": "c", "image": "x"}]}));
     let mut pod_state = pod_state();
-    let in_back_off = json!({"name": "c", "restartCount": 3, "state": {"waiting": {"reason": CRASH_LOOP_BACK_OFF}}});
-    let previous = serde_json::from_value(json!({"containerStatuses": [in_back_off]})).expect("a status");
     let mut starting = ContainerView { attempt: 4, ..ContainerView::default() };
     starting.start.begin();
-    for (view, expected) in [(starting, 3), (ContainerView { attempt: 4, ..running() }, 4)] {
-        *pod_state.view_mut("c") = view;
-        let statuses = status(&pod, &pod_state, &[], &previous, second(9)).container_statuses.expect("statuses");
-        assert_eq!(statuses[0].restart_count, expected);
+    // After its back-off, a container is terminated again while its image and volumes are refreshed.
+    for state in [json!({"waiting": {"reason": CRASH_LOOP_BACK_OFF}}), json!({"terminated": {"exitCode": 1}})] {
+        let previous = json!({"containerStatuses": [{"name": "c", "restartCount": 3, "state": state}]});
+        let previous = serde_json::from_value(previous).expect("a status");
+        for (view, expected) in [(starting.clone(), 3), (ContainerView { attempt: 4, ..running() }, 4)] {
+            *pod_state.view_mut("c") = view;
+            let statuses = status(&pod, &pod_state, &[], &previous, second(9)).container_statuses.expect("statuses");
+            assert_eq!(statuses[0].restart_count, expected, "{state}");
+        }
     }
 }
 
