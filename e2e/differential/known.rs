@@ -22,9 +22,10 @@ const KNOWN_DIFFERENCES: &[(&str, &str, u16, u16)] = &[
     ("Event", "eventTime null json", 422, 200),
     // For a subresource that does not exist, Kubernetes responds with Forbidden.
     ("", "/NAME/", 404, 403),
-    // Node monitoring and CronJob scheduling depend on each cluster's timing.
+    // Node monitoring, CronJob scheduling and the end of a migration depend on each cluster's timing.
     ("Node", "GET /api/v1/nodes", 200, 200),
     ("CronJob", "as=Table", 200, 200),
+    ("StorageVersionMigration/status", "PATCH status as it is", 422, 422),
     // Kubernetes reports a different field path.
     ("ResourceClaim", "devices.requests[].exactly", 422, 422),
     ("Pod", "env[].name null strategic-merge", 422, 422),
@@ -36,6 +37,7 @@ const KNOWN_DIFFERENCES: &[(&str, &str, u16, u16)] = &[
     // minik8s does not distinguish null from empty.
     ("ResourceClaimTemplate", "spec.metadata.", 200, 422),
     ("ResourceClaimTemplate", "spec.metadata.", 201, 422),
+    ("Pod", "spec.overhead empty", 201, 403),
     ("ResourceSlice", " empty ", 200, 422),
     ("ResourceSlice", " empty ", 201, 422),
     // Kubernetes leaves the rules of an aggregated ClusterRole unchanged if it matches no roles.
@@ -142,6 +144,13 @@ pub fn explain(found: &NormalizedResponse, expected: &NormalizedResponse, reques
         (
             "an invalid mirror pod fails validation before admission",
             codes == (422, 403) && expected.message.contains("a mirror pod may not"),
+        ),
+        (
+            "a pod that may not become a mirror pod is not also checked as one",
+            codes == (422, 422)
+                && has_no_other_cause
+                && found.message.contains("config.mirror]: Forbidden")
+                && expected.message.contains("static pods do not support resource claims"),
         ),
         ("a quantity loses its plus sign", request_matches(".divisor quantity") && request_matches(r#""+1""#)),
         ("a client's error is 4xx where Kubernetes has 500", (400..500).contains(&found.code) && expected.code == 500),
