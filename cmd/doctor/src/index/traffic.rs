@@ -3,7 +3,8 @@
 use std::collections::{HashMap, HashSet};
 
 use api::cluster_api::observations::{
-    IngressFailure, IngressFailureReason as Reason, RouteTraffic, TrafficSample, UNANSWERED_SECONDS,
+    FINE_RETENTION_SECONDS, IngressFailure, IngressFailureReason as Reason, RouteTraffic, TrafficSample,
+    UNANSWERED_SECONDS,
 };
 
 use super::{Episode, Index, RECENT_SECONDS, episodes::Count};
@@ -12,6 +13,9 @@ use crate::{
     graph::Id,
     views::{View, network::Service, pod::Pod},
 };
+
+// A merged sample would date a failure after its repair, and after the time of its reason.
+const _: () = assert!(RECENT_SECONDS < FINE_RETENTION_SECONDS);
 
 #[derive(Clone, Copy)]
 pub struct Traffic<'a> {

@@ -8,7 +8,9 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 pub use recent::{Recent, WINDOW_SECONDS};
-pub use traffic::{EndpointFailures, RouteTraffic, SLOW_SECONDS, TrafficSample, UNANSWERED_SECONDS};
+pub use traffic::{
+    EndpointFailures, FINE_RETENTION_SECONDS, RouteTraffic, SLOW_SECONDS, TrafficSample, UNANSWERED_SECONDS,
+};
 
 /// The response of [`super::paths::OBSERVATIONS`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

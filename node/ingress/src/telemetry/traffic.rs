@@ -4,13 +4,14 @@
 
 use std::{collections::VecDeque, net::IpAddr, time::Duration};
 
-use api::cluster_api::observations::{EndpointFailures, Occurrences, SLOW_SECONDS, TrafficSample, UNANSWERED_SECONDS};
+use api::cluster_api::observations::{
+    EndpointFailures, FINE_RETENTION_SECONDS, Occurrences, SLOW_SECONDS, TrafficSample, UNANSWERED_SECONDS,
+};
 
 /// Short enough to tell which of two changes came before a failure.
 const FINE_SECONDS: u32 = 5;
 const COARSE_SECONDS: u32 = 60;
-/// With [`RETENTION_SECONDS`], this gives a busy backend about 120 intervals of 56 bytes.
-const FINE_RETENTION_SECONDS: i64 = 300;
+/// With [`FINE_RETENTION_SECONDS`], this gives a busy backend about 190 intervals of 56 bytes.
 const RETENTION_SECONDS: i64 = 3600;
 /// If more endpoints fail, the fault is not that of one pod.
 const MAX_ENDPOINTS: usize = 8;
@@ -203,7 +204,7 @@ mod tests {
         for now in (0..20_000).chain(5000..5100) {
             traffic.start(now);
             finish(&mut traffic, now, 0, Outcome::Served);
-            assert!(traffic.intervals.len() <= 130, "{now}");
+            assert!(traffic.intervals.len() <= 200, "{now}");
         }
         assert_eq!(traffic.samples(5100, 999).iter().map(|it| it.requests).sum::<u32>(), 100);
     }

@@ -10,6 +10,8 @@ use super::Occurrences;
 pub const SLOW_SECONDS: i64 = 2;
 /// Most users have given up by then.
 pub const UNANSWERED_SECONDS: i64 = 10;
+/// For this long, a sample covers a few seconds. Older ones are merged, which moves a failure to the end of its minute.
+pub const FINE_RETENTION_SECONDS: i64 = 660;
 
 /// The last hour of one backend of a route.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
