@@ -2,9 +2,9 @@
 
 use crate::{
     diagnosis::{Diagnosis, Problem},
-    explain::{ProbeFailure, Symptom},
+    explain::{Phrase, ProbeFailure, Symptom},
     index::{Index, PodContainer},
-    views::{View, pod::StateDetails},
+    views::{View, event::Event, pod::StateDetails},
 };
 
 /// Exit codes after SIGTERM or SIGKILL. A probe also fails when a container crashes for a reason of its own.
@@ -42,6 +42,10 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
                 && were_consecutive
                 && index.age(last) <= GRACE_SECONDS;
             if was_killed.is_some() || is_being_killed {
+                // Each run's first probe may come before the program listens, and the rate limit may drop the rest.
+                let is_refused = |it: &Event| Phrase::Refused.is_in(&it.message);
+                let answered = events().filter(|it| is_refused(event) && !is_refused(it) && it.count > event.count);
+                let event = answered.max_by_key(|it| it.count).unwrap_or(event);
                 let cause = format!("The {container} is killed because its {} probe fails", kind.to_lowercase());
                 let problem = Problem::of_pod(index, pod, cause)
                     .evidence(&event.message)

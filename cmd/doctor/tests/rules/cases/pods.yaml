@@ -52,6 +52,22 @@
   - {Pod: {}, container: *live}
   - Event: {metadata: {creationTimestamp: 4s ago}, reason: Unhealthy, message: Liveness probe failed}
   findings: [liveness-probe]
+- name: a refusal at each start does not hide the usual response
+  objects:
+  - {Pod: {}, container: *live}
+  - Event:
+      metadata: {name: answered, creationTimestamp: 5s ago}
+      lastTimestamp: 3s ago
+      reason: Unhealthy
+      count: 6
+      message: "Liveness probe failed: HTTP probe failed with statuscode: 400"
+  - Event:
+      metadata: {name: refused, creationTimestamp: 5s ago}
+      lastTimestamp: 1s ago
+      reason: Unhealthy
+      count: 3
+      message: "Liveness probe failed: connection refused"
+  findings: ["liveness-probe .. statuscode: 400"]
 - name: scattered liveness failures
   objects: [{Pod: {}, container: *live}, Event: *unhealthy]
 - name: a readiness probe may fail at first
