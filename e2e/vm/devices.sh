@@ -19,7 +19,7 @@ build() { # name, module, version, package; Kubernetes' own parts have a version
     go mod init example.com/build
     go mod edit -require="$2@$3"
     from=$(go mod download -json "$2@$3" | grep -o '"GoMod": "[^"]*' | cut -d'"' -f4)
-    grep -o 'k8s.io/[a-z-]* => ./staging' "$from" | cut -d' ' -f1 | sort -u | while read -r part; do
+    sed -n 's|.*\(k8s.io/[a-z-]*\) => ./staging.*|\1|p' "$from" | sort -u | while read -r part; do
       go mod edit -replace="$part=$part@v0${3#v1}"
     done
     go build -mod=mod -trimpath -ldflags='-s -w' -o "$programs/$1" "$2/$4"
