@@ -45,8 +45,8 @@ pub struct Target {
 pub struct PodUsage {
     /// CPU in millicores and memory in bytes, by container.
     pub containers: HashMap<String, (f64, f64)>,
-    /// The start of the measurement window.
-    pub since: Option<Timestamp>,
+    /// The start and the length of the measurement window.
+    pub window: Option<(Timestamp, SignedDuration)>,
 }
 
 /// Metric values by object name, or the fetch error.

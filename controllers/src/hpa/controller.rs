@@ -232,15 +232,16 @@ impl HpaController {
                 let resource_usage = (amount(usage, "cpu").milli() as f64, amount(usage, "memory").units() as f64);
                 Some((container["name"].as_str()?.to_owned(), resource_usage))
             });
-            let resource_usage = PodUsage { containers: containers.collect(), since: window_start(pod) };
+            let resource_usage = PodUsage { containers: containers.collect(), window: window(pod) };
             Some((pod["metadata"]["name"].as_str()?.to_owned(), resource_usage))
         });
         Ok(pods.collect())
     }
 }
 
-/// Returns the start of a sample's measurement window.
-fn window_start(sample: &Value) -> Option<Timestamp> {
+/// Returns the start and the length of a sample's measurement window.
+fn window(sample: &Value) -> Option<(Timestamp, SignedDuration)> {
     let end: Timestamp = sample["timestamp"].as_str()?.parse().ok()?;
-    end.checked_sub(SignedDuration::from_nanos(time::duration(sample["window"].as_str()?)?)).ok()
+    let length = SignedDuration::from_nanos(time::duration(sample["window"].as_str()?)?);
+    Some((end.checked_sub(length).ok()?, length))
 }

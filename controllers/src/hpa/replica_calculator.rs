@@ -28,6 +28,8 @@ const DEFAULT_TOLERANCE: f64 = 0.1;
 const CPU_INITIALIZATION_PERIOD: SignedDuration = SignedDuration::from_mins(5);
 /// A pod that has been unready since this soon after its start was never ready.
 const INITIAL_READINESS_DELAY: SignedDuration = SignedDuration::from_secs(30);
+/// metrics-server reports no shorter window for a new container.
+const MIN_CPU_WINDOW: SignedDuration = SignedDuration::from_secs(10);
 
 /// How far usage may deviate from the target before scaling up or down.
 #[derive(Clone, Copy)]
@@ -116,7 +118,7 @@ pub fn propose(input: &Input<'_>, target: &Target, index: usize, metric: &Metric
         let used = metric_values(reason)?.iter().map(|(pod, value)| {
             // A custom metric is treated as one unnamed container, with its value in the millicores slot.
             let containers = [(String::new(), (*value, 0.0))].into();
-            (pod.clone(), PodUsage { containers, since: None })
+            (pod.clone(), PodUsage { containers, window: None })
         });
         let pod_metric =
             PodMetric { source: MetricSource::Custom(&source.metric), target: &source.target, tolerance, now };
@@ -209,13 +211,13 @@ struct PodTarget {
 
 /// Returns whether a pod's CPU sample must be ignored because it reflects startup. A pod that became unready later
 /// still counts: it may be overloaded.
-fn is_initializing(pod: &Pod, measured_since: Option<Timestamp>, now: Timestamp) -> bool {
+fn is_initializing(pod: &Pod, used: &PodUsage, min_window: SignedDuration, now: Timestamp) -> bool {
     let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref()).map(|time| time.0);
     let (Some(started), Some(ready)) = (started, pod_util::ready_condition(pod)) else { return true };
     let transitioned_at = ready.last_transition_time.as_ref().map_or(started, |time| time.0);
     let is_unready = ready.status == "False";
     if now.duration_since(started) < CPU_INITIALIZATION_PERIOD {
-        is_unready || measured_since.is_some_and(|since| since < transitioned_at)
+        is_unready || used.window.is_some_and(|(start, length)| start < transitioned_at || length < min_window)
     } else {
         is_unready && transitioned_at.duration_since(started) < INITIAL_READINESS_DELAY
     }
@@ -226,13 +228,16 @@ impl PodMetric<'_> {
         let (mut totals, mut count, mut missing_metrics, mut unready) =
             (UsageTotals::default(), 0, Vec::new(), Vec::new());
         let is_cpu = matches!(self.source, MetricSource::Resource("cpu", _));
+        // The load that a new pod's short window shows is also in the long window of the pod that had it before.
+        let longest_window = used.values().filter_map(|used| used.window).map(|(_, length)| length).max();
+        let min_window = if longest_window >= Some(MIN_CPU_WINDOW) { MIN_CPU_WINDOW } else { SignedDuration::ZERO };
         for pod in pods.iter().filter(|pod| pod_util::is_active(pod)) {
             let pod_target = self.pod_target(pod)?;
             let used = used.get(object::name(&**pod));
             match used.and_then(|used| self.usage_of(used)) {
                 _ if pod_util::phase(pod) == "Pending" => unready.push(pod_target.desired),
                 None => missing_metrics.push(pod_target),
-                Some(_) if is_cpu && is_initializing(pod, used.and_then(|used| used.since), self.now) => {
+                Some(_) if is_cpu && used.is_some_and(|used| is_initializing(pod, used, min_window, self.now)) => {
                     unready.push(pod_target.desired)
                 }
                 Some(usage) => {

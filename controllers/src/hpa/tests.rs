@@ -33,7 +33,7 @@ fn pods(used: &[Option<f64>]) -> (Vec<Arc<Pod>>, HashMap<String, PodUsage>) {
         pod.status.get_or_insert_default().start_time = Some(time(0));
         pods.push(Arc::new(pod));
         if let Some(used) = used.filter(|used| *used > 0.0) {
-            usage.insert(name, PodUsage { containers: [("c".to_owned(), (used, 0.0))].into(), since: None });
+            usage.insert(name, PodUsage { containers: [("c".to_owned(), (used, 0.0))].into(), window: None });
         }
     }
     (pods, usage)
@@ -113,6 +113,32 @@ fn scales_with_cpu_usage() {
         (&no_window, &[Some(10.0), Some(10.0), Some(10.0)], Some(1)),
     ] {
         assert_eq!(reconcile(autoscaler, used, &mut History::default(), 1000), expected, "{used:?}");
+    }
+}
+
+#[test]
+fn a_new_pods_short_window_does_not_count_the_load_twice() {
+    let hpa = autoscaler(json!({}));
+    for (window_seconds, expected) in [([15, 1, 1], 3), ([15, 15, 15], 5), ([1, 1, 1], 5)] {
+        let (pods, mut used) = pods(&[Some(125.0), Some(42.0), Some(42.0)]);
+        for (pod, seconds) in pods.iter().zip(window_seconds) {
+            let usage = used.get_mut(client::object::name(&**pod)).unwrap();
+            usage.window = Some((at(60 - seconds), SignedDuration::from_secs(seconds)));
+        }
+        let resource = ObjectRef::named(Resource::of::<Deployment>(), "default", "web");
+        let target = Ok(Target { resource, resource_version: "7".into(), replicas: 3 });
+        let input = Input {
+            hpa: &hpa,
+            target,
+            pods: &pods,
+            selector_error: None,
+            usage: Ok(used),
+            custom_metrics: Vec::new(),
+            now: at(60),
+        };
+        let metric = &hpa.spec.metrics.as_ref().unwrap()[0];
+        let proposal = replica_calculator::propose(&input, input.target.as_ref().ok().unwrap(), 0, metric).unwrap();
+        assert_eq!(proposal.replicas, expected, "{window_seconds:?}");
     }
 }
 
