@@ -81,7 +81,7 @@ echo "arguments: $*"
 may 'write to stdin' eval 'test -t 0 || echo >&0'
 { mounts; files; kernel; } 2>/dev/null
 printf 'long line: %040000d\n' 0
-[ -z "$MANAGES_CGROUPS" ] || manage_cgroups
+[ -z "$MANAGES_CGROUPS" ] || manage_cgroups 2>&1
 if [ -n "$REOPENS_TERMINAL" ]; then
   exec </dev/null >/dev/null 2>&1
   sleep 1
