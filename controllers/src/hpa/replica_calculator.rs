@@ -381,6 +381,10 @@ mod tests {
 
     #[test]
     fn previously_ready_pod_is_not_initializing() {
+        let is_initializing = |pod: &Pod, since: Option<i64>, now| {
+            let window = since.map(|since| (at(since), MIN_CPU_WINDOW));
+            is_initializing(pod, &PodUsage { window, ..PodUsage::default() }, MIN_CPU_WINDOW, at(now))
+        };
         // The pod started at 0. Columns: unready since, measured since, now, expected.
         for (unready, since, now, expected) in [
             (None, Some(50), 100, false),
@@ -396,8 +400,8 @@ mod tests {
             if unready.is_some() {
                 Arc::make_mut(status.conditions.get_or_insert_default())[0].status = "False".to_owned();
             }
-            assert_eq!(is_initializing(&pod, since.map(at), at(now)), expected, "{unready:?} {since:?} {now}");
+            assert_eq!(is_initializing(&pod, since, now), expected, "{unready:?} {since:?} {now}");
         }
-        assert!(is_initializing(&running("p", "n", Some(10)), None, at(1000)), "the pod has no start time yet");
+        assert!(is_initializing(&running("p", "n", Some(10)), None, 1000), "the pod has no start time yet");
     }
 }
