@@ -20,6 +20,8 @@ binary=$(realpath "$1") images=$(realpath "$2") logs=$(realpath -m "$3")
 # The command stays root, unlike with `minik8s dev exec`, because it reads and writes the checkout.
 run_on_host() { # COMMAND...
   local network
+  # The Job tests have hostPath volumes there, and a run as root leaves the directory behind.
+  mount --mkdir --types tmpfs tmpfs /tmp/job-e2e
   as alice minik8s dev --nodes 2 --detach --registries "$CLUSTER_DIR/registries.yaml"
   tail -n +1 --follow "$CLUSTER_DIR/alice/.local/share/minik8s/dev/dev.log" >"$logs/dev.log" &
   as alice minik8s kubeconfig >"$KUBECONFIG"
