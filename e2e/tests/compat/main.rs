@@ -27,7 +27,7 @@ use flate2::read::GzDecoder;
 use serde_json::Value;
 
 /// Oldest first. Releases before 0.2.0 are named by their commit. See docs/releases/support.md.
-const RELEASES: [&str; 4] = ["b9790e8", "85c084ea", "00840f52", "0.2.0"];
+const RELEASES: [&str; 5] = ["b9790e8", "85c084ea", "00840f52", "0.2.0", "0.3.0"];
 
 /// The releases that have a feature, given the first one. A test fails if one of them lacks its recording.
 fn releases_since(first: &str) -> &'static [&'static str] {
