@@ -37,7 +37,8 @@ const CHANGED: &str = "changed since its last failed request; send requests, and
 pub fn check_failed<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     let is_frequent = |it: &Episode| it.bad >= MIN_FAILURES && it.percent() >= WARNING_PERCENT;
     for path in paths(index, |traffic| traffic.episode(|it| it.failed).filter(is_frequent)) {
-        let (traffic, episode) = (path.traffic, path.found);
+        let traffic = path.traffic;
+        let episode = Episode { last: path.last_failure(), ..path.found };
         // A rollout at its start may have refused a connection or two.
         let recent = (episode.since - SETTLE_SECONDS).max(episode.last - QUIET_SECONDS);
         let failures = Vec::from_iter(traffic.failures(index).filter(|it| it.seen.last >= recent));
@@ -230,6 +231,13 @@ impl<'a> Path<'_, 'a> {
         } else {
             diagnosis.report(problem);
         }
+    }
+
+    /// The time of the last failed request. Its sample ends later, and so possibly after a quick repair.
+    fn last_failure(&self) -> i64 {
+        let sample = self.found.last - SAMPLE_SECONDS..self.found.last;
+        let recorded = self.traffic.failures(self.index).map(|it| it.seen.last).max();
+        recorded.filter(|time| sample.contains(time)).unwrap_or(self.found.last)
     }
 
     fn services(&self) -> Vec<Ref> {

@@ -32,6 +32,17 @@
   objects: *site
   observations: {traffic: [samples: [{time: 40s ago, failed: 6}]]}
   history: [{time: 30s ago, object: *deployment}]
+- name: it has been changed after the last failure, within its sample
+  objects: *site
+  observations: &brief
+    traffic: [samples: [{time: 40s ago, failed: 6}]]
+    ingressFailures: [{reason: ServerError, seen: {count: 6, first: 39s ago, last: 38s ago}}]
+  history: [{time: 37s ago, object: *deployment}]
+- name: it has been changed before the last failure, within its sample
+  objects: *site
+  observations: *brief
+  history: [{time: 39s ago, object: *deployment}]
+  findings: [Error failed-requests .. the last 38s ago]
 - name: a burst of failures stays after its clients have gone
   objects: *site
   observations: {traffic: [samples: [{time: 400s ago, failed: 6}]]}
