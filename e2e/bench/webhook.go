@@ -25,7 +25,7 @@ func main() {
 			return
 		case "/loop":
 			// Another object of those that it is asked about.
-			again(io.Discard, r, "POST", "/api/v1/namespaces/default/configmaps", `{"metadata": {"generateName": "again-"}}`)
+			again(r, "POST", "/api/v1/namespaces/default/configmaps", `{"metadata": {"generateName": "again-"}}`)
 			<-r.Context().Done()
 		case "/patch":
 			response["patchType"] = "JSONPatch"
@@ -40,8 +40,9 @@ func main() {
 	http.HandleFunc(things+"/things/slow", func(w http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
 	http.HandleFunc(things+"/things/loop", func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
-		w.WriteHeader(http.StatusServiceUnavailable)
-		again(w, r, "GET", r.URL.Path, "")
+		status, body := again(r, "GET", r.URL.Path, "")
+		w.WriteHeader(status)
+		w.Write(body)
 	})
 	log.Fatal(http.ListenAndServeTLS(":8443", "/hook/crt", "/hook/key", nil))
 }
@@ -49,12 +50,15 @@ func main() {
 var client = http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, ForceAttemptHTTP2: true}}
 
 // again asks the API server in its turn, for as long as it is waited for.
-func again(to io.Writer, r *http.Request, method, path, body string) {
+func again(r *http.Request, method, path, body string) (int, []byte) {
 	token, _ := os.ReadFile("/var/run/secrets/kubernetes.io/serviceaccount/token")
 	request, _ := http.NewRequestWithContext(r.Context(), method, "https://kubernetes.default.svc"+path, strings.NewReader(body))
 	request.Header = http.Header{"Authorization": {"Bearer " + string(token)}, "Content-Type": {"application/json"}}
-	if answer, err := client.Do(request); err == nil {
-		io.Copy(to, answer.Body)
-		answer.Body.Close()
+	answer, err := client.Do(request)
+	if err != nil {
+		return http.StatusBadGateway, nil
 	}
+	defer answer.Body.Close()
+	text, _ := io.ReadAll(answer.Body)
+	return answer.StatusCode, text
 }

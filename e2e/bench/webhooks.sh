@@ -70,7 +70,8 @@ ask_at loop; refused loop 'context deadline exceeded'
 ask_at fine other; refused stranger 'failed to verify certificate'
 ask_at fine; soon k create configmap fine-again
 serve_things other False; unserved stranger 'hook.default.svc*failed to verify certificate'
-serve_things crt True; unserved loop '@(default:default has * requests under way|hook.default.svc*did not respond within)'
+# At a client's limit of requests in flight, the 429 has no body.
+serve_things crt True; unserved loop '@(TooManyRequests|hook.default.svc*did not respond within)'
 unserved slow 'hook.default.svc*did not respond within'
 k delete pod hook >/dev/null; refused dead 'no endpoints available'
 unserved dead 'no endpoints available*hook'
