@@ -44,6 +44,8 @@ mask() {
     # How long something took, when, and addresses of objects in the memory of etcdctl.
     s/"took":"[^"]*"/"took":T/; s/"Took" : "[^"]*"/"Took" : T/; s/took = \S+/took = T/; s/took: \S+/took: T/; s/took [0-9.]+[mµn]?s/took T/g;
     s/"ts":"[^"]*"/"ts":T/; s/"caller":"[^"]*"/"caller":C/; s/etcd-endpoints:\/\/0x[0-9a-f]+/etcd-endpoints:\/\/PTR/g;
+    # The port of the client, and the version of the server: minik8s has the API of etcd 3.6.
+    s/(LocalAddr: .[\d.]+):\d+/$1:PORT/; s/(version(?:" ?: ?"| ))3\.[67]\.\d+/$1V/gi;
     # What is left of a lease, in seconds: one may have gone by.
     s/remaining\(\d+s\)/remaining(N)/; s/"(ttl|TTL)":29\d/"$1":N/;
     # A member'"'"'s name, and its address for other members, which with minik8s is that of its API; its id, short or long.
