@@ -92,7 +92,8 @@ await "it is its group's" says 4321 k exec first -- stat -c %g /data
 await "the node says so" is nodes '{.items[0].status.volumesInUse[*]}' \
   "kubernetes.io/csi/dir.example.com^$(k get pvc data -o jsonpath='{.spec.volumeName}')"
 k patch pvc data -p '{"spec":{"resources":{"requests":{"storage":"2Gi"}}}}' >/dev/null
-await "it has grown" is pvc/data '{.status.capacity.storage}' 2Gi
+# Like the kubelet, the node reads the size of a mounted volume once a minute.
+patience=120 await "it has grown" is pvc/data '{.status.capacity.storage}' 2Gi
 delete pod first
 await "it is detached" gone volumeattachments
 pod second data "cat /data/file"
