@@ -125,13 +125,14 @@ impl Import<'_> {
 
     /// Imports `content`, which is the file or a copy of it, and returns the names of its images.
     async fn locally(&self, content: &Path) -> Result<Vec<String>> {
+        let has_image_store = super::has_image_store(self.data_dir)?;
         // Only a running cluster can map the owners of a layer's files for another user than root.
         ensure!(
             node::preflight::is_root() || self.data_dir.exists(),
             "there is no cluster in {}: check --name, with `minik8s dev ls`",
             self.data_dir.display()
         );
-        if !super::has_image_store(self.data_dir)? {
+        if !has_image_store {
             errln!(
                 "no node has run in {} yet; the images will be available to a node started with this --data-dir",
                 self.data_dir.display()
