@@ -4,6 +4,7 @@
 # step: ready && responds 200 /invoices
 # step: k exec postgres-0 -- psql -h /tmp -U app -d postgres -c "alter role app password 'Hs2fJ9aKe4'"
 # step: responds 500 /invoices
+# step: sleep 1 # Timestamps have whole seconds, and the whole repair can fit into that of the last failure.
 # step: k patch secret postgres -p '{"stringData":{"password":"Hs2fJ9aKe4"}}'
 # step: k rollout restart deployment/billing
 # step: k rollout status deployment/billing --timeout=30s
