@@ -45,8 +45,14 @@ pub struct Target {
 pub struct PodUsage {
     /// CPU in millicores and memory in bytes, by container.
     pub containers: HashMap<String, (f64, f64)>,
-    /// The start and the length of the measurement window.
-    pub window: Option<(Timestamp, SignedDuration)>,
+    pub window: Option<MetricWindow>,
+}
+
+/// The time over which a pod's usage was measured.
+#[derive(Clone, Copy, Debug)]
+pub struct MetricWindow {
+    pub start: Timestamp,
+    pub length: SignedDuration,
 }
 
 /// Metric values by object name, or the fetch error.

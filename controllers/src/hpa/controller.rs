@@ -21,7 +21,7 @@ use crate::{
         scale::{ScaleLookup, get_scale, versions_of},
         workqueue::WorkItem,
     },
-    hpa::{self, History, Input, PodUsage, Target},
+    hpa::{self, History, Input, MetricWindow, PodUsage, Target},
 };
 
 pub fn start(builder: &mut ControllerBuilder<'_>) {
@@ -239,9 +239,8 @@ impl HpaController {
     }
 }
 
-/// Returns the start and the length of a sample's measurement window.
-fn window(sample: &Value) -> Option<(Timestamp, SignedDuration)> {
+fn window(sample: &Value) -> Option<MetricWindow> {
     let end: Timestamp = sample["timestamp"].as_str()?.parse().ok()?;
     let length = SignedDuration::from_nanos(time::duration(sample["window"].as_str()?)?);
-    Some((end.checked_sub(length).ok()?, length))
+    Some(MetricWindow { start: end.checked_sub(length).ok()?, length })
 }

@@ -211,16 +211,23 @@ struct PodTarget {
 
 /// Returns whether a pod's CPU sample must be ignored because it reflects startup. A pod that became unready later
 /// still counts: it may be overloaded.
-fn is_initializing(pod: &Pod, used: &PodUsage, min_window: SignedDuration, now: Timestamp) -> bool {
+fn is_initializing(pod: &Pod, used: &PodUsage, now: Timestamp) -> bool {
     let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref()).map(|time| time.0);
     let (Some(started), Some(ready)) = (started, pod_util::ready_condition(pod)) else { return true };
     let transitioned_at = ready.last_transition_time.as_ref().map_or(started, |time| time.0);
     let is_unready = ready.status == "False";
     if now.duration_since(started) < CPU_INITIALIZATION_PERIOD {
-        is_unready || used.window.is_some_and(|(start, length)| start < transitioned_at || length < min_window)
+        is_unready || used.window.is_some_and(|window| window.start < transitioned_at)
     } else {
         is_unready && transitioned_at.duration_since(started) < INITIAL_READINESS_DELAY
     }
+}
+
+/// Returns whether metrics-server would have no CPU sample for a new pod yet.
+fn has_short_window(pod: &Pod, used: &PodUsage, now: Timestamp) -> bool {
+    let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
+    started.is_some_and(|started| now.duration_since(started.0) < CPU_INITIALIZATION_PERIOD)
+        && used.window.is_some_and(|window| window.length < MIN_CPU_WINDOW)
 }
 
 impl PodMetric<'_> {
@@ -228,16 +235,22 @@ impl PodMetric<'_> {
         let (mut totals, mut count, mut missing_metrics, mut unready) =
             (UsageTotals::default(), 0, Vec::new(), Vec::new());
         let is_cpu = matches!(self.source, MetricSource::Resource("cpu", _));
-        // The load that a new pod's short window shows is also in the long window of the pod that had it before.
-        let longest_window = used.values().filter_map(|used| used.window).map(|(_, length)| length).max();
-        let min_window = if longest_window >= Some(MIN_CPU_WINDOW) { MIN_CPU_WINDOW } else { SignedDuration::ZERO };
-        for pod in pods.iter().filter(|pod| pod_util::is_active(pod)) {
+        let pods = || pods.iter().filter(|pod| pod_util::is_active(pod));
+        let sample = |pod: &Pod| used.get(object::name(pod));
+        // The load that a new pod's short window shows is also in the long window of the pod that had it before. If all
+        // windows are short, nothing counts twice.
+        let has_long_window = pods().filter_map(|pod| sample(pod)?.window).any(|it| it.length >= MIN_CPU_WINDOW);
+        for pod in pods() {
             let pod_target = self.pod_target(pod)?;
-            let used = used.get(object::name(&**pod));
+            let used = sample(pod);
+            let cpu_sample = used.filter(|_| is_cpu);
             match used.and_then(|used| self.usage_of(used)) {
                 _ if pod_util::phase(pod) == "Pending" => unready.push(pod_target.desired),
                 None => missing_metrics.push(pod_target),
-                Some(_) if is_cpu && used.is_some_and(|used| is_initializing(pod, used, min_window, self.now)) => {
+                Some(_) if has_long_window && cpu_sample.is_some_and(|used| has_short_window(pod, used, self.now)) => {
+                    missing_metrics.push(pod_target)
+                }
+                Some(_) if cpu_sample.is_some_and(|used| is_initializing(pod, used, self.now)) => {
                     unready.push(pod_target.desired)
                 }
                 Some(usage) => {
@@ -377,13 +390,16 @@ impl PodMetric<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{at, running, time};
+    use crate::{
+        hpa::MetricWindow,
+        testing::{at, running, time},
+    };
 
     #[test]
     fn previously_ready_pod_is_not_initializing() {
         let is_initializing = |pod: &Pod, since: Option<i64>, now| {
-            let window = since.map(|since| (at(since), MIN_CPU_WINDOW));
-            is_initializing(pod, &PodUsage { window, ..PodUsage::default() }, MIN_CPU_WINDOW, at(now))
+            let window = since.map(|since| MetricWindow { start: at(since), length: MIN_CPU_WINDOW });
+            is_initializing(pod, &PodUsage { window, ..PodUsage::default() }, at(now))
         };
         // The pod started at 0. Columns: unready since, measured since, now, expected.
         for (unready, since, now, expected) in [

@@ -117,13 +117,18 @@ fn scales_with_cpu_usage() {
 }
 
 #[test]
-fn a_new_pods_short_window_does_not_count_the_load_twice() {
+fn a_new_pod_with_a_short_window_counts_as_one_without_metrics() {
     let hpa = autoscaler(json!({}));
-    for (window_seconds, expected) in [([15, 1, 1], 3), ([15, 15, 15], 5), ([1, 1, 1], 5)] {
-        let (pods, mut used) = pods(&[Some(125.0), Some(42.0), Some(42.0)]);
+    for (millicores, window_seconds, expected) in [
+        ([125.0, 42.0, 42.0], [15, 1, 1], 3),
+        ([125.0, 42.0, 42.0], [15, 15, 15], 5),
+        ([125.0, 42.0, 42.0], [1, 1, 1], 5),
+        ([40.0, 60.0, 60.0], [15, 1, 1], 3),
+    ] {
+        let (pods, mut used) = pods(&millicores.map(Some));
         for (pod, seconds) in pods.iter().zip(window_seconds) {
             let usage = used.get_mut(client::object::name(&**pod)).unwrap();
-            usage.window = Some((at(60 - seconds), SignedDuration::from_secs(seconds)));
+            usage.window = Some(MetricWindow { start: at(60 - seconds), length: SignedDuration::from_secs(seconds) });
         }
         let resource = ObjectRef::named(Resource::of::<Deployment>(), "default", "web");
         let target = Ok(Target { resource, resource_version: "7".into(), replicas: 3 });
@@ -138,7 +143,7 @@ fn a_new_pods_short_window_does_not_count_the_load_twice() {
         };
         let metric = &hpa.spec.metrics.as_ref().unwrap()[0];
         let proposal = replica_calculator::propose(&input, input.target.as_ref().ok().unwrap(), 0, metric).unwrap();
-        assert_eq!(proposal.replicas, expected, "{window_seconds:?}");
+        assert_eq!(proposal.replicas, expected, "{millicores:?} {window_seconds:?}");
     }
 }
 
