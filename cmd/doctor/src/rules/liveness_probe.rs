@@ -42,10 +42,7 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
                 && were_consecutive
                 && index.age(last) <= GRACE_SECONDS;
             if was_killed.is_some() || is_being_killed {
-                // Each run's first probe may come before the program listens, and the rate limit may drop the rest.
-                let is_refused = |it: &Event| Phrase::Refused.is_in(&it.message);
-                let answered = events().filter(|it| is_refused(event) && !is_refused(it) && it.count > event.count);
-                let event = answered.max_by_key(|it| it.count).unwrap_or(event);
+                let event = usual_failure(event, events());
                 let cause = format!("The {container} is killed because its {} probe fails", kind.to_lowercase());
                 let problem = Problem::of_pod(index, pod, cause)
                     .evidence(&event.message)
@@ -58,4 +55,17 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             }
         }
     }
+}
+
+/// Each run's first probe may come before the program listens, and the rate limit may drop the rest. So a refusal gives
+/// way to a more frequent failure, unless that had ended before the refusals began.
+fn usual_failure<'a>(latest: &'a Event, events: impl Iterator<Item = &'a Event>) -> &'a Event {
+    let is_refused = |event: &Event| Phrase::Refused.is_in(&event.message);
+    if !is_refused(latest) {
+        return latest;
+    }
+    events
+        .filter(|it| !is_refused(it) && it.count > latest.count && it.last_seen() >= latest.metadata.creation_timestamp)
+        .max_by_key(|it| it.count)
+        .unwrap_or(latest)
 }

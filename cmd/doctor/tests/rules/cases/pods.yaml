@@ -68,6 +68,22 @@
       count: 3
       message: "Liveness probe failed: connection refused"
   findings: ["liveness-probe .. statuscode: 400"]
+- name: a response from before the refusals does not explain them
+  objects:
+  - {Pod: {}, container: *live}
+  - Event:
+      metadata: {name: answered, creationTimestamp: 9s ago}
+      lastTimestamp: 7s ago
+      reason: Unhealthy
+      count: 6
+      message: "Liveness probe failed: HTTP probe failed with statuscode: 400"
+  - Event:
+      metadata: {name: refused, creationTimestamp: 5s ago}
+      lastTimestamp: 1s ago
+      reason: Unhealthy
+      count: 3
+      message: "Liveness probe failed: connection refused"
+  findings: ["liveness-probe .. connection refused"]
 - name: scattered liveness failures
   objects: [{Pod: {}, container: *live}, Event: *unhealthy]
 - name: a readiness probe may fail at first
