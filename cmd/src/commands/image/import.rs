@@ -126,10 +126,10 @@ impl Import<'_> {
     /// Imports `content`, which is the file or a copy of it, and returns the names of its images.
     async fn locally(&self, content: &Path) -> Result<Vec<String>> {
         let has_image_store = super::has_image_store(self.data_dir)?;
-        // Only a running cluster can map the owners of a layer's files for another user than root.
+        // Another user than root cannot set the owners of a layer's files, so cannot prepare a new directory.
         ensure!(
             node::preflight::is_root() || self.data_dir.exists(),
-            "there is no cluster in {}: check --name, with `minik8s dev ls`",
+            "there is no cluster in {}: check --name or --data-dir; `minik8s dev ls` lists the clusters",
             self.data_dir.display()
         );
         if !has_image_store {
