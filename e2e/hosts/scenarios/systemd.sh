@@ -3,7 +3,8 @@
 
 # Prints the limits and weights of the ceiling, the QoS classes, and the pod `guaranteed` and its container.
 cgroup_settings() {
-  grep -s . /sys/fs/cgroup/minik8s/vm-kubepods-????????/{.,burstable,besteffort,pod*,pod*/*}/{cpu.weight,cpu.max,memory.max}
+  grep -s . \
+    /sys/fs/cgroup/minik8s/vm-kubepods-????????/{.,burstable,besteffort,pod*,pod*/*}/{cpu.weight,cpu.max,memory.max}
 }
 
 check_pod_is_unchanged() { # EVENT
