@@ -2,9 +2,9 @@
 # tests by name. Uses the variables of ../suites.mk.
 .PHONY: debian-13-test
 
-$(E2E)/debian-13/root.img: e2e/hosts/rootfs.sh | suite-setup
+$(E2E)/debian-13/root.img: e2e/hosts/rootfs.sh e2e/debian-13/suite.mk | suite-setup
 	@.ci/packages mmdebstrap e2fsprogs
-	VARIANT=trixie PACKAGES='$(TEST_PACKAGES) git runc' e2e/hosts/rootfs.sh $(@D)
+	VARIANT=trixie PACKAGES='$(TEST_PACKAGES) git runc gcc libc6-dev' e2e/hosts/rootfs.sh $(@D)
 
 debian-13-test: $(SUITE_PREREQUISITE) tools test-build $(E2E)/debian-13/root.img
 	@.ci/packages qemu-system-x86
