@@ -33,8 +33,8 @@ pub use self::nginx_annotations::{
     Annotations, Auth, AuthServer, AuthUrl, BackendProtocol, Cookie, Cors, ForwardAuth, InvalidAnnotation, Limits,
     Redirect, SIGNIN_VARIABLES, Sources,
     access::{Access, BasicAuth, ClientAuth, UsersFormat, VerifyClient},
-    source_range,
     traffic::{Canary, RateLimits, TokenBucket},
+    values::source_range,
 };
 pub use self::{class_defaults::ClassDefaults, environment::Environment, middlewares::Middlewares};
 

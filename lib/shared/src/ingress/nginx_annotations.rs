@@ -5,15 +5,13 @@
 
 pub(super) mod access;
 pub(super) mod traffic;
+pub(super) mod values;
 
 use std::{borrow::Cow, collections::BTreeMap, fmt, net::IpAddr, time::Duration};
 
 use api::{
     net::{cidr::Cidr, middleware},
-    validation::{
-        names,
-        regex::{Budget, is_valid_pattern},
-    },
+    validation::{names, regex::Budget},
 };
 use client::Key;
 use http::{HeaderName, HeaderValue, Method, Uri, uri::PathAndQuery};
@@ -22,6 +20,11 @@ use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress};
 use self::{
     access::Access,
     traffic::{Canary, RateLimits},
+    values::{
+        Parsed, aliases, auth_method, auth_url, backend_protocol, boolean, forwarded_prefix, header_name, host, items,
+        list, origin, path, redirect, redirect_code, require, rewrite_target, same_site, seconds, signin, size,
+        source_range, switch, timeout, token,
+    },
 };
 use super::{
     ClassDefaults, Environment,
@@ -32,8 +35,6 @@ use super::{
 
 /// Nodes keep a copy of the annotations' values for each path. This allows 2,000 source ranges on 250 paths.
 const MAX_ANNOTATION_BYTES_TIMES_PATHS: usize = 8 << 20;
-/// Each variable of `auth-signin` expands to as much as a request's URI.
-const MAX_SIGNIN_VARIABLES: usize = 16;
 /// The limit in place of an invalid `proxy-body-size`: the default of ingress-nginx.
 const FALLBACK_BODY_SIZE: u64 = 1 << 20;
 
@@ -118,8 +119,6 @@ const OTHERS: &[&str] = &[
     "x-forwarded-prefix",
 ];
 
-/// Far more names than a site has.
-const MAX_ALIASES: usize = 64;
 /// Keeps a quoted entry within the size of an Event's message.
 const MAX_ENTRY_CHARS: usize = 100;
 
@@ -283,9 +282,6 @@ pub struct InvalidAnnotation {
     /// The first invalid entry of a list whose valid entries still apply.
     entry: Option<String>,
 }
-
-/// A parsed value, or the reason why it is invalid.
-type Parsed<T> = Result<T, &'static str>;
 
 impl Annotations {
     /// For a caller that needs neither the Middlewares nor the defaults of the class.
@@ -509,15 +505,6 @@ impl fmt::Display for InvalidAnnotation {
     }
 }
 
-/// Parses a CIDR or a single address.
-pub fn source_range(text: &str) -> Result<Cidr, &'static str> {
-    let range = match text.parse::<IpAddr>() {
-        Ok(ip) => Cidr::containing(ip, if ip.is_ipv4() { 32 } else { 128 }),
-        Err(_) => text.parse().ok(),
-    };
-    range.ok_or("must be addresses or networks, such as 192.0.2.1,10.0.0.0/8")
-}
-
 struct AnnotationReader<'i> {
     values: BTreeMap<&'i str, &'i str>,
     invalid: Vec<InvalidAnnotation>,
@@ -613,180 +600,6 @@ impl AnnotationReader<'_> {
             max_age_seconds: max_age.or_else(|| self.read("session-cookie-expires", seconds)),
         })
     }
-}
-
-fn auth_method(text: &str) -> Parsed<Method> {
-    [Method::GET, Method::HEAD, Method::POST]
-        .into_iter()
-        .find(|method| method == text)
-        .ok_or("must be GET, HEAD or POST")
-}
-
-fn same_site(text: &str) -> Parsed<&'static str> {
-    ["None", "Lax", "Strict"]
-        .into_iter()
-        .find(|value| value.eq_ignore_ascii_case(text))
-        .ok_or("must be None, Lax or Strict")
-}
-
-fn redirect_code(text: &str) -> Parsed<u16> {
-    text.parse().ok().filter(|code| (300..=308).contains(code)).ok_or("must be a status code from 300 to 308")
-}
-
-fn aliases(text: &str) -> Parsed<Vec<String>> {
-    let hosts: Vec<String> = items(text).flat_map(str::split_whitespace).map(str::to_lowercase).collect();
-    require(hosts.len() <= MAX_ALIASES, "has too many hosts").map(|()| hosts)
-}
-
-fn forwarded_prefix(text: &str) -> Parsed<String> {
-    let has_only_groups = text.split('$').skip(1).all(|rest| rest.starts_with(|next: char| next.is_ascii_digit()));
-    require(has_only_groups, "can have no variables other than $1 to $9")?;
-    require(text.bytes().all(|byte| byte.is_ascii_graphic()), "must be a path such as /app").map(|()| text.to_owned())
-}
-
-fn number(text: &str) -> Parsed<u32> {
-    text.parse().map_err(|_| "must be a whole number")
-}
-
-/// Checks only the syntax, because annotations are parsed far more often than nodes compile a pattern.
-fn regular_expression(text: &str) -> Parsed<String> {
-    let is_valid = text.len() <= Budget::MAX_PATTERN_BYTES && is_valid_pattern(text);
-    require(is_valid, "must be an RE2 regular expression").map(|()| text.to_owned())
-}
-
-fn rewrite_target(text: &str) -> Parsed<String> {
-    let is_url = text.starts_with("http://") || text.starts_with("https://");
-    require(!is_url, "must be a path: temporal-redirect takes a URL").map(|()| text.to_owned())
-}
-
-fn require(is_valid: bool, reason: &'static str) -> Parsed<()> {
-    if is_valid { Ok(()) } else { Err(reason) }
-}
-
-fn items(text: &str) -> impl Iterator<Item = &str> {
-    text.split(',').map(str::trim).filter(|item| !item.is_empty())
-}
-
-fn list<T>(text: &str, parse: fn(&str) -> Parsed<T>) -> Parsed<Vec<T>> {
-    items(text).map(parse).collect()
-}
-
-fn boolean(text: &str) -> Parsed<bool> {
-    match text.to_lowercase().as_str() {
-        "true" | "t" | "1" => Ok(true),
-        "false" | "f" | "0" => Ok(false),
-        _ => Err("must be true or false"),
-    }
-}
-
-fn switch(text: &str) -> Parsed<bool> {
-    require(matches!(text, "on" | "off"), "must be on or off").map(|()| text == "on")
-}
-
-fn seconds(text: &str) -> Parsed<u32> {
-    text.strip_suffix('s').unwrap_or(text).parse().map_err(|_| "must be a number of seconds")
-}
-
-fn timeout(text: &str) -> Parsed<Duration> {
-    let seconds = seconds(text)?;
-    require(seconds > 0, "must be a second or more").map(|()| Duration::from_secs(seconds.into()))
-}
-
-pub(super) fn size(text: &str) -> Parsed<u64> {
-    let text = text.to_lowercase();
-    let units = [("k", 1 << 10), ("m", 1 << 20), ("g", 1 << 30), ("", 1)];
-    let size = |(unit, bytes): (&str, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(bytes);
-    units.into_iter().find_map(size).ok_or("must be a size such as 512k, 8m or 1g, or 0 for no limit")
-}
-
-fn backend_protocol(text: &str) -> Parsed<BackendProtocol> {
-    let (is_grpc, is_tls) = match &*text.to_uppercase() {
-        "HTTP" | "AUTO_HTTP" => (false, false),
-        "HTTPS" => (false, true),
-        "GRPC" => (true, false),
-        "GRPCS" => (true, true),
-        _ => return Err("must be HTTP, HTTPS, GRPC or GRPCS"),
-    };
-    Ok(BackendProtocol { is_grpc, is_tls })
-}
-
-fn header_name(text: &str) -> Parsed<HeaderName> {
-    text.parse().map_err(|_| "has a name with a space or another character that HTTP does not allow there")
-}
-
-/// Parses the name of a header, method or cookie, preserving its case.
-fn token(text: &str) -> Parsed<String> {
-    header_name(text).map(|_| text.to_owned())
-}
-
-fn path(text: &str) -> Parsed<String> {
-    let is_path = text.starts_with('/') && !text.contains(';') && text.parse::<PathAndQuery>().is_ok();
-    require(is_path, "must be a path such as /app").map(|()| text.to_owned())
-}
-
-/// Parses `name[:port]`.
-fn name_and_port(text: &str) -> Option<(String, Option<u16>)> {
-    let (name, port) = match text.split_once(':') {
-        Some((name, port)) => (name, Some(port.parse().ok()?)),
-        None => (text, None),
-    };
-    let name = name.strip_suffix('.').unwrap_or(name).to_lowercase();
-    names::dns1123_subdomain(&name).is_empty().then_some((name, port))
-}
-
-fn host(text: &str) -> Parsed<String> {
-    name_and_port(text).map(|_| text.to_owned()).ok_or("must be a host such as app.example.com, without variables")
-}
-
-fn origin(text: &str) -> Parsed<String> {
-    let host = text.split_once("://").filter(|(scheme, _)| !scheme.contains('*'));
-    let is_origin = host.is_some_and(|(_, host)| name_and_port(host.strip_prefix("*.").unwrap_or(host)).is_some());
-    require(text == "*" || is_origin, "must be *, or origins such as https://example.com,https://*.example.org")?;
-    Ok(text.to_owned())
-}
-
-fn redirect(text: &str, code: u16) -> Parsed<Redirect> {
-    let base = text.strip_suffix("$request_uri");
-    let to = base.unwrap_or(text).parse().map_err(|_| "must be a URL")?;
-    Ok(Redirect { to, keeps_path: base.is_some(), code })
-}
-
-pub(super) fn auth_url(text: &str) -> Parsed<AuthUrl> {
-    const REASON: &str = "must be a URL of a service (http://NAME.NAMESPACE.svc:PORT/PATH), \
-                       or with $host or the host of an ingress; it can have no other variables";
-    let url: Uri = text.parse().map_err(|_| REASON)?;
-    let (is_tls, default_port) = match url.scheme_str() {
-        Some("http") => (false, 80),
-        Some("https") => (true, 443),
-        _ => return Err(REASON),
-    };
-    let authority = url.authority().ok_or(REASON)?.as_str();
-    let path = format!("{}{}", url.path(), url.query().map(|query| format!("?{query}")).unwrap_or_default());
-    require(!path.contains('$'), REASON)?;
-    let path = path.parse().map_err(|_| REASON)?;
-    if ["$host", "$http_host"].contains(&authority) {
-        return Ok(AuthUrl { server: AuthServer::OwnHost, is_tls, host: None, path });
-    }
-    let (name, port) = name_and_port(authority).ok_or(REASON)?;
-    let (labels, port): (Vec<&str>, u16) = (name.split('.').collect(), port.unwrap_or(default_port));
-    let server = match labels[..] {
-        // Of the long names, only `cluster.local` is recognized. With another cluster domain, write
-        // `NAME.NAMESPACE.svc`, because the long name cannot be told from an Ingress host.
-        [name, namespace, "svc"] | [name, namespace, "svc", "cluster", "local"] => {
-            AuthServer::Service(Key::new(namespace, name), port)
-        }
-        [_, _, ..] if port == default_port && name.parse::<IpAddr>().is_err() => AuthServer::Host(name.clone()),
-        _ => return Err(REASON),
-    };
-    Ok(AuthUrl { server, is_tls, host: Some(authority.parse().map_err(|_| REASON)?), path })
-}
-
-fn signin(text: &str) -> Parsed<String> {
-    require(text.bytes().all(|byte| byte.is_ascii_graphic()), "must be a URL")?;
-    require(text.matches('$').count() <= MAX_SIGNIN_VARIABLES, "has too many variables")?;
-    let is_known = |rest: &str| SIGNIN_VARIABLES.iter().any(|name| rest.starts_with(name));
-    let reason = "can have only $scheme, $host, $http_host, $request_method, $request_uri and $escaped_request_uri";
-    require(text.split('$').skip(1).all(is_known), reason).map(|()| text.to_owned())
 }
 
 #[cfg(test)]

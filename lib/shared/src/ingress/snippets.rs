@@ -14,7 +14,7 @@ use super::{
         AccessRule, Block, Edits, HeaderChange, HeaderMode, RewriteFlag, Step, Template, escape_pattern, quote,
         variable_header,
     },
-    nginx_annotations::{size, source_range},
+    nginx_annotations::values::{size, source_range},
 };
 use crate::foreign::matches;
 

@@ -15,7 +15,7 @@ use super::headers;
 use crate::ingress::{
     Annotations, Auth, AuthServer, AuthUrl, BasicAuth, ForwardAuth, RateLimits, TokenBucket, UsersFormat,
     edits::{AccessRule, Block, Step, escape_pattern, quote},
-    nginx_annotations::{access::challenge, auth_url},
+    nginx_annotations::{access::challenge, values::auth_url},
     source_range,
 };
 

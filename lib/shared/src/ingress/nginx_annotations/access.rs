@@ -4,7 +4,10 @@ use api::validation::names;
 use client::Key;
 use http::{HeaderName, HeaderValue, Uri};
 
-use super::{AnnotationReader, Parsed, number, regular_expression, require};
+use super::{
+    AnnotationReader,
+    values::{Parsed, number, regular_expression, require},
+};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Access {

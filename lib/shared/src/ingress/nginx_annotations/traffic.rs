@@ -6,7 +6,8 @@ use api::net::cidr::Cidr;
 use http::HeaderName;
 
 use super::{
-    AnnotationReader, OTHERS, boolean, header_name, list, number, regular_expression, require, source_range, token,
+    AnnotationReader, OTHERS,
+    values::{boolean, header_name, list, number, regular_expression, require, source_range, token},
 };
 
 const DEFAULT_BURST_MULTIPLIER: u32 = 5;
