@@ -209,14 +209,21 @@ struct PodTarget {
     fallback: f64,
 }
 
+fn start_time(pod: &Pod) -> Option<Timestamp> {
+    Some(pod.status.as_ref()?.start_time.as_ref()?.0)
+}
+
+fn is_new(pod: &Pod, now: Timestamp) -> bool {
+    start_time(pod).is_some_and(|started| now.duration_since(started) < CPU_INITIALIZATION_PERIOD)
+}
+
 /// Returns whether a pod's CPU sample must be ignored because it reflects startup. A pod that became unready later
 /// still counts: it may be overloaded.
 fn is_initializing(pod: &Pod, used: &PodUsage, now: Timestamp) -> bool {
-    let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref()).map(|time| time.0);
-    let (Some(started), Some(ready)) = (started, pod_util::ready_condition(pod)) else { return true };
+    let (Some(started), Some(ready)) = (start_time(pod), pod_util::ready_condition(pod)) else { return true };
     let transitioned_at = ready.last_transition_time.as_ref().map_or(started, |time| time.0);
     let is_unready = ready.status == "False";
-    if now.duration_since(started) < CPU_INITIALIZATION_PERIOD {
+    if is_new(pod, now) {
         is_unready || used.window.is_some_and(|window| window.start < transitioned_at)
     } else {
         is_unready && transitioned_at.duration_since(started) < INITIAL_READINESS_DELAY
@@ -225,9 +232,7 @@ fn is_initializing(pod: &Pod, used: &PodUsage, now: Timestamp) -> bool {
 
 /// Returns whether metrics-server would have no CPU sample for a new pod yet.
 fn has_short_window(pod: &Pod, used: &PodUsage, now: Timestamp) -> bool {
-    let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
-    started.is_some_and(|started| now.duration_since(started.0) < CPU_INITIALIZATION_PERIOD)
-        && used.window.is_some_and(|window| window.length < MIN_CPU_WINDOW)
+    is_new(pod, now) && used.window.is_some_and(|window| window.length < MIN_CPU_WINDOW)
 }
 
 impl PodMetric<'_> {
