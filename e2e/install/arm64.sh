@@ -39,6 +39,7 @@ build_disk() {
 export PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 mount -t proc proc /proc; mount -t sysfs sysfs /sys; mount -t cgroup2 cgroup2 /sys/fs/cgroup
 mount -t devtmpfs dev /dev; mount -t tmpfs run /run
+ln -s /proc/self/fd /dev/fd; ln -s fd/0 /dev/stdin; ln -s fd/1 /dev/stdout; ln -s fd/2 /dev/stderr
 modprobe virtio_net; hostname vm
 ip link set lo up; ip link set eth0 up; ip addr add $NODE_IP/24 dev eth0; ip route add default via $GATEWAY
 minik8s version; minik8s check
