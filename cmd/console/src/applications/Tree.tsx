@@ -30,7 +30,7 @@ export function Tree({ application, narrow }: { application: Application; narrow
       nodes.filter(({ id }) => from.children?.includes(id)).map((to) => edge(from, to, narrow)),
     );
   return (
-    <div class="tree" style={{ height }}>
+    <div class="tree" style={{ height: `${height}px` }}>
       <svg class="edges" viewBox={`0 0 100 ${height}`} preserveAspectRatio="none" aria-hidden="true">
         <path d={edges(nodes.filter(({ broken }) => !broken)).join("")} />
         <path class="broken" d={edges(nodes.filter(({ broken }) => broken)).join("")} />
@@ -47,7 +47,7 @@ function NodeBox({ node: { ref, detail, tone, more, x, y, width }, owner }: { no
   return (
     <div
       class="node"
-      style={{ left: `${x}%`, width: `${width}%`, top: y }}
+      style={{ left: `${x}%`, width: `${width}%`, top: `${y}px` }}
       title={more ? undefined : `${ref.kind} ${ref.name}\n${detail}`}
     >
       <span class={`tile ${tone ?? "accent"}`} role="img" aria-label={ref.kind}>

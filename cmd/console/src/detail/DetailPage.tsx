@@ -22,7 +22,7 @@ export function DetailPage({ resource, namespace, name }: { resource: Resource; 
   const live = useObject(resource, namespace, name);
   const wantsLogs = useParam("tab")[0] === "logs" && resource.id === "pods";
   // A deleted object stays on screen, with its logs and any unsaved text.
-  const last = useRef<KubeObject>();
+  const last = useRef<KubeObject>(undefined);
   last.current = live.data ?? last.current;
   if (last.current) return <Detail resource={resource} object={last.current} deleted={live.data === null} />;
   return (

@@ -23,7 +23,7 @@ interface Props {
 export function CodeEditor(props: Props) {
   const { text, readOnly = false, field, hidden } = props;
   const parent = useRef<HTMLDivElement>(null);
-  const view = useRef<EditorView>();
+  const view = useRef<EditorView>(undefined);
   const latest = useLatest(props);
 
   useLayoutEffect(() => {

@@ -49,7 +49,12 @@ export function RowTable({ id, label, columns, rows, unfiltered }: Props) {
         </div>
         <div role="rowgroup" style={style}>
           {visible.map((row, index) => (
-            <div key={qualifiedName(row.metadata)} role="row" aria-rowindex={start + index + 2} style={{ height }}>
+            <div
+              key={qualifiedName(row.metadata)}
+              role="row"
+              aria-rowindex={start + index + 2}
+              style={{ height: `${height}px` }}
+            >
               {columns.map((column) => {
                 const text = cellText(row, column, now);
                 const { namespace = [], name } = row.metadata;

@@ -32,7 +32,8 @@ export function useVirtual<T>(items: T[], heightOf: (item: T) => number) {
   const top = Math.max(0, Math.min(view.top, height - view.height));
   const start = countBelow(bottoms, top - OVERSCAN_PX);
   const end = countBelow(bottoms, top + view.height + OVERSCAN_PX) + 1;
-  return { ref, start, visible: items.slice(start, end), style: { height, paddingTop: bottoms[start - 1] ?? 0 } };
+  const style = { height: `${height}px`, paddingTop: `${bottoms[start - 1] ?? 0}px` };
+  return { ref, start, visible: items.slice(start, end), style };
 }
 
 function countBelow(sorted: number[], limit: number): number {
