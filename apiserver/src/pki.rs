@@ -270,7 +270,7 @@ impl Pki {
 
     fn listener_config(&self, client_auth: ClientAuthMode) -> Result<rustls::ServerConfig, Error> {
         let tls_error = |e: &dyn std::fmt::Display| Error::Tls { problem: e.to_string() };
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(utils::tls::provider());
         let mut roots = rustls::RootCertStore::empty();
         for ca in self.trusted() {
             roots.add(ca.der.clone()).map_err(|e| tls_error(&e))?;
@@ -322,9 +322,7 @@ impl Pki {
         }
         let certificate = parse_certificate(&self.kubelet_client.certificate).map_err(|e| tls_error(&e))?;
         let key = PrivateKeyDer::from_pem_slice(self.kubelet_client.key.as_bytes()).map_err(|e| tls_error(&e))?;
-        let mut config = rustls::ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
-            .with_safe_default_protocol_versions()
-            .map_err(|e| tls_error(&e))?
+        let mut config = utils::tls::client_builder()
             .with_root_certificates(roots)
             .with_client_auth_cert(vec![certificate], key)
             .map_err(|e| tls_error(&e))?;
@@ -710,7 +708,7 @@ mod tests {
         let pki = Pki::load(&inputs(dir.path(), &["10.85.0.1"], None, NOW)).unwrap();
         let mut roots = rustls::RootCertStore::empty();
         roots.add(pki.ca.der.clone()).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(utils::tls::provider());
         let verifier =
             rustls::client::WebPkiServerVerifier::builder_with_provider(roots.into(), provider).build().unwrap();
         let now = rustls::pki_types::UnixTime::since_unix_epoch(Duration::from_secs(NOW as u64));

@@ -198,10 +198,7 @@ fn with_runtime<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Res
 }
 
 fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    // All TLS in the process uses this crypto provider. A second provider would make rustls panic.
-    if rustls::crypto::ring::default_provider().install_default().is_err() {
-        anyhow::bail!("another TLS provider was installed first");
-    }
+    utils::tls::install_provider();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .on_thread_park(allocator::purge::flush_cache_if_due)
         .enable_all()

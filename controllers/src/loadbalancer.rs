@@ -306,7 +306,7 @@ fn status_write(input: &Input<'_>) -> Option<Write> {
     if input.owns_addresses {
         let pool_addresses: Vec<String> = input.allocations.values().flatten().map(IpAddr::to_string).collect();
         let from_pool = condition(FROM_POOL_CONDITION, "True", "Allocated", pool_addresses.join(","));
-        set_condition(&mut conditions, FROM_POOL_CONDITION, Some(from_pool).filter(|_| !pool_addresses.is_empty()));
+        set_condition(&mut conditions, FROM_POOL_CONDITION, (!pool_addresses.is_empty()).then_some(from_pool));
         let terms = sharing::terms(service).filter(|_| !pool_addresses.is_empty());
         let shared = terms.map(|terms| condition(sharing::CONDITION, "True", "Allowed", terms));
         set_condition(&mut conditions, sharing::CONDITION, shared);

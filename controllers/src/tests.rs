@@ -252,7 +252,7 @@ async fn unresponsive_node_is_evicted_and_recovers() {
     client.create(&pod).await.expect("a pod");
     let lease_client = client.clone();
     tasks.spawn(async move {
-        for beat in 0.. {
+        for beat in 0..i64::MAX {
             let spec = json!({ "spec": { "renewTime": MicroTime(at(beat)) } });
             let _ = lease_client.patch::<Lease>("kube-node-lease", "a", &Patch::Merge(spec)).await;
             tokio::time::sleep(GRACE / 10).await;

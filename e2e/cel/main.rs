@@ -48,7 +48,7 @@ struct Args {
 async fn main() -> Result<ExitCode> {
     let args = Args::parse();
     // reqwest needs a crypto provider even without TLS.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    utils::tls::install_provider();
     let expressions: Vec<_> = expressions(&args).into_iter().enumerate().collect();
     let (ours, theirs) =
         tokio::join!(observe(&args.ours, &args, &expressions), observe(&args.theirs, &args, &expressions));

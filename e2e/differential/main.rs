@@ -118,7 +118,7 @@ enum Keep {
 async fn main() -> Result<ExitCode> {
     let args = Args::parse();
     // reqwest needs a crypto provider even without TLS.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    utils::tls::install_provider();
     let connect = |socket: &Path| Cluster::connect(socket, args.user.as_deref()).map(Arc::new);
     let ours = connect(&args.ours)?;
     let theirs = args.theirs.as_deref().map(connect).transpose()?;

@@ -25,7 +25,7 @@ pub struct Api {
 impl Api {
     pub fn new(host: &Host, kubeconfig: &Path) -> Result<Api> {
         // Installing the crypto provider fails harmlessly if it is already installed.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         let config: Value = serde_saphyr::from_str(&fs::read_to_string(kubeconfig).context("read the kubeconfig")?)?;
         let decode = |value: &Value| BASE64_STANDARD.decode(text(value));
         let ca = decode(&config["clusters"][0]["cluster"]["certificate-authority-data"])?;

@@ -1,7 +1,7 @@
 // kubectl and Helm for `make dev` and the tests. As one module, they share most compiled packages.
 module minik8s/e2e/tools
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	helm.sh/helm/v4/cmd/helm

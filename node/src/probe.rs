@@ -175,7 +175,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_attempts_count_from_the_second_period_on() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         // Accepts connections but never responds.
         let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
         let port = silent.local_addr().expect("an address").port();
@@ -215,7 +215,7 @@ mod tests {
     }
 
     async fn first_report(spec: ProbeSpec, runtime: Arc<dyn ContainerRuntime>) -> Report {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         let (reports, mut received) = mpsc::channel(1);
         let prober = tokio::spawn(run(Box::new(spec), runtime, reports));
         let report = tokio::time::timeout(Duration::from_secs(60), received.recv()).await;

@@ -205,7 +205,7 @@ impl Store {
         let is_inline = matches!(backend, Backend::Embedded(_));
         let store = Store { inline_notify: is_inline.then(|| inline_notify.clone()), ..self.clone() };
         let work = async move {
-            let Backend::Embedded(runner) = backend else { return std::future::pending::<Infallible>().await };
+            let Backend::Embedded(runner) = backend else { std::future::pending::<Infallible>().await };
             let mut next_wait = None;
             loop {
                 match next_wait {

@@ -37,7 +37,7 @@ impl Pki {
         let key_file = PemFile::read("tls-private-key-file", &files.tls_private_key)?;
         let key = PrivateKeyDer::from_pem_slice(key_file.text.as_bytes());
         let key = key.map_err(|_| key_file.error("the file contains no private key in PEM format"))?;
-        let mut config = ServerConfig::builder()
+        let mut config = utils::tls::server_builder()
             .with_client_cert_verifier(verifier)
             .with_single_cert(certificate.certificates()?, key)
             .map_err(|error| key_file.error(error))?;
@@ -80,7 +80,10 @@ impl<'a> PemFile<'a> {
         for certificate in self.certificates()? {
             roots.add(certificate).map_err(|error| self.error(error))?;
         }
-        WebPkiClientVerifier::builder(roots.into()).allow_unauthenticated().build().map_err(|error| self.error(error))
+        WebPkiClientVerifier::builder_with_provider(roots.into(), utils::tls::provider().into())
+            .allow_unauthenticated()
+            .build()
+            .map_err(|error| self.error(error))
     }
 
     /// Checks that the file holds `key` and no other. Certificates, public keys and private keys all embed the public

@@ -2,7 +2,7 @@
 
 use api::cluster_api::paths;
 use base64::{Engine, prelude::BASE64_STANDARD};
-use rustls::{ClientConfig, ServerConfig};
+use rustls::ClientConfig;
 
 use super::*;
 use crate::util::{self, clock};
@@ -32,7 +32,7 @@ pub async fn tls(
     use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(cluster.server.app.pki().ca_pem.as_bytes()).unwrap()).unwrap();
-    let builder = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+    let builder = ClientConfig::builder_with_provider(utils::tls::provider().into());
     let builder = builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
     let mut config = match leaf {
         None => builder.with_no_client_auth(),
@@ -207,9 +207,7 @@ fn serve_http(io: impl hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'stat
 
 pub fn acceptor(leaf: &pki::Leaf) -> tokio_rustls::TlsAcceptor {
     use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
-    let config = ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
-        .with_safe_default_protocol_versions()
-        .unwrap()
+    let config = utils::tls::server_builder()
         .with_no_client_auth()
         .with_single_cert(
             vec![CertificateDer::from_pem_slice(leaf.certificate.as_bytes()).unwrap()],

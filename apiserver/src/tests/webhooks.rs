@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
-use rustls::{ServerConfig, pki_types::PrivateKeyDer};
+use rustls::pki_types::PrivateKeyDer;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
@@ -36,7 +36,7 @@ pub async fn respond<F: Future<Output = Response<Body>> + Send + 'static>(
     let generated = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
     let key = PrivateKeyDer::try_from(generated.signing_key.serialize_der()).unwrap();
     let config =
-        ServerConfig::builder().with_no_client_auth().with_single_cert(vec![generated.cert.der().clone()], key);
+        utils::tls::server_builder().with_no_client_auth().with_single_cert(vec![generated.cert.der().clone()], key);
     let (acceptor, listener) =
         (TlsAcceptor::from(Arc::new(config.unwrap())), TcpListener::bind("127.0.0.1:0").await.unwrap());
     let url = format!("https://{}/review", listener.local_addr().unwrap());

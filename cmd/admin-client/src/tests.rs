@@ -38,7 +38,7 @@ impl Server {
     /// Responds with `statuses` in turn, and then with 200.
     async fn start(statuses: &'static [u16], body: Value) -> Server {
         let key = CERTIFICATE.signing_key.serialize_der().try_into().unwrap();
-        let tls = rustls::ServerConfig::builder()
+        let tls = utils::tls::server_builder()
             .with_no_client_auth()
             .with_single_cert(vec![CERTIFICATE.cert.der().clone()], key);
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(tls.unwrap()));

@@ -356,7 +356,7 @@ mod tests {
     }
 
     fn config(data_dir: &Path, bind: SocketAddr, etcd: EtcdListen) -> Config {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         Config {
             cluster_name: "minik8s".to_owned(),
             node: None,

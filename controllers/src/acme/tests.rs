@@ -321,7 +321,7 @@ fn parses_and_bounds_retry_after() {
 
 #[tokio::test]
 async fn keeps_retry_after_of_error_responses() {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    utils::tls::install_provider();
     let config = Config::new("admin@a.test", "https://ca.invalid/dir").expect("a config");
     for (status, body, is_problem) in [(429_u16, r#"{"detail": "slow down"}"#, true), (503, "<html>", false)] {
         let retry_after = Arc::new(AtomicI64::new(0));

@@ -81,7 +81,7 @@ fn reconcile_with_ips(
             owners: &owners,
         },
         valid_certificates: &valid_refs,
-        service: &|_, name| Some(Arc::clone(&web)).filter(|_| name == "web"),
+        service: &|_, name| (name == "web").then(|| Arc::clone(&web)),
         now: at(0),
     };
     plan(&input)
@@ -261,7 +261,7 @@ fn policy_status_lists_ancestors() {
         (true, "odd", "!Accepted:NoValidCACertificate !ResolvedRefs:InvalidKind"),
         (true, "idle", ""),
     ] {
-        let valid_refs = Some(ca.clone()).filter(|_| is_ca_valid);
+        let valid_refs = is_ca_valid.then(|| ca.clone());
         let status = status_of(&reconcile(&manifests, &[], valid_refs.as_slice()), name);
         assert_eq!(summarize(&status["ancestors"][0]["conditions"]), expected, "{name}");
         assert!(expected.is_empty() || status["ancestors"][0]["ancestorRef"]["name"] == "g");

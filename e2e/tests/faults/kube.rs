@@ -46,7 +46,7 @@ impl Credentials {
     /// Creates a client with its own connection pool.
     pub fn client(&self, protocol: Protocol) -> Result<Client> {
         // Installing the crypto provider fails harmlessly if it is already installed.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         let client = Client::builder()
             .tls_certs_only(reqwest::Certificate::from_pem_bundle(&self.ca)?)
             .identity(reqwest::Identity::from_pem(&self.identity)?)

@@ -60,7 +60,7 @@ fn wait_curl(cluster: &Cluster, pod: &str, curl_args: &str, should_succeed: bool
     cluster.wait(&format!("{pod} calls {curl_args}: {should_succeed}"), seconds(30), || {
         let line = format!("curl -gsf -m 1 {curl_args}");
         let response = cluster.kubectl(&["exec", pod, "--", "sh", "-c", &line]).ok();
-        Ok(Some(response.clone().unwrap_or_default()).filter(|_| response.is_some() == should_succeed))
+        Ok((response.is_some() == should_succeed).then(|| response.unwrap_or_default()))
     })
 }
 

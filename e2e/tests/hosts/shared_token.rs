@@ -16,7 +16,7 @@ use e2e::{
 };
 use nix::sched::{CloneFlags, setns};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
-use rustls::{ServerConfig, ServerConnection, StreamOwned, pki_types::PrivateKeyDer};
+use rustls::{ServerConnection, StreamOwned, pki_types::PrivateKeyDer};
 
 const AGENT_JOINED: &str = "hollow nodes are joining";
 
@@ -96,8 +96,7 @@ fn mock_server(cluster: &Cluster, address: &str, header: &str, first_ca: &str) -
     ca.distinguished_name.push(DnType::CommonName, "mock");
     let (ca, key) = (CertifiedIssuer::self_signed(ca, KeyPair::generate()?)?, KeyPair::generate()?);
     let certificate = CertificateParams::new([address.to_owned()])?.signed_by(&key, &ca)?;
-    let config = ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
-        .with_safe_default_protocol_versions()?
+    let config = utils::tls::server_builder()
         .with_no_client_auth()
         .with_single_cert(vec![certificate.der().clone()], PrivateKeyDer::Pkcs8(key.serialize_der().into()))?;
     let (config, body) = (Arc::new(config), format!("{first_ca}{}", ca.pem()));

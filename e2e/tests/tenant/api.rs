@@ -59,7 +59,7 @@ impl Resource {
 impl Api {
     pub fn admin(cluster: &Cluster) -> Result<Api> {
         // Installing the crypto provider fails harmlessly if it is already installed.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         let ca = "-o=jsonpath={.clusters[0].cluster.certificate-authority-data}";
         let ca = BASE64_STANDARD.decode(cluster.kubectl(&["config", "view", "--raw", ca])?)?;
         let ca = Certificate::from_pem_bundle(&ca)?;

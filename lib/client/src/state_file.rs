@@ -125,7 +125,7 @@ impl Inner {
 }
 
 fn header(json: &[u8]) -> String {
-    format!("{FORMAT} {:x}\n", Sha256::digest(json))
+    format!("{FORMAT} {}\n", hex::encode(Sha256::digest(json)))
 }
 
 /// A buffer that refuses to grow beyond a size.

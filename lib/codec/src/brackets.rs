@@ -114,8 +114,8 @@ fn prefix_parity(bits: u64) -> u64 {
 #[inline(always)]
 fn positions(block: &Block, byte: u8, set_bits: u8) -> u64 {
     block.as_chunks::<16>().0.iter().rev().fold(0, |mask, lane| {
-        let equal = (u8x16::new(*lane) | u8x16::splat(set_bits)).cmp_eq(u8x16::splat(byte));
-        mask << 16 | u64::from(equal.move_mask() as u16)
+        let equal = (u8x16::from_array(*lane) | u8x16::splat(set_bits)).simd_eq(u8x16::splat(byte));
+        mask << 16 | u64::from(equal.to_bitmask())
     })
 }
 

@@ -96,7 +96,7 @@ pub fn common_prefix_len(lhs: &[u8], rhs: &[u8], needed: usize) -> usize {
     let mut length = 0;
     for (lhs, rhs) in lhs.as_chunks::<32>().0.iter().zip(rhs.as_chunks::<32>().0) {
         let (lhs, rhs) = (lhs.as_chunks().0, rhs.as_chunks().0);
-        let lane = |index: usize| u8x16::new(lhs[index]).cmp_eq(u8x16::new(rhs[index])).move_mask() as u32;
+        let lane = |index: usize| u8x16::from_array(lhs[index]).simd_eq(u8x16::from_array(rhs[index])).to_bitmask();
         let equal = lane(0) | lane(1) << 16;
         if equal != u32::MAX {
             return length + equal.trailing_ones() as usize;

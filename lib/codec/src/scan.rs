@@ -254,8 +254,8 @@ fn plain_len(text: &[u8]) -> usize {
 /// Returns a bit for each quote and backslash.
 #[inline(always)]
 fn delimiters(lane: &[u8; 16]) -> u32 {
-    let lane = u8x16::new(*lane);
-    (lane.cmp_eq(u8x16::splat(b'"')) | lane.cmp_eq(u8x16::splat(b'\\'))).move_mask() as u32
+    let lane = u8x16::from_array(*lane);
+    (lane.simd_eq(u8x16::splat(b'"')) | lane.simd_eq(u8x16::splat(b'\\'))).to_bitmask()
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ async fn loopback_and_listed_hosts_bypass_the_proxy() {
         std::env::set_var("HTTPS_PROXY", format!("user:secret@{proxy}"));
         std::env::set_var("NO_PROXY", "listed.test");
     }
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    utils::tls::install_provider();
     let builder = http_client::builder().tls_danger_accept_invalid_certs(true);
     let client = builder.resolve("listed.test", origin).resolve("other.test", origin).build().unwrap();
     for (host, expected) in

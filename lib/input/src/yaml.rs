@@ -73,8 +73,8 @@ fn parse(text: &str) -> Result<(Vec<Node>, Option<Error>), Error> {
     let mut documents = Vec::new();
     loop {
         match builder.next()? {
-            (Event::StreamEnd, _) => return Ok((documents, builder.first_duplicate_key)),
-            (Event::StreamStart | Event::DocumentStart(..) | Event::DocumentEnd, _) => {
+            (Event::StreamEnd { .. }, _) => return Ok((documents, builder.first_duplicate_key)),
+            (Event::StreamStart { .. } | Event::DocumentStart { .. } | Event::DocumentEnd { .. }, _) => {
                 builder.anchors.clear();
                 builder.node_count = 0;
             }
@@ -118,7 +118,7 @@ impl<'a> Builder<'a> {
         match self.parser.next_event() {
             Some(Ok((event, span))) => Ok((event, span.start.line())),
             Some(Err(error)) => Err(syntax_error(self.text, &error)),
-            None => Ok((Event::StreamEnd, 0)),
+            None => Ok((Event::stream_end(), 0)),
         }
     }
 
@@ -129,14 +129,16 @@ impl<'a> Builder<'a> {
             return Err(Cause::TooManyNodes(MAX_NODES).at_line(line));
         }
         let (anchor, (content, size)) = match event {
-            Event::Alias(anchor) => return self.alias(anchor, depth).map_err(|cause| cause.at_line(line)),
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::Alias { anchor_id: anchor, .. } => {
+                return self.alias(anchor, depth).map_err(|cause| cause.at_line(line));
+            }
+            Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
                 let content = scalar_content(&text, style, tag.as_deref()).map_err(|cause| cause.at_line(line))?;
                 (anchor, (content, Size { nodes: 1, bytes: text.len(), depth: 0 }))
             }
             _ if depth >= MAX_DEPTH => return Err(Cause::TooDeep(MAX_DEPTH).at_line(line)),
-            Event::SequenceStart(_, anchor, _) => (anchor, self.list(depth + 1)?),
-            Event::MappingStart(_, anchor, _) => (anchor, self.map(depth + 1)?),
+            Event::SequenceStart { anchor_id, .. } => (anchor_id, self.list(depth + 1)?),
+            Event::MappingStart { anchor_id, .. } => (anchor_id, self.map(depth + 1)?),
             _ => return Err(Cause::Syntax("a value is missing".to_owned()).at_line(line)),
         };
         let node = Node { line, content };
@@ -160,7 +162,7 @@ impl<'a> Builder<'a> {
         let (mut items, mut size) = (Vec::new(), Size::EMPTY_COLLECTION);
         loop {
             let (event, line) = self.next()?;
-            if matches!(event, Event::SequenceEnd) {
+            if matches!(event, Event::SequenceEnd { .. }) {
                 return Ok((Content::List(items.into()), size));
             }
             let (item, item_size) = self.node(event, line, depth)?;
@@ -173,10 +175,11 @@ impl<'a> Builder<'a> {
         let (mut entries, mut merged, mut size) = (Vec::new(), Vec::new(), Size::EMPTY_COLLECTION);
         loop {
             let (event, key_line) = self.next()?;
-            if matches!(event, Event::MappingEnd) {
+            if matches!(event, Event::MappingEnd { .. }) {
                 return Ok((Content::Map(self.deduplicate(&entries, &merged).into()), size));
             }
-            let is_merge = matches!(&event, Event::Scalar(text, ScalarStyle::Plain, ..) if text == "<<");
+            let is_merge =
+                matches!(&event, Event::Scalar { value, style: ScalarStyle::Plain { .. }, .. } if value == "<<");
             let (key, key_size) = self.node(event, key_line, depth)?;
             if !matches!(key.content, Content::Scalar(..)) {
                 return Err(
@@ -228,7 +231,7 @@ impl<'a> Builder<'a> {
 fn scalar_content(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Content, Cause> {
     let standard_tag = tag.and_then(|tag| tag.suffix_in_namespace("tag:yaml.org,2002:"));
     let scalar = match standard_tag.as_deref() {
-        None if tag.is_none() && style == ScalarStyle::Plain => scalar::resolve(text),
+        None if tag.is_none() && matches!(style, ScalarStyle::Plain { .. }) => scalar::resolve(text),
         Some("binary") => {
             let base64: String = text.split_ascii_whitespace().collect();
             let decoded = BASE64_STANDARD.decode(base64).ok().and_then(|bytes| String::from_utf8(bytes).ok());

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use p521::ecdsa::{Signature, VerifyingKey, signature::hazmat::PrehashVerifier};
 use rustls::{
     SignatureScheme,
-    crypto::{WebPkiSupportedAlgorithms, ring},
+    crypto::WebPkiSupportedAlgorithms,
     pki_types::{AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm, alg_id},
 };
 use sha2::{Digest, Sha256, Sha384, Sha512};
@@ -20,7 +20,7 @@ const FOR_CERTIFICATES: Algorithms = &[&P521::Sha256, &P521::Sha384, &P521::Sha5
 const FOR_HANDSHAKES: Algorithms = &[&P521::Sha512];
 
 pub(crate) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
-    let ring = ring::default_provider().signature_verification_algorithms;
+    let ring = utils::tls::provider().signature_verification_algorithms;
     let scheme = (SignatureScheme::ECDSA_NISTP521_SHA512, FOR_HANDSHAKES);
     WebPkiSupportedAlgorithms {
         all: ring.all.iter().chain(FOR_CERTIFICATES).copied().collect::<Vec<_>>().leak(),

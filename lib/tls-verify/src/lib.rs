@@ -97,7 +97,7 @@ impl Verifier {
 
     /// Starts a client configuration that uses this verifier.
     pub fn into_config(self) -> ConfigBuilder<ClientConfig, WantsClientCert> {
-        ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(self))
+        utils::tls::client_builder().dangerous().with_custom_certificate_verifier(Arc::new(self))
     }
 }
 

@@ -10,6 +10,7 @@ pub mod open_files;
 pub mod process;
 mod runtime_thread;
 pub mod text;
+pub mod tls;
 
 pub use atomic_file::AtomicFile;
 pub use backoff::Backoff;

@@ -103,7 +103,7 @@ impl Zone {
         let labels: Vec<&str> = relative_name.split('.').rev().collect();
         match *labels {
             ["dns-version"] => records_of_type(kind, RecordType::TXT, || {
-                vec![record(name, RData::TXT(TXT::new(vec![SCHEMA_VERSION.to_owned()])))]
+                Vec::from_iter(TXT::try_from(SCHEMA_VERSION.to_owned()).map(|text| record(name, RData::TXT(text))))
             }),
             // The target of the zone's NS record.
             ["dns", "ns"] => Resolution::addresses(name, [self.server], kind),

@@ -34,7 +34,6 @@ use hyper_util::{
     server::conn::auto,
 };
 use rustls::{
-    ServerConfig,
     crypto::ring::Ticketer,
     server::{Acceptor, NoServerSessionStorage},
 };
@@ -160,7 +159,7 @@ async fn reached(phase: &mut watch::Receiver<Phase>, target: Phase) {
 impl PortState {
     fn new(port: u16, proxy: Arc<ProxyState>, workers: Arc<WorkerPool>, phase: watch::Sender<Phase>) -> PortState {
         let certificates = Arc::new(SniResolver { port, certificates: Arc::clone(&proxy.certificates) });
-        let mut stream_config = ServerConfig::builder().with_no_client_auth().with_cert_resolver(certificates);
+        let mut stream_config = utils::tls::server_builder().with_no_client_auth().with_cert_resolver(certificates);
         // Stateless session tickets allow resumption for any number of clients.
         if let Ok(ticketer) = Ticketer::new() {
             stream_config.ticketer = ticketer;
@@ -249,7 +248,7 @@ impl PortState {
     /// Like `http_acceptor`, but asks for a client certificate. It resumes no sessions, which would skip that.
     fn client_auth_acceptor(&self, request: CertificateRequest) -> TlsAcceptor {
         let usual = self.http_acceptor.config();
-        let mut config = ServerConfig::builder()
+        let mut config = utils::tls::server_builder()
             .with_client_cert_verifier(Arc::new(request))
             .with_cert_resolver(Arc::clone(&usual.cert_resolver));
         config.alpn_protocols.clone_from(&usual.alpn_protocols);
@@ -397,7 +396,7 @@ mod tests {
     use futures_util::FutureExt;
     use http_body_util::{BodyExt, Full};
     use k8s_openapi::{ByteString, api::core::v1::Secret};
-    use rustls::{ClientConfig, RootCertStore, pki_types::ServerName};
+    use rustls::{RootCertStore, pki_types::ServerName};
     use tokio::io::{AsyncWriteExt, duplex};
     use tokio_rustls::TlsConnector;
 
@@ -418,7 +417,7 @@ mod tests {
 
     #[tokio::test]
     async fn idle_clients_time_out_and_excess_requests_get_503() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         let proxy = Arc::new(ProxyState::new(&Client::new(UnresponsiveServer)));
         let mut state = PortListeners::new(Arc::clone(&proxy), PathBuf::new()).port_state(80);
         state.header_timeout = Duration::from_millis(50);
@@ -445,7 +444,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn idle_http2_connection_is_closed() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         let proxy = Arc::new(ProxyState::new(&Client::new(UnresponsiveServer)));
         let mut state = PortListeners::new(proxy, PathBuf::new()).port_state(80);
         state.header_timeout = Duration::from_secs(2);
@@ -463,7 +462,7 @@ mod tests {
 
     #[tokio::test]
     async fn shutdown_waits_only_for_in_flight_responses() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         let proxy = Arc::new(ProxyState::new(&Client::new(UnresponsiveServer)));
         let get = "GET / HTTP/1.1\r\n\r\n";
         // (request, buffer size, response read before the shutdown, end of the response)
@@ -495,7 +494,7 @@ mod tests {
 
     #[tokio::test]
     async fn draining_connection_answers_one_more_request() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         let proxy = Arc::new(ProxyState::new(&Client::new(UnresponsiveServer)));
         let mut listeners = PortListeners::new(proxy, PathBuf::new());
         let state = listeners.port_state(80);
@@ -513,7 +512,7 @@ mod tests {
 
     #[tokio::test]
     async fn clients_wait_while_proxy_restarts() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         let dir = tempfile::tempdir().expect("a directory");
         let proxy = Arc::new(ProxyState::new(&Client::new(UnresponsiveServer)));
         let listeners = || PortListeners::new(Arc::clone(&proxy), dir.path().to_owned());
@@ -562,7 +561,7 @@ mod tests {
 
     #[tokio::test]
     async fn certificate_is_selected_by_sni() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         let generated = rcgen::generate_simple_self_signed(vec!["foo.bar.com".to_owned()]).expect("a certificate");
         let data = [("tls.crt", generated.cert.pem()), ("tls.key", generated.signing_key.serialize_pem())];
         let data = data.map(|(name, text)| (name.to_owned(), ByteString(text.into_bytes())));
@@ -580,7 +579,7 @@ mod tests {
         let serving = tokio::spawn(serve(listener, Arc::new(state)));
         let mut roots = RootCertStore::empty();
         roots.add(generated.cert.der().clone()).expect("a root");
-        let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let config = utils::tls::client_builder().with_root_certificates(roots).with_no_client_auth();
         let connector = TlsConnector::from(Arc::new(config));
         for (name, is_trusted) in [("foo.bar.com", true), ("other.bar.com", false)] {
             let stream = TcpStream::connect(address).await.expect("a connection");

@@ -11,6 +11,7 @@ use std::{
     },
 };
 
+use digest_io::IoWrapper;
 use nix::fcntl::OFlag;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
@@ -308,9 +309,9 @@ impl Import<'_> {
 
     fn digest_and_size(&self, path: &str) -> Result<(String, u64), ImageError> {
         let mut file = fs::File::from(self.open(path)?);
-        let mut hash = Sha256::new();
+        let mut hash = IoWrapper(Sha256::new());
         let size = io::copy(&mut file, &mut hash).map_err(|e| import_error(self.name, format!("{path}: {e}")))?;
-        Ok((format!("sha256:{}", hex::encode(hash.finalize())), size))
+        Ok((format!("sha256:{}", hex::encode(hash.0.finalize())), size))
     }
 
     fn document(&self, path: &str) -> Result<Vec<u8>, ImageError> {

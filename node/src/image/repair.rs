@@ -10,6 +10,7 @@ use std::{
     io::{self, Read, Seek},
 };
 
+use digest_io::IoWrapper;
 use sha2::{Digest, Sha256};
 
 use super::{
@@ -117,7 +118,7 @@ impl ImageStore {
 
 /// Hashes `source`, and deducts its length from `remaining`. Fails if that does not suffice.
 fn bounded_digest(source: impl Read, remaining: &mut u64) -> io::Result<String> {
-    let mut hash = Sha256::new();
+    let mut hash = IoWrapper(Sha256::new());
     let mut source = source.take(*remaining);
     let copied = io::copy(&mut source, &mut hash);
     *remaining = source.limit();
@@ -125,7 +126,7 @@ fn bounded_digest(source: impl Read, remaining: &mut u64) -> io::Result<String> 
     if *remaining == 0 {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
-    Ok(format!("sha256:{}", hex::encode(hash.finalize())))
+    Ok(format!("sha256:{}", hex::encode(hash.0.finalize())))
 }
 
 #[cfg(test)]

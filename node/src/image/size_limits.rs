@@ -75,22 +75,21 @@ impl Budget {
     /// Charges unpacked bytes.
     pub fn charge(&self, bytes: u64) -> Result<(), String> {
         let remaining =
-            self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(bytes));
+            self.bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(bytes));
         remaining.map(drop).map_err(|_| "the image unpacks to far more than its size allows".to_owned())
     }
 
     /// Charges one file, directory or link.
     pub fn charge_entry(&self) -> Result<(), String> {
         let remaining =
-            self.entries.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(1));
+            self.entries.try_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(1));
         remaining.map(drop).map_err(|_| format!("the image has more than {MAX_ENTRIES} files"))
     }
 
     /// Charges the [`path_cost`] of directories.
     pub fn charge_paths(&self, bytes: u64) -> Result<(), String> {
-        let remaining = self
-            .path_bytes
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(bytes));
+        let remaining =
+            self.path_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(bytes));
         remaining.map(drop).map_err(|_| too_many_directories())
     }
 }
@@ -150,7 +149,7 @@ impl DiskGuard {
         let Ok(fs) = nix::sys::statvfs::statvfs(&self.disk) else { return Ok(()) };
         let disk = FreeSpace {
             bytes: fs.blocks_available() * fs.fragment_size(),
-            inodes: Some(fs.files_available()).filter(|_| fs.files() > 0),
+            inodes: (fs.files() > 0).then(|| fs.files_available()),
         };
         disk.fits(self.reserved_bytes, extra_bytes)
             .map_err(|reason| format!("stopped before the disk of {} is full: {reason}", self.disk.display()))

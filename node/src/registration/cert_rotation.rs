@@ -279,7 +279,7 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn renewal_updates_client_server_and_disk() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         let ca = issuer();
         let old = leaf(&ca, "system:node:n1");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");

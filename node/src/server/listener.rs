@@ -159,7 +159,7 @@ mod tests {
     use axum::routing::get;
     use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair};
     use rustls::{
-        ClientConfig, RootCertStore,
+        RootCertStore,
         pki_types::{PrivateKeyDer, pem::PemObject},
     };
     use tokio::{
@@ -189,7 +189,7 @@ mod tests {
 
     impl TestServer {
         async fn start(limits: ConnectionLimits) -> TestServer {
-            let _ = rustls::crypto::ring::default_provider().install_default();
+            utils::tls::install_provider();
             let mut params = CertificateParams::new(vec!["ca".to_owned()]).expect("parameters");
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("a CA");
@@ -212,7 +212,7 @@ mod tests {
             let mut roots = RootCertStore::empty();
             roots.add(pem(&self.ca.pem())).expect("a CA");
             let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).expect("a key");
-            let config = ClientConfig::builder().with_root_certificates(roots);
+            let config = utils::tls::client_builder().with_root_certificates(roots);
             let config = config.with_client_auth_cert(vec![pem(&certificate)], key).expect("a configuration");
             let stream = TcpStream::connect(self.address).await.expect("a connection");
             let name = "localhost".try_into().expect("a name");

@@ -60,9 +60,11 @@ pub fn config(certificate: &str, key: &str, ca: &str) -> Result<ServerConfig, Tl
         roots.add(root).map_err(|e| invalid("the CA certificate", &e))?;
     }
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|e| invalid("the key", &e))?;
-    let verifier = WebPkiClientVerifier::builder(Arc::new(roots)).allow_unauthenticated().build();
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), utils::tls::provider().into())
+        .allow_unauthenticated()
+        .build();
     let verifier = verifier.map_err(|e| invalid("the CA", &e))?;
-    let mut config = ServerConfig::builder()
+    let mut config = utils::tls::server_builder()
         .with_client_cert_verifier(verifier)
         .with_single_cert(certificates(certificate)?, key)
         .map_err(|e| invalid("the node's certificate", &e))?;
@@ -106,7 +108,7 @@ mod tests {
 
     #[test]
     fn config_rejects_invalid_key_or_certificate() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         let mut params = CertificateParams::new(vec!["ca".to_owned()]).expect("parameters");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("a CA");

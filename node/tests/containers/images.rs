@@ -36,7 +36,7 @@ impl Registry {
 
     /// Serves HTTPS if `tls_dir` is set, with its `server.crt` and `server.key`.
     fn start_with(tls_dir: Option<&Path>) -> Registry {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         let dir = tempfile::tempdir().unwrap();
         // Keeps the kernel from giving the port to another test, but lets the registry bind it.
         let reservation = closed_port();

@@ -516,7 +516,6 @@ mod tls {
     use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
     use rustls::{
         ClientConfig, RootCertStore, ServerConfig,
-        crypto::ring::default_provider,
         pki_types::{CertificateDer, PrivateKeyDer},
         server::WebPkiClientVerifier,
     };
@@ -546,7 +545,7 @@ mod tls {
         let (certificate, issuer) = new_ca();
         let mut roots = RootCertStore::empty();
         roots.add(certificate).unwrap();
-        let (roots, provider) = (Arc::new(roots), Arc::new(default_provider()));
+        let (roots, provider) = (Arc::new(roots), Arc::new(utils::tls::provider()));
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build().unwrap();
         let (chain, key) = identity(&issuer, "localhost");
         let mut server = ServerConfig::builder_with_provider(provider.clone())

@@ -10,7 +10,7 @@ use std::{
 use http::Uri;
 use rustls::{
     ClientConfig, RootCertStore,
-    crypto::ring::{default_provider, sign::any_supported_type},
+    crypto::ring::sign::any_supported_type,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::{CertifiedKey, SingleCertAndKey},
 };
@@ -70,10 +70,7 @@ impl Datastore {
         let Some(ca_file) = &self.ca_file else { return Ok(None) };
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(read_certificates("--datastore-cafile", ca_file)?);
-        let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
-            .with_safe_default_protocol_versions()
-            .expect("ring supports the default versions")
-            .with_root_certificates(roots);
+        let builder = utils::tls::client_builder().with_root_certificates(roots);
         let mut tls = match &self.client_certificate {
             Some(files) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(files.read()?))),
             None => builder.with_no_client_auth(),

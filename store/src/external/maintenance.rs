@@ -28,7 +28,7 @@ pub struct Health {
 impl Backend {
     /// On the leader, compacts etcd to the revision of one interval ago, as kube-apiserver does.
     pub(super) async fn compact_periodically(&self) -> Infallible {
-        let Some(interval) = self.datastore.compaction_interval else { return std::future::pending().await };
+        let Some(interval) = self.datastore.compaction_interval else { std::future::pending().await };
         loop {
             let revision = self.mirrored_etcd_revision();
             sleep(interval).await;

@@ -81,7 +81,7 @@ struct Fixture {
 impl Fixture {
     async fn new() -> Result<Fixture> {
         // Another test may have installed it.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         let (sender, received) = mpsc::unbounded_channel();
         let router = axum::Router::new().fallback(move |request: Request| {
             let (head, body) = request.into_parts();

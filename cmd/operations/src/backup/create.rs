@@ -232,7 +232,7 @@ mod tests {
 
     #[tokio::test]
     async fn api_whose_discovery_failed_is_recorded() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         let admin = AdminClient::new(KubeContext::default()).expect("a client");
         let failed = Unavailable { api_version: "example.org/v1".to_owned(), error: Error::message("no endpoints") };
         let cluster = Cluster { admin, resources: Vec::new(), unavailable: vec![failed] };

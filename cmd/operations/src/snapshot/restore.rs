@@ -183,7 +183,7 @@ mod tests {
 
     #[tokio::test]
     async fn unfinished_restore_excludes_another_and_leaves_nothing_behind() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         let root = tempfile::tempdir().unwrap();
         let data_dir = root.path().join("data");
         let (_, image) = store::Store::in_memory(store::Config::new(&data_dir)).await.unwrap().export();

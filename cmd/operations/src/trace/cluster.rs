@@ -123,7 +123,7 @@ fn pod_origin(pod: &Value) -> Result<Origin> {
     let ips = pod_ips(pod)?;
     let node = pod["spec"]["nodeName"].as_str().unwrap_or_default().to_owned();
     // A hostNetwork pod sends from the node's address.
-    Ok(Origin { node, from: Some(ips).filter(|_| pod["spec"]["hostNetwork"] != true) })
+    Ok(Origin { node, from: (pod["spec"]["hostNetwork"] != true).then_some(ips) })
 }
 
 fn pod_ips(pod: &Value) -> Result<Dual<IpAddr>> {

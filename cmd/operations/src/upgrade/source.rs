@@ -154,7 +154,7 @@ mod tests {
     #[tokio::test]
     async fn directories_and_urls_are_verified_and_bounded() -> Result<()> {
         // Another test may have installed it.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         let dir = tempfile::tempdir()?;
         fs::copy(directory().join("minik8s-linux-amd64"), dir.path().join("minik8s-linux-amd64"))?;
         fs::write(dir.path().join("minik8s-linux-arm64"), "truncated")?;

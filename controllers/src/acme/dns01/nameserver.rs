@@ -124,7 +124,7 @@ pub fn fqdn(name: &str) -> Result<Name, Error> {
 }
 
 pub fn txt(value: &str) -> RData {
-    RData::TXT(TXT::new(vec![value.to_owned()]))
+    RData::TXT(TXT::try_from(value.to_owned()).expect("the value of a challenge is a SHA-256 digest in base64"))
 }
 
 fn recursive_query(name: &str, record_type: RecordType) -> Result<Message, Error> {

@@ -75,7 +75,7 @@ async fn cloudflare_api(State(records): State<Records>, request: Parts, body: By
 
 /// Returns a config with mocks of the API and of a resolver, which knows one delegation.
 async fn cloudflare(records: &Records, token: &str) -> DnsConfig {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    utils::tls::install_provider();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let router: Router = Router::new().fallback(cloudflare_api).with_state(Arc::clone(records));

@@ -102,7 +102,7 @@ struct Load {
 
 impl Load {
     fn start(cluster: &Cluster) -> Result<Load> {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         let netns = File::open(format!("/var/run/netns/{}", cluster.client_host.netns))?;
         let enter = move || setns(&netns, CloneFlags::CLONE_NEWNET).expect("enter the client's network namespace");
         let runtime = Builder::new_multi_thread().worker_threads(1).on_thread_start(enter).enable_all().build()?;

@@ -292,8 +292,8 @@ pub fn list_literal(values: Vec<Cel>, marks: &[bool]) -> EvalResult {
 /// Builds a map from alternating keys and values.
 pub fn map_literal(values: &[Cel], marks: &[bool]) -> EvalResult {
     let mut entries = Vec::with_capacity(marks.len());
-    for (pair, is_optional) in values.chunks_exact(2).zip(marks) {
-        entries.push((pair[0].clone(), element(pair[1].clone(), *is_optional)?));
+    for ([key, value], is_optional) in values.as_chunks().0.iter().zip(marks) {
+        entries.push((key.clone(), element(value.clone(), *is_optional)?));
     }
     Cel::map_of_updates(entries)
 }

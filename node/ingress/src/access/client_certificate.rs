@@ -13,7 +13,7 @@ use regex::Regex;
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
     client::danger::HandshakeSignatureValid,
-    crypto::{WebPkiSupportedAlgorithms, ring::default_provider, verify_tls13_signature_with_raw_key},
+    crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key},
     pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime, pem::PemObject},
     server::{
         WebPkiClientVerifier,
@@ -144,10 +144,12 @@ impl ClientCa {
         let lists = CertificateRevocationListDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().ok();
         let lists = lists.filter(|lists| lists.is_empty() == pem.is_empty()).ok_or("ca.crl is not in PEM format")?;
         let v1_issuers = if lists.is_empty() { certificates } else { Vec::new() };
-        let verifier =
-            WebPkiClientVerifier::builder(Arc::new(roots)).with_crls(lists).enforce_revocation_expiration().build();
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), utils::tls::provider().into())
+            .with_crls(lists)
+            .enforce_revocation_expiration()
+            .build();
         let verifier = verifier.map_err(|_| "ca.crt has no valid certificate, or ca.crl is not a version 2 CRL")?;
-        Ok(ClientCa { verifier, v1_issuers, algorithms: default_provider().signature_verification_algorithms })
+        Ok(ClientCa { verifier, v1_issuers, algorithms: utils::tls::provider().signature_verification_algorithms })
     }
 
     /// Returns whether the CA directly issued this X.509 v1 certificate. rustls cannot parse those, but
@@ -306,7 +308,7 @@ mod tests {
 
     #[test]
     fn refuses_revoked_certificates_and_unusable_lists() {
-        let _ = default_provider().install_default();
+        utils::tls::install_provider();
         let new_key = || KeyPair::generate().expect("a key");
         let issuer = CertifiedIssuer::self_signed(CertificateParams::default(), new_key()).expect("a CA");
         let peers = [1_u64, 2].map(|serial| {

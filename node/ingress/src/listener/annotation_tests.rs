@@ -82,7 +82,7 @@ pub(super) async fn start(ingresses: &[Value], secrets: Value) -> (SocketAddr, S
 
 /// `middlewares` has each spec by its name.
 pub(super) async fn start_with(ingresses: &[Value], secrets: Value, middlewares: &Value) -> (SocketAddr, SocketAddr) {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    utils::tls::install_provider();
     let (client, mut services, mut slices) = (Client::new(Secrets(secrets)), Vec::new(), Vec::new());
     for name in ["web", "new"] {
         let (listener, address) = listen().await;

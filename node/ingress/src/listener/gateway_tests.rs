@@ -44,7 +44,7 @@ fn route(name: &str, parents: Value, service: &str) -> Value {
 
 /// Serves TCP port 1 of the Gateways `a` and `b`. The Service `web` leads to these local ports.
 async fn start(mut objects: Value, data: Value, tcp_port: u16, udp_port: u16) -> (Arc<ProxyState>, SocketAddr) {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    utils::tls::install_provider();
     let client = Client::new(Data(data));
     let proxy = Arc::new(ProxyState::new(&client));
     let ports = |tcp: u16, udp: u16| json!([{"name": "u", "protocol": "UDP", "port": udp}, {"name": "t", "port": tcp}]);
@@ -158,13 +158,16 @@ async fn status(to: SocketAddr, sni: &'static str, host: &str, identity: Option<
 
 #[tokio::test]
 async fn validates_and_presents_client_certificates_per_gateway() -> io::Result<()> {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    utils::tls::install_provider();
     let (ca, trusted) = issue();
     let (_, stranger) = issue();
     let mut roots = RootCertStore::empty();
     roots.add(ca.der().clone()).expect("a root");
-    let verifier = WebPkiClientVerifier::builder(roots.into()).allow_unauthenticated().build().expect("a verifier");
-    let config = ServerConfig::builder().with_client_cert_verifier(verifier);
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), utils::tls::provider().into())
+        .allow_unauthenticated()
+        .build()
+        .expect("a verifier");
+    let config = utils::tls::server_builder().with_client_cert_verifier(verifier);
     let config = config.with_single_cert(vec![trusted.cert.der().clone()], private_key(&trusted)).expect("a key pair");
     let backend = TcpListener::bind("127.0.0.1:0").await?;
     let backend_port = backend.local_addr()?.port();

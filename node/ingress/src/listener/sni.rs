@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn accepts_v1_certificates_and_rejects_mismatched_keys() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         let [leaf, other] = [(); 2].map(|()| rcgen::generate_simple_self_signed(["a.org".to_owned()]).expect("made"));
         let mut v1_certificate = leaf.cert.der().to_vec();
         // These DER bytes are the version field. Its last byte is 2 for X.509 v3, and 0 for v1.

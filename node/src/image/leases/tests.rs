@@ -176,7 +176,7 @@ async fn slow_registry(size: u64) -> String {
 
 /// Returns a store configured for that registry, and the image's name.
 async fn slow_store(tmp: &Path, size: u64) -> (ImageStore, String) {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    utils::tls::install_provider();
     let host = slow_registry(size).await;
     let registries = Registries::parse(&format!("mirrors: {{'{host}': {{endpoint: ['http://{host}']}}}}")).unwrap();
     (ImageStore::open(tmp, registries).unwrap(), format!("{host}/slow:1"))

@@ -256,7 +256,7 @@ async fn resumes_interrupted_download() {
         let host = listener.local_addr().unwrap().to_string();
         let served = content.clone();
         tokio::spawn(async move {
-            for attempt in 1.. {
+            for attempt in 1..usize::MAX {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let mut request = Vec::new();
                 while !request.ends_with(b"\r\n\r\n") {

@@ -10,6 +10,7 @@ use std::{
     time::SystemTime,
 };
 
+use digest_io::IoWrapper;
 use sha2::{Digest, Sha256};
 
 use crate::image::{
@@ -47,9 +48,9 @@ impl BlobDir {
     pub async fn copy_verified(self, digest: &str, target: &Path) -> bool {
         let (digest, target) = (digest.to_owned(), target.to_owned());
         let copy = move || -> io::Result<()> {
-            let (path, mut hash) = (self.path(&digest)?, Sha256::new());
+            let (path, mut hash) = (self.path(&digest)?, IoWrapper(Sha256::new()));
             io::copy(&mut self.open(&digest)?, &mut hash)?;
-            if format!("sha256:{}", hex::encode(hash.finalize())) != digest {
+            if format!("sha256:{}", hex::encode(hash.0.finalize())) != digest {
                 tracing::warn!(path = %path.display(), "removing a blob that does not match its digest");
                 fs::remove_file(&path)?;
                 return Err(io::ErrorKind::InvalidData.into());

@@ -267,7 +267,7 @@ impl ResponseQueue {
     }
 
     fn apply_settings(&mut self, settings: &[u8]) {
-        for setting in settings.chunks_exact(6) {
+        for setting in settings.as_chunks::<6>().0 {
             if let [0, kind, a, b, c, d] = *setting
                 && u16::from(kind) == INITIAL_WINDOW_SIZE
             {

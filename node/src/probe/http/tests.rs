@@ -26,7 +26,7 @@ impl Server {
     }
 
     async fn start_at(ip: &str, responses: &[&str]) -> Server {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         let listener = TcpListener::bind((ip, 0)).await.expect("a port");
         let port = listener.local_addr().expect("an address").port();
         let responses: Vec<String> = responses.iter().map(ToString::to_string).collect();
@@ -182,10 +182,10 @@ async fn reaches_an_ipv6_host() {
 
 #[tokio::test]
 async fn https_accepts_any_certificate_and_a_close_without_alert() {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    utils::tls::install_provider();
     let issued = rcgen::generate_simple_self_signed(["other.invalid".to_owned()]).expect("a certificate");
     let key = rustls::pki_types::PrivateKeyDer::Pkcs8(issued.signing_key.serialize_der().into());
-    let config = rustls::ServerConfig::builder().with_no_client_auth();
+    let config = utils::tls::server_builder().with_no_client_auth();
     let config = Arc::new(config.with_single_cert(vec![issued.cert.der().clone()], key).expect("a configuration"));
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let server =

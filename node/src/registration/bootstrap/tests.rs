@@ -168,9 +168,11 @@ async fn serve_requiring_client_cert(ca: &Issuer) -> String {
     let roots = [CertificateDer::from(first_der(&ca.pem()).expect("a CA"))];
     let mut store = rustls::RootCertStore::empty();
     store.add_parsable_certificates(roots);
-    let verifier = rustls::server::WebPkiClientVerifier::builder(store.into()).allow_unauthenticated();
+    let verifier =
+        rustls::server::WebPkiClientVerifier::builder_with_provider(store.into(), utils::tls::provider().into())
+            .allow_unauthenticated();
     let key = rustls::pki_types::PrivateKeyDer::from_pem_slice(server_identity.key.as_bytes()).expect("a key");
-    let config = rustls::ServerConfig::builder()
+    let config = utils::tls::server_builder()
         .with_client_cert_verifier(verifier.build().expect("a verifier"))
         .with_single_cert(vec![first_der(&server_identity.certificate).expect("a certificate").into()], key)
         .expect("a configuration");
@@ -203,7 +205,7 @@ async fn serve_requiring_client_cert(ca: &Issuer) -> String {
 
 #[tokio::test]
 async fn reports_join_outcomes() {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    utils::tls::install_provider();
     let (ca, other) = (issuer(), issuer());
     let token =
         |ca: &Issuer| format!("m8s1.{}.secret", hex::encode(Sha256::digest(first_der(&ca.pem()).expect("a CA"))));
@@ -252,7 +254,7 @@ fn node_secret_is_stable() {
 
 #[tokio::test]
 async fn node_without_its_identity_keeps_its_name_and_changes_nothing() {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    utils::tls::install_provider();
     let ca = issuer();
     let servers = [serve_requiring_client_cert(&ca).await];
     let token = format!("m8s1.{}.secret", ca_hash(&ca.pem()).expect("a CA"));

@@ -176,7 +176,7 @@ async fn list_nodes(client: &Client) {
 
 #[tokio::test]
 async fn fails_over_from_unusable_servers() {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    utils::tls::install_provider();
     let ca = issuer();
     let (a, b, c) = (Server::start(&ca).await, Server::start(&ca).await, Server::start(&ca).await);
     let (certificate, key) = leaf(&ca);
@@ -281,7 +281,7 @@ fn rejects_invalid_server_annotation() {
 
 #[tokio::test]
 async fn detects_recreated_cluster() {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    utils::tls::install_provider();
     let (old_ca, new_ca) = (issuer(), issuer());
     let server = Server::start(&new_ca).await;
     let (certificate, key) = leaf(&old_ca);

@@ -99,6 +99,7 @@ pub async fn tunnel<F: Future<Output = ()>>(socket: WebSocket, serve: impl FnOnc
     }
 }
 
+#[expect(clippy::large_enum_variant, reason = "there is one for each connection")]
 pub enum Reader {
     Spdy(ReadHalf<Box<dyn Io>>, Session),
     /// WebSocket channels. `ports` holds the requested ports that have not been opened yet.

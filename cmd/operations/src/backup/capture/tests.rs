@@ -134,7 +134,7 @@ async fn failure_of_a_pod_a_file_or_a_node_costs_only_its_volume() {
         ("small-holes", Kind::File(1 << 20)),
         ("large-holes", Kind::SparseFile { size: HUGE_BYTES, extents: vec![0..1, HUGE_BYTES - 3..HUGE_BYTES] }),
     ];
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    utils::tls::install_provider();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bound");
     let url = format!("http://{}", listener.local_addr().expect("an address"));
     tokio::spawn(async move { axum::serve(listener, Router::new().fallback(respond)).await });

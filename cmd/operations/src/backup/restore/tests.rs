@@ -62,7 +62,7 @@ async fn start(dir: &std::path::Path) -> (Restorer, StoredVolume) {
     let stored = Arc::new(Mutex::new(Some(persistent_volume.clone())));
     let state = Arc::clone(&stored);
     let handler = move |method: Method, uri: Uri, body: Bytes| async move { respond(&state, &method, &uri, &body) };
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    utils::tls::install_provider();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bound");
     let url = format!("http://{}", listener.local_addr().expect("an address"));
     tokio::spawn(async move { axum::serve(listener, Router::new().fallback(handler)).await });

@@ -45,7 +45,7 @@ fn find<'a>(xml: &'a str, name: &str) -> Option<Found<'a>> {
     loop {
         let before = xml.get(..reader.buffer_position() as usize)?;
         match reader.read_event().ok()? {
-            Event::Start(tag) if tag.local_name().as_ref() == name.as_bytes() => {
+            Event::Start(tag) if tag.local_name().as_ref() == name => {
                 let span = reader.read_to_end(tag.name()).ok()?;
                 let content = xml.get(span.start as usize..span.end as usize)?;
                 return Some(Found { before, content, after: xml.get(reader.buffer_position() as usize..)? });

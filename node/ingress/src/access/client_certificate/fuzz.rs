@@ -17,7 +17,7 @@ static ISSUER: LazyLock<CertifiedIssuer<'static, KeyPair>> =
 
 #[test]
 fn fuzzed_certificates_gain_no_other_identity() {
-    let _ = default_provider().install_default();
+    utils::tls::install_provider();
     assert_eq!(trusted_subject(&corpus()[0]).as_deref(), Some(SUBJECT));
     let read = |der: &[u8]| assert_eq!(trusted_subject(der).filter(|subject| subject != SUBJECT), None);
     ::fuzz::run(&[Target { name: "client certificates", corpus, read }]);

@@ -43,7 +43,7 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Fixture {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         let resolver = ProxyState::new(&Client::new(NoServer)).backends;
         let service = json!({"metadata": {"namespace": "n", "name": "web"}, "spec": {"ports": [{"port": 80}]}});
         resolver.services.preload(vec![from_value(service).expect("a Service")]);

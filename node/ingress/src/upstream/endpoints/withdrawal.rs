@@ -129,7 +129,7 @@ mod tests {
     /// Sends a request that fails. Returns whether it may go to another endpoint.
     async fn is_retried(method: Method, backend: &TcpListener, withdraw: &Arc<Notify>) -> bool {
         let address = backend.local_addr().expect("an address");
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        utils::tls::install_provider();
         let resolver = ProxyState::new(&Client::new(Server(Arc::clone(withdraw)))).backends;
         let metadata = json!({"namespace": "n", "name": "web", "labels": {"kubernetes.io/service-name": "web"}});
         let service = json!({"metadata": metadata, "spec": {"ports": [{"port": 80}]}});
