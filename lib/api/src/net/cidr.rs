@@ -115,6 +115,15 @@ fn host_mask(family: Family, prefix: u8) -> Option<u128> {
     Some(u128::MAX.checked_shr((128 - bits).into()).unwrap_or(0))
 }
 
+/// Parses a CIDR or a single address.
+pub fn source_range(text: &str) -> Result<Cidr, &'static str> {
+    let range = match text.parse::<IpAddr>() {
+        Ok(ip) => Cidr::containing(ip, if ip.is_ipv4() { 32 } else { 128 }),
+        Err(_) => text.parse().ok(),
+    };
+    range.ok_or("must be addresses or networks, such as 192.0.2.1,10.0.0.0/8")
+}
+
 impl fmt::Display for Cidr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.base, self.prefix)

@@ -1,5 +1,7 @@
 //! Decides which Ingresses the built-in ingress serves.
 
+pub mod listen;
+
 use serde_json::{Value, json};
 
 /// Marks the class for Ingresses that specify none.
@@ -9,7 +11,7 @@ pub const IS_DEFAULT_CLASS_ANNOTATION: &str = "ingressclass.kubernetes.io/is-def
 pub const LEGACY_CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 
 /// The class of the built-in ingress, which also serves Ingresses without a class.
-const BUILT_IN_CLASS: &str = "minik8s";
+pub const BUILT_IN_CLASS: &str = "minik8s";
 
 /// The controller name of the built-in ingress.
 pub const CONTROLLER: &str = "minik8s.io/ingress";

@@ -3,7 +3,10 @@
 use api::{
     json::{non_empty_str, str_field},
     meta,
-    net::ingress_class::{self, IS_DEFAULT_CLASS_ANNOTATION, NGINX_DEFAULTS, NGINX_DEFAULTS_ANNOTATION},
+    net::ingress_class::{
+        self, IS_DEFAULT_CLASS_ANNOTATION, NGINX_DEFAULTS, NGINX_DEFAULTS_ANNOTATION,
+        listen::{self, Listen},
+    },
     validation::{
         field::{Errors, Path},
         names,
@@ -60,6 +63,7 @@ impl Strategy for IngressClasses {
             let metadata = Path::root("metadata");
             errors.invalid_str(&metadata.child("annotations").key(NGINX_DEFAULTS_ANNOTATION), defaults, &detail);
         }
+        validate_listen_annotations(errors, object);
         let (path, spec) = (Path::root("spec"), &object["spec"]);
         if let Some(controller) = non_empty_str(spec, "controller") {
             errors.invalid_each(&path.child("controller"), controller, self::controller_errors(controller));
@@ -88,6 +92,17 @@ impl Strategy for IngressClasses {
     }
 }
 
+fn validate_listen_annotations(errors: &mut Errors, class: &Value) {
+    let metadata = Path::root("metadata");
+    let annotations = class["metadata"]["annotations"].as_object().into_iter().flatten();
+    for (name, value) in annotations.filter(|(name, _)| listen::is_annotation(name)) {
+        let text = value.as_str().unwrap_or_default();
+        if let Err(detail) = Listen::parse(text) {
+            errors.invalid_str(&metadata.child("annotations").key(name), text, detail);
+        }
+    }
+}
+
 /// Validates a controller name such as `example.com/ingress`.
 fn controller_errors(name: &str) -> Vec<String> {
     let Some((domain, path)) = name.split_once('/').filter(|(domain, path)| !domain.is_empty() && !path.is_empty())
@@ -107,6 +122,14 @@ mod tests {
 
     use super::*;
     use crate::table;
+
+    #[test]
+    fn refuses_invalid_listen_annotations() {
+        let annotations = json!({"minik8s.io/listen": "source-range=10.0.0.0/8", "entrypoint.minik8s.io/a": "http=81"});
+        let class = json!({"metadata": {"name": "a", "annotations": annotations}, "spec": {"controller": "a.b/c"}});
+        let fields: Vec<String> = kind().validate(&class).into_iter().map(|cause| cause.field).collect();
+        assert_eq!(fields, ["metadata.annotations[minik8s.io/listen]"]);
+    }
 
     #[test]
     fn validates_controller_and_parameters() {
