@@ -46,11 +46,11 @@ impl Endpoint {
                 unused_fields.push("as");
             }
         }
-        let tls = if cluster.skips_tls_verify() {
-            tls::insecure_config(credentials.identity)?
-        } else {
-            let ca_pem = cluster.certificate_authority().map_err(describe)?;
-            tls::config(&ca_pem.unwrap_or_default(), credentials.identity)?
+        let ca_pem = cluster.certificate_authority().map_err(describe)?.unwrap_or_default();
+        let tls = match cluster.skips_tls_verify() {
+            true if ca_pem.is_empty() => tls::insecure_config(credentials.identity)?,
+            true => return Err("clusters: set either certificate-authority or insecure-skip-tls-verify".to_owned()),
+            false => tls::config(&ca_pem, credentials.identity)?,
         };
         // An error would keep a server with such a file from starting after an upgrade.
         for field in unused_fields {
@@ -164,5 +164,12 @@ mod tests {
             let error = Endpoint::read(&kubeconfig).err().expect("an error");
             assert!(error.starts_with(expected) && !error.contains("hunter2"), "{error}");
         }
+    }
+
+    #[test]
+    fn refuses_a_ca_that_would_not_be_checked() {
+        let kubeconfig = "contexts: [{context: {cluster: c}}]\nclusters: [{name: c, cluster: {\
+            server: 'https://hook.example', insecure-skip-tls-verify: true, certificate-authority-data: cGVt}}]";
+        assert!(Endpoint::read(kubeconfig).is_err_and(|error| error.contains("set either")));
     }
 }

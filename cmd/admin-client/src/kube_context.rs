@@ -96,6 +96,11 @@ fn resolve(config: &Kubeconfig, name: Option<&str>) -> Result<KubeContext> {
 }
 
 fn add_user(context: &mut KubeContext, user: &User<'_>, cluster: &Cluster<'_>) -> Result<()> {
+    context.impersonation = impersonation(user)?;
+    // As in client-go, credentials are never sent in clear.
+    if !context.server.split_once("://").is_some_and(|(scheme, _)| scheme.eq_ignore_ascii_case("https")) {
+        return Ok(());
+    }
     context.certificate_pem = user.client_certificate()?;
     if let Some(certificate) = &context.certificate_pem {
         context.identity_pem = Some([certificate.clone(), user.client_key()?.unwrap_or_default()].join(&b'\n'));
@@ -107,7 +112,6 @@ fn add_user(context: &mut KubeContext, user: &User<'_>, cluster: &Cluster<'_>) -
     };
     let text = |field| user.field(field).and_then(Value::as_str).map(str::to_owned);
     context.basic_auth = text("username").map(|name| (name, text("password").unwrap_or_default()));
-    context.impersonation = impersonation(user)?;
     // As in client-go, the credentials in the file take precedence over a plugin.
     if context.token.is_some() || context.identity_pem.is_some() || context.basic_auth.is_some() {
         return Ok(());
@@ -199,6 +203,19 @@ users: [{name: u, user: {token: base}}]";
         let context = load_user(dir.path(), "tokenFile: token")?;
         fs::write(dir.path().join("token"), "new\n")?;
         assert_eq!(context.current_token().as_deref(), Some("new"));
+        Ok(())
+    }
+
+    #[test]
+    fn plain_http_server_gets_no_credentials() -> Result<()> {
+        let dir = tempfile::tempdir()?;
+        for user in ["token: t", "username: a, password: b", "exec: {command: login}"] {
+            let first = format!(
+                "clusters: [{{name: c, cluster: {{server: 'HTTP://a.test'}}}}]\nusers: [{{name: u, user: {{{user}}}}}]"
+            );
+            let context = load(dir.path(), &first, None)?;
+            assert!(context.token.is_none() && context.basic_auth.is_none() && context.plugin.is_none(), "{user}");
+        }
         Ok(())
     }
 
