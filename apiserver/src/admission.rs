@@ -16,7 +16,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::{
-    admission::{config::Plugins, plugins::selection::AdmissionPlugins, policy::Policies, webhook::AdmissionWebhooks},
+    admission::{
+        config::Plugins, plugins::selection::AdmissionPlugins, policy::Policies, unreadable::UnreadableConfiguration,
+        webhook::AdmissionWebhooks,
+    },
     config::AccessControlFiles,
     error::Error,
     request::{info::RequestInfo, options::DryRun, user::Identity},
@@ -30,6 +33,7 @@ mod lookup;
 mod mutating_policy;
 pub mod plugins;
 pub mod policy;
+mod unreadable;
 pub mod webhook;
 
 /// The API group of admission configuration, which is itself exempt from dynamic admission.
@@ -43,6 +47,7 @@ pub struct Admission {
     pub plugin_config: Reloadable<Plugins>,
     pub webhooks: WatchedIndex<AdmissionWebhooks>,
     policies: WatchedIndex<Policies>,
+    unreadable: WatchedIndex<UnreadableConfiguration>,
 }
 
 impl Admission {
@@ -55,6 +60,7 @@ impl Admission {
             plugin_config,
             webhooks: WatchedIndex::default(),
             policies: WatchedIndex::default(),
+            unreadable: WatchedIndex::default(),
         })
     }
 

@@ -401,6 +401,9 @@ impl MatchedAdmission {
             Phase::Validating => (Plugin::ValidatingAdmissionPolicy, Plugin::ValidatingAdmissionWebhook),
         };
         let (admission, store) = (&app.admission, &app.storage.store);
+        if phase == Phase::Validating {
+            admission.unreadable.query(store, |index| index.check(&admission.plugins, &catalog, request)).await?.0?;
+        }
         let policies = match admission.plugins.is_enabled(policy_plugin) {
             true => admission.policies.query(store, |policies| policies.matching(phase, &catalog, request)).await?.0,
             false => Vec::new(),

@@ -14,11 +14,19 @@ use crate::{
 
 /// Returns the namespace of the object being written; null if it is missing.
 pub fn namespace(storage: &Storage, change: &Change<'_>) -> Result<Arc<Value>, Status> {
-    if let Some(kv) = &change.namespace_kv {
-        return parsed(storage, kv);
+    let name = &change.write.target.namespace;
+    let namespace = match &change.namespace_kv {
+        Some(kv) => parsed(storage, kv)?,
+        None => get_cached(storage, change.state, &keys::object(core("namespaces"), "", name))?.unwrap_or_default(),
+    };
+    // They hold restrictions, such as the Pod Security level.
+    for field in ["labels", "annotations"] {
+        let entries = &namespace["metadata"][field];
+        if !entries.is_null() && !entries.as_object().is_some_and(|entries| entries.values().all(Value::is_string)) {
+            return Err(Status::internal(format!("the {field} of the stored namespace {name:?} cannot be read")));
+        }
     }
-    let key = keys::object(core("namespaces"), "", &change.write.target.namespace);
-    Ok(get_cached(storage, change.state, &key)?.unwrap_or_default())
+    Ok(namespace)
 }
 
 pub fn get_cached(storage: &Storage, snapshot: &PlainSnapshot<'_>, key: &[u8]) -> Result<Option<Arc<Value>>, Status> {

@@ -218,6 +218,21 @@ impl<'a> Change<'a> {
             .collect()
     }
 
+    /// Like [`Self::list_related`], for objects that restrict the write. Fails if one has a field of the wrong type,
+    /// unless the write may be its repair.
+    pub fn list_restrictions(&self, kind: &Arc<Kind>) -> Result<Vec<Value>, Status> {
+        let objects = self.list_related(kind)?;
+        for object in objects.iter().filter(|_| !self.kind.is(kind.group_resource())) {
+            if let Err(error) = kind.decode(&mut object.clone()) {
+                let (kind, name) = (&kind.kind, meta::name(object));
+                let message =
+                    format!("the stored {kind} {name:?} cannot be read: {error}; delete it and create it again");
+                return Err(Status::internal(message));
+            }
+        }
+        Ok(objects)
+    }
+
     /// Updates another object in the same transaction, guarded by its resourceVersion.
     pub fn update_related(&mut self, kind: &Arc<Kind>, new: &Value) -> Result<(), Status> {
         let key = keys::object(kind, meta::namespace(new), meta::name(new));

@@ -39,7 +39,7 @@ pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
         return Ok(());
     }
     let budgets = built_in().by_plural("policy", "v1", "poddisruptionbudgets").expect("budgets are built in");
-    let mut matching = change.list_related(budgets)?;
+    let mut matching = change.list_restrictions(budgets)?;
     matching.retain(|budget| selects(budget, &change.old));
     let budget = match matching.as_slice() {
         [] => return Ok(()),

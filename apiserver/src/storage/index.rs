@@ -37,6 +37,9 @@ pub trait Index: Default + Send + 'static {
 
     fn remove(&mut self, object: &KeyValue);
 
+    /// Called in place of [`Index::add`]. The index is rebuilt when such an object is replaced or removed.
+    fn add_undecryptable(&mut self, _sealed: &KeyValue) {}
+
     /// Whether an update leaves the index unchanged.
     fn is_same(_old: &KeyValue, _new: &KeyValue) -> bool {
         false
@@ -152,10 +155,10 @@ impl<I: Index> State<I> {
         };
         let watchers = ranges.iter().map(watch).collect::<Result<_, _>>()?;
         for range in &ranges {
-            for kv in snapshot.range(&range.start, &range.end) {
+            for (kv, sealed) in snapshot.range(&range.start, &range.end).zip(snapshot.sealed_range(range)) {
                 match kv {
                     Ok(kv) => add(&mut index, &kv),
-                    Err(status) => log_undecryptable(&status),
+                    Err(status) => add_undecryptable(&mut index, sealed, &status),
                 }
             }
         }
@@ -170,7 +173,13 @@ impl<I: Index> State<I> {
                     let previous = event.previous.as_ref().map(|kv| store.decrypt_cached(kv));
                     let previous = previous.transpose().map_err(|_| Stale)?;
                     if event.kind == EventKind::Put {
-                        let Ok(new) = store.decrypt_cached(&event.kv).inspect_err(log_undecryptable) else { continue };
+                        let new = match store.decrypt_cached(&event.kv) {
+                            Ok(new) => new,
+                            Err(status) => {
+                                add_undecryptable(&mut self.index, &event.kv, &status);
+                                continue;
+                            }
+                        };
                         if previous.as_ref().is_some_and(|old| I::is_same(old, &new)) {
                             continue;
                         }
@@ -191,16 +200,17 @@ fn add<I: Index>(index: &mut I, object: &KeyValue) {
         && let Some(error) = decode_error(object)
     {
         let key = String::from_utf8_lossy(&object.key);
-        tracing::error!(%key, error, "failed to decode a stored object; it is not enforced as written");
+        tracing::error!(%key, error, "failed to decode a stored object");
     }
     index.add(object);
 }
 
-fn log_undecryptable(status: &Status) {
-    tracing::error!(error = status.message, "failed to decrypt a stored object; skipping it");
+fn add_undecryptable<I: Index>(index: &mut I, sealed: &KeyValue, status: &Status) {
+    tracing::error!(error = status.message, "failed to decrypt a stored object");
+    index.add_undecryptable(sealed);
 }
 
-fn decode_error(stored: &KeyValue) -> Option<String> {
+pub fn decode_error(stored: &KeyValue) -> Option<String> {
     let resource = keys::resource(&stored.key);
     let kind = built_in().iter().find(|kind| kind.resource() == resource)?;
     match codec::decode(&stored.value, stored.mod_revision) {

@@ -420,6 +420,7 @@ async fn undecryptable_policy_fails_its_list_and_ends_when_deleted() {
     let list = cluster.get(BINDINGS, "").await;
     assert_eq!(list.code, 500);
     assert!(list.body["message"].as_str().unwrap().contains("\"configmaps\""), "{}", list.body);
+    assert_eq!(cluster.call("POST", SECRETS, secret("a", "1")).await.code, 500, "the binding may match anything");
     assert_eq!(cluster.call("DELETE", &format!("{BINDINGS}/configmaps"), json!({})).await.code, 200);
     assert_eq!(cluster.call("POST", CONFIG_MAPS, config_map("a", "1")).await.code, 201);
 }
@@ -560,4 +561,35 @@ async fn only_administrators_rotate() {
         assert_eq!(cluster.call_as(Identity::anonymous(), method, &uri, "", "").await.code, 401);
     }
     assert_eq!(ids(&cluster.encryption().await), [1]);
+}
+
+#[tokio::test]
+async fn undecodable_restriction_refuses_what_it_may_match_until_deleted() {
+    const ADMISSION: &str = "admissionregistration.k8s.io";
+    let cluster = Cluster::start().await;
+    let rules = json!([{"operations": ["*"], "apiGroups": [""], "apiVersions": ["*"], "resources": ["configmaps"]}]);
+    let webhooks = "validatingwebhookconfigurations";
+    for (plural, mut object, expected) in [
+        (webhooks, json!({"webhooks": [{"rules": 1}]}), [500, 500]),
+        (webhooks, json!({"webhooks": [{"rules": rules, "timeoutSeconds": []}]}), [500, 201]),
+        (webhooks, json!({"webhooks": [{"rules": 1, "failurePolicy": "Ignore"}]}), [201, 201]),
+        ("mutatingadmissionpolicies", json!({"spec": 1}), [500, 500]),
+        ("validatingadmissionpolicybindings", json!({"spec": {"policyName": 1}}), [500, 500]),
+        ("resourcequotas", json!({"spec": {"hard": 1}}), [500, 500]),
+    ] {
+        let (key, uri) = match plural {
+            "resourcequotas" => (format!("{plural}/default"), format!("/api/v1/namespaces/default/{plural}/x")),
+            _ => (format!("{plural}.{ADMISSION}"), format!("/apis/{ADMISSION}/v1/{plural}/x")),
+        };
+        object["metadata"] = json!({"name": "x", "uid": "u"});
+        let put = Op::Put { key: format!("/registry/{key}/x").into(), value: object.to_string().into(), lease: None };
+        cluster.raw().txn(Txn { then: vec![put], ..Txn::default() }).await.unwrap();
+        let codes = async || {
+            let first = cluster.call("POST", &format!("{CONFIG_MAPS}?dryRun=All"), config_map("a", "1")).await;
+            [first.code, cluster.call("POST", &format!("{SECRETS}?dryRun=All"), secret("a", "1")).await.code]
+        };
+        assert_eq!(codes().await, expected, "{object}");
+        assert_eq!(cluster.call("DELETE", &uri, json!({})).await.code, 200, "{object}");
+        assert_eq!(codes().await, [201, 201], "{object}");
+    }
 }

@@ -22,7 +22,7 @@ fn is_limited(change: &Change<'_>) -> bool {
 
 /// Returns the namespace's LimitRanges, which are read once per attempt at the write, and the object being written.
 fn ranges<'a>(change: &'a mut Change<'_>) -> Result<(&'a [Value], &'a mut Value), Status> {
-    let ranges = change.limit_ranges.take().map_or_else(|| change.list_related(core("limitranges")), Ok)?;
+    let ranges = change.limit_ranges.take().map_or_else(|| change.list_restrictions(core("limitranges")), Ok)?;
     Ok((change.limit_ranges.insert(ranges), &mut change.new))
 }
 

@@ -53,7 +53,7 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     if !is_counted(change) {
         return Ok(());
     }
-    let quotas = change.list_related(core("resourcequotas"))?;
+    let quotas = change.list_restrictions(core("resourcequotas"))?;
     if quotas.is_empty() {
         return Ok(());
     }

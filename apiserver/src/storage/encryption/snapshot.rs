@@ -42,6 +42,11 @@ impl<'a> PlainSnapshot<'a> {
         self.snapshot.get(key)
     }
 
+    /// Like [`PlainSnapshot::sealed`], for a range.
+    pub fn sealed_range(&self, range: &keys::Range) -> impl Iterator<Item = &Arc<KeyValue>> {
+        self.snapshot.range(&range.start[..]..&range.end[..])
+    }
+
     /// Iterates over `start..end`, yielding an error for each undecryptable value.
     pub fn range(&self, start: &[u8], end: &[u8]) -> impl Iterator<Item = Result<Cow<'_, Arc<KeyValue>>, Status>> {
         let mut stored = self.snapshot.range(start..end);

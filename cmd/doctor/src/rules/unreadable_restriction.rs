@@ -11,10 +11,10 @@ use crate::{
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     for Unreadable { kind, object, error } in &index.cluster.unreadable {
         let problem = match object.as_ref().map(Id::of) {
-            Some(id) => Problem::new(id, format!("The {kind} cannot be decoded, so it is not enforced as written"))
+            Some(id) => Problem::new(id, format!("The {kind} cannot be decoded, so it refuses all that it may match"))
                 .next(text::kubectl("get -o yaml", id)),
             None => {
-                let cause = format!("A stored {kind} cannot be read, so it may not be enforced");
+                let cause = format!("A stored {kind} cannot be read, so it refuses all that it may match");
                 Problem::new(index.cluster.servers.id(), cause).next("journalctl -u minik8s -e")
             }
         };
