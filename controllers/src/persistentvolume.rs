@@ -259,7 +259,7 @@ fn bind_or_provision(input: &ClaimInput<'_>) -> Plan {
     let fail =
         |message: &str| Plan::nothing().with_event(reference(claim), EventNote::warning("ProvisioningFailed", message));
     let is_local = input.class.is_some_and(|class| class.provisioner == LOCAL_PROVISIONER);
-    if let Some(cause) = local_unsupported_reason(claim).filter(|_| is_local) {
+    if let Some(cause) = input.class.filter(|_| is_local).and_then(|class| local_unsupported_reason(claim, class)) {
         return fail(&format!("volumes of this class are directories: {cause}"));
     }
     match (input.class, node) {

@@ -23,7 +23,7 @@ use crate::{
     host::{isolation, mounts},
     pod::checkpoint,
     util::pod_object::config_hash,
-    volumes::kubelet_layout::Layout,
+    volumes::kubelet_layout::{Layout, read_only},
 };
 
 /// Longest name that the API allows, and that a file system takes.
@@ -61,7 +61,7 @@ pub fn create_private_dir(path: &Path) -> io::Result<()> {
 }
 
 /// The well-known kubelet root directory.
-const KUBELET_DIR: &str = "/var/lib/kubelet";
+pub(crate) const KUBELET_DIR: &str = "/var/lib/kubelet";
 /// Where drivers and backup tools find the volumes of pods.
 pub const PODS_DIR: &str = "/var/lib/kubelet/pods";
 /// The expected subdirectories of the kubelet directory.
@@ -219,6 +219,7 @@ impl KubeletDirs {
     /// Unmounts everything in the kubelet directory, and removes the host's link to it.
     pub fn unshare(&self) -> io::Result<()> {
         let node_dir = canonical(&self.stored_dir()).unwrap_or_else(|_| self.stored_dir());
+        read_only::remove(&node_dir)?;
         mounts::unmount_below(&node_dir)?;
         kubelet_link::remove(self.host_link.as_deref().unwrap_or(Path::new(KUBELET_DIR)), &node_dir)
     }

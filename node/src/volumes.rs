@@ -366,6 +366,15 @@ pub fn mounts(
             }
             Some(_) | None => Propagation::None,
         };
+        let read_only_view;
+        let volume = if kubelet_layout::needs_read_only_view(volume, mount_spec) {
+            let path = kubelet_layout::read_only::counterpart(&volume.path);
+            let path = path.ok_or_else(|| VolumeError::set_up(&mount_spec.name, "cannot mount it read-only"))?;
+            read_only_view = PreparedVolume { path, ..volume.clone() };
+            &read_only_view
+        } else {
+            volume
+        };
         let host_path = match resolved_sub_path {
             None => {
                 // A hostPath without a type may not exist yet. The runtime needs a directory to mount.

@@ -253,7 +253,7 @@ impl VolumeCaches {
         volumes.sort_by_cached_key(|volume| (capacity_bytes(volume), object::name(&**volume).to_owned()));
         let requests = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
         let can_provision = match &*class.provisioner {
-            LOCAL_PROVISIONER => local_unsupported_reason(claim).is_none(),
+            LOCAL_PROVISIONER => local_unsupported_reason(claim, &class).is_none(),
             other => !other.ends_with("/no-provisioner"),
         };
         let provisioner =

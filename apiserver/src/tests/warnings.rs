@@ -245,12 +245,7 @@ async fn warns_of_storage_fields_without_effect() {
         (VOLUMES, "a", volume("gcePersistentDisk", json!({"pdName": "disk"})), "spec"),
         (VOLUMES, "b", with_group, "metadata.annotations"),
         (PODS, "a", pod_with("emptyDir", json!({"medium": "Memory", "sizeLimit": "2Mi"})), ""),
-        (
-            PODS,
-            "b",
-            pod_with("emptyDir", json!({"medium": "HugePages", "sizeLimit": "2Mi"})),
-            "spec.volumes[0].emptyDir.sizeLimit",
-        ),
+        (PODS, "b", pod_with("emptyDir", json!({"medium": "HugePages", "sizeLimit": "2Mi"})), ""),
         (
             PODS,
             "c",

@@ -374,3 +374,12 @@ fn enlarged_static_volume_is_not_charged_to_its_claim() {
     assert_eq!(status["capacity"]["storage"], "200Gi");
     assert_eq!(status["allocatedResources"], Value::Null);
 }
+
+#[test]
+fn local_class_with_parameters_provisions_nothing() {
+    let claim = from_value(json!({"spec": {}})).expect("a claim");
+    for (parameters, is_refused) in [(json!({}), false), (json!({"encrypted": "true"}), true)] {
+        let class = from_value(json!({"provisioner": LOCAL_PROVISIONER, "parameters": parameters})).expect("a class");
+        assert_eq!(local_unsupported_reason(&claim, &class).is_some(), is_refused);
+    }
+}

@@ -15,7 +15,7 @@ use client::{Cache, CheckedCache, Key, Object, object};
 use k8s_openapi::{
     api::{
         core::v1::{CSIPersistentVolumeSource, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, Volume},
-        storage::v1::CSIDriverSpec,
+        storage::v1::{CSIDriverSpec, StorageClass},
     },
     apimachinery::pkg::api::resource::Quantity,
 };
@@ -51,9 +51,13 @@ pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
 }
 
 /// Returns why the local provisioner cannot provision a directory for a claim.
-pub fn local_unsupported_reason(claim: &PersistentVolumeClaim) -> Option<&'static str> {
+pub fn local_unsupported_reason(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<&'static str> {
     let spec = claim.spec.as_ref()?;
     match data_source(claim) {
+        // They may ask for encryption, replicas or a certain disk.
+        _ if class.parameters.as_ref().is_some_and(|all| !all.is_empty()) => {
+            Some("the StorageClass's parameters are not supported; create it again without them")
+        }
         _ if spec.volume_mode.as_deref() == Some("Block") => Some("volumeMode Block is not supported"),
         _ if spec.selector.is_some() => Some("spec.selector is not supported"),
         Some(("", "PersistentVolumeClaim")) => Some("cloning from spec.dataSource is not supported"),

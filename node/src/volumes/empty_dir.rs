@@ -32,7 +32,8 @@ pub fn provide(dir: &Path, source: &EmptyDirVolumeSource, pod: &Pod, memory: Opt
             mount_filesystem("tmpfs", dir, &format!("mode=0777{size}"))?;
         }
         Medium::HugePages { page_bytes } if !mounts::is_mounted(dir) => {
-            mount_filesystem("hugetlbfs", dir, &format!("pagesize={page_bytes}")).map_err(|error| {
+            let size = tmpfs_size(source, None).map(|size| format!(",size={size}")).unwrap_or_default();
+            mount_filesystem("hugetlbfs", dir, &format!("pagesize={page_bytes}{size}")).map_err(|error| {
                 io::Error::other(format!("cannot mount hugetlbfs with pages of {page_bytes} bytes: {error}"))
             })?;
         }
@@ -129,11 +130,13 @@ mod tests {
     fn huge_pages_are_mounted_once() {
         let tmp = tempfile::tempdir().expect("a directory");
         let dir = tmp.path().canonicalize().expect("canonical path").join("v");
-        let results = [(); 2].map(|()| provide(&dir, &source("HugePages"), &pod(&["2Mi"]), None).is_ok());
+        let source = from_value(json!({"medium": "HugePages", "sizeLimit": "4Mi"})).expect("a source");
+        let results = [(); 2].map(|()| provide(&dir, &source, &pod(&["2Mi"]), None).is_ok());
         let (found, mode) = (statfs(&dir).expect("a file system"), dir.metadata().expect("found").permissions().mode());
         nix::mount::umount(&dir).expect("unmounted");
         assert_eq!((results, mounts::is_mounted(&dir)), ([true; 2], false));
         assert_eq!((found.filesystem_type(), found.block_size(), mode & 0o7777), (HUGETLBFS_MAGIC, 2 << 20, 0o777));
+        assert_eq!(found.blocks(), 2);
     }
 
     #[test]

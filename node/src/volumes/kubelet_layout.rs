@@ -5,6 +5,7 @@
 //!
 //! Invariant: no container's own volume depends on these mounts, and they are removed only by `umount` and `rmdir`.
 
+pub mod read_only;
 mod static_pods;
 #[cfg(test)]
 mod tests;
@@ -19,7 +20,7 @@ use std::{
 
 use api::well_known::LOCAL_PROVISIONER;
 use client::object;
-use k8s_openapi::api::core::v1::{PersistentVolume, Pod, Volume};
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod, Volume, VolumeMount};
 use nix::{
     errno::Errno,
     mount::{MntFlags, umount2},
@@ -27,16 +28,16 @@ use nix::{
 use shared::storage::{claim_of, is_block};
 pub use static_pods::is_alias;
 
-use super::PreparedVolumes;
+use super::{PreparedVolume, PreparedVolumes};
 use crate::{
     host::{detached_mount::DetachedMount, mounts},
-    paths::{KubeletDirs, PODS_DIR, component, relative_path},
+    paths::{KUBELET_DIR, KubeletDirs, PODS_DIR, component, relative_path},
     plugins::csi,
     podenv::env::Sources,
     runtime::Access,
     util::{
         fs_tree::{children, skip_read_only},
-        pod_object::config_hash,
+        pod_object::{config_hash, containers},
     },
 };
 
@@ -105,6 +106,24 @@ pub fn update(pod_dir: &Path, pod: &Pod, sources: &Sources, prepared: &PreparedV
     if config_hash(pod).is_some() {
         sync_aliases(kubelet);
     }
+    if has_read_only_reader(pod, prepared) {
+        let _layout = kubelet.layout.lock();
+        if let Err(error) = read_only::ensure(&kubelet.resolve(Path::new(KUBELET_DIR))) {
+            tracing::warn!(%error, "failed to create the read-only view of {KUBELET_DIR}");
+        }
+    }
+}
+
+fn has_read_only_reader(pod: &Pod, prepared: &PreparedVolumes) -> bool {
+    let mut volume_mounts = pod.spec.iter().flat_map(containers).flat_map(|it| it.volume_mounts.iter().flatten());
+    volume_mounts.any(|mount| prepared.get(&mount.name).is_some_and(|volume| needs_read_only_view(volume, mount)))
+}
+
+/// A Bidirectional mount must be a peer of the directory itself. Its container is privileged anyway.
+pub(super) fn needs_read_only_view(volume: &PreparedVolume, mount: &VolumeMount) -> bool {
+    shows_pods(&volume.path)
+        && super::access(volume, mount) == Access::Read
+        && mount.mount_propagation.as_deref() != Some("Bidirectional")
 }
 
 /// Removes what [`update`] has made for a pod, also under an earlier agent. Also unmounts the pod's
@@ -126,12 +145,8 @@ pub fn remove(kubelet: &KubeletDirs, uid: &str) -> io::Result<()> {
     for plugin_dir in children(&dir.join(VOLUMES)) {
         for volume_dir in children(&plugin_dir) {
             let Some(target) = mount_point(&volume_dir) else { continue };
-            loop {
-                match umount2(&target, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
-                    Ok(()) => {}
-                    Err(Errno::EINVAL | Errno::ENOENT | Errno::ENOTDIR) => break,
-                    Err(errno) => return Err(errno.into()),
-                }
+            for mounted in read_only::counterpart(&target).iter().chain([&target]) {
+                unmount_all(mounted)?;
             }
             skip_read_only(remove_symlink(&target))?;
             // A directory that is not empty holds the files of another program, and stays.
@@ -144,6 +159,16 @@ pub fn remove(kubelet: &KubeletDirs, uid: &str) -> io::Result<()> {
     let _ = fs::remove_dir(dir);
     sync_aliases(kubelet);
     kubelet.run_mounts.as_ref().map_or(Ok(()), |mounts| mounts.release_pod(uid))
+}
+
+fn unmount_all(target: &Path) -> io::Result<()> {
+    loop {
+        match umount2(target, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
+            Ok(()) => {}
+            Err(Errno::EINVAL | Errno::ENOENT | Errno::ENOTDIR) => return Ok(()),
+            Err(errno) => return Err(errno.into()),
+        }
+    }
 }
 
 fn sync_aliases(kubelet: &KubeletDirs) {
@@ -220,14 +245,18 @@ fn show_entry(kubelet: &KubeletDirs, uid: &str, dir: &Path, entry: &Entry) -> io
     if entry.is_read_only {
         mount.make_read_only()?;
     }
+    let for_view = DetachedMount::without_submounts(&entry.source)?;
+    for_view.make_private()?;
+    for_view.make_read_only()?;
     unless_removed(kubelet, uid, || {
         if mounts::is_mounted(&target) {
             return Ok(());
         }
         remove_symlink(&target)?;
         fs::create_dir_all(&target)?;
+        let in_view = read_only::counterpart(&target).map_or(Ok(()), |path| for_view.attach(&path));
         // A backup tool would take an empty directory for an empty volume.
-        mount.attach(&target).inspect_err(|_| drop(fs::remove_dir(&target)))
+        in_view.and_then(|()| mount.attach(&target)).inspect_err(|_| drop(fs::remove_dir(&target)))
     })
 }
 

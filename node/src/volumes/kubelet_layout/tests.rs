@@ -152,3 +152,22 @@ fn leaves_the_mount_of_a_csi_driver() {
     remove(&node.sources.node.kubelet, "owner").expect("removed");
     assert!(mounts::is_mounted(&target));
 }
+
+#[test]
+fn read_only_view_has_the_volumes_of_earlier_and_later_pods() {
+    let node = Node::new();
+    node.prepare_reader();
+    read_only::ensure(&node.root.join("data/agent/kubelet")).expect("a view");
+    node.prepare("later", &json!([{"name": "scratch", "emptyDir": {}}]));
+    for uid in ["owner", "later"] {
+        let file = node.shown(uid).join("volumes/kubernetes.io~empty-dir/scratch/file");
+        fs::write(&file, uid).expect("written");
+        let in_view = read_only::counterpart(&file).expect("a view");
+        assert_eq!(fs::read_to_string(&in_view).expect("read"), uid);
+        assert_eq!(fs::write(&in_view, "").map_err(|error| error.kind()), Err(io::ErrorKind::ReadOnlyFilesystem));
+        remove(&node.sources.node.kubelet, uid).expect("removed");
+        assert!(!node.shown(uid).exists());
+    }
+    uninstall::remove_files(&node.root.join("data")).expect("uninstalled");
+    assert!(node.root.join("disk/file").exists());
+}

@@ -70,7 +70,7 @@ impl Strategy for StorageClasses {
             out.warn(&Path::root("provisioner"), "in-tree provisioners are not supported by minik8s; use a CSI driver");
         }
         if provisioner == LOCAL_PROVISIONER && object["parameters"].as_object().is_some_and(|all| !all.is_empty()) {
-            out.warn(&Path::root("parameters"), "not supported by minik8s' local provisioner, and ignored");
+            out.warn(&Path::root("parameters"), "not supported by minik8s' local provisioner; claims get no volume");
         }
         if provisioner == LOCAL_PROVISIONER && object["volumeBindingMode"] == "Immediate" {
             let message = "Immediate is not supported by minik8s' local provisioner; set WaitForFirstConsumer";

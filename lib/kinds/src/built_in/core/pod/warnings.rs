@@ -236,11 +236,6 @@ fn volumes(out: &mut Warnings, path: &Path<'_>, spec: &Value) {
         if volume["hostPath"]["path"].as_str().is_some_and(|path| !path.starts_with('/')) {
             out.warn(&field_path.child("hostPath.path"), "relative paths are not supported; the pod will not start");
         }
-        let empty_dir = &volume["emptyDir"];
-        if str_field(empty_dir, "medium").starts_with("HugePages") && !empty_dir["sizeLimit"].is_null() {
-            let message = "not supported by minik8s for huge pages, and ignored; the containers' limits apply";
-            out.warn(&field_path.child("emptyDir.sizeLimit"), message);
-        }
         for source in items(&volume["projected"], "sources") {
             if let key_type @ ("RSA3072" | "RSA4096" | "ECDSAP521") = str_field(&source["podCertificate"], "keyType") {
                 let message = format!("keyType {key_type} is not supported by minik8s; the pod will not start");
