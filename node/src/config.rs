@@ -43,7 +43,7 @@ pub struct Config {
     pub labels: Vec<String>,
     /// `key=value:Effect`
     pub taints: Vec<String>,
-    /// The path of `registries.yaml`, which configures mirrors and credentials.
+    /// The path of `registries.yaml`, which configures mirrors and credentials. It replaces the default file.
     pub registries: Option<PathBuf>,
     /// Reservations and eviction thresholds.
     pub eviction: eviction::Config,

@@ -16,8 +16,7 @@ const K3S_CONFIG: &str = "etc/rancher/k3s/config.yaml";
 const K3S_DATA_DIR: &str = "var/lib/rancher/k3s";
 const K3S_ENVIRONMENT_FILES: [&str; 2] =
     ["etc/systemd/system/k3s.service.env", "etc/systemd/system/k3s-agent.service.env"];
-/// The second is where a copy of k3s' config directory puts the file.
-const REGISTRIES_FILES: [&str; 2] = ["etc/rancher/k3s/registries.yaml", "etc/minik8s/registries.yaml"];
+const K3S_REGISTRIES: &str = "etc/rancher/k3s/registries.yaml";
 const CREDENTIAL_PROVIDER_CONFIG: &str = "var/lib/rancher/credentialprovider/config.yaml";
 /// Name prefixes of the files that k3s installs for itself.
 const BUNDLED: [&str; 11] = [
@@ -98,10 +97,9 @@ impl Search<'_> {
     }
 
     fn node_files(&mut self, node: &Node) {
-        if node.registries.is_none() {
-            for file in REGISTRIES_FILES {
-                self.report(&self.root.join(file), "name it with --registries");
-            }
+        let default_file = self.root.join(node::image::Registries::DEFAULT_FILE.trim_start_matches('/'));
+        if node.registries.is_none() && !default_file.exists() {
+            self.report(&self.root.join(K3S_REGISTRIES), "copy it to /etc/minik8s, or name it with --registries");
         }
         if node.images.image_credential_provider_config.is_none() {
             self.report(&self.root.join(CREDENTIAL_PROVIDER_CONFIG), "name it with --image-credential-provider-config");
@@ -180,7 +178,7 @@ mod tests {
             ("etc/rancher/k3s/config.yaml", "-c ROOT/etc/rancher/k3s/config.yaml", None),
             ("etc/rancher/k3s/config.yaml copy.yaml", "-c ROOT/copy.yaml", None),
             ("etc/rancher/k3s/registries.yaml", "--node", Some("--registries")),
-            ("etc/minik8s/registries.yaml", "--node", Some("--registries")),
+            ("etc/minik8s/registries.yaml", "--node", None),
             ("etc/rancher/k3s/registries.yaml", "--node --registries r.yaml", None),
             ("etc/rancher/k3s/registries.yaml", "", None),
             ("K3S/server/manifests/traefik-config.yaml", "", Some("data/manifests")),

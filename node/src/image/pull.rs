@@ -92,7 +92,9 @@ async fn pull(
     secret: Option<&PullSecret>,
     counter: &ProgressCounter,
 ) -> Result<Image, ImageError> {
-    let endpoints = store.inner.registries.current().endpoints(reference);
+    let registries = store.inner.registries.current();
+    let registries = registries.map_err(|message| ImageError::Pull { image: reference.to_string(), message })?;
+    let endpoints = registries.endpoints(reference);
     let mut errors = Vec::new();
     let mut hosts_without_tls: Vec<&str> = Vec::new();
     for endpoint in &endpoints {
@@ -121,7 +123,7 @@ async fn pull(
 /// Installs the image that a node of this machine last pulled under this name, without contacting a registry.
 async fn pull_from_cache(store: &ImageStore, reference: &Reference) -> Option<Image> {
     let (cache, counter) = (store.cache()?, ProgressCounter::default());
-    let endpoints = store.inner.registries.current().endpoints(reference);
+    let endpoints = store.inner.registries.current().ok()?.endpoints(reference);
     for endpoint in &endpoints {
         let Ok(source) = EndpointPull::new(store, reference, endpoint, None, &counter) else { continue };
         let source = EndpointPull { offline: Some(cache), ..source };

@@ -34,6 +34,19 @@ pub struct Registries {
     /// The file, if it can be read again. A pipe cannot.
     #[serde(skip)]
     path: Option<PathBuf>,
+    #[serde(skip)]
+    origin: Origin,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+enum Origin {
+    /// A flag names the file.
+    #[default]
+    Named,
+    /// The default file, which may be removed.
+    DefaultFile,
+    /// The default file is missing, or has not been valid yet.
+    Unread,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -110,6 +123,16 @@ impl Endpoint {
 }
 
 impl Registries {
+    /// The file that a node reads if no flag names one.
+    pub const DEFAULT_FILE: &str = "/etc/minik8s/registries.yaml";
+
+    /// Like [`Registries::load`], for a file that may be missing. If it is invalid, pulls fail until it is repaired.
+    pub fn load_default(path: &Path) -> Registries {
+        let unread = Registries { path: Some(path.to_owned()), origin: Origin::Unread, ..Registries::default() };
+        let file = RegistriesFile::new(unread.clone());
+        file.current().map_or(unread, std::sync::Arc::unwrap_or_clone)
+    }
+
     pub fn load(path: &Path) -> Result<Registries, ImageError> {
         let text = input::read(path).map_err(ImageError::io("read registries file", path))?;
         let registries = Self::parse(&text).map_err(|message| ImageError::Store {
@@ -138,6 +161,7 @@ impl Registries {
             configs: by_host(file.configs),
             auths: by_host(file.auths),
             path: None,
+            origin: Origin::Named,
         })
     }
 

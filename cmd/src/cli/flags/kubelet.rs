@@ -45,7 +45,8 @@ pub struct Node {
     /// Taint to set on the node, as `key=value:Effect`.
     #[arg(long, env = "MINIK8S_NODE_TAINT", value_name = "KEY=VALUE:EFFECT", value_delimiter = ',', value_parser = node_taint)]
     pub node_taint: Vec<String>,
-    /// File with image registry mirrors and credentials, in the format of k3s' registries.yaml.
+    /// File with image registry mirrors and credentials, in the format of k3s' registries.yaml. Defaults to
+    /// /etc/minik8s/registries.yaml, if it exists.
     #[arg(long, env = "MINIK8S_REGISTRIES", value_name = "FILE")]
     pub registries: Option<PathBuf>,
     #[command(flatten)]
