@@ -243,7 +243,7 @@ fn foreign_host(input: &Input<'_>, route: Route<'_>, listener: &Listener<'_>) ->
         return None;
     }
     let mut hosts = route.hosts().into_iter().map(gateway_host);
-    hosts.find(|host| cluster.owners.conflict(meta::namespace(listener.gateway), host).is_some())
+    hosts.find(|host| cluster.is_foreign_host(listener, route.namespace(), host))
 }
 
 /// Returns a route's `ResolvedRefs` reason.

@@ -260,6 +260,11 @@ fn address_warnings(input: &Input<'_>) -> Vec<EventNote> {
     {
         warnings.insert(format!("Leaving out the nodes on which port {port} is in use by the kubelet or WireGuard"));
     }
+    if let Some((node, port)) = review.skipped_nodes.first_key_value() {
+        let others = review.skipped_nodes.len() - 1;
+        let more = if others == 0 { String::new() } else { format!(" and {others} more") };
+        warnings.insert(format!("Leaving out the node {node}{more}: {}", grants::program_conflict(*port)));
+    }
     warnings.into_iter().map(|warning| EventNote::warning("SyncLoadBalancerFailed", warning)).collect()
 }
 
@@ -341,13 +346,14 @@ fn desired_ingress(input: &Input<'_>) -> Vec<LoadBalancerIngress> {
     input.allocations.values().flatten().map(IpAddr::to_string).chain(served_node_addresses(input)).map(entry).collect()
 }
 
-/// Returns the node addresses at which the Service is served. A node whose agent has one of its ports is left out.
+/// Returns the node addresses at which the Service is served. A node on which one of its ports is in use is left out.
 fn served_node_addresses(input: &Input<'_>) -> Vec<String> {
     let Some(grant) = input.review.grant.as_ref().filter(|grant| grant.at_nodes) else { return Vec::new() };
     let mut families = endpoints::families(input.service);
     families.retain(|family| !input.allocations.contains_key(family));
     let mut nodes = input.nodes.to_vec();
     nodes.retain(|node| !reported_ports(node).any(|port| grant.ports.contains(&port)));
+    nodes.retain(|node| !input.review.skipped_nodes.contains_key(object::name(&**node)));
     let is_served = |ip: IpAddr| families.contains(&Family::of(ip)) && !input.foreign_ips.contains(&ip);
     service_addresses(&nodes).into_iter().filter(|address| address.parse().is_ok_and(is_served)).collect()
 }

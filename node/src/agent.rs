@@ -52,6 +52,7 @@ use crate::{
         labels::{self, NodeFlags},
         lease, node_id, node_ip,
         node_status::{self, NodeProperties, RegistrationState},
+        program_ports::{self, ProgramPorts},
         server_list, source_address,
     },
     runtime::{AllocatableLimits, CgroupTree, Handlers, Runtime, RuntimeConfig, sysctl::AllowedSysctls},
@@ -327,7 +328,9 @@ impl Prepared {
         preflight::check_disk(&config.data_dir).await?;
         let registries = match &config.registries {
             Some(path) => image::Registries::load(path).map_err(|error| Error::Refused(error.to_string()))?,
-            None => image::Registries::default(),
+            // A user may not be able to read the machine's file.
+            None if crate::host::isolation::is_rootless() => image::Registries::default(),
+            None => image::Registries::load_default(Path::new(image::Registries::DEFAULT_FILE)),
         };
         let sysctls = AllowedSysctls::parse(&config.unsafe_sysctls).map_err(Error::Refused)?;
         let (capacity, has_server) = (eviction::capacity(&config.data_dir), config.local_server.is_some());
@@ -615,6 +618,14 @@ impl Components {
             PluginWatcher::run,
         ));
         tasks.spawn(supervise(client, "loop/devices", devices::WATCHDOG_TIMEOUT, Arc::clone(devices), Devices::run));
+        let ports = ProgramPorts {
+            client: client.clone(),
+            nodes: Arc::clone(&nodes),
+            name: name.clone(),
+            ips: self.properties.ips.iter().chain(self.properties.flags.current.external_ips.iter().copied()).collect(),
+            is_new: self.properties.flags.previous.is_none(),
+        };
+        tasks.spawn(supervise(client, "loop/program-ports", program_ports::WATCHDOG_TIMEOUT, ports, ProgramPorts::run));
         // The watchdog entry is called `link/servers` because Lease renewals show whether an API server is reachable.
         let lease = (client.clone(), name.clone(), nodes);
         tasks.spawn(supervise(

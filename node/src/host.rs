@@ -23,4 +23,5 @@ pub(crate) mod psi;
 pub(crate) mod pty;
 pub mod selinux;
 pub(crate) mod shutdown;
+pub(crate) mod sockets;
 pub mod usage_history;

@@ -14,6 +14,7 @@
 //! - `worker`: observes, plans and acts through `actions`, `container_inputs`, `references`, `certificates`, `pull`,
 //!   `sandbox_check`, `hooks`, `managed_files`, `probers` and `status_manager`
 //! - `directories`: whether a running pod's files have been replaced; `stop`: stops pods without an agent
+//! - `start_check`: holds back a new pod for its host ports or its memory limit
 //! - `crash_backoff`: holds back a pod whose work has crashed the process
 //! - `checkpoint` and `inputs`: state kept on disk for starting without an API server; `clock`: detects wall clock
 //!   steps; [`metrics`]: pod lifecycle metrics
@@ -52,6 +53,7 @@ mod pull_secrets;
 pub(crate) mod references;
 mod sandbox_check;
 mod source_poll;
+mod start_check;
 mod start_failure;
 mod state_update;
 mod status_manager;

@@ -10,6 +10,7 @@ mod node_events;
 pub mod node_id;
 pub(crate) mod node_ip;
 pub mod node_status;
+pub(crate) mod program_ports;
 pub mod server_list;
 pub mod source_address;
 pub mod trust;

@@ -1,39 +1,24 @@
 //! Keeps a pod pending while its `hostPort` is in use by Ingresses, a Gateway or a Service. Pure.
 
-use std::net::IpAddr;
-
 use shared::port_grant::{
-    ALLOW_SHARED_PORTS_ANNOTATION, Port, SYSTEM_NAMESPACE,
+    Port,
     reservations::{self, Reservations},
 };
 
 use crate::{pod_info::PodInfo, prefilter::PreFilterError};
 
-/// The value of the PriorityClass `system-cluster-critical`.
-const CRITICAL_PRIORITY: i32 = 2_000_000_000;
-
+/// A pod on the host network counts too: it could bind a port before the ingress proxy does.
 pub fn check(pod: &PodInfo, reserved: &Reservations) -> Result<(), PreFilterError> {
-    // Such a pod binds its ports itself, and so takes no traffic from others.
-    if pod.uses_host_network() {
-        return Ok(());
-    }
-    // No tenant may keep the cluster's own pods from running. The priority alone is open to every namespace.
-    if pod.key.namespace == SYSTEM_NAMESPACE && pod.priority >= CRITICAL_PRIORITY {
+    if reservations::is_exempt_pod(&pod.key.namespace, pod.priority) {
         return Ok(());
     }
     for host_port in &pod.host_ports {
         let Some(port) = Port::new(Some(&host_port.protocol), host_port.port) else { continue };
-        let host_ip = host_port.ip.parse::<IpAddr>().ok();
-        if host_ip.is_some_and(|ip| ip.is_loopback()) {
-            continue;
-        }
-        let mut exemptions = [None, host_ip].into_iter().filter_map(|ip| reserved.get(&reservations::key(port, ip)));
-        if exemptions.any(|namespaces| !namespaces.contains(&pod.key.namespace)) {
-            return Err(PreFilterError::Unschedulable(format!(
-                "node(s) didn't have free ports for the requested pod ports: {port} is in use by an Ingress, Gateway \
-                 or Service; to take it, an administrator can annotate this pod's namespace with \
-                 {ALLOW_SHARED_PORTS_ANNOTATION}=true"
-            )));
+        // On the host network, `hostIP` does not limit what the pod binds.
+        let host_ip = host_port.ip.parse().ok().filter(|_| !pod.uses_host_network());
+        if let Some(reason) = reservations::refusal(reserved, &pod.key.namespace, port, host_ip) {
+            let message = format!("node(s) didn't have free ports for the requested pod ports: {reason}");
+            return Err(PreFilterError::Unschedulable(message));
         }
     }
     Ok(())
@@ -42,8 +27,11 @@ pub fn check(pod: &PodInfo, reserved: &Reservations) -> Result<(), PreFilterErro
 #[cfg(test)]
 mod tests {
     use serde_json::{from_value, json};
+    use shared::port_grant::SYSTEM_NAMESPACE;
 
     use super::*;
+
+    const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
     #[test]
     fn critical_pod_of_kube_system_takes_a_reserved_port() {
@@ -69,7 +57,8 @@ mod tests {
             ("later", 25, "192.0.2.1", false, false),
             ("later", 25, "192.0.2.2", false, true),
             ("later", 80, "127.0.0.1", false, true),
-            ("later", 80, "", true, true),
+            ("later", 80, "", true, false),
+            ("later", 80, "127.0.0.1", true, false),
             ("later", 81, "", false, true),
             ("first", 80, "", false, true),
         ] {

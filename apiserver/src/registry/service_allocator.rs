@@ -49,7 +49,7 @@ impl Pool {
 pub struct Taken<'a> {
     /// Whether the key of an allocation exists.
     pub is_allocated: &'a dyn Fn(&[u8]) -> bool,
-    /// Whether another namespace is granted a protocol and port number at the node addresses.
+    /// Whether another namespace or a program has a protocol and port number at the node addresses.
     pub is_granted: &'a dyn Fn(&str, u16) -> bool,
 }
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::IpAddr};
 
 use controllers::loadbalancer::{Servers, host_addresses};
-use kinds::built_in::core::service::port_grant::CONDITION;
+use kinds::built_in::core::service::port_grant::{CONDITION, PROGRAM_PORTS_ANNOTATION};
 
 use super::*;
 use crate::registry::allocations::port_fence;
@@ -122,4 +122,14 @@ async fn server_and_controller_count_the_same_node_addresses() {
         let expected = if counted.contains(&ip) { 409 } else { 200 };
         assert_eq!(grant(&cluster, &format!("TCP/30000 at {ip}")).await, expected, "{ip}");
     }
+}
+
+#[tokio::test]
+async fn port_of_a_program_is_no_node_port() {
+    let cluster = start().await;
+    let patch = json!({"metadata": {"annotations": {PROGRAM_PORTS_ANNOTATION: "TCP/22,TCP/30000"}}});
+    assert_eq!(cluster.patch("/api/v1/nodes/a", "merge-patch", patch).await.code, 200);
+    assert_eq!(cluster.call("POST", SERVICES, node_port("named", 30000)).await.code, 422);
+    let allocated = cluster.call("POST", SERVICES, node_port("any", 0)).await;
+    assert_eq!(allocated.body["spec"]["ports"][0]["nodePort"], 30001, "{}", allocated.body);
 }

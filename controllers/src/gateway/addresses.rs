@@ -145,7 +145,7 @@ impl AddressInput<'_> {
     pub fn is_taken(&self, listener: &Listener<'_>) -> bool {
         let has_foreign_host = is_ingress_port(listener.port)
             && !listener.host.is_empty()
-            && self.owners.conflict(meta::namespace(listener.gateway), &gateway_host(listener.host)).is_some();
+            && self.is_foreign_host(listener, meta::namespace(listener.owner), &gateway_host(listener.host));
         // What a node reports about itself evicts no holder.
         let is_holder = self.is_on_node_addresses(listener.gateway) && self.has_port(listener);
         let mut agent_ports = self.nodes.iter().flat_map(|node| reported_ports(node));
@@ -155,6 +155,13 @@ impl AddressInput<'_> {
             || !is_holder && self.is_foreign_host_port(listener)
             || self.reserved_ports.contains(&port(listener))
             || conflicts_with_ingresses(listener.port, listener)
+    }
+
+    /// Whether a listener or route of `namespace` names a host that belongs to another.
+    pub fn is_foreign_host(&self, listener: &Listener<'_>, namespace: &str, host: &str) -> bool {
+        let gateway_namespace = meta::namespace(listener.gateway);
+        self.owners.conflict(gateway_namespace, host).is_some()
+            || self.owners.withholds(gateway_namespace, namespace, host)
     }
 
     /// Ingresses can open ports 80 and 443 at any time, so a Gateway takes nothing there.

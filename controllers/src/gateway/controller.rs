@@ -17,7 +17,10 @@ use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kinds::{catalog::core, kind::Kind};
 use parking_lot::Mutex;
 use shared::{
-    custom_cache::CustomCache, gateway::owner_uid, ingress::hosts::HostOwners, port_grant::allows_shared_ports,
+    custom_cache::CustomCache,
+    gateway::owner_uid,
+    ingress::hosts::{HostOwners, ingress_hosts},
+    port_grant::allows_shared_ports,
     views::pod::Pod,
 };
 use tokio::sync::mpsc;
@@ -83,6 +86,7 @@ async fn run(executor: Executor, served: Vec<Arc<ApiResource>>, pool: Pool) {
                 if ports(&change.old) == ports(&change.new) { Vec::new() } else { single_key() }
             })
             .on(&caches.ingress_classes, "the owner of a host changed", |_| single_key())
+            .on(&caches.ingresses, "the hosts of an ingress changed", |change| key_if_changed(change, ingress_hosts))
             .on(&caches.nodes, "a node changed", |change| {
                 if node_addresses_changed(change) { single_key() } else { Vec::new() }
             });
@@ -225,7 +229,8 @@ impl Controller for GatewayController {
             Some((gateway, (Arc::clone(service), slices)))
         });
         let by_gateway: BTreeMap<_, _> = by_gateway.collect();
-        let owners = HostOwners::recorded(&caches.ingress_classes.read()?.list());
+        let classes = caches.ingress_classes.read()?.list();
+        let owners = HostOwners::recorded(&classes).with_ingresses(&caches.ingresses.read()?.list(), &classes);
         let host_port_users = loadbalancer::controller::host_port_users(caches)?;
         let sharing_namespaces = namespaces.iter().filter(|it| allows_shared_ports(it));
         let mut plan = gateway::plan(&Input {

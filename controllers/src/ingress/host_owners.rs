@@ -8,13 +8,16 @@ use api::{
 };
 use client::{Client, Key, NotSynced, object};
 use jiff::Timestamp;
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::{
+    api::networking::v1::{Ingress, IngressClass},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
 use serde_json::json;
 use shared::{
     custom_cache::CustomCache,
     ingress::{
         acme::class_name,
-        hosts::{HostOwners, OWNERS_ANNOTATION, Sharing, claims},
+        hosts::{COPY_NAMESPACE, HostOwners, OWNERS_ANNOTATION, Sharing, claims, copy_of_record},
     },
 };
 
@@ -31,31 +34,38 @@ use crate::{
     gateway::controller::{key_if_changed, single_key},
 };
 
-/// Updates the record. A cluster without one is new, or comes from a release in which hosts had no owners: what its
-/// namespaces share so far is first declared as shared.
+/// Updates the record and its copy. A cluster with neither is new, or comes from a release in which hosts had no
+/// owners: what its namespaces share so far is first declared as shared.
 pub fn plan(ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>], graph: GatewayGraph<'_>) -> Plan {
     let built_in = class_name();
-    let Some(class) = classes.iter().find(|class| object::name(&***class) == built_in) else { return Plan::nothing() };
-    let claims = claims(ingresses, classes, graph);
-    let annotations = match object::annotation(&**class, OWNERS_ANNOTATION) {
-        Some(recorded) => {
-            let record = HostOwners::decide(classes, &claims).to_record();
-            if record == recorded {
-                return Plan::nothing();
-            }
-            BTreeMap::from([(OWNERS_ANNOTATION, record)])
-        }
-        None => {
-            let mut sharing = Sharing::of(classes);
-            sharing.adopt(&claims, ingresses, classes);
-            sharing.adopt_gateway_certificates(graph, ingresses, classes);
-            let mut annotations = sharing.to_annotations();
-            annotations.insert(OWNERS_ANNOTATION, HostOwners::default().to_record());
-            annotations
-        }
-    };
-    let patch = json!({"metadata": {"resourceVersion": class.metadata.resource_version, "annotations": annotations}});
-    Plan::nothing().then(Step::parallel(vec![Write::merge(ObjectRef::of(&**class), Subresource::Main, patch)]))
+    let class = classes.iter().map(Arc::as_ref).find(|class| object::name(*class) == built_in);
+    let recorded = class.and_then(|class| object::annotation(class, OWNERS_ANNOTATION));
+    let copy = copy_of_record(graph.namespaces);
+    let mut writes = Vec::new();
+    if recorded.is_none() && copy.is_none() {
+        let mut sharing = Sharing::of(classes);
+        sharing.adopt(&claims(ingresses, classes, graph), ingresses, classes);
+        sharing.adopt_gateway_certificates(graph, ingresses, classes);
+        let mut annotations = sharing.to_annotations();
+        annotations.insert(OWNERS_ANNOTATION, HostOwners::default().to_record());
+        writes.extend(class.map(|class| annotate(ObjectRef::of(class), &class.metadata, &annotations)));
+        return Plan::nothing().then(Step::parallel(writes));
+    }
+    let record = HostOwners::current(ingresses, classes, graph).to_record();
+    let annotations = BTreeMap::from([(OWNERS_ANNOTATION, record.clone())]);
+    if let Some(class) = class.filter(|_| recorded != Some(&record)) {
+        writes.push(annotate(ObjectRef::of(class), &class.metadata, &annotations));
+    }
+    let holder = graph.namespaces.iter().map(Arc::as_ref).find(|namespace| object::name(*namespace) == COPY_NAMESPACE);
+    if let Some(holder) = holder.filter(|_| copy != Some(&record)) {
+        writes.push(annotate(ObjectRef::of(holder), &holder.metadata, &annotations));
+    }
+    Plan::nothing().then(Step::parallel(writes))
+}
+
+fn annotate(target: ObjectRef, metadata: &ObjectMeta, annotations: &BTreeMap<&str, String>) -> Write {
+    let patch = json!({"metadata": {"resourceVersion": metadata.resource_version, "annotations": annotations}});
+    Write::merge(target, Subresource::Main, patch)
 }
 
 /// Runs the controller, and restarts it when Gateway API CRDs are installed or removed.
@@ -70,7 +80,9 @@ async fn run(executor: Executor, served: Vec<Arc<ApiResource>>) {
         .on(&caches.ingresses, "an ingress changed", |_| single_key())
         .on(&caches.ingress_classes, "a class changed", |_| single_key())
         .on(&caches.namespaces, "a namespace changed", |change| {
-            key_if_changed(change, |namespace| namespace.metadata.labels.clone())
+            key_if_changed(change, |namespace| {
+                (namespace.metadata.labels.clone(), object::annotation(namespace, OWNERS_ANNOTATION).is_some())
+            })
         });
     let sender = triggers.sender();
     let mut gateways = controller.gateways.subscribe();
@@ -124,6 +136,10 @@ mod tests {
 
     /// Applies plans for `(namespace, host)` Ingresses, oldest first, until nothing changes.
     fn settle(annotations: &mut Value, ingresses: &[(&str, &str)]) {
+        settle_with_copy(annotations, &mut json!({}), ingresses);
+    }
+
+    fn settle_with_copy(annotations: &mut Value, copy: &mut Value, ingresses: &[(&str, &str)]) {
         let ingress = |((namespace, host), year): (&(&str, &str), u32)| {
             let metadata = json!({"namespace": namespace, "creationTimestamp": format!("{year}-01-01T00:00:00Z")});
             from_value(json!({"metadata": metadata, "spec": {"rules": [{"host": host}]}})).expect("an Ingress")
@@ -131,11 +147,18 @@ mod tests {
         let ingresses: Vec<Arc<Ingress>> = ingresses.iter().zip(2000..).map(ingress).collect();
         for _ in 0..3 {
             let class = from_value(json!({"metadata": {"name": "minik8s", "annotations": annotations}}));
-            let graph = GatewayGraph { objects: &Objects::new(), namespaces: &[] };
+            let holder = from_value(json!({"metadata": {"name": COPY_NAMESPACE, "annotations": copy}}));
+            let graph = GatewayGraph { objects: &Objects::new(), namespaces: &[holder.expect("a namespace")] };
             let plan = plan(&ingresses, &[class.expect("a class")], graph);
-            let Some(Action::Merge { patch, .. }) = plan.writes().next().map(|write| &write.action) else { return };
-            for (name, value) in patch["metadata"]["annotations"].as_object().expect("annotations") {
-                annotations[name] = value.clone();
+            if plan.writes().next().is_none() {
+                return;
+            }
+            for write in plan.writes() {
+                let Action::Merge { target, patch, .. } = &write.action else { panic!("not a patch") };
+                let target = if target.name == COPY_NAMESPACE { &mut *copy } else { &mut *annotations };
+                for (name, value) in patch["metadata"]["annotations"].as_object().expect("annotations") {
+                    target[name] = value.clone();
+                }
             }
         }
         panic!("the record does not settle: {annotations}");
@@ -156,5 +179,14 @@ mod tests {
         settle(&mut annotations, &[("a", "both.org"), ("c", "both.org"), ("b", "a.org"), ("a", "a.org")]);
         let record = r#"{"a":["a.org","both.org"]}"#;
         assert_eq!(annotations, json!({OWNERS_ANNOTATION: record, SHARED_HOSTS_ANNOTATION: "both.org"}));
+    }
+
+    #[test]
+    fn new_class_gets_the_owners_of_the_deleted_one() {
+        let mut copy = json!({});
+        settle_with_copy(&mut json!({}), &mut copy, &[("tenant", "own.org"), ("shop", "shop.org")]);
+        let mut annotations = json!({});
+        settle_with_copy(&mut annotations, &mut copy, &[("tenant", "shop.org"), ("shop", "shop.org")]);
+        assert_eq!(annotations, json!({OWNERS_ANNOTATION: r#"{"shop":["shop.org"]}"#}));
     }
 }

@@ -18,7 +18,7 @@ use k8s_openapi::api::{
 use parking_lot::Mutex;
 use serde_json::json;
 use shared::{
-    agent_ports::reported_ports,
+    agent_ports::{program_ports, reported_ports},
     ingress::taken_ports,
     load_balancer::{ingress_ips, is_local, is_managed, is_yielded},
     port_grant::{self, Grant, Port, REVIEWED_ANNOTATION, SYSTEM_NAMESPACE, allows_shared_ports},
@@ -213,7 +213,7 @@ impl LoadBalancerController {
         }
         let (mut nodes, services) = (self.caches.nodes.read()?.list(), self.caches.services.read()?.list());
         let servers = Servers::of(self.caches.slices.read()?.get("default", "kubernetes").as_deref());
-        input.review = self.review(service, &services, &nodes, &servers)?;
+        input.review = self.review(service, &services, &nodes, &servers, now)?;
         let pool_state = PoolState {
             pool: &self.pool,
             services: &services,
@@ -266,6 +266,7 @@ impl LoadBalancerController {
         services: &[Arc<Service>],
         nodes: &[Arc<Node>],
         servers: &Servers,
+        now: Timestamp,
     ) -> Result<Review, NotSynced> {
         let request = self.request(service);
         if request.full_grant().is_none() {
@@ -289,6 +290,7 @@ impl LoadBalancerController {
             listeners: &listeners,
             may_share_ports: self.may_share_ports(service)?,
             is_upgrading: self.unmarked_system_namespace()?.is_some(),
+            now,
         };
         Ok(grants::review(&request, &cluster))
     }
@@ -362,7 +364,8 @@ impl LoadBalancerController {
 
     fn on_node(&self, change: &Change<Node>) -> Enqueued {
         let ips = |node: &Option<Arc<Node>>| loadbalancer::host_addresses(&Servers::default(), node.as_slice());
-        let changed = node_addresses_changed(change) || ips(&change.old) != ips(&change.new);
+        let [old_ports, new_ports] = [&change.old, &change.new].map(|node| node.as_deref().map(program_ports));
+        let changed = node_addresses_changed(change) || ips(&change.old) != ips(&change.new) || old_ports != new_ports;
         if changed { self.all_affected() } else { Ok(Vec::new()) }
     }
 

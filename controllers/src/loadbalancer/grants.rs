@@ -10,16 +10,20 @@ use std::{
 
 use api::net::cidr::Cidr;
 use client::{Key, object};
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Service};
 use shared::{
-    agent_ports::{DEFAULT_KUBELET_PORT, HEALTHZ_PORT, VXLAN_PORT, reported_ports},
+    agent_ports::{DEFAULT_KUBELET_PORT, HEALTHZ_PORT, VXLAN_PORT, program_ports, reported_ports},
     load_balancer::{SourceRanges, exceeds_rule_limit, ingress_ips, is_local, is_managed, pool_ips},
-    port_grant::{ALLOW_SHARED_PORTS_ANNOTATION, Grant, Port, SYSTEM_NAMESPACE},
+    port_grant::{self, ALLOW_SHARED_PORTS_ANNOTATION, Grant, Port, SYSTEM_NAMESPACE},
 };
 
 use super::{
     Servers, creation_order, host_addresses, is_on_node_addresses, listeners::INGRESSES, node_ips, node_ports, ports,
 };
+
+/// The time within which a node reports a program that had its port before a grant.
+const PROGRAM_REPORT_DELAY: SignedDuration = SignedDuration::from_secs(60);
 
 /// The cluster state that the review of one Service depends on.
 pub struct Cluster<'a> {
@@ -34,6 +38,7 @@ pub struct Cluster<'a> {
     pub may_share_ports: bool,
     /// Whether Services without a grant are those of an earlier release.
     pub is_upgrading: bool,
+    pub now: Timestamp,
 }
 
 /// What a Service asks for.
@@ -53,6 +58,8 @@ pub struct Review {
     pub refused_ips: Vec<(IpAddr, String)>,
     /// The ports that the Service does not get while it keeps others, each with a place that refuses it and the reason.
     pub refused_ports: BTreeMap<Port, (Place, String)>,
+    /// The nodes that do not serve the Service, each with a port of it on which a program of the machine listens.
+    pub skipped_nodes: BTreeMap<String, Port>,
 }
 
 impl Request<'_> {
@@ -89,7 +96,21 @@ pub fn review(request: &Request<'_>, cluster: &Cluster<'_>) -> Review {
     for (ip, _) in &refused_ips {
         grant.external_ips.remove(ip);
     }
-    Review { grant: Some(grant), port_conflict, refused_ips, refused_ports }
+    let mut skipped_nodes = BTreeMap::new();
+    for node in cluster.nodes.iter().filter(|_| grant.at_nodes && !cluster.may_share_ports) {
+        if let Some(port) = program_ports(node).intersection(&grant.ports).next() {
+            skipped_nodes.insert(object::name(&**node).to_owned(), *port);
+        }
+    }
+    Review { grant: Some(grant), port_conflict, refused_ips, refused_ports, skipped_nodes }
+}
+
+/// Explains a conflict with a program of a node's machine.
+pub fn program_conflict(port: Port) -> String {
+    format!(
+        "port {port} is in use by a program on the machine; use another port or an address pool, or to take it, an \
+         administrator can annotate this Service's namespace with {ALLOW_SHARED_PORTS_ANNOTATION}=true"
+    )
 }
 
 /// Returns the `externalIPs` that Services of other namespaces hold, for a port that `is_relevant` accepts.
@@ -191,6 +212,8 @@ struct Reviewer<'a> {
     host_addresses: BTreeSet<IpAddr>,
     /// The kubelet and WireGuard ports at each node address.
     agent_ports: BTreeSet<(IpAddr, Port)>,
+    /// The ports of other programs at those node addresses that are external IPs of the Service.
+    program_ports: BTreeMap<IpAddr, BTreeSet<Port>>,
 }
 
 impl<'a> Reviewer<'a> {
@@ -217,8 +240,13 @@ impl<'a> Reviewer<'a> {
         };
         let rivals = others.clone().filter_map(rival).collect();
         let mut agent_ports = BTreeSet::new();
+        let mut of_programs = BTreeMap::<IpAddr, BTreeSet<Port>>::new();
+        let requested_ips = external_ips(service);
         for node in cluster.nodes {
             agent_ports.extend(node_ips(node).flat_map(|ip| reported_ports(node).map(move |port| (ip, port))));
+            for ip in node_ips(node).filter(|ip| requested_ips.contains(ip)) {
+                of_programs.entry(ip).or_default().extend(program_ports(node));
+            }
         }
         Reviewer {
             service,
@@ -228,6 +256,7 @@ impl<'a> Reviewer<'a> {
             node_ports: others.filter(|other| is_foreign(other)).flat_map(node_ports).collect(),
             host_addresses: hosts,
             agent_ports,
+            program_ports: of_programs,
         }
     }
 
@@ -306,6 +335,12 @@ impl<'a> Reviewer<'a> {
         if !self.is_host(place) {
             return None;
         }
+        if let Place::ExternalIp(ip) = place
+            && self.program_ports.get(&ip).is_some_and(|ports| ports.contains(&port))
+            && self.yields_to_programs(standing)
+        {
+            return Some(program_conflict(port));
+        }
         // The API server allocates no granted port. A holder meets one only if a node gains its external IP, or a
         // server of an earlier release allocated it.
         if standing < Standing::Holder && self.node_ports.contains(&port) {
@@ -317,6 +352,18 @@ impl<'a> Reviewer<'a> {
             "port {port} is in use by {user}; to take it, an administrator can {alternative}annotate this Service's \
              namespace with {ALLOW_SHARED_PORTS_ANNOTATION}=true"
         ))
+    }
+
+    /// Any node can report an external IP as its address, so its report evicts only a holder that is new.
+    fn yields_to_programs(&self, standing: Standing) -> bool {
+        let mut conditions = self.service.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        let granted_at = conditions.find(|it| it.type_ == port_grant::CONDITION).map(|it| it.last_transition_time.0);
+        let is_new = granted_at.is_some_and(|time| self.cluster.now.duration_since(time) < PROGRAM_REPORT_DELAY);
+        match standing {
+            Standing::New | Standing::System => true,
+            Standing::Trusted => false,
+            Standing::Holder => is_new && !self.cluster.may_share_ports,
+        }
     }
 
     fn reserving_component(&self, place: Place, port: Port, standing: Standing) -> Option<&'static str> {

@@ -46,7 +46,12 @@ impl HostPortUsers {
     pub fn add(&mut self, namespace: &str, template: Option<&PodTemplateSpec>) {
         let Some(spec) = template.and_then(|template| template.spec.as_ref()) else { return };
         let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
-        for port in containers.flat_map(|container| container.ports.iter().flatten()).filter_map(host_port) {
+        // Only in a pod do the host ports default to the container ports.
+        let of_template = |port: &ContainerPort| match spec.host_network {
+            Some(true) => Port::new(port.protocol.as_deref(), port.container_port),
+            _ => host_port(port),
+        };
+        for port in containers.flat_map(|container| container.ports.iter().flatten()).filter_map(of_template) {
             let ports = self.0.entry(namespace.to_owned()).or_default();
             if ports.len() < MAX_TEMPLATE_PORTS {
                 ports.insert(port);

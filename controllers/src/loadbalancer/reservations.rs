@@ -5,9 +5,12 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 use client::object;
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use serde_json::json;
-use shared::port_grant::{
-    Grant, Port,
-    reservations::{self, Reservations},
+use shared::{
+    port_grant::{
+        Grant, Port,
+        reservations::{self, Reservations},
+    },
+    views::pod::Pod,
 };
 
 use super::listeners::{HostPortUsers, Listeners};
@@ -34,13 +37,29 @@ pub fn plan(
     host_ports: &HostPortUsers,
 ) -> Plan {
     let old = reservations::recorded(system_namespace);
-    let new = reserve(&old, listeners, services, host_ports);
-    if new == old {
+    let mut new = reserve(&old, listeners, services, host_ports);
+    let is_adopted = object::annotation(system_namespace, reservations::ADOPTED_ANNOTATION).is_some();
+    if !is_adopted {
+        adopt_running_pods(&mut new, listeners.pods);
+    }
+    if new == old && (is_adopted || new.is_empty()) {
         return Plan::nothing();
     }
     let record = (!new.is_empty()).then(|| json!(new).to_string());
-    let patch = json!({"metadata": {"annotations": {reservations::ANNOTATION: record}}});
+    let annotations = json!({reservations::ANNOTATION: record, reservations::ADOPTED_ANNOTATION: "true"});
+    let patch = json!({"metadata": {"annotations": annotations}});
     Plan::nothing().then(Step::parallel(vec![Write::merge(ObjectRef::of(system_namespace), Subresource::Main, patch)]))
+}
+
+/// Earlier releases did not check a pod with a `nodeName` or on the host network. Its replacement needs the port too.
+fn adopt_running_pods(reserved: &mut Reservations, pods: &[Arc<Pod>]) {
+    let bound = pods.iter().filter(|pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some()));
+    let users = HostPortUsers::of_pods(&Vec::from_iter(bound.cloned()));
+    for (key, exempt) in reserved {
+        if let Some(port) = key.split(' ').next().and_then(Port::parse) {
+            exempt.extend(users.namespaces(port).map(str::to_owned));
+        }
+    }
 }
 
 /// A new reservation exempts the namespaces whose pods or workloads have the port. It stays as it is while the port is
@@ -84,10 +103,10 @@ fn service_claims(service: &Service) -> Vec<Claim<'_>> {
 mod tests {
     use k8s_openapi::api::core::v1::PodTemplateSpec;
     use serde_json::{Value, from_value};
-    use shared::{port_grant, views::pod::Pod};
+    use shared::port_grant;
 
     use super::*;
-    use crate::testing::time;
+    use crate::{framework::plan::Action, testing::time};
 
     fn pod_spec() -> Value {
         json!({"containers": [{"name": "c", "ports": [{"containerPort": 1, "hostPort": 80}]}]})
@@ -114,5 +133,24 @@ mod tests {
         assert_eq!(json!(record), expected);
         assert_eq!(reserve(&record, &listeners, &services, &users), record);
         assert!(reserve(&record, &Listeners { ingresses: &[], ..listeners }, &[], &users).is_empty());
+    }
+
+    #[test]
+    fn upgrade_exempts_running_pods_once() {
+        let mut spec = pod_spec();
+        spec["nodeName"] = "a".into();
+        let running = from_value(json!({"metadata": {"namespace": "running"}, "spec": spec})).expect("a pod");
+        let pods = [running, pod("pending")];
+        let listeners = Listeners { ingresses: &[Arc::default()], classes: &[], slices: &[], pods: &pods };
+        let record_after = |annotations: &Value| {
+            let namespace = from_value(json!({"metadata": {"annotations": annotations}})).expect("a namespace");
+            let plan = plan(&namespace, &listeners, &[], &HostPortUsers::of_pods(&pods));
+            let Action::Merge { patch, .. } = &plan.writes().next()?.action else { return None };
+            Some(patch["metadata"]["annotations"][reservations::ANNOTATION].clone())
+        };
+        let mut annotations = json!({reservations::ANNOTATION: r#"{"TCP/443":[],"TCP/80":[]}"#});
+        assert_eq!(record_after(&annotations), Some(json!(r#"{"TCP/443":[],"TCP/80":["running"]}"#)));
+        annotations[reservations::ADOPTED_ANNOTATION] = "true".into();
+        assert_eq!(record_after(&annotations), None);
     }
 }

@@ -52,12 +52,8 @@ impl Grant {
         let conditions = service.status.as_ref()?.conditions.as_ref()?;
         let message = &conditions.iter().find(|condition| condition.type_ == CONDITION)?.message;
         let words = || message.split([' ', ',']);
-        let port = |word: &str| {
-            let (protocol, number) = word.split_once('/')?;
-            Port::new(Some(protocol), number.parse().ok()?)
-        };
         Some(Grant {
-            ports: words().filter_map(port).collect(),
+            ports: words().filter_map(Port::parse).collect(),
             at_nodes: words().any(|word| word == NODES),
             external_ips: words().filter_map(|word| word.parse().ok()).collect(),
         })
@@ -79,6 +75,12 @@ impl Port {
     /// Takes the fields of the API. Returns `None` if they are invalid.
     pub fn new(protocol: Option<&str>, number: i32) -> Option<Port> {
         Some(Port { protocol: Protocol::parse(protocol)?, number: port_number(number)? })
+    }
+
+    /// Parses the form `TCP/80`.
+    pub fn parse(text: &str) -> Option<Port> {
+        let (protocol, number) = text.split_once('/')?;
+        Port::new(Some(protocol), number.parse().ok()?)
     }
 
     pub const fn tcp(number: u16) -> Port {

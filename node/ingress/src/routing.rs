@@ -20,10 +20,7 @@ use std::sync::Arc;
 use api::{meta, net::gateway::GatewayGraph};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use serde_json::Value;
-use shared::ingress::{
-    Environment,
-    hosts::{HostOwners, claims},
-};
+use shared::ingress::{Environment, hosts::HostOwners};
 
 use self::{gateway::GatewayServices, patterns::Patterns, table::RouteTable};
 
@@ -38,7 +35,7 @@ pub struct Sources<'a> {
 
 pub fn build(sources: &Sources<'_>, patterns: &mut Patterns) -> RouteTable {
     let Sources { ingresses, classes, environment, graph, gateway_services } = *sources;
-    let owners = HostOwners::decide(classes, &claims(ingresses, classes, graph));
+    let owners = HostOwners::current(ingresses, classes, graph);
     let mut table = RouteTable { owners: Arc::new(owners), ..RouteTable::default() };
     ingress::add(&mut table, ingresses, classes, environment, patterns);
     gateway::add(&mut table, graph, gateway_services, patterns);

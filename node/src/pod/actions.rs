@@ -182,6 +182,7 @@ pub async fn sandbox(context: Arc<Context>, pod: Arc<Pod>, leftovers: Leftovers)
         if leftovers == Leftovers::Possible {
             remove_sandbox_and_network(&context, uid).await?;
         }
+        super::start_check::run(&context, &pod).await?;
         let dir = context.paths.pod(uid).map_err(|error| error.to_string())?;
         let runtime_handler = references::runtime_handler(&context.client, &pod, &dir).await?;
         let log_dir = context.paths.pod_logs(&pod).map_err(|error| error.to_string())?;

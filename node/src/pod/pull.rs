@@ -13,7 +13,10 @@ use crate::{
     context::Context,
     host::mounts,
     image::{Access, Image, ImageError, Progress, PullPolicy, PullSecret, Reference, combine_errors},
-    pod::{references, state::ImageStep},
+    pod::{
+        references::{self, PullSecrets},
+        state::ImageStep,
+    },
     runtime::ImageMount,
     volumes::{self, VolumeError},
 };
@@ -67,11 +70,12 @@ async fn image(context: &Context, pod: &Pod, request: ImageRequest<'_>) -> Resul
     let needs_no_credentials = found
         .as_ref()
         .is_some_and(|found| found.access == Access::Public || last_image_id == Some(found.repo_digest().as_str()));
-    let (secrets, missing) = if needs_no_credentials || found.is_none() && policy == PullPolicy::Never {
-        Default::default()
-    } else {
-        references::pull_secrets(&context.client, pod, image).await
-    };
+    let PullSecrets { secrets, missing, has_unread } =
+        if needs_no_credentials || found.is_none() && policy == PullPolicy::Never {
+            Default::default()
+        } else {
+            references::pull_secrets(&context.client, pod, image).await
+        };
     if let Some(found) = found.filter(|found| needs_no_credentials || found.access.allows(&secrets)) {
         let message = format!("Container image {image:?} already present on machine and can be accessed by the pod");
         event(EventNote::normal("Pulled", message));
@@ -103,7 +107,9 @@ async fn image(context: &Context, pod: &Pod, request: ImageRequest<'_>) -> Resul
         );
         event(EventNote::warning("FailedToRetrieveImagePullSecret", message));
     }
-    pull_or_fall_back(context, pod, request, &secrets).await
+    // Without the pod's credentials, a denial says nothing about its access.
+    let is_denial_final = policy == PullPolicy::Always && !has_unread;
+    pull_or_fall_back(context, pod, request, &secrets, is_denial_final).await
 }
 
 /// Pulls an image. If that fails, or no download begins in time, returns the pod's [`fallback`] if it has one.
@@ -112,6 +118,7 @@ async fn pull_or_fall_back(
     pod: &Pod,
     request: ImageRequest<'_>,
     secrets: &[PullSecret],
+    is_denial_final: bool,
 ) -> Result<Image, ImageError> {
     let ImageRequest { container, image, .. } = request;
     let fall_back = |found: Image| {
@@ -138,7 +145,8 @@ async fn pull_or_fall_back(
     let Err(error) = result else { return result };
     let found = match error {
         ImageError::Pull { .. } => fallback::without_registry(context, pod, request, secrets).await,
-        // A denial may only mean that a token has expired, or that the pull secret could not be read.
+        // AlwaysPullImages relies on this.
+        ImageError::Unauthorized { .. } if is_denial_final => None,
         _ => fallback::last_image(context, request),
     };
     found.map(fall_back).ok_or(error)

@@ -203,12 +203,12 @@ pub async fn runtime_handler(client: &Client, pod: &Pod, pod_dir: &Path) -> Resu
     }
 }
 
-/// Returns the credentials for an image and the names of missing Secrets. Unreadable ones are skipped; the pull then
-/// reports the failure.
-pub async fn pull_secrets(client: &Client, pod: &Pod, image: &str) -> (Vec<PullSecret>, Vec<String>) {
+/// Returns the credentials for an image. Unreadable Secrets are skipped; the pull then reports the failure.
+pub async fn pull_secrets(client: &Client, pod: &Pod, image: &str) -> PullSecrets {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let Ok(image) = Reference::parse(image) else { return Default::default() };
     let (mut files, mut missing) = (Vec::new(), Vec::new());
+    let mut has_unread = false;
     let mut seen = BTreeSet::new();
     for secret_ref in pod.spec.iter().flat_map(|s| s.image_pull_secrets.iter().flatten()) {
         // A pod can list one large Secret thousands of times.
@@ -223,8 +223,20 @@ pub async fn pull_secrets(client: &Client, pod: &Pod, image: &str) -> (Vec<PullS
                 files.extend(file.map(|file| (uid, file.0)));
             }
             Err(error) if error.is_not_found() => missing.push(secret_ref.name.clone()),
-            Err(error) => tracing::debug!(secret = secret_ref.name, %error, "failed to get image pull secret"),
+            Err(error) => {
+                tracing::debug!(secret = secret_ref.name, %error, "failed to get image pull secret");
+                has_unread = true;
+            }
         }
     }
-    (pull_secrets::for_image(&files, &image), missing)
+    PullSecrets { secrets: pull_secrets::for_image(&files, &image), missing, has_unread }
+}
+
+#[derive(Default)]
+pub struct PullSecrets {
+    pub secrets: Vec<PullSecret>,
+    /// The names of the Secrets that do not exist.
+    pub missing: Vec<String>,
+    /// Whether a Secret could not be read, as while no API server is reachable.
+    pub has_unread: bool,
 }

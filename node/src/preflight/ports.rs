@@ -1,20 +1,15 @@
-//! Finds other programs that listen on the TCP ports of minik8s. It reads `/proc`, because a trial `bind` could keep a
-//! starting server from getting its port.
+//! Finds other programs that listen on the TCP ports of minik8s.
 
-use std::{
-    fs,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
-    path::Path,
-};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use shared::views::service::Protocol;
 
 use super::{Necessity, Requirement};
-use crate::server;
+use crate::{host::sockets, server};
 
 /// The API server's default `--bind`.
 const API_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 6443);
 const INGRESS_PORTS: [u16; 2] = [80, 443];
-/// `TCP_LISTEN`, as `/proc/net/tcp` prints it.
-const LISTEN_STATE: &str = "0A";
 
 #[derive(Debug, PartialEq, Eq)]
 struct Listener {
@@ -61,33 +56,9 @@ fn requirements(listeners: &[Listener], kubelet_address: Option<SocketAddr>) -> 
 
 /// Returns the listeners on `ports` in this network namespace.
 fn listeners(ports: &[u16]) -> Vec<Listener> {
-    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default());
-    let sockets = tables.iter().flat_map(|table| table.lines()).filter_map(parse_listener);
-    let sockets = sockets.filter(|(address, _)| ports.contains(&address.port()));
-    sockets.map(|(address, inode)| Listener { address, program: program_with_socket(inode) }).collect()
-}
-
-/// Returns the address and the inode of a listening socket.
-fn parse_listener(line: &str) -> Option<(SocketAddr, &str)> {
-    let fields: Vec<&str> = line.split_whitespace().collect();
-    let &[_, local, _, LISTEN_STATE, _, _, _, _, _, inode, ..] = fields.as_slice() else { return None };
-    let (ip, port) = local.split_once(':')?;
-    // The address is printed as 32-bit words in the machine's byte order.
-    let word = |start: usize| Some(u32::from_str_radix(ip.get(start..start + 8)?, 16).ok()?.to_ne_bytes());
-    let bytes = (0..ip.len()).step_by(8).map(word).collect::<Option<Vec<_>>>()?.concat();
-    let ip = match <[u8; 4]>::try_from(bytes.as_slice()) {
-        Ok(v4) => IpAddr::from(v4),
-        Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes.as_slice()).ok()?),
-    };
-    Some((SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?), inode))
-}
-
-fn program_with_socket(inode: &str) -> Option<String> {
-    let target = format!("socket:[{inode}]");
-    let entries = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    let is_socket = |fd: &Path| fs::read_link(fd).is_ok_and(|link| link == Path::new(&target));
-    let process = entries(Path::new("/proc")).find(|process| entries(&process.join("fd")).any(|fd| is_socket(&fd)))?;
-    Some(fs::read_to_string(process.join("comm")).ok()?.trim().to_owned())
+    let mut found = sockets::listening();
+    found.retain(|socket| socket.protocol == Protocol::Tcp && ports.contains(&socket.address.port()));
+    found.iter().map(|it| Listener { address: it.address, program: sockets::program_with(it.inode) }).collect()
 }
 
 #[cfg(test)]
@@ -100,13 +71,6 @@ mod tests {
         let address = socket.local_addr().expect("an address");
         let found = listeners(&[address.port()]);
         assert!(found.iter().any(|it| it.address == address && it.program.is_some()), "{found:?}");
-    }
-
-    #[test]
-    fn parses_only_listening_sockets() {
-        let line = |state| format!("0: {0}:280A {0}:0000 {state} 0:0 00:0 0 0 0 77 1", "0".repeat(32));
-        assert_eq!(parse_listener(&line("0A")), Some(("[::]:10250".parse().expect("an address"), "77")));
-        assert_eq!(parse_listener(&line("01")), None);
     }
 
     #[test]

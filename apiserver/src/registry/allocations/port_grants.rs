@@ -1,5 +1,5 @@
-//! Keeps node ports apart from the ports that other namespaces are granted at the node addresses, and from those of
-//! all Gateways there.
+//! Keeps node ports apart from the ports that other namespaces are granted at the node addresses, from those of all
+//! Gateways there, and from those on which programs of the machines listen.
 //!
 //! Invariant: of two such claims to a port, only the first commits: see [`port_fence`].
 
@@ -33,6 +33,9 @@ use crate::{
 /// Per address type. The load balancer controller ignores the rest, and would retry a grant that is rejected for one.
 const MAX_ADDRESSES_PER_NODE: usize = 8;
 
+/// Per node, so that one node's report cannot use up the node ports.
+const MAX_PROGRAM_PORTS: usize = 32;
+
 /// The grants as one write to a Service sees them. Other objects are read only if the write needs them.
 pub struct PortGrants<'a> {
     state: &'a PlainSnapshot<'a>,
@@ -40,17 +43,26 @@ pub struct PortGrants<'a> {
     /// The namespace of the written Service.
     namespace: &'a str,
     foreign_ports: OnceCell<BTreeSet<Port>>,
+    program_ports: OnceCell<BTreeSet<Port>>,
     node_addresses: OnceCell<BTreeSet<IpAddr>>,
 }
 
 impl<'a> PortGrants<'a> {
     pub fn new(state: &'a PlainSnapshot<'a>, range: NodePortRange, namespace: &'a str) -> PortGrants<'a> {
-        PortGrants { state, range, namespace, foreign_ports: OnceCell::new(), node_addresses: OnceCell::new() }
+        PortGrants {
+            state,
+            range,
+            namespace,
+            foreign_ports: OnceCell::new(),
+            program_ports: OnceCell::new(),
+            node_addresses: OnceCell::new(),
+        }
     }
 
-    /// Returns whether another namespace or a Gateway is granted a port.
+    /// Returns whether another namespace or a Gateway is granted a port, or a program listens on it.
     pub fn is_taken(&self, protocol: &str, number: u16) -> bool {
-        self.foreign_ports().contains(&Port { protocol: protocol.to_owned(), number })
+        let port = Port { protocol: protocol.to_owned(), number };
+        self.foreign_ports().contains(&port) || self.program_ports().contains(&port)
     }
 
     /// Checks the node ports and the granted ports that a write adds, and extends the allocator's `claims`.
@@ -77,7 +89,7 @@ impl<'a> PortGrants<'a> {
         let previous: BTreeSet<Port> = node_ports(old).map(|(port, _)| port).collect();
         let mut added = BTreeSet::new();
         for (port, field) in node_ports(new).filter(|(port, _)| !previous.contains(port)) {
-            if self.foreign_ports().contains(&port) {
+            if self.is_taken(&port.protocol, port.number) {
                 let cause = service_allocator::invalid_port(port.number.into(), ALREADY_ALLOCATED, field);
                 return Err(Status::invalid(core("services"), meta::name(new), vec![cause]));
             }
@@ -127,6 +139,24 @@ impl<'a> PortGrants<'a> {
                 if keys::names(kind, &kv.key).0 != self.namespace || Grant::from_status(&status).at_listeners {
                     ports.extend(self.ports_at_nodes(&status));
                 }
+            }
+            ports
+        })
+    }
+
+    fn program_ports(&self) -> &BTreeSet<Port> {
+        self.program_ports.get_or_init(|| {
+            let parse = |text: &str| {
+                let (protocol, number) = text.split_once('/')?;
+                let number = number.parse().ok().filter(|number| self.range.contains(*number))?;
+                Some(Port { protocol: protocol.to_owned(), number })
+            };
+            let range = keys::collection(core("nodes"), "");
+            let mut ports = BTreeSet::new();
+            for kv in self.state.range(&range.start, &range.end).flatten() {
+                let annotations = stored_annotations(&kv.value);
+                let list = str_field(&annotations, port_grant::PROGRAM_PORTS_ANNOTATION);
+                ports.extend(list.split(',').filter_map(parse).take(MAX_PROGRAM_PORTS));
             }
             ports
         })
@@ -196,4 +226,17 @@ fn stored_status(value: &[u8]) -> Value {
         status: Value,
     }
     serde_json::from_slice::<Object>(value).map(|object| object.status).unwrap_or_default()
+}
+
+/// Parses only the annotations of a stored object.
+fn stored_annotations(value: &[u8]) -> Value {
+    #[derive(Deserialize)]
+    struct Object {
+        metadata: Metadata,
+    }
+    #[derive(Deserialize)]
+    struct Metadata {
+        annotations: Value,
+    }
+    serde_json::from_slice::<Object>(value).map(|object| object.metadata.annotations).unwrap_or_default()
 }

@@ -1,14 +1,17 @@
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use shared::{
-    agent_ports::WIREGUARD_ANNOTATION, load_balancer::is_managed, network_policy::MANAGED_BY, port_grant,
+    agent_ports::{PROGRAM_PORTS_ANNOTATION, WIREGUARD_ANNOTATION},
+    load_balancer::is_managed,
+    network_policy::MANAGED_BY,
+    port_grant,
     views::endpoint_slice::GATEWAY_MANAGER,
 };
 
 use super::*;
 use crate::{
     loadbalancer::{API_VIP_ANNOTATION, listeners::Listeners, ports_in_use, warnings::taken_node_port},
-    testing::{merge, time},
+    testing::{at, merge, time},
 };
 
 const SERVER: &str = "192.0.2.1";
@@ -61,7 +64,8 @@ fn servers() -> k8s_openapi::api::discovery::v1::EndpointSlice {
 fn nodes() -> [Arc<Node>; 1] {
     let status = json!({"addresses": [{"type": "InternalIP", "address": NODE}],
         "daemonEndpoints": {"kubeletEndpoint": {"Port": 10300}}});
-    [parse(json!({"metadata": {"annotations": {WIREGUARD_ANNOTATION: "key:51820"}}, "status": status}))]
+    let annotations = json!({WIREGUARD_ANNOTATION: "key:51820", PROGRAM_PORTS_ANNOTATION: "TCP/2022,UDP/123"});
+    [parse(json!({"metadata": {"name": "a", "annotations": annotations}, "status": status}))]
 }
 
 /// The Services of the namespace `other`. All but the last are younger than the Service under review.
@@ -104,6 +108,7 @@ fn reviewed(service: Value, namespace: &str, is_upgrading: bool) -> (Arc<Service
         listeners: &listeners.ports_closed_to(&service),
         may_share_ports: namespace == "annotated",
         is_upgrading,
+        now: at(3600),
     };
     let review = review(&Request { service: &service, at_nodes: is_managed(&service) }, &cluster);
     (service, review)
@@ -290,4 +295,22 @@ fn gateways_avoid_only_ports_that_are_held() {
     let ports = ports_in_use(Some(&servers()), &others());
     let tcp = [6443, 8443, 10250, 10256, 30080].map(Port::tcp);
     assert_eq!(Vec::from_iter(ports), [&tcp[..], &[Port::udp(VXLAN_PORT)]].concat());
+}
+
+#[test]
+fn service_takes_no_port_of_a_program_on_a_node() {
+    for (port, namespace, is_skipped) in
+        [("TCP/2022", "tenant", true), ("UDP/2022", "tenant", false), ("TCP/2022", "annotated", false)]
+    {
+        let (_, review) = reviewed(claim(port, "nodes"), namespace, false);
+        assert_eq!(review.skipped_nodes.contains_key("a"), is_skipped, "{port} {namespace}");
+        let expected = if is_skipped { "in use by a program on the machine" } else { "" };
+        assert_refusal(&refusal(claim(port, NODE), namespace, false), expected, port);
+    }
+    assert_refusal(&refusal(claim("TCP/2022", UNUSED), "tenant", false), "", "another address");
+    let mut holder = holder("TCP/2022", NODE);
+    assert_refusal(&refusal(holder.clone(), "tenant", false), "", "a holder");
+    holder["status"]["conditions"][0]["lastTransitionTime"] = json!(time(3599));
+    assert_refusal(&refusal(holder, "tenant", false), "a program", "a grant that came before the report");
+    assert_eq!(PROGRAM_PORTS_ANNOTATION, kinds::built_in::core::service::port_grant::PROGRAM_PORTS_ANNOTATION);
 }

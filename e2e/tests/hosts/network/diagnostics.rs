@@ -41,6 +41,7 @@ pub fn trace_resolves_names_and_explains_missing_endpoints(cluster: &Cluster) ->
 pub fn ingress_reports_missing_objects_and_taken_ports(cluster: &Cluster) -> Result<()> {
     let other_process = Netns::host("a", &cluster.workers[0].host)?;
     other_process.serve(80)?;
+    load_balancer_leaves_a_program_its_port(cluster, &other_process)?;
     let wait_for_addresses = |expected: [bool; 2]| {
         cluster.wait(&format!("nodes a and b to be published as {expected:?}"), seconds(60), || {
             let status = cluster.get("ingress web")?[0]["status"].to_string();
@@ -66,4 +67,15 @@ pub fn ingress_reports_missing_objects_and_taken_ports(cluster: &Cluster) -> Res
         ensure!(events.len() == 1, "{events:?}");
     }
     Ok(())
+}
+
+fn load_balancer_leaves_a_program_its_port(cluster: &Cluster, program_on_a: &Netns) -> Result<()> {
+    program_on_a.serve(2022)?;
+    cluster.kubectl(&["create", "service", "loadbalancer", "git", "--tcp=2022"])?;
+    cluster.wait_for_events("git", "SyncLoadBalancerFailed")?;
+    cluster.wait("only node b to be published", seconds(60), || {
+        let status = cluster.get("service git")?[0]["status"]["loadBalancer"].to_string();
+        Ok(cluster.workers.iter().map(|node| status.contains(&node.host.address)).eq([false, true]).then_some(()))
+    })?;
+    cluster.kubectl(&["delete", "service", "git"]).map(drop)
 }

@@ -16,18 +16,27 @@ use std::{
     time::Duration,
 };
 
+use api::net::gateway::GatewayGraph;
 use client::object;
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::api::{
+    core::v1::Namespace,
+    networking::v1::{Ingress, IngressClass},
+};
 use serde_json::json;
 
 pub use self::{
     claims::{Claim, claims, gateway_host, ingress_hosts, www_counterpart},
     sharing::{CATCH_ALL_ANNOTATION, CERTIFICATES_ANNOTATION, SHARED_HOSTS_ANNOTATION, Sharing},
 };
-use super::class_annotation;
+use super::{class_annotation, is_served};
 
-/// On the built-in IngressClass: the hosts of each namespace, as JSON. Without it, all hosts are shared.
+/// On the built-in IngressClass: the hosts of each namespace, as JSON. Also on [`COPY_NAMESPACE`]. Only a cluster from
+/// before this record has neither, and shares all hosts.
 pub const OWNERS_ANNOTATION: &str = "minik8s.io/host-owners";
+
+/// Has a copy of the record, which outlasts the IngressClass. It cannot be deleted, and unlike `kube-system` it has
+/// room in its annotations.
+pub const COPY_NAMESPACE: &str = "kube-public";
 
 /// The host of rules without one and of default backends, under nginx's name for it.
 pub const ANY_HOST: &str = "_";
@@ -57,6 +66,8 @@ pub struct HostOwners {
     shared_owners: BTreeMap<HostKey, String>,
     /// The namespaces that name each shared host.
     users: BTreeMap<HostKey, BTreeSet<String>>,
+    /// The hosts of each namespace's Ingresses, which its Gateways do not pass on to other namespaces.
+    ingress_hosts: BTreeMap<String, BTreeMap<HostKey, ()>>,
 }
 
 /// Another namespace's host that equals, covers or is covered by a claimed one.
@@ -71,7 +82,37 @@ pub struct Overlap<'a> {
 impl HostOwners {
     /// Reads the record, which may lag behind the objects.
     pub fn recorded(classes: &[Arc<IngressClass>]) -> HostOwners {
-        let Some(record) = class_annotation(classes, OWNERS_ANNOTATION) else { return HostOwners::default() };
+        HostOwners::parse(class_annotation(classes, OWNERS_ANNOTATION), classes)
+    }
+
+    /// Decides on the hosts that the objects name now, from the record or else from its copy.
+    pub fn current(ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>], graph: GatewayGraph<'_>) -> HostOwners {
+        let record = class_annotation(classes, OWNERS_ANNOTATION).or_else(|| copy_of_record(graph.namespaces));
+        let decided = HostOwners::parse(record, classes).updated(&claims(ingresses, classes, graph));
+        decided.with_ingresses(ingresses, classes)
+    }
+
+    /// Adds what [`HostOwners::withholds`] needs.
+    pub fn with_ingresses(mut self, ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>]) -> HostOwners {
+        for ingress in ingresses.iter().map(Arc::as_ref).filter(|ingress| is_served(ingress, classes)) {
+            let hosts = self.ingress_hosts.entry(object::namespace(ingress).to_owned()).or_default();
+            hosts.extend(ingress_hosts(ingress).iter().filter(|host| *host != ANY_HOST).map(|host| (key(host), ())));
+        }
+        self
+    }
+
+    /// Whether a Gateway must not serve a host for a ListenerSet or route of `namespace`, because it overlaps with that
+    /// of an Ingress in the Gateway's own namespace. `allowedListeners` and `allowedRoutes` share only the Gateway.
+    pub fn withholds(&self, gateway_namespace: &str, namespace: &str, host: &str) -> bool {
+        let Some(hosts) = self.ingress_hosts.get(gateway_namespace) else { return false };
+        let covers = || is_wildcard(host) && covered(hosts, host).any(|(key, ())| !self.is_shared(&host_of(key)));
+        namespace != gateway_namespace
+            && !self.is_shared(host)
+            && (find_covering(host, |key| hosts.get(key)).is_some() || covers())
+    }
+
+    fn parse(record: Option<&str>, classes: &[Arc<IngressClass>]) -> HostOwners {
+        let Some(record) = record else { return HostOwners::default() };
         let record: BTreeMap<String, Vec<String>> = serde_json::from_str(record).unwrap_or_default();
         let mut recorded = HostOwners { is_enforced: true, sharing: Sharing::of(classes), ..HostOwners::default() };
         for (namespace, hosts) in record {
@@ -85,8 +126,8 @@ impl HostOwners {
 
     /// Keeps each recorded owner that still names its host, and gives the other hosts to the oldest claims. A shared
     /// host has an owner too, so that nothing a namespace does while it is shared takes it from another.
-    pub fn decide(classes: &[Arc<IngressClass>], claims: &[Claim<'_>]) -> HostOwners {
-        let recorded = HostOwners::recorded(classes);
+    fn updated(self, claims: &[Claim<'_>]) -> HostOwners {
+        let recorded = self;
         if !recorded.is_enforced {
             return recorded;
         }
@@ -168,9 +209,15 @@ impl HostOwners {
         self.owners.get(&key(host)).is_some_and(|owner| owner == namespace)
     }
 
-    /// Whether a claim that was passed to [`HostOwners::decide`] is served.
+    /// Whether a claim that [`HostOwners::current`] has seen is served.
     pub fn grants(&self, namespace: &str, host: &str) -> bool {
         self.is_shared(host) || self.owns(namespace, host)
+    }
+
+    /// Like [`HostOwners::grants`], for the hostname of a listener or route that `namespace` has on a Gateway.
+    pub fn grants_through(&self, gateway_namespace: &str, namespace: &str, hostname: &str) -> bool {
+        let host = gateway_host(hostname);
+        self.grants(gateway_namespace, &host) && !self.withholds(gateway_namespace, namespace, &host)
     }
 
     /// Whether a namespace's routes without a host may get requests for this DNS name.
@@ -231,6 +278,11 @@ impl HostOwners {
     fn is_shared(&self, host: &str) -> bool {
         !self.is_enforced || self.sharing.has_host(if host.is_empty() { ANY_HOST } else { host })
     }
+}
+
+pub fn copy_of_record(namespaces: &[Arc<Namespace>]) -> Option<&str> {
+    let holder = namespaces.iter().find(|namespace| object::name(&***namespace) == COPY_NAMESPACE)?;
+    object::annotation(&**holder, OWNERS_ANNOTATION)
 }
 
 /// Returns the message of a [`CONFLICT_REASON`] event. It reveals neither the other namespace nor its other hosts.

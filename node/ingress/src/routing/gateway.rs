@@ -19,11 +19,7 @@ use regex::Regex;
 use serde_json::Value;
 use shared::{
     gateway::reference,
-    ingress::{
-        BackendProtocol, conflicts_with_ingresses,
-        hosts::{HostOwners, gateway_host},
-        is_ingress_port,
-    },
+    ingress::{BackendProtocol, conflicts_with_ingresses, hosts::HostOwners, is_ingress_port},
     views::service::{self, Service, ServiceKind},
 };
 
@@ -189,7 +185,7 @@ fn attachments<'a>(
         let client_certificate = graph.backend_certificate(listener.gateway).unwrap_or_default();
         let is_shared = is_ingress_port(listen_port) && listener.host.is_empty();
         for host in route.hosts().into_iter().filter(|host| hostnames_intersect(host, listener.host)) {
-            let is_granted = || owners.grants(meta::namespace(listener.gateway), &gateway_host(host));
+            let is_granted = || owners.grants_through(meta::namespace(listener.gateway), route.namespace(), host);
             if (!is_shared || host.is_empty() || is_granted()) && seen.insert((listen_port, listener.host, host)) {
                 attachments.push(Attachment { listen_port, protocol, listener, host, client_certificate });
             }
@@ -212,7 +208,9 @@ fn listen_port_and_protocol(
     let listen_port = port.node_port.filter(|_| has_node_ports).unwrap_or(port.number);
     let protocol = listener.protocol?;
     // The controller moves such a Gateway to node ports, but only after the edit, and its namespace can edit the Service.
-    let has_foreign_host = || !listener.host.is_empty() && !owners.grants(namespace, &gateway_host(listener.host));
+    let has_foreign_host = || {
+        !listener.host.is_empty() && !owners.grants_through(namespace, meta::namespace(listener.owner), listener.host)
+    };
     let must_move =
         conflicts_with_ingresses(listen_port, listener) || is_ingress_port(listen_port) && has_foreign_host();
     (!must_move).then_some((listen_port, protocol))

@@ -72,6 +72,10 @@ struct FakeRuntimeState {
     image: Option<Image>,
     /// Pulls never end.
     is_registry_silent: bool,
+    /// The registry denies access.
+    is_pull_denied: bool,
+    /// Whether the memory cgroup is missing.
+    lacks_memory_cgroup: bool,
     /// The timeout of the last `exec_sync`.
     exec_timeout: Duration,
     /// SIGTERM is ignored.
@@ -171,8 +175,16 @@ impl ContainerRuntime for FakeRuntime {
             if self.fake_state.lock().is_registry_silent {
                 std::future::pending::<()>().await;
             }
+            if self.fake_state.lock().is_pull_denied {
+                return Err(ImageError::Unauthorized { image: image.to_owned(), message: "denied".to_owned() });
+            }
             Ok(image_of(Access::Public))
         })
+    }
+
+    fn unenforced_limit(&self, limits: &crate::runtime::Resources) -> Option<String> {
+        let is_unenforced = self.fake_state.lock().lacks_memory_cgroup && limits.memory_limit.is_some();
+        is_unenforced.then(|| "no memory cgroup".to_owned())
     }
 
     fn pull_progress(&self, _: &str) -> Option<crate::image::Progress> {

@@ -16,7 +16,7 @@ fn parse(text: &str) -> Vec<Claim<'_>> {
 
 fn granted(annotations: Value, text: &str) -> String {
     let claims = parse(text);
-    let owners = HostOwners::decide(&classes(annotations), &claims);
+    let owners = HostOwners::recorded(&classes(annotations)).updated(&claims);
     claims.iter().filter(|claim| owners.grants(claim.namespace, &claim.host)).map(|claim| claim.namespace).collect()
 }
 
@@ -89,7 +89,7 @@ fn unsharing_returns_a_host_to_its_owner() {
             for _ in 0..2 {
                 let annotations = json!({OWNERS_ANNOTATION: record, SHARED_HOSTS_ANNOTATION: shared});
                 assert_eq!(granted(annotations.clone(), claims), *expected, "{steps:?}: {annotations}");
-                record = HostOwners::decide(&classes(annotations), &parse(claims)).to_record();
+                record = HostOwners::recorded(&classes(annotations)).updated(&parse(claims)).to_record();
             }
         }
     }
@@ -177,7 +177,7 @@ fn one_namespace_cannot_fill_the_record() {
     let mut claims: Vec<Claim<'_>> =
         (0..1000).map(|index| Claim { namespace: "a", host: format!("{index:0>200}.com") }).collect();
     claims.extend(parse("b=x.org"));
-    let record = HostOwners::decide(&classes(json!({OWNERS_ANNOTATION: "{}"})), &claims).to_record();
+    let record = HostOwners::recorded(&classes(json!({OWNERS_ANNOTATION: "{}"}))).updated(&claims).to_record();
     assert!(record.len() <= MAX_RECORD_BYTES + "{}".len());
     assert!(HostOwners::recorded(&classes(json!({OWNERS_ANNOTATION: record}))).owns("b", "x.org"));
 }
@@ -214,4 +214,24 @@ fn every_way_to_name_a_host_is_a_claim() {
         claims(&ingresses, &[], GatewayGraph { objects: &objects, namespaces: &[] }),
         parse("g=**.listener.org g=route.org g=set.org i=_ i=alias.org i=rule.org i=tls.org i=www.rule.org")
     );
+}
+
+#[test]
+fn gateway_passes_on_no_host_of_an_ingress() {
+    let classes = classes(json!({OWNERS_ANNOTATION: "{}", SHARED_HOSTS_ANNOTATION: "shared.org"}));
+    let rules = json!([{"host": "a.x.org"}, {"host": "*.y.org"}, {"host": "shared.org"}, {}]);
+    let ingress = from_value(json!({"metadata": {"namespace": "g"}, "spec": {"rules": rules}})).expect("an Ingress");
+    let owners = HostOwners::recorded(&classes).with_ingresses(&[ingress], &classes);
+    for (namespace, host, is_withheld) in [
+        ("s", "a.x.org", true),
+        ("s", "**.x.org", true),
+        ("s", "a.y.org", true),
+        ("s", "**.y.org", true),
+        ("s", "b.x.org", false),
+        ("s", "shared.org", false),
+        ("s", ANY_HOST, false),
+        ("g", "a.x.org", false),
+    ] {
+        assert_eq!(owners.withholds("g", namespace, host), is_withheld, "{namespace} {host}");
+    }
 }

@@ -124,3 +124,24 @@ async fn replacement_pod_needs_the_same_controller_and_access_to_the_image() {
         assert_eq!(runs(&fixture).await, expected, "{namespace} {owner}");
     }
 }
+
+#[tokio::test]
+async fn denied_pull_stops_a_restart() {
+    let fixture = Fixture::with_pod(shut_down("Always", 0).await, |state, _| {
+        state.image = Some(image_of(private()));
+        state.is_pull_denied = true;
+    });
+    assert!(!runs(&fixture).await);
+}
+
+#[tokio::test]
+async fn only_a_pod_that_has_run_starts_without_its_memory_limit() {
+    let mut pod = shut_down("Always", 0).await;
+    let limits = serde_json::from_value(json!({"limits": {"memory": "1Gi"}})).expect("limits");
+    pod.spec.as_mut().expect("a spec").containers[0].resources = Some(limits);
+    let fixture = Fixture::with_pod(pod.clone(), |state, _| state.lacks_memory_cgroup = true);
+    fixture.ready().await;
+    pod.status = None;
+    let checked = crate::pod::start_check::run(&fixture.context, &pod).await;
+    assert_eq!(checked, Err("no memory cgroup".to_owned()));
+}

@@ -8,6 +8,8 @@ use api::json::{items, str_field};
 use serde_json::Value;
 
 pub const CONDITION: &str = "minik8s.io/PortsGranted";
+/// On a Node: the ports on which programs of its machine listen, as `TCP/22,UDP/123`.
+pub const PROGRAM_PORTS_ANNOTATION: &str = "minik8s.io/program-ports";
 
 /// Each port is granted at each address.
 #[derive(Debug, Default, PartialEq, Eq)]
