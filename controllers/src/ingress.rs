@@ -3,6 +3,7 @@
 
 pub(crate) mod controller;
 mod host_owners;
+mod paths;
 mod references;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -18,7 +19,7 @@ use k8s_openapi::api::{
 };
 use shared::{
     ingress::{
-        Annotations, AuthServer, Environment, MAX_NAMESPACE_PATTERN_BYTES, has_built_in_controller,
+        Annotations, AuthServer, Environment, has_built_in_controller,
         hosts::{ANY_HOST, CONFLICT_REASON, CONFLICT_REPEAT_INTERVAL, HostOwners, conflict_message, ingress_hosts},
         is_served, service_guards, taken_ports,
     },
@@ -33,9 +34,7 @@ use crate::{
 /// The ports on which nodes serve Ingresses.
 pub const INGRESS_PORTS: [i32; 2] = [80, 443];
 
-/// The most `InvalidPath` events per reconcile, because an Ingress can have thousands of invalid paths.
-const MAX_PATH_EVENTS: usize = 16;
-/// The same for `HostConflict`.
+/// The most `HostConflict` events per reconcile, because an Ingress can have thousands of hosts.
 const MAX_HOST_EVENTS: usize = 8;
 
 /// The cluster state that affects an Ingress.
@@ -110,11 +109,8 @@ pub fn plan(
             "The canary gets no requests: no Ingress in its namespace has its host, path and access restrictions";
         plan = plan.with_event(reference(ingress), EventNote::warning("UnusedCanary", message.to_owned()));
     }
-    for path in invalid_paths(ingress, &annotations, ingresses) {
-        let message = format!(
-            "The path {path:.200} is not served: it is too large, or not an RE2 regular expression (no lookahead)"
-        );
-        plan = plan.with_event(reference(ingress), EventNote::warning("InvalidPath", message));
+    for note in paths::warnings(ingress, &annotations, ingresses, classes, environment) {
+        plan = plan.with_event(reference(ingress), note);
     }
     if let Some(AuthServer::Host(host)) = annotations.auth.map(|auth| auth.url.server) {
         let served = ingresses.iter().filter(|other| is_served(other, classes));
@@ -127,27 +123,6 @@ pub fn plan(
         }
     }
     plan
-}
-
-/// Returns the paths whose patterns nodes do not serve. Compiling is slow, so the Ingresses of a namespace share its
-/// limit equally. Once an Ingress has used its share, its remaining paths are not checked.
-fn invalid_paths<'i>(ingress: &'i Ingress, annotations: &Annotations, ingresses: &[Arc<Ingress>]) -> Vec<&'i str> {
-    if !annotations.has_patterns() {
-        return Vec::new();
-    }
-    let in_namespace = ingresses.iter().filter(|other| object::namespace(&***other) == object::namespace(ingress));
-    let mut bytes_left = MAX_NAMESPACE_PATTERN_BYTES / in_namespace.count().max(1);
-    let mut is_valid = |pattern: &str| {
-        if bytes_left == 0 {
-            return true;
-        }
-        let (compiled, bytes) = annotations.pattern_budget().compile_and_measure(pattern);
-        bytes_left = bytes_left.saturating_sub(bytes);
-        compiled.is_some()
-    };
-    let paths = rules(ingress).flat_map(|rule| &rule.http).flat_map(|http| &http.paths);
-    let invalid = paths.filter(|path| annotations.pattern(path).is_some_and(|pattern| !is_valid(&pattern)));
-    invalid.take(MAX_PATH_EVENTS).map(|path| path.path.as_deref().unwrap_or_default()).collect()
 }
 
 /// Returns the ports that clients of the Ingress use. Nodes also serve an Ingress without TLS on port 443, but it works
@@ -338,7 +313,8 @@ mod tests {
         let ingress = json!({"metadata": metadata, "spec": {"rules": [{"http": {"paths": paths}}]}});
         let ingress: Arc<Ingress> = serde_json::from_value(ingress).expect("an Ingress");
         for (count, expected) in [(1, 2), (5000, 0)] {
-            let invalid = invalid_paths(&ingress, &Annotations::of(&ingress), &vec![Arc::clone(&ingress); count]);
+            let (settings, all) = (Annotations::of(&ingress), vec![Arc::clone(&ingress); count]);
+            let invalid = paths::warnings(&ingress, &settings, &all, &[], &Environment::default());
             assert_eq!(invalid.len(), expected, "{count}");
         }
     }
@@ -387,7 +363,9 @@ mod tests {
             ("traefik.ingress.kubernetes.io/router.entrypoints", "vpn", "UnsupportedAnnotation", "websecure"),
             ("nginx.ingress.kubernetes.io/limit-rate", "5", "IgnoredAnnotation", "no effect"),
             ("traefik.ingress.kubernetes.io/router.tls.certresolver", "le", "IgnoredAnnotation", "minik8s.io/acme"),
-            ("ingress.kubernetes.io/ssl-redirect", "true", "IgnoredAnnotation", "Use nginx.ingress.kubernetes.io/ssl-"),
+            ("ingress.kubernetes.io/app-root", "/a", "IgnoredAnnotation", "Use nginx.ingress.kubernetes.io/app-root"),
+            ("nginx.ingress.kubernetes.io/server-snippets", "gzip on;", "IgnoredAnnotation", "/server-snippet in its"),
+            ("nginx.ingress.kubernetes.io/server-snippet", "proxy_buffer_size 1m;", "IgnoredAnnotation", "64 KiB"),
             ("konghq.com/strip-path", "true", "IgnoredAnnotation", "no effect"),
         ] {
             let mut metadata = meta("web");

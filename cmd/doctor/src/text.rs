@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use api::{cluster_api::is_in_future, meta::time::human_duration};
+pub use shared::spelling::edit_distance;
 
 use crate::{graph::Id, views::Labels};
 
@@ -99,21 +100,4 @@ pub fn is_similar(a: &str, b: &str) -> bool {
     edit_distance(&short, &long) <= allowed
         || long.ends_with(&format!("-{short}"))
         || long.starts_with(&short) && (short.len() > 4 || long[short.len()..].starts_with('-'))
-}
-
-/// The Levenshtein distance, in bytes.
-pub fn edit_distance(a: &str, b: &str) -> usize {
-    let longer = a.len().max(b.len());
-    if longer > MAX_NAME_BYTES {
-        return longer;
-    }
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, left) in a.bytes().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], i + 1);
-        for (j, right) in b.bytes().enumerate() {
-            let cost = (diagonal + usize::from(left != right)).min(row[j] + 1).min(row[j + 1] + 1);
-            diagonal = std::mem::replace(&mut row[j + 1], cost);
-        }
-    }
-    row[b.len()]
 }

@@ -7,6 +7,7 @@
 //! - [`image`]: image names, and the entries of a Docker config file that match one
 //! - [`components`]: which built-in components are disabled
 //! - [`foreign`]: settings for the programs that minik8s replaces, and their equivalents
+//! - [`spelling`]: the distance between two names
 //! - [`storage`], [`resource_claim`], [`resources`]: volumes and claims, DRA, and pod requests and node capacity
 //! - [`connection_limits`], [`lock_file`]: listeners and locks that no client or local user can monopolize
 
@@ -24,5 +25,6 @@ pub mod network_policy;
 pub mod port_grant;
 pub mod resource_claim;
 pub mod resources;
+pub mod spelling;
 pub mod storage;
 pub mod views;

@@ -21,6 +21,8 @@ use crate::{
 const AUTH_SECRET_ANNOTATION: &str = "nginx.ingress.kubernetes.io/auth-secret";
 const AUTH_SECRET_TYPE_ANNOTATION: &str = "nginx.ingress.kubernetes.io/auth-secret-type";
 const AUTH_TLS_SECRET_ANNOTATION: &str = "nginx.ingress.kubernetes.io/auth-tls-secret";
+/// On the built-in IngressClass: the namespaces whose Secrets any Ingress may name in `auth-tls-secret`.
+const CLIENT_CAS_ANNOTATION: &str = "minik8s.io/client-ca-namespaces";
 /// That of a DNS subdomain.
 const MAX_CLASS_NAME_BYTES: usize = 253;
 
@@ -34,6 +36,8 @@ pub struct IngressSecrets {
     middleware_secrets: MultiMap<ReferencedObject, ()>,
     /// The classes of the Ingresses that name Middlewares.
     middleware_classes: MultiMap<(), Option<String>>,
+    /// The entries of [`CLIENT_CAS_ANNOTATION`].
+    client_ca_namespaces: MultiMap<String, ()>,
 }
 
 #[derive(PartialEq, Eq, Hash)]
@@ -41,6 +45,8 @@ struct SecretUse {
     /// The class of the Ingress, or the IngressClass that has the Secret as its default certificate.
     class: Option<String>,
     usage: Usage,
+    /// Whether the Ingress is in another namespace, which counts only with [`CLIENT_CAS_ANNOTATION`].
+    is_borrowed: bool,
 }
 
 impl IngressSecrets {
@@ -49,7 +55,10 @@ impl IngressSecrets {
         let has_our_controller = |class: &str| self.classes.contains(ingress_class::CONTROLLER, &class.to_owned());
         let is_served =
             |class: &Option<String>| ingress_class::is_built_in_class(class.as_deref(), None, has_our_controller);
-        let direct = self.uses.get(secret).into_iter().filter(|entry| is_served(&entry.class)).map(|entry| entry.usage);
+        let is_lent =
+            [secret.namespace.as_str(), "*"].into_iter().any(|it| self.client_ca_namespaces.contains(it, &()));
+        let uses = self.uses.get(secret).into_iter().filter(|entry| is_lent || !entry.is_borrowed);
+        let direct = uses.filter(|entry| is_served(&entry.class)).map(|entry| entry.usage);
         // Chains are not followed: once a served Ingress names any Middleware, the Secrets of all count.
         let is_of_middleware = self.middleware_secrets.contains(secret, &())
             && self.middleware_classes.get(&()).into_iter().any(is_served);
@@ -76,6 +85,9 @@ impl Index for IngressSecrets {
         }
         if is_class(&object) {
             self.classes.add(controller(&object).to_owned(), meta::name(&object).to_owned());
+            for namespace in client_ca_namespaces(&object) {
+                self.client_ca_namespaces.add(namespace, ());
+            }
         }
         for (secret, secret_use) in secret_uses(&object) {
             self.uses.add(secret, secret_use);
@@ -92,6 +104,9 @@ impl Index for IngressSecrets {
         }
         if is_class(&object) {
             self.classes.remove(&controller(&object).to_owned(), &meta::name(&object).to_owned());
+            for namespace in client_ca_namespaces(&object) {
+                self.client_ca_namespaces.remove(&namespace, &());
+            }
         }
         for (secret, secret_use) in secret_uses(&object) {
             self.uses.remove(&secret, &secret_use);
@@ -126,29 +141,36 @@ fn controller(class: &Value) -> &str {
     str_field(&class["spec"], "controller")
 }
 
+fn client_ca_namespaces(class: &Value) -> Vec<String> {
+    let is_built_in = ingress_class::is_built_in_class(Some(meta::name(class)), None, |_| false);
+    let list = meta::annotation(class, CLIENT_CAS_ANNOTATION).filter(|_| is_built_in).unwrap_or_default();
+    list.split(',').flat_map(str::split_whitespace).map(str::to_ascii_lowercase).collect()
+}
+
 fn secret_uses(object: &Value) -> Vec<(ReferencedObject, SecretUse)> {
     if is_class(object) { default_certificate(object).into_iter().collect() } else { ingress_secrets(object) }
 }
 
 fn default_certificate(class: &Value) -> Option<(ReferencedObject, SecretUse)> {
     let (namespace, name) = meta::annotation(class, DEFAULT_CERTIFICATE_ANNOTATION)?.split_once('/')?;
-    let secret_use = SecretUse { class: Some(meta::name(class).to_owned()), usage: Usage::Certificate };
+    let secret_use =
+        SecretUse { class: Some(meta::name(class).to_owned()), usage: Usage::Certificate, is_borrowed: false };
     (controller(class) == ingress_class::CONTROLLER).then(|| (ReferencedObject::secret(namespace, name), secret_use))
 }
 
-/// All are in the namespace of the Ingress, whatever it says.
+/// Only a CA can be in another namespace than the Ingress, whatever it says.
 fn ingress_secrets(ingress: &Value) -> Vec<(ReferencedObject, SecretUse)> {
     let namespace = meta::namespace(ingress);
     let annotation = |key: &str| meta::annotation(ingress, key).map(str::trim);
     let certificates = items(&ingress["spec"], "tls").iter().filter_map(|tls| non_empty_str(tls, "secretName"));
-    let mut names: Vec<(&str, Usage)> = certificates.map(|name| (name, Usage::Certificate)).collect();
+    let mut names: Vec<(&str, &str, Usage)> = certificates.map(|name| (namespace, name, Usage::Certificate)).collect();
     let is_map = annotation(AUTH_SECRET_TYPE_ANNOTATION) == Some("auth-map");
     let users = if is_map { Usage::UserMap } else { Usage::UserFile };
     for (key, usage) in [(AUTH_SECRET_ANNOTATION, users), (AUTH_TLS_SECRET_ANNOTATION, Usage::ClientCa)] {
         let Some(text) = annotation(key) else { continue };
         let (named_namespace, name) = text.split_once('/').unwrap_or((namespace, text));
-        if named_namespace == namespace {
-            names.push((name, usage));
+        if named_namespace == namespace || usage == Usage::ClientCa {
+            names.push((named_namespace, name, usage));
         }
     }
     let class = class(ingress);
@@ -156,8 +178,10 @@ fn ingress_secrets(ingress: &Value) -> Vec<(ReferencedObject, SecretUse)> {
     if class.is_some_and(|class| class.len() > MAX_CLASS_NAME_BYTES) {
         return Vec::new();
     }
-    let entry = |(name, usage): (&str, Usage)| {
-        (ReferencedObject::secret(namespace, name), SecretUse { class: class.map(str::to_owned), usage })
+    let entry = |(named_namespace, name, usage): (&str, &str, Usage)| {
+        let secret_use =
+            SecretUse { class: class.map(str::to_owned), usage, is_borrowed: named_namespace != namespace };
+        (ReferencedObject::secret(named_namespace, name), secret_use)
     };
     names.into_iter().map(entry).collect()
 }

@@ -126,5 +126,20 @@ async fn ingress_exposes_no_secret_of_another_namespace() {
     let ingress = json!({"metadata": {"name": "a", "annotations": annotations},
         "spec": {"rules": [{"host": "a.b"}], "tls": [{"secretName": "volume-of-b"}]}});
     assert_eq!(cluster.call("POST", &INGRESSES.replace("default", "kube-public"), ingress).await.code, 201);
-    assert_eq!(cluster.as_node("a", "GET", &format!("{SECRETS}/volume-of-b"), Value::Null).await.code, 403);
+    let read = async || cluster.as_node("a", "GET", &format!("{SECRETS}/volume-of-b"), Value::Null).await;
+    assert_eq!(read().await.code, 403);
+
+    // An administrator can share the CA, and nothing else.
+    const CLASSES: &str = "/apis/networking.k8s.io/v1/ingressclasses";
+    fill(&cluster, "volume-of-b").await;
+    let class = json!({"metadata": {"name": "minik8s"}, "spec": {"controller": "minik8s.io/ingress"}});
+    assert!(matches!(cluster.call("POST", CLASSES, class).await.code, 201 | 409));
+    let share = async |namespaces: &str| {
+        let patch = json!({"metadata": {"annotations": {"minik8s.io/client-ca-namespaces": namespaces}}});
+        assert_eq!(cluster.patch(&format!("{CLASSES}/minik8s"), "merge-patch", patch).await.code, 200);
+    };
+    share("other, default").await;
+    assert_eq!(key_names(&read().await.body), "ca.crl ca.crt");
+    share("other").await;
+    assert_eq!(read().await.code, 403);
 }

@@ -168,7 +168,7 @@ impl<'a> Index<'a> {
             let sharing = Sharing::from_annotations(|name| class?.metadata.annotations.get(name).map(String::as_str));
             Environment { sharing, middlewares: middlewares.into(), ..Environment::default() }
         });
-        Annotations::in_environment(&ingress.with_hosts_only(), environment)
+        Annotations::in_environment(&ingress.with_paths(), environment)
     }
 
     pub fn is_ingress_disabled(&self) -> bool {

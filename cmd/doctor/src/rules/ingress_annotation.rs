@@ -35,9 +35,9 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         // A Middleware of another namespace has its Secret there.
         let users = access.basic_auth.as_ref().map(|it| &it.secret).filter(|it| it.namespace == ingress.namespace());
         let usage = if nginx("auth-secret").is_some() { "auth-secret" } else { "Middleware's password file" };
-        let ca = access.client_auth.as_ref().and_then(|_| nginx("auth-tls-secret")?.trim().rsplit('/').next());
-        for (name, usage) in [(users.map(|it| it.name.as_str()), usage), (ca, "auth-tls-secret")] {
-            if let Some(problem) = name.and_then(|name| auth_secret(index, ingress, name, usage)) {
+        let ca = access.client_auth.as_ref().and_then(|auth| auth.secret.as_ref());
+        for (secret, usage) in [(users, usage), (ca, "auth-tls-secret")] {
+            if let Some(problem) = secret.and_then(|it| auth_secret(index, ingress, &it.namespace, &it.name, usage)) {
                 diagnosis.report(problem.field(FIELD));
             }
         }
@@ -63,13 +63,19 @@ fn is_certain(index: &Index<'_>, ingress: &Ingress, guard: &Unenforced) -> bool 
         || index.warnings(ingress).any(|event| event.message == guard.to_string())
 }
 
-fn auth_secret<'a>(index: &Index<'a>, ingress: &'a Ingress, name: &str, usage: &str) -> Option<Problem<'a>> {
+fn auth_secret<'a>(
+    index: &Index<'a>,
+    ingress: &'a Ingress,
+    namespace: &str,
+    name: &str,
+    usage: &str,
+) -> Option<Problem<'a>> {
     let secrets = &index.cluster.secrets;
     let new = |state: &str| {
         Problem::new(ingress.id(), format!("The Ingress rejects requests: Secret {name:?}, its {usage}, {state}"))
     };
-    if secrets.is_missing(ingress.namespace(), name) {
-        return Some(new("does not exist").evidence(&secrets.near_miss(ingress.namespace(), name)));
+    if secrets.is_missing(namespace, name) {
+        return Some(new("does not exist").evidence(&secrets.near_miss(namespace, name)));
     }
     Some(new("is invalid").evidence(&index.secret_failure(ingress, "InvalidAuthSecret", name)?.message).suspected())
 }

@@ -2,7 +2,8 @@
 
 use std::collections::HashMap;
 
-use shared::ingress::Annotations;
+use k8s_openapi::api::networking::v1 as networking;
+use shared::ingress::{Annotations, HostPaths, HostRule};
 
 use crate::{
     diagnosis::{Diagnosis, Problem},
@@ -18,13 +19,24 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     let mut ingresses: Vec<_> = served.map(|ingress| (ingress, index.settings(ingress))).collect();
     // Of equal paths, the oldest wins.
     ingresses.sort_by_key(|(it, _)| (it.metadata.creation_timestamp, it.namespace(), it.name()));
+    let typed: Vec<_> = ingresses.iter().map(|(ingress, _)| ingress.with_paths()).collect();
+    let rules = typed.iter().zip(&ingresses).flat_map(|(typed, (_, settings))| HostRule::all(typed, settings));
+    let host_paths = HostPaths::new(&Vec::from_iter(rules));
     let mut routes = Vec::new();
-    for (ingress, settings) in &ingresses {
-        routes.extend(ingress.spec.paths().map(|path| Route { ingress, settings, path }));
+    for (typed, (ingress, settings)) in typed.iter().zip(&ingresses) {
+        // In the order of `spec.paths`, except that a canary has none.
+        let mut typed_paths =
+            HostRule::all(typed, settings).flat_map(|rule| rule.paths.iter().map(move |path| (rule, path)));
+        for path in ingress.spec.paths() {
+            let typed = typed_paths.next();
+            let pattern = typed.and_then(|(rule, path)| host_paths.pattern(&rule, path));
+            let outranked_by = typed.and_then(|(rule, path)| host_paths.outranked_by(&rule, path));
+            routes.push(Route { ingress, settings, path, pattern, outranked_by });
+        }
     }
     let mut by_path = HashMap::<_, Vec<_>>::new();
     let mut paths_per_host = HashMap::<_, usize>::new();
-    for route in routes.iter().filter(|route| route.settings.canary.is_none()) {
+    for route in routes.iter().filter(|route| route.settings.canary.is_none() && route.outranked_by.is_none()) {
         by_path.entry((route.path.host, route.path.path)).or_default().push(route);
         *paths_per_host.entry(route.path.host).or_default() += 1;
     }
@@ -33,6 +45,8 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         let is_alone = paths_per_host.get(route.path.host) == Some(&1);
         let problem = if route.settings.canary.is_some() {
             route.without_main(equal)
+        } else if let Some(other) = route.outranked_by {
+            Some(route.outranked(other))
         } else {
             route.shadowed(equal, diagnosis).or_else(|| route.unmatched(is_alone)).or_else(|| route.lossy_rewrite())
         };
@@ -46,6 +60,8 @@ struct Route<'s, 'a> {
     ingress: &'a Ingress,
     settings: &'s Annotations,
     path: HostPath<'a>,
+    pattern: Option<String>,
+    outranked_by: Option<&'s networking::Ingress>,
 }
 
 impl<'a> Route<'_, 'a> {
@@ -76,6 +92,12 @@ impl<'a> Route<'_, 'a> {
         Some(problem.evidence(&format!("Its requests go to Service {} of that rule", first.path.service())))
     }
 
+    fn outranked(&self, other: &networking::Ingress) -> Problem<'a> {
+        let [namespace, name] = [&other.metadata.namespace, &other.metadata.name].map(|it| it.as_deref().unwrap_or(""));
+        self.problem(&format!("A rule is shadowed by Ingress {namespace}/{name}, whose router.priority is higher"))
+            .evidence("Remove the path, or raise its traefik.ingress.kubernetes.io/router.priority")
+    }
+
     fn without_main(&self, equal: &[&Self]) -> Option<Problem<'a>> {
         let has_main = equal.iter().any(|it| it.ingress.namespace() == self.ingress.namespace());
         (!has_main).then(|| {
@@ -86,7 +108,10 @@ impl<'a> Route<'_, 'a> {
     fn unmatched(&self, is_alone: bool) -> Option<Problem<'a>> {
         let HostPath { path, is_exact, .. } = self.path;
         let looks_like_pattern = ["*", ".+", "|", "[", "\\d"].iter().any(|part| path.contains(part));
-        if looks_like_pattern && (is_exact || !self.settings.has_patterns()) {
+        if let Some(pattern) = &self.pattern {
+            return self.unintended_pattern(pattern, looks_like_pattern);
+        }
+        if looks_like_pattern {
             let problem = self.problem("A path has a wildcard or a regular expression, but is matched literally");
             let advice =
                 "Use a plain Prefix path, or ImplementationSpecific with nginx.ingress.kubernetes.io/use-regex";
@@ -101,6 +126,21 @@ impl<'a> Route<'_, 'a> {
             .evidence("To serve them, use the pathType Prefix")
             .field(self.path.field("pathType"));
         Some(problem.warning().suspected().on_request_if(!path.ends_with('/')))
+    }
+
+    /// One `use-regex` or `rewrite-target` makes patterns of all paths of its host.
+    fn unintended_pattern(&self, pattern: &str, looks_like_pattern: bool) -> Option<Problem<'a>> {
+        const REASON: &str = "As in ingress-nginx, all paths of a host are regular expressions if one of its \
+                              Ingresses has use-regex or rewrite-target";
+        if !api::validation::regex::is_valid_pattern(pattern) {
+            return Some(self.problem("A path is no RE2 regular expression, so its requests fail").evidence(REASON));
+        }
+        (self.path.is_exact && !looks_like_pattern && !self.path.path.ends_with('$')).then(|| {
+            self.problem("A path with the pathType Exact also matches all paths that start with it")
+                .evidence(REASON)
+                .evidence("To match only the path, end it with $")
+                .warning()
+        })
     }
 
     fn lossy_rewrite(&self) -> Option<Problem<'a>> {

@@ -44,6 +44,23 @@ impl Ingress {
         ingress.metadata.annotations = Some(self.metadata.annotations.clone());
         ingress
     }
+
+    /// Adds the name, the class and the paths, without their backends.
+    pub fn with_paths(&self) -> networking::Ingress {
+        let path = |path: &IngressPath| networking::HTTPIngressPath {
+            path: Some(path.path.clone()),
+            path_type: path.path_type.clone(),
+            backend: networking::IngressBackend::default(),
+        };
+        let mut ingress = self.with_hosts_only();
+        ingress.metadata.name = Some(self.name().to_owned());
+        let spec = ingress.spec.get_or_insert_default();
+        spec.ingress_class_name.clone_from(&self.spec.ingress_class_name);
+        for (typed, rule) in spec.rules.iter_mut().flatten().zip(&self.spec.rules) {
+            typed.http = Some(networking::HTTPIngressRuleValue { paths: rule.http.paths.iter().map(path).collect() });
+        }
+        ingress
+    }
 }
 
 impl Service {

@@ -110,10 +110,16 @@ impl Edits {
         self.blocks.is_empty()
     }
 
-    /// Whether some requests do not reach the backend.
+    /// Whether a backend may get other requests without these edits. Only the headers of responses, and those that the
+    /// proxy sets anyway, are known not to matter.
     pub fn restricts_access(&self) -> bool {
-        let is_return = |step: &Step| matches!(step, Step::Return(..));
-        self.blocks.iter().any(|block| !block.access.is_empty() || block.steps.iter().any(is_return))
+        let mut request_headers = self.blocks.iter().flat_map(|block| &block.request_headers);
+        self.decides_on_requests() || !request_headers.all(|change| is_proxy_header(change.name.as_str()))
+    }
+
+    /// Whether they may respond to a request, or give it to another route.
+    pub fn decides_on_requests(&self) -> bool {
+        self.blocks.iter().any(|block| !block.access.is_empty() || !block.steps.is_empty())
     }
 
     /// Stands for restrictions that cannot be enforced.
@@ -158,6 +164,14 @@ impl HeaderChange {
             _ => Ok(Some(HeaderChange { name, value, mode })),
         }
     }
+}
+
+/// Whether the proxy sets a header of the request by itself, or it is one that no backend trusts.
+pub(super) fn is_proxy_header(name: &str) -> bool {
+    const NAMES: &str = "accept-encoding|cache-control|connection|forwarded|host|keep-alive|proxy-connection|\
+        sec-websocket-*|upgrade|x-forwarded-for|x-forwarded-host|x-forwarded-port|x-forwarded-proto|\
+        x-forwarded-protocol|x-forwarded-scheme|x-forwarded-server|x-forwarded-ssl|x-real-ip|x-request-id|x-scheme";
+    crate::foreign::matches(NAMES, &name.to_ascii_lowercase())
 }
 
 /// Other namespaces' backends trust these headers, and an ExternalName Service or `auth-url` can name them.

@@ -1,6 +1,9 @@
 //! What to use in place of an Ingress annotation that minik8s does not implement.
 
-use super::{guards::NGINX_PREFIX, nginx_annotations::is_implemented};
+use super::{
+    guards::{NGINX_PREFIX, harmless::intended_name},
+    nginx_annotations::is_implemented,
+};
 use crate::foreign::matches;
 
 pub const TLS_OPTIONS_EQUIVALENT: &str = "The ingress always offers TLS 1.2 and 1.3. For client certificates, use \
@@ -15,7 +18,7 @@ const EQUIVALENTS: &[(&str, &str)] = &[
     ("router.tls.domains*", "List the names in spec.tls, and add minik8s.io/acme: \"true\""),
     ("service.middlewares", "Name the Middlewares in router.middlewares of each Ingress"),
     ("router.tls.options|ssl-ciphers|ssl-prefer-server-ciphers", TLS_OPTIONS_EQUIVALENT),
-    ("router.priority|priority", "The longest matching path wins"),
+    ("router.priority|priority", "Use a whole number in traefik.ingress.kubernetes.io/router.priority"),
     ("router.pathmatcher|router.rulesyntax", "Use pathType, or nginx.ingress.kubernetes.io/use-regex"),
     ("router.observability*|enable-access-log|enable-rewrite-log", "Use the nodes' --ingress-access-log"),
     ("service.serversscheme|protocol|secure-backends", "Use nginx.ingress.kubernetes.io/backend-protocol"),
@@ -27,7 +30,6 @@ const EQUIVALENTS: &[(&str, &str)] = &[
         "proxy-buffer*|proxy-busy-buffers-size|proxy-max-temp-file-size|client-body-buffer-*",
         "The ingress streams responses, and accepts 64 KiB of response headers",
     ),
-    ("client-max-body-size", "Use nginx.ingress.kubernetes.io/proxy-body-size"),
     ("websocket-services|proxy-http-version|connection-proxy-header", "WebSockets and keep-alive need no setting"),
     ("proxy-next-upstream*", "A request goes to another pod if the connection fails"),
     ("proxy-ssl-*", "Use a BackendTLSPolicy for the backend's CA and server name"),
@@ -36,14 +38,36 @@ const EQUIVALENTS: &[(&str, &str)] = &[
     ("mirror-*", "Use an HTTPRoute with a RequestMirror filter"),
     ("default-backend", "For requests that match no path, use spec.defaultBackend"),
     ("limit-rate*", "Use the pod annotation kubernetes.io/egress-bandwidth"),
-    ("rate-limit*|global-rate-limit*", "Use nginx.ingress.kubernetes.io/limit-rps"),
+    ("rate-limit*|global-rate-limit*|limit-req-*", "Use nginx.ingress.kubernetes.io/limit-rps"),
 ];
 
-pub fn equivalent(annotation: &str) -> Option<String> {
+/// Other controllers' names for the annotations of ingress-nginx that are implemented.
+const COUNTERPARTS: &[(&str, &str)] = &[
+    ("allow-list|whitelist|ip_allowlist|ip_whitelist|inbound-cidrs", "allowlist-source-range"),
+    ("deny-list|blacklist|blocklist-source-range", "denylist-source-range"),
+    ("server-snippets", "server-snippet"),
+    ("location-snippets", "configuration-snippet"),
+    ("basic-auth-secret", "auth-secret"),
+    ("client-max-body-size", "proxy-body-size"),
+    ("path-rewrite|rewrites|backend-path-prefix", "rewrite-target"),
+    ("request-redirect|redirect-to", "temporal-redirect"),
+];
+
+/// Returns the name of the implemented annotation that does what another, or a misspelled one, is meant to.
+pub fn counterpart(annotation: &str) -> Option<&'static str> {
     let (_, name) = annotation.split_once('/')?;
-    if is_implemented(name) {
-        return (!annotation.starts_with(NGINX_PREFIX)).then(|| format!("Use {NGINX_PREFIX}{name}"));
+    if annotation.starts_with(NGINX_PREFIX) && is_implemented(name) {
+        return None;
     }
+    let listed = COUNTERPARTS.iter().find(|(pattern, _)| matches(pattern, name)).map(|(_, counterpart)| *counterpart);
+    listed.or_else(|| intended_name(name).filter(|intended| is_implemented(intended)))
+}
+
+pub fn equivalent(annotation: &str) -> Option<String> {
+    if let Some(name) = counterpart(annotation) {
+        return Some(format!("Use {NGINX_PREFIX}{name} in its place"));
+    }
+    let (_, name) = annotation.split_once('/').filter(|(_, name)| !is_implemented(name))?;
     let (_, text) = EQUIVALENTS.iter().find(|(pattern, _)| matches(pattern, name))?;
     Some((*text).to_owned())
 }

@@ -1,7 +1,12 @@
 //! Guards: annotations by which other ingress controllers restrict access. Nodes enforce those that limit an Ingress to
-//! HTTP or HTTPS. Any other makes the Ingress fail closed. Pure.
+//! HTTP or HTTPS, and those that have a translation. Pure, including its submodules.
 //!
-//! A guard is recognized by keywords, not by its exact name, so that a misspelled or newer one fails closed too.
+//! Any other annotation of an ingress controller makes the Ingress fail closed, unless it is known to be harmless.
+
+pub(super) mod harmless;
+#[cfg(test)]
+mod tests;
+pub(super) mod translations;
 
 use std::{
     borrow::Cow,
@@ -13,108 +18,32 @@ use api::net::middleware;
 use client::Key;
 use k8s_openapi::{api::core::v1::Service, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 
-use super::{acme::REQUEST_ANNOTATION, equivalents::equivalent, nginx_annotations::is_implemented};
+use self::{
+    harmless::{is_harmless, setting_name},
+    translations::translate,
+};
+use super::{
+    acme::REQUEST_ANNOTATION,
+    edits::quote,
+    equivalents::{counterpart, equivalent},
+    nginx_annotations::is_implemented,
+};
 
-/// The annotation that lists, comma-separated, other annotations that nodes treat as absent. It takes names instead of
-/// a blanket `true`, so that a guard added later still fails closed.
+/// The annotation that lists, comma-separated, what nodes treat as absent: other annotations, Middlewares, and the
+/// directives of snippets. It takes names instead of a blanket `true`, so that a guard added later still fails closed.
 const IGNORE_ANNOTATIONS: &str = "ingress.minik8s.io/ignore-annotations";
 
 pub(super) const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
 pub(super) const TRAEFIK_PREFIX: &str = "traefik.ingress.kubernetes.io/";
+pub(super) const PRIORITY_ANNOTATION: &str = "traefik.ingress.kubernetes.io/router.priority";
 
 /// Each reported annotation becomes an event, and an Ingress can have thousands.
 const MAX_REPORTED: usize = 16;
 
-/// An annotation belongs to an ingress controller if its prefix contains one of these.
-const CONTROLLER_KEYWORDS: &[&str] = &[
-    "apisix",
-    "bunkerweb",
-    "contour",
-    "f5.com",
-    "haproxy",
-    "higress",
-    "ingress",
-    "konghq",
-    "nginx",
-    "ngrok",
-    "traefik",
-    "tyk.io",
-    "zalando",
-];
+const UNKNOWN_EFFECT: &str = "may restrict access, and minik8s cannot enforce it";
 
-/// Keywords of guards whose value lists clients or filters. These count as guards even if the value is `false`, `none`
-/// or `off`. All keywords of guards are matched against the full name in lower case, without `-`, `_` and `.`.
-const LIST_KEYWORDS: &[&str] = &[
-    "allowed",
-    "allowlist",
-    "blacklist",
-    "blocklist",
-    "cidr",
-    "denylist",
-    "middleware",
-    "plugin",
-    "securitygroup",
-    "sourcerange",
-    "whitelist",
-];
-
-/// Keywords of the remaining guards: authentication, firewalls, TLS verification, raw configuration that may contain
-/// any of those, and conditions that a request must meet.
-const KEYWORDS: &[&str] = &[
-    "/conditions",
-    "/configbackend",
-    "/configfrontend",
-    "appprotect",
-    "auth",
-    "clientca",
-    "clientcert",
-    "csrf",
-    "jwt",
-    "konghqcom/headers",
-    "konghqcom/methods",
-    "konghqcom/override",
-    "konghqcom/snis",
-    "modsecurity",
-    "mtls",
-    "ngrokcom/modules",
-    "oidc",
-    "owasp",
-    "policies",
-    "policy",
-    "privateip",
-    "serverca",
-    "skipper",
-    "snippet",
-    "sslprofile",
-    "tlsoption",
-    "verify",
-    "waf",
-];
-
-/// Names with a keyword that restrict no access, under any prefix.
-const NOT_GUARDS: &[&str] = &[
-    "auth-realm",
-    "content-security-policy",
-    "limit-allowlist",
-    "limit-whitelist",
-    "proxy-ssl-verify-depth",
-    "rate-limit-whitelist",
-    "referrer-policy",
-    "ssl-policy",
-];
-
-/// Annotations of ingress-nginx that contain a guard keyword, but only tune `auth-url`.
-const AUTH_TUNING_ANNOTATIONS: &[&str] = &[
-    "auth-always-set-cookie",
-    "auth-cache-duration",
-    "auth-cache-key",
-    "auth-keepalive",
-    "auth-keepalive-requests",
-    "auth-keepalive-share-vars",
-    "auth-keepalive-timeout",
-    "auth-request-redirect",
-    "auth-signin-redirect-param",
-];
+/// The entries of [`IGNORE_ANNOTATIONS`].
+pub(super) type Skipped<'i> = BTreeSet<&'i str>;
 
 /// The annotations of an object that are neither empty nor ignored, by their full names.
 pub(super) type EffectiveAnnotations<'i> = BTreeMap<&'i str, &'i str>;
@@ -128,6 +57,10 @@ pub struct Guards {
     pub ignored: Vec<String>,
     /// The same for Middlewares, each with its type.
     pub ignored_middlewares: Vec<(Key, String)>,
+    /// A sentence for each directive or field that has no effect.
+    pub ignored_parts: Vec<String>,
+    /// Annotations of other controllers that apply as their counterparts of ingress-nginx do.
+    pub translated: Vec<String>,
 }
 
 /// The ports on which an Ingress is served.
@@ -142,17 +75,26 @@ pub struct Ports {
 pub struct Unenforced {
     /// `None` if the Ingress as a whole is at fault.
     pub annotation: Option<String>,
+    pub cause: Cause,
+}
+
+/// Why an annotation cannot be enforced.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cause {
+    /// The end of a sentence about the annotation.
     pub reason: Cow<'static, str>,
+    /// The entry of [`IGNORE_ANNOTATIONS`] that is advised. It never stands for a restriction that nodes can enforce.
+    pub skip: Option<String>,
+}
+
+pub(super) fn skipped(metadata: &ObjectMeta) -> Skipped<'_> {
+    let list = metadata.annotations.as_ref().and_then(|annotations| annotations.get(IGNORE_ANNOTATIONS));
+    list.into_iter().flat_map(|list| list.split(',')).map(str::trim).collect()
 }
 
 /// The annotations that are neither empty nor listed in [`IGNORE_ANNOTATIONS`].
 pub(super) fn effective_annotations(metadata: &ObjectMeta) -> EffectiveAnnotations<'_> {
-    let ignored = metadata
-        .annotations
-        .as_ref()
-        .and_then(|annotations| annotations.get(IGNORE_ANNOTATIONS))
-        .map_or("", String::as_str);
-    let ignored: BTreeSet<&str> = ignored.split(',').map(str::trim).collect();
+    let ignored = skipped(metadata);
     let annotations = metadata.annotations.iter().flatten();
     // Trim only after filtering, so that a value of only white space still counts as set: a template may have rendered
     // an empty allowlist.
@@ -164,9 +106,21 @@ pub(super) fn effective_annotations(metadata: &ObjectMeta) -> EffectiveAnnotatio
 pub fn service_guards(service: &Service) -> Vec<Unenforced> {
     let mut guards = Guards::default();
     for (annotation, value) in effective_annotations(&service.metadata) {
-        guards.classify(annotation, value);
+        let Some(name) = setting_name(annotation) else { continue };
+        // Charts often give all their objects the same annotations. No controller reads these from a Service.
+        let is_unread = annotation.starts_with(NGINX_PREFIX)
+            || annotation.starts_with("nginx.org/")
+            || translate(annotation, value).is_some() && !name.starts_with("limit-");
+        if !is_unread && !is_harmless(annotation, name, value) {
+            guards.fail_closed(annotation, UNKNOWN_EFFECT);
+        }
     }
     guards.unenforced
+}
+
+/// Parses `router.priority`. Zero stands for the default.
+pub(super) fn priority(annotations: &EffectiveAnnotations<'_>) -> Option<i64> {
+    annotations.get(PRIORITY_ANNOTATION)?.parse().ok().filter(|priority| *priority != 0)
 }
 
 /// Describes an entry of [`Guards::ignored`], with its equivalent.
@@ -180,30 +134,35 @@ impl Guards {
     pub(super) fn from_annotations(annotations: &EffectiveAnnotations<'_>) -> Guards {
         let mut guards = Guards::default();
         for (annotation, value) in annotations {
-            match allowed_ports(annotation, value) {
+            // Traefik reads names in any case.
+            let lowercase = annotation.to_ascii_lowercase();
+            match allowed_ports(&lowercase, value) {
                 Some(Ok(ports)) => guards.limit_ports(annotation, ports),
                 Some(Err(reason)) => guards.fail_closed(annotation, reason),
                 None if *annotation == middleware::ANNOTATION => {}
+                None if *annotation == PRIORITY_ANNOTATION && value.parse::<i64>().is_ok() => {}
                 None => guards.classify(annotation, value),
             }
-            if requests_certificate(annotation) && annotations.get(REQUEST_ANNOTATION) != Some(&"true") {
+            if requests_certificate(&lowercase) && annotations.get(REQUEST_ANNOTATION) != Some(&"true") {
                 guards.ignore(annotation);
             }
         }
         let allowlist = |name: &str| annotations.get(format!("{NGINX_PREFIX}{name}-source-range").as_str());
         if allowlist("allowlist").zip(allowlist("whitelist")).is_some_and(|(new, old)| new != old) {
-            guards.fail_closed(&format!("{NGINX_PREFIX}whitelist-source-range"), "differs from allowlist-source-range");
+            let annotation = format!("{NGINX_PREFIX}whitelist-source-range");
+            guards.refuse(Some(&annotation), "differs from allowlist-source-range");
         }
         guards
     }
 
+    /// Refuses the Ingress, with the advice to ignore the annotation.
     fn fail_closed(&mut self, annotation: &str, reason: &'static str) {
-        self.refuse(Some(annotation), reason);
+        self.refuse(Some(annotation), Cause { reason: reason.into(), skip: Some(annotation.to_owned()) });
     }
 
-    pub(super) fn refuse(&mut self, annotation: Option<&str>, reason: impl Into<Cow<'static, str>>) {
+    pub(super) fn refuse(&mut self, annotation: Option<&str>, cause: impl Into<Cause>) {
         if self.unenforced.len() < MAX_REPORTED {
-            self.unenforced.push(Unenforced { annotation: annotation.map(str::to_owned), reason: reason.into() });
+            self.unenforced.push(Unenforced { annotation: annotation.map(str::to_owned), cause: cause.into() });
         }
     }
 
@@ -218,24 +177,18 @@ impl Guards {
 
     /// Records an annotation as an unenforced guard or as ignored, unless it is implemented.
     fn classify(&mut self, annotation: &str, value: &str) {
-        let (prefix, name) = annotation.split_once('/').unwrap_or((annotation, annotation));
-        let is_nginx = annotation.starts_with(NGINX_PREFIX);
-        if is_nginx && is_implemented(name)
-            || annotation == IGNORE_ANNOTATIONS
-            || !CONTROLLER_KEYWORDS.iter().any(|controller| prefix.contains(controller))
-        {
+        let Some(name) = setting_name(annotation) else { return };
+        if annotation.starts_with(NGINX_PREFIX) && is_implemented(name) {
             return;
         }
-        let is_harmless = NOT_GUARDS.contains(&name) || is_nginx && AUTH_TUNING_ANNOTATIONS.contains(&name);
-        let normalized = annotation.to_lowercase().replace(['-', '_', '.'], "");
-        let contains_any = |keywords: &[&str]| keywords.iter().any(|keyword| normalized.contains(keyword));
-        let is_enabled = !["", "false", "none", "off"].iter().any(|off| value.eq_ignore_ascii_case(off));
-        // The AWS load balancer controller's `scheme: internal` keeps an Ingress off the internet.
-        let is_internal = name == "scheme" && value == "internal";
-        if !is_harmless && (contains_any(LIST_KEYWORDS) || is_enabled && contains_any(KEYWORDS) || is_internal) {
-            self.fail_closed(annotation, "may restrict access, and minik8s cannot enforce it");
-        } else {
+        if translate(annotation, value).is_some() {
+            self.translated.extend((self.translated.len() < MAX_REPORTED).then(|| annotation.to_owned()));
+        } else if is_harmless(annotation, name, value) {
             self.ignore(annotation);
+        } else if counterpart(annotation).is_some() {
+            self.refuse(Some(annotation), "may restrict access, and minik8s does not read it");
+        } else {
+            self.fail_closed(annotation, UNKNOWN_EFFECT);
         }
     }
 
@@ -244,7 +197,13 @@ impl Guards {
         let describe =
             |(key, kind): &(Key, String)| format!("The Middleware {key} has no effect: minik8s has no {kind}");
         let annotations = self.ignored.iter().map(|annotation| ignored_message(annotation));
-        annotations.chain(self.ignored_middlewares.iter().map(describe))
+        annotations.chain(self.ignored_middlewares.iter().map(describe)).chain(self.ignored_parts.iter().cloned())
+    }
+
+    pub(super) fn ignore_part(&mut self, sentence: String) {
+        if self.ignored_parts.len() < MAX_REPORTED && !self.ignored_parts.contains(&sentence) {
+            self.ignored_parts.push(sentence);
+        }
     }
 
     pub(super) fn ignore_middleware(&mut self, key: &Key, kind: &str) {
@@ -297,15 +256,34 @@ impl Default for Ports {
     }
 }
 
+impl From<&'static str> for Cause {
+    fn from(reason: &'static str) -> Cause {
+        Cause { reason: reason.into(), skip: None }
+    }
+}
+
+impl From<String> for Cause {
+    fn from(reason: String) -> Cause {
+        Cause { reason: reason.into(), skip: None }
+    }
+}
+
 impl fmt::Display for Unenforced {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Unenforced { annotation, reason } = self;
+        let Unenforced { annotation, cause: Cause { reason, skip } } = self;
         let Some(annotation) = annotation else { return write!(f, "Requests are refused: the Ingress {reason}") };
-        let advice = equivalent(annotation).map(|advice| format!(" {advice}.")).unwrap_or_default();
-        write!(
-            f,
-            "Requests are refused: the annotation {annotation} {reason}.{advice} To serve them without it, \
-             list its name in the annotation {IGNORE_ANNOTATIONS}"
-        )
+        write!(f, "Requests are refused: the annotation {annotation} {reason}")?;
+        if let Some(advice) = equivalent(annotation) {
+            write!(f, ". {advice}")?;
+        }
+        match skip {
+            Some(entry) if entry == annotation => {
+                write!(f, ". To serve them without it, list its name in the annotation {IGNORE_ANNOTATIONS}")
+            }
+            Some(entry) => {
+                write!(f, ". To skip only that, add {} to the annotation {IGNORE_ANNOTATIONS}", quote(entry))
+            }
+            None => Ok(()),
+        }
     }
 }

@@ -16,7 +16,12 @@ use api::{
 use client::Key;
 use serde_json::Value;
 
-use super::{Annotations, edits::quote, hosts::Sharing};
+use super::{
+    Annotations,
+    edits::quote,
+    guards::{Cause, Skipped},
+    hosts::Sharing,
+};
 
 /// How an Ingress or a chain names the provider of Middleware objects.
 const PROVIDER_SUFFIX: &str = "@kubernetescrd";
@@ -41,6 +46,7 @@ struct Lookup<'a> {
     middlewares: &'a Middlewares,
     namespace: &'a str,
     sharing: &'a Sharing,
+    skipped: &'a Skipped<'a>,
 }
 
 impl Middlewares {
@@ -63,18 +69,23 @@ impl Middlewares {
         Middlewares::new(all.map(|((namespace, name), object)| (&**namespace, &**name, &object["spec"])))
     }
 
-    /// Applies those in the annotation's value. Returns their size, or the end of a sentence about the annotation.
+    /// Applies those in the annotation's value and in its chains, except the skipped ones. Returns their size.
     pub(super) fn apply(
         &self,
         names: &str,
+        skipped: &Skipped<'_>,
         namespace: &str,
         sharing: &Sharing,
         settings: &mut Annotations,
-    ) -> Result<usize, String> {
-        let found = Lookup { middlewares: self, namespace, sharing }.expand(names)?;
+    ) -> Result<usize, Cause> {
+        let found = Lookup { middlewares: self, namespace, sharing, skipped }.expand(names)?;
         let mut translation = spec::Translation::new(settings)?;
         for Middleware { key, spec, .. } in &found {
-            translation.add(key, spec).map_err(|reason| format!("names the Middleware {key}, whose {reason}"))?;
+            translation.add(key, spec).map_err(|reason| Cause {
+                // One of another type can be enforced once it is corrected.
+                skip: (!spec::has_known_type(spec)).then(|| traefik_name(&key.namespace, &key.name) + PROVIDER_SUFFIX),
+                reason: format!("names the Middleware {key}, whose {reason}").into(),
+            })?;
         }
         translation.finish();
         Ok(found.iter().map(|it| it.bytes).sum())
@@ -83,28 +94,38 @@ impl Middlewares {
     /// Returns the other namespaces whose Middlewares an Ingress would use if they were shared.
     pub fn other_namespaces(&self, names: &str, namespace: &str) -> Vec<String> {
         let sharing = Sharing { middleware_namespaces: ["*".to_owned()].into(), ..Sharing::default() };
-        let found = Lookup { middlewares: self, namespace, sharing: &sharing }.expand_with_chains(names);
+        // An entry of another provider must not hide those beside it.
+        let skipped = names.split(',').map(str::trim).filter(|name| !name.ends_with(PROVIDER_SUFFIX)).collect();
+        let lookup = Lookup { middlewares: self, namespace, sharing: &sharing, skipped: &skipped };
+        let found = lookup.expand_with_chains(names);
         found.iter().flatten().map(|it| it.key.namespace.clone()).filter(|it| it != namespace).collect()
     }
 }
 
 impl<'a> Lookup<'a> {
     /// Returns the Middlewares in order, with the members of each chain in its place.
-    fn expand(&self, names: &str) -> Result<Vec<&'a Middleware>, String> {
+    fn expand(&self, names: &str) -> Result<Vec<&'a Middleware>, Cause> {
         let mut found = self.expand_with_chains(names)?;
         found.retain(|it| it.spec.as_object().is_none_or(|spec| spec.keys().ne(["chain"])));
         Ok(found)
     }
 
-    fn expand_with_chains(&self, names: &str) -> Result<Vec<&'a Middleware>, String> {
+    fn expand_with_chains(&self, names: &str) -> Result<Vec<&'a Middleware>, Cause> {
         let mut pending: Vec<String> = names.rsplit(',').map(|name| name.trim().to_owned()).collect();
         let (mut found, mut bytes) = (Vec::new(), 0);
         while let Some(name) = pending.pop() {
-            let next = self.find(&name)?;
+            if self.skipped.contains(name.as_str()) {
+                continue;
+            }
+            let next = self.find(&name).map_err(|reason| {
+                // Nodes cannot read the Middlewares of another provider, such as `@file`.
+                let is_foreign = name.contains('@') && !name.ends_with(PROVIDER_SUFFIX);
+                Cause { reason: reason.into(), skip: is_foreign.then(|| name.clone()) }
+            })?;
             bytes += next.bytes;
             if found.len() == MAX_COUNT || bytes > MAX_BYTES {
                 let limits = format!("more than {MAX_COUNT} Middlewares or {} KiB of them", MAX_BYTES >> 10);
-                return Err(format!("names {limits}, or a chain that includes itself"));
+                return Err(format!("names {limits}, or a chain that includes itself").into());
             }
             found.push(next);
             let members = items(&next.spec["chain"], "middlewares").iter().rev();

@@ -7,7 +7,7 @@ pub(super) mod access;
 pub(super) mod traffic;
 pub(super) mod values;
 
-use std::{borrow::Cow, collections::BTreeMap, fmt, net::IpAddr, time::Duration};
+use std::{collections::BTreeMap, fmt, net::IpAddr, time::Duration};
 
 use api::{
     net::{cidr::Cidr, middleware},
@@ -15,7 +15,7 @@ use api::{
 };
 use client::Key;
 use http::{HeaderName, HeaderValue, Method, Uri, uri::PathAndQuery};
-use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress};
+use k8s_openapi::api::networking::v1::Ingress;
 
 use self::{
     access::Access,
@@ -28,8 +28,12 @@ use self::{
 };
 use super::{
     ClassDefaults, Environment,
-    edits::{Edits, HeaderChange},
-    guards::{self, EffectiveAnnotations, Guards, NGINX_PREFIX as PREFIX, TRAEFIK_PREFIX},
+    edits::{Edits, HeaderChange, quote},
+    guards::{
+        self, Cause, EffectiveAnnotations, Guards, NGINX_PREFIX as PREFIX, Skipped, TRAEFIK_PREFIX,
+        translations::translate,
+    },
+    hosts::Sharing,
     snippets::{self, Scope},
 };
 
@@ -52,6 +56,9 @@ const GUARDS: &[&str] = &[
     "auth-type",
     "auth-url",
     "denylist-source-range",
+    "limit-connections",
+    "limit-rpm",
+    "limit-rps",
     "permanent-redirect",
     "proxy-ssl-verify",
     "ssl-passthrough",
@@ -92,9 +99,6 @@ const OTHERS: &[&str] = &[
     "from-to-www-redirect",
     "limit-allowlist",
     "limit-burst-multiplier",
-    "limit-connections",
-    "limit-rpm",
-    "limit-rps",
     "limit-whitelist",
     "permanent-redirect-code",
     "proxy-body-size",
@@ -162,9 +166,13 @@ pub struct Annotations {
     pub class_defaults: ClassDefaults,
     /// From `server-snippet`, for all Ingresses that the namespace has for the host.
     pub host_edits: Edits,
+    /// Those of its changes that nginx makes before the authentication.
+    pub host_input_headers: Vec<HeaderChange>,
     /// From `configuration-snippet` and Middlewares.
     pub edits: Edits,
     pub has_middlewares: bool,
+    /// Traefik's `router.priority`.
+    pub priority: Option<i64>,
     pub invalid: Vec<InvalidAnnotation>,
     /// What the access restrictions of other ingress controllers imply for this Ingress.
     pub guards: Guards,
@@ -294,15 +302,16 @@ impl Annotations {
         let paths = rules.map(|rule| rule.http.as_ref().map_or(1, |http| http.paths.len())).sum();
         let effective = guards::effective_annotations(&ingress.metadata);
         let namespace = client::object::namespace(ingress);
-        let mut parsed = Annotations::parse(&effective, namespace, paths);
+        let mut parsed = Annotations::parse(&effective, namespace, &environment.sharing, paths);
         parsed.class_defaults = environment.class_defaults(ingress);
-        parsed.add_snippets(&effective);
+        let skipped = guards::skipped(&ingress.metadata);
+        parsed.add_snippets(&effective, &skipped);
         let middleware_bytes = effective.get(middleware::ANNOTATION).map(|names| {
             parsed.has_middlewares = true;
-            let applied = check_traefik_routing(ingress, &effective)
-                .and_then(|()| environment.middlewares.apply(names, namespace, &environment.sharing, &mut parsed));
-            applied.map_err(|reason| parsed.guards.refuse(Some(middleware::ANNOTATION), reason)).unwrap_or_default()
+            let applied = environment.middlewares.apply(names, &skipped, namespace, &environment.sharing, &mut parsed);
+            applied.map_err(|cause| parsed.guards.refuse(Some(middleware::ANNOTATION), cause)).unwrap_or_default()
         });
+        parsed.check_traefik_paths(ingress, &effective);
         let sizes =
             effective.iter().filter(|(name, _)| name.starts_with(PREFIX)).map(|(name, value)| (value.len(), *name));
         let sizes = sizes.chain(middleware_bytes.map(|bytes| (bytes, middleware::ANNOTATION)));
@@ -314,21 +323,46 @@ impl Annotations {
         }
     }
 
-    fn add_snippets(&mut self, effective: &EffectiveAnnotations<'_>) {
+    /// Refuses the Ingress if Traefik may give it other requests than nodes do.
+    fn check_traefik_paths(&mut self, ingress: &Ingress, effective: &EffectiveAnnotations<'_>) {
+        let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
+        let mut paths = rules.flat_map(|rule| &rule.http).flat_map(|http| &http.paths);
+        let matcher = format!("{TRAEFIK_PREFIX}router.pathmatcher");
+        let found = effective.iter().find(|(name, _)| name.eq_ignore_ascii_case(&matcher));
+        if let Some((matcher, _)) = found.filter(|(_, value)| **value != "PathPrefix")
+            && paths.clone().any(|path| path.path_type == "ImplementationSpecific")
+        {
+            self.guards.ignored.retain(|annotation| annotation != matcher);
+            self.guards.refuse(Some(matcher), "must be PathPrefix");
+        }
+        // Another route would serve the requests without the Middlewares.
+        if self.has_middlewares && paths.any(|path| path.path.as_ref().is_some_and(|text| text.contains('{'))) {
+            self.guards.refuse(Some(middleware::ANNOTATION), "cannot be combined with a pattern in a path");
+        }
+    }
+
+    fn add_snippets(&mut self, effective: &EffectiveAnnotations<'_>, skipped: &Skipped<'_>) {
         for (name, scope) in SNIPPETS {
             let annotation = format!("{PREFIX}{name}");
             let Some(text) = effective.get(annotation.as_str()) else { continue };
-            let added = snippets::parse(text, scope).map_err(Cow::from).and_then(|it| self.add_snippet(it, scope));
-            if let Err(reason) = added {
-                self.guards.refuse(Some(&annotation), reason);
-                if scope == Scope::Host && snippets::may_restrict_access(text) {
+            let added = snippets::parse(text, scope, skipped).and_then(|snippet| {
+                for (directive, reason) in &snippet.ignored {
+                    let directive = quote(directive);
+                    self.guards
+                        .ignore_part(format!("The directive {directive} in {annotation} has no effect: {reason}"));
+                }
+                self.add_snippet(snippet, scope)
+            });
+            if let Err(cause) = added {
+                self.guards.refuse(Some(&annotation), cause);
+                if scope == Scope::Host && !snippets::is_harmless(text, scope) {
                     self.host_edits = Edits::refusal();
                 }
             }
         }
     }
 
-    fn add_snippet(&mut self, mut snippet: snippets::Snippet, scope: Scope) -> Result<(), Cow<'static, str>> {
+    fn add_snippet(&mut self, mut snippet: snippets::Snippet, scope: Scope) -> Result<(), Cause> {
         let conflicts = self.ssl_passthrough && snippet.edits.restricts_access();
         require(!conflicts, "cannot be combined with ssl-passthrough, which hides the requests")?;
         // In nginx, the annotation is nearer to the request than the `server-snippet`.
@@ -336,7 +370,9 @@ impl Annotations {
             self.limits.body_size = Some(limit).filter(|limit| *limit > 0);
         }
         self.request_buffering = self.request_buffering.or(snippet.buffers_requests);
-        if let Some(auth) = &mut self.auth {
+        if scope == Scope::Host {
+            self.host_input_headers = snippet.input_headers;
+        } else if let Some(auth) = &mut self.auth {
             // Nodes change a request's headers after its authentication, which would undo what that has set.
             let is_replaced =
                 |it: &HeaderChange| snippet.input_headers.contains(it) && auth.response_headers.contains(&it.name);
@@ -366,6 +402,8 @@ impl Annotations {
             use_regex,
             guards,
             canary: self.canary,
+            has_middlewares: self.has_middlewares,
+            priority: self.priority,
             aliases: self.aliases,
             access: self.access,
             host_edits: if self.host_edits.restricts_access() { Edits::refusal() } else { Edits::default() },
@@ -374,9 +412,13 @@ impl Annotations {
         }
     }
 
-    fn parse(effective: &EffectiveAnnotations<'_>, namespace: &str, paths: usize) -> Annotations {
-        let values = effective.iter().filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, *value)));
-        let mut reader = AnnotationReader { values: values.collect(), invalid: Vec::new() };
+    fn parse(effective: &EffectiveAnnotations<'_>, namespace: &str, sharing: &Sharing, paths: usize) -> Annotations {
+        let translated = effective.iter().filter_map(|(name, value)| translate(name, value));
+        let own = effective.iter().filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, *value)));
+        // An annotation of ingress-nginx replaces a translation with its name.
+        let mut values: BTreeMap<&str, &str> = translated.collect();
+        values.extend(own.filter(|(name, _)| is_implemented(name)));
+        let mut reader = AnnotationReader { values, invalid: Vec::new() };
         reader.read("proxy-ssl-verify", |text| require(text == "off", "is not supported: use a BackendTLSPolicy"));
         let permanent_code = reader.read("permanent-redirect-code", redirect_code).unwrap_or(301);
         let temporal_code = reader.read("temporal-redirect-code", redirect_code).unwrap_or(302);
@@ -401,7 +443,7 @@ impl Annotations {
             cors: reader.flag("enable-cors").then(|| reader.cors()),
             auth: reader.auth(),
             cookie: reader.cookie(),
-            access: reader.access(namespace),
+            access: reader.access(namespace, sharing),
             rate_limits: reader.rate_limits(),
             canary: reader.canary(),
             aliases: reader.aliases(),
@@ -410,25 +452,20 @@ impl Annotations {
             request_buffering: reader.read("proxy-request-buffering", switch),
             invalid: reader.invalid,
             guards: Guards::from_annotations(effective),
+            priority: guards::priority(effective),
             path_count: paths,
             ..Annotations::default()
         }
     }
 
-    /// The limits for compiling each [`pattern`](Annotations::pattern): all paths of the Ingress share one budget.
+    /// The limits for compiling each path's pattern: all paths of the Ingress share one budget.
     pub fn pattern_budget(&self) -> Budget {
         Budget::shared_by(self.path_count)
     }
 
-    /// Whether paths are regular expressions that match a prefix of the request path.
+    /// Whether the Ingress asks for its paths to be patterns. [`HostPaths`](super::HostPaths) decides which are.
     pub fn has_patterns(&self) -> bool {
         self.use_regex || self.rewrite_target.is_some()
-    }
-
-    /// Returns the regular expression for a path, if it is one.
-    pub fn pattern(&self, path: &HTTPIngressPath) -> Option<String> {
-        let text = path.path.as_deref().unwrap_or_default();
-        (self.has_patterns() && path.path_type != "Exact").then(|| format!("(?i)^(?:{text})"))
     }
 
     /// Whether all requests are refused.
@@ -459,20 +496,18 @@ impl Annotations {
     }
 }
 
-/// Fails if Traefik may give the Ingress other requests than nodes do. Another route would serve them without the
-/// Middlewares.
-fn check_traefik_routing(ingress: &Ingress, effective: &EffectiveAnnotations<'_>) -> Result<(), String> {
-    let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
-    let mut paths = rules.flat_map(|rule| &rule.http).flat_map(|http| &http.paths).flat_map(|path| &path.path);
-    let is_set = |name: &str| effective.contains_key(format!("{TRAEFIK_PREFIX}router.{name}").as_str());
-    let is_other = is_set("pathmatcher") || is_set("priority") || paths.any(|path| path.contains('{'));
-    Ok(require(!is_other, "cannot be combined with router.pathmatcher, router.priority or a pattern in a path")?)
+/// The names of the annotations that [`Annotations`] reads, without the prefix.
+pub(super) fn implemented() -> impl Iterator<Item = &'static str> {
+    [GUARDS, &ALLOWLISTS, OTHERS].into_iter().flatten().copied().chain(SNIPPETS.map(|(name, _)| name))
 }
 
-/// Whether [`Annotations`] reads the annotation with this name, given without the prefix.
 pub(super) fn is_implemented(name: &str) -> bool {
-    [GUARDS, &ALLOWLISTS, OTHERS].iter().any(|names| names.contains(&name))
-        || SNIPPETS.iter().any(|(snippet, _)| *snippet == name)
+    implemented().any(|known| known == name)
+}
+
+/// Whether an implemented annotation, other than a snippet, keeps requests from the backend.
+pub(super) fn is_guard(name: &str) -> bool {
+    GUARDS.contains(&name) || ALLOWLISTS.contains(&name)
 }
 
 impl Sources {
@@ -497,6 +532,7 @@ impl fmt::Display for InvalidAnnotation {
             name if ALLOWLISTS.contains(&name) => "Only the valid ranges are allowed",
             name if name.starts_with("cors-allow-") => "The value allows nothing",
             "canary" | "ssl-redirect" | "force-ssl-redirect" => "The value counts as true",
+            "limit-burst-multiplier" => "The value counts as 1",
             "proxy-body-size" => "Request bodies are limited to 1m",
             _ => "The value is ignored",
         };
@@ -669,6 +705,9 @@ mod tests {
             ("allowlist-source-range=nonsense", false),
             ("auth-signin=https://a.org/$uri auth-url=https://$host/auth", false),
             ("denylist-source-range=10.0.0.0/8,nonsense", true),
+            ("limit-rpm=2r/m", true),
+            ("limit-connections=-1", true),
+            ("limit-burst-multiplier=x limit-rps=1", false),
             ("auth-type=basic", true),
             ("auth-type=digest auth-secret=users", true),
             ("auth-secret=other/users auth-type=basic", true),
@@ -695,6 +734,18 @@ mod tests {
                 (values.split('=').take(1).collect(), is_refused),
                 "{values}"
             );
+        }
+    }
+
+    #[test]
+    fn ca_of_another_namespace_needs_a_grant() {
+        let mut ingress = Ingress::default();
+        ingress.metadata.annotations = Some([(format!("{PREFIX}auth-tls-secret"), "pki/ca".to_owned())].into());
+        for (lender, expected) in [("other", None), ("pki", Some(Key::new("pki", "ca")))] {
+            let mut environment = Environment::default();
+            environment.sharing.client_ca_namespaces.insert(lender.to_owned());
+            let client_auth = Annotations::in_environment(&ingress, &environment).access.client_auth;
+            assert_eq!(client_auth.expect("client authentication").secret, expected);
         }
     }
 

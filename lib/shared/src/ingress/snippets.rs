@@ -1,5 +1,6 @@
 //! Reads the snippets of ingress-nginx by their directives. Any directive that is not listed here is an error. Pure.
 
+mod harmless;
 mod syntax;
 #[cfg(test)]
 mod tests;
@@ -8,24 +9,22 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use http::{HeaderName, StatusCode};
 
-use self::syntax::Item;
+pub use self::harmless::{has_directives, is_harmless};
+use self::{
+    harmless::{MAX_HEADER_KIB, TUNING, UNIMPLEMENTED, exceeds_header_limit},
+    syntax::Item,
+};
 use super::{
     edits::{
         AccessRule, Block, Edits, HeaderChange, HeaderMode, RewriteFlag, Step, Template, escape_pattern, quote,
         variable_header,
     },
+    guards::{Cause, Skipped},
     nginx_annotations::values::{size, source_range},
 };
 use crate::foreign::matches;
 
-/// Directives that only tune nginx, or that ask for what the proxy does anyway.
-const ACCEPTED: &str = "access_log|brotli*|charset|chunked_transfer_encoding|client_body_buffer_size|\
-    client_body_timeout|client_header_buffer_size|client_header_timeout|error_log|fastcgi_hide_header|grpc_buffer_size|\
-    grpc_*_timeout|grpc_socket_keepalive|gzip*|http2_*|keepalive_*|large_client_header_buffers|log_not_found|\
-    port_in_redirect|absolute_redirect|proxy_buffer*|proxy_busy_buffers_size|proxy_cache*|proxy_no_cache|\
-    proxy_headers_hash_*|proxy_http_version|proxy_max_temp_file_size|proxy_next_upstream*|proxy_pass_header|\
-    proxy_socket_keepalive|proxy_temp_file_write_size|proxy_*_timeout|send_timeout|sendfile|server_tokens|tcp_nodelay|\
-    tcp_nopush";
+const UNCLOSED_BLOCK: &str = "lacks a } at its end";
 
 /// Where ingress-nginx puts a snippet.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,6 +45,8 @@ pub struct Snippet {
     /// Zero means no limit.
     pub body_size: Option<u64>,
     pub buffers_requests: Option<bool>,
+    /// The harmless directives that a user may miss, each with the reason.
+    pub ignored: Vec<(String, String)>,
 }
 
 /// Which of the matching locations nginx prefers, the smallest first.
@@ -67,20 +68,13 @@ struct Reader {
     default_type: Option<HeaderChange>,
 }
 
-/// Whether a snippet that cannot be parsed has the name of a directive that turns requests away.
-pub fn may_restrict_access(text: &str) -> bool {
-    let is_guard = |word: &str| {
-        ["deny", "internal", "limit_except", "return", "ssl_verify_client"].contains(&word) || word.starts_with("auth_")
-    };
-    text.split(|it: char| !it.is_ascii_alphanumeric() && it != '_').any(is_guard)
-}
-
-/// Returns the snippet, or the end of a sentence about its annotation.
-pub fn parse(text: &str, scope: Scope) -> Result<Snippet, String> {
+/// A directive in `skipped` is left out, with its block, wherever it cannot be carried out.
+pub fn parse(text: &str, scope: Scope, skipped: &Skipped<'_>) -> Result<Snippet, Cause> {
     let mut reader = Reader { scope, snippet: Snippet::default(), auth_variables: BTreeMap::new(), default_type: None };
     let (mut top, mut locations) = (Block { runs_once: scope == Scope::Host, ..Block::default() }, Vec::new());
     let mut open: Option<(Precedence, Block)> = None;
-    for item in syntax::parse(text)? {
+    let mut items = syntax::parse(text)?.into_iter();
+    while let Some(item) = items.next() {
         let (words, result) = match &item {
             Item::Directive(words) => (words, reader.read(open.as_mut().map_or(&mut top, |(_, block)| block), words)),
             Item::BlockStart(words) if words[0] == "location" && open.is_none() && scope != Scope::AuthRequest => {
@@ -95,11 +89,20 @@ pub fn parse(text: &str, scope: Scope) -> Result<Snippet, String> {
                 continue;
             }
         };
-        result.map_err(|reason| format!("has the directive {}, which {reason}", quote(&words[0])))?;
+        let Err(reason) = result else { continue };
+        let name = &words[0];
+        if !skipped.contains(name.as_str()) {
+            let reason = format!("has the directive {}, which {reason}", quote(name));
+            return Err(Cause { reason: reason.into(), skip: Some(name.clone()) });
+        }
+        if matches!(item, Item::BlockStart(_)) {
+            skip_block(&mut items)?;
+        }
     }
     if open.is_some() {
-        return Err("lacks a } at its end".to_owned());
+        return Err(UNCLOSED_BLOCK.into());
     }
+    reader.snippet.ignored.retain(|(name, _)| !skipped.contains(name.as_str()));
     locations.sort_by(|(a, _), (b, _)| a.cmp(b));
     let mut blocks: Vec<Block> = locations.into_iter().map(|(_, block)| block).collect();
     // nginx runs a server's steps before it chooses a location, and prefers a nested location to the outer one.
@@ -110,13 +113,33 @@ pub fn parse(text: &str, scope: Scope) -> Result<Snippet, String> {
     Ok(reader.snippet)
 }
 
+/// Consumes the rest of a block that has just started.
+fn skip_block(items: &mut impl Iterator<Item = Item>) -> Result<(), &'static str> {
+    let mut depth = 1;
+    while depth > 0 {
+        match items.next().ok_or(UNCLOSED_BLOCK)? {
+            Item::BlockStart(_) => depth += 1,
+            Item::BlockEnd => depth -= 1,
+            Item::Directive(_) => {}
+        }
+    }
+    Ok(())
+}
+
 impl Reader {
     fn read(&mut self, block: &mut Block, words: &[String]) -> Result<(), String> {
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let is_whole = block.location.is_none();
         match words[..] {
-            [name, ..] if matches(ACCEPTED, name) => {}
+            [name, ..] if exceeds_header_limit(&words) => {
+                let reason = format!("the ingress accepts {MAX_HEADER_KIB} KiB of headers");
+                self.snippet.ignored.push((name.to_owned(), reason));
+            }
+            [name, ..] if matches(TUNING, name) => {}
             ["proxy_redirect" | "proxy_intercept_errors", "off"] | ["proxy_pass", "http://upstream_balancer"] => {}
+            [name, ..] if matches(UNIMPLEMENTED, name) => {
+                self.snippet.ignored.push((name.to_owned(), "minik8s does not implement it".to_owned()));
+            }
             ["proxy_pass_request_headers" | "underscores_in_headers", "on"] => {}
             ["proxy_pass_request_body", "off"] if self.scope == Scope::AuthRequest => {}
             // The locations of ingress-nginx have their own, and so inherit none.
@@ -126,12 +149,12 @@ impl Reader {
             }
             _ if self.scope == Scope::AuthRequest => return Err(unsupported()),
             ["more_set_input_headers" | "more_clear_input_headers", ..] => {
-                let changes = self.header_lines(&words[1..])?;
+                let changes = self.header_lines(words[0], &words[1..])?;
                 self.snippet.input_headers.extend(changes.iter().filter(|_| is_whole).cloned());
                 block.request_headers.extend(changes);
             }
             ["more_set_headers" | "more_clear_headers", ..] => {
-                block.response_headers.extend(self.header_lines(&words[1..])?);
+                block.response_headers.extend(self.header_lines(words[0], &words[1..])?);
             }
             ["add_header", name, value] => {
                 block.response_headers.extend(self.header(name, value, HeaderMode::AddUnlessError)?);
@@ -212,15 +235,17 @@ impl Reader {
         Ok(HeaderChange::new(name, self.template(value, false)?, mode)?)
     }
 
-    /// Reads arguments such as `Name: value`. One without a value removes the header.
-    fn header_lines(&self, lines: &[&str]) -> Result<Vec<HeaderChange>, String> {
+    /// Reads arguments such as `Name: value`, in which the colon is optional. One without a value removes the header.
+    fn header_lines(&self, directive: &str, lines: &[&str]) -> Result<Vec<HeaderChange>, String> {
         let mut changes = Vec::new();
-        for line in lines {
-            let (name, value) = line.split_once(':').unwrap_or((line, ""));
+        for line in lines.iter().map(|line| line.trim()) {
+            let (name, rest) = line.split_at(line.find([':', ' ', '\t']).unwrap_or(line.len()));
+            let rest = rest.trim_start();
+            let value = if directive.starts_with("more_clear") { "" } else { rest.strip_prefix(':').unwrap_or(rest) };
             if name.starts_with('-') || name.contains('*') {
                 return Err("cannot have options or wildcards".to_owned());
             }
-            changes.extend(self.header(name.trim(), value.trim(), HeaderMode::Set)?);
+            changes.extend(self.header(name, value.trim(), HeaderMode::Set)?);
         }
         Ok(changes)
     }

@@ -183,6 +183,52 @@ async fn routes_like_ingress_nginx() {
     check_http(&ingresses, json!({}), &cases).await;
 }
 
+/// For another prefix or a value with spaces, which [`ingress`] cannot take.
+fn with_annotation(mut ingress: Value, name: &str, value: &str) -> Value {
+    ingress["metadata"]["annotations"][name] = value.into();
+    ingress
+}
+
+#[tokio::test]
+async fn settings_of_a_host_apply_to_all_of_it() {
+    let snippet = |url: &str, annotations: &str, text: &str| {
+        with_annotation(ingress(url, annotations), "nginx.ingress.kubernetes.io/server-snippet", text)
+    };
+    let mut moved = ingress("moved/", "permanent-redirect=https://new/");
+    moved["spec"]["rules"] = json!([{"host": "moved"}]);
+    let auth = "auth-url=http://web.n.svc:8080/check auth-response-headers=x-user";
+    let forward = json!({"echo": {"forwardAuth": {"address": "http://web.n:8080/deny"}}});
+    let middlewares = "traefik.ingress.kubernetes.io/router.middlewares";
+    let limited = with_annotation(ingress("slow/", ""), "haproxy.org/rate-limit-requests", "1");
+    let ingresses = [
+        moved,
+        snippet("shop/shop", "", "location = / { return 302 /shop/; }"),
+        snippet("clear/", auth, "more_clear_input_headers X-User;"),
+        ingress("clear/open", ""),
+        with_annotation(ingress("clear/ops", ""), middlewares, "n-echo@kubernetescrd"),
+        snippet("refused/", "", "if ($remote_addr != 192.0.2.1) { rewrite ^ https://new/ redirect; }"),
+        ingress("refused/ops", ""),
+        snippet("harmless/", "", "if ($https) { add_header A b; }"),
+        ingress("harmless/ops", ""),
+        with_annotation(limited, "haproxy.org/rate-limit-period", "1h"),
+    ];
+    let (http, _) = start_with(&ingresses, Value::Null, &forward).await;
+    for (url, header, expected) in [
+        ("moved/page", "", " 301 |location: https://new/"),
+        ("shop/", "", " 302 |location: http://shop/shop/"),
+        ("shop/other", "", " 404 "),
+        ("shop/shop/a", "", "from web"),
+        ("clear/open", "x-user: forged", "from web|!forged"),
+        ("clear/ops", "x-user: forged", "GET /deny |!forged"),
+        ("refused/ops", "", " 500 |server-snippet"),
+        ("harmless/ops", "", "from web"),
+        ("slow/", "", " 200 "),
+        ("slow/", "", " 429 "),
+    ] {
+        check(TcpStream::connect(http).await.expect("a connection"), url, header, expected).await;
+    }
+}
+
 #[tokio::test]
 async fn basic_auth_combines_with_other_guards() {
     let hash = "$apr1$example$/Ku3Ni4JFxMRp4.WzVOoz1";

@@ -54,15 +54,6 @@ async fn server_snippet_guards_every_ingress_of_its_host() {
 }
 
 #[tokio::test]
-async fn refused_server_snippet_closes_its_host_only_if_it_restricts_access() {
-    let guard = with_snippet("a.test/", "server", "location /admin { deny all; } sub_filter a b;");
-    let filter = with_snippet("b.test/", "server", "sub_filter a b;");
-    let ingresses = [guard, ingress("a.test/admin", ""), filter, ingress("b.test/admin", "")];
-    let (http, _) = start(&ingresses, Value::Null).await;
-    check_all(http, &[("a.test/admin", "", " 500 |server-snippet"), ("b.test/admin", "", "from web")]).await;
-}
-
-#[tokio::test]
 async fn rewritten_path_meets_the_guards_of_its_route() {
     let text = "rewrite ^/go/(.*) /$1 last; rewrite ^/find/(.*) /search?q=$1 break; rewrite ^/old(.*) /$1? redirect;
         location /find/secret { deny all; }";

@@ -8,18 +8,21 @@ mod limits;
 mod refused;
 
 use std::{
-    collections::BTreeSet,
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, LazyLock},
 };
 
 use api::net::{gateway::Protocol, ingress_class::stands_for_nginx};
 use client::{Key, object};
-use k8s_openapi::api::networking::v1::{
-    HTTPIngressPath, Ingress, IngressBackend, IngressClass, IngressRule, IngressTLS,
-};
+use http::StatusCode;
+use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressClass, IngressTLS};
 use shared::ingress::{
-    Annotations, AuthServer, BackendProtocol, ClassDefaults, Cookie, Environment, VerifyClient, class_name,
-    default_certificate, hosts::www_counterpart, is_served, names_middlewares,
+    Annotations, AuthServer, BackendProtocol, ClassDefaults, Cookie, Environment, HostPaths, HostRule, VerifyClient,
+    class_name, default_certificate,
+    edits::{Block, Step, Template},
+    hosts::www_counterpart,
+    is_served, names_middlewares,
 };
 
 use self::{
@@ -50,6 +53,12 @@ pub const ACME_PATH: &str = "/.well-known/acme-challenge";
 
 static HSTS: LazyLock<Arc<CompiledEdits>> =
     LazyLock::new(|| CompiledEdits::of_block(ClassDefaults::hsts_block()).into());
+
+/// Ends the edits of a route without a backend.
+static NOT_FOUND: LazyLock<Arc<CompiledEdits>> = LazyLock::new(|| {
+    let steps = vec![Step::Return(StatusCode::NOT_FOUND, Template::default())];
+    CompiledEdits::of_block(Block { steps, ..Block::default() }).into()
+});
 
 /// Adds the served Ingresses to the table, without the hosts that belong to other namespaces. Among equally specific
 /// routes, the older one wins.
@@ -91,7 +100,9 @@ pub fn add(
         served.push(one);
     }
     let hosts = hosts::by_name(&served);
+    let host_paths = HostPaths::new(&Vec::from_iter(served.iter().flat_map(Served::host_rules)));
     let no_host = Host::default();
+    let mut pending = PendingRoutes::default();
     let mut default_backends = Vec::new();
     // By namespace. In ingress-nginx, TLS is a property of the host.
     let mut hosts_with_tls: BTreeSet<(&str, &str)> = BTreeSet::new();
@@ -106,16 +117,18 @@ pub fn add(
         let any_host = IngressHost {
             served,
             host: &no_host,
+            paths: &host_paths,
             name: "",
             has_tls: false,
             redirects_to_https: false,
             has_hsts: false,
         };
         let tls_hosts = tls_host_keys(ingress);
-        if let Some(rule) = spec.default_backend.as_ref().and_then(|backend| any_host.backend_rule("", backend)) {
+        if let Some(rule) = spec.default_backend.as_ref().map(|backend| any_host.backend_rule("", backend)) {
             default_backends.push((served, rule));
         }
-        for (name, rule) in served.rules() {
+        for rule in served.host_rules() {
+            let name = rule.host;
             let (has_tls, defaults) = (covers(&tls_hosts, name), settings.class_defaults);
             let host_has_tls = hosts_with_tls.contains(&(&*served.namespace, name));
             let redirects_by_default = defaults.redirects_to_https && host_has_tls && settings.guards.ports.https;
@@ -124,8 +137,8 @@ pub fn add(
                     .ssl_redirect
                     .map_or(redirects_by_default, |is_on| is_on && (has_tls || redirects_by_default));
             let has_hsts = defaults.has_hsts && host_has_tls;
-            IngressHost { served, host: &hosts[name], name, has_tls, redirects_to_https, has_hsts }
-                .add(table, rule, patterns);
+            let host = IngressHost { host: &hosts[name], name, has_tls, redirects_to_https, has_hsts, ..any_host };
+            host.add(table, &rule, patterns, &mut pending);
             let other = www_counterpart(name).filter(|_| settings.redirects_www);
             if let Some(other) = other.filter(|other| !hosts.contains_key(other.as_str()) && served.may_use(other)) {
                 let filters = annotations::host_redirect(name).into();
@@ -138,6 +151,7 @@ pub fn add(
             add_secrets(table, served);
         }
     }
+    pending.add_to(table);
     for (name, host) in &hosts {
         for alias in &host.aliases {
             for (port, protocol) in INGRESS_PORTS {
@@ -222,11 +236,45 @@ fn add_route(table: &mut RouteTable, served: &Served<'_>, host: &str, matcher: R
     }
 }
 
+/// Routes that are added once all Ingresses have been read, because the table keeps equally specific ones in order.
+#[derive(Default)]
+struct PendingRoutes<'i> {
+    by_host: BTreeMap<&'i str, Vec<PathRoute<'i>>>,
+    /// For the requests that match no path.
+    other_paths: Vec<(IngressHost<'i>, Arc<Rule>)>,
+}
+
+struct PathRoute<'i> {
+    served: &'i Served<'i>,
+    /// The path as the Ingress has it.
+    text: &'i str,
+    /// Whether another route has a higher `router.priority`.
+    is_outranked: bool,
+    matcher: RouteMatch,
+    rule: Arc<Rule>,
+}
+
+impl PendingRoutes<'_> {
+    fn add_to(self, table: &mut RouteTable) {
+        for (host, mut routes) in self.by_host {
+            // Of two patterns of one length, ingress-nginx tries `/docs` before `/(.*)`. Equal ones keep their order.
+            routes.sort_by_key(|route| (route.is_outranked, Reverse(route.text)));
+            for PathRoute { served, matcher, rule, .. } in routes {
+                add_route(table, served, host, matcher, &rule);
+            }
+        }
+        for (host, rule) in self.other_paths {
+            add_route(table, host.served, host.name, RouteMatch::path(Path::Prefix(String::new())), &rule);
+        }
+    }
+}
+
 /// One host of an ingress.
 #[derive(Clone, Copy)]
 struct IngressHost<'i> {
     served: &'i Served<'i>,
     host: &'i Host<'i>,
+    paths: &'i HostPaths<'i>,
     /// The hostname; empty for any host.
     name: &'i str,
     /// Whether the Ingress's `spec.tls` covers the host.
@@ -235,60 +283,78 @@ struct IngressHost<'i> {
     has_hsts: bool,
 }
 
-impl IngressHost<'_> {
-    fn add(self, table: &mut RouteTable, spec: &IngressRule, patterns: &mut Patterns) {
+impl<'i> IngressHost<'i> {
+    fn add(
+        self,
+        table: &mut RouteTable,
+        spec: &HostRule<'i>,
+        patterns: &mut Patterns,
+        pending: &mut PendingRoutes<'i>,
+    ) {
+        let (served, routes) = (self.served, self.routes(spec, patterns));
+        let is_passthrough = served.settings.ssl_passthrough
+            && served.settings.guards.ports.https
+            && !served.settings.is_refused()
+            && !self.name.is_empty()
+            && !pending.by_host.contains_key(self.name)
+            && self.host.client_policy_for(self.name, served).is_none();
+        let needs_requests = |rule: &Rule| rule.edits.iter().any(|it| it.edits.restricts_access());
+        if let Some(first) = routes.first().filter(|first| is_passthrough && !needs_requests(&first.rule)) {
+            https_listener(table).add_passthrough(self.name, Arc::clone(&first.rule));
+        }
+        // As in ingress-nginx, this precedes the paths of all Ingresses.
+        if let Some(filters) = annotations::app_root(&served.settings) {
+            let rule = Arc::new(Rule { filters: filters.into(), ..self.rule() });
+            add_route(table, served, self.name, RouteMatch::path(Path::Exact("/".to_owned())), &rule);
+        }
+        if !routes.is_empty() {
+            pending.by_host.entry(self.name).or_default().extend(routes);
+        }
+        let has_root = spec.paths.iter().any(|it| it.path_type != "Exact" && it.path.as_deref() == Some("/"));
+        if !self.name.is_empty() && !has_root && self.host.gives_other_paths_to(served, !spec.paths.is_empty()) {
+            pending.other_paths.push((self, self.rule_for_other_paths()));
+        }
+    }
+
+    fn routes(self, spec: &HostRule<'i>, patterns: &mut Patterns) -> Vec<PathRoute<'i>> {
         // Consecutive paths to one backend share a rule, unless something else differs by path.
-        let has_acme_path = spec
-            .http
-            .iter()
-            .flat_map(|http| &http.paths)
-            .flat_map(|path| &path.path)
-            .any(|path| path.starts_with(ACME_PATH));
+        let has_acme_path = spec.paths.iter().flat_map(|path| &path.path).any(|path| path.starts_with(ACME_PATH));
         let can_share_rule = !has_acme_path
             && !self.host.has_canaries()
             && self.served.settings.cookie.is_none()
             && !self.served.settings.has_patterns();
-        let http_paths = spec.http.as_ref().map_or(&[][..], |http| &http.paths);
-        let mut paths: Vec<(RouteMatch, Arc<Rule>)> = Vec::new();
-        for group in http_paths.chunk_by(|entry, next| can_share_rule && entry.backend == next.backend) {
-            let Some(rule) = self.backend_rule(group[0].path.as_deref().unwrap_or_default(), &group[0].backend) else {
-                continue;
-            };
-            paths.extend(group.iter().filter_map(|path| self.route(path, Arc::clone(&rule), patterns)));
+        let mut routes = Vec::new();
+        for group in spec.paths.chunk_by(|entry, next| can_share_rule && entry.backend == next.backend) {
+            let rule = self.backend_rule(group[0].path.as_deref().unwrap_or_default(), &group[0].backend);
+            for path in group {
+                let route = self.route(path, self.paths.pattern(spec, path), Arc::clone(&rule), patterns);
+                // Its backend must not get what Traefik gives to another, and no other route may lift its restrictions.
+                routes.push(match self.paths.outranked_by(spec, path) {
+                    Some(_) => PathRoute { is_outranked: true, rule: self.failing_rule(), ..route },
+                    None => route,
+                });
+            }
         }
-        let guarded = paths.iter().filter(|(_, rule)| rule.has_access_restriction());
-        let unescaped: Vec<_> =
-            guarded.filter_map(|(matcher, rule)| Some((without_escapes(matcher)?, Arc::clone(rule)))).collect();
-        paths.extend(unescaped);
-        let ports = self.served.settings.guards.ports;
-        let is_passthrough = self.served.settings.ssl_passthrough
-            && ports.https
-            && !self.served.settings.is_refused()
-            && !self.name.is_empty()
-            && self.host.client_policy_for(self.name, self.served).is_none();
-        if let Some((_, first)) = paths.first().filter(|(_, rule)| is_passthrough && !rule.has_restricting_edits()) {
-            https_listener(table).add_passthrough(self.name, Arc::clone(first));
-        }
-        let root = annotations::app_root(&self.served.settings)
-            .map(|filters| Arc::new(Rule { filters: filters.into(), ..self.rule() }));
-        for (matcher, rule) in
-            root.map(|rule| (RouteMatch::path(Path::Exact("/".to_owned())), rule)).into_iter().chain(paths)
-        {
-            add_route(table, self.served, self.name, matcher, &rule);
-        }
+        let unescaped = routes.iter().filter_map(|route| {
+            Some(PathRoute { matcher: without_escapes(&route.matcher)?, rule: Arc::clone(&route.rule), ..*route })
+        });
+        let unescaped = Vec::from_iter(unescaped);
+        routes.extend(unescaped);
+        routes
     }
 
     fn route(
         self,
-        spec: &HTTPIngressPath,
+        spec: &'i HTTPIngressPath,
+        pattern: Option<String>,
         mut rule: Arc<Rule>,
         patterns: &mut Patterns,
-    ) -> Option<(RouteMatch, Arc<Rule>)> {
+    ) -> PathRoute<'i> {
         let text = spec.path.as_deref().unwrap_or_default();
         let literal = || with_required_escapes(text);
         let Served { namespace, settings, .. } = self.served;
-        let compile = |pattern: String| patterns.compile(namespace, &pattern, settings.pattern_budget());
-        let path = match settings.pattern(spec).map(compile) {
+        let mut compile = |pattern: String| patterns.compile(namespace, &pattern, settings.pattern_budget());
+        let path = match pattern.map(&mut compile) {
             None if spec.path_type == "Exact" => Path::Exact(literal()),
             // The Ingress is refused, for example because it has another controller's access control annotation. That
             // controller may match this path type by string prefix, wildcard or regex, so refuse every path that starts
@@ -306,23 +372,38 @@ impl IngressHost<'_> {
             None => Path::Prefix(literal()),
             // The path is a pattern, and it compiles.
             Some(Some(pattern)) => Path::Pattern(pattern),
-            // An invalid pattern must not fall through to an unguarded route.
-            Some(None) if rule.has_access_restriction() => {
-                rule = Arc::new(Rule { filters: Filters::unsupported().into(), ..self.rule() });
-                Path::Prefix(literal_segments(text).to_owned())
+            // The requests that an invalid pattern may stand for must not fall through to another route.
+            Some(None) => {
+                rule = self.failing_rule();
+                compile(format!("(?i)^{}", pattern_start(text))).map_or(Path::Prefix(String::new()), Path::Pattern)
             }
-            Some(None) => return None,
         };
-        Some((RouteMatch { ingress_path_len: Some(text.len()), ..RouteMatch::path(path) }, rule))
+        let matcher = RouteMatch { ingress_path_len: Some(text.len()), ..RouteMatch::path(path) };
+        PathRoute { served: self.served, text, is_outranked: false, matcher, rule }
     }
 
-    /// The rule for a path. If the backend is not a Service, returns `None`, unless the path has access restrictions:
-    /// it then gets a rule that fails every request, so that none falls through to another route.
-    fn backend_rule(self, path: &str, spec: &IngressBackend) -> Option<Arc<Rule>> {
-        self.service_rule(path, spec).or_else(|| {
-            let rule = self.rule();
-            rule.has_access_restriction().then(|| Arc::new(Rule { filters: Filters::unsupported().into(), ..rule }))
-        })
+    /// The rule for the requests that match no path. Those that the annotations do not answer go to the Ingress's
+    /// default backend, or get a 404.
+    fn rule_for_other_paths(self) -> Arc<Rule> {
+        let settings = &self.served.settings;
+        if let Some(backend) = self.served.ingress.spec.as_ref().and_then(|spec| spec.default_backend.as_ref()) {
+            return self.backend_rule("", backend);
+        }
+        let mut rule = Rule { filters: annotations::filters(settings, "").into(), ..self.rule() };
+        if rule.filters.reaches_backend() {
+            rule.edits.push(Arc::clone(&NOT_FOUND));
+        }
+        Arc::new(rule)
+    }
+
+    /// The rule for a path. If the backend is not a Service, every request fails, so that none falls through to
+    /// another route.
+    fn backend_rule(self, path: &str, spec: &IngressBackend) -> Arc<Rule> {
+        self.service_rule(path, spec).unwrap_or_else(|| self.failing_rule())
+    }
+
+    fn failing_rule(self) -> Arc<Rule> {
+        Arc::new(Rule { filters: Filters::unsupported().into(), ..self.rule() })
     }
 
     fn service_rule(self, path: &str, spec: &IngressBackend) -> Option<Arc<Rule>> {
@@ -366,7 +447,8 @@ impl IngressHost<'_> {
 
     /// Returns the settings common to all rules of this host.
     fn rule(self) -> Rule {
-        let external_auth = self.served.settings.auth.clone().map(|auth| {
+        let external_auth = self.served.settings.auth.clone().map(|mut auth| {
+            auth.header_changes.splice(..0, self.host.input_headers_for(self.served));
             let backend = match &auth.url.server {
                 AuthServer::Service(service, port) => {
                     let protocol = BackendProtocol { is_grpc: false, is_tls: auth.url.is_tls };
@@ -441,13 +523,24 @@ fn literal_prefix(path: &str) -> &str {
         .map_or(path, |(literal, _)| literal.trim_end_matches('.'))
 }
 
-/// Returns the complete literal segments at the start of a pattern.
-fn literal_segments(pattern: &str) -> &str {
-    let plain = pattern
-        .split(|character: char| !character.is_alphanumeric() && !"/-_".contains(character))
-        .next()
-        .unwrap_or_default();
-    plain.rsplit_once('/').map_or("", |(parts, _)| parts)
+/// Returns plain text with which all matches of a pattern start, even if its syntax is not that of RE2.
+fn pattern_start(pattern: &str) -> &str {
+    let (mut characters, mut depth, mut is_in_class) = (pattern.chars(), 0_usize, false);
+    while let Some(character) = characters.next() {
+        match character {
+            '\\' => _ = characters.next(),
+            '[' | ']' => is_in_class = character == '[',
+            _ if is_in_class => {}
+            '(' => depth += 1,
+            ')' => depth = depth.saturating_sub(1),
+            // The other alternative has a start of its own.
+            '|' if depth == 0 => return "",
+            _ => {}
+        }
+    }
+    let end = pattern.find(|it: char| !it.is_ascii_alphanumeric() && !"/-_".contains(it)).unwrap_or(pattern.len());
+    let is_last_optional = pattern[end..].starts_with(['?', '*', '{']);
+    &pattern[..end.saturating_sub(usize::from(is_last_optional))]
 }
 
 #[cfg(test)]
@@ -633,12 +726,23 @@ mod tests {
             ("a.org", "/admin", ""),
             ("a.org", "/api/(?!public).*", "use-regex=true denylist-source-range=0.0.0.0/0"),
             ("a.org", "/open/(?!x).*", "use-regex=true"),
+            ("a.org", "/docs", ""),
         ]);
-        for (path, service) in [("/x", "s0"), ("/admin/x", "s1"), ("/open/y", "s0")] {
+        for (path, service) in [("/x", "s0"), ("/admin/x", "s1"), ("/ADMIN.php", "s1"), ("/docs", "s4")] {
             assert_eq!(routed_service(&table, 80, "a.org", path), Some(service), "{path}");
         }
-        let found = table.ports[&80].find(None, "a.org", &get("/api/secret"));
-        assert!(found.is_ok_and(|(_, route)| route.rule.filters.is_unsupported && route.rule.backends.is_empty()));
+        for path in ["/api/secret", "/API/secret", "/open/y"] {
+            let (_, route) = table.ports[&80].find(None, "a.org", &get(path)).expect(path);
+            assert!(route.rule.filters.is_unsupported && route.rule.backends.is_empty(), "{path}");
+        }
+    }
+
+    #[test]
+    fn invalid_pattern_covers_all_that_it_may_match() {
+        for (pattern, start) in [("/a/(?!b)(c|d)", "/a/"), ("/ab?(?!c)", "/a"), ("/a[(](?!b)|/c", ""), (r"/a\|(", "/a")]
+        {
+            assert_eq!(pattern_start(pattern), start, "{pattern}");
+        }
     }
 
     #[test]

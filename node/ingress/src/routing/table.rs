@@ -163,7 +163,7 @@ impl RouteTable {
     /// Records an event for the object that was just compiled, if its namespace has no room for its patterns.
     pub fn note_refused_patterns(&mut self, patterns: &mut Patterns, object: impl FnOnce() -> ObjectReference) {
         if patterns.take_refusal() {
-            let message = "Some regular expressions match no request: those of the namespace are too many or too large";
+            let message = "Some regular expressions are not compiled: those of the namespace are too many or too large";
             self.over_limit.push((object(), message.to_owned()));
         }
     }

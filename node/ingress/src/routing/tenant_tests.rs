@@ -110,6 +110,18 @@ fn ingress_cannot_take_or_disable_a_host_of_another_namespace() {
 }
 
 #[test]
+fn ingress_makes_patterns_only_of_the_paths_of_a_host_that_it_may_use() {
+    for (url, shared, expected) in
+        [("www.shop.org/x", "", "404"), ("/x", "", "404"), ("www.shop.org/x", "www.shop.org", "shop")]
+    {
+        let own = ["www.shop.org/app", "/app"].map(|url| ingress("shop", url, ""));
+        let ingresses = [&own[..], &[ingress("tenant", url, "use-regex=true")]].concat();
+        let table = table(&ingresses, json!({SHARED_HOSTS_ANNOTATION: shared}), &Objects::new());
+        assert_eq!(outcome(&table, "www.shop.org/APP"), expected, "{url} {shared}");
+    }
+}
+
+#[test]
 fn gateway_cannot_take_a_host_of_another_namespace() {
     for (protocol, listener_host, route_hosts, own) in [
         ("HTTP", "www.shop.org", json!([]), "404"),
@@ -157,7 +169,7 @@ fn ingress_does_not_replace_the_certificate_of_a_gateway_for_unrouted_hosts() {
 #[test]
 fn newer_ingress_does_not_disable_an_older_route_of_a_shared_host() {
     for (url, annotations, other) in [
-        ("www.shop.org/app", "server-snippet=x", "404"),
+        ("www.shop.org/app", "server-snippet=x", "500"),
         ("www.shop.org/other", "auth-tls-secret=ca", "certificate"),
         ("www.shop.org/other", "", "tenant"),
     ] {

@@ -70,6 +70,18 @@
       metadata: {name: new, creationTimestamp: 9s ago}
       spec: &other {rules: [http: {paths: [backend: {service: {name: new}}]}]}
   findings: [ingress-path .. shadowed by Ingress shop/web .. ingress/new]
+- name: a path below one with a higher priority
+  forbidden: [Service]
+  objects:
+  - Ingress: {metadata: {annotations: {traefik.ingress.kubernetes.io/router.priority: "1000"}}}
+  - Ingress: {metadata: {name: new}, spec: *api}
+  findings: [ingress-path .. shadowed by Ingress shop/web .. router.priority]
+- name: an exact path on a host with patterns
+  forbidden: [Service]
+  objects:
+  - Ingress: {metadata: *one, spec: *pattern}
+  - Ingress: {metadata: {name: hook}, spec: {rules: [http: {paths: [{path: /hook, pathType: Exact}]}]}}
+  findings: [Warning ingress-path .. also matches .. use-regex]
 - name: a canary
   forbidden: [Service]
   objects:

@@ -29,6 +29,7 @@ pub fn find<'a>(plan: &'a Plan, target: &Target) -> Vec<(&'a ObjectId, String)> 
     let mut environment = Environment::new(&classes, Arc::new(middlewares));
     // The import shares those that its Ingresses use.
     environment.sharing.middleware_namespaces.insert("*".to_owned());
+    environment.sharing.client_ca_namespaces.insert("*".to_owned());
 
     let mut found = Vec::new();
     for step in created().filter(|step| group_kind(&step.object) == ("networking.k8s.io", "Ingress")) {

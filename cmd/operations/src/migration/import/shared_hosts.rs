@@ -17,7 +17,7 @@ use k8s_openapi::api::{
 use reporting::{Context, Reporter, Result};
 use serde_json::{Value, json};
 use shared::ingress::{
-    Middlewares,
+    Annotations, Environment, Middlewares,
     hosts::{OWNERS_ANNOTATION, Sharing, claims},
 };
 
@@ -41,7 +41,7 @@ pub async fn share(source_class: Option<&Value>, target: &Cluster, plan: &Plan, 
     target.merge_patch(&class, &patch).await.context("share the hosts that several namespaces use")?;
     let names: Vec<&str> = annotations.into_keys().collect();
     reporter.info(format!(
-        "Namespaces share Ingress hosts, certificates or Middlewares: see {} on the IngressClass minik8s.",
+        "Namespaces share Ingress hosts, certificates, CAs or Middlewares: see {} on the IngressClass minik8s.",
         names.join(", ")
     ));
     Ok(())
@@ -62,6 +62,7 @@ fn extend(mut sharing: Sharing, source_class: Option<&Value>, objects: &[&Value]
         sharing.catch_all_namespaces.extend(declared.catch_all_namespaces);
         sharing.certificate_namespaces.extend(declared.certificate_namespaces);
         sharing.middleware_namespaces.extend(declared.middleware_namespaces);
+        sharing.client_ca_namespaces.extend(declared.client_ca_namespaces);
         if meta::annotation(class, OWNERS_ANNOTATION).is_some() {
             return sharing;
         }
@@ -85,7 +86,12 @@ fn extend(mut sharing: Sharing, source_class: Option<&Value>, objects: &[&Value]
     sharing.adopt(&claims, &ingresses, &classes);
     let specs = objects.iter().filter(|it| middleware::is_kind(group_kind(it).0, group_kind(it).1));
     let middlewares = Middlewares::new(specs.map(|it| (meta::namespace(it), meta::name(it), &it["spec"])));
+    let mut with_all_cas = Environment::default();
+    with_all_cas.sharing.client_ca_namespaces.insert("*".to_owned());
     for ingress in &ingresses {
+        let client_auth = Annotations::in_environment(ingress, &with_all_cas).access.client_auth;
+        let lender = client_auth.and_then(|auth| auth.secret).map(|secret| secret.namespace);
+        sharing.client_ca_namespaces.extend(lender.filter(|lender| lender != object::namespace(&**ingress)));
         let names = object::annotation(&**ingress, middleware::ANNOTATION).unwrap_or_default();
         let others = middlewares.other_namespaces(names, object::namespace(&**ingress));
         sharing.middleware_namespaces.extend(others);
@@ -102,15 +108,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_the_middlewares_that_other_namespaces_use() {
+    fn shares_the_middlewares_and_cas_that_other_namespaces_use() {
         let [used, unused] = ["infra", "other"].map(|namespace| {
             json!({"apiVersion": "traefik.io/v1alpha1", "kind": "Middleware",
                 "metadata": {"namespace": namespace, "name": "lan"}})
         });
         let ingress = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress",
-            "metadata": {"namespace": "a", "annotations": {middleware::ANNOTATION: "infra-lan@kubernetescrd"}}});
+            "metadata": {"namespace": "a", "annotations": {middleware::ANNOTATION: "b@file,infra-lan@kubernetescrd",
+                "nginx.ingress.kubernetes.io/auth-tls-secret": "pki/ca"}}});
         let sharing = extend(Sharing::default(), None, &[&used, &unused, &ingress]);
         assert_eq!(Vec::from_iter(sharing.middleware_namespaces), ["infra"]);
+        assert_eq!(Vec::from_iter(sharing.client_ca_namespaces), ["pki"]);
     }
 
     #[test]

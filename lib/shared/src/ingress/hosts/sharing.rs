@@ -25,10 +25,12 @@ pub const SHARED_HOSTS_ANNOTATION: &str = "minik8s.io/shared-hosts";
 pub const CATCH_ALL_ANNOTATION: &str = "minik8s.io/catch-all-namespaces";
 /// The namespaces whose certificates may serve the hosts of others.
 pub const CERTIFICATES_ANNOTATION: &str = "minik8s.io/certificate-namespaces";
+/// The namespaces whose Secrets any Ingress may name in `auth-tls-secret`.
+const CLIENT_CAS_ANNOTATION: &str = "minik8s.io/client-ca-namespaces";
 
 /// An entry that stands for all hosts or namespaces.
 const ALL: &str = "*";
-/// The four lists, the record and the ACME challenges must fit into the 256 KiB of one object's annotations.
+/// The lists, the record and the ACME challenges must fit into the 256 KiB of one object's annotations.
 const MAX_LIST_BYTES: usize = 24 << 10;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,6 +39,7 @@ pub struct Sharing {
     pub catch_all_namespaces: BTreeSet<String>,
     pub certificate_namespaces: BTreeSet<String>,
     pub middleware_namespaces: BTreeSet<String>,
+    pub client_ca_namespaces: BTreeSet<String>,
 }
 
 impl Sharing {
@@ -54,6 +57,7 @@ impl Sharing {
             catch_all_namespaces: list(CATCH_ALL_ANNOTATION),
             certificate_namespaces: list(CERTIFICATES_ANNOTATION),
             middleware_namespaces: list(middleware::NAMESPACES_ANNOTATION),
+            client_ca_namespaces: list(CLIENT_CAS_ANNOTATION),
         }
     }
 
@@ -120,6 +124,7 @@ impl Sharing {
             (CATCH_ALL_ANNOTATION, &self.catch_all_namespaces),
             (CERTIFICATES_ANNOTATION, &self.certificate_namespaces),
             (middleware::NAMESPACES_ANNOTATION, &self.middleware_namespaces),
+            (CLIENT_CAS_ANNOTATION, &self.client_ca_namespaces),
         ];
         let mut annotations = BTreeMap::new();
         for (name, entries) in lists.into_iter().filter(|(_, entries)| !entries.is_empty()) {
@@ -142,6 +147,10 @@ impl Sharing {
 
     pub fn lends_middlewares(&self, namespace: &str) -> bool {
         lists(&self.middleware_namespaces, namespace)
+    }
+
+    pub fn lends_client_cas(&self, namespace: &str) -> bool {
+        lists(&self.client_ca_namespaces, namespace)
     }
 
     pub(super) fn is_catch_all(&self, namespace: &str) -> bool {

@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::spec::{only_fields, set_once, strings};
 use crate::ingress::{
     Cors,
-    edits::{Block, HeaderChange, HeaderMode, Step, Template},
+    edits::{Block, HeaderChange, HeaderMode, Template},
 };
 
 /// Each field with its response header and the value for `true`. Without that value, the field has the text.
@@ -24,21 +24,24 @@ const SECURITY_HEADERS: [(&str, &str, Option<&str>); 11] = [
     ("permissionsPolicy", "permissions-policy", None),
     ("featurePolicy", "feature-policy", None),
 ];
-const OTHER_FIELDS: [&str; 17] = [
+const OTHER_FIELDS: [&str; 19] = [
     "customRequestHeaders",
     "customResponseHeaders",
     "stsSeconds",
     "stsIncludeSubdomains",
     "stsPreload",
     "forceSTSHeader",
-    "sslRedirect",
-    "sslTemporaryRedirect",
     "accessControlAllowOriginList",
     "accessControlAllowMethods",
     "accessControlAllowHeaders",
     "accessControlExposeHeaders",
     "accessControlAllowCredentials",
     "accessControlMaxAge",
+    // Traefik 3 ignores these.
+    "sslRedirect",
+    "sslTemporaryRedirect",
+    "sslHost",
+    "sslForceHost",
     // The proxy does what these ask for, if the headers come from a trusted proxy.
     "addVaryHeader",
     "hostsProxyHeaders",
@@ -62,10 +65,11 @@ pub fn add(options: &Value, block: &mut Block, cors: &mut Option<Cors>) -> Resul
     }
     // A response passes the Middlewares in reverse order.
     block.response_headers.splice(..0, response);
-    if is_true(options, "sslRedirect") || is_true(options, "sslTemporaryRedirect") {
-        block.steps.push(Step::RedirectToHttps { port: None, is_permanent: !is_true(options, "sslTemporaryRedirect") });
-    }
     cors_policy(options).map_or(Ok(()), |policy| set_once(cors, policy))
+}
+
+pub fn asks_for_redirect(options: &Value) -> bool {
+    is_true(options, "sslRedirect") || is_true(options, "sslTemporaryRedirect")
 }
 
 fn hsts(options: &Value) -> Result<Option<HeaderChange>, &'static str> {

@@ -21,6 +21,9 @@ use crate::ingress::{
 
 /// These types decide on no access, and the Ingress works without them.
 const IGNORED_TYPES: [&str; 5] = ["circuitBreaker", "compress", "contentType", "errors", "retry"];
+/// The types that [`Translation`] carries out.
+const IMPLEMENTED_TYPES: &str = "addPrefix|basicAuth|buffering|chain|forwardAuth|headers|inFlightReq|ipAllowList|\
+    ipWhiteList|rateLimit|redirectRegex|redirectScheme|replacePath|replacePathRegex|stripPrefix|stripPrefixRegex";
 /// Each expands to as much as a request's URL.
 const MAX_GROUP_REFERENCES: usize = 16;
 const MAX_PERIOD: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -52,6 +55,12 @@ impl<'a> Translation<'a> {
         if IGNORED_TYPES.contains(&name.as_str()) {
             self.settings.guards.ignore_middleware(key, name);
             return Ok(());
+        }
+        if name == "headers" && headers::asks_for_redirect(options) {
+            self.settings.guards.ignore_part(format!(
+                "The Middleware {key} redirects no request: as in Traefik 3, sslRedirect has no effect. Use a \
+                 Middleware of the type redirectScheme"
+            ));
         }
         self.add_type(key, name, options).map_err(|reason| format!("type {} {reason}", quote(name)))
     }
@@ -211,6 +220,10 @@ impl<'a> Translation<'a> {
         self.settings.request_buffering = Some(true);
         Ok(())
     }
+}
+
+pub fn has_known_type(spec: &Value) -> bool {
+    spec.as_object().into_iter().flatten().any(|(name, _)| crate::foreign::matches(IMPLEMENTED_TYPES, name))
 }
 
 /// Traefik resolves the address as a pod does, so with plain HTTP or a port, `NAME.NAMESPACE` is a Service.

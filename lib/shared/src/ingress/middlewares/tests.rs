@@ -5,14 +5,17 @@ use crate::ingress::{AuthServer, Environment};
 
 /// `middlewares` has each spec by `NAMESPACE/NAME`. The Ingress is in the namespace `shop`.
 fn settings(names: &str, middlewares: &Value, shared: &str) -> Annotations {
+    with_annotations(&json!({middleware::ANNOTATION: names.replace('@', PROVIDER_SUFFIX)}), middlewares, shared)
+}
+
+fn with_annotations(annotations: &Value, middlewares: &Value, shared: &str) -> Annotations {
     let specs = middlewares.as_object().expect("specs").iter().map(|(key, spec)| {
         let (namespace, name) = key.split_once('/').expect("a key");
         (namespace, name, spec)
     });
     let class = json!({"metadata": {"name": "minik8s", "annotations": {middleware::NAMESPACES_ANNOTATION: shared}}});
     let environment = Environment::new(&[from_value(class).expect("a class")], Arc::new(Middlewares::new(specs)));
-    let names = names.replace('@', PROVIDER_SUFFIX);
-    let ingress = json!({"metadata": {"namespace": "shop", "annotations": {middleware::ANNOTATION: names}}});
+    let ingress = json!({"metadata": {"namespace": "shop", "annotations": annotations}});
     Annotations::in_environment(&from_value(ingress).expect("an Ingress"), &environment)
 }
 
@@ -68,6 +71,37 @@ fn refuses_what_it_cannot_enforce() {
         let message = refusal(&settings("shop-m@", &json!({"shop/m": spec}), ""));
         assert!(message.contains(expected), "{spec}: {message}");
     }
+}
+
+#[test]
+fn advice_skips_one_middleware_and_keeps_the_others() {
+    let middlewares = json!({
+        "shop/robots": {"plugin": {}},
+        "shop/all": {"chain": {"middlewares": [{"name": "robots"}, {"name": "lan"}]}},
+        "shop/lan": {"ipAllowList": {"sourceRange": ["10.0.0.0/8"]}},
+        "shop/typo": {"ipAllowList": {"sourceRange": ["lan"]}},
+    });
+    let with = |names: &str, skipped: &str| {
+        let annotations = json!({middleware::ANNOTATION: names, "ingress.minik8s.io/ignore-annotations": skipped});
+        with_annotations(&annotations, &middlewares, "")
+    };
+    for (names, advised) in [
+        ("shop-robots@kubernetescrd,shop-lan@kubernetescrd", Some("shop-robots@kubernetescrd")),
+        ("shop-all@kubernetescrd", Some("shop-robots@kubernetescrd")),
+        ("shop-lan@kubernetescrd, geo@file", Some("geo@file")),
+        ("shop-typo@kubernetescrd", None),
+    ] {
+        assert_eq!(with(names, "").guards.unenforced[0].cause.skip.as_deref(), advised, "{names}");
+        let cured = with(names, advised.unwrap_or_default());
+        assert_eq!(!cured.is_refused() && cured.edits.restricts_access(), advised.is_some(), "{names}");
+    }
+}
+
+#[test]
+fn ssl_redirect_has_no_effect_and_is_reported() {
+    let settings = settings("shop-m@", &json!({"shop/m": {"headers": {"sslRedirect": true}}}), "");
+    assert!(settings.edits.is_empty() && !settings.is_refused());
+    assert!(settings.guards.ignored_messages().any(|message| message.contains("redirectScheme")));
 }
 
 #[test]

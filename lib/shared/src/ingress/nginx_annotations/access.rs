@@ -8,6 +8,7 @@ use super::{
     AnnotationReader,
     values::{Parsed, number, regular_expression, require},
 };
+use crate::ingress::hosts::Sharing;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Access {
@@ -64,11 +65,11 @@ pub enum VerifyClient {
 }
 
 impl AnnotationReader<'_> {
-    pub(super) fn access(&mut self, namespace: &str) -> Access {
+    pub(super) fn access(&mut self, namespace: &str, sharing: &Sharing) -> Access {
         let is_any = |text: &str| require(matches!(text, "any" | "all"), "must be any or all").map(|()| text == "any");
         Access {
             basic_auth: self.basic_auth(namespace),
-            client_auth: self.client_auth(namespace),
+            client_auth: self.client_auth(namespace, sharing),
             is_any_sufficient: self.read("satisfy", is_any) == Some(true),
         }
     }
@@ -90,7 +91,7 @@ impl AnnotationReader<'_> {
         Some(BasicAuth { secret, format, challenge, passes_password: false, user_header: None })
     }
 
-    fn client_auth(&mut self, namespace: &str) -> Option<ClientAuth> {
+    fn client_auth(&mut self, namespace: &str, sharing: &Sharing) -> Option<ClientAuth> {
         let (has_secret, invalid_before) = (self.values.contains_key("auth-tls-secret"), self.invalid.len());
         let verify = self.read("auth-tls-verify-client", |text| match text {
             "off" => Ok(None),
@@ -106,7 +107,7 @@ impl AnnotationReader<'_> {
         });
         let verify = verify?;
         let max_intermediates = self.read("auth-tls-verify-depth", number).unwrap_or(1);
-        let secret = self.read("auth-tls-secret", |text| secret(text, namespace));
+        let secret = self.read("auth-tls-secret", |text| ca_secret(text, namespace, sharing));
         Some(ClientAuth {
             secret: secret.filter(|_| self.invalid.len() == invalid_before),
             verify,
@@ -125,6 +126,16 @@ fn secret(text: &str, own_namespace: &str) -> Parsed<Key> {
     let (namespace, name) = text.split_once('/').unwrap_or((own_namespace, text));
     let is_valid = namespace == own_namespace && names::dns1123_subdomain(name).is_empty();
     require(is_valid, "must name a Secret in the namespace of the Ingress").map(|()| Key::new(namespace, name))
+}
+
+/// Like [`secret`], but an administrator can let all namespaces use the CAs of one.
+fn ca_secret(text: &str, own_namespace: &str, sharing: &Sharing) -> Parsed<Key> {
+    let lender = text.split_once('/').map(|(namespace, _)| namespace);
+    let lender = lender.filter(|namespace| !namespace.is_empty() && sharing.lends_client_cas(namespace));
+    secret(text, lender.unwrap_or(own_namespace)).map_err(|_| {
+        "must name a Secret in the namespace of the Ingress, or in one in the annotation \
+         minik8s.io/client-ca-namespaces of the IngressClass minik8s"
+    })
 }
 
 pub(in crate::ingress) fn challenge(realm: &str) -> Parsed<HeaderValue> {

@@ -7,11 +7,16 @@ use http::HeaderName;
 
 use super::{
     AnnotationReader, OTHERS,
-    values::{boolean, header_name, list, number, regular_expression, require, source_range, token},
+    values::{boolean, haproxy_duration, header_name, list, number, regular_expression, require, source_range, token},
 };
 
 const DEFAULT_BURST_MULTIPLIER: u32 = 5;
 const MIN_TOTAL_WEIGHT: u32 = 100;
+
+/// HAProxy's form of a rate. These names are read only as translations.
+pub const RATE_REQUESTS: &str = "rate-limit-requests";
+pub const RATE_PERIOD: &str = "rate-limit-period";
+const DEFAULT_RATE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Which requests of another Ingress go to this one's backends. The header decides first, then the cookie.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +46,7 @@ pub struct RateLimits {
     pub answers_429: bool,
 }
 
-/// Traefik's form of a rate.
+/// Traefik's and HAProxy's form of a rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TokenBucket {
     /// The average time between two requests.
@@ -77,15 +82,18 @@ impl AnnotationReader<'_> {
         let limits = ["limit-rps", "limit-rpm", "limit-connections"].map(|name| self.read(name, number).unwrap_or(0));
         let [per_second, per_minute, concurrent] = limits;
         let burst_multiplier = self
-            .read("limit-burst-multiplier", number)
+            .restriction("limit-burst-multiplier", number, 1)
             .filter(|factor| *factor > 0)
             .unwrap_or(DEFAULT_BURST_MULTIPLIER);
         let exempt = ["limit-allowlist", "limit-whitelist"]
             .into_iter()
             .find_map(|name| self.read(name, |text| list(text, source_range)))
             .unwrap_or_default();
-        let rates =
-            RateLimits { per_second, per_minute, burst_multiplier, concurrent, exempt, ..RateLimits::default() };
-        (limits != [0; 3]).then_some(rates)
+        let period = self.read(RATE_PERIOD, haproxy_duration).unwrap_or(DEFAULT_RATE_PERIOD);
+        let requests = self.read(RATE_REQUESTS, number).filter(|requests| *requests > 0);
+        let bucket = requests.map(|requests| TokenBucket { interval: period / requests, burst: requests });
+        let answers_429 = bucket.is_some();
+        let rates = RateLimits { per_second, per_minute, burst_multiplier, concurrent, exempt, bucket, answers_429 };
+        (limits != [0; 3] || bucket.is_some()).then_some(rates)
     }
 }

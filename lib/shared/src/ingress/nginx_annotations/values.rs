@@ -108,6 +108,14 @@ pub fn timeout(text: &str) -> Parsed<Duration> {
     require(seconds > 0, "must be a second or more").map(|()| Duration::from_secs(seconds.into()))
 }
 
+/// Parses a time such as `10s`. Without a unit, HAProxy counts milliseconds.
+pub fn haproxy_duration(text: &str) -> Parsed<Duration> {
+    let units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000), ("", 1)];
+    let millis = |(unit, millis): (&str, u64)| Some(u64::from(text.strip_suffix(unit)?.parse::<u32>().ok()?) * millis);
+    let millis = units.into_iter().find_map(millis).filter(|millis| *millis > 0);
+    millis.map(Duration::from_millis).ok_or("must be a time such as 10s")
+}
+
 pub fn size(text: &str) -> Parsed<u64> {
     let text = text.to_lowercase();
     let units = [("k", 1 << 10), ("m", 1 << 20), ("g", 1 << 30), ("", 1)];

@@ -1,5 +1,41 @@
 use super::*;
 
+fn parse(text: &str, scope: Scope) -> Result<Snippet, String> {
+    super::parse(text, scope, &Skipped::new()).map_err(|cause| cause.reason.into_owned())
+}
+
+#[test]
+fn skips_a_directive_only_where_it_cannot_be_carried_out() {
+    let text = "if ($a) { location /b { return 403; } } deny example.org; deny all;";
+    let parse = |skipped: &[&str]| super::parse(text, Scope::Path, &skipped.iter().copied().collect());
+    assert_eq!(parse(&[]).expect_err("an if").skip.as_deref(), Some("if"));
+    assert_eq!(parse(&["if"]).expect_err("a host name").skip.as_deref(), Some("deny"));
+    let blocks = parse(&["if", "deny"]).expect("a snippet").edits.blocks;
+    assert_eq!(blocks, [Block { access: vec![AccessRule { is_allowed: false, range: None }], ..Block::default() }]);
+}
+
+#[test]
+fn header_name_ends_at_a_colon_or_a_space() {
+    for (text, value) in [
+        ("more_set_headers 'A: b: c';", "b: c"),
+        ("more_set_headers 'A b: c';", "b: c"),
+        ("more_set_headers A;", ""),
+        ("more_clear_headers 'A: b';", ""),
+    ] {
+        let change = &parse(text, Scope::Path).expect(text).edits.blocks[0].response_headers[0];
+        assert_eq!((change.name.as_str(), &change.value), ("a", &Template::literal(value)), "{text}");
+    }
+}
+
+#[test]
+fn reports_what_a_user_may_miss() {
+    for (text, count) in
+        [("large_client_header_buffers 4 16k;", 0), ("large_client_header_buffers 4 128k;", 1), ("sub_filter a b;", 1)]
+    {
+        assert_eq!(parse(text, Scope::Host).expect(text).ignored.len(), count, "{text}");
+    }
+}
+
 #[test]
 fn splits_words_as_nginx_does() {
     let words = |words: &[&str]| Vec::from_iter(words.iter().map(|word| (*word).to_owned()));

@@ -70,6 +70,8 @@ fn unsupported_guard_fails_closed_unless_ignored_by_name() {
         ("alb.ingress.kubernetes.io/scheme", "internal"),
         ("ingress.pomerium.io/allowed_domains", "[a.org]"),
         ("zalando.org/skipper-filter", "basicAuth()"),
+        ("nginx.ingress.kubernetes.io/limit-rpm", "2r/m"),
+        ("haproxy.org/invented-later", "true"),
     ] {
         let closed = table_with_admin_route(json!({name: value}));
         assert_eq!(outcomes(&closed, "/admin/x"), ["500"; 2], "{name}");
@@ -86,7 +88,7 @@ fn unsupported_guard_fails_closed_unless_ignored_by_name() {
 fn annotations_that_restrict_nothing_are_served() {
     for (name, value) in [
         (MIDDLEWARES, ""),
-        ("traefik.ingress.kubernetes.io/router.priority", "10"),
+        ("traefik.ingress.kubernetes.io/router.priority", "100"),
         ("traefik.ingress.kubernetes.io/router.tls", "false"),
         ("nginx.ingress.kubernetes.io/enable-modsecurity", "false"),
         ("nginx.ingress.kubernetes.io/auth-realm", "Staff"),
@@ -113,6 +115,8 @@ fn excluded_port_does_not_fall_through() {
         ("kubernetes.io/ingress.allow-http", "false", ["404", "admin"]),
         ("konghq.com/protocols", "https", ["404", "admin"]),
         ("nginx.ingress.kubernetes.io/force-ssl-redirect", "yes", ["308", "admin"]),
+        ("ingress.kubernetes.io/force-ssl-redirect", "true", ["308", "admin"]),
+        ("traefik.ingress.kubernetes.io/router.entryPoints", "websecure", ["404", "admin"]),
     ] {
         assert_eq!(outcomes(&table_with_admin_route(json!({name: value})), "/admin"), expected, "{name}: {value}");
     }
@@ -135,6 +139,23 @@ fn refused_path_does_not_fall_through() {
         let open = (json!({}), vec![path("/", "Prefix", "open")]);
         let table = table(&[open, (json!({"nginx.ingress.kubernetes.io/auth-type": "basic"}), vec![guarded])]);
         assert_eq!(outcomes(&table, request), ["500"; 2], "{request}");
+    }
+}
+
+#[test]
+fn backend_that_is_no_service_does_not_fall_through() {
+    let bucket = json!({"path": "/admin", "pathType": "Prefix", "backend": {"resource": {"kind": "B", "name": "b"}}});
+    let table = table(&[(json!({}), vec![path("/", "Prefix", "open"), bucket])]);
+    assert_eq!(outcomes(&table, "/admin"), ["500"; 2]);
+}
+
+#[test]
+fn path_fails_closed_only_if_priorities_give_its_requests_to_a_shorter_one() {
+    const PRIORITY: &str = "traefik.ingress.kubernetes.io/router.priority";
+    for (text, priority, expected) in [("/admin", "1000", "admin"), ("/admin", "10", "500"), ("/", "10", "root")] {
+        let root = (json!({PRIORITY: "100"}), vec![path("/", "Prefix", "root")]);
+        let table = table(&[(json!({PRIORITY: priority}), vec![path(text, "Prefix", "admin")]), root]);
+        assert_eq!(outcomes(&table, "/admin"), [expected; 2], "{text} {priority}");
     }
 }
 
@@ -170,13 +191,13 @@ fn annotations_times_paths_is_bounded() {
     assert_eq!(outcomes(&table(&[(annotations, paths)]), "/7"), ["500"; 2]);
 }
 
-/// The first pattern exceeds the compilation budget, so its path gets no route.
+/// The first pattern exceeds the compilation budget, so the requests that it may match fail.
 #[test]
 fn compiled_patterns_are_bounded() {
     let annotations = json!({"nginx.ingress.kubernetes.io/use-regex": "true"});
-    let paths = [r"/\pL{1,100}", "/0/[^/]{1,64}$"].map(|pattern| path(pattern, "ImplementationSpecific", "web"));
+    let paths = [r"/a\pL{1,100}", "/0/[^/]{1,64}$"].map(|pattern| path(pattern, "ImplementationSpecific", "web"));
     let table = table(&[(annotations, paths.into())]);
-    assert_eq!([outcomes(&table, "/a"), outcomes(&table, "/0/a")], [["404"; 2], ["web"; 2]]);
+    assert_eq!([outcomes(&table, "/ab"), outcomes(&table, "/0/a")], [["500"; 2], ["web"; 2]]);
 }
 
 #[test]

@@ -8,7 +8,11 @@ use std::{
 use api::validation::regex::Budget;
 use client::object;
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressRule};
-use shared::ingress::{Annotations, edits::Edits, hosts::HostOwners};
+use shared::ingress::{
+    Annotations, HostRule,
+    edits::{Block, Edits, HeaderChange, HeaderMode, Part, Template},
+    hosts::HostOwners,
+};
 
 use crate::{
     access::client_certificate::ClientPolicy,
@@ -37,8 +41,10 @@ pub struct Host<'i> {
     pub aliases: Vec<&'i str>,
     /// The oldest Ingress of each namespace with a client policy, oldest first.
     with_client_policy: Vec<&'i Served<'i>>,
-    /// The oldest `server-snippet` of each namespace.
-    edits: BTreeMap<&'i str, &'i Arc<CompiledEdits>>,
+    /// The oldest Ingress of each namespace.
+    oldest: BTreeMap<&'i str, &'i Served<'i>>,
+    /// The oldest Ingress of each namespace with a `server-snippet`.
+    with_snippet: BTreeMap<&'i str, &'i Served<'i>>,
     /// By namespace and path. The oldest wins.
     canaries: BTreeMap<(&'i str, &'i str), (&'i Served<'i>, &'i IngressBackend)>,
 }
@@ -95,6 +101,11 @@ impl<'i> Served<'i> {
         self.all_rules().filter(|(name, _)| name.is_empty() || self.may_use(name))
     }
 
+    /// Like [`Served::rules`], but a canary has none.
+    pub fn host_rules(&self) -> impl Iterator<Item = HostRule<'_>> {
+        HostRule::all(self.ingress, &self.settings).filter(|rule| rule.host.is_empty() || self.may_use(rule.host))
+    }
+
     fn all_rules(&self) -> impl Iterator<Item = (&'i str, &'i IngressRule)> + use<'i> {
         let rules = self.ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
         rules.map(|rule| (rule.host.as_deref().unwrap_or_default(), rule))
@@ -117,12 +128,50 @@ impl<'i> Host<'i> {
     }
 
     /// Returns the edits for an Ingress's routes of this host. A refused Ingress has none: it must answer nothing.
-    pub fn edits_for(&self, served: &Served<'_>) -> Vec<Arc<CompiledEdits>> {
-        let own = served.host_edits.as_ref();
-        let of_host =
-            self.edits.get(&*served.namespace).copied().filter(|it| own.is_none_or(|own| own.edits != it.edits));
-        let all = of_host.into_iter().chain(own).chain(&served.edits);
-        all.filter(|_| !served.settings.is_refused()).cloned().collect()
+    pub fn edits_for(&self, served: &'i Served<'i>) -> Vec<Arc<CompiledEdits>> {
+        if served.settings.is_refused() {
+            return Vec::new();
+        }
+        let of_host = self.snippets_for(served).filter_map(|one| one.host_edits.clone());
+        of_host.chain(self.restored_auth_headers(served)).chain(served.edits.clone()).collect()
+    }
+
+    /// Returns what the `server-snippet`s change in a request before its authentication.
+    pub fn input_headers_for(&self, served: &'i Served<'i>) -> Vec<HeaderChange> {
+        self.snippets_for(served).flat_map(|one| &one.settings.host_input_headers).cloned().collect()
+    }
+
+    /// Nodes change a request's headers after its authentication, which would undo what that has set.
+    fn restored_auth_headers(&self, served: &'i Served<'i>) -> Option<Arc<CompiledEdits>> {
+        let auth = served.settings.auth.as_ref()?;
+        let changed = self.input_headers_for(served).into_iter().map(|change| change.name);
+        let restored = changed.filter(|name| auth.response_headers.contains(name)).map(|name| HeaderChange {
+            value: Template(vec![Part::AuthHeader(name.clone())]),
+            name,
+            mode: HeaderMode::Set,
+        });
+        let block = Block { request_headers: restored.collect(), ..Block::default() };
+        (!block.request_headers.is_empty()).then(|| Arc::new(CompiledEdits::of_block(block)))
+    }
+
+    /// Returns the Ingresses whose `server-snippet` applies to `served`, which may be one of them.
+    fn snippets_for(&self, served: &'i Served<'i>) -> impl Iterator<Item = &'i Served<'i>> + use<'i> {
+        let own = served.host_edits.is_some().then_some(served);
+        let oldest = self.with_snippet.get(&*served.namespace).copied();
+        let other = oldest.filter(|one| own.is_none() || one.settings.host_edits != served.settings.host_edits);
+        other.into_iter().chain(own)
+    }
+
+    /// Whether an Ingress decides on the requests that match no path of the host. ingress-nginx applies to them the
+    /// annotations of the first Ingress that names the host. `has_paths` is for the Ingress's rule.
+    pub fn gives_other_paths_to(&self, served: &'i Served<'i>, has_paths: bool) -> bool {
+        let is_oldest = self.oldest.get(&*served.namespace).is_some_and(|one| one.seniority == served.seniority);
+        let settings = &served.settings;
+        let has_effect = settings.redirect.is_some()
+            || !has_paths && settings.is_refused()
+            || !settings.has_middlewares && settings.edits.decides_on_requests()
+            || self.snippets_for(served).any(|one| one.settings.host_edits.decides_on_requests());
+        (is_oldest || !has_paths) && has_effect
     }
 
     pub fn has_canaries(&self) -> bool {
@@ -145,8 +194,9 @@ pub fn by_name<'i>(served: &'i [Served<'i>]) -> BTreeMap<&'i str, Host<'i>> {
             if one.client_policy.is_some() && is_first() {
                 host.with_client_policy.push(one);
             }
-            if let Some(edits) = &one.host_edits {
-                host.edits.entry(&one.namespace).or_insert(edits);
+            host.oldest.entry(&one.namespace).or_insert(one);
+            if one.host_edits.is_some() {
+                host.with_snippet.entry(&one.namespace).or_insert(one);
             }
         }
     }

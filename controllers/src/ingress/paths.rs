@@ -1,0 +1,86 @@
+//! Warns about the paths of an Ingress that nodes do not serve. Pure.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use client::{Key, object};
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use shared::ingress::{
+    Annotations, Environment, HostPaths, HostRule, MAX_NAMESPACE_PATTERN_BYTES, hosts::HostOwners, is_served,
+};
+
+use crate::framework::plan::EventNote;
+
+/// An Ingress can have thousands of invalid paths.
+const MAX_EVENTS: usize = 16;
+/// The other Ingresses of the hosts are parsed for each reconcile.
+const MAX_NEIGHBORS: usize = 256;
+
+pub fn warnings(
+    ingress: &Ingress,
+    settings: &Annotations,
+    ingresses: &[Arc<Ingress>],
+    classes: &[Arc<IngressClass>],
+    environment: &Environment,
+) -> Vec<EventNote> {
+    let neighbors = neighbors(ingress, settings, ingresses, classes);
+    if neighbors.is_empty() && !settings.has_patterns() {
+        return Vec::new();
+    }
+    let neighbors = Vec::from_iter(neighbors.into_iter().map(|it| (it, Annotations::in_environment(it, environment))));
+    let owners = HostOwners::recorded(classes);
+    let may_use =
+        |rule: &HostRule<'_>| rule.host.is_empty() || owners.grants(object::namespace(rule.ingress), rule.host);
+    let own = Vec::from_iter(HostRule::all(ingress, settings).filter(may_use));
+    let others = neighbors.iter().flat_map(|(other, settings)| HostRule::all(other, settings)).filter(may_use);
+    let host_paths = HostPaths::new(&Vec::from_iter(others.chain(own.iter().copied())));
+
+    // Compiling is slow, so the Ingresses of a namespace share its limit equally. Once an Ingress has used its share,
+    // its remaining patterns are not checked.
+    let in_namespace = ingresses.iter().filter(|other| object::namespace(&***other) == object::namespace(ingress));
+    let mut bytes_left = MAX_NAMESPACE_PATTERN_BYTES / in_namespace.count().max(1);
+    let mut warnings = Vec::new();
+    for (rule, path) in own.iter().flat_map(|rule| rule.paths.iter().map(move |path| (rule, path))) {
+        let text = path.path.as_deref().unwrap_or_default();
+        if let Some(other) = host_paths.outranked_by(rule, path) {
+            let message = format!(
+                "The path {text:.200} is not served: the Ingress {} has a higher router.priority for its requests",
+                Key::of(other)
+            );
+            warnings.push(EventNote::warning("ShadowedPath", message));
+        } else if let Some(pattern) = host_paths.pattern(rule, path).filter(|_| bytes_left > 0) {
+            let (compiled, bytes) = settings.pattern_budget().compile_and_measure(&pattern);
+            bytes_left = bytes_left.saturating_sub(bytes);
+            if compiled.is_none() {
+                let message = format!(
+                    "Requests for the path {text:.200} are refused: the host's paths are regular expressions, and it \
+                     is too large, or not one of RE2 (no lookahead)"
+                );
+                warnings.push(EventNote::warning("InvalidPath", message));
+            }
+        }
+        if warnings.len() == MAX_EVENTS {
+            break;
+        }
+    }
+    warnings
+}
+
+/// Returns the other Ingresses that may decide on the paths of this one.
+fn neighbors<'a>(
+    ingress: &Ingress,
+    settings: &Annotations,
+    ingresses: &'a [Arc<Ingress>],
+    classes: &[Arc<IngressClass>],
+) -> Vec<&'a Ingress> {
+    let hosts: BTreeSet<&str> = HostRule::all(ingress, settings).map(|rule| rule.host).collect();
+    let is_neighbor = |other: &&Ingress| {
+        let is_in_namespace = object::namespace(*other) == object::namespace(ingress);
+        let is_related =
+            |host: &str| hosts.contains(host) || is_in_namespace && (host.is_empty() || host.starts_with('*'));
+        (settings.priority.is_some() || HostPaths::may_be_changed_by(other))
+            && super::rules(other).any(|rule| is_related(rule.host.as_deref().unwrap_or_default()))
+            && !(is_in_namespace && object::name(*other) == object::name(ingress))
+            && is_served(other, classes)
+    };
+    ingresses.iter().map(Arc::as_ref).filter(is_neighbor).take(MAX_NEIGHBORS).collect()
+}

@@ -1,0 +1,128 @@
+//! How the annotations of one Ingress change the paths of the others on its host. Pure, including its submodules.
+//!
+//! <https://kubernetes.github.io/ingress-nginx/user-guide/ingress-path-matching/>
+
+mod priorities;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client::object;
+use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress};
+
+use self::priorities::Priorities;
+use super::{
+    Annotations, class_name,
+    guards::{NGINX_PREFIX, PRIORITY_ANNOTATION},
+};
+
+/// A rule of an Ingress, for a host that its namespace may use.
+#[derive(Clone, Copy)]
+pub struct HostRule<'a> {
+    pub ingress: &'a Ingress,
+    pub settings: &'a Annotations,
+    /// Empty for any host.
+    pub host: &'a str,
+    pub paths: &'a [HTTPIngressPath],
+}
+
+/// The rules that affect each other: those of one host. Without a host, each namespace has its own.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Group<'a> {
+    Host(&'a str),
+    AnyHostOf(&'a str),
+}
+
+pub struct HostPaths<'a> {
+    /// The hosts on which all paths are patterns, each with its `Exact` paths.
+    with_patterns: BTreeMap<Group<'a>, BTreeSet<&'a str>>,
+    priorities: Priorities<'a>,
+}
+
+impl<'a> HostRule<'a> {
+    /// Returns the rules of an Ingress. A canary has no routes of its own.
+    pub fn all(ingress: &'a Ingress, settings: &'a Annotations) -> impl Iterator<Item = HostRule<'a>> {
+        let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
+        rules.filter(move |_| settings.canary.is_none()).map(move |rule| HostRule {
+            ingress,
+            settings,
+            host: rule.host.as_deref().unwrap_or_default(),
+            paths: rule.http.as_ref().map_or(&[][..], |http| &http.paths),
+        })
+    }
+
+    fn group(&self) -> Group<'a> {
+        if self.host.is_empty() { Group::AnyHostOf(object::namespace(self.ingress)) } else { Group::Host(self.host) }
+    }
+
+    /// ingress-nginx would not have served it together with the host's other Ingresses.
+    fn is_for_traefik(&self) -> bool {
+        self.settings.has_middlewares || class_name(self.ingress).is_some_and(|class| class.contains("traefik"))
+    }
+
+    /// A `rewrite-target` that equals the path rewrites nothing.
+    fn needs_patterns(&self) -> bool {
+        let rewrites = |target: &String| self.paths.iter().any(|path| text(path) != target);
+        !self.is_for_traefik()
+            && (self.settings.use_regex || self.settings.rewrite_target.as_ref().is_some_and(rewrites))
+    }
+}
+
+impl<'a> HostPaths<'a> {
+    pub fn new(rules: &[HostRule<'a>]) -> HostPaths<'a> {
+        let groups = rules.iter().filter(|rule| rule.needs_patterns()).map(|rule| (rule.group(), BTreeSet::new()));
+        let mut with_patterns: BTreeMap<_, _> = groups.collect();
+        for rule in rules {
+            if let Some(exact) = with_patterns.get_mut(&rule.group()) {
+                exact.extend(rule.paths.iter().filter(|path| is_exact(path)).map(text));
+            }
+        }
+        HostPaths { with_patterns, priorities: Priorities::new(rules) }
+    }
+
+    /// Whether an Ingress may change the paths of others. It needs no parsing of the annotations.
+    pub fn may_be_changed_by(ingress: &Ingress) -> bool {
+        let mut names = ingress.metadata.annotations.iter().flatten().map(|(name, _)| name);
+        names.any(|name| {
+            name == PRIORITY_ANNOTATION
+                || matches!(name.strip_prefix(NGINX_PREFIX), Some("use-regex" | "rewrite-target"))
+        })
+    }
+
+    /// Returns the regular expression for a path, if it is one. It matches the start of a request's path.
+    pub fn pattern(&self, rule: &HostRule<'a>, path: &'a HTTPIngressPath) -> Option<String> {
+        let (text, has_own) = (text(path), rule.settings.has_patterns());
+        let anchored = |pattern: &str| format!("(?i)^(?:{pattern})");
+        if rule.is_for_traefik() {
+            return (has_own && !is_exact(path)).then(|| anchored(text));
+        }
+        let exact_paths = self.with_patterns.get(&rule.group())?;
+        if has_own || path.path_type != "Prefix" {
+            return Some(anchored(text));
+        }
+        match text.trim_end_matches('/') {
+            // It matches all requests either way.
+            "" => None,
+            // ingress-nginx leaves the path itself to the `Exact` one.
+            trimmed if exact_paths.contains(text) => Some(anchored(&format!("{trimmed}/"))),
+            // In Kubernetes, the prefix `/a/` includes `/a`.
+            trimmed if trimmed != text => Some(anchored(&format!("{trimmed}(?:/|$)"))),
+            _ => Some(anchored(text)),
+        }
+    }
+
+    /// Returns the Ingress to which Traefik gives requests for this path, because its `router.priority` is higher. The
+    /// path is then not served.
+    pub fn outranked_by(&self, rule: &HostRule<'a>, path: &'a HTTPIngressPath) -> Option<&'a Ingress> {
+        self.priorities.outranked_by(rule, path)
+    }
+}
+
+fn text(path: &HTTPIngressPath) -> &str {
+    path.path.as_deref().unwrap_or_default()
+}
+
+fn is_exact(path: &HTTPIngressPath) -> bool {
+    path.path_type == "Exact"
+}
