@@ -7,6 +7,7 @@ pub(crate) mod avoidance;
 mod cache;
 mod corefile;
 mod custom;
+pub mod egress;
 mod forward;
 mod lifecycle;
 mod metrics;
@@ -18,7 +19,7 @@ mod tcp;
 
 use std::net::IpAddr;
 
-pub use custom::ignored_directives;
+pub use custom::{closed_zones, ignored_directives};
 pub(crate) use forward::parse_resolv_conf;
 pub(crate) use lifecycle::ClusterDns;
 pub use redirect::RedirectMode;

@@ -25,7 +25,10 @@ use k8s_openapi::api::{
     networking::v1::NetworkPolicy,
 };
 use serde::Deserialize;
-use shared::views::{endpoint_slice::EndpointSlice, service::Service};
+use shared::{
+    network_policy,
+    views::{endpoint_slice::EndpointSlice, service::Service},
+};
 use tokio::time::{sleep, timeout};
 
 /// How long a starting agent waits for a server before it forwards traffic by the saved state.
@@ -122,7 +125,7 @@ impl LastKnown {
             slices: self.slices.list().into_iter().filter(|slice| slice.service().is_some()).collect(),
             namespaces: self.namespaces.list(),
             nodes: self.nodes.list(),
-            policies: self.policies.list(),
+            policies: network_policy::list(&self.policies),
         };
         let pause = self.file.save(state).await;
         if !self.boot_marker.exists()

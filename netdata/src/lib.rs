@@ -325,7 +325,7 @@ impl Netdata {
         loops.spawn(
             status::disabled::report(client.clone(), config.node_name.clone(), services.watch_applied()).boxed(),
         );
-        let gate = PolicyGate::default();
+        let gate = PolicyGate::new(dns.egress());
         let families = config.cluster_cidr.families().collect();
         let policies = Arc::new(PolicyController::new(
             &client,

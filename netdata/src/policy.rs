@@ -3,12 +3,13 @@
 pub(crate) mod budget;
 mod chain;
 pub mod compile;
+mod dns_peer;
 mod drops;
 pub mod ingress_peer;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     sync::Arc,
     time::Duration,
 };
@@ -16,11 +17,12 @@ use std::{
 use api::{
     cluster_api::observations::PolicyDrop,
     components::Component,
+    meta::selector::Labels,
     metrics::{MetricType, MetricsPage},
     net::ip_family::{Dual, Family},
     pod::is_terminal_phase,
 };
-use client::{Cache, CacheUpdate, Client, Heartbeat, Key, ListParams, Subscription, object, watchdog};
+use client::{Cache, CacheUpdate, Client, Heartbeat, Key, ListParams, Subscription, Undecodable, object, watchdog};
 use futures_util::FutureExt;
 use k8s_openapi::{
     api::{
@@ -30,7 +32,11 @@ use k8s_openapi::{
     jiff::Timestamp,
 };
 use parking_lot::Mutex;
-use shared::{components, network_policy::Direction, views::endpoint_slice::EndpointSlice};
+use shared::{
+    components,
+    network_policy::{self, Direction, SYSTEM_NAMESPACE},
+    views::endpoint_slice::EndpointSlice,
+};
 use tokio::{
     sync::watch,
     time::{MissedTickBehavior, interval, sleep, timeout},
@@ -38,14 +44,19 @@ use tokio::{
 
 use self::{
     compile::{CompiledPolicies, CounterOwners, LocalPod, PolicyVerdict},
+    dns_peer::DnsPeer,
     drops::{DropLog, Drops},
     ingress_peer::IngressPeer,
 };
 use crate::{
+    dns::{
+        self,
+        egress::{DnsEgress, Transport},
+    },
     error::{Error, Result},
     host::monitor,
     names::Names,
-    nft::{self, batch::Table, counters, netlink::AddressFamily},
+    nft::{self, batch::Table, counters, frontend::Protocol, netlink::AddressFamily},
     podnet::{cni::NetworkMode, routes},
     status::{NetworkComponent, NetworkHealth},
     trace::Packet,
@@ -69,20 +80,21 @@ pub struct PolicyGate {
     /// The latest ticket whose rules are applied.
     enforced: watch::Sender<u64>,
     timeout: Duration,
+    /// Current for a pod by the time that it passes the gate.
+    dns: Arc<DnsEgress>,
 }
 
-impl Default for PolicyGate {
-    fn default() -> PolicyGate {
+impl PolicyGate {
+    pub fn new(dns: Arc<DnsEgress>) -> PolicyGate {
         PolicyGate {
+            dns,
             pod_ips: Arc::default(),
             requested: watch::Sender::new(0),
             enforced: watch::Sender::new(0),
             timeout: ADMIT_TIMEOUT,
         }
     }
-}
 
-impl PolicyGate {
     /// Waits until the pod's rules are applied, or times out.
     async fn wait(&self, pod_uid: &str, ips: Dual<IpAddr>) -> Result<()> {
         self.pod_ips.lock().insert(pod_uid.to_owned(), ips);
@@ -195,6 +207,10 @@ impl PolicyController {
         let mut groups = budget::groups(&local_pods, &policies);
         groups.retain(|group| group.profile.direction == direction && group.pods.iter().any(|it| it.ip == pod_ip));
         let Some(group) = groups.pop() else { return PolicyVerdict::default() };
+        if direction == Direction::Egress && packet.to == SocketAddr::new(self.gate.dns.server, dns::PORT) {
+            let transport = if packet.protocol == Protocol::Tcp { Transport::Tcp } else { Transport::Udp };
+            return self.dns_peer().evaluate(&group, transport, &policies);
+        }
         if group.is_over_budget {
             return PolicyVerdict { selecting: group.profile.policies, allowed_by: None };
         }
@@ -332,7 +348,11 @@ impl PolicyController {
         loop {
             self.heartbeat.beat();
             let requested = *changes.requested.borrow_and_update();
+            let undecodable = self.policies.undecodable();
             let (policies, slices) = (self.enforced_policies(), self.slices.list());
+            let dns = self.dns_peer();
+            let dns_clients = if policies.is_empty() { Vec::new() } else { self.local_pods(Family::of(dns.ip)) };
+            self.gate.dns.set(dns.denied_queries(&dns_clients, &policies)).await;
             let compile_family = |family| {
                 let ingress = if policies.is_empty() { IngressPeer::default() } else { self.ingress_peer(family) };
                 let local_pods = if policies.is_empty() { Vec::new() } else { self.local_pods(family) };
@@ -353,6 +373,7 @@ impl PolicyController {
             }
             let woken = tokio::select! {
                 woken = next_change(&mut changes) => woken,
+                () = self.undecodable_changed(&undecodable) => Some(Wake::Changed),
                 _ = table_check.tick() => Some(Wake::CheckTable),
                 Some(()) = table_deletions.recv() => Some(Wake::CheckTable),
                 () = sleep(RETRY_INTERVAL), if applied.is_none() => Some(Wake::Retry),
@@ -378,14 +399,38 @@ impl PolicyController {
         }
     }
 
+    /// Subscribers get no event when a policy becomes undecodable, but the revision advances.
+    async fn undecodable_changed(&self, known: &[Undecodable]) {
+        loop {
+            let revision = self.policies.revision();
+            if self.policies.undecodable() != known {
+                return;
+            }
+            self.policies.wait_for(revision + 1).await;
+        }
+    }
+
     fn enforced_policies(&self) -> Vec<Arc<NetworkPolicy>> {
         let is_disabled = components::disabled(&self.namespaces).contains(Component::NetworkPolicy);
-        if is_disabled { Vec::new() } else { self.policies.list() }
+        let mut policies = if is_disabled { Vec::new() } else { network_policy::list(&self.policies) };
+        // One whose metadata is damaged too may belong to any namespace.
+        if self.policies.undecodable().iter().any(|policy| policy.key.namespace.is_empty()) && !is_disabled {
+            let keys = self.namespaces.list().into_iter().map(|namespace| Key::new(object::name(&*namespace), ""));
+            policies.extend(keys.map(|key| Arc::new(network_policy::deny_all(key))));
+        }
+        policies
     }
 
     fn ingress_peer(&self, family: Family) -> IngressPeer {
-        let labels = self.namespaces.get("", ingress_peer::NAMESPACE).and_then(|it| it.metadata.labels.clone());
-        IngressPeer::new(family, self.network_mode, &self.nodes.list(), &self.slices.list(), labels)
+        IngressPeer::new(family, self.network_mode, &self.nodes.list(), &self.slices.list(), self.system_labels())
+    }
+
+    fn dns_peer(&self) -> DnsPeer {
+        DnsPeer { ip: self.gate.dns.server, namespace_labels: self.system_labels() }
+    }
+
+    fn system_labels(&self) -> Option<Labels> {
+        self.namespaces.get("", SYSTEM_NAMESPACE).and_then(|it| it.metadata.labels.clone())
     }
 
     fn local_pods(&self, family: Family) -> Vec<LocalPod> {
@@ -445,7 +490,7 @@ async fn next_change(changes: &mut Changes) -> Option<Wake> {
                 update.change().is_none_or(|it| it.old.as_deref().map(addresses) != it.new.as_deref().map(addresses))
             }),
             update = changes.namespaces.next() => update.map(|update| {
-                update.change().is_none_or(|it| &*it.key.name == ingress_peer::NAMESPACE)
+                update.change().is_none_or(|it| &*it.key.name == SYSTEM_NAMESPACE)
             }),
             requested = changes.requested.changed() => requested.ok().map(|()| true),
         };
@@ -470,7 +515,7 @@ mod tests {
 
     #[tokio::test]
     async fn gate_blocks_pod_until_rules_are_applied() {
-        let gate = PolicyGate::default();
+        let gate = PolicyGate::new(DnsEgress::unrestricted());
         let waiter = tokio::spawn({
             let gate = gate.clone();
             async move { gate.wait("u", IpAddr::from([10, 244, 1, 2]).into()).await }
@@ -495,7 +540,7 @@ mod tests {
 
     #[tokio::test]
     async fn isolated_pods_are_not_admitted_while_offline() {
-        let gate = PolicyGate { timeout: Duration::from_millis(1), ..PolicyGate::default() };
+        let gate = PolicyGate { timeout: Duration::from_millis(1), ..PolicyGate::new(DnsEgress::unrestricted()) };
         let policies = PolicyController::new(
             &Client::new(Unreachable),
             Names::new("0000000a"),

@@ -20,7 +20,7 @@ use shared::{
 };
 
 use crate::{
-    dns::avoidance::omitted_ips,
+    dns::{self, avoidance::omitted_ips},
     host::kernel_route::KernelRoute,
     nft::frontend::{Frontend, FrontendKind, Protocol},
     podnet::routes::{RouteKind, Routes},
@@ -521,6 +521,21 @@ impl Tracer<'_> {
             && ingress_peer::listening_ports(slices, packet.protocol).contains(&packet.to.port())
     }
 
+    /// Describes what the policies deny to the ingress or in cluster DNS, for a packet that itself passes them.
+    fn policy_note(&self, packet: &Packet, exit: RouteTarget) -> Option<String> {
+        let is_from_host = self.network.is_host_address(packet.from);
+        let is_dns_query = Some(packet.to.ip()) == self.network.base.served_dns() && packet.to.port() == dns::PORT;
+        let (direction, effect) = match exit {
+            RouteTarget::Pod if is_from_host => (Direction::Ingress, "the node passes, but not its ingress"),
+            RouteTarget::Host if is_dns_query => (Direction::Egress, "only names of the cluster resolve"),
+            _ => return None,
+        };
+        let verdict = (self.lookups.evaluate_policy)(direction, packet);
+        let policies: Vec<String> = verdict.selecting.iter().map(Key::to_string).collect();
+        (!verdict.is_allowed())
+            .then(|| format!("{effect}: no rule of network policy {} allows it", policies.join(", ")))
+    }
+
     /// Traces a packet after DNAT: host firewalls, policies, routing and masquerading.
     fn trace_routing(&self, result: &mut TraceResult, packet: &Packet, is_dnat: bool) {
         let Packet { to, protocol, .. } = *packet;
@@ -545,6 +560,7 @@ impl Tracer<'_> {
                 }
             }
         }
+        steps.extend(self.policy_note(packet, exit));
         failure_reason = failure_reason.or_else(|| self.check_kernel_route(packet, exit).err());
         let node = |ip: IpAddr| self.nodes.get(&ip).map_or_else(|| ip.to_string(), |name| format!("{name} at {ip}"));
         match exit {

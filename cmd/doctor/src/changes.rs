@@ -56,7 +56,7 @@ pub fn annotate(index: &Index<'_>, findings: &mut [Finding]) {
                 object: id(change.entry).to_ref(),
                 summary: summary(&change) + if is_guess { ", and uses the same Service (suspected)" } else { "" },
                 widens_access: undo_command.is_some()
-                    && (finding.rule == "network-policy" || undo::widens_access(change.entry)),
+                    && (relevance::POLICY_RULES.contains(&finding.rule) || undo::widens_access(change.entry)),
                 undo_command,
             }
         });

@@ -68,6 +68,8 @@ macro_rules! cluster {
             pub dry_run_errors: Vec<String>,
             /// What cluster DNS ignores in the ConfigMap `coredns-custom`.
             pub ignored_dns_directives: Vec<String>,
+            /// The directives in it because of which names get SERVFAIL.
+            pub closed_dns_zones: Vec<String>,
             pub(crate) unreadable: Vec<Unreadable>,
             /// Objects of the kinds that have no table, such as custom resources.
             pub(crate) others: Table<Object<Value, CustomStatus>>,
@@ -137,6 +139,7 @@ cluster! {
     tcp_routes: Route = Resource::new(GATEWAY_API, "TCPRoute"),
     udp_routes: Route = Resource::new(GATEWAY_API, "UDPRoute"),
     listener_sets: Gateway = Resource::new(GATEWAY_API, "ListenerSet"),
+    reference_grants: Object<Value> = Resource::new("gateway.networking.k8s.io/v1beta1", "ReferenceGrant"),
     mutating_webhooks: WebhookConfiguration = Resource::new(ADMISSION, "MutatingWebhookConfiguration"),
     validating_webhooks: WebhookConfiguration = Resource::new(ADMISSION, "ValidatingWebhookConfiguration"),
     api_services: ApiService = Resource::new("apiregistration.k8s.io/v1", "APIService"),

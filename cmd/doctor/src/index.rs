@@ -6,6 +6,7 @@ mod components;
 mod containers;
 mod episodes;
 mod failures;
+mod ingress_calls;
 mod logs;
 mod observations;
 mod pod_groups;
@@ -25,6 +26,7 @@ use api::{
 pub use self::{
     containers::PodContainer,
     episodes::{Episode, MIN_FAILURES},
+    ingress_calls::{IngressCall, Resolved},
     observations::RETRY_SECONDS,
     pod_groups::{PodGroup, PodGroups},
     routes::RouteBackend,

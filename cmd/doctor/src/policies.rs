@@ -1,6 +1,11 @@
-//! Evaluates NetworkPolicies. What cannot be decided from labels, such as an `ipBlock`, counts as allowed.
+//! Evaluates NetworkPolicies. What cannot be decided, such as an `ipBlock` for an unknown address, counts as allowed.
 
 mod connection;
+
+use std::net::IpAddr;
+
+use api::net::dns_service;
+use shared::network_policy::{DNS_LABELS, INGRESS_LABELS, SYSTEM_NAMESPACE, labels};
 
 pub use self::connection::Connection;
 use crate::{
@@ -50,15 +55,12 @@ impl<'g, 'a> Policies<'g, 'a> {
         &self.ingress[to.group.position]
     }
 
-    /// The policy to edit if the destination does not admit a pod with this namespace and these labels.
-    pub fn blocking_ingress(
-        &self,
-        namespace: &str,
-        labels: &Labels,
-        to: Destination<'_, 'a>,
-    ) -> Option<&'a NetworkPolicy> {
+    /// The policy to edit if the destination does not admit the built-in ingress of its own node.
+    pub fn blocking_ingress(&self, to: Destination<'_, 'a>) -> Option<&'a NetworkPolicy> {
+        let node = self.index.cluster.nodes.get("", &to.pod.spec.node_name);
+        let sources = Vec::from_iter(node.into_iter().flat_map(|node| node.pod_gateways()));
         blocking(self.isolating(to), |policy| &policy.spec.ingress, &|policy, rule| {
-            allows_port(rule, to) && self.allows_peer(policy, rule, namespace, labels)
+            allows_port(rule, to) && self.allows_system_pod(policy, rule, &INGRESS_LABELS, &sources)
         })
     }
 
@@ -69,11 +71,20 @@ impl<'g, 'a> Policies<'g, 'a> {
         })
     }
 
-    /// The policy to edit if a client could not query the CoreDNS pods of a usual cluster.
+    /// The policy to edit if a client could not query CoreDNS pods, for which the built-in cluster DNS stands. An
+    /// `ipBlock` must have the address of their Service, or the pod network.
     pub fn blocking_dns(&self, from: &PodGroup<'a>) -> Option<&'a NetworkPolicy> {
+        let cluster = self.index.cluster;
+        let service = cluster.services.get(dns_service::NAMESPACE, dns_service::NAME);
+        let mut addresses = Vec::from_iter(service.and_then(|service| service.spec.cluster_ip.parse::<IpAddr>().ok()));
+        if !addresses.is_empty() {
+            match from.pods.iter().find_map(|pod| pod.status.pod_ip.parse().ok()) {
+                Some(ip) => addresses.push(ip),
+                None => addresses.extend(cluster.nodes.iter().take(1).flat_map(|node| node.pod_gateways())),
+            }
+        }
         blocking(&self.egress[from.position], |policy| &policy.spec.egress, &|policy, rule| {
-            let labels = Labels::from([("k8s-app".to_owned(), "kube-dns".to_owned())]);
-            allows_dns_port(rule) && self.allows_peer(policy, rule, "kube-system", &labels)
+            allows_dns_port(rule) && self.allows_system_pod(policy, rule, &DNS_LABELS, &addresses)
         })
     }
 
@@ -91,6 +102,21 @@ impl<'g, 'a> Policies<'g, 'a> {
         });
         peer.ip_block.is_some()
             || in_namespace && peer.pod_selector.as_ref().is_none_or(|it| it.0.matches(Some(labels)))
+    }
+
+    /// `addresses` is empty if the pod's are unknown.
+    fn allows_system_pod(
+        &self,
+        policy: &NetworkPolicy,
+        rule: &PolicyRule,
+        pod_labels: &[(&str, &str)],
+        addresses: &[IpAddr],
+    ) -> bool {
+        let selects = |peer: &PolicyPeer| match &peer.ip_block {
+            Some(block) => addresses.is_empty() || addresses.iter().any(|ip| block.contains(*ip)),
+            None => self.selects(policy, peer, SYSTEM_NAMESPACE, &labels(pod_labels)),
+        };
+        rule.peers.is_empty() || rule.peers.iter().any(selects)
     }
 
     fn allows_peer(&self, policy: &NetworkPolicy, rule: &PolicyRule, namespace: &str, labels: &Labels) -> bool {

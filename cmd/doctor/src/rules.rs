@@ -24,6 +24,7 @@ mod crash_loop;
 mod daemon_set_nodes;
 mod datastore;
 mod disruption_budget;
+mod dns_zone_closed;
 mod drain_blocked;
 mod egress_dns;
 mod evicted;
@@ -39,6 +40,7 @@ mod ignored_setting;
 mod image_pull;
 mod ingress_annotation;
 mod ingress_backend;
+mod ingress_blocked;
 mod ingress_class_missing;
 mod ingress_path;
 mod ingress_port_taken;
@@ -63,6 +65,7 @@ mod port_refused;
 mod quorum_lost;
 mod quota_exceeded;
 mod readiness_probe;
+mod reference_grant;
 mod repeated_error;
 mod request_denied;
 pub mod requests;
@@ -150,9 +153,12 @@ pub const RULES: &[(&str, Check)] = &[
     ("external-ip-refused", external_ip_refused::check),
     ("port-refused", port_refused::check),
     ("node-port-conflict", node_port_conflict::check),
+    ("reference-grant", reference_grant::check),
+    ("ingress-blocked", ingress_blocked::check),
     ("network-policy", network_policy::check),
     ("request-denied", request_denied::check),
     ("egress-dns", egress_dns::check),
+    ("dns-zone-closed", dns_zone_closed::check),
     ("webhook-unavailable", webhook_unavailable::check),
     ("api-service-unavailable", api_service_unavailable::check),
     ("ingress-class-missing", ingress_class_missing::check),

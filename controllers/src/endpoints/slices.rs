@@ -27,7 +27,7 @@ use crate::framework::{
 
 pub use shared::network_policy::MANAGED_BY;
 /// The `managed-by` label value of this controller's slices.
-pub const MANAGER: &str = "endpointslice-controller.k8s.io";
+pub const MANAGER: &str = shared::views::endpoint_slice::SELECTOR_MANAGER;
 
 const MAX_ENDPOINTS: usize = 100;
 

@@ -70,5 +70,11 @@ fn ingress_guards_fail_closed_and_large_policies_apply() -> Result<()> {
         "spec": {"podSelector": {}, "ingress": [{"from": [{"ipBlock": {"cidr": "198.18.0.0/15", "except": except}}]}]}})])?;
     cluster.wait("the policy's rules", seconds(30), || {
         Ok(node.sh("nft list ruleset")?.contains("198.18.199.1").then_some(()))
+    })?;
+    // It does not admit the ingress, which runs on the pod's own node and has a pooled connection.
+    cluster.wait("the policy to block the ingress", seconds(60), || {
+        let page =
+            cluster.client_host.sh(&format!("curl -s -m 2 -H 'Host: alias.test' {} || echo blocked", node.address))?;
+        Ok((page.trim() == "blocked").then_some(()))
     })
 }

@@ -4,6 +4,7 @@
 //! - [`ingress`], [`gateway`]: Ingress selection and annotations; the watch on Gateway API objects
 //! - [`load_balancer`], [`network_policy`]: LoadBalancer Services and NetworkPolicy peers
 //! - [`port_grant`], [`agent_ports`]: the ports that Services and agents have at the node addresses
+//! - [`reference_grant`]: which Services the ingress may reach for another namespace
 //! - [`image`]: image names, and the entries of a Docker config file that match one
 //! - [`components`]: which built-in components are disabled
 //! - [`foreign`]: settings for the programs that minik8s replaces, and their equivalents
@@ -23,6 +24,7 @@ pub mod load_balancer;
 pub mod lock_file;
 pub mod network_policy;
 pub mod port_grant;
+pub mod reference_grant;
 pub mod resource_claim;
 pub mod resources;
 pub mod spelling;

@@ -1,13 +1,16 @@
 //! Resolves NetworkPolicy peers. Only the control plane sees all pods, so a controller publishes each policy's peer
 //! addresses in EndpointSlices that the policy owns, and nodes read those.
 
+use std::sync::Arc;
+
 use api::{
     meta::selector::{Labels, Selector},
     net::cidr::Cidr,
 };
+use client::{Cache, Key};
 use k8s_openapi::{
-    api::networking::v1::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort},
-    apimachinery::pkg::util::intstr::IntOrString,
+    api::networking::v1::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec},
+    apimachinery::pkg::{apis::meta::v1::ObjectMeta, util::intstr::IntOrString},
 };
 
 /// The value of [`MANAGED_BY`] on those slices.
@@ -16,6 +19,14 @@ pub const MANAGER: &str = "networkpolicy-controller.minik8s.io";
 pub const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 /// The label that identifies the peer whose addresses a slice lists.
 pub const PEER: &str = "networkpolicy.minik8s.io/peer";
+
+/// In policies, the built-in ingress and cluster DNS count as pods of this namespace.
+pub const SYSTEM_NAMESPACE: &str = "kube-system";
+/// The labels of the ingress. Policies that were written for k3s select the second.
+pub const INGRESS_LABELS: [(&str, &str); 2] =
+    [("minik8s.io/component", "ingress"), ("app.kubernetes.io/name", "traefik")];
+/// The labels of cluster DNS, as on CoreDNS pods.
+pub const DNS_LABELS: [(&str, &str); 1] = [("k8s-app", "kube-dns")];
 
 /// Nodes expand each rule to its peers and their `except` entries, times its ports, for each pod that it selects. This
 /// allows the address ranges of a country on several ports.
@@ -50,6 +61,45 @@ pub struct Rule<'p> {
     pub direction: Direction,
     pub peers: &'p [NetworkPolicyPeer],
     pub ports: &'p [NetworkPolicyPort],
+}
+
+/// Returns the policies to enforce. One that cannot be decoded isolates all pods of its namespace and allows nothing.
+pub fn list(cache: &Cache<NetworkPolicy>) -> Vec<Arc<NetworkPolicy>> {
+    let mut policies = cache.list();
+    for undecodable in cache.undecodable() {
+        // The cache keeps the last version that it could decode.
+        policies.retain(|policy| Key::of(&**policy) != undecodable.key);
+        policies.push(Arc::new(deny_all(undecodable.key)));
+    }
+    policies
+}
+
+/// Returns a policy that isolates all pods of its namespace.
+pub fn deny_all(Key { namespace, name }: Key) -> NetworkPolicy {
+    let policy_types = Some(vec!["Ingress".to_owned(), "Egress".to_owned()]);
+    NetworkPolicy {
+        metadata: ObjectMeta { namespace: Some(namespace), name: Some(name), ..ObjectMeta::default() },
+        spec: Some(NetworkPolicySpec { policy_types, ..NetworkPolicySpec::default() }),
+    }
+}
+
+pub fn labels(pairs: &[(&str, &str)]) -> Labels {
+    pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+}
+
+/// Whether a peer selects a pod of [`SYSTEM_NAMESPACE`], which has `namespace_labels`.
+pub fn selects_system_pod(
+    policy_namespace: &str,
+    peer: &NetworkPolicyPeer,
+    namespace_labels: Option<&Labels>,
+    pod_labels: &[(&str, &str)],
+) -> bool {
+    let in_namespace = match &peer.namespace_selector {
+        Some(selector) => Selector::from_typed(selector).matches(namespace_labels),
+        None => policy_namespace == SYSTEM_NAMESPACE && peer.pod_selector.is_some(),
+    };
+    let selects_pod = |selector| Selector::from_typed(selector).matches(Some(&labels(pod_labels)));
+    in_namespace && peer.pod_selector.as_ref().is_none_or(selects_pod)
 }
 
 /// Whether a policy denies the traffic in this direction that its rules do not allow.

@@ -1,11 +1,14 @@
 //! Parses CoreDNS Corefile snippets with the plugins `forward`, `hosts`, `rewrite` and `template`. Pure.
+//!
+//! A directive that cannot be applied closes the zones that it covers, unless it is known to be harmless.
 
 mod rewrite;
 mod syntax;
 mod template;
+mod unsupported;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
 };
 
@@ -13,10 +16,18 @@ use hickory_proto::rr::{Name, RecordType};
 use regex::{Regex, RegexBuilder};
 
 pub use self::template::Response;
-use self::{rewrite::Rewrite, syntax::Directive, template::Template};
+use self::{
+    rewrite::Rewrite,
+    syntax::Directive,
+    template::Template,
+    unsupported::{Closure, Extent},
+};
 
 /// CoreDNS imports these files into its root server block, so they have no block of their own.
 const OVERRIDE_SUFFIX: &str = ".override";
+
+/// As an upstream, it stands for the host's resolvers.
+const HOST_RESOLVERS: &str = "/etc/resolv.conf";
 
 /// The upstreams kept per `forward` directive, as in CoreDNS. It bounds memory, because the list is copied for each
 /// domain of the block.
@@ -27,7 +38,9 @@ const MAX_RULE_WORDS: usize = 4096;
 const MAX_REGEX_BYTES: usize = 128 << 10;
 /// These two keep the warnings within the size of an Event's message.
 const MAX_WARNINGS: usize = 6;
-const MAX_WARNING_CHARS: usize = 150;
+const MAX_WARNING_CHARS: usize = 200;
+/// The directives that [`Corefile::closures`] describes.
+const MAX_CLOSURES: usize = 100;
 /// Common plugins whose absence changes no answer. Their warnings come last, so that they hide no other.
 const MINOR_PLUGINS: &[&str] =
     &["cache", "debug", "errors", "health", "loadbalance", "log", "loop", "prometheus", "ready", "reload"];
@@ -36,14 +49,20 @@ const MINOR_PLUGINS: &[&str] =
 #[derive(Debug, Default)]
 pub struct Corefile {
     /// Upstreams per domain.
-    servers: BTreeMap<String, Vec<SocketAddr>>,
+    servers: BTreeMap<String, Upstreams>,
+    /// The domains that are not forwarded, whatever `servers` has for the same domain.
+    unforwarded: BTreeSet<String>,
+    /// Whether any block has a closed zone.
+    has_closed_blocks: bool,
     /// Static addresses by host name.
     hosts: BTreeMap<String, Vec<IpAddr>>,
     /// The rules of each server block, by its zones.
     blocks: BTreeMap<Vec<String>, ServerBlock>,
     /// Counts towards [`MAX_RULE_WORDS`].
     rule_words: usize,
-    /// What was ignored, and why.
+    /// The warnings of the directives that close a zone.
+    pub closures: Vec<String>,
+    /// What was not applied, and why.
     pub warnings: Vec<String>,
     /// How many of the first warnings are not about [`MINOR_PLUGINS`].
     pub major_warning_count: usize,
@@ -57,6 +76,19 @@ pub struct Corefile {
 struct ServerBlock {
     rewrites: Vec<Rewrite>,
     templates: Vec<Template>,
+    /// The zones in which no rule, host entry or upstream applies. The root stands for the whole block.
+    closed: Vec<String>,
+}
+
+/// Where a name is forwarded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Upstreams {
+    /// To the servers in the host's `resolv.conf`.
+    Host,
+    /// Invariant: not empty.
+    Servers(Vec<SocketAddr>),
+    /// Nowhere: the response is SERVFAIL.
+    Closed,
 }
 
 /// A query as rules see it: its name is in lower case, with a final dot.
@@ -72,7 +104,7 @@ pub struct RuleOutcome {
     pub response: Option<Response>,
 }
 
-/// Why a directive, or a part of it, is ignored.
+/// Why a directive, or a part of it, is not applied.
 #[derive(Debug, thiserror::Error)]
 pub enum Defect {
     #[error("this plugin is not supported")]
@@ -100,14 +132,15 @@ impl Corefile {
                 continue;
             }
             for server in &directives {
-                if is_supported_plugin(server) || server.block.is_empty() {
-                    config.warn(file, server, &Defect::NoBlock);
+                if is_supported_plugin(server) || server.words().first() == Some(&"acl") {
+                    config.add_misplaced(file, server);
+                } else if server.block.is_empty() {
+                    config.warn(file, server, &Defect::NoBlock, &[]);
                 } else {
                     config.add_block(file, server.words().into_iter().map(parse_domain).collect(), &server.block);
                 }
             }
         }
-        config.servers.retain(|_, servers| !servers.is_empty());
         config.major_warning_count = config.warnings.len();
         config.warnings.append(&mut config.minor_warnings);
         config.warnings.truncate(MAX_WARNINGS);
@@ -118,13 +151,15 @@ impl Corefile {
     }
 
     fn add_block(&mut self, file: &str, zones: Vec<String>, plugins: &[Directive]) {
-        let (mut block, mut unforwarded) = (self.blocks.remove(&zones).unwrap_or_default(), zones.clone());
+        let mut block = self.blocks.remove(&zones).unwrap_or_default();
+        let mut without_upstreams = zones.clone();
+        let mut stops_forwarding = false;
         for plugin in plugins {
             let added = match &*plugin.words() {
                 ["forward", from, to @ ..] => {
                     // `forward .` applies to all zones of its block. As in CoreDNS, only the first one counts.
                     let from = Some(parse_domain(from)).filter(|from| !from.is_empty());
-                    let domains = from.map_or_else(|| std::mem::take(&mut unforwarded), |from| vec![from]);
+                    let domains = from.map_or_else(|| std::mem::take(&mut without_upstreams), |from| vec![from]);
                     self.add_forward(domains, to, &plugin.block)
                 }
                 ["hosts", arguments @ ..] => self.add_hosts(arguments, &plugin.block),
@@ -138,19 +173,71 @@ impl Corefile {
                 _ if is_server_block(plugin) => Err(Defect::NestedBlock),
                 _ => Err(Defect::Plugin),
             };
-            if let Err(defect) = added {
-                self.warn(file, plugin, &defect);
+            let Err(defect) = added else { continue };
+            let closure = match defect {
+                Defect::NestedBlock => Some(Closure::of_server_block(plugin)),
+                _ => Closure::of(plugin),
+            };
+            match closure {
+                None => self.warn(file, plugin, &defect, &[]),
+                Some(closure) if closure.zones.is_empty() => {
+                    self.warn(file, plugin, &defect, &zones);
+                    match closure.extent {
+                        Extent::Excepted | Extent::Forwarding => stops_forwarding = true,
+                        Extent::Everything => self.close(&mut block, Extent::Everything, vec![String::new()]),
+                    }
+                }
+                Some(closure) => {
+                    self.warn(file, plugin, &defect, &closure.zones);
+                    self.close(&mut block, closure.extent, closure.zones);
+                }
             }
         }
+        if stops_forwarding {
+            self.unforwarded.extend(zones.iter().cloned());
+        }
         self.blocks.insert(zones, block);
+    }
+
+    /// Treats a plugin outside any server block as one of the root block that cannot be applied.
+    fn add_misplaced(&mut self, file: &str, plugin: &Directive) {
+        let Some(Closure { mut zones, extent }) = Closure::of_misplaced(plugin) else {
+            return self.warn(file, plugin, &Defect::NoBlock, &[]);
+        };
+        let root = vec![String::new()];
+        if zones.is_empty() {
+            zones.clone_from(&root);
+        }
+        self.warn(file, plugin, &Defect::NoBlock, &zones);
+        let mut block = self.blocks.remove(&root).unwrap_or_default();
+        self.close(&mut block, extent, zones);
+        self.blocks.insert(root, block);
+    }
+
+    fn close(&mut self, block: &mut ServerBlock, extent: Extent, zones: Vec<String>) {
+        match extent {
+            Extent::Excepted => {
+                for zone in zones {
+                    self.servers.entry(zone).or_insert(Upstreams::Closed);
+                }
+            }
+            Extent::Forwarding => self.unforwarded.extend(zones),
+            Extent::Everything => {
+                block.closed.extend(zones);
+                self.has_closed_blocks = true;
+            }
+        }
     }
 
     /// Adds the supported upstreams even if it returns a defect.
     fn add_forward(&mut self, domains: Vec<String>, to: &[&str], options: &[Directive]) -> Result<(), Defect> {
         let servers: Vec<SocketAddr> = to.iter().filter_map(|to| parse_upstream(to)).take(MAX_UPSTREAMS).collect();
-        self.servers.extend(domains.into_iter().map(|domain| (domain, servers.clone())));
-        // The host's resolvers are the default.
-        let upstream = to.iter().find(|to| parse_upstream(to).is_none() && **to != "/etc/resolv.conf");
+        let upstreams = if servers.is_empty() { Upstreams::Host } else { Upstreams::Servers(servers) };
+        self.servers.extend(domains.into_iter().map(|domain| (domain, upstreams.clone())));
+        if to.is_empty() {
+            return Err(Defect::Invalid("upstream", String::new()));
+        }
+        let upstream = to.iter().find(|to| parse_upstream(to).is_none() && **to != HOST_RESOLVERS);
         let ignored = upstream.map(|to| (*to).to_owned()).or_else(|| Some(options.first()?.words().join(" ")));
         ignored.map_or(Ok(()), |text| Err(Defect::Unsupported(text)))
     }
@@ -178,12 +265,23 @@ impl Corefile {
         }
     }
 
-    fn warn(&mut self, file: &str, directive: &Directive, defect: &Defect) {
+    /// `closed` are the zones that the directive closes.
+    fn warn(&mut self, file: &str, directive: &Directive, defect: &Defect, closed: &[String]) {
         let name = directive.words().first().copied().unwrap_or("{");
         self.warning_count += 1;
+        // The effect precedes the defect, whose text may be cut off.
+        let effect = match closed {
+            [] => String::new(),
+            [zone] => format!(" (SERVFAIL for {zone}.)"),
+            [zone, others @ ..] => format!(" (SERVFAIL for {zone}. and {} more)", others.len()),
+        };
+        let text: String = format!("{file}: {name}{effect}: {defect}").chars().take(MAX_WARNING_CHARS).collect();
+        if !closed.is_empty() && self.closures.len() < MAX_CLOSURES {
+            self.closures.push(text.clone());
+        }
         let warnings = if MINOR_PLUGINS.contains(&name) { &mut self.minor_warnings } else { &mut self.warnings };
         if warnings.len() < MAX_WARNINGS {
-            warnings.push(format!("{file}: {name}: {defect}").chars().take(MAX_WARNING_CHARS).collect());
+            warnings.push(text);
         }
     }
 
@@ -193,30 +291,47 @@ impl Corefile {
             return RuleOutcome::default();
         }
         let mut question = Question { name: absolute(&name.to_ascii()), kind };
-        let matching =
-            self.blocks.iter().filter_map(|(zones, block)| Some((longest_zone(zones, &question.name)?.len(), block)));
-        let Some((_, block)) = matching.max_by_key(|(length, _)| *length) else { return RuleOutcome::default() };
+        let Some(block) = self.blocks_for(&question.name).pop().filter(|_| !self.is_closed(&question.name)) else {
+            return RuleOutcome::default();
+        };
         let is_rewritten = rewrite::apply(&block.rewrites, &mut question);
         let response = block.templates.iter().find_map(|template| template.respond(&question));
         RuleOutcome { rewritten: is_rewritten.then_some(question), response }
     }
 
     /// Returns the upstreams of the longest domain that contains `name`.
-    pub fn upstreams(&self, name: &str) -> Option<&[SocketAddr]> {
+    pub fn upstreams(&self, name: &str) -> &Upstreams {
         let name = normalize(name);
-        let mut rest = Some(&*name);
-        while let Some(domain) = rest {
-            if let Some(servers) = self.servers.get(domain) {
-                return Some(servers);
-            }
-            rest = domain.split_once('.').map(|(_, rest)| rest);
+        if self.is_closed(&name) {
+            return &Upstreams::Closed;
         }
-        self.servers.get("").map(Vec::as_slice)
+        let parents = name.match_indices('.').map(|(dot, _)| &name[dot + 1..]);
+        for domain in [&*name].into_iter().chain(parents).chain([""]) {
+            if self.unforwarded.contains(domain) {
+                return &Upstreams::Closed;
+            }
+            if let Some(upstreams) = self.servers.get(domain) {
+                return upstreams;
+            }
+        }
+        &Upstreams::Host
     }
 
     /// Returns the static `hosts` addresses for `name`.
     pub fn addresses(&self, name: &str) -> Option<&[IpAddr]> {
-        self.hosts.get(&normalize(name)).map(Vec::as_slice)
+        let name = normalize(name);
+        self.hosts.get(&name).filter(|_| !self.is_closed(&name)).map(Vec::as_slice)
+    }
+
+    fn is_closed(&self, name: &str) -> bool {
+        self.has_closed_blocks && self.blocks_for(name).iter().any(|block| longest_zone(&block.closed, name).is_some())
+    }
+
+    /// Returns the blocks with the longest zone that contains a lower-case name. Several may list that zone.
+    fn blocks_for(&self, name: &str) -> Vec<&ServerBlock> {
+        let matching = self.blocks.iter().filter_map(|(zones, block)| Some((longest_zone(zones, name)?.len(), block)));
+        let longest = matching.clone().map(|(length, _)| length).max();
+        matching.filter(|(length, _)| Some(*length) == longest).map(|(_, block)| block).collect()
     }
 }
 

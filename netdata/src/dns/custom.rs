@@ -1,4 +1,4 @@
-//! Loads the ConfigMap `kube-system/coredns-custom`, and reports what cluster DNS ignores in it.
+//! Loads the ConfigMap `kube-system/coredns-custom`, and reports what cluster DNS cannot apply.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -20,12 +20,14 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 type Files = BTreeMap<String, String>;
 
+/// Returns the configuration that [`poll`] has saved.
+pub async fn load(last_known: &StateFile) -> Corefile {
+    parse(&last_known.load::<Files>().await.unwrap_or_default())
+}
+
 /// Runs until dropped. `last_known` keeps a copy on disk, for a start without the API server.
 pub async fn poll(forwarder: Arc<Forwarder>, client: Client, recorder: Recorder, last_known: StateFile) {
     let (namespace, name) = CUSTOM_DNS;
-    if let Some(files) = last_known.load::<Files>().await {
-        forwarder.configure(parse(&files));
-    }
     let mut applied = None;
     loop {
         let map = match client.get::<ConfigMap>(namespace, name).await {
@@ -49,10 +51,20 @@ pub async fn poll(forwarder: Arc<Forwarder>, client: Client, recorder: Recorder,
     }
 }
 
-/// Describes the directives that cluster DNS ignores, and that would change its answers.
+/// Describes the directives that cluster DNS ignores, and that would change its answers. They close no zone.
 pub fn ignored_directives(files: &Files) -> Vec<String> {
     let corefile = parse(files);
-    corefile.warnings.into_iter().take(corefile.major_warning_count).collect()
+    corefile
+        .warnings
+        .into_iter()
+        .take(corefile.major_warning_count)
+        .filter(|it| !corefile.closures.contains(it))
+        .collect()
+}
+
+/// Describes each directive because of which names get SERVFAIL, with their zones.
+pub fn closed_zones(files: &Files) -> Vec<String> {
+    parse(files).closures
 }
 
 fn parse(files: &Files) -> Corefile {
@@ -72,6 +84,6 @@ fn report(recorder: &Recorder, uid: Option<String>, warnings: &[String]) {
         uid,
         ..ObjectReference::default()
     };
-    let message = format!("Cluster DNS ignores part of this ConfigMap: {}", warnings.join("; "));
+    let message = format!("Cluster DNS cannot apply part of this ConfigMap: {}", warnings.join("; "));
     recorder.record("cluster-dns", involved, EventNote::warning("UnsupportedDNSConfig", message));
 }

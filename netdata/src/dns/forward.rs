@@ -21,6 +21,7 @@ use hickory_proto::{
     rr::{Name, RecordType},
 };
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use shared::connection_limits::{Limiter, Limits, Slot};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -32,7 +33,7 @@ use tokio::{
 use super::{
     PORT,
     cache::{Cache, CacheHit, ID_LEN},
-    corefile::{Corefile, RuleOutcome},
+    corefile::{Corefile, RuleOutcome, Upstreams},
     metrics::DnsMetrics,
 };
 
@@ -57,7 +58,7 @@ const WAITER_LIMITS: Limits = Limits { total: 4096, per_client: MAX_IN_FLIGHT / 
 /// How long to wait for a fresh response before serving a stale one. Clients usually time out after five seconds.
 const STALE_FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Transport {
     Udp,
     Tcp,
@@ -209,21 +210,15 @@ impl Forwarder {
     async fn exchange(&self, question: &[u8], transport: Transport) -> Option<Message> {
         let _permit = self.permits.try_acquire().ok()?;
         let queries = Message::from_vec(question).ok()?.queries;
-        let stub_upstreams: Option<Vec<SocketAddr>> = queries.first().and_then(|query| {
-            let stubs = self.corefile.lock();
-            Some(
-                stubs
-                    .upstreams(&query.name.to_ascii())?
-                    .iter()
-                    .filter(|server| server.ip() != self.own_ip)
-                    .copied()
-                    .collect(),
-            )
-        });
-        let servers = match stub_upstreams {
-            Some(servers) => servers,
+        let name = queries.first().map(|query| query.name.to_ascii()).unwrap_or_default();
+        let upstreams = self.corefile.lock().upstreams(&name).clone();
+        let servers = match upstreams {
+            Upstreams::Servers(servers) => servers.into_iter().filter(|server| server.ip() != self.own_ip).collect(),
             // Read on every query: the file is small, and DHCP may change it at any time.
-            None => parse_resolv_conf(&tokio::fs::read_to_string(&self.resolv_conf).await.ok()?, self.own_ip),
+            Upstreams::Host => {
+                parse_resolv_conf(&tokio::fs::read_to_string(&self.resolv_conf).await.ok()?, self.own_ip)
+            }
+            Upstreams::Closed => return None,
         };
         let servers = order_upstreams(servers, &mut self.unresponsive.lock(), now());
         let mut error_response = None;

@@ -13,7 +13,8 @@ use shared::components;
 use utils::Backoff;
 
 use super::{
-    Server, SharedIndex,
+    Server, SharedIndex, custom,
+    egress::DnsEgress,
     forward::parse_search_domains,
     misses::{self, Misses},
     resolve::{Zone, normalize},
@@ -34,11 +35,14 @@ pub struct ClusterDns {
     namespaces: Arc<Cache<Namespace>>,
     server: Mutex<Option<Server>>,
     misses: Arc<Mutex<Misses>>,
+    egress: Arc<DnsEgress>,
 }
 
 impl ClusterDns {
     pub fn new(client: &Client, config: Arc<Config>, links: Arc<Links>, index: SharedIndex) -> ClusterDns {
+        let egress_file = StateFile::new(config.run_dir.join("network/dns-egress"));
         ClusterDns {
+            egress: Arc::new(DnsEgress::new(config.cluster_dns, egress_file)),
             config,
             links,
             index,
@@ -46,6 +50,14 @@ impl ClusterDns {
             server: Mutex::new(None),
             misses: Arc::default(),
         }
+    }
+
+    pub fn egress(&self) -> Arc<DnsEgress> {
+        Arc::clone(&self.egress)
+    }
+
+    fn saved_config(&self) -> StateFile {
+        StateFile::new(self.config.data_dir.join("network/last-known-dns"))
     }
 
     /// Starts or stops the server.
@@ -65,8 +77,19 @@ impl ClusterDns {
             server: config.cluster_dns,
         };
         let misses = Arc::clone(&self.misses);
-        let server =
-            Server::start(&config.node_name, zone, Arc::clone(&self.index), config.resolv_conf.clone(), misses).await?;
+        // Both restrict what is forwarded, so they apply from the first query.
+        self.egress.restore().await;
+        let corefile = custom::load(&self.saved_config()).await;
+        let server = Server::start(
+            &config.node_name,
+            zone,
+            Arc::clone(&self.index),
+            config.resolv_conf.clone(),
+            misses,
+            self.egress(),
+            corefile,
+        )
+        .await?;
         if let Some(ips) = &config.dev_host_ips {
             server.serve_dev_host(ips);
         }
@@ -85,7 +108,7 @@ impl ClusterDns {
                 continue;
             }
             backoff.reset();
-            let saved = StateFile::new(self.config.data_dir.join("network/last-known-dns"));
+            let saved = self.saved_config();
             let polling = self.server.lock().as_ref().map(|it| it.poll_config(client.clone(), recorder.clone(), saved));
             match polling {
                 Some(polling) => tokio::select! {

@@ -35,8 +35,9 @@ use utils::RuntimeThread;
 
 use super::{
     LISTEN_PORT,
-    corefile::{Response, RuleOutcome},
+    corefile::{Corefile, Response, RuleOutcome},
     custom,
+    egress::DnsEgress,
     forward::{Forwarder, Origin, Transport, now, random_u64},
     misses::{Misses, Outcome},
     resolve::{Resolution, Zone, addresses, normalize},
@@ -85,6 +86,8 @@ impl Server {
         index: SharedIndex,
         resolv_conf: PathBuf,
         misses: Arc<Mutex<Misses>>,
+        egress: Arc<DnsEgress>,
+        corefile: Corefile,
     ) -> Result<Server> {
         let address = zone.server;
         let bind_address = SocketAddr::from((address, LISTEN_PORT));
@@ -94,12 +97,14 @@ impl Server {
         drop_responses(&udp).map_err(listen_error("UDP"))?;
         let listener = bind_with_retry(|| TcpListener::bind(bind_address)).await.map_err(listen_error("TCP"))?;
         let forwarder = Arc::new(Forwarder::new(address, resolv_conf));
+        forwarder.configure(corefile);
         let handler = Handler {
             node_name: node_name.into(),
             zone: Arc::new(zone),
             index,
             forwarder: Arc::clone(&forwarder),
             misses,
+            egress,
         };
         let mut server = Hickory::new(handler.clone());
         let worker = RuntimeThread::start("dns").map_err(listen_error("UDP"))?;
@@ -181,6 +186,7 @@ struct Handler {
     index: SharedIndex,
     forwarder: Arc<Forwarder>,
     misses: Arc<Mutex<Misses>>,
+    egress: Arc<DnsEgress>,
 }
 
 /// A response before encoding.
@@ -496,7 +502,11 @@ impl Handler {
         Reply { code, authoritative: true, truncated: false, answers, authorities, additionals }
     }
 
+    /// The only way to the upstream servers and their cache.
     async fn relay(&self, question: &[u8], origin: Origin) -> Reply {
+        if !self.egress.may_forward(origin) {
+            return Reply::failure(ResponseCode::Refused);
+        }
         match self.forwarder.resolve(question, origin).await {
             Some(message) => Reply::relayed(message),
             None => Reply::failure(ResponseCode::ServFail),
@@ -548,7 +558,7 @@ mod tests {
         let forwarder = Arc::new(Forwarder::new(server, PathBuf::new()));
         let rules = "rewrite name api.home.test kubernetes.default.svc.cluster.local\n\
                      template IN ANY apps.test {\nanswer \"{{ .Name }} 60 IN CNAME api.home.test.\"\n}";
-        forwarder.configure(crate::dns::corefile::Corefile::parse([("home.override", rules)]));
+        forwarder.configure(Corefile::parse([("home.override", rules)]));
         let zone = Zone { domain: "cluster.local".to_owned(), networks: Vec::new(), server };
         let handler = Handler {
             node_name: "a".into(),
@@ -556,6 +566,7 @@ mod tests {
             index: Arc::new(RwLock::new(Some(index))),
             forwarder,
             misses: Arc::default(),
+            egress: DnsEgress::unrestricted(),
         };
         let address = "api.home.test. 5 IN A 10.96.0.1";
         for (name, expected) in [
@@ -609,6 +620,7 @@ mod tests {
             index: Arc::new(RwLock::new(Some(Index::default()))),
             forwarder,
             misses: Arc::default(),
+            egress: DnsEgress::unrestricted(),
         };
         tokio::spawn(tcp::serve(listener, handler, shared::connection_limits::Limits { total: 2, per_client: 1 }));
         let mut idle = tokio::net::TcpStream::connect(address).await.expect("a connection");

@@ -19,7 +19,7 @@ use shared::{
     network_policy::MANAGED_BY,
     port_grant::{self, REVIEWED_ANNOTATION},
     views::{
-        endpoint_slice::{Endpoint, EndpointSlice, EndpointState, GATEWAY_MANAGER, HEADLESS},
+        endpoint_slice::{Endpoint, EndpointSlice, EndpointState, GATEWAY_MANAGER, HEADLESS, SELECTOR_MANAGER},
         service::{Protocol, SCHEME_ANNOTATION, Service, ServiceKind, TrafficPolicy},
     },
 };
@@ -121,8 +121,9 @@ impl Encode for Service {
 
 impl Encode for EndpointSlice {
     fn encode(&self) -> Value {
+        let manager = self.is_of_gateway.then_some(GATEWAY_MANAGER).or(self.is_of_selector.then_some(SELECTOR_MANAGER));
         let labels = json!({SERVICE_NAME_LABEL: self.service().map(|key| key.name),
-            HEADLESS: self.is_headless.then_some(""), MANAGED_BY: self.is_of_gateway.then_some(GATEWAY_MANAGER)});
+            HEADLESS: self.is_headless.then_some(""), MANAGED_BY: manager});
         let ports = self
             .ports
             .iter()

@@ -12,6 +12,7 @@ use api::net::{
     ip_family::Family,
 };
 
+use super::ingress_peer;
 use crate::nft::{batch::keyword, frontend::Protocol, text::address_type};
 
 /// How many peers get rules of their own. The largest are chosen, because such a rule refers to a set that all chains
@@ -35,6 +36,8 @@ pub struct Allowance {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Peer {
     Any,
+    /// This node's ingress proxy, whatever its source address.
+    LocalIngress,
     /// An `ipBlock`: a CIDR and its exceptions.
     IpBlock(Cidr, Vec<Cidr>),
     /// A set of pod IPs, by its index in `Sets`. In the table it is `peers-<index>`.
@@ -61,6 +64,8 @@ pub struct Chain<'p> {
     inline_peers: BTreeMap<&'p Peer, Ports>,
     /// All other peers. Invariant: sorted and disjoint.
     spans: Vec<(Span, Ports)>,
+    /// Whether established connections enter the chain too.
+    is_rechecking: bool,
 }
 
 impl Port {
@@ -79,22 +84,29 @@ impl Port {
 }
 
 impl<'p> Chain<'p> {
-    pub fn of(allowed: &'p BTreeSet<Allowance>, sets: &Sets<'_>) -> Chain<'p> {
+    /// `rechecked` is one of the addresses whose established connections enter the chain, if there are any. The peers
+    /// that contain it get rules of their own first: in some kernels, a set of spans is empty for a moment after the
+    /// table was replaced, which would reset an allowed connection.
+    pub fn of(allowed: &'p BTreeSet<Allowance>, sets: &Sets<'_>, rechecked: Option<IpAddr>) -> Chain<'p> {
         let mut peers: BTreeMap<&Peer, Ports> = BTreeMap::new();
         for allowance in allowed {
             peers.entry(&allowance.peer).or_default().insert(allowance.port);
         }
         let mut inline_peers = Vec::from_iter(peers);
         inline_peers.sort_by_key(|(peer, _)| match peer {
-            Peer::Any => Reverse(usize::MAX),
-            Peer::IpBlock(..) => Reverse(0),
-            Peer::Set(number) => Reverse(sets[number].len()),
+            Peer::Any | Peer::LocalIngress => Reverse((true, usize::MAX)),
+            Peer::IpBlock(range, _) => Reverse((rechecked.is_some_and(|ip| range.contains(ip)), 0)),
+            Peer::Set(number) => Reverse((rechecked.is_some_and(|ip| sets[number].contains(&ip)), sets[number].len())),
         });
         let spans = split_spans(&inline_peers[MAX_INLINE_PEERS.min(inline_peers.len())..], sets);
         if spans.is_some() {
             inline_peers.truncate(MAX_INLINE_PEERS);
         }
-        Chain { inline_peers: inline_peers.into_iter().collect(), spans: spans.unwrap_or_default() }
+        Chain {
+            inline_peers: inline_peers.into_iter().collect(),
+            spans: spans.unwrap_or_default(),
+            is_rechecking: rechecked.is_some(),
+        }
     }
 
     /// Returns the indexes of the sets that the rules reference.
@@ -110,6 +122,7 @@ impl<'p> Chain<'p> {
         for (peer, ports) in &self.inline_peers {
             let peer = match peer {
                 Peer::Any => String::new(),
+                Peer::LocalIngress => format!("{} ", ingress_peer::local_match()),
                 Peer::IpBlock(range, except) if except.len() > MAX_INLINE_EXCEPTS => {
                     let holes = merged(except.iter().map(cidr_span).collect())
                         .into_iter()
@@ -140,6 +153,10 @@ impl<'p> Chain<'p> {
                 out += &format!("    {ip} {peer_field} . {header} dport @{name}-{header} return\n");
                 sets += &format!("  set {name}-{header} {{ {kind}; elements = {{ {elements} }} }}\n");
             }
+        }
+        if self.is_rechecking {
+            // After a drop, the proxy would wait for the response.
+            out += "    ct state established meta l4proto tcp reject with tcp reset\n";
         }
         out + &end + &sets
     }
@@ -178,8 +195,8 @@ fn cidr_span(range: &Cidr) -> Span {
 
 fn spans(peer: &Peer, sets: &Sets<'_>) -> Vec<Span> {
     match peer {
-        // Not reached: `Chain::of` sorts `Any` first, so it always gets rules of its own.
-        Peer::Any => Vec::new(),
+        // Not reached: `Chain::of` sorts these first, so they always get rules of their own.
+        Peer::Any | Peer::LocalIngress => Vec::new(),
         Peer::Set(set) => merged(sets[set].iter().map(|ip| (number(*ip), number(*ip))).collect()),
         Peer::IpBlock(range, except) => {
             let ((first, last), holes) = (cidr_span(range), merged(except.iter().map(cidr_span).collect()));
@@ -289,8 +306,11 @@ mod tests {
                 [ip_block(&peer, &[]), Peer::Any]
                     .map(|peer| Allowance { peer, port: Port::Range(Protocol::Tcp, port, port) })
             };
-            let text =
-                Chain::of(&(0..count).flat_map(allowance).collect(), &Sets::new()).render("c", Family::V4, "saddr");
+            let text = Chain::of(&(0..count).flat_map(allowance).collect(), &Sets::new(), None).render(
+                "c",
+                Family::V4,
+                "saddr",
+            );
             text.split("  chain ").map(|chain| chain.lines().filter(|line| line.starts_with("    ")).count()).max()
         };
         // One rule per inline peer, one set lookup for all other peers, and the final drop.

@@ -2,8 +2,9 @@
 //!
 //! A policy is enforced on the node of the pod that it selects: ingress at the receiver, egress at the sender. Pods
 //! with the same allowed traffic share a chain, so a packet passes only a few rules per pod, however many policies
-//! exist. Established connections, traffic from the host, and a pod's traffic to itself are always allowed. So is
-//! traffic to the host, except to the ports of the ingress.
+//! exist. Established connections, traffic from and to the host, and a pod's traffic to itself are always allowed.
+//! The exception is the ingress, which counts as a pod: policies guard its ports, and apply to each packet that it
+//! sends, from this node or another.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -40,7 +41,7 @@ use crate::{
     policy::{
         budget::{self, Group},
         chain::{Allowance, Chain, Peer, Port, join},
-        ingress_peer::IngressPeer,
+        ingress_peer::{self, IngressPeer},
     },
 };
 
@@ -343,6 +344,9 @@ impl<'s> Rules<'s> {
     /// Allows traffic from or to the built-in ingress. It shares the nodes' addresses, whose other ports stay closed.
     fn allow_ingress_peer(&mut self, allowed: &mut BTreeSet<Allowance>, direction: Direction, ports: Vec<Port>) {
         let ingress = self.ingress;
+        if direction == Direction::Ingress && !ingress.probable_sources.is_empty() {
+            allowed.extend(ports.iter().map(|port| Allowance { peer: Peer::LocalIngress, port: *port }));
+        }
         let (ips, ports) = match direction {
             Direction::Ingress => (&ingress.sources, ports),
             Direction::Egress => {
@@ -390,6 +394,7 @@ impl<'s> Rules<'s> {
     fn peer_contains(&self, peer: &Peer, ip: IpAddr) -> bool {
         match peer {
             Peer::Any => true,
+            Peer::LocalIngress => false,
             Peer::IpBlock(range, except) => range.contains(ip) && !except.iter().any(|part| part.contains(ip)),
             Peer::Set(set_index) => self.sets.iter().any(|(items, number)| number == set_index && items.contains(&ip)),
         }
@@ -407,7 +412,8 @@ impl<'s> Rules<'s> {
         let (mut used, mut chains) = (BTreeSet::new(), String::new());
         for ((direction, _, allowed), number) in &self.chains {
             let (name, (_, peer_field)) = (chain_name(*direction, *number), direction_names(*direction));
-            let chain = Chain::of(allowed, &sets);
+            let rechecked = self.ingress.rechecked_sources().first().filter(|_| *direction == Direction::Ingress);
+            let chain = Chain::of(allowed, &sets, rechecked.copied());
             used.extend(chain.sets());
             chains += &chain.render(&name, table.family, peer_field);
         }
@@ -417,6 +423,7 @@ impl<'s> Rules<'s> {
         }
         out += &chains;
         let mut lookups = String::new();
+        let mut recheck = String::new();
         for (direction, link) in [(Direction::Egress, "iifname"), (Direction::Ingress, "oifname")] {
             let (map, _) = direction_names(direction);
             let verdicts = self.verdicts.iter().filter(|((verdict_direction, _), _)| *verdict_direction == direction);
@@ -428,6 +435,23 @@ impl<'s> Rules<'s> {
             let _ = writeln!(out, "  map {map} {{ type {address} : verdict; elements = {{ {verdicts} }} }}");
             let link_match = bridge.map_or_else(String::new, |bridge| format!("{link} \"{bridge}\" "));
             let _ = writeln!(lookups, "    {link_match}{ip} {key} vmap @{map}");
+            let sources = self.ingress.rechecked_sources();
+            if direction == Direction::Ingress && !sources.is_empty() {
+                let from_ingress =
+                    format!("{ip} saddr {{ {} }} ct state established ct direction original", join(sources));
+                recheck = format!("    {from_ingress} {link_match}{ip} daddr vmap @{map}\n");
+            }
+            if direction == Direction::Ingress && !self.ingress.ports.is_empty() {
+                // No match on the interface: after DNAT, this hook still sees the one for the Service's address.
+                let _ = writeln!(
+                    out,
+                    "  chain output {{
+    type filter hook output priority filter; policy accept;
+    {} {ip} daddr vmap @{map}
+  }}",
+                    ingress_peer::local_match()
+                );
+            }
             if direction == Direction::Egress && !self.ingress.ports.is_empty() {
                 let ports = join(&self.ingress.ports);
                 // Cluster DNS may have the same UDP port on another address.
@@ -452,7 +476,7 @@ impl<'s> Rules<'s> {
             out,
             "  chain forward {{
     type filter hook forward priority filter; policy accept;
-    ct state established,related accept
+{recheck}    ct state established,related accept
     {ip} saddr . {ip} daddr @itself accept
 {lookups}  }}
 }}
@@ -464,7 +488,7 @@ impl<'s> Rules<'s> {
 
 /// Converts an `ipBlock`. Returns `None` for the other family, or if any CIDR is invalid: skipping an exception would
 /// allow what it excludes.
-fn ip_block(block: &IPBlock, family: Family) -> Option<Peer> {
+pub(super) fn ip_block(block: &IPBlock, family: Family) -> Option<Peer> {
     let range = block.cidr.parse().ok().filter(|range: &Cidr| range.family() == family)?;
     let mut except: Vec<Cidr> = block.except.iter().flatten().map(|text| text.parse().ok()).collect::<Option<_>>()?;
     except.retain(|part| part.family() == family);
@@ -472,7 +496,7 @@ fn ip_block(block: &IPBlock, family: Family) -> Option<Peer> {
 }
 
 /// Converts a numeric port, a port range, or a whole protocol.
-fn numeric_port(port: &NetworkPolicyPort) -> Option<Port> {
+pub(super) fn numeric_port(port: &NetworkPolicyPort) -> Option<Port> {
     let protocol = port.protocol.as_deref().unwrap_or("TCP");
     match (&port.port, port.end_port) {
         (None, _) => Protocol::parse(Some(protocol)).map(Port::Protocol),
@@ -643,6 +667,21 @@ table ip6 minik8s-0000000a-policies {
         assert_eq!(compiled.script, expected);
         let owners = (Direction::Ingress, BTreeSet::from([Key::new("n", "p")]));
         assert_eq!(compiled.counters, BTreeMap::from([("entering-0".to_owned(), owners)]));
+    }
+
+    #[test]
+    fn selector_admits_own_proxy_with_cni_plugins() {
+        let spec = json!({"policyTypes": ["Ingress"], "ingress": [{"from": [{"namespaceSelector": {}}]}]});
+        let policies =
+            [Arc::new(serde_json::from_value(json!({"metadata": {"namespace": "n"}, "spec": spec})).unwrap())];
+        let probable_sources = [[192, 0, 2, 1].into()].into();
+        let ingress = IngressPeer { probable_sources, ports: [80].into(), ..IngressPeer::default() };
+        let pods = [local_pod(2, json!({}))];
+        let script =
+            compile(&Names::new("0000000a"), NetworkMode::Plugins, Family::V4, &pods, &policies, &[], &ingress).script;
+        for rule in ["meta priority 6d38:0 ip daddr vmap @entering", "meta priority 6d38:0 return"] {
+            assert!(script.contains(rule), "{rule}: {script}");
+        }
     }
 
     #[test]

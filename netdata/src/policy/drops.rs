@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn recording_changes_no_rule_and_adds_no_verdict() {
-        let script = Chain::of(&BTreeSet::new(), &BTreeMap::new()).render("c", Family::V4, "saddr");
+        let script = Chain::of(&BTreeSet::new(), &BTreeMap::new(), None).render("c", Family::V4, "saddr");
         let table = CompiledPolicies { script, ..CompiledPolicies::default() };
         let recording = with_recording(&table, Family::V4);
         let (added, kept): (Vec<&str>, Vec<&str>) = recording.lines().partition(|line| line.contains("c-dropped"));

@@ -2,27 +2,31 @@
 
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
-use api::{
-    meta::selector::{Labels, Selector},
-    net::ip_family::Family,
-};
+use api::{meta::selector::Labels, net::ip_family::Family};
 use k8s_openapi::api::{core::v1::Node, networking::v1::NetworkPolicyPeer};
-use shared::views::{endpoint_slice::EndpointSlice, service::Protocol};
+use shared::{
+    network_policy::{self, INGRESS_LABELS},
+    views::{endpoint_slice::EndpointSlice, service::Protocol},
+};
 
 use crate::podnet::{cni::NetworkMode, ipam, routes};
 
-pub const NAMESPACE: &str = "kube-system";
-/// Policies that were written for k3s select the second.
-const POD_LABELS: [(&str, &str); 2] = [("minik8s.io/component", "ingress"), ("app.kubernetes.io/name", "traefik")];
+/// The `SO_PRIORITY` of the proxy's sockets to backends. It tells their packets from the node's other ones, such as
+/// probes, to which no policy applies. VPNs and CNI plugins route by a packet's mark and overwrite it, but leave this
+/// alone. With a minor number of 0, it selects no class or band of a queueing discipline.
+pub const SOCKET_PRIORITY: i32 = 0x6d38 << 16;
 const INGRESS_PORTS: [u16; 2] = [80, 443];
 
 /// The ingress of all nodes, in one IP family.
 #[derive(Clone, Debug, Default)]
 pub struct IngressPeer {
-    /// The labels of [`NAMESPACE`].
+    /// The labels of `kube-system`.
     pub namespace_labels: Option<Labels>,
     /// The addresses from which it connects to pods. No forwarded traffic is masqueraded as one of them.
     pub sources: BTreeSet<IpAddr>,
+    /// With CNI plugins, `sources` is empty. These are then the addresses that plugins usually give to the nodes' own
+    /// traffic. They allow nothing.
+    pub probable_sources: BTreeSet<IpAddr>,
     /// The addresses and TCP ports on which it listens.
     pub destinations: BTreeSet<IpAddr>,
     pub ports: BTreeSet<u16>,
@@ -40,8 +44,10 @@ impl IngressPeer {
         let peers: Vec<routes::Peer> = nodes.iter().filter_map(|node| routes::peer(node, family)).collect();
         // CNI plugins choose the source themselves, and may give a podCIDR's first address to a pod.
         let with_bridge = peers.iter().filter(|_| network_mode == NetworkMode::Bridge);
+        let with_plugins = peers.iter().filter(|_| network_mode == NetworkMode::Plugins);
         IngressPeer {
             namespace_labels,
+            probable_sources: with_plugins.flat_map(|peer| [peer.ip, peer.pod_cidr.base()]).collect(),
             sources: with_bridge.map(|peer| ipam::gateways(peer.pod_cidr.into()).first()).collect(),
             destinations: peers.iter().map(|peer| peer.ip).collect(),
             ports: listening_ports(slices.iter().map(Arc::as_ref), Protocol::Tcp),
@@ -50,14 +56,19 @@ impl IngressPeer {
     }
 
     pub fn is_selected_by(&self, policy_namespace: &str, peer: &NetworkPolicyPeer) -> bool {
-        let in_namespace = match &peer.namespace_selector {
-            Some(selector) => Selector::from_typed(selector).matches(self.namespace_labels.as_ref()),
-            None => policy_namespace == NAMESPACE && peer.pod_selector.is_some(),
-        };
-        let labels = || Labels::from(POD_LABELS.map(|(key, value)| (key.to_owned(), value.to_owned())));
-        in_namespace
-            && peer.pod_selector.as_ref().is_none_or(|selector| Selector::from_typed(selector).matches(Some(&labels())))
+        network_policy::selects_system_pod(policy_namespace, peer, self.namespace_labels.as_ref(), &INGRESS_LABELS)
     }
+
+    /// Returns the addresses whose established connections a new policy ends. The proxy pools its connections, so
+    /// under steady load they would never be checked again.
+    pub fn rechecked_sources(&self) -> &BTreeSet<IpAddr> {
+        if self.sources.is_empty() { &self.probable_sources } else { &self.sources }
+    }
+}
+
+/// Returns the nftables match for the packets of this node's proxy.
+pub(super) fn local_match() -> String {
+    format!("meta priority {:x}:0", SOCKET_PRIORITY >> 16)
 }
 
 /// Returns the node's ports for Ingresses and Gateways. They come from the Gateway controller's slices, because the

@@ -313,3 +313,10 @@ fn names_avoided_nodes_and_fails_only_if_the_connection_needs_one() {
     let failure = fixture.trace(None, "own", 8080).failure;
     assert_eq!(failure.unwrap(), "10.244.2.2:8080/tcp is unreachable: node b does not respond to probes");
 }
+
+#[test]
+fn trace_from_the_node_says_that_its_ingress_is_denied() {
+    let result = Fixture::new().trace(None, "10.244.1.2", 8080);
+    assert_eq!(result.failure, None);
+    assert!(result.lines[0].contains("not its ingress: no rule of network policy n/one-client"), "{result:?}");
+}

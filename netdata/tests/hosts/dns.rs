@@ -98,6 +98,23 @@ fn resolves_and_forwards_names() {
     });
     let loop_response = dig(host, "loop-a.default.svc.cluster.local");
     assert!(loop_response.contains("status: NOERROR") && loop_response.contains("ANSWER: 8,"), "{loop_response}");
+
+    // Without egress to DNS, a pod resolves only the cluster's names.
+    name_server(&lan.a.host.netns, Ipv4Addr::new(127, 0, 0, 53));
+    std::fs::write(lan.a.config().resolv_conf, "nameserver 127.0.0.53\n").unwrap();
+    lan.api.put(PODS, json!({"metadata": {"name": "pod-a", "namespace": "default", "uid": "pod-a"}}));
+    for (egress, status) in [(json!([{"ports": [{"port": 53, "protocol": "UDP"}]}]), "NOERROR"), (json!([]), "REFUSED")]
+    {
+        let spec = json!({"policyTypes": ["Egress"], "egress": egress});
+        let policy = json!({"metadata": {"name": "p", "namespace": "default", "uid": "p"}, "spec": spec});
+        lan.api.put("/apis/networking.k8s.io/v1/networkpolicies", policy);
+        for args in ["example.com", "out.default.svc.cluster.local"] {
+            eventually(args, || match dig(&pod.netns, args) {
+                text if text.contains(&format!("status: {status}")) => Ok(()),
+                text => Err(text),
+            });
+        }
+    }
     let no_data = dig(&pod.netns, "web.default.svc.cluster.local AAAA");
     assert!(no_data.contains("status: NOERROR") && no_data.contains("SOA") && no_data.contains("aa"), "{no_data}");
 }

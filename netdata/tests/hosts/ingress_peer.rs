@@ -1,10 +1,14 @@
 //! NetworkPolicies and the built-in ingress. The test connects and listens on the hosts, as the ingress does.
 
+use std::io::{self, Write};
+
 use netdata::{
     nft::frontend::Protocol,
+    policy::ingress_peer::SOCKET_PRIORITY,
     trace::{Target, TraceRequest},
 };
 use serde_json::Value;
+use socket2::{Domain, Socket, Type};
 
 use super::*;
 
@@ -63,4 +67,83 @@ fn ingress_counts_as_pod_of_kube_system() {
     expect_verdict(&lan.b, from_pod, other_ingress, true);
     expect_verdict(&lan.b, from_pod, other_process, false);
     assert_eq!(lan.external.call(node_port), Err(ErrorKind::TimedOut), "a masqueraded client is not the ingress");
+}
+
+/// Connects as the proxy does.
+fn connect_as_ingress(node: &Node, to: SocketAddr, kind: Type) -> io::Result<Socket> {
+    let connect = move || {
+        let socket = Socket::new(Domain::for_address(to), kind, None)?;
+        nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::Priority, &SOCKET_PRIORITY)?;
+        socket.set_read_timeout(Some(DROP_TIMEOUT))?;
+        socket.connect_timeout(&to.into(), DROP_TIMEOUT)?;
+        Ok(socket)
+    };
+    node.host.netns.spawn_inside(connect).join().unwrap()
+}
+
+fn echo(mut socket: &Socket) -> Result<(), ErrorKind> {
+    socket.write_all(b"a").and_then(|()| socket.read_exact(&mut [0])).map_err(|error| error.kind())
+}
+
+fn serve_echo(netns: &Netns, address: SocketAddr) {
+    let bind = move || (std::net::TcpListener::bind(address).unwrap(), UdpSocket::bind(address).unwrap());
+    let (tcp, udp) = netns.spawn_inside(bind).join().unwrap();
+    std::thread::spawn(move || {
+        for stream in tcp.incoming().flatten() {
+            std::thread::spawn(move || io::copy(&mut &stream, &mut &stream));
+        }
+    });
+    std::thread::spawn(move || {
+        while let Ok((_, from)) = udp.recv_from(&mut [0]) {
+            let _ = udp.send_to(b"a", from);
+        }
+    });
+}
+
+#[test]
+fn policy_applies_to_new_and_pooled_connections_of_the_ingress_on_every_node() {
+    let lan = Lan::of(&[Family::V4, Family::V6]);
+    let netns = Netns::new("web");
+    let addresses = Vec::from_iter(lan.b.attach_all(&netns, "web").iter().map(|ip| SocketAddr::new(ip, 8080)));
+    lan.api.put(PODS, json!({"metadata": {"name": "web", "namespace": "default", "uid": "web"}}));
+    lan.api.put(SERVICES, service("web", json!({"clusterIP": "10.96.1.1"})));
+    lan.api.put(SLICES, slice("web", &[(&addresses[0].ip().to_string(), "node-b")]));
+    addresses.iter().for_each(|address| serve_echo(&netns, *address));
+    let mut paths = vec![(&lan.b, socket_addr("10.96.1.1:80"), Type::STREAM)];
+    for (node, kind) in [(&lan.a, Type::STREAM), (&lan.b, Type::STREAM), (&lan.b, Type::DGRAM)] {
+        paths.extend(addresses.iter().map(|address| (node, *address, kind)));
+    }
+    let open = |(node, to, kind): &(&Node, SocketAddr, Type)| {
+        let socket = connect_as_ingress(node, *to, *kind).map_err(|error| error.kind())?;
+        echo(&socket).map(|()| socket)
+    };
+    let open_all = || -> Vec<Socket> {
+        paths
+            .iter()
+            .map(|path| eventually("the ingress connects", || open(path).map_err(|it| it.to_string())))
+            .collect()
+    };
+    let expect_closed = |pooled: Vec<Socket>| {
+        for ((_, to, kind), socket) in paths.iter().zip(&pooled) {
+            let expected = if *kind == Type::STREAM { ErrorKind::ConnectionReset } else { ErrorKind::PermissionDenied };
+            eventually(&format!("the connection to {to} ends"), || match echo(socket) {
+                Err(error) if error == expected => Ok(()),
+                other => Err(format!("{other:?}")),
+            });
+        }
+    };
+
+    let pooled = open_all();
+    allow_only(&lan, &json!({"podSelector": {}}));
+    expect_closed(pooled);
+    assert!(paths.iter().all(|path| open(path).is_err()));
+    let probe = addresses[0];
+    let probe = move || TcpStream::connect_timeout(&probe, TEST_TIMEOUT);
+    lan.b.host.netns.spawn_inside(probe).join().unwrap().expect("the node's other connections pass");
+
+    allow_only(&lan, &json!({"namespaceSelector": {}}));
+    let pooled = open_all();
+    let undecodable = json!({"metadata": {"name": "p", "namespace": "default", "uid": "p"}, "spec": {"ingress": 1}});
+    lan.api.put("/apis/networking.k8s.io/v1/networkpolicies", undecodable);
+    expect_closed(pooled);
 }

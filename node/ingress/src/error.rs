@@ -53,6 +53,10 @@ pub enum ProxyError {
     UnresolvedName,
     #[error("the Service points to a loopback or link-local address, or to the ingress")]
     ForbiddenAddress,
+    #[error("the Service leads into another namespace, which has no ReferenceGrant for it")]
+    BackendNotGranted,
+    #[error("the auth server's namespace has a NetworkPolicy, and no ReferenceGrant for this one")]
+    AuthNotGranted,
     #[error("the client exceeded a rate limit")]
     RateLimited { answers_429: bool },
     #[error("the Secret for authentication is missing or invalid")]
@@ -82,6 +86,7 @@ impl ProxyError {
             Self::TooManyRequests
             | Self::UnresolvedName
             | Self::ForbiddenAddress
+            | Self::BackendNotGranted
             | Self::RateLimited { answers_429: false }
             | Self::NoAuthSecret
             | Self::BackendUnavailable => StatusCode::SERVICE_UNAVAILABLE,
@@ -90,6 +95,7 @@ impl ProxyError {
             | Self::InvalidRewrite
             | Self::NoAuthRoute
             | Self::NoAuthService
+            | Self::AuthNotGranted
             | Self::AuthUnreachable
             | Self::AuthBadStatus
             | Self::BackendNotFound

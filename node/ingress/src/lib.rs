@@ -10,8 +10,8 @@
 //! - `upstream`: endpoint selection, connection pools and HTTP/1.1 to backends.
 //! - `telemetry`: the access log, events and metrics.
 //!
-//! No process runs until an Ingress or Gateway needs it. The Gateway API is watched only if there are Gateways, and
-//! Middlewares only if an Ingress names one.
+//! No process runs until an Ingress or Gateway needs it. Apart from ReferenceGrants, the Gateway API is watched only if
+//! there are Gateways. Middlewares are watched only if an Ingress names one.
 
 mod access;
 mod custom_watch;
@@ -29,6 +29,7 @@ use std::{
     collections::BTreeSet,
     future::pending,
     net::SocketAddr,
+    slice,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -156,6 +157,7 @@ async fn serve(
     listeners.rebind();
     let mut gateway_watch = CustomWatch::new(api::net::gateway::kinds());
     let mut middleware_watch = CustomWatch::new(middleware::kinds());
+    let mut grant_watch = CustomWatch::new(slice::from_ref(api::net::gateway::kind("referencegrants")));
     let synced = async { tokio::join!(ingresses.synced(), proxy.backends.synced(), namespaces.synced()) };
     let until_synced = async {
         tokio::select! {
@@ -196,6 +198,12 @@ async fn serve(
         ingresses.retain(|ingress| is_served(ingress, &classes));
         let needs_middlewares = ingresses.iter().any(|ingress| names_middlewares(ingress));
         heartbeat.while_waiting(middleware_watch.refresh(client, needs_middlewares, is_periodic)).await;
+        let has_routes = !ingresses.is_empty() || !services_by_gateway.is_empty();
+        heartbeat.while_waiting(grant_watch.refresh(client, has_routes, is_periodic)).await;
+        let grants = grant_watch.objects.clone();
+        if let Some(grants) = &grants {
+            proxy.backends.set_grants(Arc::clone(grants));
+        }
         let (gateway_objects, middlewares) = (gateway_watch.objects.clone(), middleware_watch.objects.clone());
         if middlewares.as_ref().map(Arc::as_ptr) != indexed.0.as_ref().map(Arc::as_ptr) {
             indexed = (middlewares.clone(), index_middlewares(&middleware_watch));
@@ -245,6 +253,7 @@ async fn serve(
                 classes: classes.clone(),
                 gateway_objects: gateway_objects.as_deref().map(last_known::to_lists),
                 middlewares: middlewares.as_deref().map(last_known::to_lists),
+                grants: grants.as_deref().map(last_known::to_lists),
                 key_pairs: proxy.certificates.key_pairs(),
                 ca_bundles: proxy.backends.ca_bundles(),
                 auth_secrets: proxy.auth_secrets.to_saved(),
@@ -258,6 +267,7 @@ async fn serve(
                 () = changes.next() => break false,
                 () = gateway_watch.changed() => break false,
                 () = middleware_watch.changed() => break false,
+                () = grant_watch.changed() => break false,
                 () = addresses.changed() => break false,
                 Ok(()) = loaded_more => {}
             }
@@ -328,6 +338,7 @@ async fn serve_last_known(
         gateway_services: &gateway_services(&services),
     };
     let table = Arc::new(routing::build(&sources, &mut Patterns::default()));
+    proxy.backends.set_grants(Arc::new(last_known::from_lists(state.grants.unwrap_or_default())));
     proxy.certificates.restore(state.key_pairs);
     proxy.backends.restore(&table, state.ca_bundles);
     proxy.auth_secrets.restore(state.auth_secrets);

@@ -147,6 +147,7 @@ fn proxy_state(config: &Config, client: &Client) -> io::Result<ProxyState> {
     if config.has_access_log {
         proxy.log = Some(AccessLog::new(io::stdout(), &proxy.metrics)?);
     }
+    proxy.backends.references.cluster_cidrs = config.cluster_cidr.iter().collect();
     proxy.backends.external_names = ExternalNames::new(
         config.cluster_dns,
         config.cluster_domain.clone(),

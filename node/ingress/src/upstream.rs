@@ -6,6 +6,7 @@ pub mod external_name;
 pub mod http1;
 mod policy_pools;
 pub mod pool;
+pub mod socket;
 pub mod tcp;
 pub mod tls;
 pub mod workers;

@@ -40,6 +40,9 @@ const PROGRAM_RULES: &[&str] = &[
     "target-port",
 ];
 
+/// The rules about traffic that a NetworkPolicy blocks.
+pub const POLICY_RULES: &[&str] = &["ingress-blocked", "network-policy"];
+
 /// The rules that depend on only a few fields of a workload or node, with parts of their paths. For a rule
 /// in neither list, only a field that the finding names counts.
 const RULE_FIELDS: &[(&str, &[&str])] = &[
@@ -53,6 +56,7 @@ const RULE_FIELDS: &[(&str, &[&str])] = &[
     ("quota-exceeded", &["resources", "replicas"]),
     ("autoscaler", &["resources", "replicas"]),
     ("service-endpoints", &["replicas", "nodeSelector", "affinity"]),
+    ("ingress-blocked", &["labels", "ports"]),
     ("network-policy", &["labels", "ports"]),
     ("pod-setup", &[".volume", "runtimeClass", "securityContext"]),
     ("pod-rejected", &["spec.template"]),
@@ -276,7 +280,7 @@ impl<'a> Failure<'a> {
         // It is not known what a deleted policy selected.
         let applies =
             || self.index.cluster.network_policies.get(object.namespace, object.name).is_none_or(selects_part);
-        object.kind == "NetworkPolicy" && (self.finding.rule == "network-policy" || makes_calls && applies())
+        object.kind == "NetworkPolicy" && (POLICY_RULES.contains(&self.finding.rule) || makes_calls && applies())
     }
 
     fn is_other_client(&self, object: Id<'_>) -> bool {

@@ -4,6 +4,7 @@ pub mod drops;
 mod ineffective;
 
 use api::meta::selector::Selector;
+use shared::network_policy::{INGRESS_LABELS, labels};
 
 use crate::{
     diagnosis::{Diagnosis, Problem},
@@ -19,8 +20,6 @@ use crate::{
 
 /// A peer that selects more pod groups than this is assumed to admit one of them.
 const MAX_CLIENTS: usize = 200;
-/// The built-in ingress counts as a pod of `kube-system` with these labels.
-const INGRESS_LABELS: [(&str, &str); 2] = [("minik8s.io/component", "ingress"), ("app.kubernetes.io/name", "traefik")];
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     if index.cluster.network_policies.is_empty() || index.lacks_policy_engine() {
@@ -31,11 +30,11 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     // The API server connects from the pod's own node, which no policy blocks.
     for service in index.cluster.services.live().filter(|service| !api_backends.contains(&service.id())) {
         let Some((group, pod)) = index.ready_backend(service) else { continue };
-        let ingress_labels = INGRESS_LABELS.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        let ingress_labels = labels(&INGRESS_LABELS);
         let target = Target { index, policies: &policies, service, group, pod, ingress_labels };
         let blocked: Vec<_> =
             index.all_clients_of(service).filter_map(|(client, port)| target.blocked_client(client, port)).collect();
-        // Dropped packets have shown the cause already.
+        // Dropped packets or a blocked route have shown the cause already.
         if blocked.is_empty()
             && diagnosis.is_explained(service.id())
             && index
@@ -46,7 +45,7 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         {
             continue;
         }
-        let general = target.blocked_route().or_else(|| blocked.is_empty().then(|| target.blocked_for_all())?);
+        let general = blocked.is_empty().then(|| target.blocked_for_all()).flatten();
         for problem in blocked.into_iter().chain(general) {
             diagnosis.report(problem.affects([service.id()]).next_edit());
         }
@@ -147,26 +146,6 @@ impl<'g, 'a> Target<'g, 'a> {
             text::labels(client.labels)
         );
         Some(problem.evidence(&self.describe(to)).evidence(&evidence).affects(client.members().map(View::id)))
-    }
-
-    /// A node always reaches its own pods, so this matters only with several nodes.
-    fn blocked_route(&self) -> Option<Problem<'a>> {
-        let routes = self.index.routes_to(self.service).iter().filter(|_| self.index.cluster.nodes.iter().len() > 1);
-        routes.filter(|backend| backend.is_built_in(self.index)).find_map(|backend| {
-            let to = self.destination(backend.service_port(self.service)?)?;
-            let policy = self.policies.blocking_ingress("kube-system", &self.ingress_labels, to)?;
-            let has_port =
-                self.policies.isolating(to).iter().flat_map(|it| &it.spec.ingress).any(|rule| allows_port(rule, to));
-            if !has_port && let Some(problem) = self.blocked_for_all() {
-                return Some(problem);
-            }
-            let cause =
-                format!("The NetworkPolicy blocks the ingress of other nodes from Service {}", self.service.name());
-            Some(
-                self.problem(policy, cause, to)
-                    .evidence("Allow the namespaceSelector kubernetes.io/metadata.name=kube-system"),
-            )
-        })
     }
 
     fn blocked_for_all(&self) -> Option<Problem<'a>> {

@@ -8,7 +8,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1 as meta_v1,
     jiff::Timestamp,
 };
-use serde::{Deserialize, de::IgnoredAny};
+use serde::Deserialize;
 use shared::port_grant::{self, Grant};
 
 use super::{Conditions, LabelSelector, Labels, Meta, Object, Port, Reference, Status, View};
@@ -152,8 +152,14 @@ impl ServicePort {
 #[serde(default, rename_all = "camelCase")]
 pub struct EndpointSlice {
     pub metadata: Meta,
-    pub endpoints: Option<Vec<IgnoredAny>>,
+    pub endpoints: Option<Vec<SliceEndpoint>>,
     pub ports: Option<Vec<EndpointPort>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct SliceEndpoint {
+    pub addresses: Vec<String>,
 }
 
 #[derive(Default, Deserialize)]

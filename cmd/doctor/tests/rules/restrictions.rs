@@ -1,4 +1,4 @@
-//! The rule about restrictions that cannot be read.
+//! The rules about restrictions that cannot be read or applied.
 
 use doctor::{Cluster, Scope};
 use serde_json::json;
@@ -30,4 +30,15 @@ fn unreadable_restrictions_are_reported() {
             assert!(finding.contains(resource.kind) && finding.contains(expected), "{finding}");
         }
     }
+}
+
+#[test]
+fn each_closed_dns_zone_is_reported() {
+    let mut cluster = fixtures::cluster(&[], &[]);
+    cluster.closed_dns_zones = ["a.test", "b.test"].map(|zone| format!("acl (SERVFAIL for {zone}.)")).into();
+    let found = summaries(&doctor::diagnose(&cluster, &Scope::Cluster));
+    assert!(
+        matches!(&found[..], [a, b] if a.starts_with("Error dns-zone-closed") && b.contains("b.test")),
+        "{found:?}"
+    );
 }

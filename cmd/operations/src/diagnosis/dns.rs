@@ -13,7 +13,9 @@ pub async fn collect(reader: &Reader, cluster: &mut Cluster) -> Option<Skipped> 
     }
     match read(reader).await {
         Ok(map) => {
-            cluster.ignored_dns_directives = netdata::dns::ignored_directives(&map.data.unwrap_or_default());
+            let files = map.data.unwrap_or_default();
+            cluster.ignored_dns_directives = netdata::dns::ignored_directives(&files);
+            cluster.closed_dns_zones = netdata::dns::closed_zones(&files);
             None
         }
         Err(error) => Some(Skipped { check: "custom DNS configuration".to_owned(), reason: reason(&error) }),

@@ -183,7 +183,7 @@ fn networking() -> Vec<Case> {
         ("egress", "network-policy", "no egress rule", guarded("policyTypes: [Egress]", &[client])),
         (
             "proxy",
-            "network-policy",
+            "ingress-blocked",
             "blocks the ingress",
             guarded("ingress: [{from: [{podSelector: {}}]}]", &[ingress("")]),
         ),

@@ -243,6 +243,8 @@ pub struct Auth {
 /// Traefik's form of external authentication, in which a client gets any response of the auth server but a 2xx.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForwardAuth {
+    /// That of the Middleware, on whose behalf the auth server is called.
+    pub namespace: String,
     /// The client's headers that the auth server gets. Empty for all.
     pub request_headers: Vec<HeaderName>,
     /// The names of the auth server's cookies that an allowed client gets.

@@ -32,6 +32,9 @@ pub const HEADLESS: &str = "service.kubernetes.io/headless";
 /// The `managed-by` label value on the slices of Gateway Services.
 pub const GATEWAY_MANAGER: &str = "gateway-controller.minik8s.io";
 
+/// The `managed-by` label value on the slices that list the pods of a Service's selector.
+pub const SELECTOR_MANAGER: &str = "endpointslice-controller.k8s.io";
+
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(from = "full::EndpointSlice")]
 pub struct EndpointSlice {
@@ -44,6 +47,8 @@ pub struct EndpointSlice {
     pub is_headless: bool,
     /// Whether the slice lists a Gateway's ports on the nodes.
     pub is_of_gateway: bool,
+    /// Whether the EndpointSlice controller maintains it. It then lists only pods of its own namespace.
+    pub is_of_selector: bool,
     /// `None` for FQDN slices. Their endpoints are dropped, so that a name such as `127.0.0.1` is not mistaken for an
     /// IP address.
     pub family: Option<Family>,
@@ -129,6 +134,7 @@ impl From<full::EndpointSlice> for EndpointSlice {
             }),
             is_headless: object::label(&full, HEADLESS).is_some(),
             is_of_gateway: object::label(&full, MANAGED_BY) == Some(GATEWAY_MANAGER),
+            is_of_selector: object::label(&full, MANAGED_BY) == Some(SELECTOR_MANAGER),
             family,
             ports: full.ports.iter().flatten().filter_map(port).collect(),
             last_change_time: object::annotation(&full, LAST_CHANGE_ANNOTATION).and_then(|time| time.parse().ok()),

@@ -12,6 +12,7 @@ fn fuzzed_corefiles_stay_within_their_limits() {
 fn corpus() -> Vec<Vec<u8>> {
     let files = [
         "a.test:53, b.test {\n cache 30\n forward . 10.0.0.1 dns://[fd00::1]:5353 {\n policy sequential\n }\n}\n",
+        "acl a.test {\n block\n}\nforward . tls://10.0.0.1 10.0.0.2 {\n except test\n}\nfile db test\n",
         "hosts {\n 10.0.0.1 a.test b.test # a comment\n fallthrough\n}\n",
         "rewrite continue name suffix .test .svc\nrewrite continue name substring a aa\nrewrite type AAAA A\n",
         "rewrite stop {\n name regex (.*)\\.test\\.$ {1}.svc\n answer name (.*)\\.svc {1}.test\n}\n",
@@ -29,7 +30,9 @@ fn read(input: &[u8]) {
     // The last warning counts the others.
     assert!(config.warnings.len() <= MAX_WARNINGS + 1);
     assert!(config.warnings.iter().all(|warning| warning.chars().count() <= MAX_WARNING_CHARS));
-    assert!(config.servers.values().all(|upstreams| (1..=MAX_UPSTREAMS).contains(&upstreams.len())));
+    for upstreams in config.servers.values() {
+        assert!(!matches!(upstreams, Upstreams::Servers(servers) if !(1..=MAX_UPSTREAMS).contains(&servers.len())));
+    }
     for name in ["a.test.", "1-2.test.", "."] {
         assert_eq!(config.upstreams(name), config.upstreams(&name.to_uppercase()));
         for kind in [RecordType::A, RecordType::AAAA] {

@@ -1,5 +1,59 @@
 use super::*;
 
+fn upstreams(config: &Corefile, name: &str) -> String {
+    match config.upstreams(name) {
+        Upstreams::Host => String::new(),
+        Upstreams::Servers(servers) => Vec::from_iter(servers.iter().map(SocketAddr::to_string)).join(" "),
+        Upstreams::Closed => "closed".to_owned(),
+    }
+}
+
+#[test]
+fn directive_that_cannot_be_applied_closes_only_its_zones() {
+    let stub = ("stub.server", "stub.test {\nforward . 10.0.0.1\n}\nhost.test {\nforward . /etc/resolv.conf\n}");
+    // The names that are closed, of `a.corp.test` and `other.test`.
+    let (none, corp, both) = ([false, false], [true, false], [true, true]);
+    for (file, text, expected) in [
+        ("a.server", "corp.test {\nforward . tls://10.0.0.53\n}", corp),
+        ("a.server", "corp.test {\nforward .\n}", corp),
+        ("a.server", "corp.test {\nacl {\nblock\n}\nforward . 10.0.0.2\nforward a.corp.test 10.0.0.2\n}", corp),
+        ("a.server", "corp.test {\nfile db\nforward . 10.0.0.2\n}", corp),
+        ("a.server", "corp.test {\nforward . 10.0.0.2 {\nunknown\n}\n}", corp),
+        ("a.server", "corp.test {\ncache\nforward . tls://10.0.0.3 10.0.0.2 {\npolicy random\n}\n}", none),
+        ("a.server", "forward corp.test 10.0.0.2", corp),
+        ("a.server", "acl {\nblock\n}", both),
+        ("a.override", "forward . tls://10.0.0.53", both),
+        ("a.override", "forward corp.test tls://10.0.0.53", corp),
+        ("a.override", "forward . 10.0.0.2 {\nexcept corp.test\n}", corp),
+        ("a.override", "acl Corp.test. {\nblock\n}", corp),
+        ("a.override", "corp.test {\nforward . 10.0.0.2\n}", corp),
+        ("a.override", "template IN A corp.test {\nanswer \"{{ .Remote }}\"\n}", corp),
+        ("a.override", "rewrite stop name suffix .corp.test .svc answer value a b", corp),
+        ("a.override", "hosts /etc/coredns/custom/blocked.hosts", both),
+        ("a.override", "firewall query {\nblock true\n}", both),
+        ("a.override", "log\nautopath @kubernetes\nrewrite ttl a 5\nhosts /etc/coredns/NodeHosts", none),
+    ] {
+        let config = Corefile::parse([(file, text), stub]);
+        assert_eq!(
+            ["a.corp.test.", "other.test."].map(|name| upstreams(&config, name) == "closed"),
+            expected,
+            "{text}"
+        );
+        assert_eq!(["a.stub.test.", "host.test."].map(|name| upstreams(&config, name)), ["10.0.0.1:53", ""], "{text}");
+        assert_eq!(config.closures.len(), usize::from(expected != none), "{text}");
+    }
+}
+
+#[test]
+fn acl_also_closes_host_entries_and_rules() {
+    for (directive, is_answered) in [("acl corp.test {\nblock\n}", false), ("forward . tls://10.0.0.53", true)] {
+        let text = format!("{directive}\nhosts {{\n10.0.0.7 corp.test\n}}\nrewrite name corp.test a.svc");
+        let config = Corefile::parse([("a.override", &*text)]);
+        let rewritten = config.apply_rules(&Name::from_ascii("corp.test.").unwrap(), RecordType::A).rewritten;
+        assert_eq!([config.addresses("corp.test.").is_some(), rewritten.is_some()], [is_answered; 2], "{directive}");
+    }
+}
+
 #[test]
 fn longest_domain_selects_upstreams() {
     let stubs = Corefile::parse([
@@ -24,11 +78,10 @@ fn longest_domain_selects_upstreams() {
         (&catch_all("all.override"), "corp.example.", "9.9.9.9:53"),
         (&catch_all("all.override"), ".", "9.9.9.9:53"),
         (&catch_all("all.override"), "a.one.example.", "8.8.8.8:53"),
-        (&catch_all("no-block.server"), "corp.example.", ""),
+        (&catch_all("no-block.server"), "corp.example.", "closed"),
         (&Corefile::parse([("root.server", ".:53 {\n  forward . 9.9.9.9\n}")]), "corp.example.", "9.9.9.9:53"),
     ] {
-        let found = stubs.upstreams(name).unwrap_or_default().iter().map(SocketAddr::to_string);
-        assert_eq!(found.collect::<Vec<_>>().join(" "), expected, "{name}");
+        assert_eq!(upstreams(stubs, name), expected, "{name}");
     }
 }
 
@@ -50,7 +103,7 @@ fn parses_hosts_entries() {
 #[test]
 fn upstreams_per_domain_are_bounded() {
     let text = format!("a.example b.example {{\n forward . {}\n}}\n", "10.0.0.1 ".repeat(1000));
-    assert_eq!(Corefile::parse([("a.server", &*text)]).upstreams("b.example").map(<[SocketAddr]>::len), Some(15));
+    assert_eq!(upstreams(&Corefile::parse([("a.server", &*text)]), "b.example").split(' ').count(), 15);
 }
 
 fn apply(text: &str, name: &str, kind: RecordType) -> RuleOutcome {
@@ -114,7 +167,7 @@ fn templates_build_responses() {
 }
 
 #[test]
-fn warns_of_what_it_ignores() {
+fn warns_of_what_it_cannot_apply() {
     let (many, nested) = ("rewrite name a b\n".repeat(1025), "{ ".repeat(100_000));
     for (text, expected) in [
         ("file /etc/db", "file: this plugin is not supported"),
@@ -126,7 +179,10 @@ fn warns_of_what_it_ignores() {
         (&*many, "rewrite: more than 4096 words in all rules"),
         (&*nested, "{: this plugin is not supported"),
     ] {
-        assert_eq!(Corefile::parse([("a.override", text)]).warnings, [format!("a.override: {expected}")]);
+        let (name, defect) = expected.split_once(": ").unwrap();
+        let zone = if text == many { "a." } else { "." };
+        let expected = format!("a.override: {name} (SERVFAIL for {zone}): {defect}");
+        assert_eq!(Corefile::parse([("a.override", text)]).warnings, [expected]);
     }
 }
 
@@ -148,7 +204,7 @@ fn minor_plugins_hide_no_other_warning() {
     for (repeats, last) in [(1, "a.override: log: this plugin is not supported"), (3, "and 4 more")] {
         let text = format!("{}file db", "errors\ncache 30\nlog\n".repeat(repeats));
         let warnings = Corefile::parse([("a.override", &*text)]).warnings;
-        assert_eq!(warnings[0], "a.override: file: this plugin is not supported");
+        assert_eq!(warnings[0], "a.override: file (SERVFAIL for .): this plugin is not supported");
         assert_eq!(warnings.last().map(String::as_str), Some(last));
     }
 }

@@ -6,7 +6,6 @@ use hickory_proto::rr::rdata::{A, NULL};
 use serde_json::{from_value, json};
 
 use super::*;
-use crate::dns::corefile::Corefile;
 
 /// Returns a handler whose only upstream serves `example.`, and answers with `data` except for `free.example.`.
 async fn handler(index: Index, data: RData) -> Handler {
@@ -35,6 +34,7 @@ async fn handler(index: Index, data: RData) -> Handler {
         index: Arc::new(RwLock::new(Some(index))),
         forwarder,
         misses: Arc::default(),
+        egress: DnsEgress::unrestricted(),
     }
 }
 

@@ -10,7 +10,6 @@ use std::{
     time::Duration,
 };
 
-use netdata::Family;
 use tokio::{
     io::Interest,
     net::UdpSocket,
@@ -26,6 +25,7 @@ use crate::{
         sticky_cookie::endpoint_hash,
         table::{Port, Target, pick_backend},
     },
+    upstream::socket::connect_udp,
 };
 
 /// Across all ports. Each flow takes one of the node's 28,000 ephemeral ports.
@@ -119,8 +119,7 @@ impl Flow {
     async fn relay(&self, mut queue: mpsc::Receiver<Datagram>) -> io::Result<()> {
         let mut avoided_nodes = self.state.proxy.backends.watch_avoided_nodes();
         let endpoint = self.endpoint(None).await.ok_or(ErrorKind::HostUnreachable)?;
-        let backend = UdpSocket::bind((Family::of(endpoint.ip()).unspecified(), 0)).await?;
-        backend.connect(endpoint).await?;
+        let backend = connect_udp(endpoint).await?;
         let is_dns = self.state.port == DNS_PORT || self.target.port == Port::Number(DNS_PORT.into());
         let idle_timeout = if is_dns { DNS_IDLE_TIMEOUT } else { IDLE_TIMEOUT };
         let mut last_used = Instant::now();

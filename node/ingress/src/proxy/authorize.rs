@@ -141,7 +141,11 @@ impl Forwarding<'_> {
         changes.extend(&auth_config.auth.header_changes, &mut variables, context)?;
         changes.apply_to_request(&mut upstream_request.headers);
         let to = match &auth_config.backend {
-            AuthBackend::Service(to) => to,
+            AuthBackend::Service(to) => {
+                let from = auth_config.auth.forward.as_ref().map_or(self.rule.meter.namespace(), |it| &it.namespace);
+                self.state.backends.references.check_auth_server(from, &to.service)?;
+                to
+            }
             AuthBackend::Host(_) | AuthBackend::SameHost(_) => {
                 let port = if auth_config.auth.url.is_tls { 443 } else { 80 };
                 let Route { matcher, rule } = self

@@ -26,6 +26,9 @@ pub struct State {
     /// The same for Traefik's Middlewares.
     #[serde(default)]
     pub middlewares: Option<BTreeMap<String, Vec<Arc<Value>>>>,
+    /// The same for ReferenceGrants, which also apply without a Gateway.
+    #[serde(default)]
+    pub grants: Option<BTreeMap<String, Vec<Arc<Value>>>>,
     /// By Secret.
     pub key_pairs: Vec<(NamespacedName, Arc<KeyPair>)>,
     /// The CA bundle of each BackendTLSPolicy; `None` if the policy uses the system roots.

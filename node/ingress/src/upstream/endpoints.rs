@@ -4,6 +4,7 @@ mod avoidance;
 mod dial;
 #[cfg(test)]
 mod failover_tests;
+mod references;
 mod withdrawal;
 
 use std::{
@@ -31,6 +32,7 @@ use tokio::sync::watch;
 use utils::with_causes;
 
 pub use self::dial::Handshake;
+use self::references::References;
 use crate::{
     error::ProxyError,
     listener::sni::Certificates,
@@ -60,6 +62,7 @@ pub struct SelectedEndpoint {
 
 pub struct BackendResolver {
     pub external_names: ExternalNames,
+    pub references: References,
     services: Arc<Cache<Service>>,
     slices: Arc<Cache<EndpointSlice>>,
     /// Has the client certificates of Gateways.
@@ -86,17 +89,20 @@ enum Penalty {
 }
 
 /// The endpoints of one Service port.
+#[derive(Default)]
 struct PortEndpoints {
     /// Those that get new requests.
     usable: Vec<SocketAddr>,
     /// Those that get none because their node is avoided.
     avoided: Vec<SocketAddr>,
+    /// Whether an endpoint is in a namespace that the Service may not lead into. The lists are then empty.
+    lacks_grant: bool,
 }
 
-/// Caches the endpoints of each port for one EndpointSlice revision.
+/// Caches the endpoints of each port for one revision of the EndpointSlices and Services.
 #[derive(Default)]
 struct Endpoints {
-    revision: u64,
+    revision: [u64; 2],
     /// Keyed by the port's memory address. Holding the Service prevents reuse of that address.
     by_port: BTreeMap<usize, (Arc<Service>, Arc<PortEndpoints>)>,
 }
@@ -114,6 +120,7 @@ impl BackendResolver {
         BackendResolver {
             certificates,
             external_names: ExternalNames::default(),
+            references: References::new(client),
             services: client.cache(),
             slices: client.cache(),
             plaintext_pool: Arc::new(ConnectionPool::new(None)),
@@ -126,9 +133,9 @@ impl BackendResolver {
         }
     }
 
-    /// Waits for the Service and EndpointSlice caches to sync.
+    /// Waits for the caches to sync.
     pub async fn synced(&self) {
-        tokio::join!(self.services.synced(), self.slices.synced());
+        tokio::join!(self.services.synced(), self.slices.synced(), self.references.synced());
     }
 
     /// Returns the next value of the load balancing counter.
@@ -181,8 +188,9 @@ impl BackendResolver {
         let mut addresses = self.external_names.resolve(name, number, table).await?;
         // The Service rules of the node would lead these back to a proxy.
         addresses.retain(|address| !table.gateway_ips.contains(&address.ip()));
-        let address = Some(self.pick(to, &addresses, sticky_hash).ok_or(ProxyError::ForbiddenAddress)?);
-        self.with_pool(table, to, port.map_or("", |port| &port.name), protocol(&service, port, to), address)
+        let address = self.pick(to, &addresses, sticky_hash).ok_or(ProxyError::ForbiddenAddress)?;
+        self.check_alias(to, address)?;
+        self.with_pool(table, to, port.map_or("", |port| &port.name), protocol(&service, port, to), Some(address))
     }
 
     fn service(&self, to: &Target) -> Result<Arc<Service>, ProxyError> {
@@ -208,9 +216,13 @@ impl BackendResolver {
         let port = find_port(&service, to).ok_or(ProxyError::BackendNotFound)?;
         let protocol = protocol(&service, Some(port), to);
         let uses_cluster_ip = !protocol.is_grpc && to.cookie.is_none() && needs_cluster_ip(&service);
+        let endpoints = self.endpoints(&service, port);
+        if endpoints.lacks_grant {
+            return Err(ProxyError::BackendNotGranted);
+        }
         let address = match service.cluster_ips.first().filter(|_| uses_cluster_ip) {
             Some(ip) => Some(SocketAddr::new(*ip, port.number)),
-            None => self.pick(to, &self.endpoints(&service, port).usable, sticky_hash),
+            None => self.pick(to, &endpoints.usable, sticky_hash),
         };
         let mut selected = self.with_pool(table, to, &port.name, protocol, address)?;
         selected.is_sticky = sticky_hash.is_some_and(|hash| hash == endpoint_hash(selected.peer.address));
@@ -268,7 +280,7 @@ impl BackendResolver {
     }
 
     fn endpoints(&self, service: &Arc<Service>, port: &service::Port) -> Arc<PortEndpoints> {
-        let (revision, key) = (self.slices.revision(), ptr::from_ref(port).addr());
+        let (revision, key) = ([self.slices.revision(), self.services.revision()], ptr::from_ref(port).addr());
         let cached = self.endpoints.read();
         if let Some((_, addresses)) = cached.by_port.get(&key).filter(|_| cached.revision == revision) {
             return Arc::clone(addresses);
@@ -276,7 +288,11 @@ impl BackendResolver {
         drop(cached);
         let slices = self.slices.by_index(BY_SERVICE, &service.identity.key.to_string());
         let mut cached = self.endpoints.write();
-        let addresses = Arc::new(serving_endpoints(&slices, &port.name, &self.avoided_nodes.borrow()));
+        let addresses = Arc::new(if self.may_use_endpoints(&slices, port) {
+            serving_endpoints(&slices, &port.name, &self.avoided_nodes.borrow())
+        } else {
+            PortEndpoints { lacks_grant: true, ..PortEndpoints::default() }
+        });
         if cached.revision != revision {
             *cached = Endpoints { revision, by_port: BTreeMap::new() };
         }
@@ -393,6 +409,7 @@ fn serving_endpoints(slices: &[Arc<EndpointSlice>], port: &str, avoided_nodes: &
     PortEndpoints {
         usable: usable.iter().map(|(_, address)| *address).collect(),
         avoided: avoided.iter().map(|(_, address)| *address).collect(),
+        lacks_grant: false,
     }
 }
 

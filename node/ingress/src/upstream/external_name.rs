@@ -74,7 +74,7 @@ impl ExternalNames {
         if addresses.is_empty() { Err(ProxyError::ForbiddenAddress) } else { Ok(addresses) }
     }
 
-    fn is_node(&self, ip: IpAddr) -> bool {
+    pub(super) fn is_node(&self, ip: IpAddr) -> bool {
         let has_ip = |node: &Arc<Node>| {
             let mut addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
             addresses.any(|entry| entry.address.parse::<IpAddr>() == Ok(ip))

@@ -30,6 +30,7 @@ use tokio::{
 use crate::upstream::{
     body::{RequestBody, ResponseBody},
     http1::{Connection, RequestError},
+    socket,
     tcp::ProxyStream,
     tls::Tls,
     workers::WorkerId,
@@ -376,7 +377,7 @@ fn unsent(error: impl Into<Error>) -> SendError {
 }
 
 pub async fn connect(to: Peer) -> io::Result<TcpStream> {
-    let stream = timeout(to.connect_timeout, TcpStream::connect(to.address)).await??;
+    let stream = timeout(to.connect_timeout, socket::connect_tcp(to.address)).await??;
     stream.set_nodelay(true)?;
     enable_keepalive(&stream)?;
     Ok(stream)

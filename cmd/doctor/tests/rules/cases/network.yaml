@@ -149,8 +149,6 @@
   findings: [Warning network-policy .. Pod shop/api .. (suspected)]
 - name: an ipBlock may admit anyone
   objects: [Pod: {}, Service: {}, NetworkPolicy: {spec: {ingress: [from: [ipBlock: {cidr: 10.0.0.0/8}]]}}]
-- name: a single node always admits its ingress
-  objects: [Node: {}, Pod: {}, Service: {}, Ingress: {}, *allow, *client]
 - name: zero replicas behind a named Ingress
   target: Ingress
   objects: &idle [Deployment: {spec: {replicas: 0}}, Service: {}, Ingress: {}]

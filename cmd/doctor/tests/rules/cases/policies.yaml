@@ -105,3 +105,22 @@
   logs: {ui/app: "error: timed out\nerror: timed out"}
   objects: *denied
   findings: [Error network-policy .. (suspected)]
+- name: a route to isolated pods, on one node
+  objects: [Pod: {}, Service: {}, Ingress: {}, NetworkPolicy: {}]
+  findings: ["Error ingress-blocked NetworkPolicy .. Ingress shop/web .. kube-system .. port: 8080"]
+- name: a policy that admits the ingress
+  objects: [Pod: {}, Service: {}, Ingress: {}, NetworkPolicy: {spec: {ingress: [from: [namespaceSelector: {}]]}}]
+- name: an ipBlock without the address of the ingress
+  objects:
+  - Pod: {}
+  - Service: {}
+  - Ingress: {}
+  - Node: {spec: {podCIDRs: [10.244.1.0/24]}}
+  - NetworkPolicy: {spec: {ingress: [from: [ipBlock: {cidr: 192.168.0.0/16}]]}}
+  findings: [ingress-blocked]
+- name: egress to the internet, but not to DNS
+  objects:
+  - Pod: {status: {podIP: 10.244.1.2}}
+  - {Service: {metadata: {namespace: kube-system, name: kube-dns}, spec: {clusterIP: 10.96.0.10}}, selector: false}
+  - NetworkPolicy: {spec: {policyTypes: [Egress], egress: [to: [ipBlock: {cidr: 0.0.0.0/0, except: [10.0.0.0/8]}]]}}
+  findings: [Warning egress-dns .. outside the cluster]

@@ -64,7 +64,48 @@
   objects: [&short {Service: {spec: {type: ExternalName, externalName: db.data}}}, *db]
   findings: [external-name .. db.data.svc.cluster.local]
 - name: the ingress completes a short ExternalName
+  objects:
+  - *short
+  - *db
+  - Ingress: {}
+  - ReferenceGrant:
+      metadata: {namespace: data}
+      spec: {from: [{group: "", kind: Service, namespace: shop}], to: [{group: "", kind: Service, name: db}]}
+- name: an ExternalName backend in another namespace
   objects: [*short, *db, Ingress: {}]
+  findings: ["Error reference-grant Service .. Service data/db .. namespace: shop .. CRD .. affects Ingress"]
+- name: a chain of ExternalNames into another namespace
+  objects:
+  - Service: {spec: {type: ExternalName, externalName: hop.shop.svc.cluster.local}}
+  - Service: {metadata: {name: hop}, spec: {type: ExternalName, externalName: db.data.svc.cluster.local.}}
+  - *db
+  - Ingress: {}
+  findings: [reference-grant .. Service data/db]
+- name: manual endpoints in another namespace
+  objects:
+  - {Service: {}, selector: false}
+  - EndpointSlice:
+      {metadata: {labels: {kubernetes.io/service-name: web}}, endpoints: [addresses: [10.0.0.9]], ports: [{}]}
+  - &db-pod {Pod: {metadata: {namespace: data}, status: {podIP: 10.0.0.9}}}
+  - &db-service {Service: {metadata: {name: db, namespace: data}}}
+  - Ingress: {}
+  findings: [reference-grant .. Service data/db]
+- name: a shared auth server
+  objects:
+  - Pod: {}
+  - Service: {}
+  - &auth {Ingress: {metadata: {annotations: {nginx.ingress.kubernetes.io/auth-url: "http://db.data.svc/auth"}}}}
+  - *db-pod
+  - *db-service
+- name: a shared auth server that admits the ingress
+  objects:
+  - Pod: {}
+  - Service: {}
+  - *auth
+  - *db-pod
+  - *db-service
+  - NetworkPolicy: {metadata: {namespace: data}, spec: {ingress: [from: [namespaceSelector: {}]]}}
+  findings: [reference-grant Ingress .. auth server]
 - name: manual endpoints with another port name
   objects:
   - {Service: {}, selector: false}

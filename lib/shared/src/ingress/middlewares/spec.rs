@@ -166,6 +166,7 @@ impl<'a> Translation<'a> {
         )?;
         let header_names = |field: &str| strings(options, field).map(header_name).collect::<Result<Vec<_>, _>>();
         let forward = ForwardAuth {
+            namespace: key.namespace.clone(),
             request_headers: header_names("authRequestHeaders")?,
             cookies: strings(options, "addAuthCookiesToResponse").map(str::to_owned).collect(),
         };
