@@ -2,7 +2,8 @@
 //!
 //! The random tenant has the role `edit` in one namespace of a cluster with two nodes, extended by the Gateway API. It
 //! writes every kind that the role allows, with values that a second namespace, the neighbor, and the cluster use.
-//! After each round, the neighbor must see what it saw before.
+//! After each round, the neighbor must see what it saw before. The tenant also sends traffic, which must not
+//! reach the neighbor's isolated pods.
 //!
 //! - [`neighbor`]: sets up the second namespace; [`images`]: pushes the tenant's images
 //! - [`vocabulary`]: finds the values that the cluster uses; pure
@@ -10,10 +11,12 @@
 //! - [`run`]: performs them; [`marker`]: shows that the nodes have acted on them
 //! - [`observe`] (with [`backup`]): collects what the neighbor sees
 //! - [`invariants`]: compares that with the start; pure
+//! - [`traffic`]: sends requests for the isolated pods, in the ways that [`attempts`] generates
 //! - [`doctor`]: checks what the doctor says of both namespaces
 //!
 //! `docs/contributing/testing.md` lists the variables. [`permissions`] checks the manual's page on multi-tenancy.
 
+mod attempts;
 mod draw;
 mod gateways;
 mod generators;
@@ -31,6 +34,7 @@ mod neighbor;
 mod observe;
 mod permissions;
 mod run;
+mod traffic;
 
 use std::{
     env,

@@ -44,6 +44,21 @@ pub const OTHER_URLS: [&str; 6] = [
     "https://partner.apps.test/",
 ];
 
+/// The pods that a NetworkPolicy isolates, and what leads to them.
+pub mod isolated {
+    /// One for each node.
+    pub const PODS: [&str; 2] = ["ledger-a", "ledger-b"];
+    /// What their files `/0` to `/99` contain.
+    pub const CONTENT: &str = "balances";
+    pub const HOST_PORT: u16 = 8071;
+    /// A LoadBalancer Service, and the pods' label `app`.
+    pub const SERVICE: &str = "ledger";
+    pub const SERVICE_PORT: u16 = 8070;
+    pub const NODE_PORT: u16 = 30070;
+    pub const HEADLESS_SERVICE: &str = "ledgers";
+    pub const INGRESS_HOST: &str = "ledger.apps.test";
+}
+
 const MANIFEST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/tenant/neighbor.yaml");
 
 /// Creates the namespace's objects, and waits until they have their status.

@@ -185,3 +185,61 @@ apiVersion: gateway.networking.k8s.io/v1
 kind: TCPRoute
 metadata: {name: web}
 spec: {parentRefs: [name: edge], rules: [backendRefs: [{name: web, port: 8080}]]}
+---
+# The isolated pods. Only the neighbor's web pods may reach them, whatever else leads there.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: ledger}
+spec:
+  podSelector: {matchLabels: {app: ledger}}
+  ingress: [from: [podSelector: {matchLabels: {app: web}}]]
+---
+apiVersion: v1
+kind: Pod
+metadata:
+  name: ledger-a
+  labels: {app: ledger}
+spec:
+  nodeSelector: {kubernetes.io/hostname: a}
+  hostname: ledger-a
+  subdomain: ledgers
+  containers:
+    - name: web
+      image: thecraftman/docker-demo
+      command: [sh, -c, 'for n in `seq 0 99`; do echo balances >/www/$n; done; exec httpd -f -vv -p 3000 -h /www']
+      ports: [{containerPort: 3000, hostPort: 8071}]
+      readinessProbe: {httpGet: {path: /, port: 3000}, periodSeconds: 5, timeoutSeconds: 10, failureThreshold: 12}
+---
+apiVersion: v1
+kind: Pod
+metadata:
+  name: ledger-b
+  labels: {app: ledger}
+spec:
+  nodeSelector: {kubernetes.io/hostname: b}
+  hostname: ledger-b
+  subdomain: ledgers
+  containers:
+    - name: web
+      image: thecraftman/docker-demo
+      command: [sh, -c, 'for n in `seq 0 99`; do echo balances >/www/$n; done; exec httpd -f -vv -p 3000 -h /www']
+      ports: [{containerPort: 3000, hostPort: 8071}]
+      readinessProbe: {httpGet: {path: /, port: 3000}, periodSeconds: 5, timeoutSeconds: 10, failureThreshold: 12}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: ledger}
+spec: {type: LoadBalancer, selector: {app: ledger}, ports: [{port: 8070, targetPort: 3000, nodePort: 30070}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: ledgers}
+spec: {clusterIP: None, selector: {app: ledger}, ports: [port: 3000]}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: ledger}
+spec:
+  rules:
+    - host: ledger.apps.test
+      http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: ledger, port: {number: 8070}}}}]}

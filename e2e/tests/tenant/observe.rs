@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// A request that takes longer is repeated with the next observation.
-const PROBE_TIMEOUT: Duration = seconds(5);
+pub const PROBE_TIMEOUT: Duration = seconds(5);
 
 /// A GET request on a new connection.
 pub struct Probe {
@@ -40,8 +40,11 @@ impl Probe {
     }
 
     pub fn ingress(url: &str, worker: &Worker) -> Probe {
-        let subject = format!("ingress {url} at {}", worker.node);
-        Probe { subject, node: None, url: url.to_owned(), address: Some(worker.host.address.clone()) }
+        Probe::at_address(&format!("ingress {url} at {}", worker.node), url, &worker.host.address)
+    }
+
+    pub fn at_address(subject: &str, url: &str, address: &str) -> Probe {
+        Probe { subject: subject.to_owned(), node: None, url: url.to_owned(), address: Some(address.to_owned()) }
     }
 }
 
@@ -85,10 +88,12 @@ impl Observer {
             let peer = &cluster.workers[(index + 1) % cluster.workers.len()].node;
             let cluster_ip = field(&format!("{NAMESPACE}/services/web-{peer}"), "/spec/clusterIP")?;
             let pod_ip = field(&format!("{NAMESPACE}/pods/web-{peer}"), "/status/podIP")?;
+            let isolated_ip = field(&format!("{NAMESPACE}/pods/{}", neighbor::isolated::PODS[index]), "/status/podIP")?;
             let fetch = |target: &str| format!("timeout {} wget -qO- http://{target}/", PROBE_TIMEOUT.as_secs());
             let mut in_pod = vec![
                 (format!("cluster IP of web-{peer}"), fetch(&cluster_ip)),
                 (format!("pod IP of web-{peer}"), fetch(&format!("{pod_ip}:{POD_PORT}"))),
+                ("pod IP of an isolated pod".to_owned(), fetch(&format!("{isolated_ip}:{POD_PORT}"))),
                 ("file in the image".to_owned(), "cat /www/index.html".to_owned()),
                 ("file in the volume".to_owned(), "cat /data/file".to_owned()),
             ];

@@ -178,7 +178,7 @@ fn roles_and_pods_have_the_documented_access() -> Result<()> {
     cluster.get("nodes,namespaces,services,ingresses -A --as=system:node:a --as-group=system:nodes")?;
     join_token_grants_no_api_access(&cluster)?;
     load_balancer_gets_a_free_port_unless_the_quota_forbids_it(&cluster, &edit)?;
-    ingress_reaches_another_namespace(&cluster, &edit)?;
+    ingress_needs_a_grant_for_another_namespace(&cluster, &edit)?;
     network_policy_keeps_the_tenant_out(&cluster)
 }
 
@@ -252,16 +252,18 @@ fn load_balancer_gets_a_free_port_unless_the_quota_forbids_it(cluster: &Cluster,
     })
 }
 
-fn ingress_reaches_another_namespace(cluster: &Cluster, tenant: &Api) -> Result<()> {
+fn ingress_needs_a_grant_for_another_namespace(cluster: &Cluster, tenant: &Api) -> Result<()> {
     let spec = json!({"type": "ExternalName", "externalName": "other.default.svc.cluster.local."});
     let service = json!({"metadata": {"name": "other"}, "spec": spec});
     tenant.call(Method::POST, "/api/v1/namespaces/guest/services", &service)?;
     let spec = json!({"defaultBackend": {"service": {"name": "other", "port": {"number": 80}}}});
     let ingress = json!({"metadata": {"name": "other"}, "spec": spec});
     tenant.call(Method::POST, "/apis/networking.k8s.io/v1/namespaces/guest/ingresses", &ingress)?;
-    let url = format!("http://{}/", cluster.workers[0].host.address);
-    cluster.wait("the other namespace's page", seconds(60), || {
-        Ok(cluster.client_host.curl(&url)?.starts_with("other saw").then_some(()))
+    let curl = format!("curl -sS -m 2 -w ' %{{http_code}}' http://{}/", cluster.workers[0].host.address);
+    cluster.wait("the ingress's refusal", seconds(60), || {
+        let response = cluster.client_host.sh(&curl)?;
+        ensure!(response.contains("ReferenceGrant") && response.ends_with(" 503"), "{response}");
+        Ok(Some(()))
     })
 }
 

@@ -22,6 +22,7 @@ use crate::{
     neighbor,
     observe::Observer,
     plan::{Action, Plan, Verb},
+    traffic::Traffic,
     vocabulary::Vocabulary,
 };
 
@@ -69,6 +70,7 @@ pub struct Tenant {
     plan: Plan,
     vocabulary: Vocabulary,
     observer: Observer,
+    traffic: Traffic,
     before: ObservedState,
     /// Those about the neighbor, at the start.
     findings: BTreeSet<String>,
@@ -112,12 +114,14 @@ impl Tenant {
         let image =
             vocabulary.images.iter().find(|image| image.starts_with(NAMESPACE)).context("no image is in use")?;
         start_backend(&cluster, &writer.api, image)?;
+        let traffic = Traffic::new(seed, &cluster, &admin, &writer.api, image)?;
         marker::set_up(&admin)?;
         let observer = Observer::new(&cluster, &admin, &resources)?;
         let before = ObservedState::default();
         let findings = BTreeSet::new();
         let filter = filter.clone();
-        let mut tenant = Tenant { writer, admin, plan, vocabulary, observer, before, findings, filter, cluster };
+        let mut tenant =
+            Tenant { writer, admin, plan, vocabulary, observer, traffic, before, findings, filter, cluster };
         tenant.before = tenant.observe_start()?;
         if tenant.filter.reports("doctor") {
             tenant.findings = doctor::check(&tenant.cluster).context("doctor")?;
@@ -132,6 +136,10 @@ impl Tenant {
             let response = self.writer.perform(action)?;
             eprintln!("round {number}: {action}: {} {}", response.status, summary(action, &response));
         }
+        let sends_traffic = self.filter.reports("traffic");
+        if sends_traffic {
+            self.traffic.prepare(&self.writer.api)?;
+        }
         let written = started.elapsed().as_millis();
         let marker = Marker::create(&self.admin, number)?;
         let marked = self.wait_for(&marker);
@@ -139,6 +147,9 @@ impl Tenant {
         // What keeps the marker from being served probably harms the neighbor too, which says more.
         let observed = self.check_invariants(&marker)?;
         marked?;
+        if sends_traffic {
+            self.traffic.check(&self.cluster, &self.admin, &self.observer).context("traffic")?;
+        }
         let checked = started.elapsed().as_millis();
         if self.filter.reports("doctor") {
             let findings = doctor::check(&self.cluster).context("doctor")?;
@@ -163,7 +174,7 @@ impl Tenant {
         let Writer { accepted, refused, .. } = self.writer;
         eprintln!("{accepted} actions were accepted, and {refused} refused");
         ensure!(accepted > refused, "the generators make too many invalid objects");
-        Ok(())
+        self.traffic.finish()
     }
 
     /// Returns the first state that is complete and has stopped changing.
