@@ -2,7 +2,6 @@
 
 import itertools
 import socket
-import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -10,7 +9,8 @@ from contextlib import suppress
 from typing import Any
 
 import grpc  # type: ignore[import-untyped]
-from wire import Http1, Http2, Message
+from http1 import Http1, Message, listen
+from wire import Http2
 
 HTTP1_PORT, HTTP2_PORT, GRPC_PORT = 8001, 8002, 8003
 
@@ -60,16 +60,6 @@ def serve_http2(stream: socket.socket) -> None:
                 request = connection.messages.pop(stream_id)
                 if request.is_complete:
                     connection.send(stream_id, http2_handlers[registered_path(request)](request))
-
-
-def listen(port: int, serve: Callable[[socket.socket], None]) -> None:
-    listener = socket.create_server(("", port), backlog=1024)
-
-    def accept() -> None:
-        while True:
-            threading.Thread(target=serve, args=[listener.accept()[0]], daemon=True).start()
-
-    threading.Thread(target=accept, daemon=True).start()
 
 
 def echo(requests: Iterator[bytes], context: Any) -> Iterator[bytes]:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import grpc  # type: ignore[import-untyped]
 from backends import on_http1
+from http1 import Http1, Message
 from messages import (
     CHUNKED,
     LARGE,
@@ -22,7 +23,7 @@ from messages import (
     send,
     with_request_line,
 )
-from wire import TIMEOUT_SECONDS, Facts, Http1, Message, Proxy, digest
+from wire import TIMEOUT_SECONDS, Facts, Proxy, digest
 
 # A gRPC server ends a call at the third ping that comes early, so this outlasts pings every 45 seconds.
 QUIET_SECONDS = 150

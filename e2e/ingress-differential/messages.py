@@ -5,7 +5,8 @@ from collections.abc import Callable
 from functools import partial
 
 from backends import on_http1, on_http2
-from wire import Facts, Headers, Http1, Message, Proxy, digest
+from http1 import Headers, Http1, Message
+from wire import Facts, Proxy, digest
 
 Exchange = Callable[[Proxy], Facts]
 
