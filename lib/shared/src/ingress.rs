@@ -3,6 +3,7 @@
 
 pub mod acme;
 mod class_defaults;
+pub mod compress;
 pub mod edits;
 mod environment;
 mod equivalents;

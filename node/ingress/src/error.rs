@@ -7,8 +7,14 @@ use http::StatusCode;
 pub enum ProxyError {
     #[error("no Ingress or HTTPRoute matches this host and path")]
     NoRoute,
-    #[error("the path is a non-canonical form of a protected path")]
-    NonCanonicalPath,
+    #[error("the path has a .. segment that is disguised, leaves the root, or results from a rewrite")]
+    PathTraversal,
+    #[error("the path is ambiguous: with its ;, \\, dots or escapes, a backend may read it as that of another route")]
+    AmbiguousPath,
+    #[error("the path contains %00")]
+    NulInPath,
+    #[error("the path is too long")]
+    UriTooLong,
     #[error("the host does not match this connection's TLS server name")]
     MisdirectedRequest,
     #[error("CONNECT is not supported")]
@@ -78,9 +84,13 @@ impl ProxyError {
     pub fn status(self) -> StatusCode {
         match self {
             Self::NoRoute => StatusCode::NOT_FOUND,
-            Self::NonCanonicalPath | Self::IncompleteRequest | Self::InvalidHost | Self::InvalidClientCertificate => {
-                StatusCode::BAD_REQUEST
-            }
+            Self::PathTraversal
+            | Self::AmbiguousPath
+            | Self::NulInPath
+            | Self::IncompleteRequest
+            | Self::InvalidHost
+            | Self::InvalidClientCertificate => StatusCode::BAD_REQUEST,
+            Self::UriTooLong => StatusCode::URI_TOO_LONG,
             Self::MisdirectedRequest => StatusCode::MISDIRECTED_REQUEST,
             Self::ConnectNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
             Self::TooManyRequests

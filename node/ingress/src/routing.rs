@@ -8,7 +8,7 @@ pub mod filters;
 pub mod gateway;
 pub mod ingress;
 pub mod last_known;
-mod path_forms;
+pub mod path_forms;
 pub mod patterns;
 pub mod sticky_cookie;
 pub mod table;

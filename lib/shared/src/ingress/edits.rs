@@ -2,6 +2,8 @@
 
 mod template;
 
+use std::sync::Arc;
+
 use api::{
     net::cidr::Cidr,
     validation::regex::{Budget, is_valid_pattern},
@@ -10,6 +12,7 @@ use http::{HeaderName, StatusCode};
 
 pub(super) use self::template::header_name as variable_header;
 pub use self::template::{Part, Template, Variable};
+use super::compress::Compress;
 
 /// Every pattern may run for every request.
 const MAX_PATTERNS: usize = 64;
@@ -36,6 +39,7 @@ pub struct Block {
     pub steps: Vec<Step>,
     pub request_headers: Vec<HeaderChange>,
     pub response_headers: Vec<HeaderChange>,
+    pub compress: Option<Arc<Compress>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -211,7 +211,7 @@ impl Reader {
         } else {
             return Err("needs a path or a pattern".to_owned());
         };
-        let location = Some(self.snippet.edits.add_pattern(path_pattern(pattern)?)?);
+        let location = Some(self.snippet.edits.add_pattern(path_pattern(&pattern))?);
         Ok((precedence, Block { location, ..Block::default() }))
     }
 
@@ -227,7 +227,7 @@ impl Reader {
             "last" => RewriteFlag::Last,
             _ => return Err("has an unknown flag".to_owned()),
         };
-        let pattern = self.snippet.edits.add_pattern(path_pattern(pattern.to_owned())?)?;
+        let pattern = self.snippet.edits.add_pattern(path_pattern(pattern))?;
         Ok(Step::Rewrite { pattern, to: self.template(to, true)?, flag })
     }
 
@@ -256,10 +256,9 @@ impl Reader {
     }
 }
 
-/// A canonical path has these characters only as escapes, so a pattern with one would not match what nginx's does.
-fn path_pattern(pattern: String) -> Result<String, &'static str> {
-    let is_plain = pattern.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'%');
-    if is_plain { Ok(pattern) } else { Err("cannot match a space, a % or text other than ASCII") }
+/// nginx matches the bytes of the decoded path. Here, each byte is one character, in the pattern as in the path.
+fn path_pattern(pattern: &str) -> String {
+    pattern.bytes().map(char::from).collect()
 }
 
 fn status(code: &str) -> Result<StatusCode, &'static str> {

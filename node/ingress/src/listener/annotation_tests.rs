@@ -168,7 +168,7 @@ async fn routes_like_ingress_nginx() {
     ];
     let cases = [
         ("a/index.html", "", "200 OK"),
-        ("a/%69ndex", "", "GET /%69ndex "),
+        ("a/%69ndex", "", "GET /index "),
         ("a/index<`?query=up{job=\"a\"}>%22", "", "GET /index%3C%60?query=up{job=\"a\"}>%22 HTTP/1.1\r\n"),
         ("b/index", "", "200 OK"),
         ("b/index/caf%C3%A9/%ff%", "", "403 F"),
@@ -250,7 +250,7 @@ async fn basic_auth_combines_with_other_guards() {
         ("a/file", &right, "200 OK|!authorization"),
         ("a/file", &wrong, "401 U"),
         ("a/%66ile", "", "401 U"),
-        ("a//file", "", "400 B"),
+        ("a//file", "", "401 U"),
         ("a/map", &right, "200 OK"),
         ("a/empty", &right, "503 S"),
         ("a/all", &right, "403 F"),

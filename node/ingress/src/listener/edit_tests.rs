@@ -1,6 +1,7 @@
 //! Tests snippets, Middlewares and the defaults of a class through the proxy.
 
 use api::net::middleware;
+use memchr::memmem;
 use serde_json::{Value, json};
 
 use super::{
@@ -20,6 +21,14 @@ async fn check_all(address: std::net::SocketAddr, cases: &[(&str, &str, &str)]) 
     }
 }
 
+async fn exchange(address: std::net::SocketAddr, request: &[u8]) -> Vec<u8> {
+    let mut stream = TcpStream::connect(address).await.expect("a connection");
+    tokio::io::AsyncWriteExt::write_all(&mut stream, request).await.expect("a write");
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await.expect("a response");
+    response
+}
+
 #[tokio::test]
 async fn snippets_change_headers() {
     let text = r#"more_set_headers "X-Frame-Options: DENY"; add_header X-Cache hit; proxy_set_header Accept-Encoding "";
@@ -30,6 +39,40 @@ async fn snippets_change_headers() {
     let cases = [
         ("a.test/b?c", sent, "x-frame-options: DENY|x-cache: hit|x-where: http://a.test/b?c|x-copy: 1|!gzip|!forged"),
         ("a.test/closed", "", " 403 |x-frame-options: DENY|!x-cache"),
+    ];
+    check_all(http, &cases).await;
+    let response = exchange(http, b"GET / HTTP/1.0\r\nhost: a.test\r\nx-from: caf\xe9\r\n\r\n").await;
+    assert!(memmem::find(&response, b"X-Copy: caf\xe9\r").is_some(), "{}", response.escape_ascii());
+}
+
+#[tokio::test]
+async fn snippet_patterns_match_decoded_bytes() {
+    let text = r#"location ~ "^/users/[^/]{1,8}/export$" { deny all; } location ~ ^/a[\s<%] { deny all; }
+        location "/café 1" { deny all; } location ~ ^/bytes/..$ { deny all; } rewrite ^/old/(.*) /new/$1 break;"#;
+    let (http, _) = start(&[with_snippet("a.test/", "configuration", text)], Value::Null).await;
+    let cases = [
+        ("a.test/users/a%20b%20c%20d/export", "", " 403 "),
+        ("a.test/users/a/export%0A", "", " 403 "),
+        ("a.test/users/a%2Fb/export", "", " 400 "),
+        ("a.test/a%20", "", " 403 "),
+        ("a.test/a%3c", "", " 403 "),
+        ("a.test/a%25", "", " 403 "),
+        ("a.test/a%21", "", "from web"),
+        ("a.test/caf%C3%A9%201", "", " 403 "),
+        ("a.test/bytes/%C3%A9", "", " 403 "),
+        ("a.test/old/%7C%7B%5C%5E%ff%20%25%3F", "", "GET /new/%7C%7B%5C%5E%FF%20%25%3F "),
+    ];
+    check_all(http, &cases).await;
+}
+
+#[tokio::test]
+async fn rewrite_stays_below_its_target() {
+    let (http, _) = start(&[ingress("a.test/files(.*)", "rewrite-target=/bucket/public/$1")], Value::Null).await;
+    let cases = [
+        ("a.test/files/../private", "", " 404 "),
+        ("a.test/files../private", "", " 400 "),
+        ("a.test/files%2e%2e;/private", "", " 400 "),
+        ("a.test/x/../filesa%2Fb", "", "GET /bucket/public/a%2Fb "),
     ];
     check_all(http, &cases).await;
 }
@@ -44,7 +87,8 @@ async fn server_snippet_guards_every_ingress_of_its_host() {
     let cases = [
         ("a.test/api/metrics", "", " 403 "),
         ("a.test/api//%4detrics", "", " 403 "),
-        ("a.test/api/x/../metrics", "", " 400 "),
+        ("a.test/api/x/../metrics", "", " 403 "),
+        ("a.test/api/;x/metrics", "", " 400 "),
         ("a.test/api/other", "", "from web"),
         ("b.test/api/metrics", "", "from web"),
         ("a.test:8080/.well-known/caldav", "", " 301 |location: http://a.test:8080/dav"),
@@ -65,7 +109,7 @@ async fn rewritten_path_meets_the_guards_of_its_route() {
         ("a.test/go/admin", "", " 403 "),
         ("a.test/go/old", "", " 302 "),
         ("a.test/find/secret", "", " 403 "),
-        ("a.test/find/a&b=%0d%0a?c", "", "GET /search?q=a%26b=%0D%0A&c "),
+        ("a.test/find/a&b=%0d%20?c", "", "GET /search?q=a%26b=%0D%20&c "),
         ("a.test/old/b.test?a", "", " 302 |location: http://a.test//b.test\r"),
     ];
     check_all(http, &cases).await;
@@ -77,6 +121,10 @@ async fn middlewares_apply_in_order() {
         "https": {"redirectScheme": {"scheme": "https", "permanent": true}},
         "move": {"redirectRegex": {"regex": "^http://move.test/(.*)", "replacement": "http://new.test/${1}"}},
         "strip": {"stripPrefix": {"prefixes": ["/api"]}},
+        "cafe": {"stripPrefix": {"prefixes": ["/caf\u{e9} 1"]}},
+        "zip": {"compress": {"minResponseBodyBytes": 10}},
+        "tls": {"headers": {"customRequestHeaders": {"X-Forwarded-Proto": "https"}, "stsSeconds": 1,
+            "sslProxyHeaders": {"X-Forwarded-Proto": "https"}}},
         "add": {"addPrefix": {"prefix": "/v1"}},
         "outer": {"headers": {"customResponseHeaders": {"x-from": "outer"}, "customRequestHeaders": {"x-to": "outer"}}},
         "inner": {"headers": {"customResponseHeaders": {"x-from": "inner"}, "customRequestHeaders": {"x-to": "inner"},
@@ -100,6 +148,10 @@ async fn middlewares_apply_in_order() {
         "move",
         "strip",
         "strip,add",
+        "strip,cafe",
+        "zip",
+        "tls,https",
+        "https,tls",
         "both",
         "local",
         "local,lan",
@@ -112,6 +164,8 @@ async fn middlewares_apply_in_order() {
     let (http, _) = start_with(&names.map(with), json!({"users": {"users": "ann:{PLAIN}a"}}), &middlewares).await;
     let cases = [
         ("https.test/a?b", "", " 301 |location: https://https.test/a?b"),
+        ("tls-https.test/", "", "from web|strict-transport-security: max-age=1"),
+        ("https-tls.test/", "", " 301 "),
         ("move.test/a?b", "", " 302 |location: http://new.test/a?b"),
         (
             "strip-add.test/api/a%2Fb?c",
@@ -119,7 +173,8 @@ async fn middlewares_apply_in_order() {
             "GET /v1/a%2Fb?c |x-forwarded-prefix: /api|!forged",
         ),
         ("strip-add.test//%61pi/x/../a", "", "GET /v1/a "),
-        ("strip-add.test/api../secret", "", "GET /v1/secret "),
+        ("strip-add.test/api../secret", "", " 400 "),
+        ("strip-cafe.test/api/caf%C3%A9%201/a%20b", "", "GET /a%20b |prefix: /api\r|prefix: /caf\u{e9} 1\r"),
         ("strip.test/api../secret", "", " 400 "),
         ("both.test/", "", "x-from: outer|x-to: inner|x-frame-options: DENY|!strict-transport"),
         ("local.test/", "", "from web"),
@@ -130,9 +185,16 @@ async fn middlewares_apply_in_order() {
         ("slow.test/", "", " 429 "),
         ("sso.test/a", "x-user: root", "GET /a |!root"),
         ("nosso.test/a", "", " 418 |GET /deny |x-forwarded-uri: /a"),
+        ("nosso.test//./%61?b", "", "x-forwarded-uri: /a?b|x-original-url: http://nosso.test/a?b"),
+        ("zip.test/", "accept-encoding: br", "from web|vary: accept-encoding|!content-encoding"),
         ("missing.test/", "", " 500 "),
     ];
     check_all(http, &cases).await;
+
+    let response = exchange(http, b"GET / HTTP/1.0\r\nhost: zip.test\r\naccept-encoding: zstd\r\n\r\n").await;
+    let (head, body) = response.split_at(memmem::find(&response, b"\r\n\r\n").expect("a head") + 4);
+    assert!(memmem::find(head, b"Content-Encoding: zstd").is_some());
+    assert!(zstd::decode_all(body).expect("zstd").starts_with(b"from web: GET / "));
 }
 
 #[tokio::test]
@@ -166,10 +228,8 @@ async fn nginx_class_redirects_hosts_with_tls() {
 #[tokio::test]
 async fn backend_gets_names_as_written_and_a_loop_ends() {
     let (http, _) = start(&[ingress("a.test/", "")], Value::Null).await;
-    let mut stream = TcpStream::connect(http).await.expect("a connection");
-    let (request, mut response) = ("GET / HTTP/1.0\r\nHost: a.test\r\nSOAPAction: a\r\n\r\n", String::new());
-    tokio::io::AsyncWriteExt::write_all(&mut stream, request.as_bytes()).await.expect("a write");
-    stream.read_to_string(&mut response).await.expect("a response");
+    let response = exchange(http, b"GET / HTTP/1.0\r\nHost: a.test\r\nSOAPAction: a\r\n\r\n").await;
+    let response = String::from_utf8_lossy(&response);
     assert!(response.contains("SOAPAction: a") && response.contains("X-Forwarded-For: "), "{response}");
 
     let hops = |count: usize| format!("cdn-loop: other{}", ", minik8s".repeat(count));

@@ -1,16 +1,16 @@
 //! Combines a rule's client certificate check, allowlist, basic authentication and `auth-url` into one decision.
 
-use std::{mem, net::IpAddr, pin::pin, time::Duration};
+use std::{borrow::Cow, mem, net::IpAddr, pin::pin, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use rustls::pki_types::UnixTime;
 
 use super::{
-    Downstream, Forwarding,
+    Downstream,
     external_auth::{self, Verdict},
-    headers::{add_hop, remove, remove_hop_by_hop, remove_spellings},
-    with_timeout,
+    forwarding::{Forwarding, with_timeout},
+    headers::{add_hop, is_certificate_header, remove, remove_hop_by_hop, remove_spellings},
 };
 use crate::{
     access::basic_auth::credentials,
@@ -18,6 +18,7 @@ use crate::{
     routing::{
         edits::{Editor, HeaderChanges, Outcome, RequestEdits, Variables},
         filters::RequestContext,
+        path_forms::{paths_to_authorize, with_path},
         table::{AuthBackend, ExternalAuth, Route, Rule, normalize_host, pick_backend},
     },
     upstream::{
@@ -59,9 +60,7 @@ impl Grant {
 
     fn set_certificate_headers(&self, request: &mut HeaderMap) {
         if !self.certificate_headers.is_empty() {
-            remove(request, |name| {
-                name.as_str().split(|it: char| !it.is_ascii_alphanumeric()).take(2).eq(["ssl", "client"])
-            });
+            remove(request, is_certificate_header);
             request.extend(self.certificate_headers.clone());
         }
     }
@@ -105,7 +104,7 @@ impl Forwarding<'_> {
             }
         }
         let Some(config) = &rule.external_auth else { return Ok(Decision::Allowed(grant)) };
-        let mut response = self.check_auth(config, context, client, &grant).await?;
+        let mut response = self.check_each_reading(config, context, client, &grant).await?;
         match external_auth::verdict(&config.auth, context, response.status(), response.headers()) {
             Verdict::Allowed(cookies) => Ok(Decision::Allowed(Box::new(Grant {
                 auth_headers: response.into_parts().0.headers,
@@ -124,6 +123,30 @@ impl Forwarding<'_> {
             }),
             Verdict::Unexpected => Err(ProxyError::AuthBadStatus),
         }
+    }
+
+    /// Asks the auth server about each reading of the path. Returns the first denial, or else the first response.
+    async fn check_each_reading(
+        &self,
+        auth_config: &ExternalAuth,
+        context: &RequestContext<'_>,
+        client: IpAddr,
+        grant: &Grant,
+    ) -> Result<Response<ResponseBody>, ProxyError> {
+        let mut first = None;
+        for path in paths_to_authorize(context.parts.uri.path())? {
+            let mut parts = Cow::Borrowed(context.parts);
+            if path != parts.uri.path() {
+                parts.to_mut().uri = with_path(&context.parts.uri, &path)?;
+            }
+            let context = RequestContext { parts: &parts, ..*context };
+            let response = self.check_auth(auth_config, &context, client, grant).await?;
+            if !response.status().is_success() {
+                return Ok(response);
+            }
+            first.get_or_insert(response);
+        }
+        first.ok_or(ProxyError::AuthUnreachable)
     }
 
     async fn check_auth(

@@ -8,6 +8,7 @@ use crate::{
     routing::{
         edits::{Editor, Outcome},
         filters::RequestContext,
+        path_forms::NormalPath,
         table::Route,
     },
 };
@@ -20,7 +21,7 @@ pub fn follow<'r>(
     editor: &mut Editor<'r>,
     route: &mut &'r Route,
     context: &RequestContext<'_>,
-    find: impl Fn(&Parts) -> Result<&'r Route, ProxyError>,
+    find: impl Fn(&mut Parts, &NormalPath) -> Result<&'r Route, ProxyError>,
 ) -> Result<Option<Response<Bytes>>, ProxyError> {
     for _ in 0..MAX_REROUTES {
         match editor.run(&route.rule, context)? {
@@ -29,7 +30,10 @@ pub fn follow<'r>(
             Outcome::Reroute => {
                 let mut parts = context.parts.clone();
                 parts.uri = editor.uri()?.unwrap_or(parts.uri);
-                *route = find(&parts)?;
+                let path = NormalPath::new(&mut parts.uri)?;
+                *route = find(&mut parts, &path)?;
+                // Routing may have sanitized it.
+                editor.set_path(parts.uri.path())?;
             }
         }
     }

@@ -34,6 +34,8 @@ pub fn subrequest(auth: &Auth, context: &RequestContext<'_>) -> Option<Parts> {
     if let Some(names) = auth.forward.as_ref().map(|it| &it.request_headers).filter(|names| !names.is_empty()) {
         remove(&mut request.headers, |name| !names.contains(name) && !is_set_by_proxy(name));
     }
+    // With this header, ingress-nginx tells an auth server who asks.
+    remove_spellings(&mut request.headers, "x-sent-from");
     if let Some(host) = &auth.url.host {
         request.headers.insert(header::HOST, host.clone());
     }
@@ -143,8 +145,9 @@ mod tests {
 
     fn with_context<T>(host: &str, test: impl FnOnce(&RequestContext<'_>) -> T) -> T {
         let (mut parts, ()) = Request::post("/a?b=$host&c").body(()).expect("a request").into_parts();
-        parts.headers =
-            headers("cookie: s=1, content-length: 5, x-original-url: https://public.org/, x_original_uri: /");
+        parts.headers = headers(
+            "cookie: s=1, content-length: 5, x-original-url: https://public.org/, x_original_uri: /, x-sent-from: a",
+        );
         test(&RequestContext {
             parts: &parts,
             host,

@@ -11,16 +11,23 @@ use crate::{error::ProxyError, routing::table::split_port};
 /// The headers that the proxy sets.
 const FORWARDING_HEADERS: [&str; 5] =
     ["x-forwarded-for", "x-forwarded-host", "x-forwarded-port", "x-forwarded-proto", "x-real-ip"];
-/// The headers that backends trust just as much, and that the proxy only removes. CGI turns `Proxy` into the variable
-/// `HTTP_PROXY`.
-const OTHER_FORWARDING_HEADERS: [&str; 7] = [
+/// The headers that backends trust just as much, because Traefik, ingress-nginx or another proxy sets or removes them.
+/// This proxy only removes them. CGI turns `Proxy` into the variable `HTTP_PROXY`.
+const OTHER_FORWARDING_HEADERS: [&str; 14] = [
     "forwarded",
     "proxy",
+    "x-forwarded-method",
     "x-forwarded-prefix",
     "x-forwarded-protocol",
     "x-forwarded-scheme",
     "x-forwarded-server",
     "x-forwarded-ssl",
+    "x-forwarded-tls-client-cert",
+    "x-forwarded-tls-client-cert-info",
+    "x-forwarded-uri",
+    "x-original-forwarded-for",
+    "x-original-forwarded-host",
+    "x-scheme",
 ];
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
@@ -49,6 +56,12 @@ pub(super) fn is_hop_by_hop(name: &HeaderName) -> bool {
 fn is_forwarding_header(name: &HeaderName) -> bool {
     OTHER_FORWARDING_HEADERS.iter().any(|other| is_spelling_of(name, other))
         || FORWARDING_HEADERS.iter().any(|own| is_spelling_of(name, own) && name.as_str() != *own)
+}
+
+/// Returns whether this is one of the headers in which ingress-nginx describes a client certificate.
+pub(super) fn is_certificate_header(name: &HeaderName) -> bool {
+    let name = name.as_str();
+    name.starts_with("ssl") && name.split(|it: char| !it.is_ascii_alphanumeric()).take(2).eq(["ssl", "client"])
 }
 
 /// Returns whether a backend may read two header names as the same. CGI turns `-` into `_`, and some servers do so with
@@ -98,8 +111,11 @@ pub(super) fn set_forwarding_headers(headers: &mut HeaderMap, host: HeaderValue,
             headers.insert(header::COOKIE, joined);
         }
     }
-    // Backends trust these headers, so discard incoming ones.
-    remove(headers, is_forwarding_header);
+    // Backends trust these headers, so discard incoming ones. Only a trusted proxy, which may have terminated TLS,
+    // can describe the client's certificate.
+    remove(headers, |name| {
+        is_forwarding_header(name) || is_certificate_header(name) && !original_client.is_behind_proxy
+    });
     let (scheme, port) = if original_client.is_secure { ("https", "443") } else { ("http", "80") };
     let host_port = host.to_str().ok().and_then(|host| split_port(host).1);
     headers.insert(FORWARDED_PORT, host_port.map_or(HeaderValue::from_static(port), HeaderValue::from));
@@ -131,6 +147,11 @@ pub fn remove_spellings(headers: &mut HeaderMap, name: &str) {
     remove(headers, |other| is_spelling_of(other, name));
 }
 
+/// Removes the headers that a backend may read as this one, but not this one.
+pub fn remove_other_spellings(headers: &mut HeaderMap, name: &HeaderName) {
+    remove(headers, |other| other != name && is_spelling_of(other, name.as_str()));
+}
+
 /// Returns how often a request has passed an ingress of minik8s.
 pub(super) fn hops(headers: &HeaderMap) -> Result<usize, ProxyError> {
     let entries = headers.get_all(LOOP).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
@@ -158,6 +179,8 @@ mod tests {
             ("te: trailers, transfer-encoding: chunked, x-real-ip: 1.1.1.1", "te: trailers"),
             ("x-forwarded-for: 1.1.1.1, x-forwarded-proto: http", ""),
             ("x_forwarded_prefix: /a, x-forwarded_for: 1.1.1.1, x.real.ip: 1.1.1.1, x_other: 1", "x_other: 1"),
+            ("x-forwarded-tls-client-cert: a, x_forwarded_tls_client_cert_info: a, ssl_client-verify: SUCCESS", ""),
+            ("x-forwarded-uri: /, x-forwarded-method: GET, x_scheme: https, x-original-forwarded-for: 1.1.1.1", ""),
             ("cookie: a=1, cookie: b=2", "cookie: a=1; b=2"),
             ("connection: upgrade, upgrade: websocket", "connection: upgrade, upgrade: websocket"),
             ("connection: upgrade, upgrade: x, upgrade: H2C, http2-settings: A", "http2-settings: A"),

@@ -9,15 +9,19 @@ use std::{net::IpAddr, ptr, sync::Arc};
 use api::validation::regex::Budget;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Uri, header, request::Parts};
+use percent_encoding::percent_encode;
 use regex::Regex;
-use shared::ingress::edits::{Block, Edits, PatternId, RewriteFlag, Step, Template};
+use shared::ingress::{
+    compress::Compress,
+    edits::{Block, Edits, PatternId, RewriteFlag, Step, Template},
+};
 
 pub use self::variables::{HeaderChanges, Variables};
 use crate::{
     error::ProxyError,
     routing::{
         filters::{CompactFilters, RequestContext},
-        path_forms::{canonical, normal_forms, sanitized},
+        path_forms::{INVALID_IN_URL, Spelling, capture_groups, escaped, normal_bytes, refuse_traversal, sanitized},
         patterns::Patterns,
         table::{Path, Rule},
     },
@@ -75,6 +79,13 @@ impl CompiledEdits {
         CompiledEdits { edits: Edits { blocks: vec![block], patterns: Vec::new() }, patterns: Vec::new() }
     }
 
+    /// Returns whether a location that can deny or divert requests matches one normal form, but not the other.
+    pub fn restricts_only(&self, path: &[u8], other: &[u8]) -> bool {
+        let blocks = self.edits.blocks.iter().filter(|block| !block.access.is_empty() || !block.steps.is_empty());
+        let mut locations = blocks.filter_map(|block| Some(self.pattern(block.location?)));
+        locations.any(|it| groups(it, path).is_some() && groups(it, other).is_none())
+    }
+
     fn pattern(&self, id: PatternId) -> &Regex {
         &self.patterns[id.0]
     }
@@ -90,7 +101,7 @@ impl<'r> Editor<'r> {
     /// Checks the client's address and runs the steps, for one route.
     pub fn run(&mut self, rule: &'r Rule, context: &RequestContext<'_>) -> Result<Outcome, ProxyError> {
         self.blocks.clear();
-        let path = canonical(&self.variables.path);
+        let path = normal_bytes(&self.variables.path);
         for edits in &rule.edits {
             match self.run_blocks(edits, &path, context)? {
                 Outcome::Forward => {}
@@ -103,7 +114,7 @@ impl<'r> Editor<'r> {
     fn run_blocks(
         &mut self,
         edits: &'r CompiledEdits,
-        path: &str,
+        path: &[u8],
         context: &RequestContext<'_>,
     ) -> Result<Outcome, ProxyError> {
         // The response of a location has the headers of the snippet around it.
@@ -150,43 +161,48 @@ impl<'r> Editor<'r> {
                     return respond(*status, text, context);
                 }
                 Step::Rewrite { pattern, to, flag } => {
-                    let Some(groups) = groups(edits.pattern(*pattern), &canonical(&self.variables.path)) else {
+                    let Some(groups) = groups(edits.pattern(*pattern), &normal_bytes(&self.variables.path)) else {
                         continue;
                     };
                     self.rewrite(to, &groups, context)?;
+                    if !matches!(flag, RewriteFlag::Redirect(_)) {
+                        self.set_path(&self.variables.path.clone())?;
+                    }
                     self.is_final = *flag == RewriteFlag::Break;
                     match flag {
                         RewriteFlag::Continue => outcome = Outcome::Reroute,
                         RewriteFlag::Last => return Ok(Outcome::Reroute),
                         RewriteFlag::Break => return Ok(Outcome::Forward),
-                        RewriteFlag::Redirect(status) => return respond(*status, self.variables.target(), context),
+                        RewriteFlag::Redirect(status) => {
+                            return respond(*status, self.variables.target().into(), context);
+                        }
                     }
                 }
                 Step::RedirectToHttps { .. } if context.is_secure => {}
                 Step::RedirectToHttps { port, is_permanent } => {
                     let url = context.https_origin(*port) + &self.variables.target();
-                    return respond(redirect_status(*is_permanent, context), url, context);
+                    return respond(redirect_status(*is_permanent, context), url.into(), context);
                 }
                 Step::RedirectUrl { pattern, to, is_permanent } => {
                     let query = &self.variables.target()[self.variables.path.len()..];
                     let old = format!("{}://{}{path}{query}", context.scheme(), context.host);
                     let new = edits.pattern(*pattern).replacen(&old, MAX_REPLACEMENTS, to);
                     if new != old {
-                        return respond(redirect_status(*is_permanent, context), new.into_owned(), context);
+                        return respond(redirect_status(*is_permanent, context), new.into_owned().into(), context);
                     }
                 }
                 Step::ReplacePath { pattern, to } if edits.pattern(*pattern).is_match(path) => {
                     let new = edits.pattern(*pattern).replacen(path, MAX_REPLACEMENTS, to).into_owned();
                     self.path_headers.push((REPLACED_PATH, path.clone()));
-                    self.set_path(new)?;
+                    self.set_path(&new)?;
                 }
                 Step::ReplacePath { .. } => {}
                 Step::StripPrefix(pattern) => {
-                    let Some(prefix) = edits.pattern(*pattern).find(path).filter(|it| !it.is_empty()) else { continue };
-                    self.path_headers.push((FORWARDED_PREFIX, prefix.as_str().to_owned()));
-                    self.set_path(path[prefix.end()..].to_owned())?;
+                    let Some((prefix, rest)) = split_prefix(edits.pattern(*pattern), path) else { continue };
+                    self.path_headers.push((FORWARDED_PREFIX, prefix));
+                    self.set_path(rest)?;
                 }
-                Step::AddPrefix(prefix) => self.set_path(format!("{prefix}{path}"))?,
+                Step::AddPrefix(prefix) => self.set_path(&format!("{prefix}{path}"))?,
             }
         }
         Ok(outcome)
@@ -194,24 +210,26 @@ impl<'r> Editor<'r> {
 
     /// The old query follows the new one, unless the template ends with `?`.
     fn rewrite(&mut self, to: &Template, groups: &[String], context: &RequestContext<'_>) -> Result<(), ProxyError> {
-        let text = self.variables.expand(to, groups, context)?;
+        let text = percent_encode(&self.variables.expand(to, groups, context)?, INVALID_IN_URL).to_string();
         let old_query = if to.ends_with('?') { "" } else { &self.variables.query };
         let text = text.strip_suffix('?').unwrap_or(&text);
         let (path, query) = text.split_once('?').unwrap_or((text, ""));
         let separator = if query.is_empty() || old_query.is_empty() { "" } else { "&" };
         self.variables.query = format!("{query}{separator}{old_query}");
-        (self.variables.path, self.is_rewritten) = (path.to_owned(), true);
+        self.variables.path = path.to_owned();
         Ok(())
     }
 
-    fn set_path(&mut self, path: String) -> Result<(), ProxyError> {
+    pub fn set_path(&mut self, path: &str) -> Result<(), ProxyError> {
         // Each step may multiply the length.
         if path.len() > usize::from(u16::MAX) {
             return Err(ProxyError::InvalidRewrite);
         }
-        self.variables.path = if path.starts_with('/') { path } else { format!("/{path}") };
+        let slash = if path.starts_with('/') { "" } else { "/" };
+        self.variables.path = format!("{slash}{}", percent_encode(path.as_bytes(), INVALID_IN_URL));
         self.is_rewritten = true;
-        Ok(())
+        // The next step would resolve a `..`.
+        refuse_traversal(&self.variables.path)
     }
 
     /// Returns the new path and query, if a step has changed them.
@@ -219,11 +237,15 @@ impl<'r> Editor<'r> {
         if !self.is_rewritten {
             return Ok(None);
         }
-        // The backend would leave the prefix that the step has chosen.
-        normal_forms(&self.variables.path).ok_or(ProxyError::NonCanonicalPath)?;
-        let target = self.variables.target();
-        let target = if target.starts_with('/') { target } else { format!("/{target}") };
-        target.parse().map(Some).map_err(|_| ProxyError::InvalidRewrite)
+        let uri: Uri = self.variables.target().parse().map_err(|_| ProxyError::InvalidRewrite)?;
+        // A `?` or `#` may have ended the path early.
+        refuse_traversal(uri.path())?;
+        Ok(Some(uri))
+    }
+
+    /// Returns the settings of the route's `compress` Middleware.
+    pub fn compress(&self) -> Option<&'r Arc<Compress>> {
+        self.blocks.iter().find_map(|block| block.compress.as_ref())
     }
 
     /// Makes the response of the auth server available to the header changes.
@@ -234,7 +256,7 @@ impl<'r> Editor<'r> {
     pub fn request_edits(&mut self, context: &RequestContext<'_>) -> Result<RequestEdits, ProxyError> {
         let mut changes = HeaderChanges::default();
         for (name, text) in &self.path_headers {
-            changes.set(name.clone(), header_value(text)?);
+            changes.add(name.clone(), header_value(text.as_bytes())?);
         }
         changes.extend(
             by_specificity(&self.blocks).flat_map(|block| &block.request_headers),
@@ -267,6 +289,9 @@ impl RequestEdits {
         if let Some(uri) = self.uri.filter(|_| self.is_final) {
             parts.uri = uri;
         }
+        if filters.iter().any(|filters| filters.rewrites_path()) {
+            refuse_traversal(parts.uri.path())?;
+        }
         self.changes.apply_to_request(&mut parts.headers);
         Ok(())
     }
@@ -278,10 +303,27 @@ fn by_specificity<'r>(blocks: &[&'r Block]) -> impl Iterator<Item = &'r Block> {
     with_location(false).chain(with_location(true).rev())
 }
 
-fn groups(pattern: &Regex, path: &str) -> Option<Vec<String>> {
-    let captures = pattern.captures(path)?;
-    // Only `$1` to `$9` exist.
-    Some(captures.iter().take(10).map(|group| group.map_or("", |it| it.as_str()).to_owned()).collect())
+/// Matches a snippet's pattern against a normal form. Returns the groups with escapes.
+///
+/// nginx matches bytes, so each byte becomes one character, as it has in the pattern.
+fn groups(pattern: &Regex, path: &[u8]) -> Option<Vec<String>> {
+    let text: String = path.iter().copied().map(char::from).collect();
+    let find = |text: &str| {
+        capture_groups(pattern, text, |range| escaped(&Vec::from_iter(text[range].chars().map(|it| it as u8))))
+    };
+    // In nginx, `$` also matches before a final line feed.
+    find(&text).or_else(|| find(text.strip_suffix('\n')?))
+}
+
+/// Returns the decoded prefix that a pattern matches, and the rest of the path with its escapes.
+fn split_prefix<'p>(pattern: &Regex, path: &'p str) -> Option<(String, &'p str)> {
+    let spelling = Spelling::new(path);
+    let find = |text| pattern.find(text).filter(|prefix| !prefix.is_empty());
+    match find(&spelling.normal) {
+        Some(prefix) => Some((prefix.as_str().to_owned(), spelling.rest(prefix.end()))),
+        // The prefix may itself be written with escapes.
+        None => find(path).map(|prefix| (prefix.as_str().to_owned(), &path[prefix.end()..])),
+    }
 }
 
 /// As in Traefik, a method other than GET and HEAD stays the same.
@@ -295,13 +337,14 @@ fn redirect_status(is_permanent: bool, context: &RequestContext<'_>) -> StatusCo
 }
 
 /// The text is the target of a redirect, or else the body.
-fn respond(status: StatusCode, text: String, context: &RequestContext<'_>) -> Result<Outcome, ProxyError> {
+fn respond(status: StatusCode, text: Vec<u8>, context: &RequestContext<'_>) -> Result<Outcome, ProxyError> {
     let mut response = Response::new(Bytes::new());
     *response.status_mut() = status;
     if matches!(status.as_u16(), 301..=303 | 307 | 308) {
         // Without the host, a path that starts with `//` would name one.
-        let url = if text.starts_with('/') { format!("{}://{}{text}", context.scheme(), context.host) } else { text };
-        response.headers_mut().insert(header::LOCATION, header_value(&url)?);
+        let origin =
+            if text.starts_with(b"/") { format!("{}://{}", context.scheme(), context.host) } else { String::new() };
+        response.headers_mut().insert(header::LOCATION, header_value(&[origin.as_bytes(), &text].concat())?);
     } else if !text.is_empty() {
         // The text may repeat the request, so a browser must not read it as HTML.
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
@@ -310,6 +353,6 @@ fn respond(status: StatusCode, text: String, context: &RequestContext<'_>) -> Re
     Ok(Outcome::Respond(response))
 }
 
-fn header_value(text: &str) -> Result<HeaderValue, ProxyError> {
-    text.parse().map_err(|_| ProxyError::InvalidRewrite)
+fn header_value(text: &[u8]) -> Result<HeaderValue, ProxyError> {
+    HeaderValue::from_bytes(text).map_err(|_| ProxyError::InvalidRewrite)
 }

@@ -9,9 +9,12 @@ use http::{
 use regex::Regex;
 use serde_json::Value;
 
-use crate::routing::{
-    path_forms::{decoded, with_required_escapes, without_required_escapes},
-    table::{Path, Target, normalize_host},
+use crate::{
+    proxy::headers::remove_other_spellings,
+    routing::{
+        path_forms::Spelling,
+        table::{Path, Target, normalize_host},
+    },
 };
 
 /// Expanding a rewrite stops at this length, which no valid URI exceeds. Each `$1` can repeat the whole path of a
@@ -228,9 +231,16 @@ impl Filters {
         self.redirect.as_ref()?.response(context)
     }
 
+    pub fn rewrites_path(&self) -> bool {
+        self.path.is_some()
+    }
+
     /// Applies the request filters; the host must be in the headers. Returns false if the rewritten path is invalid.
     /// The request must then fail, since the rewrite may exist to hide the original path.
     pub fn apply_to_request(&self, parts: &mut Parts, matched: &Path) -> bool {
+        for name in self.request.set.iter().map(|(name, _)| name).chain(&self.request.remove) {
+            remove_other_spellings(&mut parts.headers, name);
+        }
         self.request.apply(&mut parts.headers);
         if let Some(host) = &self.host {
             parts.headers.insert(header::HOST, host.clone());
@@ -300,11 +310,14 @@ impl NewPath {
     }
 
     fn rewrite(&self, path: &str, matched: &Path) -> String {
-        let new_path = match (self, matched.rest(path)) {
-            (NewPath::Full(new_path), _) => new_path.clone(),
-            (NewPath::Prefix(prefix), Some(rest)) => format!("{}{rest}", prefix.trim_end_matches('/')),
-            (NewPath::Prefix(_), None) => path.to_owned(),
-            (NewPath::Template(new), _) => match matched {
+        let new_path = match self {
+            NewPath::Full(new_path) => new_path.clone(),
+            NewPath::Prefix(prefix) => {
+                let spelling = Spelling::new(path);
+                let Some(rest) = matched.rest(&spelling.normal) else { return path.to_owned() };
+                format!("{}{}", prefix.trim_end_matches('/'), spelling.rest(spelling.normal.len() - rest.len()))
+            }
+            NewPath::Template(new) => match matched {
                 Path::Pattern(pattern) => expand_captures(pattern, path, new),
                 Path::Exact(_) | Path::Prefix(_) | Path::StringPrefix(_) | Path::Method(_) => new.clone(),
             },
@@ -314,25 +327,28 @@ impl NewPath {
 }
 
 fn expand_captures(pattern: &Regex, path: &str, new: &str) -> String {
-    let plain = decoded(path);
-    let unescaped = without_required_escapes(plain.as_deref().unwrap_or(path));
-    let mut forms = [Some(path), plain.as_deref(), unescaped.as_deref()].into_iter().flatten();
-    let Some(groups) = forms.find_map(|form| pattern.captures(form)) else {
-        return path.to_owned();
-    };
+    let Some(groups) = Spelling::new(path).groups(pattern) else { return path.to_owned() };
     let mut parts = new.split('$');
     let mut out = parts.next().unwrap_or_default().to_owned();
+    let mut is_in_query = out.contains('?');
     for part in parts {
         if out.len() > MAX_PATH_BYTES {
             break;
         }
-        let number = part.get(..1).and_then(|digit| digit.parse().ok());
-        match number {
-            Some(number) => out.extend([groups.get(number).map_or("", |group| group.as_str()), &part[1..]]),
+        let number: Option<usize> = part.get(..1).and_then(|digit| digit.parse().ok());
+        match number.map(|number| groups.get(number).map_or("", String::as_str)) {
+            Some(group) if is_in_query => out.extend([escaped_for_query(group).as_str(), &part[1..]]),
+            Some(group) => out.extend([group, &part[1..]]),
             None => out.extend(["$", part]),
         }
+        is_in_query |= part.contains('?');
     }
-    if unescaped.is_some() { with_required_escapes(&out) } else { out }
+    out
+}
+
+/// A part of a path must not add parameters to a query.
+pub(super) fn escaped_for_query(text: &str) -> String {
+    text.replace('&', "%26").replace('+', "%2B")
 }
 
 impl Redirect {
@@ -493,6 +509,7 @@ mod tests {
             (prefix("/"), "/a?b", "/?b"),
             (prefix("/"), "/a/c", "/c"),
             (prefix("/x"), "/a", "/x"),
+            (prefix("/x"), "/%61/b%2Fc//d", "/x/b%2Fc//d"),
             (rewrite("ReplaceFullPath", "replaceFullPath", "/one"), "/a/c?d=/", "/one?d=/"),
         ] {
             let mut parts = request(path, &[("host", "a.org")]);
@@ -507,6 +524,7 @@ mod tests {
             ("/some(/|$)(.*)", "/$2", "/some", "/"),
             ("/some(/|$)(.*)", "/x/$2y$z$9", "/some/a", "/x/ay$z"),
             ("/a", "/new", "/a/b", "/new"),
+            ("/a/(.*)", "/$1?p=$1", "/a/b&c%2F", "/b&c%2F?p=b%26c%2F"),
         ] {
             let mut parts = request(path, &[]);
             let pattern = Path::Pattern(Regex::new(&format!("^{pattern}")).expect("a pattern").into());
@@ -515,7 +533,7 @@ mod tests {
         }
         let pair = |name: &str, value: &str| json!({"name": name, "value": value});
         let changes = json!({"set": [pair("X-Set", "new")], "add": [pair("x-add", "more")], "remove": ["X-Gone"]});
-        let mut parts = request("/", &[("x-set", "old"), ("x-add", "some"), ("x-gone", "y")]);
+        let mut parts = request("/", &[("x-set", "old"), ("x-add", "some"), ("x-gone", "y"), ("x_gone", "y")]);
         filters("RequestHeaderModifier", "requestHeaderModifier", changes)
             .apply_to_request(&mut parts, &Path::Exact("/".to_owned()));
         let values: Vec<_> = parts.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())).collect();

@@ -36,7 +36,6 @@ use crate::{
         annotations,
         edits::CompiledEdits,
         filters::Filters,
-        path_forms::{decoded, with_required_escapes},
         patterns::Patterns,
         table::{
             AuthBackend, Availability, Backend, ExternalAuth, Listener, Login, Path, Port, Route, RouteMatch,
@@ -335,11 +334,6 @@ impl<'i> IngressHost<'i> {
                 });
             }
         }
-        let unescaped = routes.iter().filter_map(|route| {
-            Some(PathRoute { matcher: without_escapes(&route.matcher)?, rule: Arc::clone(&route.rule), ..*route })
-        });
-        let unescaped = Vec::from_iter(unescaped);
-        routes.extend(unescaped);
         routes
     }
 
@@ -351,7 +345,7 @@ impl<'i> IngressHost<'i> {
         patterns: &mut Patterns,
     ) -> PathRoute<'i> {
         let text = spec.path.as_deref().unwrap_or_default();
-        let literal = || with_required_escapes(text);
+        let literal = || text.to_owned();
         let Served { namespace, settings, .. } = self.served;
         let mut compile = |pattern: String| patterns.compile(namespace, &pattern, settings.pattern_budget());
         let path = match pattern.map(&mut compile) {
@@ -360,7 +354,7 @@ impl<'i> IngressHost<'i> {
             // controller may match this path type by string prefix, wildcard or regex, so refuse every path that starts
             // with the literal prefix.
             None if spec.path_type == "ImplementationSpecific" && self.served.settings.is_refused() => {
-                Path::StringPrefix(with_required_escapes(literal_prefix(text)))
+                Path::StringPrefix(literal_prefix(text).to_owned())
             }
             // Traefik matches the type Prefix in this way too.
             None if (spec.path_type == "ImplementationSpecific" || settings.has_middlewares)
@@ -497,17 +491,6 @@ impl<'i> IngressHost<'i> {
     fn meter(self, service: &str) -> Meter {
         Meter::new("Ingress", Key::of(self.served.ingress), object::uid(self.served.ingress), service)
     }
-}
-
-/// Returns the match for the other spellings of a literal path that is itself written with escapes.
-fn without_escapes(matcher: &RouteMatch) -> Option<RouteMatch> {
-    let path = match &matcher.path {
-        Path::Exact(path) => Path::Exact(decoded(path)?),
-        Path::Prefix(path) => Path::Prefix(decoded(path)?),
-        Path::StringPrefix(path) => Path::StringPrefix(decoded(path)?),
-        Path::Pattern(_) | Path::Method(_) => return None,
-    };
-    Some(RouteMatch { path, ..matcher.clone() })
 }
 
 /// Returns whether an Ingress was written for ingress-nginx, which uses TLS only if `backend-protocol` says so.
@@ -671,12 +654,12 @@ mod tests {
         for (path, service) in [
             ("/admin/a%2Fb//c", Some("s1")),
             ("/a%20b/.well-known/%", Some("s0")),
-            ("//admin", None),
+            ("//admin", Some("s1")),
             ("/%61dmin/x", Some("s1")),
             ("/%61dmin%2fx", None),
-            ("/x/../admin", None),
+            ("/x/../admin", Some("s1")),
             ("/x/%2e%2E%2f./admin/", None),
-            ("/x/../admin//../secret", None),
+            ("/x/../admin//../secret", Some("s0")),
             ("/x/..;/admin", None),
             ("/admin;x", None),
             ("/;a%2fb/admin", None),

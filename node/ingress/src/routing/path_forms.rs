@@ -1,124 +1,261 @@
-//! Other spellings of a request's path. Pure.
+//! The normal form of a request's path, and the other ways in which backends read it. Pure.
+//!
+//! The normal form is that of nginx: all escapes are decoded, and empty segments, `.` and `..` are removed. Routes and
+//! rewrites match it. A backend gets the client's spelling where that is safe, because `%2F` and `//` are data to some.
 
-use std::{borrow::Cow, iter};
+mod readings;
 
-use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
+use std::{borrow::Cow, iter, ops::Range};
 
-/// The printable characters that a request's path has only as escapes.
-const REQUIRED_ESCAPES: [(&str, &str); 4] = [(" ", "%20"), ("<", "%3C"), (">", "%3E"), ("`", "%60")];
+use http::Uri;
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode, percent_encode_byte};
+use regex::Regex;
 
-/// Spells a literal path as requests do.
-pub fn with_required_escapes(path: &str) -> String {
-    REQUIRED_ESCAPES.iter().fold(path.to_owned(), |path, (character, escape)| path.replace(character, escape))
+pub use self::readings::{Delimiters, readings};
+use crate::error::ProxyError;
+
+/// The bytes that no part of a URL can have.
+pub const INVALID_IN_URL: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
+/// The bytes that nginx escapes in a path.
+const ESCAPED_IN_PATH: &AsciiSet =
+    &INVALID_IN_URL.add(b'#').add(b'%').add(b'?').add(b'\\').add(b'^').add(b'{').add(b'|').add(b'}');
+/// Stands for a byte that is not UTF-8, and has the same length.
+const SUBSTITUTE: char = '\u{1a}';
+
+/// A request's path in its normal form. It is empty, and allocates nothing, if the path has only one reading.
+#[derive(Default)]
+pub struct NormalPath(Option<Box<Forms>>);
+
+pub struct Forms {
+    pub bytes: Vec<u8>,
+    /// The bytes as routes match them.
+    pub text: String,
+    /// Whether the client's path ended with `.` or `..`. nginx resolves that to a trailing slash, and Traefik to none.
+    pub ended_with_dots: bool,
 }
 
-/// Undoes [`with_required_escapes`], for matching a pattern. Returns `None` if the path has no such escape.
-pub fn without_required_escapes(path: &str) -> Option<String> {
-    let has_any = path.contains('%') && REQUIRED_ESCAPES.iter().any(|(_, escape)| path.contains(escape));
-    let decode = |path: String, (character, escape): &(&str, &str)| path.replace(escape, character);
-    has_any.then(|| REQUIRED_ESCAPES.iter().fold(path.to_owned(), decode))
+/// A normal form whose parts can be copied in the client's spelling.
+pub struct Spelling<'p> {
+    path: &'p str,
+    pub normal: Cow<'p, str>,
+    /// For each byte of `normal`, its position in `path`. Empty if the two are equal.
+    offsets: Vec<usize>,
 }
 
-/// Decodes the escapes of characters that a URI can have, and that cannot change a path's structure. Puts the required
-/// escapes in upper case. Returns `None` if that changes nothing.
-pub fn decoded(path: &str) -> Option<String> {
-    let (start, rest) = path.split_once('%')?;
-    let mut plain = start.as_bytes().to_vec();
-    for chunk in rest.split('%') {
-        let is_plain =
-            |byte: &u8| byte.is_ascii_alphanumeric() || !byte.is_ascii() || b"-._~!$&'()*+,=:@\"[]^{|}".contains(byte);
-        match escaped_byte(chunk) {
-            Some(byte) if is_plain(&byte) => plain.extend(iter::once(byte).chain(chunk[2..].bytes())),
-            Some(byte @ (b'<' | b'>')) => plain.extend(format!("%{byte:02X}{}", &chunk[2..]).bytes()),
-            Some(_) => plain.extend("%".bytes().chain(chunk.bytes())),
-            // A stray `%` must not form an escape with the decoded bytes after it.
-            None => plain.extend("%25".bytes().chain(chunk.bytes())),
+/// A byte of a decoded path.
+#[derive(Clone, Copy)]
+struct Decoded {
+    byte: u8,
+    /// Its position in the path.
+    offset: usize,
+    was_escaped: bool,
+}
+
+impl NormalPath {
+    /// Computes the normal form, and resolves `..` in `uri`, so that no backend does that in its own way.
+    pub fn new(uri: &mut Uri) -> Result<NormalPath, ProxyError> {
+        let path = uri.path();
+        if is_plain(path) {
+            return Ok(NormalPath(None));
         }
+        let plain = Cow::from(percent_decode_str(path));
+        if plain.contains(&0) {
+            return Err(ProxyError::NulInPath);
+        }
+        let bytes = without_dot_segments(&plain, |byte| byte).ok_or(ProxyError::PathTraversal)?;
+        let is_spelling_of = |segment: &str, name: &str| percent_decode_str(segment).eq(name.bytes());
+        let last = path.rsplit('/').next().unwrap_or_default();
+        let ended_with_dots = is_spelling_of(last, ".") || is_spelling_of(last, "..");
+        if ended_with_dots || path.split('/').any(|segment| is_spelling_of(segment, "..")) {
+            let clean = sanitized(path);
+            // They differ if `..` follows a segment with `%2F`.
+            if normal_bytes(&clean) != bytes {
+                return Err(ProxyError::PathTraversal);
+            }
+            *uri = with_path(uri, &clean)?;
+        }
+        Ok(NormalPath(Some(Box::new(Forms { text: as_text(&bytes), bytes, ended_with_dots }))))
     }
-    // The result is lossy, so that an invalid byte in one segment does not keep the others from matching.
-    (plain != path.as_bytes()).then(|| String::from_utf8_lossy(&plain).into_owned())
+
+    /// `uri` is the one that this was made from.
+    pub fn as_str<'a>(&'a self, uri: &'a Uri) -> &'a str {
+        self.0.as_ref().map_or_else(|| uri.path(), |forms| &forms.text)
+    }
+
+    /// Returns `None` if all backends read the path alike.
+    pub fn forms(&self) -> Option<&Forms> {
+        self.0.as_deref()
+    }
 }
 
-/// Returns the path that nginx matches: decoded, and without empty segments, `.` and `..`. Bytes that a path cannot have
-/// stay escapes, so that the result is a valid path too.
-pub fn canonical(path: &str) -> String {
-    const ESCAPED: &AsciiSet =
-        &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'%').add(b'<').add(b'>').add(b'?').add(b'`');
-    without_dot_segments(&percent_encode(&Cow::from(percent_decode_str(path)), ESCAPED).to_string())
+impl<'p> Spelling<'p> {
+    pub fn new(path: &'p str) -> Spelling<'p> {
+        if is_plain(path) {
+            return Spelling { path, normal: path.into(), offsets: Vec::new() };
+        }
+        let all = Vec::from_iter(decode(path));
+        let kept = without_dot_segments(&all, |it| it.byte).unwrap_or(all);
+        let (bytes, offsets): (Vec<u8>, Vec<usize>) = kept.iter().map(|it| (it.byte, it.offset)).unzip();
+        Spelling { path, normal: as_text(&bytes).into(), offsets }
+    }
+
+    /// Returns a part of the normal form as the client spelled it.
+    pub fn part(&self, range: Range<usize>) -> &'p str {
+        let offset = |index: usize| match self.offsets.get(index) {
+            Some(offset) => *offset,
+            None if self.offsets.is_empty() => index,
+            None => self.path.len(),
+        };
+        let mut part = self.path.get(offset(range.start)..offset(range.end)).unwrap_or_default();
+        // At the start of a new path, `//` would name a host.
+        while part.starts_with("//") {
+            part = &part[1..];
+        }
+        part
+    }
+
+    /// Returns the normal form from this position on, as the client spelled it.
+    pub fn rest(&self, start: usize) -> &'p str {
+        self.part(start..self.normal.len())
+    }
+
+    /// Returns `$0` to `$9` of a pattern that [`matches_pattern`], with their escapes.
+    pub fn groups(&self, pattern: &Regex) -> Option<Vec<String>> {
+        let spelled = || capture_groups(pattern, &self.normal, |range| self.part(range).to_owned());
+        spelled().or_else(|| {
+            let text = for_pattern_with_escapes(pattern, &self.normal)?;
+            capture_groups(pattern, &text, |range| text[range].to_owned())
+        })
+    }
 }
 
-/// Returns the path that Traefik's Middlewares see. Unlike [`canonical`], it keeps the escapes of delimiters.
+/// Returns whether a pattern matches a normal form.
+pub fn matches_pattern(pattern: &Regex, normal: &str) -> bool {
+    pattern.is_match(normal) || for_pattern_with_escapes(pattern, normal).is_some_and(|text| pattern.is_match(&text))
+}
+
+/// A pattern may itself be written with escapes, such as `/my%20files/.*`.
+fn for_pattern_with_escapes(pattern: &Regex, normal: &str) -> Option<String> {
+    pattern.as_str().contains('%').then(|| escaped(normal.as_bytes()))
+}
+
+/// Returns `$0` to `$9`. `copy` gets the position of each in `text`.
+pub fn capture_groups(pattern: &Regex, text: &str, copy: impl Fn(Range<usize>) -> String) -> Option<Vec<String>> {
+    let captures = pattern.captures(text)?;
+    Some(captures.iter().take(10).map(|group| group.map(|it| copy(it.range())).unwrap_or_default()).collect())
+}
+
+/// Returns a route's literal path as it appears in normal forms.
+pub fn decoded_literal(path: &str) -> String {
+    as_text(&Cow::from(percent_decode_str(path)))
+}
+
+/// Returns the normal form. A path that leaves the root is only decoded.
+pub fn normal_bytes(path: &str) -> Vec<u8> {
+    let plain = Cow::from(percent_decode_str(path));
+    without_dot_segments(&plain, |byte| byte).unwrap_or_else(|| plain.into_owned())
+}
+
+/// Returns a normal form as routes match it.
+pub fn as_text(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        text += chunk.valid();
+        text.extend(iter::repeat_n(SUBSTITUTE, chunk.invalid().len()));
+    }
+    text
+}
+
+/// Spells a normal form as a valid path.
+pub fn escaped(bytes: &[u8]) -> String {
+    percent_encode(bytes, ESCAPED_IN_PATH).to_string()
+}
+
+/// Returns the path as Traefik passes it on: in the normal form, except that delimiters keep their escapes.
 pub fn sanitized(path: &str) -> String {
-    without_dot_segments(&unescaped(path, ""))
-}
-
-fn without_dot_segments(plain: &str) -> String {
-    let mut segments = Vec::new();
-    for segment in plain.split('/') {
-        match segment {
-            "" | "." => {}
-            ".." => drop(segments.pop()),
-            _ => segments.push(segment),
+    let all = Vec::from_iter(decode(path));
+    let is_data = |it: Decoded| it.was_escaped && b"/;[]".contains(&it.byte);
+    let kept = without_dot_segments(&all, |it| if is_data(it) { b'%' } else { it.byte }).unwrap_or(all);
+    let mut clean = String::with_capacity(path.len());
+    for it in kept {
+        if is_data(it) {
+            clean += percent_encode_byte(it.byte);
+        } else {
+            clean.extend(percent_encode(&[it.byte], ESCAPED_IN_PATH));
         }
     }
-    let is_directory = matches!(plain.rsplit('/').next(), Some("" | "." | "..")) && !segments.is_empty();
-    format!("/{}{}", segments.join("/"), if is_directory { "/" } else { "" })
+    clean
 }
 
-/// Returns the paths that backends may normalize a path to. Returns `None` if one of them contains `..`.
-///
-/// Backends differ in whether `\`, `%2F` and `%5C` separate segments, and in whether they end a `;` parameter.
-pub fn normal_forms(path: &str) -> Option<Vec<String>> {
-    let mut forms = vec![normalized(path)?];
-    if path.contains(['\\', '%']) {
-        // Servlet containers drop parameters before they decode.
-        let segments: Vec<&str> = path.split('/').map(without_parameters).collect();
-        forms.push(normalized(&segments.join("/"))?);
-        forms.push(joined(unescaped(path, ";").split('/'))?);
-        forms.dedup();
-    }
-    Some(forms)
-}
-
-/// Decodes needless escapes, drops `;` parameters, empty segments and `.`, and treats `\` as `/`. Returns `None` if the
-/// path contains `..`.
-fn normalized(path: &str) -> Option<String> {
-    joined(unescaped(path, ";/\\").split(['/', '\\']))
-}
-
-/// Decodes needless escapes, and those of these delimiters.
-fn unescaped(path: &str, delimiters: &str) -> String {
-    let is_decoded = |character: &char| {
-        character.is_ascii_alphanumeric() || "-._~!$&'()*+,=:@".contains(*character) || delimiters.contains(*character)
-    };
-    let mut chunks = path.split('%');
-    let mut plain = chunks.next().unwrap_or_default().to_owned();
-    for chunk in chunks {
-        match escaped_byte(chunk).map(char::from).filter(is_decoded) {
-            Some(character) => plain.extend(iter::once(character).chain(chunk[2..].chars())),
-            None => plain.extend(["%", chunk]),
+/// Returns the paths that an auth server must admit, since it may have rules for any of them. The first is
+/// [`sanitized`], and usually the only one.
+pub fn paths_to_authorize(path: &str) -> Result<Vec<String>, ProxyError> {
+    let mut paths = vec![sanitized(path)];
+    for reading in readings(path, Delimiters { escaped_slash: true, ..Delimiters::default() })? {
+        let reading = escaped(&reading);
+        if !paths.contains(&reading) {
+            paths.push(reading);
         }
     }
-    plain
+    Ok(paths)
 }
 
-/// Builds a path without parameters, empty segments and `.`. Returns `None` if a segment is `..`.
-fn joined<'p>(segments: impl Iterator<Item = &'p str>) -> Option<String> {
-    let mut parts: Vec<&str> = segments.map(without_parameters).collect();
-    let is_empty_segment = |part: &&str| matches!(*part, "" | ".");
-    let has_trailing_slash = parts.last().is_some_and(is_empty_segment);
-    parts.retain(|part| !is_empty_segment(part));
-    let end = if has_trailing_slash && !parts.is_empty() { "/" } else { "" };
-    (!parts.contains(&"..")).then(|| format!("/{}{end}", parts.join("/")))
+/// Fails if a backend may find `..` in a path, and so leave the prefix that a route or a rewrite has chosen.
+pub fn refuse_traversal(path: &str) -> Result<(), ProxyError> {
+    if is_plain(path) { Ok(()) } else { readings(path, Delimiters::default()).map(drop) }
 }
 
-fn without_parameters(segment: &str) -> &str {
-    segment.split_once(';').map_or(segment, |(name, _)| name)
+/// Keeps the query.
+pub fn with_path(uri: &Uri, path: &str) -> Result<Uri, ProxyError> {
+    let target = uri.query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
+    target.parse().map_err(|_| ProxyError::UriTooLong)
 }
 
-/// Parses the two digits that follow a `%`. `from_str_radix` alone would accept a sign.
-fn escaped_byte(text: &str) -> Option<u8> {
-    u8::from_str_radix(text.get(..2).filter(|digits| !digits.starts_with('+'))?, 16).ok()
+/// Returns whether a path is its own normal form, and has no other reading.
+fn is_plain(path: &str) -> bool {
+    let bytes = path.as_bytes();
+    bytes.iter().enumerate().all(|(offset, byte)| match byte {
+        b'%' | b';' | b'\\' => false,
+        b'/' => !matches!(
+            bytes[offset + 1..],
+            [b'/', ..] | [b'.'] | [b'.', b'.' | b'/'] | [b'.', b'/', _, ..] | [b'.', b'.', b'/', ..]
+        ),
+        _ => true,
+    })
+}
+
+/// A `%` without two hexadecimal digits stands for itself.
+fn decode(path: &(impl AsRef<[u8]> + ?Sized)) -> impl Iterator<Item = Decoded> {
+    let bytes = path.as_ref();
+    let mut next = 0;
+    iter::from_fn(move || {
+        let offset = next;
+        let first = *bytes.get(offset)?;
+        let digit = |index: usize| char::from(*bytes.get(offset + index)?).to_digit(16);
+        let escape = if first == b'%' { digit(1).zip(digit(2)) } else { None };
+        next += if escape.is_some() { 3 } else { 1 };
+        let byte = escape.map_or(first, |(high, low)| (high * 16 + low) as u8);
+        Some(Decoded { byte, offset, was_escaped: escape.is_some() })
+    })
+}
+
+/// Removes empty segments, `.` and `..`. The first of several slashes stays. Returns `None` if `..` leaves the root.
+fn without_dot_segments<T: Copy>(path: &[T], byte: impl Fn(T) -> u8) -> Option<Vec<T>> {
+    let mut kept: Vec<T> = Vec::with_capacity(path.len());
+    let mut pending_slash = None;
+    for segment in path.chunk_by(|_, next| byte(*next) != b'/') {
+        let name = &segment[1..];
+        let slash = *pending_slash.get_or_insert(segment[0]);
+        if name.len() > 2 || name.iter().any(|it| byte(*it) != b'.') {
+            kept.push(slash);
+            kept.extend(name);
+            pending_slash = None;
+        } else if name.len() == 2 {
+            kept.truncate(kept.iter().rposition(|it| byte(*it) == b'/')?);
+        }
+    }
+    kept.extend(pending_slash);
+    Some(kept)
 }
 
 #[cfg(test)]
@@ -129,28 +266,53 @@ mod tests {
     use super::*;
 
     #[test]
-    fn decodes_what_keeps_the_structure() {
+    fn computes_the_normal_form_and_resolves_parents() {
         for (path, expected) in [
-            ("/a%2Fb%3F%20", None),
-            ("/%61%C3%a4", Some("/a\u{e4}")),
-            ("/a%5Bb%5d%7C", Some("/a[b]|")),
-            ("/%3ca%3E", Some("/%3Ca%3E")),
-            ("/%2%46%+f", Some("/%252F%25+f")),
+            ("/a/.b/..c/...", Ok(("/a/.b/..c/...", "/a/.b/..c/..."))),
+            ("//%61/./b%2Fc%20%C3%a9/", Ok(("/a/b/c \u{e9}/", "//%61/./b%2Fc%20%C3%a9/"))),
+            ("/a//b/%2e%2E/c%2fd%7c?e/../f", Ok(("/a/c/d|", "/a/c%2Fd%7C?e/../f"))),
+            ("/a/b/..", Ok(("/a/", "/a/"))),
+            ("/a/.", Ok(("/a/", "/a/"))),
+            ("/%ff%2%46%+f", Ok(("/\u{1a}%2F%+f", "/%ff%2%46%+f"))),
+            ("/a/../..", Err(ProxyError::PathTraversal)),
+            ("/a%2Fb/../c", Err(ProxyError::PathTraversal)),
+            ("/a%00", Err(ProxyError::NulInPath)),
         ] {
-            assert_eq!(decoded(path).as_deref(), expected, "{path}");
+            let mut uri: Uri = path.parse().expect("a path");
+            let actual = NormalPath::new(&mut uri).map(|normal| (normal.as_str(&uri).to_owned(), uri.to_string()));
+            assert_eq!(actual, expected.map(|(normal, sent)| (normal.to_owned(), sent.to_owned())), "{path}");
         }
     }
 
     #[test]
-    fn lists_each_reading_of_a_separator() {
-        for (path, expected) in [
-            ("//a/./%62;c/", Some("/a/b/")),
-            ("/;a%2fb/admin", Some("/b/admin /admin")),
-            ("/;a\\b/api%2Fadmin", Some("/b/api/admin /api/admin /api%2Fadmin")),
-            ("/users/a%2Fb//keys", Some("/users/a/b/keys /users/a%2Fb/keys")),
-            ("/a/%2e.;b/c", None),
+    fn usual_path_is_not_copied() {
+        for path in ["/", "*", "/.well-known/a.b/", "/a..b/.../caf\u{e9}"] {
+            let normal = NormalPath::new(&mut path.parse().expect("a path")).expect("a normal form");
+            assert!(normal.forms().is_none(), "{path}");
+        }
+    }
+
+    #[test]
+    fn groups_keep_the_spelling() {
+        for (pattern, path, expected) in [
+            ("^/app/(.*)", "//%61pp//a%2Fb//c%20", "a%2Fb//c%20"),
+            ("^/app(.*)", "/app//queues/%2F", "/queues/%2F"),
+            ("^/caf. (.)", "/caf%C3%A9%20%ff%41", "%ff"),
+            ("^/a%20b/(.*)", "/%61%20b/c%20d", "c%20d"),
         ] {
-            assert_eq!(normal_forms(path).map(|forms| forms.join(" ")).as_deref(), expected, "{path}");
+            let groups = Spelling::new(path).groups(&Regex::new(pattern).expect("a pattern")).expect("a match");
+            assert_eq!(groups[1], expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn auth_server_is_asked_for_each_reading() {
+        for (path, expected) in [
+            ("/./%61//b%20\u{e9}", "/a/b%20%C3%A9"),
+            ("/%2fadmin", "/%2Fadmin /admin"),
+            ("/;a/admin", "/;a/admin /admin"),
+        ] {
+            assert_eq!(paths_to_authorize(path).expect("paths").join(" "), expected);
         }
     }
 }

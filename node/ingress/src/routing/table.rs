@@ -2,6 +2,7 @@
 
 mod matching;
 mod rule;
+mod spelling;
 
 use std::{
     borrow::Cow,
@@ -15,7 +16,7 @@ use std::{
 
 use api::net::gateway::Protocol;
 use client::Key;
-use http::{Uri, request::Parts};
+use http::request::Parts;
 use k8s_openapi::api::core::v1::ObjectReference;
 use shared::ingress::{hosts::HostOwners, is_ingress_port};
 
@@ -29,11 +30,7 @@ use crate::{
         secrets::SecretRef,
     },
     error::ProxyError,
-    routing::{
-        acme::Acme,
-        path_forms::{decoded, normal_forms},
-        patterns::Patterns,
-    },
+    routing::{acme::Acme, path_forms::Spelling, patterns::Patterns},
     telemetry::metrics::Meter,
 };
 
@@ -107,8 +104,6 @@ struct Routes {
     ordered: Vec<Entry>,
     /// Built only for hosts with many routes.
     index: Option<Index>,
-    /// The namespaces with a guard: an access restriction, as defined by [`Rule::has_access_restriction`].
-    guarded: BTreeSet<Arc<str>>,
     /// The route that stands in for a namespace's routes of this host.
     refusals: Refusals,
 }
@@ -206,7 +201,7 @@ impl RouteTable {
         if listener.frontend_validation.is_some() || listener.protocol == Protocol::Tcp {
             return None;
         }
-        let route = listener.find_by_key(&host_key(host), host, request)?;
+        let route = listener.find_by_key(&host_key(host), host, request, &Spelling::new(request.uri.path()).normal)?;
         let is_catch_all = matches!(auth, AuthBackend::SameHost(_)) && route.matcher.path.matches("/");
         (route.rule.external_auth.is_none()
             && route.rule.basic_auth.is_none()
@@ -233,24 +228,26 @@ impl PortRoutes {
         }
     }
 
-    /// Finds a request's route. `sni` is set for TLS connections.
-    pub fn find(&self, sni: Option<&str>, host: &str, request: &Parts) -> Result<(&Listener, &Route), ProxyError> {
-        let (name, sni) = (normalize_host(host), sni.filter(|sni| !sni.is_empty()));
-        let listener = self.listener(&name);
+    /// Returns the listener for an HTTP request. `host` is normalized, and `sni` is set for TLS connections.
+    pub fn http_listener(&self, sni: Option<&str>, host: &str) -> Result<&Listener, ProxyError> {
+        let listener = self.listener(host);
         // Reject a request whose host belongs to a different listener than the connection's SNI name, since that
         // listener may have a different certificate.
         let is_other = |sni: &str| self.listener(sni).map(ptr::from_ref) != listener.map(ptr::from_ref);
-        if sni.is_some_and(|sni| sni != &*name && is_other(sni)) {
+        if sni.is_some_and(|sni| !sni.is_empty() && sni != host && is_other(sni)) {
             return Err(ProxyError::MisdirectedRequest);
         }
-        let listener = listener.filter(|listener| matches!(listener.protocol, Protocol::Http | Protocol::Https));
-        let found = listener.and_then(|listener| Some((listener, listener.find(&name, request)?)));
-        let found = found.filter(|(_, route)| route.rule.availability != Availability::OtherPortOnly);
-        let (listener, route) = found.ok_or(ProxyError::NoRoute)?;
-        if listener.may_bypass_guard(&name, request, route) {
-            return Err(ProxyError::NonCanonicalPath);
-        }
-        Ok((listener, route))
+        listener.filter(|it| matches!(it.protocol, Protocol::Http | Protocol::Https)).ok_or(ProxyError::NoRoute)
+    }
+
+    /// Finds a request's listener and route, as the stages of the proxy do.
+    #[cfg(test)]
+    pub fn find(&self, sni: Option<&str>, host: &str, request: &Parts) -> Result<(&Listener, &Route), ProxyError> {
+        let host = normalize_host(host);
+        let mut request = request.clone();
+        let path = super::path_forms::NormalPath::new(&mut request.uri)?;
+        let listener = self.http_listener(sni, &host)?;
+        Ok((listener, listener.route(&host, &mut request, &path)?))
     }
 
     /// Returns the port's listener for TCPRoutes, which is then its only one.
@@ -323,81 +320,38 @@ impl Listener {
         host_keys(host).find_map(|name| self.client_policies.get(name))?.as_ref()
     }
 
-    /// Finds a request's route. An Ingress path also matches its percent-encoded forms.
+    #[cfg(test)]
     pub fn find(&self, host: &str, request: &Parts) -> Option<&Route> {
-        let literal = self.find_literal(host, request);
-        let Some(path) = decoded(request.uri.path()).filter(|_| self.has_ingresses) else { return literal };
-        // Keep a route that is itself written with escapes.
-        if literal.is_some_and(|route| !route.matcher.path.matches(&path)) {
-            return literal;
-        }
-        let found = path.parse().ok().and_then(|uri| {
-            let mut request = request.clone();
-            request.uri = uri;
-            self.find_literal(host, &request)
-        });
-        let is_ingress = |route: &Route| route.matcher.ingress_path_len.is_some();
-        found
-            .filter(|route| is_ingress(route) && literal.is_none_or(|literal| literal.matcher.query.is_empty()))
-            .or(literal)
+        self.find_path(host, request, request.uri.path())
     }
 
-    fn find_literal(&self, host: &str, request: &Parts) -> Option<&Route> {
-        host_keys(host).find_map(|key| self.find_by_key(key, host, request))
+    /// Finds the route that the request would have with this normal form of a path.
+    fn find_path(&self, host: &str, request: &Parts, path: &str) -> Option<&Route> {
+        host_keys(host).find_map(|key| self.find_by_key(key, host, request, path))
     }
 
     /// Finds a route among those of one of the host's keys.
-    fn find_by_key(&self, key: &str, host: &str, request: &Parts) -> Option<&Route> {
+    fn find_by_key(&self, key: &str, host: &str, request: &Parts, path: &str) -> Option<&Route> {
         let through_alias = || {
             // As a wildcard, an alias matches one label.
             let target = self.aliases.get(key).filter(|_| dots(key) == dots(host))?;
-            self.find_among(target, host, dots(target), request)
+            self.find_among(target, host, dots(target), request, path)
         };
         // A Gateway may also have routes for an alias.
-        through_alias().or_else(|| self.find_among(key, host, dots(host), request))
+        through_alias().or_else(|| self.find_among(key, host, dots(host), request, path))
     }
 
-    fn find_among(&self, key: &str, host: &str, dots: usize, request: &Parts) -> Option<&Route> {
+    fn find_among(&self, key: &str, host: &str, dots: usize, request: &Parts, path: &str) -> Option<&Route> {
         // A wildcard is in the table only if it may serve all hosts that it covers.
         let owners = self.owners.as_ref().filter(|_| key.is_empty());
         let is_match = |entry: &Entry| {
-            entry.route.matcher.matches(request, dots) && owners.is_none_or(|it| it.may_catch(&entry.namespace, host))
+            entry.route.matcher.matches(request, path, dots)
+                && owners.is_none_or(|it| it.may_catch(&entry.namespace, host))
         };
         let routes = self.hosts.get(key)?;
-        let Entry { namespace, route } = routes.find(request.uri.path(), is_match)?;
+        let Entry { namespace, route } = routes.find(path, is_match)?;
         let refusal = routes.refusals.get(namespace).or_else(|| self.refusals.get(namespace));
         Some(refusal.unwrap_or(route).as_ref())
-    }
-
-    fn has_guard(&self, host: &str) -> bool {
-        let keys = host_keys(host).flat_map(|key| iter::once(key).chain(self.aliases.get(key).map(String::as_str)));
-        let mut all = keys.filter_map(|key| Some((key, self.hosts.get(key)?)));
-        all.any(|(key, routes)| match self.owners.as_ref().filter(|_| key.is_empty()) {
-            Some(owners) => routes.guarded.iter().any(|namespace| owners.may_catch(namespace, host)),
-            None => !routes.guarded.is_empty(),
-        })
-    }
-
-    /// Returns whether a backend might normalize the path to one that another route guards. Backends resolve `..` in
-    /// different ways, so it is rejected on any host with a guard; browsers never send it.
-    fn may_bypass_guard(&self, host: &str, request: &Parts, route: &Route) -> bool {
-        let path = request.uri.path();
-        let is_unusual = path.bytes().any(|byte| matches!(byte, b'%' | b';' | b'\\'))
-            || path.as_bytes().windows(2).any(|pair| matches!(pair, b"//" | b"/."));
-        if !is_unusual || !self.has_guard(host) {
-            return false;
-        }
-        let Some(forms) = normal_forms(path) else { return true };
-        forms.iter().any(|form| {
-            // Decoding can make a path too long for a URI, which would hide its route from `find`.
-            let is_decodable = decoded(form).is_none_or(|plain| plain.parse::<Uri>().is_ok());
-            let (true, Ok(uri)) = (is_decodable, form.parse()) else { return true };
-            let mut normalized_request = request.clone();
-            normalized_request.uri = uri;
-            self.find(host, &normalized_request).is_some_and(|normalized_route| {
-                normalized_route.rule.has_access_restriction() && !Arc::ptr_eq(&normalized_route.rule, &route.rule)
-            })
-        })
     }
 
     /// Returns the protocol for an SNI name, and the rule to use if it is not HTTP.
@@ -454,9 +408,6 @@ impl Routes {
         let mut keyed = Vec::with_capacity(self.ordered.len());
         for (position, entry) in self.ordered.drain(..).enumerate() {
             let Route { matcher, rule } = &*entry.route;
-            if rule.has_access_restriction() {
-                self.guarded.insert(Arc::clone(&entry.namespace));
-            }
             let first = *first_of_namespace.entry((matcher.rank(), Arc::clone(&entry.namespace))).or_insert(position);
             let position = match rule.availability {
                 Availability::Refused => first,
@@ -604,8 +555,7 @@ mod tests {
             let request =
                 Request::builder().method(method).uri(uri).header("version", version).body(()).expect("a request");
             let host = normalize_host(request.uri().authority().map_or("other.org", |host| host.as_str())).into_owned();
-            let listener = table.ports[&80].listener(&host).expect("a listener");
-            let found = listener.find(&host, &request.into_parts().0).expect("a route");
+            let (_, found) = table.ports[&80].find(None, &host, &request.into_parts().0).expect("a route");
             let name = rules.iter().find(|(_, rule)| Arc::ptr_eq(rule, &found.rule)).map(|(name, _)| *name);
             assert_eq!(name, Some(expected), "{method} {uri} {version}");
         }
@@ -626,7 +576,7 @@ mod tests {
             let scanned = Routes { ordered: indexed.ordered.clone(), ..Routes::default() };
             for path in paths[1..].iter().chain(&["/x", "/x/b", "/a/x", "/a//b", "/a/b/c/d/e/f", "//", "*"]) {
                 let (request, ()) = Request::get(*path).body(()).expect("a request").into_parts();
-                let is_match = |entry: &Entry| entry.route.matcher.matches(&request, 0);
+                let is_match = |entry: &Entry| entry.route.matcher.matches(&request, path, 0);
                 let [from_index, from_scan] =
                     [&indexed, &scanned].map(|it| it.find(path, is_match).map(|it| Arc::as_ptr(&it.route.rule)));
                 assert!(indexed.index.is_some() && from_index == from_scan, "{path} without {left_out}");

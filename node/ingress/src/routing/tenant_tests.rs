@@ -75,7 +75,7 @@ fn outcome(table: &RouteTable, url: &str) -> String {
 }
 
 fn assert_shop_is_unaffected(table: &RouteTable, cause: &Value) {
-    let urls = ["www.shop.org/app", "WWW.shop.org./app/../x", "www.shop.org/other"];
+    let urls = ["www.shop.org/app", "WWW.shop.org./x/../app", "www.shop.org/other"];
     assert_eq!(urls.map(|url| outcome(table, url)), ["shop", "shop", "404"], "{cause}");
     let listener = table.ports[&443].listener("www.shop.org").expect("a listener");
     assert!(listener.client_policy("www.shop.org").is_none() && listener.certificate("www.shop.org").is_none());

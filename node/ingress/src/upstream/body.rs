@@ -15,7 +15,7 @@ use std::{
 
 use bytes::Bytes;
 use http::Version;
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use shared::ingress::Limits;
 use tokio::{
@@ -90,6 +90,8 @@ pub enum BodyError {
     Hyper(hyper::Error),
     #[error("failed to read the buffered request body")]
     Storage(#[source] io::Error),
+    #[error("failed to compress the response")]
+    Compression(#[source] io::Error),
     #[error("the request is larger than its Ingress allows")]
     TooLarge,
     #[error("the backend exceeded the Ingress's timeout")]
@@ -121,6 +123,7 @@ enum Source {
     Buffered(Full<Bytes>),
     Http1 { body: Incoming, connection: PooledConnection },
     Http2 { body: Incoming, _slot: StreamSlot },
+    Boxed(UnsyncBoxBody<Bytes, BodyError>),
 }
 
 type FramePoll = Poll<Option<Result<Frame<Bytes>, BodyError>>>;
@@ -293,6 +296,11 @@ impl ResponseBody {
         ResponseBody::of(Source::Http2 { body, _slot: slot })
     }
 
+    /// Wraps a body that is made from another.
+    pub fn boxed(body: UnsyncBoxBody<Bytes, BodyError>) -> ResponseBody {
+        ResponseBody::of(Source::Boxed(body))
+    }
+
     /// Keeps the request's slots and record until the body is dropped.
     pub fn hold(&mut self, slots: HeldSlots, record: RequestRecord) {
         self._slots = slots;
@@ -366,6 +374,7 @@ impl hyper::body::Body for ResponseBody {
                 polled
             }
             Source::Http2 { body, .. } => Pin::new(body).poll_frame(context).map_err(BodyError::Hyper),
+            Source::Boxed(body) => Pin::new(body).poll_frame(context),
         };
         if let Some(limit) = this.read_timeout.filter(|_| polled.is_pending()) {
             ready!(this.read_timer.get_or_insert_with(|| Box::pin(sleep(limit))).as_mut().poll(context));
@@ -382,6 +391,7 @@ impl hyper::body::Body for ResponseBody {
         match &self.source {
             Source::Buffered(body) => body.is_end_stream(),
             Source::Http1 { body, .. } | Source::Http2 { body, .. } => body.is_end_stream(),
+            Source::Boxed(body) => body.is_end_stream(),
         }
     }
 
@@ -389,6 +399,7 @@ impl hyper::body::Body for ResponseBody {
         match &self.source {
             Source::Buffered(body) => body.size_hint(),
             Source::Http1 { body, .. } | Source::Http2 { body, .. } => body.size_hint(),
+            Source::Boxed(body) => body.size_hint(),
         }
     }
 }

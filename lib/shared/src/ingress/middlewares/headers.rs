@@ -54,7 +54,7 @@ pub fn add(options: &Value, block: &mut Block, cors: &mut Option<Cors>) -> Resul
     for (name, value) in entries(options, "customRequestHeaders") {
         block.request_headers.extend(set(name, value)?);
     }
-    let mut response = Vec::from_iter(hsts(options)?);
+    let mut response = Vec::from_iter(hsts(options, block)?);
     for (field, name, fixed) in SECURITY_HEADERS {
         if let Some(value) = fixed.filter(|_| is_true(options, field)).or(non_empty_str(options, field)) {
             response.extend(set(name, value)?);
@@ -72,12 +72,20 @@ pub fn asks_for_redirect(options: &Value) -> bool {
     is_true(options, "sslRedirect") || is_true(options, "sslTemporaryRedirect")
 }
 
-fn hsts(options: &Value) -> Result<Option<HeaderChange>, &'static str> {
+/// Returns whether the Middlewares so far give every request this header.
+pub fn sets(block: &Block, name: &str, value: &str) -> bool {
+    let last = block.request_headers.iter().rfind(|change| change.name.as_str().eq_ignore_ascii_case(name));
+    last.is_some_and(|change| change.value == Template::literal(value))
+}
+
+fn hsts(options: &Value, block: &Block) -> Result<Option<HeaderChange>, &'static str> {
     let Some(seconds) = int(options, "stsSeconds").filter(|seconds| *seconds > 0) else { return Ok(None) };
     let flag = |field: &str, text: &'static str| if is_true(options, field) { text } else { "" };
     let (subdomains, preload) = (flag("stsIncludeSubdomains", "; includeSubDomains"), flag("stsPreload", "; preload"));
     let value = Template::literal(&format!("max-age={seconds}{subdomains}{preload}"));
-    let mode = if is_true(options, "forceSTSHeader") { HeaderMode::Set } else { HeaderMode::SetOverHttps };
+    let is_always_secure = entries(options, "sslProxyHeaders").any(|(name, value)| sets(block, name, value));
+    let mode =
+        if is_true(options, "forceSTSHeader") || is_always_secure { HeaderMode::Set } else { HeaderMode::SetOverHttps };
     HeaderChange::new("strict-transport-security", value, mode)
 }
 

@@ -14,6 +14,7 @@ use serde_json::Value;
 use super::headers;
 use crate::ingress::{
     Annotations, Auth, AuthServer, AuthUrl, BasicAuth, ForwardAuth, RateLimits, TokenBucket, UsersFormat,
+    compress::Compress,
     edits::{AccessRule, Block, Step, escape_pattern, quote},
     nginx_annotations::{access::challenge, values::auth_url},
     source_range,
@@ -52,6 +53,12 @@ impl<'a> Translation<'a> {
         let (Some((name, options)), None) = (types.next(), types.next()) else {
             return Err("spec must have exactly one type".to_owned());
         };
+        if name == "compress"
+            && let Some(compress) = Compress::parse(options)
+        {
+            self.block.compress = Some(compress.into());
+            return Ok(());
+        }
         if IGNORED_TYPES.contains(&name.as_str()) {
             self.settings.guards.ignore_middleware(key, name);
             return Ok(());
@@ -69,6 +76,8 @@ impl<'a> Translation<'a> {
         match name {
             "basicAuth" => self.basic_auth(key, options),
             "buffering" => self.buffering(options),
+            // Traefik reads the scheme from this header, as the earlier Middlewares have left it.
+            "redirectScheme" if headers::sets(&self.block, "x-forwarded-proto", "https") => Ok(()),
             "forwardAuth" => self.forward_auth(key, options),
             "headers" => headers::add(options, &mut self.block, &mut self.settings.cors),
             "inFlightReq" => self.in_flight(options),

@@ -66,7 +66,6 @@ fn error_names_the_directive() {
         ("location /a { proxy_pass http://other; }", r#"directive "proxy_pass""#),
         ("location /a { client_max_body_size 1k; }", r#"directive "client_max_body_size""#),
         ("location ~ ^/(?!a) { deny all; }", "which is not an RE2 regular expression"),
-        ("location /caf\u{e9} { deny all; }", "which cannot match"),
         ("deny example.org;", r#""deny", which needs an address"#),
         ("return 101;", "needs a status code"),
         ("add_header A $ssl_client_cert;", r#"cannot have the variable "$ssl_client_cert""#),

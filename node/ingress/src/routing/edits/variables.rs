@@ -1,6 +1,6 @@
 //! Expands the variables of snippets, and changes headers. Only `$request_id` does not follow from the request.
 
-use std::{borrow::Cow, net::IpAddr};
+use std::net::IpAddr;
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use ring::rand::{SystemRandom, generate};
@@ -10,7 +10,11 @@ use super::header_value;
 use crate::{
     error::ProxyError,
     proxy::headers::remove_spellings,
-    routing::{filters::RequestContext, path_forms::canonical, table::normalize_host},
+    routing::{
+        filters::{RequestContext, escaped_for_query},
+        path_forms::{escaped, normal_bytes},
+        table::normalize_host,
+    },
 };
 
 /// For all variables of one request. Each may repeat its whole head.
@@ -51,23 +55,23 @@ impl Variables {
         template: &Template,
         groups: &[String],
         context: &RequestContext<'_>,
-    ) -> Result<String, ProxyError> {
-        let mut text = String::new();
+    ) -> Result<Vec<u8>, ProxyError> {
+        let mut text = Vec::new();
         for part in &template.0 {
+            let of_path = |value: String| if text.contains(&b'?') { escaped_for_query(&value) } else { value };
             let value = match part {
                 Part::Text(literal) => {
-                    text += literal;
+                    text.extend(literal.bytes());
                     continue;
                 }
-                Part::Variable(variable) => self.value(*variable, context),
-                Part::Group(number) => groups.get(*number).cloned().unwrap_or_default(),
+                Part::Variable(Variable::Path) => of_path(self.value(Variable::Path, context)).into_bytes(),
+                Part::Variable(variable) => self.value(*variable, context).into_bytes(),
+                Part::Group(number) => of_path(groups.get(*number).cloned().unwrap_or_default()).into_bytes(),
                 Part::RequestHeader(name) => joined(&context.parts.headers, name),
                 Part::AuthHeader(name) => joined(&self.auth_headers, name),
             };
             self.bytes_left = self.bytes_left.checked_sub(value.len()).ok_or(ProxyError::InvalidRewrite)?;
-            // A part of the path must not add parameters to a query.
-            let is_path = matches!(part, Part::Group(_) | Part::Variable(Variable::Path));
-            text += &if is_path && text.contains('?') { value.replace('&', "%26").replace('+', "%2B") } else { value };
+            text.extend(value);
         }
         Ok(text)
     }
@@ -80,7 +84,7 @@ impl Variables {
             Variable::Port => context.port.to_string(),
             Variable::Method => context.parts.method.to_string(),
             Variable::RequestUri => context.request_uri().to_owned(),
-            Variable::Path => canonical(&self.path),
+            Variable::Path => escaped(&normal_bytes(&self.path)),
             Variable::Query => self.query.clone(),
             Variable::QueryMark => if self.query.is_empty() { "" } else { "?" }.to_owned(),
             Variable::ClientAddress => self.client.to_string(),
@@ -90,8 +94,10 @@ impl Variables {
 }
 
 impl HeaderChanges {
-    pub fn set(&mut self, name: HeaderName, value: HeaderValue) {
-        self.0.push((name, value, HeaderMode::Set));
+    /// The values that are added for one name together replace the client's.
+    pub fn add(&mut self, name: HeaderName, value: HeaderValue) {
+        let is_first = self.0.iter().all(|(other, ..)| *other != name);
+        self.0.push((name, value, if is_first { HeaderMode::Set } else { HeaderMode::Add }));
     }
 
     pub fn extend<'c>(
@@ -110,10 +116,12 @@ impl HeaderChanges {
 
     /// Also removes the client's other spellings of each header, which a backend may read as the same.
     pub fn apply_to_request(self, headers: &mut HeaderMap) {
-        for (name, value, _) in self.0 {
-            remove_spellings(headers, name.as_str());
+        for (name, value, mode) in self.0 {
+            if mode != HeaderMode::Add {
+                remove_spellings(headers, name.as_str());
+            }
             if !value.is_empty() {
-                headers.insert(name, value);
+                headers.append(name, value);
             }
         }
     }
@@ -130,10 +138,8 @@ impl HeaderChanges {
     }
 }
 
-fn joined(headers: &HeaderMap, name: &HeaderName) -> String {
-    let values: Vec<Cow<'_, str>> =
-        headers.get_all(name).iter().map(|it| String::from_utf8_lossy(it.as_bytes())).collect();
-    values.join(", ")
+fn joined(headers: &HeaderMap, name: &HeaderName) -> Vec<u8> {
+    Vec::from_iter(headers.get_all(name).iter().map(HeaderValue::as_bytes)).join(&b", "[..])
 }
 
 fn random_id() -> String {

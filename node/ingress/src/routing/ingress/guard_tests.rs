@@ -75,7 +75,7 @@ fn unsupported_guard_fails_closed_unless_ignored_by_name() {
     ] {
         let closed = table_with_admin_route(json!({name: value}));
         assert_eq!(outcomes(&closed, "/admin/x"), ["500"; 2], "{name}");
-        assert_eq!(outcomes(&closed, "//admin"), ["400"; 2], "{name}");
+        assert_eq!(outcomes(&closed, "//admin"), ["500"; 2], "{name}");
         assert_eq!(outcomes(&closed, "/other"), ["open"; 2], "{name}");
         let ignored = table_with_admin_route(json!({name: value, IGNORE: format!("other, {name}")}));
         assert_eq!(outcomes(&ignored, "/admin"), ["admin"; 2], "{name}");
@@ -164,7 +164,7 @@ fn undecodable_path_does_not_fall_through() {
     let guarded = (json!({MIDDLEWARES: "login@file"}), vec![path("/café", "Prefix", "admin")]);
     let table = table(&[(json!({}), vec![path("/", "Prefix", "open")]), guarded]);
     assert_eq!(outcomes(&table, "/caf%C3%A9/%"), ["500"; 2]);
-    assert_eq!(outcomes(&table, &format!("/caf%C3%A9/{}", "%".repeat(30_000))), ["400"; 2]);
+    assert_eq!(outcomes(&table, &format!("/caf%C3%A9/{}", "%".repeat(30_000))), ["414"; 2]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Fuzzes the spellings of a path: none may reach a guarded path on a backend without matching the guard.
+//! Fuzzes the spellings of a path: each path that a backend resolves one to is among its readings.
 
 use std::hash::{DefaultHasher, Hasher};
 
@@ -8,10 +8,8 @@ use percent_encoding::percent_decode_str;
 
 use super::*;
 
-/// Guarded prefixes.
-const GUARDS: [&str; 4] = ["/admin/", "/api/keys/", "/a[1]/", "/caf\u{e9}/"];
 const PATHS_PER_INPUT: usize = 40;
-/// Paths are also built from these, because random bytes would rarely spell a guarded one.
+/// Paths are also built from these, because random bytes would rarely spell one of interest.
 const PIECES: [&str; 24] = [
     "/",
     "/",
@@ -40,9 +38,11 @@ const PIECES: [&str; 24] = [
 ];
 
 /// How backends turn a path into the text whose segments they resolve.
-const BACKENDS: [fn(&str) -> String; 5] = [
+const BACKENDS: [fn(&str) -> String; 6] = [
     // nginx, Go and Python.
     decode,
+    // Behind a proxy that decodes.
+    |path| decode(&decode(path)).split('\0').next().unwrap_or_default().to_owned(),
     // IIS.
     |path| decode(path).replace('\\', "/"),
     // Tomcat, without and with `allowBackslash`.
@@ -53,7 +53,7 @@ const BACKENDS: [fn(&str) -> String; 5] = [
 ];
 
 #[test]
-fn fuzzed_paths_do_not_bypass_guards() {
+fn fuzzed_paths_have_no_unknown_reading() {
     ::fuzz::run(&[
         Target { name: "paths", corpus: paths, read: |input| check(&String::from_utf8_lossy(input)) },
         Target { name: "path pieces", corpus: paths, read: read_pieces },
@@ -78,25 +78,27 @@ fn read_pieces(input: &[u8]) {
 }
 
 fn check(target: &str) {
-    let Some(uri) = target.parse::<Uri>().ok().filter(|_| target.starts_with('/')) else { return };
+    let Some(mut uri) = target.parse::<Uri>().ok().filter(|_| target.starts_with('/')) else { return };
+    let Ok(normal) = NormalPath::new(&mut uri) else { return };
     let path = uri.path();
-    if let Some(plain) = decoded(path) {
-        assert_eq!(decode(&plain), decode(path), "decoding changed the meaning of {path}");
-        assert_eq!(decoded(&plain), None, "{path} can be decoded twice");
-        let delimiters = |text: &str| text.matches(['/', '\\', ';', '?', '#']).count();
-        assert_eq!(delimiters(&plain), delimiters(path), "decoding changed the structure of {path}");
+    // The request is refused without readings.
+    let Ok(known) = readings(path, Delimiters::default()) else { return };
+    let spelling = Spelling::new(path);
+    assert_eq!(spelling.normal, normal.as_str(&uri), "{target}");
+    for other in [&sanitized(path), &escaped(&normal_bytes(path)), spelling.rest(0)] {
+        assert_eq!(normal_bytes(other), normal_bytes(path), "{target} differs from {other}");
     }
-    // The request is refused without forms.
-    let Some(forms) = normal_forms(path) else { return };
-    let matched: Vec<String> = forms.into_iter().map(|form| decoded(&form).unwrap_or(form) + "/").collect();
+    assert!(normal.forms().is_some() || known.iter().eq([path.as_bytes()]), "{path} is not plain");
+    let segments = |path: &str| {
+        // Backends replace invalid UTF-8 in different ways.
+        let ascii = |segment: &str| segment.replace(|it: char| !it.is_ascii(), "");
+        Vec::from_iter(path.split('/').filter(|segment| !matches!(*segment, "" | ".")).map(ascii))
+    };
+    let known = Vec::from_iter(known.iter().map(|reading| segments(&String::from_utf8_lossy(reading))));
     for backend in BACKENDS {
         let read = backend(path);
-        let segments: Vec<&str> = read.split('/').filter(|segment| !matches!(*segment, "" | ".")).collect();
-        assert!(!segments.contains(&".."), "a backend reads {path} as {read}");
-        let resolved = format!("/{}/", segments.join("/"));
-        if let Some(guard) = GUARDS.into_iter().find(|guard| resolved.starts_with(guard)) {
-            assert!(matched.iter().any(|form| form.starts_with(guard)), "{path} reaches {guard} as {matched:?}");
-        }
+        assert!(read.split('/').all(|segment| segment != ".."), "a backend reads {path} as {read}");
+        assert!(known.contains(&segments(&read)), "a backend reads {path} as {read}, which is not in {known:?}");
     }
 }
 

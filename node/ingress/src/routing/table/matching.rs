@@ -5,12 +5,14 @@ use std::{cmp::Reverse, sync::Arc};
 use http::{HeaderName, Method, request::Parts};
 use regex::Regex;
 
-use crate::routing::path_forms::without_required_escapes;
+use crate::routing::path_forms::{Delimiters, decoded_literal, matches_pattern};
 
 /// A route's match conditions.
 #[derive(Clone, Debug)]
 pub struct RouteMatch {
+    /// Matches the normal form of a request's path.
     pub path: Path,
+    pub delimiters: Delimiters,
     pub method: Option<Method>,
     pub headers: Vec<(HeaderName, ValueMatch)>,
     pub query: Vec<(String, ValueMatch)>,
@@ -39,9 +41,16 @@ pub enum ValueMatch {
 }
 
 impl RouteMatch {
-    pub fn path(path: Path) -> RouteMatch {
+    /// Takes a literal path as it is written, with or without escapes.
+    pub fn path(mut path: Path) -> RouteMatch {
+        let mut delimiters = Delimiters::default();
+        if let Path::Exact(text) | Path::Prefix(text) | Path::StringPrefix(text) = &mut path {
+            delimiters = Delimiters::of(text);
+            *text = decoded_literal(text);
+        }
         RouteMatch {
             path,
+            delimiters,
             method: None,
             headers: Vec::new(),
             query: Vec::new(),
@@ -56,7 +65,9 @@ impl RouteMatch {
         let (kind, length) = match &self.path {
             Path::Exact(path) => (0, path.len()),
             Path::Pattern(pattern) => self.ingress_path_len.map_or((1, pattern.as_str().len()), |length| (2, length)),
-            Path::Prefix(path) => (2, self.ingress_path_len.unwrap_or(path.len())),
+            // It may stand in for an invalid pattern.
+            Path::Prefix(path) if path.is_empty() => (2, self.ingress_path_len.unwrap_or(0)),
+            Path::Prefix(path) => (2, path.len()),
             // An empty prefix ranks like `/`.
             Path::StringPrefix(path) => (2, path.len().max(1)),
             // After matches on a gRPC service, and before catch-alls.
@@ -66,7 +77,7 @@ impl RouteMatch {
         (kind, Reverse((length, has_method, self.headers.len(), self.query.len())))
     }
 
-    pub(super) fn matches(&self, request: &Parts, dots: usize) -> bool {
+    pub(super) fn matches(&self, request: &Parts, path: &str, dots: usize) -> bool {
         let has_header = |(name, expected): &(HeaderName, ValueMatch)| {
             request
                 .headers
@@ -79,7 +90,7 @@ impl RouteMatch {
             query.find(|(actual, _)| actual == name).is_some_and(|(_, actual)| expected.matches(&actual))
         };
         self.host_dots.is_none_or(|expected| expected == dots)
-            && self.path.matches(request.uri.path())
+            && self.path.matches(path)
             && self.method.as_ref().is_none_or(|method| *method == request.method)
             && self.headers.iter().all(has_header)
             && self.query.iter().all(has_query)
@@ -90,9 +101,7 @@ impl Path {
     pub(super) fn matches(&self, path: &str) -> bool {
         match self {
             Path::Exact(expected) => path == expected,
-            Path::Pattern(pattern) => {
-                pattern.is_match(path) || without_required_escapes(path).is_some_and(|plain| pattern.is_match(&plain))
-            }
+            Path::Pattern(pattern) => matches_pattern(pattern, path),
             Path::Prefix(_) => self.rest(path).is_some(),
             Path::StringPrefix(prefix) => path.starts_with(prefix.as_str()),
             Path::Method(expected) => {

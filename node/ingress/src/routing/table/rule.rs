@@ -155,22 +155,6 @@ impl Rule {
     pub fn has_authentication(&self) -> bool {
         self.external_auth.is_some() || self.basic_auth.is_some() || self.client_policy.is_some()
     }
-
-    /// Returns whether the rule may deny requests: by authentication, rate limits, source ranges, an unsupported
-    /// filter, or because it is not served here. Such a restriction is called a guard.
-    pub fn has_access_restriction(&self) -> bool {
-        let is_served = self.availability == Availability::Served;
-        self.has_authentication()
-            || self.rate_limits.is_some()
-            || self.sources != Sources::default()
-            || self.has_restricting_edits()
-            || self.filters.is_unsupported
-            || !is_served
-    }
-
-    pub fn has_restricting_edits(&self) -> bool {
-        self.edits.iter().any(|it| it.edits.restricts_access())
-    }
 }
 
 impl Target {
