@@ -99,6 +99,9 @@ impl Encode for Service {
             "labels": {SERVICE_PROXY_NAME_LABEL: self.has_other_proxy.then_some("")},
             "annotations": {ANY_INGRESS_GUARD: self.has_access_restriction.then_some("unenforced"),
                 SCHEME_ANNOTATION: self.scheme}});
+        // The cache keeps neither invalid ranges nor the class. Any such value decodes to the same flag.
+        let source_ranges = if self.admits_no_client { json!(["invalid"]) } else { json!(self.source_ranges) };
+        let has_class = self.kind == ServiceKind::LoadBalancer && !self.has_built_in_load_balancer;
         let spec = json!({
             "type": kind,
             "externalName": external_name,
@@ -106,7 +109,8 @@ impl Encode for Service {
             "clusterIPs": self.cluster_ips,
             "externalIPs": self.external_ips,
             "ports": ports.collect::<Value>(),
-            "loadBalancerSourceRanges": self.source_ranges,
+            "loadBalancerSourceRanges": source_ranges,
+            "loadBalancerClass": has_class.then_some("other"),
             "internalTrafficPolicy": policy(self.internal_traffic),
             "externalTrafficPolicy": policy(self.external_traffic),
             "healthCheckNodePort": self.health_check_node_port,
@@ -225,6 +229,7 @@ mod tests {
             json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": 30001,
                 "loadBalancerSourceRanges": ["10.0.0.0/8"]}),
             json!({"type": "LoadBalancer", "loadBalancerSourceRanges": ["invalid"]}),
+            json!({"type": "LoadBalancer", "loadBalancerClass": "example.com/lb"}),
         ] {
             assert_round_trip::<Service>(json!({"metadata": metadata, "spec": spec, "status": status}));
         }

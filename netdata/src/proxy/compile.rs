@@ -155,11 +155,11 @@ fn frontends(
         }
     }
     if let Some(node_port) = node_port {
-        // As in kube-proxy, source ranges do not apply to node ports. But a Gateway cannot turn its node ports off,
-        // and the ingress listens on them, so only an explicit rule closes them.
-        let admits_no_client =
-            only_other_family || service.load_balancer_ips.is_empty() && !service.pool_ips.is_empty();
-        let node_action = |endpoints: &[SocketAddr]| match (is_of_gateway, admits_no_client) {
+        // Another load balancer enforces the source ranges itself, and connects to the node ports from its own
+        // addresses. The ingress listens on a Gateway's node ports, so only an explicit rule closes them.
+        let is_restricted = service.has_built_in_load_balancer || is_of_gateway;
+        let admits_no_client = only_other_family || service.admits_no_client;
+        let node_action = |endpoints: &[SocketAddr]| match (is_restricted, admits_no_client) {
             (true, true) => FrontendAction::Reject,
             (true, false) => action(endpoints, &sources),
             (false, _) => action(endpoints, &[]),

@@ -29,6 +29,8 @@ pub struct Index {
     node_ips: HashMap<String, Vec<IpAddr>>,
     /// Whether the controller grants `externalIPs`. One of an earlier release does not.
     pub requires_grants: bool,
+    /// Whether the servers leave all Services of type `LoadBalancer` to another load balancer.
+    pub is_load_balancer_disabled: bool,
     pub avoided: AvoidedNodes,
 }
 
@@ -64,13 +66,17 @@ impl Index {
         self.entries.get(key)?.service.as_ref()
     }
 
-    /// Returns a Service as the rules serve it: without `externalIPs` while it waits for its first review.
+    /// Returns a Service as the rules serve it: without `externalIPs` while it waits for its first review, and without
+    /// the built-in load balancer if that is disabled.
     pub fn served(&self, key: &Key) -> Option<Cow<'_, Service>> {
-        let service: &Service = self.service(key)?;
+        let mut service = Cow::Borrowed(&**self.service(key)?);
         if self.requires_grants && service.grant.is_none() && !service.external_ips.is_empty() {
-            return Some(Cow::Owned(Service { external_ips: Box::default(), ..service.clone() }));
+            service.to_mut().external_ips = Box::default();
         }
-        Some(Cow::Borrowed(service))
+        if self.is_load_balancer_disabled && service.has_built_in_load_balancer {
+            service.to_mut().has_built_in_load_balancer = false;
+        }
+        Some(service)
     }
 
     pub fn services(&self) -> impl Iterator<Item = &Key> {

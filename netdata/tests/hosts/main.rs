@@ -458,18 +458,20 @@ fn local_policy_affinity_and_source_ranges_apply() {
     let mut restricted = service(
         "guarded",
         json!({"clusterIP": "10.96.2.3", "type": "LoadBalancer",
-        "loadBalancerSourceRanges": ["10.244.0.0/16", "10.244.1.0/24"]}),
+        "loadBalancerSourceRanges": ["10.244.0.0/16", "10.244.1.0/24"],
+        "ports": [{"name": "web", "port": 80, "nodePort": 30092}]}),
     );
     restricted["status"] = json!({"loadBalancer": {"ingress": [{"ip": "192.168.77.1"}]}});
     lan.api.put(SERVICES, restricted);
     lan.api.put(SLICES, slice("guarded", &[(&ip_a, "node-a"), (&ip_b, "node-b")]));
     pod_b.netns.connect_until_all_reply(socket_addr("192.168.77.1:80"), &["pod-b"]);
-    eventually("a client outside the source ranges is dropped", || {
-        match lan.external.call(socket_addr("192.168.77.1:80")) {
-            Err(ErrorKind::TimedOut | ErrorKind::WouldBlock) => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
-    });
+    for to in ["192.168.77.1:80", "192.168.77.1:30092"] {
+        lan.external.expect_dropped(socket_addr(to));
+    }
+    // Another load balancer needs the node port.
+    let annotations = json!({"minik8s.io/disabled-components": "load-balancer"});
+    lan.api.put(NAMESPACES, json!({"metadata": {"name": "kube-system", "annotations": annotations}}));
+    lan.external.connect_until_all_reply(socket_addr("192.168.77.1:30092"), &["pod-a"]);
 
     // A UDP client that keeps its socket moves off a removed endpoint.
     lan.api.put(SERVICES, service("dgram", json!({"clusterIP": "10.96.2.4"})));

@@ -121,6 +121,14 @@ impl Netns {
         Ok((name.to_owned(), from.to_owned()))
     }
 
+    /// Waits until a connection gets no response.
+    pub fn expect_dropped(&self, to: SocketAddr) {
+        eventually(&format!("a connection from {} to {to} is dropped", self.name), || match self.call(to) {
+            Err(std::io::ErrorKind::TimedOut) => Ok(()),
+            other => Err(format!("{other:?}")),
+        });
+    }
+
     /// Downloads several megabytes, to expose MTU problems.
     pub fn download(&self, server: &Netns, to: SocketAddr) {
         const DOWNLOAD_BYTES: usize = 4 << 20;

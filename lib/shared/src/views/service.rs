@@ -47,8 +47,12 @@ pub struct Service {
     pub load_balancer_ips: Box<[IpAddr]>,
     /// The load balancer addresses that were allocated from the built-in load balancer's address pool.
     pub pool_ips: Box<[IpAddr]>,
-    /// The load balancer's source ranges, sorted. Empty allows all clients.
+    /// The load balancer's source ranges, sorted. Empty allows all clients, unless `admits_no_client` is set.
     pub source_ranges: Box<[Cidr]>,
+    /// Whether it has source ranges that are all invalid, or too many to enforce.
+    pub admits_no_client: bool,
+    /// Whether it is of type `LoadBalancer`, and not left to another load balancer than the built-in one.
+    pub has_built_in_load_balancer: bool,
     pub internal_traffic: TrafficPolicy,
     pub external_traffic: TrafficPolicy,
     /// The `healthCheckNodePort`.
@@ -185,6 +189,8 @@ impl From<full::Service> for Service {
             load_balancer_ips: addresses(ingress.filter_map(|it| it.ip.as_ref())),
             pool_ips: load_balancer::pool_ips(&full).into_iter().collect(),
             source_ranges: ranges.valid.iter().copied().filter(|_| is_within_limit).collect(),
+            admits_no_client: ranges.admit_no_client() || !is_within_limit && !ranges.valid.is_empty(),
+            has_built_in_load_balancer: load_balancer::is_managed(&full),
             internal_traffic: TrafficPolicy::of(spec.internal_traffic_policy.as_deref()),
             external_traffic,
             health_check_node_port: spec.health_check_node_port.filter(|_| has_health_check).and_then(port_number),

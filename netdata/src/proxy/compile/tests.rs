@@ -298,20 +298,26 @@ fn source_ranges_annotation_is_a_fallback() {
 }
 
 #[test]
-fn source_ranges_cover_the_node_ports_of_a_gateway() {
+fn source_ranges_cover_node_ports_unless_another_load_balancer_needs_them() {
     let address = "192.0.2.1:8080";
     let restricted = frontend_action(&[address.parse().unwrap()], None, &["10.0.0.0/8".parse().unwrap()]);
-    for (manager, ranges, expected) in [
-        (GATEWAY_MANAGER, json!(["10.0.0.0/8"]), restricted),
-        (GATEWAY_MANAGER, json!(["fd00::/8"]), FrontendAction::Reject),
-        (GATEWAY_MANAGER, json!([]), balance(&[address])),
-        ("other", json!(["10.0.0.0/8"]), balance(&[address])),
-    ] {
+    let too_many: Value = (0..300_000).map(|n| format!("{}/32", std::net::Ipv4Addr::from(n))).collect();
+    let other_class = Some("example.com/lb");
+    for (row, (manager, class, ranges, expected)) in (0..).zip([
+        ("other", None, json!(["10.0.0.0/8"]), restricted.clone()),
+        ("other", None, json!(["fd00::/8"]), FrontendAction::Reject),
+        ("other", None, json!(["invalid"]), FrontendAction::Reject),
+        ("other", None, too_many, FrontendAction::Reject),
+        ("other", None, json!([]), balance(&[address])),
+        ("other", other_class, json!(["10.0.0.0/8"]), balance(&[address])),
+        (GATEWAY_MANAGER, other_class, json!(["10.0.0.0/8"]), restricted),
+    ]) {
         let spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "loadBalancerSourceRanges": ranges,
+            "loadBalancerClass": class,
             "ports": [{"port": 80, "nodePort": 30080}], "sliceLabels": {shared::network_policy::MANAGED_BY: manager}});
         let actual = rules(spec, json!([endpoint("192.0.2.1", "a", json!({}))]));
         for kind in [FrontendKind::NodePort, FrontendKind::NodePortOutside] {
-            assert_eq!(actual.frontends[&node(kind, 30080)], expected, "{manager} {ranges}");
+            assert_eq!(actual.frontends[&node(kind, 30080)], expected, "row {row}");
         }
         assert_eq!(actual.listened_ports.contains(&node(FrontendKind::NodePort, 30080)), manager == GATEWAY_MANAGER);
     }
