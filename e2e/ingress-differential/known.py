@@ -8,7 +8,6 @@ KNOWN: list[tuple[str, str, str]] = [
         "client: trailers",
         "hyper sends only the trailers that the backend has announced, to a client that asks for them",
     ),
-    ("request to .*: escapes$", "", "a path with a stray % reaches the backend, which may serve it"),
     ("a name with an underscore$", "spelling", "nginx drops such a header, and Traefik changes its case"),
     ("request to HTTP/2: credentials for a proxy$", "of proxy$", "CGI would turn it into the variable HTTP_PROXY"),
     ("request to .*: no host$", "client: start", "a request without a host reaches the default backend"),

@@ -11,8 +11,8 @@ pub enum ProxyError {
     PathTraversal,
     #[error("the path is ambiguous: with its ;, \\, dots or escapes, a backend may read it as that of another route")]
     AmbiguousPath,
-    #[error("the path contains %00")]
-    NulInPath,
+    #[error("the path contains %00, or a % without two hexadecimal digits")]
+    InvalidEscape,
     #[error("the path is too long")]
     UriTooLong,
     #[error("the host does not match this connection's TLS server name")]
@@ -86,7 +86,7 @@ impl ProxyError {
             Self::NoRoute => StatusCode::NOT_FOUND,
             Self::PathTraversal
             | Self::AmbiguousPath
-            | Self::NulInPath
+            | Self::InvalidEscape
             | Self::IncompleteRequest
             | Self::InvalidHost
             | Self::InvalidClientCertificate => StatusCode::BAD_REQUEST,

@@ -171,7 +171,7 @@ async fn routes_like_ingress_nginx() {
         ("a/%69ndex", "", "GET /index "),
         ("a/index<`?query=up{job=\"a\"}>%22", "", "GET /index%3C%60?query=up{job=\"a\"}>%22 HTTP/1.1\r\n"),
         ("b/index", "", "200 OK"),
-        ("b/index/caf%C3%A9/%ff%", "", "403 F"),
+        ("b/index/caf%C3%A9/%ff", "", "403 F"),
         ("www.a/x?y", "", "308 P|location: http://a/x?y"),
         ("a/.well-known/acme-challenge/x", "", "200 OK"),
         ("a/%61pp/x?<", "", "GET /x?< |x-forwarded-prefix: /app\r"),

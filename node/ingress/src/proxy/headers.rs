@@ -135,7 +135,19 @@ pub(super) fn host(parts: &Parts) -> Result<HeaderValue, ProxyError> {
         Some(host) => HeaderValue::from_str(host.as_str()).ok(),
         None => parts.headers.get(header::HOST).filter(|host| host.to_str().is_ok()).cloned(),
     };
-    Ok(requested_host.unwrap_or(HeaderValue::from_static("")))
+    let host = requested_host.unwrap_or(HeaderValue::from_static(""));
+    if host.to_str().is_ok_and(is_valid_host) { Ok(host) } else { Err(ProxyError::InvalidHost) }
+}
+
+/// A backend may read any other text, such as `user@a.org`, as a host whose routes the request has not met.
+fn is_valid_host(host: &str) -> bool {
+    let (name, _) = split_port(host);
+    let has_only =
+        |text: &str, others: &[u8]| text.bytes().all(|it| it.is_ascii_alphanumeric() || others.contains(&it));
+    match name.strip_prefix('[') {
+        Some(rest) => rest.strip_suffix(']').is_some_and(|address| has_only(address, b":.%-_")),
+        None => has_only(name, b".-_") && !name.ends_with(".."),
+    }
 }
 
 pub(super) fn is_set_by_proxy(name: &HeaderName) -> bool {
@@ -170,6 +182,16 @@ pub(super) fn add_hop(headers: &mut HeaderMap, earlier: usize) {
 mod tests {
     use super::*;
     use crate::proxy::{Downstream, client_address::TrustedProxies};
+
+    #[test]
+    fn host_is_a_name_or_an_address() {
+        for host in ["", "a_b-c.org.", "a.org:", "a.org:99999", "192.0.2.1:80", "[2001:db8::1]:80"] {
+            assert!(is_valid_host(host), "{host}");
+        }
+        for host in ["b@a.org", "a.org:x", "a.org:1:2", "a.org/b", "a.org,b", "%61.org", "a.org..", "[::1]a.org"] {
+            assert!(!is_valid_host(host), "{host}");
+        }
+    }
 
     #[test]
     fn sets_forwarding_and_strips_hop_by_hop_headers() {

@@ -653,7 +653,7 @@ mod tests {
         let table = annotated(&[("a.org", "/", ""), ("a.org", "/admin", "denylist-source-range=0.0.0.0/0")]);
         for (path, service) in [
             ("/admin/a%2Fb//c", Some("s1")),
-            ("/a%20b/.well-known/%", Some("s0")),
+            ("/a%20b/.well-known/%25", Some("s0")),
             ("//admin", Some("s1")),
             ("/%61dmin/x", Some("s1")),
             ("/%61dmin%2fx", None),

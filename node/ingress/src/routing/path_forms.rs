@@ -58,10 +58,11 @@ impl NormalPath {
         if is_plain(path) {
             return Ok(NormalPath(None));
         }
-        let plain = Cow::from(percent_decode_str(path));
-        if plain.contains(&0) {
-            return Err(ProxyError::NulInPath);
+        // Backends differ on a stray `%`: some read `%u002e` as a dot.
+        if decode(path).any(|it| it.byte == 0 || it.byte == b'%' && !it.was_escaped) {
+            return Err(ProxyError::InvalidEscape);
         }
+        let plain = Cow::from(percent_decode_str(path));
         let bytes = without_dot_segments(&plain, |byte| byte).ok_or(ProxyError::PathTraversal)?;
         let is_spelling_of = |segment: &str, name: &str| percent_decode_str(segment).eq(name.bytes());
         let last = path.rsplit('/').next().unwrap_or_default();
@@ -273,10 +274,12 @@ mod tests {
             ("/a//b/%2e%2E/c%2fd%7c?e/../f", Ok(("/a/c/d|", "/a/c%2Fd%7C?e/../f"))),
             ("/a/b/..", Ok(("/a/", "/a/"))),
             ("/a/.", Ok(("/a/", "/a/"))),
-            ("/%ff%2%46%+f", Ok(("/\u{1a}%2F%+f", "/%ff%2%46%+f"))),
+            ("/%ff%252%46", Ok(("/\u{1a}%2F", "/%ff%252%46"))),
             ("/a/../..", Err(ProxyError::PathTraversal)),
             ("/a%2Fb/../c", Err(ProxyError::PathTraversal)),
-            ("/a%00", Err(ProxyError::NulInPath)),
+            ("/a%00", Err(ProxyError::InvalidEscape)),
+            ("/a%+f", Err(ProxyError::InvalidEscape)),
+            ("/%u002e", Err(ProxyError::InvalidEscape)),
         ] {
             let mut uri: Uri = path.parse().expect("a path");
             let actual = NormalPath::new(&mut uri).map(|normal| (normal.as_str(&uri).to_owned(), uri.to_string()));

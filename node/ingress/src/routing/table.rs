@@ -470,11 +470,11 @@ fn dots(host: &str) -> usize {
     host.bytes().filter(|byte| *byte == b'.').count()
 }
 
-/// Splits a host into name and port.
+/// Splits a host into name and port. A port that is empty or too large counts as none.
 pub fn split_port(host: &str) -> (&str, Option<u16>) {
     let digits = host.bytes().rev().take_while(u8::is_ascii_digit).count();
     let (name, port) = host.split_at(host.len() - digits);
-    name.strip_suffix(':').and_then(|name| Some((name, Some(port.parse().ok()?)))).unwrap_or((host, None))
+    name.strip_suffix(':').map_or((host, None), |name| (name, port.parse().ok()))
 }
 
 /// Lowercases a host and removes its port. Returns an empty string if it is too long.
@@ -620,6 +620,8 @@ mod tests {
         for (host, name, expected_secret) in [
             ("A.example.com:443", "a.example.com", "a.example.com"),
             ("b.a.example.com", "b.a.example.com", "*.Example.com"),
+            ("a.example.com.:", "a.example.com", "a.example.com"),
+            ("a.example.com:99999", "a.example.com", "a.example.com"),
             ("example.com", "example.com", ""),
             (&*dots, "", ""),
         ] {

@@ -163,8 +163,8 @@ fn path_fails_closed_only_if_priorities_give_its_requests_to_a_shorter_one() {
 fn undecodable_path_does_not_fall_through() {
     let guarded = (json!({MIDDLEWARES: "login@file"}), vec![path("/café", "Prefix", "admin")]);
     let table = table(&[(json!({}), vec![path("/", "Prefix", "open")]), guarded]);
-    assert_eq!(outcomes(&table, "/caf%C3%A9/%"), ["500"; 2]);
-    assert_eq!(outcomes(&table, &format!("/caf%C3%A9/{}", "%".repeat(30_000))), ["414"; 2]);
+    assert_eq!(outcomes(&table, "/caf%C3%A9/%ff"), ["500"; 2]);
+    assert_eq!(outcomes(&table, &format!("/caf%C3%A9/{}", "|".repeat(30_000))), ["414"; 2]);
 }
 
 #[test]

@@ -61,7 +61,7 @@ fn fuzzed_paths_have_no_unknown_reading() {
 }
 
 fn paths() -> Vec<Vec<u8>> {
-    ["/;a%2fb/admin/a", "//%61dmin;a=b/./c", "/api%2Fkeys\\a", "/caf%C3%A9/%ff%", "/a/%2e%2E/a%5B1%5D"]
+    ["/;a%2fb/admin/a", "//%61dmin;a=b/./c", "/api%2Fkeys\\a", "/caf%C3%A9/%ff%25", "/a/%2e%2E/a%5B1%5D"]
         .map(Vec::from)
         .into()
 }
