@@ -52,6 +52,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         network_mode: netdata::podnet::cni::NetworkMode::Bridge,
         disabled: Default::default(),
         node_port_addresses: Default::default(),
+        routed_clients: Vec::new(),
     };
     let mut ruleset = Ruleset::default();
     let started = Instant::now();

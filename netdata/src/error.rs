@@ -38,10 +38,17 @@ pub enum Error {
     DnsListen { address: SocketAddr, protocol: &'static str, source: Arc<io::Error> },
     #[error("the pod's network policies are not enforced yet")]
     PoliciesNotEnforced,
+    #[error(
+        "cannot install the rules that keep the pod from using other pods' addresses; use a kernel with \
+         CONFIG_NF_TABLES_BRIDGE, or start the node with --allow-pod-spoofing"
+    )]
+    NoAntiSpoofing { source: Arc<Error> },
     #[error("the kernel rejects the nftables rules that record dropped connections")]
     DropsNotRecorded,
     #[error("invalid annotation {annotation} value {value:?}: must be bits per second from 1k to 1P, such as 10M")]
     Bandwidth { annotation: &'static str, value: String },
+    #[error("this kernel has no WireGuard; use one with CONFIG_WIREGUARD, such as Debian's own")]
+    NoWireGuard,
     #[error("{0}")]
     Cni(String),
     /// The host cannot provide what this node needs, such as an address range or a port. The message says how to

@@ -112,7 +112,7 @@ impl FailureDetector {
         let local = LocalNode {
             name: &self.config.node_name,
             family: self.config.cluster_cidr.first().family(),
-            has_wireguard: self.config.wireguard_port.is_some(),
+            has_wireguard: self.config.wireguard,
         };
         loop {
             let mut node_changes = nodes.subscribe();

@@ -61,6 +61,7 @@ impl FamilyState {
             network_mode: NetworkMode::Bridge,
             disabled: Default::default(),
             node_port_addresses: Default::default(),
+            routed_clients: Vec::new(),
         };
         let proxy_config = ProxyConfig {
             node_name: "a".to_owned(),

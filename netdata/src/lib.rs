@@ -20,6 +20,7 @@
 //!   to start side by side. Several nodes can thus share a network namespace.
 //! - All rules are in this node's `ip`, `ip6` and `bridge` tables, except the accept rules added to host firewall
 //!   chains with a drop policy. Drop rules in other tables still apply.
+//! - Only pods, nodes and `--routed-clients` can connect to pod IPs, cluster IPs and cluster DNS.
 //! - A pod sees the calling pod's IP, whatever path the traffic took, unless it calls itself through a Service.
 //! - Rules and links outlive the agent. A new agent replaces the table in one transaction, so traffic never stops.
 //! - The cost of a Service change does not depend on the number of Services.
@@ -145,13 +146,18 @@ pub struct Config {
     pub run_dir: PathBuf,
     /// If set, CNI plugins connect pods, and the node has no bridge, routes or tunnels.
     pub cni: Option<cni::Dirs>,
-    /// If set, pod traffic between nodes is encrypted with WireGuard on this port.
-    pub wireguard_port: Option<u16>,
+    /// Whether pod traffic to all nodes is encrypted, and not only that to public addresses.
+    pub wireguard: bool,
+    pub wireguard_port: u16,
     /// Whether nodes on the same link are reached by VXLAN too, even if direct routes work.
     pub force_vxlan: bool,
     /// If set, this node probes and avoids no other node.
     pub disable_failure_detector: bool,
     pub allowed_sources: Vec<AllowedSource>,
+    /// Whether pods are connected even if the anti-spoofing rules cannot be installed.
+    pub allow_pod_spoofing: bool,
+    /// The ranges, besides pods and nodes, that may connect to pods, cluster IPs and cluster DNS.
+    pub routed_clients: Vec<Cidr>,
     /// Empty for all of the machine's addresses.
     pub node_port_addresses: Vec<NodePortSelector>,
 }
@@ -205,6 +211,8 @@ impl Config {
         let family_config = |(cluster_cidr, service_cidr): (Cidr, Cidr)| {
             let family = Family::of(cluster_cidr.base());
             let node_port_addresses = NodePortAddresses::select(&self.node_port_addresses, family, self.node_ips);
+            let pod_sources = self.allowed_sources.iter().map(|source| source.cidr);
+            let routed_clients = self.routed_clients.iter().copied().chain(pod_sources);
             FamilyConfig {
                 proxy: ProxyConfig {
                     node_name: self.node_name.clone(),
@@ -223,6 +231,7 @@ impl Config {
                     network_mode: self.network_mode(),
                     disabled: Default::default(),
                     node_port_addresses,
+                    routed_clients: routed_clients.filter(|range| range.family() == family).collect(),
                 },
             }
         };
@@ -325,6 +334,7 @@ impl Netdata {
         loops.spawn(
             status::disabled::report(client.clone(), config.node_name.clone(), services.watch_applied()).boxed(),
         );
+        loops.spawn(status::addresses::report(client.clone(), Arc::clone(&config), Arc::clone(&links)).boxed());
         let gate = PolicyGate::new(dns.egress());
         let families = config.cluster_cidr.families().collect();
         let policies = Arc::new(PolicyController::new(
@@ -385,10 +395,13 @@ impl Netdata {
     }
 
     /// Probes pod connectivity to other nodes and the API servers until dropped, records events, and falls back to
-    /// VXLAN where a direct route fails. Also reports spoofed packets. Returns immediately with CNI plugins, whose
-    /// routes are unknown.
+    /// VXLAN where a direct route fails. Also reports dropped packets, and only those with CNI plugins, whose routes
+    /// are unknown.
     pub async fn self_test(&self, client: &Client, record_event: &(dyn Fn(EventNote) + Sync)) {
-        if self.cni.is_none() {
+        let drops = status::dropped::report(&self.config, record_event);
+        if self.cni.is_some() {
+            drops.await;
+        } else {
             let probes = Prober {
                 client,
                 node_name: &self.config.node_name,
@@ -397,7 +410,6 @@ impl Netdata {
                 record_event,
             };
             let heartbeat = client.watchdog().register("loop/self-test", watchdog::CONTROLLER_STALL_TIMEOUT);
-            let drops = podnet::allowed_sources::report_drops(&self.config.names.table, record_event);
             let marker = self.config.run_dir.join("network/api-unreachable");
             let api_probes = api_server::run(client, &self.index, &marker, record_event);
             tokio::join!(client::supervise(&heartbeat, || probes.run(&heartbeat)), api_probes, drops);
@@ -412,6 +424,7 @@ impl Netdata {
             let ips = match &self.cni {
                 Some(cni) => {
                     let ips = cni.add(pod, netns, podnet::cni_pod_cidrs(&self.config, &self.nodes)?).await?;
+                    self.services.note_cni_change();
                     cni.enable_bridge_netfilter(&self.links, pod_uid).await.map(|()| ips)?
                 }
                 None => self.connect(netns, pod).await?,
@@ -432,6 +445,9 @@ impl Netdata {
     async fn connect(&self, netns: &Path, pod: &Pod) -> Result<Dual<IpAddr>> {
         let bandwidth = Bandwidth::of(pod)?;
         let network = self.wait_for_network().await?;
+        if !self.config.allow_pod_spoofing {
+            podnet::require_anti_spoofing(&self.config, network.pod_cidrs).await?;
+        }
         let ip = self.addresses.allocate(network.pod_cidrs, netns, object::uid(pod))?;
         let link = network.pod_link(&self.config.names, ip, netns);
         self.links.connect_pod(&link).await?;
@@ -473,7 +489,7 @@ impl Netdata {
         self.gate.remove(pod_uid);
         self.dns.detach(pod_uid, &self.pods.list());
         if let Some(cni) = &self.cni {
-            return cni.del(pod_uid).await;
+            return cni.del(pod_uid).await.inspect(|()| self.services.note_cni_change());
         }
         // Load the records even before the first attach: a previous agent may have allocated the IP.
         let network = *self.network.borrow();

@@ -10,6 +10,7 @@ pub mod host_ports;
 pub mod ipam;
 pub mod ipam_store;
 pub mod links;
+pub mod node_addresses;
 mod policy_rules;
 pub mod reservations;
 pub mod route_sync;
@@ -38,7 +39,7 @@ use k8s_openapi::api::core::v1::{Namespace, Node};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage, address::AddressScope, link::LinkAttribute};
 use serde_json::json;
 use tokio::{
-    sync::{mpsc, watch},
+    sync::watch,
     time::{sleep, timeout},
 };
 
@@ -51,8 +52,9 @@ use self::{
     route_sync::{FamilyNetwork, RouteSyncer},
     routes::{Peer, RouteKind, Routes},
     wireguard::{
-        Interface,
-        plan::{ANNOTATION, Identity, overhead},
+        Interface, LinkConfig,
+        plan::{ANNOTATION, Identity, KEY_ANNOTATION, overhead},
+        selection::{LocalNode, Scope},
     },
 };
 use crate::{
@@ -61,11 +63,13 @@ use crate::{
     host::{monitor, sysctl},
     last_known::SERVER_GRACE,
     names::{LEGACY_NAMES, LINK_PREFIX, Names},
-    nft,
+    nft::{self, counters},
     status::{NetworkComponent, NetworkHealth},
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// A missing kernel module or a port in use seldom goes away by itself.
+const ENCRYPTION_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Coalesces bursts of netlink events, such as one per route of a deleted link.
 const DEBOUNCE: Duration = Duration::from_millis(100);
@@ -152,23 +156,28 @@ impl PodNetworkController {
     async fn run_loop(&self) {
         let mut changes = self.nodes.subscribe();
         let mut route_syncers: Vec<RouteSyncer> = self.networks.iter().cloned().map(RouteSyncer::new).collect();
-        // The WireGuard interface, or `None` if WireGuard is off.
-        let mut interface = Interface::of(&self.config);
-        let mut table_deletions =
-            interface.is_some().then(|| monitor::watch_table_deletion(self.config.names.wireguard_table()));
+        let mut namespace_changes = self.namespaces.subscribe();
+        let mut interface = Interface::new(&self.config);
+        let mut table_deletions = monitor::watch_table_deletion(self.config.names.wireguard_table());
         let mut link_events = monitor::subscribe(self.config.cluster_cidr.families(), affects_routes);
+        // A Namespace says which traffic must be encrypted.
+        let synced = async { tokio::join!(self.nodes.synced(), self.namespaces.synced()) };
         if self.nodes.is_preloaded() {
             // After a reboot, routes to the last known nodes are better than none.
-            _ = timeout(SERVER_GRACE, self.nodes.synced()).await;
+            _ = timeout(SERVER_GRACE, synced).await;
         } else {
-            self.heartbeat.while_waiting(self.nodes.synced()).await;
+            self.heartbeat.while_waiting(synced).await;
         }
         let mut scope = SyncScope::Full;
         loop {
             changes.skip();
-            let synced = self.sync(&mut route_syncers, interface.as_mut(), scope).await;
+            let wireguard_scope = self.wireguard_scope();
+            let synced = self.sync(&mut route_syncers, &mut interface, scope).await;
             self.health.record(NetworkComponent::Routes, &synced);
             let failed = synced.is_err();
+            let encryption_failed = self.health.is_failing(NetworkComponent::Encryption);
+            let encryption_retry = sleep(ENCRYPTION_RETRY_INTERVAL);
+            tokio::pin!(encryption_retry);
             scope = loop {
                 self.heartbeat.beat();
                 tokio::select! {
@@ -188,22 +197,20 @@ impl PodNetworkController {
                         while link_events.try_recv().is_ok() {}
                         break SyncScope::Full;
                     }
-                    Some(()) = table_deleted(table_deletions.as_mut()) => break SyncScope::Full,
+                    Some(_) = namespace_changes.next() => if self.wireguard_scope() != wireguard_scope {
+                        break SyncScope::NodesOnly;
+                    },
+                    Some(()) = table_deletions.recv() => break SyncScope::Full,
+                    () = &mut encryption_retry, if encryption_failed => break SyncScope::Full,
                     () = sleep(RETRY_INTERVAL), if failed => break SyncScope::Full,
                 }
             };
         }
     }
 
-    async fn sync(
-        &self,
-        route_syncers: &mut [RouteSyncer],
-        mut interface: Option<&mut Interface>,
-        scope: SyncScope,
-    ) -> Result<()> {
-        if let (Some(interface), SyncScope::Full) = (&mut interface, scope) {
+    async fn sync(&self, route_syncers: &mut [RouteSyncer], interface: &mut Interface, scope: SyncScope) -> Result<()> {
+        if scope == SyncScope::Full {
             interface.invalidate();
-            wireguard::install_rules(&self.config).await?;
         }
         // If the Node is missing, keep the current network: pods are running and the Node will be re-registered.
         if let Some(pod_cidrs) = assigned_pod_cidrs(&self.config, &self.nodes) {
@@ -220,15 +227,24 @@ impl PodNetworkController {
             results.push(self.sync_mtu(network).await);
             results.push(self.restore_dns_address().await);
         }
+        let local = LocalNode {
+            scope: self.wireguard_scope(),
+            node_ips: self.config.node_ips.iter().collect(),
+            networks: &subnets,
+            force_vxlan: self.config.force_vxlan,
+        };
+        let selection = local.select(other_nodes.clone(), self.config.cluster_cidr);
+        let wireguard = interface.sync(&self.links, self.wireguard_link(network), selection).await;
+        // The other nodes have no route but that into the WireGuard interface, even if it has failed.
+        let clear_nodes: Vec<&Node> =
+            other_nodes.clone().map(Arc::as_ref).filter(|node| !local.encrypts_to(node)).collect();
         let local_node = self.nodes.get("", &self.config.node_name);
         for syncer in route_syncers {
             let node_ip = syncer.network().node_ip;
             let family = Family::of(node_ip);
             let Some(gateway) = network.gateways().get(family) else { continue };
-            let peers: Vec<Peer> = other_nodes.clone().filter_map(|node| routes::peer(node, family)).collect();
-            // With WireGuard, all pod traffic between nodes takes its interface, so there are no other routes.
-            let mut desired =
-                if interface.is_some() { Routes::default() } else { routes::plan(&peers, node_ip, &subnets) };
+            let peers: Vec<Peer> = clear_nodes.iter().filter_map(|node| routes::peer(node, family)).collect();
+            let mut desired = routes::plan(&peers, node_ip, &subnets);
             if let Some(local_node) = &local_node {
                 vxlan::reroute(&mut desired, local_node, other_nodes.clone().map(Arc::as_ref));
             }
@@ -242,28 +258,39 @@ impl PodNetworkController {
         }
         if let Some(local_node) = &local_node {
             let mode = vxlan::mode(self.config.force_vxlan, local_node, other_nodes.clone().map(Arc::as_ref));
-            results.push(self.annotate(vxlan::MODE_ANNOTATION, mode.filter(|_| interface.is_none())).await);
+            results.push(self.annotate(vxlan::MODE_ANNOTATION, mode.filter(|_| !self.config.wireguard)).await);
         }
-        results.push(self.sync_wireguard(interface, other_nodes).await);
+        results.push(self.report_wireguard(wireguard).await);
         // A failure in one IP family does not block the other.
         results.into_iter().collect()
     }
 
-    /// Syncs WireGuard peers, and sets or removes the public key annotation on this Node.
-    async fn sync_wireguard(
-        &self,
-        interface: Option<&mut Interface>,
-        other_nodes: impl Iterator<Item = &Arc<Node>>,
-    ) -> Result<()> {
-        let network = *self.network.borrow();
-        let identity = match interface.zip(network) {
-            Some((interface, network)) => {
-                let link = wireguard::LinkConfig { gateways: network.gateways(), mtu: network.mtu };
-                Some(interface.sync(&self.links, link, other_nodes.cloned().collect()).await?.to_string())
-            }
-            None => None,
+    /// Publishes the key. Only with `--wireguard` is a failure one of the whole pod network.
+    async fn report_wireguard(&self, synced: Result<Option<Identity>>) -> Result<()> {
+        if !self.config.wireguard {
+            self.health.record(NetworkComponent::Encryption, &synced.clone().map(drop));
+        }
+        let identity = match synced {
+            Ok(identity) => identity,
+            Err(error) if self.config.wireguard => return Err(error),
+            Err(Error::NoWireGuard | Error::Conflict(_)) => None,
+            // The interface may still work, so the other nodes keep their sessions.
+            Err(_) => return Ok(()),
         };
-        self.annotate(ANNOTATION, identity.as_deref()).await
+        let identity = identity.map(|identity| identity.to_string());
+        self.annotate(ANNOTATION, identity.as_deref().filter(|_| self.config.wireguard)).await?;
+        self.annotate(KEY_ANNOTATION, identity.as_deref()).await
+    }
+
+    fn wireguard_link(&self, network: Network) -> LinkConfig {
+        // `sync_mtu` may have changed the MTU.
+        let mtu = self.network.borrow().unwrap_or(network).mtu;
+        let mtu = if self.config.wireguard { mtu } else { wireguard_mtu(&self.config, mtu) };
+        LinkConfig { gateways: network.gateways(), mtu }
+    }
+
+    fn wireguard_scope(&self) -> Scope {
+        if self.config.wireguard { Scope::AllNodes } else { Scope::of_cluster(&self.namespaces) }
     }
 
     async fn annotate(&self, annotation: &'static str, value: Option<&str>) -> Result<()> {
@@ -349,7 +376,8 @@ enum SyncScope {
 /// Returns the parts of a Node that routes depend on.
 pub(crate) fn routing_fields(node: &Node) -> impl PartialEq {
     let peers = [Family::V4, Family::V6].map(|family| routes::peer(node, family));
-    (routes::pod_cidrs(node), peers, Identity::of(node), vxlan::annotations(node))
+    let annotations = [ANNOTATION, KEY_ANNOTATION, node_addresses::ANNOTATION].map(|it| object::annotation(node, it));
+    (routes::pod_cidrs(node), peers, annotations, vxlan::annotations(node))
 }
 
 /// Sets or removes an annotation of this node's Node, unless it has that value.
@@ -367,16 +395,12 @@ pub(crate) async fn annotate(
     patched.map(drop).map_err(|error| Error::Annotate { annotation, source: Arc::new(error) })
 }
 
-async fn table_deleted(deletions: Option<&mut mpsc::Receiver<()>>) -> Option<()> {
-    deletions?.recv().await
+fn pod_mtu(config: &Config, uplink_mtu: u32) -> u32 {
+    if config.wireguard { wireguard_mtu(config, uplink_mtu) } else { uplink_mtu }
 }
 
-/// Returns the pod MTU for an uplink MTU. With WireGuard and IPv6 it is at least the IPv6 minimum, even if the
-/// encrypted packets must then be fragmented.
-fn pod_mtu(config: &Config, uplink_mtu: u32) -> u32 {
-    if config.wireguard_port.is_none() {
-        return uplink_mtu;
-    }
+/// With IPv6 the result is at least the IPv6 minimum, even if the encrypted packets must then be fragmented.
+fn wireguard_mtu(config: &Config, uplink_mtu: u32) -> u32 {
     let tunnel_mtu = uplink_mtu.saturating_sub(overhead(config.node_ips.first().family()));
     if config.cluster_cidr.get(Family::V6).is_some() { tunnel_mtu.max(route_sync::MIN_MTU_V6) } else { tunnel_mtu }
 }
@@ -455,12 +479,22 @@ pub async fn set_up(config: &Config, links: &Links, pod_cidrs: Dual<Cidr>) -> Re
     Ok(Network { pod_cidrs, bridge_index: bridge, mtu, anti_spoofing })
 }
 
-/// Installs the anti-spoofing rules. The network still works on kernels without bridge rules.
+/// Fails unless the anti-spoofing rules are in the kernel, or can be installed now.
+pub async fn require_anti_spoofing(config: &Config, pod_cidrs: Dual<Cidr>) -> Result<()> {
+    let Config { names, allowed_sources, .. } = config;
+    if counters::exists(nft::netlink::AddressFamily::Bridge, &names.table, antispoof::COUNTER).await {
+        return Ok(());
+    }
+    let installed = nft::apply_text(&antispoof::replace(names, pod_cidrs, allowed_sources)).await;
+    installed.map_err(|error| Error::NoAntiSpoofing { source: Arc::new(error) })
+}
+
+/// Installs the anti-spoofing rules. Without them, the pods that already run keep their network.
 pub async fn apply_anti_spoofing(names: &Names, pod_cidrs: Dual<Cidr>, allowed: &[AllowedSource]) -> AntiSpoofing {
     let Err(error) = nft::apply_text(&antispoof::replace(names, pod_cidrs, allowed)).await else {
         return AntiSpoofing::Required;
     };
-    tracing::warn!(%error, "failed to install anti-spoofing rules; pods on this node can use each other's IPs");
+    tracing::warn!(%error, "failed to install anti-spoofing rules; running pods can use each other's IPs");
     // Only a rejection by nft shows that the kernel lacks support. After other errors, report `Required`, so that the
     // missing rules are restored later.
     if let Error::Nft { .. } = error { AntiSpoofing::Unsupported } else { AntiSpoofing::Required }

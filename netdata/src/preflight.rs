@@ -44,7 +44,7 @@ pub enum KernelFeature {
     ServiceRules,
     /// Without it, pods that a NetworkPolicy selects do not start.
     PolicyRules,
-    /// Without it pods can use each other's addresses.
+    /// Without it, pods could use each other's addresses, so they do not start.
     BridgeRules,
     /// Without it, only nodes on the same subnet can reach each other's pods.
     Tunnels,
@@ -133,6 +133,7 @@ impl ProbeObjects {
             network_mode: NetworkMode::Bridge,
             disabled: Default::default(),
             node_port_addresses: Default::default(),
+            routed_clients: Vec::new(),
         };
         // A minimal podCIDR suffices to test the rule types.
         let pod_cidr = range(cluster, family.bits() - 2);

@@ -12,4 +12,5 @@ pub mod index;
 pub mod local_inputs;
 pub mod metrics;
 pub mod node_port_addresses;
+pub mod routed_clients;
 pub mod ruleset;

@@ -1,7 +1,9 @@
 //! Tracks failures of the network components, logs their transitions, and feeds the node's Ready condition.
 
+pub(crate) mod addresses;
 pub(crate) mod avoided;
 pub(crate) mod disabled;
+pub(crate) mod dropped;
 
 use std::collections::BTreeMap;
 
@@ -19,6 +21,8 @@ pub enum NetworkComponent {
     Rules,
     Policies,
     Routes,
+    /// Without `--wireguard`, which makes it a part of `Routes`.
+    Encryption,
     HostFirewall,
     Announcements,
     Plugins,
@@ -31,6 +35,7 @@ impl NetworkComponent {
             NetworkComponent::Rules => "service rules",
             NetworkComponent::Policies => "network policies",
             NetworkComponent::Routes => "routes to other nodes' pods",
+            NetworkComponent::Encryption => "WireGuard tunnels to nodes at public addresses",
             NetworkComponent::HostFirewall => "host firewall rules for pod traffic",
             NetworkComponent::Announcements => "load balancer IP announcements",
             NetworkComponent::Plugins => "CNI plugins",
@@ -73,15 +78,22 @@ impl NetworkHealth {
         });
     }
 
-    /// Describes the failures that make the node NotReady, if any. Three components never do: policy failures block
-    /// only the affected pods, the host firewall may allow pod traffic even without our rules, and other nodes take
-    /// over announcements.
+    pub fn is_failing(&self, component: NetworkComponent) -> bool {
+        self.failures.borrow().contains_key(&component)
+    }
+
+    /// Describes the failures that make the node NotReady, if any. Four components never do: policy failures block
+    /// only the affected pods, the host firewall may allow pod traffic even without our rules, other nodes take over
+    /// announcements, and one node that joins at a public address must not make all others NotReady.
     pub fn not_ready_message(&self) -> Option<String> {
         let failures = self.failures.borrow();
         let affects_readiness = |component: &NetworkComponent| {
             !matches!(
                 component,
-                NetworkComponent::Policies | NetworkComponent::HostFirewall | NetworkComponent::Announcements
+                NetworkComponent::Policies
+                    | NetworkComponent::Encryption
+                    | NetworkComponent::HostFirewall
+                    | NetworkComponent::Announcements
             )
         };
         let broken = failures.iter().filter(|(component, failure)| {

@@ -33,7 +33,7 @@ use shared::{
     views::{endpoint_slice::EndpointSlice, service::Service},
 };
 use tokio::{
-    sync::{mpsc, watch},
+    sync::{Notify, mpsc, watch},
     time::{Instant, sleep, sleep_until, timeout},
 };
 use utils::Backoff;
@@ -53,9 +53,10 @@ use crate::{
         self, AntiSpoofing, Network,
         allowed_sources::AllowedSource,
         cni::Attachments,
-        host_ports,
+        host_ports, node_addresses,
         routes::{self, Peer},
-        vxlan, wireguard,
+        vxlan,
+        wireguard::selection::{LocalNode, Scope},
     },
     proxy::{
         affinity,
@@ -68,6 +69,7 @@ use crate::{
         index::{Exists, Index},
         local_inputs::LocalInputs,
         metrics::{Counts, SyncMetrics},
+        routed_clients,
         ruleset::{CHUNK_SIZE, EndpointsByFrontend, Owner, Rules, Ruleset},
     },
     status::{NetworkComponent, NetworkHealth},
@@ -145,6 +147,7 @@ pub struct ServiceProxy {
     last_synced: Mutex<Option<Timestamp>>,
     /// The disabled components that the kernel's rules reflect. `None` before the first sync.
     applied: watch::Sender<Option<Disabled>>,
+    cni_changed: Notify,
 }
 
 /// The loop's state between syncs.
@@ -231,6 +234,7 @@ impl ServiceProxy {
             syncs: SyncMetrics::default(),
             last_synced: Mutex::default(),
             applied: watch::Sender::new(None),
+            cni_changed: Notify::new(),
         }
     }
 
@@ -298,11 +302,12 @@ impl ServiceProxy {
         let mut saved_zone = None;
         loop {
             self.heartbeat.beat();
-            let has_pod_changes = state.dirty.iter().any(|owner| matches!(owner, Owner::Pod(_)));
+            let has_new_inputs = state.dirty.iter().any(|owner| matches!(owner, Owner::Pod(_) | Owner::Clients));
             self.sync(&mut state).await;
-            if has_pod_changes || saved_zone.as_ref() != Some(&state.zone) {
+            if has_new_inputs || saved_zone.as_ref() != Some(&state.zone) {
                 saved_zone = Some(state.zone.clone());
-                self.settings.local_inputs.save(LocalInputs::new(state.zone.clone(), &self.pods.list())).await;
+                let inputs = LocalInputs::new(state.zone.clone(), &self.pods.list(), &self.nodes.list());
+                self.settings.local_inputs.save(inputs).await;
             }
             self.heartbeat.beat();
             if !self.next_event(&mut state, &mut changes).await {
@@ -328,6 +333,11 @@ impl ServiceProxy {
         let tables: Vec<Table<'_>> = self.settings.configs.iter().map(|config| config.base.table()).collect();
         let counts = Counts::read(&tables);
         counts.write(page, &self.rulesets());
+    }
+
+    /// Must be called after CNI plugins have added or deleted a pod, whose IP may be outside the cluster CIDR.
+    pub fn note_cni_change(&self) {
+        self.cni_changed.notify_one();
     }
 
     pub fn watch_applied(&self) -> watch::Receiver<Option<Disabled>> {
@@ -383,11 +393,15 @@ impl ServiceProxy {
         let (peers, names): (Vec<Peer>, Vec<String>) = others.unzip();
         let node_ip = host.node_ips.get(pod_cidr.family()).unwrap_or(pod_cidr.base());
         let mut routes = routes::plan(&peers, node_ip, &host.local_networks);
+        let mut encrypted_node_ips = BTreeMap::new();
         if let Some(local_node) = self.nodes.get("", &self.settings.node_name) {
             vxlan::reroute(&mut routes, &local_node, nodes.iter().map(Arc::as_ref));
-            wireguard::plan::reroute(&mut routes, &local_node, nodes.iter().map(Arc::as_ref));
+            let local = LocalNode::of(&local_node, &host.local_networks, Scope::of_cluster(&self.namespaces));
+            local.reroute(&mut routes, &local_node, nodes.iter().map(Arc::as_ref));
+            encrypted_node_ips = local.select(nodes.iter(), config.base.cluster_cidr.into()).node_ips;
         }
-        let network = NodeNetwork { base: &config.base, host_ips: host.host_ips, node_ip, pod_cidr, routes };
+        let network =
+            NodeNetwork { base: &config.base, host_ips: host.host_ips, node_ip, pod_cidr, routes, encrypted_node_ips };
         let nodes: BTreeMap<IpAddr, String> = peers.iter().map(|peer| peer.ip).zip(names).collect();
         Tracer { network, ruleset, index, nodes: &nodes, firewalls: &host.firewalls, lookups }.trace(query)
     }
@@ -432,7 +446,7 @@ impl ServiceProxy {
             update = changes.namespaces.next() => match update {
                 None => return false,
                 Some(CacheUpdate::Resync) => self.relist(state),
-                Some(CacheUpdate::Change(change)) if changes_grant_requirement(&change) => self.relist(state),
+                Some(CacheUpdate::Change(change)) if changes_cluster_settings(&change) => self.relist(state),
                 Some(CacheUpdate::Change(change)) => {
                     let exists = if change.new.is_some() { Exists::Yes } else { Exists::No };
                     self.with_index(|index| index.set_namespace(&change.key.name, exists));
@@ -440,9 +454,13 @@ impl ServiceProxy {
             },
             update = changes.nodes.next() => match update {
                 None => return false,
-                // Only this node's zone affects the rules.
+                // Only this node's zone and the nodes' addresses affect the rules.
                 Some(CacheUpdate::Change(change)) if self.zone().is_none_or(|zone| zone == state.zone) => {
                     self.with_index(|index| index.set_node(&change.key.name, change.new.as_deref()));
+                    let [old, new] = [&change.old, &change.new].map(|node| node.as_deref().map(node_addresses::all));
+                    if old.map(Vec::from_iter) != new.map(Vec::from_iter) {
+                        state.dirty.insert(Owner::Clients);
+                    }
                 }
                 Some(_) => self.relist(state),
             },
@@ -460,6 +478,7 @@ impl ServiceProxy {
                     }
                 }
             },
+            () = self.cni_changed.notified() => state.dirty.extend([Owner::Clients]),
             Ok(()) = changes.network.changed() => {}
             Ok(()) = changes.avoided.changed() => {}
             () = retry => state.retry_at = None,
@@ -534,6 +553,8 @@ impl ServiceProxy {
         fresh.avoided = state.avoided.clone();
         fresh.requires_grants =
             self.namespaces.get("", SYSTEM_NAMESPACE).is_some_and(|it| port_grant::is_required(&it));
+        fresh.is_load_balancer_disabled = components::disabled(&self.namespaces).contains(Component::LoadBalancer);
+        state.dirty.insert(Owner::Clients);
         state.dirty.extend(fresh.services().cloned().map(Owner::Service));
         state.dirty.extend(self.pods.list().iter().map(|pod| Owner::Pod(Key::of(&**pod))));
         state.dirty.extend(self.rulesets().iter().flat_map(Ruleset::owners).cloned());
@@ -687,6 +708,13 @@ impl ServiceProxy {
                 };
                 host_ports::pod_rules(&config.proxy, &pod).filter(|_| !handled_by_cni())
             }
+            Owner::Clients => {
+                let (cluster_cidr, nodes) = (config.proxy.cluster_cidr, self.nodes.list());
+                let node_ips = nodes.iter().flat_map(|node| node_addresses::all(node));
+                let pod_ips = self.settings.attachments.iter().flat_map(|it| it.pod_ips(cluster_cidr.family()));
+                let ips = node_ips.chain(state.saved.node_addresses.iter().copied()).chain(pod_ips);
+                Some(routed_clients::known_clients(cluster_cidr, ips))
+            }
         }
     }
 
@@ -759,9 +787,12 @@ fn missing_tables(
     MissingTables { rules, anti_spoofing: anti_spoofing == Some(AntiSpoofing::Required) && missing("bridge") }
 }
 
-/// Returns whether a namespace's change decides that `externalIPs` need a grant, or need it no longer.
-fn changes_grant_requirement(change: &client::Change<Namespace>) -> bool {
-    let [old, new] = [&change.old, &change.new].map(|it| it.as_deref().is_some_and(port_grant::is_required));
+/// Returns whether a namespace's change decides whether `externalIPs` need a grant, or which components are disabled.
+fn changes_cluster_settings(change: &client::Change<Namespace>) -> bool {
+    let [old, new] = [&change.old, &change.new].map(|it| {
+        let namespace = it.as_deref()?;
+        Some((port_grant::is_required(namespace), object::annotation(namespace, api::components::ANNOTATION)))
+    });
     change.key.name == SYSTEM_NAMESPACE && old != new
 }
 
@@ -831,6 +862,7 @@ mod tests {
                     network_mode: crate::podnet::cni::NetworkMode::Bridge,
                     disabled: Default::default(),
                     node_port_addresses: Default::default(),
+                    routed_clients: Vec::new(),
                 },
             }],
             migration_marker: PathBuf::new(),

@@ -23,7 +23,10 @@ use crate::{
     dns::{self, avoidance::omitted_ips},
     host::kernel_route::KernelRoute,
     nft::frontend::{Frontend, FrontendKind, Protocol},
-    podnet::routes::{RouteKind, Routes},
+    podnet::{
+        routes::{RouteKind, Routes},
+        wireguard::selection::missing_wireguard_message,
+    },
     policy::{compile::PolicyVerdict, ingress_peer},
     proxy::{
         base_chains::BaseChains,
@@ -33,6 +36,7 @@ use crate::{
             survey::{BlocksBy, FilterChain},
         },
         index::Index,
+        routed_clients,
         ruleset::{Dedicated, FrontendAction, Owner, Ruleset},
     },
 };
@@ -62,6 +66,8 @@ pub struct NodeNetwork<'a> {
     pub pod_cidr: Cidr,
     /// Routes to other nodes' pods.
     pub routes: Routes,
+    /// The node IPs that pods reach through WireGuard, with the names of their nodes.
+    pub encrypted_node_ips: BTreeMap<IpAddr, String>,
 }
 
 /// The result of the Service rules for a connection.
@@ -140,13 +146,40 @@ impl NodeNetwork<'_> {
         }
     }
 
+    /// Returns whether the node drops a packet because its sender may not connect to pods and cluster IPs.
+    fn drops_routed_client(&self, ruleset: &Ruleset, packet: &Packet) -> bool {
+        let to = packet.to.ip();
+        let is_checked = match self.route_target(to) {
+            RouteTarget::Pod => true,
+            RouteTarget::Node(_, kind) => kind != RouteKind::Direct,
+            RouteTarget::Host | RouteTarget::NoRoute | RouteTarget::HostRoutes => {
+                routed_clients::is_cluster_ip(self.base, ruleset, to)
+            }
+        };
+        is_checked && !self.is_host_address(packet.from) && !routed_clients::is_allowed(self.base, ruleset, packet.from)
+    }
+
+    /// Returns the route of a packet, which for a pod's packet to a node IP may be that to the node's pods.
+    fn exit(&self, packet: &Packet) -> RouteTarget {
+        let to = packet.to.ip();
+        let is_from_pod = self.in_cluster_cidr(packet.from) && !self.is_host_address(packet.from);
+        let route = self.routes.to.values().find(|(node, _)| *node == to);
+        match route.filter(|_| is_from_pod && self.encrypted_node_ips.contains_key(&to)) {
+            Some((node, kind)) => RouteTarget::Node(*node, *kind),
+            None => self.route_target(to),
+        }
+    }
+
     /// Returns a packet's source address after masquerading.
     pub fn source(&self, packet: &Packet, is_dnat: bool) -> IpAddr {
-        let (from, to, exit) = (packet.from, packet.to.ip(), self.route_target(packet.to.ip()));
+        let (from, to, exit) = (packet.from, packet.to.ip(), self.exit(packet));
         let is_masqueraded = match exit {
             RouteTarget::Host => false,
             _ if from.is_loopback() || is_dnat && from == to => true,
             RouteTarget::Pod => false,
+            RouteTarget::Node(..) if self.in_cluster_cidr(from) => {
+                return if is_dnat && !self.pod_cidr.contains(from) { self.pod_cidr.base() } else { from };
+            }
             _ if self.in_cluster_cidr(from) => !self.in_cluster_cidr(to) && !to.is_multicast(),
             // The source is outside the cluster CIDR here, and a WireGuard peer would not accept it.
             RouteTarget::Node(_, RouteKind::WireGuard { .. }) => true,
@@ -170,13 +203,11 @@ impl NodeNetwork<'_> {
     fn masquerade_address(&self, exit: RouteTarget) -> IpAddr {
         match exit {
             RouteTarget::Pod => self.gateway(),
-            RouteTarget::Node(_, RouteKind::Vxlan | RouteKind::WireGuard { .. } | RouteKind::Unreachable) => {
-                self.pod_cidr.base()
-            }
             RouteTarget::Host
             | RouteTarget::Node(_, RouteKind::Direct)
             | RouteTarget::NoRoute
             | RouteTarget::HostRoutes => self.node_ip,
+            RouteTarget::Node(..) => self.pod_cidr.base(),
         }
     }
 
@@ -396,6 +427,10 @@ impl Tracer<'_> {
 
     fn trace_packet(&self, result: &mut TraceResult, packet: &Packet) {
         let Packet { from, to, protocol } = *packet;
+        if self.network.drops_routed_client(self.ruleset, packet) {
+            let reason = format!("{from} is neither a pod nor a node, and --routed-clients does not list it");
+            return result.fail(format!("{to}/{protocol} is unreachable: {reason}"));
+        }
         match self.network.match_service(self.ruleset, packet) {
             ServiceMatch::Unmatched => self.trace_routing(result, packet, false),
             ServiceMatch::NoService => {
@@ -414,6 +449,7 @@ impl Tracer<'_> {
                 let name = match owner {
                     Owner::Service(key) => format!("service {key}"),
                     Owner::Pod(key) => format!("the host port of pod {key}"),
+                    Owner::Clients => return,
                 };
                 result.lines.push(format!("{from} connects to {to}/{protocol}, which is {name}"));
                 self.trace_endpoints(result, packet, &frontend, owner, action, &name);
@@ -506,7 +542,11 @@ impl Tracer<'_> {
     /// Fails if the kernel does not route the packet as the node has planned.
     fn check_kernel_route(&self, packet: &Packet, exit: RouteTarget) -> Result<(), String> {
         let node_ip = match exit {
-            RouteTarget::Host | RouteTarget::NoRoute | RouteTarget::Node(_, RouteKind::Unreachable) => return Ok(()),
+            RouteTarget::Host
+            | RouteTarget::NoRoute
+            | RouteTarget::Node(_, RouteKind::Unreachable | RouteKind::NoWireGuard { .. }) => return Ok(()),
+            // The lookup lacks the mark that selects this route.
+            RouteTarget::Node(ip, _) if ip == packet.to.ip() => return Ok(()),
             RouteTarget::HostRoutes => return (self.lookups.find_route)(packet).map(drop),
             RouteTarget::Pod => None,
             RouteTarget::Node(ip, _) => Some(ip),
@@ -539,7 +579,7 @@ impl Tracer<'_> {
     /// Traces a packet after DNAT: host firewalls, policies, routing and masquerading.
     fn trace_routing(&self, result: &mut TraceResult, packet: &Packet, is_dnat: bool) {
         let Packet { to, protocol, .. } = *packet;
-        let (exit, source) = (self.network.route_target(to.ip()), self.network.source(packet, is_dnat));
+        let (exit, source) = (self.network.exit(packet), self.network.source(packet, is_dnat));
         let (mut steps, mut failure_reason) = (Vec::new(), self.trace_firewalls(result, packet, exit));
         // Policies do not apply to a pod's traffic to itself, or to host traffic other than that to the ingress.
         let policies_apply = (exit != RouteTarget::Host || self.is_to_ingress_port(packet))
@@ -589,6 +629,9 @@ impl Tracer<'_> {
             RouteTarget::Node(ip, RouteKind::Unreachable) => {
                 failure_reason = failure_reason
                     .or_else(|| Some(format!("only one of this node and node {} has --wireguard", node(ip))));
+            }
+            RouteTarget::Node(_, RouteKind::NoWireGuard { is_local }) => {
+                failure_reason = failure_reason.or_else(|| Some(missing_wireguard_message(is_local)));
             }
             RouteTarget::NoRoute => {
                 failure_reason = failure_reason.or_else(|| Some(format!("no node has pods at {}", to.ip())))

@@ -72,8 +72,9 @@ pub struct Config {
     pub access_log_enabled: bool,
     /// If set, CNI plugins replace the built-in pod network.
     pub cni: Option<cni::Dirs>,
-    /// If set, pod traffic between nodes uses WireGuard on this port.
-    pub wireguard_port: Option<u16>,
+    /// Whether pod traffic to all nodes is encrypted, and not only that to public addresses.
+    pub wireguard: bool,
+    pub wireguard_port: u16,
     /// Recorded on the Node at each start.
     pub startup_events: Vec<EventNote>,
     pub network: crate::network::Settings,

@@ -58,6 +58,10 @@ pub struct Settings {
     /// If set, this node probes and avoids no other node.
     pub disable_failure_detector: bool,
     pub allowed_sources: Vec<AllowedSource>,
+    /// Whether pods start even if the anti-spoofing rules cannot be installed.
+    pub allow_pod_spoofing: bool,
+    /// The ranges, besides pods and nodes, that may connect to pods, cluster IPs and cluster DNS.
+    pub routed_clients: Vec<Cidr>,
     /// Empty for all of the machine's addresses.
     pub node_port_addresses: Vec<NodePortSelector>,
 }
@@ -273,8 +277,12 @@ pub fn settings(
         data_dir: config.data_dir.clone(),
         run_dir: config.run_dir.clone(),
         cni: config.cni.clone(),
+        wireguard: config.wireguard,
         wireguard_port: config.wireguard_port,
         allowed_sources: config.network.allowed_sources.clone(),
+        // A development cluster has one user, who often cannot choose the kernel.
+        allow_pod_spoofing: config.network.allow_pod_spoofing || config.dev.is_some(),
+        routed_clients: config.network.routed_clients.clone(),
         node_port_addresses: config.network.node_port_addresses.clone(),
         force_vxlan: config.network.force_vxlan,
         disable_failure_detector: config.network.disable_failure_detector,
@@ -291,8 +299,12 @@ pub async fn check_conflicts(config: &Config, cluster: &NodeNetwork) -> Result<(
 
 /// Checks that WireGuard is usable, if it is enabled.
 pub async fn check_wireguard(config: &Config) -> Result<(), Error> {
-    let Some(port) = config.wireguard_port else { return Ok(()) };
-    netdata::podnet::wireguard::check(&Names::new(&stored_node_id(config)), port).await.map_err(conflict_error)
+    if !config.wireguard {
+        return Ok(());
+    }
+    netdata::podnet::wireguard::check(&Names::new(&stored_node_id(config)), config.wireguard_port)
+        .await
+        .map_err(conflict_error)
 }
 
 /// Empty before the node's first start.

@@ -289,7 +289,8 @@ fn kernel_requirement(feature: KernelFeature, result: netdata::Result<()>) -> Re
         KernelFeature::BridgeRules => (
             "nftables for bridges",
             Necessity::Optional,
-            "pods can spoof each other's addresses without it; the kernel needs CONFIG_NF_TABLES_BRIDGE",
+            "pods could spoof each other's addresses, so they start only in `minik8s dev` or with \
+             --allow-pod-spoofing; the kernel needs CONFIG_NF_TABLES_BRIDGE",
         ),
         KernelFeature::Tunnels => (
             "vxlan",

@@ -10,7 +10,7 @@ use std::{
 
 use api::{
     net::{cidr::Cidr, ingress_class, ip_family::Dual},
-    well_known::{SERVERS_ANNOTATION, SERVICE_NAME_LABEL, SKIP_MIRROR_LABEL},
+    well_known::{ENCRYPT_PUBLIC_TRAFFIC_ANNOTATION, SERVERS_ANNOTATION, SERVICE_NAME_LABEL, SKIP_MIRROR_LABEL},
 };
 use bytes::Bytes;
 use futures_util::future::{try_join_all, try_join3};
@@ -141,9 +141,17 @@ pub async fn run(app: &App, advertised: AdvertisedAddress) -> Result<(), Error> 
 async fn ensure_required(app: &App, advertised: AdvertisedAddress) -> Result<(), Error> {
     // Concurrently, so that they share one fsync.
     let namespaces = core("namespaces").protected_names.iter();
-    let namespaces = namespaces.map(|name| ensure(app, "", "namespaces", "", json!({"metadata": {"name": name}})));
-    try_join_all(namespaces).await?;
+    try_join_all(namespaces.map(|name| ensure(app, "", "namespaces", "", system_namespace(app, name)))).await?;
     ensure(app, "", "services", "default", service(&app.cluster, advertised)).await
+}
+
+/// Only a new cluster gets the annotation, so one of an earlier release keeps its routes and its firewall rules.
+fn system_namespace(app: &App, name: &str) -> Value {
+    let mut namespace = json!({"metadata": {"name": name}});
+    if name == api::components::NAMESPACE && app.standalone.is_none() {
+        api::meta::set_annotation(&mut namespace, ENCRYPT_PUBLIC_TRAFFIC_ANNOTATION, "true");
+    }
+    namespace
 }
 
 /// Creates the remaining bootstrap objects. A failure here does not keep the server from starting.

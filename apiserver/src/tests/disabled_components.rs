@@ -39,6 +39,18 @@ async fn clients_cannot_change_the_annotation() {
 }
 
 #[tokio::test]
+async fn new_cluster_encrypts_public_traffic_until_it_is_turned_off() {
+    let name = api::well_known::ENCRYPT_PUBLIC_TRAFFIC_ANNOTATION;
+    let cluster = Cluster::start().await;
+    for (annotations, expected) in [(json!({}), "true"), (json!({name: "false"}), "false")] {
+        let edited = json!({"metadata": {"name": "kube-system", "annotations": annotations}});
+        assert_eq!(api::meta::annotation(&cluster.call("PUT", KUBE_SYSTEM, edited).await.body, name), Some(expected));
+    }
+    let cluster = cluster.restart(|_, _| {}).await;
+    assert_eq!(api::meta::annotation(&cluster.get(KUBE_SYSTEM, "").await.body, name), Some("false"));
+}
+
+#[tokio::test]
 async fn service_applied_over_kube_dns_loses_the_proxy_label() {
     let cluster = Cluster::start().await;
     let mut service = cluster.get(KUBE_DNS, "").await.body;

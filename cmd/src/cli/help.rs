@@ -26,7 +26,19 @@ pub const TOPICS: &[(&str, &[&str])] = &[
     ("Node resources", &["max-pods", "pod-max-", "swap-", "system-reserved", "kube-reserved", "eviction-"]),
     ("Pods", &["pod-", "container-", "max-container-", "runtime-", "allowed-unsafe-", "default-local-"]),
     ("Ingress", &["ingress-", "disable-ingress"]),
-    ("Pod network", &["cni-", "nodeport-", "resolv-conf", "vxlan", "wireguard", "disable-failure-detector"]),
+    (
+        "Pod network",
+        &[
+            "cni-",
+            "nodeport-",
+            "resolv-conf",
+            "routed-",
+            "allow-pod-",
+            "vxlan",
+            "wireguard",
+            "disable-failure-detector",
+        ],
+    ),
     ("Built-in components", &["disable-"]),
 ];
 

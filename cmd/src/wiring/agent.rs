@@ -204,7 +204,8 @@ pub fn config(data_dir: PathBuf, flags: flags::Node) -> Result<node::Config> {
         network: flags.pod_network.into(),
         dev: node::dev::Settings::of_worker(),
         cni: flags.cni.cni_conf.map(|conf| netdata::podnet::cni::Dirs { conf, bin }),
-        wireguard_port: flags.encryption.wireguard.then_some(flags.encryption.wireguard_port),
+        wireguard: flags.encryption.wireguard,
+        wireguard_port: flags.encryption.wireguard_port,
         startup_events: Vec::new(),
     })
 }

@@ -50,6 +50,8 @@ pub const HOOK_CONTAINER_ANNOTATION: &str = "backup.minik8s.io/hook-container";
 /// An annotation of the EndpointSlice `default/kubernetes`: all API servers as comma-separated `https://HOST:PORT`,
 /// including those that are not ready or use another port.
 pub const SERVERS_ANNOTATION: &str = "minik8s.io/servers";
+/// On the Namespace `kube-system`: nodes send pod traffic to public addresses through WireGuard, unless it is "false".
+pub const ENCRYPT_PUBLIC_TRAFFIC_ANNOTATION: &str = "minik8s.io/encrypt-public-traffic";
 /// The time of the change that triggered an endpoints update.
 pub const LAST_CHANGE_ANNOTATION: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 /// The older form of `spec.loadBalancerSourceRanges`, as a comma-separated list. The field takes precedence.

@@ -16,6 +16,8 @@ pub const VXLAN_PORT: u16 = 8472;
 
 /// The annotation of a Node that uses WireGuard: its public key and port, as `KEY:PORT`.
 pub const WIREGUARD_ANNOTATION: &str = "minik8s.io/wireguard";
+/// The same, but also on a Node without `--wireguard` that encrypts to public addresses.
+pub const WIREGUARD_KEY_ANNOTATION: &str = "minik8s.io/wireguard-key";
 
 /// On a Node: the ports on which programs of the machine, such as sshd, listen at the node's addresses, as
 /// `TCP/22,UDP/123`. It leaves out those of minik8s and of pods, and those that a Service had first.
@@ -37,7 +39,8 @@ pub fn annotated_ports(node: &Node, annotation: &str) -> BTreeSet<Port> {
 pub fn reported_ports(node: &Node) -> impl Iterator<Item = Port> + use<> {
     let endpoint = node.status.as_ref().and_then(|status| status.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref());
     let kubelet = endpoint.and_then(|endpoint| Port::new(None, endpoint.port));
-    let identity = object::annotation(node, WIREGUARD_ANNOTATION);
+    let identity =
+        object::annotation(node, WIREGUARD_ANNOTATION).or(object::annotation(node, WIREGUARD_KEY_ANNOTATION));
     let wireguard = identity.and_then(|identity| identity.split_once(':')?.1.parse().ok()).map(Port::udp);
     kubelet.into_iter().chain(wireguard)
 }

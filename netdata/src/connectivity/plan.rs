@@ -20,7 +20,11 @@ use k8s_openapi::api::core::v1::Node;
 use crate::podnet::{
     ipam, route_sync,
     routes::{self, Peer, RouteKind},
-    vxlan, wireguard,
+    vxlan,
+    wireguard::{
+        self,
+        selection::{LocalNode, Scope, missing_wireguard_message},
+    },
 };
 
 /// Each node probes a different subset of this size, so each is probed about equally often.
@@ -84,14 +88,20 @@ pub fn is_eligible(node: &Node) -> bool {
 }
 
 /// Selects the peers to probe. `local_networks` are this node's directly connected networks.
-pub fn targets<'a>(local_node: &Node, nodes: impl Iterator<Item = &'a Node>, local_networks: &[Cidr]) -> Vec<Target> {
+pub fn targets<'a>(
+    local_node: &Node,
+    nodes: impl Iterator<Item = &'a Node>,
+    local_networks: &[Cidr],
+    cluster_scope: Scope,
+) -> Vec<Target> {
+    let encryption = LocalNode::of(local_node, local_networks, cluster_scope);
     let name = object::name(local_node);
     let mut peers: Vec<&Node> = nodes.filter(|node| is_eligible(local_node) && is_eligible(node)).collect();
     peers.retain(|node| object::name(*node) != name);
     // Rendezvous hashing: adding or removing a node changes at most one selection.
     peers.sort_by_cached_key(|node| BuildHasherDefault::<DefaultHasher>::new().hash_one((name, object::name(*node))));
     let target = |node: &Node, family| {
-        let wireguard_route = wireguard::plan::route_kind(local_node, node);
+        let wireguard_route = encryption.route_kind(local_node, node);
         // One WireGuard session carries both IP families, so probe only the primary one.
         if wireguard_route.is_some() && routes::pod_cidrs(local_node)?.first().family() != family {
             return None;
@@ -121,7 +131,7 @@ impl Target {
     /// Returns the largest packet size on this route for a link with the given MTU.
     pub fn max_packet_bytes(&self, mtu: u32) -> u32 {
         match self.route {
-            RouteKind::Direct | RouteKind::Unreachable => mtu,
+            RouteKind::Direct | RouteKind::Unreachable | RouteKind::NoWireGuard { .. } => mtu,
             RouteKind::WireGuard { .. } => mtu.saturating_sub(wireguard::plan::overhead(Family::of(self.peer.ip))),
             RouteKind::Vxlan => mtu.saturating_sub(route_sync::overhead(Family::of(self.peer.ip))),
         }
@@ -137,6 +147,7 @@ impl Target {
             RouteKind::Vxlan => format!("UDP port {port} {between} is blocked"),
             RouteKind::WireGuard { port } => format!("UDP port {port} {between} is blocked"),
             RouteKind::Unreachable => "only one of the two nodes has --wireguard".to_owned(),
+            RouteKind::NoWireGuard { is_local } => missing_wireguard_message(*is_local),
             RouteKind::Direct => format!(
                 "packets from {} to {} or back are dropped {between}, by a firewall or a source/destination check; \
                  trying VXLAN, which needs UDP port {port}",
@@ -187,7 +198,7 @@ impl Target {
                 (failures >= threshold).then_some(Fallback::Request)
             }
             RouteKind::Vxlan => (failures >= threshold).then_some(Fallback::Withdraw),
-            RouteKind::WireGuard { .. } | RouteKind::Unreachable => None,
+            RouteKind::WireGuard { .. } | RouteKind::Unreachable | RouteKind::NoWireGuard { .. } => None,
         }
     }
 
@@ -220,8 +231,13 @@ mod tests {
             ("d", "10.0.0.5", "False"),
         ];
         let nodes: Vec<Node> = real.iter().map(|(name, ip, ready)| node(name, ip, ready)).chain([hollow]).collect();
-        assert_eq!(targets(&nodes[3], nodes.iter(), &[]), [], "a node that is not Ready has no targets");
-        let mut all_targets = targets(&nodes[0], nodes.iter(), &["10.0.0.0/24".parse().unwrap()]);
+        assert_eq!(
+            targets(&nodes[3], nodes.iter(), &[], Scope::PublicAddresses),
+            [],
+            "a node that is not Ready has no targets"
+        );
+        let mut all_targets =
+            targets(&nodes[0], nodes.iter(), &["10.0.0.0/24".parse().unwrap()], Scope::PublicAddresses);
         all_targets.sort();
         all_targets
     }
@@ -244,7 +260,7 @@ mod tests {
             let identity = wireguard::plan::Identity { key: [key; 32], port: 51821 };
             node.metadata.annotations = Some([(wireguard::plan::ANNOTATION.to_owned(), identity.to_string())].into());
         }
-        let mut all_targets = targets(&nodes[0], nodes.iter(), &[]);
+        let mut all_targets = targets(&nodes[0], nodes.iter(), &[], Scope::PublicAddresses);
         all_targets.sort();
         let message =
             |it: &Target| it.event(ProbeResult::Blocked, FAILURE_THRESHOLD, ProbeResult::Reached).unwrap().message;
@@ -257,11 +273,20 @@ mod tests {
     }
 
     #[test]
+    fn missing_wireguard_is_reported_and_causes_no_fallback() {
+        let nodes = [("a", "11.0.0.2"), ("b", "12.0.0.3")].map(|(name, ip)| node(name, ip, "True"));
+        let target = targets(&nodes[0], nodes.iter(), &[], Scope::PublicAddresses).remove(0);
+        let message = target.event(ProbeResult::Blocked, FAILURE_THRESHOLD, ProbeResult::Reached).unwrap().message;
+        assert!(message.contains("this node has no WireGuard") && message.contains("CONFIG_WIREGUARD"), "{message}");
+        assert_eq!(target.fallback(ProbeResult::Blocked, u32::MAX, 0), None);
+    }
+
+    #[test]
     fn probes_are_spread_evenly() {
         let nodes: Vec<Node> = (0..250).map(|n| node(&format!("node-{n}"), &format!("10.0.0.{n}"), "True")).collect();
         let mut probed = std::collections::BTreeMap::<String, usize>::new();
         for local in &nodes {
-            let all_targets = targets(local, nodes.iter(), &[]);
+            let all_targets = targets(local, nodes.iter(), &[], Scope::PublicAddresses);
             assert_eq!(all_targets.len(), MAX_PEERS);
             all_targets.into_iter().for_each(|target| *probed.entry(target.node).or_default() += 1);
         }
@@ -273,10 +298,10 @@ mod tests {
         let mut nodes: Vec<Node> =
             (0..40).map(|n| node(&format!("node-{n}"), &format!("10.0.0.{n}"), "True")).collect();
         let subnets = ["10.0.0.0/24".parse().unwrap()];
-        assert_eq!(targets(&nodes[0], nodes.iter(), &subnets).len(), MAX_PEERS);
+        assert_eq!(targets(&nodes[0], nodes.iter(), &subnets, Scope::PublicAddresses).len(), MAX_PEERS);
         nodes[0].metadata.annotations = Some([(vxlan::MODE_ANNOTATION.to_owned(), "auto".to_owned())].into());
-        assert_eq!(targets(&nodes[0], nodes.iter(), &subnets).len(), 39);
-        assert_eq!(targets(&nodes[0], nodes.iter(), &[]).len(), MAX_PEERS);
+        assert_eq!(targets(&nodes[0], nodes.iter(), &subnets, Scope::PublicAddresses).len(), 39);
+        assert_eq!(targets(&nodes[0], nodes.iter(), &[], Scope::PublicAddresses).len(), MAX_PEERS);
     }
 
     #[test]

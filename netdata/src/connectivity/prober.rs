@@ -29,6 +29,7 @@ use crate::{
         links::{DEFAULT_MTU, Links},
         route_sync::RouteSyncer,
         routes, vxlan,
+        wireguard::selection::Scope,
     },
 };
 
@@ -165,7 +166,8 @@ impl Prober<'_> {
         else {
             return Vec::new();
         };
-        plan::targets(&local_node, self.nodes.list().iter().map(Arc::as_ref), &local_networks)
+        let scope = Scope::of_cluster(&self.client.cache());
+        plan::targets(&local_node, self.nodes.list().iter().map(Arc::as_ref), &local_networks, scope)
     }
 
     async fn probe(&self, target: &Target) -> ProbeResult {

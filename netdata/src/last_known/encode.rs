@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use api::{
     net::gateway::GROUP,
-    well_known::{SERVICE_NAME_LABEL, SERVICE_PROXY_NAME_LABEL},
+    well_known::{ENCRYPT_PUBLIC_TRAFFIC_ANNOTATION, SERVICE_NAME_LABEL, SERVICE_PROXY_NAME_LABEL},
 };
 use client::object;
 use k8s_openapi::api::{
@@ -24,7 +24,7 @@ use shared::{
     },
 };
 
-use crate::podnet::{vxlan, wireguard};
+use crate::podnet::{node_addresses, vxlan, wireguard};
 
 /// The annotation written for a Service with `has_access_restriction`, that is, with an access-restricting annotation of
 /// another ingress controller. The cache does not keep which annotation it was, and any of them decodes to the same
@@ -158,7 +158,7 @@ impl Encode for Endpoint {
 
 impl Encode for Namespace {
     fn encode(&self) -> Value {
-        let names = [REVIEWED_ANNOTATION, api::components::ANNOTATION].into_iter();
+        let names = [REVIEWED_ANNOTATION, ENCRYPT_PUBLIC_TRAFFIC_ANNOTATION, api::components::ANNOTATION].into_iter();
         let annotations: Value = names.filter_map(|name| Some((name, object::annotation(self, name)?))).collect();
         json!({"metadata": {"name": self.metadata.name, "labels": self.metadata.labels, "annotations": annotations}})
     }
@@ -168,7 +168,13 @@ impl Encode for Node {
     fn encode(&self) -> Value {
         let spec = self.spec.as_ref().map(|spec| json!({"podCIDR": spec.pod_cidr, "podCIDRs": spec.pod_cidrs}));
         let status = self.status.as_ref().map(|status| json!({"addresses": status.addresses}));
-        let annotations = [wireguard::plan::ANNOTATION, vxlan::MODE_ANNOTATION, vxlan::PEERS_ANNOTATION];
+        let annotations = [
+            node_addresses::ANNOTATION,
+            wireguard::plan::ANNOTATION,
+            wireguard::plan::KEY_ANNOTATION,
+            vxlan::MODE_ANNOTATION,
+            vxlan::PEERS_ANNOTATION,
+        ];
         let annotations: Value = annotations.into_iter().map(|name| (name, object::annotation(self, name))).collect();
         let metadata = json!({"name": self.metadata.name, "labels": self.metadata.labels, "annotations": annotations});
         json!({"metadata": metadata, "spec": spec, "status": status})

@@ -19,6 +19,12 @@ pub const EXTERNAL_ENDPOINTS_SET: &str = "beyond";
 /// The set of allocated Service IPs outside the service CIDR. Traffic to a port that no Service has there is refused.
 pub const CLOSED_IPS_SET: &str = "closed";
 
+/// The set of cluster IPs outside the service CIDR, which are from additional ServiceCIDRs.
+pub const ADDED_CLUSTER_IPS_SET: &str = "added-cluster-ips";
+
+/// The set of addresses outside the cluster CIDR that belong to the cluster, such as those of nodes.
+pub const KNOWN_CLIENTS_SET: &str = "known-clients";
+
 /// The `hostPort`s without a `hostIP`, to which `--nodeport-addresses` does not apply.
 pub const HOST_PORTS_SET: &str = "host-ports";
 

@@ -16,6 +16,7 @@ use rtnetlink::{
     packet_core::{DefaultNla, parse_ip, parse_string, parse_u16_be, parse_u64_be},
     sys::protocols::NETLINK_NETFILTER,
 };
+use tokio::task::spawn_blocking;
 
 use crate::{
     error::{Error, Result},
@@ -94,6 +95,13 @@ pub fn counters(family: AddressFamily, table: &str) -> Result<BTreeMap<String, u
     let mut counts = BTreeMap::new();
     dump(family, query, |object| counts.extend(parse_counter(object, table)))?;
     Ok(counts)
+}
+
+/// Returns whether a table is known to exist with this named counter.
+pub async fn exists(family: AddressFamily, table: &str, counter: &str) -> bool {
+    let table = table.to_owned();
+    let counts = spawn_blocking(move || counters(family, &table)).await;
+    matches!(counts, Ok(Ok(counts)) if counts.contains_key(counter))
 }
 
 fn dump(family: AddressFamily, query: NfTablesMessage, mut on_attributes: impl FnMut(&[u8])) -> Result<()> {

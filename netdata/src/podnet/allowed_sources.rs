@@ -2,18 +2,11 @@
 //!
 //! The host's end of such a pod's link is in an interface group, which the rules match and no pod can change.
 
-use std::{str::FromStr, time::Duration};
+use std::str::FromStr;
 
 use api::{net::cidr::Cidr, validation::names::dns1123_label};
-use client::events::EventNote;
-use tokio::{task::spawn_blocking, time::sleep};
 
-use crate::{
-    names::fnv,
-    nft::{counters, netlink::AddressFamily},
-};
-
-const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+use crate::names::fnv;
 
 /// Addresses that the pods of a namespace may send from, besides their own.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,24 +32,5 @@ impl FromStr for AllowedSource {
         }
         let cidr = cidr.parse().map_err(|_| format!("{cidr:?} is not a CIDR, such as 10.8.0.0/24"))?;
         Ok(AllowedSource { namespace: namespace.to_owned(), cidr })
-    }
-}
-
-/// Records an event for each interval in which the rules of `table` have dropped packets. Runs until dropped.
-pub async fn report_drops(table: &str, record_event: &(dyn Fn(EventNote) + Sync)) {
-    let mut reported = 0;
-    loop {
-        sleep(CHECK_INTERVAL).await;
-        let table = table.to_owned();
-        let Ok(Ok(counts)) = spawn_blocking(move || counters::counters(AddressFamily::Bridge, &table)).await else {
-            continue;
-        };
-        let dropped = counts.get("other_sender").copied().unwrap_or(0);
-        if dropped > reported {
-            let message = "A pod sends from addresses other than its own. If it routes for VPN clients, let it \
-                           masquerade, or start the node with --allowed-pod-sources NAMESPACE=CIDR";
-            record_event(EventNote::warning("SpoofedPacketsDropped", message));
-        }
-        reported = dropped;
     }
 }

@@ -17,6 +17,9 @@ use crate::{
     podnet::{allowed_sources::AllowedSource, ipam, links::mac_of},
 };
 
+/// Counts the frames that were dropped for a spoofed source.
+pub const COUNTER: &str = "other_sender";
+
 /// Returns a transaction that replaces the `bridge` table of these rules.
 pub fn replace(names: &Names, pod_cidrs: Dual<Cidr>, allowed: &[AllowedSource]) -> String {
     let Names { table, .. } = names;
@@ -55,19 +58,18 @@ pub fn replace(names: &Names, pod_cidrs: Dual<Cidr>, allowed: &[AllowedSource]) 
     }
     let (prefix, bridge_mac) = (names.pod_link_prefix(), mac(ipam::gateways(pod_cidrs).first()));
     // Frames sent directly to a neighbor's MAC would bypass the host's rules. Multicast is allowed, since ARP needs it.
-    // The counter `other_sender` counts frames dropped for a spoofed source.
     // Link-local traffic that the kernel sends on a new link is not counted as spoofing.
     format!(
         "add table bridge {table}
 delete table bridge {table}
 table bridge {table} {{
-{sets}  counter other_sender {{ }}
+{sets}  counter {COUNTER} {{ }}
   chain ports {{
     type filter hook prerouting priority -300; policy accept;
     iifname != \"{prefix}*\" accept
     ether daddr & 01:00:00:00:00:00 == 00:00:00:00:00:00 ether daddr != {bridge_mac} drop
 {accept_rules}    ether type ip6 ip6 saddr {{ ::, fe80::/10 }} drop
-    counter name other_sender drop
+    counter name {COUNTER} drop
   }}
 }}
 "

@@ -10,8 +10,9 @@ use crate::{
     nft::{self, netlink::AddressFamily},
     podnet::{
         links::Links,
+        policy_rules,
         route_sync::{self, FamilyNetwork},
-        tc,
+        tc, wireguard,
     },
     proxy::host_firewall,
 };
@@ -51,6 +52,7 @@ pub async fn remove_wireguard(links: &Links, names: &Names, families: impl Itera
     let mut results = vec![links.delete(&names.wireguard).await];
     for family in families {
         results.push(nft::delete_table(AddressFamily::Ip(family), &names.wireguard_table()).await);
+        results.push(policy_rules::remove_for_mark(links, family, wireguard::rules::mark(names)).await);
     }
     results.into_iter().collect()
 }

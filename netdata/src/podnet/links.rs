@@ -37,7 +37,7 @@ use tokio::{sync::oneshot, task::JoinHandle};
 use crate::{
     error::{Error, Result},
     host::sysctl,
-    names::{DEV_LINK_PREFIX, fnv},
+    names::{DEV_LINK_PREFIX, LINK_PREFIX, fnv},
     podnet::ipam,
     vip::lease,
 };
@@ -198,6 +198,14 @@ impl Links {
             }
         }
         Ok(found)
+    }
+
+    /// Like [`Links::addresses`], without those of pod networks and loopback.
+    pub async fn host_addresses(&self) -> Result<Vec<Address>> {
+        let is_excluded = |name: &str| name == "lo" || name.starts_with(LINK_PREFIX);
+        let excluded_links: Vec<u32> =
+            self.list().await?.into_iter().filter(|link| is_excluded(&link.name)).map(|link| link.index).collect();
+        Ok(self.addresses().await?.into_iter().filter(|address| !excluded_links.contains(&address.index)).collect())
     }
 
     /// Returns the MTU of the link that has `ip`, or `DEFAULT_MTU` if that link is loopback.

@@ -1,4 +1,4 @@
-//! Keeps the policy routing of a VPN from capturing pod traffic.
+//! Keeps the policy routing of a VPN from capturing pod traffic, and routes the packets that `wireguard` marks.
 //!
 //! A VPN such as Tailscale adds a rule that sends everything to a table of its own, before the main table with our
 //! routes is read. While there is such a rule, an earlier one of ours tries the main table for our ranges.
@@ -27,6 +27,7 @@ use crate::{
 
 /// Before the rules of Tailscale (5210) and NetworkManager, and after that of VRFs (1000).
 const PRIORITY: u32 = 2500;
+const MARK_PRIORITY: u32 = PRIORITY - 1;
 const MAIN_TABLE_PRIORITY: u32 = 32766;
 
 /// Adds or removes our rules, as the host's other rules require.
@@ -35,8 +36,8 @@ pub async fn sync(links: &Links, network: &FamilyNetwork) -> Result<()> {
     for range in [network.cluster_cidr, network.service_cidr] {
         let exists = rules.iter().any(|rule| is_ours(rule) && destination(rule) == Some(range));
         match (exists, is_needed(&rules, range)) {
-            (false, true) => add(links, range).await?,
-            (true, false) => delete(links, range).await?,
+            (false, true) => add(links, rule_for(range), range.to_string()).await?,
+            (true, false) => delete(links, rule_for(range), range.to_string()).await?,
             (true, true) | (false, false) => {}
         }
     }
@@ -44,7 +45,17 @@ pub async fn sync(links: &Links, network: &FamilyNetwork) -> Result<()> {
 }
 
 pub async fn remove_all(links: &Links, network: &FamilyNetwork) -> Result<()> {
-    delete(links, network.cluster_cidr).await.and(delete(links, network.service_cidr).await)
+    let remove = async |range: Cidr| delete(links, rule_for(range), range.to_string()).await;
+    remove(network.cluster_cidr).await.and(remove(network.service_cidr).await)
+}
+
+/// Sends the packets with `mark` to the routing table of the same number.
+pub async fn add_for_mark(links: &Links, family: Family, mark: u32) -> Result<()> {
+    add(links, rule_for_mark(family, mark), format!("mark {mark:#x}")).await
+}
+
+pub async fn remove_for_mark(links: &Links, family: Family, mark: u32) -> Result<()> {
+    delete(links, rule_for_mark(family, mark), format!("mark {mark:#x}")).await
 }
 
 /// Whether a later rule captures `range` with all other traffic, and ours would bypass no choice of the administrator.
@@ -103,6 +114,18 @@ fn rule_for(range: Cidr) -> RuleMessage {
     rule
 }
 
+fn rule_for_mark(family: Family, mark: u32) -> RuleMessage {
+    let mut rule = RuleMessage::default();
+    rule.header = RuleHeader { family: address_family(family), action: RuleAction::ToTable, ..RuleHeader::default() };
+    rule.attributes = vec![
+        RuleAttribute::FwMark(mark),
+        RuleAttribute::Table(mark),
+        RuleAttribute::Priority(MARK_PRIORITY),
+        RuleAttribute::Protocol(ROUTE_PROTOCOL),
+    ];
+    rule
+}
+
 /// A kernel without policy routing has no rules.
 async fn list(links: &Links, family: Family) -> Result<Vec<RuleMessage>> {
     let _guard = links.dump_lock.lock().await;
@@ -113,20 +136,20 @@ async fn list(links: &Links, family: Family) -> Result<Vec<RuleMessage>> {
     }
 }
 
-async fn add(links: &Links, range: Cidr) -> Result<()> {
+async fn add(links: &Links, rule: RuleMessage, subject: String) -> Result<()> {
     let mut request = links.handle.rule().add();
-    *request.message_mut() = rule_for(range);
+    *request.message_mut() = rule;
     match request.execute().await {
         // Another node of this machine may have been faster.
         Err(error) if is_errno(&error, libc::EEXIST) => Ok(()),
-        added => added.map_err(Error::netlink("add the routing policy rule for", range.to_string())),
+        added => added.map_err(Error::netlink("add the routing policy rule for", subject)),
     }
 }
 
-async fn delete(links: &Links, range: Cidr) -> Result<()> {
-    match links.handle.rule().del(rule_for(range)).execute().await {
+async fn delete(links: &Links, rule: RuleMessage, subject: String) -> Result<()> {
+    match links.handle.rule().del(rule).execute().await {
         Err(error) if is_errno(&error, libc::ENOENT) || is_unsupported(&error) => Ok(()),
-        deleted => deleted.map_err(Error::netlink("delete the routing policy rule for", range.to_string())),
+        deleted => deleted.map_err(Error::netlink("delete the routing policy rule for", subject)),
     }
 }
 

@@ -111,11 +111,7 @@ impl RouteSyncer {
 
     /// Returns the host's directly connected networks, except pod networks and loopback.
     pub async fn local_networks(links: &Links) -> Result<Vec<Cidr>> {
-        let is_excluded = |name: &str| name == "lo" || name.starts_with(names::LINK_PREFIX);
-        let excluded_links: Vec<u32> =
-            links.list().await?.into_iter().filter(|link| is_excluded(&link.name)).map(|link| link.index).collect();
-        let addresses = links.addresses().await?.into_iter().filter(|a| !excluded_links.contains(&a.index));
-        Ok(addresses.filter_map(|a| Cidr::containing(a.ip, a.prefix)).collect())
+        Ok(links.host_addresses().await?.into_iter().filter_map(|a| Cidr::containing(a.ip, a.prefix)).collect())
     }
 
     /// Syncs the kernel to `desired`. After an error, the next call retries the missing steps.

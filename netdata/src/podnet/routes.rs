@@ -27,13 +27,17 @@ pub struct Peer {
 pub enum RouteKind {
     Direct,
     Vxlan,
-    /// Encrypted, to the node's port. Only `wireguard::plan::reroute` sets this and `Unreachable`, for diagnostics:
-    /// they need no per-node route.
+    /// Encrypted, to the node's port. Only `wireguard::selection` sets this and the following, for diagnostics: they
+    /// need no per-node route.
     WireGuard {
         port: u16,
     },
-    /// Only one of the two nodes uses WireGuard.
+    /// Only one of the two nodes has `--wireguard`.
     Unreachable,
+    /// The traffic must be encrypted, but this node, or else the other, has published no key.
+    NoWireGuard {
+        is_local: bool,
+    },
 }
 
 /// The route to each other node's pods.
@@ -99,7 +103,7 @@ pub fn plan(peers: &[Peer], node_ip: IpAddr, local_networks: &[Cidr]) -> Routes 
 }
 
 /// Returns whether an address can be that of another machine.
-fn is_unicast(ip: IpAddr, local_networks: &[Cidr]) -> bool {
+pub(crate) fn is_unicast(ip: IpAddr, local_networks: &[Cidr]) -> bool {
     /// A longer IPv4 prefix has no broadcast address (RFC 3021).
     const MAX_BROADCAST_PREFIX: u8 = 30;
     let is_broadcast = |subnet: &Cidr| ip.is_ipv4() && subnet.prefix() <= MAX_BROADCAST_PREFIX && subnet.last() == ip;

@@ -70,7 +70,8 @@ pub fn format_peers(peers: &BTreeSet<IpAddr>) -> Option<String> {
     (!peers.is_empty()).then(|| peers.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(","))
 }
 
-fn is_always(node: &Node) -> bool {
+/// Returns whether a node has `--vxlan`.
+pub fn is_always(node: &Node) -> bool {
     object::annotation(node, MODE_ANNOTATION) == Some(ALWAYS)
 }
 

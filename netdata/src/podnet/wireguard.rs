@@ -1,19 +1,22 @@
-//! WireGuard encryption between nodes, replacing direct routes and VXLAN (`--wireguard`).
+//! WireGuard encryption between nodes, replacing direct routes and VXLAN.
 //!
-//! `plan` (peers and rules) and `messages` (netlink requests) are pure; `socket` does the I/O. This file manages the
-//! interface.
+//! `selection` (which nodes), `plan` (peers), `rules` and `messages` (netlink requests) are pure; `socket` does the
+//! I/O. This file manages the interface.
 //!
 //! Invariants:
 //! - One route sends the whole cluster CIDR into the interface, which drops packets without a peer, and rules drop pod
-//!   traffic on other interfaces. Either alone prevents plaintext leaks.
+//!   traffic on other interfaces. Either alone prevents plaintext leaks. The routes to nodes that need no encryption
+//!   are more specific.
 //! - The key file is created first and removed last, so leftovers from a crash are detected.
 
 mod messages;
 pub mod plan;
+pub mod rules;
+pub mod selection;
 mod socket;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io::{self, Read},
     net::{IpAddr, Ipv4Addr, UdpSocket},
@@ -21,12 +24,15 @@ use std::{
     sync::Arc,
 };
 
-use api::net::ip_family::{Dual, Family, HasIpFamily};
-use k8s_openapi::api::core::v1::Node;
+use api::net::{
+    cidr::Cidr,
+    ip_family::{Dual, Family, HasIpFamily},
+};
 use messages::Request;
 use nix::{errno::Errno, libc};
 use plan::Identity;
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkWireguard, packet_route::route::RouteAttribute};
+use selection::{Scope, Selection};
 use socket::Socket;
 use tokio::task::spawn_blocking;
 use utils::AtomicFile;
@@ -36,10 +42,11 @@ use crate::{
     error::{Error, Result},
     host::sysctl,
     names::Names,
-    nft,
+    nft::{self, counters, netlink::AddressFamily},
     podnet::{
         cleanup,
         links::{Links, is_errno, route_to},
+        policy_rules,
     },
 };
 
@@ -49,15 +56,19 @@ pub const PORT: u16 = 51820;
 /// Higher than the bridge route's, so that the bridge wins even if the podCIDR equals the cluster CIDR.
 const ROUTE_METRIC: u32 = 2048;
 
-/// Checks that the kernel supports WireGuard and that the port is available. Changes nothing.
+/// Checks for `--wireguard` that the kernel supports WireGuard and that the port is available. Changes nothing.
 pub async fn check(names: &Names, port: u16) -> Result<()> {
+    probe(names, port).await.map_err(|error| match error {
+        Error::NoWireGuard => Error::Conflict(format!("--wireguard: {error}")),
+        error => error,
+    })
+}
+
+async fn probe(names: &Names, port: u16) -> Result<()> {
     let name = names.wireguard.clone();
     let probe = move || {
         let socket = Socket::open().map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => Error::Conflict(
-                "--wireguard: this kernel has no WireGuard; use one with CONFIG_WIREGUARD, such as Debian's own"
-                    .to_owned(),
-            ),
+            io::ErrorKind::NotFound => Error::NoWireGuard,
             _ => Error::system("find WireGuard in", "the kernel")(error),
         })?;
         // The interface outlives the agent, and keeps its port.
@@ -71,27 +82,33 @@ pub async fn check(names: &Names, port: u16) -> Result<()> {
     blocking(probe).await
 }
 
-/// Blocks unencrypted pod traffic if WireGuard is enabled, and otherwise removes its leftovers.
+/// With `--wireguard`, blocks unencrypted pod traffic. Without, removes what the flag has left. Runs before any Node is
+/// known, so it keeps what a previous agent has set up for them.
 pub async fn apply_mode(config: &Config, links: &Links) -> Result<()> {
-    let path = key_file(config);
-    if config.wireguard_port.is_some() {
+    let (path, marker) = (key_file(config), public_scope_marker(config));
+    if config.wireguard {
         private_key(&path).map_err(Error::file("read or create the WireGuard key", &path))?;
-        install_rules(config).await?;
+        let mut has_rules = !marker.exists();
+        for family in config.cluster_cidr.families().map(AddressFamily::Ip) {
+            has_rules &= counters::exists(family, &config.names.wireguard_table(), rules::COUNTER).await;
+        }
+        if !has_rules {
+            let selection = Selection { scope: Scope::AllNodes, nodes: Vec::new(), node_ips: BTreeMap::new() };
+            nft::apply_text(&rules::replace(&config.names, config.cluster_cidr, &selection)).await?;
+        }
+        remove_file(&marker)?;
         return cleanup::remove_tunnels(links, &config.names).await;
     }
-    if path.exists() || links.index(&config.names.wireguard).await?.is_some() {
-        tracing::warn!("pod traffic between nodes is no longer encrypted (no --wireguard)");
-        cleanup::remove_wireguard(links, &config.names, config.cluster_cidr.families()).await?;
-        for path in [endpoints_file(config), path].into_iter().filter(|path| path.exists()) {
-            fs::remove_file(&path).map_err(Error::file("remove", &path))?;
-        }
+    if !marker.exists() && (path.exists() || links.index(&config.names.wireguard).await?.is_some()) {
+        tracing::warn!("pod traffic to all nodes is no longer encrypted (no --wireguard)");
+        remove(config, links).await?;
     }
     Ok(())
 }
 
-/// Installs the rules that drop unencrypted pod traffic.
-pub async fn install_rules(config: &Config) -> Result<()> {
-    nft::apply_text(&plan::rules(&config.names, config.cluster_cidr)).await
+async fn remove(config: &Config, links: &Links) -> Result<()> {
+    cleanup::remove_wireguard(links, &config.names, config.cluster_cidr.families()).await?;
+    [endpoints_file(config), key_file(config), public_scope_marker(config)].iter().try_for_each(|it| remove_file(it))
 }
 
 /// The interface's addresses and MTU.
@@ -101,88 +118,116 @@ pub struct LinkConfig {
     pub mtu: u32,
 }
 
-/// The node's WireGuard interface.
+/// The node's WireGuard interface and its rules. Without `--wireguard`, they exist only while a node needs them.
 pub struct Interface {
     config: Arc<Config>,
-    port: u16,
     /// The configuration that the interface has. `None` makes the next `sync` set it up.
     applied: Option<LinkConfig>,
+    /// The script of the rules in the kernel, if known.
+    rules: Option<String>,
     /// Nodes already logged as having no key.
     keyless: BTreeSet<String>,
 }
 
 impl Interface {
-    pub fn of(config: &Arc<Config>) -> Option<Interface> {
-        Some(Interface {
-            config: Arc::clone(config),
-            port: config.wireguard_port?,
-            applied: None,
-            keyless: BTreeSet::new(),
-        })
+    pub fn new(config: &Arc<Config>) -> Interface {
+        Interface { config: Arc::clone(config), applied: None, rules: None, keyless: BTreeSet::new() }
     }
 
-    /// Makes the next `sync` reconfigure the interface, in case it was modified. Sessions are not interrupted.
+    /// Makes the next `sync` reconfigure the interface and rules, in case they were modified. Sessions are not
+    /// interrupted.
     pub fn invalidate(&mut self) {
         self.applied = None;
+        self.rules = None;
     }
 
-    /// Syncs the interface's addresses, MTU and peers. Returns the identity to publish.
-    pub async fn sync(&mut self, links: &Links, link: LinkConfig, other_nodes: Vec<Arc<Node>>) -> Result<Identity> {
+    /// Syncs the rules, and then the interface's addresses, MTU and peers. Returns the identity to publish, if any.
+    pub async fn sync(&mut self, links: &Links, link: LinkConfig, selection: Selection) -> Result<Option<Identity>> {
+        let config = Arc::clone(&self.config);
+        if !config.wireguard {
+            let marker = public_scope_marker(&config);
+            if selection.nodes.is_empty() {
+                self.invalidate();
+                return if marker.exists() { remove(&config, links).await.map(|()| None) } else { Ok(None) };
+            }
+            if !marker.exists() {
+                AtomicFile::new(&marker).write([]).map_err(Error::file("write", &marker))?;
+            }
+            let path = key_file(&config);
+            private_key(&path).map_err(Error::file("read or create the WireGuard key", &path))?;
+        }
+        let rules = rules::replace(&config.names, config.cluster_cidr, &selection);
+        if self.rules.as_ref() != Some(&rules) {
+            nft::apply_text(&rules).await?;
+            self.rules = Some(rules);
+        }
         if self.applied != Some(link) {
+            probe(&config.names, config.wireguard_port).await?;
             self.set_up(links, link).await?;
             self.applied = Some(link);
         }
-        let config = Arc::clone(&self.config);
-        let (identity, keyless) = blocking(move || set_peers(&config, &other_nodes)).await?;
+        let (identity, keyless) = blocking(move || set_peers(&config, &selection)).await?;
         for node in keyless.difference(&self.keyless) {
             tracing::warn!(node, "node has no WireGuard key of its own; pod traffic to and from it is blocked");
         }
         self.keyless = keyless;
-        Ok(identity)
+        Ok(Some(identity))
     }
 
-    /// Like the VXLAN device, the interface shares the bridge's addresses, so that other nodes can route replies.
     async fn set_up(&self, links: &Links, link: LinkConfig) -> Result<()> {
         let name = &self.config.names.wireguard;
         match links.handle.link().add(LinkWireguard::new(name).build()).execute().await {
             Err(e) if !is_errno(&e, libc::EEXIST) => return Err(Error::netlink("create", name)(e)),
             _ => {}
         }
-        let (path, port, interface) = (key_file(&self.config), self.port, name.clone());
+        let (path, port, interface) = (key_file(&self.config), self.config.wireguard_port, name.clone());
         let configure = move || {
             let key = private_key(&path).map_err(Error::file("read or create the WireGuard key", &path))?;
             let set = Socket::open().and_then(|socket| socket.set(Request::set_key_and_port(&interface, key, port)));
             set.map_err(Error::system("set the key and port of", interface))
         };
         blocking(configure).await?;
-        let index = links.require_index(name).await?;
-        let up = LinkMessageBuilder::<LinkUnspec>::new().index(index).mtu(link.mtu).up().build();
-        links.handle.link().change(up).execute().await.map_err(Error::netlink("set up", name))?;
-        sysctl::ignore_adverts_and_redirects(name);
-        for gateway in link.gateways.iter() {
-            let Some(cluster_cidr) = self.config.cluster_cidr.get(gateway.family()) else { continue };
-            match gateway.family() {
-                Family::V4 => sysctl::set_loose_rp_filter(name)?,
-                Family::V6 => sysctl::enable_ipv6(name)?,
-            }
-            links.set_only_address(index, gateway, gateway.family().bits()).await?;
-            // The route is deleted with the interface, so it needs no `ROUTE_PROTOCOL` (see `route_sync`).
-            let mut route = route_to(cluster_cidr).output_interface(index).priority(ROUTE_METRIC).build();
-            route.attributes.push(RouteAttribute::PrefSource(gateway.into()));
-            let added = links.handle.route().add(route).replace().execute().await;
-            added.map_err(Error::netlink("add the route to", cluster_cidr.to_string()))?;
-        }
-        Ok(())
+        route_into(&self.config, links, link).await
     }
 }
 
+/// Brings the interface up, with its routes. Like the VXLAN device, it shares the bridge's addresses, so that other
+/// nodes can route replies.
+pub async fn route_into(config: &Config, links: &Links, link: LinkConfig) -> Result<()> {
+    let name = &config.names.wireguard;
+    let index = links.require_index(name).await?;
+    let up = LinkMessageBuilder::<LinkUnspec>::new().index(index).mtu(link.mtu).up().build();
+    links.handle.link().change(up).execute().await.map_err(Error::netlink("set up", name))?;
+    sysctl::ignore_adverts_and_redirects(name);
+    for gateway in link.gateways.iter() {
+        let Some(cluster_cidr) = config.cluster_cidr.get(gateway.family()) else { continue };
+        match gateway.family() {
+            Family::V4 => sysctl::set_loose_rp_filter(name)?,
+            Family::V6 => sysctl::enable_ipv6(name)?,
+        }
+        links.set_only_address(index, gateway, gateway.family().bits()).await?;
+        // The route is deleted with the interface, so it needs no `ROUTE_PROTOCOL` (see `route_sync`).
+        let mut route = route_to(cluster_cidr).output_interface(index).priority(ROUTE_METRIC).build();
+        route.attributes.push(RouteAttribute::PrefSource(gateway.into()));
+        let added = links.handle.route().add(route).replace().execute().await;
+        added.map_err(Error::netlink("add the route to", cluster_cidr.to_string()))?;
+        let mark = rules::mark(&config.names);
+        let Some(everything) = Cidr::containing(gateway, 0) else { continue };
+        let route = route_to(everything).output_interface(index).table_id(mark).build();
+        let added = links.handle.route().add(route).replace().execute().await;
+        added.map_err(Error::netlink("add the route to nodes through", name))?;
+        policy_rules::add_for_mark(links, gateway.family(), mark).await?;
+    }
+    Ok(())
+}
+
 /// Applies the peer diff. Returns the interface's identity and the nodes without a key.
-fn set_peers(config: &Config, other_nodes: &[Arc<Node>]) -> Result<(Identity, BTreeSet<String>)> {
+fn set_peers(config: &Config, selection: &Selection) -> Result<(Identity, BTreeSet<String>)> {
     let (name, path) = (&config.names.wireguard, endpoints_file(config));
     let socket = Socket::open().map_err(Error::system("read", name))?;
     let device = socket.get(name).map_err(Error::system("read", name))?;
     let key = device.key.ok_or_else(|| Error::system("read", name)(Errno::ENOKEY.into()))?;
-    let plan = plan::plan(&key, other_nodes.iter().map(Arc::as_ref), config.cluster_cidr.first().family());
+    let plan = plan::plan(&key, selection, config.cluster_cidr.first().family());
     // Without the file, all endpoints are reset; a peer behind NAT is rediscovered at its next keepalive.
     let configured: Vec<_> =
         fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
@@ -210,6 +255,18 @@ fn private_key(path: &Path) -> io::Result<[u8; 32]> {
 
 fn key_file(config: &Config) -> PathBuf {
     config.data_dir.join("network/wireguard.key")
+}
+
+/// Path of a file that exists while the key, the rules and the interface are there without `--wireguard`.
+fn public_scope_marker(config: &Config) -> PathBuf {
+    config.data_dir.join("network/wireguard-public")
+}
+
+fn remove_file(path: &Path) -> Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::file("remove", path)(error)),
+        _ => Ok(()),
+    }
 }
 
 /// Path of the endpoints last configured, saved for the next agent.

@@ -25,7 +25,7 @@ use crate::{
         text::{self, address_type, key_type, lookup},
     },
     podnet::cni::NetworkMode,
-    proxy::{node_port_addresses::NodePortAddresses, ruleset::Ruleset},
+    proxy::{node_port_addresses::NodePortAddresses, routed_clients, ruleset::Ruleset},
 };
 
 /// The inputs of one IP family's base chains.
@@ -40,6 +40,8 @@ pub struct BaseChains {
     pub network_mode: NetworkMode,
     pub disabled: Disabled,
     pub node_port_addresses: NodePortAddresses,
+    /// The ranges of this family, besides pods and nodes, that may connect to pods and cluster IPs.
+    pub routed_clients: Vec<Cidr>,
 }
 
 impl BaseChains {
@@ -90,13 +92,20 @@ pub fn replace(base: &BaseChains, legacy: LegacyTable, ruleset: &Ruleset) -> imp
 /// Returns the rules that give external clients the podCIDR's network address on their way into a tunnel. Masquerading
 /// would give them the gateway address, by which NetworkPolicies recognize the ingress. No interface needs the address:
 /// conntrack translates replies before they are routed.
+///
+/// So do the pods of other nodes that call a node port through WireGuard, if it leads to a third node. The replies
+/// would otherwise bypass this one.
 pub fn tunnel_snat(base: &BaseChains, pod_cidr: Cidr) -> String {
     let table = base.table();
     let (vxlan, wireguard) = (base.names.vxlan(table.family), &base.names.wireguard);
     let (ip, cluster_cidr, source) = (keyword(table.family), base.cluster_cidr, pod_cidr.base());
     let snat = format!("{ip} saddr != {cluster_cidr} snat to {source} fully-random");
+    let from_remote_pod = format!("ct status dnat {ip} saddr {cluster_cidr} {ip} saddr != {pod_cidr}");
+    let to_remote_pod = format!("{ip} daddr {cluster_cidr} {ip} daddr != {pod_cidr}");
     format!(
-        "insert rule {table} postrouting oifname \"{vxlan}\" ct status dnat {snat}\n\
+        "insert rule {table} postrouting {from_remote_pod} {to_remote_pod} snat to {source} fully-random\n\
+         insert rule {table} postrouting oifname \"{wireguard}\" {from_remote_pod} snat to {source} fully-random\n\
+         insert rule {table} postrouting oifname \"{vxlan}\" ct status dnat {snat}\n\
          insert rule {table} postrouting oifname \"{wireguard}\" {snat}\n"
     )
 }
@@ -123,7 +132,7 @@ fn excluded_address_rules(base: &BaseChains) -> String {
 /// and port that no Service has. The counter `not_led` counts packets to a Service address that were not DNATed.
 fn declare(base: &BaseChains) -> String {
     let BaseChains { names, cluster_cidr, service_cidr, network_mode, .. } = base;
-    let (table, bridge) = (base.table(), &names.bridge);
+    let (table, bridge, wireguard) = (base.table(), &names.bridge, &names.wireguard);
     let (ip, address, vxlan) = (keyword(table.family), address_type(table.family), names.vxlan(table.family));
     let (loopback, multicast, icmp) = match table.family {
         Family::V4 => ("127.0.0.0/8", "224.0.0.0/4", "icmp"),
@@ -154,6 +163,7 @@ fn declare(base: &BaseChains) -> String {
     let pod_egress_rules = match network_mode {
         NetworkMode::Bridge => format!(
             "oifname \"{bridge}\" return
+    oifname \"{wireguard}\" {ip} saddr {cluster_cidr} return
     {ip} saddr {cluster_cidr} {ip} daddr != {cluster_cidr} {ip} daddr != {multicast} masquerade fully-random"
         ),
         // CNI interface names are unknown, so local endpoints are matched by IP. The plugins masquerade pod egress.
@@ -192,7 +202,7 @@ fn declare(base: &BaseChains) -> String {
     // Masqueraded, in order:
     // - host traffic from a loopback address;
     // - hairpin traffic, whose replies would bypass NAT;
-    // - pod traffic leaving the cluster;
+    // - pod traffic leaving the cluster, or going to a node IP without WireGuard;
     // - external clients sent to another node, so that replies return through this one. Ports are random because two
     //   CPUs could otherwise pick the same one. Traffic to local pods keeps its source. The destination match excludes
     //   other clusters in this kernel.
@@ -288,8 +298,9 @@ fn declare(base: &BaseChains) -> String {
     oifname \"{vxlan}\" tcp flags syn / syn,rst tcp option maxseg size set rt mtu
     iifname \"{vxlan}\" tcp flags syn / syn,rst tcp option maxseg size set rt mtu
   }}
-}}
+{client_checks}}}
 ",
+        client_checks = routed_clients::declare(base),
         called = count(COUNT_CHAIN),
         refused = count(REJECT_CHAIN),
         silenced = count(DROP_CHAIN),

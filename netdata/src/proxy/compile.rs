@@ -100,6 +100,7 @@ pub fn service(config: &ProxyConfig, zone: Option<&str>, service: &Service, slic
     }
     rules.allocated_ips = in_family(family, &service.cluster_ips).chain(in_family(family, &service.pool_ips)).collect();
     rules.closed_ips = rules.allocated_ips.iter().copied().filter(|ip| !config.service_cidr.contains(*ip)).collect();
+    rules.added_cluster_ips = rules.closed_ips.iter().copied().filter(|ip| service.cluster_ips.contains(ip)).collect();
     let check = |port| HealthCheck { service: service.identity.key.clone(), port, local_endpoints: ready_local.len() };
     rules.health = service.health_check_node_port.map(check);
     rules.listened_ports.extend(service.health_check_node_port.map(|number| node_port(Protocol::Tcp, number)));

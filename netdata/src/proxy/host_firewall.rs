@@ -304,6 +304,7 @@ table bridge filter {
             network_mode: crate::podnet::cni::NetworkMode::Bridge,
             disabled: Default::default(),
             node_port_addresses: Default::default(),
+            routed_clients: Vec::new(),
         }
     }
 

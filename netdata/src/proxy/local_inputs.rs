@@ -1,27 +1,34 @@
 //! What the Service table is compiled from besides the caches that `last_known` preloads. With it, a restarted agent
 //! can rebuild the table without a server. Pure.
 
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
 use client::Key;
 use k8s_openapi::{
-    api::core::v1::{Container, Pod, PodSpec, PodStatus},
+    api::core::v1::{Container, Node, Pod, PodSpec, PodStatus},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::podnet::host_ports;
+use crate::podnet::{host_ports, node_addresses};
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct LocalInputs {
     pub zone: Option<String>,
     /// This node's pods with host ports.
     pub pods: Vec<Arc<Pod>>,
+    /// The addresses of all nodes.
+    #[serde(default)]
+    pub node_addresses: Vec<IpAddr>,
 }
 
 impl LocalInputs {
-    pub fn new(zone: Option<String>, pods: &[Arc<Pod>]) -> LocalInputs {
-        LocalInputs { zone, pods: pods.iter().filter_map(|pod| host_port_fields(pod)).map(Arc::new).collect() }
+    pub fn new(zone: Option<String>, pods: &[Arc<Pod>], nodes: &[Arc<Node>]) -> LocalInputs {
+        LocalInputs {
+            zone,
+            pods: pods.iter().filter_map(|pod| host_port_fields(pod)).map(Arc::new).collect(),
+            node_addresses: nodes.iter().flat_map(|node| node_addresses::all(node)).collect(),
+        }
     }
 
     pub fn pod(&self, key: &Key) -> Option<Arc<Pod>> {

@@ -17,8 +17,8 @@ use client::Key;
 use crate::{
     nft::{
         batch::{
-            Batch, CLOSED_IPS_SET, DROP_CHAIN, EXTERNAL_ENDPOINTS_SET, ElementKey, HAIRPIN_SET, HOST_PORTS_SET, Items,
-            LISTENED_PORTS_SET, MapValue, REJECT_CHAIN, Rule,
+            ADDED_CLUSTER_IPS_SET, Batch, CLOSED_IPS_SET, DROP_CHAIN, EXTERNAL_ENDPOINTS_SET, ElementKey, HAIRPIN_SET,
+            HOST_PORTS_SET, Items, KNOWN_CLIENTS_SET, LISTENED_PORTS_SET, MapValue, REJECT_CHAIN, Rule,
         },
         frontend::{Frontend, FrontendKind, Protocol, ip_label},
     },
@@ -67,6 +67,8 @@ pub enum Owner {
     Service(Key),
     /// A pod of this node that has host ports.
     Pod(Key),
+    /// Owns [`Rules::known_clients`], and no frontend.
+    Clients,
 }
 
 /// The rules of one owner.
@@ -85,6 +87,10 @@ pub struct Rules {
     /// Traffic to a port that no Service has on such an IP is refused, so that it reaches neither the host nor the
     /// network.
     pub closed_ips: BTreeSet<IpAddr>,
+    /// Those of `closed_ips` that are cluster IPs.
+    pub added_cluster_ips: BTreeSet<IpAddr>,
+    /// Addresses outside the cluster CIDR that may connect to pods and cluster IPs.
+    pub known_clients: BTreeSet<IpAddr>,
     /// The frontends that are host ports, and so are served at the addresses that `--nodeport-addresses` excludes too.
     pub host_ports: BTreeSet<Frontend>,
     /// Node ports that a socket serves if no rule applies: those of a Gateway, and the health check node port. At an
@@ -101,6 +107,8 @@ impl Rules {
         local
             .chain(self.external_endpoint_ips.iter().map(|ip| (EXTERNAL_ENDPOINTS_SET, ElementKey::Address(*ip))))
             .chain(closed)
+            .chain(self.added_cluster_ips.iter().map(|ip| (ADDED_CLUSTER_IPS_SET, ElementKey::Address(*ip))))
+            .chain(self.known_clients.iter().map(|ip| (KNOWN_CLIENTS_SET, ElementKey::Address(*ip))))
             .chain(self.host_ports.iter().map(|port| (HOST_PORTS_SET, ElementKey::Frontend(*port))))
             .chain(self.listened_ports.iter().map(|port| (LISTENED_PORTS_SET, ElementKey::Frontend(*port))))
     }
@@ -191,6 +199,14 @@ impl Ruleset {
     /// Service ports are open; only the other ports are refused.
     pub fn is_closed(&self, ip: IpAddr) -> bool {
         self.members.contains_key(&(CLOSED_IPS_SET, ElementKey::Address(ip)))
+    }
+
+    pub fn is_added_cluster_ip(&self, ip: IpAddr) -> bool {
+        self.members.contains_key(&(ADDED_CLUSTER_IPS_SET, ElementKey::Address(ip)))
+    }
+
+    pub fn is_known_client(&self, ip: IpAddr) -> bool {
+        self.members.contains_key(&(KNOWN_CLIENTS_SET, ElementKey::Address(ip)))
     }
 
     /// Returns whether a frontend is in [`Rules::host_ports`].
@@ -340,7 +356,7 @@ impl Ruleset {
             let precedence = match owner {
                 Owner::Pod(_) => Precedence::HostPort,
                 Owner::Service(_) if new.allocated_ips.contains(&frontend.ip) => Precedence::Allocated,
-                Owner::Service(_) => Precedence::Unallocated,
+                Owner::Service(_) | Owner::Clients => Precedence::Unallocated,
             };
             // Reserve room for only one claim, since two owners rarely claim the same frontend.
             let claims = self.claims.entry(frontend).or_insert_with(|| Vec::with_capacity(1));

@@ -37,6 +37,7 @@ impl Fixture {
             network_mode: crate::podnet::cni::NetworkMode::Bridge,
             disabled: Default::default(),
             node_port_addresses: Default::default(),
+            routed_clients: Vec::new(),
         };
         let nodes = [("192.168.1.2", "b"), ("192.168.9.3", "c")];
         let nodes = nodes.map(|(address, name)| (ip(address), name.to_owned())).into();
@@ -92,7 +93,14 @@ impl Fixture {
         let node_ip = ip("192.168.1.1");
         let host_ips = ["192.168.1.1", "10.244.1.1", "10.96.0.10"].map(ip).into();
         let routes = routes::plan(&peers, node_ip, &[cidr("192.168.1.0/24")]);
-        NodeNetwork { base: &self.base, host_ips, node_ip, pod_cidr: cidr("10.244.1.0/24"), routes }
+        NodeNetwork {
+            base: &self.base,
+            host_ips,
+            node_ip,
+            pod_cidr: cidr("10.244.1.0/24"),
+            routes,
+            encrypted_node_ips: BTreeMap::new(),
+        }
     }
 
     /// Traces with a policy `n/one-client` that allows only 10.244.1.9 to reach 10.244.1.2.

@@ -109,3 +109,33 @@ fn only_the_allowed_namespace_sends_from_the_allowed_sources() {
         .unwrap();
     assert_eq!(socket.recv_from(&mut [0; 64]).unwrap().1.ip().to_string(), "10.8.0.6");
 }
+
+#[test]
+fn pod_is_connected_only_with_the_rules() {
+    use std::{io::Write, process::Stdio};
+
+    let lan = Lan::new();
+    let host = &lan.a.host.netns;
+    lan.a.pod("first");
+    // Nothing else can replace a table for as long as the process that owns it runs.
+    let mut owner = std::process::Command::new("nsenter");
+    owner.arg(format!("--net={}", host.path().display())).args(["nft", "-i"]);
+    let mut owner = owner.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+    let mut input = owner.stdin.take().unwrap();
+    let table = format!("table bridge {}", lan.a.names.table);
+    writeln!(input, "delete {table}; add {table} {{ flags owner; }}").unwrap();
+    eventually("the table is taken", || match host.exec("nft", &format!("list {table}")).text {
+        text if text.contains("flags owner") => Ok(()),
+        text => Err(text),
+    });
+
+    let netns = Netns::new("second");
+    let (path, pod) = (netns.path(), serde_json::from_value(json!({"metadata": {"uid": "second"}})).unwrap());
+    let refused = lan.a.with_netdata(|netdata| async move { netdata.attach(&path, &pod).await });
+    assert!(matches!(refused, Err(netdata::Error::NoAntiSpoofing { .. })), "{refused:?}");
+
+    drop(input);
+    owner.wait().unwrap();
+    lan.a.attach(&netns, "second");
+    assert!(host.exec("nft", &format!("list {table}")).text.contains("other_sender"));
+}

@@ -18,6 +18,7 @@ mod other_programs;
 mod policies;
 mod pool;
 mod probes;
+mod routed_clients;
 mod ruleset_flush;
 mod rulesets;
 mod support;
@@ -64,6 +65,7 @@ struct Node {
     claims: PathBuf,
     force_vxlan: bool,
     node_port_addresses: Vec<NodePortSelector>,
+    routed_clients: Vec<Cidr>,
     /// `None` while the agent is stopped.
     netdata: Option<Arc<Netdata>>,
 }
@@ -99,6 +101,7 @@ impl Node {
             claims,
             force_vxlan: false,
             node_port_addresses: Vec::new(),
+            routed_clients: Vec::new(),
             netdata: None,
         }
     }
@@ -115,6 +118,7 @@ impl Node {
             claims: other.claims.clone(),
             force_vxlan: false,
             node_port_addresses: Vec::new(),
+            routed_clients: Vec::new(),
             netdata: None,
         }
     }
@@ -134,10 +138,13 @@ impl Node {
             data_dir: self.dir.join("data"),
             run_dir: self.dir.join("run"),
             cni: None,
-            wireguard_port: None,
+            wireguard: false,
+            wireguard_port: netdata::podnet::wireguard::PORT,
             force_vxlan: self.force_vxlan,
             disable_failure_detector: false,
             node_port_addresses: self.node_port_addresses.clone(),
+            allow_pod_spoofing: false,
+            routed_clients: self.routed_clients.clone(),
             allowed_sources: vec!["vpn=10.8.0.0/24".parse().unwrap()],
         }
     }

@@ -117,6 +117,7 @@ fn json_updates_match_full_text_table() {
             network_mode: netdata::podnet::cni::NetworkMode::Bridge,
             disabled: Default::default(),
             node_port_addresses: Default::default(),
+            routed_clients: Vec::new(),
         };
         assert_matches_full_table(family, &base);
     }

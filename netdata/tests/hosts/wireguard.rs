@@ -1,6 +1,13 @@
 //! Tests the WireGuard rules, which work without the kernel module.
 
-use netdata::podnet::wireguard;
+use ::api::well_known::ENCRYPT_PUBLIC_TRAFFIC_ANNOTATION;
+use netdata::podnet::{
+    links::Links,
+    wireguard::{
+        self, LinkConfig,
+        selection::{Scope, Selection},
+    },
+};
 
 use super::*;
 
@@ -16,15 +23,13 @@ fn wireguard_blocks_plaintext_until_disabled() {
     };
     wait_for_route(&lan.a, "10.244.2.0/24");
     wait_for_route(&lan.b, "10.244.1.0/24");
-    let set_wireguard_port = |port| {
-        let config = Config { wireguard_port: port, ..lan.a.config() };
-        lan.a.host.block_on(async move {
-            wireguard::apply_mode(&config, &netdata::podnet::links::Links::open().unwrap()).await.unwrap()
-        });
+    let set_wireguard = |is_on| {
+        let config = Config { wireguard: is_on, ..lan.a.config() };
+        lan.a.host.block_on(async move { wireguard::apply_mode(&config, &Links::open().unwrap()).await.unwrap() });
     };
 
     // The direct routes still exist. Datagrams test each direction separately.
-    set_wireguard_port(Some(wireguard::PORT));
+    set_wireguard(true);
     for (from, to) in [(&local_pod, &remote_pod), (&remote_pod, &local_pod)] {
         let address = to.addr(9);
         from.netns
@@ -35,11 +40,109 @@ fn wireguard_blocks_plaintext_until_disabled() {
     eventually("both are dropped", || {
         let rules = lan.a.host.netns.exec("nft", &format!("list table ip {}", lan.a.names.wireguard_table())).text;
         // Both datagrams have a pod source, so the first rule counts both.
-        if rules.contains("saddr 10.244.0.0/16 counter packets 2 ") { Ok(()) } else { Err(rules) }
+        if rules.contains("saddr @pods counter packets 2 ") { Ok(()) } else { Err(rules) }
     });
     local_pod.netns.connect_until_all_reply(neighbour.addr(8080), &["pod-n"]);
 
-    set_wireguard_port(None);
+    set_wireguard(false);
     local_pod.netns.connect_until_all_reply(remote_pod.addr(8080), &["pod-b"]);
     assert!(!tables(&lan.a).contains("wireguard") && !lan.a.dir.join("data/network/wireguard.key").exists());
+}
+
+/// The router stands for the internet. It drops WireGuard, so the result is the same with and without the module.
+#[test]
+fn public_node_gets_no_clear_text_in_a_new_cluster() {
+    let mut lan = Lan::new();
+    let set_encryption = |api: &Api, value: &str| {
+        let annotations = json!({ENCRYPT_PUBLIC_TRAFFIC_ANNOTATION: value});
+        api.put(NAMESPACES, json!({"metadata": {"name": "kube-system", "annotations": annotations}}));
+    };
+    let mut public_node = Node::new("node-c", "11.0.0.3");
+    lan.switch.exec("sysctl", "-qw net.ipv4.ip_forward=1");
+    lan.switch.exec("nft", "add table ip wire ; add chain ip wire in { type filter hook prerouting priority 0 ; }");
+    lan.switch.exec("nft", "add rule ip wire in udp dport 51820 drop");
+    add_veth(&lan.switch, "far", &public_node.host.netns, "uplink");
+    lan.switch.ip("addr add 11.0.0.254/24 dev far");
+    public_node.host.netns.ip("addr add 11.0.0.3/24 dev uplink");
+    public_node.host.netns.ip("route add default via 11.0.0.254");
+    lan.a.host.netns.ip("route add default via 192.168.77.254");
+    lan.api.put(NODES, api::node("node-c", "11.0.0.3", "10.244.3.0/24"));
+    public_node.start(&lan.api);
+    public_node.host.netns.serve("node-c", 9090);
+    let (pod_a, pod_b, pod_c) = (lan.a.pod("pod-a"), lan.b.pod("pod-b"), public_node.pod("pod-c"));
+    let node_c = socket_addr("11.0.0.3:9090");
+    pod_a.netns.connect_until_all_reply(pod_c.addr(8080), &["pod-c"]);
+
+    set_encryption(&lan.api, "true");
+    for node in [&lan.a, &public_node] {
+        eventually("the VXLAN route is gone", || match node.host.netns.ip("route show proto 109") {
+            routes if routes.contains(&node.names.vxlan) => Err(routes),
+            _ => Ok(()),
+        });
+    }
+    let leak = "ip daddr { 10.244.3.0/24, 11.0.0.3 } counter";
+    assert!(lan.switch.exec("nft", &format!("add rule ip wire in {leak}")).success);
+    lan.switch.exec("nft", "insert rule ip wire in icmp type destination-unreachable accept");
+    lan.a.stop_agent();
+    lan.a.start(&lan.api);
+    for to in [pod_c.addr(8080), node_c] {
+        assert!(pod_a.netns.call(to).is_err(), "{to}");
+    }
+    let wire = lan.switch.exec("nft", "list table ip wire").text;
+    assert!(wire.contains("counter packets 0 "), "{wire}");
+    pod_a.netns.connect_until_all_reply(pod_b.addr(8080), &["pod-b"]);
+    lan.a.host.netns.connect_until_all_reply(node_c, &["node-c"]);
+    assert_eq!(lan.a.netdata.as_ref().unwrap().health().not_ready_message(), None);
+
+    set_encryption(&lan.api, "false");
+    pod_a.netns.connect_until_all_reply(pod_c.addr(8080), &["pod-c"]);
+    pod_a.netns.connect_until_all_reply(node_c, &["node-c"]);
+    eventually("the key is gone", || {
+        if lan.a.dir.join("data/network/wireguard.key").exists() { Err(tables(&lan.a)) } else { Ok(()) }
+    });
+    assert!(!tables(&lan.a).contains("wireguard"));
+}
+
+/// A veth pair with the interface's name stands for the tunnel.
+#[test]
+fn pod_reaches_another_node_ip_through_the_tunnel() {
+    let mut lan = Lan::of(&[Family::V4, Family::V6]);
+    let (client, web) = (Netns::new("client"), Netns::new("web"));
+    let (client_ips, web_ips) = (lan.a.attach_all(&client, "client"), lan.a.attach_all(&web, "web"));
+    web.serve_at("web", socket_addr("[::]:8080"));
+    lan.b.host.netns.serve_at("node-b", socket_addr("[::]:9090"));
+    let ports = json!([{"name": "web", "port": 80, "nodePort": 30090}]);
+    lan.api.put(SERVICES, service("web", json!({"clusterIP": "10.96.1.1", "type": "NodePort", "ports": ports})));
+    lan.api.put(SLICES, slice("web", &[(&web_ips.first().to_string(), "node-a")]));
+    let node_port = socket_addr("192.168.77.2:30090");
+    assert_eq!(client.connect_until_all_reply(node_port, &["web"]), ["::ffff:192.168.77.2"]);
+    // Both proxies then have the rules for their podCIDRs.
+    for node in [&lan.a, &lan.b] {
+        synced_table_handles(&lan.api, node);
+    }
+
+    let name = lan.a.names.wireguard.clone();
+    let peer_ips = [lan.b.config().node_ips, lan.a.config().node_ips];
+    add_veth(&lan.a.host.netns, &name, &lan.b.host.netns, &name);
+    for (node, peer_ips) in [&mut lan.a, &mut lan.b].into_iter().zip(peer_ips) {
+        let gateways = node.with_netdata(|netdata| async move { netdata.watch_network().borrow().unwrap().gateways() });
+        node.stop_agent();
+        node.host.netns.ip(&format!("link set {name} arp off address 02:00:00:00:00:01"));
+        node.host.netns.ip("route flush proto 109 dev uplink");
+        node.host.netns.ip("-6 route flush proto 109 dev uplink");
+        let node_ips = peer_ips.iter().map(|ip| (ip, String::new())).collect();
+        let (config, selection) = (node.config(), Selection { scope: Scope::AllNodes, nodes: Vec::new(), node_ips });
+        node.host.block_on(async move {
+            let rules = wireguard::rules::replace(&config.names, config.cluster_cidr, &selection);
+            netdata::nft::apply_text(&rules).await.unwrap();
+            wireguard::route_into(&config, &Links::open().unwrap(), LinkConfig { gateways, mtu: 1420 }).await.unwrap();
+        });
+    }
+    // Only the tunnel is left.
+    lan.switch.ip("link set p2 nomaster");
+    for (node_ip, client_ip) in lan.b.config().node_ips.iter().zip(client_ips.iter()) {
+        let source = client.connect_until_all_reply((node_ip, 9090), &["node-b"]);
+        assert_eq!(source[0].parse::<IpAddr>().unwrap().to_canonical(), client_ip);
+    }
+    assert_eq!(client.connect_until_all_reply(node_port, &["web"]), ["::ffff:10.244.2.0"]);
 }

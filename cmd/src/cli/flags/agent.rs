@@ -65,12 +65,12 @@ pub struct Cni {
 
 #[derive(Args, Clone, Debug)]
 pub struct Encryption {
-    /// Encrypt pod traffic between nodes with WireGuard. Set it on all nodes: nodes with and without it cannot exchange
-    /// pod traffic.
+    /// Encrypt pod traffic to all nodes with WireGuard, and not only that to public addresses. Set it on all nodes:
+    /// nodes with and without it cannot exchange pod traffic.
     #[arg(long, env = "MINIK8S_WIREGUARD", conflicts_with = "cni_conf")]
     pub wireguard: bool,
     /// UDP port for WireGuard on this node.
-    #[arg(long, env = "MINIK8S_WIREGUARD_PORT", value_name = "PORT", requires = "wireguard")]
+    #[arg(long, env = "MINIK8S_WIREGUARD_PORT", value_name = "PORT")]
     #[arg(default_value_t = netdata::podnet::wireguard::PORT, value_parser = clap::value_parser!(u16).range(1..))]
     pub wireguard_port: u16,
 }

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use netdata::{podnet::allowed_sources::AllowedSource, proxy::node_port_addresses::NodePortSelector};
+use netdata::{Cidr, podnet::allowed_sources::AllowedSource, proxy::node_port_addresses::NodePortSelector};
+use shared::ingress::source_range;
 
 #[derive(Args, Clone, Debug)]
 pub struct PodNetwork {
@@ -13,7 +14,7 @@ pub struct PodNetwork {
     #[arg(long, env = "MINIK8S_RESOLV_CONF", value_name = "FILE")]
     pub resolv_conf: Option<String>,
     /// Send pod traffic through VXLAN to nodes on the same link too. By default, a node does so only after the direct
-    /// route has failed.
+    /// route has failed. Two nodes with this flag do not encrypt their traffic, even at public addresses.
     #[arg(long, env = "MINIK8S_VXLAN", conflicts_with_all = ["cni_conf", "wireguard"])]
     pub vxlan: bool,
     /// Do not probe other nodes. Services, the ingress and DNS on this node then use the endpoints of a failed node
@@ -25,6 +26,14 @@ pub struct PodNetwork {
     #[arg(long, env = "MINIK8S_ALLOWED_POD_SOURCES", value_name = "NAMESPACE=CIDR", value_delimiter = ',')]
     #[arg(conflicts_with = "cni_conf")]
     pub allowed_pod_sources: Vec<AllowedSource>,
+    /// Start pods even if the kernel has no nftables for bridges, which keep a pod from using another's address.
+    #[arg(long, env = "MINIK8S_ALLOW_POD_SPOOFING", conflicts_with = "cni_conf")]
+    pub allow_pod_spoofing: bool,
+    /// IP addresses or CIDRs of hosts that may connect to pods, cluster IPs and cluster DNS by a route through this
+    /// node. By default, only pods and nodes may.
+    #[arg(long, env = "MINIK8S_ROUTED_CLIENTS", value_name = "CIDR", value_delimiter = ',')]
+    #[arg(value_parser = source_range)]
+    pub routed_clients: Vec<Cidr>,
     /// The machine's addresses at which node ports are served: CIDRs, `primary` for the node IPs, `localhost`, or the
     /// default, `all`. CIDRs restrict only their own IP family.
     #[arg(long, env = "MINIK8S_NODEPORT_ADDRESSES", value_name = "ADDRESSES", value_delimiter = ',')]
@@ -36,6 +45,8 @@ impl From<PodNetwork> for node::network::Settings {
         node::network::Settings {
             resolv_conf: flags.resolv_conf.map(PathBuf::from),
             allowed_sources: flags.allowed_pod_sources,
+            allow_pod_spoofing: flags.allow_pod_spoofing,
+            routed_clients: flags.routed_clients,
             node_port_addresses: flags.nodeport_addresses,
             force_vxlan: flags.vxlan,
             disable_failure_detector: flags.disable_failure_detector,

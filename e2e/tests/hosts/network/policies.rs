@@ -18,7 +18,8 @@ const TIMEOUT_STEP: Duration = Duration::from_millis(150);
 
 #[test]
 fn connections_match_the_network_policy_model() -> Result<()> {
-    let cluster = Cluster::start_with("policies", &["a", "b"], IpFamilies::Both)?;
+    let workers = ["a --routed-clients=10.77.0.0/24,fd77::/64", "b --routed-clients=10.77.0.0/24,fd77::/64"];
+    let cluster = Cluster::start_with("policies", &workers, IpFamilies::Both)?;
     let endpoints = create_endpoints(&cluster)?;
     let ips: Vec<_> = endpoints.iter().map(|endpoint| endpoint.ips).collect();
     let (mut allowed, mut forbidden) = (0, 0);

@@ -3,14 +3,16 @@
 
 use std::{
     fs, io,
+    net::IpAddr,
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
 };
 
+use api::net::ip_family::Family;
 use utils::AtomicFile;
 
 use super::{
-    calls::{Attachment, PORT_MAPPINGS},
+    calls::{self, Attachment, PORT_MAPPINGS},
     plugin,
 };
 use crate::{
@@ -46,6 +48,12 @@ impl Attachments {
     /// Returns whether a plugin handles the pod's host ports.
     pub fn handles_host_ports(&self, uid: &str) -> bool {
         self.get(uid).is_some_and(|attachment| attachment.network.has_capability(PORT_MAPPINGS))
+    }
+
+    /// Returns the IPs that the plugins have given to pods.
+    pub fn pod_ips(&self, family: Family) -> Vec<IpAddr> {
+        let results = self.all().into_iter().filter_map(|attachment| attachment.result);
+        results.filter_map(|result| calls::addresses(&result, [family].into_iter())?.get(family)).collect()
     }
 
     /// Runs DEL for every pod and forgets it. Continues after failures and returns the first.

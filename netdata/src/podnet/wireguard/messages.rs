@@ -100,9 +100,9 @@ impl Request {
 
 fn peer_entries(step: &Step) -> Vec<WireguardPeer> {
     use WireguardPeerAttribute::{AllowedIps, Endpoint, Flags, PersistentKeepalive, PublicKey};
-    let (key, endpoint, pod_cidrs) = match step {
+    let (key, endpoint, allowed_ips) = match step {
         Step::Remove(key) => return vec![WireguardPeer(vec![PublicKey(*key), Flags(WireguardPeerFlags::RemoveMe)])],
-        Step::Set { key, endpoint, pod_cidrs } => (key, endpoint, pod_cidrs),
+        Step::Set { key, endpoint, allowed_ips } => (key, endpoint, allowed_ips),
     };
     // Only the first entry replaces the allowed IPs; the others add to them.
     let mut first_only = vec![Flags(WireguardPeerFlags::ReplaceAllowedIps), PersistentKeepalive(KEEPALIVE_SECONDS)];
@@ -111,7 +111,7 @@ fn peer_entries(step: &Step) -> Vec<WireguardPeer> {
         let allowed_ips = AllowedIps(cidrs.iter().copied().map(allowed_ip).collect());
         WireguardPeer([vec![PublicKey(*key)], mem::take(&mut first_only), vec![allowed_ips]].concat())
     };
-    pod_cidrs.chunks(ALLOWED_IPS_PER_ENTRY).map(entry).collect()
+    allowed_ips.chunks(ALLOWED_IPS_PER_ENTRY).map(entry).collect()
 }
 
 fn allowed_ip(cidr: Cidr) -> WireguardAllowedIp {
@@ -166,8 +166,8 @@ mod tests {
 
     #[test]
     fn encodes_steps_in_kernel_format() {
-        let (endpoint, pod_cidrs) = ("192.0.2.2:51820".parse().ok(), vec!["10.244.2.0/24".parse().unwrap()]);
-        let steps = [Step::Set { key: [7; 32], endpoint, pod_cidrs }, Step::Remove([8; 32])];
+        let (endpoint, allowed_ips) = ("192.0.2.2:51820".parse().ok(), vec!["10.244.2.0/24".parse().unwrap()]);
+        let steps = [Step::Set { key: [7; 32], endpoint, allowed_ips }, Step::Remove([8; 32])];
         // Each attribute begins with its length and type, two bytes each. 0x80 marks a nested attribute.
         let expected: [&[u8]; 16] = [
             &[7, 0, 2, 0, b'w', b'g', 0, 0],
@@ -191,8 +191,8 @@ mod tests {
         assert_eq!(encode_steps(&steps), [with_headers(1, &expected)]);
         assert!(encode_steps(&[]).is_empty());
 
-        let (endpoint, pod_cidrs) = ("[fd00::2]:7".parse().ok(), vec!["fd01::/64".parse().unwrap()]);
-        let v6 = encode_steps(&[Step::Set { key: [7; 32], endpoint, pod_cidrs }]).concat();
+        let (endpoint, allowed_ips) = ("[fd00::2]:7".parse().ok(), vec!["fd01::/64".parse().unwrap()]);
+        let v6 = encode_steps(&[Step::Set { key: [7; 32], endpoint, allowed_ips }]).concat();
         let sockaddr = [&[32, 0, 4, 0, 10, 0, 0, 7][..], &[0; 4], &[0xfd], &[0; 14], &[2], &[0; 4]].concat();
         let list = [44, 0, 9, 0x80, 40, 0, 0, 0x80, 6, 0, 1, 0, 10, 0, 0, 0, 20, 0, 2, 0, 0xfd, 1];
         assert!(v6.ends_with(&[&sockaddr[..], &list, &[0; 14], &[5, 0, 3, 0, 64, 0, 0, 0]].concat()));
@@ -200,16 +200,16 @@ mod tests {
 
     #[test]
     fn large_peer_sets_span_several_messages() {
-        let pod_cidrs = |n: u16| [format!("10.{}.{}.0/24", n / 256, n % 256), format!("fd00:{n}::/64")];
-        let pod_cidrs = |n: u16| pod_cidrs(n).map(|text| text.parse::<Cidr>().unwrap());
+        let allowed_ips = |n: u16| [format!("10.{}.{}.0/24", n / 256, n % 256), format!("fd00:{n}::/64")];
+        let allowed_ips = |n: u16| allowed_ips(n).map(|text| text.parse::<Cidr>().unwrap());
         let key = |n: u16| Key::try_from(n.to_be_bytes().repeat(16)).unwrap();
-        let mut peers: BTreeMap<Key, BTreeSet<Cidr>> = (0..1000).map(|n| (key(n), pod_cidrs(n).into())).collect();
-        peers.insert(key(1000), (1000..2000).flat_map(pod_cidrs).collect());
+        let mut peers: BTreeMap<Key, BTreeSet<Cidr>> = (0..1000).map(|n| (key(n), allowed_ips(n).into())).collect();
+        peers.insert(key(1000), (1000..2000).flat_map(allowed_ips).collect());
         let endpoint = "[fd00::2]:51820".parse().ok();
-        let set = |(key, pod_cidrs): (&Key, &BTreeSet<Cidr>)| Step::Set {
+        let set = |(key, allowed_ips): (&Key, &BTreeSet<Cidr>)| Step::Set {
             key: *key,
             endpoint,
-            pod_cidrs: pod_cidrs.iter().copied().collect(),
+            allowed_ips: allowed_ips.iter().copied().collect(),
         };
         let requests = Request::set_peers("wg", &peers.iter().map(set).collect::<Vec<_>>());
         // 1,000 peers of one entry each, and one peer of 1,000 entries, at 256 entries per message.

@@ -1,5 +1,4 @@
-//! Derives WireGuard peers from Nodes, diffs them against the kernel, and generates the rules that keep pod traffic on
-//! the interface. Pure.
+//! Derives WireGuard peers from Nodes, and diffs them against the kernel. Pure.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,25 +6,21 @@ use std::{
     net::SocketAddr,
 };
 
-use api::{
-    net::{
-        cidr::Cidr,
-        ip_family::{Dual, Family, HasIpFamily},
-    },
-    util::hollow::HOLLOW_AGENT_LABEL,
+use api::net::{
+    cidr::Cidr,
+    ip_family::{Family, HasIpFamily},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use client::object;
 use k8s_openapi::api::core::v1::Node;
 
-use crate::{
-    names::Names,
-    nft::batch::keyword,
-    podnet::routes::{self, RouteKind, Routes},
-};
+use super::selection::Selection;
+use crate::podnet::routes;
 
-/// The annotation of a Node that uses WireGuard: its [`Identity`].
+/// The annotation of a Node with `--wireguard`: its [`Identity`].
 pub const ANNOTATION: &str = shared::agent_ports::WIREGUARD_ANNOTATION;
+/// The same for each Node that has the interface, with or without the flag. An earlier release sets none.
+pub const KEY_ANNOTATION: &str = shared::agent_ports::WIREGUARD_KEY_ANNOTATION;
 
 /// A public key.
 pub type Key = [u8; 32];
@@ -38,9 +33,13 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Returns `None` if the annotation is missing or invalid.
+    /// Returns `None` if [`ANNOTATION`] is missing or invalid.
     pub fn of(node: &Node) -> Option<Identity> {
-        let (key, port) = object::annotation(node, ANNOTATION)?.split_once(':')?;
+        Identity::parse(object::annotation(node, ANNOTATION)?)
+    }
+
+    pub fn parse(text: &str) -> Option<Identity> {
+        let (key, port) = text.split_once(':')?;
         let key = STANDARD.decode(key).ok()?.try_into().ok()?;
         Some(Identity { key, port: port.parse().ok().filter(|port| *port != 0)? })
     }
@@ -57,8 +56,8 @@ impl fmt::Display for Identity {
 pub struct Peer {
     /// The address from its Node. The kernel learns the actual one if the peer is behind NAT.
     pub endpoint: SocketAddr,
-    /// Its allowed IPs.
-    pub pod_cidrs: BTreeSet<Cidr>,
+    /// Its podCIDRs and node IPs.
+    pub allowed_ips: BTreeSet<Cidr>,
 }
 
 /// The desired peers.
@@ -76,7 +75,7 @@ pub enum Step {
     Set {
         key: Key,
         endpoint: Option<SocketAddr>,
-        pod_cidrs: Vec<Cidr>,
+        allowed_ips: Vec<Cidr>,
     },
     Remove(Key),
 }
@@ -84,22 +83,21 @@ pub enum Step {
 /// Plans the peers of the node with key `own_key`, using node IPs of `family`.
 ///
 /// Nodes that publish the same key become one peer, so copying a key cannot displace its owner: the holder of the
-/// private key receives the packets for both, and its traffic updates the endpoint.
-pub fn plan<'a>(own_key: &Key, others: impl Iterator<Item = &'a Node>, family: Family) -> Plan {
-    // Hollow (simulated) nodes have no pod network.
-    let mut others: Vec<&Node> = others.filter(|node| object::label(*node, HOLLOW_AGENT_LABEL).is_none()).collect();
-    // The older of two such nodes gives the first endpoint: a name is the newcomer's choice.
-    others
-        .sort_by_key(|node| (node.metadata.creation_timestamp.as_ref().map(|created| created.0), object::name(*node)));
+/// private key receives the packets for both, and its traffic updates the endpoint. The older node gives the first.
+pub fn plan(own_key: &Key, selection: &Selection, family: Family) -> Plan {
     let mut plan = Plan::default();
-    for node in others {
+    for node in selection.nodes.iter().map(|node| &**node) {
         let (Some(peer), Some(pod_cidrs)) = (routes::peer(node, family), routes::pod_cidrs(node)) else { continue };
-        let Some(Identity { key, port }) = Identity::of(node).filter(|identity| identity.key != *own_key) else {
+        let Some(Identity { key, port }) = selection.scope.identity(node).filter(|identity| identity.key != *own_key)
+        else {
             plan.keyless_nodes.insert(object::name(node).to_owned());
             continue;
         };
-        let new = Peer { endpoint: SocketAddr::new(peer.ip, port), pod_cidrs: BTreeSet::new() };
-        plan.peers.entry(key).or_insert(new).pod_cidrs.extend(pod_cidrs.iter());
+        let node_ips = [Family::V4, Family::V6].into_iter().filter_map(|family| routes::internal_ip(node, family));
+        let node_ips = node_ips.filter(|ip| selection.node_ips.get(ip).is_some_and(|name| name == object::name(node)));
+        let node_ips = node_ips.filter_map(|ip| Cidr::containing(ip, ip.family().bits()));
+        let new = Peer { endpoint: SocketAddr::new(peer.ip, port), allowed_ips: BTreeSet::new() };
+        plan.peers.entry(key).or_insert(new).allowed_ips.extend(pod_cidrs.iter().chain(node_ips));
     }
     plan
 }
@@ -116,34 +114,16 @@ impl Plan {
         let configured: BTreeSet<&(Key, SocketAddr)> = configured.iter().collect();
         let set = self.peers.iter().filter_map(|(key, peer)| {
             let endpoint_unchanged = current.contains_key(key) && configured.contains(&(*key, peer.endpoint));
-            let (endpoint, pod_cidrs) =
-                ((!endpoint_unchanged).then_some(peer.endpoint), peer.pod_cidrs.iter().copied().collect());
-            (!endpoint_unchanged || current.get(key) != Some(&peer.pod_cidrs)).then_some(Step::Set {
+            let (endpoint, allowed_ips) =
+                ((!endpoint_unchanged).then_some(peer.endpoint), peer.allowed_ips.iter().copied().collect());
+            (!endpoint_unchanged || current.get(key) != Some(&peer.allowed_ips)).then_some(Step::Set {
                 key: *key,
                 endpoint,
-                pod_cidrs,
+                allowed_ips,
             })
         });
         let removed = current.keys().filter(|key| !self.peers.contains_key(*key));
         set.chain(removed.copied().map(Step::Remove)).collect()
-    }
-}
-
-/// Returns the route between two nodes, if either uses WireGuard.
-pub fn route_kind(local_node: &Node, other: &Node) -> Option<RouteKind> {
-    match (Identity::of(local_node), Identity::of(other)) {
-        (None, None) => None,
-        (Some(_), Some(other)) => Some(RouteKind::WireGuard { port: other.port }),
-        (Some(_), None) | (None, Some(_)) => Some(RouteKind::Unreachable),
-    }
-}
-
-/// Overrides planned routes where WireGuard applies.
-pub fn reroute<'a>(routes: &mut Routes, local_node: &Node, others: impl Iterator<Item = &'a Node>) {
-    for (node, new) in others.filter_map(|node| Some((node, route_kind(local_node, node)?))) {
-        for pod_cidr in routes::pod_cidrs(node).into_iter().flat_map(Dual::iter) {
-            routes.to.entry(pod_cidr).and_modify(|(_, kind)| *kind = new);
-        }
     }
 }
 
@@ -155,50 +135,18 @@ pub fn overhead(family: Family) -> u32 {
     }
 }
 
-/// Returns a transaction that replaces the encryption tables.
-///
-/// Packets with a pod IP may use only loopback, the pod bridge and the WireGuard interface. They are checked before
-/// DNAT and after SNAT, as they appear on the wire. A peer accepts only this node's podCIDRs as sources, so packets
-/// that enter the WireGuard interface with a source outside the cluster CIDR are masqueraded.
-pub fn rules(names: &Names, cluster_cidr: Dual<Cidr>) -> String {
-    let Names { bridge, wireguard, .. } = names;
-    // The chain `clear` drops cleartext pod packets. `arriving` and `leaving` are the inbound and outbound hooks.
-    let allowed_links = format!("{{ \"lo\", \"{bridge}\", \"{wireguard}\" }}");
-    let family_rules = |cidr: Cidr| {
-        let ip = keyword(cidr.family());
-        let table = format!("{ip} {}", names.wireguard_table());
-        format!(
-            "add table {table}
-delete table {table}
-table {table} {{
-  chain clear {{
-    {ip} saddr {cidr} counter drop
-    {ip} daddr {cidr} counter drop
-  }}
-  chain arriving {{
-    type filter hook prerouting priority raw; policy accept;
-    iifname != {allowed_links} goto clear
-  }}
-  chain postrouting {{
-    type nat hook postrouting priority srcnat + 1; policy accept;
-    oifname \"{wireguard}\" {ip} saddr != {cidr} masquerade fully-random
-  }}
-  chain leaving {{
-    type filter hook postrouting priority srcnat + 10; policy accept;
-    oifname != {allowed_links} goto clear
-  }}
-}}
-"
-        )
-    };
-    cluster_cidr.iter().map(family_rules).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::podnet::wireguard::selection::{LocalNode, Scope};
+
+    fn select(scope: Scope, nodes: Vec<Node>) -> Selection {
+        let local = LocalNode { scope, node_ips: vec![[11, 0, 0, 1].into()], networks: &[], force_vxlan: false };
+        let nodes: Vec<_> = nodes.into_iter().rev().map(std::sync::Arc::new).collect();
+        local.select(nodes.iter(), "10.244.0.0/16".parse().unwrap())
+    }
 
     fn annotation_value(key: u8, port: u16) -> String {
         Identity { key: [key; 32], port }.to_string()
@@ -229,19 +177,37 @@ mod tests {
         let values = [Some(&*good), Some(&copy), None, Some("AAAA:51820"), Some(&own), Some(&no_port), Some("")];
         let nodes: Vec<Node> = (2..).zip(values).map(|(number, values)| node(number, values)).collect();
         let expected = Plan {
-            peers: [([2; 32], Peer { endpoint: socket_addr(2, 51820), pod_cidrs: pod_cidrs(&[2, 3]) })].into(),
+            peers: [([2; 32], Peer { endpoint: socket_addr(2, 51820), allowed_ips: pod_cidrs(&[2, 3]) })].into(),
             keyless_nodes: ["n4", "n5", "n6", "n7", "n8"].map(str::to_owned).into(),
         };
-        assert_eq!(plan(&[1; 32], nodes.iter().rev(), Family::V4), expected);
-        assert_eq!(plan(&[1; 32], nodes.iter(), Family::V6), Plan::default(), "none has an address yet");
+        let selection = select(Scope::AllNodes, nodes);
+        assert_eq!(plan(&[1; 32], &selection, Family::V4), expected);
+        assert_eq!(plan(&[1; 32], &selection, Family::V6), Plan::default(), "none has an address yet");
+    }
+
+    #[test]
+    fn peer_without_the_flag_gets_its_pods_and_node_ip() {
+        let mut nodes = vec![node(2, None), node(3, Some(&annotation_value(3, 51820))), node(4, None)];
+        for (node, key) in nodes.iter_mut().zip([2, 3]) {
+            let annotations = node.metadata.annotations.get_or_insert_default();
+            annotations.insert(KEY_ANNOTATION.to_owned(), annotation_value(key, 51820));
+        }
+        let mut allowed_ips: BTreeSet<Cidr> = pod_cidrs(&[2]);
+        allowed_ips.insert("192.0.2.2/32".parse().unwrap());
+        let expected = Plan {
+            peers: [([2; 32], Peer { endpoint: socket_addr(2, 51820), allowed_ips })].into(),
+            keyless_nodes: ["n3", "n4"].map(str::to_owned).into(),
+        };
+        assert_eq!(plan(&[1; 32], &select(Scope::PublicAddresses, nodes), Family::V4), expected);
     }
 
     #[test]
     fn steps_contain_only_changes() {
         let (key, endpoint_addr) = ([2; 32], socket_addr(2, 51820));
-        let desired = plan(&[1; 32], [node(2, Some(&annotation_value(2, 51820)))].iter(), Family::V4);
+        let selection = select(Scope::AllNodes, vec![node(2, Some(&annotation_value(2, 51820)))]);
+        let desired = plan(&[1; 32], &selection, Family::V4);
         assert_eq!(desired.endpoints(), [(key, endpoint_addr)]);
-        let set = |endpoint| Step::Set { key, endpoint, pod_cidrs: pod_cidrs(&[2]) };
+        let set = |endpoint| Step::Set { key, endpoint, allowed_ips: pod_cidrs(&[2]) };
         for (case, current, configured, steps) in [
             ("new", vec![], None, vec![set(Some(endpoint_addr))]),
             ("the interface was re-created", vec![], Some(endpoint_addr), vec![set(Some(endpoint_addr))]),
@@ -256,20 +222,6 @@ mod tests {
                 steps,
                 "{case}"
             );
-        }
-    }
-
-    #[test]
-    fn no_route_between_keyed_and_keyless_nodes() {
-        let others = [node(2, Some(&annotation_value(2, 7))), node(3, None)];
-        let peers: Vec<_> = others.iter().filter_map(|node| routes::peer(node, Family::V4)).collect();
-        for (own, expected_kinds) in [
-            (Some(annotation_value(1, 51820)), [RouteKind::WireGuard { port: 7 }, RouteKind::Unreachable]),
-            (None, [RouteKind::Unreachable, RouteKind::Vxlan]),
-        ] {
-            let mut routes = routes::plan(&peers, socket_addr(1, 0).ip(), &[]);
-            reroute(&mut routes, &node(1, own.as_deref()), others.iter());
-            assert_eq!(routes.to.values().map(|(_, kind)| *kind).collect::<Vec<_>>(), expected_kinds);
         }
     }
 }

@@ -273,16 +273,17 @@ fn compiles_each_ip_family_separately() {
     };
     let render = |config: &ProxyConfig, ips: Value| -> Vec<String> {
         let rules = service(config, None, &object(ips), &slices.iter().collect::<Vec<_>>());
-        let show =
-            |(frontend, action): (&Frontend, &FrontendAction)| format!("{} {}", frontend.ip, action.endpoints()[0]);
-        rules.frontends.iter().map(show).collect()
+        let show = |(frontend, action): (&Frontend, &FrontendAction)| {
+            Some(format!("{} {}", frontend.ip, action.endpoints().first()?))
+        };
+        rules.frontends.iter().filter_map(show).collect()
     };
     let dual_stack = json!(["10.96.1.1", "fd00:2::1"]);
     let pod = "10.244.1.2:8080";
     let expected_v4 = ["10.96.1.1", "192.0.2.1", "192.0.2.7", "0.0.0.0"].map(|ip| format!("{ip} {pod}"));
     assert_eq!(render(&proxy_config(), dual_stack.clone()), expected_v4);
-    // The source ranges are IPv4 only, so the IPv6 load balancer IP admits no clients.
-    let expected_v6 = ["2001:db8::1", "fd00:2::1", "::"].map(|ip| format!("{ip} [fd00:1::2]:8080"));
+    // The source ranges are IPv4 only, so the IPv6 load balancer IP and node port admit no clients.
+    let expected_v6 = ["2001:db8::1", "fd00:2::1"].map(|ip| format!("{ip} [fd00:1::2]:8080"));
     assert_eq!(render(&v6, dual_stack), expected_v6);
     assert_eq!(render(&v6, json!(["10.96.1.1"])), [""; 0], "it has no address of that family");
 }

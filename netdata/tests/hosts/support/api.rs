@@ -18,7 +18,7 @@ use tokio::sync::watch;
 pub struct Api {
     state: Arc<Mutex<State>>,
     revision: watch::Sender<usize>,
-    /// Held during a patch, which reads and then writes.
+    /// Held during a patch, which reads and then writes, and during other writes.
     patching: Arc<Mutex<()>>,
 }
 
@@ -37,10 +37,12 @@ impl Api {
 
     /// Creates or replaces an object of a collection such as `/api/v1/services`.
     pub fn put(&self, collection: &str, object: Value) {
+        let _guard = self.patching.lock();
         self.write(collection, object, "MODIFIED");
     }
 
     pub fn delete(&self, collection: &str, object: Value) {
+        let _guard = self.patching.lock();
         self.write(collection, object, "DELETED");
     }
 
@@ -62,16 +64,16 @@ impl Api {
         self.revision.send_replace(revision);
     }
 
-    /// Applies the annotations of a merge patch, and returns the Node.
+    /// Applies the annotations of a merge patch, and returns the Node if it exists.
     fn annotate_node(&self, name: &str, patch: &Value) -> Value {
         let _guard = self.patching.lock();
         let key = (NODES.to_owned(), format!("null/\"{name}\""));
-        let mut node = self.state.lock().objects[&key].clone();
+        let Some(mut node) = self.state.lock().objects.get(&key).cloned() else { return Value::Null };
         let mut annotations = node["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
         annotations.extend(patch["metadata"]["annotations"].as_object().cloned().unwrap());
         annotations.retain(|_, value| !value.is_null());
         node["metadata"]["annotations"] = annotations.into();
-        self.put(NODES, node.clone());
+        self.write(NODES, node.clone(), "MODIFIED");
         node
     }
 
