@@ -32,7 +32,9 @@ pub fn warnings(
         |rule: &HostRule<'_>| rule.host.is_empty() || owners.grants(object::namespace(rule.ingress), rule.host);
     let own = Vec::from_iter(HostRule::all(ingress, settings).filter(may_use));
     let others = neighbors.iter().flat_map(|(other, settings)| HostRule::all(other, settings)).filter(may_use);
-    let host_paths = HostPaths::new(&Vec::from_iter(others.chain(own.iter().copied())));
+    let mut rules = Vec::from_iter(others.chain(own.iter().copied()));
+    rules.sort_by_key(|rule| &rule.ingress.metadata.creation_timestamp);
+    let host_paths = HostPaths::new(&rules);
 
     // Compiling is slow, so the Ingresses of a namespace share its limit equally. Once an Ingress has used its share,
     // its remaining patterns are not checked.

@@ -61,18 +61,36 @@ impl<'a> HostRule<'a> {
         self.settings.has_middlewares || class_name(self.ingress).is_some_and(|class| class.contains("traefik"))
     }
 
-    /// A `rewrite-target` that equals the path rewrites nothing.
-    fn needs_patterns(&self) -> bool {
-        let rewrites = |target: &String| self.paths.iter().any(|path| text(path) != target);
-        !self.is_for_traefik()
-            && (self.settings.use_regex || self.settings.rewrite_target.as_ref().is_some_and(rewrites))
+    /// A `rewrite-target` that equals each location of the rule rewrites nothing. ingress-nginx adds the location `/a/`
+    /// for the prefix `/a`, and `/` if `gets_root`.
+    fn needs_patterns(&self, gets_root: bool) -> bool {
+        let rewrites = |target: &String| {
+            let differs =
+                |path: &HTTPIngressPath| text(path) != target || path.path_type == "Prefix" && !target.ends_with('/');
+            gets_root && target != "/" || self.paths.iter().any(differs)
+        };
+        let settings = self.settings;
+        !self.is_for_traefik() && (settings.use_regex || settings.rewrite_target.as_ref().is_some_and(rewrites))
+    }
+
+    /// Whether one of the paths matches all requests.
+    pub fn has_root(&self) -> bool {
+        self.paths.iter().any(|path| !is_exact(path) && text(path) == "/")
     }
 }
 
 impl<'a> HostPaths<'a> {
+    /// `rules` are ordered by the age of their Ingresses.
     pub fn new(rules: &[HostRule<'a>]) -> HostPaths<'a> {
-        let groups = rules.iter().filter(|rule| rule.needs_patterns()).map(|rule| (rule.group(), BTreeSet::new()));
-        let mut with_patterns: BTreeMap<_, _> = groups.collect();
+        let mut with_root: BTreeSet<_> = rules.iter().filter(|rule| rule.has_root()).map(HostRule::group).collect();
+        let mut with_patterns = BTreeMap::new();
+        for rule in rules {
+            // The oldest Ingress of a host gets the location `/`, unless one has that path.
+            let gets_root = with_root.insert(rule.group());
+            if rule.needs_patterns(gets_root) {
+                with_patterns.insert(rule.group(), BTreeSet::new());
+            }
+        }
         for rule in rules {
             if let Some(exact) = with_patterns.get_mut(&rule.group()) {
                 exact.extend(rule.paths.iter().filter(|path| is_exact(path)).map(text));

@@ -309,8 +309,7 @@ impl<'i> IngressHost<'i> {
         if !routes.is_empty() {
             pending.by_host.entry(self.name).or_default().extend(routes);
         }
-        let has_root = spec.paths.iter().any(|it| it.path_type != "Exact" && it.path.as_deref() == Some("/"));
-        if !self.name.is_empty() && !has_root && self.host.gives_other_paths_to(served, !spec.paths.is_empty()) {
+        if !self.name.is_empty() && !spec.has_root() && self.host.gives_other_paths_to(served, !spec.paths.is_empty()) {
             pending.other_paths.push((self, self.rule_for_other_paths()));
         }
     }

@@ -20,8 +20,9 @@ const MAX_BROAD_ROUTES: usize = 256;
 pub struct Priorities<'a> {
     /// Only the hosts with a `router.priority`.
     by_host: BTreeMap<Group<'a>, HostRoutes<'a>>,
-    /// By namespace, the routes with a `router.priority` for a wildcard or for any host, the highest first.
-    broad: BTreeMap<&'a str, Vec<Route<'a>>>,
+    /// The routes for a wildcard or for any host, the highest first. By namespace, and by whether they have a
+    /// `router.priority`.
+    broad: BTreeMap<(&'a str, bool), Vec<Route<'a>>>,
 }
 
 #[derive(Default)]
@@ -44,13 +45,14 @@ impl<'a> Priorities<'a> {
         let mut priorities = Priorities::default();
         for rule in rules.iter().filter(|rule| rule.settings.priority.is_some()) {
             priorities.by_host.entry(rule.group()).or_default();
-            if rule.host.is_empty() || rule.host.starts_with('*') {
-                priorities.broad.entry(object::namespace(rule.ingress)).or_default().extend(Route::all(rule));
-            }
         }
         for rule in rules {
             if let Some(host) = priorities.by_host.get_mut(&rule.group()) {
                 Route::all(rule).for_each(|route| host.add(route));
+            }
+            if rule.host.is_empty() || rule.host.starts_with('*') {
+                let key = (object::namespace(rule.ingress), rule.settings.priority.is_some());
+                priorities.broad.entry(key).or_default().extend(Route::all(rule));
             }
         }
         for routes in priorities.broad.values_mut() {
@@ -62,11 +64,15 @@ impl<'a> Priorities<'a> {
     pub fn outranked_by(&self, rule: &HostRule<'a>, path: &'a HTTPIngressPath) -> Option<&'a Ingress> {
         let route = Route::new(rule, path)?;
         let of_host = self.by_host.get(&rule.group()).and_then(|host| host.find_higher(&route));
-        of_host.or_else(|| self.find_broader(&route)).map(|higher| higher.rule.ingress)
+        let of_broader = || {
+            self.find_broader(&route, true)
+                .or_else(|| rule.settings.priority.and_then(|_| self.find_broader(&route, false)))
+        };
+        of_host.or_else(of_broader).map(|higher| higher.rule.ingress)
     }
 
-    fn find_broader(&self, route: &Route<'a>) -> Option<Route<'a>> {
-        let broad = self.broad.get(object::namespace(route.rule.ingress))?;
+    fn find_broader(&self, route: &Route<'a>, has_priority: bool) -> Option<Route<'a>> {
+        let broad = self.broad.get(&(object::namespace(route.rule.ingress), has_priority))?;
         let mut higher = broad.iter().take_while(|other| other.priority > route.priority);
         // A part of the route's requests would lack the Middlewares of the wildcard.
         let overlaps =
