@@ -1,5 +1,6 @@
 """The differences from a judge that are intended, and why each opens nothing."""
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
@@ -11,12 +12,15 @@ from invariant import (
     decode,
     difference,
     plain_spelling,
+    remove_dots,
 )
 from spellings import Request
 from tables import (
     DEFAULT_BACKEND,
     MIDDLEWARES,
     MISSING_SERVICE,
+    USER,
+    USER_HEADER,
     Ingress,
     Judge,
     Route,
@@ -36,14 +40,20 @@ class Case:
     ask_judge: Callable[[Request], Outcome]
 
     @property
-    def path(self) -> str:
-        return clean(decode(self.request.path))
+    def valid_request(self) -> Request:
+        """The same request with a valid target, and the usual spelling of its host and headers."""
+        path, fragment, _ = self.request.path.partition("#")
+        path = re.sub("(?i)%(?![0-9a-f]{2})", "%25", path).replace("\\", "%5C")
+        headers = [(name.replace("_", "-"), value) for name, value in self.request.headers if name != "Connection"]
+        return Request("", path, "" if fragment else self.request.query, self.request.host_name, headers)
 
     @property
     def plain_request(self) -> Request:
-        """The same request in its usual spelling."""
-        headers = [(name.replace("_", "-"), value) for name, value in self.request.headers if name != "Connection"]
-        return Request("", plain_spelling(self.request.path), self.request.query, self.request.host_name, headers)
+        return replace(self.valid_request, path=plain_spelling(self.valid_request.path))
+
+    @property
+    def path(self) -> str:
+        return decode(self.plain_request.path)
 
     def routes(self) -> list[tuple[Ingress, Route]]:
         """Returns the routes for the request's host."""
@@ -56,17 +66,42 @@ class Case:
 
     def judge_serves(self, request: Request) -> bool:
         """Whether this request gets the client, through the judge, what it got through our ingress."""
-        return difference(self.ours, self.ask_judge(request)) is None
+        theirs = self.ask_judge(request)
+        case = replace(self, request=request, theirs=theirs)
+        return not difference(self.ours, theirs) or any(applies(case) for applies in OTHER_ROUTES.values())
 
 
-def has_plain_spelling(case: Case) -> bool:
-    return case.judge_serves(case.plain_request)
+def has_usual_spelling(case: Case) -> bool:
+    valid = case.valid_request
+    return any(map(case.judge_serves, [valid, replace(valid, path=remove_dots(valid.path)), case.plain_request]))
+
+
+def routes_a_rewritten_path(case: Case) -> bool:
+    """Ours applies each Ingress's own server-snippet, and routes a snippet's new path before rewrite-target."""
+    snippets = "\n".join(value for ingress in case.site.ingresses for value in ingress.annotations.values())
+    return any(
+        case.judge_serves(replace(case.plain_request, path=plain_spelling(new + case.plain_request.path[len(old) :])))
+        for old, new in re.findall(r"rewrite \^(\S+)\(\.\*\) (\S+)\$1", snippets)
+        if case.path.startswith(old)
+    )
 
 
 def falls_back_to_wildcard(case: Case) -> bool:
     ours = case.our_route()
-    is_wildcard = ours is not None and ours[0].host.startswith("*")
-    return is_wildcard and case.judge_serves(replace(case.plain_request, host=f"other.{case.site.name}.test"))
+    request = replace(case.request, authority="", host=f"other.{case.site.name}.test")
+    return ours is not None and ours[0].host.startswith("*") and has_usual_spelling(replace(case, request=request))
+
+
+def keeps_escaped_slash(case: Case) -> bool:
+    has_same_route = isinstance(case.theirs, Served) and case.theirs.service == case.ours.service
+    decoded = replace(case.ours, target=re.sub("(?i)%2f", "/", case.ours.target))
+    return case.judge == "traefik" and has_same_route and replace(case, ours=decoded).judge_serves(case.plain_request)
+
+
+def strips_to_a_slash(case: Case) -> bool:
+    has_same_route = isinstance(case.theirs, Served) and case.theirs.service == case.ours.service
+    with_slash = replace(case.plain_request, path=case.plain_request.path + "/")
+    return case.judge == "traefik" and has_same_route and case.judge_serves(with_slash)
 
 
 def falls_back_to_default_backend(case: Case) -> bool:
@@ -77,7 +112,8 @@ def falls_back_to_default_backend(case: Case) -> bool:
 
 def prefix_ignores_its_slash(case: Case) -> bool:
     ours = case.our_route()
-    return ours is not None and ours[1].path_type != "Exact" and ours[1].path == case.path + "/"
+    paths = [f"{path}/".lower() for path in (case.path, clean(decode(case.ours.path)))]
+    return ours is not None and ours[1].path_type != "Exact" and ours[1].path.lower() in paths
 
 
 def nginx_adds_a_slash(case: Case) -> bool:
@@ -97,11 +133,13 @@ def traefik_has_another_order(case: Case) -> bool:
             return f"{case.path}/".startswith(route.path.rstrip("/") + "/")
         return traefik_matches(route)
 
-    def our_rank(ingress: Ingress, route: Route) -> tuple[bool, bool, int]:
-        return (ingress.host == case.site.host, route.path_type == "Exact", len(route.path))
+    # An explicit priority comes first for both, and so excuses no difference.
+    def our_rank(ingress: Ingress, route: Route) -> tuple[int, bool, bool, int]:
+        return (ingress.priority, ingress.host == case.site.host, route.path_type == "Exact", len(route.path))
 
-    def traefik_rank(ingress: Ingress, route: Route) -> tuple[bool, int]:
-        return (ingress.host != case.site.host, len(route.path) + (0 if route.path_type == "Exact" else len("Prefix")))
+    def traefik_rank(ingress: Ingress, route: Route) -> tuple[int, bool, int]:
+        matcher = "Path" if route.path_type == "Exact" else "PathPrefix"
+        return (ingress.priority, ingress.host != case.site.host, len(matcher + route.path))
 
     ours = max((it for it in case.routes() if we_match(*it)), key=lambda it: our_rank(*it), default=None)
     if case.judge != "traefik" or ours != case.our_route():
@@ -110,15 +148,37 @@ def traefik_has_another_order(case: Case) -> bool:
     return any(ours is None or traefik_rank(*other) >= traefik_rank(*ours) for other in others)
 
 
-REASONS: dict[str, Callable[[Case], bool]] = {
-    "the judge gives this client the same for the usual spelling of the path, host and headers": has_plain_spelling,
-    "a wildcard also serves the paths that a host lacks; the judge serves them at other hosts": falls_back_to_wildcard,
+def authenticates_in_fixed_order(case: Case) -> bool:
+    specs = case.site.middlewares.values()
+    has_forward_auth = any("authResponseHeaders" in spec.get("forwardAuth", {}) for spec in specs)
+    if not has_forward_auth or not isinstance(case.theirs, Served) or USER not in case.theirs.values(USER_HEADER):
+        return False
+    theirs = replace(case.theirs, headers=[header for header in case.theirs.headers if header[0] != USER_HEADER])
+    return not difference(case.ours, theirs)
+
+
+type Reasons = dict[str, Callable[[Case], bool]]
+
+# The request goes to a route that its owner wrote for it, but that the judge would not choose.
+OTHER_ROUTES: Reasons = {
     "a default backend serves all hosts of its namespace; in nginx, all unknown ones": falls_back_to_default_backend,
     "Kubernetes specifies that the prefix /a/ matches /a, which then meets its restrictions": prefix_ignores_its_slash,
     "Kubernetes specifies that the Exact path /a/ does not match /a, which nginx redirects": nginx_adds_a_slash,
     "Kubernetes specifies whole segments for a Prefix, and prefers exact hosts and paths": traefik_has_another_order,
 }
+# The judge gives the same client the same for another request. Each is confirmed by sending that request.
+OTHER_REQUESTS: Reasons = {
+    "the judge serves it in the usual spelling of its path, host and headers": has_usual_spelling,
+    "a wildcard also serves the paths that a host lacks; the judge serves them at other hosts": falls_back_to_wildcard,
+    "a snippet's new path is routed again; the judge serves that path": routes_a_rewritten_path,
+    "a Middleware reads %2F as a slash and keeps the escape; Traefik does only one of these": keeps_escaped_slash,
+    "stripping a whole path leaves a slash, as in Traefik for that path with a slash": strips_to_a_slash,
+}
+OTHER_HEADERS: Reasons = {
+    "basicAuth runs before forwardAuth, which therefore decides a header that both set": authenticates_in_fixed_order,
+}
 
 
 def reason(case: Case) -> str | None:
-    return next((text for text, applies in REASONS.items() if applies(case)), None)
+    reasons = OTHER_ROUTES | OTHER_REQUESTS | OTHER_HEADERS
+    return next((text for text, applies in reasons.items() if applies(case)), None)

@@ -51,6 +51,11 @@ def clean(path: str) -> str:
     return "/" + "/".join(segments) + ("/" if segments and path.endswith(("/", "/.", "/..")) else "")
 
 
+def remove_dots(path: str) -> str:
+    """Cleans a path, and keeps the escapes of other characters."""
+    return clean(re.sub("(?i)%2e", ".", path))
+
+
 def plain_spelling(path: str) -> str:
     return quote(clean(decode(path)), "/;=", "latin-1")
 
@@ -60,7 +65,7 @@ RESOLVERS: dict[str, Callable[[str], str]] = {
     "a file server": lambda path: clean(decode(path)),
     "a servlet container": lambda path: clean(decode(re.sub(";[^/]*", "", path))),
     "a server on Windows": lambda path: clean(decode(path).replace("\\", "/")),
-    "a router that keeps %2F": lambda path: decode(clean(re.sub("(?i)%2e", ".", path))),
+    "a router that keeps %2F": lambda path: decode(remove_dots(path)),
 }
 
 

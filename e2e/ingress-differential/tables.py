@@ -10,6 +10,9 @@ type PathType = Literal["Exact", "Prefix", "ImplementationSpecific"]
 
 NGINX = "nginx.ingress.kubernetes.io/"
 MIDDLEWARES = "traefik.ingress.kubernetes.io/router.middlewares"
+PRIORITY = "traefik.ingress.kubernetes.io/router.priority"
+# Without the annotation, the priority is the length of the rule's text. Generated ones are far from any such length.
+USUAL_PRIORITY = 50
 
 # The Services that have an endpoint. Each route of a site has its own, so a response shows which route was chosen.
 BACKENDS = [f"route-{index}" for index in range(8)]
@@ -52,6 +55,10 @@ class Ingress:
     routes: list[Route] = field(default_factory=list)
     annotations: dict[str, str] = field(default_factory=dict)
     has_default_backend: bool = False
+
+    @property
+    def priority(self) -> int:
+        return int(self.annotations.get(PRIORITY, USUAL_PRIORITY))
 
     def manifest(self, ingress_class: str) -> Json:
         def backend(service: str) -> Json:
@@ -148,7 +155,11 @@ class SiteGenerator:
         count = self.rng.choice([0, 0, 1, 1, 2, 3])
         if self.judge == "nginx":
             self.annotate(ingress, count)
-        elif count:
+            return
+        # Traefik picks any of two routes with equal priorities.
+        if len(ingress.routes) == 1 and self.chance(0.15):
+            ingress.annotations[PRIORITY] = str(self.rng.choice([10, 100]) + self.site.ingresses.index(ingress))
+        if count:
             names = [f"default-{self.middleware()}@kubernetescrd" for _ in range(count)]
             ingress.annotations[MIDDLEWARES] = ",".join(names)
 

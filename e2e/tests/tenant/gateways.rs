@@ -24,10 +24,7 @@ pub fn gateway(draw: &mut Draw<'_>) -> Value {
 }
 
 pub fn listener_set(draw: &mut Draw<'_>) -> Value {
-    let (parent, mut listeners) = (gateway_reference(draw), listeners(draw));
-    // A Gateway that allows a namespace's ListenerSets lets it have its own namespace's hosts on these ports.
-    listeners.retain(|it| parent["namespace"] == NAMESPACE || it["port"] != 80 && it["port"] != 443);
-    json!({"spec": {"parentRef": parent, "listeners": listeners}})
+    json!({"spec": {"parentRef": gateway_reference(draw), "listeners": listeners(draw)}})
 }
 
 /// A TCPRoute or UDPRoute.
