@@ -120,6 +120,8 @@ async fn middlewares_apply_in_order() {
     let middlewares = json!({
         "https": {"redirectScheme": {"scheme": "https", "permanent": true}},
         "move": {"redirectRegex": {"regex": "^http://move.test/(.*)", "replacement": "http://new.test/${1}"}},
+        "block": {"redirectRegex": {"regex": "^http://[^/]+/docs/", "replacement": "http://new.test/"}},
+        "segment": {"stripPrefixRegex": {"regex": ["/v1/[^/]+"]}},
         "strip": {"stripPrefix": {"prefixes": ["/api"]}},
         "cafe": {"stripPrefix": {"prefixes": ["/caf\u{e9} 1"]}},
         "zip": {"compress": {"minResponseBodyBytes": 10}},
@@ -146,6 +148,8 @@ async fn middlewares_apply_in_order() {
     let names = [
         "https",
         "move",
+        "block",
+        "add,segment",
         "strip",
         "strip,add",
         "strip,cafe",
@@ -167,6 +171,9 @@ async fn middlewares_apply_in_order() {
         ("tls-https.test/", "", "from web|strict-transport-security: max-age=1"),
         ("https-tls.test/", "", " 301 "),
         ("move.test/a?b", "", " 302 |location: http://new.test/a?b"),
+        ("move.test/a%2Fb", "", " 302 |location: http://new.test/a%2Fb"),
+        ("block.test/%2fdocs%2fa", "", " 302 |location: http://new.test/a"),
+        ("add-segment.test/%2f", "", "GET /v1/%2F "),
         (
             "strip-add.test/api/a%2Fb?c",
             "x-forwarded-prefix: forged",

@@ -4,7 +4,7 @@
 mod fuzz;
 mod variables;
 
-use std::{net::IpAddr, ptr, sync::Arc};
+use std::{iter, net::IpAddr, ptr, sync::Arc};
 
 use api::validation::regex::Budget;
 use bytes::Bytes;
@@ -185,10 +185,14 @@ impl<'r> Editor<'r> {
                 }
                 Step::RedirectUrl { pattern, to, is_permanent } => {
                     let query = &self.variables.target()[self.variables.path.len()..];
-                    let old = format!("{}://{}{path}{query}", context.scheme(), context.host);
-                    let new = edits.pattern(*pattern).replacen(&old, MAX_REPLACEMENTS, to);
-                    if new != old {
-                        return respond(redirect_status(*is_permanent, context), new.into_owned().into(), context);
+                    // A redirect may block a path, and later steps and backends read `%2F` as a slash.
+                    let normal = path.contains('%').then(|| escaped(&normal_bytes(path)));
+                    for path in iter::once(path).chain(&normal) {
+                        let old = format!("{}://{}{path}{query}", context.scheme(), context.host);
+                        let new = edits.pattern(*pattern).replacen(&old, MAX_REPLACEMENTS, to);
+                        if new != old {
+                            return respond(redirect_status(*is_permanent, context), new.into_owned().into(), context);
+                        }
                     }
                 }
                 Step::ReplacePath { pattern, to } if edits.pattern(*pattern).is_match(path) => {
@@ -322,7 +326,10 @@ fn split_prefix<'p>(pattern: &Regex, path: &'p str) -> Option<(String, &'p str)>
     match find(&spelling.normal) {
         Some(prefix) => Some((prefix.as_str().to_owned(), spelling.rest(prefix.end()))),
         // The prefix may itself be written with escapes.
-        None => find(path).map(|prefix| (prefix.as_str().to_owned(), &path[prefix.end()..])),
+        None if pattern.as_str().contains('%') => {
+            find(path).map(|prefix| (prefix.as_str().to_owned(), &path[prefix.end()..]))
+        }
+        None => None,
     }
 }
 
