@@ -8,6 +8,7 @@ mod references;
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use api::net::ingress_class::BUILT_IN_CLASS;
 use client::{Key, object};
 use jiff::Timestamp;
 use k8s_openapi::api::{
@@ -19,7 +20,9 @@ use k8s_openapi::api::{
 };
 use shared::{
     ingress::{
-        Annotations, AuthServer, Environment, has_built_in_controller,
+        Annotations, AuthServer, Environment, class_name,
+        classes::NOT_SERVED_REASON,
+        has_built_in_controller,
         hosts::{ANY_HOST, CONFLICT_REASON, CONFLICT_REPEAT_INTERVAL, HostOwners, conflict_message, ingress_hosts},
         is_served, service_guards, taken_ports,
     },
@@ -72,10 +75,14 @@ pub fn plan(
     let lost = HostOwners::recorded(classes).lost_hosts(ingress, &hosts);
     // An address would make external-dns publish the hosts.
     let has_lost_all = !lost.is_empty() && hosts.iter().all(|host| host == ANY_HOST || lost.contains(&host.as_str()));
-    let addresses = if has_lost_all { Vec::new() } else { loadbalancer::listening_addresses(nodes, &ports) };
+    let addresses = if has_lost_all { Vec::new() } else { addresses(nodes, &ports, &annotations) };
     let mut plan = update_status(ingress, &addresses).requeue_after(lost.first().map(|_| CONFLICT_REPEAT_INTERVAL));
     for host in lost.iter().take(MAX_HOST_EVENTS) {
         plan = plan.with_event(reference(ingress), EventNote::warning(CONFLICT_REASON, conflict_message(host)));
+    }
+    let class = class_name(ingress).unwrap_or(BUILT_IN_CLASS);
+    if let Some(Err(reason)) = environment.classes.get(Some(class)).map(|settings| &settings.listen) {
+        plan = plan.with_event(reference(ingress), EventNote::warning(NOT_SERVED_REASON, reason.message(class)));
     }
     plan = references::report(plan, ingress, references::missing_backends(ingress, services), *now);
     for note in ports.iter().filter_map(|port| taken_port_warning(nodes, *port)) {
@@ -128,10 +135,26 @@ pub fn plan(
 /// Returns the ports that clients of the Ingress use. Nodes also serve an Ingress without TLS on port 443, but it works
 /// without that.
 fn needed_ports(ingress: &Ingress, annotations: &Annotations) -> BTreeSet<u16> {
-    let served = annotations.guards.ports;
+    let mut ports = annotations.ports(false);
     let has_tls = ingress.spec.iter().flat_map(|spec| &spec.tls).any(|entries| !entries.is_empty());
-    let uses_https = has_tls || annotations.ssl_passthrough || annotations.force_ssl_redirect || !served.http;
-    [served.http.then_some(80), (served.https && uses_https).then_some(443)].into_iter().flatten().collect()
+    let uses_https = has_tls || annotations.ssl_passthrough || annotations.force_ssl_redirect || ports.is_empty();
+    if uses_https {
+        ports.extend(annotations.ports(true));
+    }
+    ports
+}
+
+fn addresses(nodes: &[Arc<Node>], ports: &BTreeSet<u16>, annotations: &Annotations) -> Vec<String> {
+    let all = loadbalancer::listening_addresses(nodes, ports);
+    let Some(entry_points) = &annotations.entry_points else { return all };
+    let is_served = |address: &String| address.parse().is_ok_and(|ip| entry_points.has_address(ip));
+    let mut served = BTreeSet::from_iter(all.into_iter().filter(is_served));
+    served.extend(entry_points.named_addresses().map(|ip| ip.to_string()));
+    // Nodes with an external address list only that.
+    if served.is_empty() {
+        served.extend(loadbalancer::addresses_of_type(nodes, "InternalIP").into_iter().filter(is_served));
+    }
+    served.into_iter().collect()
 }
 
 fn taken_port_warning(nodes: &[Arc<Node>], port: u16) -> Option<EventNote> {
@@ -219,6 +242,31 @@ mod tests {
             let Action::Merge { patch, .. } = &write.action else { panic!("expected a patch") };
             assert_eq!(patch["status"]["loadBalancer"]["ingress"], expected);
             assert_eq!(plan.events.len(), warnings);
+        }
+    }
+
+    #[test]
+    fn publishes_only_the_addresses_of_the_class() {
+        let nodes = &[node("10.0.0.1", ""), node("10.0.1.1", "8080")];
+        for (listen, expected, event) in [
+            (None, json!(null), Some(NOT_SERVED_REASON)),
+            (Some("addresses=10.0.1.0/24,100.64.0.7"), json!([{"ip": "10.0.1.1"}, {"ip": "100.64.0.7"}]), None),
+            (Some("http=8080"), json!([{"ip": "10.0.0.1"}]), Some("PortTaken")),
+        ] {
+            let annotations = listen.map(|listen| json!({"minik8s.io/listen": listen}));
+            let class = json!({"metadata": {"name": "internal", "annotations": annotations},
+                "spec": {"controller": "minik8s.io/ingress"}});
+            let classes = &[serde_json::from_value(class).expect("a class")];
+            let ingress = json!({"metadata": meta("web"), "spec": {"ingressClassName": "internal"},
+                "status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.9"}]}}});
+            let environment = Environment::new(classes, Arc::default());
+            let context = IngressContext { nodes, classes, environment, ..IngressContext::default() };
+            let plan = plan(&serde_json::from_value(ingress).expect("an Ingress"), &context);
+            let Action::Merge { patch, .. } = &plan.writes().next().expect("a write").action else {
+                panic!("no patch")
+            };
+            assert_eq!(patch["status"]["loadBalancer"]["ingress"], expected);
+            assert!(event.map_or(plan.events.is_empty(), |reason| format!("{:?}", plan.events).contains(reason)));
         }
     }
 

@@ -123,7 +123,7 @@ pub fn listening_addresses(nodes: &[Arc<Node>], ports: &BTreeSet<u16>) -> Vec<St
 }
 
 /// Returns the eligible nodes' IP addresses of one type, sorted.
-fn addresses_of_type(nodes: &[Arc<Node>], address_type: &str) -> Vec<String> {
+pub fn addresses_of_type(nodes: &[Arc<Node>], address_type: &str) -> Vec<String> {
     let usable = nodes.iter().filter(|node| is_eligible_node(node));
     // A machine without a network has a loopback address. Among several nodes, it would be that of each.
     let ips = usable.flat_map(|node| node_ips_of_type(node, address_type));

@@ -52,6 +52,8 @@ impl Scope {
 }
 
 pub struct Diagnosis<'a> {
+    /// An upgrade also reports the states that may be intended.
+    pub is_for_upgrade: bool,
     graph: Graph<'a>,
     rule: &'static str,
     problems: Vec<(&'static str, Problem<'a>)>,
@@ -76,6 +78,7 @@ impl<'a> Diagnosis<'a> {
     pub fn new(index: &Index<'a>) -> Diagnosis<'a> {
         let graph = Graph::new(index);
         Diagnosis {
+            is_for_upgrade: false,
             graph,
             mutes: Mutes::new(index),
             rule: "",
@@ -165,7 +168,7 @@ impl<'a> Diagnosis<'a> {
         let causes = self.causes_of(scope);
         let is_relevant = |id: &Id<'a>| scope.contains(*id) || causes.contains(id);
         let problems = self.problems.into_iter().filter(|(rule, problem)| {
-            if let Some(target) = problem.only_for.last() {
+            if let Some(target) = problem.only_for.last().filter(|_| !self.is_for_upgrade) {
                 let is_named =
                     matches!(scope, Scope::Object(_)) && problem.only_for.iter().any(|id| scope.contains(*id));
                 if !is_named {

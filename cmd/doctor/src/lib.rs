@@ -67,6 +67,20 @@ pub fn diagnose(cluster: &Cluster, scope: &Scope) -> Report {
     report
 }
 
+/// Reports the routes and objects that this build blocks because of a restriction. It needs only API objects, so it
+/// also tells what an upgrade to this build would block.
+pub fn diagnose_restrictions(cluster: &Cluster) -> Report {
+    let index = Index::new(cluster);
+    let mut diagnosis = Diagnosis::new(&index);
+    diagnosis.is_for_upgrade = true;
+    for (name, check) in rules::RULES.iter().filter(|(name, _)| rules::RESTRICTIONS.contains(name)) {
+        diagnosis.start_rule(name);
+        check(&index, &mut diagnosis);
+    }
+    diagnosis.find_root_causes(&index, &Scope::Cluster);
+    diagnosis.into_report(cluster, &Scope::Cluster)
+}
+
 /// Reports what the status alone says about an external etcd, backups, snapshots and certificates.
 pub fn diagnose_status(status: &ClusterStatus) -> Report {
     let servers = Servers { status: status.clone(), ..Servers::default() };

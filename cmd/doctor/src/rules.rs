@@ -42,6 +42,7 @@ mod ingress_annotation;
 mod ingress_backend;
 mod ingress_blocked;
 mod ingress_class_missing;
+mod ingress_class_not_served;
 mod ingress_path;
 mod ingress_port_taken;
 mod job_failed;
@@ -70,6 +71,7 @@ mod repeated_error;
 mod request_denied;
 pub mod requests;
 mod resource_not_ready;
+mod restriction_applies;
 mod rollout_stuck;
 mod selector_overlap;
 mod server_unreachable;
@@ -95,6 +97,19 @@ mod webhook_unavailable;
 use crate::{diagnosis::Diagnosis, index::Index};
 
 type Check = for<'a> fn(&Index<'a>, &mut Diagnosis<'a>);
+
+/// The rules that find, from API objects alone, what a restriction blocks.
+pub const RESTRICTIONS: &[&str] = &[
+    "dns-zone-closed",
+    "egress-dns",
+    "ingress-annotation",
+    "ingress-blocked",
+    "ingress-class-not-served",
+    "ingress-path",
+    "reference-grant",
+    "restriction-applies",
+    "unreadable-restriction",
+];
 
 /// Causes come before their symptoms: a rule skips the objects that an earlier one has explained.
 pub const RULES: &[(&str, Check)] = &[
@@ -162,6 +177,7 @@ pub const RULES: &[(&str, Check)] = &[
     ("webhook-unavailable", webhook_unavailable::check),
     ("api-service-unavailable", api_service_unavailable::check),
     ("ingress-class-missing", ingress_class_missing::check),
+    ("ingress-class-not-served", ingress_class_not_served::check),
     ("host-conflict", host_conflict::check),
     ("backend-missing", backend_missing::check),
     ("tls-secret-missing", tls_secret_missing::check),
@@ -173,6 +189,7 @@ pub const RULES: &[(&str, Check)] = &[
     ("ingress-port-taken", ingress_port_taken::check),
     ("gateway-not-accepted", gateway_not_accepted::check),
     ("ignored-setting", ignored_setting::check),
+    ("restriction-applies", restriction_applies::check),
     // What lets one namespace harm another.
     ("helm-cluster-admin", helm_cluster_admin::check),
     ("nginx-defaults", nginx_defaults::check),

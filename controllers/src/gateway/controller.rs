@@ -213,7 +213,7 @@ impl Controller for GatewayController {
         let (service_cache, slice_cache) = (caches.services.read()?, caches.slices.read()?);
         let (nodes, services) = (caches.nodes.read()?.list(), service_cache.list());
         let api_server_slice = slice_cache.get("default", "kubernetes");
-        let reserved_ports = loadbalancer::ports_in_use(api_server_slice.as_deref(), &services);
+        let mut reserved_ports = loadbalancer::ports_in_use(api_server_slice.as_deref(), &services);
         let gateways = graph.list_objects("gateways").into_iter();
         let namespace_of: BTreeMap<&str, &str> = gateways.map(|it| (meta::uid(it), meta::namespace(it))).collect();
         let by_gateway = services.iter().filter(|it| addresses::is_gateway_service(it)).filter_map(|service| {
@@ -230,6 +230,7 @@ impl Controller for GatewayController {
         });
         let by_gateway: BTreeMap<_, _> = by_gateway.collect();
         let classes = caches.ingress_classes.read()?.list();
+        reserved_ports.extend(loadbalancer::listeners::class_ports(&classes));
         let owners = HostOwners::recorded(&classes).with_ingresses(&caches.ingresses.read()?.list(), &classes);
         let host_port_users = loadbalancer::controller::host_port_users(caches)?;
         let sharing_namespaces = namespaces.iter().filter(|it| allows_shared_ports(it));

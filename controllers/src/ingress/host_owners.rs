@@ -1,4 +1,4 @@
-//! Records on the built-in IngressClass which namespace owns each host.
+//! Records on the built-in IngressClass which namespace owns each host, and on each further class that it is one.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -17,6 +17,7 @@ use shared::{
     custom_cache::CustomCache,
     ingress::{
         acme::class_name,
+        classes::{Classes, FURTHER_CLASS_ANNOTATION, NotServed},
         hosts::{COPY_NAMESPACE, HostOwners, OWNERS_ANNOTATION, Sharing, claims, copy_of_record},
     },
 };
@@ -41,7 +42,7 @@ pub fn plan(ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>], graph: Ga
     let class = classes.iter().map(Arc::as_ref).find(|class| object::name(*class) == built_in);
     let recorded = class.and_then(|class| object::annotation(class, OWNERS_ANNOTATION));
     let copy = copy_of_record(graph.namespaces);
-    let mut writes = Vec::new();
+    let mut writes = record_further_classes(classes);
     if recorded.is_none() && copy.is_none() {
         let mut sharing = Sharing::of(classes);
         sharing.adopt(&claims(ingresses, classes, graph), ingresses, classes);
@@ -61,6 +62,18 @@ pub fn plan(ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>], graph: Ga
         writes.push(annotate(ObjectRef::of(holder), &holder.metadata, &annotations));
     }
     Plan::nothing().then(Step::parallel(writes))
+}
+
+/// Without this record, deleting the first class would publish the next one.
+fn record_further_classes(classes: &[Arc<IngressClass>]) -> Vec<Write> {
+    let settings = Classes::new(classes);
+    let is_unrecorded = |class: &&IngressClass| {
+        settings.get(Some(object::name(*class))).is_some_and(|it| it.listen == Err(NotServed::FurtherClass))
+            && object::annotation(*class, FURTHER_CLASS_ANNOTATION).is_none()
+    };
+    let record = BTreeMap::from([(FURTHER_CLASS_ANNOTATION, "true".to_owned())]);
+    let unrecorded = classes.iter().map(Arc::as_ref).filter(is_unrecorded);
+    unrecorded.map(|class| annotate(ObjectRef::of(class), &class.metadata, &record)).collect()
 }
 
 fn annotate(target: ObjectRef, metadata: &ObjectMeta, annotations: &BTreeMap<&str, String>) -> Write {

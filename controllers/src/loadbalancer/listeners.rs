@@ -92,13 +92,19 @@ impl Listeners<'_> {
 
     pub fn ingress_ports(&self) -> impl Iterator<Item = Port> {
         let is_in_use = self.ingresses.iter().any(|ingress| is_served(ingress, self.classes));
-        INGRESS_PORTS.into_iter().filter(move |_| is_in_use).filter_map(|port| Port::new(None, port))
+        let usual = INGRESS_PORTS.into_iter().filter(move |_| is_in_use).filter_map(|port| Port::new(None, port));
+        usual.chain(class_ports(self.classes))
     }
 
     pub fn gateway_ports(&self) -> impl Iterator<Item = Port> {
         let ports = self.slices.iter().filter(|slice| is_of_gateway(slice)).flat_map(|it| it.ports.iter().flatten());
         ports.filter_map(|port| Port::new(port.protocol.as_deref(), port.port?))
     }
+}
+
+/// Returns the ports that IngressClasses have besides 80 and 443.
+pub fn class_ports(classes: &[Arc<IngressClass>]) -> impl Iterator<Item = Port> + use<> {
+    shared::ingress::classes::Classes::new(classes).own_ports().into_iter().map(Port::tcp)
 }
 
 fn selects(service: &Service, pod: &Pod) -> bool {

@@ -3,8 +3,10 @@
 
 pub mod acme;
 mod class_defaults;
+pub mod classes;
 pub mod compress;
 pub mod edits;
+mod entry_points;
 mod environment;
 mod equivalents;
 mod guards;
@@ -37,9 +39,10 @@ pub use self::nginx_annotations::{
     Redirect, SIGNIN_VARIABLES, Sources,
     access::{Access, BasicAuth, ClientAuth, UsersFormat, VerifyClient},
     traffic::{Canary, RateLimits, TokenBucket},
-    values::source_range,
 };
-pub use self::{class_defaults::ClassDefaults, environment::Environment, middlewares::Middlewares};
+pub use self::{
+    class_defaults::ClassDefaults, entry_points::EntryPoints, environment::Environment, middlewares::Middlewares,
+};
 
 /// On an IngressClass: "true" turns the built-in controller off. Servers set it for `--disable-ingress`.
 pub const DISABLED_ANNOTATION: &str = "minik8s.io/disabled";

@@ -2,11 +2,11 @@
 
 use std::{net::IpAddr, str::FromStr};
 
+use api::net::cidr::source_range;
 use api::net::{
     cidr::Cidr,
     ip_family::{Dual, Family, HasIpFamily},
 };
-use shared::ingress::source_range;
 
 /// One item of the flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

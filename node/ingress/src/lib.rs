@@ -158,7 +158,8 @@ async fn serve(
     let mut gateway_watch = CustomWatch::new(api::net::gateway::kinds());
     let mut middleware_watch = CustomWatch::new(middleware::kinds());
     let mut grant_watch = CustomWatch::new(slice::from_ref(api::net::gateway::kind("referencegrants")));
-    let synced = async { tokio::join!(ingresses.synced(), proxy.backends.synced(), namespaces.synced()) };
+    let synced =
+        async { tokio::join!(ingresses.synced(), proxy.backends.synced(), namespaces.synced(), classes.synced()) };
     let until_synced = async {
         tokio::select! {
             biased;
@@ -167,9 +168,6 @@ async fn serve(
         }
     };
     heartbeat.while_waiting(until_synced).await;
-    // Bound the wait, because servers of earlier minik8s releases do not let nodes list IngressClasses. Until they are
-    // upgraded, Ingresses that need a custom IngressClass are not served.
-    let _ = heartbeat.while_waiting(timeout(SYNC_TIMEOUT, classes.synced())).await;
     let is_predecessor_serving = settings.has_predecessor && listeners.sockets().is_empty();
     if is_predecessor_serving && !gateway_services(&services).is_empty() {
         // Taking over without the Gateways would close their ports.
@@ -369,8 +367,9 @@ fn listen(settings: &Settings<'_>, proxy: &ProxyState, listeners: &mut PortListe
         addresses.extend(table.udp_ports.keys().map(|port| ListenAddress::Udp(SocketAddr::new(ip, *port))));
     }
     let other_ips = others.refresh();
-    for port in WEB_PORTS.into_iter().filter(|port| table.ports.contains_key(port)) {
-        addresses.extend(other_ips.iter().map(|ip| ListenAddress::Tcp(SocketAddr::new(*ip, port))));
+    for port in WEB_PORTS.iter().chain(table.class_ports.keys()).filter(|port| table.routes_at(**port).is_some()) {
+        let ips = settings.config.node_ips.iter().chain(other_ips.iter().copied());
+        addresses.extend(ips.map(|ip| ListenAddress::Tcp(SocketAddr::new(ip, *port))));
     }
     proxy.backends.external_names.set_other_ips(other_ips.iter().copied().collect());
     listeners.inherit(settings.control.take_over());

@@ -16,7 +16,7 @@ pub mod udp;
 use std::{
     convert::Infallible,
     io::{self, ErrorKind},
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     pin::pin,
     sync::{
         Arc,
@@ -183,8 +183,7 @@ impl PortState {
         let tcp_route = self
             .proxy
             .table()
-            .ports
-            .get(&self.port)
+            .routes_at(self.port)
             .and_then(PortRoutes::tcp_listener)
             .map(|listener| listener.stream_route("").1.cloned());
         if let Some(rule) = tcp_route {
@@ -195,12 +194,13 @@ impl PortState {
             true => timeout(self.header_timeout, read_proxy_header(&mut stream, from, &mut prefix)).await??,
             false => None,
         };
-        let mut downstream = Downstream::new(client.unwrap_or(from), self.port);
+        let local = SocketAddr::new(stream.local_addr()?.ip(), self.port);
+        let mut downstream = Downstream::new(client.unwrap_or(from), local);
         // Trust `X-Forwarded-*` headers only if `client` is itself a trusted proxy. A proxy that speaks the PROXY
         // protocol passes on its client's headers unchecked.
         downstream.is_proxy = client.is_some_and(|client| proxies.contains(client));
         downstream.slot = Some(slot);
-        if self.proxy.table().ports.get(&self.port).is_some_and(PortRoutes::is_secure) {
+        if self.proxy.table().routes_at(self.port).is_some_and(PortRoutes::is_secure) {
             return self.serve_tls(stream, prefix, downstream).await;
         }
         self.serve_http(ProxyStream::with_prefix(prefix, stream), downstream).await;
@@ -217,11 +217,12 @@ impl PortState {
         let name = timeout(HANDSHAKE_TIMEOUT, read_sni(&mut stream, &mut prefix)).await??;
         let stream = ProxyStream::with_prefix(prefix, stream);
         let table = self.proxy.table();
-        let listener = table.ports.get(&self.port).and_then(|routes| routes.listener(&name));
+        let listener = table.routes_at(self.port).and_then(|routes| routes.listener(&name));
         let listener =
             listener.ok_or_else(|| io::Error::new(ErrorKind::NotFound, format!("no listener matches {name:?}")))?;
         let (protocol, rule) = listener.stream_route(&name);
-        let rule = rule.filter(|rule| rule.sources.admits(downstream.from)).cloned();
+        let inbound = table.inbound(downstream.local, downstream.from);
+        let rule = rule.filter(|rule| rule.applies_to(inbound) && rule.sources.admits(downstream.from)).cloned();
         let request = self.proxy.auth_secrets.certificate_request(listener, &name)?;
         // Do not pin the table for the lifetime of the connection.
         drop(table);
@@ -431,7 +432,7 @@ mod tests {
             taken.truncate(taken.len() - free_slots);
             let ((mut client, stream), mut response) = (duplex(4096), String::new());
             client.write_all(request.as_bytes()).await.expect("write the request");
-            let downstream = Downstream::new(Ipv4Addr::LOCALHOST.into(), 80);
+            let downstream = Downstream::new(Ipv4Addr::LOCALHOST.into(), (Ipv4Addr::LOCALHOST, 80).into());
             let (read_result, ()) =
                 tokio::join!(client.read_to_string(&mut response), state.serve_http(stream, downstream));
             read_result.expect("read until the connection closes");
@@ -454,7 +455,8 @@ mod tests {
         tokio::spawn(connection);
         let request = http::Request::get("http://a/").body(Full::new(Bytes::new())).expect("a request");
         let response = sender.send_request(request);
-        let served = state.serve_http(stream, Downstream::new(Ipv4Addr::LOCALHOST.into(), 80));
+        let served =
+            state.serve_http(stream, Downstream::new(Ipv4Addr::LOCALHOST.into(), (Ipv4Addr::LOCALHOST, 80).into()));
         let both = async { tokio::join!(response.map_ok(|response| response.status()), served) };
         let (status, _) = timeout(HEADER_TIMEOUT, both).await.expect("the connection stays open");
         assert_eq!(status.expect("a response"), http::StatusCode::NOT_FOUND);
@@ -475,7 +477,7 @@ mod tests {
             let mut listeners = PortListeners::new(Arc::clone(&proxy), PathBuf::new());
             let (state, (mut client, stream), mut response) =
                 (listeners.port_state(80), duplex(buffer_size), Vec::new());
-            let downstream = Downstream::new(Ipv4Addr::LOCALHOST.into(), 80);
+            let downstream = Downstream::new(Ipv4Addr::LOCALHOST.into(), (Ipv4Addr::LOCALHOST, 80).into());
             tokio::spawn(async move { state.serve_http(stream, downstream).await });
             client.write_all(request.as_bytes()).await.expect("write the request");
             while !response.ends_with(before.as_bytes()) {
@@ -499,7 +501,9 @@ mod tests {
         let mut listeners = PortListeners::new(proxy, PathBuf::new());
         let state = listeners.port_state(80);
         let (mut client, stream) = duplex(4096);
-        let mut served = pin!(state.serve_http(stream, Downstream::new(Ipv4Addr::LOCALHOST.into(), 80)));
+        let mut served = pin!(
+            state.serve_http(stream, Downstream::new(Ipv4Addr::LOCALHOST.into(), (Ipv4Addr::LOCALHOST, 80).into()))
+        );
         assert!(served.as_mut().now_or_never().is_none());
         assert!(listeners.drain().now_or_never().is_none(), "the drain waits for the connection");
         assert!(served.as_mut().now_or_never().is_none(), "the connection stays open");

@@ -9,7 +9,11 @@ mod forwarding;
 pub mod headers;
 mod stages;
 
-use std::{net::IpAddr, path::PathBuf, sync::Arc};
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::PathBuf,
+    sync::Arc,
+};
 
 use client::Client;
 use http::{HeaderMap, HeaderValue, Request, Response};
@@ -92,8 +96,8 @@ pub struct Downstream {
     address: HeaderValue,
     /// Whether this is a trusted proxy, whose forwarded headers are honored.
     pub is_proxy: bool,
-    /// The port on which the connection was accepted.
-    pub port: u16,
+    /// The address at which the connection was accepted.
+    pub local: SocketAddr,
     /// The SNI name, for TLS connections.
     pub sni: Option<String>,
     /// Whether the handshake asked for a client certificate.
@@ -113,12 +117,12 @@ struct OriginalClient {
 }
 
 impl Downstream {
-    pub fn new(from: IpAddr, port: u16) -> Downstream {
+    pub fn new(from: IpAddr, local: SocketAddr) -> Downstream {
         Downstream {
             from,
             address: ip_header(from),
             is_proxy: false,
-            port,
+            local,
             sni: None,
             was_certificate_requested: false,
             certificate: None,

@@ -37,13 +37,13 @@ pub fn build(sources: &Sources<'_>, patterns: &mut Patterns) -> RouteTable {
     let Sources { ingresses, classes, environment, graph, gateway_services } = *sources;
     let owners = HostOwners::current(ingresses, classes, graph);
     let mut table = RouteTable { owners: Arc::new(owners), ..RouteTable::default() };
+    acme::add(&mut table, ingresses, classes, Some(graph.objects));
     ingress::add(&mut table, ingresses, classes, environment, patterns);
     gateway::add(&mut table, graph, gateway_services, patterns);
     let key = |gateway: &Value| (meta::namespace(gateway).to_owned(), meta::uid(gateway).to_owned());
     for service in graph.gateways().into_iter().filter_map(|gateway| gateway_services.get(&key(gateway))) {
         table.gateway_ips.extend(service.cluster_ips.iter().chain(&service.pool_ips));
     }
-    acme::add(&mut table, ingresses, classes, Some(graph.objects));
     patterns.finish_table();
     table.sorted()
 }

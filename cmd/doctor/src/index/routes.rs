@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use api::{cluster_api::observations::IngressFailure, net::ingress_class};
-use shared::ingress::{Annotations, Environment, Middlewares, hosts::Sharing};
+use shared::ingress::{Annotations, Environment, Middlewares};
 
 use super::{Index, RECENT_SECONDS};
 use crate::{
@@ -159,16 +159,17 @@ impl<'a> Index<'a> {
         self.cluster.ingress_classes.get("", &shared::ingress::acme::class_name())
     }
 
-    /// Lacks the defaults of the class.
     pub fn settings(&self, ingress: &Ingress) -> Annotations {
-        let environment = self.ingress_environment.get_or_init(|| {
+        Annotations::in_environment(&ingress.with_paths(), self.ingress_environment())
+    }
+
+    pub fn ingress_environment(&self) -> &Environment {
+        self.ingress_environment.get_or_init(|| {
             let all = self.cluster.old_middlewares.iter().chain(self.cluster.middlewares.iter());
             let middlewares = Middlewares::new(all.map(|it| (it.namespace(), it.name(), &it.spec)));
-            let class = self.built_in_ingress_class();
-            let sharing = Sharing::from_annotations(|name| class?.metadata.annotations.get(name).map(String::as_str));
-            Environment { sharing, middlewares: middlewares.into(), ..Environment::default() }
-        });
-        Annotations::in_environment(&ingress.with_paths(), environment)
+            let classes = self.cluster.ingress_classes.iter().map(|class| class.to_ingress_class().into());
+            Environment::new(&Vec::from_iter(classes), middlewares.into())
+        })
     }
 
     pub fn is_ingress_disabled(&self) -> bool {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::networking::v1::IngressClass;
 use shared::ingress::hosts::{self, ANY_HOST, CONFLICT_REASON, CONFLICT_REPEAT_INTERVAL, HostOwners, Overlap};
 
 use crate::{
@@ -15,12 +14,7 @@ use crate::{
 const REPEAT_MARGIN_SECONDS: i64 = 60;
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
-    let owners = index.built_in_ingress_class().map(|view| {
-        let mut class = IngressClass::default();
-        class.metadata.name = Some(view.name().to_owned());
-        class.metadata.annotations = Some(view.metadata.annotations.clone());
-        HostOwners::recorded(&[Arc::new(class)])
-    });
+    let owners = index.built_in_ingress_class().map(|it| HostOwners::recorded(&[Arc::new(it.to_ingress_class())]));
     for ingress in index.cluster.ingresses.live().filter(|ingress| index.serves(ingress)) {
         let problem = match &owners {
             Some(owners) => from_record(ingress, owners),

@@ -1,4 +1,4 @@
-//! A node's self-test cannot reach the API servers or the pods of another node, or it drops a pod's packets as spoofed.
+//! A node's self-test cannot reach the API servers or the pods of another node, or it drops spoofed or routed packets.
 
 use std::collections::HashMap;
 
@@ -33,6 +33,10 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         }
         if let Some(event) = recent("SpoofedPacketsDropped") {
             let problem = Problem::new(node.id(), "The node's anti-spoofing rules drop packets of a pod");
+            diagnosis.report(problem.warning().evidence(&event.message));
+        }
+        if let Some(event) = recent("RoutedPacketsDropped") {
+            let problem = Problem::new(node.id(), "The node drops the connections of a host that routes to its pods");
             diagnosis.report(problem.warning().evidence(&event.message));
         }
         for event in index.warnings(node).filter(|event| event.reason == "PodNetworkUnreachable") {

@@ -63,6 +63,18 @@ impl Ingress {
     }
 }
 
+impl Class {
+    pub fn to_ingress_class(&self) -> networking::IngressClass {
+        let spec = networking::IngressClassSpec { controller: Some(self.spec.controller.clone()), parameters: None };
+        let mut class = networking::IngressClass { spec: Some(spec), ..networking::IngressClass::default() };
+        class.metadata.name = Some(self.name().to_owned());
+        class.metadata.annotations = Some(self.metadata.annotations.clone());
+        let created = k8s_openapi::jiff::Timestamp::from_second(self.metadata.creation_timestamp.0);
+        class.metadata.creation_timestamp = created.ok().map(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time);
+        class
+    }
+}
+
 impl Service {
     pub fn is_headless(&self) -> bool {
         self.spec.cluster_ip == "None"
@@ -124,6 +136,7 @@ pub struct ServiceSpec {
     #[serde(rename = "loadBalancerIP")]
     pub load_balancer_ip: String,
     pub load_balancer_class: Option<String>,
+    pub load_balancer_source_ranges: Vec<String>,
     pub external_name: String,
     pub internal_traffic_policy: String,
     pub external_traffic_policy: String,

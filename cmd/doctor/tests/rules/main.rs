@@ -129,6 +129,26 @@ fn mute_command_keeps_the_rules_that_are_muted_and_no_other_text() {
 }
 
 #[test]
+fn upgrade_names_what_restrictions_block_and_no_other_fault() {
+    let ranges =
+        json!({"type": "LoadBalancer", "loadBalancerSourceRanges": ["10.0.0.0/8"], "ports": [{"nodePort": 30001}]});
+    let objects = [
+        json!({"Service": {"spec": ranges}}),
+        json!({"IngressClass": {"metadata": {"name": "internal"}, "spec": {"controller": "minik8s.io/ingress"}}}),
+        json!({"Ingress": {"metadata": {"annotations": {"minik8s.io/acme": "true"}},
+            "spec": {"ingressClassName": "internal"}}}),
+        json!({"Pod": {}, "state": {"state": {"waiting": {"reason": "ErrImagePull"}}}}),
+    ];
+    let report = doctor::diagnose_restrictions(&fixtures::cluster(&objects, &[]));
+    let mut found = Vec::from_iter(report.findings.iter().map(|it| format!("{} {}", it.rule, it.object.kind)));
+    found.sort();
+    assert_eq!(
+        found,
+        ["ingress-class-not-served IngressClass", "restriction-applies Ingress", "restriction-applies Service"]
+    );
+}
+
+#[test]
 fn one_cause_for_many_pods_is_one_finding() {
     let state = json!({"state": {"waiting": {"reason": "ErrImagePull"}}});
     let pod = |number| json!({"Pod": {"metadata": {"name": format!("p{number}")}}, "state": state});

@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
+use api::net::cidr::source_range;
 use clap::Args;
 use netdata::Cidr;
 use node::ingress_proxy::AddressSelector;
-use shared::ingress::source_range;
 
 use super::{ConfigFile, DataDir, Node, TokenFile};
 

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
+use api::net::cidr::source_range;
 use clap::Args;
 use netdata::{Cidr, podnet::allowed_sources::AllowedSource, proxy::node_port_addresses::NodePortSelector};
-use shared::ingress::source_range;
 
 #[derive(Args, Clone, Debug)]
 pub struct PodNetwork {

@@ -6,12 +6,13 @@ use api::net::ingress_class::NGINX_DEFAULTS_ANNOTATION;
 use client::object;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 
-use super::{ClassDefaults, Middlewares, class_name, hosts::Sharing};
+use super::{ClassDefaults, Middlewares, class_name, classes::Classes, hosts::Sharing};
 
 /// The default one has no Middleware, so an Ingress that names one is refused.
 #[derive(Debug, Default)]
 pub struct Environment {
     pub class_defaults: BTreeMap<String, ClassDefaults>,
+    pub classes: Classes,
     pub sharing: Sharing,
     pub middlewares: Arc<Middlewares>,
 }
@@ -22,7 +23,12 @@ impl Environment {
             let text = object::annotation(&**class, NGINX_DEFAULTS_ANNOTATION)?;
             Some((object::name(&**class).to_owned(), ClassDefaults::parse(text)))
         });
-        Environment { class_defaults: defaults.collect(), sharing: Sharing::of(classes), middlewares }
+        Environment {
+            class_defaults: defaults.collect(),
+            classes: Classes::new(classes),
+            sharing: Sharing::of(classes),
+            middlewares,
+        }
     }
 
     pub(super) fn class_defaults(&self, ingress: &Ingress) -> ClassDefaults {

@@ -25,6 +25,7 @@ use self::{
 use super::{
     acme::REQUEST_ANNOTATION,
     edits::quote,
+    entry_points,
     equivalents::{counterpart, equivalent},
     nginx_annotations::is_implemented,
 };
@@ -139,7 +140,7 @@ impl Guards {
             match allowed_ports(&lowercase, value) {
                 Some(Ok(ports)) => guards.limit_ports(annotation, ports),
                 Some(Err(reason)) => guards.fail_closed(annotation, reason),
-                None if *annotation == middleware::ANNOTATION => {}
+                None if *annotation == middleware::ANNOTATION || lowercase == entry_points::ANNOTATION => {}
                 None if *annotation == PRIORITY_ANNOTATION && value.parse::<i64>().is_ok() => {}
                 None => guards.classify(annotation, value),
             }
@@ -166,7 +167,7 @@ impl Guards {
         }
     }
 
-    fn limit_ports(&mut self, annotation: &str, allowed: Ports) {
+    pub(super) fn limit_ports(&mut self, annotation: &str, allowed: Ports) {
         let ports = Ports { http: self.ports.http && allowed.http, https: self.ports.https && allowed.https };
         if ports.http || ports.https {
             self.ports = ports;
@@ -235,11 +236,6 @@ fn allowed_ports(annotation: &str, value: &str) -> Option<Result<Ports, &'static
     };
     let flag = || value.to_lowercase().parse::<bool>().map_err(|_| "must be true or false");
     Some(match (annotation, annotation.strip_prefix(TRAEFIK_PREFIX)) {
-        (_, Some("router.entrypoints")) => ports_from_names(
-            ["web", "http"],
-            ["websecure", "https"],
-            "names neither web (port 80) nor websecure (port 443)",
-        ),
         (_, Some("router.tls")) => flag().map(|has_tls| Ports { http: !has_tls, https: true }),
         _ if requests_certificate(annotation) => Ok(Ports { http: false, https: true }),
         ("konghq.com/protocols", _) => {

@@ -9,6 +9,7 @@ pub(super) mod values;
 
 use std::{collections::BTreeMap, fmt, net::IpAddr, time::Duration};
 
+use api::net::cidr::source_range;
 use api::{
     net::{cidr::Cidr, middleware},
     validation::{names, regex::Budget},
@@ -22,8 +23,8 @@ use self::{
     traffic::{Canary, RateLimits},
     values::{
         Parsed, aliases, auth_method, auth_url, backend_protocol, boolean, forwarded_prefix, header_name, host, items,
-        list, origin, path, redirect, redirect_code, require, rewrite_target, same_site, seconds, signin, size,
-        source_range, switch, timeout, token,
+        list, origin, path, redirect, redirect_code, require, rewrite_target, same_site, seconds, signin, size, switch,
+        timeout, token,
     },
 };
 use super::{
@@ -176,6 +177,10 @@ pub struct Annotations {
     pub invalid: Vec<InvalidAnnotation>,
     /// What the access restrictions of other ingress controllers imply for this Ingress.
     pub guards: Guards,
+    /// `None` for ports 80 and 443, at all addresses and for all clients.
+    pub entry_points: Option<std::sync::Arc<super::EntryPoints>>,
+    /// The class, unless it is served where all classes are by default. Its settings for a whole host stay within it.
+    pub separate_class: Option<String>,
     /// How many paths the Ingress has.
     pub path_count: usize,
     /// The size of the values, of which nodes keep a copy for each path, times `path_count`.
@@ -306,6 +311,7 @@ impl Annotations {
         let namespace = client::object::namespace(ingress);
         let mut parsed = Annotations::parse(&effective, namespace, &environment.sharing, paths);
         parsed.class_defaults = environment.class_defaults(ingress);
+        parsed.set_entry_points(super::class_name(ingress), &environment.classes, &effective);
         let skipped = guards::skipped(&ingress.metadata);
         parsed.add_snippets(&effective, &skipped);
         let middleware_bytes = effective.get(middleware::ANNOTATION).map(|names| {
@@ -403,6 +409,8 @@ impl Annotations {
         Annotations {
             use_regex,
             guards,
+            entry_points: self.entry_points,
+            separate_class: self.separate_class,
             canary: self.canary,
             has_middlewares: self.has_middlewares,
             priority: self.priority,
@@ -495,6 +503,7 @@ impl Annotations {
             && is_covered_edit(&self.edits, &main.edits)
             && is_covered_edit(&self.host_edits, &main.host_edits)
             && is_covered(&self.guards.ports, &main.guards.ports)
+            && is_covered(&self.entry_points, &main.entry_points)
     }
 }
 

@@ -7,6 +7,7 @@ mod tests;
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
+use api::net::cidr::source_range;
 use http::{HeaderName, StatusCode};
 
 pub use self::harmless::{has_directives, is_harmless};
@@ -20,7 +21,7 @@ use super::{
         variable_header,
     },
     guards::{Cause, Skipped},
-    nginx_annotations::values::{size, source_range},
+    nginx_annotations::values::size,
 };
 use crate::foreign::matches;
 

@@ -4,6 +4,7 @@
 
 use std::{collections::BTreeSet, future::pending, net::IpAddr, str::FromStr};
 
+use api::net::cidr::source_range;
 use netdata::{
     Cidr, Dual, Family,
     host::monitor,
@@ -11,13 +12,12 @@ use netdata::{
 };
 use nix::ifaddrs::getifaddrs;
 use serde::{Deserialize, Serialize};
-use shared::ingress::source_range;
 use tokio::{sync::mpsc, time::sleep};
 
 use crate::{Config, DEBOUNCE};
 
-/// The TCP ports served at these addresses. With others, a Gateway could pose as a service that the machine expects at
-/// localhost, such as a registry or a name server.
+/// The TCP ports served at these addresses, besides those of IngressClasses. With others, a Gateway could pose as a
+/// service that the machine expects at localhost, such as a registry or a name server.
 pub const WEB_PORTS: [u16; 2] = [80, 443];
 
 /// A value of `--ingress-addresses`.

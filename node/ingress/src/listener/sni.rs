@@ -166,8 +166,8 @@ impl LoadedCertificates {
     /// make a certificate that names a host, so only those of the namespaces that route the host count, and last those
     /// of the namespaces that lend theirs.
     fn select(&self, port: u16, host: &str) -> Option<&LoadedKeyPair> {
-        let RouteTable { ports, default_certificate, owners, .. } = &*self.table;
-        let listener = ports.get(&port)?.listener(host)?;
+        let RouteTable { default_certificate, owners, .. } = &*self.table;
+        let listener = self.table.routes_at(port)?.listener(host)?;
         let listed = listener.certificate(host).and_then(|secret| self.keys.get_key_value(secret));
         let names = names_for(host);
         let last_resort = || self.keys.get(listener.certificate_if_unrouted(host)?);

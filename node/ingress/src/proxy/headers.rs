@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn sets_forwarding_and_strips_hop_by_hop_headers() {
-        let mut downstream = Downstream::new("192.0.2.7".parse().expect("an address"), 443);
+        let mut downstream = Downstream::new("192.0.2.7".parse().expect("an address"), ([192, 0, 2, 1], 443).into());
         downstream.sni = Some("a.org".to_owned());
         for (sent, expected) in [
             ("te: trailers, transfer-encoding: chunked, x-real-ip: 1.1.1.1", "te: trailers"),

@@ -167,7 +167,7 @@ impl<'a> Arrival<'a> {
     }
 
     fn find_listener(&self) -> Result<&'a Listener, ProxyError> {
-        let routes = self.table.ports.get(&self.downstream.port).ok_or(ProxyError::NoRoute)?;
+        let routes = self.table.routes_at(self.downstream.local.port()).ok_or(ProxyError::NoRoute)?;
         routes.http_listener(self.downstream.sni.as_deref(), &normalize_host(self.host))
     }
 
@@ -178,7 +178,8 @@ impl<'a> Arrival<'a> {
         parts: &mut Parts,
         path: &NormalPath,
     ) -> Result<&'a Route, ProxyError> {
-        listener.route(&normalize_host(self.host), parts, path)
+        let inbound = self.table.inbound(self.downstream.local, self.client.ip);
+        listener.route(&normalize_host(self.host), inbound, parts, path)
     }
 }
 
@@ -418,7 +419,7 @@ impl<'a> Exchange<'a> {
             parts,
             host: self.arrival.host,
             port: self.port,
-            https_port: self.arrival.state.https_port(self.port),
+            https_port: self.route.rule.own_https_port(self.port).unwrap_or(self.arrival.state.https_port(self.port)),
             is_secure: self.arrival.client.is_secure,
             matched: &self.route.matcher.path,
         }

@@ -1,5 +1,7 @@
 //! Compiles Gateways, their routes and BackendTLSPolicies into the route table. Pure.
 
+mod https_redirects;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -50,6 +52,7 @@ type Compile<'c> = dyn FnMut(&str) -> Option<Arc<Regex>> + 'c;
 
 pub fn add(table: &mut RouteTable, graph: GatewayGraph<'_>, services: &GatewayServices, patterns: &mut Patterns) {
     let owners = Arc::clone(&table.owners);
+    let is_acme_enabled = table.acme.is_enabled;
     let mut listeners = graph.listeners();
     add_listeners(table, graph, services, &mut listeners);
     let mut entries_by_namespace: BTreeMap<&str, usize> = BTreeMap::new();
@@ -83,6 +86,9 @@ pub fn add(table: &mut RouteTable, graph: GatewayGraph<'_>, services: &GatewaySe
             continue;
         }
         *used += entries;
+        if is_acme_enabled {
+            https_redirects::add(table, &attachments, |attachment| &compiled[&attachment.client_certificate]);
+        }
         for Attachment { listen_port, protocol, listener, host, client_certificate } in attachments {
             let compiled = &compiled[&client_certificate];
             if listener.is_udp() {
@@ -476,6 +482,25 @@ mod tests {
             (&backend_policy.identities[..], backend_policy.ca_config_maps.as_ref().map(Vec::len)),
             (&[Identity::Host("any.org".to_owned())][..], Some(1))
         );
+    }
+
+    #[test]
+    fn route_redirects_to_a_listener_with_an_acme_certificate() {
+        let (mut objects, mut table) = (objects(), RouteTable::default());
+        for gateway in objects.get_mut("gateways").expect("gateways").values_mut() {
+            meta::set_annotation(Arc::make_mut(gateway), shared::ingress::acme::REQUEST_ANNOTATION, "true");
+        }
+        let services =
+            GatewayServices::from([(key("first"), service("ClusterIP", json!([{"port": 80}, {"port": 443}])))]);
+        table.acme.is_enabled = true;
+        add(&mut table, GatewayGraph { objects: &objects, namespaces: &[] }, &services, &mut Patterns::default());
+        let table = table.sorted();
+        let (request, ()) = http::Request::get("/new").body(()).expect("a request").into_parts();
+        for (port, host, expected) in [(80, "b.example.com", true), (80, "a.org", false), (443, "b.example.com", false)]
+        {
+            let (_, route) = table.ports[&port].find(None, host, &request).expect("a route");
+            assert_eq!(route.rule.redirects_to_https, expected, "{host}:{port}");
+        }
     }
 
     #[test]

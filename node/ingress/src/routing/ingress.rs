@@ -19,7 +19,7 @@ use http::StatusCode;
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressClass, IngressTLS};
 use shared::ingress::{
     Annotations, AuthServer, BackendProtocol, ClassDefaults, Cookie, Environment, HostPaths, HostRule, VerifyClient,
-    class_name, default_certificate,
+    acme, class_name, default_certificate,
     edits::{Block, Step, Template},
     hosts::www_counterpart,
     is_served, names_middlewares,
@@ -105,10 +105,17 @@ pub fn add(
     let mut default_backends = Vec::new();
     // By namespace. In ingress-nginx, TLS is a property of the host.
     let mut hosts_with_tls: BTreeSet<(&str, &str)> = BTreeSet::new();
+    let mut hosts_with_acme = BTreeSet::new();
+    let is_acme_enabled = acme::is_enabled(classes);
     for one in &served {
         let tls_hosts = tls_host_keys(one.ingress);
-        hosts_with_tls
-            .extend(one.rules().filter(|(name, _)| covers(&tls_hosts, name)).map(|(name, _)| (&*one.namespace, name)));
+        let has_acme = is_acme_enabled && object::annotation(one.ingress, acme::REQUEST_ANNOTATION) == Some("true");
+        for (name, _) in one.rules().filter(|(name, _)| covers(&tls_hosts, name)) {
+            hosts_with_tls.insert((&*one.namespace, name));
+            if has_acme && !name.is_empty() {
+                hosts_with_acme.insert((&*one.namespace, name));
+            }
+        }
     }
     for served in served.iter().filter(|served| served.canary.is_none()) {
         let Served { ingress, settings, .. } = served;
@@ -130,7 +137,9 @@ pub fn add(
             let name = rule.host;
             let (has_tls, defaults) = (covers(&tls_hosts, name), settings.class_defaults);
             let host_has_tls = hosts_with_tls.contains(&(&*served.namespace, name));
-            let redirects_by_default = defaults.redirects_to_https && host_has_tls && settings.guards.ports.https;
+            let has_acme = hosts_with_acme.contains(&(&*served.namespace, name));
+            let redirects_by_default =
+                (has_acme || defaults.redirects_to_https && host_has_tls) && settings.guards.ports.https;
             let redirects_to_https = settings.force_ssl_redirect
                 || settings
                     .ssl_redirect
@@ -141,10 +150,12 @@ pub fn add(
             let other = www_counterpart(name).filter(|_| settings.redirects_www);
             if let Some(other) = other.filter(|other| !hosts.contains_key(other.as_str()) && served.may_use(other)) {
                 let filters = annotations::host_redirect(name).into();
-                let rule = Arc::new(Rule { filters, meter: any_host.meter(""), ..Rule::default() });
+                let entry_points = settings.entry_points.clone();
+                let rule = Arc::new(Rule { filters, entry_points, meter: any_host.meter(""), ..Rule::default() });
                 add_route(table, served, &other, RouteMatch::path(Path::Prefix(String::new())), &rule);
             }
         }
+        add_class_ports(table, settings);
         table.note_refused_patterns(patterns, || object::reference(*ingress));
         if !served.is_over_limit {
             add_secrets(table, served);
@@ -214,6 +225,14 @@ fn add_secrets(table: &mut RouteTable, served: &Served<'_>) {
     }
 }
 
+fn add_class_ports(table: &mut RouteTable, settings: &Annotations) {
+    for (usual, protocol) in INGRESS_PORTS {
+        for port in settings.ports(protocol.is_secure()).into_iter().filter(|port| *port != usual) {
+            table.class_ports.entry(port).or_insert(usual);
+        }
+    }
+}
+
 fn https_listener(table: &mut RouteTable) -> &mut Listener {
     let [_, (port, protocol)] = INGRESS_PORTS;
     table.listener(port, "", port, protocol)
@@ -226,12 +245,17 @@ fn add_route(table: &mut RouteTable, served: &Served<'_>, host: &str, matcher: R
     for (port, protocol) in INGRESS_PORTS {
         let is_served = if protocol.is_secure() { ports.https } else { ports.http };
         let placeholder = || {
-            let rule = Arc::new(Rule { availability: Availability::OtherPortOnly, ..Rule::default() });
+            let rule = Arc::new(Rule { availability: Availability::ServedElsewhere, ..Rule::default() });
             Arc::new(Route { matcher: route.matcher.clone(), rule })
         };
         let listener = table.listener(port, "", port, protocol);
         listener.has_ingresses = true;
-        listener.add(host, &served.namespace, if is_served { Arc::clone(&route) } else { placeholder() });
+        if is_served {
+            listener.add(host, &served.namespace, Arc::clone(&route));
+        }
+        if !is_served || rule.entry_points.is_some() {
+            listener.add(host, &served.namespace, placeholder());
+        }
     }
 }
 
@@ -473,6 +497,7 @@ impl<'i> IngressHost<'i> {
                 (true, true) => Login::Https,
             },
             availability: if self.served.settings.is_refused() { Availability::Refused } else { Availability::Served },
+            entry_points: settings.entry_points.clone(),
             redirects_to_https: self.redirects_to_https || needs_certificate,
             client_policy,
             basic_auth: access.basic_auth.clone().map(Box::new),
@@ -525,6 +550,8 @@ fn pattern_start(pattern: &str) -> &str {
     &pattern[..end.saturating_sub(usize::from(is_last_optional))]
 }
 
+#[cfg(test)]
+mod class_tests;
 #[cfg(test)]
 mod guard_tests;
 

@@ -1,5 +1,6 @@
 //! The route table that Ingresses and Gateways compile to, and the lookup of a request's route. Pure.
 
+mod inbound;
 mod matching;
 mod rule;
 mod spelling;
@@ -21,6 +22,7 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use shared::ingress::{hosts::HostOwners, is_ingress_port};
 
 pub use self::{
+    inbound::Inbound,
     matching::{Path, RouteMatch, ValueMatch},
     rule::*,
 };
@@ -48,6 +50,8 @@ pub struct RouteTable {
     pub gateway_ips: BTreeSet<IpAddr>,
     /// By the TCP port that the node listens on.
     pub ports: BTreeMap<u16, PortRoutes>,
+    /// The own ports of IngressClasses and entry points, each with the port, 80 or 443, that holds its routes.
+    pub class_ports: BTreeMap<u16, u16>,
     /// The rule of the oldest UDPRoute, by the UDP port that the node listens on.
     pub udp_ports: BTreeMap<u16, Option<Arc<Rule>>>,
     /// The TLS Secrets that Gateways present to backends.
@@ -201,7 +205,8 @@ impl RouteTable {
         if listener.frontend_validation.is_some() || listener.protocol == Protocol::Tcp {
             return None;
         }
-        let route = listener.find_by_key(&host_key(host), host, request, &Spelling::new(request.uri.path()).normal)?;
+        let path = Spelling::new(request.uri.path()).normal;
+        let route = listener.find_by_key(&host_key(host), host, Inbound::AuthRequest, request, &path)?;
         let is_catch_all = matches!(auth, AuthBackend::SameHost(_)) && route.matcher.path.matches("/");
         (route.rule.external_auth.is_none()
             && route.rule.basic_auth.is_none()
@@ -247,7 +252,7 @@ impl PortRoutes {
         let mut request = request.clone();
         let path = super::path_forms::NormalPath::new(&mut request.uri)?;
         let listener = self.http_listener(sni, &host)?;
-        Ok((listener, listener.route(&host, &mut request, &path)?))
+        Ok((listener, listener.route(&host, Inbound::AuthRequest, &mut request, &path)?))
     }
 
     /// Returns the port's listener for TCPRoutes, which is then its only one.
@@ -322,30 +327,39 @@ impl Listener {
 
     #[cfg(test)]
     pub fn find(&self, host: &str, request: &Parts) -> Option<&Route> {
-        self.find_path(host, request, request.uri.path())
+        self.find_path(host, Inbound::AuthRequest, request, request.uri.path())
     }
 
     /// Finds the route that the request would have with this normal form of a path.
-    fn find_path(&self, host: &str, request: &Parts, path: &str) -> Option<&Route> {
-        host_keys(host).find_map(|key| self.find_by_key(key, host, request, path))
+    fn find_path(&self, host: &str, inbound: Inbound, request: &Parts, path: &str) -> Option<&Route> {
+        host_keys(host).find_map(|key| self.find_by_key(key, host, inbound, request, path))
     }
 
     /// Finds a route among those of one of the host's keys.
-    fn find_by_key(&self, key: &str, host: &str, request: &Parts, path: &str) -> Option<&Route> {
+    fn find_by_key(&self, key: &str, host: &str, inbound: Inbound, request: &Parts, path: &str) -> Option<&Route> {
         let through_alias = || {
             // As a wildcard, an alias matches one label.
             let target = self.aliases.get(key).filter(|_| dots(key) == dots(host))?;
-            self.find_among(target, host, dots(target), request, path)
+            self.find_among(target, host, dots(target), inbound, request, path)
         };
         // A Gateway may also have routes for an alias.
-        through_alias().or_else(|| self.find_among(key, host, dots(host), request, path))
+        through_alias().or_else(|| self.find_among(key, host, dots(host), inbound, request, path))
     }
 
-    fn find_among(&self, key: &str, host: &str, dots: usize, request: &Parts, path: &str) -> Option<&Route> {
+    fn find_among(
+        &self,
+        key: &str,
+        host: &str,
+        dots: usize,
+        inbound: Inbound,
+        request: &Parts,
+        path: &str,
+    ) -> Option<&Route> {
         // A wildcard is in the table only if it may serve all hosts that it covers.
         let owners = self.owners.as_ref().filter(|_| key.is_empty());
         let is_match = |entry: &Entry| {
-            entry.route.matcher.matches(request, path, dots)
+            entry.route.rule.applies_to(inbound)
+                && entry.route.matcher.matches(request, path, dots)
                 && owners.is_none_or(|it| it.may_catch(&entry.namespace, host))
         };
         let routes = self.hosts.get(key)?;
@@ -412,9 +426,11 @@ impl Routes {
             let position = match rule.availability {
                 Availability::Refused => first,
                 Availability::Served => position,
-                Availability::OtherPortOnly => usize::MAX,
+                Availability::ServedElsewhere => usize::MAX,
             };
-            keyed.push(((matcher.rank(), position, rule.availability), entry));
+            // A client that two classes admit gets the one that is not for all clients.
+            let is_for_all = rule.entry_points.is_none();
+            keyed.push(((matcher.rank(), is_for_all, position, rule.availability), entry));
         }
         keyed.sort_by(|(a, _), (b, _)| a.cmp(b));
         self.ordered.extend(keyed.into_iter().map(|(_, entry)| entry));

@@ -48,7 +48,7 @@ pub struct RouteLabels {
 }
 
 /// A route's handle to its counters. Resolved on first use, so counts survive table rebuilds.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Meter {
     /// Boxed to keep it off the hot path.
     route_labels: Box<RouteLabels>,

@@ -67,7 +67,7 @@ impl ExternalNames {
             Err(_) => self.lookup(name).await.ok_or(ProxyError::UnresolvedName)?,
         };
         // A request to the proxy of any node could loop, and would pass allowlists that admit the nodes.
-        let is_listening = table.ports.contains_key(&port) || table.udp_ports.contains_key(&port);
+        let is_listening = table.routes_at(port).is_some() || table.udp_ports.contains_key(&port);
         let is_proxy = |ip: &IpAddr| is_listening && self.is_node(*ip);
         let allowed = ips.iter().map(IpAddr::to_canonical).filter(|ip| !is_node_only(*ip) && !is_proxy(ip));
         let addresses: Vec<SocketAddr> = allowed.map(|ip| SocketAddr::new(ip, port)).collect();

@@ -128,6 +128,18 @@
       spec: {controller: minik8s.io/ingress}
   - *nginx
   findings: []
+- name: a further class that the administrator has not placed
+  objects:
+  - IngressClass: {metadata: {name: internal}, spec: {controller: minik8s.io/ingress}}
+  - &internal {Ingress: {spec: {ingressClassName: internal, rules: []}}}
+  findings: [Error ingress-class-not-served .. minik8s.io/listen]
+- name: a further class with source ranges
+  objects:
+  - IngressClass:
+      metadata: {name: internal, annotations: {minik8s.io/listen: source-ranges=10.0.0.0/8}}
+      spec: {controller: minik8s.io/ingress}
+  - *internal
+  findings: []
 - name: a Middleware that cannot be enforced
   objects:
   - Ingress:

@@ -77,6 +77,11 @@
   - Node: {}
   - Event: {reason: SpoofedPacketsDropped, message: use --allowed-pod-sources, involvedObject: *node}
   findings: [pod-network]
+- name: a neighbour that routes to pods
+  objects:
+  - Node: {}
+  - Event: {reason: RoutedPacketsDropped, message: use --routed-clients, involvedObject: *node}
+  findings: [Warning pod-network .. --routed-clients]
 - name: a pod network that has recovered
   objects:
   - Node: {}

@@ -4,15 +4,14 @@
 //! The controllers borrow each other's names, and several share the prefix `ingress.kubernetes.io`, so a name counts
 //! under every prefix.
 
+use api::net::cidr::source_range;
+
 use super::NGINX_PREFIX;
 use crate::{
     foreign::matches,
     ingress::{
         edits::is_proxy_header,
-        nginx_annotations::{
-            implemented, is_guard,
-            values::{items, source_range},
-        },
+        nginx_annotations::{implemented, is_guard, values::items},
         snippets::{self, Scope},
     },
     spelling::edit_distance,

@@ -1,12 +1,14 @@
 //! The redirects to HTTPS and the limits of other controllers, in the terms of ingress-nginx. Pure.
 
+use api::net::cidr::source_range;
+
 use super::{
     NGINX_PREFIX,
     harmless::{is_off, setting_name},
 };
 use crate::ingress::nginx_annotations::{
     traffic::{RATE_PERIOD, RATE_REQUESTS},
-    values::{haproxy_duration, list, number, size, source_range},
+    values::{haproxy_duration, list, number, size},
 };
 
 /// The controllers whose `ssl-redirect` also applies to a host without an entry in `spec.tls`.

@@ -119,9 +119,10 @@ impl<'a> Route<'a> {
     }
 
     /// Routes with one path and of one kind differ only in their priority.
-    fn kind(&self) -> [bool; 4] {
+    fn kind(&self) -> impl PartialEq + use<'a> {
         let settings = self.rule.settings;
-        [self.is_exact, settings.priority.is_some(), settings.guards.ports.http, settings.guards.ports.https]
+        let place = (settings.guards.ports, &settings.entry_points, &settings.separate_class);
+        (self.is_exact, settings.priority.is_some(), place)
     }
 
     /// Whether it matches all paths that the other does. Traefik compares prefixes as strings.
@@ -132,9 +133,11 @@ impl<'a> Route<'a> {
     /// Without any `router.priority`, the order is that of Kubernetes.
     fn outranks(&self, other: &Route<'_>) -> bool {
         let (own, others) = (self.rule.settings, other.rule.settings);
-        let shares_port =
-            own.guards.ports.http && others.guards.ports.http || own.guards.ports.https && others.guards.ports.https;
-        self.priority > other.priority && shares_port && own.priority.or(others.priority).is_some()
+        let shares_port = |is_https| !own.ports(is_https).is_disjoint(&others.ports(is_https));
+        self.priority > other.priority
+            && own.priority.or(others.priority).is_some()
+            && own.separate_class == others.separate_class
+            && (shares_port(false) || shares_port(true))
     }
 }
 

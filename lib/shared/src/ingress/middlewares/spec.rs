@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::net::cidr::source_range;
 use api::{
     json::{int, is_true, items, non_empty_str, str_field},
     meta::time,
@@ -17,7 +18,6 @@ use crate::ingress::{
     compress::Compress,
     edits::{AccessRule, Block, Step, escape_pattern, quote},
     nginx_annotations::{access::challenge, values::auth_url},
-    source_range,
 };
 
 /// These types decide on no access, and the Ingress works without them.

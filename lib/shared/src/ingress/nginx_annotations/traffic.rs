@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use api::net::cidr::Cidr;
+use api::net::cidr::source_range;
 use http::HeaderName;
 
 use super::{
     AnnotationReader, OTHERS,
-    values::{boolean, haproxy_duration, header_name, list, number, regular_expression, require, source_range, token},
+    values::{boolean, haproxy_duration, header_name, list, number, regular_expression, require, token},
 };
 
 const DEFAULT_BURST_MULTIPLIER: u32 = 5;

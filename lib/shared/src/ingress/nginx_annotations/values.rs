@@ -2,12 +2,9 @@
 
 use std::{net::IpAddr, time::Duration};
 
-use api::{
-    net::cidr::Cidr,
-    validation::{
-        names,
-        regex::{Budget, is_valid_pattern},
-    },
+use api::validation::{
+    names,
+    regex::{Budget, is_valid_pattern},
 };
 use client::Key;
 use http::{HeaderName, Method, Uri, uri::PathAndQuery};
@@ -21,15 +18,6 @@ const MAX_ALIASES: usize = 64;
 
 /// A parsed value, or the reason why it is invalid.
 pub type Parsed<T> = Result<T, &'static str>;
-
-/// Parses a CIDR or a single address.
-pub fn source_range(text: &str) -> Result<Cidr, &'static str> {
-    let range = match text.parse::<IpAddr>() {
-        Ok(ip) => Cidr::containing(ip, if ip.is_ipv4() { 32 } else { 128 }),
-        Err(_) => text.parse().ok(),
-    };
-    range.ok_or("must be addresses or networks, such as 192.0.2.1,10.0.0.0/8")
-}
 
 pub fn auth_method(text: &str) -> Parsed<Method> {
     [Method::GET, Method::HEAD, Method::POST]

@@ -35,16 +35,19 @@ pub struct Served<'i> {
     edits: Option<Arc<CompiledEdits>>,
 }
 
+/// The Ingresses that share the settings for a whole host: those of one namespace, in the same separate class.
+type Scope<'i> = (&'i str, Option<&'i str>);
+
 #[derive(Default)]
 pub struct Host<'i> {
     /// All Ingresses of the host are served under these too, so that an alias bypasses no guarded path.
     pub aliases: Vec<&'i str>,
-    /// The oldest Ingress of each namespace with a client policy, oldest first.
+    /// The oldest Ingress of each scope with a client policy, oldest first.
     with_client_policy: Vec<&'i Served<'i>>,
-    /// The oldest Ingress of each namespace.
-    oldest: BTreeMap<&'i str, &'i Served<'i>>,
-    /// The oldest Ingress of each namespace with a `server-snippet`.
-    with_snippet: BTreeMap<&'i str, &'i Served<'i>>,
+    /// The oldest Ingress of each scope.
+    oldest: BTreeMap<Scope<'i>, &'i Served<'i>>,
+    /// The oldest Ingress of each scope with a `server-snippet`.
+    with_snippet: BTreeMap<Scope<'i>, &'i Served<'i>>,
     /// By namespace and path. The oldest wins.
     canaries: BTreeMap<(&'i str, &'i str), (&'i Served<'i>, &'i IngressBackend)>,
 }
@@ -91,6 +94,10 @@ impl<'i> Served<'i> {
         }
     }
 
+    fn scope(&self) -> Scope<'_> {
+        (&self.namespace, self.settings.separate_class.as_deref())
+    }
+
     pub fn may_use(&self, host: &str) -> bool {
         self.owners.grants(&self.namespace, host)
     }
@@ -122,7 +129,8 @@ impl<'i> Host<'i> {
     /// imposes none, because it could then lock out all clients.
     pub fn client_policy_for(&self, name: &str, served: &Served<'_>) -> Option<&'i Arc<ClientPolicy>> {
         let applies = |one: &&&Served<'_>| {
-            one.namespace == served.namespace || one.seniority < served.seniority && one.may_use(name)
+            one.settings.separate_class == served.settings.separate_class
+                && (one.namespace == served.namespace || one.seniority < served.seniority && one.may_use(name))
         };
         self.with_client_policy.iter().find(applies)?.client_policy.as_ref()
     }
@@ -157,7 +165,7 @@ impl<'i> Host<'i> {
     /// Returns the Ingresses whose `server-snippet` applies to `served`, which may be one of them.
     fn snippets_for(&self, served: &'i Served<'i>) -> impl Iterator<Item = &'i Served<'i>> + use<'i> {
         let own = served.host_edits.is_some().then_some(served);
-        let oldest = self.with_snippet.get(&*served.namespace).copied();
+        let oldest = self.with_snippet.get(&served.scope()).copied();
         let other = oldest.filter(|one| own.is_none() || one.settings.host_edits != served.settings.host_edits);
         other.into_iter().chain(own)
     }
@@ -165,7 +173,7 @@ impl<'i> Host<'i> {
     /// Whether an Ingress decides on the requests that match no path of the host. ingress-nginx applies to them the
     /// annotations of the first Ingress that names the host. `has_paths` is for the Ingress's rule.
     pub fn gives_other_paths_to(&self, served: &'i Served<'i>, has_paths: bool) -> bool {
-        let is_oldest = self.oldest.get(&*served.namespace).is_some_and(|one| one.seniority == served.seniority);
+        let is_oldest = self.oldest.get(&served.scope()).is_some_and(|one| one.seniority == served.seniority);
         let settings = &served.settings;
         let has_effect = settings.redirect.is_some()
             || !has_paths && settings.is_refused()
@@ -190,13 +198,13 @@ pub fn by_name<'i>(served: &'i [Served<'i>]) -> BTreeMap<&'i str, Host<'i>> {
     for one in served.iter().filter(|one| one.canary.is_none()) {
         for (name, _) in one.rules() {
             let host = hosts.entry(name).or_default();
-            let is_first = || host.with_client_policy.iter().all(|other| other.namespace != one.namespace);
+            let is_first = || host.with_client_policy.iter().all(|other| other.scope() != one.scope());
             if one.client_policy.is_some() && is_first() {
                 host.with_client_policy.push(one);
             }
-            host.oldest.entry(&one.namespace).or_insert(one);
+            host.oldest.entry(one.scope()).or_insert(one);
             if one.host_edits.is_some() {
-                host.with_snippet.entry(&one.namespace).or_insert(one);
+                host.with_snippet.entry(one.scope()).or_insert(one);
             }
         }
     }

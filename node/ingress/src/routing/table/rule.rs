@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use client::Key;
 use http::HeaderMap;
-use shared::ingress::{Auth, BackendProtocol, BasicAuth, Cookie, Limits, Sources};
+use shared::ingress::{Auth, BackendProtocol, BasicAuth, Cookie, EntryPoints, Limits, Sources};
 
 use super::NamespacedName;
 use crate::{
@@ -17,6 +17,8 @@ use crate::{
 #[derive(Debug, Default)]
 pub struct Rule {
     pub availability: Availability,
+    /// `None` for all addresses and clients, at any port that belongs to no IngressClass.
+    pub entry_points: Option<Arc<EntryPoints>>,
     pub filters: CompactFilters,
     /// From the class, the host's `server-snippet`, and the Ingress's own snippets and Middlewares.
     pub edits: Vec<Arc<CompiledEdits>>,
@@ -63,9 +65,9 @@ pub enum Availability {
     Refused,
     #[default]
     Served,
-    /// It is served only on the other of ports 80 and 443. Matching requests get a 404 instead of falling through to a
-    /// less specific route.
-    OtherPortOnly,
+    /// It is served only at other ports or addresses, or to other clients. Matching requests get a 404 instead of
+    /// falling through to a less specific route.
+    ServedElsewhere,
 }
 
 /// A rule's external authentication.

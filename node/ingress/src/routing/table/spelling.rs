@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::request::Parts;
 
-use super::{Availability, Listener, Route};
+use super::{Availability, Inbound, Listener, Route};
 use crate::{
     error::ProxyError,
     routing::path_forms::{Delimiters, NormalPath, as_text, readings, refuse_traversal, sanitized, with_path},
@@ -13,13 +13,20 @@ use crate::{
 impl Listener {
     /// Returns the route of the normal form. The request keeps its spelling if all its readings have the same route.
     /// Otherwise its path is sanitized, and if that does not help, it is refused.
-    pub fn route(&self, host: &str, request: &mut Parts, path: &NormalPath) -> Result<&Route, ProxyError> {
-        let route = self.find_path(host, request, path.as_str(&request.uri));
+    pub fn route(
+        &self,
+        host: &str,
+        inbound: Inbound,
+        request: &mut Parts,
+        path: &NormalPath,
+    ) -> Result<&Route, ProxyError> {
+        let route = self.find_path(host, inbound, request, path.as_str(&request.uri));
         let route =
-            route.filter(|it| it.rule.availability != Availability::OtherPortOnly).ok_or(ProxyError::NoRoute)?;
+            route.filter(|it| it.rule.availability != Availability::ServedElsewhere).ok_or(ProxyError::NoRoute)?;
         let Some(normal) = path.forms() else { return Ok(route) };
-        let has_route =
-            |path: &str| self.find_path(host, request, path).is_some_and(|other| Arc::ptr_eq(&other.rule, &route.rule));
+        let has_route = |path: &str| {
+            self.find_path(host, inbound, request, path).is_some_and(|other| Arc::ptr_eq(&other.rule, &route.rule))
+        };
         let is_equivalent = |reading: &[u8]| {
             let meets_other_location = || route.rule.edits.iter().any(|it| it.restricts_only(reading, &normal.bytes));
             reading == normal.bytes || has_route(&as_text(reading)) && !meets_other_location()
@@ -116,7 +123,8 @@ mod tests {
         ] {
             let (mut request, ()) = Request::get(path).body(()).expect("a request").into_parts();
             let listener = table.ports[&80].listener(host).expect("a listener");
-            let found = NormalPath::new(&mut request.uri).and_then(|path| listener.route(host, &mut request, &path));
+            let found = NormalPath::new(&mut request.uri)
+                .and_then(|path| listener.route(host, Inbound::AuthRequest, &mut request, &path));
             let actual = match found {
                 Ok(route) => {
                     let (name, _) = rules.iter().find(|(_, rule)| Arc::ptr_eq(rule, &route.rule)).expect("a rule");
