@@ -24,6 +24,20 @@ pub async fn diagnose(admin: &AdminClient, namespace: Option<&str>, target: Opti
     Ok(examine(&Reader::new(admin), namespace, target, LocalMachine::default()).await?.report)
 }
 
+/// Returns what this build blocks once the cluster runs it.
+pub async fn diagnose_restrictions(admin: &AdminClient) -> Result<Report> {
+    let reader = Reader::new(admin);
+    let discovery = Discovery::aggregated(&reader).await?;
+    let mut cluster = Cluster::default();
+    servers::collect(&reader, &mut cluster, &mut Vec::new()).await?;
+    let mut skipped = objects::collect(&reader, &discovery, &Scope::Cluster, &mut cluster).await?;
+    skipped.extend(restrictions::collect(&reader, &discovery, &Scope::Cluster, &mut cluster).await);
+    skipped.extend(dns::collect(&reader, &mut cluster).await);
+    let mut report = doctor::diagnose_restrictions(&cluster);
+    report.skipped.extend(skipped);
+    Ok(report)
+}
+
 pub struct Outcome {
     pub report: Report,
     pub scope: Scope,

@@ -7,7 +7,12 @@ use std::{io::IsTerminal, path::PathBuf};
 use admin_client::AdminClient;
 use anyhow::{Context, Result};
 use api::cluster_api::upgrade::Phase;
-use machine::{install::record::Installation, release::Keys};
+use machine::{
+    install::record::Installation,
+    release::{Keys, Release},
+    version::VERSION,
+};
+use operations::diagnosis::diagnose_restrictions;
 use operations::upgrade::{
     self, Candidate,
     connection::Connection,
@@ -34,7 +39,7 @@ pub async fn run(mut flags: flags::Upgrade) -> Result<()> {
         let data_dir = admin.kube_context().data_dir.as_deref();
         let destination =
             Destination::new(flags.snapshot.clone(), flags.secret.passphrase_file.as_deref(), data_dir, flags.dry_run)?;
-        return start(connection, Source::parse(source)?, &destination, &flags).await;
+        return start(&admin, connection, Source::parse(source)?, &destination, &flags).await;
     }
     let mut view = connection.observe().await?;
     if flags.status {
@@ -88,6 +93,7 @@ fn keys_of_local_server(admin: &AdminClient) -> Option<Vec<PathBuf>> {
 
 /// Starts the upgrade to a release, or continues it.
 async fn start(
+    admin: &AdminClient,
     connection: Connection,
     source: Source,
     destination: &Destination,
@@ -96,6 +102,9 @@ async fn start(
     let candidate = Candidate::verify(&connection, source, &Keys::load(&flags.release_key)?, terminal()).await?;
     out!("{}", print::plan(&candidate.view, &candidate.release));
     let binaries = candidate.prepare(&connection, terminal()).await?;
+    if candidate.earlier.is_none() || flags.dry_run {
+        report_restrictions(admin, &candidate.release).await;
+    }
     if !flags.dry_run {
         confirm("The machines restart one at a time. Pods keep running.", flags)?;
     }
@@ -107,6 +116,19 @@ async fn start(
         return Ok(());
     }
     Ok(candidate.roll_out(connection, binaries, flags.timeout, terminal()).await?)
+}
+
+/// Names what the release blocks. Only its own binary knows that. A failure does not keep a cluster from its upgrade,
+/// which may be the repair.
+async fn report_restrictions(admin: &AdminClient, release: &Release) {
+    if release.version() != VERSION {
+        outln!("note: to list the routes and objects that the release will block, run this command with its binary");
+        return;
+    }
+    match diagnose_restrictions(admin).await {
+        Ok(report) => out!("{}", print::restrictions(&report)),
+        Err(error) => outln!("note: cannot list the routes and objects that the release will block: {error}"),
+    }
 }
 
 fn confirm(summary: &str, flags: &flags::Upgrade) -> Result<()> {

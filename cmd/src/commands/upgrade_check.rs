@@ -4,6 +4,7 @@ use std::{ffi::OsString, path::PathBuf, process::ExitCode};
 
 use anyhow::Result;
 use machine::{release::Keys, updater::config_check};
+use node::image::Registries;
 use operations::snapshot::passphrase::Passphrase;
 use reporting::one_line;
 
@@ -50,8 +51,10 @@ fn check_server(flags: flags::Server) -> Result<()> {
 }
 
 fn check_node(data_dir: PathBuf, flags: flags::Node) -> Result<()> {
-    if let Some(file) = agent::config(data_dir, flags)?.registries {
-        node::image::Registries::load(&file)?;
+    // With an invalid default file, the node would start, and pull no image.
+    let default = Some(PathBuf::from(Registries::DEFAULT_FILE)).filter(|file| file.exists());
+    if let Some(file) = agent::config(data_dir, flags)?.registries.or(default) {
+        Registries::load(&file)?;
     }
     Ok(())
 }

@@ -34,6 +34,23 @@ pub fn plan(view: &View, release: &Release) -> String {
     text
 }
 
+pub fn restrictions(report: &doctor::Report) -> String {
+    let mut lines = Vec::new();
+    if !report.findings.is_empty() {
+        lines.push("Check these before the upgrade. They describe the cluster as the release will run it:".to_owned());
+    }
+    for finding in &report.findings {
+        lines.push(format!("  {}: {}", finding.object, finding.cause));
+        lines.extend(finding.evidence.iter().map(|line| format!("    {line}")));
+        lines.extend(finding.affected.iter().map(|object| format!("    Affects {object}")));
+        if !finding.next_command.is_empty() {
+            lines.push(format!("    Next: {}", finding.next_command));
+        }
+    }
+    lines.extend(report.skipped.iter().map(|it| format!("note: not checked: {} ({})", it.check, it.reason)));
+    lines.iter().map(|line| escape(line) + "\n").collect()
+}
+
 pub fn status(view: &View) -> String {
     let Some(upgrade) = &view.status.upgrade else { return "the cluster has no upgrade\n".to_owned() };
     let phase = match upgrade.phase {
