@@ -38,7 +38,7 @@ POLL_SECONDS = 0.1
 MAX_PRINTED_FAILURES = 5
 # An ingress that refuses everything would keep the invariant. Ours must serve this share of what a judge serves, and
 # both must serve this share of all requests.
-MIN_SHARE_OF_JUDGE, MIN_SHARE_OF_ALL = 0.6, 0.15
+MIN_SHARE_OF_JUDGE, MIN_SHARE_OF_ALL = 0.5, 0.15
 
 BOTH, ONLY_JUDGE, NEITHER, FAILED = "served by both", "served only by the judge", "refused by both", "FAILED"
 

@@ -92,16 +92,19 @@ def falls_back_to_wildcard(case: Case) -> bool:
     return ours is not None and ours[0].host.startswith("*") and has_usual_spelling(replace(case, request=request))
 
 
+def traefik_has_same_route(case: Case) -> bool:
+    theirs = case.ask_judge(case.valid_request)
+    return case.judge == "traefik" and isinstance(theirs, Served) and theirs.service == case.ours.service
+
+
 def keeps_escaped_slash(case: Case) -> bool:
-    has_same_route = isinstance(case.theirs, Served) and case.theirs.service == case.ours.service
     decoded = replace(case.ours, target=re.sub("(?i)%2f", "/", case.ours.target))
-    return case.judge == "traefik" and has_same_route and replace(case, ours=decoded).judge_serves(case.plain_request)
+    return traefik_has_same_route(case) and replace(case, ours=decoded).judge_serves(case.plain_request)
 
 
 def strips_to_a_slash(case: Case) -> bool:
-    has_same_route = isinstance(case.theirs, Served) and case.theirs.service == case.ours.service
     with_slash = replace(case.plain_request, path=case.plain_request.path + "/")
-    return case.judge == "traefik" and has_same_route and case.judge_serves(with_slash)
+    return traefik_has_same_route(case) and case.judge_serves(with_slash)
 
 
 def falls_back_to_default_backend(case: Case) -> bool:
