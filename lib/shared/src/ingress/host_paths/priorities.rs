@@ -74,9 +74,7 @@ impl<'a> Priorities<'a> {
     fn find_broader(&self, route: &Route<'a>, has_priority: bool) -> Option<Route<'a>> {
         let broad = self.broad.get(&(object::namespace(route.rule.ingress), has_priority))?;
         let mut higher = broad.iter().take_while(|other| other.priority > route.priority);
-        // A part of the route's requests would lack the Middlewares of the wildcard.
-        let overlaps =
-            |other: &Route<'a>| other.covers(route) || other.rule.settings.has_middlewares && route.covers(other);
+        let overlaps = |other: &Route<'a>| other.covers(route) || route.covers(other);
         let takes_requests = |other: &&Route<'a>| {
             is_broader(other.rule.host, route.rule.host) && other.outranks(route) && overlaps(other)
         };

@@ -62,8 +62,8 @@ fn priority_matters_only_where_it_changes_the_order() {
         (("a.b/", ""), ("*.b/docs", "router.middlewares=a@file"), false),
         (("a.b/", ""), ("*.c/", "router.priority=100"), false),
         (("a.b/", ""), ("/", "router.priority=1"), false),
-        (("a.b/", ""), ("/admin", "router.priority=100"), false),
-        (("a.b/", ""), ("/admin", "router.priority=100 router.middlewares=a@file"), true),
+        (("a.b/", ""), ("/admin", "router.priority=100"), true),
+        (("a.b/shop", ""), ("/admin", "router.priority=100"), false),
     ] {
         assert_eq!(judge([own, other]).1, is_outranked, "{own:?} {other:?}");
     }
