@@ -99,7 +99,8 @@ def traefik_has_same_route(case: Case) -> bool:
 
 def keeps_escaped_slash(case: Case) -> bool:
     decoded = replace(case.ours, target=re.sub("(?i)%2f", "/", case.ours.target))
-    return traefik_has_same_route(case) and replace(case, ours=decoded).judge_serves(case.plain_request)
+    request = replace(case.request, path=re.sub("(?i)%2f", "/", case.request.path))
+    return traefik_has_same_route(case) and has_usual_spelling(replace(case, ours=decoded, request=request))
 
 
 def strips_to_a_slash(case: Case) -> bool:

@@ -82,7 +82,9 @@ def difference(ours: Served, judge: Outcome) -> str | None:
         if is_forged(ours, name) and not is_forged(judge, name):
             return f"the client's {name} reaches the backend"
     for name in (ROLE_HEADER, USER_HEADER):
-        if judge.values(name) - {FORGED} - ours.values(name):
+        # If two settings give a header a value, nginx sends both.
+        values = judge.values(name) - {FORGED}
+        if values and values.isdisjoint(ours.values(name)):
             return f"the backend does not get the {name} that the settings give it"
     return None
 
