@@ -23,7 +23,10 @@ use std::{
     fs,
     net::IpAddr,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -54,7 +57,7 @@ use self::{
     wireguard::{
         Interface, LinkConfig,
         plan::{ANNOTATION, Identity, KEY_ANNOTATION, overhead},
-        selection::{LocalNode, Scope},
+        selection::{LocalNode, Scope, published_key},
     },
 };
 use crate::{
@@ -120,6 +123,8 @@ pub struct PodNetworkController {
     links: Arc<Links>,
     nodes: Arc<Cache<Node>>,
     namespaces: Arc<Cache<Namespace>>,
+    /// Whether the cluster last asked for encryption. It holds while `kube-system` is missing or unreadable.
+    encrypts_public_traffic: AtomicBool,
     network: watch::Sender<Option<Network>>,
     heartbeat: Arc<Heartbeat>,
     health: NetworkHealth,
@@ -142,6 +147,7 @@ impl PodNetworkController {
             links,
             nodes: client.cache(),
             namespaces: client.cache(),
+            encrypts_public_traffic: AtomicBool::new(false),
             network,
             health,
             heartbeat,
@@ -158,6 +164,7 @@ impl PodNetworkController {
         let mut route_syncers: Vec<RouteSyncer> = self.networks.iter().cloned().map(RouteSyncer::new).collect();
         let mut namespace_changes = self.namespaces.subscribe();
         let mut interface = Interface::new(&self.config);
+        self.encrypts_public_traffic.fetch_or(wireguard::is_set_up(&self.config).await, Ordering::Relaxed);
         let mut table_deletions = monitor::watch_table_deletion(self.config.names.wireguard_table());
         let mut link_events = monitor::subscribe(self.config.cluster_cidr.families(), affects_routes);
         // A Namespace says which traffic must be encrypted.
@@ -290,7 +297,13 @@ impl PodNetworkController {
     }
 
     fn wireguard_scope(&self) -> Scope {
-        if self.config.wireguard { Scope::AllNodes } else { Scope::of_cluster(&self.namespaces) }
+        if self.config.wireguard {
+            return Scope::AllNodes;
+        }
+        if let Some(scope) = Scope::of_cluster(&self.namespaces) {
+            self.encrypts_public_traffic.store(scope == Scope::PublicAddresses, Ordering::Relaxed);
+        }
+        if self.encrypts_public_traffic.load(Ordering::Relaxed) { Scope::PublicAddresses } else { Scope::NoNodes }
     }
 
     async fn annotate(&self, annotation: &'static str, value: Option<&str>) -> Result<()> {
@@ -376,8 +389,8 @@ enum SyncScope {
 /// Returns the parts of a Node that routes depend on.
 pub(crate) fn routing_fields(node: &Node) -> impl PartialEq {
     let peers = [Family::V4, Family::V6].map(|family| routes::peer(node, family));
-    let annotations = [ANNOTATION, KEY_ANNOTATION, node_addresses::ANNOTATION].map(|it| object::annotation(node, it));
-    (routes::pod_cidrs(node), peers, annotations, vxlan::annotations(node))
+    let annotations = [ANNOTATION, node_addresses::ANNOTATION].map(|it| object::annotation(node, it));
+    (routes::pod_cidrs(node), peers, annotations, published_key(node), vxlan::annotations(node))
 }
 
 /// Sets or removes an annotation of this node's Node, unless it has that value.

@@ -396,7 +396,8 @@ impl ServiceProxy {
         let mut encrypted_node_ips = BTreeMap::new();
         if let Some(local_node) = self.nodes.get("", &self.settings.node_name) {
             vxlan::reroute(&mut routes, &local_node, nodes.iter().map(Arc::as_ref));
-            let local = LocalNode::of(&local_node, &host.local_networks, Scope::of_cluster(&self.namespaces));
+            let scope = Scope::of_cluster_or_node(&self.namespaces, &local_node);
+            let local = LocalNode::of(&local_node, &host.local_networks, scope);
             local.reroute(&mut routes, &local_node, nodes.iter().map(Arc::as_ref));
             encrypted_node_ips = local.select(nodes.iter(), config.base.cluster_cidr.into()).node_ips;
         }

@@ -166,7 +166,7 @@ impl Prober<'_> {
         else {
             return Vec::new();
         };
-        let scope = Scope::of_cluster(&self.client.cache());
+        let scope = Scope::of_cluster_or_node(&self.client.cache(), &local_node);
         plan::targets(&local_node, self.nodes.list().iter().map(Arc::as_ref), &local_networks, scope)
     }
 

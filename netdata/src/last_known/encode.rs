@@ -167,7 +167,10 @@ impl Encode for Namespace {
 impl Encode for Node {
     fn encode(&self) -> Value {
         let spec = self.spec.as_ref().map(|spec| json!({"podCIDR": spec.pod_cidr, "podCIDRs": spec.pod_cidrs}));
-        let status = self.status.as_ref().map(|status| json!({"addresses": status.addresses}));
+        let status = self.status.as_ref().map(|status| {
+            let features = wireguard::selection::published_key(self).map(|_| [wireguard::plan::FEATURE]);
+            json!({"addresses": status.addresses, "declaredFeatures": features})
+        });
         let annotations = [
             node_addresses::ANNOTATION,
             wireguard::plan::ANNOTATION,

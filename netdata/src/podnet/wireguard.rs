@@ -7,7 +7,8 @@
 //! - One route sends the whole cluster CIDR into the interface, which drops packets without a peer, and rules drop pod
 //!   traffic on other interfaces. Either alone prevents plaintext leaks. The routes to nodes that need no encryption
 //!   are more specific.
-//! - The key file is created first and removed last, so leftovers from a crash are detected.
+//! - The rules come before any file, so a full disk exposes nothing.
+//! - The key file is created before the interface and removed after it, so leftovers from a crash are detected.
 
 mod messages;
 pub mod plan;
@@ -87,7 +88,6 @@ async fn probe(names: &Names, port: u16) -> Result<()> {
 pub async fn apply_mode(config: &Config, links: &Links) -> Result<()> {
     let (path, marker) = (key_file(config), public_scope_marker(config));
     if config.wireguard {
-        private_key(&path).map_err(Error::file("read or create the WireGuard key", &path))?;
         let mut has_rules = !marker.exists();
         for family in config.cluster_cidr.families().map(AddressFamily::Ip) {
             has_rules &= counters::exists(family, &config.names.wireguard_table(), rules::COUNTER).await;
@@ -96,6 +96,7 @@ pub async fn apply_mode(config: &Config, links: &Links) -> Result<()> {
             let selection = Selection { scope: Scope::AllNodes, nodes: Vec::new(), node_ips: BTreeMap::new() };
             nft::apply_text(&rules::replace(&config.names, config.cluster_cidr, &selection)).await?;
         }
+        private_key(&path).map_err(Error::file("read or create the WireGuard key", &path))?;
         remove_file(&marker)?;
         return cleanup::remove_tunnels(links, &config.names).await;
     }
@@ -104,6 +105,14 @@ pub async fn apply_mode(config: &Config, links: &Links) -> Result<()> {
         remove(config, links).await?;
     }
     Ok(())
+}
+
+/// Whether this or a previous agent has set up encryption without `--wireguard`.
+pub async fn is_set_up(config: &Config) -> bool {
+    // On a full disk, there are only the rules.
+    let family = AddressFamily::Ip(config.cluster_cidr.first().family());
+    public_scope_marker(config).exists()
+        || counters::exists(family, &config.names.wireguard_table(), rules::COUNTER).await
 }
 
 async fn remove(config: &Config, links: &Links) -> Result<()> {
@@ -143,23 +152,36 @@ impl Interface {
 
     /// Syncs the rules, and then the interface's addresses, MTU and peers. Returns the identity to publish, if any.
     pub async fn sync(&mut self, links: &Links, link: LinkConfig, selection: Selection) -> Result<Option<Identity>> {
-        let config = Arc::clone(&self.config);
-        if !config.wireguard {
-            let marker = public_scope_marker(&config);
-            if selection.nodes.is_empty() {
-                self.invalidate();
-                return if marker.exists() { remove(&config, links).await.map(|()| None) } else { Ok(None) };
+        if !self.config.wireguard && selection.nodes.is_empty() {
+            self.invalidate();
+            if is_set_up(&self.config).await {
+                remove(&self.config, links).await?;
             }
-            if !marker.exists() {
-                AtomicFile::new(&marker).write([]).map_err(Error::file("write", &marker))?;
-            }
-            let path = key_file(&config);
-            private_key(&path).map_err(Error::file("read or create the WireGuard key", &path))?;
+            return Ok(None);
         }
-        let rules = rules::replace(&config.names, config.cluster_cidr, &selection);
+        // Either keeps pod traffic off the uplink, so the failure of one does not stop the other.
+        let rules = self.sync_rules(&selection).await;
+        let identity = self.sync_link(links, link, selection).await;
+        rules.and(identity).map(Some)
+    }
+
+    async fn sync_rules(&mut self, selection: &Selection) -> Result<()> {
+        let rules = rules::replace(&self.config.names, self.config.cluster_cidr, selection);
         if self.rules.as_ref() != Some(&rules) {
             nft::apply_text(&rules).await?;
             self.rules = Some(rules);
+        }
+        Ok(())
+    }
+
+    async fn sync_link(&mut self, links: &Links, link: LinkConfig, selection: Selection) -> Result<Identity> {
+        let config = Arc::clone(&self.config);
+        if !config.wireguard {
+            let (marker, path) = (public_scope_marker(&config), key_file(&config));
+            if !marker.exists() {
+                AtomicFile::new(&marker).write([]).map_err(Error::file("write", &marker))?;
+            }
+            private_key(&path).map_err(Error::file("read or create the WireGuard key", &path))?;
         }
         if self.applied != Some(link) {
             probe(&config.names, config.wireguard_port).await?;
@@ -171,7 +193,7 @@ impl Interface {
             tracing::warn!(node, "node has no WireGuard key of its own; pod traffic to and from it is blocked");
         }
         self.keyless = keyless;
-        Ok(Some(identity))
+        Ok(identity)
     }
 
     async fn set_up(&self, links: &Links, link: LinkConfig) -> Result<()> {

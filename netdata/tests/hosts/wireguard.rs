@@ -73,6 +73,9 @@ fn public_node_gets_no_clear_text_in_a_new_cluster() {
     let node_c = socket_addr("11.0.0.3:9090");
     pod_a.netns.connect_until_all_reply(pod_c.addr(8080), &["pod-c"]);
 
+    // As on a full disk, node-a cannot write its key.
+    let key_file = lan.a.dir.join("data/network/wireguard.key");
+    std::fs::create_dir_all(&key_file).unwrap();
     set_encryption(&lan.api, "true");
     for node in [&lan.a, &public_node] {
         eventually("the VXLAN route is gone", || match node.host.netns.ip("route show proto 109") {
@@ -80,11 +83,16 @@ fn public_node_gets_no_clear_text_in_a_new_cluster() {
             _ => Ok(()),
         });
     }
+    assert!(tables(&lan.a).contains("wireguard"), "the rules need no file");
+    std::fs::remove_dir(&key_file).unwrap();
     let leak = "ip daddr { 10.244.3.0/24, 11.0.0.3 } counter";
     assert!(lan.switch.exec("nft", &format!("add rule ip wire in {leak}")).success);
     lan.switch.exec("nft", "insert rule ip wire in icmp type destination-unreachable accept");
     lan.a.stop_agent();
+    // Without the Namespace, both the running and the restarted agent keep encrypting.
+    lan.api.delete(NAMESPACES, api::namespace("kube-system"));
     lan.a.start(&lan.api);
+    eventually("the restarted agent has synced", || if key_file.exists() { Ok(()) } else { Err(tables(&lan.a)) });
     for to in [pod_c.addr(8080), node_c] {
         assert!(pod_a.netns.call(to).is_err(), "{to}");
     }
@@ -97,9 +105,7 @@ fn public_node_gets_no_clear_text_in_a_new_cluster() {
     set_encryption(&lan.api, "false");
     pod_a.netns.connect_until_all_reply(pod_c.addr(8080), &["pod-c"]);
     pod_a.netns.connect_until_all_reply(node_c, &["node-c"]);
-    eventually("the key is gone", || {
-        if lan.a.dir.join("data/network/wireguard.key").exists() { Err(tables(&lan.a)) } else { Ok(()) }
-    });
+    eventually("the key is gone", || if key_file.exists() { Err(tables(&lan.a)) } else { Ok(()) });
     assert!(!tables(&lan.a).contains("wireguard"));
 }
 

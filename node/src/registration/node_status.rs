@@ -171,6 +171,14 @@ impl NodeProperties {
     }
 }
 
+/// Validation requires alphabetical order.
+fn features() -> Vec<String> {
+    let names = declared_features::OF_AGENT.iter().chain([&netdata::podnet::wireguard::plan::FEATURE]);
+    let mut names: Vec<String> = names.map(|name| (*name).to_owned()).collect();
+    names.sort();
+    names
+}
+
 /// The status as of now. `previous` gives the times of conditions that have not changed. Pure.
 pub fn status(
     properties: &NodeProperties,
@@ -221,7 +229,7 @@ pub fn status(
         daemon_endpoints: Some(NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(properties.port) }),
         }),
-        declared_features: Some(declared_features::OF_AGENT.iter().map(|name| (*name).to_owned()).collect()),
+        declared_features: Some(features()),
         features: Some(NodeFeatures { supplemental_groups_policy: Some(true) }),
         node_info: Some(properties.info.clone()),
         ..NodeStatus::default()

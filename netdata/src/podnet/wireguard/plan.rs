@@ -21,6 +21,9 @@ use crate::podnet::routes;
 pub const ANNOTATION: &str = shared::agent_ports::WIREGUARD_ANNOTATION;
 /// The same for each Node that has the interface, with or without the flag. An earlier release sets none.
 pub const KEY_ANNOTATION: &str = shared::agent_ports::WIREGUARD_KEY_ANNOTATION;
+/// In `status.declaredFeatures`: the agent maintains [`KEY_ANNOTATION`], and accepts pods at its node IPs through the
+/// tunnel. Unlike an annotation, an earlier release removes it with its first status.
+pub const FEATURE: &str = "WireGuardToNodeIPs";
 
 /// A public key.
 pub type Key = [u8; 32];
@@ -156,7 +159,8 @@ mod tests {
         let annotations = annotation.map(|value| json!({ANNOTATION: value}));
         let node = json!({"metadata": {"name": format!("n{number}"), "annotations": annotations},
             "spec": {"podCIDRs": pod_cidrs::<Vec<_>>(&[number])},
-            "status": {"addresses": [{"type": "InternalIP", "address": socket_addr(number, 0).ip()}]}});
+            "status": {"addresses": [{"type": "InternalIP", "address": socket_addr(number, 0).ip()}],
+                "declaredFeatures": [FEATURE]}});
         serde_json::from_value(node).unwrap()
     }
 

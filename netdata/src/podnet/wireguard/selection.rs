@@ -22,7 +22,7 @@ use client::{Cache, object};
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use shared::port_grant::SYSTEM_NAMESPACE;
 
-use super::plan::{ANNOTATION, Identity, KEY_ANNOTATION};
+use super::plan::{ANNOTATION, FEATURE, Identity, KEY_ANNOTATION};
 use crate::podnet::{
     node_addresses,
     routes::{self, RouteKind, Routes},
@@ -50,19 +50,25 @@ pub enum Scope {
 }
 
 impl Scope {
-    /// Returns the scope of the nodes without `--wireguard`.
-    pub fn of_cluster(namespaces: &Cache<Namespace>) -> Scope {
-        let namespace = namespaces.get("", SYSTEM_NAMESPACE);
-        let value = namespace.as_deref().and_then(|it| object::annotation(it, ENCRYPT_PUBLIC_TRAFFIC_ANNOTATION));
+    /// Returns the scope of the nodes without `--wireguard`, or `None` while `kube-system` is missing or unreadable.
+    pub fn of_cluster(namespaces: &Cache<Namespace>) -> Option<Scope> {
+        let namespace = namespaces.get("", SYSTEM_NAMESPACE)?;
+        let value = object::annotation(&*namespace, ENCRYPT_PUBLIC_TRAFFIC_ANNOTATION);
         // A misspelt value does not turn encryption off.
-        if value.is_some_and(|value| value != "false") { Scope::PublicAddresses } else { Scope::NoNodes }
+        Some(if value.is_some_and(|value| value != "false") { Scope::PublicAddresses } else { Scope::NoNodes })
+    }
+
+    /// Like [`Scope::of_cluster`], but falls back to what the node has published. For diagnostics.
+    pub fn of_cluster_or_node(namespaces: &Cache<Namespace>, node: &Node) -> Scope {
+        let published = if published_key(node).is_some() { Scope::PublicAddresses } else { Scope::NoNodes };
+        Scope::of_cluster(namespaces).unwrap_or(published)
     }
 
     /// Returns another node's key and port, if it has the same scope.
     pub fn identity(self, node: &Node) -> Option<Identity> {
         match (self, Identity::of(node)) {
             (Scope::AllNodes, identity) => identity,
-            (Scope::PublicAddresses, None) => Identity::parse(object::annotation(node, KEY_ANNOTATION)?),
+            (Scope::PublicAddresses, None) => Identity::parse(published_key(node)?),
             (Scope::PublicAddresses, Some(_)) | (Scope::NoNodes, _) => None,
         }
     }
@@ -176,7 +182,13 @@ pub fn missing_wireguard_message(is_local: bool) -> String {
 /// Whether a node with `--wireguard` can serve its node ports to the pods of others. An earlier release cannot.
 fn accepts_pods_at_node_ip(node: &Node) -> bool {
     let identity = object::annotation(node, ANNOTATION);
-    identity.is_some() && identity == object::annotation(node, KEY_ANNOTATION)
+    identity.is_some() && identity == published_key(node)
+}
+
+/// Returns a node's [`KEY_ANNOTATION`], unless a rollback has left it to a release that does not maintain it.
+pub fn published_key(node: &Node) -> Option<&str> {
+    let features = node.status.as_ref()?.declared_features.as_ref()?;
+    object::annotation(node, KEY_ANNOTATION).filter(|_| features.iter().any(|name| name == FEATURE))
 }
 
 fn internal_ips(node: &Node) -> impl Iterator<Item = IpAddr> {
@@ -199,7 +211,7 @@ mod tests {
     use super::*;
 
     /// Builds a node from words: its node IPs with their prefix lengths, `+` and another address of its machine, and
-    /// `--vxlan`, `--wireguard`, `old` for an earlier release, or `keyless`.
+    /// `--vxlan`, `--wireguard`, `old` for an earlier release, `rolled-back` to one, or `keyless`.
     fn node(number: u8, description: &str) -> (Node, Vec<Cidr>) {
         let words: Vec<&str> = description.split(' ').collect();
         let addresses: Vec<&str> = words.iter().filter(|it| it.contains('/')).map(|it| it.trim_matches('+')).collect();
@@ -214,8 +226,10 @@ mod tests {
         ];
         let annotations: Value =
             annotations.into_iter().filter_map(|(name, value, is_set)| is_set.then_some((name, value))).collect();
+        let features = (is_current && !words.contains(&"rolled-back")).then_some([FEATURE]);
+        let node_ips: Value = node_ips.map(|ip| json!({"type": "InternalIP", "address": ip})).collect();
         let node = json!({"metadata": {"name": format!("n{number}"), "annotations": annotations},
-            "status": {"addresses": node_ips.map(|ip| json!({"type": "InternalIP", "address": ip})).collect::<Value>()}});
+            "status": {"addresses": node_ips, "declaredFeatures": features}});
         (from_value(node).unwrap(), addresses.iter().map(|it| it.parse().unwrap()).collect())
     }
 
@@ -256,7 +270,7 @@ mod tests {
 
     #[test]
     fn node_without_a_key_gets_no_clear_text() {
-        for other in ["12.0.0.1/24 keyless", "12.0.0.1/24 old"] {
+        for other in ["12.0.0.1/24 keyless", "12.0.0.1/24 old", "12.0.0.1/24 rolled-back"] {
             let expected = [false, true].map(|is_local| Some(RouteKind::NoWireGuard { is_local }));
             assert_eq!(route_kinds("11.0.0.1/24", other, Scope::PublicAddresses), expected, "{other}");
         }
@@ -271,10 +285,11 @@ mod tests {
             "10.244.2.2/24 --wireguard",
             "10.0.0.6/24 --wireguard old",
             "12.0.0.7/24 keyless",
+            "10.0.0.8/24 --wireguard rolled-back",
         ];
         let others: Vec<Arc<Node>> = (2..).zip(others).map(|(number, it)| Arc::new(node(number, it).0)).collect();
         for (own, node_count, expected) in
-            [("10.0.0.1/24 --wireguard", 6, "10.0.0.2 n2, fd00::3 n3"), ("10.0.0.1/24", 1, "12.0.0.7 n7")]
+            [("10.0.0.1/24 --wireguard", 7, "10.0.0.2 n2, fd00::3 n3"), ("10.0.0.1/24", 1, "12.0.0.7 n7")]
         {
             let (local_node, networks) = node(1, own);
             let local = LocalNode::of(&local_node, &networks, Scope::PublicAddresses);
