@@ -53,7 +53,7 @@ mod pull_secrets;
 pub(crate) mod references;
 mod sandbox_check;
 mod source_poll;
-mod start_check;
+pub(crate) mod start_check;
 mod start_failure;
 mod state_update;
 mod status_manager;

@@ -3,6 +3,7 @@
 //!
 //! - `syscalls`, `cgroups`, `nft_version`, `ports`, `k3s`: one kind of check each
 //! - `report`: what `minik8s check` adds to the checks of a start; `trial`: the container that it runs
+//! - `upgrade`: whether this release would start the pods that the node runs
 
 mod cgroups;
 mod k3s;
@@ -11,6 +12,7 @@ mod ports;
 mod report;
 mod syscalls;
 pub mod trial;
+mod upgrade;
 
 use std::{fs, io, path::Path, sync::OnceLock};
 
@@ -24,6 +26,7 @@ use rustix::{
     io::Errno,
     mount::{FsOpenFlags, fsopen},
 };
+pub use upgrade::check_running_pods;
 use utils::with_causes;
 
 use crate::{

@@ -1,6 +1,11 @@
 //! `minik8s upgrade-check`: reads the configuration of a running server or agent as its next start would.
 
-use std::{ffi::OsString, path::PathBuf, process::ExitCode};
+use std::{
+    ffi::OsString,
+    os::unix::process::parent_id,
+    path::{Path, PathBuf},
+    process::ExitCode,
+};
 
 use anyhow::Result;
 use machine::{release::Keys, updater::config_check};
@@ -51,12 +56,21 @@ fn check_server(flags: flags::Server) -> Result<()> {
 }
 
 fn check_node(data_dir: PathBuf, flags: flags::Node) -> Result<()> {
+    let config = agent::config(data_dir, flags)?;
     // With an invalid default file, the node would start, and pull no image.
     let default = Some(PathBuf::from(Registries::DEFAULT_FILE)).filter(|file| file.exists());
-    if let Some(file) = agent::config(data_dir, flags)?.registries.or(default) {
+    if let Some(file) = config.registries.clone().or(default) {
         Registries::load(&file)?;
     }
+    // A restart of the same binary changes nothing for the pods.
+    if !is_run_by_same_binary() {
+        node::preflight::check_running_pods(&config)?;
+    }
     Ok(())
+}
+
+fn is_run_by_same_binary() -> bool {
+    node::paths::is_same_file(Path::new("/proc/self/exe"), Path::new(&format!("/proc/{}/exe", parent_id())))
 }
 
 #[cfg(test)]

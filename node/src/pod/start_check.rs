@@ -39,7 +39,7 @@ pub(super) async fn run(context: &Context, pod: &Pod) -> Result<(), String> {
     if is_static(pod) { Ok(()) } else { check_host_ports(context, object::namespace(pod), spec).await }
 }
 
-fn has_memory_limit(spec: &PodSpec) -> bool {
+pub fn has_memory_limit(spec: &PodSpec) -> bool {
     let mut resources = containers(spec).filter_map(|container| container.resources.as_ref()).chain(&spec.resources);
     resources.any(|it| it.limits.as_ref().is_some_and(|limits| limits.contains_key("memory")))
 }
