@@ -11,6 +11,7 @@ use crate::{
     node_affinity::{selects, untolerated},
     node_info::{NodeFacts, NodeInfo},
     pod_info::PodInfo,
+    reserved_ports,
 };
 
 /// Why a node is infeasible.
@@ -100,7 +101,10 @@ fn affinity(pod: &PodInfo, Candidate { facts, .. }: &Candidate) -> Result<(), Re
     RequeueOn::NodeChange.reject_unless(selects(pod, facts), "node(s) didn't match Pod's node affinity/selector")
 }
 
-fn ports(pod: &PodInfo, Candidate { node, .. }: &Candidate) -> Result<(), Rejection> {
+fn ports(pod: &PodInfo, Candidate { node, facts, .. }: &Candidate) -> Result<(), Rejection> {
+    if let Some(message) = reserved_ports::program_conflict(pod, &facts.program_ports) {
+        return Err(RequeueOn::NodeChange.reject(message));
+    }
     let has_conflict =
         pod.host_ports.iter().any(|requested| node.host_ports.iter().any(|used| used.conflicts(requested)));
     RequeueOn::NodeOrPodChange

@@ -1,6 +1,6 @@
 //! A node as the scheduler sees it. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
     scheduling::{declared_features, host_port::HostPort, node_affinity},
@@ -9,6 +9,8 @@ use api::{
 use client::object;
 use k8s_openapi::api::core::v1::{Node, NodeStatus, Taint};
 use shared::{
+    agent_ports::program_ports,
+    port_grant::Port,
     resources::{self, Resources},
     views::pod::Compute,
 };
@@ -23,6 +25,8 @@ pub struct NodeFacts {
     pub allocatable: Resources,
     pub allocatable_pods: i64,
     pub features: Vec<String>,
+    /// The ports on which programs of its machine listen.
+    pub program_ports: BTreeSet<Port>,
 }
 
 impl NodeFacts {
@@ -60,6 +64,7 @@ impl NodeFacts {
             allocatable: Resources::parse(allocatable),
             allocatable_pods: pods.unwrap_or(0),
             features: node.status.as_ref().map(features).unwrap_or_default(),
+            program_ports: program_ports(node),
         }
     }
 }

@@ -41,6 +41,8 @@ pub struct PodInfo {
     pub node_affinity: Option<NodeAffinity>,
     pub tolerations: Arc<[Toleration]>,
     pub host_ports: Vec<HostPort>,
+    /// Whether its host ports must not be those of a node's programs. Set only during a scheduling cycle.
+    pub avoids_program_ports: bool,
     /// The features that its node must declare.
     pub required_features: &'static [&'static str],
     /// Its ResourceClaims.
@@ -107,6 +109,7 @@ impl PodInfo {
             node_affinity: spec.and_then(node_affinity),
             tolerations: spec.and_then(|s| s.tolerations.clone()).unwrap_or_default(),
             host_ports: spec.map(host_ports).unwrap_or_default(),
+            avoids_program_ports: false,
             required_features: spec.map(required_features).unwrap_or_default(),
             device_claims: dra::pod_claims(pod),
             devices: None,

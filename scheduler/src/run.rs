@@ -284,7 +284,7 @@ impl Scheduler {
             let _span = tracing::debug_span!("cycle", pod = %pod.key).entered();
             let started = now();
             let attempt = Attempt { started, waited: self.queue.record_attempt(&pod.key, started) };
-            match self.check_reserved_ports(&pod).and_then(|()| self.resolve_claims(&mut pod)) {
+            match self.check_reserved_ports(&mut pod).and_then(|()| self.resolve_claims(&mut pod)) {
                 Ok(()) => {}
                 Err(PreFilterError::Unschedulable(message)) => {
                     attempt.unschedulable(now());
@@ -327,11 +327,12 @@ impl Scheduler {
         }
     }
 
-    fn check_reserved_ports(&self, pod: &PodInfo) -> Result<(), PreFilterError> {
+    fn check_reserved_ports(&self, pod: &mut PodInfo) -> Result<(), PreFilterError> {
         let namespace = |name: &str| self.caches.namespaces.get("", name);
         if pod.host_ports.is_empty() || namespace(&pod.key.namespace).is_some_and(|it| allows_shared_ports(&it)) {
             return Ok(());
         }
+        pod.avoids_program_ports = true;
         let reserved = namespace(SYSTEM_NAMESPACE).map(|it| reservations::recorded(&it)).unwrap_or_default();
         reserved_ports::check(pod, &reserved)
     }
@@ -367,6 +368,7 @@ impl Scheduler {
                 .push(dra::PodClaim { name: Some(status.resource_claim_name.clone()), is_generated: false });
         }
         (pod.node, pod.devices, pod.volumes) = (Some(node.clone()), None, None);
+        pod.avoids_program_ports = false;
         self.clear_nomination(&pod.key, Some(&node));
         self.place(pod.clone());
         self.assumed.insert(pod.key.clone(), pod.clone());

@@ -46,6 +46,25 @@ async fn concurrent_bindings_are_bounded() {
 }
 
 #[tokio::test]
+async fn host_port_waits_for_a_node_without_a_program_on_it() {
+    let mut scheduler = scheduler();
+    let facts = |ports: &str| {
+        let metadata = json!({"name": "n", "annotations": {shared::agent_ports::PROGRAM_PORTS_ANNOTATION: ports}});
+        let node = json!({"metadata": metadata, "status": {"allocatable": {"pods": "9"}}});
+        NodeFacts::new(&serde_json::from_value(node).expect("a node"))
+    };
+    let container = json!({"name": "c", "ports": [{"containerPort": 22, "hostPort": 22}]});
+    let pod = json!({"metadata": {"namespace": "d", "name": "p"}, "spec": {"containers": [container]}});
+    scheduler.observe(&Arc::new(serde_json::from_value(pod).expect("a pod")));
+    for (ports, is_bound) in [("TCP/22", false), ("TCP/25", true)] {
+        assert_eq!(scheduler.snapshot.set_node(facts(ports)), SchedulingImpact::Relevant, "{ports}");
+        scheduler.queue.wake();
+        scheduler.schedule_batch();
+        assert_eq!(scheduler.assumed.contains_key(&Key::new("d", "p")), is_bound, "{ports}");
+    }
+}
+
+#[tokio::test]
 async fn pod_uses_its_named_profile() {
     let mut scheduler = scheduler();
     let file = json!({"apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration", "profiles": [
