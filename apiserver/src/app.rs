@@ -5,8 +5,8 @@ use std::sync::Arc;
 use crate::{
     admission::Admission, audit::Audit, authn::Authentication, authz::Authorization, cluster::ClusterState,
     crd_watch::ServedKinds, egress::Egress, flowcontrol::FlowControl, history::History, metrics::Metrics, pki::Pki,
-    response::caches::ResponseCaches, server::lifecycle::Lifecycle, standalone::Standalone, storage::Storage,
-    trust::Trust,
+    registry::allocations::ProgramPorts, response::caches::ResponseCaches, server::lifecycle::Lifecycle,
+    standalone::Standalone, storage::Storage, trust::Trust,
 };
 
 /// The state of each subsystem. Only code that spans several of them, such as the filter chain, handlers and write
@@ -25,6 +25,7 @@ pub struct App {
     pub egress: Egress,
     pub metrics: Metrics,
     pub caches: ResponseCaches,
+    pub program_ports: ProgramPorts,
     pub lifecycle: Lifecycle,
     /// `None` for a server of a cluster.
     pub standalone: Option<Standalone>,

@@ -187,6 +187,7 @@ impl Server {
             egress: Egress::new(storage.clone(), network, tls.clone()),
             metrics: Metrics::default(),
             caches: ResponseCaches::default(),
+            program_ports: Default::default(),
             lifecycle: Lifecycle::new(stop.clone()),
             storage,
             trust: trust::Trust::new(pki),

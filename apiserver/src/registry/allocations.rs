@@ -4,6 +4,7 @@
 pub mod node_settings;
 pub mod port_fence;
 mod port_grants;
+mod program_ports;
 
 use api::{json::items, meta, net::cidr::Cidr};
 use kinds::{
@@ -15,6 +16,7 @@ use kinds::{
 use serde_json::Value;
 use store::{Compare, Op};
 
+pub use self::program_ports::ProgramPorts;
 use self::{
     node_settings::{Settings, Tombstone},
     port_grants::PortGrants,
@@ -63,13 +65,15 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
                     return Err(Status::invalid(change.kind, meta::name(&change.new), causes));
                 }
             }
-            let grants = PortGrants::new(state, pool.node_ports, &change.write.target.namespace);
+            let grants = PortGrants::new(state, &app.program_ports, pool.node_ports, &change.write.target.namespace);
             let taken = Taken {
                 is_allocated: &|key| state.contains(key),
                 is_granted: &|protocol, number| grants.is_taken(protocol, number),
             };
             let new = (!is_deleted).then_some(&mut change.new);
-            let mut claims = service_allocator::allocate(change.kind, &pool, old, new, taken, util::random::number())?;
+            let allocated = service_allocator::allocate(change.kind, &pool, old, new, taken, util::random::number());
+            let explain = |status| grants.check_node_ports(&change.old, &change.new).err().unwrap_or(status);
+            let mut claims = allocated.map_err(explain)?;
             if !is_deleted {
                 grants.guard(&change.old, &change.new, &mut claims)?;
             }

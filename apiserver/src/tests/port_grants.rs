@@ -129,7 +129,13 @@ async fn port_of_a_program_is_no_node_port() {
     let cluster = start().await;
     let patch = json!({"metadata": {"annotations": {PROGRAM_PORTS_ANNOTATION: "TCP/22,TCP/30000"}}});
     assert_eq!(cluster.patch("/api/v1/nodes/a", "merge-patch", patch).await.code, 200);
-    assert_eq!(cluster.call("POST", SERVICES, node_port("named", 30000)).await.code, 422);
+    let refused = cluster.call("POST", SERVICES, node_port("named", 30000)).await;
+    assert_eq!(refused.code, 422);
+    assert!(refused.body.to_string().contains("node a reports that a program"), "{}", refused.body);
     let allocated = cluster.call("POST", SERVICES, node_port("any", 0)).await;
     assert_eq!(allocated.body["spec"]["ports"][0]["nodePort"], 30001, "{}", allocated.body);
+
+    let patch = json!({"metadata": {"annotations": {PROGRAM_PORTS_ANNOTATION: "TCP/22"}}});
+    assert_eq!(cluster.patch("/api/v1/nodes/a", "merge-patch", patch).await.code, 200);
+    assert_eq!(cluster.call("POST", SERVICES, node_port("named", 30000)).await.code, 201);
 }

@@ -3,7 +3,11 @@
 //!
 //! Invariant: of two such claims to a port, only the first commits: see [`port_fence`].
 
-use std::{cell::OnceCell, collections::BTreeSet, net::IpAddr};
+use std::{
+    cell::OnceCell,
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use api::{
     json::{int, items, non_empty_str, str_field},
@@ -23,7 +27,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use store::Compare;
 
-use super::port_fence;
+use super::{ProgramPorts, port_fence};
 use crate::{
     NodePortRange,
     registry::service_allocator::{self, ALREADY_ALLOCATED, Claims},
@@ -33,24 +37,29 @@ use crate::{
 /// Per address type. The load balancer controller ignores the rest, and would retry a grant that is rejected for one.
 const MAX_ADDRESSES_PER_NODE: usize = 8;
 
-/// Per node, so that one node's report cannot use up the node ports.
-const MAX_PROGRAM_PORTS: usize = 32;
-
 /// The grants as one write to a Service sees them. Other objects are read only if the write needs them.
 pub struct PortGrants<'a> {
     state: &'a PlainSnapshot<'a>,
+    programs: &'a ProgramPorts,
     range: NodePortRange,
     /// The namespace of the written Service.
     namespace: &'a str,
     foreign_ports: OnceCell<BTreeSet<Port>>,
-    program_ports: OnceCell<BTreeSet<Port>>,
+    /// Each with the name of a node that reports it.
+    program_ports: OnceCell<BTreeMap<Port, String>>,
     node_addresses: OnceCell<BTreeSet<IpAddr>>,
 }
 
 impl<'a> PortGrants<'a> {
-    pub fn new(state: &'a PlainSnapshot<'a>, range: NodePortRange, namespace: &'a str) -> PortGrants<'a> {
+    pub fn new(
+        state: &'a PlainSnapshot<'a>,
+        programs: &'a ProgramPorts,
+        range: NodePortRange,
+        namespace: &'a str,
+    ) -> PortGrants<'a> {
         PortGrants {
             state,
+            programs,
             range,
             namespace,
             foreign_ports: OnceCell::new(),
@@ -62,7 +71,7 @@ impl<'a> PortGrants<'a> {
     /// Returns whether another namespace or a Gateway is granted a port, or a program listens on it.
     pub fn is_taken(&self, protocol: &str, number: u16) -> bool {
         let port = Port { protocol: protocol.to_owned(), number };
-        self.foreign_ports().contains(&port) || self.program_ports().contains(&port)
+        self.foreign_ports().contains(&port) || self.program_ports().contains_key(&port)
     }
 
     /// Checks the node ports and the granted ports that a write adds, and extends the allocator's `claims`.
@@ -84,13 +93,21 @@ impl<'a> PortGrants<'a> {
         Ok(())
     }
 
-    /// Returns the numbers of the added node ports. The allocator does not check one that only gains a protocol.
-    fn check_node_ports(&self, old: &Value, new: &Value) -> Result<BTreeSet<u16>, Status> {
+    /// Returns the numbers of the added node ports. The allocator does not check one that only gains a protocol, and
+    /// does not know why a port is taken.
+    pub fn check_node_ports(&self, old: &Value, new: &Value) -> Result<BTreeSet<u16>, Status> {
         let previous: BTreeSet<Port> = node_ports(old).map(|(port, _)| port).collect();
         let mut added = BTreeSet::new();
         for (port, field) in node_ports(new).filter(|(port, _)| !previous.contains(port)) {
             if self.is_taken(&port.protocol, port.number) {
-                let cause = service_allocator::invalid_port(port.number.into(), ALREADY_ALLOCATED, field);
+                let reason = match self.program_ports().get(&port) {
+                    Some(node) => format!(
+                        "{ALREADY_ALLOCATED}: node {node} reports that a program on its machine listens on it; stop \
+                         that program, or choose another port"
+                    ),
+                    None => ALREADY_ALLOCATED.to_owned(),
+                };
+                let cause = service_allocator::invalid_port(port.number.into(), &reason, field);
                 return Err(Status::invalid(core("services"), meta::name(new), vec![cause]));
             }
             added.insert(port.number);
@@ -144,22 +161,8 @@ impl<'a> PortGrants<'a> {
         })
     }
 
-    fn program_ports(&self) -> &BTreeSet<Port> {
-        self.program_ports.get_or_init(|| {
-            let parse = |text: &str| {
-                let (protocol, number) = text.split_once('/')?;
-                let number = number.parse().ok().filter(|number| self.range.contains(*number))?;
-                Some(Port { protocol: protocol.to_owned(), number })
-            };
-            let range = keys::collection(core("nodes"), "");
-            let mut ports = BTreeSet::new();
-            for kv in self.state.range(&range.start, &range.end).flatten() {
-                let annotations = stored_annotations(&kv.value);
-                let list = str_field(&annotations, port_grant::PROGRAM_PORTS_ANNOTATION);
-                ports.extend(list.split(',').filter_map(parse).take(MAX_PROGRAM_PORTS));
-            }
-            ports
-        })
+    fn program_ports(&self) -> &BTreeMap<Port, String> {
+        self.program_ports.get_or_init(|| self.programs.in_range(self.state, self.range))
     }
 
     /// Returns the ports in the node port range that a Service's status grants at the address of any node.
@@ -226,17 +229,4 @@ fn stored_status(value: &[u8]) -> Value {
         status: Value,
     }
     serde_json::from_slice::<Object>(value).map(|object| object.status).unwrap_or_default()
-}
-
-/// Parses only the annotations of a stored object.
-fn stored_annotations(value: &[u8]) -> Value {
-    #[derive(Deserialize)]
-    struct Object {
-        metadata: Metadata,
-    }
-    #[derive(Deserialize)]
-    struct Metadata {
-        annotations: Value,
-    }
-    serde_json::from_slice::<Object>(value).map(|object| object.metadata.annotations).unwrap_or_default()
 }
