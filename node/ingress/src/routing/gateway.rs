@@ -251,6 +251,7 @@ fn routes(
     let (timeouts, retry) = (&spec["timeouts"], &spec["retry"]);
     let codes = items(retry, "codes").iter().filter_map(|code| u16::try_from(code.as_u64()?).ok());
     let rule = Arc::new(Rule {
+        is_of_route: true,
         filters: Filters::parse(items(spec, "filters"), target).into(),
         meter: meter(""),
         backends: items(spec, "backendRefs").iter().map(backend).collect(),

@@ -360,7 +360,7 @@ impl Listener {
         let is_match = |entry: &Entry| {
             entry.route.rule.applies_to(inbound)
                 && entry.route.matcher.matches(request, path, dots)
-                && owners.is_none_or(|it| it.may_catch(&entry.namespace, host))
+                && owners.is_none_or(|it| entry.may_catch(it, host))
         };
         let routes = self.hosts.get(key)?;
         let Entry { namespace, route } = routes.find(path, is_match)?;
@@ -413,6 +413,15 @@ impl Listener {
         let Some(owners) = &self.owners else { return find(&|_| true) };
         find(&|namespace| owners.routes(namespace, host))
             .or_else(|| find(&|namespace| owners.sharing().lends_certificates(namespace)))
+    }
+}
+
+impl Entry {
+    /// Whether this route without a host may get the requests for `host`.
+    fn may_catch(&self, owners: &HostOwners, host: &str) -> bool {
+        let rule = &self.route.rule;
+        let is_withheld = rule.is_of_route && owners.withholds(&self.namespace, rule.meter.namespace(), host);
+        !is_withheld && owners.may_catch(&self.namespace, host)
     }
 }
 

@@ -141,6 +141,22 @@ fn gateway_cannot_take_a_host_of_another_namespace() {
 }
 
 #[test]
+fn route_without_a_host_gets_no_ingress_host_of_its_gateways_namespace() {
+    let listeners = json!([{"port": 80, "protocol": "HTTP", "allowedRoutes": {"namespaces": {"from": "All"}}}]);
+    for (namespace, expected) in [("guest", ["tenant", "404", "guest"]), ("tenant", ["tenant"; 3])] {
+        let spec = json!({"parentRefs": [{"namespace": "tenant", "name": "x"}], "rules": [{}]});
+        let route = json!({"metadata": {"namespace": namespace, "name": "x"}, "spec": spec});
+        let mut objects = gateway_objects(&listeners, Value::Null);
+        objects.insert("httproutes".to_owned(), [((namespace.to_owned(), "x".to_owned()), Arc::new(route))].into());
+        let table = table(&[ingress("tenant", "own.org/app", "")], json!({}), &objects);
+        let found = ["own.org/app", "own.org/other", "other.org/"].map(|url| {
+            find(&table, 80, url).map_or_else(|status| status, |route| route.rule.meter.namespace().to_owned())
+        });
+        assert_eq!(found, expected, "{namespace}");
+    }
+}
+
+#[test]
 fn certificate_without_a_host_serves_only_hosts_that_nobody_routes() {
     let mut tenant = ingress("tenant", "own.org/", "");
     tenant["spec"]["tls"] = json!([{"secretName": "any"}]);

@@ -19,6 +19,8 @@ pub struct Rule {
     pub availability: Availability,
     /// `None` for all addresses and clients, at any port that belongs to no IngressClass.
     pub entry_points: Option<Arc<EntryPoints>>,
+    /// Whether it is that of a Gateway API route, whose namespace may differ from the Gateway's.
+    pub is_of_route: bool,
     pub filters: CompactFilters,
     /// From the class, the host's `server-snippet`, and the Ingress's own snippets and Middlewares.
     pub edits: Vec<Arc<CompiledEdits>>,
