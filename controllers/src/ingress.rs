@@ -48,7 +48,7 @@ pub struct IngressContext<'a> {
     /// The Services in the Ingress's namespace.
     pub services: &'a [Arc<Service>],
     pub nodes: &'a [Arc<Node>],
-    /// One of [`INGRESS_PORTS`] that a Service occupies, and that Service.
+    /// A port of the Ingress that a Service occupies, and that Service.
     pub port_owner: Option<(i32, Key)>,
     pub environment: Environment,
     pub now: Timestamp,
@@ -148,6 +148,9 @@ fn addresses(nodes: &[Arc<Node>], ports: &BTreeSet<u16>, annotations: &Annotatio
     let all = loadbalancer::listening_addresses(nodes, ports);
     let Some(entry_points) = &annotations.entry_points else { return all };
     let is_served = |address: &String| address.parse().is_ok_and(|ip| entry_points.has_address(ip));
+    if all.is_empty() {
+        return all;
+    }
     let mut served = BTreeSet::from_iter(all.into_iter().filter(is_served));
     served.extend(entry_points.named_addresses().map(|ip| ip.to_string()));
     // Nodes with an external address list only that.

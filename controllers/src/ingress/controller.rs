@@ -9,7 +9,7 @@ use k8s_openapi::api::{core::v1::Service, networking::v1::IngressClass};
 use shared::{
     custom_cache::CustomCache,
     ingress::{
-        Environment, Middlewares,
+        Annotations, Environment, Middlewares,
         hosts::{HostOwners, ingress_hosts, is_record_update},
         names_middlewares, service_guards,
     },
@@ -127,7 +127,10 @@ impl Controller for IngressController {
             return Ok(Plan::nothing());
         }
         let environment = Environment::new(&classes, middlewares.unwrap_or_default());
-        let port_owner = loadbalancer::port_owner(&self.caches.services.read()?.list(), &ingress::INGRESS_PORTS);
+        let settings = Annotations::in_environment(&ingress, &environment);
+        let ports =
+            Vec::from_iter([false, true].into_iter().flat_map(|is_https| settings.ports(is_https)).map(i32::from));
+        let port_owner = loadbalancer::port_owner(&self.caches.services.read()?.list(), &ports);
         let (ingresses, nodes) = (&self.caches.ingresses.read()?.list(), &self.caches.nodes.read()?.list());
         let services = &self.caches.services.read()?.list_in(&item.key.namespace);
         Ok(ingress::plan(

@@ -107,6 +107,14 @@ pub fn is_served(ingress: &Ingress, classes: &[Arc<IngressClass>]) -> bool {
     })
 }
 
+/// Whether an Ingress names an IngressClass that does not exist. Its paths may have been for some clients only.
+pub fn has_missing_class(ingress: &Ingress, classes: &[Arc<IngressClass>]) -> bool {
+    let name = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
+    name.is_some_and(|name| {
+        name != ingress_class::BUILT_IN_CLASS && classes.iter().all(|class| object::name(&**class) != name)
+    })
+}
+
 pub fn class_name(ingress: &Ingress) -> Option<&str> {
     let class = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
     class.or(object::annotation(ingress, ingress_class::LEGACY_CLASS_ANNOTATION))

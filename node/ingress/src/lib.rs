@@ -62,7 +62,7 @@ pub use process::{
 use proxy::ProxyState;
 use routing::{Sources, last_known::LastKnown, patterns::Patterns, table::RouteTable};
 use shared::{
-    ingress::{Environment, Middlewares, is_served, names_middlewares},
+    ingress::{Environment, Middlewares, has_missing_class, is_served, names_middlewares},
     views::service::Service,
 };
 use telemetry::{
@@ -193,7 +193,7 @@ async fn serve(
         let services_by_gateway = gateway_services(&services);
         heartbeat.while_waiting(gateway_watch.refresh(client, !services_by_gateway.is_empty(), is_periodic)).await;
         let (mut ingresses, classes) = (ingresses.list(), classes.list());
-        ingresses.retain(|ingress| is_served(ingress, &classes));
+        ingresses.retain(|ingress| is_served(ingress, &classes) || has_missing_class(ingress, &classes));
         let needs_middlewares = ingresses.iter().any(|ingress| names_middlewares(ingress));
         heartbeat.while_waiting(middleware_watch.refresh(client, needs_middlewares, is_periodic)).await;
         let has_routes = !ingresses.is_empty() || !services_by_gateway.is_empty();
@@ -236,6 +236,7 @@ async fn serve(
             proxy.rate_limiter.prune(Instant::now());
         }
         let mut to_report = ingresses.clone();
+        to_report.retain(|ingress| is_served(ingress, &classes));
         to_report.retain(|ingress| node.as_ref().is_some_and(|node| is_reporter(node, ingress)));
         // Reports and saves what the loader finds, until the table must be rebuilt.
         is_periodic = loop {

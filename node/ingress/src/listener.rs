@@ -220,9 +220,13 @@ impl PortState {
         let listener = table.routes_at(self.port).and_then(|routes| routes.listener(&name));
         let listener =
             listener.ok_or_else(|| io::Error::new(ErrorKind::NotFound, format!("no listener matches {name:?}")))?;
-        let (protocol, rule) = listener.stream_route(&name);
         let inbound = table.inbound(downstream.local, downstream.from);
-        let rule = rule.filter(|rule| rule.applies_to(inbound) && rule.sources.admits(downstream.from)).cloned();
+        let (protocol, rule) = match listener.stream_route(&name) {
+            // The host may have other routes for this client.
+            (_, Some(rule)) if !rule.applies_to(inbound) => (listener.protocol, None),
+            found => found,
+        };
+        let rule = rule.filter(|rule| rule.sources.admits(downstream.from)).cloned();
         let request = self.proxy.auth_secrets.certificate_request(listener, &name)?;
         // Do not pin the table for the lifetime of the connection.
         drop(table);

@@ -1,6 +1,9 @@
 //! A class of the built-in ingress has Ingresses, and no annotation that says where they are served.
 
-use api::net::ingress_class::{BUILT_IN_CLASS, listen};
+use api::net::ingress_class::{
+    BUILT_IN_CLASS,
+    listen::{self, Listen},
+};
 
 use crate::{
     diagnosis::{Diagnosis, Problem},
@@ -23,15 +26,16 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
                     .affects(ingresses.iter().map(|it| it.id()));
                 diagnosis.report(problem.field("metadata.annotations").next(annotate(class, "source-ranges=CIDR")));
             }
-            Ok(_) if class.name() == BUILT_IN_CLASS || class.metadata.annotations.contains_key(listen::ANNOTATION) => {}
-            Ok(_) => sharing.push(class),
+            Ok(ref listen) if class.name() != BUILT_IN_CLASS && **listen == Listen::default() => sharing.push(class),
+            Ok(_) => {}
         }
     }
-    if let [first, second] = sharing[..] {
-        let cause = format!("Every client of IngressClass {} also reaches this class's Ingresses", first.name());
-        let problem = Problem::new(second.id(), cause)
+    for class in sharing.iter().filter(|class| !class.metadata.annotations.contains_key(listen::ANNOTATION)) {
+        let Some(other) = sharing.iter().find(|other| other.name() != class.name()) else { continue };
+        let cause = format!("Every client of IngressClass {} also reaches this class's Ingresses", other.name());
+        let problem = Problem::new(class.id(), cause)
             .evidence("If they are for other clients, give the class source-ranges=CIDR,... in place of default");
-        diagnosis.report(problem.warning().next(annotate(second, "default")));
+        diagnosis.report(problem.warning().next(annotate(class, "default")));
     }
 }
 

@@ -80,13 +80,11 @@ impl EntryPoints {
         let Ok(listen) = &class.listen else { return Ok(EntryPoints::default()) };
         let mut entry_points = EntryPoints { class: Arc::clone(listen), list: Vec::new() };
         let unrestricted = Arc::default();
-        let Some(names) = names else {
-            entry_points.add(&unrestricted, Ports::default());
-            return Ok(entry_points);
-        };
-        for name in names.split(',').map(str::trim) {
+        for name in names.unwrap_or("web,websecure").split(',').map(str::trim) {
             let usual = Ports { http: HTTP_NAMES.contains(&name), https: HTTPS_NAMES.contains(&name) };
-            match class.entry_points.get(name) {
+            let synonyms = [HTTP_NAMES, HTTPS_NAMES].into_iter().find(|names| names.contains(&name));
+            let mut spellings = [name].into_iter().chain(synonyms.into_iter().flatten());
+            match spellings.find_map(|name| class.entry_points.get(name)) {
                 Some(Some(own)) if usual.http || usual.https => entry_points.add(own, usual),
                 Some(Some(own)) => entry_points.add(own, Ports::default()),
                 Some(None) => {}
@@ -125,9 +123,13 @@ impl EntryPoints {
 
     /// Whether they are nothing but port 80 or 443, at all addresses and for all clients.
     fn are_default(&self) -> bool {
-        let is_open = |listen: &Listen| listen.addresses.is_empty() && listen.source_ranges.is_empty();
         let is_default = |it: &EntryPoint| super::is_ingress_port(it.port) && is_open(&it.listen);
         !self.is_empty() && is_open(&self.class) && self.list.iter().all(is_default)
+    }
+
+    /// Whether the class is only for some clients or addresses.
+    pub fn has_restricted_class(&self) -> bool {
+        !is_open(&self.class)
     }
 
     fn protocols(&self) -> Ports {
@@ -155,4 +157,8 @@ impl EntryPoints {
         let single = listens.flat_map(|listen| &listen.addresses).filter(|range| range.base() == range.last());
         single.map(|range| range.base()).filter(|address| self.has_address(*address))
     }
+}
+
+fn is_open(listen: &Listen) -> bool {
+    listen.addresses.is_empty() && listen.source_ranges.is_empty()
 }

@@ -27,11 +27,12 @@ pub struct HostRule<'a> {
     pub paths: &'a [HTTPIngressPath],
 }
 
-/// The rules that affect each other: those of one host. Without a host, each namespace has its own.
+/// The rules that affect each other: those of one host, in the same separate class. Without a host, each namespace has
+/// its own.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Group<'a> {
-    Host(&'a str),
-    AnyHostOf(&'a str),
+    Host(&'a str, Option<&'a str>),
+    AnyHostOf(&'a str, Option<&'a str>),
 }
 
 pub struct HostPaths<'a> {
@@ -53,7 +54,12 @@ impl<'a> HostRule<'a> {
     }
 
     fn group(&self) -> Group<'a> {
-        if self.host.is_empty() { Group::AnyHostOf(object::namespace(self.ingress)) } else { Group::Host(self.host) }
+        let class = self.settings.separate_class.as_deref();
+        if self.host.is_empty() {
+            Group::AnyHostOf(object::namespace(self.ingress), class)
+        } else {
+            Group::Host(self.host, class)
+        }
     }
 
     /// ingress-nginx would not have served it together with the host's other Ingresses.

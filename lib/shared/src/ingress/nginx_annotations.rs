@@ -7,7 +7,7 @@ pub(super) mod access;
 pub(super) mod traffic;
 pub(super) mod values;
 
-use std::{collections::BTreeMap, fmt, net::IpAddr, time::Duration};
+use std::{collections::BTreeMap, fmt, net::IpAddr, sync::Arc, time::Duration};
 
 use api::net::cidr::source_range;
 use api::{
@@ -178,7 +178,7 @@ pub struct Annotations {
     /// What the access restrictions of other ingress controllers imply for this Ingress.
     pub guards: Guards,
     /// `None` for ports 80 and 443, at all addresses and for all clients.
-    pub entry_points: Option<std::sync::Arc<super::EntryPoints>>,
+    pub entry_points: Option<Arc<super::EntryPoints>>,
     /// The class, unless it is served where all classes are by default. Its settings for a whole host stay within it.
     pub separate_class: Option<String>,
     /// How many paths the Ingress has.
@@ -398,6 +398,20 @@ impl Annotations {
             (Scope::AuthRequest, None) => {}
         }
         Ok(())
+    }
+
+    /// For an Ingress that is served nowhere, and only keeps its paths from the host's other routes.
+    pub fn of_missing_class(ingress: &Ingress) -> Annotations {
+        let parsed = Annotations::of(ingress);
+        Annotations {
+            use_regex: parsed.has_patterns(),
+            entry_points: Some(Arc::default()),
+            separate_class: super::class_name(ingress).map(str::to_owned),
+            canary: parsed.canary,
+            has_middlewares: parsed.has_middlewares,
+            path_count: parsed.path_count,
+            ..Annotations::default()
+        }
     }
 
     /// Makes the Ingress refuse all requests, and drops the values that nodes would copy for each path.

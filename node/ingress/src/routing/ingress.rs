@@ -21,6 +21,7 @@ use shared::ingress::{
     Annotations, AuthServer, BackendProtocol, ClassDefaults, Cookie, Environment, HostPaths, HostRule, VerifyClient,
     acme, class_name, default_certificate,
     edits::{Block, Step, Template},
+    has_missing_class,
     hosts::www_counterpart,
     is_served, names_middlewares,
 };
@@ -68,16 +69,16 @@ pub fn add(
     environment: &Environment,
     patterns: &mut Patterns,
 ) {
-    let is_ours = |ingress: &&Arc<Ingress>| is_served(ingress, classes) && !object::is_deleting(&***ingress);
-    let mut by_age: Vec<&Arc<Ingress>> = ingresses.iter().filter(is_ours).collect();
-    by_age.sort_by_cached_key(|ingress| (ingress.metadata.creation_timestamp.clone(), Key::of(&***ingress)));
+    let by_age = select(ingresses, classes);
     let owners = Arc::clone(&table.owners);
     let mut limits = NamespaceLimits::default();
     let mut refused_hosts = RefusedHosts::default();
     let has_ingresses = !by_age.is_empty();
     let mut served = Vec::new();
-    for (seniority, ingress) in by_age.into_iter().map(Arc::as_ref).enumerate() {
-        let mut settings = if limits.is_exhausted(ingress) && names_middlewares(ingress) {
+    for (seniority, ingress) in by_age.into_iter().enumerate() {
+        let mut settings = if has_missing_class(ingress, classes) {
+            Annotations::of_missing_class(ingress)
+        } else if limits.is_exhausted(ingress) && names_middlewares(ingress) {
             Annotations::of(ingress)
         } else {
             Annotations::in_environment(ingress, environment)
@@ -96,6 +97,7 @@ pub fn add(
         let mut one = Served::new(ingress, settings, seniority, &owners, patterns);
         one.is_over_limit = admitted.is_err();
         table.note_refused_patterns(patterns, || object::reference(ingress));
+        add_class_ports(table, &one.settings);
         served.push(one);
     }
     let hosts = hosts::by_name(&served);
@@ -155,9 +157,8 @@ pub fn add(
                 add_route(table, served, &other, RouteMatch::path(Path::Prefix(String::new())), &rule);
             }
         }
-        add_class_ports(table, settings);
         table.note_refused_patterns(patterns, || object::reference(*ingress));
-        if !served.is_over_limit {
+        if !served.is_over_limit && !has_missing_class(ingress, classes) {
             add_secrets(table, served);
         }
     }
@@ -186,6 +187,23 @@ pub fn add(
         add_route(table, served, "", RouteMatch::path(Path::Prefix(String::new())), &rule);
     }
     refused_hosts.add_to(table);
+}
+
+/// Returns the served Ingresses, oldest first. One whose class is missing is among them if it has a host of a served one
+/// in its namespace, so that deleting a class gives its paths to no other route.
+fn select<'i>(ingresses: &'i [Arc<Ingress>], classes: &[Arc<IngressClass>]) -> Vec<&'i Ingress> {
+    fn hosts(ingress: &Ingress) -> impl Iterator<Item = (&str, Option<&str>)> {
+        let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
+        rules.map(|rule| (object::namespace(ingress), rule.host.as_deref()))
+    }
+    let live = ingresses.iter().map(Arc::as_ref).filter(|ingress| !object::is_deleting(*ingress));
+    let (mut selected, others): (Vec<&Ingress>, Vec<&Ingress>) = live.partition(|ingress| is_served(ingress, classes));
+    let served_hosts = BTreeSet::from_iter(selected.iter().copied().flat_map(hosts));
+    selected.extend(others.into_iter().filter(|ingress| {
+        has_missing_class(ingress, classes) && hosts(ingress).any(|host| served_hosts.contains(&host))
+    }));
+    selected.sort_by_cached_key(|ingress| (ingress.metadata.creation_timestamp.clone(), Key::of(*ingress)));
+    selected
 }
 
 /// Returns the number of dots in the names that a wildcard matches. It stands for exactly one label.
@@ -242,6 +260,7 @@ fn add_route(table: &mut RouteTable, served: &Served<'_>, host: &str, matcher: R
     let matcher = RouteMatch { host_dots: wildcard_dots(host), ..matcher };
     let route = Arc::new(Route { matcher, rule: Arc::clone(rule) });
     let ports = served.settings.guards.ports;
+    let is_everywhere = rule.entry_points.is_none() && table.class_ports.is_empty();
     for (port, protocol) in INGRESS_PORTS {
         let is_served = if protocol.is_secure() { ports.https } else { ports.http };
         let placeholder = || {
@@ -253,7 +272,7 @@ fn add_route(table: &mut RouteTable, served: &Served<'_>, host: &str, matcher: R
         if is_served {
             listener.add(host, &served.namespace, Arc::clone(&route));
         }
-        if !is_served || rule.entry_points.is_some() {
+        if !is_served || !is_everywhere {
             listener.add(host, &served.namespace, placeholder());
         }
     }

@@ -438,7 +438,7 @@ impl Routes {
                 Availability::ServedElsewhere => usize::MAX,
             };
             // A client that two classes admit gets the one that is not for all clients.
-            let is_for_all = rule.entry_points.is_none();
+            let is_for_all = !rule.entry_points.as_ref().is_some_and(|it| it.has_restricted_class());
             keyed.push(((matcher.rank(), is_for_all, position, rule.availability), entry));
         }
         keyed.sort_by(|(a, _), (b, _)| a.cmp(b));

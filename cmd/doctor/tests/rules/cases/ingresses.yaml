@@ -133,6 +133,15 @@
   - IngressClass: {metadata: {name: internal}, spec: {controller: minik8s.io/ingress}}
   - &internal {Ingress: {spec: {ingressClassName: internal, rules: []}}}
   findings: [Error ingress-class-not-served .. minik8s.io/listen]
+- name: a first class beside one that is for all clients
+  objects:
+  - IngressClass: {metadata: {name: office}, spec: {controller: minik8s.io/ingress}}
+  - IngressClass:
+      metadata: {name: internal, annotations: {minik8s.io/listen: default}}
+      spec: {controller: minik8s.io/ingress}
+  - *internal
+  - Ingress: {metadata: {name: other}, spec: {ingressClassName: office, rules: []}}
+  findings: [Warning ingress-class-not-served .. office .. also reaches]
 - name: a further class with source ranges
   objects:
   - IngressClass:

@@ -76,16 +76,33 @@ pub fn is_annotation(name: &str) -> bool {
     name == ANNOTATION || name.starts_with(ENTRY_POINT_PREFIX)
 }
 
+/// Whether an annotation that has no effect was probably meant as a [`Listen`], which would leave its class public.
+pub fn is_misspelt(name: &str, value: &str) -> bool {
+    let (prefix, _) = name.split_once('/').unwrap_or((name, ""));
+    let is_ours = prefix.contains("minik8s") || !name.contains('/');
+    is_ours && !is_annotation(name) && Listen::parse(value).is_ok_and(|listen| listen != Listen::default())
+}
+
 fn covers(ranges: &[Cidr], ip: IpAddr) -> bool {
     ranges.is_empty() || ranges.iter().any(|range| range.contains(ip.to_canonical()))
 }
 
 fn port(text: &str) -> Result<u16, &'static str> {
-    text.parse().ok().filter(|port| *port != 0).ok_or("must have ports from 1 to 65535")
+    text.parse().ok().filter(|port| *port != 0).ok_or("must have ports from 1 to 65535, and spaces between settings")
 }
 
 fn ranges(text: &str) -> Result<Vec<Cidr>, &'static str> {
-    text.split(',').map(source_range).collect()
+    text.split(',').map(range).collect()
+}
+
+/// Refuses `192.0.2.1/3`, where a missing digit would admit an eighth of the internet.
+fn range(text: &str) -> Result<Cidr, &'static str> {
+    let range = source_range(text)?;
+    let address = text.split_once('/').map_or(text, |(address, _)| address);
+    if address.parse() != Ok(range.base()) {
+        return Err("must start each network with its first address, such as 192.168.1.0/24");
+    }
+    Ok(range)
 }
 
 #[cfg(test)]
@@ -109,6 +126,7 @@ mod tests {
             "http=1 http=2",
             "source-range=10.0.0.0/8",
             "source-ranges=",
+            "source-ranges=192.0.2.1/3",
             "source-ranges=10.0.0.0/8, 192.0.2.0/24",
             "default http=8080",
         ] {

@@ -95,9 +95,15 @@ impl Strategy for IngressClasses {
 fn validate_listen_annotations(errors: &mut Errors, class: &Value) {
     let metadata = Path::root("metadata");
     let annotations = class["metadata"]["annotations"].as_object().into_iter().flatten();
-    for (name, value) in annotations.filter(|(name, _)| listen::is_annotation(name)) {
+    for (name, value) in annotations {
         let text = value.as_str().unwrap_or_default();
-        if let Err(detail) = Listen::parse(text) {
+        if listen::is_misspelt(name, text) {
+            let detail = format!("has no effect under this name: use {}", listen::ANNOTATION);
+            errors.invalid_str(&metadata.child("annotations").key(name), text, &detail);
+        }
+        if listen::is_annotation(name)
+            && let Err(detail) = Listen::parse(text)
+        {
             errors.invalid_str(&metadata.child("annotations").key(name), text, detail);
         }
     }
@@ -125,10 +131,11 @@ mod tests {
 
     #[test]
     fn refuses_invalid_listen_annotations() {
-        let annotations = json!({"minik8s.io/listen": "source-range=10.0.0.0/8", "entrypoint.minik8s.io/a": "http=81"});
+        let annotations = json!({"minik8s.io/listen": "source-range=10.0.0.0/8", "entrypoint.minik8s.io/a": "http=81",
+            "minik8s.io/listens": "http=82"});
         let class = json!({"metadata": {"name": "a", "annotations": annotations}, "spec": {"controller": "a.b/c"}});
         let fields: Vec<String> = kind().validate(&class).into_iter().map(|cause| cause.field).collect();
-        assert_eq!(fields, ["metadata.annotations[minik8s.io/listen]"]);
+        assert_eq!(fields, ["metadata.annotations[minik8s.io/listen]", "metadata.annotations[minik8s.io/listens]"]);
     }
 
     #[test]

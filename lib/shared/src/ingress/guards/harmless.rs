@@ -78,7 +78,7 @@ const NAMES: &[&str] = &[
      proxy-headers|x-forwarded-*",
     // Routes that only add to those of the Ingress, and details of redirects.
     "class|ingress.class|default-backend|host-aliases|hostname-extension|server-alias*|redirect-from*|priority|\
-     rule-priority|regex-priority|regex-prefix|path-regex|path-type|path-handling|strip-path|mergeable-ingress-type|\
+     rule-priority|regex-priority|regex-prefix|path-type|path-handling|strip-path|\
      *redirect-code|*redirect-status-code|ssl-redirect-port|redirect-permanent|relative-redirects|ssl-host|\
      ssl-force-host|preserve-trailing-slash|use-port-in-redirects|allow-snippet-annotations|annotations-risk-level",
     // Details of a restriction, which do nothing without it.

@@ -15,7 +15,7 @@ use super::Attachment;
 use crate::routing::table::{Route, RouteTable, Rule};
 
 /// Takes the attachments of one route, before its own matches are added. A route that is attached only to the HTTP
-/// listener is meant for plain HTTP.
+/// listener adds no redirect.
 pub fn add<'a, 'r>(
     table: &mut RouteTable,
     attachments: &[Attachment<'a>],

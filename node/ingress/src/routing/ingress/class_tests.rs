@@ -76,6 +76,14 @@ fn internal_class_is_served_only_where_its_annotation_says() {
 }
 
 #[test]
+fn deleted_class_gives_its_paths_to_no_other_route() {
+    let ingresses = [("minik8s", "/", "blog", json!({})), ("internal", "/admin", "admin", json!({}))];
+    let beside_another = table(json!({}), &ingresses);
+    assert_eq!(["/", "/admin"].map(|path| outcome(&beside_another, LAN, "10.0.0.1:80", path)), ["blog", "404"]);
+    assert!(table(json!({}), &ingresses[1..]).ports.is_empty());
+}
+
+#[test]
 fn refused_ingress_closes_no_route_of_a_separate_class() {
     let classes = json!({"external": {}, "internal": {"minik8s.io/listen": "source-ranges=192.168.0.0/16"}});
     let snippet = json!({"nginx.ingress.kubernetes.io/server-snippet": "access_by_lua_file a.lua;"});
@@ -99,6 +107,38 @@ fn entry_points_have_the_restrictions_of_their_class_too() {
         let table = table(classes.clone(), &[("traefik", "/", "app", json!({ENTRY_POINTS: names}))]);
         assert_eq!(outcome(&table, client, local, "/"), expected, "{names} from {client} at {local}");
     }
+}
+
+#[test]
+fn entry_point_opens_no_path_of_another_ingress() {
+    let classes = json!({"traefik": {"entrypoint.minik8s.io/web2": "http=8080",
+        "entrypoint.minik8s.io/websecure": "source-ranges=192.168.0.0/16"}});
+    let both = json!({ENTRY_POINTS: "web,web2"});
+    let ingresses = [
+        ("traefik", "/", "app", both.clone()),
+        ("traefik", "/admin", "admin", json!({})),
+        ("traefik", "/metrics", "metrics", json!({ENTRY_POINTS: "https"})),
+        ("minik8s", "/login", "a-older", json!({})),
+        ("traefik", "/login", "b-newer", both),
+    ];
+    let table = table(classes, &ingresses);
+    for (client, port, path, expected) in [
+        (LAN, 8080, "/admin", "404"),
+        (LAN, 443, "/admin", "admin"),
+        (INTERNET, 443, "/admin", "404"),
+        (INTERNET, 443, "/metrics", "404"),
+        (INTERNET, 80, "/login", "a-older"),
+    ] {
+        assert_eq!(outcome(&table, client, &format!("10.0.0.1:{port}"), path), expected, "{client} {port} {path}");
+    }
+}
+
+#[test]
+fn use_regex_widens_no_path_of_a_separate_class() {
+    let regex = json!({"nginx.ingress.kubernetes.io/use-regex": "true"});
+    let ingresses = [("external", "/public", "blog", json!({})), ("internal", "/admin", "admin", regex)];
+    let table = table(json!({"external": {}, "internal": {}}), &ingresses);
+    assert_eq!(["/public", "/publicity"].map(|path| outcome(&table, INTERNET, "10.0.0.1:80", path)), ["blog", "404"]);
 }
 
 #[test]

@@ -35,10 +35,13 @@ impl RouteTable {
 impl Rule {
     /// Whether the rule exists for a request. One that only keeps a path from other routes exists for all.
     pub fn applies_to(&self, inbound: Inbound) -> bool {
-        let Inbound::Client { local, client, is_https, is_class_port } = inbound else { return true };
-        match &self.entry_points {
-            Some(entry_points) => entry_points.admit(local, is_https, client),
-            None => !is_class_port || self.availability == Availability::ServedElsewhere,
+        match (&self.entry_points, inbound) {
+            (Some(entry_points), Inbound::Client { local, client, is_https, .. }) => {
+                entry_points.admit(local, is_https, client)
+            }
+            (Some(entry_points), Inbound::AuthRequest) => !entry_points.is_empty(),
+            (None, Inbound::Client { is_class_port: true, .. }) => self.availability == Availability::ServedElsewhere,
+            (None, _) => true,
         }
     }
 
