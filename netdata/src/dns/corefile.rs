@@ -119,9 +119,16 @@ pub enum Defect {
     NoBlock,
     #[error("a server block must be at the top level of a key that ends in .server")]
     NestedBlock,
+    #[error("{0:?} is ignored: cluster DNS serves only plain DNS at port 53")]
+    OtherListener(String),
 }
 
 impl Corefile {
+    /// Returns a configuration that forwards no name.
+    pub fn closed() -> Corefile {
+        Corefile { unforwarded: BTreeSet::from([String::new()]), ..Corefile::default() }
+    }
+
     /// Parses `(file name, content)` pairs.
     pub fn parse<'a>(files: impl IntoIterator<Item = (&'a str, &'a str)>) -> Corefile {
         let mut config = Corefile::default();
@@ -137,7 +144,7 @@ impl Corefile {
                 } else if server.block.is_empty() {
                     config.warn(file, server, &Defect::NoBlock, &[]);
                 } else {
-                    config.add_block(file, server.words().into_iter().map(parse_domain).collect(), &server.block);
+                    config.add_server(file, server);
                 }
             }
         }
@@ -148,6 +155,17 @@ impl Corefile {
             config.warnings.push(format!("and {} more", config.warning_count - MAX_WARNINGS));
         }
         config
+    }
+
+    /// In CoreDNS, the zones for another port or protocol have no effect on the queries of pods.
+    fn add_server(&mut self, file: &str, server: &Directive) {
+        let (ignored, zones): (Vec<&str>, Vec<&str>) = server.words().into_iter().partition(|it| is_other_listener(it));
+        if let Some(zone) = ignored.first() {
+            self.warn(file, server, &Defect::OtherListener((*zone).to_owned()), &[]);
+        }
+        if ignored.is_empty() || !zones.is_empty() {
+            self.add_block(file, zones.into_iter().map(parse_domain).collect(), &server.block);
+        }
     }
 
     fn add_block(&mut self, file: &str, zones: Vec<String>, plugins: &[Directive]) {
@@ -343,6 +361,13 @@ fn is_server_block(directive: &Directive) -> bool {
 
 fn is_supported_plugin(directive: &Directive) -> bool {
     directive.words().first().is_some_and(|name| ["forward", "hosts", "rewrite", "template"].contains(name))
+}
+
+/// Whether a server block's zone is known not to be for plain DNS at port 53.
+fn is_other_listener(zone: &str) -> bool {
+    let port = zone.trim_end_matches(',').rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+    let scheme = zone.split_once("://").map(|(scheme, _)| scheme);
+    port.is_some_and(|port| port != super::PORT) || matches!(scheme, Some("tls" | "https" | "https3" | "quic" | "grpc"))
 }
 
 /// Parses a zone such as `dns://Corp.Example.:53`.

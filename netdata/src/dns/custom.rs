@@ -9,36 +9,34 @@ use client::{
     state_file::StateFile,
 };
 use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
+use utils::Backoff;
 
 use super::{corefile::Corefile, forward::Forwarder};
 
 /// The ConfigMap is polled because nodes do not watch ConfigMaps.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// Used while the API server is unreachable.
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Used while the API server is unreachable. It starts short, because a new node's pods wait for the first read.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+/// How long a node without a saved copy forwards nothing. One that cannot read the ConfigMap must not lose DNS for good.
+const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(120);
 
 type Files = BTreeMap<String, String>;
 
-/// Returns the configuration that [`poll`] has saved.
+/// Returns the configuration that [`poll`] has saved. Without one, it is unknown which names may be forwarded.
 pub async fn load(last_known: &StateFile) -> Corefile {
-    parse(&last_known.load::<Files>().await.unwrap_or_default())
+    last_known.load::<Files>().await.map_or_else(Corefile::closed, |files| parse(&files))
 }
 
 /// Runs until dropped. `last_known` keeps a copy on disk, for a start without the API server.
 pub async fn poll(forwarder: Arc<Forwarder>, client: Client, recorder: Recorder, last_known: StateFile) {
-    let (namespace, name) = CUSTOM_DNS;
+    let mut map = if last_known.load::<Files>().await.is_some() {
+        read(&client).await
+    } else {
+        read_first(&client, FIRST_READ_TIMEOUT, || forwarder.configure(Corefile::default())).await
+    };
     let mut applied = None;
     loop {
-        let map = match client.get::<ConfigMap>(namespace, name).await {
-            Ok(map) => map,
-            Err(error) if error.is_not_found() => ConfigMap::default(),
-            // Keep the previous configuration while the API server is unreachable.
-            Err(_) => {
-                sleep(RETRY_INTERVAL).await;
-                continue;
-            }
-        };
         let files = map.data.unwrap_or_default();
         if applied.as_ref() != Some(&files) {
             let corefile = parse(&files);
@@ -48,6 +46,31 @@ pub async fn poll(forwarder: Arc<Forwarder>, client: Client, recorder: Recorder,
         }
         last_known.save(files).await;
         sleep(POLL_INTERVAL).await;
+        map = read(&client).await;
+    }
+}
+
+/// Like [`read`], but calls `use_defaults` once that has taken `limit`.
+async fn read_first(client: &Client, limit: Duration, use_defaults: impl FnOnce()) -> ConfigMap {
+    if let Ok(map) = timeout(limit, read(client)).await {
+        return map;
+    }
+    let (namespace, name) = CUSTOM_DNS;
+    tracing::warn!("cannot read the ConfigMap {namespace}/{name}; forwarding DNS to the host's resolvers meanwhile");
+    use_defaults();
+    read(client).await
+}
+
+/// Retries until the API server answers. A missing ConfigMap counts as empty.
+async fn read(client: &Client) -> ConfigMap {
+    let (namespace, name) = CUSTOM_DNS;
+    let mut backoff = RETRY_BACKOFF;
+    loop {
+        match client.get::<ConfigMap>(namespace, name).await {
+            Ok(map) => return map,
+            Err(error) if error.is_not_found() => return ConfigMap::default(),
+            Err(_) => backoff.sleep().await,
+        }
     }
 }
 
@@ -86,4 +109,40 @@ fn report(recorder: &Recorder, uid: Option<String>, warnings: &[String]) {
     };
     let message = format!("Cluster DNS cannot apply part of this ConfigMap: {}", warnings.join("; "));
     recorder.record("cluster-dns", involved, EventNote::warning("UnsupportedDNSConfig", message));
+}
+
+#[cfg(test)]
+mod tests {
+    use client::{Transport, transport::ResponseFuture};
+    use tokio::sync::Notify;
+
+    use super::*;
+    use crate::dns::corefile::Upstreams;
+
+    struct Unreachable;
+
+    impl Transport for Unreachable {
+        fn send(&self, _: http::Request<bytes::Bytes>) -> ResponseFuture {
+            Box::pin(std::future::pending())
+        }
+    }
+
+    #[tokio::test]
+    async fn forwards_nothing_before_the_first_read() {
+        let path = std::env::temp_dir().join(format!("minik8s-custom-dns-{}", std::process::id()));
+        let file = StateFile::new(path.clone());
+        assert_eq!(*load(&file).await.upstreams("a.test."), Upstreams::Closed);
+        file.save(Files::new()).await;
+        assert_eq!(*load(&file).await.upstreams("a.test."), Upstreams::Host);
+        std::fs::remove_file(path).unwrap();
+    }
+
+    #[tokio::test]
+    async fn uses_the_defaults_if_the_first_read_times_out() {
+        let (client, uses_defaults) = (Client::new(Unreachable), Notify::new());
+        tokio::select! {
+            _ = read_first(&client, Duration::ZERO, || uses_defaults.notify_one()) => panic!("no server has answered"),
+            result = timeout(Duration::from_secs(60), uses_defaults.notified()) => result.unwrap(),
+        }
+    }
 }

@@ -45,6 +45,19 @@ fn directive_that_cannot_be_applied_closes_only_its_zones() {
 }
 
 #[test]
+fn server_block_for_another_port_is_ignored() {
+    for (text, expected) in [
+        (".:5353 {\nwhoami\n}", ["", ""]),
+        ("tls://corp.test {\nforward . 10.0.0.1\n}", ["", ""]),
+        (".:5353, corp.test:53 {\nforward . 10.0.0.1\n}", ["10.0.0.1:53", ""]),
+    ] {
+        let config = Corefile::parse([("a.server", text)]);
+        assert_eq!(["corp.test.", "other.test."].map(|name| upstreams(&config, name)), expected, "{text}");
+        assert_eq!((config.warnings.len(), config.closures.len()), (1, 0), "{text}");
+    }
+}
+
+#[test]
 fn acl_also_closes_host_entries_and_rules() {
     for (directive, is_answered) in [("acl corp.test {\nblock\n}", false), ("forward . tls://10.0.0.53", true)] {
         let text = format!("{directive}\nhosts {{\n10.0.0.7 corp.test\n}}\nrewrite name corp.test a.svc");

@@ -116,6 +116,8 @@ impl Transport for Api {
                 let response = if request.method() == Method::PATCH && collection.starts_with(NODES) {
                     let name = collection.rsplit('/').next().unwrap();
                     api.annotate_node(name, &serde_json::from_slice(request.body()).unwrap())
+                } else if collection.contains("/configmaps/") {
+                    json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {}})
                 } else {
                     api.list(&collection)
                 };
