@@ -125,7 +125,7 @@ impl LastKnown {
             slices: self.slices.list().into_iter().filter(|slice| slice.service().is_some()).collect(),
             namespaces: self.namespaces.list(),
             nodes: self.nodes.list(),
-            policies: network_policy::list(&self.policies),
+            policies: network_policy::list(&self.policies, &self.namespaces),
         };
         let pause = self.file.save(state).await;
         if !self.boot_marker.exists()

@@ -412,13 +412,7 @@ impl PolicyController {
 
     fn enforced_policies(&self) -> Vec<Arc<NetworkPolicy>> {
         let is_disabled = components::disabled(&self.namespaces).contains(Component::NetworkPolicy);
-        let mut policies = if is_disabled { Vec::new() } else { network_policy::list(&self.policies) };
-        // One whose metadata is damaged too may belong to any namespace.
-        if self.policies.undecodable().iter().any(|policy| policy.key.namespace.is_empty()) && !is_disabled {
-            let keys = self.namespaces.list().into_iter().map(|namespace| Key::new(object::name(&*namespace), ""));
-            policies.extend(keys.map(|key| Arc::new(network_policy::deny_all(key))));
-        }
-        policies
+        if is_disabled { Vec::new() } else { network_policy::list(&self.policies, &self.namespaces) }
     }
 
     fn ingress_peer(&self, family: Family) -> IngressPeer {

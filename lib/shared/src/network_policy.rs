@@ -7,9 +7,12 @@ use api::{
     meta::selector::{Labels, Selector},
     net::cidr::Cidr,
 };
-use client::{Cache, Key};
+use client::{Cache, Key, Undecodable, object};
 use k8s_openapi::{
-    api::networking::v1::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec},
+    api::{
+        core::v1::Namespace,
+        networking::v1::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec},
+    },
     apimachinery::pkg::{apis::meta::v1::ObjectMeta, util::intstr::IntOrString},
 };
 
@@ -64,18 +67,38 @@ pub struct Rule<'p> {
 }
 
 /// Returns the policies to enforce. One that cannot be decoded isolates all pods of its namespace and allows nothing.
-pub fn list(cache: &Cache<NetworkPolicy>) -> Vec<Arc<NetworkPolicy>> {
-    let mut policies = cache.list();
-    for undecodable in cache.undecodable() {
-        // The cache keeps the last version that it could decode.
-        policies.retain(|policy| Key::of(&**policy) != undecodable.key);
-        policies.push(Arc::new(deny_all(undecodable.key)));
+pub fn list(cache: &Cache<NetworkPolicy>, namespaces: &Cache<Namespace>) -> Vec<Arc<NetworkPolicy>> {
+    let names = || namespaces.list().iter().map(|namespace| object::name(&**namespace).to_owned()).collect();
+    replace_undecodable(cache.list(), cache.undecodable(), names)
+}
+
+/// Like [`list`], for one namespace.
+pub fn list_in(cache: &Cache<NetworkPolicy>, namespace: &str) -> Vec<Arc<NetworkPolicy>> {
+    let mut policies =
+        replace_undecodable(cache.list_in(namespace), cache.undecodable(), || vec![namespace.to_owned()]);
+    policies.retain(|policy| object::namespace(&**policy) == namespace);
+    policies
+}
+
+fn replace_undecodable(
+    mut policies: Vec<Arc<NetworkPolicy>>,
+    undecodable: Vec<Undecodable>,
+    namespaces: impl FnOnce() -> Vec<String>,
+) -> Vec<Arc<NetworkPolicy>> {
+    let (unknown, mut keys): (Vec<Key>, Vec<Key>) =
+        undecodable.into_iter().map(|policy| policy.key).partition(|key| key.namespace.is_empty());
+    // The cache keeps the last version that it could decode.
+    policies.retain(|policy| keys.is_empty() || !keys.contains(&Key::of(&**policy)));
+    // One whose metadata is damaged too may belong to any namespace.
+    if !unknown.is_empty() {
+        keys.extend(namespaces().into_iter().map(|namespace| Key { namespace, name: String::new() }));
     }
+    policies.extend(keys.into_iter().map(|key| Arc::new(deny_all(key))));
     policies
 }
 
 /// Returns a policy that isolates all pods of its namespace.
-pub fn deny_all(Key { namespace, name }: Key) -> NetworkPolicy {
+fn deny_all(Key { namespace, name }: Key) -> NetworkPolicy {
     let policy_types = Some(vec!["Ingress".to_owned(), "Egress".to_owned()]);
     NetworkPolicy {
         metadata: ObjectMeta { namespace: Some(namespace), name: Some(name), ..ObjectMeta::default() },
@@ -272,6 +295,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn undecodable_policy_isolates_each_namespace_that_it_may_be_in() {
+        let old = json!({"metadata": {"namespace": "a", "name": "p"}, "spec": {"policyTypes": ["Egress"]}});
+        let old: Arc<NetworkPolicy> = Arc::new(serde_json::from_value(old).unwrap());
+        for (key, expected, count) in [(Key::new("a", "p"), "a", 1), (Key::default(), "a b", 3)] {
+            let undecodable = Undecodable { key, uid: String::new(), revision: 0, reason: String::new() };
+            let namespaces = || vec!["a".to_owned(), "b".to_owned()];
+            let policies = replace_undecodable(vec![Arc::clone(&old)], vec![undecodable], namespaces);
+            let isolating = policies.iter().filter(|policy| isolates(policy, Direction::Ingress));
+            let isolated: Vec<&str> = isolating.map(|policy| object::namespace(&**policy)).collect();
+            assert_eq!((isolated.join(" ").as_str(), policies.len()), (expected, count));
+        }
+    }
 
     #[test]
     fn peers_select_by_pod_and_namespace_labels() {

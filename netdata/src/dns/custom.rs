@@ -18,7 +18,7 @@ use super::{corefile::Corefile, forward::Forwarder};
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// Used while the API server is unreachable. It starts short, because a new node's pods wait for the first read.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
-/// How long a node without a saved copy forwards nothing. One that cannot read the ConfigMap must not lose DNS for good.
+/// How long a node without a saved copy forwards nothing. It must not lose DNS for good if no read succeeds.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(120);
 
 type Files = BTreeMap<String, String>;

@@ -253,6 +253,7 @@ async fn serve(
                 gateway_objects: gateway_objects.as_deref().map(last_known::to_lists),
                 middlewares: middlewares.as_deref().map(last_known::to_lists),
                 grants: grants.as_deref().map(last_known::to_lists),
+                host_port_pods: proxy.backends.external_names.nodes.host_port_pods(),
                 key_pairs: proxy.certificates.key_pairs(),
                 ca_bundles: proxy.backends.ca_bundles(),
                 auth_secrets: proxy.auth_secrets.to_saved(),
@@ -338,6 +339,7 @@ async fn serve_last_known(
     };
     let table = Arc::new(routing::build(&sources, &mut Patterns::default()));
     proxy.backends.set_grants(Arc::new(last_known::from_lists(state.grants.unwrap_or_default())));
+    proxy.backends.external_names.nodes.restore(state.host_port_pods);
     proxy.certificates.restore(state.key_pairs);
     proxy.backends.restore(&table, state.ca_bundles);
     proxy.auth_secrets.restore(state.auth_secrets);
@@ -367,12 +369,12 @@ fn listen(settings: &Settings<'_>, proxy: &ProxyState, listeners: &mut PortListe
         addresses.extend(table.ports.keys().map(|port| ListenAddress::Tcp(SocketAddr::new(ip, *port))));
         addresses.extend(table.udp_ports.keys().map(|port| ListenAddress::Udp(SocketAddr::new(ip, *port))));
     }
-    let other_ips = others.refresh();
+    let local = others.refresh();
     for port in WEB_PORTS.iter().chain(table.class_ports.keys()).filter(|port| table.routes_at(**port).is_some()) {
-        let ips = settings.config.node_ips.iter().chain(other_ips.iter().copied());
+        let ips = settings.config.node_ips.iter().chain(local.selected.iter().copied());
         addresses.extend(ips.map(|ip| ListenAddress::Tcp(SocketAddr::new(ip, *port))));
     }
-    proxy.backends.external_names.set_other_ips(other_ips.iter().copied().collect());
+    proxy.backends.set_local_addresses(local);
     listeners.inherit(settings.control.take_over());
     for address in listeners.open(&addresses) {
         let message = format!("cannot serve Ingresses and Gateways on {address}: another process is using that port");

@@ -46,7 +46,7 @@ use crate::{
     proxy::{ProxyState, client_address::TrustedProxies},
     routing::last_known::LastKnown,
     telemetry::access_log::AccessLog,
-    upstream::{body::BodyStorage, external_name::ExternalNames},
+    upstream::{body::BodyStorage, external_name::ExternalNames, nodes::Nodes},
 };
 
 /// How long the process waits for a successor after its agent has stopped. A server's upgrade includes a snapshot.
@@ -148,12 +148,8 @@ fn proxy_state(config: &Config, client: &Client) -> io::Result<ProxyState> {
         proxy.log = Some(AccessLog::new(io::stdout(), &proxy.metrics)?);
     }
     proxy.backends.references.cluster_cidrs = config.cluster_cidr.iter().collect();
-    proxy.backends.external_names = ExternalNames::new(
-        config.cluster_dns,
-        config.cluster_domain.clone(),
-        config.node_ips.iter().collect(),
-        client.cache(),
-    );
+    let nodes = Nodes::new(client, &config.node_name, config.node_ips.iter().collect());
+    proxy.backends.external_names = ExternalNames::new(config.cluster_dns, config.cluster_domain.clone(), nodes);
     Ok(proxy)
 }
 

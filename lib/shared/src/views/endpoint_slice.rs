@@ -47,7 +47,8 @@ pub struct EndpointSlice {
     pub is_headless: bool,
     /// Whether the slice lists a Gateway's ports on the nodes.
     pub is_of_gateway: bool,
-    /// Whether the EndpointSlice controller maintains it. It then lists only pods of its own namespace.
+    /// Whether the EndpointSlice controller maintains it. It then lists only pods of its own namespace. The
+    /// controller deletes a forged slice, but a finalizer can keep that, so one that is being deleted does not count.
     pub is_of_selector: bool,
     /// `None` for FQDN slices. Their endpoints are dropped, so that a name such as `127.0.0.1` is not mistaken for an
     /// IP address.
@@ -134,7 +135,7 @@ impl From<full::EndpointSlice> for EndpointSlice {
             }),
             is_headless: object::label(&full, HEADLESS).is_some(),
             is_of_gateway: object::label(&full, MANAGED_BY) == Some(GATEWAY_MANAGER),
-            is_of_selector: object::label(&full, MANAGED_BY) == Some(SELECTOR_MANAGER),
+            is_of_selector: object::label(&full, MANAGED_BY) == Some(SELECTOR_MANAGER) && !object::is_deleting(&full),
             family,
             ports: full.ports.iter().flatten().filter_map(port).collect(),
             last_change_time: object::annotation(&full, LAST_CHANGE_ANNOTATION).and_then(|time| time.parse().ok()),

@@ -2,7 +2,7 @@
 //!
 //! Each gets a socket of its own. A wildcard socket would keep other programs from the port at every address.
 
-use std::{collections::BTreeSet, future::pending, net::IpAddr, str::FromStr};
+use std::{future::pending, net::IpAddr, str::FromStr};
 
 use api::net::cidr::source_range;
 use netdata::{
@@ -14,7 +14,7 @@ use nix::ifaddrs::getifaddrs;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::mpsc, time::sleep};
 
-use crate::{Config, DEBOUNCE};
+use crate::{Config, DEBOUNCE, upstream::nodes::LocalAddresses};
 
 /// The TCP ports served at these addresses, besides those of IngressClasses. With others, a Gateway could pose as a
 /// service that the machine expects at localhost, such as a registry or a name server.
@@ -62,10 +62,10 @@ impl AddressSelector {
     }
 }
 
-/// Follows the selected addresses.
+/// Follows the machine's addresses.
 pub struct OtherAddresses<'a> {
     config: &'a Config,
-    current: BTreeSet<IpAddr>,
+    current: LocalAddresses,
     changes: mpsc::Receiver<()>,
     /// Whether a change was signalled and not read yet. It makes `changed` safe to cancel.
     is_outdated: bool,
@@ -74,11 +74,11 @@ pub struct OtherAddresses<'a> {
 impl<'a> OtherAddresses<'a> {
     pub fn watch(config: &'a Config) -> OtherAddresses<'a> {
         let changes = monitor::subscribe([Family::V4, Family::V6].into_iter(), |_| true);
-        OtherAddresses { config, current: BTreeSet::new(), changes, is_outdated: false }
+        OtherAddresses { config, current: LocalAddresses::default(), changes, is_outdated: false }
     }
 
     /// Reads the addresses. Keeps the previous ones if that fails.
-    pub fn refresh(&mut self) -> &BTreeSet<IpAddr> {
+    pub fn refresh(&mut self) -> &LocalAddresses {
         self.is_outdated = false;
         match list(self.config) {
             Ok(addresses) => self.current = addresses,
@@ -101,17 +101,24 @@ impl<'a> OtherAddresses<'a> {
     }
 }
 
-fn list(config: &Config) -> nix::Result<BTreeSet<IpAddr>> {
+fn list(config: &Config) -> nix::Result<LocalAddresses> {
     // A node without a network has no other address that its users know.
     let is_offline = config.node_ips.iter().any(|ip| ip == Family::of(ip).offline_address());
     let is_localhost_implied = is_offline && config.addresses.is_empty();
     let selectors = if is_localhost_implied { &[AddressSelector::Localhost] } else { config.addresses.as_slice() };
-    let selected = getifaddrs()?.filter_map(|entry| {
-        let ip = utils::host_address::ip_of(entry.address?)?;
+    let mut addresses = LocalAddresses::default();
+    for entry in getifaddrs()? {
+        let Some(ip) = entry.address.and_then(utils::host_address::ip_of) else { continue };
         let selects = |selector: &AddressSelector| selector.selects(&entry.interface_name, ip, config.node_ips);
-        (ip != config.cluster_dns && selectors.iter().any(selects)).then_some(ip)
-    });
-    Ok(selected.collect())
+        if ip != config.cluster_dns && selectors.iter().any(selects) {
+            addresses.selected.insert(ip);
+        }
+        // No backend can have these, and each new pod's link would count as a change.
+        if !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local()) {
+            addresses.all.insert(ip);
+        }
+    }
+    Ok(addresses)
 }
 
 #[cfg(test)]

@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use api::{meta, net::gateway::Objects};
 use client::state_file::StateFile;
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::api::{
+    core::v1::Pod,
+    networking::v1::{Ingress, IngressClass},
+};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::{sync::watch, time::sleep};
@@ -29,6 +32,9 @@ pub struct State {
     /// The same for ReferenceGrants, which also apply without a Gateway.
     #[serde(default)]
     pub grants: Option<BTreeMap<String, Vec<Arc<Value>>>>,
+    /// The host ports of this node's pods.
+    #[serde(default)]
+    pub host_port_pods: Vec<Pod>,
     /// By Secret.
     pub key_pairs: Vec<(NamespacedName, Arc<KeyPair>)>,
     /// The CA bundle of each BackendTLSPolicy; `None` if the policy uses the system roots.

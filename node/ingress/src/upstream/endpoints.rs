@@ -99,10 +99,10 @@ struct PortEndpoints {
     lacks_grant: bool,
 }
 
-/// Caches the endpoints of each port for one revision of the EndpointSlices and Services.
+/// Caches the endpoints of each port for one revision of the EndpointSlices, Services, Nodes and local pods.
 #[derive(Default)]
 struct Endpoints {
-    revision: [u64; 2],
+    revision: [u64; 3],
     /// Keyed by the port's memory address. Holding the Service prevents reuse of that address.
     by_port: BTreeMap<usize, (Arc<Service>, Arc<PortEndpoints>)>,
 }
@@ -136,6 +136,7 @@ impl BackendResolver {
     /// Waits for the caches to sync.
     pub async fn synced(&self) {
         tokio::join!(self.services.synced(), self.slices.synced(), self.references.synced());
+        self.external_names.nodes.synced().await;
     }
 
     /// Returns the next value of the load balancing counter.
@@ -280,7 +281,8 @@ impl BackendResolver {
     }
 
     fn endpoints(&self, service: &Arc<Service>, port: &service::Port) -> Arc<PortEndpoints> {
-        let (revision, key) = ([self.slices.revision(), self.services.revision()], ptr::from_ref(port).addr());
+        let revision = [self.slices.revision(), self.services.revision(), self.external_names.nodes.revision()];
+        let key = ptr::from_ref(port).addr();
         let cached = self.endpoints.read();
         if let Some((_, addresses)) = cached.by_port.get(&key).filter(|_| cached.revision == revision) {
             return Arc::clone(addresses);
@@ -288,7 +290,7 @@ impl BackendResolver {
         drop(cached);
         let slices = self.slices.by_index(BY_SERVICE, &service.identity.key.to_string());
         let mut cached = self.endpoints.write();
-        let addresses = Arc::new(if self.may_use_endpoints(&slices, port) {
+        let addresses = Arc::new(if self.may_use_endpoints(service, port) {
             serving_endpoints(&slices, &port.name, &self.avoided_nodes.borrow())
         } else {
             PortEndpoints { lacks_grant: true, ..PortEndpoints::default() }

@@ -2,21 +2,18 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-    sync::{Arc, OnceLock},
+    sync::OnceLock,
     time::Duration,
 };
 
-use client::Cache;
 use hickory_resolver::{
     TokioResolver,
     config::{LookupIpStrategy, NameServerConfig, ResolveHosts, ResolverConfig},
     net::runtime::TokioRuntimeProvider,
 };
-use k8s_openapi::api::core::v1::Node;
-use parking_lot::RwLock;
 use tokio::time::timeout;
 
-use crate::{error::ProxyError, routing::table::RouteTable};
+use crate::{error::ProxyError, routing::table::RouteTable, upstream::nodes::Nodes};
 
 const DNS_PORT: u16 = 53;
 /// As in a pod's `resolv.conf`, a name with fewer dots is tried in the search domains first.
@@ -36,28 +33,15 @@ const METADATA_ADDRESSES: [IpAddr; 4] = [
 pub struct ExternalNames {
     cluster_dns: Option<SocketAddr>,
     cluster_domain: String,
-    /// This node's addresses, which are known before `nodes` has synced.
-    node_ips: Vec<IpAddr>,
-    /// The machine's other addresses at which the proxy listens.
-    other_ips: RwLock<Vec<IpAddr>>,
-    nodes: Option<Arc<Cache<Node>>>,
+    pub nodes: Nodes,
     /// Created on first use. It caches answers for their TTL.
     resolver: OnceLock<Option<TokioResolver>>,
 }
 
 impl ExternalNames {
-    pub fn new(
-        cluster_dns: IpAddr,
-        cluster_domain: String,
-        node_ips: Vec<IpAddr>,
-        nodes: Arc<Cache<Node>>,
-    ) -> ExternalNames {
+    pub fn new(cluster_dns: IpAddr, cluster_domain: String, nodes: Nodes) -> ExternalNames {
         let cluster_dns = Some(SocketAddr::new(cluster_dns, DNS_PORT));
-        ExternalNames { cluster_dns, cluster_domain, node_ips, nodes: Some(nodes), ..ExternalNames::default() }
-    }
-
-    pub fn set_other_ips(&self, ips: Vec<IpAddr>) {
-        *self.other_ips.write() = ips;
+        ExternalNames { cluster_dns, cluster_domain, nodes, resolver: OnceLock::new() }
     }
 
     /// Returns the addresses that may be dialed. They are checked, not the name, which can resolve to anything.
@@ -68,20 +52,10 @@ impl ExternalNames {
         };
         // A request to the proxy of any node could loop, and would pass allowlists that admit the nodes.
         let is_listening = table.routes_at(port).is_some() || table.udp_ports.contains_key(&port);
-        let is_proxy = |ip: &IpAddr| is_listening && self.is_node(*ip);
+        let is_proxy = |ip: &IpAddr| is_listening && self.nodes.may_have_proxy(*ip);
         let allowed = ips.iter().map(IpAddr::to_canonical).filter(|ip| !is_node_only(*ip) && !is_proxy(ip));
         let addresses: Vec<SocketAddr> = allowed.map(|ip| SocketAddr::new(ip, port)).collect();
         if addresses.is_empty() { Err(ProxyError::ForbiddenAddress) } else { Ok(addresses) }
-    }
-
-    pub(super) fn is_node(&self, ip: IpAddr) -> bool {
-        let has_ip = |node: &Arc<Node>| {
-            let mut addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-            addresses.any(|entry| entry.address.parse::<IpAddr>() == Ok(ip))
-        };
-        self.node_ips.contains(&ip)
-            || self.other_ips.read().contains(&ip)
-            || self.nodes.as_ref().is_some_and(|nodes| nodes.list().iter().any(has_ip))
     }
 
     async fn lookup(&self, name: &str) -> Option<Vec<IpAddr>> {
@@ -93,7 +67,7 @@ impl ExternalNames {
             }
             let config = ResolverConfig::from_name_servers(vec![server]);
             let mut builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default());
-            let (options, has_ipv4) = (builder.options_mut(), self.node_ips.iter().any(IpAddr::is_ipv4));
+            let (options, has_ipv4) = (builder.options_mut(), self.nodes.node_ips.iter().any(IpAddr::is_ipv4));
             options.ip_strategy =
                 if has_ipv4 { LookupIpStrategy::Ipv4thenIpv6 } else { LookupIpStrategy::Ipv6thenIpv4 };
             (options.use_hosts_file, options.negative_max_ttl) = (ResolveHosts::Never, Some(MAX_NEGATIVE_TTL));
@@ -144,10 +118,13 @@ mod tests {
         op::{Message, MessageType, ResponseCode},
         rr::{RData, Record, rdata::A},
     };
+    use k8s_openapi::api::core::v1::Node;
+    use netdata::podnet::node_addresses::ANNOTATION;
     use serde_json::{from_value, json};
     use tokio::net::UdpSocket;
 
     use super::*;
+    use crate::upstream::nodes::LocalAddresses;
 
     struct Unreachable;
 
@@ -179,15 +156,13 @@ mod tests {
     #[tokio::test]
     async fn checks_each_address_of_a_name() {
         let (socket, client) = (UdpSocket::bind("127.0.0.1:0").await.expect("a port"), Client::new(Unreachable));
-        let other_node = json!({"metadata": {"name": "b"},
+        let other_node = json!({"metadata": {"name": "b", "annotations": {ANNOTATION: "192.0.2.3/24"}},
             "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.2"}]}});
-        let nodes = client.cache::<Node>();
-        nodes.preload(vec![from_value(other_node).expect("a Node")]);
+        client.cache::<Node>().preload(vec![from_value(other_node).expect("a Node")]);
         let names = ExternalNames {
             cluster_dns: Some(socket.local_addr().expect("an address")),
             cluster_domain: "corp.test".to_owned(),
-            node_ips: vec![[192, 0, 2, 1].into()],
-            nodes: Some(nodes),
+            nodes: Nodes::new(&client, "a", vec![[192, 0, 2, 1].into()]),
             ..ExternalNames::default()
         };
         tokio::spawn(serve_dns(socket));
@@ -196,6 +171,7 @@ mod tests {
         for (name, expected) in [
             ("mixed.test", Ok(vec![SocketAddr::from(([192, 0, 2, 9], 80))])),
             ("nodes.test.", Err(ProxyError::ForbiddenAddress)),
+            ("192.0.2.3", Err(ProxyError::ForbiddenAddress)),
             ("b.default", Ok(vec![SocketAddr::from(([192, 0, 2, 8], 80))])),
             ("b.default.svc", Ok(vec![SocketAddr::from(([192, 0, 2, 8], 80))])),
             ("b.default.svc.corp.test", Ok(vec![SocketAddr::from(([192, 0, 2, 8], 80))])),
@@ -208,10 +184,13 @@ mod tests {
 
     #[tokio::test]
     async fn refuses_node_only_addresses_and_own_ports() {
-        let names = ExternalNames { node_ips: vec![[192, 0, 2, 1].into()], ..ExternalNames::default() };
+        let nodes = Nodes::new(&Client::new(Unreachable), "a", vec![[192, 0, 2, 1].into()]);
+        let names = ExternalNames { nodes, ..ExternalNames::default() };
         let mut table = RouteTable::default();
         table.listener(80, "", 80, Protocol::Http);
-        names.set_other_ips(vec![[192, 0, 2, 9].into()]);
+        let [selected, other] = [[192, 0, 2, 9], [192, 0, 2, 10]].map(IpAddr::from);
+        names.nodes.set_local(&LocalAddresses { selected: [selected].into(), all: [selected, other].into() });
+        assert_eq!(names.resolve("192.0.2.10", 80, &table).await, Ok(vec![(other, 80).into()]));
         for name in ["127.0.0.2", "0.0.0.0", "169.254.0.1", "::ffff:127.0.0.1", "fe80::1", "192.0.2.1", "192.0.2.9"] {
             assert_eq!(names.resolve(name, 80, &table).await, Err(ProxyError::ForbiddenAddress), "{name}");
         }

@@ -2,8 +2,8 @@
 //!
 //! A NetworkPolicy that admits the ingress admits every namespace's routes, so it cannot tell them apart. Addresses are
 //! checked, not names, which can resolve to anything. An address belongs to the Services that have it, or whose
-//! selector matches its pod. Only the EndpointSlice controller's slices prove that: it corrects a slice that claims to
-//! be one of them.
+//! selector and target port match its pod. Only the EndpointSlice controller's slices prove that: it corrects a slice
+//! that claims to be one of them.
 
 #[cfg(test)]
 mod tests;
@@ -28,11 +28,14 @@ use shared::{
     },
 };
 
-use super::BackendResolver;
-use crate::{error::ProxyError, routing::table::Target};
+use super::{BY_SERVICE, BackendResolver};
+use crate::{error::ProxyError, routing::table::Target, upstream::nodes::LocalAddresses};
 
 /// The name of the indexes by IP address. That of Services also has their node ports.
 const BY_ADDRESS: &str = "address";
+
+/// Bounds the work for manual endpoints that lead to further Services with manual endpoints. More are refused.
+const MAX_CHAINED_PORTS: usize = 32;
 
 pub struct References {
     /// The pod network.
@@ -48,11 +51,12 @@ pub struct References {
 enum Owner {
     /// The kernel forwards it to the endpoints of this Service, at the port with this index, if it has the port.
     Frontend(Arc<Service>, Option<usize>),
-    /// A pod that these Services select. Invariant: not empty.
-    Pod(Vec<Key>),
+    /// A pod of `namespace`, and the Services that lead to this port of it.
+    Pod { namespace: String, services: Vec<Key> },
     /// A part of the pod network, whose namespace is unknown.
     UnknownPod,
-    Outside,
+    /// Another node's address in the pod network. Its host ports are unknown, and their pods would see the ingress.
+    RemoteBridge,
 }
 
 impl References {
@@ -73,10 +77,18 @@ impl References {
     /// anyway. So it takes a grant only if its namespace has policies that could deny that.
     pub fn check_auth_server(&self, from: &str, server: &Key) -> Result<(), ProxyError> {
         let is_isolated = || {
-            self.policies.list_in(&server.namespace).iter().any(|it| network_policy::isolates(it, Direction::Ingress))
-                || self.policies.undecodable().iter().any(|it| it.key.namespace == server.namespace)
+            let policies = network_policy::list_in(&self.policies, &server.namespace);
+            policies.iter().any(|policy| network_policy::isolates(policy, Direction::Ingress))
         };
         if self.permits(from, server) || !is_isolated() { Ok(()) } else { Err(ProxyError::AuthNotGranted) }
+    }
+
+    fn permits_owner(&self, from: &str, owner: &Owner) -> bool {
+        match owner {
+            Owner::Frontend(service, _) => self.permits(from, &service.identity.key),
+            Owner::Pod { namespace, services } => namespace == from || services.iter().any(|it| self.permits(from, it)),
+            Owner::UnknownPod | Owner::RemoteBridge => false,
+        }
     }
 
     fn permits(&self, from: &str, service: &Key) -> bool {
@@ -103,72 +115,122 @@ impl BackendResolver {
         }
     }
 
+    pub fn set_local_addresses(&self, addresses: &LocalAddresses) {
+        let mut cached = self.endpoints.write();
+        if self.external_names.nodes.set_local(addresses) {
+            cached.by_port.clear();
+        }
+    }
+
     /// Checks an address that the name of an ExternalName Service resolves to.
     pub(super) fn check_alias(&self, to: &Target, address: SocketAddr) -> Result<(), ProxyError> {
-        let from = &to.service.namespace;
-        let is_permitted = match self.owner(address, if to.is_udp { Protocol::Udp } else { Protocol::Tcp }) {
-            Owner::Frontend(service, port) => {
-                self.references.permits(from, &service.identity.key)
-                    && port.is_none_or(|port| !self.endpoints(&service, &service.ports[port]).lacks_grant)
-            }
-            Owner::Pod(services) => services.iter().any(|service| self.references.permits(from, service)),
-            Owner::UnknownPod => false,
-            Owner::Outside => true,
+        let leads_on_without_grant = |owner: &Owner| match owner {
+            Owner::Frontend(service, Some(port)) => self.endpoints(service, &service.ports[*port]).lacks_grant,
+            _ => false,
         };
+        let owners = self.owners(address, if to.is_udp { Protocol::Udp } else { Protocol::Tcp });
+        let is_permitted = owners
+            .iter()
+            .all(|it| self.references.permits_owner(&to.service.namespace, it) && !leads_on_without_grant(it));
         if is_permitted { Ok(()) } else { Err(ProxyError::BackendNotGranted) }
     }
 
-    /// Checks the endpoints that no selector has put into a Service's slices.
-    pub(super) fn may_use_endpoints(&self, slices: &[Arc<EndpointSlice>], port: &Port) -> bool {
-        slices.iter().filter(|slice| !slice.is_of_selector).all(|slice| {
-            let from = &slice.identity.key.namespace;
-            let is_permitted = |address: SocketAddr| match self.owner(address, port.protocol) {
-                Owner::Frontend(service, _) => self.references.permits(from, &service.identity.key),
-                Owner::Pod(services) => services.iter().any(|service| self.references.permits(from, service)),
+    /// Checks the endpoints that no selector has put into a Service's slices, and those of the Services that they name.
+    pub(super) fn may_use_endpoints(&self, service: &Service, port: &Port) -> bool {
+        let mut visited = vec![(service.identity.key.clone(), port.name.clone())];
+        let mut unchecked = vec![(service.identity.key.namespace.clone(), self.manual_endpoints(service, port))];
+        while let Some((from, addresses)) = unchecked.pop() {
+            for owner in addresses.into_iter().flat_map(|address| self.owners(address, port.protocol)) {
                 // Operators list their own pods in this way, such as a database's leader.
-                Owner::UnknownPod | Owner::Outside => true,
-            };
-            let mut numbers = slice.ports.iter().filter(|it| it.name == port.name).filter_map(|it| it.number);
-            numbers.all(|number| slice.endpoints.iter().all(|it| is_permitted(SocketAddr::new(it.ip, number))))
-        })
+                if !matches!(owner, Owner::UnknownPod) && !self.references.permits_owner(&from, &owner) {
+                    return false;
+                }
+                let Owner::Frontend(next, Some(index)) = owner else { continue };
+                let next_port = (next.identity.key.clone(), next.ports[index].name.clone());
+                if visited.contains(&next_port) {
+                    continue;
+                }
+                let addresses = self.manual_endpoints(&next, &next.ports[index]);
+                if addresses.is_empty() {
+                    continue;
+                }
+                if visited.len() > MAX_CHAINED_PORTS {
+                    return false;
+                }
+                visited.push(next_port);
+                unchecked.push((next.identity.key.namespace.clone(), addresses));
+            }
+        }
+        true
     }
 
-    /// The cluster's own addresses come first, because any Service can list them as its `externalIPs`.
-    fn owner(&self, address: SocketAddr, protocol: Protocol) -> Owner {
+    fn manual_endpoints(&self, service: &Service, port: &Port) -> Vec<SocketAddr> {
+        let slices = self.slices.by_index(BY_SERVICE, &service.identity.key.to_string());
+        let mut addresses = Vec::new();
+        for slice in slices.iter().filter(|slice| !slice.is_of_selector) {
+            for number in slice.ports.iter().filter(|it| it.name == port.name).filter_map(|it| it.number) {
+                addresses.extend(slice.endpoints.iter().map(|it| SocketAddr::new(it.ip, number)));
+            }
+        }
+        addresses
+    }
+
+    /// Returns everything that an address may lead to, and nothing if it is outside the cluster. The cluster's own
+    /// addresses come first, because any Service can list them as its `externalIPs`.
+    fn owners(&self, address: SocketAddr, protocol: Protocol) -> Vec<Owner> {
         self.references.indexed.call_once(|| {
             self.services.add_index(BY_ADDRESS, service_addresses);
             self.slices.add_index(BY_ADDRESS, pod_addresses);
         });
         let ip = address.ip().to_canonical();
+        let address = SocketAddr::new(ip, address.port());
         let is_port = |port: &Port| port.protocol == protocol && port.number == address.port();
         let services = self.services.by_index(BY_ADDRESS, &ip.to_string());
         if let Some(service) = services.iter().find(|service| service.cluster_ips.contains(&ip)) {
-            return Owner::Frontend(Arc::clone(service), service.ports.iter().position(is_port));
+            return vec![Owner::Frontend(Arc::clone(service), service.ports.iter().position(is_port))];
         }
+        let nodes = &self.external_names.nodes;
         let is_in_pod_network = self.references.cluster_cidrs.iter().any(|cidr| cidr.contains(ip));
-        let slices = self.slices.by_index(BY_ADDRESS, &ip.to_string());
-        let selecting: Vec<Key> = slices.iter().filter_map(|slice| slice.service()).collect();
+        let is_node = nodes.is_node(ip);
         // CNI plugins may use other ranges. A pod on the host network does not make the node its namespace's.
-        if !selecting.is_empty() && (is_in_pod_network || !self.external_names.is_node(ip)) {
-            return Owner::Pod(selecting);
+        if (is_in_pod_network || !is_node)
+            && let Some(slice) = self.slices.by_index(BY_ADDRESS, &ip.to_string()).first()
+        {
+            let namespace = slice.identity.key.namespace.clone();
+            return vec![Owner::Pod { namespace, services: self.services_of_pod(address, protocol) }];
         }
-        if is_in_pod_network {
-            return Owner::UnknownPod;
+        let mut owners = Vec::new();
+        for target in nodes.host_port_targets(address, protocol) {
+            let services = target.address.map(|address| self.services_of_pod(address, protocol)).unwrap_or_default();
+            owners.push(Owner::Pod { namespace: target.namespace, services });
         }
-        for service in services {
-            if let Some(port) = service.ports.iter().position(|port| is_port(port) && is_served_at(&service, port, ip))
-            {
-                return Owner::Frontend(service, Some(port));
+        if is_node {
+            let is_node_port = |port: &Port| port.protocol == protocol && port.node_port == Some(address.port());
+            for service in self.services.by_index(BY_ADDRESS, &address.port().to_string()) {
+                if let Some(port) = service.ports.iter().position(is_node_port) {
+                    owners.push(Owner::Frontend(service, Some(port)));
+                }
             }
         }
-        for service in self.services.by_index(BY_ADDRESS, &address.port().to_string()) {
-            let port =
-                service.ports.iter().position(|it| it.protocol == protocol && it.node_port == Some(address.port()));
-            if port.is_some() && self.external_names.is_node(ip) {
-                return Owner::Frontend(service, port);
-            }
+        if !is_in_pod_network {
+            owners.extend(services.into_iter().find_map(|service| {
+                let port = service.ports.iter().position(|port| is_port(port) && is_served_at(&service, port, ip))?;
+                Some(Owner::Frontend(service, Some(port)))
+            }));
+        } else if owners.is_empty() {
+            owners.push(if nodes.is_remote_bridge(ip) { Owner::RemoteBridge } else { Owner::UnknownPod });
         }
-        Owner::Outside
+        owners
+    }
+
+    /// Returns the Services that lead to a pod's port. A headless one without ports leads to all.
+    fn services_of_pod(&self, address: SocketAddr, protocol: Protocol) -> Vec<Key> {
+        let service_with_port = |slice: &Arc<EndpointSlice>| {
+            let key = slice.service()?;
+            let has_port = slice.ports.iter().any(|it| it.protocol == protocol && it.number == Some(address.port()));
+            (has_port || self.services.by_key(&key)?.ports.is_empty()).then_some(key)
+        };
+        self.slices.by_index(BY_ADDRESS, &address.ip().to_string()).iter().filter_map(service_with_port).collect()
     }
 }
 
@@ -188,6 +250,6 @@ fn service_addresses(service: &Service) -> Vec<String> {
 }
 
 fn pod_addresses(slice: &EndpointSlice) -> Vec<String> {
-    let endpoints = slice.endpoints.iter().filter(|_| slice.is_of_selector);
+    let endpoints = slice.endpoints.iter().filter(|_| slice.is_of_selector && slice.service().is_some());
     endpoints.flat_map(Endpoint::ips).map(|ip| ip.to_string()).collect()
 }

@@ -1,6 +1,8 @@
 use api::net::gateway;
 use bytes::Bytes;
 use client::{Transport, transport::ResponseFuture};
+use k8s_openapi::api::core::v1::Node;
+use netdata::podnet::node_addresses::ANNOTATION;
 use serde_json::{Value, from_value, json};
 use shared::{ingress::BackendProtocol, views::endpoint_slice::SELECTOR_MANAGER};
 
@@ -11,7 +13,7 @@ use crate::{
         last_known::from_lists,
         table::{self, RouteTable},
     },
-    upstream::external_name::ExternalNames,
+    upstream::{external_name::ExternalNames, nodes::Nodes},
 };
 
 struct Unreachable;
@@ -26,21 +28,38 @@ fn service(namespace: &str, name: &str, spec: Value) -> Service {
     from_value(json!({"metadata": {"namespace": namespace, "name": name}, "spec": spec})).expect("a Service")
 }
 
-fn slice(namespace: &str, name: &str, manager: &str, ip: &str) -> EndpointSlice {
+fn slice(namespace: &str, name: &str, manager: &str, ip: &str, port: u16) -> Value {
     let labels = json!({"kubernetes.io/service-name": name, network_policy::MANAGED_BY: manager});
-    let slice = json!({"metadata": {"namespace": namespace, "name": name, "labels": labels}, "addressType": "IPv4",
-        "ports": [{"port": 8080}], "endpoints": [{"addresses": [ip]}]});
-    from_value(slice).expect("a slice")
+    json!({"metadata": {"namespace": namespace, "name": name, "labels": labels}, "addressType": "IPv4",
+        "ports": [{"port": port}], "endpoints": [{"addresses": [ip]}]})
 }
 
-/// In the namespace `guest`, the Services `alias` and `manual` both lead to `ip`.
-fn resolver(ip: &str) -> (BackendResolver, RouteTable) {
+/// This node is 192.0.2.1, 172.17.0.1 and 10.244.0.1. The other is 192.0.2.2, 198.51.100.2 and 10.244.1.1.
+fn nodes(client: &Client) -> Nodes {
+    let other = json!({"metadata": {"name": "b", "annotations": {ANNOTATION: "198.51.100.2/24"}},
+        "spec": {"podCIDR": "10.244.1.0/24"},
+        "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.2"}]}});
+    client.cache::<Node>().preload(vec![from_value(other).expect("a Node")]);
+    let pod = |namespace: &str, ip: &str, host_port: u16| {
+        let ports = json!([{"containerPort": 8080, "hostPort": host_port}]);
+        let pod = json!({"metadata": {"namespace": namespace, "name": "p"},
+            "spec": {"containers": [{"name": "c", "ports": ports}]}, "status": {"podIPs": [{"ip": ip}]}});
+        from_value(pod).expect("a Pod")
+    };
+    let nodes = Nodes::new(client, "a", vec![[192, 0, 2, 1].into()]);
+    nodes.restore(vec![pod("bank", "10.244.1.2", 9001), pod("guest", "10.244.0.7", 9002)]);
+    let all = [[172, 17, 0, 1], [10, 244, 0, 1]].map(IpAddr::from).into();
+    nodes.set_local(&LocalAddresses { all, ..LocalAddresses::default() });
+    nodes
+}
+
+/// In the namespace `guest`, the Services `alias` and `manual` both lead to this address.
+fn resolver(ip: &str, port: u16) -> (BackendResolver, RouteTable) {
     utils::tls::install_provider();
     let client = Client::new(Unreachable);
     let mut resolver = ProxyState::new(&client).backends;
     resolver.references.cluster_cidrs = vec!["10.244.0.0/16".parse().expect("a CIDR")];
-    resolver.external_names =
-        ExternalNames::new([10, 96, 0, 10].into(), String::new(), vec![[192, 0, 2, 1].into()], client.cache());
+    resolver.external_names = ExternalNames::new([10, 96, 0, 10].into(), String::new(), nodes(&client));
     let ports = json!([{"port": 8080}]);
     resolver.services.preload(vec![
         service(
@@ -54,15 +73,28 @@ fn resolver(ip: &str) -> (BackendResolver, RouteTable) {
             json!({"clusterIP": "10.96.2.1", "externalIPs": ["10.96.1.1", "10.244.1.2"], "ports": ports}),
         ),
         service("guest", "manual", json!({"clusterIP": "10.96.2.2", "ports": ports})),
-        service("guest", "alias", json!({"type": "ExternalName", "externalName": ip})),
+        service("guest", "chain", json!({"clusterIP": "10.96.2.3", "ports": ports})),
+        service("guest", "cycle", json!({"clusterIP": "10.96.2.4", "ports": ports})),
+        service(
+            "guest",
+            "alias",
+            json!({"type": "ExternalName", "externalName": ip, "ports": [{"port": 8080, "targetPort": port}]}),
+        ),
+        service("guest", "forged", json!({"clusterIP": "10.96.2.5", "ports": ports})),
         service("guest", "to-manual", json!({"type": "ExternalName", "externalName": "10.96.2.2"})),
     ]);
-    resolver.slices.preload(vec![
-        slice("bank", "db", SELECTOR_MANAGER, "10.244.1.2"),
-        slice("bank", "claim", "user", "10.244.1.3"),
-        slice("guest", "web", SELECTOR_MANAGER, "10.244.1.3"),
-        slice("guest", "manual", "user", ip),
-    ]);
+    let mut forged = slice("guest", "forged", SELECTOR_MANAGER, ip, port);
+    forged["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+    let slices = [
+        slice("bank", "db", SELECTOR_MANAGER, "10.244.1.2", 8080),
+        slice("bank", "claim", "user", "10.244.1.3", 8080),
+        slice("guest", "web", SELECTOR_MANAGER, "10.244.1.3", 8080),
+        slice("guest", "manual", "user", ip, port),
+        slice("guest", "chain", "user", "10.96.2.2", 8080),
+        slice("guest", "cycle", "user", "10.96.2.4", 8080),
+        forged,
+    ];
+    resolver.slices.preload(slices.map(|slice| from_value(slice).expect("a slice")).into());
     let mut table = RouteTable::default();
     table.listener(80, "", 80, gateway::Protocol::Http);
     resolver.set_table(&table);
@@ -83,32 +115,50 @@ async fn refusal((resolver, table): &(BackendResolver, RouteTable), name: &str) 
 
 #[tokio::test]
 async fn backend_in_another_namespace_needs_a_reference_grant() {
-    for (ip, is_foreign) in [
-        ("10.96.1.1", true),
-        ("10.244.1.2", true),
-        ("::ffff:10.244.1.2", true),
-        ("192.0.2.1", true),
-        ("10.96.2.1", false),
-        ("10.244.1.3", false),
-        ("192.0.2.9", false),
+    // Whether the address is open to `guest` without and with a grant for `bank/db`.
+    let (always, with_grant, never) = ([true, true], [false, true], [false, false]);
+    for (ip, port, is_open) in [
+        ("10.96.1.1", 8080, with_grant),
+        ("10.244.1.2", 8080, with_grant),
+        ("::ffff:10.244.1.2", 8080, with_grant),
+        ("10.244.1.2", 9090, never),
+        // Node ports.
+        ("192.0.2.1", 8080, with_grant),
+        ("172.17.0.1", 8080, with_grant),
+        ("10.244.0.1", 8080, with_grant),
+        ("198.51.100.2", 8080, with_grant),
+        ("10.244.1.1", 8080, with_grant),
+        // Host ports.
+        ("192.0.2.1", 9001, with_grant),
+        ("172.17.0.1", 9001, with_grant),
+        ("10.244.0.1", 9001, with_grant),
+        ("10.244.1.1", 9001, never),
+        ("192.0.2.1", 9002, always),
+        ("192.0.2.9", 9001, always),
+        ("192.0.2.1", 9090, always),
+        ("10.96.2.1", 8080, always),
+        ("10.96.2.4", 8080, always),
+        ("10.244.1.3", 9090, always),
+        ("192.0.2.9", 8080, always),
     ] {
-        let cluster = resolver(ip);
+        let cluster = resolver(ip, port);
         for (from, service, is_granted) in [("other", "db", false), ("guest", "db", true), ("guest", "other", false)] {
             cluster.0.set_grants(grant(from, service));
-            let expected = (is_foreign && !is_granted).then_some(ProxyError::BackendNotGranted);
-            for name in ["alias", "manual", "to-manual"] {
-                assert_eq!(refusal(&cluster, name).await, expected, "{name} to {ip}, {service} granted to {from}");
+            let expected = (!is_open[usize::from(is_granted)]).then_some(ProxyError::BackendNotGranted);
+            for name in ["alias", "manual", "to-manual", "chain", "forged"] {
+                let found = refusal(&cluster, name).await;
+                assert_eq!(found, expected, "{name} to {ip}:{port}, {service} granted to {from}");
             }
         }
     }
-    let unknown_pod = resolver("10.244.9.9");
+    let unknown_pod = resolver("10.244.9.9", 8080);
     assert_eq!(refusal(&unknown_pod, "alias").await, Some(ProxyError::BackendNotGranted));
     assert_eq!(refusal(&unknown_pod, "manual").await, None);
 }
 
 #[tokio::test]
 async fn auth_server_behind_a_network_policy_needs_a_reference_grant() {
-    let (resolver, _) = resolver("192.0.2.9");
+    let (resolver, _) = resolver("192.0.2.9", 8080);
     let policy = json!({"metadata": {"namespace": "bank", "name": "p"}, "spec": {"policyTypes": ["Ingress"]}});
     resolver.references.policies.preload(vec![from_value(policy).expect("a policy")]);
     resolver.set_grants(grant("friend", "db"));
