@@ -9,7 +9,7 @@ use client::{
     state_file::StateFile,
 };
 use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use utils::Backoff;
 
 use super::{corefile::Corefile, forward::Forwarder};
@@ -18,8 +18,6 @@ use super::{corefile::Corefile, forward::Forwarder};
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// Used while the API server is unreachable. It starts short, because a new node's pods wait for the first read.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
-/// How long a node without a saved copy forwards nothing. It must not lose DNS for good if no read succeeds.
-const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(120);
 
 type Files = BTreeMap<String, String>;
 
@@ -30,13 +28,9 @@ pub async fn load(last_known: &StateFile) -> Corefile {
 
 /// Runs until dropped. `last_known` keeps a copy on disk, for a start without the API server.
 pub async fn poll(forwarder: Arc<Forwarder>, client: Client, recorder: Recorder, last_known: StateFile) {
-    let mut map = if last_known.load::<Files>().await.is_some() {
-        read(&client).await
-    } else {
-        read_first(&client, FIRST_READ_TIMEOUT, || forwarder.configure(Corefile::default())).await
-    };
     let mut applied = None;
     loop {
+        let map = read(&client).await;
         let files = map.data.unwrap_or_default();
         if applied.as_ref() != Some(&files) {
             let corefile = parse(&files);
@@ -46,19 +40,7 @@ pub async fn poll(forwarder: Arc<Forwarder>, client: Client, recorder: Recorder,
         }
         last_known.save(files).await;
         sleep(POLL_INTERVAL).await;
-        map = read(&client).await;
     }
-}
-
-/// Like [`read`], but calls `use_defaults` once that has taken `limit`.
-async fn read_first(client: &Client, limit: Duration, use_defaults: impl FnOnce()) -> ConfigMap {
-    if let Ok(map) = timeout(limit, read(client)).await {
-        return map;
-    }
-    let (namespace, name) = CUSTOM_DNS;
-    tracing::warn!("cannot read the ConfigMap {namespace}/{name}; forwarding DNS to the host's resolvers meanwhile");
-    use_defaults();
-    read(client).await
 }
 
 /// Retries until the API server answers. A missing ConfigMap counts as empty.
@@ -113,19 +95,8 @@ fn report(recorder: &Recorder, uid: Option<String>, warnings: &[String]) {
 
 #[cfg(test)]
 mod tests {
-    use client::{Transport, transport::ResponseFuture};
-    use tokio::sync::Notify;
-
     use super::*;
     use crate::dns::corefile::Upstreams;
-
-    struct Unreachable;
-
-    impl Transport for Unreachable {
-        fn send(&self, _: http::Request<bytes::Bytes>) -> ResponseFuture {
-            Box::pin(std::future::pending())
-        }
-    }
 
     #[tokio::test]
     async fn forwards_nothing_before_the_first_read() {
@@ -135,14 +106,5 @@ mod tests {
         file.save(Files::new()).await;
         assert_eq!(*load(&file).await.upstreams("a.test."), Upstreams::Host);
         std::fs::remove_file(path).unwrap();
-    }
-
-    #[tokio::test]
-    async fn uses_the_defaults_if_the_first_read_times_out() {
-        let (client, uses_defaults) = (Client::new(Unreachable), Notify::new());
-        tokio::select! {
-            _ = read_first(&client, Duration::ZERO, || uses_defaults.notify_one()) => panic!("no server has answered"),
-            result = timeout(Duration::from_secs(60), uses_defaults.notified()) => result.unwrap(),
-        }
     }
 }
