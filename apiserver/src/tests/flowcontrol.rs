@@ -181,13 +181,20 @@ async fn slow_unauthenticated_connections_are_evicted() {
     let cluster = Cluster::start().await;
     let get = |uri: &str| Request::get(uri).header("host", "h").body(Body::empty()).unwrap();
     let mut admin = https(&cluster, Some(&cluster.server.app.pki().kubelet_client)).await;
+    let open_slow = async || {
+        let mut stream = tls(&cluster, None, &[]).await.into_inner();
+        // The error is ignored: the write fails if this connection has already been evicted.
+        let _ = stream.write_all(b"GET /readyz HTTP/1.1\r\nx: y").await;
+        stream
+    };
     let mut slow = Vec::new();
+    // These handshakes can take longer than `TIMEOUT` on a busy machine.
+    for _ in 1..connection_limits::DEFAULT_LIMITS.unauthenticated_per_source {
+        slow.push(open_slow().await);
+    }
     let first_evicted = async {
         loop {
-            let mut stream = tls(&cluster, None, &[]).await.into_inner();
-            // The error is ignored: the write fails if this connection has already been evicted.
-            let _ = stream.write_all(b"GET /readyz HTTP/1.1\r\nx: y").await;
-            slow.push(stream);
+            slow.push(open_slow().await);
             let first = &mut slow[0];
             if first.write_all(b"y").await.is_err() || first.flush().await.is_err() {
                 return;
