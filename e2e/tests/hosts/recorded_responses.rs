@@ -1,11 +1,9 @@
 //! Replays recorded Kubernetes responses against our API server.
 
-use std::env::current_exe;
-
-use anyhow::{Context, Result};
+use anyhow::Result;
 use e2e::{
     Cluster,
-    host::{Running, stdout_of},
+    host::{Running, example, stdout_of},
     wait::{seconds, wait},
 };
 
@@ -16,10 +14,7 @@ fn responses_match_recorded_kubernetes_responses() -> Result<()> {
     let mut command = cluster.kubectl_command();
     let _proxy = Running(command.arg("proxy").arg("--unix-socket").arg(&socket).spawn()?);
     wait("socket", seconds(10), || Ok(socket.exists().then_some(())))?;
-    // `make test` puts the example next to the tests.
-    let tests = current_exe()?;
-    let target_dir = tests.parent().and_then(|deps| deps.parent()).context("a directory of tests")?;
-    let mut command = std::process::Command::new(target_dir.join("examples/differential"));
+    let mut command = std::process::Command::new(example("differential")?);
     let recording = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/answers.json.gz");
     stdout_of(command.arg("--ours").arg(&socket).args(["--replay", recording]).output()?, "differential --replay")
         .map(drop)

@@ -175,7 +175,16 @@ pub fn binary() -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("MINIK8S_BIN") {
         return Ok(path.into());
     }
-    let test_binary = std::env::current_exe().context("find this test's own file")?;
-    let found = test_binary.ancestors().map(|dir| dir.join("minik8s")).find(|path| path.is_file());
-    found.context("minik8s binary not found: run `cargo build` first, or set MINIK8S_BIN")
+    built("minik8s").context("minik8s binary not found: run `cargo build` first, or set MINIK8S_BIN")
+}
+
+/// Finds an example of the workspace that was built together with this test.
+pub fn example(name: &str) -> Result<PathBuf> {
+    built(&format!("examples/{name}")).with_context(|| format!("example {name} not found: run `make test-build` first"))
+}
+
+/// Cargo keeps tests somewhere below the directory of its other outputs.
+fn built(output: &str) -> Option<PathBuf> {
+    let test_binary = std::env::current_exe().ok()?;
+    test_binary.ancestors().map(|dir| dir.join(output)).find(|path| path.is_file())
 }

@@ -43,9 +43,7 @@ impl Drop for Host {
 }
 
 pub fn config(dir: &Path, name: &str) -> RuntimeConfig {
-    let test = std::env::current_exe().unwrap();
-    let shim = test.parent().unwrap().parent().unwrap().join("examples/shim");
-    assert!(shim.exists(), "build the example \"shim\" first: cargo build -p node --examples");
+    let shim = harness::host::example("shim").unwrap();
     RuntimeConfig {
         data_dir: dir.join("data"),
         run_dir: dir.join("run"),

@@ -1,7 +1,7 @@
 //! The claims: a journal on each node, to which a pod appends, one that moves, and an idle one that no pod uses.
 
 use std::{
-    env, fs,
+    fs,
     path::{Path, PathBuf},
 };
 
@@ -37,7 +37,7 @@ const IDLE_FILES: usize = 6;
 
 impl Operator {
     pub fn create_volumes(&self) -> Result<()> {
-        let writer = env::current_exe()?.with_file_name("../examples/record-writer");
+        let writer = e2e::host::example("record-writer")?;
         let mut objects = vec![claim_on(IDLE.name, IDLE.node)];
         for claim in JOURNALS {
             let acknowledged = self.cluster.path(claim.name);
