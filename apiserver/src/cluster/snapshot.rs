@@ -94,7 +94,7 @@ impl Snapshot {
         params.distinguished_name.push(DnType::CommonName, "minik8s-restore");
         params.distinguished_name.push(DnType::OrganizationName, MASTERS);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        let key = KeyPair::generate().ok()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).ok()?;
         Some([params.signed_by(&key, &issuer).ok()?.pem(), key.serialize_pem()].concat().into_bytes())
     }
 }

@@ -75,7 +75,7 @@ pub async fn run(
     storage: &Storage,
     solver: &Solver<'_>,
 ) -> Result<Finalized, Error> {
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut params = CertificateParams::new(Vec::from_iter(request.hosts.clone()))?;
     params.distinguished_name = DistinguishedName::new();
     let placeholder = KeyPair { chain: params.self_signed(&key)?.pem(), key: key.serialize_pem() };

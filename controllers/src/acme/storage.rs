@@ -47,7 +47,11 @@ impl Storage {
     pub async fn account_key(&self) -> Result<AccountKey, Error> {
         let secret = match self.get::<Secret>(&self.state_key).await? {
             Some(secret) => secret,
-            None => self.client.create(&self.account_secret(&rcgen::KeyPair::generate()?)).await?,
+            None => {
+                self.client
+                    .create(&self.account_secret(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?))
+                    .await?
+            }
         };
         let pem = secret.data.as_ref().and_then(|data| data.get(ACCOUNT_KEY_FIELD));
         let der = pem.and_then(|pem| PrivatePkcs8KeyDer::from_pem_slice(&pem.0).ok());

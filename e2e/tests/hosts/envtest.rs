@@ -89,7 +89,8 @@ fn write_certificates(dir: &Path) -> Result<()> {
     let ca = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
     fs::write(dir.join("ca.crt"), ca.pem())?;
     for (name, group) in [("apiserver", "test"), ("signer", "test"), ("jane", "test"), ("admin", "system:masters")] {
-        let (mut params, key) = (CertificateParams::new(["127.0.0.1".to_owned()])?, KeyPair::generate()?);
+        let (mut params, key) =
+            (CertificateParams::new(["127.0.0.1".to_owned()])?, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?);
         params.distinguished_name.push(DnType::CommonName, name);
         params.distinguished_name.push(DnType::OrganizationName, group);
         fs::write(dir.join(format!("{name}.crt")), params.signed_by(&key, &ca)?.pem())?;

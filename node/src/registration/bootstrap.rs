@@ -350,7 +350,8 @@ struct JoinRequest {
 }
 
 fn join_request(node_name: &str, node_ip: IpAddr, secret: &str) -> Result<JoinRequest, Error> {
-    let key = KeyPair::generate().map_err(|error| Error::Internal(format!("make a key: {error}")))?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+        .map_err(|error| Error::Internal(format!("make a key: {error}")))?;
     let mut params = CertificateParams::new(vec![node_name.to_owned(), node_ip.to_string()])
         .map_err(|error| Error::Internal(format!("name the node in a certificate request: {error}")))?;
     params.distinguished_name.push(DnType::CommonName, format!("system:node:{node_name}"));
@@ -575,7 +576,8 @@ pub fn secret(dir: &Path) -> Result<String, Error> {
         return Ok(stored);
     }
     // A throwaway key is a good source of randomness.
-    let key = KeyPair::generate().map_err(|error| Error::Internal(format!("make a secret: {error}")))?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+        .map_err(|error| Error::Internal(format!("make a secret: {error}")))?;
     let secret = hex::encode(Sha256::digest(key.serialize_der()));
     // Persist it before any server sees it.
     state_files::write(dir, SECRET_FILE, &secret)?;

@@ -206,7 +206,7 @@ fn generate_fallback() -> Result<(CertificateDer<'static>, PrivateKeyDer<'static
     let mut params = rcgen::CertificateParams::new(vec!["ingress.minik8s.invalid".to_owned()])?;
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(rcgen::DnType::CommonName, "minik8s ingress fallback certificate");
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let certificate = params.self_signed(&key)?;
     Ok((certificate.der().clone(), PrivatePkcs8KeyDer::from(key.serialize_der()).into()))
 }
