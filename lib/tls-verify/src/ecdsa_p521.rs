@@ -10,9 +10,6 @@ use rustls::{
 };
 use sha2::{Digest, Sha256, Sha384, Sha512};
 
-/// The size of an element of the curve's field.
-const FIELD_BYTES: usize = 66;
-
 type Algorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
 
 /// A certificate may be signed with any hash. OpenSSL uses SHA-256 by default, whatever the curve.
@@ -42,11 +39,9 @@ impl SignatureVerificationAlgorithm for P521 {
             P521::Sha384 => Sha384::digest(message).to_vec(),
             P521::Sha512 => Sha512::digest(message).to_vec(),
         };
-        // The library rejects a hash that is shorter than half a field element. Leading zeros keep its value.
-        let padded = [vec![0; FIELD_BYTES - hash.len()], hash].concat();
         let key = VerifyingKey::from_sec1_bytes(public_key).map_err(|_| InvalidSignature)?;
         let signature = Signature::from_der(signature).map_err(|_| InvalidSignature)?;
-        key.verify_prehash(&padded, &signature).map_err(|_| InvalidSignature)
+        key.verify_prehash(&hash, &signature).map_err(|_| InvalidSignature)
     }
 
     fn public_key_alg_id(&self) -> AlgorithmIdentifier {
