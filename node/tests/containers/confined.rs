@@ -306,7 +306,7 @@ async fn orders_mounts_and_protects_proc() {
     let image = host.runtime.images().import(&archive).await.unwrap().remove(0);
     // Without a /proc, libcontainer fails before it can report the cause.
     for (attempt, container_path, expected) in
-        [(10, "/all", ""), (11, "/some", "a mount covers /proc/sys, which belongs to the kernel")]
+        [(10, "/all", ""), (11, "/some", "/some is not a valid mount under /proc")]
     {
         let (image, mounts) = (image.clone().into(), vec![mount(&inner, container_path)]);
         let spec = ContainerSpec { attempt, image, mounts, ..base.clone() };
