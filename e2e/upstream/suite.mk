@@ -4,6 +4,8 @@
 # Other targets, and some environments, have a variable VERSION of their own.
 NEW_KUBERNETES_VERSION := $(if $(filter command line,$(origin VERSION)),$(VERSION))
 
+update-kubernetes verify-generated: export PATH := $(CURDIR)/target/tools/pyyaml/bin:$(PATH)
+
 update-kubernetes: upstream-setup
 	e2e/upstream/update.py $(NEW_KUBERNETES_VERSION:%=--version %) $(FROM:%=--from %) $(STEPS)
 
@@ -12,8 +14,8 @@ verify-generated: upstream-setup
 	e2e/upstream/update.py --check $(STEPS)
 
 upstream-setup:
-	@.ci/packages git python3 python3-yaml
-	@.ci/tools go
+	@.ci/packages git python3
+	@.ci/tools go pyyaml
 
 # update.py runs these, and stamps their output.
 record-golden: build-setup $(REFERENCE_CONTROL_PLANE)

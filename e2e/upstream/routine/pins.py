@@ -33,7 +33,6 @@ def numbers(release: Release) -> dict[Path, bytes]:
         ("apiserver/src/tests.rs", r'(?<=\(Some\("1"\), Some\(")\d+', release.minor),
         ("e2e/conformance/run.sh", r"(?<=CONFORMANCE_TESTS=)\d+", str(conformance.read_text().count("- testname:"))),
         ("e2e/differential/kubectl.txt", r"(?<=Server Version\.\*1\.)\d+", release.minor),
-        (".ci/tools", r"(?<=GO_MIN_MINOR=)\d+", release.go_version.split(".")[1]),
     ]
     files = {}
     for name, pattern, value in pins:

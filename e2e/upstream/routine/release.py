@@ -35,7 +35,7 @@ def download(module: str) -> Path:
     report = json.loads(result.stdout or "{}")
     if "Dir" not in report:
         reason = report.get("Error", result.stderr)
-        hint = "; raise GO_VERSION and GO_MIN_MINOR in .ci/tools" if "requires go" in reason else ""
+        hint = "; raise GO_VERSION in .ci/tools" if "requires go" in reason else ""
         raise StepError(f"cannot download {module}: {reason}{hint}")
     return Path(report["Dir"])
 
