@@ -6,6 +6,7 @@ mod components;
 mod containers;
 mod episodes;
 mod failures;
+mod gateway_graph;
 mod ingress_calls;
 mod logs;
 mod observations;

@@ -34,7 +34,9 @@ mod finalizer_stuck;
 mod gateway_not_accepted;
 mod helm_cluster_admin;
 mod host_conflict;
+mod host_port_refused;
 mod host_shared;
+mod host_withheld;
 mod ignored_file;
 mod ignored_setting;
 mod image_pull;
@@ -102,6 +104,8 @@ type Check = for<'a> fn(&Index<'a>, &mut Diagnosis<'a>);
 pub const RESTRICTIONS: &[&str] = &[
     "dns-zone-closed",
     "egress-dns",
+    "host-port-refused",
+    "host-withheld",
     "ingress-annotation",
     "ingress-blocked",
     "ingress-class-not-served",
@@ -143,6 +147,7 @@ pub const RULES: &[(&str, Check)] = &[
     ("config-key-missing", config_key_missing::check),
     // Pods, in the order of their life.
     ("unschedulable", unschedulable::check),
+    ("host-port-refused", host_port_refused::check),
     ("evicted", evicted::check),
     ("image-pull", image_pull::check),
     ("container-start", container_start::check),
@@ -179,6 +184,7 @@ pub const RULES: &[(&str, Check)] = &[
     ("ingress-class-missing", ingress_class_missing::check),
     ("ingress-class-not-served", ingress_class_not_served::check),
     ("host-conflict", host_conflict::check),
+    ("host-withheld", host_withheld::check),
     ("backend-missing", backend_missing::check),
     ("tls-secret-missing", tls_secret_missing::check),
     ("certificate", certificate::check),

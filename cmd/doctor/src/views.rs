@@ -14,9 +14,15 @@ pub mod storage;
 pub mod volume;
 pub mod workload;
 
+use std::ops::Deref;
+
 pub use api::meta::selector::Labels;
 use api::meta::{selector::Selector, time};
-use serde::{Deserialize, Deserializer, de::IgnoredAny};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde::{
+    Deserialize, Deserializer,
+    de::{DeserializeOwned, Error, IgnoredAny},
+};
 use serde_json::Value;
 
 use crate::graph::Id;
@@ -101,6 +107,42 @@ pub struct Meta {
     pub finalizers: Vec<String>,
     pub creation_timestamp: Time,
     pub deletion_timestamp: Option<Time>,
+}
+
+impl Meta {
+    /// Returns the API type, with the fields that the decisions in `shared` read.
+    pub fn to_typed(&self) -> ObjectMeta {
+        ObjectMeta {
+            namespace: Some(self.namespace.clone()),
+            name: Some(self.name.clone()),
+            uid: Some(self.uid.clone()),
+            labels: Some(self.labels.clone()),
+            annotations: Some(self.annotations.clone()),
+            ..ObjectMeta::default()
+        }
+    }
+}
+
+/// A view that keeps its JSON, for the decisions that read untyped objects.
+#[derive(Default)]
+pub struct WithJson<T> {
+    view: T,
+    pub json: Value,
+}
+
+impl<T> Deref for WithJson<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.view
+    }
+}
+
+impl<'de, T: DeserializeOwned> Deserialize<'de> for WithJson<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<WithJson<T>, D::Error> {
+        let json = Value::deserialize(deserializer)?;
+        Ok(WithJson { view: T::deserialize(&json).map_err(D::Error::custom)?, json })
+    }
 }
 
 #[derive(Default, Deserialize)]

@@ -1,9 +1,14 @@
 //! The Ingresses and Gateways that request certificates from the ACME controller.
 
+use std::collections::HashSet;
+
 use shared::ingress::acme::{ENABLED_ANNOTATION, REQUEST_ANNOTATION};
 
 use super::Index;
-use crate::{graph::Id, views::View};
+use crate::{
+    graph::Id,
+    views::{View, network::Ingress},
+};
 
 impl<'a> Index<'a> {
     /// Returns the Ingress or Gateway if it has the annotation.
@@ -20,6 +25,26 @@ impl<'a> Index<'a> {
     /// False if the IngressClass that says so is unreadable.
     pub fn is_acme_disabled(&self) -> bool {
         self.built_in_ingress_class().is_some_and(|class| !class.metadata.annotations.contains_key(ENABLED_ANNOTATION))
+    }
+
+    /// Returns the Ingresses that redirect plain HTTP to HTTPS only because a host of theirs has an ACME certificate,
+    /// which another Ingress of the namespace may have requested.
+    pub fn acme_redirects(&self) -> Vec<&'a Ingress> {
+        let served = || self.cluster.ingresses.live().filter(|it| self.serves(it) && !self.is_acme_disabled());
+        let mut with_acme = HashSet::new();
+        for ingress in served().filter(|ingress| self.acme_requester(ingress.id()).is_some()) {
+            let hosts = ingress.spec.paths().map(|path| path.host);
+            let hosts = hosts.filter(|host| !host.is_empty() && ingress.has_tls_for(host));
+            with_acme.extend(hosts.map(|host| (ingress.namespace(), host)));
+        }
+        let has_acme = |it: &&Ingress| it.spec.paths().any(|path| with_acme.contains(&(it.namespace(), path.host)));
+        let is_by_default = |ingress: &&Ingress| {
+            let settings = self.settings(ingress);
+            let is_decided = settings.ssl_redirect.is_some() || settings.force_ssl_redirect;
+            let has_both_protocols = [false, true].into_iter().all(|is_https| !settings.ports(is_https).is_empty());
+            has_both_protocols && !is_decided && !settings.class_defaults.redirects_to_https
+        };
+        served().filter(has_acme).filter(is_by_default).collect()
     }
 
     /// Whether an annotated object names a Secret that does not exist yet.

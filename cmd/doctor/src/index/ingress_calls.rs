@@ -73,6 +73,10 @@ impl<'a> Index<'a> {
                 return Some(Resolved::Address(ip));
             }
             let name = name.strip_suffix(&format!(".{}", self.cluster_domain())).unwrap_or(name);
+            // Cluster DNS resolves the names of nodes.
+            if let Some(ip) = self.cluster.nodes.get("", name).and_then(|node| node.interface_ips().next()) {
+                return Some(Resolved::Address(ip));
+            }
             service = match *Vec::from_iter(name.split('.')) {
                 [ip, _, "pod"] => {
                     return ip.replace('-', ".").parse().or(ip.replace('-', ":").parse()).ok().map(Resolved::Address);

@@ -1,6 +1,9 @@
 //! A process on a node, a `hostPort` or a LoadBalancer Service, has a port of the built-in ingress.
 
-use std::{collections::BTreeMap, net::SocketAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+};
 
 use api::components::Component;
 use shared::{
@@ -12,16 +15,16 @@ use crate::{
     diagnosis::{Diagnosis, Problem},
     graph::Id,
     index::Index,
-    views::{View, pod::ContainerPort},
+    views::{View, network::Ingress, pod::ContainerPort},
 };
 
 const REPLACEMENT_ADVICE: &str = "To replace the built-in ingress controller, start the servers with --disable-ingress";
+const CLASS_PORT_ADVICE: &str = "Stop the process, or give the IngressClass or its entry point another port";
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     let mut users = BTreeMap::<u16, Vec<Id<'a>>>::new();
     for ingress in index.cluster.ingresses.live().filter(|ingress| index.serves(ingress)) {
-        let ports: &[u16] = if ingress.spec.tls.is_empty() { &[80] } else { &[80, 443] };
-        ports.iter().for_each(|port| users.entry(*port).or_default().push(ingress.id()));
+        needed_ports(index, ingress).into_iter().for_each(|port| users.entry(port).or_default().push(ingress.id()));
     }
     let is_built_in = !index.is_disabled(Component::LoadBalancer);
     for service in index.cluster.services.live().filter(|service| is_built_in && service.uses_node_addresses()) {
@@ -60,18 +63,30 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             .filter_map(|port| port.parse().ok())
             .for_each(|port| nodes_by_port.entry(port).or_default().push(node.id()));
     }
+    let class_ports = index.ingress_environment().classes.own_ports();
     for (port, nodes) in nodes_by_port {
         let Some(users) = users.get(&port) else { continue };
         let problem = Problem::new(
             nodes[0],
             format!("Another process uses port {port}, so the node serves no Ingress or Gateway on it"),
         )
+        .evidence(if class_ports.contains(&port) { CLASS_PORT_ADVICE } else { "" })
         .evidence("Run the next command on the node to find the process")
         .next(format!("ss -ltnp 'sport = :{port}'"));
         let is_served_elsewhere = nodes.len() < index.cluster.nodes.iter().len();
         diagnosis.report(problem.warning_if(is_served_elsewhere).affects(nodes.iter().chain(users).copied()));
     }
     check_other_addresses(index, &users, diagnosis);
+}
+
+/// Returns the ports of the Ingress's class and entry points. Without TLS, it works without those for HTTPS.
+fn needed_ports(index: &Index<'_>, ingress: &Ingress) -> BTreeSet<u16> {
+    let settings = index.settings(ingress);
+    let mut ports = settings.ports(false);
+    if !ingress.spec.tls.is_empty() || settings.ssl_passthrough || settings.force_ssl_redirect || ports.is_empty() {
+        ports.extend(settings.ports(true));
+    }
+    ports
 }
 
 /// Reports the ports that are taken at an address other than the node IPs, such as localhost.

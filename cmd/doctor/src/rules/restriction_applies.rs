@@ -2,7 +2,6 @@
 //! object see it.
 
 use api::well_known::{LOCAL_PROVISIONER, SOURCE_RANGES_ANNOTATION};
-use shared::ingress::acme;
 
 use crate::{
     diagnosis::{Diagnosis, Problem},
@@ -22,27 +21,31 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         let problem = Problem::new(service.id(), "The source ranges of the Service also hold at its node ports");
         diagnosis.report(problem.evidence("Add the range of each client that uses them").next_edit().on_request());
     }
+    check_https_redirects(index, diagnosis);
     if diagnosis.is_for_upgrade {
         check_before_upgrade(index, diagnosis);
     }
 }
 
-/// Names what 0.3.0 did not enforce, and what afterwards is either usual or has an event.
-fn check_before_upgrade<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
-    let requests_certificate =
-        |view: &dyn View| view.meta().annotations.get(acme::REQUEST_ANNOTATION).is_some_and(|value| value == "true");
-    let ingresses = index.cluster.ingresses.live().filter(|it| index.serves(it) && requests_certificate(*it));
-    let ingresses = ingresses.filter(|it| {
-        let settings = index.settings(it);
-        settings.ssl_redirect.is_none() && !settings.force_ssl_redirect && !settings.class_defaults.redirects_to_https
-    });
-    let gateways = index.cluster.gateways.live().filter(|it| requests_certificate(*it));
-    for id in ingresses.map(View::id).chain(gateways.map(View::id)) {
-        let problem = Problem::new(id, "Plain HTTP to the hosts with an ACME certificate is redirected to HTTPS");
-        let advice = "If TLS ends at a proxy in front of the nodes, name that in --ingress-trusted-proxies. To keep \
-                      plain HTTP for an Ingress, set nginx.ingress.kubernetes.io/ssl-redirect to false";
-        diagnosis.report(problem.evidence(advice).warning());
+/// The ingress does not count its own redirects, so no measurement shows the loop behind a proxy that ends TLS.
+fn check_https_redirects<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
+    let mut report = |id, advice| {
+        let problem = Problem::new(id, "Plain HTTP to the hosts with an ACME certificate is redirected to HTTPS")
+            .evidence("Behind a proxy that ends TLS, clients loop until --ingress-trusted-proxies names that proxy");
+        diagnosis.report(problem.evidence(advice).next_edit().on_request());
+    };
+    for ingress in index.acme_redirects() {
+        report(ingress.id(), "To keep plain HTTP, set nginx.ingress.kubernetes.io/ssl-redirect to false");
     }
+    let cluster = index.cluster;
+    let owners = cluster.gateways.live().chain(cluster.listener_sets.live()).filter(|_| !index.is_acme_disabled());
+    for owner in owners.filter(|owner| index.acme_requester(owner.id()).is_some()) {
+        report(owner.id(), "To keep plain HTTP, give it routes that are attached only to the HTTP listener");
+    }
+}
+
+/// Names what 0.3.0 did not enforce, and what afterwards has an event.
+fn check_before_upgrade<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     let classes = index.cluster.storage_classes.live();
     for class in classes.filter(|class| class.provisioner == LOCAL_PROVISIONER && !class.parameters.is_empty()) {
         let problem =

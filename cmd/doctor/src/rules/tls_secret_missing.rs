@@ -1,6 +1,6 @@
 //! An Ingress or Gateway names a TLS Secret that does not exist.
 
-use std::collections::HashMap;
+use std::{cell::LazyCell, collections::HashMap};
 
 use shared::ingress::acme::{DISABLED_MESSAGE, FAILED_REASON, REFUSED_REASON};
 
@@ -12,15 +12,21 @@ use crate::{
     views::View,
 };
 
+const REDIRECT_NOTE: &str = "Plain HTTP is redirected to HTTPS even without the certificate. To serve it, set \
+                             nginx.ingress.kubernetes.io/ssl-redirect to false";
+
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     let requesters: HashMap<Id<'a>, &'a dyn View> =
         index.tls_references().filter_map(|(user, secret)| Some((secret, index.acme_requester(user)?))).collect();
+    let redirected = LazyCell::new(|| index.acme_redirects());
     for (user, secret @ Id { namespace, name, .. }) in index.tls_references() {
         if !index.cluster.secrets.is_missing(namespace, name) {
             continue;
         }
         if let Some(requester) = requesters.get(&secret) {
-            diagnosis.report(not_issued(index, user, *requester, name).shared());
+            let is_redirected = redirected.iter().any(|ingress| ingress.id() == user);
+            let problem = not_issued(index, user, *requester, name);
+            diagnosis.report(problem.evidence(if is_redirected { REDIRECT_NOTE } else { "" }).shared());
         } else {
             let problem = Problem::new(user, format!("The TLS Secret {name:?} does not exist"))
                 .field(if user.kind == "Ingress" { "spec.tls" } else { "spec.listeners" })

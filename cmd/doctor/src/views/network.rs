@@ -11,15 +11,15 @@ use k8s_openapi::{
 use serde::Deserialize;
 use shared::port_grant::{self, Grant};
 
-use super::{Conditions, LabelSelector, Labels, Meta, Object, Port, Reference, Status, View};
+use super::{Conditions, LabelSelector, Labels, Meta, Object, Port, Reference, Status, View, WithJson};
 
 pub type Service = Object<ServiceSpec, AddressStatus>;
 pub type Ingress = Object<IngressSpec, AddressStatus>;
 /// An IngressClass or GatewayClass.
 pub type Class = Object<ClassSpec>;
-pub type Gateway = Object<GatewaySpec, GatewayStatus>;
+pub type Gateway = Object<WithJson<GatewaySpec>, GatewayStatus>;
 /// A Gateway API route of any kind.
-pub type Route = Object<RouteSpec, GatewayStatus>;
+pub type Route = Object<WithJson<RouteSpec>, GatewayStatus>;
 pub type NetworkPolicy = Object<PolicySpec>;
 
 impl Ingress {
@@ -29,6 +29,12 @@ impl Ingress {
             .as_ref()
             .or(self.metadata.annotations.get(LEGACY_CLASS_ANNOTATION))
             .map(String::as_str)
+    }
+
+    /// Whether `spec.tls` has a certificate for one of the Ingress's hosts.
+    pub fn has_tls_for(&self, host: &str) -> bool {
+        let covers = |name: &String| api::net::gateway::hostnames_intersect(name, host);
+        self.spec.tls.iter().any(|tls| tls.hosts.is_empty() || tls.hosts.iter().any(covers))
     }
 
     /// Returns the API type with the fields that decide which hosts the Ingress routes.
@@ -179,6 +185,7 @@ pub struct SliceEndpoint {
 #[serde(default, rename_all = "camelCase")]
 pub struct EndpointPort {
     pub name: Option<String>,
+    pub port: Option<u16>,
 }
 
 #[derive(Default, Deserialize)]

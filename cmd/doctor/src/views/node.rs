@@ -1,12 +1,16 @@
 //! Nodes and their Leases.
 
-use std::net::IpAddr;
+use std::{collections::BTreeSet, net::IpAddr};
 
 use api::{net::cidr::Cidr, scheduling::node_affinity};
-use k8s_openapi::api::core::v1::Taint;
+use k8s_openapi::api::core::v1::{self as core_v1, NodeAddress, Taint};
 use serde::Deserialize;
+use shared::{agent_ports, port_grant::Port};
 
 use super::{Conditions, Labels, Object, Time};
+
+/// The addresses of the machine's interfaces, as `IP/PREFIX,...`. `netdata` sets it, and 0.3.0 did not.
+const ADDRESSES_ANNOTATION: &str = "minik8s.io/addresses";
 
 pub type Node = Object<NodeSpec, NodeStatus>;
 pub type Lease = Object<LeaseSpec>;
@@ -15,6 +19,29 @@ impl Node {
     /// The addresses from which the node and its ingress connect to pods, on the built-in pod network.
     pub fn pod_gateways(&self) -> impl Iterator<Item = IpAddr> {
         self.spec.pod_cidrs.iter().filter_map(|cidr| cidr.parse::<Cidr>().ok()?.nth(1))
+    }
+
+    /// The addresses of the machine's interfaces, as far as the node reports them. An external IP may be a router's.
+    pub fn interface_ips(&self) -> impl Iterator<Item = IpAddr> {
+        let entries = self.metadata.annotations.get(ADDRESSES_ANNOTATION).into_iter().flat_map(|all| all.split(','));
+        let published = entries.filter_map(|entry| entry.split_once('/')?.0.parse().ok());
+        let internal = self.status.addresses.iter().filter(|address| address.type_ == "InternalIP");
+        internal.filter_map(|address| address.address.parse().ok()).chain(published)
+    }
+
+    /// Whether the node reports all of its addresses, and the ports of its machine's programs.
+    pub fn reports_machine(&self) -> bool {
+        self.metadata.annotations.contains_key(ADDRESSES_ANNOTATION)
+    }
+
+    /// The addresses at which the node serves node ports and host ports.
+    pub fn ips(&self) -> impl Iterator<Item = IpAddr> {
+        let in_status = self.status.addresses.iter().filter_map(|address| address.address.parse().ok());
+        in_status.chain(self.interface_ips()).chain(self.pod_gateways())
+    }
+
+    pub fn program_ports(&self) -> BTreeSet<Port> {
+        agent_ports::program_ports(&core_v1::Node { metadata: self.metadata.to_typed(), ..Default::default() })
     }
 
     pub fn for_affinity(&self) -> node_affinity::Node<'_> {
@@ -36,6 +63,7 @@ pub struct NodeSpec {
 pub struct NodeStatus {
     pub conditions: Conditions,
     pub allocatable: Labels,
+    addresses: Vec<NodeAddress>,
 }
 
 #[derive(Default, Deserialize)]

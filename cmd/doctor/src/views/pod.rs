@@ -1,5 +1,7 @@
 //! Pods.
 
+use std::net::IpAddr;
+
 use api::pod::{is_sidecar, is_terminal_phase};
 use k8s_openapi::api::core::v1::Toleration;
 use serde::Deserialize;
@@ -55,6 +57,7 @@ pub struct PodSpec {
     pub tolerations: Vec<Toleration>,
     pub topology_spread_constraints: Vec<TopologyTerm>,
     pub priority: i32,
+    pub priority_class_name: String,
     pub scheduler_name: String,
     pub scheduling_gates: Vec<Reference>,
     pub restart_policy: String,
@@ -214,6 +217,15 @@ pub struct ContainerPort {
 }
 
 impl ContainerPort {
+    pub fn protocol(&self) -> &str {
+        self.protocol.as_deref().unwrap_or("TCP")
+    }
+
+    /// Returns the `hostIP`, unless it stands for all addresses.
+    pub fn host_ip(&self) -> Option<IpAddr> {
+        self.host_ip.parse().ok().filter(|ip: &IpAddr| !ip.is_unspecified())
+    }
+
     /// Returns its TCP port at all addresses of the node.
     pub fn tcp_host_port(&self) -> Option<u16> {
         let is_tcp = self.protocol.as_deref().is_none_or(|protocol| protocol == "TCP");

@@ -32,6 +32,8 @@ struct Case {
     history: Vec<Value>,
     /// A kind, to diagnose only its object `web`; or `Namespace`, for `shop`.
     target: Option<String>,
+    /// Expects what `minik8s upgrade` names, in place of the doctor's findings.
+    upgrade: bool,
     /// For each finding, parts of its [`summaries`] line, separated by ` .. `. A `!part` must be absent.
     findings: Vec<String>,
 }
@@ -112,6 +114,11 @@ fn tenancy_rules() {
 }
 
 #[test]
+fn restriction_rules() {
+    run(include_str!("cases/restrictions.yaml"));
+}
+
+#[test]
 fn a_muted_finding_is_listed_as_skipped() {
     let service = json!({"Service": {"metadata": {"annotations": {"minik8s.io/doctor-mute": "a, service-selector"}}}});
     let report = doctor::diagnose(&fixtures::cluster(&[service], &[]), &Scope::Cluster);
@@ -135,17 +142,13 @@ fn upgrade_names_what_restrictions_block_and_no_other_fault() {
     let objects = [
         json!({"Service": {"spec": ranges}}),
         json!({"IngressClass": {"metadata": {"name": "internal"}, "spec": {"controller": "minik8s.io/ingress"}}}),
-        json!({"Ingress": {"metadata": {"annotations": {"minik8s.io/acme": "true"}},
-            "spec": {"ingressClassName": "internal"}}}),
+        json!({"Ingress": {"spec": {"ingressClassName": "internal"}}}),
         json!({"Pod": {}, "state": {"state": {"waiting": {"reason": "ErrImagePull"}}}}),
     ];
     let report = doctor::diagnose_restrictions(&fixtures::cluster(&objects, &[]));
     let mut found = Vec::from_iter(report.findings.iter().map(|it| format!("{} {}", it.rule, it.object.kind)));
     found.sort();
-    assert_eq!(
-        found,
-        ["ingress-class-not-served IngressClass", "restriction-applies Ingress", "restriction-applies Service"]
-    );
+    assert_eq!(found, ["ingress-class-not-served IngressClass", "restriction-applies Service"]);
 }
 
 #[test]
@@ -198,6 +201,9 @@ impl Case {
 
     fn diagnose(&self, scope: &Scope, name: &str) -> Report {
         let mut cluster = self.cluster(name);
+        if self.upgrade {
+            return doctor::diagnose_restrictions(&cluster);
+        }
         if let Some(ports) = &self.listening {
             for query in doctor::listener_queries(&cluster, scope) {
                 let listener = if ports.contains(&query.port) { Listener::Listening } else { Listener::Closed };

@@ -85,7 +85,9 @@
   objects:
   - {Service: {}, selector: false}
   - EndpointSlice:
-      {metadata: {labels: {kubernetes.io/service-name: web}}, endpoints: [addresses: [10.0.0.9]], ports: [{}]}
+      metadata: {labels: {kubernetes.io/service-name: web}}
+      endpoints: [addresses: [10.0.0.9]]
+      ports: [port: 8080]
   - &db-pod {Pod: {metadata: {namespace: data}, status: {podIP: 10.0.0.9}}}
   - &db-service {Service: {metadata: {name: db, namespace: data}}}
   - Ingress: {}
