@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use api::json::{int, items, str_field};
+use api::json::{int, items, non_empty_str, str_field};
 use serde_json::Value;
 
 /// As in Traefik.
@@ -49,6 +49,12 @@ impl Compress {
             included: media_types("includedContentTypes"),
             excluded: media_types("excludedContentTypes"),
         })
+    }
+
+    /// Returns the first encoding in the options that the proxy does not have.
+    pub fn unsupported_encoding(options: &Value) -> Option<&str> {
+        let listed = items(options, "encodings").iter().filter_map(Value::as_str);
+        listed.chain(non_empty_str(options, "defaultEncoding")).find(|name| Encoding::parse(name).is_none())
     }
 
     /// Chooses by the items of `Accept-Encoding`, if the request has that header.

@@ -21,10 +21,11 @@ use crate::ingress::{
 };
 
 /// These types decide on no access, and the Ingress works without them.
-const IGNORED_TYPES: [&str; 5] = ["circuitBreaker", "compress", "contentType", "errors", "retry"];
+const IGNORED_TYPES: [&str; 4] = ["circuitBreaker", "contentType", "errors", "retry"];
 /// The types that [`Translation`] carries out.
-const IMPLEMENTED_TYPES: &str = "addPrefix|basicAuth|buffering|chain|forwardAuth|headers|inFlightReq|ipAllowList|\
-    ipWhiteList|rateLimit|redirectRegex|redirectScheme|replacePath|replacePathRegex|stripPrefix|stripPrefixRegex";
+const IMPLEMENTED_TYPES: &str = "addPrefix|basicAuth|buffering|chain|compress|forwardAuth|headers|inFlightReq|\
+    ipAllowList|ipWhiteList|rateLimit|redirectRegex|redirectScheme|replacePath|replacePathRegex|stripPrefix|\
+    stripPrefixRegex";
 /// Each expands to as much as a request's URL.
 const MAX_GROUP_REFERENCES: usize = 16;
 const MAX_PERIOD: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -53,10 +54,8 @@ impl<'a> Translation<'a> {
         let (Some((name, options)), None) = (types.next(), types.next()) else {
             return Err("spec must have exactly one type".to_owned());
         };
-        if name == "compress"
-            && let Some(compress) = Compress::parse(options)
-        {
-            self.block.compress = Some(compress.into());
+        if name == "compress" {
+            self.compress(key, options);
             return Ok(());
         }
         if IGNORED_TYPES.contains(&name.as_str()) {
@@ -70,6 +69,19 @@ impl<'a> Translation<'a> {
             ));
         }
         self.add_type(key, name, options).map_err(|reason| format!("type {} {reason}", quote(name)))
+    }
+
+    fn compress(&mut self, key: &Key, options: &Value) {
+        if let Some(encoding) = Compress::unsupported_encoding(options) {
+            self.settings.guards.ignore_part(format!(
+                "The Middleware {key} does not produce the encoding {}: a client that accepts none of its other \
+                 encodings gets uncompressed responses. Use gzip or zstd",
+                quote(encoding)
+            ));
+        }
+        if let Some(compress) = Compress::parse(options) {
+            self.block.compress = Some(compress.into());
+        }
     }
 
     fn add_type(&mut self, key: &Key, name: &str, options: &Value) -> Result<(), String> {

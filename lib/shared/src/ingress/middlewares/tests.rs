@@ -105,6 +105,21 @@ fn ssl_redirect_has_no_effect_and_is_reported() {
 }
 
 #[test]
+fn unsupported_encoding_is_reported() {
+    for (options, compresses, is_reported) in [
+        (json!({}), true, false),
+        (json!({"encodings": ["br"]}), false, true),
+        (json!({"encodings": ["br", "gzip"]}), true, true),
+        (json!({"defaultEncoding": "br"}), true, true),
+    ] {
+        let settings = settings("shop-m@", &json!({"shop/m": {"compress": options}}), "");
+        let has_event = settings.guards.ignored_messages().any(|message| message.contains(r#"encoding "br""#));
+        assert!(!settings.is_refused(), "{options}");
+        assert_eq!((!settings.edits.is_empty(), has_event), (compresses, is_reported), "{options}");
+    }
+}
+
+#[test]
 fn reads_an_address_as_a_pod_does() {
     let service = |namespace: &str, port| AuthServer::Service(Key::new(namespace, "sso"), port);
     for (address, expected) in [
