@@ -8,7 +8,10 @@ mod references;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use api::net::ingress_class::BUILT_IN_CLASS;
+use api::{
+    json::{items, str_field},
+    net::ingress_class::BUILT_IN_CLASS,
+};
 use client::{Key, object};
 use jiff::Timestamp;
 use k8s_openapi::api::{
@@ -18,11 +21,11 @@ use k8s_openapi::api::{
         IngressServiceBackend, IngressStatus,
     },
 };
+use serde_json::Value;
 use shared::{
     ingress::{
         Annotations, AuthServer, Environment, class_name,
         classes::NOT_SERVED_REASON,
-        has_built_in_controller,
         hosts::{ANY_HOST, CONFLICT_REASON, CONFLICT_REPEAT_INTERVAL, HostOwners, conflict_message, ingress_hosts},
         is_served, service_guards, taken_ports,
     },
@@ -40,6 +43,9 @@ pub const INGRESS_PORTS: [i32; 2] = [80, 443];
 /// The most `HostConflict` events per reconcile, because an Ingress can have thousands of hosts.
 const MAX_HOST_EVENTS: usize = 8;
 
+/// The name under which the API server records the controllers' writes.
+const FIELD_MANAGER: &str = "minik8s";
+
 /// The cluster state that affects an Ingress.
 #[derive(Default)]
 pub struct IngressContext<'a> {
@@ -50,23 +56,22 @@ pub struct IngressContext<'a> {
     pub nodes: &'a [Arc<Node>],
     /// A port of the Ingress that a Service occupies, and that Service.
     pub port_owner: Option<(i32, Key)>,
+    /// The result of [`has_own_addresses`], for an Ingress that is not served.
+    pub has_own_addresses: bool,
     pub environment: Environment,
     pub now: Timestamp,
 }
 
 pub fn plan(
     ingress: &Ingress,
-    IngressContext { ingresses, classes, services, nodes, port_owner, environment, now }: &IngressContext<'_>,
+    IngressContext { ingresses, classes, services, nodes, port_owner, has_own_addresses, environment, now }: &IngressContext<'_>,
 ) -> Plan {
     if object::is_deleting(ingress) {
         return Plan::nothing();
     }
     if !is_served(ingress, classes) {
         let missing = Vec::from_iter(references::missing_class(ingress, classes));
-        // While the built-in controller is disabled, the status of an Ingress without a class may be another's.
-        let class = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
-        let is_built_in = classes.iter().any(|it| Some(object::name(&**it)) == class && has_built_in_controller(it));
-        let plan = if is_built_in { update_status(ingress, &[]) } else { Plan::nothing() };
+        let plan = if *has_own_addresses { update_status(ingress, &[]) } else { Plan::nothing() };
         return references::report(plan, ingress, missing, *now);
     }
     let annotations = Annotations::in_environment(ingress, environment);
@@ -130,6 +135,15 @@ pub fn plan(
         }
     }
     plan
+}
+
+/// Whether this controller wrote the addresses of an Ingress, going by its `managedFields`. Its class does not tell:
+/// that may be gone or changed, and some other controllers need none.
+fn has_own_addresses(ingress: &Value) -> bool {
+    items(&ingress["metadata"], "managedFields").iter().any(|entry| {
+        str_field(entry, "manager") == FIELD_MANAGER
+            && entry["fieldsV1"]["f:status"]["f:loadBalancer"].get("f:ingress").is_some()
+    })
 }
 
 /// Returns the ports that clients of the Ingress use. Nodes also serve an Ingress without TLS on port 443, but it works
@@ -292,6 +306,7 @@ mod tests {
             services: &[],
             nodes: &nodes,
             now: Timestamp::UNIX_EPOCH,
+            has_own_addresses: false,
             port_owner,
         };
         let written = |class: Option<&str>| {
@@ -312,6 +327,21 @@ mod tests {
             assert_eq!(written(class).as_ref(), expected, "{class:?}");
             let recorded = plan(&ingress(class), &context(Some((80, Key::new("shop", "web"))))).events;
             assert_eq!(format!("{recorded:?}").contains("port 80"), expected.is_some(), "{class:?}: {recorded:?}");
+        }
+    }
+
+    #[test]
+    fn ingress_without_its_class_loses_only_the_addresses_of_this_controller() {
+        let addresses = json!({"f:status": {"f:loadBalancer": {"f:ingress": {}}}});
+        for (manager, fields, writes) in
+            [("minik8s", &addresses, 1_usize), ("contour", &addresses, 0), ("minik8s", &json!({"f:spec": {}}), 0)]
+        {
+            let ingress = json!({"metadata": {"managedFields": [{"manager": manager, "fieldsV1": fields}]},
+                "spec": {"ingressClassName": "gone"}, "status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}}});
+            let context =
+                IngressContext { has_own_addresses: has_own_addresses(&ingress), ..IngressContext::default() };
+            let plan = plan(&serde_json::from_value(ingress).expect("an Ingress"), &context);
+            assert_eq!(plan.writes().count(), writes, "{manager} {fields}");
         }
     }
 

@@ -3,15 +3,18 @@
 use std::sync::Arc;
 
 use api::{net::middleware, resource::ApiResource};
-use client::{Change, Key, NotSynced};
+use client::{Change, Client, Key, NotSynced};
 use jiff::Timestamp;
-use k8s_openapi::api::{core::v1::Service, networking::v1::IngressClass};
+use k8s_openapi::api::{
+    core::v1::Service,
+    networking::v1::{Ingress, IngressClass},
+};
 use shared::{
     custom_cache::CustomCache,
     ingress::{
         Annotations, Environment, Middlewares,
         hosts::{HostOwners, ingress_hosts, is_record_update},
-        names_middlewares, service_guards,
+        is_served, names_middlewares, service_guards,
     },
 };
 use tokio::sync::{mpsc, watch};
@@ -53,7 +56,8 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
     restart_on_crd_change(builder, middleware::kinds(), move |executor, served| {
         follow_middlewares(executor, served, publisher.clone(), queue.clone())
     });
-    builder.run(Arc::new(IngressController { caches, middlewares }), triggers);
+    let client = builder.executor.client.clone();
+    builder.run(Arc::new(IngressController { client, caches, middlewares }), triggers);
     ingress::host_owners::start(builder);
 }
 
@@ -106,9 +110,26 @@ fn ingresses_with_backend(caches: &Caches, change: &Change<Service>) -> Result<V
 
 /// Publishes the addresses of Ingresses that the nodes serve.
 struct IngressController {
+    client: Client,
     caches: Caches,
     /// `None` until they have been listed.
     middlewares: watch::Receiver<Option<Arc<Middlewares>>>,
+}
+
+impl IngressController {
+    /// Reads the Ingress from the API server, because caches drop `managedFields`.
+    async fn has_own_addresses(&self, ingress: &Ingress) -> client::Result<bool> {
+        let addresses = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+        if addresses.is_none_or(Vec::is_empty) {
+            return Ok(false);
+        }
+        let Key { namespace, name } = Key::of(ingress);
+        match self.client.fetch(format!("/apis/networking.k8s.io/v1/namespaces/{namespace}/ingresses/{name}")).await {
+            Ok(body) => Ok(serde_json::from_slice(&body).is_ok_and(|object| ingress::has_own_addresses(&object))),
+            Err(error) if error.is_not_found() => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
 }
 
 impl Controller for IngressController {
@@ -122,6 +143,7 @@ impl Controller for IngressController {
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
         let Some(ingress) = self.caches.ingresses.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
         let classes = self.caches.ingress_classes.read()?.list();
+        let has_own_addresses = !is_served(&ingress, &classes) && self.has_own_addresses(&ingress).await?;
         let middlewares = self.middlewares.borrow().clone();
         if middlewares.is_none() && names_middlewares(&ingress) {
             return Ok(Plan::nothing());
@@ -135,7 +157,16 @@ impl Controller for IngressController {
         let services = &self.caches.services.read()?.list_in(&item.key.namespace);
         Ok(ingress::plan(
             &ingress,
-            &ingress::IngressContext { ingresses, classes: &classes, services, nodes, port_owner, environment, now },
+            &ingress::IngressContext {
+                ingresses,
+                classes: &classes,
+                services,
+                nodes,
+                port_owner,
+                has_own_addresses,
+                environment,
+                now,
+            },
         ))
     }
 }
