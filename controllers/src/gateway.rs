@@ -29,7 +29,7 @@ use k8s_openapi::{
 };
 use serde_json::{Value, json};
 use shared::ingress::{
-    hosts::{CONFLICT_REASON, CONFLICT_REPEAT_INTERVAL, conflict_message, gateway_host},
+    hosts::{CONFLICT_REASON, CONFLICT_REPEAT_INTERVAL, conflict_message, route_host},
     is_ingress_port,
 };
 
@@ -238,12 +238,15 @@ impl<'a> RouteIndex<'a> {
 /// Returns a host of a route that nodes do not serve on a listener, because it belongs to another namespace.
 fn foreign_host(input: &Input<'_>, route: Route<'_>, listener: &Listener<'_>) -> Option<String> {
     let cluster = &input.cluster;
-    let is_shared = is_ingress_port(listener.port) && !listener.is_udp() && listener.host.is_empty();
-    if !is_shared || !cluster.is_on_node_addresses(listener.gateway) {
+    if !is_ingress_port(listener.port) || listener.is_udp() || !cluster.is_on_node_addresses(listener.gateway) {
         return None;
     }
-    let mut hosts = route.hosts().into_iter().map(gateway_host);
-    hosts.find(|host| cluster.is_foreign_host(listener, route.namespace(), host))
+    let hosts = route.hosts().into_iter().filter_map(|host| route_host(listener.host, host));
+    // Below a listener's own wildcard, nodes leave out only the hosts that overlap.
+    let mut hosts = hosts.filter(|host| listener.host.is_empty() || !host.starts_with('*'));
+    let host = hosts.find(|host| cluster.is_foreign_host(listener, route.namespace(), host))?;
+    // A Gateway with a taken listener is moving to an address where it has all hosts.
+    (!cluster.is_taken(listener)).then_some(host)
 }
 
 /// Returns a route's `ResolvedRefs` reason.

@@ -67,7 +67,9 @@ fn reconcile_with_ips(
     let services = services.iter().cloned().collect();
     let web = Arc::new(from_value(json!({"metadata": {}, "spec": {"ports": [{"port": 80}]}})).expect("a service"));
     let class = json!({"metadata": {"name": "minik8s", "annotations": {OWNERS_ANNOTATION: r#"{"x": ["x.test"]}"#}}});
-    let owners = HostOwners::recorded(&[from_value(class).expect("a class")]);
+    let ingress = json!({"metadata": {"namespace": "n"}, "spec": {"rules": [{"host": "ingress.n.example"}]}});
+    let (classes, ingresses) = ([from_value(class).expect("a class")], [from_value(ingress).expect("an Ingress")]);
+    let owners = HostOwners::recorded(&classes).with_ingresses(&ingresses, &classes);
     let input = Input {
         invalid_routes: &BTreeSet::new(),
         graph: GatewayGraph { objects: &objects, namespaces: &namespaces },
@@ -397,5 +399,24 @@ fn client_validation_needs_a_hostname_to_share_port_443() {
         gateway["spec"]["tls"] = json!({"frontend": {"default": {"validation": {}}}});
         let plan = reconcile(&json!({"gatewayclasses": [class()], "gateways": [gateway]}), &services, &[]);
         assert_eq!(status_of(&plan, "g")["addresses"][0]["value"], address, "{host}");
+    }
+}
+
+#[test]
+fn route_of_another_namespace_gets_an_event_for_the_host_of_an_ingress() {
+    for (hostname, route_hosts, is_reported) in [
+        ("ingress.n.example", json!([]), true),
+        ("*.n.example", json!(["ingress.n.example"]), true),
+        ("*.n.example", json!([]), false),
+        ("other.n.example", json!(["ingress.n.example", "other.n.example"]), false),
+    ] {
+        let listeners = json!([{"name": "http", "port": 80, "protocol": "HTTP", "hostname": hostname,
+            "allowedRoutes": {"namespaces": {"from": "All"}}}]);
+        let route = json!({"metadata": {"name": "r", "namespace": "guest"},
+            "spec": {"parentRefs": [{"name": "g", "namespace": "n"}], "hostnames": route_hosts}});
+        let manifests =
+            json!({"gatewayclasses": [class()], "gateways": [gateway("g", 30, listeners)], "httproutes": [route]});
+        let plan = reconcile(&manifests, &[service("g-1", "ClusterIP", "10.96.0.5", json!([{"port": 80}]))], &[]);
+        assert_eq!(format!("{:?}", plan.events).contains(CONFLICT_REASON), is_reported, "{hostname} {route_hosts}");
     }
 }

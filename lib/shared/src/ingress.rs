@@ -11,6 +11,7 @@ mod environment;
 mod equivalents;
 mod guards;
 mod host_paths;
+pub mod host_ports;
 pub mod hosts;
 mod middlewares;
 mod nginx_annotations;
@@ -33,7 +34,7 @@ use k8s_openapi::api::{
 
 pub(crate) use self::equivalents::TLS_OPTIONS_EQUIVALENT;
 pub use self::guards::{Cause, Guards, Ports, Unenforced, service_guards};
-pub use self::host_paths::{HostPaths, HostRule};
+pub use self::host_paths::{HostPaths, HostRule, WildcardFallbacks};
 pub use self::nginx_annotations::{
     Annotations, Auth, AuthServer, AuthUrl, BackendProtocol, Cookie, Cors, ForwardAuth, InvalidAnnotation, Limits,
     Redirect, SIGNIN_VARIABLES, Sources,

@@ -126,6 +126,7 @@ async fn follow_routes(
     tokio::select! {
         () = serve(&settings, heartbeat, proxy, loader, last_known, listeners) => {}
         () = Loader::new(client, proxy).run(table_updates, progress_updates) => {}
+        () = proxy.backends.external_names.nodes.publish_host_ports(client, &settings.own_node) => {}
         () = last_known.run() => {}
         () = write_events => {}
     }

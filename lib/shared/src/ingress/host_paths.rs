@@ -5,6 +5,7 @@
 mod priorities;
 #[cfg(test)]
 mod tests;
+mod wildcards;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +13,7 @@ use client::object;
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress};
 
 use self::priorities::Priorities;
+pub use self::wildcards::WildcardFallbacks;
 use super::{
     Annotations, class_name,
     guards::{NGINX_PREFIX, PRIORITY_ANNOTATION},

@@ -25,7 +25,7 @@ use k8s_openapi::api::{
 use serde_json::json;
 
 pub use self::{
-    claims::{Claim, claims, gateway_host, ingress_hosts, www_counterpart},
+    claims::{Claim, claims, gateway_host, ingress_hosts, route_host, www_counterpart},
     sharing::{CATCH_ALL_ANNOTATION, CERTIFICATES_ANNOTATION, SHARED_HOSTS_ANNOTATION, Sharing},
 };
 use super::{class_annotation, is_served};
@@ -218,6 +218,11 @@ impl HostOwners {
     pub fn grants_through(&self, gateway_namespace: &str, namespace: &str, hostname: &str) -> bool {
         let host = gateway_host(hostname);
         self.grants(gateway_namespace, &host) && !self.withholds(gateway_namespace, namespace, &host)
+    }
+
+    /// Whether a DNS name has another owner. A wildcard of `namespace` covers it only if that is a catch-all.
+    pub fn belongs_to_other(&self, namespace: &str, name: &str) -> bool {
+        self.owner_of(name).is_some_and(|owner| owner != namespace)
     }
 
     /// Whether a namespace's routes without a host may get requests for this DNS name.

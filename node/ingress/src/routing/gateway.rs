@@ -146,6 +146,8 @@ fn add_listeners<'a>(
             .extend(graph.backend_certificate(listener.gateway).unwrap_or_default().map(namespaced_name));
         let table_listener = table.listener(listen_port, listener.host, listener.port, protocol);
         table_listener.frontend_validation = validation;
+        table_listener.gateway_namespace =
+            (!listener.host.is_empty()).then(|| meta::namespace(listener.gateway).into());
         let certificate = graph.certificates(listener).ok().and_then(|secrets| secrets.first().copied());
         if let Some(secret) = certificate.filter(|_| listener.terminates_tls()) {
             table_listener.add_gateway_certificate(&meta::namespace(listener.gateway).into(), namespaced_name(secret));
@@ -491,16 +493,24 @@ mod tests {
         for gateway in objects.get_mut("gateways").expect("gateways").values_mut() {
             meta::set_annotation(Arc::make_mut(gateway), shared::ingress::acme::REQUEST_ANNOTATION, "true");
         }
+        let plain = json!({"metadata": {"name": "plain", "namespace": "n"}, "spec": {
+            "parentRefs": [{"name": "first", "sectionName": "web"}],
+            "rules": [{"matches": [{"path": {"value": "/plain"}}]}]}});
+        objects.get_mut("httproutes").expect("routes").insert(key("plain"), Arc::new(plain));
         let services =
             GatewayServices::from([(key("first"), service("ClusterIP", json!([{"port": 80}, {"port": 443}])))]);
         table.acme.is_enabled = true;
         add(&mut table, GatewayGraph { objects: &objects, namespaces: &[] }, &services, &mut Patterns::default());
         let table = table.sorted();
-        let (request, ()) = http::Request::get("/new").body(()).expect("a request").into_parts();
-        for (port, host, expected) in [(80, "b.example.com", true), (80, "a.org", false), (443, "b.example.com", false)]
-        {
+        for (port, host, path, expected) in [
+            (80, "b.example.com", "/new", true),
+            (80, "b.example.com", "/plain", false),
+            (80, "a.org", "/new", false),
+            (443, "b.example.com", "/new", false),
+        ] {
+            let (request, ()) = http::Request::get(path).body(()).expect("a request").into_parts();
             let (_, route) = table.ports[&port].find(None, host, &request).expect("a route");
-            assert_eq!(route.rule.redirects_to_https, expected, "{host}:{port}");
+            assert_eq!(route.rule.redirects_to_https, expected, "{host}:{port}{path}");
         }
     }
 

@@ -19,7 +19,7 @@ use http::StatusCode;
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressClass, IngressTLS};
 use shared::ingress::{
     Annotations, AuthServer, BackendProtocol, ClassDefaults, Cookie, Environment, HostPaths, HostRule, VerifyClient,
-    acme, class_name, default_certificate,
+    WildcardFallbacks, acme, class_name, default_certificate,
     edits::{Block, Step, Template},
     has_missing_class,
     hosts::www_counterpart,
@@ -101,7 +101,8 @@ pub fn add(
         served.push(one);
     }
     let hosts = hosts::by_name(&served);
-    let host_paths = HostPaths::new(&Vec::from_iter(served.iter().flat_map(Served::host_rules)));
+    let rules = Vec::from_iter(served.iter().flat_map(Served::host_rules));
+    let host_paths = HostPaths::new(&rules);
     let no_host = Host::default();
     let mut pending = PendingRoutes::default();
     let mut default_backends = Vec::new();
@@ -163,13 +164,7 @@ pub fn add(
         }
     }
     pending.add_to(table);
-    for (name, host) in &hosts {
-        for alias in &host.aliases {
-            for (port, protocol) in INGRESS_PORTS {
-                table.listener(port, "", port, protocol).add_alias(alias, name);
-            }
-        }
-    }
+    add_aliases_and_fallbacks(table, &hosts, WildcardFallbacks::new(&rules));
     if served.iter().any(|served| served.client_policy.is_some()) {
         let default = default_backends.iter().find(|(served, _)| served.may_use(""));
         https_listener(table).set_client_policy("", default.and_then(|(_, rule)| rule.client_policy.clone()));
@@ -187,6 +182,27 @@ pub fn add(
         add_route(table, served, "", RouteMatch::path(Path::Prefix(String::new())), &rule);
     }
     refused_hosts.add_to(table);
+}
+
+fn add_aliases_and_fallbacks(
+    table: &mut RouteTable,
+    hosts: &BTreeMap<&str, Host<'_>>,
+    mut fallbacks: WildcardFallbacks,
+) {
+    for (name, host) in hosts {
+        for alias in &host.aliases {
+            fallbacks.add_alias(alias, name);
+            for (port, protocol) in INGRESS_PORTS {
+                table.listener(port, "", port, protocol).add_alias(alias, name);
+            }
+        }
+    }
+    if !fallbacks.is_empty() {
+        let fallbacks = Arc::new(fallbacks);
+        for (port, protocol) in INGRESS_PORTS {
+            table.listener(port, "", port, protocol).wildcard_fallbacks = Arc::clone(&fallbacks);
+        }
+    }
 }
 
 /// Returns the served Ingresses, oldest first. One whose class is missing is among them if it has a host of a served one
@@ -264,7 +280,9 @@ fn add_route(table: &mut RouteTable, served: &Served<'_>, host: &str, matcher: R
     for (port, protocol) in INGRESS_PORTS {
         let is_served = if protocol.is_secure() { ports.https } else { ports.http };
         let placeholder = || {
-            let rule = Arc::new(Rule { availability: Availability::ServedElsewhere, ..Rule::default() });
+            let separate_class = rule.separate_class.clone();
+            let rule =
+                Arc::new(Rule { availability: Availability::ServedElsewhere, separate_class, ..Rule::default() });
             Arc::new(Route { matcher: route.matcher.clone(), rule })
         };
         let listener = table.listener(port, "", port, protocol);
@@ -517,6 +535,7 @@ impl<'i> IngressHost<'i> {
             },
             availability: if self.served.settings.is_refused() { Availability::Refused } else { Availability::Served },
             entry_points: settings.entry_points.clone(),
+            separate_class: settings.separate_class.as_deref().map(Box::from),
             redirects_to_https: self.redirects_to_https || needs_certificate,
             client_policy,
             basic_auth: access.basic_auth.clone().map(Box::new),

@@ -19,7 +19,7 @@ use api::net::gateway::Protocol;
 use client::Key;
 use http::request::Parts;
 use k8s_openapi::api::core::v1::ObjectReference;
-use shared::ingress::{hosts::HostOwners, is_ingress_port};
+use shared::ingress::{WildcardFallbacks, hosts::HostOwners, is_ingress_port};
 
 pub use self::{
     inbound::Inbound,
@@ -94,7 +94,10 @@ pub struct Listener {
     pub has_ingresses: bool,
     /// Never set on a listener with Ingresses.
     pub frontend_validation: Option<FrontendValidation>,
-    /// Set on the listener that all namespaces share. Any other belongs to one Gateway.
+    /// Set on a listener with a hostname, which belongs to one Gateway.
+    pub gateway_namespace: Option<Arc<str>>,
+    pub wildcard_fallbacks: Arc<WildcardFallbacks>,
+    /// Set on ports 80 and 443, where hosts have owners.
     owners: Option<Arc<HostOwners>>,
 }
 
@@ -154,7 +157,9 @@ impl RouteTable {
             refusals: Refusals::new(),
             has_ingresses: false,
             frontend_validation: None,
-            owners: (is_ingress_port(listen_port) && host.is_empty()).then(|| Arc::clone(&self.owners)),
+            gateway_namespace: None,
+            wildcard_fallbacks: Arc::default(),
+            owners: is_ingress_port(listen_port).then(|| Arc::clone(&self.owners)),
         };
         self.ports.entry(listen_port).or_default().0.entry(host_key(host)).or_insert_with(listener)
     }
@@ -229,7 +234,7 @@ impl PortRoutes {
         match self.0.iter().next() {
             // Fast path: only the Ingress listener exists.
             Some((name, only)) if name.is_empty() && self.0.len() == 1 => Some(only),
-            _ => host_keys(host).find_map(|name| self.0.get(name)),
+            _ => host_keys(host).filter_map(|name| self.0.get(name)).find(|listener| listener.may_have(host)),
         }
     }
 
@@ -337,46 +342,60 @@ impl Listener {
 
     /// Finds a route among those of one of the host's keys.
     fn find_by_key(&self, key: &str, host: &str, inbound: Inbound, request: &Parts, path: &str) -> Option<&Route> {
+        let find_among = |routes_key: &str, dots: usize| {
+            let is_match = |entry: &Entry| {
+                entry.route.rule.applies_to(inbound)
+                    && entry.route.matcher.matches(request, path, dots)
+                    && self.may_serve(entry, key, host)
+            };
+            let routes = self.hosts.get(routes_key)?;
+            let Entry { namespace, route } = routes.find(path, is_match)?;
+            let refusal = routes.refusals.get(namespace).or_else(|| self.refusals.get(namespace));
+            Some(refusal.unwrap_or(route).as_ref())
+        };
         let through_alias = || {
             // As a wildcard, an alias matches one label.
             let target = self.aliases.get(key).filter(|_| dots(key) == dots(host))?;
-            self.find_among(target, host, dots(target), inbound, request, path)
+            find_among(target, dots(target))
         };
         // A Gateway may also have routes for an alias.
-        through_alias().or_else(|| self.find_among(key, host, dots(host), inbound, request, path))
+        through_alias().or_else(|| find_among(key, dots(host)))
     }
 
-    fn find_among(
-        &self,
-        key: &str,
-        host: &str,
-        dots: usize,
-        inbound: Inbound,
-        request: &Parts,
-        path: &str,
-    ) -> Option<&Route> {
-        // A wildcard is in the table only if it may serve all hosts that it covers.
-        let owners = self.owners.as_ref().filter(|_| key.is_empty());
-        let is_match = |entry: &Entry| {
-            entry.route.rule.applies_to(inbound)
-                && entry.route.matcher.matches(request, path, dots)
-                && owners.is_none_or(|it| entry.may_catch(it, host))
-        };
-        let routes = self.hosts.get(key)?;
-        let Entry { namespace, route } = routes.find(path, is_match)?;
-        let refusal = routes.refusals.get(namespace).or_else(|| self.refusals.get(namespace));
-        Some(refusal.unwrap_or(route).as_ref())
+    /// The wildcard listener of a catch-all namespace leaves the hosts of other namespaces to their own routes.
+    fn may_have(&self, host: &str) -> bool {
+        let (Some(owners), Some(namespace)) = (&self.owners, &self.gateway_namespace) else { return true };
+        !owners.belongs_to_other(namespace, host)
+    }
+
+    /// Whether a route that was found under one of a host's keys may get its requests.
+    fn may_serve(&self, Entry { namespace, route }: &Entry, key: &str, host: &str) -> bool {
+        let rule = &route.rule;
+        if route.matcher.only_for_host.as_deref().is_some_and(|only| host_keys(host).all(|key| key != only)) {
+            return false;
+        }
+        let Some(owners) = &self.owners else { return true };
+        if rule.is_of_route && owners.withholds(namespace, rule.meter.namespace(), host) {
+            return false;
+        }
+        match key {
+            _ if self.gateway_namespace.is_some() => true,
+            "" => owners.may_catch(namespace, host),
+            _ if key.starts_with('.') => {
+                !owners.belongs_to_other(namespace, host)
+                    && self.wildcard_fallbacks.allows(host, key, namespace, rule.separate_class.as_deref())
+            }
+            _ => true,
+        }
     }
 
     /// Returns the protocol for an SNI name, and the rule to use if it is not HTTP.
     pub fn stream_route(&self, host: &str) -> (Protocol, Option<&Arc<Rule>>) {
-        match self.passthrough.get(host) {
-            Some(rule) => (Protocol::TlsPassthrough, Some(rule)),
-            None => (
-                self.protocol,
-                host_keys(host).find_map(|name| Some(&self.hosts.get(name)?.ordered.first()?.route.rule)),
-            ),
+        if let Some(rule) = self.passthrough.get(host) {
+            return (Protocol::TlsPassthrough, Some(rule));
         }
+        let first = |key: &str| self.hosts.get(key)?.ordered.iter().find(|entry| self.may_serve(entry, key, host));
+        (self.protocol, host_keys(host).find_map(first).map(|entry| &entry.route.rule))
     }
 
     /// Returns whether [`Listener::certificate`] is listed for this host or its wildcard, and not for all hosts.
@@ -410,18 +429,9 @@ impl Listener {
                 Some((key, secret))
             })
         };
-        let Some(owners) = &self.owners else { return find(&|_| true) };
+        let (Some(owners), None) = (&self.owners, &self.gateway_namespace) else { return find(&|_| true) };
         find(&|namespace| owners.routes(namespace, host))
             .or_else(|| find(&|namespace| owners.sharing().lends_certificates(namespace)))
-    }
-}
-
-impl Entry {
-    /// Whether this route without a host may get the requests for `host`.
-    fn may_catch(&self, owners: &HostOwners, host: &str) -> bool {
-        let rule = &self.route.rule;
-        let is_withheld = rule.is_of_route && owners.withholds(&self.namespace, rule.meter.namespace(), host);
-        !is_withheld && owners.may_catch(&self.namespace, host)
     }
 }
 

@@ -31,10 +31,14 @@ fn table(ingresses: &[Value], mut annotations: Value, objects: &Objects) -> Rout
         from_value(ingress).expect("an Ingress")
     };
     let service = json!({"spec": {"type": "ClusterIP", "ports": [{"port": 80}, {"port": 443}]}});
+    let class = |name: &str, annotations: Value| {
+        let spec = json!({"controller": api::net::ingress_class::CONTROLLER});
+        from_value(json!({"metadata": {"name": name, "annotations": annotations}, "spec": spec})).expect("a class")
+    };
     let sources = Sources {
         environment: &Default::default(),
         ingresses: &ingresses.iter().zip(2000..).map(dated).collect::<Vec<_>>(),
-        classes: &[from_value(json!({"metadata": {"name": "minik8s", "annotations": annotations}})).expect("a class")],
+        classes: &[class("minik8s", annotations), class("nginx", json!({})), class("traefik", json!({}))],
         graph: GatewayGraph { objects, namespaces: &[] },
         gateway_services: &[(("tenant".to_owned(), "x".to_owned()), from_value(service).expect("a Service"))].into(),
     };
@@ -149,10 +153,77 @@ fn route_without_a_host_gets_no_ingress_host_of_its_gateways_namespace() {
         let mut objects = gateway_objects(&listeners, Value::Null);
         objects.insert("httproutes".to_owned(), [((namespace.to_owned(), "x".to_owned()), Arc::new(route))].into());
         let table = table(&[ingress("tenant", "own.org/app", "")], json!({}), &objects);
-        let found = ["own.org/app", "own.org/other", "other.org/"].map(|url| {
-            find(&table, 80, url).map_or_else(|status| status, |route| route.rule.meter.namespace().to_owned())
-        });
+        let found = ["own.org/app", "own.org/other", "other.org/"].map(|url| http_outcome(&table, url));
         assert_eq!(found, expected, "{namespace}");
+    }
+}
+
+/// Builds a Gateway of the namespace `tenant` with one listener, and a route of this kind in the namespace `guest`.
+fn guest_route(mut listener: Value, plural: &str, hostnames: &Value) -> Objects {
+    listener["allowedRoutes"] = json!({"namespaces": {"from": "All"}});
+    let spec = json!({"parentRefs": [{"namespace": "tenant", "name": "x"}], "hostnames": hostnames, "rules": [{}]});
+    let route = json!({"metadata": {"namespace": "guest", "name": "x"}, "spec": spec});
+    let mut objects = gateway_objects(&json!([listener]), Value::Null);
+    objects.insert(plural.to_owned(), [(("guest".to_owned(), "x".to_owned()), Arc::new(route))].into());
+    objects
+}
+
+fn http_outcome(table: &RouteTable, url: &str) -> String {
+    find(table, 80, url).map_or_else(|status| status, |route| route.rule.meter.namespace().to_owned())
+}
+
+#[test]
+fn listener_with_a_hostname_passes_on_no_ingress_host() {
+    let ingresses = [ingress("tenant", "a.own.org/app", "")];
+    for (hostname, route_hosts, shared, expected) in [
+        ("a.own.org", json!([]), "", [false, false]),
+        ("a.own.org", json!([]), "a.own.org", [true, false]),
+        ("b.own.org", json!([]), "", [false, true]),
+        ("*.own.org", json!([]), "", [false, true]),
+        ("*.own.org", json!(["*.own.org"]), "", [false, true]),
+        ("*.own.org", json!(["a.own.org", "b.own.org"]), "", [false, true]),
+    ] {
+        let build = |listener, plural| {
+            table(&ingresses, json!({SHARED_HOSTS_ANNOTATION: shared}), &guest_route(listener, plural, &route_hosts))
+        };
+        let http = build(json!({"port": 80, "protocol": "HTTP", "hostname": hostname}), "httproutes");
+        let tls = json!({"port": 443, "protocol": "TLS", "hostname": hostname, "tls": {"mode": "Passthrough"}});
+        let tls = build(tls, "tlsroutes");
+        for (host, expected) in ["a.own.org", "b.own.org"].into_iter().zip(expected) {
+            let stream = tls.ports[&443].listener(host).and_then(|listener| listener.stream_route(host).1);
+            let gets_stream = stream.is_some_and(|rule| rule.meter.namespace() == "guest");
+            let gets_request = http_outcome(&http, &format!("{host}/app")) == "guest";
+            assert_eq!([gets_request, gets_stream], [expected; 2], "{host} at {hostname} with {route_hosts}");
+        }
+    }
+}
+
+#[test]
+fn wildcard_listener_of_a_catch_all_takes_no_host_and_keeps_those_of_its_routes() {
+    let listener = json!({"port": 80, "protocol": "HTTP", "hostname": "*.org"});
+    let objects = guest_route(listener, "httproutes", &json!(["www.shop.org", "guest.org", "*.org"]));
+    let ingresses = [ingress("shop", "www.shop.org/app", ""), ingress("late", "guest.org/", "")];
+    let table = table(&ingresses, json!({CATCH_ALL_ANNOTATION: "tenant"}), &objects);
+    let urls = ["www.shop.org/app", "www.shop.org/other", "guest.org/", "free.org/"];
+    assert_eq!(urls.map(|url| http_outcome(&table, url)), ["shop", "404", "guest", "guest"]);
+}
+
+#[test]
+fn wildcard_gets_the_other_paths_of_a_host_only_as_in_traefik_and_within_a_namespace() {
+    let (catch_all, shared) = (json!({CATCH_ALL_ANNOTATION: "tenant"}), json!({SHARED_HOSTS_ANNOTATION: "*.shop.org"}));
+    for (class, namespace, sharing, expected) in [
+        ("minik8s", "shop", json!({}), "404"),
+        ("nginx", "shop", json!({}), "404"),
+        ("traefik", "shop", json!({}), "shop"),
+        ("traefik", "tenant", catch_all, "404"),
+        ("traefik", "tenant", shared, "404"),
+    ] {
+        let mut ingresses =
+            [ingress("shop", "www.shop.org/app", "server-alias=m.shop.org"), ingress(namespace, "*.shop.org/", "")];
+        ingresses[0]["spec"]["ingressClassName"] = class.into();
+        let table = table(&ingresses, sharing, &Objects::new());
+        let urls = ["www.shop.org/app", "www.shop.org/other", "m.shop.org/other", "free.shop.org/other"];
+        assert_eq!(urls.map(|url| outcome(&table, url)), ["shop", expected, expected, namespace], "{class}");
     }
 }
 

@@ -1,17 +1,28 @@
-//! Knows the addresses of this machine and of the other nodes, and this node's host ports.
+//! Knows the addresses and host ports of this machine and of the other nodes, and publishes this node's host ports.
 
 use std::{
     collections::BTreeSet,
+    future::pending,
     net::{IpAddr, SocketAddr},
     sync::Arc,
+    time::Duration,
 };
 
 use api::pod::is_terminal;
-use client::{Cache, Client, ListParams, object};
-use k8s_openapi::api::core::v1::{Node, Pod};
+use client::{Cache, Client, ListParams, Patch, object};
+use k8s_openapi::api::core::v1::{ContainerPort, Node, Pod};
 use netdata::podnet::{host_ports, ipam, node_addresses, routes};
 use parking_lot::RwLock;
-use shared::views::service::Protocol;
+use serde_json::json;
+use shared::{
+    agent_ports::program_ports,
+    ingress::host_ports::{self as published, HostPort},
+    port_grant::Port,
+};
+use tokio::time::sleep;
+use utils::Backoff;
+
+use crate::{DEBOUNCE, changed};
 
 /// The indexes of Nodes: by the addresses in their status, by all that they publish, and by those in the pod network.
 const BY_STATUS_ADDRESS: &str = "status-address";
@@ -19,6 +30,9 @@ const BY_ADDRESS: &str = "address";
 const BY_POD_NETWORK_ADDRESS: &str = "pod-network-address";
 /// The index of pods by the numbers of their host ports.
 const BY_HOST_PORT: &str = "host-port";
+
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LocalAddresses {
@@ -40,13 +54,6 @@ struct Caches {
     nodes: Arc<Cache<Node>>,
     /// A node may read only its own pods.
     pods: Arc<Cache<Pod>>,
-}
-
-/// Where a host port leads.
-pub struct HostPortTarget {
-    pub namespace: String,
-    /// `None` until the pod has an IP address.
-    pub address: Option<SocketAddr>,
 }
 
 impl Nodes {
@@ -106,28 +113,59 @@ impl Nodes {
         !self.is_local(ip) && self.is_indexed(BY_POD_NETWORK_ADDRESS, ip)
     }
 
-    /// Returns the pods of this node that have a host port at an address.
-    pub(super) fn host_port_targets(&self, address: SocketAddr, protocol: Protocol) -> Vec<HostPortTarget> {
+    /// Returns the host ports of any node at an address.
+    pub(super) fn host_ports_at(&self, ip: IpAddr, port: Port) -> Vec<HostPort> {
         let Some(caches) = &self.caches else { return Vec::new() };
-        let is_at_address = |host_ip: Option<&str>| match host_ip.and_then(|ip| ip.parse::<IpAddr>().ok()) {
-            Some(ip) if !ip.is_unspecified() => ip == address.ip(),
-            _ => self.is_local(address.ip()),
-        };
-        let mut targets = Vec::new();
-        for pod in caches.pods.by_index(BY_HOST_PORT, &address.port().to_string()) {
-            let ips = pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten());
-            let pod_ip = ips.filter_map(|it| it.ip.parse::<IpAddr>().ok()).find(|ip| ip.is_ipv4() == address.is_ipv4());
-            for port in pod.spec.iter().flat_map(host_ports::ports) {
-                if port.host_port == Some(address.port().into())
-                    && Protocol::parse(port.protocol.as_deref()) == Some(protocol)
-                    && is_at_address(port.host_ip.as_deref())
-                {
-                    let address = pod_ip.zip(u16::try_from(port.container_port).ok()).map(SocketAddr::from);
-                    targets.push(HostPortTarget { namespace: object::namespace(&*pod).to_owned(), address });
+        let pods = caches.pods.by_index(BY_HOST_PORT, &port.number.to_string());
+        let own = pods.iter().flat_map(|pod| host_ports_of(pod));
+        let mut found = Vec::from_iter(own.filter(|it| it.is_at(port, ip, self.is_local(ip))));
+        for node in self.others_at(ip) {
+            found.extend(published::listed(annotation(&node), port).filter(|it| it.is_at(port, ip, true)));
+        }
+        found
+    }
+
+    /// Whether the address is that of a node with too many host ports to list, and no program of it has the port.
+    pub(super) fn may_have_unlisted_host_port(&self, ip: IpAddr, port: Port) -> bool {
+        let nodes = self.others_at(ip);
+        nodes.iter().any(|node| published::is_incomplete(annotation(node)) && !program_ports(node).contains(&port))
+    }
+
+    /// Keeps this node's host ports listed on its Node. A pod's ports are listed as soon as it is bound, and the kernel
+    /// forwards them only once it runs. Runs until dropped.
+    pub async fn publish_host_ports(&self, client: &Client, own_node: &Cache<Node>) {
+        let Some(Caches { pods, .. }) = &self.caches else { return pending().await };
+        let (mut pod_changes, mut node_changes) = (pods.subscribe(), own_node.subscribe());
+        tokio::join!(pods.synced(), own_node.synced());
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
+        loop {
+            pod_changes.skip();
+            node_changes.skip();
+            let wanted = published::to_annotation(pods.list().iter().flat_map(|pod| host_ports_of(pod)).collect());
+            if let Some(node) = own_node.list().pop()
+                && object::annotation(&*node, published::ANNOTATION) != wanted.as_deref()
+            {
+                let patch = Patch::Merge(json!({"metadata": {"annotations": {published::ANNOTATION: wanted}}}));
+                if let Err(error) = client.patch::<Node>("", object::name(&*node), &patch).await {
+                    tracing::debug!(%error, "failed to annotate the node with its host ports; retrying");
+                    backoff.sleep().await;
+                    continue;
                 }
             }
+            backoff.reset();
+            tokio::select! {
+                () = changed(&mut pod_changes, |pod| !host_ports_of(pod).is_empty()) => {}
+                () = changed(&mut node_changes, |_| true) => {}
+            }
+            sleep(DEBOUNCE).await;
         }
-        targets
+    }
+
+    /// Returns the other nodes that have an address. What a node lists applies only there.
+    fn others_at(&self, ip: IpAddr) -> Vec<Arc<Node>> {
+        let Some(caches) = self.caches.as_ref().filter(|_| !self.is_local(ip)) else { return Vec::new() };
+        let ip = ip.to_string();
+        [BY_ADDRESS, BY_POD_NETWORK_ADDRESS].into_iter().flat_map(|index| caches.nodes.by_index(index, &ip)).collect()
     }
 
     fn is_local(&self, ip: IpAddr) -> bool {
@@ -151,9 +189,28 @@ fn pod_network_addresses(node: &Node) -> Vec<String> {
     gateways.iter().chain(cidrs.iter().map(|cidr| cidr.base())).map(|ip| ip.to_string()).collect()
 }
 
+fn annotation(node: &Node) -> &str {
+    object::annotation(node, published::ANNOTATION).unwrap_or_default()
+}
+
 /// A pod on the host network is one of the node's processes: the kernel forwards nothing to it.
-fn host_port_numbers(pod: &Pod) -> Vec<String> {
+fn host_ports_of(pod: &Pod) -> Vec<HostPort> {
     let spec = pod.spec.iter().filter(|spec| spec.host_network != Some(true) && !is_terminal(pod));
-    let numbers: BTreeSet<i32> = spec.flat_map(host_ports::ports).filter_map(|port| port.host_port).collect();
-    numbers.iter().map(i32::to_string).collect()
+    let host_port = |port: &ContainerPort| {
+        let host_ip = port.host_ip.as_deref().and_then(|ip| ip.parse::<IpAddr>().ok());
+        let container_port = u16::try_from(port.container_port).ok()?;
+        let ips = pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten());
+        Some(HostPort {
+            port: Port::new(port.protocol.as_deref(), port.host_port?)?,
+            host_ip: host_ip.filter(|ip| !ip.is_unspecified()),
+            namespace: object::namespace(pod).to_owned(),
+            targets: ips.filter_map(|it| Some(SocketAddr::new(it.ip.parse().ok()?, container_port))).collect(),
+        })
+    };
+    spec.flat_map(host_ports::ports).filter_map(host_port).collect()
+}
+
+fn host_port_numbers(pod: &Pod) -> Vec<String> {
+    let numbers: BTreeSet<u16> = host_ports_of(pod).iter().map(|it| it.port.number).collect();
+    numbers.iter().map(u16::to_string).collect()
 }

@@ -4,12 +4,12 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use api::{
     meta::{self, time::rfc3339},
-    net::gateway::{GatewayGraph, Listener},
+    net::gateway::{GatewayGraph, Listener, hostnames_intersect},
 };
 use client::object;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 
-use super::{ANY_HOST, is_wildcard};
+use super::{ANY_HOST, Sharing, is_wildcard};
 use crate::ingress::{Annotations, conflicts_with_ingresses, is_ingress_port, is_served};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,12 +41,20 @@ pub fn claims<'a>(
             by_age.insert((meta::creation_timestamp(listener.owner).to_owned(), claim));
         }
     }
+    // The wildcard of a catch-all namespace does not reserve the hosts of its routes.
+    let sharing = Sharing::of(classes);
+    let leaves_claims_to_routes = |listener: &Listener<'_>| {
+        listener.host.is_empty()
+            || is_wildcard(listener.host) && sharing.is_catch_all(meta::namespace(listener.gateway))
+    };
     for route in graph.routes() {
         let attached =
             graph.parents(route).into_iter().filter_map(|parent| graph.attach(&listeners, route, parent).ok());
-        for listener in attached.flatten().filter(|listener| is_on_ingress_port(listener) && listener.host.is_empty()) {
-            for host in route.hosts() {
-                let claim = Claim { namespace: meta::namespace(listener.gateway), host: gateway_host(host) };
+        for listener in
+            attached.flatten().filter(|listener| is_on_ingress_port(listener) && leaves_claims_to_routes(listener))
+        {
+            for host in route.hosts().into_iter().filter_map(|host| route_host(listener.host, host)) {
+                let claim = Claim { namespace: meta::namespace(listener.gateway), host };
                 by_age.insert((meta::creation_timestamp(route.object).to_owned(), claim));
             }
         }
@@ -84,6 +92,13 @@ pub fn www_counterpart(host: &str) -> Option<String> {
 pub fn gateway_host(hostname: &str) -> String {
     let host = normalize(hostname);
     if is_wildcard(&host) { format!("*{host}") } else { host }
+}
+
+/// Returns the host at which a listener serves one hostname of a route: the narrower of the two, if they intersect.
+pub fn route_host(listener_hostname: &str, route_hostname: &str) -> Option<String> {
+    let narrowness = |hostname: &&str| (!hostname.is_empty() && !is_wildcard(hostname), hostname.len());
+    let narrower = std::cmp::max_by_key(listener_hostname, route_hostname, narrowness);
+    hostnames_intersect(listener_hostname, route_hostname).then(|| gateway_host(narrower))
 }
 
 fn normalize(host: &str) -> String {

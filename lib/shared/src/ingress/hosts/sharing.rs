@@ -21,7 +21,7 @@ use crate::ingress::{class_annotation, is_served};
 
 /// The hosts that any namespace may use. A wildcard stands for all hosts below its domain.
 pub const SHARED_HOSTS_ANNOTATION: &str = "minik8s.io/shared-hosts";
-/// The namespaces whose wildcards and routes without a host may serve the hosts of others, and reserve none.
+/// The namespaces whose routes without a host may serve the hosts of others, and whose wildcards reserve no host.
 pub const CATCH_ALL_ANNOTATION: &str = "minik8s.io/catch-all-namespaces";
 /// The namespaces whose certificates may serve the hosts of others.
 pub const CERTIFICATES_ANNOTATION: &str = "minik8s.io/certificate-namespaces";

@@ -12,10 +12,10 @@ use api::{
 use shared::ingress::acme::REQUEST_ANNOTATION;
 
 use super::Attachment;
-use crate::routing::table::{Route, RouteTable, Rule};
+use crate::routing::table::{Route, RouteMatch, RouteTable, Rule, host_key};
 
-/// Takes the attachments of one route, before its own matches are added. A route that is attached only to the HTTP
-/// listener adds no redirect.
+/// Takes the attachments of one route, before its own matches are added. Each redirect ranks just before the
+/// match that it replaces, so it takes no request from another route, such as one that has only the HTTP listener.
 pub fn add<'a, 'r>(
     table: &mut RouteTable,
     attachments: &[Attachment<'a>],
@@ -29,18 +29,19 @@ pub fn add<'a, 'r>(
     let plain = attachments.iter().filter(|it| (it.protocol, it.listener.port) == (Protocol::Http, HTTP_PORT));
     let plain = Vec::from_iter(plain);
     for secure in attachments.iter().filter(has_certificate) {
-        let is_narrower = !secure.host.starts_with('*') && !secure.host.is_empty();
-        let host = if is_narrower { secure.host } else { secure.listener.host };
+        let certified = host_key(secure.listener.host);
         let is_twin = |it: &&&Attachment<'_>| {
             it.host == secure.host
                 && meta::uid(it.listener.gateway) == meta::uid(secure.listener.gateway)
-                && hostnames_intersect(host, it.listener.host)
+                && hostnames_intersect(secure.listener.host, it.listener.host)
         };
-        for Attachment { listen_port, protocol, listener, .. } in plain.iter().filter(is_twin) {
+        for Attachment { listen_port, protocol, listener, host, .. } in plain.iter().filter(is_twin) {
             let namespace: Arc<str> = meta::namespace(listener.gateway).into();
             for route in routes(secure) {
-                let rule = Rule { redirects_to_https: true, meter: route.rule.meter.clone(), ..Rule::default() };
-                let redirect = Route { matcher: route.matcher.clone(), rule: Arc::new(rule) };
+                let meter = route.rule.meter.clone();
+                let rule = Rule { redirects_to_https: true, is_of_route: true, meter, ..Rule::default() };
+                let matcher = RouteMatch { only_for_host: Some(certified.as_str().into()), ..route.matcher.clone() };
+                let redirect = Route { matcher, rule: Arc::new(rule) };
                 table.listener(*listen_port, listener.host, listener.port, *protocol).add(
                     host,
                     &namespace,

@@ -18,6 +18,8 @@ pub struct RouteMatch {
     pub query: Vec<(String, ValueMatch)>,
     /// The required number of dots in the host: an Ingress wildcard matches one label, a Gateway wildcard any number.
     pub host_dots: Option<usize>,
+    /// A host key that the request's host must have too. It does not make the route more specific.
+    pub only_for_host: Option<Box<str>>,
     /// The length of the Ingress path. As in nginx, Ingress patterns rank among prefixes, longest first.
     pub ingress_path_len: Option<usize>,
 }
@@ -55,6 +57,7 @@ impl RouteMatch {
             headers: Vec::new(),
             query: Vec::new(),
             host_dots: None,
+            only_for_host: None,
             ingress_path_len: None,
         }
     }

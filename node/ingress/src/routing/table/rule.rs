@@ -19,6 +19,8 @@ pub struct Rule {
     pub availability: Availability,
     /// `None` for all addresses and clients, at any port that belongs to no IngressClass.
     pub entry_points: Option<Arc<EntryPoints>>,
+    /// The class of the Ingress, if that has its own ports, addresses or clients.
+    pub separate_class: Option<Box<str>>,
     /// Whether it is that of a Gateway API route, whose namespace may differ from the Gateway's.
     pub is_of_route: bool,
     pub filters: CompactFilters,

@@ -19,6 +19,7 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use netdata::Cidr;
 use parking_lot::RwLock;
 use shared::{
+    ingress::host_ports::HostPort,
     network_policy::{self, Direction},
     port_grant,
     reference_grant::permits_service,
@@ -55,8 +56,9 @@ enum Owner {
     Pod { namespace: String, services: Vec<Key> },
     /// A part of the pod network, whose namespace is unknown.
     UnknownPod,
-    /// Another node's address in the pod network. Its host ports are unknown, and their pods would see the ingress.
-    RemoteBridge,
+    /// Perhaps a host port that another node has not listed: it has too many, or the address is its own in the pod
+    /// network, where the pod's NetworkPolicies would see the ingress.
+    UnlistedHostPort,
 }
 
 impl References {
@@ -87,7 +89,7 @@ impl References {
         match owner {
             Owner::Frontend(service, _) => self.permits(from, &service.identity.key),
             Owner::Pod { namespace, services } => namespace == from || services.iter().any(|it| self.permits(from, it)),
-            Owner::UnknownPod | Owner::RemoteBridge => false,
+            Owner::UnknownPod | Owner::UnlistedHostPort => false,
         }
     }
 
@@ -200,9 +202,11 @@ impl BackendResolver {
             return vec![Owner::Pod { namespace, services: self.services_of_pod(address, protocol) }];
         }
         let mut owners = Vec::new();
-        for target in nodes.host_port_targets(address, protocol) {
-            let services = target.address.map(|address| self.services_of_pod(address, protocol)).unwrap_or_default();
-            owners.push(Owner::Pod { namespace: target.namespace, services });
+        let host_port = port_grant::Port { protocol, number: address.port() };
+        for HostPort { namespace, targets, .. } in nodes.host_ports_at(ip, host_port) {
+            let target = targets.into_iter().find(|target| target.is_ipv4() == ip.is_ipv4());
+            let services = target.map(|target| self.services_of_pod(target, protocol)).unwrap_or_default();
+            owners.push(Owner::Pod { namespace, services });
         }
         if is_node {
             let is_node_port = |port: &Port| port.protocol == protocol && port.node_port == Some(address.port());
@@ -218,7 +222,10 @@ impl BackendResolver {
                 Some(Owner::Frontend(service, Some(port)))
             }));
         } else if owners.is_empty() {
-            owners.push(if nodes.is_remote_bridge(ip) { Owner::RemoteBridge } else { Owner::UnknownPod });
+            owners.push(if nodes.is_remote_bridge(ip) { Owner::UnlistedHostPort } else { Owner::UnknownPod });
+        }
+        if owners.is_empty() && nodes.may_have_unlisted_host_port(ip, host_port) {
+            owners.push(Owner::UnlistedHostPort);
         }
         owners
     }

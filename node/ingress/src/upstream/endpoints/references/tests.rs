@@ -4,7 +4,11 @@ use client::{Transport, transport::ResponseFuture};
 use k8s_openapi::api::core::v1::Node;
 use netdata::podnet::node_addresses::ANNOTATION;
 use serde_json::{Value, from_value, json};
-use shared::{ingress::BackendProtocol, views::endpoint_slice::SELECTOR_MANAGER};
+use shared::{
+    agent_ports::PROGRAM_PORTS_ANNOTATION,
+    ingress::{BackendProtocol, host_ports},
+    views::endpoint_slice::SELECTOR_MANAGER,
+};
 
 use super::*;
 use crate::{
@@ -35,11 +39,17 @@ fn slice(namespace: &str, name: &str, manager: &str, ip: &str, port: u16) -> Val
 }
 
 /// This node is 192.0.2.1, 172.17.0.1 and 10.244.0.1. The other is 192.0.2.2, 198.51.100.2 and 10.244.1.1.
+/// A third, 192.0.2.3, has more host ports than it can list.
 fn nodes(client: &Client) -> Nodes {
-    let other = json!({"metadata": {"name": "b", "annotations": {ANNOTATION: "198.51.100.2/24"}},
+    let listed = "TCP/9003 * bank 10.244.1.2:8080,TCP/9004 * guest,TCP/9005 198.51.100.2 bank,TCP/9005 192.0.2.9 bank";
+    let annotations = json!({ANNOTATION: "198.51.100.2/24", host_ports::ANNOTATION: listed});
+    let other = json!({"metadata": {"name": "b", "annotations": annotations},
         "spec": {"podCIDR": "10.244.1.0/24"},
         "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.2"}]}});
-    client.cache::<Node>().preload(vec![from_value(other).expect("a Node")]);
+    let annotations = json!({host_ports::ANNOTATION: "TCP/9004 * guest,...", PROGRAM_PORTS_ANNOTATION: "TCP/22"});
+    let crowded = json!({"metadata": {"name": "c", "annotations": annotations},
+        "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.3"}]}});
+    client.cache::<Node>().preload([other, crowded].map(|node| from_value(node).expect("a Node")).into());
     let pod = |namespace: &str, ip: &str, host_port: u16| {
         let ports = json!([{"containerPort": 8080, "hostPort": host_port}]);
         let pod = json!({"metadata": {"namespace": namespace, "name": "p"},
@@ -136,6 +146,18 @@ async fn backend_in_another_namespace_needs_a_reference_grant() {
         ("192.0.2.1", 9002, always),
         ("192.0.2.9", 9001, always),
         ("192.0.2.1", 9090, always),
+        // Host ports of other nodes.
+        ("192.0.2.2", 9003, with_grant),
+        ("198.51.100.2", 9003, with_grant),
+        ("10.244.1.1", 9003, with_grant),
+        ("192.0.2.2", 9004, always),
+        ("198.51.100.2", 9005, never),
+        ("192.0.2.2", 9005, always),
+        ("192.0.2.9", 9005, always),
+        ("192.0.2.3", 9003, never),
+        ("192.0.2.3", 9004, always),
+        ("192.0.2.3", 22, always),
+        // Other addresses.
         ("10.96.2.1", 8080, always),
         ("10.96.2.4", 8080, always),
         ("10.244.1.3", 9090, always),
