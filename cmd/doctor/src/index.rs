@@ -27,6 +27,7 @@ use api::{
 pub use self::{
     containers::PodContainer,
     episodes::{Episode, MIN_FAILURES},
+    gateway_graph::RouteHost,
     ingress_calls::{IngressCall, Resolved},
     observations::RETRY_SECONDS,
     pod_groups::{PodGroup, PodGroups},

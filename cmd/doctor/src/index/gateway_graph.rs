@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use api::{
     meta::{self, time::rfc3339},
-    net::gateway::{self, GatewayGraph, Objects},
+    net::gateway::{self, GatewayGraph, Listener, Objects},
 };
 use k8s_openapi::api::core::v1::Namespace;
 use serde_json::{Value, json};
+use shared::ingress::{hosts::route_host, is_ingress_port};
 
 use super::Index;
 use crate::{
@@ -19,6 +20,14 @@ use crate::{
 pub struct GatewayObjects {
     objects: Objects,
     namespaces: Vec<Arc<Namespace>>,
+}
+
+/// One hostname of a route on a listener that shares its port with the Ingresses.
+pub struct RouteHost<'a, 'g> {
+    pub route: Id<'a>,
+    pub listener: Listener<'g>,
+    /// The narrower of the route's and the listener's hostname, as `shared::ingress::hosts` writes it.
+    pub host: String,
 }
 
 impl GatewayObjects {
@@ -70,11 +79,27 @@ impl<'a> Index<'a> {
         table.get(meta::namespace(object), meta::name(object)).map(View::id)
     }
 
-    /// Whether a Gateway shares the nodes' ports with the Ingresses, and has no node ports or pool address instead.
-    pub fn is_on_node_addresses(&self, gateway: &Value) -> bool {
-        let namespace = meta::namespace(gateway);
-        let owner = Id { api_version: GATEWAY_API, kind: "Gateway", namespace, name: meta::name(gateway) };
+    pub fn route_hosts<'g>(&self, graph: GatewayGraph<'g>) -> Vec<RouteHost<'a, 'g>> {
+        let listeners = graph.listeners();
+        let mut found = Vec::new();
+        for route in graph.routes() {
+            let Some(id) = self.gateway_object_id(route.object) else { continue };
+            let attached = graph.parents(route).into_iter().filter_map(|it| graph.attach(&listeners, route, it).ok());
+            for listener in attached.flatten().filter(|listener| self.is_beside_ingresses(listener)) {
+                let hosts = route.hosts().into_iter().filter_map(|hostname| route_host(listener.host, hostname));
+                found.extend(hosts.map(|host| RouteHost { route: id, listener, host }));
+            }
+        }
+        found
+    }
+
+    /// Whether a listener has port 80 or 443 of the nodes: its Gateway has no node ports or pool address instead.
+    pub fn is_beside_ingresses(&self, listener: &Listener<'_>) -> bool {
+        let (namespace, name) = (meta::namespace(listener.gateway), meta::name(listener.gateway));
+        let owner = Id { api_version: GATEWAY_API, kind: "Gateway", namespace, name };
         let mut services = self.cluster.services.in_namespace(namespace).filter(|it| it.controller() == Some(owner));
-        !services.any(|service| matches!(service.spec.r#type.as_str(), "NodePort" | "LoadBalancer"))
+        is_ingress_port(listener.port)
+            && !listener.is_udp()
+            && !services.any(|service| matches!(service.spec.r#type.as_str(), "NodePort" | "LoadBalancer"))
     }
 }

@@ -1,9 +1,12 @@
 //! What Ingresses, Gateways and their routes refer to.
 
-use std::collections::{BTreeMap, HashSet};
+use std::{
+    collections::{BTreeMap, HashSet},
+    sync::Arc,
+};
 
 use api::{cluster_api::observations::IngressFailure, net::ingress_class};
-use shared::ingress::{Annotations, Environment, Middlewares};
+use shared::ingress::{Annotations, Environment, Middlewares, hosts::HostOwners};
 
 use super::{Index, RECENT_SECONDS};
 use crate::{
@@ -170,6 +173,13 @@ impl<'a> Index<'a> {
             let classes = self.cluster.ingress_classes.iter().map(|class| class.to_ingress_class().into());
             Environment::new(&Vec::from_iter(classes), middlewares.into())
         })
+    }
+
+    /// The recorded owners of hosts. Without a readable record, all hosts count as shared.
+    pub fn host_owners(&self) -> HostOwners {
+        let classes = Vec::from_iter(self.cluster.ingress_classes.iter().map(|it| Arc::new(it.to_ingress_class())));
+        let ingresses = Vec::from_iter(self.cluster.ingresses.live().map(|it| Arc::new(it.with_paths())));
+        HostOwners::recorded(&classes).with_ingresses(&ingresses, &classes)
     }
 
     pub fn is_ingress_disabled(&self) -> bool {

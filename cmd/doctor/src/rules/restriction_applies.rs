@@ -1,6 +1,10 @@
 //! A restriction holds where its owner may not expect it. That is no fault, so only an upgrade and a user who names the
 //! object see it.
 
+mod wildcards;
+
+use std::collections::HashSet;
+
 use api::well_known::{LOCAL_PROVISIONER, SOURCE_RANGES_ANNOTATION};
 
 use crate::{
@@ -22,6 +26,7 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         diagnosis.report(problem.evidence("Add the range of each client that uses them").next_edit().on_request());
     }
     check_https_redirects(index, diagnosis);
+    wildcards::check(index, diagnosis);
     if diagnosis.is_for_upgrade {
         check_before_upgrade(index, diagnosis);
     }
@@ -44,9 +49,21 @@ fn check_https_redirects<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     }
 }
 
-/// Names what 0.3.0 did not enforce, and what afterwards has an event.
+/// Names what 0.3.0 did not enforce, and what afterwards has an event or another rule.
 fn check_before_upgrade<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
-    let classes = index.cluster.storage_classes.live();
+    let cluster = index.cluster;
+    let served = cluster.ingresses.live().filter(|ingress| index.serves(ingress));
+    let hosts: HashSet<_> = served.flat_map(|it| it.spec.paths().map(|path| (it.namespace(), path.host))).collect();
+    for ingress in cluster.ingresses.live().filter(|ingress| !index.serves(ingress)) {
+        let class = ingress.spec.ingress_class_name.as_deref();
+        let lacks_class = class.is_some_and(|class| cluster.ingress_classes.is_missing("", class));
+        if lacks_class && ingress.spec.paths().any(|path| hosts.contains(&(ingress.namespace(), path.host))) {
+            let cause = "The IngressClass is missing, so the paths return 404 and reach no other Ingress of the host";
+            let problem = Problem::new(ingress.id(), cause).evidence("Create the class, or delete the Ingress");
+            diagnosis.report(problem.warning().next_edit());
+        }
+    }
+    let classes = cluster.storage_classes.live();
     for class in classes.filter(|class| class.provisioner == LOCAL_PROVISIONER && !class.parameters.is_empty()) {
         let problem =
             Problem::new(class.id(), "The class provisions no volume, because its parameters are unsupported");

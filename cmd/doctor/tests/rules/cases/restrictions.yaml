@@ -52,6 +52,78 @@
         namespace: edge
         ownerReferences: [{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, name: web, controller: true}]
       spec: {type: LoadBalancer}
+- name: a listener that names the host for another namespace's route
+  upgrade: true
+  objects:
+  - *class
+  - *gateway-class
+  - *site
+  - Gateway:
+      metadata: {namespace: edge}
+      spec:
+        gatewayClassName: web
+        listeners: [{name: http, port: 80, protocol: HTTP, hostname: a.test, allowedRoutes: *all}]
+  - &any-host {HTTPRoute: {spec: {parentRefs: [*parent]}}}
+  findings: [Error host-withheld HTTPRoute .. a.test]
+- name: a wildcard listener keeps only that host from the route
+  upgrade: true
+  objects:
+  - *class
+  - *gateway-class
+  - *site
+  - Gateway:
+      metadata: {namespace: edge}
+      spec:
+        gatewayClassName: web
+        listeners: [{name: http, port: 80, protocol: HTTP, hostname: "*.test", allowedRoutes: *all}]
+  - *any-host
+  findings: [Warning restriction-applies HTTPRoute .. a.test]
+- name: another namespace's route without a hostname
+  upgrade: true
+  objects: [*class, *gateway-class, *gateway, *site, *any-host]
+  findings: [Warning restriction-applies HTTPRoute .. a.test]
+
+# The paths that the Ingresses of a host do not list.
+- name: a wildcard beside a host with one path
+  upgrade: true
+  objects: &with-wildcard
+  - Ingress: {spec: {rules: &one-path [{host: a.test, http: {paths: [{path: /api, pathType: Prefix}]}}]}}
+  - &wildcard
+    Ingress:
+      metadata: {name: rest}
+      spec: {rules: &any-name [{host: "*.test", http: &root {paths: [{path: /, pathType: Prefix}]}}]}
+  findings: [Warning restriction-applies Ingress .. a.test .. ingress/rest]
+- name: the doctor names that wildcard only on request
+  objects: *with-wildcard
+- name: the doctor names that wildcard for the host's Ingress
+  target: Ingress
+  objects: *with-wildcard
+  findings: [Warning restriction-applies Ingress .. a.test]
+- name: a host that has all its paths
+  upgrade: true
+  objects: [Ingress: {spec: {rules: [{host: a.test, http: *root}]}}, *wildcard]
+- name: a host of Traefik leaves its other paths to the wildcard
+  upgrade: true
+  objects:
+  - &traefik {IngressClass: {metadata: {name: traefik}, spec: {controller: minik8s.io/ingress}}}
+  - &of-traefik {Ingress: {spec: {ingressClassName: traefik, rules: *one-path}}}
+  - *wildcard
+- name: but not to the wildcard of another namespace
+  upgrade: true
+  objects: [*traefik, *of-traefik, Ingress: {metadata: {namespace: edge}, spec: {rules: *any-name}}]
+  findings: [Warning restriction-applies Ingress .. a.test .. -n edge]
+- name: a route's wildcard beside a host with one path
+  upgrade: true
+  objects:
+  - *gateway-class
+  - *gateway
+  - Ingress: {metadata: {namespace: edge}, spec: {rules: *one-path}}
+  - HTTPRoute: {metadata: {namespace: edge}, spec: {parentRefs: [*parent], hostnames: ["*.test"]}}
+  findings: [Warning restriction-applies HTTPRoute .. a.test]
+- name: an Ingress without its class keeps its path
+  upgrade: true
+  objects: [*of-traefik, Ingress: {metadata: {name: rest}, spec: {rules: [{host: a.test, http: *root}]}}]
+  findings: [Warning restriction-applies Ingress .. IngressClass is missing]
 
 # Host ports.
 - name: a workload without pods on a port of the ingress
