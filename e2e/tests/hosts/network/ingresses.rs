@@ -101,6 +101,49 @@ fn ingress_routing_is_conformant() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn ingress_follows_the_host_ports_of_other_nodes_and_its_class() -> Result<()> {
+    let cluster = Cluster::start("ingress-host-ports", &["a", "b"])?;
+    let (a, b) = (&cluster.workers[0].host.address, &cluster.workers[1].host.address);
+    let pod = |namespace: &str, host_port: u16| {
+        let ports = json!([{"containerPort": 80, "hostPort": host_port}]);
+        let command = ["sh", "-c", "mkdir -p /tmp/www; echo ok >/tmp/www/index.html; exec httpd -f -h /tmp/www"];
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web", "namespace": namespace},
+            "spec": {"nodeName": "b",
+                "containers": [{"name": "c", "image": "busybox:latest", "command": command, "ports": ports}]}})
+    };
+    let alias = |name: &str, port: u16| {
+        json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
+            "spec": {"type": "ExternalName", "externalName": b, "ports": [{"port": 80, "targetPort": port}]}})
+    };
+    let rules = ["own", "foreign"].map(|name| rule((name, "/", "Prefix", name)));
+    cluster.create(&[
+        json!({"apiVersion": "networking.k8s.io/v1", "kind": "IngressClass", "metadata": {"name": "public"},
+            "spec": {"controller": "minik8s.io/ingress"}}),
+        pod("kube-public", 9001),
+        pod("default", 9002),
+        alias("foreign", 9001),
+        alias("own", 9002),
+        ingress("aliases", json!({"ingressClassName": "public", "rules": rules})),
+    ])?;
+    let wait_for = |url: &str, node: &str, expected: &str| {
+        let curl = format!("curl -s -m 5 -o /dev/null -w '%{{http_code}}' --connect-to ::{node}: {url}");
+        cluster.wait(&format!("{expected} for {url} at {node}"), seconds(60), || {
+            Ok((cluster.client_host.sh(&curl)? == expected).then_some(()))
+        })
+    };
+    wait_for("http://pod:9001/", b, "200")?;
+    for node in [a, b] {
+        wait_for("http://own/", node, "200")?;
+        wait_for("http://foreign/", node, "503")?;
+    }
+
+    let addresses = || cluster.kubectl(&["get", "ingress/aliases", "-o=jsonpath={.status.loadBalancer.ingress[*].ip}"]);
+    cluster.wait("the addresses", seconds(20), || Ok(addresses()?.contains(a).then_some(())))?;
+    cluster.kubectl(&["delete", "ingressclass/public"])?;
+    cluster.wait("the removal of the addresses", seconds(20), || Ok(addresses()?.is_empty().then_some(())))
+}
+
 /// Accepts a response, unless it shows that the node has not synced the endpoints yet.
 fn served(response: String) -> Result<Option<String>> {
     ensure!(!response.contains(" 500 ") && !response.contains(" 503 "), "{response}");
