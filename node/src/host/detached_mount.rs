@@ -32,6 +32,11 @@ impl DetachedMount {
         Ok(self.mount_setattr(attr, 0)?)
     }
 
+    pub fn make_recursively_private(&self) -> io::Result<()> {
+        let attr = libc::mount_attr { attr_set: 0, attr_clr: 0, propagation: libc::MS_PRIVATE, userns_fd: 0 };
+        Ok(self.mount_setattr(attr, libc::AT_RECURSIVE)?)
+    }
+
     /// Ends the propagation of mounts and unmounts to the source, also for submounts.
     pub fn make_recursively_slave(&self) -> io::Result<()> {
         let attr = libc::mount_attr { attr_set: 0, attr_clr: 0, propagation: libc::MS_SLAVE, userns_fd: 0 };

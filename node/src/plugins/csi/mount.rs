@@ -26,6 +26,7 @@ use super::{
 };
 use crate::{
     host::mounts,
+    paths::PODS_DIR,
     plugins::messages::csi::{
         NodeExpandVolumeRequest, NodePublishVolumeRequest, NodeStageVolumeRequest, VolumeCapability,
         node_service_capability::rpc::Type as NodeCapability,
@@ -33,7 +34,7 @@ use crate::{
     },
     podenv::env::Sources,
     util::{blocking::in_place, fs_tree},
-    volumes::{VolumeError, fs_group, used_volumes},
+    volumes::{VolumeError, fs_group, kubelet_layout::read_only, used_volumes},
 };
 
 /// How long a terminating pod waits for the call in progress, whose result says what there is to undo.
@@ -192,6 +193,9 @@ impl Mounter<'_> {
             self.stage().await?;
         }
         self.publish().await?;
+        if let Err(error) = in_place(|| read_only::show_csi_volume(&self.drivers.kubelet, &self.target)) {
+            tracing::warn!(volume = self.volume.name, %error, "failed to show a volume to read-only mounts of {PODS_DIR}");
+        }
         // A driver that publishes without creating a mount point gets here at every refresh.
         let is_refresh = was_set_up && !mounts::is_mounted(&self.target);
         if let Some(group) = group.filter(|_| self.record.fs_group_pending && !is_refresh) {

@@ -14,6 +14,7 @@ use crate::{
     paths::PODS_DIR,
     plugins::messages::csi::{NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest},
     util::blocking::in_place,
+    volumes::kubelet_layout::read_only,
 };
 
 /// Unmounts the volumes from the pod, which may then be deleted. Idempotent.
@@ -45,7 +46,15 @@ async fn unpublish(drivers: &Drivers, volume: &PodVolume) -> Result<(), Error> {
     drivers.records.save(volume, &record)?;
     let request =
         NodeUnpublishVolumeRequest { volume_id: record.volume_handle.clone(), target_path: volume.target_path() };
+    let target = drivers.kubelet.resolve(Path::new(&request.target_path));
+    let hide = || {
+        let hidden = in_place(|| read_only::hide_csi_volume(&drivers.kubelet, &target));
+        hidden.map_err(|error| format!("unmount the read-only view of {}: {error}", target.display()))
+    };
+    hide()?;
     unmount(drivers, &record.driver_name, "NodeUnpublishVolume", &request, &request.target_path).await?;
+    // The view may have been created during the call.
+    hide()?;
     record.state = MountState::Staged;
     Ok(drivers.records.save(volume, &record)?)
 }

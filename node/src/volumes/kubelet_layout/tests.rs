@@ -171,3 +171,32 @@ fn read_only_view_has_the_volumes_of_earlier_and_later_pods() {
     uninstall::remove_files(&node.root.join("data")).expect("uninstalled");
     assert!(node.root.join("disk/file").exists());
 }
+
+#[test]
+fn no_mount_of_a_csi_driver_is_writable_in_the_read_only_view() {
+    let node = Node::new();
+    let (kubelet, kubelet_dir) = (&node.sources.node.kubelet, node.root.join("data/agent/kubelet"));
+    let in_view = |path: &Path| read_only::counterpart(path).expect("a view");
+    let mount_as_driver = |path: &Path| {
+        fs::create_dir_all(path).expect("created");
+        mount_filesystem("tmpfs", path, "").expect("mounted");
+        fs::write(path.join("file"), "data").expect("written");
+    };
+    let write_error = |path: &Path| fs::write(in_view(path).join("file"), "").map_err(|error| error.kind());
+    let [earlier, later] = ["earlier", "later"].map(|name| kubelet_dir.join("plugins").join(name).join("globalmount"));
+    let target = node.shown("owner/volumes/kubernetes.io~csi/other/mount");
+    node.prepare_reader();
+    mount_as_driver(&earlier);
+    read_only::ensure(&kubelet_dir).expect("a view");
+    mount_as_driver(&later);
+    mount_as_driver(&target);
+    for path in [&earlier, &later, &target] {
+        assert!(!mounts::is_mounted(&in_view(path)), "{path:?}");
+    }
+
+    read_only::show_csi_volume(kubelet, &target).expect("shown");
+    assert_eq!(fs::read_to_string(in_view(&target).join("file")).expect("read"), "data");
+    assert_eq!(write_error(&target), Err(io::ErrorKind::ReadOnlyFilesystem));
+    read_only::hide_csi_volume(kubelet, &target).expect("hidden");
+    assert!(!mounts::is_mounted(&in_view(&target)) && mounts::is_mounted(&target));
+}
