@@ -56,9 +56,10 @@ class Case:
         return decode(self.plain_request.path)
 
     def routes(self) -> list[tuple[Ingress, Route]]:
-        """Returns the routes for the request's host."""
+        """Returns the routes for the request's host. nginx uses a wildcard only for a host that has none."""
         host = self.request.host_name
-        hosts = (host, "*." + host.partition(".")[2])
+        has_server = self.judge == "nginx" and any(it.host == host for it in self.site.ingresses)
+        hosts = [host] if has_server else [host, "*." + host.partition(".")[2]]
         return [(it, route) for it in self.site.ingresses if it.host in hosts for route in it.routes]
 
     def our_route(self) -> tuple[Ingress, Route] | None:
@@ -86,10 +87,10 @@ def routes_a_rewritten_path(case: Case) -> bool:
     )
 
 
-def falls_back_to_wildcard(case: Case) -> bool:
-    ours = case.our_route()
-    request = replace(case.request, authority="", host=f"other.{case.site.name}.test")
-    return ours is not None and ours[0].host.startswith("*") and has_usual_spelling(replace(case, request=request))
+def keeps_escaped_semicolon(case: Case) -> bool:
+    """Only a servlet container sees a difference: it would drop what follows `;`, which the client sent as data."""
+    decoded = replace(case.ours, target=re.sub("(?i)%3b", ";", case.ours.target))
+    return case.judge == "nginx" and decoded != case.ours and has_usual_spelling(replace(case, ours=decoded))
 
 
 def traefik_has_same_route(case: Case) -> bool:
@@ -173,7 +174,7 @@ OTHER_ROUTES: Reasons = {
 # The judge gives the same client the same for another request. Each is confirmed by sending that request.
 OTHER_REQUESTS: Reasons = {
     "the judge serves it in the usual spelling of its path, host and headers": has_usual_spelling,
-    "a wildcard also serves the paths that a host lacks; the judge serves them at other hosts": falls_back_to_wildcard,
+    "a rewrite keeps %3B, which nginx turns into the start of a path parameter": keeps_escaped_semicolon,
     "a snippet's new path is routed again; the judge serves that path": routes_a_rewritten_path,
     "a Middleware reads %2F as a slash and keeps the escape; Traefik does only one of these": keeps_escaped_slash,
     "stripping a whole path leaves a slash, as in Traefik for that path with a slash": strips_to_a_slash,
