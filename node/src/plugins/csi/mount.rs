@@ -194,7 +194,7 @@ impl Mounter<'_> {
         }
         self.publish().await?;
         if let Err(error) = in_place(|| read_only::show_csi_volume(&self.drivers.kubelet, &self.target)) {
-            tracing::warn!(volume = self.volume.name, %error, "failed to show a volume to read-only mounts of {PODS_DIR}");
+            tracing::warn!(volume = self.volume.name, %error, "failed to show a volume read-only in {PODS_DIR}");
         }
         // A driver that publishes without creating a mount point gets here at every refresh.
         let is_refresh = was_set_up && !mounts::is_mounted(&self.target);
