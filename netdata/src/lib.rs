@@ -104,7 +104,8 @@ use crate::{
         links::Links,
         reservations::{Claim, ClaimScope, HeldClaim, PriorState},
         route_sync::{self, FamilyNetwork, RouteSyncer},
-        tc, wireguard,
+        tc,
+        wireguard::{self, verifier::Verifier},
     },
     policy::{PolicyController, PolicyGate},
     proxy::{
@@ -255,6 +256,7 @@ pub struct Netdata {
     gate: PolicyGate,
     last_known: Arc<LastKnown>,
     detector: Arc<FailureDetector>,
+    verifier: Arc<Verifier>,
     services: Arc<ServiceProxy>,
     policies: Arc<PolicyController>,
     announcer: Arc<Announcer>,
@@ -354,6 +356,10 @@ impl Netdata {
         loops.spawn(Arc::clone(&dns).run(client.clone(), recorder, health.clone()).boxed());
         loops.spawn(Arc::clone(&last_known).run().boxed());
         loops.spawn(host::forwarding::maintain(Arc::clone(&config), Arc::clone(&claim)).boxed());
+        let verifier = Arc::new(Verifier::restore(Arc::clone(&config)).await);
+        if cni.is_none() {
+            loops.spawn(Arc::clone(&verifier).run().boxed());
+        }
         loops.spawn(match &cni {
             Some(cni) => Arc::clone(cni).run(&client, health.clone()).boxed(),
             None => PodNetworkController::new(
@@ -361,6 +367,7 @@ impl Netdata {
                 Arc::clone(&config),
                 Arc::clone(&links),
                 network_sender,
+                Arc::clone(&verifier),
                 health.clone(),
             )
             .run()
@@ -379,6 +386,7 @@ impl Netdata {
             gate,
             last_known,
             detector,
+            verifier,
             services,
             policies,
             announcer,
@@ -596,8 +604,15 @@ impl Netdata {
         let own_addresses = self.links.addresses().await?.into_iter().map(|address| address.ip).collect();
         let local_networks = RouteSyncer::local_networks(&self.links).await?;
         let firewalls = host_firewall::survey::filter_chains().await;
-        let host =
-            Host { host_ips: own_addresses, local_networks, node_ips: self.config.node_ips, pod_cidrs, firewalls };
+        let other_node_ips = self.verifier.watch_node_ips().borrow().clone();
+        let host = Host {
+            host_ips: own_addresses,
+            local_networks,
+            node_ips: self.config.node_ips,
+            other_node_ips,
+            pod_cidrs,
+            firewalls,
+        };
         let (services, policies) = (Arc::clone(&self.services), Arc::clone(&self.policies));
         let (addresses, cluster_dns) = (Arc::clone(&self.addresses), self.config.cluster_dns);
         let links = Arc::clone(&self.links);

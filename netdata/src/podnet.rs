@@ -55,9 +55,10 @@ use self::{
     route_sync::{FamilyNetwork, RouteSyncer},
     routes::{Peer, RouteKind, Routes},
     wireguard::{
-        Interface, LinkConfig,
+        Interface, LinkConfig, challenge,
         plan::{ANNOTATION, Identity, KEY_ANNOTATION, overhead},
         selection::{LocalNode, Scope, published_key},
+        verifier::Verifier,
     },
 };
 use crate::{
@@ -125,6 +126,7 @@ pub struct PodNetworkController {
     namespaces: Arc<Cache<Namespace>>,
     /// Whether the cluster last asked for encryption. It holds while `kube-system` is missing or unreadable.
     encrypts_public_traffic: AtomicBool,
+    verifier: Arc<Verifier>,
     network: watch::Sender<Option<Network>>,
     heartbeat: Arc<Heartbeat>,
     health: NetworkHealth,
@@ -136,6 +138,7 @@ impl PodNetworkController {
         config: Arc<Config>,
         links: Arc<Links>,
         network: watch::Sender<Option<Network>>,
+        verifier: Arc<Verifier>,
         health: NetworkHealth,
     ) -> PodNetworkController {
         let networks = config.family_networks();
@@ -148,6 +151,7 @@ impl PodNetworkController {
             nodes: client.cache(),
             namespaces: client.cache(),
             encrypts_public_traffic: AtomicBool::new(false),
+            verifier,
             network,
             health,
             heartbeat,
@@ -163,6 +167,7 @@ impl PodNetworkController {
         let mut changes = self.nodes.subscribe();
         let mut route_syncers: Vec<RouteSyncer> = self.networks.iter().cloned().map(RouteSyncer::new).collect();
         let mut namespace_changes = self.namespaces.subscribe();
+        let mut node_ips = self.verifier.watch_node_ips();
         let mut interface = Interface::new(&self.config);
         self.encrypts_public_traffic.fetch_or(wireguard::is_set_up(&self.config).await, Ordering::Relaxed);
         let mut table_deletions = monitor::watch_table_deletion(self.config.names.wireguard_table());
@@ -207,6 +212,7 @@ impl PodNetworkController {
                     Some(_) = namespace_changes.next() => if self.wireguard_scope() != wireguard_scope {
                         break SyncScope::NodesOnly;
                     },
+                    Ok(()) = node_ips.changed() => break SyncScope::NodesOnly,
                     Some(()) = table_deletions.recv() => break SyncScope::Full,
                     () = &mut encryption_retry, if encryption_failed => break SyncScope::Full,
                     () = sleep(RETRY_INTERVAL), if failed => break SyncScope::Full,
@@ -240,7 +246,8 @@ impl PodNetworkController {
             networks: &subnets,
             force_vxlan: self.config.force_vxlan,
         };
-        let selection = local.select(other_nodes.clone(), self.config.cluster_cidr);
+        let selection =
+            local.select(other_nodes.clone(), self.config.cluster_cidr, |claims| self.verifier.set_claims(claims));
         let wireguard = interface.sync(&self.links, self.wireguard_link(network), selection).await;
         // The other nodes have no route but that into the WireGuard interface, even if it has failed.
         let clear_nodes: Vec<&Node> =
@@ -267,6 +274,8 @@ impl PodNetworkController {
             let mode = vxlan::mode(self.config.force_vxlan, local_node, other_nodes.clone().map(Arc::as_ref));
             results.push(self.annotate(vxlan::MODE_ANNOTATION, mode.filter(|_| !self.config.wireguard)).await);
         }
+        let signer = self.verifier.load_key().map(|identity| identity.to_string());
+        results.push(self.annotate(challenge::ANNOTATION, signer.as_deref()).await);
         results.push(self.report_wireguard(wireguard).await);
         // A failure in one IP family does not block the other.
         results.into_iter().collect()
@@ -389,7 +398,8 @@ enum SyncScope {
 /// Returns the parts of a Node that routes depend on.
 pub(crate) fn routing_fields(node: &Node) -> impl PartialEq {
     let peers = [Family::V4, Family::V6].map(|family| routes::peer(node, family));
-    let annotations = [ANNOTATION, node_addresses::ANNOTATION].map(|it| object::annotation(node, it));
+    let annotations =
+        [ANNOTATION, challenge::ANNOTATION, node_addresses::ANNOTATION].map(|it| object::annotation(node, it));
     (routes::pod_cidrs(node), peers, annotations, published_key(node), vxlan::annotations(node))
 }
 

@@ -69,7 +69,7 @@ use crate::{
         index::{Exists, Index},
         local_inputs::LocalInputs,
         metrics::{Counts, SyncMetrics},
-        routed_clients,
+        routed_clients::{self, Ranges},
         ruleset::{CHUNK_SIZE, EndpointsByFrontend, Owner, Rules, Ruleset},
     },
     status::{NetworkComponent, NetworkHealth},
@@ -176,6 +176,8 @@ struct SyncState {
     saved: LocalInputs,
     /// The podCIDRs that the tables were last written for.
     pod_cidrs: Option<Dual<Cidr>>,
+    /// What the sets of ranges were last filled with.
+    ranges: Ranges,
     disabled: Disabled,
     health: HealthCheckServer,
 }
@@ -196,6 +198,7 @@ impl SyncState {
             zone: None,
             saved: LocalInputs::default(),
             pod_cidrs: None,
+            ranges: Ranges::default(),
             disabled: Disabled::default(),
             // Listen on the IPv6 wildcard address if the cluster has IPv6 (`V6` sorts after `V4`), since it serves both
             // families.
@@ -306,7 +309,8 @@ impl ServiceProxy {
             self.sync(&mut state).await;
             if has_new_inputs || saved_zone.as_ref() != Some(&state.zone) {
                 saved_zone = Some(state.zone.clone());
-                let inputs = LocalInputs::new(state.zone.clone(), &self.pods.list(), &self.nodes.list());
+                let inputs =
+                    LocalInputs::new(state.zone.clone(), &self.pods.list(), &self.nodes.list(), state.ranges.clone());
                 self.settings.local_inputs.save(inputs).await;
             }
             self.heartbeat.beat();
@@ -393,16 +397,20 @@ impl ServiceProxy {
         let (peers, names): (Vec<Peer>, Vec<String>) = others.unzip();
         let node_ip = host.node_ips.get(pod_cidr.family()).unwrap_or(pod_cidr.base());
         let mut routes = routes::plan(&peers, node_ip, &host.local_networks);
-        let mut encrypted_node_ips = BTreeMap::new();
         if let Some(local_node) = self.nodes.get("", &self.settings.node_name) {
             vxlan::reroute(&mut routes, &local_node, nodes.iter().map(Arc::as_ref));
             let scope = Scope::of_cluster_or_node(&self.namespaces, &local_node);
             let local = LocalNode::of(&local_node, &host.local_networks, scope);
             local.reroute(&mut routes, &local_node, nodes.iter().map(Arc::as_ref));
-            encrypted_node_ips = local.select(nodes.iter(), config.base.cluster_cidr.into()).node_ips;
         }
-        let network =
-            NodeNetwork { base: &config.base, host_ips: host.host_ips, node_ip, pod_cidr, routes, encrypted_node_ips };
+        let network = NodeNetwork {
+            base: &config.base,
+            host_ips: host.host_ips,
+            node_ip,
+            pod_cidr,
+            routes,
+            encrypted_node_ips: host.other_node_ips,
+        };
         let nodes: BTreeMap<IpAddr, String> = peers.iter().map(|peer| peer.ip).zip(names).collect();
         Tracer { network, ruleset, index, nodes: &nodes, firewalls: &host.firewalls, lookups }.trace(query)
     }
@@ -455,11 +463,13 @@ impl ServiceProxy {
             },
             update = changes.nodes.next() => match update {
                 None => return false,
-                // Only this node's zone and the nodes' addresses affect the rules.
+                // Only this node's zone and the nodes' addresses and routes affect the rules.
                 Some(CacheUpdate::Change(change)) if self.zone().is_none_or(|zone| zone == state.zone) => {
                     self.with_index(|index| index.set_node(&change.key.name, change.new.as_deref()));
                     let [old, new] = [&change.old, &change.new].map(|node| node.as_deref().map(node_addresses::all));
-                    if old.map(Vec::from_iter) != new.map(Vec::from_iter) {
+                    let [old_routes, new_routes] =
+                        [&change.old, &change.new].map(|node| node.as_deref().map(podnet::routing_fields));
+                    if old.map(Vec::from_iter) != new.map(Vec::from_iter) || old_routes != new_routes {
                         state.dirty.insert(Owner::Clients);
                     }
                 }
@@ -645,10 +655,19 @@ impl ServiceProxy {
 
     #[tracing::instrument(name = "sync", level = "debug", skip_all, fields(services = state.dirty.len()))]
     async fn apply(&self, state: &mut SyncState) -> Result<()> {
+        let ranges = state.dirty.contains(&Owner::Clients).then(|| self.ranges(state));
         let changes = self.plan(state);
+        if let Some(ranges) = ranges.filter(|ranges| *ranges != state.ranges) {
+            state.ranges = ranges;
+            if state.table_state == TableState::Known {
+                let script: String =
+                    self.settings.configs.iter().map(|it| state.ranges.fill(it.base.table())).collect();
+                nft::apply_text(&script).await?;
+            }
+        }
         match state.table_state {
             TableState::Unknown => {
-                self.replace(state.disabled).await?;
+                self.replace(state).await?;
                 if let Some(config) = self.settings.configs.first()
                     && !state.disabled.contains(Component::Dns)
                 {
@@ -692,9 +711,30 @@ impl ServiceProxy {
         changes
     }
 
+    fn ranges(&self, state: &SyncState) -> Ranges {
+        let cluster_cidrs = || self.settings.configs.iter().map(|config| config.proxy.cluster_cidr);
+        let (nodes, node_name) = (self.nodes.list(), &self.settings.node_name);
+        match &self.settings.attachments {
+            _ if nodes.is_empty() => state.saved.ranges.clone().unwrap_or_else(|| Ranges::of_any_pod(cluster_cidrs())),
+            None => Ranges::of_nodes(&nodes, node_name),
+            Some(attachments) => {
+                let outside =
+                    |cidr: Cidr| attachments.pod_ips(cidr.family()).into_iter().filter(move |ip| !cidr.contains(*ip));
+                Ranges::of_plugins(self.nodes.get("", node_name).as_deref(), cluster_cidrs().flat_map(outside))
+            }
+        }
+    }
+
     fn rules(&self, config: &FamilyConfig, state: &SyncState, index: Option<&Index>, owner: &Owner) -> Option<Rules> {
         match owner {
-            Owner::Service(_) if config.base.disabled.contains(Component::KubeProxy) => None,
+            Owner::Service(key) if config.base.disabled.contains(Component::KubeProxy) => {
+                let index = index?;
+                let mut rules = compile::service_of_other_proxy(&config.proxy, index.service(key)?, &index.slices(key));
+                if !routed_clients::may_have_untracked_nat(&config.base) {
+                    rules.published_endpoints.clear();
+                }
+                Some(rules)
+            }
             Owner::Service(key) => {
                 let index = index?;
                 Some(compile::service(&config.proxy, state.zone.as_deref(), &*index.served(key)?, &index.slices(key)))
@@ -707,7 +747,9 @@ impl ServiceProxy {
                         .as_ref()
                         .is_some_and(|attachments| attachments.handles_host_ports(object::uid(&*pod)))
                 };
-                host_ports::pod_rules(&config.proxy, &pod).filter(|_| !handled_by_cni())
+                let rules = host_ports::pod_rules(&config.proxy, &pod)?;
+                let published_endpoints = routed_clients::published_by(&config.base, &rules);
+                Some(Rules { published_endpoints, ..if handled_by_cni() { Rules::default() } else { rules } })
             }
             Owner::Clients => {
                 let (cluster_cidr, nodes) = (config.proxy.cluster_cidr, self.nodes.list());
@@ -721,13 +763,14 @@ impl ServiceProxy {
 
     /// Builds the script that replaces all tables, and also returns its affinity set declarations. The script is
     /// written in chunks: as one string, it would take a sixth of the heap.
-    fn script(&self, legacy: LegacyTable, disabled: Disabled) -> Result<(nft::Script, String)> {
+    fn script(&self, legacy: LegacyTable, state: &SyncState) -> Result<(nft::Script, String)> {
         let (mut script, mut sets) = (nft::Script::of(b"")?, String::new());
-        for (config, ruleset) in self.configs(disabled).iter().zip(&*self.rulesets()) {
+        for (config, ruleset) in self.configs(state.disabled).iter().zip(&*self.rulesets()) {
             for chunk in base_chains::replace(&config.base, legacy, ruleset) {
                 sets.extend(affinity::set_declarations(&chunk));
                 script.add(chunk.as_bytes())?;
             }
+            script.add(state.ranges.fill(config.base.table()).as_bytes())?;
             if let Some(pod_cidr) = self.pod_cidrs().and_then(|cidrs| cidrs.get(config.base.table().family)) {
                 script.add(base_chains::tunnel_snat(&config.base, pod_cidr).as_bytes())?;
             }
@@ -748,15 +791,15 @@ impl ServiceProxy {
         commands
     }
 
-    async fn replace(&self, disabled: Disabled) -> Result<()> {
+    async fn replace(&self, state: &SyncState) -> Result<()> {
         let migration_marker = &self.settings.migration_marker;
         let legacy = if migration_marker.exists() { LegacyTable::Absent } else { LegacyTable::Possible };
-        let (mut script, sets) = self.script(legacy, disabled)?;
+        let (mut script, sets) = self.script(legacy, state)?;
         let affinity_commands = self.affinity_entries(&sets).await;
         script.add(affinity_commands.as_bytes())?;
         match script.apply().await {
             // Losing affinity is better than having no rules.
-            Err(_) if !affinity_commands.is_empty() => self.script(legacy, disabled)?.0.apply().await?,
+            Err(_) if !affinity_commands.is_empty() => self.script(legacy, state)?.0.apply().await?,
             result => result?,
         }
         if legacy == LegacyTable::Possible

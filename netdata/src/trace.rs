@@ -25,7 +25,7 @@ use crate::{
     nft::frontend::{Frontend, FrontendKind, Protocol},
     podnet::{
         routes::{RouteKind, Routes},
-        wireguard::selection::missing_wireguard_message,
+        wireguard::{node_ips::NodeIps, selection::missing_wireguard_message},
     },
     policy::{compile::PolicyVerdict, ingress_peer},
     proxy::{
@@ -66,8 +66,8 @@ pub struct NodeNetwork<'a> {
     pub pod_cidr: Cidr,
     /// Routes to other nodes' pods.
     pub routes: Routes,
-    /// The node IPs that pods reach through WireGuard, with the names of their nodes.
-    pub encrypted_node_ips: BTreeMap<IpAddr, String>,
+    /// The node IPs that pods reach through WireGuard or not at all.
+    pub encrypted_node_ips: NodeIps,
 }
 
 /// The result of the Service rules for a connection.
@@ -159,12 +159,15 @@ impl NodeNetwork<'_> {
         is_checked && !self.is_host_address(packet.from) && !routed_clients::is_allowed(self.base, ruleset, packet.from)
     }
 
+    fn is_from_pod(&self, packet: &Packet) -> bool {
+        self.in_cluster_cidr(packet.from) && !self.is_host_address(packet.from)
+    }
+
     /// Returns the route of a packet, which for a pod's packet to a node IP may be that to the node's pods.
     fn exit(&self, packet: &Packet) -> RouteTarget {
         let to = packet.to.ip();
-        let is_from_pod = self.in_cluster_cidr(packet.from) && !self.is_host_address(packet.from);
         let route = self.routes.to.values().find(|(node, _)| *node == to);
-        match route.filter(|_| is_from_pod && self.encrypted_node_ips.contains_key(&to)) {
+        match route.filter(|_| self.is_from_pod(packet) && self.encrypted_node_ips.verified.contains_key(&to)) {
             Some((node, kind)) => RouteTarget::Node(*node, *kind),
             None => self.route_target(to),
         }
@@ -339,6 +342,7 @@ pub struct Host {
     /// Directly connected networks.
     pub local_networks: Vec<Cidr>,
     pub node_ips: Dual<IpAddr>,
+    pub other_node_ips: NodeIps,
     /// The node's podCIDRs.
     pub pod_cidrs: Dual<Cidr>,
     pub firewalls: Vec<FilterChain>,
@@ -581,6 +585,10 @@ impl Tracer<'_> {
         let Packet { to, protocol, .. } = *packet;
         let (exit, source) = (self.network.exit(packet), self.network.source(packet, is_dnat));
         let (mut steps, mut failure_reason) = (Vec::new(), self.trace_firewalls(result, packet, exit));
+        if self.network.is_from_pod(packet) && self.network.encrypted_node_ips.blocked.contains(&to.ip()) {
+            let reason = "a node reports this address, but does not answer the challenge that WireGuard requires there";
+            failure_reason = failure_reason.or(Some(reason.to_owned()));
+        }
         // Policies do not apply to a pod's traffic to itself, or to host traffic other than that to the ingress.
         let policies_apply = (exit != RouteTarget::Host || self.is_to_ingress_port(packet))
             && !self.network.is_host_address(packet.from)

@@ -175,6 +175,7 @@ impl Encode for Node {
             node_addresses::ANNOTATION,
             wireguard::plan::ANNOTATION,
             wireguard::plan::KEY_ANNOTATION,
+            wireguard::challenge::ANNOTATION,
             vxlan::MODE_ANNOTATION,
             vxlan::PEERS_ANNOTATION,
         ];

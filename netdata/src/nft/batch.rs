@@ -25,6 +25,9 @@ pub const ADDED_CLUSTER_IPS_SET: &str = "added-cluster-ips";
 /// The set of addresses outside the cluster CIDR that belong to the cluster, such as those of nodes.
 pub const KNOWN_CLIENTS_SET: &str = "known-clients";
 
+/// The set of endpoints that another Service proxy serves at node ports, host ports or external addresses.
+pub const PUBLISHED_ENDPOINTS_SET: &str = "published-endpoints";
+
 /// The `hostPort`s without a `hostIP`, to which `--nodeport-addresses` does not apply.
 pub const HOST_PORTS_SET: &str = "host-ports";
 

@@ -36,7 +36,11 @@ pub fn all(node: &Node) -> impl Iterator<Item = IpAddr> {
 /// Returns whether `ip` is in one of the node's subnets, or `None` if the node has published none.
 pub fn is_on_link(node: &Node, ip: IpAddr) -> Option<bool> {
     object::annotation(node, ANNOTATION)?;
-    Some(entries(node).filter_map(|entry| entry.parse::<Cidr>().ok()).any(|subnet| subnet.contains(ip)))
+    Some(subnets(node).any(|subnet| subnet.contains(ip)))
+}
+
+pub fn subnets(node: &Node) -> impl Iterator<Item = Cidr> {
+    entries(node).filter_map(|entry| entry.parse().ok())
 }
 
 fn entries(node: &Node) -> impl Iterator<Item = &str> {

@@ -1,23 +1,27 @@
 //! WireGuard encryption between nodes, replacing direct routes and VXLAN.
 //!
-//! `selection` (which nodes), `plan` (peers), `rules` and `messages` (netlink requests) are pure; `socket` does the
-//! I/O. This file manages the interface.
+//! `selection` (which nodes), `node_ips` and `challenge` (which of their addresses), `plan` (peers), `rules` and
+//! `messages` (netlink requests) are pure; `socket` and `verifier` do the I/O. This file manages the interface.
 //!
 //! Invariants:
 //! - One route sends the whole cluster CIDR into the interface, which drops packets without a peer, and rules drop pod
 //!   traffic on other interfaces. Either alone prevents plaintext leaks. The routes to nodes that need no encryption
 //!   are more specific.
+//! - A node IP is routed into the interface only if its node has answered a challenge at that address.
 //! - The rules come before any file, so a full disk exposes nothing.
 //! - The key file is created before the interface and removed after it, so leftovers from a crash are detected.
 
+pub mod challenge;
 mod messages;
+pub mod node_ips;
 pub mod plan;
 pub mod rules;
 pub mod selection;
 mod socket;
+pub mod verifier;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     fs::{self, File},
     io::{self, Read},
     net::{IpAddr, Ipv4Addr, UdpSocket},
@@ -31,6 +35,7 @@ use api::net::{
 };
 use messages::Request;
 use nix::{errno::Errno, libc};
+use node_ips::NodeIps;
 use plan::Identity;
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkWireguard, packet_route::route::RouteAttribute};
 use selection::{Scope, Selection};
@@ -93,7 +98,7 @@ pub async fn apply_mode(config: &Config, links: &Links) -> Result<()> {
             has_rules &= counters::exists(family, &config.names.wireguard_table(), rules::COUNTER).await;
         }
         if !has_rules {
-            let selection = Selection { scope: Scope::AllNodes, nodes: Vec::new(), node_ips: BTreeMap::new() };
+            let selection = Selection { scope: Scope::AllNodes, nodes: Vec::new(), node_ips: NodeIps::default() };
             nft::apply_text(&rules::replace(&config.names, config.cluster_cidr, &selection)).await?;
         }
         private_key(&path).map_err(Error::file("read or create the WireGuard key", &path))?;

@@ -29,6 +29,7 @@ use crate::{
     nft::frontend::{Frontend, FrontendKind, Protocol},
     proxy::{
         healthcheck::HealthCheck,
+        routed_clients,
         ruleset::{Dedicated, FrontendAction, Rules},
     },
 };
@@ -104,6 +105,21 @@ pub fn service(config: &ProxyConfig, zone: Option<&str>, service: &Service, slic
     let check = |port| HealthCheck { service: service.identity.key.clone(), port, local_endpoints: ready_local.len() };
     rules.health = service.health_check_node_port.map(check);
     rules.listened_ports.extend(service.health_check_node_port.map(|number| node_port(Protocol::Tcp, number)));
+    rules
+}
+
+/// Compiles what `routed_clients` must know of a Service that another proxy serves.
+pub fn service_of_other_proxy(config: &ProxyConfig, service: &Service, slices: &[&EndpointSlice]) -> Rules {
+    let mut rules = Rules::default();
+    let cluster_ips = in_family(config.cluster_cidr.family(), &service.cluster_ips);
+    rules.added_cluster_ips = cluster_ips.filter(|ip| !config.service_cidr.contains(*ip)).collect();
+    // The other proxy avoids no node.
+    let config = ProxyConfig { avoided: AvoidedNodes::default(), ..config.clone() };
+    let has_external_address = !service.external_ips.is_empty() || !service.load_balancer_ips.is_empty();
+    for port in service.ports.iter().filter(|port| has_external_address || port.node_port.is_some()) {
+        let endpoints = select_endpoints(&config, None, port, slices).serving.into_iter().take(service.max_endpoints());
+        rules.published_endpoints.extend(endpoints.map(|it| routed_clients::endpoint_key(port.protocol, it)));
+    }
     rules
 }
 

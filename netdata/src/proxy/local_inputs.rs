@@ -7,7 +7,10 @@ use client::Key;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde::{Deserialize, Serialize};
 
-use crate::podnet::{host_ports, node_addresses};
+use crate::{
+    podnet::{host_ports, node_addresses},
+    proxy::routed_clients::Ranges,
+};
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct LocalInputs {
@@ -17,12 +20,16 @@ pub struct LocalInputs {
     /// The addresses of all nodes.
     #[serde(default)]
     pub node_addresses: Vec<IpAddr>,
+    /// An earlier release saves none.
+    #[serde(default)]
+    pub ranges: Option<Ranges>,
 }
 
 impl LocalInputs {
-    pub fn new(zone: Option<String>, pods: &[Arc<Pod>], nodes: &[Arc<Node>]) -> LocalInputs {
+    pub fn new(zone: Option<String>, pods: &[Arc<Pod>], nodes: &[Arc<Node>], ranges: Ranges) -> LocalInputs {
         LocalInputs {
             zone,
+            ranges: Some(ranges),
             pods: pods.iter().filter_map(|pod| host_ports::relevant_fields(pod)).map(Arc::new).collect(),
             node_addresses: nodes.iter().flat_map(|node| node_addresses::all(node)).collect(),
         }

@@ -18,7 +18,8 @@ use crate::{
     nft::{
         batch::{
             ADDED_CLUSTER_IPS_SET, Batch, CLOSED_IPS_SET, DROP_CHAIN, EXTERNAL_ENDPOINTS_SET, ElementKey, HAIRPIN_SET,
-            HOST_PORTS_SET, Items, KNOWN_CLIENTS_SET, LISTENED_PORTS_SET, MapValue, REJECT_CHAIN, Rule,
+            HOST_PORTS_SET, Items, KNOWN_CLIENTS_SET, LISTENED_PORTS_SET, MapValue, PUBLISHED_ENDPOINTS_SET,
+            REJECT_CHAIN, Rule,
         },
         frontend::{Frontend, FrontendKind, Protocol, ip_label},
     },
@@ -91,6 +92,8 @@ pub struct Rules {
     pub added_cluster_ips: BTreeSet<IpAddr>,
     /// Addresses outside the cluster CIDR that may connect to pods and cluster IPs.
     pub known_clients: BTreeSet<IpAddr>,
+    /// The endpoints that another Service proxy serves to hosts outside the cluster, as keys of the kind `Vip`.
+    pub published_endpoints: BTreeSet<Frontend>,
     /// The frontends that are host ports, and so are served at the addresses that `--nodeport-addresses` excludes too.
     pub host_ports: BTreeSet<Frontend>,
     /// Node ports that a socket serves if no rule applies: those of a Gateway, and the health check node port. At an
@@ -109,6 +112,7 @@ impl Rules {
             .chain(closed)
             .chain(self.added_cluster_ips.iter().map(|ip| (ADDED_CLUSTER_IPS_SET, ElementKey::Address(*ip))))
             .chain(self.known_clients.iter().map(|ip| (KNOWN_CLIENTS_SET, ElementKey::Address(*ip))))
+            .chain(self.published_endpoints.iter().map(|it| (PUBLISHED_ENDPOINTS_SET, ElementKey::Frontend(*it))))
             .chain(self.host_ports.iter().map(|port| (HOST_PORTS_SET, ElementKey::Frontend(*port))))
             .chain(self.listened_ports.iter().map(|port| (LISTENED_PORTS_SET, ElementKey::Frontend(*port))))
     }

@@ -99,7 +99,7 @@ impl Fixture {
             node_ip,
             pod_cidr: cidr("10.244.1.0/24"),
             routes,
-            encrypted_node_ips: BTreeMap::new(),
+            encrypted_node_ips: NodeIps::default(),
         }
     }
 

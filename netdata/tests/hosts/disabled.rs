@@ -14,7 +14,7 @@ fn disabled_components_leave_no_rules_ports_or_addresses() {
     let policy_table = lan.a.config().names.policy_table();
     let traces = [
         ("kube-proxy", "10.96.1.1"),
-        ("kube-proxy", "10.96.0.0/16"),
+        ("kube-proxy", "10.96.0.0/16 meta l4proto vmap"),
         ("kube-proxy", ":10256"),
         ("network-policy", policy_table.as_str()),
         ("dns", DNS),

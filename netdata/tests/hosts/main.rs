@@ -66,6 +66,7 @@ struct Node {
     force_vxlan: bool,
     node_port_addresses: Vec<NodePortSelector>,
     routed_clients: Vec<Cidr>,
+    cni: Option<netdata::podnet::cni::Dirs>,
     /// `None` while the agent is stopped.
     netdata: Option<Arc<Netdata>>,
 }
@@ -102,6 +103,7 @@ impl Node {
             force_vxlan: false,
             node_port_addresses: Vec::new(),
             routed_clients: Vec::new(),
+            cni: None,
             netdata: None,
         }
     }
@@ -119,6 +121,7 @@ impl Node {
             force_vxlan: false,
             node_port_addresses: Vec::new(),
             routed_clients: Vec::new(),
+            cni: None,
             netdata: None,
         }
     }
@@ -137,7 +140,7 @@ impl Node {
             dev_host_ips: None,
             data_dir: self.dir.join("data"),
             run_dir: self.dir.join("run"),
-            cni: None,
+            cni: self.cni.clone(),
             wireguard: false,
             wireguard_port: netdata::podnet::wireguard::PORT,
             force_vxlan: self.force_vxlan,

@@ -5,6 +5,7 @@ use netdata::podnet::{
     links::Links,
     wireguard::{
         self, LinkConfig,
+        node_ips::NodeIps,
         selection::{Scope, Selection},
     },
 };
@@ -85,6 +86,10 @@ fn public_node_gets_no_clear_text_in_a_new_cluster() {
     }
     assert!(tables(&lan.a).contains("wireguard"), "the rules need no file");
     std::fs::remove_dir(&key_file).unwrap();
+    // The challenges for the node IPs, and their answers, are the hosts' own packets.
+    for challenge in ["udp dport 8472 @th,64,32 0x4d4b383f", "udp sport 8472 udp length 72"] {
+        assert!(lan.switch.exec("nft", &format!("add rule ip wire in {challenge} accept")).success);
+    }
     let leak = "ip daddr { 10.244.3.0/24, 11.0.0.3 } counter";
     assert!(lan.switch.exec("nft", &format!("add rule ip wire in {leak}")).success);
     lan.switch.exec("nft", "insert rule ip wire in icmp type destination-unreachable accept");
@@ -107,6 +112,60 @@ fn public_node_gets_no_clear_text_in_a_new_cluster() {
     pod_a.netns.connect_until_all_reply(node_c, &["node-c"]);
     eventually("the key is gone", || if key_file.exists() { Err(tables(&lan.a)) } else { Ok(()) });
     assert!(!tables(&lan.a).contains("wireguard"));
+}
+
+/// Waits until the set `nodes` of the rules, whose addresses are routed into the tunnel, is exactly `expected`.
+fn wait_for_tunneled_ips(node: &Node, family: &str, expected: &[&str]) {
+    eventually(&format!("{expected:?} are routed into the tunnel"), || {
+        let command = format!("-j list set {family} {} nodes", node.names.wireguard_table());
+        let listed = node.host.netns.exec("nft", &command).text;
+        let set = serde_json::from_str::<serde_json::Value>(&listed).map_err(|_| listed.clone())?;
+        if set["nftables"][1]["set"]["elem"] == json!(expected) { Ok(()) } else { Err(listed) }
+    });
+}
+
+#[test]
+fn node_gets_no_traffic_for_the_address_of_another_host() {
+    let mut lan = Lan::of(&[Family::V4, Family::V6]);
+    let annotations = json!({ENCRYPT_PUBLIC_TRAFFIC_ANNOTATION: "true"});
+    let mut public_node = Node::new("node-c", "11.0.0.3,2a00::3");
+    public_node.ranges = lan.a.ranges.clone();
+    lan.switch.exec("sysctl", "-qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1");
+    add_veth(&lan.switch, "far", &public_node.host.netns, "uplink");
+    lan.switch.ip("addr add 11.0.0.254/24 dev far");
+    lan.switch.ip("addr add 2a00::254/64 dev far nodad");
+    public_node.host.netns.ip("addr add 11.0.0.3/24 dev uplink");
+    public_node.host.netns.ip("addr add 2a00::3/64 dev uplink nodad");
+    for (node, gateways) in [(&public_node, ["11.0.0.254", "2a00::254"]), (&lan.a, ["192.168.77.254", "fd77::254"])] {
+        for gateway in gateways {
+            node.host.netns.ip(&format!("route add default via {gateway}"));
+        }
+    }
+    lan.api.put(NAMESPACES, json!({"metadata": {"name": "kube-system", "annotations": annotations}}));
+    let pod_cidrs = "10.244.3.0/24,fd00:10:244:3::/64";
+    lan.api.put(NODES, api::node("node-c", &public_node.ip, pod_cidrs));
+    public_node.start(&lan.api);
+    wait_for_tunneled_ips(&lan.a, "ip", &["11.0.0.3"]);
+    wait_for_tunneled_ips(&lan.a, "ip6", &["2a00::3"]);
+
+    // A restarted agent needs no new answer.
+    public_node.stop_agent();
+    lan.a.stop_agent();
+    lan.a.host.netns.exec("nft", &format!("delete table ip {}", lan.a.names.wireguard_table()));
+    lan.a.start(&lan.api);
+    wait_for_tunneled_ips(&lan.a, "ip", &["11.0.0.3"]);
+
+    // node-c now reports the address of a database on node-a's link. Its agent goes on answering.
+    public_node.start(&lan.api);
+    lan.external.serve("database", 5432);
+    let (client, database) = (Netns::new("client"), socket_addr("192.168.77.9:5432"));
+    lan.a.attach_all(&client, "client");
+    client.connect_until_all_reply(database, &["database"]);
+    lan.api.put(NODES, api::node("node-c", "192.168.77.9,2a00::3", pod_cidrs));
+    client.expect_dropped(database);
+    // Each attempt lasts `DROP_TIMEOUT`, and the address is blocked for 30 seconds.
+    assert!((0..60).any(|_| client.call(database).is_ok()), "{}", lan.a.host.netns.exec("nft", "list ruleset").text);
+    wait_for_tunneled_ips(&lan.a, "ip6", &["2a00::3"]);
 }
 
 /// A veth pair with the interface's name stands for the tunnel.
@@ -136,7 +195,8 @@ fn pod_reaches_another_node_ip_through_the_tunnel() {
         node.host.netns.ip(&format!("link set {name} arp off address 02:00:00:00:00:01"));
         node.host.netns.ip("route flush proto 109 dev uplink");
         node.host.netns.ip("-6 route flush proto 109 dev uplink");
-        let node_ips = peer_ips.iter().map(|ip| (ip, String::new())).collect();
+        let verified = peer_ips.iter().map(|ip| (ip, String::new())).collect();
+        let node_ips = NodeIps { verified, ..NodeIps::default() };
         let (config, selection) = (node.config(), Selection { scope: Scope::AllNodes, nodes: Vec::new(), node_ips });
         node.host.block_on(async move {
             let rules = wireguard::rules::replace(&config.names, config.cluster_cidr, &selection);

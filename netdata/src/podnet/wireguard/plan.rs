@@ -59,7 +59,7 @@ impl fmt::Display for Identity {
 pub struct Peer {
     /// The address from its Node. The kernel learns the actual one if the peer is behind NAT.
     pub endpoint: SocketAddr,
-    /// Its podCIDRs and node IPs.
+    /// Its podCIDRs and verified node IPs.
     pub allowed_ips: BTreeSet<Cidr>,
 }
 
@@ -97,7 +97,8 @@ pub fn plan(own_key: &Key, selection: &Selection, family: Family) -> Plan {
             continue;
         };
         let node_ips = [Family::V4, Family::V6].into_iter().filter_map(|family| routes::internal_ip(node, family));
-        let node_ips = node_ips.filter(|ip| selection.node_ips.get(ip).is_some_and(|name| name == object::name(node)));
+        let node_ips =
+            node_ips.filter(|ip| selection.node_ips.verified.get(ip).is_some_and(|name| name == object::name(node)));
         let node_ips = node_ips.filter_map(|ip| Cidr::containing(ip, ip.family().bits()));
         let new = Peer { endpoint: SocketAddr::new(peer.ip, port), allowed_ips: BTreeSet::new() };
         plan.peers.entry(key).or_insert(new).allowed_ips.extend(pod_cidrs.iter().chain(node_ips));
@@ -143,12 +144,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::podnet::wireguard::selection::{LocalNode, Scope};
+    use crate::podnet::wireguard::{
+        node_ips::NodeIps,
+        selection::{LocalNode, Scope},
+    };
 
     fn select(scope: Scope, nodes: Vec<Node>) -> Selection {
         let local = LocalNode { scope, node_ips: vec![[11, 0, 0, 1].into()], networks: &[], force_vxlan: false };
         let nodes: Vec<_> = nodes.into_iter().rev().map(std::sync::Arc::new).collect();
-        local.select(nodes.iter(), "10.244.0.0/16".parse().unwrap())
+        local.select(nodes.iter(), "10.244.0.0/16".parse().unwrap(), |_| NodeIps::default())
     }
 
     fn annotation_value(key: u8, port: u16) -> String {
@@ -190,19 +194,22 @@ mod tests {
     }
 
     #[test]
-    fn peer_without_the_flag_gets_its_pods_and_node_ip() {
+    fn peer_without_the_flag_gets_its_pods_and_verified_node_ip() {
         let mut nodes = vec![node(2, None), node(3, Some(&annotation_value(3, 51820))), node(4, None)];
         for (node, key) in nodes.iter_mut().zip([2, 3]) {
             let annotations = node.metadata.annotations.get_or_insert_default();
             annotations.insert(KEY_ANNOTATION.to_owned(), annotation_value(key, 51820));
         }
+        let mut selection = select(Scope::PublicAddresses, nodes);
         let mut allowed_ips: BTreeSet<Cidr> = pod_cidrs(&[2]);
+        assert_eq!(plan(&[1; 32], &selection, Family::V4).peers[&[2; 32]].allowed_ips, allowed_ips);
+        selection.node_ips.verified.insert([192, 0, 2, 2].into(), "n2".to_owned());
         allowed_ips.insert("192.0.2.2/32".parse().unwrap());
         let expected = Plan {
             peers: [([2; 32], Peer { endpoint: socket_addr(2, 51820), allowed_ips })].into(),
             keyless_nodes: ["n3", "n4"].map(str::to_owned).into(),
         };
-        assert_eq!(plan(&[1; 32], &select(Scope::PublicAddresses, nodes), Family::V4), expected);
+        assert_eq!(plan(&[1; 32], &selection, Family::V4), expected);
     }
 
     #[test]

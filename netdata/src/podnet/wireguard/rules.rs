@@ -46,13 +46,15 @@ pub fn replace(names: &Names, cluster_cidr: Dual<Cidr>, selection: &Selection) -
                 elements(selection.nodes.iter().filter_map(|node| routes::pod_cidrs(node)?.get(family)))
             }
         };
-        let nodes = elements(selection.node_ips.keys().filter(|ip: &&IpAddr| ip.family() == family));
+        let nodes = elements(selection.node_ips.verified.keys().filter(|ip: &&IpAddr| ip.family() == family));
+        let blocked = elements(selection.node_ips.blocked.iter().filter(|ip| ip.family() == family));
         format!(
             "add table {table}
 delete table {table}
 table {table} {{
   set pods {{ type {address}; flags interval; auto-merge; {pods}}}
   set nodes {{ type {address}; {nodes}}}
+  set blocked {{ type {address}; {blocked}}}
   counter {COUNTER} {{ }}
   chain clear {{
     {ip} saddr @pods counter drop
@@ -65,6 +67,7 @@ table {table} {{
   chain to-nodes {{
     type filter hook prerouting priority dstnat + 10; policy accept;
     {ip} daddr @nodes iifname {{ \"{bridge}\", \"{wireguard}\" }} ct direction original meta mark set {mark}
+    {ip} daddr @blocked iifname {{ \"{bridge}\", \"{wireguard}\" }} ct direction original counter drop
   }}
   chain forward {{
     type filter hook forward priority filter; policy accept;

@@ -5,7 +5,6 @@
 //! tunnel works, so a failure blocks the traffic and does not expose it.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
     net::IpAddr,
     sync::{Arc, LazyLock},
 };
@@ -22,7 +21,11 @@ use client::{Cache, object};
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use shared::port_grant::SYSTEM_NAMESPACE;
 
-use super::plan::{ANNOTATION, FEATURE, Identity, KEY_ANNOTATION};
+use super::{
+    challenge,
+    node_ips::{Claim, Claims, NodeIps},
+    plan::{ANNOTATION, FEATURE, Identity, KEY_ANNOTATION},
+};
 use crate::podnet::{
     node_addresses,
     routes::{self, RouteKind, Routes},
@@ -89,8 +92,8 @@ pub struct Selection {
     pub scope: Scope,
     /// The nodes whose pods are reached through WireGuard or not at all, oldest first.
     pub nodes: Vec<Arc<Node>>,
-    /// The node IPs to which the same applies for the connections of pods, with the names of their nodes.
-    pub node_ips: BTreeMap<IpAddr, String>,
+    /// The node IPs to which the same applies for the connections of pods.
+    pub node_ips: NodeIps,
 }
 
 impl<'a> LocalNode<'a> {
@@ -121,31 +124,32 @@ impl<'a> LocalNode<'a> {
         }
     }
 
-    pub fn select<'n>(&self, others: impl Iterator<Item = &'n Arc<Node>>, cluster_cidr: Dual<Cidr>) -> Selection {
-        let mut others: Vec<&Arc<Node>> = others.filter(|node| !is_hollow(node)).collect();
-        // The older of two nodes with the same address or key wins: a name is the newcomer's choice.
-        others.sort_by_key(|node| {
-            let node: &'n Node = node;
-            (node.metadata.creation_timestamp.as_ref().map(|created| created.0), object::name(node))
+    /// `verify` says which of the node IPs that these nodes report are theirs.
+    pub fn select<'n>(
+        &self,
+        others: impl Iterator<Item = &'n Arc<Node>>,
+        cluster_cidr: Dual<Cidr>,
+        verify: impl FnOnce(Claims) -> NodeIps,
+    ) -> Selection {
+        let mut nodes: Vec<Arc<Node>> =
+            others.filter(|node| !is_hollow(node) && self.encrypts_to(node)).cloned().collect();
+        // The older of two nodes with the same key wins: a name is the newcomer's choice.
+        nodes.sort_by_cached_key(|node| {
+            (node.metadata.creation_timestamp.as_ref().map(|created| created.0), object::name(&**node).to_owned())
         });
-        let mut selection = Selection { scope: self.scope, nodes: Vec::new(), node_ips: BTreeMap::new() };
-        let mut claimed_ips = BTreeSet::from_iter(self.node_ips.iter().copied());
         let is_usable = |ip: &IpAddr| {
             cluster_cidr.get(Family::of(*ip)).is_some_and(|cidr| !cidr.contains(*ip))
                 && routes::is_unicast(*ip, self.networks)
+                && !self.node_ips.contains(ip)
         };
-        for node in others {
-            let ips: Vec<IpAddr> = internal_ips(node).filter(is_usable).filter(|ip| claimed_ips.insert(*ip)).collect();
-            if !self.encrypts_to(node) {
-                continue;
-            }
-            selection.nodes.push(Arc::clone(node));
-            // While a cluster switches to the flag or upgrades, pods must keep reaching the API on the other nodes.
-            if self.scope != Scope::AllNodes || accepts_pods_at_node_ip(node) {
-                selection.node_ips.extend(ips.into_iter().map(|ip| (ip, object::name(&**node).to_owned())));
-            }
+        let mut claims = Claims::new();
+        // While a cluster switches to the flag or upgrades, pods must keep reaching the API on the other nodes.
+        for node in nodes.iter().filter(|node| self.scope != Scope::AllNodes || accepts_pods_at_node_ip(node)) {
+            let identity = object::annotation(&**node, challenge::ANNOTATION).and_then(Identity::parse);
+            let claim = |ip| (Claim { node: object::name(&**node).to_owned(), ip }, identity);
+            claims.extend(internal_ips(node).filter(is_usable).map(claim));
         }
-        selection
+        Selection { scope: self.scope, nodes, node_ips: verify(claims) }
     }
 
     /// Returns the route from `local_node`, which is this node, to `other`, if either end requires WireGuard.
@@ -277,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn node_ip_belongs_to_its_first_node() {
+    fn only_usable_node_ips_are_challenged() {
         let others = [
             "10.0.0.2/24 --wireguard",
             "10.0.0.2/24 fd00::3/64 --wireguard",
@@ -289,12 +293,15 @@ mod tests {
         ];
         let others: Vec<Arc<Node>> = (2..).zip(others).map(|(number, it)| Arc::new(node(number, it).0)).collect();
         for (own, node_count, expected) in
-            [("10.0.0.1/24 --wireguard", 7, "10.0.0.2 n2, fd00::3 n3"), ("10.0.0.1/24", 1, "12.0.0.7 n7")]
+            [("10.0.0.1/24 --wireguard", 7, "10.0.0.2 n2, 10.0.0.2 n3, fd00::3 n3"), ("10.0.0.1/24", 1, "12.0.0.7 n7")]
         {
             let (local_node, networks) = node(1, own);
             let local = LocalNode::of(&local_node, &networks, Scope::PublicAddresses);
-            let selection = local.select(others.iter().rev(), "10.244.0.0/16,fd01::/56".parse().unwrap());
-            let node_ips = Vec::from_iter(selection.node_ips.iter().map(|(ip, name)| format!("{ip} {name}")));
+            let mut node_ips = Vec::new();
+            let selection = local.select(others.iter().rev(), "10.244.0.0/16,fd01::/56".parse().unwrap(), |claims| {
+                node_ips.extend(claims.keys().map(|Claim { node, ip }| format!("{ip} {node}")));
+                NodeIps::default()
+            });
             assert_eq!((selection.nodes.len(), node_ips.join(", ").as_str()), (node_count, expected), "{own}");
         }
     }
