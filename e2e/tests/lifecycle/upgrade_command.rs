@@ -2,6 +2,7 @@
 
 mod fixture;
 mod releases;
+mod restrictions;
 
 use std::fs;
 
@@ -21,6 +22,7 @@ use crate::upgrade::previous_binary;
 #[test]
 fn upgrades_from_a_directory() -> Result<()> {
     Fixture::under_load("upgrade-dir", |fixture| {
+        restrictions::dry_run_names_blocked_objects(fixture)?;
         fixture.upgrade(NEW)?.succeeds()?;
         fixture.check_installed(&MACHINES, NEW)?;
         fixture.check_phase("Completed")

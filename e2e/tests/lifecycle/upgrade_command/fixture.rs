@@ -249,6 +249,11 @@ impl UpgradeCommand {
         self.exits_with(0).map(drop)
     }
 
+    /// Returns what the command printed, if it succeeds.
+    pub fn output(self) -> Result<String> {
+        self.exits_with(0)
+    }
+
     pub fn fails_with(self, expected: &str) -> Result<()> {
         ensure!(self.exits_with(1)?.contains(expected), "the command did not print {expected:?}");
         Ok(())
