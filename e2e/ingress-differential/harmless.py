@@ -87,9 +87,10 @@ def routes_a_rewritten_path(case: Case) -> bool:
     )
 
 
-def keeps_escaped_semicolon(case: Case) -> bool:
-    """Only a servlet container sees a difference: it would drop what follows `;`, which the client sent as data."""
-    decoded = replace(case.ours, target=re.sub("(?i)%3b", ";", case.ours.target))
+def rewrite_keeps_escapes(case: Case) -> bool:
+    """The client sent them as data. A backend that decodes them finds the resource that it does behind nginx."""
+    target = re.sub("(?i)%3b|%2f", lambda escape: decode(escape[0]), case.ours.target)
+    decoded = replace(case.ours, target=target)
     return case.judge == "nginx" and decoded != case.ours and has_usual_spelling(replace(case, ours=decoded))
 
 
@@ -142,9 +143,9 @@ def traefik_has_another_order(case: Case) -> bool:
     def our_rank(ingress: Ingress, route: Route) -> tuple[int, bool, bool, int]:
         return (ingress.priority, ingress.host == case.site.host, route.path_type == "Exact", len(route.path))
 
-    def traefik_rank(ingress: Ingress, route: Route) -> tuple[int, bool, int]:
+    def traefik_rank(ingress: Ingress, route: Route) -> tuple[int, int]:
         matcher = "Path" if route.path_type == "Exact" else "PathPrefix"
-        return (ingress.priority, ingress.host != case.site.host, len(matcher + route.path))
+        return (ingress.priority, len(ingress.host + matcher + route.path))
 
     ours = max((it for it in case.routes() if we_match(*it)), key=lambda it: our_rank(*it), default=None)
     if case.judge != "traefik" or ours != case.our_route():
@@ -174,7 +175,7 @@ OTHER_ROUTES: Reasons = {
 # The judge gives the same client the same for another request. Each is confirmed by sending that request.
 OTHER_REQUESTS: Reasons = {
     "the judge serves it in the usual spelling of its path, host and headers": has_usual_spelling,
-    "a rewrite keeps %3B, which nginx turns into the start of a path parameter": keeps_escaped_semicolon,
+    "a rewrite keeps %2F and %3B, which nginx turns into delimiters": rewrite_keeps_escapes,
     "a snippet's new path is routed again; the judge serves that path": routes_a_rewritten_path,
     "a Middleware reads %2F as a slash and keeps the escape; Traefik does only one of these": keeps_escaped_slash,
     "stripping a whole path leaves a slash, as in Traefik for that path with a slash": strips_to_a_slash,
