@@ -178,9 +178,13 @@ impl Encode for Node {
             wireguard::challenge::ANNOTATION,
             vxlan::MODE_ANNOTATION,
             vxlan::PEERS_ANNOTATION,
+            shared::ingress::host_ports::ANNOTATION,
+            shared::agent_ports::PROGRAM_PORTS_ANNOTATION,
         ];
         let annotations: Value = annotations.into_iter().map(|name| (name, object::annotation(self, name))).collect();
-        let metadata = json!({"name": self.metadata.name, "labels": self.metadata.labels, "annotations": annotations});
+        // The age decides between two nodes with the same address.
+        let metadata = json!({"name": self.metadata.name, "labels": self.metadata.labels, "annotations": annotations,
+            "creationTimestamp": self.metadata.creation_timestamp});
         json!({"metadata": metadata, "spec": spec, "status": status})
     }
 }
@@ -216,6 +220,14 @@ mod tests {
     fn assert_round_trip<K: Encode + DeserializeOwned + PartialEq + Debug>(object: Value) {
         let object: K = from_value(object).unwrap();
         assert_eq!(from_value::<K>(without_nulls(object.encode())).unwrap(), object);
+    }
+
+    #[test]
+    fn node_keeps_its_age_and_the_ports_that_the_ingress_needs() {
+        let annotations = json!({shared::ingress::host_ports::ANNOTATION: "80",
+            shared::agent_ports::PROGRAM_PORTS_ANNOTATION: "22"});
+        let metadata = json!({"name": "a", "creationTimestamp": "2026-01-01T00:00:00Z", "annotations": annotations});
+        assert_round_trip::<Node>(json!({"metadata": metadata}));
     }
 
     #[test]
