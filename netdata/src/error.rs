@@ -36,6 +36,11 @@ pub enum Error {
     NoPodCidr { seconds: u64 },
     #[error("cluster DNS cannot listen on {address} ({protocol}): is another program using that port?")]
     DnsListen { address: SocketAddr, protocol: &'static str, source: Arc<io::Error> },
+    #[error(
+        "cannot read the ConfigMap kube-system/coredns-custom; cluster DNS keeps its last configuration, and without \
+         one forwards no queries"
+    )]
+    DnsConfig { source: Arc<client::Error> },
     #[error("the pod's network policies are not enforced yet")]
     PoliciesNotEnforced,
     #[error(
@@ -49,6 +54,8 @@ pub enum Error {
     Bandwidth { annotation: &'static str, value: String },
     #[error("this kernel has no WireGuard; use one with CONFIG_WIREGUARD, such as Debian's own")]
     NoWireGuard,
+    #[error("pods cannot reach {claims}, where challenges get no answer; {cure}")]
+    UnprovedNodeIps { claims: String, cure: &'static str },
     #[error("{0}")]
     Cni(String),
     /// The host cannot provide what this node needs, such as an address range or a port. The message says how to

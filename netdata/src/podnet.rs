@@ -58,7 +58,7 @@ use self::{
         Interface, LinkConfig, challenge,
         plan::{ANNOTATION, Identity, KEY_ANNOTATION, overhead},
         selection::{LocalNode, Scope, published_key},
-        verifier::Verifier,
+        verifier::{Verifier, check_overdue},
     },
 };
 use crate::{
@@ -126,6 +126,8 @@ pub struct PodNetworkController {
     namespaces: Arc<Cache<Namespace>>,
     /// Whether the cluster last asked for encryption. It holds while `kube-system` is missing or unreadable.
     encrypts_public_traffic: AtomicBool,
+    /// Whether the last sync of the WireGuard interface failed without `--wireguard`.
+    encryption_failed: AtomicBool,
     verifier: Arc<Verifier>,
     network: watch::Sender<Option<Network>>,
     heartbeat: Arc<Heartbeat>,
@@ -151,6 +153,7 @@ impl PodNetworkController {
             nodes: client.cache(),
             namespaces: client.cache(),
             encrypts_public_traffic: AtomicBool::new(false),
+            encryption_failed: AtomicBool::new(false),
             verifier,
             network,
             health,
@@ -187,7 +190,7 @@ impl PodNetworkController {
             let synced = self.sync(&mut route_syncers, &mut interface, scope).await;
             self.health.record(NetworkComponent::Routes, &synced);
             let failed = synced.is_err();
-            let encryption_failed = self.health.is_failing(NetworkComponent::Encryption);
+            let encryption_failed = self.encryption_failed.load(Ordering::Relaxed);
             let encryption_retry = sleep(ENCRYPTION_RETRY_INTERVAL);
             tokio::pin!(encryption_retry);
             scope = loop {
@@ -248,7 +251,12 @@ impl PodNetworkController {
         };
         let selection =
             local.select(other_nodes.clone(), self.config.cluster_cidr, |claims| self.verifier.set_claims(claims));
+        let proofs = check_overdue(&selection.node_ips);
+        self.verifier.set_node_addresses(other_nodes.clone().flat_map(|node| node_addresses::all(node)).collect());
         let wireguard = interface.sync(&self.links, self.wireguard_link(network), selection).await;
+        let link = if self.config.wireguard { Ok(()) } else { wireguard.clone().map(drop) };
+        self.encryption_failed.store(link.is_err(), Ordering::Relaxed);
+        self.health.record(NetworkComponent::Encryption, &link.and(proofs));
         // The other nodes have no route but that into the WireGuard interface, even if it has failed.
         let clear_nodes: Vec<&Node> =
             other_nodes.clone().map(Arc::as_ref).filter(|node| !local.encrypts_to(node)).collect();
@@ -283,9 +291,6 @@ impl PodNetworkController {
 
     /// Publishes the key. Only with `--wireguard` is a failure one of the whole pod network.
     async fn report_wireguard(&self, synced: Result<Option<Identity>>) -> Result<()> {
-        if !self.config.wireguard {
-            self.health.record(NetworkComponent::Encryption, &synced.clone().map(drop));
-        }
         let identity = match synced {
             Ok(identity) => identity,
             Err(error) if self.config.wireguard => return Err(error),

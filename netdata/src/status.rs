@@ -21,12 +21,13 @@ pub enum NetworkComponent {
     Rules,
     Policies,
     Routes,
-    /// Without `--wireguard`, which makes it a part of `Routes`.
+    /// Public node IPs that stay unproved, and the interface. With `--wireguard`, the latter is a part of `Routes`.
     Encryption,
     HostFirewall,
     Announcements,
     Plugins,
     Dns,
+    DnsConfig,
 }
 
 impl NetworkComponent {
@@ -40,6 +41,7 @@ impl NetworkComponent {
             NetworkComponent::Announcements => "load balancer IP announcements",
             NetworkComponent::Plugins => "CNI plugins",
             NetworkComponent::Dns => "cluster DNS listeners",
+            NetworkComponent::DnsConfig => "reads of the cluster DNS configuration",
         }
     }
 
@@ -82,9 +84,10 @@ impl NetworkHealth {
         self.failures.borrow().contains_key(&component)
     }
 
-    /// Describes the failures that make the node NotReady, if any. Four components never do: policy failures block
+    /// Describes the failures that make the node NotReady, if any. Five components never do: policy failures block
     /// only the affected pods, the host firewall may allow pod traffic even without our rules, other nodes take over
-    /// announcements, and one node that joins at a public address must not make all others NotReady.
+    /// announcements, and neither one node that joins at a public address nor one ConfigMap must make all nodes
+    /// NotReady.
     pub fn not_ready_message(&self) -> Option<String> {
         let failures = self.failures.borrow();
         let affects_readiness = |component: &NetworkComponent| {
@@ -94,6 +97,7 @@ impl NetworkHealth {
                     | NetworkComponent::Encryption
                     | NetworkComponent::HostFirewall
                     | NetworkComponent::Announcements
+                    | NetworkComponent::DnsConfig
             )
         };
         let broken = failures.iter().filter(|(component, failure)| {

@@ -13,6 +13,10 @@ use tokio::time::sleep;
 use utils::Backoff;
 
 use super::{corefile::Corefile, forward::Forwarder};
+use crate::{
+    error::Error,
+    status::{NetworkComponent, NetworkHealth},
+};
 
 /// The ConfigMap is polled because nodes do not watch ConfigMaps.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
@@ -27,10 +31,17 @@ pub async fn load(last_known: &StateFile) -> Corefile {
 }
 
 /// Runs until dropped. `last_known` keeps a copy on disk, for a start without the API server.
-pub async fn poll(forwarder: Arc<Forwarder>, client: Client, recorder: Recorder, last_known: StateFile) {
+pub async fn poll(
+    forwarder: Arc<Forwarder>,
+    client: Client,
+    recorder: Recorder,
+    last_known: StateFile,
+    health: NetworkHealth,
+) {
     let mut applied = None;
     loop {
-        let map = read(&client).await;
+        let map = read(&client, &health).await;
+        health.record(NetworkComponent::DnsConfig, &Ok(()));
         let files = map.data.unwrap_or_default();
         if applied.as_ref() != Some(&files) {
             let corefile = parse(&files);
@@ -44,15 +55,24 @@ pub async fn poll(forwarder: Arc<Forwarder>, client: Client, recorder: Recorder,
 }
 
 /// Retries until the API server answers. A missing ConfigMap counts as empty.
-async fn read(client: &Client) -> ConfigMap {
+async fn read(client: &Client, health: &NetworkHealth) -> ConfigMap {
     let (namespace, name) = CUSTOM_DNS;
     let mut backoff = RETRY_BACKOFF;
     loop {
         match client.get::<ConfigMap>(namespace, name).await {
             Ok(map) => return map,
             Err(error) if error.is_not_found() => return ConfigMap::default(),
-            Err(_) => backoff.sleep().await,
+            Err(error) => record_failure(health, error),
         }
+        backoff.sleep().await;
+    }
+}
+
+/// `health` logs each new message. Those of an outage vary with the server that was tried, so only the first counts.
+fn record_failure(health: &NetworkHealth, error: client::Error) {
+    let is_outage = matches!(error, client::Error::Transport { .. });
+    if !is_outage || !health.is_failing(NetworkComponent::DnsConfig) {
+        health.record(NetworkComponent::DnsConfig, &Err(Error::DnsConfig { source: Arc::new(error) }));
     }
 }
 
@@ -97,6 +117,17 @@ fn report(recorder: &Recorder, uid: Option<String>, warnings: &[String]) {
 mod tests {
     use super::*;
     use crate::dns::corefile::Upstreams;
+
+    #[test]
+    fn unreadable_config_map_is_recorded_and_keeps_the_node_ready() {
+        let health = NetworkHealth::default();
+        for _ in 0..3 {
+            let source = serde_json::from_str::<ConfigMap>("7").unwrap_err();
+            record_failure(&health, client::Error::Decode { operation: "get".to_owned(), source });
+        }
+        assert!(health.is_failing(NetworkComponent::DnsConfig));
+        assert_eq!(health.not_ready_message(), None);
+    }
 
     #[tokio::test]
     async fn forwards_nothing_before_the_first_read() {

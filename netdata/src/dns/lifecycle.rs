@@ -109,11 +109,14 @@ impl ClusterDns {
             }
             backoff.reset();
             let saved = self.saved_config();
-            let polling = self.server.lock().as_ref().map(|it| it.poll_config(client.clone(), recorder.clone(), saved));
+            let poll = |server: &Server| server.poll_config(client.clone(), recorder.clone(), saved, health.clone());
+            let polling = self.server.lock().as_ref().map(poll);
             match polling {
                 Some(polling) => tokio::select! {
                     () = polling => return,
-                    () = components::until_disabled(&self.namespaces, Component::Dns) => {}
+                    () = components::until_disabled(&self.namespaces, Component::Dns) => {
+                        health.record(NetworkComponent::DnsConfig, &Ok(()));
+                    }
                 },
                 None => components::until_enabled(&self.namespaces, Component::Dns).await,
             }

@@ -125,8 +125,9 @@ impl Server {
         client: Client,
         recorder: Recorder,
         last_known: StateFile,
+        health: crate::status::NetworkHealth,
     ) -> impl Future<Output = ()> + use<> {
-        custom::poll(Arc::clone(&self.forwarder), client, recorder, last_known)
+        custom::poll(Arc::clone(&self.forwarder), client, recorder, last_known, health)
     }
 
     /// Resolves the [`host_names`] to these addresses from now on.

@@ -1,16 +1,19 @@
 //! WireGuard encryption between nodes, replacing direct routes and VXLAN.
 //!
-//! `selection` (which nodes), `node_ips` and `challenge` (which of their addresses), `plan` (peers), `rules` and
-//! `messages` (netlink requests) are pure; `socket` and `verifier` do the I/O. This file manages the interface.
+//! `selection` (which nodes), `node_ips`, `challenge` and `answer_limit` (which of their addresses), `plan` (peers),
+//! `rules` and `messages` (netlink requests) are pure; `socket` and `verifier` do the I/O. This file manages the
+//! interface.
 //!
 //! Invariants:
 //! - One route sends the whole cluster CIDR into the interface, which drops packets without a peer, and rules drop pod
 //!   traffic on other interfaces. Either alone prevents plaintext leaks. The routes to nodes that need no encryption
 //!   are more specific.
-//! - A node IP is routed into the interface only if its node has answered a challenge at that address.
+//! - A node IP is routed into the interface only if its node has answered a challenge at that address. Otherwise it is
+//!   blocked.
 //! - The rules come before any file, so a full disk exposes nothing.
 //! - The key file is created before the interface and removed after it, so leftovers from a crash are detected.
 
+mod answer_limit;
 pub mod challenge;
 mod messages;
 pub mod node_ips;

@@ -4,7 +4,8 @@
 //! ports, host ports, load balancers and external IPs are open to all: their packets arrive with another destination,
 //! and a node that forwards them to another masquerades them.
 //!
-//! On the built-in pod network, a source in the cluster CIDR must also arrive where that pod's packets do.
+//! On the built-in pod network, a source in the cluster CIDR must also be a pod's that can arrive that way: from the
+//! bridge, from a tunnel, or on any interface if its node may use a direct route. VXLAN authenticates no sender.
 
 use std::{
     collections::BTreeSet,

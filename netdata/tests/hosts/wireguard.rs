@@ -114,13 +114,14 @@ fn public_node_gets_no_clear_text_in_a_new_cluster() {
     assert!(!tables(&lan.a).contains("wireguard"));
 }
 
-/// Waits until the set `nodes` of the rules, whose addresses are routed into the tunnel, is exactly `expected`.
-fn wait_for_tunneled_ips(node: &Node, family: &str, expected: &[&str]) {
-    eventually(&format!("{expected:?} are routed into the tunnel"), || {
-        let command = format!("-j list set {family} {} nodes", node.names.wireguard_table());
+/// Waits until a set of the rules is exactly `expected`. The addresses in `nodes` are routed into the tunnel.
+fn wait_for_set(node: &Node, family: &str, name: &str, expected: &[&str]) {
+    eventually(&format!("the set {name} is {expected:?}"), || {
+        let command = format!("-j list set {family} {} {name}", node.names.wireguard_table());
         let listed = node.host.netns.exec("nft", &command).text;
         let set = serde_json::from_str::<serde_json::Value>(&listed).map_err(|_| listed.clone())?;
-        if set["nftables"][1]["set"]["elem"] == json!(expected) { Ok(()) } else { Err(listed) }
+        let elements = set["nftables"][1]["set"].get("elem").cloned().unwrap_or(json!([]));
+        if elements == json!(expected) { Ok(()) } else { Err(listed) }
     });
 }
 
@@ -145,27 +146,34 @@ fn node_gets_no_traffic_for_the_address_of_another_host() {
     let pod_cidrs = "10.244.3.0/24,fd00:10:244:3::/64";
     lan.api.put(NODES, api::node("node-c", &public_node.ip, pod_cidrs));
     public_node.start(&lan.api);
-    wait_for_tunneled_ips(&lan.a, "ip", &["11.0.0.3"]);
-    wait_for_tunneled_ips(&lan.a, "ip6", &["2a00::3"]);
+    wait_for_set(&lan.a, "ip", "nodes", &["11.0.0.3"]);
+    wait_for_set(&lan.a, "ip6", "nodes", &["2a00::3"]);
 
     // A restarted agent needs no new answer.
     public_node.stop_agent();
     lan.a.stop_agent();
     lan.a.host.netns.exec("nft", &format!("delete table ip {}", lan.a.names.wireguard_table()));
     lan.a.start(&lan.api);
-    wait_for_tunneled_ips(&lan.a, "ip", &["11.0.0.3"]);
+    wait_for_set(&lan.a, "ip", "nodes", &["11.0.0.3"]);
 
-    // node-c now reports the address of a database on node-a's link. Its agent goes on answering.
+    // node-c now reports the addresses of other hosts. Its agent goes on answering.
     public_node.start(&lan.api);
     lan.external.serve("database", 5432);
-    let (client, database) = (Netns::new("client"), socket_addr("192.168.77.9:5432"));
+    lan.switch.serve("router", 5432);
+    let (database, router) = (socket_addr("192.168.77.9:5432"), socket_addr("11.0.0.254:5432"));
+    let client = Netns::new("client");
     lan.a.attach_all(&client, "client");
-    client.connect_until_all_reply(database, &["database"]);
+    client.connect_until_all_reply(router, &["router"]);
+    lan.api.put(NODES, api::node("node-c", "11.0.0.254,2a00::3", pod_cidrs));
+    wait_for_set(&lan.a, "ip", "blocked", &["11.0.0.254"]);
+    wait_for_set(&lan.a, "ip", "nodes", &[]);
+    client.expect_dropped(router);
+
+    // An address on node-a's link needs no encryption, so node-c cannot block it.
     lan.api.put(NODES, api::node("node-c", "192.168.77.9,2a00::3", pod_cidrs));
-    client.expect_dropped(database);
-    // Each attempt lasts `DROP_TIMEOUT`, and the address is blocked for 30 seconds.
-    assert!((0..60).any(|_| client.call(database).is_ok()), "{}", lan.a.host.netns.exec("nft", "list ruleset").text);
-    wait_for_tunneled_ips(&lan.a, "ip6", &["2a00::3"]);
+    wait_for_set(&lan.a, "ip", "blocked", &[]);
+    client.connect_until_all_reply(database, &["database"]);
+    wait_for_set(&lan.a, "ip6", "nodes", &["2a00::3"]);
 }
 
 /// A veth pair with the interface's name stands for the tunnel.

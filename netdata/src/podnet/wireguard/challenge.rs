@@ -24,8 +24,6 @@ pub const UDP_HEADER_LENGTH: usize = 8;
 
 /// Separates this use of the key from WireGuard's.
 const CONTEXT: &[u8] = b"minik8s node IP proof v1";
-/// The first dynamic port (RFC 6335).
-const MIN_REPORTED_PORT: u16 = 49152;
 
 pub type Nonce = [u8; 32];
 
@@ -53,11 +51,9 @@ impl Signer {
 }
 
 /// Returns the ports to challenge: those that firewalls open between nodes. A node answers at any port, but chooses
-/// none at which a program or a node port is likely to pass the challenge on to it.
-pub fn ports(own_port: u16, reported_port: u16) -> BTreeSet<u16> {
-    let mut ports = BTreeSet::from([own_port, VXLAN_PORT]);
-    ports.extend(Some(reported_port).filter(|port| *port >= MIN_REPORTED_PORT));
-    ports
+/// none: it could name one at which another host passes the challenge on to it.
+pub fn ports(own_port: u16) -> BTreeSet<u16> {
+    BTreeSet::from([own_port, VXLAN_PORT])
 }
 
 pub fn challenge(nonce: &Nonce) -> Vec<u8> {
@@ -116,8 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn node_cannot_direct_a_challenge_to_a_node_port() {
-        assert_eq!(ports(51820, 30053), [VXLAN_PORT, 51820].into());
-        assert_eq!(ports(51820, 51821), [VXLAN_PORT, 51820, 51821].into());
+    fn nodes_with_different_ports_share_a_challenge_port() {
+        assert_eq!(&ports(51820) & &ports(51821), [VXLAN_PORT].into());
     }
 }

@@ -1,9 +1,7 @@
 //! Decides which of the node IPs that other nodes report are routed into the tunnel. Pure.
 //!
-//! A Node's addresses are its own word. So a pod's packets to one of them:
-//! - enter the tunnel while the node answers a `challenge` at that address;
-//! - are dropped for [`GRACE`] after the node has reported it, and once the node has stopped answering;
-//! - otherwise take the host's routes, as for any other host.
+//! A Node's addresses are its own word. So a pod's packets to one of them enter the tunnel while the node answers a
+//! `challenge` at that address, and are dropped otherwise. They never take the host's routes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,17 +9,19 @@ use std::{
     time::{Duration, Instant},
 };
 
+use k8s_openapi::jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use utils::Backoff;
 
 use super::plan::Identity;
 
-/// Covers the start of an agent, from the registration of its Node to its first answer.
-const GRACE: Duration = Duration::from_secs(30);
-/// After an address that it has not proved, a node gets no grace for so long. It could otherwise keep any host blocked.
-const GRACE_INTERVAL: Duration = Duration::from_secs(3600);
-const RENEW_INTERVAL: Duration = Duration::from_secs(60);
+pub(super) const RENEW_INTERVAL: Duration = Duration::from_secs(60);
 /// Outlasts the upgrade of an agent, but not a DHCP lease.
 const PROOF_LIFETIME: Duration = Duration::from_secs(600);
+/// A node behind NAT never answers.
+const CHALLENGE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+/// Covers the start of an agent, from the registration of its Node to its first answer.
+const REPORT_DELAY: Duration = Duration::from_secs(30);
 
 /// A node IP, and the node that reports it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ pub struct Claim {
     pub ip: IpAddr,
 }
 
-/// Each claim with the key that signs its node's answers, if the node has published one.
+/// Each claim with the key that signs its node's answers, if the node has published one. An address has one claim.
 pub type Claims = BTreeMap<Claim, Option<Identity>>;
 
 /// The node IPs that pods do not reach in clear text.
@@ -39,53 +39,46 @@ pub struct NodeIps {
     /// Reached through the tunnel, with the names of their nodes.
     pub verified: BTreeMap<IpAddr, String>,
     pub blocked: BTreeSet<IpAddr>,
+    /// The claims that have been blocked for long enough to be reported.
+    pub overdue: BTreeSet<Claim>,
 }
 
 #[derive(Debug, Default)]
 pub struct Proofs {
-    claims: Claims,
-    /// When each claim was last proved. Invariant: at most one valid proof per address.
-    proved_at: BTreeMap<Claim, Option<Instant>>,
-    /// By node. A grace is removed once its addresses are proved.
-    graces: BTreeMap<String, Grace>,
+    claims: BTreeMap<Claim, ClaimState>,
+    /// When each proof expires. A valid one outlives its claim, because a Node may be registered again.
+    expiries: BTreeMap<Claim, Instant>,
 }
 
 #[derive(Debug)]
-struct Grace {
-    start: Instant,
-    ips: BTreeSet<IpAddr>,
+struct ClaimState {
+    identity: Option<Identity>,
+    claimed_at: Instant,
+    next_challenge: Instant,
+    backoff: Backoff,
 }
 
-/// What the next agent needs, so that it neither exposes nor blocks an address while it waits for answers.
+/// The valid proofs with their expiries in Unix time, so that the next agent does not block them while it waits for
+/// answers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Saved(Vec<(Claim, State)>);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum State {
-    Pending,
-    Verified,
-    Expired,
-    Unproved,
-}
+pub struct Saved(Vec<(Claim, i64)>);
 
 impl Proofs {
-    pub fn restore(saved: Saved, now: Instant) -> Proofs {
-        let mut proofs = Proofs::default();
-        for (claim, state) in saved.0 {
-            match state {
-                // The claim then counts as new.
-                State::Pending => continue,
-                State::Verified => _ = proofs.proved_at.insert(claim.clone(), Some(now)),
-                State::Expired => _ = proofs.proved_at.insert(claim.clone(), None),
-                State::Unproved => {}
-            }
-            proofs.claims.insert(claim, None);
-        }
-        proofs
+    pub fn restore(saved: Saved, now: Instant, wall_clock: Timestamp) -> Proofs {
+        let restore = |(claim, expiry): (Claim, i64)| {
+            let remaining = Duration::from_secs(expiry.checked_sub(wall_clock.as_second())?.try_into().ok()?);
+            // Otherwise the clock was set back, and the proof's age is unknown.
+            (remaining <= PROOF_LIFETIME).then(|| (claim, now + remaining))
+        };
+        Proofs { claims: BTreeMap::new(), expiries: saved.0.into_iter().filter_map(restore).collect() }
     }
 
-    pub fn save(&self, now: Instant) -> Saved {
-        Saved(self.claims.keys().map(|claim| (claim.clone(), self.state(claim, now))).collect())
+    pub fn save(&self, now: Instant, wall_clock: Timestamp) -> Saved {
+        let save = |(claim, expiry): (&Claim, &Instant)| {
+            let remaining = expiry.checked_duration_since(now)?;
+            Some((claim.clone(), wall_clock.as_second().saturating_add_unsigned(remaining.as_secs())))
+        };
+        Saved(self.expiries.iter().filter_map(save).collect())
     }
 
     pub fn has_claims(&self) -> bool {
@@ -93,73 +86,52 @@ impl Proofs {
     }
 
     pub fn set_claims(&mut self, claims: Claims, now: Instant) {
-        self.graces.retain(|_, grace| now < grace.start + GRACE_INTERVAL);
-        self.proved_at.retain(|claim, time| claims.contains_key(claim) || is_younger(*time, PROOF_LIFETIME, now));
-        for claim in claims.keys().filter(|it| !self.claims.contains_key(it) && !self.proved_at.contains_key(it)) {
-            let grace = self.graces.entry(claim.node.clone()).or_insert(Grace { start: now, ips: BTreeSet::new() });
-            if now < grace.start + GRACE {
-                grace.ips.insert(claim.ip);
+        self.expiries.retain(|claim, expiry| claims.contains_key(claim) || now < *expiry);
+        self.claims.retain(|claim, _| claims.contains_key(claim));
+        for (claim, identity) in claims {
+            let new = |claimed_at| ClaimState { identity, claimed_at, next_challenge: now, backoff: CHALLENGE_BACKOFF };
+            let state = self.claims.entry(claim).or_insert_with(|| new(now));
+            if state.identity != identity {
+                *state = new(state.claimed_at);
             }
         }
-        self.claims = claims;
     }
 
-    /// Returns the claims to challenge now.
-    pub fn due(&self, now: Instant) -> Vec<(Claim, Identity)> {
-        let is_recent = |claim: &Claim| is_younger(self.proved_at.get(claim).copied().flatten(), RENEW_INTERVAL, now);
-        let due = self.claims.iter().filter(|(claim, _)| !is_recent(claim));
-        due.filter_map(|(claim, identity)| Some((claim.clone(), (*identity)?))).collect()
+    /// Returns the claims to challenge now, and schedules their retries.
+    pub fn start_challenges(&mut self, now: Instant) -> Vec<(Claim, Identity)> {
+        let mut due = Vec::new();
+        for (claim, state) in self.claims.iter_mut().filter(|(_, state)| state.next_challenge <= now) {
+            let Some(identity) = state.identity else { continue };
+            state.next_challenge = now + state.backoff.next_delay();
+            due.push((claim.clone(), identity));
+        }
+        due
     }
 
-    /// Records a correct answer. It takes no address from another node whose proof is still valid.
+    /// Records a correct answer.
     pub fn record(&mut self, claim: &Claim, now: Instant) {
-        let mut others = self.proved_at.iter().filter(|(other, _)| other.ip == claim.ip && *other != claim);
-        if others.any(|(other, time)| self.claims.contains_key(other) && is_younger(*time, PROOF_LIFETIME, now)) {
-            return;
-        }
-        self.proved_at.retain(|other, _| other.ip != claim.ip);
-        self.proved_at.insert(claim.clone(), Some(now));
-        if let Some(grace) = self.graces.get_mut(&claim.node) {
-            grace.ips.remove(&claim.ip);
-            if grace.ips.is_empty() {
-                self.graces.remove(&claim.node);
-            }
-        }
+        let Some(state) = self.claims.get_mut(claim) else { return };
+        state.next_challenge = now + RENEW_INTERVAL;
+        state.backoff.reset();
+        self.expiries.retain(|other, _| other.ip != claim.ip);
+        self.expiries.insert(claim.clone(), now + PROOF_LIFETIME);
     }
 
     pub fn node_ips(&self, now: Instant) -> NodeIps {
         let mut node_ips = NodeIps::default();
-        for claim in self.claims.keys() {
-            match self.state(claim, now) {
-                State::Verified => _ = node_ips.verified.insert(claim.ip, claim.node.clone()),
-                State::Pending | State::Expired => _ = node_ips.blocked.insert(claim.ip),
-                State::Unproved => {}
+        for (claim, state) in &self.claims {
+            let blocked_from = self.expiries.get(claim).copied().unwrap_or(state.claimed_at);
+            if now < blocked_from && self.expiries.contains_key(claim) {
+                node_ips.verified.insert(claim.ip, claim.node.clone());
+                continue;
+            }
+            node_ips.blocked.insert(claim.ip);
+            if now >= blocked_from + REPORT_DELAY {
+                node_ips.overdue.insert(claim.clone());
             }
         }
-        node_ips.blocked.retain(|ip| !node_ips.verified.contains_key(ip));
         node_ips
     }
-
-    fn state(&self, claim: &Claim, now: Instant) -> State {
-        let covers_claim = |grace: &Grace| now < grace.start + GRACE && grace.ips.contains(&claim.ip);
-        match self.proved_at.get(claim) {
-            Some(time) if is_younger(*time, PROOF_LIFETIME, now) => State::Verified,
-            Some(_) => State::Expired,
-            None if self.graces.get(&claim.node).is_some_and(covers_claim) => State::Pending,
-            None => State::Unproved,
-        }
-    }
-}
-
-impl Saved {
-    /// Returns the claims that count as the addresses of other hosts.
-    pub fn unproved(&self) -> BTreeSet<&Claim> {
-        self.0.iter().filter(|(_, state)| *state == State::Unproved).map(|(claim, _)| claim).collect()
-    }
-}
-
-fn is_younger(time: Option<Instant>, age: Duration, now: Instant) -> bool {
-    time.is_some_and(|time| now < time + age)
 }
 
 #[cfg(test)]
@@ -167,63 +139,65 @@ fn is_younger(time: Option<Instant>, age: Duration, now: Instant) -> bool {
 mod tests {
     use super::*;
 
-    fn claim(node: &str, host: u8) -> Claim {
-        Claim { node: node.to_owned(), ip: [10, 0, 0, host].into() }
+    fn claim() -> Claim {
+        Claim { node: "a".to_owned(), ip: [11, 0, 0, 2].into() }
     }
 
-    fn claims(list: &[(&str, u8)]) -> Claims {
-        list.iter().map(|(node, host)| (claim(node, *host), Some(Identity { key: [1; 32], port: 7 }))).collect()
+    fn claims(key: u8) -> Claims {
+        [(claim(), Some(Identity { key: [key; 32], port: 7 }))].into()
     }
 
-    fn describe(proofs: &Proofs, now: Instant) -> String {
-        let NodeIps { verified, blocked } = proofs.node_ips(now);
-        let verified = verified.iter().map(|(ip, node)| format!("{ip} {node}"));
-        Vec::from_iter(verified.chain(blocked.iter().map(|ip| format!("{ip} blocked")))).join(", ")
-    }
-
-    #[test]
-    fn address_of_another_host_is_never_tunneled_and_blocked_only_once() {
-        let (mut proofs, start) = (Proofs::default(), Instant::now());
-        proofs.set_claims(claims(&[("a", 9)]), start);
-        assert_eq!(describe(&proofs, start), "10.0.0.9 blocked");
-        let now = start + GRACE;
-        assert_eq!(describe(&proofs, now), "");
-
-        // Neither a proof of its real address, nor a new Node, nor a restart gives it another grace.
-        proofs.set_claims(claims(&[("a", 2)]), now);
-        proofs.record(&claim("a", 2), now);
-        proofs.set_claims(claims(&[]), now);
-        proofs.set_claims(claims(&[("a", 9)]), now);
-        let mut restored = Proofs::restore(proofs.save(now), now);
-        restored.set_claims(claims(&[("a", 9)]), now);
-        assert_eq!([describe(&proofs, now), describe(&restored, now)], ["", ""]);
-    }
-
-    #[test]
-    fn address_of_a_real_node_is_never_exposed() {
-        let (mut proofs, start) = (Proofs::default(), Instant::now());
-        for (host, pending, verified) in [(2, "10.0.0.2 blocked", "10.0.0.2 a"), (3, "10.0.0.3 blocked", "10.0.0.3 a")]
-        {
-            proofs.set_claims(claims(&[("a", host)]), start);
-            assert_eq!(describe(&proofs, start), pending);
-            proofs.record(&claim("a", host), start);
-            assert_eq!(describe(&proofs, start), verified);
-        }
-        assert_eq!([start, start + RENEW_INTERVAL].map(|now| proofs.due(now).len()), [0, 1]);
-        for (now, expected) in [(start + RENEW_INTERVAL, "10.0.0.3 a"), (start + PROOF_LIFETIME, "10.0.0.3 blocked")] {
-            assert_eq!(describe(&proofs, now), expected);
-            assert_eq!(describe(&Proofs::restore(proofs.save(now), now), now), expected);
+    fn state(proofs: &Proofs, now: Instant) -> &'static str {
+        let NodeIps { verified, blocked, overdue } = proofs.node_ips(now);
+        match (verified.len(), blocked.len(), overdue.len()) {
+            (1, 0, 0) => "verified",
+            (0, 1, 0) => "blocked",
+            (0, 1, 1) => "overdue",
+            _ => "exposed",
         }
     }
 
     #[test]
-    fn holder_keeps_its_address_while_it_answers() {
+    fn claimed_address_is_verified_or_blocked() {
         let (mut proofs, start) = (Proofs::default(), Instant::now());
-        proofs.set_claims(claims(&[("a", 2), ("b", 2)]), start);
-        proofs.record(&claim("b", 2), start);
-        for (now, expected) in [(start, "10.0.0.2 b"), (start + PROOF_LIFETIME, "10.0.0.2 a")] {
-            proofs.record(&claim("a", 2), now);
-            assert_eq!(describe(&proofs, now), expected);
+        proofs.set_claims(claims(1), start);
+        let later = start + 100 * PROOF_LIFETIME;
+        let states = [start, start + REPORT_DELAY, later].map(|now| state(&proofs, now));
+        assert_eq!(states, ["blocked", "overdue", "overdue"]);
+        proofs.record(&claim(), later);
+        let expiry = later + PROOF_LIFETIME;
+        let states = [later, expiry, expiry + REPORT_DELAY].map(|now| state(&proofs, now));
+        assert_eq!(states, ["verified", "blocked", "overdue"]);
+    }
+
+    #[test]
+    fn saved_proof_ages_while_the_agent_is_down() {
+        let (mut proofs, now) = (Proofs::default(), Instant::now());
+        let wall_clock = |second| Timestamp::from_second(second).unwrap();
+        proofs.set_claims(claims(1), now);
+        proofs.record(&claim(), now);
+        for (downtime, expected) in [
+            (0, ["verified", "verified"]),
+            (590, ["verified", "blocked"]),
+            (601, ["blocked", "blocked"]),
+            (-60, ["blocked", "blocked"]),
+        ] {
+            let mut restored = Proofs::restore(proofs.save(now, wall_clock(0)), now, wall_clock(downtime));
+            restored.set_claims(claims(1), now);
+            assert_eq!([now, now + Duration::from_secs(10)].map(|now| state(&restored, now)), expected, "{downtime}");
         }
+    }
+
+    #[test]
+    fn challenges_back_off_until_the_key_changes() {
+        let (mut proofs, start) = (Proofs::default(), Instant::now());
+        let at = |second| start + Duration::from_secs(second);
+        proofs.set_claims(claims(1), start);
+        let count: usize = (0..=600).map(|second| proofs.start_challenges(at(second)).len()).sum();
+        assert!((20..50).contains(&count), "{count}");
+        proofs.set_claims(claims(2), at(600));
+        assert_eq!(proofs.start_challenges(at(600)).len(), 1);
+        proofs.record(&claim(), at(600));
+        assert_eq!([659, 660].map(|second| proofs.start_challenges(at(second)).len()), [0, 1]);
     }
 }

@@ -5,6 +5,7 @@
 //! tunnel works, so a failure blocks the traffic and does not expose it.
 
 use std::{
+    collections::BTreeSet,
     net::IpAddr,
     sync::{Arc, LazyLock},
 };
@@ -131,23 +132,32 @@ impl<'a> LocalNode<'a> {
         cluster_cidr: Dual<Cidr>,
         verify: impl FnOnce(Claims) -> NodeIps,
     ) -> Selection {
-        let mut nodes: Vec<Arc<Node>> =
-            others.filter(|node| !is_hollow(node) && self.encrypts_to(node)).cloned().collect();
-        // The older of two nodes with the same key wins: a name is the newcomer's choice.
-        nodes.sort_by_cached_key(|node| {
-            (node.metadata.creation_timestamp.as_ref().map(|created| created.0), object::name(&**node).to_owned())
+        let mut others: Vec<&Arc<Node>> = others.filter(|node| !is_hollow(node)).collect();
+        // The older of two nodes with the same address or key wins: a name is the newcomer's choice.
+        others.sort_by_key(|node| {
+            let node: &'n Node = node;
+            (node.metadata.creation_timestamp.as_ref().map(|created| created.0), object::name(node))
         });
-        let is_usable = |ip: &IpAddr| {
+        let needs_tunnel = |ip: &IpAddr| {
             cluster_cidr.get(Family::of(*ip)).is_some_and(|cidr| !cidr.contains(*ip))
                 && routes::is_unicast(*ip, self.networks)
-                && !self.node_ips.contains(ip)
+                && (self.scope == Scope::AllNodes || !self.networks.iter().any(|subnet| subnet.contains(*ip)))
         };
+        let mut owned_ips = BTreeSet::from_iter(self.node_ips.iter().copied());
+        let mut nodes = Vec::new();
         let mut claims = Claims::new();
-        // While a cluster switches to the flag or upgrades, pods must keep reaching the API on the other nodes.
-        for node in nodes.iter().filter(|node| self.scope != Scope::AllNodes || accepts_pods_at_node_ip(node)) {
-            let identity = object::annotation(&**node, challenge::ANNOTATION).and_then(Identity::parse);
-            let claim = |ip| (Claim { node: object::name(&**node).to_owned(), ip }, identity);
-            claims.extend(internal_ips(node).filter(is_usable).map(claim));
+        for node in others {
+            let ips: Vec<IpAddr> = internal_ips(node).filter(|ip| owned_ips.insert(*ip)).collect();
+            if !self.encrypts_to(node) {
+                continue;
+            }
+            nodes.push(Arc::clone(node));
+            // While a cluster switches to the flag or upgrades, pods must keep reaching the API on the other nodes.
+            if self.scope != Scope::AllNodes || accepts_pods_at_node_ip(node) {
+                let identity = object::annotation(&**node, challenge::ANNOTATION).and_then(Identity::parse);
+                let claim = |ip| (Claim { node: object::name(&**node).to_owned(), ip }, identity);
+                claims.extend(ips.into_iter().filter(needs_tunnel).map(claim));
+            }
         }
         Selection { scope: self.scope, nodes, node_ips: verify(claims) }
     }
@@ -185,8 +195,8 @@ pub fn missing_wireguard_message(is_local: bool) -> String {
 
 /// Whether a node with `--wireguard` can serve its node ports to the pods of others. An earlier release cannot.
 fn accepts_pods_at_node_ip(node: &Node) -> bool {
-    let identity = object::annotation(node, ANNOTATION);
-    identity.is_some() && identity == published_key(node)
+    // The two differ for a moment when the node changes its port.
+    object::annotation(node, ANNOTATION).is_some() && published_key(node).is_some()
 }
 
 /// Returns a node's [`KEY_ANNOTATION`], unless a rollback has left it to a release that does not maintain it.
@@ -204,7 +214,7 @@ fn is_hollow(node: &Node) -> bool {
     object::label(node, HOLLOW_AGENT_LABEL).is_some()
 }
 
-fn is_public(ip: IpAddr) -> bool {
+pub(super) fn is_public(ip: IpAddr) -> bool {
     !NON_PUBLIC_RANGES.iter().any(|range| range.contains(ip))
 }
 
@@ -281,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn only_usable_node_ips_are_challenged() {
+    fn node_ip_is_claimed_by_its_oldest_node_if_it_needs_the_tunnel() {
         let others = [
             "10.0.0.2/24 --wireguard",
             "10.0.0.2/24 fd00::3/64 --wireguard",
@@ -290,11 +300,16 @@ mod tests {
             "10.0.0.6/24 --wireguard old",
             "12.0.0.7/24 keyless",
             "10.0.0.8/24 --wireguard rolled-back",
+            // An older node has this address, and gets no pod traffic for it through the tunnel.
+            "10.0.0.6/24 --wireguard",
         ];
         let others: Vec<Arc<Node>> = (2..).zip(others).map(|(number, it)| Arc::new(node(number, it).0)).collect();
-        for (own, node_count, expected) in
-            [("10.0.0.1/24 --wireguard", 7, "10.0.0.2 n2, 10.0.0.2 n3, fd00::3 n3"), ("10.0.0.1/24", 1, "12.0.0.7 n7")]
-        {
+        for (own, node_count, expected) in [
+            ("10.0.0.1/24 --wireguard", 8, "10.0.0.2 n2, fd00::3 n3"),
+            ("10.0.0.1/24", 1, "12.0.0.7 n7"),
+            ("10.0.0.1/24 2a00::1/64", 2, "fd00::3 n3, 12.0.0.7 n7"),
+            ("10.0.0.1/24 +12.0.0.1/24", 1, ""),
+        ] {
             let (local_node, networks) = node(1, own);
             let local = LocalNode::of(&local_node, &networks, Scope::PublicAddresses);
             let mut node_ips = Vec::new();

@@ -1,6 +1,7 @@
 //! Challenges the node IPs of other nodes, and answers their challenges. `node_ips` decides what follows.
 
 use std::{
+    collections::HashSet,
     fs, future, io,
     net::IpAddr,
     sync::Arc,
@@ -10,6 +11,7 @@ use std::{
 use api::net::ip_family::Family;
 use client::state_file::StateFile;
 use futures_util::{StreamExt, future::join_all, stream};
+use k8s_openapi::jiff::Timestamp;
 use nix::libc::{BPF_B, BPF_IMM, BPF_IND, BPF_JEQ, BPF_JMP, BPF_LD, BPF_LDX, BPF_MSH, BPF_RET, BPF_W};
 use parking_lot::Mutex;
 use ring::rand::{SecureRandom, SystemRandom};
@@ -21,26 +23,37 @@ use tokio::{
 };
 
 use super::{
+    answer_limit::AnswerLimit,
     challenge::{self, Nonce, Signer},
     key_file,
-    node_ips::{Claim, Claims, NodeIps, Proofs, Saved},
+    node_ips::{Claim, Claims, NodeIps, Proofs, RENEW_INTERVAL},
     plan::Identity,
+    selection::is_public,
 };
-use crate::Config;
+use crate::{
+    Config,
+    error::{Error, Result},
+};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Each has a socket of its own, so that one node's packets cannot displace another's answer.
 const MAX_OPEN_CHALLENGES: usize = 128;
-/// Bounds the time spent on signatures during a flood.
-const ANSWER_INTERVAL: Duration = Duration::from_millis(1);
+/// Bounds the time spent on wrong answers.
+const WRONG_ANSWER_DELAY: Duration = Duration::from_millis(1);
 /// More than a challenge with the longest IPv4 header.
 const BUFFER_BYTES: usize = 256;
+/// Keeps the message short when many nodes fail. The log names each.
+const MAX_REPORTED_CLAIMS: usize = 5;
+
+const CURE: &str =
+    "open UDP port 51820 (this node's --wireguard-port) or 8472 there, start its agent, or delete the Node";
 
 pub struct Verifier {
     config: Arc<Config>,
     file: StateFile,
     proofs: Mutex<Proofs>,
+    answer_limit: Mutex<AnswerLimit>,
     claims_changed: Notify,
     node_ips: watch::Sender<NodeIps>,
     /// `None` while the node has no WireGuard key.
@@ -50,12 +63,13 @@ pub struct Verifier {
 impl Verifier {
     pub async fn restore(config: Arc<Config>) -> Verifier {
         let file = StateFile::new(config.data_dir.join("network/node-ip-proofs"));
-        let proofs = Proofs::restore(file.load().await.unwrap_or_default(), now());
+        let proofs = Proofs::restore(file.load().await.unwrap_or_default(), now(), Timestamp::now());
         let verifier = Verifier {
             config,
             file,
-            node_ips: watch::Sender::new(proofs.node_ips(now())),
+            node_ips: watch::Sender::new(NodeIps::default()),
             proofs: Mutex::new(proofs),
+            answer_limit: Mutex::default(),
             claims_changed: Notify::new(),
             signer: watch::Sender::new(None),
         };
@@ -73,6 +87,11 @@ impl Verifier {
         self.proofs.lock().set_claims(claims, now());
         self.claims_changed.notify_one();
         self.publish()
+    }
+
+    /// Sets the senders whose challenges are answered even during a flood.
+    pub(crate) fn set_node_addresses(&self, addresses: HashSet<IpAddr>) {
+        self.answer_limit.lock().set_node_addresses(addresses);
     }
 
     pub fn watch_node_ips(&self) -> watch::Receiver<NodeIps> {
@@ -94,15 +113,23 @@ impl Verifier {
         let proofs = self.proofs.lock();
         let node_ips = proofs.node_ips(now());
         if *self.node_ips.borrow() != node_ips {
-            self.node_ips.send_replace(node_ips.clone());
+            let old = self.node_ips.send_replace(node_ips.clone());
+            for Claim { node, ip } in node_ips.overdue.difference(&old.overdue) {
+                tracing::warn!(
+                    node, %ip,
+                    "node does not answer at its InternalIP, so pods cannot reach that address; unless the node is \
+                     behind NAT, {CURE}"
+                );
+            }
         }
         node_ips
     }
 
     async fn send_challenges(&self) {
-        let mut saved = self.proofs.lock().save(now());
+        let mut saved_ips = NodeIps::default().verified;
+        let mut saved_at = now();
         loop {
-            let due = self.proofs.lock().due(now());
+            let due = self.proofs.lock().start_challenges(now());
             let verify = async |(claim, identity): (Claim, Identity)| {
                 if let Ok(Ok(())) = timeout(ANSWER_TIMEOUT, self.challenge(&claim, identity)).await {
                     self.proofs.lock().record(&claim, now());
@@ -111,12 +138,13 @@ impl Verifier {
             };
             let challenges = Vec::from_iter(due.into_iter().map(&verify));
             stream::iter(challenges).for_each_concurrent(MAX_OPEN_CHALLENGES, |challenge| challenge).await;
-            self.publish();
-            let current = self.proofs.lock().save(now());
-            if current != saved {
-                warn_of_unproved(&saved, &current);
-                self.file.save(current.clone()).await;
-                saved = current;
+            let verified = self.publish().verified;
+            // Not after each renewal: an older expiry in the file is safe.
+            if verified != saved_ips || (!verified.is_empty() && now() >= saved_at + RENEW_INTERVAL) {
+                let saved = self.proofs.lock().save(now(), Timestamp::now());
+                self.file.save(saved).await;
+                saved_ips = verified;
+                saved_at = now();
             }
             let has_claims = self.proofs.lock().has_claims();
             tokio::select! {
@@ -131,7 +159,7 @@ impl Verifier {
         let mut nonce = Nonce::default();
         SystemRandom::new().fill(&mut nonce).map_err(|_| io::Error::other("no random numbers"))?;
         let socket = UdpSocket::bind((Family::of(claim.ip).unspecified(), 0)).await?;
-        for port in challenge::ports(self.config.wireguard_port, identity.port) {
+        for port in challenge::ports(self.config.wireguard_port) {
             // The host's firewall may refuse one of the ports.
             _ = socket.send_to(&challenge::challenge(&nonce), (claim.ip, port)).await;
         }
@@ -141,7 +169,7 @@ impl Verifier {
             if challenge::is_answer(&identity.key, claim, &nonce, &buffer[..length]) {
                 return Ok(());
             }
-            sleep(ANSWER_INTERVAL).await;
+            sleep(WRONG_ANSWER_DELAY).await;
         }
     }
 
@@ -168,7 +196,7 @@ impl Verifier {
         let claim = Claim { node: self.config.node_name.clone(), ip };
         let mut has_warned = false;
         loop {
-            if let Err(error) = answer(&claim, signer).await
+            if let Err(error) = answer(&claim, signer, &self.answer_limit).await
                 && !std::mem::replace(&mut has_warned, true)
             {
                 tracing::warn!(%ip, %error, "failed to prove the node IP to other nodes; retrying");
@@ -178,12 +206,26 @@ impl Verifier {
     }
 }
 
+/// Returns an error for the public node IPs that stay blocked. A private one may be behind NAT, which is no failure.
+pub(crate) fn check_overdue(node_ips: &NodeIps) -> Result<()> {
+    let public = node_ips.overdue.iter().filter(|claim| is_public(claim.ip)).take(MAX_REPORTED_CLAIMS);
+    let claims = Vec::from_iter(public.map(|Claim { node, ip }| format!("{ip} of node {node}")));
+    if claims.is_empty() {
+        return Ok(());
+    }
+    Err(Error::UnprovedNodeIps { claims: claims.join(", "), cure: CURE })
+}
+
 /// Answers the challenges for one node IP until the socket fails.
-async fn answer(claim: &Claim, signer: &Signer) -> io::Result<()> {
+async fn answer(claim: &Claim, signer: &Signer, limit: &Mutex<AnswerLimit>) -> io::Result<()> {
     let socket = open_raw_socket(claim.ip)?;
     let mut buffer = [0; BUFFER_BYTES];
     loop {
         let (length, sender) = socket.recv_from(&mut buffer).await?;
+        // A pause would let a flood fill the socket's buffer, and displace the challenges of nodes.
+        if !limit.lock().admit(sender.ip(), now()) {
+            continue;
+        }
         // Only an IPv4 socket sees the IP header.
         let header_length = if claim.ip.is_ipv4() { usize::from(buffer[0] & 0xf) * 4 } else { 0 };
         let datagram = buffer.get(header_length..length).unwrap_or_default();
@@ -191,7 +233,6 @@ async fn answer(claim: &Claim, signer: &Signer) -> io::Result<()> {
             // The sender's address may be forged, and have no route.
             _ = socket.send_to(&answer, sender).await;
         }
-        sleep(ANSWER_INTERVAL).await;
     }
 }
 
@@ -212,17 +253,22 @@ fn open_raw_socket(ip: IpAddr) -> io::Result<UdpSocket> {
     UdpSocket::from_std(socket.into())
 }
 
-fn warn_of_unproved(old: &Saved, new: &Saved) {
-    for Claim { node, ip } in new.unproved().difference(&old.unproved()) {
-        tracing::warn!(
-            node, %ip,
-            "node does not answer at its InternalIP, so pods reach that address without WireGuard; unless the node is \
-             behind NAT, check its address, its release and its firewall"
-        );
-    }
-}
-
 #[expect(clippy::disallowed_methods, reason = "the shell reads the clock")]
 fn now() -> Instant {
     Instant::now()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_blocked_public_address_is_a_failure() {
+        let mut node_ips = NodeIps::default();
+        node_ips.overdue.insert(Claim { node: "home".to_owned(), ip: [192, 168, 1, 2].into() });
+        assert!(check_overdue(&node_ips).is_ok());
+        node_ips.overdue.insert(Claim { node: "cloud".to_owned(), ip: [11, 0, 0, 2].into() });
+        let expected = format!("pods cannot reach 11.0.0.2 of node cloud, where challenges get no answer; {CURE}");
+        assert_eq!(check_overdue(&node_ips).unwrap_err().to_string(), expected);
+    }
 }
