@@ -241,12 +241,7 @@ async fn serve(
         to_report.retain(|ingress| node.as_ref().is_some_and(|node| is_reporter(node, ingress)));
         // Reports and saves what the loader finds, until the table must be rebuilt.
         is_periodic = loop {
-            let events = reported.update(
-                &loader.progress.borrow_and_update().errors,
-                &to_report,
-                &environment,
-                &table.over_limit,
-            );
+            let events = reported.update(&loader.progress.borrow_and_update().errors, &to_report, &environment, &table);
             record_events(settings, events);
             last_known.update(last_known::State {
                 ingresses: ingresses.clone(),

@@ -53,7 +53,7 @@ pub struct ClientCa {
 }
 
 /// What a Gateway's listener requires of its clients.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct FrontendValidation {
     pub cas: SecretRef,
     /// False with the mode `AllowInsecureFallback`.

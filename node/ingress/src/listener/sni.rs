@@ -121,8 +121,9 @@ impl Certificates {
     pub fn has_tls(&self, host: &str) -> bool {
         let loaded = self.loaded.read();
         let listener = loaded.table.ports.get(&HTTPS_PORT).and_then(|routes| routes.listener(host));
-        listener.is_some_and(|listener| listener.lists_certificate_for(host))
-            || loaded.select(HTTPS_PORT, host).is_some_and(|selected| selected.has_any(&names_for(host)))
+        listener.is_some_and(|listener| {
+            listener.lists_certificate_for(host) || listener.ingress_certificate(host).is_some()
+        }) || loaded.select(HTTPS_PORT, host).is_some_and(|selected| selected.has_any(&names_for(host)))
     }
 
     /// Returns the same allocation until the Secret changes.
@@ -170,6 +171,10 @@ impl LoadedCertificates {
         let listener = self.table.routes_at(port)?.listener(host)?;
         let listed = listener.certificate(host).and_then(|secret| self.keys.get_key_value(secret));
         let names = names_for(host);
+        let of_ingress = listener.ingress_certificate(host).and_then(|secret| self.keys.get(secret));
+        if let Some(loaded) = of_ingress.filter(|loaded| loaded.has_any(&names)) {
+            return Some(loaded);
+        }
         let last_resort = || self.keys.get(listener.certificate_if_unrouted(host)?);
         if !listener.has_ingresses || listed.is_some_and(|(_, loaded)| loaded.has_any(&names)) {
             return listed.map(|(_, loaded)| loaded).or_else(last_resort);

@@ -17,6 +17,7 @@ use api::{
     },
 };
 use client::Key;
+use k8s_openapi::api::core::v1::ObjectReference;
 use regex::Regex;
 use serde_json::Value;
 use shared::{
@@ -32,7 +33,7 @@ use crate::{
         patterns::Patterns,
         table::{
             Backend, BackendTls, Identity, NamespacedName, Path, Port, RetryPolicy, Route, RouteMatch, RouteTable,
-            Rule, Target, ValueMatch,
+            Rule, Target, ValueMatch, host_key,
         },
     },
     telemetry::metrics::Meter,
@@ -55,6 +56,9 @@ pub fn add(table: &mut RouteTable, graph: GatewayGraph<'_>, services: &GatewaySe
     let is_acme_enabled = table.acme.is_enabled;
     let mut listeners = graph.listeners();
     add_listeners(table, graph, services, &mut listeners);
+    share_with_ingresses(table, services, &listeners);
+    let listener_keys: BTreeMap<_, _> =
+        table.ports.iter().map(|(port, routes)| (*port, Arc::new(routes.listener_keys()))).collect();
     let mut entries_by_namespace: BTreeMap<&str, usize> = BTreeMap::new();
     for route in graph.routes() {
         let attachments = attachments(graph, &listeners, services, &owners, route);
@@ -87,7 +91,9 @@ pub fn add(table: &mut RouteTable, graph: GatewayGraph<'_>, services: &GatewaySe
         }
         *used += entries;
         if is_acme_enabled {
-            https_redirects::add(table, &attachments, |attachment| &compiled[&attachment.client_certificate]);
+            https_redirects::add(table, &listener_keys, &attachments, |attachment| {
+                &compiled[&attachment.client_certificate]
+            });
         }
         for Attachment { listen_port, protocol, listener, host, client_certificate } in attachments {
             let compiled = &compiled[&client_certificate];
@@ -152,6 +158,31 @@ fn add_listeners<'a>(
         if let Some(secret) = certificate.filter(|_| listener.terminates_tls()) {
             table_listener.add_gateway_certificate(&meta::namespace(listener.gateway).into(), namespaced_name(secret));
         }
+    }
+}
+
+/// Lets the Ingresses serve the listeners' hostnames too, and records an event where the two cannot share a host.
+fn share_with_ingresses(table: &mut RouteTable, services: &GatewayServices, listeners: &Listeners<'_>) {
+    for (port, routes) in table.ports.iter_mut().filter(|(port, _)| is_ingress_port(**port)) {
+        let conflicts = routes.share_with_ingresses();
+        for listener in listeners.all().iter().filter(|listener| listener.rejection.is_none() && !listener.is_udp()) {
+            if let Some(message) = conflicts.get(&host_key(listener.host))
+                && listen_port_and_protocol(services, &table.owners, listener).is_some_and(|(own, _)| own == *port)
+            {
+                table.host_conflicts.push((owner_reference(listener), message.clone()));
+            }
+        }
+    }
+}
+
+fn owner_reference(listener: &Listener<'_>) -> ObjectReference {
+    ObjectReference {
+        api_version: Some("gateway.networking.k8s.io/v1".to_owned()),
+        kind: Some(if listener.is_of_set() { "ListenerSet" } else { "Gateway" }.to_owned()),
+        namespace: Some(meta::namespace(listener.owner).to_owned()),
+        name: Some(meta::name(listener.owner).to_owned()),
+        uid: Some(meta::uid(listener.owner).to_owned()),
+        ..ObjectReference::default()
     }
 }
 
@@ -382,6 +413,8 @@ mod tests {
                 "spec": {"gatewayClassName": "own", "listeners": listeners}})
         };
         let secure = json!({"hostname": "*.example.com", "tls": {"certificateRefs": [{"name": "tls-cert"}]}});
+        let narrow = json!({"hostname": "narrow.example.com", "tls": secure["tls"],
+            "allowedRoutes": {"kinds": [{"kind": "GRPCRoute"}]}});
         let passthrough = json!({"hostname": "a.org", "tls": {"mode": "Passthrough"}});
         let route = |name: &str, spec: Value| json!({"metadata": {"name": name, "namespace": "n"}, "spec": spec});
         let to = |name: &str| json!([{"name": name, "port": 80}]);
@@ -392,7 +425,7 @@ mod tests {
             // In the tests, `first` listens on its own ports, `late` on a NodePort, and `new` has no Service yet.
             "gateways": [
                 gateway("first", &[listener("web", 80, "HTTP", json!({})), listener("tls", 443, "HTTPS", secure),
-                    listener("through", 443, "TLS", passthrough)]),
+                    listener("through", 443, "TLS", passthrough), listener("narrow", 443, "HTTPS", narrow)]),
                 gateway("late", &[listener("web", 80, "HTTP", json!({}))]),
                 gateway("new", &[listener("web", 80, "HTTP", json!({}))]),
             ],
@@ -506,6 +539,7 @@ mod tests {
             (80, "b.example.com", "/new", true),
             (80, "b.example.com", "/plain", false),
             (80, "a.org", "/new", false),
+            (80, "narrow.example.com", "/new", false),
             (443, "b.example.com", "/new", false),
         ] {
             let (request, ()) = http::Request::get(path).body(()).expect("a request").into_parts();

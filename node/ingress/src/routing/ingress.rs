@@ -22,7 +22,7 @@ use shared::ingress::{
     WildcardFallbacks, acme, class_name, default_certificate,
     edits::{Block, Step, Template},
     has_missing_class,
-    hosts::www_counterpart,
+    hosts::{HostOwners, www_counterpart},
     is_served, names_middlewares,
 };
 
@@ -69,8 +69,8 @@ pub fn add(
     environment: &Environment,
     patterns: &mut Patterns,
 ) {
-    let by_age = select(ingresses, classes);
     let owners = Arc::clone(&table.owners);
+    let by_age = select(ingresses, classes, &owners);
     let mut limits = NamespaceLimits::default();
     let mut refused_hosts = RefusedHosts::default();
     let has_ingresses = !by_age.is_empty();
@@ -96,6 +96,7 @@ pub fn add(
         }
         let mut one = Served::new(ingress, settings, seniority, &owners, patterns);
         one.is_over_limit = admitted.is_err();
+        one.has_missing_class = has_missing_class(ingress, classes);
         table.note_refused_patterns(patterns, || object::reference(ingress));
         add_class_ports(table, &one.settings);
         served.push(one);
@@ -159,7 +160,7 @@ pub fn add(
             }
         }
         table.note_refused_patterns(patterns, || object::reference(*ingress));
-        if !served.is_over_limit && !has_missing_class(ingress, classes) {
+        if !served.is_over_limit && !served.has_missing_class {
             add_secrets(table, served);
         }
     }
@@ -205,21 +206,38 @@ fn add_aliases_and_fallbacks(
     }
 }
 
-/// Returns the served Ingresses, oldest first. One whose class is missing is among them if it has a host of a served one
-/// in its namespace, so that deleting a class gives its paths to no other route.
-fn select<'i>(ingresses: &'i [Arc<Ingress>], classes: &[Arc<IngressClass>]) -> Vec<&'i Ingress> {
-    fn hosts(ingress: &Ingress) -> impl Iterator<Item = (&str, Option<&str>)> {
+/// Returns the served Ingresses, oldest first. One whose class is missing is among them if another route of its
+/// namespace could get its requests, so that deleting a class gives its paths to no other route.
+fn select<'i>(ingresses: &'i [Arc<Ingress>], classes: &[Arc<IngressClass>], owners: &HostOwners) -> Vec<&'i Ingress> {
+    fn hosts(ingress: &Ingress) -> impl Iterator<Item = (&str, &str)> {
         let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
-        rules.map(|rule| (object::namespace(ingress), rule.host.as_deref()))
+        let default = ingress.spec.iter().filter(|spec| spec.default_backend.is_some()).map(|_| "");
+        let names = rules.map(|rule| rule.host.as_deref().unwrap_or_default()).chain(default);
+        names.map(|name| (object::namespace(ingress), name))
     }
     let live = ingresses.iter().map(Arc::as_ref).filter(|ingress| !object::is_deleting(*ingress));
     let (mut selected, others): (Vec<&Ingress>, Vec<&Ingress>) = live.partition(|ingress| is_served(ingress, classes));
     let served_hosts = BTreeSet::from_iter(selected.iter().copied().flat_map(hosts));
-    selected.extend(others.into_iter().filter(|ingress| {
-        has_missing_class(ingress, classes) && hosts(ingress).any(|host| served_hosts.contains(&host))
-    }));
+    // The owners also know the wildcards of aliases and Gateways, and the Gateways' routes without a host.
+    let has_other_route = |(namespace, host): (&str, &str)| {
+        served_hosts.contains(&(namespace, host))
+            || wider_hosts(host)
+                .iter()
+                .any(|wider| served_hosts.contains(&(namespace, wider.as_str())) || owners.owns(namespace, wider))
+    };
+    selected.extend(
+        others.into_iter().filter(|ingress| has_missing_class(ingress, classes) && hosts(ingress).any(has_other_route)),
+    );
     selected.sort_by_cached_key(|ingress| (ingress.metadata.creation_timestamp.clone(), Key::of(*ingress)));
     selected
+}
+
+/// Returns the hosts that cover one, as [`HostOwners`] writes them: wildcards, and the empty one for any host.
+fn wider_hosts(host: &str) -> Vec<String> {
+    let domains = || host_keys(host).filter(|key| key.starts_with('.'));
+    let of_ingress = domains().take(1).map(|domain| format!("*{domain}"));
+    let of_gateway = domains().map(|domain| format!("**{domain}"));
+    of_ingress.chain(of_gateway).chain([String::new()]).collect()
 }
 
 /// Returns the number of dots in the names that a wildcard matches. It stands for exactly one label.
@@ -630,11 +648,12 @@ mod tests {
         let other = json!({"ingressClassName": "nginx", "rules": [rule("other.org", &[("/", "Prefix", "theirs")])]});
         let public = json!({"ingressClassName": "public", "rules": [rule("public.org", &[("/", "Prefix", "ours")])]});
         let class = json!({"metadata": {"name": "public"}, "spec": {"controller": "minik8s.io/ingress"}});
-        let class: IngressClass = from_value(class).expect("a class");
+        let foreign = json!({"metadata": {"name": "nginx"}, "spec": {"controller": "k8s.io/ingress-nginx"}});
+        let classes: Vec<Arc<IngressClass>> = from_value(json!([class, foreign])).expect("classes");
         let ingresses =
             [ingress("b", 31, second), ingress("a", 30, first), ingress("c", 29, other), ingress("d", 29, public)];
         let mut table = RouteTable::default();
-        add(&mut table, &ingresses, &[Arc::new(class)]);
+        add(&mut table, &ingresses, &classes);
         let table = table.sorted();
         for (host, path, service) in [
             ("a.example.com", "/", "root"),

@@ -3,6 +3,7 @@
 mod inbound;
 mod matching;
 mod rule;
+mod shared_hosts;
 mod spelling;
 
 use std::{
@@ -23,7 +24,7 @@ use shared::ingress::{WildcardFallbacks, hosts::HostOwners, is_ingress_port};
 
 pub use self::{
     inbound::Inbound,
-    matching::{Path, RouteMatch, ValueMatch},
+    matching::{ListenerHost, Path, RouteMatch, ValueMatch},
     rule::*,
 };
 use crate::{
@@ -66,14 +67,19 @@ pub struct RouteTable {
     pub owners: Arc<HostOwners>,
     /// The objects that exceed a limit of their namespace, with the message of their event.
     pub over_limit: Vec<(ObjectReference, String)>,
+    /// The Gateways and ListenerSets that cannot share a host with an Ingress, with the message of their event.
+    pub host_conflicts: Vec<(ObjectReference, String)>,
 }
 
 /// The listeners of one port, by [`host_key`].
 #[derive(Debug, Default)]
 pub struct PortRoutes(HashMap<String, Listener>);
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Listener {
+    host_key: String,
+    /// On a listener with a hostname, the Ingresses of its port. See [`PortRoutes::share_with_ingresses`].
+    ingresses: Option<Arc<Listener>>,
     /// The port as clients see it.
     pub port: u16,
     pub protocol: Protocol,
@@ -92,7 +98,7 @@ pub struct Listener {
     /// The route that stands in for all routes of a namespace.
     refusals: Refusals,
     pub has_ingresses: bool,
-    /// Never set on a listener with Ingresses.
+    /// Never set together with `has_ingresses`.
     pub frontend_validation: Option<FrontendValidation>,
     /// Set on a listener with a hostname, which belongs to one Gateway.
     pub gateway_namespace: Option<Arc<str>>,
@@ -105,7 +111,7 @@ pub struct Listener {
 type Refusals = BTreeMap<Arc<str>, Arc<Route>>;
 
 /// The routes of one host.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Routes {
     /// In match order.
     ordered: Vec<Entry>,
@@ -123,8 +129,17 @@ struct Entry {
     route: Arc<Route>,
 }
 
+/// The entry that matches a request.
+struct Found<'a, 'h> {
+    /// The key of the request's host that leads to the entry.
+    key: &'h str,
+    entry: &'a Entry,
+    /// That of the entry, or the refusal that replaces it.
+    route: &'a Route,
+}
+
 /// Positions in a host's route list, ascending.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Index {
     /// Exact and prefix routes, by the hash of their path. Many hosts can share one long path.
     by_path: BTreeMap<u64, Vec<usize>>,
@@ -146,6 +161,8 @@ impl RouteTable {
     /// `listen_port`; `port` is the port that clients see, which differs for a Gateway behind a NodePort Service.
     pub fn listener(&mut self, listen_port: u16, host: &str, port: u16, protocol: Protocol) -> &mut Listener {
         let listener = || Listener {
+            host_key: host_key(host),
+            ingresses: None,
             port,
             protocol,
             hosts: HashMap::new(),
@@ -211,7 +228,11 @@ impl RouteTable {
             return None;
         }
         let path = Spelling::new(request.uri.path()).normal;
-        let route = listener.find_by_key(&host_key(host), host, Inbound::AuthRequest, request, &path)?;
+        let key = host_key(host);
+        let own = listener.find_by_key(&key, host, Inbound::AuthRequest, request, &path);
+        let ingresses = listener.ingresses.as_deref();
+        let of_ingress = ingresses.and_then(|it| it.find_by_key(&key, host, Inbound::AuthRequest, request, &path));
+        let route = listener.more_specific(of_ingress, own)?.route;
         let is_catch_all = matches!(auth, AuthBackend::SameHost(_)) && route.matcher.path.matches("/");
         (route.rule.external_auth.is_none()
             && route.rule.basic_auth.is_none()
@@ -234,8 +255,15 @@ impl PortRoutes {
         match self.0.iter().next() {
             // Fast path: only the Ingress listener exists.
             Some((name, only)) if name.is_empty() && self.0.len() == 1 => Some(only),
-            _ => host_keys(host).filter_map(|name| self.0.get(name)).find(|listener| listener.may_have(host)),
+            _ => host_keys(host)
+                .filter_map(|name| self.0.get(name))
+                .find(|listener| listener.may_have(host) && !listener.yields_to_ingresses(host)),
         }
+    }
+
+    /// Returns the host keys of the listeners.
+    pub fn listener_keys(&self) -> BTreeSet<String> {
+        self.0.keys().cloned().collect()
     }
 
     /// Returns the listener for an HTTP request. `host` is normalized, and `sni` is set for TLS connections.
@@ -327,7 +355,8 @@ impl Listener {
     }
 
     pub fn client_policy(&self, host: &str) -> Option<&Arc<ClientPolicy>> {
-        host_keys(host).find_map(|name| self.client_policies.get(name))?.as_ref()
+        let policies = &self.ingresses.as_deref().unwrap_or(self).client_policies;
+        host_keys(host).find_map(|name| policies.get(name))?.as_ref()
     }
 
     #[cfg(test)]
@@ -337,21 +366,36 @@ impl Listener {
 
     /// Finds the route that the request would have with this normal form of a path.
     fn find_path(&self, host: &str, inbound: Inbound, request: &Parts, path: &str) -> Option<&Route> {
-        host_keys(host).find_map(|key| self.find_by_key(key, host, inbound, request, path))
+        let mut found = host_keys(host).find_map(|key| self.find_by_key(key, host, inbound, request, path));
+        if let Some(ingresses) = &self.ingresses {
+            let of_ingress = host_keys(host).find_map(|key| ingresses.find_by_key(key, host, inbound, request, path));
+            found = self.more_specific(of_ingress, found);
+        }
+        let Found { key, entry, route } = found?;
+        // The search ends here: a route without a host lacks the restrictions of the wildcard's route.
+        self.allows_wildcard(entry, key, host).then_some(route)
     }
 
-    /// Finds a route among those of one of the host's keys.
-    fn find_by_key(&self, key: &str, host: &str, inbound: Inbound, request: &Parts, path: &str) -> Option<&Route> {
+    /// Finds an entry among those of one of the host's keys.
+    fn find_by_key<'h>(
+        &self,
+        key: &'h str,
+        host: &str,
+        inbound: Inbound,
+        request: &Parts,
+        path: &str,
+    ) -> Option<Found<'_, 'h>> {
         let find_among = |routes_key: &str, dots: usize| {
             let is_match = |entry: &Entry| {
                 entry.route.rule.applies_to(inbound)
                     && entry.route.matcher.matches(request, path, dots)
                     && self.may_serve(entry, key, host)
+                    && (routes_key == key || self.may_serve(entry, routes_key, host))
             };
             let routes = self.hosts.get(routes_key)?;
-            let Entry { namespace, route } = routes.find(path, is_match)?;
-            let refusal = routes.refusals.get(namespace).or_else(|| self.refusals.get(namespace));
-            Some(refusal.unwrap_or(route).as_ref())
+            let entry = routes.find(path, is_match)?;
+            let refusal = routes.refusals.get(&entry.namespace).or_else(|| self.refusals.get(&entry.namespace));
+            Some(Found { key, entry, route: refusal.unwrap_or(&entry.route) })
         };
         let through_alias = || {
             // As a wildcard, an alias matches one label.
@@ -371,7 +415,7 @@ impl Listener {
     /// Whether a route that was found under one of a host's keys may get its requests.
     fn may_serve(&self, Entry { namespace, route }: &Entry, key: &str, host: &str) -> bool {
         let rule = &route.rule;
-        if route.matcher.only_for_host.as_deref().is_some_and(|only| host_keys(host).all(|key| key != only)) {
+        if route.matcher.only_for_host.as_deref().is_some_and(|only| !only.takes(host)) {
             return false;
         }
         let Some(owners) = &self.owners else { return true };
@@ -381,12 +425,18 @@ impl Listener {
         match key {
             _ if self.gateway_namespace.is_some() => true,
             "" => owners.may_catch(namespace, host),
-            _ if key.starts_with('.') => {
-                !owners.belongs_to_other(namespace, host)
-                    && self.wildcard_fallbacks.allows(host, key, namespace, rule.separate_class.as_deref())
-            }
+            _ if key.starts_with('.') => !owners.belongs_to_other(namespace, host),
             _ => true,
         }
+    }
+
+    /// False for the route of a wildcard, if the host has Ingresses that leave it no path.
+    fn allows_wildcard(&self, Entry { namespace, route }: &Entry, key: &str, host: &str) -> bool {
+        let is_narrowed = route.rule.is_of_route && key.len() < self.host_key.len();
+        let fallbacks = &self.ingresses.as_deref().unwrap_or(self).wildcard_fallbacks;
+        !key.starts_with('.')
+            || is_narrowed
+            || fallbacks.allows(host, key, namespace, route.rule.separate_class.as_deref())
     }
 
     /// Returns the protocol for an SNI name, and the rule to use if it is not HTTP.
@@ -394,7 +444,10 @@ impl Listener {
         if let Some(rule) = self.passthrough.get(host) {
             return (Protocol::TlsPassthrough, Some(rule));
         }
-        let first = |key: &str| self.hosts.get(key)?.ordered.iter().find(|entry| self.may_serve(entry, key, host));
+        let first = |key: &str| {
+            let is_match = |entry: &&Entry| self.may_serve(entry, key, host) && self.allows_wildcard(entry, key, host);
+            self.hosts.get(key)?.ordered.iter().find(is_match)
+        };
         (self.protocol, host_keys(host).find_map(first).map(|entry| &entry.route.rule))
     }
 

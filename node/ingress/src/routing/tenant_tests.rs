@@ -1,6 +1,6 @@
 //! One namespace's Ingresses and Gateways do not change how another's requests are routed.
 
-use api::net::gateway::{CONTROLLER, Objects};
+use api::net::gateway::{CONTROLLER, Objects, Protocol};
 use http::Request;
 use serde_json::{Value, from_value, json};
 use shared::ingress::hosts::{CATCH_ALL_ANNOTATION, OWNERS_ANNOTATION, SHARED_HOSTS_ANNOTATION};
@@ -192,9 +192,111 @@ fn listener_with_a_hostname_passes_on_no_ingress_host() {
         for (host, expected) in ["a.own.org", "b.own.org"].into_iter().zip(expected) {
             let stream = tls.ports[&443].listener(host).and_then(|listener| listener.stream_route(host).1);
             let gets_stream = stream.is_some_and(|rule| rule.meter.namespace() == "guest");
-            let gets_request = http_outcome(&http, &format!("{host}/app")) == "guest";
-            assert_eq!([gets_request, gets_stream], [expected; 2], "{host} at {hostname} with {route_hosts}");
+            let gets_request = http_outcome(&http, &format!("{host}/other")) == "guest";
+            // A TLS listener cannot share a host.
+            let expected = [expected, expected && host != "a.own.org"];
+            assert_eq!([gets_request, gets_stream], expected, "{host} at {hostname} with {route_hosts}");
         }
+    }
+}
+
+/// Builds a route of the Gateway in `tenant` with these path prefixes.
+fn route_with_paths(hostnames: &[&str], paths: &[&str]) -> Value {
+    let matches = Vec::from_iter(paths.iter().map(|path| json!({"path": {"value": path}})));
+    json!({"parentRefs": [{"name": "x"}], "hostnames": hostnames, "rules": [{"matches": matches}]})
+}
+
+fn https_listener(hostname: &str) -> Value {
+    json!({"name": "tls", "port": 443, "protocol": "HTTPS", "hostname": hostname,
+        "tls": {"certificateRefs": [{"name": "gateway"}]}})
+}
+
+#[test]
+fn listener_with_a_hostname_merges_its_paths_with_those_of_ingresses() {
+    let ingresses = [ingress("tenant", "a.own.org/admin", ""), ingress("tenant", "/any", "")];
+    let urls = ["/admin", "//admin", "/admin/api", "/any", "/other"].map(|path| format!("a.own.org{path}"));
+    for (hostname, route_hosts, paths, expected) in [
+        ("a.own.org", &[][..], &["/", "/admin", "/admin/api"][..], "Ingress Ingress route route route"),
+        ("a.own.org", &["*.own.org"], &["/"], "Ingress Ingress Ingress route route"),
+        ("a.own.org", &["b.org"], &["/"], "Ingress Ingress Ingress Ingress 404"),
+        ("*.own.org", &[], &["/", "/admin/api"], "Ingress Ingress Ingress route route"),
+        ("*.own.org", &["a.own.org"], &["/", "/admin/api"], "Ingress Ingress route route route"),
+        ("*.own.org", &["*.own.org"], &["/"], "Ingress Ingress Ingress 404 404"),
+    ] {
+        let plain = json!({"name": "web", "port": 80, "protocol": "HTTP", "hostname": hostname});
+        let objects = gateway_objects(&json!([plain, https_listener(hostname)]), route_with_paths(route_hosts, paths));
+        let table = table(&ingresses, json!({}), &objects);
+        for port in [80, 443] {
+            let kind = |route: &Route| if route.rule.is_of_route { "route" } else { "Ingress" }.to_owned();
+            let found = urls.each_ref().map(|url| find(&table, port, url).map_or_else(|status| status, kind));
+            assert_eq!(found.join(" "), expected, "{hostname}:{port} {route_hosts:?}");
+        }
+        assert!(table.host_conflicts.is_empty());
+    }
+}
+
+#[test]
+fn listener_with_a_hostname_keeps_the_certificates_of_an_ingress() {
+    let mut own = ingress("tenant", "a.own.org/admin", "auth-tls-secret=ca");
+    own["spec"]["tls"] = json!([{"hosts": ["a.own.org"], "secretName": "own"}]);
+    let objects = gateway_objects(&json!([https_listener("*.own.org")]), route_with_paths(&[], &["/"]));
+    let table = table(&[own], json!({}), &objects);
+    for (host, expected) in [("a.own.org", true), ("b.own.org", false)] {
+        let listener = table.ports[&443].listener(host).expect("a listener");
+        assert_eq!(
+            [listener.client_policy(host).is_some(), listener.ingress_certificate(host).is_some()],
+            [expected; 2]
+        );
+    }
+    assert_eq!(outcome(&table, "a.own.org/admin"), "certificate");
+    assert!(table.ports[&443].http_listener(Some("other.org"), "a.own.org").is_err());
+}
+
+#[test]
+fn listener_that_cannot_share_a_host_with_an_ingress_fails_closed() {
+    let tls = json!({"port": 443, "protocol": "TLS", "hostname": "*.own.org", "tls": {"mode": "Passthrough"}});
+    let https = https_listener("*.own.org");
+    for (listener, validates, annotations, expected) in [
+        (&tls, false, "", Protocol::Https),
+        (&https, false, "ssl-passthrough=true", Protocol::TlsPassthrough),
+        (&https, true, "", Protocol::Https),
+        (&https, true, "ssl-passthrough=true", Protocol::Https),
+    ] {
+        let mut objects = gateway_objects(&json!([listener]), route_with_paths(&[], &["/"]));
+        for gateway in objects.get_mut("gateways").expect("gateways").values_mut().filter(|_| validates) {
+            let validation = json!({"caCertificateRefs": [{"group": "", "kind": "ConfigMap", "name": "ca"}]});
+            Arc::make_mut(gateway)["spec"]["tls"] = json!({"frontend": {"default": {"validation": validation}}});
+        }
+        let table = table(&[ingress("tenant", "a.own.org/", annotations)], json!({}), &objects);
+        let found = table.ports[&443].listener("a.own.org").expect("a listener");
+        assert_eq!((found.stream_route("a.own.org").0, found.frontend_validation.is_some()), (expected, validates));
+        assert!(table.ports[&443].listener("b.own.org").is_some_and(|it| it.gateway_namespace.is_some()));
+        assert!(matches!(&table.host_conflicts[..], [(_, message)] if message.contains("a.own.org")), "{listener}");
+    }
+}
+
+#[test]
+fn deleted_class_gives_its_host_to_no_wider_route_of_the_namespace() {
+    let mut internal = ingress("tenant", "adm.own.org/", "");
+    internal["spec"]["ingressClassName"] = "deleted".into();
+    let mut with_default = ingress("tenant", "other.org/", "");
+    with_default["spec"]["defaultBackend"] = backend();
+    let urls = ["adm.own.org/", "www.own.org/"];
+    for (other, expected) in [
+        (ingress("tenant", "*.own.org/", ""), ["404", "tenant"]),
+        (ingress("tenant", "/", ""), ["404", "tenant"]),
+        (with_default, ["404", "tenant"]),
+        (ingress("shop", "*.own.org/", ""), ["shop", "shop"]),
+    ] {
+        let table = table(&[internal.clone(), other.clone()], json!({}), &Objects::new());
+        assert_eq!(urls.map(|url| outcome(&table, url)), expected, "{other}");
+    }
+    for hostname in ["", "*.org"] {
+        let listeners = json!([{"port": 80, "protocol": "HTTP", "hostname": hostname}]);
+        let objects = gateway_objects(&listeners, route_with_paths(&[], &["/"]));
+        let ingresses = [internal.clone()];
+        let table = table(&ingresses, json!({}), &objects);
+        assert_eq!(urls.map(|url| http_outcome(&table, url)), ["404", "tenant"], "{hostname}");
     }
 }
 
@@ -225,6 +327,20 @@ fn wildcard_gets_the_other_paths_of_a_host_only_as_in_traefik_and_within_a_names
         let urls = ["www.shop.org/app", "www.shop.org/other", "m.shop.org/other", "free.shop.org/other"];
         assert_eq!(urls.map(|url| outcome(&table, url)), ["shop", expected, expected, namespace], "{class}");
     }
+}
+
+#[test]
+fn path_of_a_wildcard_does_not_go_on_to_a_route_without_a_host() {
+    let ingresses = ["www.shop.org/api", "*.shop.org/admin", "/"].map(|url| ingress("shop", url, ""));
+    let table = table(&ingresses, json!({}), &Objects::new());
+    assert_eq!(["www.shop.org/admin", "www.shop.org/other"].map(|url| outcome(&table, url)), ["404", "shop"]);
+}
+
+#[test]
+fn alias_of_a_route_without_a_host_leads_to_no_other_namespace() {
+    let ingresses = [ingress("shop", "/", "server-alias=www.shop.org"), ingress("tenant", "/login", "")];
+    let table = table(&ingresses, json!({SHARED_HOSTS_ANNOTATION: "_"}), &Objects::new());
+    assert_eq!(["www.shop.org/login", "free.org/login"].map(|url| outcome(&table, url)), ["shop", "tenant"]);
 }
 
 #[test]

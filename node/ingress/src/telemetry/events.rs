@@ -1,5 +1,5 @@
-//! Turns failures to load Secrets and CA bundles, and exceeded limits, into events on the Node and on the
-//! affected objects. Pure.
+//! Turns failures to load Secrets and CA bundles, exceeded limits and host conflicts into events on the Node
+//! and on the affected objects. Pure.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,9 +11,12 @@ use k8s_openapi::api::{
     core::v1::{Node, ObjectReference},
     networking::v1::Ingress,
 };
-use shared::ingress::{Annotations, Environment, LIMIT_REASON};
+use shared::ingress::{Annotations, Environment, LIMIT_REASON, hosts::CONFLICT_REASON};
 
-use crate::{access::secrets::SecretRef, routing::table::NamespacedName};
+use crate::{
+    access::secrets::SecretRef,
+    routing::table::{NamespacedName, RouteTable},
+};
 
 const INVALID_CERTIFICATE: &str = "InvalidCertificate";
 const INVALID_AUTH_SECRET: &str = "InvalidAuthSecret";
@@ -41,7 +44,7 @@ impl Reported {
         errors: &LoadErrors,
         ingresses: &[Arc<Ingress>],
         environment: &Environment,
-        over_limit: &[(ObjectReference, String)],
+        table: &RouteTable,
     ) -> Vec<(Option<ObjectReference>, EventNote)> {
         let mut events: Vec<(Option<ObjectReference>, EventNote)> =
             errors.for_node().into_iter().map(|note| (None, note)).collect();
@@ -52,9 +55,11 @@ impl Reported {
                 events.extend(notes.into_iter().map(|note| (Some(object::reference(&**ingress)), note)));
             }
         }
-        let over_limit = over_limit.iter().map(|entry| (entry.0.namespace.as_deref().unwrap_or_default(), entry));
-        for (object, message) in first_of_each_namespace(over_limit) {
-            events.push((Some(object.clone()), EventNote::warning(LIMIT_REASON, message)));
+        for (reason, entries) in [(LIMIT_REASON, &table.over_limit), (CONFLICT_REASON, &table.host_conflicts)] {
+            let entries = entries.iter().map(|entry| (entry.0.namespace.as_deref().unwrap_or_default(), entry));
+            for (object, message) in first_of_each_namespace(entries) {
+                events.push((Some(object.clone()), EventNote::warning(reason, message)));
+            }
         }
         let previous = std::mem::take(&mut self.0);
         events.retain(|(involved, note)| {
@@ -134,14 +139,18 @@ mod tests {
         };
         let mut reported = Reported::default();
         for (count, expected) in [(1_usize, ":tls :ca a:tls a:ca"), (2, ""), (3, "c:tls c:ca")] {
-            let events = reported.update(&errors, &ingresses[..count], &Environment::default(), &[]).into_iter().map(
-                |(involved, note)| {
+            let events = reported
+                .update(&errors, &ingresses[..count], &Environment::default(), &RouteTable::default())
+                .into_iter()
+                .map(|(involved, note)| {
                     format!("{}:{}", involved.and_then(|ingress| ingress.name).unwrap_or_default(), note.message)
-                },
-            );
+                });
             assert_eq!(events.collect::<Vec<_>>().join(" "), expected, "{count}");
         }
         let many: Vec<_> = (0..100).map(|index| ingress("n", &index.to_string())).collect();
-        assert_eq!(reported.update(&errors, &many, &Environment::default(), &[]).len(), 2 * MAX_REPORTED);
+        assert_eq!(
+            reported.update(&errors, &many, &Environment::default(), &RouteTable::default()).len(),
+            2 * MAX_REPORTED
+        );
     }
 }

@@ -52,7 +52,10 @@ impl ExternalNames {
         };
         // A request to the proxy of any node could loop, and would pass allowlists that admit the nodes.
         let is_listening = table.routes_at(port).is_some() || table.udp_ports.contains_key(&port);
-        let is_proxy = |ip: &IpAddr| is_listening && self.nodes.may_have_proxy(*ip);
+        // A pod keeps a host port that it had before an IngressClass named it.
+        let may_be_of_pod = table.class_ports.contains_key(&port) && !table.udp_ports.contains_key(&port);
+        let is_pod = |ip: IpAddr| may_be_of_pod && self.nodes.forwards_host_port(ip, port);
+        let is_proxy = |ip: &IpAddr| is_listening && self.nodes.may_have_proxy(*ip) && !is_pod(*ip);
         let allowed = ips.iter().map(IpAddr::to_canonical).filter(|ip| !is_node_only(*ip) && !is_proxy(ip));
         let addresses: Vec<SocketAddr> = allowed.map(|ip| SocketAddr::new(ip, port)).collect();
         if addresses.is_empty() { Err(ProxyError::ForbiddenAddress) } else { Ok(addresses) }
@@ -179,6 +182,27 @@ mod tests {
             ("missing.test", Err(ProxyError::UnresolvedName)),
         ] {
             assert_eq!(names.resolve(name, 80, &table).await, expected, "{name}");
+        }
+    }
+
+    #[tokio::test]
+    async fn class_port_of_another_node_is_allowed_only_if_a_pod_has_it() {
+        let client = Client::new(Unreachable);
+        let host_ports = "TCP/8099 * n 10.244.1.2:80,TCP/8098 * n,TCP/80 * n 10.244.1.2:80";
+        let annotations = json!({ANNOTATION: "192.0.2.2/24", shared::ingress::host_ports::ANNOTATION: host_ports});
+        let node = json!({"metadata": {"name": "b", "annotations": annotations}});
+        client.cache::<Node>().preload(vec![from_value(node).expect("a Node")]);
+        let nodes = Nodes::new(&client, "a", vec![[192, 0, 2, 1].into()]);
+        let names = ExternalNames { nodes, ..ExternalNames::default() };
+        let mut table = RouteTable { class_ports: [(8098, 80), (8099, 80)].into(), ..RouteTable::default() };
+        table.listener(80, "", 80, Protocol::Http);
+        for (name, port, expected) in [
+            ("192.0.2.2", 8099, true),
+            ("192.0.2.2", 8098, false),
+            ("192.0.2.2", 80, false),
+            ("192.0.2.1", 8099, false),
+        ] {
+            assert_eq!(names.resolve(name, port, &table).await.is_ok(), expected, "{name}:{port}");
         }
     }
 

@@ -125,6 +125,13 @@ impl Nodes {
         found
     }
 
+    /// Whether the kernel forwards a TCP port of a node's address to a pod. It does not before the pod has an address.
+    pub(super) fn forwards_host_port(&self, ip: IpAddr, number: u16) -> bool {
+        let Some(port) = Port::new(Some("TCP"), number.into()) else { return false };
+        let host_ports = self.host_ports_at(ip, port);
+        host_ports.iter().flat_map(|it| &it.targets).any(|target| target.is_ipv4() == ip.is_ipv4())
+    }
+
     /// Whether the address is that of a node with too many host ports to list, and no program of it has the port.
     pub(super) fn may_have_unlisted_host_port(&self, ip: IpAddr, port: Port) -> bool {
         let nodes = self.others_at(ip);

@@ -1,6 +1,9 @@
 //! Redirects the plain HTTP of a route to HTTPS, for the hosts whose certificate the ACME controller orders. Pure.
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use api::{
     meta,
@@ -12,12 +15,13 @@ use api::{
 use shared::ingress::acme::REQUEST_ANNOTATION;
 
 use super::Attachment;
-use crate::routing::table::{Route, RouteMatch, RouteTable, Rule, host_key};
+use crate::routing::table::{ListenerHost, Route, RouteMatch, RouteTable, Rule, host_key};
 
 /// Takes the attachments of one route, before its own matches are added. Each redirect ranks just before the
 /// match that it replaces, so it takes no request from another route, such as one that has only the HTTP listener.
 pub fn add<'a, 'r>(
     table: &mut RouteTable,
+    listener_keys: &BTreeMap<u16, Arc<BTreeSet<String>>>,
     attachments: &[Attachment<'a>],
     routes: impl Fn(&Attachment<'a>) -> &'r Vec<Arc<Route>>,
 ) {
@@ -29,7 +33,8 @@ pub fn add<'a, 'r>(
     let plain = attachments.iter().filter(|it| (it.protocol, it.listener.port) == (Protocol::Http, HTTP_PORT));
     let plain = Vec::from_iter(plain);
     for secure in attachments.iter().filter(has_certificate) {
-        let certified = host_key(secure.listener.host);
+        let Some(port_keys) = listener_keys.get(&secure.listen_port).cloned() else { continue };
+        let certified = Arc::new(ListenerHost { key: host_key(secure.listener.host), port_keys });
         let is_twin = |it: &&&Attachment<'_>| {
             it.host == secure.host
                 && meta::uid(it.listener.gateway) == meta::uid(secure.listener.gateway)
@@ -40,7 +45,7 @@ pub fn add<'a, 'r>(
             for route in routes(secure) {
                 let meter = route.rule.meter.clone();
                 let rule = Rule { redirects_to_https: true, is_of_route: true, meter, ..Rule::default() };
-                let matcher = RouteMatch { only_for_host: Some(certified.as_str().into()), ..route.matcher.clone() };
+                let matcher = RouteMatch { only_for_host: Some(Arc::clone(&certified)), ..route.matcher.clone() };
                 let redirect = Route { matcher, rule: Arc::new(rule) };
                 table.listener(*listen_port, listener.host, listener.port, *protocol).add(
                     host,

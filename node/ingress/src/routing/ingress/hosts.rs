@@ -29,6 +29,8 @@ pub struct Served<'i> {
     pub settings: Annotations,
     /// Whether it exceeds a limit of its namespace. It is then refused, and its Secrets are not loaded.
     pub is_over_limit: bool,
+    /// Whether its class does not exist. It then claims no hosts, and only keeps its paths from other routes.
+    pub has_missing_class: bool,
     pub client_policy: Option<Arc<ClientPolicy>>,
     pub canary: Option<Arc<CanarySelector>>,
     host_edits: Option<Arc<CompiledEdits>>,
@@ -87,6 +89,7 @@ impl<'i> Served<'i> {
             owners,
             settings,
             is_over_limit,
+            has_missing_class: false,
             client_policy,
             canary,
             host_edits,
@@ -99,7 +102,7 @@ impl<'i> Served<'i> {
     }
 
     pub fn may_use(&self, host: &str) -> bool {
-        self.owners.grants(&self.namespace, host)
+        self.owners.grants(&self.namespace, host) || self.has_missing_class && self.owners.routes(&self.namespace, host)
     }
 
     /// The rules with their hosts, except those of other namespaces. A rule without a host always serves at least the

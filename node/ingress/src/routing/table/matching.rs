@@ -1,10 +1,11 @@
 //! A route's match conditions, and their precedence. Pure.
 
-use std::{cmp::Reverse, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use http::{HeaderName, Method, request::Parts};
 use regex::Regex;
 
+use super::host_keys;
 use crate::routing::path_forms::{Delimiters, decoded_literal, matches_pattern};
 
 /// A route's match conditions.
@@ -18,10 +19,18 @@ pub struct RouteMatch {
     pub query: Vec<(String, ValueMatch)>,
     /// The required number of dots in the host: an Ingress wildcard matches one label, a Gateway wildcard any number.
     pub host_dots: Option<usize>,
-    /// A host key that the request's host must have too. It does not make the route more specific.
-    pub only_for_host: Option<Box<str>>,
+    /// A listener of another port that must take the request's host. It does not make the route more specific.
+    pub only_for_host: Option<Arc<ListenerHost>>,
     /// The length of the Ingress path. As in nginx, Ingress patterns rank among prefixes, longest first.
     pub ingress_path_len: Option<usize>,
+}
+
+/// The hostname of one of a port's listeners.
+#[derive(Debug)]
+pub struct ListenerHost {
+    pub key: String,
+    /// The host keys of all listeners of the port.
+    pub port_keys: Arc<BTreeSet<String>>,
 }
 
 #[derive(Clone, Debug)]
@@ -97,6 +106,13 @@ impl RouteMatch {
             && self.method.as_ref().is_none_or(|method| *method == request.method)
             && self.headers.iter().all(has_header)
             && self.query.iter().all(has_query)
+    }
+}
+
+impl ListenerHost {
+    /// Whether it is the most specific listener for a host.
+    pub(super) fn takes(&self, host: &str) -> bool {
+        host_keys(host).find(|key| self.port_keys.contains(*key)) == Some(self.key.as_str())
     }
 }
 
