@@ -46,8 +46,9 @@ pub fn missing_class(ingress: &Ingress, classes: &[Arc<IngressClass>]) -> Option
     if is_disabled(classes) || classes.iter().any(|class| object::name(&**class) == name) {
         return None;
     }
+    // Never advise naming no class: the missing one may be meant for some clients only.
     let message =
-        format!("IngressClass {name:?} not found: create it with the controller {CONTROLLER}, or name no class");
+        format!("IngressClass {name:?} not found: correct the name, or create it with the controller {CONTROLLER}");
     Some(EventNote::warning("IngressClassNotFound", message))
 }
 
