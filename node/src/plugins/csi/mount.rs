@@ -77,6 +77,13 @@ async fn terminated(terminating: &mut watch::Receiver<bool>) {
     let _ = terminating.wait_for(|terminating| *terminating).await;
 }
 
+/// A failure does not concern the volume's own pod. Its next refresh tries again.
+fn show_read_only(drivers: &Drivers, volume: &CsiVolume, target: &Path) {
+    if let Err(error) = in_place(|| read_only::show_csi_volume(&drivers.kubelet, target)) {
+        tracing::warn!(volume = volume.name, %error, "failed to show a volume read-only in {PODS_DIR}; retrying");
+    }
+}
+
 async fn mount_volume(
     client: &Client,
     drivers: &Drivers,
@@ -113,6 +120,9 @@ async fn mount_volume(
 
     let needs_publish = !is_mounted || record.fs_group_pending || driver_spec.requires_republish == Some(true);
     let needs_expansion = expand::is_needed(volume, record.capacity_bytes);
+    if !needs_publish {
+        show_read_only(drivers, volume, &target);
+    }
     if !needs_publish && !needs_expansion {
         return Ok(());
     }
@@ -193,9 +203,7 @@ impl Mounter<'_> {
             self.stage().await?;
         }
         self.publish().await?;
-        if let Err(error) = in_place(|| read_only::show_csi_volume(&self.drivers.kubelet, &self.target)) {
-            tracing::warn!(volume = self.volume.name, %error, "failed to show a volume read-only in {PODS_DIR}");
-        }
+        show_read_only(self.drivers, self.volume, &self.target);
         // A driver that publishes without creating a mount point gets here at every refresh.
         let is_refresh = was_set_up && !mounts::is_mounted(&self.target);
         if let Some(group) = group.filter(|_| self.record.fs_group_pending && !is_refresh) {

@@ -34,16 +34,16 @@ pub fn counterpart(path: &Path) -> Option<PathBuf> {
 /// Creates the view of `kubelet_dir`, unless it exists. The caller holds the layout's lock.
 pub fn ensure(kubelet_dir: &Path) -> io::Result<()> {
     let view = kubelet_dir.canonicalize()?.with_file_name(VIEW_NAME);
-    if is_same_file(kubelet_dir, &view) {
-        return Ok(());
+    if !is_same_file(kubelet_dir, &view) {
+        // That of a data directory that has since been moved.
+        mounts::unmount_below(&view)?;
+        fs::create_dir_all(&view)?;
+        let tree = DetachedMount::of(kubelet_dir)?;
+        tree.make_recursively_private()?;
+        tree.make_recursively_read_only()?;
+        tree.attach(&view)?;
     }
-    // That of a data directory that has since been moved.
-    mounts::unmount_below(&view)?;
-    fs::create_dir_all(&view)?;
-    let tree = DetachedMount::of(kubelet_dir)?;
-    tree.make_recursively_private()?;
-    tree.make_recursively_read_only()?;
-    tree.attach(&view)?;
+    // Also for an existing view, whose creation may have been interrupted.
     for dir in children(&view).iter().filter(|dir| !dir.ends_with("pods")) {
         mounts::unmount_below(dir)?;
     }
