@@ -89,7 +89,8 @@ impl<'i, 'a> Addresses<'i, 'a> {
         for slice in cluster.endpoint_slices.iter() {
             let labels = &slice.metadata.labels;
             let Some(service) = labels.get(SERVICE_NAME_LABEL) else { continue };
-            if labels.get(MANAGED_BY).is_none_or(|manager| manager != SELECTOR_MANAGER) {
+            let is_deleting = slice.metadata.deletion_timestamp.is_some();
+            if is_deleting || labels.get(MANAGED_BY).is_none_or(|manager| manager != SELECTOR_MANAGER) {
                 all.manual_slices.entry((slice.namespace(), service.as_str())).or_default().push(slice);
             }
         }
