@@ -20,6 +20,7 @@ mod settings;
 mod signing;
 mod status;
 mod tokens;
+pub mod trash;
 pub mod upgrade;
 
 pub use certificates::{

@@ -128,12 +128,7 @@ pub fn bytes(text: &str) -> Result<usize, String> {
 
 /// A duration as Kubernetes writes it, which may start with days: `90s`, `1h30m`, `1.5h`, `7d`, `1d12h` or `0`.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let parsed = match text.split_once('d') {
-        None => duration_without_days(text),
-        Some((days, "")) => duration_in_days(days),
-        Some((days, rest)) => duration_in_days(days).zip(duration_without_days(rest)).map(|(days, rest)| days + rest),
-    };
-    match parsed {
+    match api::meta::time::period(text) {
         Some(duration) if duration.is_zero() || duration.as_secs() > 0 => Ok(duration),
         Some(_) => Err("must be at least 1s".to_owned()),
         None => Err("expected a duration such as 30s, 1h30m, 12h or 7d".to_owned()),
@@ -145,20 +140,6 @@ pub fn restart_period(text: &str) -> Result<Duration, String> {
     let period = duration(text)?;
     let allowed = Duration::from_secs(1)..=Duration::from_secs(300);
     if allowed.contains(&period) { Ok(period) } else { Err("must be between 1s and 5m".to_owned()) }
-}
-
-fn duration_in_days(number: &str) -> Option<Duration> {
-    let is_number = !number.contains(char::is_alphabetic);
-    // Parse the number as hours, which may be fractional, and scale it to days.
-    duration_without_days(&format!("{number}h")).filter(|_| is_number).map(|hours| hours * 24)
-}
-
-fn duration_without_days(text: &str) -> Option<Duration> {
-    // Parse a whole number of one unit, such as `90s`, here first: the Kubernetes parser is limited to 292 years.
-    let whole_units =
-        |(unit, seconds): (char, u64)| Some(u64::from(text.strip_suffix(unit)?.parse::<u32>().ok()?) * seconds);
-    let whole_units = [('s', 1), ('m', 60), ('h', 3600)].into_iter().find_map(whole_units).map(Duration::from_secs);
-    whole_units.or_else(|| u64::try_from(api::meta::time::duration(text)?).ok().map(Duration::from_nanos))
 }
 
 /// Accepts the spellings of Kubernetes' flags.

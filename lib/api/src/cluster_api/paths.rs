@@ -27,6 +27,14 @@ pub const HISTORY_LOG: &str = "/minik8s/v1/history/log";
 pub const HISTORY_USAGE: &str = "/minik8s/v1/history/usage";
 /// Servers pass each other the changes that they have recorded.
 pub const HISTORY_REPLICATION: &str = "/minik8s/v1/history/replication";
+/// A GET lists the deleted objects, without their content.
+pub const TRASH: &str = "/minik8s/v1/trash";
+/// A POST returns some of them, with their content.
+pub const TRASH_READ: &str = "/minik8s/v1/trash/read";
+/// A POST removes some of them from all servers.
+pub const TRASH_PURGE: &str = "/minik8s/v1/trash/purge";
+/// Servers pass each other the objects that they have kept.
+pub const TRASH_REPLICATION: &str = "/minik8s/v1/trash/replication";
 pub const OBSERVATIONS: &str = "/minik8s/v1/observations";
 pub const UPGRADE: &str = "/minik8s/v1/upgrade";
 /// A machine sends its report, and gets its order.

@@ -1,5 +1,7 @@
 //! Times as the API writes them, and ages as `kubectl` prints them.
 
+use std::time::Duration;
+
 use jiff::{Timestamp, tz::TimeZone};
 
 /// Formats a `metav1.Time`: `2026-01-02T03:04:05Z`. Clamps to the latest representable time, since clients cannot parse
@@ -67,6 +69,29 @@ const UNITS: [(&str, i128); 8] = [
 ];
 /// Further decimals are below a nanosecond in any unit.
 const DECIMALS: usize = 18;
+
+/// Parses a duration of minik8s' own settings, which may begin with days: `7d` or `1d12h`. It is never negative.
+pub fn period(text: &str) -> Option<Duration> {
+    match text.split_once('d') {
+        None => duration_without_days(text),
+        Some((days, "")) => duration_in_days(days),
+        Some((days, rest)) => duration_in_days(days).zip(duration_without_days(rest)).map(|(days, rest)| days + rest),
+    }
+}
+
+fn duration_in_days(number: &str) -> Option<Duration> {
+    let is_number = !number.contains(char::is_alphabetic);
+    // Parse the number as hours, which may be fractional, and scale it to days.
+    duration_without_days(&format!("{number}h")).filter(|_| is_number).map(|hours| hours * 24)
+}
+
+fn duration_without_days(text: &str) -> Option<Duration> {
+    // Parse a whole number of one unit, such as `90s`, here first: the Kubernetes parser is limited to 292 years.
+    let whole_units =
+        |(unit, seconds): (char, u64)| Some(u64::from(text.strip_suffix(unit)?.parse::<u32>().ok()?) * seconds);
+    let whole_units = [('s', 1), ('m', 60), ('h', 3600)].into_iter().find_map(whole_units).map(Duration::from_secs);
+    whole_units.or_else(|| u64::try_from(duration(text)?).ok().map(Duration::from_nanos))
+}
 
 /// Parses a Go duration such as `1h30m` or `-1.5s` into nanoseconds. Returns `None` if it is invalid or overflows.
 pub fn duration(text: &str) -> Option<i64> {

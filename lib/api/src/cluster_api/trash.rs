@@ -1,0 +1,61 @@
+//! The deleted objects that servers keep for `minik8s undelete`. Times are Unix seconds.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::meta::time::period;
+
+/// On the Namespace `kube-system`: how long deleted objects and volumes are kept. `0` turns the trash off.
+pub const MAX_AGE_ANNOTATION: &str = "minik8s.io/trash-max-age";
+/// On a StorageClass or a PersistentVolume: with `false`, a deleted volume's data is removed at once.
+pub const OPT_OUT_ANNOTATION: &str = "minik8s.io/trash";
+pub const DEFAULT_MAX_AGE: Duration = Duration::from_hours(7 * 24);
+
+/// Reads the value of [`MAX_AGE_ANNOTATION`]. A misspelt one does not empty the trash.
+pub fn max_age(annotation: Option<&str>) -> Duration {
+    annotation.and_then(period).unwrap_or(DEFAULT_MAX_AGE)
+}
+
+/// The response of [`super::paths::TRASH`] and [`super::paths::TRASH_READ`].
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Trash {
+    /// In the order of their deletion.
+    pub objects: Vec<DeletedObject>,
+    /// Whether the cluster keeps no deleted objects.
+    pub disabled: bool,
+    /// Why objects may be missing, for people.
+    pub warnings: Vec<String>,
+}
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct DeletedObject {
+    pub time: i64,
+    /// The store's revision when the deletion began.
+    pub revision: u64,
+    pub api_version: String,
+    pub kind: String,
+    pub namespace: String,
+    /// Tells apart the namespaces that have had this name. A Namespace has its own UID here.
+    pub namespace_uid: String,
+    pub name: String,
+    pub uid: String,
+    pub user: String,
+    /// The UID of the Namespace, CustomResourceDefinition or owner whose deletion removed the object, if any.
+    pub deleted_with: String,
+    /// The Helm release that had the object, or that the object records.
+    pub helm_release: String,
+    /// The object as it was when its deletion began. Only in the response to a [`Selection`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub object: Option<Value>,
+}
+
+/// The request of [`super::paths::TRASH_READ`] and [`super::paths::TRASH_PURGE`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Selection {
+    pub uids: Vec<String>,
+}
