@@ -38,6 +38,8 @@ pub struct Block {
     pub access: Vec<AccessRule>,
     pub steps: Vec<Step>,
     pub request_headers: Vec<HeaderChange>,
+    /// Those of them that change the request itself, and so outlast a rewrite to another route.
+    pub input_headers: Vec<HeaderChange>,
     pub response_headers: Vec<HeaderChange>,
     pub compress: Option<Arc<Compress>>,
 }

@@ -152,6 +152,7 @@ impl Reader {
             ["more_set_input_headers" | "more_clear_input_headers", ..] => {
                 let changes = self.header_lines(words[0], &words[1..])?;
                 self.snippet.input_headers.extend(changes.iter().filter(|_| is_whole).cloned());
+                block.input_headers.extend(changes.iter().cloned());
                 block.request_headers.extend(changes);
             }
             ["more_set_headers" | "more_clear_headers", ..] => {

@@ -116,6 +116,14 @@ async fn rewritten_path_meets_the_guards_of_its_route() {
 }
 
 #[tokio::test]
+async fn input_headers_outlast_a_rewrite_to_another_route() {
+    let text = r#"more_set_input_headers "X-User: guest"; proxy_set_header X-Key secret; rewrite ^/go/(.*) /$1 last;"#;
+    let ingresses = [with_snippet("a.test/go", "configuration", text), ingress("a.test/app", "")];
+    let (http, _) = start(&ingresses, Value::Null).await;
+    check_all(http, &[("a.test/go/app", "x-user: admin", "GET /app |guest|!admin|!secret")]).await;
+}
+
+#[tokio::test]
 async fn middlewares_apply_in_order() {
     let middlewares = json!({
         "https": {"redirectScheme": {"scheme": "https", "permanent": true}},

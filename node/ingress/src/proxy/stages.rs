@@ -104,7 +104,7 @@ pub(super) async fn route_request(
     headers::set_forwarding_headers(&mut parts.headers, host.clone(), client);
 
     let mut exchange = Exchange::new(arrival, listener, route, epilogue);
-    exchange.run_edits(&parts)?;
+    exchange.run_edits(&mut parts)?;
     let backend = exchange.pick_backend(&parts);
     exchange.check_frontend_certificate()?;
     exchange.redirect_to_https(&parts)?;
@@ -199,7 +199,7 @@ impl<'a> Exchange<'a> {
     }
 
     /// Runs the address lists, redirects and rewrites of snippets and Middlewares. A rewrite may change the route.
-    fn run_edits(&mut self, parts: &Parts) -> Result<(), Stop> {
+    fn run_edits(&mut self, parts: &mut Parts) -> Result<(), Stop> {
         if self.route.rule.edits.is_empty() {
             return Ok(());
         }
@@ -212,6 +212,7 @@ impl<'a> Exchange<'a> {
         self.epilogue.header_changes = editor.response_changes(&context)?;
         let namespace = self.route.rule.meter.namespace();
         self.epilogue.compression = editor.compress().map(|it| Box::new(Compression::new(it, namespace, parts)));
+        editor.take_carried_headers().apply_to_request(&mut parts.headers);
         self.editor = Some(editor);
         self.edited_response = response?.map(Box::new);
         // As in nginx, a client certificate is checked first.

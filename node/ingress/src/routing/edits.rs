@@ -4,7 +4,7 @@
 mod fuzz;
 mod variables;
 
-use std::{iter, net::IpAddr, ptr, sync::Arc};
+use std::{iter, mem, net::IpAddr, ptr, sync::Arc};
 
 use api::validation::regex::Budget;
 use bytes::Bytes;
@@ -50,6 +50,8 @@ pub struct Editor<'r> {
     /// The blocks that run once, and have.
     finished: Vec<&'r Block>,
     path_headers: Vec<(HeaderName, String)>,
+    /// The input headers of the routes that the request has left.
+    carried_headers: HeaderChanges,
 }
 
 /// How the request differs that the backend gets.
@@ -93,9 +95,9 @@ impl CompiledEdits {
 
 impl<'r> Editor<'r> {
     pub fn new(uri: &Uri, client: IpAddr) -> Editor<'r> {
-        let (blocks, finished, path_headers) = Default::default();
+        let (blocks, finished, path_headers, carried_headers) = Default::default();
         let variables = Variables::new(uri, client);
-        Editor { variables, is_rewritten: false, is_final: false, blocks, finished, path_headers }
+        Editor { variables, is_rewritten: false, is_final: false, blocks, finished, path_headers, carried_headers }
     }
 
     /// Checks the client's address and runs the steps, for one route.
@@ -109,6 +111,11 @@ impl<'r> Editor<'r> {
             }
         }
         Ok(Outcome::Forward)
+    }
+
+    /// Returns the header changes that the request brings to its last route, before that route's own restrictions.
+    pub fn take_carried_headers(&mut self) -> HeaderChanges {
+        mem::take(&mut self.carried_headers)
     }
 
     fn run_blocks(
@@ -139,6 +146,11 @@ impl<'r> Editor<'r> {
             self.finished.extend(block.runs_once.then_some(block));
             match self.run_steps(edits, block, &groups, context)? {
                 Outcome::Forward => {}
+                // A block that runs once is the host's, whose headers apply on the next route anyway.
+                Outcome::Reroute if !block.runs_once => {
+                    self.carried_headers.extend(&block.input_headers, &mut self.variables, context)?;
+                    return Ok(Outcome::Reroute);
+                }
                 outcome => return Ok(outcome),
             }
         }
