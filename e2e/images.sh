@@ -61,7 +61,9 @@ add() {
   local root=$1 file library; shift
   for file in "$@"; do
     install -D "$file" "$root$file"
-    for library in $(ldd "$file" | grep -o '/[^ ]*'); do [ -e "$root$library" ] || install -D "$library" "$root$library"; done
+    # Debian's libraries, since an image has no ld.so.cache to find those of other directories.
+    local debian=/lib/$HOSTTYPE-linux-gnu
+    for library in $(LD_LIBRARY_PATH=$debian ldd "$file" | grep -o '/[^ ]*'); do [ -e "$root$library" ] || install -D "$library" "$root$library"; done
   done
 }
 add "$web" /usr/sbin/nginx /usr/bin/curl

@@ -18,7 +18,9 @@ image() { python3 "$here/mkimage.py" "$layout" "$@"; }
 
 add_libraries() { # LAYER EXECUTABLE
   local library
-  ldd "$2" | grep -o '/[^ ]*' | while read -r library; do install -D "$library" "$1$library"; done
+  # Debian's libraries, since an image has no ld.so.cache to find those of other directories.
+  local debian=/lib/$HOSTTYPE-linux-gnu
+  LD_LIBRARY_PATH=$debian ldd "$2" | grep -o '/[^ ]*' | while read -r library; do install -D "$library" "$1$library"; done
 }
 
 add_commands() { # LAYER COMMAND...

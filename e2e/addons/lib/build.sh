@@ -57,7 +57,9 @@ go_build() { # MODULE@VERSION PACKAGE OUTPUT [FLAG...]
 # Copies programs of this machine into a layer, with their libraries.
 add_programs() { # LAYER FILE...
   local file libraries
-  mapfile -t libraries < <(ldd "${@:2}" 2>/dev/null | grep -oP '/\S+(?= \()' | sort -u)
+  # Debian's libraries, since an image has no ld.so.cache to find those of other directories.
+  local debian=/lib/$HOSTTYPE-linux-gnu
+  mapfile -t libraries < <(LD_LIBRARY_PATH=$debian ldd "${@:2}" 2>/dev/null | grep -oP '/\S+(?= \()' | sort -u)
   for file in "${@:2}" "${libraries[@]}"; do install -D "$file" "$1$file"; done
 }
 

@@ -10,7 +10,9 @@ root=$work/root
 umask 022
 
 add_libraries_of() { # FILE...
-  ldd "$@" | grep -oP '\s\K/\S+(?= \()' | grep -v "^$root/" | sort -u | xargs cp --parents -L -t "$root"
+  # Debian's libraries, since an image has no ld.so.cache to find those of other directories.
+  local debian=/lib/$HOSTTYPE-linux-gnu
+  LD_LIBRARY_PATH=$debian ldd "$@" | grep -oP '\s\K/\S+(?= \()' | grep -v "^$root/" | sort -u | xargs cp --parents -L -t "$root"
 }
 
 # Copies programs or modules to the same path.
