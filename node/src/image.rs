@@ -61,6 +61,7 @@ pub use registry_config::{Endpoint, Registries, Tls};
 pub(crate) use rooted_fs::Root;
 use shared::image::pattern::{self, match_length};
 pub use shared::image::reference::{Reference, is_digest, qualified_name};
+pub(crate) use sharing::imported_archives_dir;
 pub(crate) use sharing::{BlobKind, ImageCache, Peers, Sharing};
 pub use sharing::{CacheSettings, ClusterImport, IMPORTS_CONFIG_MAP};
 pub use store::ImageStore;

@@ -310,6 +310,11 @@ impl Paths {
         self.agent_dir.join("images")
     }
 
+    /// The archives of `minik8s image import` that a restore has written, until the agent has imported them.
+    pub fn restored_archives(&self) -> PathBuf {
+        self.agent_dir.join("restored-images")
+    }
+
     /// One directory per pod, kept until its object is gone.
     pub fn logs(&self) -> PathBuf {
         self.agent_dir.join("logs")

@@ -336,6 +336,28 @@ async fn node_gets_tokens_for_the_csi_drivers_of_its_pod() {
 }
 
 #[tokio::test]
+async fn node_gets_an_unused_volume_only_if_it_is_one_of_its_directories() {
+    let cluster = Cluster::with_two_nodes().await;
+    let on = |node: &str| {
+        let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
+        json!({"required": {"nodeSelectorTerms": [term]}})
+    };
+    for (name, mut spec, code) in [
+        ("own", json!({"local": {"path": "/a"}, "nodeAffinity": on("a")}), 200),
+        ("other", json!({"local": {"path": "/a"}, "nodeAffinity": on("b")}), 403),
+        ("anywhere", json!({"hostPath": {"path": "/a"}}), 200),
+        ("share", json!({"nfs": {"server": "s", "path": "/a"}}), 403),
+    ] {
+        spec["accessModes"] = json!(["ReadWriteOnce"]);
+        spec["capacity"] = json!({"storage": "1Gi"});
+        let volume = json!({"metadata": {"name": name}, "spec": spec});
+        assert_eq!(cluster.call("POST", "/api/v1/persistentvolumes", volume).await.code, 201, "{name}");
+        let uri = format!("/api/v1/persistentvolumes/{name}");
+        assert_eq!(cluster.as_node("a", "GET", &uri, Value::Null).await.code, code, "{name}");
+    }
+}
+
+#[tokio::test]
 async fn node_gets_tokens_only_for_own_pods() {
     let cluster = Cluster::with_two_nodes().await;
     let uid = |object: &Value| meta::uid(object).to_owned();

@@ -76,6 +76,11 @@ impl ImageStore {
         }
     }
 
+    /// Returns the IDs of the images that have an archive in the directory.
+    pub(super) fn ids_with_preloaded_archive(&self) -> BTreeSet<String> {
+        self.load_preloaded().into_values().flat_map(|archive| archive.images).collect()
+    }
+
     /// Imports archives that are added or replaced, until dropped. Waits until the directory is unchanged for one
     /// interval, since a file may still be being copied.
     pub(crate) async fn watch_archives(self, dir: PathBuf) {

@@ -3,7 +3,7 @@
 //! - `blob_dir`: a bounded directory of blobs
 //! - `cache`: the cache that the nodes of one machine share
 //! - `peers`: downloads from other nodes
-//! - `cluster_import`: archives that an administrator imports on all nodes
+//! - `cluster_import`: archives that an administrator imports on all nodes; `restored`: those from a backup
 //!
 //! Invariant: bytes that were downloaded with credentials are never shared, so no source here can reveal a private
 //! layer, whichever manifest names its digest.
@@ -14,6 +14,7 @@ mod blob_dir;
 mod cache;
 mod cluster_import;
 mod peers;
+mod restored;
 
 use std::{
     fs, io,
@@ -26,7 +27,9 @@ pub use cache::CacheSettings;
 pub(crate) use cache::ImageCache;
 pub use cluster_import::{ClusterImport, IMPORTS_CONFIG_MAP};
 pub(crate) use peers::Peers;
+pub(crate) use restored::imported_archives_dir;
 
+const SHARED_DIR: &str = "shared";
 /// Limits what a node keeps for its peers, for each [`BlobKind`].
 const MAX_SHARED_BYTES: u64 = 10 << 30;
 
@@ -86,7 +89,7 @@ impl ImageStore {
     }
 
     pub(super) fn shared_blobs(&self, kind: BlobKind) -> BlobDir {
-        BlobDir { dir: self.root().join("shared").join(kind.name()), max_bytes: MAX_SHARED_BYTES }
+        BlobDir { dir: self.root().join(SHARED_DIR).join(kind.name()), max_bytes: MAX_SHARED_BYTES }
     }
 
     /// Puts a verified layer at `path`, from what the node keeps for its peers or from the machine's cache. Returns

@@ -125,7 +125,7 @@ fn run(
 
 /// Fails unless this move holds the volume, and no pod can write to it until the hold ends.
 fn wait_until_unused(node: &NodeVolumes, request: &Move, assigned: &[PersistentVolume]) -> Result<(), Error> {
-    let is_holder = |id: Option<String>| request.holder.as_ref().is_none_or(|holder| id.as_ref() == Some(&holder.id));
+    let is_holder = |id: Option<String>| id.as_ref() == Some(&request.holder.id);
     let is_held = |volume: &&PersistentVolume| {
         let record = volume.metadata.annotations.as_ref().and_then(MoveRecord::in_annotations);
         record.is_some_and(|record| record.id == request.id && record.phase == Phase::Held && is_holder(record.holder))

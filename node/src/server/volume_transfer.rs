@@ -1,6 +1,6 @@
-//! Sends local volumes to `minik8s backup`, and receives restored and imported ones.
+//! Sends volumes to `minik8s backup`, and receives restored and imported ones.
 //!
-//! The route takes only POST, which an API server forwards only for administrators. Earlier releases never do.
+//! The route takes only POST, which an API server forwards only for administrators.
 
 use std::{io, path::PathBuf, pin::pin, sync::Arc, time::Duration};
 
@@ -16,10 +16,14 @@ use crate::{
         backup::{
             Error,
             capture::{Capture, NodeVolumes},
-            compare, new_files, pipe,
+            compare,
+            epoch::Epoch,
+            location::{Location, unless_stalled},
+            new_files, pipe,
             protocol::{self, Frame, Limits, Request, Restore, Summary, Volume},
             saved_files::SavedFiles,
-            unpack::Unpacker,
+            unpack::{Unpacker, has_data},
+            walk,
         },
         local,
         transfer::marker,
@@ -66,7 +70,11 @@ async fn serve(
 ) -> Result<Option<Frame>, Error> {
     let failed = |message: &str| Error::Transfer(io::Error::other(message));
     let (frame, mut input) = spawn_blocking(move || (Frame::read(&mut input), input)).await?;
-    let Frame::Request(request) = frame.map_err(Error::Transfer)? else { return Err(failed("expected a request")) };
+    let request = match frame {
+        Ok(Frame::Request(request)) => request,
+        Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(Error::Transfer(error)),
+        _ => return Err(failed("the node does not know this request: use the `minik8s` command of its release")),
+    };
     if let Some(fault) = node.disk_faults.borrow().hung_volumes() {
         return Err(failed(&fault));
     }
@@ -76,18 +84,23 @@ async fn serve(
         timeout(POD_SYNC_TIMEOUT, node.pods.synced()).await.map_err(|_| failed("the node cannot list its pods"))?;
     }
     let summary = match request {
-        Request::Status { handle } => Some(spawn_blocking(move || status(&node, &handle)).await??),
-        Request::Capture(volumes) => capture(&node, &volumes, None, None, &heartbeats).await?,
-        Request::CaptureWithLimits { volumes, limits } => {
-            capture(&node, &volumes, Some(&limits), None, &heartbeats).await?
+        Request::Status { handle } => Some(status(node, &handle).await?),
+        Request::Measure { handle, max_bytes } => {
+            Some(heartbeats.during(measure(&node, &handle, max_bytes, response.clone())).await?)
         }
+        Request::ListNodeDirs => {
+            Some(Summary { node_dirs: spawn_blocking(move || node.list_node_dirs()).await??, ..Summary::default() })
+        }
+        Request::CaptureWithLimits { volumes, limits } => capture(&node, &volumes, &limits, None, &heartbeats).await?,
         Request::CaptureChanges { volumes, limits } => {
-            let saved = spawn_blocking(move || SavedFiles::read(&mut input)).await?.map_err(Error::Transfer)?;
-            capture(&node, &volumes, Some(&limits), Some(Arc::new(saved)), &heartbeats).await?
+            let saved = read_saved_files(&node, input).await?;
+            capture(&node, &volumes, &limits, Some(Arc::new(saved)), &heartbeats).await?
         }
         Request::SendNewFiles { volumes, limits } => {
+            let saved = read_saved_files(&node, input).await?;
+            let locations = node.locate_all(&volumes).await?;
             let mut out = pipe::writer(response.clone());
-            let sent = spawn_blocking(move || send_new_files(&node, &volumes, &limits, &mut input, &mut out)).await?;
+            let sent = spawn_blocking(move || send_new_files(&locations, &saved, &limits, &mut out)).await?;
             sent.inspect_err(|error| tracing::warn!(%error, "failed to send a volume"))
                 .ok()
                 .map(|()| Summary::default())
@@ -99,8 +112,9 @@ async fn serve(
         }
         Request::Restore(request) => {
             let client = response.clone();
-            let replaced =
-                heartbeats.during(spawn_blocking(move || restore(&node, &request, input, &client))).await??;
+            let target = node.locate_target(&request.volume.handle).await?;
+            let restored = spawn_blocking(move || restore(&node, &request, &target, input, &client));
+            let replaced = heartbeats.during(restored).await??;
             Some(Summary { replaced: replaced.map(|dir| dir.display().to_string()), ..Summary::default() })
         }
         Request::Compare { handle } => {
@@ -113,25 +127,51 @@ async fn serve(
     Ok(summary.map(Frame::End))
 }
 
-fn status(node: &NodeVolumes, handle: &str) -> Result<Summary, Error> {
-    Ok(Summary {
-        exists: local::directory(&node.storage, handle)?.try_exists().map_err(Error::Transfer)?,
-        was_moved_away: marker::was_moved_away(&node.storage, handle),
-        was_moved_here: marker::was_moved_here(&node.storage, handle),
-        version: protocol::VERSION,
-        ..Summary::default()
-    })
+async fn status(node: Arc<NodeVolumes>, handle: &str) -> Result<Summary, Error> {
+    let location = node.locate_target(handle).await?;
+    let watched = location.is_external().then(|| location.dir.clone());
+    let read = move |_: &dyn Fn()| {
+        let Location { handle, dir, .. } = &location;
+        let is_local = location.is_local();
+        Ok(Summary {
+            exists: dir.try_exists()?,
+            has_data: !is_local && has_data(dir)?,
+            was_moved_away: is_local && marker::was_moved_away(&node.storage, handle),
+            was_moved_here: is_local && marker::was_moved_here(&node.storage, handle),
+            version: protocol::VERSION,
+            ..Summary::default()
+        })
+    };
+    unless_stalled(watched, read).await?.map_err(Error::Transfer)
+}
+
+async fn measure(node: &NodeVolumes, handle: &str, max_bytes: u64, client: pipe::Sender) -> Result<Summary, Error> {
+    let dir = node.locate(handle).await?.dir;
+    let watched = Some(dir.clone());
+    let count = move |progress: &dyn Fn()| {
+        walk::exceeds(&dir, max_bytes, &|| {
+            progress();
+            if client.is_closed() { Err(pipe::connection_lost()) } else { Ok(()) }
+        })
+    };
+    let is_too_large = unless_stalled(watched, count).await?.map_err(Error::Transfer)?;
+    Ok(Summary { is_too_large, ..Summary::default() })
+}
+
+async fn read_saved_files(node: &NodeVolumes, mut input: pipe::Reader) -> Result<SavedFiles, Error> {
+    let storage = node.storage.clone();
+    spawn_blocking(move || SavedFiles::read(&mut input, Epoch::current(&storage))).await?.map_err(Error::Transfer)
 }
 
 /// Returns `None` if sending broke off.
 async fn capture(
-    node: &NodeVolumes,
+    node: &Arc<NodeVolumes>,
     volumes: &[Volume],
-    limits: Option<&Limits>,
+    limits: &Limits,
     saved: Option<Arc<SavedFiles>>,
     heartbeats: &Heartbeats<'_>,
 ) -> Result<Option<Summary>, Error> {
-    let capture = Capture::new(heartbeats.response.clone());
+    let mut capture = Capture::new(heartbeats.response.clone());
     let staged = heartbeats.during(capture.stage(node, volumes, limits, saved)).await;
     let log = |error: &Error| tracing::warn!(%error, "failed to send a volume");
     let send = move || (staged.map(|it| capture.send().inspect_err(log).is_ok().then_some(it)), capture);
@@ -144,16 +184,13 @@ async fn capture(
 }
 
 fn send_new_files(
-    node: &NodeVolumes,
-    volumes: &[Volume],
+    locations: &[Location],
+    saved: &SavedFiles,
     limits: &Limits,
-    input: &mut pipe::Reader,
     out: &mut dyn io::Write,
 ) -> io::Result<()> {
-    let saved = SavedFiles::read(input)?;
-    for Volume { handle, .. } in volumes {
-        let dir = local::directory(&node.storage, handle).map_err(io::Error::other)?;
-        new_files::send(handle, &dir, &saved, limits, out)?;
+    for Location { handle, dir, .. } in locations {
+        new_files::send(handle, dir, saved, limits, out)?;
     }
     out.flush()
 }
@@ -161,11 +198,18 @@ fn send_new_files(
 fn restore(
     node: &NodeVolumes,
     request: &Restore,
+    target: &Location,
     mut input: pipe::Reader,
     client: &pipe::Sender,
 ) -> Result<Option<PathBuf>, Error> {
     let check_unused = || {
-        let users = if request.overwrite { node.users(std::slice::from_ref(&request.volume)) } else { Vec::new() };
+        let volumes = std::slice::from_ref(&request.volume);
+        // A pod may run on an external volume that is empty.
+        let users = match (request.overwrite, target.is_external()) {
+            (true, _) => node.users(volumes),
+            (false, true) => node.running_users(volumes),
+            (false, false) => Vec::new(),
+        };
         for pod in users {
             if !is_terminal(&pod) {
                 return Err(Error::pod(&pod, "it uses the volume: scale its workload to zero, or delete it"));
@@ -174,7 +218,14 @@ fn restore(
         Ok(())
     };
     check_unused()?;
-    let mut unpacker = Unpacker::new(&node.storage, request, &node.eviction)?;
+    if target.is_pod_mount {
+        return Err(Error::Transfer(io::Error::other("the volume is reachable only through a running pod")));
+    }
+    let mut unpacker = if target.is_local() {
+        Unpacker::new(&node.storage, request, &node.eviction)?
+    } else {
+        Unpacker::at(&target.dir, request.overwrite, &node.eviction)?
+    };
     protocol::read_entries(&mut input, &mut |entry, content| unpacker.add(entry, content).map_err(io::Error::other))
         .map_err(Error::Transfer)?;
     // A client that has given up on a hung disk has reported a failure.

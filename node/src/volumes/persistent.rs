@@ -11,7 +11,10 @@ use client::object;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use shared::storage::{capacity_bytes, is_block};
 
-use super::{block_device::BlockDevice, fs_group, host_path, local, mount_dir, mount_options, nfs, transfer::users};
+use super::{
+    backup::location::installed_at, block_device::BlockDevice, fs_group, host_path, local, mount_dir, mount_options,
+    nfs, transfer::users,
+};
 use crate::{
     host::project_quota,
     plugins::csi,
@@ -83,6 +86,7 @@ pub fn prepare(
         return local(dir);
     }
     if let Some(source) = &spec.host_path {
+        check_not_lost(volume, &node.kubelet.resolve(Path::new(&source.path)), node, pod)?;
         return host_path(source, &node.kubelet).map_err(|error| error.to_string());
     }
     if let Some(source) = &spec.nfs {
@@ -108,6 +112,19 @@ pub fn prepare(
         (false, false) if file_type.is_dir() => local(path),
         (false, false) => Err(format!("local volume {}: neither a directory nor a block device", source.path)),
     }
+}
+
+/// Fails if a hostPath volume is missing, and the pod has used it on the machine that this one replaces. The pod would
+/// start on an empty directory before a restore could fill it.
+fn check_not_lost(volume: &PersistentVolume, path: &Path, node: &NodeView, pod: &Pod) -> Result<(), String> {
+    let started_at = pod.status.as_ref().and_then(|status| Some(status.start_time.as_ref()?.0.as_second()));
+    let predates_node = |started_at| installed_at(&node.storage.default_dir).is_some_and(|it| started_at < it);
+    if local::has_run(pod) && !path.exists() && started_at.is_some_and(predates_node) {
+        return Err(
+            local::Error::Missing { volume: object::name(volume).to_owned(), path: path.to_owned() }.to_string()
+        );
+    }
+    Ok(())
 }
 
 /// Bind-mounts a local directory at `mount_point` if `options` hold mount flags, such as `noexec`. Filesystem-specific
@@ -155,6 +172,26 @@ mod tests {
             let pod =
                 serde_json::from_value(json!({"spec": {"containers": [{field: [{"name": "v"}]}]}})).expect("a pod");
             assert_eq!(check_volume_mode(&volume, "v", &pod).is_ok(), is_valid, "{mode} {field}");
+        }
+    }
+
+    #[test]
+    fn pod_of_a_replaced_machine_waits_for_its_host_path() {
+        let dir = tempfile::tempdir().expect("a directory");
+        fs::write(dir.path().join(crate::registration::node_id::FILE), "").expect("written");
+        let mut node = NodeView::default();
+        node.storage.default_dir = dir.path().join("storage");
+        let source = json!({"path": dir.path().join("data"), "type": "DirectoryOrCreate"});
+        let volume = serde_json::from_value(json!({"spec": {"hostPath": source}})).expect("a volume");
+        for (year, may_start) in [(2000, false), (2999, true), (2000, true)] {
+            let containers = json!([{"containerID": "minik8s://1"}]);
+            let status = json!({"startTime": format!("{year}-01-01T00:00:00Z"), "containerStatuses": containers});
+            let pod = serde_json::from_value(json!({"status": status})).expect("a pod");
+            assert_eq!(
+                prepare(&volume, &dir.path().join("v"), &node, &pod, Access::Write).is_ok(),
+                may_start,
+                "{year}"
+            );
         }
     }
 

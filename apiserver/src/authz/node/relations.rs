@@ -65,9 +65,12 @@ pub async fn denial_reason(
             (node, is_allowed)
         }
         (Verdict::IfVolumeUsed(node), Route::Resource(target)) => {
-            let claim = authz.storage.find(&target.kind, "", &target.name)?.map(|volume| claim_of(&volume));
-            let is_used = match claim {
-                Some(claim) => authz.node_graph.check(&authz.storage.store, |graph| graph.has(&node, &claim)).await?,
+            let is_used = match authz.storage.find(&target.kind, "", &target.name)? {
+                Some(volume) if is_directory_on(&authz.storage, &volume, &node)? => true,
+                Some(volume) => {
+                    let claim = claim_of(&volume);
+                    authz.node_graph.check(&authz.storage.store, |graph| graph.has(&node, &claim)).await?
+                }
                 None => true,
             };
             (node, is_used)
@@ -88,6 +91,19 @@ pub async fn denial_reason(
         ) => (node, false),
     };
     Ok((!related).then(|| no_relationship(&node)))
+}
+
+/// Whether a volume is a path that a node may have. The node backs it up, also while no pod uses it.
+fn is_directory_on(storage: &Storage, volume: &Value, node: &str) -> Result<bool, Status> {
+    let spec = &volume["spec"];
+    if !spec["local"].is_object() && !spec["hostPath"].is_object() {
+        return Ok(false);
+    }
+    let Some(terms) = spec["nodeAffinity"]["required"]["nodeSelectorTerms"].as_array() else { return Ok(true) };
+    let object = storage.find(core("nodes"), "", node)?.unwrap_or_default();
+    let labels = serde_json::from_value(object["metadata"]["labels"].clone()).unwrap_or_default();
+    let node = api::scheduling::node_affinity::Node { name: node, labels: &labels };
+    Ok(terms.iter().any(|term| serde_json::from_value(term.clone()).is_ok_and(|term| node.matches(&term))))
 }
 
 pub fn no_relationship(node: &str) -> String {

@@ -145,7 +145,7 @@ impl ImageStore {
         })
     }
 
-    fn apply_import(
+    pub(super) fn apply_import(
         &self,
         record: &ClusterImport,
         archive: &TempEntry,

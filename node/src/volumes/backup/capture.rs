@@ -11,12 +11,14 @@ use client::{Cache, Client, object};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use shared::storage::claim_of;
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::sync::watch;
 
 use super::{
     Error,
     hooks::{self, HookRunner},
+    location::{Location, unless_stalled},
     mirror::{Mirror, Pass},
+    pending_hooks::{PendingHook, PendingHooks},
     pipe,
     protocol::{Limits, Summary, Volume},
     saved_files::SavedFiles,
@@ -24,10 +26,10 @@ use super::{
 use crate::{
     eviction,
     host::disk_health::DiskFaults,
-    paths::StorageDirs,
+    paths::{Paths, StorageDirs},
     runtime::Runtime,
     util::blocking,
-    volumes::{local, transfer::target::Replicas},
+    volumes::transfer::target::Replicas,
 };
 
 /// The second pass copies what changed during the first, which may have taken long.
@@ -48,6 +50,9 @@ pub struct NodeVolumes {
     pub replicas: Replicas,
     pub disk_faults: watch::Receiver<DiskFaults>,
     pub run_dir: PathBuf,
+    pub paths: Paths,
+    /// `--pod-manifest-path`
+    pub pod_manifests: Option<PathBuf>,
 }
 
 /// The staged copies for one request. Dropping the last clone removes them, and blocks.
@@ -55,6 +60,8 @@ pub struct NodeVolumes {
 pub struct Capture {
     mirrors: Arc<Mutex<Vec<Mirror>>>,
     response: pipe::Sender,
+    /// An external volume among them. It may be on a share, whose calls can hang for good.
+    external_dir: Option<PathBuf>,
 }
 
 impl NodeVolumes {
@@ -68,35 +75,56 @@ impl NodeVolumes {
         self.pods.list().into_iter().filter(|pod| volumes.iter().any(|volume| uses(pod, volume))).collect()
     }
 
-    fn running_users(&self, volumes: &[Volume]) -> Vec<Arc<Pod>> {
+    pub(super) fn pending_hooks(&self) -> PendingHooks {
+        PendingHooks::new(&self.paths.agent_dir(), &self.run_dir)
+    }
+
+    pub async fn locate_all(&self, volumes: &[Volume]) -> Result<Vec<Location>, Error> {
+        let mut locations = Vec::new();
+        for volume in volumes {
+            locations.push(self.locate(&volume.handle).await?);
+        }
+        Ok(locations)
+    }
+
+    /// Returns `None` if the directory is missing. Blocks.
+    fn mirror(&self, location: &Location, limits: &Limits) -> Result<Option<Mirror>, Error> {
+        let Location { handle, dir, .. } = location;
+        if !dir.try_exists().map_err(Error::io("read", dir))? {
+            return Ok(None);
+        }
+        if location.is_local() {
+            return Mirror::new(handle, dir, &self.eviction, limits, &self.run_dir).map(Some);
+        }
+        Mirror::staged_in(&self.storage.default_dir, handle, dir, &self.eviction, limits).map(Some)
+    }
+
+    pub fn running_users(&self, volumes: &[Volume]) -> Vec<Arc<Pod>> {
         self.users(volumes).into_iter().filter(|pod| self.runtime.has_processes(object::uid(&**pod))).collect()
     }
 }
 
 impl Capture {
     pub fn new(response: pipe::Sender) -> Capture {
-        Capture { mirrors: Arc::default(), response }
+        Capture { mirrors: Arc::default(), response, external_dir: None }
     }
 
     /// Stages the volumes. Must run to its end, so that post hooks run; it fails soon after the client has gone.
     pub async fn stage(
-        &self,
-        node: &NodeVolumes,
+        &mut self,
+        node: &Arc<NodeVolumes>,
         volumes: &[Volume],
-        limits: Option<&Limits>,
+        limits: &Limits,
         saved: Option<Arc<SavedFiles>>,
     ) -> Result<Summary, Error> {
         let _exclusive = node.capture_lock.lock().await;
-        blocking::in_place(|| {
-            for volume in volumes {
-                let dir = local::directory(&node.storage, &volume.handle)?;
-                if dir.try_exists().map_err(Error::io("read", &dir))? {
-                    let mirror = Mirror::new(&volume.handle, &dir, &node.eviction, limits, &node.run_dir)?;
-                    self.mirrors.lock().push(mirror.with_saved_files(saved.clone()));
-                }
-            }
-            Ok::<(), Error>(())
-        })?;
+        for location in node.locate_all(volumes).await? {
+            let watched = location.is_external().then(|| location.dir.clone());
+            self.external_dir = watched.clone().or(self.external_dir.take());
+            let (node, limits) = (Arc::clone(node), limits.clone());
+            let mirror = unless_stalled(watched, move |_| node.mirror(&location, &limits)).await??;
+            self.mirrors.lock().extend(mirror.map(|mirror| mirror.with_saved_files(saved.clone())));
+        }
         for _ in 0..LIVE_PASSES {
             self.pass(Pass::Live, Duration::MAX).await?;
             if !self.mirrors.lock().iter().any(Mirror::has_files) {
@@ -107,7 +135,7 @@ impl Capture {
         let mut passes = 0;
         loop {
             let pods = node.running_users(volumes);
-            let summary = self.final_pass(&node.runtime, &pods, &mut runner).await?;
+            let summary = self.final_pass(node, &pods, &mut runner).await?;
             passes += 1;
             let is_new = |pod: &Arc<Pod>| pods.iter().all(|known| known.metadata.uid != pod.metadata.uid);
             match node.running_users(volumes).into_iter().find(is_new) {
@@ -129,15 +157,21 @@ impl Capture {
 
     async fn final_pass(
         &self,
-        runtime: &Runtime,
+        node: &NodeVolumes,
         pods: &[Arc<Pod>],
         runner: &mut HookRunner<'_>,
     ) -> Result<Summary, Error> {
+        let (runtime, pending_hooks) = (&node.runtime, node.pending_hooks());
         let mut reached = Vec::new();
         let mut result = async {
             let (mut to_freeze, mut timeout) = (Vec::new(), Duration::ZERO);
             for pod in pods {
                 let hooks = runner.hooks_of(pod)?;
+                if let Some(hook) = hooks.post_command(pod) {
+                    let pending = PendingHook { hook, timeout: hooks.timeout };
+                    let recorded = blocking::in_place(|| pending_hooks.add(&pending));
+                    recorded.map_err(|error| Error::pod(pod, format!("cannot record its post hook: {error}")))?;
+                }
                 let (prepared, pod_timeout) =
                     (runner.run(&hooks, hooks.pre.as_ref(), pod, runtime).await, hooks.timeout);
                 reached.push((pod, hooks));
@@ -152,6 +186,9 @@ impl Capture {
         // A pre hook that failed may still have taken a lock.
         while let Some((pod, hooks)) = reached.pop() {
             let released = runner.run(&hooks, hooks.post.as_ref(), pod, runtime).await;
+            if hooks.post.is_some() {
+                blocking::in_place(|| pending_hooks.forget(object::uid(&**pod)));
+            }
             result = result.and_then(|summary| released.map(|_| summary));
         }
         result
@@ -170,7 +207,7 @@ impl Capture {
     }
 
     async fn pass(&self, pass: Pass, timeout: Duration) -> Result<(), Error> {
-        let (Capture { mirrors, response }, started) = (self.clone(), Instant::now());
+        let (Capture { mirrors, response, external_dir }, started) = (self.clone(), Instant::now());
         let check = move || {
             if started.elapsed() > timeout {
                 let (seconds, annotation) = (timeout.as_secs(), hooks::TIMEOUT);
@@ -180,6 +217,10 @@ impl Capture {
             }
             if response.is_closed() { Err(pipe::connection_lost()) } else { Ok(()) }
         };
-        spawn_blocking(move || mirrors.lock().iter_mut().try_for_each(|mirror| mirror.update(pass, &check))).await?
+        let update = move |progress: &dyn Fn()| {
+            let check = || check().inspect(|()| progress());
+            mirrors.lock().iter_mut().try_for_each(|mirror| mirror.update(pass, &check))
+        };
+        unless_stalled(external_dir, update).await?
     }
 }

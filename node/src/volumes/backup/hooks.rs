@@ -11,7 +11,11 @@ use super::{
     Error,
     protocol::{HookCommand, Limits},
 };
-use crate::{backend::ContainerRuntime, runtime::RunState, util::pod_object::containers};
+use crate::{
+    backend::ContainerRuntime,
+    runtime::{ContainerId, RunState},
+    util::pod_object::containers,
+};
 
 pub const TIMEOUT: &str = "backup.minik8s.io/timeout-seconds";
 /// Shorter than the timeout of calls to a shim, which waits while it starts a process in a frozen pod.
@@ -37,8 +41,7 @@ pub struct Hook {
 
 /// Runs the hooks of one capture, within its limits.
 pub(super) struct HookRunner<'a> {
-    /// `None` for a client of an earlier release.
-    limits: Option<&'a Limits>,
+    limits: &'a Limits,
     pub elapsed: Duration,
 }
 
@@ -74,6 +77,10 @@ impl Hooks {
         self.pre.iter().chain(&self.post).map(|hook| self.command(hook, pod)).collect()
     }
 
+    pub(super) fn post_command(&self, pod: &Pod) -> Option<HookCommand> {
+        self.post.as_ref().map(|hook| self.command(hook, pod))
+    }
+
     fn command(&self, hook: &Hook, pod: &Pod) -> HookCommand {
         let pod_uid = object::uid(pod).to_owned();
         HookCommand { pod_uid, container: self.container.clone(), command: hook.command.clone() }
@@ -81,18 +88,18 @@ impl Hooks {
 }
 
 impl<'a> HookRunner<'a> {
-    pub fn new(limits: Option<&'a Limits>) -> HookRunner<'a> {
+    pub fn new(limits: &'a Limits) -> HookRunner<'a> {
         HookRunner { limits, elapsed: Duration::ZERO }
     }
 
     /// Parses a pod's hooks, and fails unless they may run. Omits those of a pod that admission has denied.
     pub fn hooks_of(&self, pod: &Pod) -> Result<Hooks, Error> {
         let hooks = Hooks::of(pod)?;
-        if self.limits.is_some_and(|limits| limits.denied_pod_uids.iter().any(|uid| uid == object::uid(pod))) {
+        if self.limits.denied_pod_uids.iter().any(|uid| uid == object::uid(pod)) {
             return Ok(Hooks { pre: None, post: None, ..hooks });
         }
         let commands = hooks.commands(pod);
-        if self.limits.is_some_and(|limits| commands.iter().any(|it| !limits.admitted_hooks.contains(it))) {
+        if commands.iter().any(|it| !self.limits.admitted_hooks.contains(it)) {
             return Err(Error::pod(pod, "it started or changed its hooks during the backup: try again"));
         }
         if !commands.is_empty() && self.time_left().is_zero() {
@@ -111,13 +118,11 @@ impl<'a> HookRunner<'a> {
         runtime: &dyn ContainerRuntime,
     ) -> Result<bool, Error> {
         let Some(Hook { annotation, command }) = hook else { return Ok(false) };
-        let states = runtime.status(object::uid(pod)).await.map_err(|error| Error::pod(pod, with_causes(&error)))?;
-        let running =
-            states.iter().find(|it| it.id.name == hooks.container && matches!(it.state, RunState::Running { .. }));
-        let Some(container) = running else { return Ok(false) };
+        let running = running_container(runtime, object::uid(pod), &hooks.container).await;
+        let Some(container) = running.map_err(|error| Error::pod(pod, with_causes(&error)))? else { return Ok(false) };
         let timeout = self.timeout(hooks);
         let started = Instant::now();
-        let result = runtime.exec_sync(&container.id, command, timeout).await;
+        let result = runtime.exec_sync(&container, command, timeout).await;
         self.elapsed += started.elapsed();
         let problem = match result {
             Ok(output) if output.status.code == 0 => return Ok(true),
@@ -137,9 +142,17 @@ impl<'a> HookRunner<'a> {
     }
 
     fn time_left(&self) -> Duration {
-        let total = self.limits.map_or(MAX_TOTAL_TIME, |limits| Duration::from_secs(limits.hook_seconds));
-        total.saturating_sub(self.elapsed)
+        Duration::from_secs(self.limits.hook_seconds).saturating_sub(self.elapsed)
     }
+}
+
+pub(super) async fn running_container(
+    runtime: &dyn ContainerRuntime,
+    pod_uid: &str,
+    name: &str,
+) -> Result<Option<ContainerId>, crate::runtime::Error> {
+    let mut states = runtime.status(pod_uid).await?.into_iter();
+    Ok(states.find(|it| it.id.name == name && matches!(it.state, RunState::Running { .. })).map(|it| it.id))
 }
 
 fn out_of_time() -> String {
@@ -173,7 +186,7 @@ mod tests {
             ("u", json!({PRE_HOOK_ANNOTATION: r#"["a"]"#, POST_HOOK_ANNOTATION: r#"["b"]"#}), false),
             ("u", json!({PRE_HOOK_ANNOTATION: r#"["a"]"#, HOOK_CONTAINER_ANNOTATION: "d"}), false),
         ] {
-            let hooks = HookRunner::new(Some(&limits)).hooks_of(&pod(uid, annotations.clone()));
+            let hooks = HookRunner::new(&limits).hooks_of(&pod(uid, annotations.clone()));
             assert_eq!(hooks.is_ok(), expected, "{uid} {annotations}");
         }
     }
@@ -182,7 +195,7 @@ mod tests {
     fn denied_pod_has_no_hooks() {
         let limits = Limits { denied_pod_uids: vec!["u".to_owned()], ..Limits::default() };
         let denied = pod("u", json!({PRE_HOOK_ANNOTATION: r#"["a"]"#, POST_HOOK_ANNOTATION: r#"["b"]"#}));
-        let hooks = HookRunner::new(Some(&limits)).hooks_of(&denied).expect("skipped");
+        let hooks = HookRunner::new(&limits).hooks_of(&denied).expect("skipped");
         assert_eq!((hooks.pre, hooks.post), (None, None));
     }
 
@@ -192,7 +205,7 @@ mod tests {
         let limits = admitting(&slow, 1000);
         let hooks = Hooks::of(&slow).expect("valid");
         for (elapsed, may_start, timeout) in [(0, true, 1000), (900, true, 100), (1000, false, 20)] {
-            let runner = HookRunner { limits: Some(&limits), elapsed: Duration::from_secs(elapsed) };
+            let runner = HookRunner { limits: &limits, elapsed: Duration::from_secs(elapsed) };
             assert_eq!(runner.hooks_of(&slow).is_ok(), may_start, "{elapsed}");
             assert_eq!(runner.timeout(&hooks).as_secs(), timeout);
             assert!(runner.hooks_of(&pod("frozen", json!({}))).is_ok());

@@ -51,9 +51,9 @@ pub struct Mirror {
     versions: HashMap<FileId, Version>,
     /// The regular files in `ENTRIES_FILE`, in its order.
     files: Vec<StagedFile>,
-    /// False for a client of an earlier release.
-    skips_holes: bool,
-    /// `None` for a client that knows no versions of files.
+    /// Whether a mount point in the directory fails a pass.
+    refuses_mounts: bool,
+    /// `None` for `dev save`, which reads every file.
     saved: Option<Arc<SavedFiles>>,
     data_limit: DataLimit,
     lease_wait_left: Duration,
@@ -76,16 +76,15 @@ struct PassState<'a> {
 #[derive(Clone, Copy)]
 pub struct DataLimit {
     bytes_left: u64,
-    skips_holes: bool,
 }
 
 impl Mirror {
-    /// A client of an earlier release sends no `limits`. `spare_dir` takes the list of a volume on a read-only disk.
+    /// For a local volume. `spare_dir` takes the list of a volume on a read-only disk.
     pub fn new(
         handle: &str,
         dir: &Path,
         eviction: &eviction::Config,
-        limits: Option<&Limits>,
+        limits: &Limits,
         spare_dir: &Path,
     ) -> Result<Mirror, Error> {
         let mut staging = Staging::beside(dir, eviction);
@@ -94,16 +93,33 @@ impl Mirror {
             staging = Staging::beside(&spare_dir.join(handle), eviction);
         }
         let staging = staging.map_err(Error::io("stage a copy of", dir))?;
+        Ok(Mirror { is_read_only, ..Mirror::with_staging(handle, dir, limits, staging)? })
+    }
+
+    /// For any other directory. Its surroundings are not the node's, so the copy is staged in `storage_dir`. What is
+    /// mounted in it is its user's data too, and must not be left out silently.
+    pub fn staged_in(
+        storage_dir: &Path,
+        handle: &str,
+        dir: &Path,
+        eviction: &eviction::Config,
+        limits: &Limits,
+    ) -> Result<Mirror, Error> {
+        let staging = Staging::inside(storage_dir, eviction).map_err(Error::io("stage a copy of", dir))?;
+        Ok(Mirror { refuses_mounts: true, ..Mirror::with_staging(handle, dir, limits, staging)? })
+    }
+
+    fn with_staging(handle: &str, dir: &Path, limits: &Limits, staging: Staging) -> Result<Mirror, Error> {
         Ok(Mirror {
             handle: handle.into(),
             dir: dir.to_owned(),
             root: Inode::root(dir).map_err(Error::io("open", dir))?,
             is_deleted: false,
             staging,
-            is_read_only,
+            is_read_only: false,
             versions: HashMap::new(),
             files: Vec::new(),
-            skips_holes: limits.is_some(),
+            refuses_mounts: false,
             saved: None,
             data_limit: DataLimit::of(dir, limits),
             lease_wait_left: MAX_LEASE_WAIT,
@@ -130,6 +146,9 @@ impl Mirror {
         self.files.clear();
         while let Some(path) = state.walk.next_path() {
             let entry = self.visit(&path, &mut state).map_err(Error::io("copy", self.handle.join(&path)))?;
+            if self.refuses_mounts && state.walk.has_skipped_mount {
+                return Err(Error::MountPoint(self.dir.join(path)));
+            }
             if let Some(entry) = entry.filter(|_| pass == Pass::Final) {
                 let frame = Frame::Entry(entry).encode();
                 self.check_list(list_bytes, frame.len()).map_err(Error::io("list", &self.handle))?;
@@ -200,17 +219,17 @@ impl Mirror {
         (state.check)()?;
         let Some(mut found) = state.walk.visit(&self.root, path)? else { return Ok(None) };
         let Kind::File(size) = found.entry.kind else { return Ok(Some(found.entry)) };
-        let data_bytes = if self.skips_holes { found.data_bytes() } else { size };
+        let data_bytes = found.data_bytes();
         state.data_limit.take(data_bytes)?;
-        let is_saved = self.saved.as_ref().is_some_and(|saved| saved.contains(&found.state()));
+        let is_saved = self.saved.as_ref().is_some_and(|saved| saved.contains(&found.state(saved.epoch)));
         if is_saved {
             found.entry.kind = Kind::Unchanged { size, data_bytes };
         } else {
             self.stage(&found.inode, &found.meta, data_bytes < size, state)?;
         }
         let is_settled = !self.is_read_only && self.versions.contains_key(&file_id(&found.meta));
-        if is_saved || (is_settled && self.saved.is_some()) {
-            found.entry.version = Some(found.state().version);
+        if let Some(saved) = self.saved.as_ref().filter(|_| is_saved || is_settled) {
+            found.entry.version = Some(found.state(saved.epoch).version);
         }
         Ok(Some(found.entry))
     }
@@ -241,18 +260,14 @@ impl Mirror {
 }
 
 impl DataLimit {
-    /// A client of an earlier release sends no `limits`.
-    pub fn of(dir: &Path, limits: Option<&Limits>) -> DataLimit {
+    pub fn of(dir: &Path, limits: &Limits) -> DataLimit {
         // A file system may not know its size.
         let disk_bytes = Disk::of(dir).ok().map(|disk| disk.total).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
-        let capacity_bytes = limits.map_or(0, |limits| limits.capacity_bytes);
-        let bytes_left = disk_bytes.saturating_mul(MAX_DISK_MULTIPLE).max(capacity_bytes);
-        DataLimit { bytes_left, skips_holes: limits.is_some() }
+        DataLimit { bytes_left: disk_bytes.saturating_mul(MAX_DISK_MULTIPLE).max(limits.capacity_bytes) }
     }
 
     pub fn take(&mut self, bytes: u64) -> io::Result<()> {
-        let hint = if self.skips_holes { "" } else { ": a later release of `minik8s backup` skips holes" };
-        let too_large = || io::Error::other(format!("the volume's files are far larger than its disk{hint}"));
+        let too_large = || io::Error::other("the volume's files are far larger than its disk");
         self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or_else(too_large)?;
         Ok(())
     }

@@ -29,7 +29,7 @@ pub fn send(handle: &str, dir: &Path, saved: &SavedFiles, limits: &Limits, out: 
         root => root?,
     };
     let mut walk = Walk::new(Path::new(handle));
-    let mut data_limit = DataLimit::of(dir, Some(limits));
+    let mut data_limit = DataLimit::of(dir, limits);
     let mut last_heartbeat = Instant::now();
     while let Some(path) = walk.next_path() {
         if last_heartbeat.elapsed() >= HEARTBEAT_INTERVAL {
@@ -38,7 +38,7 @@ pub fn send(handle: &str, dir: &Path, saved: &SavedFiles, limits: &Limits, out: 
             last_heartbeat = Instant::now();
         }
         let Some(mut found) = walk.visit(&root, &path)? else { continue };
-        if !matches!(found.entry.kind, Kind::File(_)) || saved.contains(&found.state()) {
+        if !matches!(found.entry.kind, Kind::File(_)) || saved.contains(&found.state(saved.epoch)) {
             continue;
         }
         // A file with a lease is left to the capture, which waits for it.
@@ -46,7 +46,7 @@ pub fn send(handle: &str, dir: &Path, saved: &SavedFiles, limits: &Limits, out: 
         let Some(file) = file.ok().filter(|file| Version::of(&found.meta).identifies_content(file)) else { continue };
         data_limit.take(found.data_bytes())?;
         let is_sparse = found.data_bytes() < found.meta.len();
-        found.entry.version = Some(found.state().version);
+        found.entry.version = Some(found.state(saved.epoch).version);
         extents::send_file(file, found.entry, is_sparse, out)?;
     }
     Ok(())

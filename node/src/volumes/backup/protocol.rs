@@ -16,10 +16,11 @@ use crate::volumes::transfer;
 
 /// The path in the kubelet API.
 pub const PATH: &str = "/volumes/transfer";
-/// Version 1 adds [`Request::CaptureWithLimits`] and [`Kind::SparseFile`], and version 2 [`Request::Move`].
-/// From version 3 on, no pass skips a file that was open for writing when it was read. Version 4 adds
-/// [`Request::Compare`], and version 5 [`Request::SendNewFiles`] and [`Request::CaptureChanges`].
-pub const VERSION: u32 = 5;
+/// Version 6 adds the [handles](super::handle) of external volumes and node directories, and the requests that
+/// precede their capture.
+pub const VERSION: u32 = 6;
+/// That of release 0.3.0.
+pub const MIN_VERSION: u32 = 5;
 /// With more, the entry of a sparse file would not fit in a frame.
 pub const MAX_EXTENTS: usize = 1 << 16;
 /// `PATH_MAX`, after a volume's handle.
@@ -43,8 +44,6 @@ pub enum Request {
     /// Asks whether a volume's directory exists.
     Status { handle: String },
     /// Asks for the files of volumes, as of one instant. Paths begin with the handle. Missing volumes are omitted.
-    Capture(Vec<Volume>),
-    /// Like `Capture`, and the response may have sparse files.
     CaptureWithLimits { volumes: Vec<Volume>, limits: Limits },
     /// A list of [saved files](super::saved_files) follows. Asks for the other files that nothing writes to, as they
     /// are, and for no directory. No pod is frozen, and nothing is staged.
@@ -55,6 +54,10 @@ pub enum Request {
     Restore(Restore),
     /// Entries follow as for `Restore`. Asks whether the volume's directory has exactly those, and changes nothing.
     Compare { handle: String },
+    /// Asks whether a volume has more than `max_bytes` of data.
+    Measure { handle: String, max_bytes: u64 },
+    /// Asks which of the node's own directories have files.
+    ListNodeDirs,
     /// Both directions continue in [`transfer::protocol`].
     Move(transfer::protocol::Request),
 }
@@ -99,19 +102,36 @@ pub struct Restore {
 pub struct Summary {
     /// For [`Request::Status`].
     pub exists: bool,
+    /// For [`Request::Status`], unless the volume is a local one: whether a restore would replace anything.
+    pub has_data: bool,
     /// For [`Request::Status`]: how the volume's latest move on this node has ended.
     pub was_moved_away: bool,
     pub was_moved_here: bool,
     /// For [`Request::Status`]: the node's [`VERSION`].
     pub version: u32,
-    /// For [`Request::Capture`], if it froze pods.
+    /// For a capture, if it froze pods.
     pub frozen_millis: Option<u64>,
-    /// For [`Request::Capture`]: how long hooks ran.
+    /// For a capture: how long hooks ran.
     pub hook_millis: u64,
     /// For [`Request::Restore`]: the directory that has the overwritten data.
     pub replaced: Option<String>,
     /// For [`Request::Compare`]: the first difference.
     pub difference: Option<String>,
+    /// For [`Request::Measure`].
+    pub is_too_large: bool,
+    /// For [`Request::ListNodeDirs`].
+    pub node_dirs: NodeDirs,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeDirs {
+    /// Of the directories that have files.
+    pub handles: Vec<String>,
+    /// The imported images whose archive is in none of them.
+    pub unsaved_images: Vec<String>,
+    /// When the node's data directory was set up, in seconds since the epoch. It tells a new machine from the old one.
+    pub installed_at: Option<i64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,7 +10,7 @@ use std::{
 
 use ring::digest::{Context, SHA256};
 
-use super::protocol::FileVersion;
+use super::{epoch::Epoch, protocol::FileVersion};
 
 /// A volume cannot have more files. At 16 bytes each, it bounds the agent's memory.
 const MAX_FILES: usize = 10_000_000;
@@ -21,6 +21,8 @@ type Fingerprint = [u8; 16];
 pub struct SavedFiles {
     /// Sorted once it has been read.
     fingerprints: Vec<Fingerprint>,
+    /// On a node: the one that the versions of its files have now.
+    pub(super) epoch: Epoch,
 }
 
 /// All that must be equal for a file to count as unchanged.
@@ -44,14 +46,14 @@ impl SavedFiles {
         [&(self.fingerprints.len() as u64).to_be_bytes()[..], self.fingerprints.as_flattened()].concat()
     }
 
-    pub fn read(input: &mut dyn Read) -> io::Result<SavedFiles> {
+    pub fn read(input: &mut dyn Read, epoch: Epoch) -> io::Result<SavedFiles> {
         let mut count = [0; 8];
         input.read_exact(&mut count)?;
         let count = usize::try_from(u64::from_be_bytes(count)).ok().filter(|count| *count <= MAX_FILES);
         let mut fingerprints = vec![[0; 16]; count.ok_or_else(|| io::Error::other("too many saved files"))?];
         input.read_exact(fingerprints.as_flattened_mut())?;
         fingerprints.sort_unstable();
-        Ok(SavedFiles { fingerprints })
+        Ok(SavedFiles { fingerprints, epoch })
     }
 
     pub(super) fn contains(&self, file: &FileState<'_>) -> bool {

@@ -1,24 +1,23 @@
 //! Temporary directories beside the volumes. On the same file system, reflinks and renames work.
 
 use std::{
+    ffi::OsStr,
     fs::{self, DirBuilder, File},
     io,
-    os::unix::fs::DirBuilderExt,
+    os::unix::fs::{DirBuilderExt, MetadataExt},
     path::{Path, PathBuf},
     sync::atomic::{AtomicU64, Ordering},
 };
 
 use crate::{
-    eviction::{self, Signal},
+    eviction,
     paths::StorageDirs,
     util::fs_tree,
-    volumes::local,
+    volumes::{local, trash},
 };
 
 /// No volume handle begins with a dot.
 pub const PREFIX: &str = ".staging-";
-const BYTE_SIGNALS: [Signal; 2] = [Signal::NodeFsAvailable, Signal::ImageFsAvailable];
-const INODE_SIGNALS: [Signal; 2] = [Signal::NodeFsInodesFree, Signal::ImageFsInodesFree];
 /// The distance that is kept from an eviction threshold, as a divisor of the threshold: pods write too.
 const HEADROOM_DIVISOR: u64 = 5;
 
@@ -50,15 +49,19 @@ impl Reserve {
 
 impl Staging {
     pub fn beside(volume_dir: &Path, eviction: &eviction::Config) -> io::Result<Staging> {
+        Staging::inside(volume_dir.parent().unwrap_or(volume_dir), eviction)
+    }
+
+    pub fn inside(parent: &Path, eviction: &eviction::Config) -> io::Result<Staging> {
         static SERIAL: AtomicU64 = AtomicU64::new(0);
         let (time, serial) = (jiff::Timestamp::now().as_nanosecond(), SERIAL.fetch_add(1, Ordering::Relaxed));
-        let dir = volume_dir.with_file_name(format!("{PREFIX}{time}-{serial}"));
+        let dir = parent.join(format!("{PREFIX}{time}-{serial}"));
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         let lock = File::open(&dir)?;
         lock.lock()?;
         let disk = rustix::fs::fstatvfs(&lock)?;
-        let bytes = threshold(eviction, BYTE_SIGNALS, disk.f_blocks * disk.f_frsize);
-        let inodes = threshold(eviction, INODE_SIGNALS, disk.f_files);
+        let bytes = eviction.byte_threshold(disk.f_blocks * disk.f_frsize);
+        let inodes = eviction.inode_threshold(disk.f_files);
         Ok(Staging {
             dir,
             lock,
@@ -78,8 +81,13 @@ impl Staging {
     }
 
     fn check_free(&self, bytes: u64, inodes: u64) -> io::Result<()> {
-        let disk = rustix::fs::fstatvfs(&self.lock)?;
-        if disk.f_bavail * disk.f_frsize >= bytes && disk.f_favail >= inodes {
+        let fits =
+            || rustix::fs::fstatvfs(&self.lock).map(|it| it.f_bavail * it.f_frsize >= bytes && it.f_favail >= inodes);
+        if fits()? {
+            return Ok(());
+        }
+        trash::make_room(&self.dir, fs_tree::TreeUsage { bytes, inodes });
+        if fits()? {
             return Ok(());
         }
         let message = format!(
@@ -97,40 +105,51 @@ impl Drop for Staging {
     }
 }
 
-/// Returns how much data the file system of `dir` can take. One that reports no total has no limit.
+/// Returns how much data the file system of `dir` can take, once the trash has made way. One that reports no total has
+/// no limit.
 pub fn available(dir: &File, eviction: &eviction::Config) -> io::Result<fs_tree::TreeUsage> {
     let disk = rustix::fs::fstatvfs(dir)?;
-    let above_reserve = |signals, total: u64, free: u64| match total {
+    let in_trash = trash::reclaimable(dir.metadata()?.dev());
+    let above_reserve = |threshold: u64, total: u64, free: u64| match total {
         0 => u64::MAX,
-        _ => free.saturating_sub(Reserve::new(threshold(eviction, signals, total), free).for_data),
+        _ => free.saturating_sub(Reserve::new(threshold, free).for_data),
     };
+    let (bytes, inodes) = (disk.f_blocks * disk.f_frsize, disk.f_files);
     Ok(fs_tree::TreeUsage {
-        bytes: above_reserve(BYTE_SIGNALS, disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize),
-        inodes: above_reserve(INODE_SIGNALS, disk.f_files, disk.f_favail),
+        bytes: above_reserve(eviction.byte_threshold(bytes), bytes, disk.f_bavail * disk.f_frsize + in_trash.bytes),
+        inodes: above_reserve(eviction.inode_threshold(inodes), inodes, disk.f_favail.saturating_add(in_trash.inodes)),
     })
 }
 
 /// Removes the directories that a killed process has left.
 pub fn remove_abandoned(storage: &StorageDirs) {
-    for entry in local::parent_dirs(storage).iter().flat_map(fs::read_dir).flatten().flatten() {
-        let is_staging = entry.file_name().as_encoded_bytes().starts_with(PREFIX.as_bytes());
-        if is_staging && File::open(entry.path()).is_ok_and(|dir| dir.try_lock().is_ok()) {
+    // Beside local volumes, the prefix also marks the retired source of a move.
+    let has_prefix = |name: &OsStr| name.as_encoded_bytes().starts_with(PREFIX.as_bytes());
+    local::parent_dirs(storage).iter().for_each(|dir| remove_unlocked(dir, has_prefix));
+}
+
+pub(super) fn remove_abandoned_in(dir: &Path) {
+    remove_unlocked(dir, is_staging);
+}
+
+fn remove_unlocked(dir: &Path, is_ours: impl Fn(&OsStr) -> bool) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        if is_ours(&entry.file_name()) && File::open(entry.path()).is_ok_and(|dir| dir.try_lock().is_ok()) {
             remove(&entry.path());
         }
     }
+}
+
+/// Checks the whole name, since an external volume and its surroundings have files of users.
+pub(super) fn is_staging(name: &OsStr) -> bool {
+    let numbers = name.to_str().and_then(|name| name.strip_prefix(PREFIX)?.split_once('-'));
+    numbers.is_some_and(|(time, serial)| time.parse::<i128>().is_ok() && serial.parse::<u64>().is_ok())
 }
 
 fn remove(dir: &Path) {
     if let Err(error) = fs_tree::remove(dir) {
         tracing::warn!(dir = %dir.display(), %error, "failed to remove a staging directory");
     }
-}
-
-fn threshold(eviction: &eviction::Config, signals: [Signal; 2], capacity: u64) -> u64 {
-    let hard = signals.iter().filter_map(|signal| eviction.hard.get(signal));
-    let soft = signals.iter().filter_map(|signal| Some(&eviction.soft.get(signal)?.amount));
-    // Without a threshold, one percent still keeps the pods' writes from failing.
-    hard.chain(soft).map(|amount| amount.of(capacity)).max().unwrap_or(capacity / 100)
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::{
 use rustix::fs::{XattrFlags, getxattr, lsetxattr};
 
 use super::{
+    epoch::Epoch,
     mirror::{Mirror, Pass},
     new_files,
     protocol::{Entry, Frame, Kind, Limits, Restore, Summary, Volume, read_entries},
@@ -38,7 +39,7 @@ fn sh(dir: &Path, script: &str) -> String {
 }
 
 fn stage(volume: &Path) -> Mirror {
-    Mirror::new("v", volume, &keeping_free(0), Some(&Limits::default()), Path::new("/run")).expect("staged")
+    Mirror::new("v", volume, &keeping_free(0), &Limits::default(), Path::new("/run")).expect("staged")
 }
 
 fn finish(mut mirror: Mirror) -> Vec<u8> {
@@ -91,14 +92,33 @@ fn holes_are_neither_sent_nor_restored() {
 }
 
 #[test]
-fn earlier_client_gets_zeros_for_holes_unless_they_dwarf_the_disk() {
+fn external_directory_is_restored_only_where_it_replaces_nothing() {
+    let (storage, volume) = storage();
+    let root = storage.path().canonicalize().expect("a path");
+    sh(&root, "echo saved >v/f; chmod 750 v; mkdir -p empty disk/lost+found used; echo newer >used/f");
+    let mirror = Mirror::staged_in(&root.join("storage"), "", &volume, &keeping_free(0), &Limits::default());
+    let stream = finish(mirror.expect("staged"));
+    let restore_at = |name: &str, overwrite| {
+        let mut unpacker = Unpacker::at(&root.join(name), overwrite, &keeping_free(0))?;
+        read_entries(&mut &stream[..], &mut |entry, content| unpacker.add(entry, content).map_err(io::Error::other))
+            .expect("unpacked");
+        unpacker.commit(&|| Ok(()))
+    };
+    for name in ["new/parent", "empty", "disk"] {
+        assert_eq!(restore_at(name, false).expect(name), None);
+        assert_eq!(sh(&root.join(name), "cat f; stat -c %a .; ls -A | grep -v lost"), "saved\n750\nf\n");
+    }
+    assert!(restore_at("used", false).is_err());
+    let kept = restore_at("used", true).expect("overwritten").expect("the old data");
+    assert_eq!([sh(&kept, "cat f"), sh(&root, "cat used/f")], ["newer\n", "saved\n"]);
+}
+
+#[test]
+fn size_is_measured_without_holes() {
     let (_storage, volume) = storage();
-    let stage = || Mirror::new("v", &volume, &keeping_free(0), None, Path::new("/run")).expect("staged");
-    sh(&volume, "truncate -s 1M f");
-    assert!(finish(stage()).len() > 1 << 20);
-    sh(&volume, "truncate -s 4000G $(seq 200)");
-    let error = stage().update(Pass::Live, &|| Ok(())).expect_err("too large");
-    assert!(error.to_string().contains("far larger than its disk"), "{error}");
+    sh(&volume, "truncate -s 1G holes; head -c 100000 /dev/urandom >a; ln a b; sync a");
+    let exceeds = |max_bytes| super::walk::exceeds(&volume, max_bytes, &|| Ok(())).expect("measured");
+    assert_eq!([exceeds(99_999), exceeds(150_000)], [true, false]);
 }
 
 #[test]
@@ -173,7 +193,8 @@ fn copy_stops_before_the_eviction_threshold() {
     let storage = tempfile::tempdir_in("/dev/shm").expect("a directory");
     let volume = storage.path().join("v");
     sh(storage.path(), "mkdir v; truncate -s 1M v/f");
-    let mut mirror = Mirror::new("v", &volume, &keeping_free(u64::MAX), None, Path::new("/run")).expect("staged");
+    let mut mirror =
+        Mirror::new("v", &volume, &keeping_free(u64::MAX), &Limits::default(), Path::new("/run")).expect("staged");
     mirror.update(Pass::Live, &|| Ok(())).expect("a copy that writes no data needs no reserve");
     sh(&volume, "echo 1 >f");
     let error = mirror.update(Pass::Live, &|| Ok(())).expect_err("full");
@@ -296,7 +317,7 @@ fn capture_stages_only_the_files_that_were_not_sent_or_have_changed() {
     };
     read_entries(&mut &stream[..], &mut add).expect("read");
 
-    let saved = SavedFiles::read(&mut &saved.encode()[..]).expect("read");
+    let saved = SavedFiles::read(&mut &saved.encode()[..], Epoch::default()).expect("read");
     let mut mirror = stage(&volume).with_saved_files(Some(saved.into()));
     mirror.update(Pass::Live, &|| Ok(())).expect("copied");
     sh(&volume, "touch -r rewritten ../time; echo REWRITTEN >rewritten; touch -r ../time rewritten; mv a c; mv b a");

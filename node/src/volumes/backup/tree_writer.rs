@@ -84,7 +84,7 @@ impl TreeWriter {
 }
 
 /// The owner comes first, because changing it clears setuid bits and capabilities.
-fn set_attributes(path: &Path, entry: &Entry) -> io::Result<()> {
+pub(super) fn set_attributes(path: &Path, entry: &Entry) -> io::Result<()> {
     id_map::UIDS.check("owner", entry.uid).and(id_map::GIDS.check("group", entry.gid)).map_err(io::Error::other)?;
     lchown(path, Some(entry.uid), Some(entry.gid))?;
     for (name, value) in &entry.xattrs {

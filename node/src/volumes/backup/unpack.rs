@@ -8,23 +8,47 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+
 use super::{
     Error,
     protocol::{Entry, Kind, Restore},
     replaced,
     staging::{self, Staging},
-    tree_writer::TreeWriter,
+    tree::Inode,
+    tree_writer::{self, TreeWriter},
+    walk::Walk,
 };
-use crate::{eviction, host::project_quota, paths::StorageDirs, volumes::local};
+use crate::{
+    eviction,
+    host::{mounts, project_quota},
+    paths::StorageDirs,
+    volumes::local,
+};
 
 const BUFFER_BYTES: u64 = 64 << 10;
 /// Blocks of zeros of this size become holes. It is the smallest hole on common file systems.
 const BLOCK_BYTES: usize = 4096;
 
+/// The file system creates it in the root of a disk.
+const LOST_AND_FOUND: &str = "lost+found";
+
+/// How the restored files get into their place.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Placement {
+    /// The target is a local volume.
+    Local,
+    /// The target may exist, if it is empty.
+    Directory,
+    /// The target cannot be replaced, so the files are staged in it, and moved up one by one.
+    MountPoint,
+}
+
 /// Dropping it discards what was added.
 pub struct Unpacker {
     target: PathBuf,
     overwrite: bool,
+    placement: Placement,
     /// Has the name of `target`, from which its quota's project is derived.
     dir: PathBuf,
     tree: TreeWriter,
@@ -38,17 +62,52 @@ impl Unpacker {
         let target = target.canonicalize().unwrap_or(target);
         let overwrite = request.overwrite && target.exists();
         staging::remove_abandoned(storage);
+        let unpacker = Unpacker::create(&target, overwrite, Placement::Local, &request.volume.handle, eviction)?;
+        project_quota::set_limit(&unpacker.dir, request.quota_bytes).map_err(Error::io("restore", &target))?;
+        Ok(unpacker)
+    }
+
+    /// Restores into a directory that is not a local volume. Fails if that has data, unless `overwrite` is set.
+    pub fn at(target: &Path, overwrite: bool, eviction: &eviction::Config) -> Result<Unpacker, Error> {
+        let target = target.canonicalize().unwrap_or_else(|_| target.to_owned());
+        let refuse = |problem: &str| Error::io("restore", &target)(io::Error::other(problem));
+        let is_mount_point = mounts::is_mounted(&target);
+        let is_occupied = has_data(&target).map_err(Error::io("read", &target))?;
+        if is_occupied && !overwrite {
+            return Err(refuse("it has data"));
+        }
+        if is_occupied && is_mount_point {
+            return Err(refuse("it is a mount point with data: move its files away, and run this again"));
+        }
+        let parent = target.parent().unwrap_or(&target);
+        fs::create_dir_all(parent).map_err(Error::io("create", parent))?;
+        // A directory with only `lost+found` cannot be replaced by a rename either.
+        let is_fixed = is_mount_point || !is_occupied && target.join(LOST_AND_FOUND).exists();
+        staging::remove_abandoned_in(if is_fixed { &target } else { parent });
+        let placement = if is_fixed { Placement::MountPoint } else { Placement::Directory };
+        Unpacker::create(&target, is_occupied, placement, "volume", eviction)
+    }
+
+    fn create(
+        target: &Path,
+        overwrite: bool,
+        placement: Placement,
+        name: &str,
+        eviction: &eviction::Config,
+    ) -> Result<Unpacker, Error> {
         let create = || {
-            let staging = Staging::beside(&target, eviction)?;
-            let dir = staging.dir.join(&request.volume.handle);
+            let staging = match placement {
+                Placement::MountPoint => Staging::inside(target, eviction)?,
+                Placement::Local | Placement::Directory => Staging::beside(target, eviction)?,
+            };
+            let dir = staging.dir.join(name);
             fs::create_dir(&dir)?;
             // The mode of a new volume, in case no entries follow.
             fs::set_permissions(&dir, Permissions::from_mode(0o777))?;
-            project_quota::set_limit(&dir, request.quota_bytes)?;
             let tree = TreeWriter::new(&dir)?;
-            io::Result::Ok(Unpacker { target: target.clone(), overwrite, dir, tree, staging })
+            io::Result::Ok(Unpacker { target: target.to_owned(), overwrite, placement, dir, tree, staging })
         };
-        create().map_err(Error::io("restore", &target))
+        create().map_err(Error::io("restore", target))
     }
 
     /// Adds an entry. Entries come depth first.
@@ -74,7 +133,12 @@ impl Unpacker {
             }
             false => fs::rename(&self.dir, &self.target).map(|()| None),
             true if self.overwrite => replaced::exchange(&self.dir, &self.target).map(Some),
-            true => Err(io::ErrorKind::AlreadyExists.into()),
+            true => match self.placement {
+                Placement::Local => Err(io::ErrorKind::AlreadyExists.into()),
+                // Fails unless the target is still empty.
+                Placement::Directory => fs::rename(&self.dir, &self.target).map(|()| None),
+                Placement::MountPoint => move_up(&self.dir, &self.target).map(|()| None),
+            },
         };
         let parent = self.target.parent().unwrap_or(&self.target);
         let synced = moved.and_then(|replaced| File::open(parent)?.sync_all().map(|()| replaced));
@@ -91,8 +155,41 @@ impl Unpacker {
 impl Drop for Unpacker {
     fn drop(&mut self) {
         // The directory, if it is left, holds an incomplete volume.
-        let _ = project_quota::release(&self.dir);
+        if self.placement == Placement::Local {
+            let _ = project_quota::release(&self.dir);
+        }
     }
+}
+
+/// Whether a restore into a directory would replace anything.
+pub fn has_data(dir: &Path) -> io::Result<bool> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        entries => entries?,
+    };
+    for entry in entries {
+        let name = entry?.file_name();
+        if name != LOST_AND_FOUND && !staging::is_staging(&name) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Gives `target` the entries and the attributes of `dir`, and replaces none of its own.
+fn move_up(dir: &Path, target: &Path) -> io::Result<()> {
+    if has_data(target)? {
+        return Err(io::Error::other("it got data meanwhile"));
+    }
+    let root = Walk::new(Path::new("")).visit(&Inode::root(dir)?, Path::new(""))?.ok_or(io::ErrorKind::NotFound)?;
+    for entry in fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()? {
+        let moved = renameat_with(CWD, entry.path(), CWD, target.join(entry.file_name()), RenameFlags::NOREPLACE);
+        if entry.file_name() != LOST_AND_FOUND {
+            moved?;
+        }
+    }
+    tree_writer::set_attributes(target, &root.entry)?;
+    File::open(target)?.sync_all()
 }
 
 fn write_file(

@@ -1,7 +1,8 @@
 //! Decides whether a later pass may skip a file that it has read before. Backups, moves and `dev save` share it.
 //!
 //! Invariant: a file is skipped only if it was read after its last writer had closed it. The kernel sets the change time
-//! when a write starts, so that says nothing about an `O_DIRECT` write in flight, or about a dirty mapped page.
+//! when a write starts, so that says nothing about an `O_DIRECT` write in flight, or about a dirty mapped page. A
+//! version counts only within its [epoch](super::epoch).
 
 use std::{
     fs::{File, Metadata},
@@ -16,6 +17,8 @@ const SECOND: i128 = 1_000_000_000;
 /// File times advance in steps of up to 10 ms, and in whole seconds on ext4 with small inodes.
 const FINE_GRANULARITY: i128 = SECOND / 10;
 const COARSE_GRANULARITY: i128 = 2 * SECOND;
+/// An NFS server sets the change time when data reaches it. This covers its clients' caches, and a clock that differs.
+const NFS_SETTLE_TIME: i128 = 600 * SECOND;
 
 /// A version of a file. Unlike the modification time, a program cannot set the change time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +36,11 @@ impl Version {
     /// Whether the content that is read from now on stays the file's for as long as it has this version. `file` must be
     /// open only for reading.
     pub fn identifies_content(self, file: &File) -> bool {
-        self.is_settled(jiff::Timestamp::now().as_nanosecond()) && has_writer(file) == Some(false)
+        let now = jiff::Timestamp::now().as_nanosecond();
+        match has_writer(file) {
+            Some(has_writer) => !has_writer && self.is_settled(now),
+            None => now - self.changed_at > NFS_SETTLE_TIME && is_on_nfs(file),
+        }
     }
 
     /// Whether a write after `now` is certain to result in another version.
@@ -60,6 +67,10 @@ pub fn has_writer(file: &File) -> Option<bool> {
         Err(Errno::EAGAIN) => Some(true),
         Err(_) => None,
     }
+}
+
+fn is_on_nfs(file: &File) -> bool {
+    statfs::fstatfs(file).is_ok_and(|it| it.filesystem_type() == statfs::NFS_SUPER_MAGIC)
 }
 
 /// Whether the file system updates a file's change time at the first write to a clean mapped page. tmpfs does not.

@@ -11,6 +11,7 @@ use std::{
 use nix::libc::{ELOOP, ENOENT, ENOTDIR, EXDEV};
 
 use super::{
+    epoch::Epoch,
     extents,
     protocol::{Entry, FileVersion, Kind, MAX_EXTENTS, Visitor},
     saved_files::FileState,
@@ -58,6 +59,19 @@ pub fn read_tree(dir: &Path, visit: &mut Visitor<'_>) -> io::Result<()> {
     Ok(())
 }
 
+/// Whether a directory has more than `max_bytes` of data. `check` can abort the count.
+pub fn exceeds(dir: &Path, max_bytes: u64, check: &dyn Fn() -> io::Result<()>) -> io::Result<bool> {
+    let root = Inode::root(dir)?;
+    let mut walk = Walk::new(Path::new(""));
+    let mut bytes = 0_u64;
+    while let Some(path) = walk.next_path().filter(|_| bytes <= max_bytes) {
+        check()?;
+        let file = walk.visit(&root, &path)?.filter(|found| matches!(found.entry.kind, Kind::File(_)));
+        bytes = bytes.saturating_add(file.map_or(0, |file| file.data_bytes()));
+    }
+    Ok(bytes > max_bytes)
+}
+
 pub struct Walk {
     /// Precedes the paths in entries.
     prefix: PathBuf,
@@ -83,8 +97,9 @@ impl Found {
         self.meta.blocks().saturating_mul(STAT_BLOCK_BYTES).min(self.meta.len())
     }
 
-    pub fn state(&self) -> FileState<'_> {
-        let version = FileVersion { inode: self.meta.ino(), ctime: (self.meta.ctime(), self.meta.ctime_nsec()) };
+    pub fn state(&self, epoch: Epoch) -> FileState<'_> {
+        let ctime = epoch.shift((self.meta.ctime(), self.meta.ctime_nsec()));
+        let version = FileVersion { inode: self.meta.ino(), ctime };
         FileState { path: Path::new(&self.entry.path), size: self.meta.len(), mtime: self.entry.mtime, version }
     }
 }

@@ -8,10 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::volumes::backup::protocol::{Entry, Volume, encode_frame, read_frame};
 
-/// The first version of the backup protocol that has these messages.
-pub const MIN_VERSION: u32 = 2;
-/// An earlier source may skip a file that has changed, unless the index has no versions.
-pub const MIN_VERSION_FOR_SKIPPING: u32 = 3;
 /// Bounds the memory of an index on both nodes, and its length as a stream.
 pub const MAX_INDEX_BYTES: usize = 512 << 20;
 /// Also the largest block.
@@ -34,8 +30,7 @@ pub enum Request {
 pub struct Move {
     pub id: String,
     pub volume: Volume,
-    /// `None` from a command of 0.2.0.
-    pub holder: Option<Holder>,
+    pub holder: Holder,
 }
 
 /// The command that sends a request. The order of two values is that in which their requests were made.

@@ -1,6 +1,6 @@
 //! One pass on the source: sends the blocks that differ from the target's index. Writes nothing to the disk.
 
-use std::{collections::HashSet, fs::File, io, os::unix::fs::MetadataExt, path::Path, sync::LazyLock, time::Duration};
+use std::{collections::HashSet, fs::File, io, os::unix::fs::MetadataExt, path::Path, time::Duration};
 
 use super::{
     Error,
@@ -11,6 +11,7 @@ use super::{
 use crate::{
     paths::is_same_file,
     volumes::backup::{
+        epoch::Epoch,
         file_copy::{self, MAX_LEASE_WAIT},
         protocol::Kind,
         tree::Inode,
@@ -19,24 +20,21 @@ use crate::{
     },
 };
 
-/// Part of each version, since a power loss can change a file's content without its change time.
-static BOOT_ID: LazyLock<Option<String>> =
-    LazyLock::new(|| Some(std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned()));
-
 struct Sender<'a, 'b> {
     index: Index,
     hasher: Hasher,
     sink: &'a mut Sink<'b>,
     pass: Pass,
+    epoch: Epoch,
     lease_wait_left: Duration,
 }
 
-pub fn send(dir: &Path, index: Index, pass: Pass, sink: &mut Sink<'_>) -> Result<(), Error> {
+pub fn send(dir: &Path, index: Index, pass: Pass, epoch: Epoch, sink: &mut Sink<'_>) -> Result<(), Error> {
     let root = Inode::root(dir).map_err(Error::file(dir))?;
     let root_device = root.metadata()?.dev();
     let hasher = Hasher::new(&index.parameters)?;
     sink(Message::Start(index.parameters), &[])?;
-    let mut sender = Sender { index, hasher, sink, pass, lease_wait_left: MAX_LEASE_WAIT };
+    let mut sender = Sender { index, hasher, sink, pass, epoch, lease_wait_left: MAX_LEASE_WAIT };
     let mut walk = Walk::new(Path::new(""));
     let mut sent = HashSet::new();
     while let Some(path) = walk.next_path() {
@@ -68,11 +66,10 @@ impl Sender<'_, '_> {
     fn send_file(&mut self, id: FileId, found: &Found) -> io::Result<()> {
         let current = Version::of(&found.meta);
         let size = current.size;
-        // The suffix tells it from the versions that 0.2.0 also gave to open files.
-        let mut version = BOOT_ID.as_ref().map(|boot| format!("{boot}/{}/closed", current.changed_at));
+        let mut version = Some(format!("{}/{}", self.epoch, current.changed_at));
         let copy = self.index.take(id);
         (self.sink)(Message::File { id, size }, &[])?;
-        if version.is_some() && copy.version == version && copy.size == size {
+        if copy.version == version && copy.size == size {
             (self.sink)(Message::Progress(size.min(copy.hashes.len() as u64 * self.hasher.block_bytes)), &[])?;
             return (self.sink)(Message::FileEnd { version, checksum: blocks::checksum(&copy.hashes) }, &[]);
         }

@@ -22,7 +22,7 @@ use crate::{
     paths::StorageDirs,
     util::fs_tree,
     volumes::{
-        backup::{tree::Inode, walk::Walk},
+        backup::{epoch::Epoch, tree::Inode, walk::Walk},
         local::{self, moves},
     },
 };
@@ -61,7 +61,7 @@ pub fn send(
             _ => return Err(Error::WrongPhase),
         }
     }
-    sender::send(&dir, Index::read(input)?, pass, sink)
+    sender::send(&dir, Index::read(input)?, pass, Epoch::current(storage), sink)
 }
 
 /// Deletes the volume after the switch. Returns its directory if that is kept. `is_assigned` says that a

@@ -89,10 +89,8 @@ impl<'a> Target<'a> {
         slot.take_if(|_| !layout.files().exists());
         moves::record_staging(self.storage, self.request, &layout.dir)?;
         layout.create().map_err(Error::file(&layout.dir))?;
-        if let Some(holder) = &self.request.holder {
-            let json = serde_json::to_vec(holder).map_err(|_| Error::Protocol)?;
-            AtomicFile::new(&layout.dir.join(HOLDER_FILE)).write(json)?;
-        }
+        let holder = serde_json::to_vec(&self.request.holder).map_err(|_| Error::Protocol)?;
+        AtomicFile::new(&layout.dir.join(HOLDER_FILE)).write(holder)?;
         if phase == Some(Phase::Committed) && !moves::withdraw(self.storage, self.request, &layout.tree())? {
             return Err(Error::Occupied(self.directory()?));
         }
@@ -208,10 +206,7 @@ impl<'a> Target<'a> {
     fn check_holder(&self) -> Result<(), Error> {
         let recorded = fs::read(self.layout().dir.join(HOLDER_FILE)).unwrap_or_default();
         let latest: Holder = serde_json::from_slice(&recorded).unwrap_or_default();
-        match &self.request.holder {
-            Some(holder) if *holder < latest => Err(Error::TakenOver),
-            _ => Ok(()),
-        }
+        if self.request.holder < latest { Err(Error::TakenOver) } else { Ok(()) }
     }
 
     /// A crash during a commit may have kept the marker from following the directory.

@@ -52,7 +52,7 @@ impl Fixture {
             request: Move {
                 id: "1".to_owned(),
                 volume: Volume { handle: "v".to_owned(), ..Volume::default() },
-                holder: None,
+                holder: Holder::default(),
             },
         };
         fs::create_dir_all(dir(&fixture.from)).expect("created");
@@ -315,12 +315,12 @@ fn nodes_that_share_a_storage_path_are_refused() {
 #[test]
 fn request_from_before_a_takeover_does_not_withdraw_the_copy() {
     let mut test = Fixture::new("echo 1 >f");
-    test.request.holder = Some(Holder { revision: 20, serial: 5, ..Holder::default() });
+    test.request.holder = Holder { revision: 20, serial: 5, ..Holder::default() };
     test.target().begin(0, false).expect("begun");
     test.commit();
     test.replicas = Replicas::default();
     for (revision, serial) in [(10, 99), (20, 4)] {
-        test.request.holder = Some(Holder { revision, serial, ..Holder::default() });
+        test.request.holder = Holder { revision, serial, ..Holder::default() };
         assert!(matches!(test.target().begin(0, false), Err(Error::TakenOver)));
         assert_eq!(sh(&dir(&test.to), "cat f"), "1\n");
     }
