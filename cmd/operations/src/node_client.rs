@@ -10,19 +10,16 @@ use admin_client::{AdminClient, Transport};
 use backup::Reader;
 use futures_util::{StreamExt, TryStreamExt};
 use node::volumes::backup::{
+    handle::Handle,
     pipe::{self, Chunks},
-    protocol::{self, Entry, Frame, Kind, Request, Summary, Visitor},
+    protocol::{self, Frame, Request, Summary, Visitor},
 };
-use reporting::{Cause, Context, Reporter, Result, bail};
+use reporting::{Cause, Context, Reporter, Result, bail, ensure};
 use reqwest::{Body, Method, StatusCode};
 use serde_json::Value;
 use tokio::{task::spawn_blocking, time::timeout};
 
-use crate::backup::{
-    entries,
-    holes::{self, Filled, MAX_TRANSFERRED_ZERO_BYTES},
-    manifest::SavedVolume,
-};
+use crate::backup::{entries, manifest::SavedVolume};
 
 /// A working node sends heartbeats. Longer than the server's own timeouts, whose errors say more.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,7 +43,18 @@ impl NodeClient<'_> {
     }
 
     pub async fn status(&self, volume: &SavedVolume) -> Result<Summary> {
-        self.status_of(volume.id().handle).await
+        let handle = volume.id().handle;
+        if !matches!(Handle::parse(&handle), Handle::Local(_)) {
+            self.check_current().await?;
+        }
+        self.status_of(handle).await
+    }
+
+    /// Fails for a node that knows only the volumes of the local provisioner.
+    pub async fn check_current(&self) -> Result<()> {
+        let outdated = || Cause::Refused("its release reads only volumes of the local provisioner: upgrade it".into());
+        ensure!(self.version().await? >= protocol::VERSION, outdated());
+        Ok(())
     }
 
     /// Returns the node's [`protocol::VERSION`], which is in the status of any volume, also a missing one.
@@ -54,10 +62,18 @@ impl NodeClient<'_> {
         Ok(self.status_of("none".to_owned()).await?.version)
     }
 
+    /// Refuses a node that is too old. Every operation begins with this.
     pub async fn status_of(&self, handle: String) -> Result<Summary> {
-        let request = Frame::Request(Request::Status { handle });
-        let status = timeout(STALL_TIMEOUT, self.call(request.encode().into(), read_summary)).await;
-        status.ok().context("the node does not respond")?
+        let status = timeout(STALL_TIMEOUT, self.ask(Request::Status { handle })).await;
+        let status = status.ok().context("the node does not respond")??;
+        let too_old = || Cause::Refused("the node runs a release before 0.3.0: upgrade it".to_owned());
+        ensure!(status.version >= protocol::MIN_VERSION, too_old());
+        Ok(status)
+    }
+
+    /// Sends a request that has no files in either direction.
+    pub async fn ask(&self, request: Request) -> Result<Summary> {
+        self.call(Frame::Request(request).encode().into(), read_summary).await
     }
 
     /// Replaces the volume's directory if `status` says that it exists.
@@ -71,14 +87,7 @@ impl NodeClient<'_> {
         let progress = reporter.progress(&format!("restoring {volume}"), volume.bytes);
         let request = Request::Restore(volume.restore_request(status.exists));
         let (reader, volume, done) = (Arc::clone(reader), volume.clone(), Arc::clone(&progress.done));
-        let mut zero_allowance = MAX_TRANSFERRED_ZERO_BYTES;
-        let produce = move |visit: &mut Visitor<'_>| {
-            entries::load(&reader, &volume, &done, &mut |entry, content| match status.version {
-                0 => visit_without_holes(entry, content, visit, &mut zero_allowance),
-                _ => visit(entry, content),
-            })
-        };
-        self.upload(request, produce).await
+        self.upload(request, move |visit| entries::load(&reader, &volume, &done, visit)).await
     }
 
     /// Sends a request, and the entries that `produce` visits on a blocking thread. The node sees a complete stream
@@ -115,29 +124,11 @@ impl NodeClient<'_> {
         }
         let body: Value = serde_json::from_slice(&response.bytes().await?).unwrap_or_default();
         let message = body["message"].as_str().unwrap_or(status.as_str());
-        // The proxy of a released server passes on the node's status only in this text.
-        if [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].iter().any(|it| message.ends_with(&it.to_string())) {
-            bail!(Cause::Refused("the node or the server is of an earlier release: upgrade both".to_owned()));
-        }
         if status == StatusCode::FORBIDDEN {
             bail!(Cause::Refused(message.to_owned()));
         }
         bail!("{message}")
     }
-}
-
-/// For a node of an earlier release, which makes holes of the zeros again.
-fn visit_without_holes(
-    entry: Entry,
-    content: &mut dyn Read,
-    visit: &mut Visitor<'_>,
-    allowance: &mut u64,
-) -> io::Result<()> {
-    let Kind::SparseFile { size, extents } = &entry.kind else { return visit(entry, content) };
-    if !holes::fit(*size, entry.size(), allowance) {
-        return Err(io::Error::other("its holes are too large to be sent as zeros: upgrade the node"));
-    }
-    visit(Entry { kind: Kind::File(*size), ..entry.clone() }, &mut Filled::new(content, *size, extents))
 }
 
 fn read_summary(input: &mut dyn Read) -> io::Result<Summary> {

@@ -2,6 +2,7 @@
 
 mod capture;
 mod disaster;
+mod external;
 mod incremental;
 mod lost_node;
 mod running_cluster;

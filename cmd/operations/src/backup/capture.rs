@@ -16,8 +16,11 @@ use std::{
 
 use admin_client::AdminClient;
 use api::meta;
-use node::volumes::backup::protocol::{Frame, Limits, Request, Summary};
-use reporting::{Error, Reporter, Result, VolumeStep, bail, ensure};
+use node::volumes::backup::{
+    handle::Handle,
+    protocol::{Frame, Limits, Request, Summary},
+};
+use reporting::{Context, Error, Reporter, Result, VolumeStep, bail, ensure};
 use reqwest::{Method, StatusCode};
 use ring::digest::{SHA256, digest};
 use serde_json::Value;
@@ -26,8 +29,8 @@ use utils::text::escape;
 use self::budget::{MAX_WAIT, Outcome, TimeBudget};
 use super::{
     entries,
+    external::{self, Candidate, MAX_UNASKED_BYTES},
     grouping::was_created,
-    holes::{self, ZeroLimited},
     hook_admission,
     manifest::{SavedVolume, VOLUMES_DIR},
     shared_writer::SharedWriter,
@@ -37,8 +40,6 @@ use crate::{
     node_client::NodeClient,
 };
 
-/// The version of a node's protocol that has [`Request::CaptureChanges`].
-const MIN_VERSION_FOR_CHANGES: u32 = 5;
 /// Pods choose the paths in a reason.
 const MAX_REASON_CHARS: usize = 400;
 
@@ -60,6 +61,22 @@ pub struct Capturer<'a> {
 impl<'a> Capturer<'a> {
     pub fn new(server: &'a AdminClient, writer: &'a SharedWriter, reporter: &'a Reporter) -> Capturer<'a> {
         Capturer { server, writer, reporter, budget: TimeBudget::default(), skipped_hooks: Vec::new() }
+    }
+
+    /// Checks an external volume that no backup has yet, and sets `missing` unless it can be captured. It then fails
+    /// alone, and not with the other volumes of its pods, which earlier backups had without it.
+    pub async fn check_new(&mut self, Candidate { volume, is_included }: &mut Candidate) {
+        let checked = async {
+            self.check_available(volume).await?;
+            if !*is_included {
+                let request = Request::Measure { handle: volume.id().handle, max_bytes: MAX_UNASKED_BYTES };
+                let client = NodeClient { server: self.server, node: volume.node() };
+                let measured = tokio::time::timeout(MAX_WAIT, client.ask(request)).await;
+                ensure!(!measured.ok().context("it takes too long to measure")??.is_too_large, external::too_large());
+            }
+            Ok::<(), Error>(())
+        };
+        volume.missing = checked.await.err().map(|error| reason(&error));
     }
 
     /// Stores the new files that nothing writes to, so that no node has to stage them. Must precede all other use of
@@ -94,9 +111,7 @@ impl<'a> Capturer<'a> {
 
     async fn store_new_files_of(&mut self, group: &[SavedVolume], dir: PathBuf) -> Result<()> {
         let Some(first) = group.first().filter(|it| self.budget.may_capture(&it.namespace)) else { return Ok(()) };
-        if self.check_available(first).await? < MIN_VERSION_FOR_CHANGES {
-            return Ok(());
-        }
+        self.check_available(first).await?;
         let limits = Limits { capacity_bytes: max_capacity_bytes(group), ..Limits::default() };
         let request = Request::SendNewFiles { volumes: group.iter().map(SavedVolume::id).collect(), limits };
         let started = Instant::now();
@@ -113,15 +128,11 @@ impl<'a> Capturer<'a> {
     async fn capture(&mut self, group: &[SavedVolume], dir: &Path) -> Result<Vec<SavedVolume>> {
         let Some(first) = group.first() else { return Ok(Vec::new()) };
         ensure!(self.budget.may_capture(&first.namespace), "other volumes of its namespace took too long to fail");
-        let mut version = 0;
         // Freezes no pod for a capture that is going to fail.
         for volume in group {
-            version = self.check_available(volume).await?;
+            self.check_available(volume).await?;
         }
         let hook_admission::Decision { admitted, denied } = hook_admission::admit(self.server, group).await?;
-        if let Some(denial) = denied.values().next().filter(|_| version == 0) {
-            bail!("{denial:#}; upgrade node {}, so that it can skip the hook", first.node());
-        }
         let limits = Limits {
             capacity_bytes: max_capacity_bytes(group),
             hook_seconds: self.budget.hook_time_left(&first.namespace).as_secs(),
@@ -131,11 +142,7 @@ impl<'a> Capturer<'a> {
         let has_hooks = !limits.admitted_hooks.is_empty();
 
         let volumes = group.iter().map(SavedVolume::id).collect();
-        let request = match version {
-            0 => Request::Capture(volumes),
-            MIN_VERSION_FOR_CHANGES.. => Request::CaptureChanges { volumes, limits },
-            _ => Request::CaptureWithLimits { volumes, limits },
-        };
+        let request = Request::CaptureChanges { volumes, limits };
         let subject = describe(group);
         let started = Instant::now();
         let transferred = self.transfer(group, dir.to_owned(), request, &format!("backing up {subject}")).await;
@@ -162,15 +169,20 @@ impl<'a> Capturer<'a> {
         Ok(volumes)
     }
 
-    /// Returns the protocol version of the volume's node.
-    async fn check_available(&mut self, volume: &SavedVolume) -> Result<u32> {
+    async fn check_available(&mut self, volume: &SavedVolume) -> Result<()> {
         let node = volume.node();
         if let Some(reason) = self.budget.node_failure(node) {
             bail!("node {node}: {reason}");
         }
+        let client = NodeClient { server: self.server, node };
         let started = Instant::now();
-        let status = match (NodeClient { server: self.server, node }).status(volume).await {
-            Ok(status) => status,
+        // A share that hangs is no failure of the node.
+        let is_local = matches!(volume.handle(), Handle::Local(_));
+        let answer =
+            if is_local { client.status(volume).await.map(Some) } else { client.version().await.map(|_| None) };
+        let status = match answer {
+            Ok(Some(status)) => status,
+            Ok(None) => client.status(volume).await.with_context(|| format!("node {node}"))?,
             Err(error) => {
                 self.budget.charge_failed_status(node, started.elapsed(), reason(&error));
                 return Err(error.context(format!("node {node}")));
@@ -179,7 +191,7 @@ impl<'a> Capturer<'a> {
         if !status.exists && was_created(&volume.persistent_volume) && !self.is_deleted(volume).await? {
             bail!(missing_directory(volume));
         }
-        Ok(status.version)
+        Ok(())
     }
 
     async fn transfer(
@@ -191,20 +203,14 @@ impl<'a> Capturer<'a> {
     ) -> Result<(Vec<SavedVolume>, Summary)> {
         let progress = self.reporter.progress(step, 0);
         let done = Arc::clone(&progress.done);
-        let allowance = holes::allowance(max_capacity_bytes(group));
-        let skips_holes = !matches!(request, Request::Capture(_));
-        let takes_saved_files = matches!(request, Request::SendNewFiles { .. } | Request::CaptureChanges { .. });
-        let mut body = Frame::Request(request).encode();
-        if takes_saved_files {
-            let dir = dir.clone();
-            body.extend(self.writer.run(move |writer| entries::saved_files(writer, &dir)).await?.encode());
-        }
+        let saved_dir = dir.clone();
+        let saved = self.writer.run(move |writer| entries::saved_files(writer, &saved_dir)).await?;
+        let body = [Frame::Request(request).encode(), saved.encode()].concat();
         let writer = self.writer.clone();
         let mut volumes = group.to_vec();
         let client = NodeClient { server: self.server, node: group.first().map(SavedVolume::node).unwrap_or_default() };
         let stored = client.call(body.into(), move |input| {
             let input = &mut WaitLimited { input, time_left: MAX_WAIT };
-            let input: &mut dyn Read = if skips_holes { input } else { &mut ZeroLimited { input, allowance } };
             let summary = writer.with(|writer| entries::store(input, writer, &dir, &mut volumes, &done));
             Ok((volumes, summary.map_err(io::Error::other)??))
         });
@@ -213,12 +219,17 @@ impl<'a> Capturer<'a> {
 
     /// Fails if the volume has moved, since its former node may have been removing the files.
     async fn is_deleted(&self, volume: &SavedVolume) -> Result<bool> {
+        if matches!(volume.handle(), Handle::NodeDir(_)) {
+            return Ok(false);
+        }
         let path = format!("/api/v1/persistentvolumes/{}", meta::name(&volume.persistent_volume));
         match self.server.request_json::<Value>(Method::GET, &path, "get the PersistentVolume").await {
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(true),
             Err(error) => Err(error),
             Ok(current) => match node_of(&current) {
-                node if node.is_empty() || node == volume.node() => Ok(is_reclaimed(&current)),
+                node if node.is_empty() || volume.external.is_some() || node == volume.node() => {
+                    Ok(is_reclaimed(&current))
+                }
                 node => bail!("it was moved to node {node} during the backup: back up again"),
             },
         }
@@ -265,6 +276,12 @@ fn max_capacity_bytes(group: &[SavedVolume]) -> u64 {
 fn missing_directory(volume: &SavedVolume) -> String {
     // Names the volume, since this is also the reason for the other claims of its group.
     let name = volume.name();
+    if volume.external.is_some() {
+        return format!(
+            "volume {name}: its directory is missing on node {}: mount its disk, or create it",
+            volume.node()
+        );
+    }
     format!("volume {name}: its directory is missing on node {}: run `minik8s backup restore --volumes`", volume.node())
 }
 

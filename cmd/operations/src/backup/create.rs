@@ -9,6 +9,7 @@ use api::{cluster_api::paths, meta, well_known::CONTROL_PLANE_LABEL};
 use backup::{Backup, NewBackup, Repository};
 use client::discovery::Unavailable;
 use jiff::Timestamp;
+use node::volumes::backup::handle::Handle;
 use reporting::{Error, Reporter, Result};
 use reqwest::Method;
 use serde_json::Value;
@@ -18,8 +19,10 @@ use tokio::task::spawn_blocking;
 use super::{
     capture::Capturer,
     destination,
+    external::{self, Candidate},
     grouping::{self, Plan},
-    manifest::{MANIFEST_FILE, Manifest, OBJECTS_FILE, SNAPSHOT_FILE, VOLUME},
+    manifest::{MANIFEST_FILE, Manifest, OBJECTS_FILE, SNAPSHOT_FILE, SavedVolume, VOLUME},
+    node_dirs,
     repository::RepositoryConfig,
     schedule::last_backup,
     shared_writer::SharedWriter,
@@ -43,7 +46,7 @@ pub struct Options {
 
 pub struct Created {
     pub backup: Backup,
-    /// The volumes without data in the backup: first those of other provisioners, then the excluded local ones.
+    /// What the backup lacks without being incomplete: `hostPath` volumes, files of nodes, excluded local volumes.
     pub left_out: Vec<String>,
     /// The volumes whose data is saved, but which the snapshot may lack.
     pub late: Vec<String>,
@@ -66,11 +69,13 @@ pub async fn create_on_demand(
         reporter.blocking(move |reporter| destination::open_or_create(&config, previous.as_deref(), reporter)).await?;
     let backup =
         create(server, Arc::new(repository), Options { reads_all, ..Options::default() }, reporter).await?.backup;
-    last_backup::record(server, &backup, &location).await;
+    if let Some(warning) = last_backup::record(server, &backup, &location).await {
+        reporter.warning(warning);
+    }
     Ok(backup)
 }
 
-/// Backs up the store and the local volumes.
+/// Backs up the store, the volumes, and the nodes' own files.
 ///
 /// It takes a snapshot, lists the objects, and stores the new files that nothing writes to. It then has each node
 /// capture the rest, one group of volumes at a time, and commits.
@@ -93,13 +98,22 @@ pub async fn create(
         ..NewBackup::default()
     };
     let cluster = Cluster::connect(server.clone()).await?;
-    let State { snapshot, objects, plan, late_uids } = read_state(&cluster).await?;
+    let State { snapshot, objects, mut plan, late_uids } = read_state(&cluster).await?;
     let Objects { lines, for_plan, unlisted } = objects;
-    let left_out: Vec<String> = plan.unsupported.iter().chain(&plan.excluded).map(ToString::to_string).collect();
-    let servers =
-        for_plan.into_iter().filter(|it| it["kind"] == "Node" && meta::label(it, CONTROL_PLANE_LABEL).is_some());
-    let server_nodes = servers.map(|node| meta::name(&node).to_owned()).collect();
-    let mut manifest = Manifest { volumes: plan.excluded, server_nodes, unlisted };
+    let node_dirs = node_dirs::find(server, &for_plan).await;
+    let mut unsaved = [external::writable_host_paths(&for_plan), node_dirs.left_out].concat();
+    let excluded = Vec::from_iter(plan.excluded.iter().map(ToString::to_string));
+    let servers = for_plan.iter().filter(|it| it["kind"] == "Node" && meta::label(it, CONTROL_PLANE_LABEL).is_some());
+    let mut manifest = Manifest {
+        volumes: plan.excluded,
+        server_nodes: servers.map(|node| meta::name(node).to_owned()).collect(),
+        unlisted,
+        lists_external: true,
+        node_dirs: Vec::new(),
+        installed_at: node_dirs.installed_at,
+    };
+    let candidates = external::plan(&plan.unsupported, &for_plan);
+    let earlier = if candidates.is_empty() { Vec::new() } else { earlier_backups(&repository, &new.cluster).await? };
     let (writer, snapshot) = spawn_blocking(move || {
         let image = apiserver::Snapshot::read(&snapshot).map_err(Error::message)?.image;
         let SnapshotSummary { generation, is_copy, revision, .. } =
@@ -111,11 +125,23 @@ pub async fn create(
     let backup = async {
         drop(progress);
         let mut capturer = Capturer::new(server, &writer, reporter);
+        let (unreadable, readable) = check_external(&mut capturer, candidates, &earlier).await;
+        manifest.volumes.extend(unreadable);
+        plan.groups.extend(readable.into_iter().map(|volume| vec![volume]));
+        grouping::connect(&mut plan.groups, &for_plan);
+        drop(for_plan);
+        plan.groups.extend(node_dirs.groups);
         capturer.store_new_files(&plan.groups).await?;
         writer.add_file(OBJECTS_FILE, lines).await?;
         writer.add_file(SNAPSHOT_FILE, snapshot).await?;
         let captured = capturer.capture_all(&plan.groups).await?;
-        manifest.volumes.extend(captured.volumes);
+        for volume in captured.volumes {
+            match (matches!(volume.handle(), Handle::NodeDir(_)), &volume.missing) {
+                (false, _) => manifest.volumes.push(volume),
+                (true, None) => manifest.node_dirs.push(volume),
+                (true, Some(reason)) => unsaved.push(format!("the {volume} of node {} ({reason})", volume.node())),
+            }
+        }
         let _progress = reporter.progress("completing the backup", 0);
         writer.add_file(MANIFEST_FILE, serde_json::to_vec(&manifest)?).await?;
         Ok::<_, Error>((writer.commit(manifest.summary()).await?, captured.skipped_hooks))
@@ -126,8 +152,8 @@ pub async fn create(
     for denial in &skipped_hooks {
         reporter.warning(format!("skipped the hooks and froze {denial}"));
     }
-    for volume in &plan.unsupported {
-        reporter.warning(format!("the data of {volume} is not backed up: it is not of the local provisioner"));
+    for subject in &unsaved {
+        reporter.warning(format!("not backed up: {subject}"));
     }
     let mut late = Vec::new();
     for volume in &manifest.volumes {
@@ -136,7 +162,29 @@ pub async fn create(
             late.push(volume.to_string());
         }
     }
-    Ok(Created { backup, left_out, late, skipped_hooks })
+    Ok(Created { backup, left_out: [unsaved, excluded].concat(), late, skipped_hooks })
+}
+
+async fn earlier_backups(repository: &Arc<Repository>, cluster: &str) -> Result<Vec<Backup>> {
+    let repository = Arc::clone(repository);
+    let mut backups = spawn_blocking(move || repository.list()).await??.backups;
+    backups.retain(|backup| backup.cluster == cluster);
+    Ok(backups)
+}
+
+/// Returns the external volumes that are missing, and those to capture.
+async fn check_external(
+    capturer: &mut Capturer<'_>,
+    mut candidates: Vec<Candidate>,
+    earlier: &[Backup],
+) -> (Vec<SavedVolume>, Vec<SavedVolume>) {
+    for candidate in &mut candidates {
+        let volume = &candidate.volume;
+        if volume.missing.is_none() && !earlier.iter().any(|backup| backup.is_known_to_have(volume.name())) {
+            capturer.check_new(candidate).await;
+        }
+    }
+    candidates.into_iter().map(|candidate| candidate.volume).partition(|volume| volume.missing.is_some())
 }
 
 /// Returns the UID of the namespace `kube-system`, which neither a restore nor a new CA changes.

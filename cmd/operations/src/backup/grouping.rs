@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use api::cluster_api::backup_coverage::EXCLUDE_ANNOTATION;
 use api::{
     json::{items, str_field},
     meta,
@@ -13,8 +14,6 @@ use serde_json::Value;
 use super::manifest::{CLAIM, SavedVolume, VOLUME};
 use crate::local_volume::{is_ephemeral, is_reclaimed, local_handle, node_of};
 
-/// Set to `true` on a claim or a PersistentVolume.
-pub const EXCLUDE_ANNOTATION: &str = "backup.minik8s.io/exclude";
 /// The kinds that [`plan`] reads.
 pub const KINDS: [&str; 4] = [VOLUME, CLAIM, "Pod", "Node"];
 
@@ -64,20 +63,25 @@ pub fn plan(objects: &[Value]) -> Plan {
             (None, true) => {}
         }
     }
-    for pod in of_kind("Pod") {
+    connect(&mut plan.groups, objects);
+    plan
+}
+
+/// Merges the groups that a pod among `objects` connects.
+pub(super) fn connect(groups: &mut Vec<Vec<SavedVolume>>, objects: &[Value]) {
+    for pod in objects.iter().filter(|object| object["kind"] == "Pod") {
         let is_used = |volume: &SavedVolume| {
             let mut sources = items(&pod["spec"], "volumes").iter();
             volume.namespace == meta::namespace(pod)
                 && pod["spec"]["nodeName"] == volume.node()
                 && sources.any(|source| source["persistentVolumeClaim"]["claimName"] == volume.claim)
         };
-        let mut merged: Vec<_> = plan.groups.extract_if(.., |group| group.iter().any(is_used)).flatten().collect();
+        let mut merged: Vec<_> = groups.extract_if(.., |group| group.iter().any(is_used)).flatten().collect();
         if !merged.is_empty() {
             merged.sort_by_key(|volume| volume.id().handle);
-            plan.groups.push(merged);
+            groups.push(merged);
         }
     }
-    plan
 }
 
 #[cfg(test)]

@@ -7,16 +7,13 @@ use std::{
 
 /// What a volume may have in zeros beyond its capacity.
 const EXTRA_ZERO_BYTES: u64 = 256 << 20;
-/// Caps the capacity that counts for [`allowance`], which a claim's author chooses. An agent of an earlier release,
-/// which knows no holes, also receives at most this much as zeros for one volume.
-pub const MAX_TRANSFERRED_ZERO_BYTES: u64 = 64 << 30;
-/// The smallest hole on common file systems.
-const BLOCK_BYTES: usize = 4096;
+/// Caps the capacity that counts for [`allowance`], which a claim's author chooses.
+const MAX_COUNTED_CAPACITY_BYTES: u64 = 64 << 30;
 
 /// Returns by how much a volume's zeros may exceed its data. Within that, its sparse files are stored as plain files,
-/// which restic and earlier releases restore as they are.
+/// which restic restores as they are.
 pub fn allowance(capacity_bytes: u64) -> u64 {
-    capacity_bytes.min(MAX_TRANSFERRED_ZERO_BYTES) + EXTRA_ZERO_BYTES
+    capacity_bytes.min(MAX_COUNTED_CAPACITY_BYTES) + EXTRA_ZERO_BYTES
 }
 
 /// Takes a sparse file's holes from `allowance`. Returns false if they do not fit. As many as it has data are free.
@@ -63,27 +60,6 @@ impl Read for Filled<'_> {
         self.offset += count as u64;
         if self.offset == next.end {
             self.extents = self.extents.get(1..).unwrap_or_default();
-        }
-        Ok(count)
-    }
-}
-
-/// Fails once a stream has had `allowance` more bytes in blocks of zeros than in others.
-pub struct ZeroLimited<'a> {
-    pub input: &'a mut dyn Read,
-    pub allowance: u64,
-}
-
-impl Read for ZeroLimited<'_> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.input.read(buffer)?;
-        for block in buffer[..count].chunks(BLOCK_BYTES) {
-            let length = block.len() as u64;
-            let is_zero = [0; BLOCK_BYTES].starts_with(block);
-            let left = if is_zero { self.allowance.checked_sub(length) } else { Some(self.allowance + length) };
-            self.allowance = left.ok_or_else(|| {
-                io::Error::other("the volume has far more zeros than data: upgrade the node, so that it skips holes")
-            })?;
         }
         Ok(count)
     }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use admin_client::AdminClient;
-use api::json::items;
 use client::object;
 use k8s_openapi::{List, api::core::v1::Pod};
 use kinds::status::is_upgrade_required;
@@ -14,9 +13,6 @@ use serde_json::Value;
 use shared::storage::claim_of;
 
 use super::manifest::SavedVolume;
-
-/// How a server of an earlier release, which gives no cause, answers an exec that asks for no stream.
-const LEGACY_UPGRADE_REQUIRED: &str = "this request requires an upgrade";
 
 #[derive(Default)]
 pub struct Decision {
@@ -69,32 +65,9 @@ async fn submit(server: &AdminClient, pod: &Pod, hook: &HookCommand) -> Result<O
     let response = server.request(Method::POST, &path).send().await?;
     let status = response.status();
     let body: Value = response.json().await.unwrap_or_default();
-    if status == StatusCode::BAD_REQUEST && has_passed_admission(&body) {
+    // The server asks for an upgrade only after admission. A denial may have the same status code.
+    if status == StatusCode::BAD_REQUEST && is_upgrade_required(&body) {
         return Ok(None);
     }
     Ok(Some(body["message"].as_str().unwrap_or(status.as_str()).to_owned()))
-}
-
-/// The server asks for an upgrade only after admission. A denial may have the same status code.
-fn has_passed_admission(status: &Value) -> bool {
-    if items(&status["details"], "causes").is_empty() {
-        return status["message"].as_str().is_some_and(|message| message.starts_with(LEGACY_UPGRADE_REQUIRED));
-    }
-    is_upgrade_required(status)
-}
-
-#[cfg(test)]
-mod tests {
-    use kinds::status::Status;
-
-    use super::*;
-
-    #[test]
-    fn cause_decides_and_the_message_only_without_one() {
-        let reworded = Status { message: "reworded".to_owned(), ..Status::upgrade_required(&["websocket"]) };
-        let legacy = Status::bad_request("this request requires an upgrade to one of websocket");
-        for (status, expected) in [(reworded, true), (legacy, true), (Status::bad_request("denied"), false)] {
-            assert_eq!(has_passed_admission(&status.to_json()), expected, "{status}");
-        }
-    }
 }

@@ -1,10 +1,13 @@
 //! The files of a backup, and its list of volumes. Pure.
 
-use std::path::PathBuf;
+use std::{collections::BTreeMap, path::PathBuf};
 
 use api::meta;
 use backup::{MissingVolume, Volumes};
-use node::volumes::backup::protocol::{Restore, Volume};
+use node::volumes::backup::{
+    handle::Handle,
+    protocol::{Restore, Volume},
+};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -32,6 +35,12 @@ pub struct Manifest {
     pub server_nodes: Vec<String>,
     /// The APIs whose objects are only in the snapshot, such as those with a failing conversion webhook.
     pub unlisted: Vec<String>,
+    /// Whether `volumes` has the external volumes that were not excluded. A backup of 0.3.0 has none of them.
+    pub lists_external: bool,
+    /// The nodes' own directories, such as those of imported images, in the form of volumes.
+    pub node_dirs: Vec<SavedVolume>,
+    /// By node: see [`NodeDirs::installed_at`](node::volumes::backup::protocol::NodeDirs::installed_at).
+    pub installed_at: BTreeMap<String, i64>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -54,6 +63,9 @@ pub struct SavedVolume {
     #[serde(skip)]
     pub earlier_backup: Option<String>,
     pub persistent_volume: Value,
+    /// The real PersistentVolume of an [external](super::external) volume, for which `persistent_volume` stands in.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub external: Option<Value>,
 }
 
 impl Manifest {
@@ -98,6 +110,10 @@ impl SavedVolume {
         let copy = earlier.volumes.iter().find(|copy| is_same(copy) && copy.path.is_some() && is_own(copy));
         let Some(copy) = copy else { return false };
         self.path.clone_from(&copy.path);
+        if self.node().is_empty() {
+            // No node could read the external volume this time.
+            self.persistent_volume.clone_from(&copy.persistent_volume);
+        }
         self.bytes = copy.bytes;
         self.missing = None;
         self.deleted = false;
@@ -111,6 +127,10 @@ impl SavedVolume {
 
     pub fn node(&self) -> &str {
         node_of(&self.persistent_volume)
+    }
+
+    pub fn handle(&self) -> Handle<'_> {
+        Handle::parse(local_handle(&self.persistent_volume).unwrap_or_default())
     }
 
     /// Identifies the volume to its node.
@@ -129,6 +149,9 @@ impl SavedVolume {
 
 impl std::fmt::Display for SavedVolume {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if let Handle::NodeDir(dir) = self.handle() {
+            return f.write_str(dir.description());
+        }
         match self.claim.as_str() {
             "" => write!(f, "volume {}", self.name()),
             claim => write!(f, "claim {}/{claim}", self.namespace),

@@ -4,12 +4,14 @@
 //! - `server`: the store and the server's own volumes, into a data directory
 //! - `volumes`, `namespace`: into a running cluster; `placement`: a volume's node and its PersistentVolume
 //! - `lost_node`: for `backup recover-node`; `down_node`, `replacement`: the steps that it shares with `--map-node`
+//! - `external`: volumes that are not of the local provisioner
 //! - `moved`: volumes that have moved since the backup, or that move during the restore
 //! - `rehearsal`: into a scratch directory, for `backup verify --restore`
 //!
 //! Invariant: nothing that exists is replaced without `--overwrite` or `--in-place`, so a restore can be repeated.
 
 mod down_node;
+mod external;
 pub mod lost_node;
 mod moved;
 mod namespace;
@@ -17,7 +19,7 @@ pub(crate) mod placement;
 pub mod rehearsal;
 mod replacement;
 mod server;
-mod source;
+pub(crate) mod source;
 #[cfg(test)]
 mod tests;
 mod volumes;
@@ -60,7 +62,11 @@ pub async fn into_cluster(
     node_mapping: Vec<(String, String)>,
     reporter: &Reporter,
 ) -> Result<()> {
-    let source = backup.open(Some(cluster_id(&server).await?), reporter).await?;
+    let (cluster, wanted) = (cluster_id(&server).await?, scope.clone());
+    let open = move |reporter: &Reporter| {
+        Source::open_for(&backup.repository.open()?, backup.id.as_deref(), Some(&cluster), wanted.as_ref(), reporter)
+    };
+    let source = reporter.blocking(open).await?;
     let restorer = volumes::Restorer::new(server, source, node_mapping, reporter).await?;
     match scope {
         Some(scope) => namespace::restore(&restorer, &scope, reporter).await,

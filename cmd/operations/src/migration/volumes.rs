@@ -20,7 +20,7 @@ pub mod stop;
 mod tar_stream;
 #[cfg(test)]
 mod tests;
-pub(super) mod workloads;
+pub(crate) mod workloads;
 
 use std::{collections::BTreeSet, io, path::PathBuf, sync::Arc, time::Instant};
 
@@ -29,7 +29,7 @@ use node::volumes::backup::{
     protocol::{Request, Summary, Visitor},
     read_tree,
 };
-use reporting::{Context, Reporter, Result, bail, ensure};
+use reporting::{Context, Reporter, Result, bail};
 use serde_json::{Value, json};
 use utils::text::size;
 
@@ -44,9 +44,6 @@ use crate::{
     local_volume::node_of,
     node_client::NodeClient,
 };
-
-/// The version of a node's protocol that has [`Request::Compare`].
-const MIN_NODE_VERSION: u32 = 4;
 
 /// Without `source`, every copy has a directory on this machine.
 pub async fn copy(source: Option<&Cluster>, target: &Cluster, plan: &VolumePlan, reporter: &Reporter) -> Result<()> {
@@ -91,8 +88,7 @@ async fn set_verified(target: &Cluster, copy: &VolumeCopy, value: Value) -> Resu
 async fn check_nodes(target: &Cluster, plan: &VolumePlan) -> Result<()> {
     for node in BTreeSet::from_iter(plan.copies.iter().map(|copy| node_of(&copy.volume))) {
         let version = NodeClient { server: &target.admin, node }.version().await;
-        let version = version.with_context(|| format!("cannot send volumes to node {node}"))?;
-        ensure!(version >= MIN_NODE_VERSION, "node {node} is of an earlier release: upgrade it");
+        version.with_context(|| format!("cannot send volumes to node {node}"))?;
     }
     Ok(())
 }

@@ -129,16 +129,14 @@ async fn check_space(admin: &AdminClient, group: &Group, usages: &[Usage], node:
     Ok(())
 }
 
-/// Tries the switch as a dry run, which a server of an earlier release or an admission policy may refuse.
+/// Tries the switch as a dry run, which an admission policy may refuse.
 async fn check_switch(admin: &AdminClient, state: &ClusterState, group: &Group, to: &str) -> Result<()> {
     let record = MoveRecord { from: group.node.clone(), to: to.to_owned(), ..MoveRecord::default() };
     let patch = plan::switch_patch(record, state.node(to).with_context(|| format!("there is no node {to}"))?);
     for volume in &group.volumes {
         match requests::merge_patch(admin, &format!("{}?dryRun=All", volume_path(volume)), &patch).await {
             Err(error) if error.status() == Some(StatusCode::UNPROCESSABLE_ENTITY) => {
-                return Err(
-                    error.context("the server would refuse the move; if it is of an earlier release, upgrade it")
-                );
+                return Err(error.context("the server would refuse the move"));
             }
             result => result?,
         }

@@ -12,9 +12,7 @@ use node::volumes::{
         pipe,
         protocol::{self, Frame, Volume},
     },
-    transfer::protocol::{
-        MAX_INDEX_BYTES, MIN_VERSION, MIN_VERSION_FOR_SKIPPING, Message, Move, Reply, Request, SourceStep, TargetStep,
-    },
+    transfer::protocol::{MAX_INDEX_BYTES, Message, Move, Reply, Request, SourceStep, TargetStep},
 };
 use reporting::{Cause, Context, Error, Progress, Reporter, Result, ensure};
 use reqwest::Body;
@@ -110,14 +108,7 @@ impl Transfer<'_> {
         let target = self.target();
         let index_request = encode(Request::Target(self.subject(), TargetStep::Index));
         let send_request = encode(Request::Source(self.subject(), SourceStep::Send(pass)));
-        let must_read_all = pass == Pass::Final && check_version(&source).await? < MIN_VERSION_FOR_SKIPPING;
-        let append = move |request: &mut Vec<u8>, message: &Message, payload: &[u8]| match *message {
-            Message::FileEnd { checksum, .. } if must_read_all => {
-                append_index(request, &Message::FileEnd { version: None, checksum }, payload)
-            }
-            _ => append_index(request, message, payload),
-        };
-        let (_, send_request) = stream(&target, index_request.into(), send_request, append).await?;
+        let (_, send_request) = stream(&target, index_request.into(), send_request, append_index).await?;
 
         let (sender, chunks) = pipe::outgoing();
         // Stays open to the end, so that the source's error is reported and not the target's about a short stream.
@@ -199,20 +190,12 @@ impl Transfer<'_> {
 
     fn subject(&self) -> Move {
         let volume = Volume { handle: self.handle.into(), namespace: self.namespace.into(), claim: self.claim.into() };
-        Move { id: self.lock.record.id.clone(), volume, holder: Some(self.lock.next_request()) }
+        Move { id: self.lock.record.id.clone(), volume, holder: self.lock.next_request() }
     }
 }
 
-/// Returns the version of the node's protocol.
-async fn check_version(client: &NodeClient<'_>) -> Result<u32> {
-    // The status of any handle has the version.
-    let status = client.status_of("any".to_owned()).await.map_err(|error| connection_error(client, &error))?;
-    ensure!(
-        status.version >= MIN_VERSION,
-        "node {} is of an earlier release, which cannot move volumes: upgrade it",
-        client.node
-    );
-    Ok(status.version)
+async fn check_version(client: &NodeClient<'_>) -> Result<()> {
+    client.version().await.map(drop).map_err(|error| connection_error(client, &error))
 }
 
 async fn ask(client: &NodeClient<'_>, request: Request) -> Result<Reply> {

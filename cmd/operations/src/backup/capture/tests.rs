@@ -10,7 +10,6 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use backup::{NewBackup, Repository, Storage};
-use futures_util::{StreamExt, stream};
 use node::volumes::backup::protocol::{self, Entry, Kind};
 use reporting::Reporter;
 use serde_json::json;
@@ -42,9 +41,7 @@ async fn respond(uri: Uri, body: Bytes) -> Response {
     match uri.path().split('/').skip(3).collect::<Vec<_>>()[..] {
         ["nodes", "down", ..] => status(StatusCode::SERVICE_UNAVAILABLE, "no route to host"),
         ["nodes", node, ..] => respond_as_node(node, &body).into_response(),
-        ["namespaces", "denied" | "old-denied", "pods", _, "exec"] => {
-            status(StatusCode::BAD_REQUEST, "a webhook denied it")
-        }
+        ["namespaces", "denied", "pods", _, "exec"] => status(StatusCode::BAD_REQUEST, "a webhook denied it"),
         ["namespaces", _, "pods", _, "exec"] => {
             (StatusCode::BAD_REQUEST, kinds::status::Status::upgrade_required(&[]).to_json().to_string())
                 .into_response()
@@ -64,18 +61,23 @@ async fn respond(uri: Uri, body: Bytes) -> Response {
 }
 
 fn respond_as_node(node: &str, mut body: &[u8]) -> Body {
-    let is_old = node.starts_with("old");
     match Frame::read(&mut body).expect("a frame") {
         Frame::Request(Request::Status { .. }) => {
-            let version = if is_old { 0 } else { protocol::VERSION };
+            let version = match node {
+                "too-old" => protocol::MIN_VERSION - 1,
+                "old" => protocol::MIN_VERSION,
+                _ => protocol::VERSION,
+            };
             return Frame::End(Summary { exists: node != "lost", version, ..Summary::default() }).encode().into();
         }
-        Frame::Request(Request::Capture(_)) if is_old => {}
-        Frame::Request(Request::SendNewFiles { .. }) if !is_old => {}
+        Frame::Request(Request::Measure { .. }) => {
+            return Frame::End(Summary { is_too_large: node == "large", ..Summary::default() }).encode().into();
+        }
+        Frame::Request(Request::SendNewFiles { .. }) => {}
         Frame::Request(Request::CaptureChanges { limits, .. }) if node == "denied" => {
             assert!(limits.admitted_hooks.is_empty() && limits.denied_pod_uids == ["u"], "{limits:?}");
         }
-        Frame::Request(Request::CaptureChanges { limits, .. }) if !is_old && limits.admitted_hooks.len() == 1 => {}
+        Frame::Request(Request::CaptureChanges { limits, .. }) if limits.admitted_hooks.len() == 1 => {}
         frame => panic!("{node}: {frame:?}"),
     }
     let file = |kind| [entry(node, Kind::Directory), entry(&format!("{node}/f"), kind), b"abcd".to_vec()].concat();
@@ -93,12 +95,6 @@ fn respond_as_node(node: &str, mut body: &[u8]) -> Body {
         }
         "small-holes" => sparse(1 << 20),
         "large-holes" => sparse(HUGE_BYTES),
-        "old-holes" => {
-            let zeros = stream::repeat(Bytes::from(vec![0; 1 << 20]));
-            return Body::from_stream(
-                stream::iter([file(Kind::File(HUGE_BYTES)).into()]).chain(zeros).map(io::Result::Ok),
-            );
-        }
         _ => file(Kind::File(4)),
     };
     [frames, Frame::End(Summary::default()).encode()].concat().into()
@@ -114,18 +110,49 @@ fn volume(name: &str) -> SavedVolume {
     SavedVolume { namespace: name.to_owned(), claim: "data".to_owned(), persistent_volume, ..SavedVolume::default() }
 }
 
+async fn start_server() -> AdminClient {
+    utils::tls::install_provider();
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bound");
+    let url = format!("http://{}", listener.local_addr().expect("an address"));
+    tokio::spawn(async move { axum::serve(listener, Router::new().fallback(respond)).await });
+    AdminClient::new(KubeContext { server: url, ..KubeContext::default() }).expect("a client")
+}
+
+#[tokio::test]
+async fn new_external_volume_is_missing_if_it_is_too_large_or_cannot_be_read() {
+    let server = start_server().await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let repository = Repository::open_or_init(&Storage::directory(dir.path().into()), "passphrase").expect("created");
+    let writer = SharedWriter::new(repository.writer(NewBackup::default()).expect("started"));
+    let reporter = Reporter::to_log();
+    let mut capturer = Capturer::new(&server, &writer, &reporter);
+    for (node, is_included, expected) in [
+        ("good", false, None),
+        ("large", false, Some("include=true to back it up, or annotate the claim with backup.minik8s.io/exclude")),
+        ("large", true, None),
+        ("old", true, Some("upgrade it")),
+        ("lost", false, Some("its directory is missing")),
+    ] {
+        let volume = external::stand_in(&volume(node), &json!({"metadata": {"name": "v"}}), node);
+        let mut candidate = Candidate { volume, is_included };
+        capturer.check_new(&mut candidate).await;
+        let missing = candidate.volume.missing;
+        assert_eq!(missing.is_some(), expected.is_some(), "{node}: {missing:?}");
+        assert!(missing.unwrap_or_default().contains(expected.unwrap_or_default()), "{node}");
+    }
+}
+
 #[tokio::test]
 async fn failure_of_a_pod_a_file_or_a_node_costs_only_its_volume() {
     let mut failures = [
         ("unknown", "no earlier backup has it"),
         ("hook", "exited with 1"),
-        ("old-denied", "a webhook denied it; upgrade node"),
         ("down", "no route to host"),
         ("lost", "its directory is missing"),
         ("cut", "the connection was lost"),
         ("foreign", "a file of another volume"),
         ("unsorted", "not sorted"),
-        ("old-holes", "upgrade the node"),
+        ("too-old", "a release before 0.3.0: upgrade it"),
     ];
     let successes = [
         ("good", Kind::File(4)),
@@ -134,11 +161,7 @@ async fn failure_of_a_pod_a_file_or_a_node_costs_only_its_volume() {
         ("small-holes", Kind::File(1 << 20)),
         ("large-holes", Kind::SparseFile { size: HUGE_BYTES, extents: vec![0..1, HUGE_BYTES - 3..HUGE_BYTES] }),
     ];
-    utils::tls::install_provider();
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("bound");
-    let url = format!("http://{}", listener.local_addr().expect("an address"));
-    tokio::spawn(async move { axum::serve(listener, Router::new().fallback(respond)).await });
-    let server = AdminClient::new(KubeContext { server: url, ..KubeContext::default() }).expect("a client");
+    let server = start_server().await;
     let dir = tempfile::tempdir().expect("a directory");
     let repository = Repository::open_or_init(&Storage::directory(dir.path().into()), "passphrase").expect("created");
     let new = NewBackup { cluster: "a".to_owned(), ..NewBackup::default() };

@@ -155,7 +155,9 @@ impl Rehearsal {
         }
         let storage = Paths::new(&self.dir).storage();
         // A quota would outlast a killed process.
-        let request = Restore { quota_bytes: 0, ..volume.restore_request(false) };
+        let mut request = Restore { quota_bytes: 0, ..volume.restore_request(false) };
+        // The handle of an external volume is not valid for a directory.
+        "volume".clone_into(&mut request.volume.handle);
         // The disk may be a node's, whose pods must not be evicted.
         let mut unpacker = Unpacker::new(&storage, &request, &eviction::Config::default()).map_err(Error::library)?;
         self.visit("restoring", volume, &mut |entry, content| unpacker.add(entry, content).map_err(io::Error::other))?;

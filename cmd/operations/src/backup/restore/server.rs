@@ -9,14 +9,21 @@ use std::{
 use node::{
     eviction,
     paths::{Paths, StorageDirs},
-    volumes::{backup::unpack::Unpacker, local},
+    volumes::{
+        backup::{
+            handle::Handle,
+            unpack::{Unpacker, has_data},
+        },
+        local,
+    },
 };
 use reporting::{Context, Error, Reporter, Result, ensure};
 
-use super::{Source, report_restored, report_with_advice};
+use super::{Source, external::check_has_data, report_restored, report_with_advice};
 use crate::{
     backup::{
         entries,
+        external::path_of,
         manifest::{SNAPSHOT_FILE, SavedVolume},
     },
     snapshot::{
@@ -75,8 +82,17 @@ impl Target {
         let own_node = if let [node] = &source.manifest.server_nodes[..] { Some(node.as_str()) } else { None };
         let mut other_nodes = BTreeSet::new();
         let mut errors = Vec::new();
-        for volume in &source.manifest.volumes {
-            if Some(volume.node()) == own_node {
+        for volume in source.manifest.volumes.iter().chain(&source.manifest.node_dirs) {
+            if volume.external.as_ref().is_some_and(|original| path_of(original).is_none()) {
+                let name = volume.name();
+                let advice = match volume.path {
+                    Some(_) => "if that is lost too, delete the claim, and restore it with --namespace and --claim",
+                    None => "no backup has its data",
+                };
+                reporter.warning(format!("{volume} keeps the storage of volume {name}; {advice}"));
+            } else if volume.node().is_empty() {
+                errors.extend(check_has_data(volume).with_context(|| format!("cannot restore {volume}")).err());
+            } else if Some(volume.node()) == own_node {
                 let restored = self.restore_volume(source, volume, reporter);
                 errors.extend(restored.with_context(|| format!("cannot restore {volume}")).err());
             } else {
@@ -109,16 +125,30 @@ impl Target {
 
     fn restore_volume(&self, source: &Source, volume: &SavedVolume, reporter: &Reporter) -> Result<()> {
         let request = volume.restore_request(false);
-        let dir = local::directory(&self.storage, &request.volume.handle)?;
-        if dir.try_exists()? {
+        let external_path = volume.external.as_ref().and_then(path_of);
+        let is_local = matches!(volume.handle(), Handle::Local(_));
+        let dir = match (volume.handle(), external_path) {
+            (Handle::NodeDir(dir), _) => dir.target(&Paths::new(&self.data_dir), None),
+            (_, Some(path)) => Path::new("/").join(path),
+            (_, None) => local::directory(&self.storage, &request.volume.handle)?,
+        };
+        // A directory that is not the node's own may be an empty mount point.
+        let is_kept = if is_local || volume.path.is_none() { dir.try_exists()? } else { has_data(&dir)? };
+        if is_kept {
             reporter.info(format!("{volume}: kept the data in {}", dir.display()));
             return Ok(());
         }
+        check_has_data(volume)?;
         let reader = source.reader_of(volume)?;
         let progress = reporter.progress(&format!("restoring {volume}"), volume.bytes);
         // The node's thresholds are unknown here, and no pod runs yet that could be evicted.
         let no_thresholds = eviction::Config { hard: BTreeMap::new(), ..eviction::Config::default() };
-        let mut unpacker = Unpacker::new(&self.storage, &request, &no_thresholds).map_err(Error::library)?;
+        let unpacker = if is_local {
+            Unpacker::new(&self.storage, &request, &no_thresholds)
+        } else {
+            Unpacker::at(&dir, false, &no_thresholds)
+        };
+        let mut unpacker = unpacker.map_err(Error::library)?;
         entries::load(reader, volume, &progress.done, &mut |entry, content| {
             unpacker.add(entry, content).map_err(io::Error::other)
         })?;

@@ -11,7 +11,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use backup::{Repository, Storage};
-use node::volumes::backup::protocol::{Frame, Summary};
+use node::volumes::backup::protocol::{self, Frame, Summary};
 use reporting::Reporter;
 use serde_json::{Value, json};
 
@@ -37,9 +37,13 @@ fn respond(stored: &StoredVolume, method: &Method, uri: &Uri, body: &[u8]) -> Re
         (_, "/api/v1/nodes") => Some(json!({"metadata": {}, "items": [reference("Node", "", "new")]})),
         (_, "/api/v1/nodes/old/proxy/healthz") => None,
         (_, path) if path.contains("/proxy/") => {
-            return Frame::End(Summary { exists: path.contains("/old/"), ..Summary::default() })
-                .encode()
-                .into_response();
+            return Frame::End(Summary {
+                exists: path.contains("/old/"),
+                version: protocol::VERSION,
+                ..Summary::default()
+            })
+            .encode()
+            .into_response();
         }
         ("DELETE", "/api/v1/persistentvolumes/v") => stored.take(),
         (_, "/api/v1/persistentvolumes/v") => stored.clone(),

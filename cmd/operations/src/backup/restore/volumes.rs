@@ -7,6 +7,7 @@ use api::{
     validation::names,
     well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING},
 };
+use node::volumes::backup::{handle::Handle, protocol::Summary};
 use reporting::{Cause, Context, Error, Reporter, Result, bail, ensure};
 use reqwest::Method;
 use serde_json::Value;
@@ -15,7 +16,7 @@ use utils::text::escape;
 use super::{
     Source,
     down_node::{self, DownNode},
-    moved,
+    external, moved,
     placement::{Placement, volume_on},
     replacement::{self, delete},
     report_restored, report_volumes,
@@ -25,6 +26,7 @@ use crate::{
     backup::{
         grouping::{self, was_created},
         manifest::{CLAIM, SavedVolume, VOLUME},
+        node_dirs,
     },
     cluster::{Cluster, reference},
     local_volume::{is_reclaimed, local_handle, node_of},
@@ -38,7 +40,7 @@ pub struct Restorer {
     reporter: Reporter,
 }
 
-/// A local volume of the cluster that the backup does not know.
+/// A volume of the cluster that the backup does not know.
 struct UnsavedVolume {
     volume: SavedVolume,
     /// No later backup has its data either.
@@ -90,6 +92,10 @@ impl Restorer {
         for saved in &self.source.manifest.volumes {
             errors
                 .extend(self.restore_if_missing(saved).await.with_context(|| format!("cannot restore {saved}")).err());
+        }
+        for saved in &self.source.manifest.node_dirs {
+            let failed = || format!("cannot restore the {saved} of node {}", saved.node());
+            errors.extend(self.restore_node_dir(saved).await.with_context(failed).err());
         }
         // A claim that cannot be restored must not keep the pods of others on a node that is gone.
         for old in self.placement.mapping.keys() {
@@ -150,13 +156,48 @@ impl Restorer {
             moved::check_not_moving(&self.cluster, target).await?;
         }
         report_restored(target, &self.reporter);
-        if let Some(dir) = summary.replaced {
-            self.reporter.info(format!(
-                "{target}: the previous data is in {} on node {node}: delete it to free its space",
-                escape(&dir)
-            ));
-        }
+        self.report_replaced(target, summary);
         Ok(true)
+    }
+
+    pub(super) fn report_replaced(&self, target: &SavedVolume, summary: Summary) {
+        if let Some(dir) = summary.replaced {
+            let (dir, node) = (escape(&dir), target.node());
+            self.reporter
+                .info(format!("{target}: the previous data is in {dir} on node {node}: delete it to free its space"));
+        }
+    }
+
+    /// Writes only to a machine that has replaced the saved one, which may have had its files deleted on purpose.
+    async fn restore_node_dir(&self, saved: &SavedVolume) -> Result<()> {
+        let Handle::NodeDir(dir) = saved.handle() else { return Ok(()) };
+        let node = self.placement.mapped(saved.node()).or_else(|| self.placement.node(saved.node()));
+        let Some(node) = node.filter(|node| api::conditions::is_ready(node)) else {
+            self.reporter.warning(format!("the {saved} of node {} are not restored: it is not Ready", saved.node()));
+            return Ok(());
+        };
+        let target = SavedVolume { persistent_volume: node_dirs::as_volume(meta::name(node), dir), ..saved.clone() };
+        let client = self.client(&target);
+        let current = node_dirs::list(&self.cluster.admin, node).await?;
+        let is_same_machine = target.node() == saved.node()
+            && current.installed_at.as_ref() == self.source.manifest.installed_at.get(saved.node());
+        if is_same_machine || client.status(&target).await?.has_data {
+            return Ok(());
+        }
+        client.restore(&self.source.reader, &target, Summary::default(), &self.reporter).await?;
+        report_restored(&target, &self.reporter);
+        Ok(())
+    }
+
+    /// `current` is the PersistentVolume that the cluster has for `saved`.
+    async fn restore_external(&self, saved: &SavedVolume, current: &Value) -> Result<()> {
+        let owner = &current["spec"]["claimRef"];
+        if owner["namespace"] != saved.namespace || owner["name"] != saved.claim {
+            self.reporter.info(format!("{saved}: skipped, since its volume is no longer bound to it"));
+        } else if !external::fill(self, saved, current, false, &self.reporter).await? {
+            self.reporter.info(format!("{saved}: kept what volume {} has", meta::name(current)));
+        }
+        Ok(())
     }
 
     fn client<'a>(&'a self, volume: &'a SavedVolume) -> NodeClient<'a> {
@@ -168,6 +209,19 @@ impl Restorer {
             "" => None,
             name => self.cluster.get(&reference(CLAIM, &saved.namespace, name)).await?,
         };
+        if saved.external.is_some() {
+            let name = claim.as_ref().map_or("", |claim| str_field(&claim["spec"], "volumeName"));
+            let current = if name.is_empty() { None } else { self.cluster.get(&reference(VOLUME, "", name)).await? };
+            match current {
+                // An earlier restore has given the claim a local volume.
+                Some(current) if local_handle(&current).is_some() => {}
+                Some(current) => return self.restore_external(saved, &current).await,
+                None => {
+                    self.reporter.info(format!("{saved}: skipped, since the cluster no longer has its volume"));
+                    return Ok(());
+                }
+            }
+        }
         let current = match claim.filter(|claim| !str_field(&claim["spec"], "volumeName").is_empty()) {
             Some(claim) => Some(self.volume_for(&claim, saved).await?),
             None => self.cluster.get(&saved.persistent_volume).await?,
@@ -211,12 +265,20 @@ impl Restorer {
         let moved = plan.excluded.into_iter().filter(|volume| self.placement.mapped(volume.node()).is_some());
         let included = plan.groups.into_iter().flatten().map(|volume| UnsavedVolume::new(volume, false));
         let mut volumes = Vec::from_iter(included.chain(moved.map(|volume| UnsavedVolume::new(volume, true))));
+        // A newer one may never have had a directory.
+        let left_out =
+            plan.unsupported.iter().filter(|it| !it.claim.is_empty() && !self.source.manifest.lists_external);
+        let left_out = left_out.map(|volume| external::without_data(volume, &volume.persistent_volume));
+        volumes.extend(left_out.map(|volume| UnsavedVolume::new(volume, false)));
         volumes.retain(|it| !self.source.manifest.volumes.iter().any(|saved| is_source_of(saved, &it.volume)));
         Ok(volumes)
     }
 
     /// Moves a volume off a replaced node, and fails if its data is missing. Its pods then wait for a directory.
     async fn handle_unsaved(&self, UnsavedVolume { volume, starts_empty }: &UnsavedVolume) -> Result<()> {
+        if let Some(current) = &volume.external {
+            return external::fill(self, volume, current, false, &self.reporter).await.map(drop);
+        }
         let current = &volume.persistent_volume;
         let mut target = volume.clone();
         let is_missing = match self.placement.mapped(volume.node()) {

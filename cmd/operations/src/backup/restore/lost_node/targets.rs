@@ -27,8 +27,7 @@ struct Candidate {
     volumes: Vec<SavedVolume>,
     /// An interrupted run has restored some of them there.
     has_data: bool,
-    /// `None` for a node of an earlier release, which checks its space only during the restore.
-    space_left: Option<Space>,
+    space_left: Space,
 }
 
 impl<'a> Targets<'a> {
@@ -55,9 +54,7 @@ impl<'a> Targets<'a> {
             bail!("no node can take the data: {}", refusals.join("; "));
         };
         self.state.assume(&lost.group, &best.node);
-        if let Some(space) = best.space_left {
-            self.space.insert(best.node, space);
-        }
+        self.space.insert(best.node, best.space_left);
         Ok(best.volumes)
     }
 
@@ -65,17 +62,17 @@ impl<'a> Targets<'a> {
         let object = self.state.node(node).context("it does not exist")?;
         let volumes = Vec::from_iter(lost.saved.iter().map(|saved| plan::recovered(saved, object)));
         let mut space_left = match self.space.get(node) {
-            Some(space) => Some(*space),
-            None => transfer::space(self.admin, node).await.ok(),
+            Some(space) => *space,
+            None => transfer::space(self.admin, node).await?,
         };
         let client = NodeClient { server: self.admin, node };
         let mut has_data = false;
         for volume in &volumes {
             if client.status(volume).await?.exists {
                 has_data = true;
-            } else if let Some(space) = &mut space_left {
+            } else {
                 // A backup does not record the number of files in a volume.
-                space.take(Usage { bytes: volume.bytes, inodes: 0 }, volume.restore_request(false).quota_bytes)?;
+                space_left.take(Usage { bytes: volume.bytes, inodes: 0 }, volume.restore_request(false).quota_bytes)?;
             }
         }
         Ok(Candidate { node: node.to_owned(), volumes, has_data, space_left })
