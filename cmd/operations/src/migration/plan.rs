@@ -20,7 +20,7 @@ use super::{
     ingress_route::{self, Routing},
     node_ports::PortUsers,
     object::{CRD, GroupKind, ObjectId, defined_kind, group_kind, remove},
-    order, scope,
+    order, ownership, scope,
     select::{self, Reason, Selection},
     volumes::workloads,
     warnings,
@@ -231,8 +231,7 @@ impl Plan {
 impl Step {
     fn new(mut object: Value, copied: &BTreeSet<ObjectId>) -> Step {
         let owners = meta::owner_references(&object).to_vec();
-        let mut managers = items(&object["metadata"], "managedFields").to_vec();
-        managers.retain(|entry| entry["subresource"] != "status" && entry["manager"] != FIELD_MANAGER);
+        let managers = ownership::managers(&object, FIELD_MANAGER);
         let volume = non_empty_str(&object["spec"], "volumeName")
             .filter(|_| group_kind(&object) == ("", "PersistentVolumeClaim"))
             .map(|name| ObjectId::new(("", "PersistentVolume"), "", name));
@@ -263,7 +262,7 @@ impl Step {
     pub fn action_for(&self, existing: &Value) -> Action {
         if meta::deletion_timestamp(existing).is_some() {
             Action::Conflict
-        } else if items(&existing["metadata"], "managedFields").iter().any(|entry| entry["manager"] == FIELD_MANAGER) {
+        } else if ownership::is_unfinished(existing, FIELD_MANAGER) {
             Action::Resume
         } else if is_equivalent(&self.object, existing) {
             Action::Unchanged
@@ -275,7 +274,7 @@ impl Step {
     }
 }
 
-fn is_equivalent(desired: &Value, actual: &Value) -> bool {
+pub(super) fn is_equivalent(desired: &Value, actual: &Value) -> bool {
     let kind = group_kind(actual);
     // An additional rule or selector changes what a NetworkPolicy allows.
     is_subset(desired, actual, kind == ("", "Pod"))

@@ -29,8 +29,9 @@ pub async fn run(flags: RestoreBackup) -> Result<()> {
         let target = Target::new(&server.cluster.data_dir(), flags.default_local_storage_path, flags.mode.into())?;
         return Ok(restore::into_data_dir(backup, target, terminal()).await?);
     }
-    let scope = namespace.map(|namespace| Scope { namespace, claim, to_claim, overwrite });
-    Ok(restore::into_cluster(server.connect(Effect::Change)?, backup, scope, flags.map_node, terminal()).await?)
+    let scope = namespace.map(|namespace| Scope { namespace, claim, to_claim, overwrite, dry_run: flags.dry_run });
+    let effect = if flags.dry_run { Effect::Read } else { Effect::Change };
+    Ok(restore::into_cluster(server.connect(effect)?, backup, scope, flags.map_node, terminal()).await?)
 }
 
 pub async fn recover_node(flags: RecoverNode) -> Result<()> {

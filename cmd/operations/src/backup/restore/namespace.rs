@@ -1,33 +1,56 @@
 //! Restores a namespace or one of its claims into a running cluster. Workloads are created after their volumes.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc};
 
 use api::{json::str_field, meta};
 use backup::Reader;
 use reporting::{Cause, Context, Reporter, Result, ensure};
 use serde_json::{Value, json};
-use utils::text::escape;
+use utils::text::size;
 
-use super::{report, report_volumes, volumes::Restorer};
+use super::{external, report_volumes, volumes::Restorer};
 use crate::{
-    backup::manifest::{CLAIM, OBJECTS_FILE, SavedVolume},
-    cluster::Cluster,
+    backup::manifest::{CLAIM, Manifest, OBJECTS_FILE, SavedVolume},
     local_volume::is_ephemeral,
     migration::{
-        ObjectId, clean, group_kind,
-        node_ports::PortUsers,
-        select::{self, Reason},
+        clean, group_kind,
+        missing::{self, FIELD_MANAGER, Origin, get_unless_deleting},
+        select,
     },
 };
 
-/// An object may need what a controller is about to create, such as the default ServiceAccount.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-
+#[derive(Clone)]
 pub struct Scope {
     pub namespace: String,
     pub claim: Option<String>,
     pub to_claim: Option<String>,
     pub overwrite: bool,
+    pub dry_run: bool,
+}
+
+impl Scope {
+    /// Whether a backup has the namespace or the claim, from before its deletion began. Blocks.
+    pub(super) fn is_in(&self, reader: &Reader, manifest: &Manifest) -> Result<bool> {
+        let has_data = |volume: &SavedVolume| {
+            (&volume.namespace, Some(&volume.claim)) == (&self.namespace, self.claim.as_ref())
+                && (volume.path.is_some() || volume.needs_earlier_data())
+        };
+        if self.claim.is_some() && !manifest.volumes.iter().any(has_data) {
+            return Ok(false);
+        }
+        let objects = read_objects(reader, &self.namespace)?;
+        let namespace = objects.iter().find(|object| group_kind(object) == ("", "Namespace"));
+        Ok(namespace.is_some_and(|namespace| meta::deletion_timestamp(namespace).is_none()))
+    }
+}
+
+impl std::fmt::Display for Scope {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.claim {
+            Some(claim) => write!(f, "data of the claim {}/{claim}", self.namespace),
+            None => write!(f, "namespace {}", self.namespace),
+        }
+    }
 }
 
 pub async fn restore(restorer: &Restorer, scope: &Scope, reporter: &Reporter) -> Result<()> {
@@ -36,18 +59,16 @@ pub async fn restore(restorer: &Restorer, scope: &Scope, reporter: &Reporter) ->
     let objects = tokio::task::spawn_blocking(move || read_objects(&reader, &owned_name)).await??;
     let find =
         |kind: &str, name: &str| objects.iter().find(|it| group_kind(it) == ("", kind) && meta::name(it) == name);
-    let namespace = find("Namespace", name).with_context(|| {
-        format!("backup {} has no namespace {name}: choose another from `minik8s backup ls`", source.id)
-    })?;
-    let volumes = source.manifest.volumes.iter().filter(|volume| volume.namespace == *name);
+    let lacks = || format!("backup {} has no {scope}: without an ID, the newest backup that has it is used", source.id);
+    let namespace = find("Namespace", name).with_context(lacks)?;
+    let unlisted = external::unlisted(&objects, &source.manifest);
+    let volumes = source.manifest.volumes.iter().chain(&unlisted).filter(|volume| volume.namespace == *name);
     let volumes = volumes.filter(|it| scope.claim.as_ref().is_none_or(|claim| it.claim == *claim && it.path.is_some()));
     let claims = volumes.filter_map(|volume| Some((find(CLAIM, &volume.claim)?, volume)));
     let claims: Vec<_> = claims.filter(|(claim, _)| !is_ephemeral(claim)).collect();
-    if let Some(claim) = &scope.claim {
-        ensure!(!claims.is_empty(), "backup {} has no data of the claim {name}/{claim}", source.id);
-    }
-    if get_unless_deleting(&restorer.cluster, namespace).await?.is_none() {
-        restorer.cluster.create(&cleaned(namespace)).await?;
+    ensure!(scope.claim.is_none() || !claims.is_empty(), lacks());
+    if get_unless_deleting(&restorer.cluster, namespace).await?.is_none() && !scope.dry_run {
+        restorer.cluster.create_as(&cleaned(namespace), FIELD_MANAGER).await?;
     }
     let mut missing = Vec::new();
     for (claim, saved) in claims {
@@ -68,7 +89,17 @@ pub async fn restore(restorer: &Restorer, scope: &Scope, reporter: &Reporter) ->
     for kind in &source.manifest.unlisted {
         reporter.warning(format!("objects of {kind} are not restored, since the backup could not list them"));
     }
-    let created = create_missing(&restorer.cluster, objects, reporter).await;
+    let mut selection = select::select_with_add_ons(objects);
+    if scope.dry_run {
+        // These have been reported with their volumes.
+        let has_volume = |claim: &Value| {
+            source.manifest.volumes.iter().any(|volume| volume.namespace == *name && volume.claim == meta::name(claim))
+        };
+        selection.kept.retain(|object| group_kind(object) != ("", CLAIM) || !has_volume(object));
+    }
+    let request =
+        missing::Request { selection, origin: Origin::Backup, failed_claims: Vec::new(), dry_run: scope.dry_run };
+    let created = missing::create(&restorer.cluster, request, reporter).await;
     created.and(report_volumes(&missing, reporter))
 }
 
@@ -96,6 +127,27 @@ async fn restore_claim(
     let mut new_claim = cleaned(saved_claim);
     meta::set_name(&mut new_claim, name);
     let current = get_unless_deleting(cluster, &new_claim).await?;
+    if scope.dry_run {
+        let has_volume = current.is_some_and(|claim| !str_field(&claim["spec"], "volumeName").is_empty());
+        let outcome = match (has_volume, saved.path.is_some()) {
+            (true, true) if scope.overwrite => format!("its data would be replaced with {}", size(saved.bytes)),
+            (true, _) => "exists, and would keep the data that it has".to_owned(),
+            (false, true) => {
+                let node = meta::name(restorer.placement.choose(saved.node())?);
+                format!("would get {} on node {node}", size(saved.bytes))
+            }
+            (false, false) => {
+                external::check_has_data(saved)?;
+                restorer.source.reader_of(saved)?;
+                "would be created empty, since the backup has no data of it".to_owned()
+            }
+        };
+        reporter.info(format!("claim {}/{name}: {outcome}", saved.namespace));
+        return Ok(());
+    }
+    if external::restore_claim(restorer, scope, (&new_claim, current.as_ref()), saved, reporter).await? {
+        return Ok(());
+    }
     let claim = match current {
         Some(claim) if !str_field(&claim["spec"], "volumeName").is_empty() => claim,
         current => {
@@ -104,7 +156,8 @@ async fn restore_claim(
             let mut claim = current.unwrap_or(new_claim);
             claim["spec"]["volumeName"] = volume_name.as_str().into();
             if meta::uid(&claim).is_empty() {
-                ensure!(cluster.create(&claim).await?, "the claim was created meanwhile: run this again");
+                let is_created = cluster.create_as(&claim, FIELD_MANAGER).await?;
+                ensure!(is_created, "the claim was created meanwhile: run this again");
             } else {
                 cluster.merge_patch(&claim, &json!({"spec": {"volumeName": volume_name}})).await?;
             }
@@ -126,66 +179,6 @@ async fn restore_claim(
         reporter.info(format!("{target}: kept its data, since no backup has any"));
     }
     Ok(())
-}
-
-async fn create_missing(cluster: &Cluster, objects: Vec<Value>, reporter: &Reporter) -> Result<()> {
-    let selection = select::select_with_add_ons(objects);
-    for (id, reason) in &selection.skipped {
-        if matches!(reason, Reason::Terminating | Reason::Storage) {
-            reporter.info(format!("{}: skipped ({reason})", escape(&id.to_string())));
-        }
-    }
-    let port_users = cluster.port_users().await?;
-    let (mut created, mut errors) = (0, Vec::new());
-    for object in &selection.kept {
-        let mut result = create_if_missing(cluster, object, &port_users, reporter).await;
-        if result.is_err() && errors.is_empty() {
-            tokio::time::sleep(RETRY_DELAY).await;
-            result = create_if_missing(cluster, object, &port_users, reporter).await;
-        }
-        match result {
-            Ok(is_created) => created += usize::from(is_created),
-            Err(error) if group_kind(object) == ("networking.k8s.io", "NetworkPolicy") => {
-                errors.push(error.context("stopped, so that no workload starts without its NetworkPolicy"));
-                return report(&errors, "objects", reporter);
-            }
-            Err(error) => errors.push(error),
-        }
-    }
-    let existing = selection.kept.len() - created - errors.len();
-    reporter.info(format!("created {created} objects, and left {existing} existing ones unchanged"));
-    report(&errors, "objects", reporter)
-}
-
-async fn create_if_missing(
-    cluster: &Cluster,
-    saved: &Value,
-    port_users: &PortUsers,
-    reporter: &Reporter,
-) -> Result<bool> {
-    let (mut object, id) = (cleaned(saved), ObjectId::of(saved));
-    if let Some(current) = get_unless_deleting(cluster, saved).await? {
-        // A controller creates the default ServiceAccount before the saved one, which may have pull secrets.
-        if group_kind(saved) != ("", "ServiceAccount") || !select::is_unmodified_default(&current) {
-            return Ok(false);
-        }
-        return cluster.merge_patch(&object, &object).await.map(|()| true);
-    }
-    let is_taken = |port: u64| port_users.is_taken(saved, port);
-    for port in clean::release_node_ports(&mut object, &is_taken) {
-        reporter.warning(format!("{id} gets another node port, since {port} is in use"));
-    }
-    if group_kind(saved) == ("", CLAIM) && saved["status"]["phase"] == "Bound" {
-        reporter.warning(format!("{id} is created without its data: its volume was not of the local provisioner"));
-    }
-    cluster.create(&object).await
-}
-
-async fn get_unless_deleting(cluster: &Cluster, object: &Value) -> Result<Option<Value>> {
-    let current = cluster.get(object).await?;
-    let is_deleting = current.as_ref().and_then(meta::deletion_timestamp).is_some();
-    ensure!(!is_deleting, "{} is being deleted: wait until it is gone", ObjectId::of(object));
-    Ok(current)
 }
 
 fn cleaned(object: &Value) -> Value {

@@ -6,6 +6,7 @@ use backup::{Backup, Listing, Reader, Repository};
 use reporting::{Cause, Context, Reporter, Result, bail, one_line};
 use utils::text::escape;
 
+use super::Scope;
 use crate::backup::manifest::{MANIFEST_FILE, Manifest, SavedVolume};
 
 pub struct Source {
@@ -47,14 +48,30 @@ impl Source {
         cluster: Option<&str>,
         reporter: &Reporter,
     ) -> Result<Source> {
+        Source::open_for(repository, id, cluster, None, reporter)
+    }
+
+    /// Like [`Source::open`], but skips the latest backups if they lack `scope`.
+    pub fn open_for(
+        repository: &Repository,
+        id: Option<&str>,
+        cluster: Option<&str>,
+        scope: Option<&Scope>,
+        reporter: &Reporter,
+    ) -> Result<Source> {
         let listing = repository.list()?;
         let cluster = cluster.filter(|cluster| id.is_none() && listing.backups.iter().any(|it| it.cluster == *cluster));
-        let backup = listing.find(id, cluster)?;
+        let mut backup = listing.find(id, cluster)?;
         if id.is_none() {
             listing.check_date(backup, jiff::Timestamp::now())?;
             warn_of_earlier_generation(&listing, backup, reporter);
         }
-        let reader = Arc::new(repository.reader(backup)?);
+        let mut reader = repository.reader(backup)?;
+        if let Some(scope) = scope.filter(|_| id.is_none()) {
+            backup = newest_with(scope, &listing, backup, &reader, reporter)?;
+            reader = reader.of(backup);
+        }
+        let reader = Arc::new(reader);
         let manifest = read_manifest(&reader, backup)?;
         reporter.info(format!("restoring from {}", describe(backup)));
         let mut source = Source { id: backup.short_id().to_owned(), reader, manifest, earlier: BTreeMap::new() };
@@ -109,6 +126,26 @@ impl Source {
     }
 }
 
+fn newest_with<'a>(
+    scope: &Scope,
+    listing: &'a Listing,
+    latest: &'a Backup,
+    reader: &Reader,
+    reporter: &Reporter,
+) -> Result<&'a Backup> {
+    for backup in std::iter::once(latest).chain(listing.before(latest)) {
+        let reader = reader.of(backup);
+        if scope.is_in(&reader, &read_manifest(&reader, backup)?)? {
+            if backup.id != latest.id {
+                reporter
+                    .info(format!("the latest backup has no {scope}: {} is the newest that has", backup.short_id()));
+            }
+            return Ok(backup);
+        }
+    }
+    bail!("the repository has no {scope} in any backup of this cluster: see `minik8s undelete` for recent deletions")
+}
+
 /// A repository does not show that a cluster is a copy if its restore could not reach the original.
 pub fn warn_of_earlier_generation(listing: &Listing, latest: &Backup, reporter: &Reporter) {
     let generation = |backup: &Backup| backup.generation().unwrap_or(0);
@@ -135,7 +172,10 @@ pub(super) mod tests {
     use backup::{Entry, NewBackup, Storage};
 
     use super::*;
-    use crate::{backup::manifest::VOLUME, cluster::reference};
+    use crate::{
+        backup::manifest::{OBJECTS_FILE, VOLUME},
+        cluster::reference,
+    };
 
     /// Saves the volumes `a`, `b` and `c`, except the missing ones. Each is a file that holds `time`. A name in upper
     /// case is deleted during the backup.
@@ -179,6 +219,32 @@ pub(super) mod tests {
                 Some(reader.read(volume.path.as_ref().expect("a path")).expect("read")[0])
             };
             assert_eq!(Vec::from_iter(source.manifest.volumes.iter().map(time)), expected);
+        }
+    }
+
+    #[test]
+    fn namespace_comes_from_the_newest_backup_before_its_deletion() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let repository =
+            Repository::open_or_init(&Storage::directory(dir.path().into()), "passphrase").expect("created");
+        let shop = reference("Namespace", "", "shop");
+        let mut terminating = shop.clone();
+        terminating["metadata"]["deletionTimestamp"] = "2000-01-01T00:00:00Z".into();
+        let backups = [&shop, &shop, &terminating, &reference("Namespace", "", "blog")].map(|namespace| {
+            let mut writer = repository.writer(NewBackup::default()).expect("started");
+            for (file, text) in [(OBJECTS_FILE, format!("{namespace}\n")), (MANIFEST_FILE, "{}".to_owned())] {
+                writer.add(&Entry::file(file, text.len() as u64), &mut text.as_bytes()).expect("added");
+            }
+            writer.commit(&Manifest::default().summary()).expect("committed")
+        });
+        for (namespace, claim, expected) in
+            [("shop", None, Some(1)), ("blog", None, Some(3)), ("wiki", None, None), ("shop", Some("data"), None)]
+        {
+            let claim = claim.map(str::to_owned);
+            let scope = Scope { namespace: namespace.into(), claim, to_claim: None, overwrite: false, dry_run: false };
+            let source = Source::open_for(&repository, None, None, Some(&scope), &Reporter::to_log());
+            let expected = expected.map(|index: usize| backups[index].short_id().to_owned());
+            assert_eq!(source.ok().map(|source| source.id), expected, "{scope}");
         }
     }
 

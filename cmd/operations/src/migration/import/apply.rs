@@ -7,20 +7,18 @@ use std::{
 };
 
 use admin_client::{RETRY_PERIOD, retry};
-use api::{
-    json::{items, str_field},
-    meta,
-};
-use reporting::{Cause, Context, Error, Event, Reporter, Result, bail, ensure, one_line};
+use api::meta;
+use reporting::{Cause, Context, Event, Reporter, Result, bail, one_line};
 use reqwest::StatusCode;
-use serde_json::{Value, json};
+use serde_json::Value;
 use utils::text::escape;
 
 use crate::{
     cluster::{Cluster, reference},
     migration::{
-        CRD, group_kind,
+        CRD, definition, group_kind,
         order::{self, Stage},
+        ownership,
         plan::{Action, FIELD_MANAGER, Step},
     },
 };
@@ -136,8 +134,10 @@ impl Importer {
         let lacks_account = matches!(operation, Operation::Create) && self.lacks_service_account(&step.object).await;
         let result = match operation {
             Operation::Create => self.create(step).await.map(|()| None),
-            Operation::AwaitDefinition => self.discover_definition(&step.object).await,
-            Operation::RestoreOwnership => self.restore_ownership(step).await.map(|()| None),
+            Operation::AwaitDefinition => definition::discover(&self.cluster, &step.object).await,
+            Operation::RestoreOwnership => {
+                ownership::restore(&self.cluster, &step.object, &step.owners, &step.managers).await.map(|()| None)
+            }
         };
         result.map_err(|error| match error.status() {
             Some(StatusCode::CONFLICT) => error.into_temporary(),
@@ -169,48 +169,6 @@ impl Importer {
             _ => Ok(()),
         }
     }
-
-    async fn discover_definition(&self, crd: &Value) -> Result<Option<Cluster>> {
-        let current = self.cluster.get(crd).await?.unwrap_or_default();
-        let is_established = |condition: &Value| condition["type"] == "Established" && condition["status"] == "True";
-        let name = meta::name(crd);
-        let pending =
-            || Cause::Temporary(format!("CustomResourceDefinition {name} is not established: see its conditions"));
-        ensure!(items(&current["status"], "conditions").iter().any(is_established), pending());
-        let mut updated = None;
-        for version in items(&crd["spec"], "versions").iter().filter(|version| version["served"] == true) {
-            let api_version = api::resource::api_version(str_field(&crd["spec"], "group"), str_field(version, "name"));
-            let cluster = updated.as_ref().unwrap_or(&self.cluster).rediscover(&api_version).await;
-            let cluster = cluster.with_context(pending).map_err(Error::into_temporary)?;
-            let instance = json!({"apiVersion": api_version, "kind": crd["spec"]["names"]["kind"]});
-            ensure!(cluster.resource(&instance).is_ok(), pending());
-            updated = Some(cluster);
-        }
-        Ok(updated)
-    }
-
-    /// Restores the owner references and the field managers. Without its fields, the next server-side apply by Helm or
-    /// a GitOps controller would conflict with the import.
-    async fn restore_ownership(&self, step: &Step) -> Result<()> {
-        let mut owners = Vec::new();
-        for reference in step.owners.iter().filter(|reference| self.cluster.resource(reference).is_ok()) {
-            let metadata = json!({"namespace": step.id.namespace, "name": reference["name"]});
-            let owner = json!({"apiVersion": reference["apiVersion"], "kind": reference["kind"], "metadata": metadata});
-            // With a missing or terminating owner, the garbage collector would delete the copy.
-            if let Some(owner) = self.cluster.get(&owner).await?.filter(|it| meta::deletion_timestamp(it).is_none()) {
-                let mut reference = reference.clone();
-                reference["uid"] = meta::uid(&owner).into();
-                owners.push(reference);
-            }
-        }
-        // An empty list would leave the managers as they are. One empty entry clears them.
-        let managers = if step.managers.is_empty() { json!([{}]) } else { json!(step.managers) };
-        let mut patch = json!({"metadata": {"managedFields": managers}});
-        if !owners.is_empty() {
-            meta::set(&mut patch, "ownerReferences", owners);
-        }
-        self.cluster.merge_patch(&step.object, &patch).await
-    }
 }
 
 /// Custom resources count as workloads, because their operators start pods.
@@ -220,6 +178,8 @@ fn is_held_back(object: &Value, unprotected: &BTreeSet<String>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

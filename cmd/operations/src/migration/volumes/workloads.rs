@@ -146,7 +146,7 @@ fn is_active_pod(object: &Value) -> bool {
         && meta::label(object, READER_LABEL).is_none()
 }
 
-fn uses(object: &Value, claim: &ObjectId) -> bool {
+pub fn uses(object: &Value, claim: &ObjectId) -> bool {
     let is_from_template = |template: &Value| {
         let ordinal = claim.name.strip_prefix(&format!("{}-{}-", meta::name(template), meta::name(object)));
         ordinal.is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())

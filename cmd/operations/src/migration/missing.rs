@@ -1,0 +1,261 @@
+//! Creates the saved objects that a cluster lacks, for `backup restore --namespace` and `undelete`.
+
+mod rules;
+
+use std::{collections::BTreeSet, time::Duration};
+
+use admin_client::retry;
+use api::meta;
+use reporting::{Error, Reporter, Result, bail, ensure, one_line};
+use reqwest::StatusCode;
+use serde_json::Value;
+
+pub use self::rules::Origin;
+use super::{
+    CRD, ObjectId, clean, definition, group_kind,
+    node_ports::PortUsers,
+    order::{self, Stage},
+    ownership,
+    plan::is_equivalent,
+    select::{self, Reason, Selection},
+};
+use crate::cluster::Cluster;
+
+/// Marks an object until it has its original field managers again.
+pub const FIELD_MANAGER: &str = "minik8s-restore";
+/// An object may need what a controller is about to create, such as the default ServiceAccount.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Enough for a leader election, or for a controller to catch up.
+const RETRY_PERIOD: Duration = Duration::from_secs(15);
+
+const ACCOUNT: (&str, &str) = ("", "ServiceAccount");
+const CLAIM: (&str, &str) = ("", "PersistentVolumeClaim");
+const SECRET: (&str, &str) = ("", "Secret");
+
+pub struct Request {
+    pub selection: Selection,
+    pub origin: Origin,
+    /// Claims that could not get their data. They are not in `selection`.
+    pub failed_claims: Vec<ObjectId>,
+    pub dry_run: bool,
+}
+
+/// Creates the objects in dependency order, then restores their owners and field managers.
+///
+/// No existing object is changed, except for an unmodified default ServiceAccount, and those that differ are named. An
+/// object that fails holds back the workloads that need it, and the others go on. After a failure or a cancellation,
+/// another call continues.
+pub async fn create(cluster: &Cluster, request: Request, reporter: &Reporter) -> Result<()> {
+    let Request { selection, origin, failed_claims, dry_run } = request;
+    for (id, reason) in &selection.skipped {
+        if matches!(reason, Reason::Terminating | Reason::Storage) {
+            reporter.info(format!("{id}: skipped ({reason})"));
+        }
+    }
+    let mut creator = Creator {
+        cluster: Cluster {
+            admin: cluster.admin.clone(),
+            resources: cluster.resources.clone(),
+            unavailable: Vec::new(),
+        },
+        port_users: cluster.port_users().await?,
+        reporter,
+        origin,
+        dry_run,
+        blockers: failed_claims,
+        created: Vec::new(),
+        new_namespaces: Vec::new(),
+        existing: 0,
+        errors: Vec::new(),
+    };
+    // Owners are restored once they exist, but before a new webhook can refuse that.
+    let kept = &selection.kept;
+    let (early, late) = kept.split_at(kept.partition_point(|object| order::stage(object) < Stage::Admission));
+    if creator.create_all(early).await && creator.create_all(late).await {
+        creator.summarize(&selection);
+    }
+    let errors = creator.errors;
+    errors.iter().for_each(|error| reporter.failure(one_line(error)));
+    ensure!(errors.is_empty(), "{} of the objects could not be restored: run this again to continue", errors.len());
+    Ok(())
+}
+
+pub async fn get_unless_deleting(cluster: &Cluster, object: &Value) -> Result<Option<Value>> {
+    let current = cluster.get(object).await?;
+    let is_deleting = current.as_ref().and_then(meta::deletion_timestamp).is_some();
+    ensure!(!is_deleting, "{} is being deleted: wait until it is gone", ObjectId::of(object));
+    Ok(current)
+}
+
+struct Creator<'a> {
+    cluster: Cluster,
+    port_users: PortUsers,
+    reporter: &'a Reporter,
+    origin: Origin,
+    dry_run: bool,
+    /// The claims and Secrets that are not as they were saved.
+    blockers: Vec<ObjectId>,
+    created: Vec<ObjectId>,
+    new_namespaces: Vec<String>,
+    existing: usize,
+    errors: Vec<Error>,
+}
+
+enum Outcome {
+    Created,
+    Exists(Value),
+}
+
+impl Creator<'_> {
+    /// Returns false if no further object may be created.
+    async fn create_all(&mut self, objects: &[Value]) -> bool {
+        let mut unfinished = Vec::new();
+        for saved in objects {
+            let id = ObjectId::of(saved);
+            match self.create_with_retries(saved).await {
+                Ok(Outcome::Created) => {
+                    unfinished.push(saved);
+                    self.created.push(id);
+                }
+                Ok(Outcome::Exists(current)) => {
+                    unfinished.extend(ownership::is_unfinished(&current, FIELD_MANAGER).then_some(saved));
+                    self.compare(saved, &current);
+                }
+                Err(error) if group_kind(saved) == ("networking.k8s.io", "NetworkPolicy") => {
+                    self.errors.push(error.context("stopped, so that no workload starts without its NetworkPolicy"));
+                    return false;
+                }
+                Err(error) if error.connection_failure().is_some() => {
+                    self.errors.push(error);
+                    return false;
+                }
+                Err(error) => {
+                    self.blockers.extend([CLAIM, SECRET].contains(&group_kind(saved)).then_some(id));
+                    self.errors.push(error);
+                    continue;
+                }
+            }
+            if group_kind(saved) == CRD && !self.dry_run {
+                match retry(RETRY_PERIOD, self.reporter, || definition::discover(&self.cluster, saved)).await {
+                    Ok(Some(cluster)) => self.cluster = cluster,
+                    Ok(None) => {}
+                    Err(error) => self.errors.push(error),
+                }
+            }
+        }
+        let namespaces = unfinished.iter().filter(|saved| group_kind(saved) == ("", "Namespace"));
+        self.new_namespaces.extend(namespaces.map(|saved| meta::name(saved).to_owned()));
+        if !self.dry_run {
+            for saved in unfinished {
+                let result = self.restore_ownership(saved).await;
+                self.errors.extend(result.err());
+            }
+        }
+        true
+    }
+
+    /// Only the first failure is retried, so that a lasting one does not delay every object.
+    async fn create_with_retries(&self, saved: &Value) -> Result<Outcome> {
+        match self.create_if_missing(saved).await {
+            Err(_) if self.errors.is_empty() && !self.dry_run => {
+                tokio::time::sleep(RETRY_DELAY).await;
+                retry(RETRY_PERIOD, self.reporter, || self.create_if_missing(saved)).await
+            }
+            result => result,
+        }
+    }
+
+    async fn create_if_missing(&self, saved: &Value) -> Result<Outcome> {
+        let (mut object, id) = (self.origin.prepare(saved), ObjectId::of(saved));
+        let awaits_definition = self.dry_run
+            && self.cluster.resource(saved).is_err()
+            && self.created.iter().any(|it| it.kind == CRD.1 && it.name.ends_with(&format!(".{}", id.group)));
+        let current = if awaits_definition { None } else { get_unless_deleting(&self.cluster, saved).await? };
+        if let Some(current) = current {
+            // A controller creates the default ServiceAccount before the saved one, which may have pull secrets.
+            let is_placeholder = group_kind(saved) == ACCOUNT && select::is_unmodified_default(&current);
+            if !is_placeholder || select::is_unmodified_default(saved) {
+                return Ok(Outcome::Exists(current));
+            }
+            if !self.dry_run {
+                self.cluster.merge_patch_as(&object, &object, FIELD_MANAGER).await?;
+            }
+            return Ok(Outcome::Created);
+        }
+        if let Some(blocker) = self.blockers.iter().find(|blocker| rules::needs(saved, blocker)) {
+            bail!("{id} is held back, so that it does not start without the original {blocker}");
+        }
+        let is_taken = |port: u64| self.port_users.is_taken(saved, port);
+        for port in clean::release_node_ports(&mut object, &is_taken) {
+            self.reporter.warning(format!("{id} gets another node port, since {port} is in use"));
+        }
+        if self.origin == Origin::Backup && group_kind(saved) == CLAIM && saved["status"]["phase"] == "Bound" {
+            self.reporter.warning(format!("{id} is created without its data: it was excluded from the backup"));
+        }
+        if self.dry_run || self.send(object).await? {
+            return Ok(Outcome::Created);
+        }
+        Ok(Outcome::Exists(self.cluster.get(saved).await?.unwrap_or_default()))
+    }
+
+    /// Returns false if the object exists.
+    async fn send(&self, mut object: Value) -> Result<bool> {
+        let has_address = group_kind(&object) == ("", "Service") && self.origin == Origin::Trash;
+        match self.cluster.create_as(&object, FIELD_MANAGER).await {
+            Err(error) if has_address && error.status() == Some(StatusCode::UNPROCESSABLE_ENTITY) => {
+                clean::clean(&mut object);
+                let is_created = self.cluster.create_as(&object, FIELD_MANAGER).await?;
+                self.reporter.warning(format!("{} gets another cluster IP: its own is in use", ObjectId::of(&object)));
+                Ok(is_created)
+            }
+            result => result,
+        }
+    }
+
+    fn compare(&mut self, saved: &Value, current: &Value) {
+        self.existing += 1;
+        let (id, expected) = (ObjectId::of(saved), rules::cleaned(saved));
+        if is_equivalent(&expected, current) {
+            return;
+        }
+        // A backup is often older than a deliberate change of a password.
+        if self.origin == Origin::Trash && rules::has_other_secrets(&expected, current) {
+            self.reporter.warning(format!(
+                "{id} exists with other values, and is left unchanged. To get the earlier ones, delete it and run this \
+                 again. To keep the new ones, undelete each workload that is held back by its own name"
+            ));
+            self.blockers.push(id);
+        } else {
+            self.reporter.warning(format!("{id} exists and differs from the saved one, and is left unchanged"));
+        }
+    }
+
+    async fn restore_ownership(&self, saved: &Value) -> Result<()> {
+        let mut owners = meta::owner_references(saved).to_vec();
+        // A later pod of the same name would take the object with it.
+        owners.retain(|owner| group_kind(owner) != ("", "Pod"));
+        let managers = ownership::managers(saved, FIELD_MANAGER);
+        let period = if self.errors.is_empty() { RETRY_PERIOD } else { Duration::ZERO };
+        retry(period, self.reporter, || ownership::restore(&self.cluster, saved, &owners, &managers)).await
+    }
+
+    fn summarize(&self, selection: &Selection) {
+        let (created, existing) = (self.created.len(), self.existing);
+        if self.dry_run {
+            self.created.iter().for_each(|id| self.reporter.info(format!("{id}: would be created")));
+            self.reporter.info(format!("would create {created} objects, and leave {existing} existing ones unchanged"));
+        } else {
+            self.reporter.info(format!("created {created} objects, and left {existing} existing ones unchanged"));
+        }
+        let is_account = |id: &&ObjectId| (id.group.as_str(), id.kind.as_str()) == ACCOUNT;
+        let mut accounts = BTreeSet::from_iter(self.created.iter().filter(is_account).cloned());
+        // A controller creates the default ServiceAccount of a new namespace. Without a role, its tokens are of no use.
+        let defaults = self.new_namespaces.iter().map(|namespace| ObjectId::new(ACCOUNT, namespace, "default"));
+        accounts.extend(defaults.filter(|id| rules::is_granted_a_role(id, &selection.kept)));
+        for id in accounts {
+            self.reporter.info(format!(
+                "{id} gets a new UID, which voids its earlier tokens: clients outside the cluster need new ones"
+            ));
+        }
+    }
+}
