@@ -26,6 +26,7 @@ pub mod status;
 pub mod stop;
 pub mod token;
 pub mod trace;
+pub mod undelete;
 pub mod uninstall;
 pub mod upgrade;
 pub mod upgrade_check;

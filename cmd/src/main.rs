@@ -144,6 +144,7 @@ fn run(mut command: Command) -> anyhow::Result<ExitCode> {
         Command::Ps(flags) => with_runtime(commands::pods::ps(flags)),
         Command::Logs(flags) => with_runtime(commands::pods::logs(flags)),
         Command::Backup(action) => with_runtime(commands::backup::run(action)),
+        Command::Undelete(flags) => with_runtime(commands::undelete::run(*flags)),
         Command::Volume(action) => with_runtime(commands::volume::run(action)),
         Command::Snapshot { action } => with_runtime(commands::snapshot::run(action)),
         Command::Import(flags) => with_runtime(commands::import::run(*flags)),

@@ -1,6 +1,6 @@
 //! The operations on a cluster. The commands, the console and a server's schedules call the same ones.
 //!
-//! - [`backup`], [`snapshot`], [`s3`]: save and restore a cluster
+//! - [`backup`], [`snapshot`], [`s3`]: save and restore a cluster; [`undelete`]: undo a deletion
 //! - [`volume`], [`drain`], [`eviction`]: move volumes and pods; [`interrupt`]: how a caller stops that
 //! - [`upgrade`], [`certificate`], [`token`], [`uninstall`]: change a cluster's machines and credentials
 //! - [`migration`]: import and export
@@ -27,6 +27,7 @@ pub mod status;
 pub mod stop;
 pub mod token;
 pub mod trace;
+pub mod undelete;
 pub mod uninstall;
 pub mod upgrade;
 pub mod volume;

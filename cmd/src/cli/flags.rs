@@ -31,6 +31,7 @@ pub mod server;
 mod snapshot;
 mod storage;
 mod token;
+pub mod undelete;
 mod upgrade;
 mod values;
 mod volume;
@@ -42,6 +43,7 @@ use machine::{
     dev::dirs,
     paths::{DATA_DIR, select_data_dir},
 };
+use node::uninstall::Retained;
 use operations::trace::peer::{self, TraceDestination, TracePeer};
 
 pub use self::{
@@ -150,7 +152,9 @@ pub enum Command {
     /// List local persistent volumes, and move them between nodes.
     #[command(subcommand)]
     Volume(VolumeAction),
-    /// Create, list, verify and restore backups of the store and the local volumes.
+    /// List deleted namespaces, releases, claims and objects, and restore them with their data.
+    Undelete(Box<undelete::Undelete>),
+    /// Create, list, verify and restore backups of the store and the volumes.
     #[command(subcommand)]
     Backup(backup::BackupAction),
     /// Save, list and restore cluster snapshots, which have no volume data.
@@ -258,6 +262,21 @@ pub struct Uninstall {
     /// Uninstall even if this server may still be a member of a multi-server cluster.
     #[arg(long)]
     pub force: bool,
+    #[command(flatten)]
+    pub volumes: RetainedVolumes,
+}
+
+#[derive(Args, Clone, Copy, Debug)]
+pub struct RetainedVolumes {
+    /// Also delete the local volumes whose reclaim policy is Retain or unknown.
+    #[arg(long)]
+    delete_retained_volumes: bool,
+}
+
+impl RetainedVolumes {
+    pub fn choice(self) -> Retained {
+        if self.delete_retained_volumes { Retained::Delete } else { Retained::Keep }
+    }
 }
 
 #[derive(Args, Debug)]

@@ -11,6 +11,7 @@ const SCREEN_COLUMNS: usize = 100;
 const WITHOUT_JSON: &str = "install, server recover, server reset, server generate-keys, agent, kubeconfig, \
     token create, token rm, token rotate, uninstall, dev exec, dev save, dev stop, dev start, dev rm, image import, \
     image rm, image gc, envtest, console, logs, drain, volume move, remove, backup create, backup restore, \
+    backup get, backup extract, backup rm, backup change-passphrase, \
     backup recover-node, snapshot save, snapshot restore, import, export, certificate revoke, certificate rotate-ca, \
     encryption rotate, signing rotate, signing forget, completion, stop";
 
@@ -107,9 +108,11 @@ fn objects_can_be_one_word_or_two() {
     let lines = [
         "doctor deploy/web",
         "history deploy/web --logs",
+        "undelete pvc/data -n shop",
         "drain node/a",
         "logs pod/web",
         "volume move persistentvolumeclaim/data --to b",
+        "backup get secret/db --repository r --passphrase-file p",
         "backup recover-node node/a --repository r --passphrase-file p",
     ];
     for line in lines {

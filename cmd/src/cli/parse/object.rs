@@ -13,9 +13,16 @@ pub fn normalize(command: &mut Command) -> Result<(), clap::Error> {
         | Command::History(HistoryCommand { target: Some(object), object_name, .. }) => {
             join(object, object_name, "[KIND/NAME]", any_object)
         }
+        Command::Undelete(flags) => match &mut flags.target {
+            Some(object) => join(object, &mut flags.object_name, "[KIND/NAME]", any_object),
+            None => Ok(()),
+        },
         Command::Drain(drain) => join(&mut drain.node, &mut drain.object_name, "<NODE>", node),
         Command::Backup(BackupAction::RecoverNode(flags)) => {
             join(&mut flags.node, &mut flags.object_name, "<NODE>", node)
+        }
+        Command::Backup(BackupAction::Get(flags)) => {
+            join(&mut flags.target, &mut flags.object_name, "<KIND/NAME>", any_object)
         }
         Command::Logs(logs) if logs.object_name.is_some() => {
             join(&mut logs.pod, &mut logs.object_name, "<POD>", |text| of_kind(text, &["pod", "pods", "po"]))

@@ -1,0 +1,23 @@
+//! Lists, restores and purges what the trash keeps: deleted objects on the servers, and their volumes on the nodes.
+//!
+//! - `client`: the requests; `contents`: what the trash has, and which objects were deleted together
+//! - `helm`: Helm's records of a release; `target`: what the user has named
+//! - [`list`], [`restore`], [`purge`]: the operations
+//! - `settle`: waits for deletions in progress; `claims`: the claims that workloads need; `volumes`: their data
+//!
+//! Invariant: a restore removes no object from the trash, so that repeating it finds the same deletion.
+
+mod claims;
+pub(crate) mod client;
+mod contents;
+mod helm;
+pub mod list;
+pub mod purge;
+pub mod restore;
+mod settle;
+mod target;
+#[cfg(test)]
+mod tests;
+mod volumes;
+
+pub use self::target::Name;

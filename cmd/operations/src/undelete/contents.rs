@@ -1,0 +1,238 @@
+//! What the trash has, and which objects were deleted together. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::{cluster_api::trash::DeletedObject, meta};
+use node::volumes::trash::protocol::Entry;
+use serde_json::json;
+
+use super::{
+    helm::{self, Part},
+    target::{RELEASE, Target, id_of, is_kind},
+};
+use crate::{
+    backup::manifest::{CLAIM, VOLUME},
+    cluster::reference,
+};
+
+/// Enough of a UID to tell apart the deletions of one name.
+const SHORT_ID_LENGTH: usize = 8;
+/// `helm uninstall` deletes all records of a release in a row. Upgrades have pruned those that went earlier.
+const RECORD_DELETION_SECONDS: i64 = 60;
+
+#[derive(Default)]
+pub struct Contents {
+    /// In the order of their deletion, and mostly without their content.
+    pub objects: Vec<DeletedObject>,
+    /// The objects of each uninstalled release, by the UID of its last record.
+    pub uninstalls: BTreeMap<String, Vec<Part>>,
+    pub volumes: Vec<TrashedVolume>,
+    /// The nodes whose volumes are unknown, each with the reason.
+    pub unreached: BTreeMap<String, String>,
+    pub is_disabled: bool,
+    /// Why the servers may lack objects.
+    pub warnings: Vec<String>,
+    /// Why releases are not in `uninstalls`.
+    pub unreadable_releases: Vec<String>,
+}
+
+pub struct TrashedVolume {
+    pub node: String,
+    pub entry: Entry,
+}
+
+/// What a person deleted with one command: an object with its dependents, or a Helm release.
+pub struct Deletion<'a> {
+    /// For a release, its last record.
+    pub root: &'a DeletedObject,
+    pub release: Option<&'a str>,
+    /// Includes the root.
+    pub members: Vec<&'a DeletedObject>,
+}
+
+impl Deletion<'_> {
+    pub fn kind(&self) -> &str {
+        if self.release.is_some() { RELEASE } else { &self.root.kind }
+    }
+
+    pub fn name(&self) -> &str {
+        self.release.unwrap_or(&self.root.name)
+    }
+
+    pub fn id(&self) -> &str {
+        short_id(&self.root.uid)
+    }
+}
+
+pub fn short_id(uid: &str) -> &str {
+    uid.get(..SHORT_ID_LENGTH).unwrap_or(uid)
+}
+
+impl Contents {
+    /// Gives a claim to each volume whose own the servers lack, so that its data can come back all the same.
+    pub fn add_missing_claims(&mut self) {
+        let mut known = BTreeSet::from_iter(self.objects.iter().map(|object| object.uid.clone()));
+        for TrashedVolume { entry, .. } in &self.volumes {
+            if !entry.claim_uid.is_empty() && known.insert(entry.claim_uid.clone()) {
+                let earlier = self.objects.iter().rposition(|object| object.time <= entry.time);
+                self.objects.insert(earlier.map_or(0, |index| index + 1), claim_of(entry));
+            }
+        }
+    }
+
+    pub fn volume_of(&self, claim_uid: &str) -> Option<&TrashedVolume> {
+        self.volumes.iter().rfind(|volume| volume.entry.claim_uid == claim_uid)
+    }
+
+    /// Returns the deletions that are not part of another, oldest first.
+    pub fn deletions(&self) -> Vec<Deletion<'_>> {
+        let dependents = Dependents::of(&self.objects);
+        let mut releases = BTreeMap::from_iter(self.releases(&dependents).into_iter().map(|it| (&it.root.uid, it)));
+        let mut covered = BTreeSet::from_iter(dependents.0.values().flatten().map(|object| object.uid.as_str()));
+        covered.extend(releases.values().flat_map(|release| &release.members).map(|object| object.uid.as_str()));
+        let mut deletions = Vec::new();
+        for root in &self.objects {
+            // The provisioner's volumes come back with their claims, and Helm prunes old records by itself.
+            let is_routine = is_kind(root, VOLUME) && root.user.starts_with("system:node:")
+                || self.volumes.iter().any(|volume| meta::uid(&volume.entry.volume) == root.uid)
+                || helm::parse_name(&root.kind, &root.name).is_some();
+            if let Some(release) = releases.remove(&root.uid) {
+                deletions.push(release);
+            } else if !is_routine && !covered.contains(root.uid.as_str()) {
+                deletions.push(Deletion { root, release: None, members: dependents.closure(vec![root]) });
+            }
+        }
+        deletions
+    }
+
+    /// Returns the deletions of one name, oldest first. They may be part of others.
+    pub fn deletions_of(&self, target: &Target) -> Vec<Deletion<'_>> {
+        let dependents = Dependents::of(&self.objects);
+        let Target::Release { namespace, name } = target else {
+            let roots = self.objects.iter().filter(|object| target.matches(object));
+            return roots
+                .map(|root| Deletion { root, release: None, members: dependents.closure(vec![root]) })
+                .collect();
+        };
+        let mut found = self.releases(&dependents);
+        found.retain(|release| release.root.namespace == *namespace && release.name() == name);
+        // A release also goes with its namespace.
+        for deleted in self.objects.iter().filter(|it| is_kind(it, "Namespace") && it.name == *namespace) {
+            let mut parts = dependents.closure(vec![deleted]);
+            parts.retain(|part| part.helm_release == *name && part.uid != deleted.uid);
+            let records = parts.iter().filter_map(|part| Some((helm::parse_name(&part.kind, &part.name)?, *part)));
+            let last = records.max_by_key(|((_, revision), _)| *revision);
+            if let Some(((release, _), root)) = last.filter(|(_, root)| !self.uninstalls.contains_key(&root.uid)) {
+                found.push(Deletion { root, release: Some(release), members: dependents.closure(parts) });
+            }
+        }
+        found.sort_by_key(|release| self.objects.iter().position(|object| object.uid == release.root.uid));
+        found
+    }
+
+    /// Returns what `helm uninstall` has deleted of a release whose records it has left.
+    pub fn rest_of_release<'a>(&'a self, namespace: &str, name: &'a str, parts: &[Part]) -> Option<Deletion<'a>> {
+        let members = latest_of(parts, self.since_last_uninstall(namespace, name, self.objects.len()));
+        let root = members.iter().copied().max_by_key(|member| member.revision)?;
+        Some(Deletion { root, release: Some(name), members: Dependents::of(&self.objects).closure(members) })
+    }
+
+    fn releases<'a>(&'a self, dependents: &Dependents<'a>) -> Vec<Deletion<'a>> {
+        let mut releases = Vec::new();
+        for (index, root) in self.objects.iter().enumerate() {
+            let (Some(parts), Some(name)) = (self.uninstalls.get(&root.uid), recorded_release(root)) else { continue };
+            let mut members = latest_of(parts, self.since_last_uninstall(&root.namespace, name, index));
+            let is_own_record = |object: &&DeletedObject| {
+                (&object.namespace, recorded_release(object)) == (&root.namespace, Some(name))
+                    && object.deleted_with.is_empty()
+                    && root.time - object.time <= RECORD_DELETION_SECONDS
+            };
+            members.push(root);
+            members.extend(self.since_last_uninstall(&root.namespace, name, index).iter().rev().filter(is_own_record));
+            releases.push(Deletion { root, release: Some(name), members: dependents.closure(members) });
+        }
+        releases
+    }
+
+    /// Returns the objects before `end` that cannot be of an earlier release of this name.
+    fn since_last_uninstall(&self, namespace: &str, name: &str, end: usize) -> &[DeletedObject] {
+        let is_uninstall = |object: &DeletedObject| {
+            object.namespace == namespace
+                && recorded_release(object) == Some(name)
+                && self.uninstalls.contains_key(&object.uid)
+        };
+        let start = self.objects[..end].iter().rposition(is_uninstall).map_or(0, |index| index + 1);
+        &self.objects[start..end]
+    }
+}
+
+fn recorded_release(object: &DeletedObject) -> Option<&str> {
+    helm::parse_name(&object.kind, &object.name).map(|(release, _)| release)
+}
+
+/// The author of a record can name any object in it, so only those that were of a release count.
+fn latest_of<'a>(parts: &[Part], objects: &'a [DeletedObject]) -> Vec<&'a DeletedObject> {
+    let latest = |part: &Part| {
+        objects.iter().rfind(|object| {
+            (&object.kind, &object.name) == (&part.kind, &part.name)
+                && (object.namespace.is_empty() || object.namespace == part.namespace)
+                && !object.helm_release.is_empty()
+        })
+    };
+    parts.iter().filter_map(latest).collect()
+}
+
+/// The objects that each object's deletion has removed, by its UID.
+struct Dependents<'a>(BTreeMap<&'a str, Vec<&'a DeletedObject>>);
+
+impl<'a> Dependents<'a> {
+    fn of(objects: &'a [DeletedObject]) -> Dependents<'a> {
+        let by_uid = BTreeMap::from_iter(objects.iter().map(|object| (object.uid.as_str(), object)));
+        let mut dependents = BTreeMap::<_, Vec<_>>::new();
+        for object in objects {
+            let owner = by_uid.get(object.deleted_with.as_str());
+            // Operators and the garbage collector also delete objects while a namespace terminates.
+            let namespace = by_uid.get(object.namespace_uid.as_str()).filter(|it| it.revision <= object.revision);
+            for parent in owner.into_iter().chain(namespace).filter(|parent| parent.uid != object.uid) {
+                dependents.entry(parent.uid.as_str()).or_default().push(object);
+            }
+        }
+        Dependents(dependents)
+    }
+
+    /// Adds the dependents, direct or not. Of several objects with one name, the first counts.
+    fn closure(&self, mut pending: Vec<&'a DeletedObject>) -> Vec<&'a DeletedObject> {
+        let (mut names, mut members) = (BTreeSet::new(), Vec::new());
+        while !pending.is_empty() {
+            for object in std::mem::take(&mut pending) {
+                if names.insert(id_of(object)) {
+                    members.push(object);
+                    pending.extend(self.0.get(object.uid.as_str()).into_iter().flatten());
+                }
+            }
+        }
+        members
+    }
+}
+
+fn claim_of(entry: &Entry) -> DeletedObject {
+    let volume = &entry.volume["spec"];
+    let mut claim = reference(CLAIM, &entry.namespace, &entry.claim);
+    meta::set_uid(&mut claim, &entry.claim_uid);
+    claim["spec"] = json!({
+        "accessModes": volume["accessModes"],
+        "resources": {"requests": volume["capacity"]},
+        "storageClassName": volume["storageClassName"],
+        "volumeName": meta::name(&entry.volume),
+    });
+    DeletedObject {
+        time: entry.time,
+        api_version: "v1".to_owned(),
+        kind: CLAIM.to_owned(),
+        namespace: entry.namespace.clone(),
+        name: entry.claim.clone(),
+        uid: entry.claim_uid.clone(),
+        object: Some(claim),
+        ..DeletedObject::default()
+    }
+}

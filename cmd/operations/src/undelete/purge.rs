@@ -1,0 +1,135 @@
+//! Removes objects and volumes from the trash before they expire.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use admin_client::AdminClient;
+use api::{cluster_api::trash::DeletedObject, meta};
+use node::volumes::trash::protocol::{Purge, Request};
+use reporting::{Reporter, Result, ensure, one_line};
+use utils::text::{count, fractional_size};
+
+use super::{
+    client::TrashClient,
+    contents::{Contents, TrashedVolume},
+    settle::Settler,
+    target::{Name, Target, is_kind},
+};
+use crate::{backup::manifest::CLAIM, cluster::Cluster};
+
+/// Of no object. A purge of it only shows whether all servers respond.
+const NIL_UID: &str = "00000000-0000-0000-0000-000000000000";
+
+pub enum Scope {
+    Everything,
+    /// All that was deleted in a namespace, also before it.
+    Namespace(String),
+    One(Name),
+}
+
+/// Purges the nodes, then the servers, once `confirm` has accepted a summary.
+///
+/// A machine that is not reached does not stop the others, but fails the purge. Repeating it removes the rest.
+pub async fn purge(
+    admin: AdminClient,
+    scope: &Scope,
+    dry_run: bool,
+    confirm: impl FnOnce(&str) -> Result<()>,
+    reporter: &Reporter,
+) -> Result<()> {
+    let cluster = &Cluster::connect(admin).await?;
+    let client = TrashClient { cluster, reporter };
+    let target = match scope {
+        Scope::One(name) => Some(Target::resolve(cluster, name).await?),
+        Scope::Everything | Scope::Namespace(_) => None,
+    };
+    // What is still being deleted would reach the trash after the purge.
+    let contents = client.contents().await?;
+    let uids: BTreeSet<&str> =
+        select(&contents, scope, target.as_ref()).iter().map(|object| object.uid.as_str()).collect();
+    let pending = Settler { client, has_waited: false }.wait_briefly(&uids, &contents).await?;
+
+    let contents = client.contents().await?;
+    let objects = select(&contents, scope, target.as_ref());
+    // After an incomplete purge, only a node knows of the claim.
+    let may_have_volumes = target.is_none() || objects.is_empty() || objects.iter().any(|it| is_kind(it, CLAIM));
+    let mut uids = BTreeSet::from_iter(objects.iter().map(|object| object.uid.as_str()));
+    let is_selected = |it: &&TrashedVolume| matches!(scope, Scope::Everything) || uids.contains(&*it.entry.claim_uid);
+    let volumes = Vec::from_iter(contents.volumes.iter().filter(is_selected));
+    let bytes: u64 = volumes.iter().filter_map(|volume| volume.entry.bytes).sum();
+    let size = if bytes > 0 { format!(" with {}", fractional_size(bytes)) } else { String::new() };
+    let amount = format!("{} and {}{size}", count(uids.len(), "object"), count(volumes.len(), "volume"));
+    uids.extend(volumes.iter().map(|volume| meta::uid(&volume.entry.volume)));
+
+    contents.warnings.iter().for_each(|warning| reporter.warning(warning));
+    let mut failures: Vec<String> = Vec::new();
+    failures.extend(contents.unreached.values().filter(|_| may_have_volumes).cloned());
+    failures.extend(pending.iter().map(|id| format!("{id} is still being deleted")));
+    if uids.is_empty() {
+        reporter.info("nothing of that is in the trash");
+        // A server that has missed an earlier purge may still have it.
+        if !dry_run {
+            failures.extend(remove(client, &BTreeSet::from([NIL_UID]), &[]).await);
+        }
+    } else if dry_run {
+        reporter.info(format!("would purge {amount}"));
+    } else {
+        confirm(&format!("This permanently removes {amount} from the trash."))?;
+        failures.extend(remove(client, &uids, &volumes).await);
+        if failures.is_empty() {
+            reporter.info(format!("purged {amount}"));
+        }
+    }
+    failures.iter().for_each(|failure| reporter.failure(failure));
+    ensure!(failures.is_empty(), "the purge is incomplete: remove the causes above, and run it again");
+    Ok(())
+}
+
+/// Returns the failures.
+async fn remove(client: TrashClient<'_>, uids: &BTreeSet<&str>, volumes: &[&TrashedVolume]) -> Vec<String> {
+    let mut ids_by_node = BTreeMap::<_, Vec<_>>::new();
+    for volume in volumes {
+        ids_by_node.entry(&volume.node).or_default().push(volume.entry.id.clone());
+    }
+    let mut errors = Vec::new();
+    for (node, ids) in ids_by_node {
+        errors.extend(purge_node(client, node, ids).await.err());
+    }
+    let uids = Vec::from_iter(uids.iter().map(|uid| (*uid).to_owned()));
+    errors.extend(client.purge_objects(&uids).await.err());
+    errors.iter().map(one_line).collect()
+}
+
+async fn purge_node(client: TrashClient<'_>, node: &str, ids: Vec<String>) -> Result<()> {
+    client.call(node, &Request::Purge(Purge::Ids(ids.clone()))).await?;
+    let left = client.call(node, &Request::List).await?.iter().filter(|entry| ids.contains(&entry.id)).count();
+    ensure!(left == 0, "node {node} still has {}: mount the disk that has them", count(left, "volume"));
+    Ok(())
+}
+
+fn select<'a>(contents: &'a Contents, scope: &Scope, target: Option<&Target>) -> Vec<&'a DeletedObject> {
+    match scope {
+        Scope::Everything => contents.objects.iter().collect(),
+        Scope::Namespace(name) => in_namespace(contents, name),
+        Scope::One(name) => target.map(|target| of_target(contents, target, name)).unwrap_or_default(),
+    }
+}
+
+fn in_namespace<'a>(contents: &'a Contents, name: &str) -> Vec<&'a DeletedObject> {
+    let is_in = |it: &&DeletedObject| it.namespace == name || is_kind(it, "Namespace") && it.name == name;
+    contents.objects.iter().filter(is_in).collect()
+}
+
+pub(super) fn of_target<'a>(contents: &'a Contents, target: &Target, name: &Name) -> Vec<&'a DeletedObject> {
+    let mut deletions = contents.deletions_of(target);
+    deletions.retain(|deletion| name.id.as_ref().is_none_or(|id| deletion.root.uid.starts_with(id)));
+    let mut objects = Vec::from_iter(deletions.into_iter().flat_map(|deletion| deletion.members));
+    // What went earlier has the same secrets.
+    if name.id.is_none() && target.is("Namespace") {
+        objects.extend(in_namespace(contents, &name.name));
+    } else if name.id.is_none() && matches!(target, Target::Release { .. }) {
+        objects.extend(
+            contents.objects.iter().filter(|it| it.namespace == name.namespace && it.helm_release == name.name),
+        );
+    }
+    objects
+}
