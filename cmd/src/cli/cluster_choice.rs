@@ -3,7 +3,8 @@
 //! The flags come first: `--kubeconfig`, then `--data-dir` or `--name`, then `--context` in kubectl's files. Without
 //! any, the command's [`Order`] decides.
 //!
-//! Invariant: no command silently changes this machine's default cluster while kubectl points to another local one.
+//! Invariant: while kubectl points to another local cluster, or KUBECONFIG to no file, a command changes this machine's
+//! default cluster only if a flag or an answer selects it.
 
 mod data_dir;
 mod kubectl;
@@ -32,6 +33,8 @@ pub struct Selection<'a> {
     pub context: Option<&'a str>,
     /// What precedes `kubeconfig` and `context` in the names of the flags.
     pub flag_prefix: &'static str,
+    /// The URL of a cluster that the command copies from, and so cannot mean.
+    pub source_server: Option<&'a str>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -71,7 +74,7 @@ pub fn choose(selection: &Selection<'_>, order: Order, effect: Effect) -> Result
     let mut chosen = selection.look_up(order)?;
     let has_flag = selection.kubeconfig.is_some() || selection.context.is_some() || selection.local.is_selected();
     if !has_flag && order != Order::Kubectl {
-        let other = kubectl::other_local_cluster(&chosen);
+        let other = kubectl::other_local_cluster(&chosen).filter(|other| !selection.is_source(other));
         chosen = settle(chosen, other, effect, selection.flag_prefix)?;
     }
     if effect != Effect::Read {
@@ -128,7 +131,11 @@ impl Effect {
 
 impl<'a> Selection<'a> {
     pub fn new(local: &'a LocalCluster, kubeconfig: Option<&'a Path>, context: Option<&'a str>) -> Selection<'a> {
-        Selection { local, kubeconfig, context, flag_prefix: "--" }
+        Selection { local, kubeconfig, context, flag_prefix: "--", source_server: None }
+    }
+
+    fn is_source(&self, context: &KubeContext) -> bool {
+        self.source_server.is_some_and(|url| url.trim_end_matches('/') == context.server.trim_end_matches('/'))
     }
 
     fn look_up(&self, order: Order) -> Result<KubeContext> {
@@ -177,14 +184,14 @@ impl<'a> Selection<'a> {
     }
 }
 
-/// Asks which of two clusters to change. A script, and a command that only reads, get the default with a warning.
+/// Asks which of two clusters to change. Fails if it cannot ask. A command that only reads gets the default.
 fn settle(
     default: KubeContext,
     of_kubectl: Option<KubeContext>,
     effect: Effect,
     flag_prefix: &str,
 ) -> Result<KubeContext> {
-    let Some(of_kubectl) = of_kubectl else { return confirm_if_variable_is_stale(default, effect) };
+    let Some(of_kubectl) = of_kubectl else { return confirm_if_variable_is_stale(default, effect, flag_prefix) };
     let [default_flag, kubectl_flag] = [&default, &of_kubectl].map(|context| escape(&flag_for(context, flag_prefix)));
     let flags = format!("{default_flag} selects the default cluster, and {kubectl_flag} selects kubectl's");
     let question = format!(
@@ -201,6 +208,11 @@ fn settle(
         Some(_) => bail!("cancelled; nothing was changed. {flags}"),
         None => {
             let [used, other] = [&default.name, &of_kubectl.name].map(|name| escape(name));
+            ensure!(
+                effect == Effect::Read,
+                "nothing was changed, since kubectl points to {other}, and this machine's default cluster is {used}. \
+                 Add a flag: {flags}"
+            );
             errln!("warning: using the default cluster {used}, although kubectl points to {other}: {flags}");
             Ok(default)
         }
@@ -208,14 +220,20 @@ fn settle(
 }
 
 /// KUBECONFIG may have a typo, or name a cluster that has been removed since.
-fn confirm_if_variable_is_stale(default: KubeContext, effect: Effect) -> Result<KubeContext> {
+fn confirm_if_variable_is_stale(default: KubeContext, effect: Effect, flag_prefix: &str) -> Result<KubeContext> {
     let Some(problem) = kubectl::files().err().map(|error| one_line(&error)) else { return Ok(default) };
     let question = format!("{problem}\nDo you mean the default cluster, {}? [y/N] ", describe(&default));
     let answer = if effect == Effect::Change { prompt::ask(&question)? } else { None };
     match answer.as_deref() {
         Some("y" | "Y" | "yes") => {}
         Some(_) => bail!("cancelled; nothing was changed"),
-        None => errln!("warning: using the default cluster {}, since {problem}", escape(&default.name)),
+        None if effect == Effect::Read => {
+            errln!("warning: using the default cluster {}, since {problem}", escape(&default.name));
+        }
+        None => bail!(
+            "nothing was changed, since {problem}. Correct the variable, or select the default cluster with {}",
+            escape(&flag_for(&default, flag_prefix))
+        ),
     }
     Ok(default)
 }

@@ -35,9 +35,13 @@ async fn import(flags: &Import) -> Result<()> {
         Some(file) => Origin::File(file.clone()),
         None => Origin::Cluster(flags.source().connect().context("--kubeconfig")?),
     };
+    let source_server = match &origin {
+        Origin::Cluster(source) => Some(source.server()),
+        Origin::File(_) => None,
+    };
     let target = Selection::new(&flags.target, flags.target_kubeconfig.as_deref(), flags.target_context.as_deref());
     let target = cluster_choice::choose(
-        &Selection { flag_prefix: "--target-", ..target },
+        &Selection { flag_prefix: "--target-", source_server, ..target },
         Order::Server,
         Effect::change(flags.yes),
     )?;

@@ -33,7 +33,7 @@ CONFIG
 
 on_node() { # COMMAND...
   # lxc-attach would hand its output file to the container's root.
-  lxc-attach node -- "$@" 2>&1 | cat
+  env --unset KUBECONFIG lxc-attach node -- "$@" 2>&1 | cat
 }
 
 create_container

@@ -35,12 +35,17 @@ fn assert_prints(machine: &Machine, line: &str, expected: &[&str]) -> Result<()>
 #[test]
 fn changes_go_to_the_chosen_cluster_and_reports_have_json() -> Result<()> {
     let machine = two_clusters()?;
+    let flags = ["--data-dir /var/lib/minik8s ", "--data-dir /var/lib/minik8s-copy "];
+    for command in ["token create --note ambiguous", "drain a", "dev rm", "uninstall --yes"] {
+        assert_prints(&machine, &format!("! minik8s {command} 2>&1"), &["nothing was changed", flags[0], flags[1]])?;
+    }
+    assert_prints(&machine, "! KUBECONFIG=typo minik8s token create --note stale 2>&1", &["no existing file"])?;
+    assert_prints(&machine, "minik8s token list 2>&1", &["warning: ", flags[0], flags[1]])?;
     let named = "https://127.0.0.1:6443 (/var/lib/minik8s)";
-    assert_prints(
-        &machine,
-        "minik8s token create --note script 2>&1 >/dev/null",
-        &["warning: ", "--data-dir /var/lib/minik8s ", "--data-dir /var/lib/minik8s-copy ", named],
-    )?;
+    assert_prints(&machine, "minik8s token create --note script --name default 2>&1", &[named])?;
+    let start_source =
+        "! minik8s import --kubeconfig /var/lib/minik8s-copy/kubeconfig.yaml --start-source -n typo 2>&1";
+    assert_prints(&machine, start_source, &["no namespace typo"])?;
     machine.sh("minik8s token create --note context --context $(kubectl config current-context)
         rm root/.kube/config
         echo 2 | script -qec 'minik8s token create --note sudo' /dev/null

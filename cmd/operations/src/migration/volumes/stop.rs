@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::{plan::VolumePlan, reader_pod, workloads};
 use crate::{
     cluster::Cluster,
-    migration::{ObjectId, object::GroupKind, plan::FIELD_MANAGER, served_kind},
+    migration::{ObjectId, object::GroupKind, plan::FIELD_MANAGER, served_kind, source::namespace},
 };
 
 /// Added to the longest grace period. It also lets a short Job of a CronJob finish.
@@ -72,6 +72,9 @@ async fn list_users(source: &Cluster, plan: &VolumePlan) -> Result<Vec<Value>> {
 /// Starts every workload that an import has stopped, in `namespaces` or else in all. Returns their number.
 pub async fn start(source: AdminClient, namespaces: &[String], reporter: &Reporter) -> Result<usize> {
     let source = Cluster::connect(source).await?;
+    for name in namespaces {
+        ensure!(source.get(&namespace(name)).await?.is_some(), "--namespace: the source has no namespace {name}");
+    }
     let namespaces = if namespaces.is_empty() { vec![""] } else { namespaces.iter().map(String::as_str).collect() };
     // They could keep a disk attached to another node.
     for namespace in &namespaces {
