@@ -1,17 +1,19 @@
 //! Drains a node as `kubectl drain` does, and also moves its local volumes.
 
+mod host_paths;
 mod plan;
 mod targets;
 
 use std::{collections::BTreeSet, pin::pin, time::Duration};
 
 use admin_client::AdminClient;
-use api::{meta, meta::selector::Selector};
+use api::{conditions, meta, meta::selector::Selector};
 use futures_util::{
     FutureExt,
     future::{FusedFuture, join_all},
 };
 use jiff::Timestamp;
+use node::volumes::trash::protocol::Request;
 use reporting::{Cause, Error, Event, NodeStep, PodStep, Reporter, Result, VolumeStep, bail, ensure, one_line};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -25,6 +27,7 @@ use crate::{
     cluster::{Cluster, reference},
     eviction::{self, Eviction},
     interrupt::Interrupt,
+    undelete::client::TrashClient,
     volume::{
         mover,
         state::{ClusterState, Group},
@@ -42,6 +45,7 @@ pub struct DrainOptions {
     pub node: String,
     pub ignore_daemonsets: bool,
     pub delete_emptydir_data: bool,
+    pub leave_hostpath_data: bool,
     pub force: bool,
     pub pod_selector: Option<Selector>,
     pub eviction: Eviction,
@@ -96,6 +100,7 @@ pub async fn drain(admin: AdminClient, options: DrainOptions, interrupt: Interru
 
     let (state, plan) = drainer.observe().await?;
     let planned = uids(&plan);
+    drainer.warn_of_trash(&state).await;
     let steps =
         drainer.prepare(state, plan).await.map_err(|error| Error::message(format!("{error}; nothing was changed")))?;
     if drainer.options.dry_run {
@@ -134,14 +139,35 @@ impl Drainer {
         let resource = cluster.resource(&json!({"apiVersion": "apps/v1", "kind": "DaemonSet"}))?;
         let daemon_sets = cluster.list(resource, "").await?;
         let input = Input {
+            nodes: &state.nodes,
             pods: &state.pods,
             volumes: &state.volumes,
             daemon_sets: &daemon_sets,
-            groups: state.groups_on(&options.node),
+            groups: state.all_groups_on(&options.node),
             now: Timestamp::now().as_second(),
         };
         let plan = plan::plan(input, options);
         Ok((state, plan))
+    }
+
+    /// The trash does not move, and `uninstall` deletes it.
+    async fn warn_of_trash(&self, state: &ClusterState) {
+        let DrainOptions { node, keep_volumes, pod_selector, .. } = &self.options;
+        if *keep_volumes || pod_selector.is_some() || !state.node(node).is_some_and(conditions::is_ready) {
+            return;
+        }
+        let client = TrashClient { cluster: &self.cluster, reporter: &self.reporter };
+        match client.call(node, &Request::List).await {
+            Ok(entries) if entries.is_empty() => {}
+            Ok(entries) => self.reporter.warning(format!(
+                "not moving {} in the trash of node {node}: restore any that you need with `minik8s undelete`, and \
+                 drain again",
+                count(entries.len(), "deleted volume")
+            )),
+            // A node of an earlier release has no trash.
+            Err(error) if matches!(error.kind(), Cause::Refused(_)) => {}
+            Err(error) => self.reporter.warning(format!("cannot list the node's trash: {}", one_line(&error))),
+        }
     }
 
     /// Chooses the nodes, and prints the steps or all that prevents them. Changes nothing.
@@ -260,7 +286,7 @@ impl Drainer {
         let admin = &self.cluster.admin;
         let state = ClusterState::read(admin).await.unwrap_or_default();
         for (index, Move { group, .. }) in pending.iter().enumerate() {
-            let Ok(group) = state.group_of(&group.namespace, group.first_claim()) else { return Some(index) };
+            let Ok(group) = state.current_group(group) else { return Some(index) };
             let is_blocked = group.record().is_none()
                 && matches!(mover::check_pods(admin, &state, &group, &self.move_options).await, Ok(Some(_)));
             if !is_blocked {

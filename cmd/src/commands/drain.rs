@@ -15,6 +15,7 @@ pub async fn run(flags: Drain) -> Result<()> {
         node: flags.node,
         ignore_daemonsets: flags.ignore_daemonsets,
         delete_emptydir_data: flags.delete_emptydir_data,
+        leave_hostpath_data: flags.leave_hostpath_data,
         force: flags.force,
         pod_selector: flags.pod_selector,
         timeout: flags.timeout,

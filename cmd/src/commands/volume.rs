@@ -9,7 +9,7 @@ use operations::{
     interrupt::Interrupt,
     volume::{
         mover::{self, Options},
-        state::ClusterState,
+        state::{ClusterState, Group},
     },
 };
 use serde_json::Value;
@@ -29,13 +29,8 @@ pub async fn run(action: VolumeAction) -> Result<()> {
 
 async fn move_claim(flags: VolumeMove) -> Result<()> {
     let admin = flags.server.connect(Effect::Change)?;
-    let namespace_flag = flags.namespace.as_deref();
-    let default_namespace = namespace_flag.or(admin.namespace()).unwrap_or("default");
     let state = ClusterState::read(&admin).await?;
-    let argument = without_kind(&flags.claim, namespace_flag, &state.claims);
-    let (namespace, claim) = argument.split_once('/').unwrap_or((default_namespace, argument));
-    ensure!(namespace_flag.is_none_or(|it| it == namespace), "--namespace differs from that in {}", flags.claim);
-    let group = state.group_of(namespace, claim)?;
+    let group = find_group(&state, &flags, admin.namespace())?;
     let Some(to) = flags.to.as_deref() else { return Ok(mover::abort(&admin, &group, flags.force, terminal()).await?) };
 
     let eviction = Eviction { grace_period: flags.grace_period, bypass_budgets: flags.disable_eviction };
@@ -44,6 +39,18 @@ async fn move_claim(flags: VolumeMove) -> Result<()> {
         return Ok(mover::dry_run(&admin, &state, &group, to, &options, terminal()).await?);
     }
     Ok(mover::run(&admin, &group, to, &options, Interrupt::Signal.wait(), terminal()).await?)
+}
+
+fn find_group(state: &ClusterState, flags: &VolumeMove, context_namespace: Option<&str>) -> Result<Group> {
+    let namespace_flag = flags.namespace.as_deref();
+    let default_namespace = namespace_flag.or(context_namespace).unwrap_or("default");
+    let argument = without_kind(&flags.claim, namespace_flag, &state.claims);
+    let (namespace, claim) = argument.split_once('/').unwrap_or((default_namespace, argument));
+    if argument.starts_with("pv/") && state.claim(namespace, claim).is_none() {
+        return Ok(state.group_of_volume(claim)?);
+    }
+    ensure!(namespace_flag.is_none_or(|it| it == namespace), "--namespace differs from that in {}", flags.claim);
+    Ok(state.group_of(namespace, claim)?)
 }
 
 /// Strips the kind from kubectl's `pvc/NAME`, unless that is the `NAMESPACE/NAME` of an existing claim.

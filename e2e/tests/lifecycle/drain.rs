@@ -2,12 +2,12 @@
 
 use anyhow::{Result, ensure};
 use e2e::Cluster;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{
     backup::Backups,
     volume_move::{
-        fixture::{DEADLINE, Journal, claim_on, fails, minik8s, node_of, run, wait_for_cleanup},
+        fixture::{DEADLINE, Journal, claim_on, fails, minik8s, node_of, run, volume_dir, wait_for_cleanup},
         stepper::{Step, Stepper},
     },
 };
@@ -27,25 +27,66 @@ fn drain_moves_volumes_and_respects_budgets() -> Result<()> {
     }
 
     fails(cluster, "drain a", "pod default/bare has no controller")?;
+    fails(cluster, "drain a --force", "add --leave-hostpath-data")?;
     kubectl("cordon b")?;
-    fails(cluster, "drain a --force", "cannot move default/db")?;
+    fails(cluster, "drain a --force --leave-hostpath-data", "cannot move default/db")?;
     kubectl("uncordon b")?;
-    ensure!(run(cluster, "drain a --force --dry-run")?.contains("default/unused will move to node b"));
+    ensure!(
+        run(cluster, "drain a --force --leave-hostpath-data --dry-run")?.contains("default/unused will move to node b")
+    );
     ensure!(cluster.get("node a")?[0]["spec"]["unschedulable"] != true, "the node is cordoned");
 
     for app in ["db", "bare"] {
-        fails(cluster, &format!("drain a --force --pod-selector app={app} --timeout 5s"), "--timeout")?;
+        fails(
+            cluster,
+            &format!("drain a --force --leave-hostpath-data --pod-selector app={app} --timeout 5s"),
+            "--timeout",
+        )?;
     }
     journal.check(cluster, "a")?;
     cluster.pods_ready("app=bare", 1, DEADLINE)?;
 
     kubectl("delete pdb --all")?;
-    run(cluster, "drain a --force")?;
+    run(cluster, "drain a --force --leave-hostpath-data")?;
     ensure!(cluster.get("pods --field-selector=spec.nodeName=a")?.is_empty(), "a pod is left");
     assert_eq!(Vec::from_iter(cluster.get("pv")?.iter().map(node_of)), ["b", "b"]);
     journal.check(cluster, "b")?;
     run(cluster, "drain node/a")?;
     wait_for_cleanup(cluster)
+}
+
+#[test]
+fn drain_moves_volumes_without_a_claim() -> Result<()> {
+    let cluster = &Cluster::start("drain-retained", &["a", "b"])?;
+    cluster.create(&["available", "released", "trashed"].map(|name| claim_on(name, "a")))?;
+    let mut volumes = cluster.wait("the volumes' directories", DEADLINE, || {
+        let volumes = cluster.get("pv")?;
+        let is_created = volumes.len() == 3 && volumes.iter().all(|it| volume_dir(cluster, it, "a").exists());
+        Ok(is_created.then_some(volumes))
+    })?;
+    let patch = |volume: &Value, spec: Value| {
+        let name = volume["metadata"]["name"].as_str().unwrap_or_default();
+        cluster.kubectl(&["patch", "pv", name, "--type=merge", "-p", &json!({"spec": spec}).to_string()])
+    };
+    for volume in &volumes {
+        std::fs::write(volume_dir(cluster, volume, "a").join("file"), "data")?;
+    }
+    volumes.retain(|volume| volume["spec"]["claimRef"]["name"] != "trashed");
+    for volume in &volumes {
+        patch(volume, json!({"persistentVolumeReclaimPolicy": "Retain"}))?;
+    }
+    cluster.kubectl(&["delete", "pvc", "--all"])?;
+    patch(&volumes[0], json!({"claimRef": null}))?;
+    cluster.wait("the deletion of a volume", DEADLINE, || Ok((cluster.get("pv")?.len() == 2).then_some(())))?;
+
+    let printed = run(cluster, "drain a")?;
+    ensure!(printed.contains("1 deleted volume in the trash"), "{printed}");
+    assert_eq!(Vec::from_iter(cluster.get("pv")?.iter().map(node_of)), ["b", "b"]);
+    for volume in &volumes {
+        ensure!(std::fs::read(volume_dir(cluster, volume, "b").join("file"))? == b"data");
+        ensure!(!volume_dir(cluster, volume, "a").exists(), "the source is left");
+    }
+    Ok(())
 }
 
 #[test]
@@ -69,7 +110,7 @@ fn restore_keeps_the_data_that_has_moved_since_the_backup() -> Result<()> {
     let journal = Journal::create(&cluster, "db", "a")?;
     let backups = Backups::in_directory(&cluster)?;
     backups.run(&cluster, "create")?;
-    run(&cluster, "drain a")?;
+    run(&cluster, "drain a --leave-hostpath-data")?;
     journal.check(&cluster, "b")?;
 
     cluster.kill_server()?;

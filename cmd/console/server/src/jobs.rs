@@ -37,6 +37,7 @@ pub enum Command {
         force: bool,
         disable_eviction: bool,
         delete_emptydir_data: bool,
+        leave_hostpath_data: bool,
         keep_volumes: bool,
         keep_unmovable_volumes: bool,
     },
@@ -173,6 +174,7 @@ impl Command {
                 force,
                 disable_eviction,
                 delete_emptydir_data,
+                leave_hostpath_data,
                 keep_volumes,
                 keep_unmovable_volumes,
             } => {
@@ -185,6 +187,7 @@ impl Command {
                     force,
                     eviction: Eviction { grace_period: None, bypass_budgets: disable_eviction },
                     delete_emptydir_data,
+                    leave_hostpath_data,
                     keep_volumes,
                     keep_unmovable_volumes,
                     dry_run,

@@ -21,6 +21,7 @@ const OPTION_LABELS = {
   keepVolumes: { text: "Leave all volumes, as for a reboot", flag: "--keep-volumes" },
   keepUnmovableVolumes: { text: "Leave the volumes that cannot move", flag: "--keep-unmovable-volumes" },
   deleteEmptydirData: { text: "Delete the data of emptyDir volumes", flag: "--delete-emptydir-data" },
+  leaveHostpathData: { text: "Start pods elsewhere without their hostPath data", flag: "--leave-hostpath-data" },
   force: { text: "Also stop pods that may not come back", flag: "--force" },
   disableEviction: { text: "Ignore PodDisruptionBudgets", flag: "--disable-eviction" },
 };
@@ -46,6 +47,7 @@ export function DrainDialog({ object }: { object: KubeObject }) {
     keepVolumes: false,
     keepUnmovableVolumes: false,
     deleteEmptydirData: false,
+    leaveHostpathData: false,
     ...SAFE_EVICTION,
   });
   return (

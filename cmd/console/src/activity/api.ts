@@ -34,6 +34,7 @@ export type Command =
       drain: EvictionOptions & {
         node: string;
         deleteEmptydirData: boolean;
+        leaveHostpathData: boolean;
         keepVolumes: boolean;
         keepUnmovableVolumes: boolean;
       };

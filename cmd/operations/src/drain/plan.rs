@@ -1,4 +1,5 @@
-//! Decides what a drain does with each pod and volume of a node. The filters are those of `kubectl drain`. Pure.
+//! Decides what a drain does with each pod and volume of a node. The filters are those of `kubectl drain`, and one
+//! for data in the node's paths. Pure.
 
 use api::{
     json::{items, str_field},
@@ -8,16 +9,21 @@ use api::{
     well_known::MIRROR_POD_ANNOTATION,
 };
 use serde_json::Value;
+use utils::text::escape;
 
-use super::DrainOptions;
+use super::{
+    DrainOptions,
+    host_paths::{self, HostData},
+};
 use crate::{
     eviction::describe_pod,
-    local_volume::node_of,
-    volume::state::{Group, claim_names},
+    local_volume::{is_reclaimed, node_of},
+    volume::state::Group,
 };
 
 #[derive(Default)]
 pub struct Input<'a> {
+    pub nodes: &'a [Value],
     pub pods: &'a [Value],
     pub volumes: &'a [Value],
     pub daemon_sets: &'a [Value],
@@ -52,7 +58,14 @@ pub fn plan(input: Input<'_>, options: &DrainOptions) -> Plan {
             plan.require(options.ignore_daemonsets, "--ignore-daemonsets", pod, "belongs to a DaemonSet, and stays");
             staying.push(pod);
         } else {
-            plan.add_active_pod(pod, input.volumes, options);
+            plan.add_active_pod(pod, &input, options);
+        }
+    }
+    for volume in input.volumes.iter().filter(|it| node_of(it) == options.node && it["status"]["phase"] != "Bound") {
+        if !is_reclaimed(volume) && !input.groups.iter().any(|group| contains(&group.volumes, volume)) {
+            let name = meta::name(volume);
+            plan.warnings
+                .push(format!("not moving pv/{name}: it is being deleted, or another volume has its directory"));
         }
     }
     for group in input.groups {
@@ -67,9 +80,6 @@ pub fn plan(input: Input<'_>, options: &DrainOptions) -> Plan {
             plan.groups.push(group);
         }
     }
-    for volume in input.volumes.iter().filter(|it| node_of(it) == options.node && it["status"]["phase"] != "Bound") {
-        plan.warnings.push(format!("not moving volume {}: it has no claim", meta::name(volume)));
-    }
     plan.obstacles.extend(arriving_volumes(input.volumes, options));
     plan
 }
@@ -83,7 +93,11 @@ pub fn arriving_volumes(volumes: &[Value], options: &DrainOptions) -> Vec<String
         |record: MoveRecord| record.to == options.node && matches!(record.phase, Phase::Copying | Phase::Held);
     let describe = |volume: &Value| {
         let owner = &volume["spec"]["claimRef"];
-        let claim = format!("{}/{}", str_field(owner, "namespace"), str_field(owner, "name"));
+        let claim = if volume["status"]["phase"] == "Bound" {
+            format!("{}/{}", str_field(owner, "namespace"), str_field(owner, "name"))
+        } else {
+            format!("pv/{}", meta::name(volume))
+        };
         format!("{claim} is being moved to this node: wait for that, or run `minik8s volume move {claim} --abort`")
     };
     volumes.iter().filter(|volume| MoveRecord::of(volume).is_some_and(is_arriving)).map(describe).collect()
@@ -100,7 +114,7 @@ pub fn is_overdue(pod: &Value, options: &DrainOptions, now: i64) -> bool {
 }
 
 impl Plan {
-    fn add_active_pod(&mut self, pod: &Value, volumes: &[Value], options: &DrainOptions) {
+    fn add_active_pod(&mut self, pod: &Value, input: &Input<'_>, options: &DrainOptions) {
         let sources = items(&pod["spec"], "volumes");
         if sources.iter().any(|source| source.get("emptyDir").is_some()) {
             self.require(options.delete_emptydir_data, "--delete-emptydir-data", pod, "loses its emptyDir data");
@@ -109,14 +123,14 @@ impl Plan {
         if meta::controller(pod).is_none_or(|owner| owner["kind"] == "DaemonSet") {
             self.require(options.force, "--force", pod, "has no controller to replace it");
         }
-        for spec in volumes.iter().map(|volume| &volume["spec"]) {
-            let claim = str_field(&spec["claimRef"], "name");
-            if (spec.get("local").is_some() || spec.get("hostPath").is_some())
-                && spec["claimRef"]["namespace"] == meta::namespace(pod)
-                && claim_names(pod).any(|name| name == claim)
-            {
-                let namespace = meta::namespace(pod);
-                self.warnings.push(format!("not moving {namespace}/{claim}: its volume is a path on the node"));
+        for HostData { path, is_pinned } in host_paths::of_pod(pod, input.volumes, input.nodes) {
+            let path = escape(&path);
+            if is_pinned {
+                self.warnings
+                    .push(format!("{} waits for this node, which keeps its data in {path}", describe_pod(pod)));
+            } else {
+                let consequence = format!("would start on another node without its data in {path}");
+                self.require(options.leave_hostpath_data, "--leave-hostpath-data", pod, &consequence);
             }
         }
         self.pods.push(pod.clone());
@@ -160,6 +174,7 @@ mod tests {
             node: "a".to_owned(),
             ignore_daemonsets: accepts,
             delete_emptydir_data: accepts,
+            leave_hostpath_data: accepts,
             force: accepts,
             skip_wait_for_delete_timeout: 10,
             ..DrainOptions::default()
@@ -169,7 +184,15 @@ mod tests {
     #[test]
     fn pods_are_filtered_as_by_kubectl() {
         let daemon_sets = [json!({"metadata": {"name": "set"}})];
+        let nodes = [json!({"metadata": {"name": "b"}})];
+        let with_host_path = |pod| {
+            let pod = with(pod, "spec", "volumes", json!([{"name": "v", "hostPath": {"path": "/mnt/notes"}}]));
+            with(pod, "spec", "containers", json!([{"volumeMounts": [{"name": "v"}]}]))
+        };
         for (pod, flag, is_evicted) in [
+            (with_host_path(pod("ReplicaSet", "p")), Some("--leave-hostpath-data"), true),
+            (with(with_host_path(pod("ReplicaSet", "p")), "spec", "nodeSelector", json!({"host": "a"})), None, true),
+            (with_host_path(pod("DaemonSet", "set")), Some("--ignore-daemonsets"), false),
             (pod("ReplicaSet", "p"), None, true),
             (pod("", "p"), Some("--force"), true),
             (pod("DaemonSet", "set"), Some("--ignore-daemonsets"), false),
@@ -182,7 +205,8 @@ mod tests {
             (with(pod("Job", "p"), "metadata", "deletionTimestamp", json!(time::rfc3339(95))), None, true),
         ] {
             let pods = [pod];
-            let input = || Input { pods: &pods, daemon_sets: &daemon_sets, now: 100, ..Input::default() };
+            let input =
+                || Input { nodes: &nodes, pods: &pods, daemon_sets: &daemon_sets, now: 100, ..Input::default() };
             let obstacles = plan(input(), &options(false)).obstacles.concat();
             assert_eq!(obstacles.split(' ').find(|word| word.starts_with("--")), flag, "{pods:?}");
             let accepted = plan(input(), &options(true));

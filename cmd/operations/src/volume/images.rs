@@ -43,6 +43,10 @@ pub async fn pull(admin: &AdminClient, group: &Group, target: &Value, id: &str, 
 }
 
 pub async fn delete_pod(admin: &AdminClient, group: &Group, id: &str) -> Result<()> {
+    // A volume that has never had a claim has had no pods.
+    if group.namespace.is_empty() {
+        return Ok(());
+    }
     let request = admin.request(Method::DELETE, &format!("{}/{}", pods_path(group), pod_name(id)));
     match request.timeout(DELETE_TIMEOUT).fetch("delete the pod that pulled the images").await {
         Err(error) if error.status() != Some(StatusCode::NOT_FOUND) => Err(error),

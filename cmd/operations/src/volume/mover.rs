@@ -117,7 +117,7 @@ async fn prepare(
     admin.discover_servers().await;
     loop {
         let state = retry(RETRY_PERIOD, reporter, || ClusterState::read(admin)).await?;
-        let group = state.group_of(&seen.namespace, seen.first_claim())?;
+        let group = state.current_group(seen)?;
         match group.record() {
             Some(record) if record.phase == Phase::Aborting => abort(admin, &group, false, reporter).await?,
             None if group.node == to => {

@@ -57,6 +57,9 @@ pub fn needs_another_pass(sent: &[u64]) -> bool {
 
 /// Fails unless the group's claims are there to stay, and its pods would come back on another node.
 pub fn check_group(state: &ClusterState, group: &Group, force: bool) -> Result<()> {
+    if group.is_unclaimed {
+        return Ok(());
+    }
     for volume in &group.volumes {
         let is_live = |object: &Value| meta::deletion_timestamp(object).is_none();
         ensure!(

@@ -7,7 +7,7 @@ use api::{
     meta, pod,
     volume_move::MoveRecord,
 };
-use reporting::{Result, bail, ensure};
+use reporting::{Context, Result, bail, ensure};
 use serde_json::Value;
 use utils::text::escape;
 
@@ -35,6 +35,8 @@ pub struct Group {
     pub volumes: Vec<Value>,
     /// The pods that use them, and have not finished.
     pub pods: Vec<Value>,
+    /// No claim is bound to them. A claim that has the name of their last one is another's.
+    pub is_unclaimed: bool,
 }
 
 impl Group {
@@ -44,7 +46,7 @@ impl Group {
     }
 
     pub fn has_claim(&self, name: &str) -> bool {
-        self.volumes.iter().any(|volume| claim_name(volume) == name)
+        !self.is_unclaimed && self.volumes.iter().any(|volume| claim_name(volume) == name)
     }
 
     pub fn is_used_by(&self, pod: &Value) -> bool {
@@ -53,18 +55,29 @@ impl Group {
             && claim_names(pod).any(|name| self.has_claim(name))
     }
 
-    pub fn first_claim(&self) -> &str {
+    fn first_claim(&self) -> &str {
         self.volumes.first().map_or("", claim_name)
+    }
+
+    fn first_volume(&self) -> &str {
+        self.volumes.first().map_or("", meta::name)
     }
 
     /// The command that moves this group, without its flags.
     pub fn command(&self) -> String {
+        if self.is_unclaimed {
+            return format!("minik8s volume move pv/{}", self.first_volume());
+        }
         format!("minik8s volume move {}/{}", self.namespace, self.first_claim())
     }
 }
 
 impl fmt::Display for Group {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_unclaimed {
+            let names = Vec::from_iter(self.volumes.iter().map(meta::name));
+            return f.write_str(&escape(&format!("pv/{}", names.join(", "))));
+        }
         let claims = Vec::from_iter(self.volumes.iter().map(claim_name));
         f.write_str(&escape(&format!("{}/{}", self.namespace, claims.join(", "))))
     }
@@ -86,8 +99,23 @@ impl ClusterState {
 
     /// Groups the bound local volumes of a node, and those of unfinished moves from it.
     pub fn groups_on(&self, node: &str) -> Vec<Group> {
+        self.group(node, self.volumes.iter().filter(|volume| self.is_movable_from(volume, node)))
+    }
+
+    /// Like [`Self::groups_on`], and also has the volumes that keep their data without a claim.
+    pub fn all_groups_on(&self, node: &str) -> Vec<Group> {
+        let is_idle = |volume: &Value| {
+            local_handle(volume).is_some()
+                && node_of(volume) == node
+                && self.is_kept_without_claim(volume)
+                && !self.leaves_directory_to_another(volume)
+        };
+        self.group(node, self.volumes.iter().filter(|volume| self.is_movable_from(volume, node) || is_idle(volume)))
+    }
+
+    fn group<'a>(&self, node: &str, members: impl Iterator<Item = &'a Value>) -> Vec<Group> {
         let mut linked: Vec<(Group, BTreeSet<Link>)> = Vec::new();
-        for volume in self.volumes.iter().filter(|volume| self.is_movable_from(volume, node)) {
+        for volume in members {
             let namespace = claim_namespace(volume);
             let mut links = self.links(volume);
             let mut volumes = vec![volume.clone()];
@@ -98,12 +126,13 @@ impl ClusterState {
                 volumes.extend(group.volumes);
                 links.extend(other);
             }
-            let group = Group { node: node.to_owned(), namespace: namespace.to_owned(), volumes, pods: Vec::new() };
+            let group = Group { node: node.to_owned(), namespace: namespace.to_owned(), volumes, ..Group::default() };
             linked.push((group, links));
         }
         let mut groups = Vec::from_iter(linked.into_iter().map(|(group, _)| group));
         for group in &mut groups {
             group.volumes.sort_by(|a, b| claim_name(a).cmp(claim_name(b)));
+            group.is_unclaimed = group.volumes.iter().all(|volume| self.is_kept_without_claim(volume));
             group.pods = self.pods.iter().filter(|pod| group.is_used_by(pod)).cloned().collect();
         }
         groups.sort_by_cached_key(Group::to_string);
@@ -124,15 +153,37 @@ impl ClusterState {
             local_handle(volume).is_some(),
             "claim {namespace}/{name} is not a local volume: only those of the built-in provisioner can be moved"
         );
+        self.group_with(volume)
+            .with_context(|| format!("claim {namespace}/{name} is an ephemeral volume, which is deleted with its pod"))
+    }
+
+    /// Returns the group of a PersistentVolume, or why it cannot be moved.
+    pub fn group_of_volume(&self, name: &str) -> Result<Group> {
+        let volume = self.volumes.iter().find(|volume| meta::name(volume) == name);
+        let volume = volume.with_context(|| format!("there is no PersistentVolume {name}"))?;
+        ensure!(
+            local_handle(volume).is_some(),
+            "pv/{name} is not a local volume: only those of the built-in provisioner can be moved"
+        );
+        self.group_with(volume)
+            .with_context(|| format!("pv/{name} is ephemeral or being deleted, or another volume has its directory"))
+    }
+
+    /// Returns a group of an earlier state as it is now.
+    pub fn current_group(&self, seen: &Group) -> Result<Group> {
+        if seen.is_unclaimed {
+            return self.group_of_volume(seen.first_volume());
+        }
+        self.group_of(&seen.namespace, seen.first_claim())
+    }
+
+    fn group_with(&self, volume: &Value) -> Option<Group> {
         let source = MoveRecord::of(volume).map_or_else(|| node_of(volume).to_owned(), |record| record.from);
-        let group = self.groups_on(&source).into_iter().find(|group| group.volumes.contains(volume));
-        let Some(group) = group else {
-            bail!("claim {namespace}/{name} is an ephemeral volume, which is deleted with its pod");
-        };
+        let group = self.all_groups_on(&source).into_iter().find(|group| group.volumes.contains(volume))?;
         // A command may have been killed after it removed this volume's record, and before that of another.
-        let Some(record) = group.record().filter(|record| record.from != source) else { return Ok(group) };
+        let Some(record) = group.record().filter(|record| record.from != source) else { return Some(group) };
         let is_of_move = |other: &Group| other.record().is_some_and(|it| it.id == record.id);
-        Ok(self.groups_on(&record.from).into_iter().find(is_of_move).unwrap_or(group))
+        Some(self.groups_on(&record.from).into_iter().find(is_of_move).unwrap_or(group))
     }
 
     pub fn claim(&self, namespace: &str, name: &str) -> Option<&Value> {
@@ -163,8 +214,28 @@ impl ClusterState {
         }
     }
 
+    /// Whether a volume is available, or released and retained.
+    fn is_kept_without_claim(&self, volume: &Value) -> bool {
+        let spec = &volume["spec"];
+        let goes_with_claim =
+            spec["persistentVolumeReclaimPolicy"] == "Delete" && !str_field(&spec["claimRef"], "uid").is_empty();
+        !goes_with_claim && meta::deletion_timestamp(volume).is_none() && self.bound_claim(volume).is_none()
+    }
+
+    /// Of the volumes that name one directory, only one may take it along: a bound one, or else the first.
+    fn leaves_directory_to_another(&self, volume: &Value) -> bool {
+        self.volumes.iter().filter(|other| local_handle(other) == local_handle(volume)).any(|other| {
+            self.bound_claim(other).is_some()
+                || self.is_kept_without_claim(other) && meta::name(other) < meta::name(volume)
+        })
+    }
+
     /// Includes finished pods, and those that a workload would create, since their successors need the same claims.
     fn links(&self, volume: &Value) -> BTreeSet<Link> {
+        let of_move = MoveRecord::of(volume).map(|record| Link::Move(record.id));
+        if self.is_kept_without_claim(volume) {
+            return BTreeSet::from_iter(of_move);
+        }
         let claim = claim_name(volume);
         let is_in_namespace = |object: &&Value| meta::namespace(object) == claim_namespace(volume);
         let pods = self.pods.iter().filter(is_in_namespace).filter(|pod| claim_names(pod).any(|name| name == claim));
@@ -183,7 +254,7 @@ impl ClusterState {
                 links.insert(Link::Workload(meta::uid(workload).to_owned()));
             }
         }
-        links.extend(MoveRecord::of(volume).map(|record| Link::Move(record.id)));
+        links.extend(of_move);
         links
     }
 }

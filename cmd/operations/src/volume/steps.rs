@@ -128,7 +128,12 @@ impl Move<'_> {
     /// The copy may have taken hours. Returns the budget to wait for, if any.
     async fn check_again(&self) -> Result<Option<String>> {
         let state = ClusterState::read(self.admin).await?;
-        let group = state.group_of(&self.group.namespace, self.group.first_claim())?;
+        let group = state.current_group(self.group)?;
+        ensure!(
+            group.is_unclaimed == self.group.is_unclaimed,
+            "a claim of {} was deleted or bound: start the move again",
+            self.group
+        );
         for volume in &group.volumes {
             let is_locked = self.lock.volumes.iter().any(|locked| meta::uid(locked) == meta::uid(volume));
             ensure!(is_locked, "a pod now also uses claim {}: start the move again", claim_name(volume));
@@ -219,7 +224,10 @@ impl Move<'_> {
     }
 
     async fn pods_on_source(&self) -> Result<Vec<Value>> {
-        let Group { namespace, node, .. } = self.group;
+        let Group { namespace, node, is_unclaimed, .. } = self.group;
+        if *is_unclaimed {
+            return Ok(Vec::new());
+        }
         let path = format!("/api/v1/namespaces/{namespace}/pods?fieldSelector=spec.nodeName%3D{node}");
         let mut pods = requests::list(self.admin, &path).await?;
         pods.retain(|pod| self.group.is_used_by(pod));

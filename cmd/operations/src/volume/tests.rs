@@ -93,6 +93,29 @@ fn only_a_bound_local_claim_has_a_group() {
 }
 
 #[test]
+fn volume_without_a_claim_moves_alone_unless_it_is_reclaimed_or_shares_its_directory() {
+    for (policy, handle, expected) in
+        [("Retain", "old", &["n/x", "pv/old"][..]), ("Delete", "old", &["n/x"]), ("Retain", "x", &["n/x"])]
+    {
+        let mut state = cluster(&["x"], &[&["x"]]);
+        let mut released = state.volumes[0].clone();
+        released["metadata"]["name"] = "old".into();
+        released["spec"]["claimRef"]["uid"] = "earlier".into();
+        released["spec"]["csi"]["volumeHandle"] = handle.into();
+        released["spec"]["persistentVolumeReclaimPolicy"] = policy.into();
+        state.volumes.push(released);
+        let groups = state.all_groups_on("a");
+        assert_eq!(Vec::from_iter(groups.iter().map(Group::to_string)), expected);
+        assert_eq!(state.groups_on("a").len(), 1);
+        if let Some(unclaimed) = groups.get(1) {
+            let current = state.current_group(unclaimed).expect("a group");
+            assert_eq!((current.command().as_str(), current.pods.len()), ("minik8s volume move pv/old", 0));
+            plan::check_group(&state, &current, false).expect("movable");
+        }
+    }
+}
+
+#[test]
 fn pods_must_fit_together_beside_those_placed_before() {
     let mut state = cluster(&["x", "y", "unused"], &[&["x"], &["x"], &["y"]]);
     let [x, y, unused] = ["x", "y", "unused"].map(|claim| group(&state, claim));

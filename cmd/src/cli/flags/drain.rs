@@ -26,6 +26,9 @@ pub struct Drain {
     /// Also evict pods with emptyDir volumes, whose data is deleted.
     #[arg(long)]
     pub delete_emptydir_data: bool,
+    /// Also evict pods that keep data in a hostPath. They start on another node without it.
+    #[arg(long)]
+    pub leave_hostpath_data: bool,
     /// Also evict pods that have no controller. Nothing replaces them.
     #[arg(long)]
     pub force: bool,

@@ -21,7 +21,7 @@ pub enum VolumeAction {
 #[derive(Args, Debug)]
 pub struct VolumeMove {
     /// PersistentVolumeClaim, as NAME, pvc/NAME or NAMESPACE/NAME. The other local claims of its pods
-    /// move with it.
+    /// move with it. For a volume without a claim, pv/NAME.
     pub claim: String,
     /// The second word of `KIND NAME`.
     #[arg(hide = true, value_name = "NAME")]

@@ -23,7 +23,7 @@ fn read_only_disk_is_backed_up_and_drained() -> Result<()> {
     wait_for_fault(cluster, "a", "DiskPressure", "is read-only")?;
     let backups = Backups::in_directory(cluster)?;
     backups.run(cluster, "create")?;
-    run(cluster, "drain a")?;
+    run(cluster, "drain a --leave-hostpath-data")?;
     journal.check(cluster, "b")?;
 
     backups.run(cluster, "restore -n default --claim db --to-claim copy --map-node a=b")?;
@@ -43,7 +43,7 @@ fn node_whose_only_disk_turns_read_only_is_backed_up_and_drained() -> Result<()>
     disk.report_error()?;
     wait_for_fault(cluster, "a", "Ready", "is read-only")?;
     Backups::in_directory(cluster)?.run(cluster, "create")?;
-    run(cluster, "drain a")?;
+    run(cluster, "drain a --leave-hostpath-data")?;
     journal.check(cluster, "b")
 }
 

@@ -56,7 +56,7 @@ pub fn beside_drain(operator: &mut Operator) -> Result<()> {
         Ok((process.output().contains("stopping pods") || process.has_exited()).then_some(()))
     })?;
     process.signal(Signal::SIGSTOP)?;
-    let is_drained = operator.machines[0].attempt(&format!("drain {target}"))?.is_success;
+    let is_drained = operator.machines[0].attempt(&format!("drain {target} --leave-hostpath-data"))?.is_success;
     process.signal(Signal::SIGCONT)?;
     process.finish()?;
     operator.kubectl(&format!("uncordon {target}"))?;
