@@ -32,8 +32,8 @@ use crate::{
 const RUN_DIR_FILE: &str = "run-dir";
 /// Subdirectories of the data directory on which an operator may mount a separate disk, for example for keys or
 /// volumes.
-const MOUNTABLE_DIRS: [&str; 9] =
-    ["agent/storage", "agent", "containers", "history", "images", "manifests", "snapshots", "store", "tls"];
+const MOUNTABLE_DIRS: [&str; 10] =
+    ["agent/storage", "agent", "containers", "history", "images", "manifests", "snapshots", "store", "tls", "trash"];
 /// The number of pods removed concurrently.
 const CONCURRENT_REMOVALS: usize = 8;
 
@@ -68,6 +68,14 @@ pub fn check_run_dir(data_dir: &Path, new_dir: &Path) -> Result<(), Error> {
 pub enum Pods {
     /// They get their grace periods and keep their files, and so resume as after a reboot.
     Stop,
+    Delete,
+}
+
+/// What becomes of the local volumes whose reclaim policy is not known to be `Delete`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Retained {
+    /// They stay where they are, with their records, so that the next node in the data directory finds them.
+    Keep,
     Delete,
 }
 
@@ -187,7 +195,11 @@ pub async fn remove_node_state(
         paths.kubelet().unshare()?;
         run_mounts.release_all()?;
         match pods {
-            Pods::Stop => mounts::unmount_below(&paths.pods()),
+            Pods::Stop => {
+                mounts::unmount_below(&paths.pods())?;
+                volumes::backup::epoch::record_clean_stop(&paths.storage());
+                Ok(())
+            }
             Pods::Delete => volumes::remove(&paths.pods()),
         }
     };
@@ -221,23 +233,28 @@ pub fn remove_cgroups(data_dir: &Path) -> Result<(), Error> {
 }
 
 /// Like [`remove_entries`], for everything in the directory.
-pub fn remove_files(data_dir: &Path) -> io::Result<()> {
+pub fn remove_files(data_dir: &Path, retained: Retained) -> io::Result<()> {
     let entries = fs::read_dir(data_dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-    remove_entries(data_dir, &entries)
+    remove_entries(data_dir, &entries, retained)
 }
 
 /// Removes paths below a stopped node's data directory, whose path must be canonical, and then the directory if it is
 /// empty. A disk mounted at one of `MOUNTABLE_DIRS` is emptied. It stays mounted, as does one at `data_dir`, or else the
 /// next installation would write beneath it. Local volumes are removed wherever they are.
-pub fn remove_entries(data_dir: &Path, entries: &[PathBuf]) -> io::Result<()> {
+pub fn remove_entries(data_dir: &Path, entries: &[PathBuf], retained: Retained) -> io::Result<()> {
+    let storage = Paths::new(data_dir).storage();
+    let kept = match retained {
+        Retained::Keep => volumes::local::retained::paths(&storage).map_err(io::Error::other)?,
+        Retained::Delete => Vec::new(),
+    };
     // First, because only the records in the data directory lead to them.
-    volumes::local::remove_external(&Paths::new(data_dir).storage()).map_err(io::Error::other)?;
+    volumes::local::remove_external(&storage, &kept).map_err(io::Error::other)?;
     for entry in entries {
         let parts = MOUNTABLE_DIRS.iter().map(|part| data_dir.join(part));
         let disks: Vec<PathBuf> = parts.filter(|dir| dir.starts_with(entry) && mounts::is_mounted(dir)).collect();
         // Other mounts are not ours, so unmount them without deleting their files.
-        mounts::unmount_except(entry, &disks)?;
-        remove_except_mount_points(entry, &disks)?;
+        mounts::unmount_except(entry, &[&disks[..], &kept[..]].concat())?;
+        remove_except(entry, &disks, &kept)?;
     }
     if mounts::is_mounted(data_dir) || fs::read_dir(data_dir)?.next().is_some() {
         return Ok(());
@@ -245,13 +262,18 @@ pub fn remove_entries(data_dir: &Path, entries: &[PathBuf]) -> io::Result<()> {
     fs::remove_dir(data_dir)
 }
 
-/// Removes a tree, except for the directories in `mount_points` and their ancestors, which are only emptied.
-fn remove_except_mount_points(path: &Path, mount_points: &[PathBuf]) -> io::Result<()> {
-    if !mount_points.iter().any(|point| point.starts_with(path)) {
+/// Removes a tree, except for the trees in `kept`, the directories in `mount_points`, and the ancestors of both.
+fn remove_except(path: &Path, mount_points: &[PathBuf], kept: &[PathBuf]) -> io::Result<()> {
+    if kept.iter().any(|other| other == path) {
+        return Ok(());
+    }
+    let leads_to = |paths: &[PathBuf]| paths.iter().any(|other| other.starts_with(path));
+    // Removing a symbolic link leaves all that is behind it.
+    if !leads_to(mount_points) && (!leads_to(kept) || path.is_symlink()) {
         return fs_tree::remove(path);
     }
     for entry in fs::read_dir(path)? {
-        remove_except_mount_points(&entry?.path(), mount_points)?;
+        remove_except(&entry?.path(), mount_points, kept)?;
     }
     Ok(())
 }
@@ -301,7 +323,7 @@ mod tests {
             bind_mount("keys", "data/tls");
             bind_mount("volumes", "data/agent/storage");
             bind_mount("others", "data/agent/pods/u/volume");
-            remove_files(&data_dir).expect("removed");
+            remove_files(&data_dir, Retained::Delete).expect("removed");
             assert_eq!(mounts::is_mounted(&data_dir), on_own_disk);
             assert!(["tls", "agent/storage"].iter().all(|disk| mounts::is_mounted(&data_dir.join(disk))));
             mounts::unmount_below(&tmp).expect("unmounted");

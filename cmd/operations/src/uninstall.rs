@@ -1,5 +1,7 @@
 //! Removes the data of a server, a node, or both from this machine.
 
+mod volumes;
+
 use std::path::{Path, PathBuf};
 
 use machine::{
@@ -17,11 +19,12 @@ use machine::{
     paths::RUN_DIR,
     updater,
     user::is_rootless,
-    volumes,
 };
-use node::{uninstall::InstalledNode, volumes::local::VolumeDirectory};
+use node::uninstall::{InstalledNode, Retained};
 use reporting::{Context, Error, Reporter, Result, bail, ensure, one_line};
 use utils::text::escape;
+
+pub use self::volumes::Volumes;
 
 pub struct Options {
     pub data_dir: PathBuf,
@@ -29,6 +32,7 @@ pub struct Options {
     pub run_dir: Option<PathBuf>,
     /// Also removes a server that others count on.
     pub force: bool,
+    pub retained: Retained,
     /// The files to remove the cluster's context from.
     pub kubeconfigs: Vec<Destination>,
 }
@@ -36,7 +40,7 @@ pub struct Options {
 /// Deletes nothing unless `review` accepts the volumes and the summary of what would be lost.
 pub async fn remove_data(
     options: Options,
-    review: impl FnOnce(&[VolumeDirectory], &str) -> Result<()>,
+    review: impl FnOnce(&Volumes, &str) -> Result<()>,
     reporter: &Reporter,
 ) -> Result<()> {
     let requested_dir = options.data_dir;
@@ -76,19 +80,23 @@ pub async fn remove_data(
                 error => error.into(),
             }
         })?;
-    let volumes = all_volumes(&data_dir)?;
+    let retained = options.retained;
+    let is_dev = is_dev_cluster(&data_dir);
+    let mut volumes = Volumes::find(&data_dir, retained)?;
+    let own = Contents::list(&data_dir)?.own;
     let parts = [
         node.as_ref().map(|_| "the node and its pods"),
-        (!volumes.is_empty()).then_some("the volumes listed above"),
+        (!volumes.deleted.is_empty()).then_some("the volumes listed above"),
         server.as_ref().map(|_| "the server and its store"),
-        Contents::list(&data_dir)?.own.contains(&data_dir.join("snapshots")).then_some("the snapshots"),
+        own.contains(&data_dir.join("snapshots")).then_some("the snapshots"),
+        (!volumes.trash.is_empty() || own.contains(&data_dir.join("trash"))).then_some("the trash"),
     ];
     let parts: Vec<&str> = parts.into_iter().flatten().chain(["all other files of minik8s"]).collect();
     review(&volumes, &format!("This permanently deletes {} in {display_path}.", parts.join(", ")))?;
     if isolated.is_some() {
-        workers::remove_files(&data_dir).await?;
-    } else if is_dev_cluster(&data_dir) {
-        workers::uninstall(&data_dir).await?;
+        workers::remove_files(&data_dir, retained).await?;
+    } else if is_dev {
+        workers::uninstall(&data_dir, retained).await?;
     }
     let node_name = match node {
         Some(node) => node.remove().await?,
@@ -100,22 +108,31 @@ pub async fn remove_data(
     if let Err(error) = updater::remove_binaries(&data_dir) {
         reporter.info(format!("failed to {}", one_line(&error)));
     }
-    let Contents { own, foreign } = Contents::list(&data_dir)?;
+    let Contents { mut own, foreign } = Contents::list(&data_dir)?;
+    if let Some(index) = own.iter().position(|entry| *entry == data_dir.join(workers::NODES_DIR)) {
+        own.splice(index..=index, workers::removable_entries(&data_dir)?);
+    }
     let dir = data_dir.clone();
-    let removed = tokio::task::spawn_blocking(move || node::uninstall::remove_entries(&dir, &own)).await?;
+    let removed = tokio::task::spawn_blocking(move || node::uninstall::remove_entries(&dir, &own, retained)).await?;
     removed.with_context(|| format!("remove {display_path}"))?;
+    if is_dev {
+        volumes.set_aside(&data_dir, reporter);
+    }
     if !data_dir.exists() {
         // If --data-dir was a symbolic link, it now dangles and would keep the next server from creating the directory.
         let _ = std::fs::remove_file(&requested_dir);
     }
-    if foreign.is_empty() {
+    if foreign.is_empty() && volumes.kept.is_empty() {
         reporter.info(format!("removed {display_path}"));
+    } else if foreign.is_empty() {
+        reporter.info(format!("removed the files of minik8s from {display_path}"));
     } else {
         reporter.info(format!("removed the files of minik8s from {display_path}, and kept these:"));
         for path in &foreign {
             reporter.info(format!("  {}", escape(&path.to_string_lossy())));
         }
     }
+    volumes.report_kept(reporter);
     for destination in &options.kubeconfigs {
         let file = destination.file.display();
         match access.as_ref().map(|access| kubeconfig::remove_entries(destination, access, uninstalled)) {
@@ -131,15 +148,6 @@ pub async fn remove_data(
         dirs::remove_unused(reporter)?;
     }
     Ok(())
-}
-
-/// Includes those of a development cluster's workers.
-pub fn all_volumes(data_dir: &Path) -> Result<Vec<VolumeDirectory>> {
-    let mut volumes = volumes::list(data_dir)?;
-    if is_dev_cluster(data_dir) {
-        volumes.extend(workers::volumes(data_dir)?);
-    }
-    Ok(volumes)
 }
 
 /// Names the files that belong to no cluster, as a further sentence. They are kept, since other clusters may need them.

@@ -1,6 +1,7 @@
 //! Shows local volumes.
 
-use node::volumes::local::VolumeDirectory;
+use node::volumes::{local::VolumeDirectory, trash::TrashedDirectory};
+use operations::uninstall::Volumes;
 use utils::text::fractional_size;
 
 use super::{
@@ -12,19 +13,36 @@ const UNKNOWN: &str = "<unknown>";
 
 /// A header, and one line for each volume.
 pub fn table(volumes: &[VolumeDirectory]) -> String {
-    let row = |VolumeDirectory { record, bytes, path }: &VolumeDirectory| {
-        let claim = record.namespace.as_ref().zip(record.claim.as_ref());
-        let claim = claim.map(|(namespace, name)| format!("{namespace}/{name}"));
-        [claim, bytes.map(fractional_size), Some(path.display().to_string())]
-            .map(|cell| cell.unwrap_or_else(|| UNKNOWN.to_owned()))
-    };
     output::table(["CLAIM", "SIZE", "PATH"], volumes.iter().map(row))
 }
 
+/// Like [`table`], with the time of each deletion.
+pub fn trash_table(entries: &[TrashedDirectory]) -> String {
+    let row = |entry: &TrashedDirectory| {
+        let [claim, size, path] = row(&entry.directory);
+        [claim, size, entry.deleted.to_string(), path]
+    };
+    output::table(["CLAIM", "SIZE", "DELETED", "PATH"], entries.iter().map(row))
+}
+
+fn row(VolumeDirectory { record, bytes, path }: &VolumeDirectory) -> [String; 3] {
+    let claim = record.namespace.as_ref().zip(record.claim.as_ref());
+    let claim = claim.map(|(namespace, name)| format!("{namespace}/{name}"));
+    [claim, bytes.map(fractional_size), Some(path.display().to_string())]
+        .map(|cell| cell.unwrap_or_else(|| UNKNOWN.to_owned()))
+}
+
 /// Lists the volumes that are about to be deleted, and prompts unless `yes` is set.
-pub fn confirm_deletion(volumes: &[VolumeDirectory], summary: &str, yes: bool) -> reporting::Result<()> {
-    if !volumes.is_empty() {
-        outln!("This deletes these volumes and their data:\n{}", table(volumes));
+pub fn confirm_deletion(volumes: &Volumes, summary: &str, yes: bool) -> reporting::Result<()> {
+    // The removal names them again at its end.
+    if !volumes.kept.is_empty() && !yes {
+        outln!("This keeps these volumes, unless you add --delete-retained-volumes:\n{}", table(&volumes.kept));
+    }
+    if !volumes.deleted.is_empty() {
+        outln!("This deletes these volumes and their data:\n{}", table(&volumes.deleted));
+    }
+    if !volumes.trash.is_empty() {
+        outln!("This deletes these volumes in the trash, for good:\n{}", trash_table(&volumes.trash));
     }
     prompt::confirm(summary, "deleted", yes)
 }

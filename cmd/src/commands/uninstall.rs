@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use machine::{data_dir::has_data, install::record::Installation, kubeconfig::destination::Destination};
-use operations::uninstall::{self, check_membership};
+use operations::uninstall::{self, Volumes, check_membership};
 
 use crate::cli::{flags::Uninstall, output::outln, service_config, terminal::terminal, volumes::confirm_deletion};
 
@@ -21,8 +21,8 @@ async fn remove_installation(installation: &Installation, options: Uninstall) ->
     if !options.yes {
         let path = data_dir.display();
         confirm_deletion(
-            &uninstall::all_volumes(data_dir)?,
-            &format!("This permanently deletes the service, its config file, its pods and its data in {path}."),
+            &Volumes::find(data_dir, options.volumes.choice())?,
+            &format!("This permanently deletes the service, its config file, its pods, its trash and its data in {path}."),
             false,
         )?;
     }
@@ -45,6 +45,7 @@ async fn remove_data(flags: Uninstall, kubeconfigs: Vec<Destination>) -> Result<
         data_dir: flags.cluster.data_dir(),
         run_dir: flags.run_dir,
         force: flags.force,
+        retained: flags.volumes.choice(),
         kubeconfigs,
     };
     Ok(uninstall::remove_data(options, |volumes, summary| confirm_deletion(volumes, summary, flags.yes), terminal())

@@ -7,7 +7,9 @@
 //!
 //! Invariant: a directory that is known to have existed is never created again.
 
+pub(super) mod deletion;
 pub(super) mod moves;
+pub(crate) mod retained;
 
 use std::{
     collections::BTreeSet,
@@ -35,6 +37,8 @@ use crate::{
 };
 
 const RECORD_SUFFIX: &str = ".json";
+/// A restore of the store raises the revision by at least 100 for each millisecond that the cluster has run.
+const MIN_RESTORE_GAP: u64 = 100_000;
 
 /// Pod workers and the `local_provisioner` loop both create directories and write records.
 static WRITE_LOCK: Mutex<()> = Mutex::new(());
@@ -75,6 +79,8 @@ pub struct Record {
     pub claim: Option<String>,
     pub volume: Option<String>,
     pub volume_uid: Option<String>,
+    /// For `minik8s uninstall`, which has no API server to ask.
+    pub reclaim_policy: Option<String>,
 }
 
 /// The content of a record file.
@@ -99,12 +105,16 @@ struct Binding {
     revision: u64,
     volume_uid: Option<String>,
     claim_uid: Option<String>,
+    /// When the volume entered its phase, in seconds since the epoch.
+    phase_since: Option<i64>,
 }
 
 impl Binding {
     fn of(volume: &PersistentVolume) -> Binding {
         let claim_uid = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.clone());
-        Binding { revision: object::revision(volume), volume_uid: volume.metadata.uid.clone(), claim_uid }
+        let phase_since = volume.status.as_ref().and_then(|status| status.last_phase_transition_time.as_ref());
+        let phase_since = phase_since.map(|time| time.0.as_second());
+        Binding { revision: object::revision(volume), volume_uid: volume.metadata.uid.clone(), claim_uid, phase_since }
     }
 }
 
@@ -177,9 +187,16 @@ pub(super) fn parent_dirs(storage: &StorageDirs) -> BTreeSet<PathBuf> {
 /// restore of the store, the volume may be released although an administrator has since kept its data.
 pub fn has_newer_use(storage: &StorageDirs, volume: &PersistentVolume) -> bool {
     let handle = handle(volume).and_then(|handle| component(handle).ok());
-    let Some(RecordFile { newest, .. }) = handle.and_then(|handle| read_record(storage, handle)) else { return false };
-    let released = Binding::of(volume);
-    newest.revision > released.revision || newest.claim_uid.is_some() && newest.claim_uid != released.claim_uid
+    let Some(file) = handle.and_then(|handle| read_record(storage, handle)) else { return false };
+    let (newest, released) = (file.newest, Binding::of(volume));
+    // The node has seen `Retain`, and no return to `Delete`. An administrator who deletes a released volume that way
+    // leaves its phase alone.
+    let has_lost_retain = file.record.reclaim_policy.as_deref() == Some("Retain")
+        && released.revision >= newest.revision.saturating_add(MIN_RESTORE_GAP)
+        && released.phase_since != newest.phase_since;
+    has_lost_retain
+        || newest.revision > released.revision
+        || newest.claim_uid.is_some() && newest.claim_uid != released.claim_uid
 }
 
 /// Deletes a volume's data, and then its record.
@@ -191,15 +208,16 @@ pub fn remove(storage: &StorageDirs, handle: &str) -> Result<(), Error> {
     if record.exists() { fs::remove_file(&record).map_err(io_error("remove", &record)) } else { Ok(()) }
 }
 
-/// Deletes the volumes whose directories are outside the storage directory.
-pub fn remove_external(storage: &StorageDirs) -> Result<(), Error> {
+/// Deletes the volumes whose directories are outside the storage directory, and not in `kept`.
+pub fn remove_external(storage: &StorageDirs, kept: &[PathBuf]) -> Result<(), Error> {
     super::backup::staging::remove_abandoned(storage);
-    for VolumeDirectory { path, .. } in moves::list_staging(storage) {
+    super::trash::remove_external_entries(storage).map_err(io_error("remove the trash of", &storage.default_dir))?;
+    for VolumeDirectory { path, .. } in moves::list_staging(storage).into_iter().filter(|it| !kept.contains(&it.path)) {
         fs_tree::remove(&path).map_err(io_error("remove", &path))?;
     }
     for handle in handles(storage)? {
         let dir = locate(storage, &handle);
-        if !dir.starts_with(&storage.default_dir) {
+        if !dir.starts_with(&storage.default_dir) && !kept.contains(&dir) {
             // What is mounted in a volume is not part of it.
             dir.canonicalize().map_or(Ok(()), |dir| mounts::unmount_below(&dir)).map_err(io_error("unmount", &dir))?;
             remove(storage, &handle)?;
@@ -331,8 +349,13 @@ fn ensure(storage: &StorageDirs, volume: &PersistentVolume, pod: Option<&Pod>) -
     let RecordFile { mut record, mut newest, .. } = old.unwrap_or_default();
     // The PersistentVolume of another cluster may have any revision. One that was rolled back keeps its UID.
     let is_taken_over = pod.is_some() && newest.volume_uid != volume.metadata.uid;
-    if is_taken_over || object::revision(volume) >= newest.revision {
+    let is_newest = is_taken_over || object::revision(volume) >= newest.revision;
+    if is_newest {
         newest = Binding::of(volume);
+    }
+    // A rolled-back volume does not undo a later `Retain`.
+    if is_newest || !record.is_retained() {
+        record.reclaim_policy = volume.spec.as_ref().and_then(|spec| spec.persistent_volume_reclaim_policy.clone());
     }
     (record.volume, record.volume_uid) = (volume.metadata.name.clone(), volume.metadata.uid.clone());
     if let Some(claim) = claim_ref(volume) {
@@ -482,7 +505,7 @@ mod tests {
         fs::create_dir_all(disk.join("of-another-node")).expect("created");
         assert!(sync(&storage, &volume(Some("pending"), Value::Null)).expect("synced") && disk.join("h").exists());
         assert_eq!(list(&storage).expect("listed").len(), 1);
-        crate::uninstall::remove_files(&data_dir).expect("removed");
+        crate::uninstall::remove_files(&data_dir, crate::uninstall::Retained::Delete).expect("removed");
         assert!(!disk.join("h").exists() && disk.join("of-another-node").exists());
     }
 
@@ -508,6 +531,41 @@ mod tests {
                 sync(&storage, volume).expect("synced");
             }
             assert_eq!(has_newer_use(&storage, &released), expected, "{:?}", released.metadata.resource_version);
+        }
+    }
+
+    #[test]
+    fn restore_of_the_store_does_not_take_back_retain() {
+        const RESTORED: u64 = 1_000_000_000;
+        // (revision, reclaim policy, the hour at which the phase began)
+        let version = |(revision, policy, hour): (u64, &str, u8)| {
+            let mut volume = volume(Some("pending"), json!({"uid": "a"}));
+            volume.metadata.resource_version = Some(revision.to_string());
+            volume.spec.get_or_insert_default().persistent_volume_reclaim_policy = Some(policy.to_owned());
+            volume.status = from_value(json!({"lastPhaseTransitionTime": format!("2000-01-01T0{hour}:00:00Z")})).ok();
+            volume
+        };
+        for (seen, released, is_kept) in [
+            // Its claim was terminating in the snapshot.
+            (vec![(1, "Delete", 0), (2, "Retain", 0)], (RESTORED, "Delete", 1), true),
+            (vec![(2, "Retain", 0), (3, "Retain", 1), (1, "Delete", 0)], (RESTORED, "Delete", 2), true),
+            // It was released in the snapshot.
+            (vec![(3, "Retain", 1)], (2, "Delete", 1), true),
+            (vec![(1, "Delete", 0)], (RESTORED, "Delete", 1), false),
+            // The administrator has set `Delete`.
+            (vec![(2, "Retain", 0)], (4, "Delete", 1), false),
+            (vec![(2, "Retain", 1)], (RESTORED, "Delete", 1), false),
+        ] {
+            let temp_dir = tempfile::tempdir().expect("a directory");
+            let storage = dirs(temp_dir.path(), None);
+            for volume in &seen {
+                sync(&storage, &version(*volume)).expect("synced");
+            }
+            assert_eq!(has_newer_use(&storage, &version(released)), is_kept, "{seen:?} {released:?}");
+            if is_kept {
+                deletion::mark_kept(&storage, "h").expect("marked");
+                assert!(has_newer_use(&storage, &version((2 * RESTORED, "Delete", released.2))));
+            }
         }
     }
 

@@ -11,7 +11,11 @@ use client::{Client, DeleteOptions, ListParams, object};
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use netdata::dev::{bridge::NodeBridge, netns::Netns};
-use node::{registration::bootstrap::stored_node_name, uninstall::InstalledNode, volumes::local::VolumeDirectory};
+use node::{
+    registration::bootstrap::stored_node_name,
+    uninstall::{InstalledNode, Retained},
+    volumes::local::VolumeDirectory,
+};
 use reporting::{Context, Reporter, Result, ensure};
 use tokio::task::spawn_blocking;
 
@@ -48,7 +52,7 @@ pub async fn delete_surplus(data_dir: &Path, nodes: u8, client: &Client, reporte
             delete_node(client, &name).await.with_context(|| format!("delete node {name}"))?;
             reporter.info(format!("removed node {name}"));
         }
-        worker.remove_files().await?;
+        worker.remove_files(Retained::Keep).await?;
     }
     Ok(())
 }
@@ -88,17 +92,33 @@ pub fn volumes(data_dir: &Path) -> Result<Vec<VolumeDirectory>> {
 }
 
 /// Removes the stopped workers from this machine, with their data. Does nothing if `data_dir` has none.
-pub async fn uninstall(data_dir: &Path) -> Result<()> {
+pub async fn uninstall(data_dir: &Path, retained: Retained) -> Result<()> {
     tear_down(data_dir).await?;
-    remove_files(data_dir).await
+    remove_files(data_dir, retained).await
 }
 
 /// Removes the data of the stopped workers, and nothing in the kernel.
-pub async fn remove_files(data_dir: &Path) -> Result<()> {
+pub async fn remove_files(data_dir: &Path, retained: Retained) -> Result<()> {
     for worker in list(data_dir)? {
-        worker.remove_files().await?;
+        worker.remove_files(retained).await?;
     }
     Ok(())
+}
+
+/// Returns what is left to remove of `NODES_DIR` after [`remove_files`]: all but the workers that have kept volumes.
+pub fn removable_entries(data_dir: &Path) -> Result<Vec<PathBuf>> {
+    let dir = data_dir.join(NODES_DIR);
+    let mut kept = Vec::new();
+    for worker in list(data_dir)? {
+        if !volumes::list(&worker.dir)?.is_empty() {
+            kept.push(worker.dir);
+        }
+    }
+    if kept.is_empty() {
+        return Ok(vec![dir]);
+    }
+    let entries = fs::read_dir(&dir).with_context(|| format!("read {}", dir.display()))?;
+    Ok(entries.flatten().map(|entry| entry.path()).filter(|path| !kept.contains(path)).collect())
 }
 
 /// Removes the pods and the kernel state of the stopped node in `data_dir`, in the current network namespace.
@@ -159,9 +179,9 @@ impl Worker {
         Ok(Netns::remove(&path)?)
     }
 
-    async fn remove_files(&self) -> Result<()> {
+    async fn remove_files(&self, retained: Retained) -> Result<()> {
         let dir = self.dir.clone();
-        let removed = spawn_blocking(move || node::uninstall::remove_files(&dir.canonicalize()?)).await?;
+        let removed = spawn_blocking(move || node::uninstall::remove_files(&dir.canonicalize()?, retained)).await?;
         removed.with_context(|| format!("remove {}", self.dir.display()))
     }
 }

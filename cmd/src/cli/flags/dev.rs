@@ -155,7 +155,7 @@ pub enum DevAction {
         #[arg(long, value_name = "NODE")]
         node: Option<String>,
     },
-    /// Stop a development cluster and delete it, with its volumes. Does not prompt for confirmation.
+    /// Stop a development cluster and delete it, with its volumes except retained ones. Does not prompt for confirmation.
     #[command(visible_alias = "delete")]
     Rm {
         #[command(flatten)]
@@ -166,7 +166,9 @@ pub enum DevAction {
         /// Succeed if there is no such cluster.
         #[arg(long)]
         ignore_not_found: bool,
-        /// Does not ask which cluster is meant.
+        #[command(flatten)]
+        volumes: super::RetainedVolumes,
+        /// Fails in place of asking which cluster is meant.
         #[arg(long, hide = true)]
         yes: bool,
     },

@@ -9,6 +9,7 @@ use dev_cluster::{
     restart, saved,
 };
 use machine::{dev::dirs, kubeconfig::destination::Destination};
+use node::uninstall::Retained;
 use operations::uninstall;
 use serde_json::json;
 
@@ -37,15 +38,20 @@ pub async fn run(action: DevAction) -> Result<()> {
             outln!("node {} is Ready", node_control::send(&cluster.data_dir()?, &node, Request::Start).await?);
             Ok(())
         }
-        DevAction::Rm { cluster, all: true, .. } => remove_all(&cluster.data.data_dir),
-        DevAction::Rm { cluster, ignore_not_found, .. } => {
+        DevAction::Rm { cluster, all: true, volumes, .. } => remove_all(&cluster.data.data_dir, volumes.choice()),
+        DevAction::Rm { cluster, ignore_not_found, volumes, .. } => {
             let data_dir = cluster.data_dir()?;
             if ignore_not_found && matches!(data_dir.try_exists(), Ok(false)) {
                 return Ok(dirs::remove_unused(terminal())?);
             }
             manage::stop_for_removal(&data_dir, terminal()).await?;
-            let options =
-                uninstall::Options { data_dir, run_dir: None, force: false, kubeconfigs: Destination::of_user() };
+            let options = uninstall::Options {
+                data_dir,
+                run_dir: None,
+                force: false,
+                retained: volumes.choice(),
+                kubeconfigs: Destination::of_user(),
+            };
             Ok(uninstall::remove_data(options, |volumes, summary| confirm_deletion(volumes, summary, true), terminal())
                 .await?)
         }
@@ -53,12 +59,13 @@ pub async fn run(action: DevAction) -> Result<()> {
 }
 
 /// Each removal needs a process of its own, which may have to enter a user namespace.
-fn remove_all(base: &Path) -> Result<()> {
+fn remove_all(base: &Path, retained: Retained) -> Result<()> {
     let program = std::env::current_exe().context("find the minik8s binary")?;
     let mut failed = Vec::new();
     for cluster in manage::list(base)? {
         let args = ["dev", "rm", "--yes", "--ignore-not-found", "--data-dir", &cluster.data_dir];
-        let status = Command::new(&program).args(args).env_remove("MINIK8S_NAME").status();
+        let flag = (retained == Retained::Delete).then_some("--delete-retained-volumes");
+        let status = Command::new(&program).args(args).args(flag).env_remove("MINIK8S_NAME").status();
         if !status.context("run `minik8s dev rm`")?.success() {
             failed.push(cluster.name);
         }

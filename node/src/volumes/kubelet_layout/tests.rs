@@ -93,7 +93,7 @@ fn links_become_mounts_once_a_pod_mounts_the_directory() {
 fn no_cleanup_reaches_the_claim() {
     let cleanups: [fn(&Node); 3] = [
         |node| remove(&node.sources.node.kubelet, "owner").expect("removed"),
-        |node| uninstall::remove_files(&node.root.join("data")).expect("uninstalled"),
+        |node| uninstall::remove_files(&node.root.join("data"), uninstall::Retained::Delete).expect("uninstalled"),
         |node| {
             // All that an earlier release does for a deleted pod.
             volumes::remove(&node.root.join("data/agent/pods/owner")).expect("removed");
@@ -168,7 +168,7 @@ fn read_only_view_has_the_volumes_of_earlier_and_later_pods() {
         remove(&node.sources.node.kubelet, uid).expect("removed");
         assert!(!node.shown(uid).exists());
     }
-    uninstall::remove_files(&node.root.join("data")).expect("uninstalled");
+    uninstall::remove_files(&node.root.join("data"), uninstall::Retained::Delete).expect("uninstalled");
     assert!(node.root.join("disk/file").exists());
 }
 
