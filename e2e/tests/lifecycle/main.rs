@@ -13,6 +13,7 @@ mod operator;
 mod postgres;
 mod repository;
 mod s3;
+mod undelete;
 mod upgrade;
 mod upgrade_command;
 mod volume_move;
