@@ -6,7 +6,7 @@ use crate::{
     admission::Admission, audit::Audit, authn::Authentication, authz::Authorization, cluster::ClusterState,
     crd_watch::ServedKinds, egress::Egress, flowcontrol::FlowControl, history::History, metrics::Metrics, pki::Pki,
     registry::allocations::ProgramPorts, response::caches::ResponseCaches, server::lifecycle::Lifecycle,
-    standalone::Standalone, storage::Storage, trust::Trust,
+    standalone::Standalone, storage::Storage, trash::Trash, trust::Trust,
 };
 
 /// The state of each subsystem. Only code that spans several of them, such as the filter chain, handlers and write
@@ -20,6 +20,7 @@ pub struct App {
     pub authz: Authorization,
     pub audit: Audit,
     pub history: Arc<History>,
+    pub trash: Trash,
     pub admission: Admission,
     pub flow_control: FlowControl,
     pub egress: Egress,

@@ -101,6 +101,20 @@ pub async fn is_allowed(
     Ok(run_authorizers(authz, identity, None, attributes, Freshness::Latest).await?.is_none())
 }
 
+/// Whether the user has every permission, as `cluster-admin` does.
+pub async fn is_administrator(authz: &Authorization, identity: &Identity) -> Result<bool, Status> {
+    let everything = Attributes::Resource {
+        verb: "*",
+        group: "*",
+        version: "*",
+        resource: "*",
+        subresource: "",
+        namespace: "",
+        name: "",
+    };
+    is_allowed(authz, identity, &everything).await
+}
+
 /// Like [`is_allowed`], for a request that checks many permissions and has already taken a read barrier.
 pub async fn is_allowed_locally(
     authz: &Authorization,

@@ -1,44 +1,38 @@
 //! History: who changed which fields, and Events beyond their TTL. See `docs/design/history.md`.
 //!
 //! - `capture`, `diff`: what a write leaves in the history
-//! - `record`, `log`, `retention`: the format, the segment files, and what is dropped from them
-//! - `replication`: copies records between servers
+//! - `record`: its form in the [replicated log](crate::replicated_log)
 //! - `timeline`, `filter`, `visibility`, `owners`: queries
 //! - `nodes`: the history that nodes keep
 //!
 //! Invariant: no write waits for the history, or fails because of it.
 
-mod capture;
+pub mod capture;
 mod diff;
 mod filter;
-mod log;
 pub mod nodes;
 mod owners;
-mod record;
-pub mod replication;
-mod retention;
+pub mod record;
 pub mod timeline;
 mod visibility;
 
-use std::{
-    io, mem,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{mem, path::Path, sync::Arc, time::Duration};
 
-use kinds::status::Status;
+use axum::body::Body;
+use http::{Request, Response};
+use kinds::status::{Reason, Status};
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Notify, OnceCell, Semaphore},
-    task::spawn_blocking,
+    sync::Notify,
     time::{sleep, timeout},
 };
 
-use self::{capture::Captured, log::Log, record::Position, replication::Replication};
+use self::{capture::Captured, record::HistoryPolicy};
 use crate::{
     app::App,
     registry::change::Change,
+    replicated_log::{ReplicatedLog, record::Position, replication},
+    request::body,
     storage::Storage,
     util::{
         clock::{self, LogThrottle},
@@ -53,12 +47,6 @@ const BATCH_BYTES: usize = 256 << 10;
 const MAX_QUEUED_BYTES: usize = 8 << 20;
 /// A stalled disk must not delay a shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Each scan takes a core, and the memory of one segment.
-const MAX_CONCURRENT_SCANS: usize = 2;
-/// Each removal of expired records rewrites a segment, so they are rare. Queries skip expired records meanwhile.
-const SWEEPS_PER_MAX_AGE: u32 = 8;
-/// Enough for NTP to correct the clock after a boot.
-const FIRST_SWEEP_DELAY: Duration = Duration::from_secs(3600);
 const LOG_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The bounds of a server's history. If either is zero, as by default, the history is off.
@@ -70,15 +58,11 @@ pub struct HistoryOptions {
 
 pub struct History {
     options: HistoryOptions,
-    dir: PathBuf,
     storage: Arc<Storage>,
     queue: Mutex<Queue>,
     batch_started: Notify,
     batch_full: Notify,
-    /// Opened once the replica has caught up, and used only on blocking threads.
-    log: OnceCell<Arc<tokio::sync::Mutex<Log>>>,
-    scans: Arc<Semaphore>,
-    replication: Replication,
+    log: ReplicatedLog<HistoryPolicy>,
 }
 
 /// This server's records that are not in the log yet.
@@ -102,9 +86,10 @@ impl Queue {
 impl History {
     pub fn new(options: HistoryOptions, data_dir: &Path, storage: Arc<Storage>) -> Arc<History> {
         let last = Position { origin: random::number(), sequence: 0 };
+        let policy = HistoryPolicy { encrypted: storage.store.encrypted_resources().clone() };
         Arc::new(History {
             options,
-            dir: data_dir.join("history"),
+            log: ReplicatedLog::new(data_dir, options.max_bytes, policy, storage.clone()),
             storage,
             queue: Mutex::new(Queue {
                 lines: Vec::new(),
@@ -114,9 +99,6 @@ impl History {
             }),
             batch_started: Notify::new(),
             batch_full: Notify::new(),
-            log: OnceCell::new(),
-            scans: Arc::new(Semaphore::new(MAX_CONCURRENT_SCANS)),
-            replication: Replication::default(),
         })
     }
 
@@ -163,54 +145,17 @@ impl History {
         now.saturating_sub_unsigned(self.options.max_age.as_secs())
     }
 
+    /// Appends the queued records.
     async fn flush(self: &Arc<Self>) -> Result<(), Status> {
-        self.with_log(|_| Ok(())).await
-    }
-
-    /// Appends the queued records, and then runs `task`, on a blocking thread.
-    async fn with_log<T: Send + 'static>(
-        self: &Arc<Self>,
-        task: impl FnOnce(&mut Log) -> io::Result<T> + Send + 'static,
-    ) -> Result<T, Status> {
-        let mut log = self.log.get_or_try_init(|| self.open()).await?.clone().lock_owned().await;
         let history = self.clone();
-        blocking(move || {
+        let flushed = self.log.with(move |log| {
             let lines = mem::take(&mut history.queue.lock().lines);
             if let Err(error) = log.append(&lines) {
                 history.queue.lock().report_drop(&error);
             }
-            task(&mut log)
-        })
-        .await
-    }
-
-    /// Runs `task` on a snapshot of the log, so that it delays no append.
-    async fn scan<T: Send + 'static>(
-        self: &Arc<Self>,
-        task: impl FnOnce(&log::Snapshot) -> io::Result<T> + Send + 'static,
-    ) -> Result<T, Status> {
-        let permit = self.scans.clone().acquire_owned().await.map_err(Status::internal)?;
-        let snapshot = self.with_log(|log| log.snapshot()).await?;
-        blocking(move || {
-            // The scan goes on if the client disconnects.
-            let _permit = permit;
-            task(&snapshot)
-        })
-        .await
-    }
-
-    async fn open(&self) -> Result<Arc<tokio::sync::Mutex<Log>>, Status> {
-        self.storage.read_barrier().await?;
-        let state = self.storage.store.snapshot();
-        let cluster = capture::namespace_uid(&state, "kube-system");
-        let config = log::Config {
-            dir: self.dir.clone(),
-            cluster: cluster.ok_or_else(|| Status::service_unavailable("the server is starting").retry_after(1))?,
-            max_bytes: self.options.max_bytes,
-            encrypted: self.storage.store.encrypted_resources().clone(),
-        };
-        let revision = state.revision();
-        Ok(Arc::new(blocking(move || Log::open(config, revision)).await?.into()))
+            Ok(())
+        });
+        flushed.await
     }
 
     async fn flush_batches(self: &Arc<Self>) {
@@ -218,28 +163,13 @@ impl History {
         loop {
             while let Err(error) = self.flush().await {
                 if log_throttle.is_due(LOG_INTERVAL) {
-                    tracing::warn!(error = error.message, dir = %self.dir.display(), "failed to open the history");
+                    tracing::warn!(error = error.message, dir = %self.log.dir.display(), "failed to open the history");
                 }
                 sleep(FLUSH_INTERVAL).await;
             }
-            self.replication.wake();
+            self.log.replication.wake();
             let _ = timeout(FLUSH_INTERVAL, self.batch_full.notified()).await;
             self.batch_started.notified().await;
-        }
-    }
-
-    async fn remove_expired(self: &Arc<Self>) {
-        let interval = (self.options.max_age / SWEEPS_PER_MAX_AGE).max(FLUSH_INTERVAL);
-        let mut delay = interval.min(FIRST_SWEEP_DELAY);
-        loop {
-            // A clock that jumps ahead counts only once it has stayed there for a whole delay.
-            let expected = clock::seconds().saturating_add_unsigned(delay.as_secs());
-            sleep(delay).await;
-            let cutoff = self.cutoff(expected.min(clock::seconds()));
-            if let Err(error) = self.with_log(move |log| log.expire(cutoff)).await {
-                tracing::warn!(error = error.message, "failed to remove expired history");
-            }
-            delay = interval;
         }
     }
 }
@@ -247,17 +177,20 @@ impl History {
 /// Writes, replicates and expires the history. If it is off, removes what was kept.
 pub async fn run(app: Arc<App>) {
     let history = &app.history;
+    let log = &history.log;
     if history.is_enabled() {
-        tokio::join!(history.flush_batches(), history.remove_expired(), replication::run(&app));
-    } else {
-        let dir = history.dir.clone();
-        if let Err(error) = blocking(move || log::remove(&dir)).await {
-            tracing::warn!(error = error.message, dir = %history.dir.display(), "failed to remove the history");
-        }
+        tokio::join!(history.flush_batches(), log.remove_expired(history.options.max_age), replication::run(&app, log));
+    } else if let Err(error) = log.remove().await {
+        tracing::warn!(error = error.message, dir = %log.dir.display(), "failed to remove the history");
     }
 }
 
-async fn blocking<T: Send + 'static>(task: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T, Status> {
-    let result = spawn_blocking(task).await.map_err(Status::internal)?;
-    result.map_err(|error| Status::internal(format!("cannot access the history files: {error}")))
+/// Responds to a peer's request for records.
+pub async fn replicate(app: &App, request: Request<Body>) -> Result<Response<Body>, Status> {
+    if !app.history.is_enabled() {
+        body::discard(request.into_body()).await;
+        return Err(Status::new(Reason::NotFound, "this server keeps no history"));
+    }
+    app.history.flush().await?;
+    replication::respond(app, &app.history.log, request).await
 }

@@ -17,6 +17,7 @@
 //! - `egress`: connections to kubelets, pods and webhooks
 //! - `cluster`: bootstrap objects, joining of nodes and servers, the Raft transport, snapshots, upgrades
 //! - `history`: who changed which fields, and Events beyond their TTL
+//! - `trash`: deleted objects, for `minik8s undelete`; it shares `replicated_log` with the history
 //! - `trust`: certificate revocation and CA rotation
 //! - `metrics`: health checks, Prometheus metrics and the resource metrics API
 //! - `standalone`: the options of a server that stands in for a lone kube-apiserver
@@ -69,12 +70,14 @@ mod metrics;
 mod observations;
 mod pki;
 mod registry;
+mod replicated_log;
 mod request;
 mod request_context;
 mod response;
 mod standalone;
 mod storage;
 mod subresource;
+mod trash;
 mod trust;
 mod util;
 mod watch_fanout;
@@ -180,6 +183,7 @@ impl Server {
             cluster: ClusterState::new(&config, network, store.clone(), &pki, tls.clone(), raft_thread),
             audit: Audit::start(config.access.audit.clone())?,
             history: history::History::new(config.history, &config.data_dir, storage.clone()),
+            trash: trash::Trash::new(&config.data_dir, storage.clone()),
             authn: Authentication::load(&config.access, storage.clone(), &pki)?,
             authz: Authorization::load(&config.access, storage.clone())?,
             admission: Admission::load(&config.access)?,
@@ -208,6 +212,7 @@ impl Server {
             server.tasks.spawn(cert_rotation::renew(server.app.clone(), config, tls_sender).boxed());
             server.tasks.spawn(trust::publish::run(server.app.clone()).boxed());
         }
+        server.tasks.spawn(trash::write(server.app.clone()).boxed());
         server.tasks.spawn(raft_transport::run(server.app.clone()).boxed());
         server.tasks.spawn(members::reconcile::watch_for_removal(server.app.clone()).boxed());
         server.tasks.spawn(
@@ -241,6 +246,7 @@ impl Server {
         server.tasks.spawn(metrics::drop_unserved_resources(server.app.clone()).boxed());
         server.tasks.spawn(aggregator::run(server.app.clone()).boxed());
         server.tasks.spawn(history::run(server.app.clone()).boxed());
+        server.tasks.spawn(trash::run(server.app.clone()).boxed());
         server.tasks.spawn(manifests::run(server.app.clone()).boxed());
         server.tasks.spawn(cluster::upgrade::run(server.app.clone()).boxed());
         server.tasks.spawn(encryption::rotate::run(server.app.storage.store.clone()).boxed());
@@ -263,6 +269,13 @@ impl Server {
     /// Registers other components for readiness and metrics. Only the first call has an effect.
     pub fn register_components(&self, probes: ComponentProbes) {
         let _ = self.app.metrics.components.set(probes);
+    }
+
+    /// Turns the trash off on servers and nodes, unless a user has set its period. A failure leaves it on.
+    pub async fn disable_trash_by_default(&self) {
+        if let Err(error) = trash::setting::disable_by_default(&self.app).boxed().await {
+            tracing::warn!(%error, "failed to turn the trash off");
+        }
     }
 
     /// Returns the etcd Cluster API implementation.

@@ -57,6 +57,7 @@ mod selectors;
 mod servers;
 mod start;
 mod tokens;
+mod trash;
 mod upgrade;
 mod validation;
 mod warnings;

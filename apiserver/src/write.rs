@@ -29,7 +29,6 @@ use crate::{
     },
     app::App,
     audit, authz,
-    history::History,
     registry::{
         allocations,
         change::{Change, WriteOutcome, WriteResult},
@@ -40,8 +39,8 @@ use crate::{
         token_secret, write_priority,
     },
     request::{info::Verb, options::DryRun, user::Identity},
-    storage::{self, Storage, keys, leader_fence},
-    subresource,
+    storage::{self, keys, leader_fence},
+    subresource, trash,
     util::{self, clock},
 };
 
@@ -115,6 +114,7 @@ const STAGES: &[Stage] = &[
     Stage { name: "DenyServiceExternalIPs", run: Run::Plugin(Plugin::DenyServiceExternalIPs, deny_external_ips::run) },
     Stage { name: "HelmChart authorization", run: Run::Async(helm::applies, helm::run) },
     Stage { name: "backup hooks", run: Run::Async(backup_hooks::applies, backup_hooks::run) },
+    Stage { name: "trash period", run: Run::Async(trash::setting::is_changed, trash::setting::admit) },
     Stage { name: "RBAC escalation", run: Run::Async(rbac_escalation::applies, rbac_escalation::run) },
     Stage { name: "LimitRanger", run: Run::Plugin(Plugin::LimitRanger, limit_ranger::check) },
     Stage {
@@ -173,7 +173,7 @@ async fn attempt(app: &App, write: &Write, deadline: Instant) -> Result<Step<Wri
         }
     }
     change.audit_name();
-    change.commit(&app.storage, &app.history).await
+    change.commit(app).await
 }
 
 /// Whether an update or apply turns out to create the object.
@@ -200,7 +200,8 @@ impl Change<'_> {
         }
     }
 
-    async fn commit(mut self, storage: &Storage, history: &History) -> Result<Step<WriteResult>, AttemptError> {
+    async fn commit(mut self, app: &App) -> Result<Step<WriteResult>, AttemptError> {
+        let App { storage, history, .. } = app;
         let is_new = self.is_new();
         if is_new {
             // In kube-apiserver the storage layer checks this: after admission, and not in a dry run.
@@ -239,6 +240,7 @@ impl Change<'_> {
         let ttl = self.kind.strategy.ttl(&self.new);
         let priority = write_priority::of(&self, value.len());
         let captured = if unchanged { None } else { history.capture(&self) };
+        let mut trashed = trash::capture(app, &self);
         // Free the objects now, while they are in this CPU's cache. After the disk wait, another thread may have to
         // free them.
         drop([self.old, self.new, self.stored.unwrap_or_default()]);
@@ -269,9 +271,16 @@ impl Change<'_> {
             WriteOutcome::Deleted => txn.then.push(Op::Delete { start: self.key, end: None }),
         }
         txn.then.extend(self.claims.ops);
+        // Before the commit, so that no crash leaves the object in neither place.
+        if let Some(trashed) = &mut trashed {
+            self.warnings.extend(Box::pin(app.trash.keep(trashed)).await);
+        }
         let result = storage.store.txn_with_priority(txn, priority).await;
         let result = result.map_err(|error| AttemptError::Final(storage.failure(error)))?;
         if !result.succeeded {
+            if let Some(trashed) = trashed {
+                app.trash.retract(*trashed);
+            }
             return Ok(Step::Conflict);
         }
         if let Some(captured) = captured {

@@ -14,7 +14,7 @@ use crate::{
 pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
     match route {
         // Only servers may speak Raft; even an administrator could corrupt it.
-        Route::Raft | Route::RaftSnapshot | Route::HistoryReplication => {
+        Route::Raft | Route::RaftSnapshot | Route::HistoryReplication | Route::TrashReplication => {
             return Verdict::allow_if(identity.user == SERVER_CLIENT_USER && identity.in_group(MASTERS));
         }
         // Reverse tunnel routes act on the calling node, so administrators are denied too.
@@ -75,6 +75,10 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
         | Route::ControlStream
         | Route::TunnelConnection { .. }
         | Route::HistoryReplication
+        | Route::Trash
+        | Route::TrashRead
+        | Route::TrashPurge
+        | Route::TrashReplication
         | Route::Raft
         | Route::RaftSnapshot => Verdict::deny(),
         Route::Resource(target) => match identity.node() {
@@ -141,6 +145,7 @@ pub(super) mod tests {
             (&node, "GET", "/minik8s/v1/history", "no"),
             (&anonymous, "GET", "/minik8s/v1/history", "no"),
             (&master, "POST", "/minik8s/v1/history/replication", "no"),
+            (&master, "POST", "/minik8s/v1/trash/replication", "no"),
             (&node, "POST", "/minik8s/v1/tokens", "no"),
             (&anonymous, "GET", "/minik8s/v1/tokens", "no"),
         ] {

@@ -16,7 +16,7 @@ use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
 use crate::{
-    authz::{self, rbac::Attributes},
+    authz,
     egress::{
         dialer::{self, DialTarget},
         node,
@@ -37,9 +37,10 @@ const HOP_BY_HOP_HEADERS: &[&str] =
     &["connection", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"];
 
 /// The kubelet paths that reach the images or the data of any pod, so that permission for `nodes/proxy` is not enough.
-const ADMIN_NODE_PATHS: [(&str, &str); 2] = [
+const ADMIN_NODE_PATHS: [(&str, &str); 3] = [
     ("/images/import", "importing images requires cluster-admin"),
     ("/volumes/transfer", "backing up and restoring volumes requires cluster-admin"),
+    ("/volumes/trash", "listing, restoring and purging deleted volumes requires cluster-admin"),
 ];
 
 /// A proxy target such as `https:web:443`.
@@ -121,16 +122,7 @@ pub async fn proxy(context: RequestContext) -> Result<Response<Body>, Status> {
 /// Every request reaches the kubelet as a GET, except those for [`ADMIN_NODE_PATHS`].
 async fn proxy_to_node(context: RequestContext, name: &str, path: &str) -> Result<Response<Body>, Status> {
     if let Some((_, denial)) = ADMIN_NODE_PATHS.iter().find(|(known, _)| path.split('?').next() == Some(known)) {
-        let everything = Attributes::Resource {
-            verb: "*",
-            group: "*",
-            version: "*",
-            resource: "*",
-            subresource: "",
-            namespace: "",
-            name: "",
-        };
-        if !authz::is_allowed(&context.app.authz, &context.identity, &everything).await? {
+        if !authz::is_administrator(&context.app.authz, &context.identity).await? {
             return Err(Status::forbidden(&context.target.kind, name, denial));
         }
         if context.parts.method == Method::POST {

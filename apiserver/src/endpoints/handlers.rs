@@ -26,7 +26,8 @@ use crate::{
         user::Identity,
     },
     request_context::RequestContext,
-    response,
+    replicated_log::replication,
+    response, trash,
     trust::{confirmations, revocation, rotation},
 };
 
@@ -110,7 +111,11 @@ pub async fn handle(
         Route::HistoryPods => Box::pin(history::nodes::pods(&app, &identity, &query)).await,
         Route::HistoryLog => Box::pin(history::nodes::log(&app, &identity, &query)).await,
         Route::HistoryUsage => Box::pin(history::nodes::usage(&app, &identity, &query)).await,
-        Route::HistoryReplication => Box::pin(history::replication::respond(&app, request)).await,
+        Route::HistoryReplication => Box::pin(history::replicate(&app, request)).await,
+        Route::Trash => Box::pin(trash::handlers::list(&app, &identity)).await,
+        Route::TrashRead => Box::pin(trash::handlers::read(&app, &identity, request)).await,
+        Route::TrashPurge => Box::pin(trash::handlers::purge(&app, &identity, request)).await,
+        Route::TrashReplication => Box::pin(replication::respond(&app, &app.trash.log, request)).await,
         Route::Observations => Box::pin(observations::respond(&app, &identity, &query)).await,
         Route::Upgrade if request.method() == http::Method::PUT => {
             Box::pin(upgrade::update(&app.storage, request)).await

@@ -16,11 +16,12 @@ use serde_json::Value;
 
 use super::{
     diff::{Values, diff},
-    record::{Class, Header, Position},
+    record,
 };
 use crate::{
     cluster::manifests,
     registry::change::{Change, Write, WriteOp},
+    replicated_log::record::{Class, Header, Position},
     request::{
         options::DryRun,
         user::{LOOPBACK_USER, SERVICE_ACCOUNTS},
@@ -63,7 +64,7 @@ impl Captured {
             namespace: &self.namespace,
             namespace_uid: &self.namespace_uid,
         };
-        header.encode(&Entry { time, revision, ..self.entry }, out);
+        record::encode(&header, &Entry { time, revision, ..self.entry }, out);
     }
 }
 
@@ -119,7 +120,7 @@ pub fn owner_name(reference: &Value) -> String {
     [name(str_field(reference, "kind")), name(str_field(reference, "name"))].join("/")
 }
 
-fn classify(write: &Write) -> Class {
+pub fn classify(write: &Write) -> Class {
     let identity = &write.identity;
     let is_component = COMPONENT_USERS.contains(&identity.user.as_str()) || identity.node().is_some();
     // The server applies the manifests directory, but a user has edited it.
@@ -206,7 +207,7 @@ fn count(event: &Value) -> u64 {
     int(member(event, "series"), "count").or(int(event, "count")).unwrap_or(1).max(1).unsigned_abs()
 }
 
-fn name(text: &str) -> String {
+pub fn name(text: &str) -> String {
     truncate(text, MAX_NAME_BYTES)
 }
 

@@ -3,8 +3,10 @@
 use api::cluster_api::history::ObjectRef;
 use kinds::status::Status;
 
-use super::record::{Class, Header};
-use crate::request::query::Query;
+use crate::{
+    replicated_log::record::{Class, Header},
+    request::query::Query,
+};
 
 const PARAMETERS: [&str; 10] =
     ["namespace", "group", "kind", "name", "since", "before", "limit", "events", "automatic", "owned"];

@@ -7,8 +7,11 @@ use codec::projection;
 use kinds::catalog::built_in;
 use serde_json::Value;
 
-use super::{capture::owner_name, log::Snapshot, visibility::Visibility};
-use crate::storage::{encryption::PlainSnapshot, keys};
+use super::{capture::owner_name, visibility::Visibility};
+use crate::{
+    replicated_log::log::Snapshot,
+    storage::{encryption::PlainSnapshot, keys},
+};
 
 /// The controllers of these are also read from the store, since such objects have Events long after their last change.
 pub const LIVE_RESOURCES: [&str; 3] = ["jobs.batch", "replicasets.apps", "pods"];
@@ -36,7 +39,7 @@ impl Owners {
             }
         }
         log.for_each(|record| {
-            if record.json.contains("\"controller\"")
+            if record.body.contains("\"controller\"")
                 && let Some(Entry { object, controller, .. }) = visibility.entry(record)
             {
                 owners.add(&object.namespace, &object.kind, &object.name, controller);

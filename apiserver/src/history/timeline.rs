@@ -16,14 +16,16 @@ use tokio::time::timeout;
 
 use super::{
     filter::Filter,
-    log::Snapshot,
     owners::{LIVE_RESOURCES, Owners},
     record::Repeats,
-    replication::{self, Outcome},
     visibility::{Scopes, Visibility},
 };
 use crate::{
     app::App,
+    replicated_log::{
+        log::Snapshot,
+        replication::{self, Outcome},
+    },
     request::{query::Query, user::Identity},
     response,
     util::clock,
@@ -46,14 +48,15 @@ pub async fn respond(app: &App, user: &Identity, query: &Query) -> Result<Respon
 
 /// Returns the [`Timeline`] as JSON.
 async fn run(app: &App, user: &Identity, filter: Arc<Filter>) -> Result<Vec<u8>, Status> {
-    let outcome = replication::sync(app).await;
+    let outcome = replication::sync(app, &app.history.log).await;
+    app.history.flush().await?;
     let for_survey = filter.clone();
-    let (scopes, repeats) = app.history.scan(move |log| survey(log, &for_survey)).await?;
+    let (scopes, repeats) = app.history.log.scan(move |log| survey(log, &for_survey)).await?;
     app.storage.read_barrier().await?;
     let visibility = Visibility::resolve(app, user, &filter, scopes).await?;
     let dropped_at = app.history.queue.lock().dropped_at.filter(|time| *time >= filter.since);
     let store = app.storage.store.clone();
-    let body = app.history.scan(move |log| {
+    let body = app.history.log.scan(move |log| {
         let owners = match filter.owner {
             Some(_) => Owners::load(log, &store.snapshot(), &visibility)?,
             None => Owners::default(),
@@ -104,13 +107,13 @@ fn select(
             && filter.matches_header(header)
             && !repeats.is_superseded(header)
             && !selected.contains_key(&header.revision)
-            && quoted_name.as_ref().is_none_or(|name| record.json.contains(name));
+            && quoted_name.as_ref().is_none_or(|name| record.body.contains(name));
         if is_candidate
             && let Some(entry) = visibility.entry(record)
             && (filter.matches_object(&entry.object) || is_owned(&entry))
         {
-            selected.insert(header.revision, (entry, record.json.len()));
-            bytes += record.json.len();
+            selected.insert(header.revision, (entry, record.body.len()));
+            bytes += record.body.len();
         }
         while (selected.len() > filter.limit || bytes > MAX_RESPONSE_BYTES)
             && let Some((revision, (_, length))) = selected.pop_first()

@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::cluster_api::history::Entry;
 use kinds::status::Status;
 
-use super::{capture::namespace_uid, filter::Filter, record::Record};
+use super::{capture::namespace_uid, filter::Filter, record::decode};
 use crate::{
     app::App,
     authz::{self, rbac::Attributes},
+    replicated_log::record::Record,
     request::user::Identity,
 };
 
@@ -61,7 +62,7 @@ impl Visibility {
         if grant.namespace_uid.as_ref().is_some_and(|uid| uid != record.header.namespace_uid) {
             return None;
         }
-        record.entry().filter(|entry| grant.name.as_ref().is_none_or(|name| *name == entry.object.name))
+        decode(record).filter(|entry| grant.name.as_ref().is_none_or(|name| *name == entry.object.name))
     }
 
     /// The namespaces of the scopes in which the user may list a resource.

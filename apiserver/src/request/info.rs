@@ -79,6 +79,13 @@ pub enum Route {
     HistoryUsage,
     /// A peer's request for history records.
     HistoryReplication,
+    /// The deleted objects that are kept.
+    Trash,
+    /// The content of some deleted objects.
+    TrashRead,
+    TrashPurge,
+    /// A peer's request for the trash's records, or its new ones.
+    TrashReplication,
     /// What servers and nodes have observed about pods, for the doctor.
     Observations,
     /// Reads or replaces the cluster's upgrade.
@@ -141,6 +148,7 @@ impl Route {
                 | Route::Raft
                 | Route::RaftSnapshot
                 | Route::HistoryReplication
+                | Route::TrashReplication
                 | Route::UpgradeSync
                 | Route::DownloadBinary { .. }
         )
@@ -311,6 +319,9 @@ pub fn parse(catalog: &Catalog, method: &Method, path: &str, query: &Query) -> R
         | Route::Servers
         | Route::Raft
         | Route::HistoryReplication
+        | Route::TrashRead
+        | Route::TrashPurge
+        | Route::TrashReplication
         | Route::UpgradeSync
         | Route::RaftSnapshot => &[Method::POST],
         Route::Upgrade => &[Method::GET, Method::HEAD, Method::PUT],
@@ -370,6 +381,10 @@ fn minik8s_route(method: &Method, path: &str) -> Option<Route> {
         paths::HISTORY_LOG => Route::HistoryLog,
         paths::HISTORY_USAGE => Route::HistoryUsage,
         paths::HISTORY_REPLICATION => Route::HistoryReplication,
+        paths::TRASH => Route::Trash,
+        paths::TRASH_READ => Route::TrashRead,
+        paths::TRASH_PURGE => Route::TrashPurge,
+        paths::TRASH_REPLICATION => Route::TrashReplication,
         paths::OBSERVATIONS => Route::Observations,
         paths::UPGRADE => Route::Upgrade,
         paths::UPGRADE_SYNC => Route::UpgradeSync,

@@ -6,8 +6,8 @@ mod scope;
 use super::*;
 
 const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-const WIDGET_CRD: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/widgets.example.org";
-const WIDGETS: &str = "/apis/example.org/v1/namespaces/default/widgets";
+pub const WIDGET_CRD: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/widgets.example.org";
+pub const WIDGETS: &str = "/apis/example.org/v1/namespaces/default/widgets";
 
 /// A CRD with two versions that share `version`'s fields.
 fn definition(plural: &str, kind: &str, version: &Value) -> Value {
@@ -59,7 +59,7 @@ pub async fn create_crd(cluster: &Cluster, definition: Value) {
 }
 
 /// Runs the controllers, and waits until they have established the Widget CRD.
-async fn start_controllers_with_crd(cluster: &Cluster) -> JoinSet<()> {
+pub async fn start_controllers_with_crd(cluster: &Cluster) -> JoinSet<()> {
     let controllers = cluster.run_controllers();
     assert_eq!(cluster.call("POST", CRDS, definition("widgets", "Widget", &open_version())).await.code, 201);
     cluster.wait_for_field(CRDS, "widgets.example.org", "/status/conditions/1/status", json!("True")).await;

@@ -15,11 +15,12 @@ use crate::{dev::state::State, next_start, rollback, updater};
 pub const CREDENTIAL_FILES: [&str; 3] = ["token", "server-token", "kubeconfig.yaml"];
 /// The address that a server has advertised, and the flags that it had then.
 pub const ADDRESS_FILE: &str = "address.json";
-const SERVER_ENTRIES: [&str; 10] = [
+const SERVER_ENTRIES: [&str; 11] = [
     ADDRESS_FILE,
     "store",
     "snapshots",
     "history",
+    "trash",
     "audit.log",
     "api-vip",
     "rejoin",

@@ -57,7 +57,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 /// Messages are batched up to about this size.
 const BATCH_BYTES: usize = 64 << 10;
-const MAX_RESPONSE_BYTES: usize = 1 << 20;
+/// Fits a page of the trash that ends with an object of the largest size.
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
 /// Chunks buffered between the snapshot encoder and the socket.
 const SNAPSHOT_CHUNKS: usize = 2;
 

@@ -12,8 +12,8 @@ use super::record::{Class, Record};
 pub struct Usage(BTreeMap<Class, BTreeMap<String, usize>>);
 
 impl Usage {
-    pub fn add(&mut self, record: &Record<'_>) {
-        let namespaces = self.0.entry(record.header.class).or_default();
+    pub fn add(&mut self, class: Class, record: &Record<'_>) {
+        let namespaces = self.0.entry(class).or_default();
         if let Some(bytes) = namespaces.get_mut(record.header.namespace) {
             *bytes += record.line.len();
         } else {
@@ -45,8 +45,8 @@ pub struct Excess(BTreeMap<Class, BTreeMap<String, usize>>);
 
 impl Excess {
     /// Returns whether to drop a record. The caller passes them oldest first.
-    pub fn take(&mut self, record: &Record<'_>) -> bool {
-        let namespaces = self.0.get_mut(&record.header.class);
+    pub fn take(&mut self, class: Class, record: &Record<'_>) -> bool {
+        let namespaces = self.0.get_mut(&class);
         match namespaces.and_then(|namespaces| namespaces.get_mut(record.header.namespace)) {
             None | Some(0) => false,
             Some(bytes) => {

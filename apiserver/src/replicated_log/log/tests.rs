@@ -4,16 +4,21 @@ use api::cluster_api::history::Entry;
 use tempfile::{TempDir, tempdir};
 
 use super::*;
-use crate::history::record::{Class, Position};
+use crate::{
+    history::record::{HistoryPolicy, decode, encode},
+    replicated_log::record::{Header, Position},
+};
+
+type Log = super::Log<HistoryPolicy>;
 
 const MAX_BYTES: usize = 64 << 10;
 
 fn config(dir: &TempDir) -> Config {
-    Config { dir: dir.path().join("history"), cluster: "c".into(), max_bytes: MAX_BYTES, encrypted: BTreeSet::new() }
+    Config { dir: dir.path().join("history"), cluster: "c".into(), max_bytes: MAX_BYTES }
 }
 
 fn open(dir: &TempDir) -> Log {
-    Log::open(config(dir), u64::MAX).unwrap()
+    Log::open(config(dir), HistoryPolicy::default(), u64::MAX).unwrap()
 }
 
 /// Each record's sequence number and time equal its revision.
@@ -31,14 +36,14 @@ fn append(log: &mut Log, origin: u64, revisions: RangeInclusive<u64>, class: Cla
             namespace,
             namespace_uid: "u",
         };
-        header.encode(&Entry { revision, user: "tab\tnewline\né".into(), ..Entry::default() }, &mut lines);
+        encode(&header, &Entry { revision, user: "tab\tnewline\né".into(), ..Entry::default() }, &mut lines);
     }
     log.append(&lines).unwrap();
 }
 
 fn revisions(log: &Log) -> Vec<u64> {
     let mut revisions = Vec::new();
-    log.snapshot().unwrap().for_each(|record| revisions.extend(record.entry().map(|entry| entry.revision))).unwrap();
+    log.snapshot().unwrap().for_each(|record| revisions.extend(decode(record).map(|entry| entry.revision))).unwrap();
     revisions.sort_unstable();
     revisions
 }
@@ -87,8 +92,8 @@ fn open_drops_what_no_longer_applies() {
         append(&mut open(&dir), 1, 1..=3, Class::User, "a");
         let later_format = config(&dir).dir.join("0000000007.c.v2");
         fs::write(&later_format, "?").unwrap();
-        Log::open(Config { cluster: cluster.into(), encrypted: [encrypted.into()].into(), ..config(&dir) }, revision)
-            .unwrap();
+        let policy = HistoryPolicy { encrypted: [encrypted.into()].into() };
+        Log::open(Config { cluster: cluster.into(), ..config(&dir) }, policy, revision).unwrap();
         assert_eq!(revisions(&open(&dir)).len(), kept, "{cluster} {encrypted} {revision}");
         assert!(later_format.exists());
     }

@@ -1,0 +1,81 @@
+//! The trash of three servers, which reach each other over the loopback interface.
+
+use std::net::TcpListener;
+
+use super::*;
+
+/// A server that is not running.
+struct Stopped {
+    dir: TempDir,
+    address: SocketAddr,
+}
+
+impl Stopped {
+    fn new() -> Stopped {
+        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        Stopped { dir: tempfile::tempdir().unwrap(), address }
+    }
+
+    fn config(&self) -> Config {
+        let name = Some(format!("server-{}", self.address.port()));
+        Config { name, bind: self.address, advertise_address: Some(self.address.ip()), ..config(&self.dir) }
+    }
+
+    async fn start(self) -> Cluster {
+        let config = self.config();
+        let store_config = store::Config::new(self.dir.path().join("store"));
+        let store = Store::open_in_cluster(store_config, config.peers.clone()).await.unwrap();
+        Cluster { server: Server::start(config, store).await.unwrap(), dir: self.dir }
+    }
+
+    async fn join(self, leader: &Cluster) -> Cluster {
+        let request = serde_json::to_value(server_join_request(&self.config())).unwrap();
+        let response = leader.call("POST", paths::SERVERS, request).await;
+        assert_eq!(response.code, 200, "{}", response.body);
+        let id = save_join_response(self.dir.path(), &serde_json::from_value(response.body).unwrap()).unwrap();
+        store::prepare_join(&self.dir.path().join("store"), id).unwrap();
+        let joined = self.start().await;
+        let membership = leader.server.app.storage.store.raw().membership();
+        wait_until("the server votes", || membership.borrow().voters.contains(&id)).await;
+        joined
+    }
+}
+
+/// Stops a server without letting it finish anything.
+async fn kill(cluster: Cluster) -> Stopped {
+    let Cluster { server, dir } = cluster;
+    let address = server.address();
+    let store = server.app.storage.store.raw().clone();
+    drop(server);
+    store.shutdown().await.unwrap();
+    Stopped { dir, address }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletion_outlives_its_server_and_a_purge_reaches_one_that_was_down() {
+    let first = Stopped::new().start().await;
+    let before_join = discard(&first, "before-join", "1").await;
+    let second = Stopped::new().join(&first).await;
+    let third = Stopped::new().join(&first).await;
+    // Too large for a push.
+    let large_value = "x".repeat(1000 << 10);
+    let large = discard(&third, "large", &large_value).await;
+    assert!([&first, &second].iter().any(|peer| files(&peer.dir).contains(&large)));
+    let last = discard(&third, "last", "1").await;
+    assert!([&first, &second].iter().any(|peer| files(&peer.dir).contains(&last)));
+    let third = kill(third).await;
+
+    assert_eq!(names(&second).await, ["ConfigMap/before-join", "ConfigMap/large", "ConfigMap/last"]);
+    assert!(content(&first, &large).await.is_some_and(|object| object["data"]["x"] == large_value));
+    assert_eq!(content(&second, &before_join).await.unwrap()["data"]["x"], "1");
+    let purged = request(&second, "POST", paths::TRASH_PURGE, &[&last]).await;
+    assert_eq!(purged.warnings.len(), 1, "a server is down");
+    let has_last = |dir: &TempDir| files(dir).contains("/registry/configmaps/default/last");
+    assert_eq!([&first.dir, &second.dir, &third.dir].map(has_last), [false, false, true]);
+
+    let third = third.start().await;
+    wait_until("the purge reaches the server", || !has_last(&third.dir)).await;
+    for server in [&first, &second, &third] {
+        assert_eq!(names(server).await, ["ConfigMap/before-join", "ConfigMap/large"]);
+    }
+}

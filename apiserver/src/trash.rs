@@ -1,0 +1,195 @@
+//! The trash: deleted objects, kept for `minik8s undelete`. See `docs/design/trash.md`.
+//!
+//! - `capture`: which deletions are kept
+//! - `record`: their form in the [replicated log](crate::replicated_log), and what a purge covers
+//! - `writer`: stores and replicates records in batches
+//! - `handlers`: list, read and purge
+//! - `setting`: the period
+//!
+//! Invariant: an object is stored before its deletion is committed. So a record does not prove a deletion: the store
+//! decides that when the trash is read.
+//!
+//! Invariant: no deletion fails because of the trash.
+
+mod capture;
+pub mod handlers;
+mod record;
+pub mod setting;
+mod writer;
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use kinds::status::Status;
+use store::{Revision, WatchError};
+use tokio::time::sleep;
+
+use self::{
+    record::{Draft, Entry, TrashPolicy},
+    writer::Writer,
+};
+use crate::{
+    app::App,
+    registry::change::Change,
+    replicated_log::{ReplicatedLog, log::SEGMENTS, record::Class, replication},
+    storage::Storage,
+    util::random,
+};
+
+/// Holds about 50,000 objects of a typical size.
+const MAX_BYTES: usize = 256 << 20;
+/// With less free disk than this, the trash shrinks. That leaves room to rewrite its segments.
+const YIELD_BELOW_FREE_BYTES: usize = 256 << 20;
+/// It keeps this much even then: less would not help the store.
+const MIN_BYTES: usize = MAX_BYTES / SEGMENTS;
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+pub struct Trash {
+    pub log: ReplicatedLog<TrashPolicy>,
+    writer: Writer,
+}
+
+/// An object that is about to be deleted. Boxed, because every write's future holds it.
+pub struct Captured {
+    /// `None` once it has been submitted.
+    deletion: Option<Result<Draft, Status>>,
+    retraction: Draft,
+}
+
+impl Trash {
+    pub fn new(data_dir: &Path, storage: Arc<Storage>) -> Trash {
+        Trash { log: ReplicatedLog::new(data_dir, MAX_BYTES, TrashPolicy::default(), storage), writer: Writer::new() }
+    }
+
+    /// Stores the object on this server and a majority, unless they stall. Returns a warning for the client.
+    pub async fn keep(&self, captured: &mut Captured) -> Option<String> {
+        let stored = match captured.deletion.take()? {
+            Ok(draft) => self.writer.store(draft).await.map(drop),
+            Err(error) => Err(error),
+        };
+        let error = stored.err()?;
+        self.writer.report_failure(&error);
+        Some(format!("`minik8s undelete` may not be able to bring this object back: {}", error.message))
+    }
+
+    /// Records that the deletion has not been committed.
+    pub fn retract(&self, captured: Captured) {
+        self.writer.queue(captured.retraction);
+    }
+}
+
+/// Returns the object of a write that is about to be committed, if it belongs in the trash.
+pub fn capture(app: &App, change: &Change<'_>) -> Option<Box<Captured>> {
+    if !capture::begins_deletion(change) || setting::max_age(app, change.state).is_zero() {
+        return None;
+    }
+    let capture::Kept { mut draft, retraction, uid, value } =
+        capture::capture(change, &app.kinds.catalog(), random::number())?;
+    let deletion = app.storage.store.wrap(&record::secret_name(&uid), &value).map(|sealed| {
+        draft.sealed = sealed;
+        draft
+    });
+    Some(Box::new(Captured { deletion: Some(deletion), retraction }))
+}
+
+/// Stores what deletions submit. Must run as soon as the server accepts requests.
+pub async fn write(app: Arc<App>) {
+    app.trash.writer.run(&app).await;
+}
+
+/// Replicates, expires and shrinks the trash.
+pub async fn run(app: Arc<App>) {
+    if app.standalone.is_none() {
+        tokio::join!(replication::run(&app, &app.trash.log), follow_setting(&app), yield_to_store(&app.trash.log));
+    }
+}
+
+async fn follow_setting(app: &App) {
+    let key = setting::key();
+    loop {
+        // Watch before reading, so that no change is missed.
+        let Ok(mut watcher) = app.storage.store.watch(key.start.clone(), key.end.clone(), 0) else { return };
+        let (mut max_age, mut revision) = {
+            let state = app.storage.store.snapshot();
+            (setting::max_age(app, &state), state.revision())
+        };
+        // Each change counts, so that a `0` empties the trash however briefly it is set.
+        let error = loop {
+            let changed = setting::next_change(&app.storage.store, &mut watcher, max_age);
+            let next = if max_age.is_zero() {
+                empty(app, revision).await;
+                changed.await
+            } else {
+                tokio::select! {
+                    next = changed => next,
+                    () = app.trash.log.remove_expired(max_age) => return,
+                }
+            };
+            match next {
+                Ok(next) => (max_age, revision) = next,
+                Err(error) => break error,
+            }
+        };
+        if let WatchError::Closed = error {
+            return;
+        }
+    }
+}
+
+/// Purges what was deleted before `revision`, also on the servers that never see that the trash was off.
+async fn empty(app: &App, revision: Revision) {
+    let Trash { log, writer } = &app.trash;
+    let emptied = async {
+        log.with(|log| log.remove_other_clusters(i64::MAX)).await?;
+        let has_objects = log.scan(|log| {
+            let mut has_objects = false;
+            log.for_each(|record| has_objects |= record.header.class != Class::Purge)?;
+            Ok(has_objects)
+        });
+        if has_objects.await? {
+            writer.store(Draft::purge(Entry::PurgeAll, revision)).await?;
+        }
+        Ok::<(), Status>(())
+    };
+    if let Err(error) = emptied.await {
+        tracing::warn!(error = error.message, dir = %log.dir.display(), "failed to empty the trash");
+    }
+}
+
+async fn yield_to_store(log: &ReplicatedLog<TrashPolicy>) {
+    // Opens the log, so that its size is known and the first deletion need not wait.
+    if let Err(error) = log.with(|_| Ok(())).await {
+        tracing::warn!(error = error.message, dir = %log.dir.display(), "failed to open the trash");
+    }
+    let mut bytes = log.bytes.subscribe();
+    while bytes.wait_for(|bytes| *bytes > MIN_BYTES).await.is_ok() {
+        let shrunk = log.with(|log| {
+            let Some(budget) = budget(log.bytes(), log.free_disk_bytes()?) else { return Ok(()) };
+            tracing::warn!(budget, "the disk is nearly full; removing the oldest deleted objects from the trash");
+            log.remove_other_clusters(i64::MAX)?;
+            log.shrink(budget)
+        });
+        if let Err(error) = shrunk.await {
+            tracing::debug!(error = error.message, "failed to shrink the trash");
+        }
+        sleep(DISK_CHECK_INTERVAL).await;
+    }
+}
+
+/// Returns the size to which the trash must shrink, if it must.
+fn budget(bytes: usize, free_disk_bytes: usize) -> Option<usize> {
+    let shortfall = YIELD_BELOW_FREE_BYTES.saturating_sub(free_disk_bytes);
+    // Each compaction reads the whole log, so it frees a segment more than is needed now.
+    (shortfall > 0 && bytes > MIN_BYTES).then(|| bytes.saturating_sub(shortfall + MIN_BYTES).max(MIN_BYTES))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gives_a_short_disk_what_it_lacks_and_keeps_a_minimum() {
+        for (size, free, expected) in [(200, 256, None), (200, 236, Some(164)), (200, 0, Some(16)), (16, 0, None)] {
+            assert_eq!(budget(size << 20, free << 20).map(|bytes| bytes >> 20), expected, "{size} {free}");
+        }
+    }
+}
