@@ -19,6 +19,7 @@ use crate::{
     history,
     metrics::{healthz, prometheus, resource_api},
     observations,
+    replicated_log::replication,
     request::{
         info::{RequestInfo, Route, Verb},
         negotiation::{self, Form, Indent, ProtobufSupport, header_text},
@@ -26,7 +27,6 @@ use crate::{
         user::Identity,
     },
     request_context::RequestContext,
-    replicated_log::replication,
     response, trash,
     trust::{confirmations, revocation, rotation},
 };
