@@ -2,19 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use jiff::{SignedDuration, Timestamp};
-use rustic_core::{TreeId, repofile::SnapshotFile};
-use serde_json::Value;
+use jiff::{SignedDuration, Timestamp, tz::TimeZone};
+use rustic_core::TreeId;
 
 use crate::{Error, MissingVolume, Result, Volumes, order::Position, parents::Placeholder};
 
-/// Marks our snapshots. Those of other programs in the same repository are left alone.
-pub(crate) const TAG: &str = "minik8s";
-/// Takes the place of [`TAG`], so that an earlier release neither restores nor counts a backup that lacks volumes.
-pub(crate) const INCOMPLETE_TAG: &str = "minik8s-incomplete";
-pub(crate) const SCHEDULED_TAG: &str = "scheduled";
-/// In a snapshot's description.
-pub(crate) const PLACEHOLDER_FIELD: &str = "placeholderCtime";
 /// As restic prints IDs.
 const SHORT_ID_LENGTH: usize = 8;
 /// Clocks that differ by less are not considered wrong.
@@ -38,6 +30,8 @@ pub struct NewBackup {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Backup {
     pub id: String,
+    /// The ID that it had before restic wrote it again, as `restic tag` and `restic copy` do.
+    pub(crate) original: Option<String>,
     pub cluster: String,
     pub time: Timestamp,
     pub scheduled: bool,
@@ -49,6 +43,8 @@ pub struct Backup {
     /// `None` for a backup of an earlier release.
     pub(crate) volumes: Option<Volumes>,
     pub(crate) position: Option<Position>,
+    /// It has lost its sequence number, and its time and its revision put it in different places.
+    pub(crate) is_order_unclear: bool,
     /// `None` if its files have no versions, as in a backup of 0.2.0.
     pub(crate) placeholder: Option<Placeholder>,
     pub(crate) tree: TreeId,
@@ -56,7 +52,16 @@ pub struct Backup {
 
 impl Backup {
     pub fn short_id(&self) -> &str {
-        self.id.get(..SHORT_ID_LENGTH).unwrap_or(&self.id)
+        shorten(&self.id)
+    }
+
+    /// Equal for all snapshot files of one backup.
+    pub(crate) fn first_id(&self) -> &str {
+        self.original.as_deref().unwrap_or(&self.id)
+    }
+
+    pub(crate) fn sequence(&self) -> Option<u64> {
+        self.position.as_ref()?.sequence
     }
 
     /// See [`NewBackup::generation`]. `None` for a backup of an earlier release.
@@ -66,6 +71,11 @@ impl Backup {
 
     pub fn missing_volumes(&self) -> &[MissingVolume] {
         self.volumes.as_ref().map_or(&[], |volumes| &volumes.missing)
+    }
+
+    /// Whether the backup says that it has the data of a PersistentVolume.
+    pub fn is_known_to_have(&self, volume: &str) -> bool {
+        self.volumes.is_some() && self.may_have(volume)
     }
 
     /// Whether the backup has the data of a PersistentVolume, or does not say.
@@ -82,24 +92,21 @@ impl Backup {
         let deleted = self.volumes.iter().flat_map(|volumes| &volumes.deleted).map(String::as_str);
         self.missing_volumes().iter().flat_map(MissingVolume::names).chain(deleted)
     }
+}
 
-    pub(crate) fn of(snapshot: SnapshotFile) -> Backup {
-        let summary = snapshot.summary.as_ref();
-        let description: Option<Value> = snapshot.description.as_deref().and_then(|it| serde_json::from_str(it).ok());
-        Backup {
-            id: snapshot.id.to_hex().as_str().to_owned(),
-            time: snapshot.time.timestamp(),
-            scheduled: snapshot.tags.contains(SCHEDULED_TAG),
-            files: summary.map_or(0, |summary| summary.total_files_processed),
-            bytes: summary.map_or(0, |summary| summary.total_bytes_processed),
-            added_bytes: summary.map_or(0, |summary| summary.data_added_packed),
-            incomplete: snapshot.tags.contains(INCOMPLETE_TAG),
-            volumes: description.as_ref().and_then(Volumes::from_description),
-            position: description.as_ref().and_then(Position::from_description),
-            placeholder: description.as_ref().and_then(|it| it[PLACEHOLDER_FIELD].as_i64()).map(Placeholder),
-            tree: snapshot.tree,
-            cluster: snapshot.hostname,
-        }
+/// How many scheduled backups stay.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Retention {
+    pub last: usize,
+    /// The number of earlier weeks whose last backup stays.
+    pub weekly: usize,
+    /// The number of earlier months whose last backup stays.
+    pub monthly: usize,
+}
+
+impl Retention {
+    pub fn last(count: usize) -> Retention {
+        Retention { last: count, weekly: 0, monthly: 0 }
     }
 }
 
@@ -122,7 +129,11 @@ impl Listing {
         if let Some(id) = self.damaged.iter().find(|id| matches(id)) {
             return Err(Error::corrupt(format!("snapshots/{id}")));
         }
-        match Vec::from_iter(self.backups.iter().filter(|backup| matches(&backup.id)))[..] {
+        let mut found = Vec::from_iter(self.backups.iter().filter(|backup| matches(&backup.id)));
+        if found.is_empty() {
+            found.extend(self.backups.iter().filter(|backup| matches(backup.first_id())));
+        }
+        match found[..] {
             [backup] => Ok(backup),
             [] => Err(needs_id(&format!("there is no backup {prefix:?}"))),
             _ => Err(needs_id(&format!("several backups start with {prefix:?}"))),
@@ -141,6 +152,10 @@ impl Listing {
         }
         let latest = self.backups.iter().rfind(|backup| cluster.is_none_or(|cluster| backup.cluster == cluster));
         let latest = latest.ok_or_else(|| needs_id("the repository has only backups of other clusters"))?;
+        if latest.is_order_unclear {
+            let id = latest.short_id();
+            return Err(needs_id(&format!("restic has written backup {id} again, and it may not be the latest")));
+        }
         let of_cluster = self.backups.iter().rev().filter(|backup| backup.cluster == latest.cluster);
         if latest.is_of_copy()
             && let Some(original) = of_cluster.clone().find(|backup| !backup.is_of_copy())
@@ -180,28 +195,64 @@ impl Listing {
 
     /// Returns the scheduled backups of `latest`'s cluster and generation that precede it, except for these:
     ///
-    /// - the newest `keep`, and for each volume that one of them lacks, the newest earlier backup that has it
-    /// - the newest `keep` complete ones
+    /// - the newest `keep.last`, and for each volume that one of them lacks, the newest earlier backup that has it
+    /// - the newest `keep.last` complete ones
+    /// - the last one, and the last complete one, of each of the earlier weeks and months that `keep` asks for
+    /// - those whose place in the order is unclear
     ///
     /// A restored volume keeps a backup for each of its names: the former one may still belong to another claim.
     ///
     /// A restored cluster cannot know whether its original still runs. So backups that name no generation expire only
     /// in a cluster that was never restored.
-    pub(crate) fn expired<'a>(&'a self, latest: &'a Backup, keep: usize) -> Vec<&'a Backup> {
+    pub(crate) fn expired<'a>(&'a self, latest: &'a Backup, keep: Retention) -> Vec<&'a Backup> {
         let generation = |backup: &Backup| backup.generation().unwrap_or(0);
-        let others = self.before(latest).filter(|backup| backup.scheduled && generation(backup) == generation(latest));
-        let newest_first: Vec<&Backup> = [latest].into_iter().chain(others).collect();
-        let complete = newest_first.iter().filter(|backup| !backup.incomplete);
-        let mut kept: BTreeSet<&str> = complete.take(keep).map(|backup| backup.id.as_str()).collect();
-        for (position, backup) in newest_first.iter().enumerate().take(keep) {
-            kept.insert(&backup.id);
+        let may_expire = |it: &&Backup| it.scheduled && !it.is_order_unclear && generation(it) == generation(latest);
+        let others = Vec::from_iter(self.before(latest).filter(may_expire));
+        let mut newest_first = Vec::from_iter([latest].into_iter().chain(others.iter().copied()));
+        newest_first.dedup_by(|a, b| a.first_id() == b.first_id());
+        let complete = Vec::from_iter(newest_first.iter().copied().filter(|backup| !backup.incomplete));
+        let mut kept = Vec::new();
+        for backups in [&newest_first, &complete] {
+            kept.extend(backups.iter().copied().take(keep.last));
+            kept.extend(last_of_each(week, backups, latest).take(keep.weekly));
+            kept.extend(last_of_each(month, backups, latest).take(keep.monthly));
+        }
+        for (position, backup) in newest_first.iter().enumerate().take(keep.last) {
             for name in backup.unsaved_names() {
-                let last_copy = newest_first[position + 1..].iter().find(|earlier| earlier.may_have(name));
-                kept.extend(last_copy.map(|earlier| earlier.id.as_str()));
+                kept.extend(newest_first[position + 1..].iter().copied().find(|earlier| earlier.may_have(name)));
             }
         }
-        newest_first.into_iter().skip(1).filter(|backup| !kept.contains(backup.id.as_str())).collect()
+        let kept = BTreeSet::from_iter(kept.into_iter().map(Backup::first_id));
+        others.into_iter().filter(|backup| !kept.contains(backup.first_id())).collect()
     }
+}
+
+/// A year, and a week or a month of it.
+type Period = (i16, i8);
+
+/// Returns the last backup of each period but that of `latest`. Periods are counted in the order of the backups, and
+/// only if they have one. So a jump of the clock adds one period, however far it goes.
+fn last_of_each<'a>(
+    period: fn(&Backup) -> Period,
+    newest_first: &[&'a Backup],
+    latest: &Backup,
+) -> impl Iterator<Item = &'a Backup> {
+    let mut seen = BTreeSet::from([period(latest)]);
+    newest_first.iter().copied().filter(move |backup| seen.insert(period(backup)))
+}
+
+fn week(backup: &Backup) -> Period {
+    let date = TimeZone::UTC.to_datetime(backup.time).iso_week_date();
+    (date.year(), date.week())
+}
+
+fn month(backup: &Backup) -> Period {
+    let date = TimeZone::UTC.to_datetime(backup.time);
+    (date.year(), date.month())
+}
+
+pub(crate) fn shorten(id: &str) -> &str {
+    id.get(..SHORT_ID_LENGTH).unwrap_or(id)
 }
 
 fn needs_id(problem: &str) -> Error {
@@ -249,7 +300,7 @@ mod tests {
     fn copy_and_original_expire_only_their_own_backups() {
         for (generations, expected) in [("-0011", "3"), ("-0110", "1 0"), ("--1", ""), ("112", "")] {
             let listing = history(generations);
-            let expired = listing.expired(listing.backups.last().unwrap(), 1);
+            let expired = listing.expired(listing.backups.last().unwrap(), Retention::last(1));
             assert_eq!(Vec::from_iter(expired.into_iter().map(Backup::short_id)).join(" "), expected, "{generations}");
         }
     }
@@ -290,7 +341,7 @@ mod tests {
                 ..Backup::default()
             };
             listing.backups.push(latest.clone());
-            let expired = Vec::from_iter(listing.expired(&latest, keep).into_iter().cloned());
+            let expired = Vec::from_iter(listing.expired(&latest, Retention::last(keep)).into_iter().cloned());
             listing.backups.retain(|backup| !expired.contains(backup));
         }
         Vec::from_iter(listing.backups.iter().map(Backup::short_id)).join(" ")
@@ -327,7 +378,7 @@ mod tests {
     fn only_scheduled_backups_of_the_cluster_expire() {
         let listing = listing();
         for (latest, keep, expected) in [("a3", 3, ""), ("a3", 2, "a1"), ("a3", 1, "a2 a1"), ("a2", 1, "a1")] {
-            let expired = listing.expired(listing.by_id(latest).unwrap(), keep);
+            let expired = listing.expired(listing.by_id(latest).unwrap(), Retention::last(keep));
             assert_eq!(Vec::from_iter(expired.iter().map(|backup| backup.short_id())).join(" "), expected);
         }
     }
@@ -336,6 +387,55 @@ mod tests {
     fn volume_deleted_during_a_backup_keeps_its_last_copy_as_long_as_that_backup() {
         assert_eq!(retained_after("ad ad a-", 1), "1 2");
         assert_eq!(retained_after("ad ad a- a", 1), "3");
+    }
+
+    /// Backs up on each day, counted from 1970-01-01, which is a Thursday. Returns the days that stay.
+    fn retained_days(days: impl Iterator<Item = i64>, first_incomplete: i64) -> Vec<i64> {
+        let mut listing = Listing::default();
+        for (index, day) in days.enumerate() {
+            let latest = Backup {
+                id: index.to_string(),
+                time: Timestamp::constant(day * 86_400, 0),
+                scheduled: true,
+                incomplete: day >= first_incomplete,
+                ..Backup::default()
+            };
+            listing.backups.push(latest.clone());
+            let keep = Retention { last: 2, weekly: 2, monthly: 2 };
+            let expired = Vec::from_iter(listing.expired(&latest, keep).into_iter().cloned());
+            listing.backups.retain(|backup| !expired.contains(backup));
+        }
+        listing.backups.iter().map(|backup| backup.time.as_second() / 86_400).collect()
+    }
+
+    #[test]
+    fn last_backups_of_weeks_and_months_stay() {
+        assert_eq!(retained_days(0..120, i64::MAX), [58, 89, 108, 115, 118, 119]);
+        assert_eq!(retained_days(0..120, 40), [30, 38, 39, 58, 89, 108, 115, 118, 119]);
+    }
+
+    #[test]
+    fn jump_of_the_clock_costs_one_week_and_one_month() {
+        for day in [9000, -9000] {
+            assert_eq!(retained_days((0..120).chain([day]), i64::MAX), [89, 115, 119, day]);
+        }
+    }
+
+    #[test]
+    fn backup_that_restic_has_duplicated_counts_once() {
+        let mut listing = history("0000");
+        listing.backups[2].original = Some("1".to_owned());
+        let expired = |keep| listing.expired(&listing.backups[3], Retention::last(keep)).len();
+        assert_eq!([expired(3), expired(2), expired(1)], [0, 1, 3]);
+    }
+
+    #[test]
+    fn backup_whose_place_is_unclear_neither_expires_nor_is_the_latest() {
+        let mut listing = history("000");
+        listing.backups[0].is_order_unclear = true;
+        assert_eq!(listing.expired(&listing.backups[2], Retention::last(1)), [&listing.backups[1]]);
+        listing.backups[2].is_order_unclear = true;
+        assert!(listing.latest(None).is_err());
     }
 
     #[test]

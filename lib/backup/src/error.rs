@@ -25,6 +25,10 @@ pub enum Error {
     Locked(String),
     #[error("the lock on the repository {0} was lost, as after an outage or a jump of the clock: try again")]
     LockExpired(String),
+    #[error(
+        "another program has deleted data in the repository {0} during the backup, so nothing was saved: try again"
+    )]
+    Pruned(String),
     #[error("the backup does not contain {0:?}")]
     PathNotFound(PathBuf),
     #[error("cannot {operation} {path:?}: {reason}")]

@@ -11,11 +11,13 @@ mod key;
 mod lock;
 mod order;
 mod parents;
+mod passphrase;
 mod read_ahead;
 mod reader;
 mod repository;
 mod retention;
 mod session;
+mod snapshot;
 mod sparse;
 mod storage;
 #[cfg(test)]
@@ -24,12 +26,13 @@ mod verify;
 mod volumes;
 mod writer;
 
-pub use backup::{Backup, Listing, NewBackup};
+pub use backup::{Backup, Listing, NewBackup, Retention};
 pub use entry::{Entry, Kind};
 pub use error::{Error, Result};
 pub use parents::{FileVersion, SavedFile};
 pub use reader::{Reader, Visitor};
 pub use repository::Repository;
+pub use snapshot::Contents;
 pub use storage::{
     Object, Storage,
     location::{BucketPath, Location},

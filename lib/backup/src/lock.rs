@@ -5,6 +5,8 @@
 //! A clock that jumps can make a live lock look stale. So a stale lock is deleted, and a holder confirms that its own
 //! still exists before each change that others would see.
 
+mod restic;
+
 use std::{
     sync::{
         Arc,
@@ -17,18 +19,17 @@ use std::{
 use bytes::Bytes;
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use rustic_core::Id;
+use rustic_core::{Id, repofile::MasterKey};
 
+use self::restic::ResticLock;
 use crate::{Error, Object, Result, Storage, storage::PENDING};
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(30);
 /// A holder stops writing this long after its last renewal, well before others ignore its lock.
 const VALID_SECONDS: i64 = 300;
 const STALE_SECONDS: i64 = 600;
-/// The age at which restic ignores its own locks.
-const RESTIC_STALE_SECONDS: i64 = 1800;
-/// Longer than it takes the lock of a killed process to become stale.
-const MAX_WAIT: Duration = Duration::from_secs(1800);
+/// Longer than it takes the lock of a killed process, or of restic, to become stale.
+const MAX_WAIT: Duration = Duration::from_secs(2100);
 /// The delay is random, so that two processes do not keep colliding.
 const MAX_RETRY_DELAY_MILLIS: u32 = 4000;
 
@@ -55,6 +56,8 @@ pub struct Lock {
 pub struct Lease {
     storage: Storage,
     key: String,
+    /// The same lock as restic sees it. `None` until it is written, and while the repository has no key.
+    for_restic: Mutex<Option<ResticLock>>,
     /// `None` once the lock is lost, which is final: a prune may have run in the meantime.
     renewed_at: Mutex<Option<Time>>,
 }
@@ -66,9 +69,11 @@ impl Lease {
         renewed_at.is_none()
     }
 
-    /// Returns whether the lock has neither expired nor been deleted by another process.
+    /// Returns whether the lock has neither expired, nor been deleted or overlooked by another process.
     pub fn confirm(&self) -> Result<bool> {
-        if self.storage.get(&self.key)?.is_none() {
+        let is_broken = self.storage.get(&self.key)?.is_none()
+            || self.for_restic.lock().as_ref().map_or(Ok(false), ResticLock::is_broken)?;
+        if is_broken {
             *self.renewed_at.lock() = None;
         }
         Ok(!self.has_expired())
@@ -80,6 +85,7 @@ impl Lease {
         }
         let started = Time::now();
         if self.storage.put(&self.key, Bytes::new()).is_ok()
+            && self.for_restic.lock().as_mut().is_none_or(|lock| lock.renew().is_ok())
             && !self.has_expired()
             && let Some(renewed_at) = self.renewed_at.lock().as_mut()
         {
@@ -89,29 +95,25 @@ impl Lease {
 }
 
 impl Lock {
-    /// Returns `None` if another process holds a conflicting lock.
-    pub fn try_acquire(storage: &Storage, mode: Mode) -> Result<Option<Lock>> {
+    /// Returns `None` if another process holds a conflicting lock. restic's locks need the repository's key.
+    pub fn try_acquire(storage: &Storage, mode: Mode, master_key: Option<&MasterKey>) -> Result<Option<Lock>> {
         let key = mode.prefix() + Id::random().to_hex().as_str();
         let lock = Lock::write(storage.clone(), key.clone())?;
         let objects = storage.list(PENDING)?;
-        // Ages are measured against our own lock, so the clocks of the machines do not matter.
-        let Some(own) = objects.iter().find(|object| object.key == key) else {
-            let reason = "an object that was just written is not listed: use storage with consistent listings";
-            return Err(Error::Storage { operation: "lock", location: storage.to_string(), reason: reason.to_owned() });
-        };
-        // A lock from the future was left before the storage's clock was set back.
-        let age = |object: &Object| (own.modified.as_second() - object.modified.as_second()).abs();
+        let own = objects.iter().find(|object| object.key == key).ok_or_else(|| not_listed(storage))?;
         for other in objects.iter().filter(|object| object.key != key) {
             let holds = |mode: Mode| other.key.starts_with(&mode.prefix());
-            if age(other) > STALE_SECONDS {
+            if age_seconds(other, own) > STALE_SECONDS {
                 // Credentials that may not delete can still make backups.
                 let _ = storage.delete(&other.key);
             } else if holds(Mode::Exclusive) || (mode == Mode::Exclusive && holds(Mode::Shared)) {
                 return Ok(None);
             }
         }
-        let restic_locks = if mode == Mode::Exclusive { storage.list("locks")? } else { Vec::new() };
-        Ok(restic_locks.iter().all(|other| age(other) > RESTIC_STALE_SECONDS).then_some(lock))
+        let Some(master_key) = master_key else { return Ok(Some(lock)) };
+        let for_restic = ResticLock::write(storage, master_key, mode)?;
+        let is_contested = lock.lease.for_restic.lock().insert(for_restic).is_contested()?;
+        Ok((!is_contested).then_some(lock))
     }
 
     pub fn lease(&self) -> Arc<Lease> {
@@ -126,12 +128,15 @@ impl Lock {
     fn write(storage: Storage, key: String) -> Result<Lock> {
         let renewed_at = Mutex::new(Some(Time::now()));
         storage.put(&key, Bytes::new())?;
-        let lease = Arc::new(Lease { storage, key, renewed_at });
+        let lease = Arc::new(Lease { storage, key, for_restic: Mutex::default(), renewed_at });
         let held = Arc::clone(&lease);
         let (stop, stopped) = mpsc::sync_channel(1);
         let renewer = thread::spawn(move || {
             while stopped.recv_timeout(RENEW_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 held.renew();
+            }
+            if let Some(for_restic) = held.for_restic.lock().as_ref() {
+                for_restic.release();
             }
             // If this fails, the lock becomes stale.
             let _ = held.storage.delete(&held.key);
@@ -162,6 +167,17 @@ pub fn retry<T>(storage: &Storage, mut attempt: impl FnMut() -> Result<Option<T>
         thread::sleep(Duration::from_millis((Id::random().as_u32() % MAX_RETRY_DELAY_MILLIS).into()));
     }
     Err(Error::Locked(storage.to_string()))
+}
+
+/// Ages are measured against our own lock, so the clocks of the machines do not matter. A lock from the future was left
+/// before the storage's clock was set back.
+fn age_seconds(lock: &Object, own: &Object) -> i64 {
+    (own.modified.as_second() - lock.modified.as_second()).abs()
+}
+
+fn not_listed(storage: &Storage) -> Error {
+    let reason = "an object that was just written is not listed: use storage with consistent listings";
+    Error::Storage { operation: "lock", location: storage.to_string(), reason: reason.to_owned() }
 }
 
 #[derive(Clone, Copy)]

@@ -1,16 +1,16 @@
 //! The order of backups, which does not depend on their times. Pure.
 
-use std::collections::HashMap;
+use std::{cmp::Ordering, collections::HashMap};
 
 use serde_json::Value;
 
-use crate::{Backup, NewBackup};
+use crate::{Backup, NewBackup, backup::shorten};
 
 /// A backup's place in its repository. Backups of earlier releases have none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Position {
-    /// Higher than that of every backup that existed when this one began.
-    pub sequence: u64,
+    /// Higher than that of every backup that existed when this one began. `None` if restic has dropped it.
+    pub sequence: Option<u64>,
     pub generation: u64,
     pub is_copy: bool,
     /// Orders backups that ran at the same time.
@@ -22,10 +22,10 @@ pub(crate) struct Position {
 
 impl Position {
     pub fn after(existing: &[Backup], new: &NewBackup) -> Position {
-        let last = existing.iter().filter_map(|backup| Some(backup.position.as_ref()?.sequence)).max();
-        let unnumbered = existing.iter().filter(|backup| backup.position.is_none());
+        let last = existing.iter().filter_map(Backup::sequence).max();
+        let unnumbered = existing.iter().filter(|backup| backup.sequence().is_none());
         Position {
-            sequence: last.unwrap_or(0).saturating_add(1),
+            sequence: Some(last.unwrap_or(0).saturating_add(1)),
             generation: new.generation,
             is_copy: new.is_copy,
             revision: new.revision,
@@ -43,7 +43,7 @@ impl Position {
 
     pub fn from_description(description: &Value) -> Option<Position> {
         Some(Position {
-            sequence: description["sequence"].as_u64()?,
+            sequence: Some(description["sequence"].as_u64()?),
             generation: description["generation"].as_u64()?,
             is_copy: description["copy"] == true,
             revision: description["revision"].as_u64()?,
@@ -53,18 +53,42 @@ impl Position {
 }
 
 /// Puts the oldest first. A backup without a position comes just before the first one that follows it, or else last.
-pub(crate) fn sort(backups: &mut [Backup]) {
-    let mut first_follower = HashMap::<String, u64>::new();
+pub(crate) fn sort(backups: &mut Vec<Backup>) {
+    let mut first_followers = HashMap::<String, u64>::new();
     for position in backups.iter().filter_map(|backup| backup.position.as_ref()) {
         for id in &position.follows {
-            let sequence = first_follower.entry(id.clone()).or_insert(u64::MAX);
-            *sequence = position.sequence.min(*sequence);
+            let sequence = first_followers.entry(id.clone()).or_insert(u64::MAX);
+            *sequence = position.sequence.unwrap_or(u64::MAX).min(*sequence);
         }
     }
-    backups.sort_by_key(|backup| match &backup.position {
-        Some(position) => (position.sequence, Some(position.revision), backup.time),
-        None => (first_follower.get(backup.short_id()).copied().unwrap_or(u64::MAX), None, backup.time),
+    let first_follower = |backup: &Backup| first_followers.get(shorten(backup.first_id())).copied();
+    let mut displaced =
+        Vec::from_iter(backups.extract_if(.., |it| it.has_lost_description() && first_follower(it).is_none()));
+    backups.sort_by_key(|backup| match backup.sequence() {
+        Some(sequence) => (sequence, backup.position.as_ref().map(|it| it.revision), backup.time),
+        None => (first_follower(backup).unwrap_or(u64::MAX), None, backup.time),
     });
+    displaced.sort_by_key(|backup| backup.time);
+    for backup in displaced {
+        insert(backups, backup);
+    }
+}
+
+/// Places a backup that has lost its sequence number after all of its cluster that are older by their time or by their
+/// revision. A wrong clock falsifies the one, and a reverted disk the other.
+fn insert(sorted: &mut Vec<Backup>, mut backup: Backup) {
+    let is = |other: &Backup, ordering: Ordering| {
+        let positions = other.position.as_ref().zip(backup.position.as_ref());
+        let by_revision =
+            positions.filter(|(a, b)| a.generation == b.generation).map(|(a, b)| a.revision.cmp(&b.revision));
+        other.cluster == backup.cluster && (other.time.cmp(&backup.time) == ordering || by_revision == Some(ordering))
+    };
+    let start = sorted.iter().rposition(|other| is(other, Ordering::Less)).map_or(0, |index| index + 1);
+    let is_order_unclear = sorted[..start].iter().any(|other| is(other, Ordering::Greater));
+    let unrelated = sorted[start..].iter().take_while(|it| it.cluster != backup.cluster && it.time < backup.time);
+    let index = start + unrelated.count();
+    backup.is_order_unclear = is_order_unclear;
+    sorted.insert(index, backup);
 }
 
 #[cfg(test)]
@@ -87,6 +111,35 @@ mod tests {
             sort(&mut sorted);
             assert_eq!(sorted, written);
             written.remove(0);
+        }
+    }
+
+    #[test]
+    fn backup_that_has_lost_its_sequence_number_keeps_its_place_or_is_unclear() {
+        // The time and the revision of each backup, as they were written. `?` marks an unclear one.
+        for (written, lost, expected) in [
+            ([(1, 1), (2, 2), (3, 3)], "0", "0 1 2"),
+            ([(1, 1), (2, 2), (3, 3)], "1", "0 1 2"),
+            ([(1, 1), (2, 2), (3, 3)], "012", "0 1 2"),
+            // A slow clock, a fast one, and a reverted disk.
+            ([(5, 1), (6, 2), (1, 3)], "2", "0 1 2?"),
+            ([(9, 1), (2, 2), (3, 3)], "0", "1 2 0?"),
+            ([(1, 9), (2, 2), (3, 3)], "0", "1 2 0?"),
+        ] {
+            let mut backups = Vec::new();
+            for (index, (time, revision)) in written.into_iter().enumerate() {
+                let id = index.to_string();
+                let original = lost.contains(&id).then(|| format!("first{id}"));
+                let sequence = original.is_none().then_some(index as u64);
+                let position = Some(Position { sequence, revision, ..Position::default() });
+                backups.insert(
+                    0,
+                    Backup { id, original, position, time: Timestamp::constant(time, 0), ..Backup::default() },
+                );
+            }
+            sort(&mut backups);
+            let names = backups.iter().map(|it| format!("{}{}", it.id, if it.is_order_unclear { "?" } else { "" }));
+            assert_eq!(Vec::from_iter(names).join(" "), expected, "{written:?} {lost}");
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     io::{self, BufRead, Read},
-    path::Path,
+    path::{Path, PathBuf},
     slice,
     sync::Arc,
 };
@@ -56,11 +56,22 @@ impl Reader {
         Ok(all)
     }
 
+    /// Returns the entry at `path`. A sparse file is returned as a plain one of its size.
+    pub fn entry(&self, path: &Path) -> Result<Entry> {
+        listed_entry(path.to_owned(), &self.find(path)?)
+    }
+
+    /// Like [`Reader::entry`], for each entry directly in a directory.
+    pub fn list(&self, dir: &Path) -> Result<Vec<Entry>> {
+        let children = self.children(&self.find(dir)?)?;
+        children.iter().map(|child| listed_entry(child_path(dir, child)?, child)).collect()
+    }
+
     /// Visits `path` and all below it, in the order in which they were added. The empty path is the root.
     pub fn walk(&self, path: &Path, visit: &mut Visitor<'_>) -> Result<()> {
         let mut pending = vec![(path.to_owned(), self.find(path)?)];
         while let Some((path, node)) = pending.pop() {
-            let invalid = || Error::Damaged { object: format!("{path:?}"), problem: "is not valid" };
+            let invalid = || invalid(&path);
             let mut entry = Entry::from_node(path.clone(), &node).ok_or_else(invalid)?;
             let chunks = node.content.as_deref().unwrap_or_default().iter();
             let mut content = Content { blobs: &self.blobs, chunks, current: Bytes::new(), failure: None };
@@ -73,11 +84,7 @@ impl Reader {
             content.failure.map_or(Ok(()), Err)?;
             visited.map_err(|it| Error::Entry { operation: "restore", path: entry.path, reason: it.to_string() })?;
             for child in self.children(&node)?.into_iter().rev() {
-                let name = child.name().into_owned();
-                if Path::new(&name).file_name() != Some(name.as_os_str()) {
-                    return Err(invalid());
-                }
-                pending.push((path.join(name), child));
+                pending.push((child_path(&path, &child)?, child));
             }
         }
         Ok(())
@@ -94,6 +101,24 @@ impl Reader {
     fn children(&self, node: &Node) -> Result<Vec<Node>> {
         node.subtree.filter(|_| node.is_dir()).map_or(Ok(Vec::new()), |tree| self.blobs.tree(&tree))
     }
+}
+
+/// Fails for a name that would lead out of `dir`.
+fn child_path(dir: &Path, child: &Node) -> Result<PathBuf> {
+    let name = child.name().into_owned();
+    if Path::new(&name).file_name() == Some(name.as_os_str()) { Ok(dir.join(name)) } else { Err(invalid(dir)) }
+}
+
+fn listed_entry(path: PathBuf, node: &Node) -> Result<Entry> {
+    let mut entry = Entry::from_node(path.clone(), node).ok_or_else(|| invalid(&path))?;
+    if let Some((_, mark)) = entry.xattrs.pop_if(|(name, _)| name == sparse::MARK) {
+        entry.kind = Kind::File { size: sparse::file_size(&mark).ok_or_else(|| invalid(&path))? };
+    }
+    Ok(entry)
+}
+
+fn invalid(path: &Path) -> Error {
+    Error::Damaged { object: format!("{path:?}"), problem: "is not valid" }
 }
 
 /// The chunks and trees of a repository, by their hashes.

@@ -1,20 +1,21 @@
 //! Creates and opens a repository, and lists its backups.
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
+use parking_lot::Mutex;
 use rustic_core::{
-    ConfigOptions, Credentials, FileType, KeyOptions, OpenStatus,
-    repofile::{Chunker, MasterKey, SnapshotFile},
+    ConfigOptions, Credentials, FileType, KeyOptions, OpenStatus, TreeId,
+    repofile::{Chunker, MasterKey},
 };
 
 use crate::{
-    Backup, Error, Listing, Result, Storage,
-    backup::{INCOMPLETE_TAG, TAG},
+    Backup, Contents, Error, Listing, Reader, Result, Storage,
     error::catch_damage,
     key::key_file,
     lock::{self, Lock, Mode},
     order,
     session::{CONFIG, Session, hash, key},
+    snapshot::{self, Parsed},
 };
 
 /// Databases overwrite aligned pages of 4 to 16 KiB all over their files.
@@ -28,10 +29,16 @@ const MAX_DAMAGED_INDEX_FILES: usize = 100;
 
 pub(crate) type Library<Status = OpenStatus> = rustic_core::Repository<Status>;
 
+/// Reads a backup's [`Contents`]. Returns `None` if its files are not those of a backup.
+type ReadContents = fn(&Reader) -> Result<Option<Contents>>;
+
 pub struct Repository {
     pub(crate) storage: Storage,
     /// Deriving it from the passphrase is slow by design, so that happens once.
-    master_key: Credentials,
+    pub(crate) master_key: MasterKey,
+    read_contents: ReadContents,
+    /// The results of `read_contents`, which downloads a snapshot of the store.
+    contents: Mutex<HashMap<TreeId, Option<Contents>>>,
 }
 
 impl Repository {
@@ -55,22 +62,56 @@ impl Repository {
         })
     }
 
+    /// Lets [`Repository::list`] describe the backups whose description restic has dropped.
+    pub fn with_contents_reader(self, read_contents: ReadContents) -> Repository {
+        Repository { read_contents, ..self }
+    }
+
     pub fn list(&self) -> Result<Listing> {
         let (session, library) = self.session(None, Vec::new())?;
         let mut listing = Listing::default();
+        let mut undescribed = Vec::new();
         for (id, _) in session.files(FileType::Snapshot)? {
             let key = key(FileType::Snapshot, &id);
-            let snapshot = library.get_file::<SnapshotFile>(&id.into());
-            match catch_damage(snapshot.map_err(|error| session.explain(&error, &key)))? {
-                Ok(snapshot) if !snapshot.tags.contains(TAG) && !snapshot.tags.contains(INCOMPLETE_TAG) => {}
-                Ok(snapshot) => listing.backups.push(Backup::of(SnapshotFile { id: id.into(), ..snapshot })),
+            let content = library.cat_file(FileType::Snapshot, id.to_hex().as_str());
+            let content = catch_damage(content.map_err(|error| session.explain(&error, &key)))?;
+            match content.map(|content| snapshot::parse(&id, &content)) {
+                Ok(Ok(Some(parsed))) if parsed.backup.has_lost_description() => undescribed.push(parsed),
+                Ok(Ok(parsed)) => listing.backups.extend(parsed.map(|parsed| parsed.backup)),
                 // It expired after it was listed.
                 Err(error) if error == Error::missing(&key) => {}
-                Err(_) => listing.damaged.push(id.to_hex().as_str().to_owned()),
+                _ => listing.damaged.push(id.to_hex().as_str().to_owned()),
             }
         }
+        self.add_by_contents(undescribed, &mut listing)?;
         order::sort(&mut listing.backups);
         Ok(listing)
+    }
+
+    fn add_by_contents(&self, snapshots: Vec<Parsed>, listing: &mut Listing) -> Result<()> {
+        let mut reader: Option<Reader> = None;
+        for Parsed { mut backup, is_ours } in snapshots {
+            let known = self.contents.lock().get(&backup.tree).cloned();
+            let contents = match known {
+                Some(contents) => Ok(contents),
+                None => {
+                    let next = reader.as_ref().map_or_else(|| self.reader(&backup), |it| Ok(it.of(&backup)))?;
+                    catch_damage((self.read_contents)(reader.insert(next)))?
+                }
+            };
+            let Ok(contents) = contents else {
+                listing.damaged.extend(is_ours.then_some(backup.id));
+                continue;
+            };
+            self.contents.lock().insert(backup.tree, contents.clone());
+            match contents {
+                Some(contents) => backup.describe_by(contents),
+                None if is_ours => {}
+                None => continue,
+            }
+            listing.backups.push(backup);
+        }
+        Ok(())
     }
 
     /// See [`Listing::find`].
@@ -81,7 +122,7 @@ impl Repository {
     /// Returns `None` if another process is creating the repository, or has just done so. Without a
     /// passphrase, only the result can read the repository.
     pub(crate) fn init(storage: &Storage, passphrase: Option<&str>) -> Result<Option<Repository>> {
-        let Some(lock) = Lock::try_acquire(storage, Mode::Exclusive)? else { return Ok(None) };
+        let Some(lock) = Lock::try_acquire(storage, Mode::Exclusive, None)? else { return Ok(None) };
         let session = Session::new(storage, Some(&lock), Vec::new());
         if exists(&session)? {
             return Ok(None);
@@ -92,8 +133,7 @@ impl Repository {
         }
         let master_key = MasterKey::new();
         if let Some(passphrase) = passphrase {
-            let failed = || Error::Invalid("cannot generate the repository's key".to_owned());
-            let content = key_file(&master_key, passphrase).ok_or_else(failed)?;
+            let content = key_file(&master_key, passphrase)?;
             session.write(FileType::Key, &hash(&content), content.into())?;
         }
         let credentials = &Credentials::Masterkey(master_key);
@@ -104,9 +144,15 @@ impl Repository {
         Ok(Some(Repository::new(storage, &library.map_err(|error| session.explain(&error, CONFIG))?)))
     }
 
+    /// Returns `None` if another process, or restic, holds a conflicting lock.
+    pub(crate) fn try_lock(&self, mode: Mode) -> Result<Option<Lock>> {
+        Lock::try_acquire(&self.storage, mode, Some(&self.master_key))
+    }
+
     pub(crate) fn session(&self, lock: Option<&Lock>, hidden: Vec<String>) -> Result<(Arc<Session>, Library)> {
         let session = Session::new(&self.storage, lock, hidden);
-        let library = session.library().and_then(|library| library.open(&self.master_key));
+        let library =
+            session.library().and_then(|library| library.open(&Credentials::Masterkey(self.master_key.clone())));
         let library = library.map_err(|error| session.explain(&error, CONFIG))?;
         Ok((session, library))
     }
@@ -130,7 +176,12 @@ impl Repository {
     }
 
     fn new(storage: &Storage, library: &Library) -> Repository {
-        Repository { storage: storage.clone(), master_key: Credentials::Masterkey(library.key()) }
+        Repository {
+            storage: storage.clone(),
+            master_key: library.key(),
+            read_contents: |_| Ok(None),
+            contents: Mutex::default(),
+        }
     }
 }
 

@@ -7,10 +7,10 @@ use rustic_core::{
 };
 
 use crate::{
-    Backup, Repository, Result,
+    Backup, Repository, Result, Retention,
     backup::MAX_CLOCK_SKEW,
     collision::{EMPTY_TREE, store_empty_tree_as_both_types},
-    lock::{Lock, Mode},
+    lock::Mode,
     repository::Library,
     session::hash,
 };
@@ -26,9 +26,9 @@ const ANY_AGE_YEARS: i64 = -1000;
 impl Repository {
     /// Deletes the scheduled backups of `latest`'s cluster that have expired, and prunes the repository.
     #[allow(clippy::disallowed_methods, reason = "the library dates packs by the same clock")]
-    pub fn retain(&self, latest: &Backup, keep: usize) -> Result<()> {
+    pub fn retain(&self, latest: &Backup, keep: Retention) -> Result<()> {
         for backup in self.list()?.expired(latest, keep) {
-            self.storage.delete(&format!("snapshots/{}", backup.id))?;
+            self.delete(&backup.id)?;
         }
         if !self.prune(Span::new().hours(GRACE_HOURS), Timestamp::now())? {
             tracing::info!("the repository {} is in use; pruning it after the next backup", self.storage);
@@ -36,10 +36,23 @@ impl Repository {
         Ok(())
     }
 
+    /// Deletes a backup by its full ID. Its data stays until a prune.
+    pub fn delete(&self, id: &str) -> Result<()> {
+        self.storage.delete(&format!("snapshots/{id}"))
+    }
+
+    /// Frees unused space without delay, so a restore that is running may have to be repeated. Returns false if another
+    /// process holds a lock.
+    #[allow(clippy::disallowed_methods, reason = "the library dates packs by the same clock")]
+    pub fn prune_now(&self) -> Result<bool> {
+        // The first marks the packs, and the second deletes them.
+        Ok(self.prune(Span::new(), Timestamp::now())? && self.prune(Span::new(), Timestamp::now())?)
+    }
+
     /// Marks unused packs, and deletes those that an earlier prune marked at least `grace` ago. Returns false, and does
     /// nothing, while a backup is being written: that may rely on data that no finished backup uses.
     pub(crate) fn prune(&self, grace: Span, now: Timestamp) -> Result<bool> {
-        let Some(lock) = Lock::try_acquire(&self.storage, Mode::Exclusive)? else { return Ok(false) };
+        let Some(lock) = self.try_lock(Mode::Exclusive)? else { return Ok(false) };
         // No damaged file is hidden here: the packs of an unread index file would look unused.
         let (session, library) = self.session(Some(&lock), Vec::new())?;
         let pruned = prune_locked(library, grace, now);

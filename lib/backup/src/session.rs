@@ -1,9 +1,12 @@
 //! The storage as `rustic_core` sees it during one operation.
 //!
 //! The library skips what it cannot read, and loses causes between its threads. So a session records the first failure,
-//! refuses all writes after it, and holds back the snapshot file, which is what makes a backup exist.
+//! refuses all writes after it, and holds back the library's snapshot files: one would make a backup exist.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    collections::HashSet,
+    sync::{Arc, OnceLock},
+};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -15,7 +18,7 @@ use rustic_core::{
 
 use crate::{
     Error, Result, Storage,
-    key::is_authentic,
+    key::{decrypt, seal},
     lock::{Lease, Lock},
     read_ahead::ReadAhead,
 };
@@ -42,6 +45,9 @@ struct State {
     parents: Vec<(Id, Bytes)>,
     /// The packs written since the last index file. Nothing refers to them.
     unindexed: Vec<Id>,
+    written_packs: Vec<Id>,
+    written_index_files: Vec<Id>,
+    read_index_files: HashSet<Id>,
     read_ahead: ReadAhead,
 }
 
@@ -78,11 +84,31 @@ impl Session {
         if self.lock.is_some() { self.fail(damaged()) } else { self.state().failure.take().unwrap_or_else(damaged) }
     }
 
-    /// Writes the snapshot file that was held back, and returns its ID.
-    pub fn publish(&self) -> Result<Id> {
+    /// Writes a snapshot file, and returns its ID.
+    pub fn publish(&self, master_key: &MasterKey, snapshot: &[u8]) -> Result<Id> {
+        let content = seal(master_key, snapshot)?;
+        self.check_not_pruned()?;
         self.check_writable(FileType::Snapshot)?;
-        let (id, content) = self.state().snapshot.take().ok_or(Error::Aborted)?;
-        self.storage.put(&key(FileType::Snapshot, &id), content).map(|()| id)
+        let id = hash(&content);
+        self.storage.put(&key(FileType::Snapshot, &id), content.into()).map(|()| id)
+    }
+
+    /// Fails if a program that ignores locks has pruned the repository. A prune deletes no indexed pack without
+    /// replacing its index file.
+    fn check_not_pruned(&self) -> Result<()> {
+        let ids = |file_type| self.files(file_type).map(|files| HashSet::<Id>::from_iter(files.iter().map(|it| it.0)));
+        let index_files = ids(FileType::Index)?;
+        let packs = ids(FileType::Pack)?;
+        let state = self.state();
+        let written_index_files = state.written_index_files.clone();
+        let has_packs = state.written_packs.iter().all(|id| packs.contains(id));
+        let has_index = written_index_files.iter().chain(&state.read_index_files).all(|id| index_files.contains(id));
+        drop(state);
+        if !has_packs {
+            // They list packs that are gone, for which each later backup would be refused.
+            written_index_files.iter().try_for_each(|id| self.storage.delete(&key(FileType::Index, id)))?;
+        }
+        if has_packs && has_index { Ok(()) } else { Err(Error::Pruned(self.storage.to_string())) }
     }
 
     /// Keeps a snapshot file readable for this session.
@@ -118,6 +144,8 @@ impl Session {
         let content = self.storage.get(&key)?.ok_or_else(|| Error::missing(&key))?;
         if file_type == FileType::Pack {
             self.state().read_ahead.insert(*id, 0, content.clone());
+        } else if file_type == FileType::Index {
+            self.state().read_index_files.insert(*id);
         }
         if file_type == FileType::Config || hash(&content) == *id { Ok(content) } else { Err(Error::corrupt(key)) }
     }
@@ -135,7 +163,7 @@ impl Session {
     fn read_blob(&self, file_type: FileType, id: &Id, offset: u64, length: usize) -> Result<Bytes> {
         for _ in 1..MAX_READ_ATTEMPTS {
             let blob = self.read_range(file_type, id, offset, length)?;
-            if self.master_key.get().is_none_or(|master_key| is_authentic(master_key, &blob)) {
+            if self.master_key.get().is_none_or(|master_key| decrypt(master_key, &blob).is_some()) {
                 return Ok(blob);
             }
             self.discard_read_ahead();
@@ -171,8 +199,12 @@ impl Session {
         }
         self.check_writable(file_type)?;
         self.storage.put(&key(file_type, id), content)?;
+        let mut state = self.state();
         if file_type == FileType::Pack {
-            self.state().unindexed.push(*id);
+            state.unindexed.push(*id);
+            state.written_packs.push(*id);
+        } else if file_type == FileType::Index {
+            state.written_index_files.push(*id);
         }
         Ok(())
     }

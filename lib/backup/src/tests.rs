@@ -2,6 +2,8 @@
 
 #![allow(clippy::disallowed_methods, reason = "the library and the file system use the real clock")]
 
+mod restic;
+
 use std::{
     ffi::OsStr,
     fmt, fs, io,
@@ -22,7 +24,7 @@ use tempfile::TempDir;
 
 use crate::{
     collision::EMPTY_TREE,
-    lock::{Lock, Mode},
+    lock::Mode,
     storage::{Backend, PENDING},
     *,
 };
@@ -39,7 +41,8 @@ struct Faulty {
 
 impl Faulty {
     fn change(&self, key: &str) -> Result<&Storage> {
-        let is_allowed = key.starts_with(PENDING) || self.changes_left.fetch_sub(1, Ordering::Relaxed) > 0;
+        let is_lock = key.starts_with(PENDING) || key.starts_with("locks/");
+        let is_allowed = is_lock || self.changes_left.fetch_sub(1, Ordering::Relaxed) > 0;
         is_allowed.then_some(&self.inner).ok_or_else(|| Error::Full(self.to_string()))
     }
 }
@@ -197,7 +200,8 @@ fn failure_at_any_write_keeps_finished_backups() {
         let first = back_up(&repository, &random(1, 100_000)).unwrap();
         faulty.changes_left.store(changes, Ordering::Relaxed);
         let second = back_up(&repository, &random(1, 20_000));
-        let pruned = second.clone().and_then(|it| repository.retain(&it, 1)).and_then(|()| prune(&repository));
+        let pruned =
+            second.clone().and_then(|it| repository.retain(&it, Retention::last(1))).and_then(|()| prune(&repository));
         assert!(repository.verify(None).unwrap().is_intact(), "{changes}");
         let backups = repository.list().unwrap().backups;
         assert!(second.map_or(backups == [first], |second| backups.contains(&second)), "{changes}");
@@ -241,7 +245,7 @@ fn prune_keeps_data_that_a_running_backup_reuses() {
     let (repository, _, _dir) = create();
     back_up(&repository, b"reused").unwrap();
     let running = start(&repository, b"reused").unwrap();
-    repository.retain(&back_up(&repository, b"other").unwrap(), 1).unwrap();
+    repository.retain(&back_up(&repository, b"other").unwrap(), Retention::last(1)).unwrap();
     assert_eq!(prune(&repository), Ok(false));
     assert_eq!(restore(&repository, &running.commit(&Volumes::default()).unwrap()).unwrap(), b"reused");
     assert_eq!(prune(&repository), Ok(true));
@@ -253,9 +257,9 @@ fn foreign_lock_holds_until_it_is_stale() {
     for (key, mode) in [(format!("{PENDING}/exclusive-1"), Mode::Shared), ("locks/1".to_owned(), Mode::Exclusive)] {
         for time in [SystemTime::now() - CLOCK_ERROR, SystemTime::now() + CLOCK_ERROR] {
             repository.storage.put(&key, Bytes::new()).unwrap();
-            assert!(Lock::try_acquire(&repository.storage, mode).unwrap().is_none());
+            assert!(repository.try_lock(mode).unwrap().is_none());
             fs::File::open(dir.path().join(&key)).unwrap().set_modified(time).unwrap();
-            assert!(Lock::try_acquire(&repository.storage, mode).unwrap().is_some());
+            assert!(repository.try_lock(mode).unwrap().is_some());
         }
     }
 }
@@ -267,7 +271,7 @@ fn backup_fails_if_a_clock_jump_has_let_a_prune_break_its_lock() {
     let running = start(&repository, b"reused").unwrap();
     let lock = dir.path().join(&repository.storage.list(PENDING).unwrap()[0].key);
     fs::File::open(lock).unwrap().set_modified(SystemTime::now() - CLOCK_ERROR).unwrap();
-    repository.retain(&back_up(&repository, b"other").unwrap(), 1).unwrap();
+    repository.retain(&back_up(&repository, b"other").unwrap(), Retention::last(1)).unwrap();
     assert_eq!(running.commit(&Volumes::default()), Err(Error::LockExpired("faulty".into())));
     assert!(repository.verify(None).unwrap().is_intact());
 }
@@ -280,7 +284,7 @@ fn backups_sort_and_expire_in_the_order_of_writing() {
     for time in [now + CLOCK_ERROR, now, now - CLOCK_ERROR, now] {
         let writer = repository.writer(NewBackup { time, scheduled: true, ..NewBackup::default() }).unwrap();
         let backup = writer.commit(&Volumes::default()).unwrap();
-        repository.retain(&backup, 2).unwrap();
+        repository.retain(&backup, Retention::last(2)).unwrap();
         assert_eq!(repository.find(None, None).as_ref(), Ok(&backup));
         written.push(backup);
         assert_eq!(repository.list().unwrap().backups, written[written.len().saturating_sub(2)..]);
@@ -291,7 +295,7 @@ fn backups_sort_and_expire_in_the_order_of_writing() {
 fn packs_marked_under_a_fast_clock_do_not_stay() {
     let (repository, _, _dir) = create();
     back_up(&repository, &random(1, 100_000)).unwrap();
-    repository.retain(&back_up(&repository, b"other").unwrap(), 1).unwrap();
+    repository.retain(&back_up(&repository, b"other").unwrap(), Retention::last(1)).unwrap();
     for (now, stays) in [(Timestamp::now(), true), (Timestamp::now() - CLOCK_ERROR, false)] {
         assert_eq!(repository.prune(Span::new().hours(12), now), Ok(true));
         assert_eq!(repository.storage.list("data").unwrap().iter().any(|pack| pack.size > 100_000), stays);
@@ -456,4 +460,16 @@ fn unchanged_file_is_kept_if_the_parents_trees_arrive_damaged() {
     assert_eq!(writer.commit(&Volumes::default()).unwrap().files, 1);
     // Two threads read two trees. If no blob were authentic, each of these reads would be made five times.
     assert!(faulty.bad_reads_left.load(Ordering::Relaxed) > -10);
+}
+
+#[test]
+fn interrupted_change_of_the_passphrase_leaves_one_that_works_and_can_be_completed() {
+    let (repository, faulty, _dir) = create();
+    let opens = || ["old", "new"].map(|passphrase| Repository::open(&repository.storage, passphrase).is_ok());
+    repository.change_passphrase::<Error>("old", "old", || Ok(())).unwrap();
+    for (changes, expected) in [(0, [true, false]), (1, [true, true]), (1, [false, true])] {
+        faulty.changes_left.store(changes, Ordering::Relaxed);
+        let changed = repository.change_passphrase::<Error>("old", "new", || Ok(()));
+        assert_eq!((changed.is_ok(), opens()), (!expected[0], expected));
+    }
 }

@@ -13,20 +13,20 @@ use std::{
 
 use jiff::{Timestamp, tz::TimeZone};
 use rustic_core::{
-    FileType, IndexedIdsStatus, ReadSourceEntry, RusticResult,
+    FileType, Id, IndexedIdsStatus, ReadSourceEntry, RusticResult,
     repofile::{BlobType, IndexFile, Node, SnapshotFile},
 };
 
 use crate::{
     Backup, Entry, Error, Kind, NewBackup, Repository, Result, Volumes,
     archiver::{Content, Item, archive},
-    backup::{INCOMPLETE_TAG, PLACEHOLDER_FIELD, SCHEDULED_TAG, TAG},
     collision::{self, EMPTY_TREE},
     lock::{self, Lock, Mode},
     order::Position,
     parents::{self, FileVersion, Parents, Placeholder, SavedFile},
     repository::Library,
     session::{Session, key},
+    snapshot::{self, SCHEDULED_TAG},
     sparse,
 };
 
@@ -62,9 +62,9 @@ struct Archiver {
 }
 
 impl Repository {
-    /// Starts a backup. Waits while the repository is being pruned.
+    /// Starts a backup. Waits while the repository is being pruned, also by restic.
     pub fn writer(&self, backup: NewBackup) -> Result<Writer> {
-        let lock = lock::retry(&self.storage, || Lock::try_acquire(&self.storage, Mode::Shared))?;
+        let lock = lock::retry(&self.storage, || self.try_lock(Mode::Shared))?;
         // Before the index, which then has the parent's chunks.
         let existing = self.list()?.backups;
         let (session, (library, indexed_chunks)) = self.load_index(Some(&lock), load_checked_index)?;
@@ -198,26 +198,20 @@ impl Writer {
         if self.may_collide {
             collision::store_empty_tree_as_both_types(&library).map_err(|_| aborted())?;
         }
-        snapshot.tags.add(if volumes.missing.is_empty() { TAG } else { INCOMPLETE_TAG }.to_owned());
-        let mut description = volumes.to_description();
-        self.position.add_to_description(&mut description);
-        description[PLACEHOLDER_FIELD] = self.placeholder.0.into();
-        snapshot.description = Some(description.to_string());
         // One of them was never published.
         snapshot.parent = None;
         snapshot.parents.clear();
         if let Some(summary) = &mut snapshot.summary {
             summary.data_added_packed += self.added_bytes;
         }
-        let backup = Backup::of(snapshot.clone());
+        let file = snapshot::encode(snapshot, volumes, &self.position, self.placeholder).map_err(|_| aborted())?;
+        let backup = snapshot::parse(&Id::default(), &file).ok().flatten().ok_or_else(aborted)?.backup;
         // The archiver skips a file that it fails to store.
         if (backup.files, backup.bytes) != (self.files, self.bytes) {
             tracing::warn!("the repository has stored {} of {} files", backup.files, self.files);
             return Err(aborted());
         }
-        // Replaces the snapshot file that the session holds back.
-        library.save_snapshots(vec![snapshot]).map_err(|_| aborted())?;
-        let id = self.session.publish().map_err(|error| self.session.fail(error))?;
+        let id = self.session.publish(&library.key(), &file).map_err(|error| self.session.fail(error))?;
         Ok(Backup { id: id.to_hex().as_str().to_owned(), ..backup })
     }
 

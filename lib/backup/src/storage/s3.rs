@@ -157,8 +157,8 @@ impl S3 {
         let request = |client: AmazonS3, path: Path| async move { client.get_range(&path, start..end).await };
         match self.send(path, HeaderMap::new(), request) {
             Err(Failure::Status(response)) if response.status == StatusCode::RANGE_NOT_SATISFIABLE => Ok(Bytes::new()),
-            Err(Failure::RangeIgnored(content)) => {
-                let clamp = |offset: u64| content.len().min(offset as usize);
+            Err(Failure::NotPartial { offset, content }) if offset <= start => {
+                let clamp = |position: u64| content.len().min((position - offset) as usize);
                 Ok(Bytes::copy_from_slice(&content[clamp(start)..clamp(end)]))
             }
             result => result,

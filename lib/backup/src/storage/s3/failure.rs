@@ -17,9 +17,9 @@ pub enum Failure {
     Interrupted(String),
     #[error("S3 responded with {}", .0.summary())]
     Status(ErrorResponse),
-    /// HTTP allows this, but `object_store` does not. Holds the whole object.
-    #[error("S3 ignored the requested range")]
-    RangeIgnored(Bytes),
+    /// HTTP allows this, but `object_store` does not. Holds the object, or the part of it that begins at `offset`.
+    #[error("S3 responded to a range request with the status 200")]
+    NotPartial { offset: u64, content: Bytes },
     #[error("the response is not a valid S3 response")]
     Malformed,
     #[error("the responses to the same request keep changing")]

@@ -91,7 +91,7 @@ impl Retrier {
 /// `None` leaves only the limit of time.
 fn max_retries(failure: &Failure, health: Health) -> Option<u32> {
     match (failure, health) {
-        (Failure::RangeIgnored(_), _) | (_, Health::Down) => Some(0),
+        (Failure::NotPartial { .. }, _) | (_, Health::Down) => Some(0),
         (Failure::Unreachable(_) | Failure::Interrupted(_), Health::Responded) => None,
         (Failure::Malformed, _) => Some(FEW_RETRIES),
         (Failure::Status(it), _) if it.is_missing_key() || it.status == StatusCode::RANGE_NOT_SATISFIABLE => Some(0),

@@ -114,6 +114,9 @@ fn reads_ranges() {
     for (response, expected) in [
         (("206 Partial Content\r\ncontent-range: bytes 2-3/4", "ta"), Some("ta")),
         ((OK, "data"), Some("ta")),
+        (("200 OK\r\ncontent-range: bytes 2-3/4", "ta"), Some("ta")),
+        (("200 OK\r\ncontent-range: bytes 0-3/4", "data"), Some("ta")),
+        (("200 OK\r\ncontent-range: bytes 2-3/4", "data"), Some("ta")),
         (("416 Range Not Satisfiable", ""), Some("")),
         (("404 Not Found", "<Code>NoSuchKey</Code>"), None),
     ] {

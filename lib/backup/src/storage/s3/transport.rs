@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use http::{StatusCode, header};
+use http::{HeaderMap, StatusCode, header};
 use object_store::{
     ClientOptions,
     client::{HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService},
@@ -61,7 +61,8 @@ impl Transport {
             return Err(Failure::Status(ErrorResponse::parse(status, response.headers(), &body)));
         }
         if has_range && status == StatusCode::OK {
-            return Err(Failure::RangeIgnored(body));
+            let offset = range_start(response.headers(), &body).unwrap_or(0);
+            return Err(Failure::NotPartial { offset, content: body });
         }
         if is_listing {
             body = listing::sanitize(&body).ok_or(Failure::Malformed)?.into();
@@ -83,6 +84,15 @@ impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         self.exchange(request).await.map_err(|failure| HttpError::new(HttpErrorKind::Unknown, failure))
     }
+}
+
+/// Returns where the body begins in its object, if `Content-Range` describes it. rclone sends a range with status 200.
+fn range_start(headers: &HeaderMap, body: &[u8]) -> Option<u64> {
+    let range = headers.get(header::CONTENT_RANGE)?.to_str().ok()?.strip_prefix("bytes ")?;
+    let (first, last) = range.split_once('/')?.0.split_once('-')?;
+    let first: u64 = first.parse().ok()?;
+    let length = last.parse::<u64>().ok()?.checked_sub(first)?.checked_add(1)?;
+    (length == body.len() as u64).then_some(first)
 }
 
 async fn read_body(response: &mut reqwest::Response) -> Result<Bytes, Failure> {

@@ -1,0 +1,106 @@
+//! Snapshot files. Their description has a backup's position and its volumes. Pure.
+//!
+//! restic has no field `description`, so `restic tag` and `restic copy` drop it. So `excludes` has a copy.
+
+use rustic_core::{Id, repofile::SnapshotFile};
+use serde_json::{Value, json};
+
+use crate::{Backup, Volumes, order::Position, parents::Placeholder};
+
+/// Marks our snapshots for earlier releases. Those of other programs in the same repository are left alone.
+const TAG: &str = "minik8s";
+/// Takes the place of [`TAG`], so that an earlier release neither restores nor counts a backup that lacks volumes.
+const INCOMPLETE_TAG: &str = "minik8s-incomplete";
+pub const SCHEDULED_TAG: &str = "scheduled";
+const PLACEHOLDER_FIELD: &str = "placeholderCtime";
+/// Precedes the description in `excludes`.
+const COPY_PREFIX: &str = "minik8s:";
+
+/// What a backup's own files say about it. It replaces a description that restic has dropped.
+#[derive(Debug, Clone, Default)]
+pub struct Contents {
+    pub volumes: Volumes,
+    pub generation: u64,
+    pub is_copy: bool,
+    pub revision: u64,
+}
+
+pub struct Parsed {
+    pub backup: Backup,
+    /// False if restic has dropped both the description and the tag, so that only its contents can tell.
+    pub is_ours: bool,
+}
+
+pub fn encode(
+    mut snapshot: SnapshotFile,
+    volumes: &Volumes,
+    position: &Position,
+    placeholder: Placeholder,
+) -> serde_json::Result<Vec<u8>> {
+    snapshot.id = Default::default();
+    snapshot.tags.add(if volumes.missing.is_empty() { TAG } else { INCOMPLETE_TAG }.to_owned());
+    let mut description = volumes.to_description();
+    position.add_to_description(&mut description);
+    description[PLACEHOLDER_FIELD] = placeholder.0.into();
+    // restic 0.14 also drops the summary.
+    description["sizes"] = json!(sizes(&snapshot));
+    snapshot.description = Some(description.to_string());
+    let mut file = serde_json::to_value(snapshot)?;
+    file["excludes"] = json!([format!("{COPY_PREFIX}{description}")]);
+    serde_json::to_vec(&file)
+}
+
+/// Returns `None` for a snapshot of another program.
+pub fn parse(id: &Id, content: &[u8]) -> serde_json::Result<Option<Parsed>> {
+    let snapshot: SnapshotFile = serde_json::from_slice(content)?;
+    let file: Value = serde_json::from_slice(content)?;
+    let copy = file["excludes"][0].as_str().and_then(|text| text.strip_prefix(COPY_PREFIX));
+    let description = copy.or(snapshot.description.as_deref()).and_then(|text| serde_json::from_str(text).ok());
+    let description: Value = description.unwrap_or_default();
+    let position = Position::from_description(&description);
+    let is_ours = position.is_some() || snapshot.tags.contains(TAG) || snapshot.tags.contains(INCOMPLETE_TAG);
+    // restic's own snapshots name a user.
+    let may_be_ours = snapshot.original.is_some() && snapshot.username.is_empty() && snapshot.paths.contains("/");
+    if !is_ours && !may_be_ours {
+        return Ok(None);
+    }
+    let volumes = Volumes::from_description(&description);
+    let [files, bytes, added_bytes] =
+        serde_json::from_value(description["sizes"].clone()).unwrap_or_else(|_| sizes(&snapshot));
+    let backup = Backup {
+        id: id.to_hex().as_str().to_owned(),
+        original: snapshot.original.map(|id| id.to_hex().as_str().to_owned()),
+        time: snapshot.time.timestamp(),
+        scheduled: snapshot.tags.contains(SCHEDULED_TAG),
+        files,
+        bytes,
+        added_bytes,
+        incomplete: volumes.as_ref().map_or(snapshot.tags.contains(INCOMPLETE_TAG), |it| !it.missing.is_empty()),
+        volumes,
+        position,
+        is_order_unclear: false,
+        placeholder: description[PLACEHOLDER_FIELD].as_i64().map(Placeholder),
+        tree: snapshot.tree,
+        cluster: snapshot.hostname,
+    };
+    Ok(Some(Parsed { backup, is_ours }))
+}
+
+impl Backup {
+    /// Whether restic has written it again without its description, as it does with those of 0.3.0.
+    pub(crate) fn has_lost_description(&self) -> bool {
+        self.original.is_some() && self.sequence().is_none()
+    }
+
+    pub(crate) fn describe_by(&mut self, Contents { volumes, generation, is_copy, revision }: Contents) {
+        self.incomplete = !volumes.missing.is_empty();
+        self.volumes = Some(volumes);
+        self.position = Some(Position { sequence: None, generation, is_copy, revision, follows: Vec::new() });
+    }
+}
+
+/// Returns the number of files, their size, and the size of the new data.
+fn sizes(snapshot: &SnapshotFile) -> [u64; 3] {
+    let summary = snapshot.summary.as_ref();
+    summary.map_or([0; 3], |it| [it.total_files_processed, it.total_bytes_processed, it.data_added_packed])
+}
