@@ -10,6 +10,7 @@ mod config_file;
 pub(super) mod disable_hint;
 mod object;
 pub(super) mod schema;
+mod service_repository;
 pub(super) mod setting;
 #[cfg(test)]
 mod tests;
@@ -121,6 +122,9 @@ pub(super) fn parse_from(
     if let Some((_, advice)) = k3s::COMMANDS.iter().find(|(name, _)| *name == subcommand) {
         let message = format!("minik8s has no command `{subcommand}`: {advice}\n");
         return Err(clap::Error::raw(ErrorKind::InvalidSubcommand, message));
+    }
+    if subcommand == "backup" {
+        return parse_other(&service_repository::complete(args, default_config, report)?, environment, report);
     }
     let flags = args.get(2..).unwrap_or_default();
     let has_action = flags.first().is_some_and(|first| !first.as_encoded_bytes().starts_with(b"-"));

@@ -1,8 +1,12 @@
-//! `minik8s backup`: creates, lists, verifies and restores backups.
+//! `minik8s backup`: creates, inspects, restores and deletes backups.
 
+mod browse;
 mod create;
 mod inspect;
+mod maintain;
 mod restore;
+
+use tokio::task::spawn_blocking;
 
 use crate::cli::flags::backup::BackupAction;
 
@@ -10,6 +14,11 @@ pub async fn run(action: BackupAction) -> anyhow::Result<()> {
     match action {
         BackupAction::Create(flags) => create::run(flags).await,
         BackupAction::Ls(flags) => inspect::list(flags).await,
+        BackupAction::Show(flags) => spawn_blocking(|| browse::show(flags)).await?,
+        BackupAction::Get(flags) => spawn_blocking(|| browse::get(flags)).await?,
+        BackupAction::Extract(flags) => spawn_blocking(|| browse::extract(flags)).await?,
+        BackupAction::Rm(flags) => spawn_blocking(|| maintain::remove(flags)).await?,
+        BackupAction::ChangePassphrase(flags) => spawn_blocking(|| maintain::change_passphrase(flags)).await?,
         BackupAction::Verify(flags) if flags.restore => inspect::rehearse(flags).await,
         BackupAction::Verify(flags) => inspect::verify(flags).await,
         BackupAction::Restore(flags) => restore::run(*flags).await,

@@ -48,6 +48,25 @@ fn second_backup_of_scattered_changes_uploads_under_five_percent() -> Result<()>
 }
 
 #[test]
+fn files_come_out_of_backups_that_restic_has_tagged() -> Result<()> {
+    let fixture = Fixture::start("repo-browse", &["a"])?;
+    let file = fixture.volume()?.join("day");
+    for day in ["monday", "tuesday"] {
+        fs::write(&file, day)?;
+        fixture.backup("create", "disk")?;
+    }
+    let first = fixture.backups("disk")?[0]["id"].clone();
+    let restic = fixture.restic("disk")?;
+    fixture.sh(&format!("{restic} tag --set keep {first}"))?;
+    fixture.backup("extract day --claim app --to newest", "disk")?;
+    fixture.backup(&format!("extract day --claim app --to oldest --backup {first}"), "disk")?;
+    assert_eq!(fixture.sh("cat oldest newest")?.trim(), "mondaytuesday");
+    fixture.backup(&format!("rm {first} --yes"), "disk")?;
+    assert_eq!(fixture.backups("disk")?.len(), 1);
+    fixture.sh(&format!("{restic} check --read-data")).map(drop)
+}
+
+#[test]
 fn restic_checks_and_restores_backups() -> Result<()> {
     let fixture = Fixture::start("repo-restic", &["a"])?;
     let volume = fixture.volume()?;

@@ -1,6 +1,6 @@
 //! Writes a cluster's workloads as manifests for any other cluster.
 
-mod manifests;
+pub(crate) mod manifests;
 
 use std::{
     collections::BTreeMap,

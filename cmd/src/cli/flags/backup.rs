@@ -11,29 +11,120 @@ use super::{
     values::node_name,
 };
 
+pub const DEFAULT_NAMESPACE: &str = "default";
+
 #[derive(Subcommand, Debug)]
 pub enum BackupAction {
-    /// Back up the store and the local volumes of all nodes. Creates the repository if there is none.
+    /// Back up the store, the claims and imported images. Creates a missing repository.
     Create(CreateBackup),
     /// List the backups in a repository.
     Ls(ListBackups),
-    /// Read backups back, and report damaged data. With --restore, rehearse a restore.
+    /// List the namespaces, claims, objects or files in a backup.
+    Show(ShowBackup),
+    /// Print an object from a backup, as YAML for `kubectl apply`.
+    Get(GetObject),
+    /// Copy a file or a directory of a claim out of a backup.
+    Extract(ExtractFiles),
+    /// Read backups back, and report damage. With --restore, rehearse a restore.
     Verify(VerifyBackups),
-    /// Restore a cluster onto a new machine, or volumes or a namespace into a running cluster.
+    /// Restore a cluster onto a new machine, or volumes or a namespace into one.
     Restore(Box<RestoreBackup>),
-    /// Restore the claims of a node that is gone for good onto other nodes, and replace its pods.
+    /// Restore the claims of a lost node onto other nodes, and replace its pods.
     RecoverNode(Box<RecoverNode>),
+    /// Delete backups, and free their space.
+    Rm(RemoveBackups),
+    /// Change the passphrase of a repository.
+    ChangePassphrase(ChangePassphrase),
 }
 
 #[derive(Args, Debug)]
 pub struct CreateBackup {
     #[command(flatten)]
     pub repository: RepositoryArgs,
-    /// Read every file, also those that have not changed since the last backup. Use it after a power loss.
+    /// Read every file, also those that have not changed since the last backup.
     #[arg(long)]
     pub read_all: bool,
     #[command(flatten)]
     pub server: RunningServer,
+}
+
+#[derive(Args, Debug)]
+pub struct ShowBackup {
+    /// ID of the backup, as shown by `backup ls`. Defaults to the newest that has what you ask for.
+    pub id: Option<String>,
+    #[command(flatten)]
+    pub repository: RepositoryArgs,
+    /// List the claims and the objects of this namespace.
+    #[arg(long, short, value_name = "NAME", value_parser = object_name)]
+    pub namespace: Option<String>,
+    /// List the files of this PersistentVolumeClaim.
+    #[arg(long, value_name = "NAME", value_parser = object_name)]
+    pub claim: Option<String>,
+    /// List this directory of --claim, as a path from the root of its volume.
+    #[arg(long, value_name = "PATH", requires = "claim")]
+    pub path: Option<PathBuf>,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value = "text", value_name = "FORMAT")]
+    pub output: Output,
+}
+
+#[derive(Args, Debug)]
+pub struct GetObject {
+    /// The object, such as secret/db.
+    #[arg(value_name = "KIND/NAME")]
+    pub target: String,
+    /// The second word of `KIND NAME`.
+    #[arg(hide = true, value_name = "NAME")]
+    pub object_name: Option<String>,
+    #[command(flatten)]
+    pub repository: RepositoryArgs,
+    /// Namespace of the object.
+    #[arg(long, short, default_value = DEFAULT_NAMESPACE, value_name = "NAME", value_parser = object_name)]
+    pub namespace: String,
+    /// ID of the backup. Defaults to the newest that has the object.
+    #[arg(long, value_name = "ID")]
+    pub backup: Option<String>,
+}
+
+#[derive(Args, Debug)]
+pub struct ExtractFiles {
+    /// The file or directory, as a path from the root of the volume. / is the whole volume.
+    pub path: PathBuf,
+    #[command(flatten)]
+    pub repository: RepositoryArgs,
+    /// Namespace of the claim.
+    #[arg(long, short, default_value = DEFAULT_NAMESPACE, value_name = "NAME", value_parser = object_name)]
+    pub namespace: String,
+    /// Name of the PersistentVolumeClaim.
+    #[arg(long, value_name = "NAME", value_parser = object_name)]
+    pub claim: String,
+    /// Path of the copy, or a directory to put it into. Nothing is overwritten.
+    #[arg(long, default_value = ".", value_name = "PATH")]
+    pub to: PathBuf,
+    /// ID of the backup. Defaults to the newest that has the path.
+    #[arg(long, value_name = "ID")]
+    pub backup: Option<String>,
+}
+
+#[derive(Args, Debug)]
+pub struct RemoveBackups {
+    /// IDs of the backups, as shown by `backup ls`.
+    #[arg(required = true, value_name = "ID")]
+    pub ids: Vec<String>,
+    #[command(flatten)]
+    pub repository: RepositoryArgs,
+    /// Do not prompt for confirmation.
+    #[arg(long)]
+    pub yes: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct ChangePassphrase {
+    #[command(flatten)]
+    pub repository: RepositoryArgs,
+    /// File whose first line is the new passphrase.
+    #[arg(long, value_name = "FILE")]
+    pub new_passphrase_file: PathBuf,
 }
 
 #[derive(Args, Debug)]
@@ -56,7 +147,7 @@ pub struct VerifyBackups {
 #[derive(Args, Debug)]
 #[command(group(ArgGroup::new("running").args(["volumes", "namespace"]).conflicts_with("RestoreMode")))]
 pub struct RestoreBackup {
-    /// ID of the backup, as shown by `backup ls`. Defaults to the latest.
+    /// ID of the backup, as shown by `backup ls`. Defaults to the latest, or to the newest that has --namespace.
     pub id: Option<String>,
     #[command(flatten)]
     pub repository: RepositoryArgs,
@@ -79,6 +170,9 @@ pub struct RestoreBackup {
     /// With --namespace, replace the data of existing volumes. No pod may use them.
     #[arg(long, requires = "namespace", conflicts_with = "volumes")]
     pub overwrite: bool,
+    /// With --namespace, print what would be restored and what differs, and change nothing.
+    #[arg(long, requires = "namespace", conflicts_with = "volumes")]
+    pub dry_run: bool,
     /// Restore the volumes of node OLD onto node NEW. With --volumes, also delete the node OLD, which must be down. Can
     /// be repeated.
     #[arg(long, value_name = "OLD=NEW", requires = "running", value_parser = node_mapping)]
@@ -116,7 +210,7 @@ pub struct RecoverNode {
     pub dry_run: bool,
 }
 
-fn object_name(text: &str) -> Result<String, String> {
+pub(super) fn object_name(text: &str) -> Result<String, String> {
     names::dns1123_subdomain(text).into_iter().next().map_or_else(|| Ok(text.to_owned()), Err)
 }
 

@@ -13,7 +13,7 @@ use super::Output;
 
 #[derive(Args, Debug, Clone)]
 pub struct RepositoryArgs {
-    /// Backup repository: a directory, or s3://BUCKET/PATH.
+    /// Backup repository: a directory, or s3://BUCKET/PATH. On a server, defaults to that of its schedule.
     #[arg(long, env = "MINIK8S_REPOSITORY", value_name = "LOCATION")]
     pub repository: Location,
     /// File whose first line is the passphrase that encrypts the repository.

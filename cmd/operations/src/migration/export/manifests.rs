@@ -26,7 +26,7 @@ fn file_name(object: &Value) -> String {
 
 /// The serializer writes YAML 1.2, and kubectl reads 1.1. Where that would change a value, the document is written in
 /// JSON syntax, which means the same in both.
-fn document(object: &Value) -> String {
+pub fn document(object: &Value) -> String {
     let is_exact = |text: &String| {
         !text.contains(needs_escape)
             && input::document(text).and_then(|node| node.to_value()).is_ok_and(|value| value == *object)

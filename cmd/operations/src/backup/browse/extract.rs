@@ -1,0 +1,117 @@
+//! Copies a file or a directory out of a backup.
+//!
+//! Invariant: a pod has chosen the names, links and modes. So the copy is built in a private directory, by calls that
+//! fail if the name exists, and it has no device and no setuid bit. Only its owner, who is the caller, can open it.
+
+use std::{
+    fs::{self, DirBuilder, File, Permissions},
+    io::{self, Read, Seek, SeekFrom},
+    os::unix::fs::{DirBuilderExt, PermissionsExt, symlink},
+    path::{Path, PathBuf},
+};
+
+use backup::{Entry, Kind, Reader};
+use reporting::{Context, Reporter, Result, bail, ensure};
+use utils::text::count;
+
+const OWNER_BITS: u32 = 0o700;
+const PERMISSION_BITS: u32 = 0o777;
+
+pub fn check_free(destination: &Path) -> Result<()> {
+    ensure!(destination.symlink_metadata().is_err(), "{destination:?} exists: choose another path with --to");
+    Ok(())
+}
+
+/// Copies `source`, which is in the directory `volume` of the backup.
+pub fn copy(reader: &Reader, volume: &Path, source: &Entry, destination: &Path, reporter: &Reporter) -> Result<()> {
+    match &source.kind {
+        Kind::Directory | Kind::File { .. } | Kind::SparseFile { .. } | Kind::HardLink { .. } => {}
+        Kind::Symlink { target } => bail!("that is a symbolic link to {target:?}: name its target"),
+        _ => bail!("that is a device or a named pipe, which has no content"),
+    }
+    let failed = || format!("cannot create {destination:?}");
+    let parent = destination.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let private = Permissions::from_mode(OWNER_BITS);
+    let staging = tempfile::Builder::new().prefix(".minik8s-extract-").permissions(private).tempdir_in(parent);
+    let staging = staging.with_context(failed)?;
+    let staged = staging.path().join("copy");
+    let mut copier = Copier { reader, volume, source: &source.path, copy: &staged, skipped: 0 };
+    reporter.during("copying", || reader.walk(&source.path, &mut |entry, content| copier.add(entry, content)))?;
+    publish(&staged, destination).with_context(failed)?;
+    if copier.skipped > 0 {
+        reporter.warning(format!("left out {}", count(copier.skipped, "special file")));
+    }
+    Ok(())
+}
+
+/// Reserves the name before the rename, because not every file system can rename without replacing.
+fn publish(staged: &Path, destination: &Path) -> io::Result<()> {
+    let metadata = staged.symlink_metadata()?;
+    fs::set_permissions(staged, Permissions::from_mode(metadata.permissions().mode() & OWNER_BITS))?;
+    if metadata.is_dir() {
+        fs::create_dir(destination)?;
+    } else {
+        File::create_new(destination)?;
+    }
+    fs::rename(staged, destination)
+}
+
+struct Copier<'a> {
+    reader: &'a Reader,
+    volume: &'a Path,
+    source: &'a Path,
+    copy: &'a Path,
+    skipped: usize,
+}
+
+impl Copier<'_> {
+    /// An entry's parent is a directory that this has created, because a name is never used twice.
+    fn add(&mut self, entry: &Entry, content: &mut dyn Read) -> io::Result<()> {
+        let relative = entry.path.strip_prefix(self.source).map_err(io::Error::other)?;
+        let path = self.copy.components().chain(relative.components()).collect::<PathBuf>();
+        match &entry.kind {
+            Kind::Directory => DirBuilder::new().mode((entry.mode & PERMISSION_BITS) | OWNER_BITS).create(path),
+            Kind::File { .. } | Kind::SparseFile { .. } => write_file(&path, entry, content),
+            Kind::Symlink { target } => symlink(target, path),
+            Kind::HardLink { target } => self.link(target, &path),
+            Kind::Fifo | Kind::CharDevice { .. } | Kind::BlockDevice { .. } => {
+                self.skipped += 1;
+                Ok(())
+            }
+        }
+    }
+
+    /// The backup resolves the target, because a path on the disk could lead through a symbolic link.
+    fn link(&mut self, target: &Path, path: &Path) -> io::Result<()> {
+        if !target.starts_with(self.volume) {
+            return Err(io::Error::other("it is a link to a file outside its volume"));
+        }
+        match (self.reader.entry(target).map_err(io::Error::other)?.kind, target.strip_prefix(self.source)) {
+            (Kind::File { .. }, Ok(relative)) => fs::hard_link(self.copy.join(relative), path),
+            (Kind::File { .. }, Err(_)) => {
+                let copied = self.reader.walk(target, &mut |entry, content| write_file(path, entry, content));
+                copied.map_err(io::Error::other)
+            }
+            (Kind::Symlink { target }, _) if path != self.copy => symlink(target, path),
+            _ => {
+                self.skipped += 1;
+                Ok(())
+            }
+        }
+    }
+}
+
+fn write_file(path: &Path, entry: &Entry, content: &mut dyn Read) -> io::Result<()> {
+    let mut file = File::create_new(path)?;
+    if let Kind::SparseFile { size, extents } = &entry.kind {
+        for extent in extents {
+            file.seek(SeekFrom::Start(extent.start))?;
+            io::copy(&mut Read::take(&mut *content, extent.end - extent.start), &mut file)?;
+        }
+        file.set_len(*size)?;
+    } else {
+        io::copy(content, &mut file)?;
+    }
+    file.set_modified(entry.mtime.into())?;
+    file.set_permissions(Permissions::from_mode(entry.mode & PERMISSION_BITS))
+}
