@@ -70,6 +70,12 @@ spec:
       labels: {severity: warning}
       annotations:
         summary: "The external etcd cannot be compacted, and will fill up."
+    - alert: Minik8sClaimsNotBackedUp
+      expr: max(minik8s_backup_unprotected_claims) > 0
+      for: 1h
+      labels: {severity: warning}
+      annotations:
+        summary: "{{ $value }} claims are in no backup, or only in one on the data's disk. See minik8s doctor."
     - alert: Minik8sBackupOld
       expr: |
         time() - (max(minik8s_backup_last_complete_timestamp_seconds) > 0) > 2 * 86400
@@ -84,6 +90,12 @@ spec:
       labels: {severity: warning}
       annotations:
         summary: "The last scheduled {{ $labels.schedule }} failed or is incomplete."
+    - alert: Minik8sBackupRehearsalFailed
+      expr: max by (schedule) (minik8s_backup_rehearsal_failed) == 1
+      for: 30m
+      labels: {severity: warning}
+      annotations:
+        summary: "A scheduled backup could not be restored in its rehearsal. See minik8s doctor."
     - alert: Minik8sScheduleOverdue
       expr: max by (schedule) (minik8s_backup_overdue) == 1 or minik8s_snapshot_overdue == 1
       for: 30m

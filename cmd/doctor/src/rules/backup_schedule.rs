@@ -32,11 +32,18 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             format!("The last scheduled {noun} failed")
         } else if !status.error.is_empty() {
             format!("Expired {noun}s cannot be deleted")
+        } else if !status.rehearsal_error.is_empty() {
+            format!("The last rehearsal of a restore from a {noun} failed")
         } else {
             continue;
         };
         let hint = format!("Check that a server runs with {flag}. If you ended the schedule, delete this ConfigMap");
-        let evidence = if status.error.is_empty() { &hint } else { &status.error };
+        let evidence = match (status.error.is_empty(), is_overdue) {
+            (false, _) => &status.error,
+            (true, true) => &hint,
+            (true, false) if status.rehearsal_error.is_empty() => &hint,
+            (true, false) => &status.rehearsal_error,
+        };
         let problem = Problem::new(object.id(), cause).warning_if(!is_overdue).evidence(evidence);
         diagnosis.report(problem.next(text::kubectl("describe", object.id())));
     }

@@ -7,7 +7,9 @@ mod job;
 pub mod last_backup;
 mod local_times;
 mod plan;
+mod rehearsal;
 mod runner;
+mod time_of_day;
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,27 +17,57 @@ use api::{
     cluster_api::backup_status::BackupStatus,
     metrics::{MetricType, MetricsPage},
 };
+use backup::Retention;
 use client::{Client, events::Recorder};
-use jiff::Timestamp;
+use jiff::{Timestamp, civil::Time};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 pub use self::job::Job;
-use self::{job::LocalServer, runner::Runner};
+use self::{
+    job::LocalServer,
+    runner::Runner,
+    time_of_day::{DAY_SECONDS, TimeOfDay},
+};
 
 #[derive(Clone)]
 pub struct Schedule {
     job: Job,
     interval_seconds: u32,
-    keep: usize,
+    /// Set only if the interval is whole days.
+    time_of_day: Option<TimeOfDay>,
+    keep: Retention,
+    /// 0 disables rehearsals.
+    rehearsal_seconds: i64,
     /// The status as this server last saw it.
     observed: Arc<Mutex<Option<BackupStatus>>>,
 }
 
 impl Schedule {
-    pub fn new(job: Job, interval: Duration, keep: u32) -> Schedule {
+    pub fn new(job: Job, interval: Duration, keep: Retention) -> Schedule {
         let interval_seconds = u32::try_from(interval.as_secs().max(1)).unwrap_or(u32::MAX);
-        Schedule { job, interval_seconds, keep: keep as usize, observed: Arc::default() }
+        Schedule { job, interval_seconds, time_of_day: None, keep, rehearsal_seconds: 0, observed: Arc::default() }
+    }
+
+    /// Moves all runs but the first to a time in the server's time zone, if the interval is whole days.
+    pub fn at(self, time: Time) -> Schedule {
+        Schedule { time_of_day: self.has_daily_interval().then(|| TimeOfDay::local(time)), ..self }
+    }
+
+    pub fn rehearsing_every(self, interval: Duration) -> Schedule {
+        Schedule { rehearsal_seconds: i64::try_from(interval.as_secs()).unwrap_or(i64::MAX), ..self }
+    }
+
+    /// Whether the interval is a whole number of days.
+    pub fn has_daily_interval(&self) -> bool {
+        i64::from(self.interval_seconds) % DAY_SECONDS == 0
+    }
+
+    /// Returns the seconds from the last backup to the next one.
+    fn delay(&self, status: &BackupStatus) -> i64 {
+        let interval = i64::from(self.interval_seconds);
+        let since = if status.is_incomplete() { status.last_incomplete } else { status.last_success };
+        self.time_of_day.as_ref().map_or(interval, |time| time.delay_after(since, interval))
     }
 }
 
@@ -72,6 +104,9 @@ pub fn write_metrics(schedules: &[Schedule], page: &mut MetricsPage) {
     });
     gauge("minik8s_backup_missing_volumes", "Volumes that the backup of the last run lacks.", |it| {
         if it.is_incomplete() { it.missing_volumes } else { 0 }
+    });
+    gauge("minik8s_backup_rehearsal_failed", "1 if the last rehearsal of a restore has failed.", |it| {
+        (!it.rehearsal_error.is_empty()).into()
     });
     gauge("minik8s_backup_overdue", "1 if no run has succeeded for two intervals.", |it| it.is_overdue(now()).into());
 }

@@ -1,10 +1,14 @@
 //! The server's flags for scheduled backups, and k3s' flags for snapshots in S3.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use anyhow::{Context, Result, bail, ensure};
-use backup::{BucketLookup, BucketPath, Credentials, Location};
-use clap::{Args, value_parser};
+use backup::{BucketLookup, BucketPath, Credentials, Location, Retention};
+use clap::{Args, builder::ArgPredicate, value_parser};
+use jiff::civil::Time;
 use operations::{
     backup::{
         repository::RepositoryConfig,
@@ -20,6 +24,8 @@ use super::{
     values::duration,
 };
 
+const DEFAULT_BACKUP_TIME: Time = Time::constant(3, 0, 0, 0);
+
 #[derive(Args, Debug)]
 pub struct Schedules {
     /// Back up the store and all local volumes regularly to this directory or s3://BUCKET/PATH.
@@ -32,7 +38,24 @@ pub struct Schedules {
     #[arg(long, env = "MINIK8S_BACKUP_INTERVAL", default_value = "24h", value_name = "TIME", value_parser = duration)]
     #[arg(requires = "backup_repository")]
     backup_interval: Duration,
-    /// Number of this cluster's scheduled backups to keep.
+    /// Time of scheduled backups in the server's time zone, if --backup-interval is whole days. Defaults to 03:00.
+    #[arg(long, env = "MINIK8S_BACKUP_TIME", value_name = "HH:MM", value_parser = time_of_day)]
+    #[arg(requires = "backup_repository")]
+    backup_time: Option<Time>,
+    /// Interval between rehearsals of a restore, which download a scheduled backup. 0 disables them.
+    #[arg(long, env = "MINIK8S_BACKUP_REHEARSAL_INTERVAL", default_value = "7d", value_name = "TIME")]
+    #[arg(value_parser = duration, requires = "backup_repository")]
+    backup_rehearsal_interval: Duration,
+    // These two precede `backup_keep`: clap fills in defaults in order, and counts a default as present.
+    /// Also keep the last backup of this many earlier weeks. 0 by default if --backup-keep is set.
+    #[arg(long, env = "MINIK8S_BACKUP_KEEP_WEEKLY", default_value = "4", value_name = "N")]
+    #[arg(default_value_if("backup_keep", ArgPredicate::IsPresent, "0"), requires = "backup_repository")]
+    backup_keep_weekly: usize,
+    /// Also keep the last backup of this many earlier months. 0 by default if --backup-keep is set.
+    #[arg(long, env = "MINIK8S_BACKUP_KEEP_MONTHLY", default_value = "3", value_name = "N")]
+    #[arg(default_value_if("backup_keep", ArgPredicate::IsPresent, "0"), requires = "backup_repository")]
+    backup_keep_monthly: usize,
+    /// Number of this cluster's newest scheduled backups to keep.
     #[arg(long, env = "MINIK8S_BACKUP_KEEP", default_value = "7", value_name = "N", requires = "backup_repository")]
     #[arg(value_parser = value_parser!(u32).range(1..))]
     backup_keep: u32,
@@ -92,6 +115,24 @@ impl Schedules {
         Ok(backups.into_iter().chain(self.snapshots(server).context("--etcd-s3")?).collect())
     }
 
+    /// Returns the passphrase file, if the server backs up to `repository`.
+    pub fn passphrase_file_for(&self, repository: &Location) -> Option<&Path> {
+        let resolve = |location: &Location| match location {
+            Location::Directory(dir) => Location::Directory(dir.canonicalize().unwrap_or_else(|_| dir.clone())),
+            bucket => bucket.clone(),
+        };
+        let is_own = self.backup_repository.as_ref().is_some_and(|own| resolve(own) == resolve(repository));
+        self.backup_passphrase_file.as_deref().filter(|_| is_own)
+    }
+
+    fn retention(&self) -> Retention {
+        Retention {
+            last: self.backup_keep as usize,
+            weekly: self.backup_keep_weekly,
+            monthly: self.backup_keep_monthly,
+        }
+    }
+
     fn backups(&self) -> Result<Option<Schedule>> {
         let Some(repository) = self.backup_repository.clone().filter(|_| !self.backup_interval.is_zero()) else {
             return Ok(None);
@@ -100,7 +141,13 @@ impl Schedules {
         let passphrase_file = self.backup_passphrase_file.clone().context("also set --backup-passphrase-file")?;
         let args = RepositoryConfig { location: repository, passphrase_file, s3: self.s3.settings() };
         args.validate()?;
-        Ok(Some(Schedule::new(Job::Backup(Box::new(args)), self.backup_interval, self.backup_keep)))
+        let schedule = Schedule::new(Job::Backup(Box::new(args)), self.backup_interval, self.retention());
+        ensure!(
+            self.backup_time.is_none() || schedule.has_daily_interval(),
+            "--backup-time needs a --backup-interval of whole days"
+        );
+        let schedule = schedule.at(self.backup_time.unwrap_or(DEFAULT_BACKUP_TIME));
+        Ok(Some(schedule.rehearsing_every(self.backup_rehearsal_interval)))
     }
 
     fn snapshots(&self, server: &Server) -> Result<Option<Schedule>> {
@@ -121,7 +168,7 @@ impl Schedules {
         if destination.passphrase.is_none() {
             tracing::warn!("snapshots in S3 contain the cluster's keys: encrypt them with --snapshot-passphrase-file");
         }
-        let keep = self.etcd_s3_retention.unwrap_or(server.snapshot_keep);
+        let keep = Retention::last(self.etcd_s3_retention.unwrap_or(server.snapshot_keep) as usize);
         Ok(Some(Schedule::new(Job::S3Snapshot(Box::new(destination)), server.snapshot_interval, keep)))
     }
 
@@ -151,5 +198,30 @@ impl Schedules {
                 lookup => lookup,
             },
         })
+    }
+}
+
+fn time_of_day(text: &str) -> Result<Time, &'static str> {
+    Time::strptime("%H:%M", text).map_err(|_| "expected a time such as 03:00")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::{flags::Command, parse::parse_config};
+
+    #[test]
+    fn weekly_and_monthly_backups_are_kept_unless_the_user_has_set_a_number() {
+        for (settings, [last, weekly, monthly]) in [
+            ("", [7, 4, 3]),
+            ("backup-keep: 7", [7, 0, 0]),
+            ("backup-keep: 2\nbackup-keep-monthly: 12\nbackup-time: 22:30", [2, 0, 12]),
+        ] {
+            let text = format!("backup-repository: /r\n{settings}");
+            let Ok(Command::Server(server)) = parse_config("server", Path::new("/dev/null"), &text) else {
+                panic!("{settings}");
+            };
+            assert_eq!(server.schedules.retention(), Retention { last, weekly, monthly });
+        }
     }
 }

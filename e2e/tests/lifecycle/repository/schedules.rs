@@ -22,6 +22,7 @@ fn scheduled_backups_expire_and_report_failures() -> Result<()> {
     fs::write(&file, random(0, 4 << 20))?;
     restart_server(&mut fixture, flags)?;
     wait_for_event(&fixture, "BackupSucceeded")?;
+    wait_for_event(&fixture, "BackupRehearsed")?;
     // The prune must move what remains of the file out of a mostly unused pack.
     fs::write(&file, random(0, 200_000))?;
     fixture.cluster.wait("expiry of a scheduled backup", seconds(300), || {
@@ -48,7 +49,8 @@ fn scheduled_backups_expire_and_report_failures() -> Result<()> {
     ensure!(!fixture.minik8s("", "doctor")?.contains("[backup-"));
     fixture.cluster.stop_server()?;
     fixture.backup("verify", &repository)?;
-    fixture.sh(&format!("{restic} check --read-data && {restic} prune"))?;
+    // The server may have been stopped during a backup.
+    fixture.sh(&format!("{restic} unlock --remove-all && {restic} check --read-data && {restic} prune"))?;
     fixture.backup("verify", &repository).map(drop)
 }
 

@@ -35,6 +35,10 @@ pub struct BackupStatus {
     /// Identifies the run in progress, if there is one.
     pub holder: String,
     pub renewed_at: i64,
+    /// When the last rehearsal of a restore began.
+    pub last_rehearsal: i64,
+    /// Why the last rehearsal that ended has failed.
+    pub rehearsal_error: String,
 }
 
 impl BackupStatus {
@@ -53,6 +57,8 @@ impl BackupStatus {
             error: text("error"),
             holder: text("holder"),
             renewed_at: time("renew-time"),
+            last_rehearsal: time("last-rehearsal-time"),
+            rehearsal_error: text("rehearsal-error"),
         }
     }
 
@@ -69,6 +75,8 @@ impl BackupStatus {
             ("error", self.error.clone()),
             ("holder", self.holder.clone()),
             ("renew-time", time(self.renewed_at)),
+            ("last-rehearsal-time", time(self.last_rehearsal)),
+            ("rehearsal-error", self.rehearsal_error.clone()),
         ] {
             let key = format!("{PREFIX}{name}");
             if value.is_empty() {

@@ -5,13 +5,14 @@ use std::{path::PathBuf, sync::Arc};
 use admin_client::{AdminClient, KubeContext};
 use api::cluster_api::backup_status::{BACKUPS, S3_SNAPSHOTS};
 use apiserver::Snapshots;
+use backup::Retention;
 use client::Client;
 use k8s_openapi::api::core::v1::Namespace;
 use reporting::{Context, Error, Reporter, Result};
 use tokio::sync::oneshot;
 use utils::text::size;
 
-use super::last_backup;
+use super::{last_backup, rehearsal::Rehearsal};
 use crate::{
     backup::{create, destination, repository::RepositoryConfig},
     snapshot::s3::Destination,
@@ -42,6 +43,8 @@ pub struct Saved {
     pub message: String,
     pub missing_volumes: usize,
     pub retention: Result<()>,
+    /// `None` for a snapshot.
+    pub rehearsal: Option<Rehearsal>,
 }
 
 impl Job {
@@ -52,19 +55,20 @@ impl Job {
         }
     }
 
-    pub(super) async fn run(self, server: &LocalServer, keep: usize) -> Result<Saved> {
+    pub(super) async fn run(self, server: &LocalServer, keep: Retention) -> Result<Saved> {
         match self {
             Job::Backup(config) => back_up(*config, server, keep).await,
-            Job::S3Snapshot(destination) => upload_snapshot(*destination, server, keep).await,
+            Job::S3Snapshot(destination) => upload_snapshot(*destination, server, keep.last).await,
         }
     }
 }
 
-async fn back_up(config: RepositoryConfig, server: &LocalServer, keep: usize) -> Result<Saved> {
+async fn back_up(config: RepositoryConfig, server: &LocalServer, keep: Retention) -> Result<Saved> {
     let admin = AdminClient::new(KubeContext::load(std::slice::from_ref(&server.kubeconfig), None)?)?;
     let location = config.location.clone();
     let previous = destination::previous_for_schedule(&admin, &location).await?;
-    let repository = Arc::new(on_thread(move || destination::open(&config, previous.as_deref())).await?);
+    let to_open = config.clone();
+    let repository = Arc::new(on_thread(move || destination::open(&to_open, previous.as_deref())).await?);
     let create::Created { backup, left_out, late, skipped_hooks } = create::create(
         &admin,
         repository.clone(),
@@ -72,19 +76,21 @@ async fn back_up(config: RepositoryConfig, server: &LocalServer, keep: usize) ->
         &Reporter::to_log(),
     )
     .await?;
-    last_backup::record(&admin, &backup, &location).await;
+    let same_disk = last_backup::record(&admin, &backup, &location).await;
     let (total, added) = (size(backup.bytes), size(backup.added_bytes));
     let kind = if backup.incomplete { "incomplete backup" } else { "backup" };
     let missing = Vec::from_iter(backup.missing_volumes().iter().map(ToString::to_string));
     let message = [
         format!("Saved {kind} {} of {total}, which added {added} to the repository", backup.short_id()),
+        same_disk.map(|warning| format!(". Warning: {warning}")).unwrap_or_default(),
         volume_note("Missing", &missing),
         volume_note("Left out", &left_out),
         volume_note("Newer than the snapshot", &late),
         volume_note("Hooks skipped", &skipped_hooks),
     ];
+    let rehearsal = Some(Rehearsal { config, backup: backup.clone() });
     let retention = on_thread(move || Ok(repository.retain(&backup, keep)?)).await;
-    Ok(Saved { message: message.concat(), missing_volumes: missing.len(), retention })
+    Ok(Saved { message: message.concat(), missing_volumes: missing.len(), retention, rehearsal })
 }
 
 /// Returns a sentence to append to an event's message, or nothing if there are no volumes.
@@ -111,13 +117,14 @@ async fn upload_snapshot(destination: Destination, server: &LocalServer, keep: u
             message: format!("Saved {}", file.url()),
             missing_volumes: 0,
             retention: file.retain(&cluster, keep),
+            rehearsal: None,
         })
     })
     .await
 }
 
 /// Unlike with `spawn_blocking`, a server that stops does not wait for the work, which is safe to interrupt.
-async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+pub async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let (sender, receiver) = oneshot::channel();
     std::thread::Builder::new().name("backup".to_owned()).spawn(move || drop(sender.send(work())))?;
     receiver.await.ok().context("the backup thread panicked: see the server's log")?

@@ -9,6 +9,8 @@ const FIRST_RETRY_SECONDS: i64 = 60;
 const MAX_RETRY_DOUBLINGS: i64 = 6;
 /// Enough for a node to restart. A lasting failure must not freeze all pods, and expire a backup, every hour.
 const MAX_INCOMPLETE_RETRIES: i64 = 3;
+/// A rehearsal downloads the whole backup, so a failed one is not repeated after each of many backups a day.
+const REHEARSAL_RETRY_SECONDS: i64 = 6 * 3600;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
@@ -33,6 +35,14 @@ pub fn next_step(status: &BackupStatus, interval: i64, now: i64) -> Step {
         has_passed(status.last_failure, delay.min(interval))
     };
     if is_due { Step::Start } else { Step::Wait }
+}
+
+/// Whether to rehearse a restore of the backup that has just been saved. The first one is always rehearsed.
+pub fn is_rehearsal_due(status: &BackupStatus, rehearsal_seconds: i64, interval: i64, now: i64) -> bool {
+    let retry = if status.rehearsal_error.is_empty() { i64::MAX } else { REHEARSAL_RETRY_SECONDS };
+    // The backup that is nearest to the due time is taken.
+    let elapsed = (now - status.last_rehearsal).abs() + interval / 2;
+    rehearsal_seconds > 0 && elapsed >= rehearsal_seconds.min(retry)
 }
 
 /// `error` says why expired backups were not deleted, or is empty.
@@ -60,6 +70,21 @@ mod tests {
 
     const DAY: i64 = 86_400;
     const THEN: i64 = 1_800_000_000;
+
+    #[test]
+    fn first_backup_is_rehearsed_and_then_one_a_week_or_the_next_after_a_failure() {
+        for (last_rehearsal, error, rehearsal_days, expected) in [
+            (0, "", 7, true),
+            (0, "", 0, false),
+            (THEN - 6 * DAY, "", 7, false),
+            (THEN - 7 * DAY + 600, "", 7, true),
+            (THEN + 90 * DAY, "", 7, true),
+            (THEN - DAY, "damaged", 7, true),
+        ] {
+            let status = BackupStatus { last_rehearsal, rehearsal_error: error.into(), ..BackupStatus::default() };
+            assert_eq!(is_rehearsal_due(&status, rehearsal_days * DAY, DAY, THEN), expected, "{status:?}");
+        }
+    }
 
     #[test]
     fn runs_once_per_interval_and_backs_off() {

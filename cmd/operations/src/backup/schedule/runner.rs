@@ -13,14 +13,15 @@ use client::events::{EventNote, Recorder};
 use k8s_openapi::api::core::v1::ConfigMap;
 use parking_lot::Mutex;
 use reporting::{Result, one_line};
-use tokio::time::sleep;
+use tokio::{sync::Notify, time::sleep};
 
 use super::{
     Schedule,
-    job::{LocalServer, Saved},
+    job::{LocalServer, Saved, on_thread},
     local_times::LocalTimes,
     now,
     plan::{self, Step},
+    rehearsal::Rehearsal,
 };
 
 const COMPONENT: &str = "backup-scheduler";
@@ -41,14 +42,29 @@ pub struct Runner {
     events: Recorder,
     overdue_reported_at: AtomicI64,
     local_times: Mutex<LocalTimes>,
+    /// Rehearsals run beside the backups, so that they delay none.
+    next_rehearsal: Mutex<Option<Rehearsal>>,
+    rehearsal_due: Notify,
 }
 
 impl Runner {
     pub fn new(schedule: Schedule, server: LocalServer, events: Recorder) -> Runner {
-        Runner { schedule, server, events, overdue_reported_at: AtomicI64::new(0), local_times: Mutex::default() }
+        Runner {
+            schedule,
+            server,
+            events,
+            overdue_reported_at: AtomicI64::new(0),
+            local_times: Mutex::default(),
+            next_rehearsal: Mutex::default(),
+            rehearsal_due: Notify::new(),
+        }
     }
 
     pub async fn run(&self) {
+        tokio::join!(self.run_jobs(), self.run_rehearsals());
+    }
+
+    async fn run_jobs(&self) {
         loop {
             sleep(Duration::from_secs(self.schedule.interval_seconds.min(POLL_SECONDS).into())).await;
             match self.reconcile().await {
@@ -66,7 +82,9 @@ impl Runner {
         let is_interval_new = status.interval_seconds != interval_seconds;
         let enabled_at = if status.enabled_at == 0 { started } else { status.enabled_at };
         let status = BackupStatus { interval_seconds, enabled_at, ..status };
-        let step = plan::next_step(self.local_times.lock().status(), interval_seconds, started);
+        let local = self.local_times.lock().status().clone();
+        let step = plan::next_step(&local, self.schedule.delay(&local), started);
+        let Schedule { rehearsal_seconds, .. } = self.schedule;
         match step {
             Step::Wait if is_interval_new => self.write(object, status).await.map(drop),
             Step::Wait => Ok(()),
@@ -77,19 +95,24 @@ impl Runner {
             }
             Step::Start => {
                 let holder = format!("{:016x}", fastrand::u64(..));
-                let claimed = BackupStatus { holder: holder.clone(), renewed_at: started, ..status };
+                let rehearses = plan::is_rehearsal_due(&status, rehearsal_seconds, interval_seconds, started);
+                // Without rehearsals, nothing would clear the error of the last one.
+                let rehearsal_error =
+                    if rehearsal_seconds == 0 { String::new() } else { status.rehearsal_error.clone() };
+                let claimed = BackupStatus { holder: holder.clone(), renewed_at: started, rehearsal_error, ..status };
                 let object = self.write(object, claimed).await?;
-                self.run_job(&object, &holder, started).await
+                self.run_job(&object, &holder, started, rehearses).await
             }
         }
     }
 
-    async fn run_job(&self, object: &ConfigMap, holder: &str, started: i64) -> client::Result<()> {
-        let result = tokio::select! {
+    async fn run_job(&self, object: &ConfigMap, holder: &str, started: i64, rehearses: bool) -> client::Result<()> {
+        let mut result = tokio::select! {
             result = self.schedule.job.clone().run(&self.server, self.schedule.keep) => result,
             () = self.renew_until_lost(holder) => return Ok(()),
         };
         let missing_volumes = result.as_ref().ok().map(|saved| saved.missing_volumes as i64);
+        let rehearsal = result.as_mut().ok().and_then(|saved| saved.rehearsal.take()).filter(|_| rehearses);
         let error = self.report(object, result);
         // The clock may have been set back during the run.
         let started = started.min(now());
@@ -98,23 +121,51 @@ impl Runner {
             Some(count) => plan::incomplete(status, started, now(), count, error.clone()),
             None => plan::failed(status, now(), error.clone()),
         };
-        for _ in 1..RECORD_ATTEMPTS {
-            if self.update_held(holder, &finish).await.is_ok() {
-                return Ok(());
-            }
-            sleep(RECORD_RETRY_DELAY).await;
+        // A rehearsal is recorded before it begins, so that one that stops the server is not repeated at once.
+        let has_rehearsal = rehearsal.is_some();
+        let finish = |status: BackupStatus| {
+            let last_rehearsal = if has_rehearsal { started } else { status.last_rehearsal };
+            finish(BackupStatus { last_rehearsal, ..status })
+        };
+        if with_retries(|| self.update_held(holder, &finish)).await? && has_rehearsal {
+            *self.next_rehearsal.lock() = rehearsal;
+            self.rehearsal_due.notify_one();
         }
-        self.update_held(holder, &finish).await.map(drop)
+        Ok(())
+    }
+
+    async fn run_rehearsals(&self) {
+        loop {
+            self.rehearsal_due.notified().await;
+            let Some(rehearsal) = self.next_rehearsal.lock().take() else { continue };
+            let id = rehearsal.backup.short_id().to_owned();
+            let outcome = on_thread(move || rehearsal.run()).await;
+            let outcome = outcome.map_err(|error| shortened(&format!("backup {id}: {}", one_line(&error))));
+            if let Err(error) = with_retries(|| self.record_rehearsal(&outcome)).await {
+                tracing::warn!(%error, ?outcome, "failed to record the rehearsal of a restore");
+            }
+        }
+    }
+
+    async fn record_rehearsal(&self, outcome: &Result<String, String>) -> client::Result<()> {
+        let (object, status) = self.read().await?;
+        let rehearsal_error = outcome.clone().err().unwrap_or_default();
+        let object = self.write(object, BackupStatus { rehearsal_error, ..status }).await?;
+        match outcome {
+            Ok(message) => self.record(&object, EventNote::normal("BackupRehearsed", message.clone())),
+            Err(message) => self.warn(&object, "BackupRehearsalFailed", message),
+        }
+        Ok(())
     }
 
     /// Records the events of a run. Returns its error, or an empty string.
     fn report(&self, object: &ConfigMap, result: Result<Saved>) -> String {
         let warn = |reason, message: String| {
-            let message: String = message.chars().take(MAX_ERROR_CHARS).collect();
+            let message = shortened(&message);
             self.warn(object, reason, &message);
             message
         };
-        let Saved { message, missing_volumes, retention } = match result {
+        let Saved { message, missing_volumes, retention, .. } = match result {
             Ok(saved) => saved,
             Err(error) => return warn("BackupFailed", one_line(&error)),
         };
@@ -198,4 +249,18 @@ impl Runner {
     fn record(&self, object: &ConfigMap, note: EventNote) {
         self.events.record(COMPONENT, client::object::reference(object), note);
     }
+}
+
+async fn with_retries<T, F: Future<Output = client::Result<T>>>(attempt: impl Fn() -> F) -> client::Result<T> {
+    for _ in 1..RECORD_ATTEMPTS {
+        if let Ok(value) = attempt().await {
+            return Ok(value);
+        }
+        sleep(RECORD_RETRY_DELAY).await;
+    }
+    attempt().await
+}
+
+fn shortened(message: &str) -> String {
+    message.chars().take(MAX_ERROR_CHARS).collect()
 }
