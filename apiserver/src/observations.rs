@@ -1,6 +1,7 @@
 //! Serves what nodes and servers have recently seen, for the doctor. See `docs/design/observations.md`.
 //!
-//! Invariant: a user gets only the namespaces in which they may list pods and read their logs.
+//! Invariant: a user gets only the namespaces in which they may list pods and read their logs. Disks name
+//! the claims of all namespaces, so they need the right to read the kubelets' stats.
 
 pub mod denial_log;
 mod denied_requests;
@@ -45,6 +46,16 @@ pub async fn respond(app: &App, identity: &Identity, query: &Query) -> Result<Re
     );
     observations.warnings.extend(reports.warnings);
     observations.denied_requests.retain(|request| namespaces.contains(&request.namespace));
+    let kubelet_stats = Attributes::Resource {
+        verb: "get",
+        group: "",
+        version: "v1",
+        resource: "nodes",
+        subresource: "proxy",
+        namespace: "",
+        name: "",
+    };
+    let may_see_disks = is_allowed_locally(&app.authz, identity, &kubelet_stats).await?;
     let mut failures = Vec::new();
     let mut traffic = Vec::new();
     for (node, mut report) in reports.by_node {
@@ -53,6 +64,9 @@ pub async fn respond(app: &App, identity: &Identity, query: &Query) -> Result<Re
             if stored.is_some_and(|stored| node_reports::is_own_pod(&node, &pod, &stored)) {
                 observations.pods.push(pod);
             }
+        }
+        if may_see_disks {
+            observations.disks.extend(node_reports::disks(&node, report.disks));
         }
         report.ingress_failures.retain(|failure| namespaces.contains(&failure.namespace));
         failures.append(&mut report.ingress_failures);

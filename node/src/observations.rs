@@ -3,6 +3,7 @@
 //! The API server decides who may see what. Without a namespace, the response covers all.
 
 pub mod containers;
+mod disks;
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -31,15 +32,20 @@ pub async fn collect(kubelet: &KubeletState, namespaces: &[&str]) -> Observation
     };
     let runtime = &kubelet.local_volumes.runtime;
     let examinations: Vec<_> = pods.iter().map(|pod| containers::observe(runtime, pod)).collect();
-    let (containers, mut listeners, failures, traffic, _) = tokio::join!(
+    let (containers, mut listeners, failures, traffic, disks, _) = tokio::join!(
         join_all(examinations),
         listeners(runtime, &pods),
         ingress::failures(&kubelet.run_dir),
         ingress::traffic(&kubelet.run_dir),
+        disks::observe(kubelet),
         sampling
     );
 
     let mut observations = Observations::default();
+    match disks {
+        Some(disks) => observations.disks = disks,
+        None => observations.warnings.push("the usage of its disks is unknown, because one is slow".to_owned()),
+    }
     for (pod, containers) in pods.iter().map(Arc::as_ref).zip(containers) {
         observations.pods.push(PodObservations {
             namespace: object::namespace(pod).to_owned(),

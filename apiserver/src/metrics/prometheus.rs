@@ -5,6 +5,7 @@ use std::sync::Arc;
 use api::metrics::{MetricType, MetricsPage};
 use axum::body::Body;
 use http::{Response, StatusCode};
+use tokio::task::spawn_blocking;
 use utils::process::Usage;
 
 use super::{healthz, status, storage};
@@ -15,6 +16,7 @@ use crate::{
         report::{self, Scope},
     },
     response,
+    util::clock,
 };
 
 /// The Prometheus text format.
@@ -26,6 +28,7 @@ const PROTOBUF_CONTENT_TYPE: &str =
 pub async fn metrics(app: &Arc<App>, accept: &str) -> Response<Body> {
     let plan = app.flow_control.plan().await;
     let report = report::local(app, Scope::Cluster).await;
+    let uncovered_claims = uncovered_claims(app).await;
     drop_stale_series(app).await;
     respond(accept, |page| {
         app.metrics.requests.write(page);
@@ -35,7 +38,7 @@ pub async fn metrics(app: &Arc<App>, accept: &str) -> Response<Body> {
         app.metrics.api_services.write(page);
         app.flow_control.write_metrics(page, &plan);
         storage::write(page, &app.storage);
-        status::write(page, &report, backups::last(&app.storage).as_ref());
+        status::write(page, &report, backups::last(&app.storage).as_ref(), uncovered_claims);
         write_process(page);
         if let Some(components) = app.metrics.components.get() {
             (components.write_metrics)(page);
@@ -62,6 +65,14 @@ async fn drop_stale_series(app: &App) {
     // If the configurations cannot be read, the series stay until the next scrape.
     let webhooks = &app.admission.webhooks;
     let _ = webhooks.query(&app.storage.store, |configured| app.metrics.webhooks.retain_configured(configured)).await;
+}
+
+async fn uncovered_claims(app: &Arc<App>) -> Option<usize> {
+    if app.cluster.report.is_development() {
+        return Some(0);
+    }
+    let app = app.clone();
+    spawn_blocking(move || backups::uncovered_claims(&app.storage, clock::seconds())).await.ok()?
 }
 
 fn respond(accept: &str, write: impl FnOnce(&mut MetricsPage)) -> Response<Body> {

@@ -7,13 +7,16 @@ use api::{
 
 use crate::cluster::status::report::Report;
 
-pub fn write(page: &mut MetricsPage, report: &Report, last_backup: Option<&LastBackup>) {
+pub fn write(page: &mut MetricsPage, report: &Report, last_backup: Option<&LastBackup>, uncovered: Option<usize>) {
     let mut gauge = |name: &str, help: &str, value: i64| {
         page.family(name, MetricType::Gauge, help);
         page.sample(name, &[], value as f64);
     };
     let time = last_backup.map_or(0, |backup| backup.time);
     gauge("minik8s_backup_last_complete_timestamp_seconds", "Start of the last complete backup, or 0.", time);
+    if let Some(count) = uncovered {
+        gauge("minik8s_backup_unprotected_claims", "Bound claims that are in no backup, nor excluded.", count as i64);
+    }
     if let Some(snapshots) = report.snapshots {
         let time = snapshots.last_success.unwrap_or(0);
         gauge("minik8s_snapshot_last_success_timestamp_seconds", "Time of the newest scheduled snapshot, or 0.", time);

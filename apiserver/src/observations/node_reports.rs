@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use api::{
-    cluster_api::observations::{IngressFailure, IngressFailureReason, PodObservations, RouteTraffic},
+    cluster_api::observations::{
+        DiskObservations, IngressFailure, IngressFailureReason, PodObservations, RouteTraffic,
+    },
     meta,
 };
 use serde_json::Value;
 
 /// A node has one short warning for each of its sources.
-const MAX_WARNINGS: usize = 4;
+const MAX_WARNINGS: usize = 5;
 const MAX_WARNING_CHARS: usize = 200;
 
 /// What all nodes report of one backend of a route.
@@ -29,6 +31,11 @@ pub fn warnings(node: &str, reported: &[String]) -> impl Iterator<Item = String>
         let text: String = warning.chars().filter(|it| !it.is_control()).take(MAX_WARNING_CHARS).collect();
         format!("node {node}: {text}")
     })
+}
+
+/// Attributes disks to the node that has reported them.
+pub fn disks(node: &str, reported: Vec<DiskObservations>) -> impl Iterator<Item = DiskObservations> {
+    reported.into_iter().map(move |disk| DiskObservations { node: node.to_owned(), ..disk })
 }
 
 /// Returns one entry per backend and reason. An entry with a count of 0 contributes only its last success.

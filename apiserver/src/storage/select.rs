@@ -14,9 +14,15 @@ pub const MIN_INDEXED_OBJECTS: usize = 100;
 impl Storage {
     /// Returns the names of all objects of a cluster-scoped kind.
     pub fn names(&self, kind: &Arc<Kind>) -> Result<Vec<String>, Status> {
+        Ok(self.namespaced_names(kind)?.into_iter().map(|(_, name)| name).collect())
+    }
+
+    /// Returns the namespaces and names of all objects of a kind.
+    pub fn namespaced_names(&self, kind: &Arc<Kind>) -> Result<Vec<(String, String)>, Status> {
         let filter = Filter::by_labels(kind, "", Selector::everything());
         let stored = self.select(&self.store.snapshot(), &filter, filter.range.start.to_vec(), usize::MAX)?;
-        Ok(stored.iter().map(|kv| keys::names(kind, &kv.key).1.to_owned()).collect())
+        let names = stored.iter().map(|kv| keys::names(kind, &kv.key));
+        Ok(names.map(|(namespace, name)| (namespace.to_owned(), name.to_owned())).collect())
     }
 
     /// Returns up to `limit` matching objects from the key `start` on, in key order.

@@ -106,7 +106,8 @@ async fn last_backup_is_the_recorded_one_or_else_the_schedules() {
         "schedule.minik8s.io/last-success-time": "2100-01-01T00:00:00Z",
     });
     let schedule = json!({"metadata": {"name": "minik8s-backup", "annotations": annotations}});
-    let manual = LastBackup { time: 1000, id: "ab12".into(), repository: "/mnt/backups".into() }.to_config_map();
+    let manual = LastBackup { time: 1000, id: "ab12".into(), repository: "/mnt/backups".into(), ..Default::default() };
+    let manual = manual.to_config_map();
     assert_sample(&cluster, "minik8s_backup_last_complete_timestamp_seconds 0").await;
     for (object, time) in [(schedule, YEAR_2100), (manual, 1000)] {
         assert_eq!(cluster.call("POST", "/api/v1/namespaces/kube-system/configmaps", object).await.code, 201);
@@ -115,6 +116,28 @@ async fn last_backup_is_the_recorded_one_or_else_the_schedules() {
         assert_eq!(status["backupSchedule"]["overdue"], true, "its last success is in the future");
         assert_sample(&cluster, &format!("minik8s_backup_last_complete_timestamp_seconds {time}")).await;
     }
+}
+
+#[tokio::test]
+async fn counts_the_bound_claims_that_are_in_no_backup() {
+    let cluster = Cluster::start().await;
+    let claims = "/api/v1/namespaces/default/persistentvolumeclaims";
+    for (name, phase, is_excluded) in [("a", "Bound", false), ("b", "Bound", true), ("c", "Pending", false)] {
+        let (modes, size) = (json!(["ReadWriteOnce"]), json!({"storage": "1Gi"}));
+        let spec = json!({"accessModes": modes, "capacity": size, "hostPath": {"path": "/a"}});
+        let volume = json!({"metadata": {"name": name}, "spec": spec});
+        assert_eq!(cluster.call("POST", "/api/v1/persistentvolumes", volume).await.code, 201);
+        let metadata = json!({"name": name, "annotations": {"backup.minik8s.io/exclude": is_excluded.to_string()}});
+        let spec = json!({"accessModes": modes, "resources": {"requests": size}, "volumeName": name});
+        let mut claim = cluster.call("POST", claims, json!({"metadata": metadata, "spec": spec})).await.body;
+        claim["status"]["phase"] = phase.into();
+        assert_eq!(cluster.call("PUT", &format!("{claims}/{name}/status"), claim).await.code, 200);
+    }
+    assert_sample(&cluster, "minik8s_backup_unprotected_claims 1").await;
+    let backup = LastBackup { time: YEAR_2100, protected_until: Some(YEAR_2100), ..LastBackup::default() };
+    let created = cluster.call("POST", "/api/v1/namespaces/kube-system/configmaps", backup.to_config_map()).await;
+    assert_eq!(created.code, 201);
+    assert_sample(&cluster, "minik8s_backup_unprotected_claims 0").await;
 }
 
 #[tokio::test]

@@ -23,6 +23,7 @@ mod cpu_throttled;
 mod crash_loop;
 mod daemon_set_nodes;
 mod datastore;
+mod disk_filling;
 mod disruption_budget;
 mod dns_zone_closed;
 mod drain_blocked;
@@ -55,6 +56,7 @@ mod load_balancer_pending;
 mod namespace_stuck;
 mod network_policy;
 mod nginx_defaults;
+mod no_backup;
 mod node_avoided;
 mod node_down;
 mod node_port_conflict;
@@ -94,6 +96,7 @@ mod volume_move;
 mod volume_node_missing;
 mod volume_old_copy;
 mod volume_refused;
+mod volume_writers_stopped;
 mod webhook_unavailable;
 
 use crate::{diagnosis::Diagnosis, index::Index};
@@ -126,10 +129,12 @@ pub const RULES: &[(&str, Check)] = &[
     ("snapshot-old", snapshot_old::check),
     ("backup-schedule", backup_schedule::check),
     ("backup-old", backup_old::check),
+    ("no-backup", no_backup::check),
     ("ignored-file", ignored_file::check),
     ("node-down", node_down::check),
     ("node-avoided", node_avoided::check),
     ("node-pressure", node_pressure::check),
+    ("disk-filling", disk_filling::check),
     ("pod-network", pod_network::check),
     ("component-duplicate", component_duplicate::check),
     ("component-missing", component_missing::check),
@@ -143,6 +148,7 @@ pub const RULES: &[(&str, Check)] = &[
     ("volume-move", volume_move::check),
     ("volume-node-missing", volume_node_missing::check),
     ("volume-old-copy", volume_old_copy::check),
+    ("volume-writers-stopped", volume_writers_stopped::check),
     ("config-missing", config_missing::check),
     ("config-key-missing", config_key_missing::check),
     // Pods, in the order of their life.

@@ -16,6 +16,9 @@ pub fn lines(status: &ClusterStatus) -> Vec<String> {
         None => "none recorded".to_owned(),
     };
     let mut lines = vec![format!("Last complete backup: {backup}")];
+    if let Some(owner) = status.last_backup.as_ref().and_then(|it| it.same_file_system_as.as_ref()) {
+        lines.push(format!("That backup is on the same file system as the data of {owner}, and is lost with it"));
+    }
     lines.extend(status.backup_schedule.map(|it| schedule("backup", it, now)));
     lines.extend(status.s3_snapshot_schedule.map(|it| schedule("snapshot in S3", it, now)));
     for member in &status.members {

@@ -327,5 +327,6 @@ fn server_config(flags: &flags::Dev, node: &node::Config) -> Result<Config> {
         snapshots: None,
         datastore: None,
         schedules: Vec::new(),
+        is_development: true,
     })
 }

@@ -112,6 +112,7 @@ async fn serve(flags: flags::Server, startup_events: Vec<EventNote>, updater: &A
         networks: flags.networks,
         encrypt: flags.encrypt.encrypt,
         schedules,
+        is_development: false,
         snapshots: (!flags.snapshot_interval.is_zero()).then_some(Schedule {
             interval: flags.snapshot_interval,
             keep: flags.snapshot_keep as usize,

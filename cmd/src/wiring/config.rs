@@ -46,6 +46,8 @@ pub struct Config {
     pub snapshots: Option<Schedule>,
     /// Backups, and snapshots in S3.
     pub schedules: Vec<backup::schedule::Schedule>,
+    /// Of `minik8s dev` or envtest, whose claims need no backup.
+    pub is_development: bool,
 }
 
 /// The address that a server advertises if neither `advertise_address` nor `bind` names one.

@@ -118,6 +118,10 @@ impl ControlPlane {
         let controllers = config.controllers.config(&config.networks, &server.ca_pem())?;
         let service = |user: &str| server.service(apiserver::Identity::master(user));
         server.register_version(machine::version::VERSION);
+        if config.is_development {
+            server.register_development();
+            server.disable_trash_by_default().await;
+        }
         snapshot::status::register(&server, &config.data_dir, config.snapshots.as_ref());
         let watchdog = Watchdog::default();
         let (for_health, for_metrics) = (watchdog.clone(), watchdog.clone());
@@ -386,6 +390,7 @@ mod tests {
             snapshots: None,
             datastore: None,
             schedules: Vec::new(),
+            is_development: false,
         }
     }
 

@@ -12,4 +12,6 @@ spec:
   additionalScrapeConfigs: {name: scrape-configs, key: jobs.yaml}
   securityContext: {runAsUser: 1000, fsGroup: 2000}
   storage:
-    volumeClaimTemplate: {spec: {resources: {requests: {storage: 1Gi}}}}
+    volumeClaimTemplate:
+      metadata: {annotations: {backup.minik8s.io/exclude: "true"}}
+      spec: {resources: {requests: {storage: 1Gi}}}

@@ -6,7 +6,8 @@ set -euo pipefail
 
 start_internet shop.example.com,10.0.0.{1,2,3}
 start_pebble
-mkdir "$CLUSTER_DIR/nas"
+# A backup on the file system of a server would not count.
+mount --mkdir -t tmpfs -o mode=755 nas "$CLUSTER_DIR/nas"
 for number in 1 2 3; do
   add_machine server-$number 10.0.0.$number
   on server-$number mount --mkdir --bind "$CLUSTER_DIR/nas" /mnt/backups

@@ -6,6 +6,7 @@
 //!
 //! A message that carries a secret does not implement `Debug`.
 
+pub mod backup_coverage;
 pub mod backup_status;
 mod certificates;
 mod encryption;

@@ -4,6 +4,7 @@ mod atomic_file;
 pub mod backoff;
 mod error_chain;
 pub mod fd_passing;
+pub mod file_system;
 pub mod host_address;
 pub mod memory;
 pub mod open_files;

@@ -41,6 +41,7 @@ pub struct Report {
     pub snapshots: Option<ScheduleStatus>,
     pub certificates: Vec<CertificateExpiry>,
     pub datastore: Option<Datastore>,
+    pub file_system: Option<String>,
     /// Peers do not report this.
     pub disk: Option<DiskSpace>,
 }
@@ -58,6 +59,7 @@ pub struct LocalReport {
     version: OnceLock<&'static str>,
     vips: OnceLock<Vec<VipState>>,
     snapshots: OnceLock<Box<dyn Fn() -> ScheduleStatus + Send + Sync>>,
+    development: OnceLock<()>,
     pub vips_registered: Notify,
 }
 
@@ -71,6 +73,11 @@ impl Server {
     /// Sets the version for the cluster status. Only the first call has an effect.
     pub fn register_version(&self, version: &'static str) {
         let _ = self.app.cluster.report.version.set(version);
+    }
+
+    /// Marks the cluster as one whose claims need no backup.
+    pub fn register_development(&self) {
+        let _ = self.app.cluster.report.development.set(());
     }
 
     /// Sets the virtual IPs for the cluster status and join commands. Only the first call has an effect.
@@ -101,6 +108,10 @@ impl ClusterState {
 }
 
 impl LocalReport {
+    pub fn is_development(&self) -> bool {
+        self.development.get().is_some()
+    }
+
     /// Returns the virtual IPs, separated by commas, or `None` until they are registered.
     pub fn vip_list(&self) -> Option<String> {
         Some(self.vips.get()?.iter().map(|vip| vip.ip.to_string()).collect::<Vec<_>>().join(","))
@@ -149,6 +160,7 @@ fn read_local(app: &App, scope: Scope) -> Report {
         snapshots: local.snapshots.get().map(|read| read()),
         certificates,
         datastore,
+        file_system: utils::file_system::id(&app.cluster.data_dir).ok(),
         disk,
     }
 }
@@ -174,12 +186,13 @@ pub async fn collect(app: &Arc<App>, headers: &HeaderMap, active: Option<&BTreeS
 async fn ask(cluster: &ClusterState, id: u64, url: String) -> Option<(u64, Report)> {
     let response = timeout(PEER_TIMEOUT, call_peer(cluster, &url, Method::GET, paths::STATUS, Bytes::new())).await;
     let status: ClusterStatus = serde_json::from_slice(&response.ok()?.ok()?).ok()?;
-    let Member { mut version, api_vips, snapshots, .. } =
+    let Member { mut version, api_vips, snapshots, file_system, .. } =
         status.members.into_iter().find(|member| member.id == status.id)?;
     // A release that reports versions always lists its own virtual IPs, even before its version is registered.
     if version.is_none() && api_vips.is_none() {
         version = Some(UNREPORTED_VERSION.to_owned());
     }
     let certificates = status.certificates;
-    Some((id, Report { version, api_vips, snapshots, certificates, datastore: status.datastore, disk: None }))
+    let datastore = status.datastore;
+    Some((id, Report { version, api_vips, snapshots, certificates, datastore, file_system, disk: None }))
 }

@@ -1,5 +1,6 @@
 //! A node is short of memory, disk space or process IDs.
 
+use super::disk_filling::{disks_of, with_users};
 use crate::{
     diagnosis::{Diagnosis, Problem},
     index::Index,
@@ -16,12 +17,21 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         }
         for (kind, resource) in CONDITIONS {
             let Some(condition) = node.status.conditions.if_true(kind) else { continue };
-            let cause = match condition.reason.as_str() {
-                "DiskFailed" => "The disk of the node's local volumes has failed, so it gets no new pods".to_owned(),
-                _ => format!("The node is low on {resource} ({kind}), so it evicts and rejects pods"),
-            };
             let evicted = index.pods_of(node.id()).filter(|pod| pod.status.reason == "Evicted").map(View::id);
-            diagnosis.report(Problem::new(node.id(), cause).evidence(&condition.message).affects(evicted));
+            let evicted = Vec::from_iter(evicted);
+            let has_failed = condition.reason == "DiskFailed";
+            let cause = if has_failed {
+                "The disk of the node's local volumes has failed, so it gets no new pods".to_owned()
+            } else if evicted.is_empty() {
+                format!("The node is low on {resource} ({kind}), so it rejects new pods")
+            } else {
+                format!("The node is low on {resource} ({kind}), so it evicts and rejects pods")
+            };
+            let mut problem = Problem::new(node.id(), cause).affects(evicted);
+            if kind == "DiskPressure" && !has_failed {
+                problem = with_users(index, node, disks_of(index, node).next(), problem);
+            }
+            diagnosis.report(problem.evidence(&condition.message));
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Table tests of the rules. The tables are the YAML files in `cases/`; `fixtures.rs` describes their objects.
 
 mod advice;
+mod backups;
 mod causes;
 mod certificates;
 mod fixtures;

@@ -1,16 +1,22 @@
-//! Opens the repository for a new backup.
+//! Opens the repository for a new backup, and finds out whether it shares a file system with the cluster's data.
 //!
 //! Once a cluster has backed up, a location without a repository may be mistyped, or be an empty mount point on the
 //! very disk that is to be backed up. The command warns of that. The schedule fails, since no user sees its output.
 //! A schedule that has never saved anything disregards a manual backup in another location.
 
 use admin_client::AdminClient;
-use api::cluster_api::backup_status::{BACKUPS, BackupStatus, NAMESPACE};
+use api::cluster_api::{
+    ClusterStatus,
+    backup_status::{BACKUPS, BackupStatus, NAMESPACE},
+    observations::Observations,
+    paths,
+};
 use backup::{Location, Repository};
 use k8s_openapi::api::core::v1::ConfigMap;
-use reporting::{Cause, Error, Reporter, Result};
+use reporting::{Cause, Context, Error, Reporter, Result};
 use reqwest::{Method, StatusCode};
-use utils::text::escape;
+use tokio::task::spawn_blocking;
+use utils::{file_system, text::escape};
 
 use super::{repository::RepositoryConfig, schedule::last_backup};
 
@@ -40,6 +46,23 @@ async fn has_schedule_saved(server: &AdminClient) -> Result<bool> {
     };
     let status = BackupStatus::parse(&schedule.metadata.annotations.unwrap_or_default());
     Ok(status.last_success != 0 || status.last_incomplete != 0)
+}
+
+/// Returns the node or server that keeps its data on the repository's file system, such as `node a`.
+///
+/// The machines report their own file systems, so this process may run on any machine and in any mount namespace.
+pub async fn same_file_system_as(server: &AdminClient, location: &Location) -> Result<Option<String>> {
+    let Location::Directory(dir) = location else { return Ok(None) };
+    let dir = dir.clone();
+    let id = spawn_blocking(move || file_system::id(&dir)).await?.context("cannot identify its file system")?;
+    let status: ClusterStatus = server.request_json(Method::GET, paths::STATUS, "get the cluster status").await?;
+    if let Some(member) = status.members.iter().find(|member| member.file_system.as_ref() == Some(&id)) {
+        return Ok(Some(format!("server {}", member.name.as_ref().unwrap_or(&member.id))));
+    }
+    // The disks do not depend on the namespace, which keeps the rest of the response small.
+    let path = format!("{}?namespace={NAMESPACE}", paths::OBSERVATIONS);
+    let observations: Observations = server.request_json(Method::GET, &path, "list the nodes' disks").await?;
+    Ok(observations.disks.iter().find(|disk| disk.file_system == id).map(|disk| format!("node {}", disk.node)))
 }
 
 /// For the schedule: creates a missing repository unless [`previous_for_schedule`] has found one. Blocks.

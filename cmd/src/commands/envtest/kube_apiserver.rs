@@ -130,6 +130,7 @@ fn config(mut flags: Flags, storage: &Storage, controllers: Controllers) -> Resu
         snapshots: None,
         datastore: None,
         schedules: Vec::new(),
+        is_development: true,
         history: Default::default(),
         controllers,
         data_dir,

@@ -89,7 +89,8 @@ pub fn ingress(spec: &str) -> Value {
 }
 
 pub fn claim(spec: &str) -> Value {
-    let default = "spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}";
+    let default = "metadata: {annotations: {backup.minik8s.io/exclude: 'true'}},
+        spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}";
     with(object("v1/PersistentVolumeClaim", default), &format!("spec: {{{spec}}}"))
 }
 

@@ -36,6 +36,28 @@ fn mistyped_or_unmounted_repository_is_noticed() -> Result<()> {
 }
 
 #[test]
+fn claim_is_reported_until_it_has_a_backup_on_another_file_system() -> Result<()> {
+    let fixture = Fixture::start("acc-nobackup", &["a"])?;
+    fixture.volume()?;
+    let doctor = || fixture.minik8s("", "doctor || true");
+    ensure!(doctor()?.contains("1 claim is in no complete backup: default/app"));
+
+    // The cluster unmounts what is below its directory.
+    fixture.sh("mkdir source bound usb && mount --bind source bound && mount -t tmpfs tmpfs usb")?;
+    let warning = "on the same file system as the data of server";
+    for output in [fixture.backup("create", "bound/backups 2>&1")?, fixture.minik8s("", "status")?, doctor()?] {
+        ensure!(output.contains(warning), "{output}");
+    }
+    ensure!(doctor()?.contains("[no-backup]"));
+
+    ensure!(!fixture.backup("create", "usb/backups 2>&1")?.contains(warning));
+    ensure!(!doctor()?.contains("[no-backup]"));
+    fixture.backup("create", "bound/backups")?;
+    ensure!(!doctor()?.contains("[no-backup]"), "the earlier backup still counts");
+    Ok(())
+}
+
+#[test]
 fn backup_is_rehearsed_and_read_by_restic_without_its_cluster() -> Result<()> {
     let mut fixture = Fixture::start("acc-drill", &["a"])?;
     let volume = fixture.volume()?;

@@ -16,27 +16,47 @@ pub fn is_in_future(time: i64, now: i64) -> bool {
 
 /// The complete backup that finished last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 pub struct LastBackup {
     /// When it began.
     pub time: i64,
     /// Empty, like `repository`, if the schedule of an earlier release made it.
     pub id: String,
     pub repository: String,
+    /// Set if the repository is on the file system of a server's store or a node's volumes, such as `node a`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub same_file_system_as: Option<String>,
+    /// When the last complete backup on another file system began, or 0. `None` in a record of 0.3.0, which did not
+    /// compare file systems, and saved only the volumes of the local provisioner.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protected_until: Option<i64>,
 }
 
 impl LastBackup {
     pub fn from_config_map(object: &Value) -> Option<LastBackup> {
         let text = |key: &str| object["data"][key].as_str().map(str::to_owned);
-        Some(LastBackup { time: time::parse(&text("time")?)?, id: text("id")?, repository: text("repository")? })
+        Some(LastBackup {
+            time: time::parse(&text("time")?)?,
+            id: text("id")?,
+            repository: text("repository")?,
+            same_file_system_as: text("sameFileSystemAs"),
+            protected_until: text("protectedUntil").map(|text| time::parse(&text).unwrap_or(0)),
+        })
     }
 
     pub fn to_config_map(&self) -> Value {
+        let mut data = json!({"time": time::rfc3339(self.time), "id": self.id, "repository": self.repository});
+        if let Some(owner) = &self.same_file_system_as {
+            data["sameFileSystemAs"] = owner.as_str().into();
+        }
+        if let Some(until) = self.protected_until {
+            data["protectedUntil"] = if until == 0 { "never".into() } else { time::rfc3339(until).into() };
+        }
         json!({
             "apiVersion": "v1",
             "kind": "ConfigMap",
             "metadata": {"namespace": NAMESPACE, "name": LAST_BACKUP},
-            "data": {"time": time::rfc3339(self.time), "id": self.id, "repository": self.repository},
+            "data": data,
         })
     }
 }

@@ -1,5 +1,6 @@
 //! What servers and nodes have recently seen of pods and their traffic, for the doctor. Times are Unix seconds.
 
+mod disk;
 mod recent;
 mod traffic;
 
@@ -7,6 +8,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+pub use disk::{DiskObservations, DiskUser, FILLING_PERCENT};
 pub use recent::{Recent, WINDOW_SECONDS};
 pub use traffic::{
     EndpointFailures, FINE_RETENTION_SECONDS, RouteTraffic, SLOW_SECONDS, TrafficSample, UNANSWERED_SECONDS,
@@ -20,6 +22,9 @@ pub struct Observations {
     pub ingress_failures: Vec<IngressFailure>,
     pub traffic: Vec<RouteTraffic>,
     pub denied_requests: Vec<DeniedRequest>,
+    /// Only for a user who may read the kubelets' stats, and then whatever the namespaces.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub disks: Vec<DiskObservations>,
     /// Why observations may be missing, for people.
     pub warnings: Vec<String>,
 }

@@ -37,6 +37,9 @@ pub struct ClusterStatus {
     pub members: Vec<Member>,
     /// The server's clock, in Unix seconds. Servers of earlier releases omit it, and the fields below.
     pub time: Option<i64>,
+    /// A cluster of `minik8s dev` or envtest, whose data needs no backup.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub development: bool,
     pub last_backup: Option<LastBackup>,
     pub backup_schedule: Option<ScheduleStatus>,
     pub s3_snapshot_schedule: Option<ScheduleStatus>,
@@ -71,6 +74,9 @@ pub struct Member {
     pub reachable: Option<bool>,
     /// The scheduled snapshots on its disk. `None` if it did not report them.
     pub snapshots: Option<ScheduleStatus>,
+    /// Identifies the file system of its data directory, as `DiskObservations::file_system` does.
+    #[serde(rename = "fileSystem", skip_serializing_if = "Option::is_none")]
+    pub file_system: Option<String>,
 }
 
 /// An address of a server's `--api-vip`.

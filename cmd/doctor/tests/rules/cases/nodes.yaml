@@ -45,7 +45,66 @@
   objects:
   - Node: {status: {conditions: [{type: Ready, status: "True"}, {type: DiskPressure, status: "True"}]}}
   - Pod: &evicted {status: {phase: Failed, reason: Evicted}}
-  findings: [node-pressure .. affects Pod;]
+  findings: [node-pressure .. evicts and rejects .. affects Pod;]
+- name: a filling disk names its largest users, and first the claims over their size
+  objects: &claimed
+  - Node: {}
+  - PersistentVolumeClaim: &uploads {metadata: {name: uploads}, spec: {volumeName: v}, status: {phase: Bound}}
+  observations:
+    disks:
+    - &filling
+      node: web
+      path: /data
+      sizeBytes: 1000
+      usedBytes: 850
+      users:
+      - {name: images, bytes: 500}
+      - {name: claim shop/uploads, namespace: shop, claim: uploads, bytes: 300, capacityBytes: 20}
+  findings:
+  - "Warning disk-filling Node: .. /data is 85% full Over their size: claim shop/uploads (300 B of 20 B) Largest: images
+    .. describe persistentvolumeclaim/uploads"
+- name: the doctor finds the filling disk from the claim
+  objects: [Node: {}, PersistentVolumeClaim: {status: {phase: Bound}}]
+  observations:
+    disks: [{<<: *filling, users: [{name: claim, namespace: shop, claim: web, bytes: 300, capacityBytes: 20}]}]
+  target: PersistentVolumeClaim
+  findings: [disk-filling]
+- name: a disk with room, or one that is full of trash
+  objects: *claimed
+  observations: {disks: [{<<: *filling, usedBytes: 840}, {<<: *filling, usedBytes: 940, trashBytes: 100}]}
+- name: disk pressure names the users, and no eviction that has not happened
+  objects:
+  - Node: &pressed {status: {conditions: [{type: Ready, status: "True"}, {type: DiskPressure, status: "True"}]}}
+  observations: {disks: [*filling]}
+  findings: ["node-pressure .. rejects new pods Over their size: claim shop/uploads .. !evicts"]
+- name: without measurements, events name the claims of that node
+  objects:
+  - Node: *pressed
+  - PersistentVolumeClaim: *uploads
+  - PersistentVolume: {metadata: {name: v, namespace: "", labels: {minik8s.io/node: web}}}
+  - Event: {reason: VolumeCapacityExceeded, involvedObject: {kind: PersistentVolumeClaim, name: uploads}}
+  findings: ["node-pressure .. by their events: claim shop/uploads"]
+- name: a pod that was evicted for its overfull claim
+  objects:
+  - PersistentVolumeClaim: &bound {status: {phase: Bound}}
+  - Pod: &writer
+      spec: &mounting {volumes: [{name: data, persistentVolumeClaim: {claimName: web}}]}
+      status:
+        phase: Failed
+        reason: Evicted
+        message: &held The node's disk is nearly full, and persistentvolumeclaim "web" holds 300Mi
+  findings: ["Error volume-writers-stopped PersistentVolumeClaim .. holds 300Mi .. edit persistentvolumeclaim/web"]
+- name: its successor is held back
+  objects:
+  - PersistentVolumeClaim: *bound
+  - {Pod: {spec: *mounting, status: {phase: Pending}}, state: {state: {waiting: {reason: ContainerCreating}}}}
+  - Event: {reason: FailedMount, message: *held}
+  findings: [volume-writers-stopped .. affects Pod]
+- name: its successor runs
+  objects:
+  - PersistentVolumeClaim: *bound
+  - ReplicaSet: {status: {readyReplicas: 1}}
+  - {Pod: *writer, owner: ReplicaSet}
 - name: an evicted pod without a controller
   objects: [Pod: *evicted]
   findings: [Error evicted]

@@ -11,6 +11,9 @@ use api::cluster_api::{
 use backup::{Backup, Location};
 use reporting::Result;
 use reqwest::{Method, StatusCode, header::CONTENT_TYPE};
+use utils::text::escape;
+
+use crate::backup::destination;
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -22,12 +25,33 @@ pub async fn read(server: &AdminClient) -> Result<Option<LastBackup>> {
 }
 
 /// Only warns if it fails: the backup is safe, and a cluster that refuses writes needs backups most.
-pub async fn record(server: &AdminClient, backup: &Backup, location: &Location) {
-    if backup.incomplete {
-        return;
-    }
+///
+/// Returns a warning for the user if the repository is on a file system with the cluster's data.
+pub async fn record(server: &AdminClient, backup: &Backup, location: &Location) -> Option<String> {
     let repository = describe(location);
-    let last = LastBackup { time: backup.time.as_second(), id: backup.short_id().to_owned(), repository };
+    let same_file_system_as = destination::same_file_system_as(server, location).await.unwrap_or_else(|error| {
+        tracing::warn!("cannot tell whether {repository} is on a disk of the cluster: {error:#}");
+        None
+    });
+    let warning = same_file_system_as.as_ref().map(|owner| {
+        escape(&format!(
+            "{repository} is on the same file system as the data of {owner}, so the backup is lost with that disk: \
+             mount another file system there, or use S3"
+        ))
+    });
+    if !backup.incomplete {
+        let time = backup.time.as_second();
+        let protected_until = match same_file_system_as {
+            Some(_) => read(server).await.ok().flatten().and_then(|last| last.protected_until).or(Some(0)),
+            None => Some(time),
+        };
+        let id = backup.short_id().to_owned();
+        write(server, &LastBackup { time, id, repository, same_file_system_as, protected_until }).await;
+    }
+    warning
+}
+
+async fn write(server: &AdminClient, last: &LastBackup) {
     let path = path() + "?fieldManager=minik8s&force=true";
     let request = server.request(Method::PATCH, &path).header(CONTENT_TYPE, "application/apply-patch+yaml");
     let request = request.body(last.to_config_map().to_string()).timeout(TIMEOUT);
@@ -58,7 +82,7 @@ mod tests {
 
     #[test]
     fn location_matches_however_it_is_spelled() {
-        let last = LastBackup { time: 1, id: "a".to_owned(), repository: "/mnt/usb".to_owned() };
+        let last = LastBackup { time: 1, repository: "/mnt/usb".to_owned(), ..LastBackup::default() };
         for (dir, expected) in [("/mnt/usb", true), ("/mnt/./usb/", true), ("/mnt/usb2", false)] {
             assert_eq!(is_in(&last, &Location::Directory(dir.into())), expected, "{dir}");
         }
