@@ -62,6 +62,7 @@ use crate::{
         local_provisioner,
         stats::{self, VolumeStatsLoop},
         storage_path,
+        trash::{Trash, maintenance::Maintenance},
     },
 };
 
@@ -270,6 +271,9 @@ impl Agent {
         }
         if is_host_shutting_down {
             ingress::stop(&self.config.run_dir).await;
+            let storage = self.paths.storage();
+            let _ =
+                tokio::task::spawn_blocking(move || crate::volumes::backup::epoch::record_clean_stop(&storage)).await;
         }
     }
 
@@ -405,7 +409,9 @@ impl Components {
         if host_layout::is_primary(&self.config.run_dir) {
             host_layout::publish(&self.paths.kubelet(), Path::new("/"));
         }
-        let context = Arc::new(self.context(&network, Events::new(recorder)));
+        let events = Events::new(recorder);
+        let trash = self.open_trash(events.clone());
+        let context = Arc::new(self.context(&network, events, Arc::clone(&trash)));
         context.events.node(&name, EventNote::normal("Starting", "Starting kubelet."));
         for note in &self.config.startup_events {
             context.events.node(&name, note.clone());
@@ -423,10 +429,15 @@ impl Components {
             replicas: Default::default(),
             disk_faults: disk_faults.subscribe(),
             run_dir: self.config.run_dir.clone(),
+            paths: self.paths.clone(),
+            pod_manifests: self.config.pod_manifests.clone(),
         });
+        crate::util::blocking::in_place(|| crate::volumes::backup::epoch::record_start(&local_volumes.storage));
         let kubelet_state = server::KubeletState {
             pods: Arc::clone(&local_volumes.pods),
             local_volumes,
+            persistent_volumes: local_provisioner::local_volumes_cache(&client, &name),
+            trash,
             runtime: Arc::clone(&context.runtime),
             images: self.runtime.images().clone(),
             paths: self.paths.clone(),
@@ -505,13 +516,21 @@ impl Components {
         }
     }
 
+    fn open_trash(&self, events: Events) -> Arc<Trash> {
+        let name = self.config.node_name.clone();
+        let trash = in_place(|| Trash::open(self.paths.storage(), move |note| events.node(&name, note)));
+        trash.register();
+        trash
+    }
+
     /// Builds the context shared by all pod workers.
-    fn context(&self, network: &Network, events: Events) -> Context {
+    fn context(&self, network: &Network, events: Events, trash: Arc<Trash>) -> Context {
         let (client, cluster) = (&self.joined.renewal.client, &self.joined.renewal.identity.cluster);
         let stats = HostStats {
             runtime: self.runtime.clone(),
             data_dir: self.config.data_dir.clone(),
             ceiling: self.ceiling.clone(),
+            trash,
         };
         Context {
             eviction: EvictionManager::new(
@@ -635,13 +654,20 @@ impl Components {
             lease,
             |(client, node, nodes), heartbeat| lease::run(client, node, nodes, heartbeat),
         ));
-        let storage = (client.clone(), name.clone(), paths.clone());
+        let maintenance = Maintenance {
+            trash: Arc::clone(&kubelet_state.trash),
+            eviction: self.config.eviction.clone(),
+            namespaces: client.cache(),
+            local_volumes: local_provisioner::local_volumes_cache(client, name),
+        };
+        tasks.spawn(maintenance.run().boxed());
+        let storage = (client.clone(), name.clone(), paths.clone(), Arc::clone(&kubelet_state.trash));
         tasks.spawn(supervise(
             client,
             "loop/storage",
             local_provisioner::WATCHDOG_TIMEOUT,
             storage,
-            |(client, node, paths), heartbeat| local_provisioner::run(client, node, paths, heartbeat),
+            |(client, node, paths, trash), heartbeat| local_provisioner::run(client, node, paths, trash, heartbeat),
         ));
         let stats_loop = VolumeStatsLoop {
             stats: Arc::clone(&context.volume_stats),
@@ -649,6 +675,9 @@ impl Components {
             local_volumes: local_provisioner::local_volumes_cache(client, name),
             events: context.events.clone(),
             scan_permits: Arc::clone(&context.permits.disk_scans),
+            storage: paths.storage(),
+            eviction: self.config.eviction.clone(),
+            trash: Arc::clone(&kubelet_state.trash),
         };
         tasks.spawn(supervise(
             client,
@@ -658,6 +687,9 @@ impl Components {
             VolumeStatsLoop::run,
         ));
         tasks.spawn(self.runtime.images().clone().watch_archives(paths.archives()).boxed());
+        tasks.spawn(self.runtime.images().clone().import_restored(paths.restored_archives()).boxed());
+        let post_hooks = crate::volumes::backup::pending_hooks::resume(Arc::clone(&kubelet_state.local_volumes));
+        tasks.spawn(post_hooks.boxed());
         let images = (self.runtime.clone(), Arc::clone(pods), self.config.images.gc, Arc::clone(context));
         tasks.spawn(supervise(
             client,

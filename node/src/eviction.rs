@@ -3,6 +3,7 @@
 //! The pure core:
 //! - `config`: the flags; `allocatable`: capacity, reservations and the ceiling on all pods
 //! - `pressure`: which thresholds are met, and the node conditions; `victim`: which pod to evict
+//! - `headroom`: when a disk is short before any threshold is met; `overfull`: which claim's writers to stop then
 //!
 //! The shell:
 //! - `stats`: reads the host; `manager`: observes, plans and reports, whenever the pod manager calls it
@@ -11,7 +12,9 @@
 
 mod allocatable;
 mod config;
+pub(crate) mod headroom;
 mod manager;
+pub(crate) mod overfull;
 mod pressure;
 mod stats;
 mod victim;

@@ -11,6 +11,7 @@
 //! - `stats`: `GET /metrics/resource`, `/metrics/cadvisor` and `/stats/summary`
 //! - `images`: `POST /images/import` and `GET /images/shared/..`
 //! - `volume_transfer`: `POST /volumes/transfer`, for backups; `volume_move`: its requests for moves
+//! - `volume_trash`: `POST /volumes/trash`, for deleted volumes
 //! - [`auth`]: bearer token authentication and authorization
 //!
 //! `/healthz` reports stalled components, `/metrics` adds network and ingress metrics, `/pods` lists the pods,
@@ -37,6 +38,7 @@ mod spdy;
 mod stats;
 mod volume_move;
 mod volume_transfer;
+mod volume_trash;
 
 use std::{net::SocketAddr, panic::AssertUnwindSafe, sync::Arc};
 
@@ -52,7 +54,7 @@ use axum::{
 use client::{ApiServers, Cache, Watchdog, object};
 use futures_util::FutureExt;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use netdata::trace::TraceRequest;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -96,6 +98,9 @@ pub struct KubeletState {
     pub network: Network,
     pub volumes: Arc<VolumeStats>,
     pub local_volumes: Arc<volumes::backup::capture::NodeVolumes>,
+    /// This node's volumes of the local provisioner.
+    pub persistent_volumes: Arc<Cache<PersistentVolume>>,
+    pub trash: Arc<volumes::trash::Trash>,
     pub metrics: Arc<PodMetrics>,
     pub certificates: Arc<CertificateMetrics>,
     /// Has the socket of the ingress proxy.
@@ -169,6 +174,7 @@ fn router(kubelet: KubeletState) -> Router {
         .route("/healthz", get(healthz))
         .merge(images::routes(kubelet.images.clone()))
         .merge(volume_transfer::routes(Arc::clone(&kubelet.local_volumes)))
+        .merge(volume_trash::routes(Arc::clone(&kubelet.trash)))
         .route_layer(axum::middleware::from_fn_with_state(kubelet.clone(), authorize))
         .with_state(kubelet);
     catch_panics(routes)

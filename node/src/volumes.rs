@@ -11,7 +11,7 @@
 //! - `kubelet_layout`: shows the volumes in `/var/lib/kubelet/pods`
 //! - `lost_and_found`: keeps the files that are found under a mount point
 //! - `responsiveness`: notices a share that hangs
-//! - `stats`: volume usage
+//! - `stats`: volume usage, and the stop of pods that overfill a claim; [`trash`]: keeps deleted local volumes
 //! - [`backup`]: captures and restores local volumes; [`transfer`]: moves them between nodes
 //!
 //! Invariant: every path from a pod spec is a single validated name or is opened beneath a root.
@@ -34,6 +34,7 @@ pub(crate) mod stats;
 pub(crate) mod storage_path;
 pub mod subpath;
 pub mod transfer;
+pub mod trash;
 
 use std::{
     cell::Cell,

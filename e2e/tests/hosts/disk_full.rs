@@ -42,6 +42,8 @@ fn cluster_recovers_when_the_claim_that_filled_the_disk_is_deleted() -> Result<(
     let host = cluster.network.host("diskfull", "single", "10.77.0.50")?;
     let disk = Disk::mount(cluster.path("disk"))?;
     let mut node = SingleNode::start(&cluster, host, disk.0.join("data"))?;
+    // Nothing stops a claim that is within its size.
+    enlarge_claim(&node)?;
     let fill = "cat /dev/zero >/data/a; sync; cat /dev/zero >/data/b; true";
     node.kubectl(&["exec", "writer", "--", "sh", "-c", fill])?;
 
@@ -65,6 +67,47 @@ fn cluster_recovers_when_the_claim_that_filled_the_disk_is_deleted() -> Result<(
     wait("deleted volume", seconds(30), || Ok(node.kubectl(&["get", "pv", "-o", "name"])?.is_empty().then_some(())))?;
     node.kubectl(&["get", "--raw", "/readyz"])?;
     Ok(())
+}
+
+#[test]
+fn trash_and_then_an_overfull_claim_give_way_before_the_disk_is_full() -> Result<()> {
+    let mut cluster = Cluster::start("overfull", &[])?;
+    let host = cluster.network.host("overfull", "single", "10.77.0.50")?;
+    let disk = Disk::mount(cluster.path("disk"))?;
+    let node = SingleNode::start(&cluster, host, disk.0.join("data"))?;
+    let workload = cluster.path("workload.yaml").display().to_string();
+    let exec = |script: &str| node.kubectl(&["exec", "writer", "--", "sh", "-c", script]);
+    let await_writer = |state: &str| node.kubectl(&["wait", state, "pod/writer", "--timeout=90s"]);
+    let await_event = |reason: &str, text: &str| {
+        let events = ["get", "events", "--field-selector", &format!("reason={reason}")];
+        wait(reason, seconds(60), || Ok(node.kubectl(&events)?.contains(text).then_some(())))
+    };
+    let has_trash = || anyhow::Ok(stdout_of(node.minik8s(&["volume", "ls"])?, "volume ls")?.contains(".trash+"));
+    exec("dd if=/dev/zero of=/data/file bs=1M count=8")?;
+    node.kubectl(&["delete", "pod/writer", "pvc/data", "--timeout=90s"])?;
+    wait("a volume in the trash", seconds(60), || Ok(has_trash()?.then_some(())))?;
+
+    node.kubectl(&["apply", "-f", &workload])?;
+    await_writer("--for=condition=Ready")?;
+    let filled = exec("echo kept >/data/first; while dd if=/dev/zero bs=1M count=1 >>/data/file; do sleep 0.1; done");
+    ensure!(filled.is_err(), "the disk is full");
+    await_writer("--for=jsonpath={.status.reason}=Evicted")?;
+    await_event("VolumeTrashPurged", "default/data")?;
+    await_event("VolumeWritersStopped", "10Mi")?;
+    ensure!(!has_trash()? && !node.kubectl(&["get", "events"])?.contains("NodeHasDiskPressure"));
+
+    node.kubectl(&["delete", "pod/writer"])?;
+    node.kubectl(&["apply", "-f", &workload])?;
+    await_event("FailedMount", "spec.resources.requests.storage")?;
+    enlarge_claim(&node)?;
+    await_writer("--for=condition=Ready")?;
+    ensure!(exec("cat /data/first")? == "kept\n");
+    Ok(())
+}
+
+fn enlarge_claim(node: &SingleNode<'_>) -> Result<()> {
+    node.kubectl(&["patch", "pvc/data", "-p", r#"{"spec":{"resources":{"requests":{"storage":"1Gi"}}}}"#])?;
+    node.kubectl(&["wait", "--for=jsonpath={.status.capacity.storage}=1Gi", "pvc/data", "--timeout=90s"]).map(drop)
 }
 
 fn check_reported(node: &SingleNode<'_>) -> Result<()> {

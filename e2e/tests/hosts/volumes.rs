@@ -49,9 +49,15 @@ fn rebound_volume_is_not_deleted(cluster: &mut Cluster) -> Result<()> {
         holder = name;
     }
     cluster.kubectl(&["delete", "pod,pvc", holder, TIMEOUT])?;
-    cluster.wait("deletion of the volume and its files", seconds(60), || {
-        Ok((cluster.get("pv")?.is_empty() && fs::read_dir(storage_dir(cluster))?.count() == 0).then_some(()))
-    })
+    cluster.wait("deletion of the volume", seconds(60), || Ok(cluster.get("pv")?.is_empty().then_some(())))?;
+    let listed: Value =
+        serde_json::from_str(&stdout_of(minik8s(cluster, &["volume", "ls", "-o", "json"])?, "volume ls")?)?;
+    ensure!(listed["volumes"] == json!([]) && listed["trash"][0]["claim"] == holder, "{listed}");
+    let kept = PathBuf::from(listed["trash"][0]["path"].as_str().context("a path")?);
+    ensure!(fs::read_to_string(kept.join("file"))? == DATA, "the trash lacks the data");
+    cluster.kubectl(&["annotate", "namespace", "kube-system", "minik8s.io/trash-max-age=0"])?;
+    cluster.wait("an empty trash", seconds(60), || Ok((!kept.exists()).then_some(())))?;
+    cluster.kubectl(&["annotate", "namespace", "kube-system", "minik8s.io/trash-max-age-"]).map(drop)
 }
 
 fn read_write_many_claim_gets_a_warning(cluster: &mut Cluster) -> Result<()> {

@@ -225,7 +225,7 @@ fn ephemeral_and_image_volumes(cluster: &Cluster) -> Result<()> {
     cluster.wait("no volume", seconds(60), || Ok(cluster.get("pv")?.is_empty().then_some(())))
 }
 
-/// A claim in use stays until its pod is gone, and then its data is deleted too.
+/// A claim in use stays until its pod is gone, and then its data moves to the trash.
 fn volume_deletion(cluster: &Cluster) -> Result<()> {
     let storage_dir = |worker: &str| cluster.path(worker).join("agent/storage");
     let count = || {
@@ -234,7 +234,7 @@ fn volume_deletion(cluster: &Cluster) -> Result<()> {
             .filter_map(|worker| std::fs::read_dir(storage_dir(worker)).ok())
             .flatten()
             .flatten()
-            .filter(|entry| entry.path().is_dir())
+            .filter(|entry| entry.path().is_dir() && !entry.file_name().to_string_lossy().starts_with(".trash+"))
             .count()
     };
     ensure!(count() == 2 && cluster.get("persistentvolumes")?.len() == 2, "{} directories", count());

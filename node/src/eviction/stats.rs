@@ -2,7 +2,9 @@
 
 use std::{
     fs, io,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use nix::sys::statvfs::statvfs;
@@ -12,6 +14,7 @@ use crate::{
     host::{disk::Disk, hugepages, info},
     paths::Paths,
     runtime::{AllocatableLimits, Runtime},
+    volumes::trash::Trash,
 };
 
 /// Exists in the agent's directory if the node has default reservations.
@@ -33,6 +36,7 @@ pub struct HostStats {
     pub runtime: Runtime,
     pub data_dir: PathBuf,
     pub ceiling: AllocatableLimits,
+    pub trash: Arc<Trash>,
 }
 
 pub fn capacity(data_dir: &Path) -> Capacity {
@@ -81,7 +85,9 @@ impl Stats for HostStats {
             add(Signal::MemoryAvailable, Scope::Pods, pods.unreclaimable_bytes(), self.ceiling.memory_bytes);
             add(Signal::PidAvailable, Scope::Pods, pods.pids, self.runtime.pods_pid_limit().unwrap_or(0));
         }
-        if let Ok(file_system) = statvfs(&self.data_dir) {
+        // The trash is purged well above the thresholds, and the disk is judged only once it has gone.
+        let has_trash = fs::metadata(&self.data_dir).is_ok_and(|meta| self.trash.holds_space_on(meta.dev()));
+        if !has_trash && let Ok(file_system) = statvfs(&self.data_dir) {
             let (Disk { used, total }, inodes) = (Disk::from(file_system), file_system.files());
             for signal in [Signal::NodeFsAvailable, Signal::ImageFsAvailable] {
                 add(signal, Scope::Node, used, total);

@@ -26,6 +26,8 @@ const PROJINHERIT: u32 = 0x200;
 const FIRST_PROJECT: u32 = 1 << 30;
 /// Candidate IDs for a new project. Collisions among a billion are rare.
 const MAX_CANDIDATES: u32 = 16;
+/// Names the project of a directory that has been renamed. No container without `CAP_SYS_ADMIN` can set it.
+const PROJECT_XATTR: &str = "trusted.minik8s.project";
 
 /// The kernel's `fsxattr`.
 #[repr(C)]
@@ -83,6 +85,13 @@ pub fn release_renamed(path: &Path, former_path: &Path) -> io::Result<()> {
     owned_project(former_path, &dir).map_or(Ok(()), |(project, _)| set_quota(&dir, project, 0))
 }
 
+/// Lets a directory that got its quota at `former_path` keep it under any name.
+pub fn keep_after_rename(path: &Path, former_path: &Path) -> io::Result<()> {
+    let dir = File::open(path)?;
+    let Some((project, _)) = owned_project(former_path, &dir) else { return Ok(()) };
+    Ok(rustix::fs::fsetxattr(&dir, PROJECT_XATTR, &project.to_be_bytes(), rustix::fs::XattrFlags::empty())?)
+}
+
 /// Derives candidate project IDs from the directory's name, so no allocator is needed.
 fn candidates(path: &Path) -> impl Iterator<Item = u32> {
     let digest = Sha256::digest(path.file_name().unwrap_or_default().as_encoded_bytes());
@@ -93,7 +102,14 @@ fn candidates(path: &Path) -> impl Iterator<Item = u32> {
 /// Returns the project that [`set_limit`] assigned to a directory, and its quota.
 fn owned_project(path: &Path, dir: &File) -> Option<(u32, dqblk)> {
     let project = attributes(dir).ok()?.project;
-    candidates(path).find(|candidate| *candidate == project)?;
+    let is_recorded = || {
+        let mut value = [0; 4];
+        let is_read = project >= FIRST_PROJECT && rustix::fs::fgetxattr(dir, PROJECT_XATTR, &mut value[..]).is_ok();
+        is_read && u32::from_be_bytes(value) == project
+    };
+    if !candidates(path).any(|candidate| candidate == project) && !is_recorded() {
+        return None;
+    }
     Some((project, get_quota(dir, project).ok()?))
 }
 

@@ -5,7 +5,10 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use crate::util::blocking::in_place;
+use crate::{
+    util::{blocking::in_place, fs_tree::TreeUsage},
+    volumes::trash,
+};
 
 /// An image may unpack to this many times its compressed size, or to [`MIN_BUDGET_BYTES`] if that is more. Real images
 /// reach 3 or 4, plain text 10.
@@ -145,6 +148,8 @@ impl DiskGuard {
 
     /// Checks that `extra_bytes` fit.
     pub fn check(&self, extra_bytes: u64) -> Result<(), String> {
+        let bytes = self.reserved_bytes.saturating_add(extra_bytes);
+        trash::make_room(&self.disk, TreeUsage { bytes, inodes: RESERVED_INODES });
         // If statvfs fails, the write will report the error.
         let Ok(fs) = nix::sys::statvfs::statvfs(&self.disk) else { return Ok(()) };
         let disk = FreeSpace {

@@ -136,6 +136,9 @@ pub async fn volumes(
             Err(error) if is_refresh => context.claim_users.withhold(&pod, &mut sources, &error.to_string()),
             admitted => admitted?,
         }
+        if !is_refresh {
+            context.volume_stats.stopped_writers.admit(&pod, &sources)?;
+        }
         let sources = Arc::new(sources);
         let mounted = csi::mount_volumes(&context.client, &context.drivers, &pod, &sources, terminating.clone()).await;
         let driver_error = match mounted {

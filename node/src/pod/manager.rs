@@ -107,6 +107,7 @@ impl Manager {
         let mut pod_cidrs = self.context.network.pod_cidrs();
         let mut plugin_changes = self.context.devices.changes();
         let mut health_changes = self.context.devices.dra.drivers.health.subscribe();
+        let volume_stats = Arc::clone(&self.context.volume_stats);
         let mut initial_sync = std::pin::pin!(pods.synced());
         let mut source_polls = tokio::time::interval(REFRESH_INTERVAL.unsigned_abs());
         source_polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -116,6 +117,9 @@ impl Manager {
                 () = tokio::time::sleep_until(next_check) => {
                     checked_at = Instant::now();
                     next_check = checked_at + self.check_pressure();
+                }
+                evictions = volume_stats.stopped_writers.next_evictions() => {
+                    evictions.into_iter().for_each(|(uid, request)| self.evict(&uid, request));
                 }
                 Ok(()) = plugin_changes.changed() => self.wake_device_users(),
                 Ok(()) = health_changes.changed() => self.wake_device_users(),
@@ -439,14 +443,18 @@ impl Manager {
                 signals.wake.notify_one();
             }
         }
-        if let Some((uid, request)) = plan.evict
-            && let Some(Handle { signals, .. }) = self.workers.get(&uid)
-        {
-            let _ = signals.eviction.set(request);
-            signals.wake.notify_one();
+        if let Some((uid, request)) = plan.evict {
+            self.evict(&uid, request);
         }
         plan.events.into_iter().for_each(|note| events.node(eviction.node_name(), note));
         plan.next_check
+    }
+
+    fn evict(&self, uid: &str, request: eviction::Eviction) {
+        if let Some(Handle { signals, .. }) = self.workers.get(uid) {
+            let _ = signals.eviction.set(request);
+            signals.wake.notify_one();
+        }
     }
 
     fn forward_event(&self, event: &RuntimeEvent) {

@@ -153,6 +153,7 @@ mod tests {
             (Some("metrics"), "/pods", Err(403)),
             (Some("proxy"), "/pods", Ok(())),
             (Some("proxy"), "/exec/default/p/c", Err(403)),
+            (Some("proxy"), "/volumes/trash", Err(403)),
             (Some("proxy"), "/metrics/../containerLogs/default/p/c", Err(403)),
         ] {
             let authorization =

@@ -1,4 +1,5 @@
-//! Reconciles this node's local volumes: creates and records their directories, and deletes released ones.
+//! Reconciles this node's local volumes: creates and records their directories, and moves those of released
+//! volumes to the trash.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,7 +16,11 @@ use utils::with_causes;
 
 use crate::{
     paths::Paths,
-    volumes::{backup::staging, local},
+    volumes::{
+        backup::staging,
+        local,
+        trash::{self, Trash},
+    },
 };
 
 pub const WATCHDOG_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;
@@ -29,6 +34,8 @@ enum Error {
     #[error(transparent)]
     Disk(#[from] local::Error),
     #[error(transparent)]
+    Trash(#[from] trash::Error),
+    #[error(transparent)]
     Task(#[from] JoinError),
 }
 
@@ -38,13 +45,13 @@ pub fn local_volumes_cache(client: &Client, node: &str) -> Arc<Cache<PersistentV
 }
 
 /// Runs until dropped.
-pub async fn run(client: Client, node: String, paths: Paths, heartbeat: Arc<Heartbeat>) {
+pub async fn run(client: Client, node: String, paths: Paths, trash: Arc<Trash>, heartbeat: Arc<Heartbeat>) {
     let storage = paths.storage();
     spawn_blocking(move || staging::remove_abandoned(&storage));
     let volumes = local_volumes_cache(&client, &node);
     heartbeat.while_waiting(volumes.synced()).await;
     // Separately, because removing millions of files must not delay the volumes of other namespaces.
-    tokio::join!(sync_all(&client, &volumes, &paths, &heartbeat), delete_released(&client, &volumes, &paths));
+    tokio::join!(sync_all(&client, &volumes, &paths, &heartbeat), delete_released(&client, &volumes, &paths, &trash));
 }
 
 async fn sync_all(client: &Client, volumes: &Cache<PersistentVolume>, paths: &Paths, heartbeat: &Heartbeat) {
@@ -65,7 +72,7 @@ async fn sync_all(client: &Client, volumes: &Cache<PersistentVolume>, paths: &Pa
     }
 }
 
-async fn delete_released(client: &Client, volumes: &Cache<PersistentVolume>, paths: &Paths) {
+async fn delete_released(client: &Client, volumes: &Cache<PersistentVolume>, paths: &Paths, trash: &Arc<Trash>) {
     let mut changes = volumes.subscribe();
     loop {
         changes.skip();
@@ -73,7 +80,7 @@ async fn delete_released(client: &Client, volumes: &Cache<PersistentVolume>, pat
         for volume in volumes.list() {
             if let Some(handle) = local::handle(&volume).filter(|_| is_reclaimable(&volume)) {
                 let handle = unshared_handle(handle, &volumes.list());
-                wait = wait.min(delay_after(delete(client, &volume, handle, paths).await, &volume));
+                wait = wait.min(delay_after(delete(client, &volume, handle, paths, trash).await, &volume));
             }
         }
         let _ = tokio::time::timeout(wait, changes.next()).await;
@@ -112,14 +119,30 @@ async fn sync(client: &Client, volume: &Arc<PersistentVolume>, paths: &Paths) ->
     Ok(())
 }
 
-/// Requests deletion of the PersistentVolume before removing its data. The API server accepts the request only if the
-/// volume is unchanged and its claim is gone, and the finalizer keeps the object until the directory is removed.
+/// Requests deletion of the PersistentVolume before discarding its data. The API server accepts the request only if the
+/// volume is unchanged and its claim is gone, and the finalizer keeps the object until the directory has gone.
 /// Without a `handle`, the directory is kept.
-async fn delete(client: &Client, volume: &PersistentVolume, handle: Option<&str>, paths: &Paths) -> Result<(), Error> {
+async fn delete(
+    client: &Client,
+    volume: &PersistentVolume,
+    handle: Option<&str>,
+    paths: &Paths,
+    trash: &Arc<Trash>,
+) -> Result<(), Error> {
     let name = object::name(volume);
     let storage = paths.storage();
     let released = volume.clone();
-    let has_newer_use = spawn_blocking(move || local::has_newer_use(&storage, &released)).await?;
+    let own_handle = handle.map(str::to_owned);
+    let has_newer_use = spawn_blocking(move || {
+        let has_newer_use = local::has_newer_use(&storage, &released);
+        if let Some(handle) = own_handle.filter(|_| has_newer_use)
+            && let Err(error) = local::deletion::mark_kept(&storage, &handle)
+        {
+            tracing::warn!(volume = object::name(&released), %error, "failed to record that a directory is kept");
+        }
+        has_newer_use
+    });
+    let has_newer_use = has_newer_use.await?;
     client.delete::<PersistentVolume>("", name, &DeleteOptions::unchanged(&volume.metadata)).await?;
     if has_newer_use {
         tracing::warn!(
@@ -127,9 +150,9 @@ async fn delete(client: &Client, volume: &PersistentVolume, handle: Option<&str>
             "kept the directory of a released volume, since it was last used by another claim or after the state that \
              the cluster was restored to; see `minik8s volume ls`"
         );
-    } else if let Some(handle) = handle {
-        let (storage, handle) = (paths.storage(), handle.to_owned());
-        spawn_blocking(move || local::remove(&storage, &handle)).await??;
+    } else if handle.is_some() {
+        let (trash, released) = (Arc::clone(trash), volume.clone());
+        spawn_blocking(move || trash.discard(&released)).await??;
     }
     if let Some(finalizers) = object::finalizers_without(volume, PV_PROTECTION_FINALIZER) {
         let patch = Patch::Merge(json!({"metadata": {"uid": object::uid(volume), "finalizers": finalizers}}));

@@ -3,6 +3,8 @@
 //!
 //! A local volume's capacity is its declared size, whether or not the filesystem enforces it.
 
+mod writers;
+
 use std::{
     collections::{BTreeMap, HashMap},
     io,
@@ -21,17 +23,20 @@ use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use parking_lot::Mutex;
 use shared::storage::{capacity_bytes, claim_of, is_block};
 use tokio::{
-    sync::{Notify, Semaphore},
+    sync::{Notify, Semaphore, watch},
     task::{AbortHandle, JoinSet, spawn_blocking},
     time::{Instant, sleep},
 };
 
+use self::writers::StoppedWriters;
 use crate::{
     events::Events,
+    eviction::{self, overfull::ClaimUsage},
     host::{disk::Disk, project_quota},
+    paths::StorageDirs,
     podenv::env::Sources,
     util::{fs_tree, pod_object::is_terminal},
-    volumes::PreparedVolumes,
+    volumes::{PreparedVolumes, trash::Trash},
 };
 
 pub const WATCHDOG_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;
@@ -40,6 +45,10 @@ const PERIOD: Duration = Duration::from_secs(60);
 /// For a local volume, the interval is also at least this multiple of the measuring time, so that walking its files
 /// costs at most 0.5% of a core.
 const PAUSE_FACTOR: u32 = 200;
+/// The same while a disk is short and fills, which ends when a writer is stopped.
+const SHORTAGE_PAUSE_FACTOR: u32 = 4;
+/// A volume that is measured faster than this does not queue behind the scans of large ones.
+const QUICK_SCAN: Duration = Duration::from_millis(100);
 /// Caps the interval, since a stalled disk may have inflated the measuring time.
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -52,7 +61,7 @@ pub struct MountedClaim {
     claim_uid: String,
     /// The name of the PersistentVolume.
     volume: String,
-    path: PathBuf,
+    pub path: PathBuf,
 }
 
 /// Volume usage in bytes. Used and available space need not add up to the capacity.
@@ -72,7 +81,13 @@ pub struct VolumeStats {
     mounted: Mutex<HashMap<String, Vec<MountedClaim>>>,
     /// By PVC UID. Invariant: holds only claims that are being measured.
     stats: Mutex<HashMap<String, FsStats>>,
+    /// The same for local volumes, with what shows their writers.
+    growth: Mutex<HashMap<String, ClaimUsage>>,
     changed: Notify,
+    /// Asks for all local volumes to be measured soon.
+    disk_ran_short: watch::Sender<()>,
+    measured: watch::Sender<()>,
+    pub stopped_writers: StoppedWriters,
 }
 
 impl VolumeStats {
@@ -121,6 +136,7 @@ impl VolumeStats {
             claims.entry(volume.claim_uid.clone()).or_insert_with(|| volume.clone());
         }
         self.stats.lock().retain(|uid, _| claims.contains_key(uid));
+        self.growth.lock().retain(|uid, _| claims.contains_key(uid));
         claims
     }
 }
@@ -134,14 +150,22 @@ pub struct VolumeStatsLoop {
     pub events: Events,
     /// Limits concurrent disk scans.
     pub scan_permits: Arc<Semaphore>,
+    pub storage: StorageDirs,
+    pub eviction: eviction::Config,
+    pub trash: Arc<Trash>,
 }
 
 /// A volume, with its declared capacity in bytes if the local provisioner made it.
 type MeasureTarget = (MountedClaim, Option<u64>);
 
 impl VolumeStatsLoop {
-    /// Runs until dropped. Each volume has its own task, so a hung file server does not block the others.
+    /// Runs until dropped.
     pub async fn run(self: Arc<Self>, heartbeat: Arc<Heartbeat>) {
+        tokio::join!(Arc::clone(&self).measure_all(heartbeat), self.watch_writers());
+    }
+
+    /// Each volume has its own task, so a hung file server does not block the others.
+    async fn measure_all(self: Arc<Self>, heartbeat: Arc<Heartbeat>) {
         let mut changes = self.local_volumes.subscribe();
         heartbeat.while_waiting(async { tokio::join!(self.local_volumes.synced(), self.pods.synced()) }).await;
         let mut tasks = JoinSet::new();
@@ -170,8 +194,14 @@ impl VolumeStatsLoop {
     }
 
     async fn measure_periodically(self: Arc<Self>, (mounted, size): MeasureTarget) {
+        let mut shortages = self.stats.disk_ran_short.subscribe();
+        let mut is_quick = false;
         loop {
-            let permit = if size.is_some() { Arc::clone(&self.scan_permits).acquire_owned().await.ok() } else { None };
+            let permit = if size.is_some() && !is_quick {
+                Arc::clone(&self.scan_permits).acquire_owned().await.ok()
+            } else {
+                None
+            };
             let (path, started) = (mounted.path.clone(), Instant::now());
             let measured = spawn_blocking(move || {
                 let _permit = permit;
@@ -180,6 +210,14 @@ impl VolumeStatsLoop {
             match measured.await.map_err(io::Error::other).flatten() {
                 Ok(stats) => {
                     self.stats.stats.lock().insert(mounted.claim_uid.clone(), stats);
+                    if let Some(size) = size {
+                        let used = stats.used_bytes;
+                        let mut growth = self.stats.growth.lock();
+                        let has_grown = growth.get(&mounted.claim_uid).is_some_and(|before| used > before.used);
+                        let usage = ClaimUsage { size, used, has_grown, measured_at: started.into_std() };
+                        growth.insert(mounted.claim_uid.clone(), usage);
+                        self.stats.measured.send_replace(());
+                    }
                     if let Some(note) = over_capacity_event(&stats) {
                         self.events.claim(&mounted.claim, &mounted.claim_uid, note);
                     }
@@ -187,7 +225,15 @@ impl VolumeStatsLoop {
                 Err(error) => tracing::info!(claim = %mounted.claim, %error, "failed to measure volume"),
             }
             let scan_time = if size.is_some() { started.elapsed() } else { Duration::ZERO };
-            sleep((scan_time * PAUSE_FACTOR).clamp(PERIOD, MAX_INTERVAL)).await;
+            is_quick = scan_time < QUICK_SCAN;
+            let shortage = async {
+                sleep(scan_time * SHORTAGE_PAUSE_FACTOR).await;
+                shortages.changed().await
+            };
+            tokio::select! {
+                () = sleep((scan_time * PAUSE_FACTOR).clamp(PERIOD, MAX_INTERVAL)) => {}
+                Ok(()) = shortage, if size.is_some() => {}
+            }
         }
     }
 }

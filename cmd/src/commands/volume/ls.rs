@@ -2,13 +2,13 @@
 
 use anyhow::{Context, Result, ensure};
 use machine::volumes::list;
-use node::paths::Paths;
+use node::{paths::Paths, volumes::trash};
 use serde_json::json;
 
 use crate::cli::{
     flags::{LocalCluster, Output},
     output::{self, out, outln},
-    volumes::table,
+    volumes::{table, trash_table},
 };
 
 pub fn run(cluster: &LocalCluster, output: Output) -> Result<()> {
@@ -21,9 +21,13 @@ pub fn run(cluster: &LocalCluster, output: Output) -> Result<()> {
     );
     output::note_one_node(&data_dir);
     let volumes = list(&data_dir)?;
+    let trash = trash::list_on_disk(&Paths::new(&data_dir).storage());
     match output {
-        Output::Text => out!("{}", table(&volumes)),
-        Output::Json => outln!("{:#}", json!({ "volumes": serde_json::to_value(&volumes)? })),
+        Output::Text if trash.is_empty() => out!("{}", table(&volumes)),
+        Output::Text => out!("{}\nIn the trash, for `minik8s undelete`:\n{}", table(&volumes), trash_table(&trash)),
+        Output::Json => {
+            outln!("{:#}", json!({"volumes": serde_json::to_value(&volumes)?, "trash": serde_json::to_value(&trash)?}))
+        }
     }
     Ok(())
 }

@@ -124,7 +124,8 @@ pub fn storage_entries(cluster: &Cluster) -> BTreeSet<PathBuf> {
     let is_listed = |entry: &fs::DirEntry| {
         let name = entry.file_name().to_string_lossy().into_owned();
         let has_ended = ["+aborted", "+confirmed", "+deleted"].iter().any(|phase| name.ends_with(phase));
-        entry.path().is_dir() || name.starts_with(".moving+") || (name.starts_with(".move+") && !has_ended)
+        let is_dir = entry.path().is_dir() && !name.contains(".trash+");
+        is_dir || name.starts_with(".moving+") || (name.starts_with(".move+") && !has_ended)
     };
     let dirs = cluster.workers.iter().flat_map(|worker| fs::read_dir(storage_dir(cluster, &worker.name)));
     dirs.flatten().flatten().filter(is_listed).map(|entry| entry.path()).collect()

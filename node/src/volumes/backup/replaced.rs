@@ -53,6 +53,7 @@ pub fn remove(volume: &Path) -> io::Result<()> {
     if copies.exists() { fs_tree::remove(&copies) } else { Ok(()) }
 }
 
-fn copies_of(volume: &Path) -> PathBuf {
+/// Returns the directory of all replaced data of a volume.
+pub fn copies_of(volume: &Path) -> PathBuf {
     volume.with_file_name(format!(".{}.replaced", volume.file_name().unwrap_or_default().display()))
 }

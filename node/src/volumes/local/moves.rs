@@ -157,7 +157,7 @@ fn record_of(request: &Move) -> RecordFile {
     RecordFile { record, ..RecordFile::default() }
 }
 
-fn write_record(storage: &StorageDirs, name: &str, dir: &Path, mut file: RecordFile) -> io::Result<()> {
+pub(super) fn write_record(storage: &StorageDirs, name: &str, dir: &Path, mut file: RecordFile) -> io::Result<()> {
     file.directory = (dir != storage.default_dir.join(name)).then(|| dir.to_owned());
     let text = serde_json::to_string(&file)? + "\n";
     state_files::write(&storage.default_dir, &record_name(name), &text)
