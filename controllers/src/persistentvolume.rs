@@ -7,6 +7,7 @@ mod move_expiry;
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use api::{
+    cluster_api::trash::OPT_OUT_ANNOTATION,
     meta::selector::Labels,
     pod::ephemeral_claim_name,
     scheduling::node_affinity,
@@ -331,7 +332,7 @@ fn provision_local(claim: &PersistentVolumeClaim, class: &StorageClass, node: &N
     let on_this_host =
         NodeSelectorRequirement { key: HOSTNAME_LABEL.to_owned(), operator: "In".to_owned(), values: Some(vec![host]) };
     let term = NodeSelectorTerm { match_expressions: Some(vec![on_this_host]), match_fields: None };
-    let metadata = ObjectMeta {
+    let mut metadata = ObjectMeta {
         name: Some(name.clone()),
         labels: Some([(VOLUME_NODE_LABEL.to_owned(), object::name(node).to_owned())].into()),
         annotations: Some(
@@ -341,6 +342,12 @@ fn provision_local(claim: &PersistentVolumeClaim, class: &StorageClass, node: &N
         ),
         ..ObjectMeta::default()
     };
+    // The node can read neither the class nor, once the volume is released, the claim.
+    let owner = object::controller(claim).filter(|owner| owner.kind == "Pod");
+    let is_ephemeral = owner.is_some_and(|pod| object::name(claim).starts_with(&ephemeral_claim_name(&pod.name, "")));
+    if is_ephemeral || object::annotation(class, OPT_OUT_ANNOTATION) == Some("false") {
+        metadata.annotations.get_or_insert_default().insert(OPT_OUT_ANNOTATION.to_owned(), "false".to_owned());
+    }
     let spec = PersistentVolumeSpec {
         access_modes: requested.access_modes,
         capacity: requested.resources.and_then(|resources| resources.requests),

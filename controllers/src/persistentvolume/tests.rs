@@ -91,6 +91,29 @@ fn warns_about_multi_node_access_to_local_volume() {
 }
 
 #[test]
+fn ephemeral_volumes_and_those_of_an_annotated_class_skip_the_trash() {
+    for (name, annotation, expected) in
+        [("data-web", "true", None), ("data-web", "false", Some("false")), ("web-data", "true", Some("false"))]
+    {
+        let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "web", "uid": "p", "controller": true});
+        let claim = from_value(json!({"metadata": {"name": name, "ownerReferences": [owner]}})).expect("a claim");
+        let metadata = json!({"annotations": {OPT_OUT_ANNOTATION: annotation}});
+        let class = from_value(json!({"metadata": metadata, "provisioner": LOCAL_PROVISIONER})).expect("a class");
+        let mut cluster = TestCluster::with(&claim);
+        cluster.settle(|cluster| match cluster.all::<PersistentVolume>().is_empty() {
+            true => provision_local(&claim, &class, &Node::default())
+                .steps
+                .into_iter()
+                .take(1)
+                .fold(Plan::nothing(), Plan::then),
+            false => Plan::nothing(),
+        });
+        let volume = cluster.one::<PersistentVolume>();
+        assert_eq!(object::annotation(&*volume, OPT_OUT_ANNOTATION), expected, "{name} {annotation}");
+    }
+}
+
+#[test]
 fn provisions_volume_on_selected_node() {
     let mut cluster = new_cluster(true);
     cluster.settle(reconcile);
