@@ -57,7 +57,7 @@ pub struct ClusterState {
     pub raft_thread: StoreThread,
     pub local_node: LocalNode,
     shared_secrets: shared_secrets::Verifiers,
-    report: status::report::LocalReport,
+    pub report: status::report::LocalReport,
     upgrade: upgrade::UpgradeState,
     /// Serializes membership changes.
     membership_lock: Mutex<()>,
