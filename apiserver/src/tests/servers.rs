@@ -19,7 +19,7 @@ async fn removed_server_is_disconnected() {
     let app = cluster.server.app.clone();
     let request = Request::post(paths::RAFT)
         .header("minik8s-member", "7")
-        .header("minik8s-url", "https://10.1.2.7:6443")
+        .header("minik8s-url", "https://127.0.0.1:0")
         .body(endless())
         .unwrap();
     let response = tokio::spawn(cluster.server.service(Identity::master(pki::SERVER_CLIENT_USER)).oneshot(request));
@@ -59,7 +59,7 @@ async fn superseded_and_removed_take_precedence_over_wrong_recipient() {
     ] {
         let request = Request::post(paths::RAFT)
             .header("minik8s-member", format!("{member:x}"))
-            .header("minik8s-url", "https://10.1.2.7:6443")
+            .header("minik8s-url", "https://127.0.0.1:0")
             .header("minik8s-to", format!("{to:016x}"))
             .header("minik8s-generation", generation)
             .body(Body::empty())
