@@ -11,7 +11,7 @@ pub enum Error {
     Invalid(String),
     #[error("there is no backup repository in {0}: check the location, and that its file system is mounted")]
     NoRepository(String),
-    #[error("wrong passphrase for the repository {0}: use the one that it was created with")]
+    #[error("wrong passphrase for the repository {0}: use its current one")]
     WrongPassphrase(String),
     #[error("cannot reach the S3 endpoint {endpoint}: {reason}")]
     Unreachable { endpoint: String, reason: String },
