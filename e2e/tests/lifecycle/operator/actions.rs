@@ -2,6 +2,7 @@
 
 mod bad_disks;
 mod clocks;
+mod deletions;
 mod disks;
 mod moves;
 mod overlaps;
@@ -48,6 +49,11 @@ static ACTIONS: &[Action] = &[
     Action { name: "move-volume", perform: moves::beside_job },
     Action { name: "interrupt-move", perform: moves::interrupted },
     Action { name: "drain-target", perform: moves::beside_drain },
+    Action { name: "delete-claim", perform: deletions::claim },
+    Action { name: "delete-workload", perform: deletions::stateful_set },
+    Action { name: "delete-release", perform: deletions::release },
+    Action { name: "delete-namespace", perform: deletions::namespace },
+    Action { name: "delete-crd", perform: deletions::definition },
     Action { name: "throttle-disk", perform: bad_disks::throttle },
     Action { name: "freeze-disk", perform: bad_disks::freeze_on_leader },
     Action { name: "read-only-disk", perform: bad_disks::make_read_only },
