@@ -88,10 +88,10 @@ def routes_a_rewritten_path(case: Case) -> bool:
 
 
 def rewrite_keeps_escapes(case: Case) -> bool:
-    """The client sent them as data. A backend that decodes them finds the resource that it does behind nginx."""
+    """The client sent them as data. A backend that decodes them finds the resource that it does behind the judge."""
     target = re.sub("(?i)%3b|%2f", lambda escape: decode(escape[0]), case.ours.target)
     decoded = replace(case.ours, target=target)
-    return case.judge == "nginx" and decoded != case.ours and has_usual_spelling(replace(case, ours=decoded))
+    return decoded != case.ours and has_usual_spelling(replace(case, ours=decoded))
 
 
 def traefik_has_same_route(case: Case) -> bool:
@@ -175,7 +175,7 @@ OTHER_ROUTES: Reasons = {
 # The judge gives the same client the same for another request. Each is confirmed by sending that request.
 OTHER_REQUESTS: Reasons = {
     "the judge serves it in the usual spelling of its path, host and headers": has_usual_spelling,
-    "a rewrite keeps %2F and %3B, which nginx turns into delimiters": rewrite_keeps_escapes,
+    "a rewrite keeps %2F and %3B, which the judge turns into delimiters": rewrite_keeps_escapes,
     "a snippet's new path is routed again; the judge serves that path": routes_a_rewritten_path,
     "a Middleware reads %2F as a slash and keeps the escape; Traefik does only one of these": keeps_escaped_slash,
     "stripping a whole path leaves a slash, as in Traefik for that path with a slash": strips_to_a_slash,
