@@ -530,6 +530,7 @@ impl Components {
             runtime: self.runtime.clone(),
             data_dir: self.config.data_dir.clone(),
             ceiling: self.ceiling.clone(),
+            config: self.config.eviction.clone(),
             trash,
         };
         Context {

@@ -22,6 +22,8 @@ pub const MAX_POLL_INTERVAL: Duration = Duration::from_secs(10);
 const RATE_WINDOW: Duration = Duration::from_secs(1);
 /// How long writers go on while the node purges an entry or stops a pod.
 const REACTION_SECONDS: u64 = 2;
+/// How long a nearly full disk waits for a purge that gains no space.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Config {
     /// The free bytes below which pods are evicted from a disk of this size.
@@ -87,6 +89,31 @@ impl FillRate {
     }
 }
 
+/// How long a disk has waited for a purge of the trash, with less than half its eviction threshold free.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PurgeWait {
+    /// When the current period began, and what was free then.
+    period: Option<(Instant, u64)>,
+}
+
+impl PurgeWait {
+    /// Whether the disk must be protected as if it had no trash. A purge that gains space gets another period.
+    pub fn is_overdue(&mut self, threshold: u64, free: u64, now: Instant) -> bool {
+        if free >= threshold / 2 {
+            self.period = None;
+            return false;
+        }
+        let (began, was_free) = *self.period.get_or_insert((now, free));
+        if now.duration_since(began) < PURGE_TIMEOUT {
+            return false;
+        }
+        if free > was_free {
+            self.period = Some((now, free));
+        }
+        free <= was_free
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -100,6 +127,26 @@ mod tests {
                 assert!(stop_level > config.byte_threshold(capacity), "{capacity}");
                 assert!(purge_level_inodes(&config, capacity >> 14) > config.inode_threshold(capacity >> 14));
             }
+        }
+    }
+
+    #[test]
+    fn nearly_full_disk_waits_only_for_a_purge_that_gains_space() {
+        let mut wait = PurgeWait::default();
+        let start = Instant::now();
+        // (seconds elapsed, free, whether the purge is overdue)
+        for (seconds, free, expected) in [
+            (0, 50, false),
+            (100, 50, false),
+            (101, 0, false),
+            (115, 0, false),
+            (116, 10, false),
+            (131, 5, true),
+            (132, 10, true),
+            (133, 50, false),
+            (134, 0, false),
+        ] {
+            assert_eq!(wait.is_overdue(100, free, start + Duration::from_secs(seconds)), expected, "at {seconds} s");
         }
     }
 

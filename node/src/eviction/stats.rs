@@ -2,14 +2,13 @@
 
 use std::{
     fs, io,
-    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use nix::sys::statvfs::statvfs;
 
-use super::{Capacity, DefaultReservations, Observation, PodUsage, Scope, Signal};
+use super::{Capacity, Config, DefaultReservations, Observation, PodUsage, Scope, Signal};
 use crate::{
     host::{disk::Disk, hugepages, info},
     paths::Paths,
@@ -36,6 +35,7 @@ pub struct HostStats {
     pub runtime: Runtime,
     pub data_dir: PathBuf,
     pub ceiling: AllocatableLimits,
+    pub config: Config,
     pub trash: Arc<Trash>,
 }
 
@@ -85,9 +85,9 @@ impl Stats for HostStats {
             add(Signal::MemoryAvailable, Scope::Pods, pods.unreclaimable_bytes(), self.ceiling.memory_bytes);
             add(Signal::PidAvailable, Scope::Pods, pods.pids, self.runtime.pods_pid_limit().unwrap_or(0));
         }
-        // The trash is purged well above the thresholds, and the disk is judged only once it has gone.
-        let has_trash = fs::metadata(&self.data_dir).is_ok_and(|meta| self.trash.holds_space_on(meta.dev()));
-        if !has_trash && let Ok(file_system) = statvfs(&self.data_dir) {
+        // The trash is purged well above the thresholds, and the disk is judged only after that has had its turn.
+        let awaits_purge = self.trash.is_worth_waiting_for(&self.data_dir, &self.config);
+        if !awaits_purge && let Ok(file_system) = statvfs(&self.data_dir) {
             let (Disk { used, total }, inodes) = (Disk::from(file_system), file_system.files());
             for signal in [Signal::NodeFsAvailable, Signal::ImageFsAvailable] {
                 add(signal, Scope::Node, used, total);

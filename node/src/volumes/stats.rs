@@ -31,7 +31,10 @@ use tokio::{
 use self::writers::StoppedWriters;
 use crate::{
     events::Events,
-    eviction::{self, overfull::ClaimUsage},
+    eviction::{
+        self,
+        overfull::{self, ClaimUsage},
+    },
     host::{disk::Disk, project_quota},
     paths::StorageDirs,
     podenv::env::Sources,
@@ -205,16 +208,16 @@ impl VolumeStatsLoop {
             let (path, started) = (mounted.path.clone(), Instant::now());
             let measured = spawn_blocking(move || {
                 let _permit = permit;
-                measure(&path, size)
+                io::Result::Ok((measure(&path, size)?, file_system_stats(&path)?))
             });
             match measured.await.map_err(io::Error::other).flatten() {
-                Ok(stats) => {
+                Ok((stats, disk)) => {
                     self.stats.stats.lock().insert(mounted.claim_uid.clone(), stats);
                     if let Some(size) = size {
-                        let used = stats.used_bytes;
+                        let usage = ClaimUsage::new(size, stats.used_bytes, disk.available_bytes, started.into_std());
                         let mut growth = self.stats.growth.lock();
-                        let has_grown = growth.get(&mounted.claim_uid).is_some_and(|before| used > before.used);
-                        let usage = ClaimUsage { size, used, has_grown, measured_at: started.into_std() };
+                        let step = overfull::step_bytes(&self.eviction, disk.capacity_bytes);
+                        let usage = growth.get(&mounted.claim_uid).map_or(usage, |before| usage.after(before, step));
                         growth.insert(mounted.claim_uid.clone(), usage);
                         self.stats.measured.send_replace(());
                     }

@@ -5,7 +5,8 @@
 //! - `files`: entries on disk; `policy`: which entry a full disk loses (pure)
 //! - `maintenance`: the loop that watches the disks, measures entries and expires them
 //!
-//! Invariant: the node refuses nothing and evicts no pod for want of space that the trash holds.
+//! Invariant: the node refuses nothing and evicts no pod for want of space that the trash holds, unless the disk is
+//! nearly full and purging gains nothing.
 
 mod files;
 pub(crate) mod maintenance;
@@ -40,6 +41,7 @@ use super::{
     local::{self, deletion},
 };
 use crate::{
+    eviction::{self, headroom::PurgeWait},
     host::mounts,
     paths::StorageDirs,
     util::fs_tree::{self, TreeUsage},
@@ -57,8 +59,10 @@ static OF_AGENT: Mutex<Weak<Trash>> = Mutex::new(Weak::new());
 pub enum Error {
     #[error(transparent)]
     Volume(#[from] local::Error),
-    #[error("the trash has no volume {0}: it has expired or was purged, or its disk is not mounted")]
+    #[error("the trash has no volume {0}: it has expired or was purged")]
     NotFound(String),
+    #[error("volume {id} is unavailable: {reason}")]
+    Unavailable { id: String, reason: String },
     #[error("volume {id} has left the trash already, as {handle}")]
     Restored { id: String, handle: String },
     #[error("cannot {operation} {path}: {cause}", path = path.display())]
@@ -93,6 +97,8 @@ struct State {
     /// Unknown until the node has read the Namespace `kube-system`.
     max_age: Option<Duration>,
     existing: NewestVolumes,
+    /// For the bytes and the inodes of each file system that has entries.
+    purge_waits: BTreeMap<u64, [PurgeWait; 2]>,
 }
 
 #[derive(Clone)]
@@ -110,6 +116,24 @@ impl Item {
 
     fn frees_space_on(&self, device: u64) -> bool {
         self.device == Some(device) && self.may_purge()
+    }
+
+    /// Whether the directory may be on a disk that is not mounted. The record is then all that leads to it.
+    fn is_out_of_reach(&self) -> bool {
+        self.device.is_none() && self.record.entry.restored_as.is_none() && self.record.is_external()
+    }
+
+    /// Why the directory cannot be restored, although data of it may be on a disk.
+    fn unavailable_reason(&self, storage: &StorageDirs) -> Option<String> {
+        let dir = self.record.dir(storage);
+        let dir = dir.display();
+        if self.is_out_of_reach() {
+            return Some(format!(
+                "{dir} is missing: mount its disk, or if it is gone for good, create it and purge it"
+            ));
+        }
+        let state = if self.purge_failed_at.is_some() { "has failed" } else { "has not finished" };
+        (self.record.is_purging && self.device.is_some()).then(|| format!("the purge of {dir} {state}"))
     }
 }
 
@@ -247,21 +271,28 @@ impl Trash {
         Ok(())
     }
 
-    /// Lists the entries, oldest first, with those that are restored and still lack their PersistentVolume.
+    /// Lists the entries, oldest first, with the unavailable ones, and those that are restored and still lack their
+    /// PersistentVolume.
     pub fn entries(&self) -> Vec<Entry> {
         self.find_directories();
-        let describe = |Item { record, device, .. }: Item| match (device, &record.entry.restored_as) {
-            _ if record.is_purging => None,
-            (Some(_), _) => Some(Entry { restored_as: None, ..record.entry.clone() }),
-            (None, Some(handle)) if deletion::awaits_volume(&self.storage, handle) => Some(record.entry.clone()),
-            (None, _) => None,
+        let describe = |item: Item| {
+            let (entry, unavailable) = (&item.record.entry, item.unavailable_reason(&self.storage));
+            if item.device.is_some() || unavailable.is_some() {
+                return Some(Entry { restored_as: None, unavailable, ..entry.clone() });
+            }
+            let handle = entry.restored_as.as_ref().filter(|_| !item.record.is_purging)?;
+            deletion::awaits_volume(&self.storage, handle).then(|| entry.clone())
         };
         self.items().into_iter().filter_map(describe).collect()
     }
 
     pub fn restore_entry(&self, request: &Restore) -> Result<(), Error> {
         let target = local::directory(&self.storage, &request.handle)?;
+        self.find_directories();
         let _records = self.record_lock.lock();
+        if let Some(item) = self.items().iter().find(|item| item.record.entry.id == request.id) {
+            self.require_available(item)?;
+        }
         let not_found = || Error::NotFound(request.id.clone());
         let mut record = self.record(&request.id).filter(|record| !record.is_purging).ok_or_else(not_found)?;
         if record.device(&self.storage).is_none() {
@@ -286,7 +317,11 @@ impl Trash {
         let mut purged = Vec::new();
         let mut first_error = None;
         for item in self.items().into_iter().filter(is_selected) {
-            // The record is all that leads to a directory whose disk is not mounted.
+            if item.is_out_of_reach() {
+                first_error = first_error.or(self.require_available(&item).err());
+                continue;
+            }
+            // Its directory may be about to arrive.
             if item.device.is_none() && item.record.entry.restored_as.is_none() {
                 continue;
             }
@@ -299,8 +334,28 @@ impl Trash {
         first_error.map_or(Ok(purged), Err)
     }
 
+    /// Whether what the file system of `dir` lacks is left to a purge, so that no pod is to be stopped for it.
+    pub fn is_worth_waiting_for(&self, dir: &Path, config: &eviction::Config) -> bool {
+        let Ok(Space { device, total, free }) = Space::of_dir(dir) else { return false };
+        let holds_space = self.holds_space_on(device);
+        let mut state = self.state.lock();
+        if !holds_space {
+            state.purge_waits.remove(&device);
+            return false;
+        }
+        let ([bytes, inodes], now) = (state.purge_waits.entry(device).or_default(), Instant::now());
+        let are_bytes_overdue = bytes.is_overdue(config.byte_threshold(total.bytes), free.bytes, now);
+        let are_inodes_overdue = inodes.is_overdue(config.inode_threshold(total.inodes), free.inodes, now);
+        !are_bytes_overdue && !are_inodes_overdue
+    }
+
+    fn require_available(&self, item: &Item) -> Result<(), Error> {
+        let reason = item.unavailable_reason(&self.storage);
+        reason.map_or(Ok(()), |reason| Err(Error::Unavailable { id: item.record.entry.id.clone(), reason }))
+    }
+
     /// Whether a purge can free space on a file system. Touches no disk.
-    pub fn holds_space_on(&self, device: u64) -> bool {
+    fn holds_space_on(&self, device: u64) -> bool {
         self.state.lock().items.iter().any(|item| item.frees_space_on(device))
     }
 
@@ -328,7 +383,8 @@ impl Trash {
             let _purges = self.purge_lock.lock();
             // The purge that this one has waited for may have been enough.
             let Some(device) = short_device() else { return };
-            if !self.purge_victim(|item| item.frees_space_on(device), "its disk is short of space") {
+            if !self.purge_victim(|item| item.frees_space_on(device), policy::next_victim, "its disk is short of space")
+            {
                 return;
             }
             // XFS and btrfs free blocks in the background, and until then the next entry would go too.
@@ -340,8 +396,13 @@ impl Trash {
         }
     }
 
-    /// Purges the entry that the policy picks, with an event. Returns whether there was one. Needs `purge_lock`.
-    fn purge_victim(&self, is_candidate: impl Fn(&Item) -> bool, cause: &str) -> bool {
+    /// Purges the entry that `pick` picks, with an event. Returns whether there was one. Needs `purge_lock`.
+    fn purge_victim(
+        &self,
+        is_candidate: impl Fn(&Item) -> bool,
+        pick: fn(&[Candidate<'_>], &NewestVolumes) -> Option<usize>,
+        cause: &str,
+    ) -> bool {
         let victim = {
             let state = self.state.lock();
             let records: Vec<&Record> =
@@ -351,7 +412,7 @@ impl Trash {
                 .map(|it| Candidate { namespace: &it.entry.namespace, created: it.created, deleted: it.entry.time })
                 .collect();
             let interrupted = records.iter().position(|record| record.is_purging);
-            let index = interrupted.or_else(|| policy::next_victim(&candidates, &state.existing));
+            let index = interrupted.or_else(|| pick(&candidates, &state.existing));
             index.map(|index| records[index].entry.id.clone())
         };
         let Some(id) = victim else { return false };
@@ -393,11 +454,10 @@ impl Trash {
     fn expire_entries(&self, clock: Duration) {
         self.find_directories();
         let max_age = self.state.lock().max_age;
-        for Item { record, device, .. } in self.items().into_iter().filter(Item::may_purge) {
+        for item in self.items().into_iter().filter(Item::may_purge) {
+            let record = &item.record;
             let is_expired = max_age.is_some_and(|max_age| clock.saturating_sub(record.deleted_at) >= max_age);
-            // The record is all that leads to a directory whose disk is not mounted.
-            let is_out_of_reach = device.is_none() && record.entry.restored_as.is_none() && record.is_external();
-            if record.is_purging || is_expired && !is_out_of_reach {
+            if record.is_purging || is_expired && !item.is_out_of_reach() {
                 let _purges = self.purge_lock.lock();
                 if let Err(error) = self.purge_one(&record.entry.id) {
                     tracing::warn!(%error, "failed to purge an expired volume");
@@ -408,7 +468,7 @@ impl Trash {
         let count = self.state.lock().items.iter().filter(|item| is_present(item)).count();
         for _ in MAX_ENTRIES..count {
             let _purges = self.purge_lock.lock();
-            self.purge_victim(is_present, "it has too many volumes");
+            self.purge_victim(is_present, |entries, _| policy::next_surplus(entries), "it has too many volumes");
         }
     }
 

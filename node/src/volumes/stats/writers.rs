@@ -166,8 +166,9 @@ impl VolumeStatsLoop {
         let mut wait = MAX_POLL_INTERVAL;
         for (device, claims) in by_device {
             let Ok(disk) = file_system_stats(&claims[0].mounted.path) else { continue };
-            // The trash goes first, and until it has gone no claim is a candidate.
-            let candidates = if self.trash.holds_space_on(device) { &[] } else { &claims[..] };
+            // The trash goes first, and meanwhile no claim is a candidate.
+            let awaits_purge = self.trash.is_worth_waiting_for(&claims[0].mounted.path, &self.eviction);
+            let candidates = if awaits_purge { &[] } else { &claims[..] };
             let usages: Vec<ClaimUsage> = candidates.iter().map(|claim| claim.usage).collect();
             let history = disks.entry(device).or_default();
             let plan = history.plan(&self.eviction, disk.capacity_bytes, disk.available_bytes, &usages, Instant::now());

@@ -1,9 +1,9 @@
-//! Picks the entry to purge when a disk runs short. Pure.
+//! Picks the entry to purge when a disk runs short, or the trash has too many. Pure.
 //!
 //! The oldest entry goes first, unless a namespace churns: it deletes short-lived volumes and makes new ones. Then the
 //! namespace with the most such entries loses the oldest of them.
 //!
-//! Invariant: while a namespace has an entry of its own churn, no entry that is not one of churn is purged.
+//! Invariant: while a namespace has an entry of its own churn, a short disk loses no entry that is not one of churn.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -33,15 +33,29 @@ pub fn next_victim(entries: &[Candidate<'_>], existing: &NewestVolumes) -> Optio
     let mut churn: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for (index, entry) in entries.iter().enumerate() {
         // Volumes that were deleted together, as with their namespace, have not replaced each other.
-        let is_replaced = existing.get(entry.namespace).is_some_and(|created| *created > entry.created)
-            || newest_deleted[entry.namespace] >= entry.deleted.max(entry.created + 1);
+        let is_successor = |created: &i64| *created >= entry.deleted.max(entry.created + 1);
+        let is_replaced =
+            existing.get(entry.namespace).is_some_and(is_successor) || is_successor(&newest_deleted[entry.namespace]);
         if is_replaced && entry.deleted - entry.created < SHORT_LIFE_SECONDS {
             churn.entry(entry.namespace).or_default().push(index);
         }
     }
+    first_of_busiest(&churn).or((!entries.is_empty()).then_some(0))
+}
+
+/// Like [`next_victim`], when there are too many entries: the namespace with the most loses its oldest.
+pub fn next_surplus(entries: &[Candidate<'_>]) -> Option<usize> {
+    let mut by_namespace: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
+    for (index, entry) in entries.iter().enumerate() {
+        by_namespace.entry(entry.namespace).or_default().push(index);
+    }
+    first_of_busiest(&by_namespace)
+}
+
+fn first_of_busiest(by_namespace: &BTreeMap<&str, Vec<usize>>) -> Option<usize> {
     // Among equals, the namespace that has deleted last is the one that goes on.
-    let busiest = churn.values().min_by_key(|indexes| Reverse((indexes.len(), indexes.last().copied())));
-    busiest.map(|indexes| indexes[0]).or((!entries.is_empty()).then_some(0))
+    let busiest = by_namespace.values().min_by_key(|indexes| Reverse((indexes.len(), indexes.last().copied())));
+    busiest.map(|indexes| indexes[0])
 }
 
 #[cfg(test)]
@@ -53,13 +67,15 @@ mod tests {
     #[test]
     fn oldest_entry_goes_unless_a_namespace_churns() {
         type Case = (&'static [(&'static str, i64, i64)], &'static [(&'static str, i64)], Option<usize>);
-        let cases: [Case; 7] = [
+        let cases: [Case; 8] = [
             (&[], &[], None),
             (&[("a", 1, 2), ("b", 3, 4)], &[("c", 5)], Some(0)),
             // A namespace with several claims.
             (&[("a", 1, 2), ("b", 3, 9), ("b", 4, 9), ("b", 5, 10)], &[], Some(0)),
             // A database that was deleted and installed again.
             (&[("a", 1, 2), ("b", OLD, 4)], &[("b", 5)], Some(0)),
+            // A younger volume that was there before the deletion has replaced nothing.
+            (&[("a", 1, 2), ("b", 3, 9)], &[("b", 5)], Some(0)),
             (&[("a", 1, 2), ("b", 3, 4)], &[("b", 5)], Some(1)),
             (&[("a", 1, 2), ("b", 3, 4), ("b", 5, 6)], &[], Some(1)),
             (&[("a", 1, 2), ("b", 3, 4)], &[("a", 3), ("b", 5)], Some(1)),
@@ -70,6 +86,12 @@ mod tests {
             let existing = existing.iter().map(|(namespace, created)| ((*namespace).to_owned(), *created)).collect();
             assert_eq!(next_victim(&entries, &existing), expected, "{entries:?}");
         }
+    }
+
+    #[test]
+    fn namespace_with_the_most_entries_loses_the_surplus() {
+        let entries = ["a", "b", "b", "c"].map(|namespace| Candidate { namespace, created: 1, deleted: 2 });
+        assert_eq!((next_surplus(&entries), next_surplus(&[])), (Some(1), None));
     }
 
     #[test]

@@ -16,6 +16,7 @@ pub enum Request {
     /// Answered with [`Response::Restored`].
     Restore(Restore),
     /// Answered with the entries that were removed, once their files are gone. Unknown IDs are skipped.
+    /// It fails if an entry's disk is not mounted, after removing the others.
     Purge(Purge),
 }
 
@@ -61,4 +62,7 @@ pub struct Entry {
     /// Only in the response to [`Request::List`]: the handle that the directory was restored to, while the node has not
     /// seen a PersistentVolume for it. An interrupted client repeats its [`Restore`] with that handle.
     pub restored_as: Option<String>,
+    /// Only in the response to [`Request::List`]: why the directory cannot be restored, for people. Its data may still
+    /// be on a disk.
+    pub unavailable: Option<String>,
 }

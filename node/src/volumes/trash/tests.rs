@@ -125,8 +125,8 @@ fn interrupted_purge_is_finished_and_never_restored() {
     let record = files::read_records(&node.storage).remove(0);
     record.begin_purge(&node.storage).expect("begun");
     let trash = node.start();
-    assert_eq!(trash.entries(), []);
-    assert!(matches!(trash.restore_entry(&request(&record.entry, "h")), Err(Error::NotFound(_))));
+    assert!(trash.entries()[0].unavailable.is_some());
+    assert!(matches!(trash.restore_entry(&request(&record.entry, "h")), Err(Error::Unavailable { .. })));
     trash.expire_entries(Duration::ZERO);
     assert_eq!(node.files(), Vec::<PathBuf>::new());
 }
@@ -172,9 +172,12 @@ fn entry_on_an_unmounted_disk_is_found_again() {
     fs::rename(&disk, &away).expect("moved");
     trash.state.lock().max_age = Some(DAY);
     trash.expire_entries(2 * DAY);
-    assert_eq!(trash.purge_entries(&Purge::All).expect("purged"), []);
+    let entry = trash.entries().remove(0);
+    assert!(entry.unavailable.is_some());
+    assert!(matches!(trash.purge_entries(&Purge::All), Err(Error::Unavailable { .. })));
+    assert!(matches!(trash.restore_entry(&request(&entry, "h")), Err(Error::Unavailable { .. })));
     fs::rename(&away, &disk).expect("moved");
-    assert_eq!(trash.entries().len(), 1);
+    assert_eq!(trash.entries()[0].unavailable, None);
     crate::uninstall::remove_files(&node.root.path().join("data"), crate::uninstall::Retained::Keep)
         .expect("uninstalled");
     assert_eq!(node.files(), Vec::<PathBuf>::new());
