@@ -79,6 +79,17 @@ impl<'a> Capturer<'a> {
         volume.missing = checked.await.err().map(|error| reason(&error));
     }
 
+    /// Whether the directory of an external volume has no files. Sets `missing` if that cannot be found out.
+    pub async fn check_empty(&mut self, volume: &mut SavedVolume) -> bool {
+        match self.check_available(volume).await {
+            Ok(status) => status.exists && !status.has_data,
+            Err(error) => {
+                volume.missing = Some(reason(&error));
+                false
+            }
+        }
+    }
+
     /// Stores the new files that nothing writes to, so that no node has to stage them. Must precede all other use of
     /// the writer. What fails here is left to [`Capturer::capture_all`], which reports the cause.
     pub async fn store_new_files(&mut self, groups: &[Vec<SavedVolume>]) -> Result<()> {
@@ -92,21 +103,35 @@ impl<'a> Capturer<'a> {
         self.writer.run(backup::Writer::restart).await
     }
 
+    /// If a group with both local and external volumes fails, its local ones are captured again without the others.
     pub async fn capture_all(mut self, groups: &[Vec<SavedVolume>]) -> Result<Captured> {
+        let (mixed, mut unmixed): (Vec<_>, Vec<_>) = groups.iter().cloned().partition(|group| is_mixed(group));
         let mut volumes = Vec::new();
-        for (dir, group) in by_directory(groups) {
-            match self.capture(group, dir.as_ref()).await {
-                Ok(saved) => volumes.extend(saved),
-                Err(error) => {
-                    let reason = reason(&error);
-                    // Tells a user of restic not to trust what the directory has.
-                    self.writer.add_file(&format!("{dir}.incomplete"), format!("{reason}\n").into_bytes()).await?;
-                    volumes.extend(group.iter().map(|it| SavedVolume { missing: Some(reason.clone()), ..it.clone() }));
-                }
+        for (dir, group) in by_directory(&mixed) {
+            let mut captured = self.capture_or_mark_missing(group, &dir).await?;
+            if captured.iter().any(|volume| volume.missing.is_some()) {
+                captured.retain(|volume| volume.external.is_some());
+                unmixed.push(group.iter().filter(|volume| volume.external.is_none()).cloned().collect());
             }
+            volumes.extend(captured);
+        }
+        // What external volumes have cost must not keep the local ones from their second attempt.
+        self.budget = TimeBudget::default();
+        for (dir, group) in by_directory(&unmixed) {
+            volumes.extend(self.capture_or_mark_missing(group, &dir).await?);
         }
         volumes.sort_by_cached_key(|volume| (volume.namespace.clone(), volume.claim.clone()));
         Ok(Captured { volumes, skipped_hooks: self.skipped_hooks })
+    }
+
+    async fn capture_or_mark_missing(&mut self, group: &[SavedVolume], dir: &str) -> Result<Vec<SavedVolume>> {
+        let reason = match self.capture(group, dir.as_ref()).await {
+            Ok(saved) => return Ok(saved),
+            Err(error) => reason(&error),
+        };
+        // Tells a user of restic not to trust what the directory has.
+        self.writer.add_file(&format!("{dir}.incomplete"), format!("{reason}\n").into_bytes()).await?;
+        Ok(group.iter().map(|it| SavedVolume { missing: Some(reason.clone()), ..it.clone() }).collect())
     }
 
     async fn store_new_files_of(&mut self, group: &[SavedVolume], dir: PathBuf) -> Result<()> {
@@ -169,7 +194,7 @@ impl<'a> Capturer<'a> {
         Ok(volumes)
     }
 
-    async fn check_available(&mut self, volume: &SavedVolume) -> Result<()> {
+    async fn check_available(&mut self, volume: &SavedVolume) -> Result<Summary> {
         let node = volume.node();
         if let Some(reason) = self.budget.node_failure(node) {
             bail!("node {node}: {reason}");
@@ -191,7 +216,7 @@ impl<'a> Capturer<'a> {
         if !status.exists && was_created(&volume.persistent_volume) && !self.is_deleted(volume).await? {
             bail!(missing_directory(volume));
         }
-        Ok(())
+        Ok(status)
     }
 
     async fn transfer(
@@ -259,9 +284,16 @@ fn by_directory(groups: &[Vec<SavedVolume>]) -> BTreeMap<String, &[SavedVolume]>
     let directory = |group: &[SavedVolume]| {
         // Of a fixed length, so that no directory comes between another and its `.incomplete`.
         let hash = digest(&SHA256, group.first().map_or("", SavedVolume::name).as_bytes());
-        format!("{VOLUMES_DIR}/{:032x}", u128::from_be_bytes(hash.as_ref().first_chunk().copied().unwrap_or_default()))
+        let hash = u128::from_be_bytes(hash.as_ref().first_chunk().copied().unwrap_or_default());
+        // Mixed groups come first, so that the directory of a second attempt is still ahead.
+        let prefix = if is_mixed(group) { "+" } else { "" };
+        format!("{VOLUMES_DIR}/{prefix}{hash:032x}")
     };
     groups.iter().map(|group| (directory(group), &group[..])).collect()
+}
+
+fn is_mixed(group: &[SavedVolume]) -> bool {
+    group.iter().any(|volume| volume.external.is_some()) && group.iter().any(|volume| volume.external.is_none())
 }
 
 fn describe(group: &[SavedVolume]) -> String {

@@ -2,11 +2,11 @@
 //!
 //! Invariant: a backup has the store, and each volume either whole or listed as missing.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, fs, path::PathBuf, sync::Arc, time::Duration};
 
 use admin_client::AdminClient;
 use api::{cluster_api::paths, meta, well_known::CONTROL_PLANE_LABEL};
-use backup::{Backup, NewBackup, Repository};
+use backup::{Backup, Location, NewBackup, Repository};
 use client::discovery::Unavailable;
 use jiff::Timestamp;
 use node::volumes::backup::handle::Handle;
@@ -19,11 +19,12 @@ use tokio::task::spawn_blocking;
 use super::{
     capture::Capturer,
     destination,
-    external::{self, Candidate},
+    external::{self, Candidate, RepositoryDir},
     grouping::{self, Plan},
     manifest::{MANIFEST_FILE, Manifest, OBJECTS_FILE, SNAPSHOT_FILE, SavedVolume, VOLUME},
     node_dirs,
     repository::RepositoryConfig,
+    restore::source::read_manifest,
     schedule::last_backup,
     shared_writer::SharedWriter,
 };
@@ -36,6 +37,7 @@ use crate::{
 const MAX_SNAPSHOT_ATTEMPTS: usize = 3;
 /// Enough for a node to create a new volume's directory.
 const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(2);
+const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
 
 #[derive(Clone, Copy, Default)]
 pub struct Options {
@@ -67,8 +69,8 @@ pub async fn create_on_demand(
     let location = config.location.clone();
     let repository =
         reporter.blocking(move |reporter| destination::open_or_create(&config, previous.as_deref(), reporter)).await?;
-    let backup =
-        create(server, Arc::new(repository), Options { reads_all, ..Options::default() }, reporter).await?.backup;
+    let options = Options { reads_all, ..Options::default() };
+    let backup = create(server, Arc::new(repository), &location, options, reporter).await?.backup;
     if let Some(warning) = last_backup::record(server, &backup, &location).await {
         reporter.warning(warning);
     }
@@ -86,6 +88,7 @@ pub async fn create_on_demand(
 pub async fn create(
     server: &AdminClient,
     repository: Arc<Repository>,
+    location: &Location,
     Options { scheduled, reads_all }: Options,
     reporter: &Reporter,
 ) -> Result<Created> {
@@ -110,22 +113,30 @@ pub async fn create(
         unlisted,
         lists_external: true,
         node_dirs: Vec::new(),
+        missing_node_dirs: node_dirs.missing,
         installed_at: node_dirs.installed_at,
     };
-    let candidates = external::plan(&plan.unsupported, &for_plan);
+    let mut candidates = external::plan(&plan.unsupported, &for_plan);
+    if let Location::Directory(dir) = location.clone() {
+        let dir = spawn_blocking(move || repository_dir(dir)).await?;
+        for Candidate { volume, .. } in candidates.iter_mut().filter(|it| it.volume.missing.is_none()) {
+            volume.missing = dir.conflict_with(volume, &for_plan);
+        }
+    }
     let earlier = if candidates.is_empty() { Vec::new() } else { earlier_backups(&repository, &new.cluster).await? };
+    let to_write = Arc::clone(&repository);
     let (writer, snapshot) = spawn_blocking(move || {
         let image = apiserver::Snapshot::read(&snapshot).map_err(Error::message)?.image;
         let SnapshotSummary { generation, is_copy, revision, .. } =
             SnapshotSummary::of(image).map_err(Error::message)?;
-        let writer = repository.writer(NewBackup { generation, is_copy, revision, ..new })?;
+        let writer = to_write.writer(NewBackup { generation, is_copy, revision, ..new })?;
         Ok::<_, Error>((SharedWriter::new(writer), snapshot))
     })
     .await??;
     let backup = async {
         drop(progress);
         let mut capturer = Capturer::new(server, &writer, reporter);
-        let (unreadable, readable) = check_external(&mut capturer, candidates, &earlier).await;
+        let (unreadable, readable) = check_external(&mut capturer, candidates, &repository, &earlier).await;
         manifest.volumes.extend(unreadable);
         plan.groups.extend(readable.into_iter().map(|volume| vec![volume]));
         grouping::connect(&mut plan.groups, &for_plan);
@@ -139,7 +150,10 @@ pub async fn create(
             match (matches!(volume.handle(), Handle::NodeDir(_)), &volume.missing) {
                 (false, _) => manifest.volumes.push(volume),
                 (true, None) => manifest.node_dirs.push(volume),
-                (true, Some(reason)) => unsaved.push(format!("the {volume} of node {} ({reason})", volume.node())),
+                (true, Some(reason)) => {
+                    unsaved.push(format!("the {volume} of node {} ({reason})", volume.node()));
+                    manifest.missing_node_dirs.entry(volume.node().to_owned()).or_default().push(volume.id().handle);
+                }
             }
         }
         let _progress = reporter.progress("completing the backup", 0);
@@ -172,19 +186,42 @@ async fn earlier_backups(repository: &Arc<Repository>, cluster: &str) -> Result<
     Ok(backups)
 }
 
+/// Blocks.
+fn repository_dir(dir: PathBuf) -> RepositoryDir {
+    let paths = [std::path::absolute(&dir), dir.canonicalize()].into_iter().flatten().collect();
+    RepositoryDir { paths, boot_id: fs::read_to_string(BOOT_ID_FILE).unwrap_or_default().trim().to_owned() }
+}
+
 /// Returns the external volumes that are missing, and those to capture.
 async fn check_external(
     capturer: &mut Capturer<'_>,
     mut candidates: Vec<Candidate>,
+    repository: &Arc<Repository>,
     earlier: &[Backup],
 ) -> (Vec<SavedVolume>, Vec<SavedVolume>) {
     for candidate in &mut candidates {
-        let volume = &candidate.volume;
-        if volume.missing.is_none() && !earlier.iter().any(|backup| backup.is_known_to_have(volume.name())) {
+        if candidate.volume.missing.is_some() {
+            continue;
+        }
+        let Some(last) = earlier.iter().rfind(|backup| backup.is_known_to_have(candidate.volume.name())) else {
             capturer.check_new(candidate).await;
+            continue;
+        };
+        // An empty copy of a disk that is not mounted would let the good ones expire.
+        let volume = &mut candidate.volume;
+        if !candidate.is_included && capturer.check_empty(volume).await {
+            let had_data = had_data(repository, last, volume.name()).await;
+            let had_data = had_data.inspect_err(|error| tracing::warn!("assuming that {volume} had data: {error:#}"));
+            volume.missing = had_data.unwrap_or(true).then(external::emptied);
         }
     }
     candidates.into_iter().map(|candidate| candidate.volume).partition(|volume| volume.missing.is_some())
+}
+
+async fn had_data(repository: &Arc<Repository>, backup: &Backup, volume: &str) -> Result<bool> {
+    let (repository, backup) = (Arc::clone(repository), backup.clone());
+    let manifest = spawn_blocking(move || read_manifest(&repository.reader(&backup)?, &backup)).await??;
+    Ok(manifest.volumes.iter().any(|saved| saved.name() == volume && saved.bytes > 0))
 }
 
 /// Returns the UID of the namespace `kube-system`, which neither a restore nor a new CA changes.

@@ -3,7 +3,10 @@
 //! A backup lists each as a stand-in: a local volume of the same name on the node that has read it. A restore that does
 //! not put the data back, as none of release 0.3.0 does, makes a new local volume from that.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+};
 
 use api::{
     json::{items, str_field},
@@ -22,7 +25,8 @@ use super::{
     manifest::{CLAIM, SavedVolume, VOLUME},
 };
 
-/// Set to `true` on a claim or a PersistentVolume, it allows the first backup of a very large external volume.
+/// Set to `true` on a claim or a PersistentVolume, it allows the first backup of a very large external volume, and
+/// the backup of one that has become empty.
 pub const INCLUDE_ANNOTATION: &str = "backup.minik8s.io/include";
 /// More could fill the repository, or keep the other volumes waiting for hours.
 pub const MAX_UNASKED_BYTES: u64 = 100 << 30;
@@ -43,6 +47,26 @@ pub struct Candidate {
     /// `missing` says why no node can read it.
     pub volume: SavedVolume,
     pub is_included: bool,
+}
+
+/// A repository in a directory of this machine.
+pub struct RepositoryDir {
+    /// With and without its symbolic links.
+    pub paths: Vec<PathBuf>,
+    /// Empty if it is not known.
+    pub boot_id: String,
+}
+
+impl RepositoryDir {
+    /// Returns why a volume is not saved, if the backup would read what it writes.
+    pub fn conflict_with(&self, volume: &SavedVolume, objects: &[Value]) -> Option<String> {
+        let path = path_of(volume.external.as_ref()?)?;
+        let node = objects.iter().find(|it| it["kind"] == "Node" && meta::name(it) == volume.node())?;
+        let boot_id = str_field(&node["status"]["nodeInfo"], "bootID");
+        let is_elsewhere = !boot_id.is_empty() && !self.boot_id.is_empty() && boot_id != self.boot_id;
+        let conflicts = !is_elsewhere && self.paths.iter().any(|dir| overlap(dir, Path::new(path)));
+        conflicts.then(|| with_exclusion("its directory overlaps the backup repository: move the repository"))
+    }
 }
 
 /// Returns the external volumes that have a claim. `unsupported` is that of the [plan](super::grouping::Plan).
@@ -106,6 +130,42 @@ pub fn too_large() -> String {
     ))
 }
 
+pub fn emptied() -> String {
+    format!(
+        "it is empty, but had data in its last backup: mount its disk or restore it, or annotate the claim with \
+         {INCLUDE_ANNOTATION}=true to back it up as it is"
+    )
+}
+
+/// Names another bound volume, or a running pod, that uses files in the directory of `volume` on `node`.
+pub fn other_user(volume: &Value, node: &Value, volumes: &[Value], pods: &[Value]) -> Option<String> {
+    let dir = Path::new(path_of(volume)?);
+    let is_sharing = |other: &&Value| {
+        meta::name(other) != meta::name(volume)
+            && other["status"]["phase"] == "Bound"
+            && path_of(other).is_some_and(|path| overlap(dir, Path::new(path)))
+            && only_node(other, &[node]).is_some()
+    };
+    let is_mounting = |pod: &&Value| {
+        let mut paths = items(&pod["spec"], "volumes").iter().filter_map(|it| it["hostPath"]["path"].as_str());
+        // Monitoring agents mount the root of every node.
+        is_running(pod)
+            && pod["spec"]["nodeName"] == meta::name(node)
+            && paths.any(|path| path != "/" && overlap(dir, Path::new(path)))
+    };
+    if let Some(other) = volumes.iter().find(is_sharing) {
+        return Some(format!("volume {}", meta::name(other)));
+    }
+    pods.iter().find(is_mounting).map(|pod| format!("pod {}/{}", meta::namespace(pod), meta::name(pod)))
+}
+
+/// Returns the nodes of the pods that have the claim of `saved` and have not finished.
+pub fn nodes_using<'a>(saved: &SavedVolume, pods: &'a [Value]) -> BTreeSet<&'a str> {
+    let is_finished = |pod: &Value| matches!(str_field(&pod["status"], "phase"), "Succeeded" | "Failed");
+    let users = pods.iter().filter(|pod| !is_finished(pod) && uses(pod, saved));
+    users.filter_map(|pod| pod["spec"]["nodeName"].as_str()).collect()
+}
+
 /// Names the `hostPath` volumes that pods write to, each once. No backup has them.
 pub fn writable_host_paths(objects: &[Value]) -> Vec<String> {
     let mut found = BTreeMap::new();
@@ -116,7 +176,7 @@ pub fn writable_host_paths(objects: &[Value]) -> Vec<String> {
         for volume in items(&pod["spec"], "volumes").iter().filter(|it| written.contains(str_field(it, "name"))) {
             let Some(path) = volume["hostPath"]["path"].as_str() else { continue };
             let is_special = matches!(str_field(&volume["hostPath"], "type"), "Socket" | "CharDevice" | "BlockDevice");
-            if !is_special && !SYSTEM_DIRS.iter().any(|dir| std::path::Path::new(path).starts_with(dir)) {
+            if !is_special && !SYSTEM_DIRS.iter().any(|dir| Path::new(path).starts_with(dir)) {
                 found.entry((meta::namespace(pod), path)).or_insert(meta::name(pod));
             }
         }
@@ -130,12 +190,7 @@ fn choose_node<'a>(saved: &SavedVolume, nodes: &[&'a Value], pods: &[&'a Value])
     if is_block(volume) {
         return Err("it is a block volume, which has no files: back it up with another tool".to_owned());
     }
-    let uses = |pod: &Value| {
-        let mut sources = items(&pod["spec"], "volumes").iter();
-        meta::namespace(pod) == saved.namespace
-            && sources.any(|source| source["persistentVolumeClaim"]["claimName"] == saved.claim)
-    };
-    let users = pods.iter().copied().filter(|pod| is_running(pod) && uses(pod));
+    let users = pods.iter().copied().filter(|pod| is_running(pod) && uses(pod, saved));
     let mut used_on = BTreeSet::from_iter(users.map(|pod| str_field(&pod["spec"], "nodeName")));
     used_on.retain(|name| nodes.iter().any(|node| meta::name(node) == *name));
     if path_of(volume).is_none() {
@@ -149,6 +204,16 @@ fn choose_node<'a>(saved: &SavedVolume, nodes: &[&'a Value], pods: &[&'a Value])
             .ok_or_else(|| "its node is gone or not known: start a pod that mounts it".to_owned()),
         _ => Err("it is a directory on each of several nodes: run its pods on one node".to_owned()),
     }
+}
+
+fn uses(pod: &Value, saved: &SavedVolume) -> bool {
+    let mut sources = items(&pod["spec"], "volumes").iter();
+    meta::namespace(pod) == saved.namespace
+        && sources.any(|source| source["persistentVolumeClaim"]["claimName"] == saved.claim)
+}
+
+fn overlap(a: &Path, b: &Path) -> bool {
+    a.starts_with(b) || b.starts_with(a)
 }
 
 fn with_exclusion(advice: &str) -> String {
@@ -206,6 +271,53 @@ mod tests {
                 other => panic!("{spec}: {other:?}"),
             }
         }
+    }
+
+    fn host_path(name: &str, path: &str) -> Value {
+        json!({"metadata": {"name": name}, "spec": {"hostPath": {"path": path}}, "status": {"phase": "Bound"}})
+    }
+
+    #[test]
+    fn volume_that_overlaps_the_repository_on_its_machine_is_not_saved() {
+        let repository = RepositoryDir { paths: vec!["/srv/backups".into()], boot_id: "own".to_owned() };
+        for (path, boot_id, expected) in [
+            ("/srv", "own", true),
+            ("/srv/backups/data", "", true),
+            ("/srv/backups2", "own", false),
+            ("/srv", "other", false),
+        ] {
+            let node = json!({"kind": "Node", "metadata": {"name": "a"}, "status": {"nodeInfo": {"bootID": boot_id}}});
+            let volume = stand_in(&SavedVolume::default(), &host_path("v", path), "a");
+            assert_eq!(repository.conflict_with(&volume, &[node]).is_some(), expected, "{path} {boot_id}");
+        }
+    }
+
+    #[test]
+    fn directory_is_shared_with_nested_volumes_and_host_paths_of_its_node() {
+        let (own, node) = (host_path("v", "/srv/db"), json!({"metadata": {"name": "a"}}));
+        for (volume_path, pod_path, pod_node, expected) in [
+            ("/srv/db/logs", "/opt", "a", Some("volume w")),
+            ("/srv", "/opt", "a", Some("volume w")),
+            ("/srv/db2", "/srv/db", "a", Some("pod n/p")),
+            ("/srv/db2", "/srv/db", "b", None),
+            ("/srv/db2", "/", "a", None),
+        ] {
+            let volumes = [own.clone(), host_path("w", volume_path)];
+            let pods = [pod(pod_node, json!({"hostPath": {"path": pod_path}}), false)];
+            assert_eq!(other_user(&own, &node, &volumes, &pods).as_deref(), expected, "{volume_path} {pod_path}");
+        }
+    }
+
+    #[test]
+    fn claim_is_used_on_the_nodes_of_its_unfinished_pods() {
+        let saved = SavedVolume { namespace: "n".to_owned(), claim: "c".to_owned(), ..SavedVolume::default() };
+        let pods =
+            [("a", "c", "Pending"), ("b", "c", "Failed"), ("c", "other", "Running")].map(|(node, claim, phase)| {
+                let mut user = pod(node, json!({"persistentVolumeClaim": {"claimName": claim}}), false);
+                user["status"]["phase"] = phase.into();
+                user
+            });
+        assert_eq!(Vec::from_iter(nodes_using(&saved, &pods)), ["a"]);
     }
 
     #[test]

@@ -39,6 +39,8 @@ pub struct Manifest {
     pub lists_external: bool,
     /// The nodes' own directories, such as those of imported images, in the form of volumes.
     pub node_dirs: Vec<SavedVolume>,
+    /// By node, the handles of its own directories that could not be read.
+    pub missing_node_dirs: BTreeMap<String, Vec<String>>,
     /// By node: see [`NodeDirs::installed_at`](node::volumes::backup::protocol::NodeDirs::installed_at).
     pub installed_at: BTreeMap<String, i64>,
 }
@@ -69,6 +71,19 @@ pub struct SavedVolume {
 }
 
 impl Manifest {
+    /// Takes missing directories of nodes from the next earlier backup. Those that it could not read stay missing.
+    pub fn take_node_dirs_from(&mut self, earlier: &Manifest, id: &str) {
+        for (node, handles) in &mut self.missing_node_dirs {
+            let copies = earlier.node_dirs.iter().filter(|it| it.node() == node && handles.contains(&it.id().handle));
+            self.node_dirs.extend(copies.map(|it| SavedVolume { earlier_backup: Some(id.to_owned()), ..it.clone() }));
+            if let Some(time) = earlier.installed_at.get(node) {
+                self.installed_at.entry(node.clone()).or_insert(*time);
+            }
+            handles.retain(|handle| earlier.missing_node_dirs.get(node).is_some_and(|it| it.contains(handle)));
+        }
+        self.missing_node_dirs.retain(|_, handles| !handles.is_empty());
+    }
+
     pub fn summary(&self) -> Volumes {
         let saved = self.volumes.iter().filter(|volume| volume.path.is_some()).map(|volume| volume.name().to_owned());
         let missing = self.volumes.iter().filter_map(|volume| {
@@ -186,6 +201,28 @@ mod tests {
             let is_taken = missing.take_data_from(&Manifest { volumes: vec![copy], ..Manifest::default() }, "id");
             assert_eq!([is_taken, missing.path.is_some(), missing.missing.is_none()], [expected; 3]);
         }
+    }
+
+    #[test]
+    fn files_of_an_unreachable_node_come_from_the_last_backup_that_read_them() {
+        let [dir, ..] = node::volumes::backup::handle::NodeDir::ALL;
+        let unreachable = || Manifest {
+            missing_node_dirs: [("a".to_owned(), vec![dir.handle().to_owned()])].into(),
+            ..Manifest::default()
+        };
+        let saved = |node| SavedVolume {
+            persistent_volume: crate::backup::node_dirs::as_volume(node, dir),
+            ..SavedVolume::default()
+        };
+        let installed_at = [("a".to_owned(), 1)].into();
+        let read = Manifest { node_dirs: vec![saved("a"), saved("b")], installed_at, ..Manifest::default() };
+        let mut manifest = unreachable();
+        for (earlier, id) in [(&unreachable(), "3"), (&read, "2"), (&read, "1")] {
+            manifest.take_node_dirs_from(earlier, id);
+        }
+        let taken = Vec::from_iter(manifest.node_dirs.iter().map(|it| (it.node(), it.earlier_backup.as_deref())));
+        assert_eq!(taken, [("a", Some("2"))]);
+        assert!(manifest.missing_node_dirs.is_empty() && manifest.installed_at == read.installed_at);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Finds the files of the nodes that have no other source: imported images, manifests and static pods.
 //!
 //! They belong to no claim, and a node that is switched off must not make every backup incomplete. So what cannot be
-//! saved of them is only named.
+//! saved of them is only named, and a restore takes it from an earlier backup.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -35,6 +35,8 @@ pub struct Found {
     /// One for each directory, so that each fails alone.
     pub groups: Vec<Vec<SavedVolume>>,
     pub installed_at: BTreeMap<String, i64>,
+    /// See [`Manifest::missing_node_dirs`](super::manifest::Manifest::missing_node_dirs).
+    pub missing: BTreeMap<String, Vec<String>>,
     /// What the backup will lack, each with the reason.
     pub left_out: Vec<String>,
 }
@@ -49,6 +51,7 @@ pub async fn find(server: &AdminClient, objects: &[Value]) -> Found {
         match response {
             Ok(dirs) => found.add(node, &dirs),
             Err(error) => {
+                found.missing.insert(node.to_owned(), NodeDir::ALL.map(|dir| dir.handle().to_owned()).into());
                 let reason = printable(&one_line(&error), MAX_MESSAGE_CHARS);
                 found.left_out.push(format!("the images, manifests and static pods of node {node} ({reason})"));
             }

@@ -143,6 +143,20 @@ async fn new_external_volume_is_missing_if_it_is_too_large_or_cannot_be_read() {
 }
 
 #[tokio::test]
+async fn local_volume_is_saved_although_an_external_one_of_its_group_fails() {
+    let server = start_server().await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let repository = Repository::open_or_init(&Storage::directory(dir.path().into()), "passphrase").expect("created");
+    let writer = SharedWriter::new(repository.writer(NewBackup::default()).expect("started"));
+    let reporter = Reporter::to_log();
+    let share = external::stand_in(&volume("lost"), &json!({"metadata": {"name": "share"}}), "lost");
+    let groups = [vec![share, volume("good")], vec![volume("old")]];
+    let captured = Capturer::new(&server, &writer, &reporter).capture_all(&groups).await.expect("captured");
+    let states = Vec::from_iter(captured.volumes.iter().map(|it| (it.name(), it.path.is_some(), it.missing.is_some())));
+    assert_eq!(states, [("good", true, false), ("share", false, true), ("old", true, false)]);
+}
+
+#[tokio::test]
 async fn failure_of_a_pod_a_file_or_a_node_costs_only_its_volume() {
     let mut failures = [
         ("unknown", "no earlier backup has it"),

@@ -11,15 +11,19 @@ use serde_json::{Value, json};
 use super::{Scope, replacement::delete, report_restored, source::MissingVolumeError, volumes::Restorer};
 use crate::{
     backup::{
-        external::{only_node, path_of, stand_in},
+        external::{nodes_using, only_node, other_user, path_of, stand_in},
         grouping::EXCLUDE_ANNOTATION,
         manifest::{CLAIM, Manifest, SavedVolume, VOLUME},
+        node_dirs,
     },
     cluster::reference,
     local_volume::{is_ephemeral, local_handle},
     migration::{clean, group_kind, missing::FIELD_MANAGER},
     node_client::NodeClient,
 };
+
+/// On a PersistentVolume: the [machine](machine_of) to which a restore has written its data.
+const RESTORED_ON_ANNOTATION: &str = "backup.minik8s.io/restored-on";
 
 /// Returns the bound claims among `objects` that a backup of 0.3.0 has left out, as missing volumes.
 pub fn unlisted(objects: &[Value], manifest: &Manifest) -> Vec<SavedVolume> {
@@ -131,6 +135,7 @@ pub async fn fill(
         let is_lost = !target.node().is_empty() && client.status(&target).await.is_ok_and(|status| !status.exists);
         return if is_lost { check_has_data(&target).map(|()| false) } else { Ok(false) };
     }
+    check_pods_on_node(restorer, &target).await?;
     let status = client.status(&target).await.map_err(|error| {
         let advice = "or delete the claim, and restore it with --namespace and --claim";
         Error::message(format!("node {}: {error:#}; repair that, {advice}", target.node()))
@@ -140,6 +145,28 @@ pub async fn fill(
         return Ok(false);
     }
     write(restorer, &target, status, reporter).await.map(|()| true)
+}
+
+/// Fails if the directory that [`fill`] has kept is on a new machine, where a pod may have begun with an empty one.
+pub async fn check_kept(restorer: &Restorer, saved: &SavedVolume, current: &Value) -> Result<()> {
+    let (manifest, node) = (&restorer.source.manifest, node_for(restorer, saved, current));
+    // The restore of the only server has written its volumes before any pod started.
+    let is_restored_with_server = node == saved.node() && manifest.server_nodes == [node];
+    if path_of(current).is_none() || saved.bytes == 0 || is_restored_with_server {
+        return Ok(());
+    }
+    let machine = current_machine(restorer, node).await?;
+    let saved_machine = machine_of(saved.node(), manifest.installed_at.get(saved.node()).copied());
+    if machine == saved_machine || meta::annotation(current, RESTORED_ON_ANNOTATION) == Some(machine.as_str()) {
+        return Ok(());
+    }
+    let id = saved.earlier_backup.as_ref().unwrap_or(&restorer.source.id);
+    bail!(Cause::MissingVolume(format!(
+        "its directory has files, but node {node} is not the machine that was backed up, so a pod may have created \
+         them. Unless they are its data, stop its pods, and run `minik8s backup restore {id} --namespace {} --claim {} \
+         --overwrite`",
+        saved.namespace, saved.claim
+    )))
 }
 
 /// Restores a deleted claim's data to the directory that it had, and makes its PersistentVolume available to the claim.
@@ -191,13 +218,55 @@ async fn write(restorer: &Restorer, target: &SavedVolume, status: Summary, repor
     if let Some(earlier) = target.earlier_backup.clone().filter(|_| status.has_data) {
         bail!(MissingVolumeError::OnlyEarlierData { backup: restorer.source.id.clone(), earlier });
     }
+    if status.has_data {
+        check_not_shared(restorer, target).await?;
+    }
+    let machine = current_machine(restorer, target.node()).await?;
     let client = NodeClient { server: &restorer.cluster.admin, node: target.node() };
     let status = Summary { exists: status.has_data, ..status };
     let restored = client.restore(restorer.source.reader_of(target)?, target, status, reporter).await;
     let summary = restored.with_context(|| format!("node {}", target.node()))?;
     report_restored(target, reporter);
     restorer.report_replaced(target, summary);
+    let patch = json!({"metadata": {"annotations": {RESTORED_ON_ANNOTATION: machine}}});
+    restorer.cluster.merge_patch(&reference(VOLUME, "", target.name()), &patch).await?;
     Ok(())
+}
+
+/// A volume without a node affinity is another directory on each node.
+async fn check_pods_on_node(restorer: &Restorer, target: &SavedVolume) -> Result<()> {
+    let (pods, node) = (list(restorer, "Pod", &target.namespace).await?, target.node());
+    let is_other = |name: &&str| *name != node && restorer.placement.mapped(name).is_none();
+    let Some(other) = nodes_using(target, &pods).into_iter().find(is_other) else { return Ok(()) };
+    bail!(Cause::MissingVolume(format!(
+        "its data belongs on node {node}, but its pod is on node {other}: run the pod on {node}, or restore a copy \
+         with --namespace, --claim and --to-claim NAME. If {node} is gone, use --map-node {node}={other}"
+    )))
+}
+
+async fn check_not_shared(restorer: &Restorer, target: &SavedVolume) -> Result<()> {
+    let Some(volume) = &target.external else { return Ok(()) };
+    let (volumes, pods) = (list(restorer, VOLUME, "").await?, list(restorer, "Pod", "").await?);
+    let Some(user) = other_user(volume, node_named(restorer, target.node())?, &volumes, &pods) else { return Ok(()) };
+    bail!("{user} also uses its directory, which is therefore not replaced: restore a copy with --to-claim NAME")
+}
+
+async fn list(restorer: &Restorer, kind: &str, namespace: &str) -> Result<Vec<Value>> {
+    restorer.cluster.list(restorer.cluster.resource(&reference(kind, "", ""))?, namespace).await
+}
+
+async fn current_machine(restorer: &Restorer, node: &str) -> Result<String> {
+    let dirs = node_dirs::list(&restorer.cluster.admin, node_named(restorer, node)?).await;
+    Ok(machine_of(node, dirs.with_context(|| format!("node {node}"))?.installed_at))
+}
+
+/// Tells a machine from another that had its node's name.
+fn machine_of(node: &str, installed_at: Option<i64>) -> String {
+    format!("{node}/{}", installed_at.unwrap_or_default())
+}
+
+fn node_named<'a>(restorer: &'a Restorer, name: &str) -> Result<&'a Value> {
+    restorer.placement.node(name).with_context(|| format!("there is no node {name}"))
 }
 
 /// Returns the node that has the directory of `current`, or an empty name.

@@ -102,8 +102,10 @@ impl Source {
         for volume in self.manifest.volumes.iter().filter(|volume| volume.deleted) {
             reporter.warning(format!("backup {} was running when {volume} was deleted", self.id));
         }
+        let unread_nodes = Vec::from_iter(self.manifest.missing_node_dirs.keys().cloned());
         for earlier in listing.before(backup) {
-            if !self.manifest.volumes.iter().any(SavedVolume::needs_earlier_data) {
+            let lacks_volumes = self.manifest.volumes.iter().any(SavedVolume::needs_earlier_data);
+            if !lacks_volumes && self.manifest.missing_node_dirs.is_empty() {
                 break;
             }
             let reader = self.reader.of(earlier);
@@ -116,7 +118,18 @@ impl Source {
                     reporter.warning(format!("it lacks {volume}, whose latest data is in {}", describe(earlier)));
                 }
             }
+            self.manifest.take_node_dirs_from(&manifest, earlier.short_id());
             self.earlier.insert(earlier.short_id().to_owned(), Arc::new(reader));
+        }
+        for node in unread_nodes {
+            let dirs = self.manifest.node_dirs.iter().filter(|dir| dir.node() == node);
+            let found = dirs.filter_map(|dir| Some(format!("{dir} in backup {}", dir.earlier_backup.as_ref()?)));
+            let found = Vec::from_iter(found);
+            let found = if found.is_empty() { "none".to_owned() } else { found.join(", ") };
+            reporter.warning(format!(
+                "backup {} may lack images, manifests or static pods of node {node}. Earlier copies: {found}",
+                self.id
+            ));
         }
         for volume in &self.manifest.volumes {
             if let Some(reason) = &volume.missing {

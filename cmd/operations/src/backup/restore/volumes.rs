@@ -184,7 +184,7 @@ impl Restorer {
         if is_same_machine || client.status(&target).await?.has_data {
             return Ok(());
         }
-        client.restore(&self.source.reader, &target, Summary::default(), &self.reporter).await?;
+        client.restore(self.source.reader_of(&target)?, &target, Summary::default(), &self.reporter).await?;
         report_restored(&target, &self.reporter);
         Ok(())
     }
@@ -195,6 +195,7 @@ impl Restorer {
         if owner["namespace"] != saved.namespace || owner["name"] != saved.claim {
             self.reporter.info(format!("{saved}: skipped, since its volume is no longer bound to it"));
         } else if !external::fill(self, saved, current, false, &self.reporter).await? {
+            external::check_kept(self, saved, current).await?;
             self.reporter.info(format!("{saved}: kept what volume {} has", meta::name(current)));
         }
         Ok(())

@@ -72,6 +72,7 @@ async fn back_up(config: RepositoryConfig, server: &LocalServer, keep: Retention
     let create::Created { backup, left_out, late, skipped_hooks } = create::create(
         &admin,
         repository.clone(),
+        &location,
         create::Options { scheduled: true, reads_all: false },
         &Reporter::to_log(),
     )
