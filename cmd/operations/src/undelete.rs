@@ -1,7 +1,7 @@
 //! Lists, restores and purges what the trash keeps: deleted objects on the servers, and their volumes on the nodes.
 //!
 //! - `client`: the requests; `contents`: what the trash has, and which objects were deleted together
-//! - `helm`: Helm's records of a release; `target`: what the user has named
+//! - `helm`: Helm's records of a release; `target`: what the user has named; `reports`: which volumes to believe
 //! - [`list`], [`restore`], [`purge`]: the operations
 //! - `settle`: waits for deletions in progress; `claims`: the claims that workloads need; `volumes`: their data
 //!
@@ -13,6 +13,7 @@ mod contents;
 mod helm;
 pub mod list;
 pub mod purge;
+mod reports;
 pub mod restore;
 mod settle;
 mod target;

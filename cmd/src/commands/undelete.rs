@@ -63,6 +63,8 @@ fn row(deletion: &Listed, now: i64) -> [String; HEADER.len()] {
         (_, None) => "unknown".to_owned(),
         (_, Some(bytes)) => fractional_size(bytes),
     };
+    let mut notes = Vec::from_iter(deletion.exists.then_some("exists again"));
+    notes.extend(deletion.unavailable.iter().map(String::as_str));
     [
         deletion.kind.to_lowercase().replace("persistentvolumeclaim", "pvc").replace("customresourcedefinition", "crd"),
         or_dash(&deletion.namespace),
@@ -73,6 +75,6 @@ fn row(deletion: &Listed, now: i64) -> [String; HEADER.len()] {
         deletion.objects.to_string(),
         data,
         or_dash(&deletion.deleted_by),
-        if deletion.exists { "exists again" } else { "" }.to_owned(),
+        notes.join("; "),
     ]
 }

@@ -19,11 +19,11 @@ use serde_json::Value;
 
 use super::{
     contents::{Contents, TrashedVolume},
-    helm,
-    target::id_of,
+    helm, reports,
+    target::{id_of, is_kind},
 };
 use crate::{
-    backup::manifest::CLAIM,
+    backup::manifest::{CLAIM, VOLUME},
     cluster::{Cluster, reference},
 };
 
@@ -51,6 +51,7 @@ impl TrashClient<'_> {
         let Trash { objects, disabled, warnings } = trash;
         let mut contents = Contents { objects, is_disabled: disabled, warnings, ..Contents::default() };
         self.add_uninstalls(&mut contents).await?;
+        self.add_release_namespaces(&mut contents).await?;
         self.add_volumes(&mut contents).await?;
         contents.add_missing_claims();
         Ok(contents)
@@ -128,6 +129,32 @@ impl TrashClient<'_> {
         Ok(())
     }
 
+    async fn add_release_namespaces(&self, contents: &mut Contents) -> Result<()> {
+        let is_part = |it: &&DeletedObject| {
+            it.deleted_with.is_empty() && !it.helm_release.is_empty() && helm::parse_name(&it.kind, &it.name).is_none()
+        };
+        for batch in Vec::from_iter(contents.objects.iter().filter(is_part)).chunks(OBJECTS_PER_READ) {
+            for (uid, object) in self.read_batch(batch).await? {
+                if let Some(namespace) = meta::annotation(&object, helm::RELEASE_NAMESPACE_ANNOTATION) {
+                    contents.release_namespaces.insert(uid, namespace.to_owned());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the deleted PersistentVolumes in their order, then the existing ones.
+    async fn volume_records(&self, objects: &[DeletedObject]) -> Result<Vec<Value>> {
+        let mut records = Vec::new();
+        for batch in Vec::from_iter(objects.iter().filter(|it| is_kind(it, VOLUME))).chunks(OBJECTS_PER_READ) {
+            let mut found = self.read_batch(batch).await?;
+            records.extend(batch.iter().filter_map(|object| found.remove(&object.uid)));
+        }
+        let resource = self.cluster.resource(&reference(VOLUME, "", ""))?;
+        records.extend(retry(RETRY_PERIOD, self.reporter, || self.cluster.list(resource, "")).await?);
+        Ok(records)
+    }
+
     async fn add_volumes(&self, contents: &mut Contents) -> Result<()> {
         let resource = self.cluster.resource(&reference("Node", "", ""))?;
         let nodes = retry(RETRY_PERIOD, self.reporter, || self.cluster.list(resource, "")).await?;
@@ -137,14 +164,19 @@ impl TrashClient<'_> {
             let name = meta::name(node);
             (name, retry(period, self.reporter, || self.call(name, &Request::List)).await)
         });
+        let mut reported = Vec::new();
         for (node, result) in lists.buffered(CONCURRENT_NODES).collect::<Vec<_>>().await {
             match result {
                 Ok(entries) => {
                     let volumes = entries.into_iter().map(|entry| TrashedVolume { node: node.to_owned(), entry });
-                    contents.volumes.extend(volumes);
+                    reported.extend(volumes);
                 }
                 Err(error) => drop(contents.unreached.insert(node.to_owned(), one_line(&error))),
             }
+        }
+        if !reported.is_empty() {
+            let records = self.volume_records(&contents.objects).await?;
+            reports::accept(contents, reported, &records);
         }
         Ok(())
     }

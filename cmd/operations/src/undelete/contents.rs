@@ -26,7 +26,11 @@ pub struct Contents {
     pub objects: Vec<DeletedObject>,
     /// The objects of each uninstalled release, by the UID of its last record.
     pub uninstalls: BTreeMap<String, Vec<Part>>,
+    /// The namespace of the release that an object itself names, by the object's UID.
+    pub release_namespaces: BTreeMap<String, String>,
     pub volumes: Vec<TrashedVolume>,
+    /// The volumes that the servers' records contradict. They can only be purged.
+    pub rejected: Vec<TrashedVolume>,
     /// The nodes whose volumes are unknown, each with the reason.
     pub unreached: BTreeMap<String, String>,
     pub is_disabled: bool,
@@ -39,6 +43,20 @@ pub struct Contents {
 pub struct TrashedVolume {
     pub node: String,
     pub entry: Entry,
+}
+
+impl TrashedVolume {
+    /// Whether the servers have confirmed this accepted volume.
+    pub fn is_recorded(&self) -> bool {
+        !meta::uid(&self.entry.volume).is_empty()
+    }
+
+    /// Returns why it cannot be restored.
+    pub fn obstacle(&self) -> Option<String> {
+        let Entry { namespace, claim, unavailable, .. } = &self.entry;
+        let reason = unavailable.as_ref()?;
+        Some(format!("the data of {namespace}/{claim} on node {} is unavailable: {reason}", self.node))
+    }
 }
 
 /// What a person deleted with one command: an object with its dependents, or a Helm release.
@@ -72,10 +90,13 @@ impl Contents {
     /// Gives a claim to each volume whose own the servers lack, so that its data can come back all the same.
     pub fn add_missing_claims(&mut self) {
         let mut known = BTreeSet::from_iter(self.objects.iter().map(|object| object.uid.clone()));
-        for TrashedVolume { entry, .. } in &self.volumes {
+        for volume @ TrashedVolume { entry, .. } in &self.volumes {
             if !entry.claim_uid.is_empty() && known.insert(entry.claim_uid.clone()) {
                 let earlier = self.objects.iter().rposition(|object| object.time <= entry.time);
-                self.objects.insert(earlier.map_or(0, |index| index + 1), claim_of(entry));
+                let (index, claim) = (earlier.map_or(0, |index| index + 1), claim_of(entry));
+                // A node's word alone does not displace the latest deletion that the servers have of a name.
+                let kept = self.objects.iter().rposition(|it| it.object.is_none() && id_of(it) == id_of(&claim));
+                self.objects.insert(kept.filter(|_| !volume.is_recorded()).map_or(index, |it| it.min(index)), claim);
             }
         }
     }
@@ -89,7 +110,10 @@ impl Contents {
         let dependents = Dependents::of(&self.objects);
         let mut releases = BTreeMap::from_iter(self.releases(&dependents).into_iter().map(|it| (&it.root.uid, it)));
         let mut covered = BTreeSet::from_iter(dependents.0.values().flatten().map(|object| object.uid.as_str()));
-        covered.extend(releases.values().flat_map(|release| &release.members).map(|object| object.uid.as_str()));
+        for Deletion { root, members, .. } in releases.values() {
+            // A record hides nothing outside its own namespace.
+            covered.extend(members.iter().filter(|it| it.namespace == root.namespace).map(|it| it.uid.as_str()));
+        }
         let mut deletions = Vec::new();
         for root in &self.objects {
             // The provisioner's volumes come back with their claims, and Helm prunes old records by itself.
@@ -132,7 +156,7 @@ impl Contents {
 
     /// Returns what `helm uninstall` has deleted of a release whose records it has left.
     pub fn rest_of_release<'a>(&'a self, namespace: &str, name: &'a str, parts: &[Part]) -> Option<Deletion<'a>> {
-        let members = latest_of(parts, self.since_last_uninstall(namespace, name, self.objects.len()));
+        let members = self.latest_of(parts, namespace, name, self.objects.len());
         let root = members.iter().copied().max_by_key(|member| member.revision)?;
         Some(Deletion { root, release: Some(name), members: Dependents::of(&self.objects).closure(members) })
     }
@@ -141,7 +165,7 @@ impl Contents {
         let mut releases = Vec::new();
         for (index, root) in self.objects.iter().enumerate() {
             let (Some(parts), Some(name)) = (self.uninstalls.get(&root.uid), recorded_release(root)) else { continue };
-            let mut members = latest_of(parts, self.since_last_uninstall(&root.namespace, name, index));
+            let mut members = self.latest_of(parts, &root.namespace, name, index);
             let is_own_record = |object: &&DeletedObject| {
                 (&object.namespace, recorded_release(object)) == (&root.namespace, Some(name))
                     && object.deleted_with.is_empty()
@@ -152,6 +176,23 @@ impl Contents {
             releases.push(Deletion { root, release: Some(name), members: dependents.closure(members) });
         }
         releases
+    }
+
+    /// The author of a record can name any object in it, so only those count that name the release too.
+    fn latest_of(&self, parts: &[Part], namespace: &str, name: &str, end: usize) -> Vec<&DeletedObject> {
+        let objects = self.since_last_uninstall(namespace, name, end);
+        let is_of_release = |object: &DeletedObject| {
+            let release_namespace = self.release_namespaces.get(&object.uid).unwrap_or(&object.namespace);
+            object.helm_release == name && release_namespace == namespace
+        };
+        let latest = |part: &Part| {
+            objects.iter().rfind(|object| {
+                (&object.kind, &object.name) == (&part.kind, &part.name)
+                    && (object.namespace.is_empty() || object.namespace == part.namespace)
+                    && is_of_release(object)
+            })
+        };
+        parts.iter().filter_map(latest).collect()
     }
 
     /// Returns the objects before `end` that cannot be of an earlier release of this name.
@@ -168,18 +209,6 @@ impl Contents {
 
 fn recorded_release(object: &DeletedObject) -> Option<&str> {
     helm::parse_name(&object.kind, &object.name).map(|(release, _)| release)
-}
-
-/// The author of a record can name any object in it, so only those that were of a release count.
-fn latest_of<'a>(parts: &[Part], objects: &'a [DeletedObject]) -> Vec<&'a DeletedObject> {
-    let latest = |part: &Part| {
-        objects.iter().rfind(|object| {
-            (&object.kind, &object.name) == (&part.kind, &part.name)
-                && (object.namespace.is_empty() || object.namespace == part.namespace)
-                && !object.helm_release.is_empty()
-        })
-    };
-    parts.iter().filter_map(latest).collect()
 }
 
 /// The objects that each object's deletion has removed, by its UID.

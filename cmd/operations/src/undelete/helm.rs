@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use crate::migration::{ObjectId, object::remove};
 
+pub const RELEASE_NAMESPACE_ANNOTATION: &str = "meta.helm.sh/release-namespace";
 const RECORD_PREFIX: &str = "sh.helm.release.v1.";
 /// A record is at most 1 MiB, compressed.
 const MAX_RELEASE_BYTES: u64 = 64 << 20;

@@ -53,6 +53,8 @@ pub struct Listed {
     pub volumes: usize,
     /// The disk usage of those; none until their nodes have measured it.
     pub bytes: Option<u64>,
+    /// Why volumes among those cannot be restored.
+    pub unavailable: Vec<String>,
     /// Whether the name is in use again, as after a restore.
     pub exists: bool,
 }
@@ -101,6 +103,7 @@ fn describe(contents: &Contents, deletion: &Deletion<'_>, max_age: i64, exists: 
         claims: members.iter().filter(|member| is_kind(member, CLAIM)).count(),
         volumes: volumes.len(),
         bytes: volumes.iter().map(|volume| volume.entry.bytes).sum(),
+        unavailable: volumes.iter().filter_map(|volume| volume.obstacle()).collect(),
         exists,
     }
 }

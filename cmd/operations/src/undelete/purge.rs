@@ -52,29 +52,38 @@ pub async fn purge(
     let objects = select(&contents, scope, target.as_ref());
     // After an incomplete purge, only a node knows of the claim.
     let may_have_volumes = target.is_none() || objects.is_empty() || objects.iter().any(|it| is_kind(it, CLAIM));
-    let mut uids = BTreeSet::from_iter(objects.iter().map(|object| object.uid.as_str()));
+    let uids = BTreeSet::from_iter(objects.iter().map(|object| object.uid.as_str()));
     let is_selected = |it: &&TrashedVolume| matches!(scope, Scope::Everything) || uids.contains(&*it.entry.claim_uid);
-    let volumes = Vec::from_iter(contents.volumes.iter().filter(is_selected));
+    let volumes = Vec::from_iter(contents.volumes.iter().chain(&contents.rejected).filter(is_selected));
     let bytes: u64 = volumes.iter().filter_map(|volume| volume.entry.bytes).sum();
     let size = if bytes > 0 { format!(" with {}", fractional_size(bytes)) } else { String::new() };
     let amount = format!("{} and {}{size}", count(uids.len(), "object"), count(volumes.len(), "volume"));
-    uids.extend(volumes.iter().map(|volume| meta::uid(&volume.entry.volume)));
+    // A UID that only a node has named does not go to the servers.
+    let mut on_servers = BTreeSet::from_iter(objects.iter().filter(|it| it.object.is_none()).map(|it| it.uid.as_str()));
+    let recorded = contents.volumes.iter().filter(is_selected).filter(|volume| volume.is_recorded());
+    on_servers.extend(recorded.map(|volume| meta::uid(&volume.entry.volume)));
+    if on_servers.is_empty() {
+        on_servers.insert(NIL_UID);
+    }
 
     contents.warnings.iter().for_each(|warning| reporter.warning(warning));
     let mut failures: Vec<String> = Vec::new();
     failures.extend(contents.unreached.values().filter(|_| may_have_volumes).cloned());
     failures.extend(pending.iter().map(|id| format!("{id} is still being deleted")));
-    if uids.is_empty() {
+    if uids.is_empty() && volumes.is_empty() {
         reporter.info("nothing of that is in the trash");
+        if let Scope::One(name) = scope {
+            failures.extend(left_behind(&contents, &name.namespace));
+        }
         // A server that has missed an earlier purge may still have it.
         if !dry_run {
-            failures.extend(remove(client, &BTreeSet::from([NIL_UID]), &[]).await);
+            failures.extend(remove(client, &on_servers, &[]).await);
         }
     } else if dry_run {
         reporter.info(format!("would purge {amount}"));
     } else {
         confirm(&format!("This permanently removes {amount} from the trash."))?;
-        failures.extend(remove(client, &uids, &volumes).await);
+        failures.extend(remove(client, &on_servers, &volumes).await);
         if failures.is_empty() {
             reporter.info(format!("purged {amount}"));
         }
@@ -101,9 +110,21 @@ async fn remove(client: TrashClient<'_>, uids: &BTreeSet<&str>, volumes: &[&Tras
 
 async fn purge_node(client: TrashClient<'_>, node: &str, ids: Vec<String>) -> Result<()> {
     client.call(node, &Request::Purge(Purge::Ids(ids.clone()))).await?;
-    let left = client.call(node, &Request::List).await?.iter().filter(|entry| ids.contains(&entry.id)).count();
-    ensure!(left == 0, "node {node} still has {}: mount the disk that has them", count(left, "volume"));
+    let mut left = client.call(node, &Request::List).await?;
+    left.retain(|entry| ids.contains(&entry.id));
+    let reason = left.iter().find_map(|entry| entry.unavailable.as_deref()).unwrap_or("see its log");
+    ensure!(left.is_empty(), "node {node} still has {}: {reason}", count(left.len(), "volume"));
     Ok(())
+}
+
+/// Describes the volumes that an incomplete purge may have left. Nothing ties them to a workload or release any more.
+pub(super) fn left_behind(contents: &Contents, namespace: &str) -> Vec<String> {
+    let describe = |volume: &TrashedVolume| {
+        let command = format!("minik8s undelete --purge pvc {} -n {namespace}", volume.entry.claim);
+        Some(format!("{}. To remove it, run `{command}`", volume.obstacle()?))
+    };
+    let is_left = |volume: &&TrashedVolume| volume.entry.namespace == namespace && !volume.is_recorded();
+    contents.volumes.iter().filter(is_left).filter_map(describe).collect()
 }
 
 fn select<'a>(contents: &'a Contents, scope: &Scope, target: Option<&Target>) -> Vec<&'a DeletedObject> {

@@ -2,7 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use api::{cluster_api::trash::DeletedObject, meta};
+use api::{
+    cluster_api::trash::DeletedObject,
+    meta,
+    well_known::{LOCAL_PROVISIONER, VOLUME_NODE_LABEL},
+};
 use node::volumes::trash::protocol::Entry;
 use serde_json::{Value, json};
 
@@ -10,8 +14,9 @@ use super::{
     claims,
     contents::{Contents, TrashedVolume},
     helm::{self, Part},
-    purge,
+    purge, reports,
     target::{Name, Target},
+    volumes::is_retained_for,
 };
 use crate::{backup::manifest::CLAIM, cluster::reference, migration::ObjectId};
 
@@ -109,6 +114,101 @@ fn volume_without_a_kept_claim_can_come_back() {
         listed(&contents),
         ["PersistentVolumeClaim data: a", "PersistentVolumeClaim cache: z", "Secret login: b"]
     );
+}
+
+/// What a node reports of the claim `shop/data`.
+fn report(node: &str, uid: &str, claim_uid: &str) -> TrashedVolume {
+    let volume = json!({
+        "metadata": {"name": "v", "uid": uid, "labels": {VOLUME_NODE_LABEL: node}},
+        "spec": {
+            "claimRef": {"namespace": "shop", "name": "data", "uid": claim_uid},
+            "csi": {"driver": LOCAL_PROVISIONER, "volumeHandle": "h"},
+        },
+    });
+    let (namespace, claim, handle) = ("shop".to_owned(), "data".to_owned(), "h".to_owned());
+    let entry = Entry { time: 999, namespace, claim, handle, claim_uid: claim_uid.into(), volume, ..Entry::default() };
+    TrashedVolume { node: node.to_owned(), entry }
+}
+
+#[test]
+fn volume_is_accepted_only_as_the_servers_record_it() {
+    let records = [report("a", "v", "c").entry.volume];
+    let mut contents = trash(&["c Claim data - -", "s Secret login - -"]);
+    let mut altered = report("a", "v", "c");
+    altered.entry.volume["spec"]["csi"]["driver"] = "other".into();
+    let forged = [("b", "v", "c"), ("b", "x", "c"), ("a", "v", "x"), ("b", "x", "s")];
+    let mut reported = vec![altered];
+    reported.extend(forged.map(|(node, uid, claim_uid)| report(node, uid, claim_uid)));
+    reports::accept(&mut contents, reported, &records);
+    assert_eq!((contents.volumes.len(), contents.rejected.len()), (1, forged.len()));
+    assert_eq!((&contents.volumes[0].entry.volume, contents.volumes[0].obstacle()), (&records[0], None));
+}
+
+#[test]
+fn unrecorded_volume_is_local_and_displaces_no_deletion() {
+    let mut contents = trash(&["c Claim data - -", "s Secret login - -"]);
+    let mut forged = report("b", "s", "x");
+    forged.entry.volume["spec"]["csi"] = json!({"driver": "other", "nodePublishSecretRef": {"name": "login"}});
+    reports::accept(&mut contents, vec![forged], &[]);
+    contents.add_missing_claims();
+    let csi = &contents.volumes[0].entry.volume["spec"]["csi"];
+    assert_eq!(*csi, json!({"driver": LOCAL_PROVISIONER, "volumeHandle": "h"}));
+    assert_eq!(
+        listed(&contents),
+        ["PersistentVolumeClaim data: x", "PersistentVolumeClaim data: c", "Secret login: s"]
+    );
+}
+
+#[test]
+fn unrecorded_claim_of_two_nodes_is_refused() {
+    for (node, claim_uid, expected) in [("b", "c", 2), ("b", "x", 2), ("a", "x", 0)] {
+        let mut contents = Contents::default();
+        reports::accept(&mut contents, vec![report("a", "v", "c"), report(node, "w", claim_uid)], &[]);
+        assert_eq!(contents.volumes.iter().filter_map(TrashedVolume::obstacle).count(), expected, "{node} {claim_uid}");
+    }
+}
+
+#[test]
+fn repeated_purge_names_what_a_node_could_not_remove() {
+    let mut contents = Contents::default();
+    let mut left = report("a", "v", "c");
+    left.entry.unavailable = Some("its disk is not mounted".to_owned());
+    reports::accept(&mut contents, vec![left, report("a", "w", "d")], &[]);
+    let failures = purge::left_behind(&contents, "shop");
+    assert!(failures.len() == 1 && failures[0].contains("its disk is not mounted"), "{failures:?}");
+    assert!(purge::left_behind(&contents, "other").is_empty());
+}
+
+#[test]
+fn record_gets_only_objects_that_name_its_release_and_hides_none_elsewhere() {
+    for (namespace, release, release_namespace, expected) in [
+        ("shop", "db", None, &["release db: a r"][..]),
+        ("shop", "web", Some("shop"), &["Role x: a", "release db: r"]),
+        ("bank", "db", Some("bank"), &["Role x: a", "release db: r"]),
+        ("bank", "db", Some("shop"), &["Role x: a", "release db: a r"]),
+        ("", "db", None, &["Role x: a", "release db: r"]),
+        ("", "db", Some("bank"), &["Role x: a", "release db: r"]),
+        ("", "db", Some("shop"), &["Role x: a", "release db: a r"]),
+    ] {
+        let mut contents = trash(&[&format!("a Role x - {release}"), "r Secret sh.helm.release.v1.db.v1 - db"]);
+        contents.objects[0].namespace = namespace.to_owned();
+        contents.release_namespaces.extend(release_namespace.map(|it| ("a".to_owned(), it.to_owned())));
+        contents.uninstalls.insert("r".into(), vec![Part { namespace: namespace.to_owned(), ..part("Role", "x") }]);
+        assert_eq!(listed(&contents), expected, "{namespace} {release} {release_namespace:?}");
+    }
+}
+
+#[test]
+fn claim_gets_only_a_volume_that_names_it() {
+    let saved = json!({"metadata": {"namespace": "shop", "name": "data", "uid": "c"}, "status": {"phase": "Bound"}});
+    for (holder, expected) in [
+        (json!({"uid": "c"}), Some(true)),
+        (json!({"namespace": "shop", "name": "data"}), Some(true)),
+        (json!({"namespace": "shop", "name": "data", "uid": "x"}), Some(false)),
+        (Value::Null, None),
+    ] {
+        assert_eq!(is_retained_for(&json!({"spec": {"claimRef": holder}}), &saved).ok(), expected, "{holder}");
+    }
 }
 
 #[test]

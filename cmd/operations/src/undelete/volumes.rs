@@ -126,8 +126,7 @@ impl VolumeRestorer<'_> {
         if is_for(claim) && (holder_uid.is_empty() || current.is_some_and(|it| meta::uid(it) == holder_uid)) {
             return Ok(trashed.map_or(Data::InPlace, Data::Trashed));
         }
-        let is_free = holder.is_null() && saved["status"]["phase"] == "Bound";
-        if holder_uid == uid || holder_uid.is_empty() && is_for(saved) || is_free {
+        if is_retained_for(&volume, saved)? {
             return Ok(Data::Retained(volume));
         }
         if !was_bound(saved) {
@@ -172,7 +171,11 @@ impl VolumeRestorer<'_> {
         }
     }
 
-    async fn take_from_trash(&self, TrashedVolume { node, entry }: &TrashedVolume, claim: &Value) -> Result<String> {
+    async fn take_from_trash(&self, trashed: &TrashedVolume, claim: &Value) -> Result<String> {
+        if let Some(obstacle) = trashed.obstacle() {
+            bail!("{obstacle}");
+        }
+        let TrashedVolume { node, entry } = trashed;
         let size = entry.bytes.map_or_else(|| "its data".to_owned(), fractional_size);
         if !self.options.dry_run {
             let restore = Restore {
@@ -235,6 +238,21 @@ pub fn advice_without_data(ObjectId { namespace, name, .. }: &ObjectId) -> Strin
         "Restore it with `minik8s backup restore -n {namespace} --claim {name}` and run this again, or add \
          --allow-empty to start without it"
     )
+}
+
+/// Whether a volume still names a deleted claim. Fails if it names none, since it may have anyone's data by now.
+pub(super) fn is_retained_for(volume: &Value, saved: &Value) -> Result<bool> {
+    let (holder, name) = (&volume["spec"]["claimRef"], meta::name(volume));
+    ensure!(
+        !holder.is_null() || !was_bound(saved),
+        "its volume {name} has no claimRef, and may have another claim's data. If the data is this claim's, run \
+         `kubectl patch pv {name} -p '{}'`, and run this again",
+        json!({"spec": {"claimRef": claim_ref(saved)}})
+    );
+    Ok(match str_field(holder, "uid") {
+        "" => holder["namespace"] == meta::namespace(saved) && holder["name"] == meta::name(saved),
+        uid => uid == meta::uid(saved),
+    })
 }
 
 fn was_bound(claim: &Value) -> bool {
