@@ -382,10 +382,10 @@ impl Annotations {
             self.host_input_headers = snippet.input_headers;
         } else if let Some(auth) = &mut self.auth {
             // Nodes change a request's headers after its authentication, which would undo what that has set.
-            let is_replaced =
-                |it: &HeaderChange| snippet.input_headers.contains(it) && auth.response_headers.contains(&it.name);
-            for block in &mut snippet.edits.blocks {
-                block.request_headers.retain(|change| !is_replaced(change));
+            for block in snippet.edits.blocks.iter_mut().filter(|block| block.location.is_none()) {
+                let mut inputs = snippet.input_headers.iter().peekable();
+                let mut is_input = |it: &HeaderChange| inputs.next_if_eq(&it).is_some();
+                block.request_headers.retain(|it| !(is_input(it) && auth.response_headers.contains(&it.name)));
             }
             auth.header_changes.append(&mut snippet.input_headers);
         }
@@ -829,5 +829,18 @@ mod tests {
             assert_eq!(annotations.aliases, ["s3.test"]);
             assert!(annotations.invalid[0].to_string().contains(entry), "{value}");
         }
+    }
+
+    #[test]
+    fn auth_response_replaces_an_input_header_but_no_equal_proxy_header() {
+        let mut ingress = Ingress::default();
+        let values = [
+            ("auth-url", "http://auth.test/"),
+            ("auth-response-headers", "X-User"),
+            ("configuration-snippet", r#"more_set_input_headers "X-User: guest"; proxy_set_header X-User guest;"#),
+        ];
+        ingress.metadata.annotations =
+            Some(values.map(|(name, value)| (format!("{PREFIX}{name}"), value.to_owned())).into());
+        assert_eq!(Annotations::of(&ingress).edits.blocks[0].request_headers.len(), 1);
     }
 }
