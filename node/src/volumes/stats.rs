@@ -282,7 +282,7 @@ fn over_capacity_event(stats: &FsStats) -> Option<EventNote> {
     let (used, capacity) = (mebibytes(stats.used_bytes), mebibytes(stats.capacity_bytes));
     (used > capacity).then(|| {
         let message = format!(
-            "The volume holds {used}Mi, and its capacity is {capacity}Mi. Nothing stops it before the node's disk is full: \
+            "The volume holds {used}Mi, and its capacity is {capacity}Mi. Its pods are evicted if they fill the disk: \
              delete files, or raise spec.resources.requests.storage"
         );
         EventNote::warning("VolumeCapacityExceeded", message)
