@@ -22,7 +22,9 @@ async fn remove_installation(installation: &Installation, options: Uninstall) ->
         let path = data_dir.display();
         confirm_deletion(
             &Volumes::find(data_dir, options.volumes.choice())?,
-            &format!("This permanently deletes the service, its config file, its pods, its trash and its data in {path}."),
+            &format!(
+                "This permanently deletes the service, its config file, its pods, its trash and its data in {path}."
+            ),
             false,
         )?;
     }
