@@ -80,8 +80,10 @@ def has_usual_spelling(case: Case) -> bool:
 def routes_a_rewritten_path(case: Case) -> bool:
     """Ours applies each Ingress's own server-snippet, and routes a snippet's new path before rewrite-target."""
     snippets = "\n".join(value for ingress in case.site.ingresses for value in ingress.annotations.values())
+    # The pattern's group ends at a line feed.
+    path = case.plain_request.path.partition("%0A")[0]
     return any(
-        case.judge_serves(replace(case.plain_request, path=plain_spelling(new + case.plain_request.path[len(old) :])))
+        case.judge_serves(replace(case.plain_request, path=plain_spelling(new + path[len(old) :])))
         for old, new in re.findall(r"rewrite \^(\S+)\(\.\*\) (\S+)\$1", snippets)
         if case.path.startswith(old)
     )
