@@ -152,7 +152,7 @@ pub enum Command {
     /// List local persistent volumes, and move them between nodes.
     #[command(subcommand)]
     Volume(VolumeAction),
-    /// List deleted namespaces, releases, claims and objects, and restore them with their data.
+    /// List deleted namespaces, releases, claims and objects, and restore them.
     Undelete(Box<undelete::Undelete>),
     /// Create, list, verify and restore backups of the store and the volumes.
     #[command(subcommand)]

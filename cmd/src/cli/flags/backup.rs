@@ -119,6 +119,7 @@ pub struct RemoveBackups {
 }
 
 #[derive(Args, Debug)]
+#[command(override_usage = "minik8s backup change-passphrase [OPTIONS] --new-passphrase-file <FILE>")]
 pub struct ChangePassphrase {
     #[command(flatten)]
     pub repository: RepositoryArgs,

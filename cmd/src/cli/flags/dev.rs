@@ -155,7 +155,7 @@ pub enum DevAction {
         #[arg(long, value_name = "NODE")]
         node: Option<String>,
     },
-    /// Stop a development cluster and delete it, with its volumes except retained ones. Does not prompt for confirmation.
+    /// Stop a development cluster and delete it, except retained volumes. Does not prompt for confirmation.
     #[command(visible_alias = "delete")]
     Rm {
         #[command(flatten)]
