@@ -69,7 +69,8 @@ class Case:
         """Whether this request gets the client, through the judge, what it got through our ingress."""
         theirs = self.ask_judge(request)
         case = replace(self, request=request, theirs=theirs)
-        return not difference(self.ours, theirs) or any(applies(case) for applies in OTHER_ROUTES.values())
+        reasons = OTHER_ROUTES | OTHER_HEADERS
+        return not difference(self.ours, theirs) or any(applies(case) for applies in reasons.values())
 
 
 def has_usual_spelling(case: Case) -> bool:
