@@ -49,7 +49,7 @@ fn cluster_is_restored_with_its_volume() -> Result<()> {
         // Only a new token may take an old node's name. Agents are started with the one in this file.
         fs::write(cluster.path("m/token"), shell::run(&cluster, "$MINIK8S token create")?)?;
         volume::join_node(&mut cluster)?;
-        backup.run(&cluster, "restore --volumes")?;
+        backup.restore_saved_claims(&cluster, "--volumes")?;
         assert_eq!(volume::list_files(&cluster)?, backup.files, "{release}");
     }
     Ok(())
@@ -70,7 +70,7 @@ fn namespace_is_restored_into_another_cluster() -> Result<()> {
         })])?;
         cluster.kubectl(&["wait", "--for=condition=Established", "--all", "customresourcedefinitions"])?;
 
-        backup.run(&cluster, "restore -n shop")?;
+        backup.restore_saved_claims(&cluster, "-n shop")?;
         for (root, resource, name, field) in [
             ("/api/v1", "configmaps", "settings", "/data"),
             ("/api/v1", "configmaps", "settings", "/binaryData"),
@@ -111,6 +111,16 @@ impl Backup {
     /// Runs a subcommand of `minik8s backup` on the repository.
     fn run(&self, cluster: &Cluster, args: &str) -> Result<String> {
         shell::run(cluster, &format!("$MINIK8S backup {args} {}", self.flags))
+    }
+
+    /// The recorded cluster also has a claim on a `hostPath`, whose data these releases did not save. The restore fails
+    /// for that claim alone.
+    fn restore_saved_claims(&self, cluster: &Cluster, args: &str) -> Result<()> {
+        let error = self.run(cluster, &format!("restore {args}")).err().context("a restore without data succeeded")?;
+        let message = format!("{error:#}");
+        let expected = ["claim shop/data: no backup has its data", ": 1 of the volumes could not be restored"];
+        ensure!(expected.iter().all(|part| message.contains(part)), "{message}");
+        Ok(())
     }
 
     fn object(&self, path: &str, name: &str) -> Result<&Value> {
