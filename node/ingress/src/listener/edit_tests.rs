@@ -78,6 +78,21 @@ async fn rewrite_stays_below_its_target() {
 }
 
 #[tokio::test]
+async fn rewrite_target_applies_to_the_default_backend() {
+    let mut rewritten = ingress("a.test/files/(.*)", "rewrite-target=/bucket/public/$1");
+    rewritten["spec"]["defaultBackend"] = rewritten["spec"]["rules"][0]["http"]["paths"][0]["backend"].clone();
+    let (http, _) = start(&[rewritten], Value::Null).await;
+    check_all(http, &[("a.test/bucket/private", "", "GET /bucket/public/ ")]).await;
+}
+
+#[tokio::test]
+async fn app_root_of_a_refused_ingress_keeps_the_root_from_other_routes() {
+    let ingresses = [ingress("a.test/", ""), ingress("a.test/app", "app-root=/app auth-type=unknown")];
+    let (http, _) = start(&ingresses, Value::Null).await;
+    check_all(http, &[("a.test/", "", " 500 "), ("a.test/other", "", "from web")]).await;
+}
+
+#[tokio::test]
 async fn server_snippet_guards_every_ingress_of_its_host() {
     let text = "location ~* ^/api/metrics { allow 10.0.0.0/8; deny all; }
         location = /.well-known/caldav { return 301 /dav; }
@@ -191,6 +206,7 @@ async fn middlewares_apply_in_order() {
         ("strip-add.test/api../secret", "", " 400 "),
         ("strip-cafe.test/api/caf%C3%A9%201/a%20b", "", "GET /a%20b |prefix: /api\r|prefix: /caf\u{e9} 1\r"),
         ("strip.test/api../secret", "", " 400 "),
+        ("strip.test/%2Fapi/a", "", " 400 "),
         ("both.test/", "", "x-from: outer|x-to: inner|x-frame-options: DENY|!strict-transport"),
         ("local.test/", "", "from web"),
         ("local-lan.test/", "", " 403 "),

@@ -9,7 +9,7 @@ use std::{iter, mem, net::IpAddr, ptr, sync::Arc};
 use api::validation::regex::Budget;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Uri, header, request::Parts};
-use percent_encoding::percent_encode;
+use percent_encoding::{percent_decode_str, percent_encode};
 use regex::Regex;
 use shared::ingress::{
     compress::Compress,
@@ -215,6 +215,11 @@ impl<'r> Editor<'r> {
                 Step::ReplacePath { .. } => {}
                 Step::StripPrefix(pattern) => {
                     let Some((prefix, rest)) = split_prefix(edits.pattern(*pattern), path) else { continue };
+                    // Traefik does not merge an escaped slash with its neighbour, and so would not find this prefix.
+                    let spelled = percent_decode_str(&path[..path.len() - rest.len()]);
+                    if spelled.skip(prefix.len()).any(|byte| byte != b'/') {
+                        return Err(ProxyError::PathTraversal);
+                    }
                     self.path_headers.push((FORWARDED_PREFIX, prefix));
                     self.set_path(rest)?;
                 }

@@ -6,7 +6,6 @@ use api::json::{int, is_true, items, non_empty_str, str_field};
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts, uri::PathAndQuery,
 };
-use regex::Regex;
 use serde_json::Value;
 
 use crate::{
@@ -318,16 +317,18 @@ impl NewPath {
                 format!("{}{}", prefix.trim_end_matches('/'), spelling.rest(spelling.normal.len() - rest.len()))
             }
             NewPath::Template(new) => match matched {
-                Path::Pattern(pattern) => expand_captures(pattern, path, new),
-                Path::Exact(_) | Path::Prefix(_) | Path::StringPrefix(_) | Path::Method(_) => new.clone(),
+                Path::Pattern(pattern) => match Spelling::new(path).groups(pattern) {
+                    Some(groups) => expand_captures(&groups, new),
+                    None => path.to_owned(),
+                },
+                Path::Exact(_) | Path::Prefix(_) | Path::StringPrefix(_) | Path::Method(_) => expand_captures(&[], new),
             },
         };
         if new_path.starts_with('/') { new_path } else { format!("/{new_path}") }
     }
 }
 
-fn expand_captures(pattern: &Regex, path: &str, new: &str) -> String {
-    let Some(groups) = Spelling::new(path).groups(pattern) else { return path.to_owned() };
+fn expand_captures(groups: &[String], new: &str) -> String {
     let mut parts = new.split('$');
     let mut out = parts.next().unwrap_or_default().to_owned();
     let mut is_in_query = out.contains('?');
@@ -457,6 +458,7 @@ fn insert_non_empty(headers: &mut HeaderMap, name: HeaderName, value: String) {
 #[cfg(test)]
 mod tests {
     use http::Request;
+    use regex::Regex;
     use serde_json::json;
 
     use super::*;
@@ -585,7 +587,7 @@ mod tests {
     fn invalid_or_oversized_rewrite_fails() {
         let (pattern, path) = (Regex::new("^(.*)").expect("a pattern"), "/a".repeat(4000));
         let repeated = "$1".repeat(10_000);
-        assert!(expand_captures(&pattern, &path, &repeated).len() <= MAX_PATH_BYTES + path.len());
+        assert!(expand_captures(&[path.clone(), path.clone()], &repeated).len() <= MAX_PATH_BYTES + path.len());
         for target in [&*repeated, "/public files$1"] {
             let matched = Path::Pattern(pattern.clone().into());
             assert!(!Filters::default().with_rewrite(target).apply_to_request(&mut request(&path, &[]), &matched));

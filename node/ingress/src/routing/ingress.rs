@@ -381,7 +381,8 @@ impl<'i> IngressHost<'i> {
             https_listener(table).add_passthrough(self.name, Arc::clone(&first.rule));
         }
         // As in ingress-nginx, this precedes the paths of all Ingresses.
-        if let Some(filters) = annotations::app_root(&served.settings) {
+        if served.settings.app_root.is_some() {
+            let filters = annotations::app_root(&served.settings).unwrap_or_else(Filters::unsupported);
             let rule = Arc::new(Rule { filters: filters.into(), ..self.rule() });
             add_route(table, served, self.name, RouteMatch::path(Path::Exact("/".to_owned())), &rule);
         }
@@ -459,7 +460,8 @@ impl<'i> IngressHost<'i> {
     fn rule_for_other_paths(self) -> Arc<Rule> {
         let settings = &self.served.settings;
         if let Some(backend) = self.served.ingress.spec.as_ref().and_then(|spec| spec.default_backend.as_ref()) {
-            return self.backend_rule("", backend);
+            // ingress-nginx treats it as the path `/`, to which `rewrite-target` applies.
+            return self.backend_rule(if settings.rewrite_target.is_some() { "/" } else { "" }, backend);
         }
         let mut rule = Rule { filters: annotations::filters(settings, "").into(), ..self.rule() };
         if rule.filters.reaches_backend() {

@@ -178,7 +178,9 @@ impl<'i> Host<'i> {
     pub fn gives_other_paths_to(&self, served: &'i Served<'i>, has_paths: bool) -> bool {
         let is_oldest = self.oldest.get(&served.scope()).is_some_and(|one| one.seniority == served.seniority);
         let settings = &served.settings;
+        let has_default_backend = served.ingress.spec.as_ref().is_some_and(|spec| spec.default_backend.is_some());
         let has_effect = settings.redirect.is_some()
+            || has_default_backend && settings.rewrite_target.is_some()
             || !has_paths && settings.is_refused()
             || !settings.has_middlewares && settings.edits.decides_on_requests()
             || self.snippets_for(served).any(|one| one.settings.host_edits.decides_on_requests());
