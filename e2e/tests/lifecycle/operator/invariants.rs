@@ -57,15 +57,17 @@ impl Operator {
 
     pub fn check_new_restore_points(&mut self) -> Result<()> {
         for mut point in mem::take(&mut self.unchecked) {
-            if let Source::Backup { id } = &point.source {
-                self.backup_ids.push(id.clone());
-                self.spare.run(&format!("backup verify {id} --restore"))?;
-                self.check_volumes_of(&mut point)?;
-            } else {
-                self.restore_on_spare(&point, false)?;
-                self.wipe_spare()?;
-            }
+            self.check_restore_point(&mut point)?;
             self.keep(point)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::check_new_restore_points`], but no later step restores them.
+    pub fn check_and_forget_new_restore_points(&mut self) -> Result<()> {
+        for mut point in mem::take(&mut self.unchecked) {
+            self.check_restore_point(&mut point)?;
+            self.forget(point)?;
         }
         Ok(())
     }
@@ -105,6 +107,16 @@ impl Operator {
         self.volume_dir(Claim { name: COPY, ..claim })
     }
 
+    fn check_restore_point(&mut self, point: &mut RestorePoint) -> Result<()> {
+        if let Source::Backup { id } = &point.source {
+            self.backup_ids.push(id.clone());
+            self.spare.run(&format!("backup verify {id} --restore"))?;
+            return self.check_volumes_of(point);
+        }
+        self.restore_on_spare(point, false)?;
+        self.wipe_spare()
+    }
+
     /// Also records which version of the idle volume the backup has.
     fn check_volumes_of(&self, backup: &mut RestorePoint) -> Result<()> {
         let command = backup.restore_command();
@@ -124,11 +136,18 @@ impl Operator {
         let is_same_kind = |other: &RestorePoint| other.is_backup() == point.is_backup();
         if self.restore_points.iter().filter(|other| is_same_kind(other)).count() == MAX_RESTORE_POINTS
             && let Some(oldest) = self.restore_points.iter().position(is_same_kind)
-            && let Source::Snapshot { file } = self.restore_points.remove(oldest).source
         {
-            fs::remove_file(self.cluster.path(&file))?;
+            let oldest = self.restore_points.remove(oldest);
+            self.forget(oldest)?;
         }
         self.restore_points.push(point);
+        Ok(())
+    }
+
+    fn forget(&self, point: RestorePoint) -> Result<()> {
+        if let Source::Snapshot { file } = point.source {
+            fs::remove_file(self.cluster.path(&file))?;
+        }
         Ok(())
     }
 

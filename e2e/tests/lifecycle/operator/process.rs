@@ -3,7 +3,7 @@
 use std::{fs, process::Command, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use e2e::{host::Running, wait::wait_at_most};
+use e2e::{host::Running, wait, wait::wait_at_most};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -53,6 +53,13 @@ impl Process {
 
     pub fn exits_within(&mut self, limit: Duration) -> bool {
         wait_at_most("exit", limit, || Ok(self.has_exited().then_some(()))).is_ok()
+    }
+
+    /// Also returns if the command exits without printing the text.
+    pub fn wait_for_output(&mut self, text: &str) -> Result<()> {
+        wait(&format!("{text:?} from `{}`", self.description), DEADLINE, || {
+            Ok((self.output().contains(text) || self.has_exited()).then_some(()))
+        })
     }
 
     pub fn signal(&mut self, signal: Signal) -> Result<()> {

@@ -52,9 +52,7 @@ pub fn interrupted(operator: &mut Operator) -> Result<()> {
 /// Drains the target of a suspended move. A node that is reported as drained has no volume, and gets none.
 pub fn beside_drain(operator: &mut Operator) -> Result<()> {
     let (mut process, target) = begin(operator)?;
-    wait("the stop of the pods", DEADLINE, || {
-        Ok((process.output().contains("stopping pods") || process.has_exited()).then_some(()))
-    })?;
+    process.wait_for_output("stopping pods")?;
     process.signal(Signal::SIGSTOP)?;
     let is_drained = operator.machines[0].attempt(&format!("drain {target} --leave-hostpath-data"))?.is_success;
     process.signal(Signal::SIGCONT)?;
@@ -63,8 +61,19 @@ pub fn beside_drain(operator: &mut Operator) -> Result<()> {
     for claim in JOURNALS.into_iter().chain([IDLE]) {
         let volume = operator.volume(claim)?;
         ensure!(!is_drained || node_of(&volume) != target, "the drained node {target} has {}", claim.name);
-        if node_of(&volume) != claim.node {
-            operator.machines[0].run(&format!("volume move {} --to {}", claim.name, claim.node))?;
+    }
+    return_volumes(operator)
+}
+
+/// Finishes the moves that a drain has left, and moves each volume back to where it was created.
+pub fn return_volumes(operator: &Operator) -> Result<()> {
+    for claim in JOURNALS.into_iter().chain([IDLE]) {
+        let run_move = |node: &str| operator.machines[0].run(&format!("volume move {} --to {node}", claim.name));
+        if let Some(target) = target_of(&operator.volume(claim)?)? {
+            run_move(&target)?;
+        }
+        if node_of(&operator.volume(claim)?) != claim.node {
+            run_move(claim.node)?;
         }
     }
     Ok(())
@@ -73,12 +82,10 @@ pub fn beside_drain(operator: &mut Operator) -> Result<()> {
 /// Follows the manual after the store has gone back, possibly to before a move or into one. The data must survive.
 pub fn reconcile_after_restore(operator: &mut Operator) -> Result<()> {
     operator.recover()?;
-    let volume = operator.volume(MOVABLE)?;
-    if let Some(record) = volume["metadata"]["annotations"][MOVE_ANNOTATION].as_str() {
-        let record: Value = serde_json::from_str(record)?;
-        if !operator.machines[0].attempt(&move_to(text(&record["to"])))?.is_success {
-            operator.machines[0].run(&format!("volume move {} --abort --force", MOVABLE.name))?;
-        }
+    if let Some(target) = target_of(&operator.volume(MOVABLE)?)?
+        && !operator.machines[0].attempt(&move_to(&target))?.is_success
+    {
+        operator.machines[0].run(&format!("volume move {} --abort --force", MOVABLE.name))?;
     }
     let volume = operator.volume(MOVABLE)?;
     let node = node_of(&volume);
@@ -109,15 +116,27 @@ pub fn move_to(node: &str) -> String {
     format!("volume move {} --to {node}", MOVABLE.name)
 }
 
-/// Checks that the move has ended, and has left exactly one copy.
+/// Returns the target of a PersistentVolume's unfinished move.
+fn target_of(volume: &Value) -> Result<Option<String>> {
+    let Some(record) = volume["metadata"]["annotations"][MOVE_ANNOTATION].as_str() else { return Ok(None) };
+    let record: Value = serde_json::from_str(record)?;
+    Ok(Some(text(&record["to"]).to_owned()))
+}
+
 fn check_only_on(operator: &Operator, node: &str) -> Result<()> {
     let volume = operator.volume(MOVABLE)?;
-    ensure!(node_of(&volume) == node && volume["metadata"]["annotations"][MOVE_ANNOTATION].is_null(), "{volume}");
+    ensure!(node_of(&volume) == node, "{volume}");
+    check_one_copy(operator, &volume)
+}
+
+/// Checks that any move of a PersistentVolume has ended, and has left exactly one copy.
+pub fn check_one_copy(operator: &Operator, volume: &Value) -> Result<()> {
+    ensure!(target_of(volume)?.is_none(), "{volume}");
     let handle = text(&volume["spec"]["csi"]["volumeHandle"]);
     wait("deletion of the spare copy", DEADLINE, || {
         let entries = storage_entries(&operator.cluster).into_iter();
         let copies: Vec<_> = entries.filter(|path| path.to_string_lossy().contains(handle)).collect();
-        ensure!(copies == [volume_dir(&operator.cluster, &volume, node)], "{copies:?}");
+        ensure!(copies == [volume_dir(&operator.cluster, volume, node_of(volume))], "{copies:?}");
         Ok(Some(()))
     })
 }

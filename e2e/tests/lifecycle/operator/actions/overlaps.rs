@@ -66,6 +66,10 @@ pub fn interrupt_or_restart(operator: &mut Operator, process: &mut Process) -> R
         return interrupt_soon(&mut operator.rng, process);
     }
     process.exits_within(any_delay(&mut operator.rng));
+    restart_any_machine(operator)
+}
+
+pub fn restart_any_machine(operator: &mut Operator) -> Result<()> {
     let index = operator.rng.usize(..operator.machines.len());
     operator.machines[index].stop()?;
     operator.machines[index].start()
