@@ -1,9 +1,12 @@
 //! The Service proxy's control loop: syncs the nftables rules and the DNS index with Services, EndpointSlices and
 //! Namespaces.
 
+mod events;
+mod tables;
+mod trace;
+
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
-    fs,
+    collections::{BTreeSet, HashMap, HashSet},
     net::IpAddr,
     path::PathBuf,
     sync::Arc,
@@ -19,9 +22,7 @@ use api::{
     },
     well_known::ZONE_LABEL,
 };
-use client::{
-    Cache, CacheUpdate, Client, Heartbeat, Key, ListParams, Subscription, object, state_file::StateFile, watchdog,
-};
+use client::{Cache, Client, Heartbeat, Key, ListParams, object, state_file::StateFile, watchdog};
 use k8s_openapi::{
     api::core::v1::{Namespace, Node, Pod},
     jiff::Timestamp,
@@ -33,7 +34,7 @@ use shared::{
     views::{endpoint_slice::EndpointSlice, service::Service},
 };
 use tokio::{
-    sync::{Notify, mpsc, watch},
+    sync::{Notify, watch},
     time::{Instant, sleep, sleep_until, timeout},
 };
 use utils::Backoff;
@@ -42,30 +43,20 @@ use crate::{
     dns::{self, SharedIndex},
     error::Result,
     failure_detector::AvoidedNodes,
-    host::{monitor, sysctl},
+    host::sysctl,
     last_known::SERVER_GRACE,
     names::Names,
     nft::{
         self,
-        batch::{Batch, Table, keyword},
+        batch::{Batch, Table},
     },
-    podnet::{
-        self, AntiSpoofing, Network,
-        allowed_sources::AllowedSource,
-        cni::Attachments,
-        host_ports, node_addresses,
-        routes::{self, Peer},
-        vxlan,
-        wireguard::selection::{LocalNode, Scope},
-    },
+    podnet::{Network, allowed_sources::AllowedSource, cni::Attachments, host_ports, node_addresses},
     proxy::{
-        affinity,
-        base_chains::{self, BaseChains, LegacyTable},
+        base_chains::BaseChains,
         compile::{self, ProxyConfig},
         conntrack,
         healthcheck::HealthCheckServer,
         healthz::ProxyHealth,
-        host_firewall::{self, SyncPass},
         index::{Exists, Index},
         local_inputs::LocalInputs,
         metrics::{Counts, SyncMetrics},
@@ -73,7 +64,6 @@ use crate::{
         ruleset::{CHUNK_SIZE, EndpointsByFrontend, Owner, Rules, Ruleset},
     },
     status::{NetworkComponent, NetworkHealth},
-    trace::{Host, Lookups, NodeNetwork, TraceRequest, TraceResult, Tracer},
 };
 
 /// Batches a Service with its slices. Longer bursts accumulate anyway while nft runs (about 15 ms).
@@ -115,19 +105,6 @@ pub struct ProxySettings {
     pub network_health: NetworkHealth,
     /// Set with CNI plugins, which may handle host ports themselves.
     pub attachments: Option<Attachments>,
-}
-
-/// The loop's event sources.
-struct Changes {
-    services: Subscription<Service>,
-    slices: Subscription<EndpointSlice>,
-    namespaces: Subscription<Namespace>,
-    nodes: Subscription<Node>,
-    pods: Subscription<Pod>,
-    network: watch::Receiver<Option<Network>>,
-    avoided: watch::Receiver<AvoidedNodes>,
-    /// Signals that our tables were deleted.
-    table_deletions: mpsc::Receiver<()>,
 }
 
 /// The Service proxy controller.
@@ -211,13 +188,6 @@ impl SyncState {
 enum TableState {
     Known,
     Unknown,
-}
-
-/// Which of this node's tables another process has deleted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct MissingTables {
-    rules: bool,
-    anti_spoofing: bool,
 }
 
 impl ServiceProxy {
@@ -365,173 +335,6 @@ impl ServiceProxy {
             last_synced: *self.last_synced.lock(),
             is_failing: self.settings.network_health.not_ready_message().is_some(),
             node: self.nodes.get("", &self.settings.node_name),
-        }
-    }
-
-    /// Traces a connection through this node.
-    pub fn trace(&self, query: &TraceRequest, host: Host, lookups: Lookups<'_>) -> TraceResult {
-        let disabled = self.disabled();
-        if disabled.contains(Component::KubeProxy) {
-            return TraceResult::failure("with --disable-kube-proxy, connections cannot be traced".to_owned());
-        }
-        // Work on copies, so that a slow trace blocks neither DNS nor rule syncs.
-        let rulesets = self.rulesets().clone();
-        let index = self.settings.index.read().clone();
-        let Some(index) = &index else {
-            return TraceResult::failure("this node has not synced its Services yet".to_owned());
-        };
-        let configs = self.configs(disabled);
-        let mut configs = configs.iter().zip(&rulesets);
-        let family = query.family(index, configs.clone().map(|(config, _)| config.proxy.cluster_cidr.family()));
-        let config = configs.find(|(config, _)| Some(config.proxy.cluster_cidr.family()) == family);
-        let (Some((config, ruleset)), Some(pod_cidr)) = (config, family.and_then(|family| host.pod_cidrs.get(family)))
-        else {
-            return TraceResult::failure(
-                "the source and destination have no IP family in common on this node".to_owned(),
-            );
-        };
-        let nodes = self.nodes.list();
-        let others = nodes.iter().filter(|node| object::name(&***node) != self.settings.node_name);
-        let others =
-            others.filter_map(|node| Some((routes::peer(node, pod_cidr.family())?, object::name(&**node).to_owned())));
-        let (peers, names): (Vec<Peer>, Vec<String>) = others.unzip();
-        let node_ip = host.node_ips.get(pod_cidr.family()).unwrap_or(pod_cidr.base());
-        let mut routes = routes::plan(&peers, node_ip, &host.local_networks);
-        if let Some(local_node) = self.nodes.get("", &self.settings.node_name) {
-            vxlan::reroute(&mut routes, &local_node, nodes.iter().map(Arc::as_ref));
-            let scope = Scope::of_cluster_or_node(&self.namespaces, &local_node);
-            let local = LocalNode::of(&local_node, &host.local_networks, scope);
-            local.reroute(&mut routes, &local_node, nodes.iter().map(Arc::as_ref));
-        }
-        let network = NodeNetwork {
-            base: &config.base,
-            host_ips: host.host_ips,
-            node_ip,
-            pod_cidr,
-            routes,
-            encrypted_node_ips: host.other_node_ips,
-        };
-        let nodes: BTreeMap<IpAddr, String> = peers.iter().map(|peer| peer.ip).zip(names).collect();
-        Tracer { network, ruleset, index, nodes: &nodes, firewalls: &host.firewalls, lookups }.trace(query)
-    }
-
-    fn subscribe(&self) -> Changes {
-        Changes {
-            services: self.services.subscribe(),
-            slices: self.slices.subscribe(),
-            namespaces: self.namespaces.subscribe(),
-            nodes: self.nodes.subscribe(),
-            pods: self.pods.subscribe(),
-            network: self.settings.network.clone(),
-            avoided: self.settings.avoided.clone(),
-            table_deletions: monitor::watch_table_deletion(self.settings.names.table.clone()),
-        }
-    }
-
-    /// Waits for one event and records it. Returns false when the caches are dropped.
-    async fn next_event(&self, state: &mut SyncState, changes: &mut Changes) -> bool {
-        let (retry, check) = (sleep_until_opt(state.retry_at), sleep_until_opt(state.next_table_check));
-        tokio::select! {
-            update = changes.services.next() => match update {
-                None => return false,
-                Some(CacheUpdate::Resync) => self.relist(state),
-                Some(CacheUpdate::Change(change)) => {
-                    self.with_index(|index| index.set_service(&change.key, change.new.clone()));
-                    state.dirty.insert(Owner::Service(change.key.clone()));
-                }
-            },
-            update = changes.slices.next() => match update {
-                None => return false,
-                Some(CacheUpdate::Resync) => self.relist(state),
-                Some(CacheUpdate::Change(change)) => {
-                    let affected = self.with_index(|index| index.set_slice(change.old.as_deref(), change.new.as_ref()));
-                    state.dirty.extend(affected.into_iter().map(Owner::Service));
-                    let [old, new] = [&change.old, &change.new].map(|slice| slice.as_ref()?.last_change_time);
-                    if let Some(new) = new.filter(|_| old != new) {
-                        state.trigger_times.entry(change.key.clone()).or_insert(new);
-                    }
-                }
-            },
-            update = changes.namespaces.next() => match update {
-                None => return false,
-                Some(CacheUpdate::Resync) => self.relist(state),
-                Some(CacheUpdate::Change(change)) if changes_cluster_settings(&change) => self.relist(state),
-                Some(CacheUpdate::Change(change)) => {
-                    let exists = if change.new.is_some() { Exists::Yes } else { Exists::No };
-                    self.with_index(|index| index.set_namespace(&change.key.name, exists));
-                }
-            },
-            update = changes.nodes.next() => match update {
-                None => return false,
-                // Only this node's zone and the nodes' addresses and routes affect the rules.
-                Some(CacheUpdate::Change(change)) if self.zone().is_none_or(|zone| zone == state.zone) => {
-                    self.with_index(|index| index.set_node(&change.key.name, change.new.as_deref()));
-                    let [old, new] = [&change.old, &change.new].map(|node| node.as_deref().map(node_addresses::all));
-                    let [old_routes, new_routes] =
-                        [&change.old, &change.new].map(|node| node.as_deref().map(podnet::routing_fields));
-                    if old.map(Vec::from_iter) != new.map(Vec::from_iter) || old_routes != new_routes {
-                        state.dirty.insert(Owner::Clients);
-                    }
-                }
-                Some(_) => self.relist(state),
-            },
-            update = changes.pods.next() => match update {
-                None => return false,
-                Some(CacheUpdate::Resync) => self.relist(state),
-                Some(CacheUpdate::Change(change)) => {
-                    // Only a pod's ports and IPs affect the rules.
-                    let rules = |pod: &Option<Arc<Pod>>| -> Vec<Option<Rules>> {
-                        let family_rules = |config: &FamilyConfig| host_ports::pod_rules(&config.proxy, pod.as_deref()?);
-                        self.settings.configs.iter().map(family_rules).collect()
-                    };
-                    if rules(&change.old) != rules(&change.new) {
-                        state.dirty.insert(Owner::Pod(change.key.clone()));
-                    }
-                }
-            },
-            () = self.cni_changed.notified() => state.dirty.extend([Owner::Clients]),
-            Ok(()) = changes.network.changed() => {}
-            Ok(()) = changes.avoided.changed() => {}
-            () = retry => state.retry_at = None,
-            () = check => state.next_table_check = None,
-            Some(()) = changes.table_deletions.recv() => state.next_table_check = None,
-        }
-        true
-    }
-
-    /// Restores deleted tables and updates the host firewall rules.
-    async fn check_tables(&self, state: &mut SyncState) {
-        let names = &self.settings.names;
-        let configs = self.configs(state.disabled);
-        let network = *self.settings.network.borrow();
-        let Ok(chains) = nft::chains().await else { return };
-        let pass = if state.table_state == TableState::Unknown { SyncPass::First } else { SyncPass::Again };
-        let firewall_result =
-            host_firewall::allow_pod_traffic(&chains, configs.iter().map(|config| &config.base), pass).await;
-        self.settings.network_health.record(NetworkComponent::HostFirewall, &firewall_result);
-        if state.table_state == TableState::Unknown {
-            return;
-        }
-        let tables = nft::tables_in(&chains);
-        let families = configs.iter().map(|config| config.proxy.cluster_cidr.family());
-        let missing = missing_tables(names, families, &tables, network.map(|network| network.anti_spoofing));
-        if missing.rules {
-            tracing::warn!("the Service rules table was deleted by another process; restoring it");
-            self.invalidate(state);
-        }
-        if let (true, Some(Network { pod_cidrs, .. })) = (missing.anti_spoofing, network) {
-            podnet::apply_anti_spoofing(names, pod_cidrs, &self.settings.allowed_sources).await;
-        }
-    }
-
-    /// Schedules a full replacement after another process changed the table.
-    fn invalidate(&self, state: &mut SyncState) {
-        state.table_state = TableState::Unknown;
-        // Connections opened while the rules were missing were tracked without NAT, and stay so until their entries are
-        // deleted.
-        for ruleset in &*self.rulesets() {
-            state.dirty.extend(ruleset.owners().cloned());
-            state.flows.extend(ruleset.tcp_destinations());
         }
     }
 
@@ -760,56 +563,6 @@ impl ServiceProxy {
             }
         }
     }
-
-    /// Builds the script that replaces all tables, and also returns its affinity set declarations. The script is
-    /// written in chunks: as one string, it would take a sixth of the heap.
-    fn script(&self, legacy: LegacyTable, state: &SyncState) -> Result<(nft::Script, String)> {
-        let (mut script, mut sets) = (nft::Script::of(b"")?, String::new());
-        for (config, ruleset) in self.configs(state.disabled).iter().zip(&*self.rulesets()) {
-            for chunk in base_chains::replace(&config.base, legacy, ruleset) {
-                sets.extend(affinity::set_declarations(&chunk));
-                script.add(chunk.as_bytes())?;
-            }
-            script.add(state.ranges.fill(config.base.table()).as_bytes())?;
-            if let Some(pod_cidr) = self.pod_cidrs().and_then(|cidrs| cidrs.get(config.base.table().family)) {
-                script.add(base_chains::tunnel_snat(&config.base, pod_cidr).as_bytes())?;
-            }
-        }
-        Ok((script, sets))
-    }
-
-    /// Returns commands that copy the current affinity entries into the declared sets.
-    async fn affinity_entries(&self, sets: &str) -> String {
-        let mut commands = String::new();
-        for config in self.settings.configs.iter().filter(|_| !sets.is_empty()) {
-            let table = config.base.table();
-            // The table may not exist yet.
-            if let Ok(listing) = nft::list_table(table).await {
-                commands += &affinity::carry_over(table, sets, &listing);
-            }
-        }
-        commands
-    }
-
-    async fn replace(&self, state: &SyncState) -> Result<()> {
-        let migration_marker = &self.settings.migration_marker;
-        let legacy = if migration_marker.exists() { LegacyTable::Absent } else { LegacyTable::Possible };
-        let (mut script, sets) = self.script(legacy, state)?;
-        let affinity_commands = self.affinity_entries(&sets).await;
-        script.add(affinity_commands.as_bytes())?;
-        match script.apply().await {
-            // Losing affinity is better than having no rules.
-            Err(_) if !affinity_commands.is_empty() => self.script(legacy, state)?.0.apply().await?,
-            result => result?,
-        }
-        if legacy == LegacyTable::Possible
-            && let Err(error) = fs::write(migration_marker, "")
-        {
-            // Harmless: the next replacement deletes the legacy table again.
-            tracing::warn!(%error, path = %migration_marker.display(), "failed to record that the legacy rules are removed");
-        }
-        Ok(())
-    }
 }
 
 async fn sleep_until_opt(time: Option<Instant>) {
@@ -817,27 +570,6 @@ async fn sleep_until_opt(time: Option<Instant>) {
         Some(time) => sleep_until(time).await,
         None => std::future::pending().await,
     }
-}
-
-/// Returns which of this node's tables are missing. The bridge table counts only if the kernel supports it.
-fn missing_tables(
-    names: &Names,
-    mut families: impl Iterator<Item = Family>,
-    tables: &[String],
-    anti_spoofing: Option<AntiSpoofing>,
-) -> MissingTables {
-    let missing = |family: &str| !tables.contains(&format!("{family} {}", names.table));
-    let rules = families.any(|family| missing(keyword(family)));
-    MissingTables { rules, anti_spoofing: anti_spoofing == Some(AntiSpoofing::Required) && missing("bridge") }
-}
-
-/// Returns whether a namespace's change decides whether `externalIPs` need a grant, or which components are disabled.
-fn changes_cluster_settings(change: &client::Change<Namespace>) -> bool {
-    let [old, new] = [&change.old, &change.new].map(|it| {
-        let namespace = it.as_deref()?;
-        Some((port_grant::is_required(namespace), object::annotation(namespace, api::components::ANNOTATION)))
-    });
-    change.key.name == SYSTEM_NAMESPACE && old != new
 }
 
 #[cfg(test)]
@@ -857,26 +589,6 @@ mod tests {
 
     fn names() -> Names {
         Names::new("0000000a")
-    }
-
-    #[test]
-    fn bridge_table_is_missing_only_if_supported() {
-        let (ip, bridge) = ("ip minik8s-0000000a", "bridge minik8s-0000000a");
-        for (tables, anti_spoofing, rules_lost, anti_spoofing_lost) in [
-            (vec![ip, bridge], Some(AntiSpoofing::Required), false, false),
-            (vec!["ip minik8s-0000000b", "bridge filter"], Some(AntiSpoofing::Required), true, true),
-            (vec![ip], Some(AntiSpoofing::Required), false, true),
-            (vec![ip], Some(AntiSpoofing::Unsupported), false, false),
-            (vec![ip], None, false, false),
-            (vec![bridge], Some(AntiSpoofing::Required), true, false),
-        ] {
-            let tables: Vec<String> = tables.into_iter().map(str::to_owned).collect();
-            let expected = MissingTables { rules: rules_lost, anti_spoofing: anti_spoofing_lost };
-            let missing =
-                |families: &[Family]| missing_tables(&names(), families.iter().copied(), &tables, anti_spoofing);
-            assert_eq!(missing(&[Family::V4]), expected, "{tables:?} {anti_spoofing:?}");
-            assert!(missing(&[Family::V4, Family::V6]).rules, "there is no table for IPv6");
-        }
     }
 
     #[tokio::test]
