@@ -39,6 +39,12 @@ use crate::{
 
 /// Counts the first packets of the connections that were dropped.
 pub const COUNTER: &str = "routed";
+/// Holds their sources, for the event.
+pub const SOURCES_SET: &str = "routed-sources";
+/// Keeps the event short. A full set ends only the rule that fills it, which has no verdict.
+const MAX_SOURCES: u32 = 8;
+/// Outlasts the interval at which the counter is read.
+const SOURCE_TIMEOUT_SECONDS: u32 = 60;
 
 /// The contents of the sets of ranges, in both IP families.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -203,6 +209,7 @@ pub(super) fn declare(base: &BaseChains) -> String {
         "  set {KNOWN_CLIENTS_SET} {{ type {address}; }}
   set {ADDED_CLUSTER_IPS_SET} {{ type {address}; }}
   set {PUBLISHED_ENDPOINTS_SET} {{ type {endpoint}; }}
+  set {SOURCES_SET} {{ type {address}; size {MAX_SOURCES}; flags dynamic,timeout; timeout {SOURCE_TIMEOUT_SECONDS}s; }}
 {range_sets}  counter {COUNTER} {{ }}
   chain pod-sources {{
     iifname \"{bridge}\" return
@@ -213,7 +220,7 @@ pub(super) fn declare(base: &BaseChains) -> String {
   chain clients {{
     iifname \"lo\" return
 {source_rules}{allow_rules}    {ip} saddr @{KNOWN_CLIENTS_SET} return
-    ct state new counter name {COUNTER}
+    ct state new counter name {COUNTER} update @{SOURCES_SET} {{ {ip} saddr }}
     drop
   }}
   chain clients-prerouting {{

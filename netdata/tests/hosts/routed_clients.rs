@@ -45,6 +45,10 @@ fn routed_client_needs_to_be_allowed() {
         lan.external.expect_dropped(to);
         assert!(trace_failure(&lan.a, to).is_some_and(|reason| reason.contains("--routed-clients")), "{to}");
     }
+    for (family, source) in [("ip", "192.168.77.9"), ("ip6", "fd77::9")] {
+        let set = lan.a.host.netns.exec("nft", &format!("list set {family} {} routed-sources", lan.a.names.table)).text;
+        assert!(set.contains(source), "{set}");
+    }
 
     // A host is admitted for as long as it is a node.
     let node = api::node("node-x", "192.168.77.9,fd77::9", "10.244.9.0/24");
