@@ -108,11 +108,6 @@ def keeps_escaped_slash(case: Case) -> bool:
     return traefik_has_same_route(case) and has_usual_spelling(replace(case, ours=decoded, request=request))
 
 
-def strips_to_a_slash(case: Case) -> bool:
-    with_slash = replace(case.plain_request, path=case.plain_request.path + "/")
-    return traefik_has_same_route(case) and case.judge_serves(with_slash)
-
-
 def falls_back_to_default_backend(case: Case) -> bool:
     is_own_host = any(ingress.has_default_backend for ingress, _ in case.routes())
     has_no_route = isinstance(case.theirs, Refused) or case.theirs.service == DEFAULT_BACKEND
@@ -181,7 +176,6 @@ OTHER_REQUESTS: Reasons = {
     "a rewrite keeps %2F and %3B, which the judge turns into delimiters": rewrite_keeps_escapes,
     "a snippet's new path is routed again; the judge serves that path": routes_a_rewritten_path,
     "a Middleware reads %2F as a slash and keeps the escape; Traefik does only one of these": keeps_escaped_slash,
-    "stripping a whole path leaves a slash, as in Traefik for that path with a slash": strips_to_a_slash,
 }
 OTHER_HEADERS: Reasons = {
     "basicAuth runs before forwardAuth, which therefore decides a header that both set": authenticates_in_fixed_order,

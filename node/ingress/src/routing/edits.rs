@@ -9,7 +9,7 @@ use std::{iter, mem, net::IpAddr, ptr, sync::Arc};
 use api::validation::regex::Budget;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Uri, header, request::Parts};
-use percent_encoding::{percent_decode_str, percent_encode};
+use percent_encoding::percent_encode;
 use regex::Regex;
 use shared::ingress::{
     compress::Compress,
@@ -43,6 +43,8 @@ pub struct Editor<'r> {
     variables: Variables,
     /// Whether a step has changed the path or the query in `variables`.
     is_rewritten: bool,
+    /// Whether a step has stripped the whole path. As in Traefik, the next step then edits an empty path, and not `/`.
+    is_path_empty: bool,
     /// Whether nothing may change them again, not even `rewrite-target`.
     is_final: bool,
     /// Those that match the request on its last route.
@@ -96,8 +98,16 @@ impl CompiledEdits {
 impl<'r> Editor<'r> {
     pub fn new(uri: &Uri, client: IpAddr) -> Editor<'r> {
         let (blocks, finished, path_headers, carried_headers) = Default::default();
-        let variables = Variables::new(uri, client);
-        Editor { variables, is_rewritten: false, is_final: false, blocks, finished, path_headers, carried_headers }
+        Editor {
+            variables: Variables::new(uri, client),
+            is_rewritten: false,
+            is_path_empty: false,
+            is_final: false,
+            blocks,
+            finished,
+            path_headers,
+            carried_headers,
+        }
     }
 
     /// Checks the client's address and runs the steps, for one route.
@@ -166,7 +176,8 @@ impl<'r> Editor<'r> {
     ) -> Result<Outcome, ProxyError> {
         let mut outcome = Outcome::Forward;
         for step in &block.steps {
-            let path = &sanitized(&self.variables.path);
+            let url_path = &sanitized(&self.variables.path);
+            let path = if self.is_path_empty { "" } else { url_path };
             match step {
                 Step::Return(status, text) => {
                     let text = self.variables.expand(text, location_groups, context)?;
@@ -198,8 +209,8 @@ impl<'r> Editor<'r> {
                 Step::RedirectUrl { pattern, to, is_permanent } => {
                     let query = &self.variables.target()[self.variables.path.len()..];
                     // A redirect may block a path, and later steps and backends read `%2F` as a slash.
-                    let normal = path.contains('%').then(|| escaped(&normal_bytes(path)));
-                    for path in iter::once(path).chain(&normal) {
+                    let normal = url_path.contains('%').then(|| escaped(&normal_bytes(url_path)));
+                    for path in iter::once(url_path).chain(&normal) {
                         let old = format!("{}://{}{path}{query}", context.scheme(), context.host);
                         let new = edits.pattern(*pattern).replacen(&old, MAX_REPLACEMENTS, to);
                         if new != old {
@@ -209,19 +220,21 @@ impl<'r> Editor<'r> {
                 }
                 Step::ReplacePath { pattern, to } if edits.pattern(*pattern).is_match(path) => {
                     let new = edits.pattern(*pattern).replacen(path, MAX_REPLACEMENTS, to).into_owned();
-                    self.path_headers.push((REPLACED_PATH, path.clone()));
+                    self.path_headers.push((REPLACED_PATH, path.to_owned()));
                     self.set_path(&new)?;
                 }
                 Step::ReplacePath { .. } => {}
                 Step::StripPrefix(pattern) => {
                     let Some((prefix, rest)) = split_prefix(edits.pattern(*pattern), path) else { continue };
-                    // Traefik does not merge an escaped slash with its neighbour, and so would not find this prefix.
-                    let spelled = percent_decode_str(&path[..path.len() - rest.len()]);
-                    if spelled.skip(prefix.len()).any(|byte| byte != b'/') {
+                    // If an escaped slash is in the prefix or ends it, Traefik strips nothing, or decodes the rest
+                    // for the later steps.
+                    let spelled = &path[..path.len() - rest.len()];
+                    if rest.starts_with("%2F") || spelled.contains("%2F") && spelled != prefix {
                         return Err(ProxyError::PathTraversal);
                     }
                     self.path_headers.push((FORWARDED_PREFIX, prefix));
                     self.set_path(rest)?;
+                    self.is_path_empty = rest.is_empty();
                 }
                 Step::AddPrefix(prefix) => self.set_path(&format!("{prefix}{path}"))?,
             }
@@ -249,6 +262,7 @@ impl<'r> Editor<'r> {
         let slash = if path.starts_with('/') { "" } else { "/" };
         self.variables.path = format!("{slash}{}", percent_encode(path.as_bytes(), INVALID_IN_URL));
         self.is_rewritten = true;
+        self.is_path_empty = false;
         // The next step would resolve a `..`.
         refuse_traversal(&self.variables.path)
     }
