@@ -37,6 +37,8 @@ pub struct BackupStatus {
     pub renewed_at: i64,
     /// When the last rehearsal of a restore began.
     pub last_rehearsal: i64,
+    /// The last rehearsal is still running, or was interrupted.
+    pub is_rehearsal_unfinished: bool,
     /// Why the last rehearsal that ended has failed.
     pub rehearsal_error: String,
 }
@@ -58,6 +60,7 @@ impl BackupStatus {
             holder: text("holder"),
             renewed_at: time("renew-time"),
             last_rehearsal: time("last-rehearsal-time"),
+            is_rehearsal_unfinished: text("rehearsal-unfinished") == "true",
             rehearsal_error: text("rehearsal-error"),
         }
     }
@@ -76,6 +79,7 @@ impl BackupStatus {
             ("holder", self.holder.clone()),
             ("renew-time", time(self.renewed_at)),
             ("last-rehearsal-time", time(self.last_rehearsal)),
+            ("rehearsal-unfinished", if self.is_rehearsal_unfinished { "true".to_owned() } else { String::new() }),
             ("rehearsal-error", self.rehearsal_error.clone()),
         ] {
             let key = format!("{PREFIX}{name}");

@@ -9,7 +9,8 @@ const FIRST_RETRY_SECONDS: i64 = 60;
 const MAX_RETRY_DOUBLINGS: i64 = 6;
 /// Enough for a node to restart. A lasting failure must not freeze all pods, and expire a backup, every hour.
 const MAX_INCOMPLETE_RETRIES: i64 = 3;
-/// A rehearsal downloads the whole backup, so a failed one is not repeated after each of many backups a day.
+/// A rehearsal downloads the whole backup, and may be what ends its server. So one that has failed or was
+/// interrupted is not repeated after each of many backups a day.
 const REHEARSAL_RETRY_SECONDS: i64 = 6 * 3600;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -39,7 +40,8 @@ pub fn next_step(status: &BackupStatus, interval: i64, now: i64) -> Step {
 
 /// Whether to rehearse a restore of the backup that has just been saved. The first one is always rehearsed.
 pub fn is_rehearsal_due(status: &BackupStatus, rehearsal_seconds: i64, interval: i64, now: i64) -> bool {
-    let retry = if status.rehearsal_error.is_empty() { i64::MAX } else { REHEARSAL_RETRY_SECONDS };
+    let has_passed = status.rehearsal_error.is_empty() && !status.is_rehearsal_unfinished;
+    let retry = if has_passed { i64::MAX } else { REHEARSAL_RETRY_SECONDS };
     // The backup that is nearest to the due time is taken.
     let elapsed = (now - status.last_rehearsal).abs() + interval / 2;
     rehearsal_seconds > 0 && elapsed >= rehearsal_seconds.min(retry)
@@ -84,6 +86,16 @@ mod tests {
             let status = BackupStatus { last_rehearsal, rehearsal_error: error.into(), ..BackupStatus::default() };
             assert_eq!(is_rehearsal_due(&status, rehearsal_days * DAY, DAY, THEN), expected, "{status:?}");
         }
+    }
+
+    #[test]
+    fn interrupted_rehearsal_is_repeated_with_the_next_backup_but_not_at_once() {
+        let began = BackupStatus { last_rehearsal: THEN, is_rehearsal_unfinished: true, ..BackupStatus::default() };
+        let mut annotations = BTreeMap::new();
+        began.write(&mut annotations);
+        let status = BackupStatus::parse(&annotations);
+        assert!(is_rehearsal_due(&status, 7 * DAY, DAY, THEN + DAY));
+        assert!(!is_rehearsal_due(&status, 7 * DAY, 600, THEN + 600));
     }
 
     #[test]

@@ -125,7 +125,8 @@ impl Runner {
         let has_rehearsal = rehearsal.is_some();
         let finish = |status: BackupStatus| {
             let last_rehearsal = if has_rehearsal { started } else { status.last_rehearsal };
-            finish(BackupStatus { last_rehearsal, ..status })
+            let is_rehearsal_unfinished = has_rehearsal || status.is_rehearsal_unfinished;
+            finish(BackupStatus { last_rehearsal, is_rehearsal_unfinished, ..status })
         };
         if with_retries(|| self.update_held(holder, &finish)).await? && has_rehearsal {
             *self.next_rehearsal.lock() = rehearsal;
@@ -150,7 +151,8 @@ impl Runner {
     async fn record_rehearsal(&self, outcome: &Result<String, String>) -> client::Result<()> {
         let (object, status) = self.read().await?;
         let rehearsal_error = outcome.clone().err().unwrap_or_default();
-        let object = self.write(object, BackupStatus { rehearsal_error, ..status }).await?;
+        let object =
+            self.write(object, BackupStatus { rehearsal_error, is_rehearsal_unfinished: false, ..status }).await?;
         match outcome {
             Ok(message) => self.record(&object, EventNote::normal("BackupRehearsed", message.clone())),
             Err(message) => self.warn(&object, "BackupRehearsalFailed", message),
