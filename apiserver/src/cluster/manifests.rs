@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -55,6 +55,7 @@ pub async fn run(app: Arc<App>) {
         let root = dir.clone();
         // A link may lead to a large tree or a slow file system.
         let Ok(scan) = tokio::task::spawn_blocking(move || Scan::of(&root)).await else { return };
+        app.cluster.report.has_manifests.store(!scan.found.is_empty(), Ordering::Relaxed);
         for file in skipped.update(scan.skipped.keys().cloned().collect()) {
             tracing::warn!(file = %file.display(), "skipping manifest: {}", scan.skipped[&file]);
         }

@@ -50,6 +50,7 @@ pub async fn respond(app: &Arc<App>, headers: &HeaderMap) -> Result<Response<Bod
             api_vips: report.api_vips,
             snapshots: report.snapshots,
             file_system: report.file_system,
+            has_manifests: report.has_manifests,
             reachable: active.as_ref().map(|active| active.contains(&format!("{id:016x}"))),
         }
     };

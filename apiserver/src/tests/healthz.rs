@@ -116,6 +116,9 @@ async fn last_backup_is_the_recorded_one_or_else_the_schedules() {
         assert_eq!(status["backupSchedule"]["overdue"], true, "its last success is in the future");
         assert_sample(&cluster, &format!("minik8s_backup_last_complete_timestamp_seconds {time}")).await;
     }
+    let record = "/api/v1/namespaces/kube-system/configmaps/minik8s-last-backup";
+    assert_eq!(cluster.call("PUT", record, LastBackup::default().to_config_map()).await.code, 200);
+    assert!(cluster.get("/minik8s/v1/status", "").await.body["lastBackup"].is_null(), "all backups are deleted");
 }
 
 #[tokio::test]

@@ -36,6 +36,7 @@ async fn manifests_are_applied_at_startup() {
         }
     };
     timeout(TIMEOUT, applied).await.expect("an invalid manifest does not block the others");
+    assert_eq!(cluster.get("/minik8s/v1/status", "").await.body["members"][0]["hasManifests"], true);
     let map = cluster.get(uris[1], "").await.body;
     assert_eq!(map["metadata"]["managedFields"][0]["operation"], "Apply");
 }

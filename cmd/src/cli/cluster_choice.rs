@@ -89,6 +89,17 @@ pub fn choose(selection: &Selection<'_>, order: Order, effect: Effect) -> Result
     AdminClient::new(chosen).context(failed)
 }
 
+/// Returns the cluster for a side effect that is harmless in any cluster. Prints nothing, and starts no login. Without
+/// `flags`, only their variables apply.
+pub fn find_quietly(flags: Option<&RunningServer>) -> Option<AdminClient> {
+    let variable = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
+    let local =
+        LocalCluster { data_dir: variable("MINIK8S_DATA_DIR").map(PathBuf::from), name: variable("MINIK8S_NAME") };
+    let selection = flags.map_or_else(|| Selection::new(&local, None, None), RunningServer::selection);
+    let context = selection.look_up(Order::Server).ok().filter(|context| context.plugin.is_none())?;
+    AdminClient::new(context).ok()
+}
+
 /// Like [`choose`], for a command that works on a data directory. Returns the directory if the user has chosen another.
 pub fn choose_data_dir(local: &LocalCluster, effect: Effect) -> Result<Option<PathBuf>> {
     // An agent's directory, or an empty one, has no cluster to mistake for another.

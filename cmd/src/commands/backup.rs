@@ -4,6 +4,7 @@ mod browse;
 mod create;
 mod inspect;
 mod maintain;
+mod record;
 mod restore;
 
 use tokio::task::spawn_blocking;
@@ -11,6 +12,16 @@ use tokio::task::spawn_blocking;
 use crate::cli::flags::backup::BackupAction;
 
 pub async fn run(action: BackupAction) -> anyhow::Result<()> {
+    let check = record::Check::of(&action);
+    let result = dispatch(action).await;
+    // Also after a failure, whose cause may be that a backup is gone.
+    if let Some(check) = check {
+        check.run().await;
+    }
+    result
+}
+
+async fn dispatch(action: BackupAction) -> anyhow::Result<()> {
     match action {
         BackupAction::Create(flags) => create::run(flags).await,
         BackupAction::Ls(flags) => inspect::list(flags).await,

@@ -83,7 +83,8 @@ impl Backup {
         self.volumes.as_ref().is_none_or(|volumes| volumes.saved.iter().any(|saved| saved == volume))
     }
 
-    fn is_of_copy(&self) -> bool {
+    /// See [`NewBackup::is_copy`].
+    pub fn is_of_copy(&self) -> bool {
         self.position.as_ref().is_some_and(|position| position.is_copy)
     }
 

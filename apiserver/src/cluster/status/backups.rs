@@ -15,12 +15,12 @@ use serde_json::Value;
 use crate::storage::Storage;
 
 pub fn last(storage: &Storage) -> Option<LastBackup> {
-    let recorded = config_map(storage, LAST_BACKUP).as_ref().and_then(LastBackup::from_config_map);
-    // Earlier releases record only the schedule.
-    recorded.or_else(|| {
-        let time = schedule(storage, BACKUPS)?.last_success;
-        (time != 0).then(|| LastBackup { time, ..LastBackup::default() })
-    })
+    let last = match config_map(storage, LAST_BACKUP).as_ref().and_then(LastBackup::from_config_map) {
+        Some(recorded) => recorded,
+        // Earlier releases record only the schedule.
+        None => LastBackup { time: schedule(storage, BACKUPS)?.last_success, ..LastBackup::default() },
+    };
+    (last.time != 0).then_some(last)
 }
 
 pub fn schedule(storage: &Storage, name: &str) -> Option<BackupStatus> {

@@ -6,7 +6,10 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -42,6 +45,7 @@ pub struct Report {
     pub certificates: Vec<CertificateExpiry>,
     pub datastore: Option<Datastore>,
     pub file_system: Option<String>,
+    pub has_manifests: Option<bool>,
     /// Peers do not report this.
     pub disk: Option<DiskSpace>,
 }
@@ -60,6 +64,8 @@ pub struct LocalReport {
     vips: OnceLock<Vec<VipState>>,
     snapshots: OnceLock<Box<dyn Fn() -> ScheduleStatus + Send + Sync>>,
     development: OnceLock<()>,
+    /// As of the last scan, because the directory may be a link to a file system that hangs.
+    pub has_manifests: AtomicBool,
     pub vips_registered: Notify,
 }
 
@@ -161,6 +167,7 @@ fn read_local(app: &App, scope: Scope) -> Report {
         certificates,
         datastore,
         file_system: utils::file_system::id(&app.cluster.data_dir).ok(),
+        has_manifests: Some(local.has_manifests.load(Ordering::Relaxed)),
         disk,
     }
 }
@@ -186,7 +193,7 @@ pub async fn collect(app: &Arc<App>, headers: &HeaderMap, active: Option<&BTreeS
 async fn ask(cluster: &ClusterState, id: u64, url: String) -> Option<(u64, Report)> {
     let response = timeout(PEER_TIMEOUT, call_peer(cluster, &url, Method::GET, paths::STATUS, Bytes::new())).await;
     let status: ClusterStatus = serde_json::from_slice(&response.ok()?.ok()?).ok()?;
-    let Member { mut version, api_vips, snapshots, file_system, .. } =
+    let Member { mut version, api_vips, snapshots, file_system, has_manifests, .. } =
         status.members.into_iter().find(|member| member.id == status.id)?;
     // A release that reports versions always lists its own virtual IPs, even before its version is registered.
     if version.is_none() && api_vips.is_none() {
@@ -194,5 +201,5 @@ async fn ask(cluster: &ClusterState, id: u64, url: String) -> Option<(u64, Repor
     }
     let certificates = status.certificates;
     let datastore = status.datastore;
-    Some((id, Report { version, api_vips, snapshots, certificates, datastore, file_system, disk: None }))
+    Some((id, Report { version, api_vips, snapshots, certificates, datastore, file_system, has_manifests, disk: None }))
 }

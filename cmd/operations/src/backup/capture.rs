@@ -65,10 +65,13 @@ impl<'a> Capturer<'a> {
 
     /// Checks an external volume that no backup has yet, and sets `missing` unless it can be captured. It then fails
     /// alone, and not with the other volumes of its pods, which earlier backups had without it.
-    pub async fn check_new(&mut self, Candidate { volume, is_included }: &mut Candidate) {
+    pub async fn check_new(&mut self, Candidate { volume, is_included }: &mut Candidate, was_missing: bool) {
         let checked = async {
-            self.check_available(volume).await?;
-            if !*is_included {
+            let status = self.check_available(volume).await?;
+            if *is_included {
+                // A user includes a volume that earlier backups have found too large.
+                ensure!(!was_missing || status.has_data, external::emptied());
+            } else {
                 let request = Request::Measure { handle: volume.id().handle, max_bytes: MAX_UNASKED_BYTES };
                 let client = NodeClient { server: self.server, node: volume.node() };
                 let measured = tokio::time::timeout(MAX_WAIT, client.ask(request)).await;

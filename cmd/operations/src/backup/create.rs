@@ -92,6 +92,11 @@ pub async fn create(
     Options { scheduled, reads_all }: Options,
     reporter: &Reporter,
 ) -> Result<Created> {
+    // This backup may fail, or be incomplete, and then leaves the record as it is.
+    let to_list = Arc::clone(&repository);
+    if let Err(error) = last_backup::forget_deleted(server, location, move || Ok(to_list), &[], reporter).await {
+        tracing::warn!("cannot tell whether the repository still has the last recorded backup: {error:#}");
+    }
     let progress = reporter.progress("backing up the store", 0);
     let new = NewBackup {
         cluster: cluster_id(server).await?,
@@ -104,7 +109,8 @@ pub async fn create(
     let State { snapshot, objects, mut plan, late_uids } = read_state(&cluster).await?;
     let Objects { lines, for_plan, unlisted } = objects;
     let node_dirs = node_dirs::find(server, &for_plan).await;
-    let mut unsaved = [external::writable_host_paths(&for_plan), node_dirs.left_out].concat();
+    let mut unsaved =
+        [external::writable_host_paths(&for_plan), node_dirs.left_out, node_dirs.unsaved_files.clone()].concat();
     let excluded = Vec::from_iter(plan.excluded.iter().map(ToString::to_string));
     let servers = for_plan.iter().filter(|it| it["kind"] == "Node" && meta::label(it, CONTROL_PLANE_LABEL).is_some());
     let mut manifest = Manifest {
@@ -115,6 +121,7 @@ pub async fn create(
         node_dirs: Vec::new(),
         missing_node_dirs: node_dirs.missing,
         installed_at: node_dirs.installed_at,
+        unsaved_files: node_dirs.unsaved_files,
     };
     let mut candidates = external::plan(&plan.unsupported, &for_plan);
     if let Location::Directory(dir) = location.clone() {
@@ -193,7 +200,7 @@ fn repository_dir(dir: PathBuf) -> RepositoryDir {
 }
 
 /// Returns the external volumes that are missing, and those to capture.
-async fn check_external(
+pub(super) async fn check_external(
     capturer: &mut Capturer<'_>,
     mut candidates: Vec<Candidate>,
     repository: &Arc<Repository>,
@@ -203,13 +210,15 @@ async fn check_external(
         if candidate.volume.missing.is_some() {
             continue;
         }
-        let Some(last) = earlier.iter().rfind(|backup| backup.is_known_to_have(candidate.volume.name())) else {
-            capturer.check_new(candidate).await;
+        let name = candidate.volume.name();
+        let Some(last) = earlier.iter().rfind(|backup| backup.is_known_to_have(name)) else {
+            let was_missing = earlier.iter().flat_map(Backup::missing_volumes).any(|missing| missing.volume == name);
+            capturer.check_new(candidate, was_missing).await;
             continue;
         };
         // An empty copy of a disk that is not mounted would let the good ones expire.
         let volume = &mut candidate.volume;
-        if !candidate.is_included && capturer.check_empty(volume).await {
+        if capturer.check_empty(volume).await {
             let had_data = had_data(repository, last, volume.name()).await;
             let had_data = had_data.inspect_err(|error| tracing::warn!("assuming that {volume} had data: {error:#}"));
             volume.missing = had_data.unwrap_or(true).then(external::emptied);

@@ -25,8 +25,7 @@ use super::{
     manifest::{CLAIM, SavedVolume, VOLUME},
 };
 
-/// Set to `true` on a claim or a PersistentVolume, it allows the first backup of a very large external volume, and
-/// the backup of one that has become empty.
+/// Set to `true` on a claim or a PersistentVolume, it allows the first backup of a very large external volume.
 pub const INCLUDE_ANNOTATION: &str = "backup.minik8s.io/include";
 /// More could fill the repository, or keep the other volumes waiting for hours.
 pub const MAX_UNASKED_BYTES: u64 = 100 << 30;
@@ -130,11 +129,11 @@ pub fn too_large() -> String {
     ))
 }
 
+/// The way out is a file, because that disappears with the disk. An annotation would also accept an empty mount point.
 pub fn emptied() -> String {
-    format!(
-        "it is empty, but had data in its last backup: mount its disk or restore it, or annotate the claim with \
-         {INCLUDE_ANNOTATION}=true to back it up as it is"
-    )
+    "it is empty, but had data before: mount its disk, or restore it. If it is meant to be empty, create any file in \
+     it, such as .keep"
+        .to_owned()
 }
 
 /// Names another bound volume, or a running pod, that uses files in the directory of `volume` on `node`.

@@ -43,6 +43,8 @@ pub struct Manifest {
     pub missing_node_dirs: BTreeMap<String, Vec<String>>,
     /// By node: see [`NodeDirs::installed_at`](node::volumes::backup::protocol::NodeDirs::installed_at).
     pub installed_at: BTreeMap<String, i64>,
+    /// The images and manifests that no backup can have, each with the reason.
+    pub unsaved_files: Vec<String>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]

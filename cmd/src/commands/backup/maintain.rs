@@ -1,13 +1,16 @@
 //! `minik8s backup rm` and `minik8s backup change-passphrase`. They need no cluster, and block.
 
-use std::path::Path;
+use std::{path::Path, sync::Arc};
 
 use anyhow::Result;
 use machine::{install::files, paths::DEFAULT_CONFIG};
 use operations::backup::{delete, passphrase, repository::RepositoryConfig};
+use tokio::runtime::Handle;
 use utils::text::count;
 
+use super::record;
 use crate::cli::{
+    cluster_choice,
     flags::{
         Command,
         backup::{ChangePassphrase, RemoveBackups},
@@ -19,7 +22,8 @@ use crate::cli::{
 };
 
 pub fn remove(RemoveBackups { ids, repository, yes }: RemoveBackups) -> Result<()> {
-    let repository = RepositoryConfig::from(repository).open()?;
+    let config = RepositoryConfig::from(repository);
+    let repository = Arc::new(config.open()?);
     let plan = delete::plan(&repository, &ids)?;
     for volume in &plan.last_copies {
         terminal().warning(format!("this deletes the last copy of {volume}"));
@@ -31,7 +35,17 @@ pub fn remove(RemoveBackups { ids, repository, yes }: RemoveBackups) -> Result<(
         terminal().warning("this deletes a backup that cannot be read, and that may have the last copy of a volume");
     }
     prompt::confirm(&format!("This deletes {} for good.", count(plan.ids.len(), "backup")), "deleted", yes)?;
-    Ok(plan.apply(&repository, terminal())?)
+    let applied = plan.apply(&repository, terminal());
+    let corrected = cluster_choice::find_quietly(None).and_then(|server| {
+        Handle::current().block_on(record::correct(&server, &config.location, move || Ok(repository), &plan.backups))
+    });
+    for cluster in plan.newest_of_clusters.iter().filter(|cluster| corrected.as_ref() != Some(*cluster)) {
+        terminal().warning(format!(
+            "the cluster {cluster} was not reached, and may still count a deleted backup: run `minik8s backup ls` on \
+             one of its servers"
+        ));
+    }
+    Ok(applied?)
 }
 
 pub fn change_passphrase(ChangePassphrase { repository, new_passphrase_file }: ChangePassphrase) -> Result<()> {

@@ -54,6 +54,19 @@ fn claim_is_reported_until_it_has_a_backup_on_another_file_system() -> Result<()
     ensure!(!doctor()?.contains("[no-backup]"));
     fixture.backup("create", "bound/backups")?;
     ensure!(!doctor()?.contains("[no-backup]"), "the earlier backup still counts");
+
+    fixture.sh(&format!("{0} forget $({0} list snapshots)", fixture.restic("usb/backups")?))?;
+    fixture.backup("ls", "usb/backups")?;
+    ensure!(doctor()?.contains("[no-backup]"), "a forgotten backup counts");
+
+    fixture.backup("create", "usb/backups")?;
+    fixture.backup("create", "usb/backups")?;
+    for (backup, is_last) in fixture.backups("usb/backups")?.iter().rev().zip([false, true]) {
+        fixture.backup(&format!("rm --yes {}", backup["id"]), "usb/backups")?;
+        let report = doctor()?;
+        ensure!(report.contains("[no-backup]") == is_last, "{report}");
+        ensure!(report.contains("Last complete backup: none") == is_last, "{report}");
+    }
     Ok(())
 }
 

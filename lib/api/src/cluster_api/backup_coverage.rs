@@ -22,7 +22,8 @@ pub fn is_covered(claim: BoundClaim, last: Option<&LastBackup>, schedule: Option
     schedule.is_some_and(|schedule| {
         let is_on_data_disk = last.is_some_and(|last| last.same_file_system_as.is_some())
             && schedule.last_success.is_some_and(|time| time > protected_until);
-        !schedule.overdue && schedule.failures.unwrap_or(0) == 0 && !is_on_data_disk
+        let are_all_deleted = last.is_none() && schedule.last_success.is_some();
+        !schedule.overdue && schedule.failures.unwrap_or(0) == 0 && !is_on_data_disk && !are_all_deleted
     })
 }
 
@@ -49,6 +50,7 @@ mod tests {
         for (last, schedule, expected) in [
             (None, None, [false, false, false]),
             (None, Some(&new), [true, true, true]),
+            (None, Some(&working), [false, false, false]),
             (Some(&elsewhere), None, [true, true, false]),
             (Some(&elsewhere), Some(&working), [true, true, true]),
             (Some(&elsewhere), Some(&failing), [true, true, false]),
@@ -71,7 +73,9 @@ mod tests {
         let of_0_3_0 = LastBackup { time: 20, id: "ab".into(), repository: "/r".into(), ..LastBackup::default() };
         let same_file_system_as = Some("node a".to_owned());
         let on_data_disk = LastBackup { same_file_system_as, protected_until: Some(0), ..of_0_3_0.clone() };
-        for last in [of_0_3_0, on_data_disk] {
+        let protected =
+            LastBackup { protected_until: Some(10), protected_in: Some("/u".into()), ..on_data_disk.clone() };
+        for last in [of_0_3_0, on_data_disk, protected, LastBackup::default()] {
             assert_eq!(LastBackup::from_config_map(&last.to_config_map()), Some(last));
         }
     }

@@ -18,7 +18,7 @@ pub fn is_in_future(time: i64, now: i64) -> bool {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct LastBackup {
-    /// When it began.
+    /// When it began. 0 in the ConfigMap once no recorded backup is left.
     pub time: i64,
     /// Empty, like `repository`, if the schedule of an earlier release made it.
     pub id: String,
@@ -30,6 +30,9 @@ pub struct LastBackup {
     /// compare file systems, and saved only the volumes of the local provisioner.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub protected_until: Option<i64>,
+    /// The repository of that backup, if `same_file_system_as` is set. Only the ConfigMap has it.
+    #[serde(skip)]
+    pub protected_in: Option<String>,
 }
 
 impl LastBackup {
@@ -41,6 +44,7 @@ impl LastBackup {
             repository: text("repository")?,
             same_file_system_as: text("sameFileSystemAs"),
             protected_until: text("protectedUntil").map(|text| time::parse(&text).unwrap_or(0)),
+            protected_in: text("protectedIn"),
         })
     }
 
@@ -51,6 +55,9 @@ impl LastBackup {
         }
         if let Some(until) = self.protected_until {
             data["protectedUntil"] = if until == 0 { "never".into() } else { time::rfc3339(until).into() };
+        }
+        if let Some(repository) = &self.protected_in {
+            data["protectedIn"] = repository.as_str().into();
         }
         json!({
             "apiVersion": "v1",

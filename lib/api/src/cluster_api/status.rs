@@ -77,6 +77,9 @@ pub struct Member {
     /// Identifies the file system of its data directory, as `DiskObservations::file_system` does.
     #[serde(rename = "fileSystem", skip_serializing_if = "Option::is_none")]
     pub file_system: Option<String>,
+    /// Whether it has auto-deploying manifests. `None` if it did not report that.
+    #[serde(rename = "hasManifests", skip_serializing_if = "Option::is_none")]
+    pub has_manifests: Option<bool>,
 }
 
 /// An address of a server's `--api-vip`.

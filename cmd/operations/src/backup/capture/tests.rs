@@ -15,7 +15,10 @@ use reporting::Reporter;
 use serde_json::json;
 
 use super::*;
-use crate::backup::manifest::Manifest;
+use crate::backup::{
+    create::check_external,
+    manifest::{MANIFEST_FILE, Manifest},
+};
 
 const HUGE_BYTES: u64 = 4000 << 30;
 
@@ -68,7 +71,14 @@ fn respond_as_node(node: &str, mut body: &[u8]) -> Body {
                 "old" => protocol::MIN_VERSION,
                 _ => protocol::VERSION,
             };
-            return Frame::End(Summary { exists: node != "lost", version, ..Summary::default() }).encode().into();
+            return Frame::End(Summary {
+                exists: node != "lost",
+                has_data: node == "large",
+                version,
+                ..Summary::default()
+            })
+            .encode()
+            .into();
         }
         Frame::Request(Request::Measure { .. }) => {
             return Frame::End(Summary { is_too_large: node == "large", ..Summary::default() }).encode().into();
@@ -126,20 +136,47 @@ async fn new_external_volume_is_missing_if_it_is_too_large_or_cannot_be_read() {
     let writer = SharedWriter::new(repository.writer(NewBackup::default()).expect("started"));
     let reporter = Reporter::to_log();
     let mut capturer = Capturer::new(&server, &writer, &reporter);
-    for (node, is_included, expected) in [
-        ("good", false, None),
-        ("large", false, Some("include=true to back it up, or annotate the claim with backup.minik8s.io/exclude")),
-        ("large", true, None),
-        ("old", true, Some("upgrade it")),
-        ("lost", false, Some("its directory is missing")),
+    for (node, is_included, was_missing, expected) in [
+        ("good", false, false, None),
+        (
+            "large",
+            false,
+            false,
+            Some("include=true to back it up, or annotate the claim with backup.minik8s.io/exclude"),
+        ),
+        ("large", true, true, None),
+        ("empty", true, false, None),
+        ("empty", true, true, Some("mount its disk")),
+        ("old", true, false, Some("upgrade it")),
+        ("lost", false, false, Some("its directory is missing")),
     ] {
         let volume = external::stand_in(&volume(node), &json!({"metadata": {"name": "v"}}), node);
         let mut candidate = Candidate { volume, is_included };
-        capturer.check_new(&mut candidate).await;
+        capturer.check_new(&mut candidate, was_missing).await;
         let missing = candidate.volume.missing;
         assert_eq!(missing.is_some(), expected.is_some(), "{node}: {missing:?}");
         assert!(missing.unwrap_or_default().contains(expected.unwrap_or_default()), "{node}");
     }
+}
+
+#[tokio::test]
+async fn emptied_external_volume_is_missing_even_if_it_is_included() {
+    let server = start_server().await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let repository = Repository::open_or_init(&Storage::directory(dir.path().into()), "passphrase").expect("created");
+    let volume = external::stand_in(&volume("empty"), &json!({"metadata": {"name": "v"}}), "empty");
+    let saved = SavedVolume { path: Some("dir".into()), bytes: 1, ..volume.clone() };
+    let manifest = Manifest { volumes: vec![saved], ..Manifest::default() };
+    let first = SharedWriter::new(repository.writer(NewBackup::default()).expect("started"));
+    first.add_file(MANIFEST_FILE, serde_json::to_vec(&manifest).expect("encoded")).await.expect("added");
+    let earlier = [first.commit(manifest.summary()).await.expect("committed")];
+
+    let writer = SharedWriter::new(repository.writer(NewBackup::default()).expect("started"));
+    let reporter = Reporter::to_log();
+    let mut capturer = Capturer::new(&server, &writer, &reporter);
+    let candidates = vec![Candidate { volume, is_included: true }];
+    let (missing, _) = check_external(&mut capturer, candidates, &Arc::new(repository), &earlier).await;
+    assert_eq!(Vec::from_iter(missing.into_iter().map(|it| it.missing)), [Some(external::emptied())]);
 }
 
 #[tokio::test]

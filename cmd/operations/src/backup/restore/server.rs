@@ -103,6 +103,9 @@ impl Target {
         apiserver::open_node_names(&self.data_dir, restore.contents.revision)
             .with_context(|| format!("write to {data_dir}"))?;
         restore.commit(reporter)?;
+        for files in &source.manifest.unsaved_files {
+            reporter.warning(format!("backup {} lacks {files}", source.id));
+        }
 
         let node_flags = own_node.map(|node| format!(" --node --node-name {node}")).unwrap_or_default();
         reporter.info(format!(

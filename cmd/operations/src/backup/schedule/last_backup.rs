@@ -1,6 +1,8 @@
 //! Records the last complete backup in the cluster, for its status and metrics. The last writer wins, whatever its
 //! clock says.
 
+mod deleted;
+
 use std::{path::Path, time::Duration};
 
 use admin_client::AdminClient;
@@ -11,8 +13,10 @@ use api::cluster_api::{
 use backup::{Backup, Location};
 use reporting::Result;
 use reqwest::{Method, StatusCode, header::CONTENT_TYPE};
+use serde_json::Value;
 use utils::text::escape;
 
+pub use self::deleted::forget_deleted;
 use crate::backup::destination;
 
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -41,28 +45,37 @@ pub async fn record(server: &AdminClient, backup: &Backup, location: &Location) 
     });
     if !backup.incomplete {
         let time = backup.time.as_second();
-        let protected_until = match same_file_system_as {
-            Some(_) => read(server).await.ok().flatten().and_then(|last| last.protected_until).or(Some(0)),
-            None => Some(time),
-        };
         let id = backup.short_id().to_owned();
-        write(server, &LastBackup { time, id, repository, same_file_system_as, protected_until }).await;
+        let mut last =
+            LastBackup { time, id, repository, same_file_system_as, protected_until: Some(time), protected_in: None };
+        if last.same_file_system_as.is_some() {
+            let previous = read(server).await.ok().flatten().unwrap_or_default();
+            let protected_until = previous.protected_until.unwrap_or(0);
+            let protected_in =
+                if previous.same_file_system_as.is_some() { previous.protected_in } else { Some(previous.repository) };
+            last.protected_until = Some(protected_until);
+            last.protected_in = protected_in.filter(|_| protected_until != 0);
+        }
+        if let Err(error) = write(server, &last.to_config_map()).await {
+            tracing::warn!("the backup is complete, but `minik8s status` will not show it: {error:#}");
+        }
     }
     warning
 }
 
-async fn write(server: &AdminClient, last: &LastBackup) {
+async fn write(server: &AdminClient, record: &Value) -> Result<()> {
     let path = path() + "?fieldManager=minik8s&force=true";
     let request = server.request(Method::PATCH, &path).header(CONTENT_TYPE, "application/apply-patch+yaml");
-    let request = request.body(last.to_config_map().to_string()).timeout(TIMEOUT);
-    if let Err(error) = request.fetch("record it in the cluster").await {
-        tracing::warn!("the backup is complete, but `minik8s status` will not show it: {error:#}");
-    }
+    request.body(record.to_string()).timeout(TIMEOUT).fetch("record the last backup in the cluster").await.map(drop)
+}
+
+pub fn is_in(last: &LastBackup, location: &Location) -> bool {
+    is_same_repository(&last.repository, &describe(location))
 }
 
 /// Compares paths, so that a trailing slash makes no difference.
-pub fn is_in(last: &LastBackup, location: &Location) -> bool {
-    Path::new(&last.repository) == Path::new(&describe(location))
+fn is_same_repository(a: &str, b: &str) -> bool {
+    Path::new(a) == Path::new(b)
 }
 
 fn describe(location: &Location) -> String {
