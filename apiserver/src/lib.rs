@@ -96,6 +96,7 @@ pub use audit::AuditOptions;
 pub use authn::{TokenOptions, oidc::OidcOptions};
 use cidrs::{AdvertisedAddress, Network};
 pub use cluster::{
+    bootstrap::restored_volumes::{VolumeAnnotations, annotate_volumes_at_start},
     clone,
     join_tokens::derive_for_one_day as derive_one_day_token,
     members::{save_join_response, server_join_request},

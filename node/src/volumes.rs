@@ -5,6 +5,7 @@
 //! - [`subpath`]: resolves paths inside a volume safely
 //! - `empty_dir`: emptyDir volumes
 //! - `persistent`, `block_device`: bound claims, and filesystems on local devices
+//! - [`pending_restore`]: keeps pods off a directory whose data is still in a backup
 //! - `claim_users`: admits pods to claims, and enforces `ReadWriteOncePod`
 //! - [`local`], `local_provisioner`, `storage_path`: local PersistentVolumes
 //! - `nfs`, `mount_options`: NFS mounts and `mountOptions`
@@ -28,6 +29,7 @@ pub(crate) mod lost_and_found;
 mod mount_options;
 mod nfs;
 pub mod payload;
+pub mod pending_restore;
 mod persistent;
 pub(crate) mod responsiveness;
 pub(crate) mod stats;

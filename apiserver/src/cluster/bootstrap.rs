@@ -45,6 +45,7 @@ use crate::{
 mod components;
 pub mod dns_service;
 pub mod node_role_label;
+pub mod restored_volumes;
 pub mod roles;
 
 /// On the `kubernetes` Service: the cluster domain, unless it is the default.
@@ -158,7 +159,8 @@ fn system_namespace(app: &App, name: &str) -> Value {
 async fn ensure_optional(app: &App, advertised: AdvertisedAddress) -> Result<(), Error> {
     // A failure of one must not hold up the other: nodes follow both the disabled components and the server list.
     let reconciled = if app.standalone.is_none() { components::reconcile(app).await } else { Ok(()) };
-    ensure_defaults_and_endpoints(app, advertised).await.and(reconciled)
+    let annotated = restored_volumes::apply(app).await;
+    ensure_defaults_and_endpoints(app, advertised).await.and(reconciled).and(annotated)
 }
 
 async fn ensure_defaults_and_endpoints(app: &App, advertised: AdvertisedAddress) -> Result<(), Error> {

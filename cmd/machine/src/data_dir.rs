@@ -15,7 +15,7 @@ use crate::{dev::state::State, next_start, rollback, updater};
 pub const CREDENTIAL_FILES: [&str; 3] = ["token", "server-token", "kubeconfig.yaml"];
 /// The address that a server has advertised, and the flags that it had then.
 pub const ADDRESS_FILE: &str = "address.json";
-const SERVER_ENTRIES: [&str; 11] = [
+const SERVER_ENTRIES: [&str; 12] = [
     ADDRESS_FILE,
     "store",
     "snapshots",
@@ -25,6 +25,7 @@ const SERVER_ENTRIES: [&str; 11] = [
     "api-vip",
     "rejoin",
     "restored-revision",
+    "restored-volumes",
     "upgrade-binaries",
     next_start::FILE,
 ];

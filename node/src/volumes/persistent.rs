@@ -13,7 +13,7 @@ use shared::storage::{capacity_bytes, is_block};
 
 use super::{
     backup::location::installed_at, block_device::BlockDevice, fs_group, host_path, local, mount_dir, mount_options,
-    nfs, transfer::users,
+    nfs, pending_restore, transfer::users,
 };
 use crate::{
     host::project_quota,
@@ -86,7 +86,9 @@ pub fn prepare(
         return local(dir);
     }
     if let Some(source) = &spec.host_path {
-        check_not_lost(volume, &node.kubelet.resolve(Path::new(&source.path)), node, pod)?;
+        let path = node.kubelet.resolve(Path::new(&source.path));
+        pending_restore::check(volume, &path, &node.storage, pod)?;
+        check_not_lost(volume, &path, node, pod)?;
         return host_path(source, &node.kubelet).map_err(|error| error.to_string());
     }
     if let Some(source) = &spec.nfs {
@@ -98,6 +100,7 @@ pub fn prepare(
         return Err(format!("this node cannot provide persistentvolume {:?}", object::name(volume)));
     };
     let path = node.kubelet.through_host_mount(&from_root(&source.path));
+    pending_restore::check(volume, &path, &node.storage, pod)?;
     let failed = |error: io::Error| format!("local volume {}: {error}", source.path);
     let file_type = fs::metadata(&path).map_err(failed)?.file_type();
     match (is_block(volume), file_type.is_block_device()) {

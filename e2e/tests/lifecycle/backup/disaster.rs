@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use e2e::{Cluster, host::Host, wait::seconds};
 use serde_json::json;
 
-use super::{Backups, exec, stateful_set};
+use super::{Backups, exec, external::bound_volume, stateful_set};
 use crate::{
     postgres::{self, sql},
     s3::S3,
@@ -86,6 +86,43 @@ fn postgres_has_every_committed_row_on_new_machines() -> Result<()> {
     assert_eq!(exec(&cluster, "files-0", "cat /data/file")?, "kept");
     assert_eq!(cluster.get("secret encrypted")?[0]["data"]["key"], "dmFsdWU=");
     backups.run(&cluster, "create").map(drop)
+}
+
+#[test]
+fn new_pod_of_a_replaced_agent_waits_for_its_host_path() -> Result<()> {
+    let mut cluster = Cluster::start("backup-path", &["a role=db"])?;
+    let backups = Backups::in_directory(&cluster)?;
+    let dir = cluster.path("host-path");
+    fs::create_dir(&dir)?;
+    fs::write(dir.join("file"), "saved")?;
+    cluster.create(&bound_volume("data", "Filesystem", json!({"hostPath": {"path": dir}})))?;
+    cluster.kubectl(&["wait", "--for=jsonpath={.status.phase}=Bound", "pvc/data", "pv/data", "--timeout=90s"])?;
+    backups.run(&cluster, "create")?;
+
+    cluster.kill_agent(0)?;
+    wipe(&cluster, &cluster.workers[0].host, "a")?;
+    cluster.workers.pop();
+    fs::remove_dir_all(&dir)?;
+    replace_server_host(&mut cluster)?;
+    backups.run(&cluster, "restore")?;
+    cluster.start_server()?;
+    let create = format!("{} token create --data-dir {}", cluster.binary.display(), cluster.path("m").display());
+    let token = cluster.wait("a token", seconds(60), || cluster.server_host.sh(&create).map(Some))?;
+    fs::write(cluster.path("m/token"), token)?;
+    let host = cluster.network.host("backup-path", "a2", "10.77.0.21")?;
+    cluster.join("a role=db", host)?;
+
+    let mut files = stateful_set("files", &[], "touch /data/started; sleep 9999");
+    let pod = &mut files["spec"]["template"]["spec"];
+    pod["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
+    pod["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
+    cluster.create(&[files])?;
+    cluster.wait_for_events("files-0", "FailedMount")?;
+    ensure!(!dir.exists());
+    backups.run(&cluster, "restore --volumes")?;
+    assert_eq!(exec(&cluster, "files-0", "cat /data/file")?, "saved");
+    ensure!(!cluster.get("pv data")?[0]["metadata"]["annotations"].to_string().contains("pending-restore"));
+    Ok(())
 }
 
 #[test]

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::Backups;
 
 /// A PersistentVolume on the node `a`, and its claim.
-fn bound_volume(name: &str, mode: &str, mut spec: Value) -> [Value; 2] {
+pub fn bound_volume(name: &str, mode: &str, mut spec: Value) -> [Value; 2] {
     let (modes, size) = (json!(["ReadWriteOnce"]), json!({"storage": "1Gi"}));
     let term = json!({"matchExpressions": [{"key": "role", "operator": "In", "values": ["db"]}]});
     spec["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [term]}});

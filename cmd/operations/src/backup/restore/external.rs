@@ -4,7 +4,10 @@
 //! given. Other storage is reachable only under a running pod, so its data goes to a new local volume.
 
 use api::{conditions, json::str_field, meta};
-use node::volumes::backup::protocol::Summary;
+use node::volumes::{
+    backup::protocol::Summary,
+    pending_restore::{self, machine_of},
+};
 use reporting::{Cause, Context, Error, Reporter, Result, bail, ensure, one_line};
 use serde_json::{Value, json};
 
@@ -228,7 +231,8 @@ async fn write(restorer: &Restorer, target: &SavedVolume, status: Summary, repor
     let summary = restored.with_context(|| format!("node {}", target.node()))?;
     report_restored(target, reporter);
     restorer.report_replaced(target, summary);
-    let patch = json!({"metadata": {"annotations": {RESTORED_ON_ANNOTATION: machine}}});
+    let patch =
+        json!({"metadata": {"annotations": {RESTORED_ON_ANNOTATION: machine, pending_restore::ANNOTATION: null}}});
     restorer.cluster.merge_patch(&reference(VOLUME, "", target.name()), &patch).await?;
     Ok(())
 }
@@ -258,11 +262,6 @@ async fn list(restorer: &Restorer, kind: &str, namespace: &str) -> Result<Vec<Va
 async fn current_machine(restorer: &Restorer, node: &str) -> Result<String> {
     let dirs = node_dirs::list(&restorer.cluster.admin, node_named(restorer, node)?).await;
     Ok(machine_of(node, dirs.with_context(|| format!("node {node}"))?.installed_at))
-}
-
-/// Tells a machine from another that had its node's name.
-fn machine_of(node: &str, installed_at: Option<i64>) -> String {
-    format!("{node}/{}", installed_at.unwrap_or_default())
 }
 
 fn node_named<'a>(restorer: &'a Restorer, name: &str) -> Result<&'a Value> {

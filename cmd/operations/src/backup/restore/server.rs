@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use apiserver::VolumeAnnotations;
 use node::{
     eviction,
     paths::{Paths, StorageDirs},
@@ -14,7 +15,7 @@ use node::{
             handle::Handle,
             unpack::{Unpacker, has_data},
         },
-        local,
+        local, pending_restore,
     },
 };
 use reporting::{Context, Error, Reporter, Result, ensure};
@@ -82,6 +83,7 @@ impl Target {
         let own_node = if let [node] = &source.manifest.server_nodes[..] { Some(node.as_str()) } else { None };
         let mut other_nodes = BTreeSet::new();
         let mut errors = Vec::new();
+        let mut pending = VolumeAnnotations::new();
         for volume in source.manifest.volumes.iter().chain(&source.manifest.node_dirs) {
             if volume.external.as_ref().is_some_and(|original| path_of(original).is_none()) {
                 let name = volume.name();
@@ -94,12 +96,18 @@ impl Target {
                 errors.extend(check_has_data(volume).with_context(|| format!("cannot restore {volume}")).err());
             } else if Some(volume.node()) == own_node {
                 let restored = self.restore_volume(source, volume, reporter);
+                if restored.is_err() {
+                    note_pending(&mut pending, source, volume);
+                }
                 errors.extend(restored.with_context(|| format!("cannot restore {volume}")).err());
             } else {
                 other_nodes.insert(volume.node());
+                note_pending(&mut pending, source, volume);
             }
         }
         let data_dir = self.data_dir.display();
+        apiserver::annotate_volumes_at_start(&self.data_dir, &pending)
+            .with_context(|| format!("write to {data_dir}"))?;
         apiserver::open_node_names(&self.data_dir, restore.contents.revision)
             .with_context(|| format!("write to {data_dir}"))?;
         restore.commit(reporter)?;
@@ -159,5 +167,14 @@ impl Target {
         drop(progress);
         report_restored(volume, reporter);
         Ok(())
+    }
+}
+
+/// Makes the pods of an external volume wait until `--volumes` has written the data that the backup has of it.
+fn note_pending(pending: &mut VolumeAnnotations, source: &Source, volume: &SavedVolume) {
+    if volume.external.is_some() && volume.path.is_some() && volume.bytes > 0 {
+        let installed_at = source.manifest.installed_at.get(volume.node()).copied();
+        let machine = pending_restore::machine_of(volume.node(), installed_at);
+        pending.insert(volume.name().to_owned(), [(pending_restore::ANNOTATION.to_owned(), machine)].into());
     }
 }

@@ -7,7 +7,10 @@ use api::{
     validation::names,
     well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING},
 };
-use node::volumes::backup::{handle::Handle, protocol::Summary};
+use node::volumes::{
+    backup::{handle::Handle, protocol::Summary},
+    pending_restore,
+};
 use reporting::{Cause, Context, Error, Reporter, Result, bail, ensure};
 use reqwest::Method;
 use serde_json::Value;
@@ -197,6 +200,10 @@ impl Restorer {
         } else if !external::fill(self, saved, current, false, &self.reporter).await? {
             external::check_kept(self, saved, current).await?;
             self.reporter.info(format!("{saved}: kept what volume {} has", meta::name(current)));
+        }
+        if meta::annotation(current, pending_restore::ANNOTATION).is_some() {
+            let patch = serde_json::json!({"metadata": {"annotations": {pending_restore::ANNOTATION: null}}});
+            self.cluster.merge_patch(&reference(VOLUME, "", meta::name(current)), &patch).await?;
         }
         Ok(())
     }
