@@ -60,7 +60,7 @@ use crate::{
     util::{blocking::in_place, dir_lock::Locks},
     volumes::{
         local_provisioner,
-        stats::{self, VolumeStatsLoop},
+        stats::{self, VolumeStats, VolumeStatsLoop},
         storage_path,
         trash::{Trash, maintenance::Maintenance},
     },
@@ -550,7 +550,7 @@ impl Components {
             devices: Arc::new(Devices::new(self.paths.clone())),
             metrics: Arc::default(),
             claim_users: Default::default(),
-            volume_stats: Arc::default(),
+            volume_stats: Arc::new(in_place(|| VolumeStats::open(self.paths.agent_dir()))),
             history: PodHistory::open(&self.paths, self.config.pod_history),
             services: client.cache(),
             node: NodeView {

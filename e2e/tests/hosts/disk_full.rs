@@ -74,35 +74,41 @@ fn trash_and_then_an_overfull_claim_give_way_before_the_disk_is_full() -> Result
     let mut cluster = Cluster::start("overfull", &[])?;
     let host = cluster.network.host("overfull", "single", "10.77.0.50")?;
     let disk = Disk::mount(cluster.path("disk"))?;
-    let node = SingleNode::start(&cluster, host, disk.0.join("data"))?;
+    let mut node = SingleNode::start(&cluster, host, disk.0.join("data"))?;
     let workload = cluster.path("workload.yaml").display().to_string();
     let exec = |script: &str| node.kubectl(&["exec", "writer", "--", "sh", "-c", script]);
-    let await_writer = |state: &str| node.kubectl(&["wait", state, "pod/writer", "--timeout=90s"]);
-    let await_event = |reason: &str, text: &str| {
-        let events = ["get", "events", "--field-selector", &format!("reason={reason}")];
-        wait(reason, seconds(60), || Ok(node.kubectl(&events)?.contains(text).then_some(())))
-    };
     let has_trash = || anyhow::Ok(stdout_of(node.minik8s(&["volume", "ls"])?, "volume ls")?.contains(".trash+"));
     exec("dd if=/dev/zero of=/data/file bs=1M count=8")?;
     node.kubectl(&["delete", "pod/writer", "pvc/data", "--timeout=90s"])?;
     wait("a volume in the trash", seconds(60), || Ok(has_trash()?.then_some(())))?;
 
     node.kubectl(&["apply", "-f", &workload])?;
-    await_writer("--for=condition=Ready")?;
+    await_writer(&node, "--for=condition=Ready")?;
     let filled = exec("echo kept >/data/first; while dd if=/dev/zero bs=1M count=1 >>/data/file; do sleep 0.1; done");
     ensure!(filled.is_err(), "the disk is full");
-    await_writer("--for=jsonpath={.status.reason}=Evicted")?;
-    await_event("VolumeTrashPurged", "default/data")?;
-    await_event("VolumeWritersStopped", "10Mi")?;
+    await_writer(&node, "--for=jsonpath={.status.reason}=Evicted")?;
+    await_event(&node, "VolumeTrashPurged", "default/data")?;
+    await_event(&node, "VolumeWritersStopped", "10Mi")?;
     ensure!(!has_trash()? && !node.kubectl(&["get", "events"])?.contains("NodeHasDiskPressure"));
 
     node.kubectl(&["delete", "pod/writer"])?;
+    node.stop_server()?;
+    node.start_server()?;
     node.kubectl(&["apply", "-f", &workload])?;
-    await_event("FailedMount", "spec.resources.requests.storage")?;
+    await_event(&node, "FailedMount", "spec.resources.requests.storage")?;
     enlarge_claim(&node)?;
-    await_writer("--for=condition=Ready")?;
-    ensure!(exec("cat /data/first")? == "kept\n");
+    await_writer(&node, "--for=condition=Ready")?;
+    ensure!(node.kubectl(&["exec", "writer", "--", "cat", "/data/first"])? == "kept\n");
     Ok(())
+}
+
+fn await_writer(node: &SingleNode<'_>, state: &str) -> Result<()> {
+    node.kubectl(&["wait", state, "pod/writer", "--timeout=90s"]).map(drop)
+}
+
+fn await_event(node: &SingleNode<'_>, reason: &str, text: &str) -> Result<()> {
+    let events = ["get", "events", "--field-selector", &format!("reason={reason}")];
+    wait(reason, seconds(60), || Ok(node.kubectl(&events)?.contains(text).then_some(())))
 }
 
 fn enlarge_claim(node: &SingleNode<'_>) -> Result<()> {

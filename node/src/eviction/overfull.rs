@@ -1,4 +1,4 @@
-//! Picks the claim whose writers are stopped when a disk without project quotas runs short. Pure.
+//! Picks the claims whose writers are stopped when a disk without project quotas runs short. Pure.
 
 use std::time::{Duration, Instant};
 
@@ -13,8 +13,10 @@ const MEASUREMENT_STEP_DIVISOR: u64 = 32;
 /// After a stop, this share of what was left must go before the next. The disk is still short then, and a small write
 /// to another overfull claim is no reason to stop that one too.
 const NEXT_STOP_DIVISOR: u64 = 4;
-/// A claim fills its disk if its growth is at least this share of what the disk has lost.
-const GROWTH_SHARE_DIVISOR: u64 = 10;
+/// Overfull claims fill their disk if their growth, alone or together, is at least this share of what it has lost.
+const MIN_SHARE_OF_LOSS: f64 = 0.1;
+/// Of those that fill it only together, a claim must grow at least this share as fast as the fastest.
+const MIN_SHARE_OF_FASTEST: f64 = 0.5;
 /// How long a stop waits for the measurement of a claim that was further over its size.
 const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -28,8 +30,8 @@ pub fn step_bytes(config: &Config, capacity: u64) -> u64 {
 pub struct ClaimUsage {
     pub size: u64,
     pub used: u64,
-    /// Whether it grows, and that explains a share of the space that its disk has lost.
-    pub fills_disk: bool,
+    /// How much of the space that its disk has lost its growth explains, from 0 to 1.
+    pub share_of_loss: f64,
     /// What it held and what its disk had free when the current step began.
     pub baseline: (u64, u64),
     pub measured_at: Instant,
@@ -38,7 +40,7 @@ pub struct ClaimUsage {
 impl ClaimUsage {
     /// A first measurement. `free` is that of the disk.
     pub fn new(size: u64, used: u64, free: u64, measured_at: Instant) -> ClaimUsage {
-        ClaimUsage { size, used, fills_disk: false, baseline: (used, free), measured_at }
+        ClaimUsage { size, used, share_of_loss: 0.0, baseline: (used, free), measured_at }
     }
 
     /// Compares a new measurement with the one before. Changes add up until they reach `step`, so that a slow writer
@@ -49,9 +51,9 @@ impl ClaimUsage {
         let has_grown = used > before.used;
         if grown.max(lost) < step {
             let baseline = (was_used.min(used), was_free.max(free));
-            return ClaimUsage { fills_disk: has_grown && before.fills_disk, baseline, ..self };
+            return ClaimUsage { share_of_loss: if has_grown { before.share_of_loss } else { 0.0 }, baseline, ..self };
         }
-        ClaimUsage { fills_disk: has_grown && grown >= lost / GROWTH_SHARE_DIVISOR, ..self }
+        ClaimUsage { share_of_loss: if has_grown { grown as f64 / grown.max(lost) as f64 } else { 0.0 }, ..self }
     }
 
     fn excess(&self) -> u64 {
@@ -63,9 +65,9 @@ impl ClaimUsage {
 pub struct Plan {
     /// Whether the disk's volumes must be measured soon.
     pub measure: bool,
-    /// The index of the claim to stop.
-    pub stop: Option<usize>,
-    /// The free bytes at which that claim may be used again.
+    /// The indexes of the claims to stop.
+    pub stop: Vec<usize>,
+    /// The free bytes at which they may be used again.
     pub resume_level: u64,
     /// How much can be written before anything is to be done.
     pub spare_bytes: u64,
@@ -98,19 +100,32 @@ impl DiskHistory {
         if self.free_at_stop.is_some_and(|before| free >= before - before / NEXT_STOP_DIVISOR) {
             return plan;
         }
-        // Stopping a claim that does not grow frees nothing.
-        let is_writer = |claim: &ClaimUsage| claim.excess() > 0 && claim.fills_disk && claim.measured_at > since;
-        let writers = claims.iter().enumerate().filter(|(_, claim)| is_writer(claim));
-        let Some((index, worst)) = writers.max_by_key(|(_, claim)| claim.excess()) else { return plan };
+        let filling = filling_claims(claims, since);
+        let Some(&worst) = filling.iter().max_by_key(|index| claims[**index].excess()) else { return plan };
         // A large claim takes longer to measure. Below the threshold, waiting for it would cost other pods.
-        let is_awaited = |claim: &ClaimUsage| claim.excess() > worst.excess() && claim.measured_at <= since;
+        let is_awaited = |claim: &ClaimUsage| claim.excess() > claims[worst].excess() && claim.measured_at <= since;
         let may_wait = now.duration_since(since) < MEASUREMENT_TIMEOUT && free >= config.byte_threshold(capacity);
         if !may_wait || !claims.iter().any(is_awaited) {
-            plan.stop = Some(index);
+            // If one stop was not enough, another single one would leave the disk to reach its threshold.
+            plan.stop = if self.free_at_stop.is_some() { filling } else { vec![worst] };
             self.free_at_stop = Some(free);
         }
         plan
     }
+}
+
+/// Returns the indexes of the overfull claims that fill the disk, by the measurements made after `since`. Stopping a
+/// claim that hardly grows would save nothing.
+fn filling_claims(claims: &[ClaimUsage], since: Instant) -> Vec<usize> {
+    let share = |claim: &ClaimUsage| {
+        if claim.excess() > 0 && claim.measured_at > since { claim.share_of_loss } else { 0.0 }
+    };
+    if claims.iter().map(share).sum::<f64>() < MIN_SHARE_OF_LOSS {
+        return Vec::new();
+    }
+    let fastest = claims.iter().map(share).fold(0.0, f64::max);
+    let min_share = MIN_SHARE_OF_LOSS.min(fastest * MIN_SHARE_OF_FASTEST);
+    (0..claims.len()).filter(|index| share(&claims[*index]) >= min_share).collect()
 }
 
 #[cfg(test)]
@@ -133,7 +148,41 @@ mod tests {
             (131, 4880, false),
         ] {
             usage = ClaimUsage::new(1, used, free, now).after(&usage, 100);
-            assert_eq!(usage.fills_disk, expected, "{used} used, {free} free");
+            assert_eq!(usage.share_of_loss >= MIN_SHARE_OF_LOSS, expected, "{used} used, {free} free");
+        }
+    }
+
+    #[test]
+    fn many_equal_writers_are_stopped_above_the_threshold_and_a_slow_one_is_not() {
+        const MIB: u64 = 1 << 20;
+        const SLOW: usize = 0;
+        let (config, capacity, start) = (Config::default(), 1000 * GIB, Instant::now());
+        // (overfull writers beside the slow one, the MiB that something else takes in each round)
+        for (writers, other_loss) in [(0, 200), (1, 0), (3, 0), (11, 0), (40, 0), (40, 100)] {
+            let (mut history, mut free) = (DiskHistory::default(), 7 * GIB);
+            let mut claims = vec![ClaimUsage::new(1, GIB, free, start); 1 + writers];
+            claims[SLOW].used = 100 * GIB;
+            claims[SLOW].baseline = (100 * GIB, free);
+            let mut stopped = Vec::new();
+            for round in 1..1000 {
+                let growth = |index: usize| match index {
+                    _ if stopped.contains(&index) => 0,
+                    SLOW => MIB / 4,
+                    _ => 5 * MIB,
+                };
+                free -= other_loss * MIB + (0..claims.len()).map(growth).sum::<u64>();
+                if free < config.byte_threshold(capacity) {
+                    break;
+                }
+                let now = start + Duration::from_secs(round);
+                for (index, claim) in claims.iter_mut().enumerate() {
+                    let measured = ClaimUsage::new(1, claim.used + growth(index), free, now);
+                    *claim = measured.after(claim, step_bytes(&config, capacity));
+                }
+                stopped.extend(history.plan(&config, capacity, free, &claims, now).stop);
+            }
+            stopped.sort_unstable();
+            assert_eq!(stopped, Vec::from_iter(1..=writers), "{writers} writers, {other_loss} MiB of others");
         }
     }
 
@@ -141,7 +190,7 @@ mod tests {
     fn stop_waits_for_the_measurement_of_a_claim_that_was_further_over() {
         let start = Instant::now();
         let claim = |used, seconds| ClaimUsage {
-            fills_disk: true,
+            share_of_loss: 1.0,
             ..ClaimUsage::new(1, used, 0, start + Duration::from_secs(seconds))
         };
         // (seconds elapsed, GiB free, when the large claim was measured, the claim to stop)
@@ -151,7 +200,8 @@ mod tests {
             let mut history = DiskHistory::default();
             history.plan(&Config::default(), 1000 * GIB, 5 * GIB, &[], start);
             let (claims, now) = ([claim(2, 1), claim(50, measured)], start + Duration::from_secs(seconds));
-            assert_eq!(history.plan(&Config::default(), 1000 * GIB, free * GIB, &claims, now).stop, stop);
+            let plan = history.plan(&Config::default(), 1000 * GIB, free * GIB, &claims, now);
+            assert_eq!(plan.stop, stop.as_slice());
         }
     }
 
@@ -175,12 +225,12 @@ mod tests {
         for (hour, (free, claims, measure, stop)) in (0..).zip(steps) {
             let now = start + Duration::from_hours(hour);
             let usage = |&(size, used, fills_disk): &(u64, u64, bool)| ClaimUsage {
-                fills_disk,
+                share_of_loss: f64::from(fills_disk),
                 ..ClaimUsage::new(size, used, 0, now)
             };
             let claims: Vec<ClaimUsage> = claims.iter().map(usage).collect();
             let plan = history.plan(&Config::default(), 1000 * GIB, free * GIB, &claims, now);
-            assert_eq!((plan.measure, plan.stop), (measure, stop), "step {hour}");
+            assert_eq!((plan.measure, &plan.stop[..]), (measure, stop.as_slice()), "step {hour}");
             assert!(plan.resume_level > free * GIB);
         }
     }

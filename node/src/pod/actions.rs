@@ -137,7 +137,7 @@ pub async fn volumes(
             admitted => admitted?,
         }
         if !is_refresh {
-            context.volume_stats.stopped_writers.admit(&pod, &sources)?;
+            context.volume_stats.stopped_writers.holds.admit(&pod, &sources)?;
         }
         let sources = Arc::new(sources);
         let mounted = csi::mount_volumes(&context.client, &context.drivers, &pod, &sources, terminating.clone()).await;

@@ -3,6 +3,7 @@
 //!
 //! A local volume's capacity is its declared size, whether or not the filesystem enforces it.
 
+mod holds;
 mod writers;
 
 use std::{
@@ -94,6 +95,11 @@ pub struct VolumeStats {
 }
 
 impl VolumeStats {
+    /// `state_dir` keeps the claims whose writers were stopped. Blocks.
+    pub fn open(state_dir: PathBuf) -> VolumeStats {
+        VolumeStats { stopped_writers: StoppedWriters::open(state_dir), ..VolumeStats::default() }
+    }
+
     /// Registers a pod's prepared volumes.
     pub fn register(&self, pod: &Pod, sources: &Sources, prepared: &PreparedVolumes) {
         let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
@@ -164,7 +170,7 @@ type MeasureTarget = (MountedClaim, Option<u64>);
 impl VolumeStatsLoop {
     /// Runs until dropped.
     pub async fn run(self: Arc<Self>, heartbeat: Arc<Heartbeat>) {
-        tokio::join!(Arc::clone(&self).measure_all(heartbeat), self.watch_writers());
+        tokio::join!(Arc::clone(&self).measure_all(heartbeat), self.watch_writers(), self.watch_holds());
     }
 
     /// Each volume has its own task, so a hung file server does not block the others.

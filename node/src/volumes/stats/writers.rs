@@ -1,5 +1,4 @@
-//! Stops the pods that write to an overfull claim when its disk runs short, and holds back their successors.
-//! [`crate::eviction::overfull`] decides.
+//! Stops the pods that write to an overfull claim when its disk runs short. [`crate::eviction::overfull`] decides.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -13,94 +12,45 @@ use std::{
 use client::{events::EventNote, object};
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use parking_lot::Mutex;
-use shared::storage::{capacity_bytes, claim_of};
+use shared::storage::capacity_bytes;
 use tokio::{sync::Notify, task::spawn_blocking, time::timeout};
 
-use super::{MountedClaim, VolumeStatsLoop, file_system_stats};
+use super::{
+    MountedClaim, VolumeStatsLoop, file_system_stats,
+    holds::{Hold, Holds},
+};
 use crate::{
     eviction::{
         EVICTED, Eviction, Signal, has_critical_priority,
         headroom::{self, MAX_POLL_INTERVAL},
         overfull::{ClaimUsage, DiskHistory},
     },
-    podenv::env::Sources,
-    util::{fs_tree, pod_object::containers},
-    volumes::{VolumeError, local},
+    util::pod_object::containers,
+    volumes::local,
 };
 
-/// A held claim is measured again once this much has been freed on its disk.
-const REMEASURE_BYTES: u64 = 1 << 20;
-/// And no more often than this.
-const REMEASURE_INTERVAL: Duration = Duration::from_secs(30);
+/// How soon a hold notices that its writers have ended, or that its disk has room.
+const HOLD_REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The claims whose writers were stopped. An agent that restarts forgets them, and stops the writers again.
+/// The claims whose writers were stopped.
 #[derive(Default)]
 pub struct StoppedWriters {
-    /// By PVC UID.
-    holds: Mutex<HashMap<String, Hold>>,
+    pub holds: Holds,
     /// For the pod manager, by pod UID.
     evictions: Mutex<HashMap<String, Eviction>>,
     evictions_added: Notify,
 }
 
-#[derive(Clone, Debug)]
-struct Hold {
-    dir: PathBuf,
-    used: u64,
-    /// When `used` was measured, and the least that has been free since.
-    measured: (Instant, u64),
-    /// The free bytes at which the hold ends.
-    resume_level: u64,
-}
-
-impl Hold {
-    fn message(&self, claim: &str, size: u64) -> String {
-        let [used, size, level] = [self.used, size, self.resume_level].map(|bytes| bytes.div_ceil(1 << 20));
-        format!(
-            "The node's disk is nearly full, and persistentvolumeclaim {claim:?} holds {used}Mi with a capacity of \
-             {size}Mi. Its data is kept, but no pod may write to it until you raise its \
-             spec.resources.requests.storage above that, or the disk has {level}Mi free"
-        )
-    }
-}
-
 impl StoppedWriters {
-    /// Fails if a pod that is about to start would write to a held claim.
-    pub fn admit(&self, pod: &Pod, sources: &Sources) -> Result<(), VolumeError> {
-        for volume in written_volumes(pod) {
-            let Some(name) = claim_of(pod, volume) else { continue };
-            let Some(Ok(bound)) = sources.bound_claims.get(&name) else { continue };
-            let size = capacity_bytes(&bound.volume).unsigned_abs();
-            if let Some(hold) = self.holds.lock().get(object::uid(&*bound.claim)).filter(|hold| hold.used > size) {
-                return Err(VolumeError::set_up(&volume.name, hold.message(&name, size)));
-            }
-        }
-        Ok(())
+    /// See [`Holds::open`].
+    pub fn open(state_dir: PathBuf) -> StoppedWriters {
+        StoppedWriters { holds: Holds::open(state_dir), ..StoppedWriters::default() }
     }
 
     /// Waits for pods to evict, and returns them by UID. Cancellation loses none.
     pub async fn next_evictions(&self) -> HashMap<String, Eviction> {
         self.evictions_added.notified().await;
         std::mem::take(&mut *self.evictions.lock())
-    }
-
-    /// Ends the holds whose disk has room or whose volume is gone, and notices files that were deleted. Blocks.
-    fn review_holds(&self) {
-        let holds = self.holds.lock().clone();
-        for (uid, mut hold) in holds {
-            let free = file_system_stats(&hold.dir).map_or(u64::MAX, |disk| disk.available_bytes);
-            if free >= hold.resume_level {
-                self.holds.lock().remove(&uid);
-                continue;
-            }
-            let (measured_at, least_free) = hold.measured;
-            hold.measured = (measured_at, least_free.min(free));
-            if free > least_free + REMEASURE_BYTES && measured_at.elapsed() >= REMEASURE_INTERVAL {
-                hold.used = fs_tree::usage(&hold.dir).ok().flatten().unwrap_or(hold.used);
-                hold.measured = (Instant::now(), free);
-            }
-            self.holds.lock().insert(uid, hold);
-        }
     }
 }
 
@@ -120,12 +70,26 @@ impl VolumeStatsLoop {
         loop {
             let claims = self.written_claims();
             let mut wait = MAX_POLL_INTERVAL;
-            if !claims.is_empty() || !self.stats.stopped_writers.holds.lock().is_empty() {
+            if !claims.is_empty() {
                 let this = Arc::clone(self);
                 let checked = spawn_blocking(move || (this.check_writers(claims, &mut disks), disks)).await;
                 (wait, disks) = checked.unwrap_or((wait, BTreeMap::new()));
+            } else {
+                disks.clear();
             }
             let _ = timeout(wait, measurements.changed()).await;
+        }
+    }
+
+    /// Runs until dropped. Apart from the checks, so that the measurement of a large claim delays no stop.
+    pub(super) async fn watch_holds(&self) {
+        let holds = &self.stats.stopped_writers.holds;
+        loop {
+            let written = self.written_claims().into_iter().map(|claim| claim.mounted.claim_uid).collect();
+            let stats = Arc::clone(&self.stats);
+            let _ = spawn_blocking(move || stats.stopped_writers.holds.review(&written)).await;
+            let wait = if holds.is_empty() { Duration::MAX } else { HOLD_REVIEW_INTERVAL };
+            let _ = timeout(wait, holds.changed.notified()).await;
         }
     }
 
@@ -155,7 +119,6 @@ impl VolumeStatsLoop {
 
     /// Returns how long the next check may wait. Blocks.
     fn check_writers(&self, claims: Vec<WrittenClaim>, disks: &mut BTreeMap<u64, DiskHistory>) -> Duration {
-        self.stats.stopped_writers.review_holds();
         let mut by_device: BTreeMap<u64, Vec<WrittenClaim>> = BTreeMap::new();
         for claim in claims {
             if let Ok(meta) = fs::metadata(&claim.mounted.path) {
@@ -175,25 +138,26 @@ impl VolumeStatsLoop {
             if plan.measure {
                 self.stats.disk_ran_short.send_replace(());
             }
-            if let Some(claim) = plan.stop.map(|index| &claims[index])
-                && let Err(error) = self.stop_writers(claim, disk.available_bytes, plan.resume_level)
-            {
-                tracing::warn!(claim = %claim.mounted.claim, %error, "failed to stop the writers of an overfull claim");
+            for claim in plan.stop.iter().map(|index| &claims[*index]) {
+                if let Err(error) = self.stop_writers(claim, plan.resume_level) {
+                    let claim = &claim.mounted.claim;
+                    tracing::warn!(%claim, %error, "failed to stop the writers of an overfull claim");
+                }
             }
             wait = wait.min(headroom::poll_interval(plan.spare_bytes, u64::MAX));
         }
         wait
     }
 
-    fn stop_writers(&self, claim: &WrittenClaim, free: u64, resume_level: u64) -> io::Result<()> {
+    fn stop_writers(&self, claim: &WrittenClaim, resume_level: u64) -> io::Result<()> {
         let WrittenClaim { mounted, handle, usage, writers } = claim;
         // The pod's path may be a bind mount, which goes with the pod.
         let dir = local::directory(&self.storage, handle).map_err(io::Error::other)?;
-        let hold = Hold { dir: dir.canonicalize()?, used: usage.used, measured: (Instant::now(), free), resume_level };
+        let hold = Hold::new(dir.canonicalize()?, usage.used, resume_level);
         let message = hold.message(&mounted.claim.name, usage.size);
         tracing::warn!(claim = %mounted.claim, cause = message, "evicting the writers of an overfull claim");
         let stopped = &self.stats.stopped_writers;
-        stopped.holds.lock().insert(mounted.claim_uid.clone(), hold);
+        stopped.holds.add(mounted.claim_uid.clone(), hold);
         self.events.claim(&mounted.claim, &mounted.claim_uid, EventNote::warning("VolumeWritersStopped", &message));
         let signal = Some(Signal::NodeFsAvailable.name());
         // Not a disruption: the pod exceeds its own claim.
@@ -205,7 +169,7 @@ impl VolumeStatsLoop {
 }
 
 /// The volumes that a pod mounts for writing. A critical pod is exempt, as from its other storage limits.
-fn written_volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
+pub(super) fn written_volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
     let is_written = move |volume: &&Volume| {
         let containers = pod.spec.iter().flat_map(containers);
         let mut mounts = containers.flat_map(|container| container.volume_mounts.iter().flatten());
@@ -234,17 +198,5 @@ mod tests {
             let pod: Pod = from_value(json!({ "spec": spec })).expect("a pod");
             assert_eq!(written_volumes(&pod).count(), expected, "{spec}");
         }
-    }
-
-    #[test]
-    fn hold_ends_when_the_disk_has_room_or_the_volume_is_gone() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let stopped = StoppedWriters::default();
-        for (uid, name, resume_level) in [("short", ".", u64::MAX), ("room", ".", 0), ("gone", "gone", u64::MAX)] {
-            let hold = Hold { dir: dir.path().join(name), used: 1, measured: (Instant::now(), 0), resume_level };
-            stopped.holds.lock().insert(uid.to_owned(), hold);
-        }
-        stopped.review_holds();
-        assert_eq!(Vec::from_iter(stopped.holds.lock().keys()), ["short"]);
     }
 }
