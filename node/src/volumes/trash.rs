@@ -118,9 +118,8 @@ impl Item {
         self.device == Some(device) && self.may_purge()
     }
 
-    /// Whether the directory may be on a disk that is not mounted. The record is then all that leads to it.
     fn is_out_of_reach(&self) -> bool {
-        self.device.is_none() && self.record.entry.restored_as.is_none() && self.record.is_external()
+        self.device.is_none() && self.record.may_be_unmounted()
     }
 
     /// Why the directory cannot be restored, although data of it may be on a disk.
@@ -173,7 +172,7 @@ pub fn list_on_disk(storage: &StorageDirs) -> Vec<TrashedDirectory> {
 pub fn remove_external_entries(storage: &StorageDirs) -> io::Result<()> {
     for record in files::read_records(storage) {
         let dir = record.dir(storage);
-        if record.is_external() {
+        if record.is_external() && record.device(storage).is_some() {
             // What is mounted in a volume is not part of it.
             dir.canonicalize().map_or(Ok(()), |dir| mounts::unmount_below(&dir))?;
             record.begin_purge(storage)?;
@@ -457,7 +456,7 @@ impl Trash {
         for item in self.items().into_iter().filter(Item::may_purge) {
             let record = &item.record;
             let is_expired = max_age.is_some_and(|max_age| clock.saturating_sub(record.deleted_at) >= max_age);
-            if record.is_purging || is_expired && !item.is_out_of_reach() {
+            if (record.is_purging || is_expired) && !item.is_out_of_reach() {
                 let _purges = self.purge_lock.lock();
                 if let Err(error) = self.purge_one(&record.entry.id) {
                     tracing::warn!(%error, "failed to purge an expired volume");

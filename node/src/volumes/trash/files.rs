@@ -3,7 +3,7 @@
 //! An entry is the directory `.trash+ID` beside the volume's former one, and the record `.trash+ID.json` in the storage
 //! directory. No handle begins with a dot or has a `+`, so no release takes either for a volume.
 //!
-//! Invariant: the record is written before the directory arrives, and is removed after it has gone. A purge begins by
+//! Invariant: the record is written before the directory arrives, and is removed after it is empty. A purge begins by
 //! renaming the record to `.trash+ID.purging`, so a half removed directory is never restored.
 
 use std::{
@@ -85,6 +85,11 @@ impl Record {
         self.parent.is_some()
     }
 
+    /// Whether a missing directory may be on a disk that is not mounted. The record is then all that leads to it.
+    pub fn may_be_unmounted(&self) -> bool {
+        self.is_external() && self.entry.restored_as.is_none()
+    }
+
     /// Returns the file system of the entry's directory. There is none if it is restored, or its disk is not mounted.
     pub fn device(&self, storage: &StorageDirs) -> Option<u64> {
         let dir = self.dir(storage);
@@ -124,15 +129,25 @@ impl Record {
         }
     }
 
+    /// The empty directory outlasts the record, so a record without a directory never means a finished purge.
     pub fn finish_purge(&self, storage: &StorageDirs) -> io::Result<()> {
         let dir = self.dir(storage);
+        let disk = || dir.parent()?.metadata().ok().map(|meta| meta.dev());
+        let disk_before = disk();
         let was_present = self.device(storage).is_some();
         replaced::remove(&dir)?;
-        fs_tree::remove(&dir)?;
+        if dir.symlink_metadata().is_ok_and(|meta| meta.is_dir()) {
+            fs_tree::clear(&dir)?;
+            fs::File::open(&dir)?.sync_all()?;
+        }
         if was_present {
             sync_parent(&dir)?;
         }
-        fs_tree::remove(&storage.default_dir.join(self.file_name(PURGING_SUFFIX)))
+        if self.may_be_unmounted() && (!was_present || disk() != disk_before) {
+            return Err(io::Error::other("its disk is not mounted"));
+        }
+        fs_tree::remove(&storage.default_dir.join(self.file_name(PURGING_SUFFIX)))?;
+        fs_tree::remove(&dir)
     }
 
     /// Includes the replaced data. What cannot be counted is left out.

@@ -184,6 +184,24 @@ fn entry_on_an_unmounted_disk_is_found_again() {
 }
 
 #[test]
+fn purge_goes_on_once_its_disk_is_mounted_again() {
+    let node = Node::new(true);
+    node.start().discard(&node.write("data").0).expect("discarded");
+    let record = files::read_records(&node.storage).remove(0);
+    record.begin_purge(&node.storage).expect("begun");
+    let (disk, away) = (node.root.path().join("disk"), node.root.path().join("away"));
+    fs::rename(&disk, &away).expect("moved");
+    fs::create_dir(&disk).expect("created");
+    assert!(record.finish_purge(&node.storage).is_err());
+    let trash = node.start();
+    trash.expire_entries(Duration::ZERO);
+    assert!(trash.entries()[0].unavailable.is_some());
+    fs::rename(&away, &disk).expect("moved");
+    trash.expire_entries(Duration::ZERO);
+    assert_eq!(node.files(), Vec::<PathBuf>::new());
+}
+
+#[test]
 fn short_disk_loses_its_entries_with_an_event() {
     for signal in [Signal::NodeFsAvailable, Signal::NodeFsInodesFree] {
         let node = Node::new(false);
