@@ -3,6 +3,7 @@
 
 pub(crate) mod controller;
 mod move_expiry;
+mod trash_opt_out;
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
@@ -345,8 +346,11 @@ fn provision_local(claim: &PersistentVolumeClaim, class: &StorageClass, node: &N
     // The node can read neither the class nor, once the volume is released, the claim.
     let owner = object::controller(claim).filter(|owner| owner.kind == "Pod");
     let is_ephemeral = owner.is_some_and(|pod| object::name(claim).starts_with(&ephemeral_claim_name(&pod.name, "")));
-    if is_ephemeral || object::annotation(class, OPT_OUT_ANNOTATION) == Some("false") {
-        metadata.annotations.get_or_insert_default().insert(OPT_OUT_ANNOTATION.to_owned(), "false".to_owned());
+    let annotations = metadata.annotations.get_or_insert_default();
+    if is_ephemeral {
+        annotations.insert(OPT_OUT_ANNOTATION.to_owned(), "false".to_owned());
+    } else if trash_opt_out::is_set_on(class) {
+        annotations.extend(trash_opt_out::INHERITED.map(|(key, value)| (key.to_owned(), value.to_owned())));
     }
     let spec = PersistentVolumeSpec {
         access_modes: requested.access_modes,
@@ -480,6 +484,8 @@ pub struct VolumeInput<'a> {
     pub volume: &'a PersistentVolume,
     /// The claim that it names.
     pub claim: Option<&'a PersistentVolumeClaim>,
+    /// The class of a local volume. If that is gone, the volume keeps its settings.
+    pub class: Option<&'a StorageClass>,
     pub nodes: &'a [Arc<Node>],
     pub now: Timestamp,
 }
@@ -501,6 +507,10 @@ fn reclaim_failure(volume: &PersistentVolume) -> Option<(&'static str, &'static 
 /// Updates a volume's phase. A released local volume is deleted after its node, if it exists, has removed the data.
 pub fn plan_volume(input: &VolumeInput<'_>) -> Plan {
     let volume = input.volume;
+    // First, because the node discards the data as soon as the volume is released.
+    if let Some(write) = input.class.and_then(|class| trash_opt_out::sync(volume, class)) {
+        return Plan::nothing().then(Step::parallel(vec![write]));
+    }
     let spec = volume.spec.clone().unwrap_or_default();
     let uid =
         spec.claim_ref.as_ref().and_then(|claim_reference| claim_reference.uid.clone()).filter(|uid| !uid.is_empty());

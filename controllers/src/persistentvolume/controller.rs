@@ -23,7 +23,7 @@ use crate::{
     },
     persistentvolume::{
         ClaimInput, PodUse, VolumeInput, default_class_name, matches_claim_ref, move_expiry::Renewals, plan_claim,
-        plan_pod, plan_volume,
+        plan_pod, plan_volume, trash_opt_out,
     },
     selection::ControllerId,
 };
@@ -50,8 +50,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
         .try_on(&caches.claims, "the claim changed", move |change| keys_for_claim(&for_claims, change))
         .try_on(&caches.volumes, "a volume changed", move |change| keys_for_volume(&for_volumes, change))
         .try_on(&caches.storage_classes, "a class changed", move |change| {
-            // Claims without a class may get this one as the default.
-            pending_claims(&for_classes, |claim| [change.key.name.as_str(), ""].contains(&class(claim)))
+            keys_for_class(&for_classes, &change.key.name)
         })
         .try_on(&caches.nodes, "a node was added or deleted", move |change: &Change<Node>| {
             Ok(if change.old.is_some() == change.new.is_some() { Vec::new() } else { claims_and_volumes(&for_nodes)? })
@@ -71,6 +70,15 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
 /// Claims that have no volume yet.
 fn pending_claims(caches: &Caches, predicate: impl Fn(&PersistentVolumeClaim) -> bool) -> Result<Vec<Key>, NotSynced> {
     Ok(caches.claims_for_volume("")?.iter().filter(|claim| predicate(claim)).map(|claim| Key::of(&**claim)).collect())
+}
+
+fn keys_for_class(caches: &Caches, name: &str) -> Result<Vec<Key>, NotSynced> {
+    // Claims without a class may get this one as the default.
+    let mut keys = pending_claims(caches, |claim| [name, ""].contains(&class(claim)))?;
+    let volumes = caches.volumes.read()?.list();
+    let of_class = volumes.iter().filter(|volume| trash_opt_out::class_name(volume) == Some(name));
+    keys.extend(of_class.map(|volume| Key::of(&**volume)));
+    Ok(keys)
 }
 
 fn keys_for_claim(caches: &Caches, change: &Change<PersistentVolumeClaim>) -> Result<Vec<Key>, NotSynced> {
@@ -200,7 +208,12 @@ impl Controller for PersistentVolumeController {
                 Some(key) => self.fetch_claim(&volume, &key).await?,
                 None => None,
             };
-            let plan = plan_volume(&VolumeInput { volume: &volume, claim: claim.as_deref(), nodes: &nodes, now });
+            let class = match trash_opt_out::class_name(&volume) {
+                Some(name) => caches.storage_classes.read()?.get("", name),
+                None => None,
+            };
+            let (claim, class) = (claim.as_deref(), class.as_deref());
+            let plan = plan_volume(&VolumeInput { volume: &volume, claim, class, nodes: &nodes, now });
             return Ok(plan.requeue_after(expiry.after));
         }
         let Some(claim) = caches.claims.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };

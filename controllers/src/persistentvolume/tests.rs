@@ -43,7 +43,8 @@ fn reconcile(cluster: &TestCluster) -> Plan {
     if plan.steps.is_empty() {
         for volume in &volumes {
             let claim = claims.iter().find(|claim| matches_claim_ref(volume, claim)).map(|claim| &**claim);
-            let input = VolumeInput { volume, claim, nodes: &nodes, now: at(cluster.now) };
+            let class = cluster.one::<StorageClass>();
+            let input = VolumeInput { volume, claim, class: Some(&class), nodes: &nodes, now: at(cluster.now) };
             plan = plan_volume(&input).steps.into_iter().fold(plan, Plan::then);
         }
     }
@@ -110,6 +111,34 @@ fn ephemeral_volumes_and_those_of_an_annotated_class_skip_the_trash() {
         });
         let volume = cluster.one::<PersistentVolume>();
         assert_eq!(object::annotation(&*volume, OPT_OUT_ANNOTATION), expected, "{name} {annotation}");
+    }
+}
+
+#[test]
+fn existing_volume_follows_the_opt_out_of_its_class_unless_it_has_its_own() {
+    let mut cluster = new_cluster(true);
+    select_node(&mut cluster);
+    // (what is annotated, with which value, the volume's resulting value)
+    for (step, (target, setting, expected)) in [
+        ("class", Some("false"), Some("false")),
+        ("class", None, None),
+        ("class", Some("false"), Some("false")),
+        ("volume", Some("true"), Some("true")),
+        ("volume", Some("false"), Some("false")),
+        ("class", None, Some("false")),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let patch = json!({"metadata": {"annotations": {OPT_OUT_ANNOTATION: setting}}});
+        if target == "class" {
+            cluster.change::<StorageClass>("local", &patch);
+        } else {
+            cluster.change::<PersistentVolume>("pvc-u", &patch);
+        }
+        cluster.settle(reconcile);
+        let volume = cluster.one::<PersistentVolume>();
+        assert_eq!(object::annotation(&*volume, OPT_OUT_ANNOTATION), expected, "step {step}");
     }
 }
 
@@ -304,7 +333,7 @@ fn unreclaimable_volume_fails() {
         let mut spec = json!({"persistentVolumeReclaimPolicy": policy, "claimRef": {"name": "c", "uid": "gone"}});
         crate::testing::merge(&mut spec, &source);
         let volume = from_value(json!({"metadata": {"name": "v"}, "spec": spec})).expect("a volume");
-        let plan = plan_volume(&VolumeInput { volume: &volume, claim: None, nodes: &[], now: at(0) });
+        let plan = plan_volume(&VolumeInput { volume: &volume, claim: None, class: None, nodes: &[], now: at(0) });
         let Some(Action::Merge { patch, .. }) = plan.writes().next().map(|write| &write.action) else {
             panic!("a patch: {plan:?}")
         };

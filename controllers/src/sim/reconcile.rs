@@ -217,6 +217,7 @@ fn reconcile_volume(server: &SimApiServer, caches: &SimCaches, volume: &Persiste
     persistentvolume::plan_volume(&persistentvolume::VolumeInput {
         volume,
         claim: claim.as_deref(),
+        class: None,
         nodes: &caches.all::<Node>(),
         now,
     })
