@@ -337,6 +337,7 @@ impl Netdata {
             status::disabled::report(client.clone(), config.node_name.clone(), services.watch_applied()).boxed(),
         );
         loops.spawn(status::addresses::report(client.clone(), Arc::clone(&config), Arc::clone(&links)).boxed());
+        loops.spawn(status::degraded::report(client.clone(), config.node_name.clone(), health.clone()).boxed());
         let gate = PolicyGate::new(dns.egress());
         let families = config.cluster_cidr.families().collect();
         let policies = Arc::new(PolicyController::new(
@@ -420,7 +421,8 @@ impl Netdata {
             let heartbeat = client.watchdog().register("loop/self-test", watchdog::CONTROLLER_STALL_TIMEOUT);
             let marker = self.config.run_dir.join("network/api-unreachable");
             let api_probes = api_server::run(client, &self.index, &marker, record_event);
-            tokio::join!(client::supervise(&heartbeat, || probes.run(&heartbeat)), api_probes, drops);
+            let blocked = self.verifier.report_blocked(record_event);
+            tokio::join!(client::supervise(&heartbeat, || probes.run(&heartbeat)), api_probes, drops, blocked);
         }
     }
 

@@ -1,7 +1,8 @@
-//! Tracks failures of the network components, logs their transitions, and feeds the node's Ready condition.
+//! Tracks failures of the network components, logs their transitions, and feeds the Node's conditions.
 
 pub(crate) mod addresses;
 pub(crate) mod avoided;
+pub(crate) mod degraded;
 pub(crate) mod disabled;
 pub(crate) mod dropped;
 
@@ -21,7 +22,7 @@ pub enum NetworkComponent {
     Rules,
     Policies,
     Routes,
-    /// Public node IPs that stay unproved, and the interface. With `--wireguard`, the latter is a part of `Routes`.
+    /// Node IPs that stay unproved, and the interface. With `--wireguard`, the latter is a part of `Routes`.
     Encryption,
     HostFirewall,
     Announcements,
@@ -36,13 +37,27 @@ impl NetworkComponent {
             NetworkComponent::Rules => "service rules",
             NetworkComponent::Policies => "network policies",
             NetworkComponent::Routes => "routes to other nodes' pods",
-            NetworkComponent::Encryption => "WireGuard tunnels to nodes at public addresses",
+            NetworkComponent::Encryption => "WireGuard tunnels to other nodes",
             NetworkComponent::HostFirewall => "host firewall rules for pod traffic",
             NetworkComponent::Announcements => "load balancer IP announcements",
             NetworkComponent::Plugins => "CNI plugins",
             NetworkComponent::Dns => "cluster DNS listeners",
             NetworkComponent::DnsConfig => "reads of the cluster DNS configuration",
         }
+    }
+
+    /// Five components never make the node NotReady: policy failures block only the affected pods, the host firewall
+    /// may allow pod traffic even without our rules, other nodes take over announcements, and neither one node that
+    /// joins at a public address nor one ConfigMap must make all nodes NotReady.
+    fn affects_readiness(self) -> bool {
+        !matches!(
+            self,
+            NetworkComponent::Policies
+                | NetworkComponent::Encryption
+                | NetworkComponent::HostFirewall
+                | NetworkComponent::Announcements
+                | NetworkComponent::DnsConfig
+        )
     }
 
     /// Returns the failure threshold. A missing CNI configuration is never transient.
@@ -84,25 +99,21 @@ impl NetworkHealth {
         self.failures.borrow().contains_key(&component)
     }
 
-    /// Describes the failures that make the node NotReady, if any. Five components never do: policy failures block
-    /// only the affected pods, the host firewall may allow pod traffic even without our rules, other nodes take over
-    /// announcements, and neither one node that joins at a public address nor one ConfigMap must make all nodes
-    /// NotReady.
+    /// Describes the failures that make the node NotReady, if any.
     pub fn not_ready_message(&self) -> Option<String> {
+        self.describe(|component, failure| {
+            component.affects_readiness() && failure.count >= component.failure_threshold()
+        })
+    }
+
+    /// Describes the failures that leave the node Ready, if any. Not all of them are retried, so one attempt counts.
+    fn degraded_message(&self) -> Option<String> {
+        self.describe(|component, _| !component.affects_readiness())
+    }
+
+    fn describe(&self, is_listed: impl Fn(NetworkComponent, &Failure) -> bool) -> Option<String> {
         let failures = self.failures.borrow();
-        let affects_readiness = |component: &NetworkComponent| {
-            !matches!(
-                component,
-                NetworkComponent::Policies
-                    | NetworkComponent::Encryption
-                    | NetworkComponent::HostFirewall
-                    | NetworkComponent::Announcements
-                    | NetworkComponent::DnsConfig
-            )
-        };
-        let broken = failures.iter().filter(|(component, failure)| {
-            failure.count >= component.failure_threshold() && affects_readiness(component)
-        });
+        let broken = failures.iter().filter(|(component, failure)| is_listed(**component, failure));
         let messages: Vec<String> =
             broken.map(|(component, cause)| format!("{} are failing: {}", component.name(), cause.message)).collect();
         (!messages.is_empty()).then(|| messages.join("; "))

@@ -145,9 +145,14 @@ fn node_gets_no_traffic_for_the_address_of_another_host() {
     lan.api.put(NAMESPACES, json!({"metadata": {"name": "kube-system", "annotations": annotations}}));
     let pod_cidrs = "10.244.3.0/24,fd00:10:244:3::/64";
     lan.api.put(NODES, api::node("node-c", &public_node.ip, pod_cidrs));
+    // An older Node that reports the same address does not block it.
+    let rival = api::node("node-0", "11.0.0.3", "10.244.4.0/24");
+    lan.api.put(NODES, rival.clone());
     public_node.start(&lan.api);
     wait_for_set(&lan.a, "ip", "nodes", &["11.0.0.3"]);
+    wait_for_set(&lan.a, "ip", "blocked", &[]);
     wait_for_set(&lan.a, "ip6", "nodes", &["2a00::3"]);
+    lan.api.delete(NODES, rival);
 
     // A restarted agent needs no new answer.
     public_node.stop_agent();

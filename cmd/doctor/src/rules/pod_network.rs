@@ -1,4 +1,5 @@
-//! A node's self-test cannot reach the API servers or the pods of another node, or it drops spoofed or routed packets.
+//! A node's self-test cannot reach the API servers or the pods of another node, a part of its network fails, or it
+//! drops packets.
 
 use std::collections::HashMap;
 
@@ -19,6 +20,7 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         *time = event.last_seen().max(*time);
     }
     for node in index.cluster.nodes.iter() {
+        let is_down = diagnosis.is_explained(node.id());
         let recent = |reason: &str| {
             let events = index.warnings(node).filter(|event| event.reason == reason);
             events.max_by_key(|event| event.last_seen()).filter(|event| index.age(event.last_seen()) <= REPEAT_SECONDS)
@@ -30,6 +32,16 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             let problem =
                 Problem::new(node.id(), "The node's pods cannot reach the API server").evidence(&event.message);
             diagnosis.report(problem.shared());
+        }
+        // A node that is down cannot update its condition.
+        if let Some(condition) = node.status.conditions.if_true("NetworkDegraded").filter(|_| !is_down) {
+            let problem = Problem::new(node.id(), "A part of the node's network fails, although the node is Ready");
+            diagnosis
+                .report(problem.warning().shared().distinguished_by(&condition.message).evidence(&condition.message));
+        }
+        if let Some(event) = recent("NodeIPBlocked") {
+            let problem = Problem::new(node.id(), "The node's pods cannot reach the address of another node");
+            diagnosis.report(problem.warning().shared().distinguished_by(&event.message).evidence(&event.message));
         }
         if let Some(event) = recent("SpoofedPacketsDropped") {
             let problem = Problem::new(node.id(), "The node's anti-spoofing rules drop packets of a pod");

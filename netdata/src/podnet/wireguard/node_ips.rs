@@ -1,7 +1,8 @@
 //! Decides which of the node IPs that other nodes report are routed into the tunnel. Pure.
 //!
 //! A Node's addresses are its own word. So a pod's packets to one of them enter the tunnel while the node answers a
-//! `challenge` at that address, and are dropped otherwise. They never take the host's routes.
+//! `challenge` at that address, and are dropped otherwise. They take the host's routes only while a node that needs no
+//! tunnel proves that address.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,6 +19,8 @@ use super::plan::Identity;
 pub(super) const RENEW_INTERVAL: Duration = Duration::from_secs(60);
 /// Outlasts the upgrade of an agent, but not a DHCP lease.
 const PROOF_LIFETIME: Duration = Duration::from_secs(600);
+/// For how long a proof excludes another node's. Two nodes on one machine both answer, and must not take turns.
+const HOLD_TIME: Duration = RENEW_INTERVAL.saturating_mul(2);
 /// A node behind NAT never answers.
 const CHALLENGE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// Covers the start of an agent, from the registration of its Node to its first answer.
@@ -30,8 +33,19 @@ pub struct Claim {
     pub ip: IpAddr,
 }
 
-/// Each claim with the key that signs its node's answers, if the node has published one. An address has one claim.
-pub type Claims = BTreeMap<Claim, Option<Identity>>;
+/// What is known of the node behind a claim.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Claimant {
+    /// The key that signs the node's answers, if it has published one.
+    pub identity: Option<Identity>,
+    /// If not, the node only contests the claim of one that does.
+    pub needs_tunnel: bool,
+    /// If so, it is no failure that the node never answers.
+    pub may_be_behind_nat: bool,
+}
+
+/// Of several claims to one address, the proved one wins.
+pub type Claims = BTreeMap<Claim, Claimant>;
 
 /// The node IPs that pods do not reach in clear text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,19 +54,20 @@ pub struct NodeIps {
     pub verified: BTreeMap<IpAddr, String>,
     pub blocked: BTreeSet<IpAddr>,
     /// The claims that have been blocked for long enough to be reported.
-    pub overdue: BTreeSet<Claim>,
+    pub overdue: Claims,
 }
 
 #[derive(Debug, Default)]
 pub struct Proofs {
     claims: BTreeMap<Claim, ClaimState>,
-    /// When each proof expires. A valid one outlives its claim, because a Node may be registered again.
+    /// When each proof expires. A valid one outlives its claim, because a Node may be registered again. Invariant: an
+    /// address has at most one.
     expiries: BTreeMap<Claim, Instant>,
 }
 
 #[derive(Debug)]
 struct ClaimState {
-    identity: Option<Identity>,
+    claimant: Claimant,
     claimed_at: Instant,
     next_challenge: Instant,
     backoff: Backoff,
@@ -88,10 +103,10 @@ impl Proofs {
     pub fn set_claims(&mut self, claims: Claims, now: Instant) {
         self.expiries.retain(|claim, expiry| claims.contains_key(claim) || now < *expiry);
         self.claims.retain(|claim, _| claims.contains_key(claim));
-        for (claim, identity) in claims {
-            let new = |claimed_at| ClaimState { identity, claimed_at, next_challenge: now, backoff: CHALLENGE_BACKOFF };
+        for (claim, claimant) in claims {
+            let new = |claimed_at| ClaimState { claimant, claimed_at, next_challenge: now, backoff: CHALLENGE_BACKOFF };
             let state = self.claims.entry(claim).or_insert_with(|| new(now));
-            if state.identity != identity {
+            if state.claimant != claimant {
                 *state = new(state.claimed_at);
             }
         }
@@ -101,7 +116,7 @@ impl Proofs {
     pub fn start_challenges(&mut self, now: Instant) -> Vec<(Claim, Identity)> {
         let mut due = Vec::new();
         for (claim, state) in self.claims.iter_mut().filter(|(_, state)| state.next_challenge <= now) {
-            let Some(identity) = state.identity else { continue };
+            let Some(identity) = state.claimant.identity else { continue };
             state.next_challenge = now + state.backoff.next_delay();
             due.push((claim.clone(), identity));
         }
@@ -113,21 +128,31 @@ impl Proofs {
         let Some(state) = self.claims.get_mut(claim) else { return };
         state.next_challenge = now + RENEW_INTERVAL;
         state.backoff.reset();
+        let is_held = self.expiries.iter().any(|(other, expiry)| {
+            let is_recent = now + PROOF_LIFETIME < *expiry + HOLD_TIME;
+            other.ip == claim.ip && other != claim && self.claims.contains_key(other) && is_recent
+        });
+        if is_held {
+            return;
+        }
         self.expiries.retain(|other, _| other.ip != claim.ip);
         self.expiries.insert(claim.clone(), now + PROOF_LIFETIME);
     }
 
     pub fn node_ips(&self, now: Instant) -> NodeIps {
+        let is_proved = |claim: &Claim| self.expiries.get(claim).is_some_and(|expiry| now < *expiry);
+        let proved_ips = BTreeSet::from_iter(self.claims.keys().filter(|claim| is_proved(claim)).map(|claim| claim.ip));
         let mut node_ips = NodeIps::default();
-        for (claim, state) in &self.claims {
-            let blocked_from = self.expiries.get(claim).copied().unwrap_or(state.claimed_at);
-            if now < blocked_from && self.expiries.contains_key(claim) {
+        for (claim, state) in self.claims.iter().filter(|(_, state)| state.claimant.needs_tunnel) {
+            if is_proved(claim) {
                 node_ips.verified.insert(claim.ip, claim.node.clone());
+            }
+            if proved_ips.contains(&claim.ip) {
                 continue;
             }
             node_ips.blocked.insert(claim.ip);
-            if now >= blocked_from + REPORT_DELAY {
-                node_ips.overdue.insert(claim.clone());
+            if now >= self.expiries.get(claim).copied().unwrap_or(state.claimed_at) + REPORT_DELAY {
+                node_ips.overdue.insert(claim.clone(), state.claimant);
             }
         }
         node_ips
@@ -143,8 +168,12 @@ mod tests {
         Claim { node: "a".to_owned(), ip: [11, 0, 0, 2].into() }
     }
 
+    fn claimant(key: u8, needs_tunnel: bool) -> Claimant {
+        Claimant { identity: Some(Identity { key: [key; 32], port: 7 }), needs_tunnel, may_be_behind_nat: false }
+    }
+
     fn claims(key: u8) -> Claims {
-        [(claim(), Some(Identity { key: [key; 32], port: 7 }))].into()
+        [(claim(), claimant(key, true))].into()
     }
 
     fn state(proofs: &Proofs, now: Instant) -> &'static str {
@@ -168,6 +197,43 @@ mod tests {
         let expiry = later + PROOF_LIFETIME;
         let states = [later, expiry, expiry + REPORT_DELAY].map(|now| state(&proofs, now));
         assert_eq!(states, ["verified", "blocked", "overdue"]);
+    }
+
+    #[test]
+    fn node_that_proves_a_contested_address_wins() {
+        let rival = Claim { node: "b".to_owned(), ..claim() };
+        for (rival_needs_tunnel, prover, expected) in [
+            (true, None, (None, true)),
+            (false, None, (None, true)),
+            (true, Some(claim()), (Some("a"), false)),
+            (false, Some(claim()), (Some("a"), false)),
+            (true, Some(rival.clone()), (Some("b"), false)),
+            (false, Some(rival.clone()), (None, false)),
+        ] {
+            let (mut proofs, now) = (Proofs::default(), Instant::now());
+            let mut claims = claims(1);
+            claims.insert(rival.clone(), claimant(2, rival_needs_tunnel));
+            proofs.set_claims(claims, now);
+            if let Some(prover) = &prover {
+                proofs.record(prover, now);
+            }
+            let NodeIps { verified, blocked, overdue } = proofs.node_ips(now + REPORT_DELAY);
+            let actual = (verified.get(&rival.ip).map(String::as_str), blocked.contains(&rival.ip));
+            assert_eq!(actual, expected, "{rival_needs_tunnel} {prover:?}");
+            assert_eq!(overdue.is_empty(), blocked.is_empty());
+        }
+    }
+
+    #[test]
+    fn holder_keeps_an_address_until_it_misses_its_renewal() {
+        let (mut proofs, start) = (Proofs::default(), Instant::now());
+        let rival = Claim { node: "b".to_owned(), ..claim() };
+        proofs.set_claims([(claim(), claimant(1, true)), (rival.clone(), claimant(2, true))].into(), start);
+        proofs.record(&claim(), start);
+        for (age, holder) in [(RENEW_INTERVAL, "a"), (HOLD_TIME, "b")] {
+            proofs.record(&rival, start + age);
+            assert_eq!(proofs.node_ips(start + age).verified[&rival.ip], holder);
+        }
     }
 
     #[test]

@@ -24,7 +24,7 @@ use shared::port_grant::SYSTEM_NAMESPACE;
 
 use super::{
     challenge,
-    node_ips::{Claim, Claims, NodeIps},
+    node_ips::{Claim, Claimant, Claims, NodeIps},
     plan::{ANNOTATION, FEATURE, Identity, KEY_ANNOTATION},
 };
 use crate::podnet::{
@@ -133,32 +133,36 @@ impl<'a> LocalNode<'a> {
         verify: impl FnOnce(Claims) -> NodeIps,
     ) -> Selection {
         let mut others: Vec<&Arc<Node>> = others.filter(|node| !is_hollow(node)).collect();
-        // The older of two nodes with the same address or key wins: a name is the newcomer's choice.
+        // The older of two nodes with the same key wins: a name is the newcomer's choice.
         others.sort_by_key(|node| {
             let node: &'n Node = node;
             (node.metadata.creation_timestamp.as_ref().map(|created| created.0), object::name(node))
         });
-        let needs_tunnel = |ip: &IpAddr| {
+        let is_on_link = |ip: IpAddr| self.networks.iter().any(|subnet| subnet.contains(ip));
+        let can_be_claimed = |ip: &IpAddr| {
             cluster_cidr.get(Family::of(*ip)).is_some_and(|cidr| !cidr.contains(*ip))
                 && routes::is_unicast(*ip, self.networks)
-                && (self.scope == Scope::AllNodes || !self.networks.iter().any(|subnet| subnet.contains(*ip)))
+                && !self.node_ips.contains(ip)
+                && (self.scope == Scope::AllNodes || !is_on_link(*ip))
         };
-        let mut owned_ips = BTreeSet::from_iter(self.node_ips.iter().copied());
         let mut nodes = Vec::new();
         let mut claims = Claims::new();
         for node in others {
-            let ips: Vec<IpAddr> = internal_ips(node).filter(|ip| owned_ips.insert(*ip)).collect();
-            if !self.encrypts_to(node) {
-                continue;
+            let is_encrypted = self.encrypts_to(node);
+            if is_encrypted {
+                nodes.push(Arc::clone(node));
             }
-            nodes.push(Arc::clone(node));
             // While a cluster switches to the flag or upgrades, pods must keep reaching the API on the other nodes.
-            if self.scope != Scope::AllNodes || accepts_pods_at_node_ip(node) {
-                let identity = object::annotation(&**node, challenge::ANNOTATION).and_then(Identity::parse);
-                let claim = |ip| (Claim { node: object::name(&**node).to_owned(), ip }, identity);
-                claims.extend(ips.into_iter().filter(needs_tunnel).map(claim));
+            let needs_tunnel = is_encrypted && (self.scope != Scope::AllNodes || accepts_pods_at_node_ip(node));
+            let identity = object::annotation(&**node, challenge::ANNOTATION).and_then(Identity::parse);
+            for ip in internal_ips(node).filter(can_be_claimed) {
+                let may_be_behind_nat = !is_public(ip) && !is_on_link(ip);
+                let claim = Claim { node: object::name(&**node).to_owned(), ip };
+                claims.insert(claim, Claimant { identity, needs_tunnel, may_be_behind_nat });
             }
         }
+        let tunnel_ips = BTreeSet::from_iter(claims.iter().filter(|(_, it)| it.needs_tunnel).map(|(it, _)| it.ip));
+        claims.retain(|claim, _| tunnel_ips.contains(&claim.ip));
         Selection { scope: self.scope, nodes, node_ips: verify(claims) }
     }
 
@@ -214,7 +218,7 @@ fn is_hollow(node: &Node) -> bool {
     object::label(node, HOLLOW_AGENT_LABEL).is_some()
 }
 
-pub(super) fn is_public(ip: IpAddr) -> bool {
+fn is_public(ip: IpAddr) -> bool {
     !NON_PUBLIC_RANGES.iter().any(|range| range.contains(ip))
 }
 
@@ -291,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn node_ip_is_claimed_by_its_oldest_node_if_it_needs_the_tunnel() {
+    fn node_ip_is_claimed_by_all_its_nodes_if_one_needs_the_tunnel() {
         let others = [
             "10.0.0.2/24 --wireguard",
             "10.0.0.2/24 fd00::3/64 --wireguard",
@@ -300,21 +304,25 @@ mod tests {
             "10.0.0.6/24 --wireguard old",
             "12.0.0.7/24 keyless",
             "10.0.0.8/24 --wireguard rolled-back",
-            // An older node has this address, and gets no pod traffic for it through the tunnel.
+            // An older node without a tunnel reports this address too.
             "10.0.0.6/24 --wireguard",
         ];
         let others: Vec<Arc<Node>> = (2..).zip(others).map(|(number, it)| Arc::new(node(number, it).0)).collect();
         for (own, node_count, expected) in [
-            ("10.0.0.1/24 --wireguard", 8, "10.0.0.2 n2, fd00::3 n3"),
+            ("10.0.0.1/24 --wireguard", 8, "10.0.0.2 n2, 10.0.0.2 n3, fd00::3 n3 nat, 10.0.0.6 n6 clear, 10.0.0.6 n9"),
             ("10.0.0.1/24", 1, "12.0.0.7 n7"),
-            ("10.0.0.1/24 2a00::1/64", 2, "fd00::3 n3, 12.0.0.7 n7"),
+            ("10.0.0.1/24 2a00::1/64", 2, "fd00::3 n3 nat, 12.0.0.7 n7"),
             ("10.0.0.1/24 +12.0.0.1/24", 1, ""),
         ] {
             let (local_node, networks) = node(1, own);
             let local = LocalNode::of(&local_node, &networks, Scope::PublicAddresses);
             let mut node_ips = Vec::new();
             let selection = local.select(others.iter().rev(), "10.244.0.0/16,fd01::/56".parse().unwrap(), |claims| {
-                node_ips.extend(claims.keys().map(|Claim { node, ip }| format!("{ip} {node}")));
+                for (Claim { node, ip }, claimant) in claims {
+                    let clear = if claimant.needs_tunnel { "" } else { " clear" };
+                    let nat = if claimant.may_be_behind_nat { " nat" } else { "" };
+                    node_ips.push(format!("{ip} {node}{clear}{nat}"));
+                }
                 NodeIps::default()
             });
             assert_eq!((selection.nodes.len(), node_ips.join(", ").as_str()), (node_count, expected), "{own}");

@@ -9,7 +9,7 @@ use std::{
 };
 
 use api::net::ip_family::Family;
-use client::state_file::StateFile;
+use client::{events::EventNote, state_file::StateFile};
 use futures_util::{StreamExt, future::join_all, stream};
 use k8s_openapi::jiff::Timestamp;
 use nix::libc::{BPF_B, BPF_IMM, BPF_IND, BPF_JEQ, BPF_JMP, BPF_LD, BPF_LDX, BPF_MSH, BPF_RET, BPF_W};
@@ -28,7 +28,6 @@ use super::{
     key_file,
     node_ips::{Claim, Claims, NodeIps, Proofs, RENEW_INTERVAL},
     plan::Identity,
-    selection::is_public,
 };
 use crate::{
     Config,
@@ -98,6 +97,22 @@ impl Verifier {
         self.node_ips.subscribe()
     }
 
+    /// Records an event when an address stays blocked whose node may be behind NAT. Runs until dropped.
+    pub async fn report_blocked(&self, record_event: &(dyn Fn(EventNote) + Sync)) {
+        let mut node_ips = self.watch_node_ips();
+        let mut reported = Claims::new();
+        loop {
+            let overdue = node_ips.borrow_and_update().overdue.clone();
+            if let Some(note) = blocked_note(&overdue, &reported) {
+                record_event(note);
+            }
+            reported = overdue;
+            if node_ips.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
     /// Follows the WireGuard key file. Returns the identity to publish, if there is a key.
     pub fn load_key(&self) -> Option<Identity> {
         let signer = fs::read(key_file(&self.config)).ok().and_then(|key| Signer::derive(&key));
@@ -114,7 +129,7 @@ impl Verifier {
         let node_ips = proofs.node_ips(now());
         if *self.node_ips.borrow() != node_ips {
             let old = self.node_ips.send_replace(node_ips.clone());
-            for Claim { node, ip } in node_ips.overdue.difference(&old.overdue) {
+            for Claim { node, ip } in node_ips.overdue.keys().filter(|claim| !old.overdue.contains_key(claim)) {
                 tracing::warn!(
                     node, %ip,
                     "node does not answer at its InternalIP, so pods cannot reach that address; unless the node is \
@@ -206,14 +221,22 @@ impl Verifier {
     }
 }
 
-/// Returns an error for the public node IPs that stay blocked. A private one may be behind NAT, which is no failure.
+/// Returns an error for the node IPs that stay blocked, unless NAT may be the cause.
 pub(crate) fn check_overdue(node_ips: &NodeIps) -> Result<()> {
-    let public = node_ips.overdue.iter().filter(|claim| is_public(claim.ip)).take(MAX_REPORTED_CLAIMS);
-    let claims = Vec::from_iter(public.map(|Claim { node, ip }| format!("{ip} of node {node}")));
-    if claims.is_empty() {
-        return Ok(());
-    }
-    Err(Error::UnprovedNodeIps { claims: claims.join(", "), cure: CURE })
+    let failed = node_ips.overdue.iter().filter(|(_, claimant)| !claimant.may_be_behind_nat);
+    unproved_error(failed.map(|(claim, _)| claim)).map_or(Ok(()), Err)
+}
+
+/// Returns the event for the new ones of the claims that [`check_overdue`] leaves out.
+fn blocked_note(overdue: &Claims, reported: &Claims) -> Option<EventNote> {
+    let new = overdue.iter().filter(|(claim, claimant)| claimant.may_be_behind_nat && !reported.contains_key(claim));
+    let error = unproved_error(new.map(|(claim, _)| claim))?;
+    Some(EventNote::warning("NodeIPBlocked", format!("{error}. For a node behind NAT, this is expected")))
+}
+
+fn unproved_error<'a>(claims: impl Iterator<Item = &'a Claim>) -> Option<Error> {
+    let claims = Vec::from_iter(claims.take(MAX_REPORTED_CLAIMS).map(|it| format!("{} of node {}", it.ip, it.node)));
+    (!claims.is_empty()).then(|| Error::UnprovedNodeIps { claims: claims.join(", "), cure: CURE })
 }
 
 /// Answers the challenges for one node IP until the socket fails.
@@ -261,14 +284,19 @@ fn now() -> Instant {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::podnet::wireguard::node_ips::Claimant;
 
     #[test]
-    fn only_a_blocked_public_address_is_a_failure() {
+    fn blocked_address_is_a_failure_or_with_nat_one_event() {
+        let claimant = |may_be_behind_nat| Claimant { identity: None, needs_tunnel: true, may_be_behind_nat };
         let mut node_ips = NodeIps::default();
-        node_ips.overdue.insert(Claim { node: "home".to_owned(), ip: [192, 168, 1, 2].into() });
+        node_ips.overdue.insert(Claim { node: "home".to_owned(), ip: [192, 168, 1, 2].into() }, claimant(true));
         assert!(check_overdue(&node_ips).is_ok());
-        node_ips.overdue.insert(Claim { node: "cloud".to_owned(), ip: [11, 0, 0, 2].into() });
+        node_ips.overdue.insert(Claim { node: "cloud".to_owned(), ip: [11, 0, 0, 2].into() }, claimant(false));
         let expected = format!("pods cannot reach 11.0.0.2 of node cloud, where challenges get no answer; {CURE}");
         assert_eq!(check_overdue(&node_ips).unwrap_err().to_string(), expected);
+        let message = blocked_note(&node_ips.overdue, &Claims::new()).unwrap().message;
+        assert!(message.starts_with("pods cannot reach 192.168.1.2 of node home, where"), "{message}");
+        assert_eq!(blocked_note(&node_ips.overdue, &node_ips.overdue), None);
     }
 }

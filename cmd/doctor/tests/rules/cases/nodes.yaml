@@ -141,6 +141,17 @@
   - Node: {}
   - Event: {reason: RoutedPacketsDropped, message: use --routed-clients, involvedObject: *node}
   findings: [Warning pod-network .. --routed-clients]
+- name: a network component that fails on a Ready node
+  objects:
+  - Node:
+      status:
+        conditions: [{type: Ready, status: "True"}, {type: NetworkDegraded, status: "True", message: open UDP port}]
+  findings: [Warning pod-network .. open UDP port]
+- name: a blocked private node IP
+  objects:
+  - Node: {}
+  - Event: {reason: NodeIPBlocked, message: pods cannot reach 10.0.1.2, involvedObject: *node}
+  findings: [Warning pod-network .. 10.0.1.2]
 - name: a pod network that has recovered
   objects:
   - Node: {}
