@@ -29,7 +29,7 @@ use k8s_openapi::{
 };
 use serde_json::{Value, json};
 use shared::ingress::{
-    hosts::{CONFLICT_REASON, CONFLICT_REPEAT_INTERVAL, conflict_message, route_host},
+    hosts::{ANY_HOST, CONFLICT_REASON, CONFLICT_REPEAT_INTERVAL, conflict_message, route_host},
     is_ingress_port,
 };
 
@@ -214,13 +214,21 @@ impl<'a> RouteIndex<'a> {
         for (parent, owner) in graph.parents(route) {
             let attached =
                 if is_invalid { Err("UnsupportedValue") } else { graph.attach(listeners, route, (parent, owner)) };
-            lost_host = lost_host.or_else(|| attached.iter().flatten().find_map(|it| foreign_host(input, route, it)));
+            let mut is_served = false;
             for listener in attached.iter().flatten() {
+                for host in route.hosts().into_iter().filter_map(|host| route_host(listener.host, host)) {
+                    let is_lost = is_lost_host(input, route, listener, &host);
+                    // A route without a host keeps the hosts of its own namespace.
+                    is_served |= !is_lost || host == ANY_HOST;
+                    if is_lost {
+                        lost_host.get_or_insert(host);
+                    }
+                }
                 attached_listeners.insert(ListenerKey::of(listener));
                 gateways.insert((meta::namespace(listener.gateway), meta::name(listener.gateway)));
             }
-            entries
-                .push((parent.clone(), vec![("Accepted", attached.map(|_| "Accepted")), ("ResolvedRefs", resolved)]));
+            let accepted = attached.and(if is_served { Ok("Accepted") } else { Err(CONFLICT_REASON) });
+            entries.push((parent.clone(), vec![("Accepted", accepted), ("ResolvedRefs", resolved)]));
         }
         self.lost_hosts.extend(lost_host.map(|host| (shared::gateway::reference(route), host)));
         for target in route.rules().iter().flat_map(|rule| items(rule, "backendRefs")) {
@@ -235,18 +243,18 @@ impl<'a> RouteIndex<'a> {
     }
 }
 
-/// Returns a host of a route that nodes do not serve on a listener, because it belongs to another namespace.
-fn foreign_host(input: &Input<'_>, route: Route<'_>, listener: &Listener<'_>) -> Option<String> {
+/// Whether nodes do not serve a host of a route on a listener, because it belongs to another namespace.
+fn is_lost_host(input: &Input<'_>, route: Route<'_>, listener: &Listener<'_>, host: &str) -> bool {
     let cluster = &input.cluster;
     if !is_ingress_port(listener.port) || listener.is_udp() || !cluster.is_on_node_addresses(listener.gateway) {
-        return None;
+        return false;
     }
-    let hosts = route.hosts().into_iter().filter_map(|host| route_host(listener.host, host));
     // Below a listener's own wildcard, nodes leave out only the hosts that overlap.
-    let mut hosts = hosts.filter(|host| listener.host.is_empty() || !host.starts_with('*'));
-    let host = hosts.find(|host| cluster.is_foreign_host(listener, route.namespace(), host))?;
+    if !listener.host.is_empty() && host.starts_with('*') {
+        return false;
+    }
     // A Gateway with a taken listener is moving to an address where it has all hosts.
-    (!cluster.is_taken(listener)).then_some(host)
+    cluster.is_foreign_host(listener, route.namespace(), host) && !cluster.is_taken(listener)
 }
 
 /// Returns a route's `ResolvedRefs` reason.
@@ -342,6 +350,7 @@ fn message_for(reason: &str) -> &'static str {
         }
         "NotAllowedByListeners" => "no listener of the parent allows this route kind from this namespace",
         "NoMatchingListenerHostname" => "no listener of the parent matches these hostnames",
+        CONFLICT_REASON => "the hostnames belong to another namespace; the route's events say how to share them",
         "RefNotPermitted" => "a ReferenceGrant is required in the target namespace",
         "BackendNotFound" => "a referenced Service does not exist, or lacks this port with the route's protocol",
         "InvalidCertificateRef" | "InvalidClientCertificateRef" => {

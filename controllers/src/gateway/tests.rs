@@ -404,11 +404,12 @@ fn client_validation_needs_a_hostname_to_share_port_443() {
 
 #[test]
 fn route_of_another_namespace_gets_an_event_for_the_host_of_an_ingress() {
-    for (hostname, route_hosts, is_reported) in [
-        ("ingress.n.example", json!([]), true),
-        ("*.n.example", json!(["ingress.n.example"]), true),
-        ("*.n.example", json!([]), false),
-        ("other.n.example", json!(["ingress.n.example", "other.n.example"]), false),
+    for (hostname, route_hosts, is_reported, accepted) in [
+        ("ingress.n.example", json!([]), true, "!Accepted:HostConflict"),
+        ("*.n.example", json!(["ingress.n.example"]), true, "!Accepted:HostConflict"),
+        ("*.n.example", json!(["ingress.n.example", "other.n.example"]), true, "Accepted"),
+        ("*.n.example", json!([]), false, "Accepted"),
+        ("other.n.example", json!(["ingress.n.example", "other.n.example"]), false, "Accepted"),
     ] {
         let listeners = json!([{"name": "http", "port": 80, "protocol": "HTTP", "hostname": hostname,
             "allowedRoutes": {"namespaces": {"from": "All"}}}]);
@@ -418,5 +419,7 @@ fn route_of_another_namespace_gets_an_event_for_the_host_of_an_ingress() {
             json!({"gatewayclasses": [class()], "gateways": [gateway("g", 30, listeners)], "httproutes": [route]});
         let plan = reconcile(&manifests, &[service("g-1", "ClusterIP", "10.96.0.5", json!([{"port": 80}]))], &[]);
         assert_eq!(format!("{:?}", plan.events).contains(CONFLICT_REASON), is_reported, "{hostname} {route_hosts}");
+        let conditions = summarize(&status_of(&plan, "r")["parents"][0]["conditions"]);
+        assert_eq!(conditions, format!("{accepted} ResolvedRefs"), "{hostname} {route_hosts}");
     }
 }
