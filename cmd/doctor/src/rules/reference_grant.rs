@@ -14,6 +14,8 @@ use crate::{
 };
 
 const CRD: &str = "referencegrants.gateway.networking.k8s.io";
+const CRD_ADVICE: &str = "Install the Gateway API's CRDs first: `kubectl apply --server-side -f \
+    https://github.com/kubernetes-sigs/gateway-api/releases/download/v1.6.3/standard-install.yaml`";
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     let addresses = LazyCell::new(|| Addresses::new(index));
@@ -35,7 +37,7 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             let cause = "The ingress refuses this Service, because it leads into another namespace";
             let problem = match target {
                 Target::Service(target) => missing_grant(index, service.id(), cause, from, target),
-                Target::Port(pod, port) => unlisted_port(service.id(), from, index.top_owner(pod), port),
+                Target::Port(pod, port) => unlisted_port(index, service.id(), from, index.top_owner(pod), port),
             };
             diagnosis.report(problem.evidence(&evidence).affects([route]).seen_by(route));
         }
@@ -77,12 +79,12 @@ fn missing_grant<'a>(index: &Index<'a>, object: Id<'a>, cause: &str, from: &str,
     let lacks_crd = cluster.crds.is_missing("", CRD);
     Problem::new(object, format!("{cause}: no ReferenceGrant opens {} to {from}", target.id().to_ref()))
         .evidence(&grant_advice(from, target.namespace(), target.name()))
-        .evidence(if lacks_crd { "Install the Gateway API's CRD for ReferenceGrants first" } else { "" })
+        .evidence(if lacks_crd { CRD_ADVICE } else { "" })
         .suspected_if(!lacks_crd && !cluster.reference_grants.covers(target.namespace()))
         .next(text::kubectl("get -o yaml", object))
 }
 
-fn unlisted_port<'a>(service: Id<'a>, from: &str, workload: Id<'_>, port: u16) -> Problem<'a> {
+fn unlisted_port<'a>(index: &Index<'a>, service: Id<'a>, from: &str, workload: Id<'_>, port: u16) -> Problem<'a> {
     let namespace = workload.namespace;
     let cause = format!(
         "The ingress refuses this Service, because it leads to port {port} of {}, which no Service has as its target",
@@ -92,6 +94,7 @@ fn unlisted_port<'a>(service: Id<'a>, from: &str, workload: Id<'_>, port: u16) -
     Problem::new(service, cause)
         .evidence(&format!("Create a Service in the namespace {namespace} with the targetPort {port} for these pods"))
         .evidence(&grant)
+        .evidence(if namespace != from && index.cluster.crds.is_missing("", CRD) { CRD_ADVICE } else { "" })
         .next(text::kubectl("get -o yaml", service))
 }
 

@@ -73,7 +73,7 @@
       spec: {from: [{group: "", kind: Service, namespace: shop}], to: [{group: "", kind: Service, name: db}]}
 - name: an ExternalName backend in another namespace
   objects: [*short, *db, Ingress: {}]
-  findings: ["Error reference-grant Service .. Service data/db .. namespace: shop .. CRD .. affects Ingress"]
+  findings: ["Error reference-grant Service .. Service data/db .. namespace: shop .. kubectl apply .. affects Ingress"]
 - name: a chain of ExternalNames into another namespace
   objects:
   - Service: {spec: {type: ExternalName, externalName: hop.shop.svc.cluster.local}}
