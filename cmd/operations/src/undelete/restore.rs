@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use admin_client::AdminClient;
 use api::{cluster_api::trash::DeletedObject, meta, well_known::PROVISIONED_BY_ANNOTATION};
 use reporting::{Context, Error, Reporter, Result, bail, ensure, one_line};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -48,14 +48,16 @@ struct Found {
     saved: Vec<Value>,
     /// The claims and Secrets that the namespaces of `saved` have now.
     existing: Vec<Value>,
+    /// The last record of a release, if `helm uninstall` has left it.
+    left_record: Option<Value>,
     notes: Vec<String>,
 }
 
 /// Waits until the deletion has finished, gives its claims their volumes, and creates its missing objects.
 ///
-/// No existing object is changed, except that a retained volume is reserved for its claim again. A workload whose data
-/// or Secret is not the original one is held back, which fails the restore. After a failure or a cancellation, the
-/// same call continues.
+/// No existing object is changed, except that a retained volume is reserved for its claim again, and a release's record
+/// says `deployed` again. A workload whose data or Secret is not the original one is held back, which fails the
+/// restore. After a failure or a cancellation, the same call continues.
 pub async fn restore(admin: AdminClient, name: &Name, options: &Options, reporter: &Reporter) -> Result<()> {
     let cluster = &Cluster::connect(admin).await?;
     let client = TrashClient { cluster, reporter };
@@ -95,7 +97,27 @@ pub async fn restore(admin: AdminClient, name: &Name, options: &Options, reporte
     let request = missing::Request { selection, origin: Origin::Trash, failed_claims, dry_run: options.dry_run };
     let created = missing::create(cluster, request, reporter).await;
     ensure!(errors.is_empty(), "{} of the claims could not be restored: the lines above say why", errors.len());
-    created
+    created?;
+    // Last, because a repeated call finds the release by this record's status.
+    if let Some(record) = found.left_record {
+        mark_deployed(cluster, record, options.dry_run, reporter).await?;
+    }
+    Ok(())
+}
+
+async fn mark_deployed(cluster: &Cluster, mut record: Value, dry_run: bool, reporter: &Reporter) -> Result<()> {
+    helm::mark_deployed(&mut record)?;
+    let id = ObjectId::of(&record);
+    if dry_run {
+        reporter.info(format!("{id}: would record the release as deployed"));
+        return Ok(());
+    }
+    // With its resource version, the patch fails if Helm has changed the record meanwhile.
+    let metadata = json!({"resourceVersion": meta::resource_version(&record), "labels": record["metadata"]["labels"]});
+    let patch = json!({"metadata": metadata, "data": record["data"]});
+    cluster.merge_patch(&record, &patch).await.context("cannot record the release as deployed: run this again")?;
+    reporter.info(format!("{id}: recorded the release as deployed"));
+    Ok(())
 }
 
 /// Reads the trash until nothing that belongs to the deletion is on its way there.
@@ -148,18 +170,12 @@ async fn find(
     left_record: Option<&Value>,
 ) -> Result<Found> {
     let mut deletions = contents.deletions_of(target);
-    let mut notes = Vec::new();
     if let (Some(record), Target::Release { namespace, name }) = (left_record, target) {
         deletions = Vec::from_iter(contents.rest_of_release(namespace, name, &helm::parts(record)?));
-        let revision = meta::label(record, "version").and_then(|it| it.parse::<u64>().ok()).unwrap_or(1);
-        notes.push(format!(
-            "Helm still records the release as uninstalled: afterwards, run `helm rollback {name} {revision} -n \
-             {namespace}`"
-        ));
     }
     let index = deletions.iter().rposition(|deletion| id.is_none_or(|id| deletion.root.uid.starts_with(id)));
     let deletion = deletions.remove(index.ok_or_else(|| not_found(contents, target, id))?);
-    notes.insert(0, format!("restoring {target}, {}", describe(&deletion)));
+    let mut notes = vec![format!("restoring {target}, {}", describe(&deletion))];
     if let Some(earlier) = deletions.last().filter(|_| id.is_none()) {
         notes.push(format!("for the one that was {}, add --id {}", describe(earlier), earlier.id()));
     }
@@ -187,7 +203,7 @@ async fn find(
         helm::mark_deployed(record)?;
     }
     let root = deletion.release.is_none().then(|| id_of(deletion.root));
-    Ok(Found { root, saved, existing, notes })
+    Ok(Found { root, saved, existing, left_record: left_record.cloned(), notes })
 }
 
 fn describe(deletion: &Deletion<'_>) -> String {

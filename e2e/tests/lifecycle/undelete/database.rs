@@ -87,6 +87,12 @@ fn database_comes_back_with_every_acknowledged_row() -> Result<()> {
     helm(&cluster, &format!("upgrade db {CHART} --set version=3"))?;
     client.check(&cluster)?;
 
+    client.write_during(&cluster, || helm(&cluster, "uninstall db --keep-history"))?;
+    undelete(&cluster, "release db -n shop")?;
+    assert_eq!(helm(&cluster, "list --deployed --short")?.trim(), "db");
+    helm(&cluster, &format!("upgrade db {CHART} --set version=4"))?;
+    client.check(&cluster)?;
+
     client.write_during(&cluster, || kubectl(&cluster, "delete namespace shop"))?;
     reboot(&mut cluster)?;
     undelete(&cluster, "namespace shop")?;
