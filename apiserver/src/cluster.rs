@@ -37,7 +37,7 @@ use crate::{
 pub struct ClusterState {
     store: Arc<EncryptedStore>,
     data_dir: PathBuf,
-    member_name: String,
+    pub member_name: String,
     /// See [`raft_transport::PeerIdentity::instance`].
     instance: u64,
     pub network: Network,
@@ -47,6 +47,7 @@ pub struct ClusterState {
     pub domain: String,
     pub node_ports: NodePortRange,
     pub disabled: Disabled,
+    pub is_development: bool,
     load_balancer_pool: String,
     pub etcd_urls: Vec<String>,
     /// The `--join` flags.
@@ -87,6 +88,7 @@ impl ClusterState {
             domain: config.cluster_domain.clone(),
             node_ports: config.node_ports,
             disabled: config.disabled,
+            is_development: config.is_development,
             load_balancer_pool: config.load_balancer_pool.clone(),
             etcd_urls: config.etcd_urls.clone(),
             join_urls: config.join.clone(),

@@ -63,6 +63,8 @@ pub struct Config {
     /// eviction, that locks the node out, so `--node-monitor-grace-period` does not change it.
     pub node_monitor_grace: Duration,
     pub disabled: api::components::Disabled,
+    /// A development server keeps no deleted objects, and its claims need no backup.
+    pub is_development: bool,
 }
 
 /// Authentication, authorization, admission and audit configuration files, and the secrets for joining.

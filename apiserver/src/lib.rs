@@ -272,13 +272,6 @@ impl Server {
         let _ = self.app.metrics.components.set(probes);
     }
 
-    /// Turns the trash off on servers and nodes, unless a user has set its period. A failure leaves it on.
-    pub async fn disable_trash_by_default(&self) {
-        if let Err(error) = trash::setting::disable_by_default(&self.app).boxed().await {
-            tracing::warn!(%error, "failed to turn the trash off");
-        }
-    }
-
     /// Returns the etcd Cluster API implementation.
     pub fn etcd_cluster(&self) -> Arc<dyn store::etcd::Cluster> {
         Arc::new(members::etcd::EtcdCluster(self.app.clone()))

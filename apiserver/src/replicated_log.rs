@@ -22,7 +22,7 @@ use kinds::status::Status;
 use tokio::{
     sync::{Mutex, OnceCell, Semaphore, watch},
     task::spawn_blocking,
-    time::sleep,
+    time::{Instant, sleep},
 };
 
 use self::{
@@ -75,6 +75,8 @@ pub struct ReplicatedLog<P> {
     /// The size of the segments.
     pub bytes: watch::Sender<usize>,
     scans: Arc<Semaphore>,
+    /// When the last sweep ran, and the wall time that it trusted.
+    last_sweep: parking_lot::Mutex<Option<(Instant, i64)>>,
     pub replication: Replication,
 }
 
@@ -88,6 +90,7 @@ impl<P: Policy> ReplicatedLog<P> {
             log: OnceCell::new(),
             bytes: watch::Sender::new(0),
             scans: Arc::new(Semaphore::new(MAX_CONCURRENT_SCANS)),
+            last_sweep: parking_lot::Mutex::default(),
             replication: Replication::default(),
         }
     }
@@ -128,14 +131,22 @@ impl<P: Policy> ReplicatedLog<P> {
         let mut delay = interval.min(FIRST_SWEEP_DELAY);
         loop {
             // A clock that jumps ahead counts only once it has stayed there for a whole delay.
-            let expected = clock::seconds().saturating_add_unsigned(delay.as_secs());
+            let before = clock::seconds();
             sleep(delay).await;
-            let cutoff = expected.min(clock::seconds()).saturating_sub_unsigned(max_age.as_secs());
+            let now = trusted_time(before, delay, clock::seconds());
+            *self.last_sweep.lock() = Some((clock::instant(), now));
+            let cutoff = now.saturating_sub_unsigned(max_age.as_secs());
             if let Err(error) = self.with(move |log| log.expire(cutoff)).await {
                 tracing::warn!(error = error.message, "failed to remove expired records from the {}", P::NAME);
             }
             delay = interval;
         }
+    }
+
+    /// Records from before this time have expired. There is none until a sweep has trusted the clock.
+    pub fn expiry_cutoff(&self, max_age: Duration) -> Option<i64> {
+        let (swept_at, time) = (*self.last_sweep.lock())?;
+        Some(trusted_time(time, swept_at.elapsed(), clock::seconds()).saturating_sub_unsigned(max_age.as_secs()))
     }
 
     /// Removes the files of a log that is not in use.
@@ -164,5 +175,21 @@ impl<P: Policy> ReplicatedLog<P> {
     async fn blocking<T: Send + 'static>(task: impl FnOnce() -> io::Result<T> + Send + 'static) -> Result<T, Status> {
         let result = spawn_blocking(task).await.map_err(Status::internal)?;
         result.map_err(|error| Status::internal(format!("cannot access the {} files: {error}", P::NAME)))
+    }
+}
+
+/// Returns `now`, less any jump ahead since the wall clock showed `before`.
+fn trusted_time(before: i64, elapsed: Duration, now: i64) -> i64 {
+    before.saturating_add_unsigned(elapsed.as_secs()).min(now)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn jump_of_the_clock_ages_no_record() {
+        let times = [1060, 9_000_000, 0].map(|now| trusted_time(1000, Duration::from_secs(60), now));
+        assert_eq!(times, [1060, 1060, 0]);
     }
 }

@@ -182,6 +182,7 @@ fn config(dir: &TempDir) -> Config {
         cluster_name: "minik8s".to_owned(),
         peers: Arc::default(),
         disabled: Default::default(),
+        is_development: false,
         etcd_urls: Vec::new(),
         cluster_domain: crate::DEFAULT_CLUSTER_DOMAIN.to_owned(),
         node_ports: Default::default(),

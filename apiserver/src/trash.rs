@@ -5,6 +5,7 @@
 //! - `writer`: stores and replicates records in batches
 //! - `handlers`: list, read and purge
 //! - `setting`: the period
+//! - `full_disk`: shrinks the trash when its disk runs short
 //!
 //! Invariant: an object is stored before its deletion is committed. So a record does not prove a deletion: the store
 //! decides that when the trash is read.
@@ -12,16 +13,16 @@
 //! Invariant: no deletion fails because of the trash.
 
 mod capture;
+pub mod full_disk;
 pub mod handlers;
 mod record;
 pub mod setting;
 mod writer;
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc};
 
 use kinds::status::Status;
 use store::{Revision, WatchError};
-use tokio::time::sleep;
 
 use self::{
     record::{Draft, Entry, TrashPolicy},
@@ -30,18 +31,13 @@ use self::{
 use crate::{
     app::App,
     registry::change::Change,
-    replicated_log::{ReplicatedLog, log::SEGMENTS, record::Class, replication},
+    replicated_log::{ReplicatedLog, record::Class, replication},
     storage::Storage,
     util::random,
 };
 
 /// Holds about 50,000 objects of a typical size.
 const MAX_BYTES: usize = 256 << 20;
-/// With less free disk than this, the trash shrinks. That leaves room to rewrite its segments.
-const YIELD_BELOW_FREE_BYTES: usize = 256 << 20;
-/// It keeps this much even then: less would not help the store.
-const MIN_BYTES: usize = MAX_BYTES / SEGMENTS;
-const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 pub struct Trash {
     pub log: ReplicatedLog<TrashPolicy>,
@@ -98,8 +94,8 @@ pub async fn write(app: Arc<App>) {
 
 /// Replicates, expires and shrinks the trash.
 pub async fn run(app: Arc<App>) {
-    if app.standalone.is_none() {
-        tokio::join!(replication::run(&app, &app.trash.log), follow_setting(&app), yield_to_store(&app.trash.log));
+    if setting::has_trash(&app) {
+        tokio::join!(replication::run(&app, &app.trash.log), follow_setting(&app), full_disk::run(&app));
     }
 }
 
@@ -152,44 +148,5 @@ async fn empty(app: &App, revision: Revision) {
     };
     if let Err(error) = emptied.await {
         tracing::warn!(error = error.message, dir = %log.dir.display(), "failed to empty the trash");
-    }
-}
-
-async fn yield_to_store(log: &ReplicatedLog<TrashPolicy>) {
-    // Opens the log, so that its size is known and the first deletion need not wait.
-    if let Err(error) = log.with(|_| Ok(())).await {
-        tracing::warn!(error = error.message, dir = %log.dir.display(), "failed to open the trash");
-    }
-    let mut bytes = log.bytes.subscribe();
-    while bytes.wait_for(|bytes| *bytes > MIN_BYTES).await.is_ok() {
-        let shrunk = log.with(|log| {
-            let Some(budget) = budget(log.bytes(), log.free_disk_bytes()?) else { return Ok(()) };
-            tracing::warn!(budget, "the disk is nearly full; removing the oldest deleted objects from the trash");
-            log.remove_other_clusters(i64::MAX)?;
-            log.shrink(budget)
-        });
-        if let Err(error) = shrunk.await {
-            tracing::debug!(error = error.message, "failed to shrink the trash");
-        }
-        sleep(DISK_CHECK_INTERVAL).await;
-    }
-}
-
-/// Returns the size to which the trash must shrink, if it must.
-fn budget(bytes: usize, free_disk_bytes: usize) -> Option<usize> {
-    let shortfall = YIELD_BELOW_FREE_BYTES.saturating_sub(free_disk_bytes);
-    // Each compaction reads the whole log, so it frees a segment more than is needed now.
-    (shortfall > 0 && bytes > MIN_BYTES).then(|| bytes.saturating_sub(shortfall + MIN_BYTES).max(MIN_BYTES))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn gives_a_short_disk_what_it_lacks_and_keeps_a_minimum() {
-        for (size, free, expected) in [(200, 256, None), (200, 236, Some(164)), (200, 0, Some(16)), (16, 0, None)] {
-            assert_eq!(budget(size << 20, free << 20).map(|bytes| bytes >> 20), expected, "{size} {free}");
-        }
     }
 }

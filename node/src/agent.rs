@@ -520,6 +520,7 @@ impl Components {
         let name = self.config.node_name.clone();
         let trash = in_place(|| Trash::open(self.paths.storage(), move |note| events.node(&name, note)));
         trash.register();
+        crate::eviction::server_trash::register(&self.config.data_dir);
         trash
     }
 
@@ -658,6 +659,7 @@ impl Components {
         let maintenance = Maintenance {
             trash: Arc::clone(&kubelet_state.trash),
             eviction: self.config.eviction.clone(),
+            is_development: self.config.dev.is_some(),
             namespaces: client.cache(),
             local_volumes: local_provisioner::local_volumes_cache(client, name),
         };

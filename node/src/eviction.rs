@@ -7,6 +7,7 @@
 //!
 //! The shell:
 //! - `stats`: reads the host; `manager`: observes, plans and reports, whenever the pod manager calls it
+//! - `server_trash`: the deleted objects of a server on the same disk, which count as free space
 //!
 //! Invariant: nothing here needs an API server or a new thread, since neither may be available under pressure.
 
@@ -16,6 +17,7 @@ pub(crate) mod headroom;
 mod manager;
 pub(crate) mod overfull;
 mod pressure;
+pub(crate) mod server_trash;
 mod stats;
 mod victim;
 

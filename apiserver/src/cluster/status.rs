@@ -80,7 +80,7 @@ pub async fn respond(app: &Arc<App>, headers: &HeaderMap) -> Result<Response<Bod
         time: Some(now),
         // It grows with the cluster, and peers limit the size of a response.
         upgrade: if is_from_peer(headers) { None } else { upgrade::progress(&app.storage) },
-        development: app.cluster.report.is_development(),
+        development: app.cluster.is_development,
         last_backup: backups::last(&app.storage),
         backup_schedule: schedule(BACKUPS),
         s3_snapshot_schedule: schedule(S3_SNAPSHOTS),

@@ -112,7 +112,7 @@ pub async fn handle(
         Route::HistoryLog => Box::pin(history::nodes::log(&app, &identity, &query)).await,
         Route::HistoryUsage => Box::pin(history::nodes::usage(&app, &identity, &query)).await,
         Route::HistoryReplication => Box::pin(history::replicate(&app, request)).await,
-        Route::Trash => Box::pin(trash::handlers::list(&app, &identity)).await,
+        Route::Trash => Box::pin(trash::handlers::list(&app, &identity, &query)).await,
         Route::TrashRead => Box::pin(trash::handlers::read(&app, &identity, request)).await,
         Route::TrashPurge => Box::pin(trash::handlers::purge(&app, &identity, request)).await,
         Route::TrashReplication => Box::pin(replication::respond(&app, &app.trash.log, request)).await,

@@ -68,7 +68,7 @@ async fn drop_stale_series(app: &App) {
 }
 
 async fn uncovered_claims(app: &Arc<App>) -> Option<usize> {
-    if app.cluster.report.is_development() {
+    if app.cluster.is_development {
         return Some(0);
     }
     let app = app.clone();

@@ -62,7 +62,7 @@ impl Replication {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
     Complete,
-    /// A peer has this log turned off, or is of a release without one.
+    /// A peer has this log turned off, or lacks it, as 0.3.0 lacks the trash.
     Unsupported,
     Failed,
 }

@@ -12,6 +12,7 @@ use api::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 
 use super::{flowcontrol::wait_until, *};
+use crate::{trash::full_disk, util::clock::LogThrottle};
 
 mod servers;
 
@@ -257,15 +258,65 @@ async fn period_is_validated_and_zero_empties_the_trash() {
     let cluster = Cluster::start().await;
     let uid = discard(&cluster, "a", "1").await;
     assert_eq!(set_max_age(&cluster, Some("7 days")).await, 422);
-    cluster.server.disable_trash_by_default().await;
+    assert_eq!(set_max_age(&cluster, Some("0")).await, 200);
     assert!(list(&cluster).await.disabled);
     discard(&cluster, "b", "1").await;
     wait_until("the files are emptied", || !files(&cluster.dir).contains(&uid)).await;
 
     assert_eq!(set_max_age(&cluster, Some("30d")).await, 200);
-    cluster.server.disable_trash_by_default().await;
     let uid = discard(&cluster, "c", "1").await;
     assert_eq!(names(&cluster).await, ["ConfigMap/c"]);
     assert_eq!(set_max_age(&cluster, Some("1s")).await, 200);
     wait_until("the object expires", || !files(&cluster.dir).contains(&uid)).await;
+}
+
+#[tokio::test]
+async fn expired_object_is_listed_only_for_a_purge_once_the_clock_is_trusted() {
+    let cluster = Cluster::start().await;
+    let uid = discard(&cluster, "old", "1").await;
+    let line = files(&cluster.dir);
+    let add_from_1970 = async |origin: &str| {
+        let mut fields: Vec<&str> = line.split('\t').collect();
+        (fields[0], fields[3]) = (origin, "0");
+        let line = fields.join("\t").replace(&uid, "expired-uid");
+        cluster.server.app.trash.log.with(move |log| log.append(line.as_bytes())).await.unwrap();
+    };
+    let is_listed =
+        async |path: &str| request(&cluster, "GET", path, &[]).await.objects.iter().any(|it| it.uid == "expired-uid");
+    add_from_1970("1").await;
+    assert!(is_listed(paths::TRASH).await, "the clock may be wrong after a boot");
+    assert_eq!(set_max_age(&cluster, Some("8s")).await, 200);
+    wait_until("a sweep has run", || !files(&cluster.dir).contains("expired-uid")).await;
+
+    assert_eq!(set_max_age(&cluster, None).await, 200);
+    discard(&cluster, "new", "1").await;
+    add_from_1970("2").await;
+    assert!(!is_listed(paths::TRASH).await);
+    assert!(is_listed(&format!("{}?includeExpired=true", paths::TRASH)).await);
+    wait_for(&cluster, "ConfigMap", "new").await;
+}
+
+#[tokio::test]
+async fn short_disk_takes_the_oldest_objects_with_an_event() {
+    let cluster = Cluster::start().await;
+    for number in 0..13 {
+        discard(&cluster, &format!("large-{number}"), &"x".repeat(1000 << 10)).await;
+    }
+    for (free_bytes, oldest, events) in [(256 << 20, "ConfigMap/large-0", 0), (100 << 20, "ConfigMap/large-1", 1)] {
+        full_disk::shrink(&cluster.server.app, free_bytes, &mut LogThrottle::default()).await.unwrap();
+        assert_eq!(names(&cluster).await[0], oldest);
+        let uri = format!("{NAMESPACES}/default/events?fieldSelector=reason%3DObjectTrashPurged");
+        assert_eq!(cluster.get(&uri, "").await.body["items"].as_array().map(Vec::len), Some(events));
+    }
+}
+
+#[tokio::test]
+async fn development_server_has_no_trash_but_its_data_has_one_elsewhere() {
+    let cluster = Cluster::start_with(|config| config.is_development = true).await;
+    discard(&cluster, "a", "1").await;
+    assert!(list(&cluster).await.disabled);
+    assert_eq!(files(&cluster.dir), "");
+    let cluster = cluster.restart(|_, _| {}).await;
+    discard(&cluster, "b", "1").await;
+    assert_eq!(names(&cluster).await, ["ConfigMap/b"]);
 }

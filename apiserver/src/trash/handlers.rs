@@ -27,14 +27,20 @@ use crate::{
         log::Snapshot,
         replication::{self, Outcome},
     },
-    request::{body, user::Identity},
+    request::{body, query::Query, user::Identity},
     response,
     storage::{codec, encryption::EncryptedStore},
 };
 
-pub async fn list(app: &App, user: &Identity) -> Result<Response<Body>, Status> {
+/// Expired objects stay on disk until the next sweep, so a client that purges asks for them too.
+pub async fn list(app: &App, user: &Identity, parameters: &Query) -> Result<Response<Body>, Status> {
     authorize(app, user).await?;
-    response::message(StatusCode::OK, &query(app, None).await?)
+    let mut trash = query(app, None).await?;
+    let cutoff = app.trash.log.expiry_cutoff(setting::max_age(app, &app.storage.store.snapshot()));
+    if let Some(cutoff) = cutoff.filter(|_| !parameters.flag("includeExpired")) {
+        trash.objects.retain(|object| object.time >= cutoff);
+    }
+    response::message(StatusCode::OK, &trash)
 }
 
 pub async fn read(app: &App, user: &Identity, request: Request<Body>) -> Result<Response<Body>, Status> {
@@ -163,7 +169,7 @@ async fn warnings(app: &App, outcome: Outcome) -> Result<Vec<String>, Status> {
     match outcome {
         Outcome::Complete => {}
         Outcome::Unsupported => {
-            warnings.push("a server runs an earlier release: objects that were deleted through it are missing".into());
+            warnings.push("a server runs 0.3.0 or earlier: objects that were deleted through it are missing".into());
         }
         Outcome::Failed => warnings.push("a server's trash could not be fetched: objects may be missing".into()),
     }

@@ -11,50 +11,34 @@ use api::{
         group_resource::NAMESPACES,
         time::period,
     },
-    patch::PatchKind,
 };
 use codec::projection;
 use futures_util::future::BoxFuture;
 use kinds::{catalog::core, status::Status};
-use serde_json::json;
 use store::{Revision, WatchError, Watcher};
 
 use crate::{
     app::App,
     authz,
-    registry::change::{Change, Write, WriteOp},
-    request::info::{RequestInfo, Verb},
+    registry::change::Change,
     storage::{
         encryption::{EncryptedStore, PlainSnapshot},
         keys,
     },
 };
 
-/// Zero if the trash is off, as it always is on a standalone server.
+/// Development and standalone servers have none, whatever the annotation says. Their data may move to other servers.
+pub fn has_trash(app: &App) -> bool {
+    app.standalone.is_none() && !app.cluster.is_development
+}
+
+/// Zero if the trash is off.
 pub fn max_age(app: &App, state: &PlainSnapshot<'_>) -> Duration {
-    if app.standalone.is_some() {
+    if !has_trash(app) {
         return Duration::ZERO;
     }
     let namespace = state.get(&key().start).ok().flatten();
     namespace.map_or(trash::DEFAULT_MAX_AGE, |kv| parse(&kv.value))
-}
-
-/// Turns the trash off, unless a user has set a period.
-pub async fn disable_by_default(app: &App) -> Result<(), Status> {
-    let kind = core("namespaces");
-    let namespace = app.storage.find(kind, "", NAMESPACE)?.unwrap_or_default();
-    if app.standalone.is_some() || meta::annotation(&namespace, MAX_AGE_ANNOTATION).is_some() {
-        return Ok(());
-    }
-    let target = RequestInfo {
-        kind: kind.clone(),
-        verb: Verb::Patch,
-        namespace: String::new(),
-        name: NAMESPACE.to_owned(),
-        subresource_spec: None,
-    };
-    let patch = json!({"metadata": {"annotations": {MAX_AGE_ANNOTATION: "0"}}});
-    app.write(&Write::internal(target, WriteOp::Patch(PatchKind::Merge, patch, Vec::new()))).await.map(drop)
 }
 
 pub fn is_changed(change: &Change<'_>) -> bool {

@@ -118,10 +118,6 @@ impl ControlPlane {
         let controllers = config.controllers.config(&config.networks, &server.ca_pem())?;
         let service = |user: &str| server.service(apiserver::Identity::master(user));
         server.register_version(machine::version::VERSION);
-        if config.is_development {
-            server.register_development();
-            server.disable_trash_by_default().await;
-        }
         snapshot::status::register(&server, &config.data_dir, config.snapshots.as_ref());
         let watchdog = Watchdog::default();
         let (for_health, for_metrics) = (watchdog.clone(), watchdog.clone());
@@ -234,6 +230,7 @@ impl Config {
             history: self.history,
             access: self.access.clone(),
             disabled: self.disabled,
+            is_development: self.is_development,
             node_monitor_grace: controllers::NODE_MONITOR_GRACE,
             peers: Arc::default(),
             etcd_urls: Vec::new(),

@@ -61,6 +61,7 @@ async fn harness_with(stored: &[(&'static str, String)]) -> Harness {
     let settings = apiserver::Config {
         peers: std::sync::Arc::default(),
         disabled: Default::default(),
+        is_development: false,
         etcd_urls: Vec::new(),
         cluster_domain: apiserver::DEFAULT_CLUSTER_DOMAIN.to_owned(),
         node_ports: Default::default(),

@@ -46,6 +46,7 @@ async fn harness() -> Harness {
         cluster_name: "minik8s".to_owned(),
         peers: std::sync::Arc::default(),
         disabled: Default::default(),
+        is_development: false,
         etcd_urls: Vec::new(),
         cluster_domain: apiserver::DEFAULT_CLUSTER_DOMAIN.to_owned(),
         node_ports: Default::default(),

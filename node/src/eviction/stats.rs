@@ -8,7 +8,7 @@ use std::{
 
 use nix::sys::statvfs::statvfs;
 
-use super::{Capacity, Config, DefaultReservations, Observation, PodUsage, Scope, Signal};
+use super::{Capacity, Config, DefaultReservations, Observation, PodUsage, Scope, Signal, server_trash};
 use crate::{
     host::{disk::Disk, hugepages, info},
     paths::Paths,
@@ -89,6 +89,7 @@ impl Stats for HostStats {
         let awaits_purge = self.trash.is_worth_waiting_for(&self.data_dir, &self.config);
         if !awaits_purge && let Ok(file_system) = statvfs(&self.data_dir) {
             let (Disk { used, total }, inodes) = (Disk::from(file_system), file_system.files());
+            let used = total.saturating_sub(server_trash::available_bytes(&self.data_dir, total.saturating_sub(used)));
             for signal in [Signal::NodeFsAvailable, Signal::ImageFsAvailable] {
                 add(signal, Scope::Node, used, total);
             }

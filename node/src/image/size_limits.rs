@@ -6,6 +6,7 @@ use std::{
 };
 
 use crate::{
+    eviction::server_trash,
     util::{blocking::in_place, fs_tree::TreeUsage},
     volumes::trash,
 };
@@ -153,7 +154,7 @@ impl DiskGuard {
         // If statvfs fails, the write will report the error.
         let Ok(fs) = nix::sys::statvfs::statvfs(&self.disk) else { return Ok(()) };
         let disk = FreeSpace {
-            bytes: fs.blocks_available() * fs.fragment_size(),
+            bytes: server_trash::available_bytes(&self.disk, fs.blocks_available() * fs.fragment_size()),
             inodes: (fs.files() > 0).then(|| fs.files_available()),
         };
         disk.fits(self.reserved_bytes, extra_bytes)

@@ -63,7 +63,6 @@ pub struct LocalReport {
     version: OnceLock<&'static str>,
     vips: OnceLock<Vec<VipState>>,
     snapshots: OnceLock<Box<dyn Fn() -> ScheduleStatus + Send + Sync>>,
-    development: OnceLock<()>,
     /// As of the last scan, because the directory may be a link to a file system that hangs.
     pub has_manifests: AtomicBool,
     pub vips_registered: Notify,
@@ -79,11 +78,6 @@ impl Server {
     /// Sets the version for the cluster status. Only the first call has an effect.
     pub fn register_version(&self, version: &'static str) {
         let _ = self.app.cluster.report.version.set(version);
-    }
-
-    /// Marks the cluster as one whose claims need no backup.
-    pub fn register_development(&self) {
-        let _ = self.app.cluster.report.development.set(());
     }
 
     /// Sets the virtual IPs for the cluster status and join commands. Only the first call has an effect.
@@ -114,10 +108,6 @@ impl ClusterState {
 }
 
 impl LocalReport {
-    pub fn is_development(&self) -> bool {
-        self.development.get().is_some()
-    }
-
     /// Returns the virtual IPs, separated by commas, or `None` until they are registered.
     pub fn vip_list(&self) -> Option<String> {
         Some(self.vips.get()?.iter().map(|vip| vip.ip.to_string()).collect::<Vec<_>>().join(","))

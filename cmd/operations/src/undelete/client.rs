@@ -46,7 +46,16 @@ pub struct TrashClient<'a> {
 impl TrashClient<'_> {
     /// A node that fails is only recorded as unreached.
     pub async fn contents(&self) -> Result<Contents> {
-        let list = || self.cluster.admin.request_json::<Trash>(Method::GET, paths::TRASH, "list the deleted objects");
+        self.contents_at(paths::TRASH).await
+    }
+
+    /// Like [`Self::contents`], with the expired objects that the servers have not removed yet.
+    pub async fn contents_with_expired(&self) -> Result<Contents> {
+        self.contents_at(&format!("{}?includeExpired=true", paths::TRASH)).await
+    }
+
+    async fn contents_at(&self, path: &str) -> Result<Contents> {
+        let list = || self.cluster.admin.request_json::<Trash>(Method::GET, path, "list the deleted objects");
         let trash = retry(RETRY_PERIOD, self.reporter, list).await.map_err(explain_old_server)?;
         let Trash { objects, disabled, warnings } = trash;
         let mut contents = Contents { objects, is_disabled: disabled, warnings, ..Contents::default() };
@@ -186,17 +195,17 @@ fn explain_old_server(error: Error) -> Error {
     if error.status() != Some(StatusCode::NOT_FOUND) {
         return error;
     }
-    let message = "this server is of an earlier release, which keeps no deleted objects: restore them with `minik8s \
+    let message = "this server runs 0.3.0 or earlier, which keeps no deleted objects: restore them with `minik8s \
                    backup restore`, and upgrade the cluster";
     Cause::Refused(message.to_owned()).into()
 }
 
 fn explain_old_node(error: Error, node: &str) -> Error {
     let Cause::Status { code, message, .. } = error.kind() else { return error };
-    // The proxy of a released server passes on the node's status only in its message.
+    // The proxy of 0.3.0 passes on the node's status only in its message.
     let is_unknown = |status: &StatusCode| code == status || message.ends_with(&status.to_string());
     if ![StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].iter().any(is_unknown) {
         return error;
     }
-    Cause::Refused(format!("node {node} is of an earlier release, which keeps no deleted volumes: upgrade it")).into()
+    Cause::Refused(format!("node {node} runs 0.3.0 or earlier, which keeps no deleted volumes: upgrade it")).into()
 }

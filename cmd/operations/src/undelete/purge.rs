@@ -43,12 +43,12 @@ pub async fn purge(
         Scope::Everything | Scope::Namespace(_) => None,
     };
     // What is still being deleted would reach the trash after the purge.
-    let contents = client.contents().await?;
+    let contents = client.contents_with_expired().await?;
     let uids: BTreeSet<&str> =
         select(&contents, scope, target.as_ref()).iter().map(|object| object.uid.as_str()).collect();
     let pending = Settler { client, has_waited: false }.wait_briefly(&uids, &contents).await?;
 
-    let contents = client.contents().await?;
+    let contents = client.contents_with_expired().await?;
     let objects = select(&contents, scope, target.as_ref());
     // After an incomplete purge, only a node knows of the claim.
     let may_have_volumes = target.is_none() || objects.is_empty() || objects.iter().any(|it| is_kind(it, CLAIM));

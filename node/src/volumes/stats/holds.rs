@@ -16,6 +16,7 @@ use utils::with_causes;
 
 use super::{MAX_INTERVAL, PAUSE_FACTOR, PERIOD, file_system_stats, writers::written_volumes};
 use crate::{
+    eviction::server_trash,
     podenv::env::Sources,
     util::{fs_tree, state_files},
     volumes::{VolumeError, local},
@@ -85,7 +86,7 @@ impl Hold {
     /// Returns `None` once its disk has room or its volume is gone. Blocks.
     fn reviewed(mut self, has_writers: bool) -> Option<Hold> {
         let free = file_system_stats(&self.dir).ok()?.available_bytes;
-        if free >= self.resume_level {
+        if server_trash::available_bytes(&self.dir, free) >= self.resume_level {
             return None;
         }
         match &mut self.measurement {

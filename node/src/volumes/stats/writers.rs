@@ -24,6 +24,7 @@ use crate::{
         EVICTED, Eviction, Signal, has_critical_priority,
         headroom::{self, MAX_POLL_INTERVAL},
         overfull::{ClaimUsage, DiskHistory},
+        server_trash,
     },
     util::pod_object::containers,
     volumes::local,
@@ -134,7 +135,8 @@ impl VolumeStatsLoop {
             let candidates = if awaits_purge { &[] } else { &claims[..] };
             let usages: Vec<ClaimUsage> = candidates.iter().map(|claim| claim.usage).collect();
             let history = disks.entry(device).or_default();
-            let plan = history.plan(&self.eviction, disk.capacity_bytes, disk.available_bytes, &usages, Instant::now());
+            let available = server_trash::available_bytes(&claims[0].mounted.path, disk.available_bytes);
+            let plan = history.plan(&self.eviction, disk.capacity_bytes, available, &usages, Instant::now());
             if plan.measure {
                 self.stats.disk_ran_short.send_replace(());
             }

@@ -30,6 +30,8 @@ const CLOCK_WRITE_INTERVAL: Duration = Duration::from_secs(600);
 pub struct Maintenance {
     pub trash: Arc<Trash>,
     pub eviction: eviction::Config,
+    /// The node of a development cluster keeps no deleted volumes.
+    pub is_development: bool,
     pub namespaces: Arc<Cache<Namespace>>,
     /// This node's local PersistentVolumes.
     pub local_volumes: Arc<Cache<PersistentVolume>>,
@@ -52,6 +54,7 @@ impl Maintenance {
             volume_changes.skip();
             let namespace = self.namespaces.get("", "kube-system");
             let setting = namespace.map(|namespace| max_age(object::annotation(&*namespace, MAX_AGE_ANNOTATION)));
+            let setting = if self.is_development { Some(Duration::ZERO) } else { setting };
             let existing = newest_volumes(&self.local_volumes.list());
             {
                 let mut state = self.trash.state.lock();
