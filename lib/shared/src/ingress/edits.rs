@@ -79,7 +79,11 @@ pub enum Step {
         to: String,
     },
     /// Moves the match to `X-Forwarded-Prefix`.
-    StripPrefix(PatternId),
+    StripPrefix {
+        pattern: PatternId,
+        /// Whether the next step sees `/`, and not an empty path, if the whole path matches.
+        leaves_slash: bool,
+    },
     AddPrefix(String),
 }
 

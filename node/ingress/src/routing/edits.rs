@@ -224,7 +224,7 @@ impl<'r> Editor<'r> {
                     self.set_path(&new)?;
                 }
                 Step::ReplacePath { .. } => {}
-                Step::StripPrefix(pattern) => {
+                Step::StripPrefix { pattern, leaves_slash } => {
                     let Some((prefix, rest)) = split_prefix(edits.pattern(*pattern), path) else { continue };
                     // If an escaped slash is in the prefix or ends it, Traefik strips nothing, or decodes the rest
                     // for the later steps.
@@ -234,7 +234,7 @@ impl<'r> Editor<'r> {
                     }
                     self.path_headers.push((FORWARDED_PREFIX, prefix));
                     self.set_path(rest)?;
-                    self.is_path_empty = rest.is_empty();
+                    self.is_path_empty = rest.is_empty() && !leaves_slash;
                 }
                 Step::AddPrefix(prefix) => self.set_path(&format!("{prefix}{path}"))?,
             }

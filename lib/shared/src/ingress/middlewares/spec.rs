@@ -126,12 +126,13 @@ impl<'a> Translation<'a> {
             }
             "stripPrefix" => {
                 only_fields(options, &["prefixes", "forceSlash"])?;
-                Ok(Step::StripPrefix(pattern(&prefix_pattern(strings(options, "prefixes").map(escape_pattern)))?))
+                let pattern = pattern(&prefix_pattern(strings(options, "prefixes").map(escape_pattern)))?;
+                Ok(Step::StripPrefix { pattern, leaves_slash: is_true(options, "forceSlash") })
             }
             "stripPrefixRegex" => {
                 only_fields(options, &["regex"])?;
                 let patterns = strings(options, "regex").map(|text| format!("(?:{})", text.trim()));
-                Ok(Step::StripPrefix(pattern(&prefix_pattern(patterns))?))
+                Ok(Step::StripPrefix { pattern: pattern(&prefix_pattern(patterns))?, leaves_slash: false })
             }
             "addPrefix" => {
                 only_fields(options, &["prefix"])?;
@@ -177,7 +178,7 @@ impl<'a> Translation<'a> {
         only_fields(options, &[&lists[..], &others, &["maxBodySize"]].concat())?;
         only_fields(&options["tls"], &["insecureSkipVerify"])?;
         let changes_path =
-            |step: &Step| matches!(step, Step::ReplacePath { .. } | Step::StripPrefix(_) | Step::AddPrefix(_));
+            |step: &Step| matches!(step, Step::ReplacePath { .. } | Step::StripPrefix { .. } | Step::AddPrefix(_));
         require(!self.block.steps.iter().any(changes_path), "must come before the Middlewares that change the path")?;
         let url = address(str_field(options, "address"), &key.namespace)?;
         let needs_verification = url.is_tls && !is_true(&options["tls"], "insecureSkipVerify");
