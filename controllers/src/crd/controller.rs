@@ -21,6 +21,8 @@ use crate::{
 
 /// How often the objects of a terminating CRD are listed if no enabled controller watches them.
 const UNWATCHED_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Covers a change of the leader. A dependent that cannot be deleted holds its owner's CRD no longer than this.
+const MAX_COLLECTION_SECONDS: i64 = 60;
 
 /// Starts both controllers. The returned channel enqueues a terminating CRD.
 pub fn start(builder: &mut ControllerBuilder<'_>, graph: Option<Arc<Mutex<Graph>>>) -> mpsc::Sender<Enqueue> {
@@ -87,6 +89,15 @@ impl Controller for CrdFinalizerController {
         if matches!(&remaining, finalizer::Remaining::Objects(kind, objects) if !graph.lock().has_exactly(kind, objects))
         {
             return Ok(Plan::nothing());
+        }
+        // Only this process has seen those deletions. Once the CRD is gone, its successor would collect no dependent.
+        if let finalizer::Remaining::Objects(kind, objects) = &remaining
+            && objects.is_empty()
+            && let Some(deleted_at) = &crd.metadata.deletion_timestamp
+            && now.as_second() - deleted_at.0.as_second() < MAX_COLLECTION_SECONDS
+            && graph.lock().may_have_dependents_of(kind)
+        {
+            return Ok(Plan::nothing().requeue_after(Some(UNWATCHED_POLL_INTERVAL)));
         }
         Ok(plan)
     }

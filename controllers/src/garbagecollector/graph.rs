@@ -158,6 +158,16 @@ impl Graph {
         uids == objects.iter().map(|object| &object.uid).collect::<HashSet<_>>()
     }
 
+    /// Returns whether an object that is not being deleted may have an owner of this kind.
+    pub fn may_have_dependents_of(&self, kind: &Resource) -> bool {
+        let is_listed = !self.present.is_empty() && self.unlisted.iter().all(|it| it.schema.crd_schema.is_some());
+        let is_of_kind = |owner: &OwnerReference| {
+            kind_of(&self.catalog, &owner.api_version, &owner.kind).is_some_and(|it| kind.is_of(it))
+        };
+        let is_dependent = |node: &Node| node.state == DeletionState::Alive && node.owners.iter().any(is_of_kind);
+        !is_listed || self.nodes.values().any(is_dependent)
+    }
+
     pub fn node(&self, uid: &str) -> Option<&Node> {
         self.nodes.get(uid)
     }
@@ -456,6 +466,22 @@ mod tests {
         serve(&mut graph, &[]);
         assert!(graph.unlisted().is_empty() && graph.node("a").is_none());
         assert_eq!((graph.is_deleted("a"), graph.is_deleted("b")), (false, true));
+    }
+
+    #[test]
+    fn dependent_of_a_kind_counts_until_its_deletion_begins() {
+        let (mut graph, served) = (Graph::new(kinds::catalog::built_in().clone()), [widgets("v1")]);
+        let (resource, pods) = (Resource::of_kind(&served[0]), kind("pods"));
+        let dependent = |deleting| Metadata {
+            owner_references: vec![reference("example.org/v1", "Widget", "w", "w")],
+            ..object("a", &[], deleting)
+        };
+        serve(&mut graph, &served);
+        assert!(graph.may_have_dependents_of(&resource), "nothing is listed yet");
+        graph.apply(pods, DynamicEvent::Listed(vec![dependent(None), object("b", &["set"], None)]));
+        assert!(graph.may_have_dependents_of(&resource));
+        graph.apply(pods, DynamicEvent::Put(dependent(Some(""))));
+        assert!(!graph.may_have_dependents_of(&resource));
     }
 
     #[test]
