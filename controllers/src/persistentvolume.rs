@@ -517,6 +517,8 @@ pub fn plan_volume(input: &VolumeInput<'_>) -> Plan {
     let phase = match &uid {
         None => "Available",
         Some(uid) if input.claim.is_some_and(|claim| object::uid(claim) == uid) => "Bound",
+        // Or else the move could not tell which node has the data, and would leave a copy outside the trash.
+        Some(_) if move_expiry::is_switching(volume) => return Plan::nothing(),
         Some(_) if reclaim_failure(volume).is_some() => "Failed",
         Some(_) => "Released",
     };

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use api::volume_move::{MOVE_ANNOTATION, MoveRecord};
+use api::volume_move::{MOVE_ANNOTATION, MoveRecord, Phase};
 use client::object;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
@@ -26,8 +26,7 @@ impl Renewals {
     pub fn plan(&mut self, volume: &PersistentVolume, now: Timestamp) -> Plan {
         let name = object::name(volume);
         let previous = self.0.remove(name);
-        let record = volume.metadata.annotations.as_ref().and_then(MoveRecord::in_annotations);
-        let Some(record) = record.filter(|record| record.holder.is_some()) else { return Plan::nothing() };
+        let Some(record) = running_move(volume) else { return Plan::nothing() };
         let observed_at = previous.filter(|it| it.record == record).map_or(now, |it| it.observed_at.min(now));
         self.0.insert(name.to_owned(), Renewal { record: record.clone(), observed_at });
 
@@ -48,9 +47,40 @@ impl Renewals {
     }
 }
 
+/// Whether a running command has stopped the volume's pods, and has yet to delete the source.
+pub fn is_switching(volume: &PersistentVolume) -> bool {
+    running_move(volume).is_some_and(|record| matches!(record.phase, Phase::Held | Phase::Switched))
+}
+
+fn running_move(volume: &PersistentVolume) -> Option<MoveRecord> {
+    let record = volume.metadata.annotations.as_ref().and_then(MoveRecord::in_annotations);
+    record.filter(|record| record.holder.is_some())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::persistentvolume::{VolumeInput, plan_volume};
+
+    #[test]
+    fn volume_of_a_deleted_claim_is_released_after_the_switch() {
+        for (phase, holder, writes) in [
+            (Phase::Copying, Some("h"), 1),
+            (Phase::Held, Some("h"), 0),
+            (Phase::Switched, Some("h"), 0),
+            (Phase::Switched, None, 1),
+        ] {
+            let record = MoveRecord { holder: holder.map(str::to_owned), phase, ..MoveRecord::default() };
+            let volume = json!({
+                "metadata": {"name": "v", "annotations": {MOVE_ANNOTATION: record.encode()}},
+                "spec": {"claimRef": {"uid": "u"}},
+                "status": {"phase": "Bound"},
+            });
+            let volume = &serde_json::from_value(volume).expect("a volume");
+            let input = VolumeInput { volume, claim: None, class: None, nodes: &[], now: Timestamp::UNIX_EPOCH };
+            assert_eq!(plan_volume(&input).writes().count(), writes, "{phase:?} {holder:?}");
+        }
+    }
 
     #[test]
     fn record_expires_unless_it_is_renewed() {

@@ -20,7 +20,7 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use super::{
-    plan::{record_patch, switch_patch},
+    plan::{hold_patch, record_patch, switch_patch},
     requests::{self, volume_path},
     state::Group,
 };
@@ -108,11 +108,10 @@ impl<'a> Lock<'a> {
 
     /// Keeps new pods from starting with the volumes. The hold expires unless the record is renewed.
     pub async fn hold(&self) -> Result<()> {
-        self.update_all(|record| {
-            let phase = if record.phase == Phase::Copying { Phase::Held } else { record.phase };
-            Ok(record_patch(Some(&MoveRecord { phase, ..record })))
-        })
-        .await
+        for volume in &self.volumes {
+            self.update(volume, |current| hold_patch(current, self.own_record(current)?).map(Some)).await?;
+        }
+        Ok(())
     }
 
     /// Gives each held volume to `target` in one write, which also ends its hold. There is no way back after it.

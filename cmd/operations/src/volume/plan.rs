@@ -113,6 +113,17 @@ pub fn record_patch(record: Option<&MoveRecord>) -> Value {
     json!({"metadata": {"annotations": {MOVE_ANNOTATION: record.map(MoveRecord::encode)}}})
 }
 
+/// The write that holds a volume. A held volume is not released, so no node reclaims it during the switch.
+pub fn hold_patch(volume: &Value, record: MoveRecord) -> Result<Value> {
+    if record.phase != Phase::Copying {
+        return Ok(record_patch(Some(&record)));
+    }
+    let is_reclaimed =
+        volume["status"]["phase"] == "Released" && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete";
+    ensure!(!is_reclaimed, "the claim of volume {} was deleted", meta::name(volume));
+    Ok(record_patch(Some(&MoveRecord { phase: Phase::Held, ..record })))
+}
+
 /// The one write that gives a volume to the target, and ends the hold.
 pub fn switch_patch(record: MoveRecord, target: &Value) -> Value {
     let mut patch = record_patch(Some(&MoveRecord { phase: Phase::Switched, ..record }));

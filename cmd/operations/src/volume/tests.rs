@@ -197,6 +197,17 @@ fn server_recognizes_the_switch() {
 }
 
 #[test]
+fn volume_that_its_node_may_reclaim_is_not_held() {
+    for (phase, policy, is_held) in
+        [("Bound", "Delete", true), ("Released", "Retain", true), ("Released", "Delete", false)]
+    {
+        let volume = json!({"spec": {"persistentVolumeReclaimPolicy": policy}, "status": {"phase": phase}});
+        let record = plan::hold_patch(&volume, MoveRecord::default()).ok().and_then(|patch| MoveRecord::of(&patch));
+        assert_eq!(record.map(|record| record.phase), is_held.then_some(Phase::Held), "{phase} {policy}");
+    }
+}
+
+#[test]
 fn only_missing_images_are_pulled() {
     let mut group = group(&cluster(&["x"], &[&["x"], &["x"], &["x"]]), "x");
     group.pods[2] = json!({"spec": {"containers": [{"name": "c", "image": "never-pulled"}]}});
