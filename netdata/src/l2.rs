@@ -205,6 +205,7 @@ impl Announcer {
                     if std::mem::take(&mut is_stale) {
                         let services = self.services_with_pool_ips();
                         if services.is_empty() {
+                            self.network_health.record(NetworkComponent::Announcements, &Ok(()));
                             return;
                         }
                         let result = host.borrow().clone().and_then(|host| {

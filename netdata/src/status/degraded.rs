@@ -18,6 +18,8 @@ const CONDITION: &str = "NetworkDegraded";
 
 /// Outlasts a transient failure, and limits the rate of writes and retries.
 const DELAY: Duration = Duration::from_secs(10);
+/// A new agent has seen a lasting failure again by then.
+const START_DELAY: Duration = Duration::from_secs(35);
 
 /// Runs until dropped.
 pub async fn report(client: Client, node_name: String, health: NetworkHealth) {
@@ -25,6 +27,9 @@ pub async fn report(client: Client, node_name: String, health: NetworkHealth) {
     nodes.synced().await;
     let mut failures = health.failures.subscribe();
     let pending_patch = || status_patch(&*nodes.get("", &node_name)?, health.degraded_message(), Timestamp::now());
+    if health.degraded_message().is_none() && pending_patch().is_some() {
+        sleep(START_DELAY).await;
+    }
     loop {
         let mut changes = nodes.subscribe();
         failures.mark_unchanged();

@@ -101,8 +101,8 @@ impl ServiceProxy {
                 Some(CacheUpdate::Change(change)) => {
                     // Only a pod's ports and IPs affect the rules.
                     let rules = |pod: &Option<Arc<Pod>>| -> Vec<Option<Rules>> {
-                        let family_rules = |config: &FamilyConfig| host_ports::pod_rules(&config.proxy, pod.as_deref()?);
-                        self.settings.configs.iter().map(family_rules).collect()
+                        let of_family = |config: &FamilyConfig| host_ports::pod_rules(&config.proxy, pod.as_deref()?);
+                        self.settings.configs.iter().map(of_family).collect()
                     };
                     if rules(&change.old) != rules(&change.new) {
                         state.dirty.insert(Owner::Pod(change.key.clone()));

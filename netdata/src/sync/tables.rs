@@ -107,7 +107,8 @@ impl ServiceProxy {
             && let Err(error) = fs::write(migration_marker, "")
         {
             // Harmless: the next replacement deletes the legacy table again.
-            tracing::warn!(%error, path = %migration_marker.display(), "failed to record that the legacy rules are removed");
+            let path = migration_marker.display();
+            tracing::warn!(%error, %path, "failed to record that the legacy rules are removed");
         }
         Ok(())
     }

@@ -125,16 +125,15 @@ impl Proofs {
 
     /// Records a correct answer.
     pub fn record(&mut self, claim: &Claim, now: Instant) {
-        let Some(state) = self.claims.get_mut(claim) else { return };
-        state.next_challenge = now + RENEW_INTERVAL;
-        state.backoff.reset();
+        let needs_tunnel = |claim: &Claim| self.claims.get(claim).map(|state| state.claimant.needs_tunnel);
         let is_held = self.expiries.iter().any(|(other, expiry)| {
             let is_recent = now + PROOF_LIFETIME < *expiry + HOLD_TIME;
-            other.ip == claim.ip && other != claim && self.claims.contains_key(other) && is_recent
+            // A node that needs no tunnel holds no address against one that does.
+            other.ip == claim.ip && other != claim && is_recent && needs_tunnel(other) >= needs_tunnel(claim)
         });
-        if is_held {
-            return;
-        }
+        let Some(state) = self.claims.get_mut(claim).filter(|_| !is_held) else { return };
+        state.next_challenge = now + RENEW_INTERVAL;
+        state.backoff.reset();
         self.expiries.retain(|other, _| other.ip != claim.ip);
         self.expiries.insert(claim.clone(), now + PROOF_LIFETIME);
     }
@@ -233,6 +232,17 @@ mod tests {
         for (age, holder) in [(RENEW_INTERVAL, "a"), (HOLD_TIME, "b")] {
             proofs.record(&rival, start + age);
             assert_eq!(proofs.node_ips(start + age).verified[&rival.ip], holder);
+        }
+    }
+
+    #[test]
+    fn address_that_two_nodes_prove_is_encrypted_if_one_needs_it() {
+        let rival = Claim { node: "b".to_owned(), ..claim() };
+        for provers in [[&rival, &claim()], [&claim(), &rival]] {
+            let (mut proofs, now) = (Proofs::default(), Instant::now());
+            proofs.set_claims([(claim(), claimant(1, true)), (rival.clone(), claimant(2, false))].into(), now);
+            provers.into_iter().for_each(|prover| proofs.record(prover, now));
+            assert_eq!(state(&proofs, now), "verified");
         }
     }
 
