@@ -224,8 +224,10 @@ impl<'a> RouteIndex<'a> {
                         lost_host.get_or_insert(host);
                     }
                 }
-                attached_listeners.insert(ListenerKey::of(listener));
                 gateways.insert((meta::namespace(listener.gateway), meta::name(listener.gateway)));
+            }
+            if is_served {
+                attached_listeners.extend(attached.iter().flatten().map(ListenerKey::of));
             }
             let accepted = attached.and(if is_served { Ok("Accepted") } else { Err(CONFLICT_REASON) });
             entries.push((parent.clone(), vec![("Accepted", accepted), ("ResolvedRefs", resolved)]));

@@ -421,5 +421,6 @@ fn route_of_another_namespace_gets_an_event_for_the_host_of_an_ingress() {
         assert_eq!(format!("{:?}", plan.events).contains(CONFLICT_REASON), is_reported, "{hostname} {route_hosts}");
         let conditions = summarize(&status_of(&plan, "r")["parents"][0]["conditions"]);
         assert_eq!(conditions, format!("{accepted} ResolvedRefs"), "{hostname} {route_hosts}");
+        assert_eq!(status_of(&plan, "g")["listeners"][0]["attachedRoutes"], u8::from(accepted == "Accepted"));
     }
 }
