@@ -43,7 +43,7 @@ pub struct Editor<'r> {
     variables: Variables,
     /// Whether a step has changed the path or the query in `variables`.
     is_rewritten: bool,
-    /// Whether a step has stripped the whole path. As in Traefik, the next step then edits an empty path, and not `/`.
+    /// Whether a step has stripped the whole path. As in Traefik, `addPrefix` then adds no trailing slash.
     is_path_empty: bool,
     /// Whether nothing may change them again, not even `rewrite-target`.
     is_final: bool,
@@ -176,8 +176,7 @@ impl<'r> Editor<'r> {
     ) -> Result<Outcome, ProxyError> {
         let mut outcome = Outcome::Forward;
         for step in &block.steps {
-            let url_path = &sanitized(&self.variables.path);
-            let path = if self.is_path_empty { "" } else { url_path };
+            let path = &sanitized(&self.variables.path);
             match step {
                 Step::Return(status, text) => {
                     let text = self.variables.expand(text, location_groups, context)?;
@@ -209,8 +208,8 @@ impl<'r> Editor<'r> {
                 Step::RedirectUrl { pattern, to, is_permanent } => {
                     let query = &self.variables.target()[self.variables.path.len()..];
                     // A redirect may block a path, and later steps and backends read `%2F` as a slash.
-                    let normal = url_path.contains('%').then(|| escaped(&normal_bytes(url_path)));
-                    for path in iter::once(url_path).chain(&normal) {
+                    let normal = path.contains('%').then(|| escaped(&normal_bytes(path)));
+                    for path in iter::once(path).chain(&normal) {
                         let old = format!("{}://{}{path}{query}", context.scheme(), context.host);
                         let new = edits.pattern(*pattern).replacen(&old, MAX_REPLACEMENTS, to);
                         if new != old {
@@ -220,7 +219,7 @@ impl<'r> Editor<'r> {
                 }
                 Step::ReplacePath { pattern, to } if edits.pattern(*pattern).is_match(path) => {
                     let new = edits.pattern(*pattern).replacen(path, MAX_REPLACEMENTS, to).into_owned();
-                    self.path_headers.push((REPLACED_PATH, path.to_owned()));
+                    self.path_headers.push((REPLACED_PATH, path.clone()));
                     self.set_path(&new)?;
                 }
                 Step::ReplacePath { .. } => {}
@@ -236,6 +235,7 @@ impl<'r> Editor<'r> {
                     self.set_path(rest)?;
                     self.is_path_empty = rest.is_empty() && !leaves_slash;
                 }
+                Step::AddPrefix(prefix) if self.is_path_empty => self.set_path(prefix)?,
                 Step::AddPrefix(prefix) => self.set_path(&format!("{prefix}{path}"))?,
             }
         }
