@@ -176,6 +176,7 @@ fn backup_continues_after_a_bad_entry_and_is_hidden_from_earlier_releases() {
         namespace: "n".into(),
         claim: "c".into(),
         reason: "r".into(),
+        had_data: true,
     };
     let volumes = Volumes { saved: vec!["a".into()], missing: vec![missing.clone()], deleted: vec!["d".into()] };
     let backup = writer.commit(&volumes).unwrap();

@@ -22,6 +22,8 @@ pub struct MissingVolume {
     /// Empty if the volume was not bound.
     pub claim: String,
     pub reason: String,
+    /// Whether it is known to have had files, although no backup has them.
+    pub had_data: bool,
 }
 
 impl Volumes {
@@ -38,6 +40,7 @@ impl Volumes {
             namespace: text(&it["namespace"]),
             claim: text(&it["claim"]),
             reason: text(&it["reason"]),
+            had_data: it["hadData"] == true,
         });
         let saved = description["savedVolumes"].as_array()?.iter().map(text);
         let deleted = description["deletedVolumes"].as_array().into_iter().flatten().map(text);
@@ -51,6 +54,9 @@ impl MissingVolume {
             json!({"volume": self.volume, "namespace": self.namespace, "claim": self.claim, "reason": self.reason});
         if let Some(name) = &self.restored_from {
             json["restoredFrom"] = name.as_str().into();
+        }
+        if self.had_data {
+            json["hadData"] = true.into();
         }
         json
     }

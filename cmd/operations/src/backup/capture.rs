@@ -65,17 +65,18 @@ impl<'a> Capturer<'a> {
 
     /// Checks an external volume that no backup has yet, and sets `missing` unless it can be captured. It then fails
     /// alone, and not with the other volumes of its pods, which earlier backups had without it.
-    pub async fn check_new(&mut self, Candidate { volume, is_included }: &mut Candidate, was_missing: bool) {
+    pub async fn check_new(&mut self, Candidate { volume, is_included }: &mut Candidate, had_data: bool) {
+        volume.had_data = had_data;
         let checked = async {
             let status = self.check_available(volume).await?;
-            if *is_included {
-                // A user includes a volume that earlier backups have found too large.
-                ensure!(!was_missing || status.has_data, external::emptied());
-            } else {
+            ensure!(!had_data || status.has_data, external::emptied());
+            if !*is_included {
                 let request = Request::Measure { handle: volume.id().handle, max_bytes: MAX_UNASKED_BYTES };
                 let client = NodeClient { server: self.server, node: volume.node() };
                 let measured = tokio::time::timeout(MAX_WAIT, client.ask(request)).await;
-                ensure!(!measured.ok().context("it takes too long to measure")??.is_too_large, external::too_large());
+                let is_too_large = measured.ok().context("it takes too long to measure")??.is_too_large;
+                volume.had_data |= is_too_large;
+                ensure!(!is_too_large, external::too_large());
             }
             Ok::<(), Error>(())
         };

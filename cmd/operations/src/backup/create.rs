@@ -212,8 +212,8 @@ pub(super) async fn check_external(
         }
         let name = candidate.volume.name();
         let Some(last) = earlier.iter().rfind(|backup| backup.is_known_to_have(name)) else {
-            let was_missing = earlier.iter().flat_map(Backup::missing_volumes).any(|missing| missing.volume == name);
-            capturer.check_new(candidate, was_missing).await;
+            let had_data = earlier.iter().flat_map(Backup::missing_volumes).any(|it| it.volume == name && it.had_data);
+            capturer.check_new(candidate, had_data).await;
             continue;
         };
         // An empty copy of a disk that is not mounted would let the good ones expire.

@@ -60,6 +60,9 @@ pub struct SavedVolume {
     /// Why its data could not be saved.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing: Option<String>,
+    /// See [`MissingVolume::had_data`].
+    #[serde(skip)]
+    pub had_data: bool,
     /// It was deleted during the backup. Any tenant can cause that, so it fails neither a backup nor a restore.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub deleted: bool,
@@ -91,6 +94,7 @@ impl Manifest {
         let missing = self.volumes.iter().filter_map(|volume| {
             Some(MissingVolume {
                 reason: volume.missing.clone()?,
+                had_data: volume.had_data,
                 volume: volume.name().to_owned(),
                 restored_from: volume.restored_from().map(str::to_owned),
                 namespace: volume.namespace.clone(),

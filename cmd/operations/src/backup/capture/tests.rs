@@ -136,7 +136,7 @@ async fn new_external_volume_is_missing_if_it_is_too_large_or_cannot_be_read() {
     let writer = SharedWriter::new(repository.writer(NewBackup::default()).expect("started"));
     let reporter = Reporter::to_log();
     let mut capturer = Capturer::new(&server, &writer, &reporter);
-    for (node, is_included, was_missing, expected) in [
+    for (node, is_included, had_data, expected) in [
         ("good", false, false, None),
         (
             "large",
@@ -147,12 +147,14 @@ async fn new_external_volume_is_missing_if_it_is_too_large_or_cannot_be_read() {
         ("large", true, true, None),
         ("empty", true, false, None),
         ("empty", true, true, Some("mount its disk")),
+        ("empty", false, true, Some("mount its disk")),
         ("old", true, false, Some("upgrade it")),
         ("lost", false, false, Some("its directory is missing")),
     ] {
         let volume = external::stand_in(&volume(node), &json!({"metadata": {"name": "v"}}), node);
         let mut candidate = Candidate { volume, is_included };
-        capturer.check_new(&mut candidate, was_missing).await;
+        capturer.check_new(&mut candidate, had_data).await;
+        assert_eq!(candidate.volume.had_data, had_data || node == "large", "{node}");
         let missing = candidate.volume.missing;
         assert_eq!(missing.is_some(), expected.is_some(), "{node}: {missing:?}");
         assert!(missing.unwrap_or_default().contains(expected.unwrap_or_default()), "{node}");
