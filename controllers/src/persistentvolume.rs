@@ -484,7 +484,7 @@ pub struct VolumeInput<'a> {
     pub volume: &'a PersistentVolume,
     /// The claim that it names.
     pub claim: Option<&'a PersistentVolumeClaim>,
-    /// The class of a local volume. If that is gone, the volume keeps its settings.
+    /// The class of a local volume, if it exists.
     pub class: Option<&'a StorageClass>,
     pub nodes: &'a [Arc<Node>],
     pub now: Timestamp,
@@ -508,7 +508,7 @@ fn reclaim_failure(volume: &PersistentVolume) -> Option<(&'static str, &'static 
 pub fn plan_volume(input: &VolumeInput<'_>) -> Plan {
     let volume = input.volume;
     // First, because the node discards the data as soon as the volume is released.
-    if let Some(write) = input.class.and_then(|class| trash_opt_out::sync(volume, class)) {
+    if let Some(write) = trash_opt_out::sync(volume, input.class) {
         return Plan::nothing().then(Step::parallel(vec![write]));
     }
     let spec = volume.spec.clone().unwrap_or_default();

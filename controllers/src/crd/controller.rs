@@ -1,6 +1,10 @@
 //! The CRD naming and finalizer controllers.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+    time::Duration,
+};
 
 use client::{Client, Key, NotSynced, object};
 use jiff::Timestamp;
@@ -37,7 +41,8 @@ pub fn start(builder: &mut ControllerBuilder<'_>, graph: Option<Arc<Mutex<Graph>
         _ => Vec::new(),
     });
     let sender = triggers.sender();
-    builder.run(Arc::new(CrdFinalizerController { client: builder.executor.client.clone(), caches, graph }), triggers);
+    let client = builder.executor.client.clone();
+    builder.run(Arc::new(CrdFinalizerController { client, caches, graph, emptied_at: Mutex::default() }), triggers);
     sender
 }
 
@@ -66,6 +71,8 @@ struct CrdFinalizerController {
     caches: Caches,
     /// The garbage collector's ownership graph, if the metadata of all kinds is watched.
     graph: Option<Arc<Mutex<Graph>>>,
+    /// Since when each CRD that has no objects left waits for their dependents, by its name.
+    emptied_at: Mutex<HashMap<String, Timestamp>>,
 }
 
 impl Controller for CrdFinalizerController {
@@ -79,7 +86,10 @@ impl Controller for CrdFinalizerController {
 
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
         let crd = self.caches.crds.read()?.by_key(&item.key);
-        let Some(crd) = crd.filter(|crd| object::is_deleting(&**crd)) else { return Ok(Plan::nothing()) };
+        let Some(crd) = crd.filter(|crd| object::is_deleting(&**crd)) else {
+            self.emptied_at.lock().remove(&item.key.name);
+            return Ok(Plan::nothing());
+        };
         let remaining = self.remaining(&crd).await?;
         let plan = finalizer::plan(&finalizer::Input { crd: &crd, remaining: &remaining, now });
         let Some(graph) = &self.graph else { return Ok(plan.requeue_after(Some(UNWATCHED_POLL_INTERVAL))) };
@@ -93,12 +103,14 @@ impl Controller for CrdFinalizerController {
         // Only this process has seen those deletions. Once the CRD is gone, its successor would collect no dependent.
         if let finalizer::Remaining::Objects(kind, objects) = &remaining
             && objects.is_empty()
-            && let Some(deleted_at) = &crd.metadata.deletion_timestamp
-            && now.as_second() - deleted_at.0.as_second() < MAX_COLLECTION_SECONDS
             && graph.lock().may_have_dependents_of(kind)
         {
-            return Ok(Plan::nothing().requeue_after(Some(UNWATCHED_POLL_INTERVAL)));
+            let emptied_at = *self.emptied_at.lock().entry(item.key.name.clone()).or_insert(now);
+            if now.as_second() - emptied_at.as_second() < MAX_COLLECTION_SECONDS {
+                return Ok(Plan::nothing().requeue_after(Some(UNWATCHED_POLL_INTERVAL)));
+            }
         }
+        self.emptied_at.lock().remove(&item.key.name);
         Ok(plan)
     }
 }

@@ -115,6 +115,18 @@ fn ephemeral_volumes_and_those_of_an_annotated_class_skip_the_trash() {
 }
 
 #[test]
+fn opt_out_ends_with_its_class() {
+    let annotations = BTreeMap::from(trash_opt_out::INHERITED);
+    let volume = from_value(json!({"metadata": {"name": "v", "annotations": annotations}})).expect("a volume");
+    let mut cluster = TestCluster::with::<PersistentVolume>(&volume);
+    cluster.settle(|cluster| {
+        let write = trash_opt_out::sync(&cluster.one::<PersistentVolume>(), None);
+        Plan::nothing().then(Step::parallel(write.into_iter().collect()))
+    });
+    assert_eq!(object::annotation(&*cluster.one::<PersistentVolume>(), OPT_OUT_ANNOTATION), None);
+}
+
+#[test]
 fn existing_volume_follows_the_opt_out_of_its_class_unless_it_has_its_own() {
     let mut cluster = new_cluster(true);
     select_node(&mut cluster);

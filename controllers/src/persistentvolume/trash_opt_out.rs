@@ -23,10 +23,12 @@ pub fn class_name(volume: &PersistentVolume) -> Option<&str> {
     spec.storage_class_name.as_deref().filter(|_| is_local)
 }
 
-/// Returns the write that makes a volume follow its class. A volume's own setting stays.
-pub fn sync(volume: &PersistentVolume, class: &StorageClass) -> Option<Write> {
+/// Returns the write that makes a volume follow its class. A volume's own setting stays, and that of a deleted class
+/// ends.
+pub fn sync(volume: &PersistentVolume, class: Option<&StorageClass>) -> Option<Write> {
     let is_inherited = object::annotation(volume, INHERITED_ANNOTATION).is_some();
-    let annotations = match (object::annotation(volume, OPT_OUT_ANNOTATION), is_inherited, is_set_on(class)) {
+    let annotations = match (object::annotation(volume, OPT_OUT_ANNOTATION), is_inherited, class.is_some_and(is_set_on))
+    {
         (None, _, true) => INHERITED.into_iter().collect(),
         (Some("false"), true, true) | (_, false, _) => return None,
         (Some("false"), true, false) => json!({OPT_OUT_ANNOTATION: null, INHERITED_ANNOTATION: null}),
