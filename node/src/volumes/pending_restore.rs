@@ -3,7 +3,7 @@
 //! The restore of a cluster sets [`ANNOTATION`] on these PersistentVolumes, and `minik8s backup restore --volumes`
 //! removes it. Meanwhile only the machine that was backed up gives a pod a directory without files.
 
-use std::path::Path;
+use std::{io, path::Path};
 
 use client::object;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
@@ -23,8 +23,8 @@ pub fn machine_of(node: &str, installed_at: Option<i64>) -> String {
 pub(super) fn check(volume: &PersistentVolume, path: &Path, storage: &StorageDirs, pod: &Pod) -> Result<(), String> {
     let Some(saved_machine) = object::annotation(volume, ANNOTATION) else { return Ok(()) };
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or_default();
-    let is_empty = has_data(path).is_ok_and(|has_data| !has_data);
-    if !is_empty || saved_machine == machine_of(node, installed_at(&storage.default_dir)) {
+    let is_restored = has_data(path).unwrap_or_else(|error| error.kind() == io::ErrorKind::NotADirectory);
+    if is_restored || saved_machine == machine_of(node, installed_at(&storage.default_dir)) {
         return Ok(());
     }
     let (name, path) = (object::name(volume), path.display());

@@ -10,7 +10,7 @@ use std::{
 };
 
 use crate::{
-    eviction,
+    eviction::{self, server_trash},
     paths::StorageDirs,
     util::fs_tree,
     volumes::{local, trash},
@@ -81,13 +81,13 @@ impl Staging {
     }
 
     fn check_free(&self, bytes: u64, inodes: u64) -> io::Result<()> {
-        let fits =
-            || rustix::fs::fstatvfs(&self.lock).map(|it| it.f_bavail * it.f_frsize >= bytes && it.f_favail >= inodes);
-        if fits()? {
+        let disk = rustix::fs::fstatvfs(&self.lock)?;
+        if disk.f_bavail * disk.f_frsize >= bytes && disk.f_favail >= inodes {
             return Ok(());
         }
         trash::make_room(&self.dir, fs_tree::TreeUsage { bytes, inodes });
-        if fits()? {
+        let disk = rustix::fs::fstatvfs(&self.lock)?;
+        if server_trash::available_bytes(&self.dir, disk.f_bavail * disk.f_frsize) >= bytes && disk.f_favail >= inodes {
             return Ok(());
         }
         let message = format!(
@@ -109,14 +109,16 @@ impl Drop for Staging {
 /// no limit.
 pub fn available(dir: &File, eviction: &eviction::Config) -> io::Result<fs_tree::TreeUsage> {
     let disk = rustix::fs::fstatvfs(dir)?;
-    let in_trash = trash::reclaimable(dir.metadata()?.dev());
+    let device = dir.metadata()?.dev();
+    let in_trash = trash::reclaimable(device);
+    let free_bytes = server_trash::available_bytes_on(device, disk.f_bavail * disk.f_frsize);
     let above_reserve = |threshold: u64, total: u64, free: u64| match total {
         0 => u64::MAX,
         _ => free.saturating_sub(Reserve::new(threshold, free).for_data),
     };
     let (bytes, inodes) = (disk.f_blocks * disk.f_frsize, disk.f_files);
     Ok(fs_tree::TreeUsage {
-        bytes: above_reserve(eviction.byte_threshold(bytes), bytes, disk.f_bavail * disk.f_frsize + in_trash.bytes),
+        bytes: above_reserve(eviction.byte_threshold(bytes), bytes, free_bytes + in_trash.bytes),
         inodes: above_reserve(eviction.inode_threshold(inodes), inodes, disk.f_favail.saturating_add(in_trash.inodes)),
     })
 }
