@@ -84,6 +84,7 @@ compat: nextest-setup suite-setup $(CSI_PROGRAMS)/driver $(CSI_PROGRAMS)/registr
 		test -z "$$revert" || MINIK8S_PREVIOUS_BIN=$(CURDIR)/target/compat/$$release/minik8s \
 			$(call second-tier,test(=upgrade_command::upgrades_from_a_url_and_rolls_back)); \
 	done
+	target/$(HOST)/debug/examples/compat trash --from target/compat/0.3.0/minik8s --to $(or $(BINARY),$(SUITE_BUILD))
 
 # Regenerates docs/reference/cli.md. `test` fails while that page is outdated.
 docs: build-setup

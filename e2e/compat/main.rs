@@ -2,6 +2,7 @@
 
 mod csi;
 mod record;
+mod trash;
 mod upgrade;
 
 use std::{fs, path::PathBuf};
@@ -37,6 +38,15 @@ enum Command {
         #[arg(long)]
         revert: bool,
     },
+    /// Roll a cluster with a filled trash back to 0.3.0, and upgrade it again.
+    Trash {
+        /// The binary of 0.3.0.
+        #[arg(long)]
+        from: PathBuf,
+        /// The binary that it is upgraded to.
+        #[arg(long)]
+        to: PathBuf,
+    },
 }
 
 fn main() -> Result<()> {
@@ -49,6 +59,7 @@ fn main() -> Result<()> {
         Command::Upgrade { from, to, csi_programs, revert } => {
             upgrade::run(from.canonicalize()?, to.canonicalize()?, &csi_programs.canonicalize()?, revert)
         }
+        Command::Trash { from, to } => trash::run(&from.canonicalize()?, &to.canonicalize()?),
     }
 }
 

@@ -140,7 +140,7 @@ fn deploy(cluster: &Cluster, with_claim: bool) -> Result<()> {
     cluster.pods_ready_in("shop", "app=web", 2, DEADLINE).map(drop)
 }
 
-fn create_claim(cluster: &Cluster) -> Result<()> {
+pub fn create_claim(cluster: &Cluster) -> Result<()> {
     let claim = json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"namespace": "shop", "name": "data"},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Mi"}}},
@@ -148,7 +148,7 @@ fn create_claim(cluster: &Cluster) -> Result<()> {
     cluster.create(&[claim]).map(drop)
 }
 
-fn start_writer(cluster: &Cluster, with_claim: bool) -> Result<()> {
+pub fn start_writer(cluster: &Cluster, with_claim: bool) -> Result<()> {
     let volume = if with_claim {
         json!({"name": "data", "persistentVolumeClaim": {"claimName": "data"}})
     } else {
@@ -210,6 +210,6 @@ fn containers(cluster: &Cluster) -> Result<String> {
     Ok(cluster.get("pods -n shop")?.iter().map(pod_identity).collect())
 }
 
-fn exec(cluster: &Cluster, script: &str) -> Result<String> {
+pub fn exec(cluster: &Cluster, script: &str) -> Result<String> {
     cluster.kubectl(&["-n", "shop", "exec", "writer", "--", "sh", "-c", script])
 }
