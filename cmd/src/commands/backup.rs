@@ -27,7 +27,7 @@ async fn dispatch(action: BackupAction) -> anyhow::Result<()> {
         BackupAction::Ls(flags) => inspect::list(flags).await,
         BackupAction::Show(flags) => spawn_blocking(|| browse::show(flags)).await?,
         BackupAction::Get(flags) => spawn_blocking(|| browse::get(flags)).await?,
-        BackupAction::Extract(flags) => spawn_blocking(|| browse::extract(flags)).await?,
+        BackupAction::Extract(flags) => browse::extract(flags).await,
         BackupAction::Rm(flags) => spawn_blocking(|| maintain::remove(flags)).await?,
         BackupAction::ChangePassphrase(flags) => spawn_blocking(|| maintain::change_passphrase(flags)).await?,
         BackupAction::Verify(flags) if flags.restore => inspect::rehearse(flags).await,

@@ -1,5 +1,5 @@
 //! Looks into backups, and takes single objects and files out of them. Needs no cluster, and changes no repository.
-//! Everything blocks.
+//! Everything but [`Extraction::run`] blocks.
 //!
 //! Without an ID, each function uses the newest backup that has what it is asked for, and reports which one that is.
 
@@ -14,11 +14,15 @@ use std::{
 };
 
 use api::meta;
-use backup::{Backup, Entry, Kind, Reader, Repository};
+use backup::{Backup, Entry, Kind, Listing, Reader, Repository};
 use reporting::{Event, Reporter, Result, bail, ensure};
 use serde::Serialize;
 
-use super::{manifest::SavedVolume, restore::source::read_manifest};
+pub use self::extract::Extraction;
+use super::{
+    manifest::SavedVolume,
+    restore::source::{read_manifest, warn_of_former_volumes},
+};
 use crate::migration::{ObjectId, clean::clean, export::manifests::document};
 
 pub struct Browser<'a> {
@@ -137,37 +141,46 @@ impl Browser<'_> {
         Ok(Files { id, entries })
     }
 
-    /// Copies a file or a directory to `to`, or into it if that is a directory. Returns the path of the copy.
-    ///
-    /// Nothing that exists is replaced. The copy gets its name only once it is complete, and a killed process leaves a
-    /// private directory `.minik8s-extract-*` beside it.
-    pub fn extract(&self, wanted: &ClaimPath, to: &Path) -> Result<PathBuf> {
+    /// Prepares to copy a file or a directory to `to`, or into it if that is a directory or ends with a slash.
+    pub fn extraction(&self, wanted: &ClaimPath, to: &Path) -> Result<Extraction> {
         let name = wanted.path.file_name().unwrap_or(wanted.claim.as_ref());
-        let destination = if to.is_dir() { to.join(name) } else { to.to_owned() };
+        let creates_parent = to.as_os_str().as_encoded_bytes().ends_with(b"/");
+        let destination = if creates_parent || to.is_dir() { to.join(name) } else { to.to_owned() };
         extract::check_free(&destination)?;
-        let Found { reader, root, entry, .. } = self.find_file(wanted)?;
-        extract::copy(&reader, &root, &entry, &destination, self.reporter)?;
-        Ok(destination)
+        Ok(Extraction { found: self.find_file(wanted)?, destination, creates_parent })
     }
 
     fn find_file(&self, ClaimPath { namespace, claim, path }: &ClaimPath) -> Result<Found> {
         ensure!(path.components().all(|part| part != Component::ParentDir), "a path in a volume cannot contain `..`");
         let path = PathBuf::from_iter(path.components().filter(|part| matches!(part, Component::Normal(_))));
         let subject = if path.as_os_str().is_empty() { "data of".to_owned() } else { format!("{path:?} in") };
-        self.find(&format!("{subject} the claim {namespace}/{claim}"), |reader, backup| {
+        let listing = self.repository.list()?;
+        let subject = format!("{subject} the claim {namespace}/{claim}");
+        let (found, volume, backup) = self.find_in(&listing, &subject, |reader, backup| {
             let volumes = read_manifest(reader, backup)?.volumes.into_iter();
             let mut volumes = volumes.filter(|volume| volume.namespace == *namespace && volume.claim == *claim);
-            let Some(root) = volumes.find_map(|volume| volume.path) else { return Ok(None) };
-            match reader.entry(&root.components().chain(path.components()).collect::<PathBuf>()) {
-                Err(backup::Error::PathNotFound(_)) => Ok(None),
-                entry => Ok(Some(Found { id: backup.id.clone(), reader: reader.of(backup), root, entry: entry? })),
-            }
-        })
+            let Some((root, volume)) = volumes.find_map(|it| Some((it.path.clone()?, it))) else { return Ok(None) };
+            let entry = match reader.entry(&root.components().chain(path.components()).collect::<PathBuf>()) {
+                Err(backup::Error::PathNotFound(_)) => return Ok(None),
+                entry => entry?,
+            };
+            Ok(Some((Found { id: backup.id.clone(), reader: reader.of(backup), root, entry }, volume, backup)))
+        })?;
+        warn_of_former_volumes([&volume], &listing, backup, &found.reader, self.reporter);
+        Ok(found)
     }
 
     /// Returns what `search` finds in the selected backup, or else in the newest one in which it finds anything.
     fn find<T>(&self, subject: &str, search: impl Fn(&Reader, &Backup) -> Result<Option<T>>) -> Result<T> {
-        let listing = self.repository.list()?;
+        self.find_in(&self.repository.list()?, subject, search)
+    }
+
+    fn find_in<'a, T>(
+        &self,
+        listing: &'a Listing,
+        subject: &str,
+        search: impl Fn(&Reader, &'a Backup) -> Result<Option<T>>,
+    ) -> Result<T> {
         let first = listing.find(self.id, None)?;
         let reader = self.repository.reader(first)?;
         for backup in [first].into_iter().chain(listing.before(first).filter(|_| self.id.is_none())) {

@@ -24,7 +24,7 @@ pub const MANIFEST_FILE: &str = "volumes.json";
 pub const CLAIM: &str = "PersistentVolumeClaim";
 pub const VOLUME: &str = "PersistentVolume";
 
-/// On a PersistentVolume that a restore has created under a new name: the name that it has in earlier backups.
+/// On a PersistentVolume that a restore has filled with the data of another: the name of that in earlier backups.
 pub const RESTORED_FROM_ANNOTATION: &str = "backup.minik8s.io/restored-from";
 
 #[derive(Default, Serialize, Deserialize)]
@@ -115,6 +115,11 @@ impl SavedVolume {
 
     pub fn restored_from(&self) -> Option<&str> {
         meta::annotation(&self.persistent_volume, RESTORED_FROM_ANNOTATION)
+    }
+
+    /// Whether a PersistentVolume is this one, or was restored from it.
+    pub fn is_origin_of(&self, volume: &Value) -> bool {
+        meta::name(volume) == self.name() || meta::annotation(volume, RESTORED_FROM_ANNOTATION) == Some(self.name())
     }
 
     pub fn needs_earlier_data(&self) -> bool {

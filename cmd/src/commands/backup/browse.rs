@@ -1,4 +1,4 @@
-//! `minik8s backup show`, `get` and `extract`. They need no cluster, and block.
+//! `minik8s backup show`, `get` and `extract`. They need no cluster. `show` and `get` block.
 
 use std::path::Path;
 
@@ -10,6 +10,7 @@ use operations::{
         repository::RepositoryConfig,
     },
     diagnosis::target,
+    interrupt::Interrupt,
 };
 use serde_json::{Value, json};
 use utils::text::{escape, size};
@@ -48,10 +49,13 @@ pub fn get(GetObject { target, repository, namespace, backup, .. }: GetObject) -
     Ok(())
 }
 
-pub fn extract(ExtractFiles { path, repository, namespace, claim, to, backup }: ExtractFiles) -> Result<()> {
-    let repository = RepositoryConfig::from(repository).open()?;
-    let browser = Browser { repository: &repository, id: backup.as_deref(), reporter: terminal() };
-    let copy = browser.extract(&ClaimPath { namespace, claim, path }, &to)?;
+pub async fn extract(ExtractFiles { path, repository, namespace, claim, to, backup }: ExtractFiles) -> Result<()> {
+    let extraction = terminal().blocking(move |reporter| {
+        let repository = RepositoryConfig::from(repository).open()?;
+        let browser = Browser { repository: &repository, id: backup.as_deref(), reporter };
+        browser.extraction(&ClaimPath { namespace, claim, path }, &to)
+    });
+    let copy = extraction.await?.run(Interrupt::Signal, terminal()).await?;
     outln!("created {}", escape(&copy.to_string_lossy()));
     Ok(())
 }

@@ -56,6 +56,19 @@ fn namespace_and_claim_are_restored_without_losing_newer_data() -> Result<()> {
     assert_eq!(exec(cluster, POD, "cat /data/link; ls /cache")?, "latest");
     assert_eq!(describe("data-files-0")?, saved);
     assert_eq!(cluster.get("-n shop secret password")?[0]["data"]["key"], "dmFsdWU=");
+    backups.run(cluster, "restore -n shop")?;
+
+    // The manifests are applied again, so the claim has a new volume.
+    kubectl("-n shop delete statefulset files --cascade=foreground")?;
+    kubectl("-n shop delete pvc data-files-0")?;
+    cluster.kubectl_with_input(&["-n", "shop", "create"], &set.to_string())?;
+    assert_eq!(exec(cluster, POD, "ls /data")?, "");
+    backups.fails(cluster, "restore -n shop --dry-run", "has another volume")?;
+    backups.fails(cluster, "restore -n shop", "has another volume")?;
+    kubectl("-n shop delete statefulset files --cascade=foreground")?;
+    backups.run(cluster, &format!("{CLAIM} --overwrite"))?;
+    backups.run(cluster, "restore -n shop")?;
+    assert_eq!(exec(cluster, POD, "cat /data/link")?, "latest");
 
     fs::remove_dir_all(volume_dir(cluster, "-n shop data-files-0")?)?;
     backups.fails(cluster, "create", "its directory is missing")?;

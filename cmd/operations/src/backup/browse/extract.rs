@@ -8,22 +8,55 @@ use std::{
     io::{self, Read, Seek, SeekFrom},
     os::unix::fs::{DirBuilderExt, PermissionsExt, symlink},
     path::{Path, PathBuf},
+    pin::pin,
 };
 
 use backup::{Entry, Kind, Reader};
 use reporting::{Context, Reporter, Result, bail, ensure};
+use tokio::sync::watch;
 use utils::text::count;
+
+use super::Found;
+use crate::interrupt::Interrupt;
 
 const OWNER_BITS: u32 = 0o700;
 const PERMISSION_BITS: u32 = 0o777;
+
+pub struct Extraction {
+    pub(super) found: Found,
+    pub(super) destination: PathBuf,
+    pub(super) creates_parent: bool,
+}
+
+impl Extraction {
+    /// Makes the copy, and returns its path.
+    ///
+    /// Nothing that exists is replaced. The copy gets its name only once it is complete. An interrupt removes it, and a
+    /// killed process leaves a private directory `.minik8s-extract-*` beside it.
+    pub async fn run(self, interrupt: Interrupt, reporter: &Reporter) -> Result<PathBuf> {
+        let (request, requested) = watch::channel(false);
+        let mut copying = pin!(reporter.blocking(move |reporter| {
+            copy(&self, &Interrupt::Request(requested), reporter)?;
+            Ok(self.destination)
+        }));
+        tokio::select! {
+            biased;
+            error = interrupt.wait() => {
+                request.send_replace(true);
+                copying.await.map_err(|_| error)
+            }
+            copied = &mut copying => copied,
+        }
+    }
+}
 
 pub fn check_free(destination: &Path) -> Result<()> {
     ensure!(destination.symlink_metadata().is_err(), "{destination:?} exists: choose another path with --to");
     Ok(())
 }
 
-/// Copies `source`, which is in the directory `volume` of the backup.
-pub fn copy(reader: &Reader, volume: &Path, source: &Entry, destination: &Path, reporter: &Reporter) -> Result<()> {
+fn copy(extraction: &Extraction, interrupt: &Interrupt, reporter: &Reporter) -> Result<()> {
+    let Extraction { found: Found { reader, root: volume, entry: source, .. }, destination, .. } = extraction;
     match &source.kind {
         Kind::Directory | Kind::File { .. } | Kind::SparseFile { .. } | Kind::HardLink { .. } => {}
         Kind::Symlink { target } => bail!("that is a symbolic link to {target:?}: name its target"),
@@ -31,11 +64,14 @@ pub fn copy(reader: &Reader, volume: &Path, source: &Entry, destination: &Path, 
     }
     let failed = || format!("cannot create {destination:?}");
     let parent = destination.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    if extraction.creates_parent {
+        fs::create_dir_all(parent).with_context(|| format!("cannot create the directory {parent:?}"))?;
+    }
     let private = Permissions::from_mode(OWNER_BITS);
     let staging = tempfile::Builder::new().prefix(".minik8s-extract-").permissions(private).tempdir_in(parent);
     let staging = staging.with_context(failed)?;
     let staged = staging.path().join("copy");
-    let mut copier = Copier { reader, volume, source: &source.path, copy: &staged, skipped: 0 };
+    let mut copier = Copier { reader, volume, source: &source.path, copy: &staged, interrupt, skipped: 0 };
     reporter.during("copying", || reader.walk(&source.path, &mut |entry, content| copier.add(entry, content)))?;
     publish(&staged, destination).with_context(failed)?;
     if copier.skipped > 0 {
@@ -61,17 +97,19 @@ struct Copier<'a> {
     volume: &'a Path,
     source: &'a Path,
     copy: &'a Path,
+    interrupt: &'a Interrupt,
     skipped: usize,
 }
 
 impl Copier<'_> {
     /// An entry's parent is a directory that this has created, because a name is never used twice.
     fn add(&mut self, entry: &Entry, content: &mut dyn Read) -> io::Result<()> {
+        check_interrupt(self.interrupt)?;
         let relative = entry.path.strip_prefix(self.source).map_err(io::Error::other)?;
         let path = self.copy.components().chain(relative.components()).collect::<PathBuf>();
         match &entry.kind {
             Kind::Directory => DirBuilder::new().mode((entry.mode & PERMISSION_BITS) | OWNER_BITS).create(path),
-            Kind::File { .. } | Kind::SparseFile { .. } => write_file(&path, entry, content),
+            Kind::File { .. } | Kind::SparseFile { .. } => write_file(&path, self.interrupt, entry, content),
             Kind::Symlink { target } => symlink(target, path),
             Kind::HardLink { target } => self.link(target, &path),
             Kind::Fifo | Kind::CharDevice { .. } | Kind::BlockDevice { .. } => {
@@ -89,7 +127,8 @@ impl Copier<'_> {
         match (self.reader.entry(target).map_err(io::Error::other)?.kind, target.strip_prefix(self.source)) {
             (Kind::File { .. }, Ok(relative)) => fs::hard_link(self.copy.join(relative), path),
             (Kind::File { .. }, Err(_)) => {
-                let copied = self.reader.walk(target, &mut |entry, content| write_file(path, entry, content));
+                let copied =
+                    self.reader.walk(target, &mut |entry, content| write_file(path, self.interrupt, entry, content));
                 copied.map_err(io::Error::other)
             }
             (Kind::Symlink { target }, _) if path != self.copy => symlink(target, path),
@@ -101,7 +140,25 @@ impl Copier<'_> {
     }
 }
 
-fn write_file(path: &Path, entry: &Entry, content: &mut dyn Read) -> io::Result<()> {
+struct Interruptible<'a> {
+    content: &'a mut dyn Read,
+    interrupt: &'a Interrupt,
+}
+
+impl Read for Interruptible<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        check_interrupt(self.interrupt)?;
+        self.content.read(buffer)
+    }
+}
+
+/// The error is not of the kind `Interrupted`, after which `io::copy` would read again.
+fn check_interrupt(interrupt: &Interrupt) -> io::Result<()> {
+    if interrupt.is_requested() { Err(io::Error::other("interrupted")) } else { Ok(()) }
+}
+
+fn write_file(path: &Path, interrupt: &Interrupt, entry: &Entry, content: &mut dyn Read) -> io::Result<()> {
+    let content = &mut Interruptible { content, interrupt };
     let mut file = File::create_new(path)?;
     if let Kind::SparseFile { size, extents } = &entry.kind {
         for extent in extents {

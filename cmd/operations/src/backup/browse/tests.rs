@@ -14,6 +14,7 @@ use crate::{
         manifest::{MANIFEST_FILE, Manifest, OBJECTS_FILE, VOLUME},
     },
     cluster::reference,
+    interrupt::Interrupt,
 };
 
 /// The first backup has the namespace `shop` with the claim `data`, and the second has nothing.
@@ -72,6 +73,16 @@ fn in_claim(path: &str) -> ClaimPath {
     ClaimPath { namespace: "shop".to_owned(), claim: "data".to_owned(), path: path.into() }
 }
 
+fn extract(browser: &Browser, wanted: &ClaimPath, to: &Path) -> Result<PathBuf> {
+    run(browser.extraction(wanted, to)?, false)
+}
+
+fn run(extraction: Extraction, is_interrupted: bool) -> Result<PathBuf> {
+    let (_request, requested) = tokio::sync::watch::channel(is_interrupted);
+    let runtime = tokio::runtime::Builder::new_current_thread().build()?;
+    runtime.block_on(extraction.run(Interrupt::Request(requested), &Reporter::to_log()))
+}
+
 #[test]
 fn things_come_from_the_newest_backup_that_has_them() -> Result<()> {
     let (repository, [first, second], _dir) = two_backups();
@@ -100,18 +111,38 @@ fn copy_is_private_and_replaces_nothing_and_follows_no_link() -> Result<()> {
     let browser = Browser { repository: &repository, id: None, reporter: &Reporter::to_log() };
     let out = dir.path().join("out");
     fs::create_dir(&out)?;
-    let copy = browser.extract(&in_claim("dir"), &out)?;
+    let copy = extract(&browser, &in_claim("dir"), &out)?;
     assert_eq!([copy.metadata()?.mode(), copy.join("hard").metadata()?.mode()].map(|it| it & 0o7777), [0o700, 0o755]);
     assert_eq!(fs::read(copy.join("hard"))?, b"data");
     assert_eq!(fs::read(copy.join("sparse"))?, b"\0d\0\0at\0\0\0");
     assert!(copy.join("soft").is_symlink() && !copy.join("device").exists());
-    assert_eq!(fs::read(browser.extract(&in_claim("dir/hard"), &out.join("file"))?)?, b"data");
+    assert_eq!(fs::read(extract(&browser, &in_claim("dir/hard"), &out.join("file"))?)?, b"data");
 
     symlink(dir.path().join("absent"), out.join("a"))?;
     for path in ["dir", "a", "other", "through", "dir/soft", "dir/soft/r"] {
-        assert!(browser.extract(&in_claim(path), &out).is_err(), "{path}");
+        assert!(extract(&browser, &in_claim(path), &out).is_err(), "{path}");
     }
     assert_eq!([fs::read_dir(&out)?.count(), fs::read_dir(dir.path())?.count()], [3, 2]);
+    Ok(())
+}
+
+#[test]
+fn interrupted_copy_leaves_nothing() -> Result<()> {
+    let (repository, _, _dir) = two_backups();
+    let browser = Browser { repository: &repository, id: None, reporter: &Reporter::to_log() };
+    let out = tempfile::tempdir()?;
+    let error = run(browser.extraction(&in_claim("dir"), out.path())?, true).expect_err("interrupted");
+    assert!(matches!(error.kind(), reporting::Cause::Interrupted), "{error:#}");
+    assert_eq!(fs::read_dir(out.path())?.count(), 0);
+    Ok(())
+}
+
+#[test]
+fn destination_with_a_slash_is_a_directory_to_create() -> Result<()> {
+    let (repository, _, dir) = two_backups();
+    let browser = Browser { repository: &repository, id: None, reporter: &Reporter::to_log() };
+    extract(&browser, &in_claim("a"), &dir.path().join("new/dir/"))?;
+    assert_eq!(fs::read(dir.path().join("new/dir/a"))?, b"data");
     Ok(())
 }
 

@@ -86,9 +86,12 @@ pub async fn restore_claim(
         match cluster.get(&reference(VOLUME, "", named)).await? {
             Some(volume) if local_handle(&volume).is_some() => return Ok(false),
             Some(volume) if is_bound => {
-                if !fill(restorer, &target, &volume, scope.overwrite, reporter).await? {
+                if fill(restorer, &target, &volume, scope.overwrite, reporter).await? {
+                    restorer.mark_restored(&volume, saved).await?;
+                } else {
                     let advice = "replace its data with --overwrite, or restore a copy with --to-claim NAME";
                     ensure!(scope.claim.is_none(), "{} already has a volume: {advice}", target.claim);
+                    restorer.check_origin(&volume, saved)?;
                     reporter.info(format!("{target}: not restored, since it has a volume"));
                 }
                 return Ok(true);

@@ -2,7 +2,11 @@
 
 use std::{path::Path, sync::Arc};
 
-use api::{json::str_field, meta};
+use api::{
+    json::str_field,
+    meta,
+    well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING},
+};
 use backup::Reader;
 use reporting::{Cause, Context, Reporter, Result, ensure};
 use serde_json::{Value, json};
@@ -10,8 +14,9 @@ use utils::text::size;
 
 use super::{external, report_volumes, volumes::Restorer};
 use crate::{
-    backup::manifest::{CLAIM, Manifest, OBJECTS_FILE, SavedVolume},
-    local_volume::is_ephemeral,
+    backup::manifest::{CLAIM, Manifest, OBJECTS_FILE, SavedVolume, VOLUME},
+    cluster::reference,
+    local_volume::{is_ephemeral, local_handle},
     migration::{
         clean, group_kind,
         missing::{self, FIELD_MANAGER, Origin, get_unless_deleting},
@@ -128,7 +133,17 @@ async fn restore_claim(
     meta::set_name(&mut new_claim, name);
     let current = get_unless_deleting(cluster, &new_claim).await?;
     if scope.dry_run {
-        let has_volume = current.is_some_and(|claim| !str_field(&claim["spec"], "volumeName").is_empty());
+        let volume_name = current.as_ref().map_or("", |claim| str_field(&claim["spec"], "volumeName"));
+        let has_volume = !volume_name.is_empty();
+        if has_volume
+            && !scope.overwrite
+            && scope.to_claim.is_none()
+            && let Some(volume) = cluster.get(&reference(VOLUME, "", volume_name)).await?
+            && local_handle(&volume).is_some()
+            && meta::annotation(&volume, DIRECTORY_ANNOTATION) != Some(DIRECTORY_PENDING)
+        {
+            restorer.check_origin(&volume, saved)?;
+        }
         let outcome = match (has_volume, saved.path.is_some()) {
             (true, true) if scope.overwrite => format!("its data would be replaced with {}", size(saved.bytes)),
             (true, _) => "exists, and would keep the data that it has".to_owned(),
@@ -167,11 +182,14 @@ async fn restore_claim(
     let persistent_volume = restorer.volume_for(&claim, saved).await?;
     let target = SavedVolume { claim: name.clone(), persistent_volume, ..saved.clone() };
     let target = restorer.follow_move(target).await?;
-    if !restorer.fill(&target, scope.overwrite).await? && saved.path.is_some() {
+    if restorer.fill(&target, scope.overwrite).await? {
+        restorer.mark_restored(&target.persistent_volume, saved).await?;
+    } else if saved.path.is_some() {
         ensure!(
             scope.claim.is_none(),
             "{name} already has a volume: replace its data with --overwrite, or restore a copy with --to-claim NAME"
         );
+        restorer.check_origin(&target.persistent_volume, saved)?;
         reporter.info(format!("{target}: not restored, since it has a volume; --overwrite replaces its data"));
     }
     // The volume exists, and would otherwise pass for overwritten.

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use backup::{Backup, Listing, Reader, Repository};
 use reporting::{Cause, Context, Reporter, Result, bail, one_line};
-use utils::text::escape;
+use utils::text::{escape, size};
 
 use super::Scope;
 use crate::backup::manifest::{MANIFEST_FILE, Manifest, SavedVolume};
@@ -17,7 +17,7 @@ pub struct Source {
     earlier: BTreeMap<String, Arc<Reader>>,
 }
 
-/// Why a volume that the backup lacks is not restored. Repeating the restore does not help.
+/// Why a volume's data is not restored. Repeating the restore does not help.
 #[derive(Debug, thiserror::Error)]
 pub enum MissingVolumeError {
     #[error(
@@ -32,6 +32,12 @@ pub enum MissingVolumeError {
          `minik8s backup restore {earlier}` with --namespace, --claim and --overwrite"
     )]
     OnlyEarlierData { backup: String, earlier: String },
+    #[error(
+        "it has another volume than the one that was backed up, and keeps it. To replace its data, stop its pods, and \
+         run `minik8s backup restore {backup} -n {namespace} --claim {claim} --overwrite`. For a copy beside it, \
+         use --to-claim NAME instead of --overwrite"
+    )]
+    OtherVolume { backup: String, namespace: String, claim: String },
 }
 
 impl From<MissingVolumeError> for Cause {
@@ -76,6 +82,12 @@ impl Source {
         reporter.info(format!("restoring from {}", describe(backup)));
         let mut source = Source { id: backup.short_id().to_owned(), reader, manifest, earlier: BTreeMap::new() };
         source.add_earlier_data(&listing, backup, reporter);
+        if let Some(scope) = scope {
+            let volumes = source.manifest.volumes.iter().filter(|volume| {
+                volume.namespace == scope.namespace && scope.claim.as_ref().is_none_or(|claim| volume.claim == *claim)
+            });
+            warn_of_former_volumes(volumes, &listing, backup, &source.reader, reporter);
+        }
         Ok(source)
     }
 
@@ -171,6 +183,51 @@ pub fn warn_of_earlier_generation(listing: &Listing, latest: &Backup, reporter: 
     }
 }
 
+/// A claim that was created again has a new volume, whose backups would hide those of the data that it had before.
+pub fn warn_of_former_volumes<'a>(
+    volumes: impl IntoIterator<Item = &'a SavedVolume>,
+    listing: &Listing,
+    backup: &Backup,
+    reader: &Reader,
+    reporter: &Reporter,
+) {
+    // A damaged backup has nothing to offer, and `backup verify` reports it.
+    let earlier = listing.before(backup).filter_map(|it| Some((it, read_manifest(&reader.of(it), it).ok()?)));
+    for (former, earlier) in former_volumes(volumes, earlier) {
+        let (earlier, size) = (describe(earlier), size(former.bytes));
+        reporter.warning(format!("{former} had another volume before: {earlier} has that one, with {size}"));
+    }
+}
+
+/// Returns for each claim the newest copy with data of a volume from which its own does not descend. `earlier` begins
+/// with the newest backup. Pure.
+fn former_volumes<'a, B: Copy>(
+    volumes: impl IntoIterator<Item = &'a SavedVolume>,
+    mut earlier: impl Iterator<Item = (B, Manifest)>,
+) -> Vec<(SavedVolume, B)> {
+    let names = |volume: &SavedVolume| {
+        Vec::from_iter(std::iter::once(volume.name()).chain(volume.restored_from()).map(str::to_owned))
+    };
+    let claims = volumes.into_iter().filter(|it| !it.claim.is_empty() && (it.path.is_some() || it.missing.is_some()));
+    let mut lineages = BTreeMap::from_iter(claims.map(|it| ((it.namespace.clone(), it.claim.clone()), names(it))));
+    let mut found = Vec::new();
+    while !lineages.is_empty()
+        && let Some((backup, manifest)) = earlier.next()
+    {
+        for copy in manifest.volumes {
+            let claim = (copy.namespace.clone(), copy.claim.clone());
+            let Some(lineage) = lineages.get_mut(&claim) else { continue };
+            if lineage.iter().any(|name| name == copy.name()) {
+                lineage.extend(copy.restored_from().map(str::to_owned));
+            } else if copy.path.is_some() && copy.bytes > 0 {
+                lineages.remove(&claim);
+                found.push((copy, backup));
+            }
+        }
+    }
+    found
+}
+
 pub fn read_manifest(reader: &Reader, backup: &Backup) -> Result<Manifest> {
     let failed = || format!("cannot read {MANIFEST_FILE} of backup {}", backup.short_id());
     serde_json::from_slice(&reader.read(Path::new(MANIFEST_FILE)).with_context(failed)?).with_context(failed)
@@ -186,7 +243,7 @@ pub(super) mod tests {
 
     use super::*;
     use crate::{
-        backup::manifest::{OBJECTS_FILE, VOLUME},
+        backup::manifest::{OBJECTS_FILE, RESTORED_FROM_ANNOTATION, VOLUME},
         cluster::reference,
     };
 
@@ -258,6 +315,30 @@ pub(super) mod tests {
             let source = Source::open_for(&repository, None, None, Some(&scope), &Reporter::to_log());
             let expected = expected.map(|index: usize| backups[index].short_id().to_owned());
             assert_eq!(source.ok().map(|source| source.id), expected, "{scope}");
+        }
+    }
+
+    #[test]
+    fn former_volume_is_one_with_data_from_which_the_claim_was_not_restored() {
+        let volume = |name: &str, restored_from: Option<&str>, bytes| SavedVolume {
+            claim: "data".to_owned(),
+            path: Some(name.into()),
+            bytes,
+            persistent_volume: serde_json::json!({
+                "metadata": {"name": name, "annotations": {RESTORED_FROM_ANNOTATION: restored_from}},
+            }),
+            ..SavedVolume::default()
+        };
+        let other_claim = SavedVolume { claim: "other".to_owned(), ..volume("a", None, 1) };
+        for (chosen, earlier, expected) in [
+            (volume("b", None, 0), vec![volume("b", None, 0), volume("a", None, 1), volume("a", None, 1)], vec![1]),
+            (volume("c", Some("b"), 1), vec![volume("b", Some("a"), 1), volume("a", None, 1)], vec![]),
+            (volume("c", Some("a"), 1), vec![volume("b", None, 0), volume("a", None, 1)], vec![]),
+            (volume("b", None, 0), vec![other_claim], vec![]),
+        ] {
+            let manifests = earlier.into_iter().map(|copy| Manifest { volumes: vec![copy], ..Manifest::default() });
+            let found = former_volumes([&chosen], manifests.enumerate());
+            assert_eq!(Vec::from_iter(found.into_iter().map(|(_, index)| index)), expected);
         }
     }
 

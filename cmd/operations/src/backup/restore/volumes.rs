@@ -28,7 +28,7 @@ use super::{
 use crate::{
     backup::{
         grouping::{self, was_created},
-        manifest::{CLAIM, SavedVolume, VOLUME},
+        manifest::{CLAIM, RESTORED_FROM_ANNOTATION, SavedVolume, VOLUME},
         node_dirs,
     },
     cluster::{Cluster, reference},
@@ -161,6 +161,27 @@ impl Restorer {
         report_restored(target, &self.reporter);
         self.report_replaced(target, summary);
         Ok(true)
+    }
+
+    /// Notes on `volume` that it has got the data of `saved`, so that the restore can be repeated.
+    pub(super) async fn mark_restored(&self, volume: &Value, saved: &SavedVolume) -> Result<()> {
+        if saved.path.is_some() && !saved.is_origin_of(volume) {
+            let patch = serde_json::json!({"metadata": {"annotations": {RESTORED_FROM_ANNOTATION: saved.name()}}});
+            self.cluster.merge_patch(&reference(VOLUME, "", meta::name(volume)), &patch).await?;
+        }
+        Ok(())
+    }
+
+    /// Fails if a claim keeps `volume`, and that has never had the data of `saved`.
+    pub(super) fn check_origin(&self, volume: &Value, saved: &SavedVolume) -> Result<()> {
+        if saved.path.is_none() || saved.is_origin_of(volume) {
+            return Ok(());
+        }
+        bail!(MissingVolumeError::OtherVolume {
+            backup: saved.earlier_backup.as_ref().unwrap_or(&self.source.id).clone(),
+            namespace: saved.namespace.clone(),
+            claim: saved.claim.clone(),
+        })
     }
 
     pub(super) fn report_replaced(&self, target: &SavedVolume, summary: Summary) {
