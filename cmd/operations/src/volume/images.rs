@@ -114,7 +114,11 @@ pub(super) fn pull_pod(group: &Group, target: &Value, id: &str) -> Option<Value>
         "securityContext": {"runAsNonRoot": true, "runAsUser": NOBODY_UID,
             "seccompProfile": {"type": "RuntimeDefault"}},
     });
-    Some(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": pod_name(id)}, "spec": spec}))
+    // The trash does not keep a pod that a node controls.
+    let (name, uid) = (meta::name(target), meta::uid(target));
+    let owner = json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": uid, "controller": true});
+    let metadata = json!({"name": pod_name(id), "ownerReferences": [owner]});
+    Some(json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}))
 }
 
 /// An image that the source could not pull either must not block the move.

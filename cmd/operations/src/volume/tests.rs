@@ -212,6 +212,7 @@ fn only_missing_images_are_pulled() {
     let mut group = group(&cluster(&["x"], &[&["x"], &["x"], &["x"]]), "x");
     group.pods[2] = json!({"spec": {"containers": [{"name": "c", "image": "never-pulled"}]}});
     let pod = pull_pod(&group, &Value::Null, "1").expect("a pod");
+    assert_eq!(api::meta::controller(&pod).map(|owner| &owner["kind"]), Some(&json!("Node")));
     assert_eq!(pod["spec"]["containers"].as_array().map(Vec::len), Some(1));
     let node = json!({"status": {"images": [{"names": ["docker.io/library/db:1"]}]}});
     assert_eq!(pull_pod(&group, &node, "1"), None);
