@@ -2,11 +2,14 @@
 //!
 //! - `client`: the requests; `contents`: what the trash has, and which objects were deleted together
 //! - `helm`: Helm's records of a release; `target`: what the user has named; `reports`: which volumes to believe
+//! - `bursts`: what a user deleted without a pause; `choice`: which deletion the user means
 //! - [`list`], [`restore`], [`purge`]: the operations
-//! - `settle`: waits for deletions in progress; `claims`: the claims that workloads need; `volumes`: their data
+//! - `settle`: waits for deletions in progress; `claims`: what workloads need; `volumes`: their data
 //!
 //! Invariant: a restore removes no object from the trash, so that repeating it finds the same deletion.
 
+mod bursts;
+mod choice;
 mod claims;
 pub(crate) mod client;
 mod contents;

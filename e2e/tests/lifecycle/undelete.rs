@@ -4,7 +4,7 @@ mod database;
 
 use std::process::{Command, Output};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use e2e::{Cluster, host::stdout_of, objects::gateway_crds, wait::seconds};
 use serde_json::{Value, json};
 
@@ -19,8 +19,8 @@ fn deleted_namespace_comes_back_with_its_data() -> Result<()> {
     let cluster = &Cluster::start("undelete", &["a"])?;
     create_shop(cluster)?;
     kubectl(cluster, "-n shop create configmap obsolete")?;
-    kubectl(cluster, "-n shop delete configmap obsolete")?;
-    kubectl(cluster, "delete namespace shop --wait=false")?;
+    kubectl(cluster, "-n shop delete configmap obsolete --as=alice --as-group=system:masters")?;
+    kubectl(cluster, "-n shop delete secret/login namespace/shop --wait=false")?;
 
     let plan = undelete(cluster, "namespace shop --dry-run")?;
     ensure!(plan.contains("StatefulSet shop/files: would be created"), "{plan}");
@@ -33,8 +33,39 @@ fn deleted_namespace_comes_back_with_its_data() -> Result<()> {
     ensure!(undelete(cluster, "namespace shop")?.contains("created 0 objects"));
 
     fails(cluster, "--purge", "--yes")?;
-    undelete(cluster, "--purge --yes")?;
+    fails(cluster, "--purge configmap obsolete --yes", "use -n shop")?;
+    ensure!(undelete(cluster, "--purge --yes")?.contains("ConfigMap shop/obsolete with the ID"));
     assert_eq!(listed(cluster)?, [""; 0]);
+    Ok(())
+}
+
+#[test]
+fn advice_leads_to_the_original_data() -> Result<()> {
+    let cluster = &Cluster::start("undelete-advice", &["a"])?;
+    create_shop(cluster)?;
+    kubectl(cluster, "-n shop delete all,pvc,secret --all")?;
+    undelete(cluster, "namespace shop")?;
+    wait_for_starts(cluster, "old\nold")?;
+
+    kubectl(cluster, "-n shop delete statefulset,pvc,secret --all")?;
+    undelete(cluster, "statefulset files -n shop")?;
+    wait_for_starts(cluster, "old\nold\nold")?;
+
+    kubectl(cluster, "-n shop delete statefulset,pvc,secret --all")?;
+    create_application(cluster, "new")?;
+    let secret = advice(cluster, "secret login -n shop")?;
+    let claim = advice(cluster, "statefulset files -n shop")?;
+    kubectl(cluster, "-n shop delete statefulset,pvc,secret --all")?;
+    undelete(cluster, &secret)?;
+    undelete(cluster, claim.trim_end_matches(" --to-claim NAME"))?;
+    undelete(cluster, "statefulset files -n shop")?;
+    wait_for_starts(cluster, "old\nold\nold\nold")?;
+
+    // The first deletion's volume is now in the trash under a later one.
+    kubectl(cluster, "-n shop delete statefulset,pvc --all")?;
+    wait_for_no_volumes(cluster)?;
+    undelete(cluster, &advice(cluster, claim.trim_end_matches(" --to-claim NAME"))?)?;
+    assert_eq!(read_starts(cluster, "data-files-0")?, "old\nold\nold\nold\n");
     Ok(())
 }
 
@@ -49,8 +80,10 @@ fn no_workload_starts_without_its_data_or_its_password() -> Result<()> {
     kubectl(&cluster, "-n shop create secret generic login --from-literal=password=new")?;
     fails(&cluster, "namespace shop", "Secret shop/login exists with other values")?;
     ensure!(is_held_back(&cluster));
+    let command = advice(&cluster, "namespace shop")?;
     kubectl(&cluster, "-n shop delete secret login")?;
-    undelete(&cluster, "namespace shop")?;
+    fails(&cluster, "namespace shop", "for the namespace, or --id")?;
+    undelete(&cluster, &command)?;
     wait_for_starts(&cluster, "old\nold")?;
 
     kubectl(&cluster, "-n shop delete statefulset/files pvc/data-files-0")?;
@@ -118,7 +151,7 @@ fn retained_and_static_volumes_and_custom_resources_come_back() -> Result<()> {
         "spec": {"hostnames": ["web.test"]}});
     cluster.wait("a route", seconds(30), || cluster.create(std::slice::from_ref(&route)).map(Some))?;
     kubectl(cluster, "delete crd httproutes.gateway.networking.k8s.io")?;
-    undelete(cluster, "crd httproutes.gateway.networking.k8s.io --dry-run")?;
+    undelete(cluster, &format!("{} --dry-run", advice(cluster, "httproute web")?))?;
     undelete(cluster, "crd httproutes.gateway.networking.k8s.io")?;
     assert_eq!(cluster.get("httproute web")?[0]["spec"], route["spec"]);
     Ok(())
@@ -126,11 +159,15 @@ fn retained_and_static_volumes_and_custom_resources_come_back() -> Result<()> {
 
 fn create_shop(cluster: &Cluster) -> Result<()> {
     kubectl(cluster, "create namespace shop")?;
-    kubectl(cluster, "-n shop create secret generic login --from-literal=password=old")?;
+    create_application(cluster, "old")
+}
+
+fn create_application(cluster: &Cluster, password: &str) -> Result<()> {
+    kubectl(cluster, &format!("-n shop create secret generic login --from-literal=password={password}"))?;
     let mut set = stateful_set("files", &["data"], SCRIPT);
     set["spec"]["template"]["spec"]["containers"][0]["envFrom"] = json!([{"secretRef": {"name": "login"}}]);
     cluster.kubectl_with_input(&["-n", "shop", "create"], &set.to_string())?;
-    wait_for_starts(cluster, "old")
+    wait_for_starts(cluster, password)
 }
 
 fn wait_for_starts(cluster: &Cluster, expected: &str) -> Result<()> {
@@ -186,6 +223,15 @@ fn on_server(cluster: &Cluster) -> Command {
 
 fn undelete(cluster: &Cluster, args: &str) -> Result<String> {
     stdout_of(run(on_server(cluster), args)?, args)
+}
+
+/// Returns the arguments of the `minik8s undelete` that a failed one suggests first.
+fn advice(cluster: &Cluster, args: &str) -> Result<String> {
+    let output = run(on_server(cluster), args)?;
+    ensure!(!output.status.success(), "{args}: expected a failure");
+    let text = String::from_utf8(output.stderr)?;
+    let command = text.split('`').find_map(|part| part.strip_prefix("minik8s undelete "));
+    Ok(command.with_context(|| format!("{args}: no advice"))?.to_owned())
 }
 
 fn fails(cluster: &Cluster, args: &str, expected: &str) -> Result<()> {

@@ -10,7 +10,7 @@ use reporting::{Error, Reporter, Result, bail, ensure, one_line};
 use reqwest::StatusCode;
 use serde_json::Value;
 
-pub use self::rules::Origin;
+pub use self::rules::{Origin, has_other_secrets};
 use super::{
     CRD, ObjectId, clean, definition, group_kind,
     node_ports::PortUsers,
@@ -78,6 +78,11 @@ pub async fn create(cluster: &Cluster, request: Request, reporter: &Reporter) ->
     errors.iter().for_each(|error| reporter.failure(one_line(error)));
     ensure!(errors.is_empty(), "{} of the objects could not be restored: run this again to continue", errors.len());
     Ok(())
+}
+
+/// Whether an existing object does not count as the saved one.
+pub fn differs(saved: &Value, current: &Value) -> bool {
+    !is_equivalent(&rules::cleaned(saved), current)
 }
 
 pub async fn get_unless_deleting(cluster: &Cluster, object: &Value) -> Result<Option<Value>> {
@@ -214,16 +219,13 @@ impl Creator<'_> {
 
     fn compare(&mut self, saved: &Value, current: &Value) {
         self.existing += 1;
-        let (id, expected) = (ObjectId::of(saved), rules::cleaned(saved));
-        if is_equivalent(&expected, current) {
+        let id = ObjectId::of(saved);
+        if !differs(saved, current) {
             return;
         }
         // A backup is often older than a deliberate change of a password.
-        if self.origin == Origin::Trash && rules::has_other_secrets(&expected, current) {
-            self.reporter.warning(format!(
-                "{id} exists with other values, and is left unchanged. To get the earlier ones, delete it and run this \
-                 again. To keep the new ones, undelete each workload that is held back by its own name"
-            ));
+        if self.origin == Origin::Trash && has_other_secrets(saved, current) {
+            self.reporter.warning(format!("{id} exists with other values, and is left unchanged"));
             self.blockers.push(id);
         } else {
             self.reporter.warning(format!("{id} exists and differs from the saved one, and is left unchanged"));

@@ -1,19 +1,23 @@
-//! Finds the claims that restored workloads need, so that none of them starts on a new, empty volume. Pure.
+//! Finds the claims, Secrets and ConfigMaps that restored workloads need, so that none starts without its data. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
     cluster_api::trash::DeletedObject,
-    json::{int, items},
+    json::{int, items, str_field},
     meta,
 };
 use serde_json::Value;
 
-use super::target::{id_of, is_kind};
+use super::{
+    bursts::MAX_GAP_SECONDS,
+    target::{id_of, is_kind},
+};
 use crate::{
-    backup::manifest::CLAIM,
+    backup::manifest::{CLAIM, VOLUME},
     migration::{
         ObjectId, group_kind,
+        object::pod_spec,
         order::{self, Stage},
         volumes::workloads::uses,
     },
@@ -23,6 +27,11 @@ use crate::{
 const RELATED_SECONDS: i64 = 300;
 /// No cluster runs more pods of one StatefulSet.
 const MAX_REPLICAS: i64 = 10_000;
+/// The fields of a pod that refer to a Secret or a ConfigMap.
+const REFERENCES: [(&str, [&str; 3]); 2] = [
+    ("Secret", ["secret", "secretRef", "secretKeyRef"]),
+    ("ConfigMap", ["configMap", "configMapRef", "configMapKeyRef"]),
+];
 
 /// Returns the claims that saved StatefulSets need, and that neither exist nor come back.
 pub fn lost<'a>(saved: &'a [Value], existing: &[Value]) -> Vec<(&'a Value, ObjectId)> {
@@ -49,13 +58,15 @@ fn of_templates(object: &Value) -> Vec<ObjectId> {
     claims
 }
 
-/// Returns the deleted objects that a workload needs beside `present`: the latest of each name.
+/// Returns the deleted objects that a workload needs: of each name, the one that it had when it was deleted.
 ///
-/// A claim that was deleted before its namespace was not wanted any more, unless a StatefulSet would replace it.
+/// Leaves out those that exist, except for a claim that was replaced after the workload's deletion.
+///
+/// What was deleted before its namespace was not wanted any more, unless a StatefulSet would replace it.
 pub fn needed_by<'a>(
     (deleted, workload): (&DeletedObject, &Value),
     trash: &'a [DeletedObject],
-    present: &BTreeSet<ObjectId>,
+    existing: &[Value],
 ) -> Vec<&'a DeletedObject> {
     let stage = order::stage(workload);
     if !matches!(stage, Stage::Workloads | Stage::Custom) {
@@ -72,12 +83,54 @@ pub fn needed_by<'a>(
             return holds_state && is_related && is_by_controller && object.revision > deleted.revision;
         }
         let id = id_of(object);
-        is_kind(object, CLAIM) && (from_templates.contains(&id) || is_related && uses(workload, &id))
+        if is_kind(object, CLAIM) {
+            return from_templates.contains(&id) || is_related && uses(workload, &id);
+        }
+        let is_wanted = !is_with_namespace || object.deleted_with == deleted.deleted_with;
+        is_wanted && refers_to(pod_spec(workload), object, is_related)
+    };
+    let is_missing = |object: &DeletedObject| {
+        let id = id_of(object);
+        existing.iter().find(|it| meta::name(it) == id.name && ObjectId::of(it) == id).is_none_or(|current| {
+            let is_new = meta::time::parse(meta::creation_timestamp(current)).is_some_and(|time| time >= deleted.time);
+            // The user has chosen the data of a claim that came from the trash.
+            let is_restored = trash.iter().any(|it| is_kind(it, VOLUME) && current["spec"]["volumeName"] == it.name);
+            is_kind(object, CLAIM) && is_new && !is_restored && deleted.time - object.time <= RELATED_SECONDS
+        })
     };
     let is_of_same_namespace = |object: &&DeletedObject| {
         object.namespace == deleted.namespace && ["", &deleted.namespace_uid].contains(&object.namespace_uid.as_str())
     };
-    let mut names = BTreeSet::new();
-    let needed = trash.iter().rev().filter(is_of_same_namespace).filter(|object| is_needed(object));
-    needed.filter(|object| !present.contains(&id_of(object)) && names.insert(id_of(object))).collect()
+    let position = trash.iter().position(|object| object.uid == deleted.uid).unwrap_or(trash.len());
+    let mut candidates =
+        Vec::from_iter(trash.iter().enumerate().filter(|(_, it)| is_of_same_namespace(it) && is_needed(it)));
+    candidates.sort_by_key(|(index, object)| {
+        // A node's word alone does not displace a deletion that the servers have.
+        let is_from_node = object.object.is_some();
+        let was_gone_before = deleted.time - object.time > MAX_GAP_SECONDS;
+        (is_from_node, was_gone_before, index.abs_diff(position))
+    });
+    let mut by_name = BTreeMap::new();
+    for (_, object) in candidates {
+        by_name.entry(id_of(object)).or_insert(object);
+    }
+    by_name.into_values().filter(|object| is_missing(object)).collect()
+}
+
+/// Whether a pod's spec names a deleted Secret or ConfigMap. `with_optional` includes what a pod may start without.
+fn refers_to(spec: &Value, object: &DeletedObject, with_optional: bool) -> bool {
+    let Some((kind, keys)) = REFERENCES.iter().find(|(kind, _)| is_kind(object, kind)) else { return false };
+    let is_match = |reference: &Value| {
+        let is_named = ["name", "secretName"].iter().any(|key| str_field(reference, key) == object.name);
+        is_named && (with_optional || reference["optional"] != true)
+    };
+    let mut pending = vec![spec];
+    while let Some(value) = pending.pop() {
+        if keys.iter().any(|key| is_match(&value[*key])) {
+            return true;
+        }
+        pending.extend(value.as_array().into_iter().flatten());
+        pending.extend(value.as_object().into_iter().flat_map(|fields| fields.values()));
+    }
+    *kind == "Secret" && with_optional && items(spec, "imagePullSecrets").iter().any(is_match)
 }

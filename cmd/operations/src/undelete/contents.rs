@@ -7,6 +7,7 @@ use node::volumes::trash::protocol::Entry;
 use serde_json::json;
 
 use super::{
+    bursts,
     helm::{self, Part},
     target::{RELEASE, Target, id_of, is_kind},
 };
@@ -59,16 +60,22 @@ impl TrashedVolume {
     }
 }
 
-/// What a person deleted with one command: an object with its dependents, or a Helm release.
+/// What a person deleted with one command: an object with its dependents, a Helm release, or a burst.
 pub struct Deletion<'a> {
-    /// For a release, its last record.
+    /// For a release, its last record. For a burst, its last object.
     pub root: &'a DeletedObject,
     pub release: Option<&'a str>,
+    /// Whether these are only objects in a namespace that still exists.
+    pub is_burst: bool,
     /// Includes the root.
     pub members: Vec<&'a DeletedObject>,
 }
 
-impl Deletion<'_> {
+impl<'a> Deletion<'a> {
+    fn new(root: &'a DeletedObject, release: Option<&'a str>, members: Vec<&'a DeletedObject>) -> Deletion<'a> {
+        Deletion { root, release, is_burst: false, members }
+    }
+
     pub fn kind(&self) -> &str {
         if self.release.is_some() { RELEASE } else { &self.root.kind }
     }
@@ -79,6 +86,17 @@ impl Deletion<'_> {
 
     pub fn id(&self) -> &str {
         short_id(&self.root.uid)
+    }
+
+    /// The list shows the objects of a burst one by one, so each of their IDs stands for it.
+    pub fn has_id(&self, id: &str) -> bool {
+        self.root.uid.starts_with(id) || self.is_burst && self.members.iter().any(|it| it.uid.starts_with(id))
+    }
+
+    pub fn describe(&self) -> String {
+        let DeletedObject { time, user, .. } = self.root;
+        let author = if user.is_empty() { String::new() } else { format!(" by {user}") };
+        format!("deleted at {}{author}", meta::time::rfc3339(*time))
     }
 }
 
@@ -123,7 +141,7 @@ impl Contents {
             if let Some(release) = releases.remove(&root.uid) {
                 deletions.push(release);
             } else if !is_routine && !covered.contains(root.uid.as_str()) {
-                deletions.push(Deletion { root, release: None, members: dependents.closure(vec![root]) });
+                deletions.push(Deletion::new(root, None, dependents.closure(vec![root])));
             }
         }
         deletions
@@ -134,9 +152,7 @@ impl Contents {
         let dependents = Dependents::of(&self.objects);
         let Target::Release { namespace, name } = target else {
             let roots = self.objects.iter().filter(|object| target.matches(object));
-            return roots
-                .map(|root| Deletion { root, release: None, members: dependents.closure(vec![root]) })
-                .collect();
+            return roots.map(|root| Deletion::new(root, None, dependents.closure(vec![root]))).collect();
         };
         let mut found = self.releases(&dependents);
         found.retain(|release| release.root.namespace == *namespace && release.name() == name);
@@ -147,18 +163,50 @@ impl Contents {
             let records = parts.iter().filter_map(|part| Some((helm::parse_name(&part.kind, &part.name)?, *part)));
             let last = records.max_by_key(|((_, revision), _)| *revision);
             if let Some(((release, _), root)) = last.filter(|(_, root)| !self.uninstalls.contains_key(&root.uid)) {
-                found.push(Deletion { root, release: Some(release), members: dependents.closure(parts) });
+                found.push(Deletion::new(root, Some(release), dependents.closure(parts)));
             }
         }
         found.sort_by_key(|release| self.objects.iter().position(|object| object.uid == release.root.uid));
         found
     }
 
-    /// Returns what `helm uninstall` has deleted of a release whose records it has left.
-    pub fn rest_of_release<'a>(&'a self, namespace: &str, name: &'a str, parts: &[Part]) -> Option<Deletion<'a>> {
-        let members = self.latest_of(parts, namespace, name, self.objects.len());
-        let root = members.iter().copied().max_by_key(|member| member.revision)?;
-        Some(Deletion { root, release: Some(name), members: Dependents::of(&self.objects).closure(members) })
+    /// Returns what `helm uninstall` has deleted of a release whose records it has left, up to the object `id`.
+    pub fn rest_of_release<'a>(
+        &'a self,
+        (namespace, name): (&str, &'a str),
+        parts: &[Part],
+        id: Option<&str>,
+    ) -> Option<Deletion<'a>> {
+        let last = self.objects.iter().rposition(|object| id.is_none_or(|id| object.uid.starts_with(id)))?;
+        let members = self.latest_of(parts, namespace, name, last + 1);
+        let root = self.objects.iter().rfind(|object| members.iter().any(|member| member.uid == object.uid))?;
+        Some(Deletion::new(root, Some(name), Dependents::of(&self.objects).closure(members)))
+    }
+
+    /// Returns the bursts of deletions in the namespace with this UID, oldest first.
+    pub fn bursts_in(&self, namespace_uid: &str) -> Vec<Deletion<'_>> {
+        let dependents = Dependents::of(&self.objects);
+        let is_direct = |it: &&DeletedObject| it.namespace_uid == namespace_uid && it.deleted_with.is_empty();
+        let bursts = bursts::split(self.objects.iter().filter(is_direct)).into_iter().rev();
+        bursts
+            .map(|burst| Deletion { root: burst[0], release: None, is_burst: true, members: dependents.closure(burst) })
+            .collect()
+    }
+
+    /// Returns the claim that got the volume of a deleted one, and has that volume in the trash now.
+    pub fn successor(&self, claim_uid: &str) -> Option<&DeletedObject> {
+        let record = self.objects.iter().rfind(|it| is_kind(it, VOLUME) && it.deleted_with == claim_uid)?;
+        let volume = self.volumes.iter().rfind(|volume| meta::name(&volume.entry.volume) == record.name)?;
+        self.objects.iter().rfind(|object| object.uid == volume.entry.claim_uid && object.uid != claim_uid)
+    }
+
+    /// Whether a deletion is known to have been restored: one of its volumes was deleted again, with another claim.
+    pub fn was_restored(&self, deletion: &Deletion<'_>) -> bool {
+        let mut records = deletion.members.iter().filter(|member| is_kind(member, VOLUME));
+        records.any(|record| {
+            let latest = self.objects.iter().rfind(|object| is_kind(object, VOLUME) && object.name == record.name);
+            latest.is_some_and(|latest| !["", &record.deleted_with].contains(&latest.deleted_with.as_str()))
+        })
     }
 
     fn releases<'a>(&'a self, dependents: &Dependents<'a>) -> Vec<Deletion<'a>> {
@@ -173,7 +221,7 @@ impl Contents {
             };
             members.push(root);
             members.extend(self.since_last_uninstall(&root.namespace, name, index).iter().rev().filter(is_own_record));
-            releases.push(Deletion { root, release: Some(name), members: dependents.closure(members) });
+            releases.push(Deletion::new(root, Some(name), dependents.closure(members)));
         }
         releases
     }
@@ -211,19 +259,31 @@ fn recorded_release(object: &DeletedObject) -> Option<&str> {
     helm::parse_name(&object.kind, &object.name).map(|(release, _)| release)
 }
 
-/// The objects that each object's deletion has removed, by its UID.
+/// The objects that each object's deletion has removed, by its UID. A namespace also has the burst that it ended.
 struct Dependents<'a>(BTreeMap<&'a str, Vec<&'a DeletedObject>>);
 
 impl<'a> Dependents<'a> {
     fn of(objects: &'a [DeletedObject]) -> Dependents<'a> {
         let by_uid = BTreeMap::from_iter(objects.iter().map(|object| (object.uid.as_str(), object)));
-        let mut dependents = BTreeMap::<_, Vec<_>>::new();
+        let mut dependents = BTreeMap::<_, Vec<&DeletedObject>>::new();
         for object in objects {
             let owner = by_uid.get(object.deleted_with.as_str());
             // Operators and the garbage collector also delete objects while a namespace terminates.
             let namespace = by_uid.get(object.namespace_uid.as_str()).filter(|it| it.revision <= object.revision);
             for parent in owner.into_iter().chain(namespace).filter(|parent| parent.uid != object.uid) {
                 dependents.entry(parent.uid.as_str()).or_default().push(object);
+            }
+        }
+        let mut direct = BTreeMap::<_, Vec<_>>::new();
+        for object in objects.iter().filter(|object| object.deleted_with.is_empty()) {
+            let in_namespace = direct.entry(object.namespace_uid.as_str()).or_default();
+            in_namespace.push(object);
+            if is_kind(object, "Namespace") {
+                let members = dependents.entry(object.uid.as_str()).or_default();
+                // An object that was created again stays a deletion of its own.
+                let names = BTreeSet::from_iter(members.iter().map(|member| id_of(member)));
+                let burst = bursts::split(in_namespace.iter().copied()).swap_remove(0);
+                members.extend(burst.into_iter().skip(1).filter(|earlier| !names.contains(&id_of(earlier))));
             }
         }
         Dependents(dependents)

@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use admin_client::AdminClient;
 use api::{cluster_api::trash::DeletedObject, meta};
 use node::volumes::trash::protocol::{Purge, Request};
-use reporting::{Reporter, Result, ensure, one_line};
+use reporting::{Reporter, Result, bail, ensure, one_line};
 use utils::text::{count, fractional_size};
 
 use super::{
+    choice::not_found,
     client::TrashClient,
-    contents::{Contents, TrashedVolume},
+    contents::{Contents, Deletion, TrashedVolume},
     settle::Settler,
     target::{Name, Target, is_kind},
 };
@@ -18,6 +19,8 @@ use crate::{backup::manifest::CLAIM, cluster::Cluster};
 
 /// Of no object. A purge of it only shows whether all servers respond.
 const NIL_UID: &str = "00000000-0000-0000-0000-000000000000";
+/// So that the question fits on a screen.
+const MAX_LISTED_DELETIONS: usize = 20;
 
 pub enum Scope {
     Everything,
@@ -29,6 +32,7 @@ pub enum Scope {
 /// Purges the nodes, then the servers, once `confirm` has accepted a summary.
 ///
 /// A machine that is not reached does not stop the others, but fails the purge. Repeating it removes the rest.
+/// A name or a namespace of which the trash has nothing fails it too.
 pub async fn purge(
     admin: AdminClient,
     scope: &Scope,
@@ -70,8 +74,9 @@ pub async fn purge(
     let mut failures: Vec<String> = Vec::new();
     failures.extend(contents.unreached.values().filter(|_| may_have_volumes).cloned());
     failures.extend(pending.iter().map(|id| format!("{id} is still being deleted")));
-    if uids.is_empty() && volumes.is_empty() {
-        reporter.info("nothing of that is in the trash");
+    describe(&contents, target.as_ref(), &uids).iter().for_each(|line| reporter.info(line));
+    let is_empty = uids.is_empty() && volumes.is_empty();
+    if is_empty {
         if let Scope::One(name) = scope {
             failures.extend(left_behind(&contents, &name.namespace));
         }
@@ -90,7 +95,38 @@ pub async fn purge(
     }
     failures.iter().for_each(|failure| reporter.failure(failure));
     ensure!(failures.is_empty(), "the purge is incomplete: remove the causes above, and run it again");
+    if !is_empty {
+        return Ok(());
+    }
+    match (scope, &target) {
+        (Scope::One(name), Some(target)) => return Err(not_found(&contents, target, name.id.as_deref())),
+        (Scope::Namespace(name), _) => {
+            bail!("the trash has nothing of the namespace {name}: `minik8s undelete` lists what it has")
+        }
+        _ => reporter.info("the trash is empty"),
+    }
     Ok(())
+}
+
+/// Returns a line for each deletion of these objects.
+pub(super) fn describe(contents: &Contents, target: Option<&Target>, uids: &BTreeSet<&str>) -> Vec<String> {
+    let named = target.map(|target| contents.deletions_of(target)).unwrap_or_default();
+    let mut unlisted = uids.clone();
+    let mut lines = Vec::new();
+    for deletion in named.iter().chain(&contents.deletions()) {
+        let Deletion { root, members, .. } = deletion;
+        if unlisted.contains(root.uid.as_str()) {
+            members.iter().for_each(|member| _ = unlisted.remove(member.uid.as_str()));
+            let namespace = if root.namespace.is_empty() { String::new() } else { format!("{}/", root.namespace) };
+            let (id, kind, name) = (deletion.id(), deletion.kind(), deletion.name());
+            lines.push(format!("to purge: {kind} {namespace}{name} with the ID {id}, {}", deletion.describe()));
+        }
+    }
+    if lines.len() > MAX_LISTED_DELETIONS {
+        let rest = lines.split_off(MAX_LISTED_DELETIONS);
+        lines.push(format!("to purge: {} more", rest.len()));
+    }
+    lines
 }
 
 /// Returns the failures.

@@ -9,9 +9,10 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::{
+    choice::{self, Choice},
     claims,
     client::TrashClient,
-    contents::{Contents, Deletion},
+    contents::Contents,
     helm,
     settle::{POLL_INTERVAL, Settler},
     target::{Name, Target, id_of},
@@ -21,7 +22,7 @@ use crate::{
     backup::manifest::{CLAIM, VOLUME},
     cluster::{Cluster, reference},
     migration::{
-        ObjectId, group_kind,
+        CRD, ObjectId, group_kind,
         missing::{self, Origin},
         order,
         select::{self, Reason, Selection},
@@ -41,12 +42,14 @@ pub struct Options {
     pub dry_run: bool,
 }
 
-/// The objects of a deletion, with the claims that they need.
+/// The objects of a deletion, with the claims, Secrets and ConfigMaps that they need.
 struct Found {
-    /// `None` for a release.
+    /// `None` for a release or a burst.
     root: Option<ObjectId>,
+    /// Restores this deletion, whatever is deleted later.
+    command: String,
     saved: Vec<Value>,
-    /// The claims and Secrets that the namespaces of `saved` have now.
+    /// The claims, Secrets and ConfigMaps that the namespaces of `saved` have now.
     existing: Vec<Value>,
     /// The last record of a release, if `helm uninstall` has left it.
     left_record: Option<Value>,
@@ -57,18 +60,20 @@ struct Found {
 ///
 /// No existing object is changed, except that a retained volume is reserved for its claim again, and a release's record
 /// says `deployed` again. A workload whose data or Secret is not the original one is held back, which fails the
-/// restore. After a failure or a cancellation, the same call continues.
+/// restore, as does an object in the place of the named one. After a failure or a cancellation, the same call
+/// continues.
 pub async fn restore(admin: AdminClient, name: &Name, options: &Options, reporter: &Reporter) -> Result<()> {
     let cluster = &Cluster::connect(admin).await?;
     let client = TrashClient { cluster, reporter };
     let target = Target::resolve(cluster, name).await?;
     ensure!(options.to_claim.is_none() || target.is(CLAIM), "--to-claim needs a claim, such as `pvc data`");
-    let (contents, found) = find_settled(client, &target, name.id.as_deref()).await?;
+    let (contents, found) = find_settled(client, &target, name).await?;
     found.notes.iter().for_each(|note| reporter.info(note));
     contents.warnings.iter().for_each(|warning| reporter.warning(warning));
     check_namespace(cluster, target.namespace(), &found.saved).await?;
 
     let mut selection = select_objects(&found, reporter)?;
+    let replacement = find_replacement(cluster, &found).await?;
     let mut errors = Vec::new();
     let mut failed_claims = Vec::new();
     for (set, id) in claims::lost(&selection.kept, &found.existing) {
@@ -78,7 +83,7 @@ pub async fn restore(admin: AdminClient, name: &Name, options: &Options, reporte
             failed_claims.push(id);
         }
     }
-    let volumes = VolumeRestorer { client, contents: &contents, options };
+    let volumes = VolumeRestorer { client, contents: &contents, options, is_claim_named: target.is(CLAIM) };
     for saved in std::mem::take(&mut selection.kept) {
         if group_kind(&saved) != ("", CLAIM) {
             selection.kept.push(saved);
@@ -94,15 +99,43 @@ pub async fn restore(admin: AdminClient, name: &Name, options: &Options, reporte
         }
     }
     errors.iter().for_each(|error| reporter.failure(one_line(error)));
+    let mut replaced_secrets = Vec::new();
+    for saved in &selection.kept {
+        let id = ObjectId::of(saved);
+        let is_replaced = |current: &Value| missing::has_other_secrets(saved, current) && ObjectId::of(current) == id;
+        if found.existing.iter().any(is_replaced) && found.root.as_ref() != Some(&id) {
+            replaced_secrets.push(id);
+        }
+    }
     let request = missing::Request { selection, origin: Origin::Trash, failed_claims, dry_run: options.dry_run };
     let created = missing::create(cluster, request, reporter).await;
+    for id in replaced_secrets {
+        reporter.warning(format!(
+            "to get the earlier values of {id}, delete it and run `{}`. To keep the new ones, undelete each workload \
+             that is held back by its own name",
+            found.command
+        ));
+    }
     ensure!(errors.is_empty(), "{} of the claims could not be restored: the lines above say why", errors.len());
     created?;
+    if let Some(id) = replacement {
+        bail!("{id} was not restored, since another one has its name: delete that, and run `{}`", found.command);
+    }
     // Last, because a repeated call finds the release by this record's status.
     if let Some(record) = found.left_record {
         mark_deployed(cluster, record, options.dry_run, reporter).await?;
     }
     Ok(())
+}
+
+/// Returns the named object if a different one exists in its place.
+async fn find_replacement(cluster: &Cluster, found: &Found) -> Result<Option<ObjectId>> {
+    let root = found.saved.iter().find(|object| found.root == Some(ObjectId::of(object)));
+    // These stand for their objects or their data, which are restored all the same.
+    let is_container = |object: &Value| [("", "Namespace"), CRD, ("", CLAIM)].contains(&group_kind(object));
+    let Some(saved) = root.filter(|root| !is_container(root)) else { return Ok(None) };
+    let current = cluster.get(saved).await?;
+    Ok(current.filter(|current| missing::differs(saved, current)).map(|_| ObjectId::of(saved)))
 }
 
 async fn mark_deployed(cluster: &Cluster, mut record: Value, dry_run: bool, reporter: &Reporter) -> Result<()> {
@@ -121,7 +154,7 @@ async fn mark_deployed(cluster: &Cluster, mut record: Value, dry_run: bool, repo
 }
 
 /// Reads the trash until nothing that belongs to the deletion is on its way there.
-async fn find_settled(client: TrashClient<'_>, target: &Target, id: Option<&str>) -> Result<(Contents, Found)> {
+async fn find_settled(client: TrashClient<'_>, target: &Target, name: &Name) -> Result<(Contents, Found)> {
     let mut settler = Settler { client, has_waited: false };
     if !target.namespace().is_empty() {
         settler.wait_if_terminating(&reference("Namespace", "", target.namespace())).await?;
@@ -129,12 +162,12 @@ async fn find_settled(client: TrashClient<'_>, target: &Target, id: Option<&str>
     if let Some(object) = target.reference() {
         settler.wait_if_terminating(&object).await?;
     }
-    let left_record = left_record(&settler, target).await?.filter(|_| id.is_none());
+    let left_record = left_record(&settler, target).await?;
     let mut previous = None;
     for _ in 0..MAX_PASSES {
         settler.has_waited = false;
         let contents = client.contents().await?;
-        let found = find(&settler, &contents, target, id, left_record.as_ref()).await?;
+        let found = find(&settler, &contents, target, name, left_record.as_ref()).await?;
         settler.wait_for_consequences(&found.saved, &contents).await?;
         // The previous pass has seen these deletions finished, and the trash was read after that.
         let uids = Some(BTreeSet::from_iter(found.saved.iter().map(|object| meta::uid(object).to_owned())));
@@ -166,19 +199,24 @@ async fn find(
     settler: &Settler<'_>,
     contents: &Contents,
     target: &Target,
-    id: Option<&str>,
+    name: &Name,
     left_record: Option<&Value>,
 ) -> Result<Found> {
+    let id = name.id.as_deref();
+    if let Some(command) = choice::definition_command(contents, target) {
+        bail!("the CustomResourceDefinition of {target} is deleted: run `{command}`, and run this again");
+    }
     let mut deletions = contents.deletions_of(target);
+    let left_record = left_record.filter(|_| !id.is_some_and(|id| deletions.iter().any(|it| it.has_id(id))));
     if let (Some(record), Target::Release { namespace, name }) = (left_record, target) {
-        deletions = Vec::from_iter(contents.rest_of_release(namespace, name, &helm::parts(record)?));
+        deletions = Vec::from_iter(contents.rest_of_release((namespace, name), &helm::parts(record)?, id));
     }
-    let index = deletions.iter().rposition(|deletion| id.is_none_or(|id| deletion.root.uid.starts_with(id)));
-    let deletion = deletions.remove(index.ok_or_else(|| not_found(contents, target, id))?);
-    let mut notes = vec![format!("restoring {target}, {}", describe(&deletion))];
-    if let Some(earlier) = deletions.last().filter(|_| id.is_none()) {
-        notes.push(format!("for the one that was {}, add --id {}", describe(earlier), earlier.id()));
+    if target.is("Namespace")
+        && let Some(namespace) = settler.client.cluster.get(&reference("Namespace", "", &name.name)).await?
+    {
+        deletions = choice::of_existing_namespace(contents, target, meta::uid(&namespace), id)?;
     }
+    let Choice { deletion, notes } = choice::choose(contents, target, id, deletions)?;
     let trashed = contents.volumes.iter().find(|volume| meta::uid(&volume.entry.volume) == deletion.root.uid);
     if let Some(entry) = trashed.map(|volume| &volume.entry) {
         bail!("it comes back with its claim: run `minik8s undelete pvc {} -n {}`", entry.claim, entry.namespace);
@@ -187,41 +225,23 @@ async fn find(
     let mut saved = settler.client.read(&deletion.members).await?;
     let mut existing = Vec::new();
     for namespace in BTreeSet::from_iter(saved.iter().map(meta::namespace).filter(|name| !name.is_empty())) {
-        for kind in [CLAIM, "Secret"] {
+        for kind in [CLAIM, "Secret", "ConfigMap"] {
             existing.extend(settler.list(kind, namespace).await?);
         }
     }
-    let mut present = BTreeSet::from_iter(saved.iter().chain(&existing).map(ObjectId::of));
+    let mut present = BTreeSet::from_iter(saved.iter().map(ObjectId::of));
     let mut needed: Vec<&DeletedObject> = Vec::new();
     for (deleted, workload) in deletion.members.iter().copied().zip(&saved) {
-        let more = claims::needed_by((deleted, workload), &contents.objects, &present);
-        present.extend(more.iter().map(|object| id_of(object)));
-        needed.extend(more);
+        let more = claims::needed_by((deleted, workload), &contents.objects, &existing);
+        needed.extend(more.into_iter().filter(|object| present.insert(id_of(object))));
     }
     saved.extend(settler.client.read(&needed).await?);
     for record in saved.iter_mut().filter(|object| contents.uninstalls.contains_key(meta::uid(object))) {
         helm::mark_deployed(record)?;
     }
-    let root = deletion.release.is_none().then(|| id_of(deletion.root));
-    Ok(Found { root, saved, existing, left_record: left_record.cloned(), notes })
-}
-
-fn describe(deletion: &Deletion<'_>) -> String {
-    let DeletedObject { time, user, .. } = deletion.root;
-    let author = if user.is_empty() { String::new() } else { format!(" by {user}") };
-    format!("deleted at {}{author}", meta::time::rfc3339(*time))
-}
-
-fn not_found(contents: &Contents, target: &Target, id: Option<&str>) -> Error {
-    if contents.is_disabled {
-        return Error::message("this cluster keeps no deleted objects: use `minik8s backup restore`");
-    }
-    let id = id.map(|id| format!(" with the ID {id}")).unwrap_or_default();
-    let mut message = format!("the trash has no {target}{id}: `minik8s undelete` lists what it has");
-    for doubt in contents.warnings.iter().chain(contents.unreached.values().filter(|_| target.is(CLAIM))) {
-        message += &format!("; {doubt}");
-    }
-    Error::message(message)
+    let root = target.matches(deletion.root).then(|| id_of(deletion.root));
+    let command = choice::command(name, target, &deletion);
+    Ok(Found { root, command, saved, existing, left_record: left_record.cloned(), notes })
 }
 
 async fn check_namespace(cluster: &Cluster, name: &str, saved: &[Value]) -> Result<()> {

@@ -11,7 +11,7 @@ use node::volumes::trash::protocol::Entry;
 use serde_json::{Value, json};
 
 use super::{
-    claims,
+    choice, claims,
     contents::{Contents, TrashedVolume},
     helm::{self, Part},
     purge, reports,
@@ -226,10 +226,155 @@ fn stateful_set_gets_the_latest_claims_of_its_pods_or_misses_them() {
         "f StatefulSet db - -",
     ]);
     let existing = [reference(CLAIM, "shop", "data-db-1")];
-    let present = BTreeSet::from_iter(existing.iter().map(ObjectId::of));
-    assert_eq!(uids(&claims::needed_by((&contents.objects[5], &set), &contents.objects, &present)), "c");
+    assert_eq!(uids(&claims::needed_by((&contents.objects[5], &set), &contents.objects, &existing)), "c");
     let saved = [set];
     assert_eq!(Vec::from_iter(claims::lost(&saved, &existing).into_iter().map(|(_, id)| id.name)), ["data-db-0"]);
+}
+
+/// Like [`trash`], with `TIME USER` before each line.
+fn timed_trash(lines: &[&str]) -> Contents {
+    let words = Vec::from_iter(lines.iter().map(|line| Vec::from_iter(line.splitn(3, ' '))));
+    let mut contents = trash(&Vec::from_iter(words.iter().map(|words| words[2])));
+    for (object, words) in contents.objects.iter_mut().zip(&words) {
+        object.time = words[0].parse().expect("a time");
+        object.user = words[1].to_owned();
+        if object.kind == "PersistentVolume" {
+            object.namespace_uid.clear();
+        }
+    }
+    contents
+}
+
+fn target(kind: &str, namespace: &str, name: &str) -> Target {
+    Target::Object { id: ObjectId::new(("", kind), namespace, name), api_version: "v1".into() }
+}
+
+#[test]
+fn namespace_has_the_burst_that_it_ended() {
+    for (earlier, expected) in [
+        (["2 al a Secret x - -", "6 al b Claim y - -"], &["Namespace shop: a b c ns"][..]),
+        (["0 al a Secret x - -", "6 al b Claim y - -"], &["Secret x: a", "Namespace shop: b c ns"]),
+        (["8 al a Secret x - -", "9 bo b Claim y - -"], &["PersistentVolumeClaim y: b", "Namespace shop: a c ns"]),
+        (["8 al a Secret x - -", "9 al b Secret x - -"], &["Secret x: a", "Namespace shop: b c ns"]),
+        (["8 al a Secret x - -", "9 al b Secret z - -"], &["Secret z: b", "Namespace shop: a c ns"]),
+    ] {
+        let contents = timed_trash(&[earlier[0], earlier[1], "10 al ns Namespace shop - -", "11 gc c Secret z ns -"]);
+        assert_eq!(listed(&contents), expected, "{earlier:?}");
+    }
+}
+
+#[test]
+fn existing_namespace_means_its_latest_burst_unless_it_was_deleted_too() {
+    let mut contents = timed_trash(&[
+        "0 al old Namespace shop - -",
+        "10 al a Secret x - -",
+        "20 al b Secret y - -",
+        "21 al c Claim y - -",
+        "90 system:serviceaccount:shop:operator d Secret z - -",
+    ]);
+    contents.objects[0].namespace_uid = "old".into();
+    let shop = target("Namespace", "", "shop");
+    let chosen = |contents: &Contents, id| {
+        let deletions = choice::of_existing_namespace(contents, &shop, "ns", id)?;
+        choice::choose(contents, &shop, id, deletions).map(|it| uids(&it.deletion.members))
+    };
+    let error = chosen(&contents, None).expect_err("ambiguous").to_string();
+    assert!(error.contains("--id old for the namespace, or --id c for"), "{error}");
+    for (id, expected) in [("old", "old"), ("a", "a"), ("b", "b c"), ("d", "d")] {
+        assert_eq!(chosen(&contents, Some(id)).expect("found"), expected);
+    }
+    contents.objects.remove(0);
+    assert_eq!(chosen(&contents, None).expect("found"), "b c");
+}
+
+#[test]
+fn workload_gets_what_it_had_and_reports_a_replaced_claim() {
+    let container =
+        json!({"envFrom": [{"secretRef": {"name": "login"}}, {"secretRef": {"name": "extra", "optional": true}}]});
+    let volumes = json!([{"configMap": {"name": "conf"}}, {"persistentVolumeClaim": {"claimName": "data"}}]);
+    let set = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"namespace": "shop", "name": "db"},
+        "spec": {"template": {"spec": {"containers": [container], "volumes": volumes}}}});
+    let contents = timed_trash(&[
+        "0 al a Secret extra - -",
+        "0 al b ConfigMap conf - -",
+        "0 al c Secret login - -",
+        "900 al w Deployment db - -",
+        "900 al d Claim data - -",
+        "900 al e Secret conf - -",
+        "900 al f Secret login - -",
+        "990 al g Claim data - -",
+        "990 al h Secret login - -",
+    ]);
+    for (kind, name, created, expected) in [
+        (CLAIM, "other", 0, "b d f"),
+        ("Secret", "login", 950, "b d"),
+        (CLAIM, "data", 950, "b d f"),
+        (CLAIM, "data", 0, "b f"),
+    ] {
+        let mut existing = reference(kind, "shop", name);
+        existing["metadata"]["creationTimestamp"] = meta::time::rfc3339(created).into();
+        let needed = claims::needed_by((&contents.objects[3], &set), &contents.objects, &[existing]);
+        assert_eq!(uids(&needed), expected, "{kind} {name} {created}");
+    }
+}
+
+#[test]
+fn restored_deletion_points_to_the_later_one_and_is_not_suggested() {
+    let mut contents =
+        trash(&["a Claim data - -", "p PersistentVolume v a -", "b Claim data - -", "q PersistentVolume v b -"]);
+    contents.volumes.push(report("n", "q", "b"));
+    assert_eq!(["a", "b"].map(|uid| contents.successor(uid).map(|it| it.uid.as_str())), [Some("b"), None]);
+    let data = target(CLAIM, "shop", "data");
+    let notes =
+        |contents: &Contents| choice::choose(contents, &data, None, contents.deletions_of(&data)).expect("found").notes;
+    assert_eq!(notes(&contents).len(), 1);
+    contents.objects[1].name = "other".into();
+    assert!(notes(&contents)[1].ends_with("add --id a"));
+}
+
+#[test]
+fn missing_name_leads_to_its_namespace_or_its_definition() {
+    let mut contents = trash(&[
+        "a Secret login - -",
+        "r Secret sh.helm.release.v1.db.v1 - db",
+        "d CustomResourceDefinition policies.ex.io - -",
+        "w Policy a d -",
+    ]);
+    contents.uninstalls.insert("r".into(), Vec::new());
+    for (target, expected) in [
+        (target("Secret", "default", "login"), "use -n shop"),
+        (Target::Release { namespace: "default".into(), name: "db".into() }, "use -n shop"),
+        (target("ConfigMap", "default", "login"), "lists what it has"),
+    ] {
+        let message = choice::not_found(&contents, &target, None).to_string();
+        assert!(message.ends_with(expected), "{message}");
+    }
+    for (kind, is_found) in [("policy", true), ("policies", true), ("policies.ex.io", true), ("widget", false)] {
+        let target = Target::Unserved { kind: kind.into(), namespace: "shop".into(), name: "a".into() };
+        let expected = is_found.then_some("minik8s undelete crd policies.ex.io");
+        assert_eq!(choice::definition_command(&contents, &target).as_deref(), expected, "{kind}");
+    }
+}
+
+#[test]
+fn purge_lists_each_deletion() {
+    let contents = trash(&["a Secret x - -", "b Secret x - -", "c Secret y b -", "d Secret z - -"]);
+    assert_eq!(
+        purge::describe(&contents, Some(&target("Secret", "shop", "x")), &BTreeSet::from(["a", "b", "c"])),
+        [
+            "to purge: Secret shop/x with the ID a, deleted at 1970-01-01T00:00:00Z",
+            "to purge: Secret shop/x with the ID b, deleted at 1970-01-01T00:01:40Z"
+        ]
+    );
+}
+
+#[test]
+fn id_keeps_later_deletions_out_of_a_release_whose_record_is_left() {
+    let contents = trash(&["a Secret login - db", "b Service db - db", "c Secret login - db"]);
+    let parts = [part("Secret", "login"), part("Service", "db")];
+    for (id, expected) in [(None, "b c"), (Some("b"), "a b")] {
+        assert_eq!(uids(&contents.rest_of_release(("shop", "db"), &parts, id).expect("found").members), expected);
+    }
 }
 
 fn record(revision: u8, manifest: &str) -> Value {

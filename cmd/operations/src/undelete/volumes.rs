@@ -39,6 +39,8 @@ pub struct VolumeRestorer<'a> {
     pub client: TrashClient<'a>,
     pub contents: &'a Contents,
     pub options: &'a Options,
+    /// Whether the user has asked for the claim itself.
+    pub is_claim_named: bool,
 }
 
 /// Where the data of a deleted claim is.
@@ -73,8 +75,15 @@ impl VolumeRestorer<'_> {
         let label = format!("claim {}/{}", meta::namespace(&claim), meta::name(&claim));
         let current = cluster.get(&claim).await?;
         let is_replaced = current.as_ref().is_some_and(|it| it["spec"]["volumeName"] != claim["spec"]["volumeName"]);
-        let done = match self.locate(saved, &claim, current.as_ref()).await? {
+        let data = self.locate(saved, &claim, current.as_ref()).await?;
+        if matches!(data, Data::Gone(_)) && !self.options.allow_empty {
+            self.check_not_deleted_again(saved)?;
+        }
+        let done = match data {
             Data::InPlace => return Ok(claim),
+            Data::Gone(reason) if is_replaced && self.is_claim_named => {
+                bail!("{label} is a new one, and stays. The deleted one has no data left: {reason}")
+            }
             Data::Gone(reason) if is_replaced => {
                 reporter
                     .warning(format!("{label} is a new one, and stays. The deleted one has no data left: {reason}"));
@@ -162,6 +171,21 @@ impl VolumeRestorer<'_> {
             }
         };
         Ok(if has_data { Data::Unregistered(volume) } else { gone })
+    }
+
+    /// Fails if the claim was restored once, and its data is in the trash again.
+    fn check_not_deleted_again(&self, saved: &Value) -> Result<()> {
+        let Some(later) = self.contents.successor(meta::uid(saved)) else { return Ok(()) };
+        let deletions = self.contents.deletions();
+        let listed = deletions.iter().rfind(|deletion| deletion.members.iter().any(|it| it.uid == later.uid));
+        bail!(
+            "it was restored before, and its data is now in the later deletion {}. To get it, run `minik8s undelete \
+             pvc {} -n {} --id {}`, and run this again",
+            short_id(&listed.map_or(later, |deletion| deletion.root).uid),
+            later.name,
+            later.namespace,
+            short_id(&later.uid)
+        )
     }
 
     fn check_reached(&self, node: &str) -> Result<()> {

@@ -19,7 +19,7 @@ pub struct Undelete {
     /// The default of the list. Accepted because kubectl needs it.
     #[arg(short = 'A', long = "all-namespaces", hide = true, conflicts_with_all = ["namespace", "target"])]
     _all_namespaces: bool,
-    /// Take the deletion with this ID in the list, and not the latest of that name.
+    /// Take this deletion; by default, restore the latest or purge all.
     #[arg(long, requires = "target", value_parser = NonEmptyStringValueParser::new())]
     pub id: Option<String>,
     /// Restore a claim under this name, beside a new claim that has its own.
