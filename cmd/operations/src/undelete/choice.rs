@@ -1,5 +1,7 @@
 //! Chooses the deletion that the user means, or names the command that finds it. Pure.
 
+use std::collections::BTreeSet;
+
 use api::cluster_api::trash::DeletedObject;
 use reporting::{Error, Result, bail};
 
@@ -9,6 +11,9 @@ use super::{
     target::{Name, Target, id_of},
 };
 use crate::{backup::manifest::CLAIM, migration::CRD};
+
+/// Keeps an error short. `minik8s undelete` lists all deletions.
+const MAX_LISTED_USERS: usize = 5;
 
 pub struct Choice<'a> {
     pub deletion: Deletion<'a>,
@@ -37,7 +42,8 @@ pub fn choose<'a>(
 /// Returns the deletions that the name of an existing namespace with this UID can mean, oldest first.
 ///
 /// Fails without an ID if both the namespace and, since then, objects in it were deleted. Those may be the ones to
-/// restore, or replacements that the user has deleted to make way.
+/// restore, or replacements that the user has deleted to make way. Also fails if several users have deleted objects,
+/// since one of them may have meant it.
 pub fn of_existing_namespace<'a>(
     contents: &'a Contents,
     target: &Target,
@@ -46,10 +52,9 @@ pub fn of_existing_namespace<'a>(
 ) -> Result<Vec<Deletion<'a>>> {
     let mut deletions = contents.deletions_of(target);
     let mut bursts = contents.bursts_in(uid);
-    // Operators delete objects all the time.
-    let is_by_person = |burst: &Deletion<'_>| !burst.root.user.starts_with("system:");
-    if id.is_none() && (!deletions.is_empty() || bursts.iter().any(is_by_person)) {
-        bursts.retain(is_by_person);
+    // Operators delete objects all the time, also while the namespace comes back.
+    if id.is_none() && !deletions.is_empty() {
+        bursts.retain(|burst| !burst.root.user.starts_with("system:"));
     }
     if let (None, Some(whole), Some(burst)) = (id, deletions.last(), bursts.last()) {
         bail!(
@@ -59,6 +64,13 @@ pub fn of_existing_namespace<'a>(
             whole.id(),
             burst.id()
         );
+    }
+    let mut users = BTreeSet::new();
+    let latest = Vec::from_iter(bursts.iter().rev().filter(|burst| users.insert(&burst.root.user)));
+    if id.is_none() && latest.len() > 1 {
+        let describe = |burst: &&Deletion<'_>| format!("--id {} for what was {}", burst.id(), burst.describe());
+        let options = Vec::from_iter(latest.iter().take(MAX_LISTED_USERS).map(describe));
+        bail!("several users have deleted objects in {target}. Add {}", options.join(", or "));
     }
     deletions.extend(bursts);
     Ok(deletions)

@@ -10,7 +10,7 @@ use api::{
 use serde_json::Value;
 
 use super::{
-    bursts::MAX_GAP_SECONDS,
+    bursts::{self, MAX_GAP_SECONDS},
     target::{id_of, is_kind},
 };
 use crate::{
@@ -62,7 +62,8 @@ fn of_templates(object: &Value) -> Vec<ObjectId> {
 ///
 /// Leaves out those that exist, except for a claim that was replaced after the workload's deletion.
 ///
-/// What was deleted before its namespace was not wanted any more, unless a StatefulSet would replace it.
+/// What was deleted before its namespace was not wanted any more, unless a StatefulSet would replace it. Nor was a
+/// Secret that was deleted long before the workload.
 pub fn needed_by<'a>(
     (deleted, workload): (&DeletedObject, &Value),
     trash: &'a [DeletedObject],
@@ -87,7 +88,9 @@ pub fn needed_by<'a>(
             return from_templates.contains(&id) || is_related && uses(workload, &id);
         }
         let is_wanted = !is_with_namespace || object.deleted_with == deleted.deleted_with;
-        is_wanted && refers_to(pod_spec(workload), object, is_related)
+        let is_revoked =
+            is_kind(object, "Secret") && !is_with_namespace && deleted.time - object.time > RELATED_SECONDS;
+        is_wanted && !is_revoked && refers_to(pod_spec(workload), object, is_related)
     };
     let is_missing = |object: &DeletedObject| {
         let id = id_of(object);
@@ -102,13 +105,16 @@ pub fn needed_by<'a>(
         object.namespace == deleted.namespace && ["", &deleted.namespace_uid].contains(&object.namespace_uid.as_str())
     };
     let position = trash.iter().position(|object| object.uid == deleted.uid).unwrap_or(trash.len());
+    let bursts = bursts::split(trash.iter().filter(is_of_same_namespace));
+    let own_burst = bursts.iter().find(|burst| burst.iter().any(|object| object.uid == deleted.uid));
+    let own_burst = BTreeSet::from_iter(own_burst.into_iter().flatten().map(|object| &object.uid));
     let mut candidates =
         Vec::from_iter(trash.iter().enumerate().filter(|(_, it)| is_of_same_namespace(it) && is_needed(it)));
     candidates.sort_by_key(|(index, object)| {
         // A node's word alone does not displace a deletion that the servers have.
         let is_from_node = object.object.is_some();
         let was_gone_before = deleted.time - object.time > MAX_GAP_SECONDS;
-        (is_from_node, was_gone_before, index.abs_diff(position))
+        (is_from_node, !own_burst.contains(&object.uid), was_gone_before, index.abs_diff(position))
     });
     let mut by_name = BTreeMap::new();
     for (_, object) in candidates {

@@ -98,11 +98,11 @@ pub async fn purge(
     if !is_empty {
         return Ok(());
     }
+    // This also ends a purge that is repeated for a server that was down.
+    let confirmed = "all servers and nodes confirm that nothing is left to purge";
     match (scope, &target) {
-        (Scope::One(name), Some(target)) => return Err(not_found(&contents, target, name.id.as_deref())),
-        (Scope::Namespace(name), _) => {
-            bail!("the trash has nothing of the namespace {name}: `minik8s undelete` lists what it has")
-        }
+        (Scope::One(name), Some(target)) => bail!("{confirmed}; {}", not_found(&contents, target, name.id.as_deref())),
+        (Scope::Namespace(name), _) => bail!("{confirmed} in the namespace {name}: `minik8s undelete` lists the trash"),
         _ => reporter.info("the trash is empty"),
     }
     Ok(())

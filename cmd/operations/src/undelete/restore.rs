@@ -119,7 +119,7 @@ pub async fn restore(admin: AdminClient, name: &Name, options: &Options, reporte
     ensure!(errors.is_empty(), "{} of the claims could not be restored: the lines above say why", errors.len());
     created?;
     if let Some(id) = replacement {
-        bail!("{id} was not restored, since another one has its name: delete that, and run `{}`", found.command);
+        bail!("{id} exists, and differs from the deleted one. To replace it, delete it and run `{}`", found.command);
     }
     // Last, because a repeated call finds the release by this record's status.
     if let Some(record) = found.left_record {

@@ -284,6 +284,9 @@ fn existing_namespace_means_its_latest_burst_unless_it_was_deleted_too() {
         assert_eq!(chosen(&contents, Some(id)).expect("found"), expected);
     }
     contents.objects.remove(0);
+    let error = chosen(&contents, None).expect_err("ambiguous").to_string();
+    assert!(error.contains("Add --id d for what was") && error.contains(", or --id c for"), "{error}");
+    contents.objects.pop();
     assert_eq!(chosen(&contents, None).expect("found"), "b c");
 }
 
@@ -315,6 +318,20 @@ fn workload_gets_what_it_had_and_reports_a_replaced_claim() {
         existing["metadata"]["creationTimestamp"] = meta::time::rfc3339(created).into();
         let needed = claims::needed_by((&contents.objects[3], &set), &contents.objects, &[existing]);
         assert_eq!(uids(&needed), expected, "{kind} {name} {created}");
+    }
+}
+
+#[test]
+fn workload_gets_no_secret_that_was_revoked_or_replaced() {
+    let container = json!({"envFrom": [{"secretRef": {"name": "login"}}]});
+    let set = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"namespace": "shop", "name": "db"},
+        "spec": {"template": {"spec": {"containers": [container]}}}});
+    for (earlier, later, expected) in [
+        ("0 al old Secret login - -", "900 al x Secret other - -", ""),
+        ("899 al old Secret login - -", "901 al new Secret login - -", "new"),
+    ] {
+        let contents = timed_trash(&[earlier, "900 al w Deployment db - -", later]);
+        assert_eq!(uids(&claims::needed_by((&contents.objects[1], &set), &contents.objects, &[])), expected);
     }
 }
 

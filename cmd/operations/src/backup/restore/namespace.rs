@@ -14,9 +14,12 @@ use utils::text::size;
 
 use super::{external, report_volumes, volumes::Restorer};
 use crate::{
-    backup::manifest::{CLAIM, Manifest, OBJECTS_FILE, SavedVolume, VOLUME},
+    backup::{
+        external::path_of,
+        manifest::{CLAIM, Manifest, OBJECTS_FILE, SavedVolume, VOLUME},
+    },
     cluster::reference,
-    local_volume::{is_ephemeral, local_handle},
+    local_volume::is_ephemeral,
     migration::{
         clean, group_kind,
         missing::{self, FIELD_MANAGER, Origin, get_unless_deleting},
@@ -139,7 +142,8 @@ async fn restore_claim(
             && !scope.overwrite
             && scope.to_claim.is_none()
             && let Some(volume) = cluster.get(&reference(VOLUME, "", volume_name)).await?
-            && local_handle(&volume).is_some()
+            // An empty `local` or `hostPath` volume would be filled.
+            && path_of(&volume).is_none()
             && meta::annotation(&volume, DIRECTORY_ANNOTATION) != Some(DIRECTORY_PENDING)
         {
             restorer.check_origin(&volume, saved)?;

@@ -9,6 +9,9 @@ use utils::text::{escape, size};
 use super::Scope;
 use crate::backup::manifest::{MANIFEST_FILE, Manifest, SavedVolume};
 
+/// More than a schedule keeps by default. The search for former volumes reads the manifest of each.
+const MAX_SEARCHED_BACKUPS: usize = 20;
+
 pub struct Source {
     pub id: String,
     pub reader: Arc<Reader>,
@@ -192,7 +195,8 @@ pub fn warn_of_former_volumes<'a>(
     reporter: &Reporter,
 ) {
     // A damaged backup has nothing to offer, and `backup verify` reports it.
-    let earlier = listing.before(backup).filter_map(|it| Some((it, read_manifest(&reader.of(it), it).ok()?)));
+    let earlier = listing.before(backup).take(MAX_SEARCHED_BACKUPS);
+    let earlier = earlier.filter_map(|it| Some((it, read_manifest(&reader.of(it), it).ok()?)));
     for (former, earlier) in former_volumes(volumes, earlier) {
         let (earlier, size) = (describe(earlier), size(former.bytes));
         reporter.warning(format!("{former} had another volume before: {earlier} has that one, with {size}"));

@@ -107,14 +107,17 @@ async fn existing_data_is_not_overwritten_from_an_earlier_backup() {
 }
 
 #[tokio::test]
-async fn claim_may_only_keep_the_saved_volume_or_one_restored_from_it() {
+async fn claim_may_only_keep_the_saved_volume_or_a_restored_one() {
     let dir = tempfile::tempdir().expect("a directory");
     let (restorer, _) = start(dir.path()).await;
     let without_data = &restorer.source.manifest.volumes[0];
     let saved = SavedVolume { path: Some("a".into()), missing: None, ..without_data.clone() };
     let restored = volume_on(&reference("Node", "", "new"), &saved.persistent_volume, "restored", None);
     let other = reference("PersistentVolume", "", "other");
-    for (volume, saved) in [(&saved.persistent_volume, &saved), (&restored, &saved), (&other, without_data)] {
+    let restored_twice = volume_on(&reference("Node", "", "new"), &restored, "again", None);
+    for (volume, saved) in
+        [(&saved.persistent_volume, &saved), (&restored, &saved), (&restored_twice, &saved), (&other, without_data)]
+    {
         restorer.check_origin(volume, saved).expect("kept");
     }
     let error = restorer.check_origin(&other, &saved).expect_err("refused");

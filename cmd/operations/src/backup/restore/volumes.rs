@@ -172,9 +172,10 @@ impl Restorer {
         Ok(())
     }
 
-    /// Fails if a claim keeps `volume`, and that has never had the data of `saved`.
+    /// Fails if a claim keeps `volume`, and that is neither `saved` nor one whose data the user has restored.
     pub(super) fn check_origin(&self, volume: &Value, saved: &SavedVolume) -> Result<()> {
-        if saved.path.is_none() || saved.is_origin_of(volume) {
+        let is_restored = meta::annotation(volume, RESTORED_FROM_ANNOTATION).is_some();
+        if saved.path.is_none() || is_restored || meta::name(volume) == saved.name() {
             return Ok(());
         }
         bail!(MissingVolumeError::OtherVolume {
