@@ -89,6 +89,8 @@ impl Session {
         let content = seal(master_key, snapshot)?;
         self.check_not_pruned()?;
         self.check_writable(FileType::Snapshot)?;
+        // From here on, a snapshot may rely on them.
+        self.state().written_index_files.clear();
         let id = hash(&content);
         self.storage.put(&key(FileType::Snapshot, &id), content.into()).map(|()| id)
     }
@@ -96,19 +98,21 @@ impl Session {
     /// Fails if a program that ignores locks has pruned the repository. A prune deletes no indexed pack without
     /// replacing its index file.
     fn check_not_pruned(&self) -> Result<()> {
-        let ids = |file_type| self.files(file_type).map(|files| HashSet::<Id>::from_iter(files.iter().map(|it| it.0)));
-        let index_files = ids(FileType::Index)?;
-        let packs = ids(FileType::Pack)?;
+        let index_files = self.ids(FileType::Index)?;
+        let has_packs = self.has_written_packs()?;
         let state = self.state();
-        let written_index_files = state.written_index_files.clone();
-        let has_packs = state.written_packs.iter().all(|id| packs.contains(id));
-        let has_index = written_index_files.iter().chain(&state.read_index_files).all(|id| index_files.contains(id));
-        drop(state);
-        if !has_packs {
-            // They list packs that are gone, for which each later backup would be refused.
-            written_index_files.iter().try_for_each(|id| self.storage.delete(&key(FileType::Index, id)))?;
-        }
+        let has_index =
+            state.written_index_files.iter().chain(&state.read_index_files).all(|id| index_files.contains(id));
         if has_packs && has_index { Ok(()) } else { Err(Error::Pruned(self.storage.to_string())) }
+    }
+
+    fn has_written_packs(&self) -> Result<bool> {
+        let packs = self.ids(FileType::Pack)?;
+        Ok(self.state().written_packs.iter().all(|id| packs.contains(id)))
+    }
+
+    fn ids(&self, file_type: FileType) -> Result<HashSet<Id>> {
+        Ok(self.files(file_type)?.into_iter().map(|(id, _)| id).collect())
     }
 
     /// Keeps a snapshot file readable for this session.
@@ -119,8 +123,13 @@ impl Session {
         Ok(())
     }
 
-    /// Frees space after a failure.
-    pub fn delete_unindexed_packs(&self) -> Result<()> {
+    /// After a failure, deletes the packs that no index lists, and the index files whose packs a prune has removed.
+    /// Each later backup would be refused for those.
+    pub fn clean_up(&self) -> Result<()> {
+        let index_files = std::mem::take(&mut self.state().written_index_files);
+        if !index_files.is_empty() && !self.has_written_packs()? {
+            index_files.iter().try_for_each(|id| self.storage.delete(&key(FileType::Index, id)))?;
+        }
         let packs = std::mem::take(&mut self.state().unindexed);
         packs.iter().try_for_each(|pack| self.storage.delete(&key(FileType::Pack, pack)))
     }

@@ -291,7 +291,7 @@ impl Drop for Writer {
         match self.lock.take() {
             Some(lock) if is_unreachable => lock.release_in_background(),
             // A prune removes what this leaves.
-            _ => drop(self.session.delete_unindexed_packs()),
+            _ => drop(self.session.clean_up()),
         }
     }
 }

@@ -117,3 +117,15 @@ fn backup_fails_if_a_prune_has_removed_its_data_and_the_next_one_succeeds() {
         assert_eq!(restore(&repository, &back_up(&repository, b"content").unwrap()).unwrap(), b"content");
     }
 }
+
+#[test]
+fn abandoned_backup_leaves_no_index_of_pruned_packs() {
+    let (repository, _, _dir) = create();
+    let mut running = start(&repository, b"content").unwrap();
+    running.restart().unwrap();
+    for object in repository.storage.list("data").unwrap() {
+        repository.storage.delete(&object.key).unwrap();
+    }
+    drop(running);
+    assert_eq!(restore(&repository, &back_up(&repository, b"content").unwrap()).unwrap(), b"content");
+}
