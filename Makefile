@@ -180,6 +180,7 @@ include e2e/ingress-differential/suite.mk
 include e2e/doctor/suite.mk
 include e2e/workloads/suite.mk
 include e2e/small-machine/suite.mk
+include e2e/growth/suite.mk
 include e2e/install/suite.mk
 include e2e/migration/suite.mk
 include e2e/envtest/suite.mk

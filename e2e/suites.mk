@@ -187,7 +187,7 @@ hosts-conformance conformance-vm: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,
 # Scenarios and benchmarks run one at a time, and the rest still run after one has failed. SCENARIOS and BENCHMARKS select
 # some by name. The target script-NAME runs SCRIPT, by default e2e/bench/NAME.sh, with the binary and SCRIPT_ARGS.
 
-SCENARIOS ?= stateful dense streams webhooks abuse informers etcdctl etcd-control-plane csi
+SCENARIOS ?= stateful dense streams webhooks abuse etcdctl etcd-control-plane csi
 BENCHMARKS ?= start everyday clients load pods node churn pull definitions schedule hollow etcd ingress rolling failover dns services move console history clone backup kubectl
 
 scenarios: $(SUITE_PREREQUISITE)
