@@ -17,6 +17,8 @@ pub const ORPHAN: &str = "orphan";
 
 /// How many deleted custom resources without known dependents are remembered, because a dependent may be seen late.
 const MAX_DELETED: usize = 1024;
+/// With the backoff of a watch, about six seconds. A kind whose list keeps failing then delays no CRD's deletion.
+const MAX_LIST_FAILURES: u32 = 8;
 
 /// A node of the graph, not a Kubernetes Node: an object that has owners or a garbage collector finalizer.
 #[derive(Clone, Debug, PartialEq)]
@@ -84,6 +86,13 @@ fn digest(text: &str) -> u32 {
     hasher.finish() as u32
 }
 
+/// A kind that cannot be listed, or has not been yet. Its data may be stale.
+struct Unlisted {
+    kind: Arc<Kind>,
+    /// The lists that have failed in a row. Zero while the first has not returned.
+    failures: u32,
+}
+
 /// Invariant: `present` has the UID and name digest of every object; `nodes` only has those with owners or a garbage
 /// collector finalizer, so objects without either cost little memory.
 /// Invariant: `dependents[o]` holds exactly the nodes whose `owners` name `o`.
@@ -94,8 +103,7 @@ pub struct Graph {
     present: HashMap<Resource, HashMap<String, NameDigest>>,
     nodes: HashMap<String, Node>,
     dependents: HashMap<String, HashSet<String>>,
-    /// Kinds that cannot be listed, or have not been yet. Their data may be stale.
-    unlisted: Vec<Arc<Kind>>,
+    unlisted: Vec<Unlisted>,
     /// Custom resources that were seen to be deleted. Once their CRD is gone too, the API server cannot confirm that.
     deleted: HashSet<String>,
 }
@@ -134,11 +142,11 @@ impl Graph {
         for uid in dropped.iter().flat_map(|(_, digests)| digests.keys()) {
             self.unlink(uid);
         }
-        self.unlisted.retain(|kind| catalog.by_plural(&kind.group, &kind.version, &kind.plural).is_some());
-        // Mark the added kinds as unlisted, as a failed list does, so that they are not assumed to be empty before
-        // their first list.
+        self.unlisted.retain(|it| catalog.by_plural(&it.kind.group, &it.kind.version, &it.kind.plural).is_some());
+        // The added kinds must not be assumed to be empty before their first list.
         for kind in added {
-            self.apply(kind, DynamicEvent::ListFailed);
+            self.take_unlisted(kind);
+            self.unlisted.push(Unlisted { kind: Arc::clone(kind), failures: 0 });
         }
         self.catalog = catalog;
     }
@@ -158,9 +166,10 @@ impl Graph {
         uids == objects.iter().map(|object| &object.uid).collect::<HashSet<_>>()
     }
 
-    /// Returns whether an object that is not being deleted may have an owner of this kind.
+    /// Returns whether an object that is not being deleted may have an owner of this kind, which has no objects left.
     pub fn may_have_dependents_of(&self, kind: &Resource) -> bool {
-        let is_listed = !self.present.is_empty() && self.unlisted.iter().all(|it| it.schema.crd_schema.is_some());
+        let is_awaited = |it: &Unlisted| it.failures < MAX_LIST_FAILURES && !kind.is_of(&it.kind);
+        let is_listed = !self.present.is_empty() && !self.unlisted.iter().any(is_awaited);
         let is_of_kind = |owner: &OwnerReference| {
             kind_of(&self.catalog, &owner.api_version, &owner.kind).is_some_and(|it| kind.is_of(it))
         };
@@ -220,22 +229,21 @@ impl Graph {
 
     /// Returns the kinds that may have dependents missing from the graph.
     pub fn unlisted(&self) -> Vec<Arc<Kind>> {
-        self.unlisted.clone()
+        self.unlisted.iter().map(|it| Arc::clone(&it.kind)).collect()
     }
 
     /// Applies a metadata event. Returns the UIDs to reconcile.
     pub fn apply(&mut self, kind: &Arc<Kind>, event: DynamicEvent) -> Vec<String> {
-        if matches!(event, DynamicEvent::Listed(_) | DynamicEvent::ListFailed) {
-            self.unlisted.retain(|unlisted| unlisted.resource() != kind.resource());
-        }
         match event {
             DynamicEvent::ListFailed => {
-                self.unlisted.push(kind.clone());
+                let failures = self.take_unlisted(kind).map_or(0, |it| it.failures).saturating_add(1);
+                self.unlisted.push(Unlisted { kind: Arc::clone(kind), failures });
                 Vec::new()
             }
             DynamicEvent::Put(metadata) => self.put(kind, metadata),
             DynamicEvent::Deleted(metadata) => self.remove(kind, &metadata.uid),
             DynamicEvent::Listed(listed) => {
+                self.take_unlisted(kind);
                 let uids: HashSet<&str> = listed.iter().map(|m| m.uid.as_str()).collect();
                 let digests = self.present.entry(Resource::of_kind(kind)).or_default();
                 let missing: Vec<String> = digests.keys().filter(|u| !uids.contains(u.as_str())).cloned().collect();
@@ -253,6 +261,11 @@ impl Graph {
                 || matches!(node.state, DeletionState::Foreground | DeletionState::Orphaning)
         };
         self.nodes.iter().filter(needs_reconcile).map(|(uid, _)| uid.clone()).collect()
+    }
+
+    fn take_unlisted(&mut self, kind: &Kind) -> Option<Unlisted> {
+        let index = self.unlisted.iter().position(|it| it.kind.group == kind.group && it.kind.plural == kind.plural)?;
+        Some(self.unlisted.remove(index))
     }
 
     fn is_deleting_in_foreground(&self, uid: &str) -> bool {
@@ -481,6 +494,27 @@ mod tests {
         graph.apply(pods, DynamicEvent::Listed(vec![dependent(None), object("b", &["set"], None)]));
         assert!(graph.may_have_dependents_of(&resource));
         graph.apply(pods, DynamicEvent::Put(dependent(Some(""))));
+        assert!(!graph.may_have_dependents_of(&resource));
+    }
+
+    #[test]
+    fn other_custom_kind_counts_until_it_is_listed_or_keeps_failing() {
+        let schema = api::schema::CrdSchema::new(Default::default(), "v1");
+        let schema = api::schema::Message::for_crd("example.org/v1", "Gadget", schema);
+        let gadgets = Arc::new(Kind::new("example.org", "Gadget", "gadgets", schema));
+        let served = [widgets("v1"), Arc::clone(&gadgets)];
+        let resource = Resource::of_kind(&served[0]);
+        let mut graph = Graph::new(kinds::catalog::built_in().clone());
+        serve(&mut graph, &served);
+        graph.apply(kind("pods"), DynamicEvent::Listed(Vec::new()));
+        for failures in 0..MAX_LIST_FAILURES {
+            assert!(graph.may_have_dependents_of(&resource), "after {failures} failed lists");
+            graph.apply(&gadgets, DynamicEvent::ListFailed);
+        }
+        assert!(!graph.may_have_dependents_of(&resource), "a broken kind delays no deletion");
+        serve(&mut graph, &served);
+        assert!(graph.may_have_dependents_of(&resource), "the kind is watched anew");
+        graph.apply(&gadgets, DynamicEvent::Listed(Vec::new()));
         assert!(!graph.may_have_dependents_of(&resource));
     }
 
