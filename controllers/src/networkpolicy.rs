@@ -1,6 +1,11 @@
-//! Resolves NetworkPolicy peers into EndpointSlices owned by the policy, which nodes read. Pure.
+//! Resolves NetworkPolicy peers into EndpointSlices, which nodes read. Pure.
+//!
+//! Equal peers share one peer set. Each slice of a set lists the pods of one namespace, and those are planned together,
+//! so a new pod costs the same however many policies and namespaces there are.
 
 pub(crate) mod controller;
+mod copies;
+mod peer_sets;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,81 +13,104 @@ use std::{
 };
 
 use api::net::ip_family::Family;
-use client::{DeleteOptions, object};
-use k8s_openapi::api::{
-    core::v1::ObjectReference,
-    discovery::v1::{Endpoint, EndpointSlice},
-    networking::v1::NetworkPolicy,
+use client::object;
+use k8s_openapi::{
+    api::{
+        core::v1::{Namespace, ObjectReference},
+        discovery::v1::{Endpoint, EndpointSlice},
+        networking::v1::NetworkPolicy,
+    },
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use shared::{
-    network_policy::{MANAGER, PEER, PeerSelector, defect},
+    network_policy::{MANAGER, PEER, PeerSetId, PortName, defect},
     views::pod::Pod,
 };
 
 use crate::{
     endpoints::{
-        address, named_port,
-        slices::{DesiredEndpoints, MANAGED_BY, Ports, SliceReconciler, deletes_last},
+        address, canonical, named_port,
+        slices::{DesiredEndpoints, MANAGED_BY, Ports, SliceReconciler, delete, deletes_last},
     },
     framework::{
-        plan::{EventNote, ObjectRef, Plan, Write, reference},
+        plan::{EventNote, Plan, reference},
         pod_util,
     },
 };
 
+/// The label with the namespace of the pods that a slice of a peer set lists.
+const POD_NAMESPACE: &str = "networkpolicy.minik8s.io/pod-namespace";
+/// What the names of those slices begin with.
+const SLICE_NAME: &str = "network-policy-peers";
+
+/// The part of a peer set that is in one namespace.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Shard {
+    /// That of the pods.
+    pub namespace: String,
+    pub set: PeerSetId,
+}
+
+impl Shard {
+    /// Returns the shard that a slice belongs to, if nodes would read it as one of a peer set.
+    fn of_slice(slice: &EndpointSlice) -> Option<Shard> {
+        let label = object::label(slice, PEER).filter(|_| object::label(slice, MANAGED_BY) == Some(MANAGER))?;
+        let set = PeerSetId::parse(label)?;
+        let own = object::namespace(slice);
+        let namespace = if set.is_local() { own } else { object::label(slice, POD_NAMESPACE).unwrap_or_default() };
+        (set.slice_namespace(namespace) == own).then(|| Shard { namespace: namespace.to_owned(), set })
+    }
+}
+
 pub struct Input<'a> {
-    pub policy: &'a NetworkPolicy,
-    /// Each peer with the pods that it selects.
-    pub peers: &'a [(PeerSelector<'a>, Vec<Arc<Pod>>)],
-    /// The policy's slices that this controller manages.
+    pub shard: &'a Shard,
+    /// The namespace of the slices. It owns them, which marks them as derived for backups and the trash.
+    pub owner: &'a Namespace,
+    /// None if no policy has the peer.
+    pub pods: &'a [Arc<Pod>],
+    pub ports: &'a [PortName<'a>],
     pub slices: &'a [Arc<EndpointSlice>],
     /// The cluster's IP families.
     pub families: &'a [Family],
 }
 
+/// Plans the slices of one shard. Without pods it has none.
 pub fn plan(input: &Input<'_>) -> Plan {
-    let Input { policy, peers, slices, families } = input;
-    let owner = object::controller_reference(*policy);
-    let mut by_peer: BTreeMap<&str, Vec<&Arc<EndpointSlice>>> = BTreeMap::new();
-    for slice in *slices {
-        by_peer.entry(object::label(&**slice, PEER).unwrap_or_default()).or_default().push(slice);
-    }
+    let Input { shard, owner, pods, ports, slices, families } = *input;
+    let labels = [(MANAGED_BY, MANAGER), (PEER, shard.set.as_str()), (POD_NAMESPACE, shard.namespace.as_str())];
+    let labels = BTreeMap::from(labels.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    let name = Some(SLICE_NAME.to_owned());
+    let owner_meta = &ObjectMeta { name, namespace: owner.metadata.name.clone(), ..ObjectMeta::default() };
+    let owner = &object::controller_reference(owner);
+    let mut stale = Vec::from_iter(slices);
     let mut writes = Vec::new();
-    for (peer_selector, pods) in *peers {
-        let labels = BTreeMap::from([(MANAGED_BY, MANAGER), (PEER, &peer_selector.peer_id)]);
-        let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
-        let peer_slices = by_peer.remove(peer_selector.peer_id.as_str()).unwrap_or_default();
-        for &family in *families {
-            let mut existing = peer_slices.clone();
-            existing.retain(|slice| slice.address_type == family.name());
-            let desired = desired_endpoints(peer_selector, family, pods);
-            // Only the primary family gets an empty placeholder slice.
-            if families.first() == Some(&family) || !(desired.is_empty() && existing.is_empty()) {
-                let reconciler =
-                    SliceReconciler { owner_meta: &policy.metadata, owner: &owner, family, labels: &labels };
-                writes.extend(reconciler.plan(desired, existing));
-            }
+    for &family in families {
+        let desired = desired_endpoints(ports, family, pods);
+        if !desired.is_empty() {
+            let existing = stale.extract_if(.., |slice| slice.address_type == family.name()).collect();
+            writes.extend(SliceReconciler { owner_meta, owner, family, labels: &labels }.plan(desired, existing));
         }
     }
-    let stale = by_peer.into_values().flatten();
-    writes.extend(stale.map(|slice| Write::delete(ObjectRef::of(&**slice), DeleteOptions::uid(object::uid(&**slice)))));
-    match defect(policy) {
-        None => deletes_last(writes),
-        Some(defect) => deletes_last(writes)
-            .with_event(reference(*policy), EventNote::warning("InvalidNetworkPolicy", defect.to_string())),
-    }
+    writes.extend(stale.into_iter().map(|slice| delete(slice)));
+    deletes_last(writes)
 }
 
-fn desired_endpoints(peer_selector: &PeerSelector<'_>, family: Family, pods: &[Arc<Pod>]) -> DesiredEndpoints {
-    let (mut desired, names) = (DesiredEndpoints::new(), peer_selector.ports.iter().copied().collect::<BTreeSet<_>>());
+/// Adds a warning if nodes allow less than the policy appears to say.
+fn report_defect(plan: Plan, policy: &NetworkPolicy) -> Plan {
+    let Some(defect) = defect(policy) else { return plan };
+    plan.with_event(reference(policy), EventNote::warning("InvalidNetworkPolicy", defect.to_string()))
+}
+
+fn desired_endpoints(ports: &[PortName<'_>], family: Family, pods: &[Arc<Pod>]) -> DesiredEndpoints {
+    let (mut desired, names) = (DesiredEndpoints::new(), ports.iter().copied().collect::<BTreeSet<_>>());
     for pod in pods {
         let Some(ip) = address(pod, family).filter(|_| has_own_address(pod)) else { continue };
         let port = |(name, protocol): &(&str, &str)| {
             Some(((*name).to_owned(), Some(named_port(pod, name, protocol)?), (*protocol).to_owned(), None))
         };
-        // No name or namespace: the policy's author can read the slice, and the pod may be another namespace's.
+        // No name: a policy's author can read its copy of the slice, and the pod may be another namespace's.
         let target = ObjectReference { uid: pod.metadata.uid.clone(), ..ObjectReference::default() };
-        let endpoint = Endpoint { addresses: vec![ip.to_owned()], target_ref: Some(target), ..Endpoint::default() };
+        let endpoint = Endpoint { addresses: vec![canonical(ip)], target_ref: Some(target), ..Endpoint::default() };
         // Group the ports by protocol, one slice each: port names must be unique within a slice, and a pod may use one
         // name for several protocols. `names` is sorted, so each group compares equal to the sorted ports of an
         // existing slice.
@@ -109,72 +137,34 @@ mod tests {
     use shared::network_policy;
 
     use super::*;
-    use crate::{framework::plan::Action, testing::running};
+    use crate::{
+        framework::plan::Action,
+        testing::{meta, running},
+    };
 
     #[test]
-    fn each_peer_has_its_slices() {
-        let policy: NetworkPolicy =
-            serde_json::from_value(json!({"metadata": {"name": "web", "namespace": "n"}, "spec": {
-            "egress": [{"to": [{"podSelector": {}}], "ports": [{"port": "http"}]}]}}))
-            .unwrap();
-        let pod = |name: &str, ip: &str, port: Option<i32>| {
-            let mut pod = running(name, "n", Some(1));
-            let (spec, status) = (pod.spec.as_mut().unwrap(), pod.status.as_mut().unwrap());
-            spec.host_network = Some(name == "host-network");
-            let ports = port.map(|port| json!({"name": "http", "containerPort": port}));
-            let container = json!({"name": "c", "ports": ports.into_iter().collect::<Vec<_>>()});
-            spec.containers = [serde_json::from_value(container).unwrap()].into();
-            status.pod_ip = Some(ip.to_owned());
-            Arc::new(pod)
+    fn shard_has_slices_only_while_it_has_pods() {
+        let policy = json!({"spec": {"ingress": [{"from": [{"namespaceSelector": {}}]}]}});
+        let policy: NetworkPolicy = serde_json::from_value(policy).unwrap();
+        let shard = &Shard { namespace: "shop".to_owned(), set: network_policy::peer_selectors(&policy).remove(0).set };
+        let owner = &Namespace { metadata: meta("kube-system"), ..Namespace::default() };
+        let run = |pods: &[Arc<Pod>], slices: &[Arc<EndpointSlice>]| {
+            plan(&Input { shard, owner, pods, ports: &[], slices, families: &[Family::V6, Family::V4] })
         };
-        let pods = [
-            pod("a", "10.0.0.1", Some(80)),
-            pod("b", "10.0.0.2", Some(81)),
-            pod("c", "10.0.0.3", Some(80)),
-            pod("host-network", "192.0.2.1", None),
-        ];
-        let run_in = |families: &[Family], pods: &[Arc<Pod>], slices: &[Arc<EndpointSlice>]| {
-            let peers: Vec<(PeerSelector<'_>, Vec<Arc<Pod>>)> = network_policy::peer_selectors(&policy)
-                .into_iter()
-                .map(|peer_selector| (peer_selector, pods.to_vec()))
-                .collect();
-            plan(&Input { policy: &policy, peers: &peers, slices, families })
-        };
-        let run = |pods: &[Arc<Pod>], slices: &[Arc<EndpointSlice>]| run_in(&[Family::V4], pods, slices);
-        let mut slices = Vec::new();
-        for write in run(&pods, &[]).writes() {
-            let Action::Create { object, .. } = &write.action else { panic!("{write:?}") };
-            slices.push(Arc::new(serde_json::from_value::<EndpointSlice>(object.clone()).unwrap()));
-        }
-        let summarize = |slice: &Arc<EndpointSlice>| {
-            let addresses = slice
-                .endpoints
-                .iter()
-                .flatten()
-                .map(|endpoint| endpoint.addresses[0].clone())
-                .collect::<Vec<_>>()
-                .join(" ");
-            (slice.ports.as_ref().unwrap()[0].port, addresses)
-        };
-        assert_eq!(
-            slices.iter().map(summarize).collect::<Vec<_>>(),
-            [(Some(80), "10.0.0.1 10.0.0.3".into()), (Some(81), "10.0.0.2".into())]
-        );
-        assert_eq!(
-            slices[0].metadata.labels.as_ref().unwrap()[PEER],
-            network_policy::peer_selectors(&policy)[0].peer_id
-        );
-        assert_eq!(run(&pods, &slices).writes().count(), 0, "a second reconcile writes nothing");
-        assert_eq!(run(&pods[..1], &slices).writes().count(), 2, "one slice shrinks and one is deleted");
-        // A peer that selects no pods gets one placeholder slice, in the primary family.
-        for families in [&[Family::V6][..], &[Family::V6, Family::V4], &[Family::V4, Family::V6]] {
-            let plan = run_in(families, &[], &[]);
-            let address_types = plan.writes().map(|write| match &write.action {
-                Action::Create { object, .. } => object["addressType"].clone(),
-                other => panic!("{other:?}"),
-            });
-            assert_eq!(address_types.collect::<Vec<_>>(), [families[0].name()]);
-        }
+        let mut pod = running("a", "n", Some(1));
+        pod.status.as_mut().unwrap().pod_ip = Some("10.0.0.1".to_owned());
+        let pods = [Arc::new(pod)];
+        let [write] = Vec::from_iter(run(&pods, &[]).writes().cloned()).try_into().expect("one write");
+        let Action::Create { object, .. } = write.action else { panic!("no create") };
+        let slice: EndpointSlice = serde_json::from_value(object).unwrap();
+        assert_eq!(Shard::of_slice(&slice).as_ref(), Some(shard));
+        let mut forged = slice.clone();
+        forged.metadata.namespace = Some("tenant".to_owned());
+        assert_eq!(Shard::of_slice(&forged), None);
+        let slices = [Arc::new(slice)];
+        assert_eq!(run(&pods, &slices).writes().count(), 0);
+        assert!(matches!(*Vec::from_iter(run(&[], &slices).writes().map(|it| &it.action)), [Action::Delete { .. }]));
+        assert_eq!(run(&[], &[]).writes().count(), 0);
     }
 
     #[test]
@@ -189,7 +179,7 @@ mod tests {
         let mut pod = running("a", "n", Some(1));
         pod.spec.as_mut().unwrap().containers = named_ports.map(container).into();
         pod.status.as_mut().unwrap().pod_ip = Some("10.0.0.1".to_owned());
-        let groups = desired_endpoints(&network_policy::peer_selectors(&policy)[0], Family::V4, &[Arc::new(pod)]);
+        let groups = desired_endpoints(&network_policy::peer_selectors(&policy)[0].ports, Family::V4, &[Arc::new(pod)]);
         let format_ports =
             |ports: &Ports| Vec::from_iter(ports.iter().map(|port| format!("{}/{}", port.0, port.2))).join(" ");
         assert_eq!(Vec::from_iter(groups.keys().map(format_ports)), ["dns/TCP web/TCP", "dns/UDP"]);
@@ -201,7 +191,7 @@ mod tests {
         let policy: NetworkPolicy = serde_json::from_value(policy).unwrap();
         let mut pod = running("a", "n", Some(1));
         pod.status.as_mut().unwrap().pod_ip = Some("10.0.0.1".to_owned());
-        let groups = desired_endpoints(&network_policy::peer_selectors(&policy)[0], Family::V4, &[Arc::new(pod)]);
+        let groups = desired_endpoints(&network_policy::peer_selectors(&policy)[0].ports, Family::V4, &[Arc::new(pod)]);
         let endpoints: Vec<&Endpoint> = groups.values().flat_map(BTreeMap::values).collect();
         assert_eq!(json!(endpoints), json!([{"addresses": ["10.0.0.1"], "targetRef": {"uid": "a-uid"}}]));
     }
@@ -211,7 +201,7 @@ mod tests {
         let from = json!([{"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.1.0.0"]}}]);
         let policy = json!({"metadata": {"name": "web", "namespace": "n"}, "spec": {"ingress": [{"from": from}]}});
         let policy: NetworkPolicy = serde_json::from_value(policy).unwrap();
-        let events = format!("{:?}", plan(&Input { policy: &policy, peers: &[], slices: &[], families: &[] }).events);
+        let events = format!("{:?}", report_defect(Plan::nothing(), &policy).events);
         assert!(events.contains("InvalidNetworkPolicy") && events.contains("10.1.0.0"), "{events}");
     }
 }

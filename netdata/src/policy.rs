@@ -6,6 +6,7 @@ pub mod compile;
 mod dns_peer;
 mod drops;
 pub mod ingress_peer;
+pub mod peer_slices;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -47,6 +48,7 @@ use self::{
     dns_peer::DnsPeer,
     drops::{DropLog, Drops},
     ingress_peer::IngressPeer,
+    peer_slices::PeerSource,
 };
 use crate::{
     dns::{
@@ -62,7 +64,7 @@ use crate::{
     trace::Packet,
 };
 
-/// Batches changes: a rollout causes many, and each rewrites the whole table.
+/// Batches changes: a rollout causes many, and each runs nft.
 const DEBOUNCE: Duration = Duration::from_millis(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Fallback check for a deleted table, in case the notification was missed.
@@ -149,6 +151,9 @@ struct Changes {
     nodes: Subscription<Node>,
     namespaces: Subscription<Namespace>,
     requested: watch::Receiver<u64>,
+    local_pods: Arc<Cache<Pod>>,
+    /// The slices that the current rules depend on.
+    sources: BTreeSet<PeerSource>,
 }
 
 impl PolicyController {
@@ -285,6 +290,29 @@ impl PolicyController {
         totals
     }
 
+    /// Changes only the addresses of peers if nothing else differs, and otherwise replaces the tables.
+    async fn update(&self, applied: Option<&[CompiledPolicies]>, desired: &[CompiledPolicies]) -> Result<()> {
+        let name = self.names.policy_table();
+        let update = |((family, old), new): ((&Family, &CompiledPolicies), &CompiledPolicies)| {
+            new.update_of(old, Table { family: *family, name: &name })
+        };
+        let commands: Option<String> =
+            applied.and_then(|applied| self.families.iter().zip(applied).zip(desired).map(update).collect());
+        let Some(commands) = commands else { return self.replace(desired).await };
+        if commands.is_empty() {
+            return Ok(());
+        }
+        // The first packets of a new peer were dropped. Once it is gone, nothing would show that they were allowed.
+        let recording = self.drop_log.lock().chains.clone();
+        let flush = self.carry_over_drops();
+        if let Err(error) = nft::apply_text(&(commands + &flush)).await {
+            tracing::debug!(%error, "failed to update the peers of NetworkPolicies; replacing the table");
+            return self.replace(desired).await;
+        }
+        self.drop_log.lock().chains = recording;
+        Ok(())
+    }
+
     /// Replaces the tables, carrying over the counts of policies that still exist.
     async fn replace(&self, tables: &[CompiledPolicies]) -> Result<()> {
         let mut carried_over = self.dropped_packets();
@@ -299,13 +327,13 @@ impl PolicyController {
         Ok(())
     }
 
-    fn carry_over_drops(&self) {
+    /// Returns the commands that make the kernel forget those drops.
+    fn carry_over_drops(&self) -> String {
         let now = Timestamp::now().as_second();
         let mut log = self.drop_log.lock();
-        if let Err(error) = log.carry_over(&self.names.policy_table(), now) {
-            tracing::debug!(%error, "failed to read dropped connections");
-        }
+        let flush = log.carry_over(&self.names.policy_table(), now);
         self.retain_denied(&mut log.carried_over, now);
+        flush.inspect_err(|error| tracing::debug!(%error, "failed to read dropped connections")).unwrap_or_default()
     }
 
     /// Applies the tables with the rules that record drops, or without them if nft rejects that.
@@ -339,17 +367,20 @@ impl PolicyController {
             nodes: self.nodes.subscribe(),
             namespaces: self.namespaces.subscribe(),
             requested: self.gate.requested.subscribe(),
+            local_pods: Arc::clone(&self.pods),
+            sources: BTreeSet::new(),
         };
         // A fixed interval, so that other events do not postpone the check.
         let mut table_check = interval(TABLE_CHECK_INTERVAL);
         table_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut table_deletions = monitor::watch_table_deletion(self.names.policy_table());
-        let mut applied = None;
+        let mut applied: Option<Vec<CompiledPolicies>> = None;
         loop {
             self.heartbeat.beat();
             let requested = *changes.requested.borrow_and_update();
             let undecodable = self.policies.undecodable();
-            let (policies, slices) = (self.enforced_policies(), self.slices.list());
+            let policies = self.local_policies();
+            let slices = if policies.is_empty() { Vec::new() } else { self.slices.list() };
             let dns = self.dns_peer();
             let dns_clients = if policies.is_empty() { Vec::new() } else { self.local_pods(Family::of(dns.ip)) };
             self.gate.dns.set(dns.denied_queries(&dns_clients, &policies)).await;
@@ -359,12 +390,13 @@ impl PolicyController {
                 compile::compile(&self.names, self.network_mode, family, &local_pods, &policies, &slices, &ingress)
             };
             let desired: Vec<CompiledPolicies> = self.families.iter().copied().map(compile_family).collect();
+            changes.sources = desired.iter().flat_map(|table| &table.sources).cloned().collect();
             if applied.as_ref() != Some(&desired) {
                 if let Some(pod) = desired.iter().find_map(|table| table.over_budget.first()) {
                     let limit = budget::MAX_COMBINATIONS_PER_NAMESPACE;
                     tracing::warn!(%pod, limit, "a namespace's NetworkPolicies have too many peers and ports; isolating pods");
                 }
-                let result = self.replace(&desired).await;
+                let result = self.update(applied.as_deref(), &desired).await;
                 self.health.record(NetworkComponent::Policies, &result);
                 applied = result.is_ok().then_some(desired);
             }
@@ -413,6 +445,15 @@ impl PolicyController {
     fn enforced_policies(&self) -> Vec<Arc<NetworkPolicy>> {
         let is_disabled = components::disabled(&self.namespaces).contains(Component::NetworkPolicy);
         if is_disabled { Vec::new() } else { network_policy::list(&self.policies, &self.namespaces) }
+    }
+
+    /// Returns the enforced policies of the namespaces that have pods on this node.
+    fn local_policies(&self) -> Vec<Arc<NetworkPolicy>> {
+        let mut policies = self.enforced_policies();
+        let pods = if policies.is_empty() { Vec::new() } else { self.pods.list() };
+        let namespaces: HashSet<&str> = pods.iter().map(|pod| object::namespace(&**pod)).collect();
+        policies.retain(|policy| namespaces.contains(object::namespace(&**policy)));
+        policies
     }
 
     fn ingress_peer(&self, family: Family) -> IngressPeer {
@@ -469,11 +510,15 @@ async fn next_change(changes: &mut Changes) -> Option<Wake> {
     let addresses = |node: &Node| [Family::V4, Family::V6].map(|family| routes::peer(node, family));
     loop {
         let is_relevant = tokio::select! {
-            update = changes.policies.next() => update.map(|_| true),
+            update = changes.policies.next() => update.map(|update| {
+                update.change().is_none_or(|it| !changes.local_pods.list_in(&it.key.namespace).is_empty())
+            }),
             update = changes.slices.next() => update.map(|update| match update {
                 CacheUpdate::Resync => true,
-                // Only the slices that list a policy peer's addresses or a Gateway's ports matter.
-                CacheUpdate::Change(change) => change.old.iter().chain(&change.new).any(|it| it.peer.is_some() || it.is_of_gateway),
+                // Only the slices that list the peers of local pods or a Gateway's ports matter.
+                CacheUpdate::Change(change) => change.old.iter().chain(&change.new).any(|it| {
+                    it.is_of_gateway || PeerSource::of_slice(it).is_some_and(|source| changes.sources.contains(&source))
+                }),
             }),
             update = changes.pods.next() => update.map(|update| match update {
                 CacheUpdate::Resync => true,

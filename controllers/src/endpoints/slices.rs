@@ -82,7 +82,7 @@ pub fn deletes_last(writes: Vec<Write>) -> Plan {
     Plan::nothing().then(Step::parallel(written)).then(Step::parallel(deletes))
 }
 
-fn delete(slice: &EndpointSlice) -> Write {
+pub fn delete(slice: &EndpointSlice) -> Write {
     Write::delete(ObjectRef::of(slice), DeleteOptions::uid(object::uid(slice)))
 }
 

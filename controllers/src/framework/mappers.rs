@@ -7,6 +7,18 @@ use client::{Change, CheckedCache, Key, NotSynced, Object, object};
 
 use crate::framework::{caches::Caches, history::Revisioned};
 
+/// The keys that a change enqueues.
+pub type Enqueued = Result<Vec<Key>, NotSynced>;
+
+/// Turns a method into a trigger's mapper, which owns a reference to the controller.
+pub fn bind<C, K>(
+    controller: &Arc<C>,
+    method: fn(&C, &Change<K>) -> Enqueued,
+) -> impl Fn(&Change<K>) -> Enqueued + use<C, K> {
+    let controller = Arc::clone(controller);
+    move |change| method(&controller, change)
+}
+
 /// Returns the owners that could adopt an orphan. Adoption depends on labels, so an existing orphan is reconsidered
 /// only when they change.
 pub fn potential_adopters<O: Object, K: Object>(

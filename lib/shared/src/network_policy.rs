@@ -1,7 +1,9 @@
-//! Resolves NetworkPolicy peers. Only the control plane sees all pods, so a controller publishes each policy's peer
-//! addresses in EndpointSlices that the policy owns, and nodes read those.
+//! Resolves NetworkPolicy peers. Only the control plane sees all pods, so a controller publishes the addresses of each
+//! [peer set](PeerSetId) in EndpointSlices, and nodes read those.
 
-use std::sync::Arc;
+mod peer_set;
+
+use std::{collections::BTreeSet, sync::Arc};
 
 use api::{
     meta::selector::{Labels, Selector},
@@ -13,14 +15,22 @@ use k8s_openapi::{
         core::v1::Namespace,
         networking::v1::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec},
     },
-    apimachinery::pkg::{apis::meta::v1::ObjectMeta, util::intstr::IntOrString},
+    apimachinery::pkg::{
+        apis::meta::v1::{LabelSelector, ObjectMeta},
+        util::intstr::IntOrString,
+    },
 };
+
+pub use self::peer_set::PeerSetId;
+
+/// In a Node's `status.declaredFeatures`: the agent reads the slices of peer sets. One of 0.3.0 does not.
+pub const PEER_SETS_FEATURE: &str = "NetworkPolicyPeerSets";
 
 /// The value of [`MANAGED_BY`] on those slices.
 pub const MANAGER: &str = "networkpolicy-controller.minik8s.io";
 /// The label that names a slice's controller.
 pub const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-/// The label that identifies the peer whose addresses a slice lists.
+/// The label that says whose addresses a slice lists: a [`PeerSetId`], or a [`Rule::peer_id`].
 pub const PEER: &str = "networkpolicy.minik8s.io/peer";
 
 /// In policies, the built-in ingress and cluster DNS count as pods of this namespace.
@@ -34,7 +44,7 @@ pub const DNS_LABELS: [(&str, &str); 1] = [("k8s-app", "kube-dns")];
 /// Nodes expand each rule to its peers and their `except` entries, times its ports, for each pod that it selects. This
 /// allows the address ranges of a country on several ports.
 const MAX_PEERS_TIMES_PORTS: usize = 50_000;
-/// Each peer that selects pods has EndpointSlices of its own, which all nodes watch.
+/// Each peer that selects pods may have EndpointSlices of its own, which all nodes watch.
 const MAX_SELECTOR_PEERS: usize = 1000;
 
 /// Why nodes allow less than a policy appears to say.
@@ -205,7 +215,7 @@ pub fn port_name(port: &NetworkPolicyPort) -> Option<PortName<'_>> {
     }
 }
 
-impl Rule<'_> {
+impl<'p> Rule<'p> {
     /// Returns the number of its peers and their `except` entries, times that of its ports.
     pub fn combinations(&self) -> usize {
         let blocks = self.peers.iter().filter_map(|peer| peer.ip_block.as_ref());
@@ -213,15 +223,33 @@ impl Rule<'_> {
         (self.peers.len().max(1) + excepts) * self.ports.len().max(1)
     }
 
-    /// Returns the [`PEER`] label value for a peer, or for all pods if the rule has no peers. It is derived from the
-    /// selectors, not the position, so that an edited policy never matches the stale slices of a different peer.
-    pub fn peer_id(&self, index: usize) -> String {
-        let (prefix, ports) = match self.direction {
-            // Named ports of an ingress rule refer to the pod that the policy protects, not to the peer, so they are
-            // left out.
-            Direction::Ingress => ("in", Vec::new()),
-            Direction::Egress => ("out", self.ports.iter().filter_map(port_name).collect()),
+    /// Returns the named ports to resolve on the peers. Those of an ingress rule refer to the protected pod.
+    fn peer_ports(&self) -> Vec<PortName<'p>> {
+        match self.direction {
+            Direction::Ingress => Vec::new(),
+            Direction::Egress => self.ports.iter().filter_map(port_name).collect(),
+        }
+    }
+
+    /// Returns the set of a peer, or that of all pods if the rule has no peers. An `ipBlock` has none.
+    pub fn peer_set(&self, index: usize) -> Option<PeerSetId> {
+        let everything = LabelSelector::default();
+        let (namespaces, pods) = match self.peers.get(index) {
+            None => (Some(&everything), None),
+            Some(peer) if peer.ip_block.is_some() => return None,
+            Some(peer) => (peer.namespace_selector.as_ref(), peer.pod_selector.as_ref()),
         };
+        Some(PeerSetId::new(namespaces, pods.unwrap_or(&everything), &self.peer_ports()))
+    }
+
+    /// Returns the [`PEER`] of the policy's own copy of a peer set, which is the only form that 0.3.0 knows. It is
+    /// derived from the selectors, not the position, so that an edited policy never matches another peer's slices.
+    pub fn peer_id(&self, index: usize) -> String {
+        let prefix = match self.direction {
+            Direction::Ingress => "in",
+            Direction::Egress => "out",
+        };
+        let ports = self.peer_ports();
         let selectors = self.peers.get(index).map(|peer| (&peer.namespace_selector, &peer.pod_selector));
         let text = serde_json::to_string(&(selectors, ports)).unwrap_or_default();
         // FNV-1a, which is stable across versions and components.
@@ -234,7 +262,8 @@ impl Rule<'_> {
 
 /// A peer that selects pods.
 pub struct PeerSelector<'p> {
-    /// The value of [`PEER`].
+    pub set: PeerSetId,
+    /// See [`Rule::peer_id`].
     pub peer_id: String,
     /// `None` means the policy's namespace.
     pub namespaces: Option<Selector>,
@@ -259,32 +288,28 @@ impl PeerSelector<'_> {
     }
 }
 
-pub fn peer_selectors<'p>(policy: &'p NetworkPolicy) -> Vec<PeerSelector<'p>> {
-    let everything = Selector::everything;
+/// Returns the peers of a policy that select pods, each once.
+pub fn peer_selectors(policy: &NetworkPolicy) -> Vec<PeerSelector<'_>> {
     let mut selectors = Vec::new();
-    let mut add = |peer_selector: PeerSelector<'p>| {
-        if !selectors.iter().any(|candidate: &PeerSelector<'_>| candidate.peer_id == peer_selector.peer_id) {
-            selectors.push(peer_selector);
-        }
-    };
+    let mut seen = BTreeSet::new();
     for rule in rules(policy) {
-        let ports: Vec<PortName<'_>> = match rule.direction {
-            // Named ports of an ingress rule refer to the pod that the policy protects, so none are resolved on the
-            // peer.
-            Direction::Ingress => Vec::new(),
-            Direction::Egress => rule.ports.iter().filter_map(port_name).collect(),
-        };
-        if rule.peers.is_empty() && !ports.is_empty() {
-            let (peer, namespaces, pods) = (rule.peer_id(0), Some(everything()), everything());
-            add(PeerSelector { peer_id: peer, namespaces, pods, ports: ports.clone() });
-        }
-        for (index, peer) in rule.peers.iter().enumerate().filter(|(_, peer)| peer.ip_block.is_none()) {
-            add(PeerSelector {
-                peer_id: rule.peer_id(index),
-                namespaces: peer.namespace_selector.as_ref().map(Selector::from_typed),
-                pods: peer.pod_selector.as_ref().map_or_else(everything, Selector::from_typed),
-                ports: ports.clone(),
-            });
+        let ports = rule.peer_ports();
+        // Named ports make a rule without peers select all pods.
+        let count = rule.peers.len().max(usize::from(!ports.is_empty()));
+        for index in 0..count {
+            let Some(set) = rule.peer_set(index) else { continue };
+            let peer_id = rule.peer_id(index);
+            if !seen.insert((set.clone(), peer_id.clone())) {
+                continue;
+            }
+            let peer = rule.peers.get(index);
+            let namespaces = match peer {
+                Some(peer) => peer.namespace_selector.as_ref().map(Selector::from_typed),
+                None => Some(Selector::everything()),
+            };
+            let pods =
+                peer.and_then(|it| it.pod_selector.as_ref()).map_or_else(Selector::everything, Selector::from_typed);
+            selectors.push(PeerSelector { set, peer_id, namespaces, pods, ports: ports.clone() });
         }
     }
     selectors

@@ -42,6 +42,7 @@ use crate::{
         budget::{self, Group},
         chain::{Allowance, Chain, Peer, Port, join},
         ingress_peer::{self, IngressPeer},
+        peer_slices::{Owner, PeerSlices, PeerSource},
     },
 };
 
@@ -63,7 +64,36 @@ pub struct CompiledPolicies {
     pub over_budget: BTreeSet<Key>,
     /// By chain name. A new pod at a known address changes only this, which clears the table's records.
     pub chains: BTreeMap<String, ChainPods>,
+    /// The addresses of the script's sets that chains share, by their number.
+    pub peer_sets: BTreeMap<usize, BTreeSet<IpAddr>>,
+    /// A change of other slices of peers leaves the rules as they are.
+    pub sources: BTreeSet<PeerSource>,
 }
+
+impl CompiledPolicies {
+    /// Returns the commands that turn the `applied` table into this one, if only the addresses of peers differ.
+    pub fn update_of(&self, applied: &CompiledPolicies, table: Table<'_>) -> Option<String> {
+        let is_rule = |line: &&str| !line.starts_with(PEER_SET_LINE);
+        let has_same_rules = self.script.lines().filter(is_rule).eq(applied.script.lines().filter(is_rule));
+        if !has_same_rules || self.counters != applied.counters || self.chains != applied.chains {
+            return None;
+        }
+        let mut commands = String::new();
+        for (number, new) in &self.peer_sets {
+            let old = applied.peer_sets.get(number)?;
+            for (verb, ips) in [("delete", join(old.difference(new))), ("add", join(new.difference(old)))] {
+                if !ips.is_empty() {
+                    // Writing to a string cannot fail.
+                    let _ = writeln!(commands, "{verb} element {table} peers-{number} {{ {ips} }}");
+                }
+            }
+        }
+        Some(commands)
+    }
+}
+
+/// Begins the line that declares one of [`CompiledPolicies::peer_sets`].
+const PEER_SET_LINE: &str = "  set peers-";
 
 /// The pods whose traffic a chain filters.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,8 +137,18 @@ pub fn compile(
     let counters = counters.collect();
     // CNI interface names are unknown, so pods are then matched by IP alone.
     let bridge = (network_mode == NetworkMode::Bridge).then_some(&*names.bridge);
-    let script = if rules.verdicts.is_empty() { delete_table } else { delete_table + &rules.render(table, bridge) };
-    CompiledPolicies { script, counters, over_budget, chains }
+    let (text, used) = if rules.verdicts.is_empty() { Default::default() } else { rules.render(table, bridge) };
+    let peer_sets =
+        rules.sets.into_iter().filter(|(_, number)| used.contains(number)).map(|(ips, number)| (number, ips));
+    let sources = rules.peer_slices.consulted;
+    CompiledPolicies {
+        script: delete_table + &text,
+        counters,
+        over_budget,
+        chains,
+        peer_sets: peer_sets.collect(),
+        sources,
+    }
 }
 
 /// Returns whether a `script` creates the table, rather than only deleting it. Every table has a `forward` chain.
@@ -221,17 +261,10 @@ fn chain_name(direction: Direction, number: usize) -> String {
     format!("{}-{number}", direction_names(direction).0)
 }
 
-/// The EndpointSlices of each policy peer, one per combination of named ports. Nodes do not watch each other's pods: a
-/// controller resolves each peer's selectors and publishes the matching pod IPs as slices that the policy owns.
-type PeerSlices<'s> = HashMap<(Owner<'s>, &'s str), Vec<&'s EndpointSlice>>;
-/// A policy's namespace and UID. Slices in other namespaces cannot add peers to it.
-type Owner<'s> = (&'s str, &'s str);
-
 /// Collects the sets and chains of one family's table, one group of local pods at a time.
 struct Rules<'s> {
     family: Family,
     ingress: &'s IngressPeer,
-    /// By policy and peer name.
     peer_slices: PeerSlices<'s>,
     /// Deduplicated peer sets and their indexes.
     sets: BTreeMap<BTreeSet<IpAddr>, usize>,
@@ -245,19 +278,10 @@ struct Rules<'s> {
 
 impl<'s> Rules<'s> {
     fn new(family: Family, slices: &'s [Arc<EndpointSlice>], ingress: &'s IngressPeer) -> Rules<'s> {
-        let mut peer_slices = PeerSlices::new();
-        for slice in slices.iter().filter(|slice| slice.family == Some(family)) {
-            if let Some(peer) = &slice.peer {
-                peer_slices
-                    .entry(((&slice.identity.key.namespace, &peer.policy_uid), &peer.peer_id))
-                    .or_default()
-                    .push(slice);
-            }
-        }
         Rules {
             family,
             ingress,
-            peer_slices,
+            peer_slices: PeerSlices::new(family, slices),
             sets: BTreeMap::new(),
             set_cache: HashMap::new(),
             chains: BTreeMap::new(),
@@ -316,9 +340,9 @@ impl<'s> Rules<'s> {
             peers.push(Peer::Any);
         }
         for (index, peer) in rule.peers.iter().enumerate() {
-            peers.extend(match &peer.ip_block {
-                Some(block) => ip_block(block, self.family),
-                None => self.peer_set_index(policy, &rule.peer_id(index), None).map(Peer::Set),
+            peers.extend(match self.peer_slices.source(policy, rule, index) {
+                Some(source) => self.peer_set_index(&source, None).map(Peer::Set),
+                None => peer.ip_block.as_ref().and_then(|block| ip_block(block, self.family)),
             });
         }
         for (peer, port) in peers.iter().flat_map(|peer| ports.iter().map(move |port| (peer, port))) {
@@ -330,10 +354,10 @@ impl<'s> Rules<'s> {
         if rule.direction == Direction::Egress {
             // A named port may resolve differently on each destination pod.
             let count = if named.is_empty() { 0 } else { rule.peers.len().max(1) };
-            let peers: Vec<String> = (0..count).map(|index| rule.peer_id(index)).collect();
+            let peers = Vec::from_iter((0..count).filter_map(|index| self.peer_slices.source(policy, rule, index)));
             for (peer, name) in peers.iter().flat_map(|peer| named.iter().map(move |name| (peer, name))) {
-                for number in self.named_port_numbers(policy, peer, *name) {
-                    let set = self.peer_set_index(policy, peer, Some((*name, number)));
+                for number in self.named_port_numbers(peer, *name) {
+                    let set = self.peer_set_index(peer, Some((*name, number)));
                     let allowance = set.zip(Port::single(name.1, number));
                     allowed.extend(allowance.map(|(set, port)| Allowance { peer: Peer::Set(set), port }));
                 }
@@ -367,19 +391,18 @@ impl<'s> Rules<'s> {
         (!ips.is_empty()).then(|| *self.sets.entry(ips).or_insert(next))
     }
 
-    fn named_port_numbers(&self, policy: Owner<'_>, peer: &str, name: PortName<'_>) -> BTreeSet<i32> {
-        let slices = self.peer_slices.get(&(policy, peer)).into_iter().flatten();
-        slices.filter_map(|slice| slice_port(slice, name)).collect()
+    fn named_port_numbers(&self, peer: &PeerSource, name: PortName<'_>) -> BTreeSet<i32> {
+        self.peer_slices.of(peer).filter_map(|slice| slice_port(slice, name)).collect()
     }
 
     /// Returns the index of a peer's address set, optionally only where a named port has the given number. Returns
     /// `None` if it is empty.
-    fn peer_set_index(&mut self, policy: Owner<'_>, peer: &str, port: Option<(PortName<'_>, i32)>) -> Option<usize> {
-        let cache_key = format!("{policy:?} {peer} {port:?}");
+    fn peer_set_index(&mut self, peer: &PeerSource, port: Option<(PortName<'_>, i32)>) -> Option<usize> {
+        let cache_key = format!("{peer:?} {port:?}");
         if let Some(found) = self.set_cache.get(&cache_key) {
             return *found;
         }
-        let slices = self.peer_slices.get(&(policy, peer)).into_iter().flatten();
+        let slices = self.peer_slices.of(peer);
         let slices = slices.filter(|slice| port.is_none_or(|(name, number)| slice_port(slice, name) == Some(number)));
         let ips: BTreeSet<IpAddr> = slices.flat_map(|slice| &slice.endpoints).map(|it| it.ip).collect();
         let found = self.set_index(ips);
@@ -400,7 +423,8 @@ impl<'s> Rules<'s> {
         }
     }
 
-    fn render(&self, table: Table<'_>, bridge: Option<&str>) -> String {
+    /// Returns the table, and the numbers of the sets that its rules reference.
+    fn render(&self, table: Table<'_>, bridge: Option<&str>) -> (String, BTreeSet<usize>) {
         let (ip, address) = (keyword(table.family), address_type(table.family));
         let mut out = format!("table {table} {{\n");
         let pod_ips: BTreeSet<IpAddr> = self.verdicts.keys().map(|(_, ip)| *ip).collect();
@@ -417,9 +441,9 @@ impl<'s> Rules<'s> {
             used.extend(chain.sets());
             chains += &chain.render(&name, table.family, peer_field);
         }
-        for number in used {
+        for number in &used {
             let _ =
-                writeln!(out, "  set peers-{number} {{ type {address}; elements = {{ {} }} }}", join(sets[&number]));
+                writeln!(out, "{PEER_SET_LINE}{number} {{ type {address}; elements = {{ {} }} }}", join(sets[number]));
         }
         out += &chains;
         let mut lookups = String::new();
@@ -482,7 +506,7 @@ impl<'s> Rules<'s> {
 }}
 "
         );
-        out
+        (out, used)
     }
 }
 
@@ -524,6 +548,8 @@ fn slice_port(slice: &EndpointSlice, (name, protocol): PortName<'_>) -> Option<i
 
 #[cfg(test)]
 mod limit_tests;
+#[cfg(test)]
+mod peer_set_tests;
 
 #[cfg(test)]
 mod tests {

@@ -29,7 +29,7 @@ pub type Drops = BTreeMap<String, Recent<Connection, MAX_DROPS_PER_POD>>;
 
 #[derive(Clone, Default)]
 pub struct DropLog {
-    /// From replaced tables.
+    /// From before the last change of the tables.
     pub carried_over: Drops,
     /// The chains that record now, by IP family and name.
     pub chains: Vec<(Family, BTreeMap<String, ChainPods>)>,
@@ -38,17 +38,20 @@ pub struct DropLog {
 }
 
 impl DropLog {
-    /// Adds what the kernel has recorded in the tables of this name to `carried_over`.
-    pub fn carry_over(&mut self, table: &str, now: i64) -> Result<()> {
+    /// Adds what the kernel has recorded in the tables of this name to `carried_over`. Returns the commands that make
+    /// the kernel forget it.
+    pub fn carry_over(&mut self, table: &str, now: i64) -> Result<String> {
+        let mut flush = String::new();
         for (family, chains) in std::mem::take(&mut self.chains).into_iter().filter(|(_, chains)| !chains.is_empty()) {
             for (name, packets) in counters::counters(AddressFamily::Ip(family), table)? {
                 let Some(chain) = chains.get(&name).filter(|_| packets > 0) else { continue };
                 for flow in counters::set_flows(Table { family, name: table }, &set_name(&name))? {
                     self.add(chain, &flow, now);
                 }
+                flush += &format!("flush set {} {}\n", Table { family, name: table }, set_name(&name));
             }
         }
-        Ok(())
+        Ok(flush)
     }
 
     fn add(&mut self, ChainPods { direction, uids }: &ChainPods, flow: &counters::Flow, now: i64) {

@@ -19,12 +19,17 @@ const SIMULATED_ROUNDS: u64 = 20;
 /// Builds the peer EndpointSlices that the controller would write.
 fn slices(scenario: &PolicyScenario) -> Vec<Value> {
     let mut slices = Vec::new();
+    let mut published = std::collections::BTreeSet::new();
     for policy in &scenario.policies {
         let (meta, typed) = (&policy["metadata"], from_value::<NetworkPolicy>(policy.clone()).unwrap());
         let policy_namespace = meta["namespace"].as_str().unwrap();
-        let owner = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "name": meta["name"],
-            "uid": meta["uid"], "controller": true});
         for peer in peer_selectors(&typed) {
+            let namespace = peer.set.slice_namespace(policy_namespace);
+            if !published.insert((namespace.to_owned(), peer.set.clone())) {
+                continue;
+            }
+            let owner =
+                json!({"apiVersion": "v1", "kind": "Namespace", "name": namespace, "uid": "u", "controller": true});
             let is_selected = |endpoint: &&PolicyPeer| {
                 endpoint.namespace.is_some_and(|namespace| {
                     peer.matches(
@@ -49,12 +54,10 @@ fn slices(scenario: &PolicyScenario) -> Vec<Value> {
             for (number, ((family, ports), endpoints)) in endpoint_groups.into_iter().enumerate() {
                 let port = |port: &(&str, &str, u16)| json!({"name": port.0, "protocol": port.1, "port": port.2});
                 let ports: Vec<Value> = ports.iter().map(port).collect();
-                let name = format!("{}-{}-{number}", meta["uid"].as_str().unwrap(), peer.peer_id);
-                slices.push(
-                    json!({"metadata": {"name": name, "namespace": policy_namespace, "ownerReferences": [owner],
-                        "labels": {PEER: peer.peer_id, MANAGED_BY: MANAGER}},
-                    "addressType": family.name(), "endpoints": endpoints, "ports": ports}),
-                );
+                let name = format!("{}-{number}", peer.set.as_str());
+                slices.push(json!({"metadata": {"name": name, "namespace": namespace, "ownerReferences": [owner],
+                        "labels": {PEER: peer.set.as_str(), MANAGED_BY: MANAGER}},
+                    "addressType": family.name(), "endpoints": endpoints, "ports": ports}));
             }
         }
     }

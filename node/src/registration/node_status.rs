@@ -173,7 +173,8 @@ impl NodeProperties {
 
 /// Validation requires alphabetical order.
 fn features() -> Vec<String> {
-    let names = declared_features::OF_AGENT.iter().chain([&netdata::podnet::wireguard::plan::FEATURE]);
+    let of_network = [netdata::podnet::wireguard::plan::FEATURE, shared::network_policy::PEER_SETS_FEATURE];
+    let names = declared_features::OF_AGENT.iter().chain(&of_network);
     let mut names: Vec<String> = names.map(|name| (*name).to_owned()).collect();
     names.sort();
     names

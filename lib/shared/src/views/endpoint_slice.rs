@@ -64,8 +64,9 @@ pub struct EndpointSlice {
 /// Identifies a peer of a NetworkPolicy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PolicyPeerRef {
-    /// The policy's uid.
-    pub policy_uid: String,
+    /// The UID of the slice's namespace, or that of the policy whose copy it is.
+    pub owner_uid: String,
+    /// The value of [`PEER`].
     pub peer_id: String,
 }
 
@@ -121,8 +122,8 @@ impl EndpointSlice {
 impl From<full::EndpointSlice> for EndpointSlice {
     fn from(full: full::EndpointSlice) -> EndpointSlice {
         let family = Family::parse(&full.address_type);
-        let policy = object::controller(&full).filter(|_| object::label(&full, MANAGED_BY) == Some(MANAGER));
-        let peer = policy.zip(object::label(&full, PEER));
+        let owner = object::controller(&full).filter(|_| object::label(&full, MANAGED_BY) == Some(MANAGER));
+        let peer = owner.zip(object::label(&full, PEER));
         let port = |port: &full::EndpointPort| {
             let (name, number) = (port.name.as_deref().unwrap_or_default().into(), port.port.and_then(port_number));
             Some(Port { name, protocol: Protocol::parse(port.protocol.as_deref())?, number })
@@ -130,8 +131,8 @@ impl From<full::EndpointSlice> for EndpointSlice {
         EndpointSlice {
             identity: ObjectIdentity::of(&full),
             service: object::label(&full, SERVICE_NAME_LABEL).map(Box::from),
-            peer: peer.map(|(policy, name)| {
-                Box::new(PolicyPeerRef { policy_uid: policy.uid.clone(), peer_id: name.to_owned() })
+            peer: peer.map(|(owner, name)| {
+                Box::new(PolicyPeerRef { owner_uid: owner.uid.clone(), peer_id: name.to_owned() })
             }),
             is_headless: object::label(&full, HEADLESS).is_some(),
             is_of_gateway: object::label(&full, MANAGED_BY) == Some(GATEWAY_MANAGER),
