@@ -4,6 +4,7 @@
 //! An object's status depends on many others, so one reconcile plans for all of them. Reasons follow the specification.
 
 pub mod addresses;
+mod certificates;
 pub(crate) mod controller;
 mod listener_sets;
 mod route_crds;

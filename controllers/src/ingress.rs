@@ -3,6 +3,7 @@
 
 pub(crate) mod controller;
 mod host_owners;
+mod index;
 mod paths;
 mod references;
 
@@ -49,9 +50,14 @@ const FIELD_MANAGER: &str = "minik8s";
 /// The cluster state that affects an Ingress.
 #[derive(Default)]
 pub struct IngressContext<'a> {
+    /// At least those that [`index::related`] returns.
     pub ingresses: &'a [Arc<Ingress>],
+    /// The number of Ingresses in the namespace. Needed only if there are related ones, or patterns.
+    pub namespace_size: usize,
     pub classes: &'a [Arc<IngressClass>],
-    /// The Services in the Ingress's namespace.
+    /// As `classes` record them.
+    pub owners: Arc<HostOwners>,
+    /// At least those of the Ingress's backends that exist.
     pub services: &'a [Arc<Service>],
     pub nodes: &'a [Arc<Node>],
     /// A port of the Ingress that a Service occupies, and that Service.
@@ -62,10 +68,9 @@ pub struct IngressContext<'a> {
     pub now: Timestamp,
 }
 
-pub fn plan(
-    ingress: &Ingress,
-    IngressContext { ingresses, classes, services, nodes, port_owner, has_own_addresses, environment, now }: &IngressContext<'_>,
-) -> Plan {
+pub fn plan(ingress: &Ingress, context: &IngressContext<'_>) -> Plan {
+    let IngressContext { ingresses, classes, services, nodes, port_owner, has_own_addresses, environment, now, .. } =
+        context;
     if object::is_deleting(ingress) {
         return Plan::nothing();
     }
@@ -77,7 +82,7 @@ pub fn plan(
     let annotations = Annotations::in_environment(ingress, environment);
     let ports = needed_ports(ingress, &annotations);
     let hosts = ingress_hosts(ingress);
-    let lost = HostOwners::recorded(classes).lost_hosts(ingress, &hosts);
+    let lost = context.owners.lost_hosts(ingress, &hosts);
     // An address would make external-dns publish the hosts.
     let has_lost_all = !lost.is_empty() && hosts.iter().all(|host| host == ANY_HOST || lost.contains(&host.as_str()));
     let addresses = if has_lost_all { Vec::new() } else { addresses(nodes, &ports, &annotations) };
@@ -121,7 +126,7 @@ pub fn plan(
             "The canary gets no requests: no Ingress in its namespace has its host, path and access restrictions";
         plan = plan.with_event(reference(ingress), EventNote::warning("UnusedCanary", message.to_owned()));
     }
-    for note in paths::warnings(ingress, &annotations, ingresses, classes, environment) {
+    for note in paths::warnings(ingress, &annotations, context) {
         plan = plan.with_event(reference(ingress), note);
     }
     if let Some(AuthServer::Host(host)) = annotations.auth.map(|auth| auth.url.server) {
@@ -301,6 +306,8 @@ mod tests {
         let nodes = [node("10.0.0.1", "")];
         let context = |port_owner| IngressContext {
             ingresses: &[],
+            namespace_size: 1,
+            owners: Arc::default(),
             environment: Environment::default(),
             classes: &classes,
             services: &[],
@@ -358,7 +365,8 @@ mod tests {
             (json!({"defaultBackend": {}, "rules": [{"host": "own.com"}]}), (0, 1)),
         ] {
             let ingress = Ingress { metadata: meta("web"), spec: serde_json::from_value(spec).ok(), status: None };
-            let plan = plan(&ingress, &IngressContext { classes, nodes, ..IngressContext::default() });
+            let owners = Arc::new(HostOwners::recorded(classes));
+            let plan = plan(&ingress, &IngressContext { classes, owners, nodes, ..IngressContext::default() });
             assert_eq!((plan.events.len(), plan.writes().count()), expected, "{:?}", ingress.spec);
             assert_eq!(plan.after, (expected.0 > 0).then_some(CONFLICT_REPEAT_INTERVAL), "{:?}", ingress.spec);
         }
@@ -394,8 +402,8 @@ mod tests {
         let ingress = json!({"metadata": metadata, "spec": {"rules": [{"http": {"paths": paths}}]}});
         let ingress: Arc<Ingress> = serde_json::from_value(ingress).expect("an Ingress");
         for (count, expected) in [(1, 2), (5000, 0)] {
-            let (settings, all) = (Annotations::of(&ingress), vec![Arc::clone(&ingress); count]);
-            let invalid = paths::warnings(&ingress, &settings, &all, &[], &Environment::default());
+            let context = IngressContext { namespace_size: count, ..IngressContext::default() };
+            let invalid = paths::warnings(&ingress, &Annotations::of(&ingress), &context);
             assert_eq!(invalid.len(), expected, "{count}");
         }
     }

@@ -18,7 +18,7 @@ use std::{
 };
 
 use api::{net::ip_family::Family, well_known::SERVERS_ANNOTATION};
-use client::{Key, object};
+use client::object;
 use jiff::Timestamp;
 use k8s_openapi::{
     api::{
@@ -193,13 +193,17 @@ fn creation_order(service: &Service) -> (Option<Timestamp>, &str, &str) {
     (created, object::namespace(service), object::name(service))
 }
 
-/// Returns a Service that occupies one of these TCP ports on the node addresses, and that port.
-pub fn port_owner(services: &[Arc<Service>], requested: &[i32]) -> Option<(i32, Key)> {
-    services.iter().filter(|service| is_on_node_addresses(service)).find_map(|service| {
-        let tcp_ports = ports_at_nodes(service).into_iter().filter(|port| port.protocol == Protocol::Tcp);
-        let mut numbers = tcp_ports.map(|port| port.number.into());
-        Some((numbers.find(|number| requested.contains(number))?, Key::of(&**service)))
-    })
+/// Whether a Service adds to the [`ports_in_use`].
+pub fn uses_ports_at_nodes(service: &Service) -> bool {
+    node_ports(service).next().is_some() || !ports_at_nodes(service).is_empty()
+}
+
+/// Returns the TCP ports that a Service occupies on the node addresses.
+pub fn occupied_tcp_ports(service: &Service) -> BTreeSet<u16> {
+    if !is_on_node_addresses(service) {
+        return BTreeSet::new();
+    }
+    ports_at_nodes(service).into_iter().filter(|port| port.protocol == Protocol::Tcp).map(|port| port.number).collect()
 }
 
 pub fn plan(input: &Input<'_>) -> Plan {
@@ -500,7 +504,7 @@ mod tests {
             let join_ips = |ips: Vec<IpAddr>| ips.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(" ");
             assert_eq!(join_ips(ingress_ips(&service).collect()), all_addresses);
             assert_eq!(join_ips(pool_ips(&service).into_iter().collect()), pool_addresses);
-            assert_eq!(port_owner(&[Arc::clone(&service)], &[80]).is_some(), holds_port, "{all_addresses}");
+            assert_eq!(occupied_tcp_ports(&service).contains(&80), holds_port, "{all_addresses}");
             let again = plan(&service, at(2));
             assert_eq!(
                 (again.writes().count(), again.events.len()),
@@ -571,7 +575,7 @@ mod tests {
             let mut service = service(service_type, addresses);
             let ports = json!([{"port": port}]);
             service.spec.get_or_insert_default().ports = serde_json::from_value(ports).expect("ports");
-            let owned_port = port_owner(&[Arc::new(service)], &[80, 443]).map(|(port, _)| port);
+            let owned_port = occupied_tcp_ports(&service).into_iter().find(|it| [80, 443].contains(it));
             assert_eq!(owned_port, is_owned.then_some(port), "{service_type} {addresses:?} {port}");
         }
     }

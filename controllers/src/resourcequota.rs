@@ -54,6 +54,11 @@ pub fn counted_resources(quota: &ResourceQuota) -> BTreeSet<(&str, &str)> {
     counted
 }
 
+/// Whether the objects of a kind can change a quota's usage.
+pub fn counts(quota: &ResourceQuota, kind: &Kind) -> bool {
+    counted_resources(quota).contains(&(&*kind.group, &*kind.plural))
+}
+
 pub fn plan(input: &Input<'_>) -> Plan {
     let (spec, old) = (value(&input.quota.spec), value(&input.quota.status));
     let (hard, now) = (amounts(&spec, "hard"), input.now.as_second());
@@ -100,6 +105,12 @@ mod tests {
         let quota = json!({"metadata": {"name": "q", "namespace": "n", "resourceVersion": "7"},
             "spec": {"hard": {"pods": "2", "requests.cpu": "1", "secrets": "5"}}, "status": status});
         serde_json::from_value(quota).expect("a quota")
+    }
+
+    #[test]
+    fn only_counted_kinds_need_a_recount() {
+        let quota = quota(json!({}));
+        assert_eq!(["pods", "secrets", "configmaps"].map(|plural| counts(&quota, core(plural))), [true, true, false]);
     }
 
     #[test]

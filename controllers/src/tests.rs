@@ -1,6 +1,8 @@
 //! Runs all controllers together against the fake API server.
 
+mod growth;
 mod namespaces;
+mod policy_peers;
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -475,7 +475,7 @@ impl Scheduler {
 
     /// Marks a pod unschedulable for a reason that applies to all nodes.
     fn reject_everywhere(&mut self, pod: PodInfo, message: &str) {
-        let nodes = self.caches.nodes.list().len();
+        let nodes = self.caches.nodes.len();
         self.unschedulable(pod, format!("0/{nodes} nodes are available: {message}."), RequeueOn::NodeOrPodChange);
     }
 

@@ -36,10 +36,9 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
             if old == new { Vec::new() } else { old.into_iter().chain(new).map(|node| Key::new("", node)).collect() }
         })
         .try_on(&caches.claims, "a claim was bound", move |change: &Change<PersistentVolumeClaim>| {
-            let pods = claim_caches.pods.read()?.list_in(&change.key.namespace);
-            let uses_claim =
-                |pod: &&Arc<Pod>| !pod_util::node(pod).is_empty() && pod.claims().any(|name| name == change.key.name);
-            Ok(pods.iter().filter(uses_claim).map(|pod| Key::new("", pod_util::node(pod))).collect())
+            let pods = claim_caches.pods_using_claim(&change.key)?;
+            let nodes = pods.iter().map(|pod| pod_util::node(pod)).filter(|node| !node.is_empty());
+            Ok(nodes.map(|node| Key::new("", node)).collect())
         })
         .on(&caches.attachments, "an attachment changed", |change| {
             let versions = [&change.old, &change.new].into_iter().flatten();

@@ -26,11 +26,16 @@ use crate::framework::{
 
 const CHART: &str = "HelmChart";
 const CHART_CONFIG: &str = "HelmChartConfig";
+/// An index of the few workloads that run a [`Consumer`], under this same key.
+const WITH_PROGRAM: &str = "program";
 
 /// Returns the queue for [`requests`].
 pub fn start(builder: &mut ControllerBuilder<'_>) -> mpsc::Sender<Enqueue> {
     let caches = builder.caches().clone();
     let known = KnownKeys::default();
+    caches.deployments.add_index(WITH_PROGRAM, program_terms);
+    caches.daemon_sets.add_index(WITH_PROGRAM, program_terms);
+    caches.stateful_sets.add_index(WITH_PROGRAM, program_terms);
     let triggers = Triggers::new()
         .on(&caches.services, "its metadata changed", on_metadata_change)
         .on(&caches.ingresses, "its metadata changed", on_metadata_change)
@@ -97,9 +102,9 @@ impl Controller for ForeignSettingsController {
         if candidate_key(super::subject(group, &kind.kind, &metadata)).is_some() {
             self.known.lock().insert(key.clone());
         }
-        let mut installed = programs(&self.caches.deployments.read()?.list());
-        installed.extend(programs(&self.caches.daemon_sets.read()?.list()));
-        installed.extend(programs(&self.caches.stateful_sets.read()?.list()));
+        let mut installed = programs(&self.caches.deployments.read()?.by_index(WITH_PROGRAM, WITH_PROGRAM));
+        installed.extend(programs(&self.caches.daemon_sets.read()?.by_index(WITH_PROGRAM, WITH_PROGRAM)));
+        installed.extend(programs(&self.caches.stateful_sets.read()?.by_index(WITH_PROGRAM, WITH_PROGRAM)));
         if kind.kind == CHART_CONFIG && self.get(helm_chart::GROUP, CHART, &target).await?.is_some() {
             installed.insert(Consumer::HelmChart);
         }
@@ -153,10 +158,17 @@ fn on_uninstall<K: Workload>(known: KnownKeys) -> impl Fn(&Change<K>) -> Vec<Key
 }
 
 fn programs<K: Workload>(workloads: &[Arc<K>]) -> BTreeSet<Consumer> {
-    let running = workloads.iter().filter(|workload| workload.replicas() != Some(0));
-    let specs = running.filter_map(|workload| workload.template().spec.as_ref());
-    let images = specs.flat_map(|spec| &spec.containers).filter_map(|container| container.image.as_deref());
-    images.filter_map(Consumer::of_image).collect()
+    workloads.iter().flat_map(|workload| programs_of(&**workload)).collect()
+}
+
+fn program_terms<K: Workload>(workload: &K) -> Vec<String> {
+    programs_of(workload).take(1).map(|_| WITH_PROGRAM.to_owned()).collect()
+}
+
+fn programs_of<K: Workload>(workload: &K) -> impl Iterator<Item = Consumer> {
+    let spec = workload.template().spec.as_ref().filter(|_| workload.replicas() != Some(0));
+    let containers = spec.into_iter().flat_map(|spec| &spec.containers);
+    containers.filter_map(|container| container.image.as_deref()).filter_map(Consumer::of_image)
 }
 
 trait Workload: Object {

@@ -31,6 +31,7 @@ use crate::{
         graph::{DeletionState, Graph, OwnerLookup, kind_of},
     },
     node::mirror_pods,
+    resourcequota,
     selection::ControllerId,
 };
 
@@ -247,13 +248,14 @@ impl MetadataWatcher {
         }
     }
 
-    /// Enqueues the quotas of a deleted object's namespace.
+    /// Enqueues the quotas of a deleted object's namespace that count its kind.
     async fn notify_quotas(&self, kind: &Kind, event: &DynamicEvent) {
         let requests = match event {
             _ if kind.is_event() => return,
             DynamicEvent::Deleted(metadata) => {
-                let quotas = self.caches.quotas_in(&metadata.namespace).unwrap_or_default().into_iter();
-                quotas.map(|quota| Enqueue::Key(quota, "an object was deleted")).collect()
+                let quotas = self.caches.quotas.read().map(|it| it.list_in(&metadata.namespace)).unwrap_or_default();
+                let counting = quotas.iter().filter(|quota| resourcequota::counts(quota, kind));
+                counting.map(|quota| Enqueue::Key(Key::of(&**quota), "an object was deleted")).collect()
             }
             DynamicEvent::Listed(_) => vec![Enqueue::All],
             DynamicEvent::Put(_) | DynamicEvent::ListFailed => return,
@@ -311,6 +313,9 @@ impl Controller for GarbageCollector {
 
     async fn plan(&self, item: &WorkItem, _now: Timestamp) -> Result<Plan, ReconcileError> {
         let uid = &item.key.name;
+        if self.graph.lock().is_blocked(uid) {
+            return Ok(Plan::nothing());
+        }
         let Some(node) = self.graph.lock().node(uid).cloned() else { return Ok(Plan::nothing()) };
         let target = ObjectRef::named(node.resource.clone(), &node.namespace, &node.name);
         // The graph only selects candidates. Decisions use fresh state from the API server.

@@ -203,24 +203,36 @@ impl Graph {
 
     /// Returns whether a foreground deletion transitively waits for itself.
     pub fn waits_for_itself(&self, uid: &str) -> bool {
+        // Follows the owners, which are far fewer than the dependents.
         let mut stack = vec![uid];
         let mut visited: HashSet<&str> = HashSet::new();
         while let Some(current) = stack.pop() {
-            for dependent in self.dependents.get(current).into_iter().flatten() {
-                let Some(node) = self.nodes.get(dependent) else { continue };
-                let blocks = node.owners.iter().any(|o| o.uid == current && o.block_owner_deletion == Some(true));
-                if !blocks || node.state != DeletionState::Foreground {
-                    continue;
-                }
-                if dependent == uid {
+            let Some(node) = self.nodes.get(current).filter(|it| it.state == DeletionState::Foreground) else {
+                continue;
+            };
+            for owner in node.owners.iter().filter(|owner| owner.block_owner_deletion == Some(true)) {
+                if owner.uid == uid {
                     return true;
                 }
-                if visited.insert(dependent) {
-                    stack.push(dependent);
+                if visited.insert(&owner.uid) {
+                    stack.push(&owner.uid);
                 }
             }
         }
         false
+    }
+
+    /// Returns whether a foreground deletion has nothing to do until the graph changes, because a dependent of a
+    /// watched kind blocks it. Any change of that dependent enqueues the owner.
+    pub fn is_blocked(&self, uid: &str) -> bool {
+        let Some(owner) = self.nodes.get(uid).filter(|it| it.state == DeletionState::Foreground) else { return false };
+        let blocks = |dependent: &Node| {
+            (owner.namespace.is_empty() || owner.namespace == dependent.namespace)
+                && dependent.owners.iter().any(|it| it.uid == uid && it.block_owner_deletion == Some(true))
+                && !self.unlisted.iter().any(|it| dependent.resource.is_of(&it.kind))
+        };
+        let mut dependents = self.dependents.get(uid).into_iter().flatten().filter_map(|it| self.nodes.get(it));
+        dependents.any(blocks) && !self.waits_for_itself(uid)
     }
 
     pub fn dependents(&self, uid: &str) -> Vec<String> {

@@ -42,7 +42,7 @@ use crate::{
     loadbalancer::{self, listeners::HostPortUsers, pool::Pool, sharing},
 };
 use service::{DesiredService, sync_node_slices};
-pub use service::{has_listener_grant, is_gateway_service};
+pub use service::{NAME_PREFIX, has_listener_grant, is_gateway_service};
 
 /// The `managed-by` label value on the slices of Gateway Services.
 pub const MANAGER: &str = shared::views::endpoint_slice::GATEWAY_MANAGER;

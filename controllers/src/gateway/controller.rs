@@ -13,7 +13,7 @@ use api::{
 };
 use client::{Change, Client, DynamicEvent, Key, Metadata, NotSynced, object};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service};
 use kinds::{catalog::core, kind::Kind};
 use parking_lot::Mutex;
 use shared::{
@@ -32,11 +32,12 @@ use crate::{
         caches::{Caches, owned_by},
         custom_kinds::{restart_on_crd_change, served_kinds},
         executor::Executor,
+        mappers::bind,
         plan::Plan,
         runner::{self, Controller, Enqueue, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
-    gateway::{self, CertificateRef, Input, addresses, route_crds},
+    gateway::{self, CertificateRef, Input, addresses, certificates::Certificates, route_crds},
     loadbalancer::{
         self,
         controller::{active_pool, node_addresses_changed},
@@ -65,41 +66,72 @@ pub fn key_if_changed<K, T: PartialEq>(change: &Change<K>, part: impl Fn(&K) -> 
     if part_of(&change.old) == part_of(&change.new) { Vec::new() } else { single_key() }
 }
 
+/// Whether there is a Gateway, or may be one.
+pub fn has_gateways(objects: &CustomCache) -> bool {
+    objects.snapshot().is_none_or(|objects| objects.get("gateways").is_some_and(|all| !all.is_empty()))
+}
+
+/// Limits a mapper to clusters with a Gateway. Many have only the CRDs, which charts install.
+fn if_any_gateway<K>(
+    objects: &CustomCache,
+    keys: fn(&Change<K>) -> Vec<Key>,
+) -> impl Fn(&Change<K>) -> Vec<Key> + use<K> {
+    let objects = objects.subscribe();
+    move |change| if has_gateways(&objects) { keys(change) } else { Vec::new() }
+}
+
 async fn run(executor: Executor, served: Vec<Arc<ApiResource>>, pool: Pool) {
     if !["gatewayclasses", "gateways"].iter().all(|plural| served.contains(kind(plural))) {
         return std::future::pending().await;
     }
     let gateways = CustomCache::start(&executor.client, &served);
     let (mut objects, caches) = (gateways.subscribe(), executor.caches.clone());
-    let triggers =
-        Triggers::new()
-            .on(&caches.services, "a service changed", |change| {
-                key_if_changed(change, |service| {
-                    (service.spec.clone(), service.status.clone(), service.metadata.annotations.clone())
+    let controller = Arc::new(GatewayController {
+        client: executor.client.clone(),
+        caches: caches.clone(),
+        gateways,
+        pool,
+        certificates: Mutex::default(),
+        backends: Mutex::default(),
+        patterns: Mutex::default(),
+    });
+    let triggers = Triggers::new()
+        .try_on(&caches.services, "a service changed", bind(&controller, |this, change| Ok(this.on_service(change))))
+        .on(
+            &caches.namespaces,
+            "a namespace changed",
+            if_any_gateway(&objects, |change| {
+                key_if_changed(change, |namespace: &Namespace| {
+                    (namespace.metadata.labels.clone(), allows_shared_ports(namespace))
                 })
-            })
-            .on(&caches.namespaces, "a namespace changed", |change| {
-                key_if_changed(change, |namespace| (namespace.metadata.labels.clone(), allows_shared_ports(namespace)))
-            })
-            .on(&caches.pods, "a host port changed", |change| {
+            }),
+        )
+        .on(
+            &caches.pods,
+            "a host port changed",
+            if_any_gateway(&objects, |change| {
                 let ports = |pod: &Option<Arc<Pod>>| Vec::from_iter(pod.iter().flat_map(|pod| host_ports(pod)));
                 if ports(&change.old) == ports(&change.new) { Vec::new() } else { single_key() }
-            })
-            .on(&caches.ingress_classes, "the owner of a host changed", |_| single_key())
-            .on(&caches.ingresses, "the hosts of an ingress changed", |change| key_if_changed(change, ingress_hosts))
-            .on(&caches.nodes, "a node changed", |change| {
-                if node_addresses_changed(change) { single_key() } else { Vec::new() }
-            });
-    let (client, referenced) = (executor.client.clone(), Mutex::default());
-    let controller =
-        Arc::new(GatewayController { client, caches, gateways, pool, referenced, patterns: Mutex::default() });
+            }),
+        )
+        .on(&caches.ingress_classes, "the owner of a host changed", if_any_gateway(&objects, |_| single_key()))
+        .on(
+            &caches.ingresses,
+            "the hosts of an ingress changed",
+            if_any_gateway(&objects, |change| key_if_changed(change, ingress_hosts)),
+        )
+        .on(
+            &caches.nodes,
+            "a node changed",
+            if_any_gateway(&objects, |change| if node_addresses_changed(change) { single_key() } else { Vec::new() }),
+        );
     let (event_sender, mut certificate_events) = mpsc::channel::<(Arc<Kind>, DynamicEvent<Metadata>)>(EVENT_BUFFER);
     let (sender, forward_controller) = (triggers.sender(), Arc::clone(&controller));
     let forward = async move {
         loop {
             let reason = tokio::select! {
                 () = objects.changed() => "an object of the API changed",
-                Some((kind, event)) = certificate_events.recv() => match forward_controller.is_referenced(&kind, &event) {
+                Some((kind, event)) = certificate_events.recv() => match forward_controller.observe_certificate(&kind, event) {
                     true => "a certificate changed",
                     false => continue,
                 },
@@ -123,26 +155,40 @@ struct GatewayController {
     caches: Caches,
     gateways: CustomCache,
     pool: Pool,
-    /// The certificate references as of the last reconcile.
-    referenced: Mutex<BTreeSet<CertificateRef>>,
+    certificates: Mutex<Certificates>,
+    /// The Services that the last plan, or the running one, has looked up.
+    backends: Mutex<BTreeSet<Key>>,
     /// Whether the patterns of a route compile, by its UID and generation. Every reconcile covers all routes.
     patterns: Mutex<BTreeMap<(String, i64), bool>>,
 }
 
 impl GatewayController {
     /// Returns whether the event concerns a referenced Secret or ConfigMap.
-    fn is_referenced(&self, kind: &Kind, event: &DynamicEvent<Metadata>) -> bool {
-        let referenced = self.referenced.lock();
-        let matches_reference = |object: &Metadata| {
-            referenced.iter().any(|(ref_kind, namespace, name)| {
-                (*ref_kind, namespace, name) == (&*kind.kind, &object.namespace, &object.name)
-            })
-        };
+    fn observe_certificate(&self, kind: &Kind, event: DynamicEvent<Metadata>) -> bool {
+        let kind = if kind.kind == "Secret" { "Secret" } else { "ConfigMap" };
+        let mut certificates = self.certificates.lock();
         match event {
-            DynamicEvent::Put(object) | DynamicEvent::Deleted(object) => matches_reference(object),
-            DynamicEvent::Listed(_) => !referenced.is_empty(),
-            DynamicEvent::ListFailed => false,
+            DynamicEvent::Put(object) | DynamicEvent::Deleted(object) => {
+                certificates.mark_changed(&(kind, object.namespace, object.name))
+            }
+            DynamicEvent::Listed(_) | DynamicEvent::ListFailed => certificates.mark_all_changed(),
         }
+    }
+
+    /// A Service matters as a backend, as a Gateway's own, or for its ports at the nodes.
+    fn on_service(&self, change: &Change<Service>) -> Vec<Key> {
+        let matters = |service: &Arc<Service>| {
+            // It may also have had the name that a Gateway's needs.
+            owner_uid(service).is_some()
+                || object::name(&**service).starts_with(addresses::NAME_PREFIX)
+                || loadbalancer::uses_ports_at_nodes(service)
+        };
+        if !self.backends.lock().contains(&change.key) && !change.old.iter().chain(&change.new).any(matters) {
+            return Vec::new();
+        }
+        key_if_changed(change, |service| {
+            (service.spec.clone(), service.status.clone(), service.metadata.annotations.clone())
+        })
     }
 
     /// Returns the UIDs of the routes with an invalid pattern.
@@ -163,12 +209,13 @@ impl GatewayController {
     }
 
     /// Returns the references that exist and contain certificates.
-    async fn valid_refs(
-        &self,
-        certificate_refs: &BTreeSet<CertificateRef>,
-    ) -> client::Result<BTreeSet<CertificateRef>> {
-        let mut valid = BTreeSet::new();
-        for certificate_ref in certificate_refs {
+    async fn valid_refs(&self, certificate_refs: BTreeSet<CertificateRef>) -> client::Result<BTreeSet<CertificateRef>> {
+        // Taken at once, because a change in the meantime must not make a valid reference look invalid.
+        let (unread, mut valid) = {
+            let mut certificates = self.certificates.lock();
+            (certificates.begin_reads(certificate_refs), certificates.valid())
+        };
+        for certificate_ref in &unread {
             let (kind, namespace, name) = certificate_ref;
             let is_valid = match *kind {
                 "Secret" => self.client.get::<Secret>(namespace, name).await.map(|secret| {
@@ -183,12 +230,9 @@ impl GatewayController {
                     data.is_some_and(|data| data.contains("-----BEGIN CERTIFICATE-----"))
                 }),
             };
-            match is_valid {
-                Ok(true) => drop(valid.insert(certificate_ref.clone())),
-                Ok(false) => {}
-                Err(error) if error.is_not_found() => {}
-                Err(error) => return Err(error),
-            }
+            let is_valid = is_valid.or_else(|error| if error.is_not_found() { Ok(false) } else { Err(error) })?;
+            self.certificates.lock().record(certificate_ref, is_valid);
+            valid.extend(is_valid.then(|| certificate_ref.clone()));
         }
         Ok(valid)
     }
@@ -206,10 +250,7 @@ impl Controller for GatewayController {
         let Some(objects) = self.gateways.snapshot() else { return Ok(Plan::nothing()) };
         let (caches, namespaces) = (&self.caches, self.caches.namespaces.read()?.list());
         let graph = GatewayGraph { objects: &objects, namespaces: &namespaces };
-        let certificate_refs = gateway::certificate_refs(graph);
-        // Record the references before reading them, so that no change is missed.
-        *self.referenced.lock() = certificate_refs.clone();
-        let valid = self.valid_refs(&certificate_refs).await?;
+        let valid = self.valid_refs(gateway::certificate_refs(graph)).await?;
         let (service_cache, slice_cache) = (caches.services.read()?, caches.slices.read()?);
         let (nodes, services) = (caches.nodes.read()?.list(), service_cache.list());
         let api_server_slice = slice_cache.get("default", "kubernetes");
@@ -234,6 +275,12 @@ impl Controller for GatewayController {
         let owners = HostOwners::recorded(&classes).with_ingresses(&caches.ingresses.read()?.list(), &classes);
         let host_port_users = loadbalancer::controller::host_port_users(caches)?;
         let sharing_namespaces = namespaces.iter().filter(|it| allows_shared_ports(it));
+        self.backends.lock().clear();
+        let service = |namespace: &str, name: &str| {
+            // Recorded before it is read, so that no change is missed.
+            self.backends.lock().insert(Key::new(namespace, name));
+            service_cache.get(namespace, name)
+        };
         let mut plan = gateway::plan(&Input {
             graph,
             invalid_routes: &self.invalid_routes(graph),
@@ -247,7 +294,7 @@ impl Controller for GatewayController {
                 owners: &owners,
             },
             valid_certificates: &valid,
-            service: &|namespace, name| service_cache.get(namespace, name),
+            service: &service,
             now,
         });
         let served = served_kinds(&caches.catalog().borrow(), kinds());

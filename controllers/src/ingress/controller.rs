@@ -1,21 +1,25 @@
 //! The Ingress status controller.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use api::{net::middleware, resource::ApiResource};
 use client::{Change, Client, Key, NotSynced};
 use jiff::Timestamp;
 use k8s_openapi::api::{
-    core::v1::Service,
+    core::v1::{Node, Service},
     networking::v1::{Ingress, IngressClass},
 };
+use parking_lot::Mutex;
 use shared::{
+    agent_ports::reported_ports,
     custom_cache::CustomCache,
     ingress::{
         Annotations, Environment, Middlewares,
+        classes::Classes,
         hosts::{HostOwners, ingress_hosts, is_record_update},
-        is_served, names_middlewares, service_guards,
+        is_ingress_port, is_served, names_middlewares, service_guards, taken_ports,
     },
+    views::service::Protocol,
 };
 use tokio::sync::{mpsc, watch};
 
@@ -25,39 +29,36 @@ use crate::{
         caches::Caches,
         custom_kinds::restart_on_crd_change,
         executor::Executor,
-        mappers::all_keys,
+        mappers::{Enqueued, all_keys, bind},
         plan::Plan,
         runner::{Controller, Enqueue, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
-    ingress,
-    loadbalancer::{self, controller::node_addresses_changed},
+    ingress::{self, index},
+    loadbalancer,
 };
+
+/// Indexes Services by the TCP ports that they occupy on the node addresses.
+const BY_NODE_PORT: &str = "port-at-nodes";
 
 pub fn start(builder: &mut ControllerBuilder<'_>) {
     let caches = builder.caches().clone();
-    let (for_nodes, for_classes, for_services) = (caches.clone(), caches.clone(), caches.clone());
+    caches.ingresses.add_index(index::NAME, index::terms);
+    caches.services.add_index(BY_NODE_PORT, |service| {
+        loadbalancer::occupied_tcp_ports(service).iter().map(u16::to_string).collect()
+    });
+    let shared = Arc::new(caches.clone());
     let triggers = Triggers::new()
         .on(&caches.ingresses, "the ingress changed", |change| vec![change.key.clone()])
-        .try_on(&caches.services, "a service changed", move |change| {
-            let [old, new] = [&change.old, &change.new]
-                .map(|service| loadbalancer::port_owner(service.as_slice(), &ingress::INGRESS_PORTS));
-            Ok(if old != new {
-                all_keys(&for_services.ingresses)?
-            } else {
-                ingresses_with_backend(&for_services, change)?
-            })
-        })
-        .try_on(&caches.ingress_classes, "a class changed", move |change| ingresses_affected_by(&for_classes, change))
-        .try_on(&caches.nodes, "a node changed", move |change| {
-            Ok(if node_addresses_changed(change) { all_keys(&for_nodes.ingresses)? } else { Vec::new() })
-        });
+        .try_on(&caches.services, "a service changed", bind(&shared, on_service))
+        .try_on(&caches.ingress_classes, "a class changed", bind(&shared, on_class))
+        .try_on(&caches.nodes, "a node changed", bind(&shared, on_node));
     let ((publisher, middlewares), queue) = (watch::channel(None), triggers.sender());
     restart_on_crd_change(builder, middleware::kinds(), move |executor, served| {
         follow_middlewares(executor, served, publisher.clone(), queue.clone())
     });
     let client = builder.executor.client.clone();
-    builder.run(Arc::new(IngressController { client, caches, middlewares }), triggers);
+    builder.run(Arc::new(IngressController { client, caches, middlewares, owners: Mutex::default() }), triggers);
     ingress::host_owners::start(builder);
 }
 
@@ -81,15 +82,14 @@ async fn follow_middlewares(
     }
 }
 
-/// Returns the Ingresses to reconcile after a change of a class. The record changes with every new host, and then
-/// affects only those that win or lose one.
-fn ingresses_affected_by(caches: &Caches, change: &Change<IngressClass>) -> Result<Vec<Key>, NotSynced> {
+/// The record changes with every new host, and then affects only the Ingresses that win or lose one.
+fn on_class(caches: &Caches, change: &Change<IngressClass>) -> Enqueued {
     let (Some(old), Some(new)) = (&change.old, &change.new) else { return all_keys(&caches.ingresses) };
     if !is_record_update(old, new) {
         return all_keys(&caches.ingresses);
     }
     let [old, new] = [old, new].map(|class| HostOwners::recorded(std::slice::from_ref(class)));
-    let mut ingresses = caches.ingresses.read()?.list();
+    let mut ingresses = index::with_changed_owner(caches.ingresses.read()?, &old, &new);
     ingresses.retain(|item| {
         let hosts = ingress_hosts(item);
         old.lost_hosts(item, &hosts) != new.lost_hosts(item, &hosts)
@@ -97,15 +97,44 @@ fn ingresses_affected_by(caches: &Caches, change: &Change<IngressClass>) -> Resu
     Ok(ingresses.iter().map(|item| Key::of(&**item)).collect())
 }
 
-/// Returns the Ingresses that route to a Service whose spec has changed, or whose annotations restrict access.
-fn ingresses_with_backend(caches: &Caches, change: &Change<Service>) -> Result<Vec<Key>, NotSynced> {
+/// Returns all Ingresses if the Service has taken or released one of their ports. Otherwise, returns those that route
+/// to it, if its spec has changed or its annotations restrict access.
+fn on_service(caches: &Caches, change: &Change<Service>) -> Enqueued {
+    let ports =
+        |service: &Option<Arc<Service>>| service.as_deref().map(loadbalancer::occupied_tcp_ports).unwrap_or_default();
+    if changes_ingress_port(caches, &ports(&change.old), &ports(&change.new))? {
+        return all_keys(&caches.ingresses);
+    }
     let has_guards = change.old.iter().chain(&change.new).any(|service| !service_guards(service).is_empty());
     if !has_guards && change.old.as_ref().map(|old| &old.spec) == change.new.as_ref().map(|new| &new.spec) {
         return Ok(Vec::new());
     }
-    let mut ingresses = caches.ingresses.read()?.list_in(&change.key.namespace);
-    ingresses.retain(|item| ingress::backends(item).any(|backend| backend.name == change.key.name));
-    Ok(ingresses.iter().map(|item| Key::of(&**item)).collect())
+    Ok(index::with_backend(caches.ingresses.read()?, &change.key).iter().map(|item| Key::of(&**item)).collect())
+}
+
+/// Every Ingress lists the addresses of the nodes on which its ports are free.
+fn on_node(caches: &Caches, change: &Change<Node>) -> Enqueued {
+    let addresses = |node: &Option<Arc<Node>>| {
+        ["InternalIP", "ExternalIP"].map(|it| loadbalancer::addresses_of_type(node.as_slice(), it))
+    };
+    let ports = |node: &Option<Arc<Node>>| {
+        let reported = node.iter().flat_map(|node| reported_ports(node)).filter(|port| port.protocol == Protocol::Tcp);
+        [reported.map(|port| port.number).collect(), node.as_deref().map(taken_ports).unwrap_or_default()]
+    };
+    let mut has_changed = addresses(&change.old) != addresses(&change.new);
+    for (old, new) in ports(&change.old).iter().zip(&ports(&change.new)) {
+        has_changed = has_changed || changes_ingress_port(caches, old, new)?;
+    }
+    if has_changed { all_keys(&caches.ingresses) } else { Ok(Vec::new()) }
+}
+
+/// Whether a port at which Ingresses may be served is in only one of the sets.
+fn changes_ingress_port(caches: &Caches, old: &BTreeSet<u16>, new: &BTreeSet<u16>) -> Result<bool, NotSynced> {
+    if old == new {
+        return Ok(false);
+    }
+    let of_classes = Classes::new(&caches.ingress_classes.read()?.list()).own_ports();
+    Ok(old.symmetric_difference(new).any(|port| is_ingress_port(*port) || of_classes.contains(port)))
 }
 
 /// Publishes the addresses of Ingresses that the nodes serve.
@@ -114,9 +143,19 @@ struct IngressController {
     caches: Caches,
     /// `None` until they have been listed.
     middlewares: watch::Receiver<Option<Arc<Middlewares>>>,
+    /// The last versions of the classes, and their parsed record.
+    owners: Mutex<(Vec<Arc<IngressClass>>, Arc<HostOwners>)>,
 }
 
 impl IngressController {
+    fn owners(&self, classes: &[Arc<IngressClass>]) -> Arc<HostOwners> {
+        let mut cached = self.owners.lock();
+        if !cached.0.iter().map(Arc::as_ptr).eq(classes.iter().map(Arc::as_ptr)) {
+            *cached = (classes.to_vec(), Arc::new(HostOwners::recorded(classes)));
+        }
+        Arc::clone(&cached.1)
+    }
+
     /// Reads the Ingress from the API server, because caches drop `managedFields`.
     async fn has_own_addresses(&self, ingress: &Ingress) -> client::Result<bool> {
         let addresses = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
@@ -150,19 +189,26 @@ impl Controller for IngressController {
         }
         let environment = Environment::new(&classes, middlewares.unwrap_or_default());
         let settings = Annotations::in_environment(&ingress, &environment);
-        let ports =
-            Vec::from_iter([false, true].into_iter().flat_map(|is_https| settings.ports(is_https)).map(i32::from));
-        let port_owner = loadbalancer::port_owner(&self.caches.services.read()?.list(), &ports);
-        let (ingresses, nodes) = (&self.caches.ingresses.read()?.list(), &self.caches.nodes.read()?.list());
-        let services = &self.caches.services.read()?.list_in(&item.key.namespace);
+        let ports = BTreeSet::from_iter([false, true].into_iter().flat_map(|is_https| settings.ports(is_https)));
+        let (ingresses, services) = (self.caches.ingresses.read()?, self.caches.services.read()?);
+        let owner_of = |port: &u16| {
+            let owners = services.by_index(BY_NODE_PORT, &port.to_string());
+            Some((i32::from(*port), owners.iter().map(|service| Key::of(&**service)).min()?))
+        };
+        let related = index::related(ingresses, &ingress, &settings);
+        let has_patterns = settings.has_patterns() || !related.is_empty();
+        let backends: BTreeSet<&str> = ingress::backends(&ingress).map(|backend| backend.name.as_str()).collect();
+        let backends = Vec::from_iter(backends.into_iter().filter_map(|name| services.get(&item.key.namespace, name)));
         Ok(ingress::plan(
             &ingress,
             &ingress::IngressContext {
-                ingresses,
+                ingresses: &related,
+                namespace_size: if has_patterns { ingresses.list_in(&item.key.namespace).len() } else { 0 },
                 classes: &classes,
-                services,
-                nodes,
-                port_owner,
+                owners: self.owners(&classes),
+                services: &backends,
+                nodes: &self.caches.nodes.read()?.list(),
+                port_owner: ports.iter().find_map(owner_of),
                 has_own_addresses,
                 environment,
                 now,

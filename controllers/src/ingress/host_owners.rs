@@ -1,23 +1,28 @@
 //! Records on the built-in IngressClass which namespace owns each host, and on each further class that it is one.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::{
     net::gateway::{GatewayGraph, kinds},
     resource::ApiResource,
 };
-use client::{Client, Key, NotSynced, object};
+use client::{Change, Client, Key, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::{
-    api::networking::v1::{Ingress, IngressClass},
+    api::{
+        core::v1::Namespace,
+        networking::v1::{Ingress, IngressClass},
+    },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use parking_lot::Mutex;
 use serde_json::json;
 use shared::{
     custom_cache::CustomCache,
     ingress::{
         acme::class_name,
         classes::{Classes, FURTHER_CLASS_ANNOTATION, NotServed},
+        has_same_routes,
         hosts::{COPY_NAMESPACE, HostOwners, OWNERS_ANNOTATION, Sharing, claims, copy_of_record},
     },
 };
@@ -28,12 +33,19 @@ use crate::{
         caches::Caches,
         custom_kinds::restart_on_crd_change,
         executor::Executor,
+        mappers::bind,
         plan::{ObjectRef, Plan, Step, Subresource, Write},
         runner::{self, Controller, Enqueue, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
-    gateway::controller::{key_if_changed, single_key},
+    gateway::controller::{has_gateways, key_if_changed, single_key},
 };
+
+/// Each plan reads all Ingresses, and writes the whole record. The pause after it grows with their number, so that a
+/// burst of changes costs no more than their sum. Nodes do not wait for the record.
+const PAUSE_PER_INGRESS: Duration = Duration::from_micros(200);
+/// An edit of an older Ingress can take a host that is not recorded yet.
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// Updates the record and its copy. A cluster with neither is new, or comes from a release in which hosts had no
 /// owners: what its namespaces share so far is first declared as shared.
@@ -52,7 +64,7 @@ pub fn plan(ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>], graph: Ga
         writes.extend(class.map(|class| annotate(ObjectRef::of(class), &class.metadata, &annotations)));
         return Plan::nothing().then(Step::parallel(writes));
     }
-    let record = HostOwners::current(ingresses, classes, graph).to_record();
+    let record = HostOwners::decide(ingresses, classes, graph).to_record();
     let annotations = BTreeMap::from([(OWNERS_ANNOTATION, record.clone())]);
     if let Some(class) = class.filter(|_| recorded != Some(&record)) {
         writes.push(annotate(ObjectRef::of(class), &class.metadata, &annotations));
@@ -90,13 +102,16 @@ async fn run(executor: Executor, served: Vec<Arc<ApiResource>>) {
     let controller = Arc::new(HostOwnersController::new(&executor.client, executor.caches.clone(), &served));
     let caches = &executor.caches;
     let triggers = Triggers::new()
-        .on(&caches.ingresses, "an ingress changed", |_| single_key())
+        .on(&caches.ingresses, "an ingress changed", |change| match (&change.old, &change.new) {
+            (Some(old), Some(new)) if has_same_routes(old, new) => Vec::new(),
+            _ => single_key(),
+        })
         .on(&caches.ingress_classes, "a class changed", |_| single_key())
-        .on(&caches.namespaces, "a namespace changed", |change| {
-            key_if_changed(change, |namespace| {
-                (namespace.metadata.labels.clone(), object::annotation(namespace, OWNERS_ANNOTATION).is_some())
-            })
-        });
+        .try_on(
+            &caches.namespaces,
+            "a namespace changed",
+            bind(&controller, |this, change| Ok(this.on_namespace(change))),
+        );
     let sender = triggers.sender();
     let mut gateways = controller.gateways.subscribe();
     let forward = async move {
@@ -112,12 +127,31 @@ async fn run(executor: Executor, served: Vec<Arc<ApiResource>>) {
 struct HostOwnersController {
     caches: Caches,
     gateways: CustomCache,
+    /// The time of the last plan, and the number of its Ingresses.
+    last_plan: Mutex<(Timestamp, usize)>,
 }
 
 impl HostOwnersController {
     fn new(client: &Client, caches: Caches, served: &[Arc<ApiResource>]) -> HostOwnersController {
-        HostOwnersController { caches, gateways: CustomCache::start(client, served) }
+        HostOwnersController { caches, gateways: CustomCache::start(client, served), last_plan: Mutex::default() }
     }
+
+    /// Only Gateways select namespaces.
+    fn on_namespace(&self, change: &Change<Namespace>) -> Vec<Key> {
+        if change.key.name != COPY_NAMESPACE && !has_gateways(&self.gateways) {
+            return Vec::new();
+        }
+        key_if_changed(change, |namespace| {
+            (namespace.metadata.labels.clone(), object::annotation(namespace, OWNERS_ANNOTATION).is_some())
+        })
+    }
+}
+
+/// Returns what is left of the pause after a plan. It ends if the clock is set back.
+fn pause_left((planned, ingresses): (Timestamp, usize), now: Timestamp) -> Option<Duration> {
+    let pause = PAUSE_PER_INGRESS.saturating_mul(u32::try_from(ingresses).unwrap_or(u32::MAX)).min(MAX_PAUSE);
+    let elapsed = Duration::try_from(now.duration_since(planned)).ok()?;
+    pause.checked_sub(elapsed).filter(|left| !left.is_zero())
 }
 
 impl Controller for HostOwnersController {
@@ -128,12 +162,17 @@ impl Controller for HostOwnersController {
         Ok(single_key())
     }
 
-    async fn plan(&self, _: &WorkItem, _: Timestamp) -> Result<Plan, ReconcileError> {
+    async fn plan(&self, _: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
+        let pause = pause_left(*self.last_plan.lock(), now);
+        if pause.is_some() {
+            return Ok(Plan::nothing().requeue_after(pause));
+        }
         // Without the Gateways, their hosts would seem unused.
         let Some(objects) = self.gateways.snapshot() else { return Ok(Plan::nothing()) };
         let namespaces = self.caches.namespaces.read()?.list();
         let ingresses = self.caches.ingresses.read()?.list();
         let classes = self.caches.ingress_classes.read()?.list();
+        *self.last_plan.lock() = (now, ingresses.len());
         Ok(plan(&ingresses, &classes, GatewayGraph { objects: &objects, namespaces: &namespaces }))
     }
 }
@@ -175,6 +214,24 @@ mod tests {
             }
         }
         panic!("the record does not settle: {annotations}");
+    }
+
+    #[test]
+    fn plans_for_a_burst_read_no_more_than_linearly_many_ingresses() {
+        // One Ingress is created every millisecond.
+        let ingresses_read = |count: usize| {
+            let (mut last_plan, mut read) = ((Timestamp::UNIX_EPOCH, 0), 0);
+            for (ingresses, millisecond) in (1..=count).zip(0..) {
+                let now = Timestamp::from_millisecond(millisecond).expect("a time");
+                if pause_left(last_plan, now).is_none() {
+                    last_plan = (now, ingresses);
+                    read += ingresses;
+                }
+            }
+            read
+        };
+        assert!(ingresses_read(3000) < 12 * ingresses_read(300));
+        assert_eq!(pause_left((crate::testing::at(9), 3000), crate::testing::at(8)), None);
     }
 
     #[test]

@@ -4,10 +4,9 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use client::{Key, object};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use shared::ingress::{
-    Annotations, Environment, HostPaths, HostRule, MAX_NAMESPACE_PATTERN_BYTES, hosts::HostOwners, is_served,
-};
+use shared::ingress::{Annotations, HostPaths, HostRule, MAX_NAMESPACE_PATTERN_BYTES, is_served};
 
+use super::IngressContext;
 use crate::framework::plan::EventNote;
 
 /// An Ingress can have thousands of invalid paths.
@@ -15,19 +14,13 @@ const MAX_EVENTS: usize = 16;
 /// The other Ingresses of the hosts are parsed for each reconcile.
 const MAX_NEIGHBORS: usize = 256;
 
-pub fn warnings(
-    ingress: &Ingress,
-    settings: &Annotations,
-    ingresses: &[Arc<Ingress>],
-    classes: &[Arc<IngressClass>],
-    environment: &Environment,
-) -> Vec<EventNote> {
+pub fn warnings(ingress: &Ingress, settings: &Annotations, context: &IngressContext<'_>) -> Vec<EventNote> {
+    let IngressContext { ingresses, namespace_size, classes, owners, environment, .. } = context;
     let neighbors = neighbors(ingress, settings, ingresses, classes);
     if neighbors.is_empty() && !settings.has_patterns() {
         return Vec::new();
     }
     let neighbors = Vec::from_iter(neighbors.into_iter().map(|it| (it, Annotations::in_environment(it, environment))));
-    let owners = HostOwners::recorded(classes);
     let may_use =
         |rule: &HostRule<'_>| rule.host.is_empty() || owners.grants(object::namespace(rule.ingress), rule.host);
     let own = Vec::from_iter(HostRule::all(ingress, settings).filter(may_use));
@@ -38,8 +31,7 @@ pub fn warnings(
 
     // Compiling is slow, so the Ingresses of a namespace share its limit equally. Once an Ingress has used its share,
     // its remaining patterns are not checked.
-    let in_namespace = ingresses.iter().filter(|other| object::namespace(&***other) == object::namespace(ingress));
-    let mut bytes_left = MAX_NAMESPACE_PATTERN_BYTES / in_namespace.count().max(1);
+    let mut bytes_left = MAX_NAMESPACE_PATTERN_BYTES / (*namespace_size).max(1);
     let mut warnings = Vec::new();
     for (rule, path) in own.iter().flat_map(|rule| rule.paths.iter().map(move |path| (rule, path))) {
         let text = path.path.as_deref().unwrap_or_default();

@@ -13,13 +13,13 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{
     core::v1::{Namespace, Node, PodTemplateSpec, Service},
     discovery::v1::EndpointSlice,
-    networking::v1::Ingress,
+    networking::v1::{Ingress, IngressClass},
 };
 use parking_lot::Mutex;
 use serde_json::json;
 use shared::{
     agent_ports::{program_ports, reported_ports},
-    ingress::taken_ports,
+    ingress::{class_name, hosts::is_record_update, taken_ports},
     load_balancer::{ingress_ips, is_local, is_managed, is_yielded},
     port_grant::{self, Grant, Port, REVIEWED_ANNOTATION, SYSTEM_NAMESPACE, allows_shared_ports},
     views::pod::Pod,
@@ -30,7 +30,7 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::{Caches, slice_service},
-        mappers::all_keys,
+        mappers::{Enqueued, all_keys, bind},
         plan::{EventNote, ObjectRef, Plan, Step, Subresource, Write, reference},
         runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
@@ -87,7 +87,7 @@ fn triggers(controller: &Arc<LoadBalancerController>) -> Triggers {
         .try_on(&caches.namespaces, "a namespace changed", bind(controller, LoadBalancerController::on_namespace))
         .try_on(&caches.pods, "a host port was released", bind(controller, LoadBalancerController::on_pod))
         .try_on(&caches.ingresses, "an ingress changed", bind(controller, LoadBalancerController::on_ingress))
-        .try_on(&caches.ingress_classes, "an ingress class changed", bind(controller, |this, _| this.on_listener()))
+        .try_on(&caches.ingress_classes, "an ingress class changed", bind(controller, LoadBalancerController::on_class))
 }
 
 pub fn host_port_users(caches: &Caches) -> Result<HostPortUsers, NotSynced> {
@@ -115,18 +115,6 @@ pub fn host_port_users(caches: &Caches) -> Result<HostPortUsers, NotSynced> {
         add(object::namespace(&*it), it.spec.job_template.spec.as_ref().map(|spec| &spec.template));
     }
     Ok(ports)
-}
-
-/// The keys that a change enqueues.
-type Enqueued = Result<Vec<Key>, NotSynced>;
-
-/// Turns a method into a trigger's mapper, which owns a reference to the controller.
-fn bind<K>(
-    controller: &Arc<LoadBalancerController>,
-    method: fn(&LoadBalancerController, &Change<K>) -> Enqueued,
-) -> impl Fn(&Change<K>) -> Enqueued + use<K> {
-    let controller = Arc::clone(controller);
-    move |change| method(&controller, change)
 }
 
 /// Returns whether a node's load balancer addresses changed, or the ports that it cannot serve on them.
@@ -383,8 +371,29 @@ impl LoadBalancerController {
         if has_ports(&change.old) && !has_ports(&change.new) { self.waiting() } else { Ok(Vec::new()) }
     }
 
+    /// Only the first and the last Ingress of a class take or release a port.
     fn on_ingress(&self, change: &Change<Ingress>) -> Enqueued {
-        if change.old.is_some() { self.on_listener() } else { Ok(vec![reservations_key()]) }
+        let ingresses = self.caches.ingresses.read()?;
+        let has_effect = match (&change.old, &change.new) {
+            (Some(old), Some(new)) => class_name(old) != class_name(new),
+            (Some(only), None) | (None, Some(only)) => {
+                !listeners::is_preceded(only, &ingresses.list_in(&change.key.namespace))
+                    && !listeners::is_preceded(only, &ingresses.list())
+            }
+            (None, None) => false,
+        };
+        match (has_effect, &change.old) {
+            (false, _) => Ok(Vec::new()),
+            (true, Some(_)) => self.on_listener(),
+            (true, None) => Ok(vec![reservations_key()]),
+        }
+    }
+
+    fn on_class(&self, change: &Change<IngressClass>) -> Enqueued {
+        match (&change.old, &change.new) {
+            (Some(old), Some(new)) if is_record_update(old, new) => Ok(Vec::new()),
+            _ => self.on_listener(),
+        }
     }
 
     /// An Ingress or Gateway may have taken or released a port.

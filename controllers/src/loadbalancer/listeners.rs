@@ -13,7 +13,7 @@ use k8s_openapi::api::{
     networking::v1::{Ingress, IngressClass},
 };
 use shared::{
-    ingress::is_served,
+    ingress::{class_name, is_served},
     network_policy::MANAGED_BY,
     port_grant::Port,
     views::{endpoint_slice::GATEWAY_MANAGER, pod::Pod},
@@ -102,6 +102,13 @@ impl Listeners<'_> {
     }
 }
 
+/// Whether one of `current` has had the class of an Ingress since before that was last written.
+pub fn is_preceded(ingress: &Ingress, current: &[Arc<Ingress>]) -> bool {
+    let revision = |it: &Ingress| it.metadata.resource_version.as_deref().and_then(|text| text.parse::<u64>().ok());
+    let (class, written) = (class_name(ingress), revision(ingress));
+    current.iter().any(|other| class_name(other) == class && revision(other).is_some_and(|it| Some(it) < written))
+}
+
 /// Returns the ports that IngressClasses have besides 80 and 443.
 pub fn class_ports(classes: &[Arc<IngressClass>]) -> impl Iterator<Item = Port> + use<> {
     shared::ingress::classes::Classes::new(classes).own_ports().into_iter().map(Port::tcp)
@@ -133,4 +140,20 @@ fn host_port(port: &ContainerPort) -> Option<Port> {
         return None;
     }
     Port::new(port.protocol.as_deref(), port.host_port?)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_the_first_ingress_of_a_class_is_not_preceded() {
+        let ingresses = [("9", "a"), ("10", "a"), ("11", "b"), ("12", "b")].map(|(version, class)| {
+            let ingress = json!({"metadata": {"resourceVersion": version}, "spec": {"ingressClassName": class}});
+            from_value::<Arc<Ingress>>(ingress).unwrap()
+        });
+        assert_eq!(ingresses.each_ref().map(|it| is_preceded(it, &ingresses)), [false, true, false, true]);
+    }
 }

@@ -39,6 +39,8 @@ pub struct State {
     pub log: Vec<(u64, String, &'static str, Value)>,
     /// How many more updates and patches fail with a conflict.
     pub conflicts: u32,
+    /// How often a single object was requested.
+    pub gets: usize,
     name_counter: u32,
     /// The resource whose lists cannot be decoded.
     pub undecodable_resource: &'static str,
@@ -190,7 +192,10 @@ impl State {
         match (method.as_str(), target.name.is_empty()) {
             ("GET", true) if target.kind.plural == self.undecodable_resource => Ok(json!("?")),
             ("GET", true) => Ok(self.list(target, name_filter)),
-            ("GET", false) => self.objects.get(&target.id()).cloned().map_or(NOT_FOUND_REPLY, Ok),
+            ("GET", false) => {
+                self.gets += 1;
+                self.objects.get(&target.id()).cloned().map_or(NOT_FOUND_REPLY, Ok)
+            }
             ("POST", true) => self.create(target, body),
             // A POST to a named object is a pod binding.
             ("POST", false) => self.update(target, json!({ "spec": { "nodeName": body["target"]["name"] } })),

@@ -121,6 +121,14 @@ pub fn class_name(ingress: &Ingress) -> Option<&str> {
     class.or(object::annotation(ingress, ingress_class::LEGACY_CLASS_ANNOTATION))
 }
 
+/// Whether two versions of an Ingress route alike. They may differ in their status and labels.
+pub fn has_same_routes(old: &Ingress, new: &Ingress) -> bool {
+    object::uid(old) == object::uid(new)
+        && object::is_deleting(old) == object::is_deleting(new)
+        && old.metadata.annotations == new.metadata.annotations
+        && old.spec == new.spec
+}
+
 pub fn names_middlewares(ingress: &Ingress) -> bool {
     object::annotation(ingress, api::net::middleware::ANNOTATION).is_some_and(|names| !names.is_empty())
 }

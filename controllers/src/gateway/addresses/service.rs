@@ -32,7 +32,7 @@ use crate::{
     loadbalancer,
 };
 
-const NAME_PREFIX: &str = "gateway-";
+pub const NAME_PREFIX: &str = "gateway-";
 /// The label that names a Service's Gateway.
 const GATEWAY_NAME_LABEL: &str = "gateway.networking.k8s.io/gateway-name";
 /// These list the keys that came from the Gateway, so that they can be removed while those of other writers stay.

@@ -87,9 +87,20 @@ impl HostOwners {
 
     /// Decides on the hosts that the objects name now, from the record or else from its copy.
     pub fn current(ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>], graph: GatewayGraph<'_>) -> HostOwners {
+        HostOwners::decide(ingresses, classes, graph).with_ingresses(ingresses, classes)
+    }
+
+    /// Like [`HostOwners::current`], without what [`HostOwners::withholds`] needs.
+    pub fn decide(ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>], graph: GatewayGraph<'_>) -> HostOwners {
         let record = class_annotation(classes, OWNERS_ANNOTATION).or_else(|| copy_of_record(graph.namespaces));
-        let decided = HostOwners::parse(record, classes).updated(&claims(ingresses, classes, graph));
-        decided.with_ingresses(ingresses, classes)
+        HostOwners::parse(record, classes).updated(&claims(ingresses, classes, graph))
+    }
+
+    /// Returns the hosts that are not shared, and whose owner is not the same in both.
+    pub fn changed_hosts(&self, other: &HostOwners) -> BTreeSet<String> {
+        let entries = self.owners.iter().chain(&other.owners);
+        let changed = entries.filter(|(key, _)| self.owners.get(*key) != other.owners.get(*key));
+        changed.map(|(key, _)| host_of(key)).collect()
     }
 
     /// Adds what [`HostOwners::withholds`] needs.
@@ -323,7 +334,7 @@ pub fn is_record_update(old: &IngressClass, new: &IngressClass) -> bool {
     object::uid(old) == object::uid(new) && others(old) == others(new)
 }
 
-fn is_wildcard(host: &str) -> bool {
+pub fn is_wildcard(host: &str) -> bool {
     host.starts_with('*')
 }
 
