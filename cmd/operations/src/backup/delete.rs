@@ -10,8 +10,6 @@ use super::{manifest::SavedVolume, restore::source::read_manifest};
 pub struct Plan {
     /// The full IDs.
     pub ids: BTreeSet<String>,
-    /// Those that can be read.
-    pub backups: Vec<Backup>,
     /// The clusters that lose their newest complete backup.
     pub newest_of_clusters: BTreeSet<String>,
     /// The volumes that no other backup has.
@@ -61,7 +59,6 @@ pub fn plan(repository: &Repository, prefixes: &[String]) -> Result<Plan> {
     let complete = listing.backups.iter().filter(|backup| !backup.incomplete);
     let newest = BTreeMap::from_iter(complete.map(|backup| (&backup.cluster, &backup.id)));
     Ok(Plan {
-        backups: deleted.iter().copied().cloned().collect(),
         newest_of_clusters: newest.into_iter().filter(|(_, id)| ids.contains(*id)).map(|(it, _)| it.clone()).collect(),
         last_of_clusters: last_of_clusters.map(|backup| backup.cluster.clone()).collect(),
         last_copies: last_copies.into_values().collect(),

@@ -37,7 +37,7 @@ pub fn remove(RemoveBackups { ids, repository, yes }: RemoveBackups) -> Result<(
     prompt::confirm(&format!("This deletes {} for good.", count(plan.ids.len(), "backup")), "deleted", yes)?;
     let applied = plan.apply(&repository, terminal());
     let corrected = cluster_choice::find_quietly(None).and_then(|server| {
-        Handle::current().block_on(record::correct(&server, &config.location, move || Ok(repository), &plan.backups))
+        Handle::current().block_on(record::correct(&server, &config.location, move || Ok(repository)))
     });
     for cluster in plan.newest_of_clusters.iter().filter(|cluster| corrected.as_ref() != Some(*cluster)) {
         terminal().warning(format!(

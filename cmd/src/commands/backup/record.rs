@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use admin_client::AdminClient;
-use backup::{Backup, Location, Repository};
+use backup::{Location, Repository};
 use operations::backup::{repository::RepositoryConfig, schedule::last_backup::forget_deleted};
 use tokio::time::timeout;
 
@@ -42,7 +42,7 @@ impl Check {
 
     pub async fn run(self) {
         let location = self.config.location.clone();
-        correct(&self.server, &location, move || self.config.open().map(Arc::new), &[]).await;
+        correct(&self.server, &location, move || self.config.open().map(Arc::new)).await;
     }
 }
 
@@ -51,8 +51,7 @@ pub async fn correct(
     server: &AdminClient,
     location: &Location,
     open: impl FnOnce() -> reporting::Result<Arc<Repository>> + Send + 'static,
-    deleted: &[Backup],
 ) -> Option<String> {
-    let corrected = timeout(TIMEOUT, forget_deleted(server, location, open, deleted, terminal())).await.ok()?;
+    let corrected = timeout(TIMEOUT, forget_deleted(server, location, open, terminal())).await.ok()?;
     corrected.inspect_err(|error| tracing::debug!("failed to check the record of the last backup: {error:#}")).ok()
 }

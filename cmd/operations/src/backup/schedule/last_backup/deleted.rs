@@ -3,11 +3,11 @@
 //! The record names a backup by its repository and its time, since `restic tag` changes an ID. If two repositories have
 //! the same path, the record may lose a backup that exists, but it never claims more than before.
 
-use std::{sync::Arc, time::Duration};
+use std::{fs, os::unix::fs::MetadataExt, sync::Arc, time::Duration};
 
 use admin_client::AdminClient;
 use api::{cluster_api::LastBackup, meta::time::rfc3339};
-use backup::{Backup, Location, Repository};
+use backup::{Location, Repository};
 use reporting::{Reporter, Result};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
@@ -38,13 +38,12 @@ struct Remaining {
 
 /// Corrects the record if it counts a backup that the repository lacks. Returns the cluster's ID.
 ///
-/// `open` blocks, and is called only if the record refers to the repository. `deleted` are the backups that the caller
-/// has just deleted: they are recognized even if the cluster knows their repository under another path.
+/// `open` blocks, and is called only if the record names the repository. A copy of it has the same backups, and says
+/// nothing about the original.
 pub async fn forget_deleted(
     server: &AdminClient,
     location: &Location,
     open: impl FnOnce() -> Result<Arc<Repository>> + Send + 'static,
-    deleted: &[Backup],
     reporter: &Reporter,
 ) -> Result<String> {
     // The record is read first, so that the listing has every backup that it can name.
@@ -56,8 +55,8 @@ pub async fn forget_deleted(
     let cluster = cluster_id(server).await?;
     let Some(last) = LastBackup::from_config_map(&object) else { return Ok(cluster) };
     let repository = describe(location);
-    let deleted = Vec::from_iter(deleted.iter().filter(|it| it.cluster == cluster).map(|it| it.time.as_second()));
-    let times = times_in(&last, &repository, &deleted);
+    let (to_compare, described) = (last.clone(), repository.clone());
+    let times = on_thread(move || Ok(times_in(&to_compare, &described))).await?;
     if times.is_empty() {
         return Ok(cluster);
     }
@@ -81,12 +80,21 @@ pub async fn forget_deleted(
     Ok(cluster)
 }
 
-/// Returns the times of the recorded backups that were in `repository`.
-fn times_in(last: &LastBackup, repository: &str, deleted_times: &[i64]) -> Vec<i64> {
+/// Returns the times of the recorded backups that were in `repository`. Blocks.
+fn times_in(last: &LastBackup, repository: &str) -> Vec<i64> {
     let protection = (last.protected_until.unwrap_or(0), last.protected_in.as_deref().unwrap_or_default());
     let recorded = [(last.time, last.repository.as_str()), protection].into_iter().filter(|(time, _)| *time != 0);
-    let here = recorded.filter(|(time, path)| is_same_repository(path, repository) || deleted_times.contains(time));
+    let here = recorded.filter(|(_, path)| is_same_repository(path, repository) || is_same_directory(path, repository));
     here.map(|(time, _)| time).collect()
+}
+
+/// Whether two paths lead to one directory on this machine, as through a link or a second mount.
+fn is_same_directory(a: &str, b: &str) -> bool {
+    let id = |path: &str| {
+        let dir = fs::metadata(Some(path).filter(|path| path.starts_with('/'))?).ok()?;
+        Some((dir.dev(), dir.ino()))
+    };
+    id(b).is_some_and(|dir| id(a) == Some(dir))
 }
 
 /// Returns those of `times` that no complete backup has. If there are any, also returns the newest backup. Blocks.
@@ -153,12 +161,21 @@ mod tests {
 
     #[test]
     fn repository_answers_only_for_its_own_backups() {
-        for (repository, deleted, expected) in
-            [("/disk/", None, vec![30]), ("/usb", None, vec![20]), ("/nfs", None, vec![]), ("/nfs", Some(30), vec![30])]
-        {
-            assert_eq!(times_in(&on_data_disk(30, 20), repository, deleted.as_slice()), expected, "{repository}");
+        for (repository, expected) in [("/disk/", vec![30]), ("/usb", vec![20]), ("/nfs", vec![])] {
+            assert_eq!(times_in(&on_data_disk(30, 20), repository), expected, "{repository}");
         }
-        assert!(times_in(&on_usb(0), "/usb", &[]).is_empty());
+        assert!(times_in(&on_usb(0), "/usb").is_empty());
+    }
+
+    #[test]
+    fn link_to_a_repository_answers_for_it_and_a_copy_does_not() -> Result<()> {
+        let dir = tempfile::tempdir()?;
+        let [original, copy, link] = ["original", "copy", "link"].map(|it| format!("{}/{it}", dir.path().display()));
+        [&original, &copy].into_iter().try_for_each(fs::create_dir)?;
+        std::os::unix::fs::symlink(&original, &link)?;
+        let last = LastBackup { repository: original, ..on_usb(20) };
+        assert_eq!([times_in(&last, &link), times_in(&last, &copy)], [vec![20], vec![]]);
+        Ok(())
     }
 
     #[test]
