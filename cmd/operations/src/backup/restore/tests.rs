@@ -45,6 +45,10 @@ fn respond(stored: &StoredVolume, method: &Method, uri: &Uri, body: &[u8]) -> Re
             .encode()
             .into_response();
         }
+        (_, "/api/v1/namespaces/n/persistentvolumeclaims/bound") => {
+            Some(json!({"metadata": {"namespace": "n", "name": "bound", "uid": "new"}, "spec": {"volumeName": "v"}}))
+        }
+        (_, "/api/v1/namespaces/n/persistentvolumeclaims/pending") => Some(json!({"metadata": {"uid": "new"}})),
         ("DELETE", "/api/v1/persistentvolumes/v") => stored.take(),
         (_, "/api/v1/persistentvolumes/v") => stored.clone(),
         ("POST", "/api/v1/persistentvolumes") => {
@@ -90,6 +94,28 @@ async fn volume_without_data_moves_off_a_replaced_node() {
     let error = restorer.restore_missing().await.expect_err("no data");
     assert!(error.to_string().contains("how to continue"), "{error:#}");
     assert_eq!(stored.lock().expect("not poisoned").as_ref().map(node_of), Some("new"));
+}
+
+#[tokio::test]
+async fn claim_that_was_created_again_fails_the_restore_of_volumes() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (mut restorer, stored) = start(dir.path()).await;
+    restorer.placement.mapping.clear();
+    let current = restorer.source.manifest.volumes[0].persistent_volume.clone();
+    let claim = json!({"namespace": "n", "name": "bound"});
+    let mut provisioned = current.clone();
+    provisioned["spec"]["claimRef"] = claim;
+    provisioned["metadata"]["annotations"] = json!({});
+    *stored.lock().expect("not poisoned") = Some(provisioned);
+    for (claim, volume, is_restored) in [("bound", "v", true), ("bound", "former", false), ("pending", "former", false)]
+    {
+        let mut persistent_volume = current.clone();
+        persistent_volume["metadata"]["name"] = volume.into();
+        let (namespace, path) = ("n".to_owned(), Some("a".into()));
+        restorer.source.manifest.volumes =
+            vec![SavedVolume { namespace, claim: claim.to_owned(), path, persistent_volume, ..SavedVolume::default() }];
+        assert_eq!(restorer.restore_missing().await.is_ok(), is_restored, "{claim} {volume}");
+    }
 }
 
 #[tokio::test]

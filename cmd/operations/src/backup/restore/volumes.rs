@@ -29,7 +29,7 @@ use crate::{
     backup::{
         grouping::{self, was_created},
         manifest::{CLAIM, RESTORED_FROM_ANNOTATION, SavedVolume, VOLUME},
-        node_dirs,
+        node_dirs, server_dirs,
     },
     cluster::{Cluster, reference},
     local_volume::{is_reclaimed, local_handle, node_of},
@@ -99,6 +99,10 @@ impl Restorer {
         for saved in &self.source.manifest.node_dirs {
             let failed = || format!("cannot restore the {saved} of node {}", saved.node());
             errors.extend(self.restore_node_dir(saved).await.with_context(failed).err());
+        }
+        for saved in &self.source.manifest.server_dirs {
+            errors
+                .extend(self.restore_server_dir(saved).await.with_context(|| format!("cannot restore {saved}")).err());
         }
         // A claim that cannot be restored must not keep the pods of others on a node that is gone.
         for old in self.placement.mapping.keys() {
@@ -214,17 +218,34 @@ impl Restorer {
         Ok(())
     }
 
+    async fn restore_server_dir(&self, saved: &SavedVolume) -> Result<()> {
+        ensure!(saved.missing.is_none(), "no backup has them");
+        match server_dirs::restore(&self.cluster.admin, self.source.reader_of(saved)?.clone(), saved).await? {
+            Some(true) => self.reporter.info(format!("restored {saved}")),
+            Some(false) => {}
+            None => self.reporter.warning(format!("{saved} are not restored: join a server with that name first")),
+        }
+        Ok(())
+    }
+
     /// `current` is the PersistentVolume that the cluster has for `saved`.
     async fn restore_external(&self, saved: &SavedVolume, current: &Value) -> Result<()> {
         let owner = &current["spec"]["claimRef"];
         if owner["namespace"] != saved.namespace || owner["name"] != saved.claim {
             self.reporter.info(format!("{saved}: skipped, since its volume is no longer bound to it"));
         } else if !external::fill(self, saved, current, false, &self.reporter).await? {
+            self.check_origin(current, saved)?;
             external::check_kept(self, saved, current).await?;
             self.reporter.info(format!("{saved}: kept what volume {} has", meta::name(current)));
+        } else {
+            self.mark_restored(current, saved).await?;
         }
-        if meta::annotation(current, pending_restore::ANNOTATION).is_some() {
-            let patch = serde_json::json!({"metadata": {"annotations": {pending_restore::ANNOTATION: null}}});
+        // A volume that was saved empty has no files that would let its pods start on a new machine.
+        let used_on = api::well_known::USED_ON_ANNOTATION;
+        let is_saved_empty = saved.path.is_some() && saved.bytes == 0 && meta::annotation(current, used_on).is_some();
+        if is_saved_empty || meta::annotation(current, pending_restore::ANNOTATION).is_some() {
+            let patch =
+                serde_json::json!({"metadata": {"annotations": {pending_restore::ANNOTATION: null, used_on: null}}});
             self.cluster.merge_patch(&reference(VOLUME, "", meta::name(current)), &patch).await?;
         }
         Ok(())
@@ -239,6 +260,9 @@ impl Restorer {
             "" => None,
             name => self.cluster.get(&reference(CLAIM, &saved.namespace, name)).await?,
         };
+        if let Some(claim) = &claim {
+            self.check_not_waiting(claim, saved)?;
+        }
         if saved.external.is_some() {
             let name = claim.as_ref().map_or("", |claim| str_field(&claim["spec"], "volumeName"));
             let current = if name.is_empty() { None } else { self.cluster.get(&reference(VOLUME, "", name)).await? };
@@ -256,6 +280,9 @@ impl Restorer {
             Some(claim) => Some(self.volume_for(&claim, saved).await?),
             None => self.cluster.get(&saved.persistent_volume).await?,
         };
+        if let Some(volume) = current.as_ref().filter(|volume| local_handle(volume).is_none()) {
+            self.check_origin(volume, saved)?;
+        }
         let Some(current) = current.filter(|volume| local_handle(volume).is_some() && !is_reclaimed(volume)) else {
             self.reporter.info(format!("{saved}: skipped, since the cluster no longer has its volume"));
             return Ok(());
@@ -265,17 +292,18 @@ impl Restorer {
             self.reporter.info(format!("{saved}: skipped, since its volume now belongs to the namespace {owner}"));
             return Ok(());
         }
+        let origin = self.check_origin(&current, saved);
         let old_uid = meta::uid(&current).to_owned();
         let moved = self.placement.mapped(node_of(&current));
         let moved = moved.map(|node| volume_on(node, &current, meta::name(&current), None));
         let target = SavedVolume { persistent_volume: moved.clone().unwrap_or(current), ..saved.clone() };
         let target = self.follow_move(target).await?;
         let result = match self.fill(&target, false).await {
-            Ok(true) => Ok(()),
-            Ok(false) => {
+            Ok(true) => Ok(true),
+            Ok(false) => origin.map(|()| {
                 self.reporter.info(format!("{target}: kept the data on node {}", target.node()));
-                Ok(())
-            }
+                false
+            }),
             // The volume moves even without data, since its old node is deleted.
             Err(error) if matches!(error.kind(), Cause::MissingVolume(_)) => Err(error),
             Err(error) => return Err(error),
@@ -283,7 +311,25 @@ impl Restorer {
         if let Some(volume) = moved {
             replacement::replace(&self.cluster, &old_uid, &volume, None).await?;
         }
-        result
+        if result? {
+            self.mark_restored(&target.persistent_volume, saved).await?;
+        }
+        Ok(())
+    }
+
+    /// Fails for a claim that was created again, and would get an empty volume.
+    fn check_not_waiting(&self, claim: &Value, saved: &SavedVolume) -> Result<()> {
+        let is_unbound =
+            str_field(&claim["spec"], "volumeName").is_empty() && meta::deletion_timestamp(claim).is_none();
+        let saved_uid = &saved.external.as_ref().unwrap_or(&saved.persistent_volume)["spec"]["claimRef"]["uid"];
+        if saved.path.is_some() && is_unbound && saved_uid != meta::uid(claim) {
+            bail!(MissingVolumeError::Unbound {
+                backup: saved.earlier_backup.as_ref().unwrap_or(&self.source.id).clone(),
+                namespace: saved.namespace.clone(),
+                claim: saved.claim.clone(),
+            });
+        }
+        Ok(())
     }
 
     async fn unsaved_volumes(&self) -> Result<Vec<UnsavedVolume>> {
