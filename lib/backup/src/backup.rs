@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 use rustic_core::TreeId;
 
-use crate::{Error, MissingVolume, Result, Volumes, order::Position, parents::Placeholder};
+use crate::{Error, MissingVolume, Result, Volumes, order::Position};
 
 /// As restic prints IDs.
 const SHORT_ID_LENGTH: usize = 8;
@@ -15,16 +15,22 @@ pub(crate) const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_hours(1);
 #[derive(Debug, Clone, Default)]
 pub struct NewBackup {
     pub cluster: String,
-    /// That of the store. A restore increases it, so it tells a copy of a cluster from the original.
-    pub generation: u64,
-    /// Whether the cluster was restored beside its running original.
-    pub is_copy: bool,
-    pub revision: u64,
     pub time: Timestamp,
     /// Only scheduled backups expire.
     pub scheduled: bool,
     /// Takes no file from an earlier backup.
     pub reads_all: bool,
+}
+
+/// The state of the store that a backup has.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StoreVersion {
+    /// A restore increases it, so it tells a copy of a cluster from the original.
+    pub generation: u64,
+    /// Whether the cluster was restored beside its running original.
+    pub is_copy: bool,
+    /// Orders backups that ran at the same time.
+    pub revision: u64,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -45,8 +51,8 @@ pub struct Backup {
     pub(crate) position: Option<Position>,
     /// It has lost its sequence number, and its time and its revision put it in different places.
     pub(crate) is_order_unclear: bool,
-    /// `None` if its files have no versions, as in a backup of 0.2.0.
-    pub(crate) placeholder: Option<Placeholder>,
+    /// restic has written it again, and its description does not show that its files are still the same.
+    pub may_be_rewritten: bool,
     pub(crate) tree: TreeId,
 }
 
@@ -64,9 +70,9 @@ impl Backup {
         self.position.as_ref()?.sequence
     }
 
-    /// See [`NewBackup::generation`]. `None` for a backup of an earlier release.
+    /// See [`StoreVersion::generation`]. `None` for a backup of an earlier release.
     pub fn generation(&self) -> Option<u64> {
-        self.position.as_ref().map(|position| position.generation)
+        self.position.as_ref().map(|position| position.store.generation)
     }
 
     pub fn missing_volumes(&self) -> &[MissingVolume] {
@@ -83,9 +89,9 @@ impl Backup {
         self.volumes.as_ref().is_none_or(|volumes| volumes.saved.iter().any(|saved| saved == volume))
     }
 
-    /// See [`NewBackup::is_copy`].
+    /// See [`StoreVersion::is_copy`].
     pub fn is_of_copy(&self) -> bool {
-        self.position.as_ref().is_some_and(|position| position.is_copy)
+        self.position.as_ref().is_some_and(|position| position.store.is_copy)
     }
 
     /// Returns the names of the volumes whose data a restore takes from earlier backups.
@@ -291,7 +297,10 @@ mod tests {
             id: day.to_string(),
             time: Timestamp::constant(day * 86_400, 0),
             scheduled: true,
-            position: generation.to_digit(10).map(|it| Position { generation: it.into(), ..Position::default() }),
+            position: generation.to_digit(10).map(|it| Position {
+                store: StoreVersion { generation: it.into(), ..StoreVersion::default() },
+                ..Position::default()
+            }),
             ..Backup::default()
         });
         Listing { backups: backups.collect(), damaged: Vec::new() }
@@ -446,7 +455,7 @@ mod tests {
         {
             let mut listing = history(generations);
             for position in listing.backups.iter_mut().filter_map(|backup| backup.position.as_mut()) {
-                position.is_copy = position.generation == 1;
+                position.store.is_copy = position.store.generation == 1;
             }
             assert_eq!(listing.latest(None).is_ok(), is_clear, "{generations}");
             let earlier = listing.before(listing.backups.last().unwrap());

@@ -29,6 +29,8 @@ pub enum Error {
         "another program has deleted data in the repository {0} during the backup, so nothing was saved: try again"
     )]
     Pruned(String),
+    #[error("{0} does not fit this machine's memory: use a machine with more")]
+    TooLarge(String),
     #[error("the backup does not contain {0:?}")]
     PathNotFound(PathBuf),
     #[error("cannot {operation} {path:?}: {reason}")]
@@ -40,6 +42,18 @@ pub enum Error {
 impl Error {
     pub(crate) fn missing(object: impl Into<String>) -> Error {
         Error::Damaged { object: object.into(), problem: "is missing" }
+    }
+
+    pub(crate) fn invalid(object: impl Into<String>) -> Error {
+        Error::Damaged { object: object.into(), problem: "is not valid" }
+    }
+
+    pub(crate) fn oversized(object: impl Into<String>) -> Error {
+        Error::Damaged { object: object.into(), problem: "is too large for such a file" }
+    }
+
+    pub(crate) fn compression(error: std::io::Error) -> Error {
+        Error::Invalid(format!("cannot compress: {error}"))
     }
 
     pub(crate) fn corrupt(object: impl Into<String>) -> Error {

@@ -4,49 +4,46 @@ use std::{cmp::Ordering, collections::HashMap};
 
 use serde_json::Value;
 
-use crate::{Backup, NewBackup, backup::shorten};
+use crate::{Backup, StoreVersion, backup::shorten};
 
 /// A backup's place in its repository. Backups of earlier releases have none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Position {
     /// Higher than that of every backup that existed when this one began. `None` if restic has dropped it.
     pub sequence: Option<u64>,
-    pub generation: u64,
-    pub is_copy: bool,
-    /// Orders backups that ran at the same time.
-    pub revision: u64,
+    pub store: StoreVersion,
     /// The short IDs of the backups without a position that existed when this one began. An earlier release may add
     /// more of them, during an upgrade or after a downgrade.
     pub follows: Vec<String>,
 }
 
 impl Position {
-    pub fn after(existing: &[Backup], new: &NewBackup) -> Position {
+    pub fn after(existing: &[Backup]) -> Position {
         let last = existing.iter().filter_map(Backup::sequence).max();
         let unnumbered = existing.iter().filter(|backup| backup.sequence().is_none());
         Position {
             sequence: Some(last.unwrap_or(0).saturating_add(1)),
-            generation: new.generation,
-            is_copy: new.is_copy,
-            revision: new.revision,
+            store: StoreVersion::default(),
             follows: unnumbered.map(|backup| backup.short_id().to_owned()).collect(),
         }
     }
 
     pub fn add_to_description(&self, description: &mut Value) {
         description["sequence"] = self.sequence.into();
-        description["generation"] = self.generation.into();
-        description["copy"] = self.is_copy.into();
-        description["revision"] = self.revision.into();
+        description["generation"] = self.store.generation.into();
+        description["copy"] = self.store.is_copy.into();
+        description["revision"] = self.store.revision.into();
         description["follows"] = self.follows.clone().into();
     }
 
     pub fn from_description(description: &Value) -> Option<Position> {
         Some(Position {
             sequence: Some(description["sequence"].as_u64()?),
-            generation: description["generation"].as_u64()?,
-            is_copy: description["copy"] == true,
-            revision: description["revision"].as_u64()?,
+            store: StoreVersion {
+                generation: description["generation"].as_u64()?,
+                is_copy: description["copy"] == true,
+                revision: description["revision"].as_u64()?,
+            },
             follows: serde_json::from_value(description["follows"].clone()).ok()?,
         })
     }
@@ -64,9 +61,13 @@ pub(crate) fn sort(backups: &mut Vec<Backup>) {
     let first_follower = |backup: &Backup| first_followers.get(shorten(backup.first_id())).copied();
     let mut displaced =
         Vec::from_iter(backups.extract_if(.., |it| it.has_lost_description() && first_follower(it).is_none()));
-    backups.sort_by_key(|backup| match backup.sequence() {
-        Some(sequence) => (sequence, backup.position.as_ref().map(|it| it.revision), backup.time),
-        None => (first_follower(backup).unwrap_or(u64::MAX), None, backup.time),
+    // A rewritten backup precedes its original, which a restore then prefers.
+    backups.sort_by_key(|backup| {
+        let revision = backup.position.as_ref().map(|it| it.store.revision);
+        match backup.sequence() {
+            Some(sequence) => (sequence, revision, backup.time, !backup.may_be_rewritten),
+            None => (first_follower(backup).unwrap_or(u64::MAX), None, backup.time, !backup.may_be_rewritten),
+        }
     });
     displaced.sort_by_key(|backup| backup.time);
     for backup in displaced {
@@ -78,7 +79,7 @@ pub(crate) fn sort(backups: &mut Vec<Backup>) {
 /// revision. A wrong clock falsifies the one, and a reverted disk the other.
 fn insert(sorted: &mut Vec<Backup>, mut backup: Backup) {
     let is = |other: &Backup, ordering: Ordering| {
-        let positions = other.position.as_ref().zip(backup.position.as_ref());
+        let positions = other.position.as_ref().zip(backup.position.as_ref()).map(|(a, b)| (a.store, b.store));
         let by_revision =
             positions.filter(|(a, b)| a.generation == b.generation).map(|(a, b)| a.revision.cmp(&b.revision));
         other.cluster == backup.cluster && (other.time.cmp(&backup.time) == ordering || by_revision == Some(ordering))
@@ -103,7 +104,7 @@ mod tests {
         for (id, time) in
             [("old1", 5), ("old2", 900), ("new1", 7), ("new2", 800), ("old3", 2), ("new3", 0), ("old4", 1)]
         {
-            let position = id.starts_with("new").then(|| Position::after(&written, &NewBackup::default()));
+            let position = id.starts_with("new").then(|| Position::after(&written));
             written.push(Backup { id: id.into(), time: Timestamp::constant(time, 0), position, ..Backup::default() });
         }
         while !written.is_empty() {
@@ -131,7 +132,11 @@ mod tests {
                 let id = index.to_string();
                 let original = lost.contains(&id).then(|| format!("first{id}"));
                 let sequence = original.is_none().then_some(index as u64);
-                let position = Some(Position { sequence, revision, ..Position::default() });
+                let position = Some(Position {
+                    sequence,
+                    store: StoreVersion { revision, ..StoreVersion::default() },
+                    ..Position::default()
+                });
                 backups.insert(
                     0,
                     Backup { id, original, position, time: Timestamp::constant(time, 0), ..Backup::default() },

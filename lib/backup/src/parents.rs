@@ -1,23 +1,23 @@
 //! The snapshots from which a new backup takes the content of unchanged files.
-//!
-//! The library reuses a parent's file if its path, size, modification time and change time are equal, whatever content
-//! it is given. So the change time is the switch: a file without a version gets one that no parent's file has.
-//!
-//! Invariant: the library reuses exactly the files that [`Parents::find`] returns.
 
-use std::{
-    collections::HashMap,
-    os::unix::ffi::OsStrExt,
-    path::{Path, PathBuf},
-};
+use std::path::Path;
 
 use jiff::Timestamp;
 use rustic_core::{
-    Id, IndexedIdsStatus, TreeId,
-    repofile::{Metadata, Node},
+    Id,
+    repofile::{BlobType, Node},
 };
 
-use crate::{repository::Library, session::hash, sparse};
+use crate::{
+    Entry, Kind, Result,
+    blobs::Blobs,
+    error::catch_damage,
+    sparse,
+    tree::{Cursor, Nodes, subtree},
+};
+
+/// The change time of a node without a version, in seconds. It is before any real one.
+pub(crate) const PLACEHOLDER_CTIME: i64 = -1;
 
 /// A file has the same content for as long as it has the same version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,119 +34,68 @@ pub struct SavedFile<'a> {
     pub version: FileVersion,
 }
 
-/// The change time of a snapshot's directories and its files without a version, in seconds. It is before any real one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Placeholder(pub i64);
-
+/// The newest is last.
 #[derive(Default)]
-pub(crate) struct Parents {
-    /// The newest is first.
-    pub snapshots: Vec<(Id, TreeId)>,
-    /// Those of `snapshots`.
-    pub placeholders: Vec<Placeholder>,
-    /// The first 8 bytes of the IDs in the index, sorted.
-    pub indexed_chunks: Vec<u64>,
-    /// The directory that `files` is about.
-    loaded: Option<PathBuf>,
-    files: HashMap<Key, Stored>,
-    /// The [`sparse::MARK`] of the files that have one.
-    sparse_marks: HashMap<Key, Vec<u8>>,
-}
-
-/// A hash of a path, a modification time and a change time.
-type Key = u128;
-
-#[derive(Clone, Copy)]
-pub(crate) struct Stored {
-    pub inode: u64,
-    /// For a sparse file, that of its archive.
-    pub size: u64,
-}
-
-impl Placeholder {
-    /// Takes the first that is free, so that a backup shares the trees of the one before its parent.
-    pub fn other_than(taken: &[Placeholder]) -> Placeholder {
-        let mut placeholder = Placeholder(-1);
-        while taken.contains(&placeholder) {
-            placeholder.0 -= 1;
-        }
-        placeholder
-    }
-
-    pub fn ctime(self) -> Timestamp {
-        Timestamp::constant(self.0, 0)
-    }
-}
+pub(crate) struct Parents(Vec<Cursor>);
 
 impl Parents {
-    /// Visits the reusable files in `dir`, and forgets those of any other. What cannot be read is not reusable.
-    pub fn load(&mut self, library: &Library<IndexedIdsStatus>, dir: &Path, visit: &mut dyn FnMut(SavedFile<'_>)) {
-        self.files = HashMap::new();
-        self.sparse_marks.clear();
-        self.loaded = Some(dir.to_owned());
-        let children = |tree: &TreeId| library.get_tree(tree).map(|tree| tree.nodes).unwrap_or_default();
-        let subtree = |tree, name| children(&tree).into_iter().find(|node| node.name() == name)?.subtree;
-        let roots = self.snapshots.iter().rev().filter_map(|(_, root)| dir.iter().try_fold(*root, subtree));
-        let mut pending = Vec::from_iter(roots.map(|tree| (dir.to_owned(), tree)));
-        while let Some((dir, tree)) = pending.pop() {
-            for node in children(&tree) {
+    pub fn add(&mut self, root: Id) {
+        self.0.push(Cursor::new(root));
+    }
+
+    /// Frees the trees that were read last.
+    pub fn rewind(&mut self) {
+        self.0.iter_mut().for_each(Cursor::rewind);
+    }
+
+    /// Visits the reusable files in `dir`. What is damaged is not reusable.
+    pub fn visit(&mut self, blobs: &Blobs, dir: &Path, visit: &mut dyn FnMut(SavedFile<'_>)) -> Result<()> {
+        for cursor in self.0.iter_mut().rev() {
+            let tree = catch_damage(cursor.find(blobs, dir))?.ok().flatten().and_then(subtree);
+            let open = |tree: Id| catch_damage(Nodes::of(blobs, &tree)).map(Result::ok);
+            let mut levels = Vec::from_iter(tree.map(open).transpose()?.flatten().map(|it| (dir.to_owned(), it)));
+            while let Some((dir, nodes)) = levels.last_mut() {
+                let Some(Ok(node)) = nodes.next() else {
+                    levels.pop();
+                    continue;
+                };
                 let path = dir.join(node.name());
-                match node.subtree {
-                    Some(tree) => pending.push((path, tree)),
-                    None => {
-                        if let Some(file) = self.add(&path, &node) {
-                            visit(file);
-                        }
-                    }
+                if let Some(tree) = subtree(&node) {
+                    levels.extend(open(tree)?.map(|nodes| (path, nodes)));
+                } else if let Some(file) = reusable(blobs, &path, &node) {
+                    visit(file);
                 }
             }
         }
+        Ok(())
     }
 
-    /// Returns the file that the library would reuse for a node, with its sparse mark.
-    pub fn find(&self, path: &Path, meta: &Metadata) -> Option<(Stored, Option<&Vec<u8>>)> {
-        let key = key(path, meta)?;
-        Some((*self.files.get(&key)?, self.sparse_marks.get(&key)))
-    }
-
-    /// Whether [`Parents::find`] can tell.
-    pub fn covers(&self, path: &Path) -> bool {
-        self.loaded.as_ref().is_some_and(|dir| path.starts_with(dir))
-    }
-
-    pub fn unload(&mut self) {
-        self.loaded = None;
-        self.files = HashMap::new();
-        self.indexed_chunks = Vec::new();
-    }
-
-    fn add<'a>(&mut self, path: &'a Path, node: &Node) -> Option<SavedFile<'a>> {
-        let Metadata { inode, size, mtime, ctime, .. } = node.meta;
-        let key = key(path, &node.meta).filter(|key| node.is_file() && !self.files.contains_key(key))?;
-        let is_indexed = |chunk: &Id| self.indexed_chunks.binary_search(&prefix(chunk)).is_ok();
-        if !node.content.iter().flatten().all(|chunk| is_indexed(chunk)) {
-            return None;
+    /// Returns the node of a reusable file that equals `entry`.
+    pub fn find(&mut self, blobs: &Blobs, entry: &Entry, version: FileVersion) -> Result<Option<Node>> {
+        let is_equal = |file: SavedFile<'_>| {
+            file.version == version && file.mtime == entry.mtime && entry.kind == Kind::File { size: file.size }
+        };
+        for cursor in self.0.iter_mut().rev() {
+            let node = catch_damage(cursor.find(blobs, &entry.path))?.ok().flatten();
+            if let Some(node) = node.filter(|node| reusable(blobs, &entry.path, node).is_some_and(is_equal)) {
+                return Ok(Some(node.clone()));
+            }
         }
-        let mark = node.meta.extended_attributes.iter().find(|it| it.name == sparse::MARK);
-        let mark = mark.and_then(|it| it.value.clone());
-        let file_size = mark.as_deref().map_or(Some(size), sparse::file_size)?;
-        self.files.insert(key, Stored { inode, size });
-        self.sparse_marks.extend(mark.map(|mark| (key, mark)));
-        Some(SavedFile { path, size: file_size, mtime: mtime?, version: FileVersion { inode, ctime: ctime? } })
+        Ok(None)
     }
 }
 
-/// A wrong match needs a damaged index, and then only fails the backup.
-pub(crate) fn prefix(id: &Id) -> u64 {
-    u64::from_str_radix(&id.to_hex().as_str()[..16], 16).unwrap_or_default()
+/// Returns `None` unless this is a file with a version, and the index has all its chunks.
+fn reusable<'a>(blobs: &Blobs, path: &'a Path, node: &Node) -> Option<SavedFile<'a>> {
+    let meta = &node.meta;
+    let ctime = meta.ctime.filter(|time| node.is_file() && *time >= Timestamp::UNIX_EPOCH)?;
+    if !node.content.iter().flatten().all(|chunk| blobs.index.position(chunk, BlobType::Data).is_some()) {
+        return None;
+    }
+    let size = sparse_mark(node).map_or(Some(meta.size), sparse::file_size)?;
+    Some(SavedFile { path, size, mtime: meta.mtime?, version: FileVersion { inode: meta.inode, ctime } })
 }
 
-/// Returns `None` for a file without a version.
-fn key(path: &Path, meta: &Metadata) -> Option<Key> {
-    let ctime = meta.ctime.filter(|time| *time >= Timestamp::UNIX_EPOCH)?;
-    let times = [meta.mtime?, ctime].map(|time| time.as_nanosecond().to_be_bytes());
-    // The library compares components, so `a//b` is `a/b`.
-    let path = PathBuf::from_iter(path.components());
-    let id = hash(&[times.as_flattened(), path.as_os_str().as_bytes()].concat());
-    Key::from_str_radix(&id.to_hex().as_str()[..32], 16).ok()
+pub(crate) fn sparse_mark(node: &Node) -> Option<&[u8]> {
+    node.meta.extended_attributes.iter().find(|it| it.name == sparse::MARK)?.value.as_deref()
 }

@@ -22,7 +22,7 @@ impl Repository {
     ) -> Result<(), E> {
         // Two opposite changes would otherwise delete all keys.
         let lock = lock::retry(&self.storage, || self.try_lock(Mode::Exclusive))?;
-        let session = Session::new(&self.storage, Some(&lock), Vec::new());
+        let session = Session::new(&self.storage, Some(&lock));
         let mut kept = keys_of(&session, new)?;
         if kept.is_empty() {
             let content = key_file(&self.master_key, new)?;

@@ -8,9 +8,11 @@ use std::{collections::VecDeque, ops::Range};
 use bytes::Bytes;
 use rustic_core::Id;
 
+use crate::limits;
+
 const MIN_WINDOW_BYTES: u64 = 64 << 10;
-const MAX_WINDOW_BYTES: u64 = 4 << 20;
-const MAX_TOTAL_BYTES: usize = 64 << 20;
+/// A larger blob is read alone, and is not kept.
+pub const MAX_WINDOW_BYTES: u64 = 4 << 20;
 /// Bounds the linear search.
 const MAX_WINDOWS: usize = 512;
 
@@ -44,7 +46,8 @@ impl ReadAhead {
     pub fn widen(&mut self, pack: &Id, range: &Range<u64>) -> Range<u64> {
         let previous = self.take(pack, |window| (window.start..window.end() + MIN_WINDOW_BYTES).contains(&range.start));
         let length = previous.map_or(0, |window| 2 * window.content.len() as u64);
-        range.start..range.end.max(range.start + length.clamp(MIN_WINDOW_BYTES, MAX_WINDOW_BYTES))
+        let max_length = MAX_WINDOW_BYTES.min(limits::read_ahead_bytes() as u64 / 4);
+        range.start..range.end.max(range.start + length.clamp(MIN_WINDOW_BYTES, max_length))
     }
 
     pub fn insert(&mut self, pack: Id, start: u64, content: Bytes) {
@@ -52,7 +55,7 @@ impl ReadAhead {
         self.windows.truncate(MAX_WINDOWS - 1);
         self.windows.retain(|window| {
             total += window.content.len();
-            total <= utils::memory::fit(MAX_TOTAL_BYTES)
+            total <= limits::read_ahead_bytes()
         });
         self.windows.push_front(Window { pack, start, content });
     }

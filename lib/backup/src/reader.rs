@@ -3,21 +3,22 @@
 use std::{
     io::{self, BufRead, Read},
     path::{Path, PathBuf},
-    slice,
     sync::Arc,
+    vec,
 };
 
 use bytes::{Buf, Bytes};
 use rustic_core::{
-    DataId, FileType, Id, IndexedFullStatus, TreeId,
-    repofile::{BlobType, Node, NodeType, Tree},
+    DataId, Id, TreeId,
+    repofile::{BlobType, Node, NodeType},
 };
 
 use crate::{
     Backup, Entry, Error, Kind, Repository, Result,
-    repository::Library,
-    session::{MAX_READ_ATTEMPTS, Session, hash, key},
-    sparse,
+    blobs::Blobs,
+    index::Index,
+    limits, sparse,
+    tree::{Cursor, Nodes, subtree},
 };
 
 /// Receives an entry and its content.
@@ -28,16 +29,26 @@ pub struct Reader {
     root: TreeId,
 }
 
+/// The content of a file. Its errors wrap an [`Error`].
+pub struct Content {
+    blobs: Arc<Blobs>,
+    chunks: vec::IntoIter<DataId>,
+    current: Bytes,
+    /// The last chunk, which the holes of a file repeat.
+    last: Option<(Id, Bytes)>,
+    /// Ends a walk, whatever the visitor makes of it.
+    failure: Option<Error>,
+}
+
 impl Repository {
     pub fn reader(&self, backup: &Backup) -> Result<Reader> {
         Ok(Reader { blobs: Arc::new(self.blobs()?), root: backup.tree })
     }
 
     pub(crate) fn blobs(&self) -> Result<Blobs> {
-        let (session, library) = self.load_index(None, |session, library| {
-            library.to_indexed().map_err(|error| session.explain(&error, "the index"))
-        })?;
-        Ok(Blobs { session, library })
+        let (session, _) = self.session(None)?;
+        let index = Index::load(&session, &self.master_key)?;
+        Ok(Blobs { session, master_key: self.master_key.clone(), index })
     }
 }
 
@@ -47,13 +58,20 @@ impl Reader {
         Reader { blobs: Arc::clone(&self.blobs), root: backup.tree }
     }
 
-    /// Reads one file into memory.
+    /// Reads a small file into memory.
     pub fn read(&self, path: &Path) -> Result<Vec<u8>> {
         let mut all = Vec::new();
-        for chunk in self.find(path)?.content.ok_or_else(|| Error::PathNotFound(path.to_owned()))? {
-            all.extend_from_slice(&self.blobs.read(&chunk)?);
+        for chunk in self.chunks(path)? {
+            all.extend(self.blobs.read(&chunk, BlobType::Data)?);
+            if all.len() > limits::loaded_bytes() {
+                return Err(Error::TooLarge(format!("{path:?} of the backup")));
+            }
         }
         Ok(all)
+    }
+
+    pub fn open(&self, path: &Path) -> Result<Content> {
+        Ok(self.content(self.chunks(path)?))
     }
 
     /// Returns the entry at `path`. A sparse file is returned as a plain one of its size.
@@ -61,45 +79,79 @@ impl Reader {
         listed_entry(path.to_owned(), &self.find(path)?)
     }
 
+    /// Returns a hash of all that a directory contains.
+    pub fn tree_id(&self, dir: &Path) -> Result<String> {
+        let tree = subtree(&self.find(dir)?).ok_or_else(|| Error::PathNotFound(dir.to_owned()))?;
+        Ok(tree.to_hex().as_str().to_owned())
+    }
+
     /// Like [`Reader::entry`], for each entry directly in a directory.
     pub fn list(&self, dir: &Path) -> Result<Vec<Entry>> {
-        let children = self.children(&self.find(dir)?)?;
-        children.iter().map(|child| listed_entry(child_path(dir, child)?, child)).collect()
+        let children = self.children(&self.find(dir)?)?.into_iter().flatten();
+        children.map(|child| child.and_then(|child| listed_entry(child_path(dir, &child)?, &child))).collect()
     }
 
     /// Visits `path` and all below it, in the order in which they were added. The empty path is the root.
     pub fn walk(&self, path: &Path, visit: &mut Visitor<'_>) -> Result<()> {
-        let mut pending = vec![(path.to_owned(), self.find(path)?)];
-        while let Some((path, node)) = pending.pop() {
-            let invalid = || invalid(&path);
-            let mut entry = Entry::from_node(path.clone(), &node).ok_or_else(invalid)?;
-            let chunks = node.content.as_deref().unwrap_or_default().iter();
-            let mut content = Content { blobs: &self.blobs, chunks, current: Bytes::new(), failure: None };
-            if let Some((_, mark)) = entry.xattrs.pop_if(|(name, _)| name == sparse::MARK) {
-                let header = sparse::read_header(&mark, &mut content);
-                let (size, extents) = header.ok_or_else(|| content.failure.take().unwrap_or_else(invalid))?;
-                entry.kind = Kind::SparseFile { size, extents };
+        let mut levels = Vec::new();
+        let mut next = Some((path.to_owned(), self.find(path)?));
+        loop {
+            if let Some((path, node)) = next.take() {
+                let tree = subtree(&node);
+                self.visit_node(&path, node, visit)?;
+                if let Some(tree) = tree {
+                    levels.push((path, Nodes::of(&self.blobs, &tree)?));
+                }
             }
-            let visited = visit(&entry, &mut Read::take(&mut content, entry.size()));
-            content.failure.map_or(Ok(()), Err)?;
-            visited.map_err(|it| Error::Entry { operation: "restore", path: entry.path, reason: it.to_string() })?;
-            for child in self.children(&node)?.into_iter().rev() {
-                pending.push((child_path(&path, &child)?, child));
+            let Some((dir, nodes)) = levels.last_mut() else { return Ok(()) };
+            match nodes.next().transpose()? {
+                Some(child) => next = Some((child_path(dir, &child)?, child)),
+                None => drop(levels.pop()),
             }
+        }
+    }
+
+    /// Visits the entries at `paths`, and nothing below them. Paths that ascend cost one pass over their directories.
+    pub fn visit_each<'a>(&self, paths: impl Iterator<Item = &'a Path>, visit: &mut Visitor<'_>) -> Result<()> {
+        let mut cursor = Cursor::new(*self.root);
+        for path in paths {
+            let node = cursor.find(&self.blobs, path)?.ok_or_else(|| Error::PathNotFound(path.to_owned()))?;
+            self.visit_node(path, node.clone(), visit)?;
         }
         Ok(())
     }
 
-    fn find(&self, path: &Path) -> Result<Node> {
-        let root = Node { node_type: NodeType::Dir, subtree: Some(self.root), ..Node::default() };
-        path.iter().try_fold(root, |parent, name| {
-            let child = self.children(&parent)?.into_iter().find(|child| child.name() == name);
-            child.ok_or_else(|| Error::PathNotFound(path.to_owned()))
-        })
+    fn visit_node(&self, path: &Path, node: Node, visit: &mut Visitor<'_>) -> Result<()> {
+        let mut entry = Entry::from_node(path.to_owned(), &node).ok_or_else(|| invalid(path))?;
+        let mut content = self.content(node.content.unwrap_or_default());
+        if let Some((_, mark)) = entry.xattrs.pop_if(|(name, _)| name == sparse::MARK) {
+            let header = sparse::read_header(&mark, &mut content);
+            let (size, extents) = header.ok_or_else(|| content.failure.take().unwrap_or_else(|| invalid(path)))?;
+            entry.kind = Kind::SparseFile { size, extents };
+        }
+        let visited = visit(&entry, &mut Read::take(&mut content, entry.size()));
+        content.failure.map_or(Ok(()), Err)?;
+        visited.map_err(|it| Error::Entry { operation: "restore", path: entry.path, reason: it.to_string() })
     }
 
-    fn children(&self, node: &Node) -> Result<Vec<Node>> {
-        node.subtree.filter(|_| node.is_dir()).map_or(Ok(Vec::new()), |tree| self.blobs.tree(&tree))
+    fn find(&self, path: &Path) -> Result<Node> {
+        if path.as_os_str().is_empty() {
+            return Ok(Node { node_type: NodeType::Dir, subtree: Some(self.root), ..Node::default() });
+        }
+        Cursor::new(*self.root).find(&self.blobs, path)?.cloned().ok_or_else(|| Error::PathNotFound(path.to_owned()))
+    }
+
+    fn chunks(&self, path: &Path) -> Result<Vec<DataId>> {
+        self.find(path)?.content.ok_or_else(|| Error::PathNotFound(path.to_owned()))
+    }
+
+    fn content(&self, chunks: Vec<DataId>) -> Content {
+        let blobs = Arc::clone(&self.blobs);
+        Content { blobs, chunks: chunks.into_iter(), current: Bytes::new(), last: None, failure: None }
+    }
+
+    fn children(&self, node: &Node) -> Result<Option<Nodes>> {
+        subtree(node).map(|tree| Nodes::of(&self.blobs, &tree)).transpose()
     }
 }
 
@@ -118,66 +170,31 @@ fn listed_entry(path: PathBuf, node: &Node) -> Result<Entry> {
 }
 
 fn invalid(path: &Path) -> Error {
-    Error::Damaged { object: format!("{path:?}"), problem: "is not valid" }
+    Error::invalid(format!("{path:?}"))
 }
 
-/// The chunks and trees of a repository, by their hashes.
-pub(crate) struct Blobs {
-    pub session: Arc<Session>,
-    pub library: Library<IndexedFullStatus>,
-}
-
-impl Blobs {
-    pub fn read(&self, id: &Id) -> Result<Bytes> {
-        let (blob_type, pack) = self.locate(id)?;
-        for _ in 1..MAX_READ_ATTEMPTS {
-            match self.read_from(blob_type, pack, id) {
-                Err(Error::Damaged { .. }) => self.session.discard_read_ahead(),
-                read => return read,
-            }
-        }
-        self.read_from(blob_type, pack, id)
+impl Content {
+    /// Fails if a read has, with the cause that an [`io::Error`] hides.
+    pub fn check(&self) -> Result<()> {
+        self.failure.clone().map_or(Ok(()), Err)
     }
 
-    fn read_from(&self, blob_type: BlobType, pack: Id, id: &Id) -> Result<Bytes> {
-        let content = self.library.cat_blob(blob_type, id.to_hex().as_str());
-        let content = content.map_err(|error| self.session.explain(&error, &key(FileType::Pack, &pack)))?;
-        if hash(&content) == *id { Ok(content) } else { Err(Error::corrupt(key(FileType::Pack, &pack))) }
-    }
-
-    pub fn tree(&self, id: &Id) -> Result<Vec<Node>> {
-        let tree = serde_json::from_slice::<Tree>(&self.read(id)?);
-        Ok(tree.map_err(|_| Error::Damaged { object: format!("tree {id}"), problem: "is not valid" })?.nodes)
-    }
-
-    /// Returns a blob's type and pack. If a chunk equals a tree, earlier releases stored only one of the two.
-    pub fn locate(&self, id: &Id) -> Result<(BlobType, Id)> {
-        let as_chunk = self.library.get_index_entry(&DataId::from(*id)).map(|entry| (BlobType::Data, *entry.pack));
-        as_chunk
-            .or_else(|_| self.library.get_index_entry(&TreeId::from(*id)).map(|entry| (BlobType::Tree, *entry.pack)))
-            .map_err(|_| Error::Damaged { object: "an index file".to_owned(), problem: "is missing or not valid" })
+    fn load(&mut self, id: Id) -> Result<()> {
+        self.current = match &self.last {
+            Some((last, content)) if *last == id => content.clone(),
+            _ => self.blobs.read(&id, BlobType::Data)?.into(),
+        };
+        self.last = Some((id, self.current.clone()));
+        Ok(())
     }
 }
 
-struct Content<'a> {
-    blobs: &'a Blobs,
-    chunks: slice::Iter<'a, DataId>,
-    current: Bytes,
-    /// Ends the walk, whatever the visitor makes of it.
-    failure: Option<Error>,
-}
-
-impl BufRead for Content<'_> {
+impl BufRead for Content {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         while self.current.is_empty() {
-            if let Some(error) = &self.failure {
-                return Err(io::Error::other(error.clone()));
-            }
-            match self.chunks.next().map(|chunk| self.blobs.read(chunk)) {
-                Some(Ok(content)) => self.current = content,
-                Some(Err(error)) => self.failure = Some(error),
-                None => break,
-            }
+            self.check().map_err(io::Error::other)?;
+            let Some(chunk) = self.chunks.next() else { break };
+            self.failure = self.load(*chunk).err();
         }
         Ok(&self.current)
     }
@@ -187,7 +204,7 @@ impl BufRead for Content<'_> {
     }
 }
 
-impl Read for Content<'_> {
+impl Read for Content {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.fill_buf()?.read(buffer)?;
         self.consume(count);

@@ -4,8 +4,8 @@ use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::Mutex;
 use rustic_core::{
-    ConfigOptions, Credentials, FileType, KeyOptions, OpenStatus, TreeId,
-    repofile::{Chunker, MasterKey},
+    ConfigOptions, Credentials, FileType, Id, KeyOptions, OpenStatus, TreeId,
+    repofile::{Chunker, ConfigFile, MasterKey},
 };
 
 use crate::{
@@ -20,14 +20,10 @@ use crate::{
 
 /// Databases overwrite aligned pages of 4 to 16 KiB all over their files.
 const CHUNK_SIZE: &str = "16 KiB";
-/// The library sets up zstd's tables again for each chunk. At the default level, they are 48 times its size.
+/// The fastest. For small chunks, the next ones gain little.
 const COMPRESSION_LEVEL: i32 = 1;
-/// A backup holds a few packs in memory.
+/// For earlier releases, which hold several packs in memory.
 const PACK_SIZE: &str = "8 MiB";
-/// Each damaged index file restarts the loading of the index.
-const MAX_DAMAGED_INDEX_FILES: usize = 100;
-
-pub(crate) type Library<Status = OpenStatus> = rustic_core::Repository<Status>;
 
 /// Reads a backup's [`Contents`]. Returns `None` if its files are not those of a backup.
 type ReadContents = fn(&Reader) -> Result<Option<Contents>>;
@@ -43,7 +39,7 @@ pub struct Repository {
 
 impl Repository {
     pub fn open(storage: &Storage, passphrase: &str) -> Result<Repository> {
-        let session = Session::new(storage, None, Vec::new());
+        let session = Session::new(storage, None);
         if !exists(&session)? {
             return Err(Error::NoRepository(storage.to_string()));
         }
@@ -62,21 +58,21 @@ impl Repository {
         })
     }
 
-    /// Lets [`Repository::list`] describe the backups whose description restic has dropped.
+    /// Lets [`Repository::list`] describe the backups whose description restic has dropped, or whose files it has
+    /// changed.
     pub fn with_contents_reader(self, read_contents: ReadContents) -> Repository {
         Repository { read_contents, ..self }
     }
 
     pub fn list(&self) -> Result<Listing> {
-        let (session, library) = self.session(None, Vec::new())?;
+        let (session, _) = self.session(None)?;
         let mut listing = Listing::default();
         let mut undescribed = Vec::new();
         for (id, _) in session.files(FileType::Snapshot)? {
             let key = key(FileType::Snapshot, &id);
-            let content = library.cat_file(FileType::Snapshot, id.to_hex().as_str());
-            let content = catch_damage(content.map_err(|error| session.explain(&error, &key)))?;
+            let content = catch_damage(session.read_plain(&self.master_key, FileType::Snapshot, &id))?;
             match content.map(|content| snapshot::parse(&id, &content)) {
-                Ok(Ok(Some(parsed))) if parsed.backup.has_lost_description() => undescribed.push(parsed),
+                Ok(Ok(Some(parsed))) if parsed.backup.may_be_rewritten => undescribed.push(parsed),
                 Ok(Ok(parsed)) => listing.backups.extend(parsed.map(|parsed| parsed.backup)),
                 // It expired after it was listed.
                 Err(error) if error == Error::missing(&key) => {}
@@ -106,7 +102,7 @@ impl Repository {
             self.contents.lock().insert(backup.tree, contents.clone());
             match contents {
                 Some(contents) => backup.describe_by(contents),
-                None if is_ours => {}
+                None if is_ours => backup.describe_as_lacking_the_store(),
                 None => continue,
             }
             listing.backups.push(backup);
@@ -123,7 +119,7 @@ impl Repository {
     /// passphrase, only the result can read the repository.
     pub(crate) fn init(storage: &Storage, passphrase: Option<&str>) -> Result<Option<Repository>> {
         let Some(lock) = Lock::try_acquire(storage, Mode::Exclusive, None)? else { return Ok(None) };
-        let session = Session::new(storage, Some(&lock), Vec::new());
+        let session = Session::new(storage, Some(&lock));
         if exists(&session)? {
             return Ok(None);
         }
@@ -149,33 +145,14 @@ impl Repository {
         Lock::try_acquire(&self.storage, mode, Some(&self.master_key))
     }
 
-    pub(crate) fn session(&self, lock: Option<&Lock>, hidden: Vec<String>) -> Result<(Arc<Session>, Library)> {
-        let session = Session::new(&self.storage, lock, hidden);
-        let library =
-            session.library().and_then(|library| library.open(&Credentials::Masterkey(self.master_key.clone())));
-        let library = library.map_err(|error| session.explain(&error, CONFIG))?;
-        Ok((session, library))
+    /// Fails if the repository is gone, as on a disk that was unmounted.
+    pub(crate) fn session(&self, lock: Option<&Lock>) -> Result<(Arc<Session>, ConfigFile)> {
+        let session = Session::new(&self.storage, lock);
+        let json = session.read_plain(&self.master_key, FileType::Config, &Id::default())?;
+        Ok((session, serde_json::from_slice(&json).map_err(|_| Error::invalid(CONFIG))?))
     }
 
-    /// Loads the index without its damaged files, so that they affect only the backups that need them. This also
-    /// starts over if a prune replaces a file in the meantime.
-    pub(crate) fn load_index<T>(
-        &self,
-        lock: Option<&Lock>,
-        load: fn(&Session, Library) -> Result<T>,
-    ) -> Result<(Arc<Session>, T)> {
-        let mut hidden = Vec::new();
-        loop {
-            let (session, library) = self.session(lock, hidden.clone())?;
-            let may_retry = hidden.len() < MAX_DAMAGED_INDEX_FILES;
-            match load(&session, library) {
-                Err(Error::Damaged { object, .. }) if may_retry && object.starts_with("index/") => hidden.push(object),
-                loaded => return Ok((session, loaded?)),
-            }
-        }
-    }
-
-    fn new(storage: &Storage, library: &Library) -> Repository {
+    fn new(storage: &Storage, library: &rustic_core::Repository<OpenStatus>) -> Repository {
         Repository {
             storage: storage.clone(),
             master_key: library.key(),

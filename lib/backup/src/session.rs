@@ -1,16 +1,13 @@
-//! The storage as `rustic_core` sees it during one operation.
+//! The files of a repository during one operation.
 //!
-//! The library skips what it cannot read, and loses causes between its threads. So a session records the first failure,
-//! refuses all writes after it, and holds back the library's snapshot files: one would make a backup exist.
+//! A session records the first failure of any of its threads, and refuses all writes after it. It is also the storage
+//! of `rustic_core`, which loses the causes of failures.
 
-use std::{
-    collections::HashSet,
-    sync::{Arc, OnceLock},
-};
+use std::{collections::HashSet, sync::Arc};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use ring::digest::{SHA256, digest};
+use ring::digest::{Digest, SHA256, digest};
 use rustic_core::{
     BytesList, ErrorKind, FileType, Id, ReadBackend, RepositoryBackends, RepositoryOptions, RusticError, RusticResult,
     WriteBackend, repofile::MasterKey,
@@ -18,31 +15,23 @@ use rustic_core::{
 
 use crate::{
     Error, Result, Storage,
-    key::{decrypt, seal},
+    key::{check_cost, open_file, seal},
+    limits,
     lock::{Lease, Lock},
-    read_ahead::ReadAhead,
+    read_ahead::{MAX_WINDOW_BYTES, ReadAhead},
 };
 
 pub const CONFIG: &str = "config";
-/// Unlike a whole object, a part of a pack has no checksum that would reveal damage on its way here.
-pub const MAX_READ_ATTEMPTS: usize = 5;
 
 pub struct Session {
     storage: Storage,
     lock: Option<Arc<Lease>>,
-    /// The keys of damaged index files, which are left out of listings.
-    hidden: Vec<String>,
-    /// See [`Session::check_blobs_with`].
-    master_key: OnceLock<MasterKey>,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
     failure: Option<Error>,
-    snapshot: Option<(Id, Bytes)>,
-    /// The files of the parents. One may never be published, and the other may expire meanwhile.
-    parents: Vec<(Id, Bytes)>,
     /// The packs written since the last index file. Nothing refers to them.
     unindexed: Vec<Id>,
     written_packs: Vec<Id>,
@@ -52,14 +41,8 @@ struct State {
 }
 
 impl Session {
-    pub fn new(storage: &Storage, lock: Option<&Lock>, hidden: Vec<String>) -> Arc<Session> {
-        Arc::new(Session {
-            storage: storage.clone(),
-            lock: lock.map(Lock::lease),
-            hidden,
-            master_key: OnceLock::new(),
-            state: Mutex::default(),
-        })
+    pub fn new(storage: &Storage, lock: Option<&Lock>) -> Arc<Session> {
+        Arc::new(Session { storage: storage.clone(), lock: lock.map(Lock::lease), state: Mutex::default() })
     }
 
     pub fn library(self: &Arc<Self>) -> RusticResult<rustic_core::Repository<()>> {
@@ -79,16 +62,15 @@ impl Session {
     /// Replaces an error of the library with its cause. If the storage did not fail, `object` is at fault.
     pub fn explain(&self, error: &RusticError, object: &str) -> Error {
         tracing::debug!(object, "{}", error.display_log());
-        let damaged = || Error::Damaged { object: object.to_owned(), problem: "is not valid" };
-        // Only a reader may continue after a failure.
-        if self.lock.is_some() { self.fail(damaged()) } else { self.state().failure.take().unwrap_or_else(damaged) }
+        self.state().failure.take().unwrap_or_else(|| Error::invalid(object))
     }
 
     /// Writes a snapshot file, and returns its ID.
-    pub fn publish(&self, master_key: &MasterKey, snapshot: &[u8]) -> Result<Id> {
+    pub fn publish(&self, master_key: &MasterKey, snapshot: Vec<u8>) -> Result<Id> {
         let content = seal(master_key, snapshot)?;
-        self.check_not_pruned()?;
-        self.check_writable(FileType::Snapshot)?;
+        // The lock is checked last, and its loss is the cause if both fail.
+        let has_all_data = self.check_not_pruned();
+        self.check_writable(FileType::Snapshot).and(has_all_data)?;
         // From here on, a snapshot may rely on them.
         self.state().written_index_files.clear();
         let id = hash(&content);
@@ -115,14 +97,6 @@ impl Session {
         Ok(self.files(file_type)?.into_iter().map(|(id, _)| id).collect())
     }
 
-    /// Keeps a snapshot file readable for this session.
-    pub fn keep_as_parent(&self, id: Id) -> Result<()> {
-        let held_back = self.state().snapshot.take_if(|(held, _)| *held == id);
-        let file = held_back.map_or_else(|| self.read(FileType::Snapshot, &id).map(|content| (id, content)), Ok)?;
-        self.state().parents.push(file);
-        Ok(())
-    }
-
     /// After a failure, deletes the packs that no index lists, and the index files whose packs a prune has removed.
     /// Each later backup would be refused for those.
     pub fn clean_up(&self) -> Result<()> {
@@ -137,12 +111,12 @@ impl Session {
     /// Lists the IDs and sizes of the files of a type.
     pub fn files(&self, file_type: FileType) -> Result<Vec<(Id, u32)>> {
         if file_type == FileType::Config {
-            return Ok(Vec::from_iter(self.storage.get(CONFIG)?.map(|config| (Id::default(), config.len() as u32))));
+            let config = self.storage.get_at_most(CONFIG, limits::file_bytes(file_type))?;
+            return Ok(Vec::from_iter(config.map(|config| (Id::default(), config.len() as u32))));
         }
         let files = self.storage.list(file_type.dirname())?.into_iter().filter_map(|object| {
             let id = object.key.rsplit('/').next()?.parse().ok()?;
-            let is_listed = object.key == key(file_type, &id) && !self.hidden.contains(&object.key);
-            is_listed.then_some((id, object.size as u32))
+            (object.key == key(file_type, &id)).then_some((id, object.size as u32))
         });
         Ok(files.collect())
     }
@@ -150,55 +124,50 @@ impl Session {
     /// Reads a whole file, and checks it against its name.
     pub fn read(&self, file_type: FileType, id: &Id) -> Result<Bytes> {
         let key = key(file_type, id);
-        let content = self.storage.get(&key)?.ok_or_else(|| Error::missing(&key))?;
-        if file_type == FileType::Pack {
-            self.state().read_ahead.insert(*id, 0, content.clone());
-        } else if file_type == FileType::Index {
-            self.state().read_index_files.insert(*id);
+        let content = self.storage.get_at_most(&key, limits::file_bytes(file_type))?;
+        let content = content.ok_or_else(|| Error::missing(&key))?;
+        match file_type {
+            FileType::Pack => self.state().read_ahead.insert(*id, 0, content.clone()),
+            FileType::Index => _ = self.state().read_index_files.insert(*id),
+            FileType::Key => check_cost(&key, &content, utils::memory::total_bytes())?,
+            FileType::Config | FileType::Snapshot => {}
         }
         if file_type == FileType::Config || hash(&content) == *id { Ok(content) } else { Err(Error::corrupt(key)) }
+    }
+
+    /// Like [`Session::read`], and returns the file's JSON.
+    pub fn read_plain(&self, master_key: &MasterKey, file_type: FileType, id: &Id) -> Result<Vec<u8>> {
+        let json = open_file(master_key, self.read(file_type, id)?.into(), limits::file_bytes(file_type));
+        json.ok_or_else(|| Error::invalid(key(file_type, id)))
     }
 
     pub fn discard_read_ahead(&self) {
         self.state().read_ahead = ReadAhead::default();
     }
 
-    /// Reads a blob again if it arrives damaged. A writer needs this: the library ignores a parent's tree that it
-    /// cannot decrypt, and would then drop the files that were added as unchanged.
-    pub fn check_blobs_with(&self, master_key: MasterKey) {
-        self.master_key.get_or_init(|| master_key);
-    }
-
-    fn read_blob(&self, file_type: FileType, id: &Id, offset: u64, length: usize) -> Result<Bytes> {
-        for _ in 1..MAX_READ_ATTEMPTS {
-            let blob = self.read_range(file_type, id, offset, length)?;
-            if self.master_key.get().is_none_or(|master_key| decrypt(master_key, &blob).is_some()) {
-                return Ok(blob);
-            }
-            self.discard_read_ahead();
-        }
-        self.read_range(file_type, id, offset, length)
-    }
-
-    fn read_range(&self, file_type: FileType, id: &Id, offset: u64, length: usize) -> Result<Bytes> {
+    pub fn read_range(&self, pack: &Id, offset: u64, length: usize) -> Result<Bytes> {
         let range = offset..offset + length as u64;
-        if let Some(content) = self.state().read_ahead.get(id, &range) {
+        if let Some(content) = self.state().read_ahead.get(pack, &range) {
             return Ok(content);
         }
-        let (key, window) = (key(file_type, id), self.state().read_ahead.widen(id, &range));
-        let content = self.storage.get_range(&key, window)?.ok_or_else(|| Error::missing(&key))?;
+        let (key, window) = (key(FileType::Pack, pack), self.state().read_ahead.widen(pack, &range));
+        let mut content = self.storage.get_range(&key, window)?.ok_or_else(|| Error::missing(&key))?;
         if content.len() < length {
             return Err(Error::corrupt(key));
         }
-        self.state().read_ahead.insert(*id, offset, content.clone());
-        Ok(content.slice(..length))
+        if length as u64 <= MAX_WINDOW_BYTES {
+            self.state().read_ahead.insert(*pack, offset, content.clone());
+        }
+        content.truncate(length);
+        Ok(content)
+    }
+
+    pub fn delete(&self, file_type: FileType, id: &Id) -> Result<()> {
+        self.check_writable(file_type)?;
+        self.storage.delete(&key(file_type, id))
     }
 
     pub fn write(&self, file_type: FileType, id: &Id, content: Bytes) -> Result<()> {
-        if file_type == FileType::Snapshot {
-            self.state().snapshot = Some((*id, content));
-            return Ok(());
-        }
         if file_type == FileType::Index {
             let mut state = self.state();
             // Even a write that seems to fail may take effect.
@@ -248,12 +217,11 @@ impl ReadBackend for Session {
     }
 
     fn read_full(&self, file_type: FileType, id: &Id) -> RusticResult<Bytes> {
-        let parent = self.state().parents.iter().find(|(parent, _)| parent == id).map(|(_, content)| content.clone());
-        self.record(parent.map_or_else(|| self.read(file_type, id), Ok))
+        self.record(self.read(file_type, id))
     }
 
-    fn read_partial(&self, file_type: FileType, id: &Id, _: bool, offset: u32, length: u32) -> RusticResult<Bytes> {
-        self.record(self.read_blob(file_type, id, offset.into(), length as usize))
+    fn read_partial(&self, _: FileType, id: &Id, _: bool, offset: u32, length: u32) -> RusticResult<Bytes> {
+        self.record(self.read_range(id, offset.into(), length as usize))
     }
 
     fn warmup_path(&self, file_type: FileType, id: &Id) -> String {
@@ -268,7 +236,7 @@ impl WriteBackend for Session {
     }
 
     fn remove(&self, file_type: FileType, id: &Id, _: bool) -> RusticResult<()> {
-        self.record(self.check_writable(file_type).and_then(|()| self.storage.delete(&key(file_type, id))))
+        self.record(self.delete(file_type, id))
     }
 }
 
@@ -284,7 +252,11 @@ pub fn key(file_type: FileType, id: &Id) -> String {
 }
 
 pub fn hash(content: &[u8]) -> Id {
+    to_id(digest(&SHA256, content))
+}
+
+pub fn to_id(sha256: Digest) -> Id {
     let mut id = [0; 32];
-    id.copy_from_slice(digest(&SHA256, content).as_ref());
+    id.copy_from_slice(sha256.as_ref());
     Id::new(id)
 }

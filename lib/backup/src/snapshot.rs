@@ -5,24 +5,21 @@
 use rustic_core::{Id, repofile::SnapshotFile};
 use serde_json::{Value, json};
 
-use crate::{Backup, Volumes, order::Position, parents::Placeholder};
+use crate::{Backup, StoreVersion, Volumes, order::Position, parents::PLACEHOLDER_CTIME};
 
 /// Marks our snapshots for earlier releases. Those of other programs in the same repository are left alone.
 const TAG: &str = "minik8s";
 /// Takes the place of [`TAG`], so that an earlier release neither restores nor counts a backup that lacks volumes.
 const INCOMPLETE_TAG: &str = "minik8s-incomplete";
 pub const SCHEDULED_TAG: &str = "scheduled";
-const PLACEHOLDER_FIELD: &str = "placeholderCtime";
 /// Precedes the description in `excludes`.
 const COPY_PREFIX: &str = "minik8s:";
 
-/// What a backup's own files say about it. It replaces a description that restic has dropped.
+/// What a backup's own files say about it. It replaces a description that restic has dropped or outdated.
 #[derive(Debug, Clone, Default)]
 pub struct Contents {
     pub volumes: Volumes,
-    pub generation: u64,
-    pub is_copy: bool,
-    pub revision: u64,
+    pub store: StoreVersion,
 }
 
 pub struct Parsed {
@@ -31,17 +28,14 @@ pub struct Parsed {
     pub is_ours: bool,
 }
 
-pub fn encode(
-    mut snapshot: SnapshotFile,
-    volumes: &Volumes,
-    position: &Position,
-    placeholder: Placeholder,
-) -> serde_json::Result<Vec<u8>> {
+pub fn encode(mut snapshot: SnapshotFile, volumes: &Volumes, position: &Position) -> serde_json::Result<Vec<u8>> {
     snapshot.id = Default::default();
     snapshot.tags.add(if volumes.missing.is_empty() { TAG } else { INCOMPLETE_TAG }.to_owned());
     let mut description = volumes.to_description();
     position.add_to_description(&mut description);
-    description[PLACEHOLDER_FIELD] = placeholder.0.into();
+    // 0.3.0 takes unchanged files only from a backup that has this.
+    description["placeholderCtime"] = PLACEHOLDER_CTIME.into();
+    description["tree"] = json!(snapshot.tree);
     // restic 0.14 also drops the summary.
     description["sizes"] = json!(sizes(&snapshot));
     snapshot.description = Some(description.to_string());
@@ -54,7 +48,8 @@ pub fn encode(
 pub fn parse(id: &Id, content: &[u8]) -> serde_json::Result<Option<Parsed>> {
     let snapshot: SnapshotFile = serde_json::from_slice(content)?;
     let file: Value = serde_json::from_slice(content)?;
-    let copy = file["excludes"][0].as_str().and_then(|text| text.strip_prefix(COPY_PREFIX));
+    let copy =
+        file["excludes"].as_array().into_iter().flatten().find_map(|text| text.as_str()?.strip_prefix(COPY_PREFIX));
     let description = copy.or(snapshot.description.as_deref()).and_then(|text| serde_json::from_str(text).ok());
     let description: Value = description.unwrap_or_default();
     let position = Position::from_description(&description);
@@ -67,6 +62,10 @@ pub fn parse(id: &Id, content: &[u8]) -> serde_json::Result<Option<Parsed>> {
     let volumes = Volumes::from_description(&description);
     let [files, bytes, added_bytes] =
         serde_json::from_value(description["sizes"].clone()).unwrap_or_else(|_| sizes(&snapshot));
+    let may_be_rewritten = match description.get("tree") {
+        Some(tree) => *tree != json!(snapshot.tree),
+        None => snapshot.original.is_some(),
+    };
     let backup = Backup {
         id: id.to_hex().as_str().to_owned(),
         original: snapshot.original.map(|id| id.to_hex().as_str().to_owned()),
@@ -79,7 +78,7 @@ pub fn parse(id: &Id, content: &[u8]) -> serde_json::Result<Option<Parsed>> {
         volumes,
         position,
         is_order_unclear: false,
-        placeholder: description[PLACEHOLDER_FIELD].as_i64().map(Placeholder),
+        may_be_rewritten,
         tree: snapshot.tree,
         cluster: snapshot.hostname,
     };
@@ -92,10 +91,18 @@ impl Backup {
         self.original.is_some() && self.sequence().is_none()
     }
 
-    pub(crate) fn describe_by(&mut self, Contents { volumes, generation, is_copy, revision }: Contents) {
+    pub(crate) fn describe_by(&mut self, Contents { volumes, store }: Contents) {
         self.incomplete = !volumes.missing.is_empty();
         self.volumes = Some(volumes);
-        self.position = Some(Position { sequence: None, generation, is_copy, revision, follows: Vec::new() });
+        if self.sequence().is_none() {
+            self.position = Some(Position { sequence: None, store, follows: Vec::new() });
+        }
+    }
+
+    /// It then counts as the copy of no volume.
+    pub(crate) fn describe_as_lacking_the_store(&mut self) {
+        self.incomplete = true;
+        self.volumes.get_or_insert_default().saved.clear();
     }
 }
 

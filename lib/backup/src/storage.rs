@@ -3,6 +3,7 @@
 mod directory;
 pub mod location;
 pub mod s3;
+pub mod stream;
 
 use std::{fmt, ops::Range, path::PathBuf, sync::Arc};
 
@@ -26,8 +27,14 @@ pub(crate) trait Backend: fmt::Display + Send + Sync {
     fn list(&self, folder: &str) -> Result<Vec<Object>>;
     /// Returns less than `range` if the object ends earlier.
     fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>>;
+    /// Reports a larger object as damaged, without holding it in memory.
+    fn get_at_most(&self, key: &str, max_bytes: u64) -> Result<Option<Bytes>>;
     fn put(&self, key: &str, content: Bytes) -> Result<()>;
     fn delete(&self, key: &str) -> Result<()>;
+
+    fn begin_upload(&self, _key: &str) -> Result<Box<dyn stream::Upload + '_>> {
+        Err(crate::Error::Invalid(format!("{self} does not take an object in parts")))
+    }
 }
 
 #[derive(Clone)]
@@ -52,6 +59,10 @@ impl Storage {
 
     pub fn get(&self, key: &str) -> Result<Option<Bytes>> {
         self.0.get(key, None)
+    }
+
+    pub(crate) fn get_at_most(&self, key: &str, max_bytes: u64) -> Result<Option<Bytes>> {
+        self.0.get_at_most(key, max_bytes)
     }
 
     pub(crate) fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {

@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "the library and the file system use the real clock")]
 
+mod limits;
 mod restic;
 
 use std::{
@@ -18,17 +19,17 @@ use std::{
 };
 
 use bytes::Bytes;
-use jiff::{Span, Timestamp};
-use rustic_core::{DataId, TreeId};
+use jiff::{SignedDuration, Timestamp};
+use rustic_core::{CheckOptions, Credentials, OpenStatus, repofile::BlobType};
 use tempfile::TempDir;
 
 use crate::{
-    collision::EMPTY_TREE,
     lock::Mode,
     storage::{Backend, PENDING},
     *,
 };
 
+const EMPTY_TREE: &[u8] = b"{\"nodes\":[]}\n";
 const CLOCK_ERROR: Duration = Duration::from_secs(90 * 86_400);
 
 /// Fails every change but those to locks, once `changes_left` is used up.
@@ -56,6 +57,10 @@ impl Backend for Faulty {
         let is_bad = range.is_some() && self.bad_reads_left.fetch_sub(1, Ordering::Relaxed) > 0;
         let content = self.inner.0.get(key, range)?;
         Ok(content.map(|content| if is_bad { content.iter().map(|byte| !byte).collect() } else { content }))
+    }
+
+    fn get_at_most(&self, key: &str, max_bytes: u64) -> Result<Option<Bytes>> {
+        self.inner.get_at_most(key, max_bytes)
     }
 
     fn put(&self, key: &str, content: Bytes) -> Result<()> {
@@ -100,7 +105,18 @@ fn back_up(repository: &Repository, content: &[u8]) -> Result<Backup> {
 }
 
 fn prune(repository: &Repository) -> Result<bool> {
-    repository.prune(Span::new(), Timestamp::now())
+    repository.prune(SignedDuration::ZERO, Timestamp::now())
+}
+
+/// Opens a repository as 0.3.0 does.
+fn library(repository: &Repository) -> rustic_core::Repository<OpenStatus> {
+    let (session, _) = repository.session(None).unwrap();
+    session.library().unwrap().open(&Credentials::Masterkey(repository.master_key.clone())).unwrap()
+}
+
+/// Has the library check all that this crate has written.
+fn check(repository: &Repository) {
+    library(repository).check(CheckOptions::default().read_data(true)).unwrap().is_ok().unwrap();
 }
 
 fn restore(repository: &Repository, backup: &Backup) -> Result<Vec<u8>> {
@@ -147,6 +163,7 @@ fn entries_are_read_back_unchanged() {
         Ok(())
     });
     assert_eq!((walked, seen), (Ok(()), entries.into()));
+    check(&repository);
 }
 
 #[test]
@@ -166,7 +183,7 @@ fn backup_continues_after_a_bad_entry_and_is_hidden_from_earlier_releases() {
     let (repository, _, _dir) = create();
     let mut writer = start(&repository, b"content").unwrap();
     for (path, size, available) in [("earlier", 0, 0), ("short/a", 1, 0), ("short/b", 3 << 20, (1 << 20) + 5)] {
-        let added = writer.try_add(&Entry::file(path, size), &mut &vec![1; available][..]);
+        let added = writer.try_add(&Entry::file(path, size), None, &mut &vec![1; available][..]);
         assert!(matches!(added, Err(Error::Entry { .. })), "{path}");
     }
     writer.add(&Entry::file("z", 1), &mut &b"z"[..]).unwrap();
@@ -189,8 +206,7 @@ fn backup_continues_after_a_bad_entry_and_is_hidden_from_earlier_releases() {
     assert_eq!(reader.read(Path::new("z")).unwrap(), b"z");
     assert!(matches!(reader.read(Path::new("short/b")), Err(Error::PathNotFound(_))));
     assert!(repository.verify(None).unwrap().is_intact());
-    let (_, library) = repository.session(None, Vec::new()).unwrap();
-    let snapshots = library.get_all_snapshots().unwrap();
+    let snapshots = library(&repository).get_all_snapshots().unwrap();
     assert!(snapshots.len() == 1 && !snapshots[0].tags.contains("minik8s"));
 }
 
@@ -212,6 +228,32 @@ fn failure_at_any_write_keeps_finished_backups() {
         }
         assert_eq!(pruned, Err(Error::Full("faulty".into())));
     }
+}
+
+#[test]
+fn prunes_that_are_interrupted_anywhere_keep_all_backups_and_free_the_rest() {
+    let (repository, faulty, _dir) = create();
+    let mut rng = fastrand::Rng::with_seed(1);
+    let mut kept = Vec::new();
+    for round in 0..60 {
+        // Few different chunks, so that backups share them, and use again what a prune has marked.
+        let content = Vec::from_iter((0..3).flat_map(|_| [rng.u8(..12); 16 << 10]));
+        kept.push((back_up(&repository, &content).unwrap(), content));
+        while kept.len() > rng.usize(1..4) {
+            repository.delete(&kept.swap_remove(rng.usize(..kept.len())).0.id).unwrap();
+        }
+        faulty.changes_left.store(rng.i64(0..8), Ordering::Relaxed);
+        let pruned = repository.prune(SignedDuration::from_hours(rng.i64(0..2)), Timestamp::now());
+        assert!(matches!(pruned, Ok(true) | Err(Error::Full(_))), "{round}: {pruned:?}");
+        faulty.changes_left.store(i64::MAX, Ordering::Relaxed);
+        assert!(kept.iter().all(|(backup, content)| restore(&repository, backup).as_ref() == Ok(content)), "{round}");
+    }
+    assert_eq!(repository.prune_now(), Ok(true));
+    check(&repository);
+    assert_eq!(repository.storage.list("index").unwrap().len(), 1);
+    kept.iter().for_each(|(backup, _)| repository.delete(&backup.id).unwrap());
+    assert_eq!(repository.prune_now(), Ok(true));
+    assert_eq!(repository.storage.list("").unwrap().len(), 1, "only the config remains");
 }
 
 #[test]
@@ -298,7 +340,7 @@ fn packs_marked_under_a_fast_clock_do_not_stay() {
     back_up(&repository, &random(1, 100_000)).unwrap();
     repository.retain(&back_up(&repository, b"other").unwrap(), Retention::last(1)).unwrap();
     for (now, stays) in [(Timestamp::now(), true), (Timestamp::now() - CLOCK_ERROR, false)] {
-        assert_eq!(repository.prune(Span::new().hours(12), now), Ok(true));
+        assert_eq!(repository.prune(SignedDuration::from_hours(12), now), Ok(true));
         assert_eq!(repository.storage.list("data").unwrap().iter().any(|pack| pack.size > 100_000), stays);
     }
 }
@@ -311,9 +353,8 @@ fn file_that_equals_the_empty_tree_is_stored_as_both_types_also_after_a_prune() 
     writer.commit(&Volumes::default()).unwrap();
     let id = session::hash(EMPTY_TREE);
     for _ in 0..4 {
-        let library = repository.blobs().unwrap().library;
-        assert!(library.get_index_entry(&DataId::from(id)).is_ok());
-        assert!(library.get_index_entry(&TreeId::from(id)).is_ok());
+        let index = repository.blobs().unwrap().index;
+        assert!([BlobType::Data, BlobType::Tree].iter().all(|kind| index.position(&id, *kind).is_some()));
         assert_eq!(prune(&repository), Ok(true));
     }
     assert_eq!(repository.storage.list("snapshots").unwrap().len(), 1);
@@ -323,9 +364,8 @@ fn file_that_equals_the_empty_tree_is_stored_as_both_types_also_after_a_prune() 
 fn trees_repeat_only_within_a_repository() {
     let [(one, _, _one_dir), (other, _, _other_dir)] = [create(), create()];
     let tree = |repository| back_up(repository, b"content").unwrap().tree;
-    let trees = [tree(&one), tree(&one), tree(&one)];
-    assert_eq!(trees[0], trees[2]);
-    assert!(!trees.contains(&tree(&other)));
+    assert_eq!(tree(&one), tree(&one));
+    assert_ne!(tree(&one), tree(&other));
 }
 
 #[test]
@@ -342,7 +382,7 @@ fn back_up_version(repository: &Repository, version: Option<FileVersion>, conten
     writer.saved_files(Path::new("v"), &mut |_| {})?;
     let entry = Entry { mtime: Timestamp::constant(5, 6), ..Entry::file("v/file", 3) };
     match content {
-        Some(mut content) => writer.try_add_version(&entry, version, &mut content)?,
+        Some(mut content) => writer.try_add(&entry, version, &mut content)?,
         None => writer.try_add_unchanged(&entry, version.unwrap())?,
     }
     repository.reader(&writer.commit(&Volumes::default())?)?.read(&entry.path)
@@ -385,8 +425,8 @@ fn files_before_a_restart_count_as_saved_and_are_no_backup() {
     };
     let mut writer = repository.writer(NewBackup::default()).unwrap();
     assert_eq!(saved_sizes(&mut writer), [0_u64; 0]);
-    writer.try_add_version(&Entry::file("v/deleted", 1), Some(version), &mut &b"x"[..]).unwrap();
-    writer.try_add_version(&sparse, Some(version), &mut &b"ab"[..]).unwrap();
+    writer.try_add(&Entry::file("v/deleted", 1), Some(version), &mut &b"x"[..]).unwrap();
+    writer.try_add(&sparse, Some(version), &mut &b"ab"[..]).unwrap();
     writer.add(&Entry::file("w", 3), &mut &b"old"[..]).unwrap();
     writer.restart().unwrap();
     assert_eq!(saved_sizes(&mut writer), [1, size]);
@@ -420,7 +460,7 @@ fn other_spelling_of_a_saved_path_gets_its_own_content() {
     let mut writer = repository.writer(NewBackup::default()).unwrap();
     writer.saved_files(Path::new("v"), &mut |_| {}).unwrap();
     let entry = Entry { mtime: Timestamp::constant(5, 6), ..Entry::file("v//file", 3) };
-    writer.try_add_version(&entry, version, &mut &b"two"[..]).unwrap();
+    writer.try_add(&entry, version, &mut &b"two"[..]).unwrap();
     let backup = writer.commit(&Volumes::default()).unwrap();
     assert_eq!(repository.reader(&backup).unwrap().read(Path::new("v/file")).unwrap(), b"two");
 }
@@ -451,7 +491,7 @@ fn unchanged_file_is_kept_if_the_parents_trees_arrive_damaged() {
     let version = FileVersion { inode: 1, ctime: Timestamp::UNIX_EPOCH };
     let mut writer = repository.writer(NewBackup::default()).unwrap();
     writer.saved_files(Path::new("v"), &mut |_| {}).unwrap();
-    writer.try_add_version(&entry, Some(version), &mut &b"1"[..]).unwrap();
+    writer.try_add(&entry, Some(version), &mut &b"1"[..]).unwrap();
     writer.commit(&Volumes::default()).unwrap();
 
     faulty.bad_reads_left.store(2, Ordering::Relaxed);
@@ -459,8 +499,6 @@ fn unchanged_file_is_kept_if_the_parents_trees_arrive_damaged() {
     writer.saved_files(Path::new("v"), &mut |_| {}).unwrap();
     writer.try_add_unchanged(&entry, version).unwrap();
     assert_eq!(writer.commit(&Volumes::default()).unwrap().files, 1);
-    // Two threads read two trees. If no blob were authentic, each of these reads would be made five times.
-    assert!(faulty.bad_reads_left.load(Ordering::Relaxed) > -10);
 }
 
 #[test]

@@ -2,9 +2,16 @@
 
 use std::{collections::HashSet, io, path::Path};
 
-use rustic_core::{FileType, Id, repofile::IndexFile};
+use rustic_core::{FileType, Id, repofile::BlobType};
 
-use crate::{Backup, Error, Repository, Result, error::catch_damage, reader::Blobs, session::key};
+use crate::{
+    Backup, Error, Repository, Result,
+    blobs::Blobs,
+    error::catch_damage,
+    index, limits,
+    session::key,
+    tree::{Nodes, subtree},
+};
 
 #[derive(Debug, Default)]
 pub struct Verification {
@@ -48,22 +55,23 @@ impl Repository {
 
     /// Returns the intact packs.
     fn verify_packs(&self, blobs: &Blobs, damage: &mut Vec<Error>) -> Result<HashSet<Id>> {
-        // The session of `blobs` hides damaged index files.
-        let (session, library) = self.session(None, Vec::new())?;
+        let session = &blobs.session;
         for (id, _) in session.files(FileType::Key)? {
             damage.extend(catch_damage(session.read(FileType::Key, &id))?.err());
         }
         let mut intact = HashSet::new();
         for (id, _) in session.files(FileType::Index)? {
-            let (key, index) = (key(FileType::Index, &id), library.get_file::<IndexFile>(&id.into()));
-            let index = catch_damage(index.map_err(|error| session.explain(&error, &key)))?;
+            let (key, index) = (key(FileType::Index, &id), index::read_file(session, &self.master_key, &id));
+            let index = catch_damage(index)?;
             // A prune may have replaced the file since it was listed.
             damage.extend(index.as_ref().err().filter(|error| **error != Error::missing(&key)).cloned());
             for pack in index.unwrap_or_default().packs {
-                let is_read_from_here = |id: &Id| blobs.locate(id).is_ok_and(|(_, found)| found == *pack.id);
-                let mut ids = pack.blobs.iter().map(|blob| *blob.id).filter(is_read_from_here);
-                let downloaded = blobs.session.read(FileType::Pack, &pack.id);
-                match catch_damage(downloaded.and_then(|_| ids.try_for_each(|id| blobs.read(&id).map(drop))))? {
+                let mut used = pack.blobs.iter().filter(|it| pack_of(blobs, &it.id, it.tpe) == Ok(*pack.id));
+                // A larger one is read in parts, and only its blobs are checked.
+                let fits = u64::from(pack.pack_size()) <= limits::file_bytes(FileType::Pack);
+                let downloaded = fits.then(|| session.read(FileType::Pack, &pack.id)).transpose();
+                let checked = downloaded.and_then(|_| used.try_for_each(|it| blobs.open(&it.id, it.tpe).map(drop)));
+                match catch_damage(checked)? {
                     Ok(()) => intact.extend([*pack.id]),
                     Err(error) => damage.push(error),
                 }
@@ -80,15 +88,22 @@ fn verify_trees(blobs: &Blobs, root: Id, intact_packs: &HashSet<Id>, intact_tree
         if intact_trees.contains(&tree) || !seen.insert(tree) {
             continue;
         }
-        for node in blobs.tree(&tree)? {
-            pending.extend(node.subtree.map(|subtree| *subtree));
+        for node in Nodes::of(blobs, &tree)? {
+            let node = node?;
+            pending.extend(subtree(&node));
             for chunk in node.content.unwrap_or_default() {
-                if !intact_packs.contains(&blobs.locate(&chunk)?.1) {
-                    blobs.read(&chunk)?;
+                if !intact_packs.contains(&pack_of(blobs, &chunk, BlobType::Data)?) {
+                    blobs.read(&chunk, BlobType::Data)?;
                 }
             }
         }
     }
     intact_trees.extend(seen);
     Ok(())
+}
+
+/// Returns the pack from which a blob is read.
+fn pack_of(blobs: &Blobs, id: &Id, kind: BlobType) -> Result<Id> {
+    let index = &blobs.index;
+    Ok(index.pack_of(&index.blobs[index.locate(id, kind)?]).id)
 }

@@ -69,6 +69,10 @@ impl MissingVolume {
 
 impl std::fmt::Display for MissingVolume {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        // No PersistentVolume has a slash in its name.
+        if let Some((machine, dir)) = self.volume.split_once('/') {
+            return write!(f, "the {} of {machine}: {}", dir.trim_start_matches('.').replace('-', " "), self.reason);
+        }
         match self.claim.as_str() {
             "" => write!(f, "volume {}: {}", self.volume, self.reason),
             claim => write!(f, "claim {}/{claim}: {}", self.namespace, self.reason),

@@ -8,7 +8,9 @@ use serde_json::{Value, json};
 use super::{Mode, STALE_SECONDS, Time, age_seconds, not_listed};
 use crate::{
     Result, Storage,
-    key::{decrypt, seal},
+    error::catch_damage,
+    key::{open_file, seal},
+    limits::MAX_SMALL_FILE_BYTES,
     session::hash,
 };
 
@@ -17,8 +19,6 @@ const FOLDER: &str = "locks";
 const RESTIC_STALE_SECONDS: i64 = 1800;
 /// Marks our locks. It is no valid host name, because restic sends SIGHUP to the holder of a lock of its own host.
 const HOSTNAME: &str = "(minik8s)";
-/// The first byte of a compressed file.
-const ZSTD_MARK: u8 = 2;
 
 pub struct ResticLock {
     storage: Storage,
@@ -40,7 +40,7 @@ impl ResticLock {
     pub fn write(storage: &Storage, master_key: &MasterKey, mode: Mode) -> Result<ResticLock> {
         let time = Time::now().wall.to_string();
         let lock = json!({"time": time, "exclusive": mode == Mode::Exclusive, "hostname": HOSTNAME, "pid": 0});
-        let content = seal(master_key, lock.to_string().as_bytes())?;
+        let content = seal(master_key, lock.to_string().into_bytes())?;
         let key = format!("{FOLDER}/{}", hash(&content).to_hex().as_str());
         storage.put(&key, content.into())?;
         Ok(ResticLock { storage: storage.clone(), master_key: master_key.clone(), mode, key })
@@ -98,10 +98,8 @@ impl ResticLock {
     }
 
     fn read(&self, key: &str) -> Result<Option<Value>> {
-        let content = self.storage.get(key)?.and_then(|content| decrypt(&self.master_key, &content));
-        Ok(content.and_then(|content| match content.split_first() {
-            Some((&ZSTD_MARK, compressed)) => serde_json::from_slice(&zstd::decode_all(compressed).ok()?).ok(),
-            _ => serde_json::from_slice(&content).ok(),
-        }))
+        let file = catch_damage(self.storage.get_at_most(key, MAX_SMALL_FILE_BYTES))?.ok().flatten();
+        let json = file.and_then(|file| open_file(&self.master_key, file.into(), MAX_SMALL_FILE_BYTES));
+        Ok(json.and_then(|json| serde_json::from_slice(&json).ok()))
     }
 }

@@ -30,6 +30,13 @@ impl Backend for Directory {
         if_exists(read(&self.root.join(key), range)).map_err(|error| self.error("read", key, &error))
     }
 
+    fn get_at_most(&self, key: &str, max_bytes: u64) -> Result<Option<Bytes>> {
+        if fs::metadata(self.root.join(key)).is_ok_and(|file| file.len() > max_bytes) {
+            return Err(Error::oversized(key));
+        }
+        self.get(key, Some(0..max_bytes))
+    }
+
     fn put(&self, key: &str, content: Bytes) -> Result<()> {
         self.write(&self.root.join(key), &content).map_err(|error| self.error("write", key, &error))
     }

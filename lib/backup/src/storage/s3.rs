@@ -6,6 +6,7 @@
 mod config;
 mod failure;
 mod listing;
+mod multipart;
 mod retry;
 #[cfg(test)]
 mod tests;
@@ -19,7 +20,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use jiff::Timestamp;
 use md5::{Digest, Md5};
 use object_store::{
-    ClientOptions, ObjectMeta, ObjectStoreExt, RetryConfig,
+    ClientOptions, GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig,
     aws::{AmazonS3, AmazonS3Builder},
     list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore},
     path::Path,
@@ -27,8 +28,12 @@ use object_store::{
 use utils::RuntimeThread;
 
 pub use self::config::{BucketLookup, Credentials, S3Config};
-use self::{failure::Failure, retry::Retrier, transport::Transport};
-use super::{Backend, Object};
+use self::{
+    failure::Failure,
+    retry::Retrier,
+    transport::{BodyLimit, Transport},
+};
+use super::{Backend, Object, stream::Upload};
 use crate::{BucketPath, Error, Result, session::hash};
 
 /// Ten million objects. Ends a listing whose pages repeat.
@@ -133,11 +138,13 @@ impl S3 {
 
     /// Reads an object until it matches its name, its ETag or the previous response. An ETag need not be an MD5 digest,
     /// and an object that is damaged in the bucket is for the caller to report.
-    fn get_whole(&self, path: &Path) -> Result<Bytes, Failure> {
+    fn get_whole(&self, path: &Path, limit: BodyLimit) -> Result<Bytes, Failure> {
         let mut previous = None;
         for _ in 0..MAX_READS {
             let (etag, content) = self.send(path, HeaderMap::new(), |client, path| async move {
-                let response = client.get(&path).await?;
+                let mut options = GetOptions::default();
+                options.extensions.insert(limit);
+                let response = client.get_opts(&path, options).await?;
                 Ok((response.meta.e_tag.clone().unwrap_or_default(), response.bytes().await?))
             })?;
             let digest = hash(&content);
@@ -162,6 +169,13 @@ impl S3 {
                 Ok(Bytes::copy_from_slice(&content[clamp(start)..clamp(end)]))
             }
             result => result,
+        }
+    }
+
+    fn if_exists(&self, key: &str, content: Result<Bytes, Failure>) -> Result<Option<Bytes>> {
+        match content {
+            Err(Failure::Status(response)) if response.is_missing_key() => Ok(None),
+            content => content.map(Some).map_err(|failure| self.error("read", key, failure)),
         }
     }
 
@@ -199,19 +213,20 @@ impl Backend for S3 {
         let path = self.object_path(key)?;
         let content = match range {
             Some(range) => self.get_range(&path, range),
-            None => self.get_whole(&path),
+            None => self.get_whole(&path, BodyLimit::default()),
         };
-        match content {
-            Err(Failure::Status(response)) if response.is_missing_key() => Ok(None),
-            content => content.map(Some).map_err(|failure| self.error("read", key, failure)),
+        self.if_exists(key, content)
+    }
+
+    fn get_at_most(&self, key: &str, max_bytes: u64) -> Result<Option<Bytes>> {
+        match self.get_whole(&self.object_path(key)?, BodyLimit(max_bytes)) {
+            Err(Failure::TooLarge) => Err(Error::oversized(key)),
+            content => self.if_exists(key, content),
         }
     }
 
     fn put(&self, key: &str, content: Bytes) -> Result<()> {
-        // Not every service checks the SHA-256 digest in the signature, or accepts the newer checksum headers.
-        let digest = HeaderValue::try_from(BASE64_STANDARD.encode(Md5::digest(&content))).expect("base64 is ASCII");
-        let headers = HeaderMap::from_iter([(HeaderName::from_static("content-md5"), digest)]);
-        let written = self.send(&self.object_path(key)?, headers, |client, path| {
+        let written = self.send(&self.object_path(key)?, content_md5(&content), |client, path| {
             let content = content.clone();
             async move { client.put(&path, content.into()).await }
         });
@@ -225,6 +240,16 @@ impl Backend for S3 {
             result => result.map_err(|failure| self.error("delete", key, failure)),
         }
     }
+
+    fn begin_upload(&self, key: &str) -> Result<Box<dyn Upload + '_>> {
+        Ok(Box::new(multipart::Multipart::begin(self, key)?))
+    }
+}
+
+/// Not every service checks the SHA-256 digest in the signature, or accepts the newer checksum headers.
+fn content_md5(content: &[u8]) -> HeaderMap {
+    let digest = HeaderValue::try_from(BASE64_STANDARD.encode(Md5::digest(content))).expect("base64 is ASCII");
+    HeaderMap::from_iter([(HeaderName::from_static("content-md5"), digest)])
 }
 
 impl fmt::Display for S3 {

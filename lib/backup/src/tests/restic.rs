@@ -6,16 +6,19 @@ use serde_json::{Value, json};
 use super::*;
 
 fn put(repository: &Repository, folder: &str, content: &[u8]) -> String {
-    let sealed = key::seal(&repository.master_key, content).unwrap();
+    let sealed = key::seal(&repository.master_key, content.to_vec()).unwrap();
     let key = format!("{folder}/{}", session::hash(&sealed).to_hex().as_str());
     repository.storage.put(&key, sealed.into()).unwrap();
     key
 }
 
+fn snapshot_file(repository: &Repository, backup: &Backup) -> Value {
+    serde_json::from_slice(&library(repository).cat_file(FileType::Snapshot, &backup.id).unwrap()).unwrap()
+}
+
 /// Like `restic tag --set keep` of restic 0.14, which also drops the `dropped` fields.
 fn set_tag(repository: &Repository, backup: &Backup, dropped: &[&str]) {
-    let (_, library) = repository.session(None, Vec::new()).unwrap();
-    let mut file: Value = serde_json::from_slice(&library.cat_file(FileType::Snapshot, &backup.id).unwrap()).unwrap();
+    let mut file = snapshot_file(repository, backup);
     let fields = ["time", "tree", "paths", "hostname", "excludes"];
     file.as_object_mut()
         .unwrap()
@@ -51,10 +54,11 @@ fn tagged_backup_of_0_3_0_is_described_by_its_contents() {
     let (repository, _, _dir) = create();
     let repository = repository.with_contents_reader(|reader| {
         let revision = reader.read(Path::new("file"))?[0].into();
-        Ok(Some(Contents { volumes: lacking_volume(), revision, ..Contents::default() }))
+        Ok(Some(Contents { volumes: lacking_volume(), store: StoreVersion { revision, ..StoreVersion::default() } }))
     });
     let back_up_at = |revision: u8| {
-        let mut writer = repository.writer(NewBackup { revision: revision.into(), ..NewBackup::default() }).unwrap();
+        let mut writer = repository.writer(NewBackup::default()).unwrap();
+        writer.set_store_version(StoreVersion { revision: revision.into(), ..StoreVersion::default() });
         writer.add(&Entry::file("file", 1), &mut &[revision][..]).unwrap();
         writer.commit(&Volumes::default()).unwrap()
     };
@@ -64,6 +68,43 @@ fn tagged_backup_of_0_3_0_is_described_by_its_contents() {
     let listed = repository.list().unwrap().backups;
     assert_eq!(Vec::from_iter(listed.iter().map(|it| restore(&repository, it).unwrap()[0])), [1, 2, 3, 4]);
     assert!(listed[1].incomplete && !listed[1].may_have("v"));
+}
+
+#[test]
+fn rewritten_backup_is_described_by_its_contents_and_precedes_its_original() {
+    let (repository, _, _dir) = create();
+    let other = back_up(&repository, b"less").unwrap();
+    repository.delete(&other.id).unwrap();
+    let original = back_up(&repository, b"content").unwrap();
+    let mut file = snapshot_file(&repository, &original);
+    file["tree"] = json!(other.tree);
+    file["original"] = original.id.as_str().into();
+    put(&repository, "snapshots", file.to_string().as_bytes());
+    let repository =
+        repository.with_contents_reader(|_| Ok(Some(Contents { volumes: lacking_volume(), ..Contents::default() })));
+    let [rewritten, listed] = &repository.list().unwrap().backups[..] else { panic!("two backups") };
+    assert!(rewritten.incomplete && rewritten.sequence() == original.sequence());
+    assert_eq!(*listed, original);
+}
+
+/// `restic rewrite` refuses any other encoding.
+#[test]
+fn trees_are_encoded_as_by_restic() {
+    let (repository, _, _dir) = create();
+    let mut writer = repository.writer(NewBackup::default()).unwrap();
+    let xattrs = vec![("user.a".to_owned(), vec![1])];
+    let link = Entry { kind: Kind::Symlink { target: "a&b".into() }, xattrs, ..Entry::file("<\u{1}\u{a0}é", 0) };
+    writer.add(&Entry { mtime: Timestamp::constant(1, 500_000_000), ..link }, &mut io::empty()).unwrap();
+    let tree = writer.commit(&Volumes::default()).unwrap().tree;
+    let expected = [
+        r#"{"nodes":[{"name":"\u003c\\x01\\u00a0é","type":"symlink","mode":134218112,"#,
+        r#""mtime":"1970-01-01T00:00:01.5Z","atime":"1970-01-01T00:00:01.5Z","ctime":"1969-12-31T23:59:59Z","#,
+        &format!(r#""uid":0,"gid":0,"device_id":{},"#, library(&repository).config().id.as_u32()),
+        r#""linktarget":"a\u0026b","extended_attributes":[{"name":"user.a","value":"AQ=="}],"content":null}]}"#,
+        "\n",
+    ];
+    let json = repository.blobs().unwrap().read(&tree, BlobType::Tree).unwrap();
+    assert_eq!(String::from_utf8(json).unwrap(), expected.concat());
 }
 
 #[test]
@@ -82,7 +123,7 @@ fn backup_holds_a_lock_of_restic_and_fails_without_it() {
     let (repository, _, _dir) = create();
     let running = start(&repository, b"content").unwrap();
     let key = &repository.storage.list("locks").unwrap()[0].key;
-    let lock = key::decrypt(&repository.master_key, &repository.storage.get(key).unwrap().unwrap()).unwrap();
+    let lock = key::decrypt(&repository.master_key, repository.storage.get(key).unwrap().unwrap().into()).unwrap();
     assert_eq!(serde_json::from_slice::<Value>(&lock).unwrap()["exclusive"], false);
     repository.storage.delete(key).unwrap();
     assert_eq!(running.commit(&Volumes::default()), Err(Error::LockExpired("faulty".into())));

@@ -22,6 +22,8 @@ pub enum Failure {
     NotPartial { offset: u64, content: Bytes },
     #[error("the response is not a valid S3 response")]
     Malformed,
+    #[error("the response is too large")]
+    TooLarge,
     #[error("the responses to the same request keep changing")]
     Inconsistent,
 }

@@ -17,7 +17,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(240);
 const FIRST_DELAY: Duration = Duration::from_millis(250);
 const MAX_DELAY: Duration = Duration::from_secs(10);
 /// For a failure that is as likely to be a wrong setting as bad luck. The delays add up to less than 8 s.
-const FEW_RETRIES: u32 = 5;
+pub const FEW_RETRIES: u32 = 5;
 /// A shorter delay is not worth a warning.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 
@@ -93,7 +93,7 @@ fn max_retries(failure: &Failure, health: Health) -> Option<u32> {
     match (failure, health) {
         (Failure::NotPartial { .. }, _) | (_, Health::Down) => Some(0),
         (Failure::Unreachable(_) | Failure::Interrupted(_), Health::Responded) => None,
-        (Failure::Malformed, _) => Some(FEW_RETRIES),
+        (Failure::Malformed | Failure::TooLarge, _) => Some(FEW_RETRIES),
         (Failure::Status(it), _) if it.is_missing_key() || it.status == StatusCode::RANGE_NOT_SATISFIABLE => Some(0),
         (Failure::Status(it), Health::Responded) if it.is_transient() => None,
         (Failure::Status(it), _) if it.is_transient() || it.is_damaged_upload() => Some(FEW_RETRIES),

@@ -172,6 +172,13 @@ fn gives_up_at_a_retry_after_beyond_the_timeout_and_does_not_retry_the_cleanup()
 }
 
 #[test]
+fn object_beyond_its_limit_is_damaged() {
+    with_responses(&[(OK, "data"); 2], |s3| assert_eq!(s3.get_at_most("k", 4), Ok(Some("data".into()))));
+    let attempts = vec![(OK, "data"); retry::FEW_RETRIES as usize + 1];
+    with_responses(&attempts, |s3| assert_eq!(s3.get_at_most("k", 3), Err(Error::oversized("k"))));
+}
+
+#[test]
 fn retry_after_is_seconds_or_a_date() {
     for (value, seconds) in [("30", Some(30)), ("Thu, 01 Jan 2026 00:01:00 GMT", Some(60)), ("soon", None)] {
         let mut headers = HeaderMap::new();
@@ -179,5 +186,28 @@ fn retry_after_is_seconds_or_a_date() {
         headers.insert("retry-after", HeaderValue::from_static(value));
         let response = ErrorResponse::parse(StatusCode::SERVICE_UNAVAILABLE, &headers, b"");
         assert_eq!(response.retry_after, seconds.map(Duration::from_secs));
+    }
+}
+
+#[test]
+fn large_object_is_uploaded_in_parts_or_aborted() {
+    use crate::{Storage, storage::stream::PART_BYTES};
+    let begun = (OK, "<InitiateMultipartUploadResult><UploadId>u</UploadId></InitiateMultipartUploadResult>");
+    let completed = (OK, "<CompleteMultipartUploadResult><ETag>e</ETag></CompleteMultipartUploadResult>");
+    let part = (OK_WITH_ETAG, "");
+    let requests = with_responses(&[begun, part, part, completed, begun, part, ("204 No Content", "")], |s3| {
+        let s3 = S3::new(s3.path.clone(), config(Some(&s3.endpoint), BucketLookup::Auto)).unwrap();
+        let storage = Storage(std::sync::Arc::new(s3));
+        let content = vec![0; PART_BYTES + 3];
+        let mut finished = storage.writer("key");
+        finished.write_all(&content).unwrap();
+        assert_eq!(finished.finish(), Ok(content.len() as u64));
+        storage.writer("key").write_all(&content).unwrap();
+    });
+    let methods = Vec::from_iter(requests.iter().filter_map(|request| request.split(' ').next()));
+    assert_eq!(methods, ["POST", "PUT", "PUT", "POST", "POST", "PUT", "DELETE"]);
+    for (request, length) in requests[1..3].iter().zip([PART_BYTES, 3]) {
+        assert!(request.lines().any(|line| line == format!("content-length: {length}")), "{request}");
+        assert!(request.contains("content-md5"), "{request}");
     }
 }

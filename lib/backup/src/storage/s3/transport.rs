@@ -18,16 +18,24 @@ use super::{
     failure::{ErrorResponse, Failure, causes},
     listing,
 };
-use crate::Result;
+use crate::{Result, limits};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// For the head of a response, and for each part of its body.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// An upload gets additional time at this rate.
 const MIN_UPLOAD_BYTES_PER_SECOND: usize = 64 << 10;
-/// The largest object that S3 accepts in one request.
-const MAX_BODY_BYTES: u64 = 5 << 30;
 const NO_RESPONSE: &str = "no response in time";
+
+/// A request's extension: the most bytes that its response may have.
+#[derive(Clone, Copy)]
+pub struct BodyLimit(pub u64);
+
+impl Default for BodyLimit {
+    fn default() -> BodyLimit {
+        BodyLimit(limits::loaded_bytes() as u64)
+    }
+}
 
 #[derive(Debug, Clone)]
 pub struct Transport(Client);
@@ -45,6 +53,7 @@ impl Transport {
 
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, Failure> {
         let (head, body) = request.into_parts();
+        let limit = head.extensions.get::<BodyLimit>().copied().unwrap_or_default();
         let is_listing = head.uri.query().is_some_and(|query| query.contains("list-type="));
         let has_range = head.headers.contains_key(header::RANGE);
         let upload_time = Duration::from_secs((body.content_length() / MIN_UPLOAD_BYTES_PER_SECOND) as u64);
@@ -56,7 +65,7 @@ impl Transport {
         let request = self.0.request(head.method, url).headers(head.headers).body(Body::wrap(body));
         let mut response = within(READ_TIMEOUT + upload_time, request.send()).await.map_err(Failure::Unreachable)?;
         let status = response.status();
-        let mut body = read_body(&mut response).await?;
+        let mut body = read_body(&mut response, limit).await?;
         if !status.is_success() {
             return Err(Failure::Status(ErrorResponse::parse(status, response.headers(), &body)));
         }
@@ -95,12 +104,12 @@ fn range_start(headers: &HeaderMap, body: &[u8]) -> Option<u64> {
     (length == body.len() as u64).then_some(first)
 }
 
-async fn read_body(response: &mut reqwest::Response) -> Result<Bytes, Failure> {
+async fn read_body(response: &mut reqwest::Response, BodyLimit(max_bytes): BodyLimit) -> Result<Bytes, Failure> {
     let mut body = Vec::new();
     while let Some(part) = within(READ_TIMEOUT, response.chunk()).await.map_err(Failure::Interrupted)? {
         body.extend_from_slice(&part);
-        if body.len() as u64 > MAX_BODY_BYTES {
-            return Err(Failure::Malformed);
+        if body.len() as u64 > max_bytes {
+            return Err(Failure::TooLarge);
         }
     }
     body.shrink_to_fit();
