@@ -19,7 +19,9 @@ use super::{
 };
 
 /// Bounds the agent's memory, which holds about 100 bytes for each file, and some paths.
-const MAX_MEMORY_BYTES: usize = 512 << 20;
+const MAX_MEMORY_BYTES: u64 = 512 << 20;
+/// The limit is at most this part of the machine's memory, which the agent shares with pods.
+const MEMORY_DIVISOR: u64 = 4;
 const BYTES_PER_FILE: usize = 100;
 /// Ends a pass over a tree that grows as fast as it is listed.
 const MAX_ENTRIES: u64 = 10_000_000;
@@ -81,6 +83,7 @@ pub struct Walk {
     links: HashMap<FileId, PathBuf>,
     /// An estimate for `pending`, `links`, and what the caller keeps for each regular file.
     memory_bytes: usize,
+    max_memory_bytes: usize,
     entries: u64,
     pub has_skipped_mount: bool,
 }
@@ -111,6 +114,7 @@ impl Walk {
             pending: vec![PathBuf::new()],
             links: HashMap::new(),
             memory_bytes: 0,
+            max_memory_bytes: MAX_MEMORY_BYTES.min(utils::memory::total_bytes() / MEMORY_DIVISOR) as usize,
             entries: 0,
             has_skipped_mount: false,
         }
@@ -148,6 +152,7 @@ impl Walk {
             (kind, _) if kind.is_block_device() => Kind::BlockDevice(meta.rdev()),
             _ => return Ok(None),
         };
+        self.check_limits()?;
         let xattrs = if matches!(kind, Kind::HardLink(_)) { Vec::new() } else { inode.xattrs()? };
         let entry = Entry {
             path: full_path.into(),
@@ -168,12 +173,19 @@ impl Walk {
             let child = path.join(entry?.file_name());
             self.memory_bytes += memory_of(&child);
             self.entries += 1;
-            if self.memory_bytes > MAX_MEMORY_BYTES || self.entries > MAX_ENTRIES {
-                return Err(io::Error::other("the volume has too many files"));
-            }
+            self.check_limits()?;
             self.pending.push(child);
         }
         self.pending[start..].sort_unstable_by(|a, b| b.as_os_str().cmp(a.as_os_str()));
+        Ok(())
+    }
+
+    fn check_limits(&self) -> io::Result<()> {
+        if self.memory_bytes > self.max_memory_bytes || self.entries > MAX_ENTRIES {
+            return Err(io::Error::other(
+                "the volume has too many files for its node's memory: split it, or exclude it",
+            ));
+        }
         Ok(())
     }
 
@@ -197,4 +209,29 @@ pub fn file_id(meta: &Metadata) -> FileId {
 
 fn memory_of(path: &Path) -> usize {
     path.as_os_str().len() + BYTES_PER_FILE
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hard_links_count_against_the_memory_limit() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let volume = dir.path().join("volume");
+        fs::create_dir(&volume)?;
+        let visit_all = || {
+            let root = Inode::root(&volume)?;
+            let mut walk = Walk { max_memory_bytes: 15 * BYTES_PER_FILE, ..Walk::new(Path::new("")) };
+            while let Some(path) = walk.next_path() {
+                walk.visit(&root, &path)?;
+            }
+            io::Result::Ok(())
+        };
+        (0..10).try_for_each(|name| fs::write(volume.join(name.to_string()), ""))?;
+        visit_all()?;
+        (0..10).try_for_each(|name| fs::hard_link(volume.join(name.to_string()), dir.path().join(name.to_string())))?;
+        assert!(visit_all().is_err_and(|error| error.to_string().contains("too many files")));
+        Ok(())
+    }
 }
