@@ -4,6 +4,8 @@
 //! - [`browse`]: looks into a backup; [`delete`]: deletes backups; [`passphrase`]: changes the passphrase
 //! - `manifest`: what a backup contains; `grouping`: which volumes are captured together
 //! - `external`: volumes that are not of the local provisioner; `node_dirs`: images, manifests and static pods
+//! - `server_dirs`: the manifests of servers without a node; `objects`: the objects of the namespaces
+//! - `rewritten`: what restic has taken out of a backup
 //! - `capture`: saves each group, or records why not; `hook_admission`: submits its hooks to admission
 //! - [`repository`]: where backups are; `entries`: the files of volumes in the repository; `holes`: sparse files
 //! - `shared_writer`: the backup in progress; `destination`: whether it may create its repository
@@ -20,8 +22,11 @@ pub mod holes;
 pub mod hook_admission;
 pub mod manifest;
 mod node_dirs;
+mod objects;
 pub mod passphrase;
 pub mod repository;
 pub mod restore;
+mod rewritten;
 pub mod schedule;
+mod server_dirs;
 mod shared_writer;

@@ -21,7 +21,8 @@ use serde::Serialize;
 pub use self::extract::Extraction;
 use super::{
     manifest::SavedVolume,
-    restore::source::{read_manifest, warn_of_former_volumes},
+    objects::visit as visit_objects,
+    restore::source::{read_manifest, read_manifest_as_saved, warn_of_former_volumes},
 };
 use crate::migration::{ObjectId, clean::clean, export::manifests::document};
 
@@ -86,7 +87,7 @@ impl Browser<'_> {
         self.find(&format!("namespace {}", namespace.unwrap_or_default()), |reader, backup| {
             let mut counts = BTreeMap::<String, usize>::new();
             let mut listed = Vec::new();
-            objects::visit(reader, |object| {
+            visit_objects(reader, |object| {
                 let id = ObjectId::of(&object);
                 if id.namespace.is_empty() {
                     counts.entry(id.name).or_default();
@@ -115,7 +116,7 @@ impl Browser<'_> {
     pub fn object(&self, namespace: &str, kind: &str, name: &str) -> Result<String> {
         let mut object = self.find(&format!("{kind}/{name} in the namespace {namespace}"), |reader, _| {
             let mut found = Vec::new();
-            objects::visit(reader, |object| {
+            visit_objects(reader, |object| {
                 let is_in_scope = ["", namespace].contains(&meta::namespace(&object));
                 if is_in_scope && meta::name(&object) == name && objects::has_kind(&object, kind) {
                     found.push(object);
@@ -157,7 +158,7 @@ impl Browser<'_> {
         let listing = self.repository.list()?;
         let subject = format!("{subject} the claim {namespace}/{claim}");
         let (found, volume, backup) = self.find_in(&listing, &subject, |reader, backup| {
-            let volumes = read_manifest(reader, backup)?.volumes.into_iter();
+            let volumes = read_manifest_as_saved(reader, backup)?.volumes.into_iter();
             let mut volumes = volumes.filter(|volume| volume.namespace == *namespace && volume.claim == *claim);
             let Some((root, volume)) = volumes.find_map(|it| Some((it.path.clone()?, it))) else { return Ok(None) };
             let entry = match reader.entry(&root.components().chain(path.components()).collect::<PathBuf>()) {

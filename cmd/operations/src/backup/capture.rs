@@ -33,6 +33,7 @@ use super::{
     grouping::was_created,
     hook_admission,
     manifest::{SavedVolume, VOLUMES_DIR},
+    server_dirs,
     shared_writer::SharedWriter,
 };
 use crate::{
@@ -94,8 +95,8 @@ impl<'a> Capturer<'a> {
         }
     }
 
-    /// Stores the new files that nothing writes to, so that no node has to stage them. Must precede all other use of
-    /// the writer. What fails here is left to [`Capturer::capture_all`], which reports the cause.
+    /// Stores the new files that nothing writes to, so that no node has to stage them. Must precede all other
+    /// entries. What fails here is left to [`Capturer::capture_all`], which reports the cause.
     pub async fn store_new_files(&mut self, groups: &[Vec<SavedVolume>]) -> Result<()> {
         for (dir, group) in by_directory(groups) {
             if let Err(error) = self.store_new_files_of(group, dir.into()).await {
@@ -130,7 +131,11 @@ impl<'a> Capturer<'a> {
 
     async fn capture_or_mark_missing(&mut self, group: &[SavedVolume], dir: &str) -> Result<Vec<SavedVolume>> {
         let reason = match self.capture(group, dir.as_ref()).await {
-            Ok(saved) => return Ok(saved),
+            Ok(saved) => {
+                let dir = PathBuf::from(dir);
+                let tree = self.writer.run(move |writer| writer.close_directory(&dir)).await?;
+                return Ok(saved.into_iter().map(|it| SavedVolume { group_tree: tree.clone(), ..it }).collect());
+            }
             Err(error) => reason(&error),
         };
         // Tells a user of restic not to trust what the directory has.
@@ -139,7 +144,8 @@ impl<'a> Capturer<'a> {
     }
 
     async fn store_new_files_of(&mut self, group: &[SavedVolume], dir: PathBuf) -> Result<()> {
-        let Some(first) = group.first().filter(|it| self.budget.may_capture(&it.namespace)) else { return Ok(()) };
+        let first = group.first().filter(|it| it.member.is_none() && self.budget.may_capture(&it.namespace));
+        let Some(first) = first else { return Ok(()) };
         self.check_available(first).await?;
         let limits = Limits { capacity_bytes: max_capacity_bytes(group), ..Limits::default() };
         let request = Request::SendNewFiles { volumes: group.iter().map(SavedVolume::id).collect(), limits };
@@ -156,6 +162,9 @@ impl<'a> Capturer<'a> {
     /// The volumes of a group are of one instant, so none is saved without the others.
     async fn capture(&mut self, group: &[SavedVolume], dir: &Path) -> Result<Vec<SavedVolume>> {
         let Some(first) = group.first() else { return Ok(Vec::new()) };
+        if first.member.is_some() {
+            return Ok(vec![server_dirs::save(self.server, self.writer, first, dir).await?]);
+        }
         ensure!(self.budget.may_capture(&first.namespace), "other volumes of its namespace took too long to fail");
         // Freezes no pod for a capture that is going to fail.
         for volume in group {
@@ -235,6 +244,7 @@ impl<'a> Capturer<'a> {
         let saved_dir = dir.clone();
         let saved = self.writer.run(move |writer| entries::saved_files(writer, &saved_dir)).await?;
         let body = [Frame::Request(request).encode(), saved.encode()].concat();
+        drop(saved);
         let writer = self.writer.clone();
         let mut volumes = group.to_vec();
         let client = NodeClient { server: self.server, node: group.first().map(SavedVolume::node).unwrap_or_default() };
@@ -286,8 +296,10 @@ impl Read for WaitLimited<'_> {
 /// backup finds unchanged files by their paths, so a directory is named after its group's first volume.
 fn by_directory(groups: &[Vec<SavedVolume>]) -> BTreeMap<String, &[SavedVolume]> {
     let directory = |group: &[SavedVolume]| {
+        // An agent may have the name of a server without a node.
+        let name = group.first().map(|first| [first.name(), first.member.as_deref().unwrap_or_default()].concat());
         // Of a fixed length, so that no directory comes between another and its `.incomplete`.
-        let hash = digest(&SHA256, group.first().map_or("", SavedVolume::name).as_bytes());
+        let hash = digest(&SHA256, name.unwrap_or_default().as_bytes());
         let hash = u128::from_be_bytes(hash.as_ref().first_chunk().copied().unwrap_or_default());
         // Mixed groups come first, so that the directory of a second attempt is still ahead.
         let prefix = if is_mixed(group) { "+" } else { "" };

@@ -2,39 +2,52 @@
 //!
 //! Invariant: a backup has the store, and each volume either whole or listed as missing.
 
-use std::{collections::BTreeSet, fs, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use admin_client::AdminClient;
-use api::{cluster_api::paths, meta, well_known::CONTROL_PLANE_LABEL};
-use backup::{Backup, Location, NewBackup, Repository};
-use client::discovery::Unavailable;
+use api::{
+    cluster_api::{ClusterStatus, paths},
+    meta,
+    well_known::CONTROL_PLANE_LABEL,
+};
+use backup::{Backup, Location, NewBackup, NewFile, Repository, StoreVersion, Writer};
 use jiff::Timestamp;
 use node::volumes::backup::handle::Handle;
-use reporting::{Error, Reporter, Result};
+use reporting::{Context, Progress, Reporter, Result};
 use reqwest::Method;
 use serde_json::Value;
 use store::SnapshotSummary;
 use tokio::task::spawn_blocking;
 
 use super::{
-    capture::Capturer,
+    capture::{Captured, Capturer},
     destination,
     external::{self, Candidate, RepositoryDir},
     grouping::{self, Plan},
     manifest::{MANIFEST_FILE, Manifest, OBJECTS_FILE, SNAPSHOT_FILE, SavedVolume, VOLUME},
     node_dirs,
+    objects::{self, Objects},
     repository::RepositoryConfig,
     restore::source::read_manifest,
     schedule::last_backup,
+    server_dirs,
     shared_writer::SharedWriter,
 };
 use crate::{
     cluster::{Cluster, reference},
-    migration::{select::is_cluster_state, served_kind},
+    snapshot::inspect_copy,
 };
 
 /// A cluster that provisions volumes all the time must still get its backup.
 const MAX_SNAPSHOT_ATTEMPTS: usize = 3;
+/// The server ends a download that the repository slows too much. The next one adds only what is new.
+const MAX_DOWNLOAD_ATTEMPTS: usize = 3;
 /// Enough for a node to create a new volume's directory.
 const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(2);
 const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
@@ -79,8 +92,8 @@ pub async fn create_on_demand(
 
 /// Backs up the store, the volumes, and the nodes' own files.
 ///
-/// It takes a snapshot, lists the objects, and stores the new files that nothing writes to. It then has each node
-/// capture the rest, one group of volumes at a time, and commits.
+/// It streams a snapshot and the objects into the repository, and then the new files that nothing writes to. It then
+/// has each node capture the rest, one group of volumes at a time, and commits.
 ///
 /// The backup exists only after the commit. A group that fails is listed as missing, and makes the backup incomplete;
 /// only a failure of the store or the repository is an error. If the future is dropped or the process is killed, there
@@ -94,34 +107,48 @@ pub async fn create(
 ) -> Result<Created> {
     // This backup may fail, or be incomplete, and then leaves the record as it is.
     let to_list = Arc::clone(&repository);
-    if let Err(error) = last_backup::forget_deleted(server, location, move || Ok(to_list), &[], reporter).await {
+    if let Err(error) = last_backup::forget_deleted(server, location, move || Ok(to_list), reporter).await {
         tracing::warn!("cannot tell whether the repository still has the last recorded backup: {error:#}");
     }
-    let progress = reporter.progress("backing up the store", 0);
-    let new = NewBackup {
-        cluster: cluster_id(server).await?,
-        time: Timestamp::now(),
-        scheduled,
-        reads_all,
-        ..NewBackup::default()
-    };
+    let new = NewBackup { cluster: cluster_id(server).await?, time: Timestamp::now(), scheduled, reads_all };
     let cluster = Cluster::connect(server.clone()).await?;
-    let State { snapshot, objects, mut plan, late_uids } = read_state(&cluster).await?;
-    let Objects { lines, for_plan, unlisted } = objects;
+    let earlier = earlier_backups(&repository, &new.cluster).await?;
+    let to_write = Arc::clone(&repository);
+    let writer = SharedWriter::new(spawn_blocking(move || to_write.writer(new)).await??);
+    let created = write(&cluster, &writer, Target { repository: &repository, location, earlier }, reporter).await;
+    writer.close().await;
+    created
+}
+
+struct Target<'a> {
+    repository: &'a Arc<Repository>,
+    location: &'a Location,
+    /// The cluster's backups in it.
+    earlier: Vec<Backup>,
+}
+
+async fn write(cluster: &Cluster, writer: &SharedWriter, target: Target<'_>, reporter: &Reporter) -> Result<Created> {
+    let (server, Target { repository, location, earlier }) = (&cluster.admin, target);
+    let progress = reporter.progress("backing up the store", 0);
+    let State { snapshot, objects, mut plan, late_uids } = save_state(cluster, writer).await?;
+    let Objects { file: objects_file, for_plan, unlisted } = objects;
+    let status: ClusterStatus = server.request_json(Method::GET, paths::STATUS, "list the servers").await?;
+    let server_dirs = server_dirs::find(&status.members, &for_plan, earlier.last());
     let node_dirs = node_dirs::find(server, &for_plan).await;
-    let mut unsaved =
-        [external::writable_host_paths(&for_plan), node_dirs.left_out, node_dirs.unsaved_files.clone()].concat();
+    let unsaved_files = [server_dirs.unsaved_files, node_dirs.unsaved_files].concat();
+    let mut unsaved = [external::writable_host_paths(&for_plan), node_dirs.left_out, unsaved_files.clone()].concat();
     let excluded = Vec::from_iter(plan.excluded.iter().map(ToString::to_string));
     let servers = for_plan.iter().filter(|it| it["kind"] == "Node" && meta::label(it, CONTROL_PLANE_LABEL).is_some());
     let mut manifest = Manifest {
         volumes: plan.excluded,
         server_nodes: servers.map(|node| meta::name(node).to_owned()).collect(),
+        servers: status.members.len(),
         unlisted,
         lists_external: true,
-        node_dirs: Vec::new(),
         missing_node_dirs: node_dirs.missing,
         installed_at: node_dirs.installed_at,
-        unsaved_files: node_dirs.unsaved_files,
+        unsaved_files,
+        ..Manifest::default()
     };
     let mut candidates = external::plan(&plan.unsupported, &for_plan);
     if let Location::Directory(dir) = location.clone() {
@@ -130,46 +157,37 @@ pub async fn create(
             volume.missing = dir.conflict_with(volume, &for_plan);
         }
     }
-    let earlier = if candidates.is_empty() { Vec::new() } else { earlier_backups(&repository, &new.cluster).await? };
-    let to_write = Arc::clone(&repository);
-    let (writer, snapshot) = spawn_blocking(move || {
-        let image = apiserver::Snapshot::read(&snapshot).map_err(Error::message)?.image;
-        let SnapshotSummary { generation, is_copy, revision, .. } =
-            SnapshotSummary::of(image).map_err(Error::message)?;
-        let writer = to_write.writer(NewBackup { generation, is_copy, revision, ..new })?;
-        Ok::<_, Error>((SharedWriter::new(writer), snapshot))
-    })
-    .await??;
-    let backup = async {
-        drop(progress);
-        let mut capturer = Capturer::new(server, &writer, reporter);
-        let (unreadable, readable) = check_external(&mut capturer, candidates, &repository, &earlier).await;
-        manifest.volumes.extend(unreadable);
-        plan.groups.extend(readable.into_iter().map(|volume| vec![volume]));
-        grouping::connect(&mut plan.groups, &for_plan);
-        drop(for_plan);
-        plan.groups.extend(node_dirs.groups);
-        capturer.store_new_files(&plan.groups).await?;
-        writer.add_file(OBJECTS_FILE, lines).await?;
-        writer.add_file(SNAPSHOT_FILE, snapshot).await?;
-        let captured = capturer.capture_all(&plan.groups).await?;
-        for volume in captured.volumes {
-            match (matches!(volume.handle(), Handle::NodeDir(_)), &volume.missing) {
-                (false, _) => manifest.volumes.push(volume),
-                (true, None) => manifest.node_dirs.push(volume),
-                (true, Some(reason)) => {
-                    unsaved.push(format!("the {volume} of node {} ({reason})", volume.node()));
-                    manifest.missing_node_dirs.entry(volume.node().to_owned()).or_default().push(volume.id().handle);
-                }
+    drop(progress);
+
+    let mut capturer = Capturer::new(server, writer, reporter);
+    let (unreadable, readable) = check_external(&mut capturer, candidates, repository, &earlier).await;
+    manifest.volumes.extend(unreadable);
+    plan.groups.extend(readable.into_iter().map(|volume| vec![volume]));
+    grouping::connect(&mut plan.groups, &for_plan);
+    drop(for_plan);
+    plan.groups.extend(node_dirs.groups);
+    plan.groups.extend(server_dirs.dirs.into_iter().map(|dir| vec![dir]));
+    capturer.store_new_files(&plan.groups).await?;
+    let objects_bytes = writer.run(|writer| writer.add_new_file(Path::new(OBJECTS_FILE), objects_file)).await?;
+    manifest.objects_bytes = Some(objects_bytes);
+    writer.run(|writer| writer.add_new_file(Path::new(SNAPSHOT_FILE), snapshot)).await?;
+    let Captured { volumes, skipped_hooks } = capturer.capture_all(&plan.groups).await?;
+    for volume in volumes {
+        match (matches!(volume.handle(), Handle::NodeDir(_)), &volume.missing) {
+            _ if volume.member.is_some() => manifest.server_dirs.push(volume),
+            (false, _) => manifest.volumes.push(volume),
+            (true, None) => manifest.node_dirs.push(volume),
+            (true, Some(reason)) => {
+                unsaved.push(format!("the {volume} of node {} ({reason})", volume.node()));
+                manifest.missing_node_dirs.entry(volume.node().to_owned()).or_default().push(volume.id().handle);
             }
         }
-        let _progress = reporter.progress("completing the backup", 0);
-        writer.add_file(MANIFEST_FILE, serde_json::to_vec(&manifest)?).await?;
-        Ok::<_, Error>((writer.commit(manifest.summary()).await?, captured.skipped_hooks))
     }
-    .await;
-    writer.close().await;
-    let (backup, skipped_hooks) = backup?;
+    let progress = reporter.progress("completing the backup", 0);
+    writer.add_file(MANIFEST_FILE, serde_json::to_vec(&manifest)?).await?;
+    let backup = writer.commit(manifest.summary()).await?;
+    drop(progress);
+
     for denial in &skipped_hooks {
         reporter.warning(format!("skipped the hooks and froze {denial}"));
     }
@@ -241,7 +259,7 @@ pub async fn cluster_id(server: &AdminClient) -> Result<String> {
 }
 
 struct State {
-    snapshot: Vec<u8>,
+    snapshot: NewFile,
     objects: Objects,
     plan: Plan,
     /// The planned volumes that were provisioned too late even for the last snapshot.
@@ -250,13 +268,13 @@ struct State {
 
 /// Repeats the snapshot until it records the directory of every planned volume. A restored cluster would otherwise
 /// provision an empty one, which `backup restore --volumes` keeps.
-async fn read_state(cluster: &Cluster) -> Result<State> {
+async fn save_state(cluster: &Cluster, writer: &SharedWriter) -> Result<State> {
     let volumes = cluster.resource(&reference(VOLUME, "", ""))?;
     let mut attempts = 0;
     loop {
         let earlier = cluster.list(volumes, "").await?;
-        let snapshot = cluster.admin.fetch(Method::GET, paths::SNAPSHOT, "take a snapshot").await?;
-        let objects = list_objects(cluster).await?;
+        let snapshot = save_snapshot(&cluster.admin, writer).await?;
+        let objects = objects::save(cluster, writer).await?;
         let plan = grouping::plan(&objects.for_plan);
         let late_uids = plan.provisioned_since(&earlier);
         attempts += 1;
@@ -267,69 +285,38 @@ async fn read_state(cluster: &Cluster) -> Result<State> {
     }
 }
 
-#[derive(Default)]
-struct Objects {
-    /// The content of [`OBJECTS_FILE`].
-    lines: Vec<u8>,
-    for_plan: Vec<Value>,
-    unlisted: Vec<String>,
-}
-
-impl Objects {
-    fn skip(&mut self, api: String, error: &Error) {
-        tracing::warn!("`backup restore --namespace` will lack {api}: {error:#}");
-        self.unlisted.push(api);
-    }
-}
-
-async fn list_objects(cluster: &Cluster) -> Result<Objects> {
-    let mut objects = Objects::default();
-    for Unavailable { api_version, error } in &cluster.unavailable {
-        objects.skip(api_version.clone(), error);
-    }
-    let mut seen = BTreeSet::new();
-    for resource in &cluster.resources {
-        let (group, kind) = served_kind(resource);
-        let is_saved = resource.namespaced && !is_cluster_state((group, kind)) || (group, kind) == ("", "Namespace");
-        let is_planned = group.is_empty() && grouping::KINDS.contains(&kind);
-        // A kind is listed once, in its preferred version.
-        let is_needed = (is_saved || is_planned) && seen.insert((group, kind));
-        if !is_needed {
-            continue;
-        }
-        let mut list = match cluster.list(resource, "").await {
-            // A broken webhook or extension must not stop backups.
-            Err(error) if group.contains('.') => {
-                objects.skip(format!("{kind}.{group}"), &error);
-                continue;
-            }
-            list => list?,
-        };
-        for object in &mut list {
-            meta::unset(object, "managedFields");
-            if is_saved {
-                objects.lines.extend(format!("{object}\n").bytes());
-            }
-        }
-        if is_planned {
-            objects.for_plan.extend(list);
+async fn save_snapshot(server: &AdminClient, writer: &SharedWriter) -> Result<NewFile> {
+    let mut attempts = 0;
+    loop {
+        let archive = server.download(paths::SNAPSHOT, "take a snapshot", Progress::default()).await?;
+        let saved = writer.run(move |writer| {
+            let mut file = writer.new_file();
+            let copied = inspect_copy(archive, Appender { writer, file: &mut file });
+            writer.check()?;
+            Ok(copied.map(|(SnapshotSummary { generation, is_copy, revision, .. }, _)| {
+                writer.set_store_version(StoreVersion { generation, is_copy, revision });
+                file
+            }))
+        });
+        attempts += 1;
+        match saved.await? {
+            Err(error) if attempts < MAX_DOWNLOAD_ATTEMPTS => tracing::info!("taking the snapshot again: {error:#}"),
+            saved => return saved.context("cannot take a snapshot"),
         }
     }
-    Ok(objects)
 }
 
-#[cfg(test)]
-mod tests {
-    use admin_client::KubeContext;
+struct Appender<'a> {
+    writer: &'a mut Writer,
+    file: &'a mut NewFile,
+}
 
-    use super::*;
+impl io::Write for Appender<'_> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        self.writer.append(self.file, data).map(|()| data.len()).map_err(io::Error::other)
+    }
 
-    #[tokio::test]
-    async fn api_whose_discovery_failed_is_recorded() {
-        utils::tls::install_provider();
-        let admin = AdminClient::new(KubeContext::default()).expect("a client");
-        let failed = Unavailable { api_version: "example.org/v1".to_owned(), error: Error::message("no endpoints") };
-        let cluster = Cluster { admin, resources: Vec::new(), unavailable: vec![failed] };
-        assert_eq!(list_objects(&cluster).await.expect("listed").unlisted, ["example.org/v1"]);
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }

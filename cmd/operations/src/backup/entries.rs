@@ -19,10 +19,8 @@ use super::{
 };
 use crate::local_volume::local_handle;
 
-/// A directory's entries are in memory until it ends, in a server's for a scheduled backup.
-const MAX_OPEN_DIRECTORY_BYTES: usize = 1 << 30;
-/// An entry in memory, without its names and attributes.
-const BYTES_PER_ENTRY: usize = 400;
+/// A fingerprint has 16 bytes, and a request holds three copies. That is an eighth of the memory.
+const MEMORY_BYTES_PER_SAVED_FILE: u64 = 8 * 48;
 
 /// Stores a node's stream in `dir`, and records the path and size of each volume in it. A node can write only to the
 /// volumes that it was asked for. Only a failure of the repository keeps `writer` from being used further.
@@ -34,9 +32,7 @@ pub fn store(
     progress: &AtomicU64,
 ) -> io::Result<Summary> {
     let mut zero_allowances = Vec::from_iter(volumes.iter().map(|volume| holes::allowance(volume.capacity_bytes())));
-    let mut open_dirs = OpenDirectories::default();
     protocol::read_entries(input, &mut |entry, content| {
-        open_dirs.add(&entry)?;
         let is_in = |handle: &str| {
             Path::new(&entry.path).starts_with(handle)
                 && !matches!(&entry.kind, Kind::HardLink(target) if !Path::new(target).starts_with(handle))
@@ -61,18 +57,21 @@ pub fn store(
                 let plain = Entry { kind: Kind::File(*size), ..entry.clone() };
                 // An unchanged file is not counted again, so its zeros would add up from one backup to the next.
                 let version = version.filter(|_| holes::are_free(*size, entry.size()));
-                writer.try_add_version(&to_stored(plain, dir), version, &mut Filled::new(content, *size, extents))
+                writer.try_add(&to_stored(plain, dir), version, &mut Filled::new(content, *size, extents))
             }
-            _ => writer.try_add_version(&to_stored(entry, dir), version, content),
+            _ => writer.try_add(&to_stored(entry, dir), version, content),
         };
         added.map_err(io::Error::other)
     })
 }
 
-/// Lists the files in `dir` that a node need not send again. Must precede [`store`].
+/// Lists the files in `dir` that a node need not send again, as many as fit the memory.
 pub fn saved_files(writer: &mut Writer, dir: &Path) -> backup::Result<SavedFiles> {
     let mut saved = SavedFiles::default();
+    let mut room = utils::memory::total_bytes() / MEMORY_BYTES_PER_SAVED_FILE;
     writer.saved_files(dir, &mut |file| {
+        let Some(rest) = room.checked_sub(1) else { return };
+        room = rest;
         let version = FileVersion { inode: file.version.inode, ctime: from_stored_time(file.version.ctime) };
         let path = file.path.strip_prefix(dir).unwrap_or(file.path);
         saved.add(&FileState { path, size: file.size, mtime: from_stored_time(file.mtime), version });
@@ -136,40 +135,6 @@ fn from_stored_time(time: Timestamp) -> (i64, i64) {
     (time.div_euclid(SECOND) as i64, time.rem_euclid(SECOND) as i64)
 }
 
-/// Estimates the memory that the entries of the latest entry's ancestors take.
-#[derive(Default)]
-struct OpenDirectories {
-    /// For each depth, the sum for it and all above it.
-    bytes: Vec<usize>,
-    latest: PathBuf,
-}
-
-impl OpenDirectories {
-    fn add(&mut self, entry: &Entry) -> io::Result<()> {
-        let path = Path::new(&entry.path);
-        let depth = path.iter().count();
-        let target_bytes = match &entry.kind {
-            Kind::Symlink(target) => target.len(),
-            Kind::HardLink(target) => target.len() + depth * "../".len(),
-            _ => 0,
-        };
-        let xattr_bytes: usize = entry.xattrs.iter().map(|it| size_of_val(it) + it.0.len() + it.1.len()).sum();
-        let name_bytes = path.file_name().unwrap_or_default().len();
-        // A stream of new files has no entries for their directories.
-        let shared_depth = path.iter().zip(&self.latest).take_while(|(new, old)| new == old).count();
-        self.bytes.truncate(depth.min(shared_depth + 1));
-        path.clone_into(&mut self.latest);
-        let earlier = self.bytes.last().copied().unwrap_or_default();
-        let total = earlier + BYTES_PER_ENTRY + name_bytes + target_bytes + xattr_bytes;
-        self.bytes.resize(depth.saturating_sub(1), earlier);
-        self.bytes.push(total);
-        if total > MAX_OPEN_DIRECTORY_BYTES {
-            return Err(io::Error::other(format!("the directory of {path:?} has too many entries or attributes")));
-        }
-        Ok(())
-    }
-}
-
 pub(crate) struct Counted<'a> {
     pub content: &'a mut dyn Read,
     pub progress: &'a AtomicU64,
@@ -180,36 +145,5 @@ impl Read for Counted<'_> {
         let count = self.content.read(buffer)?;
         self.progress.fetch_add(count as u64, Ordering::Relaxed);
         Ok(count)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_open_directories_count_against_the_memory_limit() {
-        for (spread_over, has_directories, fits) in [(1, true, false), (2, true, true), (2, false, true)] {
-            let xattrs = vec![("user.a".to_owned(), vec![0; 1 << 20])];
-            let mut entry = Entry {
-                path: "v".into(),
-                kind: Kind::Fifo,
-                mode: 0,
-                uid: 0,
-                gid: 0,
-                mtime: (0, 0),
-                xattrs,
-                version: None,
-            };
-            let mut open_dirs = OpenDirectories::default();
-            let added = (0..spread_over).try_for_each(|dir| {
-                let files = (0..1500 / spread_over).map(|file| format!("v/{dir}/{file}"));
-                has_directories.then(|| format!("v/{dir}")).into_iter().chain(files).try_for_each(|path| {
-                    entry.path = path.into();
-                    open_dirs.add(&entry)
-                })
-            });
-            assert_eq!(added.is_ok(), fits);
-        }
     }
 }

@@ -39,6 +39,12 @@ pub struct Manifest {
     pub lists_external: bool,
     /// The nodes' own directories, such as those of imported images, in the form of volumes.
     pub node_dirs: Vec<SavedVolume>,
+    /// The manifests of the servers without a node, in the form of volumes.
+    pub server_dirs: Vec<SavedVolume>,
+    /// How many servers the cluster had. 0 for a backup of 0.3.0.
+    pub servers: usize,
+    /// The size of [`OBJECTS_FILE`].
+    pub objects_bytes: Option<u64>,
     /// By node, the handles of its own directories that could not be read.
     pub missing_node_dirs: BTreeMap<String, Vec<String>>,
     /// By node: see [`NodeDirs::installed_at`](node::volumes::backup::protocol::NodeDirs::installed_at).
@@ -55,6 +61,12 @@ pub struct SavedVolume {
     pub claim: String,
     /// Its directory in the backup; `None` if the backup has no data of it.
     pub path: Option<PathBuf>,
+    /// The ID of the tree that has the directories of its group. `None` in a backup of 0.3.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group_tree: Option<String>,
+    /// For the manifests of a server without a node, its member ID.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub member: Option<String>,
     /// The total size of its files, without holes.
     pub bytes: u64,
     /// Why its data could not be saved.
@@ -76,6 +88,11 @@ pub struct SavedVolume {
 }
 
 impl Manifest {
+    /// Returns all that a complete backup must have.
+    pub fn required(&self) -> impl Iterator<Item = &SavedVolume> {
+        self.volumes.iter().chain(&self.server_dirs)
+    }
+
     /// Takes missing directories of nodes from the next earlier backup. Those that it could not read stay missing.
     pub fn take_node_dirs_from(&mut self, earlier: &Manifest, id: &str) {
         for (node, handles) in &mut self.missing_node_dirs {
@@ -90,8 +107,8 @@ impl Manifest {
     }
 
     pub fn summary(&self) -> Volumes {
-        let saved = self.volumes.iter().filter(|volume| volume.path.is_some()).map(|volume| volume.name().to_owned());
-        let missing = self.volumes.iter().filter_map(|volume| {
+        let saved = self.required().filter(|volume| volume.path.is_some()).map(|volume| volume.name().to_owned());
+        let missing = self.required().filter_map(|volume| {
             Some(MissingVolume {
                 reason: volume.missing.clone()?,
                 had_data: volume.had_data,
@@ -133,7 +150,7 @@ impl SavedVolume {
         let is_same = |copy: &SavedVolume| {
             copy.name() == self.name() || self.restored_from() == Some(copy.name()) && copy.claim == self.claim
         };
-        let copy = earlier.volumes.iter().find(|copy| is_same(copy) && copy.path.is_some() && is_own(copy));
+        let copy = earlier.required().find(|copy| is_same(copy) && copy.path.is_some() && is_own(copy));
         let Some(copy) = copy else { return false };
         self.path.clone_from(&copy.path);
         if self.node().is_empty() {
@@ -175,6 +192,9 @@ impl SavedVolume {
 
 impl std::fmt::Display for SavedVolume {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if self.member.is_some() {
+            return write!(f, "the manifests of server {}", self.node());
+        }
         if let Handle::NodeDir(dir) = self.handle() {
             return f.write_str(dir.description());
         }

@@ -7,10 +7,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use admin_client::AdminClient;
 use api::{
-    cluster_api::{ClusterStatus, Member, paths},
     conditions, meta,
     util::hollow::HOLLOW_AGENT_LABEL,
-    well_known::{CONTROL_PLANE_LABEL, LOCAL_PROVISIONER, VOLUME_NODE_LABEL},
+    well_known::{LOCAL_PROVISIONER, VOLUME_NODE_LABEL},
 };
 use futures_util::{StreamExt, stream};
 use node::volumes::backup::{
@@ -18,7 +17,6 @@ use node::volumes::backup::{
     protocol::{NodeDirs, Request},
 };
 use reporting::{Context, Result, ensure, one_line};
-use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use utils::text::printable;
@@ -51,10 +49,6 @@ pub async fn find(server: &AdminClient, objects: &[Value]) -> Found {
     let requests = Vec::from_iter(nodes.iter().map(|node| list(server, node)));
     let responses: Vec<_> = stream::iter(requests).buffered(CONCURRENT_REQUESTS).collect().await;
     let mut found = Found::default();
-    match server.request_json::<ClusterStatus>(Method::GET, paths::STATUS, "list the servers").await {
-        Ok(status) => found.unsaved_files.extend(status.members.iter().filter_map(|it| unsaved_manifests(it, &nodes))),
-        Err(error) => found.left_out.push(format!("the manifests of any server without a node ({})", one_line(&error))),
-    }
     for (node, response) in nodes.into_iter().map(meta::name).zip(responses) {
         match response {
             Ok(dirs) => found.add(node, &dirs),
@@ -86,21 +80,6 @@ pub fn as_volume(node: &str, dir: NodeDir) -> Value {
     })
 }
 
-/// Names the manifests of a server without a node: only nodes send files. A server has the name of its node.
-fn unsaved_manifests(server: &Member, nodes: &[&Value]) -> Option<String> {
-    let name = server.name.as_ref().unwrap_or(&server.id);
-    let has_node =
-        nodes.iter().any(|node| meta::name(node) == name && meta::label(node, CONTROL_PLANE_LABEL).is_some());
-    let subject = match server.has_manifests {
-        _ if has_node => return None,
-        Some(false) => return None,
-        Some(true) => "the manifests",
-        None => "any manifests",
-    };
-    let name = printable(name, MAX_MESSAGE_CHARS);
-    Some(format!("{subject} of server {name} (it has no node: keep a copy of `manifests` in its data directory)"))
-}
-
 impl Found {
     fn add(&mut self, node: &str, dirs: &NodeDirs) {
         for dir in NodeDir::ALL.into_iter().filter(|dir| dirs.handles.iter().any(|handle| handle == dir.handle())) {
@@ -113,27 +92,6 @@ impl Found {
                 "the images {names} of node {node} (it lacks their archives: keep them, or import them again through a \
                  server, with image sharing)"
             ));
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn manifests_of_a_server_without_a_node_are_named() {
-        let of_server = json!({"metadata": {"name": "a", "labels": {CONTROL_PLANE_LABEL: "true"}}});
-        let of_agent = json!({"metadata": {"name": "b"}});
-        for (name, has_manifests, expected) in [
-            ("a", Some(true), None),
-            ("b", Some(true), Some("the manifests of server b")),
-            ("c", Some(false), None),
-            ("c", None, Some("any manifests of server c")),
-        ] {
-            let server = Member { name: Some(name.to_owned()), has_manifests, ..Member::default() };
-            let named = unsaved_manifests(&server, &[&of_server, &of_agent]);
-            assert_eq!(named.as_deref().and_then(|text| text.split(" (").next()), expected);
         }
     }
 }

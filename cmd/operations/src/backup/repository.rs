@@ -2,11 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use backup::{Contents, Location, Reader, Repository, Storage};
+use backup::{Contents, Location, Reader, Repository, Storage, StoreVersion};
 use reporting::Result;
 use store::SnapshotSummary;
 
-use super::manifest::{MANIFEST_FILE, Manifest, SNAPSHOT_FILE};
+use super::{
+    manifest::{MANIFEST_FILE, Manifest, SNAPSHOT_FILE},
+    rewritten::{self, if_exists},
+};
 use crate::{s3::S3Settings, snapshot::passphrase::Passphrase};
 
 #[derive(Clone)]
@@ -45,18 +48,15 @@ impl RepositoryConfig {
 }
 
 fn read_contents(reader: &Reader) -> backup::Result<Option<Contents>> {
-    let read = |file: &str| match reader.read(Path::new(file)) {
-        Err(backup::Error::PathNotFound(_)) => Ok(None),
-        content => content.map(Some),
+    let manifest = if_exists(reader.read(Path::new(MANIFEST_FILE)))?;
+    let Some(mut manifest) = manifest.and_then(|json| serde_json::from_slice::<Manifest>(&json).ok()) else {
+        return Ok(None);
     };
-    let manifest = read(MANIFEST_FILE)?.and_then(|json| serde_json::from_slice::<Manifest>(&json).ok());
-    let Some(manifest) = manifest else { return Ok(None) };
-    let snapshot = read(SNAPSHOT_FILE)?.and_then(|archive| apiserver::Snapshot::read(&archive).ok());
-    let summary = snapshot.and_then(|snapshot| SnapshotSummary::of(snapshot.image).ok());
-    Ok(summary.map(|SnapshotSummary { generation, is_copy, revision, .. }| Contents {
-        volumes: manifest.summary(),
-        generation,
-        is_copy,
-        revision,
-    }))
+    let Some(mut archive) = if_exists(reader.open(Path::new(SNAPSHOT_FILE)))? else { return Ok(None) };
+    let summary = apiserver::Snapshot::inspect(&mut archive);
+    archive.check()?;
+    let Ok(SnapshotSummary { generation, is_copy, revision, .. }) = summary else { return Ok(None) };
+    rewritten::mark_changed(&mut manifest, reader)?;
+    let contents = Contents { volumes: manifest.summary(), store: StoreVersion { generation, is_copy, revision } };
+    Ok(rewritten::has_all_objects(&manifest, reader)?.then_some(contents))
 }

@@ -11,7 +11,7 @@ mod rehearsal;
 mod runner;
 mod time_of_day;
 
-use std::{sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use api::{
     cluster_api::backup_status::BackupStatus,
@@ -72,11 +72,13 @@ impl Schedule {
 }
 
 /// Starts a task for each schedule. The tasks never return.
-pub fn spawn(schedules: &[Schedule], server: &apiserver::Server, tasks: &mut JoinSet<&'static str>) {
+pub fn spawn(schedules: &[Schedule], server: &apiserver::Server, data_dir: &Path, tasks: &mut JoinSet<&'static str>) {
     for schedule in schedules {
         let client = Client::in_process(server.service(apiserver::Identity::master("system:apiserver")));
         let (events, event_writer) = Recorder::new(client.clone(), None);
-        let server = LocalServer { client, kubeconfig: server.kubeconfig_path(), snapshots: server.snapshots() };
+        let data_dir = data_dir.to_owned();
+        let server =
+            LocalServer { client, data_dir, kubeconfig: server.kubeconfig_path(), snapshots: server.snapshots() };
         let runner = Runner::new(schedule.clone(), server, events);
         tasks.spawn(async move {
             tokio::join!(runner.run(), event_writer);

@@ -6,6 +6,8 @@ pub const JOIN: &str = "/minik8s/v1/join";
 /// A GET opens a reverse tunnel control stream. A POST to `/{dial ID}` below it opens a tunnel connection.
 pub const REVERSE_TUNNEL: &str = "/minik8s/v1/callbacks";
 pub const SNAPSHOT: &str = "/minik8s/v1/snapshot";
+/// A GET returns a server's auto-deploying manifests for a backup, and a PUT restores them.
+pub const MANIFESTS: &str = "/minik8s/v1/manifests";
 pub const ENCRYPTION: &str = "/minik8s/v1/encryption";
 pub const ROTATE_ENCRYPTION: &str = "/minik8s/v1/encryption/rotate";
 pub const SIGNING: &str = "/minik8s/v1/signing";
@@ -15,6 +17,8 @@ pub const CERTIFICATES: &str = "/minik8s/v1/certificates";
 /// A GET reports on the CA and its rotation, and a POST takes the next step.
 pub const CA: &str = "/minik8s/v1/ca";
 pub const NODE_TRUST: &str = "/minik8s/v1/trust";
+/// A POST tells a node which Secrets of its ingress have not changed.
+pub const INGRESS_SECRETS: &str = "/minik8s/v1/ingress/secrets";
 pub const SETTINGS: &str = "/minik8s/v1/settings";
 pub const STATUS: &str = "/minik8s/v1/status";
 pub const SERVERS: &str = "/minik8s/v1/servers";
@@ -46,6 +50,11 @@ pub const RAFT_SNAPSHOT: &str = "/minik8s/v1/raft/snapshot";
 /// The path of a server, by name, address or member ID.
 pub fn server(member: &str) -> String {
     child(SERVERS, member)
+}
+
+/// The path of a server's manifests, by member ID.
+pub fn manifests(member: &str) -> String {
+    format!("{MANIFESTS}?member={}", utf8_percent_encode(member, NON_ALPHANUMERIC))
 }
 
 pub fn signing_key(id: &str) -> String {

@@ -19,6 +19,8 @@ use utils::text::count;
 use super::Found;
 use crate::interrupt::Interrupt;
 
+/// Each batch costs one pass over the directories of its targets.
+const MAX_PENDING_LINKS: usize = 20_000;
 const OWNER_BITS: u32 = 0o700;
 const PERMISSION_BITS: u32 = 0o777;
 
@@ -71,8 +73,13 @@ fn copy(extraction: &Extraction, interrupt: &Interrupt, reporter: &Reporter) -> 
     let staging = tempfile::Builder::new().prefix(".minik8s-extract-").permissions(private).tempdir_in(parent);
     let staging = staging.with_context(failed)?;
     let staged = staging.path().join("copy");
-    let mut copier = Copier { reader, volume, source: &source.path, copy: &staged, interrupt, skipped: 0 };
-    reporter.during("copying", || reader.walk(&source.path, &mut |entry, content| copier.add(entry, content)))?;
+    let pending_links = Vec::new();
+    let mut copier =
+        Copier { reader, volume, source: &source.path, copy: &staged, interrupt, pending_links, skipped: 0 };
+    reporter.during("copying", || {
+        reader.walk(&source.path, &mut |entry, content| copier.add(entry, content))?;
+        copier.copy_link_targets()
+    })?;
     publish(&staged, destination).with_context(failed)?;
     if copier.skipped > 0 {
         reporter.warning(format!("left out {}", count(copier.skipped, "special file")));
@@ -92,12 +99,20 @@ fn publish(staged: &Path, destination: &Path) -> io::Result<()> {
     fs::rename(staged, destination)
 }
 
+struct Link {
+    /// In the backup.
+    target: PathBuf,
+    path: PathBuf,
+}
+
 struct Copier<'a> {
     reader: &'a Reader,
     volume: &'a Path,
     source: &'a Path,
     copy: &'a Path,
     interrupt: &'a Interrupt,
+    /// The hard links whose targets are outside the copy.
+    pending_links: Vec<Link>,
     skipped: usize,
 }
 
@@ -119,24 +134,45 @@ impl Copier<'_> {
         }
     }
 
-    /// The backup resolves the target, because a path on the disk could lead through a symbolic link.
     fn link(&mut self, target: &Path, path: &Path) -> io::Result<()> {
         if !target.starts_with(self.volume) {
             return Err(io::Error::other("it is a link to a file outside its volume"));
         }
-        match (self.reader.entry(target).map_err(io::Error::other)?.kind, target.strip_prefix(self.source)) {
-            (Kind::File { .. }, Ok(relative)) => fs::hard_link(self.copy.join(relative), path),
-            (Kind::File { .. }, Err(_)) => {
-                let copied =
-                    self.reader.walk(target, &mut |entry, content| write_file(path, self.interrupt, entry, content));
-                copied.map_err(io::Error::other)
-            }
-            (Kind::Symlink { target }, _) if path != self.copy => symlink(target, path),
-            _ => {
-                self.skipped += 1;
-                Ok(())
-            }
+        if let Some(copied) = target.strip_prefix(self.source).ok().and_then(|it| self.copied_file(it)) {
+            return fs::hard_link(copied, path);
         }
+        self.pending_links.push(Link { target: target.to_owned(), path: path.to_owned() });
+        if self.pending_links.len() < MAX_PENDING_LINKS {
+            return Ok(());
+        }
+        self.copy_link_targets().map_err(io::Error::other)
+    }
+
+    /// Returns the path of a regular file in the copy, unless that leads through a symbolic link.
+    fn copied_file(&self, relative: &Path) -> Option<PathBuf> {
+        let mut path = self.copy.to_owned();
+        for name in relative {
+            path.symlink_metadata().ok().filter(|parent| parent.is_dir())?;
+            path.push(name);
+        }
+        path.symlink_metadata().is_ok_and(|file| file.is_file()).then_some(path)
+    }
+
+    fn copy_link_targets(&mut self) -> backup::Result<()> {
+        let mut links = std::mem::take(&mut self.pending_links);
+        links.sort_unstable_by(|a, b| a.target.cmp(&b.target));
+        let mut paths = links.iter().map(|link| &link.path);
+        self.reader.visit_each(links.iter().map(|link| link.target.as_path()), &mut |entry, content| {
+            let path = paths.next().ok_or(io::ErrorKind::NotFound)?;
+            match &entry.kind {
+                Kind::File { .. } | Kind::SparseFile { .. } => write_file(path, self.interrupt, entry, content),
+                Kind::Symlink { target } if path != self.copy => symlink(target, path),
+                _ => {
+                    self.skipped += 1;
+                    Ok(())
+                }
+            }
+        })
     }
 }
 

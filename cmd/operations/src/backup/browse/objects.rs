@@ -1,20 +1,9 @@
 //! Finds objects in a backup, without the discovery of a cluster.
 
-use std::path::Path;
-
-use backup::Reader;
-use reporting::{Context, Result, ensure};
+use reporting::{Result, ensure};
 use serde_json::Value;
 
-use crate::{backup::manifest::OBJECTS_FILE, migration::group_kind};
-
-pub fn visit(reader: &Reader, mut visit: impl FnMut(Value)) -> Result<()> {
-    let lines = reader.read(Path::new(OBJECTS_FILE))?;
-    for object in serde_json::Deserializer::from_slice(&lines).into_iter() {
-        visit(object.with_context(|| format!("cannot read {OBJECTS_FILE}"))?);
-    }
-    Ok(())
-}
+use crate::migration::group_kind;
 
 /// Whether `text` is `KIND` or `KIND.GROUP`. A built-in kind may also be given by its plural or its short name.
 pub fn has_kind(object: &Value, text: &str) -> bool {

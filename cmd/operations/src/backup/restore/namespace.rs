@@ -1,6 +1,6 @@
 //! Restores a namespace or one of its claims into a running cluster. Workloads are created after their volumes.
 
-use std::{path::Path, sync::Arc};
+use std::sync::Arc;
 
 use api::{
     json::str_field,
@@ -16,7 +16,8 @@ use super::{external, report_volumes, volumes::Restorer};
 use crate::{
     backup::{
         external::path_of,
-        manifest::{CLAIM, Manifest, OBJECTS_FILE, SavedVolume, VOLUME},
+        manifest::{CLAIM, Manifest, SavedVolume, VOLUME},
+        objects,
     },
     cluster::reference,
     local_volume::is_ephemeral,
@@ -46,9 +47,13 @@ impl Scope {
         if self.claim.is_some() && !manifest.volumes.iter().any(has_data) {
             return Ok(false);
         }
-        let objects = read_objects(reader, &self.namespace)?;
-        let namespace = objects.iter().find(|object| group_kind(object) == ("", "Namespace"));
-        Ok(namespace.is_some_and(|namespace| meta::deletion_timestamp(namespace).is_none()))
+        let mut is_in = false;
+        objects::visit(reader, |object| {
+            is_in |= group_kind(&object) == ("", "Namespace")
+                && meta::name(&object) == self.namespace
+                && meta::deletion_timestamp(&object).is_none();
+        })?;
+        Ok(is_in)
     }
 }
 
@@ -113,13 +118,12 @@ pub async fn restore(restorer: &Restorer, scope: &Scope, reporter: &Reporter) ->
 
 fn read_objects(reader: &Reader, namespace: &str) -> Result<Vec<Value>> {
     let mut objects = Vec::new();
-    for line in reader.read(Path::new(OBJECTS_FILE))?.split_inclusive(|byte| *byte == b'\n') {
-        let object: Value = serde_json::from_slice(line).with_context(|| format!("cannot read {OBJECTS_FILE}"))?;
+    objects::visit(reader, |object| {
         let is_namespace = group_kind(&object) == ("", "Namespace");
         if namespace == if is_namespace { meta::name(&object) } else { meta::namespace(&object) } {
             objects.push(object);
         }
-    }
+    })?;
     Ok(objects)
 }
 

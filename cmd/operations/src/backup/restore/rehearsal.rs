@@ -15,6 +15,8 @@ use std::{
     time::Duration,
 };
 
+use apiserver::Snapshot;
+use backup::Kind;
 use futures_util::FutureExt;
 use machine::signals::shutdown_requested;
 use nix::sys::statvfs::statvfs;
@@ -31,7 +33,6 @@ use node::{
     },
 };
 use reporting::{Cause, Context, Error, Reporter, Result, ensure};
-use serde::de::IgnoredAny;
 use store::Store;
 use tokio::{runtime::Handle, task::spawn_blocking};
 use utils::text::{count, escape, size};
@@ -41,7 +42,8 @@ use super::{Selection, Source};
 use crate::{
     backup::{
         entries,
-        manifest::{OBJECTS_FILE, SNAPSHOT_FILE, SavedVolume},
+        manifest::{SNAPSHOT_FILE, SavedVolume},
+        objects,
     },
     snapshot::restore,
 };
@@ -50,6 +52,8 @@ use crate::{
 const DEFAULT_SCRATCH_DIR: &str = "/var/tmp";
 /// An open store has a checkpoint beside its snapshot, which may be twice as large.
 const STORE_SIZE_FACTOR: u64 = 3;
+/// A restored store is in memory whole, perhaps beside a running one. A larger one is only read and checked.
+const COMMAND_MEMORY_DIVISOR: u64 = 8;
 /// How long an interrupted rehearsal may take to stop. It may be waiting for a repository that does not respond.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -60,18 +64,28 @@ pub struct Rehearsed {
 }
 
 pub async fn run(backup: Selection, scratch_dir: Option<PathBuf>, reporter: &Reporter) -> Result<Rehearsed> {
-    let source = backup.open(None, reporter).await?;
+    let max_store_bytes = utils::memory::total_bytes() / COMMAND_MEMORY_DIVISOR;
+    run_on(backup.open(None, reporter).await?, scratch_dir, max_store_bytes, reporter).await
+}
+
+pub(crate) async fn run_on(
+    source: Source,
+    scratch_dir: Option<PathBuf>,
+    max_store_bytes: u64,
+    reporter: &Reporter,
+) -> Result<Rehearsed> {
     ensure!(
         node::preflight::is_root() || source.manifest.volumes.iter().all(|volume| volume.path.is_none()),
         "only root can restore the owners of the files in volumes: run this with sudo"
     );
     let id = source.id.clone();
     let parent = scratch_dir.or_else(|| std::env::var_os("TMPDIR").filter(|it| !it.is_empty()).map(PathBuf::from));
-    let outcomes = rehearse_in(parent.as_deref().unwrap_or(Path::new(DEFAULT_SCRATCH_DIR)), source, reporter).await?;
+    let parent = parent.as_deref().unwrap_or(Path::new(DEFAULT_SCRATCH_DIR));
+    let outcomes = rehearse_in(parent, source, max_store_bytes, reporter).await?;
     Ok(Rehearsed { id, outcomes })
 }
 
-async fn rehearse_in(parent: &Path, source: Source, reporter: &Reporter) -> Result<Vec<Outcome>> {
+async fn rehearse_in(parent: &Path, source: Source, max_store_bytes: u64, reporter: &Reporter) -> Result<Vec<Outcome>> {
     let mut signal = std::pin::pin!(shutdown_requested());
     // The first poll installs the handlers.
     ensure!(signal.as_mut().now_or_never().transpose()?.is_none(), Cause::Interrupted);
@@ -79,8 +93,13 @@ async fn rehearse_in(parent: &Path, source: Source, reporter: &Reporter) -> Resu
         .with_context(|| format!("cannot use {} (choose another directory with --scratch-dir)", parent.display()))?;
     let dir = scratch.path().to_owned();
     let is_interrupted = Arc::new(AtomicBool::new(false));
-    let rehearsal =
-        Rehearsal { source, reporter: reporter.clone(), dir: dir.clone(), is_interrupted: Arc::clone(&is_interrupted) };
+    let rehearsal = Rehearsal {
+        source,
+        max_store_bytes,
+        reporter: reporter.clone(),
+        dir: dir.clone(),
+        is_interrupted: Arc::clone(&is_interrupted),
+    };
     let mut work = spawn_blocking(move || rehearsal.run());
     let outcomes = tokio::select! {
         outcomes = &mut work => outcomes?,
@@ -101,6 +120,7 @@ pub type Outcome = Result<String>;
 struct Rehearsal {
     reporter: Reporter,
     source: Source,
+    max_store_bytes: u64,
     dir: PathBuf,
     is_interrupted: Arc<AtomicBool>,
 }
@@ -121,12 +141,20 @@ impl Rehearsal {
     }
 
     fn restore_store(&self) -> Outcome {
-        let archive = self.source.reader.read(Path::new(SNAPSHOT_FILE))?;
-        self.check_space(STORE_SIZE_FACTOR * archive.len() as u64)?;
-        let snapshot = apiserver::Snapshot::read(&archive).map_err(Error::message)?;
-        check_interrupt(&self.is_interrupted)?;
+        let reader = &self.source.reader;
+        let archive = &mut reader.open(Path::new(SNAPSHOT_FILE))?;
+        let archive = Interruptible { content: archive, is_interrupted: &self.is_interrupted };
+        let bytes = if let Kind::File { size } = reader.entry(Path::new(SNAPSHOT_FILE))?.kind { size } else { 0 };
+        if bytes > self.max_store_bytes {
+            let revision = Snapshot::inspect(archive)?.revision;
+            return Ok(format!(
+                "store: ok as of revision {revision}, by its checksum: {} is too large to open here",
+                size(bytes)
+            ));
+        }
+        self.check_space(STORE_SIZE_FACTOR * bytes)?;
         let data_dir = self.dir.join("server");
-        let contents = restore::unpack(&data_dir, &snapshot)?;
+        let contents = restore::unpack(&data_dir, Snapshot::read(archive)?)?;
         let objects = Handle::current().block_on(async {
             let store = Store::open(store::Config::new(data_dir.join("store"))).await?;
             let checked = apiserver::check_restored(&data_dir, &store);
@@ -138,14 +166,13 @@ impl Rehearsal {
     }
 
     fn read_objects(&self) -> Outcome {
-        let lines = self.source.reader.read(Path::new(OBJECTS_FILE))?;
-        let objects: Vec<IgnoredAny> =
-            serde_json::Deserializer::from_slice(&lines).into_iter().collect::<Result<_, _>>()?;
+        let mut objects = 0_u64;
+        objects::visit(&self.source.reader, |_| objects += 1)?;
         let unlisted = match &self.source.manifest.unlisted[..] {
             [] => String::new(),
             apis => format!(", without those of {}", escape(&apis.join(", "))),
         };
-        Ok(format!("namespaces: ok, {} objects{unlisted}", objects.len()))
+        Ok(format!("namespaces: ok, {objects} objects{unlisted}"))
     }
 
     fn restore_volume(&self, volume: &SavedVolume) -> Outcome {

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use apiserver::VolumeAnnotations;
+use apiserver::{Snapshot, SnapshotKeys, VolumeAnnotations};
 use node::{
     eviction,
     paths::{Paths, StorageDirs},
@@ -57,12 +57,14 @@ impl Target {
     }
 
     pub fn restore(&self, source: &Source, reporter: &Reporter) -> Result<()> {
-        let archive = reporter.during("reading the store", || source.reader.read(Path::new(SNAPSHOT_FILE)))?;
-        let snapshot = apiserver::Snapshot::read(&archive).map_err(Error::message)?;
+        let archive = source.reader.open(Path::new(SNAPSHOT_FILE))?;
+        let action = "cannot read the store";
         if self.mode.keys_only {
-            return keys::restore(&self.data_dir, &snapshot, self.mode.force, reporter);
+            let saved = reporter.during("reading the store", || SnapshotKeys::read(archive)).context(action)?;
+            return keys::restore(&self.data_dir, &saved, self.mode.force, reporter);
         }
-        let restore = Restore::prepare(&self.data_dir, &snapshot, self.mode, reporter)?;
+        let read = || reporter.during("reading the store", || Snapshot::read(archive)).context(action);
+        let restore = Restore::prepare(&self.data_dir, read, self.mode, reporter)?;
         if !self.mode.in_place {
             return self.restore_with_volumes(source, restore, reporter);
         }
@@ -98,12 +100,24 @@ impl Target {
                 let restored = self.restore_volume(source, volume, reporter);
                 if restored.is_err() {
                     note_pending(&mut pending, source, volume);
+                } else if volume.external.is_some() && volume.path.is_some() {
+                    // Even if it is empty, this machine has the volume's data now.
+                    let used_on = (api::well_known::USED_ON_ANNOTATION.to_owned(), String::new());
+                    pending.insert(volume.name().to_owned(), [used_on].into());
                 }
                 errors.extend(restored.with_context(|| format!("cannot restore {volume}")).err());
             } else {
                 other_nodes.insert(volume.node());
                 note_pending(&mut pending, source, volume);
             }
+        }
+        let is_only_server = source.manifest.servers == 1;
+        for dir in source.manifest.server_dirs.iter().filter(|_| is_only_server) {
+            let restored = match dir.missing {
+                Some(_) => Err(Error::message("no backup has them")),
+                None => self.restore_volume(source, dir, reporter),
+            };
+            errors.extend(restored.with_context(|| format!("cannot restore {dir}")).err());
         }
         let data_dir = self.data_dir.display();
         apiserver::annotate_volumes_at_start(&self.data_dir, &pending)
@@ -129,6 +143,10 @@ impl Target {
                 "once they are Ready, run with the same flags:  minik8s backup restore {} --volumes",
                 source.id
             ));
+        }
+        for dir in source.manifest.server_dirs.iter().filter(|_| !is_only_server) {
+            reporter
+                .info(format!("for {dir}, run once it has joined:  minik8s backup restore {} --volumes", source.id));
         }
         let advice = format!("start the server, then run `minik8s backup restore {} --volumes`", source.id);
         report_with_advice(&errors, "volumes", &advice, reporter)

@@ -7,7 +7,10 @@ use reporting::{Cause, Context, Reporter, Result, bail, one_line};
 use utils::text::{escape, size};
 
 use super::Scope;
-use crate::backup::manifest::{MANIFEST_FILE, Manifest, SavedVolume};
+use crate::backup::{
+    manifest::{MANIFEST_FILE, Manifest, SavedVolume},
+    rewritten,
+};
 
 /// More than a schedule keeps by default. The search for former volumes reads the manifest of each.
 const MAX_SEARCHED_BACKUPS: usize = 20;
@@ -35,6 +38,11 @@ pub enum MissingVolumeError {
          `minik8s backup restore {earlier}` with --namespace, --claim and --overwrite"
     )]
     OnlyEarlierData { backup: String, earlier: String },
+    #[error(
+        "it was created again, and has no volume yet. To give it the data that was backed up, run `minik8s backup \
+         restore {backup} -n {namespace} --claim {claim}`"
+    )]
+    Unbound { backup: String, namespace: String, claim: String },
     #[error(
         "it has another volume than the one that was backed up, and keeps it. To replace its data, stop its pods, and \
          run `minik8s backup restore {backup} -n {namespace} --claim {claim} --overwrite`. For a copy beside it, \
@@ -119,7 +127,7 @@ impl Source {
         }
         let unread_nodes = Vec::from_iter(self.manifest.missing_node_dirs.keys().cloned());
         for earlier in listing.before(backup) {
-            let lacks_volumes = self.manifest.volumes.iter().any(SavedVolume::needs_earlier_data);
+            let lacks_volumes = self.manifest.required().any(SavedVolume::needs_earlier_data);
             if !lacks_volumes && self.manifest.missing_node_dirs.is_empty() {
                 break;
             }
@@ -128,7 +136,8 @@ impl Source {
             let Ok(manifest) = read.inspect_err(|error| reporter.warning(one_line(error))) else {
                 continue;
             };
-            for volume in self.manifest.volumes.iter_mut().filter(|volume| volume.needs_earlier_data()) {
+            let required = self.manifest.volumes.iter_mut().chain(&mut self.manifest.server_dirs);
+            for volume in required.filter(|volume| volume.needs_earlier_data()) {
                 if volume.take_data_from(&manifest, earlier.short_id()) {
                     reporter.warning(format!("it lacks {volume}, whose latest data is in {}", describe(earlier)));
                 }
@@ -146,7 +155,7 @@ impl Source {
                 self.id
             ));
         }
-        for volume in &self.manifest.volumes {
+        for volume in self.manifest.required() {
             if let Some(reason) = &volume.missing {
                 reporter.warning(format!("it lacks {volume}, and so do all earlier backups: {}", escape(reason)));
             }
@@ -232,7 +241,16 @@ fn former_volumes<'a, B: Copy>(
     found
 }
 
+/// A volume whose files restic has changed since is missing in the result.
 pub fn read_manifest(reader: &Reader, backup: &Backup) -> Result<Manifest> {
+    let mut manifest = read_manifest_as_saved(reader, backup)?;
+    if backup.may_be_rewritten {
+        rewritten::mark_changed(&mut manifest, reader)?;
+    }
+    Ok(manifest)
+}
+
+pub fn read_manifest_as_saved(reader: &Reader, backup: &Backup) -> Result<Manifest> {
     let failed = || format!("cannot read {MANIFEST_FILE} of backup {}", backup.short_id());
     serde_json::from_slice(&reader.read(Path::new(MANIFEST_FILE)).with_context(failed)?).with_context(failed)
 }

@@ -35,6 +35,7 @@ pub struct Names {
 
 pub struct LocalServer {
     pub client: Client,
+    pub data_dir: PathBuf,
     pub kubeconfig: PathBuf,
     pub snapshots: Snapshots,
 }
@@ -67,8 +68,7 @@ async fn back_up(config: RepositoryConfig, server: &LocalServer, keep: Retention
     let admin = AdminClient::new(KubeContext::load(std::slice::from_ref(&server.kubeconfig), None)?)?;
     let location = config.location.clone();
     let previous = destination::previous_for_schedule(&admin, &location).await?;
-    let to_open = config.clone();
-    let repository = Arc::new(on_thread(move || destination::open(&to_open, previous.as_deref())).await?);
+    let repository = Arc::new(on_thread(move || destination::open(&config, previous.as_deref())).await?);
     let create::Created { backup, left_out, late, skipped_hooks } = create::create(
         &admin,
         repository.clone(),
@@ -89,7 +89,7 @@ async fn back_up(config: RepositoryConfig, server: &LocalServer, keep: Retention
         volume_note("Newer than the snapshot", &late),
         volume_note("Hooks skipped", &skipped_hooks),
     ];
-    let rehearsal = Some(Rehearsal { config, backup: backup.clone() });
+    let rehearsal = Some(Rehearsal { repository: Arc::clone(&repository), backup: backup.clone() });
     let retention = on_thread(move || Ok(repository.retain(&backup, keep)?)).await;
     Ok(Saved { message: message.concat(), missing_volumes: missing.len(), retention, rehearsal })
 }
@@ -111,7 +111,7 @@ async fn upload_snapshot(destination: Destination, server: &LocalServer, keep: u
         Some(generation) => format!("{cluster}-copy-{generation}"),
         None => cluster,
     };
-    let snapshot = server.snapshots.take().await.map_err(Error::message)?;
+    let snapshot = server.snapshots.stream().await.map_err(|status| Error::message(status.message))?;
     on_thread(move || {
         let file = destination.upload(&cluster, snapshot)?;
         Ok(Saved {

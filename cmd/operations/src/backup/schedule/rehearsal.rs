@@ -1,24 +1,23 @@
 //! Tests a scheduled backup, as far as the server's disk allows.
 
-use std::path::Path;
+use std::{path::Path, sync::Arc};
 
-use backup::Backup;
+use backup::{Backup, Repository};
 use nix::sys::statvfs::statvfs;
 use reporting::{Reporter, Result};
 
-use crate::backup::{
-    repository::RepositoryConfig,
-    restore::{Selection, rehearsal},
-};
+use crate::backup::restore::{rehearsal, source::Source};
 
 const SCRATCH_DIR: &str = "/var/tmp";
+/// A larger store is only read and checked, since a second one would not fit beside the server's own.
+const MAX_STORE_BYTES: usize = 16 << 20;
 /// A restored store takes up to three times the size of its snapshot, and no part is larger than the whole backup.
 const SIZE_FACTOR: u64 = 3;
 /// This much of the disk stays free, which is well above the default thresholds for evictions.
 const RESERVED_PERCENT: u64 = 20;
 
 pub struct Rehearsal {
-    pub config: RepositoryConfig,
+    pub repository: Arc<Repository>,
     pub backup: Backup,
 }
 
@@ -27,14 +26,17 @@ impl Rehearsal {
     pub fn run(self) -> Result<String> {
         let id = self.backup.short_id();
         if let Some(reason) = obstacle(&self.backup) {
-            let verification = self.config.open()?.verify(Some(&self.backup))?;
+            let verification = self.repository.verify(Some(&self.backup))?;
             verification.backups.into_iter().find_map(|(_, damage)| damage).map_or(Ok(()), Err)?;
             return Ok(format!("Read and checked all data of backup {id}, without restoring it: {reason}"));
         }
         // The server's runtime would wait for a repository that does not respond before it stops.
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        let backup = Selection { repository: self.config, id: Some(self.backup.id.clone()) };
-        let rehearsed = runtime.block_on(rehearsal::run(backup, Some(SCRATCH_DIR.into()), &Reporter::to_log()))?;
+        let reporter = Reporter::to_log();
+        let source = Source::open(&self.repository, Some(&self.backup.id), None, &reporter)?;
+        let max_store_bytes = utils::memory::fit(MAX_STORE_BYTES) as u64;
+        let rehearsed =
+            runtime.block_on(rehearsal::run_on(source, Some(SCRATCH_DIR.into()), max_store_bytes, &reporter))?;
         rehearsed.outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))?;
         Ok(format!("Restored backup {id} into a scratch directory, and checked it"))
     }

@@ -13,7 +13,7 @@ use client::events::{EventNote, Recorder};
 use k8s_openapi::api::core::v1::ConfigMap;
 use parking_lot::Mutex;
 use reporting::{Result, one_line};
-use tokio::{sync::Notify, time::sleep};
+use tokio::{sync::Notify, task::spawn_blocking, time::sleep};
 
 use super::{
     Schedule,
@@ -23,6 +23,7 @@ use super::{
     plan::{self, Step},
     rehearsal::Rehearsal,
 };
+use crate::attempts::{Attempt, Attempts};
 
 const COMPONENT: &str = "backup-scheduler";
 /// Also the time that nodes get to reconnect after the server starts.
@@ -40,6 +41,9 @@ pub struct Runner {
     schedule: Schedule,
     server: LocalServer,
     events: Recorder,
+    /// Unlike the ConfigMap, these count the runs that have ended this very server.
+    attempts: Attempts,
+    rehearsal_attempts: Attempts,
     overdue_reported_at: AtomicI64,
     local_times: Mutex<LocalTimes>,
     /// Rehearsals run beside the backups, so that they delay none.
@@ -49,7 +53,10 @@ pub struct Runner {
 
 impl Runner {
     pub fn new(schedule: Schedule, server: LocalServer, events: Recorder) -> Runner {
+        let label = schedule.job.names().label;
         Runner {
+            attempts: Attempts::new(&server.data_dir, label),
+            rehearsal_attempts: Attempts::new(&server.data_dir, &format!("{label}-rehearsal")),
             schedule,
             server,
             events,
@@ -93,9 +100,12 @@ impl Runner {
                 self.warn(&object, "BackupFailed", INTERRUPTED);
                 Ok(())
             }
+            // Another server may take the run.
+            Step::Start if self.is_delayed(&self.attempts).await => Ok(()),
             Step::Start => {
                 let holder = format!("{:016x}", fastrand::u64(..));
-                let rehearses = plan::is_rehearsal_due(&status, rehearsal_seconds, interval_seconds, started);
+                let rehearses = plan::is_rehearsal_due(&status, rehearsal_seconds, interval_seconds, started)
+                    && !self.is_delayed(&self.rehearsal_attempts).await;
                 // Without rehearsals, nothing would clear the error of the last one.
                 let rehearsal_error =
                     if rehearsal_seconds == 0 { String::new() } else { status.rehearsal_error.clone() };
@@ -107,10 +117,12 @@ impl Runner {
     }
 
     async fn run_job(&self, object: &ConfigMap, holder: &str, started: i64, rehearses: bool) -> client::Result<()> {
+        let attempt = begin(&self.attempts).await;
         let mut result = tokio::select! {
             result = self.schedule.job.clone().run(&self.server, self.schedule.keep) => result,
             () = self.renew_until_lost(holder) => return Ok(()),
         };
+        finish(attempt, result.is_ok()).await;
         let missing_volumes = result.as_ref().ok().map(|saved| saved.missing_volumes as i64);
         let rehearsal = result.as_mut().ok().and_then(|saved| saved.rehearsal.take()).filter(|_| rehearses);
         let error = self.report(object, result);
@@ -140,12 +152,20 @@ impl Runner {
             self.rehearsal_due.notified().await;
             let Some(rehearsal) = self.next_rehearsal.lock().take() else { continue };
             let id = rehearsal.backup.short_id().to_owned();
+            let attempt = begin(&self.rehearsal_attempts).await;
             let outcome = on_thread(move || rehearsal.run()).await;
+            finish(attempt, outcome.is_ok()).await;
             let outcome = outcome.map_err(|error| shortened(&format!("backup {id}: {}", one_line(&error))));
             if let Err(error) = with_retries(|| self.record_rehearsal(&outcome)).await {
                 tracing::warn!(%error, ?outcome, "failed to record the rehearsal of a restore");
             }
         }
+    }
+
+    /// Whether earlier attempts have ended with their process, which this one must first outlive for a while.
+    async fn is_delayed(&self, attempts: &Attempts) -> bool {
+        let (attempts, interval) = (attempts.clone(), Duration::from_secs(self.schedule.interval_seconds.into()));
+        spawn_blocking(move || !attempts.remaining_delay(interval).is_zero()).await.unwrap_or(false)
     }
 
     async fn record_rehearsal(&self, outcome: &Result<String, String>) -> client::Result<()> {
@@ -250,6 +270,19 @@ impl Runner {
 
     fn record(&self, object: &ConfigMap, note: EventNote) {
         self.events.record(COMPONENT, client::object::reference(object), note);
+    }
+}
+
+/// A server whose disk is full needs its backup most, so that runs without a record.
+async fn begin(attempts: &Attempts) -> Option<Attempt> {
+    let attempts = attempts.clone();
+    let begun = spawn_blocking(move || attempts.begin()).await.ok()?;
+    begun.inspect_err(|error| tracing::warn!(%error, "failed to record the start of a scheduled job")).ok()
+}
+
+async fn finish(attempt: Option<Attempt>, has_succeeded: bool) {
+    if let Some(attempt) = attempt {
+        let _ = spawn_blocking(move || attempt.finish(has_succeeded)).await;
     }
 }
 
