@@ -62,6 +62,7 @@ pub struct ClusterState {
     upgrade: upgrade::UpgradeState,
     /// Serializes membership changes.
     membership_lock: Mutex<()>,
+    snapshot_slots: Arc<tokio::sync::Semaphore>,
     /// The URL of a peer through which this server must rejoin as a new member: the cluster was restored or recovered
     /// without it, or it was reverted to an earlier state.
     pub superseded_by: watch::Sender<Option<String>>,
@@ -100,6 +101,7 @@ impl ClusterState {
             report: Default::default(),
             upgrade: upgrade::UpgradeState::new(&config.data_dir),
             membership_lock: Mutex::default(),
+            snapshot_slots: Arc::new(tokio::sync::Semaphore::new(snapshot::MAX_STREAMS)),
             superseded_by: watch::Sender::new(None),
             partitioned: watch::Sender::new(false),
         }

@@ -34,16 +34,17 @@ use crate::{
 pub mod client_limits;
 pub mod connection_limits;
 pub mod flow_schema;
+mod memory_pool;
 mod permit;
 mod priority_level;
-mod slow_readers;
+pub mod slow_readers;
 mod throttle;
 
 pub use client_limits::RequestUsage;
 pub use permit::Permit;
 pub use priority_level::Plan;
 
-/// How long a request may wait for the throttle, or for a seat, before it gets a 429.
+/// How long a request may wait for the throttle, for memory or for a seat, before it gets a 429.
 const MAX_QUEUE_WAIT: Duration = Duration::from_secs(10);
 
 pub struct FlowControl {
@@ -63,8 +64,8 @@ pub struct FlowControl {
 impl FlowControl {
     pub fn new(store: Arc<EncryptedStore>, stop: watch::Receiver<bool>) -> FlowControl {
         FlowControl {
-            connections: ConnectionLimiter::new(connection_limits::DEFAULT_LIMITS),
-            clients: ClientLimiter::new(client_limits::DEFAULT_LIMITS),
+            connections: ConnectionLimiter::new(connection_limits::DEFAULT_LIMITS.fit_machine()),
+            clients: ClientLimiter::new(client_limits::DEFAULT_LIMITS.fit_machine()),
             recent_clients: RecentClients::default(),
             flow_schemas: WatchedIndex::default(),
             seats: SeatDispatcher::new(MAX_QUEUE_WAIT),

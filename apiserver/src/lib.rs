@@ -104,7 +104,7 @@ pub use cluster::{
     rehearsal::check_restored,
     restored_nodes::open_node_names,
     shared_secrets::proof::{BoundSecret, PROOF_HEADER, PROOF_PARAMETER, SharedSecrets},
-    snapshot::{DATA_FORMAT, Snapshot, SnapshotArchive, Snapshots},
+    snapshot::{DATA_FORMAT, Snapshot, SnapshotKeys, SnapshotStream, Snapshots},
     status::report::VipState,
 };
 pub use config::{
@@ -121,6 +121,7 @@ pub use registry::{eviction::consume_budget, node_port_range::NodePortRange};
 pub use request::user::Identity;
 pub use standalone::{AuthorizationModes, CredentialFiles, Standalone};
 use storage::encryption::EncryptedStore;
+pub use storage::encryption::WrappedKeys;
 pub use util::data_dir::create_dir as create_private_dir;
 
 pub use crate::storage::leader_fence::Term;
@@ -214,6 +215,7 @@ impl Server {
             server.tasks.spawn(trust::publish::run(server.app.clone()).boxed());
         }
         server.tasks.spawn(trash::write(server.app.clone()).boxed());
+        server.tasks.spawn(response::open_lists::run(server.app.clone()).boxed());
         server.tasks.spawn(raft_transport::run(server.app.clone()).boxed());
         server.tasks.spawn(members::reconcile::watch_for_removal(server.app.clone()).boxed());
         server.tasks.spawn(

@@ -8,7 +8,7 @@ out=${1:?usage: manifest.sh DIR}
 
 # The oldest version that `minik8s upgrade` may start from. Earlier ones have no updater.
 readonly UPGRADES_FROM=0.2.0
-readonly DATA_FORMAT_SOURCE=apiserver/src/cluster/snapshot.rs
+readonly DATA_FORMAT_SOURCE=apiserver/src/cluster/snapshot/archive.rs
 
 kubernetes=$(<"$repository/lib/api/data/kubernetes-version")
 data_format=$(grep -oP '^pub const DATA_FORMAT: u32 = \K\d+' "$repository/$DATA_FORMAT_SOURCE") ||

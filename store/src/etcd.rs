@@ -30,7 +30,7 @@ use tokio::{net::TcpListener, sync::watch as signal, task::JoinSet};
 
 use self::{api::Api, handshakes::Handshakes};
 pub use self::{
-    api::{Cluster, ClusterChange, ClusterError, ClusterFuture, SingleMember},
+    api::{Archive, Cluster, ClusterChange, ClusterError, ClusterFuture, SingleMember},
     connection::Tls,
 };
 use crate::Store;

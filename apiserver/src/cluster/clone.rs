@@ -14,11 +14,10 @@ use api::{
     well_known::{LEGACY_TOKEN_TYPE, SERVICE_ACCOUNT_UID_ANNOTATION},
 };
 use bytes::Bytes;
-use futures_util::future::try_join_all;
 use kinds::status::Status;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use store::{Export, Op, Store, Txn};
+use store::{Export, Store};
 
 use super::snapshot::Snapshot;
 use crate::{
@@ -37,9 +36,6 @@ use crate::{
     },
 };
 
-/// So many objects of the largest size stay below the store's limit of uncommitted bytes.
-const WRITE_CONCURRENCY: usize = 16;
-
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
@@ -48,8 +44,6 @@ pub enum Error {
     Store(#[from] store::Error),
     #[error(transparent)]
     Encryption(#[from] Status),
-    #[error("{0}")]
-    Snapshot(String),
     #[error("{0:?} is neither an API object nor an allocation")]
     Record(String),
 }
@@ -65,7 +59,11 @@ pub struct Record {
 impl Record {
     /// Such as `deployments.apps`. Empty for an allocation.
     pub fn resource(&self) -> &str {
-        keys::resource(self.key.as_bytes())
+        Record::resource_of(&self.key)
+    }
+
+    pub fn resource_of(key: &str) -> &str {
+        keys::resource(key.as_bytes())
     }
 
     pub fn validate(&self) -> Result<(), Error> {
@@ -87,60 +85,77 @@ pub struct NewCluster<'a> {
     pub node_secrets: BTreeMap<String, String>,
 }
 
-/// Returns a snapshot's records, except those that expire: Events and certificate requests.
-pub fn export(snapshot: &Snapshot) -> Result<Vec<Record>, Error> {
-    let state = Export::decode(snapshot.image.clone()).map_err(Error::Snapshot)?.state();
+/// Decodes a snapshot's records one at a time, except those that expire: Events and certificate requests. `includes`
+/// selects them by their [resource](Record::resource).
+pub fn export<E: From<Error>>(
+    snapshot: &Snapshot,
+    includes: impl Fn(&str) -> bool,
+    mut visit: impl FnMut(Record) -> Result<(), E>,
+) -> Result<(), E> {
+    let state = snapshot.store.state();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let mut records = Vec::new();
     let allocations = keys::Range::prefix(keys::ALLOCATIONS.into());
-    for kv in state.range(&allocations.start..&allocations.end) {
-        records.push(Record { key: text(&kv.key), value: text(&kv.value).into() });
+    for kv in state.range(&allocations.start..&allocations.end).filter(|_| includes("")) {
+        visit(Record { key: text(&kv.key), value: text(&kv.value).into() })?;
     }
-    let objects = encryption::decrypt_objects(snapshot.file(ENCRYPTION_KEY).unwrap_or_default(), &state)?;
-    for kv in objects.into_iter().filter(|kv| kv.lease.is_none()) {
-        let value = codec::decode(&kv.value, 0).map_err(|_| Error::Record(text(&kv.key)))?;
-        records.push(Record { key: text(&kv.key), value });
+    let key_file = snapshot.keys.file(ENCRYPTION_KEY).unwrap_or_default();
+    let decrypt = encryption::decryptor(key_file, &state).map_err(Error::from)?;
+    let objects = keys::Range::prefix(keys::REGISTRY.into());
+    for kv in state.range(&objects.start..&objects.end) {
+        if kv.lease.is_none() && includes(keys::resource(&kv.key)) {
+            let plain = decrypt(kv).map_err(Error::from)?;
+            let value = codec::decode(&plain, 0).map_err(|_| Error::Record(text(&kv.key)))?;
+            visit(Record { key: text(&kv.key), value })?;
+        }
     }
-    Ok(records)
+    Ok(())
 }
 
-/// Generates a cluster's keys, and writes `records` to its empty store. The CA bundles and legacy tokens are filled in
-/// here, because a controller's write may depend on a webhook whose pod needs them.
-pub async fn import(cluster: &NewCluster<'_>, store: &Store, records: Vec<Record>) -> Result<(), Error> {
+/// Generates a cluster's keys, and returns its store, with the records that `read` passes on. The CA bundles and legacy
+/// tokens are filled in here, because a controller's write may depend on a webhook whose pod needs them.
+pub async fn import<E: From<Error>>(
+    cluster: &NewCluster<'_>,
+    read: impl FnOnce(&mut dyn FnMut(Record) -> Result<(), Error>) -> Result<(), E>,
+) -> Result<Export, E> {
+    let encrypted = create_keys(cluster).await?;
     let tls_dir = cluster.data_dir.join("tls");
-    data_dir::create_dir(&tls_dir)?;
-    store.read_barrier().await?;
-    let encrypted = EncryptedStore::new(store.clone(), cluster.data_dir, cluster.encrypt)?;
-    encrypted.initialize(cluster.data_dir).await?;
-    pki::generate_missing_keys(cluster.data_dir)?;
-    let ca_pem = data_dir::read(&tls_dir.join("ca.crt"))?.unwrap_or_default();
-    let issuer = Issuer { key: &pki::token_key(&tls_dir)?, options: &TokenOptions::default(), ca_pem: &ca_pem };
+    let ca_pem = data_dir::read(&tls_dir.join("ca.crt")).map_err(Error::from)?.unwrap_or_default();
+    let token_key = pki::token_key(&tls_dir).map_err(Error::from)?;
+    let issuer = Issuer { key: &token_key, options: &TokenOptions::default(), ca_pem: &ca_pem };
 
-    let mut puts = Vec::new();
-    for mut record in records {
+    let mut export = encrypted.raw().export();
+    read(&mut |mut record: Record| {
         record.validate()?;
         fill_credentials(&mut record, &issuer);
         let key = Bytes::from(record.key);
-        let value = match record.value {
-            Value::String(owner) => owner.into(),
-            object => encrypted.snapshot().seal(&key, &codec::encode(&object))?.value,
-        };
-        puts.push(Op::Put { key, value, lease: None });
-    }
+        match record.value {
+            Value::String(owner) => export.insert(&key, owner.as_bytes()),
+            object => export.insert(&key, &encrypted.snapshot().seal(&key, &codec::encode(&object))?.value),
+        }
+        Ok(())
+    })?;
     for (name, secret) in &cluster.node_secrets {
         let owner = node_identity::Record {
             secret: node_identity::digest(secret),
             address: IpAddr::V4(Ipv4Addr::UNSPECIFIED),
             since: node_identity::NOT_RESERVED,
         };
-        let value = serde_json::to_vec(&owner).map_err(Status::internal)?.into();
-        puts.push(Op::Put { key: keys::node_claim(name), value, lease: None });
+        let value = serde_json::to_vec(&owner).map_err(|error| Error::from(Status::internal(error)))?;
+        export.insert(&keys::node_claim(name), &value);
     }
-    // A transaction each, so that no two objects have the same resourceVersion.
-    for batch in puts.chunks(WRITE_CONCURRENCY) {
-        try_join_all(batch.iter().map(|put| store.txn(Txn { then: vec![put.clone()], ..Txn::default() }))).await?;
-    }
-    Ok(())
+    encrypted.raw().shutdown().await.map_err(Error::from)?;
+    Ok(export)
+}
+
+/// Returns a store in memory that has only the data keys.
+async fn create_keys(cluster: &NewCluster<'_>) -> Result<EncryptedStore, Error> {
+    data_dir::create_dir(&cluster.data_dir.join("tls"))?;
+    let store = Store::in_memory(store::Config::new(cluster.data_dir)).await?;
+    store.read_barrier().await?;
+    let encrypted = EncryptedStore::new(store, cluster.data_dir, cluster.encrypt)?;
+    encrypted.initialize(cluster.data_dir).await?;
+    pki::generate_missing_keys(cluster.data_dir)?;
+    Ok(encrypted)
 }
 
 /// Returns a UID for the namespace `kube-system`, which identifies a cluster.

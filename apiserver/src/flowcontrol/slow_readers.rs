@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use crate::{
     flowcontrol::{
-        client_limits::{Access, RequestSlot, RequestUsage, SMALL_BODY_BYTES},
+        client_limits::{Access, RequestSlot, RequestUsage, SMALL_BODY_BYTES, TINY_BODY_BYTES},
         connection_limits::ConnectionSlot,
     },
     response::stream_sender::StreamSender,
@@ -31,6 +31,10 @@ use crate::{
 /// As long as kube-apiserver's request timeout.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// An extension of a response whose client may pause for longer than [`READ_TIMEOUT`].
+#[derive(Clone, Copy)]
+pub struct ReadTimeout(pub Duration);
 
 /// Tracks the responses being sent.
 #[derive(Default)]
@@ -48,6 +52,9 @@ impl SlowReaders {
     ) -> Result<Response<Body>, Status> {
         let size = response.body().size_hint().exact().map(|size| usize::try_from(size).unwrap_or(usize::MAX));
         match (size, access) {
+            (Some(size), Access::Read) if size > TINY_BODY_BYTES && size <= SMALL_BODY_BYTES => {
+                return request.slot().charge_response(size).map(|()| response);
+            }
             (Some(size), _) if size <= SMALL_BODY_BYTES => return Ok(response),
             (Some(size), Access::Read) => request.hold(size)?,
             (Some(size), Access::Write) => request.add(size),
@@ -56,6 +63,7 @@ impl SlowReaders {
         let sender = response.extensions().get::<StreamSender>().cloned();
         let reader = Arc::new(Reader {
             connection: connection.cloned(),
+            timeout: response.extensions().get::<ReadTimeout>().map_or(READ_TIMEOUT, |timeout| timeout.0),
             unread_since: Mutex::new(None),
             sender,
             blocked: Mutex::new(None),
@@ -91,6 +99,7 @@ impl SlowReaders {
 struct Reader {
     /// `None` for in-process clients.
     connection: Option<Arc<ConnectionSlot>>,
+    timeout: Duration,
     /// When the connection took its last chunk, if it has not polled since.
     unread_since: Mutex<Option<Instant>>,
     /// The handle through which watch fan-out writes to a watch's stream; `None` for other responses.
@@ -112,7 +121,7 @@ impl Reader {
         [*self.unread_since(), blocked.map(|(_, since)| since)]
             .into_iter()
             .flatten()
-            .any(|since| since + READ_TIMEOUT <= now)
+            .any(|since| since + self.timeout <= now)
     }
 }
 
@@ -214,7 +223,7 @@ mod tests {
 
     use super::*;
     use crate::flowcontrol::{
-        client_limits::{ClientLimiter, DEFAULT_LIMITS},
+        client_limits::{ClientLimiter, ClientLimits, DEFAULT_LIMITS},
         connection_limits::{self, ConnectionLimiter},
     };
 
@@ -254,6 +263,22 @@ mod tests {
         assert!(first.disconnected().now_or_never().is_some());
         assert!(second.disconnected().now_or_never().is_none());
         assert!(fresh.frame().await.is_none(), "the other response completes");
+    }
+
+    #[test]
+    fn small_responses_are_charged_until_they_are_sent() {
+        let limits = ClientLimits { bytes: (2 * SMALL_BODY_BYTES, usize::MAX), ..DEFAULT_LIMITS };
+        let (readers, limiter) = (SlowReaders::default(), ClientLimiter::new(limits));
+        let respond = |size: usize| {
+            let request = limiter.enter("a").unwrap();
+            let slot = request.slot();
+            readers.track(Response::new(Body::from(vec![b'x'; size])), request, Access::Read, None).map(|_| slot)
+        };
+        let unread = [respond(SMALL_BODY_BYTES), respond(SMALL_BODY_BYTES)];
+        assert!(unread.iter().all(Result::is_ok));
+        assert!(respond(SMALL_BODY_BYTES).is_err() && respond(TINY_BODY_BYTES).is_ok());
+        drop(unread);
+        assert!(respond(SMALL_BODY_BYTES).is_ok());
     }
 
     #[tokio::test]

@@ -155,9 +155,10 @@ impl EncryptedStore {
         self.store.read_barrier().await
     }
 
-    /// Values must come from [`PlainSnapshot::seal`].
+    /// Values must come from [`PlainSnapshot::seal`]. The [quota](super::quota) is the caller's to apply: the server's
+    /// own records are written also when the store is full.
     pub async fn txn(&self, txn: Txn) -> Result<TxnResult, store::Error> {
-        self.store.txn(txn).await
+        self.txn_with_priority(txn, store::Priority::Normal).await
     }
 
     pub async fn txn_with_priority(&self, txn: Txn, priority: store::Priority) -> Result<TxnResult, store::Error> {
@@ -165,11 +166,11 @@ impl EncryptedStore {
     }
 
     pub async fn lease_grant(&self, ttl: Duration) -> Result<LeaseId, store::Error> {
-        self.store.lease_grant(ttl).await
+        self.store.lease_grant_beyond_quota(ttl).await
     }
 
     /// Decrypts a value, or returns it if it is plaintext.
-    fn decrypt<'a>(&self, kv: &'a Arc<KeyValue>) -> Result<Cow<'a, Arc<KeyValue>>, Status> {
+    pub fn decrypt<'a>(&self, kv: &'a Arc<KeyValue>) -> Result<Cow<'a, Arc<KeyValue>>, Status> {
         let (id, sealed) = match envelope::form(&kv.value) {
             Form::Plain => return Ok(Cow::Borrowed(kv)),
             Form::Sealed { id, sealed } => (id, sealed),
@@ -182,6 +183,15 @@ impl EncryptedStore {
             return Err(unreadable(&kv.key, "it has been tampered with, or was written under another name"));
         };
         Ok(Cow::Owned(Arc::new(KeyValue { value: plain.into(), ..KeyValue::clone(kv) })))
+    }
+
+    /// Decrypts a batch of values. The caller bounds its size.
+    pub fn decrypt_all(&self, entries: &[Arc<KeyValue>]) -> Result<Vec<Arc<KeyValue>>, Status> {
+        let mut plain = Vec::with_capacity(entries.len());
+        for kv in entries {
+            plain.push(self.decrypt(kv)?.into_owned());
+        }
+        Ok(plain)
     }
 
     /// Decrypts through a cache, for values that many watches read at once.
@@ -269,20 +279,28 @@ impl Keyring {
     }
 }
 
-/// Whether the content of a key file decrypts a store's keys. Returns `None` if either has no key.
-pub fn is_key_of(content: &[u8], store: &Snapshot) -> Option<bool> {
-    let record = parse_record(store.get(keys::ENCRYPTION.as_bytes())?).ok()?;
-    Some(record.unwrap(&Key::new(&key_file::parse(content)?)).is_some())
+/// The data keys of a closed store, as its key file encrypts them. Shares no memory with the store.
+pub struct WrappedKeys(Option<Record>);
+
+impl WrappedKeys {
+    pub fn of(store: &Snapshot) -> WrappedKeys {
+        WrappedKeys(store.get(keys::ENCRYPTION.as_bytes()).and_then(|kv| parse_record(kv).ok()))
+    }
+
+    /// Whether the content of a key file decrypts them. Returns `None` if either has no key.
+    pub fn opens_with(&self, content: &[u8]) -> Option<bool> {
+        Some(self.0.as_ref()?.unwrap(&Key::new(&key_file::parse(content)?)).is_some())
+    }
 }
 
-/// Returns the API objects of a closed store, decrypted with the content of its key file.
-pub fn decrypt_objects(content: &[u8], store: &Snapshot) -> Result<Vec<KeyValue>, Status> {
-    let data_keys = || {
-        let record = parse_record(store.get(keys::ENCRYPTION.as_bytes())?).ok()?;
-        record.unwrap(&Key::new(&key_file::parse(content)?))
-    };
+/// Returns a function that decrypts the values of a closed store, with the content of its key file.
+pub fn decryptor(
+    content: &[u8],
+    store: &Snapshot,
+) -> Result<impl Fn(&KeyValue) -> Result<Bytes, Status> + use<>, Status> {
+    let data_keys = || WrappedKeys::of(store).0?.unwrap(&Key::new(&key_file::parse(content)?));
     let data_keys = data_keys().ok_or_else(|| Status::internal("the key file does not decrypt the store's keys"))?;
-    let decrypt = |kv: &Arc<KeyValue>| {
+    Ok(move |kv: &KeyValue| {
         let value = match envelope::form(&kv.value) {
             Form::Plain => Some(kv.value.clone()),
             Form::Sealed { id, sealed } => {
@@ -290,10 +308,8 @@ pub fn decrypt_objects(content: &[u8], store: &Snapshot) -> Result<Vec<KeyValue>
             }
             Form::Unsupported => None,
         };
-        let value = value.ok_or_else(|| unreadable(&kv.key, "it is damaged, or its key is lost"))?;
-        Ok(KeyValue { value, ..KeyValue::clone(kv) })
-    };
-    rotate::registry(store).map(decrypt).collect()
+        value.ok_or_else(|| unreadable(&kv.key, "it is damaged, or its key is lost"))
+    })
 }
 
 fn parse_record(kv: &KeyValue) -> Result<Record, String> {
@@ -375,7 +391,7 @@ struct Pair {
 
 /// More than the Secret events in flight.
 const CACHE_SLOTS: usize = 64;
-/// Larger values are not cached, which bounds the cache at 4 MiB.
+/// Larger values are not cached, which bounds the cache at 4 MiB, or less on a small machine.
 const MAX_CACHED_VALUE_BYTES: usize = 64 << 10;
 
 impl Default for DecryptCache {
@@ -397,7 +413,7 @@ impl DecryptCache {
             return Ok(Cow::Owned(pair.plain.clone()));
         }
         let plain = open()?;
-        if plain.value.len() <= MAX_CACHED_VALUE_BYTES {
+        if plain.value.len() <= utils::memory::fit(MAX_CACHED_VALUE_BYTES) {
             let pair = Pair { sealed: kv.clone(), plain: plain.clone() };
             *slot.lock() = Some(pair);
         }

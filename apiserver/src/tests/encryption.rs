@@ -543,8 +543,8 @@ async fn unknown_resource_error_mentions_flag() {
 async fn snapshot_includes_key_file() {
     let cluster = Cluster::start().await;
     let response = cluster.get("/minik8s/v1/snapshot", "").await;
-    let snapshot = Snapshot::read(&response.bytes).unwrap();
-    let (_, key) = snapshot.files.iter().find(|(name, _)| *name == data_dir::ENCRYPTION_KEY).unwrap();
+    let snapshot = Snapshot::read(&response.bytes[..]).unwrap();
+    let (_, key) = snapshot.keys.files.iter().find(|(name, _)| *name == data_dir::ENCRYPTION_KEY).unwrap();
     let file = cluster.dir.path().join(data_dir::ENCRYPTION_KEY);
     assert_eq!(*key, std::fs::read(&file).unwrap());
     use std::os::unix::fs::PermissionsExt;

@@ -203,8 +203,8 @@ async fn restored_cluster_has_no_orders() {
     report(&original, node("a"), json!({})).await;
     let dir = peer_data_dir(&original);
     let config = store::Config::new(dir.path().join("store"));
-    let (_, image) = original.server.app.storage.store.raw().export();
-    store::restore(&config, image.into()).unwrap();
+    let export = original.server.app.storage.store.raw().export();
+    store::restore(&config, export).unwrap();
     let restored = start(dir, Store::open(config).await.unwrap(), &[]).await;
     assert_eq!(restored.get(UPGRADE, "").await.body["machines"][1].get("report"), Some(&Value::Null));
     assert_eq!(report(&restored, node("a"), json!({})).await.body, json!({"order": null}));

@@ -2,12 +2,13 @@
 //!
 //! - `kube_context`: what a kubeconfig's context says; `connection`: TLS and proxies
 //! - `credentials`: those of the next request; `exec`: credential plugins
-//! - `request`: one request; `retry`: the policy for retries and failover
+//! - `request`: one request; `download`: a large response; `retry`: the policy for retries and failover
 //!
 //! Servers and nodes use the `client` crate, which has informers and never runs a plugin.
 
 mod connection;
 mod credentials;
+mod download;
 mod exec;
 mod kube_context;
 mod request;
@@ -25,6 +26,7 @@ use serde_json::Value;
 use self::{connection::Connection, credentials::Authenticator, retry::Servers};
 pub use self::{
     connection::Transport,
+    download::Download,
     kube_context::KubeContext,
     request::Request,
     retry::{RETRY_PERIOD, retry},
@@ -123,8 +125,16 @@ impl AdminClient {
         self.request(method, path).fetch(action).await
     }
 
-    /// Gets a large response body, and reports its progress.
-    pub async fn download(&self, path: &str, action: &str, progress: Progress) -> Result<Vec<u8>> {
-        self.request(Method::GET, path).fetch_with_retries(&progress).await.with_context(|| format!("cannot {action}"))
+    /// Gets a large response body as a stream, and reports its progress.
+    pub async fn download(&self, path: &str, action: &str, progress: Progress) -> Result<Download> {
+        let mut request = self.request(Method::GET, path);
+        let mut retries = request.retries();
+        loop {
+            match request.open().await {
+                Ok((server, response)) => return Ok(Download::start(server, response, progress)),
+                Err(error) if request.may_repeat(&error) && retries.wait().await => {}
+                Err(error) => return Err(error).with_context(|| format!("cannot {action}")),
+            }
+        }
     }
 }

@@ -3,7 +3,7 @@
 use std::{sync::atomic::Ordering, time::Duration};
 
 use bytes::Bytes;
-use reporting::{Cause, Context, Error, Progress, Result, bail};
+use reporting::{Cause, Context, Error, Result, bail};
 use reqwest::{
     Body, Method, Response, StatusCode,
     header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue},
@@ -80,7 +80,29 @@ impl Request {
 
     /// Returns the body of a successful response. `action` describes the request in errors, such as "list pods".
     pub async fn fetch(self, action: &str) -> Result<Vec<u8>> {
-        self.fetch_with_retries(&Progress::default()).await.with_context(|| format!("cannot {action}"))
+        self.fetch_with_retries().await.with_context(|| format!("cannot {action}"))
+    }
+
+    /// Like [`Request::fetch`], but abandons a body of more than `max_bytes`, and returns `None`.
+    pub async fn fetch_at_most(mut self, max_bytes: usize, action: &str) -> Result<Option<Vec<u8>>> {
+        let mut retries = self.retries();
+        loop {
+            let read = async {
+                let (server, mut response) = self.open().await?;
+                let mut body = Vec::new();
+                while let Some(chunk) = response.chunk().await.map_err(|error| connection_error(&server, error))? {
+                    if body.len() + chunk.len() > max_bytes {
+                        return Ok(None);
+                    }
+                    body.extend_from_slice(&chunk);
+                }
+                Ok::<_, Error>(Some(body))
+            };
+            match read.await {
+                Err(error) if self.may_repeat(&error) && retries.wait().await => {}
+                result => return result.with_context(|| format!("cannot {action}")),
+            }
+        }
     }
 
     pub async fn fetch_json<T: DeserializeOwned>(self, action: &str) -> Result<T> {
@@ -93,20 +115,20 @@ impl Request {
         self.send_and_check_server(&server).await
     }
 
-    pub(crate) async fn fetch_once(&mut self, progress: &Progress) -> Result<Vec<u8>> {
+    pub(crate) async fn fetch_once(&mut self) -> Result<Vec<u8>> {
+        let (server, response) = self.open().await?;
+        read_body(&server, response).await
+    }
+
+    /// Returns the server, and its successful response with the body unread.
+    pub(crate) async fn open(&mut self) -> Result<(String, Response)> {
         let server = self.client.servers.current();
-        let mut response = self.send_and_check_server(&server).await?;
-        progress.done.store(0, Ordering::Relaxed);
-        progress.total.store(response.content_length().unwrap_or(0), Ordering::Relaxed);
-        let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(|error| connection_error(&server, error))? {
-            progress.add(chunk.len());
-            body.extend_from_slice(&chunk);
-        }
+        let response = self.send_and_check_server(&server).await?;
         let code = response.status();
         if code.is_success() {
-            return Ok(body);
+            return Ok((server, response));
         }
+        let body = read_body(&server, response).await?;
         let status: Value = serde_json::from_slice(&body).unwrap_or_default();
         bail!(Cause::Status { server, code, message: status["message"].as_str().unwrap_or(code.as_str()).to_owned() })
     }
@@ -166,6 +188,14 @@ impl Request {
         };
         request.send().await.map_err(|error| connection_error(&server, error))
     }
+}
+
+async fn read_body(server: &str, mut response: Response) -> Result<Vec<u8>> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(|error| connection_error(server, error))? {
+        body.extend_from_slice(&chunk);
+    }
+    Ok(body)
 }
 
 /// Leaves out the request's URL, whose query may hold a command with passwords.

@@ -14,7 +14,7 @@ use std::{
 use api::cluster_api::{ClusterStatus, paths};
 use futures_util::future::select_ok;
 use parking_lot::Mutex;
-use reporting::{Cause, Error, Event, Progress, Reporter, Result, one_line};
+use reporting::{Cause, Error, Event, Reporter, Result, one_line};
 use reqwest::{Method, StatusCode};
 use tokio::time::Instant;
 use utils::Backoff;
@@ -120,19 +120,40 @@ impl AdminClient {
     }
 }
 
+/// The time that is left to repeat a request.
+pub(crate) struct Retries {
+    deadline: Instant,
+    backoff: Backoff,
+}
+
+impl Retries {
+    /// Waits for the next attempt. Returns false if there is none.
+    pub(crate) async fn wait(&mut self) -> bool {
+        if Instant::now() >= self.deadline {
+            return false;
+        }
+        self.backoff.sleep().await;
+        true
+    }
+}
+
 impl Request {
-    pub(crate) async fn fetch_with_retries(mut self, progress: &Progress) -> Result<Vec<u8>> {
-        let deadline = Instant::now() + self.timeout.unwrap_or(REQUEST_RETRY_PERIOD).min(REQUEST_RETRY_PERIOD);
-        let mut backoff = BACKOFF;
+    pub(crate) async fn fetch_with_retries(mut self) -> Result<Vec<u8>> {
+        let mut retries = self.retries();
         loop {
-            match self.fetch_once(progress).await {
-                Err(error) if self.may_repeat(&error) && Instant::now() < deadline => backoff.sleep().await,
+            match self.fetch_once().await {
+                Err(error) if self.may_repeat(&error) && retries.wait().await => {}
                 result => return result,
             }
         }
     }
 
-    fn may_repeat(&self, error: &Error) -> bool {
+    pub(crate) fn retries(&self) -> Retries {
+        let period = self.timeout.unwrap_or(REQUEST_RETRY_PERIOD).min(REQUEST_RETRY_PERIOD);
+        Retries { deadline: Instant::now() + period, backoff: BACKOFF }
+    }
+
+    pub(crate) fn may_repeat(&self, error: &Error) -> bool {
         let is_safe = match error.kind() {
             Cause::Unreachable { .. } | Cause::Status { code: StatusCode::TOO_MANY_REQUESTS, .. } => true,
             Cause::Disconnected { .. } => self.method == Method::GET,

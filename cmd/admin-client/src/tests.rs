@@ -259,3 +259,26 @@ async fn step_is_repeated_for_its_period_unless_the_failure_is_final() {
         assert!(seconds.contains(&started.elapsed().as_secs()));
     }
 }
+
+#[tokio::test]
+async fn download_is_a_stream_whose_early_end_is_an_error() {
+    use std::io::{ErrorKind, Read};
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let server = tokio::spawn(async move {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        read_head(&mut stream).await;
+        stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 1000\r\n\r\nstart").await.unwrap();
+        stream
+    });
+    let client = open(&kubeconfig(json!({"server": url}), json!({})).1);
+    let mut download = client.download("/", "download", Progress::default()).await.unwrap();
+    let connection = server.await.unwrap();
+    let read = move || {
+        download.read_exact(&mut [0; 5]).unwrap();
+        drop(connection);
+        download.read_to_end(&mut Vec::new())
+    };
+    let error = tokio::task::spawn_blocking(read).await.unwrap().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::ConnectionAborted);
+}

@@ -136,17 +136,17 @@ pub async fn announce(client: &Client, port: Option<u16>) -> client::Result<()> 
 }
 
 /// Like [`announce`], in the objects of a clone. Its webhooks are down at its start, and tools must never find the
-/// original's registry there.
-pub fn announce_in(records: &mut Vec<Record>, port: Option<u16>) -> serde_json::Result<()> {
-    let key = format!("/registry/configmaps/{NAMESPACE}/{CONFIG_MAP}");
-    let Some(index) = records.iter().position(|record| record.key == key) else { return Ok(()) };
-    let map: ConfigMap = serde_json::from_value(records[index].value.clone())?;
-    match port {
-        _ if !is_ours(&map) => {}
-        Some(port) => records[index].value = serde_json::to_value(with_port(map, port))?,
-        None => drop(records.remove(index)),
+/// original's registry there. Returns `None` for a record that the clone must not have.
+pub fn announce_in(record: Record, port: Option<u16>) -> serde_json::Result<Option<Record>> {
+    if record.key != format!("/registry/configmaps/{NAMESPACE}/{CONFIG_MAP}") {
+        return Ok(Some(record));
     }
-    Ok(())
+    let map: ConfigMap = serde_json::from_value(record.value.clone())?;
+    Ok(match port {
+        _ if !is_ours(&map) => Some(record),
+        Some(port) => Some(Record { value: serde_json::to_value(with_port(map, port))?, ..record }),
+        None => None,
+    })
 }
 
 fn is_ours(map: &ConfigMap) -> bool {

@@ -15,12 +15,15 @@ use crate::{dev::state::State, next_start, rollback, updater};
 pub const CREDENTIAL_FILES: [&str; 3] = ["token", "server-token", "kubeconfig.yaml"];
 /// The address that a server has advertised, and the flags that it had then.
 pub const ADDRESS_FILE: &str = "address.json";
-const SERVER_ENTRIES: [&str; 12] = [
+/// Has a record of the attempts of each scheduled job.
+pub const ATTEMPTS_DIR: &str = "attempts";
+const SERVER_ENTRIES: [&str; 13] = [
     ADDRESS_FILE,
+    ATTEMPTS_DIR,
     "store",
     "snapshots",
     "history",
-    "trash",
+    api::cluster_api::trash::DIRECTORY,
     "audit.log",
     "api-vip",
     "rejoin",

@@ -1,6 +1,7 @@
 //! The operations on a cluster. The commands, the console and a server's schedules call the same ones.
 //!
 //! - [`backup`], [`snapshot`], [`s3`]: save and restore a cluster; [`undelete`]: undo a deletion
+//! - [`attempts`]: keeps a scheduled job from restarting its server again and again
 //! - [`volume`], [`drain`], [`eviction`]: move volumes and pods; [`interrupt`]: how a caller stops that
 //! - [`upgrade`], [`certificate`], [`token`], [`uninstall`]: change a cluster's machines and credentials
 //! - [`migration`]: import and export
@@ -9,6 +10,7 @@
 //!
 //! Invariant: an operation knows no flags, prints nothing and never prompts. It reports to a [`reporting::Reporter`].
 
+pub mod attempts;
 pub mod backup;
 pub mod certificate;
 pub mod check;

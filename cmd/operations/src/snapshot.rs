@@ -1,6 +1,9 @@
 //! Saves, lists and restores cluster snapshots, and runs a server's snapshot schedule.
+//!
+//! Invariant: an archive is never in memory. Only a restore loads the store in it, once.
 
 pub mod directory;
+mod draft;
 pub mod passphrase;
 pub mod restore;
 mod retention;
@@ -8,20 +11,25 @@ pub mod s3;
 pub mod schedule;
 pub mod status;
 pub mod store_version;
+#[cfg(test)]
+mod tests;
 
 use std::{
-    borrow::Cow,
-    fs,
+    fs::{self, File},
+    io::{self, BufReader, BufWriter, Read, Write},
     path::{Path, PathBuf},
 };
 
+use apiserver::Snapshot;
 use machine::paths;
-use reporting::{Cause, Context, Error, Result};
+use reporting::{Cause, Context, Result};
 use store::SnapshotSummary;
-use utils::AtomicFile;
 
-use self::passphrase::Passphrase;
 pub use self::schedule::{Schedule, newest_scheduled, run_schedule, scheduled_files};
+use self::{
+    draft::Draft,
+    passphrase::{Decryptor, Encryptor, Passphrase},
+};
 
 pub const EXTENSION: &str = "snapshot";
 /// The time in the names of scheduled snapshots.
@@ -33,48 +41,99 @@ pub const SERVICE_HINT: &str =
 pub const NEW_ADDRESS_HINT: &str = "if this server replaces the cluster at a new address, run `minik8s server reset \
     --join URL` on each old server before it starts: otherwise they can form a second, writable cluster";
 
-/// Writes an archive and verifies it by reading it back.
-pub fn save(file: &Path, archive: &[u8], passphrase: Option<&Passphrase>) -> Result<(SnapshotSummary, u64)> {
-    let sealed = passphrase.map(|passphrase| passphrase::seal(passphrase, archive)).transpose()?;
-    AtomicFile::new(file)
-        .write(sealed.as_deref().unwrap_or(archive))
-        .with_context(|| format!("write {}", file.display()))?;
-    let inspected = inspect(file, passphrase);
-    if inspected.is_err() {
-        // Do not leave a corrupt file that looks like a valid backup.
-        let _ = fs::remove_file(file);
-    }
-    inspected.with_context(|| format!("{} could not be read back", file.display()))
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// Saves the archive that `write` produces. The file appears only once it has been read back. Also returns its size in
+/// bytes.
+pub fn save(
+    file: &Path,
+    passphrase: Option<&Passphrase>,
+    write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+) -> Result<(SnapshotSummary, u64)> {
+    let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let saved = Draft::write(dir, passphrase, write).and_then(|draft| draft.publish(file));
+    saved.with_context(|| format!("write {}", file.display()))
 }
 
-/// Reads and decodes a snapshot file. Also returns its size in bytes.
-pub fn read(file: &Path, passphrase: Option<&Passphrase>) -> Result<(apiserver::Snapshot, u64)> {
+/// Writes an archive to a pipe, and verifies it meanwhile. Also returns the number of bytes written.
+pub fn send(archive: impl Read, out: impl Write, passphrase: Option<&Passphrase>) -> Result<(SnapshotSummary, u64)> {
+    let (summary, bytes) = encode(out, passphrase, |out| inspect_copy(archive, out)).context("send the snapshot")?;
+    Ok((summary, bytes + passphrase.map_or(0, |_| passphrase::OVERHEAD_BYTES)))
+}
+
+/// Copies an unencrypted archive, and verifies it meanwhile. Also returns its size in bytes.
+pub fn inspect_copy(from: impl Read, to: impl Write) -> Result<(SnapshotSummary, u64)> {
+    let mut tee = Tee { from, to, bytes: 0 };
+    let summary = Snapshot::inspect(&mut tee)?;
+    io::copy(&mut tee, &mut io::sink())?;
+    Ok((summary, tee.bytes))
+}
+
+/// Reads a snapshot file with `parse`, such as [`Snapshot::read`].
+pub fn read<T>(file: &Path, passphrase: Option<&Passphrase>, parse: Parse<T>) -> Result<T> {
     let context = || format!("read {}", file.display());
-    let archive = fs::read(paths::input(file)).with_context(context)?;
-    Ok((decode(&archive, passphrase).with_context(context)?, archive.len() as u64))
-}
-
-pub fn decode(archive: &[u8], passphrase: Option<&Passphrase>) -> Result<apiserver::Snapshot> {
-    let plain = if passphrase::is_sealed(archive) {
-        Cow::Owned(passphrase::open(passphrase.ok_or(Cause::NeedsPassphrase)?, archive)?)
-    } else {
-        Cow::Borrowed(archive)
-    };
-    apiserver::Snapshot::read(&plain).map_err(Error::message)
-}
-
-pub fn contents(snapshot: apiserver::Snapshot) -> Result<SnapshotSummary> {
-    SnapshotSummary::of(snapshot.image).map_err(Error::message)
+    decode(File::open(paths::input(file)).with_context(context)?, passphrase, parse).with_context(context)
 }
 
 /// Verifies a snapshot file. Returns its summary and its size in bytes.
 pub fn inspect(file: &Path, passphrase: Option<&Passphrase>) -> Result<(SnapshotSummary, u64)> {
-    let (snapshot, bytes) = read(file, passphrase)?;
-    Ok((contents(snapshot).with_context(|| format!("the store in {}", file.display()))?, bytes))
+    let summary = read(file, passphrase, |archive| Snapshot::inspect(archive))?;
+    Ok((summary, fs::metadata(file).with_context(|| format!("read {}", file.display()))?.len()))
 }
 
 /// Lists a server's scheduled snapshots, and those that preceded its upgrades.
 pub fn automatic_files(data_dir: &Path) -> Result<Vec<PathBuf>> {
     Ok([scheduled_files(data_dir)?, store_version::snapshots(data_dir)?, crate::upgrade::snapshot::list(data_dir)?]
         .concat())
+}
+
+/// Reads an unencrypted archive.
+pub type Parse<T> = fn(&mut dyn Read) -> io::Result<T>;
+
+/// Passes `write` a writer that encrypts, if there is a passphrase.
+fn encode<T>(
+    out: impl Write,
+    passphrase: Option<&Passphrase>,
+    write: impl FnOnce(&mut dyn Write) -> Result<T>,
+) -> Result<T> {
+    let Some(passphrase) = passphrase else {
+        let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
+        let written = write(&mut out)?;
+        out.flush()?;
+        return Ok(written);
+    };
+    let mut out = Encryptor::new(passphrase, out)?;
+    let written = write(&mut out)?;
+    out.finish()?;
+    Ok(written)
+}
+
+/// Returns what `parse` makes of an archive, but of an encrypted one only once all of it has proved authentic.
+fn decode<T>(input: impl Read, passphrase: Option<&Passphrase>, parse: Parse<T>) -> Result<T> {
+    let mut input = BufReader::with_capacity(BUFFER_BYTES, input);
+    let mut start = Vec::new();
+    (&mut input).take(passphrase::MAGIC.len() as u64).read_to_end(&mut start)?;
+    let mut input = start.as_slice().chain(input);
+    if start != passphrase::MAGIC {
+        return Ok(parse(&mut input)?);
+    }
+    let mut plain = Decryptor::new(passphrase.ok_or(Cause::NeedsPassphrase)?, input)?;
+    let parsed = parse(&mut plain)?;
+    plain.finish()?;
+    Ok(parsed)
+}
+
+struct Tee<R, W> {
+    from: R,
+    to: W,
+    bytes: u64,
+}
+
+impl<R: Read, W: Write> Read for Tee<R, W> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.from.read(buffer)?;
+        self.to.write_all(&buffer[..count])?;
+        self.bytes += count as u64;
+        Ok(count)
+    }
 }

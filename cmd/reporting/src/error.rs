@@ -165,6 +165,7 @@ macro_rules! library_errors {
 // The common ones. Others go through `Error::library`.
 library_errors!(
     apiserver::Error,
+    apiserver::clone::Error,
     client::Error,
     client::api_reader::ResponseError,
     input::Error,

@@ -3,22 +3,23 @@
 mod ls;
 
 use std::{
-    io::{IsTerminal, Write},
-    path::Path,
+    io::{self, IsTerminal, Write},
+    path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result, ensure};
+use admin_client::Download;
+use anyhow::{Result, ensure};
 use api::cluster_api::paths;
+use apiserver::{Snapshot, SnapshotKeys};
 use machine::dev::isolated::isolated_cluster;
 use operations::snapshot::{
-    NEW_ADDRESS_HINT, SERVICE_HINT, contents, decode,
-    passphrase::{self, Passphrase},
-    read,
+    self, NEW_ADDRESS_HINT, Parse, SERVICE_HINT,
+    passphrase::Passphrase,
     restore::{self, Restore},
     s3::RemoteFile,
-    save,
 };
 use store::SnapshotSummary;
+use tokio::task::spawn_blocking;
 
 use crate::cli::{
     cluster_choice::Effect,
@@ -34,21 +35,14 @@ pub async fn run(action: SnapshotAction) -> Result<()> {
             let is_piped = file == Path::new("-");
             ensure!(is_piped || !file.exists(), "{} already exists: choose another name", file.display());
             ensure!(
-                !is_piped || !std::io::stdout().is_terminal(),
+                !is_piped || !io::stdout().is_terminal(),
                 "refusing to write a snapshot to a terminal: give a file name, or pipe it into a command such as `ssh HOST 'cat >FILE'`"
             );
             let passphrase = secret.passphrase_file.as_deref().map(Passphrase::read).transpose()?;
             let server = server.connect(Effect::Read)?;
             let progress = terminal().progress("downloading the snapshot", 0);
-            let archive = server.download(paths::SNAPSHOT, "take a snapshot", progress).await?;
-            if is_piped {
-                return write_verified(&mut std::io::stdout().lock(), archive, passphrase.as_ref());
-            }
-            let (contents, bytes) = terminal().during("writing and verifying the snapshot", || match remote {
-                Some(remote) => remote.save(archive, passphrase.as_ref()),
-                None => save(&file, &archive, passphrase.as_ref()),
-            })?;
-            outln!("{}: {}", file.display(), describe(contents, bytes));
+            let download = server.download(paths::SNAPSHOT, "take a snapshot", progress).await?;
+            spawn_blocking(move || SnapshotFile { file, remote, passphrase }.save(download)).await??;
         }
         SnapshotAction::Ls { s3, folder: Some(folder), output, .. } => ls::remote(folder, &s3.settings(), output)?,
         SnapshotAction::Ls { cluster, secret, folder: None, output, .. } => {
@@ -58,25 +52,64 @@ pub async fn run(action: SnapshotAction) -> Result<()> {
             let data_dir = cluster.data_dir();
             let passphrase = passphrase_to_decrypt(&secret)?;
             let remote = RemoteFile::parse(&file, &s3.settings())?;
-            let snapshot = terminal().during("reading the snapshot", || match remote {
-                Some(remote) => remote.read(passphrase.as_ref()),
-                None if file.is_dir() => restore::read_kept_store(&file, &data_dir),
-                None => read(&file, passphrase.as_ref()).map(|(snapshot, _)| snapshot),
-            })?;
-            // `image` is the serialized store, not a container image. Summarizing it also verifies it.
-            let verified = terminal().during("verifying the snapshot", || SnapshotSummary::of(snapshot.image.clone()));
-            verified.map_err(anyhow::Error::msg).with_context(|| format!("the store in {}", file.display()))?;
-            tokio::task::spawn_blocking(move || restore_into(&data_dir, &snapshot, mode)).await??;
+            spawn_blocking(move || restore_into(&data_dir, &SnapshotFile { file, remote, passphrase }, mode)).await??;
         }
     }
     Ok(())
 }
 
-fn restore_into(data_dir: &Path, snapshot: &apiserver::Snapshot, mode: RestoreMode) -> Result<()> {
-    if mode.keys_only {
-        return Ok(restore::keys::restore(data_dir, snapshot, mode.force, terminal())?);
+/// The argument of `save` and `restore`.
+struct SnapshotFile {
+    file: PathBuf,
+    remote: Option<RemoteFile>,
+    passphrase: Option<Passphrase>,
+}
+
+impl SnapshotFile {
+    fn save(&self, mut download: Download) -> Result<()> {
+        let passphrase = self.passphrase.as_ref();
+        if self.file == Path::new("-") {
+            let (contents, bytes) = snapshot::send(download, io::stdout().lock(), passphrase)?;
+            errln!("{}", describe(contents, bytes));
+            return Ok(());
+        }
+        let mut verifying = None;
+        let write = |out: &mut dyn Write| {
+            io::copy(&mut download, out)?;
+            verifying = Some(terminal().progress("verifying the snapshot", 0));
+            Ok(())
+        };
+        let saved = match &self.remote {
+            Some(remote) => remote.save(passphrase, write),
+            None => snapshot::save(&self.file, passphrase, write),
+        };
+        drop(verifying);
+        let (contents, bytes) = saved?;
+        outln!("{}: {}", self.file.display(), describe(contents, bytes));
+        Ok(())
     }
-    Restore::prepare(data_dir, snapshot, mode.into(), terminal())?.commit(terminal())?;
+
+    /// `pick` takes from a store that was set aside what `parse` reads from an archive.
+    fn read<T>(&self, data_dir: &Path, parse: Parse<T>, pick: fn(Snapshot) -> T) -> reporting::Result<T> {
+        terminal().during("reading the snapshot", || match &self.remote {
+            Some(remote) => remote.read(self.passphrase.as_ref(), parse),
+            None if self.file.is_dir() => restore::read_kept_store(&self.file, data_dir).map(pick),
+            None => snapshot::read(&self.file, self.passphrase.as_ref(), parse),
+        })
+    }
+}
+
+fn restore_into(data_dir: &Path, source: &SnapshotFile, mode: RestoreMode) -> Result<()> {
+    if mode.keys_only {
+        let keys = source.read(data_dir, |archive| SnapshotKeys::read(archive), |kept| kept.keys)?;
+        return Ok(restore::keys::restore(data_dir, &keys, mode.force, terminal())?);
+    }
+    // The store that a wrong file would replace is not even opened. A pipe can be read only once.
+    if mode.in_place && source.file != Path::new("-") && source.file.is_file() {
+        source.read(data_dir, |archive| Snapshot::inspect(archive).map(drop), drop)?;
+    }
+    let read = || source.read(data_dir, |archive| Snapshot::read(archive), |kept| kept);
+    Restore::prepare(data_dir, read, mode.into(), terminal())?.commit(terminal())?;
     if isolated_cluster(data_dir).is_some() {
         outln!("start the cluster with `minik8s dev` and its previous flags");
         return Ok(());
@@ -94,27 +127,4 @@ fn passphrase_to_decrypt(passphrase_flag: &PassphraseFile) -> Result<Option<Pass
 
 fn describe(SnapshotSummary { revision, keys, .. }: SnapshotSummary, bytes: u64) -> String {
     format!("revision {revision}, {keys} keys, {bytes} bytes")
-}
-
-/// Writes an archive to standard output. Verifies it first, because the reader of a pipe cannot see this command fail.
-fn write_verified(out: &mut impl Write, archive: Vec<u8>, passphrase: Option<&Passphrase>) -> Result<()> {
-    let written = match passphrase {
-        Some(passphrase) => passphrase::seal(passphrase, &archive)?,
-        None => archive,
-    };
-    let contents = terminal().during("verifying the snapshot", || contents(decode(&written, passphrase)?))?;
-    out.write_all(&written).and_then(|()| out.flush()).context("write to the standard output")?;
-    errln!("{}", describe(contents, written.len() as u64));
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn corrupt_archive_is_not_written_to_stdout() {
-        let mut out = Vec::new();
-        assert!(write_verified(&mut out, b"nothing".to_vec(), None).is_err() && out.is_empty());
-    }
 }

@@ -109,7 +109,7 @@ async fn start(
         confirm("The machines restart one at a time. Pods keep running.", flags)?;
     }
     if candidate.earlier.is_none() || flags.dry_run || flags.snapshot.is_some() {
-        outln!("saved the snapshot {}", destination.save(connection.snapshot().await?)?.display());
+        outln!("saved the snapshot {}", connection.save_snapshot(destination).await?.display());
     }
     if flags.dry_run {
         outln!("dry run: no machine was changed");

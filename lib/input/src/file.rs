@@ -48,7 +48,8 @@ impl SkippedFiles {
     }
 }
 
-fn read_raw(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
+/// Reads a file as it is, unless it is larger than `max_bytes`.
+pub fn read_raw(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     let too_large =
         || io::Error::new(io::ErrorKind::FileTooLarge, format!("the file is larger than {max_bytes} bytes"));
     let file = File::open(path)?;

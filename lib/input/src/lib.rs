@@ -2,7 +2,7 @@
 //!
 //! - [`read`], [`read_bytes`]: a file to UTF-8, with a size limit. All I/O goes through them.
 //! - [`decode`], [`to_utf8`]: bytes to UTF-8, without a byte order mark
-//! - [`document`], [`documents`]: YAML or JSON text to [`Node`]s, which know their lines
+//! - [`document`], [`Yaml`]: YAML or JSON text to [`Node`]s, which know their lines
 //! - [`Node::to_value`]: the JSON that kubectl would send; [`Node::deserialize`]: a typed configuration
 //! - [`kubeconfig`]: the contexts, clusters and users of kubeconfig files
 //!
@@ -19,7 +19,7 @@ mod text;
 mod yaml;
 
 pub use error::{Cause, Error};
-pub use file::{MANIFEST_EXTENSIONS, SkippedFiles, has_extension, read, read_at_most, read_bytes};
+pub use file::{MANIFEST_EXTENSIONS, SkippedFiles, has_extension, read, read_at_most, read_bytes, read_raw};
 pub use node::{Node, Numbers};
 pub use text::{decode, first_line, to_utf8};
-pub use yaml::{document, document_with_duplicates, documents};
+pub use yaml::{Yaml, document, document_with_duplicates};

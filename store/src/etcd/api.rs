@@ -1,8 +1,9 @@
 //! The context that all etcd calls share: the store and cluster membership operations.
 
-use std::{pin::Pin, sync::Arc};
+use std::{io, pin::Pin, sync::Arc};
 
 use bytes::Bytes;
+use futures_util::stream::BoxStream;
 use tokio::sync::watch;
 
 use super::messages::ResponseHeader;
@@ -55,7 +56,13 @@ impl Api {
 pub trait Cluster: Send + Sync {
     fn change(&self, change: ClusterChange) -> ClusterFuture<'_, u64>;
     /// Returns one archive with everything needed to restore a server, including the input of [`crate::restore`].
-    fn archive(&self) -> ClusterFuture<'_, Bytes>;
+    fn archive(&self) -> ClusterFuture<'_, Archive>;
+}
+
+pub struct Archive {
+    pub len: u64,
+    /// Yields `len` bytes, or an error.
+    pub chunks: BoxStream<'static, io::Result<Bytes>>,
 }
 
 pub type ClusterFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, ClusterError>> + Send + 'a>>;
@@ -103,7 +110,7 @@ impl Cluster for SingleMember {
         Box::pin(async { Err(error) })
     }
 
-    fn archive(&self) -> ClusterFuture<'_, Bytes> {
+    fn archive(&self) -> ClusterFuture<'_, Archive> {
         Box::pin(async { Err(ClusterError::Other("snapshots are not supported by a standalone store".into())) })
     }
 }

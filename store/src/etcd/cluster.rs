@@ -1,12 +1,12 @@
 //! The etcd `Cluster` service, and the `Maintenance` calls `MoveLeader` and `Snapshot`.
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt, stream};
-use ring::digest::{SHA256, digest};
+use futures_util::{Stream, TryStreamExt, stream};
+use ring::digest::{Context, SHA256};
 use tonic::Code;
 
 use super::{
-    api::{Api, ClusterChange, ClusterError, storage_version},
+    api::{Api, Archive, ClusterChange, ClusterError, storage_version},
     messages::{
         Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
         MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
@@ -15,8 +15,6 @@ use super::{
     status::Status,
 };
 use crate::MemberInfo;
-
-const SNAPSHOT_CHUNK_BYTES: usize = 64 << 10;
 
 impl From<ClusterError> for Status {
     fn from(error: ClusterError) -> Status {
@@ -105,14 +103,18 @@ pub async fn move_leader(api: &Api, request: MoveLeaderRequest) -> Result<MoveLe
 
 /// Streams a snapshot, followed by the SHA-256 digest that clients verify.
 pub async fn snapshot(api: Api) -> Result<impl Stream<Item = tonic::Result<SnapshotResponse>>, Status> {
-    let archive = api.cluster.archive().await?;
-    let checksum = Bytes::copy_from_slice(digest(&SHA256, &archive).as_ref());
-    let mut remaining_bytes = (archive.len() + checksum.len()) as u64;
-    let mut blobs: Vec<Bytes> = archive.chunks(SNAPSHOT_CHUNK_BYTES).map(|chunk| archive.slice_ref(chunk)).collect();
-    blobs.push(checksum);
-    let respond = move |blob: Bytes| {
+    let Archive { len, chunks } = api.cluster.archive().await?;
+    let blobs = stream::try_unfold((chunks, Some(Context::new(&SHA256))), |(mut chunks, hasher)| async move {
+        let Some(mut hasher) = hasher else { return Ok(None) };
+        let Some(chunk) = chunks.try_next().await.map_err(|error| tonic::Status::aborted(error.to_string()))? else {
+            return Ok(Some((Bytes::copy_from_slice(hasher.finish().as_ref()), (chunks, None))));
+        };
+        hasher.update(&chunk);
+        tonic::Result::<_>::Ok(Some((chunk, (chunks, Some(hasher)))))
+    });
+    let mut remaining_bytes = len + SHA256.output_len() as u64;
+    Ok(blobs.map_ok(move |blob: Bytes| {
         remaining_bytes -= blob.len() as u64;
-        Ok(SnapshotResponse { header: api.current_header(), remaining_bytes, blob, version: storage_version() })
-    };
-    Ok(stream::iter(blobs).map(respond))
+        SnapshotResponse { header: api.current_header(), remaining_bytes, blob, version: storage_version() }
+    }))
 }

@@ -282,22 +282,24 @@ async fn limits_requests_but_not_responses() {
 }
 
 /// A cluster that has only an archive.
-struct Archive(Bytes);
+struct WithArchive(Bytes);
 
-impl Cluster for Archive {
+impl Cluster for WithArchive {
     fn change(&self, change: ClusterChange) -> ClusterFuture<'_, u64> {
         SingleMember.change(change)
     }
 
-    fn archive(&self) -> ClusterFuture<'_, Bytes> {
-        Box::pin(async { Ok(self.0.clone()) })
+    fn archive(&self) -> ClusterFuture<'_, super::Archive> {
+        let chunks = Vec::from_iter(self.0.chunks(64 << 10).map(|chunk| Ok(self.0.slice_ref(chunk))));
+        let archive = super::Archive { len: self.0.len() as u64, chunks: Box::pin(futures_util::stream::iter(chunks)) };
+        Box::pin(async { Ok(archive) })
     }
 }
 
 #[tokio::test]
 async fn snapshot_ends_with_its_digest() {
     let archive: Bytes = (0..200_000_u32).map(|n| (n % 251) as u8).collect();
-    let client = Client::of(start(Archive(archive.clone())).await).await;
+    let client = Client::of(start(WithArchive(archive.clone())).await).await;
     let (mut stream, response) = client.begin("/etcdserverpb.Maintenance/Snapshot").await;
     stream.send_data(frame(&()), true).unwrap();
     let mut stream = Streaming { stream, body: response.await.unwrap().into_body(), buffer: BytesMut::new() };

@@ -8,7 +8,7 @@ use http::Method;
 use kinds::status::{Reason, Status};
 use store::{
     MemberInfo,
-    etcd::{Cluster, ClusterChange, ClusterError, ClusterFuture},
+    etcd::{Archive, Cluster, ClusterChange, ClusterError, ClusterFuture},
 };
 
 use super::{add_member, forward_to_leader, has_peer_url, promote_learner, remove_member, request_for, update_record};
@@ -29,10 +29,10 @@ impl Cluster for EtcdCluster {
         })
     }
 
-    fn archive(&self) -> ClusterFuture<'_, Bytes> {
+    fn archive(&self) -> ClusterFuture<'_, Archive> {
         Box::pin(async {
-            let taken = self.0.cluster.snapshots().take().await.map_err(ClusterError::Other)?;
-            Ok(taken.archive.into())
+            let stream = self.0.cluster.snapshots().stream().await.map_err(to_cluster_error)?;
+            Ok(Archive { len: stream.len, chunks: Box::pin(stream) })
         })
     }
 }

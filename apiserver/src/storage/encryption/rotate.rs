@@ -21,6 +21,8 @@ use crate::{error::store_failure, storage::keys, util};
 
 /// Enough to share an fsync, few enough not to slow other writes.
 const REWRITE_CONCURRENCY: usize = 16;
+/// A value that is being rewritten is in memory several times.
+const MAX_BATCH_BYTES: usize = 1 << 20;
 /// Retries on conflicts. The winner has usually re-encrypted the value already.
 const MAX_ATTEMPTS: usize = 32;
 /// The pause after a failed step. Long, because the usual cause is an undecryptable value, which keeps failing until it
@@ -116,12 +118,13 @@ impl EncryptedStore {
 
     /// Performs the next step of the current phase.
     async fn step(&self) -> Result<Wait, Status> {
-        let snapshot = self.store.snapshot();
-        let ring = self.keyring(&snapshot)?;
+        // A snapshot that lived through the rewrite would keep every old value in memory.
+        let ring = self.keyring(&self.store.snapshot())?;
+        let revision = self.store.snapshot().revision();
         let is_leader = self.store.membership().borrow().is_leader();
         match &ring.record.phase {
             // Any server may trigger this, since it may be the only writer.
-            Phase::Settled if ring.is_exhausted(snapshot.revision()) => {
+            Phase::Settled if ring.is_exhausted(revision) => {
                 self.rotate().await?;
                 Ok(Wait::NextRotation)
             }
@@ -141,15 +144,19 @@ impl EncryptedStore {
 
     /// Rewrites every value that is not yet encrypted with the primary key, or, outside `resources`, not yet plaintext.
     async fn rewrite(&self, ring: &Keyring, resources: &[String]) -> Result<(), Status> {
-        let pending: Vec<Bytes> = outdated(&self.store.snapshot(), ring, resources).map(|kv| kv.key.clone()).collect();
-        let mut failed = Vec::new();
-        for batch in pending.chunks(REWRITE_CONCURRENCY) {
+        let batches = batches(outdated(&self.store.snapshot(), ring, resources));
+        let mut failures = 0;
+        let mut first_failure = None;
+        for batch in &batches {
             let results = join_all(batch.iter().map(|key| self.rewrite_one(ring, resources, key))).await;
-            failed.extend(results.into_iter().filter_map(Result::err));
+            for failure in results.into_iter().filter_map(Result::err) {
+                failures += 1;
+                first_failure.get_or_insert(failure);
+            }
         }
-        let count = failed.len();
-        if let Some(mut first) = failed.into_iter().next() {
-            first.message = format!("{count} of {} values could not be re-encrypted: {}", pending.len(), first.message);
+        if let Some(mut first) = first_failure {
+            let total: usize = batches.iter().map(Vec::len).sum();
+            first.message = format!("{failures} of {total} values could not be re-encrypted: {}", first.message);
             return Err(first);
         }
         let snapshot = self.store.snapshot();
@@ -177,12 +184,30 @@ impl EncryptedStore {
             txn.compare.push(Compare::ModRevision { key: key.clone(), equals: sealed.mod_revision });
             txn.compare.extend(guard);
             txn.then.push(Op::Put { key: key.clone(), value, lease: sealed.lease });
-            if self.store.txn(txn).await.map_err(store_failure)?.succeeded {
+            if self.txn(txn).await.map_err(store_failure)?.succeeded {
                 return Ok(());
             }
         }
         Err(Status::too_many_requests(format!("{} is being modified concurrently", String::from_utf8_lossy(key)), 1))
     }
+}
+
+/// Groups the keys of the values that are rewritten together. Copies them, since a key may share its value's memory.
+fn batches<'a>(values: impl Iterator<Item = &'a Arc<KeyValue>>) -> Vec<Vec<Bytes>> {
+    let mut batches: Vec<Vec<Bytes>> = Vec::new();
+    let mut batch_bytes = 0;
+    for kv in values {
+        let key = Bytes::copy_from_slice(&kv.key);
+        batch_bytes += kv.value.len();
+        match batches.last_mut() {
+            Some(batch) if batch.len() < REWRITE_CONCURRENCY && batch_bytes <= MAX_BATCH_BYTES => batch.push(key),
+            _ => {
+                batches.push(vec![key]);
+                batch_bytes = kv.value.len();
+            }
+        }
+    }
+    batches
 }
 
 /// Returns the raw values of all API objects.
@@ -217,5 +242,56 @@ fn uses_old_key(kv: &KeyValue, ring: &Keyring) -> bool {
     match envelope::form(&kv.value) {
         Form::Plain | Form::Unsupported => false,
         Form::Sealed { id, .. } => ring.record.is_old(id),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{future::poll_fn, pin::pin};
+
+    use store::Store;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn rewrite_frees_old_values_as_it_goes() {
+        const SECRETS: usize = 20 * REWRITE_CONCURRENCY;
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("tls")).unwrap();
+        let store = Store::in_memory(store::Config { history_revisions: 1, ..store::Config::new("") }).await.unwrap();
+        let encrypted = EncryptedStore::new(store.clone(), dir.path(), &["secrets".to_owned()]).unwrap();
+        encrypted.initialize(dir.path()).await.unwrap();
+        for index in 0..SECRETS {
+            let key = format!("{}secrets/default/{index}", keys::REGISTRY).into();
+            let put = Op::Put { key, value: Bytes::from_static(b"{}"), lease: None };
+            store.txn(Txn { then: vec![put], ..Txn::default() }).await.unwrap();
+        }
+        encrypted.rotate().await.unwrap();
+        let old_values = Vec::from_iter(registry(&store.snapshot()).map(Arc::downgrade));
+        let mut step = pin!(encrypted.step());
+        let mut fewest_kept = SECRETS;
+        let counting = poll_fn(|cx| {
+            fewest_kept = fewest_kept.min(old_values.iter().filter(|value| value.strong_count() > 0).count());
+            step.as_mut().poll(cx)
+        });
+        assert!(counting.await.is_ok());
+        assert!(fewest_kept < SECRETS / 2, "{fewest_kept}");
+    }
+
+    #[test]
+    fn batches_are_bounded_by_bytes_and_keep_no_value() {
+        let value = |bytes: usize| {
+            let buffer = Bytes::from(vec![0; 1 + bytes]);
+            let (key, value) = (buffer.slice(..1), buffer.slice(1..));
+            Arc::new(KeyValue { key, value, create_revision: 1, mod_revision: 1, version: 1, lease: None })
+        };
+        for (bytes, count, expected) in
+            [(10, 20, vec![16, 4]), (400 << 10, 5, vec![2, 2, 1]), (MAX_BATCH_BYTES + 1, 2, vec![1, 1])]
+        {
+            let values = vec![value(bytes); count];
+            let batches = batches(values.iter());
+            assert_eq!(Vec::from_iter(batches.iter().map(Vec::len)), expected);
+            assert!(batches.iter().flatten().all(|key| key.as_ptr() != values[0].key.as_ptr()));
+        }
     }
 }

@@ -13,7 +13,7 @@ use std::{
 
 use admin_client::AdminClient;
 use api::{cluster_api::paths, meta::time, net::ip_family::Family};
-use apiserver::clone::{self, Record};
+use apiserver::{Snapshot, clone::Record};
 use machine::{
     dev::{
         process,
@@ -28,8 +28,7 @@ use machine::{
 use netdata::{Cidr, Dual};
 use node::registration::bootstrap::stored_node_name;
 use operations::backup::grouping::{self, Plan};
-use reporting::{Cause, Context, Error, Event, Reporter, Result, bail, ensure};
-use reqwest::Method;
+use reporting::{Cause, Context, Event, Progress, Reporter, Result, bail, ensure};
 use tokio::{runtime::Handle, task::spawn_blocking};
 use utils::{
     AtomicFile,
@@ -40,9 +39,7 @@ use super::{
     archive::{Archive, Writer},
     images,
     manifest::{self, Manifest},
-    objects,
-    scrub::scrub,
-    volumes,
+    objects, volumes,
 };
 
 /// Node flags that a clone does not need again: their effect is in the objects, or they only serve pulls or the host.
@@ -143,10 +140,9 @@ impl Original {
     }
 
     async fn write(&self, mut writer: Writer, reporter: &Reporter) -> Result<Report> {
-        let snapshot = self.server.fetch(Method::GET, paths::SNAPSHOT, "take a snapshot").await?;
-        let mut records =
-            clone::export(&apiserver::Snapshot::read(&snapshot).map_err(Error::message)?).map_err(Error::library)?;
-        scrub(&mut records);
+        let download = self.server.download(paths::SNAPSHOT, "take a snapshot", Progress::default()).await?;
+        let snapshot = spawn_blocking(move || Snapshot::read(download)).await??;
+        let records = objects::survey(&snapshot)?;
 
         // The volumes come first, so that they are as close to the snapshot as they can be.
         let mut plan = self.plan_volumes(&records);
@@ -159,7 +155,8 @@ impl Original {
             volume_groups.push(volumes::describe(Some(member), group));
         }
         volume_groups.extend(plan.excluded.chunks(1).map(|volume| volumes::describe(None, volume)));
-        objects::write(&mut writer, &records)?;
+        let object_count = objects::write(&mut writer, &snapshot)?;
+        drop(snapshot);
         let (mut writer, images) = self.save_images(writer, &records, reporter).await.context("save the images")?;
 
         let manifest = Manifest {
@@ -176,7 +173,7 @@ impl Original {
         writer.append_json(manifest::MEMBER, &manifest)?;
         let contents = [
             count(manifest.nodes.len(), "node"),
-            count(records.iter().filter(|record| record.value.is_object()).count(), "object"),
+            count(object_count, "object"),
             count(plan.groups.iter().flatten().count(), "volume"),
             count(images.count, "image"),
             size(writer.finish()?),

@@ -7,12 +7,20 @@ use std::{
 };
 
 use api::json::{items, non_empty_str, str_field};
-use apiserver::clone::Record;
+use apiserver::{
+    Snapshot,
+    clone::{self, Record},
+};
 use flate2::{Compression, bufread::GzDecoder, write::GzEncoder};
-use reporting::{Context, Error, Result};
+use reporting::{Context, Error, Result, ensure};
+use serde::Deserialize;
 use serde_json::Value;
+use utils::{memory, text::size};
 
-use super::archive::{Archive, Writer};
+use super::{
+    archive::{Archive, Writer},
+    scrub::scrub,
+};
 
 const MEMBER: &str = "objects.jsonl.gz";
 const TEMPLATE: &str = "/spec/template/spec";
@@ -26,28 +34,83 @@ const POD_SPECS: [(&str, &str); 7] = [
     ("jobs.batch", TEMPLATE),
     ("cronjobs.batch", "/spec/jobTemplate/spec/template/spec"),
 ];
+/// Besides those of [`POD_SPECS`], the resources that say which volumes and addresses a cluster has.
+const SURVEYED: [&str; 4] = ["nodes", "services", "persistentvolumes", "persistentvolumeclaims"];
+/// Above the largest object, even if JSON escapes all of it.
+const MAX_LINE_BYTES: u64 = 32 << 20;
 
-pub fn write(writer: &mut Writer, records: &[Record]) -> Result<()> {
-    writer.append(MEMBER, |out| {
-        let mut out = GzEncoder::new(out, Compression::default());
-        for record in records {
-            writeln!(out, "{}", serde_json::to_string(record)?)?;
-        }
-        Ok(out.try_finish()?)
-    })
+/// Returns the records that refer to volumes, images and addresses. The others are never decoded all at once.
+pub fn survey(snapshot: &Snapshot) -> Result<Vec<Record>> {
+    let is_surveyed = |resource: &str| SURVEYED.contains(&resource) || POD_SPECS.iter().any(|(it, _)| *it == resource);
+    let mut records = Vec::new();
+    clone::export::<Error>(snapshot, is_surveyed, |record| {
+        records.extend(scrub(record));
+        Ok(())
+    })?;
+    Ok(records)
 }
 
-pub fn read(archive: &Archive) -> Result<Vec<Record>> {
+/// Returns the number of API objects.
+pub fn write(writer: &mut Writer, snapshot: &Snapshot) -> Result<usize> {
+    let mut count = 0;
+    writer.append(MEMBER, |out| {
+        let mut out = GzEncoder::new(out, Compression::default());
+        let write_line = |record| -> Result<()> {
+            let Some(record) = scrub(record) else { return Ok(()) };
+            count += usize::from(record.value.is_object());
+            Ok(writeln!(out, "{}", serde_json::to_string(&record)?)?)
+        };
+        clone::export(snapshot, |_| true, write_line)?;
+        Ok(out.try_finish()?)
+    })?;
+    Ok(count)
+}
+
+/// Returns the records of some resources.
+pub fn read(archive: &Archive, includes: impl Fn(&str) -> bool) -> Result<Vec<Record>> {
+    let mut records = Vec::new();
+    for_each(archive, includes, |record| {
+        records.push(record);
+        Ok(())
+    })?;
+    Ok(records)
+}
+
+/// Decodes the records of some resources, one at a time.
+pub fn for_each(
+    archive: &Archive,
+    includes: impl Fn(&str) -> bool,
+    mut visit: impl FnMut(Record) -> Result<()>,
+) -> Result<()> {
+    #[derive(Deserialize)]
+    struct Key {
+        key: String,
+    }
     archive.read(MEMBER, |input| {
-        let mut records = Vec::new();
-        for line in BufReader::new(GzDecoder::new(input).take(store::DEFAULT_QUOTA_BYTES as u64)).lines() {
+        let mut input = BufReader::new(GzDecoder::new(input));
+        let mut line = Vec::new();
+        let mut total_bytes = 0;
+        for number in 1_u64.. {
+            line.clear();
+            if (&mut input).take(MAX_LINE_BYTES).read_until(b'\n', &mut line)? == 0 {
+                break;
+            }
+            total_bytes += line.len() as u64;
+            ensure!(
+                total_bytes <= memory::total_bytes(),
+                "its objects do not fit into this machine's memory of {}",
+                size(memory::total_bytes())
+            );
             // The parser's message may quote a Secret.
-            let record: Option<Record> = serde_json::from_str(&line?).ok();
-            let record = record.with_context(|| format!("line {} of {MEMBER} is invalid", records.len() + 1))?;
-            record.validate().map_err(Error::library)?;
-            records.push(record);
+            let invalid = || format!("line {number} of {MEMBER} is invalid");
+            let Key { key } = serde_json::from_slice(&line).ok().with_context(invalid)?;
+            if includes(Record::resource_of(&key)) {
+                let record: Record = serde_json::from_slice(&line).ok().with_context(invalid)?;
+                record.validate()?;
+                visit(record)?;
+            }
         }
-        Ok(records)
+        Ok(())
     })
 }
 

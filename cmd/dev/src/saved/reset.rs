@@ -41,17 +41,33 @@ pub struct Kubelet {
     pub port: u16,
 }
 
-pub fn reset(records: &mut [Record], target: &Target<'_>) {
-    let node_addresses = objects::node_addresses(records);
-    let system = objects::of_resource(records, "namespaces").find(|it| meta::name(it) == "kube-system");
-    let original_id = system.map(|namespace| meta::uid(namespace).to_owned());
-    for record in records.iter_mut().filter(|record| record.value.is_object()) {
-        let resource = record.resource().to_owned();
-        reset_object(&resource, &mut record.value, target, &node_addresses);
-        move_host_paths(&mut record.value, target);
-        if let Some(original_id) = &original_id {
-            replace_uid(&mut record.value, original_id, &target.cluster_id);
+/// What [`reset`] needs to know of the saved cluster.
+pub struct Original {
+    node_addresses: BTreeSet<IpAddr>,
+    cluster_id: Option<String>,
+}
+
+impl Original {
+    /// The records that [`Original::of`] needs.
+    pub const RESOURCES: [&str; 2] = ["namespaces", "nodes"];
+
+    pub fn of(records: &[Record]) -> Original {
+        let system = objects::of_resource(records, "namespaces").find(|it| meta::name(it) == "kube-system");
+        Original {
+            node_addresses: objects::node_addresses(records),
+            cluster_id: system.map(|namespace| meta::uid(namespace).to_owned()),
         }
+    }
+}
+
+pub fn reset(record: &mut Record, original: &Original, target: &Target<'_>) {
+    if !record.value.is_object() {
+        return;
+    }
+    reset_object(Record::resource_of(&record.key), &mut record.value, target, &original.node_addresses);
+    move_host_paths(&mut record.value, target);
+    if let Some(original_id) = &original.cluster_id {
+        replace_uid(&mut record.value, original_id, &target.cluster_id);
     }
 }
 

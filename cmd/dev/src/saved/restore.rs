@@ -24,8 +24,8 @@ use machine::{
 use netdata::{Dual, dev::bridge::NodeBridge};
 use node::{paths::Paths, registration::bootstrap};
 use operations::snapshot::store_version;
-use reporting::{Context, Error, Reporter, Result, bail, ensure};
-use store::Store;
+use reporting::{Context, Reporter, Result, bail, ensure};
+use store::Export;
 use tokio::{runtime::Handle, task::spawn_blocking};
 use utils::text::escape;
 
@@ -34,7 +34,7 @@ use super::{
     images,
     manifest::{self, Manifest},
     objects,
-    reset::{self, Kubelet},
+    reset::{self, Kubelet, Original},
     volumes::Restorer,
 };
 use crate::registry_hosting;
@@ -155,15 +155,15 @@ impl Restore {
             apiserver::create_private_dir(&Paths::new(dir).storage().default_dir)?;
         }
         let restore = Arc::new(self);
-        let (image, notes, images) = tokio::join!(
+        let (export, notes, images) = tokio::join!(
             restore.on_thread(Restore::build_store),
             restore.on_thread(Restore::restore_volumes),
             restore.on_thread(Restore::restore_images),
         );
-        let image = image?;
+        let export = export?;
         let notes = notes? + &restore.flags_note();
         images?;
-        store::restore(&store::Config::new(restore.data_dir.join("store")), image.into()).context("write the store")?;
+        store::restore(&store::Config::new(restore.data_dir.join("store")), export).context("write the store")?;
         store_version::record_build(&restore.data_dir);
         Ok(notes)
     }
@@ -182,9 +182,9 @@ impl Restore {
     }
 
     /// Generates the keys of the cluster and its nodes. Returns the store as a snapshot has it.
-    fn build_store(&self) -> Result<Vec<u8>> {
+    fn build_store(&self) -> Result<Export> {
         let Source { archive, manifest, .. } = &self.source;
-        let mut records = objects::read(archive)?;
+        let original = Original::of(&objects::read(archive, |resource| Original::RESOURCES.contains(&resource))?);
         let target = reset::Target {
             cluster_id: clone::new_cluster_id(),
             kubelets: &self.kubelets,
@@ -192,8 +192,6 @@ impl Restore {
             data_dir: &self.data_dir,
             now: time::rfc3339(jiff::Timestamp::now().as_second()),
         };
-        reset::reset(&mut records, &target);
-        registry_hosting::announce_in(&mut records, self.state.registry_port)?;
         let mut node_secrets = BTreeMap::new();
         for (name, dir) in manifest.nodes.iter().zip(&self.node_dirs) {
             let agent_dir = Paths::new(dir).agent_dir();
@@ -201,13 +199,16 @@ impl Restore {
             node_secrets.insert(name.clone(), bootstrap::secret(&agent_dir)?);
         }
         let cluster = NewCluster { data_dir: &self.data_dir, encrypt: &self.encrypt, node_secrets };
-        Handle::current().block_on(async {
-            let store = Store::in_memory(store::Config::new(&self.data_dir)).await?;
-            clone::import(&cluster, &store, records).await.map_err(Error::library)?;
-            let (_, image) = store.export();
-            store.shutdown().await?;
-            Ok(image)
-        })
+        Handle::current().block_on(clone::import(&cluster, |import| {
+            let adapt = |mut record| {
+                reset::reset(&mut record, &original, &target);
+                match registry_hosting::announce_in(record, self.state.registry_port)? {
+                    Some(record) => Ok(import(record)?),
+                    None => Ok(()),
+                }
+            };
+            objects::for_each(archive, |_| true, adapt)
+        }))
     }
 
     fn restore_volumes(&self) -> Result<String> {

@@ -13,22 +13,24 @@ const BOOTSTRAP_TOKEN_TYPE: &str = "bootstrap.kubernetes.io/token";
 /// Of the Secret with the ACME account key, and the ConfigMap with the DNS records that its owner will delete.
 const ACME_STATE_PREFIX: &str = "minik8s-acme-";
 
-pub fn scrub(records: &mut Vec<Record>) {
-    records.retain(|record| !belongs_to_original(record));
-    for record in records {
-        match record.resource() {
-            "secrets" if record.value["type"] == LEGACY_TOKEN_TYPE => {
-                remove_fields(&mut record.value, "/data", &["token", "ca.crt"]);
-                // It has the token too, if the Secret was read and applied again.
-                meta::unset_annotation(&mut record.value, LAST_APPLIED_ANNOTATION);
-            }
-            "configmaps" if meta::name(&record.value) == "kube-root-ca.crt" => {
-                remove_fields(&mut record.value, "", &["data"]);
-            }
-            "namespaces" => meta::unset_annotation(&mut record.value, TRUST_VERSION_ANNOTATION),
-            _ => {}
-        }
+/// Returns `None` for a record that is not saved.
+pub fn scrub(mut record: Record) -> Option<Record> {
+    if belongs_to_original(&record) {
+        return None;
     }
+    match record.resource() {
+        "secrets" if record.value["type"] == LEGACY_TOKEN_TYPE => {
+            remove_fields(&mut record.value, "/data", &["token", "ca.crt"]);
+            // It has the token too, if the Secret was read and applied again.
+            meta::unset_annotation(&mut record.value, LAST_APPLIED_ANNOTATION);
+        }
+        "configmaps" if meta::name(&record.value) == "kube-root-ca.crt" => {
+            remove_fields(&mut record.value, "", &["data"]);
+        }
+        "namespaces" => meta::unset_annotation(&mut record.value, TRUST_VERSION_ANNOTATION),
+        _ => {}
+    }
+    Some(record)
 }
 
 /// A clone creates its own of these, if it needs them.

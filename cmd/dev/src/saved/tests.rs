@@ -7,7 +7,7 @@ use std::{
 };
 
 use apiserver::{
-    Snapshot, SnapshotArchive,
+    Snapshot,
     clone::{self, Record},
 };
 use machine::dev::{state::State, workers};
@@ -43,10 +43,21 @@ async fn clone_into(data_dir: &Path) -> Vec<Record> {
         image_cache_dir: None,
     };
     restore.run().await.unwrap();
-    let (revision, image) = store::export_offline(&store::Config::new(data_dir.join("store"))).unwrap().unwrap();
-    assert!(!String::from_utf8_lossy(&image).contains("aHVudGVyMg=="), "Secrets are encrypted at rest");
-    let archive = SnapshotArchive::of_existing_files(data_dir, revision, &image).unwrap().archive;
-    clone::export(&Snapshot::read(&archive).unwrap()).unwrap()
+    let export = store::export_offline(&store::Config::new(data_dir.join("store"))).unwrap().unwrap();
+    let mut encoded = Vec::new();
+    export.write_to(&mut encoded).unwrap();
+    assert!(!String::from_utf8_lossy(&encoded).contains("aHVudGVyMg=="), "Secrets are encrypted at rest");
+    let snapshot = Snapshot::of_existing_files(data_dir, export).unwrap();
+    let surveyed = objects::survey(&snapshot).unwrap();
+    assert!(!surveyed.is_empty() && surveyed.iter().all(|record| record.resource() != "secrets"));
+    let mut records = Vec::new();
+    let collect = |record| {
+        records.push(record);
+        Ok(())
+    };
+    let exported: Result<(), clone::Error> = clone::export(&snapshot, |_| true, collect);
+    exported.unwrap();
+    records
 }
 
 fn field<'a>(records: &'a [Record], key: &str, pointer: &str) -> &'a Value {
@@ -63,7 +74,7 @@ async fn clones_of_format_1_have_its_data_and_credentials_of_their_own() {
     let first = clone_into(dirs[0].path()).await;
     let second = clone_into(dirs[1].path()).await;
     let archive = Archive::open(&fixture()).unwrap();
-    let saved = objects::read(&archive).unwrap();
+    let saved = objects::read(&archive, |_| true).unwrap();
     for (key, pointer, before, after) in [
         ("secrets/default/password", "/data/password", json!("aHVudGVyMg=="), json!("aHVudGVyMg==")),
         ("services/default/web", "/spec/clusterIP", json!("10.111.0.80"), json!("10.111.0.80")),
@@ -115,7 +126,8 @@ fn unusable_file_is_reported() {
     ] {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, bytes).unwrap();
-        let error = Archive::open(file.path()).and_then(|archive| objects::read(&archive)).unwrap_err().to_string();
+        let error = Archive::open(file.path()).and_then(|archive| objects::read(&archive, |_| true));
+        let error = error.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
 }
@@ -126,14 +138,14 @@ fn credentials_of_the_cluster_are_not_saved() {
         key: format!("/registry/secrets/kube-system/{name}"),
         value: json!({"metadata": {"namespace": "kube-system", "name": name}, "type": kind, "data": {"token": name}}),
     };
-    let mut records = vec![
+    let records = [
         secret("bootstrap-token-abcdef", "bootstrap.kubernetes.io/token"),
         secret("minik8s-acme-0123", "Opaque"),
         secret("legacy", "kubernetes.io/service-account-token"),
         secret("own", "Opaque"),
     ];
-    scrub(&mut records);
-    assert_eq!(Value::from_iter(records.iter().map(|it| it.value["data"].clone())), json!([{}, {"token": "own"}]));
+    let saved = records.into_iter().filter_map(scrub);
+    assert_eq!(Value::from_iter(saved.map(|it| it.value["data"].clone())), json!([{}, {"token": "own"}]));
 }
 
 #[test]

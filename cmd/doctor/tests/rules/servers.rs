@@ -38,8 +38,10 @@ fn server_rules() {
     };
     let holding = |role, bytes: &[u8]| Servers { certificates: vec![(role, bytes.to_vec())], ..Servers::default() };
     for (servers, expected) in [
-        (status(json!({"bytes": 79, "quotaBytes": 100})), ""),
-        (status(json!({"bytes": 80, "quotaBytes": 100})), "Warning store-space"),
+        (status(json!({"bytes": 69, "quotaBytes": 100})), ""),
+        (status(json!({"bytes": 70, "quotaBytes": 100})), "Warning store-space"),
+        (status(json!({"bytes": 20, "quotaBytes": 100, "quota": {"usedBytes": 70}})), "Warning store-space"),
+        (status(json!({"quota": {"full": true}})), "Error store-space"),
         (status(json!({"alarms": ["1"]})), "Error store-space"),
         (status(json!({"diskFull": true})), "Error store-space"),
         (status(json!({"standingStill": [{"part": "cache/pods"}]})), "Error component-stalled"),
@@ -50,6 +52,7 @@ fn server_rules() {
         (status(json!({"datastore": {"alarms": ["NOSPACE"]}})), "Error datastore"),
         (status(json!({"datastore": {"compactionError": "permission denied"}})), "Warning datastore"),
         (snapshots(json!({"overdue": true})), "Warning snapshot-old"),
+        (snapshots(json!({"failures": 1})), "Warning snapshot-old"),
         (snapshots(json!({"lastSuccess": 1})), ""),
         (backup(13), ""),
         (backup(15), "Warning backup-old"),
@@ -68,6 +71,22 @@ fn server_rules() {
         let mut cluster = cluster(&[], &[]);
         cluster.servers = servers;
         assert_finding(&cluster, expected);
+    }
+}
+
+#[test]
+fn store_space_names_what_fills_the_store() {
+    for (helm_mib, advice, next) in [(30, "--history-max", "-l owner=helm"), (1, "Delete objects", "get secrets -A")] {
+        let mut cluster = cluster(&[], &[]);
+        cluster.servers.status = serde_json::from_value(json!({"bytes": 32 << 20, "quotaBytes": 36 << 20})).unwrap();
+        let largest = |name: &str| json!([{"name": name, "objects": 9, "bytes": 31 << 20}]);
+        let breakdown =
+            json!({"namespaces": largest("shop"), "resources": largest("secrets"), "helmReleaseBytes": helm_mib << 20});
+        cluster.observations.store = serde_json::from_value(breakdown).unwrap();
+        let report = serde_json::to_string(&doctor::diagnose(&cluster, &Scope::Cluster)).unwrap();
+        for expected in ["namespaces: shop (31.0 MiB in 9 objects)", "kinds: secrets", advice, next] {
+            assert!(report.contains(expected), "{expected} in {report}");
+        }
     }
 }
 

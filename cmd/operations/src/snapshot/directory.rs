@@ -2,15 +2,15 @@
 
 use std::{
     fs,
-    io::ErrorKind,
+    io::{self, ErrorKind, Write},
     path::{Path, PathBuf},
 };
 
-use apiserver::{SnapshotArchive, create_private_dir};
+use apiserver::create_private_dir;
 use reporting::{Context, Result};
 use store::Revision;
 
-use super::{EXTENSION, passphrase::Passphrase, retention};
+use super::{EXTENSION, draft::Draft, passphrase::Passphrase, retention};
 
 /// Enough for any revision, so that names sort by it.
 const REVISION_DIGITS: usize = 20;
@@ -27,21 +27,23 @@ pub fn list_automatic(dir: &Path) -> Result<Vec<(Revision, PathBuf)>> {
     Ok(list(dir)?.into_iter().filter_map(|file| Some((revision(&file)?, file))).collect())
 }
 
-/// Writes and verifies a snapshot, and then removes the oldest ones beyond `keep`.
+/// Saves the archive that `write` produces, and then removes the oldest ones beyond `keep`.
 pub fn add(
     dir: &Path,
-    snapshot: &SnapshotArchive,
     label: &str,
     passphrase: Option<&Passphrase>,
     keep: usize,
+    write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> Result<PathBuf> {
     create_private_dir(dir)?;
     remove(&list_with_extension(dir, &TEMPORARY_EXTENSIONS)?)?;
-    let file = dir.join(format!("{:0REVISION_DIGITS$}-{label}.{EXTENSION}", snapshot.revision));
-    super::save(&file, &snapshot.archive, passphrase)?;
+    let draft = Draft::write(dir, passphrase, write).with_context(|| format!("write to {}", dir.display()))?;
+    let revision = draft.summary.revision;
+    let file = dir.join(format!("{revision:0REVISION_DIGITS$}-{label}.{EXTENSION}"));
+    draft.publish(&file).with_context(|| format!("write {}", file.display()))?;
     let mut earlier = list_automatic(dir)?;
     earlier.retain(|(_, path)| *path != file);
-    remove(&retention::expired(earlier, snapshot.revision, keep))?;
+    remove(&retention::expired(earlier, revision, keep))?;
     Ok(file)
 }
 
@@ -85,19 +87,14 @@ mod tests {
         for file in [&stale, &manual, &temporary] {
             fs::write(file, "").unwrap();
         }
-        let unreadable = SnapshotArchive { revision: 9, archive: b"nothing".to_vec() };
-        let error = add(dir, &unreadable, "new", None, 1).unwrap_err();
+        let error = add(dir, "new", None, 1, |out| out.write_all(b"nothing")).unwrap_err();
         assert!(error.to_string().contains("could not be read back"), "{error:#}");
         assert_eq!(list(dir).unwrap(), [stale, manual.clone()]);
         assert!(!temporary.exists());
 
-        fs::create_dir(dir.join("tls")).unwrap();
-        for name in ["tls/ca.crt", "tls/ca.key", "tls/service-account.key", "token"] {
-            fs::write(dir.join(name), "").unwrap();
-        }
-        let (revision, image) = store::Store::in_memory(store::Config::new(dir)).await.unwrap().export();
-        let snapshot = SnapshotArchive::of_existing_files(dir, revision, &image).unwrap();
-        let saved = add(dir, &snapshot, "new", None, 1).unwrap();
+        let snapshot = crate::snapshot::tests::snapshot(0).await;
+        let saved = add(dir, "new", None, 1, |out| snapshot.write_to(out)).unwrap();
+        assert_eq!(add(dir, "new", None, 1, |out| snapshot.write_to(out)).unwrap(), saved);
         assert_eq!(list(dir).unwrap(), [saved, manual]);
     }
 }

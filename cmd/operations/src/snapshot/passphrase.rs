@@ -1,25 +1,18 @@
-//! Passphrase encryption for snapshots: AES-256-GCM with a key derived by PBKDF2.
+//! The passphrase of encrypted snapshots and of backup repositories.
 //!
-//! The format is `[magic][iterations u32][salt 16][nonce 12][ciphertext and tag]`. The header is authenticated as
-//! associated data.
+//! - `cipher`: the format of an encrypted snapshot
 
-use std::{borrow::Cow, fs, num::NonZeroU32, path::Path};
+mod cipher;
 
-use reporting::{Context, Error, Result, ensure};
-use ring::{
-    aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
-    pbkdf2,
-    rand::{SecureRandom, SystemRandom},
-};
+use std::{borrow::Cow, io::ErrorKind, path::Path};
 
-const MAGIC: &[u8] = b"m8sSeal\x01";
-const SALT_LEN: usize = 16;
-const HEADER_LEN: usize = MAGIC.len() + 4 + SALT_LEN + NONCE_LEN;
-const KEY_LEN: usize = 32;
-/// OWASP's recommendation for PBKDF2 with SHA-256. It takes a few tenths of a second per file.
-const ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
-/// A file with a higher count would keep the reader busy for minutes.
-const MAX_ITERATIONS: u32 = 20_000_000;
+use reporting::{Context, Result, bail, ensure};
+use utils::text::size;
+
+pub(super) use self::cipher::{Decryptor, Encryptor, MAGIC, OVERHEAD_BYTES};
+
+/// Far more than a line of text, or a key file of random bytes.
+const MAX_FILE_BYTES: u64 = 1 << 20;
 /// Shorter passphrases can be brute-forced.
 const MIN_PASSPHRASE_BYTES: usize = 12;
 
@@ -67,7 +60,14 @@ impl Passphrase {
     }
 
     fn content(file: &Path) -> Result<Vec<u8>> {
-        fs::read(file).with_context(|| format!("cannot read the passphrase in {}", file.display()))
+        match input::read_raw(file, MAX_FILE_BYTES) {
+            Err(error) if error.kind() == ErrorKind::FileTooLarge => bail!(
+                "the passphrase file {} is larger than {}: name the right file, or a copy of only its first line",
+                file.display(),
+                size(MAX_FILE_BYTES)
+            ),
+            content => content.with_context(|| format!("cannot read the passphrase in {}", file.display())),
+        }
     }
 
     fn parse(content: &[u8]) -> Passphrase {
@@ -97,56 +97,16 @@ fn first_line(bytes: &[u8]) -> &[u8] {
     bytes.split(|&byte| byte == b'\n').next().unwrap_or_default().trim_ascii()
 }
 
-fn derive_key(passphrase: &[u8], iterations: NonZeroU32, salt: &[u8]) -> LessSafeKey {
-    let mut key = [0; KEY_LEN];
-    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, iterations, salt, passphrase, &mut key);
-    LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key).expect("the key length matches AES-256"))
-}
-
-pub fn is_sealed(data: &[u8]) -> bool {
-    data.starts_with(MAGIC)
-}
-
-pub fn seal(passphrase: &Passphrase, plain: &[u8]) -> Result<Vec<u8>> {
-    let mut random = [0; SALT_LEN + NONCE_LEN];
-    SystemRandom::new()
-        .fill(&mut random)
-        .map_err(|_| Error::message("failed to get random bytes from the operating system"))?;
-    let (salt, nonce) = random.split_at(SALT_LEN);
-    let mut out = [MAGIC, &ITERATIONS.get().to_le_bytes(), &random].concat();
-    out.extend_from_slice(plain);
-    let (head, body) = out.split_at_mut(HEADER_LEN);
-    let key = derive_key(&passphrase.bytes, ITERATIONS, salt);
-    let nonce = Nonce::assume_unique_for_key(nonce.try_into()?);
-    let tag = key.seal_in_place_separate_tag(nonce, Aad::from(head), body);
-    let tag = tag.map_err(|_| Error::message("the snapshot is too large to encrypt"))?;
-    out.extend_from_slice(tag.as_ref());
-    Ok(out)
-}
-
-pub fn open(passphrase: &Passphrase, sealed: &[u8]) -> Result<Vec<u8>> {
-    let (head, body) = sealed.split_at_checked(HEADER_LEN).context("the snapshot is truncated")?;
-    let (iterations, random) = head[MAGIC.len()..].split_at(4);
-    let iterations = u32::from_le_bytes(iterations.try_into()?);
-    ensure!(iterations <= MAX_ITERATIONS, "the snapshot's PBKDF2 iteration count is too high ({iterations})");
-    let iterations = NonZeroU32::new(iterations).context("the snapshot is corrupt")?;
-    let (salt, nonce) = random.split_at(SALT_LEN);
-    let nonce: [u8; NONCE_LEN] = nonce.try_into()?;
-    let decrypt = |passphrase: &Vec<u8>| {
-        let (key, mut plain) = (derive_key(passphrase, iterations, salt), body.to_vec());
-        let length = key.open_in_place(Nonce::assume_unique_for_key(nonce), Aad::from(head), &mut plain).ok()?.len();
-        plain.truncate(length);
-        Some(plain)
-    };
-    let mut forms = std::iter::once(&passphrase.bytes).chain(&passphrase.legacy_forms);
-    forms.find_map(decrypt).context("wrong passphrase, or the snapshot is corrupt")
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::fs;
 
-    fn raw_passphrase(bytes: &[u8]) -> Passphrase {
+    use super::{
+        cipher::tests::{open, seal},
+        *,
+    };
+
+    pub fn raw_passphrase(bytes: &[u8]) -> Passphrase {
         Passphrase { bytes: bytes.to_vec(), legacy_forms: Vec::new() }
     }
 
@@ -171,7 +131,7 @@ mod tests {
             (with_bom.as_bytes().to_vec(), "\u{feff}correct horse".as_bytes().to_vec()),
             (utf16(with_bom), utf16("\u{feff}correct horse\r")),
         ] {
-            let sealed = seal(&raw_passphrase(&encrypted_with), b"the cluster").expect("sealed");
+            let sealed = seal(&raw_passphrase(&encrypted_with), b"the cluster");
             for content in [&file[..], b"correct horse\n"] {
                 assert_eq!(open(&Passphrase::parse(content), &sealed).expect("opened"), b"the cluster");
             }
@@ -179,18 +139,9 @@ mod tests {
     }
 
     #[test]
-    fn rejects_wrong_passphrase_and_tampering() {
-        let (right, wrong) = (raw_passphrase(b"correct horse"), raw_passphrase(b"incorrect horse"));
-        let sealed = seal(&right, b"the cluster").expect("sealed");
-        assert!(is_sealed(&sealed) && !sealed.windows(7).any(|part| part == b"cluster"));
-        assert_eq!(open(&right, &sealed).expect("opened"), b"the cluster");
-        assert!(open(&wrong, &sealed).is_err());
-        for offset in [MAGIC.len() + 4, HEADER_LEN - 1, HEADER_LEN + 1, sealed.len() - 1] {
-            let mut changed = sealed.clone();
-            changed[offset] ^= 1;
-            assert!(open(&right, &changed).is_err(), "changed at {offset}");
-        }
-        assert!(open(&right, &sealed[..HEADER_LEN - 1]).is_err());
+    fn endless_file_is_refused() {
+        let error = Passphrase::read_to_decrypt(Path::new("/dev/zero")).unwrap_err();
+        assert!(error.to_string().contains("is larger than"), "{error}");
     }
 
     #[test]

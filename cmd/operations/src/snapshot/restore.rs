@@ -9,12 +9,12 @@ mod guard;
 pub mod keys;
 pub mod probe;
 
-use std::path::Path;
+use std::{collections::BTreeMap, path::Path};
 
-use apiserver::{Snapshot, SnapshotArchive};
+use apiserver::{Snapshot, WrappedKeys};
 use machine::rollback::Rollback;
 use reporting::{Context, Error, Reporter, Result, ensure};
-use store::{ClosedStore, Export, Lineage, Revision, SnapshotSummary, StagedStore};
+use store::{ClosedStore, Lineage, Revision, SnapshotSummary, StagedStore};
 use tokio::runtime::Handle;
 use utils::text::count;
 
@@ -41,23 +41,21 @@ pub struct Restore<'a> {
     data_dir: &'a Path,
     mode: RestoreMode,
     lineage: Lineage,
-    keys: Comparison<'a>,
+    keys: Comparison,
     /// Dropped before `rollback`, which does not remove a lock that is held.
     store: StagedStore,
     rollback: Rollback,
 }
 
 impl<'a> Restore<'a> {
-    /// Call it on one of the runtime's blocking threads.
+    /// Call it on one of the runtime's blocking threads. It calls `read` once the replaced store has left the memory.
     pub fn prepare(
         data_dir: &'a Path,
-        snapshot: &'a Snapshot,
+        read: impl FnOnce() -> Result<Snapshot>,
         mode: RestoreMode,
         reporter: &Reporter,
     ) -> Result<Restore<'a>> {
         check_target(data_dir, mode)?;
-        let export = Export::decode(snapshot.image.clone()).map_err(Error::message)?;
-        let contents = export.summary();
         let config = store::Config::new(data_dir.join("store"));
         let mut rollback = Rollback::default();
         if !store::has_files(&config.dir) {
@@ -66,18 +64,23 @@ impl<'a> Restore<'a> {
         let store = lock_store(data_dir)?;
         // Another restore may have finished in the meantime.
         check_target(data_dir, mode)?;
-        let replaced = store.state().ok();
-        let keys = Comparison::of(data_dir, snapshot)?;
-        keys.check(data_dir, replaced.as_ref().and_then(|state| snapshot.has_key_of(state)))?;
+        let replaced = store.state().ok().map(|state| (WrappedKeys::of(&state), state.members()));
+        let (replaced_keys, replaced_members) = replaced.unzip();
+        let store = store.unload();
 
-        let states = replaced.into_iter().chain([export.state()]);
-        let members = Vec::from_iter(states.flat_map(|state| state.members().into_values()).filter(|it| !it.removed));
-        let probe = Probe::new(data_dir).with_snapshot(snapshot).with_unverified();
+        let snapshot = read()?;
+        let contents = snapshot.summary();
+        let keys = Comparison::of(data_dir, &snapshot.keys)?;
+        keys.check(data_dir, replaced_keys.and_then(|replaced| snapshot.keys.has_key_of(&replaced)))?;
+
+        let all_members = replaced_members.into_iter().chain([snapshot.store.state().members()]);
+        let members = Vec::from_iter(all_members.flat_map(BTreeMap::into_values).filter(|it| !it.removed));
+        let probe = Probe::new(data_dir).with_snapshot(&snapshot.keys).with_unverified();
         let lineage = Handle::current().block_on(guard::check_cluster_is_down(&probe, &members, mode, reporter))?;
         if lineage == Lineage::Successor {
             announce_loss(contents.revision, reporter);
         }
-        let store = reporter.during("restoring the store", || store.stage(export, lineage));
+        let store = reporter.during("restoring the store", || store.stage(snapshot.store, lineage));
         Ok(Restore { contents, data_dir, mode, lineage, keys, store: store.context("restore the store")?, rollback })
     }
 
@@ -116,9 +119,9 @@ impl<'a> Restore<'a> {
 }
 
 /// Restores into a scratch directory, from which no server will start.
-pub fn unpack(dir: &Path, snapshot: &Snapshot) -> Result<SnapshotSummary> {
-    Comparison::of(dir, snapshot)?.write_missing(dir)?;
-    store::restore(&store::Config::new(dir.join("store")), snapshot.image.clone()).context("restore the store")
+pub fn unpack(dir: &Path, snapshot: Snapshot) -> Result<SnapshotSummary> {
+    Comparison::of(dir, &snapshot.keys)?.write_missing(dir)?;
+    store::restore(&store::Config::new(dir.join("store")), snapshot.store).context("restore the store")
 }
 
 /// Makes a snapshot of a store that was set aside, with the keys of the data directory.
@@ -128,10 +131,11 @@ pub fn read_kept_store(kept: &Path, data_dir: &Path) -> Result<Snapshot> {
     ensure!(!store::external::is_external(kept)?, "{name} has no data: its cluster is in an external etcd");
     store_version::check_store_format(kept, data_dir)?;
     let exported = store::export_offline(&store::Config::new(kept)).with_context(|| format!("read {name}"))?;
-    let (revision, image) = exported.with_context(|| format!("{name} has no data"))?;
-    let archive = SnapshotArchive::of_existing_files(data_dir, revision, &image).map_err(Error::message)?;
-    let state = Export::decode(image.into()).map_err(Error::message)?.state();
-    let snapshot = Snapshot::read(&archive.archive).ok().filter(|it| it.has_key_of(&state) != Some(false));
+    let export = exported.with_context(|| format!("{name} has no data"))?;
+    let wrapped = WrappedKeys::of(&export.state());
+    let snapshot = Snapshot::of_existing_files(data_dir, export).map_err(Error::message)?;
+    let snapshot =
+        Some(snapshot).filter(|it| it.keys.missing().is_none() && it.keys.has_key_of(&wrapped) != Some(false));
     snapshot.with_context(|| {
         format!(
             "{} does not have the keys of {name}: correct --data-dir, or put that cluster's tls directory and tokens \
@@ -186,13 +190,13 @@ mod tests {
         utils::tls::install_provider();
         let root = tempfile::tempdir().unwrap();
         let data_dir = root.path().join("data");
-        let (_, image) = store::Store::in_memory(store::Config::new(&data_dir)).await.unwrap().export();
-        let snapshot = Snapshot { image: image.into(), files: Vec::new() };
+        let store = store::Store::in_memory(store::Config::new(&data_dir)).await.unwrap().export();
+        let snapshot = Snapshot { store, keys: Default::default() };
         let test = move || {
             let prepare = |in_place| {
                 Restore::prepare(
                     &data_dir,
-                    &snapshot,
+                    || Ok(snapshot.clone()),
                     RestoreMode { in_place, ..RestoreMode::default() },
                     &Reporter::to_log(),
                 )

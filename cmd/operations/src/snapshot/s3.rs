@@ -1,18 +1,17 @@
 //! Snapshots in S3, as `FOLDER/CLUSTER/TIME-REVISION.snapshot`. Every call blocks.
 
-use std::path::Path;
+use std::{
+    io::{self, Write},
+    path::Path,
+};
 
-use apiserver::SnapshotArchive;
-use backup::{BucketPath, Storage};
+use apiserver::{Snapshot, SnapshotStream};
+use backup::{BucketPath, ReadMode, Storage};
 use jiff::Timestamp;
 use reporting::{Context, Result, ensure};
 use store::{Revision, SnapshotSummary};
 
-use super::{
-    EXTENSION, TIME_FORMAT, contents, decode,
-    passphrase::{self, Passphrase},
-    retention,
-};
+use super::{EXTENSION, Parse, TIME_FORMAT, decode, encode, passphrase::Passphrase, retention};
 use crate::s3::S3Settings;
 
 /// Where scheduled snapshots go.
@@ -28,10 +27,11 @@ impl Destination {
         self.settings.storage(self.path.clone())
     }
 
-    pub fn upload(&self, cluster: &str, snapshot: SnapshotArchive) -> Result<RemoteFile> {
-        let key = format!("{cluster}/{}-{}.{EXTENSION}", Timestamp::now().strftime(TIME_FORMAT), snapshot.revision);
+    pub fn upload(&self, cluster: &str, snapshot: SnapshotStream) -> Result<RemoteFile> {
+        let time = Timestamp::now().strftime(TIME_FORMAT);
+        let key = format!("{cluster}/{time}-{}.{EXTENSION}", snapshot.summary.revision);
         let file = RemoteFile { storage: self.storage()?, key };
-        file.save(snapshot.archive, self.passphrase.as_ref())?;
+        file.save(self.passphrase.as_ref(), |out| snapshot.write_to(out))?;
         Ok(file)
     }
 }
@@ -55,20 +55,24 @@ impl RemoteFile {
         format!("{}/{}", self.storage, self.key)
     }
 
-    pub fn read(&self, passphrase: Option<&Passphrase>) -> Result<apiserver::Snapshot> {
-        let missing = || format!("{} does not exist: see `minik8s snapshot ls {}`", self.url(), self.storage);
-        let archive = self.storage.get(&self.key)?.with_context(missing)?;
-        decode(&archive, passphrase).with_context(|| format!("read {}", self.url()))
+    /// Reads the snapshot with `parse`, such as [`Snapshot::read`].
+    pub fn read<T>(&self, passphrase: Option<&Passphrase>, parse: Parse<T>) -> Result<T> {
+        // The keys in an unencrypted archive have no checksum, which would reveal damage on their way here.
+        self.read_in_mode(ReadMode::Confirmed, passphrase, parse)
     }
 
-    /// Uploads an archive and verifies it by reading it back. Also returns its size in bytes.
-    pub fn save(&self, archive: Vec<u8>, passphrase: Option<&Passphrase>) -> Result<(SnapshotSummary, u64)> {
-        ensure!(self.storage.get(&self.key)?.is_none(), "{} already exists: choose another name", self.url());
-        let sealed = passphrase.map(|passphrase| passphrase::seal(passphrase, &archive)).transpose()?;
-        let written = sealed.unwrap_or(archive);
-        let bytes = written.len() as u64;
-        self.storage.put(&self.key, written.into())?;
-        let summary = self.read(passphrase).and_then(contents);
+    /// Uploads the archive that `write` produces, and verifies it by reading it back. Also returns its size in bytes.
+    pub fn save(
+        &self,
+        passphrase: Option<&Passphrase>,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> Result<(SnapshotSummary, u64)> {
+        ensure!(!self.storage.contains(&self.key)?, "{} already exists: choose another name", self.url());
+        let mut object = self.storage.writer(&self.key);
+        encode(&mut object, passphrase, |out| Ok(write(out)?))?;
+        let bytes = object.finish()?;
+        let inspect = |mode| self.read_in_mode(mode, passphrase, |archive| Snapshot::inspect(archive));
+        let summary = inspect(ReadMode::Once).or_else(|_| inspect(ReadMode::Confirmed));
         if summary.is_err() {
             // It would look like a valid snapshot, and count for the retention.
             let _ = self.storage.delete(&self.key);
@@ -86,6 +90,12 @@ impl RemoteFile {
             self.storage.delete(&key)?;
         }
         Ok(())
+    }
+
+    fn read_in_mode<T>(&self, mode: ReadMode, passphrase: Option<&Passphrase>, parse: Parse<T>) -> Result<T> {
+        let missing = || format!("{} does not exist: see `minik8s snapshot ls {}`", self.url(), self.storage);
+        let object = self.storage.reader(&self.key, mode)?.with_context(missing)?;
+        decode(object, passphrase, parse).with_context(|| format!("read {}", self.url()))
     }
 }
 

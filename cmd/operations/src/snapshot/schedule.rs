@@ -9,8 +9,10 @@ use apiserver::Snapshots;
 use jiff::Timestamp;
 use reporting::{Error, Result};
 use store::Revision;
+use tokio::task::spawn_blocking;
 
 use super::{TIME_FORMAT, directory, passphrase::Passphrase};
+use crate::attempts::Attempts;
 
 /// Delay after a scheduled snapshot fails.
 const RETRY_INTERVAL: Duration = Duration::from_secs(300);
@@ -31,10 +33,16 @@ pub struct Schedule {
 /// Takes scheduled snapshots for as long as the server runs. A restart does not reset the interval.
 pub async fn run_schedule(snapshots: Snapshots, data_dir: PathBuf, schedule: Schedule) {
     let dir = dir(&data_dir);
+    let attempts = attempts(&data_dir);
     let mut delay = time_until_due(age_of_newest(&data_dir, snapshots.revision()), schedule.interval);
+    let backoff = attempts.remaining_delay(schedule.interval);
+    if !backoff.is_zero() {
+        delay = delay.max(backoff);
+        tracing::warn!("failed to take a snapshot: the server stopped during it; retrying in {} s", delay.as_secs());
+    }
     loop {
         tokio::time::sleep(delay).await;
-        delay = match take(&snapshots, dir.clone(), schedule.clone()).await {
+        delay = match take(&snapshots, dir.clone(), schedule.clone(), attempts.clone()).await {
             Ok(()) => schedule.interval,
             Err(error) => {
                 tracing::error!("failed to take a snapshot; retrying in {} s: {error:#}", RETRY_INTERVAL.as_secs());
@@ -42,6 +50,10 @@ pub async fn run_schedule(snapshots: Snapshots, data_dir: PathBuf, schedule: Sch
             }
         };
     }
+}
+
+pub(super) fn attempts(data_dir: &Path) -> Attempts {
+    Attempts::new(data_dir, "snapshot")
 }
 
 /// Lists the files of a server's scheduled snapshots, by revision.
@@ -60,11 +72,19 @@ pub fn dir(data_dir: &Path) -> PathBuf {
     data_dir.join("snapshots")
 }
 
-async fn take(snapshots: &Snapshots, dir: PathBuf, schedule: Schedule) -> Result<()> {
-    let snapshot = snapshots.take().await.map_err(Error::message)?;
+async fn take(snapshots: &Snapshots, dir: PathBuf, schedule: Schedule, attempts: Attempts) -> Result<()> {
+    let attempt = spawn_blocking(move || attempts.begin()).await??;
+    let snapshot = snapshots.take().await.map_err(Error::message);
     let time = Timestamp::now().strftime(TIME_FORMAT).to_string();
-    let add = move || directory::add(&dir, &snapshot, &time, schedule.passphrase.as_ref(), schedule.keep);
-    tokio::task::spawn_blocking(add).await?.map(drop)
+    spawn_blocking(move || {
+        let Schedule { passphrase, keep, .. } = schedule;
+        let added = snapshot.and_then(|snapshot| {
+            directory::add(&dir, &time, passphrase.as_ref(), keep, move |out| snapshot.write_to(out))
+        });
+        attempt.finish(added.is_ok());
+        added.map(drop)
+    })
+    .await?
 }
 
 /// Returns `None` if this store has no snapshot, or if its newest is dated in the future.

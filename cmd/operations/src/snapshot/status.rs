@@ -15,11 +15,14 @@ pub fn register(server: &apiserver::Server, data_dir: &Path, schedule: Option<&S
     let data_dir = data_dir.to_owned();
     let interval = schedule.map_or(0, |schedule| schedule.interval.as_secs().clamp(1, u32::MAX.into()) as i64);
     let snapshots = server.snapshots();
+    let attempts = snapshot::schedule::attempts(&data_dir);
     let started = Instant::now();
     server.register_snapshots(move || {
         let file = snapshot::newest_scheduled(&data_dir, snapshots.revision());
         let newest = file.and_then(|file| file.metadata().ok()).map(|metadata| metadata.mtime());
-        status(interval, newest, started.elapsed().as_secs() as i64, Timestamp::now().as_second())
+        let failures = Some(i64::from(attempts.failures())).filter(|failures| *failures > 0 && interval > 0);
+        let uptime = started.elapsed().as_secs() as i64;
+        ScheduleStatus { failures, ..status(interval, newest, uptime, Timestamp::now().as_second()) }
     });
 }
 

@@ -7,10 +7,10 @@ mod record;
 
 use std::path::{Path, PathBuf};
 
-use apiserver::{DATA_FORMAT, SnapshotArchive};
+use apiserver::{DATA_FORMAT, Snapshot};
 use machine::{data_dir::store_dir, version::VERSION};
 use reporting::{Context, Error, Reporter, Result, bail};
-use store::{Revision, Store, external::Datastore};
+use store::{Export, Store, external::Datastore};
 use utils::text::escape;
 
 use self::record::Record;
@@ -48,11 +48,11 @@ pub async fn prepare(
     let exported = export(store::Config::new(store_dir.clone()), datastore).await;
     let exported = exported.with_context(|| format!("open the store in --data-dir {}", data_dir.display()))?;
     // An interrupted first start or join has left nothing to go back to.
-    let Some((revision, image)) = exported else { return Ok(()) };
+    let Some(export) = exported else { return Ok(()) };
     let version = previous.as_ref().map_or(UNRECORDED_VERSION, |record| &record.version);
-    let saved = SnapshotArchive::of_existing_files(data_dir, revision, &image)
+    let saved = Snapshot::of_existing_files(data_dir, export)
         .map_err(Error::message)
-        .and_then(|archive| save(data_dir, &archive, version, options.passphrase.as_ref()));
+        .and_then(|snapshot| save(data_dir, snapshot, version, options.passphrase.as_ref()));
     let alternative = if options.has_skip_flag {
         "start without a way back with `minik8s server --skip-upgrade-snapshot`"
     } else {
@@ -117,7 +117,7 @@ pub fn snapshots(data_dir: &Path) -> Result<Vec<PathBuf>> {
     directory::list(&data_dir.join(SNAPSHOT_DIR))
 }
 
-async fn export(config: store::Config, datastore: Option<&Datastore>) -> Result<Option<(Revision, Vec<u8>)>> {
+async fn export(config: store::Config, datastore: Option<&Datastore>) -> Result<Option<Export>> {
     let is_external = store::external::is_external(&config.dir)?;
     let Some(datastore) = datastore.filter(|_| is_external) else {
         return Ok(store::export_offline(&config)?);
@@ -129,8 +129,9 @@ async fn export(config: store::Config, datastore: Option<&Datastore>) -> Result<
     Ok(exported)
 }
 
-fn save(data_dir: &Path, archive: &SnapshotArchive, version: &str, passphrase: Option<&Passphrase>) -> Result<PathBuf> {
-    directory::add(&data_dir.join(SNAPSHOT_DIR), archive, &label(version), passphrase, MAX_SNAPSHOTS)
+fn save(data_dir: &Path, snapshot: Snapshot, version: &str, passphrase: Option<&Passphrase>) -> Result<PathBuf> {
+    let dir = data_dir.join(SNAPSHOT_DIR);
+    directory::add(&dir, &label(version), passphrase, MAX_SNAPSHOTS, move |out| snapshot.write_to(out))
 }
 
 /// Has no time in it, so that an interrupted attempt and its repetition write the same file.

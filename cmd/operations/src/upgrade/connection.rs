@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    path::PathBuf,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -12,12 +13,12 @@ use api::cluster_api::{
     upgrade::{Upgrade, UpgradeStatus, UpgradeUpdate},
 };
 use futures_util::{TryFutureExt, stream};
-use reporting::{Context, Error, Reporter, Result, bail, ensure};
+use reporting::{Cause, Context, Error, Reporter, Result, bail, ensure};
 use reqwest::{Body, Method, StatusCode, header::CONTENT_LENGTH};
 use serde::de::DeserializeOwned;
 use tokio::io::AsyncReadExt;
 
-use super::{plan::View, source::Binary};
+use super::{plan::View, snapshot::Destination, source::Binary};
 
 /// For small requests, so that a server that hangs is soon left for another.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -81,15 +82,18 @@ impl Connection {
         }
     }
 
-    pub async fn snapshot(&self) -> Result<Vec<u8>> {
-        let download = || {
-            self.client.download(
-                paths::SNAPSHOT,
-                "take a snapshot",
-                self.reporter.progress("downloading the snapshot", 0),
-            )
+    /// Returns the name of the file.
+    pub async fn save_snapshot(&self, destination: &Destination) -> Result<PathBuf> {
+        let save = || async {
+            let progress = self.reporter.progress("downloading the snapshot", 0);
+            let download = self.client.download(paths::SNAPSHOT, "take a snapshot", progress).await?;
+            let destination = destination.clone();
+            self.reporter.blocking(move |_| destination.save(download)).await.map_err(|error| match error.kind() {
+                Cause::Io(cause) if cause.kind() == io::ErrorKind::ConnectionAborted => error.into_temporary(),
+                _ => error,
+            })
         };
-        self.retry(download).await
+        self.retry(save).await
     }
 
     pub async fn upload(&self, binary: &Binary) -> Result<()> {

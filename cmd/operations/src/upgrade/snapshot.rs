@@ -2,11 +2,13 @@
 
 use std::{
     fs::File,
+    io::{self, Write},
     path::{Path, PathBuf},
 };
 
-use apiserver::{Snapshot, SnapshotArchive, create_private_dir};
-use reporting::{Context, Error, Result, ensure};
+use admin_client::Download;
+use apiserver::create_private_dir;
+use reporting::{Context, Result, ensure};
 
 use crate::snapshot::{self, EXTENSION, TIME_FORMAT, directory, passphrase::Passphrase};
 
@@ -21,6 +23,7 @@ pub fn list(data_dir: &Path) -> Result<Vec<PathBuf>> {
     Ok([directory::list(&data_dir.join(SNAPSHOT_DIR))?, directory::list(&data_dir.join(DRY_RUN_DIR))?].concat())
 }
 
+#[derive(Clone)]
 pub struct Destination {
     file: Option<PathBuf>,
     /// In the data directory of the server whose own kubeconfig the command uses.
@@ -48,24 +51,24 @@ impl Destination {
         })
     }
 
-    pub fn save(&self, archive: Vec<u8>) -> Result<PathBuf> {
-        self.write(archive).context("cannot save the snapshot, so nothing was changed (see --snapshot)")
+    /// Blocks.
+    pub(super) fn save(&self, mut download: Download) -> Result<PathBuf> {
+        let saved = self.write(|out| io::copy(&mut download, out).map(drop));
+        saved.context("cannot save the snapshot, so nothing was changed (see --snapshot)")
     }
 
-    fn write(&self, archive: Vec<u8>) -> Result<PathBuf> {
+    fn write(&self, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Result<PathBuf> {
         let time = jiff::Timestamp::now().strftime(TIME_FORMAT).to_string();
         let passphrase = self.passphrase.as_ref();
         if let (None, Some(dir)) = (&self.file, &self.dir) {
-            let revision = snapshot::contents(Snapshot::read(&archive).map_err(Error::message)?)?.revision;
-            let archive = SnapshotArchive { revision, archive };
             create_private_dir(dir)?;
             // Two commands would delete each other's temporary files.
             let lock = File::open(dir).with_context(|| format!("open {}", dir.display()))?;
             lock.lock().with_context(|| format!("lock {}", dir.display()))?;
-            return directory::add(dir, &archive, &time, passphrase, MAX_SNAPSHOTS);
+            return directory::add(dir, &time, passphrase, MAX_SNAPSHOTS, write);
         }
         let file = self.file.clone().unwrap_or_else(|| format!("minik8s-upgrade-{time}.{EXTENSION}").into());
-        snapshot::save(&file, &archive, passphrase)?;
+        snapshot::save(&file, passphrase, write)?;
         Ok(file)
     }
 }

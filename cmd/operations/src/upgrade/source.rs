@@ -1,8 +1,8 @@
 //! Reads the files of a release from a directory or a URL.
 
 use std::{
-    fs,
-    io::Write,
+    env, fs,
+    io::{self, Write},
     path::{Path, PathBuf},
     sync::atomic::Ordering,
     time::Duration,
@@ -120,13 +120,21 @@ async fn download(client: &Client, url: Url, limit: u64, progress: Progress) -> 
     };
     ensure!(response.status().is_success(), "the server responded with {}", response.status());
     progress.total.store(response.content_length().unwrap_or(0), Ordering::Relaxed);
-    let mut file = NamedTempFile::new().context("cannot create a file in TMPDIR")?;
+    let mut file = create_temporary_file().context("cannot create a file in TMPDIR")?;
     while let Some(chunk) = response.chunk().await.map_err(reqwest::Error::without_url)? {
         progress.add(chunk.len());
         check_size(progress.done.load(Ordering::Relaxed), limit)?;
         file.write_all(&chunk).context("cannot write to TMPDIR")?;
     }
     Ok(file.into_temp_path())
+}
+
+/// Prefers `/var/tmp`, because `/tmp` is often in memory.
+fn create_temporary_file() -> io::Result<NamedTempFile> {
+    if env::var_os("TMPDIR").is_some() {
+        return NamedTempFile::new();
+    }
+    NamedTempFile::new_in("/var/tmp").or_else(|_| NamedTempFile::new())
 }
 
 fn check_file(path: &Path, limit: u64) -> Result<()> {

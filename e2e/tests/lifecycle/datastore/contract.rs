@@ -17,7 +17,7 @@ enum Backend {
 
 impl Backend {
     async fn open(self, fixture: &Fixture, name: &str) -> Result<Store, Error> {
-        let config = Config { quota_bytes: QUOTA_BYTES, ..fixture.config(name) };
+        let config = Config { quota: store::Quota::Fixed(QUOTA_BYTES), ..fixture.config(name) };
         match self {
             Backend::Embedded => Store::open(config).await,
             Backend::External => Store::open_external(config, fixture.datastore(name)).await,
@@ -194,9 +194,10 @@ async fn data_survives_restart_and_restore(fixture: &Fixture, backend: Backend) 
     store.shutdown().await?;
     assert_eq!(watcher.next().await, Err(WatchError::Closed));
 
-    let (revision, snapshot) = backend.open(fixture, "source").await?.export();
+    let export = backend.open(fixture, "source").await?.export();
+    let revision = export.summary().revision;
     for (target, name) in [(Backend::Embedded, "to-embedded"), (Backend::External, "to-external")] {
-        store::restore(&fixture.config(name), snapshot.clone().into())?;
+        store::restore(&fixture.config(name), export.clone())?;
         target.open(fixture, name).await?.shutdown().await?;
         let restored = target.open(fixture, name).await?;
         assert!(contents(&restored) == expected, "{backend:?} to {target:?}");

@@ -32,7 +32,7 @@ async fn names_what_is_too_large(fixture: &Fixture, store: &Store) -> Result<()>
 
     let embedded = Store::open(fixture.config("embedded")).await?;
     put(&embedded, "large", &"x".repeat(1600 << 10)).await?;
-    store::restore(&fixture.config("moved"), embedded.export().1.into())?;
+    store::restore(&fixture.config("moved"), embedded.export())?;
     let error = fixture.open_external("moved").await.err();
     assert!(error.as_ref().is_some_and(is_named), "{error:?}");
     Ok(())

@@ -75,7 +75,7 @@ pub struct ScheduleStatus {
     /// 0 if the schedule is disabled.
     pub interval_seconds: i64,
     pub last_success: Option<i64>,
-    /// Failed or incomplete runs since then. They are not counted for a server's local snapshots.
+    /// Failed, interrupted or incomplete runs since then. Absent for a server's local snapshots if there are none.
     pub failures: Option<i64>,
     /// Also true if `last_success` is in the future.
     pub overdue: bool,

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use apiserver::{Snapshot, create_private_dir};
+use apiserver::{SnapshotKeys, WrappedKeys, create_private_dir};
 use node::registration::bootstrap::ca_hash;
 use reporting::{Context, Reporter, Result, bail, ensure};
 use utils::AtomicFile;
@@ -22,9 +22,9 @@ const ROTATED_FILES: [&str; 3] = [CA, "tls/ca.key", SERVER_TOKEN];
 /// restored store records a rotation, the server overwrites this file at startup.
 const JOIN_TOKEN: &str = "token";
 
-#[derive(Debug, Default)]
-pub struct Comparison<'a> {
-    pub missing: Vec<(PathBuf, &'a [u8])>,
+#[derive(Default)]
+pub struct Comparison {
+    pub missing: Vec<(PathBuf, Vec<u8>)>,
     /// The files that differ without a known reason.
     differing: Vec<&'static str>,
     /// Whether a file shows that both are of one cluster.
@@ -32,7 +32,7 @@ pub struct Comparison<'a> {
 }
 
 /// `--keys-only`: leaves the store as it is. The server may be running.
-pub fn restore(data_dir: &Path, snapshot: &Snapshot, force: bool, reporter: &Reporter) -> Result<()> {
+pub fn restore(data_dir: &Path, snapshot: &SnapshotKeys, force: bool, reporter: &Reporter) -> Result<()> {
     let config = store::Config::new(data_dir.join("store"));
     ensure!(
         store::store_exists(&config.dir),
@@ -40,7 +40,7 @@ pub fn restore(data_dir: &Path, snapshot: &Snapshot, force: bool, reporter: &Rep
         data_dir.display()
     );
     let state = store::ClosedStore::lock(&config).and_then(|store| store.state()).ok();
-    let opens_store = state.and_then(|state| snapshot.has_key_of(&state));
+    let opens_store = state.and_then(|state| snapshot.has_key_of(&WrappedKeys::of(&state)));
     ensure!(opens_store != Some(false), another_cluster(data_dir));
     let mut comparison = Comparison::of(data_dir, snapshot)?;
     if opens_store == Some(true) {
@@ -65,8 +65,8 @@ pub fn restore(data_dir: &Path, snapshot: &Snapshot, force: bool, reporter: &Rep
     Ok(())
 }
 
-impl<'a> Comparison<'a> {
-    pub fn of(data_dir: &Path, snapshot: &'a Snapshot) -> Result<Comparison<'a>> {
+impl Comparison {
+    pub fn of(data_dir: &Path, snapshot: &SnapshotKeys) -> Result<Comparison> {
         let ca = snapshot.file(CA).and_then(|pem| ca_hash(&String::from_utf8_lossy(pem)));
         let predates_rotation = apiserver::former_ca_hashes(data_dir)?.into_iter().any(|former| Some(former) == ca);
         let mut comparison = Comparison::default();
@@ -76,14 +76,14 @@ impl<'a> Comparison<'a> {
                 Ok(current) if current == *content => comparison.has_equal_file = true,
                 Ok(_) if *name == JOIN_TOKEN || (predates_rotation && ROTATED_FILES.contains(name)) => {}
                 Ok(_) => comparison.differing.push(name),
-                Err(error) if error.kind() == ErrorKind::NotFound => comparison.missing.push((path, content)),
+                Err(error) if error.kind() == ErrorKind::NotFound => comparison.missing.push((path, content.clone())),
                 Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
             }
         }
         Ok(comparison)
     }
 
-    /// Fails if the data directory has other keys. `opens_store` is from [`Snapshot::has_key_of`].
+    /// Fails if the data directory has other keys. `opens_store` is from [`SnapshotKeys::has_key_of`].
     pub fn check(&self, data_dir: &Path, opens_store: Option<bool>) -> Result<()> {
         let is_same_cluster = self.has_equal_file || opens_store.unwrap_or(!self.differing.contains(&CA));
         ensure!(is_same_cluster, another_cluster(data_dir));
@@ -131,7 +131,7 @@ mod tests {
             (JOIN_TOKEN, Some(false), "another cluster"),
         ] {
             fs::write(root.path().join(name), "current").unwrap();
-            let snapshot = Snapshot { image: Vec::new().into(), files: vec![(name, b"saved".to_vec())] };
+            let snapshot = SnapshotKeys { files: vec![(name, b"saved".to_vec())] };
             let checked = Comparison::of(root.path(), &snapshot).unwrap().check(root.path(), opens_store);
             let outcome = checked.map_or_else(|error| error.to_string(), |()| "accepted".to_owned());
             assert!(outcome.contains(expected), "{name}: {outcome}");

@@ -45,7 +45,7 @@ impl Probe {
     }
 
     /// Also acts as an administrator of the snapshot's cluster.
-    pub fn with_snapshot(mut self, snapshot: &apiserver::Snapshot) -> Probe {
+    pub fn with_snapshot(mut self, snapshot: &apiserver::SnapshotKeys) -> Probe {
         let ca_pem = snapshot.file(CA).map(<[u8]>::to_vec);
         self.add(KubeContext { ca_pem, identity_pem: snapshot.admin_identity_pem(), ..KubeContext::default() });
         self
