@@ -39,6 +39,7 @@ pub enum Verdict {
     /// Allowed if the VolumeAttachment or ResourceSlice belongs to this node.
     IfOwnedByNode(String),
     /// Allowed if the volume is a local directory of this node. A delete also requires that it has been released.
+    /// A node may also patch a `hostPath` or `local` volume that its pods use.
     IfVolumeReleased(String),
     /// Allowed if a pod bound to this node uses the volume.
     IfVolumeUsed(String),

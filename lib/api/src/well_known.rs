@@ -97,6 +97,9 @@ pub const DIRECTORY_PENDING: &str = "pending";
 /// The value that the node sets once it has created the directory. From then on a missing directory means lost data, so
 /// the node does not create it again.
 pub const DIRECTORY_CREATED: &str = "created";
+/// On a `hostPath` or `local` volume: the machines whose pods have used it, as `NODE/INSTALLATION_TIME`, with commas.
+/// Each node writes its own entry.
+pub const USED_ON_ANNOTATION: &str = "minik8s.io/used-on";
 /// On the volume that `minik8s backup recover-node` leaves on a lost node: its former claim, as `NAMESPACE/NAME`.
 pub const OLD_COPY_ANNOTATION: &str = "backup.minik8s.io/old-copy-of";
 

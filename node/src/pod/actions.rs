@@ -153,6 +153,7 @@ pub async fn volumes(
             Ok(volumes::prepare(&dir, &task_pod, &task_sources))
         });
         let prepared = prepared.await.map_err(VolumeError::Other)??;
+        volumes::pending_restore::record_use(&context.client, &pod, &sources).await;
         context.volume_stats.register(&pod, &sources, &prepared);
         Ok(ReadyVolumes { prepared, credentials, sources, driver_error })
     };

@@ -14,7 +14,7 @@ use api::{
     },
     util::hollow::may_act_for,
     validation::names,
-    well_known::{self, DIRECTORY_ANNOTATION, DIRECTORY_CREATED},
+    well_known::{self, DIRECTORY_ANNOTATION, DIRECTORY_CREATED, USED_ON_ANNOTATION},
 };
 use kinds::{catalog::core, kind::Kind, status::Status};
 use serde_json::Value;
@@ -142,8 +142,9 @@ fn check_update(node: &str, kind: &Kind, old: &Value, new: &Value) -> Result<(),
         PERSISTENT_VOLUME_CLAIMS if PROTECTED_PVC_FIELDS.iter().any(|pointer| differ(old, new, pointer)) => {
             Some(format!("node {node:?} can only update the capacity of a PersistentVolumeClaim"))
         }
-        PERSISTENT_VOLUMES if !may_change_volume(old, new) => Some(format!(
-            "node {node:?} can only set {DIRECTORY_ANNOTATION}={DIRECTORY_CREATED}, and remove the finalizer of a released volume"
+        PERSISTENT_VOLUMES if !may_change_volume(node, old, new) => Some(format!(
+            "node {node:?} can only set {DIRECTORY_ANNOTATION}={DIRECTORY_CREATED} and its own entry in \
+             {USED_ON_ANNOTATION}, and remove the finalizer of a released volume"
         )),
         _ => None,
     };
@@ -156,14 +157,24 @@ pub fn is_released_for_deletion(volume: &Value) -> bool {
         && str_field(&volume["status"], "phase") == "Released"
 }
 
-/// A node may only set the annotation which says that it has created a local volume's directory, and change the
-/// finalizers of a volume that is released for deletion.
-fn may_change_volume(old: &Value, new: &Value) -> bool {
+/// A node may only set the annotation which says that it has created a local volume's directory, record its own
+/// use, and change the finalizers of a volume that is released for deletion.
+fn may_change_volume(node: &str, old: &Value, new: &Value) -> bool {
     let mut expected = without_finalizers(old);
     if meta::annotation(new, DIRECTORY_ANNOTATION) == Some(DIRECTORY_CREATED) {
         expected["metadata"]["annotations"][DIRECTORY_ANNOTATION] = DIRECTORY_CREATED.into();
     }
+    if let Some(machines) = meta::annotation(new, USED_ON_ANNOTATION)
+        && other_machines(node, machines)
+            .eq(other_machines(node, meta::annotation(old, USED_ON_ANNOTATION).unwrap_or("")))
+    {
+        expected["metadata"]["annotations"][USED_ON_ANNOTATION] = machines.into();
+    }
     expected == without_finalizers(new) && (!differ(old, new, "/metadata/finalizers") || is_released_for_deletion(old))
+}
+
+fn other_machines<'a>(node: &'a str, machines: &'a str) -> impl Iterator<Item = &'a str> {
+    machines.split_terminator(',').filter(move |machine| machine.split('/').next() != Some(node))
 }
 
 /// Strips finalizers and server-managed metadata.
@@ -233,6 +244,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn node_records_only_its_own_use_of_a_volume() {
+        let volume = |machines: &str| json!({"metadata": {"annotations": {USED_ON_ANNOTATION: machines}}});
+        assert!(may_change_volume("a", &json!({"metadata": {}}), &volume("a/1")));
+        for (new, is_allowed) in [("ab/1,a/2", true), ("a/2", false), ("ab/2,a/1", false), ("ab/1,c/1", false)] {
+            assert_eq!(may_change_volume("a", &volume("a/1,ab/1"), &volume(new)), is_allowed, "{new}");
+        }
+    }
 
     fn kind(group: &str, plural: &str) -> &'static Arc<Kind> {
         built_in().by_plural(group, "v1", plural).unwrap()

@@ -15,7 +15,12 @@ use crate::{
     admission::plugins::node_restriction,
     authz::{
         Authorization,
-        node::{Verdict, gateway::is_gateway_reference, key_filter::Usage, volume_secrets::claim_of},
+        node::{
+            Verdict,
+            gateway::{is_gateway_reference, listener_references},
+            key_filter::Usage,
+            volume_secrets::claim_of,
+        },
         node_graph::{ReferenceKind, ReferencedObject},
         routes,
     },
@@ -58,7 +63,13 @@ pub async fn denial_reason(
         (Verdict::IfVolumeReleased(node), Route::Resource(target)) => {
             let is_allowed = match authz.storage.find(&target.kind, "", &target.name)? {
                 None => true,
-                Some(volume) if meta::label(&volume, VOLUME_NODE_LABEL) != Some(&node) => false,
+                Some(volume) if meta::label(&volume, VOLUME_NODE_LABEL) != Some(&node) => {
+                    let claim = claim_of(&volume);
+                    target.verb == Verb::Patch
+                        && volume["status"]["phase"] == "Bound"
+                        && is_directory_on(&authz.storage, &volume, &node)?
+                        && authz.node_graph.check(&authz.storage.store, |graph| graph.has(&node, &claim)).await?
+                }
                 // NodeRestriction limits what a patch may change.
                 Some(volume) => target.verb == Verb::Patch || is_reclaimable(&authz.storage, &volume)?,
             };
@@ -141,6 +152,16 @@ pub async fn proxy_usages(
         usages.insert(gateway_usage);
     }
     Ok(usages)
+}
+
+/// Returns for each Secret whether it has any [`proxy_usages`].
+pub async fn are_proxy_secrets(authz: &Authorization, secrets: &[ReferencedObject]) -> Result<Vec<bool>, Status> {
+    let of_gateways = listener_references(&authz.storage, "Secret")?;
+    let is_of_gateway = |it: &ReferencedObject| of_gateways.contains(&(it.namespace.clone(), it.name.clone()));
+    let used = authz.ingress_secrets.query(&authz.storage.store, |index| {
+        Vec::from_iter(secrets.iter().map(|it| !index.usages(it).is_empty() || is_of_gateway(it)))
+    });
+    Ok(used.await?.0)
 }
 
 /// Whether a node may delete a volume and its data. The phase `Released` can be stale after an edit of the `claimRef`,

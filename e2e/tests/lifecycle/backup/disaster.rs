@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use e2e::{Cluster, host::Host, wait::seconds};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Backups, exec, external::bound_volume, stateful_set};
 use crate::{
@@ -112,17 +112,48 @@ fn new_pod_of_a_replaced_agent_waits_for_its_host_path() -> Result<()> {
     let host = cluster.network.host("backup-path", "a2", "10.77.0.21")?;
     cluster.join("a role=db", host)?;
 
-    let mut files = stateful_set("files", &[], "touch /data/started; sleep 9999");
-    let pod = &mut files["spec"]["template"]["spec"];
-    pod["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
-    pod["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
-    cluster.create(&[files])?;
+    cluster.create(&[user_of_the_claim()])?;
     cluster.wait_for_events("files-0", "FailedMount")?;
     ensure!(!dir.exists());
     backups.run(&cluster, "restore --volumes")?;
     assert_eq!(exec(&cluster, "files-0", "cat /data/file")?, "saved");
     ensure!(!cluster.get("pv data")?[0]["metadata"]["annotations"].to_string().contains("pending-restore"));
     Ok(())
+}
+
+#[test]
+fn agent_that_is_replaced_alone_waits_for_its_host_path() -> Result<()> {
+    let mut cluster = Cluster::start("backup-agent", &["a role=db"])?;
+    let backups = Backups::in_directory(&cluster)?;
+    let dir = cluster.path("host-path");
+    cluster.create(&bound_volume("data", "Filesystem", json!({"hostPath": {"path": dir}})))?;
+    cluster.create(&[user_of_the_claim()])?;
+    exec(&cluster, "files-0", "echo saved >/data/file")?;
+    backups.run(&cluster, "create")?;
+
+    cluster.kubectl(&["delete", "statefulset/files", "pod/files-0", "--ignore-not-found", "--now"])?;
+    cluster.kill_agent(0)?;
+    wipe(&cluster, &cluster.workers[0].host, "a")?;
+    cluster.workers.pop();
+    fs::remove_dir_all(&dir)?;
+    cluster.kubectl(&["delete", "node", "a", "--ignore-not-found"])?;
+    let host = cluster.network.host("backup-agent", "a2", "10.77.0.21")?;
+    cluster.join("a role=db", host)?;
+
+    cluster.create(&[user_of_the_claim()])?;
+    cluster.wait_for_events("files-0", "FailedMount")?;
+    ensure!(!dir.exists());
+    backups.run(&cluster, "restore --volumes")?;
+    assert_eq!(exec(&cluster, "files-0", "cat /data/file")?, "saved");
+    Ok(())
+}
+
+fn user_of_the_claim() -> Value {
+    let mut files = stateful_set("files", &[], "touch /data/started; sleep 9999");
+    let pod = &mut files["spec"]["template"]["spec"];
+    pod["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
+    pod["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
+    files
 }
 
 #[test]
