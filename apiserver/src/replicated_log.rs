@@ -3,15 +3,17 @@
 //!
 //! - `record`: the format, and cursors
 //! - `log`, `retention`: the segment files, and what is dropped from them
+//! - `segment`, `snapshot`: read them in blocks
 //! - `replication`: copies records between servers
 
 pub mod log;
 pub mod record;
 pub mod replication;
 mod retention;
+mod segment;
+pub mod snapshot;
 
 use std::{
-    collections::HashMap,
     io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -22,17 +24,18 @@ use kinds::status::Status;
 use tokio::{
     sync::{Mutex, OnceCell, Semaphore, watch},
     task::spawn_blocking,
-    time::{Instant, sleep},
+    time::sleep,
 };
 
 use self::{
-    log::{Log, Snapshot},
-    record::{Class, Position, Record},
+    log::Log,
+    record::{Class, Cursor, Record},
     replication::Replication,
+    snapshot::Snapshot,
 };
 use crate::{history::capture::namespace_uid, storage::Storage, util::clock};
 
-/// Each scan takes a core, and the memory of one segment.
+/// Each scan takes a core.
 const MAX_CONCURRENT_SCANS: usize = 2;
 /// Each removal of expired records rewrites a segment, so they are rare.
 const SWEEPS_PER_MAX_AGE: u32 = 8;
@@ -58,11 +61,13 @@ pub trait Policy: Clone + Send + Sync + 'static {
         false
     }
 
-    /// Returns the records that a compaction counts in another class than their header's.
-    fn reclassify(_log: &Snapshot) -> io::Result<HashMap<Position, Class>> {
-        Ok(HashMap::new())
+    fn classifier(_log: &Snapshot) -> io::Result<Classifier> {
+        Ok(Box::new(|record| record.header.class))
     }
 }
+
+/// Returns the class in which a compaction counts a record.
+pub type Classifier = Box<dyn Fn(&Record<'_>) -> Class>;
 
 pub struct ReplicatedLog<P> {
     pub dir: PathBuf,
@@ -74,9 +79,9 @@ pub struct ReplicatedLog<P> {
     log: OnceCell<Arc<Mutex<Log<P>>>>,
     /// The size of the segments.
     pub bytes: watch::Sender<usize>,
+    /// Covers the purges that this server has seen.
+    pub purges: watch::Sender<Cursor>,
     scans: Arc<Semaphore>,
-    /// When the last sweep ran, and the wall time that it trusted.
-    last_sweep: parking_lot::Mutex<Option<(Instant, i64)>>,
     pub replication: Replication,
 }
 
@@ -89,8 +94,8 @@ impl<P: Policy> ReplicatedLog<P> {
             storage,
             log: OnceCell::new(),
             bytes: watch::Sender::new(0),
+            purges: watch::Sender::default(),
             scans: Arc::new(Semaphore::new(MAX_CONCURRENT_SCANS)),
-            last_sweep: parking_lot::Mutex::default(),
             replication: Replication::default(),
         }
     }
@@ -102,9 +107,13 @@ impl<P: Policy> ReplicatedLog<P> {
     ) -> Result<T, Status> {
         let mut log = self.log.get_or_try_init(|| self.open()).await?.clone().lock_owned().await;
         let bytes = self.bytes.clone();
+        let purges = self.purges.clone();
         Self::blocking(move || {
             let result = task(&mut log);
             bytes.send_replace(log.bytes());
+            if !purges.borrow().covers(&log.purges) {
+                purges.send_replace(log.purges.clone());
+            }
             result
         })
         .await
@@ -113,10 +122,10 @@ impl<P: Policy> ReplicatedLog<P> {
     /// Runs `task` on a snapshot of the log, so that it delays no append.
     pub async fn scan<T: Send + 'static>(
         &self,
-        task: impl FnOnce(&Snapshot) -> io::Result<T> + Send + 'static,
+        task: impl FnOnce(&Arc<Snapshot>) -> io::Result<T> + Send + 'static,
     ) -> Result<T, Status> {
         let permit = self.scans.clone().acquire_owned().await.map_err(Status::internal)?;
-        let snapshot = self.with(|log| log.snapshot()).await?;
+        let snapshot = Arc::new(self.with(|log| log.snapshot()).await?);
         Self::blocking(move || {
             // The scan goes on if the client disconnects.
             let _permit = permit;
@@ -125,7 +134,7 @@ impl<P: Policy> ReplicatedLog<P> {
         .await
     }
 
-    /// Removes the records that are older than `max_age`, while polled.
+    /// Removes the records that are older than `max_age` by the wall clock, while polled. Not for a durable log.
     pub async fn remove_expired(&self, max_age: Duration) {
         let interval = (max_age / SWEEPS_PER_MAX_AGE).max(MIN_SWEEP_INTERVAL);
         let mut delay = interval.min(FIRST_SWEEP_DELAY);
@@ -133,20 +142,12 @@ impl<P: Policy> ReplicatedLog<P> {
             // A clock that jumps ahead counts only once it has stayed there for a whole delay.
             let before = clock::seconds();
             sleep(delay).await;
-            let now = trusted_time(before, delay, clock::seconds());
-            *self.last_sweep.lock() = Some((clock::instant(), now));
-            let cutoff = now.saturating_sub_unsigned(max_age.as_secs());
-            if let Err(error) = self.with(move |log| log.expire(cutoff)).await {
+            let cutoff = trusted_time(before, delay, clock::seconds()).saturating_sub_unsigned(max_age.as_secs());
+            if let Err(error) = self.with(move |log| log.expire_before(cutoff)).await {
                 tracing::warn!(error = error.message, "failed to remove expired records from the {}", P::NAME);
             }
             delay = interval;
         }
-    }
-
-    /// Records from before this time have expired. There is none until a sweep has trusted the clock.
-    pub fn expiry_cutoff(&self, max_age: Duration) -> Option<i64> {
-        let (swept_at, time) = (*self.last_sweep.lock())?;
-        Some(trusted_time(time, swept_at.elapsed(), clock::seconds()).saturating_sub_unsigned(max_age.as_secs()))
     }
 
     /// Removes the files of a log that is not in use.

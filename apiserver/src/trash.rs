@@ -3,8 +3,8 @@
 //! - `capture`: which deletions are kept
 //! - `record`: their form in the [replicated log](crate::replicated_log), and what a purge covers
 //! - `writer`: stores and replicates records in batches
-//! - `handlers`: list, read and purge
-//! - `setting`: the period
+//! - `handlers`, `query`: list, read and purge; `scrub`: removes purged objects from the store's files
+//! - `setting`, `expiry`: the period, and the ages of records
 //! - `full_disk`: shrinks the trash when its disk runs short
 //!
 //! Invariant: an object is stored before its deletion is committed. So a record does not prove a deletion: the store
@@ -13,9 +13,12 @@
 //! Invariant: no deletion fails because of the trash.
 
 mod capture;
+mod expiry;
 pub mod full_disk;
 pub mod handlers;
+mod query;
 mod record;
+mod scrub;
 pub mod setting;
 mod writer;
 
@@ -25,6 +28,7 @@ use kinds::status::Status;
 use store::{Revision, WatchError};
 
 use self::{
+    expiry::Expiry,
     record::{Draft, Entry, TrashPolicy},
     writer::Writer,
 };
@@ -95,12 +99,18 @@ pub async fn write(app: Arc<App>) {
 /// Replicates, expires and shrinks the trash.
 pub async fn run(app: Arc<App>) {
     if setting::has_trash(&app) {
-        tokio::join!(replication::run(&app, &app.trash.log), follow_setting(&app), full_disk::run(&app));
+        tokio::join!(
+            replication::run(&app, &app.trash.log),
+            follow_setting(&app),
+            full_disk::run(&app),
+            scrub::run(&app)
+        );
     }
 }
 
 async fn follow_setting(app: &App) {
     let key = setting::key();
+    let expiry = Expiry::default();
     loop {
         // Watch before reading, so that no change is missed.
         let Ok(mut watcher) = app.storage.store.watch(key.start.clone(), key.end.clone(), 0) else { return };
@@ -117,7 +127,7 @@ async fn follow_setting(app: &App) {
             } else {
                 tokio::select! {
                     next = changed => next,
-                    () = app.trash.log.remove_expired(max_age) => return,
+                    () = expiry.run(&app.trash.log, max_age) => return,
                 }
             };
             match next {
@@ -135,7 +145,7 @@ async fn follow_setting(app: &App) {
 async fn empty(app: &App, revision: Revision) {
     let Trash { log, writer } = &app.trash;
     let emptied = async {
-        log.with(|log| log.remove_other_clusters(i64::MAX)).await?;
+        log.with(|log| log.remove_other_clusters()).await?;
         let has_objects = log.scan(|log| {
             let mut has_objects = false;
             log.for_each(|record| has_objects |= record.header.class != Class::Purge)?;

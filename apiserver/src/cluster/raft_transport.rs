@@ -25,7 +25,7 @@ use tokio::{
     task::JoinSet,
 };
 
-pub use dial::{call_peer, download_from_peer, probe};
+pub use dial::{PeerConnection, call_peer, download_from_peer, probe};
 pub use identity::{PeerIdentity, Refusal};
 pub use incoming::{receive, receive_snapshot};
 

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{capture::owner_name, visibility::Visibility};
 use crate::{
-    replicated_log::log::Snapshot,
+    replicated_log::snapshot::Snapshot,
     storage::{encryption::PlainSnapshot, keys},
 };
 

@@ -23,8 +23,8 @@ use super::{
 use crate::{
     app::App,
     replicated_log::{
-        log::Snapshot,
         replication::{self, Outcome},
+        snapshot::Snapshot,
     },
     request::{query::Query, user::Identity},
     response,

@@ -5,9 +5,9 @@
 //! Invariant: a file is only appended to, replaced or removed, so an open one stays readable up to its known length.
 
 use std::{
-    fs::{self, DirBuilder, File, OpenOptions},
-    io::{self, ErrorKind, Read, Seek, Write},
-    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
+    fs::{self, DirBuilder, File},
+    io::{self, ErrorKind, Write},
+    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
 };
 
@@ -18,6 +18,8 @@ use super::{
     Policy,
     record::{self, Class, Cursor, Record},
     retention::Usage,
+    segment::{self, Segment, if_found},
+    snapshot::Snapshot,
 };
 
 #[cfg(test)]
@@ -25,7 +27,7 @@ mod tests;
 
 const FORMAT: &str = "v1";
 const TEMP_FILE: &str = "segment.next";
-/// A segment, which is read and rewritten whole, holds this fraction of the log.
+/// A segment, which is rewritten whole, holds this fraction of the log.
 pub const SEGMENTS: usize = 16;
 /// A compaction reads the whole log, so it frees several segments at once.
 const SEGMENTS_AFTER_COMPACTION: usize = 12;
@@ -47,6 +49,10 @@ impl Config {
     fn segment_bytes(&self) -> usize {
         self.max_bytes / SEGMENTS
     }
+
+    fn has_room(&self, segment: &Segment, bytes: usize) -> bool {
+        !segment.is_torn && segment.bytes() + bytes <= self.segment_bytes()
+    }
 }
 
 pub struct Log<P> {
@@ -55,74 +61,15 @@ pub struct Log<P> {
     /// Oldest first.
     segments: Vec<Segment>,
     /// The segments of other clusters, which are needed again if a restore of the wrong snapshot is undone.
-    other_clusters: Vec<PathBuf>,
+    other_clusters: Vec<Segment>,
     /// Covers every record that was appended, even if it has been dropped since.
     pub cursor: Cursor,
+    /// Covers every purge that the policy has seen.
+    pub purges: Cursor,
     /// The segments may have records that the policy refuses.
     has_refused: bool,
     /// Records were dropped for lack of space since the log was opened.
     pub has_overflowed: bool,
-}
-
-struct Segment {
-    number: u64,
-    bytes: usize,
-    cursor: Cursor,
-    /// Of the records that expire.
-    oldest_time: i64,
-    has_purge: bool,
-    /// The file may end within a line, so nothing is appended to it.
-    is_torn: bool,
-}
-
-impl Segment {
-    fn new(number: u64, lines: &str) -> Segment {
-        let mut segment = Segment {
-            number,
-            bytes: 0,
-            cursor: Cursor::default(),
-            oldest_time: i64::MAX,
-            has_purge: false,
-            is_torn: false,
-        };
-        segment.add(lines);
-        segment
-    }
-
-    fn add(&mut self, lines: &str) {
-        self.bytes += lines.len();
-        self.is_torn = !lines.is_empty() && !lines.ends_with('\n');
-        for Record { header, .. } in record::parse(lines) {
-            self.cursor.advance(header.position);
-            if header.class == Class::Purge {
-                self.has_purge = true;
-            } else {
-                self.oldest_time = self.oldest_time.min(header.time);
-            }
-        }
-    }
-
-    fn has_room(&self, config: &Config, bytes: usize) -> bool {
-        !self.is_torn && self.bytes + bytes <= config.segment_bytes()
-    }
-
-    fn append(&mut self, config: &Config, lines: &str, is_durable: bool) -> io::Result<()> {
-        let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(config.path(self.number))?;
-        let length = file.metadata()?.len();
-        let mut written = file.write_all(lines.as_bytes());
-        if is_durable {
-            written = written.and_then(|()| file.sync_data());
-            if length == 0 {
-                written = written.and_then(|()| File::open(&config.dir)?.sync_all());
-            }
-        }
-        if let Err(error) = written {
-            self.is_torn = file.set_len(length).is_err();
-            return Err(error);
-        }
-        self.add(lines);
-        Ok(())
-    }
 }
 
 impl<P: Policy> Log<P> {
@@ -135,6 +82,7 @@ impl<P: Policy> Log<P> {
             segments: Vec::new(),
             other_clusters: Vec::new(),
             cursor: Cursor::default(),
+            purges: Cursor::default(),
             has_refused: false,
             has_overflowed: false,
         };
@@ -143,18 +91,19 @@ impl<P: Policy> Log<P> {
         remove_file(&log.config.dir.join(TEMP_FILE))?;
         for (number, path) in list(&log.config.dir)? {
             if path == log.config.path(number) {
-                let lines = read(&path)?;
-                log.observe(&lines);
-                has_invalid |= !P::IS_DURABLE && record::parse(&lines).any(|record| !is_valid(&log.policy, &record));
-                let segment = Segment::new(number, &lines);
+                let segment = Segment::load(number, path, |lines| {
+                    log.observe(lines);
+                    has_invalid |= !P::IS_DURABLE && record::parse(lines).any(|record| !is_valid(&log.policy, &record));
+                })?;
                 log.cursor.merge(&segment.cursor);
                 log.segments.push(segment);
             } else if path.extension().is_some_and(|format| format == FORMAT) {
-                log.other_clusters.push(path);
+                if P::IS_DURABLE {
+                    log.other_clusters.push(Segment::load(number, path, |_| {})?);
+                } else {
+                    remove_file(&path)?;
+                }
             }
-        }
-        if !P::IS_DURABLE {
-            log.remove_other_clusters(i64::MAX)?;
         }
         if has_invalid {
             log.retain(is_valid)?;
@@ -166,7 +115,7 @@ impl<P: Policy> Log<P> {
     }
 
     pub fn bytes(&self) -> usize {
-        self.segments.iter().map(|segment| segment.bytes).sum()
+        self.segments.iter().map(Segment::bytes).sum()
     }
 
     pub fn cluster(&self) -> &str {
@@ -177,6 +126,9 @@ impl<P: Policy> Log<P> {
     pub fn observe(&mut self, lines: &str) {
         for record in record::parse(lines) {
             self.has_refused |= self.policy.observe(&record);
+            if record.header.class == Class::Purge {
+                self.purges.advance(record.header.position);
+            }
         }
     }
 
@@ -189,22 +141,31 @@ impl<P: Policy> Log<P> {
     }
 
     /// Drops the records from before `cutoff`.
-    pub fn expire(&mut self, cutoff: i64) -> io::Result<()> {
-        self.remove_other_clusters(cutoff)?;
+    pub fn expire_before(&mut self, cutoff: i64) -> io::Result<()> {
         if self.segments.iter().any(|segment| segment.oldest_time < cutoff) {
             self.retain(|_, Record { header, .. }| header.time >= cutoff || header.class == Class::Purge)?;
         }
         self.remove_refused()
     }
 
-    /// Removes the files of other clusters that were last written before `cutoff`.
-    pub fn remove_other_clusters(&mut self, cutoff: i64) -> io::Result<()> {
-        for path in &self.other_clusters {
-            if if_found(path.metadata())?.is_some_and(|file| file.mtime() < cutoff) {
-                remove_file(path)?;
-            }
+    /// Drops the records that `expired` covers, and the files of other clusters that have no others.
+    pub fn expire(&mut self, expired: &Cursor) -> io::Result<()> {
+        self.remove_other_clusters_if(|segment| expired.covers(&segment.cursor))?;
+        if self.segments.iter().any(|segment| segment.has_expiring_in(expired)) {
+            self.retain(|_, Record { header, .. }| !expired.contains(header.position) || header.class == Class::Purge)?;
         }
-        Ok(())
+        self.remove_refused()
+    }
+
+    /// Covers the records in the directory, also those of other clusters.
+    pub fn stored(&self) -> Cursor {
+        let mut cursor = Cursor::default();
+        self.segments.iter().chain(&self.other_clusters).for_each(|segment| cursor.merge(&segment.cursor));
+        cursor
+    }
+
+    pub fn remove_other_clusters(&mut self) -> io::Result<()> {
+        self.remove_other_clusters_if(|_| true)
     }
 
     pub fn free_disk_bytes(&self) -> io::Result<usize> {
@@ -219,7 +180,7 @@ impl<P: Policy> Log<P> {
         if compacted.as_ref().is_err_and(|error| error.kind() == ErrorKind::StorageFull)
             && let Some(index) = self.segments.iter().position(|segment| !segment.has_purge)
         {
-            return remove_file(&self.config.path(self.segments.remove(index).number));
+            return remove_file(&self.segments.remove(index).path);
         }
         compacted
     }
@@ -228,28 +189,34 @@ impl<P: Policy> Log<P> {
     pub fn read_after(&self, cursor: &Cursor, max_bytes: usize) -> io::Result<(String, bool)> {
         let mut page = String::new();
         for segment in self.segments.iter().filter(|segment| !cursor.covers(&segment.cursor)) {
-            let lines = read(&self.config.path(segment.number))?;
+            let Some(file) = segment.open()? else { continue };
             // A power cut can leave any number of zeros within a line.
             let is_wanted = |record: &Record<'_>| {
                 !cursor.contains(record.header.position) && !record.line.contains('\0') && self.policy.may_store(record)
             };
-            for record in record::parse(&lines).filter(is_wanted) {
-                if page.len() >= max_bytes {
-                    return Ok((page, true));
+            for block in segment.blocks.iter().filter(|block| !cursor.covers(&block.cursor)) {
+                let lines = segment::read(&file, &block.range)?;
+                for record in record::parse(&lines).filter(is_wanted) {
+                    if page.len() >= max_bytes {
+                        return Ok((page, true));
+                    }
+                    page.push_str(record.line);
                 }
-                page.push_str(record.line);
             }
         }
         Ok((page, false))
     }
 
     pub fn snapshot(&self) -> io::Result<Snapshot> {
-        let mut files = Vec::new();
-        for segment in &self.segments {
-            let file = if_found(File::open(self.config.path(segment.number)))?;
-            files.extend(file.map(|file| (file, segment.bytes)));
+        Snapshot::of(&self.segments)
+    }
+
+    fn remove_other_clusters_if(&mut self, is_due: impl Fn(&Segment) -> bool) -> io::Result<()> {
+        for segment in self.other_clusters.iter().filter(|segment| is_due(segment)) {
+            remove_file(&segment.path)?;
         }
-        Ok(Snapshot(files))
+        self.other_clusters.retain(|segment| !is_due(segment));
+        Ok(())
     }
 
     fn append_missing(&mut self, lines: &str) -> io::Result<()> {
@@ -289,12 +256,12 @@ impl<P: Policy> Log<P> {
         }
         self.make_room(lines.len())?;
         let last = self.segments.last();
-        if !last.is_some_and(|last| last.has_room(&self.config, lines.len())) {
+        if !last.is_some_and(|last| self.config.has_room(last, lines.len())) {
             let number = last.map_or(0, |last| last.number + 1);
-            self.segments.push(Segment::new(number, ""));
+            self.segments.push(Segment::new(number, self.config.path(number)));
         }
         let last = self.segments.last_mut().expect("a segment was added");
-        last.append(&self.config, lines, P::IS_DURABLE)?;
+        last.append(lines, P::IS_DURABLE)?;
         self.cursor.merge(&last.cursor);
         Ok(())
     }
@@ -309,8 +276,7 @@ impl<P: Policy> Log<P> {
 
     fn compact(&mut self, budget: usize) -> io::Result<()> {
         let snapshot = self.snapshot()?;
-        let classes = P::reclassify(&snapshot)?;
-        let class = |record: &Record<'_>| classes.get(&record.header.position).copied().unwrap_or(record.header.class);
+        let class = P::classifier(&snapshot)?;
         let mut usage = Usage::default();
         snapshot.for_each(|record| usage.add(class(record), record))?;
         // An open file keeps its space.
@@ -333,22 +299,27 @@ impl<P: Policy> Log<P> {
     fn retain(&mut self, mut keep: impl FnMut(&P, &Record<'_>) -> bool) -> io::Result<()> {
         let Log { config, policy, segments, .. } = self;
         let mut index = 0;
-        while let Some(&Segment { number, bytes, .. }) = segments.get(index) {
-            let path = config.path(number);
-            let lines = read(&path)?;
-            let kept: Vec<&str> =
-                record::parse(&lines).filter(|record| keep(policy, record)).map(|record| record.line).collect();
-            let kept_bytes = kept.iter().map(|line| line.len()).sum();
+        while let Some(segment) = segments.get(index) {
+            let Segment { number, .. } = *segment;
+            let path = segment.path.clone();
+            let kept = segment.filter(|record| keep(policy, record))?;
+            let is_unchanged = kept.bytes() == segment.bytes();
             match segments[..index].last_mut() {
-                _ if kept.is_empty() => {}
-                Some(previous) if previous.has_room(config, kept_bytes) => {
-                    previous.append(config, &kept.concat(), true)?;
+                _ if kept.bytes() == 0 => {}
+                Some(previous) if config.has_room(previous, kept.bytes()) => {
+                    kept.copy(|lines| previous.append(lines, false))?;
+                    File::open(&previous.path)?.sync_data()?;
                 }
                 _ => {
-                    if kept_bytes != bytes {
-                        let kept = kept.concat();
-                        AtomicFile::new(&path).temp_path(config.dir.join(TEMP_FILE)).write(&kept)?;
-                        segments[index] = Segment::new(number, &kept);
+                    if !is_unchanged {
+                        let mut rewritten = Segment::new(number, path.clone());
+                        AtomicFile::new(&path).temp_path(config.dir.join(TEMP_FILE)).write_with(|file| {
+                            kept.copy(|lines| {
+                                rewritten.add(lines);
+                                file.write_all(lines.as_bytes())
+                            })
+                        })?;
+                        segments[index] = rewritten;
                     }
                     index += 1;
                     continue;
@@ -356,27 +327,6 @@ impl<P: Policy> Log<P> {
             }
             remove_file(&path)?;
             segments.remove(index);
-        }
-        Ok(())
-    }
-}
-
-/// The open segment files, and their lengths at one time.
-pub struct Snapshot(Vec<(File, usize)>);
-
-impl Snapshot {
-    /// Visits the records, last appended first.
-    pub fn for_each(&self, mut visit: impl FnMut(&Record<'_>)) -> io::Result<()> {
-        let mut buffer = Vec::new();
-        for (file, bytes) in self.0.iter().rev() {
-            let mut file: &File = file;
-            file.rewind()?;
-            buffer.clear();
-            buffer.reserve_exact(*bytes);
-            file.take(*bytes as u64).read_to_end(&mut buffer)?;
-            let lines = into_text(buffer);
-            record::parse(&lines).rev().for_each(|record| visit(&record));
-            buffer = lines.into_bytes();
         }
         Ok(())
     }
@@ -408,22 +358,6 @@ fn list(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     Ok(segments)
 }
 
-fn read(path: &Path) -> io::Result<String> {
-    Ok(into_text(if_found(fs::read(path))?.unwrap_or_default()))
-}
-
-fn into_text(bytes: Vec<u8>) -> String {
-    String::from_utf8(bytes).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned())
-}
-
 fn remove_file(path: &Path) -> io::Result<()> {
     if_found(fs::remove_file(path)).map(drop)
-}
-
-/// An operator may remove the files at any time.
-fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
 }

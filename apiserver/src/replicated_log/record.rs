@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, io::Write};
 use serde::{Deserialize, Serialize};
 
 /// Identifies a record for replication.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
     /// Random at each start of a server, so that no position is reused after records were lost.
     pub origin: u64,
@@ -83,7 +83,7 @@ pub struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    fn parse(line: &'a str) -> Option<Record<'a>> {
+    pub fn parse(line: &'a str) -> Option<Record<'a>> {
         let mut rest = line.strip_suffix('\n')?;
         let mut field = || {
             let (field, after) = rest.split_at(rest.bytes().position(|byte| byte == b'\t')?);
@@ -110,6 +110,11 @@ pub fn parse(lines: &str) -> impl DoubleEndedIterator<Item = Record<'_>> {
     lines.split_inclusive('\n').filter_map(Record::parse)
 }
 
+/// Like [`parse`], with each record's offset in `lines`.
+pub fn parse_with_offsets(lines: &str) -> impl DoubleEndedIterator<Item = (usize, Record<'_>)> {
+    parse(lines).map(|record| (record.line.as_ptr().addr() - lines.as_ptr().addr(), record))
+}
+
 /// The last sequence number of each origin: a version vector.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Cursor(BTreeMap<u64, u64>);
@@ -133,7 +138,16 @@ impl Cursor {
         other.positions().for_each(|position| self.advance(position));
     }
 
-    fn positions(&self) -> impl Iterator<Item = Position> {
+    /// Returns the origins in which this cursor is ahead of `other`.
+    pub fn beyond(&self, other: &Cursor) -> Cursor {
+        Cursor(self.positions().filter(|it| !other.contains(*it)).map(|it| (it.origin, it.sequence)).collect())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn positions(&self) -> impl Iterator<Item = Position> {
         self.0.iter().map(|(&origin, &sequence)| Position { origin, sequence })
     }
 }

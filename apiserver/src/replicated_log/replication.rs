@@ -13,7 +13,7 @@ use http::{Method, Request, Response, StatusCode};
 use kinds::status::{Reason, Status};
 use serde::{Deserialize, Serialize};
 use tokio::{
-    sync::{Mutex, Notify},
+    sync::{Mutex, Notify, Semaphore},
     time::{Instant, sleep, timeout},
 };
 use utils::Backoff;
@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     app::App,
-    cluster::raft_transport::{PeerIdentity, call_peer},
+    cluster::raft_transport::{PeerConnection, PeerIdentity},
     request::body,
     response,
     util::clock,
@@ -33,12 +33,16 @@ use crate::{
 /// The least time between two rounds in the background. Each costs a TLS handshake per peer.
 const SYNC_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
-/// A round with one peer ends after this long, and the next continues from there. Queries wait for it.
+/// For a page. A round with one peer ends after this long too, and the next continues from there. Queries wait for it.
 const PULL_TIMEOUT: Duration = Duration::from_secs(2);
+/// For a round of a durable log, whose queries must not miss what a new server has yet to fetch.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(40);
 /// Allows for the peer's `fsync`, and for a pull before it.
 const PUSH_TIMEOUT: Duration = Duration::from_secs(4);
 /// Even if escaping doubles it, a batch is within the limit of a request. A peer pulls a larger one.
 const MAX_PUSH_BYTES: usize = 1 << 20;
+/// A peer that is further behind the majority gets no push, and pulls later.
+const MAX_PENDING_PUSH_BYTES: usize = 2 << 20;
 /// A peer whose push takes this long to fail gets none for [`SLOW_PEER_PAUSE`], so that it does not delay each batch.
 const SLOW_FAILURE: Duration = Duration::from_millis(500);
 const SLOW_PEER_PAUSE: Duration = Duration::from_secs(10);
@@ -50,6 +54,21 @@ pub struct Replication {
     last_round: Mutex<Option<(Instant, Outcome)>>,
     /// By URL: when a push last failed slowly.
     slow_peers: Arc<parking_lot::Mutex<HashMap<String, Instant>>>,
+    /// By URL: the peers that have got a push since the last round.
+    links: parking_lot::Mutex<HashMap<String, Arc<Link>>>,
+}
+
+/// Carries the pushes to one peer, in their order.
+struct Link {
+    connection: Mutex<PeerConnection>,
+    /// In bytes.
+    space: Semaphore,
+}
+
+impl Default for Link {
+    fn default() -> Link {
+        Link { connection: Mutex::default(), space: Semaphore::new(MAX_PENDING_PUSH_BYTES) }
+    }
 }
 
 impl Replication {
@@ -113,6 +132,7 @@ pub async fn run<P: Policy>(app: &App, log: &ReplicatedLog<P>) {
     loop {
         let outcome = sync(app, log).await;
         sleep(SYNC_INTERVAL).await;
+        log.replication.links.lock().retain(|_, link| Arc::strong_count(link) > 1);
         if outcome == Outcome::Failed {
             let _ = timeout(backoff.next_delay(), due.notified()).await;
         } else {
@@ -131,7 +151,8 @@ pub async fn sync<P: Policy>(app: &App, log: &ReplicatedLog<P>) -> Outcome {
     }
     let started = clock::instant();
     let peers = peers(app);
-    let pulls = peers.iter().map(|url| exchange::<P>(url, PULL_TIMEOUT, pull(app, log, url)));
+    let limit = if P::IS_DURABLE { CATCH_UP_TIMEOUT } else { PULL_TIMEOUT };
+    let pulls = peers.iter().map(|url| exchange::<P>(url, limit, pull(app, log, url)));
     let outcome = join_all(pulls).await.into_iter().max().unwrap_or(Outcome::Complete);
     *last_round = Some((started, outcome));
     outcome
@@ -155,11 +176,20 @@ pub async fn push<P: Policy>(app: &Arc<App>, log: &ReplicatedLog<P>, batch: &Bat
     let spawn = |url: String| {
         let app = app.clone();
         let slow_peers = log.replication.slow_peers.clone();
+        let link = log.replication.links.lock().entry(url.clone()).or_default().clone();
         let request = request.clone();
         // A task, so that the peers beyond the majority get the batch too.
         tokio::spawn(async move {
             let started = clock::instant();
-            let outcome = exchange::<P>(&url, PUSH_TIMEOUT, push_to::<P>(&app, &url, request, last)).await;
+            let pushed = async {
+                let bytes = request.len().min(MAX_PENDING_PUSH_BYTES) as u32;
+                let _space = match wait_for {
+                    WaitFor::Majority => link.space.try_acquire_many(bytes).map_err(Status::internal)?,
+                    WaitFor::All => link.space.acquire_many(bytes).await.map_err(Status::internal)?,
+                };
+                push_to::<P>(&app, &mut *link.connection.lock().await, &url, request, last).await
+            };
+            let outcome = exchange::<P>(&url, PUSH_TIMEOUT, pushed).await;
             if outcome == Outcome::Failed && started.elapsed() > SLOW_FAILURE {
                 slow_peers.lock().insert(url, clock::instant());
             }
@@ -205,7 +235,7 @@ pub async fn respond<P: Policy>(
     if is_behind {
         log.replication.wake();
     }
-    response::message(StatusCode::OK, &page)
+    Ok(response::bytes(StatusCode::OK, "application/json", serde_json::to_vec(&page).map_err(Status::internal)?))
 }
 
 fn peers(app: &App) -> Vec<String> {
@@ -237,15 +267,18 @@ async fn exchange<P: Policy>(
 
 async fn pull<P: Policy>(app: &App, log: &ReplicatedLog<P>, url: &str) -> Result<(), Status> {
     let generation = generation(app);
+    let mut connection = PeerConnection::default();
     loop {
         let request = log.with(move |log| {
             let pull = Pull { cluster: log.cluster().to_owned(), generation, cursor: log.cursor.clone(), push: None };
             Ok(serde_json::to_vec(&pull)?)
         });
         let request = request.await?.into();
-        let response = call_peer(&app.cluster, url, Method::POST, P::REPLICATION_PATH, request).await?;
+        let response = connection.call(&app.cluster, url, Method::POST, P::REPLICATION_PATH, request);
+        let response = timeout(PULL_TIMEOUT, response).await.map_err(Status::internal)??;
         let is_last = log.with(move |log| {
             let page: Page = serde_json::from_slice(&response)?;
+            drop(response);
             log.append(page.records.as_bytes())?;
             if let Some(end) = &page.end {
                 log.cursor.merge(end);
@@ -268,8 +301,14 @@ fn push_request<P: Policy>(app: &App, log: &ReplicatedLog<P>, batch: &Batch) -> 
     serde_json::to_vec(&pull).map(Bytes::from).map_err(Status::internal)
 }
 
-async fn push_to<P: Policy>(app: &App, url: &str, request: Bytes, last: Position) -> Result<(), Status> {
-    let response = call_peer(&app.cluster, url, Method::POST, P::REPLICATION_PATH, request).await?;
+async fn push_to<P: Policy>(
+    app: &App,
+    connection: &mut PeerConnection,
+    url: &str,
+    request: Bytes,
+    last: Position,
+) -> Result<(), Status> {
+    let response = connection.call(&app.cluster, url, Method::POST, P::REPLICATION_PATH, request).await?;
     let page: Page = serde_json::from_slice(&response).map_err(Status::internal)?;
     if page.end.is_some_and(|cursor| cursor.contains(last)) {
         return Ok(());

@@ -55,7 +55,12 @@ async fn names(cluster: &Cluster) -> Vec<String> {
 }
 
 async fn content(cluster: &Cluster, uid: &str) -> Option<Value> {
-    request(cluster, "POST", paths::TRASH_READ, &[uid]).await.objects.pop()?.object
+    let record = list(cluster).await.objects.into_iter().find(|object| object.uid == uid)?.record;
+    read(cluster, json!([record])).await.objects.pop()?.object
+}
+
+async fn read(cluster: &Cluster, records: Value) -> Trash {
+    serde_json::from_value(cluster.call("POST", paths::TRASH_READ, json!({"records": records})).await.body).unwrap()
 }
 
 async fn wait_for(cluster: &Cluster, kind: &str, name: &str) -> DeletedObject {
@@ -271,29 +276,30 @@ async fn period_is_validated_and_zero_empties_the_trash() {
 }
 
 #[tokio::test]
-async fn expired_object_is_listed_only_for_a_purge_once_the_clock_is_trusted() {
+async fn read_returns_a_bounded_part_and_names_the_rest() {
     let cluster = Cluster::start().await;
-    let uid = discard(&cluster, "old", "1").await;
-    let line = files(&cluster.dir);
-    let add_from_1970 = async |origin: &str| {
-        let mut fields: Vec<&str> = line.split('\t').collect();
-        (fields[0], fields[3]) = (origin, "0");
-        let line = fields.join("\t").replace(&uid, "expired-uid");
-        cluster.server.app.trash.log.with(move |log| log.append(line.as_bytes())).await.unwrap();
-    };
-    let is_listed =
-        async |path: &str| request(&cluster, "GET", path, &[]).await.objects.iter().any(|it| it.uid == "expired-uid");
-    add_from_1970("1").await;
-    assert!(is_listed(paths::TRASH).await, "the clock may be wrong after a boot");
-    assert_eq!(set_max_age(&cluster, Some("8s")).await, 200);
-    wait_until("a sweep has run", || !files(&cluster.dir).contains("expired-uid")).await;
+    for number in 0..5 {
+        discard(&cluster, &format!("large-{number}"), &"x".repeat(300 << 10)).await;
+    }
+    let mut remaining = Vec::from_iter(list(&cluster).await.objects.iter().filter_map(|object| object.record));
+    for number in 0..5 {
+        let response = read(&cluster, json!(remaining)).await;
+        assert_eq!(Vec::from_iter(response.objects.into_iter().map(|it| it.name)), [format!("large-{number}")]);
+        remaining = response.remaining;
+    }
+    assert!(remaining.is_empty());
+}
 
-    assert_eq!(set_max_age(&cluster, None).await, 200);
-    discard(&cluster, "new", "1").await;
-    add_from_1970("2").await;
-    assert!(!is_listed(paths::TRASH).await);
-    assert!(is_listed(&format!("{}?includeExpired=true", paths::TRASH)).await);
-    wait_for(&cluster, "ConfigMap", "new").await;
+/// Whether a file of the store has this text.
+fn store_has(dir: &TempDir, text: &str) -> bool {
+    let mut pending = vec![dir.path().join("store")];
+    while let Some(path) = pending.pop() {
+        pending.extend(path.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()));
+        if fs::read(&path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(text)) {
+            return true;
+        }
+    }
+    false
 }
 
 #[tokio::test]

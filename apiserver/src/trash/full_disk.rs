@@ -51,7 +51,7 @@ pub async fn run(app: &App) {
 pub async fn shrink(app: &App, free_disk_bytes: usize, reports: &mut LogThrottle) -> Result<(), Status> {
     let has_shrunk = app.trash.log.with(move |log| {
         let Some(budget) = budget(log.bytes(), free_disk_bytes) else { return Ok(false) };
-        log.remove_other_clusters(i64::MAX)?;
+        log.remove_other_clusters()?;
         log.shrink(budget).map(|()| true)
     });
     if has_shrunk.await? && reports.is_due(REPORT_INTERVAL) {

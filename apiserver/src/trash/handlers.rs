@@ -1,52 +1,69 @@
 //! The handlers that list, read and purge deleted objects.
 
-use std::{
-    collections::{HashMap, HashSet},
-    io,
-};
+use std::io;
 
 use api::{
-    cluster_api::trash::{DeletedObject, Selection, Trash},
+    cluster_api::trash::{Read, Selection, Trash},
     meta::time::rfc3339,
 };
 use axum::body::Body;
+use futures_util::{StreamExt, stream};
 use http::{Request, Response, StatusCode};
 use kinds::status::{Reason, Status};
-use serde_json::Value;
+use serde_json::json;
+use tokio::task::spawn_blocking;
 
 use super::{
-    capture::Stored,
-    record::{self, Deletion, Draft, Entry, TrashPolicy},
+    query::{self, Filter, Listing},
+    record::{Draft, Entry},
     setting,
 };
 use crate::{
     app::App,
     authz,
-    replicated_log::{
-        Policy,
-        log::Snapshot,
-        replication::{self, Outcome},
-    },
-    request::{body, query::Query, user::Identity},
+    replicated_log::replication::{self, Outcome},
+    request::{body, user::Identity},
     response,
-    storage::{codec, encryption::EncryptedStore},
 };
 
-/// Expired objects stay on disk until the next sweep, so a client that purges asks for them too.
-pub async fn list(app: &App, user: &Identity, parameters: &Query) -> Result<Response<Body>, Status> {
+/// Streams a [`Trash`] whose objects lack their content.
+pub async fn list(app: &App, user: &Identity) -> Result<Response<Body>, Status> {
     authorize(app, user).await?;
-    let mut trash = query(app, None).await?;
-    let cutoff = app.trash.log.expiry_cutoff(setting::max_age(app, &app.storage.store.snapshot()));
-    if let Some(cutoff) = cutoff.filter(|_| !parameters.flag("includeExpired")) {
-        trash.objects.retain(|object| object.time >= cutoff);
+    app.storage.read_barrier().await?;
+    if is_off(app) {
+        return response::message(StatusCode::OK, &Trash { disabled: true, ..Trash::default() });
     }
-    response::message(StatusCode::OK, &trash)
+    let outcome = replication::sync(app, &app.trash.log).await;
+    let listing = app.trash.log.scan(Listing::of).await?;
+    let warnings = warnings(app, outcome).await?;
+    // After the scan, so that the store has every object that a record names, unless it is deleted.
+    app.storage.read_barrier().await?;
+    let objects = stream::try_unfold((listing, filter(app).await?), |(mut listing, filter)| async move {
+        let next = move || listing.next_chunk(&filter).map(|it| (!it.is_empty()).then_some((it, (listing, filter))));
+        spawn_blocking(next).await.map_err(io::Error::other)?
+    });
+    let text = |text: String| stream::iter([Ok::<_, io::Error>(text.into_bytes())]);
+    let head = format!(r#"{{"disabled":false,"warnings":{},"objects":["#, json!(warnings));
+    let body = text(head).chain(objects).chain(text("]}".to_owned()));
+    Ok(response::bytes(StatusCode::OK, "application/json", Body::from_stream(body)))
 }
 
 pub async fn read(app: &App, user: &Identity, request: Request<Body>) -> Result<Response<Body>, Status> {
     authorize(app, user).await?;
-    let Selection { uids } = body::read_message(request).await?;
-    response::message(StatusCode::OK, &query(app, Some(uids.into_iter().collect())).await?)
+    let Read { records } = body::read_message(request).await?;
+    app.storage.read_barrier().await?;
+    if is_off(app) {
+        return response::message(StatusCode::OK, &Trash { disabled: true, ..Trash::default() });
+    }
+    let log = &app.trash.log;
+    // The client may have its list from another server.
+    let cursor = log.with(|log| Ok(log.cursor.clone())).await?;
+    if !records.iter().all(|record| cursor.contains(query::position(record))) {
+        replication::sync(app, log).await;
+    }
+    let filter = filter(app).await?;
+    let body = log.scan(move |log| Ok(serde_json::to_vec(&filter.read(log, &records)?)?)).await?;
+    Ok(response::bytes(StatusCode::OK, "application/json", body))
 }
 
 /// Responds with a [`Trash`] that has only warnings.
@@ -79,89 +96,9 @@ fn is_off(app: &App) -> bool {
     setting::max_age(app, &app.storage.store.snapshot()).is_zero()
 }
 
-/// Lists the deleted objects, or those of `selection` with their content.
-async fn query(app: &App, selection: Option<HashSet<String>>) -> Result<Trash, Status> {
-    app.storage.read_barrier().await?;
-    if is_off(app) {
-        return Ok(Trash { disabled: true, ..Trash::default() });
-    }
-    let log = &app.trash.log;
-    let outcome = replication::sync(app, log).await;
-    let store = app.storage.store.clone();
-    let found = log.scan(move |log| find(log, &store, selection.as_ref())).await?;
-    let mut trash = Trash { warnings: warnings(app, outcome).await?, ..Trash::default() };
-    // After the scan, so that the store has every object that a record names, unless it is deleted.
-    app.storage.read_barrier().await?;
-    let state = app.storage.store.snapshot();
-    for Found { deletion, object, .. } in found {
-        let Deletion { key, summary, .. } = *deletion;
-        if Stored::is_alive(&state, key.as_bytes(), &summary.uid) {
-            continue;
-        }
-        match object.transpose() {
-            Ok(object) => trash.objects.push(DeletedObject { object, ..summary }),
-            Err(error) => {
-                trash.warnings.push(format!("{} {:?} is damaged: {}", summary.kind, summary.name, error.message))
-            }
-        }
-    }
-    Ok(trash)
-}
-
-struct Found {
-    deletion: Box<Deletion>,
-    sequence: u64,
-    object: Option<Result<Value, Status>>,
-}
-
-impl Found {
-    fn order(&self) -> (u64, i64, u64) {
-        (self.deletion.summary.revision, self.deletion.summary.time, self.sequence)
-    }
-}
-
-/// Returns each object's latest attempt at a deletion that is not known to have failed, oldest first.
-fn find(log: &Snapshot, store: &EncryptedStore, selection: Option<&HashSet<String>>) -> io::Result<Vec<Found>> {
-    let mut purges = TrashPolicy::default();
-    let mut retracted = HashSet::new();
-    let mut latest: HashMap<String, Found> = HashMap::new();
-    // A retraction follows its deletion in the log, so it is visited before.
-    log.for_each(|record| {
-        purges.observe(record);
-        let (mut deletion, sealed) = match record::decode(record) {
-            Some((Entry::Deletion(deletion), sealed)) => (deletion, sealed),
-            Some((Entry::Retraction { attempt, .. }, _)) => {
-                retracted.insert(attempt);
-                return;
-            }
-            _ => return,
-        };
-        let uid = deletion.summary.uid.clone();
-        if retracted.contains(&deletion.attempt) || selection.is_some_and(|uids| !uids.contains(&uid)) {
-            return;
-        }
-        deletion.summary.revision = record.header.revision;
-        deletion.summary.time = record.header.time;
-        let object = selection.map(|_| open(store, &deletion, sealed));
-        let found = Found { deletion, sequence: record.header.position.sequence, object };
-        if latest.get(&uid).is_none_or(|other| other.order() < found.order()) {
-            latest.insert(uid, found);
-        }
-    })?;
-    // A full disk can delay the removal of purged records.
-    latest.retain(|uid, found| !purges.is_purged(uid, found.deletion.summary.revision));
-    let mut found: Vec<Found> = latest.into_values().collect();
-    found.sort_by_key(Found::order);
-    Ok(found)
-}
-
-fn open(store: &EncryptedStore, deletion: &Deletion, sealed: &str) -> Result<Value, Status> {
-    let Deletion { summary, resource_version, .. } = deletion;
-    let value = store.unwrap_secret(&record::secret_name(&summary.uid), sealed)?;
-    let mut object = codec::decode(&value, *resource_version).map_err(Status::internal)?;
-    object["apiVersion"] = summary.api_version.as_str().into();
-    object["kind"] = summary.kind.as_str().into();
-    Ok(object)
+async fn filter(app: &App) -> Result<Filter, Status> {
+    let purges = app.trash.log.with(|log| Ok(log.policy.clone())).await?;
+    Ok(Filter { storage: app.storage.clone(), purges })
 }
 
 async fn warnings(app: &App, outcome: Outcome) -> Result<Vec<String>, Status> {

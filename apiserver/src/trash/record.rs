@@ -2,16 +2,24 @@
 //!
 //! A record's body is its [`Entry`] as JSON, a tab, and for a deletion the encrypted object in base64.
 
-use std::{collections::HashMap, io, iter};
+use std::{
+    collections::{HashMap, HashSet},
+    hash::{DefaultHasher, Hasher},
+    io, iter,
+    sync::Arc,
+};
 
-use api::cluster_api::{paths, trash::DeletedObject};
+use api::cluster_api::{
+    paths,
+    trash::{self, DeletedObject},
+};
 use serde::{Deserialize, Serialize};
 use store::Revision;
 
 use crate::replicated_log::{
-    Policy,
-    log::Snapshot,
+    Classifier, Policy,
     record::{Class, Header, Position, Record},
+    snapshot::Snapshot,
 };
 
 /// Longer than any real chain of owners. References can form a cycle.
@@ -26,7 +34,8 @@ pub enum Entry {
         attempt: u64,
         deleted_with: String,
     },
-    /// Covers the deletions of these UIDs at earlier revisions. A restore can bring a UID back, to be deleted again.
+    /// Covers the deletions of these UIDs at earlier revisions, and what the Namespaces among them took with them. A
+    /// restore can bring a UID back, to be deleted again.
     Purge(Vec<String>),
     /// Covers all records of earlier revisions.
     PurgeAll,
@@ -89,26 +98,34 @@ pub fn secret_name(uid: &str) -> String {
     format!("deleted object {uid}")
 }
 
+/// Stands for a UID in an index, in a tenth of the memory. Servers draw UIDs at random, so none collide.
+pub fn digest(uid: &str) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(uid.as_bytes());
+    hasher.finish()
+}
+
 /// What the records so far have purged.
 #[derive(Clone, Default)]
 pub struct TrashPolicy {
-    /// By UID: the revision of its latest purge.
-    purged: HashMap<String, Revision>,
+    /// By the [`digest`] of a UID: the revision of its latest purge.
+    purged: Arc<HashMap<u64, Revision>>,
     all_purged_before: Revision,
     pub highest_revision: Revision,
 }
 
 impl TrashPolicy {
-    pub fn is_purged(&self, uid: &str, revision: Revision) -> bool {
-        revision < self.all_purged_before || self.purged.get(uid).is_some_and(|purged| revision < *purged)
+    pub fn is_purged(&self, object: &DeletedObject, revision: Revision) -> bool {
+        let covers = |uid: &str| self.purged.get(&digest(uid)).is_some_and(|purged| revision < *purged);
+        revision < self.all_purged_before || covers(&object.uid) || object.purged_with().is_some_and(covers)
     }
 }
 
 impl Policy for TrashPolicy {
-    const NAME: &'static str = "trash";
+    const NAME: &'static str = trash::DIRECTORY;
     const REPLICATION_PATH: &'static str = paths::TRASH_REPLICATION;
-    /// Each page costs a connection, an `fsync` and the reading of a segment.
-    const PAGE_BYTES: usize = 2 << 20;
+    /// Each page costs an `fsync`, and is in memory several times.
+    const PAGE_BYTES: usize = 512 << 10;
     const IS_DURABLE: bool = true;
 
     fn may_store(&self, record: &Record<'_>) -> bool {
@@ -120,7 +137,7 @@ impl Policy for TrashPolicy {
             return revision >= self.all_purged_before;
         }
         match decode(record) {
-            Some((Entry::Deletion(deletion), _)) => !self.is_purged(&deletion.summary.uid, revision),
+            Some((Entry::Deletion(deletion), _)) => !self.is_purged(&deletion.summary, revision),
             _ => revision >= self.all_purged_before,
         }
     }
@@ -138,7 +155,8 @@ impl Policy for TrashPolicy {
         };
         match decode(record) {
             Some((Entry::Purge(uids), _)) => {
-                uids.into_iter().for_each(|uid| raise(self.purged.entry(uid).or_default()))
+                let purged = Arc::make_mut(&mut self.purged);
+                uids.iter().for_each(|uid| raise(purged.entry(digest(uid)).or_default()));
             }
             Some((Entry::PurgeAll, _)) => raise(&mut self.all_purged_before),
             _ => {}
@@ -147,28 +165,32 @@ impl Policy for TrashPolicy {
     }
 
     /// What a controller removed after another deletion counts as part of that deletion.
-    fn reclassify(log: &Snapshot) -> io::Result<HashMap<Position, Class>> {
-        let mut causes: HashMap<String, (Class, String)> = HashMap::new();
-        let mut dependents = Vec::new();
+    fn classifier(log: &Snapshot) -> io::Result<Classifier> {
+        // Only the few deletions that took others with them are kept in memory.
+        let mut parents = HashSet::new();
+        log.for_each(|record| parents.extend(deleted_with(record)))?;
+        let mut causes: HashMap<u64, (Class, u64)> = HashMap::new();
         log.for_each(|record| {
-            let Header { position, class, .. } = record.header;
-            let deleted_with = match decode(record) {
-                Some((Entry::Deletion(deletion), _)) => {
-                    let DeletedObject { uid, deleted_with, .. } = deletion.summary;
-                    causes.entry(uid).or_insert((class, deleted_with.clone()));
-                    deleted_with
-                }
-                Some((Entry::Retraction { deleted_with, .. }, _)) => deleted_with,
-                _ => return,
-            };
-            dependents.push((position, class, deleted_with));
+            if let Some((Entry::Deletion(deletion), _)) = decode(record)
+                && parents.contains(&digest(&deletion.summary.uid))
+            {
+                let DeletedObject { uid, deleted_with, .. } = &deletion.summary;
+                causes.entry(digest(uid)).or_insert((record.header.class, digest(deleted_with)));
+            }
         })?;
-        let inherited = |(position, class, deleted_with): (Position, Class, String)| {
-            let chain = iter::successors(causes.get(&deleted_with), |(_, deleted_with)| causes.get(deleted_with));
-            let best = chain.take(MAX_CASCADE_DEPTH).map(|(class, _)| *class).min()?;
-            (best < class).then_some((position, best))
-        };
-        Ok(dependents.into_iter().filter_map(inherited).collect())
+        Ok(Box::new(move |record| {
+            let cause = deleted_with(record).and_then(|parent| causes.get(&parent));
+            let chain = iter::successors(cause, |(_, parent)| causes.get(parent));
+            chain.take(MAX_CASCADE_DEPTH).map(|(class, _)| *class).fold(record.header.class, Class::min)
+        }))
+    }
+}
+
+fn deleted_with(record: &Record<'_>) -> Option<u64> {
+    match decode(record)? {
+        (Entry::Deletion(deletion), _) => Some(digest(&deletion.summary.deleted_with)),
+        (Entry::Retraction { deleted_with, .. }, _) => Some(digest(&deleted_with)),
+        _ => None,
     }
 }
 

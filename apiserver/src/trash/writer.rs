@@ -1,6 +1,6 @@
 //! Stores records in batches: concurrent deletions share one `fsync`, and one request to each peer.
 
-use std::{iter, pin::pin, sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kinds::status::Status;
@@ -9,6 +9,7 @@ use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch},
     time::timeout,
 };
+use utils::memory;
 
 use super::{
     record::{Draft, Entry},
@@ -28,6 +29,8 @@ use crate::{
 
 /// Further deletions wait. While the disk stalls, their objects are not kept.
 const MAX_QUEUED_BYTES: usize = 16 << 20;
+/// A batch has this much, and up to one record more. So most are small enough for a push.
+const BATCH_BYTES: u32 = 512 << 10;
 /// What a record takes besides its object.
 const RECORD_OVERHEAD_BYTES: usize = 1 << 10;
 /// After this long without a finished batch, no deletion waits any more, until one finishes.
@@ -62,7 +65,7 @@ impl Writer {
         Writer {
             sender,
             receiver: receiver.into(),
-            space: Arc::new(Semaphore::new(MAX_QUEUED_BYTES)),
+            space: Arc::new(Semaphore::new(memory::fit(MAX_QUEUED_BYTES))),
             is_stalled: watch::Sender::new(false),
             failures: Mutex::default(),
         }
@@ -117,7 +120,14 @@ impl Writer {
         let mut receiver = self.receiver.lock().await;
         let mut last = Position { origin: random::number(), sequence: 0 };
         while let Some(first) = receiver.recv().await {
-            let mut queued: Vec<Queued> = iter::once(first).chain(iter::from_fn(|| receiver.try_recv().ok())).collect();
+            let mut bytes = size(&first.draft);
+            let mut queued = vec![first];
+            while bytes < BATCH_BYTES
+                && let Ok(next) = receiver.try_recv()
+            {
+                bytes += size(&next.draft);
+                queued.push(next);
+            }
             let batch = encode(app, &mut queued, last).await;
             last = batch.last;
             let has_purge = queued.iter().any(|queued| queued.draft.class == Class::Purge);
@@ -139,7 +149,7 @@ impl Writer {
 }
 
 fn size(draft: &Draft) -> u32 {
-    (draft.sealed.len() + RECORD_OVERHEAD_BYTES).min(MAX_QUEUED_BYTES) as u32
+    (draft.sealed.len() + RECORD_OVERHEAD_BYTES).min(memory::fit(MAX_QUEUED_BYTES)) as u32
 }
 
 /// Numbers the records. Their revisions never go back, even if the store's do, so that a purge covers exactly the
@@ -161,6 +171,7 @@ async fn encode(app: &App, queued: &mut [Queued], after: Position) -> Batch {
         highest = highest.max(draft.revision);
         last.sequence += 1;
         draft.encode(last, now, &mut lines);
+        draft.sealed = String::new();
     }
     Batch { after, last, lines: Bytes::from(lines) }
 }

@@ -57,7 +57,7 @@ impl Rollback {
         self.track_entries(&data_dir.join("tls"), false)?;
         self.track_tree(&data_dir.join("manifests"));
         self.track_entries(&data_dir.join("history"), false)?;
-        self.track_entries(&data_dir.join("trash"), false)?;
+        self.track_entries(&data_dir.join(api::cluster_api::trash::DIRECTORY), false)?;
         for name in CREDENTIAL_FILES.into_iter().chain([ADDRESS_FILE]) {
             self.track_file(&data_dir.join(name));
         }

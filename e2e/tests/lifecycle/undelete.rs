@@ -157,6 +157,38 @@ fn retained_and_static_volumes_and_custom_resources_come_back() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn restore_that_leaves_out_values_fails_and_can_be_repeated() -> Result<()> {
+    let cluster = &Cluster::start("undelete-values", &[])?;
+    kubectl(cluster, "create namespace shop")?;
+    let object = |kind: &str, name: &str, value: &str| {
+        let metadata = json!({"namespace": "shop", "name": name});
+        json!({"apiVersion": "v1", "kind": kind, "metadata": metadata, "data": {"release": value}})
+    };
+    let named = [("Secret", "login"), ("ConfigMap", "settings"), ("Secret", "sh.helm.release.v1.db.v1")];
+    cluster.create(&named.map(|(kind, name)| object(kind, name, "b2xk")))?;
+    // More than one read returns.
+    cluster.create(&Vec::from_iter((0..10).map(|it| object("Secret", &format!("s{it}"), &"A".repeat(100_000)))))?;
+    kubectl(cluster, "delete namespace shop")?;
+    let list: Value = serde_json::from_str(&undelete(cluster, "-o json")?)?;
+    assert_eq!(list["deletions"][0]["objects"], 14);
+    let command = format!("namespace shop --id {}", e2e::api::text(&list["deletions"][0]["id"]));
+
+    kubectl(cluster, "create namespace shop")?;
+    for (kind, name) in named {
+        kubectl(cluster, &format!("-n shop delete {kind} {name} --ignore-not-found"))?;
+        cluster.create(&[object(kind, name, "bmV3")])?;
+        fails(cluster, &command, "not restored")?;
+        kubectl(cluster, &format!("-n shop delete {kind} {name}"))?;
+        undelete(cluster, &command)?;
+        assert_eq!(cluster.get(&format!("-n shop {kind} {name}"))?[0]["data"]["release"], "b2xk");
+    }
+    assert_eq!(cluster.get("-n shop secrets")?.len(), 12);
+    undelete(cluster, "--purge namespace shop --yes")?;
+    assert_eq!(listed(cluster)?, [""; 0]);
+    Ok(())
+}
+
 fn create_shop(cluster: &Cluster) -> Result<()> {
     kubectl(cluster, "create namespace shop")?;
     create_application(cluster, "old")

@@ -7,13 +7,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use api::cluster_api::trash;
 use parking_lot::Mutex;
 
 /// The trash of this process's server, for code that checks a disk far from the agent's state.
 static TRASH_DIR: Mutex<Option<PathBuf>> = Mutex::new(None);
 
 pub fn register(data_dir: &Path) {
-    *TRASH_DIR.lock() = Some(data_dir.join("trash"));
+    *TRASH_DIR.lock() = Some(data_dir.join(trash::DIRECTORY));
 }
 
 /// Returns the bytes that count as available on the file system of `dir`, which has `free` bytes. Blocks.
@@ -41,7 +42,7 @@ mod tests {
     #[test]
     fn trash_counts_on_its_own_disk_and_up_to_the_free_space() {
         let dir = tempfile::tempdir().expect("a directory");
-        let trash_dir = dir.path().join("trash");
+        let trash_dir = dir.path().join(trash::DIRECTORY);
         let device = dir.path().metadata().expect("metadata").dev();
         assert_eq!(with_trash(&trash_dir, device, 1000), 1000);
         fs::create_dir(&trash_dir).expect("created");

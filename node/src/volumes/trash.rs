@@ -30,6 +30,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::watch;
+use utils::RunningClock;
 
 use self::{
     files::Record,
@@ -80,7 +81,7 @@ pub struct Trash {
     /// Records an event about the node.
     report: Box<dyn Fn(EventNote) + Send + Sync>,
     /// The trash's clock runs only while an agent does, so no change of the system's time expires an entry.
-    opened: (Instant, Duration),
+    clock: RunningClock,
     /// Never held during a file system call.
     state: Mutex<State>,
     /// Held while a record changes on disk.
@@ -224,14 +225,15 @@ impl Trash {
     /// Reads the trash from disk. `report` records an event about the node.
     pub fn open(storage: StorageDirs, report: impl Fn(EventNote) + Send + Sync + 'static) -> Arc<Trash> {
         let records = files::read_records(&storage);
-        let clock = records.iter().map(|record| record.deleted_at).fold(files::read_clock(&storage), Duration::max);
+        let deletions = records.iter().map(|record| record.deleted_at);
+        let clock = RunningClock::resume(files::read_clock(&storage), deletions, Instant::now());
         let item =
             |record: Record| Item { device: record.device(&storage), record: record.into(), purge_failed_at: None };
         let items = records.into_iter().map(item).collect();
         Arc::new(Trash {
             storage,
             report: Box::new(report),
-            opened: (Instant::now(), clock),
+            clock,
             state: Mutex::new(State { items, ..State::default() }),
             record_lock: Mutex::default(),
             purge_lock: Mutex::default(),
@@ -528,8 +530,7 @@ impl Trash {
     }
 
     fn clock(&self) -> Duration {
-        let (at, clock) = self.opened;
-        clock + at.elapsed()
+        self.clock.time_at(Instant::now())
     }
 }
 

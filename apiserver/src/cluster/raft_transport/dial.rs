@@ -44,6 +44,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Reconnect after this long without an ACK: after a partition, kernel retransmits can be 30 s apart.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The receiver of a snapshot stops reading while its disk is busy.
+const SNAPSHOT_TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
 /// A tenth of the election timeout.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// A refusal lasts, and each attempt costs the peer a probe.
@@ -62,7 +64,7 @@ const MAX_RESPONSE_BYTES: usize = 16 << 20;
 /// Chunks buffered between the snapshot encoder and the socket.
 const SNAPSHOT_CHUNKS: usize = 2;
 
-/// A connection for a single request.
+/// An HTTP/1.1 connection, which carries one request at a time.
 struct Connection<B> {
     sender: SendRequest<B>,
     authority: String,
@@ -76,10 +78,10 @@ where
     B: http_body::Body<Data = Bytes, Error = Infallible> + Send + Unpin + 'static,
 {
     let config = cluster.tls.borrow().peer_client.clone();
-    connect_with(config, url).await
+    connect_with(config, url, TCP_USER_TIMEOUT).await
 }
 
-async fn connect_with<B>(config: Arc<ClientConfig>, url: &str) -> io::Result<Connection<B>>
+async fn connect_with<B>(config: Arc<ClientConfig>, url: &str, user_timeout: Duration) -> io::Result<Connection<B>>
 where
     B: http_body::Body<Data = Bytes, Error = Infallible> + Send + Unpin + 'static,
 {
@@ -94,7 +96,7 @@ where
     let connect = Box::pin(async {
         let stream = http_client::connect(&host, port).await?;
         stream.set_nodelay(true)?;
-        setsockopt(&stream, sockopt::TcpUserTimeout, &(TCP_USER_TIMEOUT.as_millis() as u32))?;
+        setsockopt(&stream, sockopt::TcpUserTimeout, &(user_timeout.as_millis() as u32))?;
         let name = ServerName::try_from(host.clone()).map_err(|_| invalid_url())?;
         let stream = TlsConnector::from(config).connect(name, stream).await?;
         // Check that this is a server's certificate. The signature alone is not enough: older releases signed kubelet
@@ -173,14 +175,61 @@ pub async fn call_peer(
     path: &str,
     body: Bytes,
 ) -> Result<Bytes, Status> {
-    let fail = |error: io::Error| Status::service_unavailable(format!("the server at {url}: {error}")).retry_after(1);
-    let connection = connect(cluster, url).await.map_err(fail)?;
-    // From here on, a failure is reported as a timeout, since the peer may have executed the request.
+    PeerConnection::default().call(cluster, url, method, path, body).await
+}
+
+/// Sends unary requests to one peer, one after another, without a TLS handshake for each.
+#[derive(Default)]
+pub struct PeerConnection(Option<Connection<Full<Bytes>>>);
+
+impl PeerConnection {
+    /// Like [`call_peer`]. All but the first request must be idempotent: if the peer has closed the connection, it is
+    /// repeated on a new one.
+    pub async fn call(
+        &mut self,
+        cluster: &ClusterState,
+        url: &str,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<Bytes, Status> {
+        loop {
+            // A request that fails or is cancelled takes the connection with it.
+            let is_reused = self.0.is_some();
+            let fail = |error| Status::service_unavailable(format!("the server at {url}: {error}")).retry_after(1);
+            let mut connection = match self.0.take() {
+                Some(connection) => connection,
+                None => connect(cluster, url).await.map_err(fail)?,
+            };
+            match call_on(&mut connection, cluster, url, (method.clone(), path), body.clone()).await {
+                Ok(response) => {
+                    self.0 = Some(connection);
+                    return Ok(response);
+                }
+                Err(status) if is_reused && status.reason == Reason::Timeout => {}
+                Err(status) => return Err(status),
+            }
+        }
+    }
+}
+
+async fn call_on(
+    connection: &mut Connection<Full<Bytes>>,
+    cluster: &ClusterState,
+    url: &str,
+    (method, path): (Method, &str),
+    body: Bytes,
+) -> Result<Bytes, Status> {
+    // A failure is reported as a timeout, since the peer may have executed the request.
     let fail = |error: io::Error| {
         Status::new(Reason::Timeout, format!("the server at {url}: {error}; the request may still have been executed"))
     };
     let timed_out = |_| fail(io::Error::new(io::ErrorKind::TimedOut, "request timed out"));
-    let response = timeout(RESPONSE_TIMEOUT, connection.send(cluster, method, path, Full::new(body)));
+    let response = timeout(RESPONSE_TIMEOUT, async {
+        let request = connection.request(cluster, method, path, Full::new(body))?;
+        connection.sender.ready().await.map_err(io::Error::other)?;
+        connection.sender.send_request(request).await.map_err(io::Error::other)
+    });
     let response = response.await.map_err(timed_out)?.map_err(fail)?;
     let code = response.status();
     let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect();
@@ -389,7 +438,7 @@ async fn stream_messages(
     let response = loop {
         let mut config = ClientConfig::clone(&tls.borrow_and_update().peer_client);
         config.alpn_protocols.insert(0, pki::RAFT_ALPN.to_vec());
-        let connection = connect_with(Arc::new(config), url).await?;
+        let connection = connect_with(Arc::new(config), url, TCP_USER_TIMEOUT).await?;
         cluster.peers.untrusted.lock().remove(&id);
         let body = MessageStreamBody { tls: tls.clone(), outbox: outbox.clone() };
         let response = connection.to(id).send(cluster, Method::POST, paths::RAFT, body).await?;
@@ -427,8 +476,9 @@ pub async fn run_snapshot_sender(
     }
 }
 
-async fn send_snapshot(cluster: &ClusterState, id: u64, url: &str, snapshot: OutgoingSnapshot) -> io::Result<()> {
-    let connection = connect(cluster, url).await?.to(id);
+async fn send_snapshot(cluster: &ClusterState, id: u64, url: &str, mut snapshot: OutgoingSnapshot) -> io::Result<()> {
+    let config = cluster.tls.borrow().peer_client.clone();
+    let connection = connect_with(config, url, SNAPSHOT_TCP_USER_TIMEOUT).await?.to(id);
     let (chunks, body) = mpsc::channel(SNAPSHOT_CHUNKS);
     let encoding = tokio::task::spawn_blocking(move || {
         // Ends early if the receiver is dropped.

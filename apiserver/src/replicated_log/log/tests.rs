@@ -104,7 +104,7 @@ fn expires_old_records_and_outlives_its_directory() {
     let dir = tempdir().unwrap();
     let mut log = open(&dir);
     append(&mut log, 1, 1..=100, Class::User, "a");
-    log.expire(99).unwrap();
+    log.expire_before(99).unwrap();
     assert_eq!(revisions(&open(&dir)), [99, 100]);
     remove(&log.config.dir).unwrap();
     assert!(!log.config.dir.exists());
@@ -127,4 +127,36 @@ fn pages_copy_each_missing_record_once() {
         has_more = more;
     }
     assert_eq!(revisions(&target), Vec::from_iter(1..=100));
+}
+
+#[test]
+fn reads_only_the_blocks_that_it_needs() {
+    let dir = tempdir().unwrap();
+    let open =
+        || Log::open(Config { max_bytes: 64 << 20, ..config(&dir) }, HistoryPolicy::default(), u64::MAX).unwrap();
+    append(&mut open(), 1, 1..=20_000, Class::User, "a");
+    let mut log = open();
+    log.expire_before(11).unwrap();
+    assert!(log.bytes() > 6 * segment::BLOCK_BYTES);
+    let blocks = log.segments.iter().flat_map(|segment| &segment.blocks);
+    assert!(blocks.map(|block| block.range.len()).all(|bytes| bytes < segment::BLOCK_BYTES + 1000));
+    assert_eq!(revisions(&log), Vec::from_iter(11..=20_000));
+
+    let bytes_read = || -> usize {
+        let counters = fs::read_to_string("/proc/thread-self/io").unwrap();
+        counters.split_whitespace().nth(1).unwrap().parse().unwrap()
+    };
+    let position = |sequence| Position { origin: 1, sequence };
+    let before = bytes_read();
+    let mut cursor = Cursor::default();
+    cursor.advance(position(19_999));
+    assert_eq!(log.read_after(&cursor, 1000).unwrap().0.lines().count(), 1);
+    let mut found = Vec::new();
+    let wanted = [5, 15, 20_000, 30_000].map(position).into();
+    let snapshot = log.snapshot().unwrap();
+    let left = snapshot.find(wanted, 1, |record| found.push(record.header.revision)).unwrap();
+    assert_eq!(found, [15]);
+    assert!(snapshot.find(left, 1, |record| found.push(record.header.revision)).unwrap().is_empty());
+    assert_eq!(found, [15, 20_000]);
+    assert!(bytes_read() - before < 4 * segment::BLOCK_BYTES);
 }

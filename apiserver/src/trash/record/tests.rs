@@ -3,7 +3,10 @@ use std::{collections::BTreeSet, fs};
 use tempfile::{TempDir, tempdir};
 
 use super::*;
-use crate::replicated_log::log::{Config, Log};
+use crate::replicated_log::{
+    log::{Config, Log},
+    record::Cursor,
+};
 
 const MAX_BYTES: usize = 256 << 10;
 
@@ -68,7 +71,7 @@ fn purge_outlasts_expiry_and_a_restart_but_spares_a_later_deletion() {
         let files = fs::read_dir(dir.path().join("trash")).unwrap();
         let content: String = files.map(|file| fs::read_to_string(file.unwrap().path()).unwrap()).collect();
         assert!(!content.contains("content-of-a"), "{content}");
-        log.expire(i64::MAX).unwrap();
+        log.expire(&log.stored()).unwrap();
 
         let mut log = open(&dir, "c");
         let mut from_a_peer = Vec::new();
@@ -85,9 +88,25 @@ fn another_clusters_records_are_hidden_until_they_expire() {
     let dir = tempdir().unwrap();
     append(&mut open(&dir, "c"), 1, [deletion("a", Class::User, "n", "")]);
     let mut other = open(&dir, "other");
-    other.expire(0).unwrap();
+    other.expire(&Cursor::default()).unwrap();
     assert!(uids(&other).is_empty());
     assert!(uids(&open(&dir, "c")).contains("a"));
-    other.expire(i64::MAX).unwrap();
+    other.expire(&other.stored()).unwrap();
     assert!(uids(&open(&dir, "c")).is_empty());
+}
+
+#[test]
+fn purge_of_a_namespace_covers_only_what_was_deleted_with_it() {
+    let dir = tempdir().unwrap();
+    let mut log = open(&dir, "c");
+    let mut drafts =
+        [("earlier", ""), ("ns", ""), ("content", "ns")].map(|(uid, parent)| deletion(uid, Class::User, "n", parent));
+    for draft in &mut drafts {
+        if let Entry::Deletion(deletion) = &mut draft.entry {
+            deletion.summary.namespace_uid = "ns".into();
+        }
+    }
+    append(&mut log, 1, drafts);
+    append(&mut log, 4, [Draft::purge(Entry::Purge(vec!["ns".into()]), 0)]);
+    assert_eq!(Vec::from_iter(uids(&log)), ["earlier"]);
 }

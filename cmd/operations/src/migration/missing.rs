@@ -10,7 +10,7 @@ use reporting::{Error, Reporter, Result, bail, ensure, one_line};
 use reqwest::StatusCode;
 use serde_json::Value;
 
-pub use self::rules::{Origin, has_other_secrets};
+pub use self::rules::Origin;
 use super::{
     CRD, ObjectId, clean, definition, group_kind,
     node_ports::PortUsers,
@@ -27,6 +27,8 @@ pub const FIELD_MANAGER: &str = "minik8s-restore";
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Enough for a leader election, or for a controller to catch up.
 const RETRY_PERIOD: Duration = Duration::from_secs(15);
+/// Then the others would fail too, as when the store is full.
+const MAX_SERVER_ERRORS_IN_A_ROW: usize = 10;
 
 const ACCOUNT: (&str, &str) = ("", "ServiceAccount");
 const CLAIM: (&str, &str) = ("", "PersistentVolumeClaim");
@@ -40,44 +42,28 @@ pub struct Request {
     pub dry_run: bool,
 }
 
-/// Creates the objects in dependency order, then restores their owners and field managers.
-///
-/// No existing object is changed, except for an unmodified default ServiceAccount, and those that differ are named. An
-/// object that fails holds back the workloads that need it, and the others go on. After a failure or a cancellation,
-/// another call continues.
+/// Creates the objects in dependency order, then restores their owners and field managers. See [`Creator`].
 pub async fn create(cluster: &Cluster, request: Request, reporter: &Reporter) -> Result<()> {
     let Request { selection, origin, failed_claims, dry_run } = request;
-    for (id, reason) in &selection.skipped {
-        if matches!(reason, Reason::Terminating | Reason::Storage) {
-            reporter.info(format!("{id}: skipped ({reason})"));
+    let mut creator = Creator::new(cluster, origin, failed_claims, dry_run, reporter).await?;
+    selection.skipped.iter().for_each(|(id, reason)| creator.report_skipped(id, *reason));
+    for objects in selection.kept.chunk_by(|a, b| phase(order::stage(a)) == phase(order::stage(b))) {
+        let mut unfinished = Vec::new();
+        for saved in objects {
+            if creator.create(saved).await {
+                unfinished.push(saved);
+            }
+        }
+        for saved in unfinished {
+            creator.finish_object(saved).await;
         }
     }
-    let mut creator = Creator {
-        cluster: Cluster {
-            admin: cluster.admin.clone(),
-            resources: cluster.resources.clone(),
-            unavailable: Vec::new(),
-        },
-        port_users: cluster.port_users().await?,
-        reporter,
-        origin,
-        dry_run,
-        blockers: failed_claims,
-        created: Vec::new(),
-        new_namespaces: Vec::new(),
-        existing: 0,
-        errors: Vec::new(),
-    };
-    // Owners are restored once they exist, but before a new webhook can refuse that.
-    let kept = &selection.kept;
-    let (early, late) = kept.split_at(kept.partition_point(|object| order::stage(object) < Stage::Admission));
-    if creator.create_all(early).await && creator.create_all(late).await {
-        creator.summarize(&selection);
-    }
-    let errors = creator.errors;
-    errors.iter().for_each(|error| reporter.failure(one_line(error)));
-    ensure!(errors.is_empty(), "{} of the objects could not be restored: run this again to continue", errors.len());
-    Ok(())
+    creator.finish(&selection.kept)
+}
+
+/// The objects of a phase are finished before the next begins: their owners exist, and no new webhook can refuse that.
+pub fn phase(stage: Stage) -> u8 {
+    u8::from(stage >= Stage::Admission)
 }
 
 /// Whether an existing object does not count as the saved one.
@@ -92,7 +78,12 @@ pub async fn get_unless_deleting(cluster: &Cluster, object: &Value) -> Result<Op
     Ok(current)
 }
 
-struct Creator<'a> {
+/// Creates objects one by one, in the order of their stages, and keeps none of them in memory.
+///
+/// No existing object is changed, except for an unmodified default ServiceAccount, and those that differ are named. An
+/// object that fails holds back the workloads that need it, and the others go on. After a failure or a cancellation,
+/// another run continues.
+pub struct Creator<'a> {
     cluster: Cluster,
     port_users: PortUsers,
     reporter: &'a Reporter,
@@ -100,10 +91,17 @@ struct Creator<'a> {
     dry_run: bool,
     /// The claims and Secrets that are not as they were saved.
     blockers: Vec<ObjectId>,
-    created: Vec<ObjectId>,
+    /// The deleted Secrets and ConfigMaps that exist with other values.
+    pub replaced: Vec<ObjectId>,
+    /// The ServiceAccounts and CRDs among the created objects.
+    created_ids: Vec<ObjectId>,
     new_namespaces: Vec<String>,
+    created: usize,
     existing: usize,
-    errors: Vec<Error>,
+    failures: usize,
+    server_errors_in_a_row: usize,
+    /// No further object may be created.
+    pub is_stopped: bool,
 }
 
 enum Outcome {
@@ -111,58 +109,121 @@ enum Outcome {
     Exists(Value),
 }
 
-impl Creator<'_> {
-    /// Returns false if no further object may be created.
-    async fn create_all(&mut self, objects: &[Value]) -> bool {
-        let mut unfinished = Vec::new();
-        for saved in objects {
-            let id = ObjectId::of(saved);
-            match self.create_with_retries(saved).await {
-                Ok(Outcome::Created) => {
-                    unfinished.push(saved);
-                    self.created.push(id);
+impl<'a> Creator<'a> {
+    pub async fn new(
+        cluster: &Cluster,
+        origin: Origin,
+        failed_claims: Vec<ObjectId>,
+        dry_run: bool,
+        reporter: &'a Reporter,
+    ) -> Result<Creator<'a>> {
+        Ok(Creator {
+            cluster: Cluster {
+                admin: cluster.admin.clone(),
+                resources: cluster.resources.clone(),
+                unavailable: Vec::new(),
+            },
+            port_users: cluster.port_users().await?,
+            reporter,
+            origin,
+            dry_run,
+            blockers: failed_claims,
+            replaced: Vec::new(),
+            created_ids: Vec::new(),
+            new_namespaces: Vec::new(),
+            created: 0,
+            existing: 0,
+            failures: 0,
+            server_errors_in_a_row: 0,
+            is_stopped: false,
+        })
+    }
+
+    pub fn report_skipped(&self, id: &ObjectId, reason: Reason) {
+        if matches!(reason, Reason::Terminating | Reason::Storage) {
+            self.reporter.info(format!("{id}: skipped ({reason})"));
+        }
+    }
+
+    /// Returns whether the object needs [`Self::finish_object`] at the end of its [`phase`].
+    pub async fn create(&mut self, saved: &Value) -> bool {
+        if self.is_stopped {
+            return false;
+        }
+        let (id, kind) = (ObjectId::of(saved), group_kind(saved));
+        let is_unfinished = match self.create_with_retries(saved).await {
+            Ok(Outcome::Created) => {
+                if self.dry_run {
+                    self.reporter.info(format!("{id}: would be created"));
                 }
-                Ok(Outcome::Exists(current)) => {
-                    unfinished.extend(ownership::is_unfinished(&current, FIELD_MANAGER).then_some(saved));
-                    self.compare(saved, &current);
-                }
-                Err(error) if group_kind(saved) == ("networking.k8s.io", "NetworkPolicy") => {
-                    self.errors.push(error.context("stopped, so that no workload starts without its NetworkPolicy"));
-                    return false;
-                }
-                Err(error) if error.connection_failure().is_some() => {
-                    self.errors.push(error);
-                    return false;
-                }
-                Err(error) => {
-                    self.blockers.extend([CLAIM, SECRET].contains(&group_kind(saved)).then_some(id));
-                    self.errors.push(error);
-                    continue;
-                }
+                self.created += 1;
+                self.server_errors_in_a_row = 0;
+                self.created_ids.extend([ACCOUNT, CRD].contains(&kind).then_some(id));
+                true
             }
-            if group_kind(saved) == CRD && !self.dry_run {
-                match retry(RETRY_PERIOD, self.reporter, || definition::discover(&self.cluster, saved)).await {
-                    Ok(Some(cluster)) => self.cluster = cluster,
-                    Ok(None) => {}
-                    Err(error) => self.errors.push(error),
-                }
+            Ok(Outcome::Exists(current)) => {
+                self.compare(saved, &current);
+                ownership::is_unfinished(&current, FIELD_MANAGER)
+            }
+            Err(error) if kind == ("networking.k8s.io", "NetworkPolicy") => {
+                self.is_stopped = true;
+                self.fail(error.context("stopped, so that no workload starts without its NetworkPolicy"));
+                return false;
+            }
+            Err(error) => {
+                self.blockers.extend([CLAIM, SECRET].contains(&kind).then_some(id));
+                self.fail(error);
+                return false;
+            }
+        };
+        if kind == CRD && !self.dry_run {
+            match retry(RETRY_PERIOD, self.reporter, || definition::discover(&self.cluster, saved)).await {
+                Ok(Some(cluster)) => self.cluster = cluster,
+                Ok(None) => {}
+                Err(error) => self.fail(error),
             }
         }
-        let namespaces = unfinished.iter().filter(|saved| group_kind(saved) == ("", "Namespace"));
-        self.new_namespaces.extend(namespaces.map(|saved| meta::name(saved).to_owned()));
-        if !self.dry_run {
-            for saved in unfinished {
-                let result = self.restore_ownership(saved).await;
-                self.errors.extend(result.err());
-            }
+        if is_unfinished && kind == ("", "Namespace") {
+            self.new_namespaces.push(meta::name(saved).to_owned());
         }
-        true
+        is_unfinished && !self.dry_run
+    }
+
+    /// Restores an object's owners and field managers.
+    pub async fn finish_object(&mut self, saved: &Value) {
+        if self.is_stopped {
+            return;
+        }
+        match self.restore_ownership(saved).await {
+            Ok(()) => self.server_errors_in_a_row = 0,
+            Err(error) => self.fail(error),
+        }
+    }
+
+    /// Prints a summary, and fails if any object has. `saved` must have the role bindings.
+    pub fn finish(&self, saved: &[Value]) -> Result<()> {
+        ensure!(!self.is_stopped, "stopped after creating {} objects: run this again to continue", self.created);
+        self.summarize(saved);
+        ensure!(
+            self.failures == 0,
+            "{} of the objects could not be restored: run this again to continue",
+            self.failures
+        );
+        Ok(())
+    }
+
+    fn fail(&mut self, error: Error) {
+        self.reporter.failure(one_line(&error));
+        self.failures += 1;
+        self.server_errors_in_a_row += usize::from(error.status().is_some_and(|code| code.is_server_error()));
+        self.is_stopped |=
+            error.connection_failure().is_some() || self.server_errors_in_a_row >= MAX_SERVER_ERRORS_IN_A_ROW;
     }
 
     /// Only the first failure is retried, so that a lasting one does not delay every object.
     async fn create_with_retries(&self, saved: &Value) -> Result<Outcome> {
         match self.create_if_missing(saved).await {
-            Err(_) if self.errors.is_empty() && !self.dry_run => {
+            Err(_) if self.failures == 0 && !self.dry_run => {
                 tokio::time::sleep(RETRY_DELAY).await;
                 retry(RETRY_PERIOD, self.reporter, || self.create_if_missing(saved)).await
             }
@@ -174,7 +235,7 @@ impl Creator<'_> {
         let (mut object, id) = (self.origin.prepare(saved), ObjectId::of(saved));
         let awaits_definition = self.dry_run
             && self.cluster.resource(saved).is_err()
-            && self.created.iter().any(|it| it.kind == CRD.1 && it.name.ends_with(&format!(".{}", id.group)));
+            && self.created_ids.iter().any(|it| it.kind == CRD.1 && it.name.ends_with(&format!(".{}", id.group)));
         let current = if awaits_definition { None } else { get_unless_deleting(&self.cluster, saved).await? };
         if let Some(current) = current {
             // A controller creates the default ServiceAccount before the saved one, which may have pull secrets.
@@ -187,7 +248,9 @@ impl Creator<'_> {
             }
             return Ok(Outcome::Created);
         }
-        if let Some(blocker) = self.blockers.iter().find(|blocker| rules::needs(saved, blocker)) {
+        if order::stage(saved) >= Stage::Workloads
+            && let Some(blocker) = self.blockers.iter().find(|blocker| rules::needs(saved, blocker))
+        {
             bail!("{id} is held back, so that it does not start without the original {blocker}");
         }
         let is_taken = |port: u64| self.port_users.is_taken(saved, port);
@@ -224,9 +287,10 @@ impl Creator<'_> {
             return;
         }
         // A backup is often older than a deliberate change of a password.
-        if self.origin == Origin::Trash && has_other_secrets(saved, current) {
+        if self.origin == Origin::Trash && rules::has_other_values(saved, current) {
             self.reporter.warning(format!("{id} exists with other values, and is left unchanged"));
-            self.blockers.push(id);
+            self.blockers.extend((group_kind(saved) == SECRET).then(|| id.clone()));
+            self.replaced.push(id);
         } else {
             self.reporter.warning(format!("{id} exists and differs from the saved one, and is left unchanged"));
         }
@@ -237,23 +301,22 @@ impl Creator<'_> {
         // A later pod of the same name would take the object with it.
         owners.retain(|owner| group_kind(owner) != ("", "Pod"));
         let managers = ownership::managers(saved, FIELD_MANAGER);
-        let period = if self.errors.is_empty() { RETRY_PERIOD } else { Duration::ZERO };
+        let period = if self.failures == 0 { RETRY_PERIOD } else { Duration::ZERO };
         retry(period, self.reporter, || ownership::restore(&self.cluster, saved, &owners, &managers)).await
     }
 
-    fn summarize(&self, selection: &Selection) {
-        let (created, existing) = (self.created.len(), self.existing);
+    fn summarize(&self, saved: &[Value]) {
+        let Creator { created, existing, .. } = self;
         if self.dry_run {
-            self.created.iter().for_each(|id| self.reporter.info(format!("{id}: would be created")));
             self.reporter.info(format!("would create {created} objects, and leave {existing} existing ones unchanged"));
         } else {
             self.reporter.info(format!("created {created} objects, and left {existing} existing ones unchanged"));
         }
         let is_account = |id: &&ObjectId| (id.group.as_str(), id.kind.as_str()) == ACCOUNT;
-        let mut accounts = BTreeSet::from_iter(self.created.iter().filter(is_account).cloned());
+        let mut accounts = BTreeSet::from_iter(self.created_ids.iter().filter(is_account).cloned());
         // A controller creates the default ServiceAccount of a new namespace. Without a role, its tokens are of no use.
         let defaults = self.new_namespaces.iter().map(|namespace| ObjectId::new(ACCOUNT, namespace, "default"));
-        accounts.extend(defaults.filter(|id| rules::is_granted_a_role(id, &selection.kept)));
+        accounts.extend(defaults.filter(|id| rules::is_granted_a_role(id, saved)));
         for id in accounts {
             self.reporter.info(format!(
                 "{id} gets a new UID, which voids its earlier tokens: clients outside the cluster need new ones"

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::object::{CRD, RBAC, group_kind};
+use super::object::{CRD, GroupKind, RBAC, group_kind};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
@@ -27,7 +27,11 @@ pub enum Stage {
 }
 
 pub fn stage(object: &Value) -> Stage {
-    match group_kind(object) {
+    stage_of(group_kind(object))
+}
+
+pub fn stage_of(kind: GroupKind<'_>) -> Stage {
+    match kind {
         CRD => Stage::Definitions,
         ("", "Namespace") => Stage::Namespaces,
         ("storage.k8s.io" | "node.k8s.io", _)

@@ -55,7 +55,11 @@ pub fn select(objects: Vec<Value>) -> Selection {
 
 /// Selects among the objects of a minik8s cluster. There, the user has installed what other distributions package.
 pub fn select_with_add_ons(objects: Vec<Value>) -> Selection {
-    select_without(objects, |owner| ["Kubernetes", "minik8s"].contains(&owner))
+    select_without(objects, is_built_in)
+}
+
+fn is_built_in(owner: &str) -> bool {
+    ["Kubernetes", "minik8s"].contains(&owner)
 }
 
 fn select_without(objects: Vec<Value>, is_packaged: fn(&str) -> bool) -> Selection {
@@ -102,8 +106,8 @@ pub fn is_unmodified_default(object: &Value) -> bool {
         .all(|pointer| object.pointer(pointer).is_none())
 }
 
-/// What the decision about one object needs to know of the others.
-struct Context {
+/// What the decision about one object needs to know of the others: of their Namespaces, Services, workloads and RBAC.
+pub struct Context {
     distribution: Distribution,
     terminating_namespaces: BTreeSet<String>,
     /// The Endpoints of Services with a selector, and the token Secrets that Kubernetes created before 1.24.
@@ -111,7 +115,7 @@ struct Context {
 }
 
 impl Context {
-    fn of(objects: &[Value]) -> Context {
+    pub fn of(objects: &[Value]) -> Context {
         let (mut terminating_namespaces, mut generated) = (BTreeSet::new(), BTreeSet::new());
         for object in objects {
             let (namespace, name) = (meta::namespace(object), meta::name(object));
@@ -130,6 +134,11 @@ impl Context {
             }
         }
         Context { distribution: Distribution::of(objects), terminating_namespaces, generated }
+    }
+
+    /// Decides as [`select_with_add_ons`] does.
+    pub fn skip_reason_with_add_ons(&self, object: &Value) -> Option<Reason> {
+        self.skip_reason(object, is_built_in)
     }
 
     fn skip_reason(&self, object: &Value, is_packaged: fn(&str) -> bool) -> Option<Reason> {

@@ -58,17 +58,36 @@ fn of_templates(object: &Value) -> Vec<ObjectId> {
     claims
 }
 
+/// The deleted objects that the workloads of a deletion can need besides its members.
+pub struct Candidates<'a> {
+    trash: &'a [DeletedObject],
+    /// Into `trash`.
+    indices: Vec<usize>,
+}
+
+impl<'a> Candidates<'a> {
+    pub fn besides(members: &[&DeletedObject], trash: &'a [DeletedObject]) -> Candidates<'a> {
+        let is_needable = |object: &DeletedObject| [CLAIM, "Secret", "ConfigMap"].iter().any(|it| is_kind(object, it));
+        let taken = members.iter().filter(|member| is_needable(member));
+        let taken = BTreeSet::from_iter(taken.map(|it| (&it.kind, &it.namespace, &it.name)));
+        let is_candidate =
+            |it: &DeletedObject| is_needable(it) && !taken.contains(&(&it.kind, &it.namespace, &it.name));
+        Candidates { trash, indices: (0..trash.len()).filter(|index| is_candidate(&trash[*index])).collect() }
+    }
+}
+
 /// Returns the deleted objects that a workload needs: of each name, the one that it had when it was deleted.
 ///
-/// Leaves out those that exist, except for a claim that was replaced after the workload's deletion.
+/// Leaves out those in `existing`, except for a claim that was replaced after the workload's deletion.
 ///
 /// What was deleted before its namespace was not wanted any more, unless a StatefulSet would replace it. Nor was a
 /// Secret that was deleted long before the workload.
 pub fn needed_by<'a>(
     (deleted, workload): (&DeletedObject, &Value),
-    trash: &'a [DeletedObject],
+    candidates: &Candidates<'a>,
     existing: &[Value],
 ) -> Vec<&'a DeletedObject> {
+    let trash = candidates.trash;
     let stage = order::stage(workload);
     if !matches!(stage, Stage::Workloads | Stage::Custom) {
         return Vec::new();
@@ -104,12 +123,15 @@ pub fn needed_by<'a>(
     let is_of_same_namespace = |object: &&DeletedObject| {
         object.namespace == deleted.namespace && ["", &deleted.namespace_uid].contains(&object.namespace_uid.as_str())
     };
+    let candidates = candidates.indices.iter().map(|index| (*index, &trash[*index]));
+    let mut candidates = Vec::from_iter(candidates.filter(|(_, it)| is_of_same_namespace(it) && is_needed(it)));
+    if candidates.is_empty() {
+        return Vec::new();
+    }
     let position = trash.iter().position(|object| object.uid == deleted.uid).unwrap_or(trash.len());
     let bursts = bursts::split(trash.iter().filter(is_of_same_namespace));
     let own_burst = bursts.iter().find(|burst| burst.iter().any(|object| object.uid == deleted.uid));
     let own_burst = BTreeSet::from_iter(own_burst.into_iter().flatten().map(|object| &object.uid));
-    let mut candidates =
-        Vec::from_iter(trash.iter().enumerate().filter(|(_, it)| is_of_same_namespace(it) && is_needed(it)));
     candidates.sort_by_key(|(index, object)| {
         // A node's word alone does not displace a deletion that the servers have.
         let is_from_node = object.object.is_some();

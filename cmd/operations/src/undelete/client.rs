@@ -1,35 +1,38 @@
 //! The requests to the trash of the servers and of the nodes.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, time::Duration, vec};
 
 use admin_client::{RETRY_PERIOD, Transport, retry};
 use api::{
     cluster_api::{
         paths,
-        trash::{DeletedObject, Selection, Trash},
+        trash::{DeletedObject, Read, RecordId, Selection, Trash},
     },
     conditions, meta,
     util::hollow::HOLLOW_AGENT_LABEL,
 };
 use futures_util::{StreamExt, stream};
 use node::volumes::trash::protocol::{self, Entry, Request, Response};
-use reporting::{Cause, Context, Error, Reporter, Result, bail, ensure, one_line};
+use reporting::{Cause, Context, Error, Progress, Reporter, Result, bail, ensure, one_line};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
+use tokio::task::spawn_blocking;
 
 use super::{
+    bulk,
     contents::{Contents, TrashedVolume},
     helm, reports,
-    target::{id_of, is_kind},
+    target::{Target, id_of, is_kind},
 };
 use crate::{
     backup::manifest::{CLAIM, VOLUME},
     cluster::{Cluster, reference},
 };
 
-/// An object can have 1.5 MiB, and a server buffers its response. Each read scans the server's log.
-const OBJECTS_PER_READ: usize = 64;
-const UIDS_PER_PURGE: usize = 1000;
+/// The server returns fewer if they are large.
+const OBJECTS_PER_READ: usize = 256;
+/// Each purge rewrites the servers' logs. This many still fit into one push to a peer.
+const UIDS_PER_PURGE: usize = 20_000;
 const CONCURRENT_NODES: usize = 16;
 const LIST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Removing a volume can take long, and a node that hangs must not hold the command forever.
@@ -43,22 +46,57 @@ pub struct TrashClient<'a> {
     pub reporter: &'a Reporter,
 }
 
-impl TrashClient<'_> {
-    /// A node that fails is only recorded as unreached.
-    pub async fn contents(&self) -> Result<Contents> {
-        self.contents_at(paths::TRASH).await
+/// Reads deleted objects in the order of the server's log, with few in memory.
+pub struct Reader<'a> {
+    client: TrashClient<'a>,
+    unrequested: &'a [RecordId],
+    /// Requested, but not in the last response.
+    remaining: Vec<RecordId>,
+    found: vec::IntoIter<DeletedObject>,
+    /// How many records have not been returned.
+    missing: usize,
+    last_warning: Option<String>,
+}
+
+impl Reader<'_> {
+    /// Returns an object as it was before its deletion. Skips those that have left the trash.
+    pub async fn next(&mut self) -> Result<Option<(RecordId, Value)>> {
+        loop {
+            if let Some((record, mut object)) = self.found.find_map(|found| found.record.zip(found.object)) {
+                meta::unset(&mut object, "deletionTimestamp");
+                self.missing = self.missing.saturating_sub(1);
+                return Ok(Some((record, object)));
+            }
+            let room = OBJECTS_PER_READ.saturating_sub(self.remaining.len());
+            let (more, unrequested) = self.unrequested.split_at(room.min(self.unrequested.len()));
+            self.unrequested = unrequested;
+            let records = [&self.remaining[..], more].concat();
+            if records.is_empty() {
+                return Ok(None);
+            }
+            let TrashClient { cluster, reporter } = self.client;
+            let body = serde_json::to_value(Read { records })?;
+            let read = || cluster.admin.post::<Trash>(paths::TRASH_READ, body.clone(), "read the deleted objects");
+            let Trash { objects, remaining, mut warnings, .. } = retry(RETRY_PERIOD, reporter, read).await?;
+            self.found = objects.into_iter();
+            self.remaining = remaining;
+            self.last_warning = warnings.pop().or(self.last_warning.take());
+        }
     }
 
-    /// Like [`Self::contents`], with the expired objects that the servers have not removed yet.
-    pub async fn contents_with_expired(&self) -> Result<Contents> {
-        self.contents_at(&format!("{}?includeExpired=true", paths::TRASH)).await
+    /// Fails if [`Self::next`] has skipped an object.
+    pub fn check_complete(self) -> Result<()> {
+        let cause = self.last_warning.as_deref().unwrap_or("they have left the trash meanwhile, so run this again");
+        ensure!(self.missing == 0, "cannot read {} of the deleted objects: {cause}", self.missing);
+        Ok(())
     }
+}
 
-    async fn contents_at(&self, path: &str) -> Result<Contents> {
-        let list = || self.cluster.admin.request_json::<Trash>(Method::GET, path, "list the deleted objects");
-        let trash = retry(RETRY_PERIOD, self.reporter, list).await.map_err(explain_old_server)?;
-        let Trash { objects, disabled, warnings } = trash;
-        let mut contents = Contents { objects, is_disabled: disabled, warnings, ..Contents::default() };
+impl<'a> TrashClient<'a> {
+    /// Returns enough of the trash to find `target`. A node that fails is only recorded as unreached.
+    pub async fn contents(&self, target: Option<&Target>) -> Result<Contents> {
+        let mut contents =
+            retry(RETRY_PERIOD, self.reporter, || self.list(target)).await.map_err(explain_old_server)?;
         self.add_uninstalls(&mut contents).await?;
         self.add_release_namespaces(&mut contents).await?;
         self.add_volumes(&mut contents).await?;
@@ -66,19 +104,29 @@ impl TrashClient<'_> {
         Ok(contents)
     }
 
+    pub fn reader(&self, records: &'a [RecordId]) -> Reader<'a> {
+        Reader {
+            client: *self,
+            unrequested: records,
+            remaining: Vec::new(),
+            found: vec::IntoIter::default(),
+            missing: records.len(),
+            last_warning: None,
+        }
+    }
+}
+
+impl TrashClient<'_> {
     /// Returns the objects as they were before their deletion, in the same order.
     pub async fn read(&self, objects: &[&DeletedObject]) -> Result<Vec<Value>> {
-        let mut read = Vec::new();
-        for batch in objects.chunks(OBJECTS_PER_READ) {
-            let mut found = self.read_batch(batch).await?;
-            for object in batch {
-                // A claim that only a node knows has its content already.
-                let known = object.object.clone().filter(|_| object.kind == CLAIM);
-                let gone = || format!("{} has left the trash meanwhile: run this again", id_of(object));
-                read.push(found.remove(&object.uid).or(known).with_context(gone)?);
-            }
-        }
-        Ok(read)
+        let mut found = self.read_all(&records(objects.iter().copied())).await?;
+        let take = |object: &&DeletedObject| {
+            // A claim that only a node knows has its content already.
+            let known = object.object.clone().filter(|_| object.kind == CLAIM);
+            let gone = || format!("{} has left the trash meanwhile: run this again", id_of(object));
+            object.record.and_then(|record| found.remove(&record)).or(known).with_context(gone)
+        };
+        objects.iter().map(take).collect()
     }
 
     /// Fails unless every server has removed them.
@@ -107,15 +155,21 @@ impl TrashClient<'_> {
         }
     }
 
-    async fn read_batch(&self, objects: &[&DeletedObject]) -> Result<BTreeMap<String, Value>> {
-        let body = serde_json::to_value(Selection { uids: objects.iter().map(|it| it.uid.clone()).collect() })?;
-        let read = || self.cluster.admin.post::<Trash>(paths::TRASH_READ, body.clone(), "read the deleted objects");
+    async fn list(&self, target: Option<&Target>) -> Result<Contents> {
+        let action = "list the deleted objects";
+        let json = self.cluster.admin.download(paths::TRASH, action, Progress::default()).await?;
+        let target = target.cloned();
+        match spawn_blocking(move || bulk::parse_list(json, target.as_ref())).await? {
+            Err(error) if error.is_io() => bail!(Cause::Temporary(format!("cannot {action}: {error}"))),
+            parsed => parsed.with_context(|| format!("cannot {action}")),
+        }
+    }
+
+    async fn read_all(&self, records: &[RecordId]) -> Result<BTreeMap<RecordId, Value>> {
+        let mut reader = self.reader(records);
         let mut found = BTreeMap::new();
-        for DeletedObject { uid, object, .. } in retry(RETRY_PERIOD, self.reporter, read).await?.objects {
-            if let Some(mut object) = object {
-                meta::unset(&mut object, "deletionTimestamp");
-                found.insert(uid, object);
-            }
+        while let Some((record, object)) = reader.next().await? {
+            found.insert(record, object);
         }
         Ok(found)
     }
@@ -123,16 +177,19 @@ impl TrashClient<'_> {
     async fn add_uninstalls(&self, contents: &mut Contents) -> Result<()> {
         let is_record =
             |it: &&DeletedObject| it.deleted_with.is_empty() && helm::parse_name(&it.kind, &it.name).is_some();
-        for batch in Vec::from_iter(contents.objects.iter().filter(is_record)).chunks(OBJECTS_PER_READ) {
-            for (uid, record) in self.read_batch(batch).await?.into_iter().filter(|(_, it)| helm::is_uninstalled(it)) {
-                match helm::parts(&record) {
-                    Ok(parts) => drop(contents.uninstalls.insert(uid, parts)),
-                    Err(error) => contents.unreadable_releases.push(format!(
-                        "the objects of a release in the namespace {} are listed one by one: {}",
-                        meta::namespace(&record),
-                        one_line(&error)
-                    )),
-                }
+        let records = records(contents.objects.iter().filter(is_record));
+        let mut reader = self.reader(&records);
+        while let Some((_, record)) = reader.next().await? {
+            if !helm::is_uninstalled(&record) {
+                continue;
+            }
+            match helm::parts(&record) {
+                Ok(parts) => drop(contents.uninstalls.insert(meta::uid(&record).to_owned(), parts)),
+                Err(error) => contents.unreadable_releases.push(format!(
+                    "the objects of a release in the namespace {} are listed one by one: {}",
+                    meta::namespace(&record),
+                    one_line(&error)
+                )),
             }
         }
         Ok(())
@@ -142,11 +199,11 @@ impl TrashClient<'_> {
         let is_part = |it: &&DeletedObject| {
             it.deleted_with.is_empty() && !it.helm_release.is_empty() && helm::parse_name(&it.kind, &it.name).is_none()
         };
-        for batch in Vec::from_iter(contents.objects.iter().filter(is_part)).chunks(OBJECTS_PER_READ) {
-            for (uid, object) in self.read_batch(batch).await? {
-                if let Some(namespace) = meta::annotation(&object, helm::RELEASE_NAMESPACE_ANNOTATION) {
-                    contents.release_namespaces.insert(uid, namespace.to_owned());
-                }
+        let records = records(contents.objects.iter().filter(is_part));
+        let mut reader = self.reader(&records);
+        while let Some((_, object)) = reader.next().await? {
+            if let Some(namespace) = meta::annotation(&object, helm::RELEASE_NAMESPACE_ANNOTATION) {
+                contents.release_namespaces.insert(meta::uid(&object).to_owned(), namespace.to_owned());
             }
         }
         Ok(())
@@ -154,11 +211,9 @@ impl TrashClient<'_> {
 
     /// Returns the deleted PersistentVolumes in their order, then the existing ones.
     async fn volume_records(&self, objects: &[DeletedObject]) -> Result<Vec<Value>> {
-        let mut records = Vec::new();
-        for batch in Vec::from_iter(objects.iter().filter(|it| is_kind(it, VOLUME))).chunks(OBJECTS_PER_READ) {
-            let mut found = self.read_batch(batch).await?;
-            records.extend(batch.iter().filter_map(|object| found.remove(&object.uid)));
-        }
+        let deleted = records(objects.iter().filter(|it| is_kind(it, VOLUME)));
+        let mut found = self.read_all(&deleted).await?;
+        let mut records = Vec::from_iter(deleted.iter().filter_map(|record| found.remove(record)));
         let resource = self.cluster.resource(&reference(VOLUME, "", ""))?;
         records.extend(retry(RETRY_PERIOD, self.reporter, || self.cluster.list(resource, "")).await?);
         Ok(records)
@@ -189,6 +244,10 @@ impl TrashClient<'_> {
         }
         Ok(())
     }
+}
+
+pub fn records<'a>(objects: impl Iterator<Item = &'a DeletedObject>) -> Vec<RecordId> {
+    objects.filter_map(|object| object.record).collect()
 }
 
 fn explain_old_server(error: Error) -> Error {

@@ -7,6 +7,7 @@ use node::volumes::trash::protocol::Entry;
 use serde_json::json;
 
 use super::{
+    bulk::Bulk,
     bursts,
     helm::{self, Part},
     target::{RELEASE, Target, id_of, is_kind},
@@ -25,6 +26,8 @@ const RECORD_DELETION_SECONDS: i64 = 60;
 pub struct Contents {
     /// In the order of their deletion, and mostly without their content.
     pub objects: Vec<DeletedObject>,
+    /// By the UID of a Namespace: what it took with it, besides its dependents in `objects`.
+    pub bulk: BTreeMap<String, Bulk>,
     /// The objects of each uninstalled release, by the UID of its last record.
     pub uninstalls: BTreeMap<String, Vec<Part>>,
     /// The namespace of the release that an object itself names, by the object's UID.
@@ -117,6 +120,11 @@ impl Contents {
                 self.objects.insert(kept.filter(|_| !volume.is_recorded()).map_or(index, |it| it.min(index)), claim);
             }
         }
+    }
+
+    /// Counts the objects with these UIDs, and their bulk.
+    pub fn count<'a>(&self, uids: impl IntoIterator<Item = &'a str>) -> usize {
+        uids.into_iter().map(|uid| 1 + self.bulk.get(uid).map_or(0, Bulk::count)).sum()
     }
 
     pub fn volume_of(&self, claim_uid: &str) -> Option<&TrashedVolume> {

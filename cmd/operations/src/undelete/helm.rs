@@ -1,9 +1,6 @@
 //! Reads and repairs the Secrets or ConfigMaps in which Helm records each revision of a release. Pure.
 
-use std::{
-    collections::BTreeSet,
-    io::{Read, Write},
-};
+use std::io::{Read, Write};
 
 use api::{json::str_field, meta};
 use base64::{Engine, prelude::BASE64_STANDARD};
@@ -12,7 +9,7 @@ use input::Node;
 use reporting::{Context, Result};
 use serde_json::Value;
 
-use crate::migration::{ObjectId, object::remove};
+use crate::migration::object::remove;
 
 pub const RELEASE_NAMESPACE_ANNOTATION: &str = "meta.helm.sh/release-namespace";
 const RECORD_PREFIX: &str = "sh.helm.release.v1.";
@@ -80,17 +77,14 @@ pub fn mark_deployed(record: &mut Value) -> Result<()> {
     encode(record, &release)
 }
 
-/// Returns the namespaces and names of the saved releases that have other records now. The saved ones would pass for
-/// later revisions.
-pub fn reinstalled(saved: &[Value], existing: &[Value]) -> BTreeSet<(String, String)> {
-    let release = |record: &Value| Some((meta::namespace(record).to_owned(), release_of(record)?.to_owned()));
-    let is_saved = |record: &&Value| {
-        let same = saved.iter().find(|it| ObjectId::of(it) == ObjectId::of(record));
-        same.is_some_and(|it| str_field(&it["data"], "release") == str_field(&record["data"], "release"))
-    };
-    let others =
-        BTreeSet::from_iter(existing.iter().filter(|it| release_of(it).is_some() && !is_saved(it)).filter_map(release));
-    saved.iter().filter_map(release).filter(|release| others.contains(release)).collect()
+/// Returns the namespace and the name of the release that an object records.
+pub fn qualified_release(record: &Value) -> Option<(String, String)> {
+    Some((meta::namespace(record).to_owned(), release_of(record)?.to_owned()))
+}
+
+/// Whether two records of one name are of the same installation.
+pub fn is_same(saved: &Value, existing: &Value) -> bool {
+    str_field(&saved["data"], "release") == str_field(&existing["data"], "release")
 }
 
 fn decode(record: &Value) -> Result<Value> {

@@ -4,26 +4,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use admin_client::AdminClient;
 use api::{
-    cluster_api::trash::{MAX_AGE_ANNOTATION, max_age},
-    json::items,
+    cluster_api::trash::{DeletedObject, MAX_AGE_ANNOTATION, max_age},
     meta,
 };
-use client::{ApiReader, dynamic::resource_path};
 use reporting::{Reporter, Result};
 use serde::Serialize;
-use serde_json::json;
+use serde_json::Value;
 
 use super::{
     client::TrashClient,
     contents::{Contents, Deletion},
-    target::is_kind,
+    existing,
+    target::{is_kind, reference_to},
 };
 use crate::{
     backup::manifest::CLAIM,
     cluster::{Cluster, reference},
 };
-
-const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -62,26 +59,18 @@ pub struct Listed {
 /// Lists the deletions in one namespace and of it, or all.
 pub async fn list(admin: AdminClient, namespace: Option<&str>, reporter: &Reporter) -> Result<Listing> {
     let cluster = &Cluster::connect(admin).await?;
-    let contents = TrashClient { cluster, reporter }.contents().await?;
+    let client = TrashClient { cluster, reporter };
+    let contents = client.contents(None).await?;
     let settings = cluster.get(&reference("Namespace", "", "kube-system")).await?.unwrap_or_default();
     let max_age = i64::try_from(max_age(meta::annotation(&settings, MAX_AGE_ANNOTATION)).as_secs())?;
-    let mut names_by_kind = BTreeMap::new();
-    let mut deletions = Vec::new();
-    for deletion in contents.deletions() {
-        let root = deletion.root;
+    let mut deletions = contents.deletions();
+    deletions.retain(|Deletion { root, .. }| {
         let own_namespace = if is_kind(root, "Namespace") { &root.name } else { &root.namespace };
-        if namespace.is_some_and(|namespace| namespace != own_namespace) {
-            continue;
-        }
-        let kind = (&root.api_version, &root.kind);
-        let names = match names_by_kind.remove(&kind) {
-            Some(names) => names,
-            None => existing_names(cluster, &root.api_version, &root.kind).await,
-        };
-        let exists = names.contains(&(root.namespace.clone(), root.name.clone()));
-        names_by_kind.insert(kind, names);
-        deletions.push(describe(&contents, &deletion, max_age, exists));
-    }
+        namespace.is_none_or(|namespace| namespace == own_namespace)
+    });
+    let in_use = uids_with_names_in_use(client, &deletions).await;
+    let deletions =
+        deletions.iter().map(|it| describe(&contents, it, max_age, in_use.contains(&*it.root.uid))).collect();
     let unreached = contents.unreached.values().map(|reason| format!("volumes may be missing: {reason}"));
     let warnings = contents.warnings.iter().chain(&contents.unreadable_releases).cloned().chain(unreached).collect();
     Ok(Listing { deletions, disabled: contents.is_disabled, warnings })
@@ -99,7 +88,7 @@ fn describe(contents: &Contents, deletion: &Deletion<'_>, max_age: i64, exists: 
         deleted_by: root.user.clone(),
         deleted_at: meta::time::rfc3339(root.time),
         expires_at: meta::time::rfc3339(first_time.saturating_add(max_age)),
-        objects: members.len(),
+        objects: contents.count(members.iter().map(|member| member.uid.as_str())),
         claims: members.iter().filter(|member| is_kind(member, CLAIM)).count(),
         volumes: volumes.len(),
         bytes: volumes.iter().map(|volume| volume.entry.bytes).sum(),
@@ -108,13 +97,24 @@ fn describe(contents: &Contents, deletion: &Deletion<'_>, max_age: i64, exists: 
     }
 }
 
-/// A kind that cannot be listed, such as that of a deleted CRD, has no objects.
-async fn existing_names(cluster: &Cluster, api_version: &str, kind: &str) -> BTreeSet<(String, String)> {
-    let Ok(resource) = cluster.resource(&json!({"apiVersion": api_version, "kind": kind})) else {
-        return BTreeSet::new();
-    };
-    let path = resource_path(resource, "", "").to_string();
-    let list = cluster.get_json(&path, METADATA_LIST, &format!("list {kind}")).await.unwrap_or_default();
-    let existing = items(&list, "items").iter().filter(|object| meta::deletion_timestamp(object).is_none());
-    existing.map(|object| (meta::namespace(object).to_owned(), meta::name(object).to_owned())).collect()
+/// A kind that cannot be listed counts as having no objects.
+async fn uids_with_names_in_use<'a>(client: TrashClient<'_>, deletions: &[Deletion<'a>]) -> BTreeSet<&'a str> {
+    let mut by_kind = BTreeMap::<_, Vec<&DeletedObject>>::new();
+    for Deletion { root, .. } in deletions {
+        by_kind.entry((&root.api_version, &root.kind)).or_default().push(*root);
+    }
+    let mut uids = BTreeSet::new();
+    for mut roots in by_kind.into_values() {
+        roots.sort_by(|a, b| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
+        let visit = |object: Value| {
+            let name = (meta::namespace(&object), meta::name(&object));
+            let first = roots.partition_point(|root| (&*root.namespace, &*root.name) < name);
+            let named = roots[first..].iter().copied().take_while(|root| (&*root.namespace, &*root.name) == name);
+            if meta::deletion_timestamp(&object).is_none() {
+                uids.extend(named.map(|root| root.uid.as_str()));
+            }
+        };
+        let _ = existing::for_each(client, &reference_to(roots[0]), "", visit).await;
+    }
+    uids
 }

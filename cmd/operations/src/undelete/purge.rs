@@ -47,12 +47,13 @@ pub async fn purge(
         Scope::Everything | Scope::Namespace(_) => None,
     };
     // What is still being deleted would reach the trash after the purge.
-    let contents = client.contents_with_expired().await?;
-    let uids: BTreeSet<&str> =
-        select(&contents, scope, target.as_ref()).iter().map(|object| object.uid.as_str()).collect();
-    let pending = Settler { client, has_waited: false }.wait_briefly(&uids, &contents).await?;
+    let pending = {
+        let contents = client.contents(target.as_ref()).await?;
+        let uids = select(&contents, scope, target.as_ref()).iter().map(|object| object.uid.as_str()).collect();
+        Settler { client, has_waited: false }.wait_briefly(&uids, &contents).await?
+    };
 
-    let contents = client.contents_with_expired().await?;
+    let contents = client.contents(target.as_ref()).await?;
     let objects = select(&contents, scope, target.as_ref());
     // After an incomplete purge, only a node knows of the claim.
     let may_have_volumes = target.is_none() || objects.is_empty() || objects.iter().any(|it| is_kind(it, CLAIM));
@@ -61,9 +62,16 @@ pub async fn purge(
     let volumes = Vec::from_iter(contents.volumes.iter().chain(&contents.rejected).filter(is_selected));
     let bytes: u64 = volumes.iter().filter_map(|volume| volume.entry.bytes).sum();
     let size = if bytes > 0 { format!(" with {}", fractional_size(bytes)) } else { String::new() };
-    let amount = format!("{} and {}{size}", count(uids.len(), "object"), count(volumes.len(), "volume"));
+    let total = contents.count(uids.iter().copied());
+    let amount = format!("{} and {}{size}", count(total, "object"), count(volumes.len(), "volume"));
     // A UID that only a node has named does not go to the servers.
     let mut on_servers = BTreeSet::from_iter(objects.iter().filter(|it| it.object.is_none()).map(|it| it.uid.as_str()));
+    // The servers remember each UID for good, and that of a Namespace stands for its contents.
+    for object in &objects {
+        if object.purged_with().is_some_and(|namespace| on_servers.contains(namespace)) {
+            on_servers.remove(object.uid.as_str());
+        }
+    }
     let recorded = contents.volumes.iter().filter(is_selected).filter(|volume| volume.is_recorded());
     on_servers.extend(recorded.map(|volume| meta::uid(&volume.entry.volume)));
     if on_servers.is_empty() {

@@ -2,30 +2,31 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use admin_client::AdminClient;
-use api::{cluster_api::trash::DeletedObject, meta, well_known::PROVISIONED_BY_ANNOTATION};
+use admin_client::{AdminClient, RETRY_PERIOD, retry};
+use api::{cluster_api::trash::DeletedObject, meta};
 use reporting::{Context, Error, Reporter, Result, bail, ensure, one_line};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::{
+    bulk::Bulk,
     choice::{self, Choice},
-    claims,
+    claims::{self, Candidates},
     client::TrashClient,
     contents::Contents,
-    helm,
+    existing, helm,
+    objects::{Objects, Selector},
     settle::{POLL_INTERVAL, Settler},
-    target::{Name, Target, id_of},
+    target::{Name, Target, id_of, is_kind, reference_to},
     volumes::{VolumeRestorer, advice_without_data},
 };
 use crate::{
-    backup::manifest::{CLAIM, VOLUME},
+    backup::manifest::CLAIM,
     cluster::{Cluster, reference},
     migration::{
         CRD, ObjectId, group_kind,
-        missing::{self, Origin},
-        order,
-        select::{self, Reason, Selection},
+        missing::{self, Creator, Origin},
+        select,
     },
 };
 
@@ -48,9 +49,13 @@ struct Found {
     root: Option<ObjectId>,
     /// Restores this deletion, whatever is deleted later.
     command: String,
+    /// The root, and all that is not in `bulk`.
     saved: Vec<Value>,
-    /// The claims, Secrets and ConfigMaps that the namespaces of `saved` have now.
+    bulk: Bulk,
+    /// The claims that the objects' namespaces have now.
     existing: Vec<Value>,
+    /// The namespaces and names of the releases that have other records now.
+    reinstalled: BTreeSet<(String, String)>,
     /// The last record of a release, if `helm uninstall` has left it.
     left_record: Option<Value>,
     notes: Vec<String>,
@@ -60,8 +65,8 @@ struct Found {
 ///
 /// No existing object is changed, except that a retained volume is reserved for its claim again, and a release's record
 /// says `deployed` again. A workload whose data or Secret is not the original one is held back, which fails the
-/// restore, as does an object in the place of the named one. After a failure or a cancellation, the same call
-/// continues.
+/// restore. So does any object in the place of the named one, of a release's records, or of the values of a Secret or a
+/// ConfigMap. After a failure or a cancellation, the same call continues.
 pub async fn restore(admin: AdminClient, name: &Name, options: &Options, reporter: &Reporter) -> Result<()> {
     let cluster = &Cluster::connect(admin).await?;
     let client = TrashClient { cluster, reporter };
@@ -72,7 +77,13 @@ pub async fn restore(admin: AdminClient, name: &Name, options: &Options, reporte
     contents.warnings.iter().for_each(|warning| reporter.warning(warning));
     check_namespace(cluster, target.namespace(), &found.saved).await?;
 
-    let mut selection = select_objects(&found, reporter)?;
+    let context = select::Context::of(&found.saved);
+    let selector = Selector { context, root: found.root.as_ref(), reinstalled: &found.reinstalled };
+    let mut selection = selector.select(found.saved.iter().cloned())?;
+    for (namespace, release) in &found.reinstalled {
+        reporter
+            .warning(format!("Helm has another history of the release {namespace}/{release}, which stays as it is"));
+    }
     let replacement = find_replacement(cluster, &found).await?;
     let mut errors = Vec::new();
     let mut failed_claims = Vec::new();
@@ -99,17 +110,11 @@ pub async fn restore(admin: AdminClient, name: &Name, options: &Options, reporte
         }
     }
     errors.iter().for_each(|error| reporter.failure(one_line(error)));
-    let mut replaced_secrets = Vec::new();
-    for saved in &selection.kept {
-        let id = ObjectId::of(saved);
-        let is_replaced = |current: &Value| missing::has_other_secrets(saved, current) && ObjectId::of(current) == id;
-        if found.existing.iter().any(is_replaced) && found.root.as_ref() != Some(&id) {
-            replaced_secrets.push(id);
-        }
-    }
-    let request = missing::Request { selection, origin: Origin::Trash, failed_claims, dry_run: options.dry_run };
-    let created = missing::create(cluster, request, reporter).await;
-    for id in replaced_secrets {
+    let mut creator = Creator::new(cluster, Origin::Trash, failed_claims, options.dry_run, reporter).await?;
+    selection.skipped.iter().for_each(|(id, reason)| creator.report_skipped(id, *reason));
+    Objects { client, contents: &contents }.create(&mut creator, &selector, &selection.kept, &found.bulk).await?;
+    let created = creator.finish(&selection.kept);
+    for id in creator.replaced.iter().filter(|id| found.root.as_ref() != Some(*id)) {
         reporter.warning(format!(
             "to get the earlier values of {id}, delete it and run `{}`. To keep the new ones, undelete each workload \
              that is held back by its own name",
@@ -120,6 +125,18 @@ pub async fn restore(admin: AdminClient, name: &Name, options: &Options, reporte
     created?;
     if let Some(id) = replacement {
         bail!("{id} exists, and differs from the deleted one. To replace it, delete it and run `{}`", found.command);
+    }
+    let replaced = creator.replaced.len();
+    ensure!(
+        replaced == 0,
+        "the values of {replaced} of the objects are not restored: the lines above say how to get them"
+    );
+    if let Some((namespace, release)) = found.reinstalled.first() {
+        bail!(
+            "the history of the release {namespace}/{release} is not restored. To replace the new one, uninstall it and \
+             run `{}`",
+            found.command
+        );
     }
     // Last, because a repeated call finds the release by this record's status.
     if let Some(record) = found.left_record {
@@ -163,18 +180,17 @@ async fn find_settled(client: TrashClient<'_>, target: &Target, name: &Name) -> 
         settler.wait_if_terminating(&object).await?;
     }
     let left_record = left_record(&settler, target).await?;
-    let mut previous = None;
+    let mut previous: Option<(BTreeSet<String>, Bulk)> = None;
     for _ in 0..MAX_PASSES {
         settler.has_waited = false;
-        let contents = client.contents().await?;
-        let found = find(&settler, &contents, target, name, left_record.as_ref()).await?;
-        settler.wait_for_consequences(&found.saved, &contents).await?;
+        let contents = client.contents(Some(target)).await?;
+        let found = find(&mut settler, &contents, target, name, left_record.as_ref()).await?;
         // The previous pass has seen these deletions finished, and the trash was read after that.
-        let uids = Some(BTreeSet::from_iter(found.saved.iter().map(|object| meta::uid(object).to_owned())));
-        if !settler.has_waited && uids == previous {
+        let uids = BTreeSet::from_iter(found.saved.iter().map(|object| meta::uid(object).to_owned()));
+        if !settler.has_waited && previous.is_some_and(|(saved, bulk)| saved == uids && bulk == found.bulk) {
             return Ok((contents, found));
         }
-        previous = uids;
+        previous = Some((uids, found.bulk));
     }
     bail!("objects of {target} are still being deleted: run this again once that has ended")
 }
@@ -184,9 +200,17 @@ async fn left_record(settler: &Settler<'_>, target: &Target) -> Result<Option<Va
     let Target::Release { namespace, name } = target else { return Ok(None) };
     let started = Instant::now();
     loop {
-        let revision = |secret: &Value| Some(helm::parse_name("Secret", meta::name(secret))?.1);
-        let secrets = settler.list("Secret", namespace).await?.into_iter();
-        let last = secrets.filter(|secret| helm::release_of(secret) == Some(name.as_str())).max_by_key(revision);
+        let mut latest: Option<(u64, String)> = None;
+        let visit = |secret: Value| {
+            if let Some((_, revision)) = helm::parse_name("Secret", meta::name(&secret)).filter(|it| it.0 == name) {
+                latest = latest.take().max(Some((revision, meta::name(&secret).to_owned())));
+            }
+        };
+        existing::for_each(settler.client, &reference("Secret", "", ""), namespace, visit).await?;
+        let Some((_, latest)) = latest else { return Ok(None) };
+        let TrashClient { cluster, reporter } = settler.client;
+        let latest = reference("Secret", namespace, &latest);
+        let last = retry(RETRY_PERIOD, reporter, || cluster.get(&latest)).await?;
         let is_running = last.as_ref().is_some_and(|record| helm::status(record) == "uninstalling");
         if !is_running || started.elapsed() > UNINSTALL_TIMEOUT {
             return Ok(last.filter(helm::is_uninstalled));
@@ -195,8 +219,9 @@ async fn left_record(settler: &Settler<'_>, target: &Target) -> Result<Option<Va
     }
 }
 
+/// Also waits for the consequences of what it has found.
 async fn find(
-    settler: &Settler<'_>,
+    settler: &mut Settler<'_>,
     contents: &Contents,
     target: &Target,
     name: &Name,
@@ -222,26 +247,42 @@ async fn find(
         bail!("it comes back with its claim: run `minik8s undelete pvc {} -n {}`", entry.claim, entry.namespace);
     }
 
-    let mut saved = settler.client.read(&deletion.members).await?;
+    let client = settler.client;
+    let root = target.matches(deletion.root).then(|| id_of(deletion.root));
+    let mut bulk = Bulk::default();
+    let mut is_bulk = |object: &&DeletedObject| (root.is_none() || object.uid != deletion.root.uid) && bulk.add(object);
+    let (mut streamed, whole): (Vec<_>, Vec<_>) = deletion.members.iter().copied().partition(&mut is_bulk);
+    let mut saved = client.read(&whole).await?;
     let mut existing = Vec::new();
-    for namespace in BTreeSet::from_iter(saved.iter().map(meta::namespace).filter(|name| !name.is_empty())) {
-        for kind in [CLAIM, "Secret", "ConfigMap"] {
-            existing.extend(settler.list(kind, namespace).await?);
+    for namespace in BTreeSet::from_iter(deletion.members.iter().map(|it| &it.namespace).filter(|it| !it.is_empty())) {
+        existing.extend(settler.list(CLAIM, namespace).await?);
+    }
+    let candidates = Candidates::besides(&deletion.members, &contents.objects);
+    let needed_by =
+        |deleted: &DeletedObject, workload: &Value| claims::needed_by((deleted, workload), &candidates, &existing);
+    let by_whole = whole.iter().zip(&saved).flat_map(|(deleted, workload)| needed_by(deleted, workload));
+    let by_streamed = streamed.iter().flat_map(|deleted| needed_by(deleted, &reference_to(deleted)));
+    let mut names = BTreeSet::new();
+    let wanted = Vec::from_iter(by_whole.chain(by_streamed).filter(|object| names.insert(id_of(object))));
+    let mut needed_claims = Vec::new();
+    for object in wanted {
+        let current = reference_to(object);
+        if is_kind(object, CLAIM) {
+            needed_claims.push(object);
+        } else if retry(RETRY_PERIOD, client.reporter, || client.cluster.get(&current)).await?.is_none()
+            && is_bulk(&object)
+        {
+            streamed.push(object);
         }
     }
-    let mut present = BTreeSet::from_iter(saved.iter().map(ObjectId::of));
-    let mut needed: Vec<&DeletedObject> = Vec::new();
-    for (deleted, workload) in deletion.members.iter().copied().zip(&saved) {
-        let more = claims::needed_by((deleted, workload), &contents.objects, &existing);
-        needed.extend(more.into_iter().filter(|object| present.insert(id_of(object))));
-    }
-    saved.extend(settler.client.read(&needed).await?);
-    for record in saved.iter_mut().filter(|object| contents.uninstalls.contains_key(meta::uid(object))) {
-        helm::mark_deployed(record)?;
-    }
-    let root = target.matches(deletion.root).then(|| id_of(deletion.root));
+    saved.extend(client.read(&needed_claims).await?);
+    deletion.members.iter().filter_map(|member| contents.bulk.get(&member.uid)).for_each(|more| bulk.extend(more));
+    let objects = Objects { client, contents };
+    let saved: Vec<Value> = saved.into_iter().map(|object| objects.as_restored(object)).collect::<Result<_>>()?;
+    settler.wait_for_consequences(&saved, &streamed, contents).await?;
+    let reinstalled = objects.reinstalled(&deletion.members).await?;
     let command = choice::command(name, target, &deletion);
-    Ok(Found { root, command, saved, existing, left_record: left_record.cloned(), notes })
+    Ok(Found { root, command, saved, bulk, existing, reinstalled, left_record: left_record.cloned(), notes })
 }
 
 async fn check_namespace(cluster: &Cluster, name: &str, saved: &[Value]) -> Result<()> {
@@ -252,32 +293,4 @@ async fn check_namespace(cluster: &Cluster, name: &str, saved: &[Value]) -> Resu
         "the namespace {name} is gone too: run `minik8s undelete namespace {name}`, or create it, and run this again"
     );
     Ok(())
-}
-
-/// Leaves out what controllers create again, and what would run a second time.
-fn select_objects(Found { root, saved, existing, .. }: &Found, reporter: &Reporter) -> Result<Selection> {
-    let mut selection = select::select_with_add_ons(saved.clone());
-    for (id, reason) in std::mem::take(&mut selection.skipped) {
-        let object = saved.iter().find(|object| ObjectId::of(object) == id).unwrap_or(&Value::Null);
-        let is_root = root.as_ref() == Some(&id);
-        let is_volume = group_kind(object) == ("", VOLUME);
-        match reason {
-            Reason::Finished if is_root => bail!("{id} had finished, and would run again: create a new one for that"),
-            Reason::ClusterState if is_root => bail!("{id} is not restored: its controller or its node creates it"),
-            _ if is_root => selection.kept.push(object.clone()),
-            // A provisioned volume comes back with its claim, and only if it has data.
-            _ if is_volume && meta::annotation(object, PROVISIONED_BY_ANNOTATION).is_some() => {}
-            _ if is_volume => selection.kept.push(object.clone()),
-            _ => selection.skipped.push((id, reason)),
-        }
-    }
-    for (namespace, release) in helm::reinstalled(&selection.kept, existing) {
-        reporter
-            .warning(format!("Helm has another history of the release {namespace}/{release}, which stays as it is"));
-        selection
-            .kept
-            .retain(|it| (meta::namespace(it), helm::release_of(it)) != (namespace.as_str(), Some(release.as_str())));
-    }
-    selection.kept.sort_by_cached_key(|object| (order::stage(object), ObjectId::of(object)));
-    Ok(selection)
 }

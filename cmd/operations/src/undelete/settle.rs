@@ -1,14 +1,17 @@
 //! Waits for deletions that are still in progress. The trash is complete only after them.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use admin_client::{RETRY_PERIOD, retry};
-use api::{json::str_field, meta, well_known::PROVISIONED_BY_ANNOTATION};
+use api::{cluster_api::trash::DeletedObject, json::str_field, meta, well_known::PROVISIONED_BY_ANNOTATION};
 use reporting::{Result, bail, ensure};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::{client::TrashClient, contents::Contents};
+use super::{client::TrashClient, contents::Contents, existing, target::reference_to};
 use crate::{
     backup::manifest::{CLAIM, VOLUME},
     cluster::reference,
@@ -39,21 +42,36 @@ impl Settler<'_> {
         self.wait_while(object, |current| meta::deletion_timestamp(current).is_some()).await
     }
 
-    /// Waits for what goes with these deleted objects: their dependents, their claims, and the volumes of those.
-    pub async fn wait_for_consequences(&mut self, saved: &[Value], contents: &Contents) -> Result<()> {
-        let uids = BTreeSet::from_iter(saved.iter().map(meta::uid));
+    /// Waits for what goes with these deleted objects: their dependents, their claims, and the volumes of those. `saved`
+    /// has the content of those that are not in `bulk`.
+    pub async fn wait_for_consequences(
+        &mut self,
+        saved: &[Value],
+        bulk: &[&DeletedObject],
+        contents: &Contents,
+    ) -> Result<()> {
+        let uids = BTreeSet::from_iter(saved.iter().map(meta::uid).chain(bulk.iter().map(|it| it.uid.as_str())));
         let is_doomed = |object: &Value| {
             let owners = meta::owner_references(object);
             let is_orphan = !owners.is_empty() && owners.iter().all(|owner| uids.contains(str_field(owner, "uid")));
             let is_needed = || object["kind"] == CLAIM && saved.iter().any(|it| uses(it, &ObjectId::of(object)));
             is_orphan || meta::deletion_timestamp(object).is_some() && is_needed()
         };
-        for namespace in BTreeSet::from_iter(saved.iter().map(meta::namespace).filter(|name| !name.is_empty())) {
+        let namespaces = saved.iter().map(meta::namespace).chain(bulk.iter().map(|it| it.namespace.as_str()));
+        for namespace in BTreeSet::from_iter(namespaces.filter(|name| !name.is_empty())) {
             for kind in [CLAIM, "Secret"] {
-                for object in self.list(kind, namespace).await?.iter().filter(|object| is_doomed(object)) {
-                    self.wait_while(object, is_doomed).await?;
-                }
+                self.wait_for_each(&reference(kind, namespace, ""), &is_doomed).await?;
             }
+        }
+        // What a namespace took with it is gone once that is.
+        let mut names_by_collection = BTreeMap::new();
+        for object in bulk.iter().filter(|object| object.purged_with().is_none()) {
+            let entry = names_by_collection.entry((&object.api_version, &object.kind, &object.namespace));
+            entry.or_insert_with(|| (*object, BTreeSet::new())).1.insert(object.name.as_str());
+        }
+        for (example, names) in names_by_collection.into_values() {
+            let is_pending = |it: &Value| meta::deletion_timestamp(it).is_some() && names.contains(meta::name(it));
+            self.wait_for_each(&reference_to(example), &is_pending).await?;
         }
         // A provisioned volume is awaited with its claim, unless its node is down.
         for object in saved.iter().filter(|object| meta::annotation(object, PROVISIONED_BY_ANNOTATION).is_none()) {
@@ -92,6 +110,19 @@ impl Settler<'_> {
         let TrashClient { cluster, reporter } = self.client;
         let resource = cluster.resource(&reference(kind, "", ""))?;
         retry(RETRY_PERIOD, reporter, || cluster.list(resource, namespace)).await
+    }
+
+    /// Waits for the objects that have the kind and the namespace of `example`. `is_pending` may read only metadata.
+    async fn wait_for_each(&mut self, example: &Value, is_pending: &impl Fn(&Value) -> bool) -> Result<()> {
+        let mut pending = Vec::new();
+        let visit = |object: Value| pending.extend(is_pending(&object).then(|| meta::name(&object).to_owned()));
+        existing::for_each(self.client, example, meta::namespace(example), visit).await?;
+        let mut object = example.clone();
+        for name in pending {
+            object["metadata"]["name"] = name.into();
+            self.wait_while(&object, is_pending).await?;
+        }
+        Ok(())
     }
 
     async fn wait_while(&mut self, object: &Value, is_pending: impl Fn(&Value) -> bool) -> Result<()> {

@@ -7,7 +7,14 @@ use client::Discovery;
 use reporting::Result;
 use serde_json::{Value, json};
 
-use crate::{cluster::Cluster, migration::ObjectId};
+use crate::{
+    cluster::Cluster,
+    migration::{
+        ObjectId,
+        object::GroupKind,
+        order::{self, Stage},
+    },
+};
 
 /// The kind of a Helm release, in listings and arguments.
 pub const RELEASE: &str = "release";
@@ -22,6 +29,7 @@ pub struct Name {
     pub id: Option<String>,
 }
 
+#[derive(Clone)]
 pub enum Target {
     Release {
         namespace: String,
@@ -65,6 +73,19 @@ impl Target {
         }
     }
 
+    /// Whether the target may be, or may need, an object that was deleted with its namespace. A Namespace needs them
+    /// only as a whole.
+    pub fn may_need(&self, object: &DeletedObject) -> bool {
+        match self {
+            _ if self.is("Namespace") => false,
+            Target::Object { id, .. } if order::stage_of((&id.group, &id.kind)) == Stage::Config => {
+                id.name == object.name
+            }
+            Target::Object { id, .. } if id.name == object.name => true,
+            _ => ["", object.namespace.as_str()].contains(&self.namespace()),
+        }
+    }
+
     /// Empty if the target is cluster-scoped, or may be.
     pub fn namespace(&self) -> &str {
         match self {
@@ -97,8 +118,21 @@ impl fmt::Display for Target {
 }
 
 pub fn id_of(object: &DeletedObject) -> ObjectId {
-    let group = object.api_version.split_once('/').map_or("", |(group, _)| group);
-    ObjectId::new((group, &object.kind), &object.namespace, &object.name)
+    ObjectId::new(kind_of(object), &object.namespace, &object.name)
+}
+
+pub fn stage_of(object: &DeletedObject) -> Stage {
+    order::stage_of(kind_of(object))
+}
+
+/// Returns enough of the object to request it.
+pub fn reference_to(object: &DeletedObject) -> Value {
+    let metadata = json!({"namespace": object.namespace, "name": object.name});
+    json!({"apiVersion": object.api_version, "kind": object.kind, "metadata": metadata})
+}
+
+fn kind_of(object: &DeletedObject) -> GroupKind<'_> {
+    (object.api_version.split_once('/').map_or("", |(group, _)| group), &object.kind)
 }
 
 /// Whether an object is of this kind of the core group.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use api::{
-    cluster_api::trash::DeletedObject,
+    cluster_api::trash::{DeletedObject, RecordId},
     meta,
     well_known::{LOCAL_PROVISIONER, VOLUME_NODE_LABEL},
 };
@@ -11,7 +11,8 @@ use node::volumes::trash::protocol::Entry;
 use serde_json::{Value, json};
 
 use super::{
-    choice, claims,
+    bulk, choice,
+    claims::{self, Candidates},
     contents::{Contents, TrashedVolume},
     helm::{self, Part},
     purge, reports,
@@ -226,7 +227,10 @@ fn stateful_set_gets_the_latest_claims_of_its_pods_or_misses_them() {
         "f StatefulSet db - -",
     ]);
     let existing = [reference(CLAIM, "shop", "data-db-1")];
-    assert_eq!(uids(&claims::needed_by((&contents.objects[5], &set), &contents.objects, &existing)), "c");
+    assert_eq!(
+        uids(&claims::needed_by((&contents.objects[5], &set), &Candidates::besides(&[], &contents.objects), &existing)),
+        "c"
+    );
     let saved = [set];
     assert_eq!(Vec::from_iter(claims::lost(&saved, &existing).into_iter().map(|(_, id)| id.name)), ["data-db-0"]);
 }
@@ -316,7 +320,8 @@ fn workload_gets_what_it_had_and_reports_a_replaced_claim() {
     ] {
         let mut existing = reference(kind, "shop", name);
         existing["metadata"]["creationTimestamp"] = meta::time::rfc3339(created).into();
-        let needed = claims::needed_by((&contents.objects[3], &set), &contents.objects, &[existing]);
+        let needed =
+            claims::needed_by((&contents.objects[3], &set), &Candidates::besides(&[], &contents.objects), &[existing]);
         assert_eq!(uids(&needed), expected, "{kind} {name} {created}");
     }
 }
@@ -331,7 +336,10 @@ fn workload_gets_no_secret_that_was_revoked_or_replaced() {
         ("899 al old Secret login - -", "901 al new Secret login - -", "new"),
     ] {
         let contents = timed_trash(&[earlier, "900 al w Deployment db - -", later]);
-        assert_eq!(uids(&claims::needed_by((&contents.objects[1], &set), &contents.objects, &[])), expected);
+        assert_eq!(
+            uids(&claims::needed_by((&contents.objects[1], &set), &Candidates::besides(&[], &contents.objects), &[])),
+            expected
+        );
     }
 }
 
@@ -413,9 +421,25 @@ fn record_names_its_objects_and_is_deployed_again() {
 }
 
 #[test]
-fn records_are_not_mixed_with_those_of_a_new_release() {
-    let saved = [record(1, "old"), record(2, "old")];
-    for (existing, expected) in [(record(1, "old"), 0), (record(1, "new"), 1), (record(3, "old"), 1)] {
-        assert_eq!(helm::reinstalled(&saved, &[existing]).len(), expected);
+fn list_keeps_only_the_records_of_what_a_namespace_took_with_it() {
+    let mut lines = Vec::from_iter((0..1000).map(|number| format!("u{number} ConfigMap c{number} ns -")));
+    let head = ["old ConfigMap c0 - -", "ns Namespace shop - -", "s Service web ns -", "r Secret login ns db"];
+    lines.splice(0..0, head.map(str::to_owned));
+    let mut objects = trash(&Vec::from_iter(lines.iter().map(String::as_str))).objects;
+    objects.iter_mut().for_each(|object| object.record = Some(RecordId { origin: 1, sequence: object.revision }));
+    let json = json!({"objects": objects, "warnings": ["w"], "remaining": []}).to_string();
+    for (target, in_memory) in [
+        (None, 5),
+        (Some(target("Namespace", "", "shop")), 5),
+        (Some(target("ConfigMap", "shop", "c7")), 6),
+        (Some(target("Pod", "other", "web")), 5),
+        (Some(target("Pod", "shop", "web")), 1004),
+    ] {
+        let contents = bulk::parse_list(json.as_bytes(), target.as_ref()).expect("parsed");
+        assert_eq!((contents.objects.len(), contents.warnings.len()), (in_memory, 1));
+        let count =
+            |deletion: &super::contents::Deletion<'_>| contents.count(deletion.members.iter().map(|it| &*it.uid));
+        assert_eq!(Vec::from_iter(contents.deletions().iter().map(count)), [1, 1003]);
     }
+    assert!(bulk::parse_list(&json.as_bytes()[..json.len() / 2], None).is_err());
 }

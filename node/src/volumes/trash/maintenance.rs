@@ -12,6 +12,7 @@ use client::{Cache, object};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume};
 use shared::storage::{claim_ref, is_reclaimable};
 use tokio::{task::spawn_blocking, time::timeout};
+use utils::RunningClock;
 
 use super::{Space, Trash, files, policy::NewestVolumes};
 use crate::{
@@ -24,8 +25,6 @@ use crate::{
 
 /// Entries outlive their period by up to this.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
-/// A restart of the agent sets the trash's clock back by up to this.
-const CLOCK_WRITE_INTERVAL: Duration = Duration::from_secs(600);
 
 pub struct Maintenance {
     pub trash: Arc<Trash>,
@@ -104,7 +103,7 @@ impl Maintenance {
                 let _ = changes.changed().await;
                 continue;
             }
-            let is_write_due = written_at.elapsed() >= CLOCK_WRITE_INTERVAL;
+            let is_write_due = written_at.elapsed() >= RunningClock::SAVE_INTERVAL;
             if is_write_due {
                 written_at = Instant::now();
             }

@@ -54,9 +54,10 @@ fn is_retained(volume: &Value) -> bool {
     volume["spec"]["persistentVolumeReclaimPolicy"] == "Retain"
 }
 
-/// Whether `current` is a Secret that lacks one of the saved values.
-pub fn has_other_secrets(saved: &Value, current: &Value) -> bool {
-    group_kind(saved) == ("", "Secret") && entries(saved, "data").any(|(key, value)| current["data"][key] != value)
+/// Whether `current` is a Secret or a ConfigMap that lacks one of the saved values.
+pub fn has_other_values(saved: &Value, current: &Value) -> bool {
+    let differs = |field: &str| entries(saved, field).any(|(key, value)| current[field][key] != *value);
+    matches!(group_kind(saved), ("", "Secret" | "ConfigMap")) && (differs("data") || differs("binaryData"))
 }
 
 /// Whether an object could start an application on an empty volume or with another password, without this claim or
