@@ -1,7 +1,11 @@
 //! Reconciles this node's local volumes: creates and records their directories, and moves those of released
 //! volumes to the trash.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::HashSet,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use api::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED, PV_PROTECTION_FINALIZER, VOLUME_NODE_LABEL};
 use client::{
@@ -56,19 +60,52 @@ pub async fn run(client: Client, node: String, paths: Paths, trash: Arc<Trash>, 
 
 async fn sync_all(client: &Client, volumes: &Cache<PersistentVolume>, paths: &Paths, heartbeat: &Heartbeat) {
     let mut changes = volumes.subscribe();
+    let mut synced = Synced::new(Instant::now());
     loop {
         heartbeat.beat();
         changes.skip();
-        let mut wait = HEARTBEAT_INTERVAL;
+        let mut wait = synced.begin_pass(Instant::now());
         for listed in volumes.list() {
             // It may have been released during this pass.
             let Some(volume) = volumes.get("", object::name(&*listed)) else { continue };
-            if local::handle(&volume).is_some() && !is_reclaimable(&volume) {
-                wait = wait.min(delay_after(sync(client, &volume, paths).await, &volume));
+            if local::handle(&volume).is_some() && !is_reclaimable(&volume) && !synced.has(&volume) {
+                let result = sync(client, &volume, paths).await;
+                if result.is_ok() {
+                    synced.add(&volume);
+                }
+                wait = wait.min(delay_after(result, &volume));
             }
         }
-        // Reconcile all volumes on any change; there are few.
         let _ = tokio::time::timeout(wait, changes.next()).await;
+    }
+}
+
+/// The versions of volumes that are on disk, so that a change costs no file access for the other volumes. They are
+/// forgotten periodically, since a pod may create a directory meanwhile.
+struct Synced {
+    since: Instant,
+    versions: HashSet<(String, u64)>,
+}
+
+impl Synced {
+    fn new(now: Instant) -> Synced {
+        Synced { since: now, versions: HashSet::new() }
+    }
+
+    /// Returns the time until all volumes are due again.
+    fn begin_pass(&mut self, now: Instant) -> Duration {
+        if now >= self.since + HEARTBEAT_INTERVAL {
+            *self = Synced::new(now);
+        }
+        self.since + HEARTBEAT_INTERVAL - now
+    }
+
+    fn has(&self, volume: &PersistentVolume) -> bool {
+        self.versions.contains(&(object::name(volume).to_owned(), object::revision(volume)))
+    }
+
+    fn add(&mut self, volume: &PersistentVolume) {
+        self.versions.insert((object::name(volume).to_owned(), object::revision(volume)));
     }
 }
 
@@ -166,6 +203,20 @@ mod tests {
     use api::well_known::LOCAL_PROVISIONER;
 
     use super::*;
+
+    #[test]
+    fn only_a_changed_volume_is_due_between_full_passes() {
+        let volume = |version: &str| -> PersistentVolume {
+            serde_json::from_value(json!({"metadata": {"name": "v", "resourceVersion": version}})).expect("a volume")
+        };
+        let start = Instant::now();
+        let mut synced = Synced::new(start);
+        synced.add(&volume("1"));
+        assert_eq!(synced.begin_pass(start + RETRY_DELAY), HEARTBEAT_INTERVAL - RETRY_DELAY);
+        assert_eq!(["1", "2"].map(|version| synced.has(&volume(version))), [true, false]);
+        assert_eq!(synced.begin_pass(start + HEARTBEAT_INTERVAL), HEARTBEAT_INTERVAL);
+        assert!(!synced.has(&volume("1")));
+    }
 
     #[test]
     fn directory_is_kept_while_another_volume_names_it() {

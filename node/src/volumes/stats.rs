@@ -181,6 +181,7 @@ impl VolumeStatsLoop {
         let mut running: Vec<(MeasureTarget, AbortHandle)> = Vec::new();
         loop {
             heartbeat.beat();
+            changes.skip();
             let target = |mounted: MountedClaim| {
                 let size =
                     self.local_volumes.get("", &mounted.volume).map(|volume| capacity_bytes(&volume).unsigned_abs());
