@@ -6,9 +6,10 @@
 //! with only the corrected directories: the fix-up layer.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, HashMap},
+    ffi::OsStr,
     fs, io,
-    os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt},
+    os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
 };
 
@@ -20,11 +21,6 @@ use super::{
     size_limits::{MAX_PATH_BYTES, path_cost, too_many_directories},
     store::{ImageStore, TempEntry},
 };
-
-/// Bound the work for an image: each component of a path is looked up in each layer. Directories beyond these limits,
-/// the deepest ones, keep the default owner and mode.
-const MAX_LOOKUPS: usize = 10_000_000;
-const MAX_DEPTH: usize = 64;
 
 /// An unpacked layer and its implicit directories.
 struct StackedLayer {
@@ -58,9 +54,8 @@ impl ImageStore {
             }
             stack.push(StackedLayer { dir: self.layer_dir(digest), implicit_dirs });
         }
-        let mut shadowing_dirs = dirs_to_check(&stack, MAX_LOOKUPS);
-        shadowing_dirs.retain(|path| shadows(&stack, path));
-        if shadowing_dirs.is_empty() {
+        let merged = merge(&stack, |dir| fs::read_dir(dir)).map_err(|e| failed(e.to_string()))?;
+        if merged.shadowing.is_empty() {
             return Ok(digests);
         }
         let top = fixup_digest(layers);
@@ -69,7 +64,7 @@ impl ImageStore {
             let make = || -> io::Result<()> {
                 fs::create_dir(&fixup_dir.0)?;
                 fs::set_permissions(&fixup_dir.0, fs::Permissions::from_mode(0o755))?;
-                shadowing_dirs.iter().try_for_each(|path| restore(&stack, path, &fixup_dir.0))
+                merged.shadowing.iter().try_for_each(|path| merged.restore(path, &fixup_dir.0))
             };
             make().map_err(|e| failed(e.to_string()))?;
             self.commit_layer(&fixup_dir.0, &top)?;
@@ -82,9 +77,9 @@ impl ImageStore {
         let file = self.implicit_dirs_file(digest);
         let dir = file.parent().unwrap_or(&file);
         fs::create_dir_all(dir).map_err(ImageError::io("create directory", dir))?;
-        // Serializing fails if a name is not UTF-8. Record an empty list then, so none of this layer's directories is
-        // corrected.
-        self.write_file(&file, &serde_json::to_vec(paths).unwrap_or_else(|_| b"[]".to_vec()))
+        // JSON cannot hold a name that is not UTF-8.
+        let paths = serde_json::Value::from_iter(paths.iter().filter_map(|path| path.to_str()));
+        self.write_file(&file, paths.to_string().as_bytes())
     }
 
     /// Returns `None` if there is no record.
@@ -98,22 +93,6 @@ impl ImageStore {
     }
 }
 
-/// Returns the implicit directories that `max_lookups` suffice for, the shallowest first.
-fn dirs_to_check(stack: &[StackedLayer], max_lookups: usize) -> Vec<&PathBuf> {
-    let all = stack.iter().flat_map(|layer| &layer.implicit_dirs);
-    let by_depth: BTreeSet<(usize, &PathBuf)> = all.map(|path| (path.components().count(), path)).collect();
-    let mut lookups = 0;
-    let mut dirs = Vec::new();
-    for (depth, path) in by_depth {
-        lookups += depth * stack.len();
-        if depth > MAX_DEPTH || lookups > max_lookups {
-            break;
-        }
-        dirs.push(path);
-    }
-    dirs
-}
-
 /// Returns the digest of the fix-up layer for these layers.
 fn fixup_digest(layers: &[Layer]) -> String {
     let mut hash = Sha256::new();
@@ -122,71 +101,94 @@ fn fixup_digest(layers: &[Layer]) -> String {
     format!("sha256:{}", hex::encode(hash.finalize()))
 }
 
-/// How a layer's entry at a path affects lower layers.
-enum OverlayEntry {
-    /// The lower layers show through.
-    Absent,
-    /// A directory, which merges with those below.
-    Directory,
-    /// An opaque directory, which hides those below.
-    Opaque,
-    /// A non-directory or a whiteout.
-    Masked,
+/// The implicit directories, and their parents, that several layers of an overlay contribute to.
+#[derive(Default)]
+struct MergedDirs<'a> {
+    /// The layer that should decide each one's owner and mode: the topmost that lists it, if any does.
+    sources: HashMap<&'a Path, &'a StackedLayer>,
+    /// Those whose visible directory is implicit, and differs from its source.
+    shadowing: Vec<&'a Path>,
 }
 
-fn entry_at(layer: &Path, path: &Path) -> OverlayEntry {
-    let (mut current, mut is_opaque) = (layer.to_owned(), false);
-    for part in path.components() {
-        current.push(part);
-        let Ok(meta) = fs::symlink_metadata(&current) else {
-            return if is_opaque { OverlayEntry::Masked } else { OverlayEntry::Absent };
-        };
-        if !meta.is_dir() || meta.file_type().is_char_device() {
-            return OverlayEntry::Masked;
+/// The layers whose directories merge at a path, topmost first.
+#[derive(Default)]
+struct Contributors<'a> {
+    layers: Vec<&'a StackedLayer>,
+    /// An opaque directory, a whiteout or a file hides the layers below.
+    is_complete: bool,
+}
+
+/// Descends from the root as the overlay would. Lists each layer's directory at most once, and stops where only one
+/// layer is left, so the work grows no faster than the image.
+fn merge<'a>(
+    stack: &'a [StackedLayer],
+    mut read_dir: impl FnMut(&Path) -> io::Result<fs::ReadDir>,
+) -> io::Result<MergedDirs<'a>> {
+    let children = children_by_parent(stack);
+    let mut merged = MergedDirs::default();
+    let mut pending = vec![(Path::new(""), Vec::from_iter(stack.iter().rev()))];
+    while let Some((parent, layers)) = pending.pop() {
+        let Some(children) = children.get(parent) else { continue };
+        let mut contributors: HashMap<&Path, Contributors> = HashMap::new();
+        for layer in layers {
+            for entry in read_dir(&layer.dir.join(parent))? {
+                let entry = entry?;
+                let Some(&path) = children.get(entry.file_name().as_os_str()) else { continue };
+                let found = contributors.entry(path).or_default();
+                let is_dir = entry.file_type()?.is_dir();
+                if is_dir && !found.is_complete {
+                    found.layers.push(layer);
+                }
+                found.is_complete = found.is_complete || !is_dir || super::unpack::is_opaque(&entry.path());
+            }
         }
-        is_opaque |= super::unpack::is_opaque(&current);
-    }
-    if is_opaque { OverlayEntry::Opaque } else { OverlayEntry::Directory }
-}
-
-/// Returns the layers whose directories merge at `path`, topmost first.
-fn merged_layers<'a>(stack: &'a [StackedLayer], path: &'a Path) -> impl Iterator<Item = &'a StackedLayer> {
-    let mut is_hidden = false;
-    stack.iter().rev().filter(move |layer| {
-        let entry = if is_hidden { OverlayEntry::Masked } else { entry_at(&layer.dir, path) };
-        is_hidden |= matches!(entry, OverlayEntry::Opaque | OverlayEntry::Masked);
-        matches!(entry, OverlayEntry::Directory | OverlayEntry::Opaque)
-    })
-}
-
-/// Whether the visible directory is implicit and shadows an explicit one with different metadata.
-fn shadows(stack: &[StackedLayer], path: &Path) -> bool {
-    let mut merged = merged_layers(stack, path);
-    let Some(first) = merged.next().filter(|layer| layer.implicit_dirs.contains(path)) else { return false };
-    let Some(explicit) = merged.find(|layer| !layer.implicit_dirs.contains(path)) else { return false };
-    let metadata = |layer: &StackedLayer| fs::metadata(layer.dir.join(path)).map(|m| (m.mode(), m.uid(), m.gid())).ok();
-    metadata(first) != metadata(explicit)
-}
-
-/// Creates a directory and its parents with the metadata of the topmost layer that lists each.
-fn restore(stack: &[StackedLayer], path: &Path, into: &Path) -> io::Result<()> {
-    for path in path.ancestors().collect::<Vec<_>>().into_iter().rev().filter(|p| !p.as_os_str().is_empty()) {
-        let to = into.join(path);
-        if to.exists() {
-            continue;
+        for (path, Contributors { layers, .. }) in contributors {
+            let [visible, _, ..] = layers[..] else { continue };
+            let source = layers.iter().copied().find(|layer| !layer.implicit_dirs.contains(path)).unwrap_or(visible);
+            if source.dir != visible.dir && source.mode_and_owner(path)? != visible.mode_and_owner(path)? {
+                merged.shadowing.push(path);
+            }
+            merged.sources.insert(path, source);
+            pending.push((path, layers));
         }
-        let mut merged = merged_layers(stack, path).peekable();
-        let first = merged.peek().map(|layer| layer.dir.clone());
-        let Some(from) = merged.find(|layer| !layer.implicit_dirs.contains(path)).map(|l| l.dir.clone()).or(first)
-        else {
-            return Ok(());
-        };
-        let from = fs::metadata(from.join(path))?;
-        fs::create_dir(&to)?;
-        std::os::unix::fs::chown(&to, Some(from.uid()), Some(from.gid()))?;
-        fs::set_permissions(&to, from.permissions())?;
     }
-    Ok(())
+    Ok(merged)
+}
+
+/// Returns the implicit directories and their ancestors as a tree: by parent, then by name.
+fn children_by_parent(stack: &[StackedLayer]) -> HashMap<&Path, HashMap<&OsStr, &Path>> {
+    let mut children: HashMap<_, HashMap<_, _>> = HashMap::new();
+    for implicit in stack.iter().flat_map(|layer| &layer.implicit_dirs) {
+        for path in implicit.ancestors() {
+            let Some((parent, name)) = path.parent().zip(path.file_name()) else { break };
+            if children.entry(parent).or_default().insert(name, path).is_some() {
+                break;
+            }
+        }
+    }
+    children
+}
+
+impl StackedLayer {
+    fn mode_and_owner(&self, path: &Path) -> io::Result<(u32, u32, u32)> {
+        let metadata = fs::symlink_metadata(self.dir.join(path))?;
+        Ok((metadata.mode(), metadata.uid(), metadata.gid()))
+    }
+}
+
+impl MergedDirs<'_> {
+    /// Creates a directory and its parents, each with the owner and mode of its source.
+    fn restore(&self, path: &Path, into: &Path) -> io::Result<()> {
+        let missing = Vec::from_iter(path.ancestors().take_while(|path| !into.join(path).exists()));
+        for path in missing.into_iter().rev() {
+            let (mode, uid, gid) = self.sources[path].mode_and_owner(path)?;
+            let dir = into.join(path);
+            fs::create_dir(&dir)?;
+            std::os::unix::fs::chown(&dir, Some(uid), Some(gid))?;
+            fs::set_permissions(&dir, fs::Permissions::from_mode(mode))?;
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -283,16 +285,22 @@ mod tests {
     }
 
     #[test]
-    fn checks_shallow_directories_first_within_limits() {
-        let deep = "d/".repeat(MAX_DEPTH + 1);
-        let layer = |paths: &[&str]| StackedLayer {
-            dir: PathBuf::new(),
-            implicit_dirs: paths.iter().map(PathBuf::from).collect(),
+    fn lists_only_directories_that_layers_share() {
+        let tmp = tempfile::tempdir().unwrap();
+        let layer = |index: usize| {
+            let dir = tmp.path().join(index.to_string());
+            let leaves = (0..10).map(|leaf| PathBuf::from(format!("usr/{index}-{leaf}/lib")));
+            let implicit_dirs: BTreeSet<PathBuf> = leaves.collect();
+            implicit_dirs.iter().for_each(|path| fs::create_dir_all(dir.join(path)).unwrap());
+            StackedLayer { dir, implicit_dirs }
         };
-        let stack = [layer(&["a", "a/b", &deep]), layer(&["a", "z"])];
-        for (max_lookups, expected) in [(MAX_LOOKUPS, &["a", "z", "a/b"][..]), (7, &["a", "z"])] {
-            let dirs: Vec<_> = dirs_to_check(&stack, max_lookups).iter().filter_map(|path| path.to_str()).collect();
-            assert_eq!(dirs, expected);
-        }
+        let stack = Vec::from_iter((0..30).map(layer));
+        let mut listings = 0;
+        let merged = merge(&stack, |dir| {
+            listings += 1;
+            fs::read_dir(dir)
+        });
+        assert!(merged.unwrap().shadowing.is_empty());
+        assert_eq!(listings, 2 * stack.len(), "the root and usr of each layer");
     }
 }
