@@ -3,7 +3,6 @@
 //! An invalid file prevents startup. On reload, it leaves the previous configuration in effect.
 
 use std::{
-    fs,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -107,7 +106,7 @@ impl<S: ConfigFile> Reloadable<S> {
         let text = input::read(path).map_err(|error| error.to_string())?;
         let read_contents = |config: &S| {
             // A missing file is reported when it is used.
-            let referenced = config.files().into_iter().map(|path| fs::read(path).unwrap_or_default());
+            let referenced = config.files().into_iter().map(|path| input::read_bytes(&path).unwrap_or_default());
             [text.clone().into_bytes()].into_iter().chain(referenced).collect::<Vec<_>>()
         };
         let mut contents = self.contents.lock();
@@ -147,6 +146,8 @@ impl<S: ConfigFile> Reloadable<S> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[derive(Default)]

@@ -14,6 +14,7 @@ use admin_client::AdminClient;
 use node::preflight::{Necessity, Requirement};
 use reporting::Result;
 use serde_json::{Value, json};
+use utils::text::escape;
 
 use self::facts::{Check, Evaluator, Facts, Verdict, warn};
 
@@ -68,6 +69,8 @@ pub fn format_text(requirements: &[Requirement], results: &[(&Check, Verdict)]) 
     out += &format!("\n{BENCHMARK}\n");
     for (check, verdict) in results {
         let (result, reason, remediation) = verdict_parts(verdict);
+        // Both may name users' objects.
+        let [reason, remediation] = [reason, remediation].map(escape);
         out += &format!("{result:<4}  {}  {}: {reason}\n", check.ids.join(", "), check.title);
         if !remediation.is_empty() {
             out += &format!("      {remediation}\n");
@@ -80,7 +83,7 @@ pub fn format_text(requirements: &[Requirement], results: &[(&Check, Verdict)]) 
 pub fn format_requirements(requirements: &[Requirement]) -> String {
     let mut out = String::new();
     for Requirement { name: title, necessity, state } in requirements {
-        out += &match (state, necessity) {
+        out += &match (state.as_ref().map_err(|reason| escape(reason)), necessity) {
             (Ok(()), _) => format!("ok        {title}\n"),
             (Err(reason), Necessity::Required) => format!("missing   {title}: {reason}\n"),
             (Err(reason), Necessity::Optional) => format!("optional  {title}: {reason}\n"),

@@ -239,7 +239,7 @@ fn confirm_if_variable_is_stale(default: KubeContext, effect: Effect, flag_prefi
         Some("y" | "Y" | "yes") => {}
         Some(_) => bail!("cancelled; nothing was changed"),
         None if effect == Effect::Read => {
-            errln!("warning: using the default cluster {}, since {problem}", escape(&default.name));
+            errln!("warning: using the default cluster {}, since {problem}", default.name);
         }
         None => bail!(
             "nothing was changed, since {problem}. Correct the variable, or select the default cluster with {}",

@@ -1,7 +1,9 @@
 //! All that the commands print goes through here.
 //!
-//! Invariant: printing never fails or panics, so a closed pipe or terminal stops no change halfway. Any other failure
-//! of standard output, such as a full disk, sets the exit code.
+//! Invariants:
+//! - Printing never fails or panics, so a closed pipe or terminal stops no change halfway. Any other failure of
+//!   standard output, such as a full disk, sets the exit code.
+//! - Text cannot control the terminal: all but [`write_data`] escape it.
 
 use std::{
     io::{self, ErrorKind, Write},
@@ -14,7 +16,7 @@ use machine::{dev::workers, paths::shell_word};
 use reporting::Cause;
 use serde::Serialize;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
-use utils::text::escape;
+use utils::text::{escape, needs_escape};
 
 use super::flags::Output;
 
@@ -25,34 +27,70 @@ const COLUMN_GAP: usize = 3;
 
 static STDOUT_ERROR: OnceLock<io::Error> = OnceLock::new();
 
-/// Replaces `print!`.
+/// Replaces `print!`, for text with a layout. It keeps line breaks and tabs, so values need [`escape`] or [`table`].
 macro_rules! out {
-    ($($argument:tt)*) => { $crate::cli::output::write_stdout(format!($($argument)*).as_bytes()) };
+    ($($argument:tt)*) => { $crate::cli::output::write_lines(&format!($($argument)*)) };
 }
 
-/// Replaces `println!`.
+/// Replaces `println!`. Prints one line, whatever the values hold.
 macro_rules! outln {
-    ($($argument:tt)*) => { $crate::cli::output::write_stdout((format!($($argument)*) + "\n").as_bytes()) };
+    ($($argument:tt)*) => { $crate::cli::output::write_lines(&$crate::cli::output::line(&format!($($argument)*))) };
 }
 
-/// Replaces `eprintln!`.
+/// Replaces `eprintln!`. Prints one line, whatever the values hold.
 macro_rules! errln {
-    ($($argument:tt)*) => { $crate::cli::output::write_stderr(&(format!($($argument)*) + "\n")) };
+    ($($argument:tt)*) => { $crate::cli::output::write_stderr(&$crate::cli::output::line(&format!($($argument)*))) };
 }
 
 pub(crate) use errln;
 pub(crate) use out;
 pub(crate) use outln;
 
-pub fn write_stdout(bytes: &[u8]) {
+pub fn line(text: &str) -> String {
+    escape(text) + "\n"
+}
+
+pub fn write_lines(text: &str) {
+    write_data(escape_lines(text).as_bytes());
+}
+
+pub fn write_stderr(text: &str) {
+    let _ = io::stderr().write_all(escape_lines(text).as_bytes());
+}
+
+/// Prints bytes unchanged: a file, a log, or text that is already escaped.
+pub fn write_data(bytes: &[u8]) {
     let mut stdout = io::stdout().lock();
     if let Err(error) = stdout.write_all(bytes).and_then(|()| stdout.flush()) {
         STDOUT_ERROR.get_or_init(|| error);
     }
 }
 
-pub fn write_stderr(text: &str) {
-    let _ = io::stderr().write_all(text.as_bytes());
+pub fn json(value: &impl Serialize) -> Result<()> {
+    write_json(&(serde_json::to_string_pretty(value)? + "\n"));
+    Ok(())
+}
+
+pub fn write_json(json: &str) {
+    write_data(escape_json(json).as_bytes());
+}
+
+fn escape_lines(text: &str) -> String {
+    let escape_fields = |line: &str| Vec::from_iter(line.split('\t').map(escape)).join("\t");
+    Vec::from_iter(text.split('\n').map(escape_fields)).join("\n")
+}
+
+/// JSON escapes only ASCII's control characters. The others can only stand in strings, where an escape means the same.
+fn escape_json(json: &str) -> String {
+    let mut escaped = String::with_capacity(json.len());
+    for c in json.chars() {
+        if c != '\n' && needs_escape(c) {
+            escaped += &format!("\\u{:04x}", u32::from(c));
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
 }
 
 /// Fails if output was lost. A reader that stops early, such as `head`, is no error.
@@ -67,7 +105,7 @@ pub fn check_stdout() -> Result<()> {
 pub fn report<T: Serialize>(format: Output, result: &T, to_text: impl FnOnce(&T) -> String) -> Result<()> {
     match format {
         Output::Text => out!("{}", to_text(result)),
-        Output::Json => outln!("{}", serde_json::to_string_pretty(result)?),
+        Output::Json => json(result)?,
     }
     Ok(())
 }
@@ -80,7 +118,7 @@ pub fn note_one_node(data_dir: &Path) {
     if let Some(second) = workers::dirs(data_dir).unwrap_or_default().first() {
         note += &format!("; for the others, use --data-dir {} and so on", shell_word(second));
     }
-    errln!("{}", escape(&note));
+    errln!("{note}");
 }
 
 pub fn is_permission_denied(error: &anyhow::Error) -> bool {
@@ -131,6 +169,16 @@ mod tests {
         assert!(is_permission_denied(&anyhow::Error::from(denied()).context("open")));
         assert!(is_permission_denied(&reporting::Error::from(denied()).context("open").into()));
         assert!(!is_permission_denied(&anyhow::anyhow!("the hook has failed: Permission denied")));
+    }
+
+    #[test]
+    fn no_text_controls_the_terminal() {
+        let text = "a\x1b[2J\r\u{9b}\u{202e}\nPASS";
+        assert_eq!(line(text), "a\\u{1b}[2J\\r\\u{9b}\\u{202e}\\nPASS\n");
+        assert_eq!(escape_lines(text), "a\\u{1b}[2J\\r\\u{9b}\\u{202e}\nPASS");
+        let json = escape_json(&serde_json::to_string_pretty(&[text]).unwrap());
+        assert!(json.is_ascii() && json.lines().count() == 3, "{json}");
+        assert_eq!(serde_json::from_str::<[String; 1]>(&json).unwrap(), [text]);
     }
 
     #[test]

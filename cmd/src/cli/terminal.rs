@@ -40,11 +40,10 @@ impl Presenter for Terminal {
             | Event::Warning(_)
             | Event::Failure(_) => false,
         };
-        let line = escape(&event.to_string());
         if !is_result {
-            errln!("{line}");
+            errln!("{event}");
         } else if !self.has_json_output {
-            outln!("{line}");
+            outln!("{event}");
         }
     }
 

@@ -5,7 +5,7 @@ use operations::uninstall::Volumes;
 use utils::text::fractional_size;
 
 use super::{
-    output::{self, outln},
+    output::{self, out},
     prompt,
 };
 
@@ -36,13 +36,13 @@ fn row(VolumeDirectory { record, bytes, path }: &VolumeDirectory) -> [String; 3]
 pub fn confirm_deletion(volumes: &Volumes, summary: &str, yes: bool) -> reporting::Result<()> {
     // The removal names them again at its end.
     if !volumes.kept.is_empty() && !yes {
-        outln!("This keeps these volumes, unless you add --delete-retained-volumes:\n{}", table(&volumes.kept));
+        out!("This keeps these volumes, unless you add --delete-retained-volumes:\n{}\n", table(&volumes.kept));
     }
     if !volumes.deleted.is_empty() {
-        outln!("This deletes these volumes and their data:\n{}", table(&volumes.deleted));
+        out!("This deletes these volumes and their data:\n{}\n", table(&volumes.deleted));
     }
     if !volumes.trash.is_empty() {
-        outln!("This deletes these volumes in the trash, for good:\n{}", trash_table(&volumes.trash));
+        out!("This deletes these volumes in the trash, for good:\n{}\n", trash_table(&volumes.trash));
     }
     prompt::confirm(summary, "deleted", yes)
 }

@@ -15,7 +15,7 @@ use crate::cli::{
         Output, Report,
         certificate::{CertificateAction, PauseAfter, Revoke, RotateCa},
     },
-    output::{self, outln},
+    output::{self, out, outln},
     terminal::terminal,
 };
 
@@ -32,7 +32,7 @@ async fn list(flags: Report) -> Result<()> {
     let certificates: Vec<Certificate> = server.request_json(Method::GET, paths::CERTIFICATES, action).await?;
     let status: CaStatus = server.request_json(Method::GET, paths::CA, action).await?;
     if flags.output == Output::Json {
-        outln!("{:#}", json!({"certificates": certificates, "ca": status}));
+        output::json(&json!({"certificates": certificates, "ca": status}))?;
         return Ok(());
     }
     let row = |certificate: Certificate| {
@@ -46,7 +46,7 @@ async fn list(flags: Report) -> Result<()> {
         let groups = if groups.is_empty() { "<none>".to_owned() } else { groups.join(",") };
         [serial, escape(&user), escape(&groups), expires, state.to_owned()]
     };
-    outln!("{}", output::table(["SERIAL", "USER", "GROUPS", "EXPIRES", "STATUS"], certificates.into_iter().map(row)));
+    out!("{}\n", output::table(["SERIAL", "USER", "GROUPS", "EXPIRES", "STATUS"], certificates.into_iter().map(row)));
     for (ca, role) in status.authorities.iter().zip(["signs", "is trusted"]) {
         outln!("CA {} {role}, and expires {}", ca.fingerprint, ca.expires);
     }
@@ -54,7 +54,7 @@ async fn list(flags: Report) -> Result<()> {
         outln!("a CA rotation is at {}; `minik8s certificate rotate-ca` continues it", rotate::title(status.step));
     }
     if let Some(pending) = status.pending.describe() {
-        outln!("not up to date: {}", escape(&pending));
+        outln!("not up to date: {pending}");
     }
     Ok(())
 }

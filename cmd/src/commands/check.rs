@@ -14,7 +14,7 @@ use reporting::one_line;
 use crate::cli::{
     cluster_choice::Effect,
     flags::{self, Output},
-    output::{out, outln},
+    output::{self, out},
 };
 
 pub async fn run(flags: flags::Report) -> Result<()> {
@@ -40,7 +40,7 @@ pub async fn run(flags: flags::Report) -> Result<()> {
     let results = evaluate(&all_facts);
     match flags.output {
         Output::Text => out!("{}", format_text(&requirements, &results)),
-        Output::Json => outln!("{:#}", as_json(&requirements, &results)),
+        Output::Json => output::json(&as_json(&requirements, &results))?,
     }
     // The node requirements count if this machine runs a node, or runs nothing yet and no --kubeconfig is given. A
     // machine that runs only a server need not meet them.

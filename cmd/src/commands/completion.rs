@@ -29,7 +29,7 @@ pub fn print_script(shell: Shell) -> Result<()> {
         shells.completer(&shell.to_string()).with_context(|| format!("there is no completion for {shell}"))?;
     let mut script = Vec::new();
     completer.write_registration(VARIABLE, "minik8s", "minik8s", "minik8s", &mut script)?;
-    output::write_stdout(&script);
+    output::write_data(&script);
     Ok(())
 }
 

@@ -5,7 +5,6 @@ use console_server::Console;
 use machine::signals;
 use netdata::dev::network::Network;
 use reporting::one_line;
-use utils::text::escape;
 
 use crate::cli::{
     flags, login_url,
@@ -18,7 +17,7 @@ pub async fn run(flags: flags::Console) -> Result<()> {
     // The plugin may prompt, and later the standard input is taken.
     client.log_in().await?;
     let console = Console::start(client.clone(), flags.server.cluster.data_dir(), &Network::Current, flags.port)?;
-    errln!("The console for {} runs until Ctrl-C.", escape(client.server()));
+    errln!("The console for {} runs until Ctrl-C.", client.server());
     errln!("The URL works once, within a minute. For a new one, press Enter.");
     outln!("{}", console.login_url());
     login_url::print_on_enter(console.clone());

@@ -15,7 +15,10 @@ use doctor::{Finding, Scope, Severity};
 use operations::diagnosis::{bundle::Bundle, examine, reader::Reader};
 
 use crate::cli::{
-    flags::doctor::{Doctor, FailOn},
+    flags::{
+        Output,
+        doctor::{Doctor, FailOn},
+    },
     output,
     terminal::terminal,
 };
@@ -34,7 +37,11 @@ pub async fn run(flags: Doctor) -> Result<ExitCode> {
         has_color: is_terminal && allows_color,
         has_cluster_flag: flags.server.kubeconfig.is_some() || flags.server.context.is_some(),
     };
-    output::report(flags.output, &outcome.report, |report| print::text(report, &outcome.scope, format))?;
+    match flags.output {
+        // The text is escaped, and has colors.
+        Output::Text => output::write_data(print::text(&outcome.report, &outcome.scope, format).as_bytes()),
+        Output::Json => output::json(&outcome.report)?,
+    }
     if let Some(bundle) = bundle {
         bundle.write(&reader, &outcome, terminal()).await?;
     }

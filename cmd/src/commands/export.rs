@@ -5,26 +5,24 @@ use operations::migration::{
     export::{Exported, export},
     report::{self, count},
 };
-use utils::text::escape;
 
-use crate::cli::{flags::migration::Export, output::outln};
+use crate::cli::{
+    flags::migration::Export,
+    output::{out, outln},
+};
 
 pub async fn run(Export { dir, copy, server }: Export) -> Result<()> {
     let options = copy.options()?;
     let admin = server.connect()?;
     let Exported { plan, unread, crd_file } = export(admin.clone(), options, &dir, copy.dry_run).await?;
-    outln!("Export from {}", escape(admin.server()));
-    outln!("{}", report::render(&plan, "Export", &unread, copy.verbose));
+    outln!("Export from {}", admin.server());
+    out!("{}\n", report::render(&plan, "Export", &unread, copy.verbose));
     if copy.dry_run {
         outln!("Dry run: would export {}.", count(plan.steps.len()));
     } else if plan.steps.is_empty() {
         outln!("Nothing to export.");
     } else {
-        outln!(
-            "Exported {} to {}. Secrets are not encrypted.",
-            count(plan.steps.len()),
-            escape(&dir.to_string_lossy())
-        );
+        outln!("Exported {} to {}. Secrets are not encrypted.", count(plan.steps.len()), dir.display());
         outln!("To apply them to another cluster, run in that directory:");
         if let Some(file) = crd_file {
             outln!("  kubectl apply --server-side -f {file}");

@@ -17,7 +17,6 @@ use operations::diagnosis::{
 };
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
-use utils::text::escape;
 
 use crate::cli::{
     flags::{HistoryCommand, Output},
@@ -41,16 +40,22 @@ struct Selection {
 pub async fn run(flags: HistoryCommand) -> Result<()> {
     let admin = flags.server.connect()?;
     let selection = Selection::resolve(&admin, &flags).await?;
-    let result = if flags.logs {
-        deleted_pods::log(&admin, &selection, &flags).await?
-    } else if flags.deleted_pods {
-        deleted_pods::list(&admin, &selection, &flags.output).await?.into()
+    if flags.logs {
+        output::write_data(&deleted_pods::log(&admin, &selection, &flags).await?);
+        return Ok(());
+    }
+    let result = if flags.deleted_pods {
+        deleted_pods::list(&admin, &selection, &flags.output).await?
     } else if let Some(revision) = flags.undo_patch {
-        undo_patch(&admin, &selection, revision).await?.into()
+        undo_patch(&admin, &selection, revision).await?
     } else {
-        timeline(&admin, &selection, &flags).await?.into()
+        timeline(&admin, &selection, &flags).await?
     };
-    output::write_stdout(&result);
+    if flags.output == Output::Json || flags.undo_patch.is_some() {
+        output::write_json(&result);
+    } else {
+        output::write_lines(&result);
+    }
     Ok(())
 }
 
@@ -73,7 +78,7 @@ async fn timeline(admin: &AdminClient, selection: &Selection, flags: &HistoryCom
     warn(&timeline.warnings);
     if timeline.entries.is_empty() {
         let hint = if flags.all { "" } else { " --all adds Normal events and automatic changes." };
-        errln!("Found no history that you may read {}.{hint}", escape(&selection.to_string()));
+        errln!("Found no history that you may read {selection}.{hint}");
     } else if timeline.more {
         errln!("There are older entries: raise --limit.");
     }
@@ -118,7 +123,7 @@ async fn get<T: DeserializeOwned>(admin: &AdminClient, path: &str, query: &Query
 
 fn warn(warnings: &[String]) {
     for warning in warnings {
-        errln!("Warning: {}", escape(warning));
+        errln!("Warning: {warning}");
     }
 }
 

@@ -14,7 +14,7 @@ use std::{
 use anyhow::{Context, Result};
 use node::image::{GcScope, ImageStore, Registries};
 use serde_json::json;
-use utils::text::size;
+use utils::text::{escape, size};
 
 use crate::cli::{
     cluster_choice::Selection,
@@ -44,7 +44,7 @@ pub async fn run(flags: Image) -> Result<()> {
             let images = open_store()?.list()?.into_iter();
             let images =
                 images.map(|it| json!({"name": it.reference, "id": it.id, "digest": it.digest, "bytes": it.size}));
-            outln!("{:#}", json!({"images": Vec::from_iter(images)}));
+            output::json(&json!({"images": Vec::from_iter(images)}))?;
         }
         ImageAction::Ls { output: Output::Text } => {
             let rows = open_store()?.list()?.into_iter().map(|image| [image.reference, image.digest, size(image.size)]);
@@ -52,7 +52,7 @@ pub async fn run(flags: Image) -> Result<()> {
                 out!("{}", output::table(["IMAGE", "DIGEST", "SIZE"], rows));
             } else {
                 // Scripts read tab-separated fields, without a header.
-                rows.for_each(|row| outln!("{}", row.join("\t")));
+                rows.for_each(|row| out!("{}\n", row.map(|cell| escape(&cell)).join("\t")));
             }
         }
         ImageAction::Rm { images: names } => {

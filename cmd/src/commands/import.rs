@@ -16,7 +16,7 @@ use utils::text::{self, escape};
 use crate::cli::{
     cluster_choice::{self, Effect, Order, Selection},
     flags::migration::Import,
-    output::outln,
+    output::{out, outln},
     prompt,
     terminal::terminal,
 };
@@ -63,14 +63,14 @@ async fn import(flags: &Import) -> Result<()> {
         let stops_source = flags.from.is_none() && !import.preview.volumes.copies.is_empty();
         let way_back = format!("To start the source's stopped workloads again: {}", flags.start_source_command());
         if stops_source {
-            outln!("{}", escape(&way_back));
+            outln!("{way_back}");
         }
         let result = tokio::select! {
             result = apply(&mut import, writes) => result,
             error = Interrupt::Signal.wait() => Err(error).context("run the import again to continue"),
         };
         if stops_source {
-            outln!("{}", escape(&way_back));
+            outln!("{way_back}");
         }
         result?;
     }
@@ -137,6 +137,6 @@ async fn start_source(flags: &Import) -> Result<()> {
 }
 
 fn print_plan(Preview { source_name, plan, volumes, unread }: &Preview, target: &str, flags: &Import) {
-    outln!("Import from {} into {}", escape(source_name), escape(target));
-    outln!("{}{}", report::render(plan, "Create", unread, flags.copy.verbose), report::render_volumes(volumes));
+    outln!("Import from {source_name} into {target}");
+    out!("{}{}\n", report::render(plan, "Create", unread, flags.copy.verbose), report::render_volumes(volumes));
 }

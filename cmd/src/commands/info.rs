@@ -6,7 +6,10 @@ use anyhow::{Context, Result, bail};
 use machine::{release, version::COMMIT};
 use serde_json::json;
 
-use crate::cli::{flags::Output, output::outln};
+use crate::cli::{
+    flags::Output,
+    output::{self, outln},
+};
 
 /// Prints a 24-hour join token, derived from the one in the server's data directory.
 pub fn token(data_dir: &Path) -> Result<()> {
@@ -31,7 +34,7 @@ pub fn version(format: Output) -> Result<()> {
             "commit": COMMIT,
             "publisherKey": release::publisher_key(),
         });
-        outln!("{version:#}");
+        output::json(&version)?;
         return Ok(());
     }
     outln!("minik8s {} (Kubernetes {})", env!("CARGO_PKG_VERSION"), api::VERSION);

@@ -71,13 +71,13 @@ fn exit_with_usage(error: clap::Error) -> anyhow::Error {
 
 fn print_plan(plan: &Plan) {
     if plan.copies_binary {
-        outln!("would copy this binary to {}\n", record::LOCAL_BINARY);
+        out!("would copy this binary to {}\n\n", record::LOCAL_BINARY);
     }
     if sudo_link::is_needed() {
-        outln!("would link {} to {}\n", sudo_link::LINK, record::LOCAL_BINARY);
+        out!("would link {} to {}\n\n", sudo_link::LINK, record::LOCAL_BINARY);
     }
     for file in &plan.files {
-        outln!("would write {} (mode {:04o}):\n{}", file.path, file.mode, file.redacted_text);
+        out!("would write {} (mode {:04o}):\n{}\n", file.path, file.mode, file.redacted_text);
     }
     outln!("would enable and start the {} service minik8s", plan.record.service.name());
     for destination in kubeconfigs(plan) {

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::cli::{
     flags::Kubeconfig,
-    output::{out, outln},
+    output::{self, out, outln},
     terminal::terminal,
 };
 
@@ -18,7 +18,7 @@ pub fn run(flags: &Kubeconfig) -> Result<()> {
     }
     if !flags.merge {
         let kubeconfig = merged(Value::Null, &access, Select::Always)?.0;
-        out!("{}", yaml(&kubeconfig)?);
+        output::write_data(yaml(&kubeconfig)?.as_bytes());
         return Ok(());
     }
     let select = if flags.select { Select::Always } else { Select::IfNone };

@@ -17,7 +17,7 @@ use utils::text::escape;
 
 use crate::cli::{
     flags::{self, LocalCluster, Output},
-    output::{self, errln, out, outln},
+    output::{self, errln, out},
 };
 
 /// As many digits of a container's ID as crictl shows.
@@ -36,7 +36,7 @@ pub async fn ps(flags: flags::Ps) -> Result<()> {
     }
     match flags.output {
         Output::Text => out!("{}", table(&pods, Timestamp::now())),
-        Output::Json => outln!("{:#}", json!({ "pods": serde_json::to_value(&pods)? })),
+        Output::Json => output::json(&json!({ "pods": serde_json::to_value(&pods)? }))?,
     }
     Ok(())
 }
@@ -49,7 +49,7 @@ pub async fn logs(flags: flags::Logs) -> Result<()> {
     let (pod, container) = select::container(&pods, target).map_err(anyhow::Error::msg)?;
     if flags.container.is_none() && pod.containers.len() > 1 && flags.pod.ends_with(&pod.name) {
         let names: Vec<&str> = pod.containers.iter().map(|container| container.name.as_str()).collect();
-        errln!("Defaulted container {:?} out of: {}", container.name, escape(&names.join(", ")));
+        errln!("Defaulted container {:?} out of: {}", container.name, names.join(", "));
     }
     let options = Options {
         tail_lines: u64::try_from(flags.tail).ok(),

@@ -45,7 +45,7 @@ pub async fn status_as_json(server: RunningServer) -> Result<()> {
     if let (Ok(Ok(nodes)), Some(status)) = (nodes, status.as_object_mut()) {
         status.insert("nodes".to_owned(), nodes.iter().filter_map(versions::summarize).collect());
     }
-    outln!("{}", serde_json::to_string_pretty(&status)?);
+    output::json(&status)?;
     Ok(())
 }
 
@@ -136,6 +136,10 @@ fn endpoint(member: &Member) -> Option<SocketAddr> {
 fn warnings(status: &ClusterStatus, program: &str, token_file: &str) -> String {
     let mut lines = vips::describe(status);
     lines.extend(status.datastore.as_ref().map(describe_datastore));
+    if status.quota_bytes > 0 {
+        let used = utils::text::fractional_size(status.used_bytes());
+        lines.push(escape(&format!("Store: {used} of {}", status.describe_quota())));
+    }
     lines.extend(doctor::diagnose_status(status).summary.iter().map(|line| escape(line)));
     lines.extend(problems(status));
     let leader = status.members.iter().find(|member| member.id == status.leader);

@@ -3,6 +3,7 @@
 use std::{
     borrow::Cow,
     collections::{HashMap, HashSet},
+    iter,
 };
 
 use base64::{Engine, prelude::BASE64_STANDARD};
@@ -25,61 +26,49 @@ const MAX_ALIASED_NODES: usize = 400_000;
 /// The same for their text: ten objects of the largest size.
 const MAX_ALIASED_BYTES: usize = 16 << 20;
 
-/// Parses every document that is not empty.
-pub fn documents(text: &str) -> Result<Vec<Node>, Error> {
-    match parse(text)? {
-        (_, Some(duplicate)) => Err(duplicate),
-        (documents, None) => Ok(documents),
-    }
-}
-
 /// Parses the only document that is not empty. Returns null if there is none.
 pub fn document(text: &str) -> Result<Node, Error> {
-    single_document(documents(text)?)
+    match document_with_duplicates(text)? {
+        (_, Some(duplicate)) => Err(duplicate),
+        (document, None) => Ok(document),
+    }
 }
 
 /// Like [`document`], but the last of duplicate keys wins. Also returns the error for the first duplicate.
 pub fn document_with_duplicates(text: &str) -> Result<(Node, Option<Error>), Error> {
-    let (documents, duplicate) = parse(text)?;
-    Ok((single_document(documents)?, duplicate))
-}
-
-fn single_document(mut documents: Vec<Node>) -> Result<Node, Error> {
-    match documents.get(1) {
+    let yaml = Yaml::new(text)?;
+    let mut builder = Builder::new(&yaml.0);
+    let Some(document) = builder.next_document()? else { return Ok((Node::null(1), None)) };
+    match builder.next_document()? {
         Some(second) => Err(Cause::SecondDocument.at_line(second.line)),
-        None => Ok(documents.pop().unwrap_or_else(|| Node::null(1))),
+        None => Ok((document, builder.first_duplicate_key)),
     }
 }
 
-/// Returns the documents that are not empty, and the error for the first duplicate key, if any.
-fn parse(text: &str) -> Result<(Vec<Node>, Option<Error>), Error> {
-    if let Some(offset) = text.find('\0') {
-        return Err(Cause::Encoding.at_line(text::last_line(&text.as_bytes()[..offset])));
-    }
-    // Concatenated files bring their byte order marks along.
-    let text = text.trim_start_matches('\u{feff}');
-    let text: Cow<'_, str> =
-        if text.contains("\n\u{feff}") { text.replace("\n\u{feff}", "\n").into() } else { text.into() };
-    let mut options = granit_parser::Options::default();
-    options.set_emit_comments(false);
-    let mut builder = Builder {
-        text: &text,
-        parser: Parser::new_from_str_with_options(&text, options),
-        anchors: HashMap::new(),
-        alias_expansion: Size::default(),
-        node_count: 0,
-        first_duplicate_key: None,
-    };
-    let mut documents = Vec::new();
-    loop {
-        match builder.next()? {
-            (Event::StreamEnd { .. }, _) => return Ok((documents, builder.first_duplicate_key)),
-            (Event::StreamStart { .. } | Event::DocumentStart { .. } | Event::DocumentEnd { .. }, _) => {
-                builder.anchors.clear();
-                builder.node_count = 0;
-            }
-            (event, line) => documents.extend(Some(builder.node(event, line, 0)?.0).filter(|node| !node.is_null())),
+/// A text with any number of documents.
+pub struct Yaml<'a>(Cow<'a, str>);
+
+impl<'a> Yaml<'a> {
+    pub fn new(text: &'a str) -> Result<Yaml<'a>, Error> {
+        if let Some(offset) = text.find('\0') {
+            return Err(Cause::Encoding.at_line(text::last_line(&text.as_bytes()[..offset])));
         }
+        // Concatenated files bring their byte order marks along.
+        let text = text.trim_start_matches('\u{feff}');
+        Ok(Yaml(if text.contains("\n\u{feff}") { text.replace("\n\u{feff}", "\n").into() } else { text.into() }))
+    }
+
+    /// Parses the documents that are not empty, one at a time: together, their nodes may take many times the memory of
+    /// the text. Ends after an error.
+    pub fn documents(&self) -> impl Iterator<Item = Result<Node, Error>> {
+        let mut remaining = Some(Builder::new(&self.0));
+        iter::from_fn(move || {
+            let mut builder = remaining.take()?;
+            let document = builder.next_document().transpose()?;
+            let document = builder.first_duplicate_key.take().map_or(document, Err);
+            remaining = document.is_ok().then_some(builder);
+            Some(document)
+        })
     }
 }
 
@@ -114,6 +103,38 @@ struct Builder<'a> {
 }
 
 impl<'a> Builder<'a> {
+    fn new(text: &'a str) -> Builder<'a> {
+        let mut options = granit_parser::Options::default();
+        options.set_emit_comments(false);
+        Builder {
+            text,
+            parser: Parser::new_from_str_with_options(text, options),
+            anchors: HashMap::new(),
+            alias_expansion: Size::default(),
+            node_count: 0,
+            first_duplicate_key: None,
+        }
+    }
+
+    /// Builds the next document that is not empty.
+    fn next_document(&mut self) -> Result<Option<Node>, Error> {
+        loop {
+            match self.next()? {
+                (Event::StreamEnd { .. }, _) => return Ok(None),
+                (Event::StreamStart { .. } | Event::DocumentStart { .. } | Event::DocumentEnd { .. }, _) => {
+                    self.anchors.clear();
+                    self.node_count = 0;
+                }
+                (event, line) => {
+                    let (node, _) = self.node(event, line, 0)?;
+                    if !node.is_null() {
+                        return Ok(Some(node));
+                    }
+                }
+            }
+        }
+    }
+
     fn next(&mut self) -> Result<(Event<'a>, usize), Error> {
         match self.parser.next_event() {
             Some(Ok((event, span))) => Ok((event, span.start.line())),
@@ -291,6 +312,19 @@ mod tests {
 
     fn value(text: &str) -> Result<Value, Error> {
         document(text)?.to_value()
+    }
+
+    fn documents(text: &str) -> Result<Vec<Node>, Error> {
+        Yaml::new(text)?.documents().collect()
+    }
+
+    #[test]
+    fn parses_no_further_than_asked() {
+        let text = "a: 1\n---\nb: 2\n---\nc: 3\nc: 4\n---\nd: @";
+        assert_eq!(value(text).unwrap_err().cause, Cause::SecondDocument);
+        let yaml = Yaml::new(text).unwrap();
+        let lines = yaml.documents().map(|document| document.map(|node| node.line).map_err(|error| error.line));
+        assert_eq!(Vec::from_iter(lines), [Ok(1), Ok(3), Err(Some(6))]);
     }
 
     #[test]

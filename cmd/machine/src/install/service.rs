@@ -69,7 +69,8 @@ impl Service {
             Service::Systemd => (0o600, include_str!("minik8s.service")),
             Service::OpenRc => (0o755, include_str!("minik8s.openrc")),
         };
-        let mounts: String = dirs.iter().map(|dir| format!("RequiresMountsFor={}\n", quote(dir))).collect();
+        let mount = |dir: &PathBuf| Ok(format!("RequiresMountsFor={}\n", quote(dir)?));
+        let mounts = dirs.iter().map(mount).collect::<Result<String>>()?;
         let text = template.replace("@BINARY@", binary).replace("@ROLE@", role.command());
         Replacement::new(self.path(), mode, text.replace(DEFAULT_MOUNTS, &mounts))
     }
@@ -179,9 +180,12 @@ impl Service {
     }
 }
 
-/// Quotes a path for a systemd unit.
-fn quote(path: &Path) -> String {
-    format!("\"{}\"", path.to_string_lossy().replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%"))
+/// Quotes a path for a systemd unit, in which a line break would start another directive.
+fn quote(path: &Path) -> Result<String> {
+    let text = path.to_str().filter(|text| !text.contains(char::is_control));
+    let text =
+        text.with_context(|| format!("the service cannot use {path:?}: choose a path of printable characters"))?;
+    Ok(format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%")))
 }
 
 fn openrc_log_size() -> u64 {
@@ -196,4 +200,17 @@ fn run(program: &str, args: &[&str]) -> Result<String> {
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "`{program} {}` failed: {}", args.join(" "), errors.trim());
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn path_adds_no_directive_to_the_unit() {
+        assert_eq!(quote(Path::new(r#"/a b/"c"\%h"#)).ok().as_deref(), Some(r#""/a b/\"c\"\\%%h""#));
+        for path in ["/a\nOnFailure=b.service", "/a\rb"] {
+            assert!(quote(Path::new(path)).is_err_and(|error| error.to_string().contains("printable")), "{path:?}");
+        }
+    }
 }

@@ -3,7 +3,7 @@
 //! Unlike an export, the file has the objects as the source served them, with their managers, owners and volumes.
 
 use std::{
-    fs,
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -69,8 +69,10 @@ impl SavedSource {
     }
 
     pub fn read(path: &Path) -> Result<SavedSource> {
-        // The parser's message may quote a Secret.
-        let saved: SavedSource = serde_json::from_slice(&fs::read(path)?).ok().context(NOT_SAVED)?;
+        let file = fs::File::open(path)?;
+        ensure!(!file.metadata()?.is_dir(), "it is a directory");
+        // The parser stops at the first byte of another kind of file. Its message may quote a Secret.
+        let saved: SavedSource = serde_json::from_reader(io::BufReader::new(file)).ok().context(NOT_SAVED)?;
         ensure!(saved.format == FORMAT && saved.source.objects.iter().all(is_object), "{NOT_SAVED}");
         Ok(saved)
     }

@@ -89,7 +89,9 @@ pub struct Input<'a> {
 impl Input<'_> {
     /// Returns `None` for a file with our own keys, or with invalid YAML.
     pub fn translate(&self, text: &str, report: &mut Report) -> Option<(Settings, ClusterConfigExtras)> {
-        let documents = input::documents(text).ok()?;
+        let yaml = input::Yaml::new(text).ok()?;
+        // A second document is an error, so no further one matters.
+        let documents: Vec<input::Node> = yaml.documents().take(2).collect::<Result<_, _>>().ok()?;
         let document = documents.iter().find(|it| it.get("apiVersion").or(it.get("kind")).is_some())?;
         let version = document.get("apiVersion").and_then(input::Node::as_text).unwrap_or_default();
         let file = self.path.display().to_string();
@@ -104,7 +106,7 @@ impl Input<'_> {
             noted: BTreeSet::new(),
         };
         let result = match version.split('/').next() {
-            _ if documents.iter().filter(|it| !it.is_null()).count() > 1 => {
+            _ if documents.len() > 1 => {
                 Err(root.problem("the file has several YAML documents, but only one is allowed"))
             }
             Some("kind.x-k8s.io" | "kind.sigs.k8s.io") => kind::read(&mut cluster, &root),

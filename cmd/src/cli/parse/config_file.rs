@@ -62,6 +62,9 @@ impl ConfigFiles {
             let Ok(document) = document.inspect_err(|error| report.problem(&file, error)) else { continue };
             let source = Source::File { index, path };
             for (key, node) in document.as_map().unwrap_or_default() {
+                if report.is_full() {
+                    break;
+                }
                 let (text, location) = (key.as_text().unwrap_or_default(), format!("{file}: line {}", key.line()));
                 let name = text.strip_suffix('+').unwrap_or(text);
                 let Some(takes_value) = schema.takes_value(name) else {

@@ -5,6 +5,9 @@ use std::{ffi::OsString, path::PathBuf};
 use clap::error::ErrorKind;
 use utils::text::escape;
 
+/// More than a config file of another distribution has. With more, it is probably the wrong file.
+const MAX_LISTED_PROBLEMS: usize = 30;
+
 /// Where a setting was given, in rising order of precedence.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
@@ -91,7 +94,7 @@ pub struct Report {
 impl Report {
     pub fn problem(&mut self, origin: &str, message: impl std::fmt::Display) {
         let line = escape(&format!("{origin}: {message}"));
-        if self.problems.last() != Some(&line) {
+        if !self.is_full() && self.problems.last() != Some(&line) {
             self.problems.push(line);
         }
     }
@@ -105,6 +108,11 @@ impl Report {
         self.problems.extend(other.problems);
     }
 
+    /// Whether further problems would not be listed.
+    pub fn is_full(&self) -> bool {
+        self.problems.len() > MAX_LISTED_PROBLEMS
+    }
+
     pub fn has_problems(&self) -> bool {
         !self.problems.is_empty()
     }
@@ -113,9 +121,27 @@ impl Report {
         let message = match &self.problems[..] {
             [] => return Ok(()),
             [problem] => problem.clone(),
+            _ if self.is_full() => {
+                let first = self.problems[..MAX_LISTED_PROBLEMS].join("\n  ");
+                format!("more than {MAX_LISTED_PROBLEMS} settings cannot be used; these are the first:\n  {first}")
+            }
             problems => format!("{} settings cannot be used:\n  {}", problems.len(), problems.join("\n  ")),
         };
         let message = format!("{message}\n\nFor more information, try 'minik8s {subcommand} --help'.\n");
         Err(clap::Error::raw(ErrorKind::ValueValidation, message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_only_the_first_problems() {
+        let mut report = Report::default();
+        (0..1000).for_each(|line| report.problem(&format!("line {line}"), "unknown key"));
+        let message = report.check("server").unwrap_err().to_string();
+        assert_eq!(message.matches("unknown key").count(), MAX_LISTED_PROBLEMS);
+        assert!(message.contains("more than 30 settings"), "{message}");
     }
 }

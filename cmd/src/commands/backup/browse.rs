@@ -13,7 +13,7 @@ use operations::{
     interrupt::Interrupt,
 };
 use serde_json::{Value, json};
-use utils::text::{escape, size};
+use utils::text::size;
 
 use crate::cli::{
     flags::{
@@ -35,7 +35,7 @@ pub fn show(ShowBackup { id, repository, namespace, claim, path, output }: ShowB
     let Files { id, entries } = browser.files(&ClaimPath { namespace, claim, path: path.unwrap_or_default() })?;
     let header = ["TYPE", "MODE", "OWNER", "SIZE", "MODIFIED", "PATH"];
     match output {
-        Output::Json => outln!("{:#}", json!({"id": id, "files": Vec::from_iter(entries.iter().map(file_json))})),
+        Output::Json => output::json(&json!({"id": id, "files": Vec::from_iter(entries.iter().map(file_json))}))?,
         Output::Text => out!("{}", table(header, entries.iter().map(file_row))),
     }
     Ok(())
@@ -45,7 +45,7 @@ pub fn get(GetObject { target, repository, namespace, backup, .. }: GetObject) -
     let (kind, name) = target::split(&target)?;
     let repository = RepositoryConfig::from(repository).open()?;
     let browser = Browser { repository: &repository, id: backup.as_deref(), reporter: terminal() };
-    out!("{}", browser.object(&namespace, kind, name)?);
+    output::write_data(browser.object(&namespace, kind, name)?.as_bytes());
     Ok(())
 }
 
@@ -56,7 +56,7 @@ pub async fn extract(ExtractFiles { path, repository, namespace, claim, to, back
         browser.extraction(&ClaimPath { namespace, claim, path }, &to)
     });
     let copy = extraction.await?.run(Interrupt::Signal, terminal()).await?;
-    outln!("created {}", escape(&copy.to_string_lossy()));
+    outln!("created {}", copy.display());
     Ok(())
 }
 

@@ -16,7 +16,7 @@ use utils::text::{escape, size};
 
 use crate::cli::{
     flags::{Output, backup::VerifyBackups, repository::ListBackups},
-    output::{errln, out, outln, table},
+    output::{self, errln, out, outln, table},
     terminal::{for_format, terminal},
 };
 
@@ -25,14 +25,14 @@ pub async fn list(ListBackups { repository, output }: ListBackups) -> Result<()>
         spawn_blocking(move || anyhow::Ok(RepositoryConfig::from(repository).open()?.list()?)).await??;
     match output {
         Output::Json => {
-            outln!("{:#}", json!({"backups": Vec::from_iter(backups.iter().map(to_json)), "damaged": damaged}));
+            output::json(&json!({"backups": Vec::from_iter(backups.iter().map(to_json)), "damaged": damaged}))?;
         }
         Output::Text if backups.is_empty() => outln!("the repository has no backups"),
         Output::Text => {
             let header = ["ID", "TIME", "TYPE", "FILES", "SIZE", "ADDED", "CLUSTER", "GENERATION", "STATUS"];
             out!("{}", table(header, backups.iter().map(row)));
             for volume in backups.last().iter().flat_map(|latest| latest.missing_volumes()) {
-                errln!("warning: the latest backup lacks {}", escape(&volume.to_string()));
+                errln!("warning: the latest backup lacks {volume}");
             }
         }
     }
@@ -56,7 +56,7 @@ pub async fn verify(flags: VerifyBackups) -> Result<()> {
                 entry
             });
             let damage = Vec::from_iter(verification.damage.iter().map(ToString::to_string));
-            outln!("{:#}", json!({"backups": Vec::from_iter(backups), "damage": damage}));
+            output::json(&json!({"backups": Vec::from_iter(backups), "damage": damage}))?;
         }
     }
     ensure!(
@@ -74,7 +74,7 @@ pub async fn rehearse(flags: VerifyBackups) -> Result<()> {
     let Rehearsed { id, outcomes } = rehearsal::run(backup, flags.scratch_dir, &reporter).await?;
     let errors = Vec::from_iter(outcomes.iter().filter_map(|outcome| outcome.as_ref().err()).map(one_line));
     if flags.output == Output::Json {
-        outln!("{:#}", json!({"id": id, "restored": Vec::from_iter(outcomes.iter().flatten()), "errors": errors}));
+        output::json(&json!({"id": id, "restored": Vec::from_iter(outcomes.iter().flatten()), "errors": errors}))?;
     }
     outcomes.iter().flatten().for_each(|summary| reporter.info(summary));
     errors.iter().for_each(|error| reporter.failure(error));

@@ -29,7 +29,7 @@ pub async fn list(admin: &AdminClient, selection: &Selection, format: &Output) -
         return Ok(serde_json::to_string_pretty(&pods)? + "\n");
     }
     if pods.items.is_empty() {
-        errln!("No deleted pods found {}.", escape(&selection.to_string()));
+        errln!("No deleted pods found {selection}.");
         return Ok(String::new());
     }
     let now = Timestamp::now().as_second();
@@ -52,7 +52,7 @@ pub async fn log(admin: &AdminClient, selection: &Selection, flags: &HistoryComm
         bail!("--uid: no deleted pod with UID {uid} found {selection}: see --deleted-pods");
     };
     if pod.name != selection.name || pods.len() > 1 {
-        errln!("Found {}, using {}", count(pods.len(), "deleted pod"), escape(&format!("{} ({})", pod.name, pod.uid)));
+        errln!("Found {}, using {} ({})", count(pods.len(), "deleted pod"), pod.name, pod.uid);
     }
     let mut query = vec![
         ("namespace", pod.namespace.clone()),

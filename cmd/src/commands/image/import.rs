@@ -11,7 +11,6 @@ use node::image::{ClusterImport, ImageStore, Registries};
 use reporting::one_line;
 use reqwest::Method;
 use serde_json::Value;
-use utils::text::escape;
 
 use super::{
     archive::Archive,
@@ -168,7 +167,7 @@ fn print_names(names: &[String]) -> Result<()> {
         "save it with a name, as in `docker save NAME:TAG` or `skopeo copy SOURCE oci-archive:FILE:NAME:TAG`";
     let named: Vec<&String> = names.iter().filter(|name| !name.is_empty()).collect();
     ensure!(!named.is_empty(), "the archive names no image: {REMEDY}");
-    named.iter().for_each(|name| outln!("{}", escape(name)));
+    named.iter().for_each(|name| outln!("{name}"));
     if named.len() < names.len() {
         errln!("warning: an image in the archive has no name: {REMEDY}");
     }

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::cli::{
     flags::{LocalCluster, Output},
-    output::{self, out, outln},
+    output::{self, out},
     volumes::{table, trash_table},
 };
 
@@ -26,7 +26,7 @@ pub fn run(cluster: &LocalCluster, output: Output) -> Result<()> {
         Output::Text if trash.is_empty() => out!("{}", table(&volumes)),
         Output::Text => out!("{}\nIn the trash, for `minik8s undelete`:\n{}", table(&volumes), trash_table(&trash)),
         Output::Json => {
-            outln!("{:#}", json!({"volumes": serde_json::to_value(&volumes)?, "trash": serde_json::to_value(&trash)?}))
+            output::json(&json!({"volumes": serde_json::to_value(&volumes)?, "trash": serde_json::to_value(&trash)?}))?
         }
     }
     Ok(())

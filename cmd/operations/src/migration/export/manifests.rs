@@ -64,7 +64,9 @@ mod tests {
         for text in ["", "y", "off", "0755", "1_000", "1e3", "~", " a\nb\n\n", "a\n---\nb", "\ta\r\n", "\u{85}\u{2028}"]
         {
             let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "zone": {"on": text}});
-            let documents = input::documents(&render([&object, &object].into_iter())["04_configmap.yaml"])?;
+            let files = render([&object, &object].into_iter());
+            let yaml = input::Yaml::new(&files["04_configmap.yaml"])?;
+            let documents = yaml.documents().collect::<Result<Vec<_>, _>>()?;
             assert_eq!(documents.len(), 2, "{text:?}");
             assert_eq!(documents[0].to_value()?, object);
         }
