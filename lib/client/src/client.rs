@@ -7,7 +7,7 @@ use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full};
 use k8s_openapi::{
     api::core::v1::{Binding, ObjectReference},
-    apimachinery::pkg::apis::meta::v1::{ObjectMeta, Status},
+    apimachinery::pkg::apis::meta::v1::{ListMeta, ObjectMeta, Status},
 };
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
@@ -18,6 +18,7 @@ use crate::{
     error::{Error, Result},
     failover::ApiServers,
     informer::Informer,
+    list_reader::{ListReader, OnItem},
     object::{self, Key, Object},
     request::{DeleteOptions, List, ListParams, Pages, Patch, collection_path, item_path, with_query},
     transport::{Body, BoxError, Credentials, HttpsConfig, HttpsTransport, InProcess, Transport},
@@ -109,9 +110,9 @@ impl Client {
 
     /// Lists the current objects of a namespace, or of all namespaces if `namespace` is empty.
     pub async fn list<K: Object>(&self, namespace: &str, params: &ListParams) -> Result<List<K>> {
-        let body = self.fetch(with_query(collection_path::<K>(namespace), &params.query())).await?;
+        let url = with_query(collection_path::<K>(namespace), &params.query());
         let mut pages = Pages::new();
-        pages.add(&body, K::URL_PATH_SEGMENT, decode::object)?;
+        pages.fetch(self, url, decode::object::<K>).await?;
         pages.undecodable.iter().for_each(|object| decode_errors::log_failure(K::KIND, object));
         Ok(pages.list)
     }
@@ -183,7 +184,21 @@ impl Client {
         self.exchange(ACCEPT_JSON, Method::GET, url, None).await
     }
 
-    /// Sends a request and reads the whole response body, all within `REQUEST_TIMEOUT`.
+    /// Gets a list, and passes on each item as it arrives. After an error, discard the items.
+    pub(crate) async fn read_list(
+        &self,
+        accept: &'static str,
+        url: String,
+        on_item: &mut OnItem<'_>,
+    ) -> Result<ListMeta> {
+        let decode_error = |source| Error::Decode { operation: format!("GET {url}"), source };
+        let mut reader = ListReader::default();
+        let mut on_chunk = |chunk: &[u8]| reader.push(chunk, on_item).map_err(decode_error);
+        self.stream(accept, Method::GET, url.clone(), None, &mut on_chunk).await?;
+        reader.finish(on_item).map_err(decode_error)
+    }
+
+    /// Sends a request and returns the whole response body.
     pub(crate) async fn exchange(
         &self,
         accept: &'static str,
@@ -191,13 +206,27 @@ impl Client {
         url: String,
         content: Option<RequestContent>,
     ) -> Result<Bytes> {
+        let mut buffer = BytesMut::new();
+        self.stream(accept, method, url, content, &mut append_to(&mut buffer)).await?;
+        Ok(buffer.freeze())
+    }
+
+    /// Sends a request and passes on each chunk of the response body, all within `REQUEST_TIMEOUT`.
+    pub(crate) async fn stream(
+        &self,
+        accept: &'static str,
+        method: Method,
+        url: String,
+        content: Option<RequestContent>,
+        on_chunk: &mut OnChunk<'_>,
+    ) -> Result<()> {
         let operation = format!("{method} {url}");
         let exchange = async {
             let response = self.open(accept, method, url, content).await?;
-            collect_body(&operation, response.into_body()).await
+            read_body(&operation, response.into_body(), on_chunk).await
         };
         match tokio::time::timeout(REQUEST_TIMEOUT, exchange).await {
-            Ok(body) => body,
+            Ok(result) => result,
             Err(elapsed) => Err(Error::Transport { operation, source: Box::new(elapsed) }),
         }
     }
@@ -218,7 +247,8 @@ impl Client {
             return Ok(response);
         }
         let code = response.status();
-        let body = collect_body(&operation, response.into_body()).await?;
+        let mut body = BytesMut::new();
+        read_body(&operation, response.into_body(), &mut append_to(&mut body)).await?;
         Err(Error::Api(Box::new(parse_status(code, &body))))
     }
 }
@@ -281,18 +311,27 @@ fn encode(media_type: &'static str, body: &impl Serialize) -> Result<RequestCont
     Ok(RequestContent { media_type, bytes: bytes.into() })
 }
 
-async fn collect_body(operation: &str, mut body: Body) -> Result<Bytes> {
-    let mut buffer = BytesMut::new();
+type OnChunk<'a> = dyn FnMut(&[u8]) -> Result<()> + Send + 'a;
+
+fn append_to(buffer: &mut BytesMut) -> impl FnMut(&[u8]) -> Result<()> + Send {
+    move |chunk| {
+        buffer.extend_from_slice(chunk);
+        Ok(())
+    }
+}
+
+async fn read_body(operation: &str, mut body: Body, on_chunk: &mut OnChunk<'_>) -> Result<()> {
+    let mut total_bytes = 0;
     while let Some(frame) = body.frame().await {
         let transport_error = |source| Error::Transport { operation: operation.to_owned(), source };
-        if let Ok(data) = frame.map_err(transport_error)?.into_data() {
-            buffer.extend_from_slice(&data);
-        }
-        if buffer.len() > MAX_BODY_BYTES {
+        let Ok(chunk) = frame.map_err(transport_error)?.into_data() else { continue };
+        total_bytes += chunk.len();
+        if total_bytes > MAX_BODY_BYTES {
             return Err(transport_error("the response exceeds the limit of 1 GiB".into()));
         }
+        on_chunk(&chunk)?;
     }
-    Ok(buffer.freeze())
+    Ok(())
 }
 
 /// Parses the server's `Status`, or builds one from the HTTP code if the body is something else (from a proxy, say).

@@ -5,8 +5,6 @@ use std::sync::Arc;
 
 use api::resource::{ApiResource, AsApiResource};
 use http::Method;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
-use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
@@ -14,7 +12,7 @@ use crate::{
     client::{ACCEPT_JSON, ACCEPT_METADATA, ACCEPT_METADATA_LIST, Client, RequestContent},
     error::{Error, Result},
     object::parse_revision,
-    partial_metadata::{Metadata, MetadataOnly, decode_metadata},
+    partial_metadata::{Metadata, decode_metadata},
     request::{DeleteOptions, List, ResourcePath, with_query},
     watch::{self, Line, Watch},
     watchdog::{Heartbeat, supervise},
@@ -41,8 +39,6 @@ pub trait DynamicObject: Sized + Send + 'static {
 
     fn decode_one(object: &[u8]) -> serde_json::Result<Self>;
 
-    fn decode_list(body: &[u8]) -> serde_json::Result<List<Self>>;
-
     fn resource_version(&self) -> &str;
 }
 
@@ -51,10 +47,6 @@ impl DynamicObject for Metadata {
 
     fn decode_one(object: &[u8]) -> serde_json::Result<Metadata> {
         decode_metadata(object)
-    }
-
-    fn decode_list(list: &[u8]) -> serde_json::Result<List<Metadata>> {
-        decode_metadata_list(list)
     }
 
     fn resource_version(&self) -> &str {
@@ -69,38 +61,9 @@ impl DynamicObject for Value {
         serde_json::from_slice(object)
     }
 
-    fn decode_list(list: &[u8]) -> serde_json::Result<List<Value>> {
-        let JsonList { metadata, items } = serde_json::from_slice(list)?;
-        Ok(List { items, revision: parse_revision(metadata.resource_version.as_deref()) })
-    }
-
     fn resource_version(&self) -> &str {
         api::meta::resource_version(self)
     }
-}
-
-#[derive(Deserialize)]
-struct MetadataList {
-    metadata: ListMeta,
-    #[serde(default)]
-    items: Vec<MetadataOnly>,
-}
-
-#[derive(Deserialize)]
-struct JsonList {
-    metadata: ListMeta,
-    items: Vec<Value>,
-}
-
-fn decode_metadata_list(list: &[u8]) -> serde_json::Result<List<Metadata>> {
-    let (metadata, items) = match serde_json::from_slice::<MetadataList>(list) {
-        Ok(list) => (list.metadata, list.items.into_iter().map(|o| o.metadata).collect()),
-        Err(_) => {
-            let list: JsonList = serde_json::from_slice(list)?;
-            (list.metadata, list.items.iter().map(Metadata::lenient).collect())
-        }
-    };
-    Ok(List { items, revision: parse_revision(metadata.resource_version.as_deref()) })
 }
 
 /// Returns the path of one object, or of a collection if `name` is empty. An empty `namespace` means all.
@@ -118,7 +81,8 @@ fn accept_header<T: DynamicObject>(kind: &ApiResource, accept_metadata: &'static
 impl Client {
     /// Deletes a collection. Requests only metadata in the response.
     pub async fn delete_all(&self, url: String, options: &DeleteOptions) -> Result<()> {
-        self.exchange(ACCEPT_METADATA_LIST, Method::DELETE, url, Some(RequestContent::json(options)?)).await.map(drop)
+        let content = Some(RequestContent::json(options)?);
+        self.stream(ACCEPT_METADATA_LIST, Method::DELETE, url, content, &mut |_| Ok(())).await
     }
 
     pub async fn metadata(&self, kind: &impl AsApiResource, namespace: &str, name: &str) -> Result<Metadata> {
@@ -135,9 +99,10 @@ impl Client {
 
     async fn list_kind<T: DynamicObject>(&self, kind: &ApiResource, namespace: &str) -> Result<List<T>> {
         let url = resource_path(kind, namespace, "").to_string();
-        let body =
-            self.exchange(accept_header::<T>(kind, ACCEPT_METADATA_LIST), Method::GET, url.clone(), None).await?;
-        T::decode_list(&body).map_err(|source| Error::Decode { operation: format!("GET {url}"), source })
+        let mut items = Vec::new();
+        let mut add = |item: &[u8]| T::decode_one(item).map(|item| items.push(item));
+        let metadata = self.read_list(accept_header::<T>(kind, ACCEPT_METADATA_LIST), url, &mut add).await?;
+        Ok(List { items, revision: parse_revision(metadata.resource_version.as_deref()) })
     }
 
     /// Sends a list of all objects of a kind and then each change, until the receiver is dropped. A slow receiver slows
@@ -258,11 +223,7 @@ mod tests {
     #[test]
     fn tolerates_malformed_metadata() {
         let malformed = r#"{"metadata":{"name":"a","uid":null,"deletionTimestamp":"never","finalizers":["f",1],"ownerReferences":[{"uid":7}]}}"#;
-        let list = decode_metadata_list(
-            format!(r#"{{"metadata":{{"resourceVersion":"3"}},"items":[{malformed}]}}"#).as_bytes(),
-        );
-        let list = list.expect("a list");
-        assert_eq!((list.revision, list.items[0].name.as_str(), list.items[0].finalizers.len()), (3, "a", 1));
-        assert_eq!(decode_metadata(malformed.as_bytes()).expect("metadata"), list.items[0]);
+        let metadata = decode_metadata(malformed.as_bytes()).expect("metadata");
+        assert_eq!((metadata.name.as_str(), metadata.finalizers.len()), ("a", 1));
     }
 }

@@ -32,7 +32,7 @@ use crate::{
 /// A subscriber that falls further behind must read the whole cache again, which by then is no more expensive.
 const MAX_QUEUED_CHANGES: usize = 4096;
 
-/// Objects per list page. As JSON, a whole list takes several times the memory of the cache.
+/// Objects per list page. Each page has the timeout of a request.
 const PAGE_SIZE: usize = 500;
 
 /// A type-erased informer for one kind. The client holds a handle too, so the watch runs until the client and all
@@ -451,10 +451,10 @@ async fn list(
         let mut query = params.query();
         query.extend(limit.map(|limit| ("limit", limit.to_string())));
         query.extend(token.take().map(|token| ("continue", token)));
-        match client.fetch(request::with_query(kind.path.to_string(), &query)).await {
+        match pages.fetch(client, request::with_query(kind.path.to_string(), &query), kind.decode).await {
             // The continue token expired under heavy writes. Fall back to an unpaginated list.
             Err(error) if error.is_expired() && limit.is_some() => (pages, limit) = (Pages::new(), None),
-            result => match pages.add(&result?, kind.path.plural, kind.decode)? {
+            result => match result? {
                 None => return Ok(pages),
                 next => token = next,
             },

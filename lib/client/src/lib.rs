@@ -5,7 +5,7 @@
 //!   `type_info`, [`checked_cache`] (readable only once synced)
 //! - Kinds known at run time: [`dynamic`], `partial_metadata`
 //! - Any Kubernetes API server, for commands: [`discovery`], [`api_reader`] (paged lists)
-//! - Decoding: [`decode`], [`decode_errors`]
+//! - Decoding: [`decode`], [`decode_errors`], `list_reader`
 //! - [`object`]: keys, and accessors for any object's metadata
 //! - [`events`]: the Event recorder
 //! - [`state_file`]: saves cached objects, so that a node can start while no server is reachable
@@ -31,6 +31,7 @@ pub mod events;
 pub mod failover;
 mod indexer;
 pub mod informer;
+mod list_reader;
 pub mod metrics;
 pub mod object;
 mod partial_metadata;

@@ -20,7 +20,7 @@ pub struct Metadata {
 
 impl Metadata {
     /// Extracts the metadata leniently, so that no object is missed because of one malformed field.
-    pub(crate) fn lenient(object: &Value) -> Metadata {
+    fn lenient(object: &Value) -> Metadata {
         let metadata = &object["metadata"];
         let text = |name: &str| metadata[name].as_str().unwrap_or_default().to_owned();
         let time = |name: &str| Time::deserialize(&metadata[name]).ok();
@@ -39,8 +39,8 @@ impl Metadata {
 }
 
 #[derive(Deserialize)]
-pub(crate) struct MetadataOnly {
-    pub metadata: Metadata,
+struct MetadataOnly {
+    metadata: Metadata,
 }
 
 /// Decodes only an object's metadata. Stops after it if it comes first, as it does in the server's responses.

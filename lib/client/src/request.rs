@@ -2,13 +2,14 @@
 
 use std::fmt;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ListMeta, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, value::RawValue};
+use serde_json::Value;
 
 use crate::{
+    client::{ACCEPT_JSON, Client},
     decode::Undecodable,
-    error::{Error, Result},
+    error::Result,
     object::{self, Object},
 };
 
@@ -157,42 +158,34 @@ pub(crate) fn item_path<K: Object>(namespace: &str, name: &str) -> String {
     ResourcePath { group: K::GROUP, version: K::VERSION, namespace, plural: K::URL_PATH_SEGMENT, name }.to_string()
 }
 
-#[derive(Deserialize)]
-struct RawList<'a> {
-    #[serde(default)]
-    metadata: ListMeta,
-    #[serde(borrow)]
-    items: Vec<&'a RawValue>,
-}
-
 /// Accumulates the pages of a list, and the objects in them that cannot be decoded.
 pub(crate) struct Pages<T> {
     pub list: List<T>,
     pub undecodable: Vec<Undecodable>,
 }
 
-impl<T> Pages<T> {
+impl<T: Send> Pages<T> {
     pub(crate) fn new() -> Pages<T> {
         Pages { list: List { items: Vec::new(), revision: 0 }, undecodable: Vec::new() }
     }
 
-    /// Adds a page. Returns the continue token if there are more.
-    pub(crate) fn add(
+    /// Adds a page. Returns the continue token if there are more. An error may leave a part of the page.
+    pub(crate) async fn fetch(
         &mut self,
-        body: &[u8],
-        plural: &str,
-        read: impl Fn(&[u8]) -> std::result::Result<T, Undecodable>,
+        client: &Client,
+        url: String,
+        decode: fn(&[u8]) -> std::result::Result<T, Undecodable>,
     ) -> Result<Option<String>> {
-        let page: RawList<'_> = serde_json::from_slice(body)
-            .map_err(|source| Error::Decode { operation: format!("list {plural}"), source })?;
-        self.list.revision = object::parse_revision(page.metadata.resource_version.as_deref());
-        for item in page.items {
-            match read(item.get().as_bytes()) {
+        let mut add = |item: &[u8]| {
+            match decode(item) {
                 Ok(item) => self.list.items.push(item),
                 Err(failure) => self.undecodable.push(failure),
             }
-        }
-        Ok(page.metadata.continue_.filter(|token| !token.is_empty()))
+            Ok(())
+        };
+        let metadata = client.read_list(ACCEPT_JSON, url, &mut add).await?;
+        self.list.revision = object::parse_revision(metadata.resource_version.as_deref());
+        Ok(metadata.continue_.filter(|token| !token.is_empty()))
     }
 }
 

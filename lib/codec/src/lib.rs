@@ -2,7 +2,7 @@
 //! they are optimized in every build profile. Pure, including its submodules.
 //!
 //! - [`json`]: writes a value as compact JSON
-//! - `scan`, `brackets`: tokenize and skip that JSON
+//! - `scan`, [`brackets`]: tokenize and skip that JSON
 //! - [`projection`]: parses some of its fields
 //! - [`custom_resource`]: checks it against a CRD's current schema
 //! - [`managed_fields`]: strips `managedFields` from it
@@ -13,7 +13,7 @@
 //! Invariant: only JSON that a server wrote is scanned here. Client input is parsed by `serde_json`, which also handles
 //! the rare cases here: escapes and floats.
 
-mod brackets;
+pub mod brackets;
 mod chunk;
 pub mod custom_resource;
 mod field_cache;
