@@ -3,14 +3,14 @@
 
 mod directory;
 mod generation;
+mod insert;
 
 use std::{
-    fs, io,
+    fmt, fs,
+    io::{self, Read, Write},
     path::{Path, PathBuf},
     sync::Arc,
 };
-
-use bytes::Bytes;
 
 use self::{directory::LockedDir, generation::Counters};
 pub use self::{
@@ -23,6 +23,7 @@ use crate::{
     disk::{Disk, RealDisk},
     external,
     log::{Log, LogDir, Origin, ReplayStart, SEGMENT_BYTES, disk_error},
+    map::Map,
     members,
     mvcc::StateImage,
     raft, snapshot,
@@ -42,19 +43,38 @@ pub struct SnapshotSummary {
 }
 
 impl SnapshotSummary {
-    /// Decodes a snapshot and verifies its checksum.
-    pub fn of(data: Bytes) -> Result<SnapshotSummary, String> {
-        Ok(Export::decode(data)?.summary())
+    /// Reads a snapshot to its end and verifies it, in a fixed amount of memory.
+    pub fn read(input: impl Read) -> Result<SnapshotSummary, String> {
+        let (mut map, mut keys) = (Map::default(), 0);
+        let base = snapshot::scan(input, |kv| {
+            keys += 1;
+            if kv.key == members::GENERATION || kv.key == generation::COPY {
+                map.insert(Arc::new(kv));
+            }
+        });
+        let image = StateImage { base: base.map_err(decode_error)?, map };
+        Ok(SnapshotSummary { keys, ..Export(image).summary() })
     }
 }
 
-/// The decoded output of [`Store::export`].
+/// The state of a store, from which [`restore`] creates another. It shares its records with the store that it was taken
+/// from, and so keeps those in memory that the store has since replaced.
+#[derive(Clone)]
 pub struct Export(StateImage);
 
 impl Export {
-    /// Also verifies the checksum.
-    pub fn decode(data: Bytes) -> Result<Export, String> {
-        snapshot::decode(data).map(Export).map_err(|error| format!("cannot decode the snapshot: {error}"))
+    /// Reads the output of [`Export::write_to`] to its end, and verifies it.
+    pub fn read(input: impl Read) -> Result<Export, String> {
+        snapshot::read(input, &Map::default()).map(Export).map_err(decode_error)
+    }
+
+    pub fn write_to(&self, mut output: impl Write) -> io::Result<()> {
+        snapshot::write_chunks(self.0.clone(), |chunk| output.write_all(chunk))
+    }
+
+    /// Returns the number of bytes that [`Export::write_to`] writes.
+    pub fn encoded_len(&self) -> u64 {
+        snapshot::encoded_len(&self.0)
     }
 
     pub fn summary(&self) -> SnapshotSummary {
@@ -67,24 +87,28 @@ impl Export {
     }
 }
 
+/// Shows no values, which include Secrets.
+impl fmt::Debug for Export {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Export").field(&self.summary()).finish()
+    }
+}
+
 impl Store {
-    /// Returns the current revision and the encoded state for [`restore`]. Takes time and memory in proportion to the
-    /// state.
-    pub fn export(&self) -> (Revision, Vec<u8>) {
-        let image = self.image();
-        (image.base.revision, snapshot::encode(&image))
+    /// Returns the current state. Copies no key or value.
+    pub fn export(&self) -> Export {
+        Export(self.image())
     }
 }
 
 /// Like [`Store::export`], for a closed store with its whole log applied. Returns `None` if it has no keys.
-pub fn export_offline(config: &Config) -> Result<Option<(Revision, Vec<u8>)>, Error> {
+pub fn export_offline(config: &Config) -> Result<Option<Export>, Error> {
     finish_replacement(&config.dir)?;
     if !config.dir.join("log").exists() {
         return Ok(None);
     }
     let image = Replica::read(config)?.image;
-    let has_keys = image.map.values().next().is_some();
-    Ok(has_keys.then(|| (image.base.revision, snapshot::encode(&image))))
+    Ok((!image.map.is_empty()).then_some(Export(image)))
 }
 
 /// Returns the other members that a closed store knows of, or `None` if this member was removed.
@@ -94,16 +118,14 @@ pub fn known_peers(config: &Config) -> Result<Option<Vec<MemberInfo>>, Error> {
     Ok((!is_removed && !members::is_removed(&config.dir)).then(|| replica.peers()))
 }
 
-/// Creates a store from the output of [`Store::export`], in a directory that has none. See [`ClosedStore::stage`].
-pub fn restore(config: &Config, data: Bytes) -> Result<SnapshotSummary, Error> {
-    let export =
-        Export::decode(data).map_err(|reason| Error::Corrupt { path: config.dir.clone(), offset: 0, reason })?;
+/// Creates a store in a directory that has none. See [`UnloadedStore::stage`].
+pub fn restore(config: &Config, export: Export) -> Result<SnapshotSummary, Error> {
     let summary = export.summary();
     let store = ClosedStore::lock(config)?;
     if has_files(&config.dir) {
         return Err(Error::Exists { path: config.dir.clone() });
     }
-    store.stage(export, Lineage::Successor)?.commit()?;
+    store.unload().stage(export, Lineage::Successor)?.commit()?;
     Ok(summary)
 }
 
@@ -112,6 +134,14 @@ pub struct ClosedStore {
     config: Config,
     dir: LockedDir,
     replica: Result<Replica, Error>,
+}
+
+/// A [`ClosedStore`] without its keys, which leaves the memory to the state that replaces it.
+pub struct UnloadedStore {
+    config: Config,
+    dir: LockedDir,
+    counters: Counters,
+    is_copy: bool,
 }
 
 /// A new store that is on disk, but not yet in place. Dropping it leaves the old one.
@@ -154,11 +184,10 @@ impl ClosedStore {
         self.replica.as_ref().map(Replica::peers).unwrap_or_default()
     }
 
-    /// Writes a single-member store to replace this one. Keys and leases keep their revisions. The next revision is far
-    /// higher, so that no earlier watch can resume.
-    pub fn stage(self, export: Export, lineage: Lineage) -> Result<StagedStore, Error> {
-        let member_id = self.config.member_id;
-        self.stage_member(export.0, member_id, lineage)
+    pub fn unload(self) -> UnloadedStore {
+        let is_copy = self.state().is_ok_and(|state| state.is_copy());
+        let counters = self.replica.map(|replica| Counters::of(&replica.image)).unwrap_or_default();
+        UnloadedStore { config: self.config, dir: self.dir, counters, is_copy }
     }
 
     /// Turns a member that has lost quorum into a single-member cluster. Keeps everything in this member's log; writes
@@ -169,17 +198,26 @@ impl ClosedStore {
         let Replica { image, member_id, unconfirmed_entries } = self.replica.clone()?;
         let revision = image.base.revision;
         let keys = image.map.len();
-        let previous_dir = self.stage_member(image, member_id, Lineage::Successor)?.commit()?.ok_or(missing)?;
+        let previous_dir =
+            self.unload().stage_member(image, member_id, Lineage::Successor)?.commit()?.ok_or(missing)?;
         Ok(Recovered { revision, keys, unconfirmed_entries, removed_members, previous_dir })
+    }
+}
+
+impl UnloadedStore {
+    /// Writes a single-member store to replace this one. Keys and leases keep their revisions. The next revision is far
+    /// higher, so that no earlier watch can resume.
+    pub fn stage(self, export: Export, lineage: Lineage) -> Result<StagedStore, Error> {
+        let member_id = self.config.member_id;
+        self.stage_member(export.0, member_id, lineage)
     }
 
     fn stage_member(self, mut image: StateImage, member_id: u64, lineage: Lineage) -> Result<StagedStore, Error> {
-        let replaces_copy = self.state().is_ok_and(|state| state.is_copy());
         let dir = &self.config.dir;
         let replaced = if external::is_external(dir)? {
             Counters { revision: external::revision_bound(dir), generation: 0 }
         } else {
-            self.replica.map(|replica| Counters::of(&replica.image)).unwrap_or_default()
+            self.counters
         };
         let counters_file = dir.with_extension(COUNTERS_EXTENSION);
         // A damaged file must not prevent a restore.
@@ -188,15 +226,15 @@ impl ClosedStore {
         let copy_since = match lineage {
             Lineage::Copy => Some(counters.generation),
             // A copy that is recovered, or rolled back to its own snapshot, is still a copy.
-            Lineage::Successor => view(&image).copy_since().filter(|_| replaces_copy),
+            Lineage::Successor => view(&image).copy_since().filter(|_| self.is_copy),
         };
         generation::start(&mut image, member_id, counters, copy_since);
 
         let draft = self.dir.create_draft()?;
         // Lease IDs are log indexes. The log continues from the snapshot's position so that IDs are not reused.
         let log_dir = LogDir { disk: Arc::new(RealDisk), dir: draft.join("log"), segment_bytes: SEGMENT_BYTES };
-        Log::open(log_dir, ReplayStart { position: image.base.position, origin: Origin::Bootstrap })?;
-        snapshot::save(&RealDisk, &draft.join("snapshot"), &image)?;
+        Log::open(log_dir, ReplayStart { position: image.base.position, origin: Origin::Bootstrap }, |_| Ok(()))?;
+        snapshot::save(&RealDisk, &draft.join("snapshot"), image)?;
         if member_id != self.config.member_id {
             members::prepare_join(&draft, member_id)?;
         }
@@ -244,6 +282,10 @@ impl Replica {
 
 fn view(image: &StateImage) -> Snapshot {
     Snapshot { map: image.map.clone(), revision: image.base.revision }
+}
+
+fn decode_error(error: io::Error) -> String {
+    format!("cannot decode the snapshot: {error}")
 }
 
 fn no_store(dir: &Path) -> Error {

@@ -4,10 +4,12 @@
 //! It is only a cache, written at log compaction and at shutdown, off the commit path. The snapshot and the log hold
 //! everything, so losing it loses no data. sled's crash guarantees are not relied on: the base record is absent during
 //! an update, and holds a key count and a sum of the keys' digests, so an incomplete state is detected and set aside.
+//!
+//! Only a small state has one, because sled keeps most of what it reads or writes in memory. See [`fits`].
 
 use std::{
     collections::BTreeMap,
-    fs,
+    fs, io,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
     sync::Arc,
@@ -15,21 +17,27 @@ use std::{
 };
 
 use bytes::Bytes;
+use utils::memory::fit;
 
 pub use self::dirty::DirtyKeys;
 use self::dirty::KeyChange;
 use crate::{
-    KeyValue,
-    command::{Reader, put_varint},
+    KeyValue, Size,
+    command::put_varint,
     map::Map,
     mvcc::{Base, StateImage},
-    snapshot,
+    snapshot::{self, Decoder},
 };
 
 mod dirty;
 
 /// sled's page cache. It is small because the checkpoint is read only at startup.
-const CACHE_BYTES: u64 = 8 << 20;
+const CACHE_BYTES: usize = 8 << 20;
+/// The largest state that has a checkpoint. sled exceeds its cache's size without bound: it evicts from each of 256
+/// shards only at every 64th access, and never a shard's last page, which holds up to 16 values of any size.
+const MAX_STATE_BYTES: usize = 16 << 20;
+/// The files may be this many times larger than the state.
+const MAX_SPACE_AMPLIFICATION: u64 = 2;
 
 /// The estimated time that sled takes to write one key, in microseconds.
 const KEY_MICROS: u64 = 10;
@@ -64,7 +72,7 @@ pub struct Checkpoint {
 /// Opens the database at `path`. Retries the lock, because sled's threads hold it briefly after a close. No other
 /// process can hold it, since the store directory is locked.
 pub(crate) fn open_sled(path: &Path) -> sled::Result<sled::Db> {
-    let config = sled::Config::new().path(path).cache_capacity(CACHE_BYTES).mode(sled::Mode::LowSpace);
+    let config = sled::Config::new().path(path).cache_capacity(fit(CACHE_BYTES) as u64).mode(sled::Mode::LowSpace);
     let config = config.flush_every_ms(None);
     let is_locked =
         |error: &sled::Error| matches!(error, sled::Error::Io(error) if error.to_string().contains("acquire lock"));
@@ -84,25 +92,53 @@ pub fn has_space(path: &Path) -> bool {
     stats.blocks_available().saturating_mul(stats.fragment_size()) >= MIN_FREE_BYTES + size
 }
 
+/// Whether a state is small enough for a checkpoint on this machine.
+pub fn fits(image: &StateImage) -> bool {
+    let subtract = |room: usize, kv: &Arc<KeyValue>| room.checked_sub(Size::of(kv).bytes);
+    image.map.values().try_fold(fit(MAX_STATE_BYTES), subtract).is_some()
+}
+
+/// Whether the checkpoint at `path` is small enough to use. sled does not reliably free the files of large values, and
+/// earlier releases kept a checkpoint of a state of any size.
+pub fn files_fit(path: &Path) -> bool {
+    // sled keeps each large page in a file of its own.
+    let blobs = fs::read_dir(path.join("blobs")).into_iter().flatten().flatten().map(|entry| entry.path());
+    let sizes = blobs.chain([path.join("db")]).filter_map(|file| fs::metadata(file).ok()).map(|file| file.len());
+    sizes.sum::<u64>() <= MAX_SPACE_AMPLIFICATION * fit(MAX_STATE_BYTES) as u64
+}
+
+/// Removes the checkpoint at `path`, which must be closed.
+pub fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Where the last damaged checkpoint is kept.
+pub fn damaged_path(path: &Path) -> PathBuf {
+    path.with_extension("damaged")
+}
+
 impl Checkpoint {
-    /// Opens the checkpoint and returns its state, if that is complete. A damaged checkpoint is renamed, never
-    /// repaired, and replaced by an empty one.
-    pub fn open(path: &Path) -> Result<(Checkpoint, Option<StateImage>), String> {
-        match Self::try_open(path) {
+    /// Opens the checkpoint, and returns its state if that is complete and beyond the log index `after`. A damaged
+    /// checkpoint is renamed, never repaired, and replaced by an empty one.
+    pub fn open(path: &Path, after: u64) -> Result<(Checkpoint, Option<StateImage>), String> {
+        match Self::try_open(path, after) {
             Ok(opened) => Ok(opened),
             Err(reason) => {
                 tracing::warn!(path = %path.display(), %reason, "failed to open the checkpoint; it will be rebuilt");
                 set_aside(path).map_err(|error| error.to_string())?;
-                Self::try_open(path)
+                Self::try_open(path, after)
             }
         }
     }
 
-    fn try_open(path: &Path) -> Result<(Checkpoint, Option<StateImage>), String> {
+    fn try_open(path: &Path, after: u64) -> Result<(Checkpoint, Option<StateImage>), String> {
         // sled panics on some kinds of corruption instead of returning an error.
         let attempt = AssertUnwindSafe(|| {
             let db = open_sled(path).map_err(|error| error.to_string())?;
-            let image = read(&db)?;
+            let image = read(&db, after)?;
             let kvs = || image.iter().flat_map(|image| image.map.values());
             let checkpoint = Checkpoint {
                 db,
@@ -208,22 +244,24 @@ impl Checkpoint {
     }
 }
 
-/// Reads the database and verifies its key count and digest sum.
-fn read(db: &sled::Db) -> Result<Option<StateImage>, String> {
+/// Reads the database if it is beyond the log index `after`, and verifies its key count and digest sum.
+fn read(db: &sled::Db, after: u64) -> Result<Option<StateImage>, String> {
     let Some(data) = db.get(BASE_KEY).map_err(|error| error.to_string())? else { return Ok(None) };
     let split = data.len().checked_sub(4).ok_or("the base record is truncated")?;
     if crc32fast::hash(&data[..split]).to_le_bytes() != data[split..] {
         return Err("checksum mismatch in the base record".to_owned());
     }
-    let mut input = Reader { data: Bytes::copy_from_slice(&data[..split]) };
-    let undecodable = |error: crate::command::DecodeError| format!("cannot decode the base record: {error}");
-    let base = snapshot::read_base(&mut input).map_err(undecodable)?;
+    let mut input = Decoder::new(&data[..split]);
+    let undecodable = |error: io::Error| format!("cannot decode the base record: {error}");
+    let base = input.base().map_err(undecodable)?;
+    if base.position.index <= after {
+        return Ok(None);
+    }
     let expected = (input.varint().map_err(undecodable)?, input.varint().map_err(undecodable)?);
     let (mut map, mut found) = (Map::default(), (0u64, 0u64));
     for row in db.scan_prefix([KEY_PREFIX]) {
         let (_, data) = row.map_err(|error| error.to_string())?;
-        let mut input = Reader { data: Bytes::copy_from_slice(&data) };
-        let kv = snapshot::read_key_value(&mut input).map_err(|error| error.to_string())?;
+        let kv = Decoder::new(&data[..]).key_value().map_err(|error| error.to_string())?;
         found = (found.0 + 1, found.1.wrapping_add(digest(&kv)));
         map.insert(Arc::new(kv));
     }
@@ -234,14 +272,10 @@ fn read(db: &sled::Db) -> Result<Option<StateImage>, String> {
 }
 
 /// Renames a damaged checkpoint for inspection, replacing any earlier one.
-fn set_aside(path: &Path) -> std::io::Result<()> {
-    let damaged_path = path.with_extension("damaged");
-    match fs::remove_dir_all(&damaged_path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    match fs::rename(path, &damaged_path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
+fn set_aside(path: &Path) -> io::Result<()> {
+    remove(&damaged_path(path))?;
+    match fs::rename(path, damaged_path(path)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
 }
@@ -293,13 +327,13 @@ mod tests {
     }
 
     fn reopened(path: &Path) -> Option<StateImage> {
-        Checkpoint::open(path).expect("open").1
+        Checkpoint::open(path, 0).expect("open").1
     }
 
     #[test]
     fn update_writes_only_dirty_keys() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (mut checkpoint, _) = Checkpoint::open(dir.path()).expect("open");
+        let (mut checkpoint, _) = Checkpoint::open(dir.path(), 0).expect("open");
         let mut state = State::new(StateImage::default());
         let mut dirty = DirtyKeys::default();
         (0..20).for_each(|key| drop(put(&mut state, key)));
@@ -318,11 +352,24 @@ mod tests {
         assert_eq!((found.base, found.map), (state.image().base, state.image().map));
     }
 
+    #[test]
+    fn state_is_read_only_if_it_is_newer() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut state = State::new(StateImage::default());
+        (0..5).for_each(|key| drop(put(&mut state, key)));
+        let (mut checkpoint, _) = Checkpoint::open(dir.path(), 0).expect("open");
+        checkpoint.replace(&state.image()).expect("written");
+        checkpoint.flush().expect("flushed");
+        drop(checkpoint);
+        let is_read = |after| Checkpoint::open(dir.path(), after).expect("open").1.is_some();
+        assert_eq!([4, 5].map(is_read), [true, false]);
+    }
+
     /// After installing a leader's snapshot, the checkpoint must stay invalid until it is rewritten.
     #[test]
     fn invalid_checkpoint_is_not_written_at_shutdown() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (mut checkpoint, _) = Checkpoint::open(dir.path()).expect("open");
+        let (mut checkpoint, _) = Checkpoint::open(dir.path(), 0).expect("open");
         let mut state = State::new(StateImage::default());
         checkpoint.replace(&state.image()).expect("written");
         checkpoint.invalidate().expect("invalidated");
@@ -337,7 +384,7 @@ mod tests {
     fn full_rewrites_are_rate_limited() {
         const KEYS: usize = 20_000;
         let dir = tempfile::tempdir().expect("a directory");
-        let (mut checkpoint, _) = Checkpoint::open(dir.path()).expect("open");
+        let (mut checkpoint, _) = Checkpoint::open(dir.path(), 0).expect("open");
         let mut state = State::new(StateImage::default());
         checkpoint.replace(&state.image()).expect("written");
         let interval = KEYS as u64 * KEY_MICROS / 1000 * REWRITE_INTERVAL_FACTOR;

@@ -1,4 +1,4 @@
-//! The encoding of Raft log entries: compact, versioned, and decoded without copying keys or values. Pure.
+//! The encoding of Raft log entries: compact, versioned, and usually decoded without copying keys or values. Pure.
 //!
 //! `[format][time, unix ms][tag][fields]`. Numbers are LEB128 varints, and byte strings are length-prefixed.
 
@@ -11,6 +11,9 @@ use crate::{Change, Compare, LeaseId, Op, Operand, Relation, Revision, Txn};
 /// Incremented when the layout changes; entries of another format are rejected. New commands use new tags instead, so
 /// that old entries stay readable.
 const FORMAT: u8 = 1;
+/// A stored value keeps its whole entry in memory. It is copied if the rest of the entry exceeds this and an eighth of
+/// the value. The comparison and the read of a Kubernetes write are smaller.
+const MAX_PINNED_BYTES: usize = 512;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
@@ -39,7 +42,7 @@ pub struct Proposal {
     pub command: Command,
 }
 
-/// Why decoding failed. The caller names the subject: a log entry, a snapshot or a checkpoint.
+/// Why decoding failed. The caller names the log entry or frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct DecodeError(pub(crate) &'static str);
@@ -79,13 +82,18 @@ pub fn encode(proposal: &Proposal) -> Bytes {
 }
 
 pub fn decode(data: Bytes) -> Result<Proposal, DecodeError> {
+    let entry_bytes = data.len();
     let mut input = Reader { data };
     if input.u8()? != FORMAT {
         return Err(DecodeError("unknown format"));
     }
     let proposed_at = input.varint()?;
     let command = match input.u8()? {
-        1 => Command::Txn(read_txn(&mut input, 0)?),
+        1 => {
+            let mut txn = read_txn(&mut input, 0)?;
+            detach_records(&mut txn, entry_bytes);
+            Command::Txn(txn)
+        }
         2 => Command::LeaseGrant { id: None, ttl: Duration::from_millis(input.varint()?) },
         3 => Command::LeaseKeepAlive { id: LeaseId(input.varint()?) },
         4 => Command::LeaseRevoke { id: LeaseId(input.varint()?) },
@@ -100,6 +108,24 @@ pub fn decode(data: Bytes) -> Result<Proposal, DecodeError> {
         Ok(Proposal { proposed_at, command })
     } else {
         Err(DecodeError("trailing bytes after the command"))
+    }
+}
+
+/// Copies the keys and values that the transaction stores, where they are only a part of its entry.
+fn detach_records(txn: &mut Txn, entry_bytes: usize) {
+    for op in txn.then.iter_mut().chain(&mut txn.otherwise) {
+        let (key, value) = match op {
+            Op::Put { key, value, .. } | Op::Update { key, value: Change::Set(value), .. } => (key, value),
+            Op::Txn(nested) => {
+                detach_records(nested, entry_bytes);
+                continue;
+            }
+            Op::Update { value: Change::Keep, .. } | Op::Delete { .. } | Op::Range { .. } => continue,
+        };
+        if entry_bytes - key.len() - value.len() > MAX_PINNED_BYTES.max(value.len() / 8) {
+            *key = Bytes::copy_from_slice(key);
+            *value = Bytes::copy_from_slice(value);
+        }
     }
 }
 
@@ -426,6 +452,23 @@ mod tests {
         for command in samples() {
             let proposal = Proposal { proposed_at: 1_700_000_000_123, command };
             assert_eq!(decode(encode(&proposal)), Ok(proposal));
+        }
+    }
+
+    #[test]
+    fn value_shares_only_an_entry_of_about_its_size() {
+        let put = |length: usize| Op::Put { key: "k".into(), value: vec![1; length].into(), lease: None };
+        for (lengths, expected) in [
+            (vec![10, 10], vec![true, true]),
+            (vec![100_000, 10], vec![true, false]),
+            (vec![100_000, 100_000], vec![false, false]),
+        ] {
+            let txn = Txn { then: lengths.iter().copied().map(put).collect(), ..Txn::default() };
+            let entry = encode(&Proposal { proposed_at: 5, command: Command::Txn(txn) });
+            let Command::Txn(txn) = decode(entry.clone()).unwrap().command else { panic!("not a transaction") };
+            let is_shared =
+                |op: &Op| matches!(op, Op::Put { value, .. } if entry.as_ptr_range().contains(&value.as_ptr()));
+            assert_eq!(Vec::from_iter(txn.then.iter().map(is_shared)), expected, "{lengths:?}");
         }
     }
 

@@ -2,10 +2,8 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use crate::mvcc::Limits;
+use crate::{Quota, mvcc::Limits};
 
-/// The default quota, the same as etcd's. All data is also held in memory.
-pub const DEFAULT_QUOTA_BYTES: usize = 2 << 30;
 /// Limits the keys and values in the history, regardless of the other limits, to bound memory.
 const MAX_HISTORY_BYTES: usize = 64 << 20;
 /// Twice what is applied at once, so that a watch that keeps up loses no change on a small machine.
@@ -25,8 +23,8 @@ pub struct Config {
     pub history_revisions: usize,
     /// How long past revisions can be read and watched.
     pub history_age: Duration,
-    /// The storage quota.
-    pub quota_bytes: usize,
+    /// This member's quota. One that follows memory is lowered to that of the smallest member.
+    pub quota: Quota,
 }
 
 impl Config {
@@ -36,7 +34,7 @@ impl Config {
             member_id: 1,
             history_revisions: 16 * 1024,
             history_age: HISTORY_AGE,
-            quota_bytes: DEFAULT_QUOTA_BYTES,
+            quota: Quota::new(None),
         }
     }
 

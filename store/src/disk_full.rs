@@ -1,13 +1,13 @@
 //! Which writes may use the log's reserve, its preallocated spare segments, while the disk is full.
 
-/// The priority of a write when space is short.
+/// The priority of a write when the disk is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
-    /// Refused while the disk is full or the quota is exceeded.
+    /// Refused while the disk is full.
     Normal,
     /// Updates the status of existing objects. May use the reserve except for its last segment.
     Status,
-    /// Deletes, or leads to a deletion. May use all of the reserve except Raft's share, and is exempt from the quota.
+    /// Deletes, or leads to a deletion. May use all of the reserve except Raft's share.
     Cleanup,
 }
 

@@ -2,7 +2,9 @@
 
 use std::{fmt::Display, io::ErrorKind, path::PathBuf, time::Duration};
 
-use crate::{LeaseId, Revision};
+use utils::text::fractional_size;
+
+use crate::{LeaseId, Quota, Revision};
 
 /// A failed store operation.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -25,8 +27,12 @@ pub enum Error {
     TooLarge { bytes: usize, limit: usize },
     #[error("{key} takes {bytes} bytes, which is too large for etcd: raise etcd's --max-request-bytes")]
     TooLargeForEtcd { key: String, bytes: usize },
-    #[error("the store is full: {bytes} bytes of {quota}; delete something, or raise the quota")]
-    NoSpace { bytes: usize, quota: usize },
+    #[error(
+        "the store is full: it holds {}, and its quota is {quota}. Delete objects to make room (`minik8s doctor` names \
+         the largest), or raise the quota",
+        fractional_size(*used_bytes as u64)
+    )]
+    NoSpace { used_bytes: usize, quota: Quota },
     #[error(
         "the server's disk is full: no space is left for the store. Delete the pods and PersistentVolumeClaims that \
          fill it, or free space on the server; writes resume automatically"

@@ -2,8 +2,8 @@
 //! the [`Shared`](crate::shared::Shared) state. Writes go to etcd, and a watch mirrors a key prefix into memory.
 //!
 //! Modules, in reading order: `config`, `attach` and `import` (the first start), `backend` (threads), `mirror` (the
-//! watch and failover), `requests`, `session` and `election` (the leader among servers), `keyspace` (translation),
-//! `keys` (bookkeeping), `maintenance` (compaction and alarms), `connection`, `channel`.
+//! watch and failover), `pager` (the first list), `requests`, `session` and `election` (the leader among servers),
+//! `keyspace` (translation), `keys` (bookkeeping), `maintenance` (compaction and alarms), `connection`, `channel`.
 //!
 //! Invariants:
 //! - Only the watch changes the mirror, so every server has the same state at the same revision.
@@ -21,6 +21,7 @@ pub(crate) mod keys;
 mod keyspace;
 mod maintenance;
 mod mirror;
+mod pager;
 mod requests;
 mod session;
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use crate::{Error, MemberChange, mvcc::CommandOutput};
+use crate::{Error, MemberChange, mvcc::CommandOutput, snapshot::ReceivedSnapshot};
 
 /// Receives the result of a shutdown.
 pub type StopReply = oneshot::Sender<Result<(), Error>>;
@@ -21,6 +21,11 @@ pub enum Input {
     /// A read barrier (ReadIndex): waits until this member has applied everything committed before the request.
     Read(oneshot::Sender<Result<(), Error>>),
     Message(Box<Message>),
+    /// A snapshot from the leader. Its message has only the metadata.
+    Snapshot {
+        message: Box<Message>,
+        snapshot: Box<ReceivedSnapshot>,
+    },
     /// Reports whether a snapshot reached its recipient.
     SnapshotSent {
         to: u64,
@@ -38,6 +43,12 @@ pub enum Input {
     },
     /// The disk had no space for a snapshot, so the log was not compacted.
     SnapshotPostponed,
+    /// See [`crate::Store::scrub`].
+    Scrub,
+    /// The log has started a new segment after this index.
+    Rotated {
+        last_index: u64,
+    },
     Failed(Error),
     /// Stops the driver. Carries a reply channel if a caller waits for the shutdown.
     Stop(Option<StopReply>),
@@ -52,7 +63,10 @@ impl Input {
             Input::Read(reader) => drop(reader.send(Err(error.clone()))),
             Input::Stop(Some(done)) => drop(done.send(Ok(()))),
             Input::Message(_)
+            | Input::Snapshot { .. }
             | Input::SnapshotSent { .. }
+            | Input::Scrub
+            | Input::Rotated { .. }
             | Input::StepDown(_)
             | Input::Persisted { .. }
             | Input::Purged { .. }

@@ -8,7 +8,7 @@
 //! - Public API: `store`, `store_thread`, `config`, `types`, `error`, `watch`
 //! - State machine: `mvcc`, `map`, `lease`, `command` (log entry encoding), `txn_validation`
 //! - Replication: `raft/` (driver, writer, recovery), `members`, `peer_message`, `input`, `queue`, `shared`
-//! - Persistence: `log/` (write-ahead log), `snapshot`, `checkpoint/`, `disk/`, `backup`
+//! - Persistence: `log/` (write-ahead log), `snapshot/`, `checkpoint/`, `disk/`, `backup`
 //! - Space limits: `quota`, `disk_full`
 //! - `etcd/`: the etcd v3 gRPC API
 //! - `external/`: the other backend, which replaces Raft and the disk with an external etcd
@@ -20,6 +20,7 @@
 //! - A full disk is not a failure: the log continues in reserved segments, and snapshots wait.
 //! - The snapshot and the log hold everything acknowledged. The checkpoint is a cache and may be lost at any time.
 //! - A [`Snapshot`] (the read view) is immutable. A watcher receives each event in its range once, in order.
+//! - The keys and values are in memory once, also during a start, a snapshot, a restore or a member's catch-up.
 //! - Everything is bounded: proposals by permits, the history by limits, watchers by the history, the log by snapshots,
 //!   and the checkpoint's dirty set by keys and bytes.
 
@@ -52,15 +53,15 @@ mod types;
 mod watch;
 
 pub use backup::{
-    ClosedStore, Export, Lineage, Recovered, SnapshotSummary, StagedStore, export_offline, finish_replacement,
-    has_files, known_peers, restore, set_aside,
+    ClosedStore, Export, Lineage, Recovered, SnapshotSummary, StagedStore, UnloadedStore, export_offline,
+    finish_replacement, has_files, known_peers, restore, set_aside,
 };
-pub use config::{Config, DEFAULT_QUOTA_BYTES};
+pub use config::Config;
 pub use disk_full::Priority;
 pub use error::{Error, WatchError};
 pub use members::{GENERATION, MEMBERS, MemberInfo, Membership, member_key, prepare_join, store_exists};
 pub use peer_message::{OutgoingSnapshot, PeerMessageError, PeerTransport};
-pub use quota::ALARMS;
+pub use quota::{MAX_DEFAULT_QUOTA_BYTES, MIN_QUOTA_BYTES, Quota, QuotaUsage, Size, alarm::ALARMS, memory_share};
 pub use store::{Status, Store};
 pub use store_thread::StoreThread;
 pub use types::{

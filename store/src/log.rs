@@ -9,6 +9,7 @@
 //! Invariant: a batch is durable once `append` returns. After `append` fails, the log is not used again.
 
 mod frame;
+mod replay;
 mod reserve;
 mod segment;
 
@@ -16,7 +17,7 @@ use std::{path::PathBuf, sync::Arc};
 
 use raft::eraftpb::{Entry, HardState};
 
-use self::{frame::Record, reserve::Reserve};
+use self::{frame::Record, replay::Replay, reserve::Reserve};
 use crate::{
     Error,
     disk::{Disk, File, Mode},
@@ -47,7 +48,7 @@ pub struct LogBatch {
 #[derive(Debug, Default, PartialEq)]
 pub struct Recovered {
     pub hard_state: HardState,
-    /// All entries after the start position, without gaps.
+    /// The last entries, which are not known to be committed.
     pub entries: Vec<Entry>,
     /// The size of a final batch that a crash tore. It was never acknowledged.
     pub torn_bytes: u64,
@@ -70,18 +71,28 @@ pub struct Log {
 }
 
 impl Log {
-    /// Opens the log and returns the entries after `from`, the state on which they are replayed. A snapshot may be
-    /// ahead of the log, but a checkpoint may not. Only a bootstrap state may create a missing log.
-    pub fn open(location: LogDir, from: ReplayStart) -> Result<(Log, Recovered), Error> {
-        let scan = segment::read_all(&location, from.position.index)?;
-        let Some(mut scan) = scan else {
+    /// Opens the log, and passes the committed entries after `from` to `on_committed` in order. A snapshot may be ahead
+    /// of the log, but a checkpoint may not. Only a bootstrap state may create a missing log.
+    pub fn open(
+        location: LogDir,
+        from: ReplayStart,
+        mut on_committed: impl FnMut(Entry) -> Result<(), Error>,
+    ) -> Result<(Log, Recovered), Error> {
+        let mut committed_index = from.position.index;
+        let mut pass_on = |entry: Entry| {
+            committed_index = entry.index;
+            on_committed(entry)
+        };
+        let mut replay = Replay::new(&location.dir, from, &mut pass_on);
+        let Some(scan) = segment::read_all(&location, from.position.index, &mut replay)? else {
+            drop(replay);
             if from.origin != Origin::Bootstrap {
                 let reason = "the log is missing".to_owned();
                 return Err(Error::Corrupt { path: location.dir, offset: 0, reason });
             }
             return Log::create(location, from.position);
         };
-        let recovered = replay(&location.dir, &mut scan, from)?;
+        let (recovered, is_superseded) = replay.finish(&scan)?;
         let last = scan.segments.last().expect("a log that was read has a segment");
         let mut file = location.disk.open(&last.path, Mode::Existing).map_err(disk_error("open", &last.path))?;
         if recovered.torn_bytes > 0 {
@@ -96,13 +107,13 @@ impl Log {
             capacity: last.length,
             next_frame: scan.next_frame,
             hard_state: recovered.hard_state.clone(),
-            last_index: from.position.index + recovered.entries.len() as u64,
+            last_index: committed_index + recovered.entries.len() as u64,
             segments: scan.segments,
             file,
             buffer: Vec::new(),
             reserve: Reserve::default(),
         };
-        if scan.superseded {
+        if is_superseded {
             let hard_state = Some(log.hard_state.clone());
             log.append(&LogBatch { reset: Some(from.position), entries: Vec::new(), hard_state })?;
         }
@@ -213,6 +224,12 @@ impl Log {
         self.write_frame(&first)
     }
 
+    /// Ends the active segment, so that [`Log::purge`] can remove it. Returns the last index in the log.
+    pub fn end_segment(&mut self) -> Result<u64, Error> {
+        self.rotate(0)?;
+        Ok(self.last_index)
+    }
+
     /// Removes segments that hold nothing after `index`.
     pub fn purge(&mut self, index: u64) -> Result<(), Error> {
         let obsolete = self.segments.windows(2).take_while(|pair| pair[1].first_index <= index + 1).count();
@@ -247,62 +264,6 @@ pub enum Origin {
     Checkpoint,
     /// Possibly received from the leader and saved before the log was reset.
     Snapshot,
-}
-
-/// Replays the records in order, and returns the entries that remain valid.
-fn replay(dir: &std::path::Path, scan: &mut segment::SegmentScan, from: ReplayStart) -> Result<Recovered, Error> {
-    let position = from.position;
-    let corrupt = |reason: String| Error::Corrupt { path: dir.to_owned(), offset: 0, reason };
-    let mut hard_state = HardState::default();
-    let mut entries: Vec<Entry> = Vec::new();
-    // The position before the first of `entries`, if known.
-    let mut previous: Option<Position> = None;
-    for record in scan.records.drain(..) {
-        match record {
-            frame::OwnedRecord::HardState(newer) => hard_state = newer,
-            frame::OwnedRecord::Reset(position) => {
-                entries.clear();
-                previous = Some(position);
-            }
-            frame::OwnedRecord::Entry(entry) => {
-                let first = entries.first().map_or(entry.index, |first| first.index);
-                let next = first + entries.len() as u64;
-                if entry.index > next
-                    || previous.is_some_and(|previous| entry.index > previous.index + 1 && entries.is_empty())
-                {
-                    return Err(corrupt(format!("entry {} follows entry {}", entry.index, next - 1)));
-                }
-                // An entry overwrites earlier ones from its index on.
-                entries.truncate(entry.index.saturating_sub(first) as usize);
-                entries.push(entry);
-            }
-        }
-    }
-    let last = entries.last().map(|entry| entry.index).or(previous.map(|previous| previous.index)).unwrap_or(0);
-    let term_at_state = entries.iter().find(|entry| entry.index == position.index).map(|entry| entry.term);
-    let term_differs = term_at_state.is_some_and(|term| term != position.term);
-    if last < position.index || term_differs {
-        if from.origin == Origin::Checkpoint {
-            return Err(corrupt(format!("the log ends at entry {last}, but the state is at entry {}", position.index)));
-        }
-        // A crash came between saving the snapshot and resetting the log. Reset it now.
-        entries.clear();
-        scan.superseded = true;
-    }
-    entries.retain(|entry| entry.index > position.index);
-    if let Some(first) = entries.first()
-        && first.index != position.index + 1
-    {
-        return Err(corrupt(format!(
-            "the log begins at entry {}, but the state is at entry {}",
-            first.index, position.index
-        )));
-    }
-    // Everything in the state was committed, even if the commit index was not persisted in time.
-    hard_state.commit = hard_state.commit.max(position.index);
-    hard_state.term = hard_state.term.max(position.term);
-    let torn_bytes = scan.torn_bytes;
-    Ok(Recovered { hard_state, entries, torn_bytes })
 }
 
 /// Adds the operation and path to an I/O error.

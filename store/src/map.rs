@@ -77,6 +77,11 @@ impl Map {
         self.0.get(&KeyRef::new(key))
     }
 
+    /// Returns this map's record if it equals `kv`, so that both maps share one, and else `kv`.
+    pub fn share(&self, kv: Arc<KeyValue>) -> Arc<KeyValue> {
+        self.get(&kv.key).filter(|known| **known == kv).cloned().unwrap_or(kv)
+    }
+
     /// A replacement must have the same key.
     pub fn get_mut(&mut self, key: &[u8]) -> Option<&mut Arc<KeyValue>> {
         self.0.get_mut(&KeyRef::new(key))

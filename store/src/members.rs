@@ -71,6 +71,10 @@ pub struct MemberInfo {
     /// A counter that the member increases from time to time, first on its disk and then here. A disk with a lower one
     /// is an earlier state of the member, and may lack entries that it has acknowledged.
     pub epoch: u64,
+    /// The memory that the default quota follows. `None` for a member with a fixed quota. A release that does not know
+    /// this field drops it when it rewrites the record, so a member that was rolled back no longer counts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory_bytes: Option<u64>,
 }
 
 impl MemberInfo {
@@ -97,6 +101,11 @@ impl Snapshot {
             Some((u64::from_str_radix(id, 16).ok()?, serde_json::from_slice(&kv.value).ok()?))
         };
         self.range(MEMBERS..&prefix_end(MEMBERS)).filter_map(read).collect()
+    }
+
+    /// Returns the least memory that a present member has published.
+    pub fn smallest_memory_bytes(&self) -> Option<u64> {
+        self.members().into_values().filter(|info| !info.removed).filter_map(|info| info.memory_bytes).min()
     }
 }
 

@@ -18,10 +18,10 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    Batch, Event, KeyValue, LeaseId, LeaseInfo, Revision, Snapshot, TxnResult,
+    Batch, Event, LeaseId, LeaseInfo, MEMBERS, Revision, Snapshot, TxnResult,
     command::Command,
     map::Map,
-    quota::{ALARMS, LEASE_BYTES},
+    quota::{LEASE_BYTES, Size, alarm::ALARMS},
     types::prefix_end,
 };
 
@@ -141,7 +141,7 @@ struct Lease {
 pub struct State {
     map: Map,
     /// The size of all keys and values.
-    bytes: usize,
+    size: Size,
     revision: Revision,
     position: Position,
     members: Members,
@@ -168,7 +168,7 @@ impl State {
             }
         }
         State {
-            bytes: map.values().map(|kv| size_of(kv)).sum(),
+            size: map.values().map(|kv| Size::of(kv)).sum(),
             map,
             revision: base.revision,
             position: base.position,
@@ -224,8 +224,13 @@ impl State {
     }
 
     /// Returns the size that counts against the quota.
-    pub fn bytes(&self) -> usize {
-        self.bytes + self.leases.len() * LEASE_BYTES
+    pub fn size(&self) -> Size {
+        self.size + Size { bytes: self.leases.len() * LEASE_BYTES, overhead_bytes: 0 }
+    }
+
+    /// Returns a number that changes whenever a member's record does.
+    pub fn members_version(&self) -> u64 {
+        self.map.range(MEMBERS, &prefix_end(MEMBERS)).fold(0, |sum, kv| sum.wrapping_add(kv.mod_revision))
     }
 
     pub fn history_bytes(&self) -> usize {
@@ -485,17 +490,16 @@ fn advance(base: &mut Base, change: &Change) {
     }
 }
 
-/// Estimates a record's size, with a fixed overhead.
-fn size_of(kv: &KeyValue) -> usize {
-    const OVERHEAD: usize = 64;
-    OVERHEAD + kv.key.len() + kv.value.len()
-}
-
 /// Estimates the memory that a change keeps alive.
 fn size_of_change(change: &Change) -> usize {
     const OVERHEAD: usize = 256;
     let events = change.batch.as_ref().map_or(&[][..], |batch| &batch.events);
-    OVERHEAD + events.iter().map(|event| event.kv.key.len() + event.kv.value.len()).sum::<usize>()
+    // A small value may have replaced a large one.
+    let size_of_event = |event: &Event| {
+        let previous_len = event.previous.as_ref().map_or(0, |previous| previous.value.len());
+        event.kv.key.len() + event.kv.value.len().max(previous_len)
+    };
+    OVERHEAD + events.iter().map(size_of_event).sum::<usize>()
 }
 
 mod mirrored;

@@ -1,12 +1,18 @@
 //! Encodes and validates Raft messages between members, and defines the transport that carries them.
 
-use std::sync::Arc;
+use std::{
+    io::{self, Read},
+    sync::Arc,
+};
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 
 use crate::{input::Input, mvcc::StateImage, queue::Queue, snapshot};
+
+/// Limits the message that precedes a snapshot's data. It holds a position and the member IDs.
+const MAX_SNAPSHOT_MESSAGE_BYTES: usize = 1 << 20;
 
 /// Carries Raft messages to other members by ID. It may lose or reorder messages, but must not duplicate them: a
 /// forwarded proposal would be applied twice.
@@ -44,12 +50,13 @@ impl OutgoingSnapshot {
         OutgoingSnapshot { message, image, report }
     }
 
-    /// Encodes the snapshot into `sink` in chunks of about 1 MB, stopping at its first error. Slow for a large state.
-    pub fn write<E>(&self, mut sink: impl FnMut(Bytes) -> Result<(), E>) -> Result<(), E> {
+    /// Encodes the snapshot into `sink` in chunks, stopping at its first error. Slow for a large state. The records are
+    /// released meanwhile, so call it only once.
+    pub fn write<E>(&mut self, mut sink: impl FnMut(Bytes) -> Result<(), E>) -> Result<(), E> {
         let message = self.message.write_to_bytes().unwrap_or_default();
         sink(Bytes::copy_from_slice(&(message.len() as u32).to_le_bytes()))?;
         sink(message.into())?;
-        snapshot::write_chunks(&self.image, |chunk| sink(Bytes::copy_from_slice(chunk)))
+        snapshot::write_chunks(std::mem::take(&mut self.image), |chunk| sink(Bytes::copy_from_slice(chunk)))
     }
 
     pub fn delivered(mut self) {
@@ -99,26 +106,25 @@ pub(crate) fn read_message(from: u64, bytes: &Bytes) -> Result<Message, PeerMess
     }
 }
 
-/// Decodes the output of [`OutgoingSnapshot::write`] and verifies its checksum.
-pub(crate) fn read_snapshot(from: u64, mut bytes: Bytes) -> Result<Message, PeerMessageError> {
-    const TRUNCATED: PeerMessageError = PeerMessageError("truncated snapshot");
-    let length = bytes.try_get_u32_le().map_err(|_| TRUNCATED)? as usize;
-    if length > bytes.len() {
-        return Err(TRUNCATED);
+/// Reads the message with which the output of [`OutgoingSnapshot::write`] begins. The snapshot's data follows.
+pub(crate) fn read_snapshot_message(from: u64, input: &mut impl Read) -> io::Result<Message> {
+    let invalid = |error: PeerMessageError| io::Error::new(io::ErrorKind::InvalidData, error);
+    let mut length = [0; 4];
+    input.read_exact(&mut length)?;
+    let length = u32::from_le_bytes(length) as usize;
+    if length > MAX_SNAPSHOT_MESSAGE_BYTES {
+        return Err(invalid(PeerMessageError("too large")));
     }
-    let head = bytes.split_to(length);
+    let mut head = vec![0; length];
+    input.read_exact(&mut head)?;
     let mut message = Message::new();
-    message.merge_from_bytes(&head).map_err(|_| PeerMessageError("malformed protobuf"))?;
+    message.merge_from_bytes(&head).map_err(|_| invalid(PeerMessageError("malformed protobuf")))?;
     if message.from != from {
-        return Err(WRONG_SENDER);
+        return Err(invalid(WRONG_SENDER));
     }
     if message.get_msg_type() != MessageType::MsgSnapshot {
-        return Err(PeerMessageError("not a snapshot"));
+        return Err(invalid(PeerMessageError("not a snapshot")));
     }
-    if !snapshot::has_valid_checksum(&bytes) {
-        return Err(PeerMessageError("checksum mismatch"));
-    }
-    message.mut_snapshot().data = bytes;
     Ok(message)
 }
 
@@ -174,20 +180,23 @@ mod tests {
         message.set_msg_type(MessageType::MsgSnapshot);
         let mut image = StateImage::default();
         image.base.position = Position { index: 9, term: 2 };
-        let snapshot = OutgoingSnapshot::new(message, image, inbox.clone());
+        let mut snapshot = OutgoingSnapshot::new(message, image, inbox.clone());
         let mut bytes = Vec::new();
         let Ok(()) = snapshot.write(|chunk| {
             bytes.extend_from_slice(&chunk);
             Ok::<(), std::convert::Infallible>(())
         });
         let bytes = Bytes::from(bytes);
-        let read = read_snapshot(1, bytes.clone()).expect("whole");
-        assert_eq!((read.to, read.from), (3, 1));
-        assert_eq!(snapshot::decode(read.get_snapshot().data.clone()).expect("an image").base.position.index, 9);
+        let read = |from: u64, mut input: &[u8]| {
+            let message = read_snapshot_message(from, &mut input)?;
+            io::Result::Ok((message.to, snapshot::decode(input)?.base.position.index))
+        };
+        assert_eq!(read(1, &bytes).expect("whole"), (3, 9));
         for end in [0, 3, 10, bytes.len() - 1] {
-            assert!(read_snapshot(1, bytes.slice(..end)).is_err(), "cut off at {end}");
+            assert!(read(1, &bytes[..end]).is_err(), "cut off at {end}");
         }
-        assert!(read_snapshot(2, bytes.clone()).is_err(), "wrong sender");
+        assert!(read(2, &bytes).is_err(), "wrong sender");
+        assert_eq!(read(1, &[0xff; 8]).unwrap_err().kind(), io::ErrorKind::InvalidData);
         assert!(read_message(1, &bytes.slice(4..)).is_err());
         let sent = |inbox: &Queue<Input>| match &inbox.take(std::time::Duration::ZERO)[..] {
             [Input::SnapshotSent { to, delivered }] => (*to, *delivered),

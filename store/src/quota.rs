@@ -1,100 +1,116 @@
-//! The storage quota (etcd's NOSPACE alarm). A store that exceeds it raises an alarm, and then accepts only deletes and
-//! other cleanup. The alarm is cleared by the first write that fits again, or when an operator disarms it.
+//! The storage quota: how much the store may hold, and how much of that is used.
 //!
-//! An alarm is a key, so it is replicated and survives restarts.
+//! All data is in memory, so the default quota follows the memory of the smallest server.
 
-use bytes::Bytes;
+pub mod alarm;
+mod size;
 
-use crate::{Change, Compare, Error, Op, Snapshot, Txn, types::prefix_end};
+use std::fmt;
 
-/// The prefix of alarm keys. Each is named after the member that raised it.
-pub const ALARMS: &[u8] = b"/minik8s/alarms/";
-/// Keys under this prefix (members, alarms, generation) may be written despite the quota: they are small, and recovery
-/// needs them.
-const INTERNAL_PREFIX: &[u8] = b"/minik8s/";
+use utils::text::fractional_size;
 
-/// The estimated size of a lease without its keys, the same as in etcd.
-pub const LEASE_BYTES: usize = 64;
+pub use self::size::{LEASE_BYTES, Size};
+use crate::Error;
 
-/// The alarm clears automatically below this percentage of the quota.
-const CLEAR_ALARM_PERCENT: usize = 90;
+/// The default quota on a large machine, the same as etcd's.
+pub const MAX_DEFAULT_QUOTA_BYTES: usize = 2 << 30;
+/// A smaller store cannot hold an ordinary cluster.
+pub const MIN_QUOTA_BYTES: usize = 16 << 20;
 
-/// The quota decision for a proposal.
-#[derive(Debug, PartialEq, Eq)]
-pub enum QuotaDecision {
-    Proceed,
-    /// The proposal would exceed the quota. Raise the alarm and reject it.
-    Raise,
-    /// The alarm is raised and space is still short. Reject the proposal.
-    Refuse,
-    /// There is enough space again. Clear the alarm, then proceed.
-    Clear,
+/// The memory of the kernel, and of a server with a node and an empty store.
+const BASE_MEMORY_BYTES: u64 = 128 << 20;
+/// The store's share of the remaining memory. With the allocator's waste, a full store then takes about half of that.
+const MEMORY_PERCENT: u64 = 40;
+/// The store counts as full once the largest Secret no longer fits.
+const FULL_MARGIN_BYTES: usize = 1 << 20;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Quota {
+    /// The operator's limit on [`Size::bytes`].
+    Fixed(usize),
+    /// Follows this many bytes of memory.
+    Memory(u64),
 }
 
-/// The store's usage of its quota.
+impl Quota {
+    /// Returns the operator's quota, or else the one that follows this process's memory.
+    pub fn new(fixed_bytes: Option<usize>) -> Quota {
+        fixed_bytes.map_or_else(|| Quota::Memory(utils::memory::total_bytes()), Quota::Fixed)
+    }
+
+    pub fn memory_bytes(self) -> Option<u64> {
+        match self {
+            Quota::Fixed(_) => None,
+            Quota::Memory(bytes) => Some(bytes),
+        }
+    }
+
+    pub fn limit_bytes(self) -> usize {
+        match self {
+            Quota::Fixed(bytes) => bytes,
+            Quota::Memory(bytes) => memory_share(bytes).min(MAX_DEFAULT_QUOTA_BYTES),
+        }
+    }
+
+    /// Returns how much of the limit a store of this size uses. The overhead counts only as far as the store's share of
+    /// the memory has no room for it beyond the limit.
+    pub fn used_bytes(self, size: Size) -> usize {
+        match self {
+            Quota::Fixed(_) => size.bytes,
+            Quota::Memory(bytes) => {
+                let spare_bytes = memory_share(bytes) - self.limit_bytes();
+                size.bytes + size.overhead_bytes.saturating_sub(spare_bytes)
+            }
+        }
+    }
+
+    pub fn holds(self, size: Size) -> bool {
+        self.used_bytes(size) <= self.limit_bytes()
+    }
+}
+
+/// Says how large the quota is, and why.
+impl fmt::Display for Quota {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let limit = fractional_size(self.limit_bytes() as u64);
+        match *self {
+            Quota::Fixed(_) => write!(f, "{limit} (set by --store-quota)"),
+            Quota::Memory(_) if self.limit_bytes() == MAX_DEFAULT_QUOTA_BYTES => {
+                write!(f, "{limit} (the largest default of --store-quota)")
+            }
+            Quota::Memory(bytes) => {
+                write!(f, "{limit} (the default for the smallest server's memory of {})", fractional_size(bytes))
+            }
+        }
+    }
+}
+
+/// Returns how much of a server's memory the store may take, with its overhead.
+pub fn memory_share(memory_bytes: u64) -> usize {
+    let share = memory_bytes.saturating_sub(BASE_MEMORY_BYTES) / 100 * MEMORY_PERCENT;
+    usize::try_from(share).unwrap_or(usize::MAX).max(MIN_QUOTA_BYTES)
+}
+
+/// The store's size, and the quota that is in force.
 #[derive(Debug, Clone, Copy)]
 pub struct QuotaUsage {
-    pub bytes: usize,
-    pub quota_bytes: usize,
-    pub alarmed: bool,
+    pub size: Size,
+    pub quota: Quota,
 }
 
-/// Checks a proposal that adds at most `added_bytes`.
-pub fn decide(QuotaUsage { bytes, quota_bytes: quota, alarmed }: QuotaUsage, added_bytes: usize) -> QuotaDecision {
-    match (alarmed, added_bytes) {
-        (_, 0) => QuotaDecision::Proceed,
-        (false, added_bytes) if bytes + added_bytes > quota => QuotaDecision::Raise,
-        (false, _) => QuotaDecision::Proceed,
-        // Include the proposal's size, so that a large value does not clear an alarm that it would raise again.
-        (true, added_bytes) if bytes + added_bytes <= quota / 100 * CLEAR_ALARM_PERCENT => QuotaDecision::Clear,
-        (true, _) => QuotaDecision::Refuse,
+impl QuotaUsage {
+    pub fn used_bytes(self) -> usize {
+        self.quota.used_bytes(self.size)
     }
-}
 
-/// Returns an upper bound on the bytes that a transaction adds.
-pub fn max_added_bytes(txn: &Txn) -> usize {
-    let branch = |ops: &[Op]| ops.iter().map(added).sum::<usize>();
-    branch(&txn.then).max(branch(&txn.otherwise))
-}
-
-fn added(op: &Op) -> usize {
-    match op {
-        Op::Put { key, .. } | Op::Update { key, .. } if key.starts_with(INTERNAL_PREFIX) => 0,
-        Op::Put { key, value, .. } | Op::Update { key, value: Change::Set(value), .. } => key.len() + value.len(),
-        Op::Update { value: Change::Keep, .. } | Op::Delete { .. } | Op::Range { .. } => 0,
-        Op::Txn(txn) => max_added_bytes(txn),
+    pub fn is_full(self) -> bool {
+        self.used_bytes() + FULL_MARGIN_BYTES > self.quota.limit_bytes()
     }
-}
 
-pub fn alarm_key(member: u64) -> Bytes {
-    [ALARMS, format!("{member:016x}").as_bytes()].concat().into()
-}
-
-/// Builds a transaction that raises the alarm unless it is already raised.
-pub fn raise(member: u64) -> Txn {
-    let key = alarm_key(member);
-    Txn {
-        compare: vec![Compare::Version { key: key.clone(), equals: 0 }],
-        then: vec![Op::Put { key, value: Bytes::from_static(b"NOSPACE"), lease: None }],
-        otherwise: Vec::new(),
+    /// The error for a write that does not fit.
+    pub fn no_space(self) -> Error {
+        Error::NoSpace { used_bytes: self.used_bytes(), quota: self.quota }
     }
-}
-
-/// Builds a transaction that clears the alarms of all members.
-pub fn clear() -> Txn {
-    let delete = Op::Delete { start: Bytes::from_static(ALARMS), end: Some(prefix_end(ALARMS)) };
-    Txn { then: vec![delete], ..Txn::default() }
-}
-
-/// Returns the members that have raised an alarm.
-pub fn alarms(snapshot: &Snapshot) -> Vec<u64> {
-    let range = snapshot.map.range(ALARMS, &prefix_end(ALARMS));
-    let member = |key: &[u8]| u64::from_str_radix(std::str::from_utf8(key.strip_prefix(ALARMS)?).ok()?, 16).ok();
-    range.filter_map(|kv| member(&kv.key)).collect()
-}
-
-pub fn no_space(QuotaUsage { bytes, quota_bytes: quota, .. }: QuotaUsage) -> Error {
-    Error::NoSpace { bytes, quota }
 }
 
 #[cfg(test)]
@@ -102,37 +118,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn decides_by_usage_and_alarm() {
-        for (bytes, alarmed, added_bytes, verdict) in [
-            (500, false, 400, QuotaDecision::Proceed),
-            (500, false, 501, QuotaDecision::Raise),
-            (2000, false, 0, QuotaDecision::Proceed),
-            (2000, true, 0, QuotaDecision::Proceed),
-            (950, true, 1, QuotaDecision::Refuse),
-            (700, true, 100, QuotaDecision::Clear),
-            (700, true, 250, QuotaDecision::Refuse),
-        ] {
-            assert_eq!(
-                decide(QuotaUsage { bytes, quota_bytes: 1000, alarmed }, added_bytes),
-                verdict,
-                "{bytes} {alarmed} {added_bytes}"
-            );
+    fn default_follows_memory() {
+        for (memory_mib, quota_mib) in [(0, 16), (218, 35), (400, 108), (1024, 358), (4096, 1587), (1 << 40, 2048)] {
+            assert_eq!(Quota::Memory(memory_mib << 20).limit_bytes() >> 20, quota_mib, "{memory_mib} MiB");
         }
     }
 
     #[test]
-    fn counts_added_bytes() {
-        let put = |key: &'static [u8]| Op::Put {
-            key: Bytes::from_static(key),
-            value: Bytes::from_static(b"12345"),
-            lease: None,
-        };
-        let delete = Op::Delete { start: Bytes::from_static(b"k"), end: None };
-        let txn = |then: Vec<Op>| Txn { then, ..Txn::default() };
-        assert_eq!(max_added_bytes(&txn(vec![put(b"a"), put(b"b")])), 12);
-        assert_eq!(max_added_bytes(&txn(vec![delete.clone()])), 0);
-        assert_eq!(max_added_bytes(&txn(vec![put(b"/minik8s/members/x")])), 0);
-        assert_eq!(max_added_bytes(&txn(vec![Op::Txn(txn(vec![put(b"a"), delete]))])), 6);
-        assert_eq!(max_added_bytes(&raise(7)), 0, "an alarm can always be raised");
+    fn overhead_counts_only_where_memory_is_short() {
+        let size = Size { bytes: 100 << 20, overhead_bytes: 300 << 20 };
+        for (quota, used_mib) in [
+            (Quota::Fixed(16 << 20), 100),
+            (Quota::Memory(1 << 30), 400),
+            // The share is 2,248 MiB, which is 200 MiB above the limit.
+            (Quota::Memory(5748 << 20), 200),
+            (Quota::Memory(u64::MAX), 100),
+        ] {
+            assert_eq!(quota.used_bytes(size) >> 20, used_mib, "{quota:?}");
+        }
+    }
+
+    #[test]
+    fn refusal_names_size_quota_and_its_source() {
+        let usage = QuotaUsage { size: Size { bytes: 37 << 20, overhead_bytes: 0 }, quota: Quota::Memory(218 << 20) };
+        let expected = "the store is full: it holds 37.0 MiB, and its quota is 36.0 MiB (the default for the smallest \
+                        server's memory of 218.0 MiB). Delete objects";
+        assert!(usage.no_space().to_string().starts_with(expected), "{}", usage.no_space());
     }
 }

@@ -3,12 +3,14 @@
 //!
 //! Modules, in reading order: `tuning` (settings), `driver` (the deterministic core), `runner` (its clock and thread),
 //! `pending` (waiting proposals and reads), `storage` (the in-memory log), `writer` (log appends), `checkpointer`
-//! (checkpoints and snapshots), `startup` (recovery from disk).
+//! (checkpoints and snapshots), `startup` and `replay` (recovery from disk), `entry` (decoding).
 
 pub mod checkpointer;
 pub mod driver;
+mod entry;
 mod logger;
 mod pending;
+mod replay;
 mod runner;
 pub mod startup;
 mod storage;

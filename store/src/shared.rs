@@ -1,14 +1,14 @@
 //! State shared by the store's threads and its callers.
 
 use std::{
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     time::Instant,
 };
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::watch;
 
-use crate::{Error, Membership, mvcc::State, watch::WatchHub};
+use crate::{Error, Membership, Size, mvcc::State, watch::WatchHub};
 
 #[derive(Debug)]
 pub struct Shared {
@@ -89,7 +89,11 @@ pub struct Gauges {
     disk_full: AtomicBool,
     reserve_remaining: AtomicU64,
     /// The size of the stored data.
-    bytes: AtomicU64,
+    bytes: AtomicUsize,
+    overhead_bytes: AtomicUsize,
+    /// The least memory that a member has published, or 0, as of this [`State::members_version`].
+    smallest_memory_bytes: AtomicU64,
+    members_version: AtomicU64,
     /// Whether a member has raised the NOSPACE alarm.
     alarmed: AtomicBool,
     /// This member is the only one and the leader, so every acknowledged write is applied here.
@@ -117,12 +121,22 @@ impl Gauges {
 
     /// Updates the quota usage.
     pub fn set_usage(&self, state: &State) {
-        self.bytes.store(state.bytes() as u64, Ordering::Relaxed);
+        let size = state.size();
+        self.bytes.store(size.bytes, Ordering::Relaxed);
+        self.overhead_bytes.store(size.overhead_bytes, Ordering::Relaxed);
+        let members_version = state.members_version();
+        if self.members_version.swap(members_version, Ordering::Relaxed) != members_version {
+            self.smallest_memory_bytes.store(state.snapshot().smallest_memory_bytes().unwrap_or(0), Ordering::Relaxed);
+        }
         self.alarmed.store(state.is_alarmed(), Ordering::Relaxed);
     }
 
-    pub fn bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed)
+    pub fn size(&self) -> Size {
+        Size { bytes: self.bytes.load(Ordering::Relaxed), overhead_bytes: self.overhead_bytes.load(Ordering::Relaxed) }
+    }
+
+    pub fn smallest_memory_bytes(&self) -> Option<u64> {
+        Some(self.smallest_memory_bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes != 0)
     }
 
     pub fn is_alarmed(&self) -> bool {

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     convert::Infallible,
+    io,
     path::Path,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -26,9 +27,13 @@ use crate::{
     mvcc::{ApplyError, CommandOutput, StateImage},
     peer_message::{self, EncodingTransport, NoPeers, Transport},
     queue::Queue,
-    quota::{self, QuotaDecision, QuotaUsage},
+    quota::{
+        LEASE_BYTES, Quota, QuotaUsage,
+        alarm::{self, QuotaDecision},
+    },
     raft::{self, LogSizes, MAX_UNCOMMITTED_BYTES, MemberHandles, MemberParts, Runner},
     shared::Shared,
+    snapshot::SnapshotReceiver,
     txn_validation::check,
 };
 
@@ -64,12 +69,14 @@ pub struct Store {
     shared: Arc<Shared>,
     inbox: Arc<Inbox>,
     backend: Backend,
+    /// `None` with an external etcd.
+    receiver: Option<Arc<SnapshotReceiver>>,
     /// If set, inputs notify this instead of waking the runner, so that the caller's thread drives the store.
     inline_notify: Option<Arc<Notify>>,
     /// Bounds the proposals in flight, in units of `PERMIT_BYTES`.
     permits: Arc<Semaphore>,
     member_id: u64,
-    quota_bytes: usize,
+    quota: Quota,
     segment_bytes: u64,
     /// `None` for an in-memory store.
     dir: Option<Arc<Path>>,
@@ -117,9 +124,10 @@ impl Store {
             inbox: Arc::new(Inbox(backend.inbox.clone())),
             member_id: backend.member_id,
             backend: Backend::External(backend),
+            receiver: None,
             inline_notify: None,
-            permits: Arc::new(Semaphore::new(TOTAL_PERMITS)),
-            quota_bytes: config.quota_bytes,
+            permits: Arc::new(Semaphore::new(total_permits())),
+            quota: config.quota,
             segment_bytes: 0,
             dir: Some(config.dir.into()),
         };
@@ -155,39 +163,36 @@ impl Store {
             lock: Some(config.dir.join("lock")),
             transport,
             sizes: LogSizes::default(),
-            quota_bytes: config.quota_bytes,
         })
         .await?;
         store.shared.epoch.store(members::read_epoch(&config.dir)?, Ordering::Release);
-        Ok(Store { dir: Some(config.dir.into()), ..store })
+        Ok(Store { quota: config.quota, dir: Some(config.dir.into()), ..store })
     }
 
     /// Opens an in-memory store, for tests. Ignores `config.dir`.
     pub async fn in_memory(config: Config) -> Result<Store, Error> {
         let disk = Arc::new(MemoryDisk::default());
-        let parts = MemberParts {
-            quota_bytes: config.quota_bytes,
-            ..MemberParts::on_disk(config.member_id, config.limits(), disk)
-        };
-        Store::open_with(parts).await
+        let store = Store::open_with(MemberParts::on_disk(config.member_id, config.limits(), disk)).await?;
+        Ok(Store { quota: config.quota, ..store })
     }
 
     pub(crate) async fn open_with(parts: MemberParts) -> Result<Store, Error> {
-        let (member_id, quota, segment_bytes) = (parts.member_id, parts.quota_bytes, parts.sizes.segment_bytes);
+        let (member_id, segment_bytes) = (parts.member_id, parts.sizes.segment_bytes);
         // Reading the disk blocks.
         let started = tokio::task::spawn_blocking(move || raft::start(parts)).await;
-        let (MemberHandles { shared, inbox, ready }, runner) =
+        let (MemberHandles { shared, inbox, receiver, ready }, runner) =
             started.map_err(|error| Error::Fatal { reason: error.to_string() })??;
-        let permits = Arc::new(Semaphore::new(TOTAL_PERMITS));
+        let permits = Arc::new(Semaphore::new(total_permits()));
         let inbox = Arc::new(Inbox(inbox));
         let store = Store {
             shared,
             inbox,
             backend: Backend::Embedded(runner),
+            receiver: Some(receiver),
             inline_notify: None,
             permits,
             member_id,
-            quota_bytes: quota,
+            quota: Quota::new(None),
             segment_bytes,
             dir: None,
         };
@@ -282,20 +287,34 @@ impl Store {
 
     /// Proposes a transaction immediately, and resolves when it is durable and applied. Not an `async fn`, whose future
     /// would hold the whole transaction while it waits.
+    ///
+    /// As in etcd, a put that exceeds the quota raises the NOSPACE alarm, and none is accepted while that is raised.
     pub fn txn(&self, txn: Txn) -> impl Future<Output = Result<TxnResult, Error>> + Send {
-        self.txn_with_priority(txn, Priority::Normal)
+        let decision = self.check_quota(|| alarm::max_added_bytes(&txn));
+        self.start_txn(txn, Priority::Normal, decision)
     }
 
-    /// [`Store::txn`] for a write that may be accepted when space is short. A transaction that adds nothing always has
-    /// [`Priority::Cleanup`].
+    /// [`Store::txn`] for a caller that applies the [quota](Store::quota_usage) itself. It neither raises nor obeys the
+    /// alarm. A transaction that adds nothing always has [`Priority::Cleanup`].
     pub fn txn_with_priority(
         &self,
         txn: Txn,
         priority: Priority,
     ) -> impl Future<Output = Result<TxnResult, Error>> + Send {
+        let clears_alarm = self.shared.gauges.is_alarmed()
+            && self.check_quota(|| alarm::max_added_bytes(&txn)) == QuotaDecision::Clear;
+        self.start_txn(txn, priority, if clears_alarm { QuotaDecision::Clear } else { QuotaDecision::Proceed })
+    }
+
+    fn start_txn(
+        &self,
+        txn: Txn,
+        priority: Priority,
+        decision: QuotaDecision,
+    ) -> impl Future<Output = Result<TxnResult, Error>> + Send {
         let submission = match self.write_refusal() {
             Some(reason) => Err(Error::WritesRefused { reason }),
-            None => self.submit_txn(txn, priority),
+            None => self.submit_txn(txn, priority, decision),
         };
         async move {
             let output = match submission? {
@@ -313,13 +332,12 @@ impl Store {
     }
 
     /// Proposes a transaction immediately, unless it must first wait for the quota or for permits.
-    fn submit_txn(&self, txn: Txn, priority: Priority) -> Result<Submission, Error> {
+    fn submit_txn(&self, txn: Txn, priority: Priority, decision: QuotaDecision) -> Result<Submission, Error> {
         check(&txn)?;
         self.shared.check_open()?;
-        let added_bytes = || if priority == Priority::Cleanup { 0 } else { quota::max_added_bytes(&txn) };
-        let decision = self.check_quota(added_bytes);
-        let on_full_disk =
-            self.reserve().map(|space| (space, if added_bytes() == 0 { Priority::Cleanup } else { priority }));
+        let on_full_disk = self
+            .reserve()
+            .map(|space| (space, if alarm::max_added_bytes(&txn) == 0 { Priority::Cleanup } else { priority }));
         let encoded = encode("transaction", Command::Txn(txn))?;
         if let Some((space, priority)) = on_full_disk {
             check_reserve(space, priority, &encoded)?;
@@ -341,18 +359,19 @@ impl Store {
 
     /// Raises or clears the alarm as decided, and rejects the proposal if the store is full.
     async fn enforce_quota(&self, decision: QuotaDecision) -> Result<(), Error> {
-        let current @ QuotaUsage { bytes, quota_bytes: quota, .. } = self.usage();
+        let usage = self.quota_usage();
+        let (bytes, quota) = (usage.used_bytes(), usage.quota.limit_bytes());
         match decision {
             QuotaDecision::Proceed => Ok(()),
-            QuotaDecision::Refuse => Err(quota::no_space(current)),
+            QuotaDecision::Refuse => Err(usage.no_space()),
             QuotaDecision::Raise => {
-                tracing::error!(bytes, quota, "the store is full: only deletes are accepted");
-                self.propose("alarm", Command::Txn(quota::raise(self.member_id))).await?;
-                Err(quota::no_space(current))
+                tracing::error!(bytes, quota, "the store is full: etcd clients can only delete");
+                self.propose("alarm", Command::Txn(alarm::raise(self.member_id))).await?;
+                Err(usage.no_space())
             }
             QuotaDecision::Clear => {
                 tracing::info!(bytes, quota, "the store is below its quota again");
-                self.propose("alarm disarm", Command::Txn(quota::clear())).await.map(drop)
+                self.propose("alarm disarm", Command::Txn(alarm::clear())).await.map(drop)
             }
         }
     }
@@ -362,7 +381,7 @@ impl Store {
     /// and heartbeats for which the other servers have space.
     fn reserve(&self) -> Option<ReserveSpace> {
         let remaining = self.shared.gauges.reserve_remaining()?;
-        let in_flight = ((TOTAL_PERMITS - self.permits.available_permits()) * PERMIT_BYTES) as u64;
+        let in_flight = ((total_permits() - self.permits.available_permits()) * PERMIT_BYTES) as u64;
         let is_sole_voter = self.shared.membership.borrow().voters[..] == [self.member_id];
         is_sole_voter
             .then(|| ReserveSpace { remaining: remaining.saturating_sub(in_flight), segment_bytes: self.segment_bytes })
@@ -387,24 +406,35 @@ impl Store {
         self.shared.gauges.reserve_remaining().is_some()
     }
 
-    fn usage(&self) -> QuotaUsage {
+    /// Returns this member's own quota.
+    pub fn configured_quota(&self) -> Quota {
+        self.quota
+    }
+
+    /// Returns the store's size and the quota that is in force. Takes no lock.
+    pub fn quota_usage(&self) -> QuotaUsage {
         let gauges = &self.shared.gauges;
-        QuotaUsage { bytes: gauges.bytes() as usize, quota_bytes: self.quota_bytes, alarmed: gauges.is_alarmed() }
+        let quota = match (self.quota, gauges.smallest_memory_bytes()) {
+            (Quota::Memory(own), Some(smallest)) => Quota::Memory(own.min(smallest)),
+            (quota, _) => quota,
+        };
+        QuotaUsage { size: gauges.size(), quota }
     }
 
     /// Checks a proposal that adds at most `added_bytes()` against the quota.
     fn check_quota(&self, added_bytes: impl FnOnce() -> usize) -> QuotaDecision {
-        let current = self.usage();
+        let usage = self.quota_usage();
+        let alarmed = self.shared.gauges.is_alarmed();
         // Far from the quota, there is no need to count the bytes.
-        if !current.alarmed && current.bytes + MAX_TXN_BYTES <= current.quota_bytes {
+        if !alarmed && usage.used_bytes() + MAX_TXN_BYTES <= usage.quota.limit_bytes() {
             return QuotaDecision::Proceed;
         }
-        quota::decide(current, added_bytes())
+        alarm::decide(usage, alarmed, added_bytes())
     }
 
     /// Returns the members that have raised the NOSPACE alarm.
     pub fn alarms(&self) -> Vec<u64> {
-        quota::alarms(&self.snapshot())
+        alarm::alarms(&self.snapshot())
     }
 
     /// Watches `start..end` (an empty `end` is no bound) for events with `mod_revision >= from`. `from` may lie in
@@ -426,21 +456,33 @@ impl Store {
         self.propose("compaction", Command::Compact { revision }).await.map(drop)
     }
 
+    /// Has this member remove the values that were deleted or overwritten so far from its log, snapshot and checkpoint.
+    /// That happens in the background, and at most once a minute. Watches can then no longer resume across a restart
+    /// from an earlier revision. Does nothing with an external etcd.
+    pub fn scrub(&self) {
+        self.inbox.0.push(Input::Scrub);
+    }
+
     /// Grants a lease. Its keys are deleted once it has not been kept alive for `ttl`.
     pub async fn lease_grant(&self, ttl: Duration) -> Result<LeaseId, Error> {
-        self.grant(None, ttl).await
+        self.grant(None, ttl, LEASE_BYTES).await
+    }
+
+    /// [`Store::lease_grant`] for a caller that applies the quota itself.
+    pub async fn lease_grant_beyond_quota(&self, ttl: Duration) -> Result<LeaseId, Error> {
+        self.grant(None, ttl, 0).await
     }
 
     /// Grants a lease with a given ID, which must not be in use.
     pub async fn lease_grant_as(&self, id: LeaseId, ttl: Duration) -> Result<LeaseId, Error> {
-        self.grant(Some(id), ttl).await
+        self.grant(Some(id), ttl, LEASE_BYTES).await
     }
 
-    async fn grant(&self, id: Option<LeaseId>, ttl: Duration) -> Result<LeaseId, Error> {
+    async fn grant(&self, id: Option<LeaseId>, ttl: Duration, charged_bytes: usize) -> Result<LeaseId, Error> {
         if self.reserve().is_some() {
             return Err(Error::DiskFull);
         }
-        self.enforce_quota(self.check_quota(|| quota::LEASE_BYTES)).await?;
+        self.enforce_quota(self.check_quota(|| charged_bytes)).await?;
         match self.propose("lease grant", Command::LeaseGrant { id, ttl }).await? {
             CommandOutput::Lease { id, .. } => Ok(id),
             CommandOutput::Txn(_) | CommandOutput::Done => unreachable!("a grant yields a lease"),
@@ -535,8 +577,8 @@ impl Store {
             applied_index: state.position().index,
             history_bytes: state.history_bytes(),
             keys: state.snapshot().len(),
-            bytes: state.bytes() as u64,
-            quota_bytes: self.quota_bytes as u64,
+            bytes: state.size().bytes as u64,
+            quota_bytes: self.quota_usage().quota.limit_bytes() as u64,
             member_id: self.member_id,
             leader_id: self.shared.gauges.leader(),
             term: self.shared.gauges.term(),
@@ -580,21 +622,26 @@ impl Store {
 
     /// Handles an encoded Raft message from member `from`.
     pub fn receive(&self, from: u64, message: &Bytes) -> Result<(), PeerMessageError> {
-        self.deliver(peer_message::read_message(from, message)?);
-        Ok(())
-    }
-
-    /// Handles the bytes of a [`crate::OutgoingSnapshot`].
-    pub fn receive_snapshot(&self, from: u64, bytes: Bytes) -> Result<(), PeerMessageError> {
-        self.deliver(peer_message::read_snapshot(from, bytes)?);
-        Ok(())
-    }
-
-    fn deliver(&self, message: Message) {
-        // Drop a message with another ID: it was meant for an earlier member at the same address.
-        if message.to == self.member_id {
+        let message = peer_message::read_message(from, message)?;
+        if self.is_recipient(&message) {
             self.enqueue(Input::Message(Box::new(message)));
         }
+        Ok(())
+    }
+
+    /// Reads the bytes of a [`crate::OutgoingSnapshot`] to disk, and hands it to Raft if it is valid. Blocks.
+    pub fn receive_snapshot(&self, from: u64, mut input: impl io::Read) -> io::Result<()> {
+        let message = peer_message::read_snapshot_message(from, &mut input)?;
+        let Some(receiver) = self.receiver.as_ref().filter(|_| self.is_recipient(&message)) else {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot is for another member"));
+        };
+        self.enqueue(receiver.receive(message, input)?);
+        Ok(())
+    }
+
+    /// A message with another ID was meant for an earlier member at the same address.
+    fn is_recipient(&self, message: &Message) -> bool {
+        message.to == self.member_id
     }
 
     /// Returns the [epoch](crate::MemberInfo::epoch) on this member's disk.
@@ -642,6 +689,11 @@ impl Store {
     #[cfg(test)]
     pub(crate) fn inbox(&self) -> Arc<Queue<Input>> {
         self.inbox.0.clone()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn receiver(&self) -> Arc<SnapshotReceiver> {
+        self.receiver.clone().expect("an embedded store")
     }
 
     /// Proposes without checking the quota, and with [`Priority::Cleanup`] on a full disk.
@@ -724,8 +776,12 @@ const LOG_STALL_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The proposal bytes that one permit covers.
 const PERMIT_BYTES: usize = 1 << 10;
-/// Three quarters of Raft's limit on uncommitted bytes, so that Raft does not reject admitted proposals.
-const TOTAL_PERMITS: usize = (MAX_UNCOMMITTED_BYTES as usize / 4 * 3) / PERMIT_BYTES;
+
+/// At most three quarters of Raft's limit on uncommitted bytes, so that Raft does not reject admitted proposals. The
+/// log copies a batch to write it, so a small machine admits less, though always the largest transaction.
+fn total_permits() -> usize {
+    (utils::memory::fit(MAX_UNCOMMITTED_BYTES as usize / 4 * 3) / PERMIT_BYTES).max(MAX_TXN_BYTES / PERMIT_BYTES + 1)
+}
 
 impl From<ApplyError> for Error {
     fn from(error: ApplyError) -> Error {

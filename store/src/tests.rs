@@ -8,6 +8,7 @@ mod etcd_regressions;
 mod members;
 mod quota;
 mod restart;
+mod scrub;
 mod watching;
 
 use std::{future::Future, time::Duration};

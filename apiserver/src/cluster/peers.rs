@@ -41,6 +41,8 @@ pub fn is_from_peer(headers: &HeaderMap) -> bool {
 /// Per peer: room for several full-size Raft append messages. Messages queued beyond that would arrive too late to be
 /// useful.
 const MAX_QUEUED_BYTES: usize = 32 << 20;
+/// On a small machine: as much as its store has in flight.
+const MIN_QUEUED_BYTES: usize = 8 << 20;
 
 /// The store's Raft transport: one outgoing [`Link`] per peer, and what is known about the peers.
 #[derive(Default)]
@@ -53,7 +55,7 @@ pub struct Peers {
     pub(crate) untrusted: Mutex<BTreeSet<u64>>,
     /// Removed members, whose messages are rejected.
     pub(crate) removed: watch::Sender<BTreeSet<u64>>,
-    /// Only one snapshot is received at a time, because it is held in memory.
+    /// Only one snapshot is received at a time, because each takes a copy of the store on disk.
     pub(crate) snapshot_receive_lock: tokio::sync::Mutex<()>,
 }
 
@@ -72,7 +74,8 @@ impl PeerTransport for Peers {
         let links = self.links();
         let Some(link) = links.get(&to) else { return };
         let bytes = message.len();
-        if link.queued_bytes.load(Ordering::Relaxed) + bytes > MAX_QUEUED_BYTES {
+        // The last message may exceed the limit, or one that is larger could never be sent.
+        if link.queued_bytes.load(Ordering::Relaxed) > utils::memory::fit(MAX_QUEUED_BYTES).max(MIN_QUEUED_BYTES) {
             return;
         }
         link.queued_bytes.fetch_add(bytes, Ordering::Relaxed);

@@ -17,7 +17,7 @@ const REVISION_GAP: Revision = 1_000_000_000;
 /// More than a cluster writes, and little enough that revisions stay exact as JSON numbers (2^53) for 2,800 years.
 const REVISIONS_PER_MILLISECOND: Revision = 100;
 /// The key that marks a generation as a copy. Its value is the first generation of that copy, or `true` for this one.
-const COPY: &[u8] = b"/minik8s/copy";
+pub const COPY: &[u8] = b"/minik8s/copy";
 /// The key with the servers of the generation that this one replaces.
 const FORMER_SERVERS: &[u8] = b"/minik8s/former-servers";
 

@@ -50,7 +50,7 @@ impl DirtyKeys {
                 }
             }
         }
-        if keys.changed.len() >= MAX_KEYS || keys.bytes >= MAX_BYTES {
+        if keys.changed.len() >= MAX_KEYS || keys.bytes >= utils::memory::fit(MAX_BYTES) {
             self.0 = None;
         }
     }

@@ -114,6 +114,10 @@ impl Disk for MemoryDisk {
         Ok(inner.contents.get(inode).map(|contents| contents.current.clone()).unwrap_or_default())
     }
 
+    fn reader(&self, path: &Path) -> io::Result<Box<dyn io::Read>> {
+        Ok(Box::new(io::Cursor::new(self.read(path)?)))
+    }
+
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut inner = self.0.lock();
         inner.count_operation()?;

@@ -1,8 +1,12 @@
 //! Runs a handler as a gRPC call with tonic, under etcd's limits for requests.
 
-use futures_util::{FutureExt, Stream, StreamExt, future};
+use std::convert::Infallible;
+
+use bytes::Bytes;
+use futures_util::{FutureExt, Stream, StreamExt, future, stream};
+use http::{HeaderMap, HeaderValue};
 use http_body_util::{BodyStream, StreamBody};
-use hyper::body::Incoming;
+use hyper::body::{Frame, Incoming};
 use prost::Message;
 use tonic::{Code, Request, Response, Streaming, body::Body, server::Grpc};
 use tonic_prost::ProstCodec;
@@ -27,6 +31,16 @@ where
 {
     let service = service_fn(move |request: Request<Q>| handle(request.into_inner()).map(into_response));
     server().unary(service, checked(call)).await
+}
+
+/// Returns the body of a successful call, whose one message of `length` bytes is encoded as the client reads it.
+pub fn chunked_body(length: u32, chunks: impl Iterator<Item = Vec<u8>> + Send + 'static) -> Body {
+    let prefix = [&[0][..], &length.to_be_bytes()].concat();
+    let data = std::iter::once(prefix).chain(chunks).map(|chunk| Frame::data(Bytes::from(chunk)));
+    let mut trailers = HeaderMap::new();
+    trailers.insert("grpc-status", HeaderValue::from_static("0"));
+    let frames = data.chain([Frame::trailers(trailers)]).map(Ok::<_, Infallible>);
+    Body::new(StreamBody::new(stream::iter(frames)))
 }
 
 /// Serves a call with one request and a stream of responses.

@@ -3,11 +3,12 @@
 use std::{cmp::Ordering, sync::Arc};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message;
 
 use super::{
     api::Api,
-    grpc::MAX_REQUEST_BYTES,
+    grpc::{self, Call, MAX_REQUEST_BYTES, Reply},
     messages::{
         CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, KeyValue, PutRequest,
         PutResponse, RangeRequest, RangeResponse,
@@ -16,6 +17,9 @@ use super::{
     status::Status,
 };
 use crate::{Change, Error, LeaseId, Op, OpResult, Revision, Snapshot, Txn, TxnResult, prefix_end};
+
+/// A larger range response is encoded in pieces of about this size.
+const RANGE_CHUNK_BYTES: usize = 256 << 10;
 
 pub async fn put(api: &Api, request: PutRequest) -> Result<PutResponse, Status> {
     check_put(&request)?;
@@ -47,7 +51,46 @@ pub async fn compact(api: &Api, request: CompactionRequest) -> Result<Compaction
     Ok(CompactionResponse { header: api.current_header() })
 }
 
-pub async fn range(api: &Api, request: RangeRequest) -> Result<RangeResponse, Status> {
+/// tonic encodes a whole message at once, which for a large range would be a second copy of the store.
+pub async fn serve_range(api: &Api, call: Call) -> Reply {
+    let large = Mutex::new(None);
+    let reply = grpc::unary(call, |request| async {
+        let response = range(api, request).await?;
+        match u32::try_from(response.encoded_len()) {
+            Ok(length) if length as usize <= RANGE_CHUNK_BYTES => Ok(response),
+            Ok(length) => {
+                *large.lock() = Some(grpc::chunked_body(length, encode_in_chunks(response)));
+                Ok(RangeResponse::default())
+            }
+            Err(_) => Err(Status {
+                code: tonic::Code::ResourceExhausted,
+                message: "the response exceeds gRPC's limit of 4 GiB: set a limit".into(),
+            }),
+        }
+    })
+    .await;
+    match large.into_inner() {
+        Some(body) => reply.map(|_| body),
+        None => reply,
+    }
+}
+
+/// Concatenated protobuf messages decode as one, with their repeated fields joined.
+fn encode_in_chunks(mut response: RangeResponse) -> impl Iterator<Item = Vec<u8>> {
+    let mut kvs = std::mem::take(&mut response.kvs).into_iter();
+    let next_chunk = move || {
+        let mut chunk = Vec::new();
+        while chunk.len() < RANGE_CHUNK_BYTES
+            && let Some(kv) = kvs.next()
+        {
+            RangeResponse { kvs: vec![kv], ..RangeResponse::default() }.encode(&mut chunk).expect("a vector grows");
+        }
+        (!chunk.is_empty()).then_some(chunk)
+    };
+    std::iter::once(response.encode_to_vec()).chain(std::iter::from_fn(next_chunk))
+}
+
+async fn range(api: &Api, request: RangeRequest) -> Result<RangeResponse, Status> {
     check_range(&request)?;
     if !request.serializable {
         api.store.read_barrier().await?;

@@ -10,7 +10,7 @@ use super::{
     },
     status::Status,
 };
-use crate::{Op, Revision, Snapshot, Txn, quota, snapshot};
+use crate::{Op, Revision, Snapshot, Txn, quota::alarm, snapshot};
 
 pub async fn alarm(api: &Api, request: AlarmRequest) -> Result<AlarmResponse, Status> {
     let nospace_alarm = |id: &u64| AlarmMember { member_id: *id, alarm: AlarmType::Nospace.into() };
@@ -20,13 +20,13 @@ pub async fn alarm(api: &Api, request: AlarmRequest) -> Result<AlarmResponse, St
     let alarms = match request.action() {
         AlarmAction::Get => active.iter().filter(|_| includes_nospace).map(nospace_alarm).collect(),
         AlarmAction::Activate if request.alarm() == AlarmType::Nospace => {
-            api.store.txn(quota::raise(request.member_id)).await?;
+            api.store.txn(alarm::raise(request.member_id)).await?;
             vec![nospace_alarm(&request.member_id)]
         }
         AlarmAction::Activate => return Err(Status::unimplemented("this alarm cannot be activated manually")),
         AlarmAction::Deactivate => {
             let cleared: Vec<u64> = active.into_iter().filter(|id| includes_nospace && is_selected(id)).collect();
-            let delete = |id: &u64| Op::Delete { start: quota::alarm_key(*id), end: None };
+            let delete = |id: &u64| Op::Delete { start: alarm::alarm_key(*id), end: None };
             if !cleared.is_empty() {
                 api.store.txn(Txn { then: cleared.iter().map(delete).collect(), ..Txn::default() }).await?;
             }

@@ -130,7 +130,7 @@ pub async fn dispatch(api: &Api, call: Call) -> Reply {
     };
     match method {
         Method::Put => unary(call, |request| kv::put(api, request)).await,
-        Method::Range => unary(call, |request| kv::range(api, request)).await,
+        Method::Range => kv::serve_range(api, call).await,
         Method::Txn => unary(call, |request| txn::txn(api, request)).await,
         Method::DeleteRange => unary(call, |request| kv::delete_range(api, request)).await,
         Method::Compact => unary(call, |request| kv::compact(api, request)).await,

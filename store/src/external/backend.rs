@@ -152,7 +152,10 @@ impl Backend {
                     Input::Stop(reply_to) => return Stop { reason: Error::Closed, reply_to },
                     // These concern only Raft.
                     Input::Message(_)
+                    | Input::Snapshot { .. }
                     | Input::SnapshotSent { .. }
+                    | Input::Scrub
+                    | Input::Rotated { .. }
                     | Input::Persisted { .. }
                     | Input::Purged { .. }
                     | Input::SnapshotPostponed => {}

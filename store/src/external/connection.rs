@@ -64,6 +64,27 @@ impl Connection {
         self.call(REQUEST_TIMEOUT, self.kv.clone().get(start, Some(options))).await
     }
 
+    /// Like [`Connection::range`], but returns `None` without reading a response of more than `max_bytes`.
+    pub async fn range_within(
+        &self,
+        start: Vec<u8>,
+        options: GetOptions,
+        max_bytes: usize,
+    ) -> Result<Option<GetResponse>, Failure> {
+        let mut kv = self.kv.clone().max_decoding_message_size(max_bytes.min(MAX_RESPONSE_BYTES));
+        // etcd has the same code for a revision that it lacks.
+        let is_too_large = |status: &tonic::Status| {
+            status.code() == tonic::Code::OutOfRange && !status.message().starts_with("etcdserver: ")
+        };
+        let request = async {
+            match kv.get(start, Some(options)).await {
+                Err(etcd_client::Error::GRpcStatus(status)) if is_too_large(&status) => Ok(None),
+                response => response.map(Some),
+            }
+        };
+        self.call(REQUEST_TIMEOUT, request).await
+    }
+
     /// Returns etcd's revision.
     pub async fn put(&self, key: Vec<u8>, value: String, lease: Option<LeaseId>) -> Result<i64, Failure> {
         let options = lease.map(|id| PutOptions::new().with_lease(id.0 as i64));

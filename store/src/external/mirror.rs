@@ -11,6 +11,7 @@ use super::{
     connection::{Connection, Failure, PROBE_TIMEOUT, RETRY_INTERVAL, revision_of},
     error,
     keys::{self, CLUSTER, MARKER},
+    pager::Pager,
 };
 use crate::{
     Error, EventKind, MEMBERS, Revision,
@@ -18,8 +19,6 @@ use crate::{
     mvcc::{MirroredEvent, State, StateImage},
 };
 
-/// The keys in one page of a list, as in client-go.
-const PAGE_KEYS: i64 = 500;
 /// An event usually follows its write within this time. If none does, the revision is probably another user's.
 const MARKER_DELAY: Duration = Duration::from_millis(5);
 
@@ -99,18 +98,15 @@ impl Backend {
     /// Replaces the state. Open watches end, because the events in between are unknown.
     async fn load(&self, connection: &Connection) -> Result<(), Failure> {
         let etcd_revision = self.write_marker(connection).await?;
-        let (mut image, mut start) = (StateImage::default(), self.keyspace.key(b""));
-        let end = self.keyspace.range_end(Some(b"".as_slice()));
-        let options = GetOptions::new().with_range(end).with_revision(etcd_revision).with_limit(PAGE_KEYS);
-        loop {
-            let page = connection.range(start, options.clone()).await?;
+        let mut image = StateImage::default();
+        let present = self.shared.state().snapshot();
+        let mut pager = Pager::new(&self.keyspace, etcd_revision);
+        while let Some(page) = pager.next(connection).await? {
             for kv in page.kvs() {
-                let kv = self.keyspace.record(kv);
+                let kv = present.map.share(self.keyspace.record(kv));
                 image.base.leases.extend(keys::parse_lease(&kv));
                 image.map.insert(kv);
             }
-            let Some(last) = page.kvs().last().filter(|_| page.more()) else { break };
-            start = [last.key(), b"\0".as_slice()].concat();
         }
         if !image.map.contains(CLUSTER) {
             return Err(self.cluster_is_missing());

@@ -23,6 +23,17 @@ pub enum Record<'a> {
     Reset(Position),
 }
 
+impl Record<'_> {
+    fn max_len(&self) -> usize {
+        /// Two tags and four varints.
+        const MAX_OVERHEAD: usize = 42;
+        match self {
+            Record::Entry(entry) => MAX_OVERHEAD + entry.context.len() + entry.data.len(),
+            Record::HardState(_) | Record::Reset(_) => MAX_OVERHEAD,
+        }
+    }
+}
+
 /// A decoded record.
 #[derive(Debug, PartialEq)]
 pub enum OwnedRecord {
@@ -33,6 +44,8 @@ pub enum OwnedRecord {
 
 pub fn encode(number: u64, records: &[Record<'_>], out: &mut Vec<u8>) {
     out.clear();
+    // Growing by doubling would take twice a large batch's size.
+    out.reserve(HEADER_BYTES + ALIGN + records.iter().map(Record::max_len).sum::<usize>());
     out.extend_from_slice(&MAGIC.to_le_bytes());
     out.resize(HEADER_BYTES, 0);
     for record in records {
@@ -99,14 +112,10 @@ pub fn find(data: &[u8]) -> Option<Frame<'_>> {
 }
 
 impl Frame<'_> {
-    pub fn records(&self) -> Result<Vec<OwnedRecord>, DecodeError> {
-        // Copy the frame, so that an entry does not keep the whole segment in memory.
-        let mut input = Reader { data: Bytes::copy_from_slice(self.payload) };
-        let mut records = Vec::new();
-        while !input.is_empty() {
-            records.push(read_record(&mut input)?);
-        }
-        Ok(records)
+    /// Decodes the records one by one. `segment` is the data in which the frame was found.
+    pub fn records(&self, segment: &Bytes) -> impl Iterator<Item = Result<OwnedRecord, DecodeError>> + use<> {
+        let mut input = Reader { data: segment.slice_ref(self.payload) };
+        std::iter::from_fn(move || (!input.is_empty()).then(|| read_record(&mut input)))
     }
 }
 
@@ -125,7 +134,7 @@ fn read_record(input: &mut Reader) -> Result<OwnedRecord, DecodeError> {
                 _ => return Err(DecodeError("unknown entry type")),
             };
             let (context, data) = (input.bytes()?, input.bytes()?);
-            // Copy again, so that a long-lived entry does not keep the whole frame in memory.
+            // Copy, so that a long-lived entry does not keep the whole segment in memory.
             let (context, data) = (Bytes::copy_from_slice(&context), Bytes::copy_from_slice(&data));
             Ok(OwnedRecord::Entry(Entry { entry_type, term, index, data, context, ..Entry::default() }))
         }

@@ -2,9 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
+
 use super::{
     LogDir, disk_error,
-    frame::{self, ALIGN, OwnedRecord},
+    frame::{self, ALIGN},
+    replay::Replay,
 };
 use crate::{
     Error,
@@ -43,22 +46,19 @@ impl Segment {
 }
 
 /// The result of scanning the segments.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct SegmentScan {
     pub segments: Vec<Segment>,
-    pub records: Vec<OwnedRecord>,
     /// The number expected of the next frame, or 0 until a frame has been read.
     pub next_frame: u64,
     /// The offset of the next frame in the last segment.
     pub end: u64,
     /// The number of torn bytes after `end`.
     pub torn_bytes: u64,
-    /// Whether a snapshot is ahead of the whole log.
-    pub superseded: bool,
 }
 
-/// Reads the segments that can hold entries after `index`. Returns `None` if there is no log.
-pub fn read_all(location: &LogDir, index: u64) -> Result<Option<SegmentScan>, Error> {
+/// Reads the segments that can hold entries after `index`, one at a time. Returns `None` if there is no log.
+pub fn read_all(location: &LogDir, index: u64, replay: &mut Replay<'_>) -> Result<Option<SegmentScan>, Error> {
     let LogDir { disk, dir, segment_bytes } = location;
     let names = match disk.list(dir) {
         Ok(names) => names,
@@ -73,14 +73,7 @@ pub fn read_all(location: &LogDir, index: u64) -> Result<Option<SegmentScan>, Er
         let reason = format!("segment {} is missing", gap[0].number + 1);
         return Err(Error::Corrupt { path: dir.clone(), offset: 0, reason });
     }
-    let mut scan = SegmentScan {
-        segments: Vec::new(),
-        records: Vec::new(),
-        next_frame: 0,
-        end: 0,
-        torn_bytes: 0,
-        superseded: false,
-    };
+    let mut scan = SegmentScan::default();
     let count = segments.len();
     for (position, mut segment) in segments.into_iter().enumerate() {
         if position < skipped {
@@ -88,10 +81,10 @@ pub fn read_all(location: &LogDir, index: u64) -> Result<Option<SegmentScan>, Er
             scan.segments.push(segment);
             continue;
         }
-        let data = disk.read(&segment.path).map_err(disk_error("read", &segment.path))?;
+        let data = Bytes::from(disk.read(&segment.path).map_err(disk_error("read", &segment.path))?);
         segment.length = data.len() as u64;
         let before = (scan.end, scan.torn_bytes, scan.next_frame);
-        let frames = read_segment(&mut scan, &segment, &data)?;
+        let frames = read_segment(&mut scan, &segment, &data, replay)?;
         let is_last = position + 1 == count;
         if frames == 0 && is_last {
             // A crash interrupted the creation of this segment. Remove it and continue in the previous one.
@@ -100,8 +93,8 @@ pub fn read_all(location: &LogDir, index: u64) -> Result<Option<SegmentScan>, Er
             (scan.end, scan.torn_bytes, scan.next_frame) = before;
             // If the previous segment was skipped, read it now to find its end.
             if let Some(previous) = scan.segments.pop_if(|_| position == skipped) {
-                let data = disk.read(&previous.path).map_err(disk_error("read", &previous.path))?;
-                read_segment(&mut scan, &previous, &data)?;
+                let data = Bytes::from(disk.read(&previous.path).map_err(disk_error("read", &previous.path))?);
+                read_segment(&mut scan, &previous, &data, replay)?;
                 scan.segments.push(Segment { length: data.len() as u64, ..previous });
             }
             break;
@@ -116,7 +109,12 @@ pub fn read_all(location: &LogDir, index: u64) -> Result<Option<SegmentScan>, Er
 }
 
 /// Reads the frames of one segment and returns their count.
-fn read_segment(scan: &mut SegmentScan, segment: &Segment, data: &[u8]) -> Result<usize, Error> {
+fn read_segment(
+    scan: &mut SegmentScan,
+    segment: &Segment,
+    data: &Bytes,
+    replay: &mut Replay<'_>,
+) -> Result<usize, Error> {
     let corrupt =
         |offset: usize, reason: String| Error::Corrupt { path: segment.path.clone(), offset: offset as u64, reason };
     let (mut offset, mut frames) = (0, 0);
@@ -125,9 +123,9 @@ fn read_segment(scan: &mut SegmentScan, segment: &Segment, data: &[u8]) -> Resul
             let reason = format!("batch {} where {} was expected", frame.number, scan.next_frame);
             return Err(corrupt(offset, reason));
         }
-        let records =
-            frame.records().map_err(|error| corrupt(offset, format!("cannot decode a log entry: {error}")))?;
-        scan.records.extend(records);
+        for record in frame.records(data) {
+            replay.add(record.map_err(|error| corrupt(offset, format!("cannot decode a log entry: {error}")))?)?;
+        }
         scan.next_frame = frame.number + 1;
         offset += frame.size;
         frames += 1;

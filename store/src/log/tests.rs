@@ -20,8 +20,22 @@ fn batch_of(entries: Vec<Entry>, commit: u64) -> LogBatch {
     LogBatch { reset: None, entries, hard_state }
 }
 
+/// Returns all entries after `start`, committed or not.
 fn open(disk: &MemoryDisk, start: ReplayStart) -> Result<(Log, Recovered), Error> {
-    Log::open(LogDir { disk: Arc::new(disk.clone()), dir: DIR.into(), segment_bytes: TEST_SEGMENT_BYTES }, start)
+    let (mut entries, log, recovered) = open_split(disk, start)?;
+    entries.extend(recovered.entries);
+    Ok((log, Recovered { entries, ..recovered }))
+}
+
+/// Returns the committed entries apart.
+fn open_split(disk: &MemoryDisk, start: ReplayStart) -> Result<(Vec<Entry>, Log, Recovered), Error> {
+    let location = LogDir { disk: Arc::new(disk.clone()), dir: DIR.into(), segment_bytes: TEST_SEGMENT_BYTES };
+    let mut committed = Vec::new();
+    let (log, recovered) = Log::open(location, start, |entry| {
+        committed.push(entry);
+        Ok(())
+    })?;
+    Ok((committed, log, recovered))
 }
 
 fn indexes(recovered: &Recovered) -> Vec<u64> {
@@ -58,6 +72,30 @@ fn later_entries_overwrite_conflicting_ones() {
     let (_, recovered) = open(&disk, BOOTSTRAP).unwrap();
     let found: Vec<_> = recovered.entries.iter().map(|entry| (entry.index, entry.term)).collect();
     assert_eq!(found, [(2, 1), (3, 1), (4, 2)]);
+}
+
+#[test]
+fn passes_on_only_committed_entries() {
+    let disk = MemoryDisk::default();
+    let (mut log, _) = open(&disk, BOOTSTRAP).unwrap();
+    log.append(&batch_of((2..8).map(|index| entry(index, 1, 9)).collect(), 2)).unwrap();
+    log.append(&batch_of(vec![entry(4, 2, 9), entry(5, 2, 9)], 4)).unwrap();
+    let (committed, log, recovered) = open_split(&disk, BOOTSTRAP).unwrap();
+    assert_eq!(committed, [entry(2, 1, 9), entry(3, 1, 9), entry(4, 2, 9)]);
+    assert_eq!((recovered.entries, log.last_index), (vec![entry(5, 2, 9)], 5));
+}
+
+#[test]
+fn opens_at_checkpoint_before_a_segment_without_entries() {
+    let disk = MemoryDisk::default();
+    let (mut log, _) = open(&disk, BOOTSTRAP).unwrap();
+    log.append(&batch_of(vec![entry(2, 1, 9), entry(3, 1, 9)], 3)).unwrap();
+    assert_eq!(log.end_segment().unwrap(), 3);
+    let checkpoint = ReplayStart { position: Position { index: 3, term: 1 }, origin: Origin::Checkpoint };
+    let (mut log, recovered) = open(&disk, checkpoint).unwrap();
+    assert_eq!((indexes(&recovered), recovered.hard_state.commit), (vec![], 3));
+    log.purge(3).unwrap();
+    assert!(matches!(open(&disk, BOOTSTRAP), Err(Error::Corrupt { .. })), "the older state's entries are gone");
 }
 
 /// Wherever the last batch is torn, earlier batches are recovered and appends still work.

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::{Change, Position, State, StateImage, size_of};
-use crate::{Batch, Event, EventKind, KeyValue, Revision, external::keys};
+use super::{Change, Position, State, StateImage};
+use crate::{Batch, Event, EventKind, KeyValue, Revision, Size, external::keys};
 
 /// An event of etcd. A deletion has only its key and `mod_revision`.
 pub struct MirroredEvent {
@@ -50,8 +50,8 @@ impl State {
             self.compact(revision);
         }
         let previous = self.map.insert(kv.clone());
-        self.bytes += size_of(kv);
-        self.bytes -= previous.as_deref().map_or(0, size_of);
+        self.size += Size::of(kv);
+        self.size -= previous.as_deref().map(Size::of).unwrap_or_default();
         self.detach(previous.as_deref());
         if let Some(lease) = kv.lease.and_then(|id| self.leases.get_mut(&id)) {
             lease.keys.insert(kv.key.clone());

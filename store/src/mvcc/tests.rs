@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    Change as Set, Compare, EventKind, Op, OpResult, Operand, Relation, Txn, command::Command, snapshot,
+    Change as Set, Compare, EventKind, KeyValue, Op, OpResult, Operand, Relation, Txn, command::Command, snapshot,
     txn_validation::check, types::in_range,
 };
 
@@ -58,7 +58,7 @@ fn key_does_not_keep_its_first_value_in_memory() {
     let mut created = Machine::new();
     created.apply(txn_of(vec![Op::Put { key: entry.slice(..1), value: entry.slice(1..), lease: None }]));
     drop(entry);
-    let image = snapshot::decode(snapshot::encode(&created.state.image()).into()).expect("a snapshot");
+    let image = snapshot::decode(&snapshot::encode(&created.state.image())).expect("a snapshot");
     let restored = Machine { state: State::new(image), index: created.index };
     for (name, mut machine) in [("created", created), ("restored", restored)] {
         let first_value = machine.state.map.get(b"a").expect("the key").value.clone();
@@ -66,6 +66,15 @@ fn key_does_not_keep_its_first_value_in_memory() {
         machine.state.trim(&Limits::NONE, 0);
         assert!(first_value.is_unique(), "{name}");
     }
+}
+
+#[test]
+fn history_counts_a_large_value_that_a_small_one_replaced() {
+    let mut machine = Machine::new();
+    machine.apply(txn_of(vec![put("a", &"v".repeat(100_000))]));
+    machine.state.trim(&Limits::NONE, 0);
+    machine.apply(txn_of(vec![put("a", "small")]));
+    assert!(machine.state.history_bytes() > 100_000);
 }
 
 #[test]
@@ -486,7 +495,7 @@ proptest! {
             prop_assert_eq!(&map, model.states.last_key_value().unwrap().1);
         }
         // Simulate a restart: encode and decode the base image, then replay the log.
-        let image = snapshot::decode(snapshot::encode(&state.deferred_base_image().build()).into()).unwrap();
+        let image = snapshot::decode(&snapshot::encode(&state.deferred_base_image().build())).unwrap();
         prop_assert_eq!(&image.base, state.base());
         let mut restarted = State::new(image);
         for (position, command) in log.iter().filter(|(position, _)| *position > state.base().position) {

@@ -7,10 +7,10 @@ use std::{cmp::Ordering, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{Applied, ApplyError, CommandOutput, Position, State, size_of};
+use super::{Applied, ApplyError, CommandOutput, Position, State};
 use crate::{
-    Change, Compare, Event, EventKind, KeyValue, LeaseId, Op, OpResult, Operand, Relation, Revision, Txn, TxnResult,
-    map::key_to_store,
+    Change, Compare, Event, EventKind, KeyValue, LeaseId, Op, OpResult, Operand, Relation, Revision, Size, Txn,
+    TxnResult, map::key_to_store,
 };
 
 impl State {
@@ -157,8 +157,8 @@ impl State {
                 (kv, None)
             }
         };
-        self.bytes += size_of(&kv);
-        self.bytes -= previous.as_deref().map_or(0, size_of);
+        self.size += Size::of(&kv);
+        self.size -= previous.as_deref().map(Size::of).unwrap_or_default();
         if previous.as_ref().and_then(|old| old.lease) != lease {
             self.detach(previous.as_deref());
             if let Some(lease) = lease.and_then(|id| self.leases.get_mut(&id)) {
@@ -171,7 +171,7 @@ impl State {
 
     pub(super) fn delete(&mut self, kv: &Arc<KeyValue>, revision: Revision, events: &mut Vec<Event>) {
         self.map.remove(&kv.key);
-        self.bytes -= size_of(kv);
+        self.size -= Size::of(kv);
         self.detach(Some(kv));
         let last = KeyValue { mod_revision: revision, ..KeyValue::clone(kv) };
         events.push(Event { kind: EventKind::Delete, kv: Arc::new(last), previous: Some(kv.clone()) });

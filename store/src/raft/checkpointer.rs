@@ -25,6 +25,10 @@ pub enum Job {
         /// When the newest applied entry was proposed, in Unix milliseconds.
         log_time: u64,
     },
+    /// Write the present state as a snapshot, remove the checkpoint, then compact the log.
+    Scrub(StateImage),
+    /// Remove the checkpoint, because startup loaded a state that is too large for one.
+    Remove,
     /// Invalidate the checkpoint, because a snapshot has replaced the state.
     Invalidate,
     /// Stop. After a clean shutdown, carries the final update for the checkpoint.
@@ -44,7 +48,11 @@ impl Handle {
     }
 
     pub fn replace(&self, image: StateImage) {
-        self.jobs.push(Job::Replace(image));
+        self.jobs.push(if checkpoint::fits(&image) { Job::Replace(image) } else { Job::Remove });
+    }
+
+    pub fn scrub(&self, image: StateImage) {
+        self.jobs.push(Job::Scrub(image));
     }
 
     pub fn invalidate(&self) {
@@ -70,7 +78,7 @@ impl Handle {
 pub struct Checkpointer {
     /// `None` if checkpoints are disabled.
     path: Option<PathBuf>,
-    /// `None` until there is an image to fill it with.
+    /// `None` until there is an image that fits into it.
     checkpoint: Option<Checkpoint>,
     disk: Arc<dyn Disk>,
     snapshot_dir: PathBuf,
@@ -123,25 +131,20 @@ impl Checkpointer {
             Job::Replace(image) => self.replace(&image),
             Job::Snapshot { base, dirty, log_time } => {
                 let image = base.build();
-                if self.checkpoint.is_none() {
-                    self.replace(&image);
-                } else {
-                    self.with_checkpoint(|checkpoint| {
-                        checkpoint.update(&image, dirty, log_time).map_err(|error| error.to_string())
-                    });
+                let fits = checkpoint::fits(&image) && self.path.as_deref().is_none_or(checkpoint::files_fit);
+                if fits {
+                    self.update(&image, dirty, log_time);
+                } else if let Some(checkpoint) = &mut self.checkpoint {
+                    checkpoint.mark_stale();
                 }
-                // Flush before compacting, so that the checkpoint is not left behind the start of the log.
-                self.with_checkpoint(|checkpoint| checkpoint.flush());
-                let index = image.base.position.index;
-                match snapshot::save(&*self.disk, &self.snapshot_dir, &image) {
-                    Ok(snapshot_bytes) => self.log.push(writer::Job::Purge { index, snapshot_bytes }),
-                    Err(error) if error.is_out_of_space() => {
-                        tracing::warn!(%error, "cannot compact the store's log; retrying later");
-                        self.inbox.push(Input::SnapshotPostponed);
+                self.save_snapshot(image, |this| {
+                    if !fits {
+                        this.remove();
                     }
-                    Err(error) => return Err(error),
-                }
+                })?;
             }
+            Job::Scrub(image) => self.save_snapshot(image, Checkpointer::remove)?,
+            Job::Remove => self.remove(),
             Job::Invalidate => {
                 self.with_checkpoint(|checkpoint| checkpoint.invalidate().map_err(|error| error.to_string()))
             }
@@ -153,10 +156,56 @@ impl Checkpointer {
         Ok(())
     }
 
+    /// Writes a snapshot and has the log compacted. `on_saved` may remove the checkpoint, which stands in for a damaged
+    /// snapshot until then.
+    fn save_snapshot(&mut self, image: StateImage, on_saved: impl FnOnce(&mut Checkpointer)) -> Result<(), Error> {
+        let index = image.base.position.index;
+        match snapshot::save(&*self.disk, &self.snapshot_dir, image) {
+            Ok(snapshot_bytes) => {
+                on_saved(self);
+                self.log.push(writer::Job::Purge { index, snapshot_bytes });
+            }
+            Err(error) if error.is_out_of_space() => {
+                tracing::warn!(%error, "cannot compact the store's log; retrying later");
+                self.inbox.push(Input::SnapshotPostponed);
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    fn update(&mut self, image: &StateImage, dirty: DirtyKeys, log_time: u64) {
+        if self.checkpoint.is_none() {
+            self.replace(image);
+        } else {
+            self.with_checkpoint(|checkpoint| {
+                checkpoint.update(image, dirty, log_time).map_err(|error| error.to_string())
+            });
+        }
+        // Flush before compacting, so that the checkpoint is not left behind the start of the log.
+        self.with_checkpoint(|checkpoint| checkpoint.flush());
+    }
+
+    /// Closes the checkpoint, and removes its files and those of a damaged one.
+    fn remove(&mut self) {
+        if self.has_space() {
+            self.checkpoint = None;
+        } else {
+            self.disable();
+        }
+        for path in self.path.iter().flat_map(|path| [path.clone(), checkpoint::damaged_path(path)]) {
+            if let Err(error) = checkpoint::remove(&path) {
+                tracing::warn!(path = %path.display(), %error, "failed to remove the checkpoint");
+            }
+        }
+    }
+
     fn replace(&mut self, image: &StateImage) {
         let Some(path) = &self.path else { return };
         if self.checkpoint.is_none() && self.has_space() {
-            match Checkpoint::open(path) {
+            // Start afresh, because what is there may be too large to open.
+            let removed = checkpoint::remove(path).map_err(|error| error.to_string());
+            match removed.and_then(|()| Checkpoint::open(path, u64::MAX)) {
                 Ok((checkpoint, _)) => self.checkpoint = Some(checkpoint),
                 Err(reason) => {
                     tracing::warn!(path = %path.display(), %reason, "failed to open the checkpoint; continuing without it")

@@ -1,11 +1,15 @@
-//! Owns the Raft node: handles inputs and Readies (here), applies entries (`apply`) and changes membership (`members`).
+//! Owns the Raft node: handles inputs and Readies (here), applies entries (`apply`), changes membership (`members`),
+//! installs snapshots (`install`) and removes old values from the disk (`scrub`).
+//!
 //! It is deterministic. The time and the seed are arguments, so the same code runs under `runner` and in the simulator.
 //!
 //! A Ready is raft-rs's numbered batch of pending work: entries to persist, messages to send and entries to apply.
 
 mod apply;
+mod install;
 mod members;
 mod revert;
+mod scrub;
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -16,10 +20,11 @@ use std::{
 use bytes::{BufMut, BytesMut};
 use raft::{
     RawNode, SnapshotStatus, SoftState, StateRole,
-    eraftpb::{ConfState, Entry, HardState, Message, MessageType, Snapshot},
+    eraftpb::{Entry, HardState, Message, MessageType},
 };
 use tokio::sync::oneshot;
 
+use self::scrub::Scrub;
 use super::{
     checkpointer,
     pending::{Proposals, Readers},
@@ -33,11 +38,11 @@ use crate::{
     input::{Input, ProposalRequest, StopReply, Waiter},
     lease::LeaseClock,
     log::LogBatch,
-    mvcc::{Limits, State},
+    mvcc::Limits,
     peer_message::{OutgoingSnapshot, Transport},
     queue::Queue,
     shared::{Role, Shared},
-    snapshot,
+    snapshot::ReceivedSnapshot,
 };
 
 /// The most leases revoked per tick.
@@ -97,6 +102,8 @@ pub struct DriverParts {
     pub opened: oneshot::Sender<()>,
     /// Unique per member and process. It randomizes election timeouts and numbers proposals.
     pub seed: u64,
+    /// When the newest applied entry was proposed.
+    pub log_time: u64,
 }
 
 pub struct Driver {
@@ -145,6 +152,9 @@ pub struct Driver {
     log_bytes_compacted: u64,
     snapshot_bytes: u64,
     snapshot_in_progress: bool,
+    scrub: Scrub,
+    /// The snapshot that Raft has accepted, until the next Ready installs it.
+    received_snapshot: Option<ReceivedSnapshot>,
     /// The earliest times for the next snapshot, and for the next attempt to refill the log's reserve.
     next_snapshot: Duration,
     next_refill: Duration,
@@ -154,7 +164,8 @@ pub struct Driver {
 
 impl Driver {
     pub fn new(parts: DriverParts) -> Driver {
-        let DriverParts { node, shared, inbox, log, checkpointer, transport, limits, sizes, opened, seed } = parts;
+        let DriverParts { node, shared, inbox, log, checkpointer, transport, limits, sizes, opened, seed, log_time } =
+            parts;
         let applied = node.raft.raft_log.applied;
         let durable = node.store().hard_state.clone();
         Driver {
@@ -186,10 +197,12 @@ impl Driver {
             writes_in_flight: VecDeque::new(),
             pending_hard_states: VecDeque::new(),
             durable_hard_state: durable,
-            log_time: 0,
+            log_time,
             log_bytes_compacted: 0,
             snapshot_bytes: 0,
             snapshot_in_progress: false,
+            scrub: Scrub::default(),
+            received_snapshot: None,
             next_snapshot: Duration::ZERO,
             next_refill: Duration::ZERO,
             stop: None,
@@ -220,6 +233,7 @@ impl Driver {
         if self.notify_commit() {
             self.handle_ready()?;
         }
+        self.advance_scrub();
         if self.may_stop() {
             return Ok(StepOutcome::Stopped);
         }
@@ -259,6 +273,10 @@ impl Driver {
         log.applied + 1 < log.first_index()
     }
 
+    fn may_snapshot(&self) -> bool {
+        !self.snapshot_in_progress && self.now() >= self.next_snapshot
+    }
+
     /// Whether a requested shutdown can complete now. If so, also queues the final log write.
     fn may_stop(&mut self) -> bool {
         let Some((stop_requested_at, _)) = &self.stop else { return false };
@@ -269,7 +287,7 @@ impl Driver {
         // The commit index is normally persisted only with other writes. Persist it for the next start.
         let batch = LogBatch { hard_state: Some(self.node.raft.hard_state()), ..LogBatch::default() };
         // This write belongs to no Ready, hence number 0.
-        self.log.push(writer::Job::Write { number: 0, write: batch, messages: Vec::new(), image: None });
+        self.log.push(writer::Job::Write { number: 0, write: batch, messages: Vec::new(), snapshot: None });
         true
     }
 
@@ -292,6 +310,13 @@ impl Driver {
                         failed = self.receive(*message);
                     }
                 }
+                Input::Snapshot { message, snapshot } => {
+                    if failed.is_ok() {
+                        failed = self.receive_snapshot(*message, *snapshot);
+                    }
+                }
+                Input::Scrub => self.scrub.is_requested = true,
+                Input::Rotated { last_index } => self.scrub.on_rotated(last_index),
                 Input::SnapshotSent { to, delivered } => {
                     let status = if delivered { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
                     self.node.report_snapshot(to, status);
@@ -311,10 +336,12 @@ impl Driver {
                     tracing::debug!(index, snapshot_bytes, "wrote a snapshot and compacted the log");
                     self.snapshot_in_progress = false;
                     self.snapshot_bytes = snapshot_bytes;
+                    self.scrub.on_snapshot_written(self.now(), snapshot_bytes);
                     self.log_bytes_compacted = self.shared.gauges.log_size();
                 }
                 Input::SnapshotPostponed => {
                     self.snapshot_in_progress = false;
+                    self.scrub.on_snapshot_postponed();
                     self.next_snapshot = self.now() + SNAPSHOT_RETRY_DELAY;
                 }
                 // Fail after the loop, so that the other inputs in this batch also get a response.
@@ -455,10 +482,9 @@ impl Driver {
             let mut batch = LogBatch::default();
             let mut received = None;
             if !ready.snapshot().is_empty() {
-                let snapshot = ready.snapshot().clone();
-                let image = self.install(&snapshot)?;
-                batch.reset = Some(image.base.position);
-                received = Some(Box::new(image));
+                let (position, file) = self.install()?;
+                batch.reset = Some(position);
+                received = Some(file);
             }
             for state in ready.take_read_states() {
                 // Skip the member ID; the round's number follows it.
@@ -503,7 +529,7 @@ impl Driver {
                     number,
                     write: batch,
                     messages: persisted_messages,
-                    image: received,
+                    snapshot: received,
                 });
             }
         }
@@ -549,32 +575,6 @@ impl Driver {
             self.leases.clear();
         }
         !was_leading && self.role == StateRole::Leader
-    }
-
-    /// Replaces the state with a received snapshot. It is persisted before it is acknowledged.
-    fn install(&mut self, snapshot: &Snapshot) -> Result<crate::mvcc::StateImage, Error> {
-        let fatal = |reason: String| Error::Fatal { reason: format!("invalid snapshot from the leader: {reason}") };
-        let image = snapshot::decode(snapshot.data.clone()).map_err(|error| fatal(error.to_string()))?;
-        let metadata = snapshot.get_metadata();
-        if metadata.index != image.base.position.index {
-            return Err(fatal(format!(
-                "its metadata has index {} but its data has index {}",
-                metadata.index, image.base.position.index
-            )));
-        }
-        let position = image.base.position;
-        self.node.mut_store().install(position, ConfState::from(&image.base.members));
-        let revision = image.base.revision;
-        let state = State::new(image.clone());
-        self.shared.gauges.set_usage(&state);
-        *self.shared.state_mut() = state;
-        self.shared.hub.reset(revision);
-        // Invalidate instead of replacing: the image is not durable yet, and a checkpoint must not be ahead of the log.
-        self.checkpointer.invalidate();
-        self.applied_index = position.index;
-        // The snapshot covers these entries.
-        self.committed_entries.clear();
-        Ok(image)
     }
 }
 

@@ -7,13 +7,14 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use raft::{RawNode, eraftpb::EntryType};
+use raft::RawNode;
 use tokio::sync::oneshot;
 
 use super::{
     checkpointer::Checkpointer,
     driver::Driver,
     logger::logger,
+    replay::Replayer,
     runner::{Runner, RunnerState},
     storage::RaftStorage,
     thread::spawn,
@@ -21,9 +22,8 @@ use super::{
     writer::Writer,
 };
 use crate::{
-    Config, DEFAULT_QUOTA_BYTES, Error,
+    Config, Error,
     checkpoint::{self, Checkpoint},
-    command::{self, Proposal},
     disk::{Disk, RealDisk},
     input::Input,
     log::{Log, LogDir, Origin, Recovered, ReplayStart, disk_error},
@@ -31,7 +31,7 @@ use crate::{
     peer_message::{NoPeers, Transport},
     queue::Queue,
     shared::Shared,
-    snapshot,
+    snapshot::{self, SnapshotReceiver},
 };
 
 /// The position at which a new cluster's log starts. Not 0, which marks a joining member that has no state yet.
@@ -51,8 +51,6 @@ pub struct MemberParts {
     pub lock: Option<PathBuf>,
     pub transport: Box<dyn Transport>,
     pub sizes: LogSizes,
-    /// The storage quota in bytes.
-    pub quota_bytes: usize,
 }
 
 impl MemberParts {
@@ -70,7 +68,6 @@ impl MemberParts {
             lock: None,
             transport: Box::new(NoPeers),
             sizes: LogSizes { spare_segments: 0, ..LogSizes::default() },
-            quota_bytes: DEFAULT_QUOTA_BYTES,
         }
     }
 
@@ -83,6 +80,7 @@ impl MemberParts {
 pub struct MemberHandles {
     pub shared: Arc<Shared>,
     pub inbox: Arc<Queue<Input>>,
+    pub receiver: Arc<SnapshotReceiver>,
     /// Resolves when the member can serve.
     pub ready: oneshot::Receiver<()>,
 }
@@ -132,34 +130,49 @@ pub fn start(parts: MemberParts) -> Result<(MemberHandles, Arc<Runner>), Error> 
 /// Builds a member from its state on disk.
 pub fn assemble(parts: MemberParts, seed: u64) -> Result<Member, Error> {
     let Loaded { image, origin, checkpoint } = load(&parts)?;
-    let position = image.base.position;
-    let log_start = ReplayStart { position, origin };
-    let (mut log, Recovered { hard_state, entries, torn_bytes: torn }) = Log::open(parts.log(), log_start)?;
-    log.open_reserve(parts.sizes.spare_segments)?;
-    if torn > 0 {
-        tracing::info!(bytes = torn, "discarded an incomplete batch at the end of the log");
+    let log_start = ReplayStart { position: image.base.position, origin };
+    let log_dir = parts.log();
+    let (inbox, jobs) = (Arc::new(Queue::default()), Arc::new(Queue::default()));
+    let (checkpointer, mut handle) = Checkpointer::new(
+        parts.checkpoint,
+        checkpoint,
+        parts.disk.clone(),
+        parts.snapshot_dir.clone(),
+        jobs.clone(),
+        inbox.clone(),
+    );
+    if origin != Origin::Checkpoint {
+        handle.replace(image.clone());
     }
-    tracing::debug!(index = position.index, entries = entries.len(), "replaying the log");
-    let shared = Arc::new(Shared::new(State::new(image.clone())));
-    let storage = RaftStorage::new(shared.clone(), hard_state, entries);
-    let config = raft_config(parts.member_id, position.index);
+
+    let shared = Arc::new(Shared::new(State::new(image)));
+    let mut storage = RaftStorage::new(shared.clone());
+    let mut replayer = Replayer::new(parts.limits);
+    let mut state = shared.state_mut();
+    let (mut log, Recovered { hard_state, entries, torn_bytes }) = Log::open(log_dir, log_start, |entry| {
+        handle.record_trimmed(&replayer.apply(&mut state, &entry)?);
+        let has_peers = state.members().voters.len() + state.members().learners.len() > 1;
+        storage.append(std::slice::from_ref(&entry));
+        storage.compact(entry.index, if has_peers { parts.sizes.tail_bytes } else { 0 });
+        Ok(())
+    })?;
+    let applied = state.position().index;
+    shared.gauges.set_usage(&state);
+    shared.hub.reset(state.revision());
+    drop(state);
+    tracing::debug!(from = log_start.position.index, to = applied, "replayed the log");
+    log.open_reserve(parts.sizes.spare_segments)?;
+    if torn_bytes > 0 {
+        tracing::info!(bytes = torn_bytes, "discarded an incomplete batch at the end of the log");
+    }
+    storage.append(&entries);
+    storage.hard_state = hard_state;
+    let config = raft_config(parts.member_id, applied);
     let node = RawNode::new(&config, storage, &logger()).map_err(|error| Error::raft(&error))?;
 
-    let (inbox, jobs) = (Arc::new(Queue::default()), Arc::new(Queue::default()));
-    let writer = Writer {
-        log,
-        disk: parts.disk.clone(),
-        snapshot_dir: parts.snapshot_dir.clone(),
-        jobs: jobs.clone(),
-        inbox: inbox.clone(),
-        shared: shared.clone(),
-    };
+    let writer = Writer { log, jobs: jobs.clone(), inbox: inbox.clone(), shared: shared.clone() };
     writer.update_gauges();
-    let (checkpointer, handle) =
-        Checkpointer::new(parts.checkpoint, checkpoint, parts.disk, parts.snapshot_dir, jobs.clone(), inbox.clone());
-    if origin != Origin::Checkpoint {
-        handle.replace(image);
-    }
+    let receiver = Arc::new(SnapshotReceiver::new(parts.disk, parts.snapshot_dir, shared.clone(), seed));
     let (opened, ready) = oneshot::channel();
     let driver = Driver::new(super::driver::DriverParts {
         node,
@@ -172,8 +185,9 @@ pub fn assemble(parts: MemberParts, seed: u64) -> Result<Member, Error> {
         sizes: parts.sizes,
         opened,
         seed,
+        log_time: replayer.log_time,
     });
-    Ok(Member { driver, writer, checkpointer, started: MemberHandles { shared, inbox, ready } })
+    Ok(Member { driver, writer, checkpointer, started: MemberHandles { shared, inbox, receiver, ready } })
 }
 
 /// The newest state that can be rebuilt.
@@ -184,37 +198,40 @@ struct Loaded {
     checkpoint: Option<Checkpoint>,
 }
 
+/// Reads the checkpoint if it is newer than the snapshot, and else the snapshot. Each stands in for the other if that
+/// is damaged.
 fn load(parts: &MemberParts) -> Result<Loaded, Error> {
-    let snapshot = snapshot::load(&*parts.disk, &parts.snapshot_dir);
-    let mut checkpoint = None;
+    let snapshot = snapshot::newest(&*parts.disk, &parts.snapshot_dir)?;
     let path = parts.checkpoint.as_deref().filter(|path| path.exists());
-    // On a full disk the checkpoint is opened only to stand in for a damaged snapshot.
-    if let Some(path) = path.filter(|path| snapshot.is_err() || checkpoint::has_space(path)) {
-        match Checkpoint::open(path) {
-            Ok((opened, None)) => checkpoint = Some((opened, StateImage::default())),
-            Ok((opened, Some(image))) => checkpoint = Some((opened, image)),
-            Err(reason) => {
-                tracing::warn!(path = %path.display(), %reason, "failed to open the checkpoint; continuing without it")
-            }
-        }
-    }
-    let snapshot_index = snapshot.as_ref().ok().and_then(Option::as_ref).map_or(0, |image| image.base.position.index);
-    match checkpoint {
-        Some((checkpoint, image)) if image.base.position.index > snapshot_index => {
-            if let Err(error) = &snapshot {
-                tracing::warn!(%error, "the snapshot is damaged; using the checkpoint instead");
-            }
-            Ok(Loaded { image, origin: Origin::Checkpoint, checkpoint: Some(checkpoint) })
-        }
-        unused_checkpoint => {
-            let image = match snapshot? {
-                Some(image) => image,
-                None => bootstrap(parts)?,
-            };
+    let usable_path = path.filter(|path| checkpoint::has_space(path) && checkpoint::files_fit(path));
+    let checkpoint = match open_checkpoint(usable_path, snapshot.as_ref().map_or(0, |file| file.index)) {
+        (checkpoint, Some(image)) => return Ok(Loaded { image, origin: Origin::Checkpoint, checkpoint }),
+        (checkpoint, None) => checkpoint,
+    };
+    match snapshot.map_or_else(|| bootstrap(parts), |file| file.read(&*parts.disk)) {
+        Ok(image) => {
             // A checkpoint implies that a log existed, so a missing log is then data loss, not a new cluster.
             let is_bootstrap = image.base.position <= BOOTSTRAP_POSITION && path.is_none();
             let origin = if is_bootstrap { Origin::Bootstrap } else { Origin::Snapshot };
-            Ok(Loaded { image, origin, checkpoint: unused_checkpoint.map(|(checkpoint, _)| checkpoint) })
+            Ok(Loaded { image, origin, checkpoint })
+        }
+        Err(error) => {
+            drop(checkpoint);
+            let (checkpoint, Some(image)) = open_checkpoint(path, 0) else { return Err(error) };
+            tracing::warn!(%error, "the snapshot is damaged; using the checkpoint instead");
+            Ok(Loaded { image, origin: Origin::Checkpoint, checkpoint })
+        }
+    }
+}
+
+/// Returns the checkpoint, and its state if that is beyond the log index `after`.
+fn open_checkpoint(path: Option<&Path>, after: u64) -> (Option<Checkpoint>, Option<StateImage>) {
+    let Some(path) = path else { return (None, None) };
+    match Checkpoint::open(path, after) {
+        Ok((checkpoint, image)) => (Some(checkpoint), image),
+        Err(reason) => {
+            tracing::warn!(path = %path.display(), %reason, "failed to open the checkpoint; continuing without it");
+            (None, None)
         }
     }
 }
@@ -241,21 +258,13 @@ pub fn read_offline(config: &Config, member_id: u64) -> Result<OfflineState, Err
     };
     let Loaded { image, origin, checkpoint: _checkpoint } = load(&parts)?;
     let log_start = ReplayStart { position: image.base.position, origin };
-    let (_, Recovered { hard_state, entries, .. }) = Log::open(parts.log(), log_start)?;
-    let unconfirmed = entries.iter().filter(|entry| entry.index > hard_state.commit && !entry.data.is_empty()).count();
     let mut state = State::new(image);
+    let mut replayer = Replayer::new(Limits::NONE);
+    let (_, Recovered { entries, .. }) =
+        Log::open(parts.log(), log_start, |entry| replayer.apply(&mut state, &entry).map(drop))?;
+    let unconfirmed = entries.iter().filter(|entry| !entry.data.is_empty()).count();
     for entry in entries {
-        let position = Position { index: entry.index, term: entry.term };
-        // Membership changes do not matter for recovery.
-        if entry.entry_type != EntryType::EntryNormal || entry.data.is_empty() {
-            state.skip(position);
-            continue;
-        }
-        let Proposal { proposed_at, command } = command::decode(entry.data)
-            .map_err(|error| Error::Fatal { reason: format!("cannot decode log entry {}: {error}", entry.index) })?;
-        // A command that fails here also failed originally.
-        let _ = state.apply(position, proposed_at, &command);
-        state.trim(&Limits::NONE, proposed_at);
+        replayer.apply(&mut state, &entry)?;
     }
     Ok(OfflineState { image: state.image(), unconfirmed_entries: unconfirmed as u64 })
 }
@@ -272,7 +281,7 @@ fn bootstrap(parts: &MemberParts) -> Result<StateImage, Error> {
     let position = if parts.voters.is_empty() { Position::default() } else { BOOTSTRAP_POSITION };
     let base = Base { position, revision: FIRST_REVISION, members, ..Base::default() };
     let image = StateImage { base, ..StateImage::default() };
-    snapshot::save(&*parts.disk, &parts.snapshot_dir, &image)?;
+    snapshot::save(&*parts.disk, &parts.snapshot_dir, image.clone())?;
     Ok(image)
 }
 

@@ -23,7 +23,6 @@ const MAX_OUTGOING_SNAPSHOTS: usize = 2;
 
 pub struct RaftStorage {
     pub hard_state: HardState,
-    conf_state: ConfState,
     /// The entry before the first one kept.
     compacted: Position,
     /// Invariant: the first one's index is `compacted.index + 1`, and the indexes have no gap.
@@ -36,14 +35,17 @@ pub struct RaftStorage {
 }
 
 impl RaftStorage {
-    pub fn new(shared: Arc<Shared>, hard_state: HardState, entries: Vec<Entry>) -> RaftStorage {
-        let (compacted, conf_state) = {
-            let state = shared.state();
-            (state.position(), ConfState::from(state.members()))
-        };
-        let outgoing_snapshots = RefCell::default();
-        let bytes = entries.iter().map(size_of_entry).sum();
-        RaftStorage { hard_state, conf_state, compacted, entries: entries.into(), bytes, shared, outgoing_snapshots }
+    /// Creates an empty log at the state's position.
+    pub fn new(shared: Arc<Shared>) -> RaftStorage {
+        let compacted = shared.state().position();
+        RaftStorage {
+            hard_state: HardState::default(),
+            compacted,
+            entries: VecDeque::new(),
+            bytes: 0,
+            shared,
+            outgoing_snapshots: RefCell::default(),
+        }
     }
 
     pub fn append(&mut self, new: &[Entry]) {
@@ -57,11 +59,10 @@ impl RaftStorage {
     }
 
     /// Resets the log to a snapshot's position.
-    pub fn install(&mut self, position: Position, conf_state: ConfState) {
+    pub fn install(&mut self, position: Position) {
         self.entries.clear();
         self.bytes = 0;
         self.compacted = position;
-        self.conf_state = conf_state;
     }
 
     /// Drops applied entries, except for the last `keep` bytes, which serve followers that lag slightly.
@@ -96,7 +97,7 @@ fn size_of_entry(entry: &Entry) -> usize {
 
 impl Storage for RaftStorage {
     fn initial_state(&self) -> raft::Result<RaftState> {
-        Ok(RaftState::new(self.hard_state.clone(), self.conf_state.clone()))
+        Ok(RaftState::new(self.hard_state.clone(), ConfState::from(self.shared.state().members())))
     }
 
     fn entries(

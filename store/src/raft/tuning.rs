@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use utils::memory::fit;
+
 use crate::log::SEGMENT_BYTES;
 
 /// The Raft tick. The election timeout is between `ELECTION_TICKS` and twice that.
@@ -10,12 +12,15 @@ const HEARTBEAT_TICKS: usize = 2;
 pub const ELECTION_TICKS: usize = 7;
 /// Limits an append message, because larger ones delay heartbeats.
 const MAX_MESSAGE_BYTES: u64 = 1 << 20;
-/// Limits unacknowledged append messages per follower.
+/// Limits unacknowledged append messages per follower, which holds them until its disk has written them.
 const MAX_INFLIGHT_MESSAGES: usize = 256;
 /// Proposals beyond this are rejected until earlier ones commit.
 pub const MAX_UNCOMMITTED_BYTES: u64 = 64 << 20;
 /// About a second of writes at full speed. A follower that lags further gets a snapshot.
-const TAIL_BYTES: usize = 32 << 20;
+const MAX_TAIL_BYTES: usize = 32 << 20;
+/// More than the proposals in flight on a small machine, so that a healthy follower needs no snapshot. The history
+/// holds mostly the same values.
+const MIN_TAIL_BYTES: usize = 16 << 20;
 /// Limits the entries applied at once, which blocks readers.
 const MAX_APPLY_BYTES: u64 = 8 << 20;
 /// The segments preallocated for when the disk is full: two for the writes then in flight and for status updates, and
@@ -39,7 +44,7 @@ impl Default for LogSizes {
         LogSizes {
             segment_bytes: SEGMENT_BYTES,
             compact_after_bytes: 32 << 20,
-            tail_bytes: TAIL_BYTES,
+            tail_bytes: fit(MAX_TAIL_BYTES).max(MIN_TAIL_BYTES),
             spare_segments: SPARE_SEGMENTS,
         }
     }
@@ -53,7 +58,7 @@ pub fn raft_config(member_id: u64, applied: u64) -> raft::Config {
         heartbeat_tick: HEARTBEAT_TICKS,
         election_tick: ELECTION_TICKS,
         max_size_per_msg: MAX_MESSAGE_BYTES,
-        max_inflight_msgs: MAX_INFLIGHT_MESSAGES,
+        max_inflight_msgs: fit(MAX_INFLIGHT_MESSAGES),
         check_quorum: true,
         pre_vote: true,
         // Batching is broken in raft-rs 0.7: it adds entries to a queued empty append regardless of that append's

@@ -1,19 +1,17 @@
 //! The log writer (group commit): writes all queued Readies as one batch with one sync, and reports back. The driver
 //! queues the next batch meanwhile.
 
-use std::{ops::ControlFlow, path::PathBuf, sync::Arc, time::Duration};
+use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use raft::eraftpb::Message;
 
 use crate::{
     Error,
-    disk::Disk,
     input::Input,
     log::{Log, LogBatch},
-    mvcc::StateImage,
     queue::Queue,
     shared::Shared,
-    snapshot,
+    snapshot::Draft,
 };
 
 /// Readies are merged into one batch up to this size. Raft's limit on uncommitted entries bounds the queue.
@@ -27,14 +25,16 @@ pub enum Job {
         write: LogBatch,
         /// Raft messages to send once this write is durable.
         messages: Vec<Message>,
-        /// A received snapshot, saved before the log is reset to it.
-        image: Option<Box<StateImage>>,
+        /// A received snapshot, committed before the log is reset to it.
+        snapshot: Option<Draft>,
     },
     /// A snapshot with this index and size is durable, so earlier segments can be removed.
     Purge {
         index: u64,
         snapshot_bytes: u64,
     },
+    /// Starts a new segment.
+    Rotate,
     /// The disk was full: checks whether it has space again.
     RefillReserve,
     Stop,
@@ -42,9 +42,6 @@ pub enum Job {
 
 pub struct Writer {
     pub log: Log,
-    pub disk: Arc<dyn Disk>,
-    /// The snapshot directory.
-    pub snapshot_dir: PathBuf,
     pub jobs: Arc<Queue<Job>>,
     pub inbox: Arc<Queue<Input>>,
     pub shared: Arc<Shared>,
@@ -77,13 +74,13 @@ impl Writer {
         let mut batch = Batch::default();
         for job in jobs {
             match job {
-                Job::Write { number, write, messages, image } => {
-                    if let Some(image) = image {
+                Job::Write { number, write, messages, snapshot } => {
+                    if let Some(snapshot) = snapshot {
                         self.flush(&mut batch)?;
-                        snapshot::save(&*self.disk, &self.snapshot_dir, &image)?;
+                        snapshot.commit()?;
                     }
                     batch.add(number, write, messages);
-                    if batch.bytes >= MAX_BATCH_BYTES {
+                    if batch.bytes >= utils::memory::fit(MAX_BATCH_BYTES) {
                         self.flush(&mut batch)?;
                     }
                 }
@@ -92,6 +89,12 @@ impl Writer {
                     self.log.purge(index)?;
                     self.update_gauges();
                     self.inbox.push_without_wake(Input::Purged { index, snapshot_bytes });
+                }
+                Job::Rotate => {
+                    self.flush(&mut batch)?;
+                    let last_index = self.log.end_segment()?;
+                    self.update_gauges();
+                    self.inbox.push_without_wake(Input::Rotated { last_index });
                 }
                 Job::RefillReserve => {
                     self.log.refill_reserve()?;

@@ -68,7 +68,7 @@ impl Simulation {
         let ids: Vec<u64> = self.sim_members.keys().copied().collect();
         let id = ids[self.rng.usize(..ids.len())];
         let duration = 50 * MS + self.rng.u64(..4 * SECOND);
-        match self.rng.u64(..14) {
+        match self.rng.u64(..16) {
             0 | 1 => self.power_cut(id),
             2 => self.kill(id),
             3 => ids.iter().for_each(|&id| self.power_cut(id)),
@@ -116,6 +116,7 @@ impl Simulation {
                 }
             }
             11 | 12 => self.change_members(),
+            13 | 14 => self.scrub(id),
             _ => {
                 let hours = self.rng.i64(-2..=2);
                 if let Some(slot) = self.sim_members.get_mut(&id) {
@@ -125,6 +126,16 @@ impl Simulation {
         }
         let pause = 100 * MS + self.rng.u64(..3 * SECOND);
         self.schedule(pause, SimEvent::Fault);
+    }
+
+    /// Starts a scrub, and sometimes fails the disk during it.
+    fn scrub(&mut self, id: u64) {
+        let Some(live) = &self.sim_members[&id].process else { return };
+        live.inbox.push(Input::Scrub);
+        if self.rng.bool() {
+            self.sim_members[&id].disk.fail_after(self.rng.u64(..30));
+        }
+        self.wake(id);
     }
 
     /// Asks the leader to add, promote or remove a member.
@@ -240,7 +251,7 @@ impl Simulation {
             }
             (Some(InjectedBug::DropDeleteInSnapshot), MessageType::MsgSnapshot) => {
                 let Some(deleted) = self.archive.last_deleted() else { return };
-                let Ok(mut image) = snapshot::decode(message.get_snapshot().data.clone()) else { return };
+                let Ok(mut image) = snapshot::decode(&message.get_snapshot().data) else { return };
                 if deleted.mod_revision <= image.base.revision && !image.map.contains(&deleted.key) {
                     image.map.insert(deleted.clone());
                     message.mut_snapshot().data = snapshot::encode(&image).into();

@@ -30,6 +30,7 @@ use crate::{
         writer::{self, Writer},
     },
     shared::Shared,
+    snapshot::SnapshotReceiver,
 };
 
 /// Microseconds since the start of the simulation.
@@ -68,6 +69,7 @@ pub struct Summary {
     pub crashes: u64,
     pub leaders: u64,
     pub snapshots: u64,
+    pub scrubs: u64,
     pub membership_changes: u64,
 }
 
@@ -81,6 +83,7 @@ impl Summary {
         self.crashes += other.crashes;
         self.leaders += other.leaders;
         self.snapshots += other.snapshots;
+        self.scrubs += other.scrubs;
         self.membership_changes += other.membership_changes;
     }
 }
@@ -142,6 +145,7 @@ pub struct Process {
     pub checkpointer: Checkpointer,
     pub inbox: Arc<Queue<Input>>,
     pub shared: Arc<Shared>,
+    receiver: Arc<SnapshotReceiver>,
     started: Time,
     next_step: Time,
     /// The jobs in progress on the disk.
@@ -285,6 +289,8 @@ impl Simulation {
                 {
                     self.summary.snapshots +=
                         jobs.iter().filter(|job| matches!(job, checkpointer::Job::Snapshot { .. })).count() as u64;
+                    self.summary.scrubs +=
+                        jobs.iter().filter(|job| matches!(job, checkpointer::Job::Scrub(_))).count() as u64;
                     if let Some(live) = self.live(id, incarnation) {
                         let _ = live.checkpointer.process(jobs);
                     }
@@ -296,8 +302,10 @@ impl Simulation {
                 let to = message.to;
                 if !self.broken_links.contains(&(message.from, to))
                     && let Some(live) = self.sim_members.get_mut(&to).and_then(|slot| slot.process.as_mut())
+                    // A failing disk loses a snapshot.
+                    && let Ok(input) = live.receiver.input_for(*message)
                 {
-                    live.inbox.push(Input::Message(message));
+                    live.inbox.push(input);
                     self.wake(to);
                 }
                 Ok(())
@@ -359,6 +367,7 @@ impl Simulation {
             checkpointer,
             inbox: started.inbox,
             shared: started.shared,
+            receiver: started.receiver,
             started: now,
             next_step: now,
             writing: None,

@@ -15,8 +15,8 @@ async fn put(store: &Store, key: &'static str, value: &'static str) -> u64 {
     store.txn(Txn { then: vec![op], ..Txn::default() }).await.unwrap().revision
 }
 
-fn replace(config: &Config, data: Bytes, lineage: Lineage) -> Result<Option<PathBuf>, Error> {
-    ClosedStore::lock(config)?.stage(Export::decode(data).unwrap(), lineage)?.commit()
+fn replace(config: &Config, data: Export, lineage: Lineage) -> Result<Option<PathBuf>, Error> {
+    ClosedStore::lock(config)?.unload().stage(data, lineage)?.commit()
 }
 
 fn recover(config: &Config) -> Result<Recovered, Error> {
@@ -29,13 +29,15 @@ async fn restores_store_from_export() {
     let store = Store::open(Config::new(dir.path().join("first"))).await.unwrap();
     let lease = store.lease_grant(Duration::from_secs(600)).await.unwrap();
     let exported_revision = put(&store, "a", "1").await;
-    let (revision, data) = store.export();
-    assert_eq!(revision, exported_revision);
-    let data = Bytes::from(data);
+    let export = store.export();
     let later = put(&store, "b", "2").await;
+    let mut encoded = Vec::new();
+    export.write_to(&mut encoded).unwrap();
+    assert_eq!(export.encoded_len(), encoded.len() as u64);
+    let data = Export::read(&encoded[..]).unwrap();
     store.shutdown().await.unwrap();
     assert_eq!(
-        SnapshotSummary::of(data.clone()),
+        SnapshotSummary::read(&encoded[..]),
         Ok(SnapshotSummary { revision: exported_revision, keys: 1, generation: 0, is_copy: false })
     );
 
@@ -61,12 +63,10 @@ async fn restores_store_from_export() {
         store.shutdown().await.unwrap();
     }
 
-    let mut damaged = data.to_vec();
-    damaged[data.len() / 2] ^= 1;
-    let third = Config::new(dir.path().join("third"));
-    assert!(matches!(restore(&third, damaged.clone().into()), Err(Error::Corrupt { .. })));
-    assert!(!third.dir.exists());
-    assert_eq!(SnapshotSummary::of(damaged.into()), Err("cannot decode the snapshot: checksum mismatch".to_owned()));
+    *encoded.last_mut().unwrap() ^= 1;
+    let mismatch = "cannot decode the snapshot: checksum mismatch";
+    assert_eq!(Export::read(&encoded[..]).unwrap_err(), mismatch);
+    assert_eq!(SnapshotSummary::read(&encoded[..]).unwrap_err(), mismatch);
 }
 
 #[tokio::test]
@@ -75,7 +75,7 @@ async fn replace_keeps_the_old_store_and_reuses_no_revision() {
     let config = Config::new(dir.path().join("store"));
     let mut store = Store::open(config.clone()).await.unwrap();
     put(&store, "saved", "1").await;
-    let data = Bytes::from(store.export().1);
+    let data = store.export();
     for lineage in [Lineage::Copy, Lineage::Successor] {
         let last = put(&store, "later", "1").await;
         assert!(matches!(replace(&config, data.clone(), lineage), Err(Error::InUse { .. })));
@@ -151,11 +151,14 @@ async fn copy_stays_a_copy_after_a_recovery_or_a_restore_of_its_own_snapshot() {
     let store = Store::open(config.clone()).await.unwrap();
     put(&store, "saved", "1").await;
     store.shutdown().await.unwrap();
-    let export = || Bytes::from(crate::export_offline(&config).unwrap().unwrap().1);
+    let export = || crate::export_offline(&config).unwrap().unwrap();
     let state = || ClosedStore::lock(&config).unwrap().state().unwrap();
     replace(&config, export(), Lineage::Copy).unwrap();
     let first = state().generation();
     ClosedStore::lock(&config).unwrap().recover().unwrap();
     replace(&config, export(), Lineage::Successor).unwrap();
     assert_eq!(state().copy_since(), Some(first));
+    let mut encoded = Vec::new();
+    export().write_to(&mut encoded).unwrap();
+    assert_eq!(SnapshotSummary::read(&encoded[..]), Ok(export().summary()));
 }

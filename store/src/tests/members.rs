@@ -19,6 +19,7 @@ use crate::{
     peer_message::{OutgoingSnapshot, Transport},
     queue::Queue,
     raft::{LogSizes, MemberParts},
+    snapshot::SnapshotReceiver,
 };
 
 /// How long to wait for a leader change before retrying. After a failed transfer there is none.
@@ -29,7 +30,7 @@ pub struct Network(Arc<Mutex<Links>>);
 
 #[derive(Default)]
 struct Links {
-    inboxes: BTreeMap<u64, Arc<Queue<Input>>>,
+    inboxes: BTreeMap<u64, (Arc<Queue<Input>>, Arc<SnapshotReceiver>)>,
     /// The members that are partitioned from all others.
     cut: BTreeSet<u64>,
 }
@@ -45,8 +46,8 @@ impl Transport for TestTransport {
         if links.cut.contains(&self.from) || links.cut.contains(&message.to) {
             return;
         }
-        if let Some(inbox) = links.inboxes.get(&message.to) {
-            inbox.push(Input::Message(Box::new(message)));
+        if let Some((inbox, receiver)) = links.inboxes.get(&message.to) {
+            inbox.push(receiver.input_for(message).unwrap());
         }
     }
 
@@ -71,7 +72,7 @@ impl Network {
         })
         .await
         .unwrap();
-        self.0.lock().inboxes.insert(id, store.inbox());
+        self.0.lock().inboxes.insert(id, (store.inbox(), store.receiver()));
         store
     }
 

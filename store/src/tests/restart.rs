@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Opens a store with a short history, so that most of the state is in the checkpoint.
-async fn open_short(dir: &Path) -> Result<Store, Error> {
+pub async fn open_short(dir: &Path) -> Result<Store, Error> {
     let limits = Limits { revisions: 8, age_ms: u64::MAX / 8, bytes: 1 << 20 };
     Store::open_with(MemberParts {
         member_id: 1,
@@ -26,7 +26,6 @@ async fn open_short(dir: &Path) -> Result<Store, Error> {
         lock: Some(dir.join("lock")),
         transport: Box::new(NoPeers),
         sizes: LogSizes { segment_bytes: 64 << 10, compact_after_bytes: 16 << 10, tail_bytes: 0, spare_segments: 0 },
-        quota_bytes: crate::DEFAULT_QUOTA_BYTES,
     })
     .await
 }
@@ -172,7 +171,7 @@ async fn checkpoint_tracks_history_base() {
     let oldest = store.status().oldest_revision;
     assert!(oldest > 80, "{oldest}");
     store.shutdown().await.unwrap();
-    let (_, image) = crate::checkpoint::Checkpoint::open(&dir.path().join("checkpoint")).unwrap();
+    let (_, image) = crate::checkpoint::Checkpoint::open(&dir.path().join("checkpoint"), 0).unwrap();
     assert_eq!(image.map(|image| image.base.revision), Some(oldest));
     let store = open_short(dir.path()).await.unwrap();
     assert_eq!(store.status().oldest_revision, oldest, "the oldest revision survives the restart");
@@ -185,6 +184,23 @@ async fn checkpoint_tracks_history_base() {
         assert!(batch.revision <= 101);
     }
     assert_eq!((watcher.progress(), watcher.try_next()), (101, Err(WatchError::Closed)));
+}
+
+#[tokio::test]
+async fn oversized_checkpoint_is_rebuilt() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_short(dir.path()).await.unwrap();
+    for n in 0..30 {
+        put_into(&store, &format!("{n}"), "v").await.unwrap();
+    }
+    let before = contents(&store);
+    store.shutdown().await.unwrap();
+    let leaked = dir.path().join("checkpoint/blobs/1");
+    fs::File::create(&leaked).unwrap().set_len(1 << 30).unwrap();
+    let store = open_short(dir.path()).await.unwrap();
+    assert_eq!(contents(&store), before);
+    store.shutdown().await.unwrap();
+    assert!(!leaked.exists() && dir.path().join("checkpoint/db").exists());
 }
 
 #[tokio::test]

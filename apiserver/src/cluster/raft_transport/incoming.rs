@@ -1,13 +1,13 @@
 //! Receives Raft messages and snapshots from peers.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
 use axum::body::Body;
 use bytes::{Buf, Bytes, BytesMut};
 use http::{Request, Response};
 use http_body_util::BodyExt;
 use kinds::status::{Reason, Status};
-use tokio::time::timeout;
+use tokio::{sync::mpsc, time::timeout};
 
 use super::{
     admission::admit,
@@ -23,8 +23,10 @@ use crate::{
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
 /// More than a server should hold in memory.
 const MAX_SNAPSHOT_BYTES: usize = 4 << 30;
-/// The longest wait between two chunks of a snapshot. Well above the sender's TCP timeout of two seconds.
+/// The longest wait between two chunks of a snapshot. A sender gives up no later.
 const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Chunks buffered between the socket and the disk.
+const SNAPSHOT_CHUNKS: usize = 2;
 /// A stopping server keeps receiving this long, to finish writes in flight.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 
@@ -94,7 +96,7 @@ fn next_message(received: &mut BytesMut) -> Result<Option<Bytes>, Status> {
 }
 
 pub async fn receive_snapshot(cluster: &ClusterState, request: Request<Body>) -> Result<Response<Body>, Status> {
-    let (head, mut body) = request.into_parts();
+    let (head, body) = request.into_parts();
     let id = match admit(cluster, &head.headers).await {
         Ok(sender) => sender.member,
         Err(rejection) => return rejection.into_response(),
@@ -102,24 +104,57 @@ pub async fn receive_snapshot(cluster: &ClusterState, request: Request<Body>) ->
     let Ok(_guard) = cluster.peers.snapshot_receive_lock.try_lock() else {
         return Err(Status::new(Reason::Conflict, "another snapshot is being received"));
     };
-    let mut received = BytesMut::new();
+    let (sender, chunks) = mpsc::channel(SNAPSHOT_CHUNKS);
+    let store = cluster.store.raw().clone();
+    let input = ChunkReader { chunks, current: Bytes::new() };
+    let storing = tokio::task::spawn_blocking(move || store.receive_snapshot(id, input));
+    let forwarded = forward_chunks(body, sender).await;
+    let stored = storing.await.map_err(io::Error::other).flatten();
+    let bytes = forwarded?;
+    let member = format!("{id:016x}");
+    if let Err(error) = stored {
+        tracing::warn!(member, %error, "failed to store a snapshot from another server");
+        return Err(Status::bad_request(error.to_string()));
+    }
+    tracing::info!(member, bytes, "received a snapshot from another server");
+    Ok(response::text(""))
+}
+
+/// Passes the body on until it ends or its reader stops, and returns the number of bytes.
+async fn forward_chunks(mut body: Body, sender: mpsc::Sender<Bytes>) -> Result<usize, Status> {
+    let mut bytes = 0;
     // A vanished sender must not block the next snapshot.
     let timed_out = |_| Status::timeout("timed out receiving the snapshot", 1);
     while let Some(frame) = timeout(SNAPSHOT_IDLE_TIMEOUT, body.frame()).await.map_err(timed_out)? {
         let frame = frame.map_err(|error| Status::bad_request(format!("the snapshot was interrupted: {error}")))?;
         let Ok(data) = frame.into_data() else { continue };
-        if received.len() + data.len() > MAX_SNAPSHOT_BYTES {
+        bytes += data.len();
+        if bytes > MAX_SNAPSHOT_BYTES {
             return Err(Status::request_entity_too_large(MAX_SNAPSHOT_BYTES));
         }
-        received.extend_from_slice(&data);
+        if sender.send(data).await.is_err() {
+            break;
+        }
     }
-    tracing::info!(member = format!("{id:016x}"), bytes = received.len(), "received a snapshot from another server");
-    cluster
-        .store
-        .raw()
-        .receive_snapshot(id, received.freeze())
-        .map_err(|error| Status::bad_request(error.to_string()))?;
-    Ok(response::text(""))
+    Ok(bytes)
+}
+
+/// Reads the chunks of a channel, and blocks for them.
+struct ChunkReader {
+    chunks: mpsc::Receiver<Bytes>,
+    current: Bytes,
+}
+
+impl io::Read for ChunkReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.current.is_empty() {
+            let Some(chunk) = self.chunks.blocking_recv() else { return Ok(0) };
+            self.current = chunk;
+        }
+        let count = buffer.len().min(self.current.len());
+        self.current.copy_to_slice(&mut buffer[..count]);
+        Ok(count)
+    }
 }
 
 #[cfg(test)]

@@ -2,22 +2,21 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use raft::{
     StateRole,
-    eraftpb::{ConfChange, ConfChangeV2, Entry, EntryType},
+    eraftpb::{Entry, EntryType},
 };
 
-use super::{Driver, members::conf_change_v2};
+use super::Driver;
 use crate::{
     Batch, Error, Revision,
-    command::{self, Command, Proposal},
+    command::{Command, Proposal},
     mvcc::{Applied, ApplyError, Change, CommandOutput, DeferredImage, Members, Position, State},
+    raft::entry::{self, EntryPayload},
 };
 
 /// The log is compacted only after it has grown by this multiple of the last snapshot's size, because compaction writes
-/// the whole state twice (checkpoint and snapshot). Replaying that much log takes a few tenths of a second for a state
-/// that fits in memory comfortably.
+/// the whole state. Replaying that much log takes a few tenths of a second for a state that fits in memory comfortably.
 const COMPACTION_RATIO: u64 = 4;
 
 impl Driver {
@@ -81,21 +80,10 @@ impl Driver {
 
     fn decode(&mut self, entry: Entry) -> Result<Decoded, Error> {
         let position = Position { index: entry.index, term: entry.term };
-        let decode_error =
-            |reason: String| Error::Fatal { reason: format!("cannot decode log entry {}: {reason}", entry.index) };
-        let payload = match entry.entry_type {
-            EntryType::EntryNormal if entry.data.is_empty() => Payload::Empty,
-            EntryType::EntryNormal => {
-                Payload::Proposal(command::decode(entry.data.clone()).map_err(|error| decode_error(error.to_string()))?)
-            }
-            EntryType::EntryConfChange => {
-                let change: ConfChange = parse(&entry.data).map_err(decode_error)?;
-                Payload::Members(self.apply_conf_change(&conf_change_v2(change))?)
-            }
-            EntryType::EntryConfChangeV2 => {
-                let change: ConfChangeV2 = parse(&entry.data).map_err(decode_error)?;
-                Payload::Members(self.apply_conf_change(&change)?)
-            }
+        let payload = match entry::decode(&entry)? {
+            EntryPayload::Empty => Payload::Empty,
+            EntryPayload::Proposal(proposal) => Payload::Proposal(proposal),
+            EntryPayload::ConfChange(change) => Payload::Members(self.apply_conf_change(&change)?),
         };
         // See `CONTEXT_BYTES` for the layout.
         let proposer = entry.context.get(..8);
@@ -151,7 +139,7 @@ impl Driver {
         if state.needs_trim(&self.limits, log_time) {
             trimmed.changes = state.trim(&self.limits, log_time);
             let log_growth = self.shared.gauges.log_size().saturating_sub(self.log_bytes_compacted);
-            let may_start = !self.snapshot_in_progress && self.now() >= self.next_snapshot;
+            let may_start = self.may_snapshot() && state.base().position.index >= self.scrub.index;
             let due =
                 may_start && log_growth > self.sizes.compact_after_bytes.max(COMPACTION_RATIO * self.snapshot_bytes);
             trimmed.base = due.then(|| state.deferred_base_image());
@@ -196,9 +184,4 @@ enum Payload {
     Empty,
     Proposal(Proposal),
     Members(Members),
-}
-
-pub(super) fn parse<M: protobuf::Message>(data: &Bytes) -> Result<M, String> {
-    let mut message = M::new();
-    message.merge_from_bytes(data).map(|()| message).map_err(|error| error.to_string())
 }

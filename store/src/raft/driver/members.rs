@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use raft::{
     StateRole,
-    eraftpb::{ConfChange, ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, EntryType},
+    eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, Entry, EntryType},
 };
 use tokio::sync::oneshot;
 
 use super::{
-    CONTEXT_BYTES, Driver, INACTIVE_AFTER, MAX_PROMOTION_LAG, SLOW_DISK_COOLDOWN, SLOW_DISK_THRESHOLD, apply::parse,
-    put_context,
+    CONTEXT_BYTES, Driver, INACTIVE_AFTER, MAX_PROMOTION_LAG, SLOW_DISK_COOLDOWN, SLOW_DISK_THRESHOLD, put_context,
 };
 use crate::{
     Error, MemberChange, Membership,
     input::Waiter,
     mvcc::{CommandOutput, Members},
+    raft::entry::parse,
 };
 
 impl Driver {
@@ -187,11 +187,4 @@ impl Driver {
         }
         Ok(members)
     }
-}
-
-/// Converts a `ConfChange` to a `ConfChangeV2`.
-pub(super) fn conf_change_v2(change: ConfChange) -> ConfChangeV2 {
-    let single =
-        ConfChangeSingle { change_type: change.change_type, node_id: change.node_id, ..ConfChangeSingle::default() };
-    ConfChangeV2 { changes: vec![single].into(), context: change.context, ..ConfChangeV2::default() }
 }
