@@ -48,6 +48,8 @@ class Process:
 
     def anonymous_bytes(self) -> int:
         pid = self.pid() if self._launcher.returncode is None else None
+        if pid is None:
+            return 0
         try:
             _, resident, shared, *_ = Path(f"/proc/{pid}/statm").read_text().split()
         except OSError:
@@ -103,6 +105,7 @@ class Host:
     def power_off(self) -> None:
         self.check_memory()
         subprocess.check_output(shell('power_off "$1"', self.name))
+        self._cgroup = None
         for process in self.processes:
             process.wait()
 

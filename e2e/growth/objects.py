@@ -70,7 +70,8 @@ def ingress(name: str, namespace: str, backend: str) -> Object:
 def application(name: str, namespace: str) -> Iterator[Object]:
     """Yields a Deployment of one pod with its ConfigMap, Service, Ingress and NetworkPolicy."""
     own_pods = {"matchLabels": {"app": name}}
-    policy = {"podSelector": own_pods, "ingress": [{"from": [{"podSelector": own_pods}]}]}
+    the_ingress = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}}}
+    policy = {"podSelector": own_pods, "ingress": [{"from": [{"podSelector": own_pods}, the_ingress]}]}
     yield new("v1", "ConfigMap", name, namespace, data={"mode": "production"})
     yield deployment(name, namespace, 1)
     yield service(name, namespace)

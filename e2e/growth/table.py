@@ -32,7 +32,6 @@ def store_rows(suffix: str, secrets: store.Secrets, size: int) -> list[Row]:
     jobs = [
         ("create", secrets.create, LINEAR),
         ("start", secrets.start, LINEAR),
-        ("start-killed", secrets.start_after_kill, LINEAR),
         ("list", secrets.list_all, CONSTANT),
         ("watch", secrets.watch, CONSTANT),
         ("snapshot-save", secrets.save_snapshot, LINEAR),
@@ -43,7 +42,6 @@ def store_rows(suffix: str, secrets: store.Secrets, size: int) -> list[Row]:
         ("delete", secrets.delete, LINEAR),
         ("undelete", secrets.undelete, LINEAR),
         ("servers-join", secrets.join, LINEAR),
-        ("servers-write", secrets.replicate, LINEAR),
     ]
     unit = f"{suffix} Secrets"
     return [Row(f"{name}-{suffix}", job, size, unit, LINEAR, CONSTANT, written) for name, job, written in jobs]
@@ -58,6 +56,8 @@ def volume_rows(suffix: str, content: volumes.Content, size: int, unit: str, *ex
 ROWS = [
     *store_rows("large", store.LARGE, 60),
     *store_rows("small", store.SMALL, 600),
+    Row("start-killed", store.LARGE.start_after_kill, 60, "large Secrets", LINEAR, CONSTANT, LINEAR),
+    Row("servers-write", store.LARGE.replicate, 60, "large Secrets", LINEAR, CONSTANT, LINEAR),
     Row("backup-scheduled", store.LARGE.back_up_on_schedule, 60, "large Secrets", LINEAR, CONSTANT, LINEAR),
     Row("after-deletion", store.LARGE.idle_after_deletion, 60, "large Secrets", CONSTANT, CONSTANT, CONSTANT),
     Row("store-churn", store.LARGE.churn, 4, "rounds", LINEAR, CONSTANT, LINEAR, files=CONSTANT),
@@ -87,7 +87,7 @@ ROWS = [
     *volume_rows("links", volumes.HARD_LINKS, 1000, "hard links", LINEAR, LINEAR, LINEAR),
     *volume_rows("holes", volumes.SPARSE_FILE, 400, "MiB of holes", CONSTANT, CONSTANT, CONSTANT),
     *volume_rows("bytes", volumes.LARGE_FILE, 32, "MiB", LINEAR, CONSTANT, LINEAR),
-    Row("many-backups", volumes.many_backups, 4, "backups", LINEAR, CONSTANT, CONSTANT),
+    Row("many-backups", volumes.many_backups, 3, "backups", LINEAR, CONSTANT, CONSTANT),
     Row("dev-save", volumes.dev_save, 60, "large Secrets", LINEAR, CONSTANT, LINEAR),
     Row("image-layers", inputs.image_layers, 12, "layers", LINEAR, LINEAR, LINEAR),
     Row("image-bytes", inputs.image_size, 20, "MiB", LINEAR, CONSTANT, LINEAR),

@@ -7,8 +7,10 @@ import shutil
 import signal
 import subprocess
 import sys
+import threading
 import urllib.request
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -24,7 +26,8 @@ from e2e.growth.hosts import MIB
 MEMORY_MIB = {"server": 256, "node-1": 224, "node-2": 256, "node-3": 256}
 EXPECTED_QUOTA_BYTES = 0.4 * (min(MEMORY_MIB.values()) - 128) * MIB
 NODE_PORT = 30080
-REQUEST_SECONDS = 10
+REQUEST_TIMEOUT_SECONDS = 10
+REQUEST_INTERVAL_SECONDS = 0.2
 
 
 class ThreeServers:
@@ -40,7 +43,7 @@ class ThreeServers:
         self.releases = Releases(self.first.host.address, self.first.kubeconfig.read_text())
 
     def run(self) -> None:
-        with self.step("the application starts"):
+        with self.step("the application starts", has_outage=True):
             self.deploy()
         with self.step("the store is filled until the servers refuse"):
             print(self.releases.fill())
@@ -57,7 +60,7 @@ class ThreeServers:
             for server in self.servers:
                 server.stop(signal.SIGKILL)
                 server.start()
-        with self.step("all servers return from a power failure"):
+        with self.step("all servers return from a power failure", has_outage=True):
             self.reboot()
         with self.step("a lost server is replaced"):
             self.replace(self.servers[2])
@@ -68,7 +71,7 @@ class ThreeServers:
             print(self.releases.make_room())
 
     @contextmanager
-    def step(self, description: str) -> Iterator[None]:
+    def step(self, description: str, *, has_outage: bool = False) -> Iterator[None]:
         """Runs a step, checks the servers and the application, and prints each host's peak of anonymous memory."""
 
         def memory_of(name: str) -> int:
@@ -78,6 +81,8 @@ class ThreeServers:
             peaks = {name: stack.enter_context(meter.peak_of(partial(memory_of, name))) for name in MEMORY_MIB}
             for host in self.cluster.hosts:
                 stack.callback(host.check_memory)
+            if not has_outage:
+                stack.enter_context(application_keeps_answering(self.first))
             yield
             for server in self.servers:
                 server.wait_until_ready()
@@ -133,8 +138,26 @@ class ThreeServers:
             require(running.stat().st_size == size, f"{server.host.name} runs the old binary")
 
 
+@contextmanager
+def application_keeps_answering(server: Server) -> Iterator[None]:
+    done = threading.Event()
+
+    def call() -> None:
+        while not done.wait(REQUEST_INTERVAL_SECONDS):
+            require(application_answers(server), "the application has sent a wrong response")
+
+    with ThreadPoolExecutor(1) as pool:
+        caller = pool.submit(call)
+        try:
+            yield
+        finally:
+            done.set()
+        require(caller.exception() is None, f"a request to the application has failed: {caller.exception()}")
+
+
 def application_answers(server: Server) -> bool:
-    with urllib.request.urlopen(f"http://{server.host.address}:{NODE_PORT}/", timeout=REQUEST_SECONDS) as response:
+    url = f"http://{server.host.address}:{NODE_PORT}/"
+    with urllib.request.urlopen(url, timeout=REQUEST_TIMEOUT_SECONDS) as response:
         return bool(response.read() == b"welcome\n")
 
 

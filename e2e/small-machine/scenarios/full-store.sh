@@ -21,7 +21,7 @@ sample_memory() {
   local pattern='RssAnon:[[:space:]]*([0-9]+).*MemAvailable: *([0-9]+).*AnonPages: *([0-9]+)'
   exec {pause}<> <(:)
   while :; do
-    if [ -d "/proc/$pid" ]; then
+    if [ -e "/proc/$pid/status" ]; then
       read -rd '' status <"/proc/$pid/status"
       read -rd '' meminfo </proc/meminfo
       [[ ! $status$meminfo =~ $pattern ]] || echo "${BASH_REMATCH[1]} ${BASH_REMATCH[3]} ${BASH_REMATCH[2]}"
