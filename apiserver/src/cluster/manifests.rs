@@ -2,6 +2,8 @@
 //!
 //! Nothing is pruned, so moving a file by mistake loses nothing.
 
+pub mod archive;
+mod parse;
 mod scan;
 
 use std::{
@@ -16,11 +18,14 @@ use api::{
     json::{non_empty_str, str_field},
     meta,
 };
-use input::{Node, SkippedFiles};
+use input::SkippedFiles;
 use kinds::managed_fields::{Force, Operation};
 use serde_json::Value;
 
-use self::scan::{FileStamp, Scan, Skip};
+use self::{
+    parse::Object,
+    scan::{FileStamp, Scan, Skip},
+};
 use crate::{
     app::App,
     crd_watch,
@@ -31,8 +36,10 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The poll interval after a new error.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// A hundred times the object size limit.
-const MAX_FILE_BYTES: u64 = 150 << 20;
+/// How many attempts follow each other without a skipped poll.
+const PROMPT_ATTEMPTS: u32 = 4;
+/// Each further attempt skips one more poll, up to this many: a retry every 30 seconds.
+const MAX_SKIPPED_POLLS: u32 = 5;
 /// The field manager.
 pub const MANAGER: &str = "minik8s-manifests";
 
@@ -50,6 +57,7 @@ pub async fn run(app: Arc<App>) {
     let mut progress: BTreeMap<PathBuf, Progress> = BTreeMap::new();
     let (mut previous_errors, mut logged) = (BTreeSet::new(), BTreeSet::new());
     let mut skipped = SkippedFiles::default();
+    let mut previous_generation = 0;
     loop {
         let mut errors: BTreeSet<String> = BTreeSet::new();
         let root = dir.clone();
@@ -64,12 +72,18 @@ pub async fn run(app: Arc<App>) {
         progress.retain(|path, progress| {
             scan.found.get(path) == Some(&progress.stamp) || path.ancestors().any(is_unreadable)
         });
+        // A new file or kind may be what a failed object lacks.
+        let generation = app.kinds.catalog().generation;
+        if generation != previous_generation || scan.found.keys().any(|path| !progress.contains_key(path)) {
+            progress.values_mut().for_each(|progress| progress.backoff = Backoff::default());
+        }
+        previous_generation = generation;
         for (path, stamp) in scan.found {
-            let progress = progress
-                .entry(path.clone())
-                .or_insert_with(|| Progress { stamp, applied_indexes: Some(BTreeSet::new()) });
-            let failures = apply(&app, &path, progress).await;
-            errors.extend(failures.into_iter().map(|message| format!("{}: {message}", path.display())));
+            let progress = progress.entry(path.clone()).or_insert_with(|| Progress::new(stamp));
+            if progress.backoff.is_due() {
+                apply(&app, &path, progress).await;
+            }
+            errors.extend(progress.errors.iter().map(|message| format!("{}: {message}", path.display())));
         }
         // Log an error once, and only if it survives a retry: a new CRD takes a moment to be served.
         logged.retain(|message| errors.contains(message));
@@ -84,63 +98,78 @@ pub async fn run(app: Arc<App>) {
     }
 }
 
-/// A file's apply progress.
+/// The progress of one version of a file, which is parsed only once.
 struct Progress {
     stamp: FileStamp,
-    /// Indexes of the applied objects; `None` once all are.
-    applied_indexes: Option<BTreeSet<usize>>,
+    /// The objects that are not applied yet. `None` until the file has been read.
+    pending: Option<Vec<Object>>,
+    /// Those of the last attempt.
+    errors: Vec<String>,
+    backoff: Backoff,
 }
 
-/// Applies a file's pending objects one by one. Returns the errors.
-async fn apply(app: &App, path: &Path, progress: &mut Progress) -> Vec<String> {
-    let Some(applied) = &mut progress.applied_indexes else { return Vec::new() };
-    let objects = match read(path) {
-        Ok(objects) => objects,
-        Err(message) => return vec![message],
-    };
-    if objects.is_empty() {
-        tracing::warn!(file = %path.display(), "skipping manifest: it has no objects");
-        progress.applied_indexes = None;
-        return Vec::new();
+impl Progress {
+    fn new(stamp: FileStamp) -> Progress {
+        Progress { stamp, pending: None, errors: Vec::new(), backoff: Backoff::default() }
     }
-    let mut failures = Vec::new();
-    for (index, (line, object)) in objects.into_iter().enumerate() {
-        if applied.contains(&index) {
-            continue;
+}
+
+/// Decides at which polls a file's pending objects are tried.
+#[derive(Default)]
+struct Backoff {
+    attempts: u32,
+    polls_to_skip: u32,
+}
+
+impl Backoff {
+    fn is_due(&mut self) -> bool {
+        if self.polls_to_skip > 0 {
+            self.polls_to_skip -= 1;
+            return false;
         }
-        let description = format!("line {line}: {} {:?}", str_field(&object, "kind"), meta::name(&object));
-        match apply_one(app, object).await {
-            Ok(()) => drop(applied.insert(index)),
-            Err(message) => failures.push(format!("{description}: {message}")),
+        self.attempts = self.attempts.saturating_add(1);
+        self.polls_to_skip = self.attempts.saturating_sub(PROMPT_ATTEMPTS - 1).min(MAX_SKIPPED_POLLS);
+        true
+    }
+}
+
+/// Reads a file if necessary, and applies its pending objects one by one.
+async fn apply(app: &App, path: &Path, progress: &mut Progress) {
+    if progress.pending.is_none() {
+        read(path, progress).await;
+    }
+    let Some(objects) = progress.pending.take_if(|objects| !objects.is_empty()) else { return };
+    progress.errors.clear();
+    let pending = progress.pending.insert(Vec::new());
+    for object in objects {
+        if let Err(message) = apply_one(app, &object).await {
+            progress.errors.push(format!("{}: {message}", object.description));
+            pending.push(object);
         }
     }
-    if failures.is_empty() {
+    if pending.is_empty() {
         tracing::info!(file = %path.display(), "applied");
-        progress.applied_indexes = None;
-    }
-    failures
-}
-
-/// Reads a file's objects with their line numbers.
-fn read(path: &Path) -> Result<Vec<(usize, Value)>, String> {
-    let text = input::read_at_most(path, MAX_FILE_BYTES).map_err(|error| error.to_string())?;
-    let documents = input::documents(&text).map_err(|error| error.to_string())?;
-    let objects = documents.iter().flat_map(list_items).map(|node| node.to_value().map(|object| (node.line(), object)));
-    objects.collect::<Result<_, _>>().map_err(|error| error.to_string())
-}
-
-/// The items of a `List` or of a typed list such as `ConfigMapList`. Any other document is one object.
-fn list_items(document: &Node) -> &[Node] {
-    let kind = document.get("kind").and_then(Node::as_text).unwrap_or_default();
-    let is_named = document.get("metadata").and_then(|metadata| metadata.get("name")).is_some();
-    match document.get("items").and_then(Node::as_list) {
-        items if kind == "List" => items.unwrap_or_default(),
-        Some(items) if kind.ends_with("List") && !is_named => items,
-        _ => std::slice::from_ref(document),
     }
 }
 
-async fn apply_one(app: &App, mut object: Value) -> Result<(), String> {
+async fn read(path: &Path, progress: &mut Progress) {
+    let file = path.to_owned();
+    let Ok(result) = tokio::task::spawn_blocking(move || parse::objects(&file)).await else { return };
+    progress.errors = Vec::from_iter(result.as_ref().err().map(ToString::to_string));
+    progress.pending = match result {
+        Ok(objects) if objects.is_empty() => {
+            tracing::warn!(file = %path.display(), "skipping manifest: it has no objects");
+            Some(objects)
+        }
+        Ok(objects) => Some(objects),
+        // Only a change of the file can help.
+        Err(parse::Error::Syntax(_)) => Some(Vec::new()),
+        Err(parse::Error::Read(_)) => None,
+    };
+}
+
+async fn apply_one(app: &App, object: &Object) -> Result<(), String> {
+    let mut object: Value = serde_json::from_str(&object.json).map_err(|error| error.to_string())?;
     if !object["metadata"].is_object() {
         return Err("it has no metadata".to_owned());
     }
@@ -176,19 +205,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_documents_and_lists() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("a.yaml");
-        let read = |content: &str| {
-            fs::write(&path, content).unwrap();
-            read(&path).map(|objects| {
-                objects.iter().map(|(_, it)| str_field(it, "kind").to_owned()).collect::<Vec<_>>().join(" ")
-            })
-        };
-        assert_eq!(read("---\nkind: A\n---\n# nothing\n---\nkind: B\n").as_deref(), Ok("A B"));
-        assert_eq!(read(r#"{"kind": "List", "items": [{"kind": "A"}, {"kind": "B"}]}"#).as_deref(), Ok("A B"));
-        assert_eq!(read("kind: AList\nitems: [{kind: A}]").as_deref(), Ok("A"));
-        assert_eq!(read("").as_deref(), Ok(""));
-        assert!(read("kind: [").is_err());
+    fn attempts_become_rarer() {
+        let mut backoff = Backoff::default();
+        let due: Vec<u32> = (0..30).filter(|_| backoff.is_due()).collect();
+        assert_eq!(due, [0, 1, 2, 3, 5, 8, 12, 17, 23, 29]);
     }
 }
