@@ -1,6 +1,9 @@
 //! API discovery (legacy and aggregated) and the OpenAPI v2 and v3 endpoints.
 
-use std::sync::Arc;
+use std::{
+    io::{self, Write},
+    sync::Arc,
+};
 
 use api::{
     json::{is_true, str_field},
@@ -12,7 +15,7 @@ use http::{HeaderMap, Response, StatusCode, header};
 use kinds::{
     catalog::{AggregatedApi, Catalog},
     kind::{Kind, Subresource},
-    openapi,
+    openapi::{self, swagger::Encoding},
     status::Status,
 };
 use serde_json::{Value, json};
@@ -90,7 +93,7 @@ pub fn core(app: &App, headers: &HeaderMap) -> Result<Response<Body>, Status> {
         }),
         form => aggregated(&catalog, form, |group| group.is_empty()),
     };
-    app.caches.documents.get(&catalog, &format!("/api {form:?}"), build).respond(form.content_type(), headers)
+    Ok(app.caches.documents.get(&catalog, &format!("/api {form:?}"), build).respond(form.content_type(), headers))
 }
 
 /// `/apis`
@@ -105,7 +108,7 @@ pub fn groups(kinds: &ServedKinds, caches: &ResponseCaches, headers: &HeaderMap)
         }
         form => aggregated(&catalog, form, |group| !group.is_empty()),
     };
-    caches.documents.get(&catalog, &format!("/apis {form:?}"), build).respond(form.content_type(), headers)
+    Ok(caches.documents.get(&catalog, &format!("/apis {form:?}"), build).respond(form.content_type(), headers))
 }
 
 fn api_group(group: &str, versions: &[&str]) -> Value {
@@ -321,7 +324,7 @@ pub fn openapi_index(
 ) -> Result<Response<Body>, Status> {
     let catalog = kinds.catalog();
     let document = caches.documents.get(&catalog, "/openapi/v3", || openapi::index(&catalog, hash));
-    document.respond("application/json", headers)
+    Ok(document.respond("application/json", headers))
 }
 
 /// `/openapi/v3/apis/apps/v1` and others
@@ -332,34 +335,38 @@ pub async fn openapi(
     headers: &HeaderMap,
 ) -> Result<Response<Body>, Status> {
     let name = format!("/openapi/v3/{path}");
-    let build = move |catalog: &Catalog| Some(openapi::document(catalog, &path)?.to_string().into_bytes());
-    build_large(kinds, caches, &name, build).await?.respond("application/json", headers)
+    let write = move |catalog: &Catalog, out: &mut dyn Write| openapi::write(catalog, &path, out);
+    Ok(build_large(kinds, caches, name, write).await?.respond("application/json", headers))
 }
 
-/// Builds an expensive document on a blocking thread. Concurrent requests share the result.
+/// Builds an expensive document on a blocking thread, one at a time. Concurrent requests share the result, even if the
+/// first one is canceled.
 async fn build_large(
     kinds: &ServedKinds,
     caches: &ResponseCaches,
-    name: &str,
-    build: impl FnOnce(&Catalog) -> Option<Vec<u8>> + Send + 'static,
+    name: String,
+    write: impl FnOnce(&Catalog, &mut dyn Write) -> io::Result<()> + Send + 'static,
 ) -> Result<Document, Status> {
-    let catalog = kinds.catalog();
-    let cached = || caches.documents.cached(&catalog, name);
-    if let Some(document) = cached() {
+    if let Some(document) = caches.documents.cached(&kinds.catalog(), &name) {
         return Ok(document);
     }
-    let _guard = caches.documents.build_lock.lock().await;
-    if let Some(document) = cached() {
+    let guard = caches.documents.build_lock.clone().lock_owned().await;
+    let (catalog, documents) = (kinds.catalog(), caches.documents.clone());
+    if let Some(document) = documents.cached(&catalog, &name) {
         return Ok(document);
     }
-    let build_catalog = catalog.clone();
-    let bytes = tokio::task::spawn_blocking(move || build(&build_catalog).map(|bytes| openapi::gzip(&bytes))).await;
-    let bytes = bytes
-        .map_err(|_| Status::internal("failed to build the OpenAPI document"))?
-        .ok_or_else(Status::no_such_resource)?;
-    let document = Document::gzipped(bytes.map_err(Status::internal)?);
-    caches.documents.insert(&catalog, name, &document);
-    Ok(document)
+    let build = move || {
+        let document = Document::gzipped(openapi::gzip(|out| write(&catalog, out))?);
+        documents.insert(&catalog, &name, &document);
+        drop(guard);
+        io::Result::Ok(document)
+    };
+    match tokio::task::spawn_blocking(build).await {
+        Ok(Ok(document)) => Ok(document),
+        Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => Err(Status::no_such_resource()),
+        Ok(Err(error)) => Err(Status::internal(error)),
+        Err(_) => Err(Status::internal("failed to build the OpenAPI document")),
+    }
 }
 
 /// The media types of `/openapi/v2`. Older clients request protobuf by the name with `@`. That is not a valid media
@@ -393,11 +400,10 @@ impl SwaggerForm {
         accept.split(',').find_map(form).ok_or_else(|| Status::not_acceptable(&SWAGGER_FORMS.map(|(name, _)| name)))
     }
 
-    fn build(self, catalog: &Catalog) -> Vec<u8> {
-        let document = openapi::swagger::document(catalog);
+    fn encoding(self) -> Encoding {
         match self {
-            Self::Json => document.to_string().into_bytes(),
-            Self::Protobuf => openapi::gnostic::encode(&document),
+            Self::Json => Encoding::Json,
+            Self::Protobuf => Encoding::Protobuf,
         }
     }
 }
@@ -409,8 +415,9 @@ pub async fn swagger(
     headers: &HeaderMap,
 ) -> Result<Response<Body>, Status> {
     let form = SwaggerForm::accepted(header_text(headers, header::ACCEPT))?;
-    let document = build_large(kinds, caches, form.content_type(), move |catalog| Some(form.build(catalog))).await?;
-    document.respond(form.content_type(), headers)
+    let write = move |catalog: &Catalog, out: &mut dyn Write| openapi::swagger::write(catalog, form.encoding(), out);
+    let document = build_large(kinds, caches, form.content_type().to_owned(), write).await?;
+    Ok(document.respond(form.content_type(), headers))
 }
 
 #[cfg(test)]

@@ -1,16 +1,30 @@
 //! Caches discovery and OpenAPI documents per catalog generation.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    io::{Cursor, Read},
+    iter,
+    sync::Arc,
+};
 
 use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
-use kinds::{catalog::Catalog, openapi, status::Status};
+use kinds::{catalog::Catalog, openapi};
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use crate::{request::negotiation::header_text, response};
+use crate::{
+    request::negotiation::header_text,
+    response::{self, StreamMemory},
+};
+
+/// The limit on all cached documents. It fits those of several hundred large CRDs.
+const MAX_CACHED_BYTES: usize = 64 << 20;
+const GUNZIP_CHUNK_BYTES: usize = 32 << 10;
+/// The decompressor's state, and the chunks that a connection holds.
+const GUNZIP_MEMORY_BYTES: usize = 256 << 10;
 
 /// A cached document with its ETag.
 #[derive(Clone)]
@@ -43,19 +57,18 @@ impl Document {
         Self { body, encoding, etag }
     }
 
-    pub fn respond(&self, content_type: &'static str, headers: &HeaderMap) -> Result<Response<Body>, Status> {
+    pub fn respond(&self, content_type: &'static str, headers: &HeaderMap) -> Response<Body> {
         let header_contains =
             |name, expected: &str| header_text(headers, name).split(',').any(|value| value.trim() == expected);
         let send_gzipped = self.encoding == BodyEncoding::Gzipped && header_contains(header::ACCEPT_ENCODING, "gzip");
-        let (code, body) = match self.encoding {
-            _ if header_contains(header::IF_NONE_MATCH, &self.etag) => (StatusCode::NOT_MODIFIED, Bytes::new()),
-            BodyEncoding::Gzipped if !send_gzipped => {
-                let unpacked = openapi::gunzip(&self.body).map_err(Status::internal)?;
-                (StatusCode::OK, unpacked.into())
+        let mut response = match self.encoding {
+            _ if header_contains(header::IF_NONE_MATCH, &self.etag) => {
+                response::bytes(StatusCode::NOT_MODIFIED, content_type, Body::empty())
             }
-            _ => (StatusCode::OK, self.body.clone()),
+            BodyEncoding::Gzipped if !send_gzipped => self.stream_decompressed(content_type),
+            _ => response::bytes(StatusCode::OK, content_type, self.body.clone()),
         };
-        let mut response = response::bytes(code, content_type, body);
+        let code = response.status();
         let response_headers = response.headers_mut();
         if let Ok(etag) = HeaderValue::from_str(&self.etag) {
             response_headers.insert(header::ETAG, etag);
@@ -64,17 +77,30 @@ impl Document {
         if send_gzipped && code == StatusCode::OK {
             response_headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         }
-        Ok(response)
+        response
+    }
+
+    fn stream_decompressed(&self, content_type: &'static str) -> Response<Body> {
+        let mut document = openapi::gunzip(Cursor::new(self.body.clone()));
+        let chunks = iter::from_fn(move || {
+            let mut chunk = Vec::with_capacity(GUNZIP_CHUNK_BYTES);
+            let read = document.by_ref().take(GUNZIP_CHUNK_BYTES as u64).read_to_end(&mut chunk);
+            read.map(|length| (length > 0).then_some(chunk)).transpose()
+        });
+        let body = Body::from_stream(futures_util::stream::iter(chunks));
+        let mut response = response::bytes(StatusCode::OK, content_type, body);
+        // The response keeps the compressed document even if the cache drops it.
+        response.extensions_mut().insert(StreamMemory(self.body.len() + GUNZIP_MEMORY_BYTES));
+        response
     }
 }
 
-/// The documents of one catalog generation, by name. Needs no eviction: there is at most one document per group
-/// version and media type.
-#[derive(Default)]
+/// The documents of one catalog generation, by name. Clones share them.
+#[derive(Clone, Default)]
 pub struct Documents {
-    cache: Mutex<Cache>,
+    cache: Arc<Mutex<Cache>>,
     /// Serializes the building of large documents.
-    pub build_lock: tokio::sync::Mutex<()>,
+    pub build_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Default)]
@@ -97,10 +123,14 @@ impl Documents {
         self.lock_for(catalog).documents.get(name).cloned()
     }
 
-    /// Caches a document unless its catalog is outdated.
+    /// Caches a document unless its catalog is outdated. A full cache first drops its OpenAPI documents.
     pub fn insert(&self, catalog: &Catalog, name: &str, document: &Document) {
         let mut cache = self.lock_for(catalog);
         if cache.generation == catalog.generation {
+            let cached_bytes: usize = cache.documents.values().map(|cached| cached.body.len()).sum();
+            if cached_bytes + document.body.len() > utils::memory::fit(MAX_CACHED_BYTES) {
+                cache.documents.retain(|_, cached| cached.encoding == BodyEncoding::Plain);
+            }
             cache.documents.insert(name.to_owned(), document.clone());
         }
     }
@@ -116,6 +146,7 @@ impl Documents {
 
 #[cfg(test)]
 mod tests {
+    use http_body_util::BodyExt;
     use serde_json::json;
 
     use super::*;
@@ -124,23 +155,40 @@ mod tests {
     fn matching_etag_yields_not_modified() {
         let document = Document::new(&json!({"a": 1}));
         let mut headers = HeaderMap::new();
-        assert_eq!(document.respond("application/json", &headers).unwrap().status(), StatusCode::OK);
+        assert_eq!(document.respond("application/json", &headers).status(), StatusCode::OK);
         headers.insert(header::IF_NONE_MATCH, document.etag.parse().unwrap());
-        assert_eq!(document.respond("application/json", &headers).unwrap().status(), StatusCode::NOT_MODIFIED);
+        assert_eq!(document.respond("application/json", &headers).status(), StatusCode::NOT_MODIFIED);
+    }
+
+    #[tokio::test]
+    async fn gzipped_document_is_decompressed_in_chunks() {
+        let text = "some text ".repeat(100_000);
+        let document = Document::gzipped(openapi::gzip(|out| out.write_all(text.as_bytes())).unwrap());
+        let respond = |accepted: &str| {
+            document
+                .respond("text/plain", &HeaderMap::from_iter([(header::ACCEPT_ENCODING, accepted.parse().unwrap())]))
+        };
+        let gzipped = respond("deflate, gzip");
+        assert!(gzipped.headers().contains_key(header::CONTENT_ENCODING));
+        assert!(gzipped.into_body().collect().await.unwrap().to_bytes().len() < text.len() / 10);
+        let (mut plain, mut received) = (respond("identity"), Vec::new());
+        assert!(!plain.headers().contains_key(header::CONTENT_ENCODING));
+        while let Some(frame) = plain.frame().await {
+            let chunk = frame.unwrap().into_data().unwrap();
+            assert!(chunk.len() <= GUNZIP_CHUNK_BYTES);
+            received.extend_from_slice(&chunk);
+        }
+        assert!(received == text.as_bytes());
     }
 
     #[test]
-    fn gzipped_document_is_decompressed_on_demand() {
-        let text = "some text ".repeat(1000);
-        let document = Document::gzipped(openapi::gzip(text.as_bytes()).unwrap());
-        let size = |accepted: &str| {
-            let headers = HeaderMap::from_iter([(header::ACCEPT_ENCODING, accepted.parse().unwrap())]);
-            let response = document.respond("text/plain", &headers).unwrap();
-            let size = http_body::Body::size_hint(response.body()).exact().unwrap();
-            (response.headers().contains_key(header::CONTENT_ENCODING), size)
-        };
-        assert_eq!(size("identity"), (false, 10_000));
-        let (is_gzipped, size) = size("deflate, gzip");
-        assert!(is_gzipped && size < 1000, "{size}");
+    fn full_cache_drops_documents() {
+        let (documents, catalog) = (Documents::default(), kinds::catalog::built_in());
+        let body = Bytes::from(vec![0; utils::memory::fit(MAX_CACHED_BYTES) / 2]);
+        let large = Document { body, encoding: BodyEncoding::Gzipped, etag: String::new() };
+        for name in ["a", "b", "c"] {
+            documents.insert(catalog, name, &large);
+        }
+        assert_eq!(["a", "b", "c"].map(|name| documents.cached(catalog, name).is_some()), [false, false, true]);
     }
 }

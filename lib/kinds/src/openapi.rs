@@ -3,16 +3,17 @@
 //!
 //! Types and descriptions come from `k8s-openapi` (see `build/`), merge rules and defaults from [`api::schema`],
 //! paths from the [catalog](crate::catalog), and custom resource schemas from their CRDs. Documents are built on
-//! request; clients cache them by the hash in the URL.
+//! request; clients cache them by the hash in the URL. They are written one path or schema at a time, because a whole
+//! one takes several times its size as a value.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::{self, Read, Write},
+    io::{self, BufRead, Read, Write},
     sync::Arc,
 };
 
 use api::VERSION;
-use flate2::{Compression, read::GzDecoder, write::GzEncoder};
+use flate2::{Compression, bufread::GzDecoder, write::GzEncoder};
 use serde_json::{Map, Value, json};
 
 use self::crd::OpenApiVersion;
@@ -57,30 +58,56 @@ pub fn index(catalog: &Catalog, hash: impl Fn(&[&Arc<Kind>]) -> String) -> Value
     json!({ "paths": paths })
 }
 
-/// Builds the v3 document at a path such as `apis/<group>/<version>`, if there is one.
-pub fn document(catalog: &Catalog, path: &str) -> Option<Value> {
-    let kinds = documents(catalog).remove(path)?;
-    let (paths, mut referenced) = (paths::build_paths(path, &kinds), BTreeSet::new());
-    paths.values().for_each(|item| schemas::collect_refs(item, &mut referenced));
-    let mut document =
-        json!({ "openapi": "3.0.0", "info": info(), "components": { "securitySchemes": security_schemes() } });
-    // Assigned separately, because `json!` would copy these large values.
-    document["components"]["schemas"] = schemas::build_schemas(referenced, &kinds, OpenApiVersion::V3).into();
-    document["paths"] = paths.into();
-    Some(document)
+/// Writes the v3 document at a path such as `apis/<group>/<version>`. Fails with `NotFound` if there is none.
+pub fn write(catalog: &Catalog, path: &str, out: &mut dyn Write) -> io::Result<()> {
+    let kinds = documents(catalog).remove(path).ok_or(io::ErrorKind::NotFound)?;
+    let mut referenced = BTreeSet::new();
+    write!(out, r#"{{"openapi":"3.0.0","info":{},"paths":"#, info())?;
+    write_object(out, |emit| {
+        paths::items(path, &kinds).try_for_each(|(path, item)| {
+            schemas::collect_refs(&item, &mut referenced);
+            emit(&path, item)
+        })
+    })?;
+    write!(out, r#","components":{{"securitySchemes":{},"schemas":"#, security_schemes())?;
+    write_object(out, |emit| schemas::emit_all(referenced, &kinds, OpenApiVersion::V3, emit))?;
+    out.write_all(b"}}")
 }
 
-/// Gzips a document for caching and sending. Level 1 of zlib-rs compresses poorly.
-pub fn gzip(document: &[u8]) -> io::Result<Vec<u8>> {
+/// Takes one member of a large object: a path, a parameter or a schema.
+type Emit<'a> = dyn FnMut(&str, Value) -> io::Result<()> + 'a;
+
+/// Writes a JSON object with the members that `fill` emits.
+fn write_object(out: &mut dyn Write, fill: impl FnOnce(&mut Emit<'_>) -> io::Result<()>) -> io::Result<()> {
+    out.write_all(b"{")?;
+    let mut separator = "";
+    fill(&mut |name, value| {
+        let member = format!("{separator}{}:{value}", Value::from(name));
+        separator = ",";
+        out.write_all(member.as_bytes())
+    })?;
+    out.write_all(b"}")
+}
+
+/// Gzips a document while it is written, for caching and sending. Level 1 of zlib-rs compresses poorly.
+pub fn gzip(write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<Vec<u8>> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::new(2));
-    encoder.write_all(document)?;
-    encoder.finish()
+    write(&mut encoder)?;
+    let mut compressed = encoder.finish()?;
+    compressed.shrink_to_fit();
+    Ok(compressed)
 }
 
-pub fn gunzip(compressed: &[u8]) -> io::Result<Vec<u8>> {
-    let mut document = Vec::new();
-    GzDecoder::new(compressed).read_to_end(&mut document)?;
-    Ok(document)
+pub fn gunzip<R: BufRead>(compressed: R) -> impl Read + use<R> {
+    GzDecoder::new(compressed)
+}
+
+/// Returns a v3 document as a value.
+#[cfg(test)]
+fn document(catalog: &Catalog, path: &str) -> Option<Value> {
+    let mut text = Vec::new();
+    write(catalog, path, &mut text).ok()?;
+    Some(serde_json::from_slice(&text).unwrap())
 }
 
 fn info() -> Value {
@@ -291,7 +318,7 @@ mod tests {
         let upstream_paths: BTreeSet<&str> = OPERATIONS.lines().filter(|line| line.starts_with('/')).collect();
         let documents = documents(built_in());
         let paths: BTreeMap<String, Value> =
-            documents.iter().flat_map(|(path, kinds)| paths::build_paths(path, kinds)).collect();
+            documents.iter().flat_map(|(path, kinds)| paths::items(path, kinds)).collect();
         let mut actual = Vec::new();
         for (path, item) in paths.iter().filter(|(path, _)| upstream_paths.contains(&***path)) {
             actual.push(path.clone());

@@ -8,7 +8,7 @@
 use api::protobuf::encode;
 use serde_json::Value;
 
-/// Encodes a document. Keys missing from the tables are a bug, and are omitted.
+/// Encodes a document, or some of its fields. Keys missing from the tables are a bug, and are omitted.
 pub fn encode(document: &Value) -> Vec<u8> {
     let mut out = Vec::new();
     encode_message(&mut out, &DOCUMENT, document);
@@ -246,13 +246,17 @@ mod tests {
     }
 
     fn strings_at(bytes: &[u8], path: &[u32]) -> Vec<String> {
-        fields_at(bytes, path).into_iter().map(|text| String::from_utf8(text.to_vec()).unwrap()).collect()
+        let fields = fields_at(bytes, path).into_iter();
+        let mut strings = Vec::from_iter(fields.map(|text| String::from_utf8(text.to_vec()).unwrap()));
+        strings.sort();
+        strings
     }
 
     #[test]
     fn encodes_whole_document() {
         let document = swagger::document(crate::catalog::built_in());
-        let bytes = encode(&document);
+        let mut bytes = Vec::new();
+        swagger::write(crate::catalog::built_in(), swagger::Encoding::Protobuf, &mut bytes).unwrap();
         assert_eq!(strings_at(&bytes, &[1]), ["2.0"]);
         assert_eq!(strings_at(&bytes, &[2, 1]), ["Kubernetes"]);
         let keys = |v: &Value| -> Vec<String> { v.as_object().unwrap().keys().cloned().collect() };

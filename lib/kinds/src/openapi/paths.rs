@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    iter,
     sync::Arc,
 };
 
@@ -67,21 +68,17 @@ const PATCH_MEDIA_TYPES: &[&str] = &[
 ];
 const ANY_MEDIA_TYPE: &[&str] = &["*/*"];
 
-/// Returns a document's paths: its discovery endpoint and the operations of these kinds.
-pub fn build_paths(document: &str, kinds: &[&Arc<Kind>]) -> Map<String, Value> {
-    let (id_part, tag) = id_part_and_tag(document);
-    let mut builder = PathsBuilder { id_part, tag, paths: BTreeMap::new() };
-    let (operation_name, schema, media_types) = discovery_operation(document);
-    let content = content(schema.as_deref(), media_types);
-    let fields = json!({ "responses": responses(&[], &content) });
-    builder.add(
-        format!("/{document}/"),
-        Operation { method: "get", parameters: BTreeSet::new(), fields },
-        "get",
-        operation_name,
-    );
-    kinds.iter().for_each(|kind| builder.add_kind(kind));
-    builder.paths.into_iter().map(|(path, operations)| (path, path_item(operations))).collect()
+/// Returns a document's paths: its discovery endpoint and the operations of these kinds, built one kind at a time.
+pub fn items<'a>(document: &'a str, kinds: &'a [&'a Arc<Kind>]) -> impl Iterator<Item = (String, Value)> + 'a {
+    iter::once(None).chain(kinds.iter().map(Some)).flat_map(move |kind| {
+        let (id_part, tag) = id_part_and_tag(document);
+        let mut builder = PathsBuilder { id_part, tag, paths: BTreeMap::new() };
+        match kind {
+            Some(kind) => builder.add_kind(kind),
+            None => builder.add_discovery(document),
+        }
+        builder.paths.into_iter().map(|(path, operations)| (path, path_item(operations)))
+    })
 }
 
 /// Returns a document's discovery operation: its name, response type and media types.
@@ -164,6 +161,14 @@ impl PathsBuilder {
         let in_path = ["name", "namespace", "path"].into_iter().filter(|name| path.contains(&format!("{{{name}}}")));
         operation.parameters.extend(in_path.map(|name| (name, "path", "string")));
         self.paths.entry(path).or_default().push(operation);
+    }
+
+    fn add_discovery(&mut self, document: &str) {
+        let (operation_name, schema, media_types) = discovery_operation(document);
+        let content = content(schema.as_deref(), media_types);
+        let fields = json!({ "responses": responses(&[], &content) });
+        let operation = Operation { method: "get", parameters: BTreeSet::new(), fields };
+        self.add(format!("/{document}/"), operation, "get", operation_name);
     }
 
     fn add_kind(&mut self, kind: &Kind) {

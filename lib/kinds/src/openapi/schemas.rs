@@ -1,7 +1,8 @@
 //! The `components.schemas` of a document.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap, HashSet},
+    io,
     sync::{Arc, LazyLock},
 };
 
@@ -9,7 +10,7 @@ use api::schema::{self, Field, Form, ListType, Message, Presence, Type};
 use serde_json::{Map, Value, json};
 
 use super::{
-    META_PACKAGE, SCHEMA_REF_PREFIX,
+    Emit, META_PACKAGE, SCHEMA_REF_PREFIX,
     crd::{self, MetaSchemas, OpenApiVersion},
     group_version_kind, reference,
 };
@@ -26,26 +27,32 @@ static BUILT_IN_SCHEMAS: LazyLock<HashMap<&str, &str>> = LazyLock::new(|| {
 /// The type that supplies generic `apiVersion`, `kind` and `metadata` schemas.
 const META_SCHEMA_SOURCE: &str = "io.k8s.api.core.v1.ConfigMap";
 
-/// Returns the named schemas and all they reference, for a document about these kinds.
-pub fn build_schemas(
+/// Emits the named schemas and all they reference, for a document about these kinds.
+pub fn emit_all(
     mut pending: BTreeSet<String>,
     kinds: &[&Arc<Kind>],
     openapi_version: OpenApiVersion,
-) -> Map<String, Value> {
+    emit: &mut Emit<'_>,
+) -> io::Result<()> {
     let mut meta_source = built_in_schema(META_SCHEMA_SOURCE).unwrap_or_default();
     let meta_schemas = ["apiVersion", "kind", "metadata"].map(|name| (name, meta_source["properties"][name].take()));
-    let mut schemas = Map::new();
-    for kind in kinds {
-        if let Some(crd_schema) = &kind.schema.crd_schema {
-            schemas.insert(kind.schema.name(), crd::schema(kind, crd_schema, openapi_version, &meta_schemas));
-        }
-        if kind.verbs.contains(&"list") {
-            schemas.insert(list_name(kind), list_schema(kind, openapi_version, &meta_schemas));
+    let mut emitted = HashSet::new();
+    // If names collide, the last kind wins.
+    for kind in kinds.iter().rev() {
+        let list = kind.verbs.contains(&"list").then(|| list_schema(kind, openapi_version, &meta_schemas));
+        let crd_schema = kind.schema.crd_schema.as_ref();
+        let custom = crd_schema.map(|crd_schema| crd::schema(kind, crd_schema, openapi_version, &meta_schemas));
+        for (name, schema) in [(list_name(kind), list), (kind.schema.name(), custom)] {
+            if let Some(schema) = schema
+                && emitted.insert(name.clone())
+            {
+                collect_refs(&schema, &mut pending);
+                emit(&name, schema)?;
+            }
         }
     }
-    schemas.values().for_each(|schema| collect_refs(schema, &mut pending));
     while let Some(name) = pending.pop_first() {
-        if schemas.contains_key(&name) {
+        if !emitted.insert(name.clone()) {
             continue;
         }
         let Some(mut schema) = built_in_schema(&name) else { continue };
@@ -53,9 +60,9 @@ pub fn build_schemas(
         if let (Some(message), Some(schema)) = (schema::message(&name), schema.as_object_mut()) {
             annotate(message, schema, kinds, openapi_version);
         }
-        schemas.insert(name, schema);
+        emit(&name, schema)?;
     }
-    schemas
+    Ok(())
 }
 
 fn built_in_schema(name: &str) -> Option<Value> {

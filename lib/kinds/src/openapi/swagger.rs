@@ -2,40 +2,90 @@
 //!
 //! It is derived from the parts of the v3 documents, so that both have one source.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    io::{self, Write},
+};
 
 use serde_json::{Map, Value, json};
 
 use super::{
-    BEARER_TOKEN_SCHEME, META_PACKAGE, crd::OpenApiVersion, documents, info, paths, schemas, security_schemes,
+    BEARER_TOKEN_SCHEME, Emit, META_PACKAGE, crd::OpenApiVersion, documents, gnostic, info, paths, schemas,
+    security_schemes, write_object,
 };
 use crate::catalog::Catalog;
 
 type Object = Map<String, Value>;
 
-/// Builds the `/openapi/v2` document. It is large, so drop it once encoded.
-pub fn document(catalog: &Catalog) -> Value {
-    let (mut all_paths, mut shared, mut referenced) = (Object::new(), Object::new(), BTreeSet::new());
-    // v3 paths are several times larger, so convert one document at a time.
-    for (document, kinds) in documents(catalog) {
-        for (path, mut item) in paths::build_paths(&document, &kinds) {
-            schemas::collect_refs(&item, &mut referenced);
-            item.as_object_mut().into_iter().for_each(|item| path_item(item, &mut shared));
-            all_paths.insert(path, item);
-        }
-    }
-    let kinds: Vec<_> = catalog.served().collect();
-    let mut definitions = schemas::build_schemas(referenced, &kinds, OpenApiVersion::V2);
-    definitions.values_mut().for_each(schema);
-    let mut document = json!({
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Encoding {
+    Json,
+    Protobuf,
+}
+
+/// Writes the `/openapi/v2` document.
+pub fn write(catalog: &Catalog, encoding: Encoding, out: &mut dyn Write) -> io::Result<()> {
+    let head = json!({
         "swagger": "2.0", "info": info(), "schemes": ["https"],
         "security": [{ BEARER_TOKEN_SCHEME: [] }], "securityDefinitions": security_schemes(),
     });
-    // Assigned separately, because `json!` would copy these large values.
-    for (name, part) in [("definitions", definitions), ("parameters", shared), ("paths", all_paths)] {
-        document[name] = part.into();
+    let (mut head, tail): (Vec<u8>, &[u8]) = match encoding {
+        Encoding::Json => (head.to_string().into_bytes(), b"}"),
+        Encoding::Protobuf => (gnostic::encode(&head), b""),
+    };
+    head.truncate(head.len() - tail.len());
+    out.write_all(&head)?;
+
+    let (mut shared, mut referenced) = (Object::new(), BTreeSet::new());
+    write_section(out, encoding, "paths", |emit| {
+        for (document, kinds) in documents(catalog) {
+            for (path, mut item) in paths::items(&document, &kinds) {
+                schemas::collect_refs(&item, &mut referenced);
+                item.as_object_mut().into_iter().for_each(|item| path_item(item, &mut shared));
+                emit(&path, item)?;
+            }
+        }
+        Ok(())
+    })?;
+    write_section(out, encoding, "parameters", |emit| {
+        shared.into_iter().try_for_each(|(name, parameter)| emit(&name, parameter))
+    })?;
+    let kinds: Vec<_> = catalog.served().collect();
+    write_section(out, encoding, "definitions", |emit| {
+        schemas::emit_all(referenced, &kinds, OpenApiVersion::V2, &mut |name, mut definition| {
+            schema(&mut definition);
+            emit(name, definition)
+        })
+    })?;
+    out.write_all(tail)
+}
+
+/// Writes a field of the document with the members that `fill` emits.
+fn write_section(
+    out: &mut dyn Write,
+    encoding: Encoding,
+    section: &str,
+    fill: impl FnOnce(&mut Emit<'_>) -> io::Result<()>,
+) -> io::Result<()> {
+    match encoding {
+        Encoding::Json => {
+            write!(out, r#","{section}":"#)?;
+            write_object(out, fill)
+        }
+        // Decoders merge the occurrences of a field, so the section's length need not be known.
+        Encoding::Protobuf => fill(&mut |name, value| {
+            let members = Value::from_iter([(name, value)]);
+            out.write_all(&gnostic::encode(&Value::from_iter([(section, members)])))
+        }),
     }
-    document
+}
+
+/// Returns the document as a value.
+#[cfg(test)]
+pub(super) fn document(catalog: &Catalog) -> Value {
+    let mut text = Vec::new();
+    write(catalog, Encoding::Json, &mut text).unwrap();
+    serde_json::from_slice(&text).unwrap()
 }
 
 /// A path has operations by method, and `parameters` that all of them share.
