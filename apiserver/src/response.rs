@@ -2,7 +2,9 @@
 
 pub mod caches;
 pub mod encode_cache;
+pub mod item_reader;
 mod list;
+pub mod open_lists;
 pub mod protobuf;
 pub mod render;
 pub mod stream_sender;
@@ -19,9 +21,8 @@ use kinds::{
 };
 use serde::Serialize;
 use serde_json::{Value, json};
-use store::KeyValue;
 
-pub use self::list::list;
+pub use self::list::{list, small_list};
 use self::render::Renderer;
 use crate::{
     request::{
@@ -72,11 +73,10 @@ impl View {
     }
 }
 
-/// Returns the total size of the stored values, or `max_bytes` if that is less.
-fn stored_bytes(items: &[Arc<KeyValue>], max_bytes: usize) -> usize {
-    let add = |size, kv: &Arc<KeyValue>| Some(size + kv.value.len()).filter(|size| *size < max_bytes);
-    items.iter().try_fold(0, add).unwrap_or(max_bytes)
-}
+/// A response extension: the most memory that a streamed body takes at once. Flow control reserves it in advance, so
+/// that a full budget delays the response and never breaks it off.
+#[derive(Clone, Copy)]
+pub struct StreamMemory(pub usize);
 
 pub fn bytes(code: StatusCode, content_type: &'static str, body: impl Into<Body>) -> Response<Body> {
     let mut response = Response::new(body.into());
@@ -222,8 +222,9 @@ fn quoted(warning: &str) -> String {
 mod tests {
     use api::meta;
     use http_body_util::BodyExt;
+    use store::KeyValue;
 
-    use super::{encode_cache::ListCache, *};
+    use super::*;
     use crate::request::negotiation::ProtobufSupport;
 
     pub fn kv(name: &str, revision: u64, padding: usize) -> Arc<KeyValue> {
@@ -251,7 +252,7 @@ mod tests {
         for count in [0, 1, 2, 500] {
             let items: Vec<_> = (0..count).map(|i| kv(&format!("c{i}"), 10 + i, 1000)).collect();
             let list_meta = ListMeta { revision: 99, continue_token: Some("t".into()), remaining_item_count: Some(3) };
-            let rendered = read(list(&view(""), items, &list_meta, &ListCache::default())).await;
+            let rendered = read(small_list(&view(""), &items, &list_meta).unwrap()).await;
             assert_eq!(rendered["kind"], "ConfigMapList");
             assert_eq!(
                 rendered["metadata"],
@@ -270,13 +271,8 @@ mod tests {
     #[tokio::test]
     async fn renders_table_metadata_and_yaml() {
         let list_meta = ListMeta { revision: 9, continue_token: None, remaining_item_count: None };
-        let table = list(
-            &view("application/json;as=Table;g=meta.k8s.io;v=v1"),
-            vec![kv("a", 5, 1)],
-            &list_meta,
-            &ListCache::default(),
-        );
-        let table = read(table).await;
+        let table = small_list(&view("application/json;as=Table;g=meta.k8s.io;v=v1"), &[kv("a", 5, 1)], &list_meta);
+        let table = read(table.unwrap()).await;
         assert_eq!((table["kind"].as_str(), table["rows"][0]["cells"][0].as_str()), (Some("Table"), Some("a")));
         let partial = view("application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1");
         let kv = kv("a", 5, 1);

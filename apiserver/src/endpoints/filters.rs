@@ -132,7 +132,7 @@ async fn run_chain(
     audit::capture_body(audit_record.as_ref(), &route, &mut request).await?;
     *reached_handler = true;
     let response = deadline.enforce(pin!(handlers::handle(app.clone(), user, route, target.query, request))).await?;
-    let response = permit.track_response(response)?;
+    let response = permit.track_response(response).await?;
     Ok(match websocket {
         Some(websocket) => websocket.serve(response),
         None => response,

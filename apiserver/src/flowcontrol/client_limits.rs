@@ -2,6 +2,9 @@
 //!
 //! A connection buffers unread response chunks indefinitely. Each chunk therefore holds its request's slot (its place
 //! in the client's limit on requests in flight), and a client that does not read runs out of slots.
+//!
+//! Memory is counted in three parts. Bytes in transit already exist, so a request beyond their limit is rejected. For
+//! decoding a large write and for streaming a response, a request waits until there is room.
 
 use std::{
     any::Any,
@@ -14,7 +17,11 @@ use kinds::status::Status;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
-    flowcontrol::{priority_level::SeatPermit, throttle::ClientThrottle},
+    flowcontrol::{
+        memory_pool::{MemoryPool, Reservation},
+        priority_level::SeatPermit,
+        throttle::ClientThrottle,
+    },
     request::info::Verb,
 };
 
@@ -28,6 +35,10 @@ pub struct ClientLimits {
     pub long_running: (usize, usize),
     /// Bytes of request bodies and large unread responses: per client, and in total.
     pub bytes: (usize, usize),
+    /// Bytes for large lists and documents that are being streamed: per client, and in total.
+    pub stream_bytes: (usize, usize),
+    /// Bytes for the decoded objects of large writes, in total.
+    pub decode_bytes: usize,
 }
 
 pub const DEFAULT_LIMITS: ClientLimits = ClientLimits {
@@ -36,11 +47,32 @@ pub const DEFAULT_LIMITS: ClientLimits = ClientLimits {
     requests: 2_000,
     // The largest known client is a load test with a thousand watches. An active watch costs about 10 KiB.
     long_running: (1_500, 10_000),
-    // Twenty maximum-size objects per client, and what a small machine can spare in total.
+    // Twenty maximum-size bodies per client. With the next two, a quarter of a machine of 2 GB.
     bytes: (64 << 20, 256 << 20),
+    stream_bytes: (64 << 20, 128 << 20),
+    decode_bytes: 128 << 20,
 };
 
+impl ClientLimits {
+    /// Lowers the limits on a small machine.
+    pub fn fit_machine(self) -> ClientLimits {
+        use utils::memory::fit;
+        let total_long_running = fit(self.long_running.1);
+        // One controller can need a watch for each kind, on any machine.
+        let long_running = self.long_running.0.min(total_long_running / 2);
+        ClientLimits {
+            requests: self.requests - (self.long_running.0 - long_running),
+            long_running: (long_running, total_long_running),
+            bytes: (fit(self.bytes.0), fit(self.bytes.1)),
+            stream_bytes: (fit(self.stream_bytes.0), fit(self.stream_bytes.1)),
+            decode_bytes: fit(self.decode_bytes),
+        }
+    }
+}
+
 /// Larger responses are charged by size while unread; smaller ones are bounded by their number.
+pub const TINY_BODY_BYTES: usize = 4 << 10;
+/// Up to this size, a response is sent in one piece, and a chunk of a stream is not charged.
 pub const SMALL_BODY_BYTES: usize = 32 << 10;
 /// The send buffer per stream or HTTP/1.1 connection, sized for a thousand unread streams. Chunks are accepted whole,
 /// so it does not slow large responses.
@@ -63,6 +95,8 @@ pub struct ClientLimiter {
     limits: ClientLimits,
     clients: Mutex<Clients>,
     total_usage: Mutex<Usage>,
+    stream_memory: MemoryPool,
+    decode_memory: MemoryPool,
 }
 
 /// Clients by user name, including idle ones not yet pruned.
@@ -79,6 +113,7 @@ struct Client {
     usage: Mutex<Usage>,
     /// Reference counts of large chunks in flight, by address, since identical watches share them.
     chunks: Mutex<HashMap<Span, usize>>,
+    stream_memory: MemoryPool,
     throttle: ClientThrottle,
 }
 
@@ -91,7 +126,7 @@ struct Usage {
 impl Clients {
     const MIN_PRUNE_SIZE: usize = 64;
 
-    fn get(&mut self, user: &str) -> Arc<Client> {
+    fn get(&mut self, user: &str, limits: &ClientLimits) -> Arc<Client> {
         if let Some(client) = self.by_user.get(user) {
             return client.clone();
         }
@@ -104,6 +139,7 @@ impl Clients {
             user: user.clone(),
             usage: Mutex::default(),
             chunks: Mutex::default(),
+            stream_memory: MemoryPool::new(limits.stream_bytes.0),
             throttle: ClientThrottle::default(),
         };
         self.by_user.entry(user).or_insert(Arc::new(client)).clone()
@@ -112,29 +148,45 @@ impl Clients {
 
 impl ClientLimiter {
     pub fn new(limits: ClientLimits) -> Arc<ClientLimiter> {
-        Arc::new(ClientLimiter { limits, clients: Mutex::default(), total_usage: Mutex::default() })
+        Arc::new(ClientLimiter {
+            limits,
+            clients: Mutex::default(),
+            total_usage: Mutex::default(),
+            stream_memory: MemoryPool::new(limits.stream_bytes.1),
+            decode_memory: MemoryPool::new(limits.decode_bytes),
+        })
+    }
+
+    /// Waits until there is room to decode a write.
+    pub async fn reserve_decode(&self, bytes: usize) -> Reservation {
+        self.decode_memory.reserve(bytes).await
     }
 
     #[cfg(test)]
     pub fn long_running(&self, user: &str) -> usize {
-        self.clients.lock().get(user).usage.lock().long_running
+        self.clients.lock().get(user, &self.limits).usage.lock().long_running
     }
 
     #[cfg(test)]
     pub fn requests(&self, user: &str) -> usize {
         // Excluding this reference and the map's.
-        Arc::strong_count(&self.clients.lock().get(user)) - 2
+        Arc::strong_count(&self.clients.lock().get(user, &self.limits)) - 2
     }
 
     /// Admits a request, or fails with 429.
     pub fn enter(self: &Arc<Self>, user: &str) -> Result<RequestUsage, Status> {
-        let client = self.clients.lock().get(user);
+        let client = self.clients.lock().get(user, &self.limits);
         // Excluding this reference and the map's.
         let requests = Arc::strong_count(&client) - 2;
         if requests >= self.limits.requests {
             return Err(too_many(user, requests, "requests under way"));
         }
-        let slot = Arc::new(RequestSlot { limiter: self.clone(), client });
+        let slot = Arc::new(RequestSlot {
+            limiter: self.clone(),
+            client,
+            stream_memory: OnceLock::new(),
+            response_bytes: OnceLock::new(),
+        });
         Ok(RequestUsage { slot, is_long_running: false, bytes: 0, seat: None, attachment: OnceLock::new() })
     }
 }
@@ -152,17 +204,44 @@ pub(super) fn overloaded(reason: &str) -> Status {
 pub struct RequestSlot {
     limiter: Arc<ClientLimiter>,
     client: Arc<Client>,
+    /// Of the client's pool and the total. It covers all chunks of the response.
+    stream_memory: OnceLock<[Reservation; 2]>,
+    /// The charge for a response that is sent in one piece.
+    response_bytes: OnceLock<usize>,
+}
+
+impl Drop for RequestSlot {
+    fn drop(&mut self) {
+        if let Some(bytes) = self.response_bytes.get() {
+            self.release(0, *bytes);
+        }
+    }
 }
 
 impl RequestSlot {
+    /// Charges a response that is sent in one piece, or fails with 429. Call it at most once.
+    pub fn charge_response(&self, bytes: usize) -> Result<(), Status> {
+        self.hold(bytes, 0)?;
+        self.response_bytes.get_or_init(|| bytes);
+        Ok(())
+    }
+
+    /// Waits until there is room to stream the response.
+    pub async fn reserve_stream(&self, bytes: usize) {
+        let own = self.client.stream_memory.reserve(bytes).await;
+        let total = self.limiter.stream_memory.reserve(own.num_permits()).await;
+        self.stream_memory.get_or_init(|| [own, total]);
+    }
+
     /// Wraps a chunk so that it holds the slot until it is sent.
     pub fn wrap_chunk(self: &Arc<Self>, bytes: Bytes) -> Bytes {
         Bytes::from_owner(Chunk { bytes, span: None, slot: self.clone() })
     }
 
-    /// Wraps a streamed chunk, and charges it if it is large.
+    /// Wraps a streamed chunk, and charges it if it is large and no reservation covers it.
     pub fn charge_chunk(self: &Arc<Self>, bytes: Bytes) -> Result<Bytes, Status> {
-        let span = (bytes.len() > SMALL_BODY_BYTES).then(|| (bytes.as_ptr() as usize, bytes.len()));
+        let is_charged = bytes.len() > SMALL_BODY_BYTES && self.stream_memory.get().is_none();
+        let span = is_charged.then(|| (bytes.as_ptr() as usize, bytes.len()));
         if let Some(key) = span {
             let mut chunks = self.client.chunks.lock();
             if !chunks.contains_key(&key) {
@@ -305,9 +384,17 @@ impl Drop for RequestUsage {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
 
-    const SMALL: ClientLimits = ClientLimits { requests: 3, long_running: (2, 3), bytes: (100, 150) };
+    const SMALL: ClientLimits = ClientLimits {
+        requests: 3,
+        long_running: (2, 3),
+        bytes: (100, 150),
+        stream_bytes: (100, 150),
+        decode_bytes: 100,
+    };
 
     fn code<T>(outcome: Result<T, Status>) -> u16 {
         outcome.err().map_or(200, |status| status.code)
@@ -366,6 +453,23 @@ mod tests {
         assert_eq!((limiter.requests("a"), limiter.total_usage.lock().bytes), (1, large));
         drop(sent);
         assert_eq!((limiter.requests("a"), *limiter.total_usage.lock()), (0, Usage::default()));
+    }
+
+    #[test]
+    fn stream_keeps_its_reservation_until_its_last_chunk_is_sent() {
+        let limiter = ClientLimiter::new(SMALL);
+        let reserve = |user, bytes| {
+            let slot = limiter.enter(user).unwrap().slot();
+            slot.reserve_stream(bytes).now_or_never()?;
+            Some(slot)
+        };
+        let slot = reserve("a", 1000).expect("a single large response is allowed");
+        let chunks = [1, 2].map(|byte| slot.charge_chunk(vec![byte; 2 * SMALL_BODY_BYTES].into()).unwrap());
+        drop(slot);
+        assert!(reserve("a", 1).is_none() && reserve("x", 51).is_none());
+        assert!(reserve("x", 50).is_some(), "one client cannot take all");
+        drop(chunks);
+        assert!(reserve("a", 100).is_some());
     }
 
     #[test]

@@ -56,6 +56,20 @@ pub const DEFAULT_LIMITS: ConnectionLimits = ConnectionLimits {
     idle_timeout: Duration::from_secs(15),
 };
 
+impl ConnectionLimits {
+    /// Lowers the limits on a small machine.
+    pub fn fit_machine(self) -> ConnectionLimits {
+        use utils::memory::fit;
+        ConnectionLimits {
+            total: fit(self.total),
+            per_source: fit(self.per_source),
+            unauthenticated: fit(self.unauthenticated),
+            unauthenticated_per_source: fit(self.unauthenticated_per_source),
+            ..self
+        }
+    }
+}
+
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Tracks and limits all connections.

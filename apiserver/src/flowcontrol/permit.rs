@@ -1,7 +1,7 @@
 //! One request's passage through flow control.
 //!
 //! A request takes one of its client's slots and passes the throttle. Once it is authorized, its body is read and
-//! charged to the client. Only then does it wait for an APF seat, so a stalled upload holds none.
+//! charged to the client. Only then does it wait for memory and an APF seat, so a stalled upload holds neither.
 
 use std::{
     borrow::Cow,
@@ -22,6 +22,7 @@ use crate::{
         client_limits::{Access, RequestSlot, RequestUsage, overloaded},
         connection_limits::{self, ClientAddress, ConnectionSlot},
         flow_schema::Flow,
+        memory_pool::Reservation,
         priority_level::QueueRejection,
         slow_readers::SlotBody,
     },
@@ -30,8 +31,16 @@ use crate::{
         info::{RequestInfo, Route, Verb},
         user::{Identity, MASTERS, UNAUTHENTICATED},
     },
-    response::stream_sender::StreamSender,
+    response::{StreamMemory, stream_sender::StreamSender},
+    storage::keys,
 };
+
+/// A write whose decoded objects are smaller reserves no memory, so it never waits for a large one.
+const SMALL_TREE_BYTES: usize = 128 << 10;
+/// A write holds its object decoded, with its managed fields, encoded and encrypted.
+const COPIES_PER_WRITE: usize = 4;
+/// The usual size of a decoded object, relative to the stored one. An encrypted one cannot be measured.
+const TREE_BYTES_PER_STORED_BYTE: usize = 4;
 
 /// The flow control resources that one request holds. The filter chain calls the public methods in the order in which
 /// they appear. A rejected request skips to [`Permit::release`].
@@ -44,6 +53,8 @@ pub struct Permit<'a> {
     slot: Option<Arc<RequestSlot>>,
     /// Buffered bytes and the seat, until a response or a proxied connection takes them over.
     usage: Option<RequestUsage>,
+    /// For the objects of a large write, until its handler returns.
+    decode_memory: Option<Reservation>,
     /// The usage that a proxied connection took over.
     proxied: Option<Weak<RequestUsage>>,
     /// The classification by APF, for the response headers.
@@ -60,6 +71,7 @@ impl<'a> Permit<'a> {
             connection: extensions.get().cloned(),
             slot: None,
             usage: None,
+            decode_memory: None,
             proxied: None,
             flow: None,
             response_access: None,
@@ -104,7 +116,7 @@ impl<'a> Permit<'a> {
                 self.response_access = Some(Access::of(target.verb));
                 self.admit_resource_request(user, target, request).await
             }
-            Route::Review(_) => self.receive_body(request).await,
+            Route::Review(target) => self.receive_body(target, request).await,
             // These documents are large, and open to otherwise unprivileged users.
             Route::Swagger
             | Route::OpenApiIndex
@@ -135,7 +147,15 @@ impl<'a> Permit<'a> {
     }
 
     /// Charges a handler's response to the client until it is sent, and watches for a client that stops reading it.
-    pub fn track_response(&mut self, response: Response<Body>) -> Result<Response<Body>, Status> {
+    /// The response to a read waits for the memory that it needs to stream.
+    pub async fn track_response(&mut self, response: Response<Body>) -> Result<Response<Body>, Status> {
+        self.decode_memory = None;
+        if let Some(StreamMemory(bytes)) = response.extensions().get().copied()
+            && let (Some(slot), Some(Access::Read)) = (&self.slot, self.response_access)
+        {
+            let reserved = timeout(MAX_QUEUE_WAIT, slot.reserve_stream(bytes)).await;
+            reserved.map_err(|_| overloaded("timed out behind other large responses that are still being read"))?;
+        }
         match (self.usage.take(), self.response_access) {
             (Some(usage), Some(access)) => {
                 self.flow_control.slow_readers.track(response, usage, access, self.connection.as_ref())
@@ -147,6 +167,7 @@ impl<'a> Permit<'a> {
     /// Frees the seat and the buffered bytes, unless the response has taken them over.
     pub fn release(&mut self) {
         self.usage = None;
+        self.decode_memory = None;
     }
 
     /// Returns the usage of a proxied connection that is still open.
@@ -183,7 +204,7 @@ impl<'a> Permit<'a> {
             return self.admit_long_running(target, request);
         }
         if !target.verb.is_read() {
-            self.receive_body(request).await?;
+            self.receive_body(target, request).await?;
         }
         self.acquire_seat(user, &Attributes::of(target, &target.name)).await
     }
@@ -215,8 +236,8 @@ impl<'a> Permit<'a> {
         Ok(())
     }
 
-    /// Reads the whole body, charged to the client. Aborts on shutdown.
-    async fn receive_body(&mut self, request: &mut Request<Body>) -> Result<(), Status> {
+    /// Reads the whole body, charged to the client, and waits for the memory to decode it. Aborts on shutdown.
+    async fn receive_body(&mut self, target: &RequestInfo, request: &mut Request<Body>) -> Result<(), Status> {
         let Some(usage) = &mut self.usage else { return Ok(()) };
         let mut stop = self.flow_control.stop.clone();
         let bytes = tokio::select! {
@@ -226,8 +247,23 @@ impl<'a> Permit<'a> {
                 return Err(Status::service_unavailable("the server is shutting down").retry_after(1));
             }
         };
+        let tree_bytes = body::estimate_tree_bytes(&bytes) + TREE_BYTES_PER_STORED_BYTE * self.stored_bytes(target);
         *request.body_mut() = Body::from(bytes);
+        if tree_bytes > SMALL_TREE_BYTES {
+            let reservation = self.flow_control.clients.reserve_decode(COPIES_PER_WRITE * tree_bytes);
+            let reserved = timeout(MAX_QUEUE_WAIT, reservation).await;
+            self.decode_memory = Some(reserved.map_err(|_| overloaded("timed out behind other large writes"))?);
+        }
         Ok(())
+    }
+
+    /// Returns the size of the object that a write changes, or zero.
+    fn stored_bytes(&self, target: &RequestInfo) -> usize {
+        if target.name.is_empty() {
+            return 0;
+        }
+        let key = keys::object(&target.kind, &target.namespace, &target.name);
+        self.flow_control.store.snapshot().sealed(&key).map_or(0, |kv| kv.value.len())
     }
 }
 

@@ -167,7 +167,7 @@ fn selected(storage: &Storage, kind: &Arc<Kind>, info: &RemoteInfo, query: &Quer
     let filter = Filter::by_labels(kind, &info.namespace, labels);
     let stored = storage.select(&storage.store.snapshot(), &filter, filter.range.start.to_vec(), usize::MAX)?;
     let projection = Projection::new(USED_FIELDS);
-    let objects = stored.iter().filter_map(|kv| projection.parse(&kv.value).ok());
+    let objects = stored.iter().filter_map(|kv| projection.parse(&storage.store.decrypt(kv).ok()?.value).ok());
     Ok(objects.filter(|object| name.is_none_or(|name| name == meta::name(object))).collect())
 }
 

@@ -8,6 +8,7 @@ use api::{
         self, Message,
         decode_error::{DecodeError, strict_message, strict_warnings},
     },
+    tree_size,
 };
 use axum::body::Body;
 use bytes::Bytes;
@@ -16,7 +17,7 @@ use http_body_util::BodyExt;
 use kinds::{
     kind::{Kind, Subresource},
     rules,
-    status::Status,
+    status::{Reason, Status},
 };
 use serde::de::{DeserializeOwned, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
@@ -26,6 +27,11 @@ use crate::request::{negotiation::BodyFormat, options::FieldValidation};
 
 /// As in kube-apiserver: twice the largest object, for patches.
 pub const MAX_BODY_BYTES: usize = 3 << 20;
+
+/// The limit on a parsed body. In full, it admits the largest object that can be stored, however tiny its values are.
+const MAX_TREE_BYTES: usize = 256 << 20;
+/// The size of parsed YAML or protobuf relative to the body, if it consists of small fields.
+const TREE_BYTES_PER_BODY_BYTE: usize = 16;
 
 /// Enough for the largest body on any usable link.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -97,12 +103,41 @@ async fn drain(body: &mut Body, mut remaining: usize) {
     }
 }
 
+/// Returns about how much memory a body takes once it is parsed.
+pub fn estimate_tree_bytes(bytes: &[u8]) -> usize {
+    match bytes.trim_ascii_start() {
+        [b'{' | b'[', ..] => tree_size::of_json(bytes),
+        _ => TREE_BYTES_PER_BODY_BYTE * bytes.len(),
+    }
+}
+
 /// Parses a body. Also returns messages about duplicate fields.
 pub fn parse(format: BodyFormat, bytes: &[u8], validation: FieldValidation) -> Result<(Value, Vec<String>), Status> {
+    parse_within(utils::memory::fit(MAX_TREE_BYTES), format, bytes, validation)
+}
+
+fn parse_within(
+    max_tree_bytes: usize,
+    format: BodyFormat,
+    bytes: &[u8],
+    validation: FieldValidation,
+) -> Result<(Value, Vec<String>), Status> {
     let unreadable = |error: &dyn fmt::Display| Status::bad_request(format!("error decoding the body: {error}"));
+    let too_large = || {
+        let message = format!(
+            "Request entity too large: the body has so many fields that they take more than {} MiB of this server's \
+             memory; split the object, or use a server with more memory",
+            max_tree_bytes >> 20
+        );
+        Status::new(Reason::RequestEntityTooLarge, message)
+    };
     match format {
         BodyFormat::Json => {
             let bytes = input::to_utf8(bytes).map_err(|e| unreadable(&e))?;
+            let may_exceed = bytes.len() * tree_size::MAX_BYTES_PER_JSON_BYTE > max_tree_bytes;
+            if may_exceed && tree_size::of_json(&bytes) > max_tree_bytes {
+                return Err(too_large());
+            }
             match validation {
                 FieldValidation::Ignore => serde_json::from_slice(&bytes).map(|value| (value, Vec::new())),
                 FieldValidation::Strict | FieldValidation::Warn => parse_json(&bytes),
@@ -112,11 +147,30 @@ pub fn parse(format: BodyFormat, bytes: &[u8], validation: FieldValidation) -> R
         BodyFormat::Yaml => {
             let text = input::decode(bytes).map_err(|e| unreadable(&e))?;
             let (document, duplicate) = input::document_with_duplicates(&text).map_err(|e| unreadable(&e))?;
+            if yaml_tree_bytes(&document) > max_tree_bytes {
+                return Err(too_large());
+            }
             let reported = duplicate.filter(|_| validation != FieldValidation::Ignore).and_then(duplicate_message);
             Ok((document.to_value().map_err(|e| unreadable(&e))?, reported.into_iter().collect()))
         }
-        BodyFormat::Protobuf => Ok((api::protobuf::decode(bytes).map_err(|e| unreadable(&e))?, Vec::new())),
+        BodyFormat::Protobuf => match api::protobuf::decode_within(bytes, max_tree_bytes) {
+            Ok(value) => Ok((value, Vec::new())),
+            Err(api::protobuf::Error::TreeTooLarge) => Err(too_large()),
+            Err(error) => Err(unreadable(&error)),
+        },
     }
+}
+
+/// The [`tree_size`] of a YAML value, with its aliases expanded.
+fn yaml_tree_bytes(node: &input::Node) -> usize {
+    let content: usize = match (node.as_map(), node.as_list()) {
+        (Some(fields @ [_, ..]), _) => {
+            tree_size::MAP_BYTES + fields.iter().map(|(_, value)| yaml_tree_bytes(value)).sum::<usize>()
+        }
+        (_, Some(items @ [_, ..])) => tree_size::LIST_BYTES + items.iter().map(yaml_tree_bytes).sum::<usize>(),
+        _ => node.as_text().map_or(0, str::len),
+    };
+    tree_size::VALUE_BYTES + content
 }
 
 /// Formats a duplicate key as Kubernetes does, since clients match it.
@@ -377,6 +431,23 @@ mod tests {
         assert_eq!(read(Body::from_stream(chunks)).await.unwrap_err().code, 413);
         let chunks_read = chunks_read.load(std::sync::atomic::Ordering::Relaxed);
         assert!((32..40).contains(&chunks_read), "{chunks_read} MiB were drained from a rejected body");
+    }
+
+    #[test]
+    fn refuses_many_tiny_values_in_every_format() {
+        for (count, name, expected) in [(10_000, "c".to_owned(), 413), (100, "c".repeat(2000), 200)] {
+            let containers = vec![json!({"name": name}); count];
+            let pod = json!({"apiVersion": "v1", "kind": "Pod", "spec": {"containers": containers}});
+            let (text, protobuf) = (pod.to_string().into_bytes(), codec::protobuf::encode(&pod).unwrap());
+            for (format, body) in
+                [(BodyFormat::Json, &text), (BodyFormat::Yaml, &text), (BodyFormat::Protobuf, &protobuf)]
+            {
+                let memory = fuzz::PeakMemory::start();
+                let parsed = parse_within(1 << 20, format, body, FieldValidation::Warn);
+                assert_eq!(parsed.map_or_else(|status| status.code, |_| 200), expected, "{format:?}");
+                assert!(memory.bytes() < 4 << 20, "{format:?}: {}", memory.bytes());
+            }
+        }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use crate::{
     endpoints::discovery_cache::Documents,
-    response::encode_cache::{FrameCache, ListCache},
+    response::{encode_cache::FrameCache, open_lists::OpenLists},
     watch_fanout::WatchGroups,
 };
 
@@ -11,8 +11,7 @@ pub struct ResponseCaches {
     /// Encoded watch events.
     pub watch_frames: FrameCache,
     pub watch_groups: WatchGroups,
-    /// Encoded large lists.
-    pub list_bodies: ListCache,
+    pub open_lists: OpenLists,
     /// Discovery and OpenAPI documents.
     pub documents: Documents,
 }

@@ -1,14 +1,11 @@
-//! Caches encoded watch events and large lists, so that identical concurrent responses are encoded once.
+//! Caches encoded watch events, so that identical watches encode them once.
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use codec::list::Chunk;
 use kinds::status::Status;
 use parking_lot::Mutex;
-use store::{Batch, KeyValue};
-
-use crate::request::negotiation::Shape;
+use store::Batch;
 
 /// The encoded watch events of recent store batches. A batch's revision selects its one slot.
 pub struct FrameCache {
@@ -16,13 +13,40 @@ pub struct FrameCache {
 }
 
 struct Frame {
-    /// Held so that its address stays a unique identity.
-    batch: Arc<Batch>,
+    /// Keeps its address a unique identity, without keeping its objects.
+    batch: Weak<Batch>,
     /// The watch's selectors and, for protobuf, its format. Equal for watches that get identical bytes.
     selectors: Arc<str>,
     /// The encoded events of the batch that match `selectors`.
-    lines: Bytes,
+    lines: Lines,
 }
+
+enum Lines {
+    Small(Bytes),
+    /// Kept only while a response holds them.
+    Large(Weak<Bytes>),
+}
+
+/// The owner of [`Lines::Large`] in a response.
+struct SharedLines(Arc<Bytes>);
+
+impl AsRef<[u8]> for SharedLines {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Lines {
+    fn get(&self) -> Option<Bytes> {
+        match self {
+            Lines::Small(lines) => Some(lines.clone()),
+            Lines::Large(lines) => Some(Bytes::from_owner(SharedLines(lines.upgrade()?))),
+        }
+    }
+}
+
+/// Bounds the cache at 2 MiB.
+const MAX_KEPT_FRAME_BYTES: usize = 32 << 10;
 
 /// More than the number of batches in flight at once. A slot holds one encoding, so watches of the same batch with
 /// different selectors evict each other.
@@ -43,65 +67,21 @@ impl FrameCache {
     ) -> Result<Bytes, Status> {
         let slot = &self.slots[batch.revision as usize % FRAME_SLOTS];
         if let Some(frame) = slot.lock().as_ref()
-            && Arc::ptr_eq(&frame.batch, batch)
+            && frame.batch.as_ptr() == Arc::as_ptr(batch)
             && frame.selectors == *selectors
+            && let Some(lines) = frame.lines.get()
         {
-            return Ok(frame.lines.clone());
+            return Ok(lines);
         }
-        let lines = write()?;
-        let frame = Frame { batch: batch.clone(), selectors: selectors.clone(), lines: lines.clone() };
-        *slot.lock() = Some(frame);
-        Ok(lines)
-    }
-}
-
-/// The items of a protobuf list.
-#[derive(Default)]
-pub struct EncodedList {
-    /// The encoding of the first items.
-    pub buffered: Vec<Chunk>,
-    /// The encoded size of all items.
-    pub total_bytes: usize,
-}
-
-/// Encoded list items, kept while a response uses them. Clients that request the same list at once share one buffer.
-#[derive(Default)]
-pub struct ListCache {
-    in_flight: Mutex<Vec<Weak<SharedList>>>,
-}
-
-pub struct SharedList {
-    shape: Shape,
-    pub items: Vec<Arc<KeyValue>>,
-    pub encoded: OnceLock<EncodedList>,
-}
-
-impl SharedList {
-    pub fn new(shape: Shape, items: Vec<Arc<KeyValue>>) -> Arc<Self> {
-        Arc::new(SharedList { shape, items, encoded: OnceLock::new() })
-    }
-
-    fn matches(&self, items: &[Arc<KeyValue>]) -> bool {
-        // Decryption yields a new `Arc` each time, but the copy shares the key's buffer. So the same key address and
-        // revision also mean the same item.
-        let same = |(a, b): (&Arc<KeyValue>, &Arc<KeyValue>)| {
-            Arc::ptr_eq(a, b) || a.key.as_ptr() == b.key.as_ptr() && a.mod_revision == b.mod_revision
+        let written = write()?;
+        let (lines, sent) = if written.len() <= MAX_KEPT_FRAME_BYTES {
+            (Lines::Small(written.clone()), written)
+        } else {
+            let shared = Arc::new(written);
+            (Lines::Large(Arc::downgrade(&shared)), Bytes::from_owner(SharedLines(shared)))
         };
-        self.items.len() == items.len() && self.items.iter().zip(items).all(same)
-    }
-}
-
-impl ListCache {
-    /// Returns the list in flight that has these items, or a new one.
-    pub fn get(&self, shape: Shape, items: Vec<Arc<KeyValue>>) -> Arc<SharedList> {
-        let mut lists = self.in_flight.lock();
-        lists.retain(|list| list.strong_count() > 0);
-        let existing = lists.iter().filter_map(Weak::upgrade).find(|list| list.shape == shape && list.matches(&items));
-        existing.unwrap_or_else(|| {
-            let new = SharedList::new(shape, items);
-            lists.push(Arc::downgrade(&new));
-            new
-        })
+        *slot.lock() = Some(Frame { batch: Arc::downgrade(batch), selectors: selectors.clone(), lines });
+        Ok(sent)
     }
 }
 
@@ -110,22 +90,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn concurrent_lists_are_encoded_once() {
-        // A new copy each time, like a decrypted value.
-        let kv = |name: &'static str, mod_revision| {
-            let (key, value) = (Bytes::from_static(name.as_bytes()), Bytes::new());
-            Arc::new(KeyValue { key, value, create_revision: 1, mod_revision, version: 1, lease: None })
-        };
-        let lists = ListCache::default();
-        let get = |shape, revision| lists.get(shape, vec![kv("a", 1), kv("b", revision)]);
-        let first = get(Shape::Object, 2);
-        first.encoded.get_or_init(EncodedList::default);
-        let is_encoded = |shape, revision| get(shape, revision).encoded.get().is_some();
-        assert!(is_encoded(Shape::Object, 2));
-        assert!(!is_encoded(Shape::Object, 3), "an item has changed");
-        assert!(!is_encoded(Shape::PartialList(crate::request::negotiation::MetaVersion::V1), 2));
-        drop(first);
-        assert!(!is_encoded(Shape::Object, 2), "a sent list is dropped");
+    fn large_frames_are_kept_only_while_they_are_sent() {
+        let (frames, batch) = (FrameCache::default(), Arc::new(Batch { revision: 1, events: Vec::new() }));
+        let get = |byte| frames.get(&batch, &"".into(), || Ok(vec![byte; MAX_KEPT_FRAME_BYTES + 1].into())).unwrap();
+        let (first, second) = (get(1), get(2));
+        assert_eq!(first.as_ptr(), second.as_ptr());
+        drop((first, second));
+        assert_eq!((get(3)[0], Arc::strong_count(&batch)), (3, 1));
     }
 
     #[test]

@@ -1,153 +1,200 @@
-//! Streams list responses.
+//! Encodes list responses. A large list is decrypted, converted and encoded one chunk at a time, while it is sent.
+//!
+//! An error in the middle breaks the response off, so that no client takes it for complete.
 
-use std::{convert::Infallible, iter, sync::Arc};
+mod text;
+
+use std::{io, iter, sync::Arc};
 
 use axum::body::Body;
+use futures_util::{Stream, TryStreamExt, stream};
 use http::{Response, StatusCode};
-use kinds::{status::Status, table::Header};
+use kinds::status::Status;
 use store::KeyValue;
 
+use self::text::TextEncoder;
 use crate::{
-    request::negotiation::{self, Shape},
+    app::App,
+    egress::conversion_webhook,
+    request::negotiation::{self, Form, Format, Indent, Shape},
     response::{
-        self, ListMeta, View,
-        encode_cache::{EncodedList, ListCache, SharedList},
+        self, ListMeta, StreamMemory, View,
+        item_reader::{CONVERSION_BATCH_BYTES, ItemReader, Selection},
+        open_lists::{EncodedList, OpenList},
         protobuf,
-        render::{LIST_TAIL, Renderer},
-        stored_bytes,
+        render::Renderer,
     },
+    storage::select,
     util::clock,
 };
 
-/// Large enough to be cheap, small enough that a thousand concurrent lists fit in memory.
-const CHUNK_BYTES: usize = 128 << 10;
+/// Large enough to be cheap, small enough that many concurrent lists fit in memory.
+const TEXT_CHUNK_BYTES: usize = 128 << 10;
+/// In stored bytes. Fields are reused only within a chunk.
+const PROTOBUF_CHUNK_BYTES: usize = 384 << 10;
+/// A connection holds the end of one chunk and the next one, while a third is being encoded.
+const CHUNKS_IN_FLIGHT: usize = 3;
+/// About what a webhook's request and response take as values.
+const CONVERSION_BYTES: usize = 8 * CONVERSION_BATCH_BYTES;
 
-/// How much of a protobuf list is buffered. The list starts with its length, so the rest is encoded twice: once to
-/// measure it, and once to send it.
-const MAX_BUFFERED_PROTOBUF_BYTES: usize = 32 << 20;
-
-pub fn list(view: &View, items: Vec<Arc<KeyValue>>, list_meta: &ListMeta, lists: &ListCache) -> Response<Body> {
-    if let Shape::Partial(_) = view.form.shape {
-        return response::failure(&Status::not_acceptable(negotiation::RESPONSE_MEDIA_TYPES));
-    }
-    let is_small = stored_bytes(&items, CHUNK_BYTES) < CHUNK_BYTES;
-    let body = if protobuf::can_transcode_list(view) {
-        let shape = view.form.shape;
-        let list = if is_small { SharedList::new(shape, items) } else { lists.get(shape, items) };
-        let chunks = protobuf_chunks(view.clone(), list_meta, list, utils::memory::fit(MAX_BUFFERED_PROTOBUF_BYTES));
-        if is_small { chunks.collect::<Vec<_>>().concat().into() } else { stream(chunks) }
-    } else if view.form.is_compact_json() && !is_small {
-        stream(json_chunks(view, items, list_meta))
-    } else {
-        let mut chunks = json_chunks(view, items, list_meta);
-        let mut json = chunks.next().unwrap_or_default();
-        chunks.for_each(|chunk| json.extend_from_slice(&chunk));
-        return response::transcoded(StatusCode::OK, view.form, json);
-    };
-    response::bytes(StatusCode::OK, view.form.content_type(), body)
-}
-
-fn stream(chunks: impl Iterator<Item = Vec<u8>> + Send + 'static) -> Body {
-    Body::from_stream(futures_util::stream::iter(chunks.map(Ok::<_, Infallible>)))
-}
-
-fn json_chunks(view: &View, items: Vec<Arc<KeyValue>>, list_meta: &ListMeta) -> impl Iterator<Item = Vec<u8>> + use<> {
-    let renderer = Renderer::new(view, clock::seconds());
-    let mut head = Vec::new();
-    renderer.list_head(&mut head, &list_meta.to_json(), Header::Show);
-    let (mut items, mut next_chunk) = (items.into_iter(), Some(head));
-    iter::from_fn(move || {
-        let mut out = next_chunk.take()?;
-        let expected = stored_bytes(items.as_slice(), CHUNK_BYTES);
-        out.reserve(expected + expected / 8);
-        while let Some(kv) = items.next() {
-            renderer.item(&mut out, &kv.value, kv.mod_revision);
-            if !items.as_slice().is_empty() {
-                out.push(b',');
-            }
-            if out.len() >= CHUNK_BYTES {
-                next_chunk = Some(Vec::new());
-                return Some(out);
-            }
-        }
-        out.extend_from_slice(LIST_TAIL);
-        Some(out)
-    })
-}
-
-fn protobuf_chunks(
-    view: View,
+/// Responds with the selected objects.
+pub async fn list(
+    app: &Arc<App>,
+    view: &View,
+    selection: Selection,
     list_meta: &ListMeta,
-    list: Arc<SharedList>,
-    max_buffered_bytes: usize,
-) -> impl Iterator<Item = Vec<u8>> + use<> {
-    // Concurrent callers block, which is no slower than encoding it themselves.
-    let encoded = list.encoded.get_or_init(|| buffer_protobuf(&view, &list.items, max_buffered_bytes));
-    let head = protobuf::list_head(&view, list_meta, encoded.total_bytes);
-    let mut sent = 0;
-    iter::once(head).chain((0..).map_while(move |index: usize| {
-        let items = Some(&list.items[sent..]).filter(|items| !items.is_empty())?;
-        let chunk = match list.encoded.get()?.buffered.get(index) {
-            Some(chunk) => chunk,
-            None => &protobuf::encode_chunk(&view, items),
-        };
-        sent += chunk.object_count();
-        let objects: Vec<&[u8]> = items[..chunk.object_count()].iter().map(|kv| &kv.value[..]).collect();
-        Some(chunk.expand(&objects))
+) -> Result<Response<Body>, Status> {
+    if let Shape::Partial(_) = view.form.shape {
+        return Ok(response::failure(&Status::not_acceptable(negotiation::RESPONSE_MEDIA_TYPES)));
+    }
+    if select::is_small(&selection.entries) {
+        return small_list(view, &selection.items(app, view).await?, list_meta);
+    }
+    let is_protobuf = view.form.format == Format::Protobuf;
+    let memory = stream_memory(view, &selection, if is_protobuf { PROTOBUF_CHUNK_BYTES } else { TEXT_CHUNK_BYTES });
+    let body = if is_protobuf {
+        let list = app.caches.open_lists.open(view, selection.entries, selection.revision);
+        body(stream::iter(protobuf_chunks(app.clone(), view.clone(), list_meta, list)?))
+    } else {
+        body(text_chunks(view, list_meta, ItemReader::open(app, view, selection).await?)?)
+    };
+    let mut response = response::bytes(StatusCode::OK, view.form.content_type(), body);
+    response.extensions_mut().insert(memory);
+    Ok(response)
+}
+
+/// Responds with a few decrypted objects, in one piece.
+pub fn small_list(view: &View, items: &[Arc<KeyValue>], list_meta: &ListMeta) -> Result<Response<Body>, Status> {
+    if let Shape::Partial(_) = view.form.shape {
+        return Ok(response::failure(&Status::not_acceptable(negotiation::RESPONSE_MEDIA_TYPES)));
+    }
+    if protobuf::can_transcode_list(view) {
+        let items = protobuf::expand(&protobuf::encode_chunk(view, items), items);
+        let body = [protobuf::list_head(view, list_meta, items.len()), items].concat();
+        return Ok(response::bytes(StatusCode::OK, view.form.content_type(), body));
+    }
+    let form = Form { format: Format::Json, indent: Indent::Compact, ..view.form };
+    let mut encoder = TextEncoder::new(&View { form, ..view.clone() }, clock::seconds());
+    let mut json = encoder.head(list_meta)?;
+    reserve(&mut json, items);
+    items.iter().try_for_each(|kv| encoder.item(&mut json, kv))?;
+    encoder.tail(&mut json);
+    Ok(response::transcoded(StatusCode::OK, view.form, json))
+}
+
+fn stream_memory(view: &View, selection: &Selection, chunk_bytes: usize) -> StreamMemory {
+    let largest = selection.entries.iter().map(|kv| kv.value.len()).max().unwrap_or_default();
+    let conversion = if conversion_webhook::is_needed(view) { CONVERSION_BYTES } else { 0 };
+    StreamMemory(CHUNKS_IN_FLIGHT * (chunk_bytes + largest) + size_of_val(&selection.entries[..]) + conversion)
+}
+
+fn body(chunks: impl Stream<Item = Result<Vec<u8>, Status>> + Send + 'static) -> Body {
+    Body::from_stream(chunks.map_err(|status| {
+        tracing::warn!(error = status.message, "failed to complete a list response");
+        io::Error::other(status.message)
     }))
 }
 
+/// Makes room for whole objects, with their revisions.
+fn reserve(out: &mut Vec<u8>, items: &[Arc<KeyValue>]) {
+    let bytes = select::stored_bytes(items);
+    out.reserve_exact(bytes + bytes / 8);
+}
+
+fn text_chunks(
+    view: &View,
+    list_meta: &ListMeta,
+    reader: ItemReader,
+) -> Result<impl Stream<Item = Result<Vec<u8>, Status>> + use<>, Status> {
+    let encoder = TextEncoder::new(view, clock::seconds());
+    let (head, has_whole_objects) = (encoder.head(list_meta)?, view.form.shape == Shape::Object);
+    Ok(stream::try_unfold(Some((head, encoder, reader)), move |state| async move {
+        let Some((mut out, mut encoder, mut reader)) = state else { return Ok(None) };
+        while out.len() < TEXT_CHUNK_BYTES {
+            let Some(batch) = reader.next(TEXT_CHUNK_BYTES - out.len()).await? else {
+                encoder.tail(&mut out);
+                return Ok(Some((out, None)));
+            };
+            if has_whole_objects {
+                reserve(&mut out, &batch);
+            }
+            batch.iter().try_for_each(|kv| encoder.item(&mut out, kv))?;
+        }
+        Ok::<_, Status>(Some((out, Some((Vec::new(), encoder, reader)))))
+    }))
+}
+
+fn protobuf_chunks(
+    app: Arc<App>,
+    view: View,
+    list_meta: &ListMeta,
+    list: Arc<OpenList>,
+) -> Result<impl Iterator<Item = Result<Vec<u8>, Status>> + use<>, Status> {
+    // Concurrent callers block, which is no slower than encoding it themselves.
+    let encoded = list.protobuf.get_or_init(|| buffer_protobuf(&app, &view, &list)).as_ref();
+    let head = protobuf::list_head(&view, list_meta, encoded.map_err(Status::clone)?.total_bytes);
+    let mut sent = 0;
+    let mut chunk = move |index: usize| {
+        let batch = protobuf_batch(&app, &view, &list, sent)?;
+        sent += batch.len();
+        Ok::<_, Status>(match list.protobuf.get().and_then(|encoded| encoded.as_ref().ok()?.buffered.get(index)) {
+            _ if batch.is_empty() => None,
+            Some((chunk, _)) => Some(protobuf::expand(chunk, &batch)),
+            None => Some(protobuf::expand(&protobuf::encode_chunk(&view, &batch), &batch)),
+        })
+    };
+    Ok(iter::once(Ok(head)).chain((0..).map_while(move |index| chunk(index).transpose())))
+}
+
 /// Encodes the first items, and measures the others.
-fn buffer_protobuf(view: &View, mut items: &[Arc<KeyValue>], max_bytes: usize) -> EncodedList {
-    let (mut list, mut memory_bytes) = (EncodedList::default(), 0);
-    while !items.is_empty() {
-        let chunk = protobuf::encode_chunk(view, items);
-        items = &items[chunk.object_count()..];
-        list.total_bytes += chunk.expanded_bytes();
-        memory_bytes += chunk.memory_bytes();
-        if memory_bytes <= max_bytes {
-            list.buffered.push(chunk);
+fn buffer_protobuf(app: &App, view: &View, list: &OpenList) -> Result<EncodedList, Status> {
+    let (mut encoded, mut position, mut has_room) = (EncodedList::default(), 0, true);
+    loop {
+        let batch = protobuf_batch(app, view, list, position)?;
+        if batch.is_empty() {
+            return Ok(encoded);
+        }
+        position += batch.len();
+        let chunk = protobuf::encode_chunk(view, &batch);
+        encoded.total_bytes += chunk.expanded_bytes();
+        match has_room.then(|| app.caches.open_lists.reserve_buffer(chunk.memory_bytes())).flatten() {
+            Some(room) => encoded.buffered.push((chunk, room)),
+            None => has_room = false,
         }
     }
-    list
+}
+
+/// Returns the objects of one chunk, in the view's version. They are the same on every call.
+fn protobuf_batch(app: &App, view: &View, list: &OpenList, start: usize) -> Result<Vec<Arc<KeyValue>>, Status> {
+    let batch = list.batch(&app.storage.store, start, PROTOBUF_CHUNK_BYTES)?;
+    if view.kind.alias.is_none() {
+        return Ok(batch);
+    }
+    let renderer = Renderer::new(view, 0);
+    let convert = |kv: &Arc<KeyValue>| {
+        Arc::new(KeyValue { value: renderer.convert(&kv.value).into_owned().into(), ..KeyValue::clone(kv) })
+    };
+    Ok(batch.iter().map(convert).collect())
 }
 
 #[cfg(test)]
 mod tests {
+    use http_body_util::BodyExt;
+
     use super::*;
     use crate::response::tests::{kv, view};
 
-    const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
-
-    #[test]
-    fn metadata_list_is_the_same_in_protobuf_and_json() {
-        let view = view(&format!("{PROTOBUF};as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"));
-        assert!(protobuf::can_transcode_list(&view));
-        let items = vec![kv("a", 1, 10), kv("b", 2, 10)];
-        let list_meta = ListMeta { revision: 9, continue_token: Some("t".into()), remaining_item_count: Some(3) };
-        let direct: Vec<_> =
-            protobuf_chunks(view.clone(), &list_meta, SharedList::new(view.form.shape, items.clone()), 1).collect();
-        let json: Vec<_> = json_chunks(&view, items, &list_meta).collect();
-        let [direct, through_json] = [direct.concat(), codec::protobuf::transcode(&json.concat()).unwrap()]
-            .map(|encoded| api::protobuf::decode(&encoded).unwrap());
-        assert_eq!(direct, through_json);
+    #[tokio::test]
+    async fn metadata_list_is_the_same_in_protobuf_and_json() {
+        let encode = async |media_type: &str| {
+            let view = view(&format!("{media_type};as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"));
+            let list_meta = ListMeta { revision: 9, continue_token: Some("t".into()), remaining_item_count: Some(3) };
+            let response = small_list(&view, &[kv("a", 1, 10), kv("b", 2, 10)], &list_meta).unwrap();
+            response.into_body().collect().await.unwrap().to_bytes()
+        };
+        let direct = api::protobuf::decode(&encode("application/vnd.kubernetes.protobuf").await).unwrap();
+        let through_json = codec::protobuf::transcode(&encode("application/json").await).unwrap();
+        assert_eq!(direct, api::protobuf::decode(&through_json).unwrap());
         assert_eq!(direct["items"][1]["metadata"]["resourceVersion"], "2");
-    }
-
-    #[test]
-    fn protobuf_list_is_the_same_with_any_buffer() {
-        let view = &view(PROTOBUF);
-        let items: Vec<_> = (1..=500).map(|i| kv(&format!("c{i}"), i, 1000)).collect();
-        let list_meta = ListMeta { revision: 999, continue_token: None, remaining_item_count: None };
-        let list = || SharedList::new(Shape::Object, items.clone());
-        let encode =
-            |list, max_bytes| Vec::from_iter(protobuf_chunks(view.clone(), &list_meta, list, max_bytes)).concat();
-        let fully_buffered = encode(list(), usize::MAX);
-        assert!(fully_buffered.len() > 500 * 1000);
-        for (max_bytes, chunks) in [(0, 0), (protobuf::encode_chunk(view, &items).memory_bytes(), 1)] {
-            let list = list();
-            assert!(encode(list.clone(), max_bytes) == fully_buffered);
-            assert_eq!(list.encoded.get().unwrap().buffered.len(), chunks);
-        }
     }
 }

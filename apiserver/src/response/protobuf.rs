@@ -21,9 +21,6 @@ const RESOURCE_VERSION: u32 = 6;
 /// The length prefix, type and tags of a watch event.
 const MAX_EVENT_OVERHEAD_BYTES: usize = 32;
 
-/// Fields are reused only within a chunk, and each response in flight holds one expanded chunk.
-const CHUNK_BYTES: usize = 256 << 10;
-
 /// Encodes a stored object with its envelope.
 pub fn object(kind: &Kind, value: &[u8], revision: u64) -> Result<Vec<u8>, codec::Error> {
     let (mut out, start) = protobuf::begin(&kind.api_version(), &kind.kind);
@@ -50,7 +47,7 @@ pub fn can_transcode_list(view: &View) -> bool {
     view.is_protobuf() || (view.form.format == Format::Protobuf && is_metadata_only && has_stored_metadata)
 }
 
-/// Encodes the first of `items`, until the chunk is full.
+/// Encodes list items.
 pub fn encode_chunk(view: &View, items: &[Arc<KeyValue>]) -> Chunk {
     let part = if view.form.shape == Shape::Object { Part::Object } else { Part::Metadata };
     let mut encoder = ChunkEncoder::new(&view.kind.schema, part, items.len());
@@ -63,11 +60,13 @@ pub fn encode_chunk(view: &View, items: &[Arc<KeyValue>]) -> Chunk {
             let key = String::from_utf8_lossy(&kv.key);
             tracing::error!(%key, %error, "failed to encode a stored object as protobuf");
         }
-        if encoder.expanded_bytes() >= CHUNK_BYTES {
-            break;
-        }
     }
     encoder.finish()
+}
+
+/// Returns the bytes of a chunk. `items` must be those that it was encoded from.
+pub fn expand(chunk: &Chunk, items: &[Arc<KeyValue>]) -> Vec<u8> {
+    chunk.expand(&Vec::from_iter(items.iter().map(|kv| &kv.value[..])))
 }
 
 /// Encodes what precedes a list's items, given their size in bytes.

@@ -97,7 +97,7 @@ impl Renderer {
     }
 
     /// Converts a stored value to the requested version. The result is in the storage encoding, too.
-    fn convert<'v>(&self, value: &'v [u8]) -> Cow<'v, [u8]> {
+    pub fn convert<'v>(&self, value: &'v [u8]) -> Cow<'v, [u8]> {
         let kind = &self.view.kind;
         let is_metadata_only = matches!(self.view.form.shape, Shape::Partial(_) | Shape::PartialList(_));
         // What a conversion webhook returns has not been normalized.

@@ -190,7 +190,6 @@ fn metadata<'a, T: Deserialize<'a> + Default>(value: &'a [u8]) -> T {
 pub const SHALLOW_DEPTH: usize = 2;
 
 /// A cache of parsed objects. Invalid JSON parses as null, which matches no selector.
-#[derive(Default)]
 pub struct ParseCache {
     /// Fully parsed objects.
     whole: Slots,
@@ -203,6 +202,7 @@ struct Slots {
     slots: Vec<Mutex<Option<Entry>>>,
     /// The total size of the cached values.
     cached_bytes: AtomicUsize,
+    max_bytes: usize,
 }
 
 struct Entry {
@@ -217,13 +217,19 @@ const PARSED_SLOTS: usize = 256;
 /// Measured in stored bytes. Parsed, they can take a hundred times as much, since even small maps preallocate.
 const MAX_CACHED_BYTES: usize = 4 << 20;
 
-impl Default for Slots {
+impl Default for ParseCache {
     fn default() -> Self {
-        Self { slots: (0..PARSED_SLOTS).map(|_| Mutex::new(None)).collect(), cached_bytes: AtomicUsize::new(0) }
+        let max_bytes = utils::memory::fit(MAX_CACHED_BYTES);
+        Self { whole: Slots::new(max_bytes), shallow: Slots::new(max_bytes) }
     }
 }
 
 impl Slots {
+    fn new(max_bytes: usize) -> Self {
+        let slots = (0..PARSED_SLOTS).map(|_| Mutex::new(None)).collect();
+        Self { slots, cached_bytes: AtomicUsize::new(0), max_bytes }
+    }
+
     fn get(&self, value: &Bytes, revision: u64, read: impl FnOnce() -> Value) -> Arc<Value> {
         let slot = &self.slots[revision as usize % PARSED_SLOTS];
         if let Some(entry) = slot.lock().as_ref()
@@ -233,10 +239,10 @@ impl Slots {
             return entry.object.clone();
         }
         let object = Arc::new(read());
-        if value.len() <= MAX_CACHED_BYTES {
+        if value.len() <= self.max_bytes {
             self.put(slot, Some(Entry { revision, value: value.clone(), object: object.clone() }));
         }
-        if self.cached_bytes.load(Ordering::Relaxed) > MAX_CACHED_BYTES {
+        if self.cached_bytes.load(Ordering::Relaxed) > self.max_bytes {
             self.slots.iter().for_each(|slot| self.put(slot, None));
         }
         object

@@ -88,12 +88,11 @@ impl Filter {
     pub fn select<'a>(
         &self,
         values: impl Iterator<Item = Result<Cow<'a, Arc<KeyValue>>, Status>>,
-    ) -> impl Iterator<Item = Result<Arc<KeyValue>, Status>> {
+    ) -> impl Iterator<Item = Result<Cow<'a, Arc<KeyValue>>, Status>> {
         let matches_all = self.is_everything();
-        values.filter_map(move |kv| match kv {
-            Ok(kv) if matches_all || self.matches(&kv.value) => Some(Ok(kv.into_owned())),
-            Ok(_) => None,
-            Err(status) => Some(Err(status)),
+        values.filter(move |kv| match kv {
+            Ok(kv) => matches_all || self.matches(&kv.value),
+            Err(_) => true,
         })
     }
 

@@ -1,6 +1,6 @@
 //! Reads the objects that a filter selects, through an index or by a scan.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use api::meta::selector::Selector;
 use kinds::{kind::Kind, status::Status};
@@ -10,6 +10,8 @@ use crate::storage::{Storage, encryption::PlainSnapshot, keys, predicate::Filter
 
 /// Smaller ranges are scanned, which is as fast, so that they do not evict the indexes of large ones.
 pub const MIN_INDEXED_OBJECTS: usize = 100;
+/// A smaller selection stays decrypted, and is sent in one piece.
+pub const SMALL_SELECTION_BYTES: usize = 128 << 10;
 
 impl Storage {
     /// Returns the names of all objects of a cluster-scoped kind.
@@ -25,7 +27,10 @@ impl Storage {
         Ok(names.map(|(namespace, name)| (namespace.to_owned(), name.to_owned())).collect())
     }
 
-    /// Returns up to `limit` matching objects from the key `start` on, in key order.
+    /// Returns up to `limit` matching objects from the key `start` on, in key order. Fails if one cannot be decrypted.
+    ///
+    /// Read them through [`EncryptedStore::decrypt`](super::EncryptedStore::decrypt), a few at a time. A large
+    /// selection consists of the store's own entries, so that it takes only a pointer for each.
     pub fn select(
         &self,
         snapshot: &PlainSnapshot<'_>,
@@ -36,22 +41,69 @@ impl Storage {
         let end = &filter.range.end;
         let uses_index = !filter.is_everything() && snapshot.has_at_least(&start, end, MIN_INDEXED_OBJECTS);
         let query = uses_index.then(|| self.selector_indexes.query(filter)).flatten();
-        let (mut items, mut batch_size) = (Vec::new(), limit);
+        let mut items = Selected { snapshot, entries: Vec::new(), bytes: 0, decrypted: Vec::new() };
+        let mut batch_size = limit;
         while let Some(keys) = query.as_ref().and_then(|query| query.candidates(self, snapshot, &start, batch_size)) {
             let candidates = keys.iter().filter_map(|key| snapshot.get(key).transpose());
-            for item in filter.select(candidates).take(limit - items.len()) {
+            for item in filter.select(candidates).take(limit - items.entries.len()) {
                 items.push(item?);
             }
             match keys.last() {
-                Some(last) if keys.len() == batch_size && items.len() < limit => start = [&last[..], b"\0"].concat(),
-                _ => return Ok(items),
+                Some(last) if keys.len() == batch_size && items.entries.len() < limit => {
+                    start = [&last[..], b"\0"].concat()
+                }
+                _ => return Ok(items.entries),
             }
             // Doubling bounds the number of lookups when most candidates fail the other requirements.
             batch_size = batch_size.saturating_mul(2);
         }
-        for item in filter.select(snapshot.range(&start, end)).take(limit - items.len()) {
+        for item in filter.select(snapshot.range(&start, end)).take(limit - items.entries.len()) {
             items.push(item?);
         }
-        Ok(items)
+        Ok(items.entries)
     }
+}
+
+struct Selected<'a> {
+    snapshot: &'a PlainSnapshot<'a>,
+    entries: Vec<Arc<KeyValue>>,
+    bytes: usize,
+    /// The indexes of the entries that are decrypted copies.
+    decrypted: Vec<usize>,
+}
+
+impl Selected<'_> {
+    fn push(&mut self, kv: Cow<'_, Arc<KeyValue>>) {
+        if let Cow::Owned(_) = kv {
+            self.decrypted.push(self.entries.len());
+        }
+        self.bytes += kv.value.len();
+        self.entries.push(kv.into_owned());
+        if self.bytes < SMALL_SELECTION_BYTES {
+            return;
+        }
+        for index in self.decrypted.drain(..) {
+            if let Some(stored) = self.snapshot.sealed(&self.entries[index].key) {
+                self.entries[index] = stored.clone();
+            }
+        }
+    }
+}
+
+/// Splits off the first entries: at least one, and then until they have `bytes`.
+pub fn first_batch(entries: &[Arc<KeyValue>], bytes: usize) -> &[Arc<KeyValue>] {
+    let mut total = 0;
+    let last = entries.iter().position(|kv| {
+        total += kv.value.len();
+        total >= bytes
+    });
+    last.map_or(entries, |last| &entries[..=last])
+}
+
+pub fn is_small(entries: &[Arc<KeyValue>]) -> bool {
+    stored_bytes(first_batch(entries, SMALL_SELECTION_BYTES)) < SMALL_SELECTION_BYTES
+}
+
+pub fn stored_bytes(entries: &[Arc<KeyValue>]) -> usize {
+    entries.iter().map(|kv| kv.value.len()).sum()
 }

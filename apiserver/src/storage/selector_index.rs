@@ -8,7 +8,10 @@ use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     slice,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
 use api::meta::selector::Operator;
@@ -18,8 +21,10 @@ use store::{KeyValue, Revision};
 
 use crate::storage::{Storage, codec, encryption::PlainSnapshot, keys, predicate::Filter};
 
-/// The least recently used index is dropped beyond this. Each takes about 80 bytes per object.
+/// The least recently used index is dropped beyond this.
 const MAX_INDEXES: usize = 32;
+/// The same for the entries of all indexes, which take about 80 bytes each. Fewer on a small machine.
+const MAX_ENTRIES: usize = 1 << 20;
 /// Bounds the combinations of values that `in` requirements expand to. Further requirements are only matched.
 const MAX_COMBINATIONS: usize = 64;
 /// Bounds the work per indexed object. Further requirements are only matched.
@@ -43,6 +48,8 @@ struct SelectorIndex {
     attributes: Vec<Attribute>,
     /// `None` before the first query, and after a failed update.
     state: Mutex<Option<State>>,
+    /// The size of `state`, which can be read while it is being built.
+    entry_count: AtomicUsize,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -86,7 +93,18 @@ impl SelectorIndexes {
         });
         let index = position.and_then(|position| indexes.remove(position)).unwrap_or_else(|| {
             let (kind, range) = (filter.kind.clone(), filter.range.clone());
-            Arc::new(SelectorIndex { kind, range, attributes, state: Mutex::default() })
+            Arc::new(SelectorIndex {
+                kind,
+                range,
+                attributes,
+                state: Mutex::default(),
+                entry_count: AtomicUsize::new(0),
+            })
+        });
+        let mut total_entries = 0;
+        indexes.retain(|other| {
+            total_entries += other.entry_count.load(Ordering::Relaxed);
+            total_entries <= utils::memory::fit(MAX_ENTRIES)
         });
         indexes.push_front(index.clone());
         indexes.truncate(MAX_INDEXES);
@@ -109,6 +127,7 @@ impl IndexQuery {
         let mut slot = index.state.lock();
         let updated = slot.take().and_then(|state| index.update(storage, state, snapshot));
         let state = slot.insert(updated.or_else(|| index.build(snapshot))?);
+        index.entry_count.store(state.entries.len(), Ordering::Relaxed);
         // If the index is ahead of the snapshot, any object that has changed since may have matched.
         let changes =
             storage.store.raw().changed_keys(start, &index.range.end, snapshot.revision(), state.revision).ok()?;
@@ -172,4 +191,22 @@ fn required_values(filter: &Filter) -> BTreeMap<Attribute, Vec<String>> {
 /// A collision only adds a candidate, so the hash needs no secret key.
 fn hash(values: &[String]) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(values)
+}
+
+#[cfg(test)]
+mod tests {
+    use api::meta::selector::Selector;
+
+    use super::*;
+
+    #[test]
+    fn large_indexes_evict_each_other() {
+        let indexes = SelectorIndexes::default();
+        for label in ["a", "b", "c", "d", "e"] {
+            let filter = Filter::by_labels(kinds::catalog::core("pods"), "", Selector::parse(label).unwrap());
+            let index = indexes.query(&filter).unwrap().index;
+            index.entry_count.store(utils::memory::fit(MAX_ENTRIES) / 2, Ordering::Relaxed);
+        }
+        assert_eq!(indexes.indexes.lock().len(), 3, "the one in use, and those that fit");
+    }
 }

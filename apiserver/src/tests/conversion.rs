@@ -64,6 +64,38 @@ async fn establish(cluster: &Cluster, definition: Value) -> String {
 }
 
 #[tokio::test]
+async fn large_list_is_converted_in_batches() {
+    let (cluster, mut tasks) = (Cluster::start().await, JoinSet::new());
+    let (client_config, _) = webhook(&mut tasks, |review| {
+        let objects = review["request"]["objects"].as_array().unwrap();
+        let is_refused = objects.len() > 3 || objects.iter().any(|object| object["spec"]["port"] == "broken");
+        if is_refused { json!({}) } else { conversion_response(review, convert) }
+    })
+    .await;
+    establish(&cluster, definition(&client_config)).await;
+    let create = async |name: String, port: &str| {
+        let spec = json!({"host": "h".repeat(100 << 10), "port": port});
+        let object = json!({"metadata": {"name": name, "labels": {"port": port}}, "spec": spec});
+        assert_eq!(cluster.call("POST", &places("v1"), object).await.code, 201);
+    };
+    for index in 0..10 {
+        create(format!("p{index}"), if index < 4 { "1" } else { "2" }).await;
+    }
+    let selected = format!("{}?labelSelector=version%3Dv2,port%3D2", places("v2"));
+    assert_eq!(specs(&cluster.get(&selected, "").await.body, "address").len(), 6);
+    assert_eq!(cluster.watch(&format!("{selected}&watch=1")).await.event().await.1, "p4");
+
+    create("z".to_owned(), "broken").await;
+    let response = cluster.send(Identity::master("tester"), Request::get(&selected).body(Body::empty()).unwrap()).await;
+    assert!(response.into_body().collect().await.is_err(), "the list must not look complete");
+    assert_eq!(cluster.call("DELETE", &selected, json!({})).await.code, 500);
+    assert_eq!(cluster.call("DELETE", &format!("{}/z", places("v1")), json!({})).await.code, 200);
+
+    assert_eq!(specs(&cluster.call("DELETE", &selected, json!({})).await.body, "address").len(), 6);
+    assert_eq!(specs(&cluster.get(&places("v1"), "").await.body, "port"), ["1"; 4]);
+}
+
+#[tokio::test]
 async fn clients_see_their_own_version() {
     let (cluster, mut tasks) = (Cluster::start().await, JoinSet::new());
     let (client_config, connections) = webhook(&mut tasks, |review| conversion_response(review, convert)).await;

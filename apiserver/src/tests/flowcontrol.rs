@@ -106,12 +106,15 @@ async fn stalled_uploads_hold_no_seats() {
     assert!(slow.join_next().now_or_never().is_none(), "the stalled uploads are still pending");
 }
 
-/// The OpenAPI v2 document is several megabytes.
+/// The OpenAPI v2 document is large even when it is compressed.
 #[tokio::test]
 async fn unread_documents_are_bounded() {
     let cluster = Cluster::start().await;
-    let openapi_request = || Request::get("/openapi/v2").body(Body::empty()).unwrap();
+    let openapi_request = || Request::get("/openapi/v2").header("accept-encoding", "gzip").body(Body::empty()).unwrap();
     let (flood, other) = (node("flood"), node("other"));
+    let free_bytes = 2 << 20;
+    let mut used = cluster.server.app.flow_control.clients().enter(&flood.user).unwrap();
+    used.hold(client_limits::DEFAULT_LIMITS.bytes.0 - free_bytes).unwrap();
     let mut open = Vec::new();
     let rejected = loop {
         let response = cluster.send_remote(&flood, openapi_request()).await;
@@ -122,11 +125,7 @@ async fn unread_documents_are_bounded() {
     };
     assert_eq!(rejected, 429);
     let size = http_body::Body::size_hint(open[0].body()).exact().unwrap() as usize;
-    assert!(
-        (2..=client_limits::DEFAULT_LIMITS.bytes.0 / size + 1).contains(&open.len()),
-        "{} of {size} bytes",
-        open.len()
-    );
+    assert!((2..=free_bytes / size).contains(&open.len()), "{} of {size} bytes", open.len());
     assert_eq!(cluster.send_remote(&other, openapi_request()).await.status(), 200);
 }
 

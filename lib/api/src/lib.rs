@@ -6,6 +6,7 @@
 //! - [`resource`]: what a client must know about a resource
 //! - [`schema`]: the field table, strict decoding and CRD structural schemas
 //! - [`patch`], [`protobuf`]: patch types and the protobuf encoding, both derived from the schema
+//! - [`tree_size`]: the memory that a parsed object takes
 //! - [`validation`]: field paths, error lists, and name and format rules
 //! - [`cel`]: the CEL type checker, interpreter and Kubernetes libraries
 //! - [`scheduling`]: taints, node affinity, host ports and pod requests
@@ -32,6 +33,7 @@ pub mod protobuf;
 pub mod resource;
 pub mod scheduling;
 pub mod schema;
+pub mod tree_size;
 pub mod util;
 pub mod validation;
 pub mod volume_move;

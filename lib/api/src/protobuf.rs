@@ -8,7 +8,10 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use jiff::Timestamp;
 use serde_json::{Map, Number, Value};
 
-use crate::schema::{self, Field, Form, Message, Presence, Type};
+use crate::{
+    schema::{self, Field, Form, Message, Presence, Type},
+    tree_size,
+};
 
 pub mod encode;
 pub mod wire;
@@ -35,6 +38,8 @@ pub enum Error {
     Malformed { location: String, detail: &'static str },
     #[error("protobuf in {location} exceeds the limit of {limit} {detail}")]
     TooLarge { location: String, limit: usize, detail: &'static str },
+    #[error("the decoded object takes too much memory")]
+    TreeTooLarge,
 }
 
 /// Returns whether a body has the protobuf prefix.
@@ -44,12 +49,18 @@ pub fn is_protobuf(body: &[u8]) -> bool {
 
 /// Decodes a body. `apiVersion` and `kind` come from the envelope.
 pub fn decode(body: &[u8]) -> Result<Value, Error> {
-    Decoder { remaining_values: MAX_VALUES }.envelope(body, 0)
+    decode_within(body, usize::MAX)
+}
+
+/// Like [`decode`], but stops when the result's [`tree_size`] exceeds a limit.
+pub fn decode_within(body: &[u8], max_tree_bytes: usize) -> Result<Value, Error> {
+    Decoder { remaining_values: MAX_VALUES, remaining_tree_bytes: max_tree_bytes }.envelope(body, 0)
 }
 
 struct Decoder {
     /// What is left of `MAX_VALUES`.
     remaining_values: usize,
+    remaining_tree_bytes: usize,
 }
 
 /// `runtime.Unknown`.
@@ -89,6 +100,11 @@ impl<'a> Unknown<'a> {
 }
 
 impl Decoder {
+    fn charge(&mut self, tree_bytes: usize) -> Result<(), Error> {
+        self.remaining_tree_bytes = self.remaining_tree_bytes.checked_sub(tree_bytes).ok_or(Error::TreeTooLarge)?;
+        Ok(())
+    }
+
     fn envelope(&mut self, body: &[u8], depth: usize) -> Result<Value, Error> {
         let body = body.strip_prefix(MAGIC).ok_or(Error::NoMagic)?;
         let unknown = Unknown::read(body).map_err(|e| e.with_location("runtime.Unknown"))?;
@@ -235,6 +251,7 @@ impl Decoder {
             limit: MAX_VALUES,
             detail: "values",
         })?;
+        self.charge(tree_size::VALUE_BYTES)?;
         match ty {
             Type::Message(message) => {
                 let mut object = match old {
@@ -242,6 +259,9 @@ impl Decoder {
                     _ => Map::new(),
                 };
                 self.fields(message, wire.bytes().map_err(|e| e.with_location(location()))?, &mut object, depth + 1)?;
+                if !object.is_empty() {
+                    self.charge(tree_size::MAP_BYTES)?;
+                }
                 Ok(to_json_form(message, object))
             }
             Type::Raw => self.raw(wire, depth, location),
@@ -268,6 +288,7 @@ impl Decoder {
             }
             return self.envelope(raw, depth + 1);
         }
+        self.charge(tree_size::of_json(raw))?;
         let value =
             serde_json::from_slice(raw).map_err(|_| Error::Malformed { location: location(), detail: "not JSON" })?;
         if depth + schema::depth(&value, MAX_DEPTH + 1) > MAX_DEPTH {

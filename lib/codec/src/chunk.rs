@@ -35,10 +35,6 @@ pub(crate) enum Source {
 }
 
 impl Chunk {
-    pub fn object_count(&self) -> usize {
-        self.object_count
-    }
-
     pub fn expanded_bytes(&self) -> usize {
         self.literals.len() + self.references.bytes
     }

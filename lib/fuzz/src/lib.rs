@@ -127,6 +127,25 @@ const UNBOUNDED: i64 = i64::MAX / 2;
 thread_local! {
     /// The bytes that this thread may still allocate.
     static BUDGET: Cell<i64> = const { Cell::new(UNBOUNDED) };
+    /// The lowest budget since [`PeakMemory::start`].
+    static LOWEST_BUDGET: Cell<i64> = const { Cell::new(UNBOUNDED) };
+}
+
+/// Measures the most memory that this thread holds at once, in a test that has installed [`BoundedAllocator`].
+pub struct PeakMemory {
+    initial_budget: i64,
+}
+
+impl PeakMemory {
+    pub fn start() -> PeakMemory {
+        LOWEST_BUDGET.set(BUDGET.get());
+        PeakMemory { initial_budget: BUDGET.get() }
+    }
+
+    /// Returns the peak so far, above what the thread held at the start.
+    pub fn bytes(&self) -> usize {
+        (self.initial_budget - LOWEST_BUDGET.get()) as usize
+    }
 }
 
 /// Wraps the system allocator, and blocks a thread that exceeds its budget so that it times out. Tests that run fuzz
@@ -137,6 +156,7 @@ fn charge(bytes: i64) {
     // The thread-local is gone while a thread exits, and no limit applies.
     let remaining = BUDGET.try_with(|remaining| {
         remaining.set(remaining.get() - bytes);
+        LOWEST_BUDGET.set(LOWEST_BUDGET.get().min(remaining.get()));
         remaining.get()
     });
     if bytes > 0 && remaining.is_ok_and(|remaining| remaining < 0) {

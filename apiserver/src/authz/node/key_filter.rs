@@ -83,9 +83,7 @@ impl KeyFilter {
     }
 
     pub fn entry(&self, stored: &KeyValue) -> Arc<KeyValue> {
-        // The list cache identifies an item by its key's address and its revision, so the key must be a copy.
-        let key = Bytes::copy_from_slice(&stored.key);
-        Arc::new(KeyValue { key, value: self.value(&stored.value), ..stored.clone() })
+        Arc::new(KeyValue { value: self.value(&stored.value), ..stored.clone() })
     }
 
     /// Filters a stored value.

@@ -70,7 +70,8 @@ fn of_acme(app: &App) -> Result<Vec<CertificateExpiry>, Status> {
     let filter = Filter::by_fields(core("secrets"), "type=kubernetes.io/tls")?;
     let secrets =
         app.storage.select(&app.storage.store.snapshot(), &filter, filter.range.start.to_vec(), usize::MAX)?;
-    let issued = secrets.iter().filter(|kv| codec::label(&kv.value, ACME_ISSUER_LABEL).is_some());
+    let secrets = secrets.iter().filter_map(|kv| app.storage.store.decrypt(kv).ok());
+    let issued = secrets.filter(|kv| codec::label(&kv.value, ACME_ISSUER_LABEL).is_some());
     let certificates = issued.filter_map(|kv| {
         let secret = codec::decode(&kv.value, kv.mod_revision).ok()?;
         let pem = BASE64_STANDARD.decode(secret["data"]["tls.crt"].as_str()?).ok()?;

@@ -34,12 +34,8 @@ pub fn respond(context: &RequestContext) -> Result<Response<Body>, Status> {
         .filter(|(name, _)| requested_name.is_empty() || *name == requested_name);
     let mut items: Vec<_> = components.map(object).collect();
     if requested_name.is_empty() {
-        return Ok(response::list(
-            &view,
-            items,
-            &ListMeta { revision, continue_token: None, remaining_item_count: None },
-            &app.caches.list_bodies,
-        ));
+        let list_meta = ListMeta { revision, continue_token: None, remaining_item_count: None };
+        return response::small_list(&view, &items, &list_meta);
     }
     let kv = items.pop().ok_or_else(|| Status::not_found(kind, requested_name))?;
     Ok(response::object(StatusCode::OK, &view, &kv.value, revision))

@@ -9,10 +9,10 @@ use store::KeyValue;
 
 use crate::{
     authz::node::key_filter::KeyFilter,
-    egress::{Egress, conversion_webhook},
+    egress::conversion_webhook,
     request::options::{self, ListOptions, ReadConsistency},
     request_context::RequestContext,
-    response::{self, ListMeta, View},
+    response::{self, ListMeta, View, item_reader::Selection},
     storage::{self, Storage, encryption::PlainSnapshot, keys, predicate::Filter},
     subresource,
 };
@@ -52,43 +52,32 @@ pub async fn list(context: RequestContext) -> Result<Response<Body>, Status> {
         Err(status) if status.reason == Reason::Expired => return Ok(expired(&status, &list_options)),
         Err(status) => return Err(status),
     };
-    let (mut items, list_meta) =
-        read_page(&context.app.storage, &context.app.egress, &view, &filter, &list_options, &snapshot).await?;
+    let app = &context.app;
+    let (mut selection, list_meta) = read_page(&app.storage, &view, filter, &list_options, snapshot)?;
+    // It applies only to a list of one name.
     if let Some(key_filter) =
-        KeyFilter::for_request(&context.app.authz, &context.identity, &context.target, &context.query).await?
+        KeyFilter::for_request(&app.authz, &context.identity, &context.target, &context.query).await?
     {
-        items = items.iter().map(|kv| key_filter.entry(kv)).collect();
+        for kv in &mut selection.entries {
+            let decrypted = app.storage.store.decrypt(kv)?.into_owned();
+            *kv = key_filter.entry(&decrypted);
+        }
     }
-    Ok(response::list(&view, items, &list_meta, &context.app.caches.list_bodies))
+    response::list(app, &view, selection, &list_meta).await
 }
 
-/// Reads one page, converted to the requested version, with its list metadata.
-pub async fn read_page(
+/// Selects one page, with its list metadata. Consumes the snapshot, which would keep the whole store as it was.
+pub fn read_page(
     storage: &Storage,
-    egress: &Egress,
     view: &View,
-    filter: &Filter,
+    filter: Filter,
     list_options: &ListOptions,
-    snapshot: &PlainSnapshot<'_>,
-) -> Result<(Vec<Arc<KeyValue>>, ListMeta), Status> {
-    if !conversion_webhook::is_needed(view) {
-        return page(storage, filter, list_options, snapshot);
-    }
-    let (items, mut list_meta) = page(storage, &filter.without_selectors(), list_options, snapshot)?;
+    snapshot: PlainSnapshot<'_>,
+) -> Result<(Selection, ListMeta), Status> {
+    let stored_filter = if conversion_webhook::is_needed(view) { &filter.without_selectors() } else { &filter };
+    let (entries, mut list_meta) = page(storage, stored_filter, list_options, &snapshot)?;
     list_meta.remaining_item_count = list_meta.remaining_item_count.filter(|_| filter.is_everything());
-    Ok((convert_and_filter(egress, view, filter, items).await?, list_meta))
-}
-
-/// Converts items through the webhook, then filters them.
-pub async fn convert_and_filter(
-    egress: &Egress,
-    view: &View,
-    filter: &Filter,
-    items: Vec<Arc<KeyValue>>,
-) -> Result<Vec<Arc<KeyValue>>, Status> {
-    let mut items = conversion_webhook::convert_stored(egress, view, items).await?;
-    items.retain(|kv| filter.matches(&kv.value));
-    Ok(items)
+    Ok((Selection { entries, revision: snapshot.revision(), filter: Arc::new(filter) }, list_meta))
 }
 
 /// Reads one page with its list metadata.

@@ -16,14 +16,18 @@ use crate::{
     authz::node::key_filter::KeyFilter,
     cluster::members::no_leader,
     egress::conversion_webhook,
-    endpoints::handlers::get,
     error::store_failure,
     request::{
         negotiation::{Format, Shape},
         options::{self, Bookmarks, InitialEventsEnd, ReadConsistency, WatchStart},
     },
     request_context::RequestContext,
-    response::{self, View, render::Renderer, stream_sender::StreamSender},
+    response::{
+        self, View,
+        item_reader::{ItemReader, Selection},
+        render::Renderer,
+        stream_sender::StreamSender,
+    },
     storage::{self, predicate::Filter},
     util::{self, clock},
     watch_fanout::{CHUNK_BYTES, MAX_BATCHES, WatchSubscriber},
@@ -38,35 +42,34 @@ const INITIAL_EVENTS_END_ANNOTATION: &str = "k8s.io/initial-events-end";
 
 pub async fn watch(context: RequestContext) -> Result<Response<Body>, Status> {
     let view = context.view()?;
-    let filter = Filter::parse(&context.target, &context.query)?;
+    let filter = Arc::new(Filter::parse(&context.target, &context.query)?);
     let options = options::watch(&context.query)?;
     let app = &context.app;
     if *app.cluster.partitioned.borrow() {
         return Err(no_leader());
     }
     let key_filter = KeyFilter::for_request(&app.authz, &context.identity, &context.target, &context.query).await?;
-    let (backlog, end, start_revision) = match options.start {
+    let (initial, start_revision) = match options.start {
         WatchStart::InitialEvents { consistency, end } => {
             let snapshot = app.storage.snapshot(consistency).await?;
-            let initial_filter =
-                if conversion_webhook::is_needed(&view) { &filter.without_selectors() } else { &filter };
-            (
-                app.storage.select(&snapshot, initial_filter, filter.range.start.to_vec(), usize::MAX)?,
-                end,
-                snapshot.revision(),
-            )
+            let stored_filter =
+                if conversion_webhook::is_needed(&view) { &filter.without_selectors() } else { &*filter };
+            let entries = app.storage.select(&snapshot, stored_filter, filter.range.start.to_vec(), usize::MAX)?;
+            let revision = snapshot.revision();
+            (Some((Selection { entries, revision, filter: filter.clone() }, end)), revision)
         }
         WatchStart::After(revision) => {
             app.storage.snapshot(ReadConsistency::NotOlderThan(revision)).await?;
-            (Vec::new(), InitialEventsEnd::Unmarked, revision)
+            (None, revision)
         }
-        WatchStart::Now => {
-            (Vec::new(), InitialEventsEnd::Unmarked, app.storage.snapshot(ReadConsistency::Latest).await?.revision())
-        }
+        WatchStart::Now => (None, app.storage.snapshot(ReadConsistency::Latest).await?.revision()),
     };
-    let backlog = match conversion_webhook::is_needed(&view) {
-        true => get::convert_and_filter(&app.egress, &view, &filter, backlog).await?,
-        false => backlog,
+    let initial_events = match initial {
+        Some((selection, end)) => {
+            let reader = ItemReader::open(app, &view, selection).await?;
+            Some(Box::new(InitialEvents { reader, end, revision: start_revision }))
+        }
+        None => None,
     };
     let range = &filter.range;
     let watcher = match app.storage.store.watch(range.start.clone(), range.end.clone(), start_revision + 1) {
@@ -100,7 +103,7 @@ pub async fn watch(context: RequestContext) -> Result<Response<Body>, Status> {
         encoder,
         watcher,
         pending_frame: None,
-        initial_events: Some(InitialEvents { items: backlog.into_iter(), end, revision: start_revision }),
+        initial_events,
         bookmarks: options.bookmarks,
         deadline: now + duration,
         timer: Box::pin(sleep_until((now + BOOKMARK_INTERVAL).min(now + duration))),
@@ -118,7 +121,7 @@ pub async fn watch(context: RequestContext) -> Result<Response<Body>, Status> {
 
 /// The initial events that remain to be sent.
 struct InitialEvents {
-    items: std::vec::IntoIter<Arc<KeyValue>>,
+    reader: ItemReader,
     end: InitialEventsEnd,
     revision: u64,
 }
@@ -131,7 +134,7 @@ struct Stream {
     subscriber: Option<WatchSubscriber>,
     /// A frame (the encoded events of one store batch) that did not fit into the previous chunk of the response.
     pending_frame: Option<Bytes>,
-    initial_events: Option<InitialEvents>,
+    initial_events: Option<Box<InitialEvents>>,
     bookmarks: Bookmarks,
     deadline: Instant,
     /// For the next bookmark or the deadline, whichever comes first.
@@ -174,7 +177,7 @@ impl Stream {
         if self.ended {
             return None;
         }
-        if let Some(frame) = self.initial_frame() {
+        if let Some(frame) = self.initial_frame().await {
             return Some(frame);
         }
         loop {
@@ -222,11 +225,22 @@ impl Stream {
         })
     }
 
-    fn initial_frame(&mut self) -> Option<Bytes> {
+    /// A failure ends the watch before the bookmark that marks the initial events as complete.
+    async fn initial_frame(&mut self) -> Option<Bytes> {
         let initial_events = self.initial_events.as_mut()?;
         let mut out = Vec::new();
-        for kv in initial_events.items.by_ref() {
-            self.encoder.event(&mut out, "ADDED", &kv.value, kv.mod_revision);
+        loop {
+            match initial_events.reader.next(CHUNK_BYTES - out.len()).await {
+                Ok(Some(batch)) => {
+                    batch.iter().for_each(|kv| self.encoder.event(&mut out, "ADDED", &kv.value, kv.mod_revision));
+                }
+                Ok(None) => break,
+                Err(status) => {
+                    self.initial_events = None;
+                    out.extend_from_slice(&self.fail(&status));
+                    return Some(out.into());
+                }
+            }
             if out.len() >= CHUNK_BYTES {
                 return Some(out.into());
             }
@@ -303,7 +317,7 @@ type VisibleEvent<'a> = (&'static str, &'a Arc<KeyValue>);
 struct Encoder {
     app: Arc<App>,
     view: View,
-    filter: Filter,
+    filter: Arc<Filter>,
     key_filter: Option<KeyFilter>,
     /// Equal for watches that get identical bytes.
     group_key: Arc<str>,

@@ -32,7 +32,7 @@ use crate::{
     },
     request_context::RequestContext,
     response::{self, View},
-    storage::{self, keys, predicate::Filter},
+    storage::{self, keys, predicate::Filter, select},
     write::{self, Payload, Write, WriteOp, WrittenObject},
 };
 
@@ -242,7 +242,9 @@ fn delete_options(format: BodyFormat, bytes: &[u8], query: &Query) -> Result<Del
 }
 
 /// Enough for the store to batch many deletes into one fsync.
-const DELETE_CONCURRENCY: usize = 64;
+const DELETE_CONCURRENCY: usize = 256;
+/// The stored bytes that are deleted at once. Each object is decrypted, parsed and copied to the trash.
+const DELETE_BATCH_BYTES: usize = 8 << 20;
 
 pub async fn delete_collection(mut context: RequestContext) -> Result<Response<Body>, Status> {
     let view = context.view()?;
@@ -256,9 +258,13 @@ pub async fn delete_collection(mut context: RequestContext) -> Result<Response<B
     let agent = header_text(&context.parts.headers, header::USER_AGENT);
     let manager = options::field_manager(&context.query, agent, Operation::Update)?;
     let manager = write::manager(&manager, Operation::Update, &context.target);
-    let (items, list_meta) =
-        get::read_page(&context.app.storage, &context.app.egress, &view, &filter, &list_options, &snapshot).await?;
-    for batch in items.chunks(DELETE_CONCURRENCY) {
+    let (mut selection, list_meta) = get::read_page(&context.app.storage, &view, filter, &list_options, snapshot)?;
+    selection.apply_selectors(&context.app, &view).await?;
+    let mut rest = &selection.entries[..];
+    while !rest.is_empty() {
+        let candidates = &rest[..rest.len().min(DELETE_CONCURRENCY)];
+        let batch = select::first_batch(candidates, utils::memory::fit(DELETE_BATCH_BYTES));
+        rest = &rest[batch.len()..];
         let delete = |kv: &Arc<KeyValue>| {
             let (namespace, name) = keys::names(&context.target.kind, &kv.key);
             let target = RequestInfo {
@@ -289,7 +295,7 @@ pub async fn delete_collection(mut context: RequestContext) -> Result<Response<B
             }
         }
     }
-    let mut response = response::list(&view, items, &list_meta, &context.app.caches.list_bodies);
+    let mut response = response::list(&context.app, &view, selection, &list_meta).await?;
     response::warn(&mut response, options.warning(&context.target.kind).as_slice());
     Ok(response)
 }
