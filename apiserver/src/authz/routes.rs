@@ -47,6 +47,7 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
         // Nodes may create token and access reviews, to authenticate and authorize clients that read their metrics.
         Route::Review(_) => Verdict::allow_if(identity.node().is_some()),
         Route::NodeTrust | Route::DownloadBinary { .. } => Verdict::allow_if(identity.node().is_some()),
+        Route::IngressSecrets => Verdict::allow_if(identity.node().is_some()),
         Route::History | Route::HistoryPods | Route::HistoryLog | Route::HistoryUsage | Route::Observations => {
             Verdict::allow_if(identity.node().is_none() && !identity.in_group(UNAUTHENTICATED))
         }
@@ -56,6 +57,7 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
         | Route::Issuer
         | Route::TokenKeys
         | Route::Snapshot
+        | Route::Manifests
         | Route::Encryption
         | Route::RotateEncryption
         | Route::Signing

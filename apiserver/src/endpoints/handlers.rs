@@ -13,7 +13,7 @@ use crate::{
     aggregator,
     app::App,
     authz,
-    cluster::{join_tokens, members, node_join, raft_transport, shared_secrets, snapshot, status, upgrade},
+    cluster::{join_tokens, manifests, members, node_join, raft_transport, shared_secrets, snapshot, status, upgrade},
     egress::{self, proxy},
     endpoints::discovery,
     history,
@@ -35,6 +35,7 @@ pub mod access_review;
 mod component_status;
 mod encryption;
 mod get;
+mod ingress_secrets;
 mod signing_keys;
 mod token_request;
 mod watch;
@@ -78,6 +79,10 @@ pub async fn handle(
         Route::ControlStream => app.egress.tunnels.open_control_stream(&identity, app.lifecycle.stop.clone()),
         Route::TunnelConnection { dial_id } => app.egress.tunnels.accept_connection(&identity, dial_id, request),
         Route::Snapshot => snapshot::respond(&app.storage, &app.cluster).await,
+        Route::Manifests if request.method() == http::Method::PUT => {
+            Box::pin(manifests::archive::restore(&app.cluster, &query, request.into_body())).await
+        }
+        Route::Manifests => Box::pin(manifests::archive::download(&app.cluster, &query, headers)).await,
         Route::Encryption => encryption::status(&app.storage, &app.cluster).await,
         Route::RotateEncryption => encryption::rotate(&app.storage, &app.cluster).await,
         Route::Signing => signing_keys::status(&app.storage, &app.authn).await,
@@ -90,6 +95,7 @@ pub async fn handle(
         Route::Ca if request.method() == http::Method::POST => Box::pin(rotation::step(&app, request)).await,
         Route::Ca => rotation::status(&app).await,
         Route::NodeTrust => confirmations::sync_node(&app, &identity, request).await,
+        Route::IngressSecrets => ingress_secrets::check(&app, request).await,
         Route::Settings => {
             let settings = serde_json::to_value(settings(&app)).map_err(Status::internal)?;
             Ok(response::value(StatusCode::OK, form, &settings))
@@ -112,7 +118,7 @@ pub async fn handle(
         Route::HistoryLog => Box::pin(history::nodes::log(&app, &identity, &query)).await,
         Route::HistoryUsage => Box::pin(history::nodes::usage(&app, &identity, &query)).await,
         Route::HistoryReplication => Box::pin(history::replicate(&app, request)).await,
-        Route::Trash => Box::pin(trash::handlers::list(&app, &identity, &query)).await,
+        Route::Trash => Box::pin(trash::handlers::list(&app, &identity)).await,
         Route::TrashRead => Box::pin(trash::handlers::read(&app, &identity, request)).await,
         Route::TrashPurge => Box::pin(trash::handlers::purge(&app, &identity, request)).await,
         Route::TrashReplication => Box::pin(replication::respond(&app, &app.trash.log, request)).await,

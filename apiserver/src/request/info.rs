@@ -35,6 +35,8 @@ pub enum Route {
     },
     /// A cluster snapshot.
     Snapshot,
+    /// Saves or restores a server's manifests directory.
+    Manifests,
     /// The status of encryption at rest.
     Encryption,
     RotateEncryption,
@@ -51,6 +53,8 @@ pub enum Route {
     Ca,
     /// Gives a node the trusted CAs and the revocations.
     NodeTrust,
+    /// Tells a node which Secrets of its ingress have not changed.
+    IngressSecrets,
     /// Security-relevant settings.
     Settings,
     /// This server's status and the member list.
@@ -141,6 +145,7 @@ impl Route {
             self,
             Route::Join
                 | Route::NodeTrust
+                | Route::IngressSecrets
                 | Route::ControlStream
                 | Route::TunnelConnection { .. }
                 | Route::Servers
@@ -315,6 +320,7 @@ pub fn parse(catalog: &Catalog, method: &Method, path: &str, query: &Query) -> R
         | Route::RotateEncryption
         | Route::RotateSigning
         | Route::NodeTrust
+        | Route::IngressSecrets
         | Route::RotateToken
         | Route::Servers
         | Route::Raft
@@ -325,6 +331,7 @@ pub fn parse(catalog: &Catalog, method: &Method, path: &str, query: &Query) -> R
         | Route::UpgradeSync
         | Route::RaftSnapshot => &[Method::POST],
         Route::Upgrade => &[Method::GET, Method::HEAD, Method::PUT],
+        Route::Manifests => &[Method::GET, Method::PUT],
         Route::UploadBinary { .. } => &[Method::PUT],
         Route::Server { .. } => &[Method::DELETE, Method::POST, Method::PUT],
         Route::Token { .. } | Route::SigningKey { .. } => &[Method::DELETE],
@@ -364,6 +371,7 @@ fn minik8s_route(method: &Method, path: &str) -> Option<Route> {
         paths::JOIN => Route::Join,
         paths::REVERSE_TUNNEL => Route::ControlStream,
         paths::SNAPSHOT => Route::Snapshot,
+        paths::MANIFESTS => Route::Manifests,
         paths::ENCRYPTION => Route::Encryption,
         paths::ROTATE_ENCRYPTION => Route::RotateEncryption,
         paths::SIGNING => Route::Signing,
@@ -371,6 +379,7 @@ fn minik8s_route(method: &Method, path: &str) -> Option<Route> {
         paths::CERTIFICATES => Route::Certificates,
         paths::CA => Route::Ca,
         paths::NODE_TRUST => Route::NodeTrust,
+        paths::INGRESS_SECRETS => Route::IngressSecrets,
         paths::SETTINGS => Route::Settings,
         paths::STATUS => Route::Status,
         paths::SERVERS => Route::Servers,

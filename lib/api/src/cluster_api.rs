@@ -12,6 +12,7 @@ mod certificates;
 mod encryption;
 mod expiry;
 pub mod history;
+pub mod ingress_secrets;
 mod nodes;
 pub mod observations;
 pub mod paths;
@@ -33,7 +34,7 @@ pub use nodes::{NodeJoinRequest, NodeJoinResponse, NodeNetwork, Trust, TrustUpda
 pub use servers::{MemberResponse, NetworkFlags, ServerJoinRequest, ServerJoinResponse};
 pub use settings::{AuditSettings, Settings};
 pub use signing::{SigningKey, SigningStatus};
-pub use status::{ClusterStatus, Datastore, Member, StalledComponent, Vip};
+pub use status::{ClusterStatus, Datastore, Member, QuotaStatus, StalledComponent, Vip};
 pub use tokens::{CreateTokenRequest, CreatedToken, RemovedToken, RotatedToken, TokenInfo, TokenList};
 
 #[cfg(test)]

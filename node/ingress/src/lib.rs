@@ -60,7 +60,7 @@ pub use process::{
     supervisor::{ISOLATION_VARIABLE, SUBCOMMAND, Supervisor},
 };
 use proxy::ProxyState;
-use routing::{Sources, last_known::LastKnown, patterns::Patterns, table::RouteTable};
+use routing::{Sources, inputs::Inputs, last_known::LastKnown, patterns::Patterns, table::RouteTable};
 use shared::{
     ingress::{Environment, Middlewares, has_missing_class, is_served, names_middlewares},
     views::service::Service,
@@ -78,7 +78,7 @@ use crate::routing::{gateway, last_known};
 
 pub const STALL_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;
 
-/// Batches changes, since each one rebuilds the whole table.
+/// Batches changes, since each change of a route rebuilds the whole table.
 const DEBOUNCE: Duration = Duration::from_millis(50);
 
 /// How long clients wait for a restarted agent's caches to sync. After that the API server is probably unreachable, and
@@ -181,6 +181,7 @@ async fn serve(
     }
     let mut reported = Reported::default();
     let mut patterns = Patterns::default();
+    let mut built_from: Option<Inputs> = None;
     // The last snapshot of the Middlewares, and its index.
     let mut indexed = (None, Arc::default());
     let mut ticker = interval(HEARTBEAT_INTERVAL);
@@ -208,19 +209,21 @@ async fn serve(
             indexed = (middlewares.clone(), index_middlewares(&middleware_watch));
         }
         let environment = Environment::new(&classes, Arc::clone(&indexed.1));
-        let sources = Sources {
-            ingresses: &ingresses,
-            classes: &classes,
-            environment: &environment,
-            graph: GatewayGraph {
-                objects: &gateway_objects.clone().unwrap_or_default(),
-                namespaces: &namespaces.list(),
-            },
-            gateway_services: &services_by_gateway,
+        let inputs = Inputs {
+            ingresses: ingresses.clone(),
+            classes: classes.clone(),
+            namespaces: namespaces.list(),
+            gateway_objects: gateway_objects.clone(),
+            middlewares: middlewares.clone(),
+            gateway_services: services_by_gateway,
         };
-        let table = Arc::new(routing::build(&sources, &mut patterns));
-        proxy.set_table(&table);
-        loader.tables.send_replace(Arc::clone(&table));
+        if !built_from.as_ref().is_some_and(|built_from| built_from.gives_same_table(&inputs)) {
+            let table = Arc::new(build_table(&inputs, &environment, &mut patterns));
+            proxy.set_table(&table);
+            loader.tables.send_replace(table);
+        }
+        built_from = Some(inputs);
+        let table = Arc::clone(&loader.tables.borrow());
         let loaded = loader.progress.wait_for(|progress| Arc::ptr_eq(&progress.table, &table));
         drop(timeout(load_timeout, loaded).await);
         load_timeout = LOAD_TIMEOUT;
@@ -272,6 +275,13 @@ async fn serve(
             sleep(DEBOUNCE).await;
         }
     }
+}
+
+fn build_table(inputs: &Inputs, environment: &Environment, patterns: &mut Patterns) -> RouteTable {
+    let Inputs { ingresses, classes, namespaces, gateway_services, .. } = inputs;
+    let objects = &inputs.gateway_objects.clone().unwrap_or_default();
+    let graph = GatewayGraph { objects, namespaces };
+    routing::build(&Sources { ingresses, classes, environment, graph, gateway_services }, patterns)
 }
 
 fn index_middlewares(watch: &CustomWatch) -> Arc<Middlewares> {

@@ -1,6 +1,8 @@
 //! Loads the Secrets and CA bundles that the route table references, in the background and namespace by namespace.
 
 mod schedule;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,8 +11,13 @@ use std::{
     time::Instant,
 };
 
-use client::Client;
+use api::cluster_api::{
+    ingress_secrets::{CheckRequest, CheckResponse, MAX_SECRETS, SecretVersion},
+    paths,
+};
+use client::{Client, RequestContent};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
+use http::Method;
 use k8s_openapi::api::core::v1::ConfigMap;
 use tokio::{sync::watch, time::sleep_until};
 
@@ -77,7 +84,7 @@ impl<'a> Loader<'a> {
                 let table = Arc::clone(&tables.borrow_and_update());
                 self.set_table(table);
             }
-            let has_loaded = self.load_batch().await;
+            let has_loaded = self.load_batch(Instant::now()).await;
             let is_complete = !self.schedule.has_untried(Instant::now());
             let errors = mem::take(&mut self.has_new_errors).then(|| self.errors());
             progress.send_modify(|progress| {
@@ -120,8 +127,9 @@ impl<'a> Loader<'a> {
     }
 
     /// Reads some of the references that are due. Returns whether there were any.
-    pub async fn load_batch(&mut self) -> bool {
-        let batch = self.schedule.next_batch(Instant::now());
+    async fn load_batch(&mut self, now: Instant) -> bool {
+        self.skip_unchanged(now).await;
+        let batch = self.schedule.next_batch(now);
         if batch.is_empty() {
             return false;
         }
@@ -138,6 +146,34 @@ impl<'a> Loader<'a> {
             };
         }
         true
+    }
+
+    /// Asks the API server which of the loaded Secrets that are due it need not read again.
+    async fn skip_unchanged(&mut self, now: Instant) {
+        let due = self.schedule.take_refresh(now);
+        for references in due.chunks(MAX_SECRETS) {
+            let (references, secrets): (Vec<&Reference>, Vec<SecretVersion>) =
+                references.iter().filter_map(|reference| Some((reference, self.version(reference)?))).unzip();
+            if secrets.is_empty() {
+                continue;
+            }
+            let unchanged = match check_secrets(self.client, secrets).await {
+                Ok(response) => response.unchanged,
+                Err(error) => return tracing::debug!(%error, "failed to check for changed Secrets; reading all"),
+            };
+            for reference in unchanged.into_iter().filter_map(|position| references.get(position).copied()) {
+                self.schedule.record(reference.namespace(), reference, true, now);
+            }
+        }
+    }
+
+    fn version(&self, reference: &Reference) -> Option<SecretVersion> {
+        let (name, resource_version) = match reference {
+            Reference::Certificate(secret) => (secret.1.as_str(), self.proxy.certificates.version(secret)?),
+            Reference::Auth(secret) => (secret.name(), self.proxy.auth_secrets.version(secret)?),
+            Reference::BackendTls(_) => return None,
+        };
+        Some(SecretVersion { namespace: reference.namespace().to_owned(), name: name.to_owned(), resource_version })
     }
 
     async fn load(&self, reference: Reference) -> (Reference, Result<(), LoadFailure>) {
@@ -178,6 +214,11 @@ impl LoadFailure {
     }
 }
 
+async fn check_secrets(client: &Client, secrets: Vec<SecretVersion>) -> client::Result<CheckResponse> {
+    let content = RequestContent::json(&CheckRequest { secrets })?;
+    client.call(Method::POST, paths::INGRESS_SECRETS.to_owned(), Some(content)).await
+}
+
 /// Joins the `ca.crt` of those ConfigMaps that exist.
 pub async fn read_ca_bundle(client: &Client, config_maps: &[NamespacedName]) -> client::Result<String> {
     let mut bundle = String::new();
@@ -199,7 +240,7 @@ pub async fn load_all(client: &Client, proxy: &ProxyState, table: RouteTable) ->
     let mut loader = Loader::new(client, proxy);
     loader.set_table(table);
     while loader.schedule.has_untried(Instant::now()) {
-        loader.load_batch().await;
+        loader.load_batch(Instant::now()).await;
     }
     loader.errors()
 }

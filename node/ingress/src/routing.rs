@@ -7,6 +7,7 @@ pub mod edits;
 pub mod filters;
 pub mod gateway;
 pub mod ingress;
+pub mod inputs;
 pub mod last_known;
 pub mod path_forms;
 pub mod patterns;

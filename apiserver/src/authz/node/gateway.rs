@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use api::{
     meta,
-    net::gateway::{self, GatewayGraph, Objects, Reference},
+    net::gateway::{self, GatewayGraph, Objects},
     resource::AsApiResource,
 };
 use kinds::{catalog::core, status::Status};
@@ -33,6 +33,11 @@ pub fn is_gateway_reference(storage: &Storage, object: &ReferencedObject) -> Res
 }
 
 fn is_listener_reference(storage: &Storage, kind: &str, object: &ReferencedObject) -> Result<bool, Status> {
+    Ok(listener_references(storage, kind)?.contains(&(object.namespace.clone(), object.name.clone())))
+}
+
+/// Returns the namespaces and names of the objects of a kind that listeners use.
+pub fn listener_references(storage: &Storage, kind: &str) -> Result<BTreeSet<(String, String)>, Status> {
     let mut objects = Objects::new();
     for plural in ["gatewayclasses", "gateways", "listenersets", "referencegrants"] {
         let entries = list_stored(storage, gateway::kind(plural), "")?.into_iter();
@@ -42,8 +47,13 @@ fn is_listener_reference(storage: &Storage, kind: &str, object: &ReferencedObjec
     let namespaces = namespaces_of_sets(storage, &objects)?.into_iter();
     let namespaces: Vec<_> = namespaces.filter_map(|it| Deserialize::deserialize(&*it).ok()).map(Arc::new).collect();
     let graph = GatewayGraph { objects: &objects, namespaces: &namespaces };
-    let is_object = |to: &Reference<'_>| (to.kind, to.namespace, to.name) == (kind, &*object.namespace, &*object.name);
-    Ok(graph.listeners().all().iter().any(|listener| graph.tls_references(listener).iter().any(is_object)))
+    let listeners = graph.listeners();
+    let mut found = BTreeSet::new();
+    for listener in listeners.all() {
+        let references = graph.tls_references(listener).into_iter().filter(|to| to.kind == kind);
+        found.extend(references.map(|to| (to.namespace.to_owned(), to.name.to_owned())));
+    }
+    Ok(found)
 }
 
 /// Returns the namespaces that have ListenerSets, for the selectors in `allowedListeners`.

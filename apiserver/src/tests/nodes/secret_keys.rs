@@ -36,6 +36,23 @@ fn contains(bytes: &[u8], text: &str) -> bool {
 }
 
 #[tokio::test]
+async fn node_learns_which_secrets_of_the_ingress_are_unchanged() {
+    let cluster = Cluster::with_two_nodes().await;
+    create_ingress(&cluster, &[("auth-secret", "env-of-a")], Some("volume-of-b")).await;
+    let mut secrets = Vec::new();
+    for name in ["env-of-b", "volume-of-b", "env-of-a"] {
+        let version = cluster.get(&format!("{SECRETS}/{name}"), "").await.body["metadata"]["resourceVersion"].clone();
+        secrets.push(json!({"namespace": "default", "name": name, "resourceVersion": version}));
+    }
+    let check = async || cluster.as_node("a", "POST", paths::INGRESS_SECRETS, json!({"secrets": secrets})).await.body;
+    assert_eq!(check().await, json!({"unchanged": [1, 2]}), "no Ingress names the first");
+    fill(&cluster, "volume-of-b").await;
+    assert_eq!(check().await, json!({"unchanged": [2]}));
+    assert_eq!(cluster.call("DELETE", &format!("{SECRETS}/env-of-a"), json!({})).await.code, 200);
+    assert_eq!(check().await, json!({"unchanged": []}));
+}
+
+#[tokio::test]
 async fn node_reads_only_the_keys_that_the_ingress_needs() {
     const NAME: &str = "volume-of-b";
     let cluster = Cluster::with_two_nodes().await;

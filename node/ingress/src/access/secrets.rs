@@ -54,6 +54,8 @@ pub struct AuthSecrets {
 struct Loaded {
     data: Arc<SecretData>,
     content: Content,
+    /// The Secret's `resourceVersion`, unless the data comes from ConfigMaps or the node's disk.
+    version: Option<String>,
 }
 
 #[derive(Clone)]
@@ -86,6 +88,10 @@ impl SecretRef {
         &self.namespace
     }
 
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
     fn parse(&self, data: Arc<SecretData>) -> Result<Loaded, String> {
         let content = match self.format {
             Format::AuthFile => Content::Users(Arc::new(Users::from_file(&data)?)),
@@ -93,27 +99,29 @@ impl SecretRef {
             Format::Middleware => Content::Users(Arc::new(Users::for_middleware(&data)?)),
             Format::ClientCa | Format::GatewayCas(_) => Content::ClientCa(Arc::new(ClientCa::new(&data)?)),
         };
-        Ok(Loaded { data, content })
+        Ok(Loaded { data, content, version: None })
     }
 
-    async fn read(&self, client: &Client) -> client::Result<SecretData> {
+    async fn read(&self, client: &Client) -> client::Result<(SecretData, Option<String>)> {
         let Format::GatewayCas(config_maps) = &self.format else {
-            return Ok(client.get::<Secret>(&self.namespace, &self.name).await?.data.unwrap_or_default());
+            let secret = client.get::<Secret>(&self.namespace, &self.name).await?;
+            return Ok((secret.data.unwrap_or_default(), secret.metadata.resource_version));
         };
         let bundle = Some(read_ca_bundle(client, config_maps).await?).filter(|bundle| !bundle.is_empty());
-        Ok(bundle.into_iter().map(|pem| ("ca.crt".to_owned(), ByteString(pem.into_bytes()))).collect())
+        Ok((bundle.into_iter().map(|pem| ("ca.crt".to_owned(), ByteString(pem.into_bytes()))).collect(), None))
     }
 
     async fn fetch(&self, client: &Client, cached: Option<Loaded>) -> Result<Loaded, String> {
-        let mut data = match self.read(client).await {
-            Ok(data) => data,
+        let (mut data, version) = match self.read(client).await {
+            Ok(read) => read,
             // Keep the previous content while the API server is unreachable.
             Err(error) => return cached.filter(|_| !error.is_not_found()).ok_or_else(|| with_causes(&error)),
         };
         // The data is saved on the node's disk, and the Secret may also hold the CA's key.
         let has_any_keys = matches!(self.format, Format::AuthMap | Format::Middleware);
         data.retain(|key, _| has_any_keys || matches!(key.as_str(), "auth" | "ca.crt" | "ca.crl"));
-        cached.filter(|cached| *cached.data == data).map_or_else(|| self.parse(Arc::new(data)), Ok)
+        let loaded = cached.filter(|cached| *cached.data == data).map_or_else(|| self.parse(Arc::new(data)), Ok)?;
+        Ok(Loaded { version, ..loaded })
     }
 }
 
@@ -174,6 +182,11 @@ impl AuthSecrets {
         };
         self.loaded.lock().insert(secret.clone(), loaded);
         if message.is_some() { Err(LoadFailure { message, is_partial: true }) } else { Ok(()) }
+    }
+
+    /// Returns the `resourceVersion` of the Secret as it is in use.
+    pub fn version(&self, secret: &SecretRef) -> Option<String> {
+        self.loaded.lock().get(secret)?.version.clone()
     }
 
     pub fn to_saved(&self) -> Vec<(SecretRef, Arc<SecretData>)> {

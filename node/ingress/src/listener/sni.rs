@@ -60,6 +60,8 @@ struct LoadedKeyPair {
     pem: Arc<KeyPair>,
     key: Arc<CertifiedKey>,
     names: Arc<[String]>,
+    /// The Secret's `resourceVersion`, unless the pair comes from the node's disk.
+    version: Option<String>,
 }
 
 /// Resolves certificates for one port.
@@ -106,7 +108,7 @@ impl Certificates {
             // Keep the previous certificate while the API server is unreachable.
             Err(error) => cached.clone().filter(|_| !error.is_not_found()).ok_or_else(|| Some(with_causes(&error))),
         };
-        let identity = |loaded: &LoadedKeyPair| Arc::as_ptr(&loaded.pem);
+        let identity = |loaded: &LoadedKeyPair| (Arc::as_ptr(&loaded.pem), loaded.version.clone());
         if result.as_ref().ok().map(identity) != cached.as_ref().map(identity) {
             self.loaded.write().set(secret, result.as_ref().ok());
         }
@@ -115,6 +117,11 @@ impl Certificates {
             if is_for_backends { "Backends get no client certificate" } else { "Clients get a fallback certificate" };
         let describe = |error| format!("Cannot load TLS Secret {namespace}/{name}: {error}. {effect}");
         result.map(drop).map_err(|error| LoadFailure { message: error.map(describe), is_partial: false })
+    }
+
+    /// Returns the `resourceVersion` of the Secret as it is in use.
+    pub fn version(&self, secret: &NamespacedName) -> Option<String> {
+        self.loaded.read().keys.get(secret)?.version.clone()
     }
 
     /// Returns whether a Secret is listed for a host on port 443, or the certificate that it gets names it.
@@ -229,14 +236,15 @@ fn dns_names(key: &CertifiedKey) -> Vec<String> {
     }
 }
 
-/// Returns `cached` if the Secret has not changed.
+/// Returns the key of `cached` if the Secret still has it.
 fn load_secret(secret: &Secret, cached: Option<&LoadedKeyPair>) -> Result<LoadedKeyPair, String> {
     let field = |key: &str| {
         let data = secret.data.as_ref().and_then(|data| data.get(key));
         data.cloned().ok_or_else(|| format!("{key} is missing"))
     };
     let pem = KeyPair { certificate: field("tls.crt")?, key: field("tls.key")? };
-    cached.filter(|cached| *cached.pem == pem).cloned().map_or_else(|| parse(Arc::new(pem)), Ok)
+    let loaded = cached.filter(|cached| *cached.pem == pem).cloned().map_or_else(|| parse(Arc::new(pem)), Ok)?;
+    Ok(LoadedKeyPair { version: secret.metadata.resource_version.clone(), ..loaded })
 }
 
 /// The PEM parser's own errors are dropped: they quote the offending line, which may be the whole key.
@@ -244,7 +252,7 @@ fn parse(pem: Arc<KeyPair>) -> Result<LoadedKeyPair, String> {
     let chain: Result<Vec<CertificateDer<'static>>, _> = CertificateDer::pem_slice_iter(&pem.certificate.0).collect();
     let key = PrivateKeyDer::from_pem_slice(&pem.key.0).map_err(|_| "tls.key is not a private key in PEM format")?;
     let key = certified(chain.map_err(|_| "tls.crt is not in PEM format")?, key)?;
-    Ok(LoadedKeyPair { pem, names: dns_names(&key).into(), key: Arc::new(key) })
+    Ok(LoadedKeyPair { pem, names: dns_names(&key).into(), key: Arc::new(key), version: None })
 }
 
 fn certified(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<CertifiedKey, String> {

@@ -17,8 +17,10 @@ const BATCH_SIZE: usize = 32;
 
 pub struct Schedule<R> {
     namespaces: BTreeMap<String, Namespace<R>>,
-    /// All loaded references are read again together, so that an idle node wakes up once.
+    /// All loaded references are due together, so that an idle node wakes up once.
     next_refresh: Option<Instant>,
+    /// When [`Schedule::take_refresh`] last returned references.
+    last_refresh: Option<Instant>,
 }
 
 struct Namespace<R> {
@@ -39,7 +41,7 @@ enum State {
 
 impl<R> Default for Schedule<R> {
     fn default() -> Schedule<R> {
-        Schedule { namespaces: BTreeMap::new(), next_refresh: None }
+        Schedule { namespaces: BTreeMap::new(), next_refresh: None, last_refresh: None }
     }
 }
 
@@ -61,6 +63,19 @@ impl<R: Clone + Ord> Schedule<R> {
         if matches!(namespace.references.get(reference), Some(State::Failed(_))) {
             namespace.set_state(reference, State::Untried);
         }
+    }
+
+    /// Returns the loaded references that have become due, once. Those that are not recorded come in the next batches.
+    pub fn take_refresh(&mut self, now: Instant) -> Vec<R> {
+        let has_become_due =
+            |state: &State| matches!(state, State::Loaded(time) if *time <= now && Some(*time) > self.last_refresh);
+        let by_state = self.namespaces.values().flat_map(|namespace| &namespace.by_state);
+        let due: Vec<R> =
+            by_state.filter(|(state, _)| has_become_due(state)).flat_map(|(_, all)| all).cloned().collect();
+        if !due.is_empty() {
+            self.last_refresh = Some(now);
+        }
+        due
     }
 
     /// Returns references that are due. The namespaces take turns, and each begins with its new ones.
