@@ -1,18 +1,35 @@
-//! Sizes buffers to the machine's memory.
+//! The memory that this process may use, and buffer sizes that follow it.
 
-use std::sync::LazyLock;
+mod cgroup;
 
-use nix::sys::sysinfo::sysinfo;
+use std::{fs, path::Path, sync::LazyLock};
 
 /// With this much memory, buffers have their full size. A machine that is sold with 2 GB has more.
 const FULL_SIZE_MEMORY_BYTES: u64 = 1792 << 20;
 /// What a machine of 256 MB gets, which is the smallest that runs a cluster.
 const MIN_SIZE_DIVISOR: usize = 8;
 
+/// Returns the memory that this process may use: the machine's, or the limit of its cgroup if that is lower. It is read
+/// once, and is `u64::MAX` if the kernel does not tell.
+pub fn total_bytes() -> u64 {
+    static TOTAL_BYTES: LazyLock<u64> = LazyLock::new(|| {
+        let read = |path: &Path| fs::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        // The source of the node's capacity. LXC virtualizes it, but by default not sysinfo(2).
+        let machine = read(Path::new("/proc/meminfo")).and_then(|text| parse_meminfo(&text, "MemTotal"));
+        [machine, cgroup::limit_bytes(read)].into_iter().flatten().min().unwrap_or(u64::MAX)
+    });
+    *TOTAL_BYTES
+}
+
+/// Finds a value in the text of `/proc/meminfo` or `/proc/PID/status`, and returns it in bytes.
+pub fn parse_meminfo(text: &str, name: &str) -> Option<u64> {
+    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
+    Some(value.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
+}
+
 /// Returns the size on this machine of a buffer that only saves time: `max_bytes`, or less on a small machine.
 pub fn fit(max_bytes: usize) -> usize {
-    static TOTAL_BYTES: LazyLock<u64> = LazyLock::new(|| sysinfo().map_or(u64::MAX, |info| info.ram_total()));
-    scale(max_bytes, *TOTAL_BYTES)
+    scale(max_bytes, total_bytes())
 }
 
 fn scale(max_bytes: usize, total_bytes: u64) -> usize {

@@ -7,6 +7,7 @@ use std::{
 };
 
 use nix::sys::statvfs::statvfs;
+use utils::memory::parse_meminfo;
 
 use super::{Capacity, Config, DefaultReservations, Observation, PodUsage, Scope, Signal, server_trash};
 use crate::{
@@ -112,8 +113,8 @@ impl Stats for HostStats {
 
 /// Parses `/proc/meminfo` into bytes. A failed read must give no observation, since 0 available bytes would evict pods.
 fn used_and_total_memory(meminfo: &str) -> Option<(u64, u64)> {
-    let total = info::parse_meminfo(meminfo, "MemTotal")?;
-    Some((total.saturating_sub(info::parse_meminfo(meminfo, "MemAvailable")?), total))
+    let total = parse_meminfo(meminfo, "MemTotal")?;
+    Some((total.saturating_sub(parse_meminfo(meminfo, "MemAvailable")?), total))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use nix::{
     sys::resource::{Resource, getrlimit},
     unistd::{SysconfVar, sysconf},
 };
+use utils::memory::parse_meminfo;
 
 use crate::{host::cgroup::Usage, podenv::env::expansion::ExecLimits};
 
@@ -17,12 +18,6 @@ pub fn read(path: &str) -> String {
 /// A value of `/proc/meminfo` in bytes.
 pub fn meminfo(name: &str) -> u64 {
     parse_meminfo(&read("/proc/meminfo"), name).unwrap_or(0)
-}
-
-/// Finds a value in the text of `/proc/meminfo`, and returns it in bytes.
-pub fn parse_meminfo(text: &str, name: &str) -> Option<u64> {
-    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
-    Some(value.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
 }
 
 /// Returns the number of CPUs available to this process.

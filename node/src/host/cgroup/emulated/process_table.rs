@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use crate::host::{cgroup::Usage, info::parse_meminfo};
+use crate::host::cgroup::Usage;
 
 /// The unit of CPU times in `/proc` (`USER_HZ`).
 const TICK_MILLIS: u64 = 10;
@@ -66,7 +66,7 @@ pub fn usage(processes: &[Process]) -> Usage {
         let dir = PathBuf::from(format!("/proc/{}", process.pid));
         let Some(stat) = Stat::read(&dir) else { continue };
         let status = read_lossy(&dir.join("status"));
-        let bytes = |name| parse_meminfo(&status, name).unwrap_or(0);
+        let bytes = |name| utils::memory::parse_meminfo(&status, name).unwrap_or(0);
         usage.cpu += stat.cpu;
         usage.pids += stat.threads;
         usage.rss_bytes += bytes("RssAnon");
