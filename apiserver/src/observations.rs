@@ -6,6 +6,7 @@
 pub mod denial_log;
 mod denied_requests;
 mod node_reports;
+mod store_breakdown;
 
 use std::collections::BTreeSet;
 
@@ -37,6 +38,7 @@ pub async fn respond(app: &App, identity: &Identity, query: &Query) -> Result<Re
         return response::message(StatusCode::OK, &observations);
     }
 
+    observations.store = store_breakdown::collect(app, identity).await?;
     let selection = selection(&namespaces);
     let path = format!("/observations{selection}");
     let nodes = node_fanout::all_nodes(&app.storage)?;

@@ -6,6 +6,7 @@ pub mod index;
 pub mod keys;
 pub mod leader_fence;
 pub mod predicate;
+pub mod quota;
 pub mod read;
 pub mod select;
 mod selector_index;
@@ -14,7 +15,10 @@ use std::sync::Arc;
 
 use crate::{
     registry::conflict_queue::ConflictQueue,
-    storage::{codec::ParseCache, encryption::EncryptedStore, read::SharedLeases, selector_index::SelectorIndexes},
+    storage::{
+        codec::ParseCache, encryption::EncryptedStore, quota::QuotaGate, read::SharedLeases,
+        selector_index::SelectorIndexes,
+    },
 };
 
 /// The store, with the state that reads and writes of objects share. Its methods are in [`read`] and [`select`].
@@ -22,6 +26,7 @@ pub struct Storage {
     pub store: Arc<EncryptedStore>,
     pub parse_cache: ParseCache,
     pub conflict_queue: ConflictQueue,
+    pub quota: QuotaGate,
     leases: SharedLeases,
     selector_indexes: SelectorIndexes,
 }
@@ -32,6 +37,7 @@ impl Storage {
             store,
             parse_cache: ParseCache::default(),
             conflict_queue: ConflictQueue::default(),
+            quota: QuotaGate::default(),
             leases: SharedLeases::default(),
             selector_indexes: SelectorIndexes::default(),
         }

@@ -239,6 +239,11 @@ impl Change<'_> {
         };
         let ttl = self.kind.strategy.ttl(&self.new);
         let priority = write_priority::of(&self, value.len());
+        let growth = if unchanged { None } else { write_priority::growth(&self, value.len()) };
+        let headroom = || write_priority::headroom(&self, value.len());
+        let reservation = growth.map(|growth| storage.quota.admit(storage.store.raw(), &growth, headroom)).transpose();
+        // Held until the commit has returned.
+        let _reservation = reservation.map_err(|error| AttemptError::Final(storage.failure(error)))?;
         let captured = if unchanged { None } else { history.capture(&self) };
         let mut trashed = trash::capture(app, &self);
         // Free the objects now, while they are in this CPU's cache. After the disk wait, another thread may have to

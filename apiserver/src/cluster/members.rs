@@ -54,6 +54,7 @@ use crate::{
 
 pub mod etcd;
 pub mod fencing;
+mod memory;
 pub mod partition;
 mod predecessor;
 pub mod quorum;
@@ -83,6 +84,7 @@ pub fn server_join_request(config: &Config) -> ServerJoinRequest {
             disabled_components: config.disabled.on_nodes().to_string(),
         },
         datastore: None,
+        memory_bytes: None,
     }
 }
 
@@ -93,7 +95,8 @@ fn normalize_cidrs(ranges: &str) -> String {
 
 /// Builds a request for the server at `url`, with this cluster's settings.
 fn request_for(cluster: &ClusterState, name: String, url: String) -> ServerJoinRequest {
-    ServerJoinRequest { name, url, node: None, networks: cluster.network_flags(), datastore: datastore_id(cluster) }
+    let networks = cluster.network_flags();
+    ServerJoinRequest { name, url, node: None, networks, datastore: datastore_id(cluster), memory_bytes: None }
 }
 
 fn datastore_id(cluster: &ClusterState) -> Option<String> {
@@ -126,6 +129,9 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
         return Ok(response::bytes(StatusCode::OK, "application/json", forwarded));
     }
     check_cluster_flags(&app.cluster, &join_request)?;
+    let store = app.cluster.store.raw();
+    let smallest_bytes = store.snapshot().smallest_memory_bytes().unwrap_or_else(utils::memory::total_bytes);
+    memory::check(join_request.memory_bytes, smallest_bytes, store.quota_usage().size)?;
     if let Some(node) = &join_request.node {
         check_node(app, node).await?;
     }
@@ -546,6 +552,7 @@ pub async fn announce(cluster: &ClusterState) -> Result<(), Status> {
             name: cluster.member_name.clone(),
             peer_urls: vec![cluster.url()],
             client_urls: cluster.etcd_urls.clone(),
+            memory_bytes: cluster.store.raw().configured_quota().memory_bytes(),
             ..stored
         };
         if stored.removed || stored == info { Err(()) } else { Ok(info) }

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use api::{
     cluster_api::{
-        ClusterStatus, Member, StalledComponent,
+        ClusterStatus, Member, QuotaStatus, StalledComponent,
         backup_status::{BACKUPS, S3_SNAPSHOTS},
         paths,
     },
@@ -36,6 +36,7 @@ pub async fn respond(app: &Arc<App>, headers: &HeaderMap) -> Result<Response<Bod
     let reports = report::collect(app, headers, active.as_ref()).await;
     let store = app.storage.store.raw();
     let status = store.status();
+    let usage = store.quota_usage();
     let membership = store.membership().borrow().clone();
     let records = store.snapshot().members();
     let addresses = app.cluster.peers.addresses(&records);
@@ -51,6 +52,7 @@ pub async fn respond(app: &Arc<App>, headers: &HeaderMap) -> Result<Response<Bod
             snapshots: report.snapshots,
             file_system: report.file_system,
             has_manifests: report.has_manifests,
+            memory_bytes: records.get(&id).and_then(|info| info.memory_bytes),
             reachable: active.as_ref().map(|active| active.contains(&format!("{id:016x}"))),
         }
     };
@@ -70,6 +72,11 @@ pub async fn respond(app: &Arc<App>, headers: &HeaderMap) -> Result<Response<Bod
         log_bytes: status.log_bytes,
         bytes: status.bytes,
         quota_bytes: status.quota_bytes,
+        quota: Some(QuotaStatus {
+            used_bytes: usage.used_bytes() as u64,
+            full: usage.is_full(),
+            description: usage.quota.to_string(),
+        }),
         disk_full: status.is_disk_full,
         datastore,
         networks: Some(app.cluster.network_flags()),

@@ -109,6 +109,13 @@ pub fn resource(key: &[u8]) -> &str {
     key.strip_prefix(REGISTRY).and_then(|rest| rest.split_once('/')).map_or("", |(resource, _)| resource)
 }
 
+/// The namespace of the object behind a key, which is empty if it has none.
+pub fn namespace(key: &[u8]) -> &str {
+    let key = std::str::from_utf8(key).unwrap_or_default();
+    let path = key.strip_prefix(REGISTRY).and_then(|rest| rest.split_once('/')).map_or("", |(_, path)| path);
+    path.split_once('/').map_or("", |(namespace, _)| namespace)
+}
+
 /// A ClusterIP allocation; the value is `namespace/name`.
 pub fn cluster_ip(ip: std::net::IpAddr) -> Bytes {
     format!("/allocations/clusterip/{ip}").into()

@@ -36,7 +36,7 @@ async fn failed_bootstrap_writes_do_not_block_startup() {
         .await
         .unwrap();
 
-    let cluster = cluster.restart(|_, store| store.quota_bytes = 1).await;
+    let cluster = cluster.restart(|_, store| store.quota = store::Quota::Fixed(1)).await;
     assert_eq!(cluster.call("POST", CONFIG_MAPS, config_map("a", "1")).await.code, 500, "the store is over quota");
     assert_eq!(cluster.call("DELETE", "/api/v1/namespaces/default/services/kubernetes", json!({})).await.code, 200);
 }
@@ -47,13 +47,11 @@ async fn object_with_a_finalizer_can_be_deleted_over_quota() {
     let mut with_finalizer = config_map("held", "1");
     with_finalizer["metadata"]["finalizers"] = json!(["example.com/hold"]);
     assert_eq!(cluster.call("POST", CONFIG_MAPS, with_finalizer).await.code, 201);
-    let cluster = cluster.restart(|_, store| store.quota_bytes = 1).await;
+    let cluster = cluster.restart(|_, store| store.quota = store::Quota::Fixed(1)).await;
     let uri = format!("{CONFIG_MAPS}/held");
     let patch = async |body: Value| cluster.patch(&uri, "merge-patch", body).await.code;
-    assert_eq!(patch(json!({"data": {"small": "1"}})).await, 500);
     let deleted = cluster.call("DELETE", &uri, json!({})).await;
     assert!(deleted.body["metadata"]["deletionTimestamp"].is_string(), "{}", deleted.body);
-    assert_eq!(patch(json!({"data": {"small": "1"}})).await, 500);
     assert_eq!(patch(json!({"data": {"large": "x".repeat(100_000)}})).await, 500);
     assert_eq!(patch(json!({"metadata": {"finalizers": null}})).await, 200);
     assert_eq!(cluster.get(&uri, "").await.code, 404);

@@ -39,9 +39,8 @@ pub fn problems(status: &ClusterStatus) -> Vec<String> {
             text(member.url.as_deref())
         ));
     }
-    if !status.alarms.is_empty() {
-        let ClusterStatus { bytes, quota_bytes, .. } = status;
-        lines.push(format!("the store is full ({bytes} of {quota_bytes} bytes): it accepts no writes except deletes"));
+    if status.is_store_full() {
+        lines.push("the store is full, and refuses new objects: `minik8s doctor` names what fills it".to_owned());
     }
     if status.disk_full {
         let warning = "this server's disk is full and its store is using reserved space: delete the pods and \

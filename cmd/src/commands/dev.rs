@@ -320,7 +320,7 @@ fn server_config(flags: &flags::Dev, node: &node::Config) -> Result<Config> {
         join: Vec::new(),
         token: None,
         etcd: Some(EtcdListen::Disabled),
-        quota_bytes: store::DEFAULT_QUOTA_BYTES,
+        quota_bytes: None,
         tls_sans: Vec::new(),
         networks: flags.networks.clone(),
         encrypt: flags.encrypt.encrypt.clone(),

@@ -31,8 +31,8 @@ pub struct Config {
     pub etcd: Option<EtcdListen>,
     /// `None` selects the embedded store.
     pub datastore: Option<store::external::Datastore>,
-    /// The maximum size of the store.
-    pub quota_bytes: usize,
+    /// The maximum size of the store. `None` follows the servers' memory.
+    pub quota_bytes: Option<usize>,
     pub tls_sans: Vec<String>,
     pub networks: flags::Networks,
     /// Resources to encrypt at rest.

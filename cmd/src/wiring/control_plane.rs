@@ -72,10 +72,12 @@ impl ControlPlane {
         let etcd_listen = if config.datastore.is_some() { Some(EtcdListen::Disabled) } else { config.etcd };
         let etcd = listen_for_etcd(etcd_listen, &mut settings).await?;
         let store_dir = store_dir(&config.data_dir);
+        let quota = store::Quota::new(config.quota_bytes);
         // A server that has a store is already a member.
         if let Some(token) = server_token.filter(|_| !store::store_exists(&store_dir)) {
             let mut join_request = apiserver::server_join_request(&settings);
             join_request.node = config.node;
+            join_request.memory_bytes = quota.memory_bytes();
             if let Some(datastore) = &config.datastore {
                 join_request.datastore = Some(store::external::cluster_id(datastore).await?);
             }
@@ -83,7 +85,7 @@ impl ControlPlane {
             rollback.commit();
         }
         join::clear_rejoin(&config.data_dir)?;
-        let store_config = store::Config { quota_bytes: config.quota_bytes, ..store::Config::new(store_dir.clone()) };
+        let store_config = store::Config { quota, ..store::Config::new(store_dir.clone()) };
         let opened = match config.datastore.clone() {
             // Once etcd has the cluster, only this data directory can start it.
             Some(datastore) => {
@@ -122,7 +124,7 @@ impl ControlPlane {
         let watchdog = Watchdog::default();
         let (for_health, for_metrics) = (watchdog.clone(), watchdog.clone());
         let schedules = config.schedules;
-        backup::schedule::spawn(&schedules, &server, &mut tasks);
+        backup::schedule::spawn(&schedules, &server, &config.data_dir, &mut tasks);
         server.register_components(apiserver::ComponentProbes {
             health: Box::new(move || for_health.components()),
             write_metrics: Box::new(move |page| {
@@ -368,7 +370,7 @@ mod tests {
             join: Vec::new(),
             token: None,
             etcd: Some(etcd),
-            quota_bytes: store::DEFAULT_QUOTA_BYTES,
+            quota_bytes: None,
             tls_sans: Vec::new(),
             networks: flags::Networks {
                 cluster_cidr: "10.244.0.0/16".to_owned(),

@@ -47,11 +47,11 @@ spec:
       annotations:
         summary: "The disk of the server {{ $labels.instance }} is full."
     - alert: Minik8sStoreFillingUp
-      expr: max(apiserver_storage_size_bytes / etcd_server_quota_backend_bytes) > 0.8
+      expr: max(minik8s_store_quota_used_bytes / etcd_server_quota_backend_bytes) > 0.7
       for: 15m
       labels: {severity: warning}
       annotations:
-        summary: "The store has used over 80% of its quota."
+        summary: "The store has used over 70% of its quota."
     - alert: Minik8sStoreFull
       expr: max(minik8s_store_quota_exceeded) == 1
       for: 1m

@@ -121,9 +121,10 @@ pub struct Server {
     pub etcd_listen: Option<EtcdListen>,
     #[command(flatten)]
     pub datastore: super::datastore::DatastoreArgs,
-    /// Maximum size of the store, such as 2Gi or 512Mi (at least 16MiB). A full store accepts no writes except deletes.
-    #[arg(long, env = "MINIK8S_STORE_QUOTA", default_value = "2GiB", value_name = "SIZE", value_parser = quota_size)]
-    pub store_quota: usize,
+    /// Maximum size of the store, such as 2Gi or 512Mi (at least 16MiB). Defaults to what fits in the memory of the
+    /// smallest server, and at most 2GiB. A full store refuses new objects.
+    #[arg(long, env = "MINIK8S_STORE_QUOTA", value_name = "SIZE", value_parser = quota_size)]
+    pub store_quota: Option<usize>,
     /// Interval between automatic snapshots in <data-dir>/snapshots, such as 12h or 1h30m. 0 disables them.
     #[arg(long, env = "MINIK8S_SNAPSHOT_INTERVAL", default_value = "12h", value_name = "TIME", value_parser = duration)]
     pub snapshot_interval: Duration,

@@ -98,10 +98,8 @@ fn validated<T, E: ToString>(text: &str, parsed: Result<T, E>) -> Result<String,
 
 /// Parses a store quota, such as `2Gi` or `512MiB`.
 pub fn quota_size(text: &str) -> Result<usize, String> {
-    // A smaller store cannot hold an empty cluster.
-    const MIN_QUOTA_BYTES: usize = 16 << 20;
     match bytes(text)? {
-        size if size >= MIN_QUOTA_BYTES => Ok(size),
+        size if size >= store::MIN_QUOTA_BYTES => Ok(size),
         _ => Err("must be at least 16MiB".to_owned()),
     }
 }

@@ -61,7 +61,7 @@ impl ForeignFlags for Flags {
 #[derive(Serialize, Deserialize)]
 pub struct Storage {
     pub etcd_dir: PathBuf,
-    pub quota_bytes: usize,
+    pub quota_bytes: Option<usize>,
 }
 
 impl Storage {
@@ -91,7 +91,7 @@ pub async fn run(flags: Flags) -> Result<()> {
     let (parent, address) = (Parent::current(), flags.listen_client_urls);
     let storage = Storage {
         etcd_dir: std::path::absolute(&flags.data_dir).context("--data-dir")?,
-        quota_bytes: Some(flags.quota_backend_bytes).filter(|bytes| *bytes > 0).unwrap_or(store::DEFAULT_QUOTA_BYTES),
+        quota_bytes: Some(flags.quota_backend_bytes).filter(|bytes| *bytes > 0),
     };
     ensure!(
         !storage.etcd_dir.join("member").exists(),

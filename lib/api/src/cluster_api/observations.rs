@@ -2,6 +2,7 @@
 
 mod disk;
 mod recent;
+mod store;
 mod traffic;
 
 use std::net::IpAddr;
@@ -10,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 pub use disk::{DiskObservations, DiskUser, FILLING_PERCENT};
 pub use recent::{Recent, WINDOW_SECONDS};
+pub use store::{STORE_FILLING_PERCENT, StoreBreakdown, StoreUser};
 pub use traffic::{
     EndpointFailures, FINE_RETENTION_SECONDS, RouteTraffic, SLOW_SECONDS, TrafficSample, UNANSWERED_SECONDS,
 };
@@ -25,6 +27,9 @@ pub struct Observations {
     /// Only for a user who may read the kubelets' stats, and then whatever the namespaces.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disks: Vec<DiskObservations>,
+    /// Only once the store is filling up, and then whatever the namespaces.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store: Option<StoreBreakdown>,
     /// Why observations may be missing, for people.
     pub warnings: Vec<String>,
 }

@@ -16,6 +16,9 @@ pub struct ServerJoinRequest {
     /// The ID of the cluster that it found in its external etcd. `None` with the embedded store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub datastore: Option<String>,
+    /// The memory that its store's quota follows. `None` with `--store-quota`.
+    #[serde(rename = "memoryBytes", skip_serializing_if = "Option::is_none")]
+    pub memory_bytes: Option<u64>,
 }
 
 /// The cluster-wide flags, which must match on every server. A release that lacks one omits it, and uses the default.

@@ -20,9 +20,12 @@ pub struct ClusterStatus {
     /// The number of keys in the store.
     pub keys: usize,
     pub log_bytes: u64,
-    /// The size of keys, values and leases, which `quota_bytes` limits.
+    /// The size of keys, values and leases.
     pub bytes: u64,
     pub quota_bytes: u64,
+    /// Servers of earlier releases omit it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quota: Option<QuotaStatus>,
     /// The disk has no space for the log, which is using its reserve.
     pub disk_full: bool,
     /// `None` with the embedded store.
@@ -54,6 +57,33 @@ impl ClusterStatus {
     pub fn has_leader(&self) -> bool {
         !self.leader.trim_matches('0').is_empty()
     }
+
+    /// How much of `quota_bytes` is used.
+    pub fn used_bytes(&self) -> u64 {
+        self.quota.as_ref().map_or(self.bytes, |quota| quota.used_bytes)
+    }
+
+    pub fn is_store_full(&self) -> bool {
+        !self.alarms.is_empty() || self.quota.as_ref().is_some_and(|quota| quota.full)
+    }
+
+    pub fn describe_quota(&self) -> String {
+        match &self.quota {
+            Some(quota) => quota.description.clone(),
+            None => format!("{} MiB", self.quota_bytes >> 20),
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct QuotaStatus {
+    /// The store's size, with the estimated overhead in memory as far as the quota counts that.
+    pub used_bytes: u64,
+    /// Whether the store refuses new objects, or at least large ones.
+    pub full: bool,
+    /// The quota and where it comes from, for people.
+    pub description: String,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -80,6 +110,9 @@ pub struct Member {
     /// Whether it has auto-deploying manifests. `None` if it did not report that.
     #[serde(rename = "hasManifests", skip_serializing_if = "Option::is_none")]
     pub has_manifests: Option<bool>,
+    /// The memory that the default quota follows. `None` with `--store-quota`, or for an earlier release.
+    #[serde(rename = "memoryBytes", skip_serializing_if = "Option::is_none")]
+    pub memory_bytes: Option<u64>,
 }
 
 /// An address of a server's `--api-vip`.

@@ -16,6 +16,7 @@ pub const BINDINGS: GroupResource<'static> = group_resource("", "bindings");
 pub const CERTIFICATE_SIGNING_REQUESTS: GroupResource<'static> =
     group_resource("certificates.k8s.io", "certificatesigningrequests");
 pub const CLUSTER_TRUST_BUNDLES: GroupResource<'static> = group_resource("certificates.k8s.io", "clustertrustbundles");
+pub const CONFIG_MAPS: GroupResource<'static> = group_resource("", "configmaps");
 pub const CORE_EVENTS: GroupResource<'static> = group_resource("", "events");
 pub const CSI_NODES: GroupResource<'static> = group_resource("storage.k8s.io", "csinodes");
 pub const EVENTS: GroupResource<'static> = group_resource("events.k8s.io", "events");

@@ -1,0 +1,99 @@
+//! How far writes may exceed the store's quota. Pure.
+
+use crate::storage::keys;
+
+/// Each scope's share is this fraction (1/n) of the quota.
+const SHARE_DIVISOR: usize = 16;
+/// The tenants' scopes have this many shares together.
+const TENANT_SHARES: usize = 4;
+
+/// How much of a share a write may use. The writes that are needed to free space come last, and so always find some.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Headroom {
+    /// Creates an object for an existing workload or a node, such as a replacement pod.
+    Create,
+    /// An update by a node or a controller, such as a pod's status.
+    Status,
+    /// A small update by a user, such as the one with which Helm begins to uninstall a release.
+    SmallUpdate,
+}
+
+/// The headroom that would be used after a write.
+#[derive(Clone, Copy, Debug)]
+pub struct Used {
+    pub by_scope: usize,
+    /// `None` for a write in a system scope.
+    pub by_tenants: Option<usize>,
+}
+
+impl Headroom {
+    pub fn allows(self, used: Used, quota_bytes: usize) -> bool {
+        let share = quota_bytes.max(store::MIN_QUOTA_BYTES) / SHARE_DIVISOR;
+        let limit = match self {
+            Headroom::Create => share / 2,
+            Headroom::Status => share / 4 * 3,
+            Headroom::SmallUpdate => share,
+        };
+        used.by_scope <= limit && used.by_tenants.is_none_or(|bytes| bytes <= limit * TENANT_SHARES)
+    }
+}
+
+/// The objects that have one share of the headroom.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Scope {
+    Namespace(String),
+    /// A cluster-scoped resource.
+    Resource(String),
+}
+
+impl Scope {
+    pub fn of(key: &[u8]) -> Scope {
+        match keys::namespace(key) {
+            "" => Scope::Resource(keys::resource(key).to_owned()),
+            namespace => Scope::Namespace(namespace.to_owned()),
+        }
+    }
+
+    /// Whether its share is beyond the tenants' headroom.
+    pub fn is_system(&self) -> bool {
+        match self {
+            Scope::Namespace(name) => ["kube-system", "kube-node-lease"].contains(&name.as_str()),
+            Scope::Resource(name) => ["nodes", "csinodes.storage.k8s.io"].contains(&name.as_str()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn later_writes_find_room_that_earlier_ones_cannot_use() {
+        // A quota of 64 MiB has shares of 4 MiB.
+        for (headroom, scope_mib, tenants_mib, is_allowed) in [
+            (Headroom::Create, 2, Some(8), true),
+            (Headroom::Create, 3, Some(3), false),
+            (Headroom::Create, 1, Some(9), false),
+            (Headroom::Status, 3, Some(12), true),
+            (Headroom::Status, 4, None, false),
+            (Headroom::SmallUpdate, 4, Some(16), true),
+            (Headroom::SmallUpdate, 5, Some(5), false),
+            (Headroom::SmallUpdate, 0, Some(17), false),
+        ] {
+            let used = Used { by_scope: scope_mib << 20, by_tenants: tenants_mib.map(|mib: usize| mib << 20) };
+            assert_eq!(headroom.allows(used, 64 << 20), is_allowed, "{headroom:?} {used:?}");
+        }
+    }
+
+    #[test]
+    fn nodes_and_their_leases_are_system_scopes() {
+        for (key, is_system) in [
+            ("/registry/nodes/a", true),
+            ("/registry/leases.coordination.k8s.io/kube-node-lease/a", true),
+            ("/registry/leases.coordination.k8s.io/nodes/kube-system", false),
+            ("/registry/namespaces/kube-system", false),
+        ] {
+            assert_eq!(Scope::of(key.as_bytes()).is_system(), is_system, "{key}");
+        }
+    }
+}
