@@ -52,7 +52,8 @@ pub(super) fn check(volume: &PersistentVolume, path: &Path, storage: &StorageDir
     let removals = if also_used_on { format!("{ANNOTATION}- {USED_ON_ANNOTATION}-") } else { format!("{annotation}-") };
     Err(format!(
         "the data of persistentvolume {name:?} was on another machine, and is not restored to {path} yet: run \
-         `minik8s backup restore --volumes`, or `kubectl annotate pv {name} {removals}` to continue with an empty volume"
+         `minik8s backup restore --volumes`, or `kubectl annotate pv {name} {removals}` to continue with an empty \
+         volume"
     ))
 }
 

@@ -133,8 +133,8 @@ pub async fn restore(admin: AdminClient, name: &Name, options: &Options, reporte
     );
     if let Some((namespace, release)) = found.reinstalled.first() {
         bail!(
-            "the history of the release {namespace}/{release} is not restored. To replace the new one, uninstall it and \
-             run `{}`",
+            "the history of the release {namespace}/{release} is not restored. To replace the new one, uninstall it \
+             and run `{}`",
             found.command
         );
     }

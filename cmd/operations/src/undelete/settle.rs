@@ -42,8 +42,8 @@ impl Settler<'_> {
         self.wait_while(object, |current| meta::deletion_timestamp(current).is_some()).await
     }
 
-    /// Waits for what goes with these deleted objects: their dependents, their claims, and the volumes of those. `saved`
-    /// has the content of those that are not in `bulk`.
+    /// Waits for what goes with these deleted objects: their dependents, their claims, and the volumes of those.
+    /// `saved` has the content of those that are not in `bulk`.
     pub async fn wait_for_consequences(
         &mut self,
         saved: &[Value],
