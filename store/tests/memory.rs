@@ -172,11 +172,11 @@ async fn state_is_in_memory_once() {
     store::prepare_join(&follower_dir, 2).unwrap();
     let follower = Store::open_in_cluster(config(&follower_dir), network.clone()).await.unwrap();
     network.catch_up(&follower, &file, 2).await;
-    assert_peak("a new member's catch-up", 2 * STATE_BYTES + FIXED_BYTES);
+    assert_peak("a new member's catch-up", STATE_BYTES + once);
 
     write_all(&leader, 3).await;
     network.catch_up(&follower, &file, 3).await;
-    assert_peak("the catch-up of a member whose values have all changed", 2 * STATE_BYTES + FIXED_BYTES);
+    assert_peak("the catch-up of a member whose values have all changed", STATE_BYTES + once);
 
     follower.shutdown().await.unwrap();
     drop(follower);
