@@ -17,7 +17,7 @@ use client::object;
 use k8s_openapi::{
     api::{
         core::v1::{Namespace, ObjectReference},
-        discovery::v1::{Endpoint, EndpointSlice},
+        discovery::v1::{Endpoint, EndpointConditions, EndpointSlice},
         networking::v1::NetworkPolicy,
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
@@ -110,7 +110,13 @@ fn desired_endpoints(ports: &[PortName<'_>], family: Family, pods: &[Arc<Pod>]) 
         };
         // No name: a policy's author can read its copy of the slice, and the pod may be another namespace's.
         let target = ObjectReference { uid: pod.metadata.uid.clone(), ..ObjectReference::default() };
-        let endpoint = Endpoint { addresses: vec![canonical(ip)], target_ref: Some(target), ..Endpoint::default() };
+        let endpoint = Endpoint {
+            addresses: vec![canonical(ip)],
+            // As the API server stores it. Otherwise no slice would ever seem up to date.
+            conditions: Some(EndpointConditions::default()),
+            target_ref: Some(target),
+            ..Endpoint::default()
+        };
         // Group the ports by protocol, one slice each: port names must be unique within a slice, and a pod may use one
         // name for several protocols. `names` is sorted, so each group compares equal to the sorted ports of an
         // existing slice.
@@ -186,14 +192,17 @@ mod tests {
     }
 
     #[test]
-    fn slices_do_not_name_pods() {
+    fn endpoints_are_as_stored_and_do_not_name_pods() {
         let policy = json!({"spec": {"ingress": [{"from": [{"namespaceSelector": {}}]}]}});
         let policy: NetworkPolicy = serde_json::from_value(policy).unwrap();
         let mut pod = running("a", "n", Some(1));
         pod.status.as_mut().unwrap().pod_ip = Some("10.0.0.1".to_owned());
         let groups = desired_endpoints(&network_policy::peer_selectors(&policy)[0].ports, Family::V4, &[Arc::new(pod)]);
         let endpoints: Vec<&Endpoint> = groups.values().flat_map(BTreeMap::values).collect();
-        assert_eq!(json!(endpoints), json!([{"addresses": ["10.0.0.1"], "targetRef": {"uid": "a-uid"}}]));
+        assert_eq!(
+            json!(endpoints),
+            json!([{"addresses": ["10.0.0.1"], "conditions": {}, "targetRef": {"uid": "a-uid"}}])
+        );
     }
 
     #[test]
