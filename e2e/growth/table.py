@@ -60,7 +60,7 @@ ROWS = [
     Row("servers-write", store.LARGE.replicate, 60, "large Secrets", LINEAR, CONSTANT, LINEAR),
     Row("backup-scheduled", store.LARGE.back_up_on_schedule, 60, "large Secrets", LINEAR, CONSTANT, LINEAR),
     Row("after-deletion", store.LARGE.idle_after_deletion, 60, "large Secrets", CONSTANT, CONSTANT, CONSTANT),
-    Row("store-churn", store.LARGE.churn, 4, "rounds", LINEAR, CONSTANT, LINEAR, files=CONSTANT),
+    Row("store-churn", store.LARGE.churn, 8, "rounds", LINEAR, CONSTANT, LINEAR, files=CONSTANT),
     Row("crds", extensions.create_definitions, 20, "CRDs", LINEAR, LINEAR, LINEAR),
     Row("openapi", extensions.openapi, 20, "CRDs", LINEAR, CONSTANT, CONSTANT),
     Row("webhooks", extensions.webhooks, 30, "webhooks", LINEAR, LINEAR, LINEAR),
@@ -92,6 +92,7 @@ ROWS = [
     Row("image-layers", inputs.image_layers, 12, "layers", LINEAR, LINEAR, LINEAR),
     Row("image-bytes", inputs.image_size, 20, "MiB", LINEAR, CONSTANT, LINEAR),
     Row("wrong-file", inputs.wrong_file, 100, "MiB", CONSTANT, CONSTANT, CONSTANT),
-    Row("config-documents", inputs.config_documents, 40_000, "documents", CONSTANT, CONSTANT, CONSTANT),
+    # A text file within the size limit is read whole, but not parsed beyond its first error.
+    Row("config-documents", inputs.config_documents, 40_000, "documents", CONSTANT, LINEAR, CONSTANT),
     Row("config-keys", inputs.config_keys, 2000, "unknown keys", LINEAR, LINEAR, CONSTANT),
 ]

@@ -3,6 +3,7 @@
 import json
 import os
 import signal
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
@@ -18,6 +19,8 @@ PROTOBUF = "application/vnd.kubernetes.protobuf"
 METADATA = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
 TABLE = "application/json;as=Table;g=meta.k8s.io;v=v1"
 PARALLEL_READERS = 6
+# An idle server returns free memory to the kernel every five seconds.
+PURGE_SECONDS = 6
 
 
 @dataclass(frozen=True)
@@ -104,10 +107,13 @@ class Secrets:
         require_secrets(server.api, count)
 
     def rotate_key(self, cluster: Cluster, count: int) -> None:
+        """Rotates often enough that the log is compacted at both sizes."""
         server = self._full_server(cluster, count)
         with cluster.measure() as measurement:
             measurement.store_bytes = server.api.store_bytes()
-            server.host.run("encryption", "rotate")
+            for _ in range(5):
+                server.host.run("encryption", "rotate")
+                meter.wait_until_idle()
 
     def delete(self, cluster: Cluster, count: int) -> None:
         api = self._full_server(cluster, count).api
@@ -120,6 +126,7 @@ class Secrets:
         server.stop()
         server.start()
         delete_namespace(server.api)
+        time.sleep(PURGE_SECONDS)
         with cluster.measure() as measurement:
             measurement.store_bytes = server.api.store_bytes()
 
