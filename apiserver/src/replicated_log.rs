@@ -61,6 +61,11 @@ pub trait Policy: Clone + Send + Sync + 'static {
         false
     }
 
+    /// The size that the records so far call for. It raises the log's limit.
+    fn needed_bytes(&self) -> usize {
+        0
+    }
+
     fn classifier(_log: &Snapshot) -> io::Result<Classifier> {
         Ok(Box::new(|record| record.header.class))
     }

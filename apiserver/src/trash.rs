@@ -40,7 +40,7 @@ use crate::{
     util::random,
 };
 
-/// Holds about 50,000 objects of a typical size.
+/// Holds about 50,000 objects of a typical size. A large store raises the limit.
 const MAX_BYTES: usize = 256 << 20;
 
 pub struct Trash {

@@ -38,6 +38,7 @@ pub struct Config {
     pub dir: PathBuf,
     /// The UID of `kube-system`.
     pub cluster: String,
+    /// Unless the policy needs more.
     pub max_bytes: usize,
 }
 
@@ -268,10 +269,11 @@ impl<P: Policy> Log<P> {
 
     /// Compacts the log, unless `bytes` more fit.
     fn make_room(&mut self, bytes: usize) -> io::Result<()> {
-        if self.bytes() + bytes <= self.config.max_bytes {
+        let max_bytes = self.config.max_bytes.max(self.policy.needed_bytes());
+        if self.bytes() + bytes <= max_bytes {
             return Ok(());
         }
-        self.compact(self.config.segment_bytes() * SEGMENTS_AFTER_COMPACTION)
+        self.compact(max_bytes / SEGMENTS * SEGMENTS_AFTER_COMPACTION)
     }
 
     fn compact(&mut self, budget: usize) -> io::Result<()> {

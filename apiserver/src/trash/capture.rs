@@ -105,7 +105,7 @@ pub fn capture(change: &Change<'_>, catalog: &Catalog, attempt: u64) -> Option<K
         ..DeletedObject::default()
     };
     let key = String::from_utf8_lossy(&change.key).into_owned();
-    let deletion = Deletion { attempt, key, resource_version: current.mod_revision, summary };
+    let deletion = Deletion { attempt, key, resource_version: current.mod_revision, store_bytes: 0, summary };
     let draft = |entry| Draft {
         entry,
         sealed: String::new(),

@@ -67,7 +67,9 @@ pub async fn shrink(app: &App, free_disk_bytes: usize, reports: &mut LogThrottle
 
 /// Returns the size to which the trash must shrink, if it must.
 fn budget(bytes: usize, free_disk_bytes: usize) -> Option<usize> {
-    let shortfall = YIELD_BELOW_FREE_BYTES.saturating_sub(free_disk_bytes);
+    // What the trash gives up becomes free, so half of the difference makes it no larger than the free space.
+    let shortfall =
+        YIELD_BELOW_FREE_BYTES.saturating_sub(free_disk_bytes).max(bytes.saturating_sub(free_disk_bytes) / 2);
     // Each compaction reads the whole log, so it frees a segment more than is needed now.
     (shortfall > 0 && bytes > MIN_BYTES).then(|| bytes.saturating_sub(shortfall + MIN_BYTES).max(MIN_BYTES))
 }
@@ -103,7 +105,14 @@ mod tests {
 
     #[test]
     fn gives_a_short_disk_what_it_lacks_and_keeps_a_minimum() {
-        for (size, free, expected) in [(200, 256, None), (200, 236, Some(164)), (200, 0, Some(16)), (16, 0, None)] {
+        for (size, free, expected) in [
+            (200, 256, None),
+            (200, 236, Some(164)),
+            (200, 0, Some(16)),
+            (16, 0, None),
+            (900, 900, None),
+            (900, 700, Some(784)),
+        ] {
             assert_eq!(budget(size << 20, free << 20).map(|bytes| bytes >> 20), expected, "{size} {free}");
         }
     }

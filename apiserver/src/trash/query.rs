@@ -90,18 +90,13 @@ struct Found {
     /// With `sequence`, orders the records of one revision. The low bits are enough for that.
     time: u32,
     sequence: u32,
-    /// The record's place in the snapshot, without its object. The log is far smaller than 4 GiB.
-    start: u32,
-    end: u32,
+    /// The record's place in the snapshot, without its object.
+    range: Range<usize>,
 }
 
 impl Found {
     fn order(&self) -> (u64, u32, u32) {
         (self.revision, self.time, self.sequence)
-    }
-
-    fn range(&self) -> Range<usize> {
-        self.start as usize..self.end as usize
     }
 }
 
@@ -116,8 +111,7 @@ impl Listing {
                 revision: record.header.revision,
                 time: record.header.time as u32,
                 sequence: record.header.position.sequence as u32,
-                start: offset as u32,
-                end: (offset + record.line.len() - sealed.len() - 1) as u32,
+                range: offset..offset + record.line.len() - sealed.len() - 1,
             }),
             Some((Entry::Retraction { attempt, .. }, _)) => _ = retracted.insert(attempt),
             _ => {}
@@ -134,7 +128,7 @@ impl Listing {
         while chunk.len() < CHUNK_BYTES
             && let Some(found) = self.found.next()
         {
-            let line = self.log.read(found.range())? + "\n";
+            let line = self.log.read(found.range)? + "\n";
             if let Some((deletion, _)) = Record::parse(&line).and_then(|record| filter.deletion(&record)) {
                 if self.has_written {
                     chunk.push(b',');

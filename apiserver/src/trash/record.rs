@@ -24,6 +24,8 @@ use crate::replicated_log::{
 
 /// Longer than any real chain of owners. References can form a cycle.
 const MAX_CASCADE_DEPTH: usize = 8;
+/// Base64 adds a third, and a compaction leaves three quarters of the log, of which users' deletions get at least half.
+const LOG_BYTES_PER_STORE_BYTE: usize = 4;
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
@@ -48,6 +50,9 @@ pub struct Deletion {
     pub attempt: u64,
     pub key: String,
     pub resource_version: Revision,
+    /// The size of the store, with its overhead. The writer sets it.
+    #[serde(default)]
+    pub store_bytes: usize,
     /// Its time and revision are in the header.
     pub summary: DeletedObject,
 }
@@ -112,6 +117,8 @@ pub struct TrashPolicy {
     purged: Arc<HashMap<u64, Revision>>,
     all_purged_before: Revision,
     pub highest_revision: Revision,
+    /// The largest store that an object was deleted from.
+    store_bytes: usize,
 }
 
 impl TrashPolicy {
@@ -143,11 +150,8 @@ impl Policy for TrashPolicy {
     }
 
     fn observe(&mut self, record: &Record<'_>) -> bool {
-        let Header { class, revision, .. } = record.header;
+        let revision = record.header.revision;
         self.highest_revision = self.highest_revision.max(revision);
-        if class != Class::Purge {
-            return false;
-        }
         let mut covers_more = false;
         let mut raise = |before: &mut Revision| {
             covers_more |= revision > *before;
@@ -159,9 +163,15 @@ impl Policy for TrashPolicy {
                 uids.iter().for_each(|uid| raise(purged.entry(digest(uid)).or_default()));
             }
             Some((Entry::PurgeAll, _)) => raise(&mut self.all_purged_before),
+            Some((Entry::Deletion(deletion), _)) => self.store_bytes = self.store_bytes.max(deletion.store_bytes),
             _ => {}
         }
         covers_more
+    }
+
+    /// One command can delete the whole store.
+    fn needed_bytes(&self) -> usize {
+        self.store_bytes.saturating_mul(LOG_BYTES_PER_STORE_BYTE)
     }
 
     /// What a controller removed after another deletion counts as part of that deletion.

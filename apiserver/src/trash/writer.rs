@@ -160,7 +160,11 @@ async fn encode(app: &App, queued: &mut [Queued], after: Position) -> Batch {
     let now = clock::seconds();
     let mut lines = Vec::new();
     let mut last = after;
+    let size = app.storage.store.raw().quota_usage().size;
     for Queued { draft, .. } in queued {
+        if let Entry::Deletion(deletion) = &mut draft.entry {
+            deletion.store_bytes = size.bytes + size.overhead_bytes;
+        }
         draft.revision = match draft.entry {
             Entry::Deletion(_) | Entry::Retraction { .. } if is_off => continue,
             Entry::Deletion(_) | Entry::Retraction { .. } => draft.revision.max(highest),

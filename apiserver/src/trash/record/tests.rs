@@ -17,7 +17,8 @@ fn open(dir: &TempDir, cluster: &str) -> Log<TrashPolicy> {
 
 fn deletion(uid: &str, class: Class, namespace: &str, deleted_with: &str) -> Draft {
     let summary = DeletedObject { uid: uid.into(), deleted_with: deleted_with.into(), ..DeletedObject::default() };
-    let entry = Entry::Deletion(Box::new(Deletion { attempt: 0, key: String::new(), resource_version: 1, summary }));
+    let deletion = Deletion { attempt: 0, key: String::new(), resource_version: 1, store_bytes: 0, summary };
+    let entry = Entry::Deletion(Box::new(deletion));
     Draft { entry, sealed: format!("content-of-{uid}"), revision: 0, class, namespace: namespace.into() }
 }
 
@@ -60,6 +61,23 @@ fn churn_displaces_neither_a_users_cascade_nor_another_namespace() {
         log.shrink(MAX_BYTES / 16).unwrap();
         assert!(log.bytes() <= MAX_BYTES / 16 && uids(&log).contains("volume"), "{class:?}");
     }
+}
+
+#[test]
+fn holds_a_whole_store_that_exceeds_the_limit_also_after_a_restart() {
+    const OBJECTS: usize = 300;
+    const OBJECT_BYTES: usize = 4 << 10;
+    let dir = tempdir().unwrap();
+    let drafts = (0..OBJECTS).map(|number| {
+        let mut draft = deletion(&number.to_string(), Class::User, "shop", "");
+        let Entry::Deletion(deletion) = &mut draft.entry else { unreachable!() };
+        deletion.store_bytes = (OBJECTS - number) * OBJECT_BYTES;
+        Draft { sealed: "x".repeat(OBJECT_BYTES * 4 / 3), ..draft }
+    });
+    append(&mut open(&dir, "c"), 1, drafts);
+    let log = open(&dir, "c");
+    assert!(log.bytes() > MAX_BYTES);
+    assert_eq!(uids(&log).len(), OBJECTS);
 }
 
 #[test]
