@@ -40,7 +40,7 @@ use crate::{
 
 /// The label with the namespace of the pods that a slice of a peer set lists.
 const POD_NAMESPACE: &str = "networkpolicy.minik8s.io/pod-namespace";
-/// What the names of those slices begin with.
+/// What the names of those slices begin with. The API server gives them their own share of the store's headroom.
 const SLICE_NAME: &str = "network-policy-peers";
 
 /// The part of a peer set that is in one namespace.
@@ -99,6 +99,17 @@ pub fn plan(input: &Input<'_>) -> Plan {
 fn report_defect(plan: Plan, policy: &NetworkPolicy) -> Plan {
     let Some(defect) = defect(policy) else { return plan };
     plan.with_event(reference(policy), EventNote::warning("InvalidNetworkPolicy", defect.to_string()))
+}
+
+/// Adds a warning that some of the policy's peers have no slices.
+fn report_refused_sets(plan: Plan, policy: &NetworkPolicy) -> Plan {
+    let message = format!(
+        "Some peers allow no traffic: the policies of this namespace have more than {} different peers that may select \
+         several namespaces. Combine peers with matchExpressions, or select namespaces only by their label \
+         kubernetes.io/metadata.name",
+        peer_sets::MAX_SPANNING_SETS
+    );
+    plan.with_event(reference(policy), EventNote::warning("InvalidNetworkPolicy", message))
 }
 
 fn desired_endpoints(ports: &[PortName<'_>], family: Family, pods: &[Arc<Pod>]) -> DesiredEndpoints {

@@ -17,7 +17,7 @@ pub const ORPHAN: &str = "orphan";
 
 /// How many deleted custom resources without known dependents are remembered, because a dependent may be seen late.
 const MAX_DELETED: usize = 1024;
-/// With the backoff of a watch, about six seconds. A kind whose list keeps failing then delays no CRD's deletion.
+/// With the backoff of a watch, about six seconds. A custom kind that keeps failing then delays no CRD's deletion.
 const MAX_LIST_FAILURES: u32 = 8;
 
 /// A node of the graph, not a Kubernetes Node: an object that has owners or a garbage collector finalizer.
@@ -168,7 +168,8 @@ impl Graph {
 
     /// Returns whether an object that is not being deleted may have an owner of this kind, which has no objects left.
     pub fn may_have_dependents_of(&self, kind: &Resource) -> bool {
-        let is_awaited = |it: &Unlisted| it.failures < MAX_LIST_FAILURES && !kind.is_of(&it.kind);
+        let is_broken = |it: &Unlisted| it.kind.schema.crd_schema.is_some() && it.failures >= MAX_LIST_FAILURES;
+        let is_awaited = |it: &Unlisted| !is_broken(it) && !kind.is_of(&it.kind);
         let is_listed = !self.present.is_empty() && !self.unlisted.iter().any(is_awaited);
         let is_of_kind = |owner: &OwnerReference| {
             kind_of(&self.catalog, &owner.api_version, &owner.kind).is_some_and(|it| kind.is_of(it))
@@ -528,6 +529,10 @@ mod tests {
         assert!(graph.may_have_dependents_of(&resource), "the kind is watched anew");
         graph.apply(&gadgets, DynamicEvent::Listed(Vec::new()));
         assert!(!graph.may_have_dependents_of(&resource));
+        for _ in 0..MAX_LIST_FAILURES {
+            graph.apply(kind("pods"), DynamicEvent::ListFailed);
+        }
+        assert!(graph.may_have_dependents_of(&resource), "a built-in kind counts however often it fails");
     }
 
     #[test]

@@ -39,7 +39,9 @@ impl Certificates {
 
     /// Returns whether the object is referenced.
     pub fn mark_changed(&mut self, reference: &CertificateRef) -> bool {
-        self.0.get_mut(reference).map(|state| *state = State::Changed).is_some()
+        let Some(state) = self.0.get_mut(reference) else { return false };
+        *state = State::Changed;
+        true
     }
 
     /// Returns whether any object is referenced.

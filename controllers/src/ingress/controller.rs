@@ -143,17 +143,23 @@ struct IngressController {
     caches: Caches,
     /// `None` until they have been listed.
     middlewares: watch::Receiver<Option<Arc<Middlewares>>>,
-    /// The last versions of the classes, and their parsed record.
-    owners: Mutex<(Vec<Arc<IngressClass>>, Arc<HostOwners>)>,
+    owners: Mutex<CachedOwners>,
+}
+
+/// The last versions of the classes, and their parsed record.
+#[derive(Default)]
+struct CachedOwners {
+    classes: Vec<Arc<IngressClass>>,
+    owners: Arc<HostOwners>,
 }
 
 impl IngressController {
     fn owners(&self, classes: &[Arc<IngressClass>]) -> Arc<HostOwners> {
         let mut cached = self.owners.lock();
-        if !cached.0.iter().map(Arc::as_ptr).eq(classes.iter().map(Arc::as_ptr)) {
-            *cached = (classes.to_vec(), Arc::new(HostOwners::recorded(classes)));
+        if !cached.classes.iter().map(Arc::as_ptr).eq(classes.iter().map(Arc::as_ptr)) {
+            *cached = CachedOwners { classes: classes.to_vec(), owners: Arc::new(HostOwners::recorded(classes)) };
         }
-        Arc::clone(&cached.1)
+        Arc::clone(&cached.owners)
     }
 
     /// Reads the Ingress from the API server, because caches drop `managedFields`.

@@ -1,6 +1,10 @@
 //! Records on the built-in IngressClass which namespace owns each host, and on each further class that it is one.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use api::{
     net::gateway::{GatewayGraph, kinds},
@@ -46,6 +50,8 @@ use crate::{
 const PAUSE_PER_INGRESS: Duration = Duration::from_micros(200);
 /// An edit of an older Ingress can take a host that is not recorded yet.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
+/// So a namespace's first change during a pause is planned at once, this many times in each pause.
+const MAX_EARLY_PLANS: usize = 3;
 
 /// Updates the record and its copy. A cluster with neither is new, or comes from a release in which hosts had no
 /// owners: what its namespaces share so far is first declared as shared.
@@ -102,10 +108,7 @@ async fn run(executor: Executor, served: Vec<Arc<ApiResource>>) {
     let controller = Arc::new(HostOwnersController::new(&executor.client, executor.caches.clone(), &served));
     let caches = &executor.caches;
     let triggers = Triggers::new()
-        .on(&caches.ingresses, "an ingress changed", |change| match (&change.old, &change.new) {
-            (Some(old), Some(new)) if has_same_routes(old, new) => Vec::new(),
-            _ => single_key(),
-        })
+        .try_on(&caches.ingresses, "an ingress changed", bind(&controller, |this, change| Ok(this.on_ingress(change))))
         .on(&caches.ingress_classes, "a class changed", |_| single_key())
         .try_on(
             &caches.namespaces,
@@ -127,13 +130,22 @@ async fn run(executor: Executor, served: Vec<Arc<ApiResource>>) {
 struct HostOwnersController {
     caches: Caches,
     gateways: CustomCache,
-    /// The time of the last plan, and the number of its Ingresses.
-    last_plan: Mutex<(Timestamp, usize)>,
+    pause: Mutex<Pause>,
 }
 
 impl HostOwnersController {
     fn new(client: &Client, caches: Caches, served: &[Arc<ApiResource>]) -> HostOwnersController {
-        HostOwnersController { caches, gateways: CustomCache::start(client, served), last_plan: Mutex::default() }
+        HostOwnersController { caches, gateways: CustomCache::start(client, served), pause: Mutex::default() }
+    }
+
+    fn on_ingress(&self, change: &Change<Ingress>) -> Vec<Key> {
+        if let (Some(old), Some(new)) = (&change.old, &change.new)
+            && has_same_routes(old, new)
+        {
+            return Vec::new();
+        }
+        self.pause.lock().record_change(&change.key.namespace);
+        single_key()
     }
 
     /// Only Gateways select namespaces.
@@ -147,11 +159,38 @@ impl HostOwnersController {
     }
 }
 
-/// Returns what is left of the pause after a plan. It ends if the clock is set back.
-fn pause_left((planned, ingresses): (Timestamp, usize), now: Timestamp) -> Option<Duration> {
-    let pause = PAUSE_PER_INGRESS.saturating_mul(u32::try_from(ingresses).unwrap_or(u32::MAX)).min(MAX_PAUSE);
-    let elapsed = Duration::try_from(now.duration_since(planned)).ok()?;
-    pause.checked_sub(elapsed).filter(|left| !left.is_zero())
+/// The pause after a plan.
+#[derive(Default)]
+struct Pause {
+    began: Timestamp,
+    /// How many the last plan has read.
+    ingresses: usize,
+    /// Those whose Ingresses have changed during the pause.
+    namespaces: BTreeSet<String>,
+    /// Whether one of them has changed for the first time since the last plan.
+    has_new_namespace: bool,
+    early_plans: usize,
+}
+
+impl Pause {
+    fn record_change(&mut self, namespace: &str) {
+        self.has_new_namespace |= self.namespaces.insert(namespace.to_owned());
+    }
+
+    /// Counts a plan, or returns how long it must wait. The pause ends if the clock is set back.
+    fn begin_plan(&mut self, now: Timestamp) -> Result<(), Duration> {
+        let length = PAUSE_PER_INGRESS.saturating_mul(u32::try_from(self.ingresses).unwrap_or(u32::MAX)).min(MAX_PAUSE);
+        let left = length.saturating_sub(Duration::try_from(now.duration_since(self.began)).unwrap_or(length));
+        if left.is_zero() {
+            *self = Pause { began: now, ingresses: self.ingresses, ..Pause::default() };
+        } else if self.has_new_namespace && self.early_plans < MAX_EARLY_PLANS {
+            self.has_new_namespace = false;
+            self.early_plans += 1;
+        } else {
+            return Err(left);
+        }
+        Ok(())
+    }
 }
 
 impl Controller for HostOwnersController {
@@ -163,16 +202,15 @@ impl Controller for HostOwnersController {
     }
 
     async fn plan(&self, _: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
-        let pause = pause_left(*self.last_plan.lock(), now);
-        if pause.is_some() {
-            return Ok(Plan::nothing().requeue_after(pause));
+        if let Err(left) = self.pause.lock().begin_plan(now) {
+            return Ok(Plan::nothing().requeue_after(Some(left)));
         }
         // Without the Gateways, their hosts would seem unused.
         let Some(objects) = self.gateways.snapshot() else { return Ok(Plan::nothing()) };
         let namespaces = self.caches.namespaces.read()?.list();
         let ingresses = self.caches.ingresses.read()?.list();
         let classes = self.caches.ingress_classes.read()?.list();
-        *self.last_plan.lock() = (now, ingresses.len());
+        self.pause.lock().ingresses = ingresses.len();
         Ok(plan(&ingresses, &classes, GatewayGraph { objects: &objects, namespaces: &namespaces }))
     }
 }
@@ -218,20 +256,34 @@ mod tests {
 
     #[test]
     fn plans_for_a_burst_read_no_more_than_linearly_many_ingresses() {
-        // One Ingress is created every millisecond.
+        // One Ingress is created every millisecond, each in a new namespace.
         let ingresses_read = |count: usize| {
-            let (mut last_plan, mut read) = ((Timestamp::UNIX_EPOCH, 0), 0);
+            let mut pause = Pause::default();
+            let mut read = 0;
             for (ingresses, millisecond) in (1..=count).zip(0..) {
                 let now = Timestamp::from_millisecond(millisecond).expect("a time");
-                if pause_left(last_plan, now).is_none() {
-                    last_plan = (now, ingresses);
+                pause.record_change(&ingresses.to_string());
+                if pause.begin_plan(now).is_ok() {
+                    pause.ingresses = ingresses;
                     read += ingresses;
                 }
             }
             read
         };
         assert!(ingresses_read(3000) < 12 * ingresses_read(300));
-        assert_eq!(pause_left((crate::testing::at(9), 3000), crate::testing::at(8)), None);
+        let mut pause = Pause { began: crate::testing::at(9), ingresses: 3000, ..Pause::default() };
+        assert_eq!(pause.begin_plan(crate::testing::at(8)), Ok(()));
+    }
+
+    #[test]
+    fn steady_edits_of_one_namespace_do_not_delay_another() {
+        let now = crate::testing::at(9);
+        let mut pause = Pause { began: now, ingresses: 3000, ..Pause::default() };
+        let is_planned = ["tenant", "tenant", "tenant", "tenant", "shop"].map(|namespace| {
+            pause.record_change(namespace);
+            pause.begin_plan(now).is_ok()
+        });
+        assert_eq!(is_planned, [true, false, false, false, true]);
     }
 
     #[test]

@@ -40,7 +40,7 @@ use crate::{
 const BY_SHARD: &str = "shard";
 /// Begins the name in a shard's key. No policy's name has a slash.
 const SHARD_PREFIX: &str = "peers/";
-/// How often a copy that no node needs is planned, until its peer set is up to date.
+/// How often a copy that no node needs is planned until its peer set is up to date, and the reverse.
 const COPY_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
@@ -71,10 +71,10 @@ struct NetworkPolicyController {
     caches: Caches,
     /// The pod IP families, primary first.
     families: Vec<Family>,
-    /// Invariant: complete before the first plan. Whoever changes it has read the policies under this lock, and
-    /// enqueues the shards that are affected.
+    /// Invariant: complete before the first plan. `keys` and `on_policy` read the policies under this lock, and
+    /// enqueue the shards that are affected.
     sets: Mutex<PeerSets>,
-    /// Whoever changes it enqueues all keys.
+    /// Only `keys` changes it, so every change enqueues all keys.
     readers: Mutex<Readers>,
 }
 
@@ -85,7 +85,7 @@ enum Readers {
     #[default]
     None,
     PeerSets,
-    /// Some node needs the [`copies`] too.
+    /// Some node needs the [`copies`], which then replace the peer sets.
     Copies,
 }
 
@@ -100,7 +100,10 @@ impl Controller for NetworkPolicyController {
         let mut sets = self.sets.lock();
         *sets = PeerSets::default();
         let mut keys = BTreeSet::new();
-        for policy in policies.list() {
+        let mut oldest_first = policies.list();
+        // The newest policies are those that exceed a namespace's limit.
+        oldest_first.sort_by_cached_key(|policy| (policy.metadata.creation_timestamp.clone(), Key::of(&**policy)));
+        for policy in oldest_first {
             sets.update(&Key::of(&*policy), Some(&*policy));
             keys.insert(Key::of(&*policy));
         }
@@ -119,7 +122,9 @@ impl Controller for NetworkPolicyController {
         }
         // The copies of a deleted policy are garbage-collected.
         let Some(policy) = self.caches.network_policies.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
-        Ok(networkpolicy::report_defect(self.plan_copies(&policy)?, &policy))
+        let refused = self.sets.lock().refused_sets(&item.key);
+        let plan = networkpolicy::report_defect(self.plan_copies(&policy, &refused)?, &policy);
+        Ok(if refused.is_empty() { plan } else { networkpolicy::report_refused_sets(plan, &policy) })
     }
 }
 
@@ -128,25 +133,33 @@ impl NetworkPolicyController {
         let namespaces = self.caches.namespaces.read()?;
         let key = SetKey::new(&shard.set, &shard.namespace);
         let Some(owner) = namespaces.get("", &key.slice_namespace) else { return Ok(Plan::nothing()) };
-        let is_read = self.readers() != Readers::None;
+        let slices = self.caches.slices.read()?.by_index(BY_SHARD, &term(&shard.namespace, shard.set.as_str()));
+        let readers = self.readers();
+        let is_read = match readers {
+            Readers::None => false,
+            Readers::PeerSets => true,
+            // A server of 0.3.0 may lead next, and would leave the slices stale.
+            Readers::Copies => !slices.is_empty() && !self.sets.lock().is_copied(&key),
+        };
         let set = self.sets.lock().get(&key).filter(|_| is_read);
         let pods = match (&set, namespaces.get("", &shard.namespace)) {
             (Some(set), Some(namespace)) => self.pods_of(set, &namespace)?,
             _ => Vec::new(),
         };
         let ports = set.iter().flat_map(|set| &set.ports).map(|(name, protocol)| (name.as_str(), protocol.as_str()));
-        Ok(networkpolicy::plan(&networkpolicy::Input {
+        let plan = networkpolicy::plan(&networkpolicy::Input {
             shard,
             owner: &owner,
             pods: &pods,
             ports: &Vec::from_iter(ports),
-            slices: &self.caches.slices.read()?.by_index(BY_SHARD, &term(&shard.namespace, shard.set.as_str())),
+            slices: &slices,
             families: &self.families,
-        }))
+        });
+        Ok(plan.requeue_after((is_read && readers == Readers::Copies).then_some(COPY_POLL_INTERVAL)))
     }
 
     /// For release 0.3.0.
-    fn plan_copies(&self, policy: &NetworkPolicy) -> Result<Plan, NotSynced> {
+    fn plan_copies(&self, policy: &NetworkPolicy, refused: &BTreeSet<SetKey>) -> Result<Plan, NotSynced> {
         let readers = self.readers();
         let slices = owned_by(self.caches.slices.read()?, policy);
         if slices.is_empty() && readers != Readers::Copies {
@@ -163,7 +176,7 @@ impl NetworkPolicyController {
                 // A new slice would hold up a foreground deletion.
                 Readers::Copies => has_copy || !object::is_deleting(policy),
             };
-            if needs_copy {
+            if needs_copy && !refused.contains(&key) {
                 let set = PeerSet { namespaces: peer.namespaces.clone(), pods: peer.pods.clone(), ports: Vec::new() };
                 let mut pods = Vec::new();
                 for namespace in self.namespaces_of(&key)? {
@@ -174,6 +187,9 @@ impl NetworkPolicyController {
         }
         let is_waiting = readers == Readers::PeerSets && !peers.is_empty();
         let plan = copies::plan(&copies::Input { policy, peers: &peers, slices: &slices, families: &self.families });
+        if readers == Readers::Copies && plan.steps.is_empty() {
+            self.sets.lock().mark_copied(Key::of(policy));
+        }
         Ok(plan.requeue_after(is_waiting.then_some(COPY_POLL_INTERVAL)))
     }
 
@@ -190,11 +206,18 @@ impl NetworkPolicyController {
         // Once the sets have changed, no read may fail: the second attempt would find no change.
         let policies = self.caches.network_policies.read()?;
         self.caches.namespaces.read().and(self.caches.pods.read()).and(self.caches.slices.read())?;
+        let mut keys = Vec::new();
         let changed = {
             let mut sets = self.sets.lock();
-            sets.update(&change.key, policies.by_key(&change.key).as_deref())
+            let mut changed = sets.update(&change.key, policies.by_key(&change.key).as_deref());
+            for policy in sets.refused_policies(&change.key.namespace) {
+                if sets.has_room(&policy.namespace) {
+                    changed.extend(sets.update(&policy, policies.by_key(&policy).as_deref()));
+                    keys.push(policy);
+                }
+            }
+            changed
         };
-        let mut keys = Vec::new();
         for key in &changed {
             keys.extend(self.shards_of(key)?.into_iter().map(shard_key));
         }
@@ -237,7 +260,9 @@ impl NetworkPolicyController {
         let pods = self.caches.pods.read()?.list_in(name);
         let mut keys = Vec::from_iter(self.stored_shards(&term(name, ANY))?.into_iter().map(shard_key));
         keys.extend(change.new.iter().flat_map(|namespace| shards_selecting(&self.sets.lock(), namespace, &pods)));
-        if self.readers() == Readers::Copies && !(pods.is_empty() && keys.is_empty()) {
+        // A copy may still list the last pod of a namespace that is not new.
+        let is_new_and_empty = change.old.is_none() && pods.is_empty() && keys.is_empty();
+        if self.readers() == Readers::Copies && !is_new_and_empty {
             keys.extend(all_keys(&self.caches.network_policies)?);
         }
         Ok(keys)

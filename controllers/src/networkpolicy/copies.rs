@@ -1,7 +1,7 @@
 //! For release 0.3.0, whose nodes read only slices that the policy owns: each policy's own copy of its peer sets. Pure.
 //!
-//! A server of 0.3.0 writes only such copies, and leaves the peer sets as they are. So every node prefers a copy, and a
-//! copy is deleted only once its peer set is up to date.
+//! A server of 0.3.0 writes only such copies, and leaves the peer sets as they are. So every node prefers a copy, and
+//! either form is deleted once the other is up to date.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -5,13 +5,20 @@ use std::{
     sync::Arc,
 };
 
-use api::meta::selector::{Labels, Selector};
+use api::{
+    meta::selector::{Labels, Selector},
+    well_known::NAMESPACE_NAME_LABEL,
+};
 use client::{Key, object};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use shared::{
     network_policy::{self, PeerSelector, PeerSetId},
     views::pod::Pod,
 };
+
+/// How many different sets that may span namespaces the policies of one namespace may have. Each costs a slice for
+/// every namespace with pods, which no ResourceQuota counts.
+pub const MAX_SPANNING_SETS: usize = 256;
 
 /// A set's ID and the namespace of its slices, which tells the local sets of different namespaces apart.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -41,6 +48,12 @@ pub struct PeerSets {
     sets: HashMap<SetKey, Entry>,
     by_policy: HashMap<Key, BTreeSet<SetKey>>,
     by_term: HashMap<Term, HashSet<SetKey>>,
+    /// By the policies' namespace: the sets that may span namespaces, and how many of its policies have each.
+    spanning: HashMap<String, HashMap<SetKey, usize>>,
+    /// The sets that a policy does not get, because of [`MAX_SPANNING_SETS`].
+    refused: HashMap<Key, BTreeSet<SetKey>>,
+    /// The policies whose copies have been complete since they last changed.
+    copied: HashSet<Key>,
 }
 
 struct Entry {
@@ -65,10 +78,26 @@ impl PeerSets {
     pub fn update(&mut self, policy_key: &Key, policy: Option<&NetworkPolicy>) -> Vec<SetKey> {
         let mut changed = Vec::new();
         let mut current = BTreeSet::new();
+        self.copied.remove(policy_key);
+        self.refused.remove(policy_key);
+        let previous = self.by_policy.remove(policy_key).unwrap_or_default();
+        let mut spanning = self.spanning.remove(&policy_key.namespace).unwrap_or_default();
+        for key in &previous {
+            if let Some(policies) = spanning.remove(key).filter(|policies| *policies > 1) {
+                spanning.insert(key.clone(), policies - 1);
+            }
+        }
         for peer in policy.map(network_policy::peer_selectors).unwrap_or_default() {
             let key = SetKey::new(&peer.set, &policy_key.namespace);
+            let set = PeerSet::of(peer);
+            if set.may_span_namespaces() && !current.contains(&key) {
+                if spanning.len() >= MAX_SPANNING_SETS && !spanning.contains_key(&key) {
+                    self.refused.entry(policy_key.clone()).or_default().insert(key);
+                    continue;
+                }
+                *spanning.entry(key.clone()).or_default() += 1;
+            }
             let entry = self.sets.entry(key.clone()).or_insert_with(|| {
-                let set = PeerSet::of(peer);
                 self.by_term.entry(set.term(&key)).or_default().insert(key.clone());
                 changed.push(key.clone());
                 Entry { set: Arc::new(set), policies: HashSet::new() }
@@ -76,7 +105,9 @@ impl PeerSets {
             entry.policies.insert(policy_key.clone());
             current.insert(key);
         }
-        let previous = self.by_policy.remove(policy_key).unwrap_or_default();
+        if !spanning.is_empty() {
+            self.spanning.insert(policy_key.namespace.clone(), spanning);
+        }
         for key in previous.difference(&current) {
             if self.release(key, policy_key) {
                 changed.push(key.clone());
@@ -94,6 +125,30 @@ impl PeerSets {
 
     pub fn policies(&self, key: &SetKey) -> impl Iterator<Item = &Key> {
         self.sets.get(key).into_iter().flat_map(|entry| &entry.policies)
+    }
+
+    pub fn refused_sets(&self, policy: &Key) -> BTreeSet<SetKey> {
+        self.refused.get(policy).cloned().unwrap_or_default()
+    }
+
+    /// Returns the policies of a namespace that have refused sets.
+    pub fn refused_policies(&self, namespace: &str) -> BTreeSet<Key> {
+        self.refused.keys().filter(|policy| policy.namespace == namespace).cloned().collect()
+    }
+
+    pub fn has_room(&self, namespace: &str) -> bool {
+        self.spanning.get(namespace).is_none_or(|sets| sets.len() < MAX_SPANNING_SETS)
+    }
+
+    pub fn mark_copied(&mut self, policy: Key) {
+        if self.by_policy.contains_key(&policy) {
+            self.copied.insert(policy);
+        }
+    }
+
+    /// Whether each policy that has the set has a copy of it.
+    pub fn is_copied(&self, key: &SetKey) -> bool {
+        self.policies(key).all(|policy| self.copied.contains(policy))
     }
 
     /// Returns the sets that select a pod.
@@ -144,6 +199,12 @@ impl PeerSet {
         self.namespaces.as_ref().is_none_or(|selector| selector.matches(labels))
     }
 
+    fn may_span_namespaces(&self) -> bool {
+        let names_one =
+            |selector: &Selector| selector.required_label().is_some_and(|(key, _)| key == NAMESPACE_NAME_LABEL);
+        self.namespaces.as_ref().is_some_and(|selector| !names_one(selector))
+    }
+
     fn term(&self, key: &SetKey) -> Term {
         let label =
             |selector: &Selector| selector.required_label().map(|(key, value)| (key.to_owned(), value.to_owned()));
@@ -162,6 +223,46 @@ mod tests {
 
     use super::*;
     use crate::testing::{labels, pod};
+
+    /// Has a peer for each of `count` values of a namespace label.
+    fn policy_with_peers(label: &str, count: usize) -> NetworkPolicy {
+        let peer = |number: usize| json!({"namespaceSelector": {"matchLabels": {label: number.to_string()}}});
+        from_value(json!({"spec": {"ingress": [{"from": Vec::from_iter((0..count).map(peer))}]}})).unwrap()
+    }
+
+    #[test]
+    fn each_namespace_has_a_limit_of_sets_that_span_namespaces() {
+        let mut sets = PeerSets::default();
+        let (large, late) = (Key::new("a", "large"), Key::new("a", "late"));
+        assert_eq!(sets.update(&large, Some(&policy_with_peers("x", 1000))).len(), MAX_SPANNING_SETS);
+        assert_eq!(sets.refused_sets(&large).len(), 1000 - MAX_SPANNING_SETS);
+        for (key, label, new_sets) in [
+            (late.clone(), "y", 0),
+            (Key::new("a", "equal"), "x", 0),
+            (Key::new("a", "by-name"), NAMESPACE_NAME_LABEL, 1),
+            (Key::new("b", "other"), "z", 1),
+        ] {
+            assert_eq!(sets.update(&key, Some(&policy_with_peers(label, 1))).len(), new_sets, "{key}");
+        }
+        assert_eq!(sets.refused_policies("a"), BTreeSet::from([large.clone(), late.clone()]));
+        assert!(!sets.has_room("a"));
+        assert_eq!(sets.update(&large, None).len(), MAX_SPANNING_SETS - 1);
+        assert_eq!(sets.update(&late, Some(&policy_with_peers("y", 1))).len(), 1);
+        assert!(sets.refused_policies("a").is_empty());
+    }
+
+    #[test]
+    fn set_is_copied_once_all_its_policies_are() {
+        let mut sets = PeerSets::default();
+        let policies = [Key::new("a", "p"), Key::new("b", "p")];
+        let key = sets.update(&policies[0], Some(&policy_with_peers("x", 1))).remove(0);
+        sets.update(&policies[1], Some(&policy_with_peers("x", 1)));
+        for policy in policies {
+            assert!(!sets.is_copied(&key));
+            sets.mark_copied(policy);
+        }
+        assert!(sets.is_copied(&key));
+    }
 
     #[test]
     fn pod_is_matched_only_against_sets_that_may_select_it() {

@@ -67,12 +67,12 @@ async fn policies_have_copies_while_a_node_runs_an_earlier_release() {
     let Harness { fake, client, tasks: _tasks } = cluster(2).await;
     let status = json!({"nodeInfo": {"containerRuntimeVersion": "minik8s://0.3.0"}});
     create::<Node>(&client, json!({"metadata": {"name": "n"}, "status": status})).await;
-    fake.wait("two copies", |state| listed(state) == (2, 4)).await;
+    fake.wait("two copies in place of the set", |state| listed(state) == (0, 4)).await;
     create::<Pod>(&client, json!({"metadata": {"namespace": "t0", "name": "b"}, "spec": {"containers": []}})).await;
-    fake.wait("the new pod in both", |state| listed(state) == (3, 6)).await;
-    for (features, expected) in [(json!([PEER_SETS_FEATURE]), 0), (json!([]), 6)] {
+    fake.wait("the new pod in both", |state| listed(state) == (0, 6)).await;
+    for (features, expected) in [(json!([PEER_SETS_FEATURE]), (3, 0)), (json!([]), (0, 6))] {
         let patch = Patch::Merge(json!({"status": {"declaredFeatures": features}}));
         client.patch_status::<Node>("", "n", &patch).await.expect("patched");
-        fake.wait("an upgrade, then a rollback", |state| listed(state) == (3, expected)).await;
+        fake.wait("an upgrade, then a rollback", |state| listed(state) == expected).await;
     }
 }

@@ -5,7 +5,7 @@ use std::{cmp::Reverse, collections::BTreeMap, iter};
 use api::cluster_api::observations::{StoreBreakdown, StoreUser};
 use store::{KeyValue, QuotaUsage, Size, Snapshot};
 
-use super::headroom::Scope;
+use super::headroom::{PEER_SLICES_PATH, Scope, is_peer_slice};
 use crate::storage::keys::{self, REGISTRY, Range};
 
 /// How many namespaces and resources a breakdown names.
@@ -32,9 +32,11 @@ pub fn resources(snapshot: &Snapshot) -> impl Iterator<Item = &str> {
 }
 
 pub fn of_scope(snapshot: &Snapshot, scope: &Scope) -> Size {
-    let sum = |path: &str| -> Size { below(snapshot, path).map(Size::of).sum() };
+    let is_in_scope = |kv: &&KeyValue| is_peer_slice(&kv.key) == (*scope == Scope::PeerSlices);
+    let sum = |path: &str| -> Size { below(snapshot, path).filter(is_in_scope).map(Size::of).sum() };
     match scope {
         Scope::Resource(resource) => sum(resource),
+        Scope::PeerSlices => sum(PEER_SLICES_PATH),
         Scope::Namespace(name) => resources(snapshot).map(|resource| sum(&format!("{resource}/{name}"))).sum(),
     }
 }

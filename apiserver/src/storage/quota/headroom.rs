@@ -6,6 +6,10 @@ use crate::storage::keys;
 const SHARE_DIVISOR: usize = 16;
 /// The tenants' scopes have this many shares together.
 const TENANT_SHARES: usize = 4;
+/// Where [`Scope::PeerSlices`] are, below the registry's prefix.
+pub const PEER_SLICES_PATH: &str = "endpointslices.discovery.k8s.io/kube-system";
+/// What the NetworkPolicy controller begins their names with.
+const PEER_SLICE_NAME_PREFIX: &str = "/network-policy-peers-";
 
 /// How much of a share a write may use. The writes that are needed to free space come last, and so always find some.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,12 +48,15 @@ pub enum Scope {
     Namespace(String),
     /// A cluster-scoped resource.
     Resource(String),
+    /// The EndpointSlices of NetworkPolicy peers in `kube-system`. Tenants decide how many there are.
+    PeerSlices,
 }
 
 impl Scope {
     pub fn of(key: &[u8]) -> Scope {
         match keys::namespace(key) {
             "" => Scope::Resource(keys::resource(key).to_owned()),
+            _ if is_peer_slice(key) => Scope::PeerSlices,
             namespace => Scope::Namespace(namespace.to_owned()),
         }
     }
@@ -59,8 +66,15 @@ impl Scope {
         match self {
             Scope::Namespace(name) => ["kube-system", "kube-node-lease"].contains(&name.as_str()),
             Scope::Resource(name) => ["nodes", "csinodes.storage.k8s.io"].contains(&name.as_str()),
+            Scope::PeerSlices => true,
         }
     }
+}
+
+pub fn is_peer_slice(key: &[u8]) -> bool {
+    let name =
+        key.strip_prefix(keys::REGISTRY.as_bytes()).and_then(|path| path.strip_prefix(PEER_SLICES_PATH.as_bytes()));
+    name.is_some_and(|name| name.starts_with(PEER_SLICE_NAME_PREFIX.as_bytes()))
 }
 
 #[cfg(test)]
@@ -82,6 +96,17 @@ mod tests {
         ] {
             let used = Used { by_scope: scope_mib << 20, by_tenants: tenants_mib.map(|mib: usize| mib << 20) };
             assert_eq!(headroom.allows(used, 64 << 20), is_allowed, "{headroom:?} {used:?}");
+        }
+    }
+
+    #[test]
+    fn peer_slices_do_not_use_the_share_of_kube_system() {
+        for (path, scope) in [
+            ("kube-system/network-policy-peers-abcde", Scope::PeerSlices),
+            ("kube-system/kube-dns-abcde", Scope::Namespace("kube-system".to_owned())),
+            ("shop/network-policy-peers-abcde", Scope::Namespace("shop".to_owned())),
+        ] {
+            assert_eq!(Scope::of(format!("/registry/endpointslices.discovery.k8s.io/{path}").as_bytes()), scope);
         }
     }
 

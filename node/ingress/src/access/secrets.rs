@@ -54,7 +54,7 @@ pub struct AuthSecrets {
 struct Loaded {
     data: Arc<SecretData>,
     content: Content,
-    /// The Secret's `resourceVersion`, unless the data comes from ConfigMaps or the node's disk.
+    /// The Secret's `resourceVersion`, unless the data comes from ConfigMaps or the node's disk, or gave a warning.
     version: Option<String>,
 }
 
@@ -121,7 +121,8 @@ impl SecretRef {
         let has_any_keys = matches!(self.format, Format::AuthMap | Format::Middleware);
         data.retain(|key, _| has_any_keys || matches!(key.as_str(), "auth" | "ca.crt" | "ca.crl"));
         let loaded = cached.filter(|cached| *cached.data == data).map_or_else(|| self.parse(Arc::new(data)), Ok)?;
-        Ok(Loaded { version, ..loaded })
+        let has_warning = matches!(&loaded.content, Content::Users(users) if users.warning.is_some());
+        Ok(Loaded { version: version.filter(|_| !has_warning), ..loaded })
     }
 }
 
