@@ -4,6 +4,7 @@
 pub(crate) mod controller;
 mod host_owners;
 mod index;
+mod middlewares;
 mod paths;
 mod references;
 

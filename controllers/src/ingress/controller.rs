@@ -3,25 +3,25 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use api::{net::middleware, resource::ApiResource};
-use client::{Change, Client, Key, NotSynced};
+use client::{Change, Client, Key, NotSynced, dynamic::DynamicEvent};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     core::v1::{Node, Service},
     networking::v1::{Ingress, IngressClass},
 };
 use parking_lot::Mutex;
+use serde_json::Value;
 use shared::{
     agent_ports::reported_ports,
-    custom_cache::CustomCache,
     ingress::{
-        Annotations, Environment, Middlewares,
+        Annotations, Environment,
         classes::Classes,
         hosts::{HostOwners, ingress_hosts, is_record_update},
         is_ingress_port, is_served, names_middlewares, service_guards, taken_ports,
     },
     views::service::Protocol,
 };
-use tokio::sync::{mpsc, watch};
+use tokio::{sync::mpsc, task::JoinSet};
 
 use crate::{
     framework::{
@@ -34,12 +34,14 @@ use crate::{
         runner::{Controller, Enqueue, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
-    ingress::{self, index},
+    ingress::{self, index, middlewares::MiddlewareCache},
     loadbalancer,
 };
 
 /// Indexes Services by the TCP ports that they occupy on the node addresses.
 const BY_NODE_PORT: &str = "port-at-nodes";
+/// Capacity of the channel from the watches of the Middlewares.
+const EVENT_BUFFER: usize = 256;
 
 pub fn start(builder: &mut ControllerBuilder<'_>) {
     let caches = builder.caches().clone();
@@ -53,32 +55,39 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
         .try_on(&caches.services, "a service changed", bind(&shared, on_service))
         .try_on(&caches.ingress_classes, "a class changed", bind(&shared, on_class))
         .try_on(&caches.nodes, "a node changed", bind(&shared, on_node));
-    let ((publisher, middlewares), queue) = (watch::channel(None), triggers.sender());
+    let middlewares = Arc::new(Mutex::new(MiddlewareCache::default()));
+    let followed = Arc::clone(&middlewares);
+    let queue = triggers.sender();
     restart_on_crd_change(builder, middleware::kinds(), move |executor, served| {
-        follow_middlewares(executor, served, publisher.clone(), queue.clone())
+        follow_middlewares(executor, served, Arc::clone(&followed), queue.clone())
     });
     let client = builder.executor.client.clone();
     builder.run(Arc::new(IngressController { client, caches, middlewares, owners: Mutex::default() }), triggers);
     ingress::host_owners::start(builder);
 }
 
-/// Publishes the Middlewares, and enqueues the Ingresses that name any.
+/// Fills the cache, and enqueues the Ingresses that depend on what has changed. Never returns.
 async fn follow_middlewares(
     executor: Executor,
     served: Vec<Arc<ApiResource>>,
-    publisher: watch::Sender<Option<Arc<Middlewares>>>,
+    cache: Arc<Mutex<MiddlewareCache>>,
     queue: mpsc::Sender<Enqueue>,
 ) {
-    let mut cache = CustomCache::start(&executor.client, &served);
+    let mut affected = cache.lock().reset(served.iter().map(|kind| kind.group.to_string()).collect());
+    let (sender, mut events) = mpsc::channel::<(Arc<ApiResource>, DynamicEvent<Value>)>(EVENT_BUFFER);
+    let mut watches = JoinSet::new();
+    for kind in served {
+        let (client, sender) = (executor.client.clone(), sender.clone());
+        watches.spawn(async move { client.watch_kind(kind, sender).await });
+    }
     loop {
-        publisher.send_replace(cache.snapshot().map(|objects| Arc::new(Middlewares::from_objects(&objects))));
-        // A cache that has yet to sync enqueues all Ingresses by itself.
-        let ingresses = executor.caches.ingresses.read().map(|cache| cache.list()).unwrap_or_default();
-        for ingress in ingresses.iter().filter(|ingress| names_middlewares(ingress)) {
+        for key in affected {
             // The controller stops together with this future.
-            let _ = queue.send(Enqueue::Key(Key::of(&**ingress), "a Middleware changed")).await;
+            let _ = queue.send(Enqueue::Key(key, "a Middleware changed")).await;
         }
-        cache.changed().await;
+        // `sender` keeps the channel open, even if no kind is served.
+        let Some((kind, event)) = events.recv().await else { return };
+        affected = cache.lock().apply(&kind.group, event);
     }
 }
 
@@ -141,8 +150,7 @@ fn changes_ingress_port(caches: &Caches, old: &BTreeSet<u16>, new: &BTreeSet<u16
 struct IngressController {
     client: Client,
     caches: Caches,
-    /// `None` until they have been listed.
-    middlewares: watch::Receiver<Option<Arc<Middlewares>>>,
+    middlewares: Arc<Mutex<MiddlewareCache>>,
     owners: Mutex<CachedOwners>,
 }
 
@@ -186,14 +194,17 @@ impl Controller for IngressController {
     }
 
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
-        let Some(ingress) = self.caches.ingresses.read()?.by_key(&item.key) else { return Ok(Plan::nothing()) };
+        let Some(ingress) = self.caches.ingresses.read()?.by_key(&item.key) else {
+            self.middlewares.lock().forget(&item.key);
+            return Ok(Plan::nothing());
+        };
         let classes = self.caches.ingress_classes.read()?.list();
         let has_own_addresses = !is_served(&ingress, &classes) && self.has_own_addresses(&ingress).await?;
-        let middlewares = self.middlewares.borrow().clone();
+        let middlewares = self.middlewares.lock().select(&item.key, [&ingress]);
         if middlewares.is_none() && names_middlewares(&ingress) {
             return Ok(Plan::nothing());
         }
-        let environment = Environment::new(&classes, middlewares.unwrap_or_default());
+        let mut environment = Environment::new(&classes, middlewares.map(|it| it.parse()).unwrap_or_default());
         let settings = Annotations::in_environment(&ingress, &environment);
         let ports = BTreeSet::from_iter([false, true].into_iter().flat_map(|is_https| settings.ports(is_https)));
         let (ingresses, services) = (self.caches.ingresses.read()?, self.caches.services.read()?);
@@ -202,6 +213,10 @@ impl Controller for IngressController {
             Some((i32::from(*port), owners.iter().map(|service| Key::of(&**service)).min()?))
         };
         let related = index::related(ingresses, &ingress, &settings);
+        if related.iter().any(|other| names_middlewares(other)) {
+            let middlewares = self.middlewares.lock().select(&item.key, related.iter().chain([&ingress]));
+            environment.middlewares = middlewares.map(|it| it.parse()).unwrap_or_default();
+        }
         let has_patterns = settings.has_patterns() || !related.is_empty();
         let backends: BTreeSet<&str> = ingress::backends(&ingress).map(|backend| backend.name.as_str()).collect();
         let backends = Vec::from_iter(backends.into_iter().filter_map(|name| services.get(&item.key.namespace, name)));
