@@ -18,7 +18,7 @@ pub use self::{
     generation::Lineage,
 };
 use crate::{
-    Config, Error, MemberInfo, Revision, Snapshot, Store,
+    Config, Error, KeyValue, MemberInfo, Revision, Snapshot, Store,
     clock::unix_millis,
     disk::{Disk, RealDisk},
     external,
@@ -45,15 +45,12 @@ pub struct SnapshotSummary {
 impl SnapshotSummary {
     /// Reads a snapshot to its end and verifies it, in a fixed amount of memory.
     pub fn read(input: impl Read) -> Result<SnapshotSummary, String> {
-        let (mut map, mut keys) = (Map::default(), 0);
-        let base = snapshot::scan(input, |kv| {
+        let mut keys = 0;
+        let export = Export::read_filtered(input, |kv| {
             keys += 1;
-            if kv.key == members::GENERATION || kv.key == generation::COPY {
-                map.insert(Arc::new(kv));
-            }
-        });
-        let image = StateImage { base: base.map_err(decode_error)?, map };
-        Ok(SnapshotSummary { keys, ..Export(image).summary() })
+            kv.key == members::GENERATION || kv.key == generation::COPY
+        })?;
+        Ok(SnapshotSummary { keys, ..export.summary() })
     }
 }
 
@@ -66,6 +63,18 @@ impl Export {
     /// Reads the output of [`Export::write_to`] to its end, and verifies it.
     pub fn read(input: impl Read) -> Result<Export, String> {
         snapshot::read(input, &Map::default()).map(Export).map_err(decode_error)
+    }
+
+    /// Like [`Export::read`], but keeps only the records that `keep` accepts. It sees all of them in the order of their
+    /// keys, before the checksum has been verified.
+    pub fn read_filtered(input: impl Read, mut keep: impl FnMut(&KeyValue) -> bool) -> Result<Export, String> {
+        let mut map = Map::default();
+        let base = snapshot::scan(input, |kv| {
+            if keep(&kv) {
+                map.insert(Arc::new(kv));
+            }
+        });
+        Ok(Export(StateImage { base: base.map_err(decode_error)?, map }))
     }
 
     pub fn write_to(&self, mut output: impl Write) -> io::Result<()> {

@@ -4,6 +4,7 @@
 
 use std::{
     collections::BTreeMap,
+    io::{self, Read, Seek},
     net::{IpAddr, Ipv4Addr},
     path::Path,
 };
@@ -17,7 +18,7 @@ use bytes::Bytes;
 use kinds::status::Status;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use store::{Export, Store};
+use store::{Export, KeyValue, Store};
 
 use super::snapshot::Snapshot;
 use crate::{
@@ -44,6 +45,8 @@ pub enum Error {
     Store(#[from] store::Error),
     #[error(transparent)]
     Encryption(#[from] Status),
+    #[error("cannot read the snapshot: {0}")]
+    Snapshot(io::Error),
     #[error("{0:?} is neither an API object nor an allocation")]
     Record(String),
 }
@@ -85,30 +88,52 @@ pub struct NewCluster<'a> {
     pub node_secrets: BTreeMap<String, String>,
 }
 
-/// Decodes a snapshot's records one at a time, except those that expire: Events and certificate requests. `includes`
-/// selects them by their [resource](Record::resource).
-pub fn export<E: From<Error>>(
-    snapshot: &Snapshot,
-    includes: impl Fn(&str) -> bool,
-    mut visit: impl FnMut(Record) -> Result<(), E>,
-) -> Result<(), E> {
-    let state = snapshot.store.state();
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let allocations = keys::Range::prefix(keys::ALLOCATIONS.into());
-    for kv in state.range(&allocations.start..&allocations.end).filter(|_| includes("")) {
-        visit(Record { key: text(&kv.key), value: text(&kv.value).into() })?;
+/// A verified snapshot file. Only its keys are in memory.
+pub struct Source<R> {
+    archive: R,
+    /// Its store has only the data keys.
+    head: Snapshot,
+}
+
+impl<R: Read + Seek> Source<R> {
+    pub fn open(mut archive: R) -> Result<Source<R>, Error> {
+        archive.rewind().map_err(Error::Snapshot)?;
+        let head = Snapshot::read_filtered(&mut archive, |kv| kv.key == keys::ENCRYPTION).map_err(Error::Snapshot)?;
+        Ok(Source { archive, head })
     }
-    let key_file = snapshot.keys.file(ENCRYPTION_KEY).unwrap_or_default();
-    let decrypt = encryption::decryptor(key_file, &state).map_err(Error::from)?;
-    let objects = keys::Range::prefix(keys::REGISTRY.into());
-    for kv in state.range(&objects.start..&objects.end) {
-        if kv.lease.is_none() && includes(keys::resource(&kv.key)) {
-            let plain = decrypt(kv).map_err(Error::from)?;
-            let value = codec::decode(&plain, 0).map_err(|_| Error::Record(text(&kv.key)))?;
-            visit(Record { key: text(&kv.key), value })?;
-        }
+
+    /// Decodes the records one at a time, except those that expire: Events and certificate requests. `includes` selects
+    /// them by their [resource](Record::resource).
+    pub fn export<E: From<Error>>(
+        &mut self,
+        includes: impl Fn(&str) -> bool,
+        mut visit: impl FnMut(Record) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let key_file = self.head.keys.file(ENCRYPTION_KEY).unwrap_or_default();
+        let decrypt = encryption::decryptor(key_file, &self.head.store.state()).map_err(Error::from)?;
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let mut export_one = |kv: &KeyValue| -> Result<(), E> {
+            let is_object = kv.key.starts_with(keys::REGISTRY.as_bytes());
+            if kv.key.starts_with(keys::ALLOCATIONS.as_bytes()) && includes("") {
+                visit(Record { key: text(&kv.key), value: text(&kv.value).into() })?;
+            } else if is_object && kv.lease.is_none() && includes(keys::resource(&kv.key)) {
+                let plain = decrypt(kv).map_err(Error::from)?;
+                let value = codec::decode(&plain, 0).map_err(|_| Error::Record(text(&kv.key)))?;
+                visit(Record { key: text(&kv.key), value })?;
+            }
+            Ok(())
+        };
+        self.archive.rewind().map_err(Error::Snapshot)?;
+        let mut exported = Ok(());
+        let read = Snapshot::read_filtered(&mut self.archive, |kv| {
+            if exported.is_ok() {
+                exported = export_one(kv);
+            }
+            false
+        });
+        read.map_err(Error::Snapshot)?;
+        exported
     }
-    Ok(())
 }
 
 /// Generates a cluster's keys, and returns its store, with the records that `read` passes on. The CA bundles and legacy

@@ -2,6 +2,7 @@
 //!
 //! - [`backup`], [`snapshot`], [`s3`]: save and restore a cluster; [`undelete`]: undo a deletion
 //! - [`attempts`]: keeps a scheduled job from restarting its server again and again
+//! - [`unnamed_file`]: keeps a partial file with secrets from outlasting its process
 //! - [`volume`], [`drain`], [`eviction`]: move volumes and pods; [`interrupt`]: how a caller stops that
 //! - [`upgrade`], [`certificate`], [`token`], [`uninstall`]: change a cluster's machines and credentials
 //! - [`migration`]: import and export
@@ -31,5 +32,6 @@ pub mod token;
 pub mod trace;
 pub mod undelete;
 pub mod uninstall;
+pub mod unnamed_file;
 pub mod upgrade;
 pub mod volume;

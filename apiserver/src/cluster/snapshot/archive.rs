@@ -5,7 +5,7 @@
 
 use std::io::{self, ErrorKind, Read, Write};
 
-use store::{Export, SnapshotSummary};
+use store::{Export, KeyValue, SnapshotSummary};
 use utils::{memory, text::size};
 
 use super::{Snapshot, SnapshotKeys};
@@ -47,6 +47,12 @@ impl Snapshot {
         Ok(Snapshot { store, keys })
     }
 
+    /// Verifies an archive, and keeps only some records of its store. See [`Export::read_filtered`].
+    pub fn read_filtered(archive: impl Read, mut keep: impl FnMut(&KeyValue) -> bool) -> io::Result<Snapshot> {
+        let (keys, store) = read(archive, u64::MAX, |entry| Export::read_filtered(entry, &mut keep))?;
+        Ok(Snapshot { store, keys })
+    }
+
     /// Verifies an archive, and keeps no value of its store.
     pub fn inspect(archive: impl Read) -> io::Result<SnapshotSummary> {
         Ok(read(archive, u64::MAX, |entry| SnapshotSummary::read(entry))?.1)
@@ -78,9 +84,11 @@ fn write_entry<W: Write>(
     out.write_all(&END_MARKER[..padding as usize])
 }
 
-type ReadStore<T> = fn(&mut dyn Read) -> Result<T, String>;
-
-fn read<T>(archive: impl Read, memory_bytes: u64, read_store: ReadStore<T>) -> io::Result<(SnapshotKeys, T)> {
+fn read<T>(
+    archive: impl Read,
+    memory_bytes: u64,
+    read_store: impl FnMut(&mut dyn Read) -> Result<T, String>,
+) -> io::Result<(SnapshotKeys, T)> {
     let mut input = Input { inner: archive, failure: None };
     let result = read_entries(&mut input, memory_bytes, read_store);
     result.map_err(|message| input.failure.unwrap_or_else(|| io::Error::new(ErrorKind::InvalidData, message)))
@@ -89,7 +97,7 @@ fn read<T>(archive: impl Read, memory_bytes: u64, read_store: ReadStore<T>) -> i
 fn read_entries<T>(
     input: &mut dyn Read,
     memory_bytes: u64,
-    read_store: ReadStore<T>,
+    mut read_store: impl FnMut(&mut dyn Read) -> Result<T, String>,
 ) -> Result<(SnapshotKeys, T), String> {
     let unreadable = |_: io::Error| format!("{DAMAGED}: the archive is damaged");
     let mut keys = SnapshotKeys::default();

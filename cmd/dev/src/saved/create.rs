@@ -13,7 +13,7 @@ use std::{
 
 use admin_client::AdminClient;
 use api::{cluster_api::paths, meta::time, net::ip_family::Family};
-use apiserver::{Snapshot, clone::Record};
+use apiserver::clone::{self, Record};
 use machine::{
     dev::{
         process,
@@ -27,13 +27,13 @@ use machine::{
 };
 use netdata::{Cidr, Dual};
 use node::registration::bootstrap::stored_node_name;
-use operations::backup::grouping::{self, Plan};
+use operations::{
+    backup::grouping::{self, Plan},
+    unnamed_file,
+};
 use reporting::{Cause, Context, Event, Progress, Reporter, Result, bail, ensure};
 use tokio::{runtime::Handle, task::spawn_blocking};
-use utils::{
-    AtomicFile,
-    text::{count, size},
-};
+use utils::text::{count, size};
 
 use super::{
     archive::{Archive, Writer},
@@ -75,7 +75,6 @@ pub async fn save(data_dir: &Path, file: &Path, reporter: &Reporter) -> Result<(
     Ok(())
 }
 
-#[derive(Default)]
 struct Report {
     contents: String,
     notes: Vec<String>,
@@ -113,15 +112,11 @@ impl Original {
 
     /// Blocks.
     fn write_file(&self, path: &Path, reporter: &Reporter) -> Result<Report> {
-        let mut report = Report::default();
-        AtomicFile::new(path).unique_temp_in(path.parent().unwrap_or(path)).write_with(|file| {
-            let written = Handle::current().block_on(self.write_until_signal(file.try_clone()?, reporter));
-            report = written.map_err(|error| io::Error::other(format!("{error:#}")))?;
-            if let Err(error) = give_to_sudo_user(file) {
-                report.notes.push(format!("cannot make you the file's owner: {error}"));
-            }
-            Ok(())
-        })?;
+        let file = unnamed_file::create(unnamed_file::dir_of(path))?;
+        let mut report = Handle::current().block_on(self.write_until_signal(file.try_clone()?, reporter))?;
+        if let Err(error) = give_to_sudo_user(&unnamed_file::publish(file, path)?) {
+            report.notes.push(format!("cannot make you the file's owner: {error}"));
+        }
         Ok(report)
     }
 
@@ -140,9 +135,16 @@ impl Original {
     }
 
     async fn write(&self, mut writer: Writer, reporter: &Reporter) -> Result<Report> {
-        let download = self.server.download(paths::SNAPSHOT, "take a snapshot", Progress::default()).await?;
-        let snapshot = spawn_blocking(move || Snapshot::read(download)).await??;
-        let records = objects::survey(&snapshot)?;
+        let mut download = self.server.download(paths::SNAPSHOT, "take a snapshot", Progress::default()).await?;
+        // The snapshot has the cluster's keys, so it gets no name, and stays beside them.
+        let subject = format!("store a snapshot in {}", self.data_dir.display());
+        let mut spool = unnamed_file::create(&self.data_dir).context(subject.clone())?;
+        let open = move || -> Result<clone::Source<File>> {
+            io::copy(&mut download, &mut spool).context(subject)?;
+            Ok(clone::Source::open(spool)?)
+        };
+        let mut snapshot = spawn_blocking(open).await??;
+        let records = objects::survey(&mut snapshot)?;
 
         // The volumes come first, so that they are as close to the snapshot as they can be.
         let mut plan = self.plan_volumes(&records);
@@ -155,7 +157,7 @@ impl Original {
             volume_groups.push(volumes::describe(Some(member), group));
         }
         volume_groups.extend(plan.excluded.chunks(1).map(|volume| volumes::describe(None, volume)));
-        let object_count = objects::write(&mut writer, &snapshot)?;
+        let object_count = objects::write(&mut writer, &mut snapshot)?;
         drop(snapshot);
         let (mut writer, images) = self.save_images(writer, &records, reporter).await.context("save the images")?;
 

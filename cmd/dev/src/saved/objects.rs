@@ -2,15 +2,12 @@
 
 use std::{
     collections::BTreeSet,
-    io::{BufRead, BufReader, Read, Write},
+    io::{BufRead, BufReader, Read, Seek, Write},
     net::IpAddr,
 };
 
 use api::json::{items, non_empty_str, str_field};
-use apiserver::{
-    Snapshot,
-    clone::{self, Record},
-};
+use apiserver::clone::{self, Record};
 use flate2::{Compression, bufread::GzDecoder, write::GzEncoder};
 use reporting::{Context, Error, Result, ensure};
 use serde::Deserialize;
@@ -40,10 +37,10 @@ const SURVEYED: [&str; 4] = ["nodes", "services", "persistentvolumes", "persiste
 const MAX_LINE_BYTES: u64 = 32 << 20;
 
 /// Returns the records that refer to volumes, images and addresses. The others are never decoded all at once.
-pub fn survey(snapshot: &Snapshot) -> Result<Vec<Record>> {
+pub fn survey(snapshot: &mut clone::Source<impl Read + Seek>) -> Result<Vec<Record>> {
     let is_surveyed = |resource: &str| SURVEYED.contains(&resource) || POD_SPECS.iter().any(|(it, _)| *it == resource);
     let mut records = Vec::new();
-    clone::export::<Error>(snapshot, is_surveyed, |record| {
+    snapshot.export::<Error>(is_surveyed, |record| {
         records.extend(scrub(record));
         Ok(())
     })?;
@@ -51,7 +48,7 @@ pub fn survey(snapshot: &Snapshot) -> Result<Vec<Record>> {
 }
 
 /// Returns the number of API objects.
-pub fn write(writer: &mut Writer, snapshot: &Snapshot) -> Result<usize> {
+pub fn write(writer: &mut Writer, snapshot: &mut clone::Source<impl Read + Seek>) -> Result<usize> {
     let mut count = 0;
     writer.append(MEMBER, |out| {
         let mut out = GzEncoder::new(out, Compression::default());
@@ -60,7 +57,7 @@ pub fn write(writer: &mut Writer, snapshot: &Snapshot) -> Result<usize> {
             count += usize::from(record.value.is_object());
             Ok(writeln!(out, "{}", serde_json::to_string(&record)?)?)
         };
-        clone::export(snapshot, |_| true, write_line)?;
+        snapshot.export(|_| true, write_line)?;
         Ok(out.try_finish()?)
     })?;
     Ok(count)

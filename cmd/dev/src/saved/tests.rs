@@ -47,15 +47,19 @@ async fn clone_into(data_dir: &Path) -> Vec<Record> {
     let mut encoded = Vec::new();
     export.write_to(&mut encoded).unwrap();
     assert!(!String::from_utf8_lossy(&encoded).contains("aHVudGVyMg=="), "Secrets are encrypted at rest");
-    let snapshot = Snapshot::of_existing_files(data_dir, export).unwrap();
-    let surveyed = objects::survey(&snapshot).unwrap();
+    let mut archive = Vec::new();
+    Snapshot::of_existing_files(data_dir, export).unwrap().write_to(&mut archive).unwrap();
+    let filtered = Snapshot::read_filtered(&archive[..], |kv| kv.key == "/registry/secrets/default/password").unwrap();
+    assert_eq!(filtered.summary().keys, 1, "no other record stays in memory");
+    let mut snapshot = clone::Source::open(io::Cursor::new(archive)).unwrap();
+    let surveyed = objects::survey(&mut snapshot).unwrap();
     assert!(!surveyed.is_empty() && surveyed.iter().all(|record| record.resource() != "secrets"));
     let mut records = Vec::new();
     let collect = |record| {
         records.push(record);
         Ok(())
     };
-    let exported: Result<(), clone::Error> = clone::export(&snapshot, |_| true, collect);
+    let exported: Result<(), clone::Error> = snapshot.export(|_| true, collect);
     exported.unwrap();
     records
 }
