@@ -243,7 +243,7 @@ impl Change<'_> {
         let headroom = || write_priority::headroom(&self, value.len());
         let reservation = growth.map(|growth| storage.quota.admit(storage.store.raw(), &growth, headroom)).transpose();
         // Held until the commit has returned.
-        let _reservation = reservation.map_err(|error| AttemptError::Final(storage.failure(error)))?;
+        let mut reservation = reservation.map_err(|error| AttemptError::Final(storage.failure(error)))?;
         let captured = if unchanged { None } else { history.capture(&self) };
         let mut trashed = trash::capture(app, &self);
         // Free the objects now, while they are in this CPU's cache. After the disk wait, another thread may have to
@@ -276,6 +276,9 @@ impl Change<'_> {
             WriteOutcome::Deleted => txn.then.push(Op::Delete { start: self.key, end: None }),
         }
         txn.then.extend(self.claims.ops);
+        if let Some(reservation) = &mut reservation {
+            txn.then.append(&mut reservation.ops);
+        }
         // Before the commit, so that no crash leaves the object in neither place.
         if let Some(trashed) = &mut trashed {
             self.warnings.extend(Box::pin(app.trash.keep(trashed)).await);

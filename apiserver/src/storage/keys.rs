@@ -43,6 +43,9 @@ pub const UPGRADE_REPORTS: &str = "/minik8s/upgrade/reports/";
 /// Written by each new leader, so that the writes of the previous leader's controllers fail: see `leader_fence`.
 pub const TERM: &str = "/minik8s/term";
 
+/// The size of a full store when it first needed the quota's headroom, and the prefix of the same for each scope.
+pub const QUOTA_BASELINES: &str = "/minik8s/quota-baselines/";
+
 /// The prefix of the ClusterIP and node port allocations.
 pub const ALLOCATIONS: &str = "/allocations/";
 

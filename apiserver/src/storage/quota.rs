@@ -5,18 +5,26 @@
 //!
 //! Invariant: no write in a tenant's namespace takes room from the nodes or from `kube-system`.
 
+mod baseline;
 pub mod breakdown;
 pub mod headroom;
+mod scope_size;
 
 use std::{collections::HashMap, time::Duration};
 
 use parking_lot::Mutex;
-use store::{QuotaUsage, Size, Store};
+use store::{Op, QuotaUsage, Size, Store};
 
-use self::headroom::{Headroom, Scope, Used};
-use crate::util::clock::LogThrottle;
+use self::{
+    baseline::Baseline,
+    headroom::{Headroom, Scope, Used},
+    scope_size::ScopeSize,
+};
+use crate::util::clock::{self, LogThrottle};
 
 const LOG_INTERVAL: Duration = Duration::from_secs(10 * 60);
+/// Bounds the memory for namespaces that come and go while the store stays full.
+const MAX_SCOPES: usize = 16 << 10;
 
 /// A write that makes an object larger, or creates it.
 pub struct Growth<'a> {
@@ -34,23 +42,26 @@ struct State {
     in_flight: Size,
     /// The part of that which uses the tenants' headroom.
     tenant_in_flight_bytes: usize,
-    /// `None` until a write needs the headroom, and again once a write fits in the quota.
-    baseline: Option<Baseline>,
+    /// The scopes that have asked for headroom since the store became full.
+    scopes: HashMap<Scope, ScopeState>,
     log_throttle: LogThrottle,
 }
 
-/// The sizes from which the headroom counts. A store that was already far above its quota gets as much as any other.
-struct Baseline {
-    store_bytes: usize,
-    /// As of each scope's first write that needed the headroom.
-    scope_bytes: HashMap<Scope, usize>,
+#[derive(Default)]
+struct ScopeState {
+    size: ScopeSize,
+    /// The growth that this server has admitted for each class of write.
+    admitted_bytes: HashMap<Headroom, usize>,
 }
 
 /// Holds a write's room until it is committed or has failed.
 pub struct Reservation<'a> {
     gate: &'a QuotaGate,
     size: Size,
-    tenant_bytes: usize,
+    /// The scope whose headroom the write uses.
+    scope: Option<Scope>,
+    /// Changes to the baselines, which belong in the write's transaction.
+    pub ops: Vec<Op>,
 }
 
 impl QuotaGate {
@@ -77,44 +88,55 @@ impl QuotaGate {
     fn reserve_in_quota(&self, store: &Store, growth: &Growth<'_>) -> Option<Reservation<'_>> {
         let mut state = self.0.lock();
         // Read under the lock, so that a write that has just left `in_flight` is part of the size.
-        let QuotaUsage { size, quota } = store.quota_usage();
-        if !quota.holds(size + state.in_flight + growth.size) {
+        let usage = store.quota_usage();
+        if !usage.quota.holds(usage.size + state.in_flight + growth.size) {
             return None;
         }
-        state.baseline = None;
+        if !state.scopes.is_empty() && !usage.is_full() {
+            state.scopes.clear();
+        }
         state.in_flight += growth.size;
-        Some(Reservation { gate: self, size: growth.size, tenant_bytes: 0 })
+        drop(state);
+        let ops = Vec::from_iter(baseline::clear(&store.snapshot()));
+        Some(Reservation { gate: self, size: growth.size, scope: None, ops })
     }
 
     fn reserve_in_headroom(&self, store: &Store, growth: &Growth<'_>, headroom: Headroom) -> Option<Reservation<'_>> {
         let scope = Scope::of(growth.key);
-        let is_system = scope.is_system();
-        let size_before_scan = store.quota_usage().size;
-        // Outside the lock, since it visits every key of the scope.
-        let scope_bytes = breakdown::of_scope(&store.snapshot(), &scope).total_bytes();
-
-        let mut state = self.0.lock();
-        let QuotaUsage { size, quota } = store.quota_usage();
-        let mut pending_bytes = growth.size.total_bytes();
-        if !is_system {
-            // Any of these may be in the same scope.
-            pending_bytes += state.tenant_in_flight_bytes + size.saturating_sub(size_before_scan).total_bytes();
-        }
-        let baseline = state
-            .baseline
-            .get_or_insert_with(|| Baseline { store_bytes: size.total_bytes(), scope_bytes: HashMap::new() });
-        let scope_baseline = *baseline.scope_bytes.entry(scope).or_insert(scope_bytes);
-        let used = Used {
-            by_scope: (scope_bytes + pending_bytes).saturating_sub(scope_baseline),
-            by_tenants: (!is_system).then(|| (size.total_bytes() + pending_bytes).saturating_sub(baseline.store_bytes)),
-        };
-        if !headroom.allows(used, quota.limit_bytes()) {
+        let bytes = growth.size.total_bytes();
+        let mut guard = self.0.lock();
+        let state = &mut *guard;
+        let (usage, snapshot) = (store.quota_usage(), store.snapshot());
+        let QuotaUsage { size, quota } = usage;
+        let baseline = Baseline::read(&snapshot, &scope, usage);
+        let store_baseline = baseline.store_bytes.unwrap_or(size.total_bytes());
+        let by_tenants = (!scope.is_system())
+            .then(|| (size.total_bytes() + state.tenant_in_flight_bytes + bytes).saturating_sub(store_baseline));
+        // No scan is needed if even a scope that has used nothing would be refused.
+        if !headroom.allows(Used { by_scope: 0, by_class: 0, by_tenants }, quota.limit_bytes()) {
             return None;
         }
-        let tenant_bytes = if is_system { 0 } else { growth.size.total_bytes() };
+
+        if state.scopes.len() >= MAX_SCOPES {
+            state.scopes.clear();
+        }
+        let own = state.scopes.entry(scope.clone()).or_default();
+        // Under the lock, so that concurrent writes share one scan.
+        let scope_bytes = own.size.estimate(clock::instant(), || breakdown::of_scope(&snapshot, &scope).total_bytes());
+        let scope_baseline = baseline.scope_bytes.unwrap_or(own.size.scanned_bytes);
+        let by_scope = (scope_bytes + bytes).saturating_sub(scope_baseline);
+        let admitted_bytes = own.admitted_bytes.entry(headroom).or_default();
+        if !headroom.allows(Used { by_scope, by_class: *admitted_bytes + bytes, by_tenants }, quota.limit_bytes()) {
+            return None;
+        }
+        *admitted_bytes += bytes;
+        own.size.reserve(bytes);
         state.in_flight += growth.size;
-        state.tenant_in_flight_bytes += tenant_bytes;
-        Some(Reservation { gate: self, size: growth.size, tenant_bytes })
+        if !scope.is_system() {
+            state.tenant_in_flight_bytes += bytes;
+        }
+        let ops = baseline.complete(&scope, store_baseline, scope_baseline);
+        Some(Reservation { gate: self, size: growth.size, scope: Some(scope), ops })
     }
 }
 
@@ -122,6 +144,12 @@ impl Drop for Reservation<'_> {
     fn drop(&mut self) {
         let mut state = self.gate.0.lock();
         state.in_flight -= self.size;
-        state.tenant_in_flight_bytes -= self.tenant_bytes;
+        let Some(scope) = &self.scope else { return };
+        if !scope.is_system() {
+            state.tenant_in_flight_bytes -= self.size.total_bytes();
+        }
+        if let Some(own) = state.scopes.get_mut(scope) {
+            own.size.release(self.size.total_bytes());
+        }
     }
 }

@@ -154,6 +154,46 @@ async fn tenant_uses_up_only_its_own_headroom() {
 }
 
 #[tokio::test]
+async fn small_updates_neither_stop_other_namespaces_nor_get_new_headroom_from_a_restart() {
+    // Several objects in each namespace keep the patches cheap.
+    const OBJECTS: usize = 8;
+    let cluster = Cluster::far_above_quota().await;
+    let controller = || Identity::master("system:kube-controller-manager");
+    let fill = async |cluster: &Cluster, namespace: &str, round: usize| {
+        let mut updates = 0;
+        loop {
+            let uri = format!("/api/v1/namespaces/{namespace}/configmaps/c{}", updates % OBJECTS);
+            let patch = json!({"data": {format!("{round}-{updates}"): "y".repeat(3500)}});
+            if cluster.patch(&uri, "merge-patch", patch).await.code != 200 {
+                return updates;
+            }
+            updates += 1;
+        }
+    };
+    for namespace in ["t0", "t1", "t2", "t3"] {
+        let object = json!({"metadata": {"name": namespace}});
+        assert_eq!(cluster.create_as(controller(), "/api/v1/namespaces", object).await, 201);
+        let uri = format!("/api/v1/namespaces/{namespace}/configmaps");
+        for index in 0..OBJECTS {
+            assert_eq!(cluster.create_as(controller(), &uri, config_map(&format!("c{index}"), "1")).await, 201);
+        }
+        assert!(fill(&cluster, namespace, 0).await > 0, "{namespace}");
+    }
+    assert_eq!(cluster.create_as(controller(), PODS, pod("replacement")).await, 201);
+    let uninstall = json!({"metadata": {"labels": {"status": "uninstalling"}}});
+    assert_eq!(cluster.patch(&release_uri(0), "merge-patch", uninstall).await.code, 200);
+
+    let cluster = cluster.with_quota(Quota::Fixed(1 << 20)).await;
+    let updates = fill(&cluster, "t0", 1).await;
+    assert!(updates < 20, "{updates} updates, where a new share holds about 290");
+
+    let cluster = cluster.with_quota(Quota::Fixed(1 << 30)).await;
+    assert_eq!(cluster.call("POST", CONFIG_MAPS, config_map("b", "1")).await.code, 201);
+    let snapshot = cluster.server.app.storage.store.raw().snapshot();
+    assert!(snapshot.get(crate::storage::keys::QUOTA_BASELINES.as_bytes()).is_none());
+}
+
+#[tokio::test]
 async fn breakdown_has_only_resources_that_the_user_may_list() {
     let cluster = Cluster::far_above_quota().await;
     let breakdown = cluster.get(paths::OBSERVATIONS, "").await.body["store"].take();

@@ -4,15 +4,23 @@ use crate::storage::keys;
 
 /// Each scope's share is this fraction (1/n) of the quota.
 const SHARE_DIVISOR: usize = 16;
-/// The tenants' scopes have this many shares together.
-const TENANT_SHARES: usize = 4;
+/// A scope that has used at most this fraction (1/n) of its share may use the room that is closed to the others.
+const LIGHT_USE_DIVISOR: usize = 32;
 /// Where [`Scope::PeerSlices`] are, below the registry's prefix.
 pub const PEER_SLICES_PATH: &str = "endpointslices.discovery.k8s.io/kube-system";
 /// What the NetworkPolicy controller begins their names with.
 const PEER_SLICE_NAME_PREFIX: &str = "/network-policy-peers-";
+/// The cluster-scoped resources that nodes need in order to join and to mount volumes.
+const SYSTEM_RESOURCES: [&str; 5] = [
+    "nodes",
+    "csinodes.storage.k8s.io",
+    "persistentvolumes",
+    "volumeattachments.storage.k8s.io",
+    "certificatesigningrequests.certificates.k8s.io",
+];
 
 /// How much of a share a write may use. The writes that are needed to free space come last, and so always find some.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Headroom {
     /// Creates an object for an existing workload or a node, such as a replacement pod.
     Create,
@@ -26,6 +34,8 @@ pub enum Headroom {
 #[derive(Clone, Copy, Debug)]
 pub struct Used {
     pub by_scope: usize,
+    /// By the scope's writes of this class, whatever has been deleted since.
+    pub by_class: usize,
     /// `None` for a write in a system scope.
     pub by_tenants: Option<usize>,
 }
@@ -38,7 +48,18 @@ impl Headroom {
             Headroom::Status => share / 4 * 3,
             Headroom::SmallUpdate => share,
         };
-        used.by_scope <= limit && used.by_tenants.is_none_or(|bytes| bytes <= limit * TENANT_SHARES)
+        // Users can repeat small updates at will, so those stop first. The last room of each class is for the scopes
+        // that have used little, so that a few namespaces cannot stop all others.
+        let is_light = used.by_scope.min(used.by_class) <= share / LIGHT_USE_DIVISOR;
+        let tenants_limit = match (self, is_light) {
+            (Headroom::SmallUpdate, false) => share,
+            (Headroom::Create, false) => share * 2,
+            (Headroom::Status, false) => share / 2 * 5,
+            (Headroom::Create, true) => share * 3,
+            (Headroom::Status, true) => share / 2 * 7,
+            (Headroom::SmallUpdate, true) => share * 4,
+        };
+        used.by_scope <= limit && used.by_tenants.is_none_or(|bytes| bytes <= tenants_limit)
     }
 }
 
@@ -65,7 +86,7 @@ impl Scope {
     pub fn is_system(&self) -> bool {
         match self {
             Scope::Namespace(name) => ["kube-system", "kube-node-lease"].contains(&name.as_str()),
-            Scope::Resource(name) => ["nodes", "csinodes.storage.k8s.io"].contains(&name.as_str()),
+            Scope::Resource(name) => SYSTEM_RESOURCES.contains(&name.as_str()),
             Scope::PeerSlices => true,
         }
     }
@@ -88,15 +109,23 @@ mod tests {
             (Headroom::Create, 2, Some(8), true),
             (Headroom::Create, 3, Some(3), false),
             (Headroom::Create, 1, Some(9), false),
-            (Headroom::Status, 3, Some(12), true),
+            (Headroom::Create, 0, Some(12), true),
+            (Headroom::Status, 3, Some(10), true),
+            (Headroom::Status, 3, Some(11), false),
+            (Headroom::Status, 0, Some(14), true),
             (Headroom::Status, 4, None, false),
-            (Headroom::SmallUpdate, 4, Some(16), true),
+            (Headroom::SmallUpdate, 4, Some(4), true),
+            (Headroom::SmallUpdate, 1, Some(5), false),
+            (Headroom::SmallUpdate, 0, Some(16), true),
             (Headroom::SmallUpdate, 5, Some(5), false),
             (Headroom::SmallUpdate, 0, Some(17), false),
         ] {
-            let used = Used { by_scope: scope_mib << 20, by_tenants: tenants_mib.map(|mib: usize| mib << 20) };
+            let by_tenants = tenants_mib.map(|mib: usize| mib << 20);
+            let used = Used { by_scope: scope_mib << 20, by_class: scope_mib << 20, by_tenants };
             assert_eq!(headroom.allows(used, 64 << 20), is_allowed, "{headroom:?} {used:?}");
         }
+        let after_many_pods = Used { by_scope: 3 << 20, by_class: 100, by_tenants: Some(14 << 20) };
+        assert!(Headroom::SmallUpdate.allows(after_many_pods, 64 << 20));
     }
 
     #[test]
@@ -114,6 +143,7 @@ mod tests {
     fn nodes_and_their_leases_are_system_scopes() {
         for (key, is_system) in [
             ("/registry/nodes/a", true),
+            ("/registry/persistentvolumes/a", true),
             ("/registry/leases.coordination.k8s.io/kube-node-lease/a", true),
             ("/registry/leases.coordination.k8s.io/nodes/kube-system", false),
             ("/registry/namespaces/kube-system", false),
