@@ -25,9 +25,9 @@ use tokio::sync::Semaphore;
 pub use self::{
     archive::DATA_FORMAT,
     keys::SnapshotKeys,
-    stream::{ChunkSender, MAX_STREAMS, SnapshotStream},
+    stream::{ChunkSender, MAX_STREAMS, SnapshotStream, relay},
 };
-use crate::{cluster::ClusterState, flowcontrol::slow_readers::ReadTimeout, response, storage::Storage};
+use crate::{cluster::ClusterState, response, storage::Storage};
 
 /// One that was taken from a running store shares its memory, and keeps the values that are replaced meanwhile.
 #[derive(Clone)]
@@ -92,6 +92,5 @@ pub async fn respond(storage: &Storage, cluster: &ClusterState) -> Result<Respon
     let len = snapshot.len;
     let mut response = response::bytes(StatusCode::OK, "application/x-tar", Body::from_stream(snapshot));
     response.headers_mut().insert(header::CONTENT_LENGTH, len.into());
-    response.extensions_mut().insert(ReadTimeout(stream::STALL_TIMEOUT));
     Ok(response)
 }

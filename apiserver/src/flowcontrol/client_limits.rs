@@ -15,17 +15,23 @@ use std::{
 use bytes::Bytes;
 use kinds::status::Status;
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{
     flowcontrol::{
-        memory_pool::{MemoryPool, Reservation},
+        memory_pool::{MemoryBudget, MemoryPool, Reservation},
         priority_level::SeatPermit,
         throttle::ClientThrottle,
     },
-    request::info::Verb,
+    request::{
+        info::Verb,
+        user::{Identity, MASTERS},
+    },
 };
 
 const RETRY_AFTER_SECONDS: u32 = 1;
+/// This fraction of all long-running requests is kept for system clients.
+const SYSTEM_LONG_RUNNING_DIVISOR: usize = 4;
 
 #[derive(Clone, Copy)]
 pub struct ClientLimits {
@@ -35,8 +41,8 @@ pub struct ClientLimits {
     pub long_running: (usize, usize),
     /// Bytes of request bodies and large unread responses: per client, and in total.
     pub bytes: (usize, usize),
-    /// Bytes for large lists and documents that are being streamed: per client, and in total.
-    pub stream_bytes: (usize, usize),
+    /// Bytes for large lists and documents that are being streamed, in total.
+    pub stream_bytes: usize,
     /// Bytes for the decoded objects of large writes, in total.
     pub decode_bytes: usize,
 }
@@ -49,7 +55,7 @@ pub const DEFAULT_LIMITS: ClientLimits = ClientLimits {
     long_running: (1_500, 10_000),
     // Twenty maximum-size bodies per client. With the next two, a quarter of a machine of 2 GB.
     bytes: (64 << 20, 256 << 20),
-    stream_bytes: (64 << 20, 128 << 20),
+    stream_bytes: 128 << 20,
     decode_bytes: 128 << 20,
 };
 
@@ -64,7 +70,7 @@ impl ClientLimits {
             requests: self.requests - (self.long_running.0 - long_running),
             long_running: (long_running, total_long_running),
             bytes: (fit(self.bytes.0), fit(self.bytes.1)),
-            stream_bytes: (fit(self.stream_bytes.0), fit(self.stream_bytes.1)),
+            stream_bytes: fit(self.stream_bytes),
             decode_bytes: fit(self.decode_bytes),
         }
     }
@@ -90,13 +96,28 @@ impl Access {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientClass {
+    /// Nodes and `system:masters`, for which a part of the memory and of the long-running requests is kept.
+    System,
+    Tenant,
+}
+
+impl ClientClass {
+    pub fn of(user: &Identity) -> ClientClass {
+        if user.in_group(MASTERS) || user.node().is_some() { ClientClass::System } else { ClientClass::Tenant }
+    }
+}
+
 /// Enforces the limits across all clients.
 pub struct ClientLimiter {
     limits: ClientLimits,
     clients: Mutex<Clients>,
     total_usage: Mutex<Usage>,
-    stream_memory: MemoryPool,
-    decode_memory: MemoryPool,
+    /// One permit for each long-running request that tenants may still start.
+    tenant_long_running: Arc<Semaphore>,
+    stream_memory: MemoryBudget,
+    decode_memory: MemoryBudget,
 }
 
 /// Clients by user name, including idle ones not yet pruned.
@@ -114,6 +135,7 @@ struct Client {
     /// Reference counts of large chunks in flight, by address, since identical watches share them.
     chunks: Mutex<HashMap<Span, usize>>,
     stream_memory: MemoryPool,
+    decode_memory: MemoryPool,
     throttle: ClientThrottle,
 }
 
@@ -126,7 +148,7 @@ struct Usage {
 impl Clients {
     const MIN_PRUNE_SIZE: usize = 64;
 
-    fn get(&mut self, user: &str, limits: &ClientLimits) -> Arc<Client> {
+    fn get(&mut self, user: &str, limiter: &ClientLimiter) -> Arc<Client> {
         if let Some(client) = self.by_user.get(user) {
             return client.clone();
         }
@@ -139,7 +161,8 @@ impl Clients {
             user: user.clone(),
             usage: Mutex::default(),
             chunks: Mutex::default(),
-            stream_memory: MemoryPool::new(limits.stream_bytes.0),
+            stream_memory: limiter.stream_memory.new_share(),
+            decode_memory: limiter.decode_memory.new_share(),
             throttle: ClientThrottle::default(),
         };
         self.by_user.entry(user).or_insert(Arc::new(client)).clone()
@@ -148,34 +171,31 @@ impl Clients {
 
 impl ClientLimiter {
     pub fn new(limits: ClientLimits) -> Arc<ClientLimiter> {
+        let (_, long_running) = limits.long_running;
         Arc::new(ClientLimiter {
             limits,
             clients: Mutex::default(),
             total_usage: Mutex::default(),
-            stream_memory: MemoryPool::new(limits.stream_bytes.1),
-            decode_memory: MemoryPool::new(limits.decode_bytes),
+            tenant_long_running: Arc::new(Semaphore::new(long_running - long_running / SYSTEM_LONG_RUNNING_DIVISOR)),
+            stream_memory: MemoryBudget::new(limits.stream_bytes),
+            decode_memory: MemoryBudget::new(limits.decode_bytes),
         })
-    }
-
-    /// Waits until there is room to decode a write.
-    pub async fn reserve_decode(&self, bytes: usize) -> Reservation {
-        self.decode_memory.reserve(bytes).await
     }
 
     #[cfg(test)]
     pub fn long_running(&self, user: &str) -> usize {
-        self.clients.lock().get(user, &self.limits).usage.lock().long_running
+        self.clients.lock().get(user, self).usage.lock().long_running
     }
 
     #[cfg(test)]
     pub fn requests(&self, user: &str) -> usize {
         // Excluding this reference and the map's.
-        Arc::strong_count(&self.clients.lock().get(user, &self.limits)) - 2
+        Arc::strong_count(&self.clients.lock().get(user, self)) - 2
     }
 
     /// Admits a request, or fails with 429.
-    pub fn enter(self: &Arc<Self>, user: &str) -> Result<RequestUsage, Status> {
-        let client = self.clients.lock().get(user, &self.limits);
+    pub fn enter(self: &Arc<Self>, user: &str, class: ClientClass) -> Result<RequestUsage, Status> {
+        let client = self.clients.lock().get(user, self);
         // Excluding this reference and the map's.
         let requests = Arc::strong_count(&client) - 2;
         if requests >= self.limits.requests {
@@ -184,10 +204,18 @@ impl ClientLimiter {
         let slot = Arc::new(RequestSlot {
             limiter: self.clone(),
             client,
+            class,
             stream_memory: OnceLock::new(),
             response_bytes: OnceLock::new(),
         });
-        Ok(RequestUsage { slot, is_long_running: false, bytes: 0, seat: None, attachment: OnceLock::new() })
+        Ok(RequestUsage {
+            slot,
+            is_long_running: false,
+            tenant_long_running: None,
+            bytes: 0,
+            seat: None,
+            attachment: OnceLock::new(),
+        })
     }
 }
 
@@ -204,8 +232,9 @@ pub(super) fn overloaded(reason: &str) -> Status {
 pub struct RequestSlot {
     limiter: Arc<ClientLimiter>,
     client: Arc<Client>,
-    /// Of the client's pool and the total. It covers all chunks of the response.
-    stream_memory: OnceLock<[Reservation; 2]>,
+    class: ClientClass,
+    /// Covers all chunks of the response.
+    stream_memory: OnceLock<Reservation>,
     /// The charge for a response that is sent in one piece.
     response_bytes: OnceLock<usize>,
 }
@@ -226,11 +255,15 @@ impl RequestSlot {
         Ok(())
     }
 
+    /// Waits until there is room to decode a write.
+    pub async fn reserve_decode(&self, bytes: usize) -> Reservation {
+        self.limiter.decode_memory.reserve(&self.client.decode_memory, self.class, bytes).await
+    }
+
     /// Waits until there is room to stream the response.
     pub async fn reserve_stream(&self, bytes: usize) {
-        let own = self.client.stream_memory.reserve(bytes).await;
-        let total = self.limiter.stream_memory.reserve(own.num_permits()).await;
-        self.stream_memory.get_or_init(|| [own, total]);
+        let reservation = self.limiter.stream_memory.reserve(&self.client.stream_memory, self.class, bytes).await;
+        self.stream_memory.get_or_init(|| reservation);
     }
 
     /// Wraps a chunk so that it holds the slot until it is sent.
@@ -315,6 +348,7 @@ impl Drop for Chunk {
 pub struct RequestUsage {
     slot: Arc<RequestSlot>,
     is_long_running: bool,
+    tenant_long_running: Option<OwnedSemaphorePermit>,
     bytes: usize,
     seat: Option<SeatPermit>,
     /// The audit record of an upgraded connection, held only to be dropped with the request: see
@@ -340,8 +374,13 @@ impl RequestUsage {
         if client.long_running >= per_client {
             return Err(too_many(&self.slot.client.user, client.long_running, "watches and other streams open"));
         }
+        let full = || overloaded("the server has reached its limit of open watches and other streams");
         if total_used.long_running >= total {
-            return Err(overloaded("the server has reached its limit of open watches and other streams"));
+            return Err(full());
+        }
+        if self.slot.class == ClientClass::Tenant {
+            let permit = self.slot.limiter.tenant_long_running.clone().try_acquire_owned();
+            self.tenant_long_running = Some(permit.map_err(|_| full())?);
         }
         client.long_running += 1;
         total_used.long_running += 1;
@@ -386,15 +425,13 @@ impl Drop for RequestUsage {
 mod tests {
     use futures_util::FutureExt;
 
-    use super::*;
-
-    const SMALL: ClientLimits = ClientLimits {
-        requests: 3,
-        long_running: (2, 3),
-        bytes: (100, 150),
-        stream_bytes: (100, 150),
-        decode_bytes: 100,
+    use super::{
+        ClientClass::{System, Tenant},
+        *,
     };
+
+    const SMALL: ClientLimits =
+        ClientLimits { requests: 3, long_running: (2, 3), bytes: (100, 150), stream_bytes: 300, decode_bytes: 300 };
 
     fn code<T>(outcome: Result<T, Status>) -> u16 {
         outcome.err().map_or(200, |status| status.code)
@@ -403,10 +440,10 @@ mod tests {
     #[test]
     fn limits_requests_and_streams() {
         let limiter = ClientLimiter::new(SMALL);
-        let enter = |user| limiter.enter(user).unwrap();
+        let enter = |user| limiter.enter(user, Tenant).unwrap();
         // `a`, `b` and `c` are requests of user "a"; `x` and `y` are requests of user "x".
         let (mut a, mut b, mut c) = (enter("a"), enter("a"), enter("a"));
-        let rejection = limiter.enter("a").err().unwrap();
+        let rejection = limiter.enter("a", Tenant).err().unwrap();
         assert_eq!((rejection.code, rejection.details.retry_after_seconds), (429, Some(1)));
         assert_eq!(
             [code(a.mark_long_running()), code(b.mark_long_running()), code(c.mark_long_running())],
@@ -423,7 +460,7 @@ mod tests {
     #[test]
     fn limits_bytes_except_first_request() {
         let limiter = ClientLimiter::new(SMALL);
-        let enter = |user| limiter.enter(user).unwrap();
+        let enter = |user| limiter.enter(user, Tenant).unwrap();
         let (mut a, mut b, mut x) = (enter("a"), enter("a"), enter("x"));
         assert_eq!(code(a.hold(120)), 200, "a single large response is allowed");
         assert_eq!(code(b.hold(1)), 429);
@@ -436,7 +473,7 @@ mod tests {
     fn response_holds_slot_until_last_chunk_is_sent() {
         let large = DEFAULT_LIMITS.bytes.0 / 2;
         let limiter = ClientLimiter::new(DEFAULT_LIMITS);
-        let slot = || limiter.enter("a").unwrap().slot();
+        let slot = || limiter.enter("a", Tenant).unwrap().slot();
         let shared = Bytes::from(vec![b'x'; large]);
         let mut sent: Vec<Bytes> = (0..3).map(|_| slot().charge_chunk(shared.clone()).unwrap()).collect();
         assert!(sent.iter().all(|chunk| *chunk == shared));
@@ -459,25 +496,57 @@ mod tests {
     fn stream_keeps_its_reservation_until_its_last_chunk_is_sent() {
         let limiter = ClientLimiter::new(SMALL);
         let reserve = |user, bytes| {
-            let slot = limiter.enter(user).unwrap().slot();
+            let slot = limiter.enter(user, Tenant).unwrap().slot();
             slot.reserve_stream(bytes).now_or_never()?;
             Some(slot)
         };
         let slot = reserve("a", 1000).expect("a single large response is allowed");
         let chunks = [1, 2].map(|byte| slot.charge_chunk(vec![byte; 2 * SMALL_BODY_BYTES].into()).unwrap());
         drop(slot);
-        assert!(reserve("a", 1).is_none() && reserve("x", 51).is_none());
-        assert!(reserve("x", 50).is_some(), "one client cannot take all");
+        assert!(reserve("a", 1).is_none());
+        assert!(reserve("x", 1000).is_some(), "one client cannot take all");
         drop(chunks);
         assert!(reserve("a", 100).is_some());
     }
 
     #[test]
+    fn large_write_leaves_memory_for_a_webhook_and_an_administrator() {
+        let limiter = ClientLimiter::new(SMALL);
+        let reserve = |user, class| {
+            let slot = limiter.enter(user, class).unwrap().slot();
+            slot.reserve_decode(1000).now_or_never()
+        };
+        let caller = reserve("caller", Tenant).unwrap();
+        assert!(reserve("caller", Tenant).is_none());
+        let _webhook = reserve("webhook", Tenant).unwrap();
+        assert!(reserve("other", Tenant).is_none());
+        let _admin = reserve("admin", System).unwrap();
+        assert!(reserve("node", System).is_none(), "the total still applies");
+        drop(caller);
+        assert!(reserve("other", Tenant).is_some());
+    }
+
+    #[test]
+    fn tenants_leave_lists_and_watches_for_system_clients() {
+        let limiter = ClientLimiter::new(ClientLimits { long_running: (2, 4), ..SMALL });
+        let enter = |user, class| limiter.enter(user, class).unwrap();
+        let mut requests = [enter("a", Tenant), enter("b", Tenant), enter("c", Tenant), enter("node", System)];
+        let lists = requests.each_ref().map(|request| request.slot().reserve_stream(1000).now_or_never().is_some());
+        assert_eq!(lists, [true, true, false, true]);
+
+        let mut first = enter("d", Tenant);
+        first.mark_long_running().unwrap();
+        assert_eq!(requests.each_mut().map(|request| code(request.mark_long_running())), [200, 200, 429, 200]);
+        drop(first);
+        assert_eq!(code(requests[2].mark_long_running()), 200);
+    }
+
+    #[test]
     fn idle_clients_are_pruned() {
         let limiter = ClientLimiter::new(SMALL);
-        let active = limiter.enter("active").unwrap();
+        let active = limiter.enter("active", Tenant).unwrap();
         for i in 0..10 * Clients::MIN_PRUNE_SIZE {
-            drop(limiter.enter(&format!("idle {i}")).unwrap());
+            drop(limiter.enter(&format!("idle {i}"), Tenant).unwrap());
         }
         assert!(limiter.clients.lock().by_user.len() <= Clients::MIN_PRUNE_SIZE);
         assert_eq!(limiter.requests("active"), 1);

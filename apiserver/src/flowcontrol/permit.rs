@@ -19,7 +19,7 @@ use crate::{
     authz::rbac::Attributes,
     flowcontrol::{
         FlowControl, MAX_QUEUE_WAIT,
-        client_limits::{Access, RequestSlot, RequestUsage, overloaded},
+        client_limits::{Access, ClientClass, RequestSlot, RequestUsage, overloaded},
         connection_limits::{self, ClientAddress, ConnectionSlot},
         flow_schema::Flow,
         memory_pool::Reservation,
@@ -84,7 +84,8 @@ impl<'a> Permit<'a> {
             return Ok(());
         }
         let FlowControl { clients, recent_clients, .. } = self.flow_control;
-        let usage = self.usage.insert(clients.enter(&client_key(user, extensions))?);
+        let class = user.map_or(ClientClass::Tenant, ClientClass::of);
+        let usage = self.usage.insert(clients.enter(&client_key(user, extensions), class)?);
         self.slot = Some(usage.slot());
         // Administrators are exempt, as in APF.
         if user.is_some_and(|user| user.in_group(MASTERS)) {
@@ -186,7 +187,8 @@ impl<'a> Permit<'a> {
                 if let Some(sender) = response.extensions().get::<StreamSender>() {
                     sender.hold_slot(slot.clone());
                 }
-                response.map(|body| Body::new(SlotBody { body, slot, _connection: self.connection }))
+                let is_charged = self.response_access.is_some();
+                response.map(|body| Body::new(SlotBody { body, slot, is_charged, _connection: self.connection }))
             }
             // A client without a slot could leave unlimited bodies unread, so send only headers.
             None if self.is_limited => response.map(|_| Body::empty()),
@@ -247,10 +249,11 @@ impl<'a> Permit<'a> {
                 return Err(Status::service_unavailable("the server is shutting down").retry_after(1));
             }
         };
+        let slot = usage.slot();
         let tree_bytes = body::estimate_tree_bytes(&bytes) + TREE_BYTES_PER_STORED_BYTE * self.stored_bytes(target);
         *request.body_mut() = Body::from(bytes);
         if tree_bytes > SMALL_TREE_BYTES {
-            let reservation = self.flow_control.clients.reserve_decode(COPIES_PER_WRITE * tree_bytes);
+            let reservation = slot.reserve_decode(COPIES_PER_WRITE * tree_bytes);
             let reserved = timeout(MAX_QUEUE_WAIT, reservation).await;
             self.decode_memory = Some(reserved.map_err(|_| overloaded("timed out behind other large writes"))?);
         }

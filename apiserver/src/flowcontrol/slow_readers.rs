@@ -32,10 +32,6 @@ use crate::{
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// An extension of a response whose client may pause for longer than [`READ_TIMEOUT`].
-#[derive(Clone, Copy)]
-pub struct ReadTimeout(pub Duration);
-
 /// Tracks the responses being sent.
 #[derive(Default)]
 pub struct SlowReaders(Mutex<Vec<Weak<Reader>>>);
@@ -63,7 +59,6 @@ impl SlowReaders {
         let sender = response.extensions().get::<StreamSender>().cloned();
         let reader = Arc::new(Reader {
             connection: connection.cloned(),
-            timeout: response.extensions().get::<ReadTimeout>().map_or(READ_TIMEOUT, |timeout| timeout.0),
             unread_since: Mutex::new(None),
             sender,
             blocked: Mutex::new(None),
@@ -99,7 +94,6 @@ impl SlowReaders {
 struct Reader {
     /// `None` for in-process clients.
     connection: Option<Arc<ConnectionSlot>>,
-    timeout: Duration,
     /// When the connection took its last chunk, if it has not polled since.
     unread_since: Mutex<Option<Instant>>,
     /// The handle through which watch fan-out writes to a watch's stream; `None` for other responses.
@@ -121,7 +115,7 @@ impl Reader {
         [*self.unread_since(), blocked.map(|(_, since)| since)]
             .into_iter()
             .flatten()
-            .any(|since| since + self.timeout <= now)
+            .any(|since| since + READ_TIMEOUT <= now)
     }
 }
 
@@ -181,6 +175,8 @@ impl http_body::Body for TrackedBody {
 pub struct SlotBody {
     pub body: Body,
     pub slot: Arc<RequestSlot>,
+    /// False for the routes that must work while the buffers are full, such as snapshots.
+    pub is_charged: bool,
     /// Keeps the connection counted as busy; `None` for in-process clients.
     pub _connection: Option<Arc<ConnectionSlot>>,
 }
@@ -197,7 +193,7 @@ impl http_body::Body for SlotBody {
             end => return Poll::Ready(end),
         };
         Poll::Ready(Some(match frame.into_data() {
-            Ok(chunk) if is_whole => Ok(Frame::data(self.slot.wrap_chunk(chunk))),
+            Ok(chunk) if is_whole || !self.is_charged => Ok(Frame::data(self.slot.wrap_chunk(chunk))),
             Ok(chunk) => {
                 self.slot.charge_chunk(chunk).map(Frame::data).map_err(|status| axum::Error::new(status.message))
             }
@@ -223,7 +219,7 @@ mod tests {
 
     use super::*;
     use crate::flowcontrol::{
-        client_limits::{ClientLimiter, ClientLimits, DEFAULT_LIMITS},
+        client_limits::{ClientClass, ClientLimiter, ClientLimits, DEFAULT_LIMITS},
         connection_limits::{self, ConnectionLimiter},
     };
 
@@ -240,7 +236,7 @@ mod tests {
             connection
         };
         let streaming = |chunks: &'static [&'static [u8]], connection: &Arc<ConnectionSlot>| {
-            let mut request = limiter.enter("a").unwrap();
+            let mut request = limiter.enter("a", ClientClass::Tenant).unwrap();
             request.mark_long_running().unwrap();
             let chunks = chunks.iter().map(|chunk| Ok::<_, Infallible>(Bytes::from_static(chunk)));
             let stream = futures_util::stream::iter(chunks);
@@ -265,12 +261,26 @@ mod tests {
         assert!(fresh.frame().await.is_none(), "the other response completes");
     }
 
+    #[tokio::test]
+    async fn uncharged_stream_is_sent_while_the_buffers_are_full() {
+        let limiter = ClientLimiter::new(DEFAULT_LIMITS);
+        let mut flood = limiter.enter("flood", ClientClass::Tenant).unwrap();
+        flood.hold(DEFAULT_LIMITS.bytes.1).unwrap();
+        for is_charged in [true, false] {
+            let chunk = Ok::<_, Infallible>(vec![b'x'; 2 * SMALL_BODY_BYTES]);
+            let body = Body::from_stream(futures_util::stream::iter([chunk]));
+            let slot = limiter.enter("admin", ClientClass::System).unwrap().slot();
+            let sent = SlotBody { body, slot, is_charged, _connection: None }.collect().await;
+            assert_eq!(sent.is_err(), is_charged);
+        }
+    }
+
     #[test]
     fn small_responses_are_charged_until_they_are_sent() {
         let limits = ClientLimits { bytes: (2 * SMALL_BODY_BYTES, usize::MAX), ..DEFAULT_LIMITS };
         let (readers, limiter) = (SlowReaders::default(), ClientLimiter::new(limits));
         let respond = |size: usize| {
-            let request = limiter.enter("a").unwrap();
+            let request = limiter.enter("a", ClientClass::Tenant).unwrap();
             let slot = request.slot();
             readers.track(Response::new(Body::from(vec![b'x'; size])), request, Access::Read, None).map(|_| slot)
         };
@@ -285,7 +295,7 @@ mod tests {
     async fn large_responses_are_charged_and_writes_never_rejected() {
         let (readers, limiter) = (SlowReaders::default(), ClientLimiter::new(DEFAULT_LIMITS));
         let respond = |size: usize, access| {
-            let request = limiter.enter("a").unwrap();
+            let request = limiter.enter("a", ClientClass::Tenant).unwrap();
             readers.track(Response::new(Body::from(vec![b'x'; size])), request, access, None)
         };
         let _small = respond(10, Access::Read).unwrap();

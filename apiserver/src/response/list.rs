@@ -107,7 +107,8 @@ fn text_chunks(
     reader: ItemReader,
 ) -> Result<impl Stream<Item = Result<Vec<u8>, Status>> + use<>, Status> {
     let encoder = TextEncoder::new(view, clock::seconds());
-    let (head, has_whole_objects) = (encoder.head(list_meta)?, view.form.shape == Shape::Object);
+    let head = encoder.head(list_meta)?;
+    let has_whole_objects = view.form.shape == Shape::Object;
     Ok(stream::try_unfold(Some((head, encoder, reader)), move |state| async move {
         let Some((mut out, mut encoder, mut reader)) = state else { return Ok(None) };
         while out.len() < TEXT_CHUNK_BYTES {
@@ -148,7 +149,9 @@ fn protobuf_chunks(
 
 /// Encodes the first items, and measures the others.
 fn buffer_protobuf(app: &App, view: &View, list: &OpenList) -> Result<EncodedList, Status> {
-    let (mut encoded, mut position, mut has_room) = (EncodedList::default(), 0, true);
+    let mut encoded = EncodedList::default();
+    let mut position = 0;
+    let mut has_room = true;
     loop {
         let batch = protobuf_batch(app, view, list, position)?;
         if batch.is_empty() {

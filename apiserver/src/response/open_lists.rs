@@ -76,7 +76,8 @@ pub async fn run(app: Arc<App>) {
         app.caches.open_lists.opened.notified().await;
         while !app.caches.open_lists.all().is_empty() {
             sleep(CHECK_INTERVAL).await;
-            let (app, max_bytes) = (app.clone(), utils::memory::fit(MAX_PINNED_BYTES));
+            let app = app.clone();
+            let max_bytes = utils::memory::fit(MAX_PINNED_BYTES);
             let check = move || app.caches.open_lists.end_outdated(&app.storage.store, clock::instant(), max_bytes);
             if let Ok(count @ 1..) = tokio::task::spawn_blocking(check).await {
                 tracing::info!(count, "ended slowly read lists whose objects have been replaced or deleted");
@@ -109,8 +110,10 @@ impl OpenLists {
 
     /// Ends the oldest lists until the others keep at most `max_bytes` of former objects. Returns how many it ended.
     pub fn end_outdated(&self, store: &EncryptedStore, now: Instant, max_bytes: usize) -> usize {
-        let (snapshot, mut pinned) = (store.snapshot(), HashSet::new());
-        let (mut pinned_bytes, mut ended) = (0, 0);
+        let snapshot = store.snapshot();
+        let mut pinned = HashSet::new();
+        let mut pinned_bytes = 0;
+        let mut ended = 0;
         // Until then, the history keeps all that the list does.
         let is_compacted = |list: &OpenList| {
             matches!(store.watch(Bytes::new(), Bytes::new(), list.revision + 1), Err(store::Error::Compacted { .. }))

@@ -12,7 +12,10 @@ use super::{
 use crate::{
     authn::Peer,
     endpoints::filters,
-    flowcontrol::{client_limits, connection_limits},
+    flowcontrol::{
+        client_limits::{self, ClientClass},
+        connection_limits,
+    },
     pki,
     request::user::AUTHENTICATED,
     util::clock,
@@ -62,7 +65,7 @@ async fn write_response_is_never_rejected() {
     let writer = Identity::master("writer");
     let large = json!({"metadata": {"name": "a"}, "data": {"x": "y".repeat(100 << 10)}}).to_string();
     // Use up the writer's byte limit, except for the size of one request body.
-    let mut flood = cluster.server.app.flow_control.clients().enter("writer").unwrap();
+    let mut flood = cluster.server.app.flow_control.clients().enter("writer", ClientClass::System).unwrap();
     flood.hold(client_limits::DEFAULT_LIMITS.bytes.0 - large.len()).unwrap();
     let post = || {
         Request::post(CONFIG_MAPS).header("content-type", "application/json").body(Body::from(large.clone())).unwrap()
@@ -113,7 +116,7 @@ async fn unread_documents_are_bounded() {
     let openapi_request = || Request::get("/openapi/v2").header("accept-encoding", "gzip").body(Body::empty()).unwrap();
     let (flood, other) = (node("flood"), node("other"));
     let free_bytes = 2 << 20;
-    let mut used = cluster.server.app.flow_control.clients().enter(&flood.user).unwrap();
+    let mut used = cluster.server.app.flow_control.clients().enter(&flood.user, ClientClass::System).unwrap();
     used.hold(client_limits::DEFAULT_LIMITS.bytes.0 - free_bytes).unwrap();
     let mut open = Vec::new();
     let rejected = loop {

@@ -6,7 +6,7 @@ use ::fuzz::PeakMemory;
 use kinds::openapi::{self, swagger};
 
 use super::*;
-use crate::{flowcontrol::client_limits, util::clock};
+use crate::{flowcontrol::client_limits::ClientClass, util::clock};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
@@ -130,9 +130,9 @@ async fn large_requests_wait_for_memory_and_small_ones_do_not() {
         let map = json!({"metadata": {"name": name}, "data": {"x": "y".repeat(bytes)}});
         cluster.send_remote(&admin, Request::post(CONFIG_MAPS).body(map.to_string().into()).unwrap())
     };
-    let decoding = clients.reserve_decode(client_limits::DEFAULT_LIMITS.decode_bytes).await;
-    let streaming = clients.enter("admin").unwrap().slot();
-    streaming.reserve_stream(client_limits::DEFAULT_LIMITS.stream_bytes.0).await;
+    let streaming = clients.enter("admin", ClientClass::System).unwrap().slot();
+    let decoding = streaming.reserve_decode(usize::MAX).await;
+    streaming.reserve_stream(usize::MAX).await;
 
     let mut write = Box::pin(post("large", SECRET_BYTES));
     let mut list = Box::pin(cluster.send_remote(&admin, get(SECRETS, "")));

@@ -7,12 +7,13 @@ use std::{
     fs::{self, File},
     io::{self, BufWriter, ErrorKind, Read, Write},
     os::unix::fs::OpenOptionsExt,
-    path::Path,
+    path::{Path, PathBuf},
     time::{Duration, UNIX_EPOCH},
 };
 
 use api::cluster_api::paths;
 use axum::body::Body;
+use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http::{HeaderMap, Response, StatusCode};
 use kinds::status::{Reason, Status};
@@ -21,8 +22,12 @@ use tar::{EntryType, Header};
 use tokio::{io::AsyncWriteExt, sync::mpsc, task::spawn_blocking, time::timeout};
 
 use crate::{
-    cluster::{ClusterState, peers::is_from_peer, raft_transport::download_from_peer, snapshot::ChunkSender},
-    flowcontrol::slow_readers::ReadTimeout,
+    cluster::{
+        ClusterState,
+        peers::is_from_peer,
+        raft_transport::download_from_peer,
+        snapshot::{ChunkSender, relay},
+    },
     request::query::Query,
     response,
 };
@@ -48,18 +53,7 @@ pub async fn download(cluster: &ClusterState, query: &Query, headers: &HeaderMap
         let archive = archive.map_err(|error| Status::service_unavailable(format!("the server at {url}: {error}")))?;
         return Ok(respond(Body::new(archive)));
     }
-    let (sender, mut chunks) = mpsc::channel(1);
-    let data_dir = cluster.data_dir.clone();
-    let send = move || {
-        let mut out = BufWriter::with_capacity(CHUNK_BYTES, ChunkSender(sender));
-        let packed = pack(&data_dir, &mut out).and_then(|()| out.flush());
-        // The client can tell a broken archive by its missing end.
-        drop(out.into_parts());
-        if let Err(error) = packed {
-            tracing::warn!(%error, "failed to send the manifests directory to a backup");
-        }
-    };
-    std::thread::Builder::new().name("manifests".to_owned()).spawn(send).map_err(Status::internal)?;
+    let mut chunks = spawn_packer(cluster.data_dir.clone()).map_err(Status::internal)?;
     let body = stream::poll_fn(move |context| chunks.poll_recv(context)).map(io::Result::Ok);
     Ok(respond(Body::from_stream(body)))
 }
@@ -96,10 +90,29 @@ pub async fn restore(cluster: &ClusterState, query: &Query, body: Body) -> Resul
     response::message(StatusCode::OK, &json!({"restored": is_wanted}))
 }
 
+/// Packs the directory on a thread, which ends if the chunks stay unread. The client can tell a broken archive by its
+/// missing end.
+fn spawn_packer(data_dir: PathBuf) -> io::Result<mpsc::Receiver<Bytes>> {
+    let (packer, packed) = mpsc::channel(1);
+    std::thread::Builder::new().name("manifests".to_owned()).spawn(move || {
+        let mut out = BufWriter::with_capacity(CHUNK_BYTES, ChunkSender(packer));
+        let result = pack(&data_dir, &mut out).and_then(|()| out.flush());
+        drop(out.into_parts());
+        if let Err(error) = result {
+            tracing::warn!(%error, "failed to send the manifests directory to a backup");
+        }
+    })?;
+    let (sender, chunks) = mpsc::channel(1);
+    tokio::spawn(async move {
+        if let Err(reason) = relay(packed, sender).await {
+            tracing::warn!("stopped sending the manifests directory: {reason}");
+        }
+    });
+    Ok(chunks)
+}
+
 fn respond(archive: Body) -> Response<Body> {
-    let mut response = response::bytes(StatusCode::OK, "application/x-tar", archive);
-    response.extensions_mut().insert(ReadTimeout(STALL_TIMEOUT));
-    response
+    response::bytes(StatusCode::OK, "application/x-tar", archive)
 }
 
 fn member(query: &Query) -> Result<u64, Status> {
@@ -195,4 +208,26 @@ fn unpack(dir: &Path) -> io::Result<()> {
         }
     }
     File::open(dir)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn unread_archive_is_abandoned() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let dir = crate::cluster::manifests::dir(data_dir.path());
+        fs::create_dir_all(&dir).unwrap();
+        fs::write(dir.join("large.yaml"), vec![b'#'; 16 * CHUNK_BYTES]).unwrap();
+        let chunks = spawn_packer(data_dir.path().to_owned()).unwrap();
+        let closed = async {
+            while !chunks.is_closed() {
+                // The packer's thread does not follow the paused clock.
+                std::thread::sleep(Duration::from_millis(10));
+                tokio::time::sleep(STALL_TIMEOUT).await;
+            }
+        };
+        timeout(1000 * STALL_TIMEOUT, closed).await.expect("the relay gives up");
+    }
 }

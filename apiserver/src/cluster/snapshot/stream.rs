@@ -27,7 +27,7 @@ use super::{Snapshot, Snapshots};
 /// Each holds about four chunks.
 pub const MAX_STREAMS: usize = 4;
 /// Outlasts the retries of a consumer's request to S3.
-pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(300);
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a request waits for one of the streams to end.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const CHUNK_BYTES: usize = 128 << 10;
@@ -135,7 +135,7 @@ impl Write for ChunkSender {
 }
 
 /// Also succeeds if the consumer has left.
-pub(super) async fn relay(mut encoded: mpsc::Receiver<Bytes>, consumer: mpsc::Sender<Bytes>) -> Result<(), String> {
+pub async fn relay(mut encoded: mpsc::Receiver<Bytes>, consumer: mpsc::Sender<Bytes>) -> Result<(), String> {
     while let Some(chunk) = encoded.recv().await {
         match timeout(STALL_TIMEOUT, consumer.send(chunk)).await {
             Ok(Ok(())) => {}
