@@ -42,6 +42,8 @@ pub const NEW_ADDRESS_HINT: &str = "if this server replaces the cluster at a new
     --join URL` on each old server before it starts: otherwise they can form a second, writable cluster";
 
 const BUFFER_BYTES: usize = 64 << 10;
+/// Unless `TMPDIR` is set. `/tmp` is often in memory.
+const SPOOL_DIR: &str = "/var/tmp";
 
 /// Saves the archive that `write` produces. The file appears only once it has been read back. Also returns its size in
 /// bytes.
@@ -51,14 +53,21 @@ pub fn save(
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> Result<(SnapshotSummary, u64)> {
     let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let saved = Draft::write(dir, passphrase, write).and_then(|draft| draft.publish(file));
+    let saved = Draft::write(dir, passphrase, write).and_then(|draft| draft.publish(file, passphrase));
     saved.with_context(|| format!("write {}", file.display()))
 }
 
-/// Writes an archive to a pipe, and verifies it meanwhile. Also returns the number of bytes written.
-pub fn send(archive: impl Read, out: impl Write, passphrase: Option<&Passphrase>) -> Result<(SnapshotSummary, u64)> {
-    let (summary, bytes) = encode(out, passphrase, |out| inspect_copy(archive, out)).context("send the snapshot")?;
-    Ok((summary, bytes + passphrase.map_or(0, |_| passphrase::OVERHEAD_BYTES)))
+/// Writes an archive to a pipe, but only once all of it is verified. Also returns the number of bytes written.
+pub fn send(
+    mut archive: impl Read,
+    mut out: impl Write,
+    passphrase: Option<&Passphrase>,
+) -> Result<(SnapshotSummary, u64)> {
+    let dir = std::env::var_os("TMPDIR").filter(|dir| !dir.is_empty()).map_or_else(|| SPOOL_DIR.into(), PathBuf::from);
+    let mut draft = Draft::write(&dir, passphrase, |spool| io::copy(&mut archive, spool).map(drop))
+        .with_context(|| format!("download the snapshot to {} (TMPDIR selects another directory)", dir.display()))?;
+    let bytes = draft.copy_to(&mut out).context("send the snapshot")?;
+    Ok((draft.summary, bytes))
 }
 
 /// Copies an unencrypted archive, and verifies it meanwhile. Also returns its size in bytes.

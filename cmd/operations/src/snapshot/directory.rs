@@ -40,7 +40,7 @@ pub fn add(
     let draft = Draft::write(dir, passphrase, write).with_context(|| format!("write to {}", dir.display()))?;
     let revision = draft.summary.revision;
     let file = dir.join(format!("{revision:0REVISION_DIGITS$}-{label}.{EXTENSION}"));
-    draft.publish(&file).with_context(|| format!("write {}", file.display()))?;
+    draft.publish(&file, passphrase).with_context(|| format!("write {}", file.display()))?;
     let mut earlier = list_automatic(dir)?;
     earlier.retain(|(_, path)| *path != file);
     remove(&retention::expired(earlier, revision, keep))?;

@@ -12,7 +12,7 @@ use nix::{
     fcntl::{AT_FDCWD, AtFlags, OFlag},
     unistd::linkat,
 };
-use reporting::{Context, Result};
+use reporting::{Context, Result, one_line};
 use store::SnapshotSummary;
 use utils::AtomicFile;
 
@@ -38,12 +38,12 @@ impl Draft {
         encode(&file, passphrase, |out| Ok(write(out)?))?;
         file.sync_all()?;
         file.rewind()?;
-        let summary = decode(&file, passphrase, |archive| Snapshot::inspect(archive));
-        Ok(Draft { file, summary: summary.context("the snapshot could not be read back")? })
+        let summary = verify(&file, passphrase)?;
+        Ok(Draft { file, summary })
     }
 
     /// Gives it a name in its directory, durably. Also returns its size in bytes.
-    pub fn publish(mut self, path: &Path) -> Result<(SnapshotSummary, u64)> {
+    pub fn publish(mut self, path: &Path, passphrase: Option<&Passphrase>) -> Result<(SnapshotSummary, u64)> {
         let open_file = format!("/proc/self/fd/{}", self.file.as_raw_fd());
         if linkat(AT_FDCWD, open_file.as_str(), AT_FDCWD, path, AtFlags::AT_SYMLINK_FOLLOW).is_ok() {
             self.file.sync_all()?;
@@ -51,9 +51,52 @@ impl Draft {
                 .sync_all()?;
         } else {
             // The name is taken, or the file was deleted and cannot be linked again.
-            self.file.rewind()?;
-            AtomicFile::new(path).write_with(|copy| io::copy(&mut self.file, copy).map(drop))?;
+            let temp_path = path.with_added_extension("next");
+            AtomicFile::new(path).temp_path(temp_path.clone()).write_with(|copy| {
+                self.copy_to(copy)?;
+                copy.sync_all()?;
+                let verified = verify(&File::open(&temp_path)?, passphrase);
+                verified.map(drop).map_err(|error| io::Error::other(one_line(&error)))
+            })?;
         }
         Ok((self.summary, self.file.metadata()?.len()))
+    }
+
+    /// Returns the number of bytes written.
+    pub fn copy_to(&mut self, out: &mut impl Write) -> io::Result<u64> {
+        self.file.rewind()?;
+        let bytes = io::copy(&mut self.file, out)?;
+        out.flush()?;
+        Ok(bytes)
+    }
+}
+
+fn verify(file: &File, passphrase: Option<&Passphrase>) -> Result<SnapshotSummary> {
+    decode(file, passphrase, |archive| Snapshot::inspect(archive)).context("the snapshot could not be read back")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::snapshot::tests::snapshot;
+
+    #[tokio::test]
+    async fn copy_replaces_a_file_only_if_it_is_intact() {
+        let mut archive = Vec::new();
+        snapshot(1).await.write_to(&mut archive).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("taken");
+        fs::write(&path, "old").unwrap();
+        let draft = || Draft::write(dir.path(), None, |out| out.write_all(&archive)).unwrap();
+
+        let damaged = draft();
+        damaged.file.set_len(archive.len() as u64 / 2).unwrap();
+        assert!(damaged.publish(&path, None).is_err());
+        assert_eq!(fs::read(&path).unwrap(), b"old");
+
+        draft().publish(&path, None).unwrap();
+        assert_eq!(fs::read(&path).unwrap(), archive);
     }
 }

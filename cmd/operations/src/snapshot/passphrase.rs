@@ -9,7 +9,7 @@ use std::{borrow::Cow, io::ErrorKind, path::Path};
 use reporting::{Context, Result, bail, ensure};
 use utils::text::size;
 
-pub(super) use self::cipher::{Decryptor, Encryptor, MAGIC, OVERHEAD_BYTES};
+pub(super) use self::cipher::{Decryptor, Encryptor, MAGIC};
 
 /// Far more than a line of text, or a key file of random bytes.
 const MAX_FILE_BYTES: u64 = 1 << 20;

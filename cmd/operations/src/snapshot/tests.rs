@@ -57,19 +57,31 @@ impl Write for Removed<'_> {
 }
 
 #[tokio::test]
-async fn sending_holds_a_fixed_number_of_bytes() {
+async fn writing_holds_a_fixed_number_of_bytes() {
     let snapshot = snapshot(16).await;
     let mut archive = Vec::new();
     snapshot.write_to(&mut archive).unwrap();
     for passphrase in [None, Some(passphrase())] {
         let backlog = Backlog::default();
         let input = Tee { from: archive.as_slice(), to: Added(&backlog), bytes: 0 };
-        let (summary, bytes) = send(input, Removed(&backlog), passphrase.as_ref()).unwrap();
+        let (summary, bytes) = encode(Removed(&backlog), passphrase.as_ref(), |out| inspect_copy(input, out)).unwrap();
         assert_eq!(summary, snapshot.summary());
-        assert_eq!(bytes as isize, archive.len() as isize - backlog.now.get());
+        assert_eq!(bytes, archive.len() as u64);
         assert!(backlog.peak.get() < archive.len() as isize / 4, "{}", backlog.peak.get());
     }
-    assert!(send(&archive[..archive.len() / 2], io::sink(), None).is_err());
+}
+
+#[tokio::test]
+async fn corrupt_archive_is_not_written_to_stdout() {
+    let mut archive = Vec::new();
+    snapshot(2).await.write_to(&mut archive).unwrap();
+    let mut out = Vec::new();
+    assert!(send(&archive[..archive.len() - 1], &mut out, None).is_err());
+    assert!(out.is_empty());
+
+    let (_, bytes) = send(archive.as_slice(), &mut out, None).unwrap();
+    assert_eq!(bytes, archive.len() as u64);
+    assert_eq!(out, archive);
 }
 
 #[tokio::test]

@@ -30,8 +30,6 @@ const HEADER_LEN: usize = MAGIC.len() + 4 + SALT_LEN + NONCE_LEN;
 const KEY_LEN: usize = 32;
 /// Of AES, and so of the tag.
 const BLOCK_LEN: usize = 16;
-/// What encryption adds to an archive.
-pub const OVERHEAD_BYTES: u64 = (HEADER_LEN + BLOCK_LEN) as u64;
 /// A multiple of [`BLOCK_LEN`].
 const CHUNK_BYTES: usize = 64 << 10;
 /// OWASP's recommendation for PBKDF2 with SHA-256. It takes a few tenths of a second per file.
