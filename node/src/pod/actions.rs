@@ -102,6 +102,8 @@ pub struct ReadyVolumes {
     pub sources: Arc<Sources>,
     /// Why a CSI volume could not be refreshed. The pod's tokens and certificates are renewed all the same.
     pub driver_error: Option<VolumeError>,
+    /// Whether this machine is recorded on the pod's `hostPath` and `local` volumes.
+    pub is_use_recorded: bool,
 }
 
 /// Runs blocking work, turning a panic into an error.
@@ -153,9 +155,9 @@ pub async fn volumes(
             Ok(volumes::prepare(&dir, &task_pod, &task_sources))
         });
         let prepared = prepared.await.map_err(VolumeError::Other)??;
-        volumes::pending_restore::record_use(&context.client, &pod, &sources).await;
+        let is_use_recorded = volumes::pending_restore::record_use(&context.client, &pod, &sources).await;
         context.volume_stats.register(&pod, &sources, &prepared);
-        Ok(ReadyVolumes { prepared, credentials, sources, driver_error })
+        Ok(ReadyVolumes { prepared, credentials, sources, driver_error, is_use_recorded })
     };
     Outcome::Volumes(work.await)
 }

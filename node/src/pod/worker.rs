@@ -366,6 +366,10 @@ impl Worker {
         match outcome {
             Outcome::Volumes(Ok(mut volumes)) => {
                 self.state.apply_volumes_ready(&self.pod, &volumes.sources, now);
+                if !volumes.is_use_recorded {
+                    // Nothing else may ever refresh this pod's volumes.
+                    self.state.refresh_at.get_or_insert(now + super::state_update::REFRESH_INTERVAL);
+                }
                 *self.signals.polled_sources.lock() = Some(Arc::new(PolledSources {
                     namespace: client::object::namespace(&*self.pod).to_owned(),
                     sources: Arc::clone(&volumes.sources),

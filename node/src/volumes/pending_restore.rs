@@ -6,14 +6,14 @@
 //! No restore precedes the replacement of an agent. So each node also records its machine in [`USED_ON_ANNOTATION`],
 //! and a later machine of that name gives no pod a directory without files.
 
-use std::{io, path::Path};
+use std::{io, path::Path, time::Duration};
 
 use api::well_known::USED_ON_ANNOTATION;
 use client::{Client, Patch, object};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use serde_json::json;
 use shared::storage::claim_of;
-use tokio::task::spawn_blocking;
+use tokio::{task::spawn_blocking, time::timeout};
 
 use super::{
     backup::{location::installed_at, unpack::has_data},
@@ -28,6 +28,8 @@ pub const ANNOTATION: &str = "backup.minik8s.io/pending-restore";
 const MAX_RECORDED_MACHINES: usize = 32;
 /// Other nodes may record their machines at the same time.
 const MAX_RECORD_ATTEMPTS: usize = 3;
+/// For all volumes of a pod, whose start waits meanwhile.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Tells a machine from another that had its node's name.
 pub fn machine_of(node: &str, installed_at: Option<i64>) -> String {
@@ -59,18 +61,25 @@ pub(super) fn check(volume: &PersistentVolume, path: &Path, storage: &StorageDir
 
 /// Records this machine on the `hostPath` and `local` volumes that it has prepared for the pod.
 ///
-/// A failure stops no pod, since servers of 0.3.0 refuse the patch. The next refresh of its volumes tries again.
-pub(crate) async fn record_use(client: &Client, pod: &Pod, sources: &Sources) {
+/// Returns `false` if that must be tried again. A failure stops no pod, since servers of 0.3.0 refuse the patch.
+pub(crate) async fn record_use(client: &Client, pod: &Pod, sources: &Sources) -> bool {
+    timeout(RECORD_TIMEOUT, record_all(client, pod, sources)).await.unwrap_or(false)
+}
+
+async fn record_all(client: &Client, pod: &Pod, sources: &Sources) -> bool {
     let claims =
         used_volumes(pod).filter_map(|volume| sources.bound_claims.get(&claim_of(pod, volume)?)?.as_ref().ok());
     let volumes: Vec<_> = claims.map(|bound| &bound.volume).filter(|volume| node_path(volume).is_some()).collect();
+    let mut is_recorded = true;
     for volume in volumes {
         let dir = sources.node.storage.default_dir.clone();
-        let Ok(Some(time)) = spawn_blocking(move || installed_at(&dir)).await else { return };
+        let Ok(Some(time)) = spawn_blocking(move || installed_at(&dir)).await else { break };
         if let Err(error) = record(client, PersistentVolume::clone(volume), node_name(pod), time).await {
             tracing::debug!(volume = object::name(&**volume), %error, "failed to record the machine of a volume");
+            is_recorded = false;
         }
     }
+    is_recorded
 }
 
 async fn record(client: &Client, mut volume: PersistentVolume, node: &str, time: i64) -> Result<(), client::Error> {
