@@ -74,7 +74,7 @@ impl Entry {
     }
 
     /// Returns the length of its content.
-    pub(crate) fn size(&self) -> u64 {
+    pub fn size(&self) -> u64 {
         match &self.kind {
             Kind::File { size } => *size,
             Kind::SparseFile { extents, .. } => sparse::data_bytes(extents),

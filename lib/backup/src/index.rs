@@ -130,8 +130,15 @@ pub struct IndexWriter<'a> {
 
 impl<'a> IndexWriter<'a> {
     pub fn new(session: &'a Session, master_key: &'a MasterKey, compression: Option<i32>) -> IndexWriter<'a> {
-        let (packs, marked_packs) = Default::default();
-        IndexWriter { session, master_key, compression, packs, marked_packs, entries: 0, new_packs: 0 }
+        IndexWriter {
+            session,
+            master_key,
+            compression,
+            packs: String::new(),
+            marked_packs: String::new(),
+            entries: 0,
+            new_packs: 0,
+        }
     }
 
     /// Stores a pack, and lists it.

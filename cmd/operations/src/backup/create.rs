@@ -128,7 +128,8 @@ struct Target<'a> {
 }
 
 async fn write(cluster: &Cluster, writer: &SharedWriter, target: Target<'_>, reporter: &Reporter) -> Result<Created> {
-    let (server, Target { repository, location, earlier }) = (&cluster.admin, target);
+    let server = &cluster.admin;
+    let Target { repository, location, earlier } = target;
     let progress = reporter.progress("backing up the store", 0);
     let State { snapshot, objects, mut plan, late_uids } = save_state(cluster, writer).await?;
     let Objects { file: objects_file, for_plan, unlisted } = objects;
@@ -145,6 +146,7 @@ async fn write(cluster: &Cluster, writer: &SharedWriter, target: Target<'_>, rep
         servers: status.members.len(),
         unlisted,
         lists_external: true,
+        excluded_dirs: plan.excluded_dirs,
         missing_node_dirs: node_dirs.missing,
         installed_at: node_dirs.installed_at,
         unsaved_files,

@@ -25,6 +25,8 @@ pub struct Plan {
     pub excluded: Vec<SavedVolume>,
     /// Volumes of other types, unless they are annotated as excluded.
     pub unsupported: Vec<SavedVolume>,
+    /// The names of the excluded `local` and `hostPath` volumes that a node has recorded its machine on.
+    pub excluded_dirs: Vec<String>,
 }
 
 impl Plan {
@@ -60,6 +62,9 @@ pub fn plan(objects: &[Value]) -> Plan {
             (Some(_), false) => plan.groups.push(vec![saved]),
             (Some(_), true) => plan.excluded.push(saved),
             (None, false) => plan.unsupported.push(saved),
+            (None, true) if meta::annotation(volume, api::well_known::USED_ON_ANNOTATION).is_some() => {
+                plan.excluded_dirs.push(saved.name().to_owned());
+            }
             (None, true) => {}
         }
     }
@@ -102,6 +107,16 @@ mod tests {
     }
 
     #[test]
+    fn excluded_directory_that_a_node_has_used_is_listed() {
+        let volumes = [("cache", "true"), ("data", "false")].map(|(name, is_excluded)| {
+            let annotations = json!({EXCLUDE_ANNOTATION: is_excluded, api::well_known::USED_ON_ANNOTATION: "a/1"});
+            let metadata = json!({"name": name, "annotations": annotations});
+            json!({"kind": VOLUME, "metadata": metadata, "spec": {"hostPath": {"path": "/srv"}}})
+        });
+        assert_eq!(plan(&volumes).excluded_dirs, ["cache"]);
+    }
+
+    #[test]
     fn volumes_that_pods_connect_are_captured_together() {
         let mut objects = Vec::new();
         for name in ["c", "b", "a", "alone", "cache", "nfs"] {
@@ -117,7 +132,7 @@ mod tests {
             let spec = json!({"nodeName": "x", "volumes": volumes});
             objects.push(json!({"kind": "Pod", "metadata": {"namespace": namespace}, "spec": spec}));
         }
-        let Plan { groups, excluded, unsupported } = plan(&objects);
+        let Plan { groups, excluded, unsupported, .. } = plan(&objects);
         let names = |group: Vec<SavedVolume>| group.into_iter().map(|it| it.claim).collect::<Vec<_>>().join(" ");
         assert_eq!(groups.into_iter().map(names).collect::<Vec<_>>(), ["alone", "a b c"]);
         assert_eq!([excluded, unsupported].map(names), ["cache", "nfs"]);

@@ -37,6 +37,8 @@ pub struct Manifest {
     pub unlisted: Vec<String>,
     /// Whether `volumes` has the external volumes that were not excluded. A backup of 0.3.0 has none of them.
     pub lists_external: bool,
+    /// See [`Plan::excluded_dirs`](super::grouping::Plan::excluded_dirs).
+    pub excluded_dirs: Vec<String>,
     /// The nodes' own directories, such as those of imported images, in the form of volumes.
     pub node_dirs: Vec<SavedVolume>,
     /// The manifests of the servers without a node, in the form of volumes.

@@ -46,9 +46,7 @@ fn is_unchanged(volume: &SavedVolume, reader: &Reader) -> Result<bool> {
     // A backup of 0.3.0 has only the size to go by.
     let mut bytes = 0_u64;
     let walked = if_exists(reader.walk(path, &mut |entry, _| {
-        if let Kind::File { size } | Kind::SparseFile { size, .. } = entry.kind {
-            bytes = bytes.saturating_add(size);
-        }
+        bytes = bytes.saturating_add(entry.size());
         Ok(())
     }))?;
     Ok(walked.is_some() && bytes >= volume.bytes)
@@ -60,6 +58,21 @@ mod tests {
 
     use super::*;
     use crate::{backup::manifest::VOLUME, cluster::reference};
+
+    #[test]
+    fn holes_do_not_make_up_for_a_lost_file() -> Result<()> {
+        let dir = tempfile::tempdir().expect("a directory");
+        let repository = Repository::open_or_init(&Storage::directory(dir.path().into()), "passphrase")?;
+        let mut writer = repository.writer(NewBackup::default())?;
+        let kind = Kind::SparseFile { size: 100, extents: vec![0..1, 50..51] };
+        writer.add(&Entry { kind, ..Entry::file("v/sparse", 0) }, &mut &b"xy"[..])?;
+        let reader = repository.reader(&writer.commit(&Volumes::default())?)?;
+        for (bytes, expected) in [(2, true), (3, false)] {
+            let volume = SavedVolume { path: Some("v".into()), bytes, ..SavedVolume::default() };
+            assert_eq!(is_unchanged(&volume, &reader)?, expected, "{bytes}");
+        }
+        Ok(())
+    }
 
     #[test]
     fn only_the_group_that_lost_a_file_is_missing() -> Result<()> {

@@ -41,6 +41,13 @@ pub struct Found {
     pub unsaved_files: Vec<String>,
 }
 
+pub enum Outcome {
+    Restored,
+    /// The server has manifests, or is the machine that was backed up.
+    KeptOwn,
+    NoServer,
+}
+
 /// `previous` is the cluster's last backup. Pure.
 pub fn find(servers: &[Member], objects: &[Value], previous: Option<&Backup>) -> Found {
     let nodes = objects.iter().filter(|it| it["kind"] == "Node" && meta::label(it, CONTROL_PLANE_LABEL).is_some());
@@ -76,10 +83,15 @@ pub async fn save(server: &AdminClient, writer: &SharedWriter, saved: &SavedVolu
     Ok(SavedVolume { path: Some(root), bytes, ..saved.clone() })
 }
 
-/// Sends saved manifests to the server of that name. Returns `None` if there is none, and false if it keeps its own.
-pub async fn restore(server: &AdminClient, reader: Arc<Reader>, saved: &SavedVolume) -> Result<Option<bool>> {
+/// Sends saved manifests to the server that replaces theirs.
+pub async fn restore(
+    server: &AdminClient,
+    reader: Arc<Reader>,
+    saved: &SavedVolume,
+    was_only_server: bool,
+) -> Result<Outcome> {
     let status: ClusterStatus = server.request_json(Method::GET, paths::STATUS, "list the servers").await?;
-    let Some(member) = status.members.iter().find(|member| name_of(member) == saved.node()) else { return Ok(None) };
+    let Some(member) = successor(&status.members, saved.node(), was_only_server) else { return Ok(Outcome::NoServer) };
     ensure!(saved.bytes <= memory::total_bytes() / MEMORY_DIVISOR, "they do not fit this machine's memory");
     let root = saved.path.clone().context("no backup has them")?;
     let (installed_at, archive) =
@@ -89,7 +101,15 @@ pub async fn restore(server: &AdminClient, reader: Arc<Reader>, saved: &SavedVol
     let server = own_url.map_or_else(|| server.clone(), |url| server.with_server(url));
     let path = format!("{}&installedAt={installed_at}", paths::manifests(&member.id));
     let response: Value = server.request(Method::PUT, &path).body(archive).fetch_json("send them").await?;
-    Ok(Some(response["restored"] == true))
+    Ok(if response["restored"] == true { Outcome::Restored } else { Outcome::KeptOwn })
+}
+
+/// The only server of a cluster may be restored under another name.
+fn successor<'a>(servers: &'a [Member], name: &str, was_only_server: bool) -> Option<&'a Member> {
+    match servers {
+        [server] if was_only_server => Some(server),
+        _ => servers.iter().find(|server| name_of(server) == name),
+    }
 }
 
 fn name_of(server: &Member) -> &str {
@@ -166,6 +186,14 @@ mod tests {
             let server = [Member { name: Some(name.to_owned()), has_manifests, version, ..Member::default() }];
             let found = find(&server, std::slice::from_ref(&node), None);
             assert_eq!((found.dirs.len(), found.unsaved_files.len()), expected, "{server:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_single_server_is_replaced_under_another_name() {
+        let servers = [Member { name: Some("a".to_owned()), ..Member::default() }];
+        for (name, was_only_server, expected) in [("a", false, true), ("b", true, true), ("b", false, false)] {
+            assert_eq!(successor(&servers, name, was_only_server).is_some(), expected, "{name} {was_only_server}");
         }
     }
 

@@ -158,7 +158,9 @@ impl<'a> Creator<'a> {
                 }
                 self.created += 1;
                 self.server_errors_in_a_row = 0;
-                self.created_ids.extend([ACCOUNT, CRD].contains(&kind).then_some(id));
+                if [ACCOUNT, CRD].contains(&kind) {
+                    self.created_ids.push(id);
+                }
                 true
             }
             Ok(Outcome::Exists(current)) => {
@@ -171,7 +173,9 @@ impl<'a> Creator<'a> {
                 return false;
             }
             Err(error) => {
-                self.blockers.extend([CLAIM, SECRET].contains(&kind).then_some(id));
+                if [CLAIM, SECRET].contains(&kind) {
+                    self.blockers.push(id);
+                }
                 self.fail(error);
                 return false;
             }

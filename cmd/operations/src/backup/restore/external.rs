@@ -59,7 +59,11 @@ pub fn check_has_data(saved: &SavedVolume) -> Result<()> {
     let Some(original) = saved.external.as_ref().filter(|_| saved.missing.is_some()) else { return Ok(()) };
     let name = saved.name();
     let advice = match path_of(original) {
-        Some(path) => format!("copy its data to {path:?} on its node, or create that directory to continue without"),
+        Some(path) => format!(
+            "copy its data to {path:?} on its node. To continue without, create that directory, and run `kubectl \
+             annotate pv {name} {}-`",
+            api::well_known::USED_ON_ANNOTATION
+        ),
         None => format!("if its storage still has the data, make the PersistentVolume {name} Available again"),
     };
     bail!(Cause::MissingVolume(format!(
@@ -282,6 +286,13 @@ fn node_for<'a>(restorer: &'a Restorer, saved: &'a SavedVolume, current: &Value)
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn advice_for_a_missing_directory_names_the_annotation_that_blocks_its_pods() {
+        let original = json!({"metadata": {"name": "v"}, "spec": {"hostPath": {"path": "/srv"}}});
+        let error = check_has_data(&without_data(&SavedVolume::default(), &original)).expect_err("no data");
+        assert!(format!("{error:#}").contains("`kubectl annotate pv v minik8s.io/used-on-`"), "{error:#}");
+    }
 
     #[test]
     fn claim_that_an_old_backup_has_left_out_fails_the_restore() {

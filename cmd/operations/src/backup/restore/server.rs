@@ -102,14 +102,16 @@ impl Target {
                     note_pending(&mut pending, source, volume);
                 } else if volume.external.is_some() && volume.path.is_some() {
                     // Even if it is empty, this machine has the volume's data now.
-                    let used_on = (api::well_known::USED_ON_ANNOTATION.to_owned(), String::new());
-                    pending.insert(volume.name().to_owned(), [used_on].into());
+                    allow_empty(&mut pending, volume.name());
                 }
                 errors.extend(restored.with_context(|| format!("cannot restore {volume}")).err());
             } else {
                 other_nodes.insert(volume.node());
                 note_pending(&mut pending, source, volume);
             }
+        }
+        for name in &source.manifest.excluded_dirs {
+            allow_empty(&mut pending, name);
         }
         let is_only_server = source.manifest.servers == 1;
         for dir in source.manifest.server_dirs.iter().filter(|_| is_only_server) {
@@ -186,6 +188,11 @@ impl Target {
         report_restored(volume, reporter);
         Ok(())
     }
+}
+
+/// Lets the pods of an external volume start on an empty directory of a new machine.
+fn allow_empty(pending: &mut VolumeAnnotations, name: &str) {
+    pending.insert(name.to_owned(), [(api::well_known::USED_ON_ANNOTATION.to_owned(), String::new())].into());
 }
 
 /// Makes the pods of an external volume wait until `--volumes` has written the data that the backup has of it.

@@ -1,6 +1,10 @@
 //! The backup that is restored, with the earlier ones that have the volumes it lacks. Everything blocks.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use backup::{Backup, Listing, Reader, Repository};
 use reporting::{Cause, Context, Reporter, Result, bail, one_line};
@@ -49,6 +53,18 @@ pub enum MissingVolumeError {
          use --to-claim NAME instead of --overwrite"
     )]
     OtherVolume { backup: String, namespace: String, claim: String },
+    #[error(
+        "the cluster has no server of that name: join one, and run this again. If it is gone for good, get the files \
+         with `restic restore {backup} --include /{} --target DIR`, and run `minik8s backup create`: later \
+         backups do not need that server",
+        path.display()
+    )]
+    NoServer { backup: String, path: PathBuf },
+    #[error(
+        "no backup has them: copy them from the server's old disk, or continue without. Then run `minik8s backup \
+         create`, so that the latest backup is complete"
+    )]
+    NoManifests,
 }
 
 impl From<MissingVolumeError> for Cause {

@@ -5,7 +5,7 @@ use api::{
     json::{items, str_field},
     meta,
     validation::names,
-    well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING},
+    well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING, USED_ON_ANNOTATION},
 };
 use node::volumes::{
     backup::{handle::Handle, protocol::Summary},
@@ -78,7 +78,9 @@ impl Restorer {
     /// Restores the data that existing volumes lack, and deletes the nodes that `--map-node` replaces.
     pub async fn restore_missing(&self) -> Result<()> {
         replacement::resume(&self.cluster).await?;
-        let unsaved = self.unsaved_volumes().await?;
+        let mut plan = self.current_plan().await?;
+        let excluded_dirs = std::mem::take(&mut plan.excluded_dirs);
+        let unsaved = self.unsaved_volumes(plan);
         for volume in
             unsaved.iter().map(|it| &it.volume).filter(|volume| self.placement.mapped(volume.node()).is_some())
         {
@@ -95,6 +97,11 @@ impl Restorer {
         for saved in &self.source.manifest.volumes {
             errors
                 .extend(self.restore_if_missing(saved).await.with_context(|| format!("cannot restore {saved}")).err());
+        }
+        // A volume that was excluded only after the backup waits for its saved data.
+        for name in excluded_dirs.iter().filter(|name| self.source.manifest.volumes.iter().all(|it| it.name() != *name))
+        {
+            errors.extend(self.allow_empty(name).await.with_context(|| format!("cannot restore volume {name}")).err());
         }
         for saved in &self.source.manifest.node_dirs {
             let failed = || format!("cannot restore the {saved} of node {}", saved.node());
@@ -219,11 +226,16 @@ impl Restorer {
     }
 
     async fn restore_server_dir(&self, saved: &SavedVolume) -> Result<()> {
-        ensure!(saved.missing.is_none(), "no backup has them");
-        match server_dirs::restore(&self.cluster.admin, self.source.reader_of(saved)?.clone(), saved).await? {
-            Some(true) => self.reporter.info(format!("restored {saved}")),
-            Some(false) => {}
-            None => self.reporter.warning(format!("{saved} are not restored: join a server with that name first")),
+        let Some(path) = saved.path.clone() else { bail!(MissingVolumeError::NoManifests) };
+        let reader = self.source.reader_of(saved)?.clone();
+        let was_only_server = self.source.manifest.servers == 1;
+        match server_dirs::restore(&self.cluster.admin, reader, saved, was_only_server).await? {
+            server_dirs::Outcome::Restored => self.reporter.info(format!("restored {saved}")),
+            server_dirs::Outcome::KeptOwn => {}
+            server_dirs::Outcome::NoServer => {
+                let backup = saved.earlier_backup.as_ref().unwrap_or(&self.source.id).clone();
+                bail!(MissingVolumeError::NoServer { backup, path })
+            }
         }
         Ok(())
     }
@@ -241,13 +253,19 @@ impl Restorer {
             self.mark_restored(current, saved).await?;
         }
         // A volume that was saved empty has no files that would let its pods start on a new machine.
-        let used_on = api::well_known::USED_ON_ANNOTATION;
-        let is_saved_empty = saved.path.is_some() && saved.bytes == 0 && meta::annotation(current, used_on).is_some();
+        let is_saved_empty =
+            saved.path.is_some() && saved.bytes == 0 && meta::annotation(current, USED_ON_ANNOTATION).is_some();
         if is_saved_empty || meta::annotation(current, pending_restore::ANNOTATION).is_some() {
-            let patch =
-                serde_json::json!({"metadata": {"annotations": {pending_restore::ANNOTATION: null, used_on: null}}});
-            self.cluster.merge_patch(&reference(VOLUME, "", meta::name(current)), &patch).await?;
+            self.allow_empty(meta::name(current)).await?;
         }
+        Ok(())
+    }
+
+    /// Lets the pods of an external volume start on an empty directory of a new machine.
+    async fn allow_empty(&self, name: &str) -> Result<()> {
+        let annotations = serde_json::json!({pending_restore::ANNOTATION: null, USED_ON_ANNOTATION: null});
+        let patch = serde_json::json!({"metadata": {"annotations": annotations}});
+        self.cluster.merge_patch(&reference(VOLUME, "", name), &patch).await?;
         Ok(())
     }
 
@@ -332,12 +350,15 @@ impl Restorer {
         Ok(())
     }
 
-    async fn unsaved_volumes(&self) -> Result<Vec<UnsavedVolume>> {
+    async fn current_plan(&self) -> Result<grouping::Plan> {
         let mut objects = Vec::new();
         for kind in [VOLUME, CLAIM, "Node"] {
             objects.extend(self.cluster.list(self.cluster.resource(&reference(kind, "", ""))?, "").await?);
         }
-        let plan = grouping::plan(&objects);
+        Ok(grouping::plan(&objects))
+    }
+
+    fn unsaved_volumes(&self, plan: grouping::Plan) -> Vec<UnsavedVolume> {
         let moved = plan.excluded.into_iter().filter(|volume| self.placement.mapped(volume.node()).is_some());
         let included = plan.groups.into_iter().flatten().map(|volume| UnsavedVolume::new(volume, false));
         let mut volumes = Vec::from_iter(included.chain(moved.map(|volume| UnsavedVolume::new(volume, true))));
@@ -347,7 +368,7 @@ impl Restorer {
         let left_out = left_out.map(|volume| external::without_data(volume, &volume.persistent_volume));
         volumes.extend(left_out.map(|volume| UnsavedVolume::new(volume, false)));
         volumes.retain(|it| !self.source.manifest.volumes.iter().any(|saved| is_source_of(saved, &it.volume)));
-        Ok(volumes)
+        volumes
     }
 
     /// Moves a volume off a replaced node, and fails if its data is missing. Its pods then wait for a directory.
