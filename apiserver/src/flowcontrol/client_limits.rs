@@ -15,7 +15,6 @@ use std::{
 use bytes::Bytes;
 use kinds::status::Status;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{
     flowcontrol::{
@@ -30,8 +29,8 @@ use crate::{
 };
 
 const RETRY_AFTER_SECONDS: u32 = 1;
-/// This fraction of all long-running requests is kept for system clients.
-const SYSTEM_LONG_RUNNING_DIVISOR: usize = 4;
+/// System clients may exceed the totals of long-running requests and of buffered bytes by this fraction (1/n).
+const SYSTEM_RESERVE_DIVISOR: usize = 4;
 
 #[derive(Clone, Copy)]
 pub struct ClientLimits {
@@ -96,7 +95,7 @@ impl Access {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ClientClass {
     /// Nodes and `system:masters`, for which a part of the memory and of the long-running requests is kept.
     System,
@@ -107,6 +106,14 @@ impl ClientClass {
     pub fn of(user: &Identity) -> ClientClass {
         if user.in_group(MASTERS) || user.node().is_some() { ClientClass::System } else { ClientClass::Tenant }
     }
+
+    /// Returns how far this class may exceed a total limit.
+    fn reserve(self, total: usize) -> usize {
+        match self {
+            ClientClass::System => total / SYSTEM_RESERVE_DIVISOR,
+            ClientClass::Tenant => 0,
+        }
+    }
 }
 
 /// Enforces the limits across all clients.
@@ -114,8 +121,6 @@ pub struct ClientLimiter {
     limits: ClientLimits,
     clients: Mutex<Clients>,
     total_usage: Mutex<Usage>,
-    /// One permit for each long-running request that tenants may still start.
-    tenant_long_running: Arc<Semaphore>,
     stream_memory: MemoryBudget,
     decode_memory: MemoryBudget,
 }
@@ -133,7 +138,7 @@ struct Client {
     user: Arc<str>,
     usage: Mutex<Usage>,
     /// Reference counts of large chunks in flight, by address, since identical watches share them.
-    chunks: Mutex<HashMap<Span, usize>>,
+    chunks: Mutex<HashMap<(ClientClass, Span), usize>>,
     stream_memory: MemoryPool,
     decode_memory: MemoryPool,
     throttle: ClientThrottle,
@@ -143,6 +148,24 @@ struct Client {
 struct Usage {
     long_running: usize,
     bytes: usize,
+    /// The part of `bytes` that system clients hold.
+    system_bytes: usize,
+}
+
+impl Usage {
+    fn add_bytes(&mut self, class: ClientClass, bytes: usize) {
+        self.bytes += bytes;
+        if class == ClientClass::System {
+            self.system_bytes += bytes;
+        }
+    }
+
+    fn remove_bytes(&mut self, class: ClientClass, bytes: usize) {
+        self.bytes -= bytes;
+        if class == ClientClass::System {
+            self.system_bytes -= bytes;
+        }
+    }
 }
 
 impl Clients {
@@ -171,12 +194,10 @@ impl Clients {
 
 impl ClientLimiter {
     pub fn new(limits: ClientLimits) -> Arc<ClientLimiter> {
-        let (_, long_running) = limits.long_running;
         Arc::new(ClientLimiter {
             limits,
             clients: Mutex::default(),
             total_usage: Mutex::default(),
-            tenant_long_running: Arc::new(Semaphore::new(long_running - long_running / SYSTEM_LONG_RUNNING_DIVISOR)),
             stream_memory: MemoryBudget::new(limits.stream_bytes),
             decode_memory: MemoryBudget::new(limits.decode_bytes),
         })
@@ -208,14 +229,7 @@ impl ClientLimiter {
             stream_memory: OnceLock::new(),
             response_bytes: OnceLock::new(),
         });
-        Ok(RequestUsage {
-            slot,
-            is_long_running: false,
-            tenant_long_running: None,
-            bytes: 0,
-            seat: None,
-            attachment: OnceLock::new(),
-        })
+        Ok(RequestUsage { slot, is_long_running: false, bytes: 0, seat: None, attachment: OnceLock::new() })
     }
 }
 
@@ -275,7 +289,8 @@ impl RequestSlot {
     pub fn charge_chunk(self: &Arc<Self>, bytes: Bytes) -> Result<Bytes, Status> {
         let is_charged = bytes.len() > SMALL_BODY_BYTES && self.stream_memory.get().is_none();
         let span = is_charged.then(|| (bytes.as_ptr() as usize, bytes.len()));
-        if let Some(key) = span {
+        if let Some(span) = span {
+            let key = (self.class, span);
             let mut chunks = self.client.chunks.lock();
             if !chunks.contains_key(&key) {
                 self.hold(bytes.len(), 0)?;
@@ -299,18 +314,22 @@ impl RequestSlot {
         if client.bytes > already_held && client.bytes + bytes > per_client {
             return Err(too_many(&self.client.user, client.bytes, "bytes of requests and responses buffered"));
         }
-        if total_used.bytes > already_held && total_used.bytes + bytes > total {
+        let reserve = self.class.reserve(total);
+        let is_full = total_used.bytes > already_held && total_used.bytes + bytes > total.saturating_add(reserve);
+        // Responses to writes are charged beyond the limit, which must not take the reserve away.
+        let fits_reserve = self.class == ClientClass::System && total_used.system_bytes + bytes <= reserve;
+        if is_full && !fits_reserve {
             return Err(overloaded("the server's request and response buffers are full"));
         }
-        client.bytes += bytes;
-        total_used.bytes += bytes;
+        client.add_bytes(self.class, bytes);
+        total_used.add_bytes(self.class, bytes);
         Ok(())
     }
 
     fn release(&self, long_running: usize, bytes: usize) {
         for mut usage in self.lock_usage() {
             usage.long_running -= long_running;
-            usage.bytes -= bytes;
+            usage.remove_bytes(self.class, bytes);
         }
     }
 }
@@ -333,8 +352,8 @@ impl AsRef<[u8]> for Chunk {
 
 impl Drop for Chunk {
     fn drop(&mut self) {
-        let Some(key) = self.span else { return };
-        if let Entry::Occupied(mut ref_count) = self.slot.client.chunks.lock().entry(key) {
+        let Some(span) = self.span else { return };
+        if let Entry::Occupied(mut ref_count) = self.slot.client.chunks.lock().entry((self.slot.class, span)) {
             *ref_count.get_mut() -= 1;
             if *ref_count.get() == 0 {
                 ref_count.remove();
@@ -348,7 +367,6 @@ impl Drop for Chunk {
 pub struct RequestUsage {
     slot: Arc<RequestSlot>,
     is_long_running: bool,
-    tenant_long_running: Option<OwnedSemaphorePermit>,
     bytes: usize,
     seat: Option<SeatPermit>,
     /// The audit record of an upgraded connection, held only to be dropped with the request: see
@@ -374,13 +392,8 @@ impl RequestUsage {
         if client.long_running >= per_client {
             return Err(too_many(&self.slot.client.user, client.long_running, "watches and other streams open"));
         }
-        let full = || overloaded("the server has reached its limit of open watches and other streams");
-        if total_used.long_running >= total {
-            return Err(full());
-        }
-        if self.slot.class == ClientClass::Tenant {
-            let permit = self.slot.limiter.tenant_long_running.clone().try_acquire_owned();
-            self.tenant_long_running = Some(permit.map_err(|_| full())?);
+        if total_used.long_running >= total + self.slot.class.reserve(total) {
+            return Err(overloaded("the server has reached its limit of open watches and other streams"));
         }
         client.long_running += 1;
         total_used.long_running += 1;
@@ -398,7 +411,7 @@ impl RequestUsage {
     /// Charges bytes even beyond the limit.
     pub fn add(&mut self, bytes: usize) {
         for mut usage in self.slot.lock_usage() {
-            usage.bytes += bytes;
+            usage.add_bytes(self.slot.class, bytes);
         }
         self.bytes += bytes;
     }
@@ -534,11 +547,27 @@ mod tests {
         let lists = requests.each_ref().map(|request| request.slot().reserve_stream(1000).now_or_never().is_some());
         assert_eq!(lists, [true, true, false, true]);
 
-        let mut first = enter("d", Tenant);
-        first.mark_long_running().unwrap();
+        let mut earlier = [enter("d", Tenant), enter("d", Tenant)];
+        assert_eq!(earlier.each_mut().map(|request| code(request.mark_long_running())), [200, 200]);
         assert_eq!(requests.each_mut().map(|request| code(request.mark_long_running())), [200, 200, 429, 200]);
-        drop(first);
+        assert_eq!(code(enter("admin", System).mark_long_running()), 429, "the reserve is one watch");
+        drop(earlier);
         assert_eq!(code(requests[2].mark_long_running()), 200);
+    }
+
+    #[test]
+    fn system_clients_have_buffers_beyond_those_of_tenants() {
+        let limiter = ClientLimiter::new(ClientLimits { bytes: (100, 200), ..SMALL });
+        let enter = |user, class| limiter.enter(user, class).unwrap();
+        let mut tenants = [enter("a", Tenant), enter("b", Tenant), enter("c", Tenant)];
+        assert_eq!(tenants.each_mut().map(|request| code(request.hold(100))), [200, 200, 429]);
+        let mut node = enter("node", System);
+        assert_eq!(code(node.hold(20)), 200);
+        // The unread response to a write.
+        tenants[0].add(1000);
+        assert_eq!([code(node.hold(30)), code(node.hold(1))], [200, 429], "the reserve is 50 bytes");
+        drop((tenants, node));
+        assert_eq!(*limiter.total_usage.lock(), Usage::default());
     }
 
     #[test]

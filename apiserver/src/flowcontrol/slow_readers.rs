@@ -264,8 +264,8 @@ mod tests {
     #[tokio::test]
     async fn uncharged_stream_is_sent_while_the_buffers_are_full() {
         let limiter = ClientLimiter::new(DEFAULT_LIMITS);
-        let mut flood = limiter.enter("flood", ClientClass::Tenant).unwrap();
-        flood.hold(DEFAULT_LIMITS.bytes.1).unwrap();
+        let mut flood = limiter.enter("flood", ClientClass::System).unwrap();
+        flood.hold(2 * DEFAULT_LIMITS.bytes.1).unwrap();
         for is_charged in [true, false] {
             let chunk = Ok::<_, Infallible>(vec![b'x'; 2 * SMALL_BODY_BYTES]);
             let body = Body::from_stream(futures_util::stream::iter([chunk]));
