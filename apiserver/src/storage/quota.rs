@@ -135,7 +135,8 @@ impl QuotaGate {
         if !scope.is_system() {
             state.tenant_in_flight_bytes += bytes;
         }
-        let ops = baseline.complete(&scope, store_baseline, scope_baseline);
+        let mut ops = baseline.complete(&scope, store_baseline, scope_baseline);
+        ops.extend(baseline.raise_peak((size + state.in_flight).total_bytes()));
         Some(Reservation { gate: self, size: growth.size, scope: Some(scope), ops })
     }
 }

@@ -1,7 +1,7 @@
 //! A store that has reached its quota.
 
 use api::cluster_api::paths;
-use store::{MIN_QUOTA_BYTES, Quota};
+use store::{MIN_QUOTA_BYTES, Op, Priority, Quota, Txn};
 
 use super::*;
 use crate::{cluster::members::server_join_request, request::user::NODES};
@@ -191,6 +191,20 @@ async fn small_updates_neither_stop_other_namespaces_nor_get_new_headroom_from_a
     assert_eq!(cluster.call("POST", CONFIG_MAPS, config_map("b", "1")).await.code, 201);
     let snapshot = cluster.server.app.storage.store.raw().snapshot();
     assert!(snapshot.get(crate::storage::keys::QUOTA_BASELINES.as_bytes()).is_none());
+}
+
+#[tokio::test]
+async fn growth_during_a_rollback_leaves_the_headroom_whole() {
+    let cluster = Cluster::far_above_quota().await;
+    let controller = || Identity::master("system:kube-controller-manager");
+    assert_eq!(cluster.create_as(controller(), PODS, pod("before")).await, 201);
+    // 0.3.0 writes without regard to the baselines. This is more than all tenants may add, and less than the quota.
+    for index in 0..MIN_QUOTA_BYTES / 3 / RELEASE_BYTES {
+        let put = Op::Put { key: format!("/grown/{index}").into(), value: vec![0; RELEASE_BYTES].into(), lease: None };
+        let txn = Txn { then: vec![put], ..Txn::default() };
+        cluster.server.app.storage.store.raw().txn_with_priority(txn, Priority::Normal).await.unwrap();
+    }
+    assert_eq!(cluster.create_as(controller(), PODS, pod("after")).await, 201);
 }
 
 #[tokio::test]

@@ -42,7 +42,7 @@ pub struct Used {
 
 impl Headroom {
     pub fn allows(self, used: Used, quota_bytes: usize) -> bool {
-        let share = quota_bytes.max(store::MIN_QUOTA_BYTES) / SHARE_DIVISOR;
+        let share = share_bytes(quota_bytes);
         let limit = match self {
             Headroom::Create => share / 2,
             Headroom::Status => share / 4 * 3,
@@ -90,6 +90,10 @@ impl Scope {
             Scope::PeerSlices => true,
         }
     }
+}
+
+pub fn share_bytes(quota_bytes: usize) -> usize {
+    quota_bytes.max(store::MIN_QUOTA_BYTES) / SHARE_DIVISOR
 }
 
 pub fn is_peer_slice(key: &[u8]) -> bool {
