@@ -3,20 +3,16 @@
 use std::{
     fs::File,
     io::{self, Seek, Write},
-    os::{fd::AsRawFd, unix::fs::OpenOptionsExt},
     path::Path,
 };
 
 use apiserver::Snapshot;
-use nix::{
-    fcntl::{AT_FDCWD, AtFlags, OFlag},
-    unistd::linkat,
-};
 use reporting::{Context, Result, one_line};
 use store::SnapshotSummary;
 use utils::AtomicFile;
 
 use super::{decode, encode, passphrase::Passphrase};
+use crate::unnamed_file;
 
 /// It has been read back and verified.
 pub struct Draft {
@@ -31,10 +27,7 @@ impl Draft {
         passphrase: Option<&Passphrase>,
         write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> Result<Draft> {
-        let unnamed =
-            File::options().read(true).write(true).mode(0o600).custom_flags(OFlag::O_TMPFILE.bits()).open(dir);
-        // NFS and FAT have no unnamed files. There, the library deletes one as soon as it is open.
-        let mut file = unnamed.or_else(|_| tempfile::tempfile_in(dir))?;
+        let mut file = unnamed_file::create(dir)?;
         encode(&file, passphrase, |out| Ok(write(out)?))?;
         file.sync_all()?;
         file.rewind()?;
@@ -44,13 +37,10 @@ impl Draft {
 
     /// Gives it a name in its directory, durably. Also returns its size in bytes.
     pub fn publish(mut self, path: &Path, passphrase: Option<&Passphrase>) -> Result<(SnapshotSummary, u64)> {
-        let open_file = format!("/proc/self/fd/{}", self.file.as_raw_fd());
-        if linkat(AT_FDCWD, open_file.as_str(), AT_FDCWD, path, AtFlags::AT_SYMLINK_FOLLOW).is_ok() {
+        if unnamed_file::link(&self.file, path).is_ok() {
             self.file.sync_all()?;
-            File::open(path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new(".")))?
-                .sync_all()?;
+            File::open(unnamed_file::dir_of(path))?.sync_all()?;
         } else {
-            // The name is taken, or the file was deleted and cannot be linked again.
             let temp_path = path.with_added_extension("next");
             AtomicFile::new(path).temp_path(temp_path.clone()).write_with(|copy| {
                 self.copy_to(copy)?;
