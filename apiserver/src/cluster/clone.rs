@@ -98,7 +98,7 @@ pub struct Source<R> {
 impl<R: Read + Seek> Source<R> {
     pub fn open(mut archive: R) -> Result<Source<R>, Error> {
         archive.rewind().map_err(Error::Snapshot)?;
-        let head = Snapshot::read_filtered(&mut archive, |kv| kv.key == keys::ENCRYPTION).map_err(Error::Snapshot)?;
+        let head = Snapshot::read_head(&mut archive).map_err(Error::Snapshot)?;
         Ok(Source { archive, head })
     }
 

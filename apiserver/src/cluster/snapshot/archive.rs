@@ -9,7 +9,7 @@ use store::{Export, KeyValue, SnapshotSummary};
 use utils::{memory, text::size};
 
 use super::{Snapshot, SnapshotKeys};
-use crate::util::data_dir::SHARED_FILES;
+use crate::{storage::keys::ENCRYPTION, util::data_dir::SHARED_FILES};
 
 /// The format of data directories and snapshots. Increment it when the previous release would misread them.
 pub const DATA_FORMAT: u32 = 1;
@@ -51,6 +51,11 @@ impl Snapshot {
     pub fn read_filtered(archive: impl Read, mut keep: impl FnMut(&KeyValue) -> bool) -> io::Result<Snapshot> {
         let (keys, store) = read(archive, u64::MAX, |entry| Export::read_filtered(entry, &mut keep))?;
         Ok(Snapshot { store, keys })
+    }
+
+    /// Verifies an archive, and keeps only the data keys of its store.
+    pub fn read_head(archive: impl Read) -> io::Result<Snapshot> {
+        Snapshot::read_filtered(archive, |kv| kv.key == ENCRYPTION)
     }
 
     /// Verifies an archive, and keeps no value of its store.

@@ -118,12 +118,6 @@ impl<'a> Restore<'a> {
     }
 }
 
-/// Restores into a scratch directory, from which no server will start.
-pub fn unpack(dir: &Path, snapshot: Snapshot) -> Result<SnapshotSummary> {
-    Comparison::of(dir, &snapshot.keys)?.write_missing(dir)?;
-    store::restore(&store::Config::new(dir.join("store")), snapshot.store).context("restore the store")
-}
-
 /// Makes a snapshot of a store that was set aside, with the keys of the data directory.
 pub fn read_kept_store(kept: &Path, data_dir: &Path) -> Result<Snapshot> {
     let name = kept.display();

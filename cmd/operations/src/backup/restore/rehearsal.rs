@@ -1,4 +1,4 @@
-//! Rehearses a restore: restores the store and each volume in turn, checks it, and deletes it.
+//! Rehearses a restore: decrypts every object of the store, and restores, checks and deletes each volume in turn.
 //!
 //! Invariant: it connects to nothing but the repository, and writes only to its scratch directory.
 
@@ -16,7 +16,6 @@ use std::{
 };
 
 use apiserver::Snapshot;
-use backup::Kind;
 use futures_util::FutureExt;
 use machine::signals::shutdown_requested;
 use nix::sys::statvfs::statvfs;
@@ -33,8 +32,7 @@ use node::{
     },
 };
 use reporting::{Cause, Context, Error, Reporter, Result, ensure};
-use store::Store;
-use tokio::{runtime::Handle, task::spawn_blocking};
+use tokio::task::spawn_blocking;
 use utils::text::{count, escape, size};
 
 use self::scratch::Scratch;
@@ -45,15 +43,11 @@ use crate::{
         manifest::{SNAPSHOT_FILE, SavedVolume},
         objects,
     },
-    snapshot::restore,
+    snapshot::restore::keys,
 };
 
 /// Unlike `/tmp`, it is rarely in memory.
 const DEFAULT_SCRATCH_DIR: &str = "/var/tmp";
-/// An open store has a checkpoint beside its snapshot, which may be twice as large.
-const STORE_SIZE_FACTOR: u64 = 3;
-/// A restored store is in memory whole, perhaps beside a running one. A larger one is only read and checked.
-const COMMAND_MEMORY_DIVISOR: u64 = 8;
 /// How long an interrupted rehearsal may take to stop. It may be waiting for a repository that does not respond.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -64,16 +58,10 @@ pub struct Rehearsed {
 }
 
 pub async fn run(backup: Selection, scratch_dir: Option<PathBuf>, reporter: &Reporter) -> Result<Rehearsed> {
-    let max_store_bytes = utils::memory::total_bytes() / COMMAND_MEMORY_DIVISOR;
-    run_on(backup.open(None, reporter).await?, scratch_dir, max_store_bytes, reporter).await
+    run_on(backup.open(None, reporter).await?, scratch_dir, reporter).await
 }
 
-pub(crate) async fn run_on(
-    source: Source,
-    scratch_dir: Option<PathBuf>,
-    max_store_bytes: u64,
-    reporter: &Reporter,
-) -> Result<Rehearsed> {
+pub(crate) async fn run_on(source: Source, scratch_dir: Option<PathBuf>, reporter: &Reporter) -> Result<Rehearsed> {
     ensure!(
         node::preflight::is_root() || source.manifest.volumes.iter().all(|volume| volume.path.is_none()),
         "only root can restore the owners of the files in volumes: run this with sudo"
@@ -81,11 +69,11 @@ pub(crate) async fn run_on(
     let id = source.id.clone();
     let parent = scratch_dir.or_else(|| std::env::var_os("TMPDIR").filter(|it| !it.is_empty()).map(PathBuf::from));
     let parent = parent.as_deref().unwrap_or(Path::new(DEFAULT_SCRATCH_DIR));
-    let outcomes = rehearse_in(parent, source, max_store_bytes, reporter).await?;
+    let outcomes = rehearse_in(parent, source, reporter).await?;
     Ok(Rehearsed { id, outcomes })
 }
 
-async fn rehearse_in(parent: &Path, source: Source, max_store_bytes: u64, reporter: &Reporter) -> Result<Vec<Outcome>> {
+async fn rehearse_in(parent: &Path, source: Source, reporter: &Reporter) -> Result<Vec<Outcome>> {
     let mut signal = std::pin::pin!(shutdown_requested());
     // The first poll installs the handlers.
     ensure!(signal.as_mut().now_or_never().transpose()?.is_none(), Cause::Interrupted);
@@ -93,13 +81,8 @@ async fn rehearse_in(parent: &Path, source: Source, max_store_bytes: u64, report
         .with_context(|| format!("cannot use {} (choose another directory with --scratch-dir)", parent.display()))?;
     let dir = scratch.path().to_owned();
     let is_interrupted = Arc::new(AtomicBool::new(false));
-    let rehearsal = Rehearsal {
-        source,
-        max_store_bytes,
-        reporter: reporter.clone(),
-        dir: dir.clone(),
-        is_interrupted: Arc::clone(&is_interrupted),
-    };
+    let rehearsal =
+        Rehearsal { source, reporter: reporter.clone(), dir: dir.clone(), is_interrupted: Arc::clone(&is_interrupted) };
     let mut work = spawn_blocking(move || rehearsal.run());
     let outcomes = tokio::select! {
         outcomes = &mut work => outcomes?,
@@ -120,7 +103,6 @@ pub type Outcome = Result<String>;
 struct Rehearsal {
     reporter: Reporter,
     source: Source,
-    max_store_bytes: u64,
     dir: PathBuf,
     is_interrupted: Arc<AtomicBool>,
 }
@@ -130,7 +112,7 @@ impl Rehearsal {
         let volumes = &self.source.manifest.volumes;
         self.check_space(volumes.iter().map(|volume| volume.bytes).max().unwrap_or(0))?;
         let mut outcomes = vec![
-            self.reporter.during("restoring the store", || self.restore_store()).context("cannot restore the store"),
+            self.reporter.during("checking the store", || self.check_store()).context("cannot restore the store"),
             self.read_objects().context("cannot read the objects of the namespaces"),
         ];
         for volume in volumes {
@@ -140,29 +122,17 @@ impl Rehearsal {
         Ok(outcomes)
     }
 
-    fn restore_store(&self) -> Outcome {
-        let reader = &self.source.reader;
-        let archive = &mut reader.open(Path::new(SNAPSHOT_FILE))?;
-        let archive = Interruptible { content: archive, is_interrupted: &self.is_interrupted };
-        let bytes = if let Kind::File { size } = reader.entry(Path::new(SNAPSHOT_FILE))?.kind { size } else { 0 };
-        if bytes > self.max_store_bytes {
-            let revision = Snapshot::inspect(archive)?.revision;
-            return Ok(format!(
-                "store: ok as of revision {revision}, by its checksum: {} is too large to open here",
-                size(bytes)
-            ));
-        }
-        self.check_space(STORE_SIZE_FACTOR * bytes)?;
+    /// Reads the snapshot twice, so that its keys are known before any object.
+    fn check_store(&self) -> Outcome {
+        let open = || self.source.reader.open(Path::new(SNAPSHOT_FILE));
+        let is_interrupted = &*self.is_interrupted;
+        let head = Snapshot::read_head(Interruptible { content: &mut open()?, is_interrupted })?;
         let data_dir = self.dir.join("server");
-        let contents = restore::unpack(&data_dir, Snapshot::read(archive)?)?;
-        let objects = Handle::current().block_on(async {
-            let store = Store::open(store::Config::new(data_dir.join("store"))).await?;
-            let checked = apiserver::check_restored(&data_dir, &store);
-            store.shutdown().await?;
-            checked.map_err(Error::library)
-        })?;
+        keys::Comparison::of(&data_dir, &head.keys)?.write_missing(&data_dir)?;
+        let archive = Interruptible { content: &mut open()?, is_interrupted };
+        let objects = apiserver::check_restored(&data_dir, &head, archive).map_err(Error::library)?;
         fs::remove_dir_all(&data_dir)?;
-        Ok(format!("store: ok, {objects} objects as of revision {}", contents.revision))
+        Ok(format!("store: ok, {objects} objects as of revision {}", head.summary().revision))
     }
 
     fn read_objects(&self) -> Outcome {

@@ -9,10 +9,6 @@ use reporting::{Reporter, Result};
 use crate::backup::restore::{rehearsal, source::Source};
 
 const SCRATCH_DIR: &str = "/var/tmp";
-/// A larger store is only read and checked, since a second one would not fit beside the server's own.
-const MAX_STORE_BYTES: usize = 16 << 20;
-/// A restored store takes up to three times the size of its snapshot, and no part is larger than the whole backup.
-const SIZE_FACTOR: u64 = 3;
 /// This much of the disk stays free, which is well above the default thresholds for evictions.
 const RESERVED_PERCENT: u64 = 20;
 
@@ -34,9 +30,7 @@ impl Rehearsal {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let reporter = Reporter::to_log();
         let source = Source::open(&self.repository, Some(&self.backup.id), None, &reporter)?;
-        let max_store_bytes = utils::memory::fit(MAX_STORE_BYTES) as u64;
-        let rehearsed =
-            runtime.block_on(rehearsal::run_on(source, Some(SCRATCH_DIR.into()), max_store_bytes, &reporter))?;
+        let rehearsed = runtime.block_on(rehearsal::run_on(source, Some(SCRATCH_DIR.into()), &reporter))?;
         rehearsed.outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))?;
         Ok(format!("Restored backup {id} into a scratch directory, and checked it"))
     }
@@ -59,8 +53,9 @@ fn obstacle(backup: &Backup) -> Option<String> {
     }
 }
 
+/// No volume is larger than the whole backup.
 fn fits(backup_bytes: u64, free_bytes: u64, disk_bytes: u64) -> bool {
-    backup_bytes.saturating_mul(SIZE_FACTOR) <= free_bytes.saturating_sub(disk_bytes / 100 * RESERVED_PERCENT)
+    backup_bytes <= free_bytes.saturating_sub(disk_bytes / 100 * RESERVED_PERCENT)
 }
 
 #[cfg(test)]
@@ -69,6 +64,6 @@ mod tests {
 
     #[test]
     fn rehearsal_leaves_a_fifth_of_the_disk_free() {
-        assert!(fits(100, 500, 1000) && !fits(101, 500, 1000) && !fits(1, 100, 1000));
+        assert!(fits(300, 500, 1000) && !fits(301, 500, 1000) && !fits(1, 100, 1000));
     }
 }
