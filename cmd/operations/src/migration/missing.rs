@@ -17,7 +17,7 @@ use super::{
     order::{self, Stage},
     ownership,
     plan::is_equivalent,
-    select::{self, Reason, Selection},
+    select::{self, Reason},
 };
 use crate::cluster::Cluster;
 
@@ -33,33 +33,6 @@ const MAX_SERVER_ERRORS_IN_A_ROW: usize = 10;
 const ACCOUNT: (&str, &str) = ("", "ServiceAccount");
 const CLAIM: (&str, &str) = ("", "PersistentVolumeClaim");
 const SECRET: (&str, &str) = ("", "Secret");
-
-pub struct Request {
-    pub selection: Selection,
-    pub origin: Origin,
-    /// Claims that could not get their data. They are not in `selection`.
-    pub failed_claims: Vec<ObjectId>,
-    pub dry_run: bool,
-}
-
-/// Creates the objects in dependency order, then restores their owners and field managers. See [`Creator`].
-pub async fn create(cluster: &Cluster, request: Request, reporter: &Reporter) -> Result<()> {
-    let Request { selection, origin, failed_claims, dry_run } = request;
-    let mut creator = Creator::new(cluster, origin, failed_claims, dry_run, reporter).await?;
-    selection.skipped.iter().for_each(|(id, reason)| creator.report_skipped(id, *reason));
-    for objects in selection.kept.chunk_by(|a, b| phase(order::stage(a)) == phase(order::stage(b))) {
-        let mut unfinished = Vec::new();
-        for saved in objects {
-            if creator.create(saved).await {
-                unfinished.push(saved);
-            }
-        }
-        for saved in unfinished {
-            creator.finish_object(saved).await;
-        }
-    }
-    creator.finish(&selection.kept)
-}
 
 /// The objects of a phase are finished before the next begins: their owners exist, and no new webhook can refuse that.
 pub fn phase(stage: Stage) -> u8 {

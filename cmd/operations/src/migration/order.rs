@@ -26,6 +26,13 @@ pub enum Stage {
     Admission,
 }
 
+impl Stage {
+    /// Whether its objects can be large or countless. No decision about another object depends on their content.
+    pub fn is_bulk(self) -> bool {
+        matches!(self, Stage::Config | Stage::Custom)
+    }
+}
+
 pub fn stage(object: &Value) -> Stage {
     stage_of(group_kind(object))
 }

@@ -25,7 +25,7 @@ impl Bulk {
     /// Returns false, and adds nothing, for an object of another kind.
     pub fn add(&mut self, object: &DeletedObject) -> bool {
         let stage = stage_of(object);
-        let Some(record) = object.record.filter(|_| matches!(stage, Stage::Config | Stage::Custom)) else {
+        let Some(record) = object.record.filter(|_| stage.is_bulk()) else {
             return false;
         };
         self.0.entry(stage).or_default().push(record);

@@ -1,5 +1,7 @@
 //! Restores a namespace or one of its claims into a running cluster. Workloads are created after their volumes.
 
+mod saved;
+
 use std::sync::Arc;
 
 use api::{
@@ -12,6 +14,7 @@ use reporting::{Cause, Context, Reporter, Result, ensure};
 use serde_json::{Value, json};
 use utils::text::size;
 
+use self::saved::Saved;
 use super::{external, report_volumes, volumes::Restorer};
 use crate::{
     backup::{
@@ -23,7 +26,7 @@ use crate::{
     local_volume::is_ephemeral,
     migration::{
         clean, group_kind,
-        missing::{self, FIELD_MANAGER, Origin, get_unless_deleting},
+        missing::{FIELD_MANAGER, get_unless_deleting},
         select,
     },
 };
@@ -69,7 +72,7 @@ impl std::fmt::Display for Scope {
 pub async fn restore(restorer: &Restorer, scope: &Scope, reporter: &Reporter) -> Result<()> {
     let (source, name) = (&restorer.source, &scope.namespace);
     let (reader, owned_name) = (Arc::clone(&source.reader), name.clone());
-    let objects = tokio::task::spawn_blocking(move || read_objects(&reader, &owned_name)).await??;
+    let Saved { objects, bulk } = tokio::task::spawn_blocking(move || saved::read(reader, owned_name)).await??;
     let find =
         |kind: &str, name: &str| objects.iter().find(|it| group_kind(it) == ("", kind) && meta::name(it) == name);
     let lacks = || format!("backup {} has no {scope}: without an ID, the newest backup that has it is used", source.id);
@@ -110,21 +113,8 @@ pub async fn restore(restorer: &Restorer, scope: &Scope, reporter: &Reporter) ->
         };
         selection.kept.retain(|object| group_kind(object) != ("", CLAIM) || !has_volume(object));
     }
-    let request =
-        missing::Request { selection, origin: Origin::Backup, failed_claims: Vec::new(), dry_run: scope.dry_run };
-    let created = missing::create(&restorer.cluster, request, reporter).await;
+    let created = bulk.create_with(&selection, &restorer.cluster, scope.dry_run, reporter).await;
     created.and(report_volumes(&missing, reporter))
-}
-
-fn read_objects(reader: &Reader, namespace: &str) -> Result<Vec<Value>> {
-    let mut objects = Vec::new();
-    objects::visit(reader, |object| {
-        let is_namespace = group_kind(&object) == ("", "Namespace");
-        if namespace == if is_namespace { meta::name(&object) } else { meta::namespace(&object) } {
-            objects.push(object);
-        }
-    })?;
-    Ok(objects)
 }
 
 /// The claim names its volume before that exists, so that no empty volume is provisioned for it.
