@@ -2,6 +2,9 @@
 //!
 //! A server of 0.3.0 writes only such copies, and leaves the peer sets as they are. So every node prefers a copy, and
 //! either form is deleted once the other is up to date.
+//!
+//! The slices of a copy are created and deleted one by one. Meanwhile one of them has the label [`INCOMPLETE`], and
+//! nodes prefer the set. A server of 0.3.0 removes that label, like any that it does not know.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,15 +14,16 @@ use k8s_openapi::{
     Resource,
     api::{core::v1::Node, discovery::v1::EndpointSlice, networking::v1::NetworkPolicy},
 };
+use serde_json::Value;
 use shared::{
-    network_policy::{MANAGER, PEER, PEER_SETS_FEATURE, PeerSelector},
+    network_policy::{INCOMPLETE, MANAGER, PEER, PEER_SETS_FEATURE, PeerSelector},
     views::pod::Pod,
 };
 
 use super::desired_endpoints;
 use crate::{
-    endpoints::slices::{MANAGED_BY, SliceReconciler, delete, deletes_last},
-    framework::plan::Plan,
+    endpoints::slices::{MANAGED_BY, SliceReconciler, delete},
+    framework::plan::{Action, ObjectRef, Plan, Step, Write},
 };
 
 /// Whether a Node has an agent that needs the copies.
@@ -53,11 +57,12 @@ pub fn plan(input: &Input<'_>) -> Plan {
     for slice in *slices {
         by_peer.entry(object::label(&**slice, PEER).unwrap_or_default()).or_default().push(slice);
     }
-    let mut writes = Vec::new();
+    let mut steps = Steps::default();
     for (peer_selector, pods) in *peers {
         let labels = BTreeMap::from([(MANAGED_BY, MANAGER), (PEER, &peer_selector.peer_id)]);
         let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
         let peer_slices = by_peer.remove(peer_selector.peer_id.as_str()).unwrap_or_default();
+        let mut writes = Vec::new();
         for &family in *families {
             let mut existing = peer_slices.clone();
             existing.retain(|slice| slice.address_type == family.name());
@@ -69,9 +74,69 @@ pub fn plan(input: &Input<'_>) -> Plan {
                 writes.extend(reconciler.plan(desired, existing));
             }
         }
+        steps.update_copy(&peer_slices, writes);
     }
-    writes.extend(by_peer.into_values().flatten().map(|slice| delete(slice)));
-    deletes_last(writes)
+    for peer_slices in by_peer.into_values() {
+        steps.delete_copy(peer_slices);
+    }
+    let Steps { first, creates, deletes, last } = steps;
+    [first, creates, deletes, last].into_iter().map(Step::parallel).fold(Plan::nothing(), Plan::then)
+}
+
+/// The writes of a plan, in order. Invariant: if any of them fails, a copy that it leaves partly created or partly
+/// deleted has a slice with [`INCOMPLETE`].
+#[derive(Default)]
+struct Steps {
+    /// The writes that add the label, and all that need not wait for it.
+    first: Vec<Write>,
+    /// The other slices of new copies.
+    creates: Vec<Write>,
+    deletes: Vec<Write>,
+    /// The deletion of each copy's last slice.
+    last: Vec<Write>,
+}
+
+impl Steps {
+    /// `writes` bring the `existing` slices of one copy up to date, and remove the label. It stays until a later plan
+    /// has no other slice to write.
+    fn update_copy(&mut self, existing: &[&Arc<EndpointSlice>], mut writes: Vec<Write>) {
+        self.deletes.extend(writes.extract_if(.., |write| matches!(write.action, Action::Delete { .. })));
+        if writes.len() > 1 {
+            if existing.is_empty() {
+                self.creates.extend(writes.drain(1..));
+            }
+            let marked = existing.iter().filter(|slice| is_marked(slice));
+            let marked: Vec<ObjectRef> = marked.map(|slice| ObjectRef::of(&***slice)).collect();
+            for write in &mut writes {
+                match &mut write.action {
+                    Action::Create { object, .. } if existing.is_empty() => mark(object),
+                    Action::Replace { target, object, .. } if marked.contains(target) => mark(object),
+                    _ => {}
+                }
+            }
+        }
+        self.first.extend(writes);
+    }
+
+    fn delete_copy(&mut self, mut slices: Vec<&Arc<EndpointSlice>>) {
+        slices.sort_by_key(|slice| is_marked(slice));
+        let Some(last) = slices.pop() else { return };
+        if !slices.is_empty() && !is_marked(last) {
+            let mut marked = EndpointSlice::clone(last);
+            marked.metadata.labels.get_or_insert_default().insert(INCOMPLETE.to_owned(), "true".to_owned());
+            self.first.push(Write::replace(&marked));
+        }
+        self.deletes.extend(slices.into_iter().map(|slice| delete(slice)));
+        self.last.push(delete(last));
+    }
+}
+
+fn is_marked(slice: &EndpointSlice) -> bool {
+    object::label(slice, INCOMPLETE).is_some()
+}
+
+fn mark(slice: &mut Value) {
+    slice["metadata"]["labels"][INCOMPLETE] = "true".into();
 }
 
 #[cfg(test)]
@@ -80,7 +145,48 @@ mod tests {
     use shared::network_policy;
 
     use super::*;
-    use crate::{framework::plan::Action, testing::running};
+    use crate::testing::running;
+
+    /// Describes each step. A `*` stands for the label.
+    fn describe(plan: &Plan) -> Vec<String> {
+        let label = |slice: &Value| if slice["metadata"]["labels"][INCOMPLETE].is_string() { "*" } else { "" };
+        let describe_write = |write: &Write| match &write.action {
+            Action::Create { object, .. } => format!("create{}", label(object)),
+            Action::Replace { target, object, .. } => format!("replace {}{}", target.name, label(object)),
+            Action::Delete { target, .. } => format!("delete {}", target.name),
+            other => panic!("{other:?}"),
+        };
+        plan.steps.iter().map(|step| Vec::from_iter(step.writes.iter().map(describe_write)).join(", ")).collect()
+    }
+
+    #[test]
+    fn copy_is_labelled_while_some_of_its_slices_are_missing() {
+        let spec = json!({"ingress": [{"from": [{"podSelector": {}}]}]});
+        let policy = json!({"metadata": {"name": "web", "namespace": "n", "uid": "u"}, "spec": spec});
+        let policy: NetworkPolicy = serde_json::from_value(policy).unwrap();
+        let mut pod = running("a", "n", Some(1));
+        pod.status.as_mut().unwrap().pod_ip = Some("10.0.0.1".to_owned());
+        let peers = [(network_policy::peer_selectors(&policy).remove(0), vec![Arc::new(pod)])];
+        let run = |peer_count: usize, slices: &[Arc<EndpointSlice>]| {
+            plan(&Input { policy: &policy, peers: &peers[..peer_count], slices, families: &[Family::V6, Family::V4] })
+        };
+        let creation = run(1, &[]);
+        assert_eq!(describe(&creation), ["create*", "create"]);
+        let mut slices = Vec::new();
+        for (write, name) in creation.writes().zip(["a", "b"]) {
+            let Action::Create { object, .. } = &write.action else { panic!("{write:?}") };
+            let mut slice: EndpointSlice = serde_json::from_value(object.clone()).unwrap();
+            slice.metadata.name = Some(name.to_owned());
+            slices.push(Arc::new(slice));
+        }
+        assert_eq!(describe(&run(1, &slices[..1])), ["replace a*, create"]);
+        assert_eq!(describe(&run(1, &slices)), ["replace a"]);
+        assert_eq!(describe(&run(0, &slices)), ["delete b", "delete a"]);
+        Arc::make_mut(&mut slices[0]).metadata.labels.as_mut().unwrap().remove(INCOMPLETE);
+        assert_eq!(run(1, &slices), Plan::nothing());
+        assert_eq!(describe(&run(0, &slices)), ["replace b*", "delete a", "delete b"]);
+        assert_eq!(describe(&run(0, &slices[..1])), ["delete a"]);
+    }
 
     #[test]
     fn each_peer_has_its_slices() {
@@ -115,7 +221,9 @@ mod tests {
         let mut slices = Vec::new();
         for write in run(&pods, &[]).writes() {
             let Action::Create { object, .. } = &write.action else { panic!("{write:?}") };
-            slices.push(Arc::new(serde_json::from_value::<EndpointSlice>(object.clone()).unwrap()));
+            let mut slice: EndpointSlice = serde_json::from_value(object.clone()).unwrap();
+            slice.metadata.labels.as_mut().unwrap().remove(INCOMPLETE);
+            slices.push(Arc::new(slice));
         }
         let summarize = |slice: &Arc<EndpointSlice>| {
             let addresses = slice

@@ -32,6 +32,8 @@ pub const MANAGER: &str = "networkpolicy-controller.minik8s.io";
 pub const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 /// The label that says whose addresses a slice lists: a [`PeerSetId`], or a [`Rule::peer_id`].
 pub const PEER: &str = "networkpolicy.minik8s.io/peer";
+/// For release 0.3.0: the label on one slice of a policy's copy of a peer set, while other slices of it may be missing.
+pub const INCOMPLETE: &str = "networkpolicy.minik8s.io/incomplete";
 
 /// In policies, the built-in ingress and cluster DNS count as pods of this namespace.
 pub const SYSTEM_NAMESPACE: &str = "kube-system";

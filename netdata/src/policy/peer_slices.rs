@@ -2,7 +2,7 @@
 //! selectors, and publishes the matching pod IPs. Pure.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap, HashSet},
     sync::Arc,
 };
 
@@ -44,6 +44,8 @@ impl PeerSource {
 pub struct PeerSlices<'s> {
     /// Those of one IP family. A source that has slices only in the other has an empty entry.
     by_source: HashMap<PeerSource, Vec<&'s EndpointSlice>>,
+    /// The copies that are being created or deleted.
+    incomplete: HashSet<PeerSource>,
     /// What [`PeerSlices::source`] has looked for.
     pub consulted: BTreeSet<PeerSource>,
 }
@@ -51,16 +53,20 @@ pub struct PeerSlices<'s> {
 impl<'s> PeerSlices<'s> {
     pub fn new(family: Family, slices: &'s [Arc<EndpointSlice>]) -> PeerSlices<'s> {
         let mut by_source: HashMap<PeerSource, Vec<&EndpointSlice>> = HashMap::new();
+        let mut incomplete = HashSet::new();
         for slice in slices {
             if let Some(source) = PeerSource::of_slice(slice) {
+                if slice.peer.as_ref().is_some_and(|peer| peer.is_incomplete) {
+                    incomplete.insert(source.clone());
+                }
                 by_source.entry(source).or_default().extend((slice.family == Some(family)).then_some(&**slice));
             }
         }
-        PeerSlices { by_source, consulted: BTreeSet::new() }
+        PeerSlices { by_source, incomplete, consulted: BTreeSet::new() }
     }
 
     /// Returns where a rule's peer is listed, or `None` for an `ipBlock`. A copy comes first: while a server of 0.3.0
-    /// leads, every peer has one, and the sets are stale.
+    /// leads, every peer has one, and the sets are stale. Only an incomplete copy yields to an existing set.
     pub fn source(&mut self, (namespace, uid): Owner<'_>, rule: &Rule<'_>, index: usize) -> Option<PeerSource> {
         let id = rule.peer_set(index)?;
         let set = PeerSource::Set { namespace: id.slice_namespace(namespace).to_owned(), id };
@@ -70,7 +76,8 @@ impl<'s> PeerSlices<'s> {
             peer_id: rule.peer_id(index),
         };
         self.consulted.extend([set.clone(), copy.clone()]);
-        Some(if self.by_source.contains_key(&copy) { copy } else { set })
+        let yields_to_set = self.incomplete.contains(&copy) && self.by_source.contains_key(&set);
+        Some(if self.by_source.contains_key(&copy) && !yields_to_set { copy } else { set })
     }
 
     pub fn of(&self, source: &PeerSource) -> impl Iterator<Item = &'s EndpointSlice> {

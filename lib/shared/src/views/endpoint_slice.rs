@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 
 use crate::{
-    network_policy::{MANAGED_BY, MANAGER, PEER},
+    network_policy::{INCOMPLETE, MANAGED_BY, MANAGER, PEER},
     views::service::{Protocol, port_number},
 };
 
@@ -68,6 +68,8 @@ pub struct PolicyPeerRef {
     pub owner_uid: String,
     /// The value of [`PEER`].
     pub peer_id: String,
+    /// Whether the slice has the [`INCOMPLETE`] label.
+    pub is_incomplete: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -132,7 +134,8 @@ impl From<full::EndpointSlice> for EndpointSlice {
             identity: ObjectIdentity::of(&full),
             service: object::label(&full, SERVICE_NAME_LABEL).map(Box::from),
             peer: peer.map(|(owner, name)| {
-                Box::new(PolicyPeerRef { owner_uid: owner.uid.clone(), peer_id: name.to_owned() })
+                let is_incomplete = object::label(&full, INCOMPLETE).is_some();
+                Box::new(PolicyPeerRef { owner_uid: owner.uid.clone(), peer_id: name.to_owned(), is_incomplete })
             }),
             is_headless: object::label(&full, HEADLESS).is_some(),
             is_of_gateway: object::label(&full, MANAGED_BY) == Some(GATEWAY_MANAGER),

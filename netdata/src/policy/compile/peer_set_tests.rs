@@ -73,6 +73,18 @@ fn peer_is_read_from_its_copy_or_else_from_the_namespace_of_its_set() {
 }
 
 #[test]
+fn incomplete_copy_is_read_only_without_the_set() {
+    let policy = policy("a", &to_all_namespaces());
+    let peer = peer_selectors(&policy).remove(0);
+    let mut marked = slice("a", &peer.peer_id, [1]);
+    Arc::make_mut(&mut marked).peer.as_mut().unwrap().is_incomplete = true;
+    let mut slices = vec![marked, slice("a", &peer.peer_id, [])];
+    assert_eq!(allowed(&policy, &slices), "10.0.0.1");
+    slices.push(slice("kube-system", peer.set.as_str(), [3]));
+    assert_eq!(allowed(&policy, &slices), "10.0.0.3");
+}
+
+#[test]
 fn ip_block_with_a_named_port_reads_no_set() {
     let to = |peer: Value| policy("a", &json!({"to": [peer], "ports": [{"port": "http"}]}));
     let of_pods = to(json!({"podSelector": {}}));
