@@ -3,7 +3,7 @@
 //! - `requests`, `hosts`: the certificates that objects request, and which namespace may get one for a host
 //! - `certificate`, `renewal_info`: when a certificate is due
 //! - `backoff`, `plan`: when it may be ordered, and which is next
-//! - `controller`, `watches`: the loop and its inputs; `storage`: its Secrets and ConfigMaps
+//! - `controller`, `watches`: the loop and its inputs; `storage`, `secret_cache`: its Secrets and ConfigMaps
 //! - `account`, `order`, `transport`: the exchange with the CA
 //! - `http01`, `dns01`: the challenges, on the nodes and at a DNS provider
 //!
@@ -23,6 +23,7 @@ mod order;
 mod plan;
 mod renewal_info;
 mod requests;
+mod secret_cache;
 mod storage;
 #[cfg(test)]
 mod tests;

@@ -26,6 +26,7 @@ use super::{
     plan,
     renewal_info::RenewalSchedule,
     requests::{self, Event, Request},
+    secret_cache::SecretCache,
     storage::Storage,
     transport::Transport,
     watches::Watches,
@@ -88,6 +89,7 @@ struct State {
     /// When to remove the TXT records of earlier orders. `None` if there are none.
     clean_up_at: Option<i64>,
     processing: Processing,
+    secrets: SecretCache,
 }
 
 impl AcmeController {
@@ -110,7 +112,7 @@ impl AcmeController {
 
     /// Returns the seconds until the next reconcile.
     async fn reconcile(&self, watches: &mut Watches, state: &mut State) -> client::Result<i64> {
-        let State { reported, renewals, clean_up_at, processing } = state;
+        let State { reported, renewals, clean_up_at, processing, secrets } = state;
         if clean_up_at.is_some_and(|time| time <= now()) {
             *clean_up_at = self.remove_dns_records().await.unwrap_or_else(|error| {
                 tracing::warn!(%error, "failed to update the list of TXT records of ACME challenges; retrying");
@@ -141,11 +143,12 @@ impl AcmeController {
             self.warn(warnings, reported);
             return Ok(REPEAT_SECONDS);
         }
-        watches.track(requests.by_secret.keys().chain([&self.storage.state_key]).cloned().collect());
+        let unchanged = watches.track(requests.by_secret.keys().chain([&self.storage.state_key]).cloned().collect());
+        secrets.retain(&unchanged);
         processing.0.retain(|secret, _| requests.by_secret.contains_key(secret));
         let mut states = Vec::new();
         for request in requests.by_secret.values() {
-            states.push((request, self.storage.secret_state(&request.secret).await?));
+            states.push((request, secrets.get(&self.storage, &request.secret).await?));
         }
         self.apply_renewal_info(renewals, &mut states).await;
         let backoff = self.storage.backoff().await?;
@@ -160,6 +163,8 @@ impl AcmeController {
         }
         let state = states.iter().find(|(other, _)| other.secret == request.secret);
         let current = state.and_then(|(_, state)| state.certificate());
+        // The next reconcile may come before the event for the new certificate, and must not order it again.
+        secrets.forget(&request.secret);
         self.attempt(request, current, backoff, processing).await.map(|()| 0)
     }
 

@@ -15,6 +15,7 @@ use kinds::{
     catalog::{Catalog, core},
     kind::Kind,
 };
+use parking_lot::Mutex;
 use shared::custom_cache::CustomCache;
 use tokio::{
     sync::{Notify, mpsc, watch},
@@ -35,7 +36,7 @@ pub struct Watches {
     /// The resources that `gateways` watches.
     gateway_kinds: Vec<Arc<ApiResource>>,
     gateways: CustomCache,
-    tracked: watch::Sender<BTreeSet<Key>>,
+    tracked: Arc<Mutex<Tracked>>,
     tracked_changed: Arc<Notify>,
     _tasks: JoinSet<()>,
 }
@@ -47,8 +48,9 @@ impl Watches {
             let (client, sender) = (client.clone(), sender.clone());
             tasks.spawn(async move { client.watch_kind::<Metadata, _>(Arc::clone(core(plural)), sender).await });
         }
-        let (tracked, tracked_changed) = (watch::Sender::new(BTreeSet::new()), Arc::new(Notify::new()));
-        tasks.spawn(filter_events(events, tracked.subscribe(), Arc::clone(&tracked_changed)));
+        let tracked = Arc::new(Mutex::new(Tracked::default()));
+        let tracked_changed = Arc::new(Notify::new());
+        tasks.spawn(filter_events(events, Arc::clone(&tracked), Arc::clone(&tracked_changed)));
         Watches {
             ingresses: caches.ingresses.subscribe(),
             classes: caches.ingress_classes.subscribe(),
@@ -75,9 +77,10 @@ impl Watches {
         self.gateways.snapshot()
     }
 
-    /// Sets the Secrets and ConfigMaps whose changes matter. Call it before reading them.
-    pub fn track(&self, keys: BTreeSet<Key>) {
-        self.tracked.send_replace(keys);
+    /// Sets the Secrets and ConfigMaps whose changes matter. Call it before reading them. Returns those of the previous
+    /// call that have not changed since.
+    pub fn track(&self, keys: BTreeSet<Key>) -> BTreeSet<Key> {
+        self.tracked.lock().replace(keys)
     }
 
     pub async fn changed(&mut self) {
@@ -92,19 +95,48 @@ impl Watches {
     }
 }
 
+/// The Secrets and ConfigMaps whose changes matter.
+#[derive(Default)]
+pub struct Tracked {
+    keys: BTreeSet<Key>,
+    /// Those of `keys` that have had no event since they were set.
+    unchanged: BTreeSet<Key>,
+}
+
+impl Tracked {
+    /// Returns the previous keys that have not changed.
+    pub fn replace(&mut self, keys: BTreeSet<Key>) -> BTreeSet<Key> {
+        self.keys.clone_from(&keys);
+        std::mem::replace(&mut self.unchanged, keys)
+    }
+
+    /// Returns whether the change matters.
+    pub fn record_change(&mut self, key: &Key) -> bool {
+        self.unchanged.remove(key);
+        self.keys.contains(key)
+    }
+}
+
 /// A task of its own, so that the watches do not stall during an order.
 async fn filter_events(
     mut events: mpsc::Receiver<(Arc<Kind>, DynamicEvent)>,
-    tracked: watch::Receiver<BTreeSet<Key>>,
+    tracked: Arc<Mutex<Tracked>>,
     changed: Arc<Notify>,
 ) {
     while let Some((_, event)) = events.recv().await {
         let is_relevant = match event {
             DynamicEvent::Put(object) | DynamicEvent::Deleted(object) => {
-                tracked.borrow().contains(&Key::new(object.namespace, object.name))
+                tracked.lock().record_change(&Key::new(object.namespace, object.name))
             }
-            DynamicEvent::Listed(_) => true,
-            DynamicEvent::ListFailed => false,
+            // In both cases, events were missed.
+            DynamicEvent::Listed(_) => {
+                tracked.lock().unchanged.clear();
+                true
+            }
+            DynamicEvent::ListFailed => {
+                tracked.lock().unchanged.clear();
+                false
+            }
         };
         if is_relevant {
             changed.notify_one();
