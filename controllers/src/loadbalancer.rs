@@ -5,6 +5,7 @@
 mod contention;
 pub(crate) mod controller;
 pub mod grants;
+mod index;
 pub mod listeners;
 pub mod pool;
 mod reservations;

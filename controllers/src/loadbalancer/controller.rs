@@ -40,6 +40,7 @@ use crate::{
         self, Input, Servers,
         contention::{self, Contention},
         grants::{self, Request, Review},
+        index,
         listeners::{self, HostPortUsers, Listeners},
         pool::{self, Allocations, Pool, PoolState},
         reservations, sharing,
@@ -53,6 +54,7 @@ const UPGRADE_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 const UPGRADE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
+    index::add_to(&builder.caches().services);
     let controller = Arc::new(LoadBalancerController {
         caches: builder.caches().clone(),
         pool: config.load_balancer_pool.clone(),
@@ -201,7 +203,8 @@ impl LoadBalancerController {
         }
         let (mut nodes, services) = (self.caches.nodes.read()?.list(), self.caches.services.read()?.list());
         let servers = Servers::of(self.caches.slices.read()?.get("default", "kubernetes").as_deref());
-        input.review = self.review(service, &services, &nodes, &servers, now)?;
+        let rivals = index::rivals(self.caches.services.read()?, service);
+        input.review = self.review(service, &rivals, &nodes, &servers, now)?;
         let pool_state = PoolState {
             pool: &self.pool,
             services: &services,
@@ -214,7 +217,7 @@ impl LoadBalancerController {
             sharing::grant_ports(&mut input.review, service, &input.allocations, &services);
         }
         let is_granted = |port: &Port| input.review.grant.as_ref().is_some_and(|grant| grant.ports.contains(port));
-        input.foreign_ips = grants::foreign_external_ips(service, &services, is_granted);
+        input.foreign_ips = grants::foreign_external_ips(service, &rivals, is_granted);
         // With `externalTrafficPolicy: Local`, publish only the nodes that have a ready endpoint.
         if input.owns_addresses && is_local(service) {
             let slices = self.caches.slices_of(&Key::of(service))?;
@@ -232,8 +235,8 @@ impl LoadBalancerController {
     fn warnings(&self, service: &Service) -> Result<Vec<EventNote>, NotSynced> {
         let mut warnings = Vec::new();
         if loadbalancer::node_ports(service).next().is_some() {
-            let services = self.caches.services.read()?.list();
-            warnings.extend(taken_node_port(service, &services, &self.caches.nodes.read()?.list()));
+            let rivals = index::node_port_rivals(self.caches.services.read()?, service);
+            warnings.extend(taken_node_port(service, &rivals, &self.caches.nodes.read()?.list()));
         }
         if has_session_affinity(service) {
             warnings.extend(unused_endpoints(service, &self.caches.slices_of(&Key::of(service))?));

@@ -27,6 +27,7 @@ const PROGRAM_REPORT_DELAY: SignedDuration = SignedDuration::from_secs(60);
 
 /// The cluster state that the review of one Service depends on.
 pub struct Cluster<'a> {
+    /// Includes all that hold one of its ports, or have one of its `externalIPs` as their load balancer address.
     pub services: &'a [Arc<Service>],
     pub nodes: &'a [Arc<Node>],
     pub servers: &'a Servers,
