@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use api::well_known::VOLUME_NODE_LABEL;
 use client::{Change, Client, Key, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod as WholePod};
 use parking_lot::Mutex;
 use shared::{
-    storage::{candidates_for, claim_ref, claimed_by, class, volume_name},
+    storage::{SELECTED_NODE_ANNOTATION, candidates_for, claim_ref, claimed_by, class, volume_name},
     views::pod::Pod,
 };
 
@@ -53,7 +54,10 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
             keys_for_class(&for_classes, &change.key.name)
         })
         .try_on(&caches.nodes, "a node was added or deleted", move |change: &Change<Node>| {
-            Ok(if change.old.is_some() == change.new.is_some() { Vec::new() } else { claims_and_volumes(&for_nodes)? })
+            if change.old.is_some() == change.new.is_some() {
+                return Ok(Vec::new());
+            }
+            Ok(keys_for_node(&change.key.name, &for_nodes.claims_for_volume("")?, &for_nodes.volumes.read()?.list()))
         })
         .try_on(&caches.pods, "a pod started or stopped using claims", move |change| keys_for_pod(&for_pods, change));
     builder.run_if_enabled(
@@ -116,8 +120,11 @@ fn keys_for_pod(caches: &Caches, change: &Change<Pod>) -> Result<Vec<Key>, NotSy
     Ok(keys)
 }
 
-fn claims_and_volumes(caches: &Caches) -> Result<Vec<Key>, NotSynced> {
-    Ok([all_keys(&caches.claims)?, all_keys(&caches.volumes)?].concat())
+/// Returns the pending claims for which a node is selected, and its local volumes. No other plan reads the node.
+fn keys_for_node(name: &str, pending: &[Arc<PersistentVolumeClaim>], volumes: &[Arc<PersistentVolume>]) -> Vec<Key> {
+    let claims = pending.iter().filter(|claim| object::annotation(&***claim, SELECTED_NODE_ANNOTATION) == Some(name));
+    let volumes = volumes.iter().filter(|volume| object::label(&***volume, VOLUME_NODE_LABEL) == Some(name));
+    claims.map(|claim| Key::of(&**claim)).chain(volumes.map(|volume| Key::of(&**volume))).collect()
 }
 
 /// Returns the pods with an ephemeral claim of this name, which starts with the pod name and a hyphen.
@@ -190,7 +197,7 @@ impl Controller for PersistentVolumeController {
     const WORKERS: usize = 1;
 
     fn keys(&self) -> Result<Vec<Key>, NotSynced> {
-        claims_and_volumes(&self.caches)
+        Ok([all_keys(&self.caches.claims)?, all_keys(&self.caches.volumes)?].concat())
     }
 
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
@@ -250,5 +257,26 @@ impl PersistentVolumeController {
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(error.into()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn node_enqueues_only_its_own_claims_and_volumes() {
+        let claims = ["a", "b"].map(|node| -> Arc<PersistentVolumeClaim> {
+            let metadata = json!({"namespace": "n", "name": node, "annotations": {SELECTED_NODE_ANNOTATION: node}});
+            Arc::new(from_value(json!({"metadata": metadata})).expect("a claim"))
+        });
+        let volumes = ["a", "b"].map(|node| -> Arc<PersistentVolume> {
+            let metadata = json!({"name": node, "labels": {VOLUME_NODE_LABEL: node}});
+            Arc::new(from_value(json!({"metadata": metadata})).expect("a volume"))
+        });
+        assert_eq!(keys_for_node("a", &claims, &volumes), [Key::new("n", "a"), Key::new("", "a")]);
+        assert!(keys_for_node("new", &claims, &volumes).is_empty());
     }
 }
