@@ -27,6 +27,19 @@ impl CsiConstraints {
         limits.any(|(driver, _)| new.iter().any(|(name, _)| name == driver))
     }
 
+    /// Returns the nodes on which `new` volumes could exceed a limit, given an upper bound of each node's volumes.
+    pub fn nodes_near_limit<'n>(
+        new: &BTreeSet<CsiVolume>,
+        nodes: &'n [Arc<CSINode>],
+        upper_bounds: &HashMap<&str, usize>,
+    ) -> HashSet<&'n str> {
+        let near_limit = nodes.iter().map(|node| &**node).filter(|node| {
+            let count = upper_bounds.get(object::name(*node)).copied().unwrap_or(0) + new.len();
+            limits(node).any(|(driver, limit)| count > limit && new.iter().any(|(name, _)| name == driver))
+        });
+        near_limit.map(object::name).collect()
+    }
+
     /// Computes the constraints for `new` volumes, given the `attached` ones by node name. `is_required` says whether
     /// a driver's CSIDriver sets `preventPodSchedulingIfMissing`.
     pub fn compute(
@@ -99,6 +112,11 @@ mod tests {
             CsiConstraints::are_limited(&volumes(&["d/x"]), &nodes)
                 && !CsiConstraints::are_limited(&volumes(&["e/x"]), &nodes)
         );
+        for (upper_bound, expected) in [(1, &["none"][..]), (2, &["none", "two"])] {
+            let upper_bounds = HashMap::from([("two", upper_bound), ("any", 100)]);
+            let near_limit = CsiConstraints::nodes_near_limit(&volumes(&["d/x"]), &nodes, &upper_bounds);
+            assert_eq!(near_limit, expected.iter().copied().collect::<HashSet<&str>>());
+        }
         for (new, attached, fits) in [
             (&["d/x"][..], &["d/a"][..], true),
             (&["d/x"], &["d/a", "d/b"], false),

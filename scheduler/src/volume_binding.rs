@@ -290,14 +290,17 @@ impl VolumeCaches {
         let csi_nodes = self.csi_nodes.read()?.list();
         let mut attached: HashMap<String, BTreeSet<CsiVolume>> = HashMap::new();
         if CsiConstraints::are_limited(&new, &csi_nodes) {
-            for (node, other) in others
-                .filter(|other| !other.volume_claims.is_empty())
-                .filter_map(|other| Some((other.node.as_ref()?, other)))
-            {
-                attached.entry(node.clone()).or_default().extend(self.csi_volumes(other)?);
-            }
+            let others: Vec<&PodInfo> = others.filter(|other| !other.volume_claims.is_empty()).collect();
             // A volume may still be attached after its pod is gone.
-            for attachment in self.attachments.read()?.list() {
+            let attachments = self.attachments.read()?.list();
+            // Looking up a volume is the costly part, and matters only on a node that could be full.
+            let upper_bounds = volume_upper_bounds(&others, &attachments);
+            let near_limit = CsiConstraints::nodes_near_limit(&new, &csi_nodes, &upper_bounds);
+            for other in &others {
+                let Some(node) = other.node.as_deref().filter(|node| near_limit.contains(*node)) else { continue };
+                attached.entry(node.to_owned()).or_default().extend(self.csi_volumes(other)?);
+            }
+            for attachment in attachments.iter().filter(|it| near_limit.contains(it.spec.node_name.as_str())) {
                 let name = attachment.spec.source.persistent_volume_name.as_deref().unwrap_or_default();
                 let volume = self.volumes.read()?.get("", name).and_then(|volume| csi_volume(&volume));
                 attached.entry(attachment.spec.node_name.clone()).or_default().extend(volume);
@@ -328,6 +331,20 @@ impl VolumeCaches {
         }
         Ok(volumes)
     }
+}
+
+/// Returns how many volumes each node has at most: one for each claim of its pods, and one for each attachment.
+fn volume_upper_bounds<'a>(pods: &[&'a PodInfo], attachments: &'a [Arc<VolumeAttachment>]) -> HashMap<&'a str, usize> {
+    let mut counts: HashMap<&str, usize> = HashMap::new();
+    for &pod in pods {
+        if let Some(node) = pod.node.as_deref() {
+            *counts.entry(node).or_default() += pod.volume_claims.len();
+        }
+    }
+    for attachment in attachments {
+        *counts.entry(attachment.spec.node_name.as_str()).or_default() += 1;
+    }
+    counts
 }
 
 /// Holds pods back during the last steps of a volume's move. The update that ends the hold wakes them.
