@@ -15,11 +15,23 @@ pub fn is_aggregated(role: &ClusterRole) -> bool {
     role.aggregation_rule.is_some()
 }
 
+/// Returns whether an aggregated role's plan reads another role, given its versions before and after a change.
+pub fn depends_on(role: &ClusterRole, versions: &[&ClusterRole]) -> bool {
+    let selectors = selectors(role);
+    versions.iter().any(|changed| {
+        object::name(*changed) == object::name(role)
+            || selectors.iter().any(|selector| selector.matches(changed.metadata.labels.as_ref()))
+    })
+}
+
+fn selectors(role: &ClusterRole) -> Vec<Selector> {
+    let selectors = role.aggregation_rule.iter().flat_map(|rule| rule.cluster_role_selectors.iter().flatten());
+    selectors.filter_map(|label_selector| Selector::from_json(&value(label_selector)).ok()).collect()
+}
+
 /// Updates an aggregated role with the rules of the selected roles, ordered by role name.
 pub fn plan(role: &ClusterRole, roles: &[Arc<ClusterRole>]) -> Plan {
-    let selectors = role.aggregation_rule.iter().flat_map(|rule| rule.cluster_role_selectors.iter().flatten());
-    let selectors: Vec<Selector> =
-        selectors.filter_map(|label_selector| Selector::from_json(&value(label_selector)).ok()).collect();
+    let selectors = selectors(role);
     let is_selected = |candidate: &&Arc<ClusterRole>| {
         let labels = candidate.metadata.labels.as_ref();
         object::name(&***candidate) != object::name(role) && selectors.iter().any(|selector| selector.matches(labels))
@@ -52,6 +64,17 @@ mod tests {
         let mut role = json!({"metadata": {"name": name, "labels": labels}});
         role.as_object_mut().expect("an object").extend(rest.as_object().expect("an object").clone());
         Arc::new(serde_json::from_value(role).expect("a role"))
+    }
+
+    #[test]
+    fn depends_only_on_itself_and_the_roles_that_it_selects_or_selected() {
+        let rule = json!({"aggregationRule": {"clusterRoleSelectors": [{"matchLabels": {"to-view": "true"}}]}});
+        let view = role("view", json!({}), rule);
+        let selected = role("a", json!({"to-view": "true"}), json!({}));
+        let unselected = role("a", json!({}), json!({}));
+        assert!(depends_on(&view, &[&*view]));
+        assert!(depends_on(&view, &[&*selected, &*unselected]));
+        assert!(!depends_on(&view, &[&*unselected]));
     }
 
     #[test]

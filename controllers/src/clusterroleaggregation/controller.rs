@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use client::{Key, NotSynced};
 use jiff::Timestamp;
+use k8s_openapi::api::rbac::v1::ClusterRole;
 
 use crate::{
     clusterroleaggregation,
@@ -19,8 +20,11 @@ use crate::{
 pub fn start(builder: &mut ControllerBuilder<'_>) {
     let caches = builder.caches().clone();
     let trigger_caches = caches.clone();
-    let triggers = Triggers::new().try_on(&caches.cluster_roles, "a role changed", move |_| {
-        ClusterRoleAggregationController::aggregated_keys(&trigger_caches)
+    let triggers = Triggers::new().try_on(&caches.cluster_roles, "a role changed", move |change| {
+        let versions: Vec<&ClusterRole> = change.old.iter().chain(&change.new).map(|role| &**role).collect();
+        ClusterRoleAggregationController::aggregated_keys(&trigger_caches, |role| {
+            clusterroleaggregation::depends_on(role, &versions)
+        })
     });
     builder.run(Arc::new(ClusterRoleAggregationController { caches }), triggers);
 }
@@ -30,11 +34,11 @@ struct ClusterRoleAggregationController {
 }
 
 impl ClusterRoleAggregationController {
-    fn aggregated_keys(caches: &Caches) -> Result<Vec<Key>, NotSynced> {
+    fn aggregated_keys(caches: &Caches, predicate: impl Fn(&ClusterRole) -> bool) -> Result<Vec<Key>, NotSynced> {
         let roles = caches.cluster_roles.read()?.list();
         Ok(roles
             .iter()
-            .filter(|role| clusterroleaggregation::is_aggregated(role))
+            .filter(|role| clusterroleaggregation::is_aggregated(role) && predicate(role))
             .map(|role| Key::of(&**role))
             .collect())
     }
@@ -45,7 +49,7 @@ impl Controller for ClusterRoleAggregationController {
     const WORKERS: usize = 1;
 
     fn keys(&self) -> Result<Vec<Key>, NotSynced> {
-        ClusterRoleAggregationController::aggregated_keys(&self.caches)
+        ClusterRoleAggregationController::aggregated_keys(&self.caches, |_| true)
     }
 
     async fn plan(&self, item: &WorkItem, _now: Timestamp) -> Result<Plan, ReconcileError> {
