@@ -61,7 +61,7 @@ pub struct Input<'a> {
     /// Pods owned or selected by the set. Unrelated pods are ignored.
     pub pods: &'a [Arc<Pod>],
     pub revisions: &'a [Arc<ControllerRevision>],
-    /// The claims in its namespace.
+    /// Claims in its namespace, including all that are named after its templates.
     pub claims: &'a [Arc<PersistentVolumeClaim>],
     /// The error of the last attempt, if it failed.
     pub failure: Option<&'a str>,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api::meta::selector::Selector;
 use client::{Change, Key, NotSynced, object};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::{apps::v1::StatefulSet, core::v1::PersistentVolumeClaim};
 
 use crate::{
     framework::{
@@ -20,8 +20,12 @@ use crate::{
     statefulset,
 };
 
+/// Indexes claims by their key without the ordinal.
+const BY_PREFIX: &str = "prefix";
+
 pub fn start(builder: &mut ControllerBuilder<'_>) {
     let caches = builder.caches().clone();
+    caches.claims.add_index(BY_PREFIX, |claim| Vec::from_iter(claim_prefix(claim)));
     let claim_caches = caches.clone();
     let triggers = Triggers::new()
         .on(&caches.stateful_sets, "the set changed", |change| vec![change.key.clone()])
@@ -40,6 +44,19 @@ fn owners_of_deleted_claim(caches: &Caches, change: &Change<PersistentVolumeClai
     Ok(sets.map(|set| Key::of(&**set)).collect())
 }
 
+fn claim_prefix(claim: &PersistentVolumeClaim) -> Option<String> {
+    let (prefix, _) = object::name(claim).rsplit_once('-')?;
+    Some(format!("{}/{prefix}", object::namespace(claim)))
+}
+
+/// Returns the [`claim_prefix`] for each of a set's claim templates.
+fn claim_prefixes(set: &StatefulSet) -> Vec<String> {
+    let templates = set.spec.volume_claim_templates.iter().flatten();
+    templates
+        .map(|template| format!("{}/{}-{}", object::namespace(set), object::name(template), object::name(set)))
+        .collect()
+}
+
 struct StatefulSetController(Caches);
 
 impl Controller for StatefulSetController {
@@ -56,8 +73,10 @@ impl Controller for StatefulSetController {
             (&item.key.namespace, object::uid(&*set), Selector::from_typed(set.selector()));
         let pods = owned_or_matching(self.0.pods.read()?, namespace, uid, &selector);
         let revisions = owned_or_matching(self.0.revisions.read()?, namespace, uid, &selector);
-        let has_claims = set.spec.volume_claim_templates.as_ref().is_some_and(|templates| !templates.is_empty());
-        let claims = if has_claims { self.0.claims.read()?.list_in(namespace) } else { Vec::new() };
+        let mut claims = Vec::new();
+        for prefix in claim_prefixes(&set) {
+            claims.extend(self.0.claims.read()?.by_index(BY_PREFIX, &prefix));
+        }
         Ok(statefulset::plan(&statefulset::Input {
             set: &set,
             pods: &pods,
@@ -66,5 +85,23 @@ impl Controller for StatefulSetController {
             failure: item.failure.as_deref(),
             now,
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::meta;
+
+    #[test]
+    fn set_reads_only_its_own_claims() {
+        let mut set = StatefulSet { metadata: meta("web"), ..StatefulSet::default() };
+        let claim = |name: &str| PersistentVolumeClaim { metadata: meta(name), ..PersistentVolumeClaim::default() };
+        set.spec.volume_claim_templates = Some(vec![claim("my-data")]);
+        let own = statefulset::claims(&set, 12).next().expect("a claim");
+        assert_eq!(claim_prefixes(&set), Vec::from_iter(claim_prefix(&own)));
+        for other in ["my-data-db-0", "my-data-web-2-0", "data"] {
+            assert_ne!(claim_prefix(&claim(other)), claim_prefix(&own), "{other}");
+        }
     }
 }
