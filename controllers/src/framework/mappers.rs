@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use api::meta::selector::Selector;
 use client::{Change, CheckedCache, Key, NotSynced, Object, object};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use crate::framework::{caches::Caches, history::Revisioned};
 
@@ -41,6 +42,17 @@ pub fn potential_adopters<O: Object, K: Object>(
     Ok(matching.map(|owner| Key::of(&**owner)).collect())
 }
 
+/// Returns a selector to match against `objects`. It is parsed only if one of them has its `matchLabels`, because a
+/// mapper tries every selector of a namespace.
+pub fn selector_for<K: Object>(selector: Option<&LabelSelector>, objects: &[Arc<K>]) -> Selector {
+    let Some(selector) = selector else { return Selector::nothing() };
+    let has_labels = |candidate: &Arc<K>| {
+        let mut required = selector.match_labels.iter().flatten();
+        required.all(|(key, value)| object::label(&**candidate, key) == Some(value.as_str()))
+    };
+    if objects.iter().any(has_labels) { Selector::from_typed(selector) } else { Selector::nothing() }
+}
+
 /// Returns the changed object's old and new controllers of kind `O`.
 pub fn owners<O: Object, K: Object>(change: &Change<K>) -> Vec<Key> {
     let owner = |o: &Option<Arc<K>>| {
@@ -60,7 +72,9 @@ pub fn pod_mapper<S: Revisioned>(
     let caches = caches.clone();
     move |change| {
         let mut keys = owners::<S, _>(change);
-        keys.extend(potential_adopters(cache(&caches), change, |set| Selector::from_typed(set.selector()))?);
+        keys.extend(potential_adopters(cache(&caches), change, |set| {
+            selector_for(Some(set.selector()), change.new.as_slice())
+        })?);
         Ok(keys)
     }
 }
@@ -68,4 +82,22 @@ pub fn pod_mapper<S: Revisioned>(
 /// Returns the key of every object in a cache.
 pub fn all_keys<K: Object>(cache: &CheckedCache<K>) -> Result<Vec<Key>, NotSynced> {
     Ok(cache.read()?.list().iter().map(|object| Key::of(&**object)).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{labels, pod};
+
+    #[test]
+    fn selector_is_parsed_only_if_an_object_has_its_labels() {
+        let mut web = pod("web");
+        web.metadata.labels = Some(labels(&[("app", "web"), ("tier", "front")]));
+        let pods = [Arc::new(web)];
+        for (app, is_parsed) in [("web", true), ("db", false)] {
+            let selector = LabelSelector { match_labels: Some(labels(&[("app", app)])), match_expressions: None };
+            assert_eq!(selector_for(Some(&selector), &pods).required_label().is_some(), is_parsed, "{app}");
+        }
+        assert!(selector_for(Some(&LabelSelector::default()), &pods).is_everything());
+    }
 }

@@ -13,7 +13,7 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::{Caches, matching, owned_or_matching},
-        mappers::{all_keys, potential_adopters},
+        mappers::{all_keys, potential_adopters, selector_for},
         plan::Plan,
         runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
@@ -43,7 +43,9 @@ fn affected_keys(caches: &Caches, change: &Change<Pod>) -> Result<Vec<Key>, NotS
     let job_names = [&change.old, &change.new].into_iter().flatten().filter_map(|pod| job::name_of(pod));
     let mut keys: Vec<Key> = job_names.map(|name| Key::new(&change.key.namespace, name)).collect();
     keys.dedup();
-    keys.extend(potential_adopters(&caches.jobs, change, selector)?);
+    let selector_of =
+        |job: &Job| selector_for(job.spec.as_ref().and_then(|spec| spec.selector.as_ref()), change.new.as_slice());
+    keys.extend(potential_adopters(&caches.jobs, change, selector_of)?);
     Ok(keys)
 }
 
