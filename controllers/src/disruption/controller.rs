@@ -1,12 +1,18 @@
 //! The disruption controller: updates PodDisruptionBudgets when their pods or the scale of their workloads change.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use api::meta::selector::Selector;
 use client::{Change, Client, Key, NotSynced, Object, object};
 
 use jiff::Timestamp;
-use k8s_openapi::{api::policy::v1::PodDisruptionBudget, apimachinery::pkg::apis::meta::v1::OwnerReference};
+use k8s_openapi::{
+    api::{apps::v1::ReplicaSet, policy::v1::PodDisruptionBudget},
+    apimachinery::pkg::apis::meta::v1::OwnerReference,
+};
 
 use shared::views::pod::Pod;
 
@@ -15,7 +21,7 @@ use crate::{
     framework::{
         builder::ControllerBuilder,
         caches::{Caches, matching},
-        mappers::all_keys,
+        mappers::{all_keys, selector_for},
         plan::Plan,
         runner::{Controller, ReconcileError, Triggers},
         scale::{ScaleLookup, get_scale},
@@ -47,25 +53,44 @@ fn selector(budget: &PodDisruptionBudget) -> Selector {
 }
 
 fn budgets_selecting_pod(caches: &Caches, change: &Change<Pod>) -> Result<Vec<Key>, NotSynced> {
-    let labels: Vec<_> = change.old.iter().chain(&change.new).map(|pod| pod.metadata.labels.as_ref()).collect();
-    let budgets = caches.budgets.read()?.list_in(&change.key.namespace);
-    let affected = budgets.iter().filter(|budget| {
-        let selector = selector(budget);
-        labels.iter().any(|labels| selector.matches(*labels))
-    });
-    Ok(affected.map(|budget| Key::of(&**budget)).collect())
+    let versions: Vec<Arc<Pod>> = change.old.iter().chain(&change.new).cloned().collect();
+    Ok(budgets_selecting(&caches.budgets.read()?.list_in(&change.key.namespace), &versions))
 }
 
+fn budgets_selecting(budgets: &[Arc<PodDisruptionBudget>], pods: &[Arc<Pod>]) -> Vec<Key> {
+    let affected = budgets.iter().filter(|budget| {
+        let selector = selector_for(budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()), pods);
+        pods.iter().any(|pod| selector.matches(pod.metadata.labels.as_ref()))
+    });
+    affected.map(|budget| Key::of(&**budget)).collect()
+}
+
+/// Returns the budgets of a workload's pods if its scale has changed, or the owner whose scale counts in its place.
 fn budgets_if_rescaled<K: Object>(
     caches: &Caches,
     change: &Change<K>,
     replicas: impl Fn(&K) -> Option<i32>,
 ) -> Result<Vec<Key>, NotSynced> {
-    let count = |object: &Option<Arc<K>>| object.as_ref().and_then(|object| replicas(object));
-    if count(&change.old) == count(&change.new) {
+    let summary = |workload: &K| (replicas(workload), object::controller(workload).map(|owner| owner.uid.clone()));
+    if change.old.as_deref().map(summary) == change.new.as_deref().map(summary) {
         return Ok(Vec::new());
     }
-    Ok(caches.budgets.read()?.list_in(&change.key.namespace).iter().map(|budget| Key::of(&**budget)).collect())
+    let Key { namespace, name } = &change.key;
+    let budgets = caches.budgets.read()?.list_in(namespace);
+    if budgets.is_empty() {
+        return Ok(Vec::new());
+    }
+    let sets = caches.replica_sets.read()?.list_in(namespace);
+    Ok(budgets_selecting(&budgets, &pods_of_workload(name, &sets, caches.pods.read()?.list_in(namespace))))
+}
+
+/// Returns the pods that a workload controls, directly or through ReplicaSets. It compares names and not UIDs, because
+/// the scale is read by name.
+fn pods_of_workload(name: &str, sets: &[Arc<ReplicaSet>], mut pods: Vec<Arc<Pod>>) -> Vec<Arc<Pod>> {
+    let owned = sets.iter().filter(|set| object::controller(&***set).is_some_and(|owner| owner.name == name));
+    let names: BTreeSet<&str> = owned.map(|set| object::name(&**set)).chain([name]).collect();
+    pods.retain(|pod| object::controller(&**pod).is_some_and(|owner| names.contains(owner.name.as_str())));
+    pods
 }
 
 struct DisruptionController {
@@ -142,5 +167,37 @@ impl DisruptionController {
             }
         }
         Ok(Ok(sum))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+    use crate::testing::{labels, meta, pod};
+
+    #[test]
+    fn scaled_workload_enqueues_only_the_budgets_of_its_pods() {
+        let owner = |name: &str| {
+            Some(vec![OwnerReference { name: name.to_owned(), controller: Some(true), ..OwnerReference::default() }])
+        };
+        let mut set = ReplicaSet { metadata: meta("web-1"), ..ReplicaSet::default() };
+        set.metadata.owner_references = owner("web");
+        let sets = [Arc::new(set)];
+        let pods = [("web", "web-1"), ("db", "db")].map(|(app, controller)| {
+            let mut pod = pod(app);
+            pod.metadata.labels = Some(labels(&[("app", app)]));
+            pod.metadata.owner_references = owner(controller);
+            Arc::new(pod)
+        });
+        let budgets = ["web", "db"].map(|app| -> Arc<PodDisruptionBudget> {
+            let spec = json!({"selector": {"matchLabels": {"app": app}}});
+            Arc::new(from_value(json!({"metadata": {"name": app}, "spec": spec})).expect("a budget"))
+        });
+        for (workload, expected) in [("web", "web"), ("web-1", "web"), ("db", "db"), ("other", "")] {
+            let keys = budgets_selecting(&budgets, &pods_of_workload(workload, &sets, pods.to_vec()));
+            assert_eq!(Vec::from_iter(keys.into_iter().map(|key| key.name)).join(" "), expected, "{workload}");
+        }
     }
 }
