@@ -420,7 +420,8 @@ impl LoadBalancerController {
         });
         Ok(if request_changed || !old_ips.is_subset(&new_ips) {
             // Another Service may be waiting for what this one released.
-            self.keys_where(is_managed)?
+            let changed = &old_ips | &new_ips;
+            self.keys_where(|other| is_managed(other) && !pool::is_settled(other, &changed))?
         } else if old_ips != new_ips {
             self.keys_where(|other| ingress_ips(other).any(|ip| new_ips.contains(&ip)))?
         } else {
@@ -435,10 +436,12 @@ impl LoadBalancerController {
             return Ok(Vec::new());
         }
         let is_held_port = |port: Port| old.ports.contains(&port) || new.ports.contains(&port);
-        let is_held_ip = |ip: &IpAddr| old.addresses.contains(ip) || new.addresses.contains(ip);
+        let addresses = &old.addresses | &new.addresses;
+        let is_held_ip = |ip: &IpAddr| addresses.contains(ip);
         self.keys_where(|other| {
             self.is_affected(other)
                 && (loadbalancer::ports(other).any(is_held_port) || grants::external_ips(other).iter().any(is_held_ip))
+                && !pool::is_settled(other, &addresses)
         })
     }
 

@@ -21,7 +21,10 @@ use shared::{
     port_grant::Grant,
 };
 
-use super::{grants::foreign_external_ips, ports, sharing};
+use super::{
+    grants::{external_ips, foreign_external_ips},
+    ports, sharing,
+};
 use crate::endpoints;
 
 /// Ranges that cannot hold host addresses: unspecified, loopback, multicast, IPv4-mapped, link-local.
@@ -84,6 +87,18 @@ pub fn allocate(service: &Service, state: &PoolState<'_>) -> Allocations {
     let families =
         endpoints::families(service).into_iter().filter(|_| is_managed(service) && !object::is_deleting(service));
     families.filter_map(|family| Some((family, allocation(family)?))).collect()
+}
+
+/// Returns whether a Service has a pool address for each family, none of them among `changed`, and asks for nothing
+/// else. Its plan then reads only the other holders of its own addresses, whatever its ports are.
+pub fn is_settled(service: &Service, changed: &BTreeSet<IpAddr>) -> bool {
+    let held = pool_ips(service);
+    endpoints::families(service).into_iter().all(|family| held.iter().any(|ip| Family::of(*ip) == family))
+        && ingress_ips(service).all(|ip| held.contains(&ip) && !changed.contains(&ip))
+        && requested_addresses(service).is_ok_and(|requested| requested.iter().all(|ip| held.contains(ip)))
+        && sharing::key(service).is_none()
+        && external_ips(service).is_empty()
+        && Grant::of(service).is_none()
 }
 
 /// Returns the addresses that a Service requests, at most one per family.
@@ -278,6 +293,25 @@ mod tests {
         });
         merge(&mut service, &patch);
         Arc::new(serde_json::from_value(service).expect("a service"))
+    }
+
+    #[test]
+    fn service_is_settled_only_if_it_has_all_that_it_asks_for() {
+        let from_pool = json!({"type": shared::load_balancer::FROM_POOL_CONDITION, "status": "True",
+            "reason": "Allocated", "message": "10.0.0.1", "lastTransitionTime": time(0)});
+        for (mut patch, changed, expected) in [
+            (json!({}), 2, true),
+            (json!({}), 1, false),
+            (json!({"spec": {"loadBalancerIP": "10.0.0.1"}}), 2, true),
+            (json!({"spec": {"loadBalancerIP": "10.0.0.2"}}), 2, false),
+            (json!({"spec": {"ipFamilies": ["IPv4", "IPv6"]}}), 2, false),
+            (json!({"spec": {"externalIPs": ["192.0.2.1"]}}), 2, false),
+        ] {
+            patch["status"] = json!({"conditions": [from_pool]});
+            let changed = BTreeSet::from([IpAddr::V4(Ipv4Addr::new(10, 0, 0, changed))]);
+            assert_eq!(is_settled(&service("a", 0, &["10.0.0.1"], patch.clone()), &changed), expected, "{patch}");
+        }
+        assert!(!is_settled(&service("waiting", 0, &[], json!({})), &BTreeSet::new()));
     }
 
     /// Returns a Service's allocations. 10.0.0.3 is a node.
