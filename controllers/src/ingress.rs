@@ -56,7 +56,7 @@ pub struct IngressContext<'a> {
     /// The number of Ingresses in the namespace. Needed only if there are related ones, or patterns.
     pub namespace_size: usize,
     pub classes: &'a [Arc<IngressClass>],
-    /// As `classes` record them.
+    /// As the record and its journal have them.
     pub owners: Arc<HostOwners>,
     /// At least those of the Ingress's backends that exist.
     pub services: &'a [Arc<Service>],

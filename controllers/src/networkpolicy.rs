@@ -4,7 +4,7 @@
 //! so a new pod costs the same however many policies and namespaces there are.
 
 pub(crate) mod controller;
-mod copies;
+pub(crate) mod copies;
 mod peer_sets;
 
 use std::{

@@ -51,7 +51,8 @@ impl<'a> HostUser<'a> {
 
 impl<'a> HostUsers<'a> {
     pub fn new(ingresses: &'a [Arc<Ingress>], classes: &[Arc<IngressClass>], graph: GatewayGraph<'a>) -> HostUsers<'a> {
-        let mut users = HostUsers { owners: HostOwners::recorded(classes), ..HostUsers::default() };
+        let owners = HostOwners::stored(classes, graph.namespaces);
+        let mut users = HostUsers { owners, ..HostUsers::default() };
         for ingress in ingresses.iter().map(Arc::as_ref).filter(|ingress| !object::is_deleting(*ingress)) {
             let created = ingress.metadata.creation_timestamp.as_ref();
             let created = created.map(|time| rfc3339(time.0.as_second())).unwrap_or_default();

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use shared::{
     custom_cache::CustomCache,
     gateway::owner_uid,
-    ingress::hosts::{HostOwners, ingress_hosts},
+    ingress::hosts::{HostOwners, JOURNAL_ANNOTATION, ingress_hosts},
     port_grant::allows_shared_ports,
     views::pod::Pod,
 };
@@ -102,7 +102,8 @@ async fn run(executor: Executor, served: Vec<Arc<ApiResource>>, pool: Pool) {
             "a namespace changed",
             if_any_gateway(&objects, |change| {
                 key_if_changed(change, |namespace: &Namespace| {
-                    (namespace.metadata.labels.clone(), allows_shared_ports(namespace))
+                    let journal = object::annotation(namespace, JOURNAL_ANNOTATION).map(str::to_owned);
+                    (namespace.metadata.labels.clone(), allows_shared_ports(namespace), journal)
                 })
             }),
         )
@@ -272,7 +273,8 @@ impl Controller for GatewayController {
         let by_gateway: BTreeMap<_, _> = by_gateway.collect();
         let classes = caches.ingress_classes.read()?.list();
         reserved_ports.extend(loadbalancer::listeners::class_ports(&classes));
-        let owners = HostOwners::recorded(&classes).with_ingresses(&caches.ingresses.read()?.list(), &classes);
+        let ingresses = caches.ingresses.read()?.list();
+        let owners = HostOwners::stored(&classes, &namespaces).with_ingresses(&ingresses, &classes);
         let host_port_users = loadbalancer::controller::host_port_users(caches)?;
         let sharing_namespaces = namespaces.iter().filter(|it| allows_shared_ports(it));
         self.backends.lock().clear();

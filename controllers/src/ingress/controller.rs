@@ -1,12 +1,12 @@
 //! The Ingress status controller.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, mem, sync::Arc};
 
 use api::{net::middleware, resource::ApiResource};
 use client::{Change, Client, Key, NotSynced, dynamic::DynamicEvent};
 use jiff::Timestamp;
 use k8s_openapi::api::{
-    core::v1::{Node, Service},
+    core::v1::{Namespace, Node, Service},
     networking::v1::{Ingress, IngressClass},
 };
 use parking_lot::Mutex;
@@ -16,7 +16,7 @@ use shared::{
     ingress::{
         Annotations, Environment,
         classes::Classes,
-        hosts::{HostOwners, ingress_hosts, is_record_update},
+        hosts::{HostOwners, RecordReader, holds_record, is_record_update},
         is_ingress_port, is_served, names_middlewares, service_guards, taken_ports,
     },
     views::service::Protocol,
@@ -34,7 +34,7 @@ use crate::{
         runner::{Controller, Enqueue, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
-    ingress::{self, index, middlewares::MiddlewareCache},
+    ingress::{self, host_owners::record_holders, index, middlewares::MiddlewareCache},
     loadbalancer,
 };
 
@@ -50,10 +50,12 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
         loadbalancer::occupied_tcp_ports(service).iter().map(u16::to_string).collect()
     });
     let shared = Arc::new(caches.clone());
+    let owners = Arc::new(OwnersCache { caches: caches.clone(), state: Mutex::default() });
     let triggers = Triggers::new()
         .on(&caches.ingresses, "the ingress changed", |change| vec![change.key.clone()])
         .try_on(&caches.services, "a service changed", bind(&shared, on_service))
-        .try_on(&caches.ingress_classes, "a class changed", bind(&shared, on_class))
+        .try_on(&caches.ingress_classes, "a class changed", bind(&owners, OwnersCache::on_class))
+        .try_on(&caches.namespaces, "the owner of a host changed", bind(&owners, OwnersCache::on_namespace))
         .try_on(&caches.nodes, "a node changed", bind(&shared, on_node));
     let middlewares = Arc::new(Mutex::new(MiddlewareCache::default()));
     let followed = Arc::clone(&middlewares);
@@ -62,7 +64,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>) {
         follow_middlewares(executor, served, Arc::clone(&followed), queue.clone())
     });
     let client = builder.executor.client.clone();
-    builder.run(Arc::new(IngressController { client, caches, middlewares, owners: Mutex::default() }), triggers);
+    builder.run(Arc::new(IngressController { client, caches, middlewares, owners }), triggers);
     ingress::host_owners::start(builder);
 }
 
@@ -91,19 +93,56 @@ async fn follow_middlewares(
     }
 }
 
-/// The record changes with every new host, and then affects only the Ingresses that win or lose one.
-fn on_class(caches: &Caches, change: &Change<IngressClass>) -> Enqueued {
-    let (Some(old), Some(new)) = (&change.old, &change.new) else { return all_keys(&caches.ingresses) };
-    if !is_record_update(old, new) {
-        return all_keys(&caches.ingresses);
+/// The stored owners of hosts. A change of them affects only the Ingresses that may win or lose a host.
+struct OwnersCache {
+    caches: Caches,
+    state: Mutex<OwnersState>,
+}
+
+#[derive(Default)]
+struct OwnersState {
+    reader: RecordReader,
+    /// Until a plan has read the owners, no change of them outdates one.
+    is_read: bool,
+    /// Those that no trigger has handled yet. A plan may see a change before its trigger does.
+    changed_hosts: BTreeSet<String>,
+}
+
+impl OwnersCache {
+    fn read(&self) -> Result<Arc<HostOwners>, NotSynced> {
+        let mut state = self.state.lock();
+        self.update(&mut state)?;
+        state.is_read = true;
+        Ok(Arc::clone(state.reader.owners()))
     }
-    let [old, new] = [old, new].map(|class| HostOwners::recorded(std::slice::from_ref(class)));
-    let mut ingresses = index::with_changed_owner(caches.ingresses.read()?, &old, &new);
-    ingresses.retain(|item| {
-        let hosts = ingress_hosts(item);
-        old.lost_hosts(item, &hosts) != new.lost_hosts(item, &hosts)
-    });
-    Ok(ingresses.iter().map(|item| Key::of(&**item)).collect())
+
+    fn on_class(&self, change: &Change<IngressClass>) -> Enqueued {
+        match (&change.old, &change.new) {
+            (Some(old), Some(new)) if is_record_update(old, new) => self.affected_ingresses(),
+            _ => all_keys(&self.caches.ingresses),
+        }
+    }
+
+    fn on_namespace(&self, change: &Change<Namespace>) -> Enqueued {
+        if holds_record(&change.key.name) { self.affected_ingresses() } else { Ok(Vec::new()) }
+    }
+
+    fn affected_ingresses(&self) -> Enqueued {
+        let ingresses = self.caches.ingresses.read()?;
+        let mut state = self.state.lock();
+        self.update(&mut state)?;
+        let affected = index::with_overlapping_host(ingresses, &mem::take(&mut state.changed_hosts));
+        Ok(affected.iter().map(|item| Key::of(&**item)).collect())
+    }
+
+    fn update(&self, state: &mut OwnersState) -> Result<(), NotSynced> {
+        let classes = self.caches.ingress_classes.read()?.list();
+        let update = state.reader.update(&classes, &record_holders(self.caches.namespaces.read()?));
+        if state.is_read {
+            state.changed_hosts.extend(update.changed_hosts);
+        }
+        Ok(())
+    }
 }
 
 /// Returns all Ingresses if the Service has taken or released one of their ports. Otherwise, returns those that route
@@ -151,25 +190,10 @@ struct IngressController {
     client: Client,
     caches: Caches,
     middlewares: Arc<Mutex<MiddlewareCache>>,
-    owners: Mutex<CachedOwners>,
-}
-
-/// The last versions of the classes, and their parsed record.
-#[derive(Default)]
-struct CachedOwners {
-    classes: Vec<Arc<IngressClass>>,
-    owners: Arc<HostOwners>,
+    owners: Arc<OwnersCache>,
 }
 
 impl IngressController {
-    fn owners(&self, classes: &[Arc<IngressClass>]) -> Arc<HostOwners> {
-        let mut cached = self.owners.lock();
-        if !cached.classes.iter().map(Arc::as_ptr).eq(classes.iter().map(Arc::as_ptr)) {
-            *cached = CachedOwners { classes: classes.to_vec(), owners: Arc::new(HostOwners::recorded(classes)) };
-        }
-        Arc::clone(&cached.owners)
-    }
-
     /// Reads the Ingress from the API server, because caches drop `managedFields`.
     async fn has_own_addresses(&self, ingress: &Ingress) -> client::Result<bool> {
         let addresses = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
@@ -226,7 +250,7 @@ impl Controller for IngressController {
                 ingresses: &related,
                 namespace_size: if has_patterns { ingresses.list_in(&item.key.namespace).len() } else { 0 },
                 classes: &classes,
-                owners: self.owners(&classes),
+                owners: self.owners.read()?,
                 services: &backends,
                 nodes: &self.caches.nodes.read()?.list(),
                 port_owner: ports.iter().find_map(owner_of),

@@ -1,33 +1,32 @@
 //! Records on the built-in IngressClass which namespace owns each host, and on each further class that it is one.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use api::{
     net::gateway::{GatewayGraph, kinds},
     resource::ApiResource,
 };
-use client::{Change, Client, Key, NotSynced, object};
+use client::{Cache, Change, Client, Key, NotSynced, object};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::{
-        core::v1::Namespace,
+        core::v1::{Namespace, Node},
         networking::v1::{Ingress, IngressClass},
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use parking_lot::Mutex;
-use serde_json::json;
+use serde_json::{Value, json};
 use shared::{
     custom_cache::CustomCache,
     ingress::{
         acme::class_name,
         classes::{Classes, FURTHER_CLASS_ANNOTATION, NotServed},
         has_same_routes,
-        hosts::{COPY_NAMESPACE, HostOwners, OWNERS_ANNOTATION, Sharing, claims, copy_of_record},
+        hosts::{
+            COPY_NAMESPACE, ClaimSources, HostOwners, IngressLookup, JOURNAL_ANNOTATION, JOURNAL_NAMESPACE, Journal,
+            OWNERS_ANNOTATION, OwnerTracker, Sharing, claims, holds_record, ingress_hosts, record_or_copy,
+        },
     },
 };
 
@@ -37,49 +36,113 @@ use crate::{
         caches::Caches,
         custom_kinds::restart_on_crd_change,
         executor::Executor,
-        mappers::bind,
+        mappers::{Enqueued, bind},
         plan::{ObjectRef, Plan, Step, Subresource, Write},
         runner::{self, Controller, Enqueue, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
     gateway::controller::{has_gateways, key_if_changed, single_key},
+    ingress::index,
+    networkpolicy::copies,
 };
 
-/// Each plan reads all Ingresses, and writes the whole record. The pause after it grows with their number, so that a
-/// burst of changes costs no more than their sum. Nodes do not wait for the record.
-const PAUSE_PER_INGRESS: Duration = Duration::from_micros(200);
-/// An edit of an older Ingress can take a host that is not recorded yet.
-const MAX_PAUSE: Duration = Duration::from_secs(1);
-/// So a namespace's first change during a pause is planned at once, this many times in each pause.
-const MAX_EARLY_PLANS: usize = 3;
+/// More changes than this are written to the record. A record of this size needs no journal.
+const MAX_BATCH_BYTES: usize = 4 << 10;
+/// Users read the record, so it lags behind the journal no longer than this.
+const COMPACTION_DELAY: Duration = Duration::from_secs(10);
+/// A batch outlasts its compaction, for the readers whose watch of the record lags.
+const JOURNAL_LIFETIME: Duration = Duration::from_secs(60);
 
-/// Updates the record and its copy. A cluster with neither is new, or comes from a release in which hosts had no
-/// owners: what its namespaces share so far is first declared as shared.
-pub fn plan(ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>], graph: GatewayGraph<'_>) -> Plan {
-    let built_in = class_name();
-    let class = classes.iter().map(Arc::as_ref).find(|class| object::name(*class) == built_in);
-    let recorded = class.and_then(|class| object::annotation(class, OWNERS_ANNOTATION));
-    let copy = copy_of_record(graph.namespaces);
+#[derive(Clone, Copy)]
+pub struct Input<'a> {
+    pub sources: ClaimSources<'a>,
+    /// For release 0.3.0, whose nodes read only the record.
+    pub has_old_nodes: bool,
+    pub now: Timestamp,
+}
+
+/// Writes the changed owners to the journal, or compacts them into the record and its copy.
+pub fn plan(tracker: &mut OwnerTracker, input: Input<'_>) -> Plan {
+    let ClaimSources { classes, graph, .. } = input.sources;
     let mut writes = record_further_classes(classes);
-    if recorded.is_none() && copy.is_none() {
-        let mut sharing = Sharing::of(classes);
-        sharing.adopt(&claims(ingresses, classes, graph), ingresses, classes);
-        sharing.adopt_gateway_certificates(graph, ingresses, classes);
-        let mut annotations = sharing.to_annotations();
-        annotations.insert(OWNERS_ANNOTATION, HostOwners::default().to_record());
-        writes.extend(class.map(|class| annotate(ObjectRef::of(class), &class.metadata, &annotations)));
+    let Some(record) = record_or_copy(classes, graph.namespaces) else {
+        writes.extend(create_record(input.sources));
         return Plan::nothing().then(Step::parallel(writes));
+    };
+    let changes = tracker.decide(input.sources);
+    let has_changes = !changes.is_empty();
+    let reader = tracker.reader();
+    let mut batch = reader.journaled().clone();
+    batch.extend(changes);
+    let journal = Journal::of(graph.namespaces);
+    let holder = find_namespace(graph, JOURNAL_NAMESPACE);
+    let write_journal = |text: Option<String>| {
+        holder.map(|holder| annotate(ObjectRef::of(holder), &holder.metadata, &json!({JOURNAL_ANNOTATION: text})))
+    };
+    // A clock that is set back delays nothing for long.
+    let age = journal.started().map(|started| Duration::from_secs(input.now.as_second().abs_diff(started)));
+    let compaction_in = COMPACTION_DELAY.saturating_sub(age.unwrap_or_default());
+    let fits_journal = holder.is_some()
+        && !input.has_old_nodes
+        && record.len() > MAX_BATCH_BYTES
+        && json!(batch).to_string().len() <= MAX_BATCH_BYTES
+        && (reader.journaled().is_empty() || !compaction_in.is_zero());
+    let may_wait = batch.is_empty() || fits_journal;
+    let copies_differ = !write_record(input.sources, record).is_empty();
+    if copies_differ || !may_wait {
+        let mut owners = HostOwners::clone(reader.owners());
+        owners.apply(&batch);
+        let compacted = owners.to_record();
+        writes.extend(write_record(input.sources, &compacted));
+        // The record may be as it was before, when hosts came and went.
+        let would_apply = !journal.changes_since(&Journal::digest(&compacted)).is_empty();
+        let removal = if would_apply { write_journal(None) } else { None };
+        return Plan::nothing().then(Step::parallel(writes)).then(Step::parallel(Vec::from_iter(removal)));
     }
-    let record = HostOwners::decide(ingresses, classes, graph).to_record();
-    let annotations = BTreeMap::from([(OWNERS_ANNOTATION, record.clone())]);
-    if let Some(class) = class.filter(|_| recorded != Some(&record)) {
-        writes.push(annotate(ObjectRef::of(class), &class.metadata, &annotations));
+    let removal_in = JOURNAL_LIFETIME.saturating_sub(age.unwrap_or(JOURNAL_LIFETIME));
+    let mut requeue_after = None;
+    if has_changes {
+        writes.extend(write_journal(Some(journal.with_changes(reader.digest(), batch, input.now.as_second()))));
+    } else if !batch.is_empty() {
+        requeue_after = Some(compaction_in);
+    } else if !removal_in.is_zero() {
+        requeue_after = Some(removal_in);
+    } else if Journal::text(graph.namespaces).is_some() {
+        writes.extend(write_journal(None));
     }
-    let holder = graph.namespaces.iter().map(Arc::as_ref).find(|namespace| object::name(*namespace) == COPY_NAMESPACE);
-    if let Some(holder) = holder.filter(|_| copy != Some(&record)) {
-        writes.push(annotate(ObjectRef::of(holder), &holder.metadata, &annotations));
+    Plan::nothing().then(Step::parallel(writes)).requeue_after(requeue_after)
+}
+
+/// Returns the namespaces with the copy of the record, and with the journal.
+pub fn record_holders(namespaces: &Cache<Namespace>) -> Vec<Arc<Namespace>> {
+    [COPY_NAMESPACE, JOURNAL_NAMESPACE].into_iter().filter_map(|name| namespaces.get("", name)).collect()
+}
+
+/// A cluster with neither a record nor its copy is new, or comes from a release in which hosts had no owners: what its
+/// namespaces share so far is first declared as shared.
+fn create_record(ClaimSources { classes, graph, ingresses }: ClaimSources<'_>) -> Option<Write> {
+    let class = built_in_class(classes)?;
+    let ingresses = ingresses.all();
+    let mut sharing = Sharing::of(classes);
+    sharing.adopt(&claims(&ingresses, classes, graph), &ingresses, classes);
+    sharing.adopt_gateway_certificates(graph, &ingresses, classes);
+    let mut annotations = sharing.to_annotations();
+    annotations.insert(OWNERS_ANNOTATION, HostOwners::default().to_record());
+    Some(annotate(ObjectRef::of(class), &class.metadata, &json!(annotations)))
+}
+
+/// Returns the writes for those of the class and the copy that have another record.
+fn write_record(sources: ClaimSources<'_>, record: &str) -> Vec<Write> {
+    let class = built_in_class(sources.classes).map(|class| (ObjectRef::of(class), &class.metadata));
+    let copy = find_namespace(sources.graph, COPY_NAMESPACE).map(|holder| (ObjectRef::of(holder), &holder.metadata));
+    let mut writes = Vec::new();
+    for (target, metadata) in class.into_iter().chain(copy) {
+        let stored = metadata.annotations.as_ref().and_then(|annotations| annotations.get(OWNERS_ANNOTATION));
+        if stored.map(String::as_str) != Some(record) {
+            writes.push(annotate(target, metadata, &json!({OWNERS_ANNOTATION: record})));
+        }
     }
-    Plan::nothing().then(Step::parallel(writes))
+    writes
 }
 
 /// Without this record, deleting the first class would publish the next one.
@@ -89,14 +152,23 @@ fn record_further_classes(classes: &[Arc<IngressClass>]) -> Vec<Write> {
         settings.get(Some(object::name(*class))).is_some_and(|it| it.listen == Err(NotServed::FurtherClass))
             && object::annotation(*class, FURTHER_CLASS_ANNOTATION).is_none()
     };
-    let record = BTreeMap::from([(FURTHER_CLASS_ANNOTATION, "true".to_owned())]);
+    let record = json!({FURTHER_CLASS_ANNOTATION: "true"});
     let unrecorded = classes.iter().map(Arc::as_ref).filter(is_unrecorded);
     unrecorded.map(|class| annotate(ObjectRef::of(class), &class.metadata, &record)).collect()
 }
 
-fn annotate(target: ObjectRef, metadata: &ObjectMeta, annotations: &BTreeMap<&str, String>) -> Write {
+fn annotate(target: ObjectRef, metadata: &ObjectMeta, annotations: &Value) -> Write {
     let patch = json!({"metadata": {"resourceVersion": metadata.resource_version, "annotations": annotations}});
     Write::merge(target, Subresource::Main, patch)
+}
+
+fn built_in_class(classes: &[Arc<IngressClass>]) -> Option<&IngressClass> {
+    let built_in = class_name();
+    classes.iter().map(Arc::as_ref).find(|class| object::name(*class) == built_in)
+}
+
+fn find_namespace<'a>(graph: GatewayGraph<'a>, name: &str) -> Option<&'a Namespace> {
+    graph.namespaces.iter().map(Arc::as_ref).find(|namespace| object::name(*namespace) == name)
 }
 
 /// Runs the controller, and restarts it when Gateway API CRDs are installed or removed.
@@ -109,7 +181,8 @@ async fn run(executor: Executor, served: Vec<Arc<ApiResource>>) {
     let caches = &executor.caches;
     let triggers = Triggers::new()
         .try_on(&caches.ingresses, "an ingress changed", bind(&controller, |this, change| Ok(this.on_ingress(change))))
-        .on(&caches.ingress_classes, "a class changed", |_| single_key())
+        .try_on(&caches.ingress_classes, "a class changed", bind(&controller, HostOwnersController::on_class))
+        .on(&caches.nodes, "the release of a node changed", |change| key_if_changed(change, is_old_node))
         .try_on(
             &caches.namespaces,
             "a namespace changed",
@@ -127,15 +200,32 @@ async fn run(executor: Executor, served: Vec<Arc<ApiResource>>) {
     tokio::join!(runner::run_controller(controller, executor.clone(), triggers), forward);
 }
 
+/// For release 0.3.0. The journal came in the same release as the peer sets of NetworkPolicies.
+fn is_old_node(node: &Node) -> bool {
+    copies::are_read_by(node)
+}
+
+struct IndexedIngresses<'a>(&'a Cache<Ingress>);
+
+impl IngressLookup for IndexedIngresses<'_> {
+    fn all(&self) -> Vec<Arc<Ingress>> {
+        self.0.list()
+    }
+
+    fn with_host(&self, host: &str) -> Vec<Arc<Ingress>> {
+        index::with_host(self.0, host)
+    }
+}
+
 struct HostOwnersController {
     caches: Caches,
     gateways: CustomCache,
-    pause: Mutex<Pause>,
+    tracker: Mutex<OwnerTracker>,
 }
 
 impl HostOwnersController {
     fn new(client: &Client, caches: Caches, served: &[Arc<ApiResource>]) -> HostOwnersController {
-        HostOwnersController { caches, gateways: CustomCache::start(client, served), pause: Mutex::default() }
+        HostOwnersController { caches, gateways: CustomCache::start(client, served), tracker: Mutex::default() }
     }
 
     fn on_ingress(&self, change: &Change<Ingress>) -> Vec<Key> {
@@ -144,52 +234,24 @@ impl HostOwnersController {
         {
             return Vec::new();
         }
-        self.pause.lock().record_change(&change.key.namespace);
+        let hosts = change.old.iter().chain(&change.new).flat_map(|ingress| ingress_hosts(ingress)).collect();
+        self.tracker.lock().touch(hosts);
         single_key()
     }
 
-    /// Only Gateways select namespaces.
+    fn on_class(&self, _: &Change<IngressClass>) -> Enqueued {
+        self.keys()
+    }
+
     fn on_namespace(&self, change: &Change<Namespace>) -> Vec<Key> {
-        if change.key.name != COPY_NAMESPACE && !has_gateways(&self.gateways) {
+        if holds_record(&change.key.name) {
+            return single_key();
+        }
+        // Only Gateways select namespaces.
+        if !has_gateways(&self.gateways) {
             return Vec::new();
         }
-        key_if_changed(change, |namespace| {
-            (namespace.metadata.labels.clone(), object::annotation(namespace, OWNERS_ANNOTATION).is_some())
-        })
-    }
-}
-
-/// The pause after a plan.
-#[derive(Default)]
-struct Pause {
-    began: Timestamp,
-    /// How many the last plan has read.
-    ingresses: usize,
-    /// Those whose Ingresses have changed during the pause.
-    namespaces: BTreeSet<String>,
-    /// Whether one of them has changed for the first time since the last plan.
-    has_new_namespace: bool,
-    early_plans: usize,
-}
-
-impl Pause {
-    fn record_change(&mut self, namespace: &str) {
-        self.has_new_namespace |= self.namespaces.insert(namespace.to_owned());
-    }
-
-    /// Counts a plan, or returns how long it must wait. The pause ends if the clock is set back.
-    fn begin_plan(&mut self, now: Timestamp) -> Result<(), Duration> {
-        let length = PAUSE_PER_INGRESS.saturating_mul(u32::try_from(self.ingresses).unwrap_or(u32::MAX)).min(MAX_PAUSE);
-        let left = length.saturating_sub(Duration::try_from(now.duration_since(self.began)).unwrap_or(length));
-        if left.is_zero() {
-            *self = Pause { began: now, ingresses: self.ingresses, ..Pause::default() };
-        } else if self.has_new_namespace && self.early_plans < MAX_EARLY_PLANS {
-            self.has_new_namespace = false;
-            self.early_plans += 1;
-        } else {
-            return Err(left);
-        }
-        Ok(())
+        key_if_changed(change, |namespace| namespace.metadata.labels.clone())
     }
 }
 
@@ -198,117 +260,26 @@ impl Controller for HostOwnersController {
     const WORKERS: usize = 1;
 
     fn keys(&self) -> Result<Vec<Key>, NotSynced> {
+        self.tracker.lock().touch_all();
         Ok(single_key())
     }
 
     async fn plan(&self, _: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
-        if let Err(left) = self.pause.lock().begin_plan(now) {
-            return Ok(Plan::nothing().requeue_after(Some(left)));
-        }
+        // Locked before the caches are read, so that they have every change that the tracker knows of.
+        let mut tracker = self.tracker.lock();
         // Without the Gateways, their hosts would seem unused.
         let Some(objects) = self.gateways.snapshot() else { return Ok(Plan::nothing()) };
-        let namespaces = self.caches.namespaces.read()?.list();
-        let ingresses = self.caches.ingresses.read()?.list();
+        let namespaces = self.caches.namespaces.read()?;
+        let has_objects = objects.values().any(|of_kind| !of_kind.is_empty());
+        let namespaces = if has_objects { namespaces.list() } else { record_holders(namespaces) };
         let classes = self.caches.ingress_classes.read()?.list();
-        self.pause.lock().ingresses = ingresses.len();
-        Ok(plan(&ingresses, &classes, GatewayGraph { objects: &objects, namespaces: &namespaces }))
+        let ingresses = IndexedIngresses(self.caches.ingresses.read()?);
+        let graph = GatewayGraph { objects: &objects, namespaces: &namespaces };
+        let sources = ClaimSources { classes: &classes, graph, ingresses: &ingresses };
+        let has_old_nodes = self.caches.nodes.read()?.list().iter().any(|node| is_old_node(node));
+        Ok(plan(&mut tracker, Input { sources, has_old_nodes, now }))
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use api::net::gateway::Objects;
-    use serde_json::{Value, from_value};
-    use shared::ingress::hosts::SHARED_HOSTS_ANNOTATION;
-
-    use super::*;
-    use crate::framework::plan::Action;
-
-    /// Applies plans for `(namespace, host)` Ingresses, oldest first, until nothing changes.
-    fn settle(annotations: &mut Value, ingresses: &[(&str, &str)]) {
-        settle_with_copy(annotations, &mut json!({}), ingresses);
-    }
-
-    fn settle_with_copy(annotations: &mut Value, copy: &mut Value, ingresses: &[(&str, &str)]) {
-        let ingress = |((namespace, host), year): (&(&str, &str), u32)| {
-            let metadata = json!({"namespace": namespace, "creationTimestamp": format!("{year}-01-01T00:00:00Z")});
-            from_value(json!({"metadata": metadata, "spec": {"rules": [{"host": host}]}})).expect("an Ingress")
-        };
-        let ingresses: Vec<Arc<Ingress>> = ingresses.iter().zip(2000..).map(ingress).collect();
-        for _ in 0..3 {
-            let class = from_value(json!({"metadata": {"name": "minik8s", "annotations": annotations}}));
-            let holder = from_value(json!({"metadata": {"name": COPY_NAMESPACE, "annotations": copy}}));
-            let graph = GatewayGraph { objects: &Objects::new(), namespaces: &[holder.expect("a namespace")] };
-            let plan = plan(&ingresses, &[class.expect("a class")], graph);
-            if plan.writes().next().is_none() {
-                return;
-            }
-            for write in plan.writes() {
-                let Action::Merge { target, patch, .. } = &write.action else { panic!("not a patch") };
-                let target = if target.name == COPY_NAMESPACE { &mut *copy } else { &mut *annotations };
-                for (name, value) in patch["metadata"]["annotations"].as_object().expect("annotations") {
-                    target[name] = value.clone();
-                }
-            }
-        }
-        panic!("the record does not settle: {annotations}");
-    }
-
-    #[test]
-    fn plans_for_a_burst_read_no_more_than_linearly_many_ingresses() {
-        // One Ingress is created every millisecond, each in a new namespace.
-        let ingresses_read = |count: usize| {
-            let mut pause = Pause::default();
-            let mut read = 0;
-            for (ingresses, millisecond) in (1..=count).zip(0..) {
-                let now = Timestamp::from_millisecond(millisecond).expect("a time");
-                pause.record_change(&ingresses.to_string());
-                if pause.begin_plan(now).is_ok() {
-                    pause.ingresses = ingresses;
-                    read += ingresses;
-                }
-            }
-            read
-        };
-        assert!(ingresses_read(3000) < 12 * ingresses_read(300));
-        let mut pause = Pause { began: crate::testing::at(9), ingresses: 3000, ..Pause::default() };
-        assert_eq!(pause.begin_plan(crate::testing::at(8)), Ok(()));
-    }
-
-    #[test]
-    fn steady_edits_of_one_namespace_do_not_delay_another() {
-        let now = crate::testing::at(9);
-        let mut pause = Pause { began: now, ingresses: 3000, ..Pause::default() };
-        let is_planned = ["tenant", "tenant", "tenant", "tenant", "shop"].map(|namespace| {
-            pause.record_change(namespace);
-            pause.begin_plan(now).is_ok()
-        });
-        assert_eq!(is_planned, [true, false, false, false, true]);
-    }
-
-    #[test]
-    fn edited_older_ingress_does_not_take_a_host() {
-        let mut annotations = json!({});
-        settle(&mut annotations, &[("tenant", "own.org"), ("shop", "shop.org")]);
-        settle(&mut annotations, &[("tenant", "shop.org"), ("shop", "shop.org")]);
-        assert_eq!(annotations, json!({OWNERS_ANNOTATION: r#"{"shop":["shop.org"]}"#}));
-    }
-
-    #[test]
-    fn upgrade_shares_only_the_hosts_that_were_shared() {
-        let mut annotations = json!({});
-        settle(&mut annotations, &[("a", "both.org"), ("b", "both.org"), ("a", "a.org")]);
-        settle(&mut annotations, &[("a", "both.org"), ("c", "both.org"), ("b", "a.org"), ("a", "a.org")]);
-        let record = r#"{"a":["a.org","both.org"]}"#;
-        assert_eq!(annotations, json!({OWNERS_ANNOTATION: record, SHARED_HOSTS_ANNOTATION: "both.org"}));
-    }
-
-    #[test]
-    fn new_class_gets_the_owners_of_the_deleted_one() {
-        let mut copy = json!({});
-        settle_with_copy(&mut json!({}), &mut copy, &[("tenant", "own.org"), ("shop", "shop.org")]);
-        let mut annotations = json!({});
-        settle_with_copy(&mut annotations, &mut copy, &[("tenant", "shop.org"), ("shop", "shop.org")]);
-        assert_eq!(annotations, json!({OWNERS_ANNOTATION: r#"{"shop":["shop.org"]}"#}));
-    }
-}
+mod tests;

@@ -6,28 +6,33 @@ use client::{Cache, Key, object};
 use k8s_openapi::api::networking::v1::Ingress;
 use shared::ingress::{
     Annotations, AuthServer, HostPaths,
-    hosts::{HostOwners, ingress_hosts, is_wildcard},
+    hosts::{ingress_hosts, is_wildcard},
 };
 
 pub const NAME: &str = "ingress";
 
 /// By the name of a backend Service.
 const BACKEND: &str = "backend";
-/// By each host that the Ingress claims. [`WILDCARDS`] stands for all wildcards.
+/// By each host that the Ingress claims.
 const CLAIM: &str = "claim";
+/// By the parent domain of each claimed host. An alias for any number of labels is under [`DEEP_WILDCARDS`].
+const DOMAIN: &str = "domain";
 /// By the host of each rule. A rule without a host or with a wildcard is also under `NAMESPACE/*`.
 const RULE: &str = "rule";
 /// Like [`RULE`], for the Ingresses that may change the paths of others.
 const OVERRIDING_RULE: &str = "overriding";
 const WILDCARDS: &str = "*";
+const DEEP_WILDCARDS: &str = "**";
 
 pub fn terms(ingress: &Ingress) -> Vec<String> {
     let namespace = object::namespace(ingress);
     let mut terms = BTreeSet::new();
     terms.extend(super::backends(ingress).map(|backend| term(BACKEND, &format!("{namespace}/{}", backend.name))));
-    terms.extend(
-        ingress_hosts(ingress).iter().map(|host| term(CLAIM, if is_wildcard(host) { WILDCARDS } else { host })),
-    );
+    for host in ingress_hosts(ingress) {
+        terms.insert(term(CLAIM, &host));
+        let domain = if host.starts_with(DEEP_WILDCARDS) { DEEP_WILDCARDS } else { parent_domain(&host) };
+        terms.insert(term(DOMAIN, domain));
+    }
     let scopes: &[&str] = if HostPaths::may_be_changed_by(ingress) { &[RULE, OVERRIDING_RULE] } else { &[RULE] };
     for host in rule_hosts(ingress) {
         terms.extend(scopes.iter().map(|scope| term(scope, host)));
@@ -54,13 +59,29 @@ pub fn with_backend(cache: &Cache<Ingress>, service: &Key) -> Vec<Arc<Ingress>> 
     cache.by_index(NAME, &term(BACKEND, &format!("{}/{}", service.namespace, service.name)))
 }
 
-/// Returns the Ingresses that may win or lose a host between two records with the same sharing.
-pub fn with_changed_owner(cache: &Cache<Ingress>, old: &HostOwners, new: &HostOwners) -> Vec<Arc<Ingress>> {
-    let hosts = old.changed_hosts(new);
-    if hosts.iter().any(|host| is_wildcard(host)) {
-        return cache.list();
+pub fn with_host(cache: &Cache<Ingress>, host: &str) -> Vec<Arc<Ingress>> {
+    cache.by_index(NAME, &term(CLAIM, host))
+}
+
+/// Returns the Ingresses that may win or lose a host when the owners of these change.
+pub fn with_overlapping_host(cache: &Cache<Ingress>, hosts: &BTreeSet<String>) -> Vec<Arc<Ingress>> {
+    let mut terms = BTreeSet::new();
+    for host in hosts {
+        if host.starts_with(DEEP_WILDCARDS) {
+            return cache.list();
+        }
+        let domain = parent_domain(host);
+        terms.extend([term(CLAIM, host), term(CLAIM, &format!("*{domain}")), term(DOMAIN, DEEP_WILDCARDS)]);
+        if is_wildcard(host) {
+            terms.insert(term(DOMAIN, domain));
+        }
     }
-    find(cache, hosts.iter().map(String::as_str).chain([WILDCARDS]).map(|host| term(CLAIM, host)).collect())
+    find(cache, terms)
+}
+
+/// Returns a host without its first label. The dot stays.
+fn parent_domain(host: &str) -> &str {
+    host.find('.').map_or("", |dot| &host[dot..])
 }
 
 fn find(cache: &Cache<Ingress>, terms: BTreeSet<String>) -> Vec<Arc<Ingress>> {
@@ -89,7 +110,6 @@ fn wildcards_term(scope: &str, namespace: &str) -> String {
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, from_value, json};
-    use shared::ingress::hosts::OWNERS_ANNOTATION;
 
     use super::*;
     use crate::testing::fake_server::FakeServer;
@@ -127,13 +147,10 @@ mod tests {
             assert_eq!(names(&related(&cache, &one, &Annotations::of(&one))), expected, "{key} {host} {annotation}");
         }
         assert_eq!(names(&with_backend(&cache, &Key::new("a", "i7"))), "i7");
-        let owners = |hosts: &[&str]| {
-            let metadata =
-                json!({"name": "minik8s", "annotations": {OWNERS_ANNOTATION: json!({"a": hosts}).to_string()}});
-            HostOwners::recorded(&[from_value(json!({"metadata": metadata})).unwrap()])
-        };
-        let changed = |hosts: &[&str]| with_changed_owner(&cache, &owners(&["2.org"]), &owners(hosts));
-        assert_eq!(names(&changed(&["1.org", "2.org"])), "i1 pattern wildcard");
-        assert_eq!(changed(&["*.org"]).len(), 302);
+        let changed = |host: &str| with_overlapping_host(&cache, &BTreeSet::from([host.to_owned()]));
+        assert_eq!(names(&changed("1.org")), "i1 pattern");
+        assert_eq!(names(&changed("b.com")), "wildcard");
+        assert_eq!(names(&with_host(&cache, "*.com")), "wildcard");
+        assert_eq!(changed("*.org").len(), 301);
     }
 }

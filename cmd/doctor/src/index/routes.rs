@@ -6,7 +6,11 @@ use std::{
 };
 
 use api::{cluster_api::observations::IngressFailure, net::ingress_class};
-use shared::ingress::{Annotations, Environment, Middlewares, hosts::HostOwners};
+use k8s_openapi::api::core::v1::Namespace;
+use shared::ingress::{
+    Annotations, Environment, Middlewares,
+    hosts::{HostOwners, holds_record},
+};
 
 use super::{Index, RECENT_SECONDS};
 use crate::{
@@ -179,7 +183,14 @@ impl<'a> Index<'a> {
     pub fn host_owners(&self) -> HostOwners {
         let classes = Vec::from_iter(self.cluster.ingress_classes.iter().map(|it| Arc::new(it.to_ingress_class())));
         let ingresses = Vec::from_iter(self.cluster.ingresses.live().map(|it| Arc::new(it.with_paths())));
-        HostOwners::recorded(&classes).with_ingresses(&ingresses, &classes)
+        let mut holders = Vec::new();
+        for namespace in self.cluster.namespaces.iter().filter(|namespace| holds_record(namespace.name())) {
+            let mut holder = Namespace::default();
+            holder.metadata.name = Some(namespace.name().to_owned());
+            holder.metadata.annotations = Some(namespace.metadata.annotations.clone());
+            holders.push(Arc::new(holder));
+        }
+        HostOwners::stored(&classes, &holders).with_ingresses(&ingresses, &classes)
     }
 
     pub fn is_ingress_disabled(&self) -> bool {

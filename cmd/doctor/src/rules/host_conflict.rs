@@ -1,7 +1,5 @@
 //! An Ingress names a host that belongs to another namespace.
 
-use std::sync::Arc;
-
 use shared::ingress::hosts::{self, ANY_HOST, CONFLICT_REASON, CONFLICT_REPEAT_INTERVAL, HostOwners, Overlap};
 
 use crate::{
@@ -14,7 +12,7 @@ use crate::{
 const REPEAT_MARGIN_SECONDS: i64 = 60;
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
-    let owners = index.built_in_ingress_class().map(|it| HostOwners::recorded(&[Arc::new(it.to_ingress_class())]));
+    let owners = index.built_in_ingress_class().map(|_| index.host_owners());
     for ingress in index.cluster.ingresses.live().filter(|ingress| index.serves(ingress)) {
         let problem = match &owners {
             Some(owners) => from_record(ingress, owners),

@@ -1,13 +1,17 @@
 //! Decides which namespace owns a host on the ingress' ports. Pure.
 //!
 //! Objects can be edited, so their age does not say which named a host first. The ingress controller therefore records
-//! the owners on the built-in IngressClass, which all nodes watch and tenants cannot write.
+//! the owners on the built-in IngressClass, which all nodes watch and tenants cannot write. Recent changes are in a
+//! [`Journal`].
 //!
 //! A host is a DNS name, [`ANY_HOST`], an Ingress wildcard for one label (`*.example.com`), or a Gateway API wildcard
 //! for any number of labels (`**.example.com`).
 
 mod claims;
+mod journal;
+mod reader;
 mod sharing;
+mod tracker;
 
 use std::{
     cmp::Reverse,
@@ -26,7 +30,10 @@ use serde_json::json;
 
 pub use self::{
     claims::{Claim, claims, gateway_host, ingress_hosts, route_host, www_counterpart},
+    journal::{JOURNAL_ANNOTATION, JOURNAL_NAMESPACE, Journal, OwnerChanges},
+    reader::{RecordReader, RecordUpdate},
     sharing::{CATCH_ALL_ANNOTATION, CERTIFICATES_ANNOTATION, SHARED_HOSTS_ANNOTATION, Sharing},
+    tracker::{ClaimSources, IngressLookup, OwnerTracker},
 };
 use super::{class_annotation, is_served};
 
@@ -55,7 +62,7 @@ const MAX_RECORD_BYTES: usize = 128 << 10;
 type HostKey = Vec<u8>;
 
 /// The default value shares all hosts.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct HostOwners {
     is_enforced: bool,
     sharing: Sharing,
@@ -80,20 +87,29 @@ pub struct Overlap<'a> {
 }
 
 impl HostOwners {
-    /// Reads the record, which may lag behind the objects.
+    /// Reads the record, or else its copy, and the journal. They may lag behind the objects.
+    pub fn stored(classes: &[Arc<IngressClass>], namespaces: &[Arc<Namespace>]) -> HostOwners {
+        let record = record_or_copy(classes, namespaces);
+        let mut stored = HostOwners::parse(record, classes);
+        if let Some(record) = record.filter(|_| Journal::text(namespaces).is_some()) {
+            stored.apply(&Journal::of(namespaces).changes_since(&Journal::digest(record)));
+        }
+        stored
+    }
+
+    /// Reads only the record on the class, which lacks the changes in the journal.
     pub fn recorded(classes: &[Arc<IngressClass>]) -> HostOwners {
         HostOwners::parse(class_annotation(classes, OWNERS_ANNOTATION), classes)
     }
 
-    /// Decides on the hosts that the objects name now, from the record or else from its copy.
+    /// Decides on the hosts that the objects name now, from the stored owners.
     pub fn current(ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>], graph: GatewayGraph<'_>) -> HostOwners {
         HostOwners::decide(ingresses, classes, graph).with_ingresses(ingresses, classes)
     }
 
     /// Like [`HostOwners::current`], without what [`HostOwners::withholds`] needs.
     pub fn decide(ingresses: &[Arc<Ingress>], classes: &[Arc<IngressClass>], graph: GatewayGraph<'_>) -> HostOwners {
-        let record = class_annotation(classes, OWNERS_ANNOTATION).or_else(|| copy_of_record(graph.namespaces));
-        HostOwners::parse(record, classes).updated(&claims(ingresses, classes, graph))
+        HostOwners::stored(classes, graph.namespaces).updated(&claims(ingresses, classes, graph))
     }
 
     /// Returns the hosts that are not shared, and whose owner is not the same in both.
@@ -128,8 +144,7 @@ impl HostOwners {
         let mut recorded = HostOwners { is_enforced: true, sharing: Sharing::of(classes), ..HostOwners::default() };
         for (namespace, hosts) in record {
             for host in hosts {
-                let owners = if recorded.is_shared(&host) { &mut recorded.shared_owners } else { &mut recorded.owners };
-                owners.insert(key(&host), namespace.clone());
+                recorded.set_owner(&host, Some(&namespace));
             }
         }
         recorded
@@ -150,17 +165,46 @@ impl HostOwners {
         let mut decided = HostOwners { is_enforced: true, sharing: recorded.sharing.clone(), ..HostOwners::default() };
         for claim in kept.into_iter().chain(new) {
             let Claim { namespace, host } = claim;
-            if decided.sharing.has_host(host) {
+            let is_shared = decided.sharing.has_host(host);
+            if is_shared {
                 decided.users.entry(key(host)).or_default().insert((*namespace).to_owned());
-                let is_free = |owners| decided.find_overlap(owners, namespace, host).is_none();
-                if recorded.is_recorded(claim) || is_free(&decided.owners) && is_free(&decided.shared_owners) {
-                    decided.shared_owners.insert(key(host), (*namespace).to_owned());
-                }
-            } else if decided.conflict(namespace, host).is_none() {
-                decided.owners.insert(key(host), (*namespace).to_owned());
+            }
+            if is_shared && recorded.is_recorded(claim) {
+                decided.set_owner(host, Some(*namespace));
+            } else {
+                decided.grant(namespace, host);
             }
         }
         decided
+    }
+
+    /// Gives a host to a namespace, unless it overlaps with that of another.
+    fn grant(&mut self, namespace: &str, host: &str) {
+        if self.find_overlap(&self.owners, namespace, host).is_none()
+            && (!self.is_shared(host) || self.find_overlap(&self.shared_owners, namespace, host).is_none())
+        {
+            self.set_owner(host, Some(namespace));
+        }
+    }
+
+    fn set_owner(&mut self, host: &str, owner: Option<&str>) {
+        let owners = if self.is_shared(host) { &mut self.shared_owners } else { &mut self.owners };
+        match owner {
+            Some(owner) => owners.insert(key(host), owner.to_owned()),
+            None => owners.remove(&key(host)),
+        };
+    }
+
+    pub fn apply(&mut self, changes: &OwnerChanges) {
+        for (host, owner) in changes {
+            self.set_owner(host, owner.as_deref());
+        }
+    }
+
+    /// Returns the owner of exactly this host, even while it is shared.
+    pub fn recorded_owner(&self, host: &str) -> Option<&str> {
+        let key = key(host);
+        self.owners.get(&key).or_else(|| self.shared_owners.get(&key)).map(String::as_str)
     }
 
     /// Returns the value of [`OWNERS_ANNOTATION`]. If not all hosts fit, those of the largest namespaces are left out.
@@ -280,7 +324,7 @@ impl HostOwners {
     }
 
     fn is_recorded(&self, Claim { namespace, host }: &Claim<'_>) -> bool {
-        self.owns(namespace, host) || self.shared_owners.get(&key(host)).is_some_and(|owner| owner == namespace)
+        self.recorded_owner(host) == Some(*namespace)
     }
 
     fn owner_of(&self, name: &str) -> Option<&str> {
@@ -296,9 +340,19 @@ impl HostOwners {
     }
 }
 
-pub fn copy_of_record(namespaces: &[Arc<Namespace>]) -> Option<&str> {
-    let holder = namespaces.iter().find(|namespace| object::name(&***namespace) == COPY_NAMESPACE)?;
-    object::annotation(&**holder, OWNERS_ANNOTATION)
+/// Whether a namespace has the copy of the record, or the journal.
+pub fn holds_record(namespace: &str) -> bool {
+    [COPY_NAMESPACE, JOURNAL_NAMESPACE].contains(&namespace)
+}
+
+pub fn record_or_copy<'a>(classes: &'a [Arc<IngressClass>], namespaces: &'a [Arc<Namespace>]) -> Option<&'a str> {
+    class_annotation(classes, OWNERS_ANNOTATION)
+        .or_else(|| namespace_annotation(namespaces, COPY_NAMESPACE, OWNERS_ANNOTATION))
+}
+
+fn namespace_annotation<'a>(namespaces: &'a [Arc<Namespace>], namespace: &str, name: &str) -> Option<&'a str> {
+    let holder = namespaces.iter().find(|holder| object::name(&***holder) == namespace)?;
+    object::annotation(&**holder, name)
 }
 
 /// Returns the message of a [`CONFLICT_REASON`] event. It reveals neither the other namespace nor its other hosts.

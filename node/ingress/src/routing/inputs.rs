@@ -8,7 +8,7 @@ use k8s_openapi::api::{
     core::v1::Namespace,
     networking::v1::{Ingress, IngressClass},
 };
-use shared::ingress::{has_same_routes, hosts::COPY_NAMESPACE};
+use shared::ingress::{has_same_routes, hosts::holds_record};
 
 use super::gateway::GatewayServices;
 
@@ -38,7 +38,7 @@ impl Inputs {
 
     /// Only Gateways select namespaces.
     fn read_namespaces(&self) -> impl Iterator<Item = &Arc<Namespace>> {
-        self.namespaces.iter().filter(|it| self.gateway_objects.is_some() || object::name(&***it) == COPY_NAMESPACE)
+        self.namespaces.iter().filter(|it| self.gateway_objects.is_some() || holds_record(object::name(&***it)))
     }
 }
 
@@ -49,6 +49,7 @@ fn are_same<'a, T: 'a>(old: impl IntoIterator<Item = &'a Arc<T>>, new: impl Into
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, from_value, json};
+    use shared::ingress::hosts::COPY_NAMESPACE;
 
     use super::*;
 

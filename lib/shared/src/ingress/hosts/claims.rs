@@ -25,15 +25,22 @@ pub fn claims<'a>(
     classes: &[Arc<IngressClass>],
     graph: GatewayGraph<'a>,
 ) -> Vec<Claim<'a>> {
-    let mut by_age: BTreeSet<(String, Claim<'a>)> = BTreeSet::new();
-    for ingress in ingresses.iter().map(Arc::as_ref) {
-        if is_served(ingress, classes) && !object::is_deleting(ingress) {
-            let created = ingress.metadata.creation_timestamp.as_ref();
-            let created = created.map(|time| rfc3339(time.0.as_second())).unwrap_or_default();
-            let namespace = object::namespace(ingress);
-            by_age.extend(ingress_hosts(ingress).into_iter().map(|host| (created.clone(), Claim { namespace, host })));
-        }
+    let mut by_age = gateway_claims(classes, graph);
+    for ingress in ingresses.iter().map(Arc::as_ref).filter(|ingress| claims_hosts(ingress, classes)) {
+        let created = creation_time(ingress);
+        let namespace = object::namespace(ingress);
+        by_age.extend(ingress_hosts(ingress).into_iter().map(|host| (created.clone(), Claim { namespace, host })));
     }
+    let mut seen = BTreeSet::new();
+    by_age.into_iter().map(|(_, claim)| claim).filter(|claim| seen.insert(claim.clone())).collect()
+}
+
+/// Returns the claims of listeners and routes, each after the creation time of its object.
+pub(super) fn gateway_claims<'a>(
+    classes: &[Arc<IngressClass>],
+    graph: GatewayGraph<'a>,
+) -> BTreeSet<(String, Claim<'a>)> {
+    let mut by_age = BTreeSet::new();
     let listeners = graph.listeners();
     for listener in listeners.all() {
         if is_on_ingress_port(listener) && !listener.host.is_empty() {
@@ -59,8 +66,15 @@ pub fn claims<'a>(
             }
         }
     }
-    let mut seen = BTreeSet::new();
-    by_age.into_iter().map(|(_, claim)| claim).filter(|claim| seen.insert(claim.clone())).collect()
+    by_age
+}
+
+pub(super) fn claims_hosts(ingress: &Ingress, classes: &[Arc<IngressClass>]) -> bool {
+    is_served(ingress, classes) && !object::is_deleting(ingress)
+}
+
+pub(super) fn creation_time(ingress: &Ingress) -> String {
+    ingress.metadata.creation_timestamp.as_ref().map(|time| rfc3339(time.0.as_second())).unwrap_or_default()
 }
 
 /// Returns the hosts that an Ingress claims. A canary affects only Ingresses of its namespace, and a wildcard in
