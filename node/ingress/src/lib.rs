@@ -60,7 +60,9 @@ pub use process::{
     supervisor::{ISOLATION_VARIABLE, SUBCOMMAND, Supervisor},
 };
 use proxy::ProxyState;
-use routing::{Sources, inputs::Inputs, last_known::LastKnown, patterns::Patterns, table::RouteTable};
+use routing::{
+    Sources, builder::TableBuilder, inputs::Inputs, last_known::LastKnown, patterns::Patterns, table::RouteTable,
+};
 use shared::{
     ingress::{Environment, Middlewares, has_missing_class, is_served, names_middlewares},
     views::service::Service,
@@ -78,7 +80,7 @@ use crate::routing::{gateway, last_known};
 
 pub const STALL_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;
 
-/// Batches changes, since each change of a route rebuilds the whole table.
+/// Batches changes, since each copies the table, and some rebuild it.
 const DEBOUNCE: Duration = Duration::from_millis(50);
 
 /// How long clients wait for a restarted agent's caches to sync. After that the API server is probably unreachable, and
@@ -180,10 +182,7 @@ async fn serve(
         let _ = heartbeat.while_waiting(timeout(TAKEOVER_TIMEOUT, middleware_watch.sync(client))).await;
     }
     let mut reported = Reported::default();
-    let mut patterns = Patterns::default();
-    let mut built_from: Option<Inputs> = None;
-    // The last snapshot of the Middlewares, and its index.
-    let mut indexed = (None, Arc::default());
+    let mut builder = TableBuilder::default();
     let mut ticker = interval(HEARTBEAT_INTERVAL);
     let mut is_periodic = true;
     // At first, clients reach the predecessor or wait in the backlog, which is better than a fallback certificate.
@@ -205,10 +204,6 @@ async fn serve(
             proxy.backends.set_grants(Arc::clone(grants));
         }
         let (gateway_objects, middlewares) = (gateway_watch.objects.clone(), middleware_watch.objects.clone());
-        if middlewares.as_ref().map(Arc::as_ptr) != indexed.0.as_ref().map(Arc::as_ptr) {
-            indexed = (middlewares.clone(), index_middlewares(&middleware_watch));
-        }
-        let environment = Environment::new(&classes, Arc::clone(&indexed.1));
         let inputs = Inputs {
             ingresses: ingresses.clone(),
             classes: classes.clone(),
@@ -217,12 +212,11 @@ async fn serve(
             middlewares: middlewares.clone(),
             gateway_services: services_by_gateway,
         };
-        if !built_from.as_ref().is_some_and(|built_from| built_from.gives_same_table(&inputs)) {
-            let table = Arc::new(build_table(&inputs, &environment, &mut patterns));
-            proxy.set_table(&table);
-            loader.tables.send_replace(table);
+        if let Some(update) = builder.update(inputs) {
+            proxy.update_table(&update.table, |namespace| update.has_compiled(namespace));
+            loader.tables.send_replace(update.table);
         }
-        built_from = Some(inputs);
+        let environment = builder.environment();
         let table = Arc::clone(&loader.tables.borrow());
         let loaded = loader.progress.wait_for(|progress| Arc::ptr_eq(&progress.table, &table));
         drop(timeout(load_timeout, loaded).await);
@@ -244,7 +238,7 @@ async fn serve(
         to_report.retain(|ingress| node.as_ref().is_some_and(|node| is_reporter(node, ingress)));
         // Reports and saves what the loader finds, until the table must be rebuilt.
         is_periodic = loop {
-            let events = reported.update(&loader.progress.borrow_and_update().errors, &to_report, &environment, &table);
+            let events = reported.update(&loader.progress.borrow_and_update().errors, &to_report, environment, &table);
             record_events(settings, events);
             last_known.update(last_known::State {
                 ingresses: ingresses.clone(),
@@ -275,13 +269,6 @@ async fn serve(
             sleep(DEBOUNCE).await;
         }
     }
-}
-
-fn build_table(inputs: &Inputs, environment: &Environment, patterns: &mut Patterns) -> RouteTable {
-    let Inputs { ingresses, classes, namespaces, gateway_services, .. } = inputs;
-    let objects = &inputs.gateway_objects.clone().unwrap_or_default();
-    let graph = GatewayGraph { objects, namespaces };
-    routing::build(&Sources { ingresses, classes, environment, graph, gateway_services }, patterns)
 }
 
 fn index_middlewares(watch: &CustomWatch) -> Arc<Middlewares> {

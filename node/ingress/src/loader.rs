@@ -109,6 +109,10 @@ impl<'a> Loader<'a> {
     }
 
     pub fn set_table(&mut self, table: Arc<RouteTable>) {
+        if table.has_same_secrets(&self.table) {
+            self.table = table;
+            return;
+        }
         let certificates = table.certificates().into_iter().cloned().map(Reference::Certificate);
         let auth = table.auth_secrets.iter().cloned().map(Reference::Auth);
         let policies = table.backend_tls.values().flat_map(BTreeMap::values).cloned().map(Reference::BackendTls);

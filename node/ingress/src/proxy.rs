@@ -189,10 +189,15 @@ impl ProxyState {
 
     /// Routes requests by a new table. What it references may not be loaded yet.
     pub fn set_table(&self, table: &Arc<RouteTable>) {
+        self.update_table(table, |_| true);
+    }
+
+    /// Like [`ProxyState::set_table`], for a table in which only some namespaces have other routes.
+    pub fn update_table(&self, table: &Arc<RouteTable>, is_changed: impl Fn(&str) -> bool) {
         self.backends.set_table(table);
         self.certificates.set_table(table);
         *self.table.write() = Arc::clone(table);
-        self.metrics.retain(table.meters().chain([&self.unrouted]));
+        self.metrics.retain(table.meters().chain([&self.unrouted]), is_changed);
     }
 
     /// Returns the port for HTTPS of a client that has used `port`.

@@ -2,6 +2,7 @@
 
 pub mod acme;
 pub mod annotations;
+pub mod builder;
 pub mod canary;
 pub mod edits;
 pub mod filters;
@@ -35,8 +36,15 @@ pub struct Sources<'a> {
 }
 
 pub fn build(sources: &Sources<'_>, patterns: &mut Patterns) -> RouteTable {
+    let owners = HostOwners::current(sources.ingresses, sources.classes, sources.graph);
+    let table = compile(sources, owners, patterns);
+    patterns.finish_table();
+    table
+}
+
+/// Like [`build`], but the caller tells `patterns` what the table replaces.
+fn compile(sources: &Sources<'_>, owners: HostOwners, patterns: &mut Patterns) -> RouteTable {
     let Sources { ingresses, classes, environment, graph, gateway_services } = *sources;
-    let owners = HostOwners::current(ingresses, classes, graph);
     let mut table = RouteTable { owners: Arc::new(owners), ..RouteTable::default() };
     acme::add(&mut table, ingresses, classes, Some(graph.objects));
     ingress::add(&mut table, ingresses, classes, environment, patterns);
@@ -45,6 +53,5 @@ pub fn build(sources: &Sources<'_>, patterns: &mut Patterns) -> RouteTable {
     for service in graph.gateways().into_iter().filter_map(|gateway| gateway_services.get(&key(gateway))) {
         table.gateway_ips.extend(service.cluster_ips.iter().chain(&service.pool_ips));
     }
-    patterns.finish_table();
     table.sorted()
 }

@@ -10,6 +10,7 @@
 mod claims;
 mod journal;
 mod reader;
+mod replace;
 mod sharing;
 mod tracker;
 

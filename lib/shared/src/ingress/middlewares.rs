@@ -7,11 +7,14 @@ mod spec;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use api::{
     json::{items, non_empty_str, str_field},
-    net::middleware,
+    net::{gateway::Objects, middleware},
 };
 use client::Key;
 use serde_json::Value;
@@ -31,7 +34,7 @@ const MAX_COUNT: usize = 64;
 const MAX_BYTES: usize = 32 << 10;
 
 /// All Middlewares, by the name that Traefik gives them. It joins the namespace and the name, so it may be ambiguous.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Middlewares(BTreeMap<String, BTreeMap<Key, Arc<Middleware>>>);
 
 #[derive(Debug)]
@@ -54,19 +57,46 @@ impl Middlewares {
     pub fn new<'a>(all: impl IntoIterator<Item = (&'a str, &'a str, &'a Value)>) -> Middlewares {
         let mut middlewares = Middlewares::default();
         for (namespace, name, spec) in all {
-            let key = Key::new(namespace, name);
-            let bytes = spec.to_string().len();
-            let spec = if bytes <= MAX_BYTES { spec.clone() } else { Value::Null };
-            let named = middlewares.0.entry(traefik_name(&key.namespace, &key.name)).or_default();
-            named.insert(key.clone(), Arc::new(Middleware { key, spec, bytes }));
+            middlewares.insert(Key::new(namespace, name), spec);
         }
         middlewares
     }
 
     /// Indexes a snapshot of [`middleware::kinds`]. The current API group sorts last.
-    pub fn from_objects(objects: &api::net::gateway::Objects) -> Middlewares {
+    pub fn from_objects(objects: &Objects) -> Middlewares {
         let all = objects.values().flatten();
         Middlewares::new(all.map(|((namespace, name), object)| (&**namespace, &**name, &object["spec"])))
+    }
+
+    /// Turns the index of the snapshot `old` into that of `new`. Returns the namespaces in which they differ.
+    pub fn update(&mut self, old: &Objects, new: &Objects) -> BTreeSet<String> {
+        let mut namespaces = BTreeSet::new();
+        for changed in changed_keys(old, new) {
+            let (namespace, name) = changed;
+            let key = Key::new(namespace.as_str(), name.as_str());
+            match new.values().rev().find_map(|by_key| by_key.get(changed)) {
+                Some(object) => self.insert(key, &object["spec"]),
+                None => self.remove(&key),
+            }
+            namespaces.insert(namespace.clone());
+        }
+        namespaces
+    }
+
+    fn insert(&mut self, key: Key, spec: &Value) {
+        let bytes = spec.to_string().len();
+        let spec = if bytes <= MAX_BYTES { spec.clone() } else { Value::Null };
+        let named = self.0.entry(traefik_name(&key.namespace, &key.name)).or_default();
+        named.insert(key.clone(), Arc::new(Middleware { key, spec, bytes }));
+    }
+
+    fn remove(&mut self, key: &Key) {
+        let name = traefik_name(&key.namespace, &key.name);
+        let Some(named) = self.0.get_mut(&name) else { return };
+        named.remove(key);
+        if named.is_empty() {
+            self.0.remove(&name);
+        }
     }
 
     /// Applies those in the annotation's value and in its chains, except the skipped ones. Returns their size.
@@ -162,6 +192,24 @@ impl<'a> Lookup<'a> {
             )),
         }
     }
+}
+
+/// Returns the namespace and name of each object that is not the same allocation in both snapshots.
+fn changed_keys<'a>(old: &'a Objects, new: &'a Objects) -> BTreeSet<&'a (String, String)> {
+    let mut changed = BTreeSet::new();
+    for resource in BTreeSet::from_iter(old.keys().chain(new.keys())) {
+        let mut before = old.get(resource).into_iter().flatten().peekable();
+        for (key, object) in new.get(resource).into_iter().flatten() {
+            while let Some((deleted, _)) = before.next_if(|(it, _)| *it < key) {
+                changed.insert(deleted);
+            }
+            if before.next_if(|(it, _)| *it == key).is_none_or(|(_, it)| !Arc::ptr_eq(it, object)) {
+                changed.insert(key);
+            }
+        }
+        changed.extend(before.map(|(deleted, _)| deleted));
+    }
+    changed
 }
 
 fn traefik_name(namespace: &str, name: &str) -> String {

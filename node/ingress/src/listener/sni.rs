@@ -88,6 +88,10 @@ impl Certificates {
 
     /// Selects certificates by a new table, and drops those that it does not reference.
     pub fn set_table(&self, table: &Arc<RouteTable>) {
+        if self.loaded.read().table.has_same_secrets(table) {
+            self.loaded.write().table = Arc::clone(table);
+            return;
+        }
         let referenced = table.certificates();
         let mut keys = self.loaded.read().keys.clone();
         keys.retain(|secret, _| referenced.contains(secret));
@@ -153,7 +157,8 @@ impl Certificates {
 
 impl LoadedCertificates {
     fn new(table: &Arc<RouteTable>, keys: BTreeMap<NamespacedName, LoadedKeyPair>) -> LoadedCertificates {
-        let mut by_name = NameIndex::new(table.default_certificate.iter().chain(&table.ingress_certificates));
+        let of_ingresses = table.ingress_certificates.iter().map(|it| &it.secret);
+        let mut by_name = NameIndex::new(table.default_certificate.iter().chain(of_ingresses));
         for (secret, loaded) in &keys {
             by_name.update(secret, &[], &loaded.names);
         }

@@ -12,7 +12,7 @@ use shared::ingress::acme::{self, CHALLENGE_PATH, CHALLENGE_PORT, Challenges, RE
 
 use crate::routing::table::{NamespacedName, RouteTable, normalize_host};
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Acme {
     pub is_enabled: bool,
     /// The TLS Secrets of annotated Ingresses and Gateways.

@@ -39,8 +39,8 @@ use crate::{
         filters::Filters,
         patterns::Patterns,
         table::{
-            AuthBackend, Availability, Backend, ExternalAuth, Listener, Login, Path, Port, Route, RouteMatch,
-            RouteTable, Rule, Target, host_key, host_keys,
+            AuthBackend, Availability, Backend, ExternalAuth, IngressCertificate, Listener, Login, Path, Port, Route,
+            RouteMatch, RouteTable, Rule, Target, host_key, host_keys,
         },
     },
     telemetry::metrics::Meter,
@@ -173,6 +173,7 @@ pub fn add(
         {
             https_listener(table).set_client_policy(name, host.handshake_policy(name).cloned());
         }
+        https_listener(table).drop_needless_exemptions();
     }
     if has_ingresses {
         table.default_certificate =
@@ -262,8 +263,11 @@ fn tls_hosts(entry: &IngressTLS) -> Vec<&str> {
 
 fn add_secrets(table: &mut RouteTable, served: &Served<'_>) {
     let access = &served.settings.access;
-    table.auth_secrets.extend(access.basic_auth.as_ref().map(SecretRef::users));
-    table.auth_secrets.extend(access.client_auth.as_ref().and_then(SecretRef::client_ca));
+    let users = access.basic_auth.as_ref().map(SecretRef::users);
+    for secret in users.into_iter().chain(access.client_auth.as_ref().and_then(SecretRef::client_ca)) {
+        table.ingress_auth_secrets.entry(Arc::clone(&served.namespace)).or_default().insert(secret.clone());
+        table.auth_secrets.insert(secret);
+    }
     for entry in served.ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()) {
         let Some(name) = entry.secret_name.clone().filter(|name| !name.is_empty()) else { continue };
         let secret = (served.namespace.to_string(), name);
@@ -273,7 +277,12 @@ fn add_secrets(table: &mut RouteTable, served: &Served<'_>) {
         {
             https_listener(table).add_certificate(host, &served.namespace, secret.clone());
         }
-        table.ingress_certificates.push(secret);
+        let created = served.ingress.metadata.creation_timestamp.clone();
+        table.ingress_certificates.push(Arc::new(IngressCertificate {
+            created,
+            ingress: Key::of(served.ingress),
+            secret,
+        }));
     }
 }
 

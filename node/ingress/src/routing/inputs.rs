@@ -8,7 +8,7 @@ use k8s_openapi::api::{
     core::v1::Namespace,
     networking::v1::{Ingress, IngressClass},
 };
-use shared::ingress::{has_same_routes, hosts::holds_record};
+use shared::ingress::hosts::{holds_record, is_record_update};
 
 use super::gateway::GatewayServices;
 
@@ -24,16 +24,25 @@ pub struct Inputs {
 }
 
 impl Inputs {
-    pub fn gives_same_table(&self, other: &Inputs) -> bool {
-        let is_same_ingress =
-            |(old, new): (&Arc<Ingress>, &Arc<Ingress>)| Arc::ptr_eq(old, new) || has_same_routes(old, new);
-        self.ingresses.len() == other.ingresses.len()
-            && self.ingresses.iter().zip(&other.ingresses).all(is_same_ingress)
-            && are_same(&self.classes, &other.classes)
+    /// Whether both agree in all but the Ingresses, the Middlewares and the record of host owners.
+    pub fn has_same_settings(&self, other: &Inputs) -> bool {
+        let is_same_class = |(old, new): (&Arc<IngressClass>, &Arc<IngressClass>)| {
+            Arc::ptr_eq(old, new) || is_record_update(old, new) && old.spec == new.spec
+        };
+        self.classes.len() == other.classes.len()
+            && self.classes.iter().zip(&other.classes).all(is_same_class)
             && are_same(&self.gateway_objects, &other.gateway_objects)
-            && are_same(&self.middlewares, &other.middlewares)
             && are_same(self.gateway_services.values(), other.gateway_services.values())
-            && are_same(self.read_namespaces(), other.read_namespaces())
+            && (!self.has_gateways() || are_same(self.read_namespaces(), other.read_namespaces()))
+    }
+
+    /// Whether the objects that hold the record of host owners are the same.
+    pub fn has_same_record(&self, other: &Inputs) -> bool {
+        are_same(&self.classes, &other.classes) && are_same(self.read_namespaces(), other.read_namespaces())
+    }
+
+    pub fn has_gateways(&self) -> bool {
+        self.gateway_objects.is_some() || !self.gateway_services.is_empty()
     }
 
     /// Only Gateways select namespaces.
@@ -48,33 +57,27 @@ fn are_same<'a, T: 'a>(old: impl IntoIterator<Item = &'a Arc<T>>, new: impl Into
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, from_value, json};
-    use shared::ingress::hosts::COPY_NAMESPACE;
+    use serde_json::{from_value, json};
+    use shared::ingress::hosts::{COPY_NAMESPACE, JOURNAL_NAMESPACE};
 
     use super::*;
 
     #[test]
-    fn only_changes_of_routes_need_a_new_table() {
-        let with_ingress =
-            |ingress: Value| Inputs { ingresses: vec![from_value(ingress).unwrap()], ..Inputs::default() };
-        let built = with_ingress(json!({"metadata": {}}));
+    fn tells_settings_from_the_record_of_owners() {
+        let built = Inputs::default();
         let with_namespace = |name: &str| Inputs {
             namespaces: vec![from_value(json!({"metadata": {"name": name}})).unwrap()],
             ..built.clone()
         };
-        for (change, inputs, is_same) in [
-            ("nothing", built.clone(), true),
-            ("a status", with_ingress(json!({"metadata": {}, "status": {"loadBalancer": {}}})), true),
-            ("a namespace", with_namespace("shop"), true),
-            ("the copy of the owners", with_namespace(COPY_NAMESPACE), false),
-            ("a spec", with_ingress(json!({"metadata": {}, "spec": {}})), false),
-            ("an annotation", with_ingress(json!({"metadata": {"annotations": {"a": "b"}}})), false),
-            ("a deletion", Inputs::default(), false),
-            ("a class", Inputs { classes: vec![Arc::default()], ..built.clone() }, false),
-            ("a Middleware", Inputs { middlewares: Some(Arc::default()), ..built.clone() }, false),
-            ("a Gateway", Inputs { gateway_objects: Some(Arc::default()), ..built.clone() }, false),
+        for (change, inputs, expected) in [
+            ("nothing", built.clone(), (true, true)),
+            ("a namespace", with_namespace("shop"), (true, true)),
+            ("the copy of the owners", with_namespace(COPY_NAMESPACE), (true, false)),
+            ("their journal", with_namespace(JOURNAL_NAMESPACE), (true, false)),
+            ("a class", Inputs { classes: vec![Arc::default()], ..built.clone() }, (false, false)),
+            ("a Gateway", Inputs { gateway_objects: Some(Arc::default()), ..built.clone() }, (false, true)),
         ] {
-            assert_eq!(built.gives_same_table(&inputs), is_same, "{change}");
+            assert_eq!((built.has_same_settings(&inputs), built.has_same_record(&inputs)), expected, "{change}");
         }
     }
 }

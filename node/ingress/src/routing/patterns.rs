@@ -1,7 +1,7 @@
 //! Compiles each regular expression once, and limits the memory of each namespace's. Pure.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeSet, HashMap, HashSet},
     mem,
     sync::Arc,
 };
@@ -25,6 +25,8 @@ type Compiled = (Option<Arc<Regex>>, usize);
 pub struct Patterns {
     /// Those of the previous table.
     previous: HashMap<Source, Compiled>,
+    /// Which namespaces use `previous`.
+    previous_usage: HashMap<String, Usage>,
     current: HashMap<Source, Compiled>,
     by_namespace: HashMap<String, Usage>,
     /// How often a pattern was refused because of its namespace's limit.
@@ -65,7 +67,23 @@ impl Patterns {
 
     /// Drops the patterns that the finished table does not use.
     pub fn finish_table(&mut self) {
-        *self = Patterns { previous: mem::take(&mut self.current), ..Patterns::default() };
+        let Patterns { current, by_namespace, .. } = mem::take(self);
+        *self = Patterns { previous: current, previous_usage: by_namespace, ..Patterns::default() };
+    }
+
+    /// Like [`Patterns::finish_table`], if only these namespaces were compiled and the others keep their patterns.
+    pub fn finish_namespaces(&mut self, namespaces: &BTreeSet<String>) {
+        let replaced: Vec<Usage> = namespaces.iter().filter_map(|it| self.previous_usage.remove(it)).collect();
+        for source in replaced.iter().flat_map(|usage| &usage.counted) {
+            let is_used = self.current.contains_key(source)
+                || self.previous_usage.values().any(|usage| usage.counted.contains(source));
+            if !is_used {
+                self.previous.remove(source);
+            }
+        }
+        self.previous.extend(mem::take(&mut self.current));
+        self.previous_usage.extend(mem::take(&mut self.by_namespace));
+        self.refusals = 0;
     }
 }
 
@@ -84,6 +102,20 @@ mod tests {
         let [first, again, _, after_gap] = ["/a.*", "/a.*", "/b.*", "/a.*"].map(&mut address);
         assert_eq!(first.0, again.0);
         assert_ne!(first.0, after_gap.0);
+    }
+
+    #[test]
+    fn replaced_namespace_drops_only_the_patterns_that_no_other_uses() {
+        let budget = Budget::shared_by(1);
+        let mut patterns = Patterns::default();
+        for (namespace, text) in [("a", "/old"), ("a", "/both"), ("b", "/both"), ("b", "/other")] {
+            patterns.compile(namespace, text, budget);
+        }
+        patterns.finish_table();
+        patterns.compile("a", "/new", budget);
+        patterns.finish_namespaces(&BTreeSet::from(["a".to_owned()]));
+        let kept: BTreeSet<&str> = patterns.previous.keys().map(|(text, _)| text.as_str()).collect();
+        assert_eq!(kept, BTreeSet::from(["/both", "/new", "/other"]));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 mod inbound;
 mod matching;
+mod replace;
 mod rule;
 mod shared_hosts;
 mod spelling;
@@ -19,12 +20,13 @@ use std::{
 use api::net::gateway::Protocol;
 use client::Key;
 use http::request::Parts;
-use k8s_openapi::api::core::v1::ObjectReference;
+use k8s_openapi::{api::core::v1::ObjectReference, apimachinery::pkg::apis::meta::v1::Time};
 use shared::ingress::{WildcardFallbacks, hosts::HostOwners, is_ingress_port};
 
 pub use self::{
     inbound::Inbound,
     matching::{ListenerHost, Path, RouteMatch, ValueMatch},
+    replace::Replaced,
     rule::*,
 };
 use crate::{
@@ -45,7 +47,7 @@ const MAX_HOST_LEN: usize = 253;
 /// Up to this many routes per host, a linear scan beats the index.
 const MAX_LINEAR_ROUTES: usize = 8;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct RouteTable {
     /// The cluster IPs and pool addresses of the Gateways' Services.
     pub gateway_ips: BTreeSet<IpAddr>,
@@ -60,9 +62,13 @@ pub struct RouteTable {
     /// Backend TLS settings by Service and port name. An empty name applies to all ports.
     pub backend_tls: HashMap<Key, BTreeMap<String, Arc<BackendTls>>>,
     /// The TLS Secrets of all Ingresses, oldest first.
-    pub ingress_certificates: Vec<NamespacedName>,
+    pub ingress_certificates: Vec<Arc<IngressCertificate>>,
     pub default_certificate: Option<NamespacedName>,
     pub auth_secrets: BTreeSet<SecretRef>,
+    /// Those of `auth_secrets` that Ingresses use, by the namespace of the Ingress.
+    pub ingress_auth_secrets: BTreeMap<Arc<str>, BTreeSet<SecretRef>>,
+    /// See [`RouteTable::has_same_secrets`].
+    pub secrets_identity: Arc<()>,
     pub acme: Acme,
     pub owners: Arc<HostOwners>,
     /// The objects that exceed a limit of their namespace, with the message of their event.
@@ -71,8 +77,16 @@ pub struct RouteTable {
     pub host_conflicts: Vec<(ObjectReference, String)>,
 }
 
+/// A TLS Secret, and the Ingress that lists it.
+#[derive(Debug, PartialEq, Eq)]
+pub struct IngressCertificate {
+    pub created: Option<Time>,
+    pub ingress: Key,
+    pub secret: NamespacedName,
+}
+
 /// The listeners of one port, by [`host_key`].
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct PortRoutes(HashMap<String, Listener>);
 
 #[derive(Clone, Debug)]
@@ -84,7 +98,7 @@ pub struct Listener {
     pub port: u16,
     pub protocol: Protocol,
     /// By host key.
-    hosts: HashMap<String, Routes>,
+    hosts: HashMap<Arc<str>, Arc<Routes>>,
     /// The key of the host whose routes each alias uses, by host key.
     aliases: HashMap<String, String>,
     /// Ingress hosts with TLS passthrough.
@@ -200,10 +214,15 @@ impl RouteTable {
         let listeners = self.ports.values().flat_map(|port_routes| port_routes.0.values());
         listeners
             .flat_map(|listener| listener.certificates.values().flatten().map(|(_, secret)| secret))
-            .chain(&self.ingress_certificates)
+            .chain(self.ingress_certificates.iter().map(|it| &it.secret))
             .chain(&self.default_certificate)
             .chain(&self.client_certificates)
             .collect()
+    }
+
+    /// Whether one table was derived from the other, and both reference the same Secrets in the same order.
+    pub fn has_same_secrets(&self, other: &RouteTable) -> bool {
+        Arc::ptr_eq(&self.secrets_identity, &other.secrets_identity)
     }
 
     /// Returns the meters of all rules and backends.
@@ -244,7 +263,7 @@ impl RouteTable {
     /// Sorts the routes into match order. Equally specific routes keep their insertion order.
     pub fn sorted(mut self) -> RouteTable {
         let listeners = self.ports.values_mut().flat_map(|port_routes| port_routes.0.values_mut());
-        listeners.flat_map(|listener| listener.hosts.values_mut()).for_each(Routes::sort);
+        listeners.flat_map(|listener| listener.hosts.values_mut()).for_each(|routes| Arc::make_mut(routes).sort());
         self
     }
 }
@@ -302,7 +321,11 @@ impl PortRoutes {
 impl Listener {
     pub fn add(&mut self, host: &str, namespace: &Arc<str>, route: Arc<Route>) {
         let entry = Entry { namespace: Arc::clone(namespace), route };
-        self.hosts.entry(host_key(host)).or_default().ordered.push(entry);
+        self.routes_mut(host).ordered.push(entry);
+    }
+
+    fn routes_mut(&mut self, host: &str) -> &mut Routes {
+        Arc::make_mut(self.hosts.entry(host_key(host).into()).or_default())
     }
 
     /// Adds a catch-all route that also gets the requests of the namespace's other routes of the host. This protects
@@ -314,7 +337,7 @@ impl Listener {
         }
         // A host of an Ingress takes precedence over an alias.
         self.aliases.remove(&key);
-        self.hosts.entry(key).or_default().refusals.insert(Arc::clone(namespace), Arc::clone(route));
+        self.routes_mut(host).refusals.insert(Arc::clone(namespace), Arc::clone(route));
         self.add(host, namespace, Arc::clone(route));
     }
 
@@ -330,7 +353,7 @@ impl Listener {
 
     /// Enables TLS passthrough for a host, unless it already has routes.
     pub fn add_passthrough(&mut self, host: &str, rule: Arc<Rule>) {
-        if !self.hosts.contains_key(&host_key(host)) {
+        if !self.hosts.contains_key(host_key(host).as_str()) {
             self.passthrough.insert(host_key(host), rule);
         }
     }
@@ -352,6 +375,19 @@ impl Listener {
 
     pub fn set_client_policy(&mut self, host: &str, policy: Option<Arc<ClientPolicy>>) {
         self.client_policies.insert(host_key(host), policy);
+    }
+
+    /// Drops the exemptions from client policies if there is none to be exempt from. A policy for a DNS name then
+    /// leaves no trace on other hosts.
+    pub fn drop_needless_exemptions(&mut self) {
+        if !self.has_wide_client_policy() {
+            self.client_policies.retain(|_, policy| policy.is_some());
+        }
+    }
+
+    /// Whether a wildcard, or any host, asks for a client certificate.
+    fn has_wide_client_policy(&self) -> bool {
+        self.client_policies.iter().any(|(key, policy)| policy.is_some() && (key.is_empty() || key.starts_with('.')))
     }
 
     pub fn client_policy(&self, host: &str) -> Option<&Arc<ClientPolicy>> {

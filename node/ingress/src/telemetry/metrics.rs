@@ -114,10 +114,11 @@ impl IngressMetrics {
         })
     }
 
-    /// Removes the series that none of `meters` uses.
-    pub fn retain<'m>(&self, meters: impl Iterator<Item = &'m Meter>) {
-        let in_use: HashSet<&RouteLabels> = meters.map(|meter| &*meter.route_labels).collect();
-        self.series.lock().retain(|route_labels, _| in_use.contains(route_labels));
+    /// Removes the series of changed namespaces that none of `meters` uses.
+    pub fn retain<'m>(&self, meters: impl Iterator<Item = &'m Meter>, is_changed: impl Fn(&str) -> bool) {
+        let changed = meters.filter(|meter| is_changed(meter.namespace()));
+        let in_use: HashSet<&RouteLabels> = changed.map(|meter| &*meter.route_labels).collect();
+        self.series.lock().retain(|labels, _| !is_changed(&labels.namespace) || in_use.contains(labels));
     }
 
     pub fn failures(&self, now: i64) -> Vec<IngressFailure> {
@@ -202,7 +203,7 @@ mod tests {
             metrics.counts_for(&meter(name)).count(status, Duration::from_millis(20), 10);
         }
         assert_eq!(text().matches("# TYPE nginx_ingress_controller_request_duration_seconds").count(), 1);
-        metrics.retain([meter("shop")].iter());
+        metrics.retain([meter("shop")].iter(), |_| true);
         let labels = r#"{kind="Ingress",namespace="n",ingress="shop",service="web""#;
         for (name, rest) in [
             ("requests", r#",status="2xx"} 2"#),
@@ -214,7 +215,7 @@ mod tests {
             assert!(text().contains(&format!("nginx_ingress_controller_{name}{labels}{rest}\n")), "{}", text());
         }
         assert!(!text().contains("\"old\""), "{}", text());
-        metrics.retain([].iter());
+        metrics.retain([].iter(), |_| true);
         assert_eq!(text(), "");
     }
 }

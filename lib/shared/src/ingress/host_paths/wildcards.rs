@@ -1,7 +1,10 @@
 //! Decides whether a wildcard gets the requests that match no path of a host. ingress-nginx selects a server by the host
 //! alone and returns 404, while Traefik tries all routes.
 
-use std::collections::{BTreeSet, HashMap};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use client::object;
 
@@ -9,7 +12,7 @@ use super::HostRule;
 
 /// The Ingresses of each host. The key of a wildcard is its domain, with the leading dot.
 #[derive(Debug, Default)]
-pub struct WildcardFallbacks(HashMap<String, Host>);
+pub struct WildcardFallbacks(BTreeMap<Arc<str>, Arc<Host>>);
 
 #[derive(Clone, Debug, Default)]
 struct Host {
@@ -20,9 +23,9 @@ struct Host {
 
 impl WildcardFallbacks {
     pub fn new(rules: &[HostRule<'_>]) -> WildcardFallbacks {
-        let mut hosts = HashMap::<String, Host>::new();
+        let mut hosts = BTreeMap::<Arc<str>, Arc<Host>>::new();
         for rule in rules.iter().filter(|rule| !rule.host.is_empty()) {
-            let host = hosts.entry(key(rule.host).to_owned()).or_default();
+            let host = Arc::make_mut(hosts.entry(key(rule.host).into()).or_default());
             host.namespaces.insert(object::namespace(rule.ingress).to_owned());
             if !rule.is_for_traefik() {
                 host.closed_classes.insert(rule.settings.separate_class.clone());
@@ -33,8 +36,18 @@ impl WildcardFallbacks {
 
     pub fn add_alias(&mut self, alias: &str, host: &str) {
         if let Some(host) = self.0.get(key(host)).cloned() {
-            self.0.insert(key(alias).to_owned(), host);
+            self.0.insert(key(alias).into(), host);
         }
+    }
+
+    /// Returns a copy without the DNS names in `hosts`, and with all of `part`.
+    pub fn with_replaced(&self, hosts: &BTreeSet<String>, part: &WildcardFallbacks) -> WildcardFallbacks {
+        let mut result = self.0.clone();
+        for host in hosts {
+            result.remove(host.as_str());
+        }
+        result.extend(part.0.clone());
+        WildcardFallbacks(result)
     }
 
     pub fn is_empty(&self) -> bool {

@@ -7,7 +7,7 @@ use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use api::net::gateway::Protocol;
 
-use super::{Availability, Found, Listener, NamespacedName, PortRoutes, Routes, host_keys};
+use super::{Availability, Found, Listener, NamespacedName, PortRoutes, host_keys};
 
 impl PortRoutes {
     /// Gives the listeners with a hostname a copy of the Ingresses. Call it before adding the routes of Gateways.
@@ -18,11 +18,12 @@ impl PortRoutes {
             return conflicts;
         };
         let mut ingresses = ingresses.clone();
-        ingresses.hosts.values_mut().for_each(Routes::sort);
-        let mut keys = Vec::from_iter(ingresses.hosts.keys().chain(ingresses.aliases.keys()));
+        ingresses.hosts.values_mut().for_each(|routes| Arc::make_mut(routes).sort());
+        let aliases = ingresses.aliases.keys().map(String::as_str);
+        let mut keys: Vec<&str> = ingresses.hosts.keys().map(|key| &**key).chain(aliases).collect();
         keys.sort();
         for key in keys {
-            let host = if key.starts_with('.') { format!("*{key}") } else { key.clone() };
+            let host = if key.starts_with('.') { format!("*{key}") } else { key.to_owned() };
             let mut listeners = host_keys(key).filter(|key| !key.is_empty()).filter_map(|key| self.0.get(key));
             if let Some(listener) = listeners.find(|listener| listener.may_have(&host))
                 && let Some(message) = listener.conflict(&ingresses, &host)
