@@ -102,9 +102,6 @@ pub async fn restore(restorer: &Restorer, scope: &Scope, reporter: &Reporter) ->
     if scope.claim.is_some() {
         return Ok(());
     }
-    for kind in &source.manifest.unlisted {
-        reporter.warning(format!("objects of {kind} are not restored, since the backup could not list them"));
-    }
     let mut selection = select::select_with_add_ons(objects);
     if scope.dry_run {
         // These have been reported with their volumes.
@@ -114,7 +111,17 @@ pub async fn restore(restorer: &Restorer, scope: &Scope, reporter: &Reporter) ->
         selection.kept.retain(|object| group_kind(object) != ("", CLAIM) || !has_volume(object));
     }
     let created = bulk.create_with(&selection, &restorer.cluster, scope.dry_run, reporter).await;
-    created.and(report_volumes(&missing, reporter))
+    created.and(report_volumes(&missing, reporter)).and(require_all_kinds(&source.manifest.unlisted))
+}
+
+fn require_all_kinds(unlisted: &[String]) -> Result<()> {
+    ensure!(
+        unlisted.is_empty(),
+        "the backup could not list {}, so it has all but those objects; if the namespace had any, also restore it \
+         from another backup of `minik8s backup ls`",
+        unlisted.join(", ")
+    );
+    Ok(())
 }
 
 /// The claim names its volume before that exists, so that no empty volume is provisioned for it.
@@ -201,4 +208,16 @@ fn cleaned(object: &Value) -> Value {
     let mut object = object.clone();
     clean::clean(&mut object);
     object
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_without_a_kind_fails_the_restore() {
+        assert!(require_all_kinds(&[]).is_ok());
+        let error = require_all_kinds(&["Widget.example.org".to_owned()]).unwrap_err();
+        assert!(error.to_string().contains("could not list Widget.example.org"), "{error}");
+    }
 }
