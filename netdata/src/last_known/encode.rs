@@ -15,6 +15,7 @@ use k8s_openapi::api::{
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 use shared::{
+    ingress::hosts::JOURNAL_ANNOTATION,
     load_balancer::FROM_POOL_CONDITION,
     network_policy::MANAGED_BY,
     port_grant::{self, REVIEWED_ANNOTATION},
@@ -158,8 +159,10 @@ impl Encode for Endpoint {
 
 impl Encode for Namespace {
     fn encode(&self) -> Value {
-        let names = [REVIEWED_ANNOTATION, ENCRYPT_PUBLIC_TRAFFIC_ANNOTATION, api::components::ANNOTATION].into_iter();
-        let annotations: Value = names.filter_map(|name| Some((name, object::annotation(self, name)?))).collect();
+        let names =
+            [REVIEWED_ANNOTATION, ENCRYPT_PUBLIC_TRAFFIC_ANNOTATION, api::components::ANNOTATION, JOURNAL_ANNOTATION];
+        let annotations: Value =
+            names.into_iter().filter_map(|name| Some((name, object::annotation(self, name)?))).collect();
         json!({"metadata": {"name": self.metadata.name, "labels": self.metadata.labels, "annotations": annotations}})
     }
 }
@@ -228,6 +231,11 @@ mod tests {
             shared::agent_ports::PROGRAM_PORTS_ANNOTATION: "22"});
         let metadata = json!({"name": "a", "creationTimestamp": "2026-01-01T00:00:00Z", "annotations": annotations});
         assert_round_trip::<Node>(json!({"metadata": metadata}));
+    }
+
+    #[test]
+    fn namespace_keeps_the_journal_of_host_owners() {
+        assert_round_trip::<Namespace>(json!({"metadata": {"name": "n", "annotations": {JOURNAL_ANNOTATION: "[]"}}}));
     }
 
     #[test]
