@@ -11,6 +11,7 @@ use api::{
     },
 };
 use serde_json::{Map, Value, json};
+use shared::ingress::hosts::JOURNAL_ANNOTATION;
 
 use super::object::{ObjectId, RBAC, remove};
 
@@ -25,6 +26,7 @@ const ASSIGNED_ANNOTATIONS: &[&str] = &[
     SERVICE_ACCOUNT_UID_ANNOTATION,
     TRUST_VERSION_ANNOTATION,
     USED_ON_ANNOTATION,
+    JOURNAL_ANNOTATION,
     "objectset.rio.cattle.io/*",
     BIND_COMPLETED_ANNOTATION,
     BOUND_BY_CONTROLLER_ANNOTATION,
@@ -134,5 +136,18 @@ fn remove_items(parent: &mut Value, key: &str, is_removed: &dyn Fn(&Value) -> bo
         if list.is_empty() {
             remove(parent, "", &[key]);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn journal_of_host_owners_is_not_copied() {
+        let metadata = json!({"name": "kube-node-lease", "annotations": {JOURNAL_ANNOTATION: "[]"}});
+        let mut namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
+        clean(&mut namespace);
+        assert_eq!(namespace["metadata"], json!({"name": "kube-node-lease"}));
     }
 }
