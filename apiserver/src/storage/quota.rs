@@ -122,7 +122,8 @@ impl QuotaGate {
         }
         let own = state.scopes.entry(scope.clone()).or_default();
         // Under the lock, so that concurrent writes share one scan.
-        let scope_bytes = own.size.estimate(clock::instant(), || breakdown::of_scope(&snapshot, &scope).total_bytes());
+        let scope_bytes =
+            own.size.estimate(clock::instant().into_std(), || breakdown::of_scope(&snapshot, &scope).total_bytes());
         let scope_baseline = baseline.scope_bytes.unwrap_or(own.size.scanned_bytes);
         let by_scope = (scope_bytes + bytes).saturating_sub(scope_baseline);
         let admitted_bytes = own.admitted_bytes.entry(headroom).or_default();

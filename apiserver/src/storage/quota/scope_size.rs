@@ -1,8 +1,6 @@
 //! Estimates a scope's size between two scans of its keys. Pure.
 
-use std::time::Duration;
-
-use tokio::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Deletions, and the writes of other servers, count after at most this long.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,7 +43,8 @@ mod tests {
 
     #[test]
     fn counts_writes_between_scans() {
-        let (start, mut size) = (clock::instant(), ScopeSize::default());
+        let start = clock::instant().into_std();
+        let mut size = ScopeSize::default();
         assert_eq!(size.estimate(start, || 100), 100);
         size.reserve(10);
         size.release(10);

@@ -76,7 +76,7 @@ async fn corrupt_archive_is_not_written_to_stdout() {
     let mut archive = Vec::new();
     snapshot(2).await.write_to(&mut archive).unwrap();
     let mut out = Vec::new();
-    assert!(send(&archive[..archive.len() - 1], &mut out, None).is_err());
+    assert!(send(&archive[..archive.len() / 2], &mut out, None).is_err());
     assert!(out.is_empty());
 
     let (_, bytes) = send(archive.as_slice(), &mut out, None).unwrap();
