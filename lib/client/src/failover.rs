@@ -22,6 +22,8 @@ use crate::transport::BoxError;
 
 /// A live server responds to the readiness probe within this time.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout doubles up to this while no server responds at all. An overloaded server is better than none.
+const MAX_PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How much slower than the fastest server the previous or preferred server may respond and still be selected.
 const HEAD_START: Duration = Duration::from_millis(250);
 /// Backoff between probe rounds in which no server was ready.
@@ -189,6 +191,7 @@ fn trim_url(server: &str) -> &str {
 /// Probes until a server is ready or the client is dropped.
 async fn search(inner: Weak<Inner>, mut suspect: Option<Suspect>) {
     let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
+    let mut timeout = PROBE_TIMEOUT;
     loop {
         let Some((known, first_choice, client)) = inner.upgrade().map(|inner| {
             let state = inner.state.borrow();
@@ -198,7 +201,7 @@ async fn search(inner: Weak<Inner>, mut suspect: Option<Suspect>) {
         }) else {
             return;
         };
-        let outcome = probe_all(&client, &known, first_choice).await;
+        let outcome = probe_all(&client, &known, first_choice, timeout).await;
         let Some(inner) = inner.upgrade() else { return };
         let logged_error = inner.state.borrow().last_error.clone();
         match outcome {
@@ -221,7 +224,8 @@ async fn search(inner: Weak<Inner>, mut suspect: Option<Suspect>) {
                 });
                 return;
             }
-            Err(last_error) => {
+            Err(NotReady { reason: last_error, is_timeout }) => {
+                timeout = if is_timeout { MAX_PROBE_TIMEOUT.min(2 * timeout) } else { PROBE_TIMEOUT };
                 if let Some(Suspect { server: lost, cause }) = suspect.take() {
                     tracing::warn!("lost connection to API server {lost}: {cause}");
                 }
@@ -236,23 +240,31 @@ async fn search(inner: Weak<Inner>, mut suspect: Option<Suspect>) {
     }
 }
 
+/// Why a server is not ready, or why none is.
+struct NotReady {
+    reason: String,
+    /// No response came in time.
+    is_timeout: bool,
+}
+
 /// Probes all servers in parallel. Selects `first_choice` if it is ready within `HEAD_START` of the fastest server.
 /// If none is ready, returns the reason for each.
 async fn probe_all(
     client: &reqwest::Client,
     known: &[Arc<str>],
     mut first_choice: Option<Arc<str>>,
-) -> Result<Arc<str>, String> {
+    timeout: Duration,
+) -> Result<Arc<str>, NotReady> {
     let mut probes = JoinSet::new();
     for server in known {
         let (client, server) = (client.clone(), Arc::clone(server));
         probes.spawn(async move {
-            let result = probe(&client, &server).await;
+            let result = probe(&client, &server, timeout).await;
             (server, result)
         });
     }
     let mut fastest = None;
-    let mut reasons = HashMap::new();
+    let mut reasons: HashMap<Arc<str>, NotReady> = HashMap::new();
     // Not polled until a server is ready, when it is set to `HEAD_START`. The initial duration does not matter.
     let mut head_start = std::pin::pin!(sleep(PROBE_TIMEOUT));
     loop {
@@ -280,26 +292,26 @@ async fn probe_all(
         }
     }
     fastest.ok_or_else(|| {
-        let cause = |server: &Arc<str>| reasons.get(server).map_or("no response", String::as_str);
-        known.iter().map(|server| format!("{server} ({})", cause(server))).collect::<Vec<_>>().join(", ")
+        let cause = |server: &Arc<str>| reasons.get(server).map_or("no response", |it| it.reason.as_str());
+        let reason = known.iter().map(|server| format!("{server} ({})", cause(server))).collect::<Vec<_>>().join(", ");
+        NotReady { reason, is_timeout: reasons.values().all(|it| it.is_timeout) }
     })
 }
 
-/// Probes a server's readiness. The error is the reason why it is not ready.
-async fn probe(client: &reqwest::Client, server: &str) -> Result<(), String> {
-    let response =
-        client.get(format!("{server}{PROBE_PATH}")).timeout(PROBE_TIMEOUT).send().await.map_err(|error| {
-            let cause = failure_reason(&error);
-            if is_other_cluster(&error) {
-                return format!(
-                    "{cause}: check that server's data directory, or join its cluster by restarting with a new \
-                     --token, which replaces this node's pods and keeps its volume directories"
-                );
-            }
-            cause
-        })?;
+/// Probes a server's readiness.
+async fn probe(client: &reqwest::Client, server: &str, timeout: Duration) -> Result<(), NotReady> {
+    let response = client.get(format!("{server}{PROBE_PATH}")).timeout(timeout).send().await.map_err(|error| {
+        let mut reason = failure_reason(&error);
+        if is_other_cluster(&error) {
+            reason += ": check that server's data directory, or join its cluster by restarting with a new --token, \
+                       which replaces this node's pods and keeps its volume directories";
+        }
+        NotReady { reason, is_timeout: error.is_timeout() }
+    })?;
     match response.status() {
-        status if status.is_server_error() => Err(failure_message(response, status).await),
+        status if status.is_server_error() => {
+            Err(NotReady { reason: failure_message(response, status).await, is_timeout: false })
+        }
         // Any other status counts as ready, even 404: a server of another version may lack this endpoint but still be
         // serving.
         _ => Ok(()),
@@ -379,6 +391,18 @@ fn root_cause(error: &reqwest::Error) -> &(dyn std::error::Error + 'static) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn probes_time_out_only_if_no_server_responds() {
+        utils::tls::install_provider();
+        let client = http_client::builder().no_proxy().build().unwrap();
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let silent: Arc<str> = format!("http://{}", listener.local_addr().unwrap()).into();
+        for (known, is_timeout) in [(vec![silent.clone()], true), (vec![silent, "no URL".into()], false)] {
+            let outcome = probe_all(&client, &known, None, Duration::from_millis(20)).await;
+            assert_eq!(outcome.err().map(|not_ready| not_ready.is_timeout), Some(is_timeout), "{known:?}");
+        }
+    }
 
     #[test]
     fn fixable_certificate_errors_have_hints() {
