@@ -6,6 +6,7 @@ pub mod data_dir;
 pub mod http_client;
 pub mod io;
 pub mod kubeconfig_client;
+pub mod long_task;
 pub mod multimap;
 pub mod random;
 pub mod reloadable_file;

@@ -78,6 +78,10 @@ impl ItemReader {
         if let Some(batch) = self.first_batch.take() {
             return Ok(Some(batch));
         }
+        if self.position > 0 {
+            // A fast client would otherwise keep the thread for its whole list.
+            tokio::task::yield_now().await;
+        }
         let bytes = if conversion_webhook::is_needed(&self.view) { CONVERSION_BATCH_BYTES } else { bytes };
         let batch = self.list.batch(&self.app.storage.store, self.position, bytes)?;
         if batch.is_empty() {

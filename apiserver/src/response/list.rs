@@ -7,10 +7,11 @@ mod text;
 use std::{io, iter, sync::Arc};
 
 use axum::body::Body;
-use futures_util::{Stream, TryStreamExt, stream};
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use http::{Response, StatusCode};
 use kinds::status::Status;
 use store::KeyValue;
+use tokio::task::yield_now;
 
 use self::text::TextEncoder;
 use crate::{
@@ -25,7 +26,7 @@ use crate::{
         render::Renderer,
     },
     storage::select,
-    util::clock,
+    util::{clock, long_task},
 };
 
 /// Large enough to be cheap, small enough that many concurrent lists fit in memory.
@@ -53,8 +54,14 @@ pub async fn list(
     let is_protobuf = view.form.format == Format::Protobuf;
     let memory = stream_memory(view, &selection, if is_protobuf { PROTOBUF_CHUNK_BYTES } else { TEXT_CHUNK_BYTES });
     let body = if is_protobuf {
+        let is_long = select::stored_bytes(&selection.entries) >= long_task::MIN_BYTES;
         let list = app.caches.open_lists.open(view, selection.entries, selection.revision);
-        body(stream::iter(protobuf_chunks(app.clone(), view.clone(), list_meta, list)?))
+        let measure = || protobuf_chunks(app.clone(), view.clone(), list_meta, list);
+        let chunks = if is_long { long_task::run(measure) } else { measure() }?;
+        body(stream::iter(chunks).then(|chunk| async {
+            yield_now().await;
+            chunk
+        }))
     } else {
         body(text_chunks(view, list_meta, ItemReader::open(app, view, selection).await?)?)
     };

@@ -1,12 +1,15 @@
 //! Reads the objects that a filter selects, through an index or by a scan.
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, iter, sync::Arc};
 
 use api::meta::selector::Selector;
 use kinds::{kind::Kind, status::Status};
 use store::KeyValue;
 
-use crate::storage::{Storage, encryption::PlainSnapshot, keys, predicate::Filter};
+use crate::{
+    storage::{Storage, encryption::PlainSnapshot, keys, predicate::Filter},
+    util::long_task,
+};
 
 /// Smaller ranges are scanned, which is as fast, so that they do not evict the indexes of large ones.
 pub const MIN_INDEXED_OBJECTS: usize = 100;
@@ -45,9 +48,7 @@ impl Storage {
         let mut batch_size = limit;
         while let Some(keys) = query.as_ref().and_then(|query| query.candidates(self, snapshot, &start, batch_size)) {
             let candidates = keys.iter().filter_map(|key| snapshot.get(key).transpose());
-            for item in filter.select(candidates).take(limit - items.entries.len()) {
-                items.push(item?);
-            }
+            items.scan(candidates, filter, limit)?;
             match keys.last() {
                 Some(last) if keys.len() == batch_size && items.entries.len() < limit => {
                     start = [&last[..], b"\0"].concat()
@@ -57,9 +58,7 @@ impl Storage {
             // Doubling bounds the number of lookups when most candidates fail the other requirements.
             batch_size = batch_size.saturating_mul(2);
         }
-        for item in filter.select(snapshot.range(&start, end)).take(limit - items.entries.len()) {
-            items.push(item?);
-        }
+        items.scan(snapshot.range(&start, end), filter, limit)?;
         Ok(items.entries)
     }
 }
@@ -72,7 +71,39 @@ struct Selected<'a> {
     decrypted: Vec<usize>,
 }
 
+type Candidate<'a> = Result<Cow<'a, Arc<KeyValue>>, Status>;
+
 impl Selected<'_> {
+    /// Adds the matching candidates, up to `limit` entries in all. Goes on as a long task if they turn out to be many.
+    fn scan<'a>(
+        &mut self,
+        mut candidates: impl Iterator<Item = Candidate<'a>>,
+        filter: &Filter,
+        limit: usize,
+    ) -> Result<(), Status> {
+        let mut scanned_bytes = 0;
+        let first = iter::from_fn(|| {
+            if scanned_bytes >= long_task::MIN_BYTES {
+                return None;
+            }
+            let candidate = candidates.next()?;
+            scanned_bytes += candidate.as_ref().map_or(0, |kv| kv.value.len());
+            Some(candidate)
+        });
+        self.extend(filter.select(first), limit)?;
+        if scanned_bytes >= long_task::MIN_BYTES && self.entries.len() < limit {
+            long_task::run(|| self.extend(filter.select(candidates), limit))?;
+        }
+        Ok(())
+    }
+
+    fn extend<'a>(&mut self, matches: impl Iterator<Item = Candidate<'a>>, limit: usize) -> Result<(), Status> {
+        for item in matches.take(limit - self.entries.len()) {
+            self.push(item?);
+        }
+        Ok(())
+    }
+
     fn push(&mut self, kv: Cow<'_, Arc<KeyValue>>) {
         if let Cow::Owned(_) = kv {
             self.decrypted.push(self.entries.len());

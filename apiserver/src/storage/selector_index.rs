@@ -12,6 +12,7 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
+    time::Duration,
 };
 
 use api::meta::selector::Operator;
@@ -19,7 +20,10 @@ use kinds::kind::Kind;
 use parking_lot::Mutex;
 use store::{KeyValue, Revision};
 
-use crate::storage::{Storage, codec, encryption::PlainSnapshot, keys, predicate::Filter};
+use crate::{
+    storage::{Storage, codec, encryption::PlainSnapshot, keys, predicate::Filter},
+    util::long_task,
+};
 
 /// The least recently used index is dropped beyond this.
 const MAX_INDEXES: usize = 32;
@@ -29,6 +33,8 @@ const MAX_ENTRIES: usize = 1 << 20;
 const MAX_COMBINATIONS: usize = 64;
 /// Bounds the work per indexed object. Further requirements are only matched.
 const MAX_ATTRIBUTES: usize = 8;
+/// An index that is locked for longer is probably being built.
+const UPDATE_WAIT: Duration = Duration::from_millis(2);
 
 #[derive(Default)]
 pub struct SelectorIndexes {
@@ -124,9 +130,10 @@ impl IndexQuery {
     ) -> Option<Vec<Box<[u8]>>> {
         let index = &self.index;
         // The state is taken out for its update, so a panic cannot leave it half updated.
-        let mut slot = index.state.lock();
+        let slot = index.state.try_lock_for(UPDATE_WAIT);
+        let mut slot = slot.unwrap_or_else(|| long_task::in_place(|| index.state.lock()));
         let updated = slot.take().and_then(|state| index.update(storage, state, snapshot));
-        let state = slot.insert(updated.or_else(|| index.build(snapshot))?);
+        let state = slot.insert(updated.or_else(|| long_task::in_place(|| index.build(snapshot)))?);
         index.entry_count.store(state.entries.len(), Ordering::Relaxed);
         // If the index is ahead of the snapshot, any object that has changed since may have matched.
         let changes =
