@@ -3,7 +3,11 @@
 //! A session records the first failure of any of its threads, and refuses all writes after it. It is also the storage
 //! of `rustic_core`, which loses the causes of failures.
 
-use std::{collections::HashSet, sync::Arc};
+use std::{
+    collections::{HashMap, HashSet},
+    mem,
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -35,7 +39,8 @@ struct State {
     /// The packs written since the last index file. Nothing refers to them.
     unindexed: Vec<Id>,
     written_packs: Vec<Id>,
-    written_index_files: Vec<Id>,
+    /// With the packs that each lists.
+    written_index_files: HashMap<Id, Vec<Id>>,
     read_index_files: HashSet<Id>,
     read_ahead: ReadAhead,
 }
@@ -84,7 +89,7 @@ impl Session {
         let has_packs = self.has_written_packs()?;
         let state = self.state();
         let has_index =
-            state.written_index_files.iter().chain(&state.read_index_files).all(|id| index_files.contains(id));
+            state.written_index_files.keys().chain(&state.read_index_files).all(|id| index_files.contains(id));
         if has_packs && has_index { Ok(()) } else { Err(Error::Pruned(self.storage.to_string())) }
     }
 
@@ -98,13 +103,18 @@ impl Session {
     }
 
     /// After a failure, deletes the packs that no index lists, and the index files whose packs a prune has removed.
-    /// Each later backup would be refused for those.
+    /// Each later backup would be refused for those. Another backup may already rely on the other index files.
     pub fn clean_up(&self) -> Result<()> {
-        let index_files = std::mem::take(&mut self.state().written_index_files);
-        if !index_files.is_empty() && !self.has_written_packs()? {
-            index_files.iter().try_for_each(|id| self.storage.delete(&key(FileType::Index, id)))?;
+        let index_files = mem::take(&mut self.state().written_index_files);
+        if !index_files.is_empty() {
+            let existing = self.ids(FileType::Pack)?;
+            for (id, packs) in index_files {
+                if !packs.iter().all(|pack| existing.contains(pack)) {
+                    self.storage.delete(&key(FileType::Index, &id))?;
+                }
+            }
         }
-        let packs = std::mem::take(&mut self.state().unindexed);
+        let packs = mem::take(&mut self.state().unindexed);
         packs.iter().try_for_each(|pack| self.storage.delete(&key(FileType::Pack, pack)))
     }
 
@@ -168,11 +178,12 @@ impl Session {
     }
 
     pub fn write(&self, file_type: FileType, id: &Id, content: Bytes) -> Result<()> {
+        let mut indexed = Vec::new();
         if file_type == FileType::Index {
             let mut state = self.state();
             // Even a write that seems to fail may take effect.
             if state.failure.is_none() {
-                state.unindexed.clear();
+                indexed = mem::take(&mut state.unindexed);
             }
         }
         self.check_writable(file_type)?;
@@ -182,7 +193,7 @@ impl Session {
             state.unindexed.push(*id);
             state.written_packs.push(*id);
         } else if file_type == FileType::Index {
-            state.written_index_files.push(*id);
+            state.written_index_files.insert(*id, indexed);
         }
         Ok(())
     }

@@ -170,3 +170,24 @@ fn abandoned_backup_leaves_no_index_of_pruned_packs() {
     drop(running);
     assert_eq!(restore(&repository, &back_up(&repository, b"content").unwrap()).unwrap(), b"content");
 }
+
+#[test]
+fn abandoned_backup_keeps_the_index_files_whose_packs_exist() {
+    let (repository, _, _dir) = create();
+    let lock = repository.try_lock(Mode::Shared).unwrap().unwrap();
+    let (session, _) = repository.session(Some(&lock)).unwrap();
+    let write = |file_type, content: &'static str| {
+        let id = crate::session::hash(content.as_bytes());
+        session.write(file_type, &id, content.into()).unwrap();
+        id
+    };
+    write(FileType::Pack, "used by another backup");
+    let needed_index = write(FileType::Index, "first");
+    let pruned = write(FileType::Pack, "pruned");
+    write(FileType::Index, "second");
+    session.delete(FileType::Pack, &pruned).unwrap();
+
+    session.clean_up().unwrap();
+    let index_files = session.files(FileType::Index).unwrap();
+    assert_eq!(Vec::from_iter(index_files.into_iter().map(|(id, _)| id)), [needed_index]);
+}
