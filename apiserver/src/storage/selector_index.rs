@@ -133,7 +133,7 @@ impl IndexQuery {
         let slot = index.state.try_lock_for(UPDATE_WAIT);
         let mut slot = slot.unwrap_or_else(|| long_task::in_place(|| index.state.lock()));
         let updated = slot.take().and_then(|state| index.update(storage, state, snapshot));
-        let state = slot.insert(updated.or_else(|| long_task::in_place(|| index.build(snapshot)))?);
+        let state = slot.insert(updated.or_else(|| long_task::run(|| index.build(snapshot)))?);
         index.entry_count.store(state.entries.len(), Ordering::Relaxed);
         // If the index is ahead of the snapshot, any object that has changed since may have matched.
         let changes =
