@@ -44,13 +44,20 @@ pub async fn run(flags: Undelete) -> Result<()> {
     let reporter = terminal::for_format(flags.output);
     let listing = list::list(admin, namespace.as_deref(), &reporter).await?;
     listing.warnings.iter().for_each(|warning| reporter.warning(warning));
-    output::report(flags.output, &listing, |listing| to_text(listing, Timestamp::now().as_second()))
+    output::report(flags.output, &listing, |listing| {
+        to_text(listing, namespace.as_deref(), Timestamp::now().as_second())
+    })
 }
 
-fn to_text(listing: &Listing, now: i64) -> String {
+fn to_text(listing: &Listing, namespace: Option<&str>, now: i64) -> String {
     match (listing.deletions.is_empty(), listing.disabled) {
         (true, true) => "This cluster keeps no deleted objects.\n".to_owned(),
-        (true, false) => "The trash is empty.\n".to_owned(),
+        (true, false) => match namespace {
+            Some(name) => {
+                format!("The trash has nothing of the namespace {name:?}. Without -n, this lists all of it.\n")
+            }
+            None => "The trash is empty.\n".to_owned(),
+        },
         (false, _) => output::table(HEADER, listing.deletions.iter().map(|deletion| row(deletion, now))),
     }
 }

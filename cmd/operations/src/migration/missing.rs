@@ -179,7 +179,11 @@ impl<'a> Creator<'a> {
 
     /// Prints a summary, and fails if any object has. `saved` must have the role bindings.
     pub fn finish(&self, saved: &[Value]) -> Result<()> {
-        ensure!(!self.is_stopped, "stopped after creating {} objects: run this again to continue", self.created);
+        ensure!(
+            !self.is_stopped,
+            "stopped after creating {} objects: remove the cause above, and run this again to continue",
+            self.created
+        );
         self.summarize(saved);
         ensure!(
             self.failures == 0,
@@ -269,7 +273,9 @@ impl<'a> Creator<'a> {
             self.blockers.extend((group_kind(saved) == SECRET).then(|| id.clone()));
             self.replaced.push(id);
         } else {
-            self.reporter.warning(format!("{id} exists and differs from the saved one, and is left unchanged"));
+            self.reporter.warning(format!(
+                "{id} exists and differs from the saved one, and is left unchanged; to replace it, delete it first"
+            ));
         }
     }
 

@@ -34,7 +34,13 @@ pub fn choose<'a>(
     let mut notes = vec![format!("restoring {subject}, {}", deletion.describe())];
     if let Some(earlier) = deletions.iter().rfind(|earlier| id.is_none() && !contents.was_restored(earlier)) {
         let subject = if earlier.is_burst { "what" } else { "the one that" };
-        notes.push(format!("for {subject} was {}, add --id {}", earlier.describe(), earlier.id()));
+        let mut note = format!("for {subject} was {}, add --id {}", earlier.describe(), earlier.id());
+        // The latest one may be what an unfinished restore has left.
+        let count = |deletion: &Deletion<'_>| contents.count(deletion.members.iter().map(|member| member.uid.as_str()));
+        if count(earlier) > count(&deletion) {
+            note += &format!(": it has {} objects, and this one only {}", count(earlier), count(&deletion));
+        }
+        notes.push(note);
     }
     Ok(Choice { deletion, notes })
 }

@@ -122,7 +122,9 @@ pub async fn restore(admin: AdminClient, name: &Name, options: &Options, reporte
         ));
     }
     ensure!(errors.is_empty(), "{} of the claims could not be restored: the lines above say why", errors.len());
-    created?;
+    created.inspect_err(|_| {
+        reporter.info(format!("to restore this deletion, whatever is deleted later: {}", found.command))
+    })?;
     if let Some(id) = replacement {
         bail!("{id} exists, and differs from the deleted one. To replace it, delete it and run `{}`", found.command);
     }

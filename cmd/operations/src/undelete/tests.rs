@@ -358,6 +358,14 @@ fn restored_deletion_points_to_the_later_one_and_is_not_suggested() {
 }
 
 #[test]
+fn larger_earlier_deletion_is_pointed_out() {
+    let contents = trash(&["a Claim data - -", "p PersistentVolume v a -", "b Claim data - -"]);
+    let data = target(CLAIM, "shop", "data");
+    let notes = choice::choose(&contents, &data, None, contents.deletions_of(&data)).expect("found").notes;
+    assert!(notes[1].ends_with("add --id a: it has 2 objects, and this one only 1"), "{notes:?}");
+}
+
+#[test]
 fn missing_name_leads_to_its_namespace_or_its_definition() {
     let mut contents = trash(&[
         "a Secret login - -",
