@@ -14,16 +14,13 @@ use super::*;
 
 #[test]
 fn wireguard_blocks_plaintext_until_disabled() {
-    let lan = Lan::new();
+    let mut lan = Lan::new();
     let (local_pod, remote_pod, neighbour) = (lan.a.pod("pod-a"), lan.b.pod("pod-b"), lan.a.pod("pod-n"));
-    let wait_for_route = |node: &Node, to: &str| {
-        eventually("a direct route", || {
-            let routes = node.host.netns.ip("route show proto 109");
-            if routes.contains(to) { Ok(()) } else { Err(routes) }
-        });
-    };
-    wait_for_route(&lan.a, "10.244.2.0/24");
-    wait_for_route(&lan.b, "10.244.1.0/24");
+    local_pod.netns.connect_until_all_reply(remote_pod.addr(8080), &["pod-b"]);
+    remote_pod.netns.connect_until_all_reply(local_pod.addr(8080), &["pod-a"]);
+    synced_table_handles(&lan.api, &lan.a);
+    // This agent has no `--wireguard`, so its next sync would remove the rules.
+    lan.a.stop_agent();
     let set_wireguard = |is_on| {
         let config = Config { wireguard: is_on, ..lan.a.config() };
         lan.a.host.block_on(async move { wireguard::apply_mode(&config, &Links::open().unwrap()).await.unwrap() });
