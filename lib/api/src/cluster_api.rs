@@ -1,8 +1,8 @@
 //! minik8s's own API below `/minik8s/v1`: its paths and JSON messages, for servers, nodes and the CLI.
 //! `docs/reference/cluster-api.md` lists the routes.
 //!
-//! Invariant: the two ends may run different releases. A key is never removed or given another type, and a key that an
-//! earlier release lacks has a default.
+//! Invariant: the two ends may run different releases. A key keeps its type, and stays as long as a release that
+//! can be upgraded from reads it. A new key has a default.
 //!
 //! A message that carries a secret does not implement `Debug`.
 
@@ -16,7 +16,6 @@ pub mod ingress_secrets;
 mod nodes;
 pub mod observations;
 pub mod paths;
-mod renamed;
 mod servers;
 mod settings;
 mod signing;

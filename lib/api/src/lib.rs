@@ -13,6 +13,7 @@
 //! - [`net`]: IP families, CIDRs, URLs and Gateway API types
 //! - [`cluster_api`]: the paths and messages of minik8s's own API
 //! - [`components`]: the built-in components that can be disabled
+//! - [`release_0_3_0`]: what exists only for the upgrade from that release, and the rollback to it
 //! - [`volume_move`]: the record of a local volume that is being moved
 //! - [`metrics`]: Prometheus metrics types
 //! - [`util`]: JSONPath, cron schedules and other helpers
@@ -30,6 +31,7 @@ pub mod net;
 pub mod patch;
 pub mod pod;
 pub mod protobuf;
+pub mod release_0_3_0;
 pub mod resource;
 pub mod scheduling;
 pub mod schema;

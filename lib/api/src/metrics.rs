@@ -119,14 +119,9 @@ impl MetricsPage {
             return;
         }
         for metric in COMPONENT_METRICS {
-            let deprecated_help = format!("Deprecated: use {}.", metric.name);
-            for (name, label, help) in
-                [(metric.name, "component", metric.help), (metric.deprecated_name, "part", &deprecated_help)]
-            {
-                self.family(name, metric.kind, help);
-                for component in components {
-                    self.sample(name, &[(label, &component.name)], (metric.value)(component));
-                }
+            self.family(metric.name, metric.kind, metric.help);
+            for component in components {
+                self.sample(metric.name, &[("component", &component.name)], (metric.value)(component));
             }
         }
     }
@@ -136,10 +131,9 @@ impl MetricsPage {
     }
 }
 
-/// A metric with one sample for each component, exported under its current and its deprecated name.
+/// A metric with one sample for each component.
 struct ComponentMetric {
     name: &'static str,
-    deprecated_name: &'static str,
     kind: MetricType,
     help: &'static str,
     value: fn(&ComponentHealth) -> f64,
@@ -148,21 +142,18 @@ struct ComponentMetric {
 const COMPONENT_METRICS: [ComponentMetric; 3] = [
     ComponentMetric {
         name: "minik8s_component_heartbeat_age_seconds",
-        deprecated_name: "minik8s_part_last_move_seconds",
         kind: MetricType::Gauge,
         help: "Seconds since a component's last heartbeat.",
         value: |component| component.heartbeat_age.as_secs_f64(),
     },
     ComponentMetric {
         name: "minik8s_component_stalled",
-        deprecated_name: "minik8s_part_stands_still",
         kind: MetricType::Gauge,
         help: "Whether a component has missed its heartbeat deadline.",
         value: |component| f64::from(u8::from(component.is_stalled())),
     },
     ComponentMetric {
         name: "minik8s_component_restarts_total",
-        deprecated_name: "minik8s_part_restarts_total",
         kind: MetricType::Counter,
         help: "Number of times a component was restarted.",
         value: |component| component.restarts as f64,
@@ -201,9 +192,6 @@ mod tests {
             "minik8s_component_heartbeat_age_seconds{component=\"cache/pods\"} 61\n",
             "minik8s_component_stalled{component=\"cache/pods\"} 1\n",
             "minik8s_component_restarts_total{component=\"cache/pods\"} 2\n",
-            "minik8s_part_last_move_seconds{part=\"cache/pods\"} 61\n",
-            "minik8s_part_stands_still{part=\"cache/pods\"} 1\n",
-            "minik8s_part_restarts_total{part=\"cache/pods\"} 2\n",
         ] {
             assert!(text.contains(line), "{text}");
         }

@@ -66,7 +66,7 @@ fn is_established(crd: &Value) -> bool {
         .any(|condition| str_field(condition, "type") == "Established" && str_field(condition, "status") == "True")
 }
 
-/// Validation refuses such a CRD, but an earlier release may have stored one.
+/// Validation refuses such a CRD, but the store may hold one.
 fn overlaps_built_in(crd: &Value) -> bool {
     let group = str_field(&crd["spec"], "group");
     let names = [&crd["spec"]["names"], &crd["status"]["acceptedNames"]];

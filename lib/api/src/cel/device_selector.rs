@@ -12,7 +12,7 @@ use crate::cel::library::standard;
 pub struct Selector(Program);
 
 impl Selector {
-    /// Prepares a stored selector, which an earlier release may have checked less.
+    /// Prepares a stored selector, which may not pass today's checks.
     pub fn compile(text: &str) -> Result<Selector, String> {
         Program::parse_in(text, &[(DEVICE, variable_type(DEVICE))]).map(Selector)
     }

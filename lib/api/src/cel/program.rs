@@ -24,7 +24,7 @@ impl Program {
         Program::parse_in(text, &[])
     }
 
-    /// Prepares a stored expression. Only a syntax error fails, since an earlier release may have checked less.
+    /// Prepares a stored expression. Only a syntax error fails, since it may not pass today's other checks.
     pub fn parse_in(text: &str, scope: Scope<'_, '_>) -> Result<Program, String> {
         let expr = syntax::parse(text).map_err(|issue| format!("compilation error: {}", issue.render(text)))?;
         Ok(Program::new(&check(&expr, scope).0))

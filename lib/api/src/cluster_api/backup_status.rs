@@ -91,7 +91,7 @@ impl BackupStatus {
         }
     }
 
-    /// Whether the last run saved an incomplete backup. A server of an earlier release resets only `failures`.
+    /// Whether the last run saved an incomplete backup. In a stored record, `missing_volumes` may outlast a success.
     pub fn is_incomplete(&self) -> bool {
         self.failures > 0 && self.missing_volumes > 0
     }

@@ -20,14 +20,14 @@ pub fn is_in_future(time: i64, now: i64) -> bool {
 pub struct LastBackup {
     /// When it began. 0 in the ConfigMap once no recorded backup is left.
     pub time: i64,
-    /// Empty, like `repository`, if the schedule of an earlier release made it.
+    /// Empty, like `repository`, if only the schedule's status records the backup.
     pub id: String,
     pub repository: String,
     /// Set if the repository is on the file system of a server's store or a node's volumes, such as `node a`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub same_file_system_as: Option<String>,
-    /// When the last complete backup on another file system began, or 0. `None` in a record of 0.3.0, which did not
-    /// compare file systems, and saved only the volumes of the local provisioner.
+    /// When the last complete backup on another file system began, or 0. `None` in the record of a backup that did
+    /// not compare file systems, and saved only the volumes of the local provisioner.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub protected_until: Option<i64>,
     /// The repository of that backup, if `same_file_system_as` is set. Only the ConfigMap has it.

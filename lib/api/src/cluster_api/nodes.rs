@@ -14,8 +14,7 @@ pub struct NodeJoinRequest {
     pub node_ip: IpAddr,
     /// A certificate signing request, as PEM.
     pub csr: String,
-    /// The node secret, which identifies the machine when it rejoins. Agents of earlier releases omit it.
-    #[serde(default)]
+    /// The node secret, which identifies the machine when it rejoins.
     pub secret: String,
 }
 
@@ -24,16 +23,13 @@ pub struct NodeJoinRequest {
 pub struct NodeJoinResponse {
     /// The client certificate.
     pub certificate: String,
-    /// `None` if a server of an earlier release issued one certificate for both uses.
-    pub serving_certificate: Option<String>,
+    pub serving_certificate: String,
     /// The trusted CAs. The first one has signed the certificates.
     pub ca: String,
-    #[serde(default)]
     pub trust: Trust,
     #[serde(flatten)]
     pub network: NodeNetwork,
-    /// All servers, as `https://HOST:PORT`. Servers of earlier releases omit it.
-    #[serde(default)]
+    /// All servers, as `https://HOST:PORT`.
     pub servers: Vec<String>,
 }
 

@@ -21,7 +21,7 @@ pub struct ServerJoinRequest {
     pub memory_bytes: Option<u64>,
 }
 
-/// The cluster-wide flags, which must match on every server. A release that lacks one omits it, and uses the default.
+/// The cluster-wide flags, which must match on every server.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NetworkFlags {
@@ -57,12 +57,12 @@ pub struct MemberResponse {
     pub member: String,
 }
 
-/// The fixed value of releases without `--cluster-domain`.
+/// The value of an omitted key, in a message or in a node's `identity.json`.
 pub(super) fn default_cluster_domain() -> String {
     "cluster.local".to_owned()
 }
 
-/// The fixed value of releases without `--service-node-port-range`.
+/// The value of an omitted key.
 fn default_node_port_range() -> String {
     "30000-32767".to_owned()
 }

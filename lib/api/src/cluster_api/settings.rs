@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::renamed;
+use crate::release_0_3_0::renamed;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]

@@ -4,7 +4,8 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CertificateExpiry, LastBackup, NetworkFlags, ScheduleStatus, renamed, upgrade::UpgradeProgress};
+use super::{CertificateExpiry, LastBackup, NetworkFlags, ScheduleStatus, upgrade::UpgradeProgress};
+use crate::release_0_3_0::renamed;
 
 /// Member IDs are 16 hexadecimal digits.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -23,14 +24,14 @@ pub struct ClusterStatus {
     /// The size of keys, values and leases.
     pub bytes: u64,
     pub quota_bytes: u64,
-    /// Servers of earlier releases omit it.
+    /// `None` if the server reports only `bytes` and `quota_bytes`. See `api::release_0_3_0`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quota: Option<QuotaStatus>,
     /// The disk has no space for the log, which is using its reserve.
     pub disk_full: bool,
     /// `None` with the embedded store.
     pub datastore: Option<Datastore>,
-    /// Servers of earlier releases omit it.
+    /// `None` only in the default, which stands for a status that could not be read.
     pub networks: Option<NetworkFlags>,
     /// The IDs of the members that have raised the alarm for a full store.
     pub alarms: Vec<String>,
@@ -38,7 +39,7 @@ pub struct ClusterStatus {
     #[serde(flatten, with = "renamed::stalled")]
     pub stalled: Vec<StalledComponent>,
     pub members: Vec<Member>,
-    /// The server's clock, in Unix seconds. Servers of earlier releases omit it, and the fields below.
+    /// The server's clock, in Unix seconds. `None` in the same case as `networks`.
     pub time: Option<i64>,
     /// A cluster of `minik8s dev` or envtest, whose data needs no backup.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -96,7 +97,7 @@ pub struct Member {
     pub voter: bool,
     /// `None` if the member was not asked, or did not respond.
     pub version: Option<String>,
-    /// `None` in the same cases as `version`, and for a release that reports neither.
+    /// `None` in the same cases as `version`.
     #[serde(rename = "apiVIPs")]
     pub api_vips: Option<Vec<Vip>>,
     /// Whether the leader has heard from the member recently. `None` if the leader could not be asked.
@@ -110,7 +111,7 @@ pub struct Member {
     /// Whether it has auto-deploying manifests. `None` if it did not report that.
     #[serde(rename = "hasManifests", skip_serializing_if = "Option::is_none")]
     pub has_manifests: Option<bool>,
-    /// The memory that the default quota follows. `None` with `--store-quota`, or for an earlier release.
+    /// The memory that the default quota follows. `None` with `--store-quota`, or if its record has none.
     #[serde(rename = "memoryBytes", skip_serializing_if = "Option::is_none")]
     pub memory_bytes: Option<u64>,
 }

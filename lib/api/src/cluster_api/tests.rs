@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// In each release's folder. Both are objects with keys such as `GET /minik8s/v1/status response`.
+/// In the folder of each release that can be upgraded from. Both are objects with keys such as
+/// `GET /minik8s/v1/status response`.
 const RECORD_FILES: [&str; 2] = ["requests.json", "messages.json"];
 
 /// Decodes a message into its struct, and encodes it again.
@@ -66,10 +67,11 @@ fn message_types() -> BTreeMap<String, RoundTrip> {
 }
 
 #[test]
-fn messages_of_every_release_survive_a_round_trip() {
+fn recorded_messages_survive_a_round_trip() {
     let types = message_types();
     let folders = fs::read_dir(workspace().join("e2e/testdata/releases")).expect("the folder of releases");
-    let releases: Vec<PathBuf> = folders.map(|entry| entry.expect("a directory entry").path()).collect();
+    let mut releases: Vec<PathBuf> = folders.map(|entry| entry.expect("a directory entry").path()).collect();
+    releases.retain(|release| RECORD_FILES.iter().any(|name| release.join(name).exists()));
     assert!(!releases.is_empty());
     for file in releases.iter().flat_map(|release| RECORD_FILES.map(|name| release.join(name))) {
         let messages: BTreeMap<String, Value> = serde_json::from_str(&read(&file)).expect("a JSON object");
@@ -86,11 +88,11 @@ fn messages_of_every_release_survive_a_round_trip() {
 
 #[test]
 fn renamed_keys_and_changed_values_count_as_lost() {
-    let recorded = json!({"id": "1", "node": null, "members": [{"heard": true}], "alarms": ["a"]});
-    let extended = json!({"id": "1", "node": null, "members": [{"heard": true, "new": 1}], "alarms": ["a"], "new": 1});
+    let recorded = json!({"id": "1", "node": null, "members": [{"old": true}], "alarms": ["a"]});
+    let extended = json!({"id": "1", "node": null, "members": [{"old": true, "new": 1}], "alarms": ["a"], "new": 1});
     assert!(lost_values("", &recorded, &extended).is_empty());
     let changed = json!({"id": 1, "members": [{"reachable": true}], "alarms": []});
-    assert_eq!(lost_values("", &recorded, &changed), [".alarms", ".id", ".members[0].heard", ".node"]);
+    assert_eq!(lost_values("", &recorded, &changed), [".alarms", ".id", ".members[0].old", ".node"]);
 }
 
 /// The recorded clusters are healthy, and have no external etcd, virtual IP or audit log.
@@ -123,7 +125,7 @@ fn upgrade_phases_actions_and_states_keep_their_names() {
 }
 
 #[test]
-fn flags_that_an_earlier_release_omits_have_its_fixed_values() {
+fn omitted_network_flags_have_their_defaults() {
     let mut message = json!({
         "name": "b", "url": "https://10.0.0.2:6443",
         "clusterCIDR": "10.244.0.0/16", "serviceCIDR": "10.96.0.0/16", "clusterDNS": "10.96.0.10",
@@ -141,7 +143,7 @@ fn flags_that_an_earlier_release_omits_have_its_fixed_values() {
 
 #[test]
 fn responses_of_a_later_release_are_readable() {
-    let status = json!({"later": 1, "members": [{"id": "01", "heard": true, "later": {}}]});
+    let status = json!({"later": 1, "members": [{"id": "01", "reachable": true, "later": {}}]});
     let status: ClusterStatus = serde_json::from_value(status).expect("a status");
     assert_eq!(status.members[0].reachable, Some(true));
     let encryption: EncryptionStatus = serde_json::from_value(json!({"phase": "Later"})).expect("a status");

@@ -176,7 +176,7 @@ pub struct Machine {
     pub member: Option<String>,
     /// Whether its Node is Ready. `None` for a server without a node.
     pub ready: Option<bool>,
-    /// `None` for a release that sends none.
+    /// `None` until the machine has sent one.
     pub report: Option<Report>,
 }
 

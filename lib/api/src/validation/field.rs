@@ -87,7 +87,7 @@ pub struct Errors {
 pub enum Strictness {
     #[default]
     Strict,
-    /// Without the pod rules that an earlier release lacked, so that the templates that it stored still yield pods.
+    /// Without the pod rules that a stored template may violate, so that it still yields pods.
     StoredTemplate,
 }
 

@@ -1,4 +1,4 @@
-//! The defaults that an earlier release lacked, such as the rounding of quantities. They spare the values of the stored
+//! The defaults that a stored object may lack, such as the rounding of quantities. They spare the values of the stored
 //! object: otherwise an unrelated update would roll a workload, or fail on an immutable field.
 
 use api::{
@@ -85,7 +85,7 @@ fn default_value(parent: &Message, ty: &Type, new: &mut Value, old: &Value) {
     }
 }
 
-/// Earlier releases stored a binary quantity such as `0.1Gi` rounded up to whole bytes, from 1Ki on.
+/// A stored binary quantity such as `0.1Gi` may be rounded up to whole bytes, from 1Ki on.
 fn keep_whole_bytes(new: &mut Value, old: &Value) {
     if old.is_string()
         && new != old
@@ -98,7 +98,7 @@ fn keep_whole_bytes(new: &mut Value, old: &Value) {
     }
 }
 
-/// Earlier releases defaulted the pull policy of `name:latest@digest` to `IfNotPresent`.
+/// The stored default of the pull policy of `name:latest@digest` may be `IfNotPresent`.
 fn keep_pull_policy(new: &mut Value, old: &Value, image: &str, policy: &str) {
     if str_field(old, image).contains(":latest@")
         && str_field(old, policy) == "IfNotPresent"

@@ -23,7 +23,7 @@ pub(crate) use prepare::qos_class;
 pub use annotations::validate_binding;
 pub use prepare::admit;
 pub use projected::TOKEN_TTL_RANGE;
-pub use status::{drop_stale_ips, waive_restart_errors};
+pub use status::waive_restart_errors;
 
 mod affinity;
 mod annotations;

@@ -50,18 +50,6 @@ pub fn prepare(new: &mut Value, old: &Value) {
     }
 }
 
-/// Removes the addresses that `podIP` and `hostIP` have replaced. The first release's agent merges these lists.
-pub fn drop_stale_ips(pod: &mut Value) {
-    let Some(status) = pod.get_mut("status") else { return };
-    for (single, list) in [("podIP", "podIPs"), ("hostIP", "hostIPs")] {
-        let primary = str_field(status, single).to_owned();
-        if let Some(Value::Array(entries)) = status.get_mut(list).filter(|_| !primary.is_empty()) {
-            let is_stale = |ip: &str| ip != primary && ip.contains(':') == primary.contains(':');
-            entries.retain(|entry| !is_stale(str_field(entry, "ip")));
-        }
-    }
-}
-
 /// Removes the errors about terminated containers that have started again.
 pub fn waive_restart_errors(causes: &mut Vec<Cause>, new: &Value, old: &Value) {
     let mut waived = Errors::new();

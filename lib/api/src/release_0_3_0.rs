@@ -1,0 +1,69 @@
+//! What exists only for the upgrade from minik8s 0.3.0 and the rollback to it. Delete this module, and the code that
+//! refers to it, once a release no longer upgrades from 0.3.0. Readers of stored data do not belong here: they stay.
+//!
+//! The code elsewhere:
+//!
+//! - `cluster_api::ClusterStatus::quota` is optional, because a server of 0.3.0 omits it.
+
+/// An empty file that a shim writes into its pod's directory. Without it, an agent of 0.3.0 starts the pod's containers
+/// without their AppArmor profile, and adds `CAP_SYS_ADMIN` and `CAP_SETPCAP` to exec'd processes under seccomp.
+pub const APPARMOR_MARKER_FILE: &str = "shim.apparmor";
+
+/// An empty file that a shim writes into its pod's directory. Without it, an agent of 0.3.0 applies the default
+/// seccomp profile even where that is disabled, and the upgrade check takes the pod for one that predates 0.3.0.
+pub const KEYRING_MARKER_FILE: &str = "shim.keyring";
+
+/// The keys of [`crate::cluster_api`] that 0.3.0 sends under two names, but reads only by the deprecated one. Each is a
+/// module for `#[serde(flatten, with = "renamed::NAME")]`, which writes both names and reads the current one.
+pub(crate) mod renamed {
+    macro_rules! renamed_key {
+        ($module:ident, current = $current:literal, deprecated = $deprecated:literal) => {
+            pub mod $module {
+                use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+                pub fn serialize<T: Serialize, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
+                    serializer.collect_map([($current, value), ($deprecated, value)])
+                }
+
+                pub fn deserialize<'de, T, D>(deserializer: D) -> Result<T, D::Error>
+                where
+                    T: Deserialize<'de> + Default,
+                    D: Deserializer<'de>,
+                {
+                    #[derive(Deserialize)]
+                    struct Field<T> {
+                        #[serde(rename = $current, default)]
+                        value: T,
+                    }
+                    Ok(Field::<T>::deserialize(deserializer)?.value)
+                }
+            }
+        };
+    }
+
+    // Read by followers, and by `upgrade`, which waits until every server is reachable.
+    renamed_key!(reachable, current = "reachable", deprecated = "heard");
+    // Read by `status` and `doctor`.
+    renamed_key!(stalled, current = "stalled", deprecated = "standingStill");
+    renamed_key!(component, current = "component", deprecated = "part");
+    // Read by `encryption`.
+    renamed_key!(remaining, current = "remaining", deprecated = "left");
+    renamed_key!(last_error, current = "lastError", deprecated = "trouble");
+    // Read by `check`.
+    renamed_key!(event_rate_limit, current = "eventRateLimit", deprecated = "limitsEvents");
+    renamed_key!(user_authentication, current = "userAuthentication", deprecated = "knowsPeople");
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use crate::cluster_api::StalledComponent;
+
+    #[test]
+    fn renamed_key_is_read_by_its_current_name_and_written_under_both() {
+        let stalled: StalledComponent = serde_json::from_value(json!({"component": "gc"})).expect("a component");
+        let encoded = serde_json::to_value(stalled).expect("JSON");
+        assert_eq!(encoded, json!({"component": "gc", "part": "gc", "seconds": 0, "restarts": 0}));
+    }
+}
