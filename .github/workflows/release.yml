@@ -73,7 +73,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-          # `make compat` builds the earlier releases.
+          # `make compat` builds the previous release from its commit.
           fetch-depth: 0
       - uses: ./.github/actions/test-host
       - uses: actions/download-artifact@v5

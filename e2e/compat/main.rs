@@ -5,7 +5,7 @@ mod record;
 mod trash;
 mod upgrade;
 
-use std::{fs, path::PathBuf};
+use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::Parser;
@@ -13,17 +13,21 @@ use record::Release;
 
 #[derive(Parser)]
 enum Command {
-    /// Record a release's stored data, installed files, command line and messages for `make test`.
-    Record {
+    /// Record a release's stored data and installed files for `make test`.
+    RecordData {
+        /// The release's binary.
+        binary: PathBuf,
+        /// The directory to write: e2e/testdata/releases/RELEASE.
+        directory: PathBuf,
+    },
+    /// Record the newest release's command line and messages for `make test`.
+    RecordInterfaces {
         /// The release's binary.
         binary: PathBuf,
         /// The directory to write: e2e/testdata/releases/RELEASE, which already has requests.json.
         directory: PathBuf,
-        /// Write only messages.json, and keep the directory's other files.
-        #[arg(long)]
-        only_messages: bool,
     },
-    /// Upgrade a running cluster of three servers and two nodes, one process at a time.
+    /// Upgrade a running cluster of three servers and two nodes, one process at a time, and roll the agents back.
     Upgrade {
         /// The binary that the cluster starts with.
         #[arg(long)]
@@ -34,9 +38,6 @@ enum Command {
         /// The directory with the CSI driver and its registrar.
         #[arg(long)]
         csi_programs: PathBuf,
-        /// Return the agents to the first binary at the end.
-        #[arg(long)]
-        revert: bool,
     },
     /// Roll a cluster with a filled trash back to 0.3.0, and upgrade it again.
     Trash {
@@ -51,19 +52,11 @@ enum Command {
 
 fn main() -> Result<()> {
     match Command::parse() {
-        Command::Record { binary, directory, only_messages } => {
-            fs::create_dir_all(&directory)?;
-            let release = Release::new(&binary, &directory)?;
-            if only_messages { record::messages::record(&release) } else { record::run(&release) }
-        }
-        Command::Upgrade { from, to, csi_programs, revert } => {
-            upgrade::run(from.canonicalize()?, to.canonicalize()?, &csi_programs.canonicalize()?, revert)
+        Command::RecordData { binary, directory } => record::data(&Release::new(&binary, &directory)?),
+        Command::RecordInterfaces { binary, directory } => record::interfaces(&Release::new(&binary, &directory)?),
+        Command::Upgrade { from, to, csi_programs } => {
+            upgrade::run(from.canonicalize()?, to.canonicalize()?, &csi_programs.canonicalize()?)
         }
         Command::Trash { from, to } => trash::run(&from.canonicalize()?, &to.canonicalize()?),
     }
-}
-
-/// Whether the cluster's release has this kind.
-fn serves(cluster: &e2e::Cluster, kind: &str) -> Result<bool> {
-    Ok(cluster.kubectl(&["api-resources", "--no-headers"])?.split_whitespace().any(|column| column == kind))
 }

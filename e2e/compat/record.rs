@@ -4,7 +4,7 @@
 mod backup;
 mod history;
 mod installation;
-pub mod messages;
+mod messages;
 mod rotated_ca;
 mod trial;
 
@@ -28,8 +28,6 @@ use e2e::{
 };
 use serde_json::Value;
 
-use crate::serves;
-
 const MANIFESTS: &str = include_str!("objects.yaml");
 
 /// Starts with a byte order mark on purpose: the first releases treated one as part of the passphrase, and their
@@ -48,6 +46,7 @@ impl Release {
     pub fn new(binary: &Path, directory: &Path) -> Result<Release> {
         let binary = binary.canonicalize().with_context(|| format!("find {}", binary.display()))?;
         let command_line = cli::describe(&binary, "")?;
+        fs::create_dir_all(directory)?;
         Ok(Release { binary, directory: directory.canonicalize()?, command_line })
     }
 
@@ -74,14 +73,11 @@ impl Release {
     }
 }
 
-pub fn run(release: &Release) -> Result<()> {
+/// Records each kind of stored data that the release has.
+pub fn data(release: &Release) -> Result<()> {
     if !release.is_named_by_commit() {
         record_commit(release)?;
     }
-    let lines = release.command_line.iter().map(|entry| Ok(serde_json::to_string(entry)? + "\n"));
-    fs::write(release.file(COMMAND_LINE), lines.collect::<Result<String>>()?)?;
-    println!("recorded {} commands and flags", release.command_line.len());
-
     let mut cluster = release.start_cluster("record")?;
     record_store(release, &mut cluster)?;
     if release.has_command("backup create") {
@@ -101,6 +97,14 @@ pub fn run(release: &Release) -> Result<()> {
     if release.has_command("upgrade") {
         trial::record(release)?;
     }
+    Ok(())
+}
+
+/// Records the command line and the messages.
+pub fn interfaces(release: &Release) -> Result<()> {
+    let lines = release.command_line.iter().map(|entry| Ok(serde_json::to_string(entry)? + "\n"));
+    fs::write(release.file(COMMAND_LINE), lines.collect::<Result<String>>()?)?;
+    println!("recorded {} commands and flags", release.command_line.len());
     messages::record(release)
 }
 
@@ -184,4 +188,9 @@ fn populate(cluster: &mut Cluster) -> Result<()> {
     cluster.kubectl(&["-n", "shop", "delete", "configmap", "deleted"])?;
     cluster.kubectl(&["-n", "shop", "delete", "configmap", "terminating", "--wait=false"])?;
     Ok(())
+}
+
+/// Whether the cluster's release has this kind.
+fn serves(cluster: &Cluster, kind: &str) -> Result<bool> {
+    Ok(cluster.kubectl(&["api-resources", "--no-headers"])?.split_whitespace().any(|column| column == kind))
 }

@@ -47,7 +47,7 @@ fn create_shop(cluster: &Cluster, content: &str) -> Result<()> {
     cluster.kubectl(&["create", "namespace", "shop"])?;
     cluster.kubectl(&["-n", "shop", "create", "secret", "generic", "password", &password])?;
     create_claim(cluster)?;
-    start_writer(cluster, true)?;
+    start_writer(cluster)?;
     exec(cluster, &format!("test ! -e /data/file && printf '{content}' >/data/file")).map(drop)
 }
 

@@ -1,4 +1,5 @@
-//! Upgrades a running cluster as the manual describes it: one server at a time, then the agents.
+//! Upgrades a running cluster as the manual describes it: one server at a time, then the agents. Then rolls the
+//! agents back.
 
 use std::{
     fs,
@@ -17,10 +18,13 @@ use e2e::{
 };
 use serde_json::json;
 
-use crate::{csi, serves};
+use crate::csi;
 
 pub const DEADLINE: Duration = seconds(120);
 const FILE_CONTENT: &str = "written before the upgrade";
+/// Bits of a capability set, from linux/capability.h.
+const CAP_SETPCAP: u64 = 1 << 8;
+const CAP_SYS_ADMIN: u64 = 1 << 21;
 
 /// One of the two servers that join the cluster's first one.
 struct JoinedServer {
@@ -29,7 +33,7 @@ struct JoinedServer {
     process: Option<Running>,
 }
 
-pub fn run(from: PathBuf, to: PathBuf, csi_programs: &Path, revert: bool) -> Result<()> {
+pub fn run(from: PathBuf, to: PathBuf, csi_programs: &Path) -> Result<()> {
     println!("upgrading from {} to {}", from.display(), to.display());
     let mut cluster = Cluster::start_binary("upgrade", &["a", "b"], from.clone(), &[])?;
     let mut servers = Vec::new();
@@ -38,12 +42,8 @@ pub fn run(from: PathBuf, to: PathBuf, csi_programs: &Path, revert: bool) -> Res
         server.restart(&cluster)?;
         servers.push(server);
     }
-    let has_claims = serves(&cluster, "PersistentVolumeClaim")?;
-    deploy(&cluster, has_claims)?;
-    let has_csi = serves(&cluster, "VolumeAttachment")?;
-    if has_csi {
-        csi::deploy(&cluster, csi_programs)?;
-    }
+    deploy(&cluster)?;
+    csi::deploy(&cluster, csi_programs)?;
     let (containers_before, objects_before) = (containers(&cluster)?, objects::list_all(&cluster)?);
 
     cluster.binary = to;
@@ -70,19 +70,16 @@ pub fn run(from: PathBuf, to: PathBuf, csi_programs: &Path, revert: bool) -> Res
             cluster.kubectl(&["--server", &server.url(), "get", "configmap", marker])?;
         }
     }
-    check_new_pods(&cluster, has_claims)?;
-    if has_csi {
-        csi::check(&cluster)?;
-    }
-    if revert {
-        revert_agents(&mut cluster, from)?;
-    }
+    check_exec_confinement(&cluster).context("the new agent, in a pod that the previous release started")?;
+    check_new_pods(&cluster)?;
+    csi::check(&cluster)?;
+    revert_agents(&mut cluster, from)?;
     let count = objects_before.values().flatten().count();
     println!("ok: {count} objects, the running containers and the volume's data are unchanged");
     Ok(())
 }
 
-/// Checks that the earlier release adopts and replaces the pods of the new one.
+/// Checks that the previous release adopts and replaces the pods of the new one.
 fn revert_agents(cluster: &mut Cluster, binary: PathBuf) -> Result<()> {
     let writer = |cluster: &Cluster| cluster.get("pod writer -n shop").map(|pods| pod_identity(&pods[0]));
     let before = writer(cluster)?;
@@ -92,8 +89,37 @@ fn revert_agents(cluster: &mut Cluster, binary: PathBuf) -> Result<()> {
         cluster.start_agent(index)?;
     }
     check_available(cluster, "reverted")?;
-    ensure!(writer(cluster)? == before, "the earlier release restarted a container");
-    check_new_pods(cluster, true)
+    ensure!(writer(cluster)? == before, "the previous release restarted a container");
+    check_shim_markers(cluster)?;
+    check_exec_confinement(cluster).context("the previous agent, in a pod that the new release started")?;
+    check_new_pods(cluster)
+}
+
+/// Checks that the writer's shim has left the files by which an agent of 0.3.0 recognizes a current shim. Without them,
+/// that agent starts containers without their AppArmor profile or keyring.
+fn check_shim_markers(cluster: &Cluster) -> Result<()> {
+    let pods = cluster.get("pod writer -n shop")?;
+    let node = pods[0]["spec"]["nodeName"].as_str().context("the pod has no node")?;
+    let uid = pods[0]["metadata"]["uid"].as_str().context("the pod has no UID")?;
+    for marker in ["shim.apparmor", "shim.keyring"] {
+        let file = cluster.path(&format!("{node}-run/pods/{uid}/{marker}"));
+        ensure!(file.exists(), "the new shim has not written {}", file.display());
+    }
+    Ok(())
+}
+
+/// Checks that a process that is exec'd in the writer has a seccomp filter, and exactly the container's capabilities.
+fn check_exec_confinement(cluster: &Cluster) -> Result<()> {
+    let confinement = |pid: &str| exec(cluster, &format!("grep -E '^(Cap...|Seccomp|NoNewPrivs):' /proc/{pid}/status"));
+    let container = confinement("1")?;
+    let process = confinement("self")?;
+    ensure!(process == container, "the exec'd process has\n{process}but the container has\n{container}");
+    // With no_new_privs, a shim needs no further capability to install the filter, so the check would show nothing.
+    ensure!(process.contains("Seccomp:\t2") && process.contains("NoNewPrivs:\t0"), "unexpected status:\n{process}");
+    let bounding = process.lines().find_map(|line| line.strip_prefix("CapBnd:")).context("no bounding set")?;
+    let bounding = u64::from_str_radix(bounding.trim(), 16)?;
+    ensure!(bounding & (CAP_SETPCAP | CAP_SYS_ADMIN) == 0, "CAP_SETPCAP or CAP_SYS_ADMIN is granted:\n{process}");
+    Ok(())
 }
 
 impl JoinedServer {
@@ -127,15 +153,13 @@ impl JoinedServer {
 }
 
 /// Starts two web servers behind a Service, and a pod that has written a file to its volume.
-fn deploy(cluster: &Cluster, with_claim: bool) -> Result<()> {
+fn deploy(cluster: &Cluster) -> Result<()> {
     cluster.kubectl(&["create", "namespace", "shop"])?;
     cluster.kubectl(&["-n", "shop", "create", "secret", "generic", "password", "--from-literal=password=test"])?;
     cluster.kubectl(&["-n", "shop", "create", "deployment", "web", "--image=nginx:latest", "--replicas=2"])?;
     cluster.kubectl(&["-n", "shop", "expose", "deployment", "web", "--port=80"])?;
-    if with_claim {
-        create_claim(cluster)?;
-    }
-    start_writer(cluster, with_claim)?;
+    create_claim(cluster)?;
+    start_writer(cluster)?;
     exec(cluster, &format!("echo {FILE_CONTENT} >/data/file"))?;
     cluster.pods_ready_in("shop", "app=web", 2, DEADLINE).map(drop)
 }
@@ -148,20 +172,22 @@ pub fn create_claim(cluster: &Cluster) -> Result<()> {
     cluster.create(&[claim]).map(drop)
 }
 
-pub fn start_writer(cluster: &Cluster, with_claim: bool) -> Result<()> {
-    let volume = if with_claim {
-        json!({"name": "data", "persistentVolumeClaim": {"claimName": "data"}})
-    } else {
-        json!({"name": "data", "emptyDir": {}})
-    };
+pub fn start_writer(cluster: &Cluster) -> Result<()> {
     let pod = json!({
         "apiVersion": "v1", "kind": "Pod",
         "metadata": {"namespace": "shop", "name": "writer", "labels": {"app": "writer"}},
         "spec": {
             "terminationGracePeriodSeconds": 1,
-            "volumes": [volume, {"name": "password", "secret": {"secretName": "password"}}],
+            "volumes": [
+                {"name": "data", "persistentVolumeClaim": {"claimName": "data"}},
+                {"name": "password", "secret": {"secretName": "password"}},
+            ],
             "containers": [{
                 "name": "main", "image": "busybox:latest", "command": ["sleep", "1000000"],
+                "securityContext": {
+                    "seccompProfile": {"type": "RuntimeDefault"},
+                    "capabilities": {"drop": ["SETPCAP"]},
+                },
                 "volumeMounts": [
                     {"name": "data", "mountPath": "/data", "subPath": "part"},
                     {"name": "password", "mountPath": "/secret"},
@@ -188,19 +214,12 @@ fn check_available(cluster: &Cluster, upgraded: &str) -> Result<String> {
     Ok(name)
 }
 
-/// Checks that the new release stops pods that the old one started, and that a new pod finds a claim's data.
-fn check_new_pods(cluster: &Cluster, has_claim: bool) -> Result<()> {
+/// Checks that the agents stop pods that the other release started, and that a new pod finds a claim's data.
+fn check_new_pods(cluster: &Cluster) -> Result<()> {
     cluster.kubectl(&["-n", "shop", "rollout", "restart", "deployment", "web"])?;
     cluster.kubectl(&["-n", "shop", "rollout", "status", "deployment", "web", "--timeout=120s"])?;
-    if !has_claim {
-        // The old release had no claims, so the upgraded cluster gets its first one now.
-        cluster.kubectl(&["-n", "shop", "delete", "pod", "writer", "--timeout=120s"])?;
-        create_claim(cluster)?;
-        start_writer(cluster, true)?;
-        exec(cluster, &format!("echo {FILE_CONTENT} >/data/file"))?;
-    }
     cluster.kubectl(&["-n", "shop", "delete", "pod", "writer", "--timeout=120s"])?;
-    start_writer(cluster, true)?;
+    start_writer(cluster)?;
     let file = exec(cluster, "cat /data/file")?;
     ensure!(file.trim() == FILE_CONTENT, "a new pod reads {file:?} from the claim");
     Ok(())

@@ -83,7 +83,7 @@ impl Cluster {
         Cluster::start_binary(test, workers, binary()?, &[])
     }
 
-    /// Starts a cluster that runs another binary, such as an earlier release, with these server flags.
+    /// Starts a cluster that runs another binary, such as a recorded release, with these server flags.
     pub fn start_binary(test: &str, workers: &[&str], binary: PathBuf, flags: &[&'static str]) -> Result<Cluster> {
         Cluster::launch(test, workers, IpFamilies::V4, binary, flags)
     }

@@ -20,7 +20,8 @@ pub const ENCRYPTED_SNAPSHOT: &str = "snapshot.encrypted";
 pub const PASSPHRASE_FILE: &str = "passphrase.txt";
 /// Every object that the server returned: an [`objects::Objects`].
 pub const OBJECTS: &str = "objects.json.gz";
-/// One line per command and per flag: see [`cli::Entry`].
+
+/// One line per command and per flag: see [`cli::Entry`]. Only the newest release has this file and the next two.
 pub const COMMAND_LINE: &str = "cli.jsonl";
 /// The JSON responses of the routes below `/minik8s/v1`, by `METHOD PATH response`, with a placeholder for each secret.
 pub const MESSAGES: &str = "messages.json";

@@ -30,18 +30,14 @@ const SERVER_TOKEN: &str = r#"-H "Authorization: Bearer $(cat m/server-token)""#
 pub fn record(release: &Release) -> Result<()> {
     // A rotation, a second server and the order of the calls keep the lists in the responses from being empty.
     let mut cluster = release.start_cluster("record-messages")?;
-    if release.has_command("certificate rotate-ca") {
-        shell::run(&cluster, "$MINIK8S certificate rotate-ca")?;
-    }
+    shell::run(&cluster, "$MINIK8S certificate rotate-ca")?;
     let _second = Server::join(&mut cluster, "s2", "10.77.0.102")?;
     cluster.client_certificate()?;
 
     let mut recorder = Recorder { cluster: &cluster, messages: BTreeMap::new() };
     recorder.certificates()?;
     let joined = recorder.node_join()?;
-    if release.has_command("upgrade") {
-        recorder.upgrade(&release.file(REQUESTS))?;
-    }
+    recorder.upgrade(&release.file(REQUESTS))?;
     recorder.servers(&joined)?;
     recorder.tokens()?;
     recorder.signing_keys()?;
@@ -91,16 +87,10 @@ impl Recorder<'_> {
         let csr = CertificateParams::default().serialize_request(&key)?.pem()?;
         let body = json!({"nodeName": "a", "nodeIP": "10.77.0.11", "csr": csr, "secret": "0".repeat(32)});
         let request = Request { credentials: AGENT_TOKEN, body, ..Request::new("POST", "join") };
-        let joined = self.call(request)?.context("no route joins a node")?;
-        // Releases without the route may refuse a node's request for it before they find that it does not exist.
-        if joined.get("trust").is_some() {
-            fs::write(
-                self.cluster.path("node.pem"),
-                string(&joined["certificate"])?.to_owned() + &key.serialize_pem(),
-            )?;
-            let body = json!({"ca": joined["ca"], "trust": joined["trust"]});
-            self.call(Request { credentials: NODE, body, ..Request::new("POST", "trust") })?;
-        }
+        let joined = self.call(request)?;
+        fs::write(self.cluster.path("node.pem"), string(&joined["certificate"])?.to_owned() + &key.serialize_pem())?;
+        let body = json!({"ca": joined["ca"], "trust": joined["trust"]});
+        self.call(Request { credentials: NODE, body, ..Request::new("POST", "trust") })?;
         Ok(joined)
     }
 
@@ -115,7 +105,7 @@ impl Recorder<'_> {
         self.call(Request { body, ..Request::new("PUT", "upgrade") })?;
         let body = requests[format!("POST {PREFIX}/upgrade/sync request")].clone();
         let synced = self.call(Request { credentials: NODE, body, ..Request::new("POST", "upgrade/sync") })?;
-        ensure!(synced.is_some_and(|response| response["order"].is_object()), "the node has no order");
+        ensure!(synced["order"].is_object(), "the node has no order");
         self.get("upgrade").map(drop)
     }
 
@@ -126,24 +116,24 @@ impl Recorder<'_> {
             "serviceCIDR": node_join["serviceCIDR"], "clusterDNS": node_join["clusterDNS"],
         });
         let request = Request { credentials: SERVER_TOKEN, body: body.clone(), ..Request::new("POST", "servers") };
-        let joined = self.call(request)?.context("no route joins a server")?;
+        let joined = self.call(request)?;
         let learner = string(&joined["member"])?;
         self.call(Request { argument: learner, body, ..Request::new("PUT", "servers/{member}") })?;
-        let status = self.get("status")?.context("no route reports the status")?;
+        let status = self.get("status")?;
         self.call(Request { argument: learner, ..Request::new("DELETE", "servers/{member}") })?;
         // Promoting a voter changes nothing, and has the same response as promoting a learner.
         self.call(Request { argument: string(&status["id"])?, ..Request::new("POST", "servers/{member}") }).map(drop)
     }
 
     fn tokens(&mut self) -> Result<()> {
-        let Some(created) = self.post("tokens", json!({"ttlSeconds": 3600, "note": "rack 4"}))? else { return Ok(()) };
+        let created = self.post("tokens", json!({"ttlSeconds": 3600, "note": "rack 4"}))?;
         self.get("tokens")?;
         self.call(Request { argument: string(&created["id"])?, ..Request::new("DELETE", "tokens/{id}") })?;
         self.post("tokens/rotate", Value::Null).map(drop)
     }
 
     fn signing_keys(&mut self) -> Result<()> {
-        let Some(first) = self.get("signing")? else { return Ok(()) };
+        let first = self.get("signing")?;
         // Each key lists the Secrets whose tokens it has signed.
         let secret = json!({
             "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/service-account-token",
@@ -162,21 +152,21 @@ impl Recorder<'_> {
 
     /// Begins a rotation, so that the status has two CAs.
     fn ca(&mut self) -> Result<()> {
-        let Some(status) = self.get("ca")? else { return Ok(()) };
+        let status = self.get("ca")?;
         self.post("ca", json!({"version": status["version"]}))?;
         self.get("ca").map(drop)
     }
 
-    fn get(&mut self, route: &str) -> Result<Option<Value>> {
+    fn get(&mut self, route: &str) -> Result<Value> {
         self.call(Request::new("GET", route))
     }
 
-    fn post(&mut self, route: &str, body: Value) -> Result<Option<Value>> {
+    fn post(&mut self, route: &str, body: Value) -> Result<Value> {
         self.call(Request { body, ..Request::new("POST", route) })
     }
 
-    /// Returns the response, and records it in place of an earlier one. Returns `None` if the release lacks the route.
-    fn call(&mut self, Request { method, route, argument, credentials, body }: Request<'_>) -> Result<Option<Value>> {
+    /// Returns the response, and records it in place of an earlier one.
+    fn call(&mut self, Request { method, route, argument, credentials, body }: Request<'_>) -> Result<Value> {
         let mut flags = format!("-X {method} {credentials}");
         if !body.is_null() {
             fs::write(self.cluster.path("request.json"), body.to_string())?;
@@ -184,15 +174,10 @@ impl Recorder<'_> {
         }
         let fixed_part = route.split('{').next().unwrap_or(route);
         let response = shell::request(self.cluster, &flags, &format!("{PREFIX}/{fixed_part}{argument}"))?;
-        // With an argument, a 404 means that the argument is wrong.
-        if response.code == 404 && argument.is_empty() {
-            println!("this release has no {method} {PREFIX}/{route}");
-            return Ok(None);
-        }
         ensure!((200..300).contains(&response.code), "{method} {route}: {response:?}");
         let message: Value = serde_json::from_str(&response.body).with_context(|| format!("{method} {route}"))?;
         self.messages.insert(format!("{method} {PREFIX}/{route} response"), redact(message.clone()));
-        Ok(Some(message))
+        Ok(message)
     }
 }
 

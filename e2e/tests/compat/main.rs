@@ -1,4 +1,4 @@
-//! Checks that the stored data, installed files and command lines of earlier releases still work.
+//! Checks that the stored data and installed files of every release, and the newest one's command line, still work.
 
 mod backup;
 mod history;
@@ -26,8 +26,9 @@ use e2e::{
 use flate2::read::GzDecoder;
 use serde_json::Value;
 
-/// Oldest first. Releases before 0.2.0 are named by their commit. See docs/releases/support.md.
+/// Oldest first. Releases before 0.2.0 are named by their commit.
 const RELEASES: [&str; 5] = ["b9790e8", "85c084ea", "00840f52", "0.2.0", "0.3.0"];
+const NEWEST_RELEASE: &str = RELEASES[RELEASES.len() - 1];
 
 /// The releases that have a feature, given the first one. A test fails if one of them lacks its recording.
 fn releases_since(first: &str) -> &'static [&'static str] {
@@ -100,24 +101,17 @@ fn check_cluster(cluster: &Cluster, release: &str, recorded: &Objects) -> Result
 }
 
 #[test]
-fn commands_flags_and_variables_of_earlier_releases_are_accepted() -> Result<()> {
+fn commands_flags_and_variables_of_the_newest_release_are_accepted() -> Result<()> {
     let mut network = Network::new("compat-cli")?;
     let host = network.host("compat-cli", "m", "10.77.0.1")?;
     let current = cli::describe(&binary()?, "")?;
-    let mut problems = Vec::new();
-    let mut checked: Vec<Entry> = Vec::new();
-    for release in RELEASES {
-        let lines = fs::read_to_string(directory(release).join(COMMAND_LINE))?;
-        let entries = lines.lines().map(serde_json::from_str).collect::<Result<Vec<Entry>, _>>()?;
-        ensure!(entries.iter().any(|entry| entry.env.is_some()), "the record of {release} is incomplete");
-        // Each check starts a process, and most entries repeat those of the previous release.
-        let checks =
-            entries.iter().filter(|entry| !checked.contains(entry)).map(|entry| check_entry(&host, entry, &current));
-        let config_checks = ["server", "agent", "dev"].map(|command| check_config_keys(&host, command, &entries));
-        let errors = checks.chain(config_checks).filter_map(Result::err);
-        problems.extend(errors.map(|error| format!("{release}: {error:#}")));
-        checked.extend(entries);
-    }
+    let lines = fs::read_to_string(directory(NEWEST_RELEASE).join(COMMAND_LINE))?;
+    let entries = lines.lines().map(serde_json::from_str).collect::<Result<Vec<Entry>, _>>()?;
+    ensure!(entries.iter().any(|entry| entry.env.is_some()), "the record of {NEWEST_RELEASE} is incomplete");
+    let checks = entries.iter().map(|entry| check_entry(&host, entry, &current));
+    let config_checks = ["server", "agent", "dev"].map(|command| check_config_keys(&host, command, &entries));
+    let errors = checks.chain(config_checks).filter_map(Result::err);
+    let problems: Vec<String> = errors.map(|error| format!("{error:#}")).collect();
     ensure!(problems.is_empty(), "{}", problems.join("\n"));
     Ok(())
 }

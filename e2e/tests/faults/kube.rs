@@ -271,8 +271,7 @@ const STATUS_PATH: &str = "/minik8s/v1/status";
 pub async fn reachable_members(client: &Client, server: &str) -> Result<Vec<String>> {
     let response: Json = get(client, server, STATUS_PATH).await?.json().await?;
     let members = response["members"].as_array().with_context(|| format!("no members in {response}"))?;
-    // `heard` in the status response means that the leader can reach the member.
-    Ok(members.iter().filter(|member| member["heard"] == true).map(host).collect())
+    Ok(members.iter().filter(|member| member["reachable"] == true).map(host).collect())
 }
 
 pub async fn status(client: &Client, server: &str) -> Result<Status> {

@@ -75,7 +75,7 @@ fn address_follows_the_node_flags_unless_the_cluster_had_another() -> Result<()>
     machine.start("--node-ip 10.77.0.50")?;
     machine.wait_for("10.77.0.50 10.77.0.50")?;
 
-    // As if 0.2.0 had created the cluster.
+    // A data directory may lack the record of its address.
     machine.sh("rm own/address.json")?;
     machine.start("--node-ip 10.77.0.50")?;
     machine.wait_for("10.0.2.15 10.77.0.50")?;

@@ -208,10 +208,10 @@ impl User {
 
     /// Whatever the commands report, images in use must be kept. The round's check for empty pod roots detects a loss.
     fn remove_images(&self, node: usize) -> Result<()> {
-        let (data, run) = (self.cluster.path(NODES[node]), self.cluster.path(&format!("{}-run", NODES[node])));
+        let data = self.cluster.path(NODES[node]);
         for verb in [&["rm", IMAGE][..], &["gc"]] {
             let mut command = self.cluster.workers[node].host.command(binary()?.to_str().context("a path in UTF-8")?);
-            command.arg("image").arg("--data-dir").arg(&data).arg("--run-dir").arg(&run).args(verb);
+            command.arg("image").arg("--data-dir").arg(&data).args(verb);
             let output = stdout_of(command.output()?, "minik8s image");
             eprintln!("image {}: {}", verb.join(" "), output.unwrap_or_else(|e| format!("{e:#}")).trim());
         }

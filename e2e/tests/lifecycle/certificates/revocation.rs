@@ -66,7 +66,7 @@ fn revocation_ends_open_connections_on_every_listener() -> Result<()> {
 #[test]
 fn revokes_certificates_of_any_origin_and_rejects_bad_input() -> Result<()> {
     let mut cluster = Cluster::start("pki-users", &["a"])?;
-    // Ann's is from a CertificateSigningRequest. The others have no record, like those of an earlier release.
+    // Ann's is from a CertificateSigningRequest. The others have no record, like those that another tool issued.
     shell(
         &cluster,
         r#"for user in ann used unused; do

@@ -148,7 +148,7 @@ fn restores_snapshots_from_before_and_during_a_rotation() -> Result<()> {
 fn asks_about_running_pods_if_the_old_ca_cannot_cross_sign() -> Result<()> {
     let mut cluster = Cluster::start("pki-legacy", &[])?;
     cluster.stop_server()?;
-    // The CA as earlier releases made it.
+    // A stored CA may have a path length of zero.
     shell(
         &cluster,
         "rm m/tls/*.crt; openssl req -x509 -config /dev/null -key m/tls/ca.key -subj /CN=minik8s-ca -out m/tls/ca.crt \

@@ -145,7 +145,7 @@ fn single_node_serves_its_application_after_a_reboot_without_a_link() -> Result<
     machine.sh("ip addr flush eth0; ip link set eth0 down")?;
     machine.wait_until_serving(OFFLINE_ADDRESS, "..")?;
 
-    // A node of an earlier release lacks these files, and was never reachable without a default route.
+    // A node whose data directory lacks these files was never reachable without a default route.
     machine.server = None;
     machine.sh("rm pi/data/agent/ingress-all-addresses pi/data/agent/detected-ip.json; ip link set eth0 up")?;
     machine.sh(&format!("ip addr add {ADDRESS}/24 dev eth0"))?;

@@ -93,7 +93,7 @@ fn proxy_serves_the_chosen_addresses_until_the_node_is_uninstalled() -> Result<(
     let taken = r"--for=jsonpath={.metadata.annotations.minik8s\.io/ingress-addresses-taken}=10.77.1.9:80";
     cluster.kubectl(&["wait", "node/a", taken, "--timeout=30s"])?;
 
-    // A node that joined under an earlier release lacks this file.
+    // A node's data directory may lack this file.
     cluster.stop_agent(0)?;
     fs::remove_file(cluster.path("a/agent/ingress-all-addresses"))?;
     cluster.start_agent(0)?;
