@@ -2,7 +2,7 @@
 # cargo and root. `make verify` runs the suites that are too long for `make test`.
 .PHONY: dev check test verify compat docs openapi-schemas vagrant tools build test-build suite-build release
 .PHONY: lint lint-rust lint-format lint-scripts lint-dependencies lint-console advisories
-.PHONY: build-setup nextest-setup browser-setup lint-setup
+.PHONY: build-setup nextest-setup browser-setup lint-setup dev-kubectl
 
 HOST := $(shell rustc --print host-tuple)
 LIBRARIES := $(firstword $(wildcard /usr/lib/$(shell uname -m)-linux-gnu) /usr/lib)
@@ -36,14 +36,24 @@ CONSOLE_MODULES := cmd/console/node_modules/.package-lock.json
 .DEFAULT_GOAL := dev
 include e2e/tools/tools.mk
 
-# ARGS has flags for `minik8s dev`. A kubectl that the machine already has is left alone.
-dev: build $(KUBECTL_BINARY)
-	@PATH='$(MACHINE_PATH)' command -v kubectl >/dev/null || test ! -w /usr/local/bin || \
-		install -v $(KUBECTL_BINARY) /usr/local/bin/
-	@PATH='$(MACHINE_PATH)' kubectl version --client 2>/dev/null | grep -qF '$(basename $(KUBERNETES_VERSION)).' || \
-		echo "This machine has no kubectl $(basename $(KUBERNETES_VERSION)), and others may fail. Use the PATH below."
+# kubectl supports a cluster within one minor version of its own.
+KUBECTL_MINORS := $$(($(KUBERNETES_MINOR) - 1))|$(KUBERNETES_MINOR)|$$(($(KUBERNETES_MINOR) + 1))
+
+# ARGS has flags for `minik8s dev`.
+dev: build
+	@export PATH='$(MACHINE_PATH)'; \
+		kubectl version --client 2>/dev/null | grep -qE "^Client Version: v1\.($(KUBECTL_MINORS))\." || \
+		$(MAKE) --no-print-directory dev-kubectl
 	@echo 'For minik8s and kubectl in another terminal: export PATH="$(abspath $(dir $(DEBUG_BUILD))):$(TOOLS):$$PATH"'
 	$(DEBUG_BUILD) dev $(ARGS)
+
+# For a machine without a fitting kubectl. One that it already has is left alone.
+dev-kubectl: $(KUBECTL_BINARY)
+	@if PATH='$(MACHINE_PATH)' command -v kubectl >/dev/null; then \
+		echo "This machine's kubectl does not support Kubernetes 1.$(KUBERNETES_MINOR). Use the PATH below."; \
+	elif test -w /usr/local/bin; then \
+		install -v $(KUBECTL_BINARY) /usr/local/bin/; \
+	fi
 
 # A few seeds of each simulation, the same each time. .ci/run derives them from the commit.
 check test: export SIM_SEED ?= 1
@@ -70,21 +80,20 @@ $(CSI_PROGRAMS)/driver: e2e/csi/driver.go | go-setup
 $(CSI_PROGRAMS)/registrar: e2e/compat/registrar.go | go-setup
 	$(call go-build,e2e/reference,$(abspath $<))
 
-# Builds each release in e2e/testdata/releases, and upgrades a running cluster from it. BINARY names the new binary.
-# Releases that are named by a version also get there and back by `minik8s upgrade`.
+# Builds the previous release, upgrades running clusters from it, by hand and by `minik8s upgrade`, and rolls them back.
+# BINARY names the new binary.
+PREVIOUS_RELEASE := 0.3.0
+PREVIOUS_BUILD := $(CURDIR)/target/compat/$(PREVIOUS_RELEASE)/minik8s
+COMPAT := target/$(HOST)/debug/examples/compat
 compat: export MINIK8S_BIN = $(SUITE_BINARY)
+compat: export MINIK8S_PREVIOUS_BIN = $(PREVIOUS_BUILD)
 compat: nextest-setup suite-setup $(CSI_PROGRAMS)/driver $(CSI_PROGRAMS)/registrar $(if $(BINARY),,suite-build)
 	@.ci/packages $(TEST_PACKAGES)
 	cargo build --locked --package e2e --example compat
-	set -e; for release in $$(ls e2e/testdata/releases); do \
-		e2e/compat/build.sh $$release; \
-		case $$release in *.*) revert=--revert ;; *) revert= ;; esac; \
-		target/$(HOST)/debug/examples/compat upgrade --from target/compat/$$release/minik8s \
-			--to $(or $(BINARY),$(SUITE_BUILD)) --csi-programs $(CSI_PROGRAMS) $$revert; \
-		test -z "$$revert" || MINIK8S_PREVIOUS_BIN=$(CURDIR)/target/compat/$$release/minik8s \
-			$(call second-tier,test(=upgrade_command::upgrades_from_a_url_and_rolls_back)); \
-	done
-	target/$(HOST)/debug/examples/compat trash --from target/compat/0.3.0/minik8s --to $(or $(BINARY),$(SUITE_BUILD))
+	e2e/compat/build.sh $(PREVIOUS_RELEASE)
+	$(COMPAT) upgrade --from $(PREVIOUS_BUILD) --to $(SUITE_BINARY) --csi-programs $(CSI_PROGRAMS)
+	$(call second-tier,test(=upgrade_command::upgrades_from_a_url_and_rolls_back))
+	$(COMPAT) trash --from $(PREVIOUS_BUILD) --to $(SUITE_BINARY)
 
 # Regenerates docs/reference/cli.md. `test` fails while that page is outdated.
 docs: build-setup

@@ -3,7 +3,8 @@
 
 GO_VERSION_PACKAGE := k8s.io/component-base/version
 KUBERNETES_VERSION := $(file <lib/api/data/kubernetes-version)
-GO_VERSION_VALUES := gitVersion=$(KUBERNETES_VERSION) gitMajor=1 gitMinor=$(word 2,$(subst ., ,$(KUBERNETES_VERSION)))
+KUBERNETES_MINOR := $(word 2,$(subst ., ,$(KUBERNETES_VERSION)))
+GO_VERSION_VALUES := gitVersion=$(KUBERNETES_VERSION) gitMajor=1 gitMinor=$(KUBERNETES_MINOR)
 GO_BUILD_FLAGS := -buildvcs=false -ldflags '-s -w $(addprefix -X $(GO_VERSION_PACKAGE).,$(GO_VERSION_VALUES))'
 # $(call go-build,MODULE DIRECTORY,PACKAGE) and $(call go-test,MODULE DIRECTORY). Go does not rewrite a current output.
 go-build = CGO_ENABLED=0 go -C $1 build $(GO_BUILD_FLAGS) -o $@ $2 && touch $@
