@@ -59,8 +59,7 @@ pub async fn send(data_dir: &Path, node: &str, request: Request) -> Result<Strin
         BufReader::new(stream).lines().next_line().await
     };
     let name = &names[index];
-    let unreachable = || format!("cannot reach node {name}; restart a cluster that an earlier release has started");
-    match exchange.await.with_context(unreachable)? {
+    match exchange.await.with_context(|| format!("cannot reach node {name}"))? {
         Some(cause) if cause.is_empty() => Ok(name.clone()),
         Some(cause) => bail!(cause),
         None => bail!("the cluster has stopped meanwhile"),

@@ -11,8 +11,8 @@ use crate::{
 
 /// The rules, separated by commas, whose findings on an object are listed as skipped.
 pub const MUTE_ANNOTATION: &str = "minik8s.io/doctor-mute";
-/// Rules, and the rule that reported their findings in 0.2.0, which annotations may still name.
-const EARLIER_NAMES: &[(&str, &str)] = &[("failed-requests", "ingress-backend")];
+/// Rules, and another rule whose name in an annotation mutes them too. Stored annotations rely on it.
+const ALSO_MUTED_BY: &[(&str, &str)] = &[("failed-requests", "ingress-backend")];
 /// Owner references may form a cycle. Real chains end sooner: pod, ReplicaSet, Deployment, custom resource.
 const MAX_CHAIN_LENGTH: usize = 6;
 
@@ -40,7 +40,7 @@ impl<'a> Mutes<'a> {
 
     /// An affected object counts only if it belongs to `object`, so that no tenant mutes a finding about a node.
     pub fn covers(&self, rule: &str, object: Id<'a>, affected: &[Id<'a>]) -> bool {
-        let is_name = |name: &&str| *name == rule || EARLIER_NAMES.contains(&(rule, *name));
+        let is_name = |name: &&str| *name == rule || ALSO_MUTED_BY.contains(&(rule, *name));
         let has_rule = |id: Id<'a>| self.rules.get(&id).is_some_and(|names| names.iter().any(is_name));
         let is_muted_part = |id: &Id<'a>| has_rule(*id) && self.chain(*id).any(|owner| owner == object);
         self.chain(annotated_object(object)).any(has_rule) || !affected.is_empty() && affected.iter().all(is_muted_part)

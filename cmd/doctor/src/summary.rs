@@ -7,7 +7,7 @@ use api::{
 
 use crate::text;
 
-/// Empty if the server's release does not report them.
+/// Empty if the status was forbidden.
 pub fn lines(status: &ClusterStatus) -> Vec<String> {
     let Some(now) = status.time else { return Vec::new() };
     let backup = match &status.last_backup {

@@ -102,20 +102,12 @@ fn totals(results: &[(&Check, Verdict)]) -> [(&'static str, usize); 4] {
 pub fn as_json(requirements: &[Requirement], results: &[(&Check, Verdict)]) -> Value {
     let requirements = requirements.iter().map(|Requirement { name: title, necessity, state }| {
         let (required, met, reason) = (*necessity == Necessity::Required, state.is_ok(), state.as_ref().err());
-        json!({
-            "title": title, "required": required, "met": met, "reason": reason,
-            // The same values under their deprecated names.
-            "what": title, "isNeeded": required, "isThere": met, "why": reason,
-        })
+        json!({"title": title, "required": required, "met": met, "reason": reason})
     });
     let checks = results.iter().flat_map(|(check, verdict)| {
         let (result, reason, remediation) = verdict_parts(verdict);
         check.ids.iter().map(move |id| {
-            json!({
-                "id": id, "title": check.title, "result": result, "reason": reason, "remediation": remediation,
-                // The same values under their deprecated names.
-                "what": check.title, "why": reason, "todo": remediation,
-            })
+            json!({"id": id, "title": check.title, "result": result, "reason": reason, "remediation": remediation})
         })
     });
     let totals = totals(results).into_iter().map(|(result, count)| (result.to_owned(), Value::from(count)));

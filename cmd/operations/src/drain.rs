@@ -164,7 +164,7 @@ impl Drainer {
                  drain again",
                 count(entries.len(), "deleted volume")
             )),
-            // A node of 0.3.0 has no trash.
+            // The node has no trash. See `api::release_0_3_0`.
             Err(error) if matches!(error.kind(), Cause::Refused(_)) => {}
             Err(error) => self.reporter.warning(format!("cannot list the node's trash: {}", one_line(&error))),
         }

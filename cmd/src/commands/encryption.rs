@@ -58,22 +58,22 @@ mod tests {
     fn formats_status() {
         let describe = |status: &Value| describe(&serde_json::from_value(status.clone()).unwrap());
         let key = |id: u64, values: u64| json!({"id": id, "created": "2030-01-01T00:00:00Z", "values": values});
-        let settled = json!({"resources": ["configmaps", "secrets"], "phase": "Settled", "primary": 1, "keys": [key(1, 3)], "left": 0, "trouble": null});
+        let settled = json!({"resources": ["configmaps", "secrets"], "phase": "Settled", "primary": 1, "keys": [key(1, 3)], "remaining": 0, "lastError": null});
         assert_eq!(
             describe(&settled),
             "encrypted: configmaps, secrets\nkey 1: in use, created 2030-01-01T00:00:00Z, 3 values\nrotation: not in progress\n"
         );
         let mut disabled = settled.clone();
-        (disabled["left"], disabled["resources"]) = (5.into(), json!([]));
+        (disabled["remaining"], disabled["resources"]) = (5.into(), json!([]));
         let output = describe(&disabled);
         assert!(output.starts_with("encrypted: nothing\n") && output.contains("5 values do not match"), "{output}");
-        let rewriting = json!({"resources": ["secrets"], "phase": "Rewriting", "primary": 2, "keys": [key(1, 7), key(2, 3)], "left": 7, "trouble": "it is stuck"});
+        let rewriting = json!({"resources": ["secrets"], "phase": "Rewriting", "primary": 2, "keys": [key(1, 7), key(2, 3)], "remaining": 7, "lastError": "it is stuck"});
         let output = describe(&rewriting);
         for part in ["key 1: replaced", "7 values\n", "key 2: in use", "7 values remain", "error: it is stuck\n"] {
             assert!(output.contains(part), "{part}: {output}");
         }
         let mut retiring = rewriting.clone();
-        (retiring["phase"], retiring["left"]) = ("Retiring".into(), 0.into());
+        (retiring["phase"], retiring["remaining"]) = ("Retiring".into(), 0.into());
         assert!(describe(&retiring).contains("all values are re-encrypted"));
     }
 }

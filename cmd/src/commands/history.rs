@@ -115,7 +115,7 @@ async fn undo_patch(admin: &AdminClient, selection: &Selection, revision: u64) -
 async fn get<T: DeserializeOwned>(admin: &AdminClient, path: &str, query: &Query) -> reporting::Result<T> {
     match admin.request_json(Method::GET, &with_query(path.to_owned(), query), "read the history").await {
         Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {
-            Err(error.context(format!("the server at {} is not a minik8s release with history", admin.server())))
+            Err(error.context(format!("the server at {} is not a minik8s server", admin.server())))
         }
         result => result,
     }

@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     fn flags(data_dir: &Path, action: ImageAction) -> Image {
-        Image { data_dir: Some(data_dir.to_owned()), name: None, run_dir: None, action }
+        Image { data_dir: Some(data_dir.to_owned()), name: None, action }
     }
 
     #[test]

@@ -161,7 +161,7 @@ fn describe_datastore(datastore: &Datastore) -> String {
     format!("datastore: etcd at {endpoints}, connected to {connected}")
 }
 
-/// Formats the network flags that an additional server needs. Older servers do not report them.
+/// Formats the network flags that an additional server needs.
 fn networks(status: &ClusterStatus) -> String {
     let Some(flags) = &status.networks else { return String::new() };
     let networks = Networks {
@@ -216,8 +216,8 @@ mod tests {
     #[test]
     fn table_has_one_row_per_server() {
         let status = json!({"leader": "01", "members": [
-            {"id": "01", "name": "a", "url": "https://10.0.0.1:6443", "voter": true, "heard": true, "version": "1"},
-            {"id": "0f", "name": null, "url": null, "voter": false, "heard": false},
+            {"id": "01", "name": "a", "url": "https://10.0.0.1:6443", "voter": true, "reachable": true, "version": "1"},
+            {"id": "0f", "name": null, "url": null, "voter": false, "reachable": false},
         ]});
         assert_eq!(
             table(&decode(status)),
@@ -250,7 +250,7 @@ mod tests {
 
     #[test]
     fn warns_about_unhealthy_clusters() {
-        let member = |id: u64, voter: bool, reachable: Value| json!({"id": id.to_string(), "name": format!("s{id}"), "url": format!("https://h{id}:1"), "voter": voter, "heard": reachable});
+        let member = |id: u64, voter: bool, reachable: Value| json!({"id": id.to_string(), "name": format!("s{id}"), "url": format!("https://h{id}:1"), "voter": voter, "reachable": reachable});
         let warnings_for = |leader: &str, members: Value| {
             warnings(
                 &decode(json!({"leader": leader, "members": members, "alarms": []})),
@@ -272,7 +272,7 @@ mod tests {
             assert!(two_members.contains(expected), "{expected}: {two_members}");
         }
         let stalled = json!({"leader": "1", "members": [first], "alarms": [],
-            "standingStill": [{"part": "cache/pods", "seconds": 300, "restarts": 1}]});
+            "stalled": [{"component": "cache/pods", "seconds": 300, "restarts": 1}]});
         let stalled = warnings(&decode(stalled), "minik8s", "/d/server-token here");
         assert!(stalled.starts_with("cache/pods on this server has been stalled for 300 s"), "{stalled}");
         let unknown = warnings_for("1", json!([member(1, true, Value::Null), member(2, false, Value::Null)]));

@@ -34,7 +34,7 @@ export function useDeletedPods({ kind, namespace, name }: Omit<ObjectRef, "apiVe
     try {
       return kind === "Service" ? { items: [], warnings: [] } : await request(path, { signal });
     } catch (error) {
-      // The user may not read logs, or the server is of an earlier release.
+      // The user may not read logs, or the server keeps none of deleted pods.
       if (hasCode(error, 403, 404)) return { items: [], warnings: [] };
       throw error;
     }

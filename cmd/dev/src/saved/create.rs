@@ -101,7 +101,7 @@ impl Original {
             "the cluster in {dir} is stopped, and only a running one can be saved: start it with `minik8s \
              dev{name_flag} --detach` and its other flags"
         );
-        let settings = state.settings.clone().context("an earlier release runs this cluster: restart it first")?;
+        let settings = state.settings.clone().context("the cluster has no recorded settings: restart it first")?;
         let mut node_names = Vec::new();
         for node_dir in workers::node_dirs(data_dir, state.nodes) {
             node_names.push(stored_node_name(&node_dir)?.context("the cluster is still starting: try again")?);

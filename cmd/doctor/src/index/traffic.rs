@@ -1,10 +1,9 @@
 //! Joins the requests that the built-in ingress has counted with their route and Service.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
 use api::cluster_api::observations::{
-    FINE_RETENTION_SECONDS, IngressFailure, IngressFailureReason as Reason, RouteTraffic, TrafficSample,
-    UNANSWERED_SECONDS,
+    FINE_RETENTION_SECONDS, IngressFailure, RouteTraffic, TrafficSample, UNANSWERED_SECONDS,
 };
 
 use super::{Episode, Index, RECENT_SECONDS, episodes::Count};
@@ -35,14 +34,6 @@ impl<'a> Index<'a> {
             let service = service.filter(|it| self.routes_to(it).iter().any(|backend| backend.route == route));
             Traffic { route, service, observed, now: self.cluster.now }
         })
-    }
-
-    /// The ingress of 0.2.0 reports how requests fail, but not how many there are.
-    pub fn routes_with_uncounted_errors(&self) -> impl Iterator<Item = Id<'a>> {
-        let counted = HashSet::<_>::from_iter(self.traffic().map(|it| it.route));
-        let errors = self.cluster.observations.ingress_failures.iter();
-        let errors = errors.filter(|it| it.reason == Reason::ServerError && self.is_ongoing(it.seen));
-        errors.map(|it| route_id(&it.kind, &it.namespace, &it.name)).filter(move |route| !counted.contains(route))
     }
 }
 

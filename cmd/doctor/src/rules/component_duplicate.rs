@@ -1,9 +1,6 @@
 //! A built-in component runs beside a program that does the same job.
 
-use api::{
-    components::{ANNOTATION, Component, Disabled},
-    net::dns_service,
-};
+use api::{components::Component, net::dns_service};
 use shared::load_balancer::YIELDED_CONDITION;
 
 use crate::{
@@ -33,17 +30,5 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
             .evidence(&condition.message)
             .evidence("If the other one is gone, change the Service's type to NodePort and back");
         diagnosis.report(problem.warning());
-    }
-    let disabled = index.disabled().unwrap_or_default().on_nodes();
-    // A node that is down cannot report.
-    for node in
-        cluster.nodes.live().filter(|node| node.status.conditions.get("Ready").is_some_and(|it| it.status != "Unknown"))
-    {
-        let stopped = Disabled::parse(node.metadata.annotations.get(ANNOTATION).map_or("", String::as_str));
-        let running: Disabled = disabled.iter().filter(|component| !stopped.contains(*component)).collect();
-        if running != Disabled::default() {
-            let problem = Problem::new(node.id(), format!("The node has not applied the servers'{}", running.flags()));
-            diagnosis.report(problem.warning().evidence("Agents of earlier releases ignore these flags: upgrade it"));
-        }
     }
 }

@@ -19,7 +19,7 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         }
         if chart.namespace() != "kube-system" {
             let problem = Problem::new(chart.id(), "Helm runs as cluster-admin for a HelmChart outside kube-system")
-                .evidence("Earlier releases let the namespace's users write it: check its spec, config and values")
+                .evidence("The namespace's users may have written it: check its spec, config and values")
                 .evidence("Set spec.serviceAccountName, or move it to kube-system");
             diagnosis.report(problem.warning().next_edit());
         }

@@ -59,7 +59,7 @@ struct Refusal<'a> {
     reason: String,
     /// The nodes whose programs have the port, or may have it.
     nodes: Vec<Id<'a>>,
-    /// Whether the nodes are of a release that does not report the ports of programs.
+    /// Whether the nodes do not report the ports of programs. See `api::release_0_3_0`.
     is_suspected: bool,
 }
 
@@ -131,7 +131,8 @@ fn is_exempt(index: &Index<'_>, namespace: &str, spec: &PodSpec) -> bool {
         || typed_namespace(index, namespace).is_none_or(|it| port_grant::allows_shared_ports(&it))
 }
 
-/// Returns the record as it is once the controller has exempted the namespaces of the pods that 0.3.0 let run.
+/// Returns the record as it is once the controller has exempted the namespaces of the pods that already run.
+/// See `api::release_0_3_0`.
 fn reserved_ports(index: &Index<'_>) -> Reservations {
     let Some(system) = typed_namespace(index, SYSTEM_NAMESPACE) else { return Reservations::new() };
     let mut reserved = reservations::recorded(&system);

@@ -17,7 +17,7 @@ const SET_UP: &str = "sudo minik8s install --backup-repository DIRECTORY_OR_S3_U
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     let status = &index.cluster.servers.status;
-    // Without a time, the status was forbidden, or is of a release that reports no backups.
+    // Without a time, the status was forbidden.
     if status.time.is_none() || status.development {
         return;
     }

@@ -57,9 +57,6 @@ pub fn check_failed<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
         let problem = problem.warning_if(is_announced || episode.percent() < ERROR_PERCENT).suspected_if(is_announced);
         path.report_episode(episode, problem, is_own_answer, diagnosis);
     }
-    for route in index.routes_with_uncounted_errors() {
-        diagnosis.skip("the requests of route", route, "some fail on a node that does not count them; upgrade it");
-    }
 }
 
 pub fn check_slow<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {

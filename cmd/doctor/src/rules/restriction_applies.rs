@@ -49,7 +49,8 @@ fn check_https_redirects<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     }
 }
 
-/// Names what 0.3.0 did not enforce, and what afterwards has an event or another rule.
+/// Names what the cluster enforces only after its upgrade, when each has an event or another rule.
+/// See `api::release_0_3_0`.
 fn check_before_upgrade<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     let cluster = index.cluster;
     let served = cluster.ingresses.live().filter(|ingress| index.serves(ingress));

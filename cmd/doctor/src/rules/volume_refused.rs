@@ -1,4 +1,4 @@
-//! A running pod has a volume that its node would not mount again. Releases up to 0.2.0 did not check these things.
+//! A running pod has a volume that its node would not mount again.
 
 use api::{scheduling::node_affinity, well_known::LOCAL_PROVISIONER};
 use shared::storage::check_lifecycle_mode;

@@ -9,7 +9,8 @@ use shared::{agent_ports, port_grant::Port};
 
 use super::{Conditions, Labels, Object, Time};
 
-/// The addresses of the machine's interfaces, as `IP/PREFIX,...`. `netdata` sets it, and 0.3.0 did not.
+/// The addresses of the machine's interfaces, as `IP/PREFIX,...`. `netdata` sets it, once the node is upgraded.
+/// See `api::release_0_3_0`.
 const ADDRESSES_ANNOTATION: &str = "minik8s.io/addresses";
 
 pub type Node = Object<NodeSpec, NodeStatus>;

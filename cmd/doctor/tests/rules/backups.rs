@@ -29,7 +29,7 @@ fn only_a_backup_on_another_file_system_ends_the_finding() {
         (json!({"lastBackup": earlier, "backupSchedule": {"failures": 1}}), "; sudo minik8s backup create"),
         (json!({"lastBackup": same_disk}), "/r is on the same file system as the data of node a"),
         (json!({"lastBackup": same_disk, "backupSchedule": schedule}), "/r is on the same file system"),
-        // 0.3.0 left out a claim of this kind.
+        // A backup without external volumes has left out a claim of this kind.
         (json!({"lastBackup": {"time": NOW}}), "1 claim is in no complete backup"),
         (json!({"development": true}), ""),
     ] {

@@ -44,8 +44,8 @@ fn server_rules() {
         (status(json!({"quota": {"full": true}})), "Error store-space"),
         (status(json!({"alarms": ["1"]})), "Error store-space"),
         (status(json!({"diskFull": true})), "Error store-space"),
-        (status(json!({"standingStill": [{"part": "cache/pods"}]})), "Error component-stalled"),
-        (status(json!({"members": [{"heard": false}, {"heard": null}]})), "Warning server-unreachable"),
+        (status(json!({"stalled": [{"component": "cache/pods"}]})), "Error component-stalled"),
+        (status(json!({"members": [{"reachable": false}, {"reachable": null}]})), "Warning server-unreachable"),
         (Servers { is_leaderless: true, ..Servers::default() }, "Error quorum-lost"),
         (Servers { connection_error: Some("timed out".into()), ..Servers::default() }, "Error server-unreachable"),
         (status(json!({"datastore": {}})), ""),
@@ -93,7 +93,7 @@ fn store_space_names_what_fills_the_store() {
 #[test]
 fn summary_has_ages_and_the_first_expiry_of_each_role() {
     let summary = |status: Value| doctor::diagnose_status(&serde_json::from_value(status).expect("a status")).summary;
-    assert!(summary(json!({})).is_empty(), "an earlier release");
+    assert!(summary(json!({})).is_empty(), "a forbidden status");
     let expiring = |role: &str, days: i64| json!({"role": role, "name": "a", "notAfter": NOW + days * DAY});
     let status = json!({
         "time": NOW,

@@ -22,7 +22,7 @@ use tokio::task::spawn_blocking;
 use super::state::State;
 use crate::volumes;
 
-/// Also has the files of `dev` that are newer than release 0.2.0, whose `dev rm` would leave them anywhere else.
+/// Also has other files of `dev`. `dev rm` removes it whole, so it needs no list of them.
 pub const NODES_DIR: &str = "nodes";
 
 /// Fails if a cluster of `nodes` nodes would lose volumes.

@@ -66,7 +66,7 @@ pub async fn revoke(admin: &AdminClient, request: RevokeRequest, timeout: Durati
         tokio::select! {
             () = &mut deadline => bail!(
                 "the revocation is stored, but not confirmed by {pending}. A machine that is down or disconnected \
-                 applies it when it returns; one with an older release must be upgraded"
+                 applies it when it returns"
             ),
             () = sleep(POLL_INTERVAL) => {}
         }

@@ -304,9 +304,9 @@ mod tests {
             (audit_retention, audit(2, &[]), "fail"),
             (audit_coverage, audit(10, &["get secrets"]), "warn"),
             (audit_coverage, audit(10, &[]), "pass"),
-            (events, json!({"limitsEvents": true}), "pass"),
+            (events, json!({"eventRateLimit": true}), "pass"),
             (events, json!({}), "warn"),
-            (user_authentication, json!({"knowsPeople": false}), "warn"),
+            (user_authentication, json!({"userAuthentication": false}), "warn"),
             (etcd, json!({"etcd": ["https://127.0.0.1:2379"]}), "pass"),
             (etcd, json!({"etcd": ["http://127.0.0.1:2379"]}), "fail"),
         ];
@@ -319,9 +319,9 @@ mod tests {
     #[test]
     fn encryption_must_be_complete() {
         for (status, want) in [
-            (json!({"resources": [], "left": 0}), "fail"),
-            (json!({"resources": ["secrets"], "left": 3}), "fail"),
-            (json!({"resources": ["secrets"], "left": 0}), "pass"),
+            (json!({"resources": [], "remaining": 0}), "fail"),
+            (json!({"resources": ["secrets"], "remaining": 3}), "fail"),
+            (json!({"resources": ["secrets"], "remaining": 0}), "pass"),
         ] {
             let cluster = Cluster { encryption: from_value(status).unwrap(), ..Cluster::default() };
             assert_eq!(label(&encryption(&cluster)), want);

@@ -35,8 +35,7 @@ pub async fn collect(reader: &Reader, scope: &Scope, cluster: &mut Cluster) -> O
         .then(|| Skipped { check: format!("listening sockets for {unchecked} of {total} Service ports"), reason: why })
 }
 
-/// Returns `None` if the trace fails for another reason, as when the pod has just gone, or if the node's
-/// release is older than 0.2.0, and reports no sockets.
+/// Returns `None` if the trace fails for another reason, as when the pod has just gone.
 async fn ask(reader: &Reader, ListenerQuery { node, ip, port, protocol }: &ListenerQuery) -> Result<Option<Listener>> {
     let node = ResourcePath { group: "", version: "v1", namespace: "", plural: "nodes", name: node };
     let query = [("to", ip.clone()), ("port", port.to_string()), ("protocol", protocol.clone())];

@@ -250,21 +250,23 @@ pub fn records<'a>(objects: impl Iterator<Item = &'a DeletedObject>) -> Vec<Reco
     objects.filter_map(|object| object.record).collect()
 }
 
+/// See `api::release_0_3_0`.
 fn explain_old_server(error: Error) -> Error {
     if error.status() != Some(StatusCode::NOT_FOUND) {
         return error;
     }
-    let message = "this server runs 0.3.0 or earlier, which keeps no deleted objects: restore them with `minik8s \
-                   backup restore`, and upgrade the cluster";
+    let message = "this server's release keeps no deleted objects: restore them with `minik8s backup restore`, and \
+                   upgrade the cluster";
     Cause::Refused(message.to_owned()).into()
 }
 
+/// See `api::release_0_3_0`.
 fn explain_old_node(error: Error, node: &str) -> Error {
     let Cause::Status { code, message, .. } = error.kind() else { return error };
-    // The proxy of 0.3.0 passes on the node's status only in its message.
+    // The proxy of a server without a trash passes on the node's status only in its message.
     let is_unknown = |status: &StatusCode| code == status || message.ends_with(&status.to_string());
     if ![StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].iter().any(is_unknown) {
         return error;
     }
-    Cause::Refused(format!("node {node} runs 0.3.0 or earlier, which keeps no deleted volumes: upgrade it")).into()
+    Cause::Refused(format!("node {node} runs a release that keeps no deleted volumes: upgrade it")).into()
 }

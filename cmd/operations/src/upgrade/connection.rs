@@ -13,7 +13,7 @@ use api::cluster_api::{
     upgrade::{Upgrade, UpgradeStatus, UpgradeUpdate},
 };
 use futures_util::{TryFutureExt, stream};
-use reporting::{Cause, Context, Error, Reporter, Result, bail, ensure};
+use reporting::{Cause, Context, Error, Reporter, Result, ensure};
 use reqwest::{Body, Method, StatusCode, header::CONTENT_LENGTH};
 use serde::de::DeserializeOwned;
 use tokio::io::AsyncReadExt;
@@ -43,15 +43,7 @@ impl Connection {
     }
 
     pub async fn observe(&self) -> Result<View> {
-        let status: UpgradeStatus = match self.get(paths::UPGRADE, "read the upgrade").await {
-            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => bail!(
-                "{} runs a release without `minik8s upgrade`, so upgrade by hand once: read the release notes, then \
-                 run the new release's `sh install.sh`, or install its package, on one server at a time and then on \
-                 each agent",
-                self.client.server()
-            ),
-            result => result?,
-        };
+        let status: UpgradeStatus = self.get(paths::UPGRADE, "read the upgrade").await?;
         let cluster: ClusterStatus = self.get(paths::STATUS, "read the cluster's status").await?;
 
         self.client.add_servers(&cluster);
@@ -107,7 +99,7 @@ impl Connection {
     async fn retry<T, F: Future<Output = Result<T>>>(&self, mut request: impl FnMut() -> F) -> Result<T> {
         let has_failed = std::cell::Cell::new(false);
         let classify = |error: Error| match (error.status(), has_failed.replace(true)) {
-            // The server is still starting, or a failover has reached one of an earlier release.
+            // The server is still starting.
             (Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND), true) => {
                 error.into_temporary()
             }

@@ -145,7 +145,7 @@ impl View {
 /// Returns the report of a machine that takes orders, or why it takes none.
 pub fn managed(machine: &Machine) -> Result<&Report, &str> {
     match &machine.report {
-        None => Err("it runs `minik8s dev`, or a release before 0.2.0: upgrade it by hand"),
+        None => Err("it runs `minik8s dev`, or has not reported yet: upgrade it by hand"),
         Some(Report { unmanaged: Some(reason), .. }) => Err(reason),
         Some(report) => Ok(report),
     }

@@ -38,8 +38,8 @@ pub struct Agent {
 #[derive(Args, Clone, Debug)]
 pub struct Ingress {
     /// The machine's addresses at which ports 80 and 443 are served besides the node IPs: `all`, `node` for no others,
-    /// `localhost`, IP addresses or CIDRs. The default is `all`, but `node` in dev clusters and on nodes that joined
-    /// under a release without this flag.
+    /// `localhost`, IP addresses or CIDRs. The default is `all`, but `node` in dev clusters and on nodes whose
+    /// data directory predates this flag.
     #[arg(long, env = "MINIK8S_INGRESS_ADDRESSES", value_name = "ADDRESSES", value_delimiter = ',')]
     pub ingress_addresses: Vec<AddressSelector>,
     /// IP addresses or CIDRs of trusted load balancers in front of Ingresses and Gateways. The PROXY protocol,

@@ -14,9 +14,6 @@ pub struct Image {
     /// Use the cluster created by `minik8s dev --name NAME`, instead of --data-dir.
     #[arg(long, env = "MINIK8S_NAME", value_name = "NAME", conflicts_with = "data_dir", global = true)]
     pub name: Option<String>,
-    /// Ignored. Accepted for backward compatibility.
-    #[arg(long, value_name = "DIR", global = true, hide = true)]
-    pub run_dir: Option<PathBuf>,
     #[command(subcommand)]
     pub action: ImageAction,
 }

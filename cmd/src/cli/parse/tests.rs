@@ -225,7 +225,7 @@ fn image_accepts_data_dir_before_or_after_subcommand() {
         &["image", "ls", "--data-dir", "/x"],
         &["image", "--data-dir=/x", "gc"],
         &["image", "rm", "nginx", "--data-dir", "/x"],
-        &["image", "import", "-", "--data-dir", "/x", "--run-dir", "/y"],
+        &["image", "import", "-", "--data-dir", "/x"],
     ] {
         let Ok(Command::Image(flags)) = parsed(args) else { panic!("{args:?}") };
         assert_eq!(flags.cluster().data_dir(), PathBuf::from("/x"), "{args:?}");

@@ -144,7 +144,7 @@ impl Import<'_> {
     }
 }
 
-/// Prints the names and each node's outcome. A node that is down or of an earlier release is only a warning.
+/// Prints the names and each node's outcome. A node that is down is only a warning.
 fn report(outcomes: &Outcomes) -> Result<()> {
     if let Some(names) = common_names(outcomes) {
         print_names(&names)?;

@@ -27,8 +27,6 @@ const IMPORT_TIMEOUT: Duration = Duration::from_secs(3600);
 pub enum UploadError {
     #[error("not reached: {0}")]
     Unreachable(String),
-    #[error("not imported: {0} is of an earlier release; upgrade it, or run `minik8s image import` on the node")]
-    Unsupported(&'static str),
     #[error("failed: {0}")]
     Failed(String),
 }
@@ -72,8 +70,8 @@ impl Upload<'_> {
             response = send(request.timeout(IMPORT_TIMEOUT).body(reqwest::Body::wrap_stream(chunks))) => response?,
             Err(_) = watchdog => return Err(UploadError::Unreachable("the upload stalled".to_owned())),
         };
-        // An earlier server forwards the POST as a GET.
-        serde_json::from_value(response["images"].clone()).map_err(|_| UploadError::Unsupported("the server"))
+        serde_json::from_value(response["images"].clone())
+            .map_err(|_| UploadError::Failed("the node's response lists no images".to_owned()))
     }
 }
 
@@ -85,7 +83,6 @@ async fn send(request: Request) -> Result<Value, UploadError> {
     let message = escape(body["message"].as_str().unwrap_or(status.as_str()));
     match status {
         StatusCode::OK => Ok(body),
-        StatusCode::NOT_FOUND => Err(UploadError::Unsupported("its agent")),
         StatusCode::SERVICE_UNAVAILABLE => Err(UploadError::Unreachable(message)),
         _ => Err(UploadError::Failed(message)),
     }

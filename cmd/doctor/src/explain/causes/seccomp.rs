@@ -2,7 +2,7 @@
 
 use crate::explain::{Explanation, Failure, Phrase, Symptom, log::Line};
 
-/// The node's `--seccomp-default`. Releases up to 0.2.0 lack it, and always apply the profile.
+/// The node's `--seccomp-default`. The profile applies unless it is `false`.
 const NODE_ANNOTATION: &str = "minik8s.io/seccomp-default";
 
 pub fn from_log(failure: &Failure<'_>, line: &Line) -> Option<Explanation> {

@@ -14,9 +14,6 @@
   - *config
   - NetworkPolicy: {}
   - Node: {metadata: {annotations: *list}}
-- name: an agent of an earlier release
-  objects: [*disabled, *cilium, *config, Node: {}]
-  findings: [component-duplicate Node .. --disable-kube-proxy --disable-network-policy]
 - name: no replacement
   objects: [*disabled, NetworkPolicy: {}]
   findings: [component-missing, component-missing]

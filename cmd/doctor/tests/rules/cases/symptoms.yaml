@@ -18,7 +18,7 @@
   - {time: 20s ago, user: late, object: *deployment, fields: [{path: spec.template.spec.a, pointer: /spec/a, new: 1}]}
   findings:
   - "Error failed-requests Deployment .. 65% .. 13 of 18 .. repeats: KeyError .. by alice .. --undo-patch .. !widens"
-- name: an annotation for 0.2.0 mutes it
+- name: an annotation for ingress-backend mutes it
   objects:
   - Pod: {metadata: {annotations: {minik8s.io/doctor-mute: ingress-backend}}}
   - Service: {}
