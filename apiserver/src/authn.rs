@@ -151,7 +151,7 @@ pub struct Claims {
     pub exp: i64,
     pub iat: i64,
     pub nbf: i64,
-    /// The token ID; empty in tokens issued by minik8s releases that did not set it yet.
+    /// The token ID; empty in a token without the claim.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub jti: String,
     #[serde(rename = "kubernetes.io")]

@@ -63,6 +63,8 @@ pub enum Error {
     Superseded { url: String },
 }
 
+impl<T> utils::OpaqueError<T> for Error {}
+
 /// Converts a store error to an API status.
 pub fn store_failure(error: store::Error) -> Status {
     use store::Error::{Closed, Compacted, Fatal, Future, LeaderChanged, NoSpace, Timeout, TooLarge, Unavailable};

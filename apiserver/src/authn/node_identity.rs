@@ -105,7 +105,7 @@ pub fn decide(state: &NameState, request: &NameRequest<'_>) -> Result<Option<Rec
 fn by_token(state: &NameState, request: &NameRequest<'_>, requested: Record) -> Result<Option<Record>, NameRejection> {
     match (&state.record, &state.node) {
         (Some(record), _) if record.secret == requested.secret => {}
-        // A Node without a record joined under a release that stored none; its certificate identifies it.
+        // A stored Node may lack a record. Its certificate then identifies it.
         (None, Some(_)) if request.credentials == Credentials::Both => {}
         (_, Some(_)) if request.credentials == Credentials::Server => match state.liveness {
             Liveness::Gone => {}
@@ -263,7 +263,7 @@ mod tests {
                 "10.0.0.9",
                 Ok(Some(new_record(OTHER_SECRET, "10.0.0.9", NOW))),
             ),
-            // A node that joined under a release that stored no records.
+            // A Node without a record.
             (None, ready(), Token, OTHER_SECRET, "10.0.0.2", "10.0.0.9", Err(Taken)),
             (None, lost(), Token, OTHER_SECRET, "10.0.0.9", "10.0.0.9", Err(Taken)),
             (None, lost(), Both, OWNER_SECRET, "10.0.0.3", "10.0.0.3", registered_at("10.0.0.3")),

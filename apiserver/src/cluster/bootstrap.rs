@@ -146,7 +146,7 @@ async fn ensure_required(app: &App, advertised: AdvertisedAddress) -> Result<(),
     ensure(app, "", "services", "default", service(&app.cluster, advertised)).await
 }
 
-/// Only a new cluster gets the annotation, so one of an earlier release keeps its routes and its firewall rules.
+/// Only a new cluster gets the annotation: the firewalls of an existing one may block WireGuard.
 fn system_namespace(app: &App, name: &str) -> Value {
     let mut namespace = json!({"metadata": {"name": name}});
     if name == api::components::NAMESPACE && app.standalone.is_none() {

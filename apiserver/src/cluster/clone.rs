@@ -51,6 +51,8 @@ pub enum Error {
     Record(String),
 }
 
+impl<T> utils::OpaqueError<T> for Error {}
+
 /// A decrypted entry of the store. This is part of the file format of `minik8s dev save`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Record {

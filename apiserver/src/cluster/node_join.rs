@@ -81,7 +81,7 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
     tracing::info!(node = node_name, address = %node_ip, "signed a node's certificates");
     let body = NodeJoinResponse {
         certificate: certificates.client,
-        serving_certificate: Some(certificates.serving),
+        serving_certificate: certificates.serving,
         ca: pki.ca_pem.clone(),
         trust: confirmations::for_nodes(&pki),
         network: NodeNetwork {

@@ -33,7 +33,7 @@ pub fn check_restored(data_dir: &Path, head: &Snapshot, archive: impl Read) -> R
     pki::check_keys(data_dir)?;
     let state = head.store.state();
     let key_file = head.keys.file(ENCRYPTION_KEY).unwrap_or_default();
-    // The earliest releases had no encryption at rest.
+    // A snapshot may have no encryption at rest.
     let is_encrypted = state.get(keys::ENCRYPTION.as_bytes()).is_some();
     let decrypt = is_encrypted.then(|| encryption::decryptor(key_file, &state)).transpose()?;
     let is_readable = |kv: &KeyValue| {

@@ -19,6 +19,7 @@ impl Policy for HistoryPolicy {
     const NAME: &'static str = "history";
     const REPLICATION_PATH: &'static str = paths::HISTORY_REPLICATION;
     /// Even if escaping doubles it, a page is within the 1 MiB that a server of 0.3.0 accepts.
+    /// See `api::release_0_3_0`.
     const PAGE_BYTES: usize = 384 << 10;
     const IS_DURABLE: bool = false;
 

@@ -73,7 +73,7 @@ impl Pki {
         Ok(state)
     }
 
-    /// Whether clients accept a CA below the one that signs. Earlier releases gave theirs a path length of zero.
+    /// Whether clients accept a CA below the one that signs. A stored CA may have a path length of zero.
     pub fn can_cross_sign(&self) -> bool {
         x509_parser::parse_x509_certificate(&self.ca.der).is_ok_and(|(_, ca)| {
             ca.basic_constraints().ok().flatten().is_some_and(|it| it.value.path_len_constraint != Some(0))

@@ -50,7 +50,7 @@ pub enum KeyError {
 
 /// Fails unless a data directory has intact keys. Writes nothing.
 pub fn check_keys(data_dir: &Path) -> Result<(), Error> {
-    // The earliest releases had neither file, so only the store tells whether they are lost.
+    // An intact data directory may lack both files, so only the store tells whether they are lost.
     check_files(data_dir, &[ENCRYPTION_KEY, SERVER_TOKEN])
 }
 

@@ -1,4 +1,4 @@
-//! Keeps what earlier releases stored working under today's defaults and validation. The built-in controllers and the
+//! Keeps objects working that were stored under laxer defaults and validation. The built-in controllers and the
 //! nodes copy stored values into their writes, and cannot correct them. Pure.
 
 use api::{
@@ -15,14 +15,14 @@ const CONTROLLER_MANAGER: &str = "system:kube-controller-manager";
 
 /// Applies all defaults to the request's object.
 pub fn default(change: &mut Change<'_>) {
-    if is_pod_status_from_node(change) {
-        pod::drop_stale_ips(&mut change.new);
-    } else if !is_from_controller(change) {
-        // A copy must stay equal to its source: a Deployment recognizes its ReplicaSet by the template.
+    // A controller's copy must stay equal to its source: a Deployment recognizes its ReplicaSet by the template.
+    if is_from_controller(change) {
+        if change.is_new() && change.kind.is(PODS) && change.new["spec"]["preemptionPolicy"] == "" {
+            // A stored template may have this. The Priority plugin would reject the pod.
+            copy_field(&mut change.new["spec"], &Value::Null, "preemptionPolicy");
+        }
+    } else if !is_pod_status_from_node(change) {
         change.kind.default_ratcheted(&mut change.new, &change.old);
-    } else if change.is_new() && change.kind.is(PODS) && change.new["spec"]["preemptionPolicy"] == "" {
-        // The first release accepted this in templates. The Priority plugin would reject the pod.
-        copy_field(&mut change.new["spec"], &Value::Null, "preemptionPolicy");
     }
     change.kind.default(&mut change.new);
 }

@@ -81,7 +81,7 @@ impl Replication {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
     Complete,
-    /// A peer has this log turned off, or lacks it, as 0.3.0 lacks the trash.
+    /// A peer has this log turned off, or lacks it, as 0.3.0 lacks the trash. See `api::release_0_3_0`.
     Unsupported,
     Failed,
 }

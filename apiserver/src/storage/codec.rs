@@ -2,7 +2,7 @@
 //!
 //! A stored value is JSON that begins with `{"metadata":{` and has no `resourceVersion`. Reads splice the store's
 //! revision into the bytes, so a get or list parses nothing. `apiVersion` and `kind` come last, so that a list can cut
-//! them off. Values that earlier releases wrote have them anywhere.
+//! them off. A stored value may still have them anywhere.
 
 use std::{
     collections::BTreeMap,

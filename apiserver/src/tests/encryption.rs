@@ -1,4 +1,4 @@
-//! Encryption at rest. In its status, `left` and `trouble` are the deprecated names of `remaining` and `lastError`.
+//! Encryption at rest.
 
 use std::{
     net::Ipv4Addr,
@@ -257,7 +257,7 @@ async fn rotation_during_writes_loses_nothing() {
         for primary_key_id in [2, 3] {
             [&cluster, &other][primary_key_id % 2].rotate().await;
             let status = cluster.wait_until_settled().await;
-            assert_eq!((ids(&status), &status["left"]), (vec![primary_key_id as u64], &json!(0)), "{status}");
+            assert_eq!((ids(&status), &status["remaining"]), (vec![primary_key_id as u64], &json!(0)), "{status}");
         }
         let rounds_before = rounds.load(Ordering::Acquire);
         while rounds.load(Ordering::Acquire) < rounds_before + 4 {
@@ -339,22 +339,22 @@ async fn rotations_are_serial_and_old_keys_await_compaction() {
     let wait_for_error = || async {
         loop {
             let status = cluster.encryption().await;
-            if status["trouble"].is_string() {
+            if status["lastError"].is_string() {
                 break status;
             }
             tokio::task::yield_now().await;
         }
     };
     let status = tokio::time::timeout(TIMEOUT, wait_for_error()).await.unwrap();
-    let last_error = status["trouble"].as_str().unwrap();
+    let last_error = status["lastError"].as_str().unwrap();
     assert!(last_error.contains("1 of 2 values") && last_error.contains("secrets \"default/b\""), "{last_error}");
-    assert_eq!((&status["phase"], &status["left"]), (&json!("Rewriting"), &json!(1)), "{status}");
+    assert_eq!((&status["phase"], &status["remaining"]), (&json!("Rewriting"), &json!(1)), "{status}");
     let rejected = cluster.call("POST", &format!("{ENCRYPTION}/rotate"), json!({})).await;
     assert_eq!((rejected.code, &rejected.body["reason"]), (409, &json!("Conflict")), "{}", rejected.body);
     assert_eq!(cluster.call("DELETE", &format!("{SECRETS}/b"), json!({})).await.code, 200);
     cluster.server.app.storage.store.wake_rotation();
     let status = cluster.wait_until_settled().await;
-    assert_eq!((ids(&status), &status["trouble"]), (vec![4], &Value::Null), "{status}");
+    assert_eq!((ids(&status), &status["lastError"]), (vec![4], &Value::Null), "{status}");
 }
 
 #[tokio::test]
@@ -444,14 +444,14 @@ async fn unencrypted_cluster_is_read_and_migrated() {
     let cluster = start(dir, store, &["secrets", "configmaps"]).await;
     let status = cluster.encryption().await;
     // Five values are plaintext: the three Secrets, `m`, and the server's own ConfigMap in kube-system.
-    assert_eq!((ids(&status), &status["left"], &status["phase"]), (vec![1], &json!(5), &json!("Settled")), "{status}");
+    assert_eq!((ids(&status), &status["remaining"], &status["phase"]), (vec![1], &json!(5), &json!("Settled")), "{status}");
     assert_eq!(cluster.get(&format!("{SECRETS}/a"), "").await.body["data"]["k"], "b25l");
     let existing = cluster.get(&format!("{SECRETS}/b"), "").await.body;
     assert_eq!(cluster.call("PUT", &format!("{SECRETS}/b"), existing).await.code, 200);
     assert!(cluster.is_encrypted("secrets", "b"), "`kubectl replace` with unchanged content encrypts the Secret");
     cluster.rotate().await;
     let status = cluster.wait_for_encryption(|status| status["phase"] == "Retiring").await;
-    assert_eq!((&status["left"], &status["keys"][1]["values"]), (&json!(0), &json!(5)), "{status}");
+    assert_eq!((&status["remaining"], &status["keys"][1]["values"]), (&json!(0), &json!(5)), "{status}");
     assert!(["a", "b", "c"].iter().all(|name| cluster.is_encrypted("secrets", name)));
     assert!(cluster.is_encrypted("configmaps", "m"));
 
@@ -460,7 +460,7 @@ async fn unencrypted_cluster_is_read_and_migrated() {
     drop(cluster);
     let cluster = start(dir, store, &["secrets"]).await;
     assert_eq!(cluster.get(&format!("{CONFIG_MAPS}/m"), "").await.body["data"]["x"], "1");
-    assert_eq!(cluster.encryption().await["left"], 2);
+    assert_eq!(cluster.encryption().await["remaining"], 2);
     cluster.rotate().await;
     cluster.wait_until_settled().await;
     assert!(!cluster.is_encrypted("configmaps", "m") && cluster.is_encrypted("secrets", "a"));
@@ -477,7 +477,7 @@ async fn rotation_resumes_after_restart() {
     cluster.server.tasks.abort_all();
     cluster.rotate().await;
     let status = cluster.encryption().await;
-    assert_eq!((&status["phase"], &status["left"]), (&json!("Rewriting"), &json!(20)), "{status}");
+    assert_eq!((&status["phase"], &status["remaining"]), (&json!("Rewriting"), &json!(20)), "{status}");
     let cluster = cluster.restart(|_, _| {}).await;
     let status = cluster.wait_until_settled().await;
     assert_eq!((ids(&status), &status["keys"][0]["values"]), (vec![2], &json!(20)), "{status}");

@@ -102,7 +102,7 @@ async fn store_above_quota_refuses_only_growth_by_users() {
     assert_eq!(cluster.call("POST", "/api/v1/namespaces/kube-system/configmaps", record).await.code, 201);
     let token = cluster.call("POST", "/api/v1/namespaces/default/serviceaccounts/default/token", json!({})).await;
     assert_eq!(token.code, 201);
-    assert!(cluster.server.app.storage.store.raw().alarms().is_empty(), "servers of earlier releases obey the alarm");
+    assert!(cluster.server.app.storage.store.raw().alarms().is_empty(), "an alarm would block every write");
 }
 
 #[tokio::test]
@@ -198,7 +198,8 @@ async fn growth_during_a_rollback_leaves_the_headroom_whole() {
     let cluster = Cluster::far_above_quota().await;
     let controller = || Identity::master("system:kube-controller-manager");
     assert_eq!(cluster.create_as(controller(), PODS, pod("before")).await, 201);
-    // 0.3.0 writes without regard to the baselines. This is more than all tenants may add, and less than the quota.
+    // 0.3.0 writes without regard to the baselines. See `api::release_0_3_0`.
+    // This is more than all tenants may add, and less than the quota.
     for index in 0..MIN_QUOTA_BYTES / 3 / RELEASE_BYTES {
         let put = Op::Put { key: format!("/grown/{index}").into(), value: vec![0; RELEASE_BYTES].into(), lease: None };
         let txn = Txn { then: vec![put], ..Txn::default() };

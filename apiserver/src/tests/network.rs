@@ -161,7 +161,7 @@ async fn node_join_requires_token() {
             assert_eq!(reply.status(), 401, "an administrator is not a node");
         }
     }
-    // A node that joined under a release without node secrets has only its Node and its certificate.
+    // A node without a stored secret has only its Node and its certificate.
     let created = cluster.call("POST", "/api/v1/nodes", json!({"metadata": {"name": "old"}})).await;
     assert_eq!(created.code, 201, "{}", created.body);
     let signed = cluster.server.app.pki().sign_node(&csr, "old", "10.0.0.8".parse().unwrap(), clock::seconds(), None);

@@ -450,7 +450,7 @@ async fn join_token_cannot_take_live_node_name() {
     assert_eq!(cluster.join(&token, victim, ip, other_secret).await.code, 200, "deleting the Node frees the name");
     assert_eq!(cluster.join(&token, victim, ip, own_secret).await.code, 503);
 
-    // A node that joined under a release without node secrets is identified by its certificate.
+    // A node without a stored secret is identified by its certificate.
     cluster.call("POST", "/api/v1/nodes", json!({"metadata": {"name": "old"}})).await;
     assert_eq!(cluster.join(&token, "old", "10.0.0.4", own_secret).await.code, 403);
     assert_eq!(cluster.renew("old", "old", "10.0.0.4", "10.0.0.4").await.code, 200);

@@ -20,6 +20,8 @@ async fn removed_server_is_disconnected() {
     let request = Request::post(paths::RAFT)
         .header("minik8s-member", "7")
         .header("minik8s-url", "https://127.0.0.1:0")
+        .header("minik8s-instance", "1")
+        .header("minik8s-epoch", "0")
         .body(endless())
         .unwrap();
     let response = tokio::spawn(cluster.server.service(Identity::master(pki::SERVER_CLIENT_USER)).oneshot(request));
@@ -60,6 +62,8 @@ async fn superseded_and_removed_take_precedence_over_wrong_recipient() {
         let request = Request::post(paths::RAFT)
             .header("minik8s-member", format!("{member:x}"))
             .header("minik8s-url", "https://127.0.0.1:0")
+            .header("minik8s-instance", "1")
+            .header("minik8s-epoch", "0")
             .header("minik8s-to", format!("{to:016x}"))
             .header("minik8s-generation", generation)
             .body(Body::empty())
@@ -70,7 +74,7 @@ async fn superseded_and_removed_take_precedence_over_wrong_recipient() {
     }
 }
 
-async fn connect_as(cluster: &Cluster, member: u64, epoch: Option<u64>) -> TestResponse {
+async fn connect_as(cluster: &Cluster, member: u64, epoch: u64) -> TestResponse {
     let url = "https://127.0.0.1:0".to_owned();
     let mut request = Request::post(paths::RAFT).body(Body::empty()).unwrap();
     *request.headers_mut() = PeerIdentity { member, url, generation: Some(0), instance: epoch, epoch }.to_headers();
@@ -86,11 +90,10 @@ async fn peer_with_earlier_epoch_is_refused() {
     let put =
         Op::Put { key: member_key(7), value: MemberInfo { epoch: 5, ..MemberInfo::default() }.encode(), lease: None };
     store.txn(Txn { then: vec![put], ..Txn::default() }).await.unwrap();
-    let refused = connect_as(&cluster, 7, Some(4)).await;
+    let refused = connect_as(&cluster, 7, 4).await;
     assert_eq!((refused.code, &refused.body["refusal"]), (409, &json!("outdated")));
     assert!(cluster.server.app.cluster.peers.addresses(&BTreeMap::new()).is_empty());
-    // An earlier release sends no epoch.
-    for epoch in [Some(5), Some(6), None] {
-        assert_eq!(connect_as(&cluster, 7, epoch).await.code, 200, "{epoch:?}");
+    for epoch in [5, 6] {
+        assert_eq!(connect_as(&cluster, 7, epoch).await.code, 200, "{epoch}");
     }
 }

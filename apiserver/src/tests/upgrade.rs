@@ -256,13 +256,7 @@ async fn large_binary_is_fetched_from_a_peer() {
 
     let cluster = start(peer_data_dir(&source), in_memory().await, &[]).await;
     let url = source.server.app.cluster.url();
-    cluster.server.app.cluster.peers.admit(&PeerIdentity {
-        member,
-        url,
-        generation: None,
-        instance: None,
-        epoch: None,
-    });
+    cluster.server.app.cluster.peers.admit(&PeerIdentity { member, url, generation: None, instance: 1, epoch: 0 });
     assert_eq!(download(&cluster, &large).await.code, 404, "no upgrade names it");
     let small = digest(b"small");
     set_upgrade(&cluster, json!({"id": "u", "binaries": [large, small]})).await;

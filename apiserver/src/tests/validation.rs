@@ -1,4 +1,4 @@
-//! Validation and defaulting: new objects, and objects that an earlier release stored under laxer rules.
+//! Validation and defaulting: new objects, and objects that were stored under laxer rules.
 
 use api::meta;
 use kinds::catalog::built_in;
@@ -28,7 +28,7 @@ async fn rounds_quantities_and_defaults_pod_limits() {
     assert_eq!(cluster.call("POST", "/api/v1/nodes", node).await.body["status"]["capacity"], rounded);
 }
 
-/// A pod template that breaks rules that an earlier release lacked, and that it defaulted differently.
+/// A pod template that breaks today's rules, and that was stored with other defaults.
 fn lax_template() -> Value {
     json!({"metadata": {"labels": {"app": "a"}, "annotations": {"controller.kubernetes.io/pod-deletion-cost": "x"}},
         "spec": {
@@ -43,7 +43,7 @@ fn lax_template() -> Value {
                 "labelSelector": {"matchLabels": {"app": "a"}}, "matchLabelKeys": ["app"]}]}})
 }
 
-/// Stores a workload with `lax_template` as that release did.
+/// Stores a workload with `lax_template` and those defaults.
 async fn store_unvalidated(cluster: &Cluster, mut object: Value) {
     let container = &mut object["spec"]["template"]["spec"]["containers"][0];
     container["imagePullPolicy"] = "IfNotPresent".into();
@@ -110,7 +110,7 @@ async fn stored_job_runs_and_keeps_its_immutable_template() {
 }
 
 #[tokio::test]
-async fn node_may_report_a_new_sandbox_with_merged_addresses() {
+async fn node_may_report_a_new_sandbox() {
     let cluster = Cluster::start().await;
     let mut object = pod("p");
     object["spec"]["nodeName"] = "n".into();
@@ -127,8 +127,7 @@ async fn node_may_report_a_new_sandbox_with_merged_addresses() {
     let after = status("10.0.0.2", json!({"running": {}}));
     assert_eq!(cluster.patch(&uri, "merge-patch", after.clone()).await.code, 422);
     let node = Identity { user: "system:node:n".into(), groups: vec!["system:nodes".into()], ..Identity::default() };
-    let written =
-        cluster.call_as(node, "PATCH", &uri, "application/strategic-merge-patch+json", after.to_string()).await;
+    let written = cluster.call_as(node, "PATCH", &uri, "application/merge-patch+json", after.to_string()).await;
     for list in ["podIPs", "hostIPs"] {
         assert_eq!(written.body["status"][list], json!([{"ip": "10.0.0.2"}]), "{}", written.body);
     }

@@ -106,7 +106,8 @@ async fn warnings(app: &App, outcome: Outcome) -> Result<Vec<String>, Status> {
     match outcome {
         Outcome::Complete => {}
         Outcome::Unsupported => {
-            warnings.push("a server runs 0.3.0 or earlier: objects that were deleted through it are missing".into());
+            // 0.3.0 has no trash. See `api::release_0_3_0`.
+            warnings.push("a server runs 0.3.0: objects that were deleted through it are missing".into());
         }
         Outcome::Failed => warnings.push("a server's trash could not be fetched: objects may be missing".into()),
     }

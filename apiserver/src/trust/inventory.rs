@@ -28,7 +28,7 @@ pub async fn record(app: &App, certificates: &[Certificate]) -> Result<(), Statu
     Ok(())
 }
 
-/// Records a connection's certificate in the background, if an earlier release or another tool issued it.
+/// Records a connection's certificate in the background, if it was not recorded when it was issued.
 pub fn observe(app: &Arc<App>, der: &[u8]) {
     let is_new = || x509_parser::parse_x509_certificate(der).is_ok_and(|(_, it)| !is_known(app, &serial(&it)));
     if app.standalone.is_none()

@@ -77,7 +77,7 @@ async fn try_advance_epoch(cluster: &ClusterState) -> Result<(), Status> {
         return store.set_epoch(record.epoch.max(store.epoch())).await.map_err(store_failure);
     }
     check_epoch(store, &record)?;
-    // An earlier release drops the epoch when it rewrites the record. Starting over would make old copies look newer.
+    // A stored record may lack the epoch. Starting over would make old copies look newer.
     let epoch = store.epoch().max(record.epoch + 1);
     store.set_epoch(epoch).await.map_err(store_failure)?;
     let id = store.status().member_id;

@@ -7,8 +7,10 @@ use utils::text::fractional_size;
 /// Machines of one size differ by up to this fraction (1/n) in what their kernels leave them.
 const TOLERANCE_DIVISOR: u64 = 10;
 
-/// `memory_bytes` is `None` for a server with `--store-quota`, or of an earlier release. `smallest_bytes` is the memory
-/// of the smallest present server: one like it is accepted, so that the servers of a full store can be replaced.
+/// `smallest_bytes` is the memory of the smallest present server: one like it is accepted, so that the servers of a
+/// full store can be replaced.
+///
+/// `memory_bytes` is `None` for a server with `--store-quota`, and 0.3.0 sends none. See `api::release_0_3_0`.
 pub fn check(memory_bytes: Option<u64>, smallest_bytes: u64, store: Size) -> Result<(), Status> {
     let Some(memory_bytes) = memory_bytes else { return Ok(()) };
     let is_smaller = memory_bytes < smallest_bytes - smallest_bytes / TOLERANCE_DIVISOR;

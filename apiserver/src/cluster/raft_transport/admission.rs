@@ -77,7 +77,7 @@ pub async fn admit(cluster: &ClusterState, headers: &HeaderMap) -> Result<PeerId
         return Err(Rejection::Failed(Status::gone(removed_message())));
     }
     check_not_running_elsewhere(cluster, &sender, &record).await?;
-    if sender.epoch.is_some_and(|epoch| epoch < record.epoch) {
+    if sender.epoch < record.epoch {
         let url = record.peer_urls.into_iter().next().unwrap_or_default();
         return Err(Rejection::Refused(Refusal::Outdated { epoch: record.epoch, url }));
     }
@@ -108,8 +108,7 @@ async fn check_not_running_elsewhere(
             return Err(Rejection::Refused(Refusal::Duplicate { url: url.clone() }));
         }
     }
-    // The original may be too busy for the probe, or of a release without it. With an external etcd, it may be the
-    // sender itself that is active.
+    // The original may be too busy for the probe. With an external etcd, it may be the sender itself that is active.
     let store = cluster.store.raw();
     let is_active = store.datastore().is_none() && store.membership().borrow().active.contains(&sender.member);
     if is_active && previous_url.is_some_and(|url| url != sender.url) {

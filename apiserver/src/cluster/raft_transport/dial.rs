@@ -99,8 +99,8 @@ where
         setsockopt(&stream, sockopt::TcpUserTimeout, &(user_timeout.as_millis() as u32))?;
         let name = ServerName::try_from(host.clone()).map_err(|_| invalid_url())?;
         let stream = TlsConnector::from(config).connect(name, stream).await?;
-        // Check that this is a server's certificate. The signature alone is not enough: older releases signed kubelet
-        // serving certificates with the same CA, and some may still be valid.
+        // Check that this is a server's certificate. The signature alone is not enough: a kubelet serving certificate
+        // that the same CA has signed may still be valid.
         let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         match certificate.is_some_and(|der| pki::is_server(der)) {
             true => Ok(stream),
@@ -153,8 +153,7 @@ where
     }
 }
 
-/// Returns the identity of the server at `url`, if it responds as member `id`. Earlier releases take the request for an
-/// empty message stream, and return none.
+/// Returns the identity of the server at `url`, if it responds as member `id`.
 pub async fn probe(cluster: &ClusterState, id: u64, url: &str) -> Option<PeerIdentity> {
     let exchange = async {
         let mut connection = connect(cluster, url).await?.to(id);

@@ -17,7 +17,7 @@ pub const RECIPIENT_HEADER: HeaderName = HeaderName::from_static("minik8s-to");
 /// Marks a request that only asks for the recipient's identity.
 pub const PROBE_HEADER: HeaderName = HeaderName::from_static("minik8s-probe");
 
-/// What a server says about itself, in headers. Earlier releases send no instance and no epoch.
+/// What a server says about itself, in headers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerIdentity {
     pub member: u64,
@@ -25,9 +25,9 @@ pub struct PeerIdentity {
     /// The cluster generation, which a restore or recovery increases. A server without any state has none.
     pub generation: Option<u64>,
     /// Random at each start, so it tells a server from its copy even if both advertise one URL.
-    pub instance: Option<u64>,
+    pub instance: u64,
     /// See [`store::MemberInfo::epoch`].
-    pub epoch: Option<u64>,
+    pub epoch: u64,
 }
 
 impl PeerIdentity {
@@ -38,17 +38,17 @@ impl PeerIdentity {
             member: store.status().member_id,
             url: cluster.url(),
             generation: (!snapshot.members().is_empty()).then(|| snapshot.generation()),
-            instance: Some(cluster.instance),
-            epoch: Some(store.epoch()),
+            instance: cluster.instance,
+            epoch: store.epoch(),
         }
     }
 
     pub fn parse(headers: &HeaderMap) -> Result<PeerIdentity, Status> {
         let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
         let number = |name: HeaderName| text(name).and_then(|text| text.parse::<u64>().ok());
-        let (Some(member), Some(url)) = (text(MEMBER_HEADER), text(URL_HEADER)) else {
-            return Err(Status::bad_request("this route is for peers, and requires their identity headers"));
-        };
+        let missing = || Status::bad_request("this route is for peers, and requires their identity headers");
+        let member = text(MEMBER_HEADER).ok_or_else(missing)?;
+        let url = text(URL_HEADER).ok_or_else(missing)?;
         let member = u64::from_str_radix(member, 16)
             .map_err(|_| Status::bad_request(format!("{member:?} is not a valid member ID")))?;
         if Uri::from_str(url).ok().and_then(|url| url.port_u16()).is_none() {
@@ -58,8 +58,8 @@ impl PeerIdentity {
             member,
             url: url.to_owned(),
             generation: number(GENERATION_HEADER),
-            instance: number(INSTANCE_HEADER),
-            epoch: number(EPOCH_HEADER),
+            instance: number(INSTANCE_HEADER).ok_or_else(missing)?,
+            epoch: number(EPOCH_HEADER).ok_or_else(missing)?,
         })
     }
 
@@ -68,8 +68,8 @@ impl PeerIdentity {
             (MEMBER_HEADER, HeaderValue::from_str(&format!("{:016x}", self.member)).ok()),
             (URL_HEADER, HeaderValue::from_str(&self.url).ok()),
             (GENERATION_HEADER, self.generation.map(HeaderValue::from)),
-            (INSTANCE_HEADER, self.instance.map(HeaderValue::from)),
-            (EPOCH_HEADER, self.epoch.map(HeaderValue::from)),
+            (INSTANCE_HEADER, Some(HeaderValue::from(self.instance))),
+            (EPOCH_HEADER, Some(HeaderValue::from(self.epoch))),
         ];
         values.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
     }
@@ -87,7 +87,7 @@ impl PeerIdentity {
     }
 }
 
-/// Why a server is not the member that it claims to be. It is the body of a 409, which earlier releases retry.
+/// Why a server is not the member that it claims to be. It is the body of a 409.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "refusal", rename_all = "camelCase")]
 pub enum Refusal {
@@ -103,26 +103,34 @@ mod tests {
 
     fn original() -> PeerIdentity {
         let url = "https://10.0.0.1:6443".to_owned();
-        PeerIdentity { member: 26, url, generation: Some(3), instance: Some(1), epoch: Some(5) }
+        PeerIdentity { member: 26, url, generation: Some(3), instance: 1, epoch: 5 }
     }
 
     #[test]
     fn round_trips_through_headers() {
-        for identity in [original(), PeerIdentity { generation: None, instance: None, epoch: None, ..original() }] {
+        for identity in [original(), PeerIdentity { generation: None, ..original() }] {
             assert_eq!(PeerIdentity::parse(&identity.to_headers()).ok(), Some(identity));
         }
     }
 
     #[test]
+    fn requires_instance_and_epoch() {
+        for name in [INSTANCE_HEADER, EPOCH_HEADER] {
+            let mut headers = original().to_headers();
+            headers.remove(&name);
+            assert!(PeerIdentity::parse(&headers).is_err(), "{name}");
+        }
+    }
+
+    #[test]
     fn copy_yields_unless_it_has_replaced_the_original() {
-        let copy = || PeerIdentity { instance: Some(2), ..original() };
+        let copy = || PeerIdentity { instance: 2, ..original() };
         for (server, yields) in [
             (original(), false),
             (copy(), true),
-            (PeerIdentity { instance: None, epoch: None, ..copy() }, true),
             (PeerIdentity { generation: None, ..copy() }, true),
-            (PeerIdentity { epoch: Some(4), ..copy() }, true),
-            (PeerIdentity { epoch: Some(6), ..copy() }, false),
+            (PeerIdentity { epoch: 4, ..copy() }, true),
+            (PeerIdentity { epoch: 6, ..copy() }, false),
             (PeerIdentity { generation: Some(4), ..copy() }, false),
             (PeerIdentity { member: 27, ..copy() }, false),
         ] {

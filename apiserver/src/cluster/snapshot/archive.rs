@@ -13,8 +13,8 @@ use crate::{storage::keys::ENCRYPTION, util::data_dir::SHARED_FILES};
 
 /// The format of data directories and snapshots. Increment it when the previous release would misread them.
 pub const DATA_FORMAT: u32 = 1;
-/// From format 2 on, an archive must begin with this entry, which holds the number. Format 1 omits it, because earlier
-/// releases reject unknown entries.
+/// From format 2 on, an archive must begin with this entry, which holds the number. Format 1 omits it, because 0.3.0
+/// rejects unknown entries. See `api::release_0_3_0`.
 const FORMAT_ENTRY: &str = "format";
 /// Written last, so that a truncated archive lacks it.
 const STORE_ENTRY: &str = "store";

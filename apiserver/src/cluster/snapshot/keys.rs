@@ -10,7 +10,7 @@ use crate::{
     util::data_dir::{ENCRYPTION_KEY, SERVER_TOKEN, SHARED_FILES},
 };
 
-/// Missing from archives of releases without encryption at rest, or without support for several servers.
+/// Missing from the archive of a cluster that had no encryption at rest, or no server token.
 pub(super) const OPTIONAL_FILES: [&str; 2] = [ENCRYPTION_KEY, SERVER_TOKEN];
 
 #[derive(Clone, Default)]

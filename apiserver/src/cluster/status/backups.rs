@@ -17,7 +17,7 @@ use crate::storage::Storage;
 pub fn last(storage: &Storage) -> Option<LastBackup> {
     let last = match config_map(storage, LAST_BACKUP).as_ref().and_then(LastBackup::from_config_map) {
         Some(recorded) => recorded,
-        // 0.3.0 records only the schedule.
+        // 0.3.0's backups record only the schedule. See `api::release_0_3_0`.
         None => LastBackup { time: schedule(storage, BACKUPS)?.last_success, ..LastBackup::default() },
     };
     (last.time != 0).then_some(last)

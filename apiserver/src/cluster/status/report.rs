@@ -1,7 +1,6 @@
 //! What each server reports about itself in the cluster status: its version, virtual IPs, snapshots and certificates.
 //!
-//! Peers are asked on every request. A stored report would go stale when a server is rolled back to a release that does
-//! not update it.
+//! Peers are asked on every request. A stored report would go stale when a server stops updating it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,8 +32,6 @@ use crate::{
 
 /// A peer that has just failed still counts as reachable, and delays the status by this much.
 const PEER_TIMEOUT: Duration = Duration::from_millis(750);
-/// The version of every release that does not report one.
-const UNREPORTED_VERSION: &str = "0.1.0";
 
 /// What only one server knows.
 #[derive(Clone, Default)]
@@ -183,12 +180,8 @@ pub async fn collect(app: &Arc<App>, headers: &HeaderMap, active: Option<&BTreeS
 async fn ask(cluster: &ClusterState, id: u64, url: String) -> Option<(u64, Report)> {
     let response = timeout(PEER_TIMEOUT, call_peer(cluster, &url, Method::GET, paths::STATUS, Bytes::new())).await;
     let status: ClusterStatus = serde_json::from_slice(&response.ok()?.ok()?).ok()?;
-    let Member { mut version, api_vips, snapshots, file_system, has_manifests, .. } =
+    let Member { version, api_vips, snapshots, file_system, has_manifests, .. } =
         status.members.into_iter().find(|member| member.id == status.id)?;
-    // A release that reports versions always lists its own virtual IPs, even before its version is registered.
-    if version.is_none() && api_vips.is_none() {
-        version = Some(UNREPORTED_VERSION.to_owned());
-    }
     let certificates = status.certificates;
     let datastore = status.datastore;
     Some((id, Report { version, api_vips, snapshots, certificates, datastore, file_system, has_manifests, disk: None }))

@@ -4,6 +4,7 @@
 //! grants no new headroom, and a snapshot has those that belong to its objects.
 //!
 //! After a rollback, 0.3.0 grows the store and leaves these keys as they are. The recorded peak shows that.
+//! See `api::release_0_3_0`.
 
 use bytes::Bytes;
 use store::{KeyValue, Op, QuotaUsage, Snapshot};

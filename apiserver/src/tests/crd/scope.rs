@@ -47,7 +47,7 @@ async fn stored_crd_with_a_built_in_name_is_deleted_without_the_built_in_objects
     const NAME: &str = "networkpolicies.networking.k8s.io";
     let cluster = Cluster::start().await;
     assert_eq!(cluster.call("POST", POLICIES, json!({"metadata": {"name": "deny"}, "spec": {}})).await.code, 201);
-    // Store it as an earlier release would have.
+    // Store it without validation.
     create_crd(&cluster, in_group("networking.k8s.io", "widgets", "Widget")).await;
     let mut crd = cluster.get(&format!("{CRDS}/widgets.networking.k8s.io"), "").await.body;
     crd["metadata"]["name"] = NAME.into();
