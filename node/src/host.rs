@@ -10,7 +10,6 @@ pub mod disk_health;
 pub mod hugepages;
 pub(crate) mod id_map;
 pub(crate) mod info;
-pub mod isolation;
 pub(crate) mod limits;
 pub mod lsm;
 pub mod malloc_trim;
@@ -25,3 +24,5 @@ pub mod selinux;
 pub(crate) mod shutdown;
 pub(crate) mod sockets;
 pub mod usage_history;
+
+pub use utils::isolation;

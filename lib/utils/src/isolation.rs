@@ -4,7 +4,7 @@
 use std::{env, ffi::OsString};
 
 /// Set for the processes of an isolated cluster, except its containers.
-pub const VARIABLE: &str = ingress::ISOLATION_VARIABLE;
+pub const VARIABLE: &str = "_MINIK8S_ISOLATED";
 /// Its value in a rootless cluster. A user namespace alone does not tell, since root has one in an LXC container.
 pub const ROOTLESS: &str = "rootless";
 
@@ -18,6 +18,6 @@ pub fn is_rootless() -> bool {
 }
 
 /// Returns the variable for a child that starts with an empty environment.
-pub(crate) fn child_environment() -> Option<(&'static str, OsString)> {
+pub fn child_environment() -> Option<(&'static str, OsString)> {
     Some((VARIABLE, env::var_os(VARIABLE)?))
 }
