@@ -2,10 +2,8 @@
 
 pub(crate) mod blocking;
 pub(crate) mod crashes;
-pub(crate) mod dir_lock;
 pub(crate) mod fs_tree;
 pub(crate) mod keyed_mutex;
 pub(crate) mod pod_object;
 pub(crate) mod socket_path;
-pub(crate) mod state_files;
 pub mod tls;
