@@ -1,7 +1,10 @@
 //! The node's directory layout. Only this module joins names from a pod spec to paths.
 
 pub mod host_layout;
+mod host_mount;
+pub(crate) mod kubelet_layout;
 mod kubelet_link;
+pub(crate) mod read_only_view;
 pub(crate) mod run_mounts;
 
 use std::{
@@ -15,15 +18,12 @@ use k8s_openapi::api::core::v1::Pod;
 use nix::mount::{MsFlags, mount};
 use parking_lot::Mutex;
 
+pub use self::host_mount::{HostMount, find_mount};
 pub(crate) use self::kubelet_link::relative_path;
-use self::run_mounts::RunMounts;
+use self::{kubelet_layout::Layout, run_mounts::RunMounts};
 use crate::{
-    Config,
-    dev::{HostMount, find_mount},
     host::{isolation, mounts},
-    pod::checkpoint,
     util::pod_object::config_hash,
-    volumes::kubelet_layout::{Layout, read_only},
 };
 
 /// Longest name that the API allows, and that a file system takes.
@@ -182,24 +182,13 @@ impl KubeletDirs {
         Ok(self.pods_view.get_or_init(|| view).clone())
     }
 
-    /// Keeps to the directory that running pods have. Those of release 0.2.0 have the stored one.
-    fn adopt_pods_view(&self, run_dir: &Path) {
-        let Some(run_mounts) = &self.run_mounts else { return };
-        if run_mounts.has_kubelet_dir(&self.stored_dir()) {
+    /// Keeps to the directory that running pods have.
+    fn adopt_pods_view(&self) {
+        if let Some(run_mounts) = &self.run_mounts
+            && run_mounts.has_kubelet_dir(&self.stored_dir())
+        {
             self.pods_view.get_or_init(|| run_mounts.kubelet_dir());
-            return;
         }
-        let pods = checkpoint::load_all(&self.agent_dir.join("pods")).unwrap_or_default().into_iter();
-        let running = pods.filter(|(dir, _)| run_dir.join("pods").join(dir.file_name().unwrap_or_default()).exists());
-        let mut host_paths = running.filter_map(|(_, pod)| pod?.spec?.volumes).flatten().filter_map(|it| it.host_path);
-        if host_paths.any(|source| self.strip_kubelet_dir(Path::new(&source.path)).is_some()) {
-            self.pods_view.get_or_init(|| self.stored_dir());
-        }
-    }
-
-    /// For a path in the run directory's `pods`, its counterpart in the tmpfs that covers the stored `pods`.
-    pub fn covered_path(&self, path: &Path) -> Option<PathBuf> {
-        Some(self.stored_dir().join(path.strip_prefix(self.run_mounts.as_ref()?.kubelet_dir()).ok()?))
     }
 
     fn stored_dir(&self) -> PathBuf {
@@ -219,7 +208,7 @@ impl KubeletDirs {
     /// Unmounts everything in the kubelet directory, and removes the host's link to it.
     pub fn unshare(&self) -> io::Result<()> {
         let node_dir = canonical(&self.stored_dir()).unwrap_or_else(|_| self.stored_dir());
-        read_only::remove(&node_dir)?;
+        read_only_view::remove(&node_dir)?;
         mounts::unmount_below(&node_dir)?;
         kubelet_link::remove(self.host_link.as_deref().unwrap_or(Path::new(KUBELET_DIR)), &node_dir)
     }
@@ -232,6 +221,17 @@ pub struct StorageDirs {
     pub default_dir: PathBuf,
     /// `--default-local-storage-path`
     pub configured_dir: Option<PathBuf>,
+}
+
+/// The flags of a running agent that decide its paths.
+#[derive(Clone, Debug, Default)]
+pub struct AgentDirs {
+    pub data_dir: PathBuf,
+    pub run_dir: PathBuf,
+    /// `--default-local-storage-path`
+    pub local_storage_path: Option<PathBuf>,
+    /// Those of `minik8s dev --mount`.
+    pub host_mounts: Vec<HostMount>,
 }
 
 /// The directories under `--data-dir`.
@@ -252,13 +252,13 @@ impl Paths {
     }
 
     /// The paths of a running agent, which also creates files outside its data directory.
-    pub fn of_agent(config: &Config) -> Paths {
+    pub fn of_agent(config: &AgentDirs) -> Paths {
         let mut paths = Paths { local_storage_path: config.local_storage_path.clone(), ..Paths::new(&config.data_dir) };
-        paths.kubelet.host_mounts = config.dev.iter().flat_map(|dev| dev.mounts.clone()).collect();
+        paths.kubelet.host_mounts = config.host_mounts.iter().cloned().collect();
         if !isolation::is_isolated() {
             paths.kubelet.host_link = Some(KUBELET_DIR.into());
             paths.kubelet.run_mounts = Some(RunMounts::new(&config.run_dir));
-            paths.kubelet.adopt_pods_view(&config.run_dir);
+            paths.kubelet.adopt_pods_view();
         }
         paths
     }
@@ -423,7 +423,8 @@ mod tests {
     #[test]
     fn mounts_of_drivers_stay_out_of_the_data_directory() {
         let tmp = tempfile::tempdir().unwrap();
-        let config = Config { data_dir: tmp.path().join("data"), run_dir: tmp.path().join("run"), ..Config::default() };
+        let config =
+            AgentDirs { data_dir: tmp.path().join("data"), run_dir: tmp.path().join("run"), ..AgentDirs::default() };
         let link = tmp.path().join("link");
         let kubelet = KubeletDirs { host_link: Some(link.clone()), ..Paths::of_agent(&config).kubelet() };
         fs::create_dir_all(kubelet.stored_dir()).unwrap();
@@ -437,24 +438,11 @@ mod tests {
             assert!(restarted.resolve(&Path::new(KUBELET_DIR).join(dir)).join("file").exists());
             assert!(!kubelet.stored_dir().join(dir).join("file").exists());
         }
-        assert!(!kubelet.stored_dir().join("pods/mount").exists(), "0.2.0 would take it for the volume");
+        assert!(!kubelet.stored_dir().join("pods/mount").exists(), "it would look like an empty volume");
 
         kubelet.unshare().unwrap();
         RunMounts::new(&config.run_dir).release_all().unwrap();
         assert!(kubelet.stored_dir().join("pods/mount").exists() && !link.is_symlink());
         fs::remove_dir(config.run_dir).expect("empty");
-    }
-
-    #[test]
-    fn only_a_running_driver_keeps_its_mounts_in_the_data_directory() {
-        let tmp = tempfile::tempdir().unwrap();
-        let config = Config { data_dir: tmp.path().join("data"), run_dir: tmp.path().join("run"), ..Config::default() };
-        let spec = serde_json::json!({"containers": [], "volumes": [{"name": "v", "hostPath": {"path": PODS_DIR}}]});
-        let pod = serde_json::from_value(serde_json::json!({"metadata": {"uid": "u"}, "spec": spec})).unwrap();
-        checkpoint::save(&config.data_dir.join("agent/pods/u"), &pod).unwrap();
-        let view = || Paths::of_agent(&config).kubelet.pods_view.get().cloned();
-        assert_eq!(view(), None);
-        fs::create_dir_all(config.run_dir.join("pods/u")).unwrap();
-        assert_eq!(view(), Some(config.data_dir.join("agent/kubelet")));
     }
 }

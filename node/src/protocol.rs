@@ -3,13 +3,13 @@
 //! `spec` has the sandbox spec, `message` the requests and responses, `state` the container state, and `frame` the wire
 //! format.
 //!
-//! Invariant: a shim outlives its agent, so their versions may differ. Messages and files written by earlier
-//! releases must stay readable.
+//! Invariant: a shim outlives its agent, so after an upgrade or a rollback their versions differ. Each must go on
+//! reading the other's messages and files.
 
 mod frame;
 mod log_rotation;
 mod message;
-mod resources;
+mod qos;
 mod spec;
 mod state;
 mod user_namespace;
@@ -19,19 +19,17 @@ use std::path::{Path, PathBuf};
 pub use frame::{FrameReader, send};
 pub use log_rotation::LogRotation;
 pub use message::{Create, ForkShim, OnHangup, Request, ShimContainer, ShimResponse};
-pub use resources::{Qos, Resources};
+pub use qos::Qos;
 pub use spec::{SandboxSpec, private_namespaces};
 pub use state::{Exit, RunState, read_exit, write_exit};
 pub use user_namespace::{BindSource, IdRange};
+
+pub use crate::host::cgroup::Resources;
 
 /// The pod's [`SandboxSpec`].
 pub const SANDBOX_FILE: &str = "sandbox.json";
 pub const SOCKET: &str = "shim.sock";
 pub const PID_FILE: &str = "shim.pid";
-/// An empty file from a shim that gives exec'd processes their AppArmor profile. Shims of earlier releases do not.
-pub const APPARMOR_MARKER_FILE: &str = "shim.apparmor";
-/// An empty file from a shim that gives each container a keyring. Without it, containers keep the default seccomp profile.
-pub const KEYRING_MARKER_FILE: &str = "shim.keyring";
 /// The log of the shim and libcontainer.
 pub const LOG_FILE: &str = "shim.log";
 /// An annotation in the OCI `config.json`: the program name as the pod spec writes it, for error messages. After
@@ -50,8 +48,8 @@ pub const FREEZE_FLAG: &str = "--freeze";
 pub const TEMPLATE_FLAG: &str = "--template";
 /// The [`BindSource`]s, in the bundle of a container with a user namespace.
 pub const BIND_SOURCES_FILE: &str = "bind-sources.json";
-/// In a bundle: the seccomp profile of its `config.json` as a BPF program. Without this file, and in earlier releases,
-/// the shim compiles the profile.
+/// In a bundle: the seccomp profile of its `config.json` as a BPF program. Without this file, the shim compiles the
+/// profile.
 pub const SECCOMP_FILTER_FILE: &str = "seccomp.bpf";
 /// The PATH of OCI runtime programs, and of containers whose image sets none.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";

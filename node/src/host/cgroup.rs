@@ -10,6 +10,7 @@ mod emulated;
 #[cfg(test)]
 pub(crate) mod fake;
 mod limits;
+mod resources;
 mod usage;
 
 use std::{
@@ -28,6 +29,7 @@ use nix::{
     },
     unistd::Pid,
 };
+pub use resources::Resources;
 pub use usage::Usage;
 
 use self::emulated::EmulatedCgroups;

@@ -8,7 +8,7 @@ use nix::{
 };
 use utils::memory::parse_meminfo;
 
-use crate::{host::cgroup::Usage, podenv::env::expansion::ExecLimits};
+use super::cgroup::Usage;
 
 /// Reads a one-line file; empty if it is missing. Touches no disk.
 pub fn read(path: &str) -> String {
@@ -34,6 +34,29 @@ pub fn tasks() -> Option<u64> {
 /// Returns how many processes and threads the kernel allows.
 pub fn max_tasks() -> Option<u64> {
     ["/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"].iter().filter_map(|it| read(it).parse().ok()).min()
+}
+
+/// The kernel's limits on a new process's arguments and environment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ExecLimits {
+    /// One argument or one `NAME=value`, with its terminating NUL (`MAX_ARG_STRLEN`).
+    pub max_string_bytes: usize,
+    /// All of them together, each with its NUL and the pointer to it (`ARG_MAX`).
+    pub max_total_bytes: usize,
+}
+
+impl ExecLimits {
+    /// The limits on a host with this page size and this `RLIMIT_STACK`, as execve(2) derives them.
+    pub fn new(page_size: usize, stack_size: usize) -> ExecLimits {
+        ExecLimits { max_string_bytes: 32 * page_size, max_total_bytes: (stack_size / 4).clamp(128 << 10, 6 << 20) }
+    }
+}
+
+/// The limits of most hosts: 128 KiB and 2 MiB.
+impl Default for ExecLimits {
+    fn default() -> ExecLimits {
+        ExecLimits::new(4 << 10, 8 << 20)
+    }
 }
 
 /// Returns the execve(2) size limits in containers, which inherit this process's stack limit.

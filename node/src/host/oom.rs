@@ -1,6 +1,6 @@
 //! Keeps the kernel's OOM killer away from the server and the agent.
 //!
-//! Children inherit a score, so each kind of child is given its own: [`crate::shim`] sets those of shims and
+//! Children inherit a score, so each kind of child is given its own: the shim sets those of shims and
 //! containers, and `netdata` those of CNI plugins and `nft`.
 
 /// The kubelet's score: below that of every shim and container, but not exempt.

@@ -3,8 +3,8 @@
 //! Drivers mount volumes in the kubelet directory, which also holds files that must outlast a reboot. So that directory
 //! is bind-mounted here, in a peer group of its own: both places have its files, and only this one has its mounts.
 //!
-//! Invariant: the data directory never shows the empty directory under a driver's mount. Release 0.2.0 looks there, and
-//! would give it to a pod as its volume.
+//! Invariant: the data directory never shows the empty directory under a driver's mount, which would look like an
+//! empty volume. A tmpfs covers it, and also tells a restarted agent that the bind mount is complete.
 
 use std::{
     fs, io,
@@ -29,7 +29,7 @@ impl RunMounts {
         RunMounts { root: run_dir.join("agent") }
     }
 
-    /// Ends in `agent/kubelet`, by which every release recognizes a node's link.
+    /// Ends in `agent/kubelet`, by which the agent recognizes a node's link.
     pub fn kubelet_dir(&self) -> PathBuf {
         self.root.join("kubelet")
     }

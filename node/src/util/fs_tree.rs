@@ -50,7 +50,7 @@ pub fn remove(path: &Path) -> io::Result<()> {
 }
 
 /// Accepts that a pod's files stay on a disk that has turned read-only, so that the pod can still leave the node. Its
-/// checkpoint stays too, and a later agent removes them all.
+/// checkpoint stays too, and a restarted agent removes them all.
 pub fn skip_read_only(removed: io::Result<()>) -> io::Result<()> {
     match removed {
         Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => Ok(()),

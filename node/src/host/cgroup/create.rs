@@ -150,7 +150,7 @@ mod tests {
     fn skips_limits_of_refused_controllers() {
         let tree = Tree::v2("cpu");
         tree.break_file("cgroup.subtree_control");
-        let limits = crate::protocol::Resources { cpu_shares: Some(1024), ..Default::default() };
+        let limits = crate::host::cgroup::Resources { cpu_shares: Some(1024), ..Default::default() };
         tree.cgroups.apply_limits("/a/b", &limits).unwrap();
         tree.assert_files(&[("a/cgroup.subtree_control", ""), ("a/b/cpu.weight", "")]);
     }

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use super::{Cgroups, write};
-use crate::protocol::Resources;
+use super::{Cgroups, Resources, write};
 
 /// The kernel's default CPU period, in microseconds.
 const DEFAULT_CPU_PERIOD: u64 = 100_000;

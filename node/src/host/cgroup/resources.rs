@@ -1,28 +1,10 @@
-//! QoS classes and cgroup limits. Pure.
+//! The limits of a cgroup. Pure.
+//!
+//! Invariant: they are stored in a pod's sandbox file, so fields keep their names.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-
-/// The pod's quality of service class; it decides the parent cgroup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Default)]
-pub enum Qos {
-    Guaranteed,
-    Burstable,
-    #[default]
-    BestEffort,
-}
-
-impl Qos {
-    /// The class's cgroup below the node's. Empty for Guaranteed, whose pods are directly below the node's cgroup.
-    pub fn cgroup(self) -> &'static str {
-        match self {
-            Qos::Guaranteed => "",
-            Qos::Burstable => "burstable",
-            Qos::BestEffort => "besteffort",
-        }
-    }
-}
 
 /// Resource limits of a pod or container. `None` leaves the kernel's default (no limit).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_resources_of_earlier_releases() {
+    fn reads_stored_resources_without_huge_pages() {
         let text = r#"{"cpu_shares":2,"cpu_quota":null,"cpu_period":null,"memory_limit":null,"pids_limit":4096}"#;
         let expected = Resources { cpu_shares: Some(2), pids_limit: Some(4096), ..Resources::default() };
         assert_eq!(serde_json::from_str::<Resources>(text).unwrap(), expected);
