@@ -45,7 +45,7 @@ mod types;
 mod user;
 
 use std::{
-    collections::{BTreeSet, HashMap, HashSet},
+    collections::{HashMap, HashSet},
     io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -65,6 +65,7 @@ pub(crate) use pod_cgroups::CgroupTree;
 pub use pod_cgroups::{AllocatableLimits, CgroupSettings, SwapBehavior};
 pub use readings::{Connections, ContainerPhase, ContainerReading};
 pub(crate) use rootfs::check_overlay_support;
+pub use sandbox::live_shim;
 use sealed_exe::SealedExe;
 use seccomp_cache::SeccompCache;
 pub use security::*;
@@ -109,9 +110,6 @@ struct Inner {
     watched_pods: Mutex<HashSet<String>>,
     /// The settings that [`Runtime::warn_once`] has logged.
     warned_settings: Mutex<HashSet<&'static str>>,
-    /// The IDs of images that containers use but whose image leases, the records that protect them from garbage
-    /// collection, could not be written.
-    unleased_images: Mutex<BTreeSet<String>>,
     /// The tasks that read the output of hooks' and probes' background jobs, with the UIDs of their pods.
     background_readers: Mutex<Vec<(String, tokio::task::AbortHandle)>>,
     operation_permits: Semaphore,
@@ -155,7 +153,6 @@ impl Runtime {
             events,
             watched_pods: Mutex::default(),
             warned_settings: Mutex::default(),
-            unleased_images: Mutex::default(),
             background_readers: Mutex::default(),
             operation_permits,
             id_allocation: Mutex::default(),
@@ -164,7 +161,7 @@ impl Runtime {
         let runtime = Runtime { inner: Arc::new(inner) };
         runtime.thaw_all();
         runtime.restore_shares();
-        runtime.restore_leases()?;
+        runtime.release_stale_leases()?;
         if let Err(error) = runtime.images().repair_index() {
             tracing::warn!(%error, "failed to check the image index; the next start tries again");
         }

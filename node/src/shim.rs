@@ -36,13 +36,12 @@ mod user_namespace;
 
 use std::{ffi::OsString, fs, io, path::Path, process::ExitCode};
 
+use api::release_0_3_0::{APPARMOR_MARKER_FILE, KEYRING_MARKER_FILE};
+
 use self::{executor::SpawnError, staging::EmptyNamespace, template::NewShim};
 use crate::{
     host::cgroup::Cgroups,
-    protocol::{
-        APPARMOR_MARKER_FILE, DEV_MOUNTS_FLAG, FREEZE_FLAG, KEYRING_MARKER_FILE, LOG_FILE, PID_FILE, SANDBOX_FILE,
-        SandboxSpec, TEMPLATE_FLAG,
-    },
+    protocol::{DEV_MOUNTS_FLAG, FREEZE_FLAG, LOG_FILE, PID_FILE, SANDBOX_FILE, SandboxSpec, TEMPLATE_FLAG},
 };
 
 /// A shim is small and its pod dies with it, so the OOM killer should pick something else.
@@ -91,7 +90,8 @@ fn serve_pod(
     let errors = error_capture::ErrorCapture::install(&dir.join(LOG_FILE))?;
     let spec: SandboxSpec = serde_json::from_slice(&container::read_small(&dir.join(SANDBOX_FILE))?)?;
     fs::write(dir.join(PID_FILE), std::process::id().to_string())?;
-    // Tells the agent that this shim applies AppArmor profiles, unlike those of earlier releases.
+    // Without these, a rolled-back agent drops the pod's AppArmor profiles and adds capabilities to exec'd processes.
+    // See `api::release_0_3_0`.
     fs::write(dir.join(APPARMOR_MARKER_FILE), "")?;
     fs::write(dir.join(KEYRING_MARKER_FILE), "")?;
     // Success or failure is reported in the response to `Ready`.

@@ -18,7 +18,7 @@ impl LogRotation {
     pub const MAX_FILES: u32 = 1000;
 }
 
-/// The kubelet's defaults. Shims of releases without this setting always use them.
+/// The kubelet's defaults.
 impl Default for LogRotation {
     fn default() -> LogRotation {
         LogRotation { max_bytes: 10 << 20, max_files: 5 }

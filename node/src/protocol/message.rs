@@ -61,15 +61,14 @@ pub struct Create {
     pub attempt: u32,
     pub cgroup: String,
     pub log_path: PathBuf,
-    /// Agents of earlier releases do not send it, and their shims ignore it.
-    #[serde(default)]
     pub log_rotation: LogRotation,
     pub terminal: bool,
     pub stdin: bool,
     pub stdin_once: bool,
     /// Set on the container's processes; libcontainer would set it permanently on the shim.
     pub oom_score_adj: i32,
-    /// Whether the OCI config is for an external runtime. Agents of earlier releases write it only for libcontainer.
+    /// Whether the OCI config is for an external runtime. A shim of the previous version refuses such a container
+    /// without it; this one does not read it. See `api::release_0_3_0`.
     #[serde(default)]
     pub for_external_runtime: bool,
 }

@@ -1,4 +1,4 @@
-//! Container state, and the exit record that a shim persists for later agents.
+//! Container state, and the exit record that a shim persists for a restarted agent.
 
 use std::{fs, io, path::Path};
 

@@ -1,7 +1,7 @@
 //! Container lifecycle: prepares OCI bundles and sends requests to the shim.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
 };
@@ -12,7 +12,7 @@ use nix::mount::MsFlags;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AppArmor, Edits, Error, Runtime, Seccomp, cdi_specs,
+    Edits, Error, Runtime, Seccomp, cdi_specs,
     device_filter::{DeviceGuard, attach_filter},
     device_mounts, external_mounts,
     features::host_devices,
@@ -29,8 +29,8 @@ use crate::{
     image::{Image, LeaseHolder, Root},
     paths::component,
     protocol::{
-        APPARMOR_MARKER_FILE, BIND_SOURCES_FILE, Create, Exit, KEYRING_MARKER_FILE, Request, RunState,
-        SECCOMP_FILTER_FILE, SandboxSpec, ShimResponse, read_exit, user_namespace_path,
+        BIND_SOURCES_FILE, Create, Exit, Request, RunState, SECCOMP_FILTER_FILE, SandboxSpec, ShimResponse, read_exit,
+        user_namespace_path,
     },
     util::{blocking::in_place, crashes},
 };
@@ -153,7 +153,7 @@ impl Runtime {
             Seccomp::Unspecified | Seccomp::RuntimeDefault | Seccomp::Unconfined => None,
         };
         let apparmor_profile = self.apply_security_modules(id, spec)?;
-        self.check_mount_propagation(id, spec)?;
+        check_mount_propagation(spec)?;
         let bundle = self.bundle(id);
         let target = bundle.join("rootfs");
         fs::create_dir_all(&target).map_err(Error::io("create directory", &target))?;
@@ -217,10 +217,7 @@ impl Runtime {
         let volumes = image_volumes::create(&root, &image.config, &mounts, &volumes_dir, sandbox.id_range);
         mounts.extend(volumes.map_err(Error::io("copy the image's VOLUME paths to", &volumes_dir))?);
         let mut security = spec.security.clone();
-        if security.seccomp == Seccomp::Unspecified
-            && self.inner.config.disable_default_seccomp
-            && self.pod_dir(&id.pod_uid).join(KEYRING_MARKER_FILE).exists()
-        {
+        if security.seccomp == Seccomp::Unspecified && self.inner.config.disable_default_seccomp {
             security.seccomp = Seccomp::Unconfined;
         }
         let spec = &ContainerSpec { mounts, edits, security, ..spec.clone() };
@@ -290,15 +287,6 @@ impl Runtime {
     /// does not see ephemeral containers that are added to a running pod.
     fn apply_security_modules(&self, id: &ContainerId, spec: &ContainerSpec) -> Result<Option<String>, Error> {
         let security = &spec.security;
-        if self.has_old_shim(id) {
-            if let Some(message) = old_shim_refusal(spec) {
-                return Err(Error::Invalid { subject: id.to_string(), message });
-            }
-            if security.apparmor.is_required() || security.needs_selinux_label {
-                tracing::warn!(container = %id, "the pod's shim is of an earlier release; recreate the pod to apply appArmorProfile and seLinuxOptions");
-            }
-            return Ok(None);
-        }
         if security.needs_selinux_label
             && let Some(reason) = selinux::mode().label_refusal()
         {
@@ -306,25 +294,6 @@ impl Runtime {
             return Err(Error::Invalid { subject: id.to_string(), message });
         }
         self.inner.apparmor.prepare(security).map_err(Error::io("apply the AppArmor profile of", &id.name))
-    }
-
-    /// Fails for a Bidirectional mount that cannot propagate to the host. In a pod that an earlier release started,
-    /// which did not check this, only an ephemeral container fails; the others start with a warning.
-    fn check_mount_propagation(&self, id: &ContainerId, spec: &ContainerSpec) -> Result<(), Error> {
-        for mount in &spec.mounts {
-            let Err(error) = mount_points::check_propagation(mount) else { continue };
-            if spec.is_ephemeral || !self.has_old_shim(id) {
-                return Err(Error::io("set mountPropagation: Bidirectional for", &mount.host_path)(error));
-            }
-            tracing::warn!(container = %id, path = %mount.host_path.display(), %error, "a Bidirectional mount does not propagate to the host; the container starts only because the pod's shim is of an earlier release");
-        }
-        Ok(())
-    }
-
-    /// Whether an earlier release admitted and started the pod. Such a pod keeps restarting its containers as it did then.
-    pub(super) fn has_old_shim(&self, id: &ContainerId) -> bool {
-        // Current shims create this file when they start, and shims of earlier releases do not.
-        !self.pod_dir(&id.pod_uid).join(APPARMOR_MARKER_FILE).exists()
     }
 
     pub async fn start(&self, id: &ContainerId) -> Result<(), Error> {
@@ -402,41 +371,12 @@ impl Runtime {
         ContainerState { id, pid: None, image: record.image, state: RunState::Exited(exit) }
     }
 
-    /// Returns images in use that have no lease, which garbage collection must spare. That happens when an agent adopts
-    /// the containers of an earlier release, which wrote no leases, on a full disk.
-    pub fn unleased_images(&self) -> BTreeSet<String> {
-        self.inner.unleased_images.lock().clone()
-    }
-
-    /// Reconciles image leases with existing containers: earlier releases wrote none, and a killed agent may have left
-    /// extra ones.
-    pub(super) fn restore_leases(&self) -> Result<(), Error> {
-        let images = &self.inner.images;
-        let root = self.inner.config.run_dir.join("pods");
-        images.retain_leases(|holder| root.join(holder.pod_uid).join("containers").join(holder.container).exists())?;
-        for uid in fs::read_dir(&root).into_iter().flatten().flatten().filter_map(|e| e.file_name().into_string().ok())
-        {
-            let sandbox = self.read_spec(&uid).unwrap_or_default();
-            for record in records(&self.pod_dir(&uid)) {
-                let id = ContainerId { pod_uid: uid.clone(), name: record.name, attempt: record.attempt };
-                let local = id.local_name();
-                let holder = LeaseHolder { pod_uid: &uid, container: &local };
-                if images.is_used_by(holder) {
-                    continue;
-                }
-                // Several records can have the ID, and the container may use the layers of any.
-                let candidates = images.list().unwrap_or_default().into_iter().filter(|image| image.id == record.image);
-                let layers: Vec<String> = candidates.flat_map(|image| image.layers).collect();
-                let image = Image { id: record.image, layers, ..Image::default() };
-                if let Err(error) =
-                    images.acquire_lease(holder, format!("{}/{}", sandbox.namespace, sandbox.name), &image)
-                {
-                    tracing::warn!(container = %id, %error, "failed to record the container's image lease");
-                    self.inner.unleased_images.lock().insert(image.id);
-                }
-            }
-        }
-        Ok(())
+    /// Releases the image leases of containers that are gone, which a killed agent may have left.
+    pub(super) fn release_stale_leases(&self) -> Result<(), Error> {
+        let exists = |holder: LeaseHolder<'_>| {
+            self.pod_dir(holder.pod_uid).join("containers").join(holder.container).exists()
+        };
+        Ok(self.inner.images.retain_leases(exists)?)
     }
 
     /// Reads the user and groups of a created container from its bundle.
@@ -494,13 +434,13 @@ impl Runtime {
     }
 }
 
-/// Returns why a shim of an earlier release, which cannot enforce AppArmor, must not run the container. Ephemeral
-/// containers never restart, so refusing one stops nothing that has run before.
-fn old_shim_refusal(spec: &ContainerSpec) -> Option<String> {
-    let AppArmor::Localhost(name) = &spec.security.apparmor else { return None };
-    spec.is_ephemeral.then(|| {
-        format!("cannot apply the AppArmor profile {name:?}: an earlier release started the pod; recreate the pod")
-    })
+/// Fails for a Bidirectional mount that cannot propagate to the host.
+fn check_mount_propagation(spec: &ContainerSpec) -> Result<(), Error> {
+    for mount in &spec.mounts {
+        mount_points::check_propagation(mount)
+            .map_err(Error::io("set mountPropagation: Bidirectional for", &mount.host_path))?;
+    }
+    Ok(())
 }
 
 fn check_ids_are_mapped(user: &user::User) -> Result<(), String> {
@@ -533,60 +473,4 @@ pub(super) fn read_record(bundle: &Path) -> Option<ContainerRecord> {
 pub(super) fn write_json(path: &Path, value: &impl Serialize) -> Result<(), Error> {
     let bytes = serde_json::to_vec(value).map_err(|e| Error::io("encode", path)(e.into()))?;
     fs::write(path, bytes).map_err(Error::io("write", path))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{
-        super::{RuntimeConfig, Security},
-        *,
-    };
-    use crate::image::Registries;
-
-    #[test]
-    fn old_shim_refuses_only_ephemeral_container_with_localhost_profile() {
-        for (is_ephemeral, apparmor, is_refused) in [
-            (true, AppArmor::Localhost("web".to_owned()), true),
-            (false, AppArmor::Localhost("web".to_owned()), false),
-            (true, AppArmor::RuntimeDefault, false),
-            (true, AppArmor::Unspecified, false),
-        ] {
-            let security = Security { apparmor, ..Default::default() };
-            let spec = ContainerSpec { is_ephemeral, security, ..Default::default() };
-            assert_eq!(old_shim_refusal(&spec).is_some(), is_refused, "{is_ephemeral} {:?}", spec.security);
-        }
-    }
-
-    #[test]
-    fn spares_image_whose_lease_cannot_be_written() {
-        let tmp = tempfile::tempdir().unwrap();
-        let (data_dir, run_dir) = (tmp.path().join("data"), tmp.path().join("run"));
-        let config = RuntimeConfig {
-            data_dir: data_dir.clone(),
-            run_dir: run_dir.clone(),
-            node_name: "node".to_owned(),
-            log_rotation: Default::default(),
-            cgroup: "node-1f2e3d4c".to_owned(),
-            cgroups: Default::default(),
-            disable_default_seccomp: false,
-            registries: Registries::default(),
-            shim_exe: Some("/bin/true".into()),
-            handlers: Default::default(),
-            sysctls: Default::default(),
-        };
-        drop(Runtime::open(config.clone()).unwrap());
-        let id = format!("sha256:{}", "1".repeat(64));
-        let image = serde_json::json!({"id": id, "digest": id, "reference": "", "config": {}, "layers": [], "size": 1});
-        write_json(&data_dir.join("images/index.json"), &serde_json::json!({"images": [image]})).unwrap();
-        let bundle = run_dir.join("pods/u/containers/main_0");
-        fs::create_dir_all(&bundle).unwrap();
-        let record = ContainerRecord { name: "main".into(), attempt: 0, image: id.clone(), cgroup: "/x".into() };
-        write_json(&bundle.join(RECORD_FILE), &record).unwrap();
-        // Make writing the lease fail: the pod's lease directory is a dangling symlink.
-        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
-        let uses = data_dir.join("images/uses").join(boot.trim());
-        fs::create_dir_all(&uses).unwrap();
-        std::os::unix::fs::symlink("nowhere", uses.join("u")).unwrap();
-        assert_eq!(Runtime::open(config).unwrap().unleased_images(), BTreeSet::from([id]));
-    }
 }

@@ -231,10 +231,7 @@ impl Runtime {
         let bytes = fs::read(&config).map_err(|_| Error::NoSandbox { uid: id.pod_uid.clone() })?;
         let malformed = |e: serde_json::Error| Error::io("parse", &config)(e.into());
         let ProcessConfig { process } = serde_json::from_slice(&bytes).map_err(malformed)?;
-        let mut process = oci::exec_process(process, &spec.command, &spec.env, spec.tty);
-        if self.has_old_shim(id) {
-            process = oci::adapt_to_old_shims(&serde_json::from_slice(&bytes).map_err(malformed)?, process);
-        }
+        let process = oci::exec_process(process, &spec.command, &spec.env, spec.tty);
         // Include the PID, so that successive agents do not reuse a name.
         let name = format!("exec-{}-{}.json", std::process::id(), SERIAL.fetch_add(1, Ordering::Relaxed));
         let file = bundle.join(&name);

@@ -205,21 +205,6 @@ pub fn exec_process(mut process: Value, command: &[String], env: &[(String, Stri
     process
 }
 
-/// Adapts an exec'd process to shims of earlier releases, which keep running after an upgrade.
-pub fn adapt_to_old_shims(config: &Value, mut process: Value) -> Value {
-    let no_new_privs = process["noNewPrivileges"] == json!(true);
-    if config["linux"].get("seccomp").is_some() && !no_new_privs {
-        // They install the seccomp filter after dropping to the process's capabilities, so they need two more. The
-        // final set goes in a separate field, which is all that later shims read.
-        let final_capabilities = process["capabilities"]["bounding"].as_array().cloned().unwrap_or_default();
-        let extended: BTreeSet<&str> =
-            final_capabilities.iter().filter_map(Value::as_str).chain(["CAP_SYS_ADMIN", "CAP_SETPCAP"]).collect();
-        process["capabilities"] = json!({"bounding": extended, "effective": extended, "permitted": extended});
-        process["minik8s-capabilities"] = json!(final_capabilities);
-    }
-    process
-}
-
 /// Returns the process's arguments. `command` replaces the image's ENTRYPOINT and discards its CMD; `args` replaces the
 /// CMD.
 pub fn arguments(spec: &ContainerSpec, image: &ImageConfig) -> Vec<String> {
@@ -436,7 +421,7 @@ mod tests {
 
     #[test]
     fn exec_inherits_container_process() {
-        let mut config = json!({"process": {"env": ["A=1"], "cwd": "/", "user": {"uid": 7}, "capabilities": {"bounding": ["CAP_CHOWN"]}}});
+        let config = json!({"process": {"env": ["A=1"], "cwd": "/", "user": {"uid": 7}, "capabilities": {"bounding": ["CAP_CHOWN"]}}});
         let process =
             exec_process(config["process"].clone(), &["ls".to_owned()], &[("A".to_owned(), "2".to_owned())], false);
         assert_eq!(
@@ -444,19 +429,6 @@ mod tests {
             (&json!(7), &json!(["A=2"]), &json!(["ls"]))
         );
         assert_eq!(process["capabilities"], json!({"bounding": ["CAP_CHOWN"]}));
-        // With a seccomp filter, the spec gains the capabilities that shims of earlier releases need to install it.
-        config["linux"] = json!({"seccomp": {}});
-        let process =
-            adapt_to_old_shims(&config, exec_process(config["process"].clone(), &["ls".to_owned()], &[], false));
-        assert_eq!(process["minik8s-capabilities"], json!(["CAP_CHOWN"]));
-        assert_eq!(process["capabilities"]["effective"], json!(["CAP_CHOWN", "CAP_SETPCAP", "CAP_SYS_ADMIN"]));
-        config["process"]["noNewPrivileges"] = json!(true);
-        let process =
-            adapt_to_old_shims(&config, exec_process(config["process"].clone(), &["ls".to_owned()], &[], false));
-        assert_eq!(
-            (&process["capabilities"], process.get("minik8s-capabilities")),
-            (&json!({"bounding": ["CAP_CHOWN"]}), None)
-        );
     }
 
     #[test]

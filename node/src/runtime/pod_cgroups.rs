@@ -120,7 +120,7 @@ impl Runtime {
         self.inner.cgroups.set_qos_weights()
     }
 
-    /// Records the CPU shares of the pods that an earlier agent started.
+    /// Records the CPU shares of the pods that were running before the agent started.
     pub(super) fn restore_shares(&self) {
         for pod in self.read_all_specs().unwrap_or_default() {
             self.inner.cgroups.record_shares(&pod);
@@ -144,7 +144,7 @@ impl Runtime {
         limits: &Resources,
     ) -> Result<(), Error> {
         let cgroups = &self.inner.cgroups;
-        // Earlier releases ran such containers, and an upgrade must not keep them from restarting.
+        // Only a warning: such containers may have run before, and must be able to restart.
         if let Some(message) = self.unenforced_limit(limits).filter(|_| !isolation::is_rootless()) {
             self.warn_once("container limits", &message);
         }

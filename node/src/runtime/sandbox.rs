@@ -7,6 +7,8 @@ use std::{
     time::Duration,
 };
 
+use nix::unistd::Pid;
+
 use super::{
     Error, IdPool, Runtime,
     container::write_json,
@@ -250,15 +252,18 @@ impl Runtime {
     }
 }
 
-/// Kills a leftover shim, after checking that its PID was not reused.
-fn kill_shim(dir: &Path) {
-    let Some(pid) = fs::read_to_string(dir.join(PID_FILE)).ok().and_then(|t| t.trim().parse::<i32>().ok()) else {
-        return;
-    };
-    let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+/// Returns the pod's shim, unless it has exited. Checks that its PID was not reused.
+pub fn live_shim(pod_dir: &Path) -> Option<Pid> {
+    let pid: i32 = fs::read_to_string(pod_dir.join(PID_FILE)).ok()?.trim().parse().ok()?;
+    let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let mut args = command.split(|b| *b == 0);
-    if args.any(|w| w == b"--dir") && args.next() == Some(dir.as_os_str().as_encoded_bytes()) {
-        let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL);
+    let is_shim = args.any(|w| w == b"--dir") && args.next() == Some(pod_dir.as_os_str().as_encoded_bytes());
+    is_shim.then_some(Pid::from_raw(pid))
+}
+
+fn kill_shim(dir: &Path) {
+    if let Some(pid) = live_shim(dir) {
+        let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL);
     }
 }
 

@@ -151,7 +151,6 @@ pub struct ContainerSpec {
     pub stdin_once: bool,
     /// The container whose PID namespace it joins (`targetContainerName`).
     pub target_container: Option<String>,
-    pub is_ephemeral: bool,
     /// The CRI-format log file; its directory must exist (`SandboxSpec::log_dir` does).
     pub log_path: PathBuf,
 }

@@ -31,7 +31,7 @@ use serde_json::Value;
 use super::{
     bind_sources, dev_mounts,
     executor::{InitExecutor, SpawnError},
-    external_runtime::{self, ExternalRuntime},
+    external_runtime::ExternalRuntime,
     keyring::Keyring,
     log::{LineBuffer, LogFile, Stream},
     seccomp::InitFilter,
@@ -198,7 +198,6 @@ impl Container {
             None => self.open_pipes(uid, gid).map_err(|e| SpawnError::new("make pipes", e))?,
         };
         let pid = match &self.external_runtime {
-            Some(_) if !self.spec.for_external_runtime => return Err(external_runtime::old_agent_error()),
             Some(runtime) => runtime.create(streams)?,
             None => self.create_with_libcontainer(paths, config, streams, fds_to_close)?,
         };

@@ -40,7 +40,7 @@ use serde::Deserialize;
 use super::{
     capability_sets::{permitted, set_capabilities},
     executor::{self, SpawnError},
-    external_runtime::{self, ExternalRuntime},
+    external_runtime::ExternalRuntime,
     fork::fork,
     read_json,
     seccomp::Filter,
@@ -86,17 +86,6 @@ pub struct RunningContainer<'a> {
 pub struct StartedProcess {
     pub pid: Pid,
     pub terminal: Option<OwnedFd>,
-}
-
-/// The process file that the agent writes.
-#[derive(Deserialize)]
-struct ProcessFile {
-    #[serde(flatten)]
-    process: Process,
-    /// If present, replaces `process.capabilities`, to which the agent has then added CAP_SYS_ADMIN and CAP_SETPCAP:
-    /// shims of earlier releases, which keep running after an upgrade, need those to install a seccomp filter.
-    #[serde(rename = "minik8s-capabilities")]
-    capabilities: Option<Vec<String>>,
 }
 
 /// The part of a container's `config.json` that also applies to exec'd processes.
@@ -155,16 +144,12 @@ pub fn exec(
     process_file: &str,
     streams: Option<[OwnedFd; 3]>,
 ) -> Result<StartedProcess, SpawnError> {
-    let request: ProcessFile = read_json(&container.bundle.join(process_file))?;
-    let (uid, gid) = streams::owner(&request.process, container.id_range);
+    let process: Process = read_json(&container.bundle.join(process_file))?;
+    let (uid, gid) = streams::owner(&process, container.id_range);
     for fd in streams.iter().flatten() {
         streams::chown_pipe(fd, uid, gid).map_err(SpawnError::from_errno("chown the streams"))?;
     }
     if let Some(runtime) = container.external_runtime {
-        // The runtime would grant the capabilities that an earlier agent adds for its own shims.
-        if request.capabilities.is_some() {
-            return Err(external_runtime::old_agent_error());
-        }
         let console = streams.is_none().then(|| Console::open(container.bundle)).transpose()?;
         let pipes = streams.map(|[stdin, stdout, stderr]| Streams::Pipes { stdin: Some(stdin), stdout, stderr });
         container.cgroups.wait_until_thawed(container.cgroup);
@@ -175,8 +160,7 @@ pub fn exec(
         }
         return Ok(StartedProcess { pid, terminal: terminal? });
     }
-    let capabilities = capability_mask(&request);
-    let process = request.process;
+    let capabilities = capability_mask(&process);
     let (streams, terminal) = match streams {
         Some(streams) => (streams, None),
         None => {
@@ -222,10 +206,9 @@ fn namespaces(container: &RunningContainer) -> io::Result<Vec<(OwnedFd, CloneFla
     Ok(out)
 }
 
-fn capability_mask(request: &ProcessFile) -> u64 {
-    let bounding = request.process.capabilities().as_ref().and_then(|c| c.bounding().as_ref());
-    let names = || bounding.into_iter().flatten().map(|c| format!("CAP_{c}")).collect();
-    let names: Vec<String> = request.capabilities.clone().unwrap_or_else(names);
+fn capability_mask(process: &Process) -> u64 {
+    let bounding = process.capabilities().as_ref().and_then(|c| c.bounding().as_ref());
+    let names: Vec<String> = bounding.into_iter().flatten().map(|c| format!("CAP_{c}")).collect();
     capabilities::mask(&names)
 }
 

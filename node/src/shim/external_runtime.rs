@@ -136,11 +136,6 @@ impl ExternalRuntime {
     }
 }
 
-/// The error for a request from an agent that was rolled back to a release without runtime handlers.
-pub fn old_agent_error() -> SpawnError {
-    SpawnError::other("this release of the agent does not support the pod's runtime handler; delete the pod".to_owned())
-}
-
 /// crun refuses a hybrid host whose cgroup v2 hierarchy has a controller. The node sets no limits there, so this
 /// process gets a mount namespace without that hierarchy.
 fn hide_hybrid_v2_controllers() -> nix::Result<()> {

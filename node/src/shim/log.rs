@@ -280,12 +280,4 @@ mod tests {
             assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
         }
     }
-
-    #[test]
-    fn request_of_an_earlier_agent_gets_the_default_rotation() {
-        let request = r#"{"container": "c-0", "name": "c", "attempt": 0, "cgroup": "/c", "log_path": "/0.log",
-            "terminal": false, "stdin": false, "stdin_once": false, "oom_score_adj": 0}"#;
-        let create: crate::protocol::Create = serde_json::from_str(request).unwrap();
-        assert_eq!(create.log_rotation, LogRotation { max_bytes: 10 << 20, max_files: 5 });
-    }
 }

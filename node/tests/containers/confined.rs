@@ -848,7 +848,14 @@ async fn no_process_starts_without_its_apparmor_profile() {
     fs::write(&config_file, config.to_string()).unwrap();
     let error = host.runtime.exec_sync(&id, &strings(&["true"]), DEADLINE).await.unwrap_err();
     assert!(error.to_string().contains("apply the AppArmor profile \"not-loaded\""), "{error}");
-    // Under a shim of an earlier release, containers start as they did then.
-    fs::remove_file(pod_dir.join("shim.apparmor")).unwrap();
-    host.run(&confined).await;
+}
+
+/// A rolled-back agent confines a pod fully only if it finds both. See `api::release_0_3_0`.
+#[tokio::test(flavor = "multi_thread")]
+async fn shim_writes_both_marker_files() {
+    let host = host("markers").await;
+    host.runtime.create_sandbox(&host.sandbox("markers")).await.unwrap();
+    for marker in ["shim.apparmor", "shim.keyring"] {
+        assert!(host.dir.join("run/pods/markers").join(marker).exists(), "{marker}");
+    }
 }

@@ -30,8 +30,8 @@ pub struct CgroupTree {
     settings: CgroupSettings,
     /// `/minik8s/<node name>-kubepods-<node ID>`: the parent of this node's pods.
     node: String,
-    /// `/minik8s/<node name>`: the parent of pods started by earlier releases of minik8s.
-    legacy_node: String,
+    /// `/minik8s/<node name>`: no pod starts here, but `minik8s stop` and `uninstall` must remove any that they find.
+    by_node_name: String,
     /// The PID limit of all pods if the ceiling names none.
     default_pid_limit: Option<i64>,
     /// The limits of `node`.
@@ -53,7 +53,7 @@ impl CgroupTree {
             cgroups,
             settings,
             node: format!("{ROOT}/{name}"),
-            legacy_node: format!("{ROOT}/{node_name}"),
+            by_node_name: format!("{ROOT}/{node_name}"),
             default_pid_limit,
             ceiling: Mutex::new(Resources { pids_limit: default_pid_limit, ..Resources::default() }),
             burstable_shares: Mutex::default(),
@@ -76,17 +76,12 @@ impl CgroupTree {
     }
 
     pub fn pod(&self, spec: &SandboxSpec) -> String {
-        // A pod that an earlier release started stays in its legacy cgroup.
-        let legacy = pod_below(&self.legacy_node, spec.qos, &spec.uid);
-        if self.cgroups.exists(&legacy) { legacy } else { pod_below(&self.node, spec.qos, &spec.uid) }
+        pod_below(&self.node, spec.qos, &spec.uid)
     }
 
     /// A container's cgroup is named by the ID in the pod's status, by which agents such as SPIRE identify a process.
     pub fn container(&self, sandbox: &SandboxSpec, id: &ContainerId) -> String {
-        let pod = self.pod(sandbox);
-        // Earlier releases used the container's name and attempt.
-        let legacy = format!("{pod}/{}", id.local_name());
-        if self.cgroups.exists(&legacy) { legacy } else { format!("{pod}/{}", id.hex()) }
+        format!("{}/{}", self.pod(sandbox), id.hex())
     }
 
     pub fn set_ceiling(&self, ceiling: &AllocatableLimits) -> io::Result<()> {
@@ -221,7 +216,7 @@ impl CgroupTree {
     /// Kills a pod's processes and removes its cgroup.
     pub fn remove_pod(&self, uid: &str) -> io::Result<()> {
         // Try the cgroup of every QoS class, since the pod's spec may be gone by now.
-        for node in [&self.node, &self.legacy_node] {
+        for node in [&self.node, &self.by_node_name] {
             for qos in [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort] {
                 let cgroup = pod_below(node, qos, uid);
                 self.cgroups.kill(&cgroup);
@@ -235,9 +230,9 @@ impl CgroupTree {
     pub fn remove_all(&self) -> io::Result<()> {
         self.cgroups.remove(&self.node)?;
         self.cgroups.remove(&self.shims())?;
-        // Remove the legacy cgroups only if they are empty, since another node may have pods in them.
+        // Remove these only if they are empty, since another node of the same name may have pods in them.
         for child in ["/shims", "/burstable", "/besteffort", ""] {
-            self.cgroups.remove_empty(&format!("{}{child}", self.legacy_node));
+            self.cgroups.remove_empty(&format!("{}{child}", self.by_node_name));
         }
         self.cgroups.remove_empty(ROOT);
         Ok(())
@@ -363,17 +358,11 @@ mod tests {
     }
 
     #[test]
-    fn containers_of_earlier_releases_keep_their_cgroups() {
+    fn container_cgroup_is_named_by_its_id() {
         let host = Tree::v2("cpu");
-        let (node, pod, id) = (node(&host, CgroupSettings::default()), pod("u", Qos::Burstable, 2), container_id());
-        assert_eq!(node.container(&pod, &id), format!("/minik8s/n-1/burstable/podu/{}", id.hex()));
-        for cgroup in ["minik8s/n-1/burstable/podu/c-0", "minik8s/n/burstable/podu/c-0"] {
-            let file = format!("{cgroup}/cpu.weight");
-            host.write(&file, "1");
-            assert_eq!(node.container(&pod, &id), format!("/{cgroup}"));
-            node.resize(&pod, &[(id.clone(), weight(Some(1024)))], &pod.resources).unwrap();
-            host.assert_files(&[(&file, "39")]);
-        }
+        let id = container_id();
+        let cgroup = node(&host, CgroupSettings::default()).container(&pod("u", Qos::Burstable, 2), &id);
+        assert_eq!(cgroup, format!("/minik8s/n-1/burstable/podu/{}", id.hex()));
     }
 
     #[test]
