@@ -24,7 +24,7 @@ use super::{
     volumes::Restorer,
 };
 
-/// Written by the first release with `dev save`, from a cluster of two nodes. Never write it again.
+/// Format 1, as `dev save` wrote it from a cluster of two nodes. Never write it again.
 fn fixture() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../testdata/saved-cluster-1.tar")
 }
@@ -71,9 +71,7 @@ fn field<'a>(records: &'a [Record], key: &str, pointer: &str) -> &'a Value {
 
 #[tokio::test]
 async fn clones_of_format_1_have_its_data_and_credentials_of_their_own() {
-    if !node::preflight::is_root() {
-        return eprintln!("skipped: only root can restore the owners of files");
-    }
+    assert!(node::preflight::is_root(), "only root can restore the owners of files");
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let first = clone_into(dirs[0].path()).await;
     let second = clone_into(dirs[1].path()).await;
