@@ -13,6 +13,7 @@ mod host_services;
 pub mod instance;
 pub mod isolation;
 pub mod manage;
+mod migrate;
 pub mod mounts;
 pub mod node_control;
 pub mod ports;

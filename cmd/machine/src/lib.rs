@@ -11,6 +11,7 @@ pub mod dev;
 pub mod install;
 pub mod kubeconfig;
 pub mod loopback_http;
+mod migrate;
 pub mod next_start;
 pub mod paths;
 pub mod release;

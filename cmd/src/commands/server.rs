@@ -4,6 +4,7 @@ mod address;
 mod generate_keys;
 mod ingress_class;
 mod kubeconfig_copy;
+mod migrate;
 mod recover;
 mod reset;
 mod secrets;

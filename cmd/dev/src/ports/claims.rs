@@ -17,13 +17,14 @@ use machine::{
     paths::sibling_dirs,
 };
 use netdata::dev::{
-    localhost::{Claim, INGRESS_PORTS, Port, published_port},
+    localhost::{Claim, Port},
     network::Network,
 };
 use reporting::Result;
 use shared::views::service::Protocol;
 
 use super::protocol;
+use crate::migrate;
 
 const FILE: &str = "service-ports.json";
 
@@ -40,11 +41,7 @@ pub fn of_others(data_dir: &Path, host: &Network) -> BTreeMap<HostPort, String> 
         ports.retain(|port| !own.contains(port) || dir.as_path() < data_dir);
         match &state.ports {
             Some(reserved) => ports.extend(reserved.iter().map(|port| (port.host_port, port.protocol))),
-            // The default cluster of an earlier release keeps the URLs that it had.
-            None if state.takes_default_ports() && state.is_disposable => {
-                ports.extend(INGRESS_PORTS.map(|number| (published_port(host, number), Transport::Tcp)));
-            }
-            None => {}
+            None => ports.extend(migrate::reserved_ports(&state, host)),
         }
         let name = state.name.as_deref().unwrap_or(DEFAULT_NAME);
         holders.extend(ports.into_iter().map(|port| (port, name.to_owned())));

@@ -13,7 +13,7 @@ use reporting::{Context, Result};
 use serde::{Deserialize, Serialize};
 use utils::AtomicFile;
 
-use crate::paths::sibling_dirs;
+use crate::{migrate, paths::sibling_dirs};
 
 pub const FILE: &str = "dev-state.json";
 
@@ -43,13 +43,13 @@ pub struct State {
     /// Whether the cluster runs in namespaces of its own. Its run directory and its network are then not the host's.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_isolated: bool,
-    /// Those of the last start, for `dev save`. Earlier releases have not recorded them.
+    /// Those of the last start, for `dev save`. A stored state may lack them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings: Option<Settings>,
     /// Set for a clone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Origin>,
-    /// The host's ports that the cluster has reserved. Earlier releases have reserved none.
+    /// The host's ports that the cluster has reserved. `None` until a start has reserved them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ports: Option<Vec<PublishedPort>>,
     /// The value of `--context-name`.
@@ -172,9 +172,8 @@ impl State {
                     .map(Some)
                     .with_context(|| format!("{} is corrupt: remove it, and set --nodes again", file.display()))
             }
-            // Earlier releases have marked only named clusters, and have not recorded whether a server took one over.
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-                Ok(data_dir.join(ALLOCATION_FILE).exists().then(|| State::new(data_dir, false)))
+                Ok(migrate::dev_state(data_dir))
             }
             Err(error) => Err(error).with_context(|| format!("read {}", file.display())),
         }

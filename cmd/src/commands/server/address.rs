@@ -1,30 +1,30 @@
 //! Chooses the address that a server advertises.
 //!
 //! As on k3s, it follows `--node-external-ip`, else `--node-ip`. Other machines depend on it, so a server keeps its
-//! address until its flags change or its machine loses it. That includes a server of 0.2.0, which ignored those flags.
+//! address until its flags change or its machine loses it.
 
 use std::{
     fs, io,
-    net::{IpAddr, SocketAddr},
+    net::IpAddr,
     path::{Path, PathBuf},
 };
 
 use apiserver::default_route_source;
 use machine::data_dir::ADDRESS_FILE;
 use netdata::Family;
-use node::registration::node_id;
 use serde::{Deserialize, Serialize};
 use utils::AtomicFile;
 
+use super::migrate;
 use crate::wiring::config::{Config, DefaultAddress};
 
 /// The outcome of a start.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-struct Record {
+pub(super) struct Record {
     /// What the flags asked for.
-    requested: Option<IpAddr>,
+    pub requested: Option<IpAddr>,
     /// `None` if the next start detects one.
-    address: Option<IpAddr>,
+    pub address: Option<IpAddr>,
 }
 
 /// The choice of one start.
@@ -43,12 +43,7 @@ impl Address {
         let external_ip = node.and_then(|node| node.external_ips?.get(family));
         let bound = Some(config.bind.ip()).filter(|ip| !ip.is_unspecified());
         let requested = config.advertise_address.or(bound).or(external_ip).or(node_ip);
-        let previous = read(&config.data_dir).or_else(|| {
-            let kubeconfig = fs::read_to_string(config.data_dir.join("kubeconfig.yaml")).ok()?;
-            // 0.2.0 wrote a configured address there. Without one, it gave its node the detected address.
-            let of_node = node_id::address(&config.data_dir).filter(|_| node_ip.is_none());
-            Some(Record { requested, address: configured_in(&kubeconfig).or(of_node.map(|address| address.ip())) })
-        });
+        let previous = read(&config.data_dir).or_else(|| migrate::address(&config.data_dir, requested, node_ip));
         let is_usable = |ip: IpAddr| Family::of(ip) == family && netdata::host::monitor::can_keep(ip);
         config.default_address = default_address(requested, previous, is_usable);
         if config.advertise_address.or(bound).is_none()
@@ -57,13 +52,13 @@ impl Address {
             if let Some(requested) = requested {
                 tracing::warn!("this server keeps its address {ip}; to use {requested}, set --advertise-address");
             }
-            // With --node-interface or a k3s setting, 0.2.0 has written it to the kubeconfig.
+            // If it is also the node's IP, as with --node-interface, the kubeconfig goes on naming it.
             config.advertise_address = node_ip.filter(|node_ip| *node_ip == ip);
         }
         let is_provisional = config.default_address == DefaultAddress::Detect && default_route_source(family).is_none();
         let address = Address { data_dir: config.data_dir.clone(), requested, is_provisional };
         if previous.is_none() {
-            // An interrupted start would otherwise be taken for one of 0.2.0.
+            // An interrupted start would otherwise leave a kubeconfig without a record, for `migrate` to find.
             address.write(requested);
         }
         address
@@ -115,11 +110,6 @@ fn read(data_dir: &Path) -> Option<Record> {
     serde_json::from_slice(&fs::read(data_dir.join(ADDRESS_FILE)).ok()?).ok()
 }
 
-fn configured_in(kubeconfig: &str) -> Option<IpAddr> {
-    let address: SocketAddr = kubeconfig.split_once(" server: https://")?.1.lines().next()?.parse().ok()?;
-    Some(address.ip()).filter(|ip| !ip.is_loopback())
-}
-
 #[cfg(test)]
 mod tests {
     use super::{DefaultAddress::*, *};
@@ -141,13 +131,6 @@ mod tests {
             ("another network after an upgrade", Some(external), record(Some(external), Some(lost)), Detect),
         ] {
             assert_eq!(default_address(requested, previous, |ip| ip == lan || ip == private), expected, "{case}");
-        }
-    }
-
-    #[test]
-    fn loopback_in_the_kubeconfig_is_no_configured_address() {
-        for (url, expected) in [("127.0.0.1:6443", None), ("[fd00::1]:6443", Some("fd00::1".parse().unwrap()))] {
-            assert_eq!(configured_in(&format!("cluster:\n  server: https://{url}\nusers: []\n")), expected);
         }
     }
 }
