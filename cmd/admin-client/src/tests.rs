@@ -161,7 +161,7 @@ async fn plugin_gets_the_cluster_and_its_failures_show_no_secret() {
 #[tokio::test]
 async fn root_runs_the_plugin_of_another_user_as_that_user() {
     let server = Server::start(&[], json!({})).await;
-    let nobody = machine::user::find_account("nobody").unwrap();
+    let nobody = utils::user::find_account("nobody").unwrap();
     for owned in ["config", "."] {
         let (dir, file) = with_plugin(&server, r#"reply "token: $(id -u)/$(id -G)/$HOME""#);
         chown(dir.path().join(owned), Some(nobody.owner.uid), None).unwrap();

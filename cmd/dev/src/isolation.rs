@@ -19,9 +19,9 @@ pub mod network;
 pub mod pasta;
 pub mod prerequisites;
 
-use machine::user::is_rootless;
 use netdata::dev::host_sockets::HostSockets;
 use reporting::{Result, ensure};
+use utils::user::is_rootless;
 
 pub use self::{id_map::become_namespace_root, join::join, launcher::launch};
 

@@ -12,10 +12,10 @@ use machine::{
     },
     install::record::Installation,
     paths::{DATA_DIR, named_cluster_dir, named_cluster_dirs, sibling_dirs},
-    user::is_rootless,
 };
 use reporting::{Context, Reporter, Result, ensure};
 use serde::Serialize;
+use utils::user::is_rootless;
 
 use crate::instance;
 

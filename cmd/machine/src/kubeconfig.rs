@@ -11,10 +11,10 @@ use std::{
 
 use reporting::{Context, Error, Reporter, Result, bail};
 use serde_json::{Map, Value, json};
-use utils::AtomicFile;
+use utils::{AtomicFile, user::is_rootless};
 
 use self::destination::Destination;
-use crate::{dev::state::State, user::is_rootless};
+use crate::dev::state::State;
 
 /// Merges a cluster into a kubeconfig. Returns whether its context is the current one.
 pub fn merge(destination: &Destination, access: &ClusterAccess, select: Select, reporter: &Reporter) -> Result<bool> {

@@ -1,7 +1,7 @@
 //! The files and processes of minik8s on one machine.
 //!
 //! - [`paths`], [`data_dir`], [`next_start`], [`rollback`], [`volumes`]: data directories, and what is in them
-//! - [`install`], [`kubeconfig`], [`user`]: the installed service, and users' kubeconfigs
+//! - [`install`], [`kubeconfig`]: the installed service, and users' kubeconfigs
 //! - [`dev`]: the state and the processes of development clusters
 //! - [`release`], [`updater`], [`version`]: signed releases, and this machine's part of an upgrade
 //! - [`signals`], [`sd_notify`], [`loopback_http`]: what a long-running process needs
@@ -19,6 +19,5 @@ pub mod rollback;
 pub mod sd_notify;
 pub mod signals;
 pub mod updater;
-pub mod user;
 pub mod version;
 pub mod volumes;

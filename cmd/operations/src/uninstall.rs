@@ -18,11 +18,10 @@ use machine::{
     kubeconfig::{self, Uninstalled, destination::Destination},
     paths::RUN_DIR,
     updater,
-    user::is_rootless,
 };
 use node::uninstall::{InstalledNode, Retained};
 use reporting::{Context, Error, Reporter, Result, bail, ensure, one_line};
-use utils::text::escape;
+use utils::{text::escape, user::is_rootless};
 
 pub use self::volumes::Volumes;
 

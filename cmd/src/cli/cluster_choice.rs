@@ -16,9 +16,9 @@ use std::{
 
 use admin_client::{AdminClient, KubeContext};
 use anyhow::{Context, Result, bail, ensure};
-use machine::{paths::shell_word, user::is_rootless};
+use machine::paths::shell_word;
 use reporting::one_line;
-use utils::text::escape;
+use utils::{text::escape, user::is_rootless};
 
 use super::{
     flags::{LocalCluster, RunningServer, UserCluster},

@@ -34,7 +34,6 @@ use machine::{
     },
     rollback::{self, Rollback},
     signals,
-    user::is_rootless,
 };
 use netdata::{
     Cidr, Dual,
@@ -45,6 +44,7 @@ use netdata::{
 };
 use operations::snapshot::store_version;
 use reporting::one_line;
+use utils::user::is_rootless;
 
 use self::{cluster::Cluster, console::DevConsole, instructions::Instructions, launch::Launch};
 use crate::{

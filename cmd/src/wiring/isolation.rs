@@ -12,8 +12,8 @@ use machine::{
         process,
     },
     paths::default_dev_dir,
-    user::is_rootless,
 };
+use utils::user::is_rootless;
 
 use crate::cli::flags::{self, Command, DevAction, ImageAction, VolumeAction, backup::BackupAction};
 

@@ -4,13 +4,13 @@
 
 use std::{collections::BTreeSet, env, os::unix::fs::MetadataExt, path::Path};
 
-use machine::user;
 use nix::{
     libc::{S_ISVTX, S_IWGRP, S_IWOTH},
     unistd::setsid,
 };
 use reporting::{Context, Result, bail, ensure};
 use tokio::process::Command;
+use utils::user;
 
 /// The limit of Linux for one path.
 const MAX_SYMLINKS: usize = 40;

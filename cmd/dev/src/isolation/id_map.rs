@@ -8,7 +8,6 @@ use std::{
     process::Command,
 };
 
-use machine::user::is_rootless;
 use nix::{
     mount::MsFlags,
     sched::{CloneFlags, unshare},
@@ -16,6 +15,7 @@ use nix::{
     unistd::{ForkResult, Pid, fork, getegid, geteuid},
 };
 use reporting::{Context, Result, ensure};
+use utils::user::is_rootless;
 
 use super::{ensure_single_thread, mounts::set_propagation};
 

@@ -6,13 +6,13 @@ use std::{
     os::unix::fs::MetadataExt,
 };
 
-use machine::user::is_rootless;
 use nix::{
     sched::{CloneFlags, setns},
     sys::{prctl::set_pdeathsig, signal::Signal},
     unistd::{ForkResult, fork, geteuid},
 };
 use reporting::{Context, Result, ensure};
+use utils::user::is_rootless;
 
 use super::{init, launcher::NAMESPACES, mark_environment};
 

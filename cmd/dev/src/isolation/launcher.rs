@@ -7,10 +7,10 @@ use std::{
     thread,
 };
 
-use machine::user::is_rootless;
 use netdata::dev::host_sockets::{self, ALL_UIDS, HostSockets};
 use nix::{errno::Errno, libc, sched::CloneFlags, unistd::Pid};
 use reporting::{Context, Result};
+use utils::user::is_rootless;
 
 use super::{Isolation, cgroup, ensure_single_thread, id_map::IdMap, init, pasta::Pasta, prerequisites};
 

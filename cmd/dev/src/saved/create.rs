@@ -22,7 +22,6 @@ use machine::{
     },
     paths::shell_word,
     signals,
-    user::is_rootless,
     version::VERSION,
 };
 use netdata::{Cidr, Dual};
@@ -33,7 +32,7 @@ use operations::{
 };
 use reporting::{Cause, Context, Event, Progress, Reporter, Result, bail, ensure};
 use tokio::{runtime::Handle, task::spawn_blocking};
-use utils::text::{count, size};
+use utils::{text::{count, size}, user::is_rootless};
 
 use super::{
     archive::{Archive, Writer},

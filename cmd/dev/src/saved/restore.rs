@@ -19,7 +19,6 @@ use machine::{
         workers,
     },
     rollback::Rollback,
-    user::is_rootless,
 };
 use netdata::{Dual, dev::bridge::NodeBridge};
 use node::{paths::Paths, registration::bootstrap};
@@ -27,7 +26,7 @@ use operations::snapshot::store_version;
 use reporting::{Context, Reporter, Result, bail, ensure};
 use store::Export;
 use tokio::{runtime::Handle, task::spawn_blocking};
-use utils::text::escape;
+use utils::{text::escape, user::is_rootless};
 
 use super::{
     archive::Archive,

@@ -7,9 +7,9 @@ use std::{
 };
 
 use reporting::{Context, Reporter, Result};
+use utils::user::is_rootless;
 
 use super::cache::Cache;
-use crate::user::is_rootless;
 
 /// Outlives all of root's development clusters.
 pub const ROOT_CACHE_DIR: &str = "/var/cache/minik8s";

@@ -7,13 +7,14 @@ use std::{
 
 use nix::unistd::geteuid;
 use reporting::{Result, bail};
+use utils::user::is_rootless;
 
 use super::{
     process,
     state::{self, State},
     workers,
 };
-use crate::{data_dir::is_dev_cluster, paths::shell_word, rollback::Rollback, user::is_rootless};
+use crate::{data_dir::is_dev_cluster, paths::shell_word, rollback::Rollback};
 
 /// Returns the data directory of the isolated cluster that has `data_dir` as its own, or as that of a worker.
 pub fn isolated_cluster(data_dir: &Path) -> Option<PathBuf> {

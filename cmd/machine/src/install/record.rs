@@ -7,6 +7,7 @@ use std::{
 
 use reporting::{Context, Reporter, Result};
 use serde::{Deserialize, Serialize};
+use utils::user::is_rootless;
 
 use super::{
     files,
@@ -16,7 +17,6 @@ use super::{
 use crate::{
     kubeconfig::destination::Destination,
     paths::{DEFAULT_CONFIG, DEFAULT_KUBECONFIG_COPY},
-    user::is_rootless,
 };
 
 pub const LOCAL_BINARY: &str = "/usr/local/bin/minik8s";

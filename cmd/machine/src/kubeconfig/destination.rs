@@ -8,8 +8,7 @@ use std::{
 
 use nix::unistd::{setfsgid, setfsuid};
 use serde::{Deserialize, Serialize};
-
-use crate::user::{Account, Owner, find_account, is_rootless, sudo_user};
+use utils::user::{Account, Owner, find_account, is_rootless, sudo_user};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Destination {

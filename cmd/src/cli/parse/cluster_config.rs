@@ -22,8 +22,9 @@ use std::{
 
 use clap::{ArgAction, ArgMatches, parser::ValueSource};
 use dev_cluster::{mounts::Mount, registries::InlineRegistries, restart};
-use machine::{dev::workers::MAX_NODES, user::is_rootless};
+use machine::dev::workers::MAX_NODES;
 use node::dev::HostMount;
+use utils::user::is_rootless;
 
 use self::field::{Field, Problem};
 pub use self::mirrors::add_registries_file;

@@ -7,9 +7,9 @@ use dev_cluster::{
 };
 use machine::{
     dev::{process, state::State},
-    user::is_rootless,
 };
 use reporting::one_line;
+use utils::user::is_rootless;
 
 use crate::cli::flags::Dev;
 

@@ -8,8 +8,8 @@ use machine::{
     dev::{process, state::State},
     install::record::Installation,
     paths::{default_dev_dir, named_cluster_dir, named_cluster_dirs, shell_word},
-    user::is_rootless,
 };
+use utils::user::is_rootless;
 
 /// Looks in `data_dir`, in the user's default directory, and in the named clusters beside them. A cluster's own process
 /// must not call this, because it would release its lock.

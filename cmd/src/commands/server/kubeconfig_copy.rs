@@ -9,10 +9,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use machine::{paths::DEFAULT_KUBECONFIG_COPY, user::find_group_id};
+use machine::paths::DEFAULT_KUBECONFIG_COPY;
 use tempfile::NamedTempFile;
 use tokio::sync::watch;
-use utils::AtomicFile;
+use utils::{AtomicFile, user::find_group_id};
 
 use crate::cli::flags::WriteKubeconfig;
 
