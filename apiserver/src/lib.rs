@@ -20,6 +20,7 @@
 //! - `trash`: deleted objects, for `minik8s undelete`; it shares `replicated_log` with the history
 //! - `trust`: certificate revocation and CA rotation
 //! - `metrics`: health checks, Prometheus metrics and the resource metrics API
+//! - `migrate`: converts stored data at the start
 //! - `standalone`: the options of a server that stands in for a lone kube-apiserver
 //! - `app`, `config`, `cidrs`, `pki`, `util`: shared state, configuration, certificates and helpers
 //!
@@ -67,6 +68,7 @@ mod error;
 mod flowcontrol;
 mod history;
 mod metrics;
+mod migrate;
 mod observations;
 mod pki;
 mod registry;
@@ -240,6 +242,9 @@ impl Server {
         if server.app.cluster.endpoint_ip.is_none() && !is_standalone {
             let ip = advertised.address;
             tracing::warn!("pods cannot reach the server at {ip}: give another --advertise-address or --bind address");
+        }
+        if migrate::run_once(&server.app).await.is_err() {
+            server.tasks.spawn(migrate::run_until_done(server.app.clone()).boxed());
         }
         let failed =
             |status: kinds::status::Status| Error::Bootstrap { object: "definitions".into(), problem: status.message };

@@ -44,6 +44,7 @@ mod leader_fence;
 mod manifests;
 mod members;
 mod memory;
+mod migrate;
 mod network;
 mod nodes;
 mod plugins;

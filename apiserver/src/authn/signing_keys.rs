@@ -17,7 +17,6 @@ use api::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use kinds::{
-    built_in::core::pod::TOKEN_TTL_RANGE,
     catalog::core,
     status::{Reason, Status},
 };
@@ -150,19 +149,22 @@ impl SigningKeys {
         Err(conflict_error())
     }
 
-    /// Stores the first key's record if there is none. Call once this replica has caught up.
+    /// Stores the first key's record in a new cluster. Call once this replica has caught up.
     pub async fn initialize(&self, now: i64) -> Result<(), Status> {
         let snapshot = self.store.raw().snapshot();
-        if snapshot.get(keys::TOKEN_KEYS.as_bytes()).is_some() {
-            return Ok(());
-        }
         let registry = keys::Range::prefix(keys::REGISTRY.to_owned());
         let is_new_cluster = snapshot.range(&registry.start..&registry.end).next().is_none();
-        // A cluster with objects but no record was upgraded from a release that did not record token lifetimes. Assume
-        // that it issued tokens with the maximum TTL.
-        let latest_expiry = if is_new_cluster { 0 } else { now + *TOKEN_TTL_RANGE.end() };
+        if is_new_cluster { self.record_first_key(now, 0).await } else { Ok(()) }
+    }
+
+    /// Stores the record of the first key, whose tokens expire by `latest_expiration`, unless there is a record.
+    pub async fn record_first_key(&self, now: i64, latest_expiration: i64) -> Result<(), Status> {
+        if self.store.raw().snapshot().get(keys::TOKEN_KEYS.as_bytes()).is_some() {
+            return Ok(());
+        }
+        let record = Record::first(self.first.id(), now, latest_expiration);
         // Losing the race to a peer is fine.
-        self.replace(&KeyRing::of(&self.first), &Record::first(self.first.id(), now, latest_expiry)).await.map(drop)
+        self.replace(&KeyRing::of(&self.first), &record).await.map(drop)
     }
 
     /// Adds a key that signs from `from` on.
@@ -212,7 +214,6 @@ impl SigningKeys {
 
     /// Rotates the key when due and removes expired keys.
     pub async fn reconcile(&self, now: i64) -> Result<(), Status> {
-        self.initialize(now).await?;
         if self.ring()?.record.is_due(now) {
             self.rotate(now, now + PUBLISH_LEAD).await?;
         }

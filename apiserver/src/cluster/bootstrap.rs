@@ -115,7 +115,7 @@ async fn try_bootstrap(app: &App, advertised: AdvertisedAddress) -> Result<(), E
     members::fencing::advance_epoch(&app.cluster).await;
     // Creates the keys for encryption at rest if there are none.
     app.storage.store.initialize(&app.cluster.data_dir).await?;
-    // Ignore a failure, such as a full store: the key rotation loop retries.
+    // Ignore a failure, such as a full store: `migrate` stores a missing record.
     let _ = app.authn.signing_keys.initialize(clock::seconds()).await;
     ensure_required(app, advertised).await?;
     // Checked only at startup, so that a running server survives a peer adding a second IP family.
@@ -417,7 +417,7 @@ async fn replace(app: &App, group: &str, plural: &str, namespace: &str, value: V
 }
 
 /// Writes back a stored object, unless it has changed since it was read.
-async fn update(app: &App, kind: &Arc<Kind>, object: Value) -> Result<(), Status> {
+pub async fn update(app: &App, kind: &Arc<Kind>, object: Value) -> Result<(), Status> {
     let namespace = api::meta::namespace(&object).to_owned();
     app.write(&write(kind, Verb::Update, &namespace, object)).await.map(drop)
 }

@@ -10,7 +10,6 @@ use super::{
 use crate::{
     authn::{self, jwt},
     request,
-    storage::keys,
     util::clock,
 };
 
@@ -240,19 +239,19 @@ async fn validates_token_expiration_and_audiences() {
 }
 
 impl Cluster {
-    async fn token(&self, seconds: i64) -> String {
+    pub(super) async fn token(&self, seconds: i64) -> String {
         let spec = json!({"spec": {"expirationSeconds": seconds}});
         let response = self.call("POST", &format!("{ACCOUNTS}/default/token"), spec).await;
         response.body["status"]["token"].as_str().expect("a token").to_owned()
     }
 
-    async fn accepts(&self, token: &str) -> bool {
+    pub(super) async fn accepts(&self, token: &str) -> bool {
         let identity = authn::authenticate_token(&self.server.app.authn, token, &[request::user::ISSUER]).await;
         identity.expect("authentication completes").is_some()
     }
 
     /// Calls a signing key endpoint, and returns the keys that it lists, newest first.
-    async fn signing(&self, method: &str, path: &str) -> Vec<Value> {
+    pub(super) async fn signing(&self, method: &str, path: &str) -> Vec<Value> {
         let response = self.call(method, path, Value::Null).await;
         assert_eq!(response.code, 200, "{}", response.body);
         response.body["keys"].as_array().expect("keys").clone()
@@ -354,23 +353,6 @@ async fn old_keys_wait_for_long_lived_tokens() {
     signing.reconcile(now + 3 * DAY).await.unwrap();
     let remaining = cluster.signing("GET", paths::SIGNING).await;
     assert_eq!(remaining.iter().map(|key| &key["id"]).collect::<Vec<_>>(), [&keys[0]["id"], &keys[2]["id"]]);
-}
-
-/// Releases without signing key rotation stored neither their key nor its tokens' lifetimes. Deleting the key record
-/// simulates a cluster from such a release.
-#[tokio::test]
-async fn upgrade_keeps_original_signing_key() {
-    let cluster = Cluster::start().await;
-    let token = cluster.token(600).await;
-    let (store, dir) = (cluster.server.app.storage.store.raw().clone(), peer_data_dir(&cluster));
-    drop(cluster);
-    let delete = store::Op::Delete { start: Bytes::from_static(keys::TOKEN_KEYS.as_bytes()), end: None };
-    store.txn(store::Txn { then: vec![delete], ..store::Txn::default() }).await.unwrap();
-    let cluster = start(dir, store, &["secrets"]).await;
-    assert!(cluster.accepts(&token).await);
-    cluster.signing("POST", paths::ROTATE_SIGNING).await;
-    cluster.server.app.authn.signing_keys.reconcile(clock::seconds() + 300 * DAY).await.unwrap();
-    assert!(cluster.accepts(&token).await);
 }
 
 #[tokio::test]
