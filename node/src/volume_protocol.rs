@@ -1,30 +1,38 @@
-//! The messages between `minik8s backup` and a node, which may be of different releases.
+//! The messages between a node and `minik8s backup` or `minik8s volume move`, which may be of different releases.
 //!
 //! Each direction is a series of frames: a length (u32, big endian) and JSON. The content of a file follows its entry.
 //! Only [`Frame::End`] completes a stream, so a lost connection cannot pass for a smaller volume.
+//!
+//! - [`handle`]: what a request names; [`saved_files`]: what the repository has
+//! - [`hooks`]: the commands that the client submits to admission, and the node runs
+//! - [`moves`]: the requests and streams of a move
+//! - [`pipe`]: connects blocking code to HTTP bodies
+
+#[cfg(test)]
+mod fuzz;
+pub mod handle;
+pub mod hooks;
+pub mod moves;
+pub mod pipe;
+pub mod saved_files;
 
 use std::{
-    ffi::OsString,
+    fs::File,
     io::{self, Read, Write},
-    ops::Range,
-    path::{Component, Path},
+    slice,
 };
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::volumes::transfer;
+use crate::files::{Entry, Kind, MAX_EXTENTS, Visitor, extents};
 
 /// The path in the kubelet API.
 pub const PATH: &str = "/volumes/transfer";
-/// Version 6 adds the [handles](super::handle) of external volumes and node directories, and the requests that
+/// Version 6 adds the [handles](handle) of external volumes and node directories, and the requests that
 /// precede their capture.
 pub const VERSION: u32 = 6;
-/// That of release 0.3.0.
+/// Commands refuse a node with a lower version. Peers at this one know only local volumes. See `api::release_0_3_0`.
 pub const MIN_VERSION: u32 = 5;
-/// With more, the entry of a sparse file would not fit in a frame.
-pub const MAX_EXTENTS: usize = 1 << 16;
-/// `PATH_MAX`, after a volume's handle.
-const MAX_PATH_BYTES: usize = 4096 + 256;
 /// Holds a path, extents, and a megabyte of extended attributes.
 const MAX_FRAME_BYTES: usize = 8 << 20;
 
@@ -45,7 +53,7 @@ pub enum Request {
     Status { handle: String },
     /// Asks for the files of volumes, as of one instant. Paths begin with the handle. Missing volumes are omitted.
     CaptureWithLimits { volumes: Vec<Volume>, limits: Limits },
-    /// A list of [saved files](super::saved_files) follows. Asks for the other files that nothing writes to, as they
+    /// A list of [saved files](saved_files) follows. Asks for the other files that nothing writes to, as they
     /// are, and for no directory. No pod is frozen, and nothing is staged.
     SendNewFiles { volumes: Vec<Volume>, limits: Limits },
     /// Like `CaptureWithLimits`. A list of saved files follows, which the response has as [`Kind::Unchanged`].
@@ -58,8 +66,8 @@ pub enum Request {
     Measure { handle: String, max_bytes: u64 },
     /// Asks which of the node's own directories have files.
     ListNodeDirs,
-    /// Both directions continue in [`transfer::protocol`].
-    Move(transfer::protocol::Request),
+    /// Both directions continue in [`moves`].
+    Move(moves::Request),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,55 +142,6 @@ pub struct NodeDirs {
     pub installed_at: Option<i64>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
-    pub path: OsString,
-    pub kind: Kind,
-    pub mode: u32,
-    pub uid: u32,
-    pub gid: u32,
-    /// Seconds since the epoch, and non-negative nanoseconds.
-    pub mtime: (i64, i64),
-    pub xattrs: Vec<(String, Vec<u8>)>,
-    /// Only if the file has this content for as long as it has this version.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub version: Option<FileVersion>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FileVersion {
-    pub inode: u64,
-    /// The change time, in the form of [`Entry::mtime`].
-    pub ctime: (i64, i64),
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Kind {
-    Directory,
-    /// With its size.
-    File(u64),
-    /// Its content is the data of its extents, which ascend. The rest of it is holes.
-    SparseFile {
-        size: u64,
-        extents: Vec<Range<u64>>,
-    },
-    /// A file that the client has saved with this version. No content follows.
-    Unchanged {
-        size: u64,
-        /// An estimate of its size without holes.
-        data_bytes: u64,
-    },
-    Symlink(OsString),
-    /// With the path of an earlier file.
-    HardLink(OsString),
-    Fifo,
-    CharDevice(u64),
-    BlockDevice(u64),
-}
-
-/// Receives an entry and its content.
-pub type Visitor<'a> = dyn FnMut(Entry, &mut dyn Read) -> io::Result<()> + 'a;
-
 impl Frame {
     pub fn encode(&self) -> Vec<u8> {
         encode_frame(self)
@@ -193,38 +152,29 @@ impl Frame {
     }
 }
 
-impl Entry {
-    /// Returns the length of its content.
-    pub fn size(&self) -> u64 {
-        match &self.kind {
-            Kind::File(size) => *size,
-            Kind::SparseFile { extents, .. } => extents.iter().map(|extent| extent.end - extent.start).sum(),
-            _ => 0,
-        }
-    }
+/// Writes an entry's frame, and then its content.
+pub fn write_entry(entry: Entry, content: &mut dyn Read, out: &mut dyn Write) -> io::Result<()> {
+    let size = entry.size();
+    out.write_all(&Frame::Entry(entry).encode())?;
+    if io::copy(&mut content.take(size), out)? == size { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+}
 
-    pub fn write(self, content: &mut dyn Read, out: &mut dyn Write) -> io::Result<()> {
-        let size = self.size();
-        out.write_all(&Frame::Entry(self).encode())?;
-        if io::copy(&mut content.take(size), out)? == size { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+/// Writes a regular file's entry and content. If `is_sparse`, its holes are looked for and left out.
+pub fn write_file(file: File, mut entry: Entry, is_sparse: bool, out: &mut dyn Write) -> io::Result<()> {
+    let size = entry.size();
+    let whole = 0..size;
+    if !is_sparse {
+        return write_entry(entry, &mut extents::Reader::new(file, slice::from_ref(&whole)), out);
     }
-
-    pub(crate) fn validate(&self) -> io::Result<()> {
-        validate_path(self.path.as_ref())?;
-        let is_valid = match &self.kind {
-            Kind::HardLink(target) => return validate_path(target.as_ref()),
-            Kind::File(size) => i64::try_from(*size).is_ok(),
-            Kind::Unchanged { size, data_bytes } => data_bytes <= size,
-            Kind::SparseFile { size, extents } => {
-                i64::try_from(*size).is_ok()
-                    && extents.len() <= MAX_EXTENTS
-                    && extents.iter().all(|extent| extent.start < extent.end && extent.end <= *size)
-                    && extents.windows(2).all(|pair| pair[0].end <= pair[1].start)
-            }
-            _ => true,
-        };
-        if is_valid { Ok(()) } else { Err(io::Error::other(format!("{:?} has an invalid size or extent", self.path))) }
+    let found = extents::find(&file, size, MAX_EXTENTS).inspect_err(|error| {
+        // Between two entries, the client can still be told why the stream ends.
+        let _ = out.write_all(&Frame::Error(format!("cannot copy {:?}: {error}", entry.path)).encode());
+    })?;
+    let mut content = extents::Reader::new(file, &found);
+    if found.first() != Some(&whole) {
+        entry.kind = Kind::SparseFile { size, extents: found };
     }
+    write_entry(entry, &mut content, out)
 }
 
 /// Reads a stream to its end. `visit` must consume the content of each entry.
@@ -244,12 +194,12 @@ pub fn read_entries(input: &mut dyn Read, visit: &mut Visitor<'_>) -> io::Result
     }
 }
 
-pub(crate) fn encode_frame(frame: &impl Serialize) -> Vec<u8> {
+fn encode_frame(frame: &impl Serialize) -> Vec<u8> {
     let json = serde_json::to_vec(frame).unwrap_or_default();
     [&u32::try_from(json.len()).unwrap_or(u32::MAX).to_be_bytes()[..], &json].concat()
 }
 
-pub(crate) fn read_frame<T: DeserializeOwned>(input: &mut dyn Read) -> io::Result<T> {
+fn read_frame<T: DeserializeOwned>(input: &mut dyn Read) -> io::Result<T> {
     let mut length = [0; 4];
     input.read_exact(&mut length)?;
     let length = u32::from_be_bytes(length) as usize;
@@ -259,14 +209,4 @@ pub(crate) fn read_frame<T: DeserializeOwned>(input: &mut dyn Read) -> io::Resul
     let mut json = vec![0; length];
     input.read_exact(&mut json)?;
     Ok(serde_json::from_slice(&json)?)
-}
-
-fn validate_path(path: &Path) -> io::Result<()> {
-    if path.as_os_str().len() > MAX_PATH_BYTES {
-        return Err(io::Error::other(format!("a path is longer than {MAX_PATH_BYTES} bytes")));
-    }
-    if !path.components().all(|it| matches!(it, Component::Normal(_))) {
-        return Err(io::Error::other(format!("{path:?} leads out of the volume")));
-    }
-    Ok(())
 }

@@ -9,10 +9,16 @@ use std::{
 use admin_client::{AdminClient, Transport};
 use backup::Reader;
 use futures_util::{StreamExt, TryStreamExt};
-use node::volumes::backup::{
-    handle::Handle,
-    pipe::{self, Chunks},
-    protocol::{self, Frame, Request, Summary, Visitor},
+use node::{
+    files::Visitor,
+    volume_protocol::{
+        self,
+        Frame,
+        Request,
+        Summary,
+        handle::Handle,
+        pipe::{self, Chunks},
+    },
 };
 use reporting::{Cause, Context, Reporter, Result, bail, ensure};
 use reqwest::{Body, Method, StatusCode};
@@ -53,11 +59,11 @@ impl NodeClient<'_> {
     /// Fails for a node that knows only the volumes of the local provisioner.
     pub async fn check_current(&self) -> Result<()> {
         let outdated = || Cause::Refused("its release reads only volumes of the local provisioner: upgrade it".into());
-        ensure!(self.version().await? >= protocol::VERSION, outdated());
+        ensure!(self.version().await? >= volume_protocol::VERSION, outdated());
         Ok(())
     }
 
-    /// Returns the node's [`protocol::VERSION`], which is in the status of any volume, also a missing one.
+    /// Returns the node's [`volume_protocol::VERSION`], which is in the status of any volume, also a missing one.
     pub async fn version(&self) -> Result<u32> {
         Ok(self.status_of("none".to_owned()).await?.version)
     }
@@ -67,7 +73,7 @@ impl NodeClient<'_> {
         let status = timeout(STALL_TIMEOUT, self.ask(Request::Status { handle })).await;
         let status = status.ok().context("the node does not respond")??;
         let too_old = || Cause::Refused("the node runs a release before 0.3.0: upgrade it".to_owned());
-        ensure!(status.version >= protocol::MIN_VERSION, too_old());
+        ensure!(status.version >= volume_protocol::MIN_VERSION, too_old());
         Ok(status)
     }
 
@@ -103,7 +109,7 @@ impl NodeClient<'_> {
         let upload = spawn_blocking(move || {
             let mut out = pipe::writer(sender);
             out.write_all(&Frame::Request(request).encode())?;
-            produce(&mut |entry, content| entry.write(content, &mut out))?;
+            produce(&mut |entry, content| volume_protocol::write_entry(entry, content, &mut out))?;
             out.write_all(&Frame::End(Summary::default()).encode())?;
             out.flush()
         });
@@ -115,7 +121,7 @@ impl NodeClient<'_> {
     }
 
     async fn open(&self, body: Body) -> Result<Chunks> {
-        let path = format!("/api/v1/nodes/{}/proxy{}", self.node, protocol::PATH);
+        let path = format!("/api/v1/nodes/{}/proxy{}", self.node, volume_protocol::PATH);
         let request = self.server.with_transport(Transport::Streams).request(Method::POST, &path).body(body);
         let response = timeout(STALL_TIMEOUT, request.send()).await.ok().context("the node does not respond")??;
         let status = response.status();
@@ -132,5 +138,5 @@ impl NodeClient<'_> {
 }
 
 fn read_summary(input: &mut dyn Read) -> io::Result<Summary> {
-    protocol::read_entries(input, &mut |_, _| Err(io::Error::other("the node sent an unexpected file")))
+    volume_protocol::read_entries(input, &mut |_, _| Err(io::Error::other("the node sent an unexpected file")))
 }

@@ -8,33 +8,11 @@ use std::{
     path::Path,
 };
 
-use super::{
-    extents,
-    protocol::{self, Entry, Kind},
-    tree::Inode,
-};
+use super::{Entry, Kind, extents, tree::Inode};
 
 const BLOCK_BYTES: u64 = 64 << 10;
 /// File systems clamp the times that they cannot store. All of them can store these seconds.
 const PORTABLE_TIMES: Range<i64> = 0..i32::MAX as i64;
-
-/// Returns the first difference between `dir` and a stream of entries. It then leaves the rest of the stream unread.
-pub fn find_difference(dir: &Path, input: &mut dyn Read) -> io::Result<Option<String>> {
-    let mut comparison = Comparison::new(dir)?;
-    let mut difference = None;
-    let read = protocol::read_entries(input, &mut |entry, content| {
-        comparison.check(&entry, content).inspect_err(|error| match error.kind() {
-            io::ErrorKind::InvalidData => difference = Some(format!("{:?}: {error}", entry.path)),
-            io::ErrorKind::NotFound => difference = Some(format!("{:?} is missing", entry.path)),
-            _ => {}
-        })
-    });
-    if difference.is_some() {
-        return Ok(difference);
-    }
-    read?;
-    Ok(comparison.finish().err().map(|error| error.to_string()))
-}
 
 pub struct Comparison {
     root: Inode,
@@ -140,22 +118,6 @@ fn is_zero(file: &File, range: Range<u64>) -> io::Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::volumes::backup::walk::read_tree;
-
-    #[test]
-    fn short_stream_is_an_error_and_no_difference() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let mut stream = Vec::new();
-        fs::write(dir.path().join("file"), "content").expect("written");
-        read_tree(dir.path(), &mut |entry, content| entry.write(content, &mut stream)).expect("read");
-        let cut = stream.len() - 1;
-        stream.extend(protocol::Frame::End(protocol::Summary::default()).encode());
-        assert_eq!(find_difference(dir.path(), &mut &stream[..]).expect("compared"), None);
-        assert!(find_difference(dir.path(), &mut &stream[..cut]).is_err());
-        fs::write(dir.path().join("file"), "changed").expect("written");
-        let difference = find_difference(dir.path(), &mut &stream[..]).expect("compared");
-        assert_eq!(difference.as_deref(), Some("\"file\": the copy differs in its type or content"));
-    }
 
     #[test]
     fn each_difference_is_named() {

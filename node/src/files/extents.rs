@@ -2,18 +2,15 @@
 
 use std::{
     fs::File,
-    io::{self, Read, Write},
+    io::{self, Read},
     ops::Range,
     os::unix::fs::FileExt,
-    slice,
 };
 
 use rustix::{
     fs::{SeekFrom, seek},
     io::Errno,
 };
-
-use super::protocol::{Entry, Frame, Kind, MAX_EXTENTS};
 
 /// A repository's chunk size. When a hole is filled, the data after it keeps its chunks.
 const ALIGNMENT_BYTES: u64 = 16 << 10;
@@ -60,24 +57,6 @@ pub fn find(file: &File, size: u64, max_count: usize) -> io::Result<Vec<Range<u6
         return Err(io::Error::other(format!("its data is scattered between more than {max_count} large holes")));
     }
     Ok(extents)
-}
-
-/// Writes a regular file's entry and content. If `is_sparse`, its holes are looked for and left out.
-pub fn send_file(file: File, mut entry: Entry, is_sparse: bool, out: &mut dyn Write) -> io::Result<()> {
-    let size = entry.size();
-    let whole = 0..size;
-    if !is_sparse {
-        return entry.write(&mut Reader::new(file, slice::from_ref(&whole)), out);
-    }
-    let found = find(&file, size, MAX_EXTENTS).inspect_err(|error| {
-        // Between two entries, the client can still be told why the stream ends.
-        let _ = out.write_all(&Frame::Error(format!("cannot copy {:?}: {error}", entry.path)).encode());
-    })?;
-    let mut content = Reader::new(file, &found);
-    if found.first() != Some(&whole) {
-        entry.kind = Kind::SparseFile { size, extents: found };
-    }
-    entry.write(&mut content, out)
 }
 
 fn append(extents: &mut Vec<Range<u64>>, next: Range<u64>, min_hole_bytes: u64) {

@@ -10,11 +10,7 @@ use std::{
 use nix::sys::stat::{Mode, SFlag, mknod};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags, lsetxattr, utimensat};
 
-use super::{
-    protocol::{Entry, Kind},
-    tree::Inode,
-    xattr_name,
-};
+use super::{Entry, Kind, tree::Inode, xattr_name};
 use crate::host::id_map;
 
 pub struct TreeWriter {
@@ -84,7 +80,7 @@ impl TreeWriter {
 }
 
 /// The owner comes first, because changing it clears setuid bits and capabilities.
-pub(super) fn set_attributes(path: &Path, entry: &Entry) -> io::Result<()> {
+pub fn set_attributes(path: &Path, entry: &Entry) -> io::Result<()> {
     id_map::UIDS.check("owner", entry.uid).and(id_map::GIDS.check("group", entry.gid)).map_err(io::Error::other)?;
     lchown(path, Some(entry.uid), Some(entry.gid))?;
     for (name, value) in &entry.xattrs {

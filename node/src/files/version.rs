@@ -74,8 +74,41 @@ fn is_on_nfs(file: &File) -> bool {
 }
 
 /// Whether the file system updates a file's change time at the first write to a clean mapped page. tmpfs does not.
-pub(super) fn tracks_mapped_writes(file: &File) -> bool {
+pub fn tracks_mapped_writes(file: &File) -> bool {
     let known =
         [statfs::EXT4_SUPER_MAGIC, statfs::XFS_SUPER_MAGIC, statfs::BTRFS_SUPER_MAGIC, statfs::F2FS_SUPER_MAGIC];
     statfs::fstatfs(file).is_ok_and(|it| known.contains(&it.filesystem_type()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::files::file_copy;
+
+    #[test]
+    fn version_is_trusted_only_after_the_last_writer_has_closed_the_file() {
+        // Beside the test's binary, since /tmp may be a tmpfs.
+        let dir =
+            tempfile::tempdir_in(std::env::current_exe().expect("a path").with_file_name("")).expect("a directory");
+        let writer = File::create(dir.path().join("f")).expect("created");
+        let reader = File::open(dir.path().join("f")).expect("opened");
+        let old = Version { size: 0, changed_at: 1 };
+        assert!(!old.identifies_content(&reader));
+        let is_supported = tracks_mapped_writes(&reader);
+        let wait = || file_copy::wait_for_writers(&reader, &mut std::time::Duration::from_millis(20));
+        assert_eq!(wait().is_err(), is_supported);
+        drop(writer);
+        assert_eq!(old.identifies_content(&reader), is_supported);
+        wait().expect("no writer");
+    }
+
+    #[test]
+    fn recent_change_times_are_not_trusted() {
+        for (changed_millis, now_millis, expected) in
+            [(1001, 1010, false), (1001, 1500, true), (1000, 1500, false), (1000, 3500, true), (9001, 1000, false)]
+        {
+            let version = Version { size: 0, changed_at: changed_millis * 1_000_000 };
+            assert_eq!(version.is_settled(now_millis * 1_000_000), expected, "{changed_millis} {now_millis}");
+        }
+    }
 }

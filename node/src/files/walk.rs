@@ -10,13 +10,7 @@ use std::{
 
 use nix::libc::{ELOOP, ENOENT, ENOTDIR, EXDEV};
 
-use super::{
-    epoch::Epoch,
-    extents,
-    protocol::{Entry, FileVersion, Kind, MAX_EXTENTS, Visitor},
-    saved_files::FileState,
-    tree::Inode,
-};
+use super::{Entry, Kind, MAX_EXTENTS, Visitor, extents, tree::Inode};
 
 /// Bounds the agent's memory, which holds about 100 bytes for each file, and some paths.
 const MAX_MEMORY_BYTES: u64 = 512 << 20;
@@ -98,12 +92,6 @@ impl Found {
     /// An estimate of a file's size without holes.
     pub fn data_bytes(&self) -> u64 {
         self.meta.blocks().saturating_mul(STAT_BLOCK_BYTES).min(self.meta.len())
-    }
-
-    pub fn state(&self, epoch: Epoch) -> FileState<'_> {
-        let ctime = epoch.shift((self.meta.ctime(), self.meta.ctime_nsec()));
-        let version = FileVersion { inode: self.meta.ino(), ctime };
-        FileState { path: Path::new(&self.entry.path), size: self.meta.len(), mtime: self.entry.mtime, version }
     }
 }
 

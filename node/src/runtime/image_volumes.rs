@@ -18,14 +18,14 @@ use nix::{errno::Errno, fcntl::OFlag};
 
 use super::{Access, KERNEL_MOUNTS, Mount, Propagation, mount_points, oci::normalize_path};
 use crate::{
-    image::{ImageConfig, Root},
-    protocol::IdRange,
-    volumes::backup::{
+    files::{
         file_copy,
         tree::Inode,
         tree_writer::TreeWriter,
         walk::{FileId, Walk, file_id},
     },
+    image::{ImageConfig, Root},
+    protocol::IdRange,
 };
 
 /// Images declare a handful.

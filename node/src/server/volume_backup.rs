@@ -11,19 +11,17 @@ use tokio::{sync::watch, task::spawn_blocking, time::timeout};
 
 use super::{KubeletState, volume_move};
 use crate::{
+    files::{epoch::Epoch, walk},
     host::disk_health::DiskFaults,
+    volume_protocol::{self, Frame, Limits, Request, Restore, Summary, Volume, pipe, saved_files::SavedFiles},
     volumes::{
         backup::{
             Error,
             capture::{Capture, NodeVolumes},
-            compare,
-            epoch::Epoch,
+            difference::find_difference,
             location::{Location, unless_stalled},
-            new_files, pipe,
-            protocol::{self, Frame, Limits, Request, Restore, Summary, Volume},
-            saved_files::SavedFiles,
+            new_files,
             unpack::{Unpacker, has_data},
-            walk,
         },
         local,
         transfer::marker,
@@ -39,7 +37,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 const POD_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub fn routes(volumes: Arc<NodeVolumes>) -> Router<KubeletState> {
-    Router::new().route(protocol::PATH, post(transfer)).with_state(volumes)
+    Router::new().route(volume_protocol::PATH, post(transfer)).with_state(volumes)
 }
 
 /// Responds at once, because a transfer takes longer than the API server waits for headers.
@@ -119,7 +117,7 @@ async fn serve(
         }
         Request::Compare { handle } => {
             let dir = move || local::directory(&node.storage, &handle);
-            let compare = move || compare::find_difference(&dir()?, &mut input).map_err(Error::Transfer);
+            let compare = move || find_difference(&dir()?, &mut input).map_err(Error::Transfer);
             let difference = heartbeats.during(spawn_blocking(compare)).await??;
             Some(Summary { difference, ..Summary::default() })
         }
@@ -138,7 +136,7 @@ async fn status(node: Arc<NodeVolumes>, handle: &str) -> Result<Summary, Error> 
             has_data: !is_local && has_data(dir)?,
             was_moved_away: is_local && marker::was_moved_away(&node.storage, handle),
             was_moved_here: is_local && marker::was_moved_here(&node.storage, handle),
-            version: protocol::VERSION,
+            version: volume_protocol::VERSION,
             ..Summary::default()
         })
     };
@@ -226,8 +224,10 @@ fn restore(
     } else {
         Unpacker::at(&target.dir, request.overwrite, &node.eviction)?
     };
-    protocol::read_entries(&mut input, &mut |entry, content| unpacker.add(entry, content).map_err(io::Error::other))
-        .map_err(Error::Transfer)?;
+    volume_protocol::read_entries(&mut input, &mut |entry, content| {
+        unpacker.add(entry, content).map_err(io::Error::other)
+    })
+    .map_err(Error::Transfer)?;
     // A client that has given up on a hung disk has reported a failure.
     let check = || if client.is_closed() { Err(Error::Transfer(pipe::connection_lost())) } else { check_unused() };
     let replaced = unpacker.commit(&check)?;

@@ -4,7 +4,8 @@ use std::{io, path::Path};
 
 use fuzz::Target;
 
-use super::protocol::{Entry, Frame, HookCommand, Kind, Limits, Request, Restore, Summary, Volume, read_entries};
+use super::{Frame, HookCommand, Limits, Request, Restore, Summary, Volume, read_entries, write_entry};
+use crate::files::{Entry, FileVersion, Kind};
 
 const TARGETS: &[Target] = &[
     Target { name: "backup streams", corpus: streams, read: read_stream },
@@ -34,14 +35,14 @@ fn entries() -> [Entry; 6] {
         gid: 2,
         mtime: (3, 4),
         xattrs: xattrs.clone(),
-        version: Some(super::protocol::FileVersion { inode: 5, ctime: (6, 7) }),
+        version: Some(FileVersion { inode: 5, ctime: (6, 7) }),
     })
 }
 
 fn streams() -> Vec<Vec<u8>> {
     let mut stream = Frame::Heartbeat.encode();
     for entry in entries() {
-        entry.write(&mut io::repeat(7), &mut stream).expect("written");
+        write_entry(entry, &mut io::repeat(7), &mut stream).expect("written");
     }
     let ends = [Frame::End(Summary::default()), Frame::Error("failed".to_owned())];
     ends.iter().map(|end| [stream.clone(), end.encode()].concat()).collect()

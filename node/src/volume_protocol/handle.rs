@@ -1,14 +1,14 @@
 //! What a handle in a request stands for. Pure.
 //!
-//! No local volume's handle begins with a dot. So release 0.3.0 refuses the other handles, and takes none of them for a
-//! local volume.
+//! No local volume's handle begins with a dot. So a node that knows only local volumes refuses the other handles, and
+//! takes none of them for a local volume.
 
 use std::{
     fmt,
     path::{Path, PathBuf},
 };
 
-use crate::{image, paths::Paths};
+use crate::paths::Paths;
 
 const EXTERNAL_PREFIX: &str = ".external-";
 
@@ -73,19 +73,14 @@ impl NodeDir {
         }
     }
 
-    /// Returns where a backup reads it. `pod_manifests` is `--pod-manifest-path`.
-    pub fn source(self, paths: &Paths, pod_manifests: Option<&Path>) -> PathBuf {
+    /// Returns where a restore writes it. `pod_manifests` is `--pod-manifest-path`.
+    pub fn target(self, paths: &Paths, pod_manifests: Option<&Path>) -> PathBuf {
         match self {
-            NodeDir::ImportedImages => image::imported_archives_dir(paths.data_dir()),
+            NodeDir::ImportedImages => paths.restored_archives(),
             NodeDir::PreloadedImages => paths.archives(),
             NodeDir::Manifests => paths.data_dir().join("manifests"),
             NodeDir::StaticPods => pod_manifests.map_or_else(|| paths.pod_manifests(), Path::to_owned),
         }
-    }
-
-    /// Returns where a restore writes it.
-    pub fn target(self, paths: &Paths, pod_manifests: Option<&Path>) -> PathBuf {
-        if self == NodeDir::ImportedImages { paths.restored_archives() } else { self.source(paths, pod_manifests) }
     }
 }
 

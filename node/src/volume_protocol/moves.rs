@@ -6,7 +6,8 @@ use std::io::{self, Read};
 
 use serde::{Deserialize, Serialize};
 
-use crate::volumes::backup::protocol::{Entry, Volume, encode_frame, read_frame};
+use super::{Volume, encode_frame, read_frame};
+use crate::files::{Entry, pass::Pass};
 
 /// Bounds the memory of an index on both nodes, and its length as a stream.
 pub const MAX_INDEX_BYTES: usize = 512 << 20;
@@ -65,14 +66,6 @@ pub enum TargetStep {
     /// After the switch: no request takes the copy away any more.
     Confirm,
     Abort,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Pass {
-    /// Copies the content of files while pods run.
-    Live,
-    /// Also copies names and attributes, and verifies them.
-    Final,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]

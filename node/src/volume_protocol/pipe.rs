@@ -97,7 +97,7 @@ impl Write for Writer {
     }
 }
 
-pub(crate) fn connection_lost() -> io::Error {
+pub fn connection_lost() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the connection was lost")
 }
 

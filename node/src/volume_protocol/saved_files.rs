@@ -4,13 +4,13 @@
 
 use std::{
     io::{self, Read},
-    os::unix::ffi::OsStrExt,
+    os::unix::{ffi::OsStrExt, fs::MetadataExt},
     path::Path,
 };
 
 use ring::digest::{Context, SHA256};
 
-use super::{epoch::Epoch, protocol::FileVersion};
+use crate::files::{FileVersion, epoch::Epoch, walk::Found};
 
 /// A volume cannot have more files. At 16 bytes each, it bounds the agent's memory.
 const MAX_FILES: usize = 10_000_000;
@@ -22,7 +22,7 @@ pub struct SavedFiles {
     /// Sorted once it has been read.
     fingerprints: Vec<Fingerprint>,
     /// On a node: the one that the versions of its files have now.
-    pub(super) epoch: Epoch,
+    epoch: Epoch,
 }
 
 /// All that must be equal for a file to count as unchanged.
@@ -56,7 +56,14 @@ impl SavedFiles {
         Ok(SavedFiles { fingerprints, epoch })
     }
 
-    pub(super) fn contains(&self, file: &FileState<'_>) -> bool {
+    /// Returns the state of a node's file, in the form in which a client saves it.
+    pub fn state_of<'a>(&self, found: &'a Found) -> FileState<'a> {
+        let ctime = self.epoch.shift((found.meta.ctime(), found.meta.ctime_nsec()));
+        let version = FileVersion { inode: found.meta.ino(), ctime };
+        FileState { path: Path::new(&found.entry.path), size: found.meta.len(), mtime: found.entry.mtime, version }
+    }
+
+    pub fn contains(&self, file: &FileState<'_>) -> bool {
         !self.fingerprints.is_empty() && self.fingerprints.binary_search(&file.fingerprint()).is_ok()
     }
 }

@@ -1,6 +1,8 @@
 //! Transfers a local volume to another node for `minik8s volume move`. See `docs/design/volume-move.md`.
 //!
-//! - [`protocol`]: the requests and streams; `index`: what the target has; `blocks`: the hashes of a file
+//! The requests and streams are in [`crate::volume_protocol::moves`].
+//!
+//! - `index`: what the target has; `blocks`: the hashes of a file
 //! - `source`, `target`: the steps on each node; `marker`: their durable phase
 //! - `sender`, `replica`: the two ends of a pass; `assemble`: builds and verifies the tree
 //! - `users`: the pods that may still write to the source
@@ -11,7 +13,6 @@ mod assemble;
 mod blocks;
 mod index;
 pub(crate) mod marker;
-pub mod protocol;
 mod replica;
 mod sender;
 pub(crate) mod source;

@@ -16,10 +16,7 @@ use std::{
 
 use admin_client::AdminClient;
 use api::meta;
-use node::volumes::backup::{
-    handle::Handle,
-    protocol::{Frame, Limits, Request, Summary},
-};
+use node::volume_protocol::{Frame, Limits, Request, Summary, handle::Handle};
 use reporting::{Context, Error, Reporter, Result, VolumeStep, bail, ensure};
 use reqwest::{Method, StatusCode};
 use ring::digest::{SHA256, digest};

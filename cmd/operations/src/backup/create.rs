@@ -18,7 +18,7 @@ use api::{
 };
 use backup::{Backup, Location, NewBackup, NewFile, Repository, StoreVersion, Writer};
 use jiff::Timestamp;
-use node::volumes::backup::handle::Handle;
+use node::volume_protocol::handle::Handle;
 use reporting::{Context, Progress, Reporter, Result};
 use reqwest::Method;
 use serde_json::Value;

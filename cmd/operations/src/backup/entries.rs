@@ -8,9 +8,13 @@ use std::{
 
 use backup::{Kind as StoredKind, Reader, Writer};
 use jiff::Timestamp;
-use node::volumes::backup::{
-    protocol::{self, Entry, FileVersion, Kind, Summary, Visitor},
-    saved_files::{FileState, SavedFiles},
+use node::{
+    files::{Entry, FileVersion, Kind, Visitor},
+    volume_protocol::{
+        self,
+        Summary,
+        saved_files::{FileState, SavedFiles},
+    },
 };
 
 use super::{
@@ -32,7 +36,7 @@ pub fn store(
     progress: &AtomicU64,
 ) -> io::Result<Summary> {
     let mut zero_allowances = Vec::from_iter(volumes.iter().map(|volume| holes::allowance(volume.capacity_bytes())));
-    protocol::read_entries(input, &mut |entry, content| {
+    volume_protocol::read_entries(input, &mut |entry, content| {
         let is_in = |handle: &str| {
             Path::new(&entry.path).starts_with(handle)
                 && !matches!(&entry.kind, Kind::HardLink(target) if !Path::new(target).starts_with(handle))

@@ -17,7 +17,7 @@ use api::{
         DIRECTORY_ANNOTATION, DIRECTORY_CREATED, LOCAL_PROVISIONER, PROVISIONED_BY_ANNOTATION, VOLUME_NODE_LABEL,
     },
 };
-use node::volumes::backup::handle::Handle;
+use node::volume_protocol::handle::Handle;
 use serde_json::{Value, json};
 
 use super::{

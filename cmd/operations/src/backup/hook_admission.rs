@@ -6,7 +6,7 @@ use admin_client::AdminClient;
 use client::object;
 use k8s_openapi::{List, api::core::v1::Pod};
 use kinds::status::is_upgrade_required;
-use node::volumes::backup::{hooks::Hooks, protocol::HookCommand};
+use node::volume_protocol::{HookCommand, hooks::Hooks};
 use reporting::{Context, Error, Result};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;

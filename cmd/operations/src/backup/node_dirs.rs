@@ -12,10 +12,7 @@ use api::{
     well_known::{LOCAL_PROVISIONER, VOLUME_NODE_LABEL},
 };
 use futures_util::{StreamExt, stream};
-use node::volumes::backup::{
-    handle::NodeDir,
-    protocol::{NodeDirs, Request},
-};
+use node::volume_protocol::{NodeDirs, Request, handle::NodeDir};
 use reporting::{Context, Result, ensure, one_line};
 use serde_json::{Value, json};
 use tokio::time::timeout;

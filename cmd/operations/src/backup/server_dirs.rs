@@ -16,7 +16,7 @@ use api::{
 };
 use backup::{Backup, Entry, Kind, Reader, Writer};
 use jiff::Timestamp;
-use node::volumes::backup::handle::NodeDir;
+use node::volume_protocol::handle::NodeDir;
 use reporting::{Context, Error, Progress, Result, ensure};
 use reqwest::Method;
 use serde_json::Value;

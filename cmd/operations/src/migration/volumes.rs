@@ -25,9 +25,9 @@ pub(crate) mod workloads;
 use std::{collections::BTreeSet, io, path::PathBuf, sync::Arc, time::Instant};
 
 use api::meta;
-use node::volumes::backup::{
-    protocol::{Request, Summary, Visitor},
-    read_tree,
+use node::{
+    files::{Visitor, walk::read_tree},
+    volume_protocol::{Request, Summary},
 };
 use reporting::{Context, Reporter, Result, bail};
 use serde_json::{Value, json};

@@ -13,7 +13,7 @@ use api::{
     meta,
     volume_move::{MoveRecord, Phase},
 };
-use node::volumes::transfer::protocol::Holder;
+use node::volume_protocol::moves::Holder;
 use reporting::{Cause, Error, Reporter, Result, VolumeStep, ensure};
 use reqwest::StatusCode;
 use serde_json::Value;

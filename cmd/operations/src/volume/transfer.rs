@@ -6,13 +6,13 @@ use std::{
 };
 
 use admin_client::AdminClient;
-pub use node::volumes::transfer::protocol::Pass;
-use node::volumes::{
-    backup::{
-        pipe,
-        protocol::{self, Frame, Volume},
-    },
-    transfer::protocol::{MAX_INDEX_BYTES, Message, Move, Reply, Request, SourceStep, TargetStep},
+pub use node::files::pass::Pass;
+use node::volume_protocol::{
+    self,
+    Frame,
+    Volume,
+    moves::{MAX_INDEX_BYTES, Message, Move, Reply, Request, SourceStep, TargetStep},
+    pipe,
 };
 use reporting::{Cause, Context, Error, Progress, Reporter, Result, ensure};
 use reqwest::Body;
@@ -238,7 +238,7 @@ fn ignore(_: &mut (), _: &Message, _: &[u8]) -> io::Result<()> {
 }
 
 fn encode(request: Request) -> Vec<u8> {
-    Frame::Request(protocol::Request::Move(request)).encode()
+    Frame::Request(volume_protocol::Request::Move(request)).encode()
 }
 
 fn connection_error(client: &NodeClient<'_>, error: &Error) -> Error {

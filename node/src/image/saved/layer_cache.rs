@@ -17,17 +17,17 @@ use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    files::{
+        Kind,
+        tree::Inode,
+        tree_writer::TreeWriter,
+        walk::{Found, Walk},
+    },
     image::{
         opaque_attribute,
         store::{list_dir, remove_tree},
     },
     util::fs_tree,
-    volumes::backup::{
-        protocol::Kind,
-        tree::Inode,
-        tree_writer::TreeWriter,
-        walk::{Found, Walk},
-    },
 };
 
 const TREE_DIR: &str = "tree";

@@ -18,12 +18,12 @@ use nix::sys::stat::{major, minor};
 use tar::{Builder, EntryType, Header};
 
 use crate::{
-    image::unpack::{OPAQUE_MARKER, WHITEOUT_PREFIX, is_opaque, keeps_xattr},
-    volumes::backup::{
-        protocol::Kind,
+    files::{
+        Kind,
         tree::Inode,
         walk::{Found, Walk},
     },
+    image::unpack::{OPAQUE_MARKER, WHITEOUT_PREFIX, is_opaque, keeps_xattr},
 };
 
 /// Writes the uncompressed archive, and returns `output`.

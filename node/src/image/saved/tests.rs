@@ -9,14 +9,20 @@ use serde_json::json;
 
 use super::*;
 use crate::{
+    files::{Entry, tree::Inode, walk::Walk},
     image::{
-        Auth, GcScope, Image, ImageStore, PullPolicy, PullSecret, Registries,
+        Auth,
+        GcScope,
+        Image,
+        ImageStore,
+        PullPolicy,
+        PullSecret,
+        Registries,
         import::bytes_digest,
         size_limits::Budget,
         testing::{closed_port, config_of, content_of, layer_with, manifest_of, serve_image},
         unpack::{tests::Tar, unpack},
     },
-    volumes::backup::{protocol::Entry, tree::Inode, walk::Walk},
 };
 
 #[derive(Clone)]

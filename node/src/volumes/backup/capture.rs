@@ -15,20 +15,19 @@ use tokio::sync::watch;
 
 use super::{
     Error,
-    hooks::{self, HookRunner},
+    hooks::HookRunner,
     location::{Location, unless_stalled},
-    mirror::{Mirror, Pass},
+    mirror::Mirror,
     pending_hooks::{PendingHook, PendingHooks},
-    pipe,
-    protocol::{Limits, Summary, Volume},
-    saved_files::SavedFiles,
 };
 use crate::{
     eviction,
+    files::pass::Pass,
     host::disk_health::DiskFaults,
     paths::{Paths, StorageDirs},
     runtime::Runtime,
     util::blocking,
+    volume_protocol::{Limits, Summary, Volume, hooks, pipe, saved_files::SavedFiles},
     volumes::transfer::target::Replicas,
 };
 

@@ -1,90 +1,25 @@
-//! The backup annotations of a pod: commands that run before and after the final pass, in place of a freeze.
+//! Runs the backup hooks of pods, before and after the final pass.
 
 use std::time::{Duration, Instant};
 
-use api::well_known::{HOOK_CONTAINER_ANNOTATION, POST_HOOK_ANNOTATION, PRE_HOOK_ANNOTATION};
 use client::object;
 use k8s_openapi::api::core::v1::Pod;
 use utils::with_causes;
 
-use super::{
-    Error,
-    protocol::{HookCommand, Limits},
-};
+use super::Error;
 use crate::{
     backend::ContainerRuntime,
     runtime::{ContainerId, RunState},
-    util::pod_object::containers,
+    volume_protocol::{
+        Limits,
+        hooks::{DEFAULT_TIMEOUT_SECONDS, Hook, Hooks, MAX_TOTAL_TIME, TIMEOUT},
+    },
 };
-
-pub const TIMEOUT: &str = "backup.minik8s.io/timeout-seconds";
-/// Shorter than the timeout of calls to a shim, which waits while it starts a process in a frozen pod.
-const DEFAULT_TIMEOUT_SECONDS: u64 = 20;
-const MAX_TIMEOUT_SECONDS: u64 = 3600;
-/// For all hooks of a namespace in one backup, which waits for them.
-pub const MAX_TOTAL_TIME: Duration = Duration::from_secs(MAX_TIMEOUT_SECONDS);
-
-#[derive(Debug, PartialEq, Eq)]
-pub struct Hooks {
-    pub pre: Option<Hook>,
-    pub post: Option<Hook>,
-    container: String,
-    /// For each hook, or for the freeze.
-    pub timeout: Duration,
-}
-
-#[derive(Debug, PartialEq, Eq)]
-pub struct Hook {
-    annotation: &'static str,
-    command: Vec<String>,
-}
 
 /// Runs the hooks of one capture, within its limits.
 pub(super) struct HookRunner<'a> {
     limits: &'a Limits,
     pub elapsed: Duration,
-}
-
-impl Hooks {
-    pub fn of(pod: &Pod) -> Result<Hooks, Error> {
-        let invalid = |key: &str, expected: &str| Error::pod(pod, format!("annotation {key}: expected {expected}"));
-        let hook = |annotation: &'static str| {
-            let Some(text) = object::annotation(pod, annotation) else { return Ok(None) };
-            match serde_json::from_str::<Vec<String>>(text) {
-                Ok(command) if !command.is_empty() => Ok(Some(Hook { annotation, command })),
-                _ => Err(invalid(annotation, r#"a JSON array, such as ["sh", "-c", "sync"]"#)),
-            }
-        };
-        let container = match object::annotation(pod, HOOK_CONTAINER_ANNOTATION) {
-            Some(name) => pod.spec.iter().flat_map(containers).find(|container| container.name == name),
-            None => pod.spec.as_ref().and_then(|spec| spec.containers.first()),
-        };
-        let container =
-            container.ok_or_else(|| invalid(HOOK_CONTAINER_ANNOTATION, "the name of a container"))?.name.clone();
-        let seconds = object::annotation(pod, TIMEOUT).map_or(Ok(DEFAULT_TIMEOUT_SECONDS), str::parse).ok();
-        let seconds = seconds.filter(|seconds| (1..=MAX_TIMEOUT_SECONDS).contains(seconds));
-        let seconds = seconds.ok_or_else(|| invalid(TIMEOUT, &format!("a number from 1 to {MAX_TIMEOUT_SECONDS}")))?;
-        Ok(Hooks {
-            pre: hook(PRE_HOOK_ANNOTATION)?,
-            post: hook(POST_HOOK_ANNOTATION)?,
-            container,
-            timeout: Duration::from_secs(seconds),
-        })
-    }
-
-    /// Returns what the hooks would run in their pod.
-    pub fn commands(&self, pod: &Pod) -> Vec<HookCommand> {
-        self.pre.iter().chain(&self.post).map(|hook| self.command(hook, pod)).collect()
-    }
-
-    pub(super) fn post_command(&self, pod: &Pod) -> Option<HookCommand> {
-        self.post.as_ref().map(|hook| self.command(hook, pod))
-    }
-
-    fn command(&self, hook: &Hook, pod: &Pod) -> HookCommand {
-        let pod_uid = object::uid(pod).to_owned();
-        HookCommand { pod_uid, container: self.container.clone(), command: hook.command.clone() }
-    }
 }
 
 impl<'a> HookRunner<'a> {
@@ -94,7 +29,7 @@ impl<'a> HookRunner<'a> {
 
     /// Parses a pod's hooks, and fails unless they may run. Omits those of a pod that admission has denied.
     pub fn hooks_of(&self, pod: &Pod) -> Result<Hooks, Error> {
-        let hooks = Hooks::of(pod)?;
+        let hooks = Hooks::of(pod).map_err(|error| Error::pod(pod, error.to_string()))?;
         if self.limits.denied_pod_uids.iter().any(|uid| uid == object::uid(pod)) {
             return Ok(Hooks { pre: None, post: None, ..hooks });
         }
@@ -161,6 +96,7 @@ fn out_of_time() -> String {
 
 #[cfg(test)]
 mod tests {
+    use api::well_known::{HOOK_CONTAINER_ANNOTATION, POST_HOOK_ANNOTATION, PRE_HOOK_ANNOTATION};
     use serde_json::json;
 
     use super::*;
@@ -209,23 +145,6 @@ mod tests {
             assert_eq!(runner.hooks_of(&slow).is_ok(), may_start, "{elapsed}");
             assert_eq!(runner.timeout(&hooks).as_secs(), timeout);
             assert!(runner.hooks_of(&pod("frozen", json!({}))).is_ok());
-        }
-    }
-
-    #[test]
-    fn invalid_annotations_are_named() {
-        for (key, valid, invalid) in [
-            (PRE_HOOK_ANNOTATION, r#"["a"]"#, "a b"),
-            (POST_HOOK_ANNOTATION, r#"["a"]"#, "[]"),
-            (HOOK_CONTAINER_ANNOTATION, "c", "d"),
-            (TIMEOUT, "1", "0"),
-        ] {
-            let parse = |value: &str| {
-                let pod = json!({"metadata": {"annotations": {key: value}}, "spec": {"containers": [{"name": "c"}]}});
-                Hooks::of(&serde_json::from_value(pod).expect("a pod"))
-            };
-            assert_eq!(parse(valid).expect("valid").container, "c");
-            assert!(parse(invalid).expect_err("invalid").to_string().contains(key));
         }
     }
 }

@@ -21,19 +21,18 @@ use shared::storage::{claim_of, claim_ref, is_block};
 use tokio::{task::spawn_blocking, time::timeout};
 use utils::with_causes;
 
-use super::{
-    Error,
-    capture::NodeVolumes,
-    handle::{Handle, NodeDir},
-    protocol::NodeDirs,
-    unpack::has_data,
-};
+use super::{Error, capture::NodeVolumes, unpack::has_data};
 use crate::{
     host::mounts,
+    image,
     paths::Paths,
     plugins::csi,
     registration::node_id,
     util::blocking,
+    volume_protocol::{
+        NodeDirs,
+        handle::{Handle, NodeDir},
+    },
     volumes::{local, mount_dir, persistent::node_path, responsiveness, volume_dir},
 };
 
@@ -64,7 +63,7 @@ impl NodeVolumes {
     pub async fn locate(&self, handle: &str) -> Result<Location, Error> {
         let dir = match Handle::parse(handle) {
             Handle::Local(_) => blocking::in_place(|| local::directory(&self.storage, handle))?,
-            Handle::NodeDir(dir) => dir.source(&self.paths, self.pod_manifests.as_deref()),
+            Handle::NodeDir(dir) => self.node_dir_source(dir),
             Handle::External(name) => return self.locate_external(handle, name).await,
         };
         Ok(Location { handle: handle.to_owned(), dir, is_pod_mount: false })
@@ -81,7 +80,7 @@ impl NodeVolumes {
     pub fn list_node_dirs(&self) -> Result<NodeDirs, Error> {
         let mut handles = Vec::new();
         for dir in NodeDir::ALL {
-            let path = dir.source(&self.paths, self.pod_manifests.as_deref());
+            let path = self.node_dir_source(dir);
             if path.is_dir() && has_data(&path).map_err(Error::io("read", &path))? {
                 handles.push(dir.handle().to_owned());
             }
@@ -92,6 +91,14 @@ impl NodeVolumes {
             unsaved_images: unsaved_images.map_err(|error| Error::Transfer(io::Error::other(error.to_string())))?,
             installed_at: installed_at(&self.storage.default_dir),
         })
+    }
+
+    /// Returns where a backup reads one of the node's directories.
+    fn node_dir_source(&self, dir: NodeDir) -> PathBuf {
+        match dir {
+            NodeDir::ImportedImages => image::imported_archives_dir(self.paths.data_dir()),
+            _ => dir.target(&self.paths, self.pod_manifests.as_deref()),
+        }
     }
 
     async fn locate_external(&self, handle: &str, name: &str) -> Result<Location, Error> {

@@ -3,24 +3,28 @@
 
 use std::{
     collections::HashMap,
-    fs::{self, File, Metadata},
+    fs::{self, File},
     io::{self, BufRead, BufReader, BufWriter, Write},
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
-use super::{
-    Error, extents,
-    file_copy::{self, MAX_LEASE_WAIT},
-    protocol::{Entry, Frame, Kind, Limits},
-    saved_files::SavedFiles,
-    staging::Staging,
-    tree::Inode,
-    version::Version,
-    walk::{FileId, Walk, file_id},
+use super::{Error, staging::Staging};
+use crate::{
+    eviction,
+    files::{
+        Entry,
+        Kind,
+        file_copy::{self, MAX_LEASE_WAIT},
+        pass::Pass,
+        tree::Inode,
+        version::Version,
+        walk::{FileId, Found, Walk, file_id},
+    },
+    host::disk::Disk,
+    volume_protocol::{Frame, Limits, saved_files::SavedFiles, write_entry, write_file},
 };
-use crate::{eviction, host::disk::Disk};
 
 /// Bounds the paths, link targets and extended attributes of a volume, which can be far larger than they are on disk.
 const MAX_LIST_BYTES: usize = 4_000_000_000;
@@ -30,13 +34,6 @@ const SPACE_CHECK_BYTES: usize = 1 << 20;
 const MAX_DISK_MULTIPLE: u64 = 2;
 /// Holds the entries of the latest pass, as frames.
 const ENTRIES_FILE: &str = "entries";
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Pass {
-    /// Another pass follows, and must see what has changed since.
-    Live,
-    Final,
-}
 
 pub struct Mirror {
     handle: PathBuf,
@@ -172,7 +169,7 @@ impl Mirror {
             let Frame::Entry(entry) = Frame::read(&mut entries)? else { return Err(io::ErrorKind::InvalidData.into()) };
             match entry.kind {
                 Kind::File(_) => self.send_file(entry, files.next().ok_or(io::ErrorKind::InvalidData)?, out)?,
-                _ => entry.write(&mut io::empty(), out)?,
+                _ => write_entry(entry, &mut io::empty(), out)?,
             }
         }
         Ok(())
@@ -180,7 +177,7 @@ impl Mirror {
 
     fn send_file(&self, entry: Entry, staged: &StagedFile, out: &mut dyn Write) -> io::Result<()> {
         if !self.is_read_only {
-            return extents::send_file(File::open(self.staged_path(staged.id))?, entry, staged.is_sparse, out);
+            return write_file(File::open(self.staged_path(staged.id))?, entry, staged.is_sparse, out);
         }
         let inode = self.root.open(Path::new(&entry.path).strip_prefix(&self.handle).map_err(io::Error::other)?)?;
         // The disk may have been made writable again.
@@ -191,7 +188,7 @@ impl Mirror {
             if is_unchanged { Ok(()) } else { Err(io::Error::other("a file on a read-only disk has changed")) }
         };
         check_unchanged()?;
-        extents::send_file(File::open(inode.path())?, entry, staged.is_sparse, out)?;
+        write_file(File::open(inode.path())?, entry, staged.is_sparse, out)?;
         check_unchanged()
     }
 
@@ -221,35 +218,35 @@ impl Mirror {
         let Kind::File(size) = found.entry.kind else { return Ok(Some(found.entry)) };
         let data_bytes = found.data_bytes();
         state.data_limit.take(data_bytes)?;
-        let is_saved = self.saved.as_ref().is_some_and(|saved| saved.contains(&found.state(saved.epoch)));
+        let is_saved = self.saved.as_ref().is_some_and(|saved| saved.contains(&saved.state_of(&found)));
         if is_saved {
             found.entry.kind = Kind::Unchanged { size, data_bytes };
         } else {
-            self.stage(&found.inode, &found.meta, data_bytes < size, state)?;
+            self.stage(&found, data_bytes < size, state)?;
         }
         let is_settled = !self.is_read_only && self.versions.contains_key(&file_id(&found.meta));
         if let Some(saved) = self.saved.as_ref().filter(|_| is_saved || is_settled) {
-            found.entry.version = Some(found.state(saved.epoch).version);
+            found.entry.version = Some(saved.state_of(&found).version);
         }
         Ok(Some(found.entry))
     }
 
-    fn stage(&mut self, inode: &Inode, meta: &Metadata, is_sparse: bool, state: &PassState<'_>) -> io::Result<()> {
-        let id = file_id(meta);
-        let version = Version::of(meta);
+    fn stage(&mut self, found: &Found, is_sparse: bool, state: &PassState<'_>) -> io::Result<()> {
+        let id = file_id(&found.meta);
+        let version = Version::of(&found.meta);
         self.files.push(StagedFile { id, is_sparse });
         if self.is_read_only {
             self.versions.insert(id, version);
         } else if self.versions.get(&id) != Some(&version) {
             self.versions.remove(&id);
-            let source = file_copy::open(&inode.path(), &mut self.lease_wait_left, state.check)?;
-            if state.pass == Pass::Live && version.identifies_content(&source) {
+            let source = state.pass.open(found, &mut self.lease_wait_left, state.check)?;
+            if source.is_skippable {
                 self.versions.insert(id, version);
             }
             self.staging.check_metadata_space()?;
             let copy =
                 File::options().read(true).write(true).create(true).truncate(false).open(self.staged_path(id))?;
-            file_copy::update(&source, &copy, version.size, state.check, &|| self.staging.check_space())?;
+            file_copy::update(&source.file, &copy, version.size, state.check, &|| self.staging.check_space())?;
         }
         Ok(())
     }

@@ -9,14 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{
-    extents, file_copy,
-    mirror::DataLimit,
-    protocol::{Frame, Kind, Limits},
-    saved_files::SavedFiles,
-    tree::Inode,
-    version::Version,
-    walk::Walk,
+use super::mirror::DataLimit;
+use crate::{
+    files::{Kind, pass::Pass, tree::Inode, walk::Walk},
+    volume_protocol::{Frame, Limits, saved_files::SavedFiles, write_file},
 };
 
 /// While it passes over saved files, the client must see that the node works.
@@ -38,16 +34,16 @@ pub fn send(handle: &str, dir: &Path, saved: &SavedFiles, limits: &Limits, out: 
             last_heartbeat = Instant::now();
         }
         let Some(mut found) = walk.visit(&root, &path)? else { continue };
-        if !matches!(found.entry.kind, Kind::File(_)) || saved.contains(&found.state(saved.epoch)) {
+        if !matches!(found.entry.kind, Kind::File(_)) || saved.contains(&saved.state_of(&found)) {
             continue;
         }
         // A file with a lease is left to the capture, which waits for it.
-        let file = file_copy::open(&found.inode.path(), &mut Duration::default(), &|| Ok(()));
-        let Some(file) = file.ok().filter(|file| Version::of(&found.meta).identifies_content(file)) else { continue };
+        let source = Pass::Live.open(&found, &mut Duration::default(), &|| Ok(()));
+        let Some(source) = source.ok().filter(|source| source.is_skippable) else { continue };
         data_limit.take(found.data_bytes())?;
         let is_sparse = found.data_bytes() < found.meta.len();
-        found.entry.version = Some(found.state(saved.epoch).version);
-        extents::send_file(file, found.entry, is_sparse, out)?;
+        found.entry.version = Some(saved.state_of(&found).version);
+        write_file(source.file, found.entry, is_sparse, out)?;
     }
     Ok(())
 }

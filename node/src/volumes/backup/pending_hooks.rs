@@ -13,10 +13,11 @@ use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
 use utils::{AtomicFile, with_causes};
 
-use super::{capture::NodeVolumes, hooks::running_container, protocol::HookCommand};
+use super::{capture::NodeVolumes, hooks::running_container};
 use crate::{
     paths::{component, create_private_dir},
     util::blocking,
+    volume_protocol::HookCommand,
 };
 
 const DIR: &str = "post-hooks";

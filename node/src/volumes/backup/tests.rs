@@ -6,18 +6,28 @@ use std::{
 
 use rustix::fs::{XattrFlags, getxattr, lsetxattr};
 
-use super::{
-    epoch::Epoch,
-    mirror::{Mirror, Pass},
-    new_files,
-    protocol::{Entry, Frame, Kind, Limits, Restore, Summary, Volume, read_entries},
-    saved_files::{FileState, SavedFiles},
-    unpack::Unpacker,
-    version::Version,
-};
+use super::{mirror::Mirror, new_files, unpack::Unpacker};
 use crate::{
     eviction::{self, Amount, Signal},
+    files::{
+        Entry,
+        Kind,
+        epoch::Epoch,
+        file_copy,
+        pass::Pass,
+        version::{Version, tracks_mapped_writes},
+        walk,
+    },
     paths::StorageDirs,
+    volume_protocol::{
+        Frame,
+        Limits,
+        Restore,
+        Summary,
+        Volume,
+        read_entries,
+        saved_files::{FileState, SavedFiles},
+    },
 };
 
 fn keeping_free(bytes: u64) -> eviction::Config {
@@ -117,7 +127,7 @@ fn external_directory_is_restored_only_where_it_replaces_nothing() {
 fn size_is_measured_without_holes() {
     let (_storage, volume) = storage();
     sh(&volume, "truncate -s 1G holes; head -c 100000 /dev/urandom >a; ln a b; sync a");
-    let exceeds = |max_bytes| super::walk::exceeds(&volume, max_bytes, &|| Ok(())).expect("measured");
+    let exceeds = |max_bytes| walk::exceeds(&volume, max_bytes, &|| Ok(())).expect("measured");
     assert_eq!([exceeds(99_999), exceeds(150_000)], [true, false]);
 }
 
@@ -135,7 +145,7 @@ fn leased_file_does_not_block_the_copy() {
     };
     assert_eq!(leased, 0);
     let mut wait_left = std::time::Duration::from_millis(20);
-    let error = super::file_copy::open(&volume.join("f"), &mut wait_left, &|| Ok(())).expect_err("leased");
+    let error = file_copy::open(&volume.join("f"), &mut wait_left, &|| Ok(())).expect_err("leased");
     assert!(error.to_string().contains("lease"), "{error}");
 }
 
@@ -159,32 +169,6 @@ fn write_to_a_dirty_mapped_page_is_captured() {
     write(b'2');
     restore(storage.path(), &finish(mirror), false).expect("restored");
     assert_eq!(sh(storage.path(), "cat restored/v/f"), "2");
-}
-
-#[test]
-fn version_is_trusted_only_after_the_last_writer_has_closed_the_file() {
-    // Beside the test's binary, since /tmp may be a tmpfs.
-    let dir = tempfile::tempdir_in(std::env::current_exe().expect("a path").with_file_name("")).expect("a directory");
-    let writer = fs::File::create(dir.path().join("f")).expect("created");
-    let reader = fs::File::open(dir.path().join("f")).expect("opened");
-    let old = Version { size: 0, changed_at: 1 };
-    assert!(!old.identifies_content(&reader));
-    let is_supported = super::version::tracks_mapped_writes(&reader);
-    let wait = || super::file_copy::wait_for_writers(&reader, &mut std::time::Duration::from_millis(20));
-    assert_eq!(wait().is_err(), is_supported);
-    drop(writer);
-    assert_eq!(old.identifies_content(&reader), is_supported);
-    wait().expect("no writer");
-}
-
-#[test]
-fn recent_change_times_are_not_trusted() {
-    for (changed_millis, now_millis, expected) in
-        [(1001, 1010, false), (1001, 1500, true), (1000, 1500, false), (1000, 3500, true), (9001, 1000, false)]
-    {
-        let version = Version { size: 0, changed_at: changed_millis * 1_000_000 };
-        assert_eq!(version.is_settled(now_millis * 1_000_000), expected, "{changed_millis} {now_millis}");
-    }
 }
 
 #[test]
@@ -327,7 +311,7 @@ fn capture_stages_only_the_files_that_were_not_sent_or_have_changed() {
         content.read_to_string(&mut sent).map(drop)
     })
     .expect("read");
-    if super::version::tracks_mapped_writes(&writer) {
+    if tracks_mapped_writes(&writer) {
         assert_eq!((unchanged, &*sent), (vec!["v/idle".into()], "b/f\na/f\nopen\nREWRITTEN\n"));
     } else {
         assert_eq!((unchanged, &*sent), (vec![], "b/f\na/f\nidle\nopen\nREWRITTEN\n"));

@@ -12,17 +12,21 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::{
     Error,
-    protocol::{Entry, Kind, Restore},
     replaced,
     staging::{self, Staging},
-    tree::Inode,
-    tree_writer::{self, TreeWriter},
-    walk::Walk,
 };
 use crate::{
     eviction,
+    files::{
+        Entry,
+        Kind,
+        tree::Inode,
+        tree_writer::{self, TreeWriter},
+        walk::Walk,
+    },
     host::{mounts, project_quota},
     paths::StorageDirs,
+    volume_protocol::Restore,
     volumes::local,
 };
 

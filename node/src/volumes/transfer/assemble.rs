@@ -9,20 +9,12 @@ use std::{
 
 use rustix::fs::removexattr;
 
-use super::{
-    Error,
-    protocol::{FileId, Message},
-};
+use super::Error;
 use crate::{
+    files::{Entry, Kind, tree::Inode, tree_writer::TreeWriter, walk::Walk, xattr_name},
     host::project_quota,
     util::fs_tree,
-    volumes::backup::{
-        protocol::{Entry, Kind},
-        tree::Inode,
-        tree_writer::TreeWriter,
-        walk::Walk,
-        xattr_name,
-    },
+    volume_protocol::moves::{FileId, Message},
 };
 
 pub struct Layout {

@@ -8,8 +8,8 @@ use std::{
 use super::{
     Error,
     blocks::{Hashes, checksum},
-    protocol::{FileId, MAX_INDEX_BYTES, Message, Parameters, Sink},
 };
+use crate::volume_protocol::moves::{FileId, MAX_INDEX_BYTES, Message, Parameters, Sink};
 
 /// Estimates of the memory.
 const BYTES_PER_FILE: usize = 450;

@@ -8,9 +8,10 @@ use std::{
     time::SystemTime,
 };
 
-use super::{Error, protocol::Move, sync_parent};
+use super::{Error, sync_parent};
 use crate::{
     paths::{self, StorageDirs, component},
+    volume_protocol::moves::Move,
     volumes::local,
 };
 

@@ -22,11 +22,12 @@ use super::{
     assemble::Layout,
     blocks::{Hasher, checksum},
     index::{Index, IndexedFile},
-    protocol::{FileId, Message, Parameters, Pass},
 };
 use crate::{
     eviction,
+    files::pass::Pass,
     util::fs_tree,
+    volume_protocol::moves::{FileId, Message, Parameters},
     volumes::backup::{staging, unpack::nonzero_runs},
 };
 

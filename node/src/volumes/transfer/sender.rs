@@ -6,18 +6,19 @@ use super::{
     Error,
     blocks::{self, Hasher, Hashes},
     index::{Index, MAX_FILES},
-    protocol::{FileId, Message, Pass, Sink},
 };
 use crate::{
-    paths::is_same_file,
-    volumes::backup::{
+    files::{
+        Kind,
         epoch::Epoch,
         file_copy::{self, MAX_LEASE_WAIT},
-        protocol::Kind,
+        pass::Pass,
         tree::Inode,
         version::Version,
         walk::{Found, Walk},
     },
+    paths::is_same_file,
+    volume_protocol::moves::{FileId, Message, Sink},
 };
 
 struct Sender<'a, 'b> {
@@ -66,21 +67,19 @@ impl Sender<'_, '_> {
     fn send_file(&mut self, id: FileId, found: &Found) -> io::Result<()> {
         let current = Version::of(&found.meta);
         let size = current.size;
-        let mut version = Some(format!("{}/{}", self.epoch, current.changed_at));
+        let version = Some(format!("{}/{}", self.epoch, current.changed_at));
         let copy = self.index.take(id);
         (self.sink)(Message::File { id, size }, &[])?;
         if copy.version == version && copy.size == size {
             (self.sink)(Message::Progress(size.min(copy.hashes.len() as u64 * self.hasher.block_bytes)), &[])?;
             return (self.sink)(Message::FileEnd { version, checksum: blocks::checksum(&copy.hashes) }, &[]);
         }
-        let file = file_copy::open(&found.inode.path(), &mut self.lease_wait_left, &|| Ok(()))?;
+        let source = self.pass.open(found, &mut self.lease_wait_left, &|| Ok(()))?;
         if self.pass == Pass::Final {
-            file_copy::wait_for_writers(&file, &mut self.lease_wait_left)?;
+            file_copy::wait_for_writers(&source.file, &mut self.lease_wait_left)?;
         }
-        if self.pass == Pass::Final || !current.identifies_content(&file) {
-            version = None;
-        }
-        let checksum = self.send_blocks(&file, size, copy.hashes)?;
+        let version = version.filter(|_| source.is_skippable);
+        let checksum = self.send_blocks(&source.file, size, copy.hashes)?;
         (self.sink)(Message::FileEnd { version, checksum }, &[])
     }
 

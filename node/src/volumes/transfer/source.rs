@@ -14,17 +14,15 @@ use super::{
     Error,
     index::{Index, MAX_FILES},
     marker::{Marker, Phase},
-    protocol::{Move, Pass, Reply, Sink},
     sender,
 };
 use crate::{
+    files::{epoch::Epoch, pass::Pass, tree::Inode, walk::Walk},
     host::mounts,
     paths::StorageDirs,
     util::fs_tree,
-    volumes::{
-        backup::{epoch::Epoch, tree::Inode, walk::Walk},
-        local::{self, moves},
-    },
+    volume_protocol::moves::{Move, Reply, Sink},
+    volumes::local::{self, moves},
 };
 
 /// Held from reading a marker to changing it.

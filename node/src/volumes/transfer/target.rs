@@ -17,13 +17,14 @@ use super::{
     blocks,
     index::read_start,
     marker::{Marker, Phase},
-    protocol::{Holder, Message, Move, Pass, Reply, Sink},
     replica::Replica,
 };
 use crate::{
     eviction,
+    files::pass::Pass,
     host::project_quota,
     paths::StorageDirs,
+    volume_protocol::moves::{Holder, Message, Move, Reply, Sink},
     volumes::{
         backup::staging,
         local::{self, moves},

@@ -12,17 +12,18 @@ use serde_json::{from_value, json};
 use super::{
     Error,
     marker::{Marker, Phase},
-    protocol::{Holder, Message, Move, Pass, Reply, Sink},
     source,
     target::{Replicas, Target},
 };
 use crate::{
     eviction::{self, Amount, Signal},
+    files::{Kind, pass::Pass},
     paths::StorageDirs,
-    volumes::{
-        backup::protocol::{Kind, Volume},
-        local,
+    volume_protocol::{
+        Volume,
+        moves::{Holder, Message, Move, Reply, Sink},
     },
+    volumes::local,
 };
 
 const LIST: &str = r"find . -printf '%p %y %m %U:%G %n %T@ %l\n' | sort; find . -type f -exec cksum {} + | sort";

@@ -14,9 +14,9 @@ use api::pod::is_terminal;
 use client::object;
 use parking_lot::Mutex;
 
-use crate::volumes::{
-    backup::{capture::NodeVolumes, protocol::Volume},
-    local,
+use crate::{
+    volume_protocol::Volume,
+    volumes::{backup::capture::NodeVolumes, local},
 };
 
 /// By the volume's directory.

@@ -10,7 +10,10 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use backup::{NewBackup, Repository, Storage};
-use node::volumes::backup::protocol::{self, Entry, Kind};
+use node::{
+    files::{Entry, FileVersion, Kind},
+    volume_protocol,
+};
 use reporting::Reporter;
 use serde_json::json;
 
@@ -67,9 +70,9 @@ fn respond_as_node(node: &str, mut body: &[u8]) -> Body {
     match Frame::read(&mut body).expect("a frame") {
         Frame::Request(Request::Status { .. }) => {
             let version = match node {
-                "too-old" => protocol::MIN_VERSION - 1,
-                "old" => protocol::MIN_VERSION,
-                _ => protocol::VERSION,
+                "too-old" => volume_protocol::MIN_VERSION - 1,
+                "old" => volume_protocol::MIN_VERSION,
+                _ => volume_protocol::VERSION,
             };
             return Frame::End(Summary {
                 exists: node != "lost",
@@ -98,7 +101,7 @@ fn respond_as_node(node: &str, mut body: &[u8]) -> Body {
         "foreign" => entry("good/f", Kind::File(0)),
         "unsorted" => [file(Kind::File(4)), entry("unsorted/a", Kind::Fifo)].concat(),
         "unknown" => {
-            let version = Some(protocol::FileVersion { inode: 1, ctime: (1, 0) });
+            let version = Some(FileVersion { inode: 1, ctime: (1, 0) });
             let kind = Kind::Unchanged { size: 4, data_bytes: 4 };
             let path = "unknown/f".into();
             Frame::Entry(Entry { path, kind, mode: 0, uid: 0, gid: 0, mtime: (0, 0), xattrs: vec![], version }).encode()

@@ -4,9 +4,9 @@
 //! given. Other storage is reachable only under a running pod, so its data goes to a new local volume.
 
 use api::{conditions, json::str_field, meta};
-use node::volumes::{
-    backup::protocol::Summary,
-    pending_restore::{self, machine_of},
+use node::{
+    volume_protocol::Summary,
+    volumes::pending_restore::{self, machine_of},
 };
 use reporting::{Cause, Context, Error, Reporter, Result, bail, ensure, one_line};
 use serde_json::{Value, json};

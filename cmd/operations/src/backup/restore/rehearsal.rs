@@ -21,15 +21,10 @@ use machine::signals::shutdown_requested;
 use nix::sys::statvfs::statvfs;
 use node::{
     eviction,
+    files::{Visitor, compare::Comparison},
     paths::Paths,
-    volumes::{
-        backup::{
-            compare::Comparison,
-            protocol::{Restore, Visitor},
-            unpack::Unpacker,
-        },
-        local,
-    },
+    volume_protocol::Restore,
+    volumes::{backup::unpack::Unpacker, local},
 };
 use reporting::{Cause, Context, Error, Reporter, Result, ensure};
 use tokio::task::spawn_blocking;

@@ -10,12 +10,11 @@ use apiserver::{Snapshot, SnapshotKeys, VolumeAnnotations};
 use node::{
     eviction,
     paths::{Paths, StorageDirs},
+    volume_protocol::handle::Handle,
     volumes::{
-        backup::{
-            handle::Handle,
-            unpack::{Unpacker, has_data},
-        },
-        local, pending_restore,
+        backup::unpack::{Unpacker, has_data},
+        local,
+        pending_restore,
     },
 };
 use reporting::{Context, Error, Reporter, Result, ensure};

@@ -11,7 +11,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use backup::{Repository, Storage};
-use node::volumes::backup::protocol::{self, Frame, Summary};
+use node::volume_protocol::{self, Frame, Summary};
 use reporting::Reporter;
 use serde_json::{Value, json};
 
@@ -39,7 +39,7 @@ fn respond(stored: &StoredVolume, method: &Method, uri: &Uri, body: &[u8]) -> Re
         (_, path) if path.contains("/proxy/") => {
             return Frame::End(Summary {
                 exists: path.contains("/old/"),
-                version: protocol::VERSION,
+                version: volume_protocol::VERSION,
                 ..Summary::default()
             })
             .encode()

@@ -7,9 +7,9 @@ use api::{
     validation::names,
     well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING, USED_ON_ANNOTATION},
 };
-use node::volumes::{
-    backup::{handle::Handle, protocol::Summary},
-    pending_restore,
+use node::{
+    volume_protocol::{Summary, handle::Handle},
+    volumes::pending_restore,
 };
 use reporting::{Cause, Context, Error, Reporter, Result, bail, ensure};
 use reqwest::Method;

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use node::volumes::backup::read_tree;
+use node::files::walk::read_tree;
 use reporting::{Context, Result, bail, ensure};
 
 /// Fails if this user cannot read the directory.

@@ -12,10 +12,7 @@ use std::{
 };
 
 use nix::sys::stat::makedev;
-use node::volumes::backup::{
-    protocol::{Entry, Kind, Visitor},
-    xattr_name,
-};
+use node::files::{Entry, Kind, Visitor, xattr_name};
 use tar::{EntryType, Header};
 
 const BLOCK_BYTES: usize = 512;
@@ -170,7 +167,7 @@ fn invalid(part: &str) -> io::Error {
 mod tests {
     use std::process::Command;
 
-    use node::volumes::backup::compare::Comparison;
+    use node::files::compare::Comparison;
 
     use super::*;
 
