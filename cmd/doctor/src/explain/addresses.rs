@@ -127,8 +127,7 @@ pub fn service<'a>(index: &Index<'a>, namespace: &str, host: &str) -> Option<&'a
 pub fn service_with_port<'a>(index: &Index<'a>, container: PodContainer<'_>, port: u16) -> Option<&'a Service> {
     let labels = &container.pod.metadata.labels;
     index.cluster.services.in_namespace(container.pod.namespace()).find(|service| {
-        let is_own =
-            service.selects_pods() && service.spec.selector.iter().all(|(key, it)| labels.get(key) == Some(it));
+        let is_own = service.selects(labels);
         !is_own && service.spec.ports.iter().any(|it| it.port == port || it.target() == Port::Number(port))
     })
 }

@@ -1,7 +1,5 @@
 //! The pods of a StatefulSet have no DNS names, or wait for each other's.
 
-use api::meta::selector::Selector;
-
 use crate::{
     diagnosis::{Diagnosis, Problem},
     index::{Index, PodContainer, RECENT_SECONDS},
@@ -130,5 +128,5 @@ fn headless_service<'a>(index: &Index<'a>, set: &'a Workload) -> Option<&'a Serv
 }
 
 fn selects(service: &Service, set: &Workload) -> bool {
-    service.selects_pods() && Selector::from_map(&service.spec.selector).matches(Some(&set.template().metadata.labels))
+    service.selects(&set.template().metadata.labels)
 }

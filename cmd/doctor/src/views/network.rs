@@ -2,7 +2,10 @@
 
 use std::net::IpAddr;
 
-use api::net::{cidr::Cidr, ingress_class::LEGACY_CLASS_ANNOTATION};
+use api::{
+    meta::selector::Selector,
+    net::{cidr::Cidr, ingress_class::LEGACY_CLASS_ANNOTATION},
+};
 use k8s_openapi::{
     api::{core::v1 as core_v1, networking::v1 as networking},
     apimachinery::pkg::apis::meta::v1 as meta_v1,
@@ -94,6 +97,11 @@ impl Service {
 
     pub fn selects_pods(&self) -> bool {
         !self.spec.selector.is_empty() && self.spec.r#type != "ExternalName"
+    }
+
+    /// Whether the Service selects a pod of its namespace that has these labels.
+    pub fn selects(&self, labels: &Labels) -> bool {
+        self.selects_pods() && Selector::from_map(&self.spec.selector).matches(Some(labels))
     }
 
     /// Whether the built-in load balancer serves the Service at the nodes' addresses.

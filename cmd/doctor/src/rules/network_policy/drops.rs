@@ -93,8 +93,7 @@ fn explain<'a>(
 
 fn services_of<'a>(index: &Index<'a>, pod: &'a Pod, drop: &PolicyDrop) -> impl Iterator<Item = &'a Service> {
     index.cluster.services.in_namespace(pod.namespace()).filter(move |service| {
-        service.selects_pods()
-            && service.spec.selector.iter().all(|(key, value)| pod.metadata.labels.get(key) == Some(value))
+        service.selects(&pod.metadata.labels)
             && service.spec.ports.iter().any(|port| pod.port_number(&port.target(), &port.protocol) == Some(drop.port))
     })
 }
