@@ -11,7 +11,10 @@ use apiserver::{
     clone::{self, Record},
 };
 use machine::dev::{state::State, workers};
-use node::volumes::backup::protocol::{Entry, Frame, Kind, Summary};
+use node::{
+    files::{Entry, Kind},
+    volume_protocol::{Frame, Summary, write_entry},
+};
 use serde_json::{Value, json};
 
 use super::{
@@ -171,7 +174,7 @@ fn no_path_leads_out_of_a_volume() {
                 xattrs: Vec::new(),
                 version: None,
             };
-            entry.write(&mut io::empty(), &mut stream).unwrap();
+            write_entry(entry, &mut io::empty(), &mut stream).unwrap();
         }
         stream.extend(Frame::End(Summary::default()).encode());
         let mut writer = Writer::new(File::create(dir.join("file")).unwrap()).unwrap();

@@ -11,11 +11,10 @@ use admin_client::AdminClient;
 use flate2::{Compression, bufread::GzDecoder, write::GzEncoder};
 use node::{
     eviction,
+    files::{Entry, Kind},
     paths::Paths,
-    volumes::backup::{
-        protocol::{self, Entry, Frame, Kind, Limits, Request, Restore, Summary},
-        unpack::Unpacker,
-    },
+    volume_protocol::{self, Frame, Limits, Request, Restore, Summary},
+    volumes::backup::unpack::Unpacker,
 };
 use operations::{
     backup::{grouping::was_created, hook_admission, manifest::SavedVolume},
@@ -81,10 +80,10 @@ fn store(writer: &mut Writer, member: &str, input: &mut dyn Read) -> Result<BTre
     let mut sizes: BTreeMap<OsString, u64> = BTreeMap::new();
     writer.append(member, |out| {
         let mut out = GzEncoder::new(out, Compression::fast());
-        protocol::read_entries(input, &mut |entry, content| {
+        volume_protocol::read_entries(input, &mut |entry, content| {
             let (handle, _) = split_handle(&entry.path);
             *sizes.entry(handle).or_default() += entry.size();
-            entry.write(content, &mut out)
+            volume_protocol::write_entry(entry, content, &mut out)
         })?;
         out.write_all(&Frame::End(Summary::default()).encode())?;
         Ok(out.try_finish()?)
@@ -123,7 +122,7 @@ impl<'a> Restorer<'a> {
                     let added = self.add(volume, unpacker, entry, content);
                     added.map_err(|error| io::Error::other(format!("{}: {error:#}", volume.description)))
                 };
-                Ok(protocol::read_entries(&mut BufReader::new(GzDecoder::new(input)), &mut add)?)
+                Ok(volume_protocol::read_entries(&mut BufReader::new(GzDecoder::new(input)), &mut add)?)
             })?;
         }
         for (volume, unpacker) in unpackers.into_values() {
@@ -135,7 +134,7 @@ impl<'a> Restorer<'a> {
 
     fn unpacker(&self, volume: &Volume) -> Result<Unpacker> {
         let node_dir = self.node_dirs.get(&volume.node).context("its node is not in the file")?;
-        let id = protocol::Volume { handle: volume.handle.clone(), ..protocol::Volume::default() };
+        let id = volume_protocol::Volume { handle: volume.handle.clone(), ..volume_protocol::Volume::default() };
         let request = Restore { volume: id, quota_bytes: volume.quota_bytes, overwrite: false };
         // No pod runs yet that could be evicted.
         let no_thresholds = eviction::Config { hard: BTreeMap::new(), ..eviction::Config::default() };

@@ -5,7 +5,8 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use anyhow::{Result, ensure};
 use clap::{Args, value_parser};
 use node::{
-    image::{CacheSettings, CredentialProviders, Settings},
+    ImageSettings,
+    image::{CacheSettings, CredentialProviders},
     image_gc::Policy,
 };
 
@@ -49,7 +50,7 @@ pub struct Images {
 
 impl Images {
     /// Validates the flags, and reads the credential provider configuration.
-    pub fn settings(&self) -> Result<Settings> {
+    pub fn settings(&self) -> Result<ImageSettings> {
         let (high, low) = (self.image_gc_high_threshold, self.image_gc_low_threshold);
         ensure!(low < high, "--image-gc-low-threshold ({low}) must be less than --image-gc-high-threshold ({high})");
         let providers = match (&self.image_credential_provider_config, &self.image_credential_provider_bin_dir) {
@@ -62,7 +63,7 @@ impl Images {
             max_age.is_none_or(|max_age| max_age > min_age),
             "--image-maximum-gc-age must be greater than --minimum-image-ttl-duration ({min_age:?})"
         );
-        Ok(Settings {
+        Ok(ImageSettings {
             credential_providers: Arc::new(providers),
             gc: Policy { high_threshold_percent: high, low_threshold_percent: low, min_age, max_age },
             cache: self
@@ -86,7 +87,7 @@ mod tests {
         images: Images,
     }
 
-    fn settings(line: &str) -> Result<Settings> {
+    fn settings(line: &str) -> Result<ImageSettings> {
         Command::try_parse_from(["minik8s"].into_iter().chain(line.split_whitespace()))?.images.settings()
     }
 
