@@ -56,11 +56,9 @@ impl Signals {
     }
 }
 
-/// Whether this process ignores a signal.
+/// Whether this process ignores a signal, which must not be a real-time one.
 fn is_ignored(kind: SignalKind) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default();
+    let ignored = procfs::process::Process::myself().and_then(|it| it.stat()).map_or(0, |stat| stat.sigignore);
     // Bit N - 1 of the mask stands for signal N.
     ignored >> (kind.as_raw_value() - 1) & 1 == 1
 }

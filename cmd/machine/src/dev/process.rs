@@ -93,7 +93,6 @@ pub async fn stop(data_dir: &Path) -> Result<bool> {
 
 /// Returns the parent of a process that has not exited.
 fn live_parent(pid: i32) -> Option<i32> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-    if field("State:")?.starts_with('Z') { None } else { field("PPid:")?.parse().ok() }
+    let stat = procfs::process::Process::new(pid).ok()?.stat().ok()?;
+    (stat.state != 'Z').then_some(stat.ppid)
 }
