@@ -6,6 +6,7 @@ use std::{
 };
 
 use reqwest::StatusCode;
+use utils::OpaqueError;
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -58,12 +59,10 @@ pub enum Cause {
     #[error("the snapshot is encrypted: set --passphrase-file")]
     NeedsPassphrase,
     #[error(transparent)]
-    Repository(#[from] backup::Error),
-    #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
     Json(#[from] serde_json::Error),
-    /// The error of another crate, on which no engine decides.
+    /// The error of another crate. See [`Error::library_cause`].
     #[error(transparent)]
     Library(Box<dyn std::error::Error + Send + Sync>),
 }
@@ -79,6 +78,12 @@ impl Error {
 
     pub fn kind(&self) -> &Cause {
         &self.cause
+    }
+
+    /// The error of another crate, if the cause is an `E`.
+    pub fn library_cause<E: std::error::Error + 'static>(&self) -> Option<&E> {
+        let Cause::Library(error) = self.kind() else { return None };
+        error.downcast_ref()
     }
 
     /// Adds the step that has failed because of this error.
@@ -152,6 +157,13 @@ impl From<nix::Error> for Cause {
     }
 }
 
+/// For the components' errors. This crate does not depend on the components, so that it compiles beside them.
+impl<E: OpaqueError<Cause>> From<E> for Cause {
+    fn from(error: E) -> Cause {
+        Cause::Library(Box::new(error))
+    }
+}
+
 macro_rules! library_errors {
     ($($error:ty),* $(,)?) => {$(
         impl From<$error> for Cause {
@@ -164,18 +176,11 @@ macro_rules! library_errors {
 
 // The common ones. Others go through `Error::library`.
 library_errors!(
-    apiserver::Error,
-    apiserver::clone::Error,
     client::Error,
     client::api_reader::ResponseError,
     input::Error,
     input::kubeconfig::Error,
-    netdata::Error,
-    node::Error,
-    node::volumes::local::Error,
-    node::image::ImageError,
     reqwest::Error,
-    store::Error,
     std::num::ParseIntError,
     std::num::TryFromIntError,
     std::array::TryFromSliceError,
@@ -228,6 +233,19 @@ macro_rules! ensure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn opaque_error_keeps_its_message_and_its_type() {
+        #[derive(Debug, PartialEq, thiserror::Error)]
+        #[error("locked")]
+        struct Locked;
+        impl<T> OpaqueError<T> for Locked {}
+
+        let error = Error::from(Locked).context("open the store");
+        assert_eq!(error.to_string(), "open the store: locked");
+        assert_eq!(error.library_cause::<Locked>(), Some(&Locked));
+        assert!(error.library_cause::<io::Error>().is_none());
+    }
 
     #[test]
     fn cause_survives_the_steps_around_it() {
