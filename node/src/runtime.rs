@@ -2,7 +2,8 @@
 //!
 //! - API: `types`, `error`, `sandbox`, `container`, `exec`, `freeze`, `readings`, `shim_client`, `shim_template`,
 //!   `self_test`
-//! - OCI config: `oci` (pure), `cdi_specs`, `cdi_edits`, `apparmor`, `seccomp`, `user`, `sysctl`, `mount_points`
+//! - OCI config: `bundle`, `oci` (pure), `cdi_specs`, `cdi_edits`, `apparmor`, `seccomp`, `user`, `sysctl`,
+//!   `mount_points`
 //! - Host: `rootfs`, `pod_cgroups`, `device_filter`, `device_mounts`, `features`, `id_pool`, `sealed_exe`,
 //!   `seccomp_cache`, `image_volumes`
 //! - RuntimeClasses: `handlers`, `external_mounts`, `nvidia`
@@ -12,6 +13,7 @@
 //! components.
 
 mod apparmor;
+mod bundle;
 mod cdi_edits;
 pub(crate) mod cdi_specs;
 mod container;

@@ -1,4 +1,4 @@
-//! Container lifecycle: prepares OCI bundles and sends requests to the shim.
+//! Container lifecycle: creates and removes containers by requests to the shim.
 
 use std::{
     collections::BTreeMap,
@@ -8,30 +8,21 @@ use std::{
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::LinuxContainerUser;
-use nix::mount::MsFlags;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Edits, Error, Runtime, Seccomp, cdi_specs,
-    device_filter::{DeviceGuard, attach_filter},
-    device_mounts, external_mounts,
-    features::host_devices,
-    image_volumes, mount_points, nvidia, oci, rootfs,
+    Error, Runtime,
+    bundle::NewBundle,
+    rootfs,
     sandbox::remove_dir,
-    seccomp, shim_client,
+    shim_client,
     types::{ContainerId, ContainerSpec, ContainerState, ImageMount, WritableTree},
-    user,
-    user::UserError,
 };
 use crate::{
-    host,
-    host::{id_map, mounts, selinux},
-    image::{Image, LeaseHolder, Root},
+    host::mounts,
+    image::LeaseHolder,
     paths::component,
-    protocol::{
-        BIND_SOURCES_FILE, Create, Exit, Request, RunState, SECCOMP_FILTER_FILE, SandboxSpec, ShimResponse, read_exit,
-        user_namespace_path,
-    },
+    protocol::{Create, Exit, Request, RunState, ShimResponse, read_exit},
     util::{blocking::in_place, crashes},
 };
 
@@ -47,7 +38,7 @@ pub(super) const RECORD_FILE: &str = "container.json";
 pub(super) struct ContainerRecord {
     pub name: String,
     pub attempt: u32,
-    image: String,
+    pub image: String,
     pub cgroup: String,
 }
 
@@ -94,7 +85,10 @@ impl Runtime {
         let work = async {
             let (runtime, spec, task_id) = (self.clone(), spec.clone(), id.clone());
             let cgroup = create.cgroup.clone();
-            let prepare = move || runtime.prepare(&sandbox, &spec, &task_id, &cgroup, target_pid);
+            let prepare = move || {
+                NewBundle { runtime: &runtime, sandbox: &sandbox, id: &task_id, cgroup: &cgroup, target_pid }
+                    .prepare(&spec)
+            };
             crashes::spawn_blocking(prepare)
                 .await
                 .map_err(|e| Error::io("prepare", &bundle)(io::Error::other(e)))??;
@@ -136,164 +130,6 @@ impl Runtime {
             let message = format!("target container {name} is not running");
             Error::Invalid { subject: id.to_string(), message }
         })
-    }
-
-    /// Prepares the bundle: mounts the rootfs and writes the config.
-    fn prepare(
-        &self,
-        sandbox: &SandboxSpec,
-        spec: &ContainerSpec,
-        id: &ContainerId,
-        cgroup: &str,
-        target_pid: Option<i32>,
-    ) -> Result<(), Error> {
-        let invalid = |message: String| Error::Invalid { subject: id.to_string(), message };
-        let profile = match &spec.security.seccomp {
-            Seccomp::Profile(path) => Some(seccomp::read(path).map_err(Error::io("read the seccomp profile", path))?),
-            Seccomp::Unspecified | Seccomp::RuntimeDefault | Seccomp::Unconfined => None,
-        };
-        let apparmor_profile = self.apply_security_modules(id, spec)?;
-        check_mount_propagation(spec)?;
-        let bundle = self.bundle(id);
-        let target = bundle.join("rootfs");
-        fs::create_dir_all(&target).map_err(Error::io("create directory", &target))?;
-        // Block garbage collection until the image is leased.
-        let images = &self.inner.images;
-        let gc_guard = images.block_gc()?;
-        let image = &*spec.image;
-        if !images.is_complete(image) {
-            return Err(Error::NoImage(image.id.clone()));
-        }
-        let local = id.local_name();
-        let holder = LeaseHolder { pod_uid: &id.pod_uid, container: &local };
-        images.acquire_lease(holder, format!("{}/{}", sandbox.namespace, sandbox.name), image)?;
-        drop(gc_guard);
-        let record = ContainerRecord {
-            name: spec.name.clone(),
-            attempt: spec.attempt,
-            image: image.id.clone(),
-            cgroup: cgroup.to_owned(),
-        };
-        write_json(&bundle.join(RECORD_FILE), &record)?;
-        let privileged = spec.security.privileged;
-        self.mount_rootfs(sandbox, id, image, privileged, &target)
-            .map_err(Error::io("mount the root file system", &target))?;
-        let root = Root::open(&target).map_err(Error::io("open", &target))?;
-        let container_description =
-            format!("(pod: \"{}_{}({})\", container: {})", sandbox.name, sandbox.namespace, sandbox.uid, spec.name);
-        let mut user = user::resolve(&root, &image.config.user, &spec.user).map_err(|error| match error {
-            // The kubelet itself checks only `runAsNonRoot`, so this one is a `CreateContainerError`.
-            UserError::Unknown(message) => Error::io("find the user of", &id.name)(io::Error::other(message)),
-            UserError::Root(message) => invalid(format!("{message} {container_description}")),
-        })?;
-        let cwd = oci::working_dir(spec, &image.config);
-        // Create a missing working directory, as other runtimes do. Start reports any failure.
-        let _ = rootfs::make_dirs(&root, &cwd, sandbox.id_range);
-        let devices = if privileged { host_devices() } else { Vec::new() };
-        let mut edits = device_edits(sandbox, spec, image).map_err(invalid)?;
-        let nodes = edits.nodes().map_err(invalid)?;
-        edits.mounts.extend(device_mounts::create(&bundle, &nodes).map_err(Error::io("create devices in", &bundle))?);
-        // An external runtime attaches its own filter.
-        if self.inner.host_features.device_guard == DeviceGuard::Filter
-            && !privileged
-            && sandbox.external_runtime.is_none()
-        {
-            let group = self.inner.host_features.cgroups.unified_dir(cgroup);
-            group
-                .and_then(|dir| attach_filter(&dir, &nodes))
-                .map_err(Error::io("attach the device filter for", id.to_string()))?;
-        }
-        self.prepare_container_cgroup(id, cgroup, &spec.resources)?;
-
-        let mut mounts = mount_points::resolve_mounts(&root, &spec.mounts).map_err(invalid)?;
-        if host::isolation::is_rootless() && mounts.iter().any(|mount| mount.container_path == Path::new("/dev")) {
-            // A user cannot create its mount point in the host's /dev.
-            mounts.retain(|mount| mount.container_path != Path::new(oci::TERMINATION_LOG));
-        }
-        if let Some(passwd) = mount_points::read_mounted(&root, &mounts, "/etc/passwd".as_ref(), user::MAX_FILE_BYTES) {
-            user.home = user::home_in(&String::from_utf8_lossy(&passwd), user.uid);
-        }
-        let volumes_dir = self.writable_dir(id).join("volumes");
-        let volumes = image_volumes::create(&root, &image.config, &mounts, &volumes_dir, sandbox.id_range);
-        mounts.extend(volumes.map_err(Error::io("copy the image's VOLUME paths to", &volumes_dir))?);
-        let mut security = spec.security.clone();
-        if security.seccomp == Seccomp::Unspecified && self.inner.config.disable_default_seccomp {
-            security.seccomp = Seccomp::Unconfined;
-        }
-        let spec = &ContainerSpec { mounts, edits, security, ..spec.clone() };
-        if sandbox.user_namespace {
-            oci::user_namespace::check(spec, &user).map_err(invalid)?;
-        } else {
-            check_ids_are_mapped(&user).map_err(invalid)?;
-        }
-        mount_points::make_working_dir(&spec.mounts, &cwd);
-        let host_hostname = sandbox.host_network.then(|| host::info::read("/proc/sys/kernel/hostname"));
-        let mut config = oci::config(&oci::OciInput {
-            sandbox,
-            hostname: host_hostname.as_deref().unwrap_or(&sandbox.hostname),
-            pod_dir: &self.pod_dir(&id.pod_uid),
-            spec,
-            image: &image.config,
-            user: &user,
-            rootfs: &target,
-            cgroup,
-            host_features: &self.inner.host_features,
-            devices: &devices,
-            profile: profile.as_ref(),
-            apparmor_profile: apparmor_profile.as_deref(),
-            target_pid,
-        })
-        .map_err(invalid)?;
-        spec.edits.apply(&nodes, &mut config).map_err(invalid)?;
-        if sandbox.external_runtime.is_some() {
-            external_mounts::adapt(&mut config);
-        } else if let Some(default_profile) = config["linux"].get("seccomp").filter(|_| profile.is_none()) {
-            let program = self.inner.seccomp_cache.program(default_profile);
-            let program = program.map_err(Error::io("compile the seccomp profile of", id.to_string()))?;
-            let file = bundle.join(SECCOMP_FILTER_FILE);
-            fs::write(&file, program).map_err(Error::io("write", &file))?;
-        }
-        if let Some(ids) = sandbox.id_range {
-            write_json(&bundle.join(BIND_SOURCES_FILE), &oci::user_namespace::apply(&mut config, ids, spec, &bundle))?;
-        }
-        write_json(&bundle.join("config.json"), &config)
-    }
-
-    fn mount_rootfs(
-        &self,
-        sandbox: &SandboxSpec,
-        id: &ContainerId,
-        image: &Image,
-        privileged: bool,
-        target: &Path,
-    ) -> io::Result<()> {
-        let scratch_dir = self.writable_dir(id);
-        let mut layers = self.inner.images.layer_dirs(image);
-        if layers.is_empty() {
-            // An overlay needs a lower directory.
-            layers.push(scratch_dir.join("empty"));
-            fs::create_dir_all(&layers[0])?;
-        }
-        let flags = if self.inner.host_features.needs_nodev(privileged) { MsFlags::MS_NODEV } else { MsFlags::empty() };
-        if let Some(ids) = sandbox.id_range {
-            let namespace = user_namespace_path(&self.pod_dir(&id.pod_uid));
-            return rootfs::mount_id_mapped_overlay(&layers, &scratch_dir, target, flags, &namespace, ids);
-        }
-
-        rootfs::mount_overlay(&layers, &scratch_dir, target, flags)
-    }
-
-    /// Returns the container's AppArmor profile, or fails if the host cannot confine the container as it asks. Admission
-    /// does not see ephemeral containers that are added to a running pod.
-    fn apply_security_modules(&self, id: &ContainerId, spec: &ContainerSpec) -> Result<Option<String>, Error> {
-        let security = &spec.security;
-        if security.needs_selinux_label
-            && let Some(reason) = selinux::mode().label_refusal()
-        {
-            let message = format!("cannot apply seLinuxOptions: {reason}");
-            return Err(Error::Invalid { subject: id.to_string(), message });
-        }
-        self.inner.apparmor.prepare(security).map_err(Error::io("apply the AppArmor profile of", &id.name))
     }
 
     pub async fn start(&self, id: &ContainerId) -> Result<(), Error> {
@@ -432,33 +268,6 @@ impl Runtime {
     pub(super) fn bundle(&self, id: &ContainerId) -> PathBuf {
         self.pod_dir(&id.pod_uid).join("containers").join(id.local_name())
     }
-}
-
-/// Fails for a Bidirectional mount that cannot propagate to the host.
-fn check_mount_propagation(spec: &ContainerSpec) -> Result<(), Error> {
-    for mount in &spec.mounts {
-        mount_points::check_propagation(mount)
-            .map_err(Error::io("set mountPropagation: Bidirectional for", &mount.host_path))?;
-    }
-    Ok(())
-}
-
-fn check_ids_are_mapped(user: &user::User) -> Result<(), String> {
-    id_map::UIDS.check("runAsUser", user.uid)?;
-    id_map::GIDS.check("runAsGroup", user.gid)?;
-    user.additional_gids.iter().try_for_each(|gid| id_map::GIDS.check("fsGroup or supplemental group", *gid))
-}
-
-/// Returns the CDI edits for the container's allocated devices, and for those that the `nvidia` handler adds.
-fn device_edits(sandbox: &SandboxSpec, spec: &ContainerSpec, image: &Image) -> Result<Edits, String> {
-    let mut edits = spec.edits.clone();
-    if sandbox.runtime_handler == nvidia::HANDLER && sandbox.external_runtime.is_none() {
-        let gpus = cdi_specs::edits(&nvidia::requested_devices(spec, &image.config)?);
-        edits.extend(gpus.map_err(|error| {
-            format!("{error}: check NVIDIA_VISIBLE_DEVICES, and run `nvidia-ctk cdi generate` on the node")
-        })?);
-    }
-    Ok(edits)
 }
 
 fn records(pod_dir: &Path) -> Vec<ContainerRecord> {
