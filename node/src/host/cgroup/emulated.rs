@@ -209,9 +209,6 @@ mod tests {
 
     #[test]
     fn orphan_is_frozen_measured_and_killed_with_its_container() {
-        if !nix::unistd::geteuid().is_root() {
-            return;
-        }
         let dir = tempfile::tempdir().unwrap();
         let cgroups = Cgroups::emulated(dir.path());
         let mut command = Command::new("unshare");
