@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use procfs::{FromRead, process::Stat};
+
 /// `USER_HZ` is 100 on every supported architecture.
 const TICKS_PER_SECOND: f64 = 100.0;
 
@@ -13,15 +15,12 @@ pub struct Usage {
 impl Usage {
     /// Returns `None` if `/proc` cannot be read.
     pub fn read() -> Option<Usage> {
-        let stat = fs::read_to_string("/proc/self/stat").ok()?;
-        // Fields are numbered from 1: 14 is utime and 15 is stime. Field 2 is the program's name in parentheses,
-        // which may contain spaces, so counting starts after it, at field 3.
-        let field = |nth: usize| stat.rsplit_once(") ")?.1.split(' ').nth(nth - 3)?.parse::<f64>().ok();
+        let stat = Stat::from_file("/proc/self/stat").ok()?;
         // `stat` counts memory in pages, whose size differs between kernels. `status` counts it in KiB.
         let status = fs::read_to_string("/proc/self/status").ok()?;
         let resident_kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next())?;
         Some(Usage {
-            cpu_seconds: (field(14)? + field(15)?) / TICKS_PER_SECOND,
+            cpu_seconds: (stat.utime + stat.stime) as f64 / TICKS_PER_SECOND,
             resident_bytes: resident_kib.parse::<f64>().ok()? * 1024.0,
         })
     }

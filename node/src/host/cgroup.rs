@@ -29,6 +29,7 @@ use nix::{
     },
     unistd::Pid,
 };
+use procfs::process::MountInfo;
 pub use resources::Resources;
 pub use usage::Usage;
 
@@ -91,7 +92,8 @@ struct Freezer {
 
 impl Cgroups {
     pub fn detect() -> io::Result<Cgroups> {
-        let mut mounted = Self::parse(&fs::read_to_string("/proc/self/mountinfo")?);
+        // The paths of other mounts may hold any bytes.
+        let mut mounted = Self::parse(&String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?));
         if isolation::is_rootless()
             && let Some(mount) = statfs(MOUNT_POINT).ok().filter(|it| it.filesystem_type() == CGROUP2_SUPER_MAGIC)
         {
@@ -112,19 +114,17 @@ impl Cgroups {
 
     fn parse(mountinfo: &str) -> Cgroups {
         let mut hierarchies: Vec<Hierarchy> = Vec::new();
-        for line in mountinfo.lines() {
-            let Some((left, right)) = line.split_once(" - ") else { continue };
-            let Some(mount) = left.split(' ').nth(4) else { continue };
-            let mut right = right.split(' ');
-            let (kind, options) = (right.next().unwrap_or_default(), right.nth(1).unwrap_or_default());
-            let controllers = match kind {
+        for mount in mountinfo.lines().filter_map(|line| MountInfo::from_line(line).ok()) {
+            let controllers = match mount.fs_type.as_str() {
                 "cgroup2" => Vec::new(),
-                "cgroup" => options.split(',').filter(|o| !is_mount_option(o)).map(str::to_owned).collect(),
+                "cgroup" => v1_controllers(&mount),
                 _ => continue,
             };
-            let hierarchy = Hierarchy { mount: PathBuf::from(mount), controllers };
+            let hierarchy = Hierarchy { mount: mount.mount_point, controllers };
             // The same hierarchy may be mounted again elsewhere; the first is the system's own.
-            if mount.starts_with(MOUNT_POINT) && !hierarchies.iter().any(|h| h.controllers == hierarchy.controllers) {
+            if hierarchy.mount.starts_with(MOUNT_POINT)
+                && !hierarchies.iter().any(|h| h.controllers == hierarchy.controllers)
+            {
                 hierarchies.push(hierarchy);
             }
         }
@@ -349,6 +349,16 @@ impl Cgroups {
 /// Returns the v2 cgroup in a `/proc/PID/cgroup`, unless the process has left `parent` and its limits.
 fn unified_cgroup_below<'a>(parent: &str, memberships: &'a str) -> Option<&'a str> {
     memberships.lines().find_map(|line| line.strip_prefix("0::")).filter(|path| Path::new(path).starts_with(parent))
+}
+
+fn v1_controllers(mount: &MountInfo) -> Vec<String> {
+    let options = mount.super_options.iter().map(|(name, value)| match value {
+        Some(value) => format!("{name}={value}"),
+        None => name.clone(),
+    });
+    let mut controllers: Vec<String> = options.filter(|option| !is_mount_option(option)).collect();
+    controllers.sort_unstable();
+    controllers
 }
 
 fn is_mount_option(option: &str) -> bool {

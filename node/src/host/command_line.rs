@@ -2,6 +2,8 @@
 
 use std::{fs, io, ops::Range, os::unix::fs::FileExt};
 
+use procfs::{FromRead, process::Stat};
+
 /// Replaces the contents of `/proc/self/cmdline`: arguments that each end with NUL. It cannot grow.
 pub fn overwrite(arguments: &[u8]) -> io::Result<()> {
     let range = address_range()?;
@@ -18,11 +20,8 @@ pub fn overwrite(arguments: &[u8]) -> io::Result<()> {
 
 /// Returns `arg_start` and `arg_end` of proc_pid_stat(5).
 fn address_range() -> io::Result<Range<u64>> {
-    let text = fs::read_to_string("/proc/self/stat")?;
+    let stat = Stat::from_file("/proc/self/stat").map_err(io::Error::other)?;
     let unreadable = || io::Error::new(io::ErrorKind::InvalidData, "no arguments in /proc/self/stat");
-    // Field 2, the command name, may contain spaces. Field 3 follows its closing parenthesis.
-    let (_, rest) = text.rsplit_once(')').ok_or_else(unreadable)?;
-    let field = |number: usize| rest.split_whitespace().nth(number - 3)?.parse().ok();
-    let (start, end) = field(48).zip(field(49)).ok_or_else(unreadable)?;
+    let (start, end) = stat.arg_start.zip(stat.arg_end).ok_or_else(unreadable)?;
     Ok(start..end)
 }

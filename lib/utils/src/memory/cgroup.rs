@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use procfs::process::MountInfo;
+
 /// Returns the lowest limit of this process's memory cgroup and its ancestors. `read` returns a file's text.
 pub fn limit_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let memberships = read(Path::new("/proc/self/cgroup"))?;
@@ -11,7 +13,7 @@ pub fn limit_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
         [Version::V1, Version::V2].into_iter().find_map(|version| Some((version, version.cgroup(&memberships)?)))?;
     // A later mount covers an earlier one at the same place.
     let mount = mountinfo.lines().rev().find_map(|line| version.mount(line, cgroup))?;
-    let dirs = mount.cgroup_dir.ancestors().take_while(|dir| dir.starts_with(mount.point));
+    let dirs = mount.cgroup_dir.ancestors().take_while(|dir| dir.starts_with(&mount.point));
     dirs.filter_map(|dir| version.limit_bytes(dir, &read)).min()
 }
 
@@ -22,8 +24,8 @@ enum Version {
 }
 
 /// A mount of the hierarchy with the memory controller.
-struct Mount<'a> {
-    point: &'a Path,
+struct Mount {
+    point: PathBuf,
     cgroup_dir: PathBuf,
 }
 
@@ -41,21 +43,18 @@ impl Version {
     }
 
     /// Parses a line of `/proc/self/mountinfo`, if its mount shows `cgroup`. A container may see only a subtree.
-    fn mount<'a>(self, line: &'a str, cgroup: &Path) -> Option<Mount<'a>> {
-        let (mount, file_system) = line.split_once(" - ")?;
-        let mut file_system = file_system.split(' ');
+    fn mount(self, line: &str, cgroup: &Path) -> Option<Mount> {
+        let mount = MountInfo::from_line(line).ok()?;
         let is_match = match self {
-            Version::V1 => file_system.next()? == "cgroup" && lists_memory(file_system.nth(1)?),
-            Version::V2 => file_system.next()? == "cgroup2",
+            Version::V1 => mount.fs_type == "cgroup" && mount.super_options.contains_key("memory"),
+            Version::V2 => mount.fs_type == "cgroup2",
         };
-        let mut fields = mount.split(' ');
-        let root = fields.nth(3)?;
-        let point = Path::new(fields.next()?);
         // Containers' own mounts are in the table too, and may show a part of the hierarchy only.
-        if !is_match || !point.starts_with("/sys/fs/cgroup") {
+        if !is_match || !mount.mount_point.starts_with("/sys/fs/cgroup") {
             return None;
         }
-        Some(Mount { point, cgroup_dir: point.join(cgroup.strip_prefix(root).ok()?) })
+        let cgroup_dir = mount.mount_point.join(cgroup.strip_prefix(&mount.root).ok()?);
+        Some(Mount { point: mount.mount_point, cgroup_dir })
     }
 
     fn limit_bytes(self, dir: &Path, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {

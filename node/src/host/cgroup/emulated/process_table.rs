@@ -8,6 +8,8 @@ use std::{
     time::Duration,
 };
 
+use procfs::{FromRead, process::Stat};
+
 use crate::host::cgroup::Usage;
 
 /// The unit of CPU times in `/proc` (`USER_HZ`).
@@ -31,7 +33,7 @@ impl ProcessTable {
             let pid = dir.file_name()?.to_str()?.parse().ok()?;
             // A main thread that has exited has no namespaces, while other threads may run on.
             let namespace = namespace_of(&dir).or_else(|| threads(pid).find_map(|task| namespace_of(&task)))?;
-            Some(Process { pid, parent: Stat::read(&dir)?.parent, namespace })
+            Some(Process { pid, parent: read_stat(&dir)?.ppid, namespace })
         };
         ProcessTable(entries("/proc".into()).filter_map(process).collect())
     }
@@ -55,7 +57,7 @@ impl ProcessTable {
 
 /// Whether every thread of a process is stopped or has exited.
 pub fn is_stopped(pid: i32) -> bool {
-    threads(pid).filter_map(|task| Stat::read(&task)).all(|stat| matches!(stat.state, 'T' | 't' | 'Z' | 'X'))
+    threads(pid).filter_map(|task| read_stat(&task)).all(|stat| matches!(stat.state, 'T' | 't' | 'Z' | 'X'))
 }
 
 /// Adds up CPU time, threads and anonymous memory. The processes of a container mostly map the same files and shared
@@ -64,44 +66,25 @@ pub fn usage(processes: &[Process]) -> Usage {
     let mut usage = Usage::default();
     for process in processes {
         let dir = PathBuf::from(format!("/proc/{}", process.pid));
-        let Some(stat) = Stat::read(&dir) else { continue };
+        let Some(stat) = read_stat(&dir) else { continue };
         let status = read_lossy(&dir.join("status"));
         let bytes = |name| utils::memory::parse_meminfo(&status, name).unwrap_or(0);
-        usage.cpu += stat.cpu;
-        usage.pids += stat.threads;
+        usage.cpu += cpu_time(&stat);
+        usage.pids += u64::try_from(stat.num_threads).unwrap_or(0);
         usage.rss_bytes += bytes("RssAnon");
         usage.cache_bytes = usage.cache_bytes.max(bytes("RssFile") + bytes("RssShmem"));
     }
     usage
 }
 
-/// Fields of `/proc/PID/stat`.
-#[derive(Debug, PartialEq, Eq)]
-struct Stat {
-    state: char,
-    parent: i32,
-    /// Including the children that it has reaped.
-    cpu: Duration,
-    threads: u64,
+fn read_stat(task: &Path) -> Option<Stat> {
+    Stat::from_file(task.join("stat")).ok()
 }
 
-impl Stat {
-    fn read(task: &Path) -> Option<Stat> {
-        Stat::parse(&read_lossy(&task.join("stat")))
-    }
-
-    fn parse(text: &str) -> Option<Stat> {
-        let (_pid_and_name, rest) = text.rsplit_once(") ")?;
-        // Numbered as in proc_pid_stat(5).
-        let field = |number: usize| rest.split(' ').nth(number - 3);
-        let ticks: u64 = (14..=17).filter_map(|number| field(number)?.parse::<u64>().ok()).sum();
-        Some(Stat {
-            state: field(3)?.parse().ok()?,
-            parent: field(4)?.parse().ok()?,
-            cpu: Duration::from_millis(ticks * TICK_MILLIS),
-            threads: field(20)?.parse().ok()?,
-        })
-    }
+/// Including the children that the process has reaped.
+fn cpu_time(stat: &Stat) -> Duration {
+    let ticks = (stat.utime + stat.stime).saturating_add_signed(stat.cutime + stat.cstime);
+    Duration::from_millis(ticks * TICK_MILLIS)
 }
 
 /// A process chooses its name, which may hold any bytes.
@@ -130,7 +113,10 @@ mod tests {
 
     #[test]
     fn process_name_cannot_forge_fields() {
-        let stat = Stat::parse("7 (a) T 1 (b) R 5 7 7 0 -1 4194304 90 0 0 0 10 20 30 40 20 0 3 0 99");
-        assert_eq!(stat, Some(Stat { state: 'R', parent: 5, cpu: Duration::from_secs(1), threads: 3 }));
+        let fields = format!("R 5 7 7 0 -1 4194304 90 0 0 0 10 20 30 40 20 0 3{}\n", " 0".repeat(32));
+        let task = tempfile::tempdir().unwrap();
+        fs::write(task.path().join("stat"), [b"7 (\xff) T 1 (b) ".as_slice(), fields.as_bytes()].concat()).unwrap();
+        let stat = read_stat(task.path()).unwrap();
+        assert_eq!((stat.state, stat.ppid, cpu_time(&stat), stat.num_threads), ('R', 5, Duration::from_secs(1), 3));
     }
 }
