@@ -421,7 +421,8 @@ mod tests {
 
     #[test]
     fn exec_inherits_container_process() {
-        let config = json!({"process": {"env": ["A=1"], "cwd": "/", "user": {"uid": 7}, "capabilities": {"bounding": ["CAP_CHOWN"]}}});
+        let config = json!({"process": {"env": ["A=1"], "cwd": "/", "user": {"uid": 7},
+            "capabilities": {"bounding": ["CAP_CHOWN"]}}});
         let process =
             exec_process(config["process"].clone(), &["ls".to_owned()], &[("A".to_owned(), "2".to_owned())], false);
         assert_eq!(

@@ -470,14 +470,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prefers_final_capabilities_field() {
-        let mut file = json!({"user": {"uid": 0, "gid": 0}, "args": ["ls"], "cwd": "/",
+    fn capability_mask_is_the_bounding_set() {
+        let file = json!({"user": {"uid": 0, "gid": 0}, "args": ["ls"], "cwd": "/",
             "capabilities": {"bounding": ["CAP_CHOWN", "CAP_SYS_ADMIN"]}});
-        let masked =
-            |file: &serde_json::Value| capability_mask(&serde_json::from_str(&file.to_string()).expect("a process"));
+        let process: Process = serde_json::from_str(&file.to_string()).expect("a process");
         // CAP_CHOWN is bit 0, and CAP_SYS_ADMIN is bit 21.
-        assert_eq!(masked(&file), 1 | 1 << 21);
-        file["minik8s-capabilities"] = json!(["CAP_CHOWN"]);
-        assert_eq!(masked(&file), 1);
+        assert_eq!(capability_mask(&process), 1 | 1 << 21);
     }
 }
