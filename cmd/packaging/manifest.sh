@@ -6,8 +6,8 @@
 . "$(dirname "$0")/lib.sh"
 out=${1:?usage: manifest.sh DIR}
 
-# The oldest version that `minik8s upgrade` may start from. Earlier ones have no updater.
-readonly UPGRADES_FROM=0.2.0
+# The oldest version that `minik8s upgrade` may start from.
+readonly UPGRADES_FROM=0.3.0
 readonly DATA_FORMAT_SOURCE=apiserver/src/cluster/snapshot/archive.rs
 
 kubernetes=$(<"$repository/lib/api/data/kubernetes-version")

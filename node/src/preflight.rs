@@ -3,11 +3,13 @@
 //!
 //! - `syscalls`, `cgroups`, `nft_version`, `ports`, `k3s`: one kind of check each
 //! - `report`: what `minik8s check` adds to the checks of a start; `trial`: the container that it runs
-//! - `upgrade`: whether this release would start the pods that the node runs
+//! - `upgrade`: whether this release would start the pods that the node runs; `old_pods`: whether it can take
+//!   them over
 
 mod cgroups;
 mod k3s;
 mod nft_version;
+mod old_pods;
 mod ports;
 mod report;
 mod syscalls;
@@ -20,6 +22,7 @@ use netdata::{
     Family,
     preflight::{self as network, KernelFeature},
 };
+pub use old_pods::check_old_pods;
 pub use report::{check_user_namespaces, report};
 use rustix::{
     fs::{Dir, FileType},
@@ -121,8 +124,8 @@ pub fn check_cgroup_controllers(data_dir: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Fails for a new node whose kernel or `nft` rejects the rules of some Services. Earlier releases ran such a node, so
-/// one that has joined only logs it. Must follow [`check`].
+/// Fails for a new node whose kernel or `nft` rejects the rules of some Services. One that has joined may run
+/// pods, so it only logs it. Must follow [`check`].
 pub fn check_service_rules(data_dir: &Path) -> Result<(), Error> {
     let Some(rules) = cached_checks().iter().find(|row| row.name == SERVICE_RULES) else { return Ok(()) };
     match &rules.state {

@@ -1,4 +1,5 @@
-//! `minik8s upgrade-check`: reads the configuration of a running server or agent as its next start would.
+//! `minik8s upgrade-check`: reads the configuration of a running server or agent as its next start would, and
+//! checks that this binary can take over its pods.
 
 use std::{
     ffi::OsString,

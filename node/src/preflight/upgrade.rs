@@ -9,7 +9,7 @@ use netdata::{
     preflight::{self as network, KernelFeature},
 };
 
-use super::{Requirement, cgroups, kernel_requirement};
+use super::{Requirement, cgroups, check_old_pods, kernel_requirement};
 use crate::{
     Config, Error,
     host::isolation,
@@ -18,8 +18,9 @@ use crate::{
     util::pod_object::is_terminal,
 };
 
-/// Fails if a new pod like one of the node's would not start. Blocks.
+/// Fails if this release cannot take over the node's pods, or a new pod like one of them would not start. Blocks.
 pub fn check_running_pods(config: &Config) -> Result<(), Error> {
+    check_old_pods(&config.data_dir, &config.run_dir)?;
     let dir = Paths::new(&config.data_dir).pods();
     let checkpoints = checkpoint::load_all(&dir).map_err(Error::io("list", &dir))?;
     let pods: Vec<Pod> = checkpoints.into_iter().filter_map(|(_, pod)| pod).collect();
