@@ -1,6 +1,6 @@
 //! Sends the requests of `object_store` with reqwest, and keeps the details of a failure, which the library drops.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use object_store::{
     client::{HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService},
 };
 use reqwest::{Body, Client, redirect};
+use rustls::{CertificateError, InvalidMessage};
 use tls_verify::Verifier;
 use tokio::time::timeout;
 
@@ -128,18 +129,42 @@ fn reason(error: reqwest::Error) -> String {
 
 fn root_cause(error: reqwest::Error) -> String {
     let text = causes(&error).last().map(ToString::to_string).unwrap_or_default();
-    if causes(&error).any(|cause| cause.to_string() == "dns error") {
+    if error.is_dns() {
         return format!("its name does not resolve: {text}");
     }
-    let reason = match text.as_str() {
+    let reason = match tls_error(&error).and_then(tls_advice) {
         _ if error.is_timeout() => NO_RESPONSE,
-        text if text.contains("UnknownIssuer") => "its certificate is signed by an unknown authority: set the CA file",
-        text if text.contains("not valid for name") || text.contains("UnsupportedCertVersion") => {
-            "its certificate has no subjectAltName for this host: replace it, or set --s3-skip-ssl-verify \
-             (--etcd-s3-skip-ssl-verify for scheduled snapshots)"
-        }
-        text if text.contains("InvalidContentType") => "it does not use TLS: for plain HTTP, use an http:// URL",
-        text => text.split(" (os error").next().unwrap_or_default(),
+        Some(advice) => advice,
+        None => text.split(" (os error").next().unwrap_or_default(),
     };
     reason.to_owned()
+}
+
+fn tls_error(error: &reqwest::Error) -> Option<&rustls::Error> {
+    let mut cause = causes(error).last()?;
+    // A TLS error is wrapped in one or two I/O errors, which do not expose it as their `source`.
+    while let Some(wrapped) = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+        cause = wrapped;
+    }
+    cause.downcast_ref()
+}
+
+fn tls_advice(error: &rustls::Error) -> Option<&'static str> {
+    const NO_NAME: &str = "its certificate has no subjectAltName for this host: replace it, or set \
+                           --s3-skip-ssl-verify (--etcd-s3-skip-ssl-verify for scheduled snapshots)";
+    match error {
+        rustls::Error::InvalidCertificate(error) => match error {
+            CertificateError::UnknownIssuer => {
+                Some("its certificate is signed by an unknown authority: set the CA file")
+            }
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => Some(NO_NAME),
+            // X.509 v1 has no extensions. rustls has no variant for it, and does not export the type in `Other`.
+            CertificateError::Other(other) if other.to_string() == "UnsupportedCertVersion" => Some(NO_NAME),
+            _ => None,
+        },
+        rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+            Some("it does not use TLS: for plain HTTP, use an http:// URL")
+        }
+        _ => None,
+    }
 }
