@@ -56,7 +56,7 @@ impl NodeClient<'_> {
         self.status_of(handle).await
     }
 
-    /// Fails for a node that knows only the volumes of the local provisioner.
+    /// Fails for a node that knows only the volumes of the local provisioner. See `api::release_0_3_0`.
     pub async fn check_current(&self) -> Result<()> {
         let outdated = || Cause::Refused("its release reads only volumes of the local provisioner: upgrade it".into());
         ensure!(self.version().await? >= volume_protocol::VERSION, outdated());
@@ -72,7 +72,7 @@ impl NodeClient<'_> {
     pub async fn status_of(&self, handle: String) -> Result<Summary> {
         let status = timeout(STALL_TIMEOUT, self.ask(Request::Status { handle })).await;
         let status = status.ok().context("the node does not respond")??;
-        let too_old = || Cause::Refused("the node runs a release before 0.3.0: upgrade it".to_owned());
+        let too_old = || Cause::Refused("the node's release is too old for this command: upgrade it".to_owned());
         ensure!(status.version >= volume_protocol::MIN_VERSION, too_old());
         Ok(status)
     }

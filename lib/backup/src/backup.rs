@@ -46,7 +46,7 @@ pub struct Backup {
     /// The compressed size of the data that no earlier backup had.
     pub added_bytes: u64,
     pub incomplete: bool,
-    /// `None` for a backup of an earlier release.
+    /// `None` for a backup whose description does not list them.
     pub(crate) volumes: Option<Volumes>,
     pub(crate) position: Option<Position>,
     /// It has lost its sequence number, and its time and its revision put it in different places.
@@ -70,7 +70,7 @@ impl Backup {
         self.position.as_ref()?.sequence
     }
 
-    /// See [`StoreVersion::generation`]. `None` for a backup of an earlier release.
+    /// See [`StoreVersion::generation`]. `None` for a backup without a position.
     pub fn generation(&self) -> Option<u64> {
         self.position.as_ref().map(|position| position.store.generation)
     }
@@ -179,7 +179,7 @@ impl Listing {
         Ok(latest)
     }
 
-    /// Fails if `latest` may be the last only because an earlier release made it under a fast clock.
+    /// Fails if `latest` may be the last only because it has no position, and was made under a fast clock.
     pub fn check_date(&self, latest: &Backup, now: Timestamp) -> Result<()> {
         let is_future = |backup: &Backup| backup.time.duration_since(now) > MAX_CLOCK_SKEW;
         let mut ordered_by_time = self.before(latest).take_while(|backup| backup.position.is_none());
@@ -291,7 +291,7 @@ mod tests {
         assert!(listing.latest(Some("a")).is_err() && listing.by_id("a3").is_ok());
     }
 
-    /// Each digit is the generation of a scheduled backup, and `-` is one of an earlier release. They are a day apart.
+    /// Each digit is the generation of a scheduled backup, and `-` is one without a position. They are a day apart.
     fn history(generations: &str) -> Listing {
         let backups = generations.chars().zip(0..).map(|(generation, day): (char, i64)| Backup {
             id: day.to_string(),

@@ -165,7 +165,7 @@ fn relative_link(path: &Path, target: &Path) -> PathBuf {
     up.chain(target.components().skip(shared)).collect()
 }
 
-/// Reverses [`relative_link`]. The links of earlier releases lead through the root of the backup.
+/// Reverses [`relative_link`]. A stored link may also lead through the root of the backup.
 fn resolve_link(path: &Path, link: &Path) -> Option<PathBuf> {
     let levels = link.components().take_while(|part| *part == Component::ParentDir).count();
     let rest: PathBuf = link.components().skip(levels).collect();

@@ -39,6 +39,8 @@ pub enum Error {
     Aborted,
 }
 
+impl<T> utils::OpaqueError<T> for Error {}
+
 impl Error {
     pub(crate) fn missing(object: impl Into<String>) -> Error {
         Error::Damaged { object: object.into(), problem: "is missing" }

@@ -99,7 +99,7 @@ impl Index {
         self.blobs.get(position).filter(|blob| blob.id == *id && blob.kind == kind).map(|_| position)
     }
 
-    /// Also finds a blob under the other type: if a chunk equals a tree, earlier releases stored only one of the two.
+    /// Also finds a blob under the other type: if a chunk equals a tree, a repository may hold only one of the two.
     pub fn locate(&self, id: &Id, kind: BlobType) -> Result<usize> {
         let other = if kind == BlobType::Data { BlobType::Tree } else { BlobType::Data };
         let missing = || Error::Damaged { object: "an index file".to_owned(), problem: "is missing or not valid" };

@@ -6,14 +6,14 @@ use serde_json::Value;
 
 use crate::{Backup, StoreVersion, backup::shorten};
 
-/// A backup's place in its repository. Backups of earlier releases have none.
+/// A backup's place in its repository. A stored backup may have none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Position {
     /// Higher than that of every backup that existed when this one began. `None` if restic has dropped it.
     pub sequence: Option<u64>,
     pub store: StoreVersion,
-    /// The short IDs of the backups without a position that existed when this one began. An earlier release may add
-    /// more of them, during an upgrade or after a downgrade.
+    /// The short IDs of the backups without a position that existed when this one began. More of them may follow
+    /// it in a stored repository.
     pub follows: Vec<String>,
 }
 

@@ -22,7 +22,7 @@ use crate::{
 const CHUNK_SIZE: &str = "16 KiB";
 /// The fastest. For small chunks, the next ones gain little.
 const COMPRESSION_LEVEL: i32 = 1;
-/// For earlier releases, which hold several packs in memory.
+/// For a writer that holds several packs of this size in memory. See `api::release_0_3_0`.
 const PACK_SIZE: &str = "8 MiB";
 
 /// Reads a backup's [`Contents`]. Returns `None` if its files are not those of a backup.

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 
 use crate::{Backup, StoreVersion, Volumes, order::Position, parents::PLACEHOLDER_CTIME};
 
-/// Marks our snapshots for earlier releases. Those of other programs in the same repository are left alone.
+/// Marks our snapshots, also those without a position. Those of other programs in the same repository are left alone.
 const TAG: &str = "minik8s";
-/// Takes the place of [`TAG`], so that an earlier release neither restores nor counts a backup that lacks volumes.
+/// Takes the place of [`TAG`], so that a reader of only that tag neither restores nor counts an incomplete backup.
 const INCOMPLETE_TAG: &str = "minik8s-incomplete";
 pub const SCHEDULED_TAG: &str = "scheduled";
 /// Precedes the description in `excludes`.
@@ -33,7 +33,7 @@ pub fn encode(mut snapshot: SnapshotFile, volumes: &Volumes, position: &Position
     snapshot.tags.add(if volumes.missing.is_empty() { TAG } else { INCOMPLETE_TAG }.to_owned());
     let mut description = volumes.to_description();
     position.add_to_description(&mut description);
-    // 0.3.0 takes unchanged files only from a backup that has this.
+    // After a rollback, a writer takes unchanged files only from a backup that has this. See `api::release_0_3_0`.
     description["placeholderCtime"] = PLACEHOLDER_CTIME.into();
     description["tree"] = json!(snapshot.tree);
     // restic 0.14 also drops the summary.
@@ -86,7 +86,7 @@ pub fn parse(id: &Id, content: &[u8]) -> serde_json::Result<Option<Parsed>> {
 }
 
 impl Backup {
-    /// Whether restic has written it again without its description, as it does with those of 0.3.0.
+    /// Whether restic has written it again without its description, as it does if `excludes` has no copy.
     pub(crate) fn has_lost_description(&self) -> bool {
         self.original.is_some() && self.sequence().is_none()
     }

@@ -11,7 +11,7 @@ use std::{
 use tar::{EntryType, Header};
 
 /// The extended attribute that marks such a file. Its value is the file's size and the position of the map. No file
-/// system accepts the name, so an earlier release fails instead of restoring the archive, and restic skips it.
+/// system accepts the name, so a reader that ignores the mark fails to restore the archive. restic skips it.
 pub const MARK: &str = "minik8s.sparse-file-needs-a-later-release";
 const MEMBER_NAME: &str = "sparse-file";
 const TAR_BLOCK_BYTES: usize = 512;

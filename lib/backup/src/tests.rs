@@ -108,7 +108,7 @@ fn prune(repository: &Repository) -> Result<bool> {
     repository.prune(SignedDuration::ZERO, Timestamp::now())
 }
 
-/// Opens a repository as 0.3.0 does.
+/// Opens a repository with `rustic_core` alone, as a command does after a rollback. See `api::release_0_3_0`.
 fn library(repository: &Repository) -> rustic_core::Repository<OpenStatus> {
     let (session, _) = repository.session(None).unwrap();
     session.library().unwrap().open(&Credentials::Masterkey(repository.master_key.clone())).unwrap()

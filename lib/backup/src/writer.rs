@@ -51,8 +51,8 @@ pub struct Writer {
     parents: Parents,
     backup: NewBackup,
     position: Position,
-    /// The device number of all nodes. Pods cannot know it, so no file equals a tree with nodes: a prune of 0.3.0
-    /// would keep only one of the two blobs.
+    /// The device number of all nodes. Pods cannot know it, so no file equals a tree with nodes: after a rollback,
+    /// a prune would keep only one of the two blobs. See `api::release_0_3_0`.
     salt: u64,
     previous: Option<Entry>,
     pub(crate) limits: Limits,

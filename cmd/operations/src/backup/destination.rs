@@ -13,7 +13,7 @@ use api::cluster_api::{
 };
 use backup::{Location, Repository};
 use k8s_openapi::api::core::v1::ConfigMap;
-use reporting::{Cause, Context, Error, Reporter, Result};
+use reporting::{Context, Error, Reporter, Result};
 use reqwest::{Method, StatusCode};
 use tokio::task::spawn_blocking;
 use utils::{file_system, text::escape};
@@ -25,7 +25,7 @@ pub async fn previous(server: &AdminClient) -> Result<Option<String>> {
     if let Some(last) = last_backup::read(server).await? {
         return Ok(Some(escape(&last.repository)));
     }
-    // That record covers neither incomplete backups nor those of earlier releases.
+    // A cluster can have backups without that record, for example if all of them are incomplete.
     Ok(has_schedule_saved(server).await?.then(|| "its --backup-repository".to_owned()))
 }
 
@@ -90,7 +90,7 @@ pub fn open_or_create(config: &RepositoryConfig, previous: Option<&str>, reporte
 
 /// Returns `None` for errors other than a missing repository.
 fn describe_missing(error: &Error, previous: &str) -> Option<String> {
-    let Cause::Repository(backup::Error::NoRepository(location)) = error.kind() else { return None };
+    let Some(backup::Error::NoRepository(location)) = error.library_cause() else { return None };
     Some(format!(
         "there is no backup repository in {location}, and this cluster has backed up to {previous} before: check the \
          location, and that its file system is mounted"

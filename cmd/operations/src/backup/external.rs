@@ -1,7 +1,7 @@
 //! Plans the backup of external volumes: the PersistentVolumes that are not of the local provisioner. Pure.
 //!
 //! A backup lists each as a stand-in: a local volume of the same name on the node that has read it. A restore that does
-//! not put the data back, as none of release 0.3.0 does, makes a new local volume from that.
+//! not put the data back, or does not know external volumes, makes a new local volume from that.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

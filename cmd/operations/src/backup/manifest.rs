@@ -32,7 +32,7 @@ pub struct Manifest {
     pub server_nodes: Vec<String>,
     /// The APIs whose objects are only in the snapshot, such as those with a failing conversion webhook.
     pub unlisted: Vec<String>,
-    /// Whether `volumes` has the external volumes that were not excluded. A backup of 0.3.0 has none of them.
+    /// Whether `volumes` has the external volumes that were not excluded. Otherwise it has none of them.
     pub lists_external: bool,
     /// See [`Plan::excluded_dirs`](super::grouping::Plan::excluded_dirs).
     pub excluded_dirs: Vec<String>,
@@ -40,7 +40,7 @@ pub struct Manifest {
     pub node_dirs: Vec<SavedVolume>,
     /// The manifests of the servers without a node, in the form of volumes.
     pub server_dirs: Vec<SavedVolume>,
-    /// How many servers the cluster had. 0 for a backup of 0.3.0.
+    /// How many servers the cluster had. 0 if the backup does not say.
     pub servers: usize,
     /// The size of [`OBJECTS_FILE`].
     pub objects_bytes: Option<u64>,
@@ -60,7 +60,7 @@ pub struct SavedVolume {
     pub claim: String,
     /// Its directory in the backup; `None` if the backup has no data of it.
     pub path: Option<PathBuf>,
-    /// The ID of the tree that has the directories of its group. `None` in a backup of 0.3.0.
+    /// The ID of the tree that has the directories of its group. `None` if the backup does not record it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group_tree: Option<String>,
     /// For the manifests of a server without a node, its member ID.

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use reporting::{Cause, Context, Reporter, Result, ensure};
+use reporting::{Context, Reporter, Result, ensure};
 use utils::AtomicFile;
 
 use super::repository::RepositoryConfig;
@@ -35,7 +35,7 @@ pub fn change(
     }
     let old = Passphrase::read_to_decrypt(&old_file)?;
     let repository = match config.open() {
-        Err(error) if matches!(error.kind(), Cause::Repository(backup::Error::WrongPassphrase(_))) => {
+        Err(error) if matches!(error.library_cause(), Some(backup::Error::WrongPassphrase(_))) => {
             RepositoryConfig { passphrase_file: new_file.to_owned(), ..config.clone() }.open()?
         }
         opened => opened?,

@@ -43,7 +43,7 @@ fn is_unchanged(volume: &SavedVolume, reader: &Reader) -> Result<bool> {
     if let Some(tree) = &volume.group_tree {
         return Ok(if_exists(reader.tree_id(path.parent().unwrap_or(path)))?.as_ref() == Some(tree));
     }
-    // A backup of 0.3.0 has only the size to go by.
+    // A backup without the ID of that tree has only the size to go by.
     let mut bytes = 0_u64;
     let walked = if_exists(reader.walk(path, &mut |entry, _| {
         bytes = bytes.saturating_add(entry.size());

@@ -37,7 +37,7 @@ const MEMORY_DIVISOR: u64 = 4;
 #[derive(Default)]
 pub struct Found {
     pub dirs: Vec<SavedVolume>,
-    /// Those of a release that cannot send them, each with the reason.
+    /// Those of a server that cannot send them, each with the reason.
     pub unsaved_files: Vec<String>,
 }
 
@@ -62,6 +62,7 @@ pub fn find(servers: &[Member], objects: &[Value], previous: Option<&Backup>) ->
         });
         match (server.has_manifests, &server.version) {
             (Some(false), _) => {}
+            // The server responds, but has no route for its manifests. See `api::release_0_3_0`.
             (None, Some(_)) => found.unsaved_files.push(format!("any manifests of server {name} (upgrade it)")),
             // A server that is down must not make every backup of a cluster without manifests incomplete.
             (None, None) if had_none => {
@@ -179,7 +180,7 @@ mod tests {
             ("a", Some(true), Some("1"), (0, 0)),
             ("b", Some(true), Some("1"), (1, 0)),
             ("b", Some(false), Some("1"), (0, 0)),
-            ("b", None, Some("0.3.0"), (0, 1)),
+            ("b", None, Some("1"), (0, 1)),
             ("b", None, None, (1, 0)),
         ] {
             let version = version.map(str::to_owned);

@@ -19,9 +19,9 @@ use super::{
     volumes::{directory, plan::directory_of},
 };
 
-/// Changes only if an earlier release would misread the file.
+/// Changes only if a reader of this format would misread the file.
 const FORMAT: &str = "minik8s-import/1";
-const NOT_SAVED: &str = "expected a whole file that `minik8s import --save` of this or an earlier release has written";
+const NOT_SAVED: &str = "expected a whole file that `minik8s import --save` of this or a compatible release has written";
 
 #[derive(Serialize, Deserialize)]
 pub struct SavedSource {

@@ -14,7 +14,7 @@ use super::{EXTENSION, draft::Draft, passphrase::Passphrase, retention};
 
 /// Enough for any revision, so that names sort by it.
 const REVISION_DIGITS: usize = 20;
-/// Of the files that a crash leaves behind: `AtomicFile`'s, and those of earlier releases.
+/// Of the files that a crash leaves behind: `AtomicFile`'s, and drafts that a data directory may still hold.
 const TEMPORARY_EXTENSIONS: [&str; 2] = ["next", "draft"];
 
 /// Lists all snapshots, by name.

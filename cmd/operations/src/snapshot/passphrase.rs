@@ -19,9 +19,9 @@ const MIN_PASSPHRASE_BYTES: usize = 12;
 #[derive(Clone)]
 pub struct Passphrase {
     bytes: Vec<u8>,
-    /// Earlier releases took a file's byte order mark and encoding for part of the passphrase. These are the forms that
-    /// they may have encrypted with, tried after `bytes` when decrypting.
-    legacy_forms: Vec<Vec<u8>>,
+    /// A stored snapshot may be encrypted with the file's byte order mark and encoding as part of the passphrase. These
+    /// are those forms, tried after `bytes` when decrypting.
+    raw_forms: Vec<Vec<u8>>,
 }
 
 impl std::fmt::Debug for Passphrase {
@@ -35,7 +35,7 @@ impl Passphrase {
     pub fn read(file: &Path) -> Result<Passphrase> {
         let content = Self::content(file)?;
         let passphrase = Self::parse(&content);
-        // Earlier releases counted a byte order mark towards the length, so also accept a file whose raw first line is
+        // A file in use may reach the length only with its byte order mark, so also accept one whose raw first line is
         // long enough.
         ensure!(
             passphrase.bytes.len().max(first_line(&content).len()) >= MIN_PASSPHRASE_BYTES
@@ -74,7 +74,7 @@ impl Passphrase {
         // If the file is not text, use its bytes as they are: random bytes are a valid passphrase.
         let utf8 = input::to_utf8(content).unwrap_or(Cow::Borrowed(content));
         let bytes = first_line(utf8.trim_ascii_start()).to_vec();
-        // Build the legacy forms from the file as it is, and from its first line as Windows tools would save it: UTF-8
+        // Build the raw forms from the file as it is, and from its first line as Windows tools would save it: UTF-8
         // or UTF-16 with a byte order mark.
         let mut files = vec![content.to_vec()];
         if let Some(line) = std::str::from_utf8(&utf8).ok().and_then(|text| text.lines().next()) {
@@ -83,13 +83,13 @@ impl Passphrase {
             };
             files.extend([format!("\u{feff}{line}").into_bytes(), utf16("\r\n"), utf16("")]);
         }
-        let mut legacy = Vec::new();
+        let mut raw_forms = Vec::new();
         for form in files.iter().map(|file| first_line(file).to_vec()) {
-            if form != bytes && !legacy.contains(&form) {
-                legacy.push(form);
+            if form != bytes && !raw_forms.contains(&form) {
+                raw_forms.push(form);
             }
         }
-        Passphrase { bytes, legacy_forms: legacy }
+        Passphrase { bytes, raw_forms }
     }
 }
 
@@ -107,7 +107,7 @@ mod tests {
     };
 
     pub fn raw_passphrase(bytes: &[u8]) -> Passphrase {
-        Passphrase { bytes: bytes.to_vec(), legacy_forms: Vec::new() }
+        Passphrase { bytes: bytes.to_vec(), raw_forms: Vec::new() }
     }
 
     fn utf16(text: &str) -> Vec<u8> {

@@ -22,7 +22,7 @@ const SNAPSHOT_DIR: &str = "snapshots/pre-upgrade";
 const MAX_SNAPSHOTS: usize = 3;
 /// Keeps file names within the file system's limit.
 const MAX_VERSION_CHARS: usize = 64;
-/// The version of every release that kept no record.
+/// The version that a store without a record counts as.
 const UNRECORDED_VERSION: &str = "0.1.0";
 
 #[derive(Clone, Default)]

@@ -51,7 +51,7 @@ impl SavedFile {
         (SavedFile { catalog, blobs }, skipped.into_keys().collect())
     }
 
-    /// Returns a file in the first released format, with one image that claims the same digests whatever its content.
+    /// Returns a file in the first format, with one image that claims the same digests whatever its content.
     fn with(reference: &str, content: &str) -> SavedFile {
         let (original, layer) = (layer_with("original"), layer_with(content));
         let config = config_of(&[&original]);

@@ -208,7 +208,7 @@ async fn failure_of_a_pod_a_file_or_a_node_costs_only_its_volume() {
         ("cut", "the connection was lost"),
         ("foreign", "a file of another volume"),
         ("unsorted", "not sorted"),
-        ("too-old", "a release before 0.3.0: upgrade it"),
+        ("too-old", "too old for this command: upgrade it"),
     ];
     let successes = [
         ("good", Kind::File(4)),

@@ -28,7 +28,7 @@ use crate::{
 /// On a PersistentVolume: the [machine](machine_of) to which a restore has written its data.
 const RESTORED_ON_ANNOTATION: &str = "backup.minik8s.io/restored-on";
 
-/// Returns the bound claims among `objects` that a backup of 0.3.0 has left out, as missing volumes.
+/// Returns the bound claims among `objects` that a backup without external volumes has left out, as missing volumes.
 pub fn unlisted(objects: &[Value], manifest: &Manifest) -> Vec<SavedVolume> {
     let is_listed = |claim: &Value| {
         manifest.volumes.iter().any(|it| it.namespace == meta::namespace(claim) && it.claim == meta::name(claim))

@@ -52,7 +52,7 @@ struct UnsavedVolume {
 
 impl UnsavedVolume {
     fn new(volume: SavedVolume, is_excluded: bool) -> UnsavedVolume {
-        // A volume of an earlier release has no annotation, and may have data.
+        // A stored volume may lack the annotation, and still have data.
         let is_pending = meta::annotation(&volume.persistent_volume, DIRECTORY_ANNOTATION) == Some(DIRECTORY_PENDING);
         UnsavedVolume { volume, starts_empty: is_excluded || is_pending }
     }

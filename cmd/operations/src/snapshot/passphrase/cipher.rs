@@ -114,7 +114,7 @@ impl<R: Read> Decryptor<R> {
         ensure!(header.len() == HEADER_LEN, "the snapshot is truncated");
         let mut first = Vec::new();
         fill(&mut first, &mut input)?;
-        for form in std::iter::once(&passphrase.bytes).chain(&passphrase.legacy_forms) {
+        for form in std::iter::once(&passphrase.bytes).chain(&passphrase.raw_forms) {
             let gcm = Gcm::new(&derive_key(form, &header)?, &header);
             let mut chunk = Chunk { gcm, buffer: first.clone(), position: 0, end: 0, is_verified: false };
             if chunk.decrypt().is_ok() && (chunk.is_verified || chunk.buffer[TAR_MAGIC_OFFSET..].starts_with(TAR_MAGIC))

@@ -27,7 +27,7 @@ impl Record {
         Record { format: apiserver::DATA_FORMAT, version: VERSION.to_owned(), binary_bytes }
     }
 
-    /// Returns `None` for a new store, or one of a release that kept no record.
+    /// Returns `None` for a store without a record, such as a new one.
     pub fn read(store_dir: &Path) -> Result<Option<Record>> {
         let path = store_dir.join(FILE);
         let content = match fs::read(&path) {

@@ -32,7 +32,7 @@ struct Seen {
 struct Remaining {
     time: i64,
     id: String,
-    /// False for a backup of 0.3.0.
+    /// False for a backup that does not list external volumes.
     has_all_claims: bool,
 }
 
