@@ -57,7 +57,7 @@ use crate::{
     },
     runtime::{AllocatableLimits, CgroupTree, Handlers, Runtime, RuntimeConfig, sysctl::AllowedSysctls},
     server, uninstall,
-    util::{blocking::in_place, dir_lock::Locks},
+    dir_lock::Locks, util::{blocking::in_place},
     volumes::{
         local_provisioner,
         stats::{self, VolumeStats, VolumeStatsLoop},
@@ -102,7 +102,12 @@ impl Agent {
         let resolve = |path: &Path| paths::canonical(path).map_err(Error::io("find", path));
         let (data_dir, run_dir) = (resolve(&config.data_dir)?, resolve(&config.run_dir)?);
         let config = Config { data_dir, run_dir, ..config };
-        let paths = Paths::of_agent(&config);
+        let paths = Paths::of_agent(&paths::AgentDirs {
+            data_dir: config.data_dir.clone(),
+            run_dir: config.run_dir.clone(),
+            local_storage_path: config.local_storage_path.clone(),
+            host_mounts: config.dev.iter().flat_map(|dev| dev.mounts.clone()).collect(),
+        });
         uninstall::check_run_dir(&config.data_dir, &config.run_dir)?;
         if let Err(error) = uninstall::record_run_dir(&paths, &config.run_dir) {
             // Retried on the next start. A full disk must not keep existing pods from running.
@@ -150,8 +155,11 @@ impl Agent {
             sysctls: sysctls.clone(),
         })
         .map_err(Error::Runtime)?;
-        let peers = (!config.images.is_sharing_disabled)
-            .then(|| image::Peers::new(joined.renewal.client.clone(), config.node_name.clone(), paths.agent_dir()));
+        let peers = (!config.images.is_sharing_disabled).then(|| {
+            let agent_dir = paths.agent_dir();
+            let read_identity = move || Some(bootstrap::stored_identity(&agent_dir).ok()??.0.pem());
+            image::Peers::new(joined.renewal.client.clone(), config.node_name.clone(), read_identity)
+        });
         runtime.images().enable_sharing(image::Sharing { cache: image_cache, peers });
         runtime.images().preload_archives(&paths.archives()).await;
         let current_flags = NodeFlags {
@@ -273,7 +281,7 @@ impl Agent {
             ingress::stop(&self.config.run_dir).await;
             let storage = self.paths.storage();
             let _ =
-                tokio::task::spawn_blocking(move || crate::volumes::backup::epoch::record_clean_stop(&storage)).await;
+                tokio::task::spawn_blocking(move || crate::files::epoch::record_clean_stop(&storage)).await;
         }
     }
 
@@ -329,6 +337,7 @@ impl Prepared {
         preflight::check_service_rules(&config.data_dir)?;
         network::check_wireguard(config).await?;
         let locks = Locks::take(&config.data_dir, &config.run_dir)?;
+        in_place(|| preflight::check_old_pods(&config.data_dir, &config.run_dir))?;
         preflight::check_disk(&config.data_dir).await?;
         let registries = match &config.registries {
             Some(path) => image::Registries::load(path).map_err(|error| Error::Refused(error.to_string()))?,
@@ -432,7 +441,7 @@ impl Components {
             paths: self.paths.clone(),
             pod_manifests: self.config.pod_manifests.clone(),
         });
-        crate::util::blocking::in_place(|| crate::volumes::backup::epoch::record_start(&local_volumes.storage));
+        crate::util::blocking::in_place(|| crate::files::epoch::record_start(&local_volumes.storage));
         let kubelet_state = server::KubeletState {
             pods: Arc::clone(&local_volumes.pods),
             local_volumes,
@@ -490,7 +499,7 @@ impl Components {
     fn ingress_supervisor(
         &self,
         context: &Context,
-        avoided_nodes: watch::Receiver<netdata::failure_detector::AvoidedNodes>,
+        avoided_nodes: watch::Receiver<shared::avoided_nodes::AvoidedNodes>,
     ) -> ingress::Supervisor {
         let config = ingress::Config {
             node_name: self.config.node_name.clone(),
@@ -502,7 +511,7 @@ impl Components {
             data_dir: self.config.data_dir.clone(),
             run_dir: self.config.run_dir.clone(),
             state_dir: self.paths.agent_dir(),
-            // The `uninstall` of earlier releases empties this cgroup too.
+            // Like the shims, the proxy outlives the agent.
             cgroup: self.runtime.shim_cgroup(),
             trusted_proxies: self.config.trusted_proxies.clone(),
             has_access_log: self.config.access_log_enabled,
@@ -520,7 +529,12 @@ impl Components {
         let name = self.config.node_name.clone();
         let trash = in_place(|| Trash::open(self.paths.storage(), move |note| events.node(&name, note)));
         trash.register();
-        crate::eviction::server_trash::register(&self.config.data_dir);
+        eviction::server_trash::register(&self.config.data_dir);
+        image::Reclaimer {
+            make_room: crate::volumes::trash::make_room,
+            available_bytes: eviction::server_trash::available_bytes,
+        }
+        .register();
         trash
     }
 

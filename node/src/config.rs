@@ -3,6 +3,7 @@
 use std::{
     net::{IpAddr, SocketAddr},
     path::PathBuf,
+    sync::Arc,
     time::Duration,
 };
 
@@ -11,7 +12,7 @@ use netdata::{Cidr, Dual, podnet::cni};
 
 use crate::{
     Error, eviction,
-    image::Registries,
+    image::{CacheSettings, CredentialProviders, Registries},
     registration::{labels, server_list},
     runtime::{CgroupSettings, Handlers, sysctl::AllowedSysctls},
 };
@@ -47,7 +48,7 @@ pub struct Config {
     pub registries: Option<PathBuf>,
     /// Reservations and eviction thresholds.
     pub eviction: eviction::Config,
-    pub images: crate::image::Settings,
+    pub images: ImageSettings,
     /// Allowed unsafe sysctls: names, or prefixes ending in `*`.
     pub unsafe_sysctls: Vec<String>,
     /// Whether containers that name no seccomp profile run unconfined.
@@ -80,6 +81,16 @@ pub struct Config {
     pub network: crate::network::Settings,
     /// Set for the nodes of a development cluster.
     pub dev: Option<crate::dev::Settings>,
+}
+
+/// The node's settings for images.
+#[derive(Clone, Debug, Default)]
+pub struct ImageSettings {
+    pub credential_providers: Arc<CredentialProviders>,
+    pub gc: crate::image_gc::Policy,
+    pub cache: Option<CacheSettings>,
+    /// Whether the node neither serves image content to other nodes nor fetches it from them.
+    pub is_sharing_disabled: bool,
 }
 
 impl Config {

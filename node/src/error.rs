@@ -42,3 +42,5 @@ impl Error {
         move |source| Error::Io { operation, path, source }
     }
 }
+
+impl<T> utils::OpaqueError<T> for Error {}

@@ -52,7 +52,7 @@ impl Events {
 
 /// Returns the longest prefix of `text` of at most `max_bytes` bytes.
 pub(crate) fn truncated(text: &str, max_bytes: usize) -> &str {
-    (0..=max_bytes.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
+    &text[..text.floor_char_boundary(max_bytes)]
 }
 
 fn pod_reference(pod: &Pod, container: Option<&str>) -> ObjectReference {

@@ -45,7 +45,7 @@ use crate::{
         labels, lease,
         node_status::{self, NodeProperties},
     },
-    util::dir_lock,
+    dir_lock,
 };
 
 mod pods;

@@ -64,15 +64,6 @@ pub use shared::image::reference::{Reference, is_digest, qualified_name};
 pub(crate) use sharing::imported_archives_dir;
 pub(crate) use sharing::{BlobKind, ImageCache, Peers, Sharing};
 pub use sharing::{CacheSettings, ClusterImport, IMPORTS_CONFIG_MAP};
+pub(crate) use size_limits::Reclaimer;
 pub use store::ImageStore;
 pub use types::{Auth, GcOutcome, GcScope, Image, ImageConfig, ImageError, PullPolicy};
-
-/// The node's settings for images.
-#[derive(Clone, Debug, Default)]
-pub struct Settings {
-    pub credential_providers: std::sync::Arc<CredentialProviders>,
-    pub gc: crate::image_gc::Policy,
-    pub cache: Option<CacheSettings>,
-    /// Whether the node neither serves image content to other nodes nor fetches it from them.
-    pub is_sharing_disabled: bool,
-}

@@ -128,10 +128,9 @@ pub async fn run(
             }
             if is_startup {
                 let images = runtime.images();
-                // `gc` spares images that have a lease, the record of a container using them. Also spare those in use
-                // whose lease could not be written, those that pods name, and those preloaded from archives.
+                // `gc` spares images that have a lease, the record of a container using them. Also spare those that
+                // pods name, and those preloaded from archives.
                 let mut protected = pod_image_ids(images, pods.list().iter().map(AsRef::as_ref));
-                protected.append(&mut runtime.unleased_images());
                 protected.append(&mut images.preloaded_ids());
                 images.gc(&protected, GcScope::Unreferenced)?;
             }
@@ -139,11 +138,7 @@ pub async fn run(
             {
                 cache.clear_if_on_disk_of(runtime.images().root());
             }
-            let protected = || {
-                let mut ids = pod_image_ids(runtime.images(), pods.list().iter().map(AsRef::as_ref));
-                ids.append(&mut runtime.unleased_images());
-                ids
-            };
+            let protected = || pod_image_ids(runtime.images(), pods.list().iter().map(AsRef::as_ref));
             free_space(runtime.images(), protected, policy)?;
             match policy.max_age {
                 Some(max_age) => unused.lock().remove_expired(runtime.images(), protected(), max_age, Instant::now()),

@@ -6,8 +6,8 @@ pub use ingress::{AddressSelector, SUBCOMMAND, TRIAL_LOCK_FILE};
 
 use crate::{Config, Error, host::cgroup::Cgroups, paths::Paths, preflight};
 
-/// Exists on nodes whose default is `all`. Earlier releases listened only on the node IPs, and an upgrade must not
-/// expose a node on another interface.
+/// Exists on nodes whose default is `all`. A node without it listens only on the node IPs, and an upgrade must not
+/// expose it on another interface.
 const ALL_ADDRESSES_FILE: &str = "ingress-all-addresses";
 
 /// Runs `minik8s ingress-proxy CONFIG`. Call it on the main thread, whose name is that of the process.

@@ -13,7 +13,10 @@
 //! - [`image`], [`image_gc`]: pulling, storing and collecting images
 //! - [`runtime`], [`shim`], `protocol`: containers, the per-pod process that outlives the agent, and their protocol
 //! - [`ingress_proxy`]: the entry point of the ingress process, which outlives the agent too
+//! - [`files`]: walks, copies and writes trees that pods control; [`volume_protocol`]: the wire format of backups and
+//!   moves
 //! - [`host`], [`paths`], [`util`]: kernel interfaces, the directory layout and helpers
+//! - `dir_lock`, `state_files`: the lock on the agent's directories, and the small files in them
 //! - [`inspect`]: pods and logs for `minik8s ps` and `minik8s logs`
 //! - [`hollow`]: simulated nodes for scale tests
 //!
@@ -25,11 +28,13 @@
 
 mod agent;
 mod config;
+mod dir_lock;
 mod error;
 pub mod host;
 mod plugins;
 pub mod podenv;
 pub mod registration;
+mod state_files;
 pub mod util;
 
 pub mod dev;
@@ -42,6 +47,7 @@ pub mod eviction;
 pub mod pod;
 
 pub mod probe;
+pub mod volume_protocol;
 pub mod volumes;
 
 pub mod events;
@@ -57,6 +63,7 @@ pub mod context;
 pub mod ingress_proxy;
 pub mod network;
 
+pub mod files;
 pub mod image;
 mod protocol;
 pub mod runtime;
@@ -65,5 +72,5 @@ pub mod shim;
 pub mod paths;
 
 pub use agent::Agent;
-pub use config::Config;
+pub use config::{Config, ImageSettings};
 pub use error::Error;

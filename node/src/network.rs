@@ -15,7 +15,6 @@ use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Pod;
 use netdata::{
     Cidr, Dual, Family, Netdata,
-    failure_detector::AvoidedNodes,
     names::Names,
     podnet::{
         allowed_sources::AllowedSource,
@@ -25,6 +24,7 @@ use netdata::{
     },
     proxy::node_port_addresses::NodePortSelector,
 };
+use shared::avoided_nodes::AvoidedNodes;
 use tokio::sync::watch;
 use utils::{Backoff, with_causes};
 

@@ -10,7 +10,7 @@
 //! - `port_forward`: `GET /portforward/..`
 //! - `stats`: `GET /metrics/resource`, `/metrics/cadvisor` and `/stats/summary`
 //! - `images`: `POST /images/import` and `GET /images/shared/..`
-//! - `volume_transfer`: `POST /volumes/transfer`, for backups; `volume_move`: its requests for moves
+//! - `volume_backup`: `POST /volumes/transfer`, for backups; `volume_move`: its requests for moves
 //! - `volume_trash`: `POST /volumes/trash`, for deleted volumes
 //! - [`auth`]: bearer token authentication and authorization
 //!
@@ -36,8 +36,8 @@ mod remote_command;
 mod reverse_tunnel;
 mod spdy;
 mod stats;
+mod volume_backup;
 mod volume_move;
-mod volume_transfer;
 mod volume_trash;
 
 use std::{net::SocketAddr, panic::AssertUnwindSafe, sync::Arc};
@@ -173,7 +173,7 @@ fn router(kubelet: KubeletState) -> Router {
         .route("/trace", get(trace))
         .route("/healthz", get(healthz))
         .merge(images::routes(kubelet.images.clone()))
-        .merge(volume_transfer::routes(Arc::clone(&kubelet.local_volumes)))
+        .merge(volume_backup::routes(Arc::clone(&kubelet.local_volumes)))
         .merge(volume_trash::routes(Arc::clone(&kubelet.trash)))
         .route_layer(axum::middleware::from_fn_with_state(kubelet.clone(), authorize))
         .with_state(kubelet);

@@ -21,10 +21,7 @@ use crate::{
     paths::{self, Paths, host_layout, run_mounts::RunMounts},
     registration::{bootstrap, node_id},
     runtime::{self, CgroupTree, Runtime, RuntimeConfig},
-    util::{
-        dir_lock::{self, Locks},
-        fs_tree, state_files,
-    },
+    dir_lock::{self, Locks}, state_files, util::{fs_tree},
     volumes,
 };
 
@@ -197,7 +194,7 @@ pub async fn remove_node_state(
         match pods {
             Pods::Stop => {
                 mounts::unmount_below(&paths.pods())?;
-                volumes::backup::epoch::record_clean_stop(&paths.storage());
+                crate::files::epoch::record_clean_stop(&paths.storage());
                 Ok(())
             }
             Pods::Delete => volumes::remove(&paths.pods()),
@@ -227,7 +224,7 @@ pub async fn remove_node_state(
 pub fn remove_cgroups(data_dir: &Path) -> Result<(), Error> {
     let Some(node) = node_id::load(&Paths::new(data_dir).agent_dir()) else { return Ok(()) };
     let cgroups = Cgroups::detect().map_err(Error::io("find the cgroups of", data_dir))?;
-    // Such a node has no cgroup of an earlier release, so its name does not matter.
+    // Such a node has no cgroup that is named after it alone, so its name does not matter.
     let tree = CgroupTree::new(cgroups, Default::default(), &node.cgroup, &node.cgroup, None);
     tree.remove_all().map_err(Error::io("remove the cgroups of", data_dir))
 }

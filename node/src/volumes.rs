@@ -119,10 +119,9 @@ pub fn volume_dir(pod_dir: &Path, volume: &str) -> Result<PathBuf, VolumeError> 
     Ok(pod_dir.join("volumes").join(name))
 }
 
-/// Where to mount users' data for the volume whose [`volume_dir`] is `dir`. The mount of an earlier release stays in it.
+/// Where to mount users' data for the volume whose [`volume_dir`] is `dir`.
 fn mount_dir(kubelet: &KubeletDirs, pod: &Pod, dir: &Path) -> Result<PathBuf, String> {
-    let is_in_use = mounts::is_mounted(dir) || mounts::is_mounted(&dir.join("mount"));
-    let Some(run_mounts) = kubelet.run_mounts.as_ref().filter(|_| !is_in_use) else { return Ok(dir.to_owned()) };
+    let Some(run_mounts) = &kubelet.run_mounts else { return Ok(dir.to_owned()) };
     let pod_dir = run_mounts.create_pod_dir(client::object::uid(pod));
     let pod_dir = pod_dir.map_err(|error| format!("create a mount point in the run directory: {error}"))?;
     Ok(pod_dir.join(dir.file_name().unwrap_or_default()))

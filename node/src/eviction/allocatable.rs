@@ -55,7 +55,7 @@ const MEASURED: MemoryDefaults = MemoryDefaults {
 pub enum DefaultReservations {
     /// Its pods may use all of its memory.
     Disabled,
-    /// Those of 0.2.0.
+    /// Those of a node whose marker file is empty.
     Proportional,
     Measured,
 }

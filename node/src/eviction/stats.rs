@@ -19,7 +19,7 @@ use crate::{
 
 /// Exists in the agent's directory if the node has default reservations.
 const DEFAULT_RESERVATIONS_FILE: &str = "default-reservations";
-/// The content of that file for [`DefaultReservations::Measured`]. 0.2.0 leaves it empty, and does not read it.
+/// The content of that file for [`DefaultReservations::Measured`].
 const MEASURED: &str = "2\n";
 
 /// The host, as the eviction manager sees it. Every method reads only a few kernel files.

@@ -151,10 +151,6 @@ impl ImageStore {
         Ok(())
     }
 
-    pub(crate) fn is_used_by(&self, holder: LeaseHolder<'_>) -> bool {
-        self.boot_leases_dir().is_ok_and(|dir| dir.join(holder.pod_uid).join(holder.container).exists())
-    }
-
     /// Returns the IDs of images used by containers and volumes.
     pub fn in_use(&self) -> Result<BTreeSet<String>, ImageError> {
         Ok(self.container_leases()?.into_iter().chain(self.volume_leases()?).map(|u| u.image).collect())

@@ -35,7 +35,7 @@ impl PullSecret {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Access {
-    /// Every pod. Also the default for images that earlier minik8s releases recorded without this field.
+    /// Every pod. Also the default for images whose record lacks this field.
     #[default]
     #[serde(rename = "Anybody")]
     Public,

@@ -186,7 +186,7 @@ impl Registries {
         out
     }
 
-    /// Returns each way to read a mirror's URL: k3s' first, then that of earlier minik8s releases if it differs.
+    /// Returns each way to read a mirror's URL: k3s' first, then with its path as a prefix of the repository.
     fn mirror_endpoints(&self, url: &MirrorUrl, image: &Reference, repository: &str) -> Vec<Endpoint> {
         let tls = [url.host.as_str(), image.registry.as_str(), WILDCARD].into_iter().find_map(|host| self.tls(host));
         let tls = tls.unwrap_or_default();
@@ -225,11 +225,9 @@ impl Registries {
         let wildcard = self.tls(WILDCARD).filter(|_| !self.mirrors.contains_key(&image.registry));
         let tls = self.tls(host).unwrap_or(Tls { ca_file: wildcard.and_then(|tls| tls.ca_file), ..Tls::default() });
         // A loopback registry may use either scheme, as in containerd.
-        let schemes = match split_port(host) {
+        let schemes = match split_port(host).1 {
             _ if !is_loopback(host) => vec![false],
-            (_, port) if tls != Tls::default() || port == Some("443") => vec![false, true],
-            // Earlier minik8s releases used HTTPS for this address.
-            ("[::1]", _) => vec![true, false],
+            port if tls != Tls::default() || port == Some("443") => vec![false, true],
             _ => vec![true],
         };
         let template = Endpoint {
@@ -433,7 +431,7 @@ configs:
             ("localhost:5443", &[false, true][..]),
             ("localhost:443", &[false, true]),
             ("localhost:5000", &[true]),
-            ("[::1]:5000", &[true, false]),
+            ("[::1]:5000", &[true]),
         ] {
             let endpoints = file.endpoints(&image(&format!("{host}/a")));
             assert_eq!(endpoints.iter().map(|it| it.plain_http).collect::<Vec<_>>(), expected, "{host}");

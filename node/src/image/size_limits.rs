@@ -2,14 +2,13 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
-use crate::{
-    eviction::server_trash,
-    util::{blocking::in_place, fs_tree::TreeUsage},
-    volumes::trash,
-};
+use crate::util::{blocking::in_place, fs_tree::TreeUsage};
 
 /// An image may unpack to this many times its compressed size, or to [`MIN_BUDGET_BYTES`] if that is more. Real images
 /// reach 3 or 4, plain text 10.
@@ -29,6 +28,23 @@ const RESERVED_INODES: u64 = 10_000;
 /// Free space is rechecked after this many bytes or files.
 const CHECK_INTERVAL_BYTES: u64 = 16 << 20;
 const CHECK_INTERVAL_ENTRIES: u64 = 4096;
+
+static RECLAIMER: OnceLock<Reclaimer> = OnceLock::new();
+
+/// How the agent gives space that deleted data holds to images. Without one, only free space counts.
+pub struct Reclaimer {
+    /// Tries to leave so much free on the file system of a directory.
+    pub make_room: fn(&Path, TreeUsage),
+    /// Returns the bytes that count as available on the file system of a directory, given those that are free.
+    pub available_bytes: fn(&Path, u64) -> u64,
+}
+
+impl Reclaimer {
+    /// Applies to every store of this process. Only the first call has an effect.
+    pub fn register(self) {
+        RECLAIMER.get_or_init(|| self);
+    }
+}
 
 /// The remaining allowance of one image, shared by its layers.
 #[derive(Debug)]
@@ -150,11 +166,15 @@ impl DiskGuard {
     /// Checks that `extra_bytes` fit.
     pub fn check(&self, extra_bytes: u64) -> Result<(), String> {
         let bytes = self.reserved_bytes.saturating_add(extra_bytes);
-        trash::make_room(&self.disk, TreeUsage { bytes, inodes: RESERVED_INODES });
+        let reclaimer = RECLAIMER.get();
+        if let Some(reclaimer) = reclaimer {
+            (reclaimer.make_room)(&self.disk, TreeUsage { bytes, inodes: RESERVED_INODES });
+        }
         // If statvfs fails, the write will report the error.
         let Ok(fs) = nix::sys::statvfs::statvfs(&self.disk) else { return Ok(()) };
+        let free = fs.blocks_available() * fs.fragment_size();
         let disk = FreeSpace {
-            bytes: server_trash::available_bytes(&self.disk, fs.blocks_available() * fs.fragment_size()),
+            bytes: reclaimer.map_or(free, |reclaimer| (reclaimer.available_bytes)(&self.disk, free)),
             inodes: (fs.files() > 0).then(|| fs.files_available()),
         };
         disk.fits(self.reserved_bytes, extra_bytes)

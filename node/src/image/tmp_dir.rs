@@ -42,7 +42,7 @@ impl TmpDir {
         Ok(tmp)
     }
 
-    /// The name starts with the PID, which earlier releases go by.
+    /// The name starts with the PID, which identifies the owner where the file system has no locks.
     pub fn unique_path(&self, label: &str) -> PathBuf {
         let serial = self.serial.fetch_add(1, Ordering::Relaxed);
         self.path.join(format!("{}-{OWNER_PREFIX}{}-{serial}-{label}", std::process::id(), self.offset))

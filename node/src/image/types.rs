@@ -18,7 +18,7 @@ pub struct ImageConfig {
     /// `user`, `uid`, `user:group` or `uid:gid`; empty is root.
     pub user: String,
     pub stop_signal: String,
-    /// Declared volumes; `None` if recorded by a minik8s release that did not store them.
+    /// Declared volumes; `None` in a record without them.
     pub volumes: Option<Vec<String>>,
     /// An OCI artifact: mountable as a volume, but not runnable.
     pub artifact: bool,
@@ -134,6 +134,8 @@ fn format_pod_list(names: &[String]) -> String {
         omitted => format!("{shown} and {omitted} more"),
     }
 }
+
+impl<T> utils::OpaqueError<T> for ImageError {}
 
 impl ImageError {
     /// Returns why a pull failed, for messages that already name the image.

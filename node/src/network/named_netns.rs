@@ -41,7 +41,7 @@ impl NamedNetns {
     pub fn sync(&self, pods: &[(String, PathBuf)]) -> io::Result<()> {
         // Also without pods, so that a pod which mounts the directory receives later mounts.
         self.share_dir()?;
-        // An earlier release may have replaced a sandbox, so a name that exists proves nothing.
+        // A sandbox may have been replaced since it was named, so a name that exists proves nothing.
         let mut result = self.retain(|uid, path| pods.iter().any(|(pod, pin)| pod == uid && is_same_file(pin, path)));
         // One failure must not leave the other pods without names.
         for (uid, pin) in pods.iter().filter(|(_, pin)| is_netns(pin)) {

@@ -157,8 +157,8 @@ fn bounded(text: &str) -> String {
 
 /// Finds a pod's volumes on the host.
 struct PodVolumes {
-    /// Releases up to 0.2.0 have mounted subPaths in the second.
-    pins_dirs: [PathBuf; 2],
+    /// Where subPaths are mounted.
+    pins_dir: PathBuf,
     /// `None` before the volumes are set up, and after the pod has ended.
     inputs: Option<Inputs>,
     local: LocalFilesystems,
@@ -167,9 +167,9 @@ struct PodVolumes {
 impl PodVolumes {
     fn load(runtime: &Runtime, pod: &Pod) -> Option<PodVolumes> {
         let pod_dir = runtime.paths().pod(object::uid(pod)).ok()?;
-        let inputs_dir = if is_static(pod) { pod_dir.clone() } else { runtime.pod_dir(object::uid(pod)) };
-        let pins_dirs = [runtime.pod_dir(object::uid(pod)), pod_dir];
-        Some(PodVolumes { pins_dirs, inputs: Inputs::load(&inputs_dir), local: LocalFilesystems::read() })
+        let inputs_dir = if is_static(pod) { pod_dir } else { runtime.pod_dir(object::uid(pod)) };
+        let pins_dir = runtime.pod_dir(object::uid(pod));
+        Some(PodVolumes { pins_dir, inputs: Inputs::load(&inputs_dir), local: LocalFilesystems::read() })
     }
 
     fn of(&self, spec: &PodSpec, container: &Container) -> Vec<Volume> {
@@ -190,7 +190,6 @@ impl PodVolumes {
         if [&mount.sub_path, &mount.sub_path_expr].into_iter().flatten().all(String::is_empty) {
             return Some(volume.to_owned());
         }
-        let mut pins = self.pins_dirs.iter().flat_map(|dir| volumes::sub_path_pin(dir, &container.name, index));
-        pins.find(|pin| mounts::is_mounted(pin))
+        volumes::sub_path_pin(&self.pins_dir, &container.name, index).ok().filter(|pin| mounts::is_mounted(pin))
     }
 }

@@ -52,7 +52,7 @@ use crate::{
         },
     },
     runtime::{CdiMount, DeviceNode, Edits, cdi_specs},
-    util::{blocking::in_place, fs_tree::skip_read_only, keyed_mutex::KeyedMutex, socket_path::ShortPath, state_files},
+    state_files, util::{blocking::in_place, fs_tree::skip_read_only, keyed_mutex::KeyedMutex, socket_path::ShortPath},
 };
 
 pub const WATCHDOG_TIMEOUT: Duration = watchdog::CONTROLLER_STALL_TIMEOUT;

@@ -172,7 +172,7 @@ pub(super) fn active_spec(pod: &Pod) -> Option<&PodSpec> {
     pod.spec.as_ref().filter(|_| !pod.status.as_ref().is_some_and(is_terminal))
 }
 
-/// Started pods are not rechecked: labels can change, and earlier releases admitted any value.
+/// Started pods are not rechecked: labels can change, and a stored pod may have any value.
 fn check_os_label(pod: &Pod) -> Option<PodRejection> {
     if has_started(pod) {
         return None;

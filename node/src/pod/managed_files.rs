@@ -46,10 +46,6 @@ pub fn etc_mounts(
     ips: &[String],
     dns: &ClusterDns,
 ) -> io::Result<Vec<Mount>> {
-    // A sandbox of an earlier release has no files until its first container starts.
-    if !dir.join(HOSTNAME).exists() {
-        write_sandbox_files(dir, pod, dns)?;
-    }
     let hosts = match has_host_network(pod) {
         true => etc_files::host_network_hosts(pod, &fs::read_to_string("/etc/hosts").unwrap_or_default()),
         false => etc_files::hosts(pod, ips, &dns.domain),
@@ -120,6 +116,7 @@ mod tests {
             assert_eq!((mounts[0].access, mounts[1].access), (Access::Write, Access::Read));
             fs::read_to_string(&mounts[1].host_path).expect("a file")
         };
+        write_sandbox_files(dir, &pod, &dns).expect("written");
         assert!(start_container().contains("10.96.0.10"));
         fs::write(dir.join(RESOLV_CONF), "edited").expect("written");
         assert_eq!(start_container(), "edited");

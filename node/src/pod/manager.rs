@@ -195,7 +195,7 @@ impl Manager {
             let is_sandbox_alive = alive.get(&uid) == Some(&true) && containers.is_ok();
             let containers = containers.unwrap_or_default();
             for container in &containers {
-                // Containers created by an earlier minik8s release may lack their `/var/log/containers` symlink.
+                // The previous agent may have died before it made the `/var/log/containers` symlink.
                 if let Err(error) = in_place(|| symlinks::link(&self.context.paths, &pod, &container.id)) {
                     tracing::warn!(container = %container.id, %error, "failed to create the container log symlink");
                 }

@@ -99,7 +99,6 @@ pub fn container(pod: &Pod, container: &Container, inputs: ContainerInputs) -> R
         stdin_once: container.stdin_once.unwrap_or(false),
         target_container: ephemeral_containers::find(spec, &container.name)
             .and_then(|c| c.target_container_name.clone()),
-        is_ephemeral: ephemeral_containers::find(spec, &container.name).is_some(),
         log_path: inputs.log_path,
         env: inputs.devices.env.into_iter().chain(inputs.env.into_pairs()).collect(),
     })

@@ -210,7 +210,7 @@ fn parse(text: &str, node: &Node) -> Result<Manifest, String> {
         return Err(document.locate("spec: expected a pod spec"));
     }
     let node_name = object::name(node);
-    // Hash `cpu: 1.0` as a float, as earlier releases did. A different hash would restart the pod after an upgrade.
+    // Hash `cpu: 1.0` as a float. The hash must never change, or an upgrade would restart the pod.
     let hashed = document.to_value_with(Numbers::KeepFloats).map_err(|error| error.to_string())?;
     let hash = hex::encode(Sha256::digest(format!("{node_name}\n{hashed}")));
     let hash = &hash[..CONFIG_HASH_DIGITS];

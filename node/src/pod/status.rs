@@ -2,6 +2,7 @@
 
 mod conditions;
 
+use api::meta::time::format_duration;
 pub(super) use conditions::{DISRUPTION_TARGET, TERMINATION_BY_KUBELET};
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -214,8 +215,7 @@ fn container(
             match view.backoff.until(exit.finished_at).filter(|until| will_restart && !view.replacing && *until > now) {
                 Some(_) => {
                     last = Some(exit.clone());
-                    let delay = view.backoff.delay.as_secs();
-                    let text = if delay < 60 { format!("{delay}s") } else { format!("{}m{}s", delay / 60, delay % 60) };
+                    let text = format_duration(view.backoff.delay.as_secs().saturating_mul(1_000_000_000));
                     let message = format!(
                         "back-off {text} restarting failed container={} pod={}",
                         pod_container.name(),

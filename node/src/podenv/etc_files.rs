@@ -1,6 +1,6 @@
 //! Renders a pod's `/etc/hosts`, `/etc/resolv.conf` and `/etc/hostname`. Pure.
 //!
-//! Invariant: one entry of a pod's spec is one word in these files. Earlier releases stored entries with blanks and
+//! Invariant: one entry of a pod's spec is one word in these files. A stored pod may have entries with blanks and
 //! line breaks, and Kubernetes accepts them in DNS options; such entries are left out.
 
 use std::{collections::HashSet, net::IpAddr, path::PathBuf};

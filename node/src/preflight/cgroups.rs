@@ -55,7 +55,7 @@ pub fn check_controllers(has_joined: bool) -> [Requirement; 3] {
 }
 
 fn requirements(is_present: impl Fn(&str) -> bool, boot: &Boot, has_joined: bool) -> [Requirement; 3] {
-    // Earlier releases ran without the memory controller, and an upgrade must not stop such a node.
+    // A node that has joined may run pods without the memory controller, and an upgrade must not stop it.
     let memory = if has_joined { Necessity::Optional } else { Necessity::Required };
     [
         ("memory cgroup", "memory", memory, "memory limits are not enforced, and memory is not measured"),

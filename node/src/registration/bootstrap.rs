@@ -29,7 +29,7 @@ use crate::{
     Config, Error,
     paths::Paths,
     registration::server_list,
-    util::{blocking::in_place, state_files, tls},
+    state_files, util::{blocking::in_place, tls},
 };
 
 /// Backoff bounds for retrying the servers.
@@ -96,7 +96,7 @@ pub fn ca_hash(ca_pem: &str) -> Option<String> {
 pub struct Identity {
     /// The client certificate.
     pub certificate: String,
-    /// The serving certificate. `None` if a server of an earlier release issued one certificate for both uses.
+    /// The serving certificate. `None` in a stored identity with one certificate for both uses.
     #[serde(rename = "servingCertificate")]
     pub serving: Option<String>,
     pub key: String,
@@ -375,10 +375,8 @@ pub async fn renew(client: &client::Client, node_name: &str, node_ip: IpAddr, di
 
 fn split_response(response: NodeJoinResponse, key: &KeyPair) -> (Identity, Vec<String>) {
     let NodeJoinResponse { certificate, serving_certificate, ca, trust, network, servers } = response;
-    (
-        Identity { certificate, serving: serving_certificate, key: key.serialize_pem(), ca, trust, cluster: network },
-        servers,
-    )
+    let serving = Some(serving_certificate);
+    (Identity { certificate, serving, key: key.serialize_pem(), ca, trust, cluster: network }, servers)
 }
 
 /// Whether a stored certificate is for this node name.

@@ -53,7 +53,7 @@ impl Renewal {
     /// Runs until dropped.
     pub async fn run(mut self) {
         self.metrics.set_identity(&self.identity);
-        // A node that joined before serving certificates existed requests one at once.
+        // A stored identity may lack a serving certificate.
         let mut delay = match &self.identity.serving {
             Some(_) => renewal_delay(bootstrap::renewal_time(&self.identity.certificate), Timestamp::now()),
             None => self.obtain_serving_certificate().await,
@@ -64,7 +64,7 @@ impl Renewal {
             let announcement = trust::next_announcement(&namespaces, announced.as_deref());
             let announcement = tokio::time::timeout(delay, announcement).await;
             if let Ok(version) = announcement {
-                // A server of an earlier release fails this until it is upgraded, which must not hold up a renewal.
+                // A failure must not hold up a renewal.
                 if let Err(error) = self.sync_trust().await {
                     tracing::warn!(
                         error = with_causes(&error),
@@ -94,8 +94,7 @@ impl Renewal {
         }
     }
 
-    /// Retries until a renewal succeeds, and returns the delay before the next check. Success does not imply a serving
-    /// certificate: a server of an earlier release issues none.
+    /// Retries until a renewal succeeds, and returns the delay before the next check.
     async fn obtain_serving_certificate(&mut self) -> Duration {
         while let Err(error) = self.renew().await {
             self.metrics.record_renewal_error();
@@ -248,6 +247,9 @@ pub(crate) mod tests {
             let signed = CertificateSigningRequestParams::from_pem(&csr).expect("a request").signed_by(&*ca);
             let mut response = cluster();
             response["certificate"] = signed.expect("a certificate").pem().into();
+            response["servingCertificate"] = response["certificate"].clone();
+            response["trust"] = json!(Trust::default());
+            response["servers"] = json!([]);
             response["ca"] = "another CA, which is not believed".into();
             response["clusterCIDR"] = "10.244.0.0/16,fd00:10:244::/56".into();
             response["serviceCIDR"] = "10.96.0.0/16,fd00:10:96::/112".into();

@@ -10,7 +10,7 @@ use std::{
 use k8s_openapi::api::core::v1::Taint;
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, util::state_files};
+use crate::{Error, state_files};
 
 const FILE: &str = "flags.json";
 

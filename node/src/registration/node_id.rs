@@ -14,11 +14,11 @@ use netdata::names;
 use sha2::{Digest, Sha256};
 use utils::with_causes;
 
-use crate::{Error, paths, util::state_files};
+use crate::{Error, paths, state_files};
 
 /// The ID file in the identity directory.
 pub(crate) const FILE: &str = "id";
-/// Monitoring agents recognize the processes of pods by it. Releases up to 0.2.0 did not add it.
+/// Monitoring agents recognize the processes of pods by it. A stored name may lack it.
 const CGROUP_MARK: &str = "-kubepods";
 /// The file that records the agent's listen address.
 const ADDRESS_FILE: &str = "address";

@@ -117,7 +117,7 @@ struct Holders {
 }
 
 impl Holders {
-    /// Services hold the ports that are not recorded for programs, and so keep those of earlier releases.
+    /// Services hold the ports that are not recorded for programs, and so keep theirs on a Node without a record.
     fn recorded(node: &Node, grants: &Grants, is_new: bool) -> Holders {
         let open = annotated_ports(node, PROGRAM_PORTS_ANNOTATION);
         let closed = annotated_ports(node, CLOSED_PORTS_ANNOTATION);
@@ -195,7 +195,7 @@ mod tests {
             ("the program restarts", false, "p pa a a pa", "pp--p"),
             ("the Service is first", false, "- a pa p", "---p"),
             ("another Service follows", false, "a pa pb", "--p"),
-            ("an earlier release has granted the port", false, "pa pa", "--"),
+            ("the port is granted, and the Node has no record", false, "pa pa", "--"),
             ("the node joins later", true, "pa", "p"),
         ] {
             assert_eq!(reports(is_new, steps), expected, "{case}");

@@ -11,7 +11,7 @@ use client::{ApiServers, Cache, Key};
 use sha2::{Digest, Sha256};
 use shared::views::endpoint_slice::EndpointSlice;
 
-use crate::{Error, util::state_files};
+use crate::{Error, state_files};
 
 const FILE: &str = "servers.json";
 /// A longer list is treated as invalid.

@@ -11,7 +11,7 @@ use nix::libc;
 use serde::{Deserialize, Serialize};
 use utils::host_address::{self, ip_of};
 
-use crate::{Config, Error, ingress_proxy, paths::Paths, util::state_files};
+use crate::{Config, Error, ingress_proxy, paths::Paths, state_files};
 
 const DETECTED_FILE: &str = "detected-ip.json";
 
@@ -19,7 +19,7 @@ const DETECTED_FILE: &str = "detected-ip.json";
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Fallback {
     Interface,
-    /// Earlier releases took loopback, and an upgrade must not expose the ingress on an interface unasked.
+    /// For a node whose ingress listens only on the node IPs, and must not be exposed on an interface unasked.
     Offline,
 }
 

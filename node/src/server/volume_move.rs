@@ -1,4 +1,4 @@
-//! Serves the requests of `minik8s volume move`, which arrive on the route of `volume_transfer`.
+//! Serves the requests of `minik8s volume move`, which arrive on the route of `volume_backup`.
 
 use std::{
     io::{self, Read},
@@ -18,15 +18,21 @@ use shared::storage::is_reclaimable;
 use tokio::{task::spawn_blocking, time::timeout};
 use utils::with_causes;
 
-use crate::volumes::{
-    backup::{capture::NodeVolumes, pipe},
-    local,
-    transfer::{
-        Error,
-        protocol::{Message, Move, Pass, Reply, Request, Sink, SourceStep, TargetStep},
-        source,
-        target::{self, Target},
-        users,
+use crate::{
+    files::pass::Pass,
+    volume_protocol::{
+        moves::{Message, Move, Reply, Request, Sink, SourceStep, TargetStep},
+        pipe,
+    },
+    volumes::{
+        backup::capture::NodeVolumes,
+        local,
+        transfer::{
+            Error,
+            source,
+            target::{self, Target},
+            users,
+        },
     },
 };
 

@@ -1,6 +1,6 @@
 //! Lists, restores and purges deleted volumes for `minik8s undelete`.
 //!
-//! The route takes only POST, which an API server forwards only for administrators. 0.3.0 never does.
+//! The route takes only POST, which an API server forwards only for administrators.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 

@@ -89,7 +89,7 @@ fn sync_links(dir: &Path, payload: &BTreeMap<String, &File>) -> io::Result<()> {
     missing.into_iter().try_for_each(|name| symlink(Path::new(DATA_LINK).join(name), dir.join(name)))
 }
 
-/// Removes replaced and incomplete versions. Earlier releases named theirs `..v0` and `..v1`.
+/// Removes replaced and incomplete versions. Stored ones may also be named `..v0` and `..v1`.
 fn remove_unused_versions(dir: &Path) -> io::Result<()> {
     let current = match fs::read_link(dir.join(DATA_LINK)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => PathBuf::new(),

@@ -21,7 +21,7 @@ pub fn provide(dir: &Path, source: &EmptyDirVolumeSource, pod: &Pod, memory: Opt
     let is_new = !dir.exists();
     let medium = match medium(source.medium.as_deref().unwrap_or_default(), pod) {
         Err(reason) if is_new => return Err(io::Error::other(reason)),
-        // Earlier releases put such a volume on disk, and its pod may still be running.
+        // Such a volume may exist on disk, with the files of a pod that resumes.
         medium => medium.unwrap_or(Medium::Disk),
     };
     fs::create_dir_all(dir)?;

@@ -31,7 +31,7 @@ pub use static_pods::is_alias;
 use super::{PreparedVolume, PreparedVolumes};
 use crate::{
     host::{detached_mount::DetachedMount, mounts},
-    paths::{KUBELET_DIR, KubeletDirs, PODS_DIR, component, relative_path},
+    paths::{KUBELET_DIR, KubeletDirs, PODS_DIR, component, kubelet_layout::Entry, relative_path},
     plugins::csi,
     podenv::env::Sources,
     runtime::Access,
@@ -49,28 +49,6 @@ const EMPTY_DIR: &str = "kubernetes.io~empty-dir";
 const NFS: &str = "kubernetes.io~nfs";
 /// The kubelet's mode. Pods may write setuid binaries to their volumes, so host users get no access.
 const POD_DIR_MODE: u32 = 0o750;
-
-/// The prepared volumes of a node. A restarted agent fills it again when it refreshes the volumes of its pods.
-#[derive(Debug, Default)]
-pub struct Layout {
-    /// Whether a pod has mounted the directory since the agent started.
-    is_active: bool,
-    /// The symlinks are relative to it.
-    pods_dir: PathBuf,
-    /// By pod UID. Directories and mounts are made only under the lock, and only for a pod that is listed here.
-    pods: BTreeMap<String, Vec<Entry>>,
-    /// Those of static pods, by UID.
-    config_hashes: BTreeMap<String, String>,
-}
-
-#[derive(Clone, Debug)]
-struct Entry {
-    plugin: &'static str,
-    name: String,
-    source: PathBuf,
-    is_read_only: bool,
-    is_device: bool,
-}
 
 /// Whether a resolved `hostPath` is a node's kubelet directory, or the `pods` in it.
 pub fn shows_pods(host_path: &Path) -> bool {
@@ -177,7 +155,7 @@ fn sync_aliases(kubelet: &KubeletDirs) {
     }
 }
 
-/// Removes the pods that have no directory beside `pod_dir`, such as those that an earlier release has deleted.
+/// Removes the pods that have no directory beside `pod_dir`, as after an interrupted removal.
 fn remove_orphans(kubelet: &KubeletDirs, pod_dir: &Path) {
     for dir in children(&kubelet.resolve(Path::new(PODS_DIR))) {
         let uid = dir.file_name().unwrap_or_default().to_string_lossy();

@@ -32,7 +32,7 @@ use crate::{
     host::{mounts, project_quota},
     paths::{StorageDirs, UnsafeName, component},
     registration::node_id,
-    util::{fs_tree, state_files},
+    state_files, util::{fs_tree},
     volumes::transfer::marker::was_moved_away,
 };
 
@@ -65,6 +65,8 @@ pub enum Error {
     #[error("cannot {operation} {path}: {cause}", path = path.display())]
     Io { operation: &'static str, path: PathBuf, cause: io::Error },
 }
+
+impl<T> utils::OpaqueError<T> for Error {}
 
 fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
     let path = path.to_owned();
@@ -121,7 +123,7 @@ impl Binding {
 /// A volume's directory as it is found on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct VolumeDirectory {
-    /// Empty if there is no record file, as when the volume was deleted under a release that wrote none.
+    /// Empty if there is no record file.
     #[serde(flatten)]
     pub record: Record,
     /// Disk usage; none if it cannot be measured.
@@ -296,8 +298,7 @@ struct Evidence {
 }
 
 /// Whether a missing directory has existed before. `DIRECTORY_ANNOTATION` on the PersistentVolume says so once the
-/// directory is created. If it is pending, or absent as on volumes of earlier releases, the answer is inferred from
-/// `evidence`.
+/// directory is created. If it is pending or absent, the answer is inferred from `evidence`.
 fn has_existed(volume: &PersistentVolume, evidence: Evidence) -> bool {
     let provisioned_at = volume.metadata.creation_timestamp.as_ref().map(|time| time.0.as_second());
     let provisioned_at =
@@ -306,8 +307,7 @@ fn has_existed(volume: &PersistentVolume, evidence: Evidence) -> bool {
     // data directory has been replaced since.
     let predates_node = provisioned_at.zip(evidence.installed_at).is_some_and(|(volume, node)| volume < node);
     match object::annotation(volume, DIRECTORY_ANNOTATION) {
-        // Also check whether the pod has run: an agent of an earlier release creates the directory without writing a
-        // record.
+        // Also check whether the pod has run: a stored directory may have no record.
         Some(DIRECTORY_PENDING) => evidence.has_record || evidence.pod_has_run,
         Some(_) => true,
         None => evidence.has_record || evidence.pod_has_run || predates_node,
@@ -418,7 +418,7 @@ mod tests {
             (Some("pending"), &waiting_pod, true, true),
             (Some("pending"), &started_pod, false, false),
             (Some("created"), &waiting_pod, false, false),
-            // Provisioned by an earlier release.
+            // A stored volume without the annotation.
             (None, &waiting_pod, false, true),
             (None, &started_pod, false, false),
             (None, &waiting_pod, true, false),

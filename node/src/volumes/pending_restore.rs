@@ -61,7 +61,8 @@ pub(super) fn check(volume: &PersistentVolume, path: &Path, storage: &StorageDir
 
 /// Records this machine on the `hostPath` and `local` volumes that it has prepared for the pod.
 ///
-/// Returns `false` if that must be tried again. A failure stops no pod, since servers of 0.3.0 refuse the patch.
+/// Returns `false` if that must be tried again. A failure stops no pod, since a server may refuse the patch.
+/// See `api::release_0_3_0`.
 pub(crate) async fn record_use(client: &Client, pod: &Pod, sources: &Sources) -> bool {
     timeout(RECORD_TIMEOUT, record_all(client, pod, sources)).await.unwrap_or(false)
 }

@@ -21,7 +21,7 @@ const DOWNLOAD_START_TIMEOUT: Duration = Duration::from_secs(300);
 /// An order has a few kilobytes.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
-/// Whether the server has refused the request, as one of an earlier release does.
+/// Whether the server has refused the request, so that an early retry is futile.
 pub fn is_refused(error: &Error) -> bool {
     matches!(error.kind(), Cause::Refused(_))
 }

@@ -14,7 +14,7 @@ use tokio::{io::AsyncWriteExt, process::Command, time::timeout};
 use super::process;
 
 pub const SUBCOMMAND: &str = "upgrade-check";
-/// `EX_CONFIG` of sysexits(3). A release without the subcommand exits with another code.
+/// `EX_CONFIG` of sysexits(3). A binary that crashes exits with another code.
 pub const REFUSAL_CODE: u8 = 78;
 /// The check reads a few small files.
 const TIMEOUT: Duration = Duration::from_secs(20);

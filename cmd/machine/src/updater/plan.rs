@@ -99,7 +99,7 @@ impl Installation<'_> {
 mod tests {
     use super::*;
 
-    /// As release 0.2.0 writes it. Every later release must read it.
+    /// As it is stored. The binary on trial reads what the previous one wrote, so the format must not change.
     const ON_TRIAL: &str = r#"{"installed": "/usr/local/bin/minik8s", "trial": {
         "order": {"upgrade": "u", "attempt": 2, "action": "Install"},
         "process": {"boot": "b", "pid": 7, "startTicks": 9},

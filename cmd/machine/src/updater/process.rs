@@ -11,6 +11,7 @@ use std::{
 };
 
 use nix::{errno::Errno, sys::wait::waitpid, unistd::Pid};
+use procfs::process::{Process, all_processes};
 use reporting::{Context, Error, Result};
 use serde::{Deserialize, Serialize};
 
@@ -65,10 +66,10 @@ pub fn is_supervised() -> bool {
 /// Reaps the children that the previous binary has started, such as the guard and the ingress proxy, when they exit.
 /// Call it before this binary starts any.
 pub fn reap_inherited_children() {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    for pid in pids.filter(|pid| Stat::read(*pid).is_some_and(|stat| stat.parent == std::process::id())) {
-        let child = Pid::from_raw(pid.cast_signed());
+    let processes = all_processes().into_iter().flatten().flatten();
+    let stats = processes.filter_map(|process| process.stat().ok());
+    for stat in stats.filter(|stat| stat.ppid == std::process::id().cast_signed()) {
+        let child = Pid::from_raw(stat.pid);
         // Without the thread, only a zombie remains.
         let _ = std::thread::Builder::new().spawn(move || while waitpid(child, None) == Err(Errno::EINTR) {});
     }
@@ -97,30 +98,9 @@ impl ProcessId {
     }
 
     fn of(pid: u32) -> Option<ProcessId> {
-        let stat = Stat::read(pid).filter(|stat| !stat.is_zombie)?;
+        let stat = Process::new(pid.cast_signed()).ok()?.stat().ok().filter(|stat| stat.state != 'Z')?;
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-        Some(ProcessId { boot: boot.trim().to_owned(), pid, start_ticks: stat.start_ticks })
-    }
-}
-
-/// Fields of proc_pid_stat(5).
-struct Stat {
-    is_zombie: bool,
-    parent: u32,
-    start_ticks: u64,
-}
-
-impl Stat {
-    fn read(pid: u32) -> Option<Stat> {
-        let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // Field 2, the command name, may contain spaces. Field 3 follows its closing parenthesis.
-        let (_, rest) = text.rsplit_once(')')?;
-        let field = |number: usize| rest.split_whitespace().nth(number - 3);
-        Some(Stat {
-            is_zombie: field(3)? == "Z",
-            parent: field(4)?.parse().ok()?,
-            start_ticks: field(22)?.parse().ok()?,
-        })
+        Some(ProcessId { boot: boot.trim().to_owned(), pid, start_ticks: stat.starttime })
     }
 }
 

@@ -26,7 +26,7 @@ use crate::{release, version::VERSION};
 
 /// While no server responds, as during its restart.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5));
-/// A server of an earlier release refuses every sync until it is upgraded by hand.
+/// A refusal, as of a revoked certificate, lasts until an administrator acts.
 const REFUSAL_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 /// Keeps the loop from spinning if a server responds early, as one that stops does.
 const REPEAT_DELAY: Duration = Duration::from_millis(500);

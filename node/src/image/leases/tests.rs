@@ -91,7 +91,7 @@ fn leases_end_with_pod_and_boot() {
     // Killed between unmount and release.
     store.acquire_lease(WEB, "default/web".to_owned(), &web).unwrap();
     store.retain_leases(|_| false).unwrap();
-    assert!(!store.is_used_by(WEB) && store.remove("web").unwrap());
+    assert!(store.in_use().unwrap().is_empty() && store.remove("web").unwrap());
     let stale_dir = tmp.path().join("images/uses/another-boot/u1");
     fs::create_dir_all(&stale_dir).unwrap();
     fs::write(stale_dir.join("main_0"), "torn").unwrap();

@@ -183,7 +183,7 @@ impl ImageStore {
     }
 }
 
-/// The ConfigMap is read and not watched, because servers of earlier releases deny access to it.
+/// The ConfigMap is read on demand, so that a pull sees an import that has only just been recorded.
 async fn latest_import(peers: &Peers, image: &str, max_age: Duration) -> Option<ClusterImport> {
     let is_fresh = peers.known_imports.lock().as_ref().is_some_and(|(time, _)| time.elapsed() < max_age);
     if !is_fresh {

@@ -6,7 +6,7 @@
 use std::{
     collections::HashMap,
     net::{IpAddr, SocketAddr},
-    path::{Path, PathBuf},
+    path::Path,
     sync::Arc,
     time::Duration,
 };
@@ -25,10 +25,7 @@ use tokio::{
 use utils::with_causes;
 
 use super::{BlobKind, cluster_import::KnownImports};
-use crate::{
-    image::{Reference, size_limits::Budget},
-    registration::bootstrap,
-};
+use crate::image::{Reference, size_limits::Budget};
 
 /// Nodes that are asked for one blob, all at once.
 const MAX_CANDIDATES: usize = 8;
@@ -59,18 +56,23 @@ pub(crate) struct Peers {
     /// When each archive last failed to download, by digest.
     pub(super) lost_archives: Mutex<HashMap<String, Instant>>,
     node: String,
-    identity_dir: PathBuf,
+    /// Returns the node's client certificate and key as one PEM.
+    read_identity: Box<dyn Fn() -> Option<Vec<u8>> + Send + Sync>,
     failed_at: Mutex<HashMap<SocketAddr, Instant>>,
 }
 
 impl Peers {
-    pub fn new(client: Client, node: String, identity_dir: PathBuf) -> Peers {
+    pub fn new(
+        client: Client,
+        node: String,
+        read_identity: impl Fn() -> Option<Vec<u8>> + Send + Sync + 'static,
+    ) -> Peers {
         Peers {
             client,
             known_imports: KnownImports::default(),
             lost_archives: Mutex::default(),
             node,
-            identity_dir,
+            read_identity: Box::new(read_identity),
             failed_at: Mutex::default(),
         }
     }
@@ -126,7 +128,7 @@ impl Peers {
 
     /// Reads the node's certificate each time, because it is rotated.
     fn http_client(&self) -> Option<reqwest::Client> {
-        let pem = bootstrap::stored_identity(&self.identity_dir).ok()??.0.pem();
+        let pem = (self.read_identity)()?;
         let chain = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>().ok()?;
         let key = PrivateKeyDer::from_pem_slice(&pem).ok()?;
         let tls = tls_verify::Verifier::insecure().into_config().with_client_auth_cert(chain, key).ok()?;

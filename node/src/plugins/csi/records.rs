@@ -35,7 +35,7 @@ pub enum MountState {
     /// Also that of a volume which needs no staging.
     Staged,
     PublishUncertain,
-    /// The records of release 0.2.0 have no state. This one is trusted only while the volume is mounted.
+    /// Also that of a stored record without a state. It is trusted only while the volume is mounted.
     #[default]
     Published,
 }
@@ -187,7 +187,7 @@ impl Records {
             return Ok(());
         }
         let dir = volume.dir(&self.kubelet);
-        let written = in_place(|| self.copies(&dir).try_for_each(|dir| write_record(&dir, record)));
+        let written = in_place(|| write_record(&dir, record));
         // A volume must be able to leave a disk that is full or read-only.
         let is_undo = previous.as_ref().is_some_and(|previous| record.state < previous.state);
         if !is_undo {
@@ -202,16 +202,11 @@ impl Records {
 
     pub fn remove(&self, volume: &PodVolume) -> Result<(), String> {
         let dir = volume.dir(&self.kubelet);
-        let removed = in_place(|| self.copies(&dir).try_for_each(|dir| remove_record(&dir)));
+        let removed = in_place(|| remove_record(&dir));
         removed.map_err(|error| format!("remove {}: {error}", dir.display()))?;
         self.by_volume.lock().remove(volume);
         self.changed.send_replace(());
         Ok(())
-    }
-
-    /// Release 0.2.0 reads the records in the data directory. Without them, it would let mounted volumes be detached.
-    fn copies(&self, dir: &Path) -> impl Iterator<Item = PathBuf> {
-        std::iter::once(dir.to_owned()).chain(self.kubelet.covered_path(dir))
     }
 }
 

@@ -380,8 +380,8 @@ async fn fs_group_is_applied_once_per_mount() {
     assert_eq!(mount().await, applied);
     fs::set_permissions(&target, fs::Permissions::from_mode(0o700)).unwrap();
     assert_eq!(mount().await, untouched);
-    let earlier_release = json!({"driverName": "memory", "volumeHandle": "h", "stagingPath": null});
-    fs::write(target.with_file_name(RECORD_FILE), earlier_release.to_string()).unwrap();
+    let without_state = json!({"driverName": "memory", "volumeHandle": "h", "stagingPath": null});
+    fs::write(target.with_file_name(RECORD_FILE), without_state.to_string()).unwrap();
     assert_eq!(mount().await, untouched);
     mounts::unmount_below(&target).unwrap();
     assert_eq!(mount().await, applied, "after a reboot");

@@ -12,7 +12,7 @@ use utils::with_causes;
 
 use crate::{
     Error,
-    util::{blocking::in_place, state_files},
+    state_files, util::{blocking::in_place},
 };
 
 pub fn read<T: DeserializeOwned + Default>(dir: &Path, name: &str) -> Result<T, String> {

@@ -71,7 +71,7 @@ pub fn requires_apparmor(pod: &Pod) -> bool {
 }
 
 /// Returns a container's profile: that of its field, or else of its annotation, or else of the pod. The API server
-/// copies annotations into fields, but not for static pods or pods that were created under earlier releases.
+/// copies annotations into fields, but not for static pods, and a stored pod may have only the annotation.
 fn apparmor(pod: &Pod, container: &Container) -> AppArmor {
     if let Some(profile) = container.security_context.as_ref().and_then(|s| s.app_armor_profile.as_ref()) {
         return apparmor_field(profile);

@@ -1,29 +1,7 @@
 //! `$(VAR)` expansion, bounded by what execve(2) accepts. Pure.
 
 use super::ConfigError;
-
-/// The kernel's limits on a new process's arguments and environment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ExecLimits {
-    /// One argument or one `NAME=value`, with its terminating NUL (`MAX_ARG_STRLEN`).
-    pub max_string_bytes: usize,
-    /// All of them together, as [`exec_size`] counts them (`ARG_MAX`).
-    pub max_total_bytes: usize,
-}
-
-impl ExecLimits {
-    /// The limits on a host with this page size and this `RLIMIT_STACK`, as execve(2) derives them.
-    pub fn new(page_size: usize, stack_size: usize) -> ExecLimits {
-        ExecLimits { max_string_bytes: 32 * page_size, max_total_bytes: (stack_size / 4).clamp(128 << 10, 6 << 20) }
-    }
-}
-
-/// The limits of most hosts: 128 KiB and 2 MiB.
-impl Default for ExecLimits {
-    fn default() -> ExecLimits {
-        ExecLimits::new(4 << 10, 8 << 20)
-    }
-}
+pub use crate::host::info::ExecLimits;
 
 /// Returns a string's cost towards [`ExecLimits::max_total_bytes`]: its bytes, its NUL and the pointer to it.
 pub fn exec_size(length: usize) -> usize {

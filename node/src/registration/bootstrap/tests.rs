@@ -181,6 +181,9 @@ async fn serve_requiring_client_cert(ca: &Issuer) -> String {
     let url = format!("https://{}", listener.local_addr().expect("an address"));
     let mut success_body = serde_json::to_value(&server_identity.cluster).expect("JSON");
     (success_body["certificate"], success_body["ca"]) = ("new".into(), ca.pem().into());
+    success_body["servingCertificate"] = "new".into();
+    success_body["trust"] = serde_json::json!(Trust::default());
+    success_body["servers"] = serde_json::json!([]);
     let ca = ca.pem();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {

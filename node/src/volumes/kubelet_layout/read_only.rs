@@ -6,30 +6,17 @@
 //! Invariant: the view has no mounts outside `pods`, and a CSI volume leaves it before its driver unpublishes it, so
 //! that the view keeps no device busy.
 
-use std::{
-    fs, io,
-    path::{Path, PathBuf},
-};
+use std::{fs, io, path::Path};
 
 use nix::mount::{MsFlags, mount};
 
 use super::unmount_all;
+pub use crate::paths::read_only_view::counterpart;
 use crate::{
     host::{detached_mount::DetachedMount, mounts},
-    paths::{KubeletDirs, is_same_file},
+    paths::{KubeletDirs, is_same_file, read_only_view::VIEW_NAME},
     util::fs_tree::children,
 };
-
-const KUBELET_DIR: &str = "agent/kubelet";
-const VIEW_NAME: &str = "kubelet-read-only";
-
-/// Returns the counterpart of a path in a node's kubelet directory, if there is a view.
-pub fn counterpart(path: &Path) -> Option<PathBuf> {
-    let dir = path.ancestors().find(|dir| dir.ends_with(KUBELET_DIR))?;
-    let view = dir.parent()?.canonicalize().ok()?.join(VIEW_NAME);
-    let rest = path.strip_prefix(dir).ok()?;
-    mounts::is_mounted(&view).then(|| view.join(rest))
-}
 
 /// Creates the view of `kubelet_dir`, unless it exists. The caller holds the layout's lock.
 pub fn ensure(kubelet_dir: &Path) -> io::Result<()> {
@@ -72,8 +59,4 @@ pub fn show_csi_volume(kubelet: &KubeletDirs, target: &Path) -> io::Result<()> {
 pub fn hide_csi_volume(kubelet: &KubeletDirs, target: &Path) -> io::Result<()> {
     let _layout = kubelet.layout.lock();
     counterpart(target).map_or(Ok(()), |in_view| unmount_all(&in_view))
-}
-
-pub fn remove(kubelet_dir: &Path) -> io::Result<()> {
-    counterpart(kubelet_dir).map_or(Ok(()), |view| mounts::unmount_below(view.components().as_path()))
 }

@@ -95,7 +95,7 @@ fn no_cleanup_reaches_the_claim() {
         |node| remove(&node.sources.node.kubelet, "owner").expect("removed"),
         |node| uninstall::remove_files(&node.root.join("data"), uninstall::Retained::Delete).expect("uninstalled"),
         |node| {
-            // All that an earlier release does for a deleted pod.
+            // Only the pod's own directory is removed.
             volumes::remove(&node.root.join("data/agent/pods/owner")).expect("removed");
             node.prepare_reader();
         },

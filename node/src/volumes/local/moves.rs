@@ -13,11 +13,9 @@ use super::{RECORD_SUFFIX, Record, RecordFile, VolumeDirectory, WRITE_LOCK, loca
 use crate::{
     host::project_quota,
     paths::StorageDirs,
-    util::{fs_tree, state_files},
-    volumes::{
-        backup::staging,
-        transfer::{protocol::Move, sync_parent},
-    },
+    state_files, util::{fs_tree},
+    volume_protocol::moves::Move,
+    volumes::{backup::staging, transfer::sync_parent},
 };
 
 /// Begins the name of a staging directory and of its record, after a dot. No handle has a `+`.

@@ -6,7 +6,7 @@ use super::{Error, Record, handles, locate, moves, read_record, record_name};
 use crate::paths::StorageDirs;
 
 impl Record {
-    /// A volume whose policy is unknown, as after release 0.3.0, may be one to retain.
+    /// A volume whose record has no policy may be one to retain.
     pub fn is_retained(&self) -> bool {
         self.reclaim_policy.as_deref() != Some("Delete")
     }

@@ -18,7 +18,7 @@ use super::{MAX_INTERVAL, PAUSE_FACTOR, PERIOD, file_system_stats, writers::writ
 use crate::{
     eviction::server_trash,
     podenv::env::Sources,
-    util::{fs_tree, state_files},
+    state_files, util::{fs_tree},
     volumes::{VolumeError, local},
 };
 

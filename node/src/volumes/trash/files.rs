@@ -22,7 +22,7 @@ use super::protocol::{Entry, Restore};
 use crate::{
     host::project_quota,
     paths::StorageDirs,
-    util::{fs_tree, state_files},
+    state_files, util::{fs_tree},
     volumes::{
         backup::replaced,
         local::{self, deletion},

@@ -1,7 +1,7 @@
 //! The messages between `minik8s undelete` and a node: one JSON [`Request`] by POST, and one JSON [`Response`].
 //!
 //! A failure on the node is a [`Response::Error`] with status 200. While the node works, it sends line feeds before the
-//! response, which a JSON parser skips. A node or a server of 0.3.0 answers 404 or 405.
+//! response, which a JSON parser skips. A node or a server without the route answers 404 or 405.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
