@@ -96,7 +96,7 @@ impl Crd {
         conditions.any(|condition| condition.type_ == ESTABLISHED && condition.status == "True")
     }
 
-    /// Returns whether it has the name of a built-in resource, which only an earlier release allowed.
+    /// Returns whether it has the name of a built-in resource. Validation refuses that, but a stored one may have it.
     pub fn overlaps_built_in(&self) -> bool {
         let mut names = self.status.accepted_names.iter().chain([&self.spec.names]);
         names.any(|names| is_built_in_resource(&self.spec.group, &names.plural))

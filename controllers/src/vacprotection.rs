@@ -25,7 +25,7 @@ pub fn plan(
         .filter_map(|volume| class_of_volume(volume))
         .chain(claims.iter().flat_map(|claim| classes_of_claim(claim)));
     match (finalizers.contains(&VAC_PROTECTION_FINALIZER), object::is_deleting(class)) {
-        // Add the missing finalizer: an earlier minik8s release created the class without it, or an update dropped it.
+        // Add the missing finalizer: a stored class may lack it, or an update may have dropped it.
         (false, false) => finalizers.push(VAC_PROTECTION_FINALIZER),
         (true, true) if !used.any(|name| name == object::name(class)) => {
             finalizers.retain(|finalizer| *finalizer != VAC_PROTECTION_FINALIZER);

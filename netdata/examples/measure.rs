@@ -32,7 +32,7 @@ use netdata::{
         links::{BridgeSpec, Links, PodLink},
     },
     proxy::{
-        base_chains::{self, BaseChains, LegacyTable},
+        base_chains::{self, BaseChains},
         ruleset::{FrontendAction, Owner, Rules, Ruleset},
     },
 };
@@ -59,7 +59,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     ruleset.apply((0..services).map(|n| (key(n), Some(rules(n, 0, ENDPOINTS_PER_SERVICE)))));
     println!("{services} services of {ENDPOINTS_PER_SERVICE} endpoints, compiled: {:?}", started.elapsed());
     let started = Instant::now();
-    nft::apply_text(&base_chains::replace(&base, LegacyTable::Absent, &ruleset).collect::<String>()).await?;
+    nft::apply_text(&base_chains::replace(&base, &ruleset).collect::<String>()).await?;
     println!("full table loaded: {:?}", started.elapsed());
 
     let commits = watch_commits()?;

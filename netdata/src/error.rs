@@ -70,6 +70,8 @@ pub enum Error {
     Stopped,
 }
 
+impl<T> utils::OpaqueError<T> for Error {}
+
 impl Error {
     pub(crate) fn nft_start(source: io::Error) -> Error {
         Error::NftStart { source: Arc::new(source) }

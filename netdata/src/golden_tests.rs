@@ -18,7 +18,7 @@ use crate::{
     podnet::{cni::NetworkMode, host_ports},
     policy::{self, compile::LocalPod},
     proxy::{
-        base_chains::{self, BaseChains, LegacyTable},
+        base_chains::{self, BaseChains},
         compile::{self, ProxyConfig},
         ruleset::{Owner, Ruleset},
     },
@@ -78,7 +78,7 @@ impl FamilyState {
     fn sync(&mut self, objects: &Objects) -> String {
         let FamilyState { proxy_config: config, base, ruleset, policies } = self;
         let Some(ruleset) = ruleset else {
-            return base_chains::replace(base, LegacyTable::Absent, ruleset.insert(Ruleset::default())).collect();
+            return base_chains::replace(base, ruleset.insert(Ruleset::default())).collect();
         };
         let (slices, pods) = (all::<EndpointSlice>(objects, "EndpointSlice"), all::<Pod>(objects, "Pod"));
         let services = all::<Service>(objects, "Service").into_iter().map(|service| {

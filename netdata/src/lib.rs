@@ -92,7 +92,7 @@ use crate::{
     },
     l2::Announcer,
     last_known::{LastKnown, SERVER_GRACE},
-    names::{Names, legacy_pod_link},
+    names::Names,
     podnet::{
         Network, PodNetworkController,
         allowed_sources::AllowedSource,
@@ -193,16 +193,6 @@ impl Config {
         if self.cni.is_some() { NetworkMode::Plugins } else { NetworkMode::Bridge }
     }
 
-    /// Path of the file in which earlier releases saved the host's original sysctl values, per node.
-    fn legacy_sysctl_file(&self) -> PathBuf {
-        self.run_dir.join("network/sysctls.json")
-    }
-
-    /// Path of a file that exists once the nftables table named in [`names::LEGACY_NAMES`] has been deleted.
-    fn migration_marker(&self) -> PathBuf {
-        self.data_dir.join("network/renamed")
-    }
-
     fn family_networks(&self) -> Vec<FamilyNetwork> {
         route_sync::family_networks(&self.names, self.node_ips, self.cluster_cidr, self.service_cidr)
     }
@@ -286,7 +276,7 @@ impl Netdata {
         last_known.restore(&config.node_name, config.cluster_cidr).await;
         let config = Arc::new(config);
         let links = Arc::new(Links::open()?);
-        claim.prepare_host(&config.legacy_sysctl_file(), config.cluster_cidr.families()).await?;
+        claim.prepare_host(config.cluster_cidr.families()).await?;
         wireguard::apply_mode(&config, &links).await?;
         let cni = podnet::open_cni_plugins(&config, &links).await?.map(Arc::new);
 
@@ -322,7 +312,6 @@ impl Netdata {
             names: config.names.clone(),
             configs: config.family_configs(dns_redirect),
             allowed_sources: config.allowed_sources.clone(),
-            migration_marker: config.migration_marker(),
             local_inputs: StateFile::new(config.run_dir.join("network/proxy-inputs")),
             index: Arc::clone(&index),
             network: network.clone(),
@@ -507,35 +496,23 @@ impl Netdata {
             self.addresses.load(network.pod_cidrs)?;
         }
         let ip = self.addresses.lock().as_mut().and_then(|allocator| allocator.release(pod_uid));
-        let allocation = network.zip(ip);
-        let link_name = allocation.map(|(network, ip)| self.config.names.pod_link(network.pod_cidrs.first(), ip));
-        let mut link = None;
-        for name in link_name.into_iter().chain([legacy_pod_link(pod_uid)]) {
-            if let Some(index) = self.links.index(&name).await? {
-                link = Some((index, name));
-                break;
-            }
-        }
-        if link.is_none() && ip.is_none() {
-            return Ok(());
-        }
+        let Some((network, ip)) = network.zip(ip) else { return Ok(()) };
+        let name = self.config.names.pod_link(network.pod_cidrs.first(), ip);
+        let ifb = self.config.names.pod_ifb(network.pod_cidrs.first(), ip);
+        let index = self.links.index(&name).await?;
         let (links, addresses) = (Arc::clone(&self.links), Arc::clone(&self.addresses));
-        let ifb = allocation.map(|(network, ip)| self.config.names.pod_ifb(network.pod_cidrs.first(), ip));
         let mut deletions = self.deletions.lock();
         while deletions.try_join_next().is_some() {}
         deletions.spawn(async move {
             // Delete by index: a pod reconnected in the meantime has a link with the same name.
-            let deleted = match link {
-                Some((index, name)) => links.delete_index(index, &name).await,
+            let deleted = match index {
+                Some(index) => links.delete_index(index, &name).await,
                 None => Ok(()),
             };
-            let cleaned_up = match allocation.zip(ifb) {
-                Some(((network, ip), ifb)) => links.delete(&ifb).await.and(
-                    links.remove_static_neighbor(network.bridge_index, ipam::pod_ips(network.pod_cidrs, ip)).await,
-                ),
-                None => Ok(()),
-            };
-            let freed = deleted.and(cleaned_up).and_then(|()| ip.map_or(Ok(()), |ip| addresses.free(ip)));
+            let ifb_deleted = links.delete(&ifb).await;
+            let pod_ips = ipam::pod_ips(network.pod_cidrs, ip);
+            let neighbor_removed = links.remove_static_neighbor(network.bridge_index, pod_ips).await;
+            let freed = deleted.and(ifb_deleted).and(neighbor_removed).and_then(|()| addresses.free(ip));
             if let Err(error) = freed {
                 let error: &dyn std::error::Error = &error;
                 tracing::warn!(error, "failed to release a pod's link or IP; it remains until the agent restarts");
@@ -573,8 +550,6 @@ impl Netdata {
     pub async fn remove(config: &Config, claim: &HeldClaim) -> Result<()> {
         let links = Links::open()?;
         let results = [
-            claim.adopt_legacy_sysctls(&config.legacy_sysctl_file()).await,
-            podnet::remove_legacy(config, &links).await,
             cleanup::remove_named_objects(&links, &config.names, config.cluster_cidr.families()).await,
             match claim.scope() {
                 ClaimScope::Everything => {
@@ -745,7 +720,6 @@ async fn restore(config: &Config, links: &Links, addresses: &Addresses) -> Resul
     let Some(pod_cidrs) = podnet::saved_pod_cidrs(config) else { return Ok(None) };
     // Load first: it prunes the records of deleted pods, and `set_up` deletes ifb devices without a record.
     addresses.load(pod_cidrs)?;
-    podnet::adopt_legacy_bridge(config, links, pod_cidrs).await?;
     podnet::set_up(config, links, pod_cidrs).await.map(Some)
 }
 

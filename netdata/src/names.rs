@@ -34,17 +34,6 @@ pub struct Names {
     pub wireguard: String,
 }
 
-/// The names used by earlier releases, which supported only IPv4 and one node per network namespace. An upgraded node
-/// migrates these objects.
-pub const LEGACY_NAMES: LegacyNames = LegacyNames { table: "minik8s", bridge: "mk8s0", vxlan: "mk8s-vxlan" };
-
-#[derive(Clone, Copy, Debug)]
-pub struct LegacyNames {
-    pub table: &'static str,
-    pub bridge: &'static str,
-    pub vxlan: &'static str,
-}
-
 impl Names {
     pub fn new(id: &str) -> Names {
         Names {
@@ -111,13 +100,6 @@ pub fn is_id(text: &str) -> bool {
     text.len() == ID_DIGITS && text.bytes().all(|b| b.is_ascii_digit() || matches!(b, b'a'..=b'f'))
 }
 
-/// Returns the legacy host-side veth name, derived from the pod UID.
-pub fn legacy_pod_link(pod_uid: &str) -> String {
-    // 44 bits are enough for a few hundred pods.
-    let hash = fnv(pod_uid.as_bytes());
-    format!("mk8s{:011x}", hash >> 20)
-}
-
 /// Derives the VNI from the cluster CIDR, so that all nodes agree and clusters that share a host differ.
 pub fn vni(cluster_cidr: Cidr) -> u32 {
     if (cluster_cidr.base(), cluster_cidr.prefix()) == DEFAULT_CLUSTER_CIDR {
@@ -155,10 +137,6 @@ mod tests {
             link(&a, 2),
             link(&a, 3),
             link(&b, 2),
-            LEGACY_NAMES.bridge.to_owned(),
-            LEGACY_NAMES.vxlan.to_owned(),
-            legacy_pod_link("0d3c1f3e-6a55-4d6f-a7a1-0f8f0b8f7f01"),
-            legacy_pod_link("0d3c1f3e-6a55-4d6f-a7a1-0f8f0b8f7f02"),
         ];
         assert!(
             interfaces.iter().all(|name| name.len() <= MAX_NAME_LEN && name.starts_with(LINK_PREFIX)),
@@ -170,7 +148,7 @@ mod tests {
         assert_eq!(interfaces.iter().filter(|name| name.starts_with(&a.pod_link_prefix())).count(), 2);
         interfaces.sort();
         interfaces.dedup();
-        assert_eq!(interfaces.len(), 13);
+        assert_eq!(interfaces.len(), 9);
     }
 
     #[test]

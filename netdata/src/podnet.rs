@@ -66,7 +66,7 @@ use crate::{
     error::{Error, Result},
     host::{monitor, sysctl},
     last_known::SERVER_GRACE,
-    names::{LEGACY_NAMES, LINK_PREFIX, Names},
+    names::{LINK_PREFIX, Names},
     nft::{self, counters},
     status::{NetworkComponent, NetworkHealth},
 };
@@ -526,27 +526,6 @@ pub async fn apply_anti_spoofing(names: &Names, pod_cidrs: Dual<Cidr>, allowed: 
     // Only a rejection by nft shows that the kernel lacks support. After other errors, report `Required`, so that the
     // missing rules are restored later.
     if let Error::Nft { .. } = error { AntiSpoofing::Unsupported } else { AntiSpoofing::Required }
-}
-
-/// Renames the bridge of an earlier release ([`LEGACY_NAMES`]) if it has this node's gateway address, keeping its
-/// ports. The legacy VXLAN device is deleted and re-created later, because only one can use the same VNI and port.
-pub async fn adopt_legacy_bridge(config: &Config, links: &Links, pod_cidrs: Dual<Cidr>) -> Result<()> {
-    let Some(index) = links.index(LEGACY_NAMES.bridge).await? else { return Ok(()) };
-    let gateway = ipam::gateways(pod_cidrs).first();
-    if !links.addresses().await?.iter().any(|address| address.index == index && address.ip == gateway) {
-        return Ok(());
-    }
-    links.delete(LEGACY_NAMES.vxlan).await?;
-    links.rename(index, &config.names.bridge).await
-}
-
-/// Removes objects with legacy names. The bridge is renamed here and removed with the node's other links.
-pub async fn remove_legacy(config: &Config, links: &Links) -> Result<()> {
-    let Some(pod_cidrs) = saved_pod_cidrs(config) else { return Ok(()) };
-    if !config.migration_marker().exists() {
-        nft::delete_table(nft::netlink::AddressFamily::Ip(Family::V4), LEGACY_NAMES.table).await?;
-    }
-    adopt_legacy_bridge(config, links, pod_cidrs).await
 }
 
 /// Returns the saved podCIDRs, which let pods start while the API server is unreachable.

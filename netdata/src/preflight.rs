@@ -29,7 +29,7 @@ use crate::{
     },
     podnet::{antispoof, cni::NetworkMode, links::Links, reservations},
     proxy::{
-        base_chains::{self, BaseChains, LegacyTable},
+        base_chains::{self, BaseChains},
         ruleset::Ruleset,
     },
 };
@@ -141,8 +141,8 @@ impl ProbeObjects {
         ruleset.apply([sample_rules::service(&base, 1)]);
         ProbeObjects {
             cluster: base.cluster_cidr,
-            rules: base_chains::replace(&base, LegacyTable::Absent, &Ruleset::default()).collect(),
-            service_rules: base_chains::replace(&base, LegacyTable::Absent, &ruleset).collect(),
+            rules: base_chains::replace(&base, &Ruleset::default()).collect(),
+            service_rules: base_chains::replace(&base, &ruleset).collect(),
             update: ruleset.apply([sample_rules::service(&base, 2)]).batch,
             policy_rules: sample_rules::policies(&base),
             bridge_rules: antispoof::replace(&names, pod_cidr.into(), &[]),

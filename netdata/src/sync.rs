@@ -8,7 +8,6 @@ mod trace;
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
     net::IpAddr,
-    path::PathBuf,
     sync::Arc,
     time::Duration,
 };
@@ -94,8 +93,6 @@ pub struct ProxySettings {
     pub names: Names,
     /// One per IP family.
     pub configs: Vec<FamilyConfig>,
-    /// Path of a file that exists once the nftables table of an earlier release (`LEGACY_NAMES`) has been deleted.
-    pub migration_marker: PathBuf,
     /// Holds the [`LocalInputs`] until a reboot.
     pub local_inputs: StateFile,
     pub allowed_sources: Vec<AllowedSource>,
@@ -574,6 +571,8 @@ async fn sleep_until_opt(time: Option<Instant>) {
 
 #[cfg(test)]
 mod tests {
+    use std::path::PathBuf;
+
     use client::{Transport, transport::ResponseFuture};
 
     use super::*;
@@ -621,7 +620,6 @@ mod tests {
                     routed_clients: Vec::new(),
                 },
             }],
-            migration_marker: PathBuf::new(),
             local_inputs: StateFile::new(PathBuf::new()),
             index: SharedIndex::default(),
             network: watch::channel(None).1,

@@ -56,7 +56,7 @@ const JOURNAL_LIFETIME: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy)]
 pub struct Input<'a> {
     pub sources: ClaimSources<'a>,
-    /// For release 0.3.0, whose nodes read only the record.
+    /// Whether some node reads only the record, and not the journal. See `api::release_0_3_0`.
     pub has_old_nodes: bool,
     pub now: Timestamp,
 }
@@ -200,7 +200,7 @@ async fn run(executor: Executor, served: Vec<Arc<ApiResource>>) {
     tokio::join!(runner::run_controller(controller, executor.clone(), triggers), forward);
 }
 
-/// For release 0.3.0. The journal came in the same release as the peer sets of NetworkPolicies.
+/// A node that reads no peer sets of NetworkPolicies reads no journal either. See `api::release_0_3_0`.
 fn is_old_node(node: &Node) -> bool {
     copies::are_read_by(node)
 }

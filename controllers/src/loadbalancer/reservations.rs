@@ -51,7 +51,8 @@ pub fn plan(
     Plan::nothing().then(Step::parallel(vec![Write::merge(ObjectRef::of(system_namespace), Subresource::Main, patch)]))
 }
 
-/// Release 0.3.0 did not check a pod with a `nodeName` or on the host network. Its replacement needs the port too.
+/// A running pod with a `nodeName` or on the host network may have been admitted unchecked. Its replacement needs the
+/// port too. See `api::release_0_3_0`.
 fn adopt_running_pods(reserved: &mut Reservations, pods: &[Arc<Pod>]) {
     let bound = pods.iter().filter(|pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some()));
     let users = HostPortUsers::of_pods(&Vec::from_iter(bound.cloned()));

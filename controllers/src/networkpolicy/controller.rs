@@ -81,7 +81,7 @@ struct NetworkPolicyController {
 /// What the nodes need.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Readers {
-    /// Enforcement is disabled, and all nodes have stopped it. An agent of an earlier release never does.
+    /// Enforcement is disabled, and all nodes have stopped it. A node that reports nothing still enforces.
     #[default]
     None,
     PeerSets,
@@ -138,7 +138,8 @@ impl NetworkPolicyController {
         let is_read = match readers {
             Readers::None => false,
             Readers::PeerSets => true,
-            // A server of 0.3.0 may lead next, and would leave the slices stale.
+            // A server that writes only copies may lead next, and would leave the slices stale. See
+            // `api::release_0_3_0`.
             Readers::Copies => !slices.is_empty() && !self.sets.lock().is_copied(&key),
         };
         let set = self.sets.lock().get(&key).filter(|_| is_read);
@@ -158,7 +159,7 @@ impl NetworkPolicyController {
         Ok(plan.requeue_after((is_read && readers == Readers::Copies).then_some(COPY_POLL_INTERVAL)))
     }
 
-    /// For release 0.3.0.
+    /// Serves the nodes that read only [`copies`]. See `api::release_0_3_0`.
     fn plan_copies(&self, policy: &NetworkPolicy, refused: &BTreeSet<SetKey>) -> Result<Plan, NotSynced> {
         let readers = self.readers();
         let slices = owned_by(self.caches.slices.read()?, policy);

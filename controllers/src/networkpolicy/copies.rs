@@ -1,10 +1,11 @@
-//! For release 0.3.0, whose nodes read only slices that the policy owns: each policy's own copy of its peer sets. Pure.
+//! Each policy's own copy of its peer sets, for nodes that read only slices that the policy owns. Pure. See
+//! `api::release_0_3_0`.
 //!
-//! A server of 0.3.0 writes only such copies, and leaves the peer sets as they are. So every node prefers a copy, and
+//! Such a node's server writes only copies, and leaves the peer sets as they are. So every node prefers a copy, and
 //! either form is deleted once the other is up to date.
 //!
 //! The slices of a copy are created and deleted one by one. Meanwhile one of them has the label [`INCOMPLETE`], and
-//! nodes prefer the set. A server of 0.3.0 removes that label, like any that it does not know.
+//! nodes prefer the set. Such a server removes that label, like any that it does not know.
 
 use std::{collections::BTreeMap, sync::Arc};
 

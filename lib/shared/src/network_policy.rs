@@ -23,7 +23,7 @@ use k8s_openapi::{
 
 pub use self::peer_set::PeerSetId;
 
-/// In a Node's `status.declaredFeatures`: the agent reads the slices of peer sets. One of 0.3.0 does not.
+/// In a Node's `status.declaredFeatures`: the agent reads the slices of peer sets. See `api::release_0_3_0`.
 pub const PEER_SETS_FEATURE: &str = "NetworkPolicyPeerSets";
 
 /// The value of [`MANAGED_BY`] on those slices.
@@ -32,7 +32,8 @@ pub const MANAGER: &str = "networkpolicy-controller.minik8s.io";
 pub const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 /// The label that says whose addresses a slice lists: a [`PeerSetId`], or a [`Rule::peer_id`].
 pub const PEER: &str = "networkpolicy.minik8s.io/peer";
-/// For release 0.3.0: the label on one slice of a policy's copy of a peer set, while other slices of it may be missing.
+/// The label on one slice of a policy's copy of a peer set, while other slices of it may be missing. See
+/// `api::release_0_3_0`.
 pub const INCOMPLETE: &str = "networkpolicy.minik8s.io/incomplete";
 
 /// In policies, the built-in ingress and cluster DNS count as pods of this namespace.
@@ -244,8 +245,9 @@ impl<'p> Rule<'p> {
         Some(PeerSetId::new(namespaces, pods.unwrap_or(&everything), &self.peer_ports()))
     }
 
-    /// Returns the [`PEER`] of the policy's own copy of a peer set, which is the only form that 0.3.0 knows. It is
-    /// derived from the selectors, not the position, so that an edited policy never matches another peer's slices.
+    /// Returns the [`PEER`] of the policy's own copy of a peer set. It is derived from the selectors, not the position,
+    /// so that an edited policy never matches another peer's slices. An agent without [`PEER_SETS_FEATURE`] knows only
+    /// this form. See `api::release_0_3_0`.
     pub fn peer_id(&self, index: usize) -> String {
         let prefix = match self.direction {
             Direction::Ingress => "in",

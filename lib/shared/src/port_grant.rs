@@ -16,7 +16,7 @@ use crate::views::service::{Protocol, port_number};
 /// The Service condition whose message is a [`Grant`].
 pub const CONDITION: &str = "minik8s.io/PortsGranted";
 
-/// On [`SYSTEM_NAMESPACE`]: the Services of earlier releases have been reviewed, so one without a grant is new.
+/// On [`SYSTEM_NAMESPACE`]: all stored Services have been reviewed, so one without a grant is new.
 pub const REVIEWED_ANNOTATION: &str = "minik8s.io/ports-reviewed";
 pub const SYSTEM_NAMESPACE: &str = "kube-system";
 

@@ -54,7 +54,7 @@ pub enum Fallback {
     Request,
     /// The tunnel does not work either, so return to the direct route.
     Withdraw,
-    /// The direct route works, so a pending request is obsolete. A peer of an earlier release never accepts one.
+    /// The direct route works, so a pending request is obsolete. A stopped peer never accepts one.
     Cancel,
 }
 

@@ -3,8 +3,7 @@
 //! A TCP listener on port 53 would conflict with a name server of the host that binds `0.0.0.0:53`, as dnsmasq does,
 //! and whichever started second would fail.
 //!
-//! The chains are in the Service table, so that an earlier release, which listens on port 53, removes them when it
-//! replaces that table.
+//! The chains are in the Service table, so that whatever replaces that table replaces them too.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -123,8 +123,8 @@ impl Zone {
                         let query = ServiceQuery { key, service, rest: &rest[1..], avoided: &index.avoided };
                         self.resolve_service(index, name, kind, &query)
                     }
-                    // The name also resolves without the Service, which an older server does not create: many charts
-                    // configure nginx with this resolver name, and nginx does not start unless it resolves.
+                    // The name also resolves while the Service is missing: many charts configure nginx with this
+                    // resolver name, and nginx does not start unless it resolves.
                     None if is_kube_dns => Resolution::addresses(name, [self.server], kind),
                     None => Resolution::NxDomain,
                 }

@@ -18,7 +18,7 @@ pub(crate) async fn maintain(config: Arc<Config>, claim: Arc<HeldClaim>) {
         let Some(family) = config.cluster_cidr.families().find(|family| !sysctl::is_forwarding(*family)) else {
             continue;
         };
-        match claim.prepare_host(&config.legacy_sysctl_file(), config.cluster_cidr.families()).await {
+        match claim.prepare_host(config.cluster_cidr.families()).await {
             Ok(()) => tracing::warn!(
                 "another program has turned {} forwarding off; turned it on again, because pods need it",
                 family.name()

@@ -50,9 +50,8 @@ pub enum MessageKind {
     Hold = 1,
     Bid = 2,
     Release = 3,
-    /// Earlier releases ignore this kind.
     Ack = 4,
-    /// The holder's agent stops, and its kernel goes on forwarding. Earlier releases ignore this kind too.
+    /// The holder's agent stops, and its kernel goes on forwarding.
     Pause = 5,
 }
 

@@ -16,7 +16,7 @@ const ALL_NODES_MAC: Mac = [0x33, 0x33, 0, 0, 0, 1];
 pub const ELECTION_ETHER_TYPE: u16 = 0x88b5;
 /// Protocol identifier and version.
 const MAGIC: [u8; 4] = *b"mk8\x01";
-/// Follows the addresses, where earlier releases ignore it. Padding is not always zero, so one bit would not do.
+/// Follows the addresses, in place of padding. Padding is not always zero, so one bit would not do.
 const ACK_REQUEST: [u8; 4] = *b"ack?";
 /// Fits the IPv6 minimum MTU.
 const MAX_ADDRESSES_PER_PACKET: usize = 75;
@@ -189,7 +189,7 @@ mod tests {
             assert!((0..packet.bytes.len()).all(|end| parse_advertisement(&packet.bytes[..end]).is_none()));
         }
         let request = encode_advertisement(&Advertisement { requests_ack: true, ..original }).next().unwrap();
-        assert!(request.bytes.starts_with(&packets[0].bytes), "earlier releases take the rest for padding");
+        assert!(request.bytes.starts_with(&packets[0].bytes), "the request only follows the addresses");
         assert!(parse_advertisement(&request.bytes).unwrap().requests_ack);
     }
 

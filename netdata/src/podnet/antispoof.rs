@@ -1,8 +1,7 @@
 //! Anti-spoofing rules: a pod may send only from its own IP and MAC, and only to the host. Pure.
 //!
 //! Pods have `CAP_NET_RAW` by default, so they could otherwise impersonate a neighbor or advertise a router. A pod's
-//! MAC and veth name derive from its IP, so the rules do not change as pods come and go. Links that an earlier release
-//! named (`legacy_pod_link`) are exempt until their pods exit.
+//! MAC and veth name derive from its IP, so the rules do not change as pods come and go.
 
 use std::fmt::Write;
 

@@ -301,22 +301,6 @@ impl Links {
         self.ensure_address(index, ip, prefix, AddressScope::Universe).await
     }
 
-    /// Renames an interface. Kernels before 6.2 require taking it down briefly.
-    pub async fn rename(&self, index: u32, name: &str) -> Result<()> {
-        let builder = || LinkMessageBuilder::<LinkUnspec>::new().index(index);
-        let change = |message| async move { self.handle.link().change(message).execute().await };
-        let renamed = match change(builder().name(name.to_owned()).build()).await {
-            Err(error) if is_errno(&error, nix::libc::EBUSY) => {
-                change(builder().down().build()).await.map_err(Error::netlink("set down", name))?;
-                let renamed = change(builder().name(name.to_owned()).build()).await;
-                change(builder().up().build()).await.map_err(Error::netlink("set up", name))?;
-                renamed
-            }
-            result => result,
-        };
-        renamed.map_err(Error::netlink("rename interface", name))
-    }
-
     /// Lists all interfaces.
     pub async fn list(&self) -> Result<Vec<Link>> {
         let _guard = self.dump_lock.lock().await;

@@ -11,7 +11,8 @@ use k8s_openapi::api::core::v1::Node;
 
 use crate::podnet::links::Address;
 
-/// The comma-separated addresses, each with the prefix length of its subnet. An earlier release sets none.
+/// The comma-separated addresses, each with the prefix length of its subnet. An agent may set none. See
+/// `api::release_0_3_0`.
 pub const ANNOTATION: &str = "minik8s.io/addresses";
 
 /// Bounds what one Node adds to the rules of all others.

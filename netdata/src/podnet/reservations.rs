@@ -193,29 +193,10 @@ impl HeldClaim {
         self.scope
     }
 
-    /// Applies the namespace-wide sysctls. `legacy_file` is where earlier releases saved the original values, per node;
-    /// if it exists, it becomes the namespace's file.
-    pub async fn prepare_host(&self, legacy_file: &Path, families: impl Iterator<Item = Family>) -> Result<()> {
+    /// Applies the namespace-wide sysctls.
+    pub async fn prepare_host(&self, families: impl Iterator<Item = Family>) -> Result<()> {
         let _dir_lock = DirLock::acquire(&self.dir).await?;
-        self.adopt(legacy_file)?;
         sysctl::prepare_host(&self.sysctl_file(), families)
-    }
-
-    /// Adopts the legacy per-node file of saved sysctls, so that they are restored too.
-    pub async fn adopt_legacy_sysctls(&self, legacy_file: &Path) -> Result<()> {
-        let _dir_lock = DirLock::acquire(&self.dir).await?;
-        self.adopt(legacy_file)
-    }
-
-    fn adopt(&self, legacy_file: &Path) -> Result<()> {
-        let sysctl_file = self.sysctl_file();
-        if legacy_file.exists() {
-            if !sysctl_file.exists() {
-                fs::copy(legacy_file, &sysctl_file).map_err(Error::file("write", &sysctl_file))?;
-            }
-            fs::remove_file(legacy_file).map_err(Error::file("remove", legacy_file))?;
-        }
-        Ok(())
     }
 
     /// Removes the claim, and restores the sysctls if this was the last node in the namespace.
@@ -622,22 +603,6 @@ mod tests {
         check(&claims_dir, &ours, PriorState::Known).await.unwrap();
         let files: Vec<_> = fs::read_dir(&claims_dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(files, [LOCK_FILE], "a check leaves no claim");
-        fs::remove_dir_all(claims_dir).unwrap();
-    }
-
-    #[tokio::test]
-    async fn reader_of_lock_file_blocks_no_node() {
-        use std::os::unix::fs::PermissionsExt;
-
-        let claims_dir = temp_dir("read");
-        let path = claims_dir.join(LOCK_FILE);
-        fs::write(&path, "").unwrap();
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
-        fs::set_permissions(&claims_dir, fs::Permissions::from_mode(0o755)).unwrap();
-        let other_user = fs::File::open(&path).unwrap();
-        other_user.lock().unwrap();
-        DirLock::acquire(&claims_dir).await.unwrap();
-        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
         fs::remove_dir_all(claims_dir).unwrap();
     }
 

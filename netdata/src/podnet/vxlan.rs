@@ -93,14 +93,14 @@ mod tests {
 
     #[test]
     fn both_ends_choose_the_same_route() {
-        let earlier_release = ["", ""];
+        let unannotated = ["", ""];
         for (a, b, expected) in [
             (["auto", ""], ["auto", ""], RouteKind::Direct),
             (["always", ""], ["auto", ""], RouteKind::Vxlan),
             (["auto", "nonsense,10.0.0.2"], ["auto", ""], RouteKind::Vxlan),
             (["auto", "10.0.0.3"], ["auto", "10.0.0.3"], RouteKind::Direct),
-            (["always", ""], earlier_release, RouteKind::Direct),
-            (["auto", "10.0.0.2"], earlier_release, RouteKind::Direct),
+            (["always", ""], unannotated, RouteKind::Direct),
+            (["auto", "10.0.0.2"], unannotated, RouteKind::Direct),
         ] {
             let nodes = [node(1, a), node(2, b)];
             for (local, other) in [(&nodes[0], &nodes[1]), (&nodes[1], &nodes[0])] {

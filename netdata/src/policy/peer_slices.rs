@@ -22,7 +22,7 @@ pub enum PeerSource {
         namespace: String,
         id: PeerSetId,
     },
-    /// The form of release 0.3.0: a policy's own copy of a set.
+    /// A policy's own copy of a set, which servers write for nodes that read no peer sets. See `api::release_0_3_0`.
     Copy {
         namespace: String,
         policy_uid: String,

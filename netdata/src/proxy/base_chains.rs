@@ -15,7 +15,7 @@ use api::{
 
 use crate::{
     dns,
-    names::{LEGACY_NAMES, Names},
+    names::Names,
     nft::{
         batch::{
             CLOSED_IPS_SET, COUNT_CHAIN, DROP_CHAIN, EXTERNAL_ENDPOINTS_SET, HAIRPIN_SET, HOST_PORTS_SET,
@@ -67,25 +67,13 @@ const MAX_RETRANSMITTED_DESTINATIONS: u32 = 256;
 /// programs. Only Windows is at its other end.
 const WSL_LOOPBACK: &str = "loopback0";
 
-/// Whether the table of an earlier release, named in [`LEGACY_NAMES`], may still exist.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LegacyTable {
-    Absent,
-    Possible,
-}
-
-/// Returns the chunks of one transaction that replaces the table and any legacy table. Each is added before it is
-/// deleted, because deleting a missing table is an error.
-pub fn replace(base: &BaseChains, legacy: LegacyTable, ruleset: &Ruleset) -> impl Iterator<Item = String> {
+/// Returns the chunks of one transaction that replaces the table. It is added before it is deleted, because deleting a
+/// missing table is an error.
+pub fn replace(base: &BaseChains, ruleset: &Ruleset) -> impl Iterator<Item = String> {
     let table = base.table();
-    let delete_legacy = match (legacy, table.family) {
-        (LegacyTable::Possible, Family::V4) => delete(Table { name: LEGACY_NAMES.table, ..table }),
-        // The legacy table was IPv4 only.
-        (LegacyTable::Absent, _) | (_, Family::V6) => String::new(),
-    };
     let dns_rules =
         base.served_dns().map(|ip| dns::redirect::rules(table.name, ip, base.dns_redirect)).unwrap_or_default();
-    let begin = format!("{delete_legacy}{}{}{dns_rules}", delete(table), declare(base));
+    let begin = format!("{}{}{dns_rules}", delete(table), declare(base));
     iter::once(begin).chain(ruleset.full().map(move |batch| text::encode(table, &batch)))
 }
 

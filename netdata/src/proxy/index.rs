@@ -27,7 +27,8 @@ pub struct Index {
     namespaces: BTreeSet<String>,
     /// By node name. Invariant: no entry is empty.
     node_ips: HashMap<String, Vec<IpAddr>>,
-    /// Whether the controller grants `externalIPs`. One of an earlier release does not.
+    /// Whether a controller grants `externalIPs`. None does if `--controllers` has neither `service` nor
+    /// `endpointslice`.
     pub requires_grants: bool,
     /// Whether the servers leave all Services of type `LoadBalancer` to another load balancer.
     pub is_load_balancer_disabled: bool,

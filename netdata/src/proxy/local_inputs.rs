@@ -20,7 +20,7 @@ pub struct LocalInputs {
     /// The addresses of all nodes.
     #[serde(default)]
     pub node_addresses: Vec<IpAddr>,
-    /// An earlier release saves none.
+    /// A saved file may lack them.
     #[serde(default)]
     pub ranges: Option<Ranges>,
 }

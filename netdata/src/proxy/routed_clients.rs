@@ -255,14 +255,14 @@ mod tests {
 
     #[test]
     fn pods_arrive_without_a_tunnel_only_if_their_node_may_send_so() {
-        let mut earlier_release = node(2, "10.0.1.2/24", None);
-        earlier_release.metadata.annotations = None;
+        let mut unannotated = node(2, "10.0.1.2/24", None);
+        unannotated.metadata.annotations = None;
         for (case, other, is_direct) in [
             ("same link", node(2, "10.0.0.2/24", None), true),
             ("another link", node(2, "10.0.1.2/24", None), false),
             ("only the sender has the other on its link", node(2, "10.0.1.2/16", None), true),
             ("--vxlan", node(2, "10.0.0.2/24", Some("always")), false),
-            ("earlier release", earlier_release, true),
+            ("no published addresses", unannotated, true),
         ] {
             let ranges = Ranges::of_nodes(&[node(1, "10.0.0.1/24", Some("auto")), other].map(Arc::new), "n1");
             assert_eq!(ranges.remote_pods, ["10.244.2.0/24".parse().unwrap()].into(), "{case}");

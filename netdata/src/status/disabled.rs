@@ -1,4 +1,4 @@
-//! Reports the disabled components on the Node. An agent of an earlier release does not, and keeps them running.
+//! Reports the disabled components on the Node. An agent that reports none keeps them running.
 
 use std::time::Duration;
 

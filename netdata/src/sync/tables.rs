@@ -1,7 +1,5 @@
 //! Replaces the Service tables whole, and restores those that another process has deleted.
 
-use std::fs;
-
 use api::net::ip_family::{Family, HasIpFamily};
 
 use super::{ServiceProxy, SyncState, TableState};
@@ -12,7 +10,7 @@ use crate::{
     podnet::{self, AntiSpoofing, Network},
     proxy::{
         affinity,
-        base_chains::{self, LegacyTable},
+        base_chains,
         host_firewall::{self, SyncPass},
     },
     status::NetworkComponent,
@@ -64,10 +62,10 @@ impl ServiceProxy {
 
     /// Builds the script that replaces all tables, and also returns its affinity set declarations. The script is
     /// written in chunks: as one string, it would take a sixth of the heap.
-    fn script(&self, legacy: LegacyTable, state: &SyncState) -> Result<(nft::Script, String)> {
+    fn script(&self, state: &SyncState) -> Result<(nft::Script, String)> {
         let (mut script, mut sets) = (nft::Script::of(b"")?, String::new());
         for (config, ruleset) in self.configs(state.disabled).iter().zip(&*self.rulesets()) {
-            for chunk in base_chains::replace(&config.base, legacy, ruleset) {
+            for chunk in base_chains::replace(&config.base, ruleset) {
                 sets.extend(affinity::set_declarations(&chunk));
                 script.add(chunk.as_bytes())?;
             }
@@ -93,22 +91,13 @@ impl ServiceProxy {
     }
 
     pub(super) async fn replace(&self, state: &SyncState) -> Result<()> {
-        let migration_marker = &self.settings.migration_marker;
-        let legacy = if migration_marker.exists() { LegacyTable::Absent } else { LegacyTable::Possible };
-        let (mut script, sets) = self.script(legacy, state)?;
+        let (mut script, sets) = self.script(state)?;
         let affinity_commands = self.affinity_entries(&sets).await;
         script.add(affinity_commands.as_bytes())?;
         match script.apply().await {
             // Losing affinity is better than having no rules.
-            Err(_) if !affinity_commands.is_empty() => self.script(legacy, state)?.0.apply().await?,
+            Err(_) if !affinity_commands.is_empty() => self.script(state)?.0.apply().await?,
             result => result?,
-        }
-        if legacy == LegacyTable::Possible
-            && let Err(error) = fs::write(migration_marker, "")
-        {
-            // Harmless: the next replacement deletes the legacy table again.
-            let path = migration_marker.display();
-            tracing::warn!(%error, %path, "failed to record that the legacy rules are removed");
         }
         Ok(())
     }

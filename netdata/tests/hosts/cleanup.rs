@@ -96,33 +96,3 @@ fn uninstall_spares_node_that_reused_its_addresses() {
     // A node with a running agent cannot be uninstalled.
     assert!(lan.a.uninstall().unwrap_err().contains("another agent runs as this node"));
 }
-
-/// Earlier releases named their table, bridge and VXLAN device without a node ID; see `names::LEGACY_NAMES`.
-#[test]
-fn uninstall_removes_legacy_names() {
-    let node = Node::new("node-a", "192.168.77.1");
-    let netns = &node.host.netns;
-    for args in [
-        "link add mk8s0 type bridge",
-        "addr add 10.244.1.1/24 dev mk8s0",
-        "link add mk8s00000000001 type veth peer name other",
-        "link set mk8s00000000001 master mk8s0",
-        "link add mk8s-vxlan type vxlan id 1 dstport 8472 local 192.168.77.1",
-        "addr add 10.96.0.10/32 dev lo",
-    ] {
-        netns.ip(args);
-    }
-    netns.exec("nft", "add table ip minik8s");
-    netns.exec("sysctl", "-qw net.ipv4.ip_forward=1");
-    for (file, text) in [("data/network/pod-cidr", "10.244.1.0/24\n"), ("run/network/sysctls.json", LEGACY_SYSCTLS)] {
-        let path = node.dir.join(file);
-        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-        std::fs::write(path, text).unwrap();
-    }
-    assert_eq!(node.uninstall(), Ok(()));
-    assert_eq!(leftovers(netns), "");
-    assert_eq!(netns.exec("cat", "/proc/sys/net/ipv4/ip_forward").text, "0\n");
-}
-
-/// The original sysctl values, as an earlier release saved them for uninstall to restore.
-const LEGACY_SYSCTLS: &str = r#"{"net/ipv4/ip_forward": "0"}"#;

@@ -1,4 +1,4 @@
-//! Recovery from `nft flush ruleset` and from an unwritable marker file in the data directory.
+//! Recovery from `nft flush ruleset`.
 
 use super::*;
 
@@ -65,23 +65,4 @@ fn service_traffic_resumes_after_ruleset_flush() {
     lan.a.host.netns.exec("nft", "flush ruleset");
     lan.api.put(SERVICES, service("other", json!({"clusterIP": "10.96.1.2"})));
     connect().unwrap();
-}
-
-#[test]
-fn unwritable_marker_does_not_cause_table_replacement() {
-    let mut node = Node::new("node-a", "192.168.77.1");
-    let network = node.dir.join("data/network");
-    std::fs::create_dir_all(&network).unwrap();
-    // The marker file `renamed` records that the nftables table of an earlier release (`names::LEGACY_NAMES`) has been
-    // deleted. A dangling symlink makes writing it fail.
-    std::os::unix::fs::symlink("/nowhere/at/all", network.join("renamed")).unwrap();
-    let api = Api::default();
-    api.put(NODES, api::node("node-a", "192.168.77.1", "10.244.1.0/24"));
-    node.start(&api);
-    let pod = node.pod("pod-a");
-    let before = synced_table_handles(&api, &node);
-    api.put(SERVICES, service("web", json!({"clusterIP": "10.96.1.1"})));
-    api.put(SLICES, slice("web", &[(&pod.ip.to_string(), "node-a")]));
-    node.host.netns.connect_until_all_reply(socket_addr("10.96.1.1:80"), &["pod-a"]);
-    assert_eq!(synced_table_handles(&api, &node), before);
 }

@@ -11,7 +11,7 @@ use netdata::{
         json,
     },
     proxy::{
-        base_chains::{self, BaseChains, LegacyTable},
+        base_chains::{self, BaseChains},
         ruleset::{Dedicated, FrontendAction, Owner, Rules, Ruleset},
     },
 };
@@ -128,7 +128,7 @@ fn assert_matches_full_table(family: Family, base: &BaseChains) {
     let table = Table { family, name: "minik8s-0000000a" };
     let mut ruleset = Ruleset::default();
     let replace_table = |host: &Host, ruleset: &Ruleset| {
-        let script: String = base_chains::replace(base, LegacyTable::Absent, ruleset).collect();
+        let script: String = base_chains::replace(base, ruleset).collect();
         host.block_on(async move { nft::apply_text(&script).await }).unwrap();
     };
     replace_table(&incremental, &ruleset);

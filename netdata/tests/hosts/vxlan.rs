@@ -73,7 +73,7 @@ fn forced_vxlan_is_used_once_the_peer_agrees() {
     };
     assert_connected_through(&lan, "uplink");
 
-    // A stopped agent, like one of an earlier release, keeps its direct routes and never agrees.
+    // A stopped agent keeps its direct routes and never agrees.
     lan.b.stop_agent();
     lan.a.stop_agent();
     lan.a.host.netns.ip("route del 10.244.2.0/24");

@@ -13,7 +13,8 @@ use shared::agent_ports::VXLAN_PORT;
 
 use super::{node_ips::Claim, plan::Key};
 
-/// On each Node that has a WireGuard key: the `Identity` of its [`Signer`]. An earlier release sets none.
+/// On each Node that has a WireGuard key: the `Identity` of its [`Signer`]. An agent that answers no challenges sets
+/// none. See `api::release_0_3_0`.
 pub const ANNOTATION: &str = "minik8s.io/node-ip-key";
 
 /// Begins a challenge. Neither WireGuard nor VXLAN accepts a packet that begins so.

@@ -19,10 +19,11 @@ use crate::podnet::routes;
 
 /// The annotation of a Node with `--wireguard`: its [`Identity`].
 pub const ANNOTATION: &str = shared::agent_ports::WIREGUARD_ANNOTATION;
-/// The same for each Node that has the interface, with or without the flag. An earlier release sets none.
+/// The same for each Node that has the interface, with or without the flag.
 pub const KEY_ANNOTATION: &str = shared::agent_ports::WIREGUARD_KEY_ANNOTATION;
 /// In `status.declaredFeatures`: the agent maintains [`KEY_ANNOTATION`], and accepts pods at its node IPs through the
-/// tunnel. Unlike an annotation, an earlier release removes it with its first status.
+/// tunnel. Unlike an annotation, it is removed by the first status of an agent that does not know it. See
+/// `api::release_0_3_0`.
 pub const FEATURE: &str = "WireGuardToNodeIPs";
 
 /// A public key.

@@ -197,7 +197,8 @@ pub fn missing_wireguard_message(is_local: bool) -> String {
     )
 }
 
-/// Whether a node with `--wireguard` can serve its node ports to the pods of others. An earlier release cannot.
+/// Whether a node with `--wireguard` can serve its node ports to the pods of others. One without a published key
+/// cannot. See `api::release_0_3_0`.
 fn accepts_pods_at_node_ip(node: &Node) -> bool {
     // The two differ for a moment when the node changes its port.
     object::annotation(node, ANNOTATION).is_some() && published_key(node).is_some()
@@ -229,7 +230,7 @@ mod tests {
     use super::*;
 
     /// Builds a node from words: its node IPs with their prefix lengths, `+` and another address of its machine, and
-    /// `--vxlan`, `--wireguard`, `old` for an earlier release, `rolled-back` to one, or `keyless`.
+    /// `--vxlan`, `--wireguard`, `old` for an agent without the feature, `rolled-back` to one, or `keyless`.
     fn node(number: u8, description: &str) -> (Node, Vec<Cidr>) {
         let words: Vec<&str> = description.split(' ').collect();
         let addresses: Vec<&str> = words.iter().filter(|it| it.contains('/')).map(|it| it.trim_matches('+')).collect();

@@ -169,7 +169,7 @@ pub async fn metrics(run_dir: &Path) -> String {
     call(run_dir, METRICS).await.unwrap_or_default()
 }
 
-/// Returns the recent failures of the proxy's routes, or `None` if it hangs or is of a release that records none.
+/// Returns the recent failures of the proxy's routes, or `None` if it does not answer.
 pub async fn failures(run_dir: &Path) -> Option<Vec<IngressFailure>> {
     list(run_dir, FAILURES).await
 }

@@ -7,7 +7,7 @@ use shared::ingress::Cookie;
 
 use crate::routing::table::spread;
 
-/// Precedes the hash in the cookie of a canary's session. A node of an earlier release reads the same hash.
+/// Precedes the hash in the cookie of a canary's session. Leading zeros do not change the hash.
 const CANARY_PREFIX: &str = "00";
 
 /// The content of the cookie.

@@ -1,7 +1,7 @@
 //! The recent changes of host owners, which spare each new host a write of the whole record. Pure.
 //!
 //! A batch of changes names the record that it extends by its digest. So it has no effect on a record that was written
-//! since, whether by this controller, by that of a release without a journal, or by an administrator.
+//! since, whether by this controller, by one that keeps no journal, or by an administrator.
 
 use std::{collections::BTreeMap, sync::Arc};
 

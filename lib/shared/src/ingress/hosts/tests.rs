@@ -43,7 +43,7 @@ fn recorded_owner_keeps_its_host_while_it_names_it() {
     let record = || json!({OWNERS_ANNOTATION: r#"{"b": ["x.org"]}"#});
     assert_eq!(granted(record(), "a=x.org c=*.org b=x.org"), "b");
     assert_eq!(granted(record(), "a=x.org b=y.org"), "ab");
-    assert_eq!(granted(json!({}), "a=x.org b=x.org"), "ab", "servers of an earlier release keep no record");
+    assert_eq!(granted(json!({}), "a=x.org b=x.org"), "ab", "without a record, no host has an owner");
 }
 
 #[test]
