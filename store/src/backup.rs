@@ -255,7 +255,7 @@ impl StagedStore {
     /// Puts the store in place, atomically even across a crash. Returns where the replaced one is kept, if any.
     pub fn commit(self) -> Result<Option<PathBuf>, Error> {
         let json = serde_json::to_vec(&self.counters).expect("numbers always serialize");
-        // Earlier releases staged a store under the name of the temporary file, and left it there if they failed.
+        // A failed restore may have left a directory under the name of the temporary file.
         let _ = fs::remove_dir_all(self.counters_file.with_extension("draft"));
         RealDisk.write_atomically(&self.counters_file, &mut |file| file.write_at(0, &json))?;
         self.dir.commit()

@@ -99,7 +99,7 @@ pub fn fits(image: &StateImage) -> bool {
 }
 
 /// Whether the checkpoint at `path` is small enough to use. sled does not reliably free the files of large values, and
-/// earlier releases kept a checkpoint of a state of any size.
+/// a checkpoint on disk may be of a state of any size.
 pub fn files_fit(path: &Path) -> bool {
     // sled keeps each large page in a file of its own.
     let blobs = fs::read_dir(path.join("blobs")).into_iter().flatten().flatten().map(|entry| entry.path());

@@ -74,6 +74,8 @@ pub enum Error {
     External { reason: String },
 }
 
+impl<T> utils::OpaqueError<T> for Error {}
+
 impl Error {
     /// Whether a disk operation failed for lack of space.
     pub(crate) fn is_out_of_space(&self) -> bool {

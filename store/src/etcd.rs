@@ -3,7 +3,7 @@
 //! - `connection`: TLS and HTTP/2 for one client; `handshakes`: the limit on unauthenticated clients
 //! - Calls: `method` (routing), `api` (shared context), `grpc` (tonic with etcd's limits), `status` (etcd's errors)
 //! - Services: `kv`, `txn`, `watch`, `lease`, `cluster`, `maintenance`
-//! - `messages`: the generated protobuf types
+//! - `messages`: the generated protobuf types, which `external` uses too
 //!
 //! Invariants:
 //! - Responses match etcd's, including error codes and messages.
@@ -18,7 +18,7 @@ mod handshakes;
 mod kv;
 mod lease;
 mod maintenance;
-mod messages;
+pub(crate) mod messages;
 mod method;
 mod status;
 mod txn;

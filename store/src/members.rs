@@ -71,8 +71,8 @@ pub struct MemberInfo {
     /// A counter that the member increases from time to time, first on its disk and then here. A disk with a lower one
     /// is an earlier state of the member, and may lack entries that it has acknowledged.
     pub epoch: u64,
-    /// The memory that the default quota follows. `None` for a member with a fixed quota. A release that does not know
-    /// this field drops it when it rewrites the record, so a member that was rolled back no longer counts.
+    /// The memory that the default quota follows. `None` for a member with a fixed quota. A server that does not know
+    /// this field drops it when it rewrites its record, and then no longer counts. See `api::release_0_3_0`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory_bytes: Option<u64>,
 }

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, fs, io::ErrorKind, path::Path, time::Duration};
 
-use etcd_client::{Compare, CompareOp, Txn, TxnOp};
+use bytes::Bytes;
 use ring::rand::SystemRandom;
 
 use super::{
@@ -14,7 +14,7 @@ use super::{
     keyspace::Keyspace,
 };
 use crate::{
-    Config, Error, Revision, Snapshot,
+    Compare, Config, Error, Op, Operand, Relation, Revision, Snapshot, Txn,
     disk::{Disk, Mode, RealDisk},
     log::disk_error,
     member_key, members,
@@ -121,7 +121,7 @@ impl FirstStart<'_> {
     async fn find_joined(&self, existing: Option<ClusterRecord>, member_id: u64) -> Result<(), Failure> {
         let keyspace = Keyspace::new(&self.datastore.prefix, 0);
         let member = self.connection.get(keyspace.key(&member_key(member_id))).await?;
-        let record = existing.filter(|_| !member.kvs().is_empty());
+        let record = existing.filter(|_| !member.kvs.is_empty());
         Ok(self.write_draft(&record.ok_or_else(|| not_the_joined_cluster(self.datastore))?)?)
     }
 
@@ -137,9 +137,15 @@ impl FirstStart<'_> {
         };
         let keyspace = Keyspace::new(&self.datastore.prefix, revision_offset);
         let claim = ClusterRecord { is_importing: restored.is_some(), ..record.clone() };
-        let is_unused = Compare::version(keyspace.key(b""), CompareOp::Equal, 0).with_prefix();
-        let put = TxnOp::put(keyspace.key(CLUSTER), claim.encode(), None);
-        self.connection.txn(Txn::new().when(vec![is_unused]).and_then(vec![put])).await?;
+        let is_unused = Compare::Keys {
+            start: Bytes::new(),
+            end: Some(Bytes::new()),
+            relation: Relation::Equal,
+            operand: Operand::Version(0),
+        };
+        let put = Op::Put { key: Bytes::from_static(CLUSTER), value: claim.encode().into(), lease: None };
+        let txn = Txn { compare: vec![is_unused], then: vec![put], otherwise: Vec::new() };
+        self.connection.txn(keyspace.txn(&txn)).await?;
         match (fetch_record(&self.connection, &keyspace).await?, restored) {
             (Some(stored), _) if stored == record => Ok(()),
             (Some(stored), Some(image)) if stored == claim => {
@@ -174,7 +180,7 @@ async fn first_contact(datastore: &Datastore) -> Result<(Connection, Option<Clus
         loop {
             for endpoint in &datastore.endpoints {
                 let attempt = async {
-                    let connection = Connection::new(datastore, endpoint).await?;
+                    let connection = Connection::new(datastore, endpoint)?;
                     let record = fetch_record(&connection, &keyspace).await?;
                     Ok::<_, Failure>((connection, record))
                 };
@@ -198,7 +204,7 @@ async fn first_contact(datastore: &Datastore) -> Result<(Connection, Option<Clus
 
 pub async fn fetch_record(connection: &Connection, keyspace: &Keyspace) -> Result<Option<ClusterRecord>, Failure> {
     let response = connection.get(keyspace.key(CLUSTER)).await?;
-    Ok(response.kvs().first().and_then(|kv| serde_json::from_slice(kv.value()).ok()))
+    Ok(response.kvs.first().and_then(|kv| serde_json::from_slice(&kv.value).ok()))
 }
 
 fn read_file(path: &Path) -> Result<ClusterRecord, Error> {

@@ -2,14 +2,23 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use etcd_client::{
-    Channel, Client, ConnectOptions, GetOptions, GetResponse, KvClient, LeaseClient, LeaseGrantOptions,
-    MaintenanceClient, PutOptions, ResponseHeader, TxnResponse, WatchClient,
-};
-use tokio::sync::watch;
+use futures_util::stream;
+use http::uri::PathAndQuery;
+use prost::Message;
+use tokio::sync::{mpsc, watch};
+use tonic::{Code, Request, Status, Streaming, client::Grpc, metadata::MetadataValue, transport::Channel};
+use tonic_prost::ProstCodec;
 
 use super::{Datastore, channel};
-use crate::{Error, LeaseId};
+use crate::{
+    Error, LeaseId,
+    etcd::messages::{
+        AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse, LeaseGrantRequest, LeaseGrantResponse,
+        LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest, LeaseRevokeResponse, PutRequest,
+        PutResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest,
+        WatchRequest, WatchResponse, alarm_request::AlarmAction, watch_request::RequestUnion,
+    },
+};
 
 /// A member that takes longer for a small read or a keep-alive is replaced by the next one.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -18,16 +27,21 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// etcd's limit on a response. It sends up to 1,000 revisions at once to a watch that is behind.
 const MAX_RESPONSE_BYTES: usize = i32::MAX as usize;
+const RANGE_METHOD: &str = "/etcdserverpb.KV/Range";
 
 #[derive(Clone)]
 pub struct Connection {
     pub endpoint: String,
-    pub kv: KvClient,
-    pub leases: LeaseClient,
-    pub maintenance: MaintenanceClient,
-    pub watches: WatchClient,
+    channel: Channel,
     /// Why the connection was given up, once it has been.
     failure: Arc<watch::Sender<Option<Failure>>>,
+}
+
+/// A bidirectional call.
+pub struct Stream<Req, Res> {
+    /// Dropping it closes our side of the call.
+    requests: mpsc::UnboundedSender<Req>,
+    pub responses: Streaming<Res>,
 }
 
 impl fmt::Debug for Connection {
@@ -38,92 +52,146 @@ impl fmt::Debug for Connection {
 
 impl Connection {
     /// The first request dials.
-    pub async fn new(datastore: &Datastore, endpoint: &str) -> Result<Connection, Failure> {
-        // Without `require_leader`, a watch on a partitioned member would stay open and silent.
-        let options = ConnectOptions::new().with_require_leader(true);
+    pub fn new(datastore: &Datastore, endpoint: &str) -> Result<Connection, Failure> {
         let tls = datastore.read_tls().map_err(|error| Failure::Refused(error.to_string()))?;
         let channel =
             channel::open(endpoint, tls, PROBE_TIMEOUT).map_err(|error| Failure::Refused(error.to_string()))?;
-        let client = Client::from_channel(Channel::Tonic(channel), Some(options)).await?;
-        Ok(Connection {
-            endpoint: endpoint.to_owned(),
-            kv: client.kv_client().max_decoding_message_size(MAX_RESPONSE_BYTES),
-            leases: client.lease_client(),
-            maintenance: client.maintenance_client(),
-            watches: client.watch_client().max_decoding_message_size(MAX_RESPONSE_BYTES),
-            failure: Arc::new(watch::Sender::new(None)),
-        })
+        Ok(Connection { endpoint: endpoint.to_owned(), channel, failure: Arc::new(watch::Sender::new(None)) })
     }
 
     /// Reads one small key, linearizably.
-    pub async fn get(&self, key: Vec<u8>) -> Result<GetResponse, Failure> {
-        self.call(PROBE_TIMEOUT, self.kv.clone().get(key, None)).await
+    pub async fn get(&self, key: Vec<u8>) -> Result<RangeResponse, Failure> {
+        let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
+        self.call(PROBE_TIMEOUT, self.unary(RANGE_METHOD, request, MAX_RESPONSE_BYTES)).await
     }
 
-    pub async fn range(&self, start: Vec<u8>, options: GetOptions) -> Result<GetResponse, Failure> {
-        self.call(REQUEST_TIMEOUT, self.kv.clone().get(start, Some(options))).await
+    pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Failure> {
+        self.request(RANGE_METHOD, request).await
     }
 
     /// Like [`Connection::range`], but returns `None` without reading a response of more than `max_bytes`.
     pub async fn range_within(
         &self,
-        start: Vec<u8>,
-        options: GetOptions,
+        request: RangeRequest,
         max_bytes: usize,
-    ) -> Result<Option<GetResponse>, Failure> {
-        let mut kv = self.kv.clone().max_decoding_message_size(max_bytes.min(MAX_RESPONSE_BYTES));
+    ) -> Result<Option<RangeResponse>, Failure> {
         // etcd has the same code for a revision that it lacks.
-        let is_too_large = |status: &tonic::Status| {
-            status.code() == tonic::Code::OutOfRange && !status.message().starts_with("etcdserver: ")
-        };
-        let request = async {
-            match kv.get(start, Some(options)).await {
-                Err(etcd_client::Error::GRpcStatus(status)) if is_too_large(&status) => Ok(None),
+        let is_too_large =
+            |status: &Status| status.code() == Code::OutOfRange && !status.message().starts_with("etcdserver: ");
+        let range = async {
+            match self.unary::<_, RangeResponse>(RANGE_METHOD, request, max_bytes.min(MAX_RESPONSE_BYTES)).await {
+                Err(status) if is_too_large(&status) => Ok(None),
                 response => response.map(Some),
             }
         };
-        self.call(REQUEST_TIMEOUT, request).await
+        self.call(REQUEST_TIMEOUT, range).await
     }
 
     /// Returns etcd's revision.
     pub async fn put(&self, key: Vec<u8>, value: String, lease: Option<LeaseId>) -> Result<i64, Failure> {
-        let options = lease.map(|id| PutOptions::new().with_lease(id.0 as i64));
-        revision_of(self.call(REQUEST_TIMEOUT, self.kv.clone().put(key, value, options)).await?.header())
+        let lease = lease.map_or(0, |id| id.0 as i64);
+        let request = PutRequest { key: key.into(), value: value.into(), lease, ..PutRequest::default() };
+        let response: PutResponse = self.request("/etcdserverpb.KV/Put", request).await?;
+        revision_of(response.header.as_ref())
     }
 
-    pub async fn txn(&self, txn: etcd_client::Txn) -> Result<TxnResponse, Failure> {
-        self.call(REQUEST_TIMEOUT, self.kv.clone().txn(txn)).await
+    pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Failure> {
+        self.request("/etcdserverpb.KV/Txn", request).await
+    }
+
+    pub async fn compact(&self, revision: i64) -> Result<CompactionResponse, Failure> {
+        self.request("/etcdserverpb.KV/Compact", CompactionRequest { revision, physical: false }).await
+    }
+
+    pub async fn watch(&self, create: WatchCreateRequest) -> Result<Stream<WatchRequest, WatchResponse>, Failure> {
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        self.call(PROBE_TIMEOUT, self.open_stream("/etcdserverpb.Watch/Watch", request)).await
     }
 
     /// Rounds the TTL up to seconds.
     pub async fn grant(&self, id: Option<LeaseId>, ttl: Duration) -> Result<LeaseId, Failure> {
-        let options = id.map(|id| LeaseGrantOptions::new().with_id(id.0 as i64));
         let seconds = ttl.as_millis().div_ceil(1000) as i64;
-        let granted = self.call(REQUEST_TIMEOUT, self.leases.clone().grant(seconds, options)).await?;
-        Ok(LeaseId(granted.id() as u64))
+        let request = LeaseGrantRequest { ttl: seconds, id: id.map_or(0, |id| id.0 as i64) };
+        let response: LeaseGrantResponse = self.request("/etcdserverpb.Lease/LeaseGrant", request).await?;
+        Ok(LeaseId(response.id as u64))
     }
 
     pub async fn keep_alive(&self, id: LeaseId) -> Result<(), Failure> {
-        let renewal = async {
-            let (requests, mut responses) = self.leases.clone().keep_alive(id.0 as i64).await?;
-            // etcd counts a cancelled stream as a failed request, so close our side and wait for it to close its own.
-            drop(requests);
-            responses.message().await
-        };
-        self.call(PROBE_TIMEOUT, renewal).await.map(drop)
+        let exists = self.call(PROBE_TIMEOUT, self.renew(id)).await?;
+        if exists { Ok(()) } else { Err(Failure::LeaseNotFound) }
     }
 
     /// Returns etcd's revision.
     pub async fn revoke(&self, id: LeaseId) -> Result<i64, Failure> {
-        revision_of(self.call(REQUEST_TIMEOUT, self.leases.clone().revoke(id.0 as i64)).await?.header())
+        let request = LeaseRevokeRequest { id: id.0 as i64 };
+        let response: LeaseRevokeResponse = self.request("/etcdserverpb.Lease/LeaseRevoke", request).await?;
+        revision_of(response.header.as_ref())
+    }
+
+    pub async fn alarms(&self) -> Result<AlarmResponse, Failure> {
+        let request = AlarmRequest { action: AlarmAction::Get.into(), ..AlarmRequest::default() };
+        self.request("/etcdserverpb.Maintenance/Alarm", request).await
+    }
+
+    /// Returns whether the lease exists.
+    async fn renew(&self, id: LeaseId) -> Result<bool, Status> {
+        let request = LeaseKeepAliveRequest { id: id.0 as i64 };
+        let Stream { requests, mut responses } =
+            self.open_stream::<_, LeaseKeepAliveResponse>("/etcdserverpb.Lease/LeaseKeepAlive", request).await?;
+        let response = responses.message().await?.ok_or_else(|| Status::unknown("the keep-alive has no response"))?;
+        if response.ttl <= 0 {
+            return Ok(false);
+        }
+        // etcd counts a cancelled stream as a failed request, so close our side and wait for it to close its own.
+        drop(requests);
+        responses.message().await?;
+        Ok(true)
+    }
+
+    /// Makes a unary call with the usual limits.
+    async fn request<Req, Res>(&self, method: &'static str, request: Req) -> Result<Res, Failure>
+    where
+        Req: Message + 'static,
+        Res: Message + Default + 'static,
+    {
+        self.call(REQUEST_TIMEOUT, self.unary(method, request, MAX_RESPONSE_BYTES)).await
+    }
+
+    async fn unary<Req, Res>(&self, method: &'static str, request: Req, max_bytes: usize) -> Result<Res, Status>
+    where
+        Req: Message + 'static,
+        Res: Message + Default + 'static,
+    {
+        let mut client = self.client(max_bytes).await?;
+        let codec = ProstCodec::<Req, Res>::default();
+        let response = client.unary(require_leader(request), PathAndQuery::from_static(method), codec).await?;
+        Ok(response.into_inner())
+    }
+
+    async fn open_stream<Req, Res>(&self, method: &'static str, first: Req) -> Result<Stream<Req, Res>, Status>
+    where
+        Req: Message + 'static,
+        Res: Message + Default + 'static,
+    {
+        let (requests, mut receiver) = mpsc::unbounded_channel();
+        // Cannot fail: the receiver is alive.
+        let _ = requests.send(first);
+        let request = require_leader(stream::poll_fn(move |context| receiver.poll_recv(context)));
+        let mut client = self.client(MAX_RESPONSE_BYTES).await?;
+        let codec = ProstCodec::<Req, Res>::default();
+        let response = client.streaming(request, PathAndQuery::from_static(method), codec).await?;
+        Ok(Stream { requests, responses: response.into_inner() })
+    }
+
+    /// Returns a client that is ready for one call, and refuses a response of more than `max_bytes`.
+    async fn client(&self, max_bytes: usize) -> Result<Grpc<Channel>, Status> {
+        let mut client = Grpc::new(self.channel.clone()).max_decoding_message_size(max_bytes);
+        client.ready().await.map_err(|error| Status::from_error(error.into()))?;
+        Ok(client)
     }
 
     /// Sends a request once. Gives the connection up if another member might do better.
-    pub async fn call<T>(
-        &self,
-        limit: Duration,
-        request: impl Future<Output = Result<T, etcd_client::Error>>,
-    ) -> Result<T, Failure> {
+    async fn call<T>(&self, limit: Duration, request: impl Future<Output = Result<T, Status>>) -> Result<T, Failure> {
         let failure = match tokio::time::timeout(limit, request).await {
             Ok(Ok(response)) => return Ok(response),
             Ok(Err(error)) => Failure::from(error),
@@ -151,8 +219,15 @@ impl Connection {
     }
 }
 
+/// Without this, a watch on a partitioned member would stay open and silent.
+fn require_leader<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+    request
+}
+
 pub fn revision_of(header: Option<&ResponseHeader>) -> Result<i64, Failure> {
-    header.map(ResponseHeader::revision).ok_or_else(|| Failure::Unknown("the response has no header".to_owned()))
+    header.map(|header| header.revision).ok_or_else(|| Failure::Unknown("the response has no header".to_owned()))
 }
 
 #[derive(Debug, Clone, thiserror::Error)]
@@ -209,17 +284,10 @@ impl Failure {
     }
 }
 
-impl From<etcd_client::Error> for Failure {
-    fn from(error: etcd_client::Error) -> Failure {
-        match error {
-            etcd_client::Error::GRpcStatus(status) => Failure::from_message(status.message())
-                .unwrap_or_else(|| Failure::Unknown(root_cause(&status).unwrap_or_else(|| status.message().into()))),
-            etcd_client::Error::TransportError(error) => {
-                Failure::Unknown(root_cause(&error).unwrap_or_else(|| error.to_string()))
-            }
-            etcd_client::Error::LeaseKeepAliveError(reason) if reason == "lease not found" => Failure::LeaseNotFound,
-            other => Failure::Unknown(other.to_string()),
-        }
+impl From<Status> for Failure {
+    fn from(status: Status) -> Failure {
+        Failure::from_message(status.message())
+            .unwrap_or_else(|| Failure::Unknown(root_cause(&status).unwrap_or_else(|| status.message().into())))
     }
 }
 
@@ -231,6 +299,27 @@ fn root_cause(error: &dyn std::error::Error) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{Config, Store, etcd};
+
+    #[tokio::test]
+    async fn watch_sees_a_lease_end_that_can_no_longer_be_renewed() {
+        let store = Store::in_memory(Config::new("")).await.unwrap();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(etcd::serve(store, Arc::new(etcd::SingleMember), listener, || None, std::future::pending()));
+        let connection = Connection::new(&Datastore::new(vec![url.clone()]), &url).unwrap();
+        let lease = connection.grant(None, Duration::from_secs(60)).await.unwrap();
+        let written = connection.put(b"a".to_vec(), "1".to_owned(), Some(lease)).await.unwrap();
+        let create = WatchCreateRequest { key: "a".into(), start_revision: written + 1, ..Default::default() };
+        let mut watch = connection.watch(create).await.unwrap();
+        assert!(watch.responses.message().await.unwrap().unwrap().created);
+
+        connection.keep_alive(lease).await.unwrap();
+        connection.revoke(lease).await.unwrap();
+        assert_eq!(watch.responses.message().await.unwrap().unwrap().events.len(), 1);
+        assert!(matches!(connection.keep_alive(lease).await, Err(Failure::LeaseNotFound)));
+        assert!(connection.is_usable());
+    }
 
     #[test]
     fn errors_after_a_proposal_leave_the_outcome_unknown() {

@@ -64,7 +64,7 @@ impl Importer<'_> {
         let txn = Txn { compare: vec![guard], then: mem::take(&mut self.ops), otherwise: Vec::new() };
         self.bytes = 0;
         let response = self.connection.txn(self.keyspace.txn(&txn)).await;
-        if response.map_err(|failure| explain(failure, &txn))?.succeeded() {
+        if response.map_err(|failure| explain(failure, &txn))?.succeeded {
             return Ok(());
         }
         Err(error("another process changed the keys under --datastore-prefix during the restore").into())

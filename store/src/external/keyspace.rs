@@ -3,9 +3,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use etcd_client::{self as etcd, CompareOp, DeleteOptions, GetOptions, PutOptions, TxnOp, TxnOpResponse, TxnResponse};
 
-use crate::{Change, Compare, KeyValue, LeaseId, Op, OpResult, Operand, Relation, Revision, Txn, prefix_end};
+use crate::{
+    Change, Compare, KeyValue, LeaseId, Op, OpResult, Operand, Relation, Revision, Txn,
+    etcd::messages::{
+        self as etcd, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
+        compare::{CompareResult, CompareTarget, TargetUnion},
+        request_op::Request,
+        response_op::Response,
+    },
+    prefix_end,
+};
 
 /// Follows the prefix and cannot be a part of it, so that no cluster's keys lie within another's.
 pub const SEPARATOR: char = ':';
@@ -43,21 +51,22 @@ impl Keyspace {
         if revision <= 0 { revision } else { (revision - self.revision_offset as i64).max(1) }
     }
 
+    /// Copies the key and value, so that the record does not keep the whole response in memory.
     pub fn record(&self, kv: &etcd::KeyValue) -> Arc<KeyValue> {
         Arc::new(KeyValue {
-            key: Bytes::copy_from_slice(kv.key().get(self.prefix.len()..).unwrap_or_default()),
-            value: Bytes::copy_from_slice(kv.value()),
-            create_revision: self.store_revision(kv.create_revision()),
-            mod_revision: self.store_revision(kv.mod_revision()),
-            version: kv.version() as u64,
-            lease: (kv.lease() != 0).then_some(LeaseId(kv.lease() as u64)),
+            key: Bytes::copy_from_slice(kv.key.get(self.prefix.len()..).unwrap_or_default()),
+            value: Bytes::copy_from_slice(&kv.value),
+            create_revision: self.store_revision(kv.create_revision),
+            mod_revision: self.store_revision(kv.mod_revision),
+            version: kv.version as u64,
+            lease: (kv.lease != 0).then_some(LeaseId(kv.lease as u64)),
         })
     }
 
-    pub fn txn(&self, txn: &Txn) -> etcd::Txn {
-        let compares: Vec<_> = txn.compare.iter().map(|compare| self.compare(compare)).collect();
-        let ops = |ops: &[Op]| ops.iter().map(|op| self.op(op)).collect::<Vec<_>>();
-        etcd::Txn::new().when(compares).and_then(ops(&txn.then)).or_else(ops(&txn.otherwise))
+    pub fn txn(&self, txn: &Txn) -> TxnRequest {
+        let compare = txn.compare.iter().map(|compare| self.compare(compare)).collect();
+        let ops = |ops: &[Op]| ops.iter().map(|op| RequestOp { request: Some(self.op(op)) }).collect::<Vec<_>>();
+        TxnRequest { compare, success: ops(&txn.then), failure: ops(&txn.otherwise) }
     }
 
     fn compare(&self, compare: &Compare) -> etcd::Compare {
@@ -68,75 +77,90 @@ impl Keyspace {
             Compare::Version { key, equals } => equal(key, Operand::Version(*equals as i64)),
             Compare::Value { key, equals } => equal(key, Operand::Value(equals.clone())),
             Compare::Keys { start, end, relation, operand } => {
-                self.compare_key(start, *relation, operand).with_range(self.range_end(end.as_deref()))
+                let range_end = self.range_end(end.as_deref()).into();
+                etcd::Compare { range_end, ..self.compare_key(start, *relation, operand) }
             }
         }
     }
 
     fn compare_key(&self, key: &[u8], relation: Relation, operand: &Operand) -> etcd::Compare {
-        let key = self.key(key);
-        let op = match relation {
-            Relation::Equal => CompareOp::Equal,
-            Relation::NotEqual => CompareOp::NotEqual,
-            Relation::Greater => CompareOp::Greater,
-            Relation::Less => CompareOp::Less,
+        let result = match relation {
+            Relation::Equal => CompareResult::Equal,
+            Relation::NotEqual => CompareResult::NotEqual,
+            Relation::Greater => CompareResult::Greater,
+            Relation::Less => CompareResult::Less,
         };
-        match operand {
-            Operand::ModRevision(revision) => etcd::Compare::mod_revision(key, op, self.etcd_revision(*revision)),
-            Operand::CreateRevision(revision) => etcd::Compare::create_revision(key, op, self.etcd_revision(*revision)),
-            Operand::Version(version) => etcd::Compare::version(key, op, *version),
-            Operand::Value(value) => etcd::Compare::value(key, op, value.to_vec()),
-            Operand::Lease(lease) => etcd::Compare::lease(key, op, *lease),
+        let (target, value) = match operand {
+            Operand::ModRevision(revision) => {
+                (CompareTarget::Mod, TargetUnion::ModRevision(self.etcd_revision(*revision)))
+            }
+            Operand::CreateRevision(revision) => {
+                (CompareTarget::Create, TargetUnion::CreateRevision(self.etcd_revision(*revision)))
+            }
+            Operand::Version(version) => (CompareTarget::Version, TargetUnion::Version(*version)),
+            Operand::Value(value) => (CompareTarget::Value, TargetUnion::Value(value.clone())),
+            Operand::Lease(lease) => (CompareTarget::Lease, TargetUnion::Lease(*lease)),
+        };
+        etcd::Compare {
+            result: result.into(),
+            target: target.into(),
+            key: self.key(key).into(),
+            range_end: Bytes::new(),
+            target_union: Some(value),
         }
     }
 
-    fn op(&self, op: &Op) -> TxnOp {
+    fn op(&self, op: &Op) -> Request {
         match op {
             Op::Put { key, value, lease } => self.put(key, &Change::Set(value.clone()), &Change::Set(*lease)),
             Op::Update { key, value, lease } => self.put(key, value, lease),
-            Op::Delete { start, end } => {
-                let options = DeleteOptions::new().with_range(self.range_end(end.as_deref())).with_prev_key();
-                TxnOp::delete(self.key(start), Some(options))
-            }
-            Op::Range { start, end } => {
-                TxnOp::get(self.key(start), Some(GetOptions::new().with_range(self.range_end(end.as_deref()))))
-            }
-            Op::Txn(txn) => TxnOp::txn(self.txn(txn)),
+            Op::Delete { start, end } => Request::RequestDeleteRange(DeleteRangeRequest {
+                key: self.key(start).into(),
+                range_end: self.range_end(end.as_deref()).into(),
+                prev_kv: true,
+            }),
+            Op::Range { start, end } => Request::RequestRange(RangeRequest {
+                key: self.key(start).into(),
+                range_end: self.range_end(end.as_deref()).into(),
+                ..RangeRequest::default()
+            }),
+            Op::Txn(txn) => Request::RequestTxn(self.txn(txn)),
         }
     }
 
-    fn put(&self, key: &[u8], value: &Change<Bytes>, lease: &Change<Option<LeaseId>>) -> TxnOp {
-        let options = PutOptions::new().with_prev_key();
-        let options = match lease {
-            Change::Keep => options.with_ignore_lease(),
-            Change::Set(lease) => options.with_lease(lease.map_or(0, |id| id.0 as i64)),
-        };
-        match value {
-            Change::Keep => TxnOp::put(self.key(key), Vec::new(), Some(options.with_ignore_value())),
-            Change::Set(value) => TxnOp::put(self.key(key), value.to_vec(), Some(options)),
+    fn put(&self, key: &[u8], value: &Change<Bytes>, lease: &Change<Option<LeaseId>>) -> Request {
+        let mut request = PutRequest { key: self.key(key).into(), prev_kv: true, ..PutRequest::default() };
+        match lease {
+            Change::Keep => request.ignore_lease = true,
+            Change::Set(lease) => request.lease = lease.map_or(0, |id| id.0 as i64),
         }
+        match value {
+            Change::Keep => request.ignore_value = true,
+            Change::Set(value) => request.value = value.clone(),
+        }
+        Request::RequestPut(request)
     }
 
     /// Returns `None` if the response does not belong to the transaction.
     pub fn results(&self, txn: &Txn, response: &TxnResponse, revision: Revision) -> Option<Vec<OpResult>> {
-        let ops = if response.succeeded() { &txn.then } else { &txn.otherwise };
-        let mut responses = response.op_responses().into_iter();
-        ops.iter().map(|op| self.result(op, responses.next()?, revision)).collect()
+        let ops = if response.succeeded { &txn.then } else { &txn.otherwise };
+        let mut responses = response.responses.iter();
+        ops.iter().map(|op| self.result(op, responses.next()?.response.as_ref()?, revision)).collect()
     }
 
-    fn result(&self, op: &Op, response: TxnOpResponse, revision: Revision) -> Option<OpResult> {
+    fn result(&self, op: &Op, response: &Response, revision: Revision) -> Option<OpResult> {
         let records = |kvs: &[etcd::KeyValue]| kvs.iter().map(|kv| self.record(kv)).collect::<Vec<_>>();
         Some(match (op, response) {
-            (_, TxnOpResponse::Put(put)) => {
-                let previous = put.prev_key().map(|kv| self.record(kv));
+            (_, Response::ResponsePut(put)) => {
+                let previous = put.prev_kv.as_ref().map(|kv| self.record(kv));
                 OpResult::Put { kv: Arc::new(written_record(op, previous.as_deref(), revision)?), previous }
             }
-            (_, TxnOpResponse::Delete(delete)) => OpResult::Delete { deleted: records(delete.prev_kvs()) },
-            (_, TxnOpResponse::Get(range)) => OpResult::Range { items: records(range.kvs()) },
-            (Op::Txn(txn), TxnOpResponse::Txn(nested)) => {
-                OpResult::Txn { succeeded: nested.succeeded(), results: self.results(txn, &nested, revision)? }
+            (_, Response::ResponseDeleteRange(delete)) => OpResult::Delete { deleted: records(&delete.prev_kvs) },
+            (_, Response::ResponseRange(range)) => OpResult::Range { items: records(&range.kvs) },
+            (Op::Txn(txn), Response::ResponseTxn(nested)) => {
+                OpResult::Txn { succeeded: nested.succeeded, results: self.results(txn, nested, revision)? }
             }
-            (_, TxnOpResponse::Txn(_)) => return None,
+            (_, Response::ResponseTxn(_)) => return None,
         })
     }
 }

@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeSet, convert::Infallible, time::Duration};
 
-use etcd_client::{AlarmAction, AlarmType};
 use tokio::time::sleep;
 
 use super::{
     Backend,
-    connection::{Connection, Failure, REQUEST_TIMEOUT},
+    connection::{Connection, Failure},
     keys,
 };
+use crate::etcd::messages::AlarmType;
 
 /// etcd has no watch on alarms.
 const ALARM_POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -42,8 +42,7 @@ impl Backend {
     }
 
     async fn compact(&self, revision: i64) -> Result<(), Failure> {
-        let connection = self.connected().await;
-        connection.call(REQUEST_TIMEOUT, connection.kv.clone().compact(revision, None)).await.map(drop)
+        self.connected().await.compact(revision).await.map(drop)
     }
 
     /// Uses a connection of its own: the mirror has none to a corrupt etcd, and a failed poll must start no failover.
@@ -58,7 +57,7 @@ impl Backend {
     }
 
     async fn poll_member(&self, endpoint: &str) -> Result<Infallible, Failure> {
-        let connection = Connection::new(&self.datastore, endpoint).await?;
+        let connection = Connection::new(&self.datastore, endpoint)?;
         loop {
             let alarms = self.list_alarms(&connection).await?;
             let previous = std::mem::replace(&mut self.health.lock().alarms, alarms.clone());
@@ -70,9 +69,8 @@ impl Backend {
     }
 
     async fn list_alarms(&self, connection: &Connection) -> Result<BTreeSet<&'static str>, Failure> {
-        let mut client = connection.maintenance.clone();
-        match connection.call(REQUEST_TIMEOUT, client.alarm(AlarmAction::Get, AlarmType::None, None)).await {
-            Ok(response) => Ok(response.alarms().iter().map(|member| member.alarm().as_str_name()).collect()),
+        match connection.alarms().await {
+            Ok(response) => Ok(response.alarms.iter().map(|member| member.alarm().as_str_name()).collect()),
             // A write shows any user that etcd is full. Only a loaded mirror proves that the prefix is this cluster's.
             Err(Failure::PermissionDenied) if *self.mirrored.borrow() != 0 => {
                 match connection.put(self.keyspace.key(keys::MARKER), String::new(), None).await {
@@ -99,7 +97,7 @@ mod tests {
 
     #[test]
     fn denied_compaction_names_both_remedies() {
-        let denial = etcd_client::Error::from(tonic::Status::permission_denied("etcdserver: permission denied"));
+        let denial = tonic::Status::permission_denied("etcdserver: permission denied");
         let message = compaction_error(denial.into()).expect("an error");
         assert!(message.contains("role root") && message.contains("--auto-compaction-retention"), "{message}");
         assert_eq!(compaction_error(Failure::Compacted), None);

@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
-use etcd_client::{EventType, GetOptions, WatchOptions};
 use tokio::time::{sleep, timeout};
 
 use super::{
@@ -16,6 +15,7 @@ use super::{
 use crate::{
     Error, EventKind, MEMBERS, Revision,
     clock::unix_millis,
+    etcd::messages::{Event, RangeRequest, WatchCreateRequest, event::EventType},
     mvcc::{MirroredEvent, State, StateImage},
 };
 
@@ -45,29 +45,33 @@ impl Backend {
     }
 
     async fn follow(&self, endpoint: &str) -> Result<Infallible, Failure> {
-        let connection = Connection::new(&self.datastore, endpoint).await?;
+        let connection = Connection::new(&self.datastore, endpoint)?;
         if fetch_record(&connection, &self.keyspace).await?.as_ref() != Some(&self.record) {
             return Err(self.cluster_is_missing());
         }
         if !self.can_resume(&connection).await? {
             self.load(&connection).await?;
         }
-        let options = WatchOptions::new().with_prefix().with_start_revision(self.mirrored_etcd_revision() + 1);
-        let mut watches = connection.watches.clone();
-        let mut stream = connection.call(PROBE_TIMEOUT, watches.watch(self.keyspace.key(b""), Some(options))).await?;
+        let create = WatchCreateRequest {
+            key: self.keyspace.key(b"").into(),
+            range_end: self.keyspace.range_end(Some(b"".as_slice())).into(),
+            start_revision: self.mirrored_etcd_revision() + 1,
+            ..WatchCreateRequest::default()
+        };
+        let mut watch = connection.watch(create).await?;
         tracing::info!(endpoint, "connected to etcd");
         self.connection.send_replace(Some(connection.clone()));
         loop {
             let response = tokio::select! {
-                response = stream.message() => response?,
+                response = watch.responses.message() => response?,
                 failure = connection.given_up() => return Err(failure),
             };
             match response {
-                Some(response) if response.compact_revision() != 0 => return Err(Failure::Compacted),
-                Some(response) if response.canceled() => {
-                    return Err(Failure::Unknown(format!("the watch was canceled: {}", response.cancel_reason())));
+                Some(response) if response.compact_revision != 0 => return Err(Failure::Compacted),
+                Some(response) if response.canceled => {
+                    return Err(Failure::Unknown(format!("the watch was canceled: {}", response.cancel_reason)));
                 }
-                Some(response) => self.apply(response.events())?,
+                Some(response) => self.apply(&response.events)?,
                 None => return Err(Failure::Unknown("the watch ended".to_owned())),
             }
         }
@@ -80,15 +84,15 @@ impl Backend {
         let Some(newest) = newest else { return Ok(false) };
         let revision = self.mirrored_etcd_revision();
         if self.current_etcd_revision(connection).await? >= revision {
-            let options = GetOptions::new().with_revision(revision);
-            let response = match connection.range(self.keyspace.key(&newest.key), options).await {
+            let key = self.keyspace.key(&newest.key).into();
+            let response = match connection.range(RangeRequest { key, revision, ..RangeRequest::default() }).await {
                 Err(Failure::Compacted) => {
                     tracing::warn!("etcd has compacted events that this server missed; reloading all keys");
                     return Ok(false);
                 }
                 response => response?,
             };
-            if response.kvs().first().is_some_and(|kv| self.keyspace.record(kv) == newest) {
+            if response.kvs.first().is_some_and(|kv| self.keyspace.record(kv) == newest) {
                 return Ok(true);
             }
         }
@@ -102,7 +106,7 @@ impl Backend {
         let present = self.shared.state().snapshot();
         let mut pager = Pager::new(&self.keyspace, etcd_revision);
         while let Some(page) = pager.next(connection).await? {
-            for kv in page.kvs() {
+            for kv in &page.kvs {
                 let kv = present.map.share(self.keyspace.record(kv));
                 image.base.leases.extend(keys::parse_lease(&kv));
                 image.map.insert(kv);
@@ -129,10 +133,10 @@ impl Backend {
     }
 
     /// Applies one watch response. etcd never splits a revision between two.
-    fn apply(&self, events: &[etcd_client::Event]) -> Result<(), Failure> {
-        let translate = |event: &etcd_client::Event| {
-            let kind = if event.event_type() == EventType::Put { EventKind::Put } else { EventKind::Delete };
-            Some(MirroredEvent { kind, kv: self.keyspace.record(event.kv()?) })
+    fn apply(&self, events: &[Event]) -> Result<(), Failure> {
+        let translate = |event: &Event| {
+            let kind = if event.r#type() == EventType::Put { EventKind::Put } else { EventKind::Delete };
+            Some(MirroredEvent { kind, kv: self.keyspace.record(event.kv.as_ref()?) })
         };
         let events: Vec<MirroredEvent> = events.iter().filter_map(translate).collect();
         let Some(last) = events.last() else { return Ok(()) };
@@ -199,7 +203,7 @@ impl Backend {
     }
 
     pub(super) async fn current_etcd_revision(&self, connection: &Connection) -> Result<i64, Failure> {
-        revision_of(connection.get(self.keyspace.key(CLUSTER)).await?.header())
+        revision_of(connection.get(self.keyspace.key(CLUSTER)).await?.header.as_ref())
     }
 
     pub(super) fn mirrored_etcd_revision(&self) -> i64 {

@@ -69,10 +69,10 @@ impl Backend {
             Command::Txn(txn) => {
                 let response = connection.txn(self.keyspace.txn(txn)).await.map_err(|failure| explain(failure, txn))?;
                 // Also after a failed comparison, so that the caller's next attempt sees the conflicting write.
-                let revision = self.catch_up(revision_of(response.header())?).await;
+                let revision = self.catch_up(revision_of(response.header.as_ref())?).await;
                 let results = self.keyspace.results(txn, &response, revision);
                 let results = results.ok_or_else(|| Failure::Unknown("the response is malformed".to_owned()))?;
-                Ok(CommandOutput::Txn(TxnResult { succeeded: response.succeeded(), revision, results }))
+                Ok(CommandOutput::Txn(TxnResult { succeeded: response.succeeded, revision, results }))
             }
             Command::LeaseGrant { id, ttl } => {
                 let (id, ttl_ms) = (connection.grant(*id, *ttl).await?, ttl.as_millis() as u64);
@@ -114,7 +114,7 @@ impl Backend {
     /// Also fails for a lease of another user of etcd.
     async fn lease_ttl_ms(&self, connection: &Connection, id: LeaseId) -> Result<u64, Failure> {
         let response = connection.get(self.keyspace.key(&keys::lease(id))).await?;
-        let record = response.kvs().first().map(|kv| self.keyspace.record(kv));
+        let record = response.kvs.first().map(|kv| self.keyspace.record(kv));
         record.and_then(|kv| keys::parse_number(&kv)).ok_or(Failure::LeaseNotFound)
     }
 

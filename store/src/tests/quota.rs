@@ -71,7 +71,7 @@ async fn caller_that_applies_quota_neither_raises_nor_obeys_alarm() {
 
     store.txn(delete("large")).await.unwrap();
     store.txn_with_priority(put("small", "2"), Priority::Normal).await.unwrap();
-    assert!(store.alarms().is_empty(), "servers of earlier releases obey the alarm");
+    assert!(store.alarms().is_empty(), "an alarm that stays would refuse writes");
 }
 
 #[tokio::test]
