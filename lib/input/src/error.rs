@@ -14,8 +14,10 @@ pub struct Error {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Cause {
-    #[error("the text is not valid UTF-8 or UTF-16; save it as UTF-8")]
+    #[error("the text is not valid UTF-8, or UTF-16 with a byte order mark; save it as UTF-8")]
     Encoding,
+    #[error("the text has NUL characters, as in a binary file or UTF-16 without a byte order mark; save it as UTF-8")]
+    Nul,
     #[error("invalid YAML: {0}")]
     Syntax(String),
     #[error("duplicate key {key:?}, first set on line {first_line}")]

@@ -27,7 +27,9 @@ pub fn read_at_most(path: &Path, max_bytes: u64) -> io::Result<String> {
 
 /// Reads a file through [`to_utf8`](crate::to_utf8). For PEM files, whose comments may be in any encoding.
 pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
-    Ok(text::to_utf8(&read_raw(path, MAX_FILE_BYTES)?).map_err(invalid_data)?.into_owned())
+    let bytes = text::to_utf8(&read_raw(path, MAX_FILE_BYTES)?).map_err(invalid_data)?.into_owned();
+    text::refuse_nul(&bytes).map_err(invalid_data)?;
+    Ok(bytes)
 }
 
 /// Whether the file has one of these extensions, in upper or lower case.

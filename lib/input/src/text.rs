@@ -1,44 +1,41 @@
-//! Text encodings: UTF-8 with or without a byte order mark, and UTF-16 in both byte orders.
+//! Text encodings: UTF-8, and UTF-16 with a byte order mark.
 
 use std::borrow::Cow;
 
-use crate::error::{Cause, Error};
+use encoding_rs::{Encoding, UTF_8};
 
-/// Removes a byte order mark and converts UTF-16. Other bytes pass unchecked, for parsers that check or skip them.
-pub fn to_utf8(bytes: &[u8]) -> Result<Cow<'_, [u8]>, Error> {
-    let (units, is_big_endian) = match bytes {
-        [0xef, 0xbb, 0xbf, rest @ ..] => return Ok(rest.into()),
-        // UTF-32.
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(Cause::Encoding.at_line(1)),
-        [0xff, 0xfe, rest @ ..] => (rest, false),
-        [0xfe, 0xff, rest @ ..] => (rest, true),
-        // Without a mark, UTF-16 shows in the zero bytes of the first two ASCII characters.
-        [1..=0x7f, 0, 1..=0x7f, 0, ..] => (bytes, false),
-        [0, 1..=0x7f, 0, 1..=0x7f, ..] => (bytes, true),
-        _ => return Ok(bytes.into()),
-    };
-    let unit = |pair| if is_big_endian { u16::from_be_bytes(pair) } else { u16::from_le_bytes(pair) };
-    let (pairs, remainder) = units.as_chunks::<2>();
-    let mut text = String::with_capacity(pairs.len());
-    for decoded in char::decode_utf16(pairs.iter().copied().map(unit)) {
-        text.push(decoded.map_err(|_| Cause::Encoding.at_line(last_line(text.as_bytes())))?);
-    }
-    if remainder.is_empty() {
-        Ok(text.into_bytes().into())
-    } else {
-        Err(Cause::Encoding.at_line(last_line(text.as_bytes())))
-    }
-}
+use crate::error::{Cause, Error};
 
 /// Converts bytes to text without a byte order mark.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Error> {
-    let invalid =
-        |bytes: &[u8], error: std::str::Utf8Error| Cause::Encoding.at_line(last_line(&bytes[..error.valid_up_to()]));
-    match to_utf8(bytes)? {
-        Cow::Borrowed(bytes) => std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|error| invalid(bytes, error)),
-        Cow::Owned(bytes) => {
-            String::from_utf8(bytes).map(Cow::Owned).map_err(|error| invalid(error.as_bytes(), error.utf8_error()))
-        }
+    let text = convert(bytes)?;
+    refuse_nul(text.as_bytes())?;
+    Ok(text)
+}
+
+/// Removes a byte order mark and converts UTF-16. Other bytes pass unchecked, for parsers that check or skip them.
+pub fn to_utf8(bytes: &[u8]) -> Result<Cow<'_, [u8]>, Error> {
+    match Encoding::for_bom(bytes) {
+        None => Ok(Cow::Borrowed(bytes)),
+        Some((encoding, mark_bytes)) if encoding == UTF_8 => Ok(Cow::Borrowed(&bytes[mark_bytes..])),
+        Some(_) => Ok(Cow::Owned(convert(bytes)?.into_owned().into_bytes())),
+    }
+}
+
+fn convert(bytes: &[u8]) -> Result<Cow<'_, str>, Error> {
+    let (text, _, has_errors) = UTF_8.decode(bytes);
+    if !has_errors {
+        return Ok(text);
+    }
+    let valid = text.split(char::REPLACEMENT_CHARACTER).next().unwrap_or_default();
+    Err(Cause::Encoding.at_line(last_line(valid.as_bytes())))
+}
+
+/// UTF-16 without a byte order mark and UTF-32 can be decoded without an error, but to text with NUL characters.
+pub(crate) fn refuse_nul(text: &[u8]) -> Result<(), Error> {
+    match text.iter().position(|byte| *byte == 0) {
+        Some(offset) => Err(Cause::Nul.at_line(last_line(&text[..offset]))),
+        None => Ok(()),
     }
 }
 
@@ -49,7 +46,7 @@ pub fn first_line(text: &str) -> &str {
 }
 
 /// The number of the line on which `text` ends.
-pub(crate) fn last_line(text: &[u8]) -> usize {
+fn last_line(text: &[u8]) -> usize {
     text.split(|byte| *byte == b'\n').count()
 }
 
@@ -60,11 +57,19 @@ mod tests {
     #[test]
     fn decodes_every_encoding_to_the_same_text() {
         let text = "a: \u{e9}\u{1f600}\r\nb: 2\n";
-        for input in [text.to_owned(), format!("\u{feff}{text}")] {
-            let utf16 = |unit: fn(u16) -> [u8; 2]| input.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
-            for bytes in [input.as_bytes().to_vec(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
-                assert_eq!(decode(&bytes).as_deref(), Ok(text), "{bytes:x?}");
-            }
+        let marked = format!("\u{feff}{text}");
+        let utf16 = |unit: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
+        let utf8 = |text: &str| text.as_bytes().to_vec();
+        for bytes in [utf8(text), utf8(&marked), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            assert_eq!(decode(&bytes).as_deref(), Ok(text), "{bytes:x?}");
+            assert_eq!(to_utf8(&bytes).as_deref(), Ok(text.as_bytes()), "{bytes:x?}");
+        }
+    }
+
+    #[test]
+    fn refuses_utf16_without_a_mark_and_utf32() {
+        for bytes in [&b"a\0:\0"[..], b"\0a\0:", b"\xff\xfe\0\0a\0\0\0"] {
+            assert_eq!(decode(bytes), Err(Cause::Nul.at_line(1)), "{bytes:x?}");
         }
     }
 
@@ -74,7 +79,6 @@ mod tests {
             (&b"a: 1\nb: caf\xe9\n"[..], 2),
             (b"\xff\xfea\0\n\0\x00\xd8b\0", 2),
             (b"\xff\xfea\0b", 1),
-            (b"\xff\xfe\0\0a\0\0\0", 1),
         ] {
             assert_eq!(decode(bytes), Err(Cause::Encoding.at_line(line)), "{bytes:x?}");
         }

@@ -50,9 +50,7 @@ pub struct Yaml<'a>(Cow<'a, str>);
 
 impl<'a> Yaml<'a> {
     pub fn new(text: &'a str) -> Result<Yaml<'a>, Error> {
-        if let Some(offset) = text.find('\0') {
-            return Err(Cause::Encoding.at_line(text::last_line(&text.as_bytes()[..offset])));
-        }
+        text::refuse_nul(text.as_bytes())?;
         // Concatenated files bring their byte order marks along.
         let text = text.trim_start_matches('\u{feff}');
         Ok(Yaml(if text.contains("\n\u{feff}") { text.replace("\n\u{feff}", "\n").into() } else { text.into() }))
