@@ -4,7 +4,7 @@
 
 mod cipher;
 
-use std::{borrow::Cow, io::ErrorKind, path::Path};
+use std::{io::ErrorKind, path::Path};
 
 use reporting::{Context, Result, bail, ensure};
 use utils::text::size;
@@ -72,7 +72,7 @@ impl Passphrase {
 
     fn parse(content: &[u8]) -> Passphrase {
         // If the file is not text, use its bytes as they are: random bytes are a valid passphrase.
-        let utf8 = input::to_utf8(content).unwrap_or(Cow::Borrowed(content));
+        let utf8 = to_utf8(content).unwrap_or_else(|| content.to_vec());
         let bytes = first_line(utf8.trim_ascii_start()).to_vec();
         // Build the raw forms from the file as it is, and from its first line as Windows tools would save it: UTF-8
         // or UTF-16 with a byte order mark.
@@ -91,6 +91,21 @@ impl Passphrase {
         }
         Passphrase { bytes, raw_forms }
     }
+}
+
+/// Invariant: the result for a file never changes, because stored snapshots and repositories are encrypted with it.
+fn to_utf8(content: &[u8]) -> Option<Vec<u8>> {
+    let missing_mark: &[u8] = match content {
+        // UTF-32, whose mark begins like that of UTF-16.
+        [0xff, 0xfe, 0, 0, ..] => return None,
+        // Without a mark, UTF-16 shows in the zero bytes of the first two ASCII characters.
+        [1..=0x7f, 0, 1..=0x7f, 0, ..] => &[0xff, 0xfe],
+        [0, 1..=0x7f, 0, 1..=0x7f, ..] => &[0xfe, 0xff],
+        _ => &[],
+    };
+    let marked = [missing_mark, content].concat();
+    let utf8 = input::to_utf8(&marked).ok()?;
+    Some(utf8.into_owned())
 }
 
 fn first_line(bytes: &[u8]) -> &[u8] {
@@ -122,6 +137,16 @@ mod tests {
             assert_eq!(Passphrase::parse(&content).bytes, b"correct horse", "{content:x?}");
         }
         assert_eq!(Passphrase::parse(b"\x80\xff random \xfe\nmore").bytes, b"\x80\xff random \xfe");
+    }
+
+    #[test]
+    fn utf16_without_a_mark_is_decoded_and_utf32_is_not() {
+        let big_endian = Vec::from_iter("correct horse\n".encode_utf16().flat_map(u16::to_be_bytes));
+        for content in [utf16("correct horse\r\n"), big_endian] {
+            assert_eq!(Passphrase::parse(&content).bytes, b"correct horse", "{content:x?}");
+        }
+        let utf32 = b"\xff\xfe\0\0a\0\0\0";
+        assert_eq!(Passphrase::parse(utf32).bytes, utf32);
     }
 
     #[test]
