@@ -21,7 +21,7 @@ use super::{
 
 /// Changes only if a reader of this format would misread the file.
 const FORMAT: &str = "minik8s-import/1";
-const NOT_SAVED: &str = "expected a whole file that `minik8s import --save` of this or a compatible release has written";
+const NOT_SAVED: &str = "expected a whole file from `minik8s import --save` of this or a compatible release";
 
 #[derive(Serialize, Deserialize)]
 pub struct SavedSource {
