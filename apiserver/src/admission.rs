@@ -1,7 +1,7 @@
 //! Admission control: built-in [`plugins`], plus the request matching shared by [`webhook`] and CEL [`policy`]
 //! admission.
 
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
 use api::{
     cel::{Activation, EvalError, Program},
@@ -17,10 +17,12 @@ use serde_json::{Value, json};
 
 use crate::{
     admission::{
-        config::Plugins, plugins::selection::AdmissionPlugins, policy::Policies, unreadable::UnreadableConfiguration,
+        config::Plugins,
+        plugins::{default_toleration_seconds::DefaultTolerationSeconds, selection::AdmissionPlugins},
+        policy::Policies,
+        unreadable::UnreadableConfiguration,
         webhook::AdmissionWebhooks,
     },
-    config::AccessControlFiles,
     error::Error,
     request::{info::RequestInfo, options::DryRun, user::Identity},
     storage::index::WatchedIndex,
@@ -28,6 +30,7 @@ use crate::{
 };
 
 pub mod config;
+pub mod context;
 pub mod dispatcher;
 mod lookup;
 mod mutating_policy;
@@ -42,7 +45,7 @@ const GROUP: &str = "admissionregistration.k8s.io";
 /// The configuration of admission control.
 pub struct Admission {
     pub plugins: AdmissionPlugins,
-    pub toleration_seconds: crate::DefaultTolerationSeconds,
+    pub toleration_seconds: DefaultTolerationSeconds,
     /// The `AdmissionConfiguration` file.
     pub plugin_config: Reloadable<Plugins>,
     pub webhooks: WatchedIndex<AdmissionWebhooks>,
@@ -51,12 +54,16 @@ pub struct Admission {
 }
 
 impl Admission {
-    pub fn load(access: &AccessControlFiles) -> Result<Admission, Error> {
-        let plugin_config = Reloadable::<Plugins>::load(access.admission.clone())?;
-        access.admission_plugins.check_config(&plugin_config.current())?;
+    pub fn load(
+        config_file: Option<PathBuf>,
+        plugins: &AdmissionPlugins,
+        toleration_seconds: DefaultTolerationSeconds,
+    ) -> Result<Admission, Error> {
+        let plugin_config = Reloadable::<Plugins>::load(config_file)?;
+        plugins.check_config(&plugin_config.current())?;
         Ok(Admission {
-            plugins: access.admission_plugins.clone(),
-            toleration_seconds: access.toleration_seconds,
+            plugins: plugins.clone(),
+            toleration_seconds,
             plugin_config,
             webhooks: WatchedIndex::default(),
             policies: WatchedIndex::default(),

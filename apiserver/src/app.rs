@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use crate::{
-    admission::Admission, audit::Audit, authn::Authentication, authz::Authorization, cluster::ClusterState,
+    admission::{Admission, context::AdmissionContext},
+    audit::Audit, authn::Authentication, authz::Authorization, cluster::ClusterState,
     crd_watch::ServedKinds, egress::Egress, flowcontrol::FlowControl, history::History, metrics::Metrics, pki::Pki,
     registry::allocations::ProgramPorts, response::caches::ResponseCaches, server::lifecycle::Lifecycle,
     standalone::Standalone, storage::Storage, trash::Trash, trust::Trust,
@@ -33,8 +34,20 @@ pub struct App {
 }
 
 impl App {
-    /// The current certificates. Renewals, revocations and CA rotations replace them.
+    /// See [`Trust::pki`].
     pub fn pki(&self) -> Arc<Pki> {
-        self.trust.pki.borrow().clone()
+        self.trust.pki()
+    }
+
+    pub fn admission_context(&self) -> AdmissionContext<'_> {
+        AdmissionContext {
+            admission: &self.admission,
+            storage: &self.storage,
+            kinds: &self.kinds,
+            authz: &self.authz,
+            egress: &self.egress,
+            trust: &self.trust,
+            webhook_metrics: &self.metrics.webhooks,
+        }
     }
 }

@@ -7,7 +7,7 @@ pub mod node_identity;
 pub mod oidc;
 pub mod signing_keys;
 
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
 use api::{
     json::str_field,
@@ -22,11 +22,10 @@ use serde_json::Value;
 use self::{
     bootstrap_token::BootstrapToken,
     jwt::Jwt,
-    oidc::{AuthenticationConfig, TokenWebhook},
+    oidc::{AuthenticationConfig, OidcOptions, TokenWebhook},
     signing_keys::{KeyRing, SigningKeys},
 };
 use crate::{
-    config::AccessControlFiles,
     endpoints::websocket,
     error::Error,
     pki::{Pki, TokenKey},
@@ -111,15 +110,25 @@ impl TokenOptions {
     }
 }
 
+/// What [`Authentication`] is loaded from.
+pub struct AuthenticationOptions {
+    pub config_file: Option<PathBuf>,
+    /// Takes the place of `config_file`.
+    pub oidc: Option<OidcOptions>,
+    pub token_webhook: Option<PathBuf>,
+    pub tokens: TokenOptions,
+    pub rejects_anonymous: bool,
+}
+
 impl Authentication {
-    pub fn load(access: &AccessControlFiles, storage: Arc<Storage>, pki: &Pki) -> Result<Authentication, Error> {
+    pub fn load(options: AuthenticationOptions, storage: Arc<Storage>, pki: &Pki) -> Result<Authentication, Error> {
         Ok(Authentication {
             signing_keys: Arc::new(SigningKeys::new(storage.store.clone(), pki.service_account_key.clone())),
             storage,
-            config_file: AuthenticationConfig::load(access)?,
-            token_webhook: Reloadable::load(access.token_webhook.clone())?,
-            tokens: access.tokens.clone(),
-            rejects_anonymous: access.rejects_anonymous,
+            config_file: AuthenticationConfig::load(options.config_file, options.oidc.as_ref())?,
+            token_webhook: Reloadable::load(options.token_webhook)?,
+            tokens: options.tokens,
+            rejects_anonymous: options.rejects_anonymous,
         })
     }
 

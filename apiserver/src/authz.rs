@@ -8,7 +8,7 @@ pub mod node_graph;
 pub mod rbac;
 mod routes;
 
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
 use kinds::status::Status;
 use parking_lot::Mutex;
@@ -21,7 +21,6 @@ use self::{
     rbac::{Attributes, RbacIndex},
 };
 use crate::{
-    config::AccessControlFiles,
     error::Error,
     observations::denial_log::DenialLog,
     request::{
@@ -29,7 +28,6 @@ use crate::{
         query::Query,
         user::{Identity, MASTERS},
     },
-    standalone::AuthorizationModes,
     storage::{
         Storage,
         index::{Freshness, WatchedIndex},
@@ -52,9 +50,22 @@ pub struct Authorization {
     pub denials: Mutex<DenialLog>,
 }
 
+/// The built-in authorizers that `--authorization-mode` selects.
+#[derive(Clone, Copy, Debug)]
+pub struct AuthorizationModes {
+    pub node: bool,
+    pub rbac: bool,
+}
+
+impl Default for AuthorizationModes {
+    fn default() -> Self {
+        Self { node: true, rbac: true }
+    }
+}
+
 impl Authorization {
-    pub fn load(access: &AccessControlFiles, storage: Arc<Storage>) -> Result<Authorization, Error> {
-        let authorizers = Reloadable::load(access.authorization.clone())?;
+    pub fn load(config_file: Option<PathBuf>, storage: Arc<Storage>) -> Result<Authorization, Error> {
+        let authorizers = Reloadable::load(config_file)?;
         Ok(Authorization {
             storage,
             authorizers,

@@ -23,12 +23,11 @@ use store::StoreThread;
 use tokio::sync::{Mutex, watch};
 
 use crate::{
-    NodePortRange,
     cidrs::Network,
     cluster::{local_node::LocalNode, peers::Peers},
     config::{self, Config},
-    pki::Pki,
-    server::cert_rotation::TlsConfigs,
+    pki::{Pki, tls_configs::TlsConfigs},
+    registry::node_port_range::NodePortRange,
     storage::encryption::EncryptedStore,
     util::random,
 };

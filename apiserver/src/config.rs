@@ -14,11 +14,14 @@ use api::net::{
 use utils::host_address;
 
 use crate::{
-    NodePortRange,
+    admission::plugins::{default_toleration_seconds::DefaultTolerationSeconds, selection::AdmissionPlugins},
     audit::AuditOptions,
+    authn::{AuthenticationOptions, TokenOptions, oidc::OidcOptions},
     cidrs::{AdvertisedAddress, ServiceRanges},
     cluster::{peers::Peers, shared_secrets::proof::SharedSecrets},
     error::Error,
+    history::HistoryOptions,
+    registry::node_port_range::NodePortRange,
 };
 
 pub const DEFAULT_CLUSTER_DOMAIN: &str = "cluster.local";
@@ -57,7 +60,7 @@ pub struct Config {
     pub etcd_urls: Vec<String>,
     /// Resources whose objects are encrypted in the store, such as `secrets` or `deployments.apps`.
     pub encrypt: Vec<String>,
-    pub history: crate::HistoryOptions,
+    pub history: HistoryOptions,
     pub access: AccessControlFiles,
     /// How long a node may miss heartbeats before this server's own node may take over its name. Unlike an
     /// eviction, that locks the node out, so `--node-monitor-grace-period` does not change it.
@@ -73,21 +76,33 @@ pub struct AccessControlFiles {
     /// An `AuthenticationConfiguration`.
     pub authentication: Option<PathBuf>,
     /// Takes the place of `authentication`.
-    pub oidc: Option<crate::OidcOptions>,
+    pub oidc: Option<OidcOptions>,
     /// `--anonymous-auth=false`, which applies whatever `authentication` allows.
     pub rejects_anonymous: bool,
-    pub tokens: crate::TokenOptions,
+    pub tokens: TokenOptions,
     /// The token authentication webhook's kubeconfig.
     pub token_webhook: Option<PathBuf>,
     /// An `AuthorizationConfiguration`.
     pub authorization: Option<PathBuf>,
     /// An `AdmissionConfiguration`.
     pub admission: Option<PathBuf>,
-    pub admission_plugins: crate::AdmissionPlugins,
-    pub toleration_seconds: crate::DefaultTolerationSeconds,
+    pub admission_plugins: AdmissionPlugins,
+    pub toleration_seconds: DefaultTolerationSeconds,
     /// `None` disables auditing.
     pub audit: Option<AuditOptions>,
     pub shared_secrets: SharedSecrets,
+}
+
+impl AccessControlFiles {
+    pub(crate) fn authentication_options(&self) -> AuthenticationOptions {
+        AuthenticationOptions {
+            config_file: self.authentication.clone(),
+            oidc: self.oidc.clone(),
+            token_webhook: self.token_webhook.clone(),
+            tokens: self.tokens.clone(),
+            rejects_anonymous: self.rejects_anonymous,
+        }
+    }
 }
 
 /// Validates and returns the service CIDRs.

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::{
     cidrs::Network,
     egress::{node_presence::NodePresence, reverse_tunnel::ReverseTunnels},
-    server::cert_rotation::TlsConfigs,
+    pki::tls_configs::TlsConfigs,
     storage::Storage,
     util::connection_pool::ConnectionPool,
 };

@@ -96,6 +96,7 @@ pub use admission::plugins::{default_toleration_seconds::DefaultTolerationSecond
 use app::App;
 pub use audit::AuditOptions;
 pub use authn::{TokenOptions, oidc::OidcOptions};
+pub use authz::AuthorizationModes;
 use cidrs::{AdvertisedAddress, Network};
 pub use cluster::{
     bootstrap::restored_volumes::{VolumeAnnotations, annotate_volumes_at_start},
@@ -121,7 +122,7 @@ pub use pki::{
 };
 pub use registry::{eviction::consume_budget, node_port_range::NodePortRange};
 pub use request::user::Identity;
-pub use standalone::{AuthorizationModes, CredentialFiles, Standalone};
+pub use standalone::{CredentialFiles, Standalone};
 use storage::encryption::EncryptedStore;
 pub use storage::encryption::WrappedKeys;
 pub use util::data_dir::create_dir as create_private_dir;
@@ -182,15 +183,16 @@ impl Server {
         let storage = Arc::new(Storage::new(store.clone()));
         let (tls_sender, tls) = watch::channel(tls);
         let (stop_sender, stop) = watch::channel(false);
+        let access = &config.access;
         let mut app = App {
             kinds: Arc::new(crd_watch::ServedKinds { awaits_new_crds: is_standalone, ..Default::default() }),
             cluster: ClusterState::new(&config, network, store.clone(), &pki, tls.clone(), raft_thread),
-            audit: Audit::start(config.access.audit.clone())?,
+            audit: Audit::start(access.audit.clone())?,
             history: history::History::new(config.history, &config.data_dir, storage.clone()),
             trash: trash::Trash::new(&config.data_dir, storage.clone()),
-            authn: Authentication::load(&config.access, storage.clone(), &pki)?,
-            authz: Authorization::load(&config.access, storage.clone())?,
-            admission: Admission::load(&config.access)?,
+            authn: Authentication::load(access.authentication_options(), storage.clone(), &pki)?,
+            authz: Authorization::load(access.authorization.clone(), storage.clone())?,
+            admission: Admission::load(access.admission.clone(), &access.admission_plugins, access.toleration_seconds)?,
             flow_control: FlowControl::new(store, stop.clone()),
             egress: Egress::new(storage.clone(), network, tls.clone()),
             metrics: Metrics::default(),
@@ -198,7 +200,7 @@ impl Server {
             program_ports: Default::default(),
             lifecycle: Lifecycle::new(stop.clone()),
             storage,
-            trust: trust::Trust::new(pki),
+            trust: trust::Trust::new(pki, !is_standalone),
             standalone,
         };
         if let Some(standalone) = &app.standalone {

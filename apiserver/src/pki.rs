@@ -46,6 +46,7 @@ mod external;
 mod front_proxy;
 mod leaf;
 mod shared_serial;
+pub mod tls_configs;
 pub mod trust_file;
 mod trust_state;
 

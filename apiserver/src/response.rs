@@ -3,7 +3,7 @@
 pub mod caches;
 pub mod encode_cache;
 pub mod item_reader;
-mod list;
+pub mod list;
 pub mod open_lists;
 pub mod protobuf;
 pub mod render;
@@ -22,7 +22,6 @@ use kinds::{
 use serde::Serialize;
 use serde_json::{Value, json};
 
-pub use self::list::{list, small_list};
 use self::render::Renderer;
 use crate::{
     request::{
@@ -252,7 +251,7 @@ mod tests {
         for count in [0, 1, 2, 500] {
             let items: Vec<_> = (0..count).map(|i| kv(&format!("c{i}"), 10 + i, 1000)).collect();
             let list_meta = ListMeta { revision: 99, continue_token: Some("t".into()), remaining_item_count: Some(3) };
-            let rendered = read(small_list(&view(""), &items, &list_meta).unwrap()).await;
+            let rendered = read(list::small_list(&view(""), &items, &list_meta).unwrap()).await;
             assert_eq!(rendered["kind"], "ConfigMapList");
             assert_eq!(
                 rendered["metadata"],
@@ -271,7 +270,7 @@ mod tests {
     #[tokio::test]
     async fn renders_table_metadata_and_yaml() {
         let list_meta = ListMeta { revision: 9, continue_token: None, remaining_item_count: None };
-        let table = small_list(&view("application/json;as=Table;g=meta.k8s.io;v=v1"), &[kv("a", 5, 1)], &list_meta);
+        let table = list::small_list(&view("application/json;as=Table;g=meta.k8s.io;v=v1"), &[kv("a", 5, 1)], &list_meta);
         let table = read(table.unwrap()).await;
         assert_eq!((table["kind"].as_str(), table["rows"][0]["cells"][0].as_str()), (Some("Table"), Some("a")));
         let partial = view("application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1");

@@ -36,10 +36,9 @@ use crate::{
         connection_limits::{ClientAddress, ConnectionSlot},
     },
     metrics::client_certificates,
-    pki,
+    pki::{self, tls_configs::TlsConfigs},
     request::user::{Identity, MASTERS},
     response,
-    server::cert_rotation::TlsConfigs,
     trust::inventory,
     util::{clock, write_coalescing::CoalescingStream},
 };
@@ -207,8 +206,8 @@ impl Accepted {
         let revocation = certificate.and_then(|der| app.trust.sessions.admit(der));
         // A revoked certificate counts as none, so that its requests are audited and get a 401.
         let certificate = certificate.filter(|_| revocation.is_some());
-        if let Some(der) = certificate {
-            inventory::observe(&app, der);
+        if let Some(der) = certificate.filter(|_| app.lifecycle.is_ready()) {
+            inventory::observe(&app.trust, &app.storage, der);
         }
         let peer = Peer::Tls(certificate.and_then(|der| Identity::from_certificate(der)).map(Arc::new));
         let is_raft = stream.get_ref().1.alpn_protocol() == Some(pki::RAFT_ALPN);

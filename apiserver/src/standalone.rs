@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 
-use crate::{admission::plugins::selection::AdmissionPlugins, authn::TokenOptions};
+use crate::{admission::plugins::selection::AdmissionPlugins, authn::TokenOptions, authz::AuthorizationModes};
 
 pub struct Standalone {
     pub credentials: CredentialFiles,
@@ -25,17 +25,4 @@ pub struct CredentialFiles {
     /// `None` uses a generated key.
     pub service_account_signing_key: Option<PathBuf>,
     pub service_account_keys: Vec<PathBuf>,
-}
-
-/// The built-in authorizers that `--authorization-mode` selects.
-#[derive(Clone, Copy, Debug)]
-pub struct AuthorizationModes {
-    pub node: bool,
-    pub rbac: bool,
-}
-
-impl Default for AuthorizationModes {
-    fn default() -> Self {
-        Self { node: true, rbac: true }
-    }
 }

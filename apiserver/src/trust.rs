@@ -21,9 +21,8 @@ use tls_verify::clients::ClientSessions;
 use tokio::sync::watch;
 
 use crate::{
-    app::App,
     pki::{Pki, TrustState},
-    storage::{encryption::EncryptedStore, keys},
+    storage::{Storage, encryption::EncryptedStore, keys},
 };
 
 /// The associated data of the wrapped record.
@@ -37,13 +36,21 @@ pub struct Trust {
     /// The CA bundle of `pki`, for other crates.
     pub ca_bundle: watch::Sender<String>,
     pub sessions: Arc<ClientSessions>,
+    /// False on a standalone server, which takes its certificates from the caller and signs none.
+    pub is_managed: bool,
 }
 
 impl Trust {
-    pub fn new(pki: Pki) -> Trust {
+    pub fn new(pki: Pki, is_managed: bool) -> Trust {
         let sessions = Arc::new(ClientSessions::default());
         sessions.enforce(pki.state.client_policy());
-        Trust { ca_bundle: watch::Sender::new(pki.ca_pem.clone()), pki: watch::Sender::new(Arc::new(pki)), sessions }
+        let ca_bundle = watch::Sender::new(pki.ca_pem.clone());
+        Trust { pki: watch::Sender::new(Arc::new(pki)), ca_bundle, sessions, is_managed }
+    }
+
+    /// The current certificates. Renewals, revocations and CA rotations replace them.
+    pub fn pki(&self) -> Arc<Pki> {
+        self.pki.borrow().clone()
     }
 
     pub fn replace(&self, pki: Pki) {
@@ -63,14 +70,14 @@ pub fn stored(store: &EncryptedStore) -> Result<(TrustState, Revision), Status> 
 }
 
 /// Waits until this server has applied the cluster's latest state. Returns the result, and the state's revision.
-pub async fn settled(app: &App) -> Result<(Arc<Pki>, Revision), Status> {
-    if app.standalone.is_some() {
+pub async fn settled(trust: &Trust, storage: &Storage) -> Result<(Arc<Pki>, Revision), Status> {
+    if !trust.is_managed {
         return Err(Status::bad_request("this server uses certificates that it does not manage"));
     }
-    app.storage.read_barrier().await?;
-    let mut applied = app.trust.pki.subscribe();
+    storage.read_barrier().await?;
+    let mut applied = trust.pki.subscribe();
     loop {
-        let (pki, (state, revision)) = (applied.borrow_and_update().clone(), stored(&app.storage.store)?);
+        let (pki, (state, revision)) = (applied.borrow_and_update().clone(), stored(&storage.store)?);
         if pki.state == state {
             return Ok((pki, revision));
         }
@@ -82,19 +89,19 @@ pub async fn settled(app: &App) -> Result<(Arc<Pki>, Revision), Status> {
 }
 
 /// Stores `state` as the next version, along with `ops`, if the record is still at `revision`.
-async fn commit(app: &App, mut state: TrustState, revision: Revision, mut ops: Vec<Op>) -> Result<(), Status> {
+async fn commit(storage: &Storage, mut state: TrustState, revision: Revision, mut ops: Vec<Op>) -> Result<(), Status> {
     state.version += 1;
-    let value = app.storage.store.wrap(RECORD_NAME, &serde_json::to_vec(&state).map_err(Status::internal)?)?;
+    let value = storage.store.wrap(RECORD_NAME, &serde_json::to_vec(&state).map_err(Status::internal)?)?;
     ops.push(Op::Put { key: keys::TRUST_STATE.into(), value: value.into(), lease: None });
     ops.push(delete_prefix(keys::TRUST_CONFIRMATIONS));
-    if write_if_current(app, revision, ops).await? { Ok(()) } else { Err(conflict()) }
+    if write_if_current(storage, revision, ops).await? { Ok(()) } else { Err(conflict()) }
 }
 
 /// Returns false if the state is no longer at `revision`.
-async fn write_if_current(app: &App, revision: Revision, then: Vec<Op>) -> Result<bool, Status> {
+async fn write_if_current(storage: &Storage, revision: Revision, then: Vec<Op>) -> Result<bool, Status> {
     let compare = vec![Compare::ModRevision { key: keys::TRUST_STATE.into(), equals: revision }];
-    let result = app.storage.store.txn(Txn { compare, then, otherwise: Vec::new() }).await;
-    Ok(result.map_err(|error| app.storage.failure(error))?.succeeded)
+    let result = storage.store.txn(Txn { compare, then, otherwise: Vec::new() }).await;
+    Ok(result.map_err(|error| storage.failure(error))?.succeeded)
 }
 
 fn conflict() -> Status {

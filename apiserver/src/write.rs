@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     admission::{
+        context::AdmissionContext,
         dispatcher,
         plugins::{
             self, always_pull_images, anti_affinity, backup_hooks, certificates, crd_terminating, default_class,
@@ -44,7 +45,6 @@ use crate::{
     util::{self, clock},
 };
 
-pub use crate::admission::dispatcher::{admit_transient, connect};
 pub use crate::registry::change::{Payload, Write, WriteOp, WrittenObject, manager};
 
 struct Stage {
@@ -52,13 +52,21 @@ struct Stage {
     run: Run,
 }
 
+/// How a stage runs, and what it may use.
 enum Run {
+    /// Uses nothing but the change.
+    Plain(fn(&mut Change<'_>) -> Result<(), Status>),
     Sync(fn(&App, &mut Change<'_>) -> Result<(), Status>),
-    /// Run only if the admission plugin is enabled.
-    Plugin(Plugin, fn(&App, &mut Change<'_>) -> Result<(), Status>),
-    /// An async stage, run only if the first function returns true.
-    Async(fn(&Change<'_>) -> bool, for<'a> fn(&'a App, &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>>),
+    Async(Applies, for<'a> fn(&'a App, &'a mut Change<'_>) -> StageFuture<'a>),
+    Admit(fn(&AdmissionContext<'_>, &mut Change<'_>) -> Result<(), Status>),
+    /// Like `Admit`, but only if the admission plugin is enabled.
+    Plugin(Plugin, fn(&AdmissionContext<'_>, &mut Change<'_>) -> Result<(), Status>),
+    AdmitAsync(Applies, for<'a> fn(&'a AdmissionContext<'_>, &'a mut Change<'_>) -> StageFuture<'a>),
 }
+
+/// Whether an async stage runs. Asking first spares most writes the allocation of its future.
+type Applies = fn(&Change<'_>) -> bool;
+type StageFuture<'a> = BoxFuture<'a, Result<(), Status>>;
 
 /// The deadline for all async stages of a write together. The same as kube-apiserver's request timeout.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -66,31 +74,31 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The stages in order. A subresource body becomes a full object only at `prepare`.
 const STAGES: &[Stage] = &[
     Stage { name: "authorize create", run: Run::Async(creates_implicitly, authorize_create) },
-    Stage { name: "convert request", run: Run::Async(conversion::applies, conversion::read) },
-    Stage { name: "decode", run: Run::Sync(decode::run) },
-    Stage { name: "server-side apply", run: Run::Async(field_manager::spans_versions, field_manager_versions::apply) },
-    Stage { name: "default", run: Run::Sync(default) },
+    Stage { name: "convert request", run: Run::Async(conversion::applies, |app, change| conversion::read(&app.egress, change)) },
+    Stage { name: "decode", run: Run::Plain(decode::run) },
+    Stage { name: "server-side apply", run: Run::Async(field_manager::spans_versions, |app, change| field_manager_versions::apply(&app.kinds, &app.egress, change)) },
+    Stage { name: "default", run: Run::Plain(default) },
     // Record managed fields before admission, so that the fields that admission adds to a new object have no manager.
-    Stage { name: "managed fields", run: Run::Sync(field_manager::on_create) },
-    Stage { name: "CRD terminating", run: Run::Sync(crd_terminating::run) },
+    Stage { name: "managed fields", run: Run::Plain(field_manager::on_create) },
+    Stage { name: "CRD terminating", run: Run::Admit(crd_terminating::run) },
     Stage { name: "NamespaceLifecycle", run: Run::Plugin(Plugin::NamespaceLifecycle, namespace_lifecycle::run) },
     Stage { name: "LimitRanger defaults", run: Run::Plugin(Plugin::LimitRanger, limit_ranger::apply_defaults) },
-    Stage { name: "pod admission", run: Run::Async(plugins::is_pod_write, plugins::admit_pod) },
-    Stage { name: "DefaultStorageClass, DefaultIngressClass", run: Run::Sync(default_class::run) },
+    Stage { name: "pod admission", run: Run::AdmitAsync(plugins::is_pod_write, plugins::admit_pod) },
+    Stage { name: "DefaultStorageClass, DefaultIngressClass", run: Run::Admit(default_class::run) },
     Stage { name: "PodTopologyLabels", run: Run::Plugin(Plugin::PodTopologyLabels, pod_topology_labels::run) },
     Stage { name: "TaintNodesByCondition", run: Run::Plugin(Plugin::TaintNodesByCondition, taint_nodes::run) },
-    Stage { name: "mutating admission", run: Run::Async(dispatcher::applies, dispatcher::mutate) },
+    Stage { name: "mutating admission", run: Run::AdmitAsync(dispatcher::applies, dispatcher::mutate) },
     Stage { name: "prepare", run: Run::Sync(prepare_object) },
     // After `prepare`, so that it also covers subresources and the patches of webhooks.
-    Stage { name: "disabled components", run: Run::Sync(disabled_components::run) },
-    Stage { name: "managed fields", run: Run::Sync(field_manager::on_update) },
+    Stage { name: "disabled components", run: Run::Admit(disabled_components::run) },
+    Stage { name: "managed fields", run: Run::Plain(field_manager::on_update) },
     Stage {
         name: "managed fields versions",
-        run: Run::Async(field_manager::spans_versions, field_manager_versions::update),
+        run: Run::Async(field_manager::spans_versions, |app, change| field_manager_versions::update(&app.kinds, &app.egress, change)),
     },
     // Before validation, so that an allocation failure is the only error reported.
     Stage { name: "allocate", run: Run::Sync(allocations::run) },
-    Stage { name: "validate", run: Run::Sync(validate) },
+    Stage { name: "validate", run: Run::Plain(validate) },
     Stage { name: "NamespaceExists", run: Run::Plugin(Plugin::NamespaceExists, namespace_exists::run) },
     Stage {
         name: "hard anti-affinity",
@@ -103,19 +111,19 @@ const STAGES: &[Stage] = &[
         name: "PersistentVolumeClaimResize",
         run: Run::Plugin(Plugin::PersistentVolumeClaimResize, pvc_resize::run),
     },
-    Stage { name: "local volumes", run: Run::Sync(local_volumes::run) },
+    Stage { name: "local volumes", run: Run::Admit(local_volumes::run) },
     Stage { name: "PodSecurity", run: Run::Plugin(Plugin::PodSecurity, pod_security::run) },
-    Stage { name: "PodNodeSelector", run: Run::Sync(pod_node_selector::validate) },
-    Stage { name: "PodTolerationRestriction", run: Run::Sync(pod_toleration_restriction::validate) },
-    Stage { name: "DRA admin access", run: Run::Sync(dra_admin_access::run) },
-    Stage { name: "field authorization", run: Run::Async(field_authorization::applies, field_authorization::run) },
-    Stage { name: "owner references", run: Run::Async(owner_references::applies, owner_references::run) },
-    Stage { name: "certificate admission", run: Run::Async(certificates::applies, certificates::run) },
+    Stage { name: "PodNodeSelector", run: Run::Admit(pod_node_selector::validate) },
+    Stage { name: "PodTolerationRestriction", run: Run::Admit(pod_toleration_restriction::validate) },
+    Stage { name: "DRA admin access", run: Run::Admit(dra_admin_access::run) },
+    Stage { name: "field authorization", run: Run::AdmitAsync(field_authorization::applies, field_authorization::run) },
+    Stage { name: "owner references", run: Run::AdmitAsync(owner_references::applies, owner_references::run) },
+    Stage { name: "certificate admission", run: Run::AdmitAsync(certificates::applies, certificates::run) },
     Stage { name: "DenyServiceExternalIPs", run: Run::Plugin(Plugin::DenyServiceExternalIPs, deny_external_ips::run) },
-    Stage { name: "HelmChart authorization", run: Run::Async(helm::applies, helm::run) },
-    Stage { name: "backup hooks", run: Run::Async(backup_hooks::applies, backup_hooks::run) },
+    Stage { name: "HelmChart authorization", run: Run::AdmitAsync(helm::applies, helm::run) },
+    Stage { name: "backup hooks", run: Run::AdmitAsync(backup_hooks::applies, backup_hooks::run) },
     Stage { name: "trash period", run: Run::Async(trash::setting::is_changed, trash::setting::admit) },
-    Stage { name: "RBAC escalation", run: Run::Async(rbac_escalation::applies, rbac_escalation::run) },
+    Stage { name: "RBAC escalation", run: Run::AdmitAsync(rbac_escalation::applies, rbac_escalation::run) },
     Stage { name: "LimitRanger", run: Run::Plugin(Plugin::LimitRanger, limit_ranger::check) },
     Stage {
         name: "node features",
@@ -123,14 +131,14 @@ const STAGES: &[Stage] = &[
     },
     Stage { name: "pod resize", run: Run::Plugin(Plugin::PodResizeValidator, pod_resize::run) },
     Stage { name: "EventRateLimit", run: Run::Plugin(Plugin::EventRateLimit, event_rate_limit::run) },
-    Stage { name: "validating admission", run: Run::Async(dispatcher::applies, dispatcher::validate) },
-    Stage { name: "eviction", run: Run::Sync(eviction::run) },
+    Stage { name: "validating admission", run: Run::AdmitAsync(dispatcher::applies, dispatcher::validate) },
+    Stage { name: "eviction", run: Run::Plain(eviction::run) },
     Stage { name: "ResourceQuota", run: Run::Plugin(Plugin::ResourceQuota, resource_quota::run) },
     Stage { name: "token Secret", run: Run::Sync(token_secret::run) },
     // Restores a deleted Node's labels, annotations, taints and cordon when its running agent re-creates it.
-    Stage { name: "node settings", run: Run::Sync(allocations::node_settings::run) },
-    Stage { name: "managed fields timestamp", run: Run::Sync(field_manager::drop_timestamp_only_change) },
-    Stage { name: "convert for storage", run: Run::Async(conversion::applies, conversion::write) },
+    Stage { name: "node settings", run: Run::Plain(allocations::node_settings::run) },
+    Stage { name: "managed fields timestamp", run: Run::Plain(field_manager::drop_timestamp_only_change) },
+    Stage { name: "convert for storage", run: Run::Async(conversion::applies, |app, change| conversion::write(&app.egress, change)) },
 ];
 
 impl App {
@@ -156,15 +164,21 @@ async fn attempt(app: &App, write: &Write, deadline: Instant) -> Result<Step<Wri
         Ok(change) => change,
         Err(load_error) => return delete_corrupt::run(&app.storage, write, &state, load_error).await,
     };
+    let admission = app.admission_context();
     for stage in STAGES {
+        let timed_out = |_| AttemptError::Final(stage_timeout(stage.name));
         let result = match stage.run {
+            Run::Plain(run) => run(&mut change),
             Run::Sync(run) => run(app, &mut change),
-            Run::Plugin(plugin, run) if app.admission.plugins.is_enabled(plugin) => run(app, &mut change),
-            Run::Async(applies, run) if applies(&change) => match timeout_at(deadline, run(app, &mut change)).await {
-                Ok(result) => result,
-                Err(_) => return Err(AttemptError::Final(stage_timeout(stage.name))),
-            },
-            Run::Plugin(..) | Run::Async(..) => Ok(()),
+            Run::Async(applies, run) if applies(&change) => {
+                timeout_at(deadline, run(app, &mut change)).await.map_err(timed_out)?
+            }
+            Run::Admit(run) => run(&admission, &mut change),
+            Run::Plugin(plugin, run) if app.admission.plugins.is_enabled(plugin) => run(&admission, &mut change),
+            Run::AdmitAsync(applies, run) if applies(&change) => {
+                timeout_at(deadline, run(&admission, &mut change)).await.map_err(timed_out)?
+            }
+            Run::Async(..) | Run::Plugin(..) | Run::AdmitAsync(..) => Ok(()),
         };
         if let Err(status) = result {
             tracing::debug!(stage = stage.name, %status, "write rejected");
@@ -300,7 +314,7 @@ impl Change<'_> {
 }
 
 /// Applies defaults.
-fn default(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+fn default(change: &mut Change<'_>) -> Result<(), Status> {
     let has_full_object =
         !matches!(change.write.op, WriteOp::Delete(_)) && subresource::has_object_body(change.write.target.action());
     if has_full_object {
@@ -377,7 +391,7 @@ fn prepare_object(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
 const MAX_DEPTH: usize = 120;
 
 /// Validates the object and collects warnings.
-fn validate(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+fn validate(change: &mut Change<'_>) -> Result<(), Status> {
     if !change.is_validated() {
         return Ok(());
     }

@@ -26,15 +26,18 @@ use serde_json::{Value, json};
 
 use crate::{
     admission::{
+        context::AdmissionContext,
         AdmissionRequest, Phase,
         plugins::{self, helm, limit_ranger, preserved_fields::PreservedFields, selection::Plugin},
         policy::{BoundPolicy, Finding, PolicyDenial},
         webhook::{AdmissionWebhook, WebhookVerdict},
     },
-    app::App,
     audit,
     egress::{Egress, conversion_webhook, webhook},
-    metrics::{Metrics, excluded_time, requests::WebhookLabels},
+    metrics::{
+        excluded_time,
+        requests::{WebhookLabels, WebhookMetrics},
+    },
     registry::{
         change::{Change, Write, WriteOp},
         ratchet,
@@ -248,29 +251,29 @@ impl Mutator {
 }
 
 /// Finds matching webhooks and policies. Most writes match none, so the request options are built later.
-async fn find_matches(app: &App, phase: Phase, change: &Change<'_>) -> Result<MatchedAdmission, Status> {
-    MatchedAdmission::of(app, phase, &request(change.write, change.is_new(), name_of(change), &Value::Null)).await
+async fn find_matches(context: &AdmissionContext<'_>, phase: Phase, change: &Change<'_>) -> Result<MatchedAdmission, Status> {
+    MatchedAdmission::of(context, phase, &request(change.write, change.is_new(), name_of(change), &Value::Null)).await
 }
 
 /// Runs mutating admission.
-pub fn mutate<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
+pub fn mutate<'a>(context: &'a AdmissionContext<'_>, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
-        let matched = find_matches(app, Phase::Mutating, change).await?;
-        if matched.is_empty() { Ok(()) } else { Box::pin(run_mutating(app, change, matched)).await }
+        let matched = find_matches(context, Phase::Mutating, change).await?;
+        if matched.is_empty() { Ok(()) } else { Box::pin(run_mutating(context, change, matched)).await }
     })
 }
 
-async fn run_mutating(app: &App, change: &mut Change<'_>, matched: MatchedAdmission) -> Result<(), Status> {
+async fn run_mutating(context: &AdmissionContext<'_>, change: &mut Change<'_>, matched: MatchedAdmission) -> Result<(), Status> {
     change.load_managed_fields();
     let (name, options) = (name_of(change).to_owned(), options(change.write, change.is_new()));
     let request = request(change.write, change.is_new(), &name, &options);
     if plugins::is_new_pod(change) {
-        let preserved = PreservedFields::of(&app.admission.plugins, change.kind, &change.new);
+        let preserved = PreservedFields::of(&context.admission.plugins, change.kind, &change.new);
         pod::admit(&mut change.new);
         preserved.restore(&mut change.new);
     }
-    let mut objects = AdmissionObjects::new(&app.storage, matched.phase, change)?;
-    let (mutation_count, warnings) = matched.run_mutators(app, &request, &mut objects).await?;
+    let mut objects = AdmissionObjects::new(context.storage, matched.phase, change)?;
+    let (mutation_count, warnings) = matched.run_mutators(context, &request, &mut objects).await?;
     change.warnings.extend(warnings);
     if mutation_count == 0 {
         return Ok(());
@@ -282,35 +285,35 @@ async fn run_mutating(app: &App, change: &mut Change<'_>, matched: MatchedAdmiss
     change.write.target.kind.to_stored(&mut change.new);
     ratchet::default(change);
     // Injected containers need the same defaults as the others.
-    if app.admission.plugins.is_enabled(Plugin::LimitRanger) {
-        limit_ranger::apply_defaults(app, change)?;
+    if context.admission.plugins.is_enabled(Plugin::LimitRanger) {
+        limit_ranger::apply_defaults(context, change)?;
     }
     if plugins::is_pod_write(change) {
-        plugins::admit_pod(app, change).await?;
+        plugins::admit_pod(context, change).await?;
     }
     Ok(())
 }
 
 /// Runs validating admission.
-pub fn validate<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
+pub fn validate<'a>(context: &'a AdmissionContext<'_>, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
-        let matched = find_matches(app, Phase::Validating, change).await?;
-        if matched.is_empty() { Ok(()) } else { Box::pin(run_validating(app, change, matched)).await }
+        let matched = find_matches(context, Phase::Validating, change).await?;
+        if matched.is_empty() { Ok(()) } else { Box::pin(run_validating(context, change, matched)).await }
     })
 }
 
-async fn run_validating(app: &App, change: &mut Change<'_>, matched: MatchedAdmission) -> Result<(), Status> {
+async fn run_validating(context: &AdmissionContext<'_>, change: &mut Change<'_>, matched: MatchedAdmission) -> Result<(), Status> {
     change.load_managed_fields();
     let (name, options) = (name_of(change).to_owned(), options(change.write, change.is_new()));
     let request = request(change.write, change.is_new(), &name, &options);
-    let objects = AdmissionObjects::new(&app.storage, matched.phase, change)?;
-    change.warnings.extend(matched.run_validators(app, &request, &objects).await?);
+    let objects = AdmissionObjects::new(context.storage, matched.phase, change)?;
+    change.warnings.extend(matched.run_validators(context, &request, &objects).await?);
     Ok(())
 }
 
 /// Runs admission for a CONNECT request. `path` is the proxy path.
 pub async fn connect(
-    app: &App,
+    context: &AdmissionContext<'_>,
     user: &Identity,
     target: &RequestInfo,
     query: &Query,
@@ -338,12 +341,12 @@ pub async fn connect(
         }
         _ => {}
     }
-    run_both_phases(app, &request, &mut object).await.map(drop)
+    run_both_phases(context, &request, &mut object).await.map(drop)
 }
 
 /// Runs admission for a subresource body that is not stored (Eviction, TokenRequest, Binding), mutating it in place.
 pub async fn admit_transient(
-    app: &App,
+    context: &AdmissionContext<'_>,
     user: &Identity,
     target: &RequestInfo,
     dry_run: DryRun,
@@ -357,15 +360,15 @@ pub async fn admit_transient(
         AdmissionRequest { operation: "CREATE", target, name: &target.name, user, dry_run, options: &options };
     meta::set_name(body, &target.name);
     meta::set_namespace(body, &target.namespace);
-    run_both_phases(app, &request, body).await
+    run_both_phases(context, &request, body).await
 }
 
 /// Runs both phases on an object that is not stored.
-async fn run_both_phases(app: &App, request: &AdmissionRequest<'_>, body: &mut Value) -> Result<Vec<String>, Status> {
+async fn run_both_phases(context: &AdmissionContext<'_>, request: &AdmissionRequest<'_>, body: &mut Value) -> Result<Vec<String>, Status> {
     let target = request.target;
-    helm::job::check_request(&app.authz, request.user, target).await?;
-    let mutating = MatchedAdmission::of(app, Phase::Mutating, request).await?;
-    let validating = MatchedAdmission::of(app, Phase::Validating, request).await?;
+    helm::job::check_request(context.authz, request.user, target).await?;
+    let mutating = MatchedAdmission::of(context, Phase::Mutating, request).await?;
+    let validating = MatchedAdmission::of(context, Phase::Validating, request).await?;
     if mutating.is_empty() && validating.is_empty() {
         return Ok(Vec::new());
     }
@@ -375,12 +378,12 @@ async fn run_both_phases(app: &App, request: &AdmissionRequest<'_>, body: &mut V
     body["kind"] = kind.into();
     body["apiVersion"] = api_version(group, version).into();
     let mut objects =
-        AdmissionObjects { object: body.take(), old: Value::Null, namespace: namespace(&app.storage, target)? };
+        AdmissionObjects { object: body.take(), old: Value::Null, namespace: namespace(context.storage, target)? };
     // Mutations have no effect on a CONNECT, so keep its original options and validate those.
     let original = (request.operation == "CONNECT").then(|| objects.object.clone());
-    let (_, mut warnings) = mutating.run_mutators(app, request, &mut objects).await?;
+    let (_, mut warnings) = mutating.run_mutators(context, request, &mut objects).await?;
     objects.object = original.unwrap_or(objects.object);
-    warnings.extend(validating.run_validators(app, request, &objects).await?);
+    warnings.extend(validating.run_validators(context, request, &objects).await?);
     *body = objects.object;
     Ok(warnings)
 }
@@ -394,13 +397,13 @@ struct MatchedAdmission {
 }
 
 impl MatchedAdmission {
-    async fn of(app: &App, phase: Phase, request: &AdmissionRequest<'_>) -> Result<MatchedAdmission, Status> {
-        let catalog = app.kinds.catalog();
+    async fn of(context: &AdmissionContext<'_>, phase: Phase, request: &AdmissionRequest<'_>) -> Result<MatchedAdmission, Status> {
+        let catalog = context.kinds.catalog();
         let (policy_plugin, webhook_plugin) = match phase {
             Phase::Mutating => (Plugin::MutatingAdmissionPolicy, Plugin::MutatingAdmissionWebhook),
             Phase::Validating => (Plugin::ValidatingAdmissionPolicy, Plugin::ValidatingAdmissionWebhook),
         };
-        let (admission, store) = (&app.admission, &app.storage.store);
+        let (admission, store) = (context.admission, &context.storage.store);
         if phase == Phase::Validating {
             admission.unreadable.query(store, |index| index.check(&admission.plugins, &catalog, request)).await?.0?;
         }
@@ -422,7 +425,7 @@ impl MatchedAdmission {
     /// Runs the mutators in order, with one reinvocation round. Returns the mutation count and the warnings.
     async fn run_mutators(
         self,
-        app: &App,
+        context: &AdmissionContext<'_>,
         request: &AdmissionRequest<'_>,
         objects: &mut AdmissionObjects,
     ) -> Result<(usize, Vec<String>), Status> {
@@ -438,13 +441,13 @@ impl MatchedAdmission {
                     continue;
                 }
                 let (patched, warnings) = match mutator {
-                    Mutator::Policy(policy) => match policies::mutate(app, policy, request, objects).await? {
+                    Mutator::Policy(policy) => match policies::mutate(context, policy, request, objects).await? {
                         Ok(patched) => (patched, Vec::new()),
                         Err(PolicyDenial { reason, message }) => {
                             return Err(denied(&request.target.kind, request.name, reason, message));
                         }
                     },
-                    Mutator::Hook(hook, kind) => invoke_webhook(app, phase, hook, kind, request, objects).await?,
+                    Mutator::Hook(hook, kind) => invoke_webhook(context, phase, hook, kind, request, objects).await?,
                 };
                 all_warnings.extend(warnings);
                 if let Some(mut patched) = patched.filter(|patched| *patched != objects.object) {
@@ -473,14 +476,14 @@ impl MatchedAdmission {
     /// Runs the validators. Returns their warnings, or the first denial.
     async fn run_validators(
         &self,
-        app: &App,
+        context: &AdmissionContext<'_>,
         request: &AdmissionRequest<'_>,
         objects: &AdmissionObjects,
     ) -> Result<Vec<String>, Status> {
         let (mut all_warnings, mut failures, mut denial) = (Vec::new(), Vec::new(), None);
         // Evaluate every policy even after a denial, for the audit annotations.
         for policy in &self.policies {
-            for finding in policies::findings(app, policy, request, objects).await? {
+            for finding in policies::findings(context, policy, request, objects).await? {
                 match finding {
                     Finding::Denial(policy_denial) => denial = denial.or(Some(policy_denial)),
                     Finding::Warning(warning) => all_warnings.push(warning),
@@ -496,7 +499,7 @@ impl MatchedAdmission {
         if let Some(PolicyDenial { reason, message }) = denial {
             return Err(denied(&request.target.kind, request.name, reason, message));
         }
-        let calls = self.hooks.iter().map(|(hook, kind)| invoke_webhook(app, self.phase, hook, kind, request, objects));
+        let calls = self.hooks.iter().map(|(hook, kind)| invoke_webhook(context, self.phase, hook, kind, request, objects));
         for (_, warnings) in try_join_all(calls).await? {
             all_warnings.extend(warnings);
         }
@@ -518,7 +521,7 @@ fn denied(kind: &Kind, name: &str, reason: Reason, message: String) -> Status {
 
 /// Invokes a webhook if it matches. Returns the patched object, if any, and warnings.
 async fn invoke_webhook(
-    app: &App,
+    context: &AdmissionContext<'_>,
     phase: Phase,
     hook: &AdmissionWebhook,
     kind: &Arc<Kind>,
@@ -529,14 +532,14 @@ async fn invoke_webhook(
     if !hook.match_resources.selects(objects.namespace.as_ref(), [&objects.object, &objects.old]) {
         return no_change();
     }
-    let (uid, [object, old]) = (util::random::uid(), objects.as_kind(&app.egress, request, kind).await?);
+    let (uid, [object, old]) = (util::random::uid(), objects.as_kind(context.egress, request, kind).await?);
     let mut review_request = request.to_json(&uid, kind);
     if !hook.conditions.is_empty() {
         let evaluate_conditions = |authorizer: &CelAuthorizer, resource: &Value| {
             let activation = Activation::new([("object", &object), ("oldObject", &old), ("request", &review_request)]);
             hook.conditions.evaluate(&activation.with_authorizer(authorizer, resource))
         };
-        match cel_authorizer::evaluate(&app.authz, request, evaluate_conditions).await? {
+        match cel_authorizer::evaluate(context.authz, request, evaluate_conditions).await? {
             Ok(true) => {}
             Err(detail) if hook.fail_closed => {
                 return Err(Status::forbidden(kind, request.name, &format!("webhook {:?}: {detail}", hook.name)));
@@ -548,7 +551,7 @@ async fn invoke_webhook(
         hook.check_dry_run()?;
     }
     (review_request["object"], review_request["oldObject"]) = (object.clone(), old);
-    let outcome = call(&app.egress, &app.metrics, phase, hook, request, review_request, &uid).await;
+    let outcome = call(context.egress, context.webhook_metrics, phase, hook, request, review_request, &uid).await;
     let (patch, warnings) = match outcome {
         Ok(WebhookVerdict::Allowed(Some(patch), warnings)) => (patch, warnings),
         Ok(WebhookVerdict::Allowed(None, warnings)) => return Ok((None, warnings)),
@@ -565,13 +568,13 @@ async fn invoke_webhook(
     let patched = patched.map_err(|error| {
         Status::internal(format!("failed to apply the patch from webhook {:?}: {error}", hook.name))
     })?;
-    Ok((Some(objects.in_request_kind(&app.egress, request, kind, patched).await?), warnings))
+    Ok((Some(objects.in_request_kind(context.egress, request, kind, patched).await?), warnings))
 }
 
 /// Sends an AdmissionReview and records metrics and audit annotations.
 async fn call(
     egress: &Egress,
-    metrics: &Metrics,
+    metrics: &WebhookMetrics,
     phase: Phase,
     hook: &AdmissionWebhook,
     request: &AdmissionRequest<'_>,
@@ -593,7 +596,7 @@ async fn call(
         is_rejected: outcome.as_ref().map_or(hook.fail_closed, |body| matches!(body, WebhookVerdict::Denied(_))),
     };
     let ended = clock::instant();
-    metrics.webhooks.count(labels, ended - started);
+    metrics.count(labels, ended - started);
     excluded_time::add(started, ended);
     outcome
 }

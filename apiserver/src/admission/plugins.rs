@@ -6,7 +6,7 @@ use kinds::{policy::tolerations, status::Status};
 
 use self::selection::Plugin;
 use crate::{
-    app::App,
+    admission::context::AdmissionContext,
     registry::change::{Change, WriteOp},
 };
 
@@ -58,29 +58,29 @@ pub fn is_pod_write(change: &Change<'_>) -> bool {
 
 /// Runs the plugins that mutate a pod after LimitRanger, in kube-apiserver's order. They share one stage of the write,
 /// because they run again together after a webhook or policy has changed the pod.
-pub fn admit_pod<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
+pub fn admit_pod<'a>(context: &'a AdmissionContext<'_>, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
-        let plugins = &app.admission.plugins;
+        let plugins = &context.admission.plugins;
         let is_new = change.is_new();
         if is_new && plugins.is_enabled(Plugin::ServiceAccount) {
-            service_account::admit(&app.storage, change).await?;
+            service_account::admit(context.storage, change).await?;
         }
         if plugins.is_enabled(Plugin::AlwaysPullImages) {
             always_pull_images::admit(change);
         }
-        pod_node_selector::admit(app, change)?;
+        pod_node_selector::admit(context, change)?;
         if is_new && plugins.is_enabled(Plugin::Priority) {
-            priority::admit(&app.storage, change).await?;
+            priority::admit(context.storage, change).await?;
         }
-        pod_toleration_restriction::admit(app, change)?;
+        pod_toleration_restriction::admit(context, change)?;
         if plugins.is_enabled(Plugin::ExtendedResourceToleration) {
             tolerations::add_for_extended_resources(&mut change.new).map_err(Status::internal)?;
         }
         if is_new && plugins.is_enabled(Plugin::RuntimeClass) {
-            runtime_class::admit(&app.storage, change).await?;
+            runtime_class::admit(context.storage, change).await?;
         }
         // Later than in kube-apiserver, so that no default precedes, and so overrides, a RuntimeClass's toleration.
-        app.admission.toleration_seconds.admit(&mut change.new);
+        context.admission.toleration_seconds.admit(&mut change.new);
         Ok(())
     })
 }

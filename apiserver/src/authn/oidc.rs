@@ -10,7 +10,6 @@ use tokio::{sync::Semaphore, time::timeout};
 
 use crate::{
     authn::jwt::Jwt,
-    config::AccessControlFiles,
     error::Error,
     request::user::{AUTHENTICATED, ISSUER, Identity},
     util::{
@@ -152,8 +151,8 @@ impl Issuer {
 }
 
 impl AuthenticationConfig {
-    pub fn load(access: &AccessControlFiles) -> Result<Reloadable<AuthenticationConfig>, Error> {
-        let Some(oidc) = &access.oidc else { return Reloadable::load(access.authentication.clone()) };
+    pub fn load(file: Option<PathBuf>, oidc: Option<&OidcOptions>) -> Result<Reloadable<AuthenticationConfig>, Error> {
+        let Some(oidc) = oidc else { return Reloadable::load(file) };
         Ok(Reloadable::fixed(AuthenticationConfig { issuers: vec![oidc.issuer()?], anonymous: None }))
     }
 

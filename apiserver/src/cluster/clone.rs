@@ -40,7 +40,7 @@ use crate::{
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
-    Keys(#[from] crate::Error),
+    Keys(#[from] crate::error::Error),
     #[error(transparent)]
     Store(#[from] store::Error),
     #[error(transparent)]

@@ -136,7 +136,7 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
         check_node(app, node).await?;
     }
     // During a CA rotation, the files must be those of its current step.
-    crate::trust::settled(app).await?;
+    crate::trust::settled(&app.trust, &app.storage).await?;
     // Read the files before adding the member. Otherwise a read failure would add another member on every retry of the
     // join.
     let files = data_dir::shared_files(&app.cluster.data_dir).map_err(Status::internal)?;

@@ -66,7 +66,7 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
     validate_node(&app.cluster, node_name, *node_ip)?;
     // Sign first, so that a bad CSR stores nothing.
     let pki = app.pki();
-    let shared_serial = pki.shared_serial(&inventory::list(app, &pki)?, node_name, clock::seconds());
+    let shared_serial = pki.shared_serial(&inventory::list(&app.storage, &pki)?, node_name, clock::seconds());
     let certificates = pki
         .sign_node(csr, node_name, *node_ip, clock::seconds(), shared_serial)
         .map_err(|e| Status::bad_request(format!("the certificate request cannot be signed: {e}")))?;
@@ -77,7 +77,7 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
         token_revision,
     )
     .await?;
-    inventory::record(app, pki.describe_client_pem(&certificates.client).as_slice()).await?;
+    inventory::record(&app.storage, pki.describe_client_pem(&certificates.client).as_slice()).await?;
     tracing::info!(node = node_name, address = %node_ip, "signed a node's certificates");
     let body = NodeJoinResponse {
         certificate: certificates.client,

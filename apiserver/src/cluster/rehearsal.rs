@@ -18,7 +18,7 @@ use crate::{
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
-    Keys(#[from] crate::Error),
+    Keys(#[from] crate::error::Error),
     #[error(transparent)]
     Encryption(#[from] Status),
     #[error(transparent)]

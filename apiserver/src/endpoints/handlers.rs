@@ -10,11 +10,12 @@ use kinds::{kind::SubresourceAction, status::Status};
 use serde_json::json;
 
 use crate::{
+    admission::dispatcher,
     aggregator,
     app::App,
     authz,
     cluster::{join_tokens, manifests, members, node_join, raft_transport, shared_secrets, snapshot, status, upgrade},
-    egress::{self, proxy},
+    egress::{node::pod_streams, proxy},
     endpoints::discovery,
     history,
     metrics::{healthz, prometheus, resource_api},
@@ -183,7 +184,7 @@ async fn dispatch(context: RequestContext) -> Result<Response<Body>, Status> {
     }
     match (context.target.action(), verb) {
         (Some(SubresourceAction::Token), _) => token_request::create(context).await,
-        (Some(SubresourceAction::Log), _) => egress::node::log(context).await,
+        (Some(SubresourceAction::Log), _) => pod_streams::log(context).await,
         (
             Some(
                 SubresourceAction::Exec
@@ -199,8 +200,9 @@ async fn dispatch(context: RequestContext) -> Result<Response<Body>, Status> {
             if !is_proxy && *verb == Verb::Get {
                 authz::require_create(&app.authz, identity, target).await?;
             }
-            crate::write::connect(app, identity, target, query, &proxy::path(target, &parts.uri)).await?;
-            if is_proxy { proxy::proxy(context).await } else { egress::node::tunnel(context).await }
+            let path = proxy::path(target, &parts.uri);
+            dispatcher::connect(&app.admission_context(), identity, target, query, &path).await?;
+            if is_proxy { proxy::proxy(context).await } else { pod_streams::tunnel(context).await }
         }
         // ComponentStatus is the only kind that is computed on request.
         (_, Verb::Get | Verb::List) if kind.is_computed => component_status::respond(&context),

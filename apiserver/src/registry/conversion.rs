@@ -7,36 +7,33 @@ use kinds::{kind::Kind, status::Status};
 use serde_json::Value;
 
 use super::change::{Change, WriteOp, WriteOutcome};
-use crate::{
-    app::App,
-    egress::{Egress, conversion_webhook},
-};
+use crate::egress::{Egress, conversion_webhook};
 
 pub fn applies(change: &Change<'_>) -> bool {
     change.kind.converter.is_some() && !matches!(change.write.op, WriteOp::Delete(_))
 }
 
 /// Converts the stored object to the request's version.
-pub fn read<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
+pub fn read<'a>(egress: &'a Egress, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
         if change.old.is_null() {
             return Ok(());
         }
         let kind = change.kind;
         change.is_stale = kind.stored_as.as_deref() != change.old["apiVersion"].as_str();
-        change.old = in_version(&app.egress, kind, &kind.api_version(), change.old.take()).await?;
+        change.old = in_version(egress, kind, &kind.api_version(), change.old.take()).await?;
         kind.from_stored(&mut change.old);
         Ok(())
     })
 }
 
 /// Converts the new object to the storage version, and back for the response, since the round trip may be lossy.
-pub fn write<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
+pub fn write<'a>(egress: &'a Egress, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
         let needs_write = change.outcome == WriteOutcome::Present && (change.new != change.old || change.is_stale);
         if let Some(version) = change.kind.stored_as.as_deref().filter(|_| needs_write) {
-            let stored = in_version(&app.egress, change.kind, version, change.new.take()).await?;
-            change.new = in_version(&app.egress, change.kind, &change.kind.api_version(), stored.clone()).await?;
+            let stored = in_version(egress, change.kind, version, change.new.take()).await?;
+            change.new = in_version(egress, change.kind, &change.kind.api_version(), stored.clone()).await?;
             change.stored = Some(stored);
         }
         Ok(())

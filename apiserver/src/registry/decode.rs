@@ -13,9 +13,9 @@ use super::{
     change::{Change, Payload, WriteOp},
     field_manager, prepare,
 };
-use crate::{app::App, request::body::BodyType, subresource};
+use crate::{request::body::BodyType, subresource};
 
-pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(change: &mut Change<'_>) -> Result<(), Status> {
     let (target, validation) = (&change.write.target, change.write.validation);
     let missing = || Status::not_found(change.kind, &target.name);
     let expected = match &target.subresource_spec {

@@ -19,12 +19,12 @@ use kinds::{
 use serde_json::{Value, json};
 
 use super::change::{Change, WriteOutcome};
-use crate::{app::App, subresource, util::clock};
+use crate::{subresource, util::clock};
 
 /// `Retry-After` while the budget's status is outdated.
 const RETRY_AFTER_SECONDS: u32 = 10;
 
-pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(change: &mut Change<'_>) -> Result<(), Status> {
     if !matches!(change.write.target.action(), Some(SubresourceAction::Evict)) {
         return Ok(());
     }

@@ -24,10 +24,10 @@ use super::{
     change::{Change, WriteOp},
     prepare::{self, BodyKind, EPHEMERAL},
 };
-use crate::{app::App, request::body::BodyType, util::clock};
+use crate::{request::body::BodyType, util::clock};
 
 /// Assigns a created object's fields to its manager.
-pub fn on_create(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn on_create(change: &mut Change<'_>) -> Result<(), Status> {
     if let WriteOp::Create(_) = change.write.op {
         let kind = change.kind;
         // Drop the status now, so that the manager does not own fields that a later stage discards.
@@ -43,7 +43,7 @@ pub fn on_create(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
 }
 
 /// Assigns changed fields to the manager. A binding's changes have no owner.
-pub fn on_update(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn on_update(change: &mut Change<'_>) -> Result<(), Status> {
     let is_binding = matches!(change.write.target.action(), Some(SubresourceAction::Bind));
     if matches!(change.write.op, WriteOp::Replace(_) | WriteOp::Patch(..)) && !is_binding && !spans_versions(change) {
         managed_fields::update(&change.kind.schema, &change.old, &mut change.new, &change.write.manager, &now());
@@ -52,7 +52,7 @@ pub fn on_update(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
 }
 
 /// Makes a write that only changes manager timestamps a no-op, or controllers that apply on every event would loop.
-pub fn drop_timestamp_only_change(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn drop_timestamp_only_change(change: &mut Change<'_>) -> Result<(), Status> {
     if managed_fields::differs_only_in_timestamps(&change.old, &change.new) {
         copy_field(&mut change.new["metadata"], &change.old["metadata"], "managedFields");
     }

@@ -19,15 +19,18 @@ use super::{
     change::{Change, WriteOp},
     field_manager,
 };
-use crate::{app::App, egress::conversion_webhook};
+use crate::{
+    crd_watch::ServedKinds,
+    egress::{Egress, conversion_webhook},
+};
 
 /// Completes [`field_manager::apply`], which left the configuration as the new object.
-pub fn apply<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
+pub fn apply<'a>(kinds: &'a ServedKinds, egress: &'a Egress, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
         let (write, kind) = (change.write, change.kind);
         let WriteOp::Apply(_, force) = write.op else { return Ok(()) };
         let (live, config, now) = (change.old.clone(), change.new.take(), field_manager::now());
-        let versions = Versions::of(app, change);
+        let versions = Versions::of(kinds, egress, change);
         let (apply_state, merged) = ApplyState::begin(&kind.schema, &live, &config, &write.manager, &now);
         let new = versions.prune(&apply_state, merged).await?;
         let version_diffs = versions.compare(&live, &new).await?;
@@ -39,11 +42,11 @@ pub fn apply<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Resu
 }
 
 /// Tracks an update's field ownership across versions.
-pub fn update<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
+pub fn update<'a>(kinds: &'a ServedKinds, egress: &'a Egress, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
         if let WriteOp::Replace(_) | WriteOp::Patch(..) = change.write.op {
             // Field tracking must not fail an update: if the webhook fails, fields are compared by name.
-            let version_diffs = Versions::of(app, change).compare(&change.old, &change.new).await.unwrap_or_default();
+            let version_diffs = Versions::of(kinds, egress, change).compare(&change.old, &change.new).await.unwrap_or_default();
             let (schema, manager) = (&change.kind.schema, &change.write.manager);
             update_across_versions(
                 schema,
@@ -60,22 +63,22 @@ pub fn update<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Res
 
 /// The versions in which the fields of an object are owned.
 struct Versions<'a> {
-    app: &'a App,
+    egress: &'a Egress,
     /// The request's version. It also stands in for versions that are not served.
     request_kind: Arc<Kind>,
     others: Vec<Arc<Kind>>,
 }
 
 impl<'a> Versions<'a> {
-    fn of(app: &'a App, change: &Change<'_>) -> Versions<'a> {
-        let (request_kind, catalog) = (change.kind.clone(), app.kinds.catalog());
+    fn of(kinds: &ServedKinds, egress: &'a Egress, change: &Change<'_>) -> Versions<'a> {
+        let (request_kind, catalog) = (change.kind.clone(), kinds.catalog());
         let has_manager = |kind: &&Arc<Kind>| {
             kind.group == request_kind.group
                 && kind.plural == request_kind.plural
                 && other_versions(&change.old).any(|version| version == kind.api_version())
         };
         let others = catalog.iter().filter(has_manager).cloned().collect();
-        Versions { app, request_kind, others }
+        Versions { egress, request_kind, others }
     }
 
     /// Computes a write's changes in the other versions.
@@ -132,7 +135,7 @@ impl<'a> Versions<'a> {
             objects.iter_mut().filter(|object| object["apiVersion"] != *api_version).collect();
         let inputs = to_convert.iter_mut().map(|object| object.take()).collect();
         let converted =
-            conversion_webhook::convert_objects(&self.app.egress, &self.request_kind, &api_version, inputs).await?;
+            conversion_webhook::convert_objects(self.egress, &self.request_kind, &api_version, inputs).await?;
         for (object, converted) in to_convert.into_iter().zip(converted) {
             *object = converted;
             // Validation reports any errors later.

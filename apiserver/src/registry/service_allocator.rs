@@ -22,7 +22,7 @@ use kinds::{kind::Kind, status::Status};
 use serde_json::{Value, json};
 use store::{Compare, Op};
 
-use crate::{NodePortRange, storage::keys};
+use crate::{registry::node_port_range::NodePortRange, storage::keys};
 
 /// Bounds on the number of low addresses in a range (the static band). They are allocated last, so that static IPs
 /// rarely collide.

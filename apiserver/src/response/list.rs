@@ -39,7 +39,7 @@ const CHUNKS_IN_FLIGHT: usize = 3;
 const CONVERSION_BYTES: usize = 8 * CONVERSION_BATCH_BYTES;
 
 /// Responds with the selected objects.
-pub async fn list(
+pub async fn respond(
     app: &Arc<App>,
     view: &View,
     selection: Selection,

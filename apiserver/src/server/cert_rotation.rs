@@ -7,7 +7,6 @@ use std::{
 };
 
 use api::net::ip_family::Family;
-use rustls::{ClientConfig, ServerConfig};
 use store::WatchError;
 use tokio::sync::watch;
 
@@ -15,9 +14,9 @@ use crate::{
     app::App,
     cidrs::Network,
     cluster::join_tokens,
-    config::Config,
+    config::{Config, DEFAULT_CLUSTER_DOMAIN},
     error::Error,
-    pki::{self, Pki, trust_file},
+    pki::{self, Pki, tls_configs::TlsConfigs, trust_file},
     server::host_names,
     storage::{encryption::EncryptedStore, keys},
     trust,
@@ -32,15 +31,6 @@ const MAX_LOCAL_ADDRESSES: usize = 32;
 /// Either triggers an early certificate check.
 const CHANGE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// TLS configurations, swapped together on certificate renewal.
-#[derive(Clone)]
-pub struct TlsConfigs {
-    pub serving: Arc<ServerConfig>,
-    pub peer_client: Arc<ClientConfig>,
-    pub kubelet_client: Arc<ClientConfig>,
-    pub etcd: Arc<ServerConfig>,
-}
-
 /// Loads the certificates, issuing those that are missing, near expiry, revoked or of a replaced CA.
 pub fn load(config: &Config, network: &Network, store: &EncryptedStore) -> Result<(Pki, TlsConfigs), Error> {
     pki::check_against_store(&config.data_dir, store)?;
@@ -52,7 +42,7 @@ pub fn load(config: &Config, network: &Network, store: &EncryptedStore) -> Resul
         ["localhost", "kubernetes", "kubernetes.default", "kubernetes.default.svc"].map(str::to_owned).to_vec();
     // The token issuer's URL has the default domain in every cluster.
     sans.push("kubernetes.default.svc.cluster.local".into());
-    if config.cluster_domain != crate::DEFAULT_CLUSTER_DOMAIN {
+    if config.cluster_domain != DEFAULT_CLUSTER_DOMAIN {
         sans.push(format!("kubernetes.default.svc.{}", config.cluster_domain));
     }
     sans.extend(

@@ -27,10 +27,10 @@ impl Config {
             pki::check_token(&self.data_dir, token)?;
         }
         let access = &self.access;
-        AuthenticationConfig::load(access)?;
+        AuthenticationConfig::load(access.authentication.clone(), access.oidc.as_ref())?;
         Reloadable::<TokenWebhook>::load(access.token_webhook.clone())?;
         Reloadable::<Authorizers>::load(access.authorization.clone())?;
-        Admission::load(access)?;
+        Admission::load(access.admission.clone(), &access.admission_plugins, access.toleration_seconds)?;
         access.audit.as_ref().map_or(Ok(()), Audit::validate)
     }
 

@@ -164,7 +164,7 @@ async fn reports_the_certificates_in_use() {
             expires: format!("{year}-01-01T00:00:00Z"),
             ..Certificate::default()
         };
-        inventory::record(app, &[certificate]).await.unwrap();
+        inventory::record(&app.storage, &[certificate]).await.unwrap();
     }
     let status = cluster.get("/minik8s/v1/status", "").await.body;
     let roles = Vec::from_iter(status["certificates"].as_array().unwrap().iter().map(|it| it["role"].clone()));

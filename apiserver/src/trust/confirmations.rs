@@ -35,7 +35,7 @@ pub async fn sync_node(app: &App, identity: &Identity, request: Request<Body>) -
     let node = identity.node().ok_or_else(Status::unauthorized)?;
     // JSON of another shape confirms nothing, but still gets the current state.
     let applied = serde_json::from_value::<TrustUpdate>(body::read_message(request).await?).ok();
-    let (pki, revision) = settled(app).await?;
+    let (pki, revision) = settled(&app.trust, &app.storage).await?;
     let current = TrustUpdate { ca: pki.ca_pem.clone(), trust: for_nodes(&pki) };
     if applied.as_ref() == Some(&current) {
         confirm(app, node_key(node), revision).await?;
@@ -76,7 +76,7 @@ async fn confirm(app: &App, key: Bytes, revision: Revision) -> Result<(), Status
         return Ok(());
     }
     let put = Op::Put { key, value: Bytes::from_static(b"{}"), lease: None };
-    if write_if_current(app, revision, vec![put]).await? { Ok(()) } else { Err(conflict()) }
+    if write_if_current(&app.storage, revision, vec![put]).await? { Ok(()) } else { Err(conflict()) }
 }
 
 fn server_key(id: u64) -> Bytes {

@@ -8,8 +8,12 @@ use kinds::status::Status;
 use store::{Op, Revision, Txn};
 use tls_verify::clients::serial;
 
-use super::write_if_current;
-use crate::{app::App, pki::Pki, storage::keys, util::clock};
+use super::{Trust, write_if_current};
+use crate::{
+    pki::Pki,
+    storage::{Storage, keys},
+    util::clock,
+};
 
 /// Below etcd's default limit of operations in a transaction.
 const PRUNE_BATCH: usize = 100;
@@ -20,47 +24,46 @@ pub fn put(certificate: &Certificate) -> Op {
 }
 
 /// Records those of the certificates that are not known yet.
-pub async fn record(app: &App, certificates: &[Certificate]) -> Result<(), Status> {
-    let then: Vec<Op> = certificates.iter().filter(|it| !is_known(app, &it.serial)).map(put).collect();
+pub async fn record(storage: &Storage, certificates: &[Certificate]) -> Result<(), Status> {
+    let then: Vec<Op> = certificates.iter().filter(|it| !is_known(storage, &it.serial)).map(put).collect();
     if !then.is_empty() {
-        app.storage.store.txn(Txn { then, ..Txn::default() }).await.map_err(|error| app.storage.failure(error))?;
+        storage.store.txn(Txn { then, ..Txn::default() }).await.map_err(|error| storage.failure(error))?;
     }
     Ok(())
 }
 
 /// Records a connection's certificate in the background, if it was not recorded when it was issued.
-pub fn observe(app: &Arc<App>, der: &[u8]) {
-    let is_new = || x509_parser::parse_x509_certificate(der).is_ok_and(|(_, it)| !is_known(app, &serial(&it)));
-    if app.standalone.is_none()
-        && app.lifecycle.is_ready()
+pub fn observe(trust: &Trust, storage: &Arc<Storage>, der: &[u8]) {
+    let is_new = || x509_parser::parse_x509_certificate(der).is_ok_and(|(_, it)| !is_known(storage, &serial(&it)));
+    if trust.is_managed
         && is_new()
-        && let Ok(certificate) = app.pki().describe_client(der)
+        && let Ok(certificate) = trust.pki().describe_client(der)
     {
-        let app = app.clone();
+        let storage = storage.clone();
         // After a failure, the next connection tries again.
-        tokio::spawn(async move { drop(record(&app, &[certificate]).await) });
+        tokio::spawn(async move { drop(record(&storage, &[certificate]).await) });
     }
 }
 
 /// Lists the unexpired certificates of the trusted CAs, by user and expiry.
-pub fn list(app: &App, pki: &Pki) -> Result<Vec<Certificate>, Status> {
-    let (mut current, _) = current_and_obsolete(app, pki)?;
+pub fn list(storage: &Storage, pki: &Pki) -> Result<Vec<Certificate>, Status> {
+    let (mut current, _) = current_and_obsolete(storage, pki)?;
     current.sort_by(|a, b| (&a.user, &a.expires).cmp(&(&b.user, &b.expires)));
     Ok(current)
 }
 
 /// Deletes the records of certificates that have expired, or whose CA is retired as of `revision`.
-pub async fn prune(app: &App, pki: &Pki, revision: Revision) -> Result<(), Status> {
-    let (_, obsolete) = current_and_obsolete(app, pki)?;
+pub async fn prune(storage: &Storage, pki: &Pki, revision: Revision) -> Result<(), Status> {
+    let (_, obsolete) = current_and_obsolete(storage, pki)?;
     for batch in obsolete.chunks(PRUNE_BATCH) {
         let deletes = batch.iter().map(|it| Op::Delete { start: key(&it.serial), end: None }).collect();
-        write_if_current(app, revision, deletes).await?;
+        write_if_current(storage, revision, deletes).await?;
     }
     Ok(())
 }
 
-fn current_and_obsolete(app: &App, pki: &Pki) -> Result<(Vec<Certificate>, Vec<Certificate>), Status> {
-    let (snapshot, range) = (app.storage.store.snapshot(), keys::Range::prefix(keys::CERTIFICATES.to_owned()));
+fn current_and_obsolete(storage: &Storage, pki: &Pki) -> Result<(Vec<Certificate>, Vec<Certificate>), Status> {
+    let (snapshot, range) = (storage.store.snapshot(), keys::Range::prefix(keys::CERTIFICATES.to_owned()));
     let (now, authorities, mut all) = (rfc3339(clock::seconds()), pki.authorities(), Vec::new());
     for kv in snapshot.range(&range.start, &range.end) {
         let certificate: Certificate = serde_json::from_slice(&kv?.value).map_err(Status::internal)?;
@@ -69,8 +72,8 @@ fn current_and_obsolete(app: &App, pki: &Pki) -> Result<(Vec<Certificate>, Vec<C
     Ok(all.into_iter().partition(|it| it.expires >= now && authorities.iter().any(|ca| ca.fingerprint == it.issuer)))
 }
 
-fn is_known(app: &App, serial: &str) -> bool {
-    app.storage.store.snapshot().sealed(&key(serial)).is_some()
+fn is_known(storage: &Storage, serial: &str) -> bool {
+    storage.store.snapshot().sealed(&key(serial)).is_some()
 }
 
 fn key(serial: &str) -> Bytes {

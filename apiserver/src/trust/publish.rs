@@ -51,9 +51,9 @@ pub async fn run(app: Arc<App>) {
 
 async fn reconcile(app: &App) -> Result<(), Status> {
     restore_newer_state(app).await?;
-    let (pki, revision) = settled(app).await?;
+    let (pki, revision) = settled(&app.trust, &app.storage).await?;
     let own: Vec<_> = pki.own_clients.iter().filter_map(|pem| pki.describe_client_pem(pem)).collect();
-    inventory::record(app, &own).await?;
+    inventory::record(&app.storage, &own).await?;
     let mut deferred = Vec::new();
     if pki.state.version != 0 {
         app.lifecycle.wait_until_ready().await;
@@ -71,7 +71,7 @@ async fn reconcile(app: &App) -> Result<(), Status> {
         confirmations::confirm_server(app, revision).await?;
     }
     update_token_secrets(app, &pki, deferred).await;
-    inventory::prune(app, &pki, revision).await
+    inventory::prune(&app.storage, &pki, revision).await
 }
 
 /// Writes this server's state back to a store that was restored from an older snapshot. Otherwise the restore would
@@ -84,7 +84,7 @@ async fn restore_newer_state(app: &App) -> Result<(), Status> {
         return Ok(());
     }
     local.revoked.extend(restored.revoked);
-    commit(app, local, revision, Vec::new()).await
+    commit(&app.storage, local, revision, Vec::new()).await
 }
 
 async fn update_authentication_config_map(app: &App, pki: &Pki) -> Result<(), Status> {

@@ -27,17 +27,17 @@ const MAX_REVOKED: usize = 10_000;
 const RETENTION_SECONDS: i64 = 30 * 24 * 3600;
 
 pub async fn list(app: &App) -> Result<Response<Body>, Status> {
-    let (pki, _) = settled(app).await?;
-    response::message(StatusCode::OK, &inventory::list(app, &pki)?)
+    let (pki, _) = settled(&app.trust, &app.storage).await?;
+    response::message(StatusCode::OK, &inventory::list(&app.storage, &pki)?)
 }
 
 pub async fn revoke(app: &App, caller: &Identity, request: Request<Body>) -> Result<Response<Body>, Status> {
     let request: RevokeRequest = body::read_message(request).await?;
-    let (pki, revision) = settled(app).await?;
+    let (pki, revision) = settled(&app.trust, &app.storage).await?;
     let describe = |base64: &String| pki.describe_client(&BASE64_STANDARD.decode(base64).unwrap_or_default());
     let given = request.certificate.as_ref().map(describe).transpose().map_err(Status::bad_request)?;
     let ops = given.iter().map(inventory::put).collect();
-    let certificates = select(&inventory::list(app, &pki)?, given, &request)?;
+    let certificates = select(&inventory::list(&app.storage, &pki)?, given, &request)?;
 
     let (mut state, cutoff) = (pki.state.clone(), rfc3339(clock::seconds() - RETENTION_SECONDS));
     state.revoked.retain(|_, expires| *expires >= cutoff);
@@ -52,7 +52,7 @@ pub async fn revoke(app: &App, caller: &Identity, request: Request<Body>) -> Res
         for Certificate { serial, user, .. } in &certificates {
             tracing::info!(serial, user, by = caller.user, "revoking a client certificate");
         }
-        commit(app, state, revision, ops).await?;
+        commit(&app.storage, state, revision, ops).await?;
     }
     let mut credentials = caller.extra.iter().flat_map(|(_, values)| values);
     let includes_caller = credentials.any(|id| certificates.iter().any(|it| has_id(it, id)));

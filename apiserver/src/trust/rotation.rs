@@ -17,7 +17,7 @@ use crate::{app::App, pki::Pki, request::body, response, storage::keys, util::cl
 pub const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 
 pub async fn status(app: &App) -> Result<Response<Body>, Status> {
-    let (pki, revision) = settled(app).await?;
+    let (pki, revision) = settled(&app.trust, &app.storage).await?;
     response::message(
         StatusCode::OK,
         &CaStatus {
@@ -31,7 +31,7 @@ pub async fn status(app: &App) -> Result<Response<Body>, Status> {
 
 pub async fn step(app: &App, request: Request<Body>) -> Result<Response<Body>, Status> {
     let request: RotateRequest = body::read_message(request).await?;
-    let (pki, revision) = settled(app).await?;
+    let (pki, revision) = settled(&app.trust, &app.storage).await?;
     let mut state = pki.state.clone();
     if request.version != state.version {
         return Err(conflict());
@@ -53,7 +53,7 @@ pub async fn step(app: &App, request: Request<Body>) -> Result<Response<Body>, S
     let step = state.step();
     // Join tokens end with the CA that they pin. Otherwise their secrets would work with the new CA's hash.
     let ops = if step == Step::Sign { vec![delete_prefix(keys::TOKENS)] } else { Vec::new() };
-    commit(app, state, revision, ops).await?;
+    commit(&app.storage, state, revision, ops).await?;
     tracing::info!(?step, aborted = request.abort, "the CA rotation has reached a new step");
     response::message(StatusCode::OK, &RotateResponse { step })
 }

@@ -11,17 +11,17 @@ use serde_json::Value;
 use super::{AdmissionObjects, cel_authorizer};
 use crate::{
     admission::{
+        context::AdmissionContext,
         AdmissionRequest,
         policy::{BoundPolicy, Finding, PolicyDenial},
     },
-    app::App,
     crd_watch::ServedKinds,
     storage::{self, Storage, keys},
 };
 
 /// Evaluates a validating policy.
 pub async fn findings(
-    app: &App,
+    context: &AdmissionContext<'_>,
     bound: &BoundPolicy,
     request: &AdmissionRequest<'_>,
     objects: &AdmissionObjects,
@@ -29,24 +29,24 @@ pub async fn findings(
     if !bound.selects(objects.namespace.as_ref(), [&objects.object, &objects.old]) {
         return Ok(Vec::new());
     }
-    let params = match params(&app.storage, &app.kinds, bound, &request.target.namespace)? {
+    let params = match params(context.storage, context.kinds, bound, &request.target.namespace)? {
         Ok(params) => params,
         Err(error) => return Ok(bound.on_evaluation_error(0, &error)),
     };
-    let [object, old] = objects.as_kind(&app.egress, request, &bound.kind).await?;
+    let [object, old] = objects.as_kind(context.egress, request, &bound.kind).await?;
     let request_json = request.to_json("", &bound.kind);
     let findings = |authorizer: &CelAuthorizer, resource: &Value| {
         let activation_for =
             |params| activation(objects, &object, &old, &request_json, params).with_authorizer(authorizer, resource);
         params.iter().flat_map(|params| bound.findings(activation_for(params))).collect()
     };
-    cel_authorizer::evaluate(&app.authz, request, findings).await
+    cel_authorizer::evaluate(context.authz, request, findings).await
 }
 
 /// Evaluates a mutating policy. Returns the mutated object, or `None` if the policy does not apply. The inner error is
 /// the policy's denial; the outer one is a server failure.
 pub async fn mutate(
-    app: &App,
+    context: &AdmissionContext<'_>,
     bound: &BoundPolicy,
     request: &AdmissionRequest<'_>,
     objects: &AdmissionObjects,
@@ -54,12 +54,12 @@ pub async fn mutate(
     if !bound.selects(objects.namespace.as_ref(), [&objects.object, &objects.old]) {
         return Ok(Ok(None));
     }
-    let params = match params(&app.storage, &app.kinds, bound, &request.target.namespace)? {
+    let params = match params(context.storage, context.kinds, bound, &request.target.namespace)? {
         Ok(params) => params,
         Err(_) if !bound.fail_closed() => return Ok(Ok(None)),
         Err(error) => return Ok(Err(bound.denial(&error))),
     };
-    let [mut object, old] = objects.as_kind(&app.egress, request, &bound.kind).await?;
+    let [mut object, old] = objects.as_kind(context.egress, request, &bound.kind).await?;
     let request_json = request.to_json("", &bound.kind);
     for params in &params {
         let apply_mutations = |authorizer: &CelAuthorizer, resource: &Value| {
@@ -67,12 +67,12 @@ pub async fn mutate(
                 activation(objects, object, &old, &request_json, params).with_authorizer(authorizer, resource)
             })
         };
-        object = match cel_authorizer::evaluate(&app.authz, request, apply_mutations).await? {
+        object = match cel_authorizer::evaluate(context.authz, request, apply_mutations).await? {
             Ok(mutated) => mutated,
             Err(denial) => return Ok(Err(denial)),
         };
     }
-    Ok(Ok(Some(objects.in_request_kind(&app.egress, request, &bound.kind, object).await?)))
+    Ok(Ok(Some(objects.in_request_kind(context.egress, request, &bound.kind, object).await?)))
 }
 
 fn activation(objects: &AdmissionObjects, object: &Value, old: &Value, request: &Value, params: &Value) -> Activation {

@@ -8,7 +8,7 @@ use kinds::status::Status;
 use serde_json::Value;
 
 use super::{is_pod_write, reject_pod};
-use crate::{app::App, registry::change::Change};
+use crate::{admission::context::AdmissionContext, registry::change::Change};
 
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 const ALWAYS: &str = "Always";
@@ -30,7 +30,7 @@ pub fn admit(change: &mut Change<'_>) {
 }
 
 /// Rejects a pull policy that a later step of admission has changed.
-pub fn validate(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn validate(_: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
     if !is_pod_write(change) || !has_new_image(change) {
         return Ok(());
     }

@@ -7,9 +7,9 @@ use api::{
 use kinds::status::Status;
 
 use super::{is_pod_write, reject_pod};
-use crate::{app::App, registry::change::Change};
+use crate::{admission::context::AdmissionContext, registry::change::Change};
 
-pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(_: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
     if !is_pod_write(change) {
         return Ok(());
     }

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use kinds::status::Status;
 
 use crate::{
-    app::App,
+    admission::context::AdmissionContext,
     authz::{is_allowed, rbac::Attributes},
     registry::change::Change,
     request::user::MASTERS,
@@ -24,7 +24,7 @@ pub fn applies(change: &Change<'_>) -> bool {
         && changed_annotation(change).is_some()
 }
 
-pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
+pub fn run<'a>(context: &'a AdmissionContext<'_>, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
         let name = meta::name(&change.old);
         let exec = Attributes::Resource {
@@ -36,7 +36,7 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
             namespace: &change.write.target.namespace,
             name,
         };
-        if is_allowed(&app.authz, &change.write.identity, &exec).await? {
+        if is_allowed(context.authz, &change.write.identity, &exec).await? {
             return Ok(());
         }
         let key = changed_annotation(change).unwrap_or_default();

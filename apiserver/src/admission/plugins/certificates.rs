@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::rbac_escalation::only_gc_fields_changed;
 use crate::{
-    app::App,
+    admission::context::AdmissionContext,
     authz::{is_allowed, rbac::Attributes},
     pki::{ParsedCsr, Pki, Signer, SigningOptions},
     registry::change::{Change, WriteOp},
@@ -34,7 +34,7 @@ pub fn applies(change: &Change<'_>) -> bool {
     has_signer && !matches!(change.write.op, WriteOp::Delete(_))
 }
 
-pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
+pub fn run<'a>(context: &'a AdmissionContext<'_>, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
         let (kind, name) = (change.kind, meta::name(&change.new).to_owned());
         let signer = str_field(&change.new["spec"], "signerName").to_owned();
@@ -69,15 +69,15 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
                 namespace: "",
                 name: signer_name,
             };
-            allowed |= is_allowed(&app.authz, &change.write.identity, &attributes).await?;
+            allowed |= is_allowed(context.authz, &change.write.identity, &attributes).await?;
         }
         if !allowed {
             let phrase = if verb == "attest" { "for" } else { "requests with" };
             let message = format!("user not permitted to {verb} {phrase} signerName {signer:?}");
             return Err(Status::forbidden(kind, &name, &message));
         }
-        if verb == "approve" && app.standalone.is_none() {
-            let pki = app.pki();
+        if verb == "approve" && context.trust.is_managed {
+            let pki = context.trust.pki();
             sign(&pki, &signer, &mut change.new);
             let pem = BASE64_STANDARD.decode(str_field(&change.new["status"], "certificate")).unwrap_or_default();
             let issued = pki.describe_client_pem(&String::from_utf8_lossy(&pem));

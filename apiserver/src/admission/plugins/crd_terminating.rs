@@ -6,14 +6,14 @@ use kinds::status::Status;
 use store::Compare;
 
 use crate::{
-    app::App,
+    admission::context::AdmissionContext,
     crd_watch,
     registry::change::Change,
     storage::{self, keys},
 };
 
 /// Reads the CRD from the store, since the catalog lags, and requires it to be unchanged at commit.
-pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(_: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
     let kind = change.kind;
     if kind.schema.crd_schema.is_none() || !change.is_new() {
         return Ok(());

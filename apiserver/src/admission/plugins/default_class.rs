@@ -11,7 +11,7 @@ use kinds::{catalog::built_in, status::Status};
 use serde_json::Value;
 
 use super::selection::Plugin;
-use crate::{app::App, registry::change::Change};
+use crate::{admission::context::AdmissionContext, registry::change::Change};
 
 /// A kind whose objects have a class.
 struct KindWithClass {
@@ -49,11 +49,11 @@ const KINDS_WITH_CLASS: [KindWithClass; 2] = [
     },
 ];
 
-pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(context: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
     let class_info = KINDS_WITH_CLASS
         .iter()
         .find(|class_info| class_info.kind == change.kind.kind && class_info.group == change.kind.group);
-    let Some(class_info) = class_info.filter(|info| change.is_new() && app.admission.plugins.is_enabled(info.plugin))
+    let Some(class_info) = class_info.filter(|info| change.is_new() && context.admission.plugins.is_enabled(info.plugin))
     else {
         return Ok(());
     };

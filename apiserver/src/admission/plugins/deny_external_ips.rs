@@ -6,9 +6,9 @@ use api::{
 };
 use kinds::status::Status;
 
-use crate::{app::App, registry::change::Change};
+use crate::{admission::context::AdmissionContext, registry::change::Change};
 
-pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(_: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
     if !change.kind.is(SERVICES) {
         return Ok(());
     }

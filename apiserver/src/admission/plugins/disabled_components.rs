@@ -12,9 +12,9 @@ use api::{
 use kinds::status::Status;
 use serde_json::Map;
 
-use crate::{app::App, registry::change::Change};
+use crate::{admission::context::AdmissionContext, registry::change::Change};
 
-pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(_: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
     // The user does not identify the leader's own write: auto-deployed manifests have the same one.
     if change.write.skips_admission || !change.kind.is(NAMESPACES) || meta::name(&change.new) != NAMESPACE {
         return Ok(());

@@ -8,13 +8,16 @@ use api::{
 use kinds::status::Status;
 use serde_json::Value;
 
-use crate::{admission::lookup, app::App, registry::change::Change};
+use crate::{
+    admission::{context::AdmissionContext, lookup},
+    registry::change::Change,
+};
 
 pub const GROUP: &str = "resource.k8s.io";
 const LABEL: &str = "resource.kubernetes.io/admin-access";
 
 /// Admin access exposes devices that others use, so the namespace must opt in.
-pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(context: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
     if change.kind.group != GROUP || !change.kind.namespaced() {
         return Ok(());
     }
@@ -31,7 +34,7 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     if errors.causes.is_empty() {
         return Ok(());
     }
-    let namespace = lookup::namespace(&app.storage, change)?;
+    let namespace = lookup::namespace(context.storage, change)?;
     match meta::label(&namespace, LABEL) {
         Some("true") => Ok(()),
         _ => Err(Status::invalid(change.kind, meta::name(&change.new), errors.causes)),

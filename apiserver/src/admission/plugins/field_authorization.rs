@@ -12,7 +12,7 @@ use kinds::{kind::UpdateScope, status::Status};
 use serde_json::Value;
 
 use crate::{
-    app::App,
+    admission::context::AdmissionContext,
     authz::{denial::forbidden, is_allowed, rbac::Attributes},
     crd_watch::ServedKinds,
     registry::change::{Change, WriteOp},
@@ -62,13 +62,13 @@ pub fn applies(change: &Change<'_>) -> bool {
         && !change.write.identity.in_group(MASTERS)
 }
 
-pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
+pub fn run<'a>(context: &'a AdmissionContext<'_>, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
         let mut errors = Errors::new();
-        for Requirement { field, any_of } in requirements(&app.storage, &app.kinds, change)? {
+        for Requirement { field, any_of } in requirements(context.storage, context.kinds, change)? {
             let mut allowed = false;
             for permission in &any_of {
-                allowed |= is_allowed(&app.authz, &change.write.identity, &permission.attributes()).await?;
+                allowed |= is_allowed(context.authz, &change.write.identity, &permission.attributes()).await?;
             }
             if let Some(permission) = any_of.first().filter(|_| !allowed) {
                 let denial = forbidden(&change.write.identity, &permission.attributes(), "");

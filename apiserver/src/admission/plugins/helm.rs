@@ -13,8 +13,7 @@ use kinds::{policy::helm_chart::GROUP, status::Status};
 use serde_json::Value;
 
 use crate::{
-    admission::lookup,
-    app::App,
+    admission::{context::AdmissionContext, lookup},
     authz::{Authorization, is_allowed, rbac::Attributes},
     registry::change::{Change, WriteOp},
     request::{
@@ -34,19 +33,19 @@ pub fn applies(change: &Change<'_>) -> bool {
     charts::applies(change) || job::applies(change) || releases::applies(change)
 }
 
-pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
+pub fn run<'a>(context: &'a AdmissionContext<'_>, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
-        if !app.authz.protects_helm_jobs {
+        if !context.authz.protects_helm_jobs {
             return Ok(());
         }
         if charts::applies(change) {
-            charts::check(&app.authz, change).await?;
+            charts::check(context.authz, change).await?;
         }
         if job::applies(change) {
-            job::check_write(&app.authz, change).await?;
+            job::check_write(context.authz, change).await?;
         }
         if releases::applies(change) {
-            releases::check(&app.authz, change).await?;
+            releases::check(context.authz, change).await?;
         }
         Ok(())
     })

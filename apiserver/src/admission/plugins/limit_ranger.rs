@@ -5,7 +5,7 @@ use kinds::{catalog::core, kind::SubresourceAction, policy::limit_range, status:
 use serde_json::Value;
 
 use crate::{
-    app::App,
+    admission::context::AdmissionContext,
     registry::change::{Change, WriteOp, WriteOutcome},
 };
 
@@ -27,7 +27,7 @@ fn ranges<'a>(change: &'a mut Change<'_>) -> Result<(&'a [Value], &'a mut Value)
 }
 
 /// Applies default requests and limits to a pod.
-pub fn apply_defaults(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn apply_defaults(_: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
     if is_limited(change) && change.kind.is(PODS) {
         let (ranges, pod) = ranges(change)?;
         limit_range::apply_defaults(ranges, pod);
@@ -35,7 +35,7 @@ pub fn apply_defaults(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
     Ok(())
 }
 
-pub fn check(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn check(_: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
     if !is_limited(change) || change.outcome == WriteOutcome::Deleted {
         return Ok(());
     }

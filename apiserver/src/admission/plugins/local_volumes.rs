@@ -8,11 +8,11 @@ use api::{
 use kinds::{catalog::built_in, status::Status};
 use serde_json::Value;
 
-use crate::{app::App, registry::change::Change};
+use crate::{admission::context::AdmissionContext, registry::change::Change};
 
 const ATTRIBUTES_CLASS: &str = "volumeAttributesClassName";
 
-pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(_: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
     if !change.kind.is(PERSISTENT_VOLUME_CLAIMS) {
         return Ok(());
     }

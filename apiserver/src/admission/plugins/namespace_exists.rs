@@ -2,9 +2,9 @@
 
 use kinds::{catalog::core, status::Status};
 
-use crate::{app::App, registry::change::Change, storage::keys};
+use crate::{admission::context::AdmissionContext, registry::change::Change, storage::keys};
 
-pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(_: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
     let namespaces = core("namespaces");
     let namespace = &change.write.target.namespace;
     if change.kind.namespaced() && !change.state.contains(&keys::object(namespaces, "", namespace)) {

@@ -8,13 +8,13 @@ use kinds::{catalog::core, status::Status};
 use store::Compare;
 
 use crate::{
-    app::App,
+    admission::context::AdmissionContext,
     registry::change::Change,
     storage::{self, keys},
 };
 
 /// Requires a new object's namespace to be active, now and at commit.
-pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(_: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
     let (kind, target) = (change.kind, &change.write.target);
     if !change.is_new() || !kind.namespaced() {
         return Ok(());

@@ -10,9 +10,9 @@ use kinds::status::Status;
 use serde_json::Value;
 
 use super::pod_resize::node_of_resized_pod;
-use crate::{app::App, registry::change::Change};
+use crate::{admission::context::AdmissionContext, registry::change::Change};
 
-pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(_: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
     let Some(node) = node_of_resized_pod(change)? else { return Ok(()) };
     let missing = missing_features(&change.old["spec"], &change.new["spec"], &node["status"]).join(", ");
     if missing.is_empty() {

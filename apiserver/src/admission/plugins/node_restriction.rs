@@ -19,7 +19,7 @@ use api::{
 use kinds::{catalog::core, kind::Kind, status::Status};
 use serde_json::Value;
 
-use crate::{app::App, authz::node_graph::references, registry::change::Change};
+use crate::{admission::context::AdmissionContext, authz::{node::relations::is_released_for_deletion, node_graph::references}, registry::change::Change};
 
 /// Node fields that the control plane assigns.
 const ASSIGNED_FIELDS: &[&str] = &["podCIDR", "podCIDRs"];
@@ -35,13 +35,13 @@ const PROTECTED_PVC_FIELDS: &[&str] = &[
 ];
 
 /// Checks a node's create or update, once the object is known to be valid.
-pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(context: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
     let Some(node) = change.write.identity.node().filter(|_| change.is_validated()) else { return Ok(()) };
     let (kind, new) = (change.kind, &change.new);
     if !change.is_new() {
         return check_update(node, kind, &change.old, new);
     }
-    let find = |plural, namespace, name| app.storage.find(core(plural), namespace, name).map(Option::unwrap_or_default);
+    let find = |plural, namespace, name| context.storage.find(core(plural), namespace, name).map(Option::unwrap_or_default);
     match kind.group_resource() {
         POD_CERTIFICATE_REQUESTS => {
             let (spec, namespace) = (&new["spec"], meta::namespace(new));
@@ -149,12 +149,6 @@ fn check_update(node: &str, kind: &Kind, old: &Value, new: &Value) -> Result<(),
         _ => None,
     };
     reason.map_or(Ok(()), |reason| Err(Status::forbidden(kind, meta::name(old), &reason)))
-}
-
-/// Whether a volume is Released and has the reclaim policy Delete.
-pub fn is_released_for_deletion(volume: &Value) -> bool {
-    str_field(&volume["spec"], "persistentVolumeReclaimPolicy") == "Delete"
-        && str_field(&volume["status"], "phase") == "Released"
 }
 
 /// A node may only set the annotation which says that it has created a local volume's directory, record its own

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::selection::Plugin;
 use crate::{
-    app::App,
+    admission::context::AdmissionContext,
     authz::{denial_reason, is_allowed, rbac::Attributes},
     registry::change::{Change, WriteOp},
     request::{
@@ -30,9 +30,9 @@ pub fn applies(change: &Change<'_>) -> bool {
         && meta::owner_references(&change.new) != meta::owner_references(&change.old)
 }
 
-pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
+pub fn run<'a>(context: &'a AdmissionContext<'_>, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
-        if !app.admission.plugins.is_enabled(Plugin::OwnerReferencesPermissionEnforcement) {
+        if !context.admission.plugins.is_enabled(Plugin::OwnerReferencesPermissionEnforcement) {
             return Ok(());
         }
         let (identity, target, name) = (&change.write.identity, &change.write.target, meta::name(&change.new));
@@ -41,7 +41,7 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
             let delete = RequestInfo { verb: Verb::Delete, ..target.clone() };
             let route = Route::Resource(delete.clone());
             let attributes = Attributes::of(&delete, name);
-            if denial_reason(&app.authz, identity, &route, &Query::parse(None), &attributes).await?.is_some() {
+            if denial_reason(context.authz, identity, &route, &Query::parse(None), &attributes).await?.is_some() {
                 let message = "cannot set an ownerRef on a resource you can't delete";
                 return Err(Status::forbidden(change.kind, name, message));
             }
@@ -56,10 +56,10 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
             namespace: "",
             name: "*",
         };
-        if owners.is_empty() || is_allowed(&app.authz, identity, &finalize_anything).await? {
+        if owners.is_empty() || is_allowed(context.authz, identity, &finalize_anything).await? {
             return Ok(());
         }
-        let catalog = app.kinds.catalog();
+        let catalog = context.kinds.catalog();
         for owner in owners {
             let api_version = str_field(owner, "apiVersion");
             let kind_name = str_field(owner, "kind");
@@ -79,7 +79,7 @@ pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result
                 namespace: if kind.namespaced() { &target.namespace } else { "" },
                 name: str_field(owner, "name"),
             };
-            if !is_allowed(&app.authz, identity, &finalize).await? {
+            if !is_allowed(context.authz, identity, &finalize).await? {
                 let message = format!(
                     "cannot set blockOwnerDeletion if an ownerReference refers to a resource you can't set finalizers \
                      on: this needs permission to update {}/finalizers",

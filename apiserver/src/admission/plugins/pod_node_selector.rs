@@ -13,7 +13,10 @@ use kinds::status::Status;
 use serde::Deserialize;
 
 use super::{is_new_pod, reject_pod, selection::Plugin};
-use crate::{admission::lookup, app::App, registry::change::Change};
+use crate::{
+    admission::{context::AdmissionContext, lookup},
+    registry::change::Change,
+};
 
 const ANNOTATION: &str = "scheduler.alpha.kubernetes.io/node-selector";
 /// The key of the selector for namespaces without the annotation. It cannot be a namespace's name.
@@ -50,8 +53,8 @@ impl Settings {
 }
 
 /// Adds the namespace's selector to a new pod.
-pub fn admit(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
-    let Some(constraints) = Constraints::of(app, change)? else { return Ok(()) };
+pub fn admit(context: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
+    let Some(constraints) = Constraints::of(context, change)? else { return Ok(()) };
     for (key, value) in &constraints.required {
         let selector = object_mut(object_mut(&mut change.new, "spec"), "nodeSelector");
         if selector.get(key).is_none() {
@@ -61,8 +64,8 @@ pub fn admit(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     constraints.check(change)
 }
 
-pub fn validate(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
-    Constraints::of(app, change)?.map_or(Ok(()), |constraints| constraints.check(change))
+pub fn validate(context: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
+    Constraints::of(context, change)?.map_or(Ok(()), |constraints| constraints.check(change))
 }
 
 struct Constraints {
@@ -73,18 +76,18 @@ struct Constraints {
 
 impl Constraints {
     /// Returns `None` unless the plugin is enabled and the write creates a pod.
-    fn of(app: &App, change: &Change<'_>) -> Result<Option<Constraints>, Status> {
+    fn of(context: &AdmissionContext<'_>, change: &Change<'_>) -> Result<Option<Constraints>, Status> {
         if !is_new_pod(change) {
             return Ok(None);
         }
-        let config = app.admission.plugin_config.current();
-        if config.pod_node_selector.is_none() && !app.admission.plugins.is_enabled(Plugin::PodNodeSelector) {
+        let config = context.admission.plugin_config.current();
+        if config.pod_node_selector.is_none() && !context.admission.plugins.is_enabled(Plugin::PodNodeSelector) {
             return Ok(None);
         }
         let configured = |name: &str| {
             config.pod_node_selector.as_ref().and_then(|settings| settings.0.get(name)).cloned().unwrap_or_default()
         };
-        let namespace = lookup::namespace(&app.storage, change)?;
+        let namespace = lookup::namespace(context.storage, change)?;
         let invalid = |cause| reject_pod(change, &format!("the namespace's annotation {ANNOTATION}: {cause}"));
         let required = match meta::annotation(&namespace, ANNOTATION) {
             Some(text) => parse(text).map_err(invalid)?,

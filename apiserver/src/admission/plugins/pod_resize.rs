@@ -18,12 +18,12 @@ use kinds::{
 use serde_json::Value;
 
 use crate::{
-    app::App,
+    admission::context::AdmissionContext,
     registry::change::Change,
     storage::{self, keys},
 };
 
-pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(_: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
     let Some(node) = node_of_resized_pod(change)? else { return Ok(()) };
     let Some(message) = shortfall(&change.new["spec"], &node) else { return Ok(()) };
     let mut status = Status::forbidden(change.kind, meta::name(&change.new), &message);

@@ -17,8 +17,7 @@ use kinds::{
 use serde_json::Value;
 
 use crate::{
-    admission::{Admission, lookup, plugins::dra_admin_access},
-    app::App,
+    admission::{context::AdmissionContext, Admission, lookup, plugins::dra_admin_access},
     audit,
     registry::change::{Change, WriteOp},
     storage::{self, keys},
@@ -31,14 +30,14 @@ const TEMPLATE_POINTERS: [&str; 3] = ["/spec/template", "/spec/jobTemplate/spec/
 const MAX_PODS_CHECKED: usize = 3000;
 
 /// Rejects a violating pod. A workload with a violating template only gets a warning.
-pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(context: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
     let is_main_or_ephemeral =
         change.write.target.subresource_spec.is_none() || change.write.update_scope() == UpdateScope::Ephemeral;
     if !is_main_or_ephemeral || matches!(change.write.op, WriteOp::Delete(_)) {
         return Ok(());
     }
     if change.kind.is(NAMESPACES) {
-        return check_namespace(&app.admission, change);
+        return check_namespace(context.admission, change);
     }
     // Cluster-scoped and DRA kinds have no pod template.
     if change.kind.scope != Scope::Namespaced || change.kind.group == dra_admin_access::GROUP {
@@ -56,14 +55,14 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     if is_pod && !change.is_new() && is_unchanged(&pod["spec"], &change.old["spec"]) {
         return Ok(());
     }
-    let settings = app.admission.plugin_config.current();
+    let settings = context.admission.plugin_config.current();
     let exemptions = &settings.pod_security;
     let is_exempt = exemptions.exempts_namespace(&change.write.target.namespace)
         || exemptions.exempts_user(&change.write.identity.user);
     if is_exempt || exemptions.exempts_runtime_class(pod) {
         return Ok(());
     }
-    let namespace = lookup::namespace(&app.storage, change)?;
+    let namespace = lookup::namespace(context.storage, change)?;
     let violation_message = |mode, verb: &str| {
         let standard = Standard::for_namespace(&namespace, mode, &settings.pod_security.defaults);
         let violations: Vec<String> = standard.violations(pod).iter().map(Violation::to_string).collect();

@@ -10,7 +10,11 @@ use kinds::{
 use serde::Deserialize;
 
 use super::{is_pod_write, reject_pod, selection::Plugin};
-use crate::{admission::lookup, app::App, registry::change::Change, util::reloadable_file};
+use crate::{
+    admission::{context::AdmissionContext, lookup},
+    registry::change::Change,
+    util::reloadable_file,
+};
 
 const DEFAULTS_ANNOTATION: &str = "scheduler.alpha.kubernetes.io/defaultTolerations";
 const WHITELIST_ANNOTATION: &str = "scheduler.alpha.kubernetes.io/tolerationsWhitelist";
@@ -33,33 +37,33 @@ impl Settings {
     }
 
     /// Returns `None` unless the plugin is enabled and the write is one of a pod.
-    fn of(app: &App, change: &Change<'_>) -> Option<Settings> {
+    fn of(context: &AdmissionContext<'_>, change: &Change<'_>) -> Option<Settings> {
         if !is_pod_write(change) {
             return None;
         }
-        let configured = app.admission.plugin_config.current().pod_toleration_restriction.clone();
-        configured.or(app.admission.plugins.is_enabled(Plugin::PodTolerationRestriction).then(Settings::default))
+        let configured = context.admission.plugin_config.current().pod_toleration_restriction.clone();
+        configured.or(context.admission.plugins.is_enabled(Plugin::PodTolerationRestriction).then(Settings::default))
     }
 }
 
-pub fn admit(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
-    let Some(settings) = Settings::of(app, change) else { return Ok(()) };
+pub fn admit(context: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
+    let Some(settings) = Settings::of(context, change) else { return Ok(()) };
     let mut defaults = Vec::new();
     if change.is_new() {
-        defaults = annotated(app, change, DEFAULTS_ANNOTATION)?.unwrap_or(settings.default);
+        defaults = annotated(context, change, DEFAULTS_ANNOTATION)?.unwrap_or(settings.default);
         // DefaultTolerationSeconds comes first, so its tolerations are merged and checked too.
-        app.admission.toleration_seconds.admit(&mut change.new);
+        context.admission.toleration_seconds.admit(&mut change.new);
     }
     tolerations::add_defaults(&mut change.new, &defaults).map_err(Status::internal)?;
-    validate(app, change)
+    validate(context, change)
 }
 
-pub fn validate(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
-    let Some(settings) = Settings::of(app, change) else { return Ok(()) };
+pub fn validate(context: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
+    let Some(settings) = Settings::of(context, change) else { return Ok(()) };
     if items(&change.new["spec"], "tolerations").is_empty() {
         return Ok(());
     }
-    let (scope, whitelist) = match annotated(app, change, WHITELIST_ANNOTATION)? {
+    let (scope, whitelist) = match annotated(context, change, WHITELIST_ANNOTATION)? {
         Some(whitelist) => ("namespace", whitelist),
         None => ("cluster", settings.whitelist),
     };
@@ -74,8 +78,8 @@ pub fn validate(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
 }
 
 /// Reads a list from an annotation of the pod's namespace. An empty annotation overrides the cluster's list too.
-fn annotated(app: &App, change: &Change<'_>, key: &str) -> Result<Option<Vec<Toleration>>, Status> {
-    let namespace = lookup::namespace(&app.storage, change)?;
+fn annotated(context: &AdmissionContext<'_>, change: &Change<'_>, key: &str) -> Result<Option<Vec<Toleration>>, Status> {
+    let namespace = lookup::namespace(context.storage, change)?;
     match meta::annotation(&namespace, key) {
         None => Ok(None),
         Some("" | "null") => Ok(Some(Vec::new())),

@@ -9,13 +9,13 @@ use kinds::{catalog::core, kind::SubresourceAction, status::Status};
 use serde_json::Value;
 
 use crate::{
-    app::App,
+    admission::context::AdmissionContext,
     registry::change::Change,
     storage::{self, keys},
 };
 
 /// Copies the node's topology labels to a pod or its Binding.
-pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(_: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
     let node = match change.write.target.action() {
         Some(SubresourceAction::Bind) => str_field(&change.new["target"], "name"),
         None if change.is_new() && change.kind.is(PODS) => str_field(&change.new["spec"], "nodeName"),

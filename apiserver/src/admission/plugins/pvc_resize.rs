@@ -7,10 +7,10 @@ use api::{
 use kinds::{catalog::built_in, status::Status};
 use serde_json::Value;
 
-use crate::{app::App, registry::change::Change};
+use crate::{admission::context::AdmissionContext, registry::change::Change};
 
 /// Rejects a volume expansion that the StorageClass does not allow.
-pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(_: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
     if change.is_new() || !change.kind.is(PERSISTENT_VOLUME_CLAIMS) {
         return Ok(());
     }

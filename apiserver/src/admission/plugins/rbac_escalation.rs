@@ -6,7 +6,7 @@ use kinds::status::Status;
 use serde_json::{Value, json};
 
 use crate::{
-    app::App,
+    admission::context::AdmissionContext,
     authz::{
         Authorization, is_allowed,
         rbac::{Attributes, GROUP, RbacIndex, Rule, missing},
@@ -25,8 +25,8 @@ pub fn applies(change: &Change<'_>) -> bool {
         && !change.write.identity.in_group(MASTERS)
 }
 
-pub fn run<'a>(app: &'a App, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
-    Box::pin(check(&app.authz, change))
+pub fn run<'a>(context: &'a AdmissionContext<'_>, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
+    Box::pin(check(context.authz, change))
 }
 
 /// Whether only garbage collection fields changed. A label change does not qualify, because labels drive role

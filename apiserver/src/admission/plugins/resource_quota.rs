@@ -21,7 +21,7 @@ use kinds::{
 use serde_json::Value;
 
 use crate::{
-    app::App,
+    admission::context::AdmissionContext,
     registry::change::{Change, WriteOp, WriteOutcome},
     util::clock,
 };
@@ -49,7 +49,7 @@ fn is_counted(change: &Change<'_>) -> bool {
         && !matches!(change.write.op, WriteOp::Delete(_))
 }
 
-pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(context: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
     if !is_counted(change) {
         return Ok(());
     }
@@ -60,7 +60,7 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     let now = clock::seconds();
     let mut new_usage = usage(change.kind, &change.new, now);
     if (&*change.kind.group, &*change.kind.plural) == RESOURCE_CLAIMS {
-        new_usage.extend(claim_extended_resources(app, &change.new, now)?);
+        new_usage.extend(claim_extended_resources(context, &change.new, now)?);
     }
     let old_usage = (!change.is_new()).then(|| usage(change.kind, &change.old, now));
     let mut charged: Vec<Value> = Vec::new();
@@ -81,17 +81,17 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     charged.iter().try_for_each(|quota| change.update_related(core("resourcequotas"), quota))
 }
 
-fn claim_extended_resources(app: &App, claim: &Value, now: i64) -> Result<Amounts, Status> {
+fn claim_extended_resources(context: &AdmissionContext<'_>, claim: &Value, now: i64) -> Result<Amounts, Status> {
     let (group, plural) = DEVICE_CLASSES;
     let class_kind = built_in().by_plural(group, "v1", plural).expect("DeviceClasses are built in");
     let mut classes = Vec::new();
     for request in items(&claim["spec"]["devices"], "requests") {
         for option in items(request, "firstAvailable").iter().chain(request.get("exactly")) {
-            classes.extend(app.storage.find(class_kind, "", str_field(option, "deviceClassName"))?);
+            classes.extend(context.storage.find(class_kind, "", str_field(option, "deviceClassName"))?);
         }
     }
     let owner = str_field(&claim["metadata"]["ownerReferences"][0], "name");
-    let pod = app.storage.find(core("pods"), meta::namespace(claim), owner)?;
+    let pod = context.storage.find(core("pods"), meta::namespace(claim), owner)?;
     Ok(extended_resource_usage(claim, &classes, pod.as_slice(), now))
 }
 

@@ -10,10 +10,10 @@ use kinds::{built_in::node::runtime_class, catalog::built_in, kind::Kind, status
 
 use crate::{
     admission::{
+        context::AdmissionContext,
         lookup::get_latest,
         plugins::{is_new_pod, reject_pod},
     },
-    app::App,
     registry::change::Change,
     storage::{Storage, keys},
 };
@@ -32,7 +32,7 @@ pub async fn admit(storage: &Storage, change: &mut Change<'_>) -> Result<(), Sta
 }
 
 /// Rejects a new pod whose overhead does not come from its RuntimeClass.
-pub fn check_overhead(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn check_overhead(_: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
     if !is_new_pod(change) || !change.new["spec"]["overhead"].is_object() {
         return Ok(());
     }

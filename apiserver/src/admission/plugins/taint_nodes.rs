@@ -8,9 +8,9 @@ use api::{
 use kinds::status::Status;
 use serde_json::json;
 
-use crate::{app::App, registry::change::Change};
+use crate::{admission::context::AdmissionContext, registry::change::Change};
 
-pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(_: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<(), Status> {
     if !change.is_new() || !change.kind.is(NODES) {
         return Ok(());
     }

@@ -12,7 +12,6 @@ use kinds::{catalog::core, status::Status};
 use serde_json::Value;
 
 use crate::{
-    admission::plugins::node_restriction,
     authz::{
         Authorization,
         node::{
@@ -168,11 +167,17 @@ pub async fn are_proxy_secrets(authz: &Authorization, secrets: &[ReferencedObjec
 /// so this also checks that the claim is gone.
 fn is_reclaimable(storage: &Storage, volume: &Value) -> Result<bool, Status> {
     let (claim, uid) = (claim_of(volume), str_field(&volume["spec"]["claimRef"], "uid"));
-    if !node_restriction::is_released_for_deletion(volume) || uid.is_empty() {
+    if !is_released_for_deletion(volume) || uid.is_empty() {
         return Ok(false);
     }
     let claim = storage.find(core("persistentvolumeclaims"), &claim.namespace, &claim.name)?;
     Ok(claim.is_none_or(|claim| meta::uid(&claim) != uid))
+}
+
+/// Whether a volume is Released and has the reclaim policy Delete.
+pub fn is_released_for_deletion(volume: &Value) -> bool {
+    str_field(&volume["spec"], "persistentVolumeReclaimPolicy") == "Delete"
+        && str_field(&volume["status"], "phase") == "Released"
 }
 
 /// Whether a CSI volume used by one of the node's pods references the Secret.

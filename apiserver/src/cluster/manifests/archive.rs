@@ -173,7 +173,7 @@ fn prepare(dir: &Path) -> io::Result<bool> {
     if fs::read_dir(dir)?.next().is_some() {
         return Ok(false);
     }
-    crate::create_private_dir(&dir.join(STAGING)).map_err(io::Error::other)?;
+    crate::util::data_dir::create_dir(&dir.join(STAGING)).map_err(io::Error::other)?;
     Ok(true)
 }
 

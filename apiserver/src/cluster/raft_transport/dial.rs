@@ -34,8 +34,7 @@ use super::identity::{PROBE_HEADER, PeerIdentity, RECIPIENT_HEADER, Refusal};
 use crate::{
     app::App,
     cluster::{ClusterState, members::fencing, peers::removed_message},
-    pki,
-    server::cert_rotation::TlsConfigs,
+    pki::{self, tls_configs::TlsConfigs},
     util::clock::{self, LogThrottle},
 };
 

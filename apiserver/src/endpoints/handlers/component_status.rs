@@ -35,7 +35,7 @@ pub fn respond(context: &RequestContext) -> Result<Response<Body>, Status> {
     let mut items: Vec<_> = components.map(object).collect();
     if requested_name.is_empty() {
         let list_meta = ListMeta { revision, continue_token: None, remaining_item_count: None };
-        return response::small_list(&view, &items, &list_meta);
+        return response::list::small_list(&view, &items, &list_meta);
     }
     let kv = items.pop().ok_or_else(|| Status::not_found(kind, requested_name))?;
     Ok(response::object(StatusCode::OK, &view, &kv.value, revision))

@@ -63,7 +63,7 @@ pub async fn list(context: RequestContext) -> Result<Response<Body>, Status> {
             *kv = key_filter.entry(&decrypted);
         }
     }
-    response::list(app, &view, selection, &list_meta).await
+    response::list::respond(app, &view, selection, &list_meta).await
 }
 
 /// Selects one page, with its list metadata. Consumes the snapshot, which would keep the whole store as it was.

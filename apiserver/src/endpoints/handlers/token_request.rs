@@ -20,6 +20,7 @@ use kinds::{
 use serde_json::{Value, json};
 
 use crate::{
+    admission::dispatcher,
     authn::{self, BoundObjects, Claims, Reference, TokenOptions},
     request::{
         body::BodyType,
@@ -30,7 +31,6 @@ use crate::{
     response,
     storage::Storage,
     util::{self, clock},
-    write,
 };
 
 /// As in kube-apiserver.
@@ -57,8 +57,10 @@ pub async fn create(mut context: RequestContext) -> Result<Response<Body>, Statu
     request["spec"]["expirationSeconds"] = expiration_seconds(&context, &request["spec"]["expirationSeconds"])?.into();
     request["spec"]["audiences"] = json!(audiences(&request["spec"], &app.authn.tokens)?);
     let dry_run = options::dry_run(&context.query)?;
+    let admission = app.admission_context();
     let warnings =
-        Box::pin(write::admit_transient(app, &context.identity, &context.target, dry_run, &mut request)).await?;
+        Box::pin(dispatcher::admit_transient(&admission, &context.identity, &context.target, dry_run, &mut request))
+            .await?;
     // A mutating webhook may have replaced the spec.
     if !request["spec"].is_object() {
         return Err(Status::internal("admission removed the TokenRequest's spec"));

@@ -21,6 +21,7 @@ use serde_json::Value;
 use store::KeyValue;
 
 use crate::{
+    admission::dispatcher,
     endpoints::handlers::get,
     registry::delete::{DeleteOptions, Propagation},
     request::{
@@ -99,8 +100,8 @@ async fn parse_write(context: &mut RequestContext) -> Result<(Write, Vec<String>
             let (mut binding, _) =
                 BodyType::object(&context.target.kind).read(negotiation::body(&content_type)?, &bytes, validation)?;
             context.target.name = meta::name(&binding).to_owned();
-            warnings = Box::pin(write::admit_transient(
-                &context.app,
+            warnings = Box::pin(dispatcher::admit_transient(
+                &context.app.admission_context(),
                 &context.identity,
                 &context.target,
                 dry_run,
@@ -141,8 +142,8 @@ async fn parse_write(context: &mut RequestContext) -> Result<(Write, Vec<String>
             if !name.is_empty() && name != context.target.name {
                 return Err(Status::bad_request("name in URL does not match name in Eviction object"));
             }
-            warnings = Box::pin(write::admit_transient(
-                &context.app,
+            warnings = Box::pin(dispatcher::admit_transient(
+                &context.app.admission_context(),
                 &context.identity,
                 &context.target,
                 dry_run,
@@ -295,7 +296,7 @@ pub async fn delete_collection(mut context: RequestContext) -> Result<Response<B
             }
         }
     }
-    let mut response = response::list(&context.app, &view, selection, &list_meta).await?;
+    let mut response = response::list::respond(&context.app, &view, selection, &list_meta).await?;
     response::warn(&mut response, options.warning(&context.target.kind).as_slice());
     Ok(response)
 }

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use store::{Compare, Op};
 
-use crate::{app::App, authn::node_identity::Record, registry::change::Change, storage::keys};
+use crate::{authn::node_identity::Record, registry::change::Change, storage::keys};
 
 /// The record of a name whose Node is deleted. It can be read as a plain [`Record`].
 #[derive(Serialize, Deserialize)]
@@ -79,7 +79,7 @@ fn is_readiness(taint: &Value) -> bool {
 
 /// Restores a deleted Node's settings if the same agent re-creates it. Runs after admission, so that NodeRestriction
 /// judges only what the node itself sent.
-pub fn run(_: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(change: &mut Change<'_>) -> Result<(), Status> {
     if !matches!(change.kind.claim, Some(Claim::NodeName)) || !change.is_new() {
         return Ok(());
     }

@@ -29,8 +29,10 @@ use store::Compare;
 
 use super::{ProgramPorts, port_fence};
 use crate::{
-    NodePortRange,
-    registry::service_allocator::{self, ALREADY_ALLOCATED, Claims},
+    registry::{
+        node_port_range::NodePortRange,
+        service_allocator::{self, ALREADY_ALLOCATED, Claims},
+    },
     storage::{self, encryption::PlainSnapshot, keys},
 };
 

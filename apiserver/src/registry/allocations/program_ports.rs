@@ -14,7 +14,7 @@ use serde_json::Value;
 use store::Revision;
 
 use crate::{
-    NodePortRange,
+    registry::node_port_range::NodePortRange,
     storage::{encryption::PlainSnapshot, keys},
 };
 
