@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::{
     go_json, is_digest, is_in_user_namespace,
     manifest::{self, ConfigFile, Descriptor, Manifest},
-    registry::{Challenge, token_server},
+    registry::auth::{Challenge, token_server},
     size_limits::Budget,
     sparse::SparseMap,
     store::TempEntry,

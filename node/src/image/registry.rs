@@ -3,40 +3,34 @@
 //! Registries are untrusted. Every response, including errors, is bounded in size and time. Redirects never downgrade
 //! from HTTPS to HTTP, and an error body is not shown if a redirect led to another host.
 
+pub(super) mod auth;
+mod blob;
 mod redirect;
 mod retry;
 mod tls;
 
 use std::time::Duration;
 
-use base64::Engine;
 use http_client::Proxies;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use reqwest::{
     Method, Response, StatusCode, Url,
-    header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, RANGE, WWW_AUTHENTICATE},
+    header::{ACCEPT, AUTHORIZATION, HeaderName},
 };
 use serde::Deserialize;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use utils::text::printable;
 
 use super::{Auth, Endpoint};
 
 /// Legitimate manifests and configs are kilobytes.
 pub(super) const MAX_DOCUMENT_BYTES: u64 = 4 << 20;
-/// Tokens are a few kilobytes, signatures and all.
-const MAX_TOKEN_BYTES: u64 = 256 << 10;
 /// Only the first message of an error body is shown.
 const MAX_ERROR_BYTES: u64 = 8 << 10;
 const MAX_MESSAGE_CHARS: usize = 200;
 /// CDNs need one or two redirects.
 const MAX_REDIRECTS: usize = 5;
-/// Bytes that must arrive per [`Timeouts::progress`]. The slowest usable link delivers ten times as much.
-const MIN_PROGRESS_BYTES: u64 = 64 << 10;
-/// Backoff bounds for resuming a broken download. Once the pause would exceed the maximum, the download fails.
-const RESUME_BACKOFF_MIN: Duration = Duration::from_secs(1);
-const RESUME_BACKOFF_MAX: Duration = Duration::from_secs(32);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timeouts {
@@ -46,7 +40,7 @@ pub(super) struct Timeouts {
     response: Duration,
     /// For a whole document, token or error body.
     document: Duration,
-    /// For the next [`MIN_PROGRESS_BYTES`] of a blob.
+    /// For the next [`blob::MIN_PROGRESS_BYTES`] of a blob.
     progress: Duration,
     /// The pause before the first retry of a request.
     backoff: Duration,
@@ -179,13 +173,6 @@ impl Registry {
         }
     }
 
-    pub async fn blob(&self, digest: &str, size: u64) -> Result<Blob<'_>, RegistryError> {
-        let path = format!("blobs/{digest}");
-        let response = self.request(Method::GET, &path, None).await?;
-        let stall = StallDetector::new(self.timeouts.progress, Instant::now());
-        Ok(Blob { registry: self, path, response, stall, size, received: 0, resumed_at: 0, retries: 0, skip: 0 })
-    }
-
     /// Sends a request, and again if challenged. Only the registry's own challenge is answered with credentials.
     async fn request(
         &self,
@@ -222,74 +209,6 @@ impl Registry {
             }
             return if response.status().is_success() { Ok(response) } else { Err(self.error(response).await) };
         }
-    }
-
-    /// Returns the Authorization header for a challenge, or `None` without suitable credentials.
-    async fn authorize(&self, headers: &HeaderMap, auth: Option<&Auth>) -> Result<Option<String>, RegistryError> {
-        let challenges = headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|v| v.to_str().ok());
-        let basic = match auth {
-            Some(Auth::Basic { username, password }) => Some((username, password)),
-            Some(Auth::Bearer(_) | Auth::Identity(_)) | None => None,
-        };
-        match challenges.filter_map(Challenge::parse).next() {
-            Some(Challenge::Basic) => Ok(basic.map(|(user, password)| {
-                let credentials = format!("{user}:{password}");
-                format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(credentials))
-            })),
-            Some(Challenge::Bearer { realm, service, scope }) => {
-                let mut url = token_server(&realm, self.plain_http).map_err(RegistryError::Other)?;
-                let scope = scope.unwrap_or_else(|| format!("repository:{}:pull", self.repository));
-                url.query_pairs_mut().append_pair("scope", &scope);
-                if let Some(service) = service {
-                    url.query_pairs_mut().append_pair("service", &service);
-                }
-                if let Some(Auth::Identity(token)) = auth {
-                    return self.token(self.exchange(&url, token), &url).await.map(Some);
-                }
-                let mut request = self.http.get(url.clone());
-                if let Some((user, password)) = basic {
-                    request = request.basic_auth(user, Some(password));
-                }
-                self.token(request, &url).await.map(Some)
-            }
-            None => Ok(None),
-        }
-    }
-
-    /// Builds the OAuth request that exchanges a refresh token for an access token; the query becomes the form body.
-    /// <https://distribution.github.io/distribution/spec/auth/oauth/>
-    fn exchange(&self, url: &Url, token: &str) -> reqwest::RequestBuilder {
-        let (mut form, mut server) = (url.clone(), url.clone());
-        let params = [("grant_type", "refresh_token"), ("client_id", "minik8s"), ("refresh_token", token)];
-        form.query_pairs_mut().extend_pairs(params);
-        server.set_query(None);
-        let body = form.query().unwrap_or_default().to_owned();
-        self.http.post(server).header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(body)
-    }
-
-    async fn token(&self, request: reqwest::RequestBuilder, url: &Url) -> Result<String, RegistryError> {
-        #[derive(Deserialize)]
-        struct Token {
-            token: Option<String>,
-            access_token: Option<String>,
-        }
-        let host = url.host_str().unwrap_or_default();
-        let failed = |detail: String| RegistryError::Other(format!("the token server {host} {detail}"));
-        let response = self.send(request).await.map_err(|error| failed(error.to_string()))?;
-        match response.status() {
-            status if status.is_success() => {}
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => return Err(self.denied()),
-            status => return Err(failed(format!("returned {status}"))),
-        }
-        let bytes = self
-            .read_bounded(response, MAX_TOKEN_BYTES)
-            .await
-            .map_err(|e| failed(format!("returned a token that {e}")))?;
-        let token: Option<Token> = super::go_json::from_slice(&bytes).ok();
-        let token = token
-            .and_then(|t| t.token.filter(|t| !t.is_empty()).or(t.access_token))
-            .filter(|t| !t.is_empty() && t.is_ascii());
-        token.map(|t| format!("Bearer {t}")).ok_or_else(|| failed("returned no token".to_owned()))
     }
 
     /// Sends a request, and follows redirects.
@@ -382,170 +301,6 @@ impl Registry {
             None => error(summary),
         }
     }
-}
-
-/// A blob download.
-pub(super) struct Blob<'a> {
-    registry: &'a Registry,
-    path: String,
-    response: Response,
-    stall: StallDetector,
-    size: u64,
-    received: u64,
-    /// Bytes received before the current connection.
-    resumed_at: u64,
-    /// Connections that broke without progress.
-    retries: u32,
-    /// Bytes that the current connection resends, to be skipped.
-    skip: u64,
-}
-
-impl Blob<'_> {
-    /// Returns the next chunk, or `None` at the end. Resumes after every broken connection that made progress, so
-    /// large blobs survive a bad link, and a few times after one that made none.
-    pub async fn next(&mut self) -> Result<Option<bytes::Bytes>, RegistryError> {
-        loop {
-            let progress = format!("after {} of {} bytes", self.received, self.size);
-            let mut retry_pause = None;
-            let outcome = match tokio::time::timeout_at(self.stall.deadline(), self.response.chunk()).await {
-                Ok(Ok(Some(mut chunk))) => {
-                    self.stall.record(chunk.len() as u64, Instant::now());
-                    let duplicate = chunk.len().min(usize::try_from(self.skip).unwrap_or(usize::MAX));
-                    self.skip -= duplicate as u64;
-                    drop(chunk.split_to(duplicate));
-                    self.received += chunk.len() as u64;
-                    if chunk.is_empty() {
-                        continue;
-                    }
-                    return Ok(Some(chunk));
-                }
-                // Once all bytes have arrived, it does not matter how the connection ends.
-                Ok(Ok(None) | Err(_)) if self.received >= self.size => return Ok(None),
-                Ok(Ok(None)) => Ok(None),
-                Ok(Err(error)) => {
-                    retry_pause = retry::pause(self.retries, self.registry.timeouts.backoff, None);
-                    Err(format!("the download was interrupted {progress}: {}", root_cause(&error)))
-                }
-                Err(_) => {
-                    let (received, window) = (self.stall.bytes, self.stall.window);
-                    Err(format!("the download stalled {progress}: {received} bytes in the last {window:?}"))
-                }
-            };
-            if self.received - self.resumed_at >= MIN_PROGRESS_BYTES {
-                self.resume_with_backoff().await?;
-            } else if let Some(pause) = retry_pause {
-                self.retries += 1;
-                tokio::time::sleep(pause).await;
-                self.resume().await?;
-            } else {
-                return outcome.map_err(RegistryError::Other);
-            }
-        }
-    }
-
-    /// Outlasts a short outage of the link or the registry.
-    async fn resume_with_backoff(&mut self) -> Result<(), RegistryError> {
-        let mut pause = RESUME_BACKOFF_MIN;
-        loop {
-            match self.resume().await {
-                Err(error) if pause <= RESUME_BACKOFF_MAX && !matches!(error, RegistryError::Throttled(_)) => {}
-                result => return result,
-            }
-            tokio::time::sleep(pause).await;
-            pause *= 2;
-        }
-    }
-
-    async fn resume(&mut self) -> Result<(), RegistryError> {
-        let range = format!("bytes={}-", self.received);
-        self.response = self.registry.request(Method::GET, &self.path, Some((RANGE, range.as_str()))).await?;
-        self.resumed_at = self.received;
-        // A server without range support resends everything.
-        self.skip = if self.response.status() == StatusCode::PARTIAL_CONTENT { 0 } else { self.received };
-        self.stall = StallDetector::new(self.registry.timeouts.progress, Instant::now());
-        Ok(())
-    }
-}
-
-/// Detects a stalled download.
-#[derive(Debug)]
-struct StallDetector {
-    window: Duration,
-    /// When the current window began. A new one begins after every [`MIN_PROGRESS_BYTES`].
-    since: Instant,
-    /// Received in the current window.
-    bytes: u64,
-}
-
-impl StallDetector {
-    fn new(window: Duration, now: Instant) -> StallDetector {
-        StallDetector { window, since: now, bytes: 0 }
-    }
-
-    fn deadline(&self) -> Instant {
-        self.since + self.window
-    }
-
-    fn record(&mut self, bytes: u64, now: Instant) {
-        self.bytes += bytes;
-        if self.bytes >= MIN_PROGRESS_BYTES {
-            *self = StallDetector::new(self.window, now);
-        }
-    }
-}
-
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Challenge {
-    Basic,
-    Bearer { realm: String, service: Option<String>, scope: Option<String> },
-}
-
-impl Challenge {
-    /// `Bearer realm="https://auth.example.org/token",service="example.org"`
-    pub fn parse(header: &str) -> Option<Challenge> {
-        let (scheme, rest) = header.trim().split_once(' ').unwrap_or((header.trim(), ""));
-        if scheme.eq_ignore_ascii_case("basic") {
-            return Some(Challenge::Basic);
-        }
-        if !scheme.eq_ignore_ascii_case("bearer") {
-            return None;
-        }
-        let (mut realm, mut service, mut scope) = (None, None, None);
-        let mut rest = rest.trim_start_matches([' ', ',']);
-        while let Some((key, tail)) = rest.split_once('=') {
-            // A comma in quotes is part of the value, as in a scope of pull,push.
-            let (value, tail) = match tail.strip_prefix('"') {
-                Some(quoted) => quoted.split_once('"')?,
-                None => tail.split_once(',').unwrap_or((tail, "")),
-            };
-            match key.trim().to_ascii_lowercase().as_str() {
-                "realm" => realm = Some(value.to_owned()),
-                "service" => service = Some(value.to_owned()),
-                "scope" => scope = Some(value.to_owned()),
-                _ => {}
-            }
-            rest = tail.trim_start_matches([' ', ',']);
-        }
-        Some(Challenge::Bearer { realm: realm?, service, scope })
-    }
-}
-
-/// Validates a token realm. Credentials are sent there, so it must be HTTPS unless the registry is configured as plain
-/// HTTP.
-pub(super) fn token_server(realm: &str, plain_http: bool) -> Result<Url, String> {
-    let url: Url = realm
-        .parse()
-        .map_err(|_| format!("the registry sent an invalid token realm: {:?}", printable(realm, MAX_MESSAGE_CHARS)))?;
-    let allowed = match url.scheme() {
-        "https" => true,
-        "http" => plain_http,
-        _ => false,
-    };
-    if !allowed || !url.username().is_empty() || url.password().is_some() || url.host_str().is_none() {
-        let sanitized = printable(realm, MAX_MESSAGE_CHARS);
-        return Err(format!("refusing to request a token from {sanitized}: not an HTTPS URL"));
-    }
-    Ok(url)
 }
 
 /// Reads at most `limit` bytes of a body.

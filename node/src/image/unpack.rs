@@ -3,15 +3,15 @@
 //! The archive is untrusted: the kernel resolves every path beneath the destination, sizes and counts are capped, and
 //! overlayfs attributes are dropped.
 
+mod compression;
+mod entry;
+
 use std::{
     collections::BTreeSet,
-    ffi::{CStr, CString, OsStr},
+    ffi::{CStr, OsStr},
     fs,
     io::{self, BufRead, BufReader, Read, Write},
-    os::{
-        fd::{AsFd, AsRawFd, OwnedFd},
-        unix::ffi::OsStrExt,
-    },
+    os::fd::{AsRawFd, OwnedFd},
     path::{Path, PathBuf},
 };
 
@@ -27,9 +27,15 @@ use nix::{
     },
     unistd::{Gid, Uid, UnlinkatFlags, fchown, fchownat, linkat, symlinkat, unlinkat},
 };
+use rustix::fs::{XattrFlags, fsetxattr, lgetxattr};
 use sha2::{Digest, Sha256};
 use tar::EntryType;
 
+use self::entry::{Extensions, TarEntry, header_bytes, header_text, parse_entry, parse_pax_records};
+pub(super) use self::{
+    compression::{decompressed, is_tar},
+    entry::keeps_xattr,
+};
 use super::{
     is_in_user_namespace,
     overlay_xattrs::opaque_attribute,
@@ -40,8 +46,6 @@ use super::{
 };
 use crate::util::fs_tree;
 
-/// Bounds an extension header: a long name, a link target or a set of extended attributes.
-const MAX_HEADER_BYTES: u64 = 1 << 20;
 /// The buffers before and after decompression. Inflating and writing are both slow in small pieces.
 const BUFFER_BYTES: usize = 128 << 10;
 
@@ -97,33 +101,6 @@ pub(super) fn unpack_as(purpose: Purpose, layer: impl Read, budget: &Budget, des
     })
 }
 
-/// Whether the data starts with a tar header, after decompression.
-pub(super) fn is_tar(source: impl Read) -> io::Result<bool> {
-    Ok(matches!(TarEntries::new(decompressed(source)?).next(), Ok(Some(_))))
-}
-
-/// Detects gzip, zstd or no compression by magic bytes, and rejects bzip2, xz and lz4.
-pub(super) fn decompressed<'a>(source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
-    let mut source = BufReader::with_capacity(BUFFER_BYTES, source);
-    let head = source.fill_buf()?;
-    Ok(match head {
-        // gzip.
-        [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(source)),
-        // A zstd frame, or a skippable one.
-        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
-            Box::new(super::zstd::Reader::new(source)?)
-        }
-        [b'B', b'Z', b'h', _, b'1', b'A', b'Y', ..]
-        | [0xfd, b'7', b'z', b'X', b'Z', ..]
-        | [4, 0x22, 0x4d, 0x18, ..] => {
-            return Err(io::Error::other(
-                "the layer is compressed with bzip2, xz or lz4; only gzip and zstd are supported",
-            ));
-        }
-        _ => Box::new(source),
-    })
-}
-
 /// Hashes the stream and enforces the budget.
 struct HashingReader<'a, R> {
     inner: R,
@@ -142,35 +119,6 @@ impl<R: Read> Read for HashingReader<'_, R> {
         self.budget.charge(count).and_then(|()| self.disk_guard.charge(count)).map_err(io::Error::other)?;
         Ok(n)
     }
-}
-
-/// Extension header values for the next entry.
-#[derive(Default)]
-struct Extensions {
-    path: Option<Vec<u8>>,
-    link: Option<Vec<u8>>,
-    uid: Option<u32>,
-    gid: Option<u32>,
-    /// In whole seconds.
-    mtime: Option<i64>,
-    /// A size too large for the header.
-    size: Option<u64>,
-    xattrs: Vec<(CString, Vec<u8>)>,
-    sparse: Option<SparseMap>,
-}
-
-/// A tar entry with its extensions applied.
-struct TarEntry {
-    path: PathBuf,
-    link: Option<PathBuf>,
-    kind: EntryType,
-    mode: Mode,
-    uid: Uid,
-    gid: Gid,
-    mtime: TimeSpec,
-    device: u64,
-    xattrs: Vec<(CString, Vec<u8>)>,
-    sparse: Option<SparseMap>,
 }
 
 struct Unpacker {
@@ -485,116 +433,13 @@ fn describe_chown_error(error: Errno, tar_entry: &TarEntry) -> String {
 }
 
 fn set_xattr(fd: &OwnedFd, name: &CStr, value: &[u8]) -> nix::Result<()> {
-    // SAFETY: the name is terminated, value and length belong together, and the kernel copies both.
-    let result =
-        unsafe { nix::libc::fsetxattr(fd.as_fd().as_raw_fd(), name.as_ptr(), value.as_ptr().cast(), value.len(), 0) };
-    Errno::result(result).map(drop)
+    fsetxattr(fd, name, value, XattrFlags::empty()).map_err(|error| Errno::from_raw(error.raw_os_error()))
 }
 
 /// Whether a directory of a layer hides what is below it.
 pub(super) fn is_opaque(dir: &Path) -> bool {
-    let Ok(path) = CString::new(dir.as_os_str().as_bytes()) else { return false };
     let mut value = [0u8; 1];
-    // SAFETY: path and name are terminated, and the kernel writes no more than the buffer's length.
-    let length = unsafe {
-        let (path, name) = (path.as_ptr(), opaque_attribute().as_ptr());
-        nix::libc::lgetxattr(path, name, value.as_mut_ptr().cast(), value.len())
-    };
-    length == 1 && value == *b"y"
-}
-
-fn parse_entry(header: &tar::Header, mut extensions: Extensions) -> Result<TarEntry, String> {
-    let malformed = |e: io::Error| format!("a header is malformed: {e}");
-    let sparse_name = extensions.sparse.as_mut().and_then(|map| map.name.take());
-    let path = sparse_name.or(extensions.path).unwrap_or_else(|| header.path_bytes().into_owned());
-    let link = extensions.link.or_else(|| header.link_name_bytes().map(|l| l.into_owned()));
-    let id = |from_extension: Option<u32>, header: io::Result<u64>| -> Result<u32, String> {
-        match from_extension {
-            Some(id) => Ok(id),
-            None => u32::try_from(header.map_err(malformed)?).map_err(|_| "invalid UID or GID".to_owned()),
-        }
-    };
-    let number = |n: io::Result<Option<u32>>| n.ok().flatten().map_or(0, u64::from);
-    let kind = match header.entry_type() {
-        _ if extensions.sparse.is_some() => EntryType::Regular,
-        // A directory, as tar wrote it before POSIX.
-        EntryType::Regular if header.as_old().linkflag == [0] && path.ends_with(b"/") => EntryType::Directory,
-        kind => kind,
-    };
-    Ok(TarEntry {
-        path: PathBuf::from(OsStr::from_bytes(&path)),
-        link: link.map(|l| PathBuf::from(OsStr::from_bytes(&l))),
-        kind,
-        mode: Mode::from_bits_truncate(header.mode().map_err(malformed)? & 0o7777),
-        uid: Uid::from_raw(id(extensions.uid, header.uid())?),
-        gid: Gid::from_raw(id(extensions.gid, header.gid())?),
-        mtime: TimeSpec::new(extensions.mtime.unwrap_or(header.mtime().map_err(malformed)?.try_into().unwrap_or(0)), 0),
-        device: makedev(number(header.device_major()), number(header.device_minor())),
-        xattrs: extensions.xattrs,
-        sparse: extensions.sparse,
-    })
-}
-
-fn header_bytes(archive: &mut TarEntries<impl Read>) -> Result<Vec<u8>, String> {
-    if archive.remaining() > MAX_HEADER_BYTES {
-        return Err("an extension header is too long".to_owned());
-    }
-    let mut bytes = Vec::new();
-    archive.read_to_end(&mut bytes).map_err(|e| format!("read: {e}"))?;
-    Ok(bytes)
-}
-
-fn header_text(archive: &mut TarEntries<impl Read>) -> Result<Vec<u8>, String> {
-    let mut bytes = header_bytes(archive)?;
-    while bytes.last() == Some(&0) {
-        bytes.pop();
-    }
-    Ok(bytes)
-}
-
-/// Records of the form `<length> <key>=<value>\n`; a value may hold anything, newlines too.
-fn parse_pax_records(mut bytes: &[u8], out: &mut Extensions) -> Result<(), String> {
-    let malformed = || "an extended header is malformed".to_owned();
-    // A later header's xattrs replace an earlier one's, as in Go's `archive/tar`, or they would pile up without bound.
-    out.xattrs.clear();
-    while !bytes.is_empty() {
-        let space = bytes.iter().position(|b| *b == b' ').ok_or_else(malformed)?;
-        let length: usize =
-            std::str::from_utf8(&bytes[..space]).ok().and_then(|t| t.parse().ok()).ok_or_else(malformed)?;
-        if length <= space + 1 || length > bytes.len() {
-            return Err(malformed());
-        }
-        let record = bytes[space + 1..length].strip_suffix(b"\n").ok_or_else(malformed)?;
-        let equals = record.iter().position(|b| *b == b'=').ok_or_else(malformed)?;
-        let (key, value) = (&record[..equals], &record[equals + 1..]);
-        let number = || std::str::from_utf8(value).ok().and_then(|t| t.parse::<u32>().ok());
-        match key {
-            b"path" => out.path = Some(value.to_vec()),
-            b"linkpath" => out.link = Some(value.to_vec()),
-            b"uid" => out.uid = Some(number().ok_or_else(malformed)?),
-            b"gid" => out.gid = Some(number().ok_or_else(malformed)?),
-            b"mtime" => out.mtime = std::str::from_utf8(value).ok().and_then(|t| t.split('.').next()?.parse().ok()),
-            b"size" => {
-                let size = std::str::from_utf8(value).ok().and_then(|t| t.parse().ok());
-                out.size = Some(size.ok_or_else(malformed)?);
-            }
-            _ => {
-                if let Some(key) = key.strip_prefix(b"GNU.sparse.") {
-                    out.sparse.get_or_insert_default().add_record(key, value).map_err(|e| e.to_string())?;
-                } else if let Some(name) = key.strip_prefix(b"SCHILY.xattr.").filter(|n| keeps_xattr(n)) {
-                    out.xattrs.push((CString::new(name).map_err(|_| malformed())?, value.to_vec()));
-                }
-            }
-        }
-        bytes = &bytes[length..];
-    }
-    Ok(())
-}
-
-/// Keeps only `user.*` xattrs and file capabilities. overlayfs' own would let a layer reach into others, and the
-/// remaining namespaces belong to the host.
-pub(super) fn keeps_xattr(name: &[u8]) -> bool {
-    name.starts_with(b"user.") && !name.starts_with(b"user.overlay.") || name == b"security.capability"
+    lgetxattr(dir, opaque_attribute(), &mut value[..]) == Ok(1) && value == *b"y"
 }
 
 #[cfg(test)]

@@ -2,6 +2,10 @@
 //! those are valid, the token is not needed. A random node secret, sent with the first join, binds the node name to
 //! this machine.
 
+mod identity;
+mod token;
+mod transport;
+
 use std::{
     fs,
     net::IpAddr,
@@ -10,136 +14,35 @@ use std::{
 };
 
 use api::{
-    cluster_api::{NodeJoinRequest, NodeJoinResponse, NodeNetwork, Trust, paths},
+    cluster_api::{NodeJoinRequest, NodeJoinResponse, Trust, paths},
     util::hollow,
 };
 use jiff::Timestamp;
 use rcgen::{CertificateParams, DnType, KeyPair};
-use rustls::{
-    ServerConfig,
-    pki_types::{CertificateDer, pem::PemObject},
-};
-use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use tls_verify::clients::ClientPolicy;
 use utils::Backoff;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+pub(super) use self::identity::expiry_time;
+pub use self::{
+    identity::{Identity, renewal_time},
+    token::{Token, ca_hash},
+    transport::{JoinFailure, UnverifiedCa, fetch_ca, post_with_token},
+};
+use self::{
+    identity::{Lifetime, first_der, lifetime},
+    transport::post_verified,
+};
 use crate::{
     Config, Error,
     paths::Paths,
     registration::server_list,
-    state_files, util::{blocking::in_place, tls},
+    state_files, util::blocking::in_place,
 };
 
 /// Backoff bounds for retrying the servers.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Short, so that a dead server does not delay the next one.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The size limit of a response.
-const MAX_BODY_BYTES: usize = 1 << 20;
-/// A third of a year. Servers backdate certificates by years, which must not bring their renewal forward.
-const MAX_RENEW_BEFORE_SECONDS: i64 = 122 * 24 * 3600;
-
-/// `m8s1.<sha256 of the CA certificate>.<secret>`
-pub struct Token {
-    /// The whole token, which is sent as a bearer token. Empty if it only pins the CA.
-    text: String,
-    ca_hash: String,
-}
-
-impl Token {
-    pub fn parse(text: &str) -> Result<Token, Error> {
-        let text = text.trim();
-        let mut parts = text.splitn(3, '.');
-        match (parts.next(), parts.next(), parts.next()) {
-            (Some("m8s1"), Some(hash), Some(secret))
-                if hash.len() == 64 && hash.bytes().all(|b| b.is_ascii_hexdigit()) && !secret.is_empty() =>
-            {
-                Ok(Token { ca_hash: hash.to_lowercase(), text: text.to_owned() })
-            }
-            _ => Err(Error::Refused(
-                "the join token is not of the form m8s1.<hash>.<secret>: copy it whole, as the server prints it"
-                    .to_owned(),
-            )),
-        }
-    }
-}
-
-impl Token {
-    /// Builds a secretless token from an unexpired identity. It only pins the cluster's CA.
-    fn for_identity(stored: &Identity, now: Timestamp) -> Option<Token> {
-        let token = Token { text: String::new(), ca_hash: ca_hash(&stored.ca)? };
-        stored.is_unexpired(now).then_some(token)
-    }
-
-    /// Whether the token pins one of the CAs with these hashes.
-    pub fn pins_any(&self, ca_hashes: &[String]) -> bool {
-        ca_hashes.contains(&self.ca_hash)
-    }
-
-    /// Whether the token pins this PEM CA.
-    pub fn matches_ca(&self, ca_pem: &str) -> bool {
-        ca_hash(ca_pem).is_some_and(|hash| hash == self.ca_hash)
-    }
-}
-
-/// Returns the hash by which a token pins this PEM CA.
-pub fn ca_hash(ca_pem: &str) -> Option<String> {
-    first_der(ca_pem).map(|der| hex::encode(Sha256::digest(&der)))
-}
-
-/// The result of joining, stored in `<data-dir>/agent/identity.json`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Identity {
-    /// The client certificate.
-    pub certificate: String,
-    /// The serving certificate. `None` in a stored identity with one certificate for both uses.
-    #[serde(rename = "servingCertificate")]
-    pub serving: Option<String>,
-    pub key: String,
-    /// The trusted CAs. The first one has signed `certificate`.
-    pub ca: String,
-    #[serde(default)]
-    pub trust: Trust,
-    pub cluster: NodeNetwork,
-}
-
-impl Identity {
-    /// Whether the first CA has signed the client certificate.
-    pub fn is_of_signing_ca(&self) -> bool {
-        let both = first_der(&self.certificate).zip(first_der(&self.ca));
-        both.is_some_and(|(certificate, ca)| tls_verify::clients::is_issued_by(&certificate, &ca))
-    }
-
-    /// Whether the client certificate parses and has not expired.
-    pub fn is_unexpired(&self, now: Timestamp) -> bool {
-        expiry_time(&self.certificate).is_some_and(|expiry| now < expiry)
-    }
-
-    /// Which clients the kubelet server accepts. Before the first rotation, the issuer needs no check beyond TLS.
-    pub fn client_policy(&self) -> ClientPolicy {
-        let issuers = if self.trust.former_cas.is_empty() { "" } else { self.ca.as_str() };
-        ClientPolicy::new(issuers, self.trust.revoked.clone())
-    }
-
-    /// Returns the serving certificate.
-    pub(super) fn serving(&self) -> &str {
-        self.serving.as_deref().unwrap_or(&self.certificate)
-    }
-
-    /// Returns the client certificate and key as one PEM.
-    pub fn pem(&self) -> Vec<u8> {
-        format!("{}{}", self.certificate, self.key).into_bytes()
-    }
-
-    /// Builds the kubelet server's TLS configuration.
-    pub fn tls(&self) -> Result<ServerConfig, Error> {
-        tls::config(self.serving(), &self.key, &self.ca).map_err(Error::Tls)
-    }
-}
 
 /// The parameters of a join.
 pub struct JoinParams<'a> {
@@ -149,18 +52,6 @@ pub struct JoinParams<'a> {
     pub node_ip: IpAddr,
     /// Where the identity is stored.
     pub dir: PathBuf,
-}
-
-/// Why a join attempt at one server failed.
-pub enum JoinFailure {
-    /// A retry or another server may succeed.
-    Retryable(String),
-    /// A node of this name is alive.
-    NameInUse(String),
-    /// The server belongs to another cluster.
-    WrongCluster(String),
-    /// Needs operator action.
-    Fatal(Error),
 }
 
 /// Returns the stored identity and its node name.
@@ -315,34 +206,6 @@ fn is_usable(stored: &Identity, join_params: &JoinParams<'_>, token: Option<&Tok
     has_node_ip && fresh
 }
 
-/// A certificate's validity period, in seconds since the epoch.
-struct Lifetime {
-    from: i64,
-    /// When the certificate is renewed.
-    renew_at: i64,
-    end: i64,
-}
-
-fn lifetime(certificate: &X509Certificate<'_>) -> Lifetime {
-    let validity = certificate.validity();
-    let (from, end) = (validity.not_before.timestamp(), validity.not_after.timestamp());
-    Lifetime { from, renew_at: end - ((end - from) / 3).min(MAX_RENEW_BEFORE_SECONDS), end }
-}
-
-/// Returns when a PEM certificate is due for renewal, or `None` if it does not parse.
-pub fn renewal_time(certificate: &str) -> Option<Timestamp> {
-    let der = first_der(certificate)?;
-    let (_, certificate) = X509Certificate::from_der(&der).ok()?;
-    Timestamp::from_second(lifetime(&certificate).renew_at).ok()
-}
-
-pub(super) fn expiry_time(certificate: &str) -> Option<Timestamp> {
-    let der = first_der(certificate)?;
-    let (_, certificate) = X509Certificate::from_der(&der).ok()?;
-    // RFC 5280 writes "no expiration" as the end of the year 9999, which is beyond the range of a `Timestamp`.
-    Some(Timestamp::from_second(lifetime(&certificate).end).unwrap_or(Timestamp::MAX))
-}
-
 /// A join request body with its CSR's private key.
 struct JoinRequest {
     key: KeyPair,
@@ -448,114 +311,6 @@ async fn request_certificate(
     serde_json::from_str(&text).map_err(|error| {
         JoinFailure::Fatal(Error::Refused(format!("{server} sent a response that this version cannot parse: {error}")))
     })
-}
-
-/// Posts a request with the token, after verifying the server against the token's CA hash.
-pub async fn post_with_token(
-    server: &str,
-    token: &Token,
-    path: &str,
-    body: &impl Serialize,
-) -> Result<String, JoinFailure> {
-    post_verified(None, server, token, path, body).await
-}
-
-/// Like [`post_with_token`], optionally with a client certificate.
-async fn post_verified(
-    client_identity: Option<&Identity>,
-    server: &str,
-    token: &Token,
-    path: &str,
-    request: &impl Serialize,
-) -> Result<String, JoinFailure> {
-    let retryable = |error| JoinFailure::Retryable(request_failure(server, &error));
-    // Nothing secret is sent and nothing is trusted before the CA hash is verified.
-    let UnverifiedCa { der, hash, .. } = fetch_ca(server, "").await.map_err(JoinFailure::Retryable)?;
-    if hash != token.ca_hash {
-        return Err(JoinFailure::WrongCluster(format!(
-            "{server} belongs to a different cluster than the token, or has rotated its CA: its CA has the hash \
-             {hash}, the token wants {}. Take the token from that server, or correct --join",
-            token.ca_hash
-        )));
-    }
-    let root = reqwest::Certificate::from_der(&der).map_err(retryable)?;
-    let mut verified = builder().tls_certs_only([root]);
-    if let Some(client_identity) = client_identity {
-        verified = verified.identity(reqwest::Identity::from_pem(&client_identity.pem()).map_err(retryable)?);
-    }
-    let verified = verified.build().map_err(retryable)?;
-    let mut post = verified.post(format!("{server}{path}")).json(request);
-    if !token.text.is_empty() {
-        post = post.bearer_auth(&token.text);
-    }
-    let response = post.send().await.map_err(retryable)?;
-    let code = response.status();
-    let text = body(response).await.map_err(retryable)?;
-    if code.is_success() {
-        return Ok(text);
-    }
-    let message = serde_json::from_str::<serde_json::Value>(&text)
-        .ok()
-        .and_then(|status| Some(status.get("message")?.as_str()?.to_owned()))
-        .unwrap_or_else(|| format!("{server} returned {code}"));
-    if code.is_server_error() || code == http::StatusCode::TOO_MANY_REQUESTS {
-        return Err(JoinFailure::Retryable(message));
-    }
-    if code == http::StatusCode::CONFLICT {
-        return Err(JoinFailure::NameInUse(message));
-    }
-    Err(JoinFailure::Fatal(Error::Refused(message)))
-}
-
-/// The CA that a server claims to have.
-pub struct UnverifiedCa {
-    /// Only the first certificate of the response. The hash does not cover any others, so they must not be trusted.
-    der: Vec<u8>,
-    pub hash: String,
-    pub headers: http::HeaderMap,
-}
-
-/// Fetches a server's CA without verifying the server. `query` is empty or starts with `?`.
-pub async fn fetch_ca(server: &str, query: &str) -> Result<UnverifiedCa, String> {
-    let failed = |error| request_failure(server, &error);
-    let insecure = builder().tls_danger_accept_invalid_certs(true).build().map_err(failed)?;
-    let response = insecure.get(format!("{server}/cacerts{query}")).send().await;
-    let response = response.and_then(reqwest::Response::error_for_status).map_err(failed)?;
-    let headers = response.headers().clone();
-    let der = first_der(&body(response).await.map_err(failed)?);
-    let der = der.ok_or_else(|| format!("{server} returned no CA certificate: is it minik8s?"))?;
-    Ok(UnverifiedCa { hash: hex::encode(Sha256::digest(&der)), der, headers })
-}
-
-fn request_failure(server: &str, error: &reqwest::Error) -> String {
-    format!("{server} ({}{})", default_port_hint(server), client::failover::failure_reason(error))
-}
-
-/// Returns a hint for a URL without a port, where 443 is rarely intended.
-fn default_port_hint(server: &str) -> &'static str {
-    let has_no_port = reqwest::Url::parse(server).is_ok_and(|url| url.port().is_none());
-    if has_no_port { "on port 443, as the URL has no port: " } else { "" }
-}
-
-fn builder() -> reqwest::ClientBuilder {
-    let builder = http_client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
-    builder.connect_timeout(CONNECT_TIMEOUT).timeout(REQUEST_TIMEOUT)
-}
-
-async fn body(mut response: reqwest::Response) -> Result<String, reqwest::Error> {
-    let mut bytes = Vec::new();
-    while let Some(chunk) = response.chunk().await? {
-        bytes.extend_from_slice(&chunk);
-        if bytes.len() > MAX_BODY_BYTES {
-            break;
-        }
-    }
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
-}
-
-/// The first certificate of a PEM text, as DER.
-fn first_der(pem: &str) -> Option<Vec<u8>> {
-    CertificateDer::from_pem_slice(pem.as_bytes()).ok().map(|der| der.to_vec())
 }
 
 /// One file, so that certificates and key are replaced atomically.

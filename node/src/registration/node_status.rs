@@ -1,61 +1,36 @@
-//! Registers the Node and keeps its status up to date.
+//! Computes the Node's status, and compares it with the server's.
+//!
+//! - `properties`: what is fixed while the agent runs; `register`: creates the Node; `sync`: the status loop
 
-use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
+mod properties;
+mod register;
+mod sync;
 
-use api::{
-    conditions,
-    meta::quantity,
-    scheduling::declared_features,
-    validation::names,
-    well_known::{HOSTNAME_LABEL, PREVIOUS_UID_ANNOTATION},
-};
-use client::{Cache, Client, Heartbeat, Patch};
+use std::{collections::BTreeMap, net::IpAddr};
+
+use api::{conditions, meta::quantity, scheduling::declared_features, validation::names};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{
-        ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures,
-        NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeSpec, NodeStatus, NodeSystemInfo, Taint,
+        ContainerImage, DaemonEndpoint, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures, NodeStatus,
     },
-    apimachinery::pkg::{
-        api::resource::Quantity,
-        apis::meta::v1::{ObjectMeta, Time},
-    },
+    apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::Time},
 };
-use netdata::{Dual, podnet::cni::NetworkMode};
-use parking_lot::Mutex;
-use tokio::{sync::watch, time::Instant};
-use utils::Backoff;
+use netdata::podnet::cni::NetworkMode;
 
+pub use self::{
+    properties::NodeProperties,
+    register::register,
+    sync::{RegistrationState, StatusLoop, WATCHDOG_TIMEOUT, patch_status, run},
+};
 use crate::{
-    events::Events,
     eviction::{Condition, Pressure},
-    host::{
-        disk_health::{Content, DISK_FAILED, DiskFaults},
-        info::{meminfo, read},
-        usage_history::UsageHistory,
-    },
+    host::disk_health::DISK_FAILED,
     image::Image,
-    network::NetworkState,
-    paths::Paths,
-    plugins::{
-        csi,
-        devices::{Devices, ResourceCounts},
-    },
-    preflight,
-    registration::{labels, node_events},
-    runtime::Runtime,
-    server,
+    plugins::devices::ResourceCounts,
+    registration::labels,
 };
 
-/// Status is sent again after so long even if nothing changed.
-const STATUS_REPORT_INTERVAL: Duration = Duration::from_secs(300);
-/// The minimum time before undoing another writer's change, so that two nodes with the same name do not fight in a hot
-/// loop.
-const REPAIR_DELAY: Duration = Duration::from_secs(10);
-/// How often the status is compared with the images on the node, which change without notice.
-const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// Images reported in the status, for image locality scoring.
 const MAX_IMAGES: usize = 50;
 
@@ -65,27 +40,6 @@ const NETWORK_READY: &str = "NetworkReady";
 const NETWORK_NOT_READY: &str = "NetworkNotReady";
 /// How the kubelet's Ready condition begins while it waits for a CNI plugin.
 const PLUGIN_NOT_READY: &str = "container runtime network not ready: NetworkReady=false reason:NetworkPluginNotReady";
-
-/// Node properties that are fixed while the agent runs.
-#[derive(Clone, Debug)]
-pub struct NodeProperties {
-    pub name: String,
-    pub ips: Dual<IpAddr>,
-    pub port: u16,
-    pub network_mode: NetworkMode,
-    pub seccomp_default: bool,
-    pub labels: BTreeMap<String, String>,
-    pub taints: Vec<Taint>,
-    pub data_dir: PathBuf,
-    pub capacity: BTreeMap<String, Quantity>,
-    pub allocatable: BTreeMap<String, Quantity>,
-    pub memory_bytes: i64,
-    pub info: NodeSystemInfo,
-    /// The label, taint and external IP flags.
-    pub flags: labels::FlagChange,
-    /// The UID of the Node that this agent saw last. If that Node is deleted, its replacement is annotated with it.
-    pub previous_uid: Option<String>,
-}
 
 /// Why a node is not ready.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -104,69 +58,6 @@ impl NotReady {
             NotReady::NoPodCidr => "KubeletNotReady",
             NotReady::Network(_) => NETWORK_NOT_READY,
             NotReady::Disk(_) => DISK_FAILED,
-        }
-    }
-}
-
-/// The node's registration and readiness, as last reported.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RegistrationState {
-    Unregistered,
-    /// Registered but not ready, with the reason.
-    NotReady(String),
-    Ready,
-}
-
-impl NodeProperties {
-    /// Inspects the host. The caller sets `capacity` and `allocatable`.
-    pub fn gather(
-        name: &str,
-        ips: Dual<IpAddr>,
-        extra_labels: &BTreeMap<String, String>,
-        taints: Vec<Taint>,
-        data_dir: PathBuf,
-    ) -> NodeProperties {
-        let arch = match std::env::consts::ARCH {
-            "x86_64" => "amd64",
-            "aarch64" => "arm64",
-            other => other,
-        };
-        let mut labels = BTreeMap::new();
-        for prefix in ["kubernetes.io", "beta.kubernetes.io"] {
-            labels.insert(format!("{prefix}/os"), "linux".to_owned());
-            labels.insert(format!("{prefix}/arch"), arch.to_owned());
-        }
-        labels.insert(HOSTNAME_LABEL.to_owned(), name.to_owned());
-        labels.extend(extra_labels.iter().map(|(key, value)| (key.clone(), value.clone())));
-        let release = read("/etc/os-release");
-        let pretty = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
-        NodeProperties {
-            seccomp_default: true,
-            name: name.to_owned(),
-            ips,
-            port: server::PORT,
-            network_mode: NetworkMode::Bridge,
-            labels,
-            taints,
-            data_dir,
-            capacity: BTreeMap::new(),
-            allocatable: BTreeMap::new(),
-            memory_bytes: i64::try_from(meminfo("MemTotal")).unwrap_or(i64::MAX),
-            flags: labels::FlagChange::default(),
-            previous_uid: None,
-            info: NodeSystemInfo {
-                architecture: arch.to_owned(),
-                boot_id: read("/proc/sys/kernel/random/boot_id"),
-                container_runtime_version: concat!("minik8s://", env!("CARGO_PKG_VERSION")).to_owned(),
-                kernel_version: read("/proc/sys/kernel/osrelease"),
-                kube_proxy_version: String::new(),
-                kubelet_version: api::VERSION.to_owned(),
-                machine_id: read("/etc/machine-id"),
-                operating_system: "linux".to_owned(),
-                os_image: pretty.unwrap_or("Linux").trim_matches('"').to_owned(),
-                system_uuid: read("/sys/class/dmi/id/product_uuid"),
-                ..NodeSystemInfo::default()
-            },
         }
     }
 }
@@ -296,82 +187,6 @@ fn is_overwritten(observed: &NodeStatus, desired: &NodeStatus) -> bool {
         || desired.images.is_some() && images(observed) != images(desired)
 }
 
-/// For the doctor.
-const SECCOMP_DEFAULT_ANNOTATION: &str = "minik8s.io/seccomp-default";
-/// The kubelet always sets this, so clients assume that a Node has annotations. Flannel panics if it has none.
-const ATTACH_DETACH_ANNOTATION: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
-
-/// Creates the Node, or syncs an existing one's labels with the flags. Taints are set only on creation; afterwards they
-/// belong to the administrator.
-pub async fn register(client: &Client, properties: &NodeProperties, status: &NodeStatus) -> Result<(), client::Error> {
-    let annotations = BTreeMap::from([
-        (ATTACH_DETACH_ANNOTATION.to_owned(), "true".to_owned()),
-        (SECCOMP_DEFAULT_ANNOTATION.to_owned(), properties.seccomp_default.to_string()),
-    ]);
-    let previous_uid = properties.previous_uid.clone().map(|uid| (PREVIOUS_UID_ANNOTATION.to_owned(), uid));
-    let node = Node {
-        metadata: ObjectMeta {
-            name: Some(properties.name.clone()),
-            labels: Some(properties.labels.clone()),
-            annotations: Some(annotations.clone().into_iter().chain(previous_uid).collect()),
-            ..ObjectMeta::default()
-        },
-        spec: Some(NodeSpec {
-            taints: (!properties.taints.is_empty()).then(|| properties.taints.clone()),
-            ..NodeSpec::default()
-        }),
-        status: Some(status.clone()),
-    };
-    match client.create(&node).await {
-        Ok(_) => Ok(()),
-        Err(error) if error.is_already_exists() => {
-            properties.flags.taint_warnings(&properties.name).iter().for_each(|advice| tracing::warn!("{advice}"));
-            let mut labels = serde_json::json!(properties.labels);
-            for stale in properties.flags.stale_labels() {
-                labels[stale] = serde_json::Value::Null;
-            }
-            let patch = Patch::Merge(serde_json::json!({"metadata": {"labels": labels, "annotations": annotations}}));
-            client.patch::<Node>("", &properties.name, &patch).await.map(drop)
-        }
-        Err(error) => Err(error),
-    }
-}
-
-/// Persists the flags once they are applied to the Node.
-fn save_flags(properties: &mut NodeProperties) {
-    let flags = &mut properties.flags;
-    if flags.previous.as_ref() == Some(&flags.current) {
-        return;
-    }
-    if let Err(error) = labels::save(&Paths::new(&properties.data_dir).agent_dir(), &flags.current) {
-        tracing::warn!(%error, "failed to persist the node's label flags");
-    }
-    flags.previous = Some(flags.current.clone());
-}
-
-/// An iteration inspects the host and makes up to three requests, each with its own deadline.
-pub const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(180);
-
-/// The inputs and output of the status loop.
-#[derive(Clone)]
-pub struct StatusLoop {
-    pub client: Client,
-    pub properties: NodeProperties,
-    pub nodes: Arc<Cache<Node>>,
-    /// Whether the pod network works, or why it does not.
-    pub network: watch::Receiver<NetworkState>,
-    pub devices: Arc<Devices>,
-    pub runtime: Runtime,
-    pub pressure: watch::Receiver<Pressure>,
-    pub disk_faults: watch::Receiver<DiskFaults>,
-    pub csi_drivers: Arc<csi::Drivers>,
-    /// Publishes what was last reported.
-    pub registration: watch::Sender<RegistrationState>,
-    pub events: Events,
-    /// Updated by this loop, which wakes often enough, so that sampling needs no timer.
-    pub usage_history: Arc<Mutex<UsageHistory>>,
-}
-
 /// Sets `DiskPressure`, whose taint keeps new pods away. Unlike NotReady, it spares the pods that do not use the disk.
 fn report_volume_disk(message: String, previous: &NodeStatus, status: &mut NodeStatus) {
     let Some(condition) = status.conditions.iter_mut().flatten().find(|it| it.type_ == "DiskPressure") else { return };
@@ -405,13 +220,6 @@ fn is_extended_resource(name: &str) -> bool {
     names::extended_resource(name).is_empty()
 }
 
-fn runtime_handlers(runtime: &Runtime) -> Vec<NodeRuntimeHandler> {
-    let user_namespaces = Some(preflight::check_user_namespaces().is_ok());
-    let features = NodeRuntimeHandlerFeatures { recursive_read_only_mounts: Some(true), user_namespaces };
-    let handler = |name: &str| NodeRuntimeHandler { name: Some(name.to_owned()), features: Some(features.clone()) };
-    runtime.handlers().available().into_iter().map(handler).collect()
-}
-
 /// The images that a node has, the largest first.
 fn images(mut node_images: Vec<Image>) -> Vec<ContainerImage> {
     node_images.retain(|image| !image.reference.is_empty());
@@ -421,159 +229,6 @@ fn images(mut node_images: Vec<Image>) -> Vec<ContainerImage> {
         size_bytes: i64::try_from(image.size).ok(),
     });
     reported.collect()
-}
-
-/// Syncs the Node until dropped.
-pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
-    let StatusLoop {
-        client,
-        mut properties,
-        nodes,
-        mut network,
-        devices,
-        runtime,
-        mut pressure,
-        mut disk_faults,
-        csi_drivers,
-        registration,
-        events,
-        usage_history,
-    } = status_loop;
-    let mut in_use_changed = csi_drivers.records.changed.subscribe();
-    let mut device_changes = devices.changes();
-    let mut changes = nodes.subscribe();
-    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
-    // The status that was last written, and when.
-    let mut sent: Option<(NodeStatus, Instant)> = None;
-    let mut registered = false;
-    let mut removed_addresses = stale_addresses(&properties.flags);
-    let mut resync_ticks = tokio::time::interval(RESYNC_INTERVAL);
-    loop {
-        heartbeat.beat();
-        usage_history.lock().update();
-        let observed = nodes.get("", &properties.name);
-        if let Some(node) = &observed {
-            properties.previous_uid.clone_from(&node.metadata.uid);
-        }
-        let has_pod_cidr = observed.as_ref().is_some_and(|n| n.spec.as_ref().is_some_and(|s| s.pod_cidr.is_some()));
-        let faults = disk_faults.borrow_and_update().clone();
-        let ready = match (has_pod_cidr, network.borrow_and_update().clone()) {
-            (_, Err(cause)) => Err(NotReady::Network(cause)),
-            (false, Ok(())) => Err(NotReady::NoPodCidr),
-            (true, Ok(())) => faults.of(Content::Node).map(NotReady::Disk).map_or(Ok(()), Err),
-        };
-        let observed_status = observed.as_ref().and_then(|n| n.status.clone()).unwrap_or_default();
-        // Compute transitions from the server's conditions if another writer changed them.
-        let before = match &sent {
-            Some((status, _)) if observed.is_none() || !conditions_differ(&observed_status, status) => status,
-            Some(_) | None => &observed_status,
-        };
-        if let Some(addresses) = &observed_status.addresses {
-            removed_addresses.retain(|address| addresses.contains(address));
-        }
-        let reported = pressure.borrow_and_update().clone();
-        let mut current = status(&properties, &ready, &reported, before, Timestamp::now());
-        if let Some(message) = faults.of(Content::LocalVolumes) {
-            report_volume_disk(message, before, &mut current);
-        }
-        add_devices(&devices.resource_counts(), &mut current);
-        add_advertised_resources(&observed_status, &mut current);
-        current.runtime_handlers = Some(runtime_handlers(&runtime));
-        current.volumes_in_use = Some(csi_drivers.records.volumes_in_use());
-        // A status without images leaves them as they are.
-        if faults.of(Content::Node).is_none() {
-            let runtime = runtime.clone();
-            let read = move || runtime.images().list().map(images).ok();
-            tokio::select! {
-                found = tokio::task::spawn_blocking(read) => current.images = found.unwrap_or_default(),
-                Ok(()) = disk_faults.changed() => continue,
-            }
-        }
-        // If the Node was deleted while this agent runs, register it again.
-        registered &= sent.is_none() || observed.is_some();
-        let stale = match &sent {
-            None => true,
-            Some((status, at)) => {
-                let elapsed = at.elapsed();
-                !is_equivalent(status, &current)
-                    || elapsed >= STATUS_REPORT_INTERVAL
-                    || conditions_differ(&observed_status, &current)
-                    || has_stale_network_condition(&observed_status, &current)
-                    || elapsed >= REPAIR_DELAY && !removed_addresses.is_empty()
-                    || elapsed >= REPAIR_DELAY && is_overwritten(&observed_status, &current)
-            }
-        };
-        if stale || !registered {
-            // A write may wait through a partition, during which the Node becomes NotReady. It must then fail, or the
-            // return to Ready would get neither an event nor a transition time. Registration changes the Node itself.
-            let version = observed.as_ref().filter(|_| registered).and_then(|n| n.metadata.resource_version.as_deref());
-            let work = async {
-                if !registered {
-                    register(&client, &properties, &current).await?;
-                    save_flags(&mut properties);
-                }
-                patch_status(&client, &properties.name, &current, &observed_status, &removed_addresses, version).await
-            };
-            match work.await {
-                Ok(revision) => {
-                    registered = true;
-                    backoff.reset();
-                    registration.send_replace(match ready {
-                        Ok(()) => RegistrationState::Ready,
-                        Err(cause) => RegistrationState::NotReady(cause.to_string()),
-                    });
-                    for note in node_events::transitions(&properties.name, before, &current) {
-                        events.node(&properties.name, note);
-                    }
-                    sent = Some((current, Instant::now()));
-                    // Wait until the cache reflects this write.
-                    let seen = tokio::time::timeout(BACKOFF_MAX, nodes.wait_for(revision)).await;
-                    if seen.is_err() {
-                        tracing::debug!("timed out waiting for the node status to reach the cache");
-                    }
-                    continue;
-                }
-                Err(error) if error.is_conflict() => {
-                    let _ = tokio::time::timeout(backoff.next_delay(), changes.next()).await;
-                    continue;
-                }
-                Err(error) => {
-                    if error.is_not_found() {
-                        registered = false;
-                    }
-                    tracing::debug!(%error, "failed to update node status");
-                    backoff.sleep().await;
-                    continue;
-                }
-            }
-        }
-        tokio::select! {
-            update = changes.next() => if update.is_none() { return },
-            changed = network.changed() => if changed.is_err() { return },
-            Ok(()) = device_changes.changed() => {}
-            Ok(()) = in_use_changed.changed() => {}
-            Ok(()) = pressure.changed() => {}
-            Ok(()) = disk_faults.changed() => {}
-            _ = resync_ticks.tick() => {}
-        }
-    }
-}
-
-/// Patches the status and returns the new revision. Fails with a conflict if the Node is not at `resource_version`.
-pub async fn patch_status(
-    client: &Client,
-    name: &str,
-    status: &NodeStatus,
-    observed: &NodeStatus,
-    removed_addresses: &[NodeAddress],
-    resource_version: Option<&str>,
-) -> Result<u64, client::Error> {
-    let mut patch = serde_json::json!({"status": status_patch(status, observed, removed_addresses)});
-    if let Some(version) = resource_version {
-        patch["metadata"] = serde_json::json!({"resourceVersion": version});
-    }
-    let written = client.patch_status::<Node>("", name, &Patch::Strategic(patch)).await?;
-    Ok(client::object::revision(&written))
 }
 
 /// Builds the status patch, preserving what others added, such as an ExternalIP. Pure.

@@ -8,9 +8,14 @@ use std::sync::{
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpListener,
+    time::Instant,
 };
 
-use super::*;
+use super::{
+    auth::{Challenge, token_server},
+    blob::{MIN_PROGRESS_BYTES, StallDetector},
+    *,
+};
 use crate::image::testing::{CLOSE, closed_port, fake_registry, response};
 
 /// Exceeds every read limit, but lets a failing test finish.

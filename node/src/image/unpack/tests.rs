@@ -1,8 +1,12 @@
 //! A corpus of valid and malicious layers.
 
 use std::{
+    ffi::CString,
     io::Write,
-    os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt},
+    os::unix::{
+        ffi::OsStrExt,
+        fs::{FileTypeExt, MetadataExt, PermissionsExt},
+    },
 };
 
 use super::*;

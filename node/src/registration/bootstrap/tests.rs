@@ -1,8 +1,10 @@
 use std::{os::unix::fs::PermissionsExt, sync::Arc};
 
+use api::cluster_api::NodeNetwork;
 use rcgen::{BasicConstraints, CertifiedIssuer, IsCa};
+use rustls::pki_types::{CertificateDer, pem::PemObject};
 
-use super::*;
+use super::{transport::default_port_hint, *};
 use crate::registration::cert_rotation::tests::{Issuer, issuer, leaf};
 
 #[test]
