@@ -7,7 +7,6 @@
 //!
 //! Verdicts are local: they need no server, and no node acts on another's.
 
-mod avoided;
 mod detector;
 mod sockets;
 mod targets;
@@ -28,10 +27,9 @@ use api::{
 };
 use client::{Client, Heartbeat, state_file::StateFile, watchdog};
 use k8s_openapi::api::core::v1::Node;
-use shared::views::endpoint_slice::EndpointSlice;
+use shared::{avoided_nodes::AvoidedNodes, views::endpoint_slice::EndpointSlice};
 use tokio::{sync::watch, time::sleep};
 
-pub use self::avoided::AvoidedNodes;
 use self::{
     detector::{Detector, Health, Statuses},
     sockets::Sockets,

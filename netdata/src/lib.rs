@@ -13,7 +13,6 @@
 //! - `connectivity`, `trace`, `status`, `preflight`: diagnostics.
 //! - `dev`: the node bridge and the loopback ports of `minik8s dev`.
 //! - `names`: names of kernel objects.
-//! - `last_known`: saved state for starting without an API server.
 //!
 //! Invariants:
 //! - Every interface and nftables table has the node's ID in its name, and clusters with overlapping addresses refuse
@@ -35,7 +34,6 @@ pub mod error;
 pub mod failure_detector;
 pub mod host;
 mod l2;
-pub mod last_known;
 pub mod names;
 mod netlink;
 pub mod nft;
@@ -75,7 +73,7 @@ use client::{
 use futures_util::FutureExt;
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use parking_lot::{Mutex, MutexGuard};
-use shared::network_policy::Direction;
+use shared::{avoided_nodes::AvoidedNodes, last_known::{LastKnown, SERVER_GRACE}, network_policy::Direction};
 use tokio::{
     runtime::Handle,
     sync::watch,
@@ -85,13 +83,12 @@ use tokio::{
 
 use crate::{
     connectivity::{api_server, prober::Prober},
-    failure_detector::{AvoidedNodes, FailureDetector},
+    failure_detector::FailureDetector,
     host::{
         kernel_route::{self, Forwarded},
         listeners,
     },
     l2::Announcer,
-    last_known::{LastKnown, SERVER_GRACE},
     names::Names,
     podnet::{
         Network, PodNetworkController,

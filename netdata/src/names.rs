@@ -2,18 +2,13 @@
 //! network namespace. Pure.
 
 use api::net::{cidr::Cidr, ip_family::Family};
+pub use shared::pod_network::{DEV_LINK_PREFIX, LINK_PREFIX};
 use std::net::IpAddr;
 
-/// Prefix of every node's interfaces.
-pub const LINK_PREFIX: &str = "mk8";
 /// Set in the number that ends an ifb device's name, to tell it from the same pod's veth.
 const IFB_BIT: u32 = 0x8000;
 /// Prefix of every node's bridge.
 pub const BRIDGE_PREFIX: &str = "mk8sb-";
-
-/// Prefix of the bridge between the nodes of a development cluster, and of its ports. It must not start with
-/// [`LINK_PREFIX`], since nodes treat that bridge as a link of the host.
-pub const DEV_LINK_PREFIX: &str = "mkd-";
 
 /// Hex digits in a node ID. The longest interface name then has the kernel's maximum of 15 characters, and collisions
 /// on one host are unlikely.

@@ -45,6 +45,7 @@ use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
+use shared::last_known::SERVER_GRACE;
 
 use self::{
     allowed_sources::AllowedSource,
@@ -65,7 +66,6 @@ use crate::{
     Config,
     error::{Error, Result},
     host::{monitor, sysctl},
-    last_known::SERVER_GRACE,
     names::{LINK_PREFIX, Names},
     nft::{self, counters},
     status::{NetworkComponent, NetworkHealth},

@@ -27,7 +27,7 @@ use k8s_openapi::{
     jiff::Timestamp,
 };
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
-use shared::{
+use shared::{avoided_nodes::AvoidedNodes, last_known::SERVER_GRACE, 
     components,
     port_grant::{self, SYSTEM_NAMESPACE},
     views::{endpoint_slice::EndpointSlice, service::Service},
@@ -41,9 +41,7 @@ use utils::Backoff;
 use crate::{
     dns::{self, SharedIndex},
     error::Result,
-    failure_detector::AvoidedNodes,
     host::sysctl,
-    last_known::SERVER_GRACE,
     names::Names,
     nft::{
         self,

@@ -1,8 +1,9 @@
 //! Finds settings for programs that minik8s replaces, such as Traefik and MetalLB, and names their equivalents. A
 //! controller records them as events, and the doctor as findings. Pure, including its submodules.
 //!
-//! The annotations of ingress controllers on an Ingress depend on its class, and are in [`crate::ingress`].
+//! The annotations of ingress controllers on an Ingress depend on its class, and are not covered here.
 
+pub mod ingress_annotations;
 mod table;
 
 use std::collections::BTreeMap;
@@ -11,6 +12,10 @@ use self::table::{IMPLEMENTED, PROGRAMS, Setting};
 
 /// The reason of the events.
 pub const IGNORED_REASON: &str = "IgnoredSetting";
+
+/// The advice for Traefik's TLS options.
+pub const TLS_OPTIONS_EQUIVALENT: &str = "The ingress always offers TLS 1.2 and 1.3. For client certificates, use \
+                                          nginx.ingress.kubernetes.io/auth-tls-secret";
 
 /// Each setting becomes an event, and an object can have thousands of annotations.
 const MAX_REPORTED: usize = 8;
@@ -126,7 +131,7 @@ fn describe_keys(noun: &str, entries: Option<&BTreeMap<String, String>>, pattern
 }
 
 /// Matches a pattern of a table: alternatives separated by `|`, in each of which one `*` stands for any text.
-pub(crate) fn matches(pattern: &str, text: &str) -> bool {
+pub fn matches(pattern: &str, text: &str) -> bool {
     pattern.split('|').any(|alternative| match alternative.split_once('*') {
         Some((start, end)) => text.strip_prefix(start).is_some_and(|rest| rest.ends_with(end)),
         None => text == alternative,

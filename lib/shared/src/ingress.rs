@@ -32,8 +32,7 @@ use k8s_openapi::api::{
     networking::v1::{Ingress, IngressClass},
 };
 
-pub(crate) use self::equivalents::TLS_OPTIONS_EQUIVALENT;
-pub use self::guards::{Cause, Guards, Ports, Unenforced, service_guards};
+pub use self::guards::{Cause, Guards, Ports, Unenforced, has_access_restriction, service_guards};
 pub use self::host_paths::{HostPaths, HostRule, WildcardFallbacks};
 pub use self::nginx_annotations::{
     Annotations, Auth, AuthServer, AuthUrl, BackendProtocol, Cookie, Cors, ForwardAuth, InvalidAnnotation, Limits,

@@ -25,11 +25,12 @@ use k8s_openapi::api::{
     networking::v1::NetworkPolicy,
 };
 use serde::Deserialize;
-use shared::{
+use tokio::time::{sleep, timeout};
+
+use crate::{
     network_policy,
     views::{endpoint_slice::EndpointSlice, service::Service},
 };
-use tokio::time::{sleep, timeout};
 
 /// How long a starting agent waits for a server before it forwards traffic by the saved state.
 pub const SERVER_GRACE: Duration = Duration::from_secs(1);

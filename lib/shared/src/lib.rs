@@ -4,6 +4,9 @@
 //! - [`ingress`], [`gateway`]: Ingress selection and annotations; the watch on Gateway API objects
 //! - [`load_balancer`], [`network_policy`]: LoadBalancer Services and NetworkPolicy peers
 //! - [`port_grant`], [`agent_ports`]: the ports that Services and agents have at the node addresses
+//! - [`pod_network`], [`node_addresses`], [`host_ports`], [`avoided_nodes`], [`link_monitor`]: what both the network
+//!   data plane and the ingress proxy know of nodes
+//! - [`last_known`], [`annotations`]: a node's saved state for starting without an API server
 //! - [`reference_grant`]: which Services the ingress may reach for another namespace
 //! - [`image`]: image names, and the entries of a Docker config file that match one
 //! - [`components`]: which built-in components are disabled
@@ -13,16 +16,23 @@
 //! - [`connection_limits`], [`lock_file`]: listeners and locks that no client or local user can monopolize
 
 pub mod agent_ports;
+pub mod annotations;
+pub mod avoided_nodes;
 pub mod components;
 pub mod connection_limits;
 pub mod custom_cache;
 pub mod foreign;
 pub mod gateway;
+pub mod host_ports;
 pub mod image;
 pub mod ingress;
+pub mod last_known;
+pub mod link_monitor;
 pub mod load_balancer;
 pub mod lock_file;
 pub mod network_policy;
+pub mod node_addresses;
+pub mod pod_network;
 pub mod port_grant;
 pub mod reference_grant;
 pub mod resource_claim;

@@ -7,8 +7,7 @@ use shared::views::{
     endpoint_slice::{Endpoint, EndpointSlice},
     service::Service,
 };
-
-use crate::failure_detector::AvoidedNodes;
+use shared::avoided_nodes::AvoidedNodes;
 
 /// Returns the addresses to omit from an answer that is built from `slices`. These are never all of an IP family.
 pub fn omitted_ips(service: &Service, slices: &[&EndpointSlice], avoided: &AvoidedNodes) -> BTreeSet<IpAddr> {

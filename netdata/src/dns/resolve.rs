@@ -18,9 +18,10 @@ use shared::views::{
     endpoint_slice::{Endpoint, EndpointSlice},
     service::{Protocol, Service, ServiceKind},
 };
+use shared::avoided_nodes::AvoidedNodes;
 
 use super::avoidance::omitted_ips;
-use crate::{failure_detector::AvoidedNodes, proxy::index::Index};
+use crate::proxy::index::Index;
 
 /// Record TTL in seconds, as in kube-dns. Bounds how long clients see a stale endpoint.
 pub const TTL: u32 = 5;

@@ -14,11 +14,9 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use utils::backoff::exponential;
+use shared::avoided_nodes::AvoidedNodes;
 
-use crate::failure_detector::{
-    avoided::AvoidedNodes,
-    targets::{Target, Targets},
-};
+use crate::failure_detector::targets::{Target, Targets};
 
 /// The time between a peer's rounds in a small cluster. With `ROUND_TIMEOUT`, a verdict takes at most 2.4 s.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);

@@ -3,54 +3,17 @@
 use std::{net::IpAddr, time::Duration};
 
 use api::net::ip_family::Family;
-use futures_util::StreamExt;
-use rtnetlink::{MulticastGroup, packet_core::NetlinkPayload, packet_route::RouteNetlinkMessage};
+use rtnetlink::packet_route::RouteNetlinkMessage;
+pub use shared::link_monitor::subscribe;
 use tokio::{sync::mpsc, time::sleep};
 
-use crate::{nft::netlink::Deletions, vip::lease};
+use crate::nft::netlink::Deletions;
 
 /// Lets a burst of changes finish: the default route follows a new address within this time.
 const SETTLE_DELAY: Duration = Duration::from_secs(1);
 /// While the node IP is gone, poll this often: finding the new one may need the servers' host names, and there is no
 /// notification when they resolve again.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Signals link, route, rule and address changes that match the filter. Signals are coalesced.
-pub fn subscribe(
-    families: impl Iterator<Item = Family>,
-    is_relevant: fn(&RouteNetlinkMessage) -> bool,
-) -> mpsc::Receiver<()> {
-    let (sender, receiver) = mpsc::channel(1);
-    let groups_for_family = |family| match family {
-        Family::V4 => [MulticastGroup::Ipv4Route, MulticastGroup::Ipv4Rule, MulticastGroup::Ipv4Ifaddr],
-        Family::V6 => [MulticastGroup::Ipv6Route, MulticastGroup::Ipv6Rule, MulticastGroup::Ipv6Ifaddr],
-    };
-    let groups: Vec<MulticastGroup> =
-        [MulticastGroup::Link].into_iter().chain(families.flat_map(groups_for_family)).collect();
-    match rtnetlink::new_multicast_connection(&groups) {
-        Err(error) => tracing::warn!(%error, "failed to subscribe to link changes"),
-        Ok((connection, _, mut messages)) => {
-            tokio::spawn(async move {
-                let connection_task = tokio::spawn(connection);
-                while let Some((message, _)) = messages.next().await {
-                    let NetlinkPayload::InnerMessage(message) = message.payload else { continue };
-                    // The API's virtual IP is renewed several times a second.
-                    if matches!(&message, RouteNetlinkMessage::NewAddress(address) if lease::is_lease(address)) {
-                        continue;
-                    }
-                    if is_relevant(&message) && sender.try_send(()) == Err(mpsc::error::TrySendError::Closed(())) {
-                        break;
-                    }
-                    if sender.is_closed() {
-                        break;
-                    }
-                }
-                connection_task.abort();
-            });
-        }
-    }
-    receiver
-}
 
 /// Signals that `table` may have been deleted. Restarting a firewall often flushes the whole ruleset.
 pub fn watch_table_deletion(table: String) -> mpsc::Receiver<()> {

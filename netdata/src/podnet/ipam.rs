@@ -10,6 +10,7 @@ use api::net::{
     cidr::Cidr,
     ip_family::{Dual, Family, HasIpFamily},
 };
+pub use shared::pod_network::gateways;
 
 use crate::error::{Error, Result};
 
@@ -34,11 +35,6 @@ pub fn ips_at_offset(pod_cidrs: Dual<Cidr>, offset: u32) -> Dual<IpAddr> {
 /// Returns all IPs of the pod with this primary IP.
 pub fn pod_ips(pod_cidrs: Dual<Cidr>, primary_ip: IpAddr) -> Dual<IpAddr> {
     ips_at_offset(pod_cidrs, pod_cidrs.first().index_of(primary_ip).unwrap_or_default())
-}
-
-/// Returns the bridge's addresses, which are the pods' gateways.
-pub fn gateways(pod_cidrs: Dual<Cidr>) -> Dual<IpAddr> {
-    ips_at_offset(pod_cidrs, 1)
 }
 
 /// Allocates IPs from the primary podCIDR. Secondary IPs derive from them.

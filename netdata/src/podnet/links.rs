@@ -49,7 +49,7 @@ pub const DEFAULT_MTU: u32 = 1500;
 pub(crate) const POD_LINK: &str = "eth0";
 
 /// The loopback interface is the first in every namespace.
-pub(crate) const LOOPBACK_INDEX: u32 = 1;
+pub(crate) const LOOPBACK_INDEX: u32 = shared::link_monitor::LOOPBACK_INDEX;
 
 /// A route netlink client for interfaces, addresses and routes, in the network namespace of the thread that opened it.
 #[derive(Debug)]

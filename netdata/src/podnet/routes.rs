@@ -3,7 +3,7 @@
 
 use api::net::{
     cidr::Cidr,
-    ip_family::{Dual, Family},
+    ip_family::Family,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,6 +11,7 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::Node;
+pub use shared::pod_network::pod_cidrs;
 
 use crate::podnet::links::mac_of;
 
@@ -113,12 +114,6 @@ pub(crate) fn is_unicast(ip: IpAddr, local_networks: &[Cidr]) -> bool {
 /// Returns a Node's IP and podCIDR in `family`, once it has both.
 pub fn peer(node: &Node, family: Family) -> Option<Peer> {
     Some(Peer { ip: internal_ip(node, family)?, pod_cidr: pod_cidrs(node)?.get(family)? })
-}
-
-pub fn pod_cidrs(node: &Node) -> Option<Dual<Cidr>> {
-    let spec = node.spec.as_ref()?;
-    let cidrs = spec.pod_cidrs.iter().flatten().map(|cidr| cidr.parse().ok()).collect::<Option<Vec<Cidr>>>();
-    cidrs.and_then(Dual::from_values).or_else(|| spec.pod_cidr.as_deref()?.parse().ok())
 }
 
 pub(crate) fn internal_ip(node: &Node, family: Family) -> Option<IpAddr> {

@@ -14,12 +14,12 @@ use crate::podnet::routes::{self, RouteKind, Routes};
 
 /// `always` if the node asks for tunnels to all nodes (`--vxlan`), and `auto` if it accepts them. Absent while no node
 /// asks for one, so that most clusters need no write.
-pub const MODE_ANNOTATION: &str = "minik8s.io/vxlan";
+pub const MODE_ANNOTATION: &str = shared::annotations::VXLAN_MODE;
 const ALWAYS: &str = "always";
 const AUTO: &str = "auto";
 
 /// The comma-separated node IPs to which this node's probes (see `connectivity`) have found the direct route blocked.
-pub const PEERS_ANNOTATION: &str = "minik8s.io/vxlan-peers";
+pub const PEERS_ANNOTATION: &str = shared::annotations::VXLAN_PEERS;
 
 /// Returns the two annotations of a Node.
 pub fn annotations(node: &Node) -> [Option<&str>; 2] {

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
 use api::{meta::selector::Labels, net::ip_family::Family};
 use k8s_openapi::api::{core::v1::Node, networking::v1::NetworkPolicyPeer};
+pub use shared::pod_network::SOCKET_PRIORITY;
 use shared::{
     network_policy::{self, INGRESS_LABELS},
     views::{endpoint_slice::EndpointSlice, service::Protocol},
@@ -11,10 +12,6 @@ use shared::{
 
 use crate::podnet::{cni::NetworkMode, ipam, routes};
 
-/// The `SO_PRIORITY` of the proxy's sockets to backends. It tells their packets from the node's other ones, such as
-/// probes, to which no policy applies. VPNs and CNI plugins route by a packet's mark and overwrite it, but leave this
-/// alone. With a minor number of 0, it selects no class or band of a queueing discipline.
-pub const SOCKET_PRIORITY: i32 = 0x6d38 << 16;
 const INGRESS_PORTS: [u16; 2] = [80, 443];
 
 /// The ingress of all nodes, in one IP family.

@@ -16,7 +16,7 @@ use api::net::{
     cidr::Cidr,
     ip_family::{Family, HasIpFamily},
 };
-use shared::{
+use shared::{avoided_nodes::AvoidedNodes, 
     port_grant::{self, Grant},
     views::{
         endpoint_slice::{Endpoint, EndpointSlice, EndpointState},
@@ -25,7 +25,6 @@ use shared::{
 };
 
 use crate::{
-    failure_detector::AvoidedNodes,
     nft::frontend::{Frontend, FrontendKind, Protocol},
     proxy::{
         healthcheck::HealthCheck,

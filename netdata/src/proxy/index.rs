@@ -14,8 +14,9 @@ use shared::views::{
     endpoint_slice::{Endpoint, EndpointSlice},
     service::{Service, ServiceKind},
 };
+use shared::avoided_nodes::AvoidedNodes;
 
-use crate::{failure_detector::AvoidedNodes, podnet::routes::internal_ip};
+use crate::podnet::routes::internal_ip;
 
 #[derive(Clone, Debug, Default)]
 pub struct Index {

@@ -7,8 +7,9 @@ use client::{Client, object};
 use k8s_openapi::api::core::v1::Node;
 use tokio::{sync::watch, time::sleep};
 use utils::Backoff;
+use shared::avoided_nodes::AvoidedNodes;
 
-use crate::{failure_detector::AvoidedNodes, podnet};
+use crate::podnet;
 
 /// An isolated node avoids all others.
 const MAX_REPORTED_NODES: usize = 16;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use client::{CacheUpdate, Subscription, object};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
-use shared::{
+use shared::{avoided_nodes::AvoidedNodes, 
     port_grant::{self, SYSTEM_NAMESPACE},
     views::{endpoint_slice::EndpointSlice, service::Service},
 };
@@ -12,7 +12,6 @@ use tokio::sync::{mpsc, watch};
 
 use super::{FamilyConfig, ServiceProxy, SyncState, sleep_until_opt};
 use crate::{
-    failure_detector::AvoidedNodes,
     host::monitor,
     podnet::{self, Network, host_ports, node_addresses},
     proxy::{

@@ -51,7 +51,6 @@ use listener::{
     ports::{ListenAddress, PortListeners},
 };
 use loader::{Loader, Progress};
-use netdata::last_known::SERVER_GRACE;
 use process::control::{self, Control};
 pub use process::{
     COMPONENT, Config, TRIAL_LOCK_FILE,
@@ -63,7 +62,7 @@ use proxy::ProxyState;
 use routing::{
     Sources, builder::TableBuilder, inputs::Inputs, last_known::LastKnown, patterns::Patterns, table::RouteTable,
 };
-use shared::{
+use shared::{last_known::SERVER_GRACE, 
     ingress::{Environment, Middlewares, has_missing_class, is_served, names_middlewares},
     views::service::Service,
 };
@@ -312,7 +311,7 @@ async fn serve_last_known(
     };
     let Config { data_dir, run_dir, node_name, cluster_cidr, .. } = settings.config;
     let network =
-        netdata::last_known::LastKnown::new(settings.client, &data_dir.join("network"), &run_dir.join("network"));
+        shared::last_known::LastKnown::new(settings.client, &data_dir.join("network"), &run_dir.join("network"));
     network.restore(node_name, *cluster_cidr).await;
     if timeout(SYNC_TIMEOUT, services.usable()).await.is_err() {
         listeners.close_rebound();

@@ -28,7 +28,7 @@ use std::{
 
 use client::Client;
 use futures_util::{StreamExt, future::LocalBoxFuture, stream};
-use netdata::{Cidr, Dual};
+use api::net::{cidr::Cidr, ip_family::Dual};
 use nix::unistd::{dup2_stderr, dup2_stdout};
 use serde::{Deserialize, Serialize};
 use tokio::{

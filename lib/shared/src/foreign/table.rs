@@ -102,7 +102,7 @@ const TRAEFIK: Program = Program {
         (traefik("MiddlewareTCP"), "Use a LoadBalancer Service with loadBalancerSourceRanges"),
         (traefik("TraefikService"), "Use an HTTPRoute with weights or a RequestMirror filter"),
         (traefik("TLSStore"), "Use the servers' --ingress-default-certificate"),
-        (traefik("TLSOption"), crate::ingress::TLS_OPTIONS_EQUIVALENT),
+        (traefik("TLSOption"), super::TLS_OPTIONS_EQUIVALENT),
         (traefik("ServersTransport*"), BACKEND_TLS),
         (
             Annotation("Service", "traefik.ingress.kubernetes.io/service.sticky*|traefik.*/affinity"),

@@ -201,9 +201,3 @@ pub(super) fn quote(text: &str) -> String {
     const MAX_CHARS: usize = 100;
     format!("{:?}", text.chars().take(MAX_CHARS).collect::<String>())
 }
-
-/// Returns a pattern that matches exactly this text.
-pub(super) fn escape_pattern(text: &str) -> String {
-    let escape = |it: char| if r"\.+*?()|[]{}^$#&-~".contains(it) { format!("\\{it}") } else { it.to_string() };
-    text.chars().map(escape).collect()
-}

@@ -4,10 +4,7 @@ use super::{
     guards::{NGINX_PREFIX, harmless::intended_name},
     nginx_annotations::is_implemented,
 };
-use crate::foreign::matches;
-
-pub const TLS_OPTIONS_EQUIVALENT: &str = "The ingress always offers TLS 1.2 and 1.3. For client certificates, use \
-                                          nginx.ingress.kubernetes.io/auth-tls-secret";
+use crate::foreign::{TLS_OPTIONS_EQUIVALENT, matches};
 
 /// By a pattern for the annotation's name, without its prefix. The first row that matches applies.
 const EQUIVALENTS: &[(&str, &str)] = &[

@@ -18,10 +18,7 @@ use api::net::middleware;
 use client::Key;
 use k8s_openapi::{api::core::v1::Service, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 
-use self::{
-    harmless::{is_harmless, setting_name},
-    translations::translate,
-};
+use self::{harmless::is_harmless, translations::translate};
 use super::{
     acme::REQUEST_ANNOTATION,
     edits::quote,
@@ -29,10 +26,10 @@ use super::{
     equivalents::{counterpart, equivalent},
     nginx_annotations::is_implemented,
 };
-
-/// The annotation that lists, comma-separated, what nodes treat as absent: other annotations, Middlewares, and the
-/// directives of snippets. It takes names instead of a blanket `true`, so that a guard added later still fails closed.
-const IGNORE_ANNOTATIONS: &str = "ingress.minik8s.io/ignore-annotations";
+use crate::{
+    foreign::ingress_annotations::{IGNORE_ANNOTATIONS, setting_name},
+    views,
+};
 
 pub(super) const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
 pub(super) const TRAEFIK_PREFIX: &str = "traefik.ingress.kubernetes.io/";
@@ -117,6 +114,12 @@ pub fn service_guards(service: &Service) -> Vec<Unenforced> {
         }
     }
     guards.unenforced
+}
+
+/// Returns whether a cached Service has any [`service_guards`].
+pub fn has_access_restriction(service: &views::service::Service) -> bool {
+    let has_guards = |annotated: &Service| !service_guards(annotated).is_empty();
+    service.ingress_annotations.as_ref().is_some_and(|annotations| annotations.restricts_access(has_guards))
 }
 
 /// Parses `router.priority`. Zero stands for the default.

@@ -10,7 +10,7 @@ use std::{
 use crate::port_grant::Port;
 
 /// On a Node: its [`HostPort`]s, separated by commas. The node sets it.
-pub const ANNOTATION: &str = "minik8s.io/ingress-host-ports";
+pub const ANNOTATION: &str = crate::annotations::INGRESS_HOST_PORTS;
 
 /// Every node caches every Node. The longest entries then take a fifth of the room for annotations.
 const MAX_ENTRIES: usize = 256;

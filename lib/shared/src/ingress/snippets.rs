@@ -17,7 +17,7 @@ use self::{
 };
 use super::{
     edits::{
-        AccessRule, Block, Edits, HeaderChange, HeaderMode, RewriteFlag, Step, Template, escape_pattern, quote,
+        AccessRule, Block, Edits, HeaderChange, HeaderMode, RewriteFlag, Step, Template, quote,
         variable_header,
     },
     guards::{Cause, Skipped},
@@ -205,11 +205,11 @@ impl Reader {
         } else if let Some(pattern) = strip("~") {
             (Precedence::Pattern, pattern.to_owned())
         } else if let Some(path) = strip("=") {
-            (Precedence::Exact, format!("^{}$", escape_pattern(path)))
+            (Precedence::Exact, format!("^{}$", regex::escape(path)))
         } else if let Some(path) = strip("^~") {
-            (Precedence::PreferredPrefix(Reverse(path.len())), format!("^{}", escape_pattern(path)))
+            (Precedence::PreferredPrefix(Reverse(path.len())), format!("^{}", regex::escape(path)))
         } else if text.starts_with('/') {
-            (Precedence::Prefix(Reverse(text.len())), format!("^{}", escape_pattern(&text)))
+            (Precedence::Prefix(Reverse(text.len())), format!("^{}", regex::escape(&text)))
         } else {
             return Err("needs a path or a pattern".to_owned());
         };

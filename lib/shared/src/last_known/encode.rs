@@ -14,23 +14,19 @@ use k8s_openapi::api::{
 };
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
-use shared::{
-    ingress::hosts::JOURNAL_ANNOTATION,
+
+use crate::{
+    agent_ports::{PROGRAM_PORTS_ANNOTATION, WIREGUARD_ANNOTATION, WIREGUARD_KEY_ANNOTATION},
+    annotations::{HOST_OWNER_CHANGES, INGRESS_HOST_PORTS, NODE_IP_KEY, VXLAN_MODE, VXLAN_PEERS},
     load_balancer::FROM_POOL_CONDITION,
     network_policy::MANAGED_BY,
+    node_addresses, pod_network,
     port_grant::{self, REVIEWED_ANNOTATION},
     views::{
         endpoint_slice::{Endpoint, EndpointSlice, EndpointState, GATEWAY_MANAGER, HEADLESS, SELECTOR_MANAGER},
-        service::{Protocol, SCHEME_ANNOTATION, Service, ServiceKind, TrafficPolicy},
+        service::{Protocol, Service, ServiceKind, TrafficPolicy},
     },
 };
-
-use crate::podnet::{node_addresses, vxlan, wireguard};
-
-/// The annotation written for a Service with `has_access_restriction`, that is, with an access-restricting annotation of
-/// another ingress controller. The cache does not keep which annotation it was, and any of them decodes to the same
-/// flag.
-const ANY_INGRESS_GUARD: &str = "traefik.ingress.kubernetes.io/service.middlewares";
 
 #[derive(Default, Serialize)]
 pub struct State {
@@ -98,8 +94,7 @@ impl Encode for Service {
         let affinity = self.affinity_seconds.map(|seconds| json!({"clientIP": {"timeoutSeconds": seconds}}));
         let metadata = json!({"namespace": self.identity.key.namespace, "name": self.identity.key.name, "ownerReferences": owner,
             "labels": {SERVICE_PROXY_NAME_LABEL: self.has_other_proxy.then_some("")},
-            "annotations": {ANY_INGRESS_GUARD: self.has_access_restriction.then_some("unenforced"),
-                SCHEME_ANNOTATION: self.scheme}});
+            "annotations": self.ingress_annotations.as_ref().map(|annotations| annotations.values())});
         // The cache keeps neither invalid ranges nor the class. Any such value decodes to the same flag.
         let source_ranges = if self.admits_no_client { json!(["invalid"]) } else { json!(self.source_ranges) };
         let has_class = self.kind == ServiceKind::LoadBalancer && !self.has_built_in_load_balancer;
@@ -159,8 +154,9 @@ impl Encode for Endpoint {
 
 impl Encode for Namespace {
     fn encode(&self) -> Value {
+        // Without the first, an agent serves `externalIPs` that have no grant.
         let names =
-            [REVIEWED_ANNOTATION, ENCRYPT_PUBLIC_TRAFFIC_ANNOTATION, api::components::ANNOTATION, JOURNAL_ANNOTATION];
+            [REVIEWED_ANNOTATION, ENCRYPT_PUBLIC_TRAFFIC_ANNOTATION, api::components::ANNOTATION, HOST_OWNER_CHANGES];
         let annotations: Value =
             names.into_iter().filter_map(|name| Some((name, object::annotation(self, name)?))).collect();
         json!({"metadata": {"name": self.metadata.name, "labels": self.metadata.labels, "annotations": annotations}})
@@ -171,18 +167,18 @@ impl Encode for Node {
     fn encode(&self) -> Value {
         let spec = self.spec.as_ref().map(|spec| json!({"podCIDR": spec.pod_cidr, "podCIDRs": spec.pod_cidrs}));
         let status = self.status.as_ref().map(|status| {
-            let features = wireguard::selection::published_key(self).map(|_| [wireguard::plan::FEATURE]);
+            let features = pod_network::published_key(self).map(|_| [pod_network::WIREGUARD_FEATURE]);
             json!({"addresses": status.addresses, "declaredFeatures": features})
         });
         let annotations = [
             node_addresses::ANNOTATION,
-            wireguard::plan::ANNOTATION,
-            wireguard::plan::KEY_ANNOTATION,
-            wireguard::challenge::ANNOTATION,
-            vxlan::MODE_ANNOTATION,
-            vxlan::PEERS_ANNOTATION,
-            shared::ingress::host_ports::ANNOTATION,
-            shared::agent_ports::PROGRAM_PORTS_ANNOTATION,
+            WIREGUARD_ANNOTATION,
+            WIREGUARD_KEY_ANNOTATION,
+            NODE_IP_KEY,
+            VXLAN_MODE,
+            VXLAN_PEERS,
+            INGRESS_HOST_PORTS,
+            PROGRAM_PORTS_ANNOTATION,
         ];
         let annotations: Value = annotations.into_iter().map(|name| (name, object::annotation(self, name))).collect();
         // The age decides between two nodes with the same address.
@@ -227,15 +223,15 @@ mod tests {
 
     #[test]
     fn node_keeps_its_age_and_the_ports_that_the_ingress_needs() {
-        let annotations = json!({shared::ingress::host_ports::ANNOTATION: "80",
-            shared::agent_ports::PROGRAM_PORTS_ANNOTATION: "22"});
+        let annotations = json!({INGRESS_HOST_PORTS: "80",
+            PROGRAM_PORTS_ANNOTATION: "22"});
         let metadata = json!({"name": "a", "creationTimestamp": "2026-01-01T00:00:00Z", "annotations": annotations});
         assert_round_trip::<Node>(json!({"metadata": metadata}));
     }
 
     #[test]
     fn namespace_keeps_the_journal_of_host_owners() {
-        assert_round_trip::<Namespace>(json!({"metadata": {"name": "n", "annotations": {JOURNAL_ANNOTATION: "[]"}}}));
+        assert_round_trip::<Namespace>(json!({"metadata": {"name": "n", "annotations": {HOST_OWNER_CHANGES: "[]"}}}));
     }
 
     #[test]
@@ -243,7 +239,7 @@ mod tests {
         let owner = json!({"apiVersion": format!("{GROUP}/v1"), "kind": "Gateway", "name": "g", "uid": "u", "controller": true});
         let metadata = json!({"namespace": "n", "name": "web", "labels": {SERVICE_PROXY_NAME_LABEL: "x"},
             "ownerReferences": [owner],
-            "annotations": {"konghq.com/plugins": "key-auth"}});
+            "annotations": {"konghq.com/plugins": "key-auth", crate::views::service::SCHEME_ANNOTATION: "h2c"}});
         let condition = json!({"type": FROM_POOL_CONDITION, "status": "True", "reason": "A", "message": "192.0.2.7",
             "lastTransitionTime": "2020-01-01T00:00:00Z"});
         let conditions = [condition, super::condition(port_grant::CONDITION, "TCP/80 at nodes,192.0.2.1".to_owned())];

@@ -11,8 +11,8 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::Deserialize;
 
 use crate::{
+    foreign::ingress_annotations::IngressAnnotations,
     gateway,
-    ingress::service_guards,
     load_balancer::{self, SourceRanges},
     port_grant::Grant,
 };
@@ -64,8 +64,8 @@ pub struct Service {
     pub publishes_not_ready_addresses: bool,
     /// Whether a label assigns it to another service proxy.
     pub has_other_proxy: bool,
-    /// Whether it has an annotation that restricts access through Ingresses, which nodes cannot enforce.
-    pub has_access_restriction: bool,
+    /// They may restrict access through Ingresses in a way that nodes cannot enforce.
+    pub ingress_annotations: Option<Box<IngressAnnotations>>,
     /// The value of [`SCHEME_ANNOTATION`].
     pub scheme: Option<Box<str>>,
     /// The UID of the Gateway that owns this Service.
@@ -198,7 +198,7 @@ impl From<full::Service> for Service {
             has_traffic_distribution: spec.traffic_distribution.is_some(),
             publishes_not_ready_addresses: spec.publish_not_ready_addresses == Some(true),
             has_other_proxy: object::label(&full, SERVICE_PROXY_NAME_LABEL).is_some(),
-            has_access_restriction: !service_guards(&full).is_empty(),
+            ingress_annotations: IngressAnnotations::of(&full.metadata).map(Box::new),
             scheme: object::annotation(&full, SCHEME_ANNOTATION).map(Box::from),
             gateway: gateway::owner_uid(&full).map(Box::from),
         }

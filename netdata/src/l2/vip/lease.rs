@@ -6,9 +6,8 @@
 use std::{net::IpAddr, time::Duration};
 
 use api::net::ip_family::Family;
-use rtnetlink::packet_route::address::{
-    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressScope, CacheInfo,
-};
+use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressScope, CacheInfo};
+pub use shared::link_monitor::is_lease;
 
 use crate::{
     error::{Error, Result},
@@ -37,11 +36,4 @@ pub async fn end(links: &Links, ip: IpAddr) -> Result<()> {
         return Ok(());
     }
     links.remove_host_address(ip).await
-}
-
-/// Whether an address is such a lease, and so not one of the host's own.
-pub fn is_lease(AddressMessage { header, .. }: &AddressMessage) -> bool {
-    header.index == LOOPBACK_INDEX
-        && header.flags.contains(AddressHeaderFlags::Deprecated)
-        && !header.flags.contains(AddressHeaderFlags::Permanent)
 }

@@ -15,7 +15,7 @@ use super::{node_ips::Claim, plan::Key};
 
 /// On each Node that has a WireGuard key: the `Identity` of its [`Signer`]. An agent that answers no challenges sets
 /// none. See `api::release_0_3_0`.
-pub const ANNOTATION: &str = "minik8s.io/node-ip-key";
+pub const ANNOTATION: &str = shared::annotations::NODE_IP_KEY;
 
 /// Begins a challenge. Neither WireGuard nor VXLAN accepts a packet that begins so.
 pub const MAGIC: [u8; 4] = *b"MK8?";

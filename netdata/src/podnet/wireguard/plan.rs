@@ -24,7 +24,7 @@ pub const KEY_ANNOTATION: &str = shared::agent_ports::WIREGUARD_KEY_ANNOTATION;
 /// In `status.declaredFeatures`: the agent maintains [`KEY_ANNOTATION`], and accepts pods at its node IPs through the
 /// tunnel. Unlike an annotation, it is removed by the first status of an agent that does not know it. See
 /// `api::release_0_3_0`.
-pub const FEATURE: &str = "WireGuardToNodeIPs";
+pub const FEATURE: &str = shared::pod_network::WIREGUARD_FEATURE;
 
 /// A public key.
 pub type Key = [u8; 32];

@@ -20,12 +20,13 @@ use api::{
 };
 use client::{Cache, object};
 use k8s_openapi::api::core::v1::{Namespace, Node};
+pub use shared::pod_network::published_key;
 use shared::port_grant::SYSTEM_NAMESPACE;
 
 use super::{
     challenge,
     node_ips::{Claim, Claimant, Claims, NodeIps},
-    plan::{ANNOTATION, FEATURE, Identity, KEY_ANNOTATION},
+    plan::{ANNOTATION, Identity},
 };
 use crate::podnet::{
     node_addresses,
@@ -204,12 +205,6 @@ fn accepts_pods_at_node_ip(node: &Node) -> bool {
     object::annotation(node, ANNOTATION).is_some() && published_key(node).is_some()
 }
 
-/// Returns a node's [`KEY_ANNOTATION`], unless a rollback has left it to a release that does not maintain it.
-pub fn published_key(node: &Node) -> Option<&str> {
-    let features = node.status.as_ref()?.declared_features.as_ref()?;
-    object::annotation(node, KEY_ANNOTATION).filter(|_| features.iter().any(|name| name == FEATURE))
-}
-
 fn internal_ips(node: &Node) -> impl Iterator<Item = IpAddr> {
     [Family::V4, Family::V6].into_iter().filter_map(|family| routes::internal_ip(node, family))
 }
@@ -228,6 +223,7 @@ mod tests {
     use serde_json::{Value, from_value, json};
 
     use super::*;
+    use crate::podnet::wireguard::plan::{FEATURE, KEY_ANNOTATION};
 
     /// Builds a node from words: its node IPs with their prefix lengths, `+` and another address of its machine, and
     /// `--vxlan`, `--wireguard`, `old` for an agent without the feature, `rolled-back` to one, or `keyless`.

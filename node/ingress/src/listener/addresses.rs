@@ -4,14 +4,16 @@
 
 use std::{future::pending, net::IpAddr, str::FromStr};
 
-use api::net::cidr::source_range;
-use netdata::{
-    Cidr, Dual, Family,
-    host::monitor,
-    names::{DEV_LINK_PREFIX, LINK_PREFIX},
+use api::net::{
+    cidr::{Cidr, source_range},
+    ip_family::{Dual, Family},
 };
 use nix::ifaddrs::getifaddrs;
 use serde::{Deserialize, Serialize};
+use shared::{
+    link_monitor,
+    pod_network::{DEV_LINK_PREFIX, LINK_PREFIX},
+};
 use tokio::{sync::mpsc, time::sleep};
 
 use crate::{Config, DEBOUNCE, upstream::nodes::LocalAddresses};
@@ -73,7 +75,7 @@ pub struct OtherAddresses<'a> {
 
 impl<'a> OtherAddresses<'a> {
     pub fn watch(config: &'a Config) -> OtherAddresses<'a> {
-        let changes = monitor::subscribe([Family::V4, Family::V6].into_iter(), |_| true);
+        let changes = link_monitor::subscribe([Family::V4, Family::V6].into_iter(), |_| true);
         OtherAddresses { config, current: LocalAddresses::default(), changes, is_outdated: false }
     }
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures_util::FutureExt;
-use netdata::Dual;
+use api::net::ip_family::Dual;
 use nix::sys::socket::{Backlog, SockType, getsockopt, listen, sockopt};
 use tokio::{
     net::{TcpListener, UdpSocket},

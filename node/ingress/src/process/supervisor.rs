@@ -11,8 +11,7 @@ use std::{
 use client::{Client, Heartbeat};
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use netdata::failure_detector::AvoidedNodes;
-use shared::{ingress::is_served, views::service::Service};
+use shared::{avoided_nodes::AvoidedNodes, ingress::is_served, views::service::Service};
 use tokio::{process::Command, sync::watch, time::sleep};
 use utils::Backoff;
 

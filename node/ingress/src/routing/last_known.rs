@@ -1,5 +1,5 @@
 //! The objects that the routing table was last built from, saved for a start without an API server. Services,
-//! EndpointSlices and Namespaces are not among them: [`netdata::last_known`] preloads their shared caches.
+//! EndpointSlices and Namespaces are not among them: [`shared::last_known`] preloads their shared caches.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 

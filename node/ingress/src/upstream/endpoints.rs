@@ -19,10 +19,9 @@ use std::{
 };
 
 use client::{Cache, Client, Key};
-use netdata::failure_detector::AvoidedNodes;
 use parking_lot::RwLock;
-use shared::{
-    ingress::BackendProtocol,
+use shared::{avoided_nodes::AvoidedNodes, 
+    ingress::{BackendProtocol, has_access_restriction},
     views::{
         endpoint_slice::{Endpoint, EndpointSlice, EndpointState},
         service::{self, Service, ServiceKind},
@@ -197,7 +196,7 @@ impl BackendResolver {
     fn service(&self, to: &Target) -> Result<Arc<Service>, ProxyError> {
         let service = self.services.by_key(&to.service).ok_or(ProxyError::BackendNotFound)?;
         // The Service has an annotation that restricts access (a guard), which this proxy cannot enforce.
-        if to.is_ingress_backend && service.has_access_restriction {
+        if to.is_ingress_backend && has_access_restriction(&service) {
             return Err(ProxyError::UnenforceableRestriction);
         }
         Ok(service)

@@ -122,7 +122,7 @@ mod tests {
         rr::{RData, Record, rdata::A},
     };
     use k8s_openapi::api::core::v1::Node;
-    use netdata::podnet::node_addresses::ANNOTATION;
+    use shared::node_addresses::ANNOTATION;
     use serde_json::{from_value, json};
     use tokio::net::UdpSocket;
 

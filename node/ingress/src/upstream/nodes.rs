@@ -11,12 +11,13 @@ use std::{
 use api::pod::is_terminal;
 use client::{Cache, Client, ListParams, Patch, object};
 use k8s_openapi::api::core::v1::{ContainerPort, Node, Pod};
-use netdata::podnet::{host_ports, ipam, node_addresses, routes};
 use parking_lot::RwLock;
 use serde_json::json;
 use shared::{
     agent_ports::program_ports,
+    host_ports,
     ingress::host_ports::{self as published, HostPort},
+    node_addresses, pod_network,
     port_grant::Port,
 };
 use tokio::time::sleep;
@@ -191,8 +192,8 @@ fn status_addresses(node: &Node) -> Vec<String> {
 
 /// Returns the addresses of a node's bridge and tunnel device.
 fn pod_network_addresses(node: &Node) -> Vec<String> {
-    let Some(cidrs) = routes::pod_cidrs(node) else { return Vec::new() };
-    let gateways = ipam::gateways(cidrs);
+    let Some(cidrs) = pod_network::pod_cidrs(node) else { return Vec::new() };
+    let gateways = pod_network::gateways(cidrs);
     gateways.iter().chain(cidrs.iter().map(|cidr| cidr.base())).map(|ip| ip.to_string()).collect()
 }
 

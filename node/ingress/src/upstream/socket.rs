@@ -2,7 +2,8 @@
 
 use std::{io, net::SocketAddr, os::fd::AsFd};
 
-use netdata::{Family, policy::ingress_peer::SOCKET_PRIORITY};
+use api::net::ip_family::Family;
+use shared::pod_network::SOCKET_PRIORITY;
 use nix::{
     errno::Errno,
     sys::socket::{setsockopt, sockopt},

@@ -17,28 +17,6 @@ use crate::{
     spelling::edit_distance,
 };
 
-/// A prefix with one of these belongs to an ingress controller. That includes a misspelled or a custom one.
-const CONTROLLERS: &[&str] = &[
-    "apisix",
-    "bunkerweb",
-    "contour",
-    "f5.com",
-    "haproxy",
-    "higress",
-    "ingress",
-    "konghq",
-    "nginx",
-    "ngrok",
-    "traefik",
-    "tyk.io",
-    "zalando",
-];
-
-/// The prefixes of other programs that have such a word.
-const OTHER_PROGRAMS: &str = "*minik8s.io|*cattle.io|*cert-manager.io|*stakater.com|*argoproj.io|external-dns.*|\
-    ingressclass.*|ingress.operator.openshift.io|ingress-dashboard*|ingress-monitor*|ingressmonitor*|acid.zalando.org|\
-    mesh.traefik.io|*nsm.nginx.com";
-
 /// Names that are harmless with any value.
 const NAMES: &[&str] = &[
     // Timeouts, buffers and connections.
@@ -133,16 +111,7 @@ const WORDS_OF_INTENT: &str = "*auth|authent*|authori*|allowlist*|whitelist*|den
 /// Two edits cover a swap of two letters.
 const MAX_TYPOS: usize = 2;
 
-/// Returns the name without its prefix, if the annotation is for an ingress controller.
-pub fn setting_name(annotation: &str) -> Option<&str> {
-    let Some((prefix, name)) = annotation.split_once('/').or_else(|| annotation.split_once("kubernetes.io.")) else {
-        return annotation.starts_with("traefik.").then_some(annotation);
-    };
-    let is_controller = CONTROLLERS.iter().any(|word| prefix.contains(word)) && !matches(OTHER_PROGRAMS, prefix);
-    is_controller.then_some(name)
-}
-
-/// `name` is the annotation's [`setting_name`].
+/// `name` is the annotation's name without its prefix.
 pub fn is_harmless(annotation: &str, name: &str, value: &str) -> bool {
     let name = name.to_ascii_lowercase();
     if annotation.starts_with(NGINX_PREFIX) && !NGINX_OTHERS.contains(&name.as_str()) {

@@ -125,5 +125,6 @@ fn only_what_a_controller_reads_closes_a_service() {
     ] {
         let service = Service { metadata: metadata(name, value), ..Service::default() };
         assert_eq!(!service_guards(&service).is_empty(), is_closed, "{name}");
+        assert_eq!(has_access_restriction(&service.into()), is_closed, "{name} in the cache");
     }
 }

@@ -4,12 +4,13 @@ use api::net::cidr::source_range;
 
 use super::{
     NGINX_PREFIX,
-    harmless::{is_off, setting_name},
+    harmless::is_off,
 };
 use crate::ingress::nginx_annotations::{
     traffic::{RATE_PERIOD, RATE_REQUESTS},
     values::{haproxy_duration, list, number, size},
 };
+use crate::foreign::ingress_annotations::setting_name;
 
 /// The controllers whose `ssl-redirect` also applies to a host without an entry in `spec.tls`.
 const ALWAYS_REDIRECTING: [&str; 3] = ["haproxy.org/", "haproxy.com/", "alb.ingress.kubernetes.io/"];

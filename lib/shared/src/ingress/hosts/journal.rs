@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use super::namespace_annotation;
 
 /// On [`JOURNAL_NAMESPACE`]: a [`Journal`], as JSON.
-pub const JOURNAL_ANNOTATION: &str = "minik8s.io/host-owner-changes";
+pub const JOURNAL_ANNOTATION: &str = crate::annotations::HOST_OWNER_CHANGES;
 
 /// It cannot be deleted, all nodes watch it, and it has no large annotation that each write would repeat.
 pub const JOURNAL_NAMESPACE: &str = "kube-node-lease";

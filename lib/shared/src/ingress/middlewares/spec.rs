@@ -16,7 +16,7 @@ use super::headers;
 use crate::ingress::{
     Annotations, Auth, AuthServer, AuthUrl, BasicAuth, ForwardAuth, RateLimits, TokenBucket, UsersFormat,
     compress::Compress,
-    edits::{AccessRule, Block, Step, escape_pattern, quote},
+    edits::{AccessRule, Block, Step, quote},
     nginx_annotations::{access::challenge, values::auth_url},
 };
 
@@ -126,7 +126,7 @@ impl<'a> Translation<'a> {
             }
             "stripPrefix" => {
                 only_fields(options, &["prefixes", "forceSlash"])?;
-                let pattern = pattern(&prefix_pattern(strings(options, "prefixes").map(escape_pattern)))?;
+                let pattern = pattern(&prefix_pattern(strings(options, "prefixes").map(regex::escape)))?;
                 Ok(Step::StripPrefix { pattern, leaves_slash: is_true(options, "forceSlash") })
             }
             "stripPrefixRegex" => {

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use netdata::failure_detector::AvoidedNodes;
+use shared::avoided_nodes::AvoidedNodes;
 use tokio::sync::watch;
 
 use super::{BackendResolver, find_port};

@@ -16,7 +16,7 @@ use std::{
 use api::{meta, net::gateway::Objects};
 use client::{Cache, Client, Key};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
-use netdata::Cidr;
+use api::net::cidr::Cidr;
 use parking_lot::RwLock;
 use shared::{
     ingress::host_ports::HostPort,

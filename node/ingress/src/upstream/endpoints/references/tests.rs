@@ -2,7 +2,7 @@ use api::net::gateway;
 use bytes::Bytes;
 use client::{Transport, transport::ResponseFuture};
 use k8s_openapi::api::core::v1::Node;
-use netdata::podnet::node_addresses::ANNOTATION;
+use shared::node_addresses::ANNOTATION;
 use serde_json::{Value, from_value, json};
 use shared::{
     agent_ports::PROGRAM_PORTS_ANNOTATION,
