@@ -58,20 +58,27 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
         | Route::TokenKeys
         | Route::Snapshot
         | Route::Manifests
+        | Route::RestoreManifests
         | Route::Encryption
         | Route::RotateEncryption
         | Route::Signing
         | Route::RotateSigning
         | Route::Certificates
+        | Route::RevokeCertificates
         | Route::Ca
+        | Route::RotateCa
         | Route::SigningKey { .. }
         | Route::Settings
         | Route::Status
-        | Route::Server { .. }
+        | Route::PromoteServer { .. }
+        | Route::UpdateServer { .. }
+        | Route::RemoveServer { .. }
         | Route::Tokens
+        | Route::CreateToken
         | Route::RotateToken
         | Route::Token { .. }
         | Route::Upgrade
+        | Route::ReplaceUpgrade
         | Route::UpgradeSync
         | Route::UploadBinary { .. }
         | Route::ControlStream

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use api::cluster_api::Settings;
 use axum::body::Body;
-use http::{Request, Response, StatusCode, header};
+use http::{HeaderMap, Request, Response, StatusCode, header};
 use kinds::{kind::SubresourceAction, status::Status};
 use serde_json::json;
 
@@ -13,6 +13,7 @@ use crate::{
     admission::dispatcher,
     aggregator,
     app::App,
+    authn::{TokenOptions, signing_keys::SigningKeys},
     authz,
     cluster::{join_tokens, manifests, members, node_join, raft_transport, shared_secrets, snapshot, status, upgrade},
     egress::{node::pod_streams, proxy},
@@ -42,6 +43,7 @@ mod token_request;
 mod watch;
 mod write;
 
+/// Calls the handler of `route`. Routing has already checked the method.
 pub async fn handle(
     app: Arc<App>,
     identity: Arc<Identity>,
@@ -61,26 +63,14 @@ pub async fn handle(
         Route::Metrics => Ok(prometheus::metrics(&app, header_text(headers, header::ACCEPT)).await),
         Route::Version => Ok(response::value(StatusCode::OK, form, &version())),
         Route::Issuer | Route::TokenKeys if !app.authn.tokens.serves_discovery() => Err(Status::no_such_resource()),
-        Route::Issuer => Ok(response::value(
-            StatusCode::OK,
-            form,
-            &json!({
-            "issuer": app.authn.tokens.issuer,
-            "jwks_uri": app.authn.tokens.jwks_uri.clone()
-                .unwrap_or_else(|| format!("{}/openid/v1/jwks", app.cluster.url())),
-            "response_types_supported": ["id_token"],
-            "subject_types_supported": ["public"], "id_token_signing_alg_values_supported": ["ES256"]}),
-        )),
-        Route::TokenKeys => {
-            let keys = json!({"keys": app.authn.signing_keys.ring()?.to_json()}).to_string();
-            Ok(response::bytes(StatusCode::OK, "application/jwk-set+json", keys))
-        }
+        Route::Issuer => Ok(response::value(StatusCode::OK, form, &issuer(&app.authn.tokens, &app.cluster.url()))),
+        Route::TokenKeys => token_keys(&app.authn.signing_keys),
         Route::CaCerts => shared_secrets::ca_certificate(&app, &query).await,
         Route::Join => node_join::join(&app, &identity, request).await,
         Route::ControlStream => app.egress.tunnels.open_control_stream(&identity, app.lifecycle.stop.clone()),
         Route::TunnelConnection { dial_id } => app.egress.tunnels.accept_connection(&identity, dial_id, request),
         Route::Snapshot => snapshot::respond(&app.storage, &app.cluster).await,
-        Route::Manifests if request.method() == http::Method::PUT => {
+        Route::RestoreManifests => {
             Box::pin(manifests::archive::restore(&app.cluster, &query, request.into_body())).await
         }
         Route::Manifests => Box::pin(manifests::archive::download(&app.cluster, &query, headers)).await,
@@ -89,28 +79,21 @@ pub async fn handle(
         Route::Signing => signing_keys::status(&app.storage, &app.authn).await,
         Route::RotateSigning => signing_keys::rotate(&app.storage, &app.authn).await,
         Route::SigningKey { id } => signing_keys::forget(&app.storage, &app.authn, &id).await,
-        Route::Certificates if request.method() == http::Method::POST => {
+        Route::RevokeCertificates => {
             Box::pin(revocation::revoke(&app, &identity, request)).await
         }
         Route::Certificates => revocation::list(&app).await,
-        Route::Ca if request.method() == http::Method::POST => Box::pin(rotation::step(&app, request)).await,
+        Route::RotateCa => Box::pin(rotation::step(&app, request)).await,
         Route::Ca => rotation::status(&app).await,
         Route::NodeTrust => confirmations::sync_node(&app, &identity, request).await,
         Route::IngressSecrets => ingress_secrets::check(&app, request).await,
-        Route::Settings => {
-            let settings = serde_json::to_value(settings(&app)).map_err(Status::internal)?;
-            Ok(response::value(StatusCode::OK, form, &settings))
-        }
+        Route::Settings => settings(&app, form),
         Route::Status => status::respond(&app, headers).await,
         Route::Servers => members::join(&app, &identity, request).await,
-        Route::Server { member: member_ref } if request.method() == http::Method::POST => {
-            members::promote(&app.cluster, &member_ref).await
-        }
-        Route::Server { member: member_ref } if request.method() == http::Method::PUT => {
-            members::update_address(&app.cluster, &member_ref, request).await
-        }
-        Route::Server { member: member_ref } => members::remove(&app.cluster, &member_ref).await,
-        Route::Tokens if request.method() == http::Method::POST => join_tokens::create(&app, request).await,
+        Route::PromoteServer { member } => members::promote(&app.cluster, &member).await,
+        Route::UpdateServer { member } => members::update_address(&app.cluster, &member, request).await,
+        Route::RemoveServer { member } => members::remove(&app.cluster, &member).await,
+        Route::CreateToken => join_tokens::create(&app, request).await,
         Route::Tokens => join_tokens::list(&app.storage).await,
         Route::RotateToken => join_tokens::rotate(&app).await,
         Route::Token { id } => join_tokens::remove(&app.storage, &id).await,
@@ -124,7 +107,7 @@ pub async fn handle(
         Route::TrashPurge => Box::pin(trash::handlers::purge(&app, &identity, request)).await,
         Route::TrashReplication => Box::pin(replication::respond(&app, &app.trash.log, request)).await,
         Route::Observations => Box::pin(observations::respond(&app, &identity, &query)).await,
-        Route::Upgrade if request.method() == http::Method::PUT => {
+        Route::ReplaceUpgrade => {
             Box::pin(upgrade::update(&app.storage, request)).await
         }
         Route::Upgrade => Box::pin(upgrade::get(&app.storage)).await,
@@ -153,18 +136,21 @@ pub async fn handle(
             None => discovery::openapi(&app.kinds, &app.caches, document, headers).await,
         },
         Route::Resource(target) => {
-            let accept = header_text(headers, header::ACCEPT);
-            let is_proxied = target.is_proxied();
-            let protobuf = if target.kind.schema.crd_schema.is_some() {
-                ProtobufSupport::Missing
-            } else {
-                ProtobufSupport::Available
-            };
-            let form = if is_proxied { form } else { negotiation::response(accept, indent, protobuf)? };
+            let form = resource_form(&target, headers, form)?;
             let (parts, body) = request.into_parts();
             Box::pin(resource(RequestContext { app, identity, target, query, form, parts, body })).await
         }
     }
+}
+
+/// Negotiates the form of a resource's response. A proxied request keeps `default`: its `Accept` is for the backend.
+fn resource_form(target: &RequestInfo, headers: &HeaderMap, default: Form) -> Result<Form, Status> {
+    if target.is_proxied() {
+        return Ok(default);
+    }
+    let is_custom_resource = target.kind.schema.crd_schema.is_some();
+    let protobuf = if is_custom_resource { ProtobufSupport::Missing } else { ProtobufSupport::Available };
+    negotiation::response(header_text(headers, header::ACCEPT), default.indent, protobuf)
 }
 
 async fn resource(context: RequestContext) -> Result<Response<Body>, Status> {
@@ -214,17 +200,35 @@ async fn dispatch(context: RequestContext) -> Result<Response<Body>, Status> {
     }
 }
 
+/// The OIDC discovery document of service account tokens.
+fn issuer(tokens: &TokenOptions, server_url: &str) -> serde_json::Value {
+    json!({
+        "issuer": tokens.issuer,
+        "jwks_uri": tokens.jwks_uri.clone().unwrap_or_else(|| format!("{server_url}/openid/v1/jwks")),
+        "response_types_supported": ["id_token"],
+        "subject_types_supported": ["public"],
+        "id_token_signing_alg_values_supported": ["ES256"],
+    })
+}
+
+/// Responds with the JWKS of service account tokens.
+fn token_keys(keys: &SigningKeys) -> Result<Response<Body>, Status> {
+    let jwks = json!({"keys": keys.ring()?.to_json()}).to_string();
+    Ok(response::bytes(StatusCode::OK, "application/jwk-set+json", jwks))
+}
+
 /// Reports security-relevant settings, for `minik8s check`.
-fn settings(app: &App) -> Settings {
+fn settings(app: &App, form: Form) -> Result<Response<Body>, Status> {
     let plugins = app.admission.plugin_config.current();
     let has_issuers = !app.authn.config_file.current().has_no_issuers();
-    Settings {
+    let settings = Settings {
         user_authentication: has_issuers || app.authn.token_webhook.current().is_configured(),
         event_rate_limit: !plugins.event_rate_limits.is_empty(),
         audit: app.audit.describe(),
         pod_security: plugins.pod_security.defaults.enforce.to_string(),
         etcd: app.cluster.etcd_urls.clone(),
-    }
+    };
+    Ok(response::value(StatusCode::OK, form, &serde_json::to_value(settings).map_err(Status::internal)?))
 }
 
 /// The `/version` response. Clients compare `major` and `minor` with their own.

@@ -12,6 +12,7 @@ use kinds::{
 
 use crate::request::query::{Query, decode};
 
+/// What a request asks for. Its method is decided here, so a handler need not look at it.
 #[derive(Debug, PartialEq)]
 pub enum Route {
     /// `/`: the list of paths.
@@ -35,8 +36,9 @@ pub enum Route {
     },
     /// A cluster snapshot.
     Snapshot,
-    /// Saves or restores a server's manifests directory.
+    /// Saves a server's manifests directory.
     Manifests,
+    RestoreManifests,
     /// The status of encryption at rest.
     Encryption,
     RotateEncryption,
@@ -47,10 +49,13 @@ pub enum Route {
     SigningKey {
         id: String,
     },
-    /// Lists or revokes client certificates.
+    /// Lists client certificates.
     Certificates,
-    /// Reports or advances a CA rotation.
+    RevokeCertificates,
+    /// The status of a CA rotation.
     Ca,
+    /// Advances a CA rotation.
+    RotateCa,
     /// Gives a node the trusted CAs and the revocations.
     NodeTrust,
     /// Tells a node which Secrets of its ingress have not changed.
@@ -61,12 +66,19 @@ pub enum Route {
     Status,
     /// Adds a server.
     Servers,
-    /// Removes, promotes or updates a server.
-    Server {
+    PromoteServer {
         member: String,
     },
-    /// Lists or creates join tokens.
+    /// Changes a server's address.
+    UpdateServer {
+        member: String,
+    },
+    RemoveServer {
+        member: String,
+    },
+    /// Lists join tokens.
     Tokens,
+    CreateToken,
     /// Rotates the permanent join token.
     RotateToken,
     /// Revokes a join token.
@@ -92,8 +104,9 @@ pub enum Route {
     TrashReplication,
     /// What servers and nodes have observed about pods, for the doctor.
     Observations,
-    /// Reads or replaces the cluster's upgrade.
+    /// Reads the cluster's upgrade.
     Upgrade,
+    ReplaceUpgrade,
     /// Takes a machine's report, and returns its order.
     UpgradeSync,
     UploadBinary {
@@ -295,7 +308,7 @@ pub fn parse(catalog: &Catalog, method: &Method, path: &str, query: &Query) -> R
         [".well-known", "openid-configuration"] => Route::Issuer,
         ["openid", "v1", "jwks"] => Route::TokenKeys,
         ["cacerts"] => Route::CaCerts,
-        ["minik8s", ..] => minik8s_route(method, path).ok_or_else(Status::no_such_resource)?,
+        ["minik8s", ..] => return minik8s_route(method, path),
         ["openapi", "v2"] => Route::Swagger,
         ["openapi", "v3"] => Route::OpenApiIndex,
         ["openapi", "v3", ref document @ ..] => Route::OpenApi { document: document.join("/") },
@@ -312,33 +325,13 @@ pub fn parse(catalog: &Catalog, method: &Method, path: &str, query: &Query) -> R
         ["apis", group, version, ref rest @ ..] => resource(catalog, method, group, version, rest, query)?,
         _ => return Err(Status::no_such_resource()),
     };
-    let allowed: &[Method] = match route {
-        Route::Resource(_) | Route::Remote(_) => return Ok(route),
-        Route::Join
-        | Route::TunnelConnection { .. }
-        | Route::Review(_)
-        | Route::RotateEncryption
-        | Route::RotateSigning
-        | Route::NodeTrust
-        | Route::IngressSecrets
-        | Route::RotateToken
-        | Route::Servers
-        | Route::Raft
-        | Route::HistoryReplication
-        | Route::TrashRead
-        | Route::TrashPurge
-        | Route::TrashReplication
-        | Route::UpgradeSync
-        | Route::RaftSnapshot => &[Method::POST],
-        Route::Upgrade => &[Method::GET, Method::HEAD, Method::PUT],
-        Route::Manifests => &[Method::GET, Method::PUT],
-        Route::UploadBinary { .. } => &[Method::PUT],
-        Route::Server { .. } => &[Method::DELETE, Method::POST, Method::PUT],
-        Route::Token { .. } | Route::SigningKey { .. } => &[Method::DELETE],
-        Route::Tokens | Route::Certificates | Route::Ca => &[Method::GET, Method::HEAD, Method::POST],
-        _ => &[Method::GET, Method::HEAD],
+    let is_allowed = match route {
+        // Their verb comes from the method.
+        Route::Resource(_) | Route::Remote(_) => true,
+        Route::Review(_) => method == Method::POST,
+        _ => is_read(method),
     };
-    if allowed.contains(method) { Ok(route) } else { Err(method_not_allowed()) }
+    if is_allowed { Ok(route) } else { Err(method_not_allowed()) }
 }
 
 fn remote_info(
@@ -365,58 +358,79 @@ fn health(endpoint: &'static str, check: &[&str]) -> Route {
     Route::Health(HealthCheck { endpoint, check: check.join("/") })
 }
 
-/// Routes minik8s's own paths.
-fn minik8s_route(method: &Method, path: &str) -> Option<Route> {
-    Some(match path {
-        paths::JOIN => Route::Join,
-        paths::REVERSE_TUNNEL => Route::ControlStream,
-        paths::SNAPSHOT => Route::Snapshot,
-        paths::MANIFESTS => Route::Manifests,
-        paths::ENCRYPTION => Route::Encryption,
-        paths::ROTATE_ENCRYPTION => Route::RotateEncryption,
-        paths::SIGNING => Route::Signing,
-        paths::ROTATE_SIGNING => Route::RotateSigning,
-        paths::CERTIFICATES => Route::Certificates,
-        paths::CA => Route::Ca,
-        paths::NODE_TRUST => Route::NodeTrust,
-        paths::INGRESS_SECRETS => Route::IngressSecrets,
-        paths::SETTINGS => Route::Settings,
-        paths::STATUS => Route::Status,
-        paths::SERVERS => Route::Servers,
-        paths::TOKENS => Route::Tokens,
-        paths::ROTATE_TOKEN => Route::RotateToken,
-        paths::HISTORY => Route::History,
-        paths::HISTORY_PODS => Route::HistoryPods,
-        paths::HISTORY_LOG => Route::HistoryLog,
-        paths::HISTORY_USAGE => Route::HistoryUsage,
-        paths::HISTORY_REPLICATION => Route::HistoryReplication,
-        paths::TRASH => Route::Trash,
-        paths::TRASH_READ => Route::TrashRead,
-        paths::TRASH_PURGE => Route::TrashPurge,
-        paths::TRASH_REPLICATION => Route::TrashReplication,
-        paths::OBSERVATIONS => Route::Observations,
-        paths::UPGRADE => Route::Upgrade,
-        paths::UPGRADE_SYNC => Route::UpgradeSync,
-        paths::RAFT => Route::Raft,
-        paths::RAFT_SNAPSHOT => Route::RaftSnapshot,
-        _ => {
-            let suffix_after = |prefix: &str| Some(decode(path.strip_prefix(prefix)?.strip_prefix('/')?).into_owned());
-            if let Some(dial_id) = suffix_after(paths::REVERSE_TUNNEL) {
-                return Some(Route::TunnelConnection { dial_id: dial_id.parse().ok()? });
-            }
-            if let Some(digest) = suffix_after(paths::UPGRADE_BINARIES) {
-                return Some(match *method {
-                    Method::PUT => Route::UploadBinary { digest },
-                    _ => Route::DownloadBinary { digest },
-                });
-            }
-            match (suffix_after(paths::TOKENS), suffix_after(paths::SIGNING)) {
-                (Some(id), _) => Route::Token { id },
-                (None, Some(id)) => Route::SigningKey { id },
-                (None, None) => Route::Server { member: suffix_after(paths::SERVERS)? },
-            }
+/// Routes minik8s's own paths. Fails with 404 or 405.
+fn minik8s_route(method: &Method, path: &str) -> Result<Route, Status> {
+    let read = |route: Route| is_read(method).then_some(route);
+    let post = |route: Route| (method == Method::POST).then_some(route);
+    let put = |route: Route| (method == Method::PUT).then_some(route);
+    let route = match path {
+        paths::JOIN => post(Route::Join),
+        paths::REVERSE_TUNNEL => read(Route::ControlStream),
+        paths::SNAPSHOT => read(Route::Snapshot),
+        paths::MANIFESTS => (method == Method::GET).then_some(Route::Manifests).or(put(Route::RestoreManifests)),
+        paths::ENCRYPTION => read(Route::Encryption),
+        paths::ROTATE_ENCRYPTION => post(Route::RotateEncryption),
+        paths::SIGNING => read(Route::Signing),
+        paths::ROTATE_SIGNING => post(Route::RotateSigning),
+        paths::CERTIFICATES => read(Route::Certificates).or(post(Route::RevokeCertificates)),
+        paths::CA => read(Route::Ca).or(post(Route::RotateCa)),
+        paths::NODE_TRUST => post(Route::NodeTrust),
+        paths::INGRESS_SECRETS => post(Route::IngressSecrets),
+        paths::SETTINGS => read(Route::Settings),
+        paths::STATUS => read(Route::Status),
+        paths::SERVERS => post(Route::Servers),
+        paths::TOKENS => read(Route::Tokens).or(post(Route::CreateToken)),
+        paths::ROTATE_TOKEN => post(Route::RotateToken),
+        paths::HISTORY => read(Route::History),
+        paths::HISTORY_PODS => read(Route::HistoryPods),
+        paths::HISTORY_LOG => read(Route::HistoryLog),
+        paths::HISTORY_USAGE => read(Route::HistoryUsage),
+        paths::HISTORY_REPLICATION => post(Route::HistoryReplication),
+        paths::TRASH => read(Route::Trash),
+        paths::TRASH_READ => post(Route::TrashRead),
+        paths::TRASH_PURGE => post(Route::TrashPurge),
+        paths::TRASH_REPLICATION => post(Route::TrashReplication),
+        paths::OBSERVATIONS => read(Route::Observations),
+        paths::UPGRADE => read(Route::Upgrade).or(put(Route::ReplaceUpgrade)),
+        paths::UPGRADE_SYNC => post(Route::UpgradeSync),
+        paths::RAFT => post(Route::Raft),
+        paths::RAFT_SNAPSHOT => post(Route::RaftSnapshot),
+        _ => return minik8s_item_route(method, path),
+    };
+    route.ok_or_else(method_not_allowed)
+}
+
+/// Routes those of minik8s's own paths that end in a name or an ID.
+fn minik8s_item_route(method: &Method, path: &str) -> Result<Route, Status> {
+    let suffix_after = |prefix: &str| Some(decode(path.strip_prefix(prefix)?.strip_prefix('/')?).into_owned());
+    let route = if let Some(dial_id) = suffix_after(paths::REVERSE_TUNNEL) {
+        let dial_id = dial_id.parse().map_err(|_| Status::no_such_resource())?;
+        (method == Method::POST).then_some(Route::TunnelConnection { dial_id })
+    } else if let Some(digest) = suffix_after(paths::UPGRADE_BINARIES) {
+        match *method {
+            Method::GET | Method::HEAD => Some(Route::DownloadBinary { digest }),
+            Method::PUT => Some(Route::UploadBinary { digest }),
+            _ => None,
         }
-    })
+    } else if let Some(id) = suffix_after(paths::TOKENS) {
+        (method == Method::DELETE).then_some(Route::Token { id })
+    } else if let Some(id) = suffix_after(paths::SIGNING) {
+        (method == Method::DELETE).then_some(Route::SigningKey { id })
+    } else if let Some(member) = suffix_after(paths::SERVERS) {
+        match *method {
+            Method::POST => Some(Route::PromoteServer { member }),
+            Method::PUT => Some(Route::UpdateServer { member }),
+            Method::DELETE => Some(Route::RemoveServer { member }),
+            _ => None,
+        }
+    } else {
+        return Err(Status::no_such_resource());
+    };
+    route.ok_or_else(method_not_allowed)
+}
+
+fn is_read(method: &Method) -> bool {
+    matches!(*method, Method::GET | Method::HEAD)
 }
 
 fn method_not_allowed() -> Status {
@@ -578,11 +592,13 @@ mod tests {
             ("GET", "/minik8s/v1/settings", "Settings"),
             ("GET", "/minik8s/v1/status", "Status"),
             ("POST", "/minik8s/v1/servers", "Servers"),
-            ("DELETE", "/minik8s/v1/servers/10.0.0.3", "Server { member: \"10.0.0.3\" }"),
-            ("PUT", "/minik8s/v1/servers/https%3A%2F%2F[::1]:6443", "Server { member: \"https://[::1]:6443\" }"),
+            ("DELETE", "/minik8s/v1/servers/10.0.0.3", "RemoveServer { member: \"10.0.0.3\" }"),
+            ("PUT", "/minik8s/v1/servers/https%3A%2F%2F[::1]:6443", "UpdateServer { member: \"https://[::1]:6443\" }"),
+            ("POST", "/minik8s/v1/servers/a", "PromoteServer { member: \"a\" }"),
             ("GET", "/minik8s/v1/servers/a", "405"),
+            ("PATCH", "/minik8s/v1/servers/a", "405"),
             ("GET", "/minik8s/v1/tokens", "Tokens"),
-            ("POST", "/minik8s/v1/tokens", "Tokens"),
+            ("POST", "/minik8s/v1/tokens", "CreateToken"),
             ("DELETE", "/minik8s/v1/tokens", "405"),
             ("POST", "/minik8s/v1/tokens/rotate", "RotateToken"),
             ("DELETE", "/minik8s/v1/tokens/abc", "Token { id: \"abc\" }"),
