@@ -37,7 +37,7 @@ pub(crate) use decode::write_time;
 pub use decode::{Mismatch, decode, decode_keeping, depth, is_empty, zero, zero_object};
 pub use normalize::{ZERO_TIME, normalize_nulls};
 pub use numbers::normalize_numbers;
-pub use structural::{CrdSchema, Ownership, StructuralSchema};
+pub use structural::{CrdSchema, JsonType, Ownership, StructuralSchema};
 
 /// A static string, or one from a CRD.
 pub type CowStr = Cow<'static, str>;

@@ -1,9 +1,14 @@
 //! `Kind` describes a built-in or CRD resource, and `Strategy` holds its special behaviour, like a Kubernetes REST
 //! strategy. [`crate::catalog`] lists all kinds; [`crate::built_in`] defines the built-in ones.
 
-use std::{borrow::Cow, sync::Arc, time::Duration};
+use std::{
+    borrow::Cow,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use api::{
+    cel::CrdRules,
     json::{get, non_empty_str},
     meta::{
         self,
@@ -12,7 +17,7 @@ use api::{
         selector::{self, FieldSelector},
     },
     resource::{ApiResource, AsApiResource, api_version, qualified_name},
-    schema::{self, Message, Type, decode_error::DecodeError},
+    schema::{self, Message, StructuralSchema, Type, decode_error::DecodeError},
     validation::{
         field::{Errors, Path, Strictness},
         names::{self, Rule},
@@ -79,6 +84,8 @@ pub struct Kind {
     pub name_rule: Rule,
     /// The type of its objects.
     pub schema: Arc<Message>,
+    /// The CEL rules of a custom resource's schema, compiled at the first write.
+    pub crd_rules: OnceLock<CrdRules>,
     pub subresources: Vec<Arc<Subresource>>,
     pub columns: Vec<Column>,
     /// Field selector paths such as `spec.nodeName`, besides name and namespace.
@@ -331,6 +338,7 @@ impl Kind {
             name_rule: names::dns1123_subdomain,
             status_metadata_fields: if schema.crd_schema.is_some() { &[] } else { &meta::MUTABLE_FIELDS },
             schema,
+            crd_rules: OnceLock::new(),
             subresources: Vec::new(),
             columns: vec![Column::name(), Column::age()],
             selectable_fields: Vec::new(),
@@ -503,13 +511,26 @@ impl Kind {
             Some(old) => errors.extend(ratcheting::update_errors(self, new, old, scope)),
             None => errors.extend(self.validate(new).into_iter().chain(self.validate_create(new))),
         }
-        match (self.schema.structure(), old, scope) {
-            (Some(structure), Some(old), UpdateScope::Status) => structure.check_status(&mut errors, new, old),
-            _ => rules::check_custom_resource(&mut errors, &self.schema, new, old),
-        }
+        self.check_custom_resource(&mut errors, new, old, scope);
         // Kubernetes lists the errors of `check_scale`, whose paths start with a dot, after those of the schema.
         errors.causes.sort_by_key(|cause| cause.field.starts_with('.'));
         errors.causes
+    }
+
+    /// Validates a custom resource against its CRD's schema and rules, for a create or an update from `old`.
+    pub fn check_custom_resource(&self, errors: &mut Errors, new: &Value, old: Option<&Value>, scope: UpdateScope) {
+        let Some((structure, rules)) = self.structure_and_rules() else { return };
+        match (old, scope) {
+            (Some(old), UpdateScope::Status) => structure.check_status(errors, new, old),
+            _ => structure.check(errors, new, old),
+        }
+        rules.check(errors, structure, new, old);
+    }
+
+    /// Returns `None` for a built-in kind.
+    fn structure_and_rules(&self) -> Option<(&StructuralSchema, &CrdRules)> {
+        let crd_schema = self.schema.crd_schema.as_ref()?;
+        Some((crd_schema.structure(), self.crd_rules.get_or_init(|| CrdRules::read(&crd_schema.schema()))))
     }
 
     /// Runs the built-in validation that creates and updates share.
@@ -632,8 +653,8 @@ impl Kind {
     /// Returns warnings for an accepted create or update.
     pub fn warnings(&self, object: &Value, old: Option<&Value>) -> Vec<String> {
         let mut warnings = self.strategy.warnings(object, old);
-        if let Some((structure, old)) = self.schema.structure().zip(old) {
-            warnings.extend(structure.ratcheting_warnings(object, old));
+        if let Some(((structure, rules), old)) = self.structure_and_rules().zip(old) {
+            warnings.extend(rules.ratcheting_warnings(structure, object, old));
         }
         warnings
     }

@@ -42,7 +42,7 @@ use serde_json::Value;
 mod cross_field;
 mod validate;
 
-pub use validate::{apply_defaults, check, check_custom_resource, check_update, is_valid_for};
+pub use validate::{apply_defaults, check, check_update, is_valid_for};
 pub(crate) use validate::{check_as_field, check_except};
 
 static RULES_TEXT: &str = include_str!("../data/rules.txt");

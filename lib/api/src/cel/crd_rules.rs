@@ -1,14 +1,19 @@
 //! Evaluates a CRD's CEL validation rules (`x-kubernetes-validations`).
 
-use std::{cell::RefCell, ops::ControlFlow};
+#[cfg(test)]
+mod update_tests;
+mod values;
+
+use std::{cell::RefCell, collections::BTreeMap, ops::ControlFlow};
 
 use serde_json::Value;
 
-use super::{JsonType, StructuralSchema};
+use self::values::cel_value;
+use super::{Activation, Cel, EvalError, Program, Type};
 use crate::{
-    cel::{Activation, Cel, EvalError, Program, Type},
     json::{is_true, items, non_empty_str, str_field},
     meta::cause::{Cause, CauseReason},
+    schema::{JsonType, StructuralSchema},
     util::json_path::JsonPath,
     validation::field::{Errors, Path},
 };
@@ -19,14 +24,30 @@ const RULES: &str = "x-kubernetes-validations";
 const SELF: &str = "self";
 const OLD_SELF: &str = "oldSelf";
 
+/// Errors that prevent CEL rules from running, since the values may not match their types.
+const BLOCKING_REASONS: [CauseReason; 5] = [
+    CauseReason::FieldValueNotSupported,
+    CauseReason::FieldValueRequired,
+    CauseReason::FieldValueTooLong,
+    CauseReason::FieldValueTooMany,
+    CauseReason::FieldValueTypeInvalid,
+];
+
 thread_local! {
     /// Reused, because setting one up takes longer than most rules run.
     static ACTIVATION: RefCell<Activation> = RefCell::new(Activation::new([]));
 }
 
-/// The rules of one node, ready to run.
-#[derive(Debug)]
-pub struct Rules(Vec<Rule>);
+/// The rules of a schema's node and its descendants, ready to run. It has only the branches that lead to a rule, and
+/// its methods take the [`StructuralSchema`] of the same node.
+#[derive(Debug, Default)]
+pub struct CrdRules {
+    own: Vec<Rule>,
+    fields: BTreeMap<String, CrdRules>,
+    /// Those of `additionalProperties`.
+    additional: Option<Box<CrdRules>>,
+    items: Option<Box<CrdRules>>,
+}
 
 #[derive(Debug)]
 struct Rule {
@@ -61,34 +82,57 @@ enum Selection {
     Ratcheted,
 }
 
-/// A value with its schema and its correlated old value.
+/// A value with its schema, its rules and its correlated old value.
 #[derive(Clone, Copy)]
 struct Node<'a> {
     schema: &'a StructuralSchema,
+    rules: &'a CrdRules,
     value: &'a Value,
     old: Option<&'a Value>,
 }
 
-impl StructuralSchema {
-    /// Runs the CEL rules for a create, or an update from `old`.
-    pub fn check_rules(&self, errors: &mut Errors, value: &Value, old: Option<&Value>) {
-        Walk::run(errors, Selection::Enforced, &Path::whole(), Node { schema: self, value, old });
+impl CrdRules {
+    /// Compiles the rules of a schema that was validated with its CRD.
+    pub fn read(schema: &Value) -> CrdRules {
+        let branch = |child: &Value| Some(CrdRules::read(child)).filter(|rules| !rules.is_empty());
+        let fields = schema.get("properties").and_then(Value::as_object).into_iter().flatten();
+        CrdRules {
+            own: items(schema, RULES).iter().map(|rule| Rule::read(rule, schema)).collect(),
+            fields: fields.filter_map(|(name, child)| Some((name.clone(), branch(child)?))).collect(),
+            additional: schema.get("additionalProperties").and_then(branch).map(Box::new),
+            items: schema.get("items").and_then(branch).map(Box::new),
+        }
+    }
+
+    /// Runs the rules for a create, or an update from `old`. `errors` must have those of [`StructuralSchema::check`].
+    pub fn check(&self, errors: &mut Errors, schema: &StructuralSchema, value: &Value, old: Option<&Value>) {
+        if !self.is_empty() && errors.causes.iter().any(|cause| BLOCKING_REASONS.contains(&cause.reason)) {
+            let detail = "some validation rules were not checked because of the other errors; correct these first";
+            errors.invalid(&Path::whole(), &Value::Null, detail);
+        } else {
+            Walk::run(errors, Selection::Enforced, &Path::whole(), Node { schema, rules: self, value, old });
+        }
     }
 
     /// Returns a warning for each rule that an unchanged value fails.
-    pub fn ratcheting_warnings(&self, value: &Value, old: &Value) -> Vec<String> {
+    pub fn ratcheting_warnings(&self, schema: &StructuralSchema, value: &Value, old: &Value) -> Vec<String> {
         let mut errors = Errors::new();
-        Walk::run(&mut errors, Selection::Ratcheted, &Path::whole(), Node { schema: self, value, old: Some(old) });
+        let node = Node { schema, rules: self, value, old: Some(old) };
+        Walk::run(&mut errors, Selection::Ratcheted, &Path::whole(), node);
         errors.causes.iter().map(Cause::to_string).collect()
     }
 
     /// A default must pass the rules both when it is first set and when it stays.
-    pub(super) fn check_default_rules(&self, errors: &mut Errors, path: &Path<'_>, value: &Value) {
+    pub fn check_default(&self, errors: &mut Errors, schema: &StructuralSchema, path: &Path<'_>, value: &Value) {
         for old in [None, Some(value)] {
             if errors.causes.is_empty() {
-                Walk::run(errors, Selection::Enforced, path, Node { schema: self, value, old });
+                Walk::run(errors, Selection::Enforced, path, Node { schema, rules: self, value, old });
             }
         }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.own.is_empty() && self.fields.is_empty() && self.additional.is_none() && self.items.is_none()
     }
 }
 
@@ -111,24 +155,26 @@ impl Walk<'_> {
     }
 
     fn visit(&mut self, path: &Path<'_>, node: Node<'_>, is_parent_unchanged: bool) -> ControlFlow<()> {
-        let Node { schema, value, old } = node;
-        if !schema.has_rules || value.is_null() {
+        let Node { schema, rules, value, old } = node;
+        if rules.is_empty() || value.is_null() {
             return ControlFlow::Continue(());
         }
         let is_unchanged = is_parent_unchanged || schema.is_unchanged(value, old);
         self.evaluate_rules(path, node, is_unchanged)?;
-        match (value, schema.item()) {
+        match (value, schema.item().zip(rules.items.as_deref())) {
             (Value::Object(fields), _) => {
                 for (name, value) in fields {
-                    let Some(field) = schema.field(name) else { continue };
-                    let path = if schema.fields.contains_key(name) { path.child(name) } else { path.key(name) };
+                    let is_declared = schema.declares(name);
+                    let field_rules = if is_declared { rules.fields.get(name) } else { rules.additional.as_deref() };
+                    let Some((field, rules)) = schema.field(name).zip(field_rules) else { continue };
+                    let path = if is_declared { path.child(name) } else { path.key(name) };
                     let old = old.and_then(|old| old.get(name));
-                    self.visit(&path, Node { schema: field, value, old }, is_unchanged)?;
+                    self.visit(&path, Node { schema: field, rules, value, old }, is_unchanged)?;
                 }
             }
-            (Value::Array(values), Some(item)) if item.has_rules => {
+            (Value::Array(values), Some((item, rules))) => {
                 for (index, (value, old)) in schema.correlate_items(values, old).enumerate() {
-                    self.visit(&path.index(index), Node { schema: item, value, old }, is_unchanged)?;
+                    self.visit(&path.index(index), Node { schema: item, rules, value, old }, is_unchanged)?;
                 }
             }
             _ => {}
@@ -144,10 +190,10 @@ impl Walk<'_> {
             OldSelf::Unused if is_unchanged => selection == Selection::Ratcheted,
             _ => selection == Selection::Enforced,
         };
-        let mut rules = node.schema.rules.iter().flat_map(|rules| &rules.0).filter(is_selected).peekable();
+        let mut rules = node.rules.own.iter().filter(is_selected).peekable();
         if rules.peek().is_some() {
-            self.activation.set(SELF, node.schema.cel_value(node.value));
-            let old = old.map(|old| node.schema.cel_value(old));
+            self.activation.set(SELF, cel_value(node.schema, node.value));
+            let old = old.map(|old| cel_value(node.schema, old));
             for rule in rules {
                 self.activation.set(OLD_SELF, rule.old_self.binding(old.as_ref()));
                 self.evaluate(rule, path, node)?;
@@ -157,7 +203,7 @@ impl Walk<'_> {
     }
 
     fn evaluate(&mut self, rule: &Rule, path: &Path<'_>, node: Node<'_>) -> ControlFlow<()> {
-        let type_name = node.schema.ty.map_or("", JsonType::name);
+        let type_name = node.schema.json_type().map_or("", JsonType::name);
         let name = if rule.message.is_empty() { &rule.text } else { &rule.message };
         match rule.failure_message(self.activation) {
             Ok(None) => {}
@@ -171,13 +217,6 @@ impl Walk<'_> {
             Err(error) => self.errors.invalid_str(path, type_name, &format!("{error} evaluating rule: {name}")),
         }
         ControlFlow::Continue(())
-    }
-}
-
-impl Rules {
-    pub fn read(schema: &Value) -> Option<Rules> {
-        let rules = items(schema, RULES);
-        (!rules.is_empty()).then(|| Rules(rules.iter().map(|rule| Rule::read(rule, schema)).collect()))
     }
 }
 
@@ -256,10 +295,12 @@ impl Rule {
         let parsed = JsonPath::parse(&self.path);
         let mut path = String::new();
         for name in parsed.as_ref().and_then(JsonPath::fields).unwrap_or_default() {
-            path += &match schema.additional {
-                Some(_) => format!("[{name}]"),
-                None if path.is_empty() => name.to_owned(),
-                None => format!(".{name}"),
+            path += &if schema.has_additional_properties() {
+                format!("[{name}]")
+            } else if path.is_empty() {
+                name.to_owned()
+            } else {
+                format!(".{name}")
             };
             schema = schema.field(name).unwrap_or(schema);
         }
@@ -275,7 +316,7 @@ mod tests {
 
     fn messages(schema: &Value, value: &Value, old: Option<&Value>) -> String {
         let mut errors = Errors::new();
-        StructuralSchema::read(schema).check_rules(&mut errors, value, old);
+        CrdRules::read(schema).check(&mut errors, &StructuralSchema::read(schema), value, old);
         errors.causes.iter().map(|cause| cause.message.as_str()).collect::<Vec<_>>().join("; ")
     }
 
@@ -361,7 +402,7 @@ mod tests {
             let schema = json!({"type": "object", "x-kubernetes-validations": [rule],
                 "properties": {"map": {"type": "object", "additionalProperties": {"type": "integer"}}}});
             let mut errors = Errors::new();
-            StructuralSchema::read(&schema).check_rules(&mut errors, &json!({"map": {}}), None);
+            CrdRules::read(&schema).check(&mut errors, &StructuralSchema::read(&schema), &json!({"map": {}}), None);
             assert_eq!(errors.causes.iter().map(Cause::to_string).collect::<Vec<_>>(), [expected]);
         }
     }

@@ -2,8 +2,7 @@
 //!
 //! - this file: the tree, parsed from `JSONSchemaProps`
 //! - [`prune`]: pruning and defaulting
-//! - [`validate`]: validation; [`constraints`] holds a node's constraints, [`cel_rules`] its CEL rules, and
-//!   [`cel_values`] converts values for them
+//! - [`validate`]: validation; [`constraints`] holds a node's constraints. CEL rules are in `cel::CrdRules`.
 //! - [`correlation`]: pairs the values of an update with the stored ones
 //! - [`defaults`]: validation of the schema's own defaults
 
@@ -14,13 +13,11 @@ use std::{
 
 use serde_json::{Map, Value};
 
-use self::{cel_rules::Rules, constraints::Constraints};
+use self::constraints::Constraints;
 use super::ListType;
 use crate::json::{is_true, items, non_empty_str};
 pub use prune::PruneVisitor;
 
-mod cel_rules;
-mod cel_values;
 mod constraints;
 mod correlation;
 mod defaults;
@@ -51,14 +48,11 @@ pub struct StructuralSchema {
     /// `x-kubernetes-map-type: atomic`: server-side apply treats the object as a single value.
     atomic: bool,
     constraints: Option<Box<Constraints>>,
-    rules: Option<Box<Rules>>,
-    /// Whether this node or a descendant has CEL rules.
-    has_rules: bool,
 }
 
 /// A JSON type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum JsonType {
+pub enum JsonType {
     Object,
     Array,
     String,
@@ -77,7 +71,7 @@ impl JsonType {
         (JsonType::Boolean, "boolean"),
     ];
 
-    fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         JsonType::ALL.iter().find(|(json, _)| *json == self).map_or("", |(_, name)| name)
     }
 }
@@ -106,7 +100,7 @@ impl StructuralSchema {
         let fields = schema.get("properties").and_then(Value::as_object);
         let fields = fields.into_iter().flatten().map(|(name, child)| (name.clone(), Self::read(child))).collect();
         let ty = non_empty_str(schema, "type");
-        let mut structure = StructuralSchema {
+        StructuralSchema {
             ty: ty.and_then(|ty| JsonType::ALL.iter().find(|(_, name)| *name == ty)).map(|(json, _)| *json),
             int_or_string: is_true(schema, "x-kubernetes-int-or-string"),
             nullable: is_true(schema, "nullable"),
@@ -130,18 +124,35 @@ impl StructuralSchema {
                 .collect(),
             atomic: non_empty_str(schema, "x-kubernetes-map-type") == Some("atomic"),
             constraints: Constraints::read(schema).map(Box::new),
-            rules: Rules::read(schema).map(Box::new),
-            has_rules: false,
-        };
-        let mut children =
-            structure.fields.values().chain(structure.additional.as_deref()).chain(structure.items.as_deref());
-        structure.has_rules = structure.rules.is_some() || children.any(|child| child.has_rules);
-        structure
+        }
     }
 
     /// Returns the schema of an object's entry.
     pub fn field(&self, name: &str) -> Option<&StructuralSchema> {
         self.fields.get(name).or(self.additional.as_deref())
+    }
+
+    /// Whether an object's entry is one of the `properties`, and not a key of a map.
+    pub fn declares(&self, name: &str) -> bool {
+        self.fields.contains_key(name)
+    }
+
+    pub fn has_additional_properties(&self) -> bool {
+        self.additional.is_some()
+    }
+
+    pub fn json_type(&self) -> Option<JsonType> {
+        self.ty
+    }
+
+    /// Returns the `format` of a string. That of an int-or-string does not count.
+    pub fn string_format(&self) -> Option<&str> {
+        self.constraints.as_ref().filter(|_| !self.int_or_string)?.format.as_deref()
+    }
+
+    /// Returns the keys of a map list, no keys for a set, and `None` for an atomic list.
+    pub fn list_keys(&self) -> Option<&Arc<[String]>> {
+        self.list.is_some().then_some(&self.keys)
     }
 
     pub fn item(&self) -> Option<&StructuralSchema> {
@@ -324,45 +335,5 @@ mod tests {
         let filled = object["spec"].as_array().into_iter().flatten().filter(|item| item.get("a").is_some());
         // Eight defaults of 1 MiB use up `MAX_DEFAULTED_BYTES`.
         assert_eq!(filled.count(), 8);
-    }
-
-    /// A quadratic search for old items would take hours.
-    #[test]
-    fn transition_rules_scale_to_long_lists() {
-        let rule = json!([{"rule": "self.size >= oldSelf.size", "message": "no"}]);
-        let item = json!({"type": "object", "x-kubernetes-validations": rule,
-            "properties": {"name": {"type": "string"}, "size": {"type": "integer"}}});
-        let list = json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"],
-            "items": item});
-        let mut entries = (0..50_000).map(|name| json!({"name": name.to_string(), "size": 1})).collect::<Vec<Value>>();
-        let old = json!({"spec": entries});
-        entries[49_999]["size"] = 0.into();
-        let mut errors = crate::validation::field::Errors::new();
-        structure(&kind(&list)).check(&mut errors, &json!({"spec": entries}), Some(&old));
-        assert_eq!(errors.causes.iter().map(|cause| &*cause.field).collect::<Vec<_>>(), ["spec[49999]"]);
-    }
-
-    #[test]
-    fn transition_rules_correlate_items() {
-        let rule = |rule: &str| json!([{"rule": rule, "message": "no"}]);
-        let item = json!({"type": "object", "x-kubernetes-validations": rule("self.size >= oldSelf.size"),
-            "properties": {"name": {"type": "string"}, "size": {"type": "integer"}}});
-        let list = json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"],
-            "items": item});
-        let item = |name: &str, size: i32| json!({"name": name, "size": size});
-        let old = json!({"spec": [item("a", 1), item("b", 2)]});
-        for (new, expected) in [
-            (json!([item("b", 3), item("a", 1)]), ""),
-            (json!([item("b", 2), item("a", 0)]), "spec[1]"),
-            (json!([item("c", 0)]), ""),
-        ] {
-            let mut errors = crate::validation::field::Errors::new();
-            structure(&kind(&list)).check(&mut errors, &json!({ "spec": new }), Some(&old));
-            assert_eq!(
-                errors.causes.iter().map(|cause| &*cause.field).collect::<Vec<_>>().join(" "),
-                expected,
-                "{new}"
-            );
-        }
     }
 }

@@ -94,13 +94,6 @@ pub fn check_except(errors: &mut Errors, message: &Message, object: &Value, skip
     }
 }
 
-/// Validates a custom resource against its CRD's schema and rules, for a create or an update from `old`.
-pub fn check_custom_resource(errors: &mut Errors, message: &Message, object: &Value, old: Option<&Value>) {
-    if let Some(structure) = message.structure() {
-        structure.check(errors, object, old);
-    }
-}
-
 /// Decodes and validates JSON text, as in an annotation, with the type and rules of a field. `parent` is the OpenAPI
 /// name of the field's struct. Returns `None` if the text cannot be decoded.
 pub fn check_as_field(errors: &mut Errors, path: &Path<'_>, parent: &str, field: &str, text: &str) -> Option<()> {

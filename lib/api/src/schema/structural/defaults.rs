@@ -6,8 +6,13 @@ use super::{StructuralSchema, prune::PruneVisitor};
 use crate::validation::field::{Errors, Path};
 
 impl StructuralSchema {
-    /// Validates a node's default, reporting errors at `field_path`.
-    pub fn check_default(&self, errors: &mut Errors, field_path: &Path<'_>) {
+    /// Validates a node's default, reporting errors at `field_path`. `check_rules` runs the CEL rules on a valid one.
+    pub fn check_default(
+        &self,
+        errors: &mut Errors,
+        field_path: &Path<'_>,
+        check_rules: impl FnOnce(&mut Errors, &Value),
+    ) {
         let Some(default) = &self.default else { return };
         let mut pruned = default.clone();
         self.prune_value(&mut pruned, &mut String::new(), &mut NoopVisitor);
@@ -17,7 +22,7 @@ impl StructuralSchema {
         let mut default_errors = Errors::new();
         self.check_value(&mut default_errors, field_path, default, None);
         if default_errors.causes.is_empty() {
-            self.check_default_rules(&mut default_errors, field_path, default);
+            check_rules(&mut default_errors, default);
         }
         // Errors about the root have no path, so give them the default's.
         let root_path = Path::whole().to_string();

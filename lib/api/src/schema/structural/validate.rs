@@ -15,20 +15,11 @@ use crate::{
     },
 };
 
-/// Errors that prevent CEL rules from running, since the values may not match their types.
-const BLOCKING_REASONS: [CauseReason; 5] = [
-    CauseReason::FieldValueNotSupported,
-    CauseReason::FieldValueRequired,
-    CauseReason::FieldValueTooLong,
-    CauseReason::FieldValueTooMany,
-    CauseReason::FieldValueTypeInvalid,
-];
-
 impl StructuralSchema {
-    /// Validates a create, or an update from `old`.
+    /// Validates a create, or an update from `old`, except for the CEL rules.
     pub fn check(&self, errors: &mut Errors, object: &Value, old: Option<&Value>) {
         self.check_value(errors, &Path::whole(), object, old);
-        self.check_lists_and_rules(errors, object, old);
+        self.check_duplicates(errors, object, old);
     }
 
     /// Validates an update of the status subresource, which the constraints of the root do not apply to.
@@ -36,10 +27,10 @@ impl StructuralSchema {
         if let Some((schema, status)) = self.field("status").zip(object.get("status")) {
             schema.check_value(errors, &Path::root("status"), status, old.get("status"));
         }
-        self.check_lists_and_rules(errors, object, Some(old));
+        self.check_duplicates(errors, object, Some(old));
     }
 
-    fn check_lists_and_rules(&self, errors: &mut Errors, object: &Value, old: Option<&Value>) {
+    fn check_duplicates(&self, errors: &mut Errors, object: &Value, old: Option<&Value>) {
         let duplicates_in = |object: &Value| {
             let mut duplicates = Errors::new();
             self.check_lists(&mut duplicates, &Path::whole(), object);
@@ -49,12 +40,6 @@ impl StructuralSchema {
         let duplicates = duplicates_in(object);
         if !duplicates.is_empty() && old.is_none_or(|old| duplicates_in(old).is_empty()) {
             errors.extend(duplicates);
-        }
-        if self.has_rules && is_blocked(errors) {
-            let detail = "some validation rules were not checked because of the other errors; correct these first";
-            errors.invalid(&Path::whole(), &Value::Null, detail);
-        } else {
-            self.check_rules(errors, object, old);
         }
     }
 
@@ -142,10 +127,6 @@ impl StructuralSchema {
             _ => {}
         }
     }
-}
-
-fn is_blocked(errors: &Errors) -> bool {
-    errors.causes.iter().any(|cause| BLOCKING_REASONS.contains(&cause.reason))
 }
 
 impl Constraints {

@@ -1,6 +1,6 @@
 //! How CRD validation types CEL rules and estimates their cost.
 
-use api::{schema::StructuralSchema, validation::field::Errors};
+use api::{cel::CrdRules, schema::StructuralSchema, validation::field::Errors};
 use serde_json::{Value, json};
 
 /// Returns the errors of a CRD with this schema.
@@ -51,7 +51,7 @@ fn rules_see_optional_chains_and_nulls() {
         assert_eq!(crd_errors(&schema), [""; 0]);
         for (value, error_count) in [(valid, 0), (invalid, 1)] {
             let mut errors = Errors::new();
-            StructuralSchema::read(&schema).check_rules(&mut errors, &value, None);
+            CrdRules::read(&schema).check(&mut errors, &StructuralSchema::read(&schema), &value, None);
             assert_eq!(errors.causes.len(), error_count, "{rule} on {value}: {:?}", errors.causes);
         }
     }

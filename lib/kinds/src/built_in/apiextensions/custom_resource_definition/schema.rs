@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use api::{
-    cel::additional_properties,
+    cel::{CrdRules, additional_properties},
     json::{is_true, items, non_empty_str, str_field},
     schema::StructuralSchema,
     util::json_path::JsonPath,
@@ -150,7 +150,11 @@ fn check_root_with_status(errors: &mut Errors, path: &Path<'_>, schema: &Value) 
 /// Validates defaults against their schemas. Skips those under `additionalProperties`, because they are never applied.
 fn validate_defaults(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
     if schema.get("default").is_some() {
-        StructuralSchema::read(schema).check_default(errors, &path.child("default"));
+        let structure = StructuralSchema::read(schema);
+        let default_path = path.child("default");
+        structure.check_default(errors, &default_path, |errors, default| {
+            CrdRules::read(schema).check_default(errors, &structure, &default_path, default);
+        });
     }
     let properties_path = path.child("properties");
     for (name, field) in fields(schema) {
