@@ -1,9 +1,33 @@
 //! What exists only for the upgrade from minik8s 0.3.0 and the rollback to it. Delete this module, and the code that
 //! refers to it, once a release no longer upgrades from 0.3.0. Readers of stored data do not belong here: they stay.
 //!
-//! The code elsewhere:
+//! The code elsewhere, which `git grep release_0_3_0` finds:
 //!
-//! - `cluster_api::ClusterStatus::quota` is optional, because a server of 0.3.0 omits it.
+//! | where | because 0.3.0 |
+//! |---|---|
+//! | `api`: `ClusterStatus::quota`; `store`, `apiserver`: a member's `memory_bytes` | omits them |
+//! | `apiserver`: `storage::quota::baseline` | grows the store without updating the baselines |
+//! | `apiserver`: `cluster::snapshot::archive` | rejects an archive with an entry for its format |
+//! | `apiserver`: `cluster::status::backups` | records only the schedule of its backups |
+//! | `apiserver`: `history::record` | accepts pages of at most 1 MiB |
+//! | `apiserver`: `trash`, `replicated_log`; `operations`: `drain`, `undelete` | has no trash |
+//! | `controllers`, `shared`, `netdata`: each NetworkPolicy's copies of its peer sets | reads no shared peer sets |
+//! | `controllers`: `ingress::host_owners` | reads only the record of hosts, and not the journal |
+//! | `controllers`: `loadbalancer::reservations` | admits some pods' ports unchecked |
+//! | `shared`, `netdata`: the WireGuard key and challenge of a node | maintains no key, and answers no challenge |
+//! | `shared`: `node_addresses`; `doctor`: `views::node` | sets no `minik8s.io/addresses` |
+//! | the shim: both marker files below | confines a pod fully only if it finds them |
+//! | the shim's protocol: `Create::for_external_runtime` | refuses a container of an external runtime without it |
+//! | the node: `paths::run_mounts` | finds the run directory's mount by the tmpfs on `kubelet/pods` |
+//! | the node: `preflight::old_pods` | still serves shims and mounts that predate it |
+//! | the node: `volumes::pending_restore` | refuses the node's patch of a volume |
+//! | the volume protocol's `MIN_VERSION` and `version`; `operations`: `node_client` | speaks and checks version 5 |
+//! | `operations`: `backup::server_dirs` | does not send a server's manifests |
+//! | `backup`: `placeholderCtime`, the pack size, the salt of nodes | writes to and prunes the same repository |
+//! | `doctor`: `restriction_applies`, `host_port_refused` | enforces less, and reports no ports of programs |
+
+/// For messages.
+pub const VERSION: &str = "0.3.0";
 
 /// An empty file that a shim writes into its pod's directory. Without it, an agent of 0.3.0 starts the pod's containers
 /// without their AppArmor profile, and adds `CAP_SYS_ADMIN` and `CAP_SETPCAP` to exec'd processes under seccomp.
