@@ -56,7 +56,7 @@ pub use process::{
     COMPONENT, Config, TRIAL_LOCK_FILE,
     control::{failures, metrics, stop, traffic},
     run,
-    supervisor::{ISOLATION_VARIABLE, SUBCOMMAND, Supervisor},
+    supervisor::{SUBCOMMAND, Supervisor},
 };
 use proxy::ProxyState;
 use routing::{

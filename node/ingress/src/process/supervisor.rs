@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use shared::{avoided_nodes::AvoidedNodes, ingress::is_served, views::service::Service};
 use tokio::{process::Command, sync::watch, time::sleep};
-use utils::Backoff;
+use utils::{Backoff, isolation};
 
 use super::{Config, JOURNAL_VARIABLE, agent_link, control};
 use crate::{
@@ -22,11 +22,9 @@ use crate::{
 
 /// The first argument of the process. The second is its [`Config`] as JSON.
 pub const SUBCOMMAND: &str = "ingress-proxy";
-/// Marks the processes of an isolated development cluster.
-pub const ISOLATION_VARIABLE: &str = "_MINIK8S_ISOLATED";
 /// Others may hold the join token or other credentials.
 const INHERITED_VARIABLES: [&str; 7] =
-    ["MINIK8S_LOG", "RUST_BACKTRACE", "SSL_CERT_DIR", "SSL_CERT_FILE", "TZ", JOURNAL_VARIABLE, ISOLATION_VARIABLE];
+    ["MINIK8S_LOG", "RUST_BACKTRACE", "SSL_CERT_DIR", "SSL_CERT_FILE", "TZ", JOURNAL_VARIABLE, isolation::VARIABLE];
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
