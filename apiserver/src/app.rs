@@ -34,7 +34,7 @@ pub struct App {
 }
 
 impl App {
-    /// See [`Trust::pki`].
+    /// The current certificates.
     pub fn pki(&self) -> Arc<Pki> {
         self.trust.pki()
     }

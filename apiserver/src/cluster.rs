@@ -24,7 +24,10 @@ use tokio::sync::{Mutex, watch};
 
 use crate::{
     cidrs::Network,
-    cluster::{local_node::LocalNode, peers::Peers},
+    cluster::{
+        local_node::LocalNode, peers::Peers, shared_secrets::verifiers::Verifiers, status::local_report::LocalReport,
+        upgrade::state::UpgradeState,
+    },
     config::{self, Config},
     pki::{Pki, tls_configs::TlsConfigs},
     registry::node_port_range::NodePortRange,
@@ -56,9 +59,9 @@ pub struct ClusterState {
     /// The thread that runs Raft transport connections.
     pub raft_thread: StoreThread,
     pub local_node: LocalNode,
-    shared_secrets: shared_secrets::Verifiers,
-    pub report: status::report::LocalReport,
-    upgrade: upgrade::UpgradeState,
+    shared_secrets: Verifiers,
+    pub report: LocalReport,
+    upgrade: UpgradeState,
     /// Serializes membership changes.
     membership_lock: Mutex<()>,
     snapshot_slots: Arc<tokio::sync::Semaphore>,
@@ -96,9 +99,9 @@ impl ClusterState {
             peers: config.peers.clone(),
             raft_thread,
             local_node: LocalNode::new(config.node_monitor_grace),
-            shared_secrets: shared_secrets::Verifiers::new(&config.access.shared_secrets, pki),
+            shared_secrets: Verifiers::new(&config.access.shared_secrets, pki),
             report: Default::default(),
-            upgrade: upgrade::UpgradeState::new(&config.data_dir),
+            upgrade: UpgradeState::new(&config.data_dir),
             membership_lock: Mutex::default(),
             snapshot_slots: Arc::new(tokio::sync::Semaphore::new(snapshot::MAX_STREAMS)),
             superseded_by: watch::Sender::new(None),

@@ -20,7 +20,7 @@ use crate::{
     cidrs::{AdvertisedAddress, ServiceRanges},
     cluster::{peers::Peers, shared_secrets::proof::SharedSecrets},
     error::Error,
-    history::HistoryOptions,
+    history::options::HistoryOptions,
     registry::node_port_range::NodePortRange,
 };
 

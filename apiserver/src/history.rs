@@ -11,6 +11,7 @@ pub mod capture;
 mod diff;
 mod filter;
 pub mod nodes;
+pub mod options;
 mod owners;
 pub mod record;
 pub mod timeline;
@@ -27,7 +28,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use self::{capture::Captured, record::HistoryPolicy};
+use self::{capture::Captured, options::HistoryOptions, record::HistoryPolicy};
 use crate::{
     app::App,
     registry::change::Change,
@@ -48,13 +49,6 @@ const MAX_QUEUED_BYTES: usize = 8 << 20;
 /// A stalled disk must not delay a shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const LOG_INTERVAL: Duration = Duration::from_secs(300);
-
-/// The bounds of a server's history. If either is zero, as by default, the history is off.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct HistoryOptions {
-    pub max_bytes: usize,
-    pub max_age: Duration,
-}
 
 pub struct History {
     options: HistoryOptions,

@@ -108,13 +108,13 @@ pub use cluster::{
     restored_nodes::open_node_names,
     shared_secrets::proof::{BoundSecret, PROOF_HEADER, PROOF_PARAMETER, SharedSecrets},
     snapshot::{DATA_FORMAT, Snapshot, SnapshotKeys, SnapshotStream, Snapshots},
-    status::report::VipState,
+    status::local_report::VipState,
 };
 pub use config::{
     AccessControlFiles, Config, DEFAULT_CLUSTER_DOMAIN, advertise_address, default_route_source, outgoing_address,
 };
 pub use error::Error;
-pub use history::HistoryOptions;
+pub use history::options::HistoryOptions;
 pub use metrics::ComponentProbes;
 pub use pki::{
     KeyError, TLS_FILES, check_keys, generate_missing_keys, missing_keys,
@@ -219,7 +219,7 @@ impl Server {
             server.tasks.spawn(trust::publish::run(server.app.clone()).boxed());
         }
         server.tasks.spawn(trash::write(server.app.clone()).boxed());
-        server.tasks.spawn(response::open_lists::run(server.app.clone()).boxed());
+        server.tasks.spawn(response::open_lists::run(server.app.caches.open_lists.clone(), server.app.storage.clone()).boxed());
         server.tasks.spawn(raft_transport::run(server.app.clone()).boxed());
         server.tasks.spawn(members::reconcile::watch_for_removal(server.app.clone()).boxed());
         server.tasks.spawn(
@@ -253,7 +253,8 @@ impl Server {
         let crd_watcher =
             crd_watch::start(server.app.storage.store.clone(), server.app.kinds.clone()).map_err(failed)?;
         server.tasks.spawn(crd_watcher.run().boxed());
-        server.tasks.spawn(metrics::drop_unserved_resources(server.app.clone()).boxed());
+        let app = server.app.clone();
+        server.tasks.spawn(async move { app.metrics.drop_unserved_resources(&app.kinds).await }.boxed());
         server.tasks.spawn(aggregator::run(server.app.clone()).boxed());
         server.tasks.spawn(history::run(server.app.clone()).boxed());
         server.tasks.spawn(trash::run(server.app.clone()).boxed());
@@ -262,7 +263,9 @@ impl Server {
         server.tasks.spawn(encryption::rotate::run(server.app.storage.store.clone()).boxed());
         server.tasks.spawn(signing_keys::run(server.app.authn.signing_keys.clone()).boxed());
         server.tasks.spawn(members::reconcile::run(server.app.clone()).boxed());
-        server.tasks.spawn(join_tokens::sync_token_file(server.app.clone()).boxed());
+        let app = server.app.clone();
+        let token_file = async move { join_tokens::sync_token_file(&app.cluster, &app.trust, &app.storage).await };
+        server.tasks.spawn(token_file.boxed());
         server.tasks.spawn(bootstrap::reconcile_forever(server.app.clone(), advertised).boxed());
         if bootstrap::dns_service::reconcile_once(&server.app).await.is_err() {
             server.tasks.spawn(bootstrap::dns_service::reconcile_until_done(server.app.clone()).boxed());

@@ -11,16 +11,13 @@ pub mod resource_usage;
 mod status;
 mod storage;
 
-use std::{
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{sync::OnceLock, time::Duration};
 
 use api::metrics::{ComponentHealth, MetricsPage};
 use parking_lot::Mutex;
 
 use crate::{
-    app::App,
+    crd_watch::ServedKinds,
     metrics::{
         api_services::ApiServiceMetrics,
         client_certificates::ClientCertificateMetrics,
@@ -53,13 +50,13 @@ impl Metrics {
     pub fn should_log_failure(&self) -> bool {
         self.failure_log.lock().is_due(FAILURE_LOG_INTERVAL)
     }
-}
 
-/// Drops the series of resources that leave the catalog, so that a server that is never scraped frees them too.
-pub async fn drop_unserved_resources(app: Arc<App>) {
-    let mut catalogs = app.kinds.catalog.subscribe();
-    while catalogs.changed().await.is_ok() {
-        app.metrics.requests.retain_served(&app.kinds);
+    /// Drops the series of resources that leave the catalog, so that a server that is never scraped frees them too.
+    pub async fn drop_unserved_resources(&self, kinds: &ServedKinds) {
+        let mut catalogs = kinds.catalog.subscribe();
+        while catalogs.changed().await.is_ok() {
+            self.requests.retain_served(kinds);
+        }
     }
 }
 

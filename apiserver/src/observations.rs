@@ -38,7 +38,7 @@ pub async fn respond(app: &App, identity: &Identity, query: &Query) -> Result<Re
         return response::message(StatusCode::OK, &observations);
     }
 
-    observations.store = store_breakdown::collect(app, identity).await?;
+    observations.store = store_breakdown::collect(&app.authz, &app.storage, identity).await?;
     let selection = selection(&namespaces);
     let path = format!("/observations{selection}");
     let nodes = node_fanout::all_nodes(&app.storage)?;

@@ -97,7 +97,7 @@ const STAGES: &[Stage] = &[
         run: Run::Async(field_manager::spans_versions, |app, change| field_manager_versions::update(&app.kinds, &app.egress, change)),
     },
     // Before validation, so that an allocation failure is the only error reported.
-    Stage { name: "allocate", run: Run::Sync(allocations::run) },
+    Stage { name: "allocate", run: Run::Sync(|app, change| allocations::run(&app.cluster, &app.program_ports, change)) },
     Stage { name: "validate", run: Run::Plain(validate) },
     Stage { name: "NamespaceExists", run: Run::Plugin(Plugin::NamespaceExists, namespace_exists::run) },
     Stage {

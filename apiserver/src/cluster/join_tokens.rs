@@ -4,7 +4,7 @@
 //! Invariant: the store holds no token secret, only digests and the latest rotation nonce, from which servers derive
 //! the secret with the CA key.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use api::{
     cluster_api::{CreateTokenRequest, CreatedToken, RemovedToken, RotatedToken, TokenInfo, TokenList},
@@ -19,11 +19,12 @@ use sha2::{Digest, Sha256};
 use store::{Compare, Op, Revision, Txn, WatchError};
 
 use crate::{
-    app::App,
+    cluster::ClusterState,
     pki::{self, JoinToken, Pki, same_secret},
     request::body,
     response,
     storage::{Storage, encryption::EncryptedStore, keys},
+    trust::Trust,
     util::{self, clock},
 };
 
@@ -124,7 +125,7 @@ pub fn invalid_token() -> Status {
 }
 
 /// Creates an expiring token. Its secret appears only in this response.
-pub async fn create(app: &App, request: Request<Body>) -> Result<Response<Body>, Status> {
+pub async fn create(cluster: &ClusterState, trust: &Trust, storage: &Storage, request: Request<Body>) -> Result<Response<Body>, Status> {
     let bytes = body::read(request.into_body()).await?;
     let CreateTokenRequest { ttl_seconds, note } =
         serde_json::from_slice(&bytes).map_err(|e| Status::bad_request(format!("invalid token request: {e}")))?;
@@ -136,9 +137,9 @@ pub async fn create(app: &App, request: Request<Body>) -> Result<Response<Body>,
             "the token's note must be a single line of at most {MAX_NOTE_BYTES} bytes"
         )));
     }
-    app.storage.read_barrier().await?;
+    storage.read_barrier().await?;
     let now = clock::seconds();
-    let existing = list_records(&app.storage.store)?;
+    let existing = list_records(&storage.store)?;
     let mut txn = Txn::default();
     for (id, _) in existing.iter().filter(|(_, record)| record.expires + EXPIRED_RETENTION_SECONDS <= now) {
         txn.then.push(Op::Delete { start: keys::token(id), end: None });
@@ -154,12 +155,12 @@ pub async fn create(app: &App, request: Request<Body>) -> Result<Response<Body>,
     txn.compare.push(Compare::ModRevision { key: key.clone(), equals: 0 });
     let value = serde_json::to_vec(&record).map_err(Status::internal)?;
     txn.then.push(Op::Put { key, value: value.into(), lease: None });
-    if !app.storage.store.txn(txn).await.map_err(|error| app.storage.failure(error))?.succeeded {
+    if !storage.store.txn(txn).await.map_err(|error| storage.failure(error))?.succeeded {
         return Err(Status::too_many_requests("the generated token ID is already in use, please try again", 1));
     }
     tracing::info!(token = id, "created a join token");
-    let token = format!("m8s1.{}.{id}.{secret}", app.pki().join_token.ca_hash);
-    let body = CreatedToken { info: describe(&id, &record, now), token, server: app.cluster.join_url() };
+    let token = format!("m8s1.{}.{id}.{secret}", trust.pki().join_token.ca_hash);
+    let body = CreatedToken { info: describe(&id, &record, now), token, server: cluster.join_url() };
     response::message(StatusCode::CREATED, &body)
 }
 
@@ -208,19 +209,19 @@ pub async fn remove(storage: &Storage, id: &str) -> Result<Response<Body>, Statu
 }
 
 /// Rotates the permanent token. Joined nodes are unaffected.
-pub async fn rotate(app: &App) -> Result<Response<Body>, Status> {
-    if app.pki().token_from_flag {
+pub async fn rotate(cluster: &ClusterState, trust: &Trust, storage: &Storage) -> Result<Response<Body>, Status> {
+    if trust.pki().token_from_flag {
         return Err(Status::bad_request(
             "this server was started with --token, which fixes the join token: restart it with another token, or without the flag",
         ));
     }
     let rotation = hex::encode(util::random::bytes::<16>());
     let then = vec![Op::Put { key: keys::JOIN_TOKEN_ROTATION.into(), value: rotation.clone().into(), lease: None }];
-    app.storage.store.txn(Txn { then, ..Txn::default() }).await.map_err(|error| app.storage.failure(error))?;
-    let token = app.pki().rotated(&rotation);
+    storage.store.txn(Txn { then, ..Txn::default() }).await.map_err(|error| storage.failure(error))?;
+    let token = trust.pki().rotated(&rotation);
     // Write the token file now, because local clients read it as soon as this request returns. Other servers update
     // theirs in [`sync_token_file`].
-    pki::write_token(&app.cluster.data_dir, &token).map_err(Status::internal)?;
+    pki::write_token(&cluster.data_dir, &token).map_err(Status::internal)?;
     tracing::info!("the join token has been rotated");
     response::message(StatusCode::OK, &RotatedToken { token: token.to_string() })
 }
@@ -239,18 +240,18 @@ async fn forget_rotation(store: &EncryptedStore) {
 }
 
 /// Keeps the token file in sync with the store until shutdown.
-pub async fn sync_token_file(app: Arc<App>) {
-    if app.pki().token_from_flag {
-        return forget_rotation(&app.storage.store).await;
+pub async fn sync_token_file(cluster: &ClusterState, trust: &Trust, storage: &Storage) {
+    if trust.pki().token_from_flag {
+        return forget_rotation(&storage.store).await;
     }
     let range = keys::Range::key(keys::JOIN_TOKEN_ROTATION.into());
-    let mut certificates = app.trust.pki.subscribe();
+    let mut certificates = trust.pki.subscribe();
     loop {
         // Watch before reading, so that no change is missed.
-        let Ok(mut watcher) = app.storage.store.watch(range.start.clone(), range.end.clone(), 0) else { return };
-        let written = permanent_token(&app.storage.store, &app.pki()).map_err(|status| status.message);
+        let Ok(mut watcher) = storage.store.watch(range.start.clone(), range.end.clone(), 0) else { return };
+        let written = permanent_token(&storage.store, &trust.pki()).map_err(|status| status.message);
         let written =
-            written.and_then(|token| pki::write_token(&app.cluster.data_dir, &token).map_err(|e| e.to_string()));
+            written.and_then(|token| pki::write_token(&cluster.data_dir, &token).map_err(|e| e.to_string()));
         if let Err(error) = written {
             tracing::warn!(error, "failed to write the rotated join token; retrying");
             tokio::time::sleep(RETRY_INTERVAL).await;

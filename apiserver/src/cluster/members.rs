@@ -107,7 +107,7 @@ fn datastore_id(cluster: &ClusterState) -> Option<String> {
 pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Result<Response<Body>, Status> {
     let server_token = app.pki().server_token.to_string();
     let presented = bearer(request.headers());
-    let role = shared_secrets::role(app, presented).await?;
+    let role = shared_secrets::role(&app.cluster, &app.trust, &app.storage, presented).await?;
     let is_server_token = presented.is_some_and(|presented| same_secret(presented, &server_token));
     if !is_server_token && role != Some(Role::Server) && !identity.in_group(MASTERS) {
         let is_agent_token = match presented {

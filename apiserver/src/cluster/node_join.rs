@@ -100,7 +100,7 @@ async fn authenticate(app: &App, identity: &Identity, token: Option<&str>) -> Re
     if token.is_some_and(|presented| app.cluster.local_node.is_own_token(presented)) {
         return Ok(Credentials::Server);
     }
-    if shared_secrets::role(app, token).await?.is_some() {
+    if shared_secrets::role(&app.cluster, &app.trust, &app.storage, token).await?.is_some() {
         return Ok(Credentials::Token);
     }
     let rejection = match token {

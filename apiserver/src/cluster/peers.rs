@@ -19,7 +19,7 @@ use tokio::{
     task::JoinSet,
 };
 
-use crate::cluster::raft_transport::PeerIdentity;
+use crate::cluster::raft_transport::identity::PeerIdentity;
 
 /// The sender's member ID.
 pub const MEMBER_HEADER: HeaderName = HeaderName::from_static("minik8s-member");

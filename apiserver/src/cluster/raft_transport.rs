@@ -10,7 +10,7 @@
 
 mod admission;
 mod dial;
-mod identity;
+pub(super) mod identity;
 mod incoming;
 
 use std::{

@@ -25,6 +25,7 @@ use crate::{
 
 pub mod backups;
 mod certificates;
+pub mod local_report;
 pub mod report;
 
 /// How long a follower waits for the leader's status. Shorter than the timeout of the client that asked the follower.

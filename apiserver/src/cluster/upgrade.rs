@@ -6,21 +6,19 @@ pub mod binaries;
 mod binary_dir;
 pub mod machines;
 mod records;
+pub mod state;
 pub mod sync;
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use api::cluster_api::upgrade::{Upgrade, UpgradeProgress, UpgradeStatus, UpgradeUpdate};
 use axum::body::Body;
 use http::{Request, Response, StatusCode};
 use kinds::status::{Reason, Status};
 use store::WatchError;
-use tokio::{sync::watch, task::spawn_blocking, time::sleep};
+use tokio::{task::spawn_blocking, time::sleep};
 
-use self::{
-    binary_dir::{BinaryDir, Digest},
-    records::StoredUpgrade,
-};
+use self::{binary_dir::Digest, records::StoredUpgrade};
 use crate::{
     app::App,
     request::body,
@@ -34,18 +32,6 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
 const MAX_RELEASE_BYTES: usize = 64 << 10;
 /// Every report repeats the ID.
 const MAX_ID_BYTES: usize = 128;
-
-pub struct UpgradeState {
-    /// Follows the local replica, so that a change is decoded once for all long polls.
-    current: watch::Sender<StoredUpgrade>,
-    binaries: BinaryDir,
-}
-
-impl UpgradeState {
-    pub fn new(data_dir: &Path) -> UpgradeState {
-        UpgradeState { current: watch::Sender::default(), binaries: BinaryDir::new(data_dir) }
-    }
-}
 
 pub async fn get(storage: &Arc<Storage>) -> Result<Response<Body>, Status> {
     storage.read_barrier().await?;

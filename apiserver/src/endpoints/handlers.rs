@@ -65,7 +65,7 @@ pub async fn handle(
         Route::Issuer | Route::TokenKeys if !app.authn.tokens.serves_discovery() => Err(Status::no_such_resource()),
         Route::Issuer => Ok(response::value(StatusCode::OK, form, &issuer(&app.authn.tokens, &app.cluster.url()))),
         Route::TokenKeys => token_keys(&app.authn.signing_keys),
-        Route::CaCerts => shared_secrets::ca_certificate(&app, &query).await,
+        Route::CaCerts => shared_secrets::ca_certificate(&app.cluster, &app.trust, &app.storage, &query).await,
         Route::Join => node_join::join(&app, &identity, request).await,
         Route::ControlStream => app.egress.tunnels.open_control_stream(&identity, app.lifecycle.stop.clone()),
         Route::TunnelConnection { dial_id } => app.egress.tunnels.accept_connection(&identity, dial_id, request),
@@ -80,22 +80,22 @@ pub async fn handle(
         Route::RotateSigning => signing_keys::rotate(&app.storage, &app.authn).await,
         Route::SigningKey { id } => signing_keys::forget(&app.storage, &app.authn, &id).await,
         Route::RevokeCertificates => {
-            Box::pin(revocation::revoke(&app, &identity, request)).await
+            Box::pin(revocation::revoke(&app.trust, &app.storage, &identity, request)).await
         }
-        Route::Certificates => revocation::list(&app).await,
-        Route::RotateCa => Box::pin(rotation::step(&app, request)).await,
-        Route::Ca => rotation::status(&app).await,
-        Route::NodeTrust => confirmations::sync_node(&app, &identity, request).await,
-        Route::IngressSecrets => ingress_secrets::check(&app, request).await,
+        Route::Certificates => revocation::list(&app.trust, &app.storage).await,
+        Route::RotateCa => Box::pin(rotation::step(&app.trust, &app.storage, request)).await,
+        Route::Ca => rotation::status(&app.trust, &app.storage).await,
+        Route::NodeTrust => confirmations::sync_node(&app.trust, &app.storage, &identity, request).await,
+        Route::IngressSecrets => ingress_secrets::check(&app.authz, &app.storage, request).await,
         Route::Settings => settings(&app, form),
         Route::Status => status::respond(&app, headers).await,
         Route::Servers => members::join(&app, &identity, request).await,
         Route::PromoteServer { member } => members::promote(&app.cluster, &member).await,
         Route::UpdateServer { member } => members::update_address(&app.cluster, &member, request).await,
         Route::RemoveServer { member } => members::remove(&app.cluster, &member).await,
-        Route::CreateToken => join_tokens::create(&app, request).await,
+        Route::CreateToken => join_tokens::create(&app.cluster, &app.trust, &app.storage, request).await,
         Route::Tokens => join_tokens::list(&app.storage).await,
-        Route::RotateToken => join_tokens::rotate(&app).await,
+        Route::RotateToken => join_tokens::rotate(&app.cluster, &app.trust, &app.storage).await,
         Route::Token { id } => join_tokens::remove(&app.storage, &id).await,
         Route::History => Box::pin(history::timeline::respond(&app, &identity, &query)).await,
         Route::HistoryPods => Box::pin(history::nodes::pods(&app, &identity, &query)).await,
@@ -124,7 +124,7 @@ pub async fn handle(
         Route::VersionDiscovery { group, version } => discovery::version(&app.kinds.catalog(), &group, &version, form),
         Route::Review(target) => {
             let form = negotiation::response(header_text(headers, header::ACCEPT), indent, ProtobufSupport::Available)?;
-            access_review::respond(&app, &identity, &target, form, request).await
+            access_review::respond(&app.kinds, &app.authn, &app.authz, &identity, &target, form, request).await
         }
         // The built-in metrics API has no APIService spec.
         Route::Remote(info) if info.remote.spec.is_null() => resource_api::respond(&app, &info, &query).await,

@@ -4,14 +4,13 @@ use api::cluster_api::observations::{STORE_FILLING_PERCENT, StoreBreakdown};
 use kinds::status::Status;
 
 use crate::{
-    app::App,
-    authz::{is_allowed_locally, rbac::Attributes},
+    authz::{Authorization, is_allowed_locally, rbac::Attributes},
     request::user::Identity,
-    storage::quota::breakdown,
+    storage::{Storage, quota::breakdown},
 };
 
-pub async fn collect(app: &App, identity: &Identity) -> Result<Option<StoreBreakdown>, Status> {
-    let store = app.storage.store.raw();
+pub async fn collect(authz: &Authorization, storage: &Storage, identity: &Identity) -> Result<Option<StoreBreakdown>, Status> {
+    let store = storage.store.raw();
     let usage = store.quota_usage();
     if (usage.used_bytes() as u64) < usage.quota.limit_bytes() as u64 / 100 * STORE_FILLING_PERCENT {
         return Ok(None);
@@ -30,7 +29,7 @@ pub async fn collect(app: &App, identity: &Identity) -> Result<Option<StoreBreak
             namespace: "",
             name: "",
         };
-        if is_allowed_locally(&app.authz, identity, &list).await? {
+        if is_allowed_locally(authz, identity, &list).await? {
             visible.push(name);
         }
     }

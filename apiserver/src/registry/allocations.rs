@@ -26,7 +26,6 @@ use super::{
     service_allocator,
 };
 use crate::{
-    app::App,
     authn::node_identity::{NOT_RESERVED, Record},
     cidrs::ServiceRanges,
     cluster::ClusterState,
@@ -49,7 +48,7 @@ fn pool(cluster: &ClusterState, change: &Change<'_>) -> Result<Pool, Status> {
 }
 
 /// The write stage that adds an object's allocations and releases to its transaction.
-pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
+pub fn run(cluster: &ClusterState, program_ports: &ProgramPorts, change: &mut Change<'_>) -> Result<(), Status> {
     let Some(claim) = change.kind.claim else { return Ok(()) };
     let old = (!change.is_new()).then_some(&change.old);
     let is_deleted = change.outcome == WriteOutcome::Deleted;
@@ -57,15 +56,15 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
     // releases it.
     let claims = match claim {
         Claim::Addresses => {
-            let (state, pool) = (change.state, pool(&app.cluster, change)?);
+            let (state, pool) = (change.state, pool(cluster, change)?);
             if change.write.update_scope() == UpdateScope::Main && !matches!(change.write.op, WriteOp::Delete(_)) {
                 let causes =
-                    service::families::init_ip_families(&mut change.new, old, app.cluster.network.ranges.services);
+                    service::families::init_ip_families(&mut change.new, old, cluster.network.ranges.services);
                 if !causes.is_empty() {
                     return Err(Status::invalid(change.kind, meta::name(&change.new), causes));
                 }
             }
-            let grants = PortGrants::new(state, &app.program_ports, pool.node_ports, &change.write.target.namespace);
+            let grants = PortGrants::new(state, program_ports, pool.node_ports, &change.write.target.namespace);
             let taken = Taken {
                 is_allocated: &|key| state.contains(key),
                 is_granted: &|protocol, number| grants.is_taken(protocol, number),

@@ -20,10 +20,9 @@ use tokio::{
 };
 
 use crate::{
-    app::App,
     request::negotiation::Shape,
     response::View,
-    storage::{encryption::EncryptedStore, select},
+    storage::{Storage, encryption::EncryptedStore, select},
     util::clock,
 };
 
@@ -71,14 +70,15 @@ impl Default for OpenLists {
 }
 
 /// Ends the lists that keep too many former objects, until shutdown. It sleeps while there is no list.
-pub async fn run(app: Arc<App>) {
+pub async fn run(open_lists: Arc<OpenLists>, storage: Arc<Storage>) {
     loop {
-        app.caches.open_lists.opened.notified().await;
-        while !app.caches.open_lists.all().is_empty() {
+        open_lists.opened.notified().await;
+        while !open_lists.all().is_empty() {
             sleep(CHECK_INTERVAL).await;
-            let app = app.clone();
+            let open_lists = open_lists.clone();
+            let store = storage.store.clone();
             let max_bytes = utils::memory::fit(MAX_PINNED_BYTES);
-            let check = move || app.caches.open_lists.end_outdated(&app.storage.store, clock::instant(), max_bytes);
+            let check = move || open_lists.end_outdated(&store, clock::instant(), max_bytes);
             if let Ok(count @ 1..) = tokio::task::spawn_blocking(check).await {
                 tracing::info!(count, "ended slowly read lists whose objects have been replaced or deleted");
             }

@@ -16,7 +16,7 @@ use base64::{
 };
 use kinds::{
     catalog::{built_in, core},
-    kind::Kind,
+    kind::{Kind, UpdateScope},
     managed_fields::{self, Force, Manager, Operation},
     rules,
 };
@@ -366,7 +366,8 @@ fn read_definition(input: &[u8]) {
     };
     let old = read("old").filter(|(_, errors)| errors.causes.is_empty()).map(|(old, _)| old);
     if let Some((object, mut errors)) = read("object") {
-        rules::check_custom_resource(&mut errors, &message, &object, old.as_ref());
+        let kind = Kind::new("example.org", "Widget", "widgets", message.clone());
+        kind.check_custom_resource(&mut errors, &object, old.as_ref(), UpdateScope::Main);
     }
 }
 

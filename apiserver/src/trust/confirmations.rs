@@ -14,11 +14,10 @@ use store::{Op, Revision};
 
 use super::{conflict, settled, write_if_current};
 use crate::{
-    app::App,
     pki::Pki,
     request::{body, user::Identity},
     response,
-    storage::keys,
+    storage::{Storage, keys},
 };
 
 /// What a node needs of the state.
@@ -31,25 +30,25 @@ pub fn for_nodes(pki: &Pki) -> Trust {
 }
 
 /// Returns the current state to a node. If the node has sent that same state, records its confirmation.
-pub async fn sync_node(app: &App, identity: &Identity, request: Request<Body>) -> Result<Response<Body>, Status> {
+pub async fn sync_node(trust: &super::Trust, storage: &Storage, identity: &Identity, request: Request<Body>) -> Result<Response<Body>, Status> {
     let node = identity.node().ok_or_else(Status::unauthorized)?;
     // JSON of another shape confirms nothing, but still gets the current state.
     let applied = serde_json::from_value::<TrustUpdate>(body::read_message(request).await?).ok();
-    let (pki, revision) = settled(&app.trust, &app.storage).await?;
+    let (pki, revision) = settled(trust, storage).await?;
     let current = TrustUpdate { ca: pki.ca_pem.clone(), trust: for_nodes(&pki) };
     if applied.as_ref() == Some(&current) {
-        confirm(app, node_key(node), revision).await?;
+        confirm(storage, node_key(node), revision).await?;
     }
     response::message(StatusCode::OK, &current)
 }
 
-pub async fn confirm_server(app: &App, revision: Revision) -> Result<(), Status> {
-    confirm(app, server_key(app.storage.store.raw().status().member_id), revision).await
+pub async fn confirm_server(storage: &Storage, revision: Revision) -> Result<(), Status> {
+    confirm(storage, server_key(storage.store.raw().status().member_id), revision).await
 }
 
 /// Lists the servers and nodes that have not confirmed.
-pub fn pending(app: &App) -> Pending {
-    let (store, nodes, mut pending) = (app.storage.store.raw(), core("nodes"), Pending::default());
+pub fn pending(storage: &Storage) -> Pending {
+    let (store, nodes, mut pending) = (storage.store.raw(), core("nodes"), Pending::default());
     let (snapshot, membership) = (store.snapshot(), store.membership().borrow().clone());
     if snapshot.get(keys::TRUST_STATE.as_bytes()).is_none() {
         return pending;
@@ -71,12 +70,12 @@ pub fn pending(app: &App) -> Pending {
     pending
 }
 
-async fn confirm(app: &App, key: Bytes, revision: Revision) -> Result<(), Status> {
-    if app.storage.store.snapshot().sealed(&key).is_some() {
+async fn confirm(storage: &Storage, key: Bytes, revision: Revision) -> Result<(), Status> {
+    if storage.store.snapshot().sealed(&key).is_some() {
         return Ok(());
     }
     let put = Op::Put { key, value: Bytes::from_static(b"{}"), lease: None };
-    if write_if_current(&app.storage, revision, vec![put]).await? { Ok(()) } else { Err(conflict()) }
+    if write_if_current(storage, revision, vec![put]).await? { Ok(()) } else { Err(conflict()) }
 }
 
 fn server_key(id: u64) -> Bytes {

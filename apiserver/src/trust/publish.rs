@@ -68,7 +68,7 @@ async fn reconcile(app: &App) -> Result<(), Status> {
             deferred = take_deferred(&mut awaited);
             update_token_secrets(app, &pki, awaited).await;
         }
-        confirmations::confirm_server(app, revision).await?;
+        confirmations::confirm_server(&app.storage, revision).await?;
     }
     update_token_secrets(app, &pki, deferred).await;
     inventory::prune(&app.storage, &pki, revision).await

@@ -9,15 +9,15 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{Request, Response, StatusCode};
 use kinds::status::{Reason, Status};
 
-use super::{commit, inventory, settled};
+use super::{Trust, commit, inventory, settled};
 use crate::{
-    app::App,
     pki::SERVER_CLIENT_USER,
     request::{
         body,
         user::{Identity, MASTERS},
     },
     response,
+    storage::Storage,
     util::clock,
 };
 
@@ -26,18 +26,18 @@ const MAX_REVOKED: usize = 10_000;
 /// A revocation outlasts its certificate by this long, for machines whose clocks are behind.
 const RETENTION_SECONDS: i64 = 30 * 24 * 3600;
 
-pub async fn list(app: &App) -> Result<Response<Body>, Status> {
-    let (pki, _) = settled(&app.trust, &app.storage).await?;
-    response::message(StatusCode::OK, &inventory::list(&app.storage, &pki)?)
+pub async fn list(trust: &Trust, storage: &Storage) -> Result<Response<Body>, Status> {
+    let (pki, _) = settled(trust, storage).await?;
+    response::message(StatusCode::OK, &inventory::list(storage, &pki)?)
 }
 
-pub async fn revoke(app: &App, caller: &Identity, request: Request<Body>) -> Result<Response<Body>, Status> {
+pub async fn revoke(trust: &Trust, storage: &Storage, caller: &Identity, request: Request<Body>) -> Result<Response<Body>, Status> {
     let request: RevokeRequest = body::read_message(request).await?;
-    let (pki, revision) = settled(&app.trust, &app.storage).await?;
+    let (pki, revision) = settled(trust, storage).await?;
     let describe = |base64: &String| pki.describe_client(&BASE64_STANDARD.decode(base64).unwrap_or_default());
     let given = request.certificate.as_ref().map(describe).transpose().map_err(Status::bad_request)?;
     let ops = given.iter().map(inventory::put).collect();
-    let certificates = select(&inventory::list(&app.storage, &pki)?, given, &request)?;
+    let certificates = select(&inventory::list(storage, &pki)?, given, &request)?;
 
     let (mut state, cutoff) = (pki.state.clone(), rfc3339(clock::seconds() - RETENTION_SECONDS));
     state.revoked.retain(|_, expires| *expires >= cutoff);
@@ -52,7 +52,7 @@ pub async fn revoke(app: &App, caller: &Identity, request: Request<Body>) -> Res
         for Certificate { serial, user, .. } in &certificates {
             tracing::info!(serial, user, by = caller.user, "revoking a client certificate");
         }
-        commit(&app.storage, state, revision, ops).await?;
+        commit(storage, state, revision, ops).await?;
     }
     let mut credentials = caller.extra.iter().flat_map(|(_, values)| values);
     let includes_caller = credentials.any(|id| certificates.iter().any(|it| has_id(it, id)));

@@ -12,13 +12,14 @@ use kinds::{catalog::core, status::Status};
 use x509_parser::pem::Pem;
 
 use crate::{
-    app::App,
-    storage::{codec, keys, predicate::Filter},
+    cluster::ClusterState,
+    storage::{Storage, codec, keys, predicate::Filter},
+    trust::Trust,
 };
 
 /// The certificates that only this server knows. Reads files.
-pub fn of_server(app: &App) -> Vec<CertificateExpiry> {
-    let pki = app.pki();
+pub fn of_server(cluster: &ClusterState, trust: &Trust, storage: &Storage) -> Vec<CertificateExpiry> {
+    let pki = trust.pki();
     let [admin, server_client, etcd_client] = &pki.own_clients;
     let mut pems = vec![
         (Role::Serving, pki.server.certificate.clone()),
@@ -26,18 +27,18 @@ pub fn of_server(app: &App) -> Vec<CertificateExpiry> {
         (Role::Admin, admin.clone()),
         (Role::EtcdClient, etcd_client.clone()),
     ];
-    if let Some(datastore) = app.storage.store.raw().datastore() {
+    if let Some(datastore) = storage.store.raw().datastore() {
         let read = |file: Option<PathBuf>| file.and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default();
         pems.extend([(Role::DatastoreCa, read(datastore.ca_file)), (Role::DatastoreClient, read(datastore.cert_file))]);
     }
-    pems.iter().filter_map(|(role, pem)| first_to_expire(*role, &app.cluster.member_name, pem)).collect()
+    pems.iter().filter_map(|(role, pem)| first_to_expire(*role, &cluster.member_name, pem)).collect()
 }
 
 /// The certificates that all servers know.
-pub fn of_cluster(app: &App) -> Vec<CertificateExpiry> {
-    let mut certificates = Vec::from_iter(first_to_expire(Role::Ca, "", &app.pki().ca_pem));
-    certificates.extend(of_nodes(app));
-    match of_acme(app) {
+pub fn of_cluster(trust: &Trust, storage: &Storage) -> Vec<CertificateExpiry> {
+    let mut certificates = Vec::from_iter(first_to_expire(Role::Ca, "", &trust.pki().ca_pem));
+    certificates.extend(of_nodes(storage));
+    match of_acme(storage) {
         Ok(issued) => certificates.extend(issued),
         Err(status) => tracing::warn!("failed to list the ACME certificates: {}", status.message),
     }
@@ -45,8 +46,8 @@ pub fn of_cluster(app: &App) -> Vec<CertificateExpiry> {
 }
 
 /// Each Node's certificate that was recorded last. The one that expires last may be from a wrong clock.
-fn of_nodes(app: &App) -> Vec<CertificateExpiry> {
-    let snapshot = app.storage.store.snapshot();
+fn of_nodes(storage: &Storage) -> Vec<CertificateExpiry> {
+    let snapshot = storage.store.snapshot();
     let range = keys::Range::prefix(keys::CERTIFICATES.to_owned());
     let mut records = Vec::from_iter(snapshot.range(&range.start, &range.end).flatten());
     records.sort_by_key(|kv| kv.mod_revision);
@@ -65,12 +66,12 @@ fn of_nodes(app: &App) -> Vec<CertificateExpiry> {
 }
 
 /// Reads the Secrets, so that it also shows those that no controller renews any more.
-fn of_acme(app: &App) -> Result<Vec<CertificateExpiry>, Status> {
+fn of_acme(storage: &Storage) -> Result<Vec<CertificateExpiry>, Status> {
     // Unlike the presence of a label, this is indexed, so that a scrape does not decrypt all Secrets.
     let filter = Filter::by_fields(core("secrets"), "type=kubernetes.io/tls")?;
     let secrets =
-        app.storage.select(&app.storage.store.snapshot(), &filter, filter.range.start.to_vec(), usize::MAX)?;
-    let secrets = secrets.iter().filter_map(|kv| app.storage.store.decrypt(kv).ok());
+        storage.select(&storage.store.snapshot(), &filter, filter.range.start.to_vec(), usize::MAX)?;
+    let secrets = secrets.iter().filter_map(|kv| storage.store.decrypt(kv).ok());
     let issued = secrets.filter(|kv| codec::label(&kv.value, ACME_ISSUER_LABEL).is_some());
     let certificates = issued.filter_map(|kv| {
         let secret = codec::decode(&kv.value, kv.mod_revision).ok()?;

@@ -4,11 +4,8 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, SocketAddr},
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, Ordering},
-    },
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -17,13 +14,9 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use http::{HeaderMap, Method};
 use nix::sys::statvfs::statvfs;
-use tokio::{
-    sync::{Notify, watch},
-    task::spawn_blocking,
-    time::timeout,
-};
+use tokio::{task::spawn_blocking, time::timeout};
 
-use super::certificates;
+use super::{certificates, local_report::VipState};
 use crate::{
     Server,
     app::App,
@@ -52,23 +45,6 @@ pub struct Report {
 pub struct DiskSpace {
     pub size_bytes: u64,
     pub available_bytes: u64,
-}
-
-/// What only the process around the API server knows.
-#[derive(Default)]
-pub struct LocalReport {
-    version: OnceLock<&'static str>,
-    vips: OnceLock<Vec<VipState>>,
-    snapshots: OnceLock<Box<dyn Fn() -> ScheduleStatus + Send + Sync>>,
-    /// As of the last scan, because the directory may be a link to a file system that hangs.
-    pub has_manifests: AtomicBool,
-    pub vips_registered: Notify,
-}
-
-/// An address of `--api-vip`.
-pub struct VipState {
-    pub ip: IpAddr,
-    pub is_held: watch::Receiver<bool>,
 }
 
 impl Server {
@@ -104,17 +80,6 @@ impl ClusterState {
     }
 }
 
-impl LocalReport {
-    /// Returns the virtual IPs, separated by commas, or `None` until they are registered.
-    pub fn vip_list(&self) -> Option<String> {
-        Some(self.vips.get()?.iter().map(|vip| vip.ip.to_string()).collect::<Vec<_>>().join(","))
-    }
-
-    fn vips(&self) -> &[VipState] {
-        self.vips.get().map(Vec::as_slice).unwrap_or_default()
-    }
-}
-
 /// Whose certificates a report lists.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
@@ -131,9 +96,9 @@ pub async fn local(app: &Arc<App>, scope: Scope) -> Report {
 
 fn read_local(app: &App, scope: Scope) -> Report {
     let local = &app.cluster.report;
-    let mut certificates = certificates::of_server(app);
+    let mut certificates = certificates::of_server(&app.cluster, &app.trust, &app.storage);
     if scope == Scope::Cluster {
-        certificates.extend(certificates::of_cluster(app));
+        certificates.extend(certificates::of_cluster(&app.trust, &app.storage));
     }
     let datastore = app.storage.store.raw().datastore().map(|datastore| Datastore {
         endpoints: datastore.endpoints,

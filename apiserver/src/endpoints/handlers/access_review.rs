@@ -20,7 +20,6 @@ use kinds::{
 use serde_json::{Value, json};
 
 use crate::{
-    app::App,
     authn::{Authentication, authenticate_token},
     authz::{
         Authorization, denial_reason, is_allowed,
@@ -39,7 +38,7 @@ use crate::{
 };
 
 pub async fn respond(
-    app: &App,
+    kinds: &ServedKinds, authn: &Authentication, authz: &Authorization,
     identity: &Identity,
     target: &RequestInfo,
     form: Form,
@@ -59,21 +58,21 @@ pub async fn respond(
     let review = kind.review.ok_or_else(Status::no_such_resource)?;
     let spec = &object["spec"];
     let status = match review {
-        Review::SelfAccess => review_access(&app.kinds, &app.authz, identity, kind, spec).await?,
+        Review::SelfAccess => review_access(kinds, authz, identity, kind, spec).await?,
         Review::SubjectAccess => {
             let requested = str_field(&spec["resourceAttributes"], "namespace");
             if kind.namespaced() && requested != target.namespace {
                 let field = "spec.resourceAttributes.namespace";
                 return Err(invalid(kind, field, &requested.into(), "must match metadata.namespace"));
             }
-            review_access(&app.kinds, &app.authz, &subject(kind, spec)?, kind, spec).await?
+            review_access(kinds, authz, &subject(kind, spec)?, kind, spec).await?
         }
         Review::SelfRules if str_field(spec, "namespace").is_empty() => {
             return Err(Status::bad_request("no namespace on request"));
         }
-        Review::SelfRules => review_rules(&app.authz, identity, str_field(spec, "namespace")).await?,
+        Review::SelfRules => review_rules(authz, identity, str_field(spec, "namespace")).await?,
         Review::SelfSubject => json!({"userInfo": identity.info()}),
-        Review::Token => review_token(&app.authn, spec).await?,
+        Review::Token => review_token(authn, spec).await?,
     };
     if kind.namespaced() {
         meta::set_namespace(&mut object, &target.namespace);

@@ -6,23 +6,22 @@ use http::{Request, Response, StatusCode};
 use kinds::{catalog::core, status::Status};
 
 use crate::{
-    app::App,
-    authz::{node::relations, node_graph::ReferencedObject},
+    authz::{Authorization, node::relations, node_graph::ReferencedObject},
     request::body,
     response,
-    storage::keys,
+    storage::{Storage, keys},
 };
 
 /// A Secret that the ingress may not read is never reported as unchanged, so a node learns nothing about it.
-pub async fn check(app: &App, request: Request<Body>) -> Result<Response<Body>, Status> {
+pub async fn check(authz: &Authorization, storage: &Storage, request: Request<Body>) -> Result<Response<Body>, Status> {
     let CheckRequest { secrets } = body::read_message(request).await?;
     if secrets.len() > MAX_SECRETS {
         return Err(Status::bad_request(format!("a request may name at most {MAX_SECRETS} Secrets")));
     }
-    app.storage.read_barrier().await?;
+    storage.read_barrier().await?;
     let objects = Vec::from_iter(secrets.iter().map(|it| ReferencedObject::secret(&it.namespace, &it.name)));
-    let readable = relations::are_proxy_secrets(&app.authz, &objects).await?;
-    let snapshot = app.storage.store.raw().snapshot();
+    let readable = relations::are_proxy_secrets(authz, &objects).await?;
+    let snapshot = storage.store.raw().snapshot();
     let mut unchanged = Vec::new();
     for (position, secret) in secrets.iter().enumerate().filter(|(position, _)| readable[*position]) {
         let stored = snapshot.get(&keys::object(core("secrets"), &secret.namespace, &secret.name));
