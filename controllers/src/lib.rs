@@ -10,6 +10,7 @@
 //! - networking: [`endpoints`], `servicecidr`, [`loadbalancer`], [`networkpolicy`], [`ingress`], [`gateway`], [`acme`]
 //! - cluster: [`node`], [`namespace`], [`serviceaccount`], [`resourcequota`], [`garbagecollector`], `foreign`
 //! - API machinery: [`crd`], `storagemigration`, [`clusterroleaggregation`], `flowschema`, `admissionpolicy`
+//! - `migrate` converts stored objects once
 //! - `manager` starts the controllers that `selection` enables; `sim` and `testing` are test support
 //!
 //! `Pod` is `shared::views::pod::Pod`, which has only some of the fields and is what the caches hold. The full API type
@@ -59,6 +60,7 @@ mod storagemigration;
 mod vacprotection;
 
 mod manager;
+mod migrate;
 mod selection;
 
 #[cfg(test)]

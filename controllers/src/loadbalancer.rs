@@ -184,12 +184,12 @@ fn node_ports(service: &Service) -> impl Iterator<Item = Port> {
 }
 
 /// Returns whether the status has an address that is not from the pool, and so is a node address.
-fn is_on_node_addresses(service: &Service) -> bool {
+pub(crate) fn is_on_node_addresses(service: &Service) -> bool {
     is_managed(service) && ingress_ips(service).count() > pool_ips(service).len()
 }
 
 /// A sort key that puts older Services first.
-fn creation_order(service: &Service) -> (Option<Timestamp>, &str, &str) {
+pub(crate) fn creation_order(service: &Service) -> (Option<Timestamp>, &str, &str) {
     let created = service.metadata.creation_timestamp.as_ref().map(|created| created.0);
     (created, object::namespace(service), object::name(service))
 }

@@ -3,25 +3,23 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
-    sync::{Arc, OnceLock},
-    time::Duration,
+    sync::Arc,
 };
 
 use api::net::{cidr::Cidr, ip_family::Dual};
 use client::{Change, Key, NotSynced, object};
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use k8s_openapi::api::{
     core::v1::{Namespace, Node, PodTemplateSpec, Service},
     discovery::v1::EndpointSlice,
     networking::v1::{Ingress, IngressClass},
 };
 use parking_lot::Mutex;
-use serde_json::json;
 use shared::{
     agent_ports::{program_ports, reported_ports},
     ingress::{class_name, hosts::is_record_update, taken_ports},
     load_balancer::{ingress_ips, is_local, is_managed, is_yielded},
-    port_grant::{self, Grant, Port, REVIEWED_ANNOTATION, SYSTEM_NAMESPACE, allows_shared_ports},
+    port_grant::{Grant, Port, SYSTEM_NAMESPACE, allows_shared_ports},
     views::pod::Pod,
 };
 
@@ -31,7 +29,7 @@ use crate::{
         builder::ControllerBuilder,
         caches::{Caches, slice_service},
         mappers::{Enqueued, all_keys, bind},
-        plan::{EventNote, ObjectRef, Plan, Step, Subresource, Write, reference},
+        plan::{EventNote, Plan, reference},
         runner::{Controller, ReconcileError, Triggers},
         workqueue::WorkItem,
     },
@@ -46,12 +44,9 @@ use crate::{
         reservations, sharing,
         warnings::{has_session_affinity, taken_node_port, unused_endpoints},
     },
+    migrate::PortGrantMigration,
     selection::ControllerId,
 };
-
-/// The upgrade ends after this time even if a Service's status cannot be written, or new Services keep arriving.
-const UPGRADE_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
-const UPGRADE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
     index::add_to(&builder.caches().services);
@@ -60,7 +55,7 @@ pub fn start(builder: &mut ControllerBuilder<'_>, config: &Config) {
         pool: config.load_balancer_pool.clone(),
         cluster_cidr: config.cluster_cidr,
         assigns_addresses: config.controllers.contains(ControllerId::LoadBalancer),
-        started: OnceLock::new(),
+        migration: PortGrantMigration::default(),
         contention: Mutex::default(),
     });
     let triggers = triggers(&controller);
@@ -136,8 +131,7 @@ struct LoadBalancerController {
     cluster_cidr: Dual<Cidr>,
     /// False if the built-in load balancer is disabled.
     assigns_addresses: bool,
-    /// When the controller first found the upgrade unfinished.
-    started: OnceLock<Timestamp>,
+    migration: PortGrantMigration,
     contention: Mutex<Contention>,
 }
 
@@ -162,12 +156,12 @@ impl Controller for LoadBalancerController {
     const WORKERS: usize = 1;
 
     fn keys(&self) -> Result<Vec<Key>, NotSynced> {
-        Ok([all_keys(&self.caches.services)?, vec![upgrade_key(), reservations_key()]].concat())
+        Ok([all_keys(&self.caches.services)?, vec![PortGrantMigration::key(), reservations_key()]].concat())
     }
 
     async fn plan(&self, item: &WorkItem, now: Timestamp) -> Result<Plan, ReconcileError> {
-        if item.key == upgrade_key() {
-            return Ok(self.finish_upgrade(now)?);
+        if item.key == PortGrantMigration::key() {
+            return Ok(self.migration.plan(&self.caches, |service| self.request(service), now)?);
         }
         if item.key == reservations_key() {
             return Ok(self.plan_reservations()?);
@@ -280,9 +274,11 @@ impl LoadBalancerController {
             networks: &networks,
             listeners: &listeners,
             may_share_ports: self.may_share_ports(service)?,
-            is_upgrading: self.unmarked_system_namespace()?.is_some(),
             now,
         };
+        if PortGrantMigration::is_pending(caches)? {
+            return Ok(PortGrantMigration::review(&request, &cluster));
+        }
         Ok(grants::review(&request, &cluster))
     }
 
@@ -307,23 +303,6 @@ impl LoadBalancerController {
         let services = self.caches.services.read()?.list();
         let host_ports = host_port_users(&self.caches)?;
         self.with_listeners(|listeners| reservations::plan(&namespace, listeners, &services, &host_ports))
-    }
-
-    fn unmarked_system_namespace(&self) -> Result<Option<Arc<Namespace>>, NotSynced> {
-        Ok(self.caches.namespaces.read()?.get("", SYSTEM_NAMESPACE).filter(|it| !port_grant::is_required(it)))
-    }
-
-    /// Marks the cluster once the Services of earlier releases have their grants. A new cluster has none to wait for.
-    fn finish_upgrade(&self, now: Timestamp) -> Result<Plan, NotSynced> {
-        let Some(namespace) = self.unmarked_system_namespace()? else { return Ok(Plan::nothing()) };
-        let is_unreviewed = |it: &Service| self.request(it).full_grant().is_some() && Grant::of(it).is_none();
-        let has_unreviewed = !self.keys_where(is_unreviewed)?.is_empty();
-        if has_unreviewed && now.duration_since(*self.started.get_or_init(|| now)) < UPGRADE_TIMEOUT {
-            return Ok(Plan::nothing().requeue_after(Some(UPGRADE_POLL_INTERVAL)));
-        }
-        let patch = json!({"metadata": {"annotations": {REVIEWED_ANNOTATION: "true"}}});
-        let write = Write::merge(ObjectRef::of(&*namespace), Subresource::Main, patch);
-        Ok(Plan::nothing().then(Step::parallel(vec![write])))
     }
 
     fn on_service(&self, change: &Change<Service>) -> Enqueued {
@@ -364,7 +343,7 @@ impl LoadBalancerController {
         let [old, new] = [&change.old, &change.new].map(|it| it.as_deref().is_some_and(allows_shared_ports));
         let mut keys = if old == new { Vec::new() } else { self.all_affected()? };
         if change.key.name == SYSTEM_NAMESPACE {
-            keys.extend([upgrade_key(), reservations_key()]);
+            keys.extend([PortGrantMigration::key(), reservations_key()]);
         }
         Ok(keys)
     }
@@ -488,12 +467,7 @@ impl Holdings {
     }
 }
 
-/// The work queue key of [`LoadBalancerController::finish_upgrade`]. No Service has it, because it has no namespace.
-fn upgrade_key() -> Key {
-    Key::new("", SYSTEM_NAMESPACE)
-}
-
-/// The work queue key of [`LoadBalancerController::plan_reservations`].
+/// The work queue key of [`LoadBalancerController::plan_reservations`]. No Service has it: it has no namespace.
 fn reservations_key() -> Key {
     Key::new("", "reserved-host-ports")
 }

@@ -14,7 +14,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Service};
 use shared::{
     agent_ports::{DEFAULT_KUBELET_PORT, HEALTHZ_PORT, VXLAN_PORT, program_ports, reported_ports},
-    load_balancer::{SourceRanges, exceeds_rule_limit, ingress_ips, is_local, is_managed, pool_ips},
+    load_balancer::{SourceRanges, exceeds_rule_limit, ingress_ips, pool_ips},
     port_grant::{self, ALLOW_SHARED_PORTS_ANNOTATION, Grant, Port, SYSTEM_NAMESPACE},
 };
 
@@ -26,6 +26,7 @@ use super::{
 const PROGRAM_REPORT_DELAY: SignedDuration = SignedDuration::from_secs(60);
 
 /// The cluster state that the review of one Service depends on.
+#[derive(Clone, Copy)]
 pub struct Cluster<'a> {
     /// Includes all that hold one of its ports, or have one of its `externalIPs` as their load balancer address.
     pub services: &'a [Arc<Service>],
@@ -37,8 +38,6 @@ pub struct Cluster<'a> {
     pub listeners: &'a BTreeMap<Port, &'static str>,
     /// Whether the Service's namespace has [`ALLOW_SHARED_PORTS_ANNOTATION`].
     pub may_share_ports: bool,
-    /// Whether Services without a grant are those of an earlier release.
-    pub is_upgrading: bool,
     pub now: Timestamp,
 }
 
@@ -87,7 +86,7 @@ pub fn review(request: &Request<'_>, cluster: &Cluster<'_>) -> Review {
     let reviewer = Reviewer::new(service, cluster);
     let refused_ports = match &reviewer.held {
         Some(held) => reviewer.refused_additions(&grant, held),
-        None => reviewer.refused_at_upgrade(&grant),
+        None => reviewer.refused_published_ports(&grant),
     };
     grant.ports.retain(|port| !refused_ports.contains_key(port));
     let port_conflict = if grant.at_nodes { reviewer.conflict(Place::Nodes, &grant.ports) } else { None };
@@ -97,13 +96,26 @@ pub fn review(request: &Request<'_>, cluster: &Cluster<'_>) -> Review {
     for (ip, _) in &refused_ips {
         grant.external_ips.remove(ip);
     }
-    let mut skipped_nodes = BTreeMap::new();
+    let skipped_nodes = skipped_nodes(&grant, cluster);
+    Review { grant: Some(grant), port_conflict, refused_ips, refused_ports, skipped_nodes }
+}
+
+/// Returns [`Review::skipped_nodes`] for a grant.
+pub fn skipped_nodes(grant: &Grant, cluster: &Cluster<'_>) -> BTreeMap<String, Port> {
+    let mut skipped = BTreeMap::new();
     for node in cluster.nodes.iter().filter(|_| grant.at_nodes && !cluster.may_share_ports) {
         if let Some(port) = program_ports(node).intersection(&grant.ports).next() {
-            skipped_nodes.insert(object::name(&**node).to_owned(), *port);
+            skipped.insert(object::name(&**node).to_owned(), *port);
         }
     }
-    Review { grant: Some(grant), port_conflict, refused_ips, refused_ports, skipped_nodes }
+    skipped
+}
+
+/// Returns what a Service without a grant holds: its ports at the nodes, if its status lists a node's address.
+pub fn published_grant(service: &Service, host_addresses: &BTreeSet<IpAddr>) -> Grant {
+    let from_pool = pool_ips(service);
+    let at_nodes = ingress_ips(service).any(|ip| host_addresses.contains(&ip) && !from_pool.contains(&ip));
+    Grant { ports: ports(service).collect(), at_nodes, external_ips: BTreeSet::new() }
 }
 
 /// Explains a conflict with a program of a node's machine.
@@ -160,7 +172,7 @@ enum Standing {
     New,
     /// It is in `kube-system`, and may have any port that is not in use.
     System,
-    /// It had the port before the upgrade, or its namespace may share ports.
+    /// It already publishes node addresses, or its namespace may share ports.
     Trusted,
     /// It has been granted the port.
     Holder,
@@ -187,7 +199,7 @@ enum Overlap {
     AtAllNodes,
     /// The Service asks for all nodes, and the rival has the address of one as an external IP.
     AtOneNode,
-    /// A Service of the same namespace has the external IP. Earlier releases granted its ports to both.
+    /// A Service of the same namespace has the external IP. Stored grants may give its ports to both.
     InNamespace,
 }
 
@@ -219,7 +231,6 @@ struct Reviewer<'a> {
 
 impl<'a> Reviewer<'a> {
     fn new(service: &'a Service, cluster: &'a Cluster<'a>) -> Reviewer<'a> {
-        let key = Key::of(service);
         let is_foreign = |other: &Service| object::namespace(other) != object::namespace(service);
         let others = cluster.services.iter().map(|other| &**other);
         let others = others.filter(|other| is_foreign(other) || object::name(*other) != object::name(service));
@@ -227,14 +238,7 @@ impl<'a> Reviewer<'a> {
         let rival = |other: &'a Service| {
             let from_pool = pool_ips(other);
             let is_node_address = |ip: &IpAddr| hosts.contains(ip) && !from_pool.contains(ip);
-            let grant = Grant::of(other).unwrap_or_else(|| {
-                // Nodes of earlier releases gave an external IP and port to the first Service by name.
-                let is_first = cluster.is_upgrading && Key::of(other) < key;
-                let external_ips = if is_first { external_ips(other) } else { BTreeSet::new() };
-                let at_nodes = ingress_ips(other).any(|ip| is_node_address(&ip))
-                    || cluster.is_upgrading && is_unpublished_holder(other, service);
-                Grant { ports: ports(other).collect(), at_nodes, external_ips }
-            });
+            let grant = Grant::of(other).unwrap_or_else(|| published_grant(other, &hosts));
             let own_ips: BTreeSet<IpAddr> = ingress_ips(other).filter(|ip| !is_node_address(ip)).collect();
             let holds_any = grant.at_nodes || !grant.external_ips.is_empty() || !own_ips.is_empty();
             holds_any.then(|| Rival { service: other, is_foreign: is_foreign(other), grant, own_ips })
@@ -285,8 +289,8 @@ impl<'a> Reviewer<'a> {
         refused
     }
 
-    /// Returns the ports that a load balancer of an earlier release gives up, so that it keeps its others at the nodes.
-    fn refused_at_upgrade(&self, requested: &Grant) -> BTreeMap<Port, (Place, String)> {
+    /// Returns the ports that a load balancer with node addresses but no grant gives up, so that it keeps its others.
+    fn refused_published_ports(&self, requested: &Grant) -> BTreeMap<Port, (Place, String)> {
         if !requested.at_nodes || !is_on_node_addresses(self.service) {
             return BTreeMap::new();
         }
@@ -310,10 +314,10 @@ impl<'a> Reviewer<'a> {
     }
 
     fn standing(&self, place: Place, port: Port) -> Standing {
-        let is_legacy = self.cluster.is_upgrading || place == Place::Nodes && is_on_node_addresses(self.service);
+        let is_published = place == Place::Nodes && is_on_node_addresses(self.service);
         match &self.held {
             Some(held) if place.is_in(held) && held.ports.contains(&port) => Standing::Holder,
-            None if is_legacy => Standing::Trusted,
+            None if is_published => Standing::Trusted,
             _ if self.cluster.may_share_ports => Standing::Trusted,
             _ if object::namespace(self.service) == SYSTEM_NAMESPACE => Standing::System,
             _ => Standing::New,
@@ -342,8 +346,8 @@ impl<'a> Reviewer<'a> {
         {
             return Some(program_conflict(port));
         }
-        // The API server allocates no granted port. A holder meets one only if a node gains its external IP, or a
-        // server of an earlier release allocated it.
+        // The API server allocates no granted port. A holder meets one only if a node gains its external IP, or if
+        // the node port is older than the grant.
         if standing < Standing::Holder && self.node_ports.contains(&port) {
             return Some(format!("port {port} is a node port of another namespace"));
         }
@@ -418,15 +422,5 @@ impl<'a> Reviewer<'a> {
     }
 }
 
-/// Returns whether `other`, a load balancer of an earlier release, has its ports ahead of `service` although its status
-/// is empty. With `externalTrafficPolicy: Local`, it is empty while no endpoint is ready.
-fn is_unpublished_holder(other: &Service, service: &Service) -> bool {
-    let is_unpublished = is_managed(other) && is_local(other) && ingress_ips(other).next().is_none();
-    is_unpublished
-        && !object::is_deleting(other)
-        && creation_order(other) < creation_order(service)
-        && !is_on_node_addresses(service)
-}
-
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -15,10 +15,10 @@ use crate::{
 };
 
 const SERVER: &str = "192.0.2.1";
-const API_VIP: &str = "192.0.2.2";
-const NODE: &str = "192.0.2.3";
-const UNUSED: &str = "198.51.100.1";
-const POOL_IP: &str = "198.51.100.2";
+pub const API_VIP: &str = "192.0.2.2";
+pub const NODE: &str = "192.0.2.3";
+pub const UNUSED: &str = "198.51.100.1";
+pub const POOL_IP: &str = "198.51.100.2";
 const HELD_IP: &str = "198.51.100.3";
 
 fn parse<K: DeserializeOwned>(object: Value) -> Arc<K> {
@@ -31,17 +31,17 @@ fn port_list(port: &str) -> Value {
 }
 
 /// A Service that asks for a port at `nodes`, or at an external IP.
-fn claim(port: &str, place: &str) -> Value {
+pub fn claim(port: &str, place: &str) -> Value {
     let spec = if place == "nodes" { json!({"type": "LoadBalancer"}) } else { json!({"externalIPs": [place]}) };
     with(json!({"spec": spec}), &json!({"spec": {"ports": port_list(port)}}))
 }
 
-fn with(mut service: Value, patch: &Value) -> Value {
+pub fn with(mut service: Value, patch: &Value) -> Value {
     merge(&mut service, patch);
     service
 }
 
-fn granted(message: &str) -> Value {
+pub fn granted(message: &str) -> Value {
     let condition = json!({"type": port_grant::CONDITION, "status": "True", "reason": "Granted", "message": message,
         "lastTransitionTime": time(0)});
     json!({"status": {"conditions": [condition]}})
@@ -51,7 +51,7 @@ fn holder(port: &str, place: &str) -> Value {
     with(claim(port, place), &granted(&format!("{port} at {place}")))
 }
 
-fn published(ip: &str) -> Value {
+pub fn published(ip: &str) -> Value {
     json!({"status": {"loadBalancer": {"ingress": [{"ip": ip}]}}})
 }
 
@@ -87,7 +87,13 @@ fn others() -> Vec<Arc<Service>> {
     services.into_iter().map(|service| with(service, &metadata)).chain([without_endpoints]).map(parse).collect()
 }
 
-fn reviewed(service: Value, namespace: &str, is_upgrading: bool) -> (Arc<Service>, Review) {
+pub type Rules = fn(&Request<'_>, &Cluster<'_>) -> Review;
+
+pub fn reviewed(service: Value, namespace: &str) -> (Arc<Service>, Review) {
+    reviewed_by(review, service, namespace)
+}
+
+pub fn reviewed_by(rules: Rules, service: Value, namespace: &str) -> (Arc<Service>, Review) {
     let metadata = json!({"metadata": {"namespace": namespace, "name": "s", "creationTimestamp": time(1)}});
     let service: Arc<Service> = parse(with(service, &metadata));
     let pod = json!({"metadata": {"namespace": "other", "labels": {"app": "exporter"}},
@@ -107,16 +113,19 @@ fn reviewed(service: Value, namespace: &str, is_upgrading: bool) -> (Arc<Service
         networks: &["10.244.0.0/16", "10.96.0.0/16"].map(|cidr| cidr.parse().expect("a CIDR")),
         listeners: &listeners.ports_closed_to(&service),
         may_share_ports: namespace == "annotated",
-        is_upgrading,
         now: at(3600),
     };
-    let review = review(&Request { service: &service, at_nodes: is_managed(&service) }, &cluster);
+    let review = rules(&Request { service: &service, at_nodes: is_managed(&service) }, &cluster);
     (service, review)
 }
 
+fn refusal(service: Value, namespace: &str) -> String {
+    refusal_by(review, service, namespace)
+}
+
 /// Returns the reason for which a Service is refused, or an empty string.
-fn refusal(service: Value, namespace: &str, is_upgrading: bool) -> String {
-    let (service, Review { grant, port_conflict, mut refused_ips, .. }) = reviewed(service, namespace, is_upgrading);
+pub fn refusal_by(rules: Rules, service: Value, namespace: &str) -> String {
+    let (service, Review { grant, port_conflict, mut refused_ips, .. }) = reviewed_by(rules, service, namespace);
     let request = Request { service: &service, at_nodes: is_managed(&service) };
     let reason = port_conflict.or(refused_ips.pop().map(|(_, reason)| reason)).unwrap_or_default();
     assert_eq!(grant == request.full_grant(), reason.is_empty(), "{grant:?} {reason}");
@@ -124,7 +133,7 @@ fn refusal(service: Value, namespace: &str, is_upgrading: bool) -> String {
     reason
 }
 
-fn assert_refusal(reason: &str, expected: &str, case: &str) {
+pub fn assert_refusal(reason: &str, expected: &str, case: &str) {
     assert!(reason.contains(expected) && reason.is_empty() == expected.is_empty(), "{case}: {reason:?}");
 }
 
@@ -147,12 +156,12 @@ fn service_takes_no_port_of_cluster_or_other_namespace() {
     ] {
         for place in ["nodes", NODE, SERVER, API_VIP] {
             let case = format!("{port} at {place}");
-            assert_refusal(&refusal(claim(port, place), "tenant", false), expected, &case);
+            assert_refusal(&refusal(claim(port, place), "tenant"), expected, &case);
             let edited = with(claim(port, place), &granted(&format!("TCP/1 at {place}")));
-            assert_refusal(&refusal(with(edited, &published(NODE)), "tenant", false), expected, &case);
+            assert_refusal(&refusal(with(edited, &published(NODE)), "tenant"), expected, &case);
         }
     }
-    assert_refusal(&refusal(claim("TCP/2525", "nodes"), "tenant", false), "another namespace", "an external IP");
+    assert_refusal(&refusal(claim("TCP/2525", "nodes"), "tenant"), "another namespace", "an external IP");
 }
 
 #[test]
@@ -169,7 +178,7 @@ fn external_ip_takes_no_address_of_cluster_or_other_namespace() {
         ("TCP/26", HELD_IP, ""),
         ("TCP/80", UNUSED, ""),
     ] {
-        assert_refusal(&refusal(claim(port, ip), "tenant", false), expected, &format!("{port} at {ip}"));
+        assert_refusal(&refusal(claim(port, ip), "tenant"), expected, &format!("{port} at {ip}"));
     }
 }
 
@@ -186,7 +195,7 @@ fn holder_keeps_its_port_against_later_users() {
         ("TCP/30080", NODE, ""),
         ("TCP/6443", SERVER, "the API server"),
     ] {
-        assert_refusal(&refusal(holder(port, place), "tenant", false), expected, &format!("{port} at {place}"));
+        assert_refusal(&refusal(holder(port, place), "tenant"), expected, &format!("{port} at {place}"));
     }
 }
 
@@ -195,12 +204,12 @@ fn refused_port_costs_holder_no_other_port() {
     let ports = json!({"spec": {"ports": [{"port": 80}, {"port": 81}, {"port": 443}, {"port": 9100}]}});
     for place in ["nodes", NODE] {
         let holder = with(with(claim("TCP/80", place), &ports), &granted(&format!("TCP/80,TCP/443 at {place}")));
-        let (_, review) = reviewed(holder, "tenant", false);
+        let (_, review) = reviewed(holder, "tenant");
         assert_eq!(review.grant.expect("a grant").to_string(), format!("TCP/80,TCP/81,TCP/443 at {place}"));
         assert_eq!(Vec::from_iter(review.refused_ports.into_keys()), [Port::tcp(9100)]);
     }
     let new = with(claim("TCP/81", "nodes"), &json!({"spec": {"ports": [{"port": 81}, {"port": 9100}]}}));
-    assert!(!reviewed(new, "tenant", false).1.grant.expect("a grant").at_nodes);
+    assert!(!reviewed(new, "tenant").1.grant.expect("a grant").at_nodes);
 }
 
 #[test]
@@ -233,12 +242,12 @@ fn later_claim_displaces_no_port_in_any_namespace() {
         for port in ["TCP/80", "TCP/443", "TCP/8080", "TCP/9100", "TCP/8443", "TCP/2525"] {
             for place in ["nodes", NODE] {
                 let case = format!("{port} at {place} in {namespace}");
-                assert_refusal(&refusal(claim(port, place), namespace, false), "is in use by", &case);
-                assert_refusal(&refusal(holder(port, place), namespace, false), "", &case);
+                assert_refusal(&refusal(claim(port, place), namespace), "is in use by", &case);
+                assert_refusal(&refusal(holder(port, place), namespace), "", &case);
             }
         }
         for (port, expected) in [("TCP/25", "is in use by"), ("TCP/26", "")] {
-            assert_refusal(&refusal(claim(port, HELD_IP), namespace, false), expected, port);
+            assert_refusal(&refusal(claim(port, HELD_IP), namespace), expected, port);
         }
     }
 }
@@ -246,48 +255,16 @@ fn later_claim_displaces_no_port_in_any_namespace() {
 #[test]
 fn service_gets_host_port_of_its_own_pods() {
     let service = with(claim("TCP/9100", "nodes"), &json!({"spec": {"selector": {"app": "exporter"}}}));
-    assert_eq!(refusal(service.clone(), "other", false), "");
-    assert_refusal(&refusal(service, "tenant", false), "a pod of another namespace", "the same labels");
+    assert_eq!(refusal(service.clone(), "other"), "");
+    assert_refusal(&refusal(service, "tenant"), "a pod of another namespace", "the same labels");
 }
 
 #[test]
 fn ingress_controller_gets_ports_80_and_443() {
     for port in ["TCP/80", "TCP/443"] {
-        assert_eq!(refusal(claim(port, "nodes"), "annotated", false), "", "{port}");
+        assert_eq!(refusal(claim(port, "nodes"), "annotated"), "", "{port}");
     }
-    assert_refusal(&refusal(claim("UDP/8472", "nodes"), "kube-system", false), "the pod network", "VXLAN");
-}
-
-#[test]
-fn upgrade_keeps_only_legitimate_ports() {
-    for (port, place, expected) in [
-        ("TCP/80", "nodes", ""),
-        ("TCP/443", NODE, ""),
-        ("TCP/6443", UNUSED, ""),
-        ("TCP/1", POOL_IP, ""),
-        ("UDP/8472", "nodes", "the pod network"),
-        ("TCP/30080", "nodes", "a node port"),
-        ("TCP/6443", API_VIP, "the API server"),
-        ("TCP/10300", NODE, "kubelet"),
-        ("TCP/8443", NODE, "another namespace"),
-        ("TCP/5432", POOL_IP, "another namespace"),
-        ("TCP/3306", "nodes", "another namespace"),
-    ] {
-        assert_refusal(&refusal(claim(port, place), "tenant", true), expected, &format!("{port} at {place}"));
-    }
-}
-
-#[test]
-fn upgrade_takes_only_the_contested_port_of_a_load_balancer() {
-    let service = json!({"spec": {"type": "LoadBalancer", "ports": [{"port": 443}, {"port": 30080}]}});
-    let before = with(service, &published(NODE));
-    let after = with(before.clone(), &granted("TCP/443 at nodes"));
-    for (service, is_upgrading) in [(before, true), (after, false)] {
-        let (_, review) = reviewed(service, "tenant", is_upgrading);
-        let expected = Grant { ports: [Port::tcp(443)].into(), at_nodes: true, external_ips: BTreeSet::new() };
-        assert_eq!(review.grant, Some(expected));
-        assert_eq!(Vec::from_iter(review.refused_ports.into_keys()), [Port::tcp(30080)]);
-    }
+    assert_refusal(&refusal(claim("UDP/8472", "nodes"), "kube-system"), "the pod network", "VXLAN");
 }
 
 #[test]
@@ -302,15 +279,15 @@ fn service_takes_no_port_of_a_program_on_a_node() {
     for (port, namespace, is_skipped) in
         [("TCP/2022", "tenant", true), ("UDP/2022", "tenant", false), ("TCP/2022", "annotated", false)]
     {
-        let (_, review) = reviewed(claim(port, "nodes"), namespace, false);
+        let (_, review) = reviewed(claim(port, "nodes"), namespace);
         assert_eq!(review.skipped_nodes.contains_key("a"), is_skipped, "{port} {namespace}");
         let expected = if is_skipped { "in use by a program on the machine" } else { "" };
-        assert_refusal(&refusal(claim(port, NODE), namespace, false), expected, port);
+        assert_refusal(&refusal(claim(port, NODE), namespace), expected, port);
     }
-    assert_refusal(&refusal(claim("TCP/2022", UNUSED), "tenant", false), "", "another address");
+    assert_refusal(&refusal(claim("TCP/2022", UNUSED), "tenant"), "", "another address");
     let mut holder = holder("TCP/2022", NODE);
-    assert_refusal(&refusal(holder.clone(), "tenant", false), "", "a holder");
+    assert_refusal(&refusal(holder.clone(), "tenant"), "", "a holder");
     holder["status"]["conditions"][0]["lastTransitionTime"] = json!(time(3599));
-    assert_refusal(&refusal(holder, "tenant", false), "a program", "a grant that came before the report");
+    assert_refusal(&refusal(holder, "tenant"), "a program", "a grant that came before the report");
     assert_eq!(PROGRAM_PORTS_ANNOTATION, kinds::built_in::core::service::port_grant::PROGRAM_PORTS_ANNOTATION);
 }
