@@ -72,10 +72,9 @@ use client::{
 };
 use futures_util::FutureExt;
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
-use parking_lot::{Mutex, MutexGuard};
-use shared::{avoided_nodes::AvoidedNodes, last_known::{LastKnown, SERVER_GRACE}, network_policy::Direction};
+use parking_lot::Mutex;
+use shared::{avoided_nodes::AvoidedNodes, last_known::{LastKnown, SERVER_GRACE}};
 use tokio::{
-    runtime::Handle,
     sync::watch,
     task::{JoinSet, spawn_blocking},
     time::timeout,
@@ -84,23 +83,19 @@ use tokio::{
 use crate::{
     connectivity::{api_server, prober::Prober},
     failure_detector::FailureDetector,
-    host::{
-        kernel_route::{self, Forwarded},
-        listeners,
-    },
     l2::Announcer,
     names::Names,
     podnet::{
         Network, PodNetworkController,
+        addresses::Addresses,
         allowed_sources::AllowedSource,
         bandwidth::Bandwidth,
         cleanup,
         cni::{self, Attachments, Cni, NetworkMode, PodNetworkStatus},
-        ipam::{self, Allocator},
-        ipam_store::{IpRecord, IpamStore},
+        ipam,
         links::Links,
         reservations::{Claim, ClaimScope, HeldClaim, PriorState},
-        route_sync::{self, FamilyNetwork, RouteSyncer},
+        route_sync::{self, FamilyNetwork},
         tc,
         wireguard::{self, verifier::Verifier},
     },
@@ -108,12 +103,11 @@ use crate::{
     proxy::{
         base_chains::BaseChains,
         compile::ProxyConfig,
-        conntrack, healthz, host_firewall,
+        conntrack, healthz,
         node_port_addresses::{NodePortAddresses, NodePortSelector},
     },
     status::NetworkHealth,
     sync::{FamilyConfig, ServiceProxy},
-    trace::{Host, Listeners, Lookups, Packet, TraceRequest, TraceResult},
 };
 pub use crate::{
     error::{Error, Result},
@@ -254,13 +248,6 @@ pub struct Netdata {
     index: dns::SharedIndex,
 }
 
-/// Pod IP allocations and their on-disk records.
-struct Addresses {
-    records: IpamStore,
-    /// None until the node has a network.
-    allocator: Mutex<Option<Allocator>>,
-}
-
 impl Netdata {
     /// Starts the node's network. Waits for the API server only briefly, and only if there is no saved state.
     pub async fn start(config: Config, claim: Arc<HeldClaim>, client: Client) -> Result<Netdata> {
@@ -291,7 +278,7 @@ impl Netdata {
             dns::probe_redirect(&config.names.table, config.cluster_dns).await?
         };
 
-        let addresses = Arc::new(Addresses { records: IpamStore::open(&config.run_dir)?, allocator: Mutex::new(None) });
+        let addresses = Arc::new(Addresses::open(&config.run_dir)?);
         let restored = if cni.is_none() { restore(&config, &links, &addresses).await? } else { None };
         let (network_sender, network) = watch::channel(restored);
         let mut loops = JoinSet::new();
@@ -562,57 +549,6 @@ impl Netdata {
         results.into_iter().collect()
     }
 
-    /// Traces a connection that starts or arrives here, without sending packets.
-    pub async fn trace(&self, query: TraceRequest) -> Result<TraceResult> {
-        if let Some(result) = self.announcer.trace(&query) {
-            return Ok(result);
-        }
-        let network = *self.network.borrow();
-        let Some(Network { pod_cidrs, bridge_index, .. }) = network else {
-            let reason = match self.config.network_mode() {
-                NetworkMode::Bridge => "this node has no pod network yet",
-                NetworkMode::Plugins => "this node's pods are connected by CNI plugins, whose routes cannot be traced",
-            };
-            return Ok(TraceResult::failure(reason.to_owned()));
-        };
-        let own_addresses = self.links.addresses().await?.into_iter().map(|address| address.ip).collect();
-        let local_networks = RouteSyncer::local_networks(&self.links).await?;
-        let firewalls = host_firewall::survey::filter_chains().await;
-        let other_node_ips = self.verifier.watch_node_ips().borrow().clone();
-        let host = Host {
-            host_ips: own_addresses,
-            local_networks,
-            node_ips: self.config.node_ips,
-            other_node_ips,
-            pod_cidrs,
-            firewalls,
-        };
-        let (services, policies) = (Arc::clone(&self.services), Arc::clone(&self.policies));
-        let (addresses, cluster_dns) = (Arc::clone(&self.addresses), self.config.cluster_dns);
-        let links = Arc::clone(&self.links);
-        let run_trace = move || {
-            let evaluate_policy = |direction: Direction, packet: &Packet| policies.evaluate(direction, packet);
-            let find_listeners = |packet: &Packet| {
-                let to = dns::redirect::destination(cluster_dns, packet.to);
-                addresses.find_listeners(pod_cidrs, &Packet { to, ..*packet })
-            };
-            let find_route = |packet: &Packet| {
-                let is_from_pod =
-                    pod_cidrs.iter().any(|cidr| cidr.contains(packet.from) && cidr.nth(1) != Some(packet.from));
-                let forwarded = is_from_pod.then_some(Forwarded { from: packet.from, interface: bridge_index });
-                if is_from_pod && !host::sysctl::is_forwarding(packet.from.family()) {
-                    return Err("IP forwarding is turned off on this node".to_owned());
-                }
-                let route = Handle::current().block_on(kernel_route::lookup(&links, packet.to.ip(), forwarded));
-                route.map_err(|error| format!("the kernel cannot {}", utils::with_causes(&error)))
-            };
-            let lookups =
-                Lookups { evaluate_policy: &evaluate_policy, find_listeners: &find_listeners, find_route: &find_route };
-            services.trace(&query, host, lookups)
-        };
-        spawn_blocking(run_trace).await.map_err(|_| Error::Thread { task: "traces a connection" })
-    }
-
     /// Returns the names that a pod has recently failed to resolve, or `None` if cluster DNS does not run.
     pub fn dns_misses(&self, pod_uid: &str) -> Option<Vec<DnsMiss>> {
         self.dns.is_running().then(|| self.dns.misses(pod_uid))
@@ -657,58 +593,6 @@ impl Netdata {
         let assigned = timeout(POD_CIDR_TIMEOUT, network.wait_for(Option::is_some)).await;
         let assigned = assigned.map_err(|_| Error::NoPodCidr { seconds: POD_CIDR_TIMEOUT.as_secs() })?;
         assigned.map_err(|_| Error::Stopped)?.ok_or(Error::Stopped)
-    }
-}
-
-impl Addresses {
-    fn lock(&self) -> MutexGuard<'_, Option<Allocator>> {
-        self.allocator.lock()
-    }
-
-    /// Loads the records on first use and after a podCIDR change.
-    fn load(&self, pod_cidrs: Dual<Cidr>) -> Result<()> {
-        let mut allocator = self.lock();
-        if allocator.as_ref().is_none_or(|allocator| allocator.pod_cidrs() != pod_cidrs) {
-            *allocator = Some(self.records.restore(pod_cidrs)?);
-        }
-        Ok(())
-    }
-
-    /// Finds the listeners at a packet's destination, in a local pod or on the host.
-    fn find_listeners(&self, pod_cidrs: Dual<Cidr>, packet: &Packet) -> Listeners {
-        let ip = packet.to.ip();
-        // Records are keyed by the pod's primary IP, which has the same offset as `ip` in its podCIDR.
-        let offset = pod_cidrs.get(ip.family()).and_then(|cidr| cidr.index_of(ip));
-        let primary_ip = offset
-            .filter(|offset| ipam::offsets(pod_cidrs).contains(offset))
-            .map(|offset| ipam::ips_at_offset(pod_cidrs, offset).first());
-        let record = primary_ip.map(|ip| self.records.get(ip));
-        // The address is a pod address of this node, but no pod has it.
-        if record == Some(None) {
-            return Listeners::NoPod;
-        }
-        let netns = record.flatten().map(|record| record.netns);
-        let listening = listeners::listening_addresses(netns.as_deref(), packet.protocol, packet.to.port());
-        listening.map_or(Listeners::Unknown, Listeners::At)
-    }
-
-    fn allocate(&self, pod_cidrs: Dual<Cidr>, netns: &Path, pod_uid: &str) -> Result<IpAddr> {
-        self.load(pod_cidrs)?;
-        let ip = match self.lock().as_mut() {
-            Some(allocator) => allocator.allocate(pod_uid)?,
-            None => return Err(Error::Stopped),
-        };
-        let record = IpRecord { pod_uid: pod_uid.to_owned(), netns: netns.to_owned() };
-        self.records.put(ip, &record)?;
-        Ok(ip)
-    }
-
-    fn free(&self, ip: IpAddr) -> Result<()> {
-        self.records.remove(ip)?;
-        if let Some(allocator) = self.lock().as_mut() {
-            allocator.free(ip);
-        }
-        Ok(())
     }
 }
 

@@ -1,6 +1,7 @@
 //! Syncs the pod network with the Node objects: the bridge for this node's podCIDRs, and routes to other nodes'
 //! podCIDRs.
 
+pub(crate) mod addresses;
 pub mod allowed_sources;
 pub mod antispoof;
 pub mod bandwidth;

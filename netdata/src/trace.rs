@@ -1,7 +1,9 @@
-//! Traces a connection's first packet through a node without sending it (`minik8s trace`). Pure.
+//! Traces a connection's first packet through a node without sending it (`minik8s trace`). Pure, except `observe`.
 //!
 //! The trace mirrors the order of the chains in `base_chains`, using the data that their maps are built from. The same
 //! code therefore serves to test rulesets.
+
+mod observe;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
