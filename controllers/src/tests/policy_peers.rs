@@ -65,7 +65,7 @@ async fn peer_set_follows_labels_and_lasts_as_long_as_any_of_its_policies() {
 #[tokio::test]
 async fn policies_have_copies_while_a_node_reads_no_peer_sets() {
     let Harness { fake, client, tasks: _tasks } = cluster(2).await;
-    let status = json!({"nodeInfo": {"containerRuntimeVersion": "minik8s://0.3.0"}});
+    let status = json!({"nodeInfo": {"containerRuntimeVersion": "minik8s://test"}});
     create::<Node>(&client, json!({"metadata": {"name": "n"}, "status": status})).await;
     fake.wait("two copies in place of the set", |state| listed(state) == (0, 4)).await;
     create::<Pod>(&client, json!({"metadata": {"namespace": "t0", "name": "b"}, "spec": {"containers": []}})).await;
