@@ -16,7 +16,7 @@ export MINIK8S_CONFIG ?= /dev/null
 export MINIK8S_REQUIRE_CONSOLE := 1
 
 # To build, and to route; then, what the tests' hosts, images and clients are made of.
-BUILD_PACKAGES := build-essential libseccomp-dev protobuf-compiler libprotobuf-dev nftables
+BUILD_PACKAGES := build-essential libseccomp-dev nftables
 TEST_PACKAGES := iproute2 util-linux e2fsprogs procps curl openssl docker-registry skopeo busybox-static nginx-light bind9-dnsutils python3-venv
 TEST_PACKAGES += containernetworking-plugins iptables crun dnsmasq-base passt uidmap jq minisign
 BROWSER_PACKAGES := chromium fonts-liberation
