@@ -37,7 +37,7 @@ pub fn kind() -> Kind {
 struct IngressClasses;
 
 impl Strategy for IngressClasses {
-    /// Only a new class gets the defaults, so that an upgrade changes no response.
+    /// Only a new class gets all defaults. The API server's `migrate` gives a stored one without any the redirect.
     fn prepare_create(&self, object: &mut Value, _context: &Context<'_>) {
         if object["spec"]["controller"] == ingress_class::CONTROLLER
             && ingress_class::stands_for_nginx(meta::name(object))
