@@ -4,10 +4,10 @@
 use std::{path::PathBuf, sync::Arc};
 
 use api::{
-    cel::{Activation, EvalError, Program},
     json::{items, str_field},
     meta::{self, group_resource::NAMESPACES, selector::Selector},
 };
+use cel::{Activation, EvalError, Program};
 use kinds::{
     catalog::Catalog,
     kind::{Kind, Scope},

@@ -4,10 +4,23 @@ use std::sync::Arc;
 
 use crate::{
     admission::{Admission, context::AdmissionContext},
-    audit::Audit, authn::Authentication, authz::Authorization, cluster::ClusterState,
-    crd_watch::ServedKinds, egress::Egress, flowcontrol::FlowControl, history::History, metrics::Metrics, pki::Pki,
-    registry::allocations::ProgramPorts, response::caches::ResponseCaches, server::lifecycle::Lifecycle,
-    standalone::Standalone, storage::Storage, trash::Trash, trust::Trust,
+    audit::Audit,
+    authn::Authentication,
+    authz::Authorization,
+    cluster::ClusterState,
+    crd_watch::ServedKinds,
+    egress::Egress,
+    flowcontrol::FlowControl,
+    history::History,
+    metrics::Metrics,
+    pki::Pki,
+    registry::allocations::ProgramPorts,
+    response::caches::ResponseCaches,
+    server::lifecycle::Lifecycle,
+    standalone::Standalone,
+    storage::Storage,
+    trash::Trash,
+    trust::Trust,
 };
 
 /// The state of each subsystem. Only code that spans several of them, such as the filter chain, handlers and write

@@ -219,7 +219,9 @@ impl Server {
             server.tasks.spawn(trust::publish::run(server.app.clone()).boxed());
         }
         server.tasks.spawn(trash::write(server.app.clone()).boxed());
-        server.tasks.spawn(response::open_lists::run(server.app.caches.open_lists.clone(), server.app.storage.clone()).boxed());
+        server
+            .tasks
+            .spawn(response::open_lists::run(server.app.caches.open_lists.clone(), server.app.storage.clone()).boxed());
         server.tasks.spawn(raft_transport::run(server.app.clone()).boxed());
         server.tasks.spawn(members::reconcile::watch_for_removal(server.app.clone()).boxed());
         server.tasks.spawn(

@@ -270,7 +270,8 @@ mod tests {
     #[tokio::test]
     async fn renders_table_metadata_and_yaml() {
         let list_meta = ListMeta { revision: 9, continue_token: None, remaining_item_count: None };
-        let table = list::small_list(&view("application/json;as=Table;g=meta.k8s.io;v=v1"), &[kv("a", 5, 1)], &list_meta);
+        let table =
+            list::small_list(&view("application/json;as=Table;g=meta.k8s.io;v=v1"), &[kv("a", 5, 1)], &list_meta);
         let table = read(table.unwrap()).await;
         assert_eq!((table["kind"].as_str(), table["rows"][0]["cells"][0].as_str()), (Some("Table"), Some("a")));
         let partial = view("application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1");

@@ -74,9 +74,17 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The stages in order. A subresource body becomes a full object only at `prepare`.
 const STAGES: &[Stage] = &[
     Stage { name: "authorize create", run: Run::Async(creates_implicitly, authorize_create) },
-    Stage { name: "convert request", run: Run::Async(conversion::applies, |app, change| conversion::read(&app.egress, change)) },
+    Stage {
+        name: "convert request",
+        run: Run::Async(conversion::applies, |app, change| conversion::read(&app.egress, change)),
+    },
     Stage { name: "decode", run: Run::Plain(decode::run) },
-    Stage { name: "server-side apply", run: Run::Async(field_manager::spans_versions, |app, change| field_manager_versions::apply(&app.kinds, &app.egress, change)) },
+    Stage {
+        name: "server-side apply",
+        run: Run::Async(field_manager::spans_versions, |app, change| {
+            field_manager_versions::apply(&app.kinds, &app.egress, change)
+        }),
+    },
     Stage { name: "default", run: Run::Plain(default) },
     // Record managed fields before admission, so that the fields that admission adds to a new object have no manager.
     Stage { name: "managed fields", run: Run::Plain(field_manager::on_create) },
@@ -94,10 +102,15 @@ const STAGES: &[Stage] = &[
     Stage { name: "managed fields", run: Run::Plain(field_manager::on_update) },
     Stage {
         name: "managed fields versions",
-        run: Run::Async(field_manager::spans_versions, |app, change| field_manager_versions::update(&app.kinds, &app.egress, change)),
+        run: Run::Async(field_manager::spans_versions, |app, change| {
+            field_manager_versions::update(&app.kinds, &app.egress, change)
+        }),
     },
     // Before validation, so that an allocation failure is the only error reported.
-    Stage { name: "allocate", run: Run::Sync(|app, change| allocations::run(&app.cluster, &app.program_ports, change)) },
+    Stage {
+        name: "allocate",
+        run: Run::Sync(|app, change| allocations::run(&app.cluster, &app.program_ports, change)),
+    },
     Stage { name: "validate", run: Run::Plain(validate) },
     Stage { name: "NamespaceExists", run: Run::Plugin(Plugin::NamespaceExists, namespace_exists::run) },
     Stage {
@@ -138,7 +151,10 @@ const STAGES: &[Stage] = &[
     // Restores a deleted Node's labels, annotations, taints and cordon when its running agent re-creates it.
     Stage { name: "node settings", run: Run::Plain(allocations::node_settings::run) },
     Stage { name: "managed fields timestamp", run: Run::Plain(field_manager::drop_timestamp_only_change) },
-    Stage { name: "convert for storage", run: Run::Async(conversion::applies, |app, change| conversion::write(&app.egress, change)) },
+    Stage {
+        name: "convert for storage",
+        run: Run::Async(conversion::applies, |app, change| conversion::write(&app.egress, change)),
+    },
 ];
 
 impl App {

@@ -45,7 +45,7 @@ fn main() -> ExitCode {
     let mut args = std::env::args_os().skip(1);
     let subcommand = args.next().unwrap_or_default();
     if subcommand == "shim" {
-        return node::shim::main(args);
+        return runtime::shim::main(args);
     }
     if subcommand == node::ingress_proxy::SUBCOMMAND {
         // SAFETY: the process has only read its arguments.
@@ -176,7 +176,7 @@ fn as_daemon(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<(
 
 /// Runs a server or an agent, protected from the OOM killer so that pods are killed first.
 fn run_protected(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
-    node::host::oom::protect_self();
+    host::oom::protect_self();
     // Boxed, so that the block below does not hold this large future twice.
     let work = Box::pin(work);
     block_on(async {

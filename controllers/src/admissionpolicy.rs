@@ -4,10 +4,8 @@ pub mod controller;
 
 use std::{collections::HashMap, sync::Arc};
 
-use api::{
-    cel::{Type, compile, type_errors},
-    schema::cel_schema,
-};
+use api::schema::cel_schema;
+use cel::{Type, compile, type_errors};
 use k8s_openapi::api::admissionregistration::v1::{
     ExpressionWarning, TypeChecking, ValidatingAdmissionPolicy, ValidatingAdmissionPolicySpec,
     ValidatingAdmissionPolicyStatus,

@@ -23,16 +23,16 @@ use api::{
     net::gateway::{CLASS, CONTROLLER, GROUP, GatewayGraph, Listener, Listeners, Route, ca_config_maps, kind, targets},
     resource::ApiResource,
 };
+use ingress_config::{
+    hosts::{ANY_HOST, CONFLICT_REASON, CONFLICT_REPEAT_INTERVAL, conflict_message, route_host},
+    is_ingress_port,
+};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{ObjectReference, Service},
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use serde_json::{Value, json};
-use shared::ingress::{
-    hosts::{ANY_HOST, CONFLICT_REASON, CONFLICT_REPEAT_INTERVAL, conflict_message, route_host},
-    is_ingress_port,
-};
 
 use self::status::{StatusInput, accepted_reason};
 use crate::framework::plan::{EventNote, ObjectRef, Plan, Resource, Step, Subresource, Write, merge_diff};

@@ -15,6 +15,12 @@ use api::{
     net::ingress_class::BUILT_IN_CLASS,
 };
 use client::{Key, object};
+use ingress_config::{
+    Annotations, AuthServer, Environment, class_name,
+    classes::NOT_SERVED_REASON,
+    hosts::{ANY_HOST, CONFLICT_REASON, CONFLICT_REPEAT_INTERVAL, HostOwners, conflict_message, ingress_hosts},
+    is_served, service_guards, taken_ports,
+};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     core::v1::{Node, Service},
@@ -24,15 +30,7 @@ use k8s_openapi::api::{
     },
 };
 use serde_json::Value;
-use shared::{
-    ingress::{
-        Annotations, AuthServer, Environment, class_name,
-        classes::NOT_SERVED_REASON,
-        hosts::{ANY_HOST, CONFLICT_REASON, CONFLICT_REPEAT_INTERVAL, HostOwners, conflict_message, ingress_hosts},
-        is_served, service_guards, taken_ports,
-    },
-    load_balancer::is_eligible_node,
-};
+use shared::load_balancer::is_eligible_node;
 
 use crate::{
     framework::plan::{EventNote, Plan, Step, Write, reference, value},

@@ -37,10 +37,10 @@ use crate::{
     gateway::addresses::{has_listener_grant, is_gateway_service},
 };
 use grants::{Place, Review};
+use ingress_config::taken_ports;
 use pool::{Allocations, Pool};
 use shared::{
     agent_ports::{DEFAULT_KUBELET_PORT, HEALTHZ_PORT, VXLAN_PORT, reported_ports},
-    ingress::taken_ports,
     load_balancer::{
         FROM_POOL_CONDITION, SourceRanges, exceeds_rule_limit, ingress_ips, is_eligible_node, is_managed, pool_ips,
     },

@@ -25,9 +25,10 @@ pub(crate) use lifecycle::ClusterDns;
 pub use redirect::RedirectMode;
 pub use server::{Server, SharedIndex};
 
+use utils::user_namespace::is_in_user_namespace;
+
 use crate::{
     error::{Error, Result},
-    host::user_namespace::is_in_user_namespace,
     nft,
 };
 

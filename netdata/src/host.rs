@@ -7,4 +7,3 @@ pub mod local_client;
 pub mod monitor;
 pub mod offline_address;
 pub mod sysctl;
-pub mod user_namespace;

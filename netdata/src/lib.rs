@@ -73,7 +73,10 @@ use client::{
 use futures_util::FutureExt;
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use parking_lot::Mutex;
-use shared::{avoided_nodes::AvoidedNodes, last_known::{LastKnown, SERVER_GRACE}};
+use shared::{
+    avoided_nodes::AvoidedNodes,
+    last_known::{LastKnown, SERVER_GRACE},
+};
 use tokio::{
     sync::watch,
     task::{JoinSet, spawn_blocking},

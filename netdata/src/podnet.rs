@@ -42,11 +42,11 @@ use client::{Cache, CacheUpdate, Client, Heartbeat, Patch, object, watchdog};
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage, address::AddressScope, link::LinkAttribute};
 use serde_json::json;
+use shared::last_known::SERVER_GRACE;
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
-use shared::last_known::SERVER_GRACE;
 
 use self::{
     allowed_sources::AllowedSource,

@@ -27,8 +27,10 @@ use k8s_openapi::{
     jiff::Timestamp,
 };
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
-use shared::{avoided_nodes::AvoidedNodes, last_known::SERVER_GRACE, 
+use shared::{
+    avoided_nodes::AvoidedNodes,
     components,
+    last_known::SERVER_GRACE,
     port_grant::{self, SYSTEM_NAMESPACE},
     views::{endpoint_slice::EndpointSlice, service::Service},
 };

@@ -2,5 +2,5 @@
 //! the subcommand of `minik8s shim`, and is skipped.
 
 fn main() -> std::process::ExitCode {
-    node::shim::main(std::env::args_os().skip(2))
+    runtime::shim::main(std::env::args_os().skip(2))
 }

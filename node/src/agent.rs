@@ -14,25 +14,28 @@ use client::{
     events::{EventNote, Recorder},
 };
 use futures_util::{FutureExt, future::BoxFuture};
+use host::{
+    disk_health, limits,
+    paths::{self, Paths, host_layout},
+    shutdown::{self, NodeShutdown},
+    util::blocking::in_place,
+};
 use k8s_openapi::api::core::v1::{Node, Taint};
 use netdata::{Family, podnet::reservations::HeldClaim};
 use parking_lot::Mutex;
+use runtime::{AllocatableLimits, CgroupTree, Handlers, Runtime, RuntimeConfig, sysctl::AllowedSysctls};
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 use utils::with_causes;
 
 use crate::{
     Config, Error,
     context::{Context, Permits},
+    dir_lock::Locks,
     events::Events,
     eviction::{self, EvictionManager, HostStats, NodeResources},
     history::PodHistory,
-    host::{
-        disk_health, limits,
-        shutdown::{self, NodeShutdown},
-    },
-    image, image_gc, ingress_proxy,
+    image_gc, ingress_proxy,
     network::{self, Network, NetworkState},
-    paths::{self, Paths, host_layout},
     plugins::{
         csi,
         devices::{self, Devices},
@@ -55,9 +58,7 @@ use crate::{
         program_ports::{self, ProgramPorts},
         server_list, source_address,
     },
-    runtime::{AllocatableLimits, CgroupTree, Handlers, Runtime, RuntimeConfig, sysctl::AllowedSysctls},
     server, uninstall,
-    dir_lock::Locks, util::{blocking::in_place},
     volumes::{
         local_provisioner,
         stats::{self, VolumeStats, VolumeStatsLoop},
@@ -280,8 +281,7 @@ impl Agent {
         if is_host_shutting_down {
             ingress::stop(&self.config.run_dir).await;
             let storage = self.paths.storage();
-            let _ =
-                tokio::task::spawn_blocking(move || crate::files::epoch::record_clean_stop(&storage)).await;
+            let _ = tokio::task::spawn_blocking(move || files::epoch::record_clean_stop(&storage)).await;
         }
     }
 
@@ -342,7 +342,7 @@ impl Prepared {
         let registries = match &config.registries {
             Some(path) => image::Registries::load(path).map_err(|error| Error::Refused(error.to_string()))?,
             // A user may not be able to read the machine's file.
-            None if crate::host::isolation::is_rootless() => image::Registries::default(),
+            None if host::isolation::is_rootless() => image::Registries::default(),
             None => image::Registries::load_default(Path::new(image::Registries::DEFAULT_FILE)),
         };
         let sysctls = AllowedSysctls::parse(&config.unsafe_sysctls).map_err(Error::Refused)?;
@@ -441,7 +441,7 @@ impl Components {
             paths: self.paths.clone(),
             pod_manifests: self.config.pod_manifests.clone(),
         });
-        crate::util::blocking::in_place(|| crate::files::epoch::record_start(&local_volumes.storage));
+        host::util::blocking::in_place(|| files::epoch::record_start(&local_volumes.storage));
         let kubelet_state = server::KubeletState {
             pods: Arc::clone(&local_volumes.pods),
             local_volumes,
@@ -573,7 +573,7 @@ impl Components {
                 storage: self.paths.storage(),
                 kubelet: self.paths.kubelet(),
                 allocatable: self.properties.allocatable.clone(),
-                exec_limits: crate::host::info::exec_limits(),
+                exec_limits: host::info::exec_limits(),
             },
             node_memory_bytes: self.properties.memory_bytes,
             dns: ClusterDns {

@@ -1,4 +1,4 @@
-//! Traits for the container runtime and the pod network, the counterparts of CRI and CNI. [`crate::runtime::Runtime`]
+//! Traits for the container runtime and the pod network, the counterparts of CRI and CNI. [`runtime::Runtime`]
 //! and `netdata` implement them; tests use fakes that inject faults.
 
 use std::{
@@ -9,21 +9,18 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
+use host::util::blocking;
+use image::{Image, ImageError, Progress, PullPolicy, PullSecret};
 use k8s_openapi::api::core::v1::{LinuxContainerUser, Pod};
 use netdata::{
     Cidr, Dual,
     podnet::cni::{NetworkMode, PodNetworkStatus},
 };
-use tokio::sync::{broadcast, watch};
-
-use crate::{
-    image::{Image, ImageError, Progress, PullPolicy, PullSecret},
-    runtime::{
-        AttachSpec, ContainerId, ContainerPhase, ContainerReading, ContainerSpec, ContainerState, Error, ExecOutput,
-        ExecSession, ExecSpec, ImageMount, PodUsage, Resources, Runtime, RuntimeEvent, Sandbox, SandboxSpec,
-    },
-    util::blocking,
+use runtime::{
+    AttachSpec, ContainerId, ContainerPhase, ContainerReading, ContainerSpec, ContainerState, Error, ExecOutput,
+    ExecSession, ExecSpec, ImageMount, PodUsage, Resources, Runtime, RuntimeEvent, Sandbox, SandboxSpec,
 };
+use tokio::sync::{broadcast, watch};
 
 /// A container and its resource limits.
 pub type ContainerLimits = (ContainerId, Resources);

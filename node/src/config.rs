@@ -8,13 +8,13 @@ use std::{
 };
 
 use client::events::EventNote;
+use image::{CacheSettings, CredentialProviders, Registries};
 use netdata::{Cidr, Dual, podnet::cni};
+use runtime::{CgroupSettings, Handlers, sysctl::AllowedSysctls};
 
 use crate::{
     Error, eviction,
-    image::{CacheSettings, CredentialProviders, Registries},
     registration::{labels, server_list},
-    runtime::{CgroupSettings, Handlers, sysctl::AllowedSysctls},
 };
 
 /// Settings of an agent.
@@ -63,7 +63,7 @@ pub struct Config {
     pub pod_manifests: Option<PathBuf>,
     /// The directory for new local volumes. Defaults to one in the data directory.
     pub local_storage_path: Option<PathBuf>,
-    pub log_rotation: crate::runtime::LogRotation,
+    pub log_rotation: runtime::LogRotation,
     pub pod_history: crate::history::Limits,
     /// Where ports 80 and 443 are served besides the node IPs. Empty for the node's default.
     pub ingress_addresses: Vec<ingress::AddressSelector>,

@@ -3,6 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use client::{Cache, Client};
+use host::{paths::Paths, shutdown::NodeShutdown, util::keyed_mutex::KeyedMutex};
+use image::CredentialProviders;
+use runtime::sysctl::AllowedSysctls;
 use shared::views::service::Service;
 use tokio::sync::Semaphore;
 
@@ -11,14 +14,9 @@ use crate::{
     events::Events,
     eviction::EvictionManager,
     history::PodHistory,
-    host::{self, shutdown::NodeShutdown},
-    image::CredentialProviders,
-    paths::Paths,
     plugins::{csi::Drivers, devices::Devices},
     pod::metrics::PodMetrics,
     podenv::{env::NodeView, etc_files::ClusterDns},
-    runtime::sysctl::AllowedSysctls,
-    util::keyed_mutex::KeyedMutex,
     volumes::{claim_users::ClaimUsers, stats::VolumeStats},
 };
 

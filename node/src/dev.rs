@@ -5,7 +5,7 @@ use std::{env, net::IpAddr};
 use netdata::Dual;
 use serde::{Deserialize, Serialize};
 
-pub use crate::paths::{HostMount, find_mount};
+pub use host::paths::{HostMount, find_mount};
 
 /// Gives a worker's agent its [`Settings`], as JSON.
 pub const VARIABLE: &str = "_MINIK8S_DEV_NODE";

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{runtime, util::tls};
+use crate::tls;
 
 /// Why the agent failed. Messages include a remedy where there is one.
 #[derive(Debug, thiserror::Error)]

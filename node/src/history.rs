@@ -25,18 +25,18 @@ use std::{
 
 use api::cluster_api::{history::ContainerUsage, observations::ContainerCounters};
 use client::{Cache, object};
+use host::{
+    paths::Paths,
+    util::{fs_tree, pod_object::is_terminal},
+};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use parking_lot::Mutex;
+use runtime::ContainerPhase;
 
 use self::{deleted_pods::DeletedPods, pod_ref::PodRef, usage::UsageTable, usage_file::UsageFile};
 pub use self::{deleted_pods::Record, pod_ref::Selector};
-use crate::{
-    backend::ContainerRuntime,
-    paths::Paths,
-    runtime::ContainerPhase,
-    util::{fs_tree, pod_object::is_terminal},
-};
+use crate::backend::ContainerRuntime;
 
 /// Every minute gets a reading, however the timer drifts.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(30);

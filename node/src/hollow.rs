@@ -20,6 +20,7 @@ use client::{
     watchdog::CONTROLLER_STALL_TIMEOUT,
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use host::paths::Paths;
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{Node, NodeStatus, Pod},
@@ -36,16 +37,15 @@ use tokio::{
 use crate::{
     Config, Error,
     agent::supervise,
+    dir_lock,
     eviction::Pressure,
     network,
-    paths::Paths,
     registration::{
         bootstrap,
         credentials::JoinedNode,
         labels, lease,
         node_status::{self, NodeProperties},
     },
-    dir_lock,
 };
 
 mod pods;

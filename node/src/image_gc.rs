@@ -10,18 +10,17 @@ use std::{
 };
 
 use client::{Cache, Heartbeat};
-use k8s_openapi::api::core::v1::Pod;
-use parking_lot::Mutex;
-
-use self::max_age::UnusedImages;
-use crate::{
-    eviction::EvictionManager,
-    history::PodHistory,
-    host::disk::Disk,
-    image::{GcScope, Image, ImageError, ImageStore},
-    runtime::Runtime,
+use host::{
+    disk::Disk,
     util::pod_object::{container_statuses, containers, is_terminal},
 };
+use image::{GcScope, Image, ImageError, ImageStore};
+use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
+use runtime::Runtime;
+
+use self::max_age::UnusedImages;
+use crate::{eviction::EvictionManager, history::PodHistory};
 
 /// How often disk usage is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -89,7 +88,7 @@ fn image_names(pod: &Pod) -> Vec<&str> {
 /// Returns the images needed by checkpointed pods and preloaded archives, for callers without a pod cache, such as the
 /// CLI.
 pub fn required_image_ids(images: &ImageStore, data_dir: &Path) -> std::io::Result<BTreeSet<String>> {
-    let pods = crate::pod::checkpoint::load_all(&crate::paths::Paths::new(data_dir).pods())?;
+    let pods = crate::pod::checkpoint::load_all(&host::paths::Paths::new(data_dir).pods())?;
     let mut required = pod_image_ids(images, pods.iter().filter_map(|(_, pod)| pod.as_ref()));
     required.append(&mut images.preloaded_ids());
     Ok(required)
@@ -220,10 +219,10 @@ mod tests {
                 id: id.to_owned(),
                 digest: String::new(),
                 reference: format!("docker.io/library/{id}:1"),
-                config: crate::image::ImageConfig::default(),
+                config: image::ImageConfig::default(),
                 layers: Vec::new(),
                 size: 1,
-                access: crate::image::Access::Public,
+                access: image::Access::Public,
             };
             (image, Duration::from_secs(age))
         };
@@ -240,7 +239,7 @@ mod tests {
     #[test]
     fn protects_unproven_image_that_a_pod_names_by_id() {
         let dir = tempfile::tempdir().expect("a directory");
-        let images = ImageStore::open(dir.path(), crate::image::Registries::default()).expect("a store");
+        let images = ImageStore::open(dir.path(), image::Registries::default()).expect("a store");
         let id = format!("sha256:{}", "1".repeat(64));
         let index = serde_json::json!({"images": [Image { id: id.clone(), ..Image::default() }]});
         std::fs::write(images.root().join("index.json"), index.to_string()).expect("an index");
@@ -254,7 +253,7 @@ mod tests {
     #[test]
     fn full_disk_spares_imported_images_and_those_that_pods_restart_from() {
         let dir = tempfile::tempdir().expect("a directory");
-        let images = ImageStore::open(dir.path(), crate::image::Registries::default()).expect("a store");
+        let images = ImageStore::open(dir.path(), image::Registries::default()).expect("a store");
         let digest = |number: u8| format!("sha256:{number:064}");
         let records = [
             ("imported:1", 1, 11, Some("Import")),
@@ -286,7 +285,7 @@ mod tests {
     #[test]
     fn collects_layers_of_failed_pulls_without_an_unused_image() {
         let dir = tempfile::tempdir().expect("a directory");
-        let images = ImageStore::open(dir.path(), crate::image::Registries::default()).expect("a store");
+        let images = ImageStore::open(dir.path(), image::Registries::default()).expect("a store");
         let layer = images.root().join("layers/0123");
         std::fs::create_dir(&layer).expect("a layer");
         free_space(&images, BTreeSet::new, Policy::default().under_disk_pressure()).expect("collected");

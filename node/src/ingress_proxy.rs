@@ -4,7 +4,9 @@ use std::{ffi::OsStr, fs, io, path::Path};
 
 pub use ingress::{AddressSelector, SUBCOMMAND, TRIAL_LOCK_FILE};
 
-use crate::{Config, Error, host::cgroup::Cgroups, paths::Paths, preflight};
+use host::{cgroup::Cgroups, paths::Paths};
+
+use crate::{Config, Error, preflight};
 
 /// Exists on nodes whose default is `all`. A node without it listens only on the node IPs, and an upgrade must not
 /// expose it on another interface.

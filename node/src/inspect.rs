@@ -20,15 +20,16 @@ use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 pub use summary::{ContainerSummary, PodSummary, State};
 
+use host::paths::{Paths, component};
+use runtime::{
+    RunState,
+    inspect::{ShimView, ask_shim},
+};
+
 use crate::{
     Error,
     logs::{self, NextFile, Options, Reader},
-    paths::{Paths, component},
     pod::checkpoint,
-    runtime::{
-        RunState,
-        inspect::{ShimView, ask_shim},
-    },
 };
 
 /// How often a followed log is read while it is idle, and its container is checked.

@@ -30,12 +30,10 @@ mod agent;
 mod config;
 mod dir_lock;
 mod error;
-pub mod host;
 mod plugins;
 pub mod podenv;
 pub mod registration;
 mod state_files;
-pub mod util;
 
 pub mod dev;
 pub mod hollow;
@@ -47,7 +45,6 @@ pub mod eviction;
 pub mod pod;
 
 pub mod probe;
-pub mod volume_protocol;
 pub mod volumes;
 
 pub mod events;
@@ -55,6 +52,8 @@ pub mod history;
 pub mod logs;
 mod observations;
 pub mod server;
+mod sockets;
+mod tls;
 
 pub mod image_gc;
 
@@ -62,14 +61,6 @@ pub mod backend;
 pub mod context;
 pub mod ingress_proxy;
 pub mod network;
-
-pub mod files;
-pub mod image;
-mod protocol;
-pub mod runtime;
-pub mod shim;
-
-pub mod paths;
 
 pub use agent::Agent;
 pub use config::{Config, ImageSettings};

@@ -11,20 +11,19 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use host::util::blocking::in_place;
 use jiff::Timestamp;
 use nix::{
     fcntl::OFlag,
     sys::inotify::{AddWatchFlags, InitFlags, Inotify},
 };
+use runtime::{
+    protocol::LogRotation,
+    shim::log::{open_beneath, remove, with_number},
+};
 use tokio::{
     fs::File,
     io::{AsyncReadExt, AsyncSeekExt, unix::AsyncFd},
-};
-
-use crate::{
-    protocol::LogRotation,
-    shim::log::{open_beneath, remove, with_number},
-    util::blocking::in_place,
 };
 
 /// The read size in bytes.
@@ -508,7 +507,8 @@ mod tests {
 
     #[tokio::test]
     async fn reader_follows_rotation() {
-        use crate::shim::log::LogFile;
+        use runtime::shim::log::LogFile;
+
         let tmp = tempfile::tempdir().expect("a directory");
         let path = tmp.path().join("0.log");
         let mut log = LogFile::open(&path, LogRotation { max_bytes: 30_000, max_files: 12 }).expect("opened");
@@ -548,8 +548,8 @@ mod tests {
     async fn log_is_followed_after_a_cleaner_has_emptied_or_deleted_it() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("pod/c/0.log");
-        crate::shim::log::make_directory(&path).unwrap();
-        let mut log = crate::shim::log::LogFile::open(&path, LogRotation::default()).unwrap();
+        runtime::shim::log::make_directory(&path).unwrap();
+        let mut log = runtime::shim::log::LogFile::open(&path, LogRotation::default()).unwrap();
         log.write(b"time stdout F a long line\n").unwrap();
         let mut reader = Reader::open(&path, &Options::default()).await.unwrap();
         assert_eq!(reader.next().await.unwrap(), b"a long line\n");

@@ -12,6 +12,10 @@ use std::{
 use api::cluster_api::NodeNetwork;
 use client::{Client, events::EventNote};
 use futures_util::future::BoxFuture;
+use host::{
+    paths::{Paths, host_layout},
+    util::fs_tree::children,
+};
 use k8s_openapi::api::core::v1::Pod;
 use netdata::{
     Cidr, Dual, Family, Netdata,
@@ -24,6 +28,7 @@ use netdata::{
     },
     proxy::node_port_addresses::NodePortSelector,
 };
+use runtime::Runtime;
 use shared::avoided_nodes::AvoidedNodes;
 use tokio::sync::watch;
 use utils::{Backoff, with_causes};
@@ -33,10 +38,7 @@ use crate::{
     Config, Error,
     backend::{BackendFuture, PodNetwork},
     events::Events,
-    paths::{Paths, host_layout},
     registration::{node_id, source_address},
-    runtime::Runtime,
-    util::fs_tree::children,
 };
 
 /// How long a pod waits for the network to come up. After this, its network setup fails with an event and is retried.

@@ -12,10 +12,11 @@ use client::object;
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 use netdata::{Netdata, host::listeners::listening_sockets};
+use runtime::Runtime;
 use tokio::{task::spawn_blocking, time::timeout};
 use utils::with_causes;
 
-use crate::{history::Selector, runtime::Runtime, server::KubeletState};
+use crate::{history::Selector, server::KubeletState};
 
 /// On a busy node, the remaining pods keep their last periodic sample.
 const SAMPLING_TIMEOUT: Duration = Duration::from_secs(1);

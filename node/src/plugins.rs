@@ -5,4 +5,5 @@ pub mod devices;
 pub mod grpc;
 pub mod messages;
 pub mod pod_resources;
+mod socket_path;
 pub mod watcher;

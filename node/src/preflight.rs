@@ -18,6 +18,7 @@ mod upgrade;
 
 use std::{fs, io, path::Path, sync::OnceLock};
 
+use host::{info, isolation};
 use netdata::{
     Family,
     preflight::{self as network, KernelFeature},
@@ -32,12 +33,7 @@ use rustix::{
 pub use upgrade::check_running_pods;
 use utils::with_causes;
 
-use crate::{
-    Error,
-    host::{info, isolation},
-    registration::bootstrap,
-    runtime,
-};
+use crate::{Error, registration::bootstrap};
 
 /// Whether a requirement is mandatory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -20,10 +20,11 @@ use check::{ProbeError, Success};
 use client::events::EventNote;
 use k8s_openapi::api::core::v1::{Container, Probe};
 use metrics::ProbeMetrics;
+use runtime::ContainerId;
 use state::{ThresholdCounter, Verdict};
 use tokio::{sync::mpsc, time::Instant};
 
-use crate::{backend::ContainerRuntime, runtime::ContainerId};
+use crate::backend::ContainerRuntime;
 
 /// The first retry delay of a startup or readiness probe that has not succeeded yet; it doubles. A 10 s period must not
 /// delay a pod that is ready in 10 ms. Fast retries end with the first period.
@@ -247,7 +248,8 @@ mod tests {
 
     #[tokio::test]
     async fn discards_an_exec_probe_when_the_shim_does_not_respond() {
-        use crate::runtime::{Runtime, RuntimeConfig};
+        use runtime::{Runtime, RuntimeConfig};
+
         let tmp = tempfile::tempdir().expect("a directory");
         let config = RuntimeConfig {
             data_dir: tmp.path().join("data"),
@@ -270,7 +272,8 @@ mod tests {
         std::fs::write(bundle.join("config.json"), r#"{"process": {}}"#).expect("a configuration");
         // First there is no shim, then one that never reads its socket.
         assert_discarded(&first_report(spec.clone(), runtime.clone()).await);
-        let _stalled = std::os::unix::net::UnixListener::bind(pod_dir.join(crate::protocol::SOCKET)).expect("a socket");
+        let _stalled =
+            std::os::unix::net::UnixListener::bind(pod_dir.join(runtime::protocol::SOCKET)).expect("a socket");
         assert_discarded(&first_report(spec, runtime).await);
     }
 }

@@ -42,6 +42,7 @@ mod volume_trash;
 
 use std::{net::SocketAddr, panic::AssertUnwindSafe, sync::Arc};
 
+use crate::tls;
 use api::metrics::{self, Check, ComponentHealth, MetricType, MetricsPage};
 use axum::{
     Router,
@@ -53,10 +54,17 @@ use axum::{
 };
 use client::{ApiServers, Cache, Watchdog, object};
 use futures_util::FutureExt;
+use host::{
+    paths::Paths,
+    usage_history::UsageHistory,
+    util::{blocking::for_request, pod_object::containers},
+};
+use image::ImageStore;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use netdata::trace::TraceRequest;
 use parking_lot::Mutex;
+use runtime::{RunState, SandboxState};
 use serde_json::{Value, json};
 use tokio::{
     net::TcpListener,
@@ -71,15 +79,10 @@ use self::{
 use crate::{
     backend::ContainerRuntime,
     history::PodHistory,
-    host::{self, usage_history::UsageHistory},
-    image::ImageStore,
     network::Network,
-    paths::Paths,
     pod::metrics::PodMetrics,
     podenv::ephemeral_containers,
     registration::cert_metrics::CertificateMetrics,
-    runtime::{RunState, SandboxState},
-    util::{blocking::for_request, pod_object::containers, tls},
     volumes::{self, stats::VolumeStats},
 };
 

@@ -2,9 +2,10 @@
 
 use std::{fs, io, os::unix::fs::PermissionsExt, path::Path};
 
+use host::util::blocking::in_place;
 use utils::AtomicFile;
 
-use crate::{Error, util::blocking::in_place};
+use crate::Error;
 
 /// Reads a file; `None` if it does not exist.
 pub fn read(dir: &Path, name: &str) -> Result<Option<String>, Error> {

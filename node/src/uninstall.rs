@@ -7,22 +7,26 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream};
+use host::{
+    cgroup::Cgroups,
+    mounts,
+    paths::{self, Paths, host_layout, run_mounts::RunMounts},
+    util::fs_tree,
+};
+use image::Registries;
 use netdata::{
     Netdata,
     podnet::{cni::Attachments, reservations::PriorState},
 };
+use runtime::{CgroupTree, Runtime, RuntimeConfig};
 use utils::with_causes;
 
 use crate::{
     Config, Error,
-    host::{cgroup::Cgroups, mounts},
-    image::Registries,
+    dir_lock::{self, Locks},
     network::{self, named_netns::NamedNetns},
-    paths::{self, Paths, host_layout, run_mounts::RunMounts},
     registration::{bootstrap, node_id},
-    runtime::{self, CgroupTree, Runtime, RuntimeConfig},
-    dir_lock::{self, Locks}, state_files, util::{fs_tree},
-    volumes,
+    state_files, volumes,
 };
 
 /// The file that records the `--run-dir` with which the agent last started.
@@ -194,7 +198,7 @@ pub async fn remove_node_state(
         match pods {
             Pods::Stop => {
                 mounts::unmount_below(&paths.pods())?;
-                crate::files::epoch::record_clean_stop(&paths.storage());
+                files::epoch::record_clean_stop(&paths.storage());
                 Ok(())
             }
             Pods::Delete => volumes::remove(&paths.pods()),

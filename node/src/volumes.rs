@@ -48,23 +48,25 @@ use std::{
 
 use api::{meta::quantity, pod::SUPPORTED_VOLUME_TYPES};
 use client::object;
+use host::{
+    id_map, mounts,
+    paths::{KubeletDirs, component},
+    util::{fs_tree, pod_object::containers},
+};
 use k8s_openapi::api::core::v1::{
     Container, FileKeySelector, HostPathVolumeSource, Pod, Volume, VolumeDevice, VolumeMount,
 };
 use nix::mount::{MsFlags, mount};
+use runtime::{Access, DeviceNode, Mount, Propagation};
 use shared::storage::claim_of;
 
 use self::payload::{Budget, Secrecy};
 use crate::{
-    host::{id_map, mounts},
-    paths::{KubeletDirs, component},
     plugins::csi,
     podenv::env::{
         self, Environment, Sources,
         expansion::{TooLong, expand},
     },
-    runtime::{Access, DeviceNode, Mount, Propagation},
-    util::{fs_tree, pod_object::containers},
 };
 
 /// A volume cannot be provided; the text goes into an event.

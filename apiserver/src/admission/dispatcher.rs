@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use api::{
-    cel::{Activation, CelAuthorizer},
     json::str_field,
     meta::{
         self,
@@ -15,6 +14,7 @@ use api::{
     resource::api_version,
     schema::{self, Presence},
 };
+use cel::{Activation, CelAuthorizer};
 use futures_util::future::{BoxFuture, try_join_all};
 use kinds::{
     built_in::core::pod,
@@ -26,8 +26,8 @@ use serde_json::{Value, json};
 
 use crate::{
     admission::{
-        context::AdmissionContext,
         AdmissionRequest, Phase,
+        context::AdmissionContext,
         plugins::{self, helm, limit_ranger, preserved_fields::PreservedFields, selection::Plugin},
         policy::{BoundPolicy, Finding, PolicyDenial},
         webhook::{AdmissionWebhook, WebhookVerdict},
@@ -251,7 +251,11 @@ impl Mutator {
 }
 
 /// Finds matching webhooks and policies. Most writes match none, so the request options are built later.
-async fn find_matches(context: &AdmissionContext<'_>, phase: Phase, change: &Change<'_>) -> Result<MatchedAdmission, Status> {
+async fn find_matches(
+    context: &AdmissionContext<'_>,
+    phase: Phase,
+    change: &Change<'_>,
+) -> Result<MatchedAdmission, Status> {
     MatchedAdmission::of(context, phase, &request(change.write, change.is_new(), name_of(change), &Value::Null)).await
 }
 
@@ -263,7 +267,11 @@ pub fn mutate<'a>(context: &'a AdmissionContext<'_>, change: &'a mut Change<'_>)
     })
 }
 
-async fn run_mutating(context: &AdmissionContext<'_>, change: &mut Change<'_>, matched: MatchedAdmission) -> Result<(), Status> {
+async fn run_mutating(
+    context: &AdmissionContext<'_>,
+    change: &mut Change<'_>,
+    matched: MatchedAdmission,
+) -> Result<(), Status> {
     change.load_managed_fields();
     let (name, options) = (name_of(change).to_owned(), options(change.write, change.is_new()));
     let request = request(change.write, change.is_new(), &name, &options);
@@ -295,14 +303,21 @@ async fn run_mutating(context: &AdmissionContext<'_>, change: &mut Change<'_>, m
 }
 
 /// Runs validating admission.
-pub fn validate<'a>(context: &'a AdmissionContext<'_>, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
+pub fn validate<'a>(
+    context: &'a AdmissionContext<'_>,
+    change: &'a mut Change<'_>,
+) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
         let matched = find_matches(context, Phase::Validating, change).await?;
         if matched.is_empty() { Ok(()) } else { Box::pin(run_validating(context, change, matched)).await }
     })
 }
 
-async fn run_validating(context: &AdmissionContext<'_>, change: &mut Change<'_>, matched: MatchedAdmission) -> Result<(), Status> {
+async fn run_validating(
+    context: &AdmissionContext<'_>,
+    change: &mut Change<'_>,
+    matched: MatchedAdmission,
+) -> Result<(), Status> {
     change.load_managed_fields();
     let (name, options) = (name_of(change).to_owned(), options(change.write, change.is_new()));
     let request = request(change.write, change.is_new(), &name, &options);
@@ -364,7 +379,11 @@ pub async fn admit_transient(
 }
 
 /// Runs both phases on an object that is not stored.
-async fn run_both_phases(context: &AdmissionContext<'_>, request: &AdmissionRequest<'_>, body: &mut Value) -> Result<Vec<String>, Status> {
+async fn run_both_phases(
+    context: &AdmissionContext<'_>,
+    request: &AdmissionRequest<'_>,
+    body: &mut Value,
+) -> Result<Vec<String>, Status> {
     let target = request.target;
     helm::job::check_request(context.authz, request.user, target).await?;
     let mutating = MatchedAdmission::of(context, Phase::Mutating, request).await?;
@@ -397,7 +416,11 @@ struct MatchedAdmission {
 }
 
 impl MatchedAdmission {
-    async fn of(context: &AdmissionContext<'_>, phase: Phase, request: &AdmissionRequest<'_>) -> Result<MatchedAdmission, Status> {
+    async fn of(
+        context: &AdmissionContext<'_>,
+        phase: Phase,
+        request: &AdmissionRequest<'_>,
+    ) -> Result<MatchedAdmission, Status> {
         let catalog = context.kinds.catalog();
         let (policy_plugin, webhook_plugin) = match phase {
             Phase::Mutating => (Plugin::MutatingAdmissionPolicy, Plugin::MutatingAdmissionWebhook),
@@ -499,7 +522,8 @@ impl MatchedAdmission {
         if let Some(PolicyDenial { reason, message }) = denial {
             return Err(denied(&request.target.kind, request.name, reason, message));
         }
-        let calls = self.hooks.iter().map(|(hook, kind)| invoke_webhook(context, self.phase, hook, kind, request, objects));
+        let calls =
+            self.hooks.iter().map(|(hook, kind)| invoke_webhook(context, self.phase, hook, kind, request, objects));
         for (_, warnings) in try_join_all(calls).await? {
             all_warnings.extend(warnings);
         }

@@ -1,11 +1,11 @@
 //! Applies the mutations of a MutatingAdmissionPolicy.
 
 use api::{
-    cel::{Activation, Program},
     json::str_field,
     patch::{self, PatchKind},
     schema::{self, decode_error::strict_message},
 };
+use cel::{Activation, Program};
 use kinds::{kind::Kind, managed_fields, rules};
 use serde_json::Value;
 

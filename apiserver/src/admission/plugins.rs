@@ -58,7 +58,10 @@ pub fn is_pod_write(change: &Change<'_>) -> bool {
 
 /// Runs the plugins that mutate a pod after LimitRanger, in kube-apiserver's order. They share one stage of the write,
 /// because they run again together after a webhook or policy has changed the pod.
-pub fn admit_pod<'a>(context: &'a AdmissionContext<'_>, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
+pub fn admit_pod<'a>(
+    context: &'a AdmissionContext<'_>,
+    change: &'a mut Change<'_>,
+) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
         let plugins = &context.admission.plugins;
         let is_new = change.is_new();

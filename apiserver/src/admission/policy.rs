@@ -2,10 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use api::{
-    cel::{Activation, EvalError, PolicyVariables, Program},
-    json::{items, str_field},
-};
+use api::json::{items, str_field};
+use cel::{Activation, EvalError, PolicyVariables, Program};
 use kinds::{
     catalog::{Catalog, built_in},
     kind::Kind,

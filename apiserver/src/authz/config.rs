@@ -2,11 +2,8 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use api::{
-    cel::{Activation, Program, Type, program},
-    json::str_field,
-    meta::time,
-};
+use api::{json::str_field, meta::time};
+use cel::{Activation, Program, Type, program};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};

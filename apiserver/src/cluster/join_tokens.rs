@@ -125,7 +125,12 @@ pub fn invalid_token() -> Status {
 }
 
 /// Creates an expiring token. Its secret appears only in this response.
-pub async fn create(cluster: &ClusterState, trust: &Trust, storage: &Storage, request: Request<Body>) -> Result<Response<Body>, Status> {
+pub async fn create(
+    cluster: &ClusterState,
+    trust: &Trust,
+    storage: &Storage,
+    request: Request<Body>,
+) -> Result<Response<Body>, Status> {
     let bytes = body::read(request.into_body()).await?;
     let CreateTokenRequest { ttl_seconds, note } =
         serde_json::from_slice(&bytes).map_err(|e| Status::bad_request(format!("invalid token request: {e}")))?;
@@ -250,8 +255,7 @@ pub async fn sync_token_file(cluster: &ClusterState, trust: &Trust, storage: &St
         // Watch before reading, so that no change is missed.
         let Ok(mut watcher) = storage.store.watch(range.start.clone(), range.end.clone(), 0) else { return };
         let written = permanent_token(&storage.store, &trust.pki()).map_err(|status| status.message);
-        let written =
-            written.and_then(|token| pki::write_token(&cluster.data_dir, &token).map_err(|e| e.to_string()));
+        let written = written.and_then(|token| pki::write_token(&cluster.data_dir, &token).map_err(|e| e.to_string()));
         if let Err(error) = written {
             tracing::warn!(error, "failed to write the rotated join token; retrying");
             tokio::time::sleep(RETRY_INTERVAL).await;

@@ -31,7 +31,12 @@ pub enum Role {
 }
 
 /// Serves `/cacerts`, with proofs if the client asks for them.
-pub async fn ca_certificate(cluster: &ClusterState, trust: &Trust, storage: &Storage, query: &Query) -> Result<Response<Body>, Status> {
+pub async fn ca_certificate(
+    cluster: &ClusterState,
+    trust: &Trust,
+    storage: &Storage,
+    query: &Query,
+) -> Result<Response<Body>, Status> {
     let mut response = response::bytes(StatusCode::OK, "application/x-pem-file", trust.pki().ca_pem.clone());
     if query.get(PROOF_PARAMETER).is_some() {
         let secrets = accepted(cluster, trust, storage).await?;
@@ -43,7 +48,12 @@ pub async fn ca_certificate(cluster: &ClusterState, trust: &Trust, storage: &Sto
 }
 
 /// Returns the role of a token that is derived from one of this server's shared secrets.
-pub async fn role(cluster: &ClusterState, trust: &Trust, storage: &Storage, token: Option<&str>) -> Result<Option<Role>, Status> {
+pub async fn role(
+    cluster: &ClusterState,
+    trust: &Trust,
+    storage: &Storage,
+    token: Option<&str>,
+) -> Result<Option<Role>, Status> {
     let Some(token) = token.filter(|token| token.split('.').nth(2) == Some(TOKEN_ID)) else { return Ok(None) };
     // Catch up with the leader first, so that a rotation through another server takes effect here too.
     storage.read_barrier().await?;
@@ -52,7 +62,11 @@ pub async fn role(cluster: &ClusterState, trust: &Trust, storage: &Storage, toke
 }
 
 /// The agents' secrets come first, so that a secret with both roles has the lesser one.
-async fn accepted(cluster: &ClusterState, trust: &Trust, storage: &Storage) -> Result<Vec<(Role, BoundSecret)>, Status> {
+async fn accepted(
+    cluster: &ClusterState,
+    trust: &Trust,
+    storage: &Storage,
+) -> Result<Vec<(Role, BoundSecret)>, Status> {
     let pki = trust.pki();
     let Derivations { join_token, server, agent, permanent } = cluster.shared_secrets.bound_to(&pki);
     let is_current = join_tokens::permanent_token(&storage.store, &pki)? == join_token;

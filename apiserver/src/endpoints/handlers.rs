@@ -79,9 +79,7 @@ pub async fn handle(
         Route::Signing => signing_keys::status(&app.storage, &app.authn).await,
         Route::RotateSigning => signing_keys::rotate(&app.storage, &app.authn).await,
         Route::SigningKey { id } => signing_keys::forget(&app.storage, &app.authn, &id).await,
-        Route::RevokeCertificates => {
-            Box::pin(revocation::revoke(&app.trust, &app.storage, &identity, request)).await
-        }
+        Route::RevokeCertificates => Box::pin(revocation::revoke(&app.trust, &app.storage, &identity, request)).await,
         Route::Certificates => revocation::list(&app.trust, &app.storage).await,
         Route::RotateCa => Box::pin(rotation::step(&app.trust, &app.storage, request)).await,
         Route::Ca => rotation::status(&app.trust, &app.storage).await,
@@ -107,9 +105,7 @@ pub async fn handle(
         Route::TrashPurge => Box::pin(trash::handlers::purge(&app, &identity, request)).await,
         Route::TrashReplication => Box::pin(replication::respond(&app, &app.trash.log, request)).await,
         Route::Observations => Box::pin(observations::respond(&app, &identity, &query)).await,
-        Route::ReplaceUpgrade => {
-            Box::pin(upgrade::update(&app.storage, request)).await
-        }
+        Route::ReplaceUpgrade => Box::pin(upgrade::update(&app.storage, request)).await,
         Route::Upgrade => Box::pin(upgrade::get(&app.storage)).await,
         Route::UpgradeSync => Box::pin(upgrade::sync::respond(app, &identity, request)).await,
         Route::UploadBinary { digest } => {

@@ -9,7 +9,11 @@ use crate::{
     storage::{Storage, quota::breakdown},
 };
 
-pub async fn collect(authz: &Authorization, storage: &Storage, identity: &Identity) -> Result<Option<StoreBreakdown>, Status> {
+pub async fn collect(
+    authz: &Authorization,
+    storage: &Storage,
+    identity: &Identity,
+) -> Result<Option<StoreBreakdown>, Status> {
     let store = storage.store.raw();
     let usage = store.quota_usage();
     if (usage.used_bytes() as u64) < usage.quota.limit_bytes() as u64 / 100 * STORE_FILLING_PERCENT {

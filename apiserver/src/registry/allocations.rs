@@ -58,8 +58,7 @@ pub fn run(cluster: &ClusterState, program_ports: &ProgramPorts, change: &mut Ch
         Claim::Addresses => {
             let (state, pool) = (change.state, pool(cluster, change)?);
             if change.write.update_scope() == UpdateScope::Main && !matches!(change.write.op, WriteOp::Delete(_)) {
-                let causes =
-                    service::families::init_ip_families(&mut change.new, old, cluster.network.ranges.services);
+                let causes = service::families::init_ip_families(&mut change.new, old, cluster.network.ranges.services);
                 if !causes.is_empty() {
                     return Err(Status::invalid(change.kind, meta::name(&change.new), causes));
                 }

@@ -25,7 +25,11 @@ use crate::{
 };
 
 /// Completes [`field_manager::apply`], which left the configuration as the new object.
-pub fn apply<'a>(kinds: &'a ServedKinds, egress: &'a Egress, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
+pub fn apply<'a>(
+    kinds: &'a ServedKinds,
+    egress: &'a Egress,
+    change: &'a mut Change<'_>,
+) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
         let (write, kind) = (change.write, change.kind);
         let WriteOp::Apply(_, force) = write.op else { return Ok(()) };
@@ -42,11 +46,16 @@ pub fn apply<'a>(kinds: &'a ServedKinds, egress: &'a Egress, change: &'a mut Cha
 }
 
 /// Tracks an update's field ownership across versions.
-pub fn update<'a>(kinds: &'a ServedKinds, egress: &'a Egress, change: &'a mut Change<'_>) -> BoxFuture<'a, Result<(), Status>> {
+pub fn update<'a>(
+    kinds: &'a ServedKinds,
+    egress: &'a Egress,
+    change: &'a mut Change<'_>,
+) -> BoxFuture<'a, Result<(), Status>> {
     Box::pin(async move {
         if let WriteOp::Replace(_) | WriteOp::Patch(..) = change.write.op {
             // Field tracking must not fail an update: if the webhook fails, fields are compared by name.
-            let version_diffs = Versions::of(kinds, egress, change).compare(&change.old, &change.new).await.unwrap_or_default();
+            let version_diffs =
+                Versions::of(kinds, egress, change).compare(&change.old, &change.new).await.unwrap_or_default();
             let (schema, manager) = (&change.kind.schema, &change.write.manager);
             update_across_versions(
                 schema,

@@ -444,7 +444,11 @@ async fn unencrypted_cluster_is_read_and_migrated() {
     let cluster = start(dir, store, &["secrets", "configmaps"]).await;
     let status = cluster.encryption().await;
     // Five values are plaintext: the three Secrets, `m`, and the server's own ConfigMap in kube-system.
-    assert_eq!((ids(&status), &status["remaining"], &status["phase"]), (vec![1], &json!(5), &json!("Settled")), "{status}");
+    assert_eq!(
+        (ids(&status), &status["remaining"], &status["phase"]),
+        (vec![1], &json!(5), &json!("Settled")),
+        "{status}"
+    );
     assert_eq!(cluster.get(&format!("{SECRETS}/a"), "").await.body["data"]["k"], "b25l");
     let existing = cluster.get(&format!("{SECRETS}/b"), "").await.body;
     assert_eq!(cluster.call("PUT", &format!("{SECRETS}/b"), existing).await.code, 200);

@@ -4,7 +4,6 @@ use std::{fs, path::Path, sync::OnceLock};
 
 use ::fuzz::{BoundedAllocator, Target};
 use api::{
-    cel::{self, Activation, Program},
     json::str_field,
     patch::{self, PatchKind},
     schema::{CrdSchema, Message},
@@ -14,6 +13,7 @@ use base64::{
     Engine,
     prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD},
 };
+use cel::{Activation, Program};
 use kinds::{
     catalog::{built_in, core},
     kind::{Kind, UpdateScope},

@@ -30,7 +30,12 @@ pub fn for_nodes(pki: &Pki) -> Trust {
 }
 
 /// Returns the current state to a node. If the node has sent that same state, records its confirmation.
-pub async fn sync_node(trust: &super::Trust, storage: &Storage, identity: &Identity, request: Request<Body>) -> Result<Response<Body>, Status> {
+pub async fn sync_node(
+    trust: &super::Trust,
+    storage: &Storage,
+    identity: &Identity,
+    request: Request<Body>,
+) -> Result<Response<Body>, Status> {
     let node = identity.node().ok_or_else(Status::unauthorized)?;
     // JSON of another shape confirms nothing, but still gets the current state.
     let applied = serde_json::from_value::<TrustUpdate>(body::read_message(request).await?).ok();

@@ -31,7 +31,12 @@ pub async fn list(trust: &Trust, storage: &Storage) -> Result<Response<Body>, St
     response::message(StatusCode::OK, &inventory::list(storage, &pki)?)
 }
 
-pub async fn revoke(trust: &Trust, storage: &Storage, caller: &Identity, request: Request<Body>) -> Result<Response<Body>, Status> {
+pub async fn revoke(
+    trust: &Trust,
+    storage: &Storage,
+    caller: &Identity,
+    request: Request<Body>,
+) -> Result<Response<Body>, Status> {
     let request: RevokeRequest = body::read_message(request).await?;
     let (pki, revision) = settled(trust, storage).await?;
     let describe = |base64: &String| pki.describe_client(&BASE64_STANDARD.decode(base64).unwrap_or_default());

@@ -43,8 +43,8 @@ fn ensure_single_thread() -> Result<()> {
 /// Tells this process and its descendants that they run inside a cluster's namespaces.
 fn mark_environment() -> Result<()> {
     ensure_single_thread()?;
-    let value = if is_rootless() { node::host::isolation::ROOTLESS } else { "1" };
+    let value = if is_rootless() { host::isolation::ROOTLESS } else { "1" };
     // SAFETY: no other thread can read the environment.
-    unsafe { std::env::set_var(node::host::isolation::VARIABLE, value) };
+    unsafe { std::env::set_var(host::isolation::VARIABLE, value) };
     Ok(())
 }

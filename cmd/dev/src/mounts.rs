@@ -32,7 +32,7 @@ impl FromStr for Mount {
         if node_path.parent().is_none() || node_path.components().any(|part| part == Component::ParentDir) {
             return Err("the path on the nodes must not be / or contain ..");
         }
-        if node::paths::is_node_dir(node_path) {
+        if host::paths::is_node_dir(node_path) {
             return Err("/var/lib/kubelet and /var/log belong to the node");
         }
         Ok(Mount { paths: HostMount { host_path: host_path.into(), node_path: node_path.into(), is_read_only }, node })
@@ -45,7 +45,7 @@ pub fn resolve(mounts: &mut [Mount]) -> Result<()> {
         let subject = format!("--mount {}:{}", host_path.display(), node_path.display());
         let is_in_run = host_path.starts_with("/run") || host_path.starts_with("/var/run");
         ensure!(
-            !is_in_run || !node::host::isolation::is_isolated() || host_path.exists(),
+            !is_in_run || !host::isolation::is_isolated() || host_path.exists(),
             "{subject}: a rootless cluster or a clone has a /run of its own, without this path"
         );
         let found = host_path.canonicalize();

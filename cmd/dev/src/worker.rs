@@ -37,7 +37,7 @@ impl Template<'_> {
     pub async fn prepare(&self, number: u8) -> Result<Supervisor> {
         let worker = Worker::new(&self.first.data_dir, number);
         apiserver::create_private_dir(&worker.dir)?;
-        node::image::saved::add_to_node(&self.first.data_dir, &worker.dir)?;
+        image::saved::add_to_node(&self.first.data_dir, &worker.dir)?;
         let netns = Netns::ensure(&worker.netns_path())?;
         self.bridge.connect(number, &netns).await?;
         // Keeps the token out of the process list, and replaces the default config file.

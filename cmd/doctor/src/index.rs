@@ -60,7 +60,7 @@ pub struct Index<'a> {
     observed: HashMap<Id<'a>, &'a PodObservations>,
     /// By route and Service.
     ingress_failures: HashMap<(Id<'a>, &'a str), Vec<&'a IngressFailure>>,
-    ingress_environment: OnceCell<shared::ingress::Environment>,
+    ingress_environment: OnceCell<ingress_config::Environment>,
 }
 
 impl<'a> Index<'a> {

@@ -75,4 +75,4 @@ pub fn named_cluster_dirs(default_dir: &Path) -> Vec<(String, PathBuf)> {
 }
 
 /// The default run directory. It is cleared at boot.
-pub const RUN_DIR: &str = node::paths::host_layout::DEFAULT_RUN_DIR;
+pub const RUN_DIR: &str = host::paths::host_layout::DEFAULT_RUN_DIR;

@@ -73,12 +73,12 @@ impl Rollback {
 
     /// Tracks a node's files, unless it has already joined a cluster.
     pub fn track_node(&mut self, config: &node::Config) -> Result<()> {
-        let (data_dir, agent_dir) = (&config.data_dir, node::paths::Paths::new(&config.data_dir).agent_dir());
+        let (data_dir, agent_dir) = (&config.data_dir, host::paths::Paths::new(&config.data_dir).agent_dir());
         if !self.lock_if(&agent_dir, || !has_joined(data_dir))? {
             return Ok(());
         }
         self.track_entries(&agent_dir, false)?;
-        self.track_entries(&node::paths::Paths::hollow(data_dir), false)?;
+        self.track_entries(&host::paths::Paths::hollow(data_dir), false)?;
         for name in NODE_DIRS {
             self.track_tree(&data_dir.join(name));
         }

@@ -16,7 +16,7 @@ pub async fn shutdown_requested() -> Result<()> {
     let first = Instant::now();
     tokio::spawn(async move {
         signals.next().await;
-        while node::host::isolation::is_isolated() && first.elapsed() < FORWARDING_TIME {
+        while host::isolation::is_isolated() && first.elapsed() < FORWARDING_TIME {
             signals.next().await;
         }
         std::process::exit(1);

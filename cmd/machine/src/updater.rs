@@ -54,7 +54,7 @@ pub struct Updater {
     running_digest: OnceLock<String>,
     node: Mutex<Option<watch::Receiver<RegistrationState>>>,
     /// That of the node, until it has run a container in this trial.
-    untested_runtime: Mutex<Option<node::runtime::Runtime>>,
+    untested_runtime: Mutex<Option<runtime::Runtime>>,
     stop: watch::Sender<Option<Stop>>,
     signal_listener: Once,
 }

@@ -2,10 +2,8 @@
 
 use std::path::Path;
 
-use node::{
-    paths::Paths,
-    volumes::local::{self, VolumeDirectory},
-};
+use host::paths::Paths;
+use node::volumes::local::{self, VolumeDirectory};
 use reporting::Result;
 
 pub fn list(data_dir: &Path) -> Result<Vec<VolumeDirectory>> {

@@ -8,22 +8,17 @@ use std::{
 
 use admin_client::{AdminClient, Transport};
 use backup::Reader;
+use files::Visitor;
 use futures_util::{StreamExt, TryStreamExt};
-use node::{
-    files::Visitor,
-    volume_protocol::{
-        self,
-        Frame,
-        Request,
-        Summary,
-        handle::Handle,
-        pipe::{self, Chunks},
-    },
-};
 use reporting::{Cause, Context, Reporter, Result, bail, ensure};
 use reqwest::{Body, Method, StatusCode};
 use serde_json::Value;
 use tokio::{task::spawn_blocking, time::timeout};
+use volume_protocol::{
+    Frame, Request, Summary,
+    handle::Handle,
+    pipe::{self, Chunks},
+};
 
 use crate::backup::{entries, manifest::SavedVolume};
 

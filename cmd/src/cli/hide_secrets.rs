@@ -2,7 +2,7 @@
 
 use std::{fs, io};
 
-use node::host::command_line;
+use host::command_line;
 
 /// Overwrites a secret in the process's arguments. Best effort.
 pub fn hide(secret: &str) {

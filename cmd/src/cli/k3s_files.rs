@@ -97,7 +97,7 @@ impl Search<'_> {
     }
 
     fn node_files(&mut self, node: &Node) {
-        let default_file = self.root.join(node::image::Registries::DEFAULT_FILE.trim_start_matches('/'));
+        let default_file = self.root.join(image::Registries::DEFAULT_FILE.trim_start_matches('/'));
         if node.registries.is_none() && !default_file.exists() {
             self.report(&self.root.join(K3S_REGISTRIES), "copy it to /etc/minik8s, or name it with --registries");
         }

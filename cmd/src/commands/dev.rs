@@ -316,7 +316,7 @@ fn server_config(flags: &flags::Dev, node: &node::Config) -> Result<Config> {
         bind: flags.bind,
         default_address: DefaultAddress::Detect,
         // Without it, the server advertises the uplink's address, and writes 127.0.0.1 into the kubeconfig.
-        advertise_address: node.node_ips.filter(|_| !node::host::isolation::is_isolated()).map(|ips| ips.first()),
+        advertise_address: node.node_ips.filter(|_| !host::isolation::is_isolated()).map(|ips| ips.first()),
         join: Vec::new(),
         token: None,
         etcd: Some(EtcdListen::Disabled),

@@ -12,7 +12,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use node::image::{GcScope, ImageStore, Registries};
+use image::{GcScope, ImageStore, Registries};
 use serde_json::json;
 use utils::text::{escape, size};
 
@@ -77,7 +77,7 @@ fn collect_garbage(images: &ImageStore, data_dir: &Path, removes_imported: bool)
     outln!("{} bytes freed", collected.bytes);
     let remaining = images.list()?.into_iter().map(|image| (image.id, image.reference));
     let (spared, needed): (Vec<_>, Vec<_>) = remaining.partition(|(id, _)| imported.contains(id));
-    let archive_dir = node::paths::Paths::new(data_dir).archives();
+    let archive_dir = host::paths::Paths::new(data_dir).archives();
     explain_kept(&needed, &images.preloaded_ids(), &archive_dir).iter().for_each(|line| outln!("{line}"));
     if !spared.is_empty() {
         let names: Vec<&str> = spared.iter().map(|(id, name)| name_or_id(id, name)).collect();

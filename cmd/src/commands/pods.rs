@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use api::meta::time::human_duration;
+use host::paths::Paths;
 use jiff::Timestamp;
 use machine::{dev::isolated::isolated_cluster, paths::RUN_DIR};
 use node::{
@@ -10,7 +11,6 @@ use node::{
         select::{self, Target},
     },
     logs::Options,
-    paths::Paths,
 };
 use serde_json::json;
 use utils::text::escape;
@@ -71,7 +71,7 @@ fn open(cluster: &LocalCluster) -> Result<LocalNode> {
         has_node,
         "{display_path} has no node: run this on the node that has the pods, or set --data-dir or --name"
     );
-    if isolated_cluster(&data_dir).is_some() && !node::host::isolation::is_isolated() {
+    if isolated_cluster(&data_dir).is_some() && !host::isolation::is_isolated() {
         // The cluster is stopped. The host's run directory may have the original of a clone, with the same pod UIDs.
         return Ok(LocalNode::new(&data_dir, "/dev/null".into()));
     }

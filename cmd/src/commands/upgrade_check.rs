@@ -9,8 +9,8 @@ use std::{
 };
 
 use anyhow::Result;
+use image::Registries;
 use machine::{release::Keys, updater::config_check};
-use node::image::Registries;
 use operations::snapshot::passphrase::Passphrase;
 use reporting::one_line;
 
@@ -71,7 +71,7 @@ fn check_node(data_dir: PathBuf, flags: flags::Node) -> Result<()> {
 }
 
 fn is_run_by_same_binary() -> bool {
-    node::paths::is_same_file(Path::new("/proc/self/exe"), Path::new(&format!("/proc/{}/exe", parent_id())))
+    host::paths::is_same_file(Path::new("/proc/self/exe"), Path::new(&format!("/proc/{}/exe", parent_id())))
 }
 
 #[cfg(test)]

@@ -89,8 +89,7 @@ async fn discover(secret: &str, servers: &[String]) -> Result<String> {
                 }
             };
             let Some(proofs) = ca.headers.get(PROOF_HEADER).and_then(|proofs| proofs.to_str().ok()) else {
-                refusals
-                    .push(format!("{server} accepts no shared secrets, so it is not a minik8s server"));
+                refusals.push(format!("{server} accepts no shared secrets, so it is not a minik8s server"));
                 continue;
             };
             let bound = derive(secret, ca.hash.clone()).await?;

@@ -32,7 +32,7 @@ enum Need {
 
 /// Must be called before the process has a second thread.
 pub fn enter(command: &Command) -> Result<()> {
-    if node::host::isolation::is_isolated() {
+    if host::isolation::is_isolated() {
         return Ok(());
     }
     let needed = need(command)?;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use client::object;
+use ingress_config::acme::ISSUER_LABEL;
 use instant_acme::CertificateIdentifier;
 use k8s_openapi::api::core::v1::Secret;
 use rustls::pki_types::CertificateDer;
-use shared::ingress::acme::ISSUER_LABEL;
 use x509_parser::{extensions::GeneralName, pem::parse_x509_pem};
 
 /// cert-manager sets this when it takes a Secret over, and keeps the labels.

@@ -11,7 +11,7 @@ use std::{
 
 use api::{meta::time::rfc3339, net::gateway::GatewayGraph};
 use client::{Heartbeat, events::EventNote, object, watchdog::CONTROLLER_STALL_TIMEOUT};
-use shared::ingress::acme::{CHALLENGE_PORT, FAILED_REASON, challenges, class_name, is_enabled};
+use ingress_config::acme::{CHALLENGE_PORT, FAILED_REASON, challenges, class_name, is_enabled};
 use tokio::time::{sleep, timeout};
 
 use super::{

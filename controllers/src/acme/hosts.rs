@@ -11,13 +11,13 @@ use api::{
     net::gateway::{GatewayGraph, listeners},
 };
 use client::object;
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use shared::ingress::{
+use ingress_config::{
     Annotations,
     acme::ALLOW_ANNOTATION,
     hosts::{HostOwners, www_counterpart},
     is_served,
 };
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 
 /// The kinds that have listeners, with their plurals.
 pub const LISTENER_OWNERS: [(&str, &str); 2] = [("Gateway", "gateways"), ("ListenerSet", "listenersets")];

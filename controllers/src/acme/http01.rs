@@ -5,11 +5,11 @@ use std::{net::SocketAddr, time::Duration};
 use client::{Client, Patch};
 use futures_util::future::join_all;
 use http::header::HOST;
-use k8s_openapi::api::networking::v1::IngressClass;
-use serde_json::json;
-use shared::ingress::acme::{
+use ingress_config::acme::{
     CHALLENGE_PATH, CHALLENGE_PORT, CHALLENGES_ANNOTATION, Challenges, ENABLED_ANNOTATION, class_name, token,
 };
+use k8s_openapi::api::networking::v1::IngressClass;
+use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use super::{Config, error::Error, transport::read_body};

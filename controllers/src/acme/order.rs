@@ -6,11 +6,11 @@ use std::{
 };
 
 use client::Key;
+use ingress_config::acme::Challenges;
 use instant_acme::{
     Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus, RetryPolicy,
 };
 use rcgen::{CertificateParams, DistinguishedName};
-use shared::ingress::acme::Challenges;
 
 use super::{
     DnsConfig, account,

@@ -2,7 +2,7 @@
 
 use api::meta::time::rfc3339;
 use client::events::EventNote;
-use shared::ingress::acme::{FAILED_REASON, REFUSED_REASON};
+use ingress_config::acme::{FAILED_REASON, REFUSED_REASON};
 
 use super::{
     backoff::Backoff,

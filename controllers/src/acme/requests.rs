@@ -11,15 +11,15 @@ use api::{
     validation::names::dns1123_subdomain,
 };
 use client::{Key, events::EventNote, object};
+use ingress_config::{
+    acme::{ALLOW_ANNOTATION, REFUSED_REASON, REQUEST_ANNOTATION},
+    is_served,
+};
 use k8s_openapi::api::{
     core::v1::ObjectReference,
     networking::v1::{Ingress, IngressClass},
 };
 use serde_json::Value;
-use shared::ingress::{
-    acme::{ALLOW_ANNOTATION, REFUSED_REASON, REQUEST_ANNOTATION},
-    is_served,
-};
 
 use super::{
     DnsConfig,

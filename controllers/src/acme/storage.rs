@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use client::{Client, Key, Object, RequestContent};
 use http::Method;
+use ingress_config::acme::ISSUER_LABEL;
 use k8s_openapi::{
     ByteString,
     api::core::v1::{ConfigMap, Secret},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer, pem::PemObject};
-use shared::ingress::acme::ISSUER_LABEL;
 
 use super::{
     backoff::Backoff,

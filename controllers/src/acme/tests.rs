@@ -10,6 +10,7 @@ use api::{
     net::gateway::{CONTROLLER, GatewayGraph, Objects},
 };
 use client::Key;
+use ingress_config::acme::{ALLOW_ANNOTATION, ISSUER_LABEL, REQUEST_ANNOTATION};
 use k8s_openapi::{
     ByteString,
     api::{
@@ -18,7 +19,6 @@ use k8s_openapi::{
     },
 };
 use serde_json::{Value, from_value, json};
-use shared::ingress::acme::{ALLOW_ANNOTATION, ISSUER_LABEL, REQUEST_ANNOTATION};
 
 use super::{
     Config, DnsConfig,

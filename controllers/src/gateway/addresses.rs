@@ -19,6 +19,11 @@ use api::{
     well_known::SOURCE_RANGES_ANNOTATION,
 };
 use client::{DeleteOptions, object};
+use ingress_config::{
+    conflicts_with_ingresses,
+    hosts::{HostOwners, gateway_host},
+    is_ingress_port,
+};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     core::v1::{Node, ObjectReference, Service},
@@ -28,11 +33,6 @@ use kinds::catalog::core;
 use serde_json::Value;
 use shared::{
     agent_ports::reported_ports,
-    ingress::{
-        conflicts_with_ingresses,
-        hosts::{HostOwners, gateway_host},
-        is_ingress_port,
-    },
     load_balancer::{REQUEST_ANNOTATIONS, ingress_ips},
     port_grant::Port,
 };
@@ -174,7 +174,7 @@ impl AddressInput<'_> {
 
     /// Whether another process, such as sshd, has a listener's port on every node.
     pub fn is_blocked(&self, listener: &Listener<'_>) -> bool {
-        let has_port = |node: &Arc<Node>| shared::ingress::taken_ports(node).contains(&listener.port);
+        let has_port = |node: &Arc<Node>| ingress_config::taken_ports(node).contains(&listener.port);
         !listener.is_udp()
             && self.is_on_node_addresses(listener.gateway)
             && !self.nodes.is_empty()

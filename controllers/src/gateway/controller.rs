@@ -12,17 +12,12 @@ use api::{
     resource::ApiResource,
 };
 use client::{Change, Client, DynamicEvent, Key, Metadata, NotSynced, object};
+use ingress_config::hosts::{HostOwners, JOURNAL_ANNOTATION, ingress_hosts};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service};
 use kinds::{catalog::core, kind::Kind};
 use parking_lot::Mutex;
-use shared::{
-    custom_cache::CustomCache,
-    gateway::owner_uid,
-    ingress::hosts::{HostOwners, JOURNAL_ANNOTATION, ingress_hosts},
-    port_grant::allows_shared_ports,
-    views::pod::Pod,
-};
+use shared::{custom_cache::CustomCache, gateway::owner_uid, port_grant::allows_shared_ports, views::pod::Pod};
 use tokio::sync::mpsc;
 
 use crate::{

@@ -1,13 +1,11 @@
 use api::net::gateway::Objects;
+use ingress_config::hosts::{HostOwners, OWNERS_ANNOTATION};
 use k8s_openapi::api::{
     core::v1::{Namespace, Node},
     discovery::v1::EndpointSlice,
 };
 use serde_json::from_value;
-use shared::{
-    ingress::hosts::{HostOwners, OWNERS_ANNOTATION},
-    port_grant::Port,
-};
+use shared::port_grant::Port;
 
 use super::*;
 use crate::{framework::plan::Action, loadbalancer::pool::Pool, testing::at};
@@ -56,7 +54,7 @@ fn reconcile_with_ips(
 ) -> Plan {
     let (objects, valid_refs) = (objects(manifests), valid_refs.iter().cloned().collect());
     let node = |ip: &String| {
-        let annotations = json!({shared::ingress::PORTS_TAKEN_ANNOTATION: "22"});
+        let annotations = json!({ingress_config::PORTS_TAKEN_ANNOTATION: "22"});
         let node = json!({"metadata": {"name": ip, "uid": ip, "annotations": annotations}, "status": {
             "conditions": [{"type": "Ready", "status": "True"}], "addresses": [{"type": "InternalIP", "address": ip}]}});
         Arc::new(from_value(node).expect("a node"))

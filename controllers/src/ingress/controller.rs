@@ -4,6 +4,12 @@ use std::{collections::BTreeSet, mem, sync::Arc};
 
 use api::{net::middleware, resource::ApiResource};
 use client::{Change, Client, Key, NotSynced, dynamic::DynamicEvent};
+use ingress_config::{
+    Annotations, Environment,
+    classes::Classes,
+    hosts::{HostOwners, RecordReader, holds_record, is_record_update},
+    is_ingress_port, is_served, names_middlewares, service_guards, taken_ports,
+};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     core::v1::{Namespace, Node, Service},
@@ -11,16 +17,7 @@ use k8s_openapi::api::{
 };
 use parking_lot::Mutex;
 use serde_json::Value;
-use shared::{
-    agent_ports::reported_ports,
-    ingress::{
-        Annotations, Environment,
-        classes::Classes,
-        hosts::{HostOwners, RecordReader, holds_record, is_record_update},
-        is_ingress_port, is_served, names_middlewares, service_guards, taken_ports,
-    },
-    views::service::Protocol,
-};
+use shared::{agent_ports::reported_ports, views::service::Protocol};
 use tokio::{sync::mpsc, task::JoinSet};
 
 use crate::{

@@ -7,6 +7,15 @@ use api::{
     resource::ApiResource,
 };
 use client::{Cache, Change, Client, Key, NotSynced, object};
+use ingress_config::{
+    acme::class_name,
+    classes::{Classes, FURTHER_CLASS_ANNOTATION, NotServed},
+    has_same_routes,
+    hosts::{
+        COPY_NAMESPACE, ClaimSources, HostOwners, IngressLookup, JOURNAL_ANNOTATION, JOURNAL_NAMESPACE, Journal,
+        OWNERS_ANNOTATION, OwnerTracker, Sharing, claims, holds_record, ingress_hosts, record_or_copy,
+    },
+};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::{
@@ -17,18 +26,7 @@ use k8s_openapi::{
 };
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use shared::{
-    custom_cache::CustomCache,
-    ingress::{
-        acme::class_name,
-        classes::{Classes, FURTHER_CLASS_ANNOTATION, NotServed},
-        has_same_routes,
-        hosts::{
-            COPY_NAMESPACE, ClaimSources, HostOwners, IngressLookup, JOURNAL_ANNOTATION, JOURNAL_NAMESPACE, Journal,
-            OWNERS_ANNOTATION, OwnerTracker, Sharing, claims, holds_record, ingress_hosts, record_or_copy,
-        },
-    },
-};
+use shared::custom_cache::CustomCache;
 
 use crate::{
     framework::{

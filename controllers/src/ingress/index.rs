@@ -3,11 +3,11 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use client::{Cache, Key, object};
-use k8s_openapi::api::networking::v1::Ingress;
-use shared::ingress::{
+use ingress_config::{
     Annotations, AuthServer, HostPaths,
     hosts::{ingress_hosts, is_wildcard},
 };
+use k8s_openapi::api::networking::v1::Ingress;
 
 pub const NAME: &str = "ingress";
 

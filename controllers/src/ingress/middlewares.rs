@@ -14,9 +14,9 @@ use api::{
     net::middleware,
 };
 use client::{Key, dynamic::DynamicEvent, object};
+use ingress_config::Middlewares;
 use k8s_openapi::api::networking::v1::Ingress;
 use serde_json::Value;
-use shared::ingress::Middlewares;
 
 /// An Ingress that looks up more names is recorded under [`ANY`] alone, which bounds the memory for each.
 const MAX_RECORDED_TERMS: usize = 128;

@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use client::{Key, object};
+use ingress_config::{Annotations, HostPaths, HostRule, MAX_NAMESPACE_PATTERN_BYTES, is_served};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use shared::ingress::{Annotations, HostPaths, HostRule, MAX_NAMESPACE_PATTERN_BYTES, is_served};
 
 use super::IngressContext;
 use crate::framework::plan::EventNote;

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::net::ingress_class::{CONTROLLER, LEGACY_CLASS_ANNOTATION};
 use client::object;
+use ingress_config::{has_built_in_controller, is_disabled};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::{
@@ -13,7 +14,6 @@ use k8s_openapi::{
     },
     apimachinery::pkg::util::intstr::IntOrString,
 };
-use shared::ingress::{has_built_in_controller, is_disabled};
 
 use crate::framework::{
     plan::{EventNote, Plan, reference},

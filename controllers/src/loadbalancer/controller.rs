@@ -8,6 +8,7 @@ use std::{
 
 use api::net::{cidr::Cidr, ip_family::Dual};
 use client::{Change, Key, NotSynced, object};
+use ingress_config::{class_name, hosts::is_record_update, taken_ports};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     core::v1::{Namespace, Node, PodTemplateSpec, Service},
@@ -17,7 +18,6 @@ use k8s_openapi::api::{
 use parking_lot::Mutex;
 use shared::{
     agent_ports::{program_ports, reported_ports},
-    ingress::{class_name, hosts::is_record_update, taken_ports},
     load_balancer::{ingress_ips, is_local, is_managed, is_yielded},
     port_grant::{Grant, Port, SYSTEM_NAMESPACE, allows_shared_ports},
     views::pod::Pod,

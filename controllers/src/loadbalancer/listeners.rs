@@ -7,13 +7,13 @@ use std::{
 };
 
 use client::object;
+use ingress_config::{class_name, is_served};
 use k8s_openapi::api::{
     core::v1::{ContainerPort, PodTemplateSpec, Service},
     discovery::v1::EndpointSlice,
     networking::v1::{Ingress, IngressClass},
 };
 use shared::{
-    ingress::{class_name, is_served},
     network_policy::MANAGED_BY,
     port_grant::Port,
     views::{endpoint_slice::GATEWAY_MANAGER, pod::Pod},
@@ -111,7 +111,7 @@ pub fn is_preceded(ingress: &Ingress, current: &[Arc<Ingress>]) -> bool {
 
 /// Returns the ports that IngressClasses have besides 80 and 443.
 pub fn class_ports(classes: &[Arc<IngressClass>]) -> impl Iterator<Item = Port> + use<> {
-    shared::ingress::classes::Classes::new(classes).own_ports().into_iter().map(Port::tcp)
+    ingress_config::classes::Classes::new(classes).own_ports().into_iter().map(Port::tcp)
 }
 
 fn selects(service: &Service, pod: &Pod) -> bool {

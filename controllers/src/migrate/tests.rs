@@ -4,8 +4,8 @@ use shared::port_grant::Port;
 
 use super::*;
 use crate::loadbalancer::grants::tests::{
-    API_VIP, NODE, POOL_IP, Rules, UNUSED, assert_refusal, claim, granted, published, refusal_by, reviewed, reviewed_by,
-    with,
+    API_VIP, NODE, POOL_IP, Rules, UNUSED, assert_refusal, claim, granted, published, refusal_by, reviewed,
+    reviewed_by, with,
 };
 
 const MIGRATION: Rules = PortGrantMigration::review;

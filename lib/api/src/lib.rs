@@ -20,7 +20,6 @@
 //!
 //! Invariant: nothing here reads the time or draws a random number; both are arguments.
 
-pub mod cel;
 pub mod cluster_api;
 pub mod components;
 pub mod conditions;

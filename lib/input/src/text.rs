@@ -75,11 +75,8 @@ mod tests {
 
     #[test]
     fn reports_the_line_of_invalid_bytes() {
-        for (bytes, line) in [
-            (&b"a: 1\nb: caf\xe9\n"[..], 2),
-            (b"\xff\xfea\0\n\0\x00\xd8b\0", 2),
-            (b"\xff\xfea\0b", 1),
-        ] {
+        for (bytes, line) in [(&b"a: 1\nb: caf\xe9\n"[..], 2), (b"\xff\xfea\0\n\0\x00\xd8b\0", 2), (b"\xff\xfea\0b", 1)]
+        {
             assert_eq!(decode(bytes), Err(Cause::Encoding.at_line(line)), "{bytes:x?}");
         }
     }

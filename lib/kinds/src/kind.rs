@@ -8,7 +8,6 @@ use std::{
 };
 
 use api::{
-    cel::CrdRules,
     json::{get, non_empty_str},
     meta::{
         self,
@@ -23,6 +22,7 @@ use api::{
         names::{self, Rule},
     },
 };
+use cel::CrdRules;
 use serde_json::{Map, Value};
 
 use crate::{column::Column, object_meta, rules};

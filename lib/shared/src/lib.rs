@@ -25,7 +25,6 @@ pub mod foreign;
 pub mod gateway;
 pub mod host_ports;
 pub mod image;
-pub mod ingress;
 pub mod last_known;
 pub mod link_monitor;
 pub mod load_balancer;

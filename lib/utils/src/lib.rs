@@ -16,6 +16,7 @@ mod runtime_thread;
 pub mod text;
 pub mod tls;
 pub mod user;
+pub mod user_namespace;
 
 pub use atomic_file::AtomicFile;
 pub use backoff::Backoff;

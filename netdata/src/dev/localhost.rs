@@ -13,11 +13,9 @@ use std::{
 };
 
 use client::Client;
+use ingress_config::is_served;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use shared::{
-    ingress::is_served,
-    views::service::{Protocol, Service, ServiceKind, TrafficPolicy},
-};
+use shared::views::service::{Protocol, Service, ServiceKind, TrafficPolicy};
 use tokio::{
     task::{JoinSet, spawn_blocking},
     time::sleep,

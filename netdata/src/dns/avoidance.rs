@@ -3,11 +3,11 @@
 use std::{collections::BTreeSet, net::IpAddr};
 
 use api::net::ip_family::Family;
+use shared::avoided_nodes::AvoidedNodes;
 use shared::views::{
     endpoint_slice::{Endpoint, EndpointSlice},
     service::Service,
 };
-use shared::avoided_nodes::AvoidedNodes;
 
 /// Returns the addresses to omit from an answer that is built from `slices`. These are never all of an IP family.
 pub fn omitted_ips(service: &Service, slices: &[&EndpointSlice], avoided: &AvoidedNodes) -> BTreeSet<IpAddr> {

@@ -14,11 +14,11 @@ use hickory_proto::rr::{
     Name, RData, Record, RecordType,
     rdata::{CNAME, NS, PTR, SOA, SRV, TXT},
 };
+use shared::avoided_nodes::AvoidedNodes;
 use shared::views::{
     endpoint_slice::{Endpoint, EndpointSlice},
     service::{Protocol, Service, ServiceKind},
 };
-use shared::avoided_nodes::AvoidedNodes;
 
 use super::avoidance::omitted_ips;
 use crate::proxy::index::Index;

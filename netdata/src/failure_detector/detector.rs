@@ -13,8 +13,8 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use utils::backoff::exponential;
 use shared::avoided_nodes::AvoidedNodes;
+use utils::backoff::exponential;
 
 use crate::failure_detector::targets::{Target, Targets};
 

@@ -1,10 +1,7 @@
 //! Plans routes to other nodes' pods, per IP family: direct (host-gw) on a shared subnet, and VXLAN otherwise.
 //! `vxlan::reroute` makes the exceptions. Pure.
 
-use api::net::{
-    cidr::Cidr,
-    ip_family::Family,
-};
+use api::net::{cidr::Cidr, ip_family::Family};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,

@@ -16,7 +16,8 @@ use api::net::{
     cidr::Cidr,
     ip_family::{Family, HasIpFamily},
 };
-use shared::{avoided_nodes::AvoidedNodes, 
+use shared::{
+    avoided_nodes::AvoidedNodes,
     port_grant::{self, Grant},
     views::{
         endpoint_slice::{Endpoint, EndpointSlice, EndpointState},

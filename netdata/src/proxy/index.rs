@@ -10,11 +10,11 @@ use std::{
 use api::net::ip_family::Family;
 use client::Key;
 use k8s_openapi::api::core::v1::Node;
+use shared::avoided_nodes::AvoidedNodes;
 use shared::views::{
     endpoint_slice::{Endpoint, EndpointSlice},
     service::{Service, ServiceKind},
 };
-use shared::avoided_nodes::AvoidedNodes;
 
 use crate::podnet::routes::internal_ip;
 

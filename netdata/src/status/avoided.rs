@@ -5,9 +5,9 @@ use std::time::Duration;
 use api::well_known::AVOIDED_NODES_ANNOTATION;
 use client::{Client, object};
 use k8s_openapi::api::core::v1::Node;
+use shared::avoided_nodes::AvoidedNodes;
 use tokio::{sync::watch, time::sleep};
 use utils::Backoff;
-use shared::avoided_nodes::AvoidedNodes;
 
 use crate::podnet;
 

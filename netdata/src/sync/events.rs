@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use client::{CacheUpdate, Subscription, object};
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
-use shared::{avoided_nodes::AvoidedNodes, 
+use shared::{
+    avoided_nodes::AvoidedNodes,
     port_grant::{self, SYSTEM_NAMESPACE},
     views::{endpoint_slice::EndpointSlice, service::Service},
 };

@@ -9,8 +9,7 @@ use crate::{
     nft::{self, batch::keyword},
     podnet::{self, AntiSpoofing, Network},
     proxy::{
-        affinity,
-        base_chains,
+        affinity, base_chains,
         host_firewall::{self, SyncPass},
     },
     status::NetworkComponent,

@@ -41,6 +41,7 @@ use client::{
     watchdog::{CONTROLLER_STALL_TIMEOUT, HEARTBEAT_INTERVAL},
 };
 use custom_watch::CustomWatch;
+use ingress_config::{Environment, Middlewares, has_missing_class, is_served, names_middlewares};
 use k8s_openapi::api::{
     core::v1::{Namespace, Node, ObjectReference},
     networking::v1::{Ingress, IngressClass},
@@ -62,10 +63,7 @@ use proxy::ProxyState;
 use routing::{
     Sources, builder::TableBuilder, inputs::Inputs, last_known::LastKnown, patterns::Patterns, table::RouteTable,
 };
-use shared::{last_known::SERVER_GRACE, 
-    ingress::{Environment, Middlewares, has_missing_class, is_served, names_middlewares},
-    views::service::Service,
-};
+use shared::{last_known::SERVER_GRACE, views::service::Service};
 use telemetry::{
     events::{Reported, is_reporter},
     taken_ports,

@@ -26,9 +26,9 @@ use std::{
     time::Duration,
 };
 
+use api::net::{cidr::Cidr, ip_family::Dual};
 use client::Client;
 use futures_util::{StreamExt, future::LocalBoxFuture, stream};
-use api::net::{cidr::Cidr, ip_family::Dual};
 use nix::unistd::{dup2_stderr, dup2_stdout};
 use serde::{Deserialize, Serialize};
 use tokio::{

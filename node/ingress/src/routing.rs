@@ -20,9 +20,9 @@ mod tenant_tests;
 use std::sync::Arc;
 
 use api::{meta, net::gateway::GatewayGraph};
+use ingress_config::{Environment, hosts::HostOwners};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use serde_json::Value;
-use shared::ingress::{Environment, hosts::HostOwners};
 
 use self::{gateway::GatewayServices, patterns::Patterns, table::RouteTable};
 

@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 
 use api::meta::quantity::Quantity as Amount;
+use host::hugepages;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use runtime::AllocatableLimits;
 
 use super::{Config, Resource, Signal};
-use crate::{host::hugepages, runtime::AllocatableLimits};
 
 const MIB: u64 = 1 << 20;
 

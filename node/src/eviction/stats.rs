@@ -6,16 +6,13 @@ use std::{
     sync::Arc,
 };
 
+use host::{disk::Disk, hugepages, info, paths::Paths};
 use nix::sys::statvfs::statvfs;
+use runtime::{AllocatableLimits, Runtime};
 use utils::memory::parse_meminfo;
 
 use super::{Capacity, Config, DefaultReservations, Observation, PodUsage, Scope, Signal, server_trash};
-use crate::{
-    host::{disk::Disk, hugepages, info},
-    paths::Paths,
-    runtime::{AllocatableLimits, Runtime},
-    volumes::trash::Trash,
-};
+use crate::volumes::trash::Trash;
 
 /// Exists in the agent's directory if the node has default reservations.
 const DEFAULT_RESERVATIONS_FILE: &str = "default-reservations";

@@ -3,11 +3,12 @@
 use std::{cmp::Reverse, sync::Arc, time::Instant};
 
 use client::object;
+use host::{shutdown::CRITICAL_PRIORITY, util::pod_object::is_static};
 use k8s_openapi::api::core::v1::Pod;
 use shared::resources::Resources;
 
 use super::{Condition, Config, Resource, Signal, allocatable::quantity, pressure::MetThreshold};
-use crate::{host::shutdown::CRITICAL_PRIORITY, pod::plan::termination::grace_period, util::pod_object::is_static};
+use crate::pod::plan::termination::grace_period;
 
 /// The status reason of an evicted pod.
 pub const EVICTED: &str = "Evicted";

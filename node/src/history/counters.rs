@@ -3,8 +3,7 @@
 //! Invariant: a container that has had none of these for a while has no samples.
 
 use api::cluster_api::observations::{CounterSample, WINDOW_SECONDS};
-
-use crate::runtime::{Connections, ContainerReading};
+use runtime::{Connections, ContainerReading};
 
 /// Readings within one such interval share a sample, which bounds a container's samples to about 60.
 const INTERVAL_SECONDS: i64 = 15;

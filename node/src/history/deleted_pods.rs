@@ -14,7 +14,15 @@ use std::{
 };
 
 use api::cluster_api::history::DeletedContainer;
+use host::{
+    paths::component,
+    util::{
+        fs_tree,
+        pod_object::{container_statuses, containers},
+    },
+};
 use k8s_openapi::api::core::v1::Pod;
+use runtime::shim::log::with_number;
 use rustix::fs::{AtFlags, CWD, linkat};
 use serde::{Deserialize, Serialize};
 use utils::AtomicFile;
@@ -24,15 +32,7 @@ use super::{
     fairness::{self, Candidate},
     pod_ref::{PodRef, Selector},
 };
-use crate::{
-    logs,
-    paths::component,
-    shim::log::with_number,
-    util::{
-        fs_tree,
-        pod_object::{container_statuses, containers},
-    },
-};
+use crate::logs;
 
 const RECORD_FILE: &str = "pod.json";
 /// About two thousand lines.

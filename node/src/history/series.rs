@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use api::cluster_api::history::UsageSample;
 use jiff::Timestamp;
+use runtime::ContainerReading;
 use serde::{Deserialize, Serialize};
 
 use super::{counters::Counters, pod_ref::PodRef};
-use crate::runtime::ContainerReading;
 
 const FINE_SECONDS: u32 = 60;
 const COARSE_SECONDS: u32 = 600;

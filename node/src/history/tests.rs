@@ -5,10 +5,11 @@ use std::{
     path::Path,
 };
 
+use host::cgroup::Usage;
+use runtime::ContainerReading;
 use serde_json::json;
 
 use super::{series::Extent, *};
-use crate::{host::cgroup::Usage, runtime::ContainerReading};
 
 const LIMITS: Limits = Limits { max_bytes: 1 << 20, max_age: MAX_USAGE_AGE };
 /// A multiple of ten minutes.

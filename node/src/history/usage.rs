@@ -3,13 +3,13 @@
 use std::{cmp::Reverse, time::Duration};
 
 use api::cluster_api::{history::ContainerUsage, observations::ContainerCounters};
+use runtime::ContainerReading;
 
 use super::{
     fairness::{self, Candidate},
     pod_ref::{PodRef, Selector},
     series::{Extent, Series},
 };
-use crate::runtime::ContainerReading;
 
 /// About 5 MiB of JSON, within what a server accepts from one node.
 const MAX_RESPONSE_SAMPLES: usize = 60_000;

@@ -7,11 +7,11 @@ use std::{
     time::SystemTime,
 };
 
+use host::{paths::create_private_dir, util::fs_tree};
 use parking_lot::Mutex;
 use utils::AtomicFile;
 
 use super::{Limits, series::Extent, usage::UsageTable};
-use crate::{paths::create_private_dir, util::fs_tree};
 
 pub struct UsageFile {
     path: PathBuf,

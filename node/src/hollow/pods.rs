@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use api::util::hollow::EXIT_CODE_ANNOTATION;
 use client::object;
+use host::util::pod_object::{is_ready, is_terminal};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{Container, Pod, PodStatus},
@@ -11,8 +12,6 @@ use k8s_openapi::{
 };
 use netdata::Family;
 use serde_json::{Value, json};
-
-use crate::util::pod_object::{is_ready, is_terminal};
 
 /// The exit code after SIGTERM.
 const SIGTERM_EXIT_CODE: i32 = 143;

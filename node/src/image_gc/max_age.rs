@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::image::{GcScope, ImageError, ImageStore};
+use image::{GcScope, ImageError, ImageStore};
 
 /// Since when each image, by its ID, has been unused. As in the kubelet, the count starts over with the process.
 #[derive(Default)]
@@ -53,10 +53,10 @@ impl UnusedImages {
 
 #[cfg(test)]
 mod tests {
+    use image::{Image, Registries};
     use serde_json::json;
 
     use super::*;
-    use crate::image::{Image, Registries};
 
     #[test]
     fn age_counts_from_the_last_use_and_spares_imports() {

@@ -5,15 +5,13 @@ use api::well_known::DEFAULT_CONTAINER_ANNOTATION;
 use client::object;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use runtime::{
+    RunState,
+    inspect::{LiveContainer, ShimView},
+};
 use serde::Serialize;
 
-use crate::{
-    pod::containers::{PodContainer, Role, pod_containers},
-    runtime::{
-        RunState,
-        inspect::{LiveContainer, ShimView},
-    },
-};
+use crate::pod::containers::{PodContainer, Role, pod_containers};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -151,10 +149,10 @@ fn from_status(status: &ContainerStatus) -> ContainerSummary {
 
 #[cfg(test)]
 mod tests {
+    use runtime::{ContainerId, Exit};
     use serde_json::json;
 
     use super::*;
-    use crate::runtime::{ContainerId, Exit};
 
     #[test]
     fn shim_overrides_a_stale_checkpoint() {

@@ -1,7 +1,7 @@
 //! The layout that log collectors such as Fluent Bit and Promtail expect: logs in `/var/log/pods`, and symlinks named
 //! after pod and container in `/var/log/containers`.
 //!
-//! Pods that mount these, or `/var/log`, get this node's directories instead; see [`crate::paths`].
+//! Pods that mount these, or `/var/log`, get this node's directories instead; see [`host::paths`].
 
 use std::{
     fs, io,
@@ -10,13 +10,9 @@ use std::{
 };
 
 use client::object;
+use host::paths::{HOST_LOG_DIR, LOG_LINKS, POD_LOGS, Paths, UnsafeName};
 use k8s_openapi::api::core::v1::Pod;
-
-use crate::{
-    paths::{HOST_LOG_DIR, LOG_LINKS, POD_LOGS, Paths, UnsafeName},
-    runtime::{Access, ContainerId, Mount},
-    shim::log::with_number,
-};
+use runtime::{Access, ContainerId, Mount, shim::log::with_number};
 
 const NAME_MAX: usize = 255;
 const SUFFIX: &str = ".log";
@@ -128,10 +124,10 @@ fn mount_targets<'a>(mounts: &'a [Mount], log_dir: &Path) -> Vec<MountTarget<'a>
 
 #[cfg(test)]
 mod tests {
+    use runtime::Propagation;
     use serde_json::json;
 
     use super::*;
-    use crate::runtime::Propagation;
 
     fn pod(name: &str) -> Pod {
         serde_json::from_value(json!({"metadata": {"name": name, "namespace": "shop", "uid": "u"}})).expect("a pod")

@@ -9,15 +9,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use host::{
+    paths::{component, is_same_file},
+    util::fs_tree::children,
+};
 use netdata::podnet::ipam_store::is_netns;
 use nix::{
     errno::Errno,
     mount::{MntFlags, MsFlags, mount, umount2},
-};
-
-use crate::{
-    paths::{component, is_same_file},
-    util::fs_tree::children,
 };
 
 const DIR: &str = "/var/run/netns";
@@ -119,8 +118,9 @@ fn remove_name(path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use host::mounts;
+
     use super::*;
-    use crate::host::mounts;
 
     #[test]
     fn names_follow_the_pods_of_their_own_node() {

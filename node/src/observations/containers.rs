@@ -20,16 +20,18 @@ use std::{
 
 use api::cluster_api::observations::{ContainerObservations, ImageObservations, MountObservations, ProcessUser};
 use client::object;
+use host::{
+    mounts::{self, LocalFilesystems},
+    util::pod_object::{container_statuses, containers, is_static},
+};
+use image::{Access, Image, ImageStore};
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodSpec, VolumeMount};
+use runtime::{ContainerId, ContainerPhase, Runtime, UserSpec};
 use tokio::{sync::Semaphore, task::spawn_blocking, time::timeout};
 
 use self::filesystem::{Filesystem, Volume};
 use crate::{
-    host::{mounts, mounts::LocalFilesystems},
-    image::{Access, Image, ImageStore},
     pod::{inputs::Inputs, spec},
-    runtime::{self, ContainerId, ContainerPhase, Runtime, UserSpec},
-    util::pod_object::{container_statuses, containers, is_static},
     volumes,
 };
 

@@ -14,6 +14,7 @@ use std::{
 
 use api::cluster_api::observations::{DiskObservations, DiskUser};
 use client::{Key, object};
+use host::{disk::Disk, mounts::LocalFilesystems, paths::Paths, project_quota, util::fs_tree};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use parking_lot::Mutex;
 use shared::storage::{capacity_bytes, claim_ref};
@@ -21,10 +22,7 @@ use tokio::{sync::Semaphore, task::spawn_blocking, time::timeout};
 use utils::file_system;
 
 use crate::{
-    host::{disk::Disk, mounts::LocalFilesystems, project_quota},
-    paths::Paths,
     server::KubeletState,
-    util::fs_tree,
     volumes::{local, stats::MountedClaim, trash},
 };
 

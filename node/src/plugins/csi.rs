@@ -30,16 +30,15 @@ use utils::with_causes;
 
 use self::records::RECORD_FILE;
 #[cfg(test)]
+use host::paths::{KubeletDirs, PODS_DIR, component};
+
 pub use self::records::{PodVolume, VolumeRecord};
 pub use self::{
     drivers::{Driver, Drivers},
     mount::mount_volumes,
     unmount::{unpublish_volumes, unstage_volumes},
 };
-use crate::{
-    paths::{KubeletDirs, PODS_DIR, component},
-    plugins::grpc,
-};
+use crate::plugins::grpc;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

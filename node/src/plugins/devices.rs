@@ -22,13 +22,19 @@ use std::{
     time::Duration,
 };
 
+use crate::plugins::socket_path::ShortPath;
 use allocate::{DeviceAllocation, PodAllocations, choose, find_candidates};
 use api::{meta::quantity, validation::names};
 use bytes::Bytes;
 use client::{Heartbeat, object, watchdog};
+use host::{
+    paths::{KubeletDirs, Paths, component},
+    util::{blocking::in_place, fs_tree::skip_read_only, keyed_mutex::KeyedMutex},
+};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use parking_lot::Mutex;
 use prost::Message;
+use runtime::{CdiMount, DeviceNode, Edits, cdi_specs};
 use tokio::{
     net::UnixListener,
     sync::{mpsc, watch},
@@ -38,7 +44,6 @@ use tonic::Code;
 use utils::with_causes;
 
 use crate::{
-    paths::{KubeletDirs, Paths, component},
     plugins::{
         grpc::{self, GrpcClient, server},
         messages::{
@@ -51,8 +56,7 @@ use crate::{
             pod_resources::{self, ContainerDevices},
         },
     },
-    runtime::{CdiMount, DeviceNode, Edits, cdi_specs},
-    state_files, util::{blocking::in_place, fs_tree::skip_read_only, keyed_mutex::KeyedMutex, socket_path::ShortPath},
+    state_files,
 };
 
 pub const WATCHDOG_TIMEOUT: Duration = watchdog::CONTROLLER_STALL_TIMEOUT;

@@ -3,25 +3,23 @@
 
 use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
+use crate::plugins::socket_path::ShortPath;
 use api::pod::is_sidecar;
 use bytes::Bytes;
 use client::{Cache, object};
+use host::{paths::KubeletDirs, util::pod_object::is_terminal};
 use k8s_openapi::api::core::v1::Pod;
 use prost::Message;
 use tokio::net::UnixListener;
 use tonic::Code;
 
-use crate::{
-    paths::KubeletDirs,
-    plugins::{
-        devices::{Devices, dra},
-        grpc::{Error, server},
-        messages::pod_resources::{
-            AllocatableResourcesResponse, CdiDevice, ClaimResource, ContainerResources, DynamicResource,
-            GetPodResourcesRequest, GetPodResourcesResponse, ListPodResourcesResponse, PodResources,
-        },
+use crate::plugins::{
+    devices::{Devices, dra},
+    grpc::{Error, server},
+    messages::pod_resources::{
+        AllocatableResourcesResponse, CdiDevice, ClaimResource, ContainerResources, DynamicResource,
+        GetPodResourcesRequest, GetPodResourcesResponse, ListPodResourcesResponse, PodResources,
     },
-    util::{pod_object::is_terminal, socket_path::ShortPath},
 };
 
 const SOCKET: &str = "/var/lib/kubelet/pod-resources/kubelet.sock";
@@ -140,15 +138,13 @@ fn dynamic_resource(claim: dra::ClaimDevices) -> DynamicResource {
 
 #[cfg(test)]
 mod tests {
+    use host::paths::Paths;
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::{
-        paths::Paths,
-        plugins::{
-            grpc::GrpcClient,
-            messages::pod_resources::{AllocatableResourcesRequest, ListPodResourcesRequest},
-        },
+    use crate::plugins::{
+        grpc::GrpcClient,
+        messages::pod_resources::{AllocatableResourcesRequest, ListPodResourcesRequest},
     };
 
     /// Returns a pod cache that lists `items` and never changes.

@@ -12,20 +12,20 @@ use std::{
 
 use api::validation::names;
 use client::{Client, Heartbeat, watchdog::CONTROLLER_STALL_TIMEOUT};
+use host::{
+    paths::KubeletDirs,
+    util::{blocking::in_place, fs_tree::children},
+};
 use tokio::{
     task::{JoinError, JoinSet},
     time::{Instant, timeout_at},
 };
 
-use crate::{
-    paths::KubeletDirs,
-    plugins::{
-        csi,
-        devices::dra,
-        grpc::GrpcClient,
-        messages::plugin_registration::{InfoRequest, PluginInfo, RegistrationStatus, RegistrationStatusResponse},
-    },
-    util::{blocking::in_place, fs_tree::children},
+use crate::plugins::{
+    csi,
+    devices::dra,
+    grpc::GrpcClient,
+    messages::plugin_registration::{InfoRequest, PluginInfo, RegistrationStatus, RegistrationStatusResponse},
 };
 
 pub const WATCHDOG_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;

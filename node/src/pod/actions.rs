@@ -9,9 +9,17 @@ use std::{
 };
 
 use client::events::EventNote;
+use host::{
+    mounts,
+    paths::PODS_DIR,
+    pod_sysctls,
+    util::{blocking::in_place, fs_tree, keyed_mutex::with_permit, pod_object::containers},
+};
+use image::{Image, ImageError};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, LinuxContainerUser, Pod};
 use netdata::podnet::cni::NetworkMode;
+use runtime::{ContainerId, ContainerPhase, ContainerState, OPERATION_PERMIT_TIMEOUT, RunState, SandboxSpec};
 use tokio::{
     io::{AsyncReadExt, AsyncSeekExt},
     sync::{Semaphore, watch},
@@ -34,15 +42,10 @@ use super::{
 };
 use crate::{
     context::{Context, SANDBOX_PERMIT_TIMEOUT},
-    host::{mounts, pod_sysctls},
-    image::{Image, ImageError},
     logs::{self, symlinks},
     network,
-    paths::PODS_DIR,
     plugins::csi,
     podenv::env::Sources,
-    runtime::{self, ContainerId, ContainerPhase, ContainerState, OPERATION_PERMIT_TIMEOUT, RunState, SandboxSpec},
-    util::{blocking::in_place, fs_tree, keyed_mutex::with_permit, pod_object::containers},
     volumes::{self, PreparedVolumes, VolumeError},
 };
 
@@ -108,7 +111,7 @@ pub struct ReadyVolumes {
 
 /// Runs blocking work, turning a panic into an error.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, String> + Send + 'static) -> Result<T, String> {
-    match crate::util::crashes::spawn_blocking(work).await {
+    match host::util::crashes::spawn_blocking(work).await {
         Ok(result) => result,
         Err(error) => Err(format!("internal error: {error}")),
     }

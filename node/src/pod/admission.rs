@@ -7,19 +7,19 @@ use api::{
     well_known::OS_LABEL,
 };
 use client::object;
+use host::{
+    lsm::SecurityModules,
+    util::pod_object::{containers, is_static, is_terminal},
+};
 use k8s_openapi::{
     api::core::v1::{Node, Pod, PodSpec},
     apimachinery::pkg::api::resource::Quantity,
 };
 use netdata::podnet::host_ports;
+use runtime::sysctl::{self, AllowedSysctls, HostNamespaces};
 use shared::resources::{self, Resources};
 
 use super::spec::{needs_selinux_label, requires_apparmor};
-use crate::{
-    host::lsm::SecurityModules,
-    runtime::sysctl::{self, AllowedSysctls, HostNamespaces},
-    util::pod_object::{containers, is_static, is_terminal},
-};
 
 /// A rejection's reason and message, worded as by the kubelet.
 pub type PodRejection = (&'static str, String);
@@ -212,10 +212,10 @@ fn check_selinux(pod: &Pod, modules: SecurityModules) -> Option<PodRejection> {
 
 #[cfg(test)]
 mod tests {
+    use host::{apparmor::Status, selinux::Mode};
     use serde_json::json;
 
     use super::*;
-    use crate::host::{apparmor::Status, selinux::Mode};
 
     #[test]
     fn rejects_confinement_that_the_host_cannot_enforce() {

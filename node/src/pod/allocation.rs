@@ -5,6 +5,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use client::object;
+use host::util::pod_object::containers;
 use k8s_openapi::{
     api::core::v1::{Container, Pod, PodCondition},
     apimachinery::pkg::api::resource::Quantity,
@@ -12,7 +13,6 @@ use k8s_openapi::{
 use shared::resources::Resources;
 
 use super::{admission::NodeCapacity, spec::same_resources};
-use crate::util::pod_object::containers;
 
 /// The condition of a pod with a deferred resize.
 pub const RESIZE_PENDING: &str = "PodResizePending";

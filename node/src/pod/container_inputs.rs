@@ -2,7 +2,13 @@
 
 use std::{path::PathBuf, sync::Arc};
 
+use host::{
+    paths::Paths,
+    util::{blocking::in_place, crashes::spawn_blocking, pod_object::is_static},
+};
+use image::Image;
 use k8s_openapi::api::core::v1::{Container, Pod};
+use runtime::{Mount, shim};
 
 use super::{
     actions::{StartParams, uid},
@@ -12,18 +18,12 @@ use super::{
 };
 use crate::{
     context::Context,
-    image::Image,
     logs::{self, symlinks},
-    paths::Paths,
     plugins::devices::DeviceEdits,
     podenv::{
         env::{self, Environment, Sources},
         etc_files::ClusterDns,
     },
-    runtime::Mount,
-    shim,
-    util::crashes::spawn_blocking,
-    util::{blocking::in_place, pod_object::is_static},
     volumes::{self, PreparedVolumes},
 };
 

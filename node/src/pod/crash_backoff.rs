@@ -3,16 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use client::{Key, events::EventNote, object};
+use host::util::crashes::{CrashLog, PodScope};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
 
 use super::worker::DesiredPod;
-use crate::{
-    context::Context,
-    util::crashes::{CrashLog, PodScope},
-};
+use crate::context::Context;
 
 /// Waits until the pod's worker may start, and returns its scope. A deletion ends the wait, and has a back-off of its
 /// own in case it crashes too.

@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use api::meta::quantity;
+use host::util::fs_tree::{self, TreeUsage};
 use k8s_openapi::{
     api::core::v1::{Container, Pod},
     apimachinery::pkg::api::resource::Quantity,
@@ -13,10 +14,7 @@ use k8s_openapi::{
 use shared::resources::Resources;
 
 use super::spec::container_limits;
-use crate::{
-    eviction::{Eviction, has_critical_priority},
-    util::fs_tree::{self, TreeUsage},
-};
+use crate::eviction::{Eviction, has_critical_priority};
 
 const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
 
@@ -55,7 +53,7 @@ fn limit(container: &Container) -> Option<&Quantity> {
 }
 
 fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
-    pod.spec.iter().flat_map(crate::util::pod_object::containers)
+    pod.spec.iter().flat_map(host::util::pod_object::containers)
 }
 
 /// The emptyDirs on the disk, with their limits.
@@ -229,7 +227,7 @@ mod tests {
     fn spares_critical_pods_and_containers_with_a_zero_limit() {
         let usage = Usage { containers: [("a".to_owned(), 2 << 20)].into(), ..Usage::default() };
         let (mut critical, mut zero) = (pod(), pod());
-        critical.spec.as_mut().expect("a spec").priority = Some(crate::host::shutdown::CRITICAL_PRIORITY);
+        critical.spec.as_mut().expect("a spec").priority = Some(host::shutdown::CRITICAL_PRIORITY);
         zero.spec.as_mut().expect("a spec").containers[0].resources =
             serde_json::from_value(json!({"limits": {"ephemeral-storage": "0"}})).expect("resources");
         assert_eq!([pod(), critical, zero].map(|pod| limit_eviction(&pod, &usage).is_some()), [true, false, false]);

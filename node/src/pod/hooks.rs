@@ -4,12 +4,12 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use client::events::EventNote;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction, LifecycleHandler, Pod};
+use runtime::ContainerId;
 use tokio::sync::oneshot;
 
 use crate::{
     context::Context,
     probe::{check, http},
-    runtime::ContainerId,
 };
 
 /// Resolves when the container has exited, or has lost its sandbox.

@@ -12,7 +12,9 @@ use std::{
 };
 
 use client::{Key, object};
+use host::util::pod_object::{containers, is_static};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret};
+use runtime::Access;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use shared::views::service::Service;
@@ -21,8 +23,6 @@ use utils::AtomicFile;
 use crate::{
     context::Context,
     podenv::env::{self, NodeView, Sources},
-    runtime::Access,
-    util::pod_object::{containers, is_static},
     volumes::{PreparedVolume, PreparedVolumes},
 };
 

@@ -10,11 +10,9 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::{Container, Pod};
+use runtime::{Access, Mount, Propagation};
 
-use crate::{
-    podenv::etc_files::{self, ClusterDns},
-    runtime::{Access, Mount, Propagation},
-};
+use crate::podenv::etc_files::{self, ClusterDns};
 
 const HOSTS: &str = "etc-hosts";
 const RESOLV_CONF: &str = "resolv.conf";

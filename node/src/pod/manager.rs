@@ -18,8 +18,13 @@ use std::{
 
 use client::{Cache, CacheUpdate, Heartbeat, Key, Object, object};
 use futures_util::FutureExt;
+use host::{
+    lsm::SecurityModules,
+    util::{blocking::in_place, crashes::CrashLog},
+};
 use k8s_openapi::api::core::v1::Pod;
 use netdata::{Cidr, Dual};
+use runtime::{RuntimeChange, RuntimeEvent, SandboxState};
 use tokio::{
     sync::{broadcast, watch},
     task::{AbortHandle, Id, JoinSet},
@@ -44,14 +49,10 @@ use super::{
 };
 use crate::{
     context::Context,
-    eviction,
-    eviction::{ActivePod, PodUsage},
-    host::lsm::SecurityModules,
+    eviction::{self, ActivePod, PodUsage},
     logs::symlinks,
     plugins::devices::health::may_use_devices,
     podenv::ephemeral_containers,
-    runtime::{RuntimeChange, RuntimeEvent, SandboxState},
-    util::{blocking::in_place, crashes::CrashLog},
 };
 
 /// Long, because startup inspects every sandbox.
@@ -504,7 +505,7 @@ async fn remove_orphan(context: &Context, uid: &str) -> Result<(), String> {
     let dir = context.paths.pod(uid).map_err(|error| error.to_string())?;
     let paths = context.paths.clone();
     let remove = move || {
-        crate::host::mounts::unmount_below(&dir)?;
+        host::mounts::unmount_below(&dir)?;
         crate::volumes::lost_and_found::rescue(&paths, &dir, None)?;
         crate::volumes::remove(&dir)
     };

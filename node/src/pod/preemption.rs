@@ -1,16 +1,14 @@
 //! Picks the pods that make room for a critical pod which bypassed the scheduler. Pure.
 
 use k8s_openapi::api::core::v1::Pod;
+use runtime::Qos;
 
 use super::{
     admission::{NodeCapacity, active_spec},
     plan::termination::grace_period,
     spec::qos_of,
 };
-use crate::{
-    eviction::{Eviction, has_critical_priority, priority},
-    runtime::Qos,
-};
+use crate::eviction::{Eviction, has_critical_priority, priority};
 
 /// The status reason of a preempted pod.
 const PREEMPTING: &str = "Preempting";
@@ -80,10 +78,10 @@ impl Candidate<'_> {
 
 #[cfg(test)]
 mod tests {
+    use host::shutdown::CRITICAL_PRIORITY;
     use serde_json::{from_value, json};
 
     use super::*;
-    use crate::host::shutdown::CRITICAL_PRIORITY;
 
     #[test]
     fn picks_few_small_pods_of_low_qos_classes() {

@@ -3,6 +3,8 @@
 use std::{collections::HashMap, sync::Arc};
 
 use futures_util::FutureExt;
+use host::util::crashes::PodScope;
+use runtime::ContainerId;
 use tokio::{
     sync::mpsc,
     task::{AbortHandle, JoinSet},
@@ -11,8 +13,6 @@ use tokio::{
 use crate::{
     backend::ContainerRuntime,
     probe::{self, ProbeKind, ProbeSpec, Report},
-    runtime::ContainerId,
-    util::crashes::PodScope,
 };
 
 /// The capacity of the report queue; probers block when it is full.

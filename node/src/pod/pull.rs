@@ -5,19 +5,19 @@ mod fallback;
 use std::{path::Path, pin::pin, sync::Arc, time::Duration};
 
 use client::{events::EventNote, object};
+use host::mounts;
+use image::{Access, Image, ImageError, Progress, PullPolicy, PullSecret, Reference, combine_errors};
 use k8s_openapi::api::core::v1::Pod;
+use runtime::ImageMount;
 use tokio::sync::watch;
 use utils::with_causes;
 
 use crate::{
     context::Context,
-    host::mounts,
-    image::{Access, Image, ImageError, Progress, PullPolicy, PullSecret, Reference, combine_errors},
     pod::{
         references::{self, PullSecrets},
         state::ImageStep,
     },
-    runtime::ImageMount,
     volumes::{self, VolumeError},
 };
 
@@ -306,8 +306,9 @@ fn progress_message(image: &str, time: Duration, progress: Option<Progress>) -> 
 
 #[cfg(test)]
 mod tests {
+    use image::Auth;
+
     use super::*;
-    use crate::image::Auth;
 
     #[tokio::test]
     async fn tries_next_secret_when_denied() {

@@ -4,10 +4,9 @@
 use std::cmp::Reverse;
 
 use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD};
+use image::{Auth, PullSecret, Reference};
 use serde_json::Value;
 use shared::image::pattern::matching_entries;
-
-use crate::image::{Auth, PullSecret, Reference};
 
 /// Each costs an attempt to pull, and one Secret has room for tens of thousands.
 const MAX_CREDENTIALS: usize = 100;

@@ -10,6 +10,8 @@ use std::{
 
 use client::{Cache, Client, Object, object};
 use futures_util::future::try_join_all;
+use host::util::pod_object::containers;
+use image::{PullSecret, Reference};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{
     core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret},
@@ -23,12 +25,10 @@ use utils::with_causes;
 
 use super::{certificates, pull_secrets, spec};
 use crate::{
-    image::{PullSecret, Reference},
     podenv::{
         env::{self, BoundClaim, NodeView, Sources, TokenKey},
         token_request::token,
     },
-    util::pod_object::containers,
     volumes::payload,
 };
 

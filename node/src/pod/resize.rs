@@ -8,10 +8,12 @@ use api::{
     scheduling::pod_requests::{ContainerAmounts, pod_total},
 };
 use client::events::EventNote;
+use host::{cgroup::Usage, util::pod_object::is_terminal};
 use k8s_openapi::{
     api::core::v1::{Container, Pod, PodCondition, PodSpec, PodStatus, ResourceRequirements},
     apimachinery::pkg::api::resource::Quantity,
 };
+use runtime::Resources;
 use serde_json::{Value, json};
 use shared::resources;
 
@@ -21,7 +23,6 @@ use super::{
     spec::{self, effective_resources, same_resources},
     state::{ContainerView, PodState},
 };
-use crate::{host::cgroup::Usage, runtime::Resources, util::pod_object::is_terminal};
 
 /// The condition of a pod whose allocated resources are not applied yet.
 pub const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";

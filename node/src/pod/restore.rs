@@ -1,8 +1,10 @@
 //! Restores a pod's state after an agent restart, from its last status and the runtime. Running containers are adopted
 //! untouched. Pure.
 
+use host::util::pod_object::container_statuses;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod};
+use runtime::{ContainerState, RunState};
 
 use super::{
     containers::{PodContainer, pod_containers},
@@ -13,10 +15,6 @@ use super::{
         Step, TerminalStatus,
     },
     status::{CRASH_LOOP_BACK_OFF, DISRUPTION_TARGET, ID_SCHEME, TERMINATION_BY_KUBELET},
-};
-use crate::{
-    runtime::{self, ContainerState, RunState},
-    util::pod_object::container_statuses,
 };
 
 /// A pod's sandbox and containers in the runtime.
@@ -255,10 +253,10 @@ fn exit_from_status(terminated: &ContainerStateTerminated, attempt: u32, now: Ti
 
 #[cfg(test)]
 mod tests {
+    use runtime::ContainerId;
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::runtime::ContainerId;
 
     fn second(n: i64) -> Timestamp {
         Timestamp::from_second(n).expect("a time")

@@ -5,6 +5,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 use client::events::EventNote;
 use k8s_openapi::api::core::v1::Pod;
 use netdata::podnet::cni::PodNetworkStatus;
+use runtime::SandboxState;
 use tokio::{task::spawn_blocking, time::timeout};
 use utils::with_causes;
 
@@ -12,7 +13,7 @@ use super::{
     actions::{Outcome, uid, within_pod_cidrs},
     directories,
 };
-use crate::{context::Context, runtime::SandboxState, volumes::PreparedVolumes};
+use crate::{context::Context, volumes::PreparedVolumes};
 
 /// A pod whose share hangs must still be looked after, and be deleted on request.
 const FILES_TIMEOUT: Duration = Duration::from_secs(5);

@@ -13,15 +13,16 @@ use security::security;
 pub(crate) use security::user;
 pub(super) use security::{needs_selinux_label, requires_apparmor};
 
+use host::paths::Paths;
+use image::Image;
+use runtime::{ContainerSpec, Mount, SandboxSpec};
+
 use crate::{
-    image::Image,
-    paths::Paths,
     plugins::devices::DeviceEdits,
     podenv::{
         env::{ConfigError, Environment},
         ephemeral_containers, etc_files,
     },
-    runtime::{ContainerSpec, Mount, SandboxSpec},
 };
 
 /// The real-time signals, as the C library of most images numbers them.

@@ -4,24 +4,22 @@
 
 use std::{net::IpAddr, time::Duration};
 
+use crate::sockets::{self, Socket};
 use client::object;
+use host::{
+    isolation,
+    util::pod_object::{container_statuses, containers, is_static},
+};
 use k8s_openapi::api::core::v1::{Namespace, Pod, PodSpec};
 use netdata::podnet::host_ports;
+use runtime::Resources;
 use shared::port_grant::{
     Port, SYSTEM_NAMESPACE, allows_shared_ports,
     reservations::{self, Reservations},
 };
 use tokio::{task::spawn_blocking, time::timeout};
 
-use crate::{
-    context::Context,
-    host::{
-        isolation,
-        sockets::{self, Socket},
-    },
-    runtime::Resources,
-    util::pod_object::{container_statuses, containers, is_static},
-};
+use crate::context::Context;
 
 /// How long one attempt waits for the cache of namespaces.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,11 +3,12 @@
 use std::io;
 
 use client::events::EventNote;
+use host::paths::UnsafeName;
 use nix::errno::Errno;
 use tokio::task::JoinError;
 use utils::with_causes;
 
-use crate::{paths::UnsafeName, podenv::env::ConfigError, runtime, volumes::VolumeError};
+use crate::{podenv::env::ConfigError, volumes::VolumeError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum StartFailure {

@@ -5,9 +5,12 @@
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
+use host::lsm::SecurityModules;
+use image::{Image, qualified_name};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{LinuxContainerUser, Pod, ResourceRequirements, ResourceStatus};
 use nix::sys::signal::Signal;
+use runtime::{Resources, sysctl::AllowedSysctls};
 use shared::resource_claim::extended_claim_status;
 
 use super::{
@@ -16,12 +19,7 @@ use super::{
     plan::Action,
     spec,
 };
-use crate::{
-    eviction::Eviction,
-    host::lsm::SecurityModules,
-    image::{Image, qualified_name},
-    runtime::{Resources, sysctl::AllowedSysctls},
-};
+use crate::eviction::Eviction;
 
 /// First delay between two starts of a container that exits.
 pub const RESTART_DELAY: SignedDuration = SignedDuration::from_secs(10);

@@ -3,8 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use client::events::EventNote;
+use image::{Image, ImageError};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, Volume};
+use runtime::{ContainerId, ContainerState, RunState};
 
 use super::{
     containers::pod_containers,
@@ -19,10 +21,8 @@ use super::{
 };
 use crate::{
     eviction::Eviction,
-    image::{Image, ImageError},
     podenv::env::Sources,
     probe::{ProbeKind, Report, state::Verdict},
-    runtime::{ContainerId, ContainerState, RunState},
     volumes::{VolumeError, is_deferred, payload},
 };
 

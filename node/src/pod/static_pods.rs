@@ -17,13 +17,12 @@ use api::{
     well_known::MIRROR_POD_ANNOTATION,
 };
 use client::{Cache, Client, DeleteOptions, Heartbeat, Key, object, watchdog::CONTROLLER_STALL_TIMEOUT};
+use host::util::{blocking::in_place, pod_object::CONFIG_HASH_DIGITS};
 use input::{MANIFEST_EXTENSIONS, Numbers, SkippedFiles};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use utils::with_causes;
-
-use crate::util::{blocking::in_place, pod_object::CONFIG_HASH_DIGITS};
 
 pub const WATCHDOG_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);

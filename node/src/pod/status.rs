@@ -4,6 +4,8 @@ mod conditions;
 
 use api::meta::time::format_duration;
 pub(super) use conditions::{DISRUPTION_TARGET, TERMINATION_BY_KUBELET};
+use host::util::pod_object::is_terminal;
+use image::qualified_name;
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{
@@ -23,7 +25,7 @@ use super::{
         STATUS_UNKNOWN, Step, init_done, ready, started,
     },
 };
-use crate::{events::truncated, image::qualified_name, util::pod_object::is_terminal};
+use crate::events::truncated;
 
 /// Prefix of container and image ids in status.
 pub const ID_SCHEME: &str = "minik8s://";

@@ -3,6 +3,7 @@
 //! One request is in flight at a time. Only the latest status is written, and it is retried until stored.
 
 use client::{events::EventNote, object};
+use host::util::pod_object::{is_ready, is_terminal};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
 use utils::backoff::exponential;
@@ -15,7 +16,6 @@ use super::{
     state::{DesiredState, Phase, PodState},
     status::status,
 };
-use crate::util::pod_object::{is_ready, is_terminal};
 
 /// Intermediate statuses wait this long to be superseded: a fast start costs one write instead of three, and an
 /// immediate restart does not remove the pod's endpoints.

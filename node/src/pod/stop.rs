@@ -3,7 +3,9 @@
 use std::{io, thread, time::Duration};
 
 use futures_util::future::join_all;
+use host::{mounts, util::pod_object};
 use k8s_openapi::api::core::v1::Pod;
+use runtime::{ContainerState, RunState, Runtime};
 use shared::storage::claim_of;
 use tokio::{
     sync::oneshot,
@@ -18,12 +20,7 @@ use super::{
     plan::termination::grace_period,
     spec::stop_signal,
 };
-use crate::{
-    backend::ContainerRuntime as _,
-    host::mounts,
-    runtime::{ContainerState, RunState, Runtime},
-    util::pod_object,
-};
+use crate::backend::ContainerRuntime as _;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Enough for a slow disk. A share that hangs must not keep the other pods running.

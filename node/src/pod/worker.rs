@@ -14,10 +14,15 @@ use std::{
 
 use client::events::EventNote;
 use futures_util::FutureExt;
+use host::{
+    lsm::SecurityModules,
+    util::{blocking::in_place, crashes::PodScope, fs_tree::TreeUsage, pod_object::is_static},
+};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
 use nix::sys::signal::Signal;
 use parking_lot::Mutex;
+use runtime::{ContainerId, RunState, SandboxState};
 use tokio::{
     sync::{Notify, oneshot, watch},
     task::{JoinError, JoinSet},
@@ -51,10 +56,7 @@ use super::{
 use crate::{
     context::{Context, STARTUP_PERMIT_TIMEOUT},
     eviction::Eviction,
-    host::lsm::SecurityModules,
     probe::{self, ProbeSpec, Report},
-    runtime::{ContainerId, RunState, SandboxState},
-    util::{blocking::in_place, crashes::PodScope, fs_tree::TreeUsage, pod_object::is_static},
 };
 
 /// More consecutive plans than this indicate a planner bug.
@@ -757,7 +759,7 @@ impl Worker {
             }
             crate::volumes::kubelet_layout::remove(&paths.kubelet(), uid(&pod))?;
             crate::volumes::remove(&dir)?;
-            let removed = crate::util::fs_tree::remove(&logs);
+            let removed = host::util::fs_tree::remove(&logs);
             crate::logs::symlinks::remove_dangling(&paths, Some(&pod));
             removed
         });

@@ -19,14 +19,14 @@ use k8s_openapi::{
 
 use api::meta::quantity;
 use client::Key;
+use host::{
+    paths::{KubeletDirs, StorageDirs},
+    util::pod_object::containers,
+};
 use shared::views::service::Service;
 
 use self::expansion::{ExecLimits, TooLong, exec_size, expand};
-use crate::{
-    paths::{KubeletDirs, StorageDirs},
-    podenv::env_file,
-    util::pod_object::containers,
-};
+use crate::podenv::env_file;
 
 /// Bounds the time spent on one environment. The size limit alone does not, because a variable that is set again and
 /// again never makes the environment grow.

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
+use host::{cgroup::Cgroups, info};
 use nix::sys::statvfs::{FsFlags, statvfs};
 
 use super::{Necessity, Requirement};
-use crate::host::{cgroup::Cgroups, info};
 
 /// What explains a missing controller.
 struct Boot {

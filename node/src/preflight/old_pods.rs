@@ -10,14 +10,16 @@ use std::{
 
 use api::release_0_3_0::{KEYRING_MARKER_FILE, VERSION};
 use client::object;
+use host::{
+    isolation, mounts,
+    paths::{self, Paths},
+    util::fs_tree::children,
+};
+use runtime::live_shim;
 
 use crate::{
     Error,
-    host::{isolation, mounts},
-    paths::{self, Paths},
     pod::{checkpoint, inputs::Inputs},
-    runtime::live_shim,
-    util::fs_tree::children,
 };
 
 /// A shim writes its marker right after its PID. This allows for a busy machine between the two.
@@ -99,10 +101,10 @@ mod tests {
         process::{Child, Command, Stdio},
     };
 
+    use runtime::protocol::PID_FILE;
     use serde_json::{from_value, json};
 
     use super::*;
-    use crate::protocol::PID_FILE;
 
     /// A node with the pod `n/p`, whose shim has no marker. The shim exits when its input closes.
     struct Node {

@@ -2,10 +2,11 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use crate::sockets;
 use shared::views::service::Protocol;
 
 use super::{Necessity, Requirement};
-use crate::{host::sockets, server};
+use crate::server;
 
 /// The API server's default `--bind`.
 const API_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 6443);

@@ -3,21 +3,18 @@
 
 use std::path::Path;
 
+use host::{apparmor, info, paths::Paths, selinux};
 use netdata::preflight::{host_firewalls, port_conflicts};
 use nix::sys::statfs::{
     ECRYPTFS_SUPER_MAGIC, FsType, MSDOS_SUPER_MAGIC, NFS_SUPER_MAGIC, OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, statfs,
 };
+use runtime::IdPool;
 use tls_verify::CaBundle;
 
 use super::{
     Necessity, Requirement, SERVICE_RULES, cgroups, ensure, has_joined, is_root, k3s, ports, run_checks, trial,
 };
-use crate::{
-    host::{apparmor, info, selinux},
-    paths::Paths,
-    registration::node_id,
-    runtime::IdPool,
-};
+use crate::registration::node_id;
 
 /// File systems that cannot hold the writable layer of an overlay.
 const UNFIT_FILESYSTEMS: [(FsType, &str); 4] = [

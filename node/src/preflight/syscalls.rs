@@ -1,9 +1,8 @@
 //! Checks that the kernel has the system calls that start a container. Distributions backport them, so the kernel's
 //! version alone does not tell.
 
+use host::info;
 use nix::{errno::Errno, libc};
-
-use crate::host::info;
 
 /// The first release with all of [`SYSCALLS`].
 const MIN_KERNEL: &str = "5.12";

@@ -9,21 +9,17 @@ use std::{
     time::Duration,
 };
 
+use host::{mounts, paths::Paths, util::fs_tree};
 use jiff::Timestamp;
 use nix::{
     mount::{MsFlags, mount},
     sched::{CloneFlags, unshare},
 };
+use runtime::{Runtime, RuntimeConfig};
 use tokio::time::timeout;
 
 use super::{Necessity, Requirement};
-use crate::{
-    Error,
-    host::mounts,
-    paths::Paths,
-    runtime::{Runtime, RuntimeConfig},
-    util::fs_tree,
-};
+use crate::Error;
 
 pub const SUBCOMMAND: &str = "container-check";
 /// A container starts within a second, unless the CPU is emulated.
@@ -61,7 +57,7 @@ pub async fn main(parent: PathBuf) -> Result<(), Error> {
     // A PID alone is not unique if the machine has containers.
     let name = format!("check-{}-{}", std::process::id(), Timestamp::now().subsec_nanosecond());
     let dir = parent.join(format!(".minik8s-{name}"));
-    crate::paths::create_private_dir(&dir).map_err(Error::io("create", &dir))?;
+    host::paths::create_private_dir(&dir).map_err(Error::io("create", &dir))?;
     let result = run_container(&dir, name).await;
     let removed = mounts::unmount_below(&dir).and_then(|()| fs_tree::remove(&dir));
     result.and(removed.map_err(Error::io("remove", &dir)))

@@ -3,6 +3,7 @@
 //! Such a pod keeps running after the upgrade, so without this check only its replacement would show the problem.
 
 use client::object;
+use host::{isolation, paths::Paths, util::pod_object::is_terminal};
 use k8s_openapi::api::core::v1::Pod;
 use netdata::{
     Family,
@@ -12,10 +13,7 @@ use netdata::{
 use super::{Requirement, cgroups, check_old_pods, kernel_requirement};
 use crate::{
     Config, Error,
-    host::isolation,
-    paths::Paths,
     pod::{checkpoint, start_check::has_memory_limit},
-    util::pod_object::is_terminal,
 };
 
 /// Fails if this release cannot take over the node's pods, or a new pod like one of them would not start. Blocks.

@@ -3,6 +3,7 @@
 use std::{collections::HashMap, io, net::IpAddr, time::Duration};
 
 use k8s_openapi::api::core::v1::{Container, GRPCAction, HTTPGetAction};
+use runtime::{ContainerId, Error};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -12,13 +13,11 @@ use super::{
 };
 use crate::{
     backend::ContainerRuntime,
-    host,
     plugins::{
         grpc::GrpcClient,
         messages::health::{HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus},
     },
     podenv::env::{ConfigError, expansion::Arguments},
-    runtime::{ContainerId, Error},
 };
 
 /// Bytes of output included in an event.

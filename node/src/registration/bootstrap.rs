@@ -17,6 +17,7 @@ use api::{
     cluster_api::{NodeJoinRequest, NodeJoinResponse, Trust, paths},
     util::hollow,
 };
+use host::{paths::Paths, util::blocking::in_place};
 use jiff::Timestamp;
 use rcgen::{CertificateParams, DnType, KeyPair};
 use sha2::{Digest, Sha256};
@@ -33,12 +34,7 @@ use self::{
     identity::{Lifetime, first_der, lifetime},
     transport::post_verified,
 };
-use crate::{
-    Config, Error,
-    paths::Paths,
-    registration::server_list,
-    state_files, util::blocking::in_place,
-};
+use crate::{Config, Error, registration::server_list, state_files};
 
 /// Backoff bounds for retrying the servers.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);

@@ -3,8 +3,10 @@
 
 use std::{net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
+use crate::tls::ServingConfig;
 use api::cluster_api::TrustUpdate;
 use client::{Client, Credentials};
+use host::util::blocking::in_place;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
 use tokio::sync::watch;
@@ -17,7 +19,6 @@ use crate::{
         cert_metrics::CertificateMetrics,
         trust,
     },
-    util::{blocking::in_place, tls::ServingConfig},
 };
 
 /// Bounds a sleep, since the wall clock can jump and keeps running during suspend.
@@ -179,6 +180,7 @@ fn renewal_delay(renew_at: Option<Timestamp>, now: Timestamp) -> Duration {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use crate::tls;
     use api::cluster_api::{NodeJoinRequest, Trust, paths};
     use axum::{Extension, Router, routing::post};
     use client::{HttpsConfig, ListParams};
@@ -196,7 +198,6 @@ pub(crate) mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::util::tls;
 
     #[test]
     fn waits_until_renewal_time() {

@@ -7,6 +7,7 @@ use std::{
     sync::Arc,
 };
 
+use crate::tls::ServingConfig;
 use client::{ApiServers, Cache, Client, HttpsClient, HttpsConfig};
 use futures_util::FutureExt;
 use shared::views::endpoint_slice::EndpointSlice;
@@ -19,7 +20,6 @@ use crate::{
         cert_rotation::{Rejoin, Renewal},
         server_list,
     },
-    util::tls::ServingConfig,
 };
 
 pub struct JoinedNode {

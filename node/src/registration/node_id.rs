@@ -10,11 +10,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use host::paths;
 use netdata::names;
 use sha2::{Digest, Sha256};
 use utils::with_causes;
 
-use crate::{Error, paths, state_files};
+use crate::{Error, state_files};
 
 /// The ID file in the identity directory.
 pub(crate) const FILE: &str = "id";

@@ -9,6 +9,8 @@ mod sync;
 use std::{collections::BTreeMap, net::IpAddr};
 
 use api::{conditions, meta::quantity, scheduling::declared_features, validation::names};
+use host::disk_health::DISK_FAILED;
+use image::Image;
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{
@@ -25,8 +27,6 @@ pub use self::{
 };
 use crate::{
     eviction::{Condition, Pressure},
-    host::disk_health::DISK_FAILED,
-    image::Image,
     plugins::devices::ResourceCounts,
     registration::labels,
 };
@@ -403,10 +403,10 @@ mod tests {
             id: "sha256:a".to_owned(),
             digest: "sha256:b".to_owned(),
             reference: reference.to_owned(),
-            config: crate::image::ImageConfig::default(),
+            config: image::ImageConfig::default(),
             layers: Vec::new(),
             size,
-            access: crate::image::Access::default(),
+            access: image::Access::default(),
         };
         let all = [("r.io/a:1", 5), ("", 9), ("r.io/b:1", 7)].map(image);
         let reported: Vec<_> = images(all.into()).into_iter().filter_map(|image| image.names).collect();

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use crate::sockets;
 use client::{Cache, Client, Heartbeat, Key, Patch, object};
 use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
@@ -22,8 +23,6 @@ use tokio::{
     task::spawn_blocking,
     time::{sleep, timeout},
 };
-
-use crate::host::sockets;
 
 pub const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(180);
 /// The kernel announces no new listener. A change of a Service also starts a scan.

@@ -6,12 +6,13 @@ use std::{
     os::fd::AsRawFd,
 };
 
+use host::paths::Paths;
 use netdata::{Family, host::monitor};
 use nix::libc;
 use serde::{Deserialize, Serialize};
 use utils::host_address::{self, ip_of};
 
-use crate::{Config, Error, ingress_proxy, paths::Paths, state_files};
+use crate::{Config, Error, ingress_proxy, state_files};
 
 const DETECTED_FILE: &str = "detected-ip.json";
 

@@ -8,6 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
+use runtime::{AttachSpec, ContainerId, ExecSession, ExecSpec, ExitStatus, RunState};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -20,7 +21,6 @@ use super::{
     remote_command::{Channel, ClientInput, Disconnected, Remote, Upgrade},
     resolve_target,
 };
-use crate::runtime::{self, AttachSpec, ContainerId, ExecSession, ExecSpec, ExitStatus, RunState};
 
 /// The read size in bytes.
 const BLOCK_SIZE: usize = 32 * 1024;

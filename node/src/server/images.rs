@@ -11,11 +11,11 @@ use axum::{
     routing::get,
 };
 use futures_util::{StreamExt, stream};
+use image::{BlobKind, ClusterImport, ImageStore};
 use serde_json::json;
 use tokio::{io::AsyncReadExt, sync::Semaphore};
 
 use super::{KubeletState, json_response, query, query_value};
-use crate::image::{BlobKind, ClusterImport, ImageStore};
 
 pub const SHARED_PREFIX: &str = "/images/shared/";
 /// Leaves most of the listener's connection slots to metrics scrapers.

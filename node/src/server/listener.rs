@@ -2,6 +2,7 @@
 
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
+use crate::tls::{self, Caller, ServingConfig};
 use axum::{Router, middleware::map_response, response::Response};
 use hyper::server::conn::http1;
 use hyper_util::{
@@ -18,8 +19,6 @@ use tokio::{
     time::timeout,
 };
 use tokio_rustls::TlsAcceptor;
-
-use crate::util::tls::{self, Caller, ServingConfig};
 
 /// Connection limits and timeouts.
 #[derive(Clone, Copy)]

@@ -10,17 +10,16 @@ use axum::{
 };
 use bytes::Bytes;
 use futures_util::stream;
+use host::{paths::Paths, util::blocking::for_request};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use runtime::{RunState, RuntimeEvent};
 use tokio::sync::{broadcast, mpsc};
 
 use super::{KubeletState, NamedPath, TargetContainer, query, query_flag, query_value, resolve_target};
 use crate::{
     backend::ContainerRuntime,
     logs::{NextFile, Options, Reader, Watcher, attempts},
-    paths::Paths,
-    runtime::{RunState, RuntimeEvent},
-    util::blocking::for_request,
 };
 
 /// Chunks buffered for a slow client.

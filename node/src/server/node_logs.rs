@@ -17,12 +17,12 @@ use axum::{
     response::{Html, IntoResponse, Response},
 };
 use futures_util::stream;
+use host::paths::{HOST_LOG_DIR, KubeletDirs, LOG_LINKS, POD_LOGS};
 use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use tokio::io::AsyncReadExt;
 
 use super::KubeletState;
-use crate::paths::{HOST_LOG_DIR, KubeletDirs, LOG_LINKS, POD_LOGS};
 
 /// A listing is sorted in memory, and leaves out any further entries.
 const MAX_ENTRIES: usize = 10_000;
@@ -102,8 +102,9 @@ fn file_body(file: fs::File) -> Body {
 mod tests {
     use std::os::unix::fs::symlink;
 
+    use host::paths::Paths;
+
     use super::*;
-    use crate::paths::Paths;
 
     #[test]
     fn serves_only_regular_files_in_the_log_directories() {

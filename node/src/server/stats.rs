@@ -8,19 +8,19 @@ use api::metrics::{
 };
 use client::{Cache, Key, object};
 use futures_util::{StreamExt, future::BoxFuture, stream};
+use host::{
+    cgroup::{DiskIo, Usage},
+    net_stats::{Counters, Interface},
+    psi::Psi,
+    util::pod_object::containers,
+};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use runtime::PodUsage;
 use serde_json::{Value, json};
 
 use crate::{
     backend::ContainerRuntime,
-    host::{
-        cgroup::{DiskIo, Usage},
-        net_stats::{Counters, Interface},
-        psi::Psi,
-    },
-    runtime::PodUsage,
-    util::pod_object::containers,
     volumes::stats::{FsStats, MountedClaim, VolumeStats},
 };
 

@@ -6,26 +6,24 @@ use std::{io, path::PathBuf, pin::pin, sync::Arc, time::Duration};
 
 use api::pod::is_terminal;
 use axum::{Router, body::Body, extract::State, routing::post};
+use files::{epoch::Epoch, walk};
 use futures_util::{StreamExt, TryStreamExt};
+use host::disk_health::DiskFaults;
 use tokio::{sync::watch, task::spawn_blocking, time::timeout};
+use volume_protocol::{Frame, Limits, Request, Restore, Summary, Volume, pipe, saved_files::SavedFiles};
 
 use super::{KubeletState, volume_move};
-use crate::{
-    files::{epoch::Epoch, walk},
-    host::disk_health::DiskFaults,
-    volume_protocol::{self, Frame, Limits, Request, Restore, Summary, Volume, pipe, saved_files::SavedFiles},
-    volumes::{
-        backup::{
-            Error,
-            capture::{Capture, NodeVolumes},
-            difference::find_difference,
-            location::{Location, unless_stalled},
-            new_files,
-            unpack::{Unpacker, has_data},
-        },
-        local,
-        transfer::marker,
+use crate::volumes::{
+    backup::{
+        Error,
+        capture::{Capture, NodeVolumes},
+        difference::find_difference,
+        location::{Location, unless_stalled},
+        new_files,
+        unpack::{Unpacker, has_data},
     },
+    local,
+    transfer::marker,
 };
 
 /// Heartbeats also show the node that a client has gone.

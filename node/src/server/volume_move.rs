@@ -13,26 +13,23 @@ use api::{
     well_known::VOLUME_NODE_LABEL,
 };
 use client::{ListParams, object};
+use files::pass::Pass;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use shared::storage::is_reclaimable;
 use tokio::{task::spawn_blocking, time::timeout};
 use utils::with_causes;
+use volume_protocol::{
+    moves::{Message, Move, Reply, Request, Sink, SourceStep, TargetStep},
+    pipe,
+};
 
-use crate::{
-    files::pass::Pass,
-    volume_protocol::{
-        moves::{Message, Move, Reply, Request, Sink, SourceStep, TargetStep},
-        pipe,
-    },
-    volumes::{
-        backup::capture::NodeVolumes,
-        local,
-        transfer::{
-            Error,
-            source,
-            target::{self, Target},
-            users,
-        },
+use crate::volumes::{
+    backup::capture::NodeVolumes,
+    local,
+    transfer::{
+        Error, source,
+        target::{self, Target},
+        users,
     },
 };
 

@@ -11,9 +11,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use host::{mounts::MOUNT_POINT_MARK, util::fs_tree};
 use jiff::Timestamp;
-
-use crate::{host::mounts::MOUNT_POINT_MARK, util::fs_tree};
 
 /// The link that is swapped.
 const DATA_LINK: &str = "..data";

@@ -1,6 +1,6 @@
 //! Captures volumes for backups, and restores them. A node never sees the repository or its credentials.
 //!
-//! The requests are in [`crate::volume_protocol`], and the walk and the copy of a tree in [`crate::files`].
+//! The requests are in [`volume_protocol`], and the walk and the copy of a tree in [`files`].
 //!
 //! - `location`: the directory on this node that a request names
 //! - `new_files`: sends what the repository lacks ahead of a capture, without a staged copy
@@ -26,7 +26,7 @@ pub mod unpack;
 
 use std::{io, path::PathBuf};
 
-use crate::volume_protocol::hooks::TIMEOUT;
+use volume_protocol::hooks::TIMEOUT;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

@@ -11,16 +11,14 @@ use std::{
     process::Command,
 };
 
+use host::mounts;
 use nix::{
     errno::Errno,
     mount::{MsFlags, mount},
 };
+use runtime::{Access, handlers::find_program};
 
 use super::mount_options;
-use crate::{
-    host::mounts,
-    runtime::{Access, handlers::find_program},
-};
 
 const DEFAULT_FS_TYPE: &str = "ext4";
 /// The largest device that is formatted. The pod can neither start nor terminate while its device is read, which takes

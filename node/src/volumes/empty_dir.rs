@@ -3,10 +3,10 @@
 use std::{collections::BTreeSet, fs, io, os::unix::fs::PermissionsExt, path::Path};
 
 use api::meta::quantity::{self, Quantity};
+use host::{mounts, util::pod_object::containers};
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod};
 
 use super::{fs_group, mount_filesystem};
-use crate::{host::mounts, util::pod_object::containers};
 
 /// What backs an emptyDir.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

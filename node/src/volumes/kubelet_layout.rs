@@ -28,18 +28,19 @@ use nix::{
 use shared::storage::{claim_of, is_block};
 pub use static_pods::is_alias;
 
-use super::{PreparedVolume, PreparedVolumes};
-use crate::{
-    host::{detached_mount::DetachedMount, mounts},
+use host::{
+    detached_mount::DetachedMount,
+    mounts,
     paths::{KUBELET_DIR, KubeletDirs, PODS_DIR, component, kubelet_layout::Entry, relative_path},
-    plugins::csi,
-    podenv::env::Sources,
-    runtime::Access,
     util::{
         fs_tree::{children, skip_read_only},
         pod_object::{config_hash, containers},
     },
 };
+use runtime::Access;
+
+use super::{PreparedVolume, PreparedVolumes};
+use crate::{plugins::csi, podenv::env::Sources};
 
 const VOLUMES: &str = "volumes";
 /// Raw block volumes. These are always symlinks, as with the kubelet.

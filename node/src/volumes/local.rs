@@ -23,18 +23,18 @@ use api::{
     well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING, LOCAL_PROVISIONER, PROVISIONED_BY_ANNOTATION},
 };
 use client::object;
+use host::{
+    mounts,
+    paths::{StorageDirs, UnsafeName, component},
+    project_quota,
+    util::fs_tree,
+};
 use k8s_openapi::api::core::v1::{ContainerStatus, PersistentVolume, Pod};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shared::storage::claim_ref;
 
-use crate::{
-    host::{mounts, project_quota},
-    paths::{StorageDirs, UnsafeName, component},
-    registration::node_id,
-    state_files, util::{fs_tree},
-    volumes::transfer::marker::was_moved_away,
-};
+use crate::{registration::node_id, state_files, volumes::transfer::marker::was_moved_away};
 
 const RECORD_SUFFIX: &str = ".json";
 /// A restore of the store raises the revision by at least 100 for each millisecond that the cluster has run.

@@ -12,19 +12,17 @@ use client::{
     Cache, Client, DeleteOptions, Heartbeat, ListParams, Patch, object,
     watchdog::{CONTROLLER_STALL_TIMEOUT, HEARTBEAT_INTERVAL},
 };
+use host::paths::Paths;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde_json::json;
 use shared::storage::is_reclaimable;
 use tokio::task::{JoinError, spawn_blocking};
 use utils::with_causes;
 
-use crate::{
-    paths::Paths,
-    volumes::{
-        backup::staging,
-        local,
-        trash::{self, Trash},
-    },
+use crate::volumes::{
+    backup::staging,
+    local,
+    trash::{self, Trash},
 };
 
 pub const WATCHDOG_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;

@@ -3,11 +3,14 @@
 
 use std::{fs, io, path::Path};
 
+use host::{
+    paths::{self, Paths},
+    util::fs_tree::children,
+};
 use k8s_openapi::api::core::v1::Pod;
 use shared::storage::claim_of;
 
 use super::volume_dir;
-use crate::{paths, paths::Paths, util::fs_tree::children};
 
 /// Moves such files out of the directory of a pod whose volumes are unmounted. An orphan has no `pod`. Blocks.
 pub fn rescue(paths: &Paths, pod_dir: &Path, pod: Option<&Pod>) -> io::Result<()> {

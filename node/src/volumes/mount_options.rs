@@ -2,12 +2,11 @@
 
 use std::{fs, io, path::Path};
 
+use host::{isolation, mounts};
 use nix::{
     mount::{MsFlags, mount},
     sys::statvfs::{FsFlags, statvfs},
 };
-
-use crate::host::{isolation, mounts};
 
 const FLAGS: [(&str, MsFlags); 9] = [
     ("ro", MsFlags::MS_RDONLY),

@@ -7,16 +7,14 @@ use std::{
     time::Duration,
 };
 
+use host::{isolation, mounts};
 use k8s_openapi::api::core::v1::NFSVolumeSource;
 use nix::{
     errno::Errno,
     mount::{MsFlags, mount},
 };
 
-use crate::{
-    host::{isolation, mounts},
-    volumes::mount_options,
-};
+use crate::volumes::mount_options;
 
 const PORT: u16 = 2049;
 /// The server is dialed first, so that an unreachable one does not hang the mount in the kernel.

@@ -1,17 +1,15 @@
 //! Builds the files of ConfigMap, Secret, downward API and projected volumes. Pure.
 
+use host::util::pod_object::containers;
 use k8s_openapi::api::core::v1::{
     ClusterTrustBundleProjection, ConfigMap, Container, DownwardAPIVolumeFile, KeyToPath, Pod, Secret, Volume,
     VolumeProjection,
 };
 
 use super::atomic_writer::{File, Payload};
-use crate::{
-    podenv::{
-        env::{ConfigError, Sources, TokenKey, field_value, resource_value},
-        ephemeral_containers,
-    },
-    util::pod_object::containers,
+use crate::podenv::{
+    env::{ConfigError, Sources, TokenKey, field_value, resource_value},
+    ephemeral_containers,
 };
 
 /// The default file mode.
@@ -474,7 +472,9 @@ mod tests {
 
     #[test]
     fn env_files_are_bounded_in_total() {
-        use crate::{runtime::Access, volumes::PreparedVolume};
+        use runtime::Access;
+
+        use crate::volumes::PreparedVolume;
         let temp_dir = tempfile::tempdir().expect("a directory");
         std::fs::write(temp_dir.path().join("f"), "#".repeat(64 << 10)).expect("written");
         let prepared = [("v".to_owned(), PreparedVolume::new(temp_dir.path().to_owned(), Access::Write))].into();

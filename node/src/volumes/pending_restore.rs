@@ -10,6 +10,7 @@ use std::{io, path::Path, time::Duration};
 
 use api::well_known::USED_ON_ANNOTATION;
 use client::{Client, Patch, object};
+use host::paths::StorageDirs;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use serde_json::json;
 use shared::storage::claim_of;
@@ -20,7 +21,7 @@ use super::{
     persistent::node_path,
     used_volumes,
 };
-use crate::{paths::StorageDirs, podenv::env::Sources};
+use crate::podenv::env::Sources;
 
 /// On a PersistentVolume: the [machine](machine_of) from which the restored backup has its data.
 pub const ANNOTATION: &str = "backup.minik8s.io/pending-restore";
@@ -134,10 +135,11 @@ fn node_name(pod: &Pod) -> &str {
 mod tests {
     use std::fs;
 
+    use runtime::Access;
     use serde_json::{from_value, json};
 
     use super::*;
-    use crate::{podenv::env::NodeView, registration::node_id, runtime::Access, volumes::persistent};
+    use crate::{podenv::env::NodeView, registration::node_id, volumes::persistent};
 
     #[test]
     fn new_machine_gives_no_pod_an_empty_directory() {

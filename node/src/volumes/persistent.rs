@@ -8,20 +8,19 @@ use std::{
 
 use api::well_known::LOCAL_PROVISIONER;
 use client::object;
+use host::{
+    project_quota,
+    util::{fs_tree, pod_object::containers},
+};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use runtime::Access;
 use shared::storage::{capacity_bytes, is_block};
 
 use super::{
     backup::location::installed_at, block_device::BlockDevice, fs_group, host_path, local, mount_dir, mount_options,
     nfs, pending_restore, transfer::users,
 };
-use crate::{
-    host::project_quota,
-    plugins::csi,
-    podenv::env::NodeView,
-    runtime::Access,
-    util::{fs_tree, pod_object::containers},
-};
+use crate::{plugins::csi, podenv::env::NodeView};
 
 /// Fails if a container uses the pod's volume `name` in a way that its `volumeMode` does not allow.
 pub fn check_volume_mode(volume: &PersistentVolume, name: &str, pod: &Pod) -> Result<(), String> {
@@ -158,10 +157,11 @@ fn apply_fs_group(dir: PathBuf, marker: &Path, pod: &Pod) -> Result<PathBuf, Str
 
 #[cfg(test)]
 mod tests {
+    use host::mounts;
     use serde_json::json;
 
     use super::*;
-    use crate::{host::mounts, volumes::remove};
+    use crate::volumes::remove;
 
     #[test]
     fn volume_mode_must_match_its_use() {

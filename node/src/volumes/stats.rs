@@ -20,6 +20,12 @@ use client::{
     object,
     watchdog::{CONTROLLER_STALL_TIMEOUT, HEARTBEAT_INTERVAL},
 };
+use host::{
+    disk::Disk,
+    paths::StorageDirs,
+    project_quota,
+    util::{fs_tree, pod_object::is_terminal},
+};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use parking_lot::Mutex;
 use shared::storage::{capacity_bytes, claim_of, is_block};
@@ -36,10 +42,7 @@ use crate::{
         self,
         overfull::{self, ClaimUsage},
     },
-    host::{disk::Disk, project_quota},
-    paths::StorageDirs,
     podenv::env::Sources,
-    util::{fs_tree, pod_object::is_terminal},
     volumes::{PreparedVolumes, trash::Trash},
 };
 

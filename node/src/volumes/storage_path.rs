@@ -6,10 +6,9 @@ use std::{
     path::{Component, Path},
 };
 
-use crate::{
-    Config, Error,
-    paths::{self, Paths},
-};
+use host::paths::{self, Paths};
+
+use crate::{Config, Error};
 
 /// The permission bits of users other than the owner and the group.
 const OTHERS: u32 = 0o007;

@@ -10,13 +10,13 @@ use std::{
     path::{Component, Path},
 };
 
+use host::detached_mount::DetachedMount;
 use nix::{
     fcntl::{OFlag, OpenHow, ResolveFlag, open, openat, openat2},
     mount::{MsFlags, mount},
     sys::stat::{Mode, mkdirat},
 };
-
-use crate::{host::detached_mount::DetachedMount, runtime::Propagation};
+use runtime::Propagation;
 
 /// The maximum number of components in a subPath.
 const MAX_DEPTH: usize = 255;
@@ -154,10 +154,10 @@ mod tests {
         os::unix::fs::{MetadataExt, symlink},
     };
 
+    use host::mounts;
     use nix::fcntl::{RenameFlags, renameat2};
 
     use super::*;
-    use crate::host::mounts;
 
     fn read(fd: &OwnedFd) -> String {
         fs::read_to_string(format!("/proc/self/fd/{}", fd.as_raw_fd())).expect("a file")

@@ -1,6 +1,6 @@
 //! Transfers a local volume to another node for `minik8s volume move`. See `docs/design/volume-move.md`.
 //!
-//! The requests and streams are in [`crate::volume_protocol::moves`].
+//! The requests and streams are in [`volume_protocol::moves`].
 //!
 //! - `index`: what the target has; `blocks`: the hashes of a file
 //! - `source`, `target`: the steps on each node; `marker`: their durable phase

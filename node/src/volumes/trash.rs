@@ -26,6 +26,11 @@ use std::{
 
 use api::cluster_api::trash::OPT_OUT_ANNOTATION;
 use client::{events::EventNote, object};
+use host::{
+    mounts,
+    paths::StorageDirs,
+    util::fs_tree::{self, TreeUsage},
+};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -41,12 +46,7 @@ use super::{
     backup::replaced,
     local::{self, deletion},
 };
-use crate::{
-    eviction::{self, headroom::PurgeWait},
-    host::mounts,
-    paths::StorageDirs,
-    util::fs_tree::{self, TreeUsage},
-};
+use crate::eviction::{self, headroom::PurgeWait};
 
 /// Bounds the records in memory and the response to a list request. Each has about 2 kB.
 const MAX_ENTRIES: usize = 2000;

@@ -7,10 +7,8 @@ use std::{
 };
 
 use harness::archive::{busybox_layer, docker_archive};
-use node::{
-    image::{Image, Registries},
-    runtime::*,
-};
+use image::{Image, Registries};
+use runtime::*;
 
 /// Waits take milliseconds; this only ends a failed test.
 pub const DEADLINE: Duration = Duration::from_secs(30);

@@ -3,7 +3,9 @@
 use std::{fs, os::unix::fs::PermissionsExt, process::Command};
 
 use harness::archive;
-use node::{image::Image, runtime::*, volumes::atomic_writer};
+use image::Image;
+use node::volumes::atomic_writer;
+use runtime::*;
 
 use crate::common::{self, DEADLINE, Host, host};
 

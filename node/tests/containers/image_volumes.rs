@@ -3,7 +3,7 @@
 use std::fs;
 
 use harness::archive;
-use node::runtime::*;
+use runtime::*;
 
 use crate::common::host;
 

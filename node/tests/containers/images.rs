@@ -8,8 +8,8 @@ use std::process::Command;
 
 use harness::archive::{busybox_layer, digest, docker_archive};
 use harness::{host::Running, registry};
-use node::image::*;
-use node::runtime::*;
+use image::*;
+use runtime::*;
 use serde_json::json;
 use tokio::net::TcpSocket;
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use harness::archive;
-use node::runtime::*;
+use runtime::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::common::{self, DEADLINE, host, is_cgroup_v2, wait_until};
@@ -377,7 +377,7 @@ async fn failed_create_reports_cause_and_leaves_nothing() {
         (ContainerSpec { command: vec!["nothing-here".into()], ..base.clone() }, "executable file not found in $PATH"),
         (
             ContainerSpec {
-                image: node::image::Image { layers: vec!["sha256:00".into()], ..host.image.clone() }.into(),
+                image: image::Image { layers: vec!["sha256:00".into()], ..host.image.clone() }.into(),
                 ..base.clone()
             },
             "not on this node",

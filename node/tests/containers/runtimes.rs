@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MsFlags, mount};
-use node::runtime::*;
+use runtime::*;
 use tokio::io::AsyncReadExt;
 
 use crate::common::{self, DEADLINE, Host};

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use api::cel::{self, Selector};
+use cel::Selector;
 use client::{Key, object};
 use k8s_openapi::{
     api::resource::v1::{

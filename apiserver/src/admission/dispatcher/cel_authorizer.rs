@@ -1,6 +1,7 @@
 //! Resolves CEL `authorizer` checks for admission policies and match conditions.
 
-use api::{cel::CelAuthorizer, json::str_field};
+use api::json::str_field;
+use cel::CelAuthorizer;
 use kinds::status::Status;
 use serde_json::{Value, json};
 

@@ -1,18 +1,18 @@
 //! Evaluates admission policies with their params.
 
 use api::{
-    cel::{Activation, CelAuthorizer},
     json::{non_empty_str, str_field},
     meta::selector::Selector,
 };
+use cel::{Activation, CelAuthorizer};
 use kinds::status::Status;
 use serde_json::Value;
 
 use super::{AdmissionObjects, cel_authorizer};
 use crate::{
     admission::{
-        context::AdmissionContext,
         AdmissionRequest,
+        context::AdmissionContext,
         policy::{BoundPolicy, Finding, PolicyDenial},
     },
     crd_watch::ServedKinds,

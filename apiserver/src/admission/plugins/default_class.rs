@@ -53,7 +53,8 @@ pub fn run(context: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<()
     let class_info = KINDS_WITH_CLASS
         .iter()
         .find(|class_info| class_info.kind == change.kind.kind && class_info.group == change.kind.group);
-    let Some(class_info) = class_info.filter(|info| change.is_new() && context.admission.plugins.is_enabled(info.plugin))
+    let Some(class_info) =
+        class_info.filter(|info| change.is_new() && context.admission.plugins.is_enabled(info.plugin))
     else {
         return Ok(());
     };

@@ -19,7 +19,11 @@ use api::{
 use kinds::{catalog::core, kind::Kind, status::Status};
 use serde_json::Value;
 
-use crate::{admission::context::AdmissionContext, authz::{node::relations::is_released_for_deletion, node_graph::references}, registry::change::Change};
+use crate::{
+    admission::context::AdmissionContext,
+    authz::{node::relations::is_released_for_deletion, node_graph::references},
+    registry::change::Change,
+};
 
 /// Node fields that the control plane assigns.
 const ASSIGNED_FIELDS: &[&str] = &["podCIDR", "podCIDRs"];
@@ -41,7 +45,8 @@ pub fn run(context: &AdmissionContext<'_>, change: &mut Change<'_>) -> Result<()
     if !change.is_new() {
         return check_update(node, kind, &change.old, new);
     }
-    let find = |plural, namespace, name| context.storage.find(core(plural), namespace, name).map(Option::unwrap_or_default);
+    let find =
+        |plural, namespace, name| context.storage.find(core(plural), namespace, name).map(Option::unwrap_or_default);
     match kind.group_resource() {
         POD_CERTIFICATE_REQUESTS => {
             let (spec, namespace) = (&new["spec"], meta::namespace(new));

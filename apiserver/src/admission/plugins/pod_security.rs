@@ -17,7 +17,7 @@ use kinds::{
 use serde_json::Value;
 
 use crate::{
-    admission::{context::AdmissionContext, Admission, lookup, plugins::dra_admin_access},
+    admission::{Admission, context::AdmissionContext, lookup, plugins::dra_admin_access},
     audit,
     registry::change::{Change, WriteOp},
     storage::{self, keys},

@@ -78,7 +78,11 @@ pub fn validate(context: &AdmissionContext<'_>, change: &mut Change<'_>) -> Resu
 }
 
 /// Reads a list from an annotation of the pod's namespace. An empty annotation overrides the cluster's list too.
-fn annotated(context: &AdmissionContext<'_>, change: &Change<'_>, key: &str) -> Result<Option<Vec<Toleration>>, Status> {
+fn annotated(
+    context: &AdmissionContext<'_>,
+    change: &Change<'_>,
+    key: &str,
+) -> Result<Option<Vec<Toleration>>, Status> {
     let namespace = lookup::namespace(context.storage, change)?;
     match meta::annotation(&namespace, key) {
         None => Ok(None),

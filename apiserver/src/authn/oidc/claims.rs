@@ -1,9 +1,7 @@
 //! Maps OIDC claims to a user, and applies claim and user validation rules. Pure.
 
-use api::{
-    cel::{Activation, Program, Type, program},
-    json::{items, non_empty_str, str_field},
-};
+use api::json::{items, non_empty_str, str_field};
+use cel::{Activation, Program, Type, program};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

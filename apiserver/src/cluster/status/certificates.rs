@@ -69,8 +69,7 @@ fn of_nodes(storage: &Storage) -> Vec<CertificateExpiry> {
 fn of_acme(storage: &Storage) -> Result<Vec<CertificateExpiry>, Status> {
     // Unlike the presence of a label, this is indexed, so that a scrape does not decrypt all Secrets.
     let filter = Filter::by_fields(core("secrets"), "type=kubernetes.io/tls")?;
-    let secrets =
-        storage.select(&storage.store.snapshot(), &filter, filter.range.start.to_vec(), usize::MAX)?;
+    let secrets = storage.select(&storage.store.snapshot(), &filter, filter.range.start.to_vec(), usize::MAX)?;
     let secrets = secrets.iter().filter_map(|kv| storage.store.decrypt(kv).ok());
     let issued = secrets.filter(|kv| codec::label(&kv.value, ACME_ISSUER_LABEL).is_some());
     let certificates = issued.filter_map(|kv| {

@@ -38,7 +38,9 @@ use crate::{
 };
 
 pub async fn respond(
-    kinds: &ServedKinds, authn: &Authentication, authz: &Authorization,
+    kinds: &ServedKinds,
+    authn: &Authentication,
+    authz: &Authorization,
     identity: &Identity,
     target: &RequestInfo,
     form: Form,

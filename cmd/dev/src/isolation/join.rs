@@ -20,7 +20,7 @@ use super::{init, launcher::NAMESPACES, mark_environment};
 /// child.
 pub fn join(pid: i32) -> Result<()> {
     ensure!(pid > 0, "the cluster runs in another PID namespace: run this command there");
-    if node::host::isolation::is_isolated() {
+    if host::isolation::is_isolated() {
         // From inside a cluster, no other has a PID.
         return Ok(());
     }

@@ -37,7 +37,7 @@ impl Content {
 
     /// Creates the directory of a registry, with all but the blobs.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
-        node::paths::create_private_dir(dir)?;
+        host::paths::create_private_dir(dir)?;
         fs::create_dir_all(blob_dir(dir))?;
         for (path, text) in &self.records {
             let parent = path.parent().filter(|parent| RECORD_DIRS.iter().any(|name| parent.starts_with(name)));

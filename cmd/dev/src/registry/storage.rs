@@ -49,7 +49,7 @@ struct Upload {
 
 impl Storage {
     pub fn open(dir: &Path) -> io::Result<Storage> {
-        node::paths::create_private_dir(dir)?;
+        host::paths::create_private_dir(dir)?;
         if dir.join("uploads").exists() {
             std::fs::remove_dir_all(dir.join("uploads"))?;
         }

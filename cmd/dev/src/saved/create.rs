@@ -32,7 +32,10 @@ use operations::{
 };
 use reporting::{Cause, Context, Event, Progress, Reporter, Result, bail, ensure};
 use tokio::{runtime::Handle, task::spawn_blocking};
-use utils::{text::{count, size}, user::is_rootless};
+use utils::{
+    text::{count, size},
+    user::is_rootless,
+};
 
 use super::{
     archive::{Archive, Writer},

@@ -7,11 +7,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use machine::dev::state::State;
-use node::image::{
+use image::{
     ImageStore, PullPolicy, Reference, Registries, qualified_name,
     saved::{self, BlobSource, Outcome},
 };
+use machine::dev::state::State;
 use reporting::{Context, Error, Result};
 use tokio::runtime::Handle;
 

@@ -13,6 +13,7 @@ use std::{
 
 use api::meta::time;
 use apiserver::clone::{self, NewCluster};
+use host::paths::Paths;
 use machine::{
     dev::{
         state::{Origin, State},
@@ -21,7 +22,7 @@ use machine::{
     rollback::Rollback,
 };
 use netdata::{Dual, dev::bridge::NodeBridge};
-use node::{paths::Paths, registration::bootstrap};
+use node::registration::bootstrap;
 use operations::snapshot::store_version;
 use reporting::{Context, Reporter, Result, bail, ensure};
 use store::Export;

@@ -10,12 +10,10 @@ use apiserver::{
     Snapshot,
     clone::{self, Record},
 };
+use files::{Entry, Kind};
 use machine::dev::{state::State, workers};
-use node::{
-    files::{Entry, Kind},
-    volume_protocol::{Frame, Summary, write_entry},
-};
 use serde_json::{Value, json};
+use volume_protocol::{Frame, Summary, write_entry};
 
 use super::{
     Source,

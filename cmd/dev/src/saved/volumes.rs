@@ -8,19 +8,16 @@ use std::{
 };
 
 use admin_client::AdminClient;
+use files::{Entry, Kind};
 use flate2::{Compression, bufread::GzDecoder, write::GzEncoder};
-use node::{
-    eviction,
-    files::{Entry, Kind},
-    paths::Paths,
-    volume_protocol::{self, Frame, Limits, Request, Restore, Summary},
-    volumes::backup::unpack::Unpacker,
-};
+use host::paths::Paths;
+use node::{eviction, volumes::backup::unpack::Unpacker};
 use operations::{
     backup::{grouping::was_created, hook_admission, manifest::SavedVolume},
     node_client::NodeClient,
 };
 use reporting::{Context, Error, Reporter, Result, ensure, one_line};
+use volume_protocol::{Frame, Limits, Request, Restore, Summary};
 
 use super::{
     archive::{Archive, Writer},

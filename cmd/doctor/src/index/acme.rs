@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use shared::ingress::acme::{ENABLED_ANNOTATION, REQUEST_ANNOTATION};
+use ingress_config::acme::{ENABLED_ANNOTATION, REQUEST_ANNOTATION};
 
 use super::Index;
 use crate::{

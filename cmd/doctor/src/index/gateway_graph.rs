@@ -6,9 +6,9 @@ use api::{
     meta::{self, time::rfc3339},
     net::gateway::{self, GatewayGraph, Listener, Objects},
 };
+use ingress_config::{hosts::route_host, is_ingress_port};
 use k8s_openapi::api::core::v1::Namespace;
 use serde_json::{Value, json};
-use shared::ingress::{hosts::route_host, is_ingress_port};
 
 use super::Index;
 use crate::{
@@ -26,7 +26,7 @@ pub struct GatewayObjects {
 pub struct RouteHost<'a, 'g> {
     pub route: Id<'a>,
     pub listener: Listener<'g>,
-    /// The narrower of the route's and the listener's hostname, as `shared::ingress::hosts` writes it.
+    /// The narrower of the route's and the listener's hostname, as `ingress_config::hosts` writes it.
     pub host: String,
 }
 

@@ -3,8 +3,9 @@
 use std::net::IpAddr;
 
 use api::json::{int, non_empty_str, str_field};
+use ingress_config::AuthServer;
 use serde_json::Value;
-use shared::{ingress::AuthServer, reference_grant::permits_service};
+use shared::reference_grant::permits_service;
 
 use super::{Index, RouteBackend};
 use crate::{

@@ -6,11 +6,11 @@ use std::{
 };
 
 use api::{cluster_api::observations::IngressFailure, net::ingress_class};
-use k8s_openapi::api::core::v1::Namespace;
-use shared::ingress::{
+use ingress_config::{
     Annotations, Environment, Middlewares,
     hosts::{HostOwners, holds_record},
 };
+use k8s_openapi::api::core::v1::Namespace;
 
 use super::{Index, RECENT_SECONDS};
 use crate::{
@@ -163,7 +163,7 @@ impl<'a> Index<'a> {
 
     /// The IngressClass whose annotations have the built-in controller's settings and records.
     pub fn built_in_ingress_class(&self) -> Option<&'a Class> {
-        self.cluster.ingress_classes.get("", &shared::ingress::acme::class_name())
+        self.cluster.ingress_classes.get("", &ingress_config::acme::class_name())
     }
 
     pub fn settings(&self, ingress: &Ingress) -> Annotations {
@@ -195,7 +195,7 @@ impl<'a> Index<'a> {
 
     pub fn is_ingress_disabled(&self) -> bool {
         let mut annotations = self.cluster.ingress_classes.iter().map(|class| &class.metadata.annotations);
-        annotations.any(|all| all.get(shared::ingress::DISABLED_ANNOTATION).is_some_and(|value| value == "true"))
+        annotations.any(|all| all.get(ingress_config::DISABLED_ANNOTATION).is_some_and(|value| value == "true"))
     }
 
     /// Whether the built-in controller serves an Ingress.

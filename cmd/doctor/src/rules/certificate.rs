@@ -7,7 +7,7 @@ use api::{
     meta::time::{human_duration, rfc3339},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
-use shared::ingress::acme::ISSUER_LABEL;
+use ingress_config::acme::ISSUER_LABEL;
 
 use crate::{
     diagnosis::{Diagnosis, Problem},

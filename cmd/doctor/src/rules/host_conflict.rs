@@ -1,6 +1,6 @@
 //! An Ingress names a host that belongs to another namespace.
 
-use shared::ingress::hosts::{self, ANY_HOST, CONFLICT_REASON, CONFLICT_REPEAT_INTERVAL, HostOwners, Overlap};
+use ingress_config::hosts::{self, ANY_HOST, CONFLICT_REASON, CONFLICT_REPEAT_INTERVAL, HostOwners, Overlap};
 
 use crate::{
     diagnosis::{Diagnosis, Problem},

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use shared::ingress::hosts::{CATCH_ALL_ANNOTATION, CERTIFICATES_ANNOTATION, SHARED_HOSTS_ANNOTATION, Sharing};
+use ingress_config::hosts::{CATCH_ALL_ANNOTATION, CERTIFICATES_ANNOTATION, SHARED_HOSTS_ANNOTATION, Sharing};
 
 use crate::{
     diagnosis::{Diagnosis, Problem},

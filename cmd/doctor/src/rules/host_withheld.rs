@@ -1,7 +1,7 @@
 //! A Gateway does not serve another namespace's ListenerSet or route for the host of an Ingress in its own namespace.
 
 use api::{meta, net::gateway::Listener};
-use shared::ingress::hosts;
+use ingress_config::hosts;
 
 use crate::{
     diagnosis::{Diagnosis, Problem},

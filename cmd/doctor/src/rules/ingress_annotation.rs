@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use api::{net::middleware, resource::ApiResource};
+use ingress_config::{Unenforced, service_guards};
 use k8s_openapi::api::core::v1::Service;
-use shared::ingress::{Unenforced, service_guards};
 
 use crate::{
     diagnosis::{Diagnosis, Problem},

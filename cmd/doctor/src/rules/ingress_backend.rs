@@ -3,7 +3,7 @@
 mod protocol;
 
 use api::cluster_api::observations::{IngressFailure, IngressFailureReason as Reason};
-use shared::ingress::Annotations;
+use ingress_config::Annotations;
 
 use crate::{
     diagnosis::{Diagnosis, Problem},

@@ -13,7 +13,7 @@ use api::net::{
         listen::{self, Listen},
     },
 };
-use shared::ingress::classes;
+use ingress_config::classes;
 
 use crate::{
     diagnosis::{Diagnosis, Problem},

@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
+use ingress_config::{Annotations, HostPaths, HostRule};
 use k8s_openapi::api::networking::v1 as networking;
-use shared::ingress::{Annotations, HostPaths, HostRule};
 
 use crate::{
     diagnosis::{Diagnosis, Problem},

@@ -6,10 +6,8 @@ use std::{
 };
 
 use api::components::Component;
-use shared::{
-    ingress::{ADDRESSES_TAKEN_ANNOTATION, PORTS_TAKEN_ANNOTATION},
-    port_grant::Port,
-};
+use ingress_config::{ADDRESSES_TAKEN_ANNOTATION, PORTS_TAKEN_ANNOTATION};
+use shared::port_grant::Port;
 
 use crate::{
     diagnosis::{Diagnosis, Problem},

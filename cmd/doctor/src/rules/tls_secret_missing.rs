@@ -2,7 +2,7 @@
 
 use std::{cell::LazyCell, collections::HashMap};
 
-use shared::ingress::acme::{DISABLED_MESSAGE, FAILED_REASON, REFUSED_REASON};
+use ingress_config::acme::{DISABLED_MESSAGE, FAILED_REASON, REFUSED_REASON};
 
 use crate::{
     diagnosis::{Diagnosis, Problem},

@@ -16,12 +16,12 @@ use std::{
 
 use admin_client::AdminClient;
 use api::meta;
-use node::volume_protocol::{Frame, Limits, Request, Summary, handle::Handle};
 use reporting::{Context, Error, Reporter, Result, VolumeStep, bail, ensure};
 use reqwest::{Method, StatusCode};
 use ring::digest::{SHA256, digest};
 use serde_json::Value;
 use utils::text::escape;
+use volume_protocol::{Frame, Limits, Request, Summary, handle::Handle};
 
 use self::budget::{MAX_WAIT, Outcome, TimeBudget};
 use super::{

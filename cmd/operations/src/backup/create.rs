@@ -18,12 +18,12 @@ use api::{
 };
 use backup::{Backup, Location, NewBackup, NewFile, Repository, StoreVersion, Writer};
 use jiff::Timestamp;
-use node::volume_protocol::handle::Handle;
 use reporting::{Context, Progress, Reporter, Result};
 use reqwest::Method;
 use serde_json::Value;
 use store::SnapshotSummary;
 use tokio::task::spawn_blocking;
+use volume_protocol::handle::Handle;
 
 use super::{
     capture::{Captured, Capturer},

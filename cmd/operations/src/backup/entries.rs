@@ -7,14 +7,11 @@ use std::{
 };
 
 use backup::{Kind as StoredKind, Reader, Writer};
+use files::{Entry, FileVersion, Kind, Visitor};
 use jiff::Timestamp;
-use node::{
-    files::{Entry, FileVersion, Kind, Visitor},
-    volume_protocol::{
-        self,
-        Summary,
-        saved_files::{FileState, SavedFiles},
-    },
+use volume_protocol::{
+    Summary,
+    saved_files::{FileState, SavedFiles},
 };
 
 use super::{

@@ -17,8 +17,8 @@ use api::{
         DIRECTORY_ANNOTATION, DIRECTORY_CREATED, LOCAL_PROVISIONER, PROVISIONED_BY_ANNOTATION, VOLUME_NODE_LABEL,
     },
 };
-use node::volume_protocol::handle::Handle;
 use serde_json::{Value, json};
+use volume_protocol::handle::Handle;
 
 use super::{
     grouping::EXCLUDE_ANNOTATION,

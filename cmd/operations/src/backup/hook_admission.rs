@@ -6,11 +6,11 @@ use admin_client::AdminClient;
 use client::object;
 use k8s_openapi::{List, api::core::v1::Pod};
 use kinds::status::is_upgrade_required;
-use node::volume_protocol::{HookCommand, hooks::Hooks};
 use reporting::{Context, Error, Result};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use shared::storage::claim_of;
+use volume_protocol::{HookCommand, hooks::Hooks};
 
 use super::manifest::SavedVolume;
 

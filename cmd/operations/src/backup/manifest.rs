@@ -4,9 +4,9 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use api::meta;
 use backup::{MissingVolume, Volumes};
-use node::volume_protocol::{Restore, Volume, handle::Handle};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use volume_protocol::{Restore, Volume, handle::Handle};
 
 use crate::local_volume::{capacity_bytes, local_handle, node_of};
 
@@ -46,7 +46,7 @@ pub struct Manifest {
     pub objects_bytes: Option<u64>,
     /// By node, the handles of its own directories that could not be read.
     pub missing_node_dirs: BTreeMap<String, Vec<String>>,
-    /// By node: see [`NodeDirs::installed_at`](node::volume_protocol::NodeDirs::installed_at).
+    /// By node: see [`NodeDirs::installed_at`](volume_protocol::NodeDirs::installed_at).
     pub installed_at: BTreeMap<String, i64>,
     /// The images and manifests that no backup can have, each with the reason.
     pub unsaved_files: Vec<String>,
@@ -235,7 +235,7 @@ mod tests {
 
     #[test]
     fn files_of_an_unreachable_node_come_from_the_last_backup_that_read_them() {
-        let [dir, ..] = node::volume_protocol::handle::NodeDir::ALL;
+        let [dir, ..] = volume_protocol::handle::NodeDir::ALL;
         let unreachable = || Manifest {
             missing_node_dirs: [("a".to_owned(), vec![dir.handle().to_owned()])].into(),
             ..Manifest::default()

@@ -12,11 +12,11 @@ use api::{
     well_known::{LOCAL_PROVISIONER, VOLUME_NODE_LABEL},
 };
 use futures_util::{StreamExt, stream};
-use node::volume_protocol::{NodeDirs, Request, handle::NodeDir};
 use reporting::{Context, Result, ensure, one_line};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use utils::text::printable;
+use volume_protocol::{NodeDirs, Request, handle::NodeDir};
 
 use super::manifest::SavedVolume;
 use crate::node_client::NodeClient;

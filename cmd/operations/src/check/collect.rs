@@ -48,7 +48,7 @@ const CONFIG_FILES: [&str; 4] = [DEFAULT_CONFIG, ENVIRONMENT_FILE, "/etc/minik8s
 pub async fn collect_facts(data_dir: &Path, selected: Option<Result<AdminClient>>) -> Facts {
     let has_server = data_dir.join("tls/ca.key").exists();
     // Outside its namespaces, the address of an isolated node may be that of another machine.
-    let is_reachable = isolated_cluster(data_dir).is_none() || node::host::isolation::is_isolated();
+    let is_reachable = isolated_cluster(data_dir).is_none() || host::isolation::is_isolated();
     let node = match is_reachable && data_dir.join("agent/identity.json").exists() {
         true => Some(node(data_dir).await),
         false => None,

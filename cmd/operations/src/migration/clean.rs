@@ -10,8 +10,8 @@ use api::{
         TRUST_VERSION_ANNOTATION, USED_ON_ANNOTATION,
     },
 };
+use ingress_config::hosts::JOURNAL_ANNOTATION;
 use serde_json::{Map, Value, json};
-use shared::ingress::hosts::JOURNAL_ANNOTATION;
 
 use super::object::{ObjectId, RBAC, remove};
 

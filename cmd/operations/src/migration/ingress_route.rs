@@ -235,7 +235,7 @@ fn ingress_spec(route: &Value, tls: &Value, namespace: &str) -> Result<Value, St
         };
         json!({"host": host, "http": {"paths": [{"path": text, "pathType": path_type, "backend": backend}]}})
     });
-    let mut spec = json!({"ingressClassName": shared::ingress::acme::class_name(), "rules": Vec::from_iter(rules)});
+    let mut spec = json!({"ingressClassName": ingress_config::acme::class_name(), "rules": Vec::from_iter(rules)});
     if let Some(secret) = non_empty_str(tls, "secretName") {
         let hosts = BTreeSet::from_iter(matches.iter().flat_map(|it| &it.host));
         spec["tls"] = json!([{"hosts": hosts, "secretName": secret}]);

@@ -25,13 +25,11 @@ pub(crate) mod workloads;
 use std::{collections::BTreeSet, io, path::PathBuf, sync::Arc, time::Instant};
 
 use api::meta;
-use node::{
-    files::{Visitor, walk::read_tree},
-    volume_protocol::{Request, Summary},
-};
+use files::{Visitor, walk::read_tree};
 use reporting::{Context, Reporter, Result, bail};
 use serde_json::{Value, json};
 use utils::text::size;
+use volume_protocol::{Request, Summary};
 
 pub use self::reader_pod::DEFAULT_IMAGE;
 use self::{

@@ -6,10 +6,10 @@ use std::{
     path::Path,
 };
 
+use host::paths::Paths;
 use jiff::Timestamp;
 use machine::{data_dir::is_dev_cluster, dev::workers};
 use node::{
-    paths::Paths,
     uninstall::Retained,
     volumes::{
         local::VolumeDirectory,

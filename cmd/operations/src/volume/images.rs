@@ -9,7 +9,7 @@ use api::{
     json::{items, str_field},
     meta, pod,
 };
-use node::image::qualified_name;
+use image::qualified_name;
 use reporting::{Reporter, Result, VolumeStep, bail, one_line};
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};

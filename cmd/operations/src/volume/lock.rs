@@ -13,11 +13,11 @@ use api::{
     meta,
     volume_move::{MoveRecord, Phase},
 };
-use node::volume_protocol::moves::Holder;
 use reporting::{Cause, Error, Reporter, Result, VolumeStep, ensure};
 use reqwest::StatusCode;
 use serde_json::Value;
 use tokio::time::sleep;
+use volume_protocol::moves::Holder;
 
 use super::{
     plan::{hold_patch, record_patch, switch_patch},

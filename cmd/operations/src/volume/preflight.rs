@@ -7,7 +7,7 @@ use api::{
     meta,
     volume_move::{MoveRecord, Phase},
 };
-use node::host::disk_health::DISK_FAILED;
+use host::disk_health::DISK_FAILED;
 use reporting::{Context, Result, bail, ensure, one_line};
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};

@@ -6,17 +6,15 @@ use std::{
 };
 
 use admin_client::AdminClient;
-pub use node::files::pass::Pass;
-use node::volume_protocol::{
-    self,
-    Frame,
-    Volume,
-    moves::{MAX_INDEX_BYTES, Message, Move, Reply, Request, SourceStep, TargetStep},
-    pipe,
-};
+pub use files::pass::Pass;
 use reporting::{Cause, Context, Error, Progress, Reporter, Result, ensure};
 use reqwest::Body;
 use utils::text::{printable, size};
+use volume_protocol::{
+    Frame, Volume,
+    moves::{MAX_INDEX_BYTES, Message, Move, Reply, Request, SourceStep, TargetStep},
+    pipe,
+};
 
 use super::lock::Lock;
 use crate::node_client::NodeClient;

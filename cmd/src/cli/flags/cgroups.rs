@@ -1,7 +1,7 @@
 //! Flags for the cgroups of pods.
 
 use clap::Args;
-use node::runtime::{CgroupSettings, SwapBehavior};
+use runtime::{CgroupSettings, SwapBehavior};
 
 /// The kernel rejects a larger limit.
 const MAX_PIDS: i64 = 1 << 22;

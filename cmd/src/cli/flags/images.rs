@@ -4,11 +4,8 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::{Result, ensure};
 use clap::{Args, value_parser};
-use node::{
-    ImageSettings,
-    image::{CacheSettings, CredentialProviders},
-    image_gc::Policy,
-};
+use image::{CacheSettings, CredentialProviders};
+use node::{ImageSettings, image_gc::Policy};
 
 use super::values::{bytes, duration};
 

@@ -3,7 +3,8 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
-use node::{history, runtime::LogRotation};
+use node::history;
+use runtime::LogRotation;
 
 use super::values::{bytes, duration};
 

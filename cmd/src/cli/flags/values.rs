@@ -7,7 +7,7 @@ use std::{
 
 use api::{meta::quantity::Quantity, validation::names};
 use netdata::Dual;
-use node::runtime::{Handlers, sysctl::AllowedSysctls};
+use runtime::{Handlers, sysctl::AllowedSysctls};
 
 /// Where and how the etcd API is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -242,7 +242,7 @@ impl Cluster<'_> {
         let HostMount { host_path, node_path, is_read_only } = paths;
         let mode = if *is_read_only { "ro" } else { "rw" };
         let text = format!("{}:{}:{mode}", host_path.display(), node_path.display());
-        if node::paths::is_node_dir(node_path) {
+        if host::paths::is_node_dir(node_path) {
             self.note(
                 field,
                 "ignored: /var/lib/kubelet and /var/log belong to the node; pull credentials go into --registries",

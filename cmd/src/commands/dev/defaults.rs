@@ -20,7 +20,7 @@ pub async fn apply(flags: &mut Dev, name: &str) -> Result<PendingAllocation> {
     let allocation = match instance::read(&file)? {
         Some(allocation) => allocation,
         // Nothing conflicts in a network namespace of its own, and the host's port is chosen at each start.
-        None if node::host::isolation::is_isolated() => allocation_of(flags),
+        None if host::isolation::is_isolated() => allocation_of(flags),
         None => instance::allocate(&flags.data.data_dir).await?,
     };
     if is_default("bind") {

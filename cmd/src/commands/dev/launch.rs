@@ -5,9 +5,7 @@ use dev_cluster::{
     detach::Parent,
     isolation::{self, Isolation},
 };
-use machine::{
-    dev::{process, state::State},
-};
+use machine::dev::{process, state::State};
 use reporting::one_line;
 use utils::user::is_rootless;
 
@@ -43,7 +41,7 @@ impl Launch {
 }
 
 fn isolate(flags: &Dev) -> Result<Option<Isolation>> {
-    ensure!(!node::host::isolation::is_isolated(), "cannot start a cluster inside `minik8s dev exec`: exit that first");
+    ensure!(!host::isolation::is_isolated(), "cannot start a cluster inside `minik8s dev exec`: exit that first");
     let data_dir = flags.start_dir()?;
     let is_isolated =
         is_rootless() || flags.from.is_some() || State::load(&data_dir)?.is_some_and(|state| state.is_isolated);

@@ -2,7 +2,7 @@
 
 use admin_client::AdminClient;
 use anyhow::Result;
-use node::image::{ClusterImport, IMPORTS_CONFIG_MAP};
+use image::{ClusterImport, IMPORTS_CONFIG_MAP};
 use reqwest::{Method, header::CONTENT_TYPE};
 use serde_json::{Map, Value, json};
 

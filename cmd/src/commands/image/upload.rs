@@ -9,7 +9,7 @@ use std::{
 
 use admin_client::{AdminClient, Request, Transport};
 use futures_util::stream;
-use node::image::ClusterImport;
+use image::ClusterImport;
 use reporting::{Progress, one_line};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;

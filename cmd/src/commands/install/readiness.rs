@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 use admin_client::{AdminClient, KubeContext};
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::select_ok;
+use host::paths::Paths;
 use jiff::Timestamp;
 use machine::install::{
     record::Role,
     service::{Start, State},
 };
-use node::{paths::Paths, registration::bootstrap};
+use node::registration::bootstrap;
 use reporting::one_line;
 use reqwest::Method;
 use serde_json::Value;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use api::{net::ingress_class, well_known::DEFAULT_CERTIFICATE_ANNOTATION};
 use client::{Client, Patch, RequestContent};
+use ingress_config::DISABLED_ANNOTATION;
 use reqwest::Method;
 use serde_json::{Value, json};
-use shared::ingress::DISABLED_ANNOTATION;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 

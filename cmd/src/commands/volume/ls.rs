@@ -1,8 +1,9 @@
 //! `minik8s volume ls`: the local volumes of a node, read from its disk.
 
 use anyhow::{Context, Result, ensure};
+use host::paths::Paths;
 use machine::volumes::list;
-use node::{paths::Paths, volumes::trash};
+use node::volumes::trash;
 use serde_json::json;
 
 use crate::cli::{

@@ -1,8 +1,8 @@
 use std::{cell::Cell, collections::BTreeMap};
 
 use api::net::gateway::{CONTROLLER, Objects};
+use ingress_config::hosts::{CATCH_ALL_ANNOTATION, RecordReader, SHARED_HOSTS_ANNOTATION};
 use serde_json::from_value;
-use shared::ingress::hosts::{CATCH_ALL_ANNOTATION, RecordReader, SHARED_HOSTS_ANNOTATION};
 
 use super::*;
 use crate::{framework::plan::Action, testing::at};

@@ -202,7 +202,7 @@ fn run_node_planning(pod: &Pod) {
             devices: Default::default(),
             log_path: PathBuf::new(),
             node_memory_bytes: 1 << 30,
-            paths: node::paths::Paths::new(Path::new("/data")),
+            paths: host::paths::Paths::new(Path::new("/data")),
         };
         let _ = (spec::container(pod, container, inputs), spec::stop_signal(container, None));
     }

@@ -1,7 +1,6 @@
 //! Cross-field validation checks, which `data/rules.txt` refers to as `check:NAME`.
 
 use api::{
-    cel,
     json::{entries, items, non_empty_str, str_field},
     meta::quantity::Quantity,
     validation::{

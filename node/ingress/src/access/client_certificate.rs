@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{HeaderMap, HeaderValue};
+use ingress_config::{ClientAuth, VerifyClient};
 use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use regex::Regex;
@@ -20,7 +21,6 @@ use rustls::{
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
-use shared::ingress::{ClientAuth, VerifyClient};
 use x509_parser::{
     certificate::X509Certificate,
     objects::{oid_registry, oid2abbrev},

@@ -8,8 +8,8 @@ use std::{
 };
 
 use client::Key;
+use ingress_config::RateLimits;
 use parking_lot::Mutex;
-use shared::ingress::RateLimits;
 
 use crate::error::ProxyError;
 
@@ -104,7 +104,7 @@ impl Usage {
 
 #[cfg(test)]
 mod tests {
-    use shared::ingress::TokenBucket;
+    use ingress_config::TokenBucket;
 
     use super::*;
 

@@ -7,10 +7,10 @@ use std::{
 };
 
 use client::{Client, Key};
+use ingress_config::{BasicAuth, ClientAuth, UsersFormat};
 use k8s_openapi::{ByteString, api::core::v1::Secret};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use shared::ingress::{BasicAuth, ClientAuth, UsersFormat};
 use tokio::sync::Semaphore;
 use utils::with_causes;
 

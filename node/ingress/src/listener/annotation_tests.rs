@@ -7,21 +7,19 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use client::{Client, Transport, transport};
 use http_body_util::{BodyExt, Full};
+use ingress_config::hosts::OWNERS_ANNOTATION;
 use rcgen::{CertificateParams, CertifiedIssuer, DnType, KeyPair};
 use rustls::{
     pki_types::PrivatePkcs8KeyDer,
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use serde_json::{Value, from_value, json};
-use shared::{
-    ingress::hosts::OWNERS_ANNOTATION,
-    views::{endpoint_slice::EndpointSlice, service::Service},
-};
+use shared::views::{endpoint_slice::EndpointSlice, service::Service};
 use tokio::io::AsyncWriteExt;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use api::net::ingress_class::{NGINX_DEFAULTS, NGINX_DEFAULTS_ANNOTATION};
-use shared::ingress::{Environment, Middlewares};
+use ingress_config::{Environment, Middlewares};
 
 use super::{ports::PortListeners, *};
 use crate::{

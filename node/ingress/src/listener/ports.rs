@@ -10,8 +10,8 @@ use std::{
     sync::Arc,
 };
 
-use futures_util::FutureExt;
 use api::net::ip_family::Dual;
+use futures_util::FutureExt;
 use nix::sys::socket::{Backlog, SockType, getsockopt, listen, sockopt};
 use tokio::{
     net::{TcpListener, UdpSocket},

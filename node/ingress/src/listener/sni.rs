@@ -9,6 +9,7 @@ use std::{
 };
 
 use client::Client;
+use ingress_config::acme::DISABLED_MESSAGE;
 use k8s_openapi::{ByteString, api::core::v1::Secret};
 use parking_lot::RwLock;
 use rustls::{
@@ -18,7 +19,6 @@ use rustls::{
     sign::CertifiedKey,
 };
 use serde::{Deserialize, Serialize};
-use shared::ingress::acme::DISABLED_MESSAGE;
 use utils::with_causes;
 use x509_parser::extensions::GeneralName;
 

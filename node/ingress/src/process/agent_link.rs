@@ -20,12 +20,12 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use shared::avoided_nodes::AvoidedNodes;
 use tokio::{
     sync::watch,
     task::JoinHandle,
     time::{sleep, timeout},
 };
-use shared::avoided_nodes::AvoidedNodes;
 
 use super::{COMPONENT, control::into_async};
 use crate::STALL_TIMEOUT;

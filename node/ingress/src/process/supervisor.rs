@@ -10,8 +10,9 @@ use std::{
 
 use client::{Client, Heartbeat};
 use futures_util::future::BoxFuture;
+use ingress_config::is_served;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use shared::{avoided_nodes::AvoidedNodes, ingress::is_served, views::service::Service};
+use shared::{avoided_nodes::AvoidedNodes, views::service::Service};
 use tokio::{process::Command, sync::watch, time::sleep};
 use utils::{Backoff, isolation};
 

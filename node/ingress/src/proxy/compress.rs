@@ -15,7 +15,7 @@ use flate2::write::GzEncoder;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame};
-use shared::ingress::compress::{Compress, Encoding};
+use ingress_config::compress::{Compress, Encoding};
 use tokio::time::timeout;
 
 use crate::{

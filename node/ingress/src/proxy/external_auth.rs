@@ -1,7 +1,7 @@
 //! External authentication (`auth-url`): builds the subrequest and interprets its response. Pure.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, header, request::Parts, uri::Authority};
-use shared::ingress::{Auth, SIGNIN_VARIABLES};
+use ingress_config::{Auth, SIGNIN_VARIABLES};
 
 use super::headers::{is_set_by_proxy, is_spelling_of, remove, remove_spellings};
 use crate::routing::{filters::RequestContext, table::normalize_host};
@@ -120,7 +120,7 @@ fn signin_url(template: &str, context: &RequestContext<'_>) -> String {
 #[cfg(test)]
 mod tests {
     use http::{Method, uri::PathAndQuery};
-    use shared::ingress::{AuthServer, AuthUrl};
+    use ingress_config::{AuthServer, AuthUrl};
 
     use super::*;
     use crate::routing::table::Path;

@@ -7,8 +7,8 @@ use api::{
     net::gateway::{GatewayGraph, Objects, listeners},
 };
 use client::object;
+use ingress_config::acme::{self, CHALLENGE_PATH, CHALLENGE_PORT, Challenges, REQUEST_ANNOTATION};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use shared::ingress::acme::{self, CHALLENGE_PATH, CHALLENGE_PORT, Challenges, REQUEST_ANNOTATION};
 
 use crate::routing::table::{NamespacedName, RouteTable, normalize_host};
 

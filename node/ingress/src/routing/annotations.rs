@@ -1,8 +1,8 @@
 //! Translates ingress-nginx annotations into Gateway API filters. Pure.
 
 use http::uri::PathAndQuery;
+use ingress_config::{Annotations, Redirect};
 use serde_json::{Value, json};
-use shared::ingress::{Annotations, Redirect};
 
 use crate::routing::filters::Filters;
 

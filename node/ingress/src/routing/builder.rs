@@ -14,8 +14,8 @@ use std::{
 
 use api::net::gateway::{GatewayGraph, Objects};
 use client::object;
+use ingress_config::{Environment, has_same_routes, hosts::HostOwners};
 use k8s_openapi::api::networking::v1::Ingress;
-use shared::ingress::{Environment, has_same_routes, hosts::HostOwners};
 
 use self::host_index::HostIndex;
 use super::{

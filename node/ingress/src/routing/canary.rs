@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use http::HeaderMap;
+use ingress_config::{Canary, Cookie};
 use regex::Regex;
-use shared::ingress::{Canary, Cookie};
 
 use super::{
     sticky_cookie::{cookie_value, parse_cookie},

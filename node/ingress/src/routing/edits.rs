@@ -9,12 +9,12 @@ use std::{iter, mem, net::IpAddr, ptr, sync::Arc};
 use api::validation::regex::Budget;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Uri, header, request::Parts};
-use percent_encoding::percent_encode;
-use regex::Regex;
-use shared::ingress::{
+use ingress_config::{
     compress::Compress,
     edits::{Block, Edits, PatternId, RewriteFlag, Step, Template},
 };
+use percent_encoding::percent_encode;
+use regex::Regex;
 
 pub use self::variables::{HeaderChanges, Variables};
 use crate::{

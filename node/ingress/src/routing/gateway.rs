@@ -17,12 +17,12 @@ use api::{
     },
 };
 use client::Key;
+use ingress_config::{BackendProtocol, conflicts_with_ingresses, hosts::HostOwners, is_ingress_port};
 use k8s_openapi::api::core::v1::ObjectReference;
 use regex::Regex;
 use serde_json::Value;
 use shared::{
     gateway::reference,
-    ingress::{BackendProtocol, conflicts_with_ingresses, hosts::HostOwners, is_ingress_port},
     views::service::{self, Service, ServiceKind},
 };
 
@@ -524,7 +524,7 @@ mod tests {
     fn route_redirects_to_a_listener_with_an_acme_certificate() {
         let (mut objects, mut table) = (objects(), RouteTable::default());
         for gateway in objects.get_mut("gateways").expect("gateways").values_mut() {
-            meta::set_annotation(Arc::make_mut(gateway), shared::ingress::acme::REQUEST_ANNOTATION, "true");
+            meta::set_annotation(Arc::make_mut(gateway), ingress_config::acme::REQUEST_ANNOTATION, "true");
         }
         let plain = json!({"metadata": {"name": "plain", "namespace": "n"}, "spec": {
             "parentRefs": [{"name": "first", "sectionName": "web"}],

@@ -16,8 +16,7 @@ use std::{
 use api::net::{gateway::Protocol, ingress_class::stands_for_nginx};
 use client::{Key, object};
 use http::StatusCode;
-use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressClass, IngressTLS};
-use shared::ingress::{
+use ingress_config::{
     Annotations, AuthServer, BackendProtocol, ClassDefaults, Cookie, Environment, HostPaths, HostRule, VerifyClient,
     WildcardFallbacks, acme, class_name, default_certificate,
     edits::{Block, Step, Template},
@@ -25,6 +24,7 @@ use shared::ingress::{
     hosts::{HostOwners, www_counterpart},
     is_served, names_middlewares,
 };
+use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressClass, IngressTLS};
 
 use self::{
     hosts::{Host, Served},

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use api::net::gateway::Objects;
 use client::object;
+use ingress_config::hosts::{holds_record, is_record_update};
 use k8s_openapi::api::{
     core::v1::Namespace,
     networking::v1::{Ingress, IngressClass},
 };
-use shared::ingress::hosts::{holds_record, is_record_update};
 
 use super::gateway::GatewayServices;
 
@@ -57,8 +57,8 @@ fn are_same<'a, T: 'a>(old: impl IntoIterator<Item = &'a Arc<T>>, new: impl Into
 
 #[cfg(test)]
 mod tests {
+    use ingress_config::hosts::{COPY_NAMESPACE, JOURNAL_NAMESPACE};
     use serde_json::{from_value, json};
-    use shared::ingress::hosts::{COPY_NAMESPACE, JOURNAL_NAMESPACE};
 
     use super::*;
 

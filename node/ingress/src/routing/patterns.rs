@@ -7,8 +7,8 @@ use std::{
 };
 
 use api::validation::regex::Budget;
+use ingress_config::MAX_NAMESPACE_PATTERN_BYTES;
 use regex::Regex;
-use shared::ingress::MAX_NAMESPACE_PATTERN_BYTES;
 
 /// Ten bytes of text can compile to a megabyte, so a larger pattern counts several times.
 const USUAL_PATTERN_BYTES: usize = 32 << 10;

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use http::{HeaderMap, HeaderValue, header};
-use shared::ingress::Cookie;
+use ingress_config::Cookie;
 
 use crate::routing::table::spread;
 

@@ -20,8 +20,8 @@ use std::{
 use api::net::gateway::Protocol;
 use client::Key;
 use http::request::Parts;
+use ingress_config::{WildcardFallbacks, hosts::HostOwners, is_ingress_port};
 use k8s_openapi::{api::core::v1::ObjectReference, apimachinery::pkg::apis::meta::v1::Time};
-use shared::ingress::{WildcardFallbacks, hosts::HostOwners, is_ingress_port};
 
 pub use self::{
     inbound::Inbound,

@@ -2,8 +2,8 @@
 
 use api::net::gateway::{CONTROLLER, Objects, Protocol};
 use http::Request;
+use ingress_config::hosts::{CATCH_ALL_ANNOTATION, OWNERS_ANNOTATION, SHARED_HOSTS_ANNOTATION};
 use serde_json::{Value, from_value, json};
-use shared::ingress::hosts::{CATCH_ALL_ANNOTATION, OWNERS_ANNOTATION, SHARED_HOSTS_ANNOTATION};
 
 use super::{table::Route, *};
 

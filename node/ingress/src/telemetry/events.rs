@@ -7,11 +7,11 @@ use std::{
 };
 
 use client::{events::EventNote, object};
+use ingress_config::{Annotations, Environment, LIMIT_REASON, hosts::CONFLICT_REASON};
 use k8s_openapi::api::{
     core::v1::{Node, ObjectReference},
     networking::v1::Ingress,
 };
-use shared::ingress::{Annotations, Environment, LIMIT_REASON, hosts::CONFLICT_REASON};
 
 use crate::{
     access::secrets::SecretRef,

@@ -4,9 +4,9 @@
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use client::{Client, Patch, object};
+use ingress_config::{ADDRESSES_TAKEN_ANNOTATION, PORTS_TAKEN_ANNOTATION};
 use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
-use shared::ingress::{ADDRESSES_TAKEN_ANNOTATION, PORTS_TAKEN_ANNOTATION};
 use tokio::time::timeout;
 
 /// Route updates wait for the write.

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use http::Version;
 use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
-use shared::ingress::Limits;
+use ingress_config::Limits;
 use tokio::{
     runtime::Handle,
     sync::watch,

@@ -19,9 +19,10 @@ use std::{
 };
 
 use client::{Cache, Client, Key};
+use ingress_config::{BackendProtocol, has_access_restriction};
 use parking_lot::RwLock;
-use shared::{avoided_nodes::AvoidedNodes, 
-    ingress::{BackendProtocol, has_access_restriction},
+use shared::{
+    avoided_nodes::AvoidedNodes,
     views::{
         endpoint_slice::{Endpoint, EndpointSlice, EndpointState},
         service::{self, Service, ServiceKind},

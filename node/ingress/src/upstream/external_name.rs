@@ -122,8 +122,8 @@ mod tests {
         rr::{RData, Record, rdata::A},
     };
     use k8s_openapi::api::core::v1::Node;
-    use shared::node_addresses::ANNOTATION;
     use serde_json::{from_value, json};
+    use shared::node_addresses::ANNOTATION;
     use tokio::net::UdpSocket;
 
     use super::*;
@@ -189,7 +189,7 @@ mod tests {
     async fn class_port_of_another_node_is_allowed_only_if_a_pod_has_it() {
         let client = Client::new(Unreachable);
         let host_ports = "TCP/8099 * n 10.244.1.2:80,TCP/8098 * n,TCP/80 * n 10.244.1.2:80";
-        let annotations = json!({ANNOTATION: "192.0.2.2/24", shared::ingress::host_ports::ANNOTATION: host_ports});
+        let annotations = json!({ANNOTATION: "192.0.2.2/24", ingress_config::host_ports::ANNOTATION: host_ports});
         let node = json!({"metadata": {"name": "b", "annotations": annotations}});
         client.cache::<Node>().preload(vec![from_value(node).expect("a Node")]);
         let nodes = Nodes::new(&client, "a", vec![[192, 0, 2, 1].into()]);

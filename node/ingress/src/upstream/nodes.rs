@@ -10,16 +10,11 @@ use std::{
 
 use api::pod::is_terminal;
 use client::{Cache, Client, ListParams, Patch, object};
+use ingress_config::host_ports::{self as published, HostPort};
 use k8s_openapi::api::core::v1::{ContainerPort, Node, Pod};
 use parking_lot::RwLock;
 use serde_json::json;
-use shared::{
-    agent_ports::program_ports,
-    host_ports,
-    ingress::host_ports::{self as published, HostPort},
-    node_addresses, pod_network,
-    port_grant::Port,
-};
+use shared::{agent_ports::program_ports, host_ports, node_addresses, pod_network, port_grant::Port};
 use tokio::time::sleep;
 use utils::Backoff;
 

@@ -3,11 +3,11 @@
 use std::{io, net::SocketAddr, os::fd::AsFd};
 
 use api::net::ip_family::Family;
-use shared::pod_network::SOCKET_PRIORITY;
 use nix::{
     errno::Errno,
     sys::socket::{setsockopt, sockopt},
 };
+use shared::pod_network::SOCKET_PRIORITY;
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 
 pub async fn connect_tcp(to: SocketAddr) -> io::Result<TcpStream> {

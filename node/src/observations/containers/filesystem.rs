@@ -18,6 +18,7 @@ use std::{
 };
 
 use api::cluster_api::observations::{FileInfo, MountObservations};
+use image::opaque_attribute;
 use nix::{
     errno::Errno,
     fcntl::{OFlag, OpenHow, ResolveFlag, open, openat2, readlinkat},
@@ -26,12 +27,9 @@ use nix::{
         statvfs::{FsFlags, fstatvfs},
     },
 };
+use runtime::{KERNEL_MOUNTS, resolve_symlinks};
 
 use super::{MAX_ITEMS, bounded};
-use crate::{
-    image::opaque_attribute,
-    runtime::{KERNEL_MOUNTS, resolve_symlinks},
-};
 
 /// Bounds the listing of one directory in one layer.
 const MAX_LISTED_NAMES: usize = 1024;

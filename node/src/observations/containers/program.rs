@@ -3,16 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use api::cluster_api::observations::Program;
+use image::ImageConfig;
 use k8s_openapi::api::core::v1::Container;
+use runtime::{ContainerSpec, protocol::DEFAULT_PATH};
 
 use super::{
     bounded,
     filesystem::{Entry, Filesystem, Unknown},
-};
-use crate::{
-    image::ImageConfig,
-    protocol::DEFAULT_PATH,
-    runtime::{self, ContainerSpec},
 };
 
 /// Linkers put the program headers and the loader's path at the start of a binary.

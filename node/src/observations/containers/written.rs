@@ -7,9 +7,9 @@ use std::{
 };
 
 use api::cluster_api::observations::WrittenDirectory;
+use runtime::WritableTree;
 
 use super::{bounded, filesystem::Entry};
-use crate::runtime::WritableTree;
 
 /// The search is breadth first, so a large tree still shows where it is.
 const MAX_VISITED: usize = 2000;

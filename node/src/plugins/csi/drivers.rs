@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use client::Client;
+use host::{paths::KubeletDirs, util::keyed_mutex::KeyedMutex};
 use k8s_openapi::api::{core::v1::Node, storage::v1::CSIDriver};
 use parking_lot::Mutex;
 use prost::Message;
@@ -14,16 +15,12 @@ use super::{
     csi_node::{self, NodeInfos},
     records::Records,
 };
-use crate::{
-    paths::KubeletDirs,
-    plugins::{
-        grpc::{self, GrpcClient},
-        messages::csi::{
-            NodeGetCapabilitiesRequest, NodeGetCapabilitiesResponse, NodeGetInfoRequest, NodeGetInfoResponse,
-            node_service_capability::{self, rpc::Type as NodeCapability},
-        },
+use crate::plugins::{
+    grpc::{self, GrpcClient},
+    messages::csi::{
+        NodeGetCapabilitiesRequest, NodeGetCapabilitiesResponse, NodeGetInfoRequest, NodeGetInfoResponse,
+        node_service_capability::{self, rpc::Type as NodeCapability},
     },
-    util::keyed_mutex::KeyedMutex,
 };
 
 /// The kubelet's limit; long enough for a driver to format a disk.

@@ -8,6 +8,11 @@ use std::{
 };
 
 use client::{Client, object};
+use host::{
+    mounts,
+    paths::PODS_DIR,
+    util::{blocking::in_place, fs_tree},
+};
 use k8s_openapi::api::{
     core::v1::Pod,
     storage::v1::{CSIDriver, CSIDriverSpec},
@@ -25,15 +30,12 @@ use super::{
     volume::CsiVolume,
 };
 use crate::{
-    host::mounts,
-    paths::PODS_DIR,
     plugins::messages::csi::{
         NodeExpandVolumeRequest, NodePublishVolumeRequest, NodeStageVolumeRequest, VolumeCapability,
         node_service_capability::rpc::Type as NodeCapability,
         volume_capability::{AccessType, BlockVolume},
     },
     podenv::env::Sources,
-    util::{blocking::in_place, fs_tree},
     volumes::{VolumeError, fs_group, kubelet_layout::read_only, used_volumes},
 };
 

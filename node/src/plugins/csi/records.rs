@@ -6,6 +6,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use host::{
+    mounts,
+    paths::{KubeletDirs, PODS_DIR},
+    util::{
+        blocking::in_place,
+        fs_tree::{self, children},
+    },
+};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use shared::storage::unique_volume_name;
@@ -13,15 +21,7 @@ use tokio::sync::watch;
 use utils::AtomicFile;
 
 use super::volumes_dir;
-use crate::{
-    host::mounts,
-    paths::{KubeletDirs, PODS_DIR},
-    util::{
-        blocking::in_place,
-        fs_tree::{self, children},
-    },
-    volumes::kubelet_layout,
-};
+use crate::volumes::kubelet_layout;
 
 pub const RECORD_FILE: &str = "vol_data.json";
 

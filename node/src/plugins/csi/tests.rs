@@ -17,6 +17,7 @@ use axum::{
 };
 use bytes::Bytes;
 use client::Client;
+use host::{mounts, paths::Paths, util::fs_tree::children};
 use nix::mount::{MsFlags, mount};
 use parking_lot::Mutex;
 use prost::Message;
@@ -25,8 +26,6 @@ use tokio::sync::watch;
 
 use super::*;
 use crate::{
-    host::mounts,
-    paths::Paths,
     plugins::{
         grpc::testing::{FaultyServer, seeds},
         messages::csi::{
@@ -35,7 +34,6 @@ use crate::{
         },
     },
     podenv::env::{BoundClaim, Sources},
-    util::fs_tree::children,
     volumes::VolumeError,
 };
 

@@ -2,6 +2,7 @@
 
 use std::{fs, path::Path};
 
+use host::{mounts, paths::PODS_DIR, util::blocking::in_place};
 use prost::Message;
 use tonic::Code;
 
@@ -10,10 +11,7 @@ use super::{
     records::{MountState, PodVolume, VolumeRecord},
 };
 use crate::{
-    host::mounts,
-    paths::PODS_DIR,
     plugins::messages::csi::{NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest},
-    util::blocking::in_place,
     volumes::kubelet_layout::read_only,
 };
 

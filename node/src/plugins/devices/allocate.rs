@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::pod::is_sidecar;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
+use runtime::Edits;
 use serde::{Deserialize, Serialize};
-
-use crate::runtime::Edits;
 
 /// A container's allocation of one resource.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -7,13 +7,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use host::util::blocking::in_place;
 use serde::{Serialize, de::DeserializeOwned};
 use utils::with_causes;
 
-use crate::{
-    Error,
-    state_files, util::{blocking::in_place},
-};
+use crate::{Error, state_files};
 
 pub fn read<T: DeserializeOwned + Default>(dir: &Path, name: &str) -> Result<T, String> {
     let Some(text) = state_files::read(dir, name).map_err(|error| with_causes(&error))? else {

@@ -18,6 +18,7 @@ use std::{
 };
 
 use client::{Client, object};
+use host::{paths::Paths, util::keyed_mutex::KeyedMutex};
 use k8s_openapi::api::{
     core::v1::{
         Container, ContainerExtendedResourceRequest, Pod, PodResourceClaim, PodResourceClaimStatus,
@@ -35,13 +36,9 @@ pub use self::{
     monitor::monitor,
 };
 use super::checkpoint;
-use crate::{
-    paths::Paths,
-    plugins::messages::dra::{
-        self as messages, NodePrepareResourcesRequest, NodePrepareResourcesResponse, NodeUnprepareResourcesRequest,
-        NodeUnprepareResourcesResponse,
-    },
-    util::keyed_mutex::KeyedMutex,
+use crate::plugins::messages::dra::{
+    self as messages, NodePrepareResourcesRequest, NodePrepareResourcesResponse, NodeUnprepareResourcesRequest,
+    NodeUnprepareResourcesResponse,
 };
 
 /// The checkpoint of prepared claims in a pod's directory.

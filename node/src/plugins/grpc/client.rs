@@ -7,7 +7,9 @@ use std::{
     task::{Context, Poll},
 };
 
+use crate::plugins::socket_path::ShortPath;
 use futures_util::future::BoxFuture;
+use host::util::blocking::in_place;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::BodyExt;
 use hyper::client::conn::http2::{SendRequest, handshake};
@@ -23,7 +25,6 @@ use tonic::{Code, Status, Streaming, body::Body, client::Grpc};
 use tonic_prost::ProstCodec;
 
 use super::{Error, failed};
-use crate::util::{blocking::in_place, socket_path::ShortPath};
 
 /// The size limit for messages from local plugins.
 const MAX_MESSAGE_BYTES: usize = 4 << 20;

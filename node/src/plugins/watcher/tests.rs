@@ -6,15 +6,13 @@ use axum::{
     routing::{any, get},
 };
 use futures_util::stream;
+use host::paths::Paths;
 use prost::Message;
 use serde_json::{Value, json};
 use tokio::{net::UnixListener, sync::watch, time::timeout};
 
 use super::*;
-use crate::{
-    paths::Paths,
-    plugins::{grpc::testing, messages::csi::NodeGetInfoResponse},
-};
+use crate::plugins::{grpc::testing, messages::csi::NodeGetInfoResponse};
 
 /// A watcher that has found the drivers of the CSINode: `ready`, and `slow`, which does not accept connections yet.
 struct Fixture {

@@ -9,6 +9,7 @@ use std::{
 
 use api::metrics::{MetricType, MetricsPage, histogram::Histogram};
 use client::{Key, object};
+use host::util::pod_object::is_terminal;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -24,7 +25,6 @@ use crate::{
         ProbeKind,
         metrics::{self, LabeledProbe, ProbeMetrics},
     },
-    util::pod_object::is_terminal,
 };
 
 pub struct WorkerMetrics {

@@ -3,14 +3,14 @@
 //! Invariant: a container gets the image that it had, or one that it could use with `imagePullPolicy: IfNotPresent`.
 
 use client::object;
+use host::util::pod_object::container_statuses;
+use image::{Image, PullSecret, qualified_name};
 use k8s_openapi::api::core::v1::Pod;
 
 use super::ImageRequest;
 use crate::{
     context::Context,
-    image::{Image, PullSecret, qualified_name},
     pod::{checkpoint, state::Phase},
-    util::pod_object::container_statuses,
 };
 
 /// Returns the image that the container had, even if its tag has moved since.

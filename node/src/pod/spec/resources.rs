@@ -7,18 +7,15 @@ use api::{
     pod::is_sidecar,
     scheduling::pod_requests::{ContainerAmounts, pod_total},
 };
+use host::hugepages;
 use k8s_openapi::{
     api::core::v1::{Container, Pod, PodSpec, ResourceRequirements},
     apimachinery::pkg::api::resource::Quantity,
 };
+use runtime::{Qos, Resources};
 use shared::resources::{self, Resources as Amounts};
 
-use crate::{
-    eviction::is_critical,
-    host::hugepages,
-    podenv::ephemeral_containers,
-    runtime::{Qos, Resources},
-};
+use crate::{eviction::is_critical, podenv::ephemeral_containers};
 
 /// Microseconds of one CPU accounting period.
 const CPU_PERIOD_MICROS: u64 = 100_000;
@@ -194,10 +191,11 @@ fn pod_memory_share(spec: &PodSpec) -> i64 {
 
 #[cfg(test)]
 mod tests {
+    use host::shutdown::CRITICAL_PRIORITY;
     use serde_json::json;
 
     use super::*;
-    use crate::{host::shutdown::CRITICAL_PRIORITY, pod::spec::tests::build_specs};
+    use crate::pod::spec::tests::build_specs;
 
     #[test]
     fn resources_become_cgroup_values() {
@@ -336,7 +334,7 @@ mod tests {
         ] {
             let pod: Pod = serde_json::from_value(json!({"spec": spec, "status": {"qosClass": qos}})).expect("a pod");
             // The init container if there is one: `containers` lists those last.
-            let last = pod.spec.iter().flat_map(crate::util::pod_object::containers).last().expect("a container");
+            let last = pod.spec.iter().flat_map(host::util::pod_object::containers).last().expect("a container");
             assert_eq!(oom_score(&pod, last, 1 << 30), expected, "{spec}");
         }
     }

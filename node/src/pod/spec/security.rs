@@ -1,14 +1,11 @@
 //! Merges a container's security context with the pod's. Pure.
 
 use client::object;
+use host::{paths::Paths, util::pod_object::containers};
 use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod, PodSecurityContext, PodSpec, SecurityContext};
+use runtime::{AppArmor, GroupsPolicy, Seccomp, Security, UserSpec};
 
-use crate::{
-    paths::Paths,
-    podenv::env::ConfigError,
-    runtime::{AppArmor, GroupsPolicy, Seccomp, Security, UserSpec},
-    util::pod_object::containers,
-};
+use crate::podenv::env::ConfigError;
 
 /// The container's name follows.
 const APPARMOR_ANNOTATION_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";

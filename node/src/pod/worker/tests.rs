@@ -9,10 +9,16 @@ use std::{
 
 use bytes::Bytes;
 use client::{Client, Transport, events::Recorder, transport::ResponseFuture};
+use host::{paths::Paths, shutdown::NodeShutdown};
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full};
+use image::{Access, Image, ImageConfig, ImageError, PullPolicy, PullSecret};
 use netdata::{Cidr, Dual};
 use parking_lot::Mutex;
+use runtime::{
+    AttachSpec, ContainerSpec, ContainerState, Error, ExecOutput, ExecSession, ExecSpec, ExitStatus, ImageMount,
+    Resources, RuntimeChange, RuntimeEvent, Sandbox, SandboxSpec,
+};
 use serde_json::{Value, json};
 use tokio::{sync::broadcast, task::JoinHandle, time::timeout};
 
@@ -21,9 +27,6 @@ use crate::{
     backend::{BackendFuture, ContainerLimits, ContainerRuntime, PodNetwork},
     context::Permits,
     events::Events,
-    host::shutdown::NodeShutdown,
-    image::{Access, Image, ImageConfig, ImageError, PullPolicy, PullSecret},
-    paths::Paths,
     plugins::devices::Devices,
     pod::{
         manager::{self, Manager},
@@ -31,10 +34,6 @@ use crate::{
     },
     podenv::etc_files::ClusterDns,
     registration::node_status::RegistrationState,
-    runtime::{
-        AttachSpec, ContainerSpec, ContainerState, Error, ExecOutput, ExecSession, ExecSpec, ExitStatus, ImageMount,
-        Resources, RuntimeChange, RuntimeEvent, Sandbox, SandboxSpec,
-    },
 };
 mod concurrency;
 mod csi_volumes;
@@ -125,7 +124,7 @@ impl FakeRuntime {
         let mut fake_state = self.fake_state.lock();
         let current = fake_state.containers.iter_mut().filter(|((n, _), _)| n == name).last();
         let ((_, attempt), state) = current.expect("a container");
-        *state = RunState::Exited(crate::runtime::Exit {
+        *state = RunState::Exited(runtime::Exit {
             code,
             signal: None,
             oom_killed: false,
@@ -182,12 +181,12 @@ impl ContainerRuntime for FakeRuntime {
         })
     }
 
-    fn unenforced_limit(&self, limits: &crate::runtime::Resources) -> Option<String> {
+    fn unenforced_limit(&self, limits: &runtime::Resources) -> Option<String> {
         let is_unenforced = self.fake_state.lock().lacks_memory_cgroup && limits.memory_limit.is_some();
         is_unenforced.then(|| "no memory cgroup".to_owned())
     }
 
-    fn pull_progress(&self, _: &str) -> Option<crate::image::Progress> {
+    fn pull_progress(&self, _: &str) -> Option<image::Progress> {
         None
     }
 

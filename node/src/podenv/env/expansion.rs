@@ -1,7 +1,7 @@
 //! `$(VAR)` expansion, bounded by what execve(2) accepts. Pure.
 
 use super::ConfigError;
-pub use crate::host::info::ExecLimits;
+pub use host::info::ExecLimits;
 
 /// Returns a string's cost towards [`ExecLimits::max_total_bytes`]: its bytes, its NUL and the pointer to it.
 pub fn exec_size(length: usize) -> usize {

@@ -1,5 +1,6 @@
 //! The node's certificates and key, and their lifetime.
 
+use crate::tls;
 use api::cluster_api::{NodeNetwork, Trust};
 use jiff::Timestamp;
 use rustls::{
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tls_verify::clients::ClientPolicy;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::{Error, util::tls};
+use crate::Error;
 
 /// A third of a year. Servers backdate certificates by years, which must not bring their renewal forward.
 const MAX_RENEW_BEFORE_SECONDS: i64 = 122 * 24 * 3600;

@@ -3,17 +3,14 @@
 use std::{collections::BTreeMap, net::IpAddr, path::PathBuf};
 
 use api::well_known::HOSTNAME_LABEL;
+use host::info::{meminfo, read};
 use k8s_openapi::{
     api::core::v1::{NodeSystemInfo, Taint},
     apimachinery::pkg::api::resource::Quantity,
 };
 use netdata::{Dual, podnet::cni::NetworkMode};
 
-use crate::{
-    host::info::{meminfo, read},
-    registration::labels,
-    server,
-};
+use crate::{registration::labels, server};
 
 /// Node properties that are fixed while the agent runs.
 #[derive(Clone, Debug)]

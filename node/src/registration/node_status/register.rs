@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use api::well_known::PREVIOUS_UID_ANNOTATION;
 use client::{Client, Patch};
+use host::paths::Paths;
 use k8s_openapi::{
     api::core::v1::{Node, NodeSpec, NodeStatus},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 
 use super::NodeProperties;
-use crate::{paths::Paths, registration::labels};
+use crate::registration::labels;
 
 /// For the doctor.
 const SECCOMP_DEFAULT_ANNOTATION: &str = "minik8s.io/seccomp-default";

@@ -3,9 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use client::{Cache, Client, Heartbeat, Patch};
+use host::{
+    disk_health::{Content, DiskFaults},
+    usage_history::UsageHistory,
+};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeAddress, NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeStatus};
 use parking_lot::Mutex;
+use runtime::Runtime;
 use tokio::{sync::watch, time::Instant};
 use utils::Backoff;
 
@@ -18,15 +23,10 @@ use super::{
 use crate::{
     events::Events,
     eviction::Pressure,
-    host::{
-        disk_health::{Content, DiskFaults},
-        usage_history::UsageHistory,
-    },
     network::NetworkState,
     plugins::{csi, devices::Devices},
     preflight,
     registration::node_events,
-    runtime::Runtime,
 };
 
 /// Status is sent again after so long even if nothing changed.

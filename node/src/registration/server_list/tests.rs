@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use crate::tls;
 use axum::{
     Router,
     body::Body,
@@ -34,10 +35,7 @@ use tokio::{
 use utils::with_causes;
 
 use super::*;
-use crate::{
-    registration::cert_rotation::tests::{Issuer, issuer},
-    util::tls,
-};
+use crate::registration::cert_rotation::tests::{Issuer, issuer};
 
 /// Failover takes a second; the rest is slack for a busy machine.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(4);

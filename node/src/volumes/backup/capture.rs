@@ -8,10 +8,18 @@ use std::{
 };
 
 use client::{Cache, Client, object};
+use files::pass::Pass;
+use host::{
+    disk_health::DiskFaults,
+    paths::{Paths, StorageDirs},
+    util::blocking,
+};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
+use runtime::Runtime;
 use shared::storage::claim_of;
 use tokio::sync::watch;
+use volume_protocol::{Limits, Summary, Volume, hooks, pipe, saved_files::SavedFiles};
 
 use super::{
     Error,
@@ -20,16 +28,7 @@ use super::{
     mirror::Mirror,
     pending_hooks::{PendingHook, PendingHooks},
 };
-use crate::{
-    eviction,
-    files::pass::Pass,
-    host::disk_health::DiskFaults,
-    paths::{Paths, StorageDirs},
-    runtime::Runtime,
-    util::blocking,
-    volume_protocol::{Limits, Summary, Volume, hooks, pipe, saved_files::SavedFiles},
-    volumes::transfer::target::Replicas,
-};
+use crate::{eviction, volumes::transfer::target::Replicas};
 
 /// The second pass copies what changed during the first, which may have taken long.
 const LIVE_PASSES: usize = 2;

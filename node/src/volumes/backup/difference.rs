@@ -5,7 +5,8 @@ use std::{
     path::Path,
 };
 
-use crate::{files::compare::Comparison, volume_protocol::read_entries};
+use files::compare::Comparison;
+use volume_protocol::read_entries;
 
 /// Returns the first difference between `dir` and a stream of entries. It then leaves the rest of the stream unread.
 pub fn find_difference(dir: &Path, input: &mut dyn Read) -> io::Result<Option<String>> {
@@ -29,11 +30,10 @@ pub fn find_difference(dir: &Path, input: &mut dyn Read) -> io::Result<Option<St
 mod tests {
     use std::fs;
 
+    use files::walk::read_tree;
+    use volume_protocol::{Frame, Summary, write_entry};
+
     use super::*;
-    use crate::{
-        files::walk::read_tree,
-        volume_protocol::{Frame, Summary, write_entry},
-    };
 
     #[test]
     fn short_stream_is_an_error_and_no_difference() {

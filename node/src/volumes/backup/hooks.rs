@@ -4,17 +4,15 @@ use std::time::{Duration, Instant};
 
 use client::object;
 use k8s_openapi::api::core::v1::Pod;
+use runtime::{ContainerId, RunState};
 use utils::with_causes;
+use volume_protocol::{
+    Limits,
+    hooks::{DEFAULT_TIMEOUT_SECONDS, Hook, Hooks, MAX_TOTAL_TIME, TIMEOUT},
+};
 
 use super::Error;
-use crate::{
-    backend::ContainerRuntime,
-    runtime::{ContainerId, RunState},
-    volume_protocol::{
-        Limits,
-        hooks::{DEFAULT_TIMEOUT_SECONDS, Hook, Hooks, MAX_TOTAL_TIME, TIMEOUT},
-    },
-};
+use crate::backend::ContainerRuntime;
 
 /// Runs the hooks of one capture, within its limits.
 pub(super) struct HookRunner<'a> {
@@ -62,10 +60,10 @@ impl<'a> HookRunner<'a> {
         let problem = match result {
             Ok(output) if output.status.code == 0 => return Ok(true),
             Ok(output) => format!("exited with {}", output.status.code),
-            Err(crate::runtime::Error::Timeout { .. }) if timeout < hooks.timeout => {
+            Err(runtime::Error::Timeout { .. }) if timeout < hooks.timeout => {
                 format!("was stopped, since {}", out_of_time())
             }
-            Err(crate::runtime::Error::Timeout { .. }) => format!("timed out: raise {TIMEOUT}"),
+            Err(runtime::Error::Timeout { .. }) => format!("timed out: raise {TIMEOUT}"),
             Err(error) => format!("failed: {}", with_causes(&error)),
         };
         Err(Error::pod(pod, format!("the command in {annotation} {problem}")))
@@ -85,7 +83,7 @@ pub(super) async fn running_container(
     runtime: &dyn ContainerRuntime,
     pod_uid: &str,
     name: &str,
-) -> Result<Option<ContainerId>, crate::runtime::Error> {
+) -> Result<Option<ContainerId>, runtime::Error> {
     let mut states = runtime.status(pod_uid).await?.into_iter();
     Ok(states.find(|it| it.id.name == name && matches!(it.state, RunState::Running { .. })).map(|it| it.id))
 }

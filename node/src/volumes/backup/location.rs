@@ -16,23 +16,20 @@ use std::{
 
 use api::validation::names;
 use client::object;
+use host::{mounts, paths::Paths, util::blocking};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use shared::storage::{claim_of, claim_ref, is_block};
 use tokio::{task::spawn_blocking, time::timeout};
 use utils::with_causes;
+use volume_protocol::{
+    NodeDirs,
+    handle::{Handle, NodeDir},
+};
 
 use super::{Error, capture::NodeVolumes, unpack::has_data};
 use crate::{
-    host::mounts,
-    image,
-    paths::Paths,
     plugins::csi,
     registration::node_id,
-    util::blocking,
-    volume_protocol::{
-        NodeDirs,
-        handle::{Handle, NodeDir},
-    },
     volumes::{local, mount_dir, persistent::node_path, responsiveness, volume_dir},
 };
 

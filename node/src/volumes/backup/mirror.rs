@@ -10,21 +10,19 @@ use std::{
     time::Duration,
 };
 
-use super::{Error, staging::Staging};
-use crate::{
-    eviction,
-    files::{
-        Entry,
-        Kind,
-        file_copy::{self, MAX_LEASE_WAIT},
-        pass::Pass,
-        tree::Inode,
-        version::Version,
-        walk::{FileId, Found, Walk, file_id},
-    },
-    host::disk::Disk,
-    volume_protocol::{Frame, Limits, saved_files::SavedFiles, write_entry, write_file},
+use files::{
+    Entry, Kind,
+    file_copy::{self, MAX_LEASE_WAIT},
+    pass::Pass,
+    tree::Inode,
+    version::Version,
+    walk::{FileId, Found, Walk, file_id},
 };
+use host::disk::Disk;
+use volume_protocol::{Frame, Limits, saved_files::SavedFiles, write_entry, write_file};
+
+use super::{Error, staging::Staging};
+use crate::eviction;
 
 /// Bounds the paths, link targets and extended attributes of a volume, which can be far larger than they are on disk.
 const MAX_LIST_BYTES: usize = 4_000_000_000;

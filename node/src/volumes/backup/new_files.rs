@@ -9,11 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use files::{Kind, pass::Pass, tree::Inode, walk::Walk};
+use volume_protocol::{Frame, Limits, saved_files::SavedFiles, write_file};
+
 use super::mirror::DataLimit;
-use crate::{
-    files::{Kind, pass::Pass, tree::Inode, walk::Walk},
-    volume_protocol::{Frame, Limits, saved_files::SavedFiles, write_file},
-};
 
 /// While it passes over saved files, the client must see that the node works.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);

@@ -9,16 +9,16 @@ use std::{
 };
 
 use client::object;
+use host::{
+    paths::{component, create_private_dir},
+    util::blocking,
+};
 use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
 use utils::{AtomicFile, with_causes};
+use volume_protocol::HookCommand;
 
 use super::{capture::NodeVolumes, hooks::running_container};
-use crate::{
-    paths::{component, create_private_dir},
-    util::blocking,
-    volume_protocol::HookCommand,
-};
 
 const DIR: &str = "post-hooks";
 /// After a reboot, a hook waits for its container.

@@ -7,10 +7,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use host::{project_quota, util::fs_tree};
 use parking_lot::Mutex;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
-
-use crate::{host::project_quota, util::fs_tree};
 
 /// Includes the first, which always stays: after several restores in a row, only its data is in no backup.
 const MAX_COPIES: usize = 3;

@@ -9,10 +9,10 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
+use host::{paths::StorageDirs, util::fs_tree};
+
 use crate::{
     eviction::{self, server_trash},
-    paths::StorageDirs,
-    util::fs_tree,
     volumes::{local, trash},
 };
 

@@ -4,31 +4,23 @@ use std::{
     process::Command,
 };
 
+use files::{
+    Entry, Kind,
+    epoch::Epoch,
+    file_copy,
+    pass::Pass,
+    version::{Version, tracks_mapped_writes},
+    walk,
+};
+use host::paths::StorageDirs;
 use rustix::fs::{XattrFlags, getxattr, lsetxattr};
+use volume_protocol::{
+    Frame, Limits, Restore, Summary, Volume, read_entries,
+    saved_files::{FileState, SavedFiles},
+};
 
 use super::{mirror::Mirror, new_files, unpack::Unpacker};
-use crate::{
-    eviction::{self, Amount, Signal},
-    files::{
-        Entry,
-        Kind,
-        epoch::Epoch,
-        file_copy,
-        pass::Pass,
-        version::{Version, tracks_mapped_writes},
-        walk,
-    },
-    paths::StorageDirs,
-    volume_protocol::{
-        Frame,
-        Limits,
-        Restore,
-        Summary,
-        Volume,
-        read_entries,
-        saved_files::{FileState, SavedFiles},
-    },
-};
+use crate::eviction::{self, Amount, Signal};
 
 fn keeping_free(bytes: u64) -> eviction::Config {
     eviction::Config { hard: [(Signal::NodeFsAvailable, Amount::Units(bytes))].into(), ..Default::default() }

@@ -8,27 +8,21 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use files::{
+    Entry, Kind,
+    tree::Inode,
+    tree_writer::{self, TreeWriter},
+    walk::Walk,
+};
+use host::{mounts, paths::StorageDirs, project_quota};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
+use volume_protocol::Restore;
 
 use super::{
-    Error,
-    replaced,
+    Error, replaced,
     staging::{self, Staging},
 };
-use crate::{
-    eviction,
-    files::{
-        Entry,
-        Kind,
-        tree::Inode,
-        tree_writer::{self, TreeWriter},
-        walk::Walk,
-    },
-    host::{mounts, project_quota},
-    paths::StorageDirs,
-    volume_protocol::Restore,
-    volumes::local,
-};
+use crate::{eviction, volumes::local};
 
 const BUFFER_BYTES: u64 = 64 << 10;
 /// Blocks of zeros of this size become holes. It is the smallest hole on common file systems.

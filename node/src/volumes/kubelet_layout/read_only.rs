@@ -8,15 +8,16 @@
 
 use std::{fs, io, path::Path};
 
-use nix::mount::{MsFlags, mount};
-
-use super::unmount_all;
-pub use crate::paths::read_only_view::counterpart;
-use crate::{
-    host::{detached_mount::DetachedMount, mounts},
+use host::{
+    detached_mount::DetachedMount,
+    mounts,
     paths::{KubeletDirs, is_same_file, read_only_view::VIEW_NAME},
     util::fs_tree::children,
 };
+use nix::mount::{MsFlags, mount};
+
+use super::unmount_all;
+pub use host::paths::read_only_view::counterpart;
 
 /// Creates the view of `kubelet_dir`, unless it exists. The caller holds the layout's lock.
 pub fn ensure(kubelet_dir: &Path) -> io::Result<()> {

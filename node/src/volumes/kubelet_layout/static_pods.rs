@@ -3,7 +3,7 @@
 
 use std::{fs, io, os::unix::fs::symlink, path::Path};
 
-use crate::{
+use host::{
     paths::{KubeletDirs, PODS_DIR},
     util::fs_tree::children,
 };

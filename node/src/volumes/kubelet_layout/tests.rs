@@ -1,12 +1,12 @@
 use std::sync::Arc;
 
+use host::paths::Paths;
 use nix::mount::{MsFlags, mount};
 use serde_json::{Value, from_value, json};
 use tempfile::TempDir;
 
 use super::*;
 use crate::{
-    paths::Paths,
     podenv::env::BoundClaim,
     uninstall,
     volumes::{self, mount_filesystem},

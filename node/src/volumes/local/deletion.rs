@@ -2,12 +2,13 @@
 
 use std::{fs, io, path::Path};
 
-use super::{Binding, Record, RecordFile, WRITE_LOCK, locate, moves::write_record, read_record};
-use crate::{
-    host::project_quota,
+use host::{
     paths::{StorageDirs, component},
-    volumes::{backup::replaced, transfer::sync_parent, trash::protocol::Restore},
+    project_quota,
 };
+
+use super::{Binding, Record, RecordFile, WRITE_LOCK, locate, moves::write_record, read_record};
+use crate::volumes::{backup::replaced, transfer::sync_parent, trash::protocol::Restore};
 
 /// In place of a claim's UID. It matches none, so no released volume takes the directory until another is bound to it.
 const NO_CLAIM: &str = "none";

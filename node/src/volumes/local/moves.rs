@@ -7,14 +7,13 @@ use std::{
 
 use api::well_known::VOLUME_NODE_LABEL;
 use client::object;
+use host::{paths::StorageDirs, project_quota, util::fs_tree};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use volume_protocol::moves::Move;
 
 use super::{RECORD_SUFFIX, Record, RecordFile, VolumeDirectory, WRITE_LOCK, locate, read_record, record_name};
 use crate::{
-    host::project_quota,
-    paths::StorageDirs,
-    state_files, util::{fs_tree},
-    volume_protocol::moves::Move,
+    state_files,
     volumes::{backup::staging, transfer::sync_parent},
 };
 

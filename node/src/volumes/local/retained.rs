@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
+use host::paths::StorageDirs;
+
 use super::{Error, Record, handles, locate, moves, read_record, record_name};
-use crate::paths::StorageDirs;
 
 impl Record {
     /// A volume whose record has no policy may be one to retain.

@@ -7,6 +7,7 @@ use std::{
 };
 
 use client::object;
+use host::util::fs_tree;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -18,7 +19,7 @@ use super::{MAX_INTERVAL, PAUSE_FACTOR, PERIOD, file_system_stats, writers::writ
 use crate::{
     eviction::server_trash,
     podenv::env::Sources,
-    state_files, util::{fs_tree},
+    state_files,
     volumes::{VolumeError, local},
 };
 

@@ -10,6 +10,7 @@ use std::{
 };
 
 use client::{events::EventNote, object};
+use host::util::pod_object::containers;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use parking_lot::Mutex;
 use shared::storage::capacity_bytes;
@@ -26,7 +27,6 @@ use crate::{
         overfull::{ClaimUsage, DiskHistory},
         server_trash,
     },
-    util::pod_object::containers,
     volumes::local,
 };
 

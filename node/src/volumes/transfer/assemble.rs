@@ -7,15 +7,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use files::{Entry, Kind, tree::Inode, tree_writer::TreeWriter, walk::Walk, xattr_name};
+use host::{project_quota, util::fs_tree};
 use rustix::fs::removexattr;
+use volume_protocol::moves::{FileId, Message};
 
 use super::Error;
-use crate::{
-    files::{Entry, Kind, tree::Inode, tree_writer::TreeWriter, walk::Walk, xattr_name},
-    host::project_quota,
-    util::fs_tree,
-    volume_protocol::moves::{FileId, Message},
-};
 
 pub struct Layout {
     pub dir: PathBuf,

@@ -6,13 +6,11 @@
 
 use std::{collections::BTreeMap, fs::File, io, ops::Range, os::unix::fs::FileExt, thread};
 
+use files::extents::{next_data, next_hole};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use volume_protocol::moves::{MAX_PAYLOAD_BYTES, Parameters};
 
 use super::Error;
-use crate::{
-    files::extents::{next_data, next_hole},
-    volume_protocol::moves::{MAX_PAYLOAD_BYTES, Parameters},
-};
 
 /// The page size of PostgreSQL. With larger blocks, scattered writes make the final pass send much more.
 const MIN_BLOCK_BYTES: u64 = 8 << 10;

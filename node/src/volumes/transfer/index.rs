@@ -5,11 +5,12 @@ use std::{
     io::{self, Read},
 };
 
+use volume_protocol::moves::{FileId, MAX_INDEX_BYTES, Message, Parameters, Sink};
+
 use super::{
     Error,
     blocks::{Hashes, checksum},
 };
-use crate::volume_protocol::moves::{FileId, MAX_INDEX_BYTES, Message, Parameters, Sink};
 
 /// Estimates of the memory.
 const BYTES_PER_FILE: usize = 450;

@@ -8,12 +8,11 @@ use std::{
     time::SystemTime,
 };
 
+use host::paths::{self, StorageDirs, component};
+use volume_protocol::moves::Move;
+
 use super::{Error, sync_parent};
-use crate::{
-    paths::{self, StorageDirs, component},
-    volume_protocol::moves::Move,
-    volumes::local,
-};
+use crate::volumes::local;
 
 const PREFIX: &str = ".move+";
 /// For the ID and the handle together, so that all names that are made of them fit in 255 bytes.

@@ -11,11 +11,14 @@ use std::{
     os::unix::fs::FileExt,
 };
 
+use files::pass::Pass;
+use host::util::fs_tree;
 use ring::rand::{SecureRandom, SystemRandom};
 use rustix::{
     fs::{FallocateFlags, fallocate, syncfs},
     io::Errno,
 };
+use volume_protocol::moves::{FileId, Message, Parameters};
 
 use super::{
     Error,
@@ -25,9 +28,6 @@ use super::{
 };
 use crate::{
     eviction,
-    files::pass::Pass,
-    util::fs_tree,
-    volume_protocol::moves::{FileId, Message, Parameters},
     volumes::backup::{staging, unpack::nonzero_runs},
 };
 

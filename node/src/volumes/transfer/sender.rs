@@ -2,23 +2,22 @@
 
 use std::{collections::HashSet, fs::File, io, os::unix::fs::MetadataExt, path::Path, time::Duration};
 
+use files::{
+    Kind,
+    epoch::Epoch,
+    file_copy::{self, MAX_LEASE_WAIT},
+    pass::Pass,
+    tree::Inode,
+    version::Version,
+    walk::{Found, Walk},
+};
+use host::paths::is_same_file;
+use volume_protocol::moves::{FileId, Message, Sink};
+
 use super::{
     Error,
     blocks::{self, Hasher, Hashes},
     index::{Index, MAX_FILES},
-};
-use crate::{
-    files::{
-        Kind,
-        epoch::Epoch,
-        file_copy::{self, MAX_LEASE_WAIT},
-        pass::Pass,
-        tree::Inode,
-        version::Version,
-        walk::{Found, Walk},
-    },
-    paths::is_same_file,
-    volume_protocol::moves::{FileId, Message, Sink},
 };
 
 struct Sender<'a, 'b> {

@@ -7,8 +7,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use files::{epoch::Epoch, pass::Pass, tree::Inode, walk::Walk};
+use host::{mounts, paths::StorageDirs, util::fs_tree};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use parking_lot::Mutex;
+use volume_protocol::moves::{Move, Reply, Sink};
 
 use super::{
     Error,
@@ -16,14 +19,7 @@ use super::{
     marker::{Marker, Phase},
     sender,
 };
-use crate::{
-    files::{epoch::Epoch, pass::Pass, tree::Inode, walk::Walk},
-    host::mounts,
-    paths::StorageDirs,
-    util::fs_tree,
-    volume_protocol::moves::{Move, Reply, Sink},
-    volumes::local::{self, moves},
-};
+use crate::volumes::local::{self, moves};
 
 /// Held from reading a marker to changing it.
 static PHASE_LOCK: Mutex<()> = Mutex::new(());

@@ -8,8 +8,11 @@ use std::{
     sync::Arc,
 };
 
+use files::pass::Pass;
+use host::{paths::StorageDirs, project_quota};
 use parking_lot::Mutex;
 use utils::AtomicFile;
+use volume_protocol::moves::{Holder, Message, Move, Reply, Sink};
 
 use super::{
     Error,
@@ -21,10 +24,6 @@ use super::{
 };
 use crate::{
     eviction,
-    files::pass::Pass,
-    host::project_quota,
-    paths::StorageDirs,
-    volume_protocol::moves::{Holder, Message, Move, Reply, Sink},
     volumes::{
         backup::staging,
         local::{self, moves},

@@ -5,9 +5,15 @@ use std::{
     time::SystemTime,
 };
 
+use files::{Kind, pass::Pass};
+use host::paths::StorageDirs;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use rustix::fs::{XattrFlags, getxattr, removexattr, setxattr};
 use serde_json::{from_value, json};
+use volume_protocol::{
+    Volume,
+    moves::{Holder, Message, Move, Reply, Sink},
+};
 
 use super::{
     Error,
@@ -17,12 +23,6 @@ use super::{
 };
 use crate::{
     eviction::{self, Amount, Signal},
-    files::{Kind, pass::Pass},
-    paths::StorageDirs,
-    volume_protocol::{
-        Volume,
-        moves::{Holder, Message, Move, Reply, Sink},
-    },
     volumes::local,
 };
 

@@ -13,11 +13,9 @@ use std::{
 use api::pod::is_terminal;
 use client::object;
 use parking_lot::Mutex;
+use volume_protocol::Volume;
 
-use crate::{
-    volume_protocol::Volume,
-    volumes::{backup::capture::NodeVolumes, local},
-};
+use crate::volumes::{backup::capture::NodeVolumes, local};
 
 /// By the volume's directory.
 static USERS: Mutex<BTreeMap<PathBuf, Users>> = Mutex::new(BTreeMap::new());

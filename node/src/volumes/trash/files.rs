@@ -14,15 +14,14 @@ use std::{
 };
 
 use client::object;
+use host::{paths::StorageDirs, project_quota, util::fs_tree};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::protocol::{Entry, Restore};
 use crate::{
-    host::project_quota,
-    paths::StorageDirs,
-    state_files, util::{fs_tree},
+    state_files,
     volumes::{
         backup::replaced,
         local::{self, deletion},

@@ -9,18 +9,16 @@ use std::{
 
 use api::cluster_api::trash::{MAX_AGE_ANNOTATION, max_age};
 use client::{Cache, object};
+use host::util::fs_tree::TreeUsage;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume};
 use shared::storage::{claim_ref, is_reclaimable};
 use tokio::{task::spawn_blocking, time::timeout};
 use utils::RunningClock;
 
 use super::{Space, Trash, files, policy::NewestVolumes};
-use crate::{
-    eviction::{
-        self,
-        headroom::{self, FillRate, MAX_POLL_INTERVAL},
-    },
-    util::fs_tree::TreeUsage,
+use crate::eviction::{
+    self,
+    headroom::{self, FillRate, MAX_POLL_INTERVAL},
 };
 
 /// Entries outlive their period by up to this.

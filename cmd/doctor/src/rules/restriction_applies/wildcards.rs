@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use api::{meta, net::gateway::hostnames_intersect};
-use shared::ingress::{
+use ingress_config::{
     HostRule, WildcardFallbacks,
     hosts::{ANY_HOST, HostOwners},
 };

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use node::volume_protocol::hooks;
+use volume_protocol::hooks;
 
 /// How long a node may keep a capture waiting: enough for its hooks, and to stage a terabyte. Each MiB adds a second.
 pub const MAX_WAIT: Duration = Duration::from_secs(6 * 3600);

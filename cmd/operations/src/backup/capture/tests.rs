@@ -10,10 +10,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use backup::{NewBackup, Repository, Storage};
-use node::{
-    files::{Entry, FileVersion, Kind},
-    volume_protocol,
-};
+use files::{Entry, FileVersion, Kind};
 use reporting::Reporter;
 use serde_json::json;
 

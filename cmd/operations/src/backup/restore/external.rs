@@ -4,12 +4,10 @@
 //! given. Other storage is reachable only under a running pod, so its data goes to a new local volume.
 
 use api::{conditions, json::str_field, meta};
-use node::{
-    volume_protocol::Summary,
-    volumes::pending_restore::{self, machine_of},
-};
+use node::volumes::pending_restore::{self, machine_of};
 use reporting::{Cause, Context, Error, Reporter, Result, bail, ensure, one_line};
 use serde_json::{Value, json};
+use volume_protocol::Summary;
 
 use super::{Scope, replacement::delete, report_restored, source::MissingVolumeError, volumes::Restorer};
 use crate::{

@@ -7,10 +7,10 @@ use std::time::Duration;
 use admin_client::AdminClient;
 use api::{conditions, meta, util::hollow::HOLLOW_AGENT_LABEL, volume_move::MoveRecord};
 use futures_util::future::join_all;
-use node::volume_protocol::Summary;
 use reporting::{Reporter, Result, bail, ensure};
 use serde_json::Value;
 use tokio::time::timeout;
+use volume_protocol::Summary;
 
 use super::{lost_node::delete_pod, placement::volume_on, replacement};
 use crate::{

@@ -16,19 +16,19 @@ use std::{
 };
 
 use apiserver::Snapshot;
+use files::{Visitor, compare::Comparison};
 use futures_util::FutureExt;
+use host::paths::Paths;
 use machine::signals::shutdown_requested;
 use nix::sys::statvfs::statvfs;
 use node::{
     eviction,
-    files::{Visitor, compare::Comparison},
-    paths::Paths,
-    volume_protocol::Restore,
     volumes::{backup::unpack::Unpacker, local},
 };
 use reporting::{Cause, Context, Error, Reporter, Result, ensure};
 use tokio::task::spawn_blocking;
 use utils::text::{count, escape, size};
+use volume_protocol::Restore;
 
 use self::scratch::Scratch;
 use super::{Selection, Source};

@@ -7,17 +7,16 @@ use std::{
 };
 
 use apiserver::{Snapshot, SnapshotKeys, VolumeAnnotations};
+use host::paths::{Paths, StorageDirs};
 use node::{
     eviction,
-    paths::{Paths, StorageDirs},
-    volume_protocol::handle::Handle,
     volumes::{
         backup::unpack::{Unpacker, has_data},
-        local,
-        pending_restore,
+        local, pending_restore,
     },
 };
 use reporting::{Context, Error, Reporter, Result, ensure};
+use volume_protocol::handle::Handle;
 
 use super::{Source, external::check_has_data, report_restored, report_with_advice};
 use crate::{

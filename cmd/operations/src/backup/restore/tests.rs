@@ -11,9 +11,9 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use backup::{Repository, Storage};
-use node::volume_protocol::{self, Frame, Summary};
 use reporting::Reporter;
 use serde_json::{Value, json};
+use volume_protocol::{Frame, Summary};
 
 use super::{placement::volume_on, volumes::Restorer, *};
 use crate::{cluster::reference, local_volume::node_of};

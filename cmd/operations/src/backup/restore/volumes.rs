@@ -7,14 +7,12 @@ use api::{
     validation::names,
     well_known::{DIRECTORY_ANNOTATION, DIRECTORY_PENDING, USED_ON_ANNOTATION},
 };
-use node::{
-    volume_protocol::{Summary, handle::Handle},
-    volumes::pending_restore,
-};
+use node::volumes::pending_restore;
 use reporting::{Cause, Context, Error, Reporter, Result, bail, ensure};
 use reqwest::Method;
 use serde_json::Value;
 use utils::text::escape;
+use volume_protocol::{Summary, handle::Handle};
 
 use super::{
     Source,

@@ -8,11 +8,11 @@ use api::{
     net::middleware,
 };
 use client::object::from_value;
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use serde_json::Value;
-use shared::ingress::{
+use ingress_config::{
     Annotations, Environment, Middlewares, class_name, has_built_in_controller, is_disabled, is_served, service_guards,
 };
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use serde_json::Value;
 
 use crate::migration::{
     ObjectId, classes, group_kind,

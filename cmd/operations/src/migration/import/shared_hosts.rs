@@ -10,16 +10,16 @@ use api::{
     },
 };
 use client::object::{self, from_value};
+use ingress_config::{
+    Annotations, Environment, Middlewares,
+    hosts::{OWNERS_ANNOTATION, Sharing, claims},
+};
 use k8s_openapi::api::{
     core::v1::Namespace,
     networking::v1::{Ingress, IngressClass},
 };
 use reporting::{Context, Reporter, Result};
 use serde_json::{Value, json};
-use shared::ingress::{
-    Annotations, Environment, Middlewares,
-    hosts::{OWNERS_ANNOTATION, Sharing, claims},
-};
 
 use crate::{
     cluster::Cluster,

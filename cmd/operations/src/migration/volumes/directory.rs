@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use node::files::walk::read_tree;
+use files::walk::read_tree;
 use reporting::{Context, Result, bail, ensure};
 
 /// Fails if this user cannot read the directory.

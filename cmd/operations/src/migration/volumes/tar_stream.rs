@@ -11,8 +11,8 @@ use std::{
     str::FromStr,
 };
 
+use files::{Entry, Kind, Visitor, xattr_name};
 use nix::sys::stat::makedev;
-use node::files::{Entry, Kind, Visitor, xattr_name};
 use tar::{EntryType, Header};
 
 const BLOCK_BYTES: usize = 512;
@@ -167,7 +167,7 @@ fn invalid(part: &str) -> io::Error {
 mod tests {
     use std::process::Command;
 
-    use node::files::compare::Comparison;
+    use files::compare::Comparison;
 
     use super::*;
 

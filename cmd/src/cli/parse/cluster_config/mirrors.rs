@@ -1,8 +1,8 @@
 //! Adapts the endpoints of registry mirrors, which the files name as a container on Docker's network does.
 
 use dev_cluster::registries::OWN_REGISTRY;
+use image::Registries;
 use netdata::dev::host_names;
-use node::image::Registries;
 use reqwest::Url;
 use serde_json::{Value, json};
 

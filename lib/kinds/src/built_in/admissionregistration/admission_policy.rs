@@ -1,7 +1,6 @@
 //! ValidatingAdmissionPolicy and MutatingAdmissionPolicy.
 
 use api::{
-    cel::{AdmissionEnv, Type},
     json::{items, non_empty_str, str_field},
     meta,
     validation::{
@@ -9,6 +8,7 @@ use api::{
         names,
     },
 };
+use cel::{AdmissionEnv, Type};
 use serde_json::Value;
 
 use crate::{

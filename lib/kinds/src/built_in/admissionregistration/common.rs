@@ -3,13 +3,13 @@
 use std::collections::HashSet;
 
 use api::{
-    cel::{AdmissionEnv, Type},
     json::{items, non_empty_str, str_field},
     validation::{
         field::{Errors, NestedErrors, Path},
         names,
     },
 };
+use cel::{AdmissionEnv, Type};
 use serde_json::Value;
 
 /// Validates a match rule. A wildcard must be the only entry.

@@ -1,10 +1,10 @@
 //! ValidatingWebhookConfiguration and MutatingWebhookConfiguration.
 
 use api::{
-    cel::AdmissionEnv,
     json::items,
     validation::field::{Errors, Path},
 };
+use cel::AdmissionEnv;
 use serde_json::Value;
 
 use crate::{

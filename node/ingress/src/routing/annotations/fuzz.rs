@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use fuzz::Target;
 use http::{HeaderValue, Request};
+use ingress_config::Annotations;
 use k8s_openapi::api::networking::v1::Ingress;
 use serde_json::{Map, Value, json};
-use shared::ingress::Annotations;
 
 use super::{app_root, filters};
 use crate::routing::{filters::RequestContext, table::Path};

@@ -5,8 +5,8 @@ use std::{
     sync::Arc,
 };
 
+use ingress_config::hosts::{ANY_HOST, ingress_hosts, is_wildcard};
 use k8s_openapi::api::networking::v1::Ingress;
-use shared::ingress::hosts::{ANY_HOST, ingress_hosts, is_wildcard};
 
 use crate::routing::table::host_keys;
 

@@ -2,11 +2,11 @@ use std::ptr;
 
 use api::net::{ingress_class, middleware};
 use http::Request;
-use serde_json::{Value, from_value, json};
-use shared::ingress::{
+use ingress_config::{
     Middlewares, acme,
     hosts::{CATCH_ALL_ANNOTATION, OWNERS_ANNOTATION, SHARED_HOSTS_ANNOTATION},
 };
+use serde_json::{Value, from_value, json};
 
 use super::*;
 use crate::routing::table::{Route, spread};

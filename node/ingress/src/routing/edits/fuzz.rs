@@ -2,8 +2,8 @@
 
 use ::fuzz::Target;
 use http::Request;
+use ingress_config::Annotations;
 use serde_json::{from_value, json};
-use shared::ingress::Annotations;
 
 use super::*;
 

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
+use ingress_config::edits::{HeaderChange, HeaderMode, Part, Template, Variable};
 use ring::rand::{SystemRandom, generate};
-use shared::ingress::edits::{HeaderChange, HeaderMode, Part, Template, Variable};
 
 use super::header_value;
 use crate::{

@@ -12,7 +12,7 @@ use api::{
         ingress_class::listen::{HTTP_PORT, HTTPS_PORT},
     },
 };
-use shared::ingress::acme::REQUEST_ANNOTATION;
+use ingress_config::acme::REQUEST_ANNOTATION;
 
 use super::Attachment;
 use crate::routing::table::{ListenerHost, Route, RouteMatch, RouteTable, Rule, host_key};

@@ -7,12 +7,12 @@ use std::{
 
 use api::validation::regex::Budget;
 use client::object;
-use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressRule};
-use shared::ingress::{
+use ingress_config::{
     Annotations, HostRule,
     edits::{Block, Edits, HeaderChange, HeaderMode, Part, Template},
     hosts::HostOwners,
 };
+use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressRule};
 
 use crate::{
     access::client_certificate::ClientPolicy,

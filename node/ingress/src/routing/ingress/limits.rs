@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use client::object;
+use ingress_config::Annotations;
 use k8s_openapi::api::networking::v1::Ingress;
-use shared::ingress::Annotations;
 
 /// Each takes about a kilobyte.
 const MAX_PATHS: usize = 20_000;

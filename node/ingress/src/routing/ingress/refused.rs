@@ -9,8 +9,8 @@ use std::{
 };
 
 use client::object;
+use ingress_config::{Annotations, hosts::HostOwners};
 use k8s_openapi::api::networking::v1::Ingress;
-use shared::ingress::{Annotations, hosts::HostOwners};
 
 use super::{INGRESS_PORTS, wildcard_dots};
 use crate::routing::{

@@ -49,7 +49,7 @@ impl Rule {
     /// router that forwards ports 80 and 443, it is not.
     pub fn own_https_port(&self, port: u16) -> Option<u16> {
         let entry_points = self.entry_points.as_ref()?;
-        let is_own = !shared::ingress::is_ingress_port(port)
+        let is_own = !ingress_config::is_ingress_port(port)
             && entry_points.ports(false).chain(entry_points.ports(true)).any(|own| own == port);
         entry_points.ports(true).next().filter(|_| is_own)
     }

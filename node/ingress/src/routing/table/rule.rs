@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use client::Key;
 use http::HeaderMap;
-use shared::ingress::{Auth, BackendProtocol, BasicAuth, Cookie, EntryPoints, Limits, Sources};
+use ingress_config::{Auth, BackendProtocol, BasicAuth, Cookie, EntryPoints, Limits, Sources};
 
 use super::NamespacedName;
 use crate::{

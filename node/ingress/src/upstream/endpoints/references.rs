@@ -13,13 +13,13 @@ use std::{
     sync::{Arc, Once},
 };
 
+use api::net::cidr::Cidr;
 use api::{meta, net::gateway::Objects};
 use client::{Cache, Client, Key};
+use ingress_config::host_ports::HostPort;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
-use api::net::cidr::Cidr;
 use parking_lot::RwLock;
 use shared::{
-    ingress::host_ports::HostPort,
     network_policy::{self, Direction},
     port_grant,
     reference_grant::permits_service,

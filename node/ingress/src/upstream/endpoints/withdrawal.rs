@@ -94,8 +94,8 @@ mod tests {
     use client::{Client, Key, Transport, transport::ResponseFuture};
     use http::{Method, Request};
     use http_body_util::{BodyExt, Full};
+    use ingress_config::BackendProtocol;
     use serde_json::{from_value, json};
-    use shared::ingress::BackendProtocol;
     use tokio::{
         io::AsyncReadExt,
         net::{TcpListener, TcpSocket, TcpStream},

@@ -6,7 +6,7 @@ use futures_util::stream;
 use http::{Method, Request};
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::{body::Frame, service::service_fn};
-use shared::ingress::Limits;
+use ingress_config::Limits;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex, join},
     net::{TcpListener, TcpStream},

@@ -1,5 +1,6 @@
+use image::Auth;
+
 use super::*;
-use crate::image::Auth;
 
 #[tokio::test]
 async fn repulls_private_image_for_pod_without_secret() {

@@ -1,6 +1,7 @@
 //! How CRD validation types CEL rules and estimates their cost.
 
-use api::{cel::CrdRules, schema::StructuralSchema, validation::field::Errors};
+use api::{schema::StructuralSchema, validation::field::Errors};
+use cel::CrdRules;
 use serde_json::{Value, json};
 
 /// Returns the errors of a CRD with this schema.

@@ -1,10 +1,10 @@
 //! Static validation of a CRD schema's CEL rules (`x-kubernetes-validations`).
 
 use api::{
-    cel::{Type, compile, estimate_cost, max_cardinality},
     json::{items, non_empty_str, str_field},
     validation::field::{Errors, Path},
 };
+use cel::{Type, compile, estimate_cost, max_cardinality};
 use serde_json::Value;
 
 use super::{cost::CostTotal, schema::schema_at_path};

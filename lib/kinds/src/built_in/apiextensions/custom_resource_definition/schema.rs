@@ -3,7 +3,6 @@
 use std::collections::HashSet;
 
 use api::{
-    cel::{CrdRules, additional_properties},
     json::{is_true, items, non_empty_str, str_field},
     schema::StructuralSchema,
     util::json_path::JsonPath,
@@ -12,6 +11,7 @@ use api::{
         formats::is_known,
     },
 };
+use cel::{CrdRules, additional_properties};
 use serde_json::{Map, Value};
 
 use super::{

@@ -2,13 +2,13 @@
 //! `anyOf`, `oneOf`, `not`).
 
 use api::{
-    cel::additional_properties,
     json::{is_true, items, non_empty_str, str_field},
     validation::{
         self,
         field::{Errors, Path},
     },
 };
+use cel::additional_properties;
 use serde_json::{Value, json};
 
 use super::schema::{fields, junctors};

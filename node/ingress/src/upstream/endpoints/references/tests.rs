@@ -1,14 +1,11 @@
 use api::net::gateway;
 use bytes::Bytes;
 use client::{Transport, transport::ResponseFuture};
+use ingress_config::{BackendProtocol, host_ports};
 use k8s_openapi::api::core::v1::Node;
-use shared::node_addresses::ANNOTATION;
 use serde_json::{Value, from_value, json};
-use shared::{
-    agent_ports::PROGRAM_PORTS_ANNOTATION,
-    ingress::{BackendProtocol, host_ports},
-    views::endpoint_slice::SELECTOR_MANAGER,
-};
+use shared::node_addresses::ANNOTATION;
+use shared::{agent_ports::PROGRAM_PORTS_ANNOTATION, views::endpoint_slice::SELECTOR_MANAGER};
 
 use super::*;
 use crate::{
