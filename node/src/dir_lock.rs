@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::DirBuilderExt, path::Path};
 
-use shared::lock_file::{self, LockedFile};
+use utils::lock_file::{self, LockedFile};
 
 use crate::Error;
 

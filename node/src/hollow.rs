@@ -28,7 +28,7 @@ use k8s_openapi::{
 };
 use netdata::Family;
 use serde_json::json;
-use shared::lock_file::LockedFile;
+use utils::lock_file::LockedFile;
 use tokio::{
     task::JoinSet,
     time::{MissedTickBehavior, interval, sleep, timeout},

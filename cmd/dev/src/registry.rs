@@ -19,7 +19,7 @@ use axum::{
 use machine::loopback_http;
 use netdata::dev::network::Listener;
 use serde_json::{Value, json};
-use shared::connection_limits::Limiter;
+use utils::connection_limits::Limiter;
 use tokio::{
     io::{AsyncReadExt, AsyncSeekExt},
     time::timeout,

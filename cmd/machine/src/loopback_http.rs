@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use netdata::dev::network::Listener;
-use shared::connection_limits::{Limiter, Limits};
+use utils::connection_limits::{Limiter, Limits};
 use tokio::task::JoinSet;
 
 /// A browser opens 6 connections, and an image push or pull a few more.

@@ -10,7 +10,7 @@ use std::{
 };
 
 use reporting::{Context, Result, bail};
-use shared::lock_file::{self, LockedFile};
+use utils::lock_file::{self, LockedFile};
 
 use crate::data_dir::{ADDRESS_FILE, CREDENTIAL_FILES};
 

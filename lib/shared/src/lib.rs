@@ -1,7 +1,7 @@
 //! Per-kind logic that the controllers, the scheduler and the node share.
 //!
 //! - [`views`]: compact Pods, Services and EndpointSlices for informer caches
-//! - [`ingress`], [`gateway`]: Ingress selection and annotations; the watch on Gateway API objects
+//! - [`gateway`]: the watch on Gateway API objects
 //! - [`load_balancer`], [`network_policy`]: LoadBalancer Services and NetworkPolicy peers
 //! - [`port_grant`], [`agent_ports`]: the ports that Services and agents have at the node addresses
 //! - [`pod_network`], [`node_addresses`], [`host_ports`], [`avoided_nodes`], [`link_monitor`]: what both the network
@@ -13,13 +13,11 @@
 //! - [`foreign`]: settings for the programs that minik8s replaces, and their equivalents
 //! - [`spelling`]: the distance between two names
 //! - [`storage`], [`resource_claim`], [`resources`]: volumes and claims, DRA, and pod requests and node capacity
-//! - [`connection_limits`], [`lock_file`]: listeners and locks that no client or local user can monopolize
 
 pub mod agent_ports;
 pub mod annotations;
 pub mod avoided_nodes;
 pub mod components;
-pub mod connection_limits;
 pub mod custom_cache;
 pub mod foreign;
 pub mod gateway;
@@ -28,7 +26,6 @@ pub mod image;
 pub mod last_known;
 pub mod link_monitor;
 pub mod load_balancer;
-pub mod lock_file;
 pub mod network_policy;
 pub mod node_addresses;
 pub mod pod_network;

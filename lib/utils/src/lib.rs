@@ -2,11 +2,13 @@
 
 mod atomic_file;
 pub mod backoff;
+pub mod connection_limits;
 mod error_chain;
 pub mod fd_passing;
 pub mod file_system;
 pub mod host_address;
 pub mod isolation;
+pub mod lock_file;
 pub mod memory;
 mod opaque_error;
 pub mod open_files;

@@ -7,7 +7,7 @@ use std::{
 };
 
 use api::net::ip_family::Family;
-use shared::connection_limits::{self, Client};
+use utils::connection_limits::{self, Client};
 use socket2::Socket;
 use tokio::{
     net::{TcpListener, TcpSocket, TcpStream, UdpSocket},

@@ -10,7 +10,7 @@ use std::{
 };
 
 use nix::sys::resource::{Resource, getrlimit};
-use shared::connection_limits::{Limiter, Limits, Slot};
+use utils::connection_limits::{Limiter, Limits, Slot};
 use tokio::{
     io::copy_bidirectional,
     net::{TcpStream, UdpSocket},

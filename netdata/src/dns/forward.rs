@@ -22,7 +22,7 @@ use hickory_proto::{
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use shared::connection_limits::{Limiter, Limits, Slot};
+use utils::connection_limits::{Limiter, Limits, Slot};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpStream, UdpSocket},

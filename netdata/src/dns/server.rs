@@ -623,7 +623,7 @@ mod tests {
             misses: Arc::default(),
             egress: DnsEgress::unrestricted(),
         };
-        tokio::spawn(tcp::serve(listener, handler, shared::connection_limits::Limits { total: 2, per_client: 1 }));
+        tokio::spawn(tcp::serve(listener, handler, utils::connection_limits::Limits { total: 2, per_client: 1 }));
         let mut idle = tokio::net::TcpStream::connect(address).await.expect("a connection");
         let mut stream = tokio::net::TcpStream::connect(address).await.expect("a connection");
         assert!(matches!(idle.read(&mut [0]).await, Ok(0) | Err(_)));

@@ -11,7 +11,7 @@ use hickory_server::{
     net::{BufDnsStreamHandle, runtime::TokioTime, xfer::Protocol},
     server::{Request, RequestHandler, ResponseHandle},
 };
-use shared::connection_limits::{self, Limiter, Limits};
+use utils::connection_limits::{self, Limiter, Limits};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},

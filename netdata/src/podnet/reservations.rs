@@ -21,7 +21,7 @@ use api::net::{
     ip_family::{Dual, Family, HasIpFamily},
 };
 use serde::{Deserialize, Serialize};
-use shared::lock_file::{self, LockedFile};
+use utils::lock_file::{self, LockedFile};
 use tokio::time::sleep;
 
 use crate::{

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use shared::connection_limits::{self, Limiter, Limits};
+use utils::connection_limits::{self, Limiter, Limits};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},

@@ -37,7 +37,7 @@ use rustls::{
     crypto::ring::Ticketer,
     server::{Acceptor, NoServerSessionStorage},
 };
-use shared::connection_limits::accept;
+use utils::connection_limits::accept;
 use tokio::{
     io::AsyncReadExt,
     net::{TcpListener, TcpStream},

@@ -9,7 +9,7 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     service::TowerToHyperService,
 };
-use shared::connection_limits::{self, Client, Limiter, Limits, Slot};
+use utils::connection_limits::{self, Client, Limiter, Limits, Slot};
 use tls_verify::clients::Revocable;
 use tokio::{
     io::{AsyncRead, AsyncWrite},

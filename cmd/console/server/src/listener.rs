@@ -9,7 +9,7 @@ use std::{
 use machine::loopback_http;
 use netdata::dev::network::{Listener, Network};
 use reporting::{Context, Result};
-use shared::connection_limits::Limiter;
+use utils::connection_limits::Limiter;
 
 use crate::{Console, routes};
 

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use reporting::{Context, Result, ensure, one_line};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use shared::connection_limits::{Limiter, Limits};
+use utils::connection_limits::{Limiter, Limits};
 use tokio::task::{JoinHandle, JoinSet};
 
 use self::target::Target;

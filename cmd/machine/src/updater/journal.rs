@@ -12,7 +12,7 @@ use std::{
 use api::cluster_api::upgrade::OrderKey;
 use reporting::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
-use shared::lock_file::{self, LockedFile};
+use utils::lock_file::{self, LockedFile};
 use utils::AtomicFile;
 
 use super::process::ProcessId;

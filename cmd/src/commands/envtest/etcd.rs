@@ -12,7 +12,7 @@ use axum::{extract::Request, http::StatusCode, response::IntoResponse};
 use clap::Parser;
 use machine::loopback_http;
 use serde::{Deserialize, Serialize};
-use shared::connection_limits::Limiter;
+use utils::connection_limits::Limiter;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
