@@ -1,6 +1,6 @@
 //! The etcd v3 gRPC API, for `etcdctl`, etcd client libraries and kube-apiserver.
 //!
-//! - `connection`: TLS and HTTP/2 for one client; `handshakes`: the limit on unauthenticated clients
+//! - `connection`: TLS and HTTP/2 for one client
 //! - Calls: `method` (routing), `api` (shared context), `grpc` (tonic with etcd's limits), `status` (etcd's errors)
 //! - Services: `kv`, `txn`, `watch`, `lease`, `cluster`, `maintenance`
 //! - `messages`: the generated protobuf types, which `external` uses too
@@ -14,7 +14,6 @@ mod api;
 mod cluster;
 mod connection;
 mod grpc;
-mod handshakes;
 mod kv;
 mod lease;
 mod maintenance;
@@ -27,8 +26,9 @@ mod watch;
 use std::{future::Future, sync::Arc, time::Duration};
 
 use tokio::{net::TcpListener, sync::watch as signal, task::JoinSet};
+use utils::connection_limits::{Client, Limiter, Limits};
 
-use self::{api::Api, handshakes::Handshakes};
+use self::api::Api;
 pub use self::{
     api::{Archive, Cluster, ClusterChange, ClusterError, ClusterFuture, SingleMember},
     connection::Tls,
@@ -39,6 +39,9 @@ use crate::Store;
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// A connection costs a task and some buffers. No cluster has this many clients.
 const MAX_CONNECTIONS: usize = 10_000;
+/// Clients that have not authenticated yet must neither use up the file descriptors nor keep an administrator out.
+/// This is several times the connections that kube-apiserver opens at startup, one for each resource.
+const HANDSHAKE_LIMITS: Limits = Limits { total: 512, per_client: 512 };
 
 /// Serves the etcd API on `listener` until `stop` resolves. `tls` is called for each connection; without TLS, any
 /// client has full access.
@@ -52,7 +55,7 @@ pub async fn serve(
     let stopping = signal::Sender::new(false);
     let api = Arc::new(Api { store, cluster, stopping: stopping.subscribe() });
     let mut connections = JoinSet::new();
-    let mut handshakes = Handshakes::default();
+    let handshakes = Limiter::new(HANDSHAKE_LIMITS);
     tokio::pin!(stop);
     loop {
         let accepted = tokio::select! {
@@ -62,8 +65,8 @@ pub async fn serve(
         };
         match accepted {
             Ok((stream, peer)) => {
-                let evicted = handshakes.admit(peer.ip());
-                connections.spawn(connection::connect(api.clone(), stream, tls(), evicted));
+                let Some(slot) = handshakes.admit(Client::Address(peer.ip())) else { continue };
+                connections.spawn(connection::connect(api.clone(), stream, tls(), slot));
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to accept an etcd API connection");

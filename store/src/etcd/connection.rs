@@ -19,6 +19,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
+use utils::connection_limits::Slot;
 
 use super::{
     api::Api,
@@ -56,8 +57,8 @@ pub struct Tls {
 /// Authorizes a client certificate that TLS has verified. The connection is closed when the receiver resolves.
 type Authorize = dyn Fn(&[u8]) -> Option<oneshot::Receiver<()>> + Send + Sync;
 
-/// Authenticates a client and serves it until it disconnects. `evicted` ends a TLS handshake that is still running.
-pub async fn connect(api: Arc<Api>, stream: TcpStream, tls: Option<Tls>, evicted: oneshot::Receiver<()>) {
+/// Authenticates a client and serves it until it disconnects. Holds `slot` only during the TLS handshake.
+pub async fn connect(api: Arc<Api>, stream: TcpStream, tls: Option<Tls>, slot: Slot) {
     // Responses are small and latency-sensitive.
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, "failed to set TCP_NODELAY on an etcd API connection");
@@ -65,10 +66,10 @@ pub async fn connect(api: Arc<Api>, stream: TcpStream, tls: Option<Tls>, evicted
     }
     let served = match tls {
         None => {
-            drop(evicted);
+            drop(slot);
             serve(api, stream).await
         }
-        Some(tls) => match tls_handshake(&api, tls.config, stream, evicted).await {
+        Some(tls) => match tls_handshake(&api, tls.config, stream, slot).await {
             Some(Ok(stream)) => {
                 let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
                 let Some(revoked) = certificate.and_then(|der| (tls.authorize)(der)) else {
@@ -94,13 +95,10 @@ async fn tls_handshake(
     api: &Api,
     config: Arc<rustls::ServerConfig>,
     stream: TcpStream,
-    evicted: oneshot::Receiver<()>,
+    slot: Slot,
 ) -> Option<io::Result<TlsStream<TcpStream>>> {
     let handshake = TlsAcceptor::from(config).accept(stream);
-    tokio::select! {
-        done = handshake_step(api, handshake) => done,
-        _ = evicted => None,
-    }
+    slot.run(handshake_step(api, handshake)).await.flatten()
 }
 
 /// Runs a handshake step. Returns `None` on timeout or shutdown.
