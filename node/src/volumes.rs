@@ -59,14 +59,12 @@ use k8s_openapi::api::core::v1::{
 use nix::mount::{MsFlags, mount};
 use runtime::{Access, DeviceNode, Mount, Propagation};
 use shared::storage::claim_of;
+use shared::expansion::{TooLong, expand};
 
 use self::payload::{Budget, Secrecy};
 use crate::{
     plugins::csi,
-    podenv::env::{
-        self, Environment, Sources,
-        expansion::{TooLong, expand},
-    },
+    podenv::env::{self, Environment, Sources},
 };
 
 /// A volume cannot be provided; the text goes into an event.

@@ -11,6 +11,7 @@
 //! - [`image`]: image names, and the entries of a Docker config file that match one
 //! - [`components`]: which built-in components are disabled
 //! - [`foreign`]: settings for the programs that minik8s replaces, and their equivalents
+//! - [`expansion`]: `$(VAR)` in a container's spec
 //! - [`spelling`]: the distance between two names
 //! - [`storage`], [`resource_claim`], [`resources`]: volumes and claims, DRA, and pod requests and node capacity
 
@@ -19,6 +20,7 @@ pub mod annotations;
 pub mod avoided_nodes;
 pub mod components;
 pub mod custom_cache;
+pub mod expansion;
 pub mod foreign;
 pub mod gateway;
 pub mod host_ports;

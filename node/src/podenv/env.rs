@@ -25,7 +25,9 @@ use host::{
 };
 use shared::views::service::Service;
 
-use self::expansion::{ExecLimits, TooLong, exec_size, expand};
+use shared::expansion::{TooLong, expand};
+
+use self::expansion::{ExecLimits, exec_size};
 use crate::podenv::env_file;
 
 /// Bounds the time spent on one environment. The size limit alone does not, because a variable that is set again and

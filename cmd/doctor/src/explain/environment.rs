@@ -1,5 +1,7 @@
 //! A container's variables and command line, as the kubelet resolves them.
 
+use shared::expansion;
+
 use crate::{
     DataRef,
     index::PodContainer,
@@ -157,15 +159,24 @@ impl Environment {
 
     /// Marks `origin` as secret if a Secret's value gets into the result.
     fn expand(&self, text: &str, is_shell: bool, origin: &mut Origin) -> String {
+        let mut budget = MAX_EXPANDED_BYTES;
+        let mut lookup = |name: &str| {
+            let variable = self.get(name).filter(|it| it.value.len() <= budget)?;
+            budget -= variable.value.len();
+            origin.is_secret |= variable.origin.is_secret;
+            Some(variable.value.as_str())
+        };
+        // The budget bounds the result.
+        let text = expansion::expand(text, usize::MAX, &mut lookup).unwrap_or_default();
+        if !is_shell {
+            return text;
+        }
         let mut expanded = String::new();
         let mut position = 0;
-        let mut budget = MAX_EXPANDED_BYTES;
-        for reference in references(text).filter(|it| is_shell || !it.is_shell_syntax()) {
-            if let Some(variable) = self.get(reference.name).filter(|it| it.value.len() <= budget) {
-                budget -= variable.value.len();
-                expanded.extend([&text[position..reference.start], &variable.value]);
+        for reference in references(&text).filter(VariableReference::is_shell_syntax) {
+            if let Some(value) = lookup(reference.name) {
+                expanded.extend([&text[position..reference.start], value]);
                 position = reference.start + reference.text.len();
-                origin.is_secret |= variable.origin.is_secret;
             }
         }
         expanded + &text[position..]
