@@ -4,8 +4,8 @@ mod connection;
 
 use std::net::IpAddr;
 
-use api::net::dns_service;
-use shared::network_policy::{DNS_LABELS, INGRESS_LABELS, SYSTEM_NAMESPACE, labels};
+use api::{meta::selector::Selector, net::dns_service};
+use shared::network_policy::{DNS_LABELS, INGRESS_LABELS, PeerPod, SYSTEM_NAMESPACE, labels, port_range};
 
 pub use self::connection::Connection;
 use crate::{
@@ -96,12 +96,13 @@ impl<'g, 'a> Policies<'g, 'a> {
     }
 
     pub fn selects(&self, policy: &NetworkPolicy, peer: &PolicyPeer, namespace: &str, labels: &Labels) -> bool {
-        let in_namespace = peer.namespace_selector.as_ref().map_or(policy.namespace() == namespace, |selector| {
-            let known = self.index.cluster.namespaces.get("", namespace);
-            known.is_none_or(|known| selector.0.matches(Some(&known.metadata.labels)))
-        });
-        peer.ip_block.is_some()
-            || in_namespace && peer.pod_selector.as_ref().is_none_or(|it| it.0.matches(Some(labels)))
+        let namespace_labels = self.index.cluster.namespaces.get("", namespace).map(|it| &it.metadata.labels);
+        // Any selector may match an unknown namespace.
+        let everything = Selector::everything();
+        let namespaces = peer.namespace_selector.as_ref().map(|it| namespace_labels.map_or(&everything, |_| &it.0));
+        let pods = peer.pod_selector.as_ref().map(|it| &it.0);
+        let pod = PeerPod { namespace, namespace_labels, labels: Some(labels) };
+        peer.ip_block.is_some() || pod.is_selected(policy.namespace(), namespaces, pods)
     }
 
     /// `addresses` is empty if the pod's are unknown.
@@ -126,7 +127,7 @@ impl<'g, 'a> Policies<'g, 'a> {
 
 pub fn allows_port(rule: &PolicyRule, to: Destination<'_, '_>) -> bool {
     let matches = |allowed: &PolicyPort| {
-        let contains = |first: u16| (first..=allowed.end_port.unwrap_or(first)).contains(&to.port);
+        let contains = |first: u16| port_range(first, allowed.end_port).contains(&to.port);
         allowed.protocol == to.protocol
             && allowed.port.as_ref().is_none_or(|port| to.pod.port_number(port, to.protocol).is_some_and(contains))
     };
@@ -136,7 +137,7 @@ pub fn allows_port(rule: &PolicyRule, to: Destination<'_, '_>) -> bool {
 fn allows_dns_port(rule: &PolicyRule) -> bool {
     let is_dns = |allowed: &PolicyPort| match &allowed.port {
         _ if allowed.protocol != "UDP" => false,
-        Some(Port::Number(first)) => (*first..=allowed.end_port.unwrap_or(*first)).contains(&DNS_PORT),
+        Some(Port::Number(first)) => port_range(*first, allowed.end_port).contains(&DNS_PORT),
         Some(Port::Name(name)) => name == "dns",
         None => true,
     };

@@ -3,7 +3,7 @@
 
 mod peer_set;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, ops::RangeInclusive, sync::Arc};
 
 use api::{
     meta::selector::{Labels, Selector},
@@ -123,6 +123,25 @@ pub fn labels(pairs: &[(&str, &str)]) -> Labels {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
+/// A pod that a peer may select.
+#[derive(Clone, Copy)]
+pub struct PeerPod<'a> {
+    pub namespace: &'a str,
+    pub namespace_labels: Option<&'a Labels>,
+    pub labels: Option<&'a Labels>,
+}
+
+impl PeerPod<'_> {
+    /// Applies a peer's selectors. Without `namespaces` it selects the policy's namespace, and without `pods` all pods.
+    pub fn is_selected(self, policy_namespace: &str, namespaces: Option<&Selector>, pods: Option<&Selector>) -> bool {
+        let in_namespace = match namespaces {
+            None => self.namespace == policy_namespace,
+            Some(selector) => selector.matches(self.namespace_labels),
+        };
+        in_namespace && pods.is_none_or(|selector| selector.matches(self.labels))
+    }
+}
+
 /// Whether a peer selects a pod of [`SYSTEM_NAMESPACE`], which has `namespace_labels`.
 pub fn selects_system_pod(
     policy_namespace: &str,
@@ -130,12 +149,12 @@ pub fn selects_system_pod(
     namespace_labels: Option<&Labels>,
     pod_labels: &[(&str, &str)],
 ) -> bool {
-    let in_namespace = match &peer.namespace_selector {
-        Some(selector) => Selector::from_typed(selector).matches(namespace_labels),
-        None => policy_namespace == SYSTEM_NAMESPACE && peer.pod_selector.is_some(),
-    };
-    let selects_pod = |selector| Selector::from_typed(selector).matches(Some(&labels(pod_labels)));
-    in_namespace && peer.pod_selector.as_ref().is_none_or(selects_pod)
+    let namespaces = peer.namespace_selector.as_ref().map(Selector::from_typed);
+    let pods = peer.pod_selector.as_ref().map(Selector::from_typed);
+    let pod_labels = labels(pod_labels);
+    let pod = PeerPod { namespace: SYSTEM_NAMESPACE, namespace_labels, labels: Some(&pod_labels) };
+    // A peer without selectors is an `ipBlock`.
+    (namespaces.is_some() || pods.is_some()) && pod.is_selected(policy_namespace, namespaces.as_ref(), pods.as_ref())
 }
 
 /// Whether a policy denies the traffic in this direction that its rules do not allow.
@@ -218,6 +237,11 @@ pub fn port_name(port: &NetworkPolicyPort) -> Option<PortName<'_>> {
     }
 }
 
+/// Returns the numbers from a rule's `port` to its `endPort`.
+pub fn port_range<T: Copy + Ord>(port: T, end_port: Option<T>) -> RangeInclusive<T> {
+    port..=end_port.map_or(port, |last| last.max(port))
+}
+
 impl<'p> Rule<'p> {
     /// Returns the number of its peers and their `except` entries, times that of its ports.
     pub fn combinations(&self) -> usize {
@@ -284,11 +308,8 @@ impl PeerSelector<'_> {
         namespace_labels: Option<&Labels>,
         pod_labels: Option<&Labels>,
     ) -> bool {
-        let namespace_matches = match &self.namespaces {
-            None => namespace == policy_namespace,
-            Some(selector) => selector.matches(namespace_labels),
-        };
-        namespace_matches && self.pods.matches(pod_labels)
+        let pod = PeerPod { namespace, namespace_labels, labels: pod_labels };
+        pod.is_selected(policy_namespace, self.namespaces.as_ref(), Some(&self.pods))
     }
 }
 

@@ -524,10 +524,13 @@ pub(super) fn numeric_port(port: &NetworkPolicyPort) -> Option<Port> {
     let protocol = port.protocol.as_deref().unwrap_or("TCP");
     match (&port.port, port.end_port) {
         (None, _) => Protocol::parse(Some(protocol)).map(Port::Protocol),
-        (Some(IntOrString::Int(first)), Some(last)) if *first < last => {
-            Some(Port::Range(Protocol::parse(Some(protocol))?, u16::try_from(*first).ok()?, u16::try_from(last).ok()?))
+        (Some(IntOrString::Int(number)), end_port) => {
+            let (first, last) = network_policy::port_range(*number, end_port).into_inner();
+            if first == last {
+                return Port::single(protocol, first);
+            }
+            Some(Port::Range(Protocol::parse(Some(protocol))?, u16::try_from(first).ok()?, u16::try_from(last).ok()?))
         }
-        (Some(IntOrString::Int(number)), _) => Port::single(protocol, *number),
         (Some(IntOrString::String(_)), _) => None,
     }
 }
