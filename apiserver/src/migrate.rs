@@ -47,6 +47,8 @@ async fn record_first_signing_key(signing_keys: &SigningKeys) -> Result<(), Stat
 /// It does not get HSTS, which browsers would keep after a rollback, nor request buffering, which protects nothing.
 async fn redirect_nginx_classes_to_https(app: &App) -> Result<(), Status> {
     let kind = built_in().by_plural("networking.k8s.io", "v1", "ingressclasses").expect("a built-in kind");
+    // A class that cannot be written must not hold up the others.
+    let mut result = Ok(());
     for name in app.storage.names(kind)? {
         if !stands_for_nginx(&name) {
             continue;
@@ -56,11 +58,15 @@ async fn redirect_nginx_classes_to_https(app: &App) -> Result<(), Status> {
             continue;
         }
         meta::set_annotation(&mut class, NGINX_DEFAULTS_ANNOTATION, SSL_REDIRECT);
-        bootstrap::update(app, kind, class).await?;
+        if let Err(error) = bootstrap::update(app, kind, class).await {
+            result = Err(error);
+            continue;
+        }
         tracing::warn!(
-            "IngressClass {name} now redirects hosts with TLS to HTTPS; to undo this, run `kubectl annotate \
-             ingressclass {name} --overwrite {NGINX_DEFAULTS_ANNOTATION}=none`"
+            "IngressClass {name} now redirects hosts with TLS to HTTPS. If a proxy in front ends TLS, name it in \
+             --ingress-trusted-proxies, or clients loop. To undo this, run `kubectl annotate ingressclass {name} \
+             --overwrite {NGINX_DEFAULTS_ANNOTATION}=none`"
         );
     }
-    Ok(())
+    result
 }
