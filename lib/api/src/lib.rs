@@ -8,7 +8,6 @@
 //! - [`patch`], [`protobuf`]: patch types and the protobuf encoding, both derived from the schema
 //! - [`tree_size`]: the memory that a parsed object takes
 //! - [`validation`]: field paths, error lists, and name and format rules
-//! - [`cel`]: the CEL type checker, interpreter and Kubernetes libraries
 //! - [`scheduling`]: taints, node affinity, host ports and pod requests
 //! - [`net`]: IP families, CIDRs, URLs and Gateway API types
 //! - [`cluster_api`]: the paths and messages of minik8s's own API

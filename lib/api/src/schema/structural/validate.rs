@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{JsonType, StructuralSchema, constraints::Constraints};
 use crate::{
     json::non_empty_str,
-    meta::cause::{Cause, CauseReason},
+    meta::cause::Cause,
     schema::ListType,
     validation::{
         field::{Errors, Path},
