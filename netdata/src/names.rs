@@ -1,9 +1,11 @@
 //! Names of this node's kernel objects. Each contains the node's ID, because several nodes may share a kernel or even a
 //! network namespace. Pure.
 
+use std::net::IpAddr;
+
 use api::net::{cidr::Cidr, ip_family::Family};
 pub use shared::pod_network::{DEV_LINK_PREFIX, LINK_PREFIX};
-use std::net::IpAddr;
+use utils::fnv;
 
 /// Set in the number that ends an ifb device's name, to tell it from the same pod's veth.
 const IFB_BIT: u32 = 0x8000;
@@ -104,11 +106,6 @@ pub fn vni(cluster_cidr: Cidr) -> u32 {
     const VNI_COUNT: u64 = (1 << 24) - 2;
     let number = fnv(cluster_cidr.to_string().as_bytes()) % VNI_COUNT + 2;
     u32::try_from(number).unwrap_or(DEFAULT_VNI)
-}
-
-/// FNV-1a, which is stable across platforms and releases.
-pub fn fnv(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x100_0000_01b3))
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ use k8s_openapi::{
 };
 use serde_json::json;
 use tokio::sync::mpsc;
+use utils::token_bucket::{Rate, TokenBucket};
 
 use crate::{Client, Patch, Result, object};
 
@@ -28,9 +29,8 @@ const QUEUE_CAPACITY: usize = 1024;
 const MAX_ATTEMPTS: u32 = 5;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Token bucket per object: a burst of this many Events, then one per refill interval.
-const BURST: f64 = 25.0;
-const REFILL_SECONDS: f64 = 300.0;
+/// The limit on Events per object, as in client-go.
+const RATE_PER_OBJECT: Rate = Rate { tokens: 1.0, period: Duration::from_secs(300), burst: 25.0 };
 
 /// Limits the objects and Events that the correlator tracks. At the limit it forgets all of them, which costs at most
 /// one duplicate of each Event.
@@ -185,11 +185,6 @@ struct Entry {
     count: i32,
 }
 
-struct TokenBucket {
-    tokens: f64,
-    last_refill: Timestamp,
-}
-
 impl Correlator {
     /// Returns the name suffix, first timestamp and count to write, or `None` if the object is over its rate limit.
     fn correlate(&mut self, queued: &QueuedEvent, now: Timestamp) -> Option<Entry> {
@@ -199,14 +194,11 @@ impl Correlator {
         }
         let involved = &queued.involved;
         let uid = involved.uid.clone().or_else(|| involved.name.clone()).unwrap_or_default();
-        let bucket = self.buckets.entry(uid.clone()).or_insert(TokenBucket { tokens: BURST, last_refill: now });
-        let elapsed = now.duration_since(bucket.last_refill).as_secs_f64().max(0.0);
-        bucket.tokens = (bucket.tokens + elapsed / REFILL_SECONDS).min(BURST);
-        bucket.last_refill = now;
-        if bucket.tokens < 1.0 {
+        let since_epoch = now.as_duration().unsigned_abs();
+        let bucket = self.buckets.entry(uid.clone()).or_insert(TokenBucket::full(RATE_PER_OBJECT, since_epoch));
+        if !bucket.take(RATE_PER_OBJECT, since_epoch) {
             return None;
         }
-        bucket.tokens -= 1.0;
         self.last_suffix = now.as_nanosecond().max(self.last_suffix + 1);
         let new_entry = Entry { suffix: self.last_suffix, first_seen: now, count: 0 };
         let event_key = (uid, involved.field_path.clone(), queued.note.reason, queued.note.message.clone());

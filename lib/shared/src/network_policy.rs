@@ -280,10 +280,7 @@ impl<'p> Rule<'p> {
         let ports = self.peer_ports();
         let selectors = self.peers.get(index).map(|peer| (&peer.namespace_selector, &peer.pod_selector));
         let text = serde_json::to_string(&(selectors, ports)).unwrap_or_default();
-        // FNV-1a, which is stable across versions and components.
-        let hash = text
-            .bytes()
-            .fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
+        let hash = utils::fnv(text.as_bytes());
         format!("{prefix}-{hash:016x}")
     }
 }

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use api::net::{cidr::Cidr, ip_family::Family};
 
-use crate::names::fnv;
+use utils::fnv;
 
 /// The /16 networks to take a /24 from. They avoid the ranges of named clusters, and the first two also those of Docker
 /// and podman. The last is reserved for benchmarks, and is left when a VPN routes all private addresses.

@@ -13,7 +13,7 @@ use std::{
 };
 
 use self::acks::Acks;
-use crate::names::fnv;
+use utils::fnv;
 
 pub const TICK: Duration = Duration::from_millis(200);
 

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use api::{net::cidr::Cidr, validation::names::dns1123_label};
 
-use crate::names::fnv;
+use utils::fnv;
 
 /// Addresses that the pods of a namespace may send from, besides their own.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -29,6 +29,7 @@ use tokio::{
     sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, watch},
     time::sleep,
 };
+use utils::fnv;
 
 pub use self::attachments::Attachments;
 use self::{
@@ -37,7 +38,6 @@ use self::{
 };
 use crate::{
     error::{Error, Result},
-    names::fnv,
     podnet::links::Links,
     status::{NetworkComponent, NetworkHealth},
 };

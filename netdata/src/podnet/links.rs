@@ -33,11 +33,12 @@ use rtnetlink::{
     },
 };
 use tokio::{sync::oneshot, task::JoinHandle};
+use utils::fnv;
 
 use crate::{
     error::{Error, Result},
     host::sysctl,
-    names::{DEV_LINK_PREFIX, LINK_PREFIX, fnv},
+    names::{DEV_LINK_PREFIX, LINK_PREFIX},
     podnet::ipam,
     vip::lease,
 };

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;
+use utils::token_bucket::{Rate, TokenBucket};
 
 use crate::util::clock;
 
@@ -63,7 +64,7 @@ pub struct Limits(Vec<Limit>);
 
 struct Limit {
     limit_type: LimitType,
-    /// The origin of the buckets' `last_refill` times.
+    /// The origin of the buckets' times.
     created: Instant,
     buckets: Mutex<Buckets>,
 }
@@ -116,8 +117,7 @@ impl Limits {
 
 /// An LRU cache of token buckets.
 struct Buckets {
-    qps: f64,
-    burst: f64,
+    rate: Rate,
     capacity: usize,
     /// Indexed by key hash, because a key can be as long as the request.
     by_key_hash: HashMap<u64, Bucket>,
@@ -127,8 +127,7 @@ struct Buckets {
 }
 
 struct Bucket {
-    tokens: f64,
-    last_refill: Duration,
+    tokens: TokenBucket,
     /// The value of `use_counter` at the last use, and the bucket's key in `lru`.
     last_use: u64,
 }
@@ -137,8 +136,7 @@ impl Buckets {
     fn new(config: &LimitConfig) -> Buckets {
         let size = usize::try_from(config.cache_size).unwrap_or_default();
         Buckets {
-            qps: config.qps.into(),
-            burst: config.burst.into(),
+            rate: Rate { tokens: config.qps.into(), period: Duration::from_secs(1), burst: config.burst.into() },
             capacity: if size == 0 { DEFAULT_CACHE_SIZE } else { size },
             by_key_hash: HashMap::new(),
             lru: BTreeMap::new(),
@@ -151,17 +149,11 @@ impl Buckets {
         let hash = self.by_key_hash.hasher().hash_one(key);
         let mut bucket = match self.by_key_hash.remove(&hash) {
             Some(bucket) => bucket,
-            None => Bucket { tokens: self.burst, last_refill: now, last_use: 0 },
+            None => Bucket { tokens: TokenBucket::full(self.rate, now), last_use: 0 },
         };
         self.lru.remove(&bucket.last_use);
-        let elapsed = now.saturating_sub(bucket.last_refill).as_secs_f64();
-        let tokens = (bucket.tokens + elapsed * self.qps).min(self.burst);
-        let is_allowed = tokens >= 1.0;
-        bucket = Bucket {
-            tokens: if is_allowed { tokens - 1.0 } else { tokens },
-            last_refill: now,
-            last_use: self.use_counter,
-        };
+        let is_allowed = bucket.tokens.take(self.rate, now);
+        bucket.last_use = self.use_counter;
         if self.by_key_hash.len() >= self.capacity
             && let Some((_, oldest)) = self.lru.pop_first()
         {

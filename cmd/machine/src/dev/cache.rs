@@ -53,7 +53,7 @@ impl Cache {
         if lock.metadata()?.ino() != clusters.metadata()?.ino() {
             return Err(ErrorKind::NotFound.into());
         }
-        let name = format!("{:016x}", netdata::names::fnv(data_dir.as_os_str().as_encoded_bytes()));
+        let name = format!("{:016x}", utils::fnv(data_dir.as_os_str().as_encoded_bytes()));
         match symlink(data_dir, clusters.join(name)) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
             _ => Ok(lock),

@@ -126,7 +126,7 @@ impl Settings {
 impl State {
     pub fn new(data_dir: &Path, is_disposable: bool) -> State {
         let path = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
-        let id = format!("{:08x}", netdata::names::fnv(path.as_os_str().as_encoded_bytes()) & 0xffff_ffff);
+        let id = format!("{:08x}", utils::fnv(path.as_os_str().as_encoded_bytes()) & 0xffff_ffff);
         State {
             id,
             is_disposable,

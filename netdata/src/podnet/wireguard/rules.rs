@@ -6,10 +6,11 @@ use api::net::{
     cidr::Cidr,
     ip_family::{Dual, HasIpFamily},
 };
+use utils::fnv;
 
 use super::selection::{Scope, Selection};
 use crate::{
-    names::{Names, fnv},
+    names::Names,
     nft::{batch::keyword, text::address_type},
     podnet::routes,
 };

@@ -125,7 +125,7 @@ fn user_namespaces(machine: &Essentials) -> Result<(), String> {
 
 /// The profile confines nothing. Its name depends on the path, because each user may have a binary of their own.
 fn add_apparmor_profile(binary: &str) -> String {
-    let name = format!("minik8s-{:08x}", netdata::names::fnv(binary.as_bytes()) & 0xffff_ffff);
+    let name = format!("minik8s-{:08x}", utils::fnv(binary.as_bytes()) & 0xffff_ffff);
     let escape = |c: char| if r#"\"*?[]{}^"#.contains(c) { format!("\\{c}") } else { c.to_string() };
     let pattern: String = binary.chars().map(escape).collect();
     let profile = format!("abi <abi/4.0>, profile {name} \"{pattern}\" flags=(unconfined) {{ userns, }}");
