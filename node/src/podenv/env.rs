@@ -23,9 +23,10 @@ use host::{
     paths::{KubeletDirs, StorageDirs},
     util::pod_object::containers,
 };
-use shared::views::service::Service;
-
-use shared::expansion::{TooLong, expand};
+use shared::{
+    expansion::{TooLong, expand},
+    views::service::Service,
+};
 
 use self::expansion::{ExecLimits, exec_size};
 use crate::podenv::env_file;
