@@ -96,6 +96,8 @@ fn unexpanded(failure: &Failure<'_>, setting: &Setting) -> Option<String> {
             (true, false) if name == "PATH" => "the image's variables cannot be used in env".to_owned(),
             (true, false) if !text.ends_with('}') => return None,
             (true, _) => format!("Kubernetes expands only $({name})"),
+            // `$$` asks for the text as it is.
+            (false, _) if literal.value.contains(&format!("${text}")) => return None,
             (false, true) => format!("{name} must come before it in env"),
             (false, false) if env.is_partial || name.contains("_SERVICE_") => return None,
             (false, false) => format!("the container's spec does not define {name}"),
