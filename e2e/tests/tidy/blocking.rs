@@ -10,7 +10,7 @@ use syn::{
     visit::{self, Visit},
 };
 
-use crate::{files, root};
+use crate::{ALLOWED_DEPENDENCIES, files, root};
 
 /// In the documentation of a function or module: it uses only `/proc`, `/sys` and the run directory, or is in no task.
 const EXEMPTIONS: [&str; 2] = ["Touches no disk", "Runs on the main thread"];
@@ -50,10 +50,13 @@ struct Collector {
 #[test]
 fn tasks_of_the_node_never_wait_for_a_disk() {
     let mut collector = Collector::default();
-    for path in files(&root().join("node/src"), "rs") {
+    // The ingress proxy is a process of its own.
+    let folders = ALLOWED_DEPENDENCIES.iter().map(|(folder, ..)| *folder);
+    let folders = folders.filter(|folder| folder.starts_with("node") && *folder != "node/ingress");
+    for path in folders.flat_map(|folder| files(&root().join(folder).join("src"), "rs")) {
         let file = path.strip_prefix(root()).expect("a file of the workspace").to_string_lossy();
         // A shim is a process of its own, for one pod.
-        if !["tests", "fuzz", "src/shim"].iter().any(|part| file.contains(part)) {
+        if !["tests", "fuzz", "src/shim.rs", "src/shim/"].iter().any(|part| file.contains(part)) {
             collector.add(&file, &fs::read_to_string(&path).expect("a source file"));
         }
     }
@@ -69,11 +72,21 @@ fn indirect_calls_are_found() {
     assert_eq!(collector.violations(), ["worker.rs: bad > save > write"]);
 }
 
+#[test]
+fn calls_into_another_crate_are_found() {
+    let mut collector = Collector::default();
+    collector.add("node/volume-protocol/src/lib.rs", "fn save() { fs::write() }");
+    collector.add("worker.rs", "async fn bad() { volume_protocol::save() }");
+    assert_eq!(collector.violations(), ["worker.rs: bad > save > write"]);
+}
+
 impl Collector {
     fn add(&mut self, file: &str, source: &str) {
         let syntax = syn::parse_file(source).expect(file);
         self.file = file.to_owned();
-        self.owner = file.trim_end_matches(".rs").rsplit('/').next().unwrap_or_default().to_owned();
+        // Callers name the root of a crate by the crate's folder.
+        let module = file.trim_end_matches("/src/lib.rs").trim_end_matches(".rs");
+        self.owner = module.rsplit('/').next().unwrap_or_default().replace('-', "_");
         if !is_exempt(&syntax.attrs) {
             self.visit_file(&syntax);
         }

@@ -1,7 +1,8 @@
 //! Pure modules read no clock, file, socket, environment variable or random source.
 //!
 //! A module is marked by the sentence `Pure.` in its module comment; an explanation may follow a colon or a semicolon
-//! instead of the full stop. `Pure, including its submodules.` also marks every file below it.
+//! instead of the full stop, or the submodule that is not pure: ``Pure, except `observe`.``
+//! `Pure, including its submodules.` also marks every file below it.
 //! ``Pure, except for `controller`.`` does the same, but leaves out `controller.rs`, which does a controller's I/O.
 
 use std::{
@@ -12,7 +13,7 @@ use std::{
 
 use crate::{files, root};
 
-const MARKERS: [&str; 3] = ["Pure.", "Pure:", "Pure;"];
+const MARKERS: [&str; 4] = ["Pure.", "Pure:", "Pure;", "Pure, except `"];
 const RECURSIVE_MARKER: &str = "Pure, including its submodules.";
 const CONTROLLER_MARKER: &str = "Pure, except for `controller`.";
 
@@ -43,9 +44,9 @@ const IMPURE: &[&str] = &[
 #[test]
 fn pure_modules_have_no_hidden_inputs() {
     let modules = pure_modules();
-    assert!(
-        modules.contains(&root().join("store/src/mvcc.rs")) && modules.contains(&root().join("controllers/src/job.rs"))
-    );
+    for file in ["store/src/mvcc.rs", "controllers/src/job.rs", "lib/cel/src/eval.rs", "netdata/src/trace.rs"] {
+        assert!(modules.contains(&root().join(file)), "{file} is not marked as pure");
+    }
     let mut found = Vec::new();
     for file in modules {
         let uses = impure_uses(&read(&file));
@@ -109,6 +110,8 @@ fn impure_uses(source: &str) -> Vec<(usize, &'static str)> {
         } else if code == "#[cfg(test)]" {
             test_item_indent = Some(indent);
         } else {
+            // This trait only reads the fields of a value.
+            let code = code.replace("fs::MetadataExt", "");
             // `Operand::` is not `rand::`.
             let starts_word = |offset| !code[..offset].ends_with(|c: char| c.is_alphanumeric() || c == '_');
             let used = IMPURE.iter().filter(|word| code.match_indices(**word).any(|(offset, _)| starts_word(offset)));
