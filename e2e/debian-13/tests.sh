@@ -6,7 +6,10 @@
 
 # The tests that start containers or read cgroups.
 readonly TESTS='binary_id(node::containers) | binary_id(e2e::lifecycle)
-  | binary_id(node) & test(/^(host|preflight|shim::staging|uninstall)::/)
+  | binary_id(node) & test(/^(preflight|sockets|uninstall)::/)
+  | binary_id(host) & not test(/^(paths|util)::/)
+  | binary_id(runtime) & test(/^shim::staging::/)
+  | binary_id(utils) & test(/^isolation::/)
   | (package(minik8s) | package(dev-cluster)) & test(cgroup)
   | binary_id(e2e::compat) & test(restored)
   | binary_id(e2e::tenant) & test(permissions::)
