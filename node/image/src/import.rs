@@ -118,7 +118,8 @@ fn import_from(
     let budget = Budget::of_image(size, store.root());
     budget.disk_guard().check(size).map_err(|m| import_error(name, m))?;
     let reader = DiskCheckedReader { inner: file, disk_guard: budget.disk_guard(), bytes_read: &options.bytes_read };
-    unpack::unpack_as(unpack::Purpose::ImageArchive, reader, &budget, &tmp.0).map_err(|m| import_error(name, m))?;
+    unpack::unpack_as(unpack::Purpose::ImageArchive, reader, &budget, &tmp.0)
+        .map_err(|error| import_error(name, error.to_string()))?;
     let root = Root::open(&tmp.0).map_err(ImageError::io("open", &tmp.0))?;
     Import { store, root, name, budget: Budget::of_image(size, store.root()) }.import_all(options.only)
 }

@@ -41,7 +41,7 @@ impl ImageStore {
         fs::set_permissions(tmp, fs::Permissions::from_mode(0o755)).map_err(ImageError::io("protect", tmp))?;
         let source = fs::File::open(file).map_err(ImageError::io("open", file))?;
         let unpacked = match &layer.content {
-            Content::Archive => unpack::unpack(source, budget, tmp),
+            Content::Archive => unpack::unpack(source, budget, tmp).map_err(|error| error.to_string()),
             Content::File { name, .. } => install_file(source, Path::new(name), budget, tmp),
         };
         let unpacked = unpacked.map_err(|message| ImageError::Unpack {

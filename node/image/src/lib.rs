@@ -6,7 +6,7 @@
 //!   `implicit_dirs`, `zstd`.
 //! - Storage: `store`, `index`, `layer_records`, `repair`, `leases` (what is in use), `inflight` (running pulls),
 //!   `pull_slots`, `tmp_dir`.
-//! - Sources: `registry_config`, `resolver`, `registry`, `pull`, `import`, `preload`, `sharing`, `saved`.
+//! - Sources: `registry_config`, `registry`, `pull`, `import`, `preload`, `sharing`, `saved`.
 //!
 //! Invariant: a directory under `layers/` is complete. It was unpacked elsewhere from digest-verified bytes and renamed
 //! into place, or is a link to a saved layer. Nothing else is ever mounted.

@@ -5,6 +5,7 @@
 
 mod compression;
 mod entry;
+mod error;
 
 use std::{
     collections::BTreeSet,
@@ -36,6 +37,7 @@ use self::entry::{Extensions, TarEntry, header_bytes, header_text, parse_entry, 
 pub(super) use self::{
     compression::{decompressed, is_tar},
     entry::keeps_xattr,
+    error::UnpackError,
 };
 use super::{
     is_in_user_namespace,
@@ -72,16 +74,21 @@ pub(super) struct Unpacked {
 }
 
 /// Unpacks a layer into the empty directory `dest`, as far as the image's budget allows it.
-pub(super) fn unpack(layer: impl Read, budget: &Budget, dest: &Path) -> Result<Unpacked, String> {
+pub(super) fn unpack(layer: impl Read, budget: &Budget, dest: &Path) -> Result<Unpacked, UnpackError> {
     unpack_as(Purpose::Layer, layer, budget, dest)
 }
 
-pub(super) fn unpack_as(purpose: Purpose, layer: impl Read, budget: &Budget, dest: &Path) -> Result<Unpacked, String> {
+pub(super) fn unpack_as(
+    purpose: Purpose,
+    layer: impl Read,
+    budget: &Budget,
+    dest: &Path,
+) -> Result<Unpacked, UnpackError> {
     let hash = (purpose == Purpose::Layer).then(Sha256::new);
-    let plain = decompressed(layer).map_err(|e| format!("decompress: {e}"))?;
+    let plain = decompressed(layer).map_err(UnpackError::Decompress)?;
     let mut source = HashingReader { inner: plain, hash, budget, disk_guard: budget.disk_guard() };
-    let dest = fs::canonicalize(dest).map_err(|e| e.to_string())?;
-    let root = Root::open(&dest).map_err(|e| e.to_string())?;
+    let dest = fs::canonicalize(dest).map_err(UnpackError::Destination)?;
+    let root = Root::open(&dest).map_err(UnpackError::Destination)?;
     let mut unpacker = Unpacker {
         purpose,
         root,
@@ -92,9 +99,9 @@ pub(super) fn unpack_as(purpose: Purpose, layer: impl Read, budget: &Budget, des
         uncharged: Uncharged::default(),
     };
     unpacker.unpack_all(TarEntries::new(BufReader::with_capacity(BUFFER_BYTES, &mut source)), budget)?;
-    unpacker.finish()?;
+    unpacker.finish();
     // Padding behind the archive's end is part of what the digest covers. What was buffered is already hashed.
-    io::copy(&mut source, &mut io::sink()).map_err(|e| format!("read: {e}"))?;
+    io::copy(&mut source, &mut io::sink()).map_err(UnpackError::Read)?;
     Ok(Unpacked {
         digest: source.hash.map(|hash| format!("sha256:{}", hex::encode(hash.finalize()))).unwrap_or_default(),
         implicit_dirs: unpacker.implicit_dirs,
@@ -143,11 +150,11 @@ struct Uncharged {
 }
 
 impl Unpacker {
-    fn unpack_all(&mut self, mut archive: TarEntries<impl BufRead>, budget: &Budget) -> Result<(), String> {
+    fn unpack_all(&mut self, mut archive: TarEntries<impl BufRead>, budget: &Budget) -> Result<(), UnpackError> {
         let mut extensions = Extensions::default();
         let mut disk_guard = budget.disk_guard();
-        while let Some(header) = archive.next().map_err(|e| format!("read: {e}"))? {
-            budget.charge_entry().and_then(|()| disk_guard.charge_entry())?;
+        while let Some(header) = archive.next().map_err(UnpackError::Read)? {
+            budget.charge_entry().and_then(|()| disk_guard.charge_entry()).map_err(UnpackError::Limit)?;
             match header.entry_type() {
                 EntryType::GNULongName => extensions.path = Some(header_text(&mut archive)?),
                 EntryType::GNULongLink => extensions.link = Some(header_text(&mut archive)?),
@@ -160,21 +167,21 @@ impl Unpacker {
                         _ if kind == EntryType::GNUSparse => Some(SparseMap::read_gnu(&header, &mut archive)),
                         map => map.filter(|_| is_file).map(|map| map.read_pax(&mut archive)),
                     };
-                    extensions.sparse = sparse.transpose().map_err(|e| format!("read: {e}"))?;
+                    extensions.sparse = sparse.transpose().map_err(UnpackError::Read)?;
                     if let Some(overhead) = extensions.sparse.as_ref().map(SparseMap::disk_overhead) {
-                        budget.charge(overhead).and_then(|()| disk_guard.check(overhead))?;
+                        budget.charge(overhead).and_then(|()| disk_guard.check(overhead)).map_err(UnpackError::Limit)?;
                     }
                     if self.purpose == Purpose::ImageArchive {
                         extensions.uid = Some(Uid::effective().as_raw());
                         extensions.gid = Some(Gid::effective().as_raw());
                     }
                     let tar_entry = parse_entry(&header, std::mem::take(&mut extensions))?;
-                    let display_path = tar_entry.path.display().to_string();
-                    self.unpack_entry(tar_entry, &mut archive).map_err(|e| format!("{display_path}: {e}"))?;
+                    let path = tar_entry.path.display().to_string();
+                    self.unpack_entry(tar_entry, &mut archive).map_err(|reason| UnpackError::Entry { path, reason })?;
                     let uncharged = std::mem::take(&mut self.uncharged);
-                    budget.charge_paths(uncharged.path_bytes)?;
+                    budget.charge_paths(uncharged.path_bytes).map_err(UnpackError::Limit)?;
                     for _ in 0..uncharged.implicit_dirs {
-                        budget.charge_entry().and_then(|()| disk_guard.charge_entry())?;
+                        budget.charge_entry().and_then(|()| disk_guard.charge_entry()).map_err(UnpackError::Limit)?;
                     }
                 }
             }
@@ -334,14 +341,13 @@ impl Unpacker {
         apply_metadata(&fd, tar_entry)
     }
 
-    fn finish(&mut self) -> Result<(), String> {
+    fn finish(&mut self) {
         for (path, mtime) in self.dirs.drain(..).rev() {
             // A later member may have replaced it; then there is nothing to set.
             if let Ok(fd) = self.root.open_at(&path, OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW) {
                 let _ = futimens(&fd, &mtime, &mtime);
             }
         }
-        Ok(())
     }
 }
 

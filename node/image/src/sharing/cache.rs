@@ -33,7 +33,7 @@ pub struct CacheSettings {
 pub struct ImageCache {
     pub(super) blobs: BlobDir,
     references: BlobDir,
-    pub unpacked: LayerCache,
+    pub(crate) unpacked: LayerCache,
     locks: PathBuf,
 }
 

@@ -16,6 +16,7 @@ use nix::{
 };
 use tar::EntryType;
 
+use super::UnpackError;
 use crate::{sparse::SparseMap, tar_entries::TarEntries};
 
 /// Bounds an extension header: a long name, a link target or a set of extended attributes.
@@ -50,15 +51,15 @@ pub(super) struct TarEntry {
     pub sparse: Option<SparseMap>,
 }
 
-pub(super) fn parse_entry(header: &tar::Header, mut extensions: Extensions) -> Result<TarEntry, String> {
-    let malformed = |e: io::Error| format!("a header is malformed: {e}");
+pub(super) fn parse_entry(header: &tar::Header, mut extensions: Extensions) -> Result<TarEntry, UnpackError> {
+    let malformed = UnpackError::MalformedHeader;
     let sparse_name = extensions.sparse.as_mut().and_then(|map| map.name.take());
     let path = sparse_name.or(extensions.path).unwrap_or_else(|| header.path_bytes().into_owned());
     let link = extensions.link.or_else(|| header.link_name_bytes().map(|l| l.into_owned()));
-    let id = |from_extension: Option<u32>, header: io::Result<u64>| -> Result<u32, String> {
+    let id = |from_extension: Option<u32>, header: io::Result<u64>| -> Result<u32, UnpackError> {
         match from_extension {
             Some(id) => Ok(id),
-            None => u32::try_from(header.map_err(malformed)?).map_err(|_| "invalid UID or GID".to_owned()),
+            None => u32::try_from(header.map_err(malformed)?).map_err(|_| UnpackError::InvalidOwner),
         }
     };
     let number = |n: io::Result<Option<u32>>| n.ok().flatten().map_or(0, u64::from);
@@ -82,16 +83,16 @@ pub(super) fn parse_entry(header: &tar::Header, mut extensions: Extensions) -> R
     })
 }
 
-pub(super) fn header_bytes(archive: &mut TarEntries<impl Read>) -> Result<Vec<u8>, String> {
+pub(super) fn header_bytes(archive: &mut TarEntries<impl Read>) -> Result<Vec<u8>, UnpackError> {
     if archive.remaining() > MAX_HEADER_BYTES {
-        return Err("an extension header is too long".to_owned());
+        return Err(UnpackError::ExtensionTooLong);
     }
     let mut bytes = Vec::new();
-    archive.read_to_end(&mut bytes).map_err(|e| format!("read: {e}"))?;
+    archive.read_to_end(&mut bytes).map_err(UnpackError::Read)?;
     Ok(bytes)
 }
 
-pub(super) fn header_text(archive: &mut TarEntries<impl Read>) -> Result<Vec<u8>, String> {
+pub(super) fn header_text(archive: &mut TarEntries<impl Read>) -> Result<Vec<u8>, UnpackError> {
     let mut bytes = header_bytes(archive)?;
     while bytes.last() == Some(&0) {
         bytes.pop();
@@ -100,8 +101,8 @@ pub(super) fn header_text(archive: &mut TarEntries<impl Read>) -> Result<Vec<u8>
 }
 
 /// Records of the form `<length> <key>=<value>\n`; a value may hold anything, newlines too.
-pub(super) fn parse_pax_records(mut bytes: &[u8], out: &mut Extensions) -> Result<(), String> {
-    let malformed = || "an extended header is malformed".to_owned();
+pub(super) fn parse_pax_records(mut bytes: &[u8], out: &mut Extensions) -> Result<(), UnpackError> {
+    let malformed = || UnpackError::MalformedExtension;
     // A later header's xattrs replace an earlier one's, as in Go's `archive/tar`, or they would pile up without bound.
     out.xattrs.clear();
     while !bytes.is_empty() {
@@ -127,7 +128,7 @@ pub(super) fn parse_pax_records(mut bytes: &[u8], out: &mut Extensions) -> Resul
             }
             _ => {
                 if let Some(key) = key.strip_prefix(b"GNU.sparse.") {
-                    out.sparse.get_or_insert_default().add_record(key, value).map_err(|e| e.to_string())?;
+                    out.sparse.get_or_insert_default().add_record(key, value).map_err(UnpackError::InvalidSparseMap)?;
                 } else if let Some(name) = key.strip_prefix(b"SCHILY.xattr.").filter(|n| keeps_xattr(n)) {
                     out.xattrs.push((CString::new(name).map_err(|_| malformed())?, value.to_vec()));
                 }

@@ -98,7 +98,7 @@ impl UnpackDir {
 
     fn unpack(&self, bytes: &[u8]) -> Result<String, String> {
         let budget = Budget::of_image(bytes.len() as u64, &self.inside());
-        unpack(bytes, &budget, &self.inside()).map(|unpacked| unpacked.digest)
+        unpack(bytes, &budget, &self.inside()).map(|unpacked| unpacked.digest).map_err(|error| error.to_string())
     }
 
     fn assert_untouched(&self, case: &str) {
@@ -330,7 +330,7 @@ fn bombs_are_stopped() {
     tar.0.extend_from_slice(header.as_bytes());
     // The header claims 64 GiB, and the source never ends.
     let budget = Budget::of(1 << 20, 0, &dest.inside());
-    let error = unpack((&tar.0[..]).chain(io::repeat(0)), &budget, &dest.inside()).map(drop).unwrap_err();
+    let error = unpack((&tar.0[..]).chain(io::repeat(0)), &budget, &dest.inside()).unwrap_err().to_string();
     assert!(error.contains("far more"), "{error}");
 }
 
@@ -345,7 +345,8 @@ fn stops_bombs_before_disk_is_full() {
     let budget = Budget::of(5 << 20, 0, &dest.inside());
     let mut results = Vec::new();
     for name in ["a", "b", "c"] {
-        results.push(unpack(layer(name, 2 << 20).as_slice(), &budget, &dest.inside()).map(drop));
+        let result = unpack(layer(name, 2 << 20).as_slice(), &budget, &dest.inside());
+        results.push(result.map(drop).map_err(|error| error.to_string()));
     }
     assert!(
         matches!(&results[..], [Ok(()), Ok(()), Err(e)] if e.contains("far more than its size allows")),
@@ -355,7 +356,7 @@ fn stops_bombs_before_disk_is_full() {
     // A layer within budget on a disk without enough space.
     let dest = UnpackDir::new();
     let budget = Budget::of(u64::MAX, u64::MAX, &dest.inside());
-    let error = unpack(layer("d", 64 << 20).as_slice(), &budget, &dest.inside()).map(drop).unwrap_err();
+    let error = unpack(layer("d", 64 << 20).as_slice(), &budget, &dest.inside()).unwrap_err().to_string();
     assert!(error.contains("stopped before the disk of") && error.contains("image gc"), "{error}");
     assert!(used(&dest) <= 16 << 20, "{}", used(&dest));
 }
@@ -408,7 +409,7 @@ fn directories_count_against_the_budget() {
         let dest = UnpackDir::new();
         let budget = Budget::of_image(0, &dest.inside());
         budget.charge_paths(MAX_PATH_BYTES - 2000).unwrap();
-        let error = unpack(layer.end().as_slice(), &budget, &dest.inside()).unwrap_err();
+        let error = unpack(layer.end().as_slice(), &budget, &dest.inside()).unwrap_err().to_string();
         assert!(error.contains("paths of the image's directories"), "{error}");
     }
 }
