@@ -1,4 +1,14 @@
-//! The host's cgroups, mounts, disks and other kernel interfaces.
+//! The host's kernel interfaces, and the node's directory layout. The kubelet, the runtime and the shim share it.
+//!
+//! - [`cgroup`], [`psi`], [`hugepages`], [`net_stats`], [`usage_history`], [`info`]: resources and their usage
+//! - [`mounts`], [`detached_mount`], [`disk`], [`disk_health`], [`project_quota`]: mounts and disks
+//! - [`apparmor`], [`selinux`], [`lsm`], [`capabilities`], [`id_map`], [`pod_sysctls`]: what confines a container
+//! - [`limits`], [`oom`], [`malloc_trim`], [`command_line`]: settings of this process
+//! - [`pty`], [`shutdown`]: terminals, and the host's shutdown
+//! - [`paths`], [`util`]: the directory layout, and helpers
+//!
+//! Invariant: names from a pod spec are joined to paths only once [`paths::component`] has accepted them. Other paths
+//! that a pod controls are opened beneath a root.
 
 pub mod apparmor;
 pub mod capabilities;

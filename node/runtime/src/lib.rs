@@ -1,4 +1,4 @@
-//! The container runtime inside the agent: the image store, and one shim process per pod.
+//! The container runtime: prepares sandboxes and OCI bundles in the agent, and runs each pod under a shim process.
 //!
 //! - API: `types`, `error`, `sandbox`, `container`, `exec`, `freeze`, `readings`, `shim_client`, `shim_template`,
 //!   `self_test`
@@ -7,6 +7,11 @@
 //! - Host: `rootfs`, `pod_cgroups`, `device_filter`, `device_mounts`, `features`, `id_pool`, `sealed_exe`,
 //!   `seccomp_cache`, `image_volumes`
 //! - RuntimeClasses: `handlers`, `external_mounts`, `nvidia`
+//! - [`shim`], [`protocol`]: the per-pod process that outlives the agent, and its messages and files
+//! - [`inspect`]: asks a shim for its containers from outside the agent
+//!
+//! Invariant: after an upgrade or a rollback, a pod's shim and the agent differ in version. Each reads what the other
+//! sends and writes.
 //!
 //! Invariants: this process never calls libcontainer, which forks and changes directory; only the single-threaded shims
 //! do. A pod can be recovered from `<run-dir>/pods/<uid>` alone. Paths are built only from strings validated as single
