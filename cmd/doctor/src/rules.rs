@@ -113,6 +113,7 @@ pub const RESTRICTIONS: &[&str] = &[
     "ingress-blocked",
     "ingress-class-not-served",
     "ingress-path",
+    "nginx-defaults",
     "reference-grant",
     "restriction-applies",
     "unreadable-restriction",
