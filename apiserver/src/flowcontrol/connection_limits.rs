@@ -8,7 +8,6 @@
 //! unauthenticated limits apply.
 
 use std::{
-    collections::{BTreeSet, HashMap},
     net::IpAddr,
     sync::{
         Arc,
@@ -22,6 +21,7 @@ use tokio::{
     sync::Notify,
     time::{Instant, sleep_until},
 };
+use utils::connection_limits::table::{ConnectionState, Group, Table};
 
 use crate::util::clock::{self, LogThrottle};
 
@@ -74,48 +74,73 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Tracks and limits all connections.
 pub struct ConnectionLimiter {
-    table: Mutex<Table>,
+    limits: ConnectionLimits,
+    table: Mutex<Table<IpAddr, Connection>>,
     log_throttle: Mutex<LogThrottle>,
 }
 
 impl ConnectionLimiter {
     pub fn new(limits: ConnectionLimits) -> Arc<ConnectionLimiter> {
-        let table = Table {
-            limits,
-            next_id: 0,
-            connections: HashMap::new(),
-            sources: HashMap::new(),
-            unauthenticated: 0,
-            evictable: BTreeSet::new(),
-        };
-        Arc::new(ConnectionLimiter { table: Mutex::new(table), log_throttle: Mutex::default() })
+        Arc::new(ConnectionLimiter { limits, table: Mutex::default(), log_throttle: Mutex::default() })
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
+    fn table(&self) -> MutexGuard<'_, Table<IpAddr, Connection>> {
         self.table.lock()
     }
 
     /// Admits a connection, possibly evicting another. Returns `None` if there is no capacity.
     pub fn admit(self: &Arc<Self>, address: IpAddr) -> Option<Arc<ConnectionSlot>> {
-        let admitted = self.table().admit(source(address));
-        // Warn if the connection was rejected or evicted another.
-        if !matches!(admitted, Some((_, None))) {
+        let mut table = self.table();
+        let now = clock::instant();
+        let verdict = self.verdict(&table, source(address), now);
+        if let Verdict::Evict(id) = verdict {
+            table.evict(id);
+        }
+        let connection = Connection { opened: now, state: State::Handshaking };
+        let admitted = if verdict == Verdict::Reject { None } else { Some(table.insert(source(address), connection)) };
+        drop(table);
+        if verdict != Verdict::Admit {
             self.warn_full(address);
         }
-        let (id, evicted) = admitted?;
-        if let Some(evicted) = evicted {
-            evicted.notify_one();
-        }
-        let close = self.table().connections.get(&id)?.close.clone();
+        let (id, close) = admitted?;
         let (authenticated, requests) = (AtomicBool::new(false), AtomicUsize::new(0));
         Some(Arc::new(ConnectionSlot { limiter: self.clone(), id, close, authenticated, requests }))
     }
 
     /// Evicts one idle or handshaking unauthenticated connection, if any.
     pub fn evict_one(&self) {
-        let evicted = self.table().evict_any();
-        if let Some(evicted) = evicted {
-            evicted.notify_one();
+        let mut table = self.table();
+        if let Some(id) = table.all().first_evictable() {
+            table.evict(id);
+        }
+    }
+
+    fn verdict(&self, table: &Table<IpAddr, Connection>, source: IpAddr, now: Instant) -> Verdict {
+        let limits = self.limits;
+        let under = |group: &Group, total: usize, unauthenticated: usize| {
+            if group.total < total && group.unauthenticated < unauthenticated {
+                return None;
+            }
+            let Some(first) = group.first_evictable() else { return Some(Verdict::Reject) };
+            // The grace period applies only to the limits on unauthenticated connections.
+            if group.total >= total {
+                return Some(Verdict::Evict(first));
+            }
+            let is_overdue = |id: &u64| table.state(*id).is_some_and(|it| it.opened + limits.grace_period <= now);
+            let mut oldest = [IDLE_RANK, HANDSHAKING_RANK].into_iter().filter_map(|rank| group.oldest_of_rank(rank));
+            Some(oldest.find(is_overdue).map_or(Verdict::Admit, Verdict::Evict))
+        };
+        table
+            .client(source)
+            .and_then(|group| under(group, limits.per_source, limits.unauthenticated_per_source))
+            .or_else(|| under(table.all(), limits.total, limits.unauthenticated))
+            .unwrap_or(Verdict::Admit)
+    }
+
+    fn update(&self, id: u64, next: impl FnOnce(State) -> State) {
+        let mut table = self.table();
+        if let Some(connection) = table.state(id) {
+            table.set_state(id, Connection { state: next(connection.state), ..connection });
         }
     }
 
@@ -154,7 +179,7 @@ pub struct ConnectionSlot {
 impl ConnectionSlot {
     pub fn mark_authenticated(&self) {
         if !self.authenticated.swap(true, Ordering::Relaxed) {
-            self.limiter.table().set(self.id, State::Authenticated);
+            self.limiter.update(self.id, |_| State::Authenticated);
         }
     }
 
@@ -175,13 +200,13 @@ impl ConnectionSlot {
     /// Records the end of a handshake or request.
     pub fn end_activity(&self) {
         if !self.authenticated.load(Ordering::Relaxed) {
-            self.limiter.table().adjust_requests(self.id, -1);
+            self.limiter.update(self.id, |state| state.with_requests_changed(-1));
         }
     }
 
     fn begin_activity(&self) {
         if !self.authenticated.load(Ordering::Relaxed) {
-            self.limiter.table().adjust_requests(self.id, 1);
+            self.limiter.update(self.id, |state| state.with_requests_changed(1));
         }
     }
 
@@ -197,16 +222,14 @@ impl ConnectionSlot {
         let overdue = async {
             loop {
                 let now = clock::instant();
-                let (since, idle) = {
-                    let table = self.limiter.table();
-                    let since = match table.connections.get(&self.id).map(|entry| entry.state) {
-                        None => return,
-                        Some(State::Authenticated) => break,
-                        Some(State::Idle { since }) => since,
-                        Some(State::Handshaking | State::Busy(_)) => now,
-                    };
-                    (since, table.limits.idle_timeout)
+                let state = self.limiter.table().state(self.id).map(|connection| connection.state);
+                let since = match state {
+                    None => return,
+                    Some(State::Authenticated) => break,
+                    Some(State::Idle { since }) => since,
+                    Some(State::Handshaking | State::Busy(_)) => now,
                 };
+                let idle = self.limiter.limits.idle_timeout;
                 if since + idle <= now {
                     return;
                 }
@@ -246,157 +269,52 @@ enum State {
     Authenticated,
 }
 
-/// Eviction order: idle before handshaking, oldest first.
-type EvictionQueue = BTreeSet<(EvictionRank, u64)>;
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum EvictionRank {
-    Idle,
-    Handshaking,
-}
-
 impl State {
-    fn rank(self) -> Option<EvictionRank> {
-        match self {
-            State::Idle { .. } => Some(EvictionRank::Idle),
-            State::Handshaking => Some(EvictionRank::Handshaking),
-            State::Busy(_) | State::Authenticated => None,
-        }
-    }
-}
-
-struct Entry {
-    source: IpAddr,
-    opened: Instant,
-    state: State,
-    /// Notified to make the connection close.
-    close: Arc<Notify>,
-}
-
-#[derive(Default)]
-struct Source {
-    total: usize,
-    unauthenticated: usize,
-    evictable: EvictionQueue,
-}
-
-struct Table {
-    limits: ConnectionLimits,
-    next_id: u64,
-    connections: HashMap<u64, Entry>,
-    sources: HashMap<IpAddr, Source>,
-    /// Across all sources.
-    unauthenticated: usize,
-    /// Evictable connections across all sources.
-    evictable: EvictionQueue,
-}
-
-impl Table {
-    /// Returns the new connection's ID, and the evicted connection's signal.
-    fn admit(&mut self, address: IpAddr) -> Option<(u64, Option<Arc<Notify>>)> {
-        let ConnectionLimits { total, per_source, unauthenticated, unauthenticated_per_source, .. } = self.limits;
-        let now = clock::instant();
-        // `Some((is_full, evictable))` if a limit is reached. `is_full` means a limit on all connections, not just on
-        // unauthenticated ones; the grace period then does not apply. `evictable` holds the candidates for eviction.
-        let exceeded = match self.sources.get(&address) {
-            Some(source) if source.total >= per_source || source.unauthenticated >= unauthenticated_per_source => {
-                Some((source.total >= per_source, &source.evictable))
-            }
-            _ if self.connections.len() >= total || self.unauthenticated >= unauthenticated => {
-                Some((self.connections.len() >= total, &self.evictable))
-            }
-            _ => None,
-        };
-        let victim = match exceeded {
-            None => None,
-            // With nothing to evict, reject the new connection.
-            Some((is_full, evictable)) => {
-                let &(_, first) = evictable.first()?;
-                if is_full { Some(first) } else { self.overdue(evictable, now) }
-            }
-        };
-        let evicted = victim.and_then(|id| self.evict(id));
-        let id = self.next_id;
-        self.next_id += 1;
-        let entry = Entry { source: address, opened: now, state: State::Handshaking, close: Arc::default() };
-        self.count(id, &entry);
-        self.connections.insert(id, entry);
-        Some((id, evicted))
-    }
-
-    /// Returns the first evictable connection past its grace period.
-    fn overdue(&self, evictable: &EvictionQueue, now: Instant) -> Option<u64> {
-        [EvictionRank::Idle, EvictionRank::Handshaking].into_iter().find_map(|rank| {
-            let &(_, id) = evictable.range((rank, 0)..=(rank, u64::MAX)).next()?;
-            (self.connections.get(&id)?.opened + self.limits.grace_period <= now).then_some(id)
-        })
-    }
-
-    fn evict_any(&mut self) -> Option<Arc<Notify>> {
-        let &(_, id) = self.evictable.first()?;
-        self.evict(id)
-    }
-
-    fn evict(&mut self, id: u64) -> Option<Arc<Notify>> {
-        self.remove(id).map(|entry| entry.close)
-    }
-
-    fn remove(&mut self, id: u64) -> Option<Entry> {
-        let entry = self.connections.remove(&id)?;
-        self.discount(id, &entry);
-        if self.sources.get(&entry.source).is_some_and(|source| source.total == 0) {
-            self.sources.remove(&entry.source);
-        }
-        Some(entry)
-    }
-
-    fn set(&mut self, id: u64, state: State) {
-        let Some(mut entry) = self.connections.remove(&id) else { return };
-        self.discount(id, &entry);
-        entry.state = state;
-        self.count(id, &entry);
-        self.connections.insert(id, entry);
-    }
-
     /// Adjusts the number of requests in flight.
-    fn adjust_requests(&mut self, id: u64, delta: isize) {
-        let Some(state) = self.connections.get(&id).map(|entry| entry.state) else { return };
-        let requests = match state {
-            State::Authenticated => return,
+    fn with_requests_changed(self, delta: isize) -> State {
+        let requests: usize = match self {
+            State::Authenticated => return self,
             State::Handshaking | State::Idle { .. } => 0,
             State::Busy(requests) => requests,
         };
-        self.set(
-            id,
-            match requests.saturating_add_signed(delta) {
-                0 => State::Idle { since: clock::instant() },
-                requests => State::Busy(requests),
-            },
-        );
+        match requests.saturating_add_signed(delta) {
+            0 => State::Idle { since: clock::instant() },
+            requests => State::Busy(requests),
+        }
     }
+}
 
-    /// Adds a connection to the counters and eviction queues. `discount` reverses it.
-    fn count(&mut self, id: u64, entry: &Entry) {
-        let source = self.sources.entry(entry.source).or_default();
-        source.total += 1;
-        source.unauthenticated += usize::from(entry.state != State::Authenticated);
-        self.unauthenticated += usize::from(entry.state != State::Authenticated);
-        if let Some(rank) = entry.state.rank() {
-            source.evictable.insert((rank, id));
-            self.evictable.insert((rank, id));
+/// Idle connections are evicted before handshaking ones.
+const IDLE_RANK: u8 = 0;
+const HANDSHAKING_RANK: u8 = 1;
+
+#[derive(Clone, Copy)]
+struct Connection {
+    opened: Instant,
+    state: State,
+}
+
+impl ConnectionState for Connection {
+    fn eviction_rank(self) -> Option<u8> {
+        match self.state {
+            State::Idle { .. } => Some(IDLE_RANK),
+            State::Handshaking => Some(HANDSHAKING_RANK),
+            State::Busy(_) | State::Authenticated => None,
         }
     }
 
-    fn discount(&mut self, id: u64, entry: &Entry) {
-        let source = self.sources.entry(entry.source).or_default();
-        source.total -= 1;
-        source.unauthenticated -= usize::from(entry.state != State::Authenticated);
-        self.unauthenticated -= usize::from(entry.state != State::Authenticated);
-        if let Some(rank) = entry.state.rank() {
-            source.evictable.remove(&(rank, id));
-            self.evictable.remove(&(rank, id));
-        }
+    fn is_authenticated(self) -> bool {
+        self.state == State::Authenticated
     }
+}
+
+/// What becomes of a new connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Admit,
+    /// It takes the place of the connection with this ID.
+    Evict(u64),
+    Reject,
 }
 
 #[cfg(test)]
@@ -413,7 +331,7 @@ mod tests {
     };
 
     fn is_open(limiter: &ConnectionLimiter, slot: &ConnectionSlot) -> bool {
-        limiter.table().connections.contains_key(&slot.id)
+        limiter.table().state(slot.id).is_some()
     }
 
     fn address(text: &str) -> IpAddr {
@@ -473,7 +391,7 @@ mod tests {
         assert!(admit_authenticated("10.0.0.4").is_none());
         drop((slots, idle));
         let table = limiter.table();
-        assert!(table.connections.is_empty() && table.sources.is_empty() && table.evictable.is_empty());
+        assert_eq!((table.all().total, table.clients().count(), table.all().first_evictable()), (0, 0, None));
     }
 
     #[tokio::test]

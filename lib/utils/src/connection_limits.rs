@@ -1,10 +1,13 @@
 //! Limits the connections of a listener, per client and in total.
 //!
 //! At a limit, a new connection evicts an old one, so idle connections lock nobody out. The victim belongs to the
-//! client with the most connections, so a client that floods the listener evicts only its own.
+//! client with the most connections, so a client that floods the listener evicts only its own. The API server has
+//! another policy, over the same [`table`].
+
+pub mod table;
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    cmp::Reverse,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
     time::Duration,
@@ -16,6 +19,8 @@ use tokio::{
     sync::Notify,
     time::sleep,
 };
+
+use self::table::{ConnectionState, Table};
 
 /// Accepting fails when file descriptors run out. They come back as connections end.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -44,26 +49,33 @@ impl From<IpAddr> for Client {
 
 /// Clones share the limits.
 #[derive(Clone)]
-pub struct Limiter(Arc<Mutex<Table>>);
+pub struct Limiter {
+    limits: Limits,
+    table: Arc<Mutex<Table<Client, State>>>,
+}
 
 /// An admitted connection, counted until it is dropped or evicted.
 pub struct Slot {
     limiter: Limiter,
-    client: Client,
     id: u64,
     evicted: Arc<Notify>,
 }
 
-struct Table {
-    limits: Limits,
-    next_id: u64,
-    count: usize,
-    /// Invariant: no entry is empty.
-    clients: HashMap<Client, Connections>,
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Evictable,
+    Kept,
 }
 
-/// A client's connections by ID, and so oldest first. `None` stands for one that is exempt from eviction.
-type Connections = BTreeMap<u64, Option<Arc<Notify>>>;
+impl ConnectionState for State {
+    fn eviction_rank(self) -> Option<u8> {
+        (self == State::Evictable).then_some(0)
+    }
+
+    fn is_authenticated(self) -> bool {
+        self == State::Kept
+    }
+}
 
 /// Waits for the next connection, and retries after errors.
 pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
@@ -80,49 +92,45 @@ pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
 
 impl Limiter {
     pub fn new(limits: Limits) -> Limiter {
-        Limiter(Arc::new(Mutex::new(Table { limits, next_id: 0, count: 0, clients: HashMap::new() })))
+        Limiter { limits, table: Arc::default() }
     }
 
     /// Admits a connection, and evicts another if a limit is reached. Returns `None` if none may be evicted.
     pub fn admit(&self, client: Client) -> Option<Slot> {
-        let mut table = self.0.lock();
-        let own_count = table.clients.get(&client).map_or(0, BTreeMap::len);
-        if own_count >= table.limits.per_client {
-            table.evict(|other, _| other == client)?;
-        } else if table.count >= table.limits.total {
-            table.evict(|_, count| count >= own_count)?;
+        let mut table = self.table.lock();
+        let own_count = table.client(client).map_or(0, |group| group.total);
+        if own_count >= self.limits.per_client {
+            let victim = table.client(client)?.first_evictable()?;
+            table.evict(victim);
+        } else if table.all().total >= self.limits.total {
+            let candidates = table.clients().filter(|group| group.total >= own_count);
+            let oldest = candidates.filter_map(|group| Some((group.total, Reverse(group.first_evictable()?))));
+            let (_, Reverse(victim)) = oldest.max()?;
+            table.evict(victim);
         }
         Some(self.insert(&mut table, client))
     }
 
     /// Like [`Limiter::admit`], but refuses at a limit, without a search for a connection to evict.
     pub fn try_admit(&self, client: Client) -> Option<Slot> {
-        let mut table = self.0.lock();
-        let own_count = table.clients.get(&client).map_or(0, BTreeMap::len);
-        if own_count >= table.limits.per_client || table.count >= table.limits.total {
+        let mut table = self.table.lock();
+        let own_count = table.client(client).map_or(0, |group| group.total);
+        if own_count >= self.limits.per_client || table.all().total >= self.limits.total {
             return None;
         }
         Some(self.insert(&mut table, client))
     }
 
-    fn insert(&self, table: &mut Table, client: Client) -> Slot {
-        let id = table.next_id;
-        let evicted = Arc::new(Notify::new());
-        table.next_id += 1;
-        table.count += 1;
-        table.clients.entry(client).or_default().insert(id, Some(Arc::clone(&evicted)));
-        Slot { limiter: self.clone(), client, id, evicted }
+    fn insert(&self, table: &mut Table<Client, State>, client: Client) -> Slot {
+        let (id, evicted) = table.insert(client, State::Evictable);
+        Slot { limiter: self.clone(), id, evicted }
     }
 }
 
 impl Slot {
     /// Exempts the connection from eviction, such as after authentication. It still counts towards the limits.
     pub fn keep(&self) {
-        let mut table = self.limiter.0.lock();
-        if let Some(signal) = table.clients.get_mut(&self.client).and_then(|connections| connections.get_mut(&self.id))
-        {
-            *signal = None;
-        }
+        self.limiter.table.lock().set_state(self.id, State::Kept);
     }
 
     /// Runs the connection's work. Returns `None` if the connection is evicted first.
@@ -137,32 +145,7 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        self.limiter.0.lock().remove(self.client, self.id);
-    }
-}
-
-impl Table {
-    /// Evicts the oldest evictable connection of the largest client that `is_candidate` accepts, given its count.
-    fn evict(&mut self, is_candidate: impl Fn(Client, usize) -> bool) -> Option<()> {
-        let candidates = self.clients.iter().filter(|(client, connections)| is_candidate(**client, connections.len()));
-        let oldest = candidates.filter_map(|(client, connections)| {
-            let (id, signal) = connections.iter().find_map(|(id, signal)| Some((*id, signal.as_ref()?)))?;
-            Some((connections.len(), id, *client, signal))
-        });
-        let (_, id, client, signal) = oldest.max_by_key(|(count, id, ..)| (*count, std::cmp::Reverse(*id)))?;
-        signal.notify_one();
-        self.remove(client, id);
-        Some(())
-    }
-
-    fn remove(&mut self, client: Client, id: u64) {
-        let Some(connections) = self.clients.get_mut(&client) else { return };
-        if connections.remove(&id).is_some() {
-            self.count -= 1;
-        }
-        if connections.is_empty() {
-            self.clients.remove(&client);
-        }
+        self.limiter.table.lock().remove(self.id);
     }
 }
 
@@ -184,9 +167,9 @@ mod tests {
         let second_flood: Vec<Slot> = (0..20).map(|_| admit(3)).collect();
         let newcomer = admit(4);
         assert!(is_open(&bystander).await && is_open(&newcomer).await);
-        assert_eq!(limiter.0.lock().count, 5);
+        assert_eq!(limiter.table.lock().all().total, 5);
         drop((bystander, flood, second_flood, newcomer));
-        assert!(limiter.0.lock().clients.is_empty());
+        assert_eq!(limiter.table.lock().clients().count(), 0);
     }
 
     #[tokio::test]
