@@ -1,4 +1,4 @@
-//! Counts connections, per client and in total, and orders them for eviction. The limits are the caller's. Pure.
+//! Counts connections, per client and in total, and orders them for eviction. The limits are the caller's.
 
 use std::{
     collections::{BTreeSet, HashMap},
