@@ -109,6 +109,7 @@ impl Agent {
             local_storage_path: config.local_storage_path.clone(),
             host_mounts: config.dev.iter().flat_map(|dev| dev.mounts.clone()).collect(),
         });
+        in_place(|| crate::volumes::kubelet_layout::adopt::keep_stored_dir_if_used(&paths, &config.run_dir));
         uninstall::check_run_dir(&config.data_dir, &config.run_dir)?;
         if let Err(error) = uninstall::record_run_dir(&paths, &config.run_dir) {
             // Retried on the next start. A full disk must not keep existing pods from running.

@@ -1,5 +1,5 @@
 //! Refuses to take over pods that this release would run wrongly: no upgrade restarts a pod, so a node may still have
-//! shims and mounts that predate the oldest supported release. See `api::release_0_3_0`.
+//! shims that predate the oldest supported release. See `api::release_0_3_0`.
 
 use std::{
     collections::BTreeSet,
@@ -11,26 +11,21 @@ use std::{
 use api::release_0_3_0::{KEYRING_MARKER_FILE, VERSION};
 use client::object;
 use host::{
-    isolation, mounts,
     paths::{self, Paths},
     util::fs_tree::children,
 };
 use runtime::live_shim;
 
-use crate::{
-    Error,
-    pod::{checkpoint, inputs::Inputs},
-};
+use crate::{Error, pod::checkpoint};
 
 /// A shim writes its marker right after its PID. This allows for a busy machine between the two.
 const MARKER_DELAY: Duration = Duration::from_secs(2);
 /// The updater reports the first 500 characters of a refusal.
 const MAX_NAMED_PODS: usize = 3;
 
-/// Fails while a shim without the marker runs, or while drivers mount volumes in the data directory. Changes nothing,
-/// and works beside a running agent. Blocks.
+/// Fails while a shim without the marker runs. Changes nothing, and works beside a running agent. Blocks.
 pub fn check_old_pods(data_dir: &Path, run_dir: &Path) -> Result<(), Error> {
-    // A shim's command line and the mount table have canonical paths. A missing directory has no pods.
+    // A shim's command line has the canonical path. A missing directory has no pods.
     let (Ok(data_dir), Ok(run_dir)) = (paths::canonical(data_dir), paths::canonical(run_dir)) else { return Ok(()) };
     let paths = Paths::new(&data_dir);
     let mut sandboxes = children(&run_dir.join("pods"));
@@ -43,22 +38,6 @@ pub fn check_old_pods(data_dir: &Path, run_dir: &Path) -> Result<(), Error> {
         // In this order, since a sandbox that is removed loses its shim before its marker.
         old.retain(|sandbox| is_unmarked(sandbox) && live_shim(sandbox).is_some());
     }
-
-    // An isolated node always mounts in its stored kubelet directory, and so does one with a mount on a part of it.
-    // The tmpfs that covers `pods` on every other node counts as such a mount.
-    let kubelet_dir = paths.agent_dir().join("kubelet");
-    if !isolation::is_isolated() && !children(&kubelet_dir).iter().any(|part| mounts::is_mounted(part)) {
-        let users: Vec<&PathBuf> = sandboxes.iter().filter(|it| has_volume_in(&kubelet_dir, it, &paths)).collect();
-        if !users.is_empty() || mounts::has_mounts_inside(&kubelet_dir).map_err(Error::io("inspect", &kubelet_dir))? {
-            old.extend(users);
-            let pods = if old.is_empty() { String::new() } else { format!(" (pods: {})", list_pods(&old, &paths)) };
-            return Err(Error::Refused(format!(
-                "drivers still use {} as before minik8s {VERSION}: run `minik8s stop` on this machine, or reboot it \
-                 under {VERSION}, and try again{pods}",
-                kubelet_dir.display()
-            )));
-        }
-    }
     if old.is_empty() {
         return Ok(());
     }
@@ -67,13 +46,6 @@ pub fn check_old_pods(data_dir: &Path, run_dir: &Path) -> Result<(), Error> {
          or delete those pods under {VERSION}, and try again (pods: {})",
         list_pods(&old, &paths)
     )))
-}
-
-fn has_volume_in(dir: &Path, sandbox: &Path, paths: &Paths) -> bool {
-    // A static pod's inputs are in the data directory.
-    let pod_dir = paths.pods().join(sandbox.file_name().unwrap_or_default());
-    let inputs = Inputs::load(sandbox).or_else(|| Inputs::load(&pod_dir));
-    inputs.is_some_and(|inputs| inputs.volumes().values().any(|volume| volume.path.starts_with(dir)))
 }
 
 /// Names a pod by its UID if it has no checkpoint.
@@ -149,20 +121,6 @@ mod tests {
         fs::write(&marker, "").expect("written");
         assert_eq!(node.refusal(), None);
         fs::remove_file(&marker).expect("removed");
-        node.end_shim();
-        assert_eq!(node.refusal(), None);
-    }
-
-    #[test]
-    fn refuses_a_driver_in_the_data_directory() {
-        let mut node = Node::new();
-        fs::write(node.sandbox.join(KEYRING_MARKER_FILE), "").expect("written");
-        for (dir, is_refused) in [("run/agent/kubelet/plugins", false), ("agent/kubelet/plugins", true)] {
-            let volumes = json!({"v": {"path": node.root.join(dir), "access": "Write"}});
-            let inputs = json!({"volumes": volumes, "configMaps": {}, "secrets": {}, "services": []});
-            fs::write(node.sandbox.join("inputs.json"), inputs.to_string()).expect("written");
-            assert_eq!(node.refusal().is_some_and(|refusal| refusal.ends_with("(pods: n/p)")), is_refused, "{dir}");
-        }
         node.end_shim();
         assert_eq!(node.refusal(), None);
     }

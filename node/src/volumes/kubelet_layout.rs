@@ -5,6 +5,7 @@
 //!
 //! Invariant: no container's own volume depends on these mounts, and they are removed only by `umount` and `rmdir`.
 
+pub(crate) mod adopt;
 pub mod read_only;
 mod static_pods;
 #[cfg(test)]
