@@ -1,4 +1,4 @@
-//! The kubelet and container runtime: joins a cluster, maintains the Node object, and runs the pods bound to it.
+//! The kubelet: joins a cluster, maintains the Node object, and runs the pods bound to it.
 //!
 //! - `config`, `error`, `agent`: settings, errors and startup; [`preflight`] checks the host; [`uninstall`] cleans it
 //!   up
@@ -10,19 +10,27 @@
 //! - [`server`], [`logs`], [`events`]: the kubelet API, container logs and Events
 //! - [`history`]: the logs of deleted pods, and the usage of containers over a day
 //! - [`backend`], [`network`], [`context`]: the runtime and network traits, and state shared by workers
-//! - [`image`], [`image_gc`]: pulling, storing and collecting images
-//! - [`runtime`], [`shim`], `protocol`: containers, the per-pod process that outlives the agent, and their protocol
-//! - [`ingress_proxy`]: the entry point of the ingress process, which outlives the agent too
-//! - [`files`]: walks, copies and writes trees that pods control; [`volume_protocol`]: the wire format of backups and
-//!   moves
-//! - [`host`], [`paths`], [`util`]: kernel interfaces, the directory layout and helpers
+//! - `observations`: what the node has seen of its pods and its ingress, for the doctor
+//! - [`image_gc`]: image garbage collection
+//! - [`ingress_proxy`]: the entry point of the ingress process, which outlives the agent
+//! - `sockets`: the host's listening sockets; `tls`: the kubelet server's TLS configuration
 //! - `dir_lock`, `state_files`: the lock on the agent's directories, and the small files in them
 //! - [`inspect`]: pods and logs for `minik8s ps` and `minik8s logs`
-//! - [`hollow`]: simulated nodes for scale tests
+//! - [`dev`]: the settings of a node of `minik8s dev`; [`hollow`]: simulated nodes for scale tests
+//!
+//! The crates beside `src` hold the layers below:
+//!
+//! - [`runtime`]: containers, the per-pod shim that outlives the agent, and their protocol
+//! - [`image`]: pulling, storing and sharing images
+//! - [`files`]: walks, copies and writes trees that pods control
+//! - [`volume_protocol`]: the wire format of backups and moves
+//! - [`host`]: kernel interfaces, the directory layout and helpers
+//! - [`ingress`]: the ingress proxy
 //!
 //! Invariant: pods outlive the agent. A running container needs nothing that [`Agent::stop`] stops.
 //!
-//! Invariant: names from a pod spec are joined to paths only in [`paths`], or opened beneath a root in [`volumes`].
+//! Invariant: names from a pod spec are joined to paths only in [`host::paths`], or opened beneath a root in
+//! [`volumes`].
 //!
 //! Invariant: a pod runs only while its object exists or the API server is unreachable.
 

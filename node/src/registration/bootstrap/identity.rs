@@ -1,6 +1,5 @@
 //! The node's certificates and key, and their lifetime.
 
-use crate::tls;
 use api::cluster_api::{NodeNetwork, Trust};
 use jiff::Timestamp;
 use rustls::{
@@ -11,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use tls_verify::clients::ClientPolicy;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::Error;
+use crate::{Error, tls};
 
 /// A third of a year. Servers backdate certificates by years, which must not bring their renewal forward.
 const MAX_RENEW_BEFORE_SECONDS: i64 = 122 * 24 * 3600;
