@@ -243,6 +243,7 @@ fn parse_log_filter(filter: &str) -> (Targets, Option<ParseError>) {
         Ok(_) => (Targets::new().with_default(LevelFilter::WARN), None),
         Err(error) => (Targets::new().with_default(LevelFilter::WARN), Some(error)),
     };
+    let targets = include_node_crates(targets);
     if targets.default_level().is_none_or(|level| ![LevelFilter::WARN, LevelFilter::INFO].contains(&level)) {
         return (targets, error);
     }
@@ -251,6 +252,15 @@ fn parse_log_filter(filter: &str) -> (Targets, Option<ParseError>) {
     let targets = targets.with_targets(verifier);
     let unconfigured = NOISY_LIBRARIES.into_iter().filter(|library| !filter.contains(library));
     (targets.with_targets(unconfigured.map(|library| (library, LevelFilter::ERROR))), error)
+}
+
+/// Applies the level of `node` to the crates that the node is made of, unless the filter gives them their own.
+fn include_node_crates(targets: Targets) -> Targets {
+    const NODE_CRATES: [&str; 5] = ["files", "host", "image", "runtime", "volume_protocol"];
+    let Some((_, level)) = targets.iter().find(|(target, _)| *target == "node") else { return targets };
+    let has_own_level = |name: &str| targets.iter().any(|(target, _)| target == name);
+    let inherited: Vec<_> = NODE_CRATES.into_iter().filter(|it| !has_own_level(it)).map(|it| (it, level)).collect();
+    targets.with_targets(inherited)
 }
 
 #[cfg(test)]
@@ -271,6 +281,12 @@ mod tests {
             ("debug", query, Level::INFO, true),
             ("info,hickory_server=info", query, Level::INFO, true),
             ("warn,node=info", query, Level::INFO, false),
+            ("warn,node=debug", "image::pull", Level::DEBUG, true),
+            ("node=debug", "runtime", Level::DEBUG, true),
+            ("node=debug", "host::mounts", Level::DEBUG, true),
+            ("node=debug", "files::epoch", Level::DEBUG, true),
+            ("node=debug,image=warn", "image::pull", Level::INFO, false),
+            ("warn,node=debug", "scheduler", Level::INFO, false),
             ("", "netlink_packet_route::link", Level::WARN, false),
             ("", "rustls::conn", Level::ERROR, true),
             ("", "jiff::tz::timezone", Level::WARN, false),
