@@ -48,7 +48,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
     (
         "cmd/machine",
         "machine",
-        &["api", "apiserver", "client", "host", "input", "netdata", "node", "reporting", "shared", "store"],
+        &["api", "apiserver", "client", "host", "input", "netdata", "node", "reporting", "store"],
     ),
     ("cmd/admin-client", "admin-client", &["api", "client", "input", "reporting", "tls-verify"]),
     (
@@ -102,7 +102,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
     (
         "cmd/console/server",
         "console-server",
-        &["admin-client", "api", "client", "machine", "netdata", "operations", "reporting", "shared"],
+        &["admin-client", "api", "client", "machine", "netdata", "operations", "reporting"],
     ),
     ("cmd/doctor", "doctor", &["api", "ingress-config", "kinds", "shared"]),
     ("apiserver", "apiserver", &["api", "cel", "codec", "input", "kinds", "store", "tls-verify"]),
