@@ -1,4 +1,5 @@
 //! Common Expression Language (CEL): parsing, type checking and the variable environments.
+//! Pure, including its submodules.
 
 use std::{
     collections::HashMap,

@@ -179,6 +179,11 @@ impl KubeletDirs {
         Ok(self.pods_view.get_or_init(|| view).clone())
     }
 
+    /// Gives pods the stored kubelet directory, unless the one in the run directory is in use already.
+    pub fn keep_stored_dir(&self) {
+        self.pods_view.get_or_init(|| self.stored_dir());
+    }
+
     /// Keeps to the directory that running pods have.
     fn adopt_pods_view(&self) {
         if let Some(run_mounts) = &self.run_mounts
