@@ -28,11 +28,11 @@ use k8s_openapi::{
 };
 use netdata::Family;
 use serde_json::json;
-use utils::lock_file::LockedFile;
 use tokio::{
     task::JoinSet,
     time::{MissedTickBehavior, interval, sleep, timeout},
 };
+use utils::lock_file::LockedFile;
 
 use crate::{
     Config, Error,

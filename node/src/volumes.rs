@@ -58,8 +58,8 @@ use k8s_openapi::api::core::v1::{
 };
 use nix::mount::{MsFlags, mount};
 use runtime::{Access, DeviceNode, Mount, Propagation};
-use shared::storage::claim_of;
 use shared::expansion::{TooLong, expand};
+use shared::storage::claim_of;
 
 use self::payload::{Budget, Secrecy};
 use crate::{

@@ -19,11 +19,11 @@ use axum::{
 use machine::loopback_http;
 use netdata::dev::network::Listener;
 use serde_json::{Value, json};
-use utils::connection_limits::Limiter;
 use tokio::{
     io::{AsyncReadExt, AsyncSeekExt},
     time::timeout,
 };
+use utils::connection_limits::Limiter;
 
 use self::{
     error::Error,

@@ -8,8 +8,8 @@ use futures_util::FutureExt;
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use netdata::dev::network::Listener;
-use utils::connection_limits::{Limiter, Limits};
 use tokio::task::JoinSet;
+use utils::connection_limits::{Limiter, Limits};
 
 /// A browser opens 6 connections, and an image push or pull a few more.
 pub const LIMITS: Limits = Limits { total: 256, per_client: 128 };

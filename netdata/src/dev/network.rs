@@ -7,12 +7,12 @@ use std::{
 };
 
 use api::net::ip_family::Family;
-use utils::connection_limits::{self, Client};
 use socket2::Socket;
 use tokio::{
     net::{TcpListener, TcpSocket, TcpStream, UdpSocket},
     task::spawn_blocking,
 };
+use utils::connection_limits::{self, Client};
 
 use super::{
     host_sockets::{HostSockets, Kind},

@@ -10,13 +10,13 @@ use std::{
 };
 
 use nix::sys::resource::{Resource, getrlimit};
-use utils::connection_limits::{Limiter, Limits, Slot};
 use tokio::{
     io::copy_bidirectional,
     net::{TcpStream, UdpSocket},
     task::{AbortHandle, JoinSet},
     time::timeout,
 };
+use utils::connection_limits::{Limiter, Limits, Slot};
 
 use super::network::Network;
 use crate::nft::frontend::Protocol;

@@ -22,13 +22,13 @@ use hickory_proto::{
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use utils::connection_limits::{Limiter, Limits, Slot};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpStream, UdpSocket},
     sync::Semaphore,
     time::{Instant, timeout},
 };
+use utils::connection_limits::{Limiter, Limits, Slot};
 
 use super::{
     PORT,

@@ -11,13 +11,13 @@ use hickory_server::{
     net::{BufDnsStreamHandle, runtime::TokioTime, xfer::Protocol},
     server::{Request, RequestHandler, ResponseHandle},
 };
-use utils::connection_limits::{self, Limiter, Limits};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     task::JoinSet,
     time::timeout,
 };
+use utils::connection_limits::{self, Limiter, Limits};
 
 /// Resolvers open a connection for a few queries, and retry if it closes.
 pub const LIMITS: Limits = Limits { total: 1024, per_client: 256 };

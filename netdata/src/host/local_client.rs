@@ -6,9 +6,9 @@ use std::{
 };
 
 use nix::libc::{AF_INET, AF_INET6, AF_NETLINK, IPPROTO_TCP, IPPROTO_UDP, NETLINK_SOCK_DIAG, NLM_F_REQUEST};
-use utils::connection_limits::Client;
 use socket2::{Socket, Type};
 use tokio::net::TcpStream;
+use utils::connection_limits::Client;
 
 use crate::{nft::frontend::Protocol, podnet::links::LOOPBACK_INDEX};
 

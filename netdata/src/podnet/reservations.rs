@@ -21,8 +21,8 @@ use api::net::{
     ip_family::{Dual, Family, HasIpFamily},
 };
 use serde::{Deserialize, Serialize};
-use utils::lock_file::{self, LockedFile};
 use tokio::time::sleep;
+use utils::lock_file::{self, LockedFile};
 
 use crate::{
     error::{Error, Result},

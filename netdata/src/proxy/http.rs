@@ -7,13 +7,13 @@ use std::{
     time::Duration,
 };
 
-use utils::connection_limits::{self, Limiter, Limits};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     task::JoinSet,
     time::{sleep, timeout},
 };
+use utils::connection_limits::{self, Limiter, Limits};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_REQUEST_BYTES: usize = 4096;

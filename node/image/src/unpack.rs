@@ -169,7 +169,10 @@ impl Unpacker {
                     };
                     extensions.sparse = sparse.transpose().map_err(UnpackError::Read)?;
                     if let Some(overhead) = extensions.sparse.as_ref().map(SparseMap::disk_overhead) {
-                        budget.charge(overhead).and_then(|()| disk_guard.check(overhead)).map_err(UnpackError::Limit)?;
+                        budget
+                            .charge(overhead)
+                            .and_then(|()| disk_guard.check(overhead))
+                            .map_err(UnpackError::Limit)?;
                     }
                     if self.purpose == Purpose::ImageArchive {
                         extensions.uid = Some(Uid::effective().as_raw());

@@ -37,7 +37,6 @@ use rustls::{
     crypto::ring::Ticketer,
     server::{Acceptor, NoServerSessionStorage},
 };
-use utils::connection_limits::accept;
 use tokio::{
     io::AsyncReadExt,
     net::{TcpListener, TcpStream},
@@ -46,6 +45,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_rustls::TlsAcceptor;
+use utils::connection_limits::accept;
 
 use self::{
     request_target::{EscapingStream, RawQueries},

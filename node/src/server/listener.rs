@@ -9,7 +9,6 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     service::TowerToHyperService,
 };
-use utils::connection_limits::{self, Client, Limiter, Limits, Slot};
 use tls_verify::clients::Revocable;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -19,6 +18,7 @@ use tokio::{
     time::timeout,
 };
 use tokio_rustls::TlsAcceptor;
+use utils::connection_limits::{self, Client, Limiter, Limits, Slot};
 
 /// Connection limits and timeouts.
 #[derive(Clone, Copy)]

@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use reporting::{Context, Result, ensure, one_line};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use utils::connection_limits::{Limiter, Limits};
 use tokio::task::{JoinHandle, JoinSet};
+use utils::connection_limits::{Limiter, Limits};
 
 use self::target::Target;
 use crate::listener::DEFAULT_PORTS;

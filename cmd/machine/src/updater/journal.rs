@@ -12,8 +12,8 @@ use std::{
 use api::cluster_api::upgrade::OrderKey;
 use reporting::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
-use utils::lock_file::{self, LockedFile};
 use utils::AtomicFile;
+use utils::lock_file::{self, LockedFile};
 
 use super::process::ProcessId;
 

@@ -12,11 +12,11 @@ use axum::{extract::Request, http::StatusCode, response::IntoResponse};
 use clap::Parser;
 use machine::loopback_http;
 use serde::{Deserialize, Serialize};
-use utils::connection_limits::Limiter;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
 };
+use utils::connection_limits::Limiter;
 
 use super::{foreign_flags::ForeignFlags, lifetime::Parent};
 
