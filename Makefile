@@ -75,9 +75,9 @@ verify:
 	@e2e/verify/run.sh $(if $(SINCE),--since '$(SINCE)') $(SUITES)
 
 CSI_PROGRAMS := $(CURDIR)/target/compat/csi
-$(CSI_PROGRAMS)/driver: e2e/csi/driver.go | go-setup
+$(CSI_PROGRAMS)/driver: e2e/scenarios/csi/driver.go | go-setup
 	$(call go-build,e2e/reference,$(abspath $<))
-$(CSI_PROGRAMS)/registrar: e2e/compat/registrar.go | go-setup
+$(CSI_PROGRAMS)/registrar: e2e/scenarios/compat/registrar.go | go-setup
 	$(call go-build,e2e/reference,$(abspath $<))
 
 # Builds the previous release, upgrades running clusters from it, by hand and by `minik8s upgrade`, and rolls them back.
@@ -90,7 +90,7 @@ compat: export MINIK8S_PREVIOUS_BIN = $(PREVIOUS_BUILD)
 compat: nextest-setup suite-setup $(CSI_PROGRAMS)/driver $(CSI_PROGRAMS)/registrar $(if $(BINARY),,suite-build)
 	@.ci/packages $(TEST_PACKAGES)
 	cargo build --locked --package e2e --example compat
-	e2e/compat/build.sh $(PREVIOUS_RELEASE)
+	e2e/scenarios/compat/build.sh $(PREVIOUS_RELEASE)
 	$(COMPAT) upgrade --from $(PREVIOUS_BUILD) --to $(SUITE_BINARY) --csi-programs $(CSI_PROGRAMS)
 	$(call second-tier,test(=upgrade_command::upgrades_from_a_url_and_rolls_back))
 	$(COMPAT) trash --from $(PREVIOUS_BUILD) --to $(SUITE_BINARY)
@@ -181,19 +181,19 @@ include cmd/packaging/dist.mk
 include cmd/packaging/site.mk
 include e2e/suites.mk
 include e2e/tests/suite.mk
-include e2e/debian-13/suite.mk
-include e2e/addons/suite.mk
-include e2e/cni/suite.mk
-include e2e/node-differential/suite.mk
-include e2e/ingress-differential/suite.mk
-include e2e/doctor/suite.mk
-include e2e/workloads/suite.mk
-include e2e/small-machine/suite.mk
-include e2e/growth/suite.mk
-include e2e/install/suite.mk
-include e2e/migration/suite.mk
-include e2e/envtest/suite.mk
-include e2e/action/suite.mk
+include e2e/machines/debian-13/suite.mk
+include e2e/scenarios/addons/suite.mk
+include e2e/scenarios/cni/suite.mk
+include e2e/differential/node/suite.mk
+include e2e/differential/ingress/suite.mk
+include e2e/scenarios/doctor/suite.mk
+include e2e/scenarios/workloads/suite.mk
+include e2e/machines/small-machine/suite.mk
+include e2e/bench/growth/suite.mk
+include e2e/machines/install/suite.mk
+include e2e/scenarios/migration/suite.mk
+include e2e/scenarios/envtest/suite.mk
+include e2e/scenarios/action/suite.mk
 include e2e/tilt/suite.mk
-include e2e/tutorials/suite.mk
+include e2e/scenarios/tutorials/suite.mk
 include e2e/upstream/suite.mk

@@ -35,8 +35,8 @@ $(E2E)/bin/gateway.test: e2e/conformance/gateway/go.mod e2e/conformance/gateway/
 	$(call go-test,e2e/conformance/gateway)
 $(E2E)/bin/echo-basic: e2e/conformance/gateway/go.mod | suite-setup
 	$(call go-build,e2e/conformance/gateway,sigs.k8s.io/gateway-api/conformance/echo-basic)
-$(E2E)/bin/load: e2e/load/go.mod $(wildcard e2e/load/*.go) | suite-setup
-	$(call go-build,e2e/load,.)
+$(E2E)/bin/load: e2e/bench/load/go.mod $(wildcard e2e/bench/load/*.go) | suite-setup
+	$(call go-build,e2e/bench/load,.)
 $(E2E)/bin/coredns: | suite-setup
 	CGO_ENABLED=0 GOBIN=$(@D) go install github.com/coredns/coredns@v1.14.6
 
@@ -99,9 +99,9 @@ conformance-etcd: $(REFERENCE)/etcd
 
 # The same on an ordinary user's cluster. The tests that need cgroups have a target of their own, in a virtual machine.
 .PHONY: conformance-rootless conformance-rootless-vm
-# $(call test-pattern,FILE): a regular expression for the tests in the first column of a list in e2e/rootless.
-test-pattern = "$$(grep -v '^\#' e2e/rootless/$1 | cut -f1 | paste -sd '|')"
-ROOTLESS_CONFORMANCE = e2e/rootless/cluster.sh $(SUITE_BINARY) $(E2E)/images/conformance $(E2E)/results/$@ \
+# $(call test-pattern,FILE): a regular expression for the tests in the first column of a list in e2e/scenarios/rootless.
+test-pattern = "$$(grep -v '^\#' e2e/scenarios/rootless/$1 | cut -f1 | paste -sd '|')"
+ROOTLESS_CONFORMANCE = e2e/scenarios/rootless/cluster.sh $(SUITE_BINARY) $(E2E)/images/conformance $(E2E)/results/$@ \
 	e2e/conformance/run.sh --out $(E2E)/results/$@
 
 conformance-rootless conformance-rootless-vm: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,e2e.test ginkgo) \
@@ -120,11 +120,11 @@ gateway-conformance: $(SUITE_PREREQUISITE) $(addprefix $(E2E)/bin/,gateway.test)
 		e2e/conformance/gateway/run.sh $(E2E)/results/$@ $(ARGS)
 
 differential: $(SUITE_PREREQUISITE) build-setup suite-setup $(REFERENCE_CONTROL_PLANE)
-	e2e/differential/run.sh $(SUITE_BINARY) $(REFERENCE_CLUSTER) $(ARGS)
+	e2e/differential/api/run.sh $(SUITE_BINARY) $(REFERENCE_CLUSTER) $(ARGS)
 
 .PHONY: cel-differential
 cel-differential: $(SUITE_PREREQUISITE) build-setup suite-setup $(REFERENCE_CONTROL_PLANE)
-	e2e/cel/run.sh $(SUITE_BINARY) $(REFERENCE_CLUSTER) $(ARGS)
+	e2e/differential/cel/run.sh $(SUITE_BINARY) $(REFERENCE_CLUSTER) $(ARGS)
 
 # The failure detector under load. DURATION is in seconds; the script's header lists further variables.
 
@@ -138,16 +138,16 @@ soak: $(SUITE_PREREQUISITE) | suite-setup
 .PHONY: vm-test
 vm-test: $(SUITE_PREREQUISITE) | suite-setup
 	@.ci/packages qemu-system-x86 cpio kmod e2fsprogs xfsprogs nfs-ganesha nfs-ganesha-vfs postgresql-15 wireguard-tools
-	set -e; for name in $(or $(ARGS),nfs quotas postgres wireguard devices); do e2e/vm/$$name.sh $(SUITE_BINARY); done
+	set -e; for name in $(or $(ARGS),nfs quotas postgres wireguard devices); do e2e/machines/vm/$$name.sh $(SUITE_BINARY); done
 
 # The host matrix. ARGS selects scenarios by name. Without ARGS, `hosts` runs all, and then `hosts-conformance`.
 
-$(E2E)/hosts/root.img: e2e/hosts/rootfs.sh | suite-setup
+$(E2E)/hosts/root.img: e2e/machines/hosts/rootfs.sh | suite-setup
 	@.ci/packages mmdebstrap e2fsprogs
-	e2e/hosts/rootfs.sh $(@D)
-$(E2E)/hosts/%/root.img: e2e/hosts/rootfs.sh | suite-setup
+	e2e/machines/hosts/rootfs.sh $(@D)
+$(E2E)/hosts/%/root.img: e2e/machines/hosts/rootfs.sh | suite-setup
 	@.ci/packages mmdebstrap e2fsprogs
-	VARIANT=$* e2e/hosts/rootfs.sh $(@D)
+	VARIANT=$* e2e/machines/hosts/rootfs.sh $(@D)
 $(E2E)/hosts/arm64/root.img: e2e/images.sh | arm64-emulation
 
 .PHONY: arm64-emulation
@@ -155,7 +155,7 @@ arm64-emulation:
 	@.ci/packages arch-test binfmt-support qemu-system-arm qemu-user-static
 	arch-test arm64 || update-binfmts --enable qemu-aarch64
 
-HOST_SCENARIOS := $(wildcard e2e/hosts/scenarios/*.sh)
+HOST_SCENARIOS := $(wildcard e2e/machines/hosts/scenarios/*.sh)
 HOST_SCENARIOS := $(if $(ARGS),$(filter $(addprefix %/,$(ARGS:=.sh)),$(HOST_SCENARIOS)),$(HOST_SCENARIOS))
 # $(call host-root,SCENARIO FILE)
 host-root = $(E2E)/hosts/$(addsuffix /,$(shell sed -n 's/^\# variant: //p' $1))root.img
@@ -164,7 +164,7 @@ hosts: $(SUITE_PREREQUISITE) suite-setup $(foreach scenario,$(HOST_SCENARIOS),$(
 hosts: $(if $(BINARY_arm64),,$(if $(filter %/arm64.sh,$(HOST_SCENARIOS)),suite-build-arm64))
 	@.ci/packages qemu-system-x86 e2fsprogs dnsmasq-base
 	MINIK8S_ARM64=$(if $(filter %/arm64.sh,$(HOST_SCENARIOS)),$(abspath $(or $(BINARY_arm64),$(SUITE_arm64)))) \
-		e2e/hosts/run.sh $(SUITE_BINARY) $(E2E)/hosts $(E2E)/results/$@ $(ARGS)
+		e2e/machines/hosts/run.sh $(SUITE_BINARY) $(E2E)/hosts $(E2E)/results/$@ $(ARGS)
 	$(if $(ARGS),,$(MAKE) --no-print-directory BINARY=$(SUITE_BINARY) hosts-conformance)
 
 # The conformance area `node`, AppArmor and user namespaces. The AppArmor tests skip unless the node is said to be Ubuntu.
@@ -209,12 +209,12 @@ script-move: $(SUITE_PREREQUISITE) build-setup | suite-setup
 script-stateful: SCRIPT_PACKAGES := postgresql-15 etcd-server etcd-client
 script-abuse: SCRIPT_PACKAGES := wrk
 script-streams: old-kubectl
-script-etcdctl: SCRIPT := e2e/etcd/etcdctl.sh
+script-etcdctl: SCRIPT := e2e/scenarios/etcd/etcdctl.sh
 script-etcdctl: $(REFERENCE)/etcd $(REFERENCE)/etcdctl
-script-etcd-control-plane: SCRIPT := e2e/etcd/control_plane.sh
+script-etcd-control-plane: SCRIPT := e2e/scenarios/etcd/control_plane.sh
 script-etcd-control-plane: SCRIPT_ARGS := $(E2E)/bin/load
 script-etcd-control-plane: $(REFERENCE_CONTROL_PLANE) $(REFERENCE)/etcdctl $(E2E)/bin/load
-script-csi: SCRIPT := e2e/csi/run.sh
+script-csi: SCRIPT := e2e/scenarios/csi/run.sh
 script-csi: SCRIPT_ARGS := $(E2E)/csi
 
 script-everyday script-clients script-load script-node: SCRIPT_ARGS := $(E2E)/bin/load $(REFERENCE_CLUSTER)

@@ -1,4 +1,4 @@
-# What kubectl 1.34.3, Helm 4.2.0 and k9s 0.50.18 send, for clients.sh. ../load/request.go describes the fields.
+# What kubectl 1.34.3, Helm 4.2.0 and k9s 0.50.18 send, for clients.sh. load/request.go describes the fields.
 #
 # Recorded with `load -varied -n 100 fill record`, and a kubeconfig for http://127.0.0.1:8001 with the namespace team-0.
 # The server was kube-apiserver 1.34.3, with custom resources in place of metrics.k8s.io. Each program started with an
@@ -8,7 +8,7 @@
 # Edits to the recording:
 # - A request is listed only under the first command that sent it, whatever its timeout. One access review stands for
 #   all. Helm's query for a release is listed twice: without and with a result.
-# - Names, UIDs and Helm's release data are variables, which ../load/replay.go sets for each repetition.
+# - Names, UIDs and Helm's release data are variables, which load/replay.go sets for each repetition.
 # - OpenAPI requests lack their `hash`, which differs between servers.
 # - Left out are discovery requests with If-None-Match, and k9s' two metrics lists, which `kubectl top` also reads.
 # - `needs` is added. The log request expects 200; the recorded pod had no node, which gave 204.

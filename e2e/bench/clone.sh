@@ -11,8 +11,8 @@
 set -euo pipefail
 shopt -s inherit_errexit
 here=$(dirname "$(realpath "$0")")
-# shellcheck source=../rootless/lib.sh
-. "$here/../rootless/lib.sh"
+# shellcheck source=../scenarios/rootless/lib.sh
+. "$here/../scenarios/rootless/lib.sh"
 build=$(realpath "${2:?usage: clone.sh MINIK8S BUILD}")
 isolate "$@"
 

@@ -3,7 +3,7 @@
 # with what lies between their least and greatest, and the bars of the project. First one server each, then one each with TLS, then three
 # each. About ten minutes; TESTS="one tls three" says which, SCALE=0.1 makes everything a tenth.
 #
-# usage: etcd.sh [MINIK8S]     (or MINIK8S_BIN; ORACLE: see ../etcd/lib.sh)
+# usage: etcd.sh [MINIK8S]     (or MINIK8S_BIN; ORACLE: see ../scenarios/etcd/lib.sh)
 #
 # The client shares the processors with the server, and the medium: what a put costs the client is in the table, as it bounds the rate.
 # Processor time is utime and stime of the server's processes from before the run until 0.4 s behind it (etcd writes its file of pages later
@@ -14,7 +14,7 @@
 # is TLS, as minik8s knows nothing else.
 bin=${1:-${MINIK8S_BIN:-target/release/minik8s}}; rounds=${ROUNDS:-3}; scale=${SCALE:-1}; phases=${TESTS:-one tls three}
 bin=$(readlink -f "$bin")
-. "$(dirname "$0")/../etcd/lib.sh"
+. "$(dirname "$0")/../scenarios/etcd/lib.sh"
 VALUE=256 KEY=8 QUIET=0.4
 
 scaled() { awk -v n="$1" -v s="$scale" 'BEGIN { n = int(n * s); print n < 10 ? 10 : n }'; }

@@ -47,7 +47,7 @@ host_up() {
 # A registry at 127.0.0.1:5000 of the host (or of the one entered with the words given), with busybox:latest and pause:latest.
 registry_up() {
   local enter=${*:-$enter}
-  [ -d "$dir/images" ] || "$(dirname "$0")/../images.sh" "$dir/images"
+  [ -d "$dir/images" ] || "$(dirname "${BASH_SOURCE[0]}")/../images.sh" "$dir/images"
   serve_registry "$dir" "$dir/registry.log" $enter; registries+=($!)
   push busybox; push pause pause
   mirror_config docker.io >"$dir/registries.yaml"

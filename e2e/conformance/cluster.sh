@@ -6,8 +6,8 @@
 #   IMAGES  an OCI layout from mkimage.py; the registry serves it as a mirror of registry.k8s.io and docker.io
 #   LOGS    a directory for the logs of the registry, the server and the agents
 #
-# VM_ROOTFS names a directory from ../hosts/rootfs.sh. With it, the only node is a virtual machine, and the command runs
-# on the server's host.
+# VM_ROOTFS names a directory from ../machines/hosts/rootfs.sh. With it, the only node is a virtual machine, and the
+# command runs on the server's host.
 # EXTERNAL_ETCD names an etcd binary. With it, three etcd members are the datastore of two servers.
 # If IMAGES is that of the set "full", the cluster is dual-stack, and has a load balancer pool, the snapshot controller and
 # three nodes, each with its own process 1, /run and /var. The command then runs on the server's host, or on CLIENT_HOST.
@@ -105,7 +105,7 @@ start_full_cluster() {
 }
 
 start_vm_node() {
-  local hosts=$here/../hosts
+  local hosts=$here/../machines/hosts
   ip tuntap add vm mode tap
   ip link set vm up master switch
   echo "ADDRESS=${NODES[vm]} ROUTER=$ROUTER SERVER_URL=https://$SERVER:6443" >"$CLUSTER_DIR/cluster.env"

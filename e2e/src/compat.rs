@@ -1,7 +1,7 @@
 //! What earlier releases stored and accepted, recorded in `e2e/testdata/releases/RELEASE/`.
 //!
-//! `e2e/compat` records a release and `e2e/tests/compat` checks the current binary against the records. The keys and
-//! tokens in them belong to throwaway test clusters.
+//! `e2e/scenarios/compat` records a release and `e2e/tests/compat` checks the current binary against the records. The
+//! keys and tokens in them belong to throwaway test clusters.
 
 pub mod cli;
 pub mod history;
@@ -9,7 +9,7 @@ pub mod objects;
 pub mod shell;
 pub mod volume;
 
-/// For releases that are named by their version: the commit that `e2e/compat/build.sh` builds.
+/// For releases that are named by their version: the commit that `e2e/scenarios/compat/build.sh` builds.
 pub const COMMIT: &str = "commit.txt";
 /// The data directory of a server that was killed.
 pub const DATA_DIR_ARCHIVE: &str = "data-dir.tar.gz";

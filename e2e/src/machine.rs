@@ -23,7 +23,7 @@ printf 'root:x:0:0::/run/root:\nuser:x:1234:1234::/run/home:\n' >/etc/passwd.new
 mv /etc/passwd.new /etc/passwd
 chown 1234 /run/home
 mount --bind -o ro "$1" /run/repository
-cp "$1/e2e/install/fake-systemctl.sh" /run/bin/systemctl
+cp "$1/e2e/machines/install/fake-systemctl.sh" /run/bin/systemctl
 ln -s systemctl /run/bin/journalctl
 touch /run/dist/minik8s
 mount --bind -o ro "$2" /run/dist/minik8s

@@ -3,8 +3,8 @@
 # usage: run.sh MINIK8S
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
-# shellcheck source=../rootless/lib.sh
-. "$here/../rootless/lib.sh"
+# shellcheck source=../scenarios/rootless/lib.sh
+. "$here/../scenarios/rootless/lib.sh"
 : "${1:?usage: run.sh MINIK8S}"
 isolate "$@"
 

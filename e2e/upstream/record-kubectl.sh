@@ -17,7 +17,7 @@ record() ( # KUBECTL
   disown
   soon k get storageclass local
   soon k get serviceaccount default
-  KUBECTL=$1 REWRITE=1 in_ns "$e2e/differential/kubectl.sh" "$dir/data/kubeconfig.yaml" "$e2e/testdata/kubectl"
+  KUBECTL=$1 REWRITE=1 in_ns "$e2e/differential/api/kubectl.sh" "$dir/data/kubeconfig.yaml" "$e2e/testdata/kubectl"
 )
 
 # The newest comes first, because the other file holds only what differs from it.

@@ -1,7 +1,7 @@
 #!/bin/bash
 # Builds the images of ../clone.sh, and renders cert-manager's Helm chart.
-# shellcheck source=../../addons/lib/build.sh
-. "$(dirname "$0")/../../addons/lib/build.sh"
+# shellcheck source=../../scenarios/addons/lib/build.sh
+. "$(dirname "$0")/../../scenarios/addons/lib/build.sh"
 
 readonly VERSION=v1.21.3
 readonly MODULE=github.com/cert-manager/cert-manager@$VERSION
@@ -13,7 +13,7 @@ image postgres:15 --layers base database/db --env PATH=/usr/lib/postgresql/15/bi
 copy=$(module_copy $MODULE)
 # With the library versions of the other suites, most packages are in Go's build cache.
 mapfile -t libraries < <(
-  for suite in envtest conformance; do go -C "$root/e2e/$suite" mod edit -json; done |
+  for suite in scenarios/envtest conformance; do go -C "$root/e2e/$suite" mod edit -json; done |
     jq -r --argjson own "$(go -C "$copy" mod edit -json)" \
       '(.Require[], .Replace[]?.New) | select(.Path | IN($own.Require[].Path))
         | "-replace=\(.Path)=\(.Path)@\(.Version)"'

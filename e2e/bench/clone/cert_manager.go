@@ -1,7 +1,7 @@
 //go:build ignore
 
 // Runs cert-manager's controller, webhook or cainjector, as the program's name selects. It replaces cert-manager's
-// entry points, which are nested modules: see e2e/addons/README.md. The only issuers are SelfSigned and CA.
+// entry points, which are nested modules: see e2e/scenarios/addons/README.md. The only issuers are SelfSigned and CA.
 // It imports an internal package, so build.sh compiles it inside a copy of cert-manager's module.
 package main
 

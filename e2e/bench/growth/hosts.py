@@ -1,4 +1,4 @@
-"""The hosts of ../lib/hosts.sh, and the processes on them. Works only under isolated.sh."""
+"""The hosts of ../../lib/hosts.sh, and the processes on them. Works only under isolated.sh."""
 
 import os
 import signal
@@ -10,7 +10,7 @@ from typing import IO
 from .checks import TIMEOUT_SECONDS, Failure, require
 
 MIB = 1 << 20
-LIBRARY = Path(__file__).parent.parent / "lib/hosts.sh"
+LIBRARY = Path(__file__).parents[2] / "lib/hosts.sh"
 CGROUPS = Path("/sys/fs/cgroup")
 # The kernel cuts the name of a process to this length.
 MAX_COMM_BYTES = 15
@@ -73,7 +73,7 @@ class Process:
 class MemoryCgroup:
     def __init__(self, host_name: str, limit_mib: int) -> None:
         is_v2 = (CGROUPS / "cgroup.controllers").exists()
-        # remove_cgroups of ../lib/isolate.sh finds it by this name.
+        # remove_cgroups of ../../lib/isolate.sh finds it by this name.
         self.path = (CGROUPS if is_v2 else CGROUPS / "memory") / f"{cluster_dir().name}-{host_name}"
         self.path.mkdir()
         self._events = self.path / ("memory.events" if is_v2 else "memory.oom_control")

@@ -60,12 +60,13 @@ def measure(row: Row, size: int, binary: Path, all_logs: Path) -> Cost:
     logs = all_logs / row.name / str(size)
     shutil.rmtree(logs, ignore_errors=True)
     logs.mkdir(parents=True)
-    command = [Path(__file__).with_name("isolated.sh"), "-m", "e2e.growth.measure", binary, logs, row.name, str(size)]
+    isolated = Path(__file__).with_name("isolated.sh")
+    command = [isolated, "-m", "e2e.bench.growth.measure", binary, logs, row.name, str(size)]
     result = subprocess.run(list(map(str, command)), capture_output=True, text=True, check=False)
     (logs / "job.log").write_text(result.stderr)
     if result.returncode != 0:
         last_line = result.stderr.strip().rpartition("\n")[2]
-        raise Failure(f"at {size:,}: {last_line.removeprefix('e2e.growth.checks.Failure: ')}")
+        raise Failure(f"at {size:,}: {last_line.removeprefix('e2e.bench.growth.checks.Failure: ')}")
     return Cost(*json.loads(result.stdout))
 
 

@@ -1,4 +1,4 @@
-module minik8s/e2e/load
+module minik8s/e2e/bench/load
 
 go 1.27.0
 

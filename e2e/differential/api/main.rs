@@ -3,14 +3,14 @@
 //! `e2e/reference/cluster.sh`. The seed selects the requests:
 //!
 //! ```sh
-//! SEEDS="7 8" e2e/differential/run.sh target/release/minik8s ORACLE --kind Service
+//! SEEDS="7 8" e2e/differential/api/run.sh target/release/minik8s ORACLE --kind Service
 //! ```
 //!
 //! `--record FILE` saves the matching responses, which the tests check with `--replay FILE`
 //! (`testdata/answers.json.gz`).
 //!
-//! `--objects e2e/differential/customs.yaml` starts from custom resources instead; `DEFINITIONS` names the directory of
-//! their CRDs.
+//! `--objects e2e/differential/api/customs.yaml` starts from custom resources instead; `DEFINITIONS` names the
+//! directory of their CRDs.
 //!
 //! By default, the base objects are those of `apiserver/testdata/created.json` and `objects.yaml`. They grow into
 //! [`samples`] along the OpenAPI schemas that Kubernetes publishes, and each request carries a [`mutation`] of a sample.

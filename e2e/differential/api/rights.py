@@ -4,7 +4,7 @@
 Asked about are a holder of each role that the original begins with, and the groups and users that its bindings name; for each
 of them every verb of every resource that the original serves, the verbs that only authorizers know, and some paths.
 
-usage: DIFFERENTIAL=e2e/differential/rights.py e2e/differential/run.sh MINIK8S ORACLE
+usage: DIFFERENTIAL=e2e/differential/api/rights.py e2e/differential/api/run.sh MINIK8S ORACLE
 """
 
 import argparse

@@ -12,13 +12,13 @@ set -euo pipefail
 usage="usage: run.sh MINIK8S ORACLE [flags of main.rs]"
 bin=$(realpath "${1:?$usage}") oracle=${2:?$usage} here=$(realpath "$(dirname "$0")")
 shift 2
-example=${DIFFERENTIAL:-$(cargo build --manifest-path "$here/../Cargo.toml" --example differential --message-format json-render-diagnostics |
+example=${DIFFERENTIAL:-$(cargo build --manifest-path "$here/../../Cargo.toml" --example differential --message-format json-render-diagnostics |
   sed -n 's/.*"executable":"\([^"]*\)".*/\1/p')}
 for name in m8s-differential oracle; do
   [ ! -e /var/run/netns/$name ] || { echo "the network namespace $name is in use: somebody else is at it" >&2; exit 1; }
 done
 node=differential # A benchmark may run meanwhile.
-. "$here/../bench/lib.sh"
+. "$here/../../bench/lib.sh"
 trap 'set +e; "$oracle" down; tear_down' EXIT
 theirs() { "$oracle" in kubectl "$@"; }
 

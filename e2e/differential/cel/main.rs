@@ -1,5 +1,5 @@
 //! The CEL differential test: gives generated expressions to minik8s and to Kubernetes, and prints where they differ
-//! in compilation, estimated cost, result, error or runtime cost. `e2e/differential/run.sh` starts both clusters.
+//! in compilation, estimated cost, result, error or runtime cost. `e2e/differential/api/run.sh` starts both clusters.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -6,8 +6,8 @@
 set -euo pipefail
 [ $# -ge 5 ] || { sed -n '2,5s/^# \?//p' "$0" >&2; exit 2; }
 binary=$(realpath "$1") traefik=$(realpath "$2") logs=$(realpath -m "$3") here=$(dirname "$(realpath "$0")")
-# shellcheck source=../lib/cluster.sh
-. "$here/../lib/cluster.sh"
+# shellcheck source=../../lib/cluster.sh
+. "$here/../../lib/cluster.sh"
 
 readonly API_PORT=8001
 # Traefik reads no Middleware until it can list all its kinds.

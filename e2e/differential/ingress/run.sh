@@ -6,8 +6,8 @@
 set -euo pipefail
 [ $# -ge 3 ] || { sed -n '2,5s/^# \?//p' "$0" >&2; exit 2; }
 binary=$(realpath "$1") traefik=$(realpath "$2") logs=$(realpath -m "$3") here=$(dirname "$(realpath "$0")")
-# shellcheck source=../lib/cluster.sh
-. "$here/../lib/cluster.sh"
+# shellcheck source=../../lib/cluster.sh
+. "$here/../../lib/cluster.sh"
 
 # Each backend's name, port and protocol, as in backends.py.
 readonly BACKENDS=('http1 8001 HTTP' 'http2 8002 GRPC' 'grpc 8003 GRPC')

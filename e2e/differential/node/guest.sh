@@ -11,4 +11,4 @@ modprobe --all overlay br_netfilter
 # Debian 13 mounts /tmp with nodev and nosuid, unlike a data directory.
 mount --bind /var/tmp /tmp
 # shellcheck disable=SC2154 # settings.sh sets the arguments.
-node-differential/run.sh bin/minik8s programs /tmp/logs --pods 20 --jobs 2 --timeout 400 --own-cgroups "${arguments[@]}"
+differential/node/run.sh bin/minik8s programs /tmp/logs --pods 20 --jobs 2 --timeout 400 --own-cgroups "${arguments[@]}"

@@ -7,8 +7,8 @@
 set -euo pipefail
 [ $# -ge 3 ] || { sed -n '2,6s/^# \?//p' "$0" >&2; exit 2; }
 binary=$(realpath "$1") programs=$(realpath "$2") logs=$(realpath -m "$3") here=$(dirname "$(realpath "$0")")
-# shellcheck source=../lib/cluster.sh
-. "$here/../lib/cluster.sh"
+# shellcheck source=../../lib/cluster.sh
+. "$here/../../lib/cluster.sh"
 
 readonly UNSAFE_SYSCTLS='net.*,kernel.msg*'
 
@@ -52,7 +52,7 @@ allowedUnsafeSysctls: [$UNSAFE_SYSCTLS]
 clusterDNS: [10.96.0.10]
 clusterDomain: cluster.local
 eventRecordQPS: 1000
-seccompDefault: true" on "$1" unshare --mount "$here/../reference/cluster.sh" node-unshared "$REGISTRY"
+seccompDefault: true" on "$1" unshare --mount "$here/../../reference/cluster.sh" node-unshared "$REGISTRY"
 }
 
 isolate "$@"

@@ -1,4 +1,4 @@
-# The node beside the kubelet with containerd and runc. ARGS goes to compare.py. Uses the variables of ../suites.mk.
+# The node beside the kubelet with containerd and runc. ARGS goes to compare.py. Uses the variables of ../../suites.mk.
 .PHONY: node-differential node-differential-vm
 
 # Debian 12 has only containerd 1.6.
@@ -12,9 +12,9 @@ REFERENCE_NODE := $(addprefix $(REFERENCE)/,kubelet containerd containerd-shim-r
 
 node-differential: $(SUITE_PREREQUISITE) suite-setup $(REFERENCE_NODE)
 	@.ci/packages containernetworking-plugins iptables
-	e2e/node-differential/run.sh $(SUITE_BINARY) $(REFERENCE) $(E2E)/results/$@ --seed $(SEED) $(ARGS)
+	e2e/differential/node/run.sh $(SUITE_BINARY) $(REFERENCE) $(E2E)/results/$@ --seed $(SEED) $(ARGS)
 
 # Fewer pods, on cgroup v2.
 node-differential-vm: $(SUITE_PREREQUISITE) suite-setup $(REFERENCE_NODE) $(E2E)/debian-13/root.img
 	@.ci/packages qemu-system-x86
-	e2e/node-differential/vm.sh $(SUITE_BINARY) $(REFERENCE) $(E2E)/debian-13 $(E2E)/results/$@ --seed $(SEED) $(ARGS)
+	e2e/differential/node/vm.sh $(SUITE_BINARY) $(REFERENCE) $(E2E)/debian-13 $(E2E)/results/$@ --seed $(SEED) $(ARGS)

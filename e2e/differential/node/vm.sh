@@ -11,6 +11,7 @@ trap 'rm -rf "$dir"' EXIT
 mkdir -p "$dir/programs" "$4"
 cp "$2"/{kubelet,containerd,containerd-shim-runc-v2,runc} "$dir/programs"
 declare -p arguments >"$dir/settings.sh"
-"$here/../hosts/boot.sh" "$1" "$3" "$here/guest.sh" "$dir"/* "$here" "$here"/../{lib,reference} </dev/null |
+"$here/../../machines/hosts/boot.sh" "$1" "$3" "$here/guest.sh" "$dir"/* \
+  "$here"/../../{differential,lib,reference} </dev/null |
   sed -u 's/\r//g' | tee "$4/console.log"
 grep -qax 'scenario passed' "$4/console.log"

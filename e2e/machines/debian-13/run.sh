@@ -7,7 +7,7 @@
 set -euo pipefail
 [ $# -ge 3 ] || { sed -n '2,6s/^# \?//p' "$0" >&2; exit 2; }
 binary=$(realpath "$1") rootfs=$(realpath "$2") logs=$(realpath -m "$3") arguments=("${@:4}")
-cd -P "$(dirname "$0")/../.."
+cd -P "$(dirname "$0")/../../.."
 checkout=$PWD
 
 dir=$(mktemp -d)
@@ -24,6 +24,6 @@ cargo nextest list --locked --workspace --list-type binaries-only --message-form
   printf '%s\n' target/*/debug/examples/{shim,differential} target/tools/bin/{cargo-nextest,helm}
 } | xargs -d '\n' cp --parents --dereference --target-directory "$dir/checkout"
 
-e2e/hosts/boot.sh "$binary" "$rootfs" e2e/debian-13/tests.sh "$dir"/* </dev/null | sed -u 's/\r//g' |
+e2e/machines/hosts/boot.sh "$binary" "$rootfs" e2e/machines/debian-13/tests.sh "$dir"/* </dev/null | sed -u 's/\r//g' |
   tee "$logs/console.log"
 grep -qax 'scenario passed' "$logs/console.log"

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The node of ../conformance/cluster.sh: an agent under systemd, until the machine is killed.
+# The node of ../../conformance/cluster.sh: an agent under systemd, until the machine is killed.
 # linux: 6.12
 # cpus: 2
 # memory: 4096

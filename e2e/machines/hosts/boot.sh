@@ -32,7 +32,7 @@ build_disk() {
   mkdir "$dir/disk/bin"
   [ "$variant" = arm64 ] || install "$(command -v kubectl)" "$dir/disk/bin/kubectl"
   [ -z "$binary" ] || install "$binary" "$dir/disk/bin/minik8s"
-  sed 's|@BINARY@|/usr/local/bin/minik8s|; s|@ROLE@|server --node|' "$here/../../cmd/machine/src/install/minik8s.service" \
+  sed 's|@BINARY@|/usr/local/bin/minik8s|; s|@ROLE@|server --node|' "$here/../../../cmd/machine/src/install/minik8s.service" \
     >"$dir/disk/minik8s.service"
   mkfs.ext4 -q -O ^has_journal -d "$dir/disk" "$dir/disk.img" "$(($(du -sm "$dir/disk" | cut -f1) * 2))M" >/dev/null
 }

@@ -143,7 +143,7 @@ selinux)
   ;;
 arm64)
   chroot "$root" systemctl --quiet disable nginx
-  chroot "$root" bash -s /tmp/images <"$(dirname "$0")/../images.sh"
+  chroot "$root" bash -s /tmp/images <"$(dirname "$0")/../../images.sh"
   tar -C "$root/tmp/images/oci" -cf "$out/images.tar" .
   rm -r "$root/tmp/images"
   ;;

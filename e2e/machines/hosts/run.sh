@@ -28,11 +28,11 @@ boot() { # SCENARIO
   boot=$(sed -n 's/^# boot: //p' "$script")
   [ "$variant" != arm64 ] || images=$rootfs/$variant/images.tar
   timeout --foreground "${SCENARIO_TIMEOUT:-1h}" "$here/${boot:-boot}.sh" "$binary" "$rootfs/$variant" "$script" \
-    "$images" "$here/../../cmd/packaging/install.sh" </dev/null
+    "$images" "$here/../../../cmd/packaging/install.sh" </dev/null
 }
 
 mkdir -p "$logs"
-"$here/../images.sh" "$dir/images"
+"$here/../../images.sh" "$dir/images"
 tar -C "$dir/images/oci" -cf "$dir/images.tar" .
 failed=0
 for name in "${scenarios[@]}"; do

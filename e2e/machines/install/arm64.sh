@@ -19,7 +19,7 @@ build_nginx_image() {
   echo 'root:x:0:' >"$dir/web/etc/group"
   # shellcheck disable=SC2016
   echo 'daemon off; user root; events {} http { server { return 200 $hostname; } }' >"$dir/web/etc/nginx/nginx.conf"
-  "$here/../../cmd/packaging/oci-archive.sh" "$dir/nginx.tar" nginx:latest arm64 '{"Cmd": ["/usr/sbin/nginx"]}' \
+  "$here/../../../cmd/packaging/oci-archive.sh" "$dir/nginx.tar" nginx:latest arm64 '{"Cmd": ["/usr/sbin/nginx"]}' \
     "$nginx" "$dir/web"
 }
 

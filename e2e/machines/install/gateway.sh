@@ -2,10 +2,10 @@
 # The network of the virtual machines: a namespace of the calling script's own, in which 10.0.2.2 on tap0 serves a mirror
 # of Docker Hub on port 5000 and the release files on port 8000.
 
-# shellcheck source=../lib/isolate.sh
-. "$(dirname "${BASH_SOURCE[0]}")/../lib/isolate.sh"
-# shellcheck source=../lib/registry.sh
-. "$(dirname "${BASH_SOURCE[0]}")/../lib/registry.sh"
+# shellcheck source=../../lib/isolate.sh
+. "$(dirname "${BASH_SOURCE[0]}")/../../lib/isolate.sh"
+# shellcheck source=../../lib/registry.sh
+. "$(dirname "${BASH_SOURCE[0]}")/../../lib/registry.sh"
 
 isolate "$@"
 dir=$CLUSTER_DIR

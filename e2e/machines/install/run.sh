@@ -12,7 +12,7 @@ here=$(dirname "$(realpath "$0")")
 
 [ ${#scenarios[@]} -gt 0 ] || mapfile -t scenarios < <(basename -s .sh "$here"/scenarios/*.sh)
 mkdir -p "$logs"
-"$here/../images.sh" "$dir/images"
+"$here/../../images.sh" "$dir/images"
 "$here/releases.sh" "$dist" "$dir/releases"
 start_gateway "$dist" "oci:$dir/images/oci:nginx"
 failed=0

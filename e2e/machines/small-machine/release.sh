@@ -9,5 +9,5 @@ dist=$(mktemp -d)
 trap 'rm -rf "$dist"' EXIT
 
 ln -s "$(realpath "$1")" "$dist/minik8s-linux-amd64"
-MINIK8S_COMMIT=$("$1" version | sed -n 's/^commit //p') "$here/../../cmd/packaging/manifest.sh" "$dist"
+MINIK8S_COMMIT=$("$1" version | sed -n 's/^commit //p') "$here/../../../cmd/packaging/manifest.sh" "$dist"
 "$here/../install/releases.sh" "$dist" "$2"

@@ -18,10 +18,10 @@ from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
-from e2e.growth import objects
-from e2e.growth.api import PORT, Api, ApiError, Object
-from e2e.growth.checks import TIMEOUT_SECONDS, Failure, require, wait_until
-from e2e.growth.hosts import MIB
+from e2e.bench.growth import objects
+from e2e.bench.growth.api import PORT, Api, ApiError, Object
+from e2e.bench.growth.checks import TIMEOUT_SECONDS, Failure, require, wait_until
+from e2e.bench.growth.hosts import MIB
 
 NAMESPACE = "default"
 SECRETS = f"/api/v1/namespaces/{NAMESPACE}/secrets"

@@ -1,6 +1,6 @@
 """The steps of scenarios/full-store.sh for three servers in memory cgroups, of which one is also replaced.
 
-usage: ../growth/isolated.sh three_servers.py MINIK8S LOGS [FLAG OF THE SERVERS...]
+usage: ../../bench/growth/isolated.sh three_servers.py MINIK8S LOGS [FLAG OF THE SERVERS...]
 """
 
 import shutil
@@ -17,10 +17,10 @@ from pathlib import Path
 
 from releases import SECRETS, Releases
 
-from e2e.growth import meter, objects
-from e2e.growth.checks import require, wait_until
-from e2e.growth.cluster import Cluster, Server
-from e2e.growth.hosts import MIB
+from e2e.bench.growth import meter, objects
+from e2e.bench.growth.checks import require, wait_until
+from e2e.bench.growth.cluster import Cluster, Server
+from e2e.bench.growth.hosts import MIB
 
 # The smallest server is neither the first, nor the one that is replaced, nor the one that clients use.
 MEMORY_MIB = {"server": 256, "node-1": 224, "node-2": 256, "node-3": 256}

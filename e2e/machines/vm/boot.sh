@@ -25,7 +25,7 @@ cp "$(readlink -f "$(command -v kubectl)")" "$root/bin/kubectl"
 strip -o "$root/bin/minik8s" "$binary"
 cp -r "$dir/kernel/lib/modules" "$root/lib/"
 busybox depmod -b "$root" "$(ls "$root/lib/modules")"
-"$here/../images.sh" "$dir/images" "${IMAGE:-}" >/dev/null
+"$here/../../images.sh" "$dir/images" "${IMAGE:-}" >/dev/null
 tar -C "$dir/images/oci" -cf "$root/root/images.tar" .
 [ $# = 0 ] || cp "$@" "$root/root/"
 cp "$steps" "$root/root/steps"

@@ -2,7 +2,7 @@
 # Devices in a virtual machine, whose kernel has version 2 of the cgroups alone: from a device plugin, and from a driver of claimed
 # devices. Both are the Kubernetes project's examples, built from its Go modules. By hand, as root on Debian with Go; takes some
 # minutes:
-#   e2e/vm/devices.sh target/release/minik8s [PROGRAMS]
+#   e2e/machines/vm/devices.sh target/release/minik8s [PROGRAMS]
 # PROGRAMS is a directory in which the built programs stay for the next time.
 set -euo pipefail
 binary=$(realpath "${1:?usage: devices.sh MINIK8S [PROGRAMS]}")

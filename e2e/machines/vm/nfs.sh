@@ -1,7 +1,7 @@
 #!/bin/bash
 # Has minik8s in a virtual machine run a pod whose volumes are directories of an NFS server on this machine, and looks at both
 # ends. Takes half a minute without /dev/kvm. By hand, as root on Debian:
-#   e2e/vm/nfs.sh target/release/minik8s
+#   e2e/machines/vm/nfs.sh target/release/minik8s
 set -euo pipefail
 binary=$(realpath "${1:?usage: nfs.sh MINIK8S}")
 cd "$(dirname "$0")"

@@ -1,7 +1,7 @@
 #!/bin/bash
 # A database in a StatefulSet, on a machine whose power fails while rows are written: all that were committed are there when it
 # comes back, and in another pod, too. By hand, as root on Debian; takes some minutes:
-#   e2e/vm/postgres.sh target/release/minik8s
+#   e2e/machines/vm/postgres.sh target/release/minik8s
 set -euo pipefail
 binary=$(realpath "${1:?usage: postgres.sh MINIK8S}")
 cd "$(dirname "$0")"

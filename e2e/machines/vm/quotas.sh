@@ -1,7 +1,7 @@
 #!/bin/bash
 # A claim on a disk with project quotas holds as much as it says, and more when it is raised. By hand, as root on Debian; takes
 # some minutes:
-#   e2e/vm/quotas.sh target/release/minik8s [ext4|xfs]...
+#   e2e/machines/vm/quotas.sh target/release/minik8s [ext4|xfs]...
 set -euo pipefail
 binary=$(realpath "${1:?usage: quotas.sh MINIK8S [ext4|xfs]...}"); shift
 [ $# != 0 ] || set -- ext4 xfs

@@ -1,7 +1,7 @@
 #!/bin/bash
 # Has two agents in a virtual machine, one of them behind NAT, switch WireGuard on and off under running pods, and counts what
 # passes between them in the clear. Takes some minutes without /dev/kvm. By hand, as root on Debian:
-#   e2e/vm/wireguard.sh target/release/minik8s
+#   e2e/machines/vm/wireguard.sh target/release/minik8s
 set -euo pipefail
 binary=$(realpath "${1:?usage: wireguard.sh MINIK8S}")
 cd "$(dirname "$0")"

@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs a program, or a function of lib/ or ../lib/, in the network of a running cluster.
+# Runs a program, or a function of lib/ or ../../lib/, in the network of a running cluster.
 #
 # usage: enter.sh CLUSTER-DIR COMMAND...
 #   such as `kubectl get pods -A`, `on node-1 ip route`, `step flux addon_check` or `finish`

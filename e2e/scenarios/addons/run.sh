@@ -7,7 +7,7 @@
 #   --keep     leaves the cluster running for enter.sh, also after a failure
 set -euo pipefail
 suite=$(dirname "$(realpath "$0")")
-target=$(realpath -m "$suite/../../target/e2e")
+target=$(realpath -m "$suite/../../../target/e2e")
 readonly TOGETHER=flux+cert-manager+cloudnative-pg+prometheus
 
 usage() { # ERROR
@@ -22,7 +22,7 @@ build() ( # NAME
   exec 8>"$target/addons/$1.lock"
   flock 8
   stamp=$target/addons/$1/inputs.sha256
-  inputs=$(find "$suite/$1" "$suite"/{lib/build.sh,../images.sh,../conformance/mkimage.py} -type f ! -name test.sh \
+  inputs=$(find "$suite/$1" "$suite"/{lib/build.sh,../../images.sh,../../conformance/mkimage.py} -type f ! -name test.sh \
     -print0 | sort -z | xargs -0 cat | sha256sum)
   [ "$inputs" != "$(cat "$stamp" 2>/dev/null)" ] || exit 0
   "$suite/$1/build.sh" 8>&- && echo "$inputs" >"$stamp"

@@ -11,11 +11,11 @@ trap 'rm -rf "$work"' EXIT
 cd "$work"
 umask 022
 
-image() { python3 "$here/../conformance/mkimage.py" "$layout" "$@"; }
+image() { python3 "$here/../../conformance/mkimage.py" "$layout" "$@"; }
 name_in_manifest() { grep -m 1 -o "flannel-io/$1:.*" "$flannel/kube-flannel.yml"; }
 
 # Leaves the layers `base` (busybox) and `web` (nginx and curl).
-"$here/../images.sh" .
+"$here/../../images.sh" .
 image library/nginx:latest --layers base web --cmd nginx
 
 install -D "$here/plugin.sh" plugin/flannel

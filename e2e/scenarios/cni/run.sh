@@ -8,7 +8,7 @@ set -euo pipefail
 [ $# = 3 ] || { sed -n '2,6s/^# \?//p' "$0" >&2; exit 2; }
 [ -x "$1" ] || { echo "$1 is not an executable: run 'make suite-build'" >&2; exit 2; }
 binary=$(realpath "$1") flannel=$(realpath "$2") logs=$(realpath -m "$3") here=$(dirname "$(realpath "$0")")
-. "$here/../lib/cluster.sh"
+. "$here/../../lib/cluster.sh"
 
 readonly CURL=(curl --silent --show-error --max-time 5) CLUSTER_DNS=10.96.0.10 NODE_PORT=30080 HOST_PORT=8080
 # The web app's pod on each node.
@@ -48,7 +48,7 @@ install_flannel() {
 
 deploy_web_app() {
   local node
-  kubectl apply -f "$here/../manifests/web-app.yaml"
+  kubectl apply -f "$here/../../manifests/web-app.yaml"
   kubectl create service nodeport web-app --tcp 80 --node-port $NODE_PORT
   expect 'the web app is ready' prints '^2$' field .status.readyReplicas deployment/web-app
   for node in node-1 node-2; do

@@ -3,7 +3,7 @@
 # usage: build.sh RELEASE
 set -eu
 release=${1:?usage: build.sh RELEASE}
-cd "$(dirname "$0")/../.."
+cd "$(dirname "$0")/../../.."
 compat=$PWD/target/compat
 [ ! -x "$compat/$release/minik8s" ] || exit 0
 commit=$release

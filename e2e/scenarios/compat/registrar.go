@@ -1,6 +1,7 @@
 //go:build ignore
 
-// Announces the driver of e2e/csi to a node, as node-driver-registrar does. It is built in the module e2e/reference.
+// Announces the driver of e2e/scenarios/csi to a node, as node-driver-registrar does. It is built in the module
+// e2e/reference.
 package main
 
 import (

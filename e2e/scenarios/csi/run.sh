@@ -1,7 +1,7 @@
 #!/bin/bash
 # Volumes of a storage driver, from the claim to the end: made, attached, mounted, grown, given to another pod, restored from a
 # snapshot, removed. The driver is our own, a directory for each volume. What stands beside it is the Kubernetes project's: the
-# programs, their roles and the definitions of snapshots come from its Go modules. Needs Go, and what ../bench/lib.sh needs.
+# programs, their roles and the definitions of snapshots come from its Go modules. Needs Go, and what ../../bench/lib.sh needs.
 # usage: run.sh MINIK8S [PROGRAMS]
 # PROGRAMS is a directory in which the built programs stay for the next time: to build them takes some minutes.
 set -euo pipefail
@@ -10,7 +10,7 @@ set -euo pipefail
 mount --make-rshared /
 bin=$(readlink -f "${1:?usage: run.sh MINIK8S [PROGRAMS]}"); here=$(readlink -f "$(dirname "$0")")
 node=csi
-. "$here/../bench/lib.sh"
+. "$here/../../bench/lib.sh"
 programs=$(readlink -m "${2:-$dir/programs}")
 project=github.com/kubernetes-csi
 

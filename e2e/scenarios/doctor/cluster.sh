@@ -2,8 +2,8 @@
 # shellcheck shell=bash disable=SC2154
 
 node=doctor-$$-node
-# shellcheck source=../bench/lib.sh
-. "$(dirname "${BASH_SOURCE[0]}")/../bench/lib.sh"
+# shellcheck source=../../bench/lib.sh
+. "$(dirname "${BASH_SOURCE[0]}")/../../bench/lib.sh"
 # shellcheck source=lib.sh
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 netns=$ns

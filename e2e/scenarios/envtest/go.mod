@@ -1,4 +1,4 @@
-module minik8s/e2e/envtest
+module minik8s/e2e/scenarios/envtest
 
 go 1.27.0
 

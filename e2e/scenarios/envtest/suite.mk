@@ -6,8 +6,8 @@
 ENVTEST_REFERENCE ?= $(REFERENCE)
 
 # go.mod has the versions of e2e/conformance/go.mod, so that the two share Go's build cache.
-$(E2E)/bin/envtest.test: e2e/envtest/go.mod $(wildcard e2e/envtest/*.go) | suite-setup
-	$(call go-test,e2e/envtest)
+$(E2E)/bin/envtest.test: e2e/scenarios/envtest/go.mod $(wildcard e2e/scenarios/envtest/*.go) | suite-setup
+	$(call go-test,e2e/scenarios/envtest)
 
 envtest: $(SUITE_PREREQUISITE) $(E2E)/bin/envtest.test $(addprefix $(ENVTEST_REFERENCE)/,etcd kube-apiserver kubectl)
-	e2e/envtest/run.sh $(SUITE_BINARY) $(E2E)/bin/envtest.test $(ENVTEST_REFERENCE) $(ARGS)
+	e2e/scenarios/envtest/run.sh $(SUITE_BINARY) $(E2E)/bin/envtest.test $(ENVTEST_REFERENCE) $(ARGS)

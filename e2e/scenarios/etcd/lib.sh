@@ -3,7 +3,7 @@
 # them. A script that sources this sets bin, the minik8s to try, first. Everything goes when the script ends, but for the logs and what was
 # compared: KEEP=DIRECTORY keeps those, and a run that fails keeps them under /tmp, as what came of chance does not come again when asked.
 set -euo pipefail
-export ORACLE=${ORACLE:-$(realpath -m "$(dirname "${BASH_SOURCE[0]}")/../../target/e2e/reference")} # as in ../reference/cluster.sh
+export ORACLE=${ORACLE:-$(realpath -m "$(dirname "${BASH_SOURCE[0]}")/../../../target/e2e/reference")} # as in ../../reference/cluster.sh
 tools=$ORACLE/bin; dir=$(mktemp -d /tmp/m8s-etcd-XXXXXX); hosts=() pids=() started=
 [ -x "$tools/etcd" ] || { echo "no etcd in $tools: run 'make reference'" >&2; exit 2; }
 [ -x "$bin" ] || { echo "no minik8s at $bin: give its path, or set MINIK8S_BIN" >&2; exit 2; }

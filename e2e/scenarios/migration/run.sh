@@ -7,7 +7,7 @@ set -euo pipefail
 here=$(dirname "$(realpath "$0")") binary=$(realpath "$1") programs=$(realpath "$2") applications=("${@:3}")
 dir=$(mktemp -d)
 export ORACLE=$dir/reference ORACLE_NETNS=m8s-migration-$$ KUBECACHEDIR=$dir/cache MINIK8S_CONFIG=/dev/null
-readonly CLUSTER=$here/../reference/cluster.sh CHART=$here/../tests/hosts/chart
+readonly CLUSTER=$here/../../reference/cluster.sh CHART=$here/../../tests/hosts/chart
 readonly SOURCE=$ORACLE/run/admin.kubeconfig TARGET=$dir/data/kubeconfig.yaml
 # More than one page of a list.
 readonly CONFIG_MAPS=520
@@ -24,7 +24,7 @@ field() { "$1" -n shop get "$2" --ignore-not-found -o "jsonpath={$3}"; } # CLUST
 
 application_manifests() {
   local file
-  cat "$here/../manifests/web-app.yaml"
+  cat "$here/../../manifests/web-app.yaml"
   [ ${#applications[@]} != 0 ] || return 0
   find "${applications[@]}" -name '*.yaml' -o -name '*.yaml.sed' | sort | while read -r file; do
     printf '\n---\n'

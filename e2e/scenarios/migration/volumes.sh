@@ -10,14 +10,14 @@ here=$(dirname "$(realpath "$0")") binary=$(realpath "$1") programs=$(realpath "
 dir=$(mktemp -d)
 export ORACLE=$dir/reference ORACLE_NETNS=m8s-import-$$ KUBECACHEDIR=$dir/cache MINIK8S_CONFIG=/dev/null
 export PATH=$programs:$PATH
-readonly CLUSTER=$here/../reference/cluster.sh SOURCE=$ORACLE/run/admin.kubeconfig
+readonly CLUSTER=$here/../../reference/cluster.sh SOURCE=$ORACLE/run/admin.kubeconfig
 readonly OTHER_NETNS=$ORACLE_NETNS-other OTHER_IP=10.99.0.2 SOURCE_IP=10.99.0.1 REGISTRY=127.0.0.1:5000
 # The reference node has this directory as its /var/lib.
 readonly VAR_LIB=$ORACLE/run/host/var/lib STORAGE=rancher/k3s/storage
 # shellcheck source=lib.sh
 . "$here/lib.sh"
-# shellcheck source=../lib/registry.sh
-. "$here/../lib/registry.sh"
+# shellcheck source=../../lib/registry.sh
+. "$here/../../lib/registry.sh"
 
 # The source's machine, in whose namespaces the imports run too.
 machine=(nsenter "--net=/var/run/netns/$ORACLE_NETNS")
@@ -105,7 +105,7 @@ start_source() {
   serve_registry "$dir" "$dir/other-registry.log" "${other_host[@]}"
   serve_registry "$dir" "$dir/registry.log" "${machine[@]}"
   disown -a
-  "$here/../images.sh" "$dir/images"
+  "$here/../../images.sh" "$dir/images"
   push_image "oci:$dir/images/oci:pause" pause "${machine[@]}"
   push_image "oci:$dir/images/oci:busybox" library/busybox:1 "${machine[@]}"
   for name in apps:1 debian:13-slim; do push_image "oci:$image:apps" "library/$name" "${machine[@]}"; done

@@ -3,11 +3,11 @@
 # network with KUBECONFIG set, and removes the cluster. Exits with the command's status.
 #
 # usage: cluster.sh MINIK8S IMAGES LOGS COMMAND...
-#   IMAGES  an OCI layout from ../conformance/mkimage.py
+#   IMAGES  an OCI layout from ../../conformance/mkimage.py
 #   LOGS    a directory for the logs of the registry and the cluster
 #
-# VM_ROOTFS names a directory from `VARIANT=user ../hosts/rootfs.sh`. With it, the cluster has one node and a delegated
-# cgroup in a virtual machine, and the command reaches only its API server.
+# VM_ROOTFS names a directory from `VARIANT=user ../../machines/hosts/rootfs.sh`. With it, the cluster has one node and
+# a delegated cgroup in a virtual machine, and the command reaches only its API server.
 set -euo pipefail
 [ $# -ge 4 ] || { sed -n '2,10s/^# \?//p' "$0" >&2; exit 2; }
 [ -x "$1" ] || { echo "$1 is not an executable: run 'make suite-build'" >&2; exit 2; }
@@ -38,8 +38,8 @@ addr add 10.0.2.2/24 dev vm
 addr add 10.0.2.3/24 dev vm
 IP
   : >"$logs/vm.log"
-  TAP=vm on_router "$e2e/hosts/boot.sh" "$binary" "$VM_ROOTFS" "$e2e/rootless/vm.sh" "$CLUSTER_DIR/registries.yaml" \
-    >>"$logs/vm.log" 2>&1 &
+  TAP=vm on_router "$e2e/machines/hosts/boot.sh" "$binary" "$VM_ROOTFS" "$e2e/scenarios/rootless/vm.sh" \
+    "$CLUSTER_DIR/registries.yaml" >>"$logs/vm.log" 2>&1 &
   expect 'the machine has booted' grep -aE 'kubeconfig: \S+\.\s*$|^FAILED' "$logs/vm.log"
   if grep -a -A 40 ^FAILED "$logs/vm.log" >&2; then exit 1; fi
   grep -aoP '^kubeconfig: \K[\w+/=]+(?=\.\s*$)' "$logs/vm.log" | base64 --decode >"$KUBECONFIG"

@@ -3,12 +3,12 @@
 # is a name server and a registry, and no further. A script calls `isolate "$@"`, which needs root, and is then on
 # the first host. The machine's users, devices and network stay as they are.
 
-e2e=$(realpath "$(dirname "${BASH_SOURCE[0]}")/..")
-# shellcheck source=../lib/assert.sh
+e2e=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../..")
+# shellcheck source=../../lib/assert.sh
 . "$e2e/lib/assert.sh"
-# shellcheck source=../lib/isolate.sh
+# shellcheck source=../../lib/isolate.sh
 . "$e2e/lib/isolate.sh"
-# shellcheck source=../lib/registry.sh
+# shellcheck source=../../lib/registry.sh
 . "$e2e/lib/registry.sh"
 
 readonly HOST_IP=10.77.0.1 ROUTER=10.77.0.254 REGISTRY=registry.test:5000

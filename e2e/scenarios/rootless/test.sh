@@ -86,7 +86,7 @@ cat /proc/self/mountinfo >"$CLUSTER_DIR/mounts"
 
 as alice minik8s check
 start_cluster alice --node-name laptop --nodes 2
-as alice kubectl create --validate=false --filename - <"$e2e/rootless/web-app.yaml"
+as alice kubectl create --validate=false --filename - <"$e2e/scenarios/rootless/web-app.yaml"
 expect 'a pod with a pulled image writes to its volume' \
   as alice kubectl exec web -- sh -c 'umask 077 && mkdir -p /data/private && echo hello >/data/private/page'
 expect_now 'the file belongs to a subordinate ID' prints "^$((FIRST_SUBORDINATE_ID[alice] + 998))\$" \

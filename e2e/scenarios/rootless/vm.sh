@@ -2,7 +2,7 @@
 # The virtual machine of cluster.sh: a user's cluster with a delegated cgroup, until the machine is killed.
 # memory: 4096
 
-# shellcheck source=../hosts/user.sh
+# shellcheck source=../../machines/hosts/user.sh
 . ./user.sh
 
 log_in

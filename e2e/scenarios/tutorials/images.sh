@@ -9,7 +9,7 @@ dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
 umask 022
 
-"$here/../images.sh" "$dir" postgres
+"$here/../../images.sh" "$dir" postgres
 
 install -D -m 644 {,"$dir/nginx"}/usr/share/nginx/html/index.html
 install -D -m 644 /dev/stdin "$dir/nginx/etc/nginx/nginx.conf" <<'CONF'
@@ -24,9 +24,9 @@ http {
   server { listen 80; root /usr/share/nginx/html; }
 }
 CONF
-"$here/../conformance/mkimage.py" "$layout" library/nginx:latest --layers "$dir"/{base,web,nginx} --cmd nginx
+"$here/../../conformance/mkimage.py" "$layout" library/nginx:latest --layers "$dir"/{base,web,nginx} --cmd nginx
 
 install -D "$here/doubles/postgres-entrypoint.sh" "$dir/postgres/docker-entrypoint.sh"
-"$here/../conformance/mkimage.py" "$layout" library/postgres:15 --layers "$dir"/{base,db,postgres} \
+"$here/../../conformance/mkimage.py" "$layout" library/postgres:15 --layers "$dir"/{base,db,postgres} \
   --entrypoint /docker-entrypoint.sh --env PATH=/usr/lib/postgresql/15/bin:/usr/bin:/bin \
   --env PGDATA=/var/lib/postgresql/data

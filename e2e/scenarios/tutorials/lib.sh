@@ -5,10 +5,10 @@
 
 suite=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
 binary=$(realpath "$1") images=$(realpath "$2") logs=$(realpath -m "$3")
-# shellcheck source=../lib/hosts.sh
-. "$suite/../lib/hosts.sh"
-# shellcheck source=../lib/registry.sh
-. "$suite/../lib/registry.sh"
+# shellcheck source=../../lib/hosts.sh
+. "$suite/../../lib/hosts.sh"
+# shellcheck source=../../lib/registry.sh
+. "$suite/../../lib/registry.sh"
 isolate "$@"
 
 readonly GATEWAY=10.0.0.254 REGISTRY=127.0.0.1:5000 USER_ID=61001
@@ -78,7 +78,7 @@ start_pebble() {
 create_release() {
   local name
   name=minik8s-linux-$(dpkg --print-architecture)
-  install -D -t "$RELEASE" "$suite/../../cmd/packaging/install.sh"
+  install -D -t "$RELEASE" "$suite/../../../cmd/packaging/install.sh"
   install "$binary" "$RELEASE/$name"
   (cd "$RELEASE" && sha256sum install.sh "$name" >SHA256SUMS)
 }
@@ -140,7 +140,7 @@ allow_ssh() { # FROM TO
 # Runs the page that has the name of the calling script, and keeps the logs of the machines' services.
 follow_page() {
   local status=0 log
-  "$suite/follow.py" "$suite/../../docs/tutorials/$(basename "$0" .sh).md" "$CLUSTER_DIR/hosts" "$logs" || status=$?
+  "$suite/follow.py" "$suite/../../../docs/tutorials/$(basename "$0" .sh).md" "$CLUSTER_DIR/hosts" "$logs" || status=$?
   for log in "$CLUSTER_DIR"/hosts/*/var/log/*.log; do
     [ ! -e "$log" ] || cp "$log" "$logs/$(basename "${log%/var/log/*}")-${log##*/}"
   done

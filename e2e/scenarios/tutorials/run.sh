@@ -8,7 +8,7 @@ set -euo pipefail
 : "${3:?usage: run.sh MINIK8S IMAGES LOGS [PAGE...]}"
 here=$(dirname "$(realpath "$0")") logs=$3 pages=("${@:4}")
 
-[ ${#pages[@]} -gt 0 ] || mapfile -t pages < <(grep -l '```' "$here"/../../docs/tutorials/*.md | xargs basename -s .md)
+[ ${#pages[@]} -gt 0 ] || mapfile -t pages < <(grep -l '```' "$here"/../../../docs/tutorials/*.md | xargs basename -s .md)
 failed=0
 for page in "${pages[@]}"; do
   start=$SECONDS

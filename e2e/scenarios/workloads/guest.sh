@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Docker and systemd in pods, on cgroup v2. A script for ../hosts/boot.sh.
+# Docker and systemd in pods, on cgroup v2. A script for ../../machines/hosts/boot.sh.
 # cpus: 2
 # memory: 4096
 # linux: 6.12

@@ -6,8 +6,8 @@
 set -euo pipefail
 [ $# = 3 ] || { sed -n '2,5s/^# \?//p' "$0" >&2; exit 2; }
 binary=$(realpath "$1") archive=$(realpath "$2") logs=$(realpath -m "$3") here=$(dirname "$(realpath "$0")")
-# shellcheck source=../lib/cluster.sh
-. "$here/../lib/cluster.sh"
+# shellcheck source=../../lib/cluster.sh
+. "$here/../../lib/cluster.sh"
 
 doctor() { on server "$binary" doctor "$@"; }
 sql() { kubectl exec mariadb-0 -- mariadb -uroot -Ne "$1"; }

@@ -5,7 +5,7 @@ use std::{path::Path, process::Command};
 use anyhow::{Context, Result, ensure};
 use e2e::{Cluster, host::stdout_of, tools};
 
-const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/client-go");
+const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/clients/client-go");
 
 #[test]
 fn client_go_controllers_work_with_leader_election() -> Result<()> {

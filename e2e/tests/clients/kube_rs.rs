@@ -5,7 +5,7 @@ use std::{path::Path, process::Command};
 use anyhow::{Context, Result, ensure};
 use e2e::{Cluster, host::stdout_of};
 
-const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/kube-rs");
+const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios/clients/kube-rs");
 
 #[test]
 fn kube_rs_controller_reconciles() -> Result<()> {

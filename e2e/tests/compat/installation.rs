@@ -64,7 +64,7 @@ fn installed_machine(release: &str) -> Result<Machine> {
     Ok(machine)
 }
 
-/// Checks the effect of each flag in `e2e/compat/record/installation.rs`.
+/// Checks the effect of each flag in `e2e/scenarios/compat/record/installation.rs`.
 fn check_settings(machine: &Machine) -> Result<()> {
     let get = |path: &str| -> Result<Value> { Ok(serde_json::from_str(&machine.sh(&format!("{CURL} {URL}{path}"))?)?) };
     let status = get("/minik8s/v1/status")?;

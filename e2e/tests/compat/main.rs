@@ -80,7 +80,7 @@ fn check_cluster(cluster: &Cluster, release: &str, recorded: &Objects) -> Result
     let current = objects::list(cluster, recorded.keys())?;
     let differences = objects::differences(recorded, &current);
     ensure!(differences.is_empty(), "{}", differences.join("\n"));
-    // `e2e/compat/record.rs` deleted this ConfigMap before it made the record.
+    // `e2e/scenarios/compat/record.rs` deleted this ConfigMap before it made the record.
     let is_resurrected = current["/api/v1/configmaps"].iter().any(|object| object["metadata"]["name"] == "deleted");
     ensure!(!is_resurrected, "a deleted ConfigMap is back");
 

@@ -20,7 +20,7 @@ fn compare_output(test: &str, kubectl: &str) -> Result<()> {
     let cluster = Cluster::start_with_server_flags(test, &[], &["--controllers=*,-helm"])?;
     let e2e = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut command = cluster.client_host.command("bash");
-    command.arg(e2e.join("differential/kubectl.sh")).arg(cluster.kubeconfig()).arg(e2e.join("testdata/kubectl"));
+    command.arg(e2e.join("differential/api/kubectl.sh")).arg(cluster.kubeconfig()).arg(e2e.join("testdata/kubectl"));
     command.env("KUBECTL", tools::find(kubectl)?);
     stdout_of(command.output().context("start kubectl.sh")?, "kubectl.sh").map(drop)
 }

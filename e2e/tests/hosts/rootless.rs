@@ -16,7 +16,7 @@ fn clusters_keep_their_ports_and_follow_a_kind_file() -> Result<()> {
 }
 
 fn run(name: &str) -> Result<()> {
-    let script = format!("{}/rootless/{name}", env!("CARGO_MANIFEST_DIR"));
+    let script = format!("{}/scenarios/rootless/{name}", env!("CARGO_MANIFEST_DIR"));
     let output = Command::new(&script).arg(binary()?).output().with_context(|| format!("run {script}"))?;
     stdout_of(output, &script).map(drop)
 }

@@ -1,4 +1,4 @@
-//! `--wireguard` fails on a machine that cannot use it. `e2e/vm/wireguard.sh` tests the working case in a VM.
+//! `--wireguard` fails on a machine that cannot use it. `e2e/machines/vm/wireguard.sh` tests the working case in a VM.
 
 use std::{net::UdpSocket, path::Path, process::Command, thread};
 

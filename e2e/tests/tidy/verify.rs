@@ -9,6 +9,8 @@ use crate::root;
 
 /// The folders of `e2e` that are no suite of the second tier.
 const OTHER_FOLDERS: [&str; 5] = ["lib", "manifests", "tools", "upstream", "verify"];
+/// The folders of `e2e` that have one folder for each suite.
+const GROUPS: [&str; 3] = ["differential", "machines", "scenarios"];
 
 /// Each suite logs its name and seed. `two` then runs the script in `target/fault`.
 const SUITES: &str = "
@@ -25,10 +27,18 @@ fn table_guards_every_suite_and_only_existing_folders() {
     for path in &guarded {
         assert!(root().join(path).exists(), "suites.txt: {path} does not exist");
     }
-    for entry in fs::read_dir(root().join("e2e")).expect("e2e").flatten().filter(|entry| entry.path().is_dir()) {
-        let name = entry.file_name().into_string().expect("a name");
-        let is_guarded = guarded.contains(&format!("e2e/{name}").as_str());
-        assert!(is_guarded || OTHER_FOLDERS.contains(&name.as_str()), "add a row for e2e/{name} to suites.txt");
+    let mut parents = vec!["e2e".to_owned()];
+    while let Some(parent) = parents.pop() {
+        let entries = fs::read_dir(root().join(&parent)).expect("a folder");
+        for entry in entries.flatten().filter(|entry| entry.path().is_dir()) {
+            let name = entry.file_name().into_string().expect("a name");
+            let path = format!("{parent}/{name}");
+            if GROUPS.contains(&name.as_str()) {
+                parents.push(path);
+            } else if !OTHER_FOLDERS.contains(&name.as_str()) {
+                assert!(guarded.contains(&path.as_str()), "add a row for {path} to suites.txt");
+            }
+        }
     }
 }
 

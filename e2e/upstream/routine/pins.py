@@ -32,7 +32,7 @@ def numbers(release: Release) -> dict[Path, bytes]:
         ("lib/api/src/lib.rs", r'(?<="v1\.)\d+(?=\.0\+minik8s)', release.minor),
         ("apiserver/src/tests.rs", r'(?<=\(Some\("1"\), Some\(")\d+', release.minor),
         ("e2e/conformance/run.sh", r"(?<=CONFORMANCE_TESTS=)\d+", str(conformance.read_text().count("- testname:"))),
-        ("e2e/differential/kubectl.txt", r"(?<=Server Version\.\*1\.)\d+", release.minor),
+        ("e2e/differential/api/kubectl.txt", r"(?<=Server Version\.\*1\.)\d+", release.minor),
     ]
     files = {}
     for name, pattern, value in pins:

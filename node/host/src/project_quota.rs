@@ -150,7 +150,7 @@ fn quotactl(dir: &File, command: libc::c_int, project: u32, quota: &mut dqblk) -
 mod tests {
     use super::*;
 
-    /// `e2e/vm/quotas.sh` covers filesystems with quotas.
+    /// `e2e/machines/vm/quotas.sh` covers filesystems with quotas.
     #[test]
     fn accepts_file_system_without_quotas() {
         let dir = tempfile::tempdir_in("/dev/shm").expect("a directory");

@@ -1,4 +1,4 @@
-//! Tests the cases that `etcdctl` cannot produce. `e2e/etcd/etcdctl.sh` compares the rest with etcd.
+//! Tests the cases that `etcdctl` cannot produce. `e2e/scenarios/etcd/etcdctl.sh` compares the rest with etcd.
 
 use std::{net::SocketAddr, time::Duration};
 

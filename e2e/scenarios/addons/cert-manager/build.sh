@@ -1,5 +1,5 @@
 #!/bin/bash
-# Copies cert-manager's CRDs, and builds a stand-in from Debian's ACME client uacme; see e2e/addons/README.md.
+# Copies cert-manager's CRDs, and builds a stand-in from Debian's ACME client uacme; see e2e/scenarios/addons/README.md.
 # shellcheck source=../lib/build.sh
 . "$(dirname "$0")/../lib/build.sh"
 

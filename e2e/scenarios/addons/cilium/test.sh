@@ -19,7 +19,7 @@ addon_install() {
   helm install cilium "$out/chart" --namespace kube-system --set ipam.mode=kubernetes \
     --set envoy.enabled=false,l7Proxy=false,image.useDigest=false,operator.image.useDigest=false >/dev/null
   wait_for_cilium
-  demo apply -f "$suite/../manifests/web-app.yaml"
+  demo apply -f "$suite/../../manifests/web-app.yaml"
   demo create service nodeport web-app --tcp 80 --node-port $NODE_PORT
   demo expose deployment web-app --name balanced --type LoadBalancer --port $LOAD_BALANCER_PORT --target-port 80
   demo create ingress web-app --rule 'web.example/*=web-app-service:80'

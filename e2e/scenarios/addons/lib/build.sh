@@ -4,7 +4,7 @@
 set -euo pipefail
 umask 022
 here=$(dirname "$(realpath "$0")")
-root=$(realpath "$here/../../..")
+root=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../../../..")
 addons=$(realpath -m "$root/target/e2e/addons")
 out=$addons/$(basename "$here")
 export CGO_ENABLED=0

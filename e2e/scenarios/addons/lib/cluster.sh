@@ -2,9 +2,9 @@
 # A registry, a server and nodes for the add-ons in the array ADDONS, and the steps that their test.sh files define.
 
 suite=$(realpath "$(dirname "${BASH_SOURCE[0]}")/..")
-built=$(realpath -m "$suite/../../target/e2e/addons")
-# shellcheck source=../../lib/cluster.sh
-. "$suite/../lib/cluster.sh"
+built=$(realpath -m "$suite/../../../target/e2e/addons")
+# shellcheck source=../../../lib/cluster.sh
+. "$suite/../../lib/cluster.sh"
 
 # Runs a command with an add-on's test.sh, in a subshell so that the names of several add-ons do not clash.
 # shellcheck disable=SC2034,SC2317

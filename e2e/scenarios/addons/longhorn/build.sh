@@ -1,5 +1,5 @@
 #!/bin/bash
-# Copies Longhorn's CRDs, and puts its shell scripts into the image of a stand-in; see e2e/addons/README.md.
+# Copies Longhorn's CRDs, and puts its shell scripts into the image of a stand-in; see e2e/scenarios/addons/README.md.
 # shellcheck source=../lib/build.sh
 . "$(dirname "$0")/../lib/build.sh"
 

@@ -2,7 +2,7 @@
 # Prometheus runs on node-1 with the manual's scrape jobs and alerts, while a pod, a volume and node-2 fail.
 
 : "${here:?}" "${out:?}" "${work:?}"
-MANUAL=$here/../../../docs/addons/prometheus
+MANUAL=$here/../../../../docs/addons/prometheus
 # The operator's alerts look back 5 minutes, so they may be pending for that long after Prometheus has started.
 SETTLE_TIMEOUT_SECONDS=420
 

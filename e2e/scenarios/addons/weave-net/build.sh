@@ -1,5 +1,5 @@
 #!/bin/bash
-# Builds a stand-in for Weave Net from Debian's programs; see e2e/addons/README.md.
+# Builds a stand-in for Weave Net from Debian's programs; see e2e/scenarios/addons/README.md.
 # shellcheck source=../lib/build.sh
 . "$(dirname "$0")/../lib/build.sh"
 

@@ -38,7 +38,7 @@ fn secret_size_excludes_base64_padding() {
 
 #[test]
 fn certificate_request_must_be_signed_by_its_key() {
-    let pem = include_bytes!("../../../../e2e/differential/kubectl/request.pem");
+    let pem = include_bytes!("../../../../e2e/differential/api/kubectl/request.pem");
     let mut der = certificates::common::read_pem(pem).unwrap().remove(0).contents;
     for expected in ["", "spec.request"] {
         let label = "CERTIFICATE REQUEST";
